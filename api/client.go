@@ -56,9 +56,9 @@ type Config struct {
 const (
 	defaultRetryTimeout = 15 * time.Second
 	connectTimeout      = 5 * time.Second
-	readTimeout         = 25 * time.Second // exceeds the server's time limit for reads
-	writeTimeout        = 45 * time.Second // exceeds the server's time limit for writes, including all waits
-	bulkTimeout         = 11 * time.Minute // for imports and snapshots
+	readRequestTimeout  = 25 * time.Second // exceeds the server's time limit for reads
+	writeRequestTimeout = 45 * time.Second // exceeds the server's time limit for writes, including all waits
+	bulkRequestTimeout  = 11 * time.Minute // for imports and snapshots
 	maxResponseSize     = 256 << 20
 	minRetryBackoff     = 50 * time.Millisecond // doubles after each round of attempts
 	maxRetryBackoff     = time.Second
@@ -73,16 +73,16 @@ const (
 // If the server rejects a request, the error is a [*Problem]. After any other error except
 // [ErrUnreachable], the outcome of a write is unknown.
 type Client struct {
-	nodes     []*endpoint
-	nodeIndex atomic.Uint32 // index in nodes of the node to try first
-	config    Config
+	nodes              []*nodeEndpoint
+	preferredNodeIndex atomic.Uint32 // index in nodes of the node to try first
+	config             Config
 }
 
 // ErrUnreachable indicates that the client could not connect to any node, so nothing was changed.
 var ErrUnreachable = errors.New("no node can be reached")
 
-// An endpoint is the base URL and HTTP client for one node.
-type endpoint struct {
+// An nodeEndpoint is the base URL and HTTP client for one node.
+type nodeEndpoint struct {
 	base *url.URL
 	http *http.Client
 }
@@ -108,7 +108,7 @@ func NewClient(c Config) (*Client, error) {
 	}
 	client := &Client{config: c}
 	for _, address := range c.Nodes {
-		e, err := newEndpoint(address, tlsConfig)
+		e, err := newNodeEndpoint(address, tlsConfig)
 		if err != nil {
 			return nil, err
 		}
@@ -120,7 +120,7 @@ func NewClient(c Config) (*Client, error) {
 	return client, nil
 }
 
-func newEndpoint(address string, tlsConfig *tls.Config) (*endpoint, error) {
+func newNodeEndpoint(address string, tlsConfig *tls.Config) (*nodeEndpoint, error) {
 	dialer := &net.Dialer{Timeout: connectTimeout}
 	transport := &http.Transport{
 		Proxy: http.ProxyFromEnvironment, DialContext: dialer.DialContext, TLSClientConfig: tlsConfig,
@@ -141,7 +141,7 @@ func newEndpoint(address string, tlsConfig *tls.Config) (*endpoint, error) {
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
 		return nil, fmt.Errorf("invalid node address %q: want one such as https://192.0.2.11:8301", address)
 	}
-	return &endpoint{base, &http.Client{Transport: transport}}, nil
+	return &nodeEndpoint{base, &http.Client{Transport: transport}}, nil
 }
 
 // defaultScheme returns the URL scheme for an address that has none. It returns "http" only for
@@ -204,15 +204,15 @@ type request struct {
 	query        url.Values
 	header       http.Header
 	body         []byte
-	stream       io.Reader // replaces body; a request with a stream is never retried
+	bodyStream   io.Reader // replaces body; a request with a stream is never retried
 	timeout      time.Duration
 	idempotent   bool // repeating the request has no further effect
 }
 
 func newRequest(method, path string) *request {
-	r := &request{method: method, path: path, query: url.Values{}, header: http.Header{}, timeout: writeTimeout}
+	r := &request{method: method, path: path, query: url.Values{}, header: http.Header{}, timeout: writeRequestTimeout}
 	if method == http.MethodGet {
-		r.idempotent, r.timeout = true, readTimeout
+		r.idempotent, r.timeout = true, readRequestTimeout
 	}
 	return r
 }
@@ -268,9 +268,9 @@ func doWrite[T any](ctx context.Context, c *Client, method, path string, body an
 	return doJSONWithConfirm[T](ctx, c, req, err)
 }
 
-// doControl sends a request that is not a single replicated command, such as a membership change.
-// It has no idempotency key, so it is not retried if a node may have carried it out.
-func doControl[T any](ctx context.Context, c *Client, method, path string, body any, options ...Option) (T, error) {
+// doControlRequest sends a request that is not a single replicated command, such as a membership
+// change. It has no idempotency key, so it is not retried if a node may have carried it out.
+func doControlRequest[T any](ctx context.Context, c *Client, method, path string, body any, options ...Option) (T, error) {
 	req := newRequest(method, path)
 	return doJSON[T](ctx, c, req, req.setBodyAndOptions(body, options))
 }
@@ -281,7 +281,7 @@ func doJSON[T any](ctx context.Context, c *Client, req *request, err error) (out
 	if err != nil {
 		return out, err
 	}
-	r, err := withRetries(ctx, c, req, func(n *endpoint) (response, error) { return c.attempt(ctx, n, req) })
+	r, err := withRetries(ctx, c, req, func(n *nodeEndpoint) (response, error) { return c.attemptOnNode(ctx, n, req) })
 	if err != nil {
 		return out, err
 	}
@@ -310,8 +310,8 @@ type response struct {
 	etag string
 }
 
-// attempt sends req to one node and reads the whole response.
-func (c *Client) attempt(ctx context.Context, n *endpoint, req *request) (response, error) {
+// attemptOnNode sends req to one node and reads the whole response.
+func (c *Client) attemptOnNode(ctx context.Context, n *nodeEndpoint, req *request) (response, error) {
 	ctx, cancel := context.WithTimeout(ctx, req.timeout)
 	defer cancel()
 	r, err := c.send(ctx, n, req)
@@ -329,7 +329,7 @@ func (c *Client) attempt(ctx context.Context, n *endpoint, req *request) (respon
 
 // send sends req to one node. It returns an error unless the status is 2xx. The caller must close
 // the response body.
-func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Response, error) {
+func (c *Client) send(ctx context.Context, n *nodeEndpoint, req *request) (*http.Response, error) {
 	u := *n.base
 	target := strings.TrimSuffix(u.EscapedPath(), "/") + req.path
 	path, err := url.PathUnescape(target)
@@ -339,7 +339,7 @@ func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Res
 	u.Path = path
 	u.RawPath = target
 	u.RawQuery = req.query.Encode()
-	body := req.stream
+	body := req.bodyStream
 	if body == nil && req.body != nil {
 		body = bytes.NewReader(req.body)
 	}
@@ -400,7 +400,7 @@ func readProblem(r *http.Response) error {
 		if code, _, _ := strings.Cut(p.Detail, ": "); code == CodeNoSigner || code == CodeNoSender {
 			p.Code = code
 		}
-	} else if problems := healthProblems(data); problems != "" {
+	} else if problems := joinHealthProblems(data); problems != "" {
 		p = &Problem{Detail: problems}
 	} else if err := json.Unmarshal(data, p); err != nil || p.Title+p.Detail == "" {
 		p = &Problem{Detail: strings.TrimSpace(string(data[:min(len(data), maxQuotedSize)]))}
@@ -415,9 +415,9 @@ func readProblem(r *http.Response) error {
 	return p
 }
 
-// healthProblems returns the problems in a [Health] response, joined by semicolons. It returns ""
-// if data is not such a response.
-func healthProblems(data []byte) string {
+// joinHealthProblems returns the problems in a [Health] response, joined by semicolons. It returns
+// "" if data is not such a response.
+func joinHealthProblems(data []byte) string {
 	var h Health
 	if json.Unmarshal(data, &h) != nil {
 		return ""

@@ -28,43 +28,43 @@ func (c *Client) Cluster(ctx context.Context) (Cluster, error) {
 
 // InviteNode creates a join token for a new node.
 func (c *Client) InviteNode(ctx context.Context, n NewInvitation, options ...Option) (CreatedInvitation, error) {
-	return doControl[CreatedInvitation](ctx, c, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
+	return doControlRequest[CreatedInvitation](ctx, c, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
 }
 
 // AddNode adds a node that already has a certificate to the cluster.
 func (c *Client) AddNode(ctx context.Context, n NewMember, options ...Option) (Cluster, error) {
-	return doControl[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "nodes"), n, options...)
+	return doControlRequest[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "nodes"), n, options...)
 }
 
 // RemoveNode removes a node from the cluster.
 func (c *Client) RemoveNode(ctx context.Context, id string, options ...Option) (Cluster, error) {
-	return doControl[Cluster](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
+	return doControlRequest[Cluster](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
 }
 
 // MarkNodeDown declares that a node receives no DNS queries, so that changes do not wait for it. It
 // requires [WithReason].
 func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...Option) (Cluster, error) {
-	return doControl[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{Down: true}, options...)
+	return doControlRequest[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{Down: true}, options...)
 }
 
 // MarkNodeUp reverses [Client.MarkNodeDown].
 func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...Option) (Cluster, error) {
-	return doControl[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{}, options...)
+	return doControlRequest[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{}, options...)
 }
 
 // TransferLeadership makes another node the Raft leader.
 func (c *Client) TransferLeadership(ctx context.Context, to LeadershipTransfer) (Cluster, error) {
-	return doControl[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "leader"), to)
+	return doControlRequest[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "leader"), to)
 }
 
 // CheckConsistency compares the state checksums of all nodes.
 func (c *Client) CheckConsistency(ctx context.Context) (ConsistencyCheck, error) {
-	return doControl[ConsistencyCheck](ctx, c, http.MethodPost, v1Path("cluster", "check"), struct{}{})
+	return doControlRequest[ConsistencyCheck](ctx, c, http.MethodPost, v1Path("cluster", "check"), struct{}{})
 }
 
 // SetClusterCA replaces the CA that issues the nodes' certificates.
 func (c *Client) SetClusterCA(ctx context.Context, a ClusterCA, options ...Option) error {
-	_, err := doControl[struct{}](ctx, c, http.MethodPut, v1Path("cluster", "authority"), a, options...)
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPut, v1Path("cluster", "authority"), a, options...)
 	return err
 }
 
@@ -75,7 +75,7 @@ func (c *Client) KEK(ctx context.Context) (KEKStatus, error) {
 
 // RotateKEK reseals all private keys under another version of the key-encryption key.
 func (c *Client) RotateKEK(ctx context.Context, k KEKRotation, options ...Option) (KEKStatus, error) {
-	return doControl[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)
+	return doControlRequest[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)
 }
 
 // StorageVersion returns the cluster's storage version and the highest version that each node
@@ -86,7 +86,7 @@ func (c *Client) StorageVersion(ctx context.Context) (StorageVersion, error) {
 
 // ChangeStorageVersion raises, pins or unpins the storage version.
 func (c *Client) ChangeStorageVersion(ctx context.Context, change StorageVersionChange, options ...Option) (StorageVersion, error) {
-	return doControl[StorageVersion](ctx, c, http.MethodPatch, v1Path("cluster", "storage-version"), change, options...)
+	return doControlRequest[StorageVersion](ctx, c, http.MethodPatch, v1Path("cluster", "storage-version"), change, options...)
 }
 
 // Settings returns the cluster-wide settings.
@@ -113,7 +113,7 @@ func (c *Client) SaveSnapshot(ctx context.Context) (io.ReadCloser, error) {
 // RecordSnapshotSaved tells the cluster that a complete snapshot has been stored. The cluster
 // reports an [Issue] when the latest such backup is too old.
 func (c *Client) RecordSnapshotSaved(ctx context.Context) error {
-	_, err := doControl[struct{}](ctx, c, http.MethodPost, v1Path("cluster", "snapshot", "saved"), nil)
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, v1Path("cluster", "snapshot", "saved"), nil)
 	return err
 }
 
@@ -122,7 +122,7 @@ func (c *Client) RecordSnapshotSaved(ctx context.Context) error {
 // unsealed is true, it accepts a snapshot that cannot be authenticated as the cluster's own.
 func (c *Client) RestoreSnapshot(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) (Cluster, error) {
 	req := newRequest(http.MethodPost, v1Path("cluster", "snapshot"))
-	req.stream, req.timeout = snapshot, bulkTimeout
+	req.bodyStream, req.timeout = snapshot, bulkRequestTimeout
 	req.header.Set("Content-Type", "application/octet-stream")
 	if withoutKeys {
 		req.query.Set("without_keys", "true")
@@ -135,7 +135,7 @@ func (c *Client) RestoreSnapshot(ctx context.Context, snapshot io.Reader, withou
 
 // openStream sends req, with retries, and returns the response with its body unread.
 func (c *Client) openStream(ctx context.Context, req *request) (*http.Response, error) {
-	return withRetries(ctx, c, req, func(n *endpoint) (*http.Response, error) { return c.send(ctx, n, req) })
+	return withRetries(ctx, c, req, func(n *nodeEndpoint) (*http.Response, error) { return c.send(ctx, n, req) })
 }
 
 // Audit returns one page of the audit log, starting after the event with sequence number after. If

@@ -139,7 +139,7 @@ func (c *Client) DomainTimeline(ctx context.Context, domain string) (Timeline, e
 // Import adds many domains in one request. It skips domains that already exist.
 func (c *Client) Import(ctx context.Context, in ImportRequest, options ...Option) (ImportResponse, error) {
 	req, err := c.newWriteRequest(http.MethodPost, v1Path("import"), in, options)
-	req.timeout = bulkTimeout
+	req.timeout = bulkRequestTimeout
 	return doJSON[ImportResponse](ctx, c, req, err)
 }
 
@@ -147,7 +147,7 @@ func (c *Client) Import(ctx context.Context, in ImportRequest, options ...Option
 // been lost.
 func (c *Client) RecoverIDs(ctx context.Context, in ImportRequest) (RecoveredIDList, error) {
 	req := newRequest(http.MethodPost, v1Path("import", "ids"))
-	req.idempotent, req.timeout = true, bulkTimeout // the request changes nothing
+	req.idempotent, req.timeout = true, bulkRequestTimeout // the request changes nothing
 	return doJSON[RecoveredIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
 }
 

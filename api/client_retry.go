@@ -10,11 +10,11 @@ import (
 
 // withRetries calls try for one node after another, with backoff between rounds, until it succeeds,
 // the error cannot be retried, or [Config.RetryTimeout] expires.
-func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*endpoint) (T, error)) (T, error) {
+func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*nodeEndpoint) (T, error)) (T, error) {
 	start, backoff := time.Now(), minRetryBackoff
 	var unknownErr error // from the first attempt whose outcome is unknown
 	for attempts := 1; ; attempts++ {
-		index := c.nodeIndex.Load()
+		index := c.preferredNodeIndex.Load()
 		out, err := try(c.nodes[index])
 		if err == nil {
 			return out, nil
@@ -24,20 +24,20 @@ func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*
 		}
 		retry, wait := req.shouldRetry(err)
 		if !retry || ctx.Err() != nil || c.config.RetryTimeout < 0 {
-			return out, finalError(unknownErr, err)
+			return out, errorAfterRetries(unknownErr, err)
 		}
-		c.nodeIndex.CompareAndSwap(index, (index+1)%uint32(len(c.nodes)))
+		c.preferredNodeIndex.CompareAndSwap(index, (index+1)%uint32(len(c.nodes)))
 		if attempts%len(c.nodes) != 0 && wait == 0 {
 			continue // try the next node without waiting
 		}
 		wait = max(wait, backoff)
 		if time.Since(start)+wait > c.config.RetryTimeout {
-			return out, finalError(unknownErr, err)
+			return out, errorAfterRetries(unknownErr, err)
 		}
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
-			return out, finalError(unknownErr, err)
+			return out, errorAfterRetries(unknownErr, err)
 		}
 		backoff = min(2*backoff, maxRetryBackoff)
 	}
@@ -54,11 +54,11 @@ func (r *request) mayHaveApplied(err error) bool {
 	return !isProblem || p.Code == CodeOutcomeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
 }
 
-// finalError returns the error to report after the last attempt. A response that says nothing was
-// changed covers only its own attempt, so an earlier unknown outcome takes precedence unless
-// lastErr is definitive.
-func finalError(unknownErr, lastErr error) error {
-	if unknownErr == nil || isDefinitive(lastErr) {
+// errorAfterRetries returns the error to report after the last attempt. A response that says
+// nothing was changed covers only its own attempt, so an earlier unknown outcome takes precedence
+// unless lastErr is definitive.
+func errorAfterRetries(unknownErr, lastErr error) error {
+	if unknownErr == nil || isDefinitiveRejection(lastErr) {
 		return lastErr
 	}
 	if !HasCode(unknownErr, CodeOutcomeUnknown) {
@@ -70,9 +70,9 @@ func finalError(unknownErr, lastErr error) error {
 	return fmt.Errorf("%w; the last attempt: %v", unknownErr, lastErr)
 }
 
-// isDefinitive reports whether err is the cluster's decision on the change itself. Such a decision
-// covers all attempts, because they share an idempotency key.
-func isDefinitive(err error) bool {
+// isDefinitiveRejection reports whether err is the cluster's decision on the change itself. Such a
+// decision covers all attempts, because they share an idempotency key.
+func isDefinitiveRejection(err error) bool {
 	p, isProblem := errors.AsType[*Problem](err)
 	if !isProblem || p.Code == "" {
 		return false
@@ -96,7 +96,7 @@ func (e unsentError) Is(target error) bool { return target == ErrUnreachable }
 // shouldRetry reports whether r may be sent again after err, and how long the client should wait
 // first.
 func (r *request) shouldRetry(err error) (retry bool, wait time.Duration) {
-	if r.stream != nil {
+	if r.bodyStream != nil {
 		return false, 0
 	}
 	if errors.Is(err, ErrUnreachable) {

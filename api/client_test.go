@@ -26,8 +26,8 @@ func newTestClient(t *testing.T, nodes ...string) *Client {
 	return c
 }
 
-// startNode starts a fake node that serves handler, and returns its URL.
-func startNode(t *testing.T, handler http.HandlerFunc) string {
+// startFakeNode starts a fake node that serves handler, and returns its URL.
+func startFakeNode(t *testing.T, handler http.HandlerFunc) string {
 	t.Helper()
 	s := httptest.NewServer(handler)
 	t.Cleanup(s.Close)
@@ -69,7 +69,7 @@ func TestClientFailsOverToNextNode(t *testing.T) {
 	down := httptest.NewServer(nil)
 	down.Close()
 	requests := 0
-	up := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	up := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		requests++
 		fmt.Fprint(w, `{"id":"acme"}`)
 	})
@@ -79,8 +79,8 @@ func TestClientFailsOverToNextNode(t *testing.T) {
 			t.Fatalf("AddTenant() = %+v, %v, want tenant acme", tenant, err)
 		}
 	}
-	if requests != 2 || c.nodeIndex.Load() != 1 {
-		t.Errorf("got %d requests and node index %d, want 2 and 1", requests, c.nodeIndex.Load())
+	if requests != 2 || c.preferredNodeIndex.Load() != 1 {
+		t.Errorf("got %d requests and node index %d, want 2 and 1", requests, c.preferredNodeIndex.Load())
 	}
 }
 
@@ -98,7 +98,7 @@ func TestRetryReusesIdempotencyKey(t *testing.T) {
 		received = nil
 		return keys
 	}
-	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err != nil {
 			t.Error(err)
 		}
@@ -137,7 +137,7 @@ func TestRetryableErrorCodes(t *testing.T) {
 		CodeWritesStopped: false, CodeInvalid: false, CodeConflict: false, CodeUnauthorized: false, CodePropagationTimeout: false, CodePreconditionFailed: false,
 	} {
 		var requests atomic.Int32
-		node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+		node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			if requests.Add(1) == 1 {
 				writeProblem(w, http.StatusServiceUnavailable, code)
 				return
@@ -178,7 +178,7 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var requests atomic.Int32
-			node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+			node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 				if requests.Add(1) == 1 {
 					c.first(w)
 					return
@@ -226,7 +226,7 @@ func TestRetryTimeoutStopsRetries(t *testing.T) {
 		t.Errorf("Tenant() = %v, want ErrUnreachable", err)
 	}
 	requests := 0
-	busy := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	busy := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		requests++
 		w.Header().Set("Retry-After", "3600")
 		writeProblem(w, http.StatusTooManyRequests, CodeTooManyRequests)
@@ -246,7 +246,7 @@ func TestErrorResponsesBecomeProblems(t *testing.T) {
 		`{"status":"not ready","problems":["dns: it has not caught up"]}`: "dns: it has not caught up (418 I'm a teapot)",
 		``: "I'm a teapot (418 I'm a teapot)",
 	} {
-		node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+		node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(http.StatusTeapot)
 			fmt.Fprint(w, body)
 		})
@@ -259,7 +259,7 @@ func TestErrorResponsesBecomeProblems(t *testing.T) {
 func TestListFollowsCursors(t *testing.T) {
 	pages := map[string]string{"": `{"items":[{"id":"a"},{"id":"b"}],"next":"2"}`, "2": `{"items":[],"next":"3"}`, "3": `{"items":[{"id":"c"}]}`}
 	var cursors []string
-	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		cursor := r.URL.Query().Get("cursor")
 		cursors = append(cursors, cursor)
 		fmt.Fprint(w, pages[cursor])
@@ -295,7 +295,7 @@ func TestListFollowsCursors(t *testing.T) {
 // concurrent changes, and fields that an older client does not know.
 func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 	sent := ""
-	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
 			fmt.Fprint(w, `{"id":"bulk","spf":["a"],"click":{"a":["192.0.2.80"]},"labels":{"x":"y"}}`)
 			return
@@ -319,7 +319,7 @@ func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 
 func TestEventsResumeAfterReconnect(t *testing.T) {
 	var after []string
-	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/audit" {
 			fmt.Fprint(w, `{"last":6}`)
 			return
@@ -350,7 +350,7 @@ func TestEventsResumeAfterReconnect(t *testing.T) {
 // Reconnecting after a malformed event would deliver the same event forever.
 func TestMalformedEventEndsStream(t *testing.T) {
 	requests := 0
-	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		requests++
 		fmt.Fprint(w, "data: {\"seq\":\"seven\"}\n\n")
 	})
@@ -364,14 +364,14 @@ func TestMalformedEventEndsStream(t *testing.T) {
 }
 
 // A deadlineRecorder is a transport that records the timeout of each request.
-type deadlineRecorder struct{ got []time.Duration }
+type deadlineRecorder struct{ timeouts []time.Duration }
 
 func (d *deadlineRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 	remaining := time.Duration(0)
 	if deadline, ok := r.Context().Deadline(); ok {
 		remaining = time.Until(deadline).Round(time.Second)
 	}
-	d.got = append(d.got, remaining)
+	d.timeouts = append(d.timeouts, remaining)
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("{}")), Request: r}, nil
 }
 
@@ -389,14 +389,14 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 	if _, err := c.RestoreSnapshot(t.Context(), strings.NewReader("x"), false, false); err != nil {
 		t.Error(err)
 	}
-	if !slices.Equal(recorder.got, []time.Duration{readTimeout, 0, bulkTimeout}) {
-		t.Errorf("timeouts = %v, want %v", recorder.got, []time.Duration{readTimeout, 0, bulkTimeout})
+	if !slices.Equal(recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout}) {
+		t.Errorf("timeouts = %v, want %v", recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout})
 	}
 }
 
 func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	var requestURI string
-	c := newTestClient(t, startNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
+	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
 	if _, err := c.Preflight(t.Context(), "send.customer.example", ModeCNAME); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
 		t.Errorf("Preflight() = %v and requested %s, want /v1/preflight/send.customer.example?mode=cname", err, requestURI)
 	}
@@ -404,7 +404,7 @@ func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 
 // A connection can break in the middle of an event. The client must then reconnect and resume.
 func TestEventsResumeAfterPartialLine(t *testing.T) {
-	c := newTestClient(t, startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Get("after") == "0" {
 			fmt.Fprint(w, "data: {\"seq\":1}\n\ndata: {\"se")
 			return
@@ -430,7 +430,7 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 		"click":        func(p *PoolSpec) { p.TrackingHosts.A[0] = "192.0.2.81" },
 		"keep_pending": func(p *PoolSpec) { *p.KeepPending = true },
 	} {
-		c := newTestClient(t, startNode(t, func(w http.ResponseWriter, r *http.Request) {
+		c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPatch {
 				var body map[string]any
 				if err := json.NewDecoder(r.Body).Decode(&body); err != nil || len(body) != 2 || body[field] == nil {
@@ -446,7 +446,7 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 }
 
 func TestConfirmCallbacksAreOptional(t *testing.T) {
-	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/large.test") {
 			writeProblem(w, http.StatusConflict, CodeConfirmationRequired)
 			return

@@ -30,7 +30,7 @@ func (c *Client) RemoveWebhook(ctx context.Context, id string, options ...Option
 
 // TestWebhook sends a test message to a webhook and returns the result of the delivery attempt.
 func (c *Client) TestWebhook(ctx context.Context, id string) (WebhookAttempt, error) {
-	return doControl[WebhookAttempt](ctx, c, http.MethodPost, v1Path("webhooks", id, "test"), nil)
+	return doControlRequest[WebhookAttempt](ctx, c, http.MethodPost, v1Path("webhooks", id, "test"), nil)
 }
 
 // ReplayWebhook resumes delivery immediately, starting after the event with sequence number after.

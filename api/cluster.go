@@ -32,7 +32,7 @@ type Member struct {
 type Settings struct {
 	VerificationDisabled bool    `json:"verification_off" doc:"All records that customers must add count as found. Only authd dev switches verification off."`
 	Brand                string  `json:"brand,omitempty" maxLength:"20" example:"mailer" doc:"The platform's brand word. The names that customers add to their DNS begin with it. Empty: the first label of the first platform zone."`
-	FallbackDomain       string  `json:"rewrite_below,omitempty" maxLength:"253" example:"" doc:"A domain that you use for nothing else. Tenants send as names below it while their customers' domains cannot sign: see rewrite_from of the signing keys. It must be delegated and verified here. Empty: there is none."`
+	FromRewriteBase      string  `json:"rewrite_below,omitempty" maxLength:"253" example:"" doc:"A domain that you use for nothing else. Tenants send as names below it while their customers' domains cannot sign: see rewrite_from of the signing keys. It must be delegated and verified here. Empty: there is none."`
 	HiddenNodes          *bool   `json:"hidden_nodes,omitempty" doc:"Resolvers query only secondaries, and the nodes need no public addresses. Absent: no."`
 	DMARCReportHost      *string `json:"reports,omitempty" maxLength:"253" example:"reports.p-dns.test" doc:"The host to which receivers send DMARC reports, in a platform zone. Nodes with [reports] in their configuration receive its mail. Empty: there is none."`
 	ACMEDirectory        *string `json:"acme,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"The ACME directory of the CA that issues the nodes' public certificate, for setup.ZONE and api.ZONE. By setting it, you agree to the CA's terms. Empty: there is no such certificate."`
@@ -42,7 +42,7 @@ type Settings struct {
 type SettingsChange struct {
 	VerificationDisabled *bool   `json:"verification_off,omitempty"`
 	Brand                *string `json:"brand,omitempty" maxLength:"20"`
-	FallbackDomain       *string `json:"rewrite_below,omitempty" maxLength:"253"`
+	FromRewriteBase      *string `json:"rewrite_below,omitempty" maxLength:"253"`
 	HiddenNodes          *bool   `json:"hidden_nodes,omitempty"`
 	DMARCReportHost      *string `json:"reports,omitempty" maxLength:"253"`
 	ACMEDirectory        *string `json:"acme,omitempty" maxLength:"500"`

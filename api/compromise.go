@@ -9,9 +9,9 @@ const DiagnosisKeyCompromised = "key_compromised"
 // compromised if it was declared stolen, or if a former tenant of the domain may have it.
 type Compromise struct {
 	Diagnosis
-	Domain string           `json:"domain" example:"send.customer.example"`
-	ID     string           `json:"domain_id"`
-	Keys   []CompromisedKey `json:"keys" nullable:"false"`
+	Domain   string           `json:"domain" example:"send.customer.example"`
+	DomainID string           `json:"domain_id"`
+	Keys     []CompromisedKey `json:"keys" nullable:"false"`
 }
 
 // A CompromisedKey is one key of a [Compromise].

@@ -17,9 +17,9 @@ type EventType struct {
 	Data    any    // zero value of the type that Event.Data decodes into
 }
 
-// keyEventSuffix ends the message of every key event. It names the emergency or bulk rotation that
-// caused the event.
-const keyEventSuffix = "[$emergency, emergency][, rotation $rotation]"
+// keyEventMessageSuffix ends the message of every key event. It names the emergency or bulk
+// rotation that caused the event.
+const keyEventMessageSuffix = "[$emergency, emergency][, rotation $rotation]"
 
 // EventTypes returns the table of all event types. External programs depend on it, so a type is
 // never renamed and never changes its meaning. A new type needs an entry here and a call of Emit in
@@ -103,15 +103,15 @@ func EventTypes() []EventType {
 		{"domain.restored", "restored", "A leaving domain was restored.", DomainEvent{}},
 		{"domain.removed", "removed", "A domain ended. Only its ID is kept, so that nobody can use it again.", DomainEvent{}},
 
-		{"key.published", "key $selector published" + keyEventSuffix, "DNS answers with a new key. It does not sign yet.", KeyEvent{}},
-		{"key.confirmed", "every node answers with key $selector" + keyEventSuffix, "Every node answers with a standby key.", KeyEvent{}},
-		{"key.activated", "key $selector signs" + keyEventSuffix, "A key signs from now on.", KeyEvent{}},
-		{"key.retired", "key $selector no longer signs[, stays until $retired_until]" + keyEventSuffix, "A key stopped signing but stays in DNS, or its time in DNS was extended.", KeyEvent{}},
-		{"key.revoked", "key $selector revoked" + keyEventSuffix, "DNS answers with an empty key: what it signed fails from now on.", KeyEvent{}},
-		{"key.removed", "key $selector removed" + keyEventSuffix, "A revoked key's record is gone.", KeyEvent{}},
-		{"key.replacing", "[key $selector ]will be replaced" + keyEventSuffix, "A key is to be replaced as soon as the next one is ready.", KeyEvent{}},
-		{"key.kept", "key $selector stays" + keyEventSuffix, "A key that was to be replaced stays.", KeyEvent{}},
-		{"key.needs_record", "key $selector signs on, because the customer has to add a record for the next one[: $missing]" + keyEventSuffix, "The next key cannot sign before the customer adds a DNS record. This comes when a third of the key's time is left: a month, if keys rotate every 90 days. If an operator wants a new key now, it comes at once. The event names the key that signs until then.", KeyEvent{}},
+		{"key.published", "key $selector published" + keyEventMessageSuffix, "DNS answers with a new key. It does not sign yet.", KeyEvent{}},
+		{"key.confirmed", "every node answers with key $selector" + keyEventMessageSuffix, "Every node answers with a standby key.", KeyEvent{}},
+		{"key.activated", "key $selector signs" + keyEventMessageSuffix, "A key signs from now on.", KeyEvent{}},
+		{"key.retired", "key $selector no longer signs[, stays until $retired_until]" + keyEventMessageSuffix, "A key stopped signing but stays in DNS, or its time in DNS was extended.", KeyEvent{}},
+		{"key.revoked", "key $selector revoked" + keyEventMessageSuffix, "DNS answers with an empty key: what it signed fails from now on.", KeyEvent{}},
+		{"key.removed", "key $selector removed" + keyEventMessageSuffix, "A revoked key's record is gone.", KeyEvent{}},
+		{"key.replacing", "[key $selector ]will be replaced" + keyEventMessageSuffix, "A key is to be replaced as soon as the next one is ready.", KeyEvent{}},
+		{"key.kept", "key $selector stays" + keyEventMessageSuffix, "A key that was to be replaced stays.", KeyEvent{}},
+		{"key.needs_record", "key $selector signs on, because the customer has to add a record for the next one[: $missing]" + keyEventMessageSuffix, "The next key cannot sign before the customer adds a DNS record. This comes when a third of the key's time is left: a month, if keys rotate every 90 days. If an operator wants a new key now, it comes at once. The event names the key that signs until then.", KeyEvent{}},
 
 		{"rotation.started", "rotation $id started[$drill, drill][$emergency, emergency]", "A rotation of many domains began.", RotationEvent{}},
 		{"rotation.paused", "rotation $id paused", "A rotation was paused, or rests between two stages.", RotationEvent{}},

@@ -36,17 +36,17 @@ func (g Grant) DescribeHolder() string {
 	case GrantExternalKey:
 		parts = append(parts, "the holder of the private key, which authd does not have")
 	case GrantRecord:
-		return "anyone that the record authorizes: " + abbreviate(strings.Join(g.Values, " "))
+		return "anyone that the record authorizes: " + abbreviateRecordValue(strings.Join(g.Values, " "))
 	case GrantSPF:
-		return "the pool's senders: " + abbreviate(strings.Join(g.Values, " "))
+		return "the pool's senders: " + abbreviateRecordValue(strings.Join(g.Values, " "))
 	default:
 		if len(g.Tokens) == 0 {
 			parts = append(parts, "the platform's mail servers")
 		} else {
-			parts = append(parts, listTokens(g.Tokens, g.OmittedTokens))
+			parts = append(parts, summarizeTokenIDs(g.Tokens, g.OmittedTokens))
 		}
 		if len(g.FormerTokens) > 0 {
-			parts = append(parts, "formerly "+listTokens(g.FormerTokens, 0))
+			parts = append(parts, "formerly "+summarizeTokenIDs(g.FormerTokens, 0))
 		}
 	}
 	if g.Kind == GrantKey && g.Imported {
@@ -58,8 +58,9 @@ func (g Grant) DescribeHolder() string {
 	return strings.Join(parts, "; ")
 }
 
-// listTokens names the first few tokens, and counts the rest together with more unlisted ones.
-func listTokens(ids []string, more int) string {
+// summarizeTokenIDs names the first few tokens, and counts the rest together with more unlisted
+// ones.
+func summarizeTokenIDs(ids []string, more int) string {
 	const maxShown = 5
 	if len(ids) == 1 && more == 0 {
 		return "token " + ids[0]
@@ -73,8 +74,9 @@ func listTokens(ids []string, more int) string {
 	return text
 }
 
-// abbreviate shortens a record's value for a table. Values in presentation format are ASCII.
-func abbreviate(value string) string {
+// abbreviateRecordValue shortens a record's value for a table. Values in presentation format are
+// ASCII.
+func abbreviateRecordValue(value string) string {
 	const maxLen = 60
 	if len(value) > maxLen {
 		return value[:maxLen] + "…"

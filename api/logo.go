@@ -29,7 +29,7 @@ const (
 
 // Limits on a logo's dimensions, so that it fits in a page's header.
 const (
-	maxLogoPixels      = 1024 // width and height of a PNG
+	maxLogoSidePixels  = 1024 // width and height of a PNG
 	maxLogoAspectRatio = 8    // width divided by height
 )
 
@@ -77,8 +77,8 @@ func parsePNG(raw []byte) (Logo, error) {
 	if err != nil {
 		return Logo{}, fmt.Errorf("it is not a PNG: %w", err)
 	}
-	if max(size.Width, size.Height) > maxLogoPixels {
-		return Logo{}, fmt.Errorf("it has %d x %d pixels: want %d at most in each direction", size.Width, size.Height, maxLogoPixels)
+	if max(size.Width, size.Height) > maxLogoSidePixels {
+		return Logo{}, fmt.Errorf("it has %d x %d pixels: want %d at most in each direction", size.Width, size.Height, maxLogoSidePixels)
 	}
 	return Logo{Format: "PNG", Width: float64(size.Width), Height: float64(size.Height)}, nil
 }

@@ -109,7 +109,7 @@ func (c SecondaryConfig) validate() error {
 		names = append(names, c.Catalog)
 	}
 	for _, name := range names {
-		if !isPlainName(name) {
+		if !isConfigSafeName(name) {
 			return fmt.Errorf("%q is not a name", name)
 		}
 	}
@@ -208,14 +208,14 @@ func (c SecondaryConfig) writeBINDZones(line func(format string, args ...any), p
 			line("    notify no;")
 		} else {
 			line("    notify explicit;")
-			line("    also-notify { %s };", bindFollowers(c))
+			line("    also-notify { %s };", formatBINDAlsoNotify(c))
 		}
 		line("};")
 	}
 }
 
-// bindFollowers formats the other secondaries as the contents of a BIND also-notify list.
-func bindFollowers(c SecondaryConfig) string {
+// formatBINDAlsoNotify formats the other secondaries as the contents of a BIND also-notify list.
+func formatBINDAlsoNotify(c SecondaryConfig) string {
 	var list []string
 	for _, a := range c.Followers {
 		list = append(list, fmt.Sprintf("%s key %q;", a, c.Key))
@@ -300,9 +300,9 @@ func (c SecondaryConfig) renderPowerDNS() string {
 	return b.String()
 }
 
-// isPlainName reports whether name needs no escaping in any configuration format. Only its first
-// label may be a wildcard.
-func isPlainName(name string) bool {
+// isConfigSafeName reports whether name needs no escaping in any configuration format. Only its
+// first label may be a wildcard.
+func isConfigSafeName(name string) bool {
 	name = strings.TrimPrefix(name, "*.")
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'

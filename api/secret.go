@@ -11,15 +11,15 @@ import (
 type SecretString string
 
 // String returns a placeholder instead of the secret.
-func (SecretString) String() string { return redacted }
+func (SecretString) String() string { return redactedPlaceholder }
 
 // GoString returns a placeholder instead of the secret.
-func (SecretString) GoString() string { return redacted }
+func (SecretString) GoString() string { return redactedPlaceholder }
 
 // Format writes a placeholder instead of the secret, for every verb.
-func (SecretString) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redacted) }
+func (SecretString) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redactedPlaceholder) }
 
 // LogValue returns a placeholder instead of the secret.
-func (SecretString) LogValue() slog.Value { return slog.StringValue(redacted) }
+func (SecretString) LogValue() slog.Value { return slog.StringValue(redactedPlaceholder) }
 
-const redacted = "(private)"
+const redactedPlaceholder = "(private)"

@@ -23,7 +23,7 @@ type SigningDocument struct {
 	// Replaced is for connectors, which deliver keys to a mail vendor.
 	Replaced     []string `json:"replaced,omitempty" nullable:"false" doc:"Older keys of the domain that a planned rotation replaced, and whose signatures receivers still accept. Each is the first 16 characters of the base64url of the SHA-256 of its pubkey. If a vendor does not accept the present key, it may go on with one of these. A key that an emergency replaced is never here."`
 	CacheSeconds int64    `json:"hold_seconds,omitempty" example:"86400" doc:"If no node answers, sign with these keys for at most this long (signer_hold of the pool)."`
-	// RewriteFrom is the signing document for a name below [Settings.FallbackDomain].
+	// RewriteFrom is the signing document for a name below [Settings.FromRewriteBase].
 	RewriteFrom *SigningDocument `json:"rewrite_from,omitempty" doc:"Neither DKIM nor SPF would align for the From: domain. So send as this domain instead: write an address in it into From:, and sign with its keys. Only if the cluster's settings have rewrite_below, and if the request says which tenant is sending."`
 }
 

@@ -13,27 +13,27 @@ import (
 // An applier applies log entries to a state. Startup, the FSM and recovery all use it, so they get
 // the same result from the same log.
 type applier struct {
-	buildZoneIndex bool            // whether a restore must also build a zone index
-	pending        *pendingRestore // the restore in progress, or nil
+	restoreBuildsZoneIndex bool            // whether a restore must also build a zone index
+	pendingRestore         *pendingRestore // the restore in progress, or nil
 
 	batch   *state.Applier
-	changes state.Delta // since beginBatch or since the last restore
+	changes state.AnswersDelta // since beginBatch or since the last restore
 	// didRestore is set if a restore has replaced the state since beginBatch. In that case
 	// auditBeforeRestore holds the events of the old state, restoredState is the state from the
 	// backup, and zoneIndex is its zone index, or nil if buildZoneIndex is false.
 	didRestore         bool
 	auditBeforeRestore audit.Log
 	restoredState      state.State
-	zoneIndex          *zone.Index
+	restoredZoneIndex  *zone.Index
 }
 
 // beginBatch starts applying a batch of entries to st.
 func (a *applier) beginBatch(st state.State) {
 	a.batch = st.NewApplier()
-	a.changes = state.Delta{}
+	a.changes = state.AnswersDelta{}
 	a.didRestore = false
 	a.restoredState = state.State{}
-	a.zoneIndex = nil
+	a.restoredZoneIndex = nil
 }
 
 // endBatch ends the batch and returns the resulting state.
@@ -54,39 +54,39 @@ func (a *applier) currentState() state.State {
 // zoneIndexAfterRestore returns the zone index of st, which is the restored state with any later
 // entries applied.
 func (a *applier) zoneIndexAfterRestore(st state.State) *zone.Index {
-	if a.zoneIndex == nil {
-		return st.BuildIndex()
+	if a.restoredZoneIndex == nil {
+		return st.BuildDNSIndex()
 	}
-	e := a.zoneIndex.Edit()
-	st.Publish(e, a.restoredState, a.changes)
+	e := a.restoredZoneIndex.Edit()
+	st.PublishChangesToIndex(e, a.restoredState, a.changes)
 	e.Commit()
-	return a.zoneIndex
+	return a.restoredZoneIndex
 }
 
 // abortRestore discards the restore in progress, if any.
 func (a *applier) abortRestore() {
-	a.pending.abort()
-	a.pending = nil
+	a.pendingRestore.abort()
+	a.pendingRestore = nil
 }
 
 // applyEntry applies one log entry. An error means that this node is faulty. An invalid entry
 // instead yields a rejection in the response, which is the same on every node.
 func (a *applier) applyEntry(l *raft.Log, e entryContent) (response any, err error) {
-	if a.pending != nil && a.pending.term != l.Term {
+	if a.pendingRestore != nil && a.pendingRestore.term != l.Term {
 		a.abortRestore()
 	}
 	results := a.batch.Apply(l.Index, e.commands)
-	if e.step == nil {
+	if e.restoreStep == nil {
 		return applyResult{index: l.Index, results: results}, nil
 	}
-	rejection, err := a.applyRestoreStep(l, e.step)
-	return restoreStepResult{l.Index, rejection, a.pending}, err
+	rejection, err := a.applyRestoreStep(l, e.restoreStep)
+	return restoreStepResult{l.Index, rejection, a.pendingRestore}, err
 }
 
 // An entryContent is the decoded payload of a log entry.
 type entryContent struct {
-	commands []state.Entry
-	step     *restoreStep // nil unless the entry is part of a restore
+	commands    []state.Entry
+	restoreStep *restoreStep // nil unless the entry is part of a restore
 }
 
 // decodeEntry decodes the payload of a log entry. Raft's own entries have no payload and only
@@ -96,8 +96,8 @@ func decodeEntry(l *raft.Log) (c entryContent, err error) {
 	case l.Type != raft.LogCommand || len(l.Data) == 0:
 		return c, nil
 	case l.Data[0] == restoreEntryTag:
-		c.step = new(restoreStep)
-		*c.step, err = decodeRestoreStep(l.Data[1:])
+		c.restoreStep = new(restoreStep)
+		*c.restoreStep, err = decodeRestoreStep(l.Data[1:])
 	default:
 		c.commands, err = state.DecodeBatch(l.Data)
 	}

@@ -20,36 +20,36 @@ const (
 	// accessLogHeadInterval is the shortest interval between proposals of the key access log's
 	// head.
 	accessLogHeadInterval = time.Minute
-	// logPruneInterval is how often expired audit files are removed.
-	logPruneInterval = time.Hour
+	// auditPruneInterval is how often expired audit files are removed.
+	auditPruneInterval = time.Hour
 )
 
 // auditLogs maintains this node's audit log and key access log.
 type auditLogs struct {
-	audit     *auditlog.EventWriter
-	auditErr  atomic.Pointer[error] // why the last write of the audit log failed, or nil
-	keyAccess *auditlog.KeyAccessLog
+	eventWriter  *auditlog.EventWriter
+	auditErr     atomic.Pointer[error] // why the last write of the audit log failed, or nil
+	keyAccessLog *auditlog.KeyAccessLog
 
-	self, dir    string
-	retention    auditlog.Retention
-	replica      replica
-	nextChange   func() <-chan struct{} // returns a channel that the next change of the state closes
-	space        *diskMonitor
-	headInterval time.Duration // shortest interval between proposals of the key access log's head
-	nodeCtx      context.Context
-	now          func() time.Time
-	logger       *slog.Logger
+	nodeID, dir          string
+	retention            auditlog.Retention
+	replica              stateAccess
+	nextStateChange      func() <-chan struct{} // returns a channel that the next change of the state closes
+	diskMonitor          *diskMonitor
+	headProposalInterval time.Duration // shortest interval between proposals of the key access log's head
+	nodeCtx              context.Context
+	now                  func() time.Time
+	logger               *slog.Logger
 }
 
 // runAuditWriter copies new events from the state to the audit log until the node closes. A write
 // error is reported as an issue and does not stop the node.
 func (a *auditLogs) runAuditWriter() {
 	for {
-		changed := a.nextChange()
+		changed := a.nextStateChange()
 		// While disk space is low, the events wait in the state.
-		err := a.space.checkReserve()
+		err := a.diskMonitor.checkReserve()
 		if err == nil {
-			err = a.audit.WriteNew(a.replica.State())
+			err = a.eventWriter.WriteNewEvents(a.replica.State())
 		}
 		if err == nil {
 			a.auditErr.Store(nil)
@@ -71,7 +71,7 @@ func (a *auditLogs) runAuditWriter() {
 		throttle.Stop()
 		break
 	}
-	if err := errors.Join(a.audit.WriteNew(a.replica.State()), a.audit.Close()); err != nil {
+	if err := errors.Join(a.eventWriter.WriteNewEvents(a.replica.State()), a.eventWriter.Close()); err != nil {
 		a.logger.Error("closing the audit files", "error", err)
 	}
 }
@@ -100,35 +100,35 @@ func (a *auditLogs) runPruner() {
 			}
 		}
 		select {
-		case <-time.After(logPruneInterval):
+		case <-time.After(auditPruneInterval):
 		case <-a.nodeCtx.Done():
 			return
 		}
 	}
 }
 
-// runAccessLogReporter commits the head of the key access log to the cluster when it changes, at
-// most once per headInterval. The first access after an idle interval is proposed immediately, so
-// that an attacker cannot truncate the log unnoticed. Without a quorum, the proposal is retried
-// later.
-func (a *auditLogs) runAccessLogReporter() {
-	tick := time.NewTicker(a.headInterval)
+// runAccessLogHeadProposer commits the head of the key access log to the cluster when it changes,
+// at most once per headProposalInterval. The first access after an idle interval is proposed
+// immediately, so that an attacker cannot truncate the log unnoticed. Without a quorum, the
+// proposal is retried later.
+func (a *auditLogs) runAccessLogHeadProposer() {
+	tick := time.NewTicker(a.headProposalInterval)
 	defer tick.Stop()
-	appended := a.keyAccess.Appended() // nil for one interval after a proposal
+	appended := a.keyAccessLog.Appended() // nil for one interval after a proposal
 	for {
-		if err := a.keyAccess.Check(); err != nil {
+		if err := a.keyAccessLog.CheckAgainstCommittedHead(); err != nil {
 			a.logger.Error("opening the key access log", "error", err)
 		}
 		select {
 		case <-tick.C:
-			appended = a.keyAccess.Appended()
+			appended = a.keyAccessLog.Appended()
 		case <-appended:
 		case <-a.nodeCtx.Done():
 			return
 		}
 		if a.proposeAccessLogHead() {
 			appended = nil
-			tick.Reset(a.headInterval)
+			tick.Reset(a.headProposalInterval)
 		}
 	}
 }
@@ -136,14 +136,14 @@ func (a *auditLogs) runAccessLogReporter() {
 // proposeAccessLogHead proposes the head of the key access log if it is ahead of the committed one,
 // and reports whether it made a proposal.
 func (a *auditLogs) proposeAccessLogHead() bool {
-	seq, hash, repeats := a.keyAccess.Head()
-	committed, _ := a.replica.State().Nodes().KeyAccessHead(a.self)
-	if seq < committed.Seq || seq == committed.Seq && repeats <= committed.Repeats {
+	seq, hash, repeats := a.keyAccessLog.Head()
+	committed, _ := a.replica.State().Nodes().KeyAccessHead(a.nodeID)
+	if seq < committed.Seq || seq == committed.Seq && repeats <= committed.RepeatedFetches {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(a.nodeCtx, a.headInterval)
+	ctx, cancel := context.WithTimeout(a.nodeCtx, a.headProposalInterval)
 	defer cancel()
-	c := nodes.RecordKeyAccessHead{Node: a.self, Seq: seq, Head: hash, Repeats: max(repeats, committed.Repeats)}
+	c := nodes.RecordKeyAccessHead{Node: a.nodeID, Seq: seq, HeadHash: hash, RepeatedFetches: max(repeats, committed.RepeatedFetches)}
 	results, _, err := a.replica.Propose(ctx, Actor{ID: "journal"}, c)
 	switch {
 	case err != nil:

@@ -22,8 +22,8 @@ import (
 func TestAuditLogRecordsRestoreOnEveryNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	snapshot := saveBackup(t, c.leader())
-	addTenants(t, c.leader(), "gone", 5)
+	snapshot := saveBackup(t, c.waitForLeader())
+	addTenants(t, c.waitForLeader(), "gone", 5)
 	waitLogged := func(text string) {
 		t.Helper()
 		for id := range c.nodes {
@@ -80,7 +80,7 @@ func TestIdempotentRetryAppliesOnce(t *testing.T) {
 	}()
 	var original state.Result
 	eventually(t, "the write to be committed", func() (ok bool) {
-		original, ok = n.State().PreviousResult(actor.Idempotency)
+		original, ok = n.State().CachedIdempotentResult(actor.Idempotency)
 		return ok
 	})
 	cancel()
@@ -89,8 +89,8 @@ func TestIdempotentRetryAppliesOnce(t *testing.T) {
 	// The result is the same through every node.
 	for _, id := range []string{"node-2", "node-3", "node-1"} {
 		results, _ := proposeWithRetry(t, c.nodes[id], actor, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-		if results[0].OriginalIndex != original.OriginalIndex || !results[0].Changed {
-			t.Errorf("retry through %s = %+v, want the result of index %d", id, results[0], original.OriginalIndex)
+		if results[0].FirstAppliedIndex != original.FirstAppliedIndex || !results[0].Changed {
+			t.Errorf("retry through %s = %+v, want the result of index %d", id, results[0], original.FirstAppliedIndex)
 		}
 	}
 	if tenant, _ := n.State().Accounts().Tenant("acme"); tenant.Suspended {
@@ -113,7 +113,7 @@ func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 	}
 	wg.Wait()
 	numEvents := 0
-	for e := range c.leader().State().AuditLog().EventsAfter(0) {
+	for e := range c.waitForLeader().State().AuditLog().EventsAfter(0) {
 		if e.Type == "tenant.added" {
 			numEvents++
 		}
@@ -131,8 +131,8 @@ func TestFirstKeyAccessIsCommittedImmediately(t *testing.T) {
 		t.Fatalf("accessLogHeadInterval = %s, want at least 30s for the test to prove anything", c.tuning.accessLogHeadInterval)
 	}
 	c.startAll()
-	n := c.leader()
-	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
+	n := c.waitForLeader()
+	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", KeyID: 1}))
 	eventually(t, "the head of the key access log to be committed", func() bool {
 		h, ok := n.State().Nodes().KeyAccessHead("node-1")
 		return ok && h.Seq == 1
@@ -147,7 +147,7 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	for range 2 {
-		must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
+		must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", KeyID: 1}))
 	}
 	seq, hash, repeats := n.KeyAccessLog.Head()
 	if seq != 1 || repeats != 1 {
@@ -156,7 +156,7 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	c.start("node-2", "node-3")
 	eventually(t, "all nodes to know the head", func() bool {
 		for _, other := range c.nodes {
-			if h, ok := other.State().Nodes().KeyAccessHead("node-1"); !ok || h.Seq != seq || h.Head != hash || h.Repeats != repeats {
+			if h, ok := other.State().Nodes().KeyAccessHead("node-1"); !ok || h.Seq != seq || h.LastEntryHash != hash || h.RepeatedFetches != repeats {
 				return false
 			}
 		}
@@ -169,7 +169,7 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	eventually(t, "the deleted log to be reported", func() bool {
 		return strings.Contains(issueMessages(n), "the cluster knows of 1 entries")
 	})
-	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
+	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", KeyID: 1}))
 	eventually(t, "the key access log to continue", func() bool {
 		h, _ := c.nodes["node-2"].State().Nodes().KeyAccessHead("node-1")
 		return h.Seq == 2
@@ -188,8 +188,8 @@ func lastAuditSeq(t *testing.T, dir string) uint64 {
 			must(t, err)
 		}
 	}
-	if len(chain.Gaps) > 0 || chain.Count > 0 && chain.First != 1 {
-		t.Fatalf("audit log has %d events from %d with gaps %+v, want no gaps from 1", chain.Count, chain.First, chain.Gaps)
+	if len(chain.Gaps) > 0 || chain.NumEntries > 0 && chain.FirstSeq != 1 {
+		t.Fatalf("audit log has %d events from %d with gaps %+v, want no gaps from 1", chain.NumEntries, chain.FirstSeq, chain.Gaps)
 	}
 	seq, _ := chain.Head()
 	return seq

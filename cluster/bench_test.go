@@ -35,7 +35,7 @@ func BenchmarkVisibleOnAllThree(b *testing.B) {
 			c.tuning.leaderWaitTimeout = 20 * time.Second
 			c.tuning.noCommitNotices = !bc.notify
 			c.startAll()
-			leader := c.leader()
+			leader := c.waitForLeader()
 			addTenant(b, leader, "first")
 			var latencies []time.Duration
 			for i := 0; b.Loop(); i++ {
@@ -88,7 +88,7 @@ func BenchmarkGroupCommit(b *testing.B) {
 			c.tuning = defaultTuning()
 			c.tuning.leaderWaitTimeout = 20 * time.Second
 			c.startAll()
-			leader := c.leader()
+			leader := c.waitForLeader()
 			addTenant(b, leader, "first")
 			work := make(chan int)
 			done := make(chan struct{})

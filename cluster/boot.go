@@ -21,16 +21,16 @@ type bootState struct {
 	latestConfig raft.Configuration
 	// committedConfig is the last Raft configuration that is known to be committed.
 	committedConfig raft.Configuration
-	// isNew is set if the disk holds no Raft state at all.
-	isNew bool
-	// requiredIndex is the index that the state must reach before the node may answer DNS queries.
-	// It is 0 if the disk still has every entry that the node ever applied.
-	requiredIndex        uint64
+	// hasNoRaftState is set if the disk holds no Raft state at all.
+	hasNoRaftState bool
+	// minServingIndex is the index that the state must reach before the node may answer DNS
+	// queries. It is 0 if the disk still has every entry that the node ever applied.
+	minServingIndex      uint64
 	snapshotReadDuration time.Duration
-	// tailEntries and tailBytes are the size of the log after the snapshot, and replayDuration is
-	// how long applying it took.
-	tailEntries    int
-	tailBytes      int64
+	// logTailEntries and logTailBytes are the size of the log after the snapshot, and
+	// replayDuration is how long applying it took.
+	logTailEntries int
+	logTailBytes   int64
 	replayDuration time.Duration
 	// pendingRestore is the restore that is in progress at the end of the replayed log, if any.
 	// didRestore is set if the replay completed a restore.
@@ -39,20 +39,20 @@ type bootState struct {
 	auditBeforeRestore audit.Log // events of the state that the restore replaced
 }
 
-// replaceNodeRemedy tells the operator what to do about an unreadable data directory.
-const replaceNodeRemedy = "remove this node from the cluster, delete its data directory and add it again"
+// replaceNodeAdvice tells the operator what to do about an unreadable data directory.
+const replaceNodeAdvice = "remove this node from the cluster, delete its data directory and add it again"
 
-// A stateBuilder builds the state from the newest valid snapshot and from the node's own log up to
-// the applied index. It leaves the disk in a condition from which Raft can start: one snapshot, and
-// no gap between it and the log.
-type stateBuilder struct {
+// A bootStateBuilder builds the state from the newest valid snapshot and from the node's own log up
+// to the applied index. It leaves the disk in a condition from which Raft can start: one snapshot,
+// and no gap between it and the log.
+type bootStateBuilder struct {
 	disk   *disk.Store
 	dir    string
 	logger *slog.Logger
 	// forRecovery is set when an operator inspects what may be the last copy of the data. Raft will
 	// not start, so a log with a gap is kept.
 	forRecovery bool
-	id          string // this node's ID
+	nodeID      string // this node's ID
 	knownPeers  *knownPeers
 
 	snapshotIndex uint64 // index of the snapshot that was used, or 0
@@ -60,7 +60,7 @@ type stateBuilder struct {
 	lastIndex     uint64
 }
 
-func (b *stateBuilder) build() (bootState, error) {
+func (b *bootStateBuilder) build() (bootState, error) {
 	var s bootState
 	if err := b.dropSupersededLog(); err != nil {
 		return s, err
@@ -73,7 +73,7 @@ func (b *stateBuilder) build() (bootState, error) {
 	}
 	position := b.disk.Applied.Get()
 	start := time.Now()
-	st, meta, hasSnapshot, err := b.disk.LoadNewestSnapshot(position.Index)
+	st, meta, hasSnapshot, err := b.disk.LoadNewestSnapshot(position.AppliedIndex)
 	if err != nil {
 		return s, err
 	}
@@ -87,29 +87,29 @@ func (b *stateBuilder) build() (bootState, error) {
 	}
 	hasState, err := raft.HasExistingState(b.disk.Log, b.disk.Log, b.disk.Snapshots)
 	if err != nil {
-		return s, fmt.Errorf("reading log store: %w; %s", err, replaceNodeRemedy)
+		return s, fmt.Errorf("reading log store: %w; %s", err, replaceNodeAdvice)
 	}
-	s.isNew = !hasState && position.Index == 0
-	if b.lastIndex == 0 && !hasState && position.Index > 0 {
-		return s, fmt.Errorf("log is missing, but this node had applied index %d: a voter that lost its log must not vote; %s", position.Index, replaceNodeRemedy)
+	s.hasNoRaftState = !hasState && position.AppliedIndex == 0
+	if b.lastIndex == 0 && !hasState && position.AppliedIndex > 0 {
+		return s, fmt.Errorf("log is missing, but this node had applied index %d: a voter that lost its log must not vote; %s", position.AppliedIndex, replaceNodeAdvice)
 	}
 	if err := b.dropDamagedCoveredLog(); err != nil {
 		return s, err
 	}
-	contiguous, err := b.replayLog(&s, position.Index)
+	contiguous, err := b.replayLog(&s, position.AppliedIndex)
 	if err != nil {
 		return s, err
 	}
-	s.requiredIndex = b.catchUpIndex(s, hasSnapshot, position.Index)
+	s.minServingIndex = b.minServingIndex(s, hasSnapshot, position.AppliedIndex)
 	if b.forRecovery {
 		if !contiguous {
-			s.requiredIndex = max(s.requiredIndex, b.lastIndex)
+			s.minServingIndex = max(s.minServingIndex, b.lastIndex)
 		}
 		return s, nil
 	}
-	if !contiguous || max(b.snapshotIndex, b.lastIndex) < position.Index {
+	if !contiguous || max(b.snapshotIndex, b.lastIndex) < position.AppliedIndex {
 		if contiguous && b.couldElectItself(s.latestConfig) || !contiguous && hasSnapshot && b.couldElectItself(meta.Configuration) {
-			return s, fmt.Errorf("log entries are lost, and this node was once the only voter, so it could lead a second cluster. If another node leads: %s. Otherwise: authd node recover", replaceNodeRemedy)
+			return s, fmt.Errorf("log entries are lost, and this node was once the only voter, so it could lead a second cluster. If another node leads: %s. Otherwise: authd node recover", replaceNodeAdvice)
 		}
 		return s, b.abstainUntilCaughtUp(contiguous)
 	}
@@ -118,14 +118,14 @@ func (b *stateBuilder) build() (bootState, error) {
 
 // couldElectItself reports whether config makes this node the only voter although it has known
 // other nodes, which may have become voters since.
-func (b *stateBuilder) couldElectItself(config raft.Configuration) bool {
+func (b *bootStateBuilder) couldElectItself(config raft.Configuration) bool {
 	voters := slices.DeleteFunc(slices.Clone(config.Servers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
-	return len(voters) == 1 && string(voters[0].ID) == b.id && len(b.knownPeers.listExcept(b.id)) > 0
+	return len(voters) == 1 && string(voters[0].ID) == b.nodeID && len(b.knownPeers.listExcept(b.nodeID)) > 0
 }
 
 // dropDamagedCoveredLog deletes the log if its last entry is damaged and the snapshot covers all of
 // it. Raft reads the last entry when it starts, and would fail.
-func (b *stateBuilder) dropDamagedCoveredLog() error {
+func (b *bootStateBuilder) dropDamagedCoveredLog() error {
 	if b.lastIndex == 0 || b.lastIndex > b.snapshotIndex {
 		return nil
 	}
@@ -141,13 +141,13 @@ func (b *stateBuilder) dropDamagedCoveredLog() error {
 }
 
 // readLogBounds sets b.firstIndex and b.lastIndex from the log store.
-func (b *stateBuilder) readLogBounds() error {
+func (b *bootStateBuilder) readLogBounds() error {
 	var err error
 	if b.firstIndex, err = b.disk.Log.FirstIndex(); err == nil {
 		b.lastIndex, err = b.disk.Log.LastIndex()
 	}
 	if err != nil {
-		return fmt.Errorf("%w; %s", err, replaceNodeRemedy)
+		return fmt.Errorf("%w; %s", err, replaceNodeAdvice)
 	}
 	return nil
 }
@@ -155,8 +155,8 @@ func (b *stateBuilder) readLogBounds() error {
 // dropSupersededLog deletes a log that a snapshot from the leader replaced, in case the process
 // died before Raft could delete it. A log that Raft wrote afterwards begins after the snapshot's
 // index and is kept.
-func (b *stateBuilder) dropSupersededLog() error {
-	base := b.disk.Applied.Get().RestoreIndex
+func (b *bootStateBuilder) dropSupersededLog() error {
+	base := b.disk.Applied.Get().InstalledSnapshotIndex
 	if err := b.readLogBounds(); err != nil {
 		return err
 	}
@@ -183,7 +183,7 @@ const (
 // replayLog applies the log up to appliedIndex. From later entries it takes only configuration
 // changes. It stops at the first missing or damaged entry, and reports whether there was none. A
 // second goroutine reads and decodes the entries while this one applies them.
-func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous bool, err error) {
+func (b *bootStateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous bool, err error) {
 	start := time.Now()
 	batches := make(chan []replayEntry, 4)
 	done := make(chan struct{})
@@ -194,7 +194,7 @@ func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous 
 			a.abortRestore()
 		}
 		s.state = a.endBatch()
-		s.pendingRestore = a.pending
+		s.pendingRestore = a.pendingRestore
 		s.didRestore = a.didRestore
 		s.auditBeforeRestore = a.auditBeforeRestore
 		close(done)
@@ -220,8 +220,8 @@ func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous 
 			if e.err != nil {
 				return false, e.err
 			}
-			s.tailEntries++
-			s.tailBytes += int64(len(e.Data))
+			s.logTailEntries++
+			s.logTailBytes += int64(len(e.Data))
 			if e.Type == raft.LogConfiguration {
 				s.latestConfig = raft.DecodeConfiguration(e.Data)
 				if e.Index <= appliedIndex {
@@ -240,7 +240,7 @@ func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous 
 
 // readLog sends the entries after the snapshot to batches, and decodes those up to appliedIndex. It
 // stops after the first entry that it cannot read.
-func (b *stateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{}, appliedIndex uint64) {
+func (b *bootStateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{}, appliedIndex uint64) {
 	batch := make([]replayEntry, 0, maxReplayBatchEntries)
 	size := 0
 	for index := b.snapshotIndex + 1; index <= b.lastIndex; index++ {
@@ -249,7 +249,7 @@ func (b *stateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{
 		if err := b.disk.Log.GetLog(index, &e.Log); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
 			e.err = err
 		} else if err != nil {
-			e.err = fmt.Errorf("entry %d: %w; %s", index, err, replaceNodeRemedy)
+			e.err = fmt.Errorf("entry %d: %w; %s", index, err, replaceNodeAdvice)
 		} else if index <= appliedIndex {
 			e.entryContent, e.err = decodeEntry(&e.Log)
 		}
@@ -274,8 +274,8 @@ func (b *stateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{
 // node neither votes nor starts an election until it has them again. If the log has a gap, it is
 // deleted, because Raft cannot start with it and keeping only its first part would bring back an
 // old configuration.
-func (b *stateBuilder) abstainUntilCaughtUp(contiguous bool) error {
-	abstainUntil := max(b.disk.Applied.Get().CatchUpIndex, b.disk.Applied.Get().Index, b.lastIndex)
+func (b *bootStateBuilder) abstainUntilCaughtUp(contiguous bool) error {
+	abstainUntil := max(b.disk.Applied.Get().CatchUpIndex, b.disk.Applied.Get().AppliedIndex, b.lastIndex)
 	b.logger.Error("log entries are lost; abstaining from elections until caught up", "until", abstainUntil)
 	if err := b.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex = abstainUntil }); err != nil {
 		return err
@@ -287,9 +287,9 @@ func (b *stateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 	return b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex)
 }
 
-// catchUpIndex returns the index that the state must reach before the node may answer DNS queries,
-// or 0 if it has reached it.
-func (b *stateBuilder) catchUpIndex(s bootState, hasSnapshot bool, applied uint64) uint64 {
+// minServingIndex returns the index that the state must reach before the node may answer DNS
+// queries, or 0 if it has reached it.
+func (b *bootStateBuilder) minServingIndex(s bootState, hasSnapshot bool, applied uint64) uint64 {
 	if applied == 0 && (hasSnapshot || b.lastIndex > 0) {
 		// The applied index was lost, so the node may have served any entry in the log.
 		applied = max(b.lastIndex, b.snapshotIndex)

@@ -20,7 +20,7 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clock := c.useSharedClock()
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	ids := c.addConfirmedDomains(leader, 6)
 	c.waitAllApplied(leader.State().Index())
 	node1 := c.nodes["node-1"]
@@ -31,7 +31,7 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 		node3.KeyUsage.RecordDelivery(id, 1, signerWithToken(fmt.Sprintf("stays-%d", i%2)))
 	}
 	node2.KeyUsage.RecordDelivery(ids[5], 1, signerWithToken("not-in-it"))
-	clock.add(time.Minute)
+	clock.advance(time.Minute)
 	scope := slices.Clone(ids[:5])
 	slices.SortFunc(scope, func(a, b state.ID) int { return strings.Compare(string(a[:]), string(b[:])) })
 	id := startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{Domains: scope}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 5})
@@ -55,7 +55,7 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 	node1.KeyUsage.RecordDelivery(ids[2], 2, signerWithToken("stays-0"))
 	node2.KeyUsage.RecordDelivery(ids[4], 2, signerWithToken("stays-0"))
 	wantOnOldKeys(node3, "stays-1")
-	clock.add(24 * time.Hour) // signer_hold has expired
+	clock.advance(24 * time.Hour) // signer_hold has expired
 	wantOnOldKeys(node1, "")
 
 	c.kill("node-3")

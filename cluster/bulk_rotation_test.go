@@ -19,9 +19,9 @@ func (c *testCluster) addConfirmedDomains(leader *Node, n int) []state.ID {
 		ids = append(ids, addDomain(c.t, leader, fmt.Sprintf("c%d.customer.test.", i)))
 	}
 	for _, id := range ids {
-		c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
+		c.waitForKeyRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
 			k, ok := r.StandbyKey(keys.RSA2048)
-			return ok && k.ConfirmedAt > 0
+			return ok && k.ServedByAllAt > 0
 		})
 	}
 	return ids
@@ -48,22 +48,22 @@ func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
 func TestBulkRotationSurvivesLeaderCrash(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	ids := c.addConfirmedDomains(leader, 12)
 	id := startRotation(t, leader, state.RotationSpec{
 		Scope: state.RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevoke,
-		CanaryStages: []uint8{25, 100}, Total: 12,
+		CanaryStagePercents: []uint8{25, 100}, Total: 12,
 	})
 	eventually(t, "the first stage", func() bool { return rotationByID(leader, id).State == state.RotationPaused })
-	if r := rotationByID(leader, id); r.Switched != 3 || r.Started != 3 {
+	if r := rotationByID(leader, id); r.Switched != 3 || r.NumDomainsStarted != 3 {
 		t.Fatalf("rotation after the first stage = %+v, want 3 started and switched", r)
 	}
 	c.waitAllApplied(leader.State().Index())
 	c.kill(leader.config.ID)
-	next := c.leader()
-	mustCommit(t, next, state.ControlRotation{ID: id, Verb: state.VerbResume})
+	next := c.waitForLeader()
+	mustCommit(t, next, state.ControlRotation{ID: id, Verb: state.RotationVerbResume})
 	eventually(t, "the rotation to finish", func() bool { return rotationByID(next, id).State == state.RotationDone })
-	if r := rotationByID(next, id); r.Switched != 12 || r.Started != 12 {
+	if r := rotationByID(next, id); r.Switched != 12 || r.NumDomainsStarted != 12 {
 		t.Fatalf("finished rotation = %+v, want 12 started and switched", r)
 	}
 	for _, id := range ids {
@@ -74,7 +74,7 @@ func TestBulkRotationSurvivesLeaderCrash(t *testing.T) {
 	}
 	// The dead node blocks confirmation of the new standby keys, but not their publication.
 	c.start(leader.config.ID)
-	eventually(t, "a new standby key for every domain", func() bool { return rotationByID(next, id).Refilled == 12 })
+	eventually(t, "a new standby key for every domain", func() bool { return rotationByID(next, id).NumWithNewStandby == 12 })
 	c.waitAllApplied(next.State().Index())
 	for _, n := range c.nodes {
 		wantZoneIndexConsistent(t, n)
@@ -86,11 +86,11 @@ func TestEmergencyBulkRotationIgnoresClockSkew(t *testing.T) {
 	c := newTestCluster(t, 1)
 	clock := c.useSharedClock()
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	c.addConfirmedDomains(n, 2)
-	clock.add(-time.Hour)
+	clock.advance(-time.Hour)
 	n.fsm.notifyChanged()
-	eventually(t, "the clock to be distrusted", func() bool { return !n.clock.canSchedule(n.State().Time()) })
+	eventually(t, "the clock to be distrusted", func() bool { return !n.clock.isTrustedForScheduling(n.State().Time()) })
 	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: 2}
 	planned := startRotation(t, n, spec)
 	spec.Emergency = true
@@ -100,7 +100,7 @@ func TestEmergencyBulkRotationIgnoresClockSkew(t *testing.T) {
 	if r := rotationByID(n, emergency); r.Switched != 2 {
 		t.Errorf("emergency rotation = %+v, want 2 switched", r)
 	}
-	if r := rotationByID(n, planned); r.Started != 0 {
+	if r := rotationByID(n, planned); r.NumDomainsStarted != 0 {
 		t.Errorf("planned rotation with a wrong clock = %+v, want none started", r)
 	}
 }

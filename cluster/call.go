@@ -9,29 +9,29 @@ import (
 // These are the RPCs between nodes, apart from Raft's own. Different releases exchange the values,
 // so never renumber them.
 const (
-	rpcPropose          peer.Kind = 1
-	rpcStatus           peer.Kind = 2
-	rpcConfirmApplied   peer.Kind = 3
-	rpcChangeMembership peer.Kind = 4
-	rpcDialBack         peer.Kind = 5
-	rpcCheckReachable   peer.Kind = 6
-	rpcReadIndex        peer.Kind = 7
-	rpcChecksum         peer.Kind = 60
-	rpcKeyUsage         peer.Kind = 30
-	rpcLeaderJobs       peer.Kind = 31
-	rpcHelper           peer.Kind = 33
+	rpcPropose          peer.CallKind = 1
+	rpcStatus           peer.CallKind = 2
+	rpcConfirmApplied   peer.CallKind = 3
+	rpcChangeMembership peer.CallKind = 4
+	rpcDialBack         peer.CallKind = 5
+	rpcCheckReachable   peer.CallKind = 6
+	rpcReadIndex        peer.CallKind = 7
+	rpcChecksum         peer.CallKind = 60
+	rpcKeyUsage         peer.CallKind = 30
+	rpcCallLeaderJobs   peer.CallKind = 31
+	rpcHelpLeader       peer.CallKind = 33
 )
 
 // Error codes identify an error's class in an RPC response. Different releases exchange the values,
 // so never renumber them.
 const (
-	codeNotCommitted   uint8 = 1
-	codeOutcomeUnknown uint8 = 2
-	codeNoLeader       uint8 = 3 // the called node is not the leader
-	codeFailed         uint8 = 4
-	codeWritesStopped  uint8 = 60 // the leader accepts no writes
-	codeBusy           uint8 = 61 // the leader has too many pending writes
-	codeStorageVersion uint8 = 62 // older nodes could not read the command
+	codeNotCommitted         uint8 = 1
+	codeOutcomeUnknown       uint8 = 2
+	codeNoLeader             uint8 = 3 // the called node is not the leader
+	codeFailed               uint8 = 4
+	codeWritesStopped        uint8 = 60 // the leader accepts no writes
+	codeBusy                 uint8 = 61 // the leader has too many pending writes
+	codeStorageVersionTooLow uint8 = 62 // older nodes could not read the command
 )
 
 func errorToCode(err error) uint8 {
@@ -42,8 +42,8 @@ func errorToCode(err error) uint8 {
 		return codeWritesStopped
 	case errors.Is(err, ErrBusy):
 		return codeBusy
-	case errors.Is(err, ErrStorageVersion):
-		return codeStorageVersion
+	case errors.Is(err, ErrStorageVersionTooLow):
+		return codeStorageVersionTooLow
 	case errors.Is(err, ErrNoLeader):
 		return codeNoLeader
 	case errors.Is(err, ErrNotCommitted):
@@ -66,8 +66,8 @@ func codeToError(code uint8, text string) error {
 		return &remoteError{ErrWritesStopped, text}
 	case codeBusy:
 		return &remoteError{ErrBusy, text}
-	case codeStorageVersion:
-		return &remoteError{ErrStorageVersion, text}
+	case codeStorageVersionTooLow:
+		return &remoteError{ErrStorageVersionTooLow, text}
 	default:
 		// A code from a later release does not reveal the outcome.
 		return classifiedError{ErrOutcomeUnknown, errors.New(text)}
@@ -75,23 +75,23 @@ func codeToError(code uint8, text string) error {
 }
 
 // A classifiedError combines a sentinel error, such as [ErrNotCommitted], with an optional cause.
-type classifiedError struct{ kind, cause error }
+type classifiedError struct{ sentinel, cause error }
 
 func (e classifiedError) Error() string {
 	if e.cause == nil {
-		return e.kind.Error()
+		return e.sentinel.Error()
 	}
-	return e.kind.Error() + ": " + e.cause.Error()
+	return e.sentinel.Error() + ": " + e.cause.Error()
 }
 
-func (e classifiedError) Unwrap() []error { return []error{e.kind, e.cause} }
+func (e classifiedError) Unwrap() []error { return []error{e.sentinel, e.cause} }
 
 // A remoteError is an error from another node whose text already includes that of the sentinel
 // kind.
 type remoteError struct {
-	kind error
-	text string
+	sentinel error
+	text     string
 }
 
 func (e *remoteError) Error() string { return e.text }
-func (e *remoteError) Unwrap() error { return e.kind }
+func (e *remoteError) Unwrap() error { return e.sentinel }

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A peerCatchUp lets replication to a peer resume as soon as the peer is reachable again.
+// A unreachablePeers lets replication to a peer resume as soon as the peer is reachable again.
 //
 // hashicorp/raft backs off after each failed attempt, for up to ten seconds. A restarted node would
 // wait that long before it could open its DNS listeners. The transport therefore blocks Raft's next
@@ -16,48 +16,48 @@ import (
 // requests this node's status.
 //
 // Snapshots are not blocked, because a blocked snapshot would stay open and keep its disk space.
-type peerCatchUp struct {
+type unreachablePeers struct {
 	// mu guards unreachable, which has a channel for each unreachable peer. The channel is closed
 	// when the peer becomes reachable.
-	mu          sync.Mutex
-	unreachable map[raft.ServerID]chan struct{}
+	mu         sync.Mutex
+	wakeByPeer map[raft.ServerID]chan struct{}
 }
 
 var errPeerUnreachable = errors.New("replication ended while the peer was unreachable")
 
 // recordResult marks a peer as reachable or unreachable according to the error of an RPC.
-func (c *peerCatchUp) recordResult(id raft.ServerID, err error) {
+func (c *unreachablePeers) recordResult(id raft.ServerID, err error) {
 	if err == nil {
 		c.markReachable(id)
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.unreachable[id] == nil {
-		c.unreachable[id] = make(chan struct{})
+	if c.wakeByPeer[id] == nil {
+		c.wakeByPeer[id] = make(chan struct{})
 	}
 }
 
 // markReachable releases the RPCs that wait for the peer.
-func (c *peerCatchUp) markReachable(id raft.ServerID) {
+func (c *unreachablePeers) markReachable(id raft.ServerID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if ch := c.unreachable[id]; ch != nil {
+	if ch := c.wakeByPeer[id]; ch != nil {
 		close(ch)
-		delete(c.unreachable, id)
+		delete(c.wakeByPeer, id)
 	}
 }
 
 // waitUntilReachable blocks while a peer is unreachable. It returns an error if this node stops
 // replicating to the peer, or is fenced or closed.
-func (t *transport) waitUntilReachable(id raft.ServerID, target raft.ServerAddress) error {
-	t.catchUp.mu.Lock()
-	reachable := t.catchUp.unreachable[id]
-	t.catchUp.mu.Unlock()
+func (t *raftTransport) waitUntilReachable(id raft.ServerID, target raft.ServerAddress) error {
+	t.unreachablePeers.mu.Lock()
+	reachable := t.unreachablePeers.wakeByPeer[id]
+	t.unreachablePeers.mu.Unlock()
 	if reachable == nil {
 		return nil
 	}
-	tick := time.NewTicker(t.pollInterval)
+	tick := time.NewTicker(t.reachabilityPollInterval)
 	defer tick.Stop()
 	for {
 		select {

@@ -99,7 +99,7 @@ func SealCA(keks keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa
 	if err != nil {
 		return nodes.CA{}, fmt.Errorf("sealing CA key: %w", err)
 	}
-	sealed, err := keks.SealWithVersion(rand.Reader, version, keyring.CABinding(), keyDER)
+	sealed, err := keks.SealWithVersion(rand.Reader, version, keyring.CASealBinding(), keyDER)
 	clear(keyDER)
 	if err != nil {
 		return nodes.CA{}, fmt.Errorf("sealing CA key: %w", err)
@@ -119,7 +119,7 @@ func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.Private
 	if err != nil {
 		return nil, nil, fmt.Errorf("parsing CA certificate: %w", err)
 	}
-	keyDER, err := keks.Open(keyring.CABinding(), a.SealedKey)
+	keyDER, err := keks.Open(keyring.CASealBinding(), a.SealedKey)
 	if err != nil {
 		return nil, nil, fmt.Errorf("unsealing CA key: %w", err)
 	}

@@ -18,15 +18,15 @@ import (
 
 // Certificates issues node certificates and renews this node's own. It is safe for concurrent use.
 type Certificates struct {
-	self          string
-	identity      *Identity // nil if this node does not renew its certificate
-	keks          keys.KEKStore
-	keyring       *keyring.Keyring
-	replica       replica
-	checkInterval time.Duration
-	nodeCtx       context.Context // canceled when the node closes
-	now           func() time.Time
-	logger        *slog.Logger
+	nodeID               string
+	identity             *Identity // nil if this node does not renew its certificate
+	keks                 keys.KEKStore
+	keyring              *keyring.Keyring
+	replica              stateAccess
+	renewalCheckInterval time.Duration
+	nodeCtx              context.Context // canceled when the node closes
+	now                  func() time.Time
+	logger               *slog.Logger
 }
 
 // caCertificate returns the cluster's CA certificate in DER. A joining node recognizes it by its
@@ -75,7 +75,7 @@ func (c *Certificates) SetCA(ctx context.Context, actor Actor, certPEM, keyPEM [
 	if c.identity != nil && !isSignedByRoots(pair.Leaf, c.identity.Roots()) {
 		return errors.New("setting the CA: this node does not trust it: add its certificate to link.ca_file on every node first")
 	}
-	version, err := c.keyring.KEKVersion()
+	version, err := c.keyring.SealingKEKVersion()
 	if err != nil {
 		return fmt.Errorf("setting the CA: %w", err)
 	}
@@ -141,7 +141,7 @@ func renewalTime(leaf *x509.Certificate) time.Time {
 // holds the KEK, so involving the leader would add no security, and a partitioned node can still
 // renew.
 func (c *Certificates) runRenewal() {
-	tick := time.NewTicker(c.checkInterval)
+	tick := time.NewTicker(c.renewalCheckInterval)
 	defer tick.Stop()
 	lastLogged := ""
 	for {
@@ -187,7 +187,7 @@ func (c *Certificates) renewIfDue() error {
 	if err != nil {
 		return err
 	}
-	chain, err := c.issueChain(key.Public(), c.self, certificateHosts(leaf))
+	chain, err := c.issueChain(key.Public(), c.nodeID, certificateHosts(leaf))
 	if err != nil {
 		return err
 	}

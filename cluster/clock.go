@@ -15,15 +15,16 @@ const (
 	// it may be behind cluster time, before the leader stops relying on it.
 	maxClockJump = 5 * time.Second
 	// maxClockSkew is the largest difference at which two nodes' clocks count as agreeing. Two
-	// consecutive leaders can thus differ by up to [keys.ClockMargin].
-	maxClockSkew = keys.ClockMargin / 2 * time.Second
+	// consecutive leaders can thus differ by up to [keys.ClockSkewMargin].
+	maxClockSkew = keys.ClockSkewMargin / 2 * time.Second
 	// clockCheckInterval is how often the leader compares its clock with those of the other voters.
-	// While they disagree, it retries after minClockBackoff, doubling up to maxClockBackoff.
-	clockCheckInterval = time.Minute
-	minClockBackoff    = time.Second
-	maxClockBackoff    = 10 * time.Second
-	// followerRecheckDelay delays a requested clock check on a node that is not the leader.
-	followerRecheckDelay = 100 * time.Millisecond
+	// While they disagree, it retries after minClockCheckBackoff, doubling up to
+	// maxClockCheckBackoff.
+	clockCheckInterval   = time.Minute
+	minClockCheckBackoff = time.Second
+	maxClockCheckBackoff = 10 * time.Second
+	// followerClockCheckDelay delays a requested clock check on a node that is not the leader.
+	followerClockCheckDelay = 100 * time.Millisecond
 )
 
 // A leaderClock supplies cluster time, the timestamp in log entries. The leader advances cluster
@@ -32,23 +33,23 @@ const (
 // Without agreement, cluster time stands still and planned steps wait, but all other writes
 // continue.
 type leaderClock struct {
-	node    *Node
-	recheck chan struct{} // wakes run
+	node           *Node
+	checkRequested chan struct{} // wakes run
 	// jumpBetween returns how far the wall clock jumped between two readings. Tests replace it.
 	jumpBetween func(from, to time.Time) time.Duration
 
 	// mu guards the fields below.
-	mu                sync.Mutex
-	trusted           bool // a majority of the voters agrees with this clock
-	compared          bool // checked since the election or the last jump
-	numJumps          int  // a jump invalidates a check that is in progress
-	lastReading       time.Time
-	unreachableVoters string // set only if they could have completed a majority
-	lastErr           error  // the problem that canSchedule last found
+	mu                 sync.Mutex
+	trusted            bool // a majority of the voters agrees with this clock
+	comparedWithVoters bool // checked since the election or the last jump
+	numJumps           int  // a jump invalidates a check that is in progress
+	lastReading        time.Time
+	unreachableVoters  string // set only if they could have completed a majority
+	lastErr            error  // the problem that isTrustedForScheduling last found
 }
 
 func newLeaderClock(n *Node) *leaderClock {
-	return &leaderClock{node: n, recheck: make(chan struct{}, 1), jumpBetween: wallClockJump}
+	return &leaderClock{node: n, checkRequested: make(chan struct{}, 1), jumpBetween: wallClockJump}
 }
 
 // wallClockJump returns the elapsed wall-clock time minus the elapsed monotonic time. It returns 0
@@ -62,7 +63,7 @@ func wallClockJump(from, to time.Time) time.Duration {
 func (c *leaderClock) readClock() time.Time {
 	now := c.node.config.Now()
 	if !c.lastReading.IsZero() && c.jumpBetween(c.lastReading, now).Abs() > maxClockJump {
-		c.trusted, c.compared = false, false
+		c.trusted, c.comparedWithVoters = false, false
 		c.numJumps++
 		c.requestCheck()
 	}
@@ -73,7 +74,7 @@ func (c *leaderClock) readClock() time.Time {
 // requestCheck asks run to compare the clocks soon.
 func (c *leaderClock) requestCheck() {
 	select {
-	case c.recheck <- struct{}{}:
+	case c.checkRequested <- struct{}{}:
 	default:
 	}
 }
@@ -86,7 +87,7 @@ func (c *leaderClock) proposalTime() int64 {
 	defer c.mu.Unlock()
 	now := c.readClock().Unix()
 	if clusterTime > 0 && now > clusterTime && !c.trusted {
-		if !c.compared {
+		if !c.comparedWithVoters {
 			c.requestCheck()
 		}
 		return clusterTime
@@ -94,9 +95,9 @@ func (c *leaderClock) proposalTime() int64 {
 	return max(now, 0)
 }
 
-// canSchedule reports whether this node's clock may decide which steps are due, given the current
-// cluster time in Unix seconds. It also updates the problem that the node reports.
-func (c *leaderClock) canSchedule(clusterTime int64) bool {
+// isTrustedForScheduling reports whether this node's clock may decide which steps are due, given
+// the current cluster time in Unix seconds. It also updates the problem that the node reports.
+func (c *leaderClock) isTrustedForScheduling(clusterTime int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.readClock().Unix()
@@ -106,7 +107,7 @@ func (c *leaderClock) canSchedule(clusterTime int64) bool {
 	case clusterTime == 0:
 	case offset < -maxClockJump:
 		err = fmt.Errorf("clock is %s behind the cluster's time: correct it; until then no key is rotated", -offset)
-	case !c.trusted && !c.compared:
+	case !c.trusted && !c.comparedWithVoters:
 		c.requestCheck()
 		return false
 	case !c.trusted && c.unreachableVoters != "":
@@ -124,34 +125,34 @@ func (c *leaderClock) canSchedule(clusterTime int64) bool {
 // run periodically compares the leader's clock with those of the other voters. It calls onChange
 // when the clock becomes trusted or untrusted.
 func (c *leaderClock) run(onChange func()) {
-	backoff := minClockBackoff
+	backoff := minClockCheckBackoff
 	for {
 		delay := c.node.tuning.clockCheckInterval
 		if c.node.isLeader() {
 			agrees, changed := c.updateTrust()
 			if !agrees {
 				delay = backoff
-				backoff = min(2*backoff, maxClockBackoff)
+				backoff = min(2*backoff, maxClockCheckBackoff)
 			} else {
-				backoff = minClockBackoff
+				backoff = minClockCheckBackoff
 			}
 			if changed {
 				onChange()
 			}
 		} else {
-			backoff = minClockBackoff
+			backoff = minClockCheckBackoff
 			c.mu.Lock()
-			c.trusted, c.compared = false, false
+			c.trusted, c.comparedWithVoters = false, false
 			c.lastErr = nil // only the leader's jobs would update it
 			c.mu.Unlock()
 		}
 		select {
 		case <-time.After(delay):
-		case <-c.recheck:
+		case <-c.checkRequested:
 			if !c.node.isLeader() {
 				select {
 				// The check is not urgent on a follower.
-				case <-time.After(followerRecheckDelay):
+				case <-time.After(followerClockCheckDelay):
 				case <-c.node.ctx.Done():
 				}
 			}
@@ -177,8 +178,8 @@ func (c *leaderClock) updateTrust() (agrees, changed bool) {
 	if c.numJumps != numJumps {
 		return false, true
 	}
-	changed = c.trusted != agrees || !c.compared
-	c.trusted, c.compared = agrees, true
+	changed = c.trusted != agrees || !c.comparedWithVoters
+	c.trusted, c.comparedWithVoters = agrees, true
 	return agrees, changed
 }
 
@@ -194,11 +195,11 @@ func (c *leaderClock) majorityAgrees() bool {
 	c.mu.Lock()
 	now := c.readClock()
 	if c.trusted {
-		req.Now = now.Unix()
+		req.TrustedLeaderTime = now.Unix()
 	}
 	c.mu.Unlock()
-	if req.Now != 0 {
-		c.node.KeyUsage.CorrectFutureTimes(req.Now)
+	if req.TrustedLeaderTime != 0 {
+		c.node.KeyUsage.CorrectFutureTimes(req.TrustedLeaderTime)
 	}
 	replies := c.node.Members.pollStatusWith(c.node.ctx, c.node.Members.listOthers(), req)
 	voters, numAgreeing := 0, 0

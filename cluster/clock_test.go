@@ -7,9 +7,9 @@ import (
 
 func TestFormerLeaderDropsClockIssue(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		follower := sim.nodes[sim.idsExcept(sim.waitLeader().config.ID)[0]]
+		follower := sim.nodes[sim.memberIDsExcept(sim.waitLeader().config.ID)[0]]
 		// Record the problem as the leader's jobs would have done during an earlier term.
-		follower.clock.canSchedule(time.Now().Add(time.Hour).Unix())
+		follower.clock.isTrustedForScheduling(time.Now().Add(time.Hour).Unix())
 		if issuesWithCode(follower, "clock") == "" {
 			t.Fatal("node whose clock is an hour behind has no clock issue, want one")
 		}

@@ -9,12 +9,12 @@ import (
 func TestThreeNodesAgreeOnEveryWrite(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	addDomain(t, c.follower(), "send.customer.test.")
 	index := addTenant(t, leader, "beta")
 	c.wantConverged(index, "acme", "beta")
-	must(t, leader.Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
+	must(t, leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 	for _, s := range c.follower().Members.Status(timeoutContext(t, testTimeout)) {
 		if !s.Healthy || s.AppliedIndex < index || !s.Voter {
 			t.Errorf("status = %+v, want a healthy voter at index %d or later", s, index)
@@ -25,11 +25,11 @@ func TestThreeNodesAgreeOnEveryWrite(t *testing.T) {
 func TestWritesContinueAfterLeaderCrash(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	first := c.leader()
+	first := c.waitForLeader()
 	addTenant(t, first, "before")
 	id := first.config.ID
 	c.kill(id)
-	second := c.leader()
+	second := c.waitForLeader()
 	addTenant(t, second, "between")
 	c.start(id)
 	index := addTenant(t, c.nodes[id], "through-the-one-that-came-back")
@@ -42,8 +42,8 @@ func TestWritesContinueAfterLeaderCrash(t *testing.T) {
 func TestFullRestartKeepsAllWrites(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	seedPlatform(t, c.leader())
-	addDomain(t, c.leader(), "send.customer.test.")
+	seedPlatform(t, c.waitForLeader())
+	addDomain(t, c.waitForLeader(), "send.customer.test.")
 	c.stopAll()
 	c.startAll()
 	index := addTenant(t, c.follower(), "later")
@@ -57,22 +57,22 @@ func TestFullRestartKeepsAllWrites(t *testing.T) {
 func TestNodeWithoutQuorumServesPropagatedWrites(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	seedPlatform(t, c.leader())
-	addDomain(t, c.leader(), "send.customer.test.")
+	seedPlatform(t, c.waitForLeader())
+	addDomain(t, c.waitForLeader(), "send.customer.test.")
 	var want []string
 	want = append(want, "acme")
 	var index uint64
 	for i := range 5 {
 		id := fmt.Sprintf("t%d", i)
-		index = addTenant(t, c.leader(), id)
+		index = addTenant(t, c.waitForLeader(), id)
 		want = append(want, id)
 	}
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}
 	for _, m := range c.members {
-		n := c.open(m.ID) // Raft has not started yet
+		n := c.openNode(m.ID) // Raft has not started yet
 		wantTenants(t, n, want...)
 		wantZoneIndexConsistent(t, n)
 		if n.State().DomainCount() != 1 {

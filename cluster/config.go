@@ -23,9 +23,10 @@ type Config struct {
 	// peers dial. If Advertise is empty, Bind is used. Peer connections carry Raft RPCs and
 	// forwarded writes over mutual TLS.
 	Bind, Advertise string
-	// Bootstrap lists the initial members of a new cluster, including this node. It takes effect
-	// only while the data directory is new, and is empty on a node that joins an existing cluster.
-	Bootstrap []Member
+	// BootstrapMembers lists the initial members of a new cluster, including this node. It takes
+	// effect only while the data directory is new, and is empty on a node that joins an existing
+	// cluster.
+	BootstrapMembers []Member
 	// TLS authenticates both ends of a peer connection. The name in its certificate is the node's
 	// ID, and its pools hold the cluster's CA.
 	TLS *tls.Config
@@ -38,17 +39,17 @@ type Config struct {
 	ReadKEKFile func() ([]byte, error)
 	// KeySource supplies newly generated DKIM keys.
 	KeySource keys.PairSource
-	// DiskReserve is the number of bytes that must stay free on the file system of DataDir. Below
-	// that, the node transfers leadership to a voter that has space. Zero means 5% of the file
-	// system, but at most 1 GiB.
-	DiskReserve uint64
-	// Retention limits how long the audit log and the key access log are kept. The zero value keeps
-	// them forever.
-	Retention auditlog.Retention
-	// PredecessorDone is closed once the previous process of this node has stopped answering DNS
-	// queries from its older state, as it does briefly during a handover. Until then, the node
+	// DiskReserveBytes is the number of bytes that must stay free on the file system of DataDir.
+	// Below that, the node transfers leadership to a voter that has space. Zero means 5% of the
+	// file system, but at most 1 GiB.
+	DiskReserveBytes uint64
+	// AuditRetention limits how long the audit log and the key access log are kept. The zero value
+	// keeps them forever.
+	AuditRetention auditlog.Retention
+	// PreviousProcessDone is closed once the previous process of this node has stopped answering
+	// DNS queries from its older state, as it does briefly during a handover. Until then, the node
 	// confirms no index. It is nil if there is no previous process.
-	PredecessorDone <-chan struct{}
+	PreviousProcessDone <-chan struct{}
 	// Release is the version of this program, such as "v1.1.0". It is used in messages and may be
 	// empty.
 	Release string
@@ -100,7 +101,7 @@ func (c *Config) validate() error {
 
 func checkBootstrap(c *Config) error {
 	seen := make(map[string]bool)
-	for _, m := range c.Bootstrap {
+	for _, m := range c.BootstrapMembers {
 		if m.ID == "" || m.Address == "" {
 			return fmt.Errorf("opening node %s: Bootstrap: member %q at %q: ID and address are required", c.ID, m.ID, m.Address)
 		}
@@ -127,21 +128,21 @@ type nodeTuning struct {
 	minTrailingLogs uint64
 	// restoreChunkSize is the number of snapshot bytes in each log entry of a restore.
 	restoreChunkSize int
-	// certificateCheckInterval is how often this node's certificate is checked. promotionInterval
-	// is how often the leader looks for nonvoters to promote, and promotionDelay is how long they
-	// must have stayed caught up.
-	certificateCheckInterval, promotionInterval, promotionDelay time.Duration
-	// consistencyInterval is how often the nodes compare their states, and consistencyRetryInterval
-	// replaces it after a split verdict. checksumTimeout is how long the other nodes may take to
-	// reach the checkpoint.
-	consistencyInterval, consistencyRetryInterval, checksumTimeout time.Duration
-	// scrubInterval is the pause between recomputations of the state's checksum. clockCheckInterval
-	// is how often the leader compares its clock with those of the other voters.
-	scrubInterval, clockCheckInterval time.Duration
-	// storageVersionInterval is how often the leader polls the members for the storage versions
-	// that they support. storageVersionDelay is how long all must have supported a version before
-	// the leader raises it.
-	storageVersionInterval, storageVersionDelay time.Duration
+	// certificateCheckInterval is how often this node's certificate is checked.
+	// voterPromotionInterval is how often the leader looks for nonvoters to promote, and
+	// voterPromotionDelay is how long they must have stayed caught up.
+	certificateCheckInterval, voterPromotionInterval, voterPromotionDelay time.Duration
+	// consistencyCheckInterval is how often the nodes compare their states, and
+	// consistencyRetryInterval replaces it after a split verdict. checksumTimeout is how long the
+	// other nodes may take to reach the checkpoint.
+	consistencyCheckInterval, consistencyRetryInterval, checksumTimeout time.Duration
+	// memoryScrubInterval is the pause between recomputations of the state's checksum.
+	// clockCheckInterval is how often the leader compares its clock with those of the other voters.
+	memoryScrubInterval, clockCheckInterval time.Duration
+	// storageVersionPollInterval is how often the leader polls the members for the storage versions
+	// that they support. storageVersionRaiseDelay is how long all must have supported a version
+	// before the leader raises it.
+	storageVersionPollInterval, storageVersionRaiseDelay time.Duration
 	// removalGracePeriod is how long a node must appear to be removed before it stops serving.
 	removalGracePeriod time.Duration
 	// diskStallTimeout is how long a disk write may block before a leader stops sending heartbeats.
@@ -155,34 +156,34 @@ type nodeTuning struct {
 	// head.
 	accessLogHeadInterval time.Duration
 	// snapshotCheckInterval is how often the node checks whether a snapshot is due.
-	// keyUsageInterval is how often it collects the DNS workers' counts of key queries.
-	snapshotCheckInterval, keyUsageInterval time.Duration
+	// keyUsageCollectInterval is how often it collects the DNS workers' counts of key queries.
+	snapshotCheckInterval, keyUsageCollectInterval time.Duration
 	// noSync disables fsync of the log, for tests that do not simulate a power failure.
 	noSync bool
 	// network carries the peer connections. If it is nil, TCP is used.
 	network peer.Network
-	// now is the clock for verifying certificates. If it is nil, time.Now is used.
-	now func() time.Time
+	// certificateClock is the clock for verifying certificates. If it is nil, time.Now is used.
+	certificateClock func() time.Time
 
 	// noCommitNotices leaves it to Raft to tell followers about commits. Only a benchmark sets it.
 	noCommitNotices bool
 }
 
 // defaultTuning returns the production settings. The Raft timeouts are twice the defaults of
-// hashicorp/raft, because heartbeats can queue behind an fsync (see [transport]).
+// hashicorp/raft, because heartbeats can queue behind an fsync (see [raftTransport]).
 func defaultTuning() nodeTuning {
 	return nodeTuning{
 		heartbeatTimeout: 2 * time.Second, electionTimeout: 2 * time.Second, leaderLeaseTimeout: time.Second,
-		commitTimeout:       50 * time.Millisecond,
-		leaderWaitTimeout:   time.Second,
-		minTrailingLogs:     minTrailingLogs,
-		restoreChunkSize:    restoreChunkSize,
-		consistencyInterval: time.Hour, consistencyRetryInterval: time.Minute, checksumTimeout: 5 * time.Second, scrubInterval: scrubInterval, clockCheckInterval: clockCheckInterval,
+		commitTimeout:            50 * time.Millisecond,
+		leaderWaitTimeout:        time.Second,
+		minTrailingLogs:          minTrailingLogs,
+		restoreChunkSize:         restoreChunkSize,
+		consistencyCheckInterval: time.Hour, consistencyRetryInterval: time.Minute, checksumTimeout: 5 * time.Second, memoryScrubInterval: memoryScrubInterval, clockCheckInterval: clockCheckInterval,
 		diskStallTimeout: 3 * time.Second, removalGracePeriod: removalGracePeriod,
 		diskCheckInterval: 2 * time.Second, statfs: statfs,
-		accessLogHeadInterval: accessLogHeadInterval, storageVersionInterval: storageVersionInterval, storageVersionDelay: storageVersionDelay,
-		snapshotCheckInterval: time.Second, keyUsageInterval: time.Second, dialBackInterval: 5 * time.Second,
+		accessLogHeadInterval: accessLogHeadInterval, storageVersionPollInterval: storageVersionPollInterval, storageVersionRaiseDelay: storageVersionRaiseDelay,
+		snapshotCheckInterval: time.Second, keyUsageCollectInterval: time.Second, dialBackInterval: 5 * time.Second,
 
-		certificateCheckInterval: time.Minute, promotionInterval: time.Second, promotionDelay: 10 * time.Second,
+		certificateCheckInterval: time.Minute, voterPromotionInterval: time.Second, voterPromotionDelay: 10 * time.Second,
 	}
 }

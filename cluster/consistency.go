@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// maxRecentChecks limits the queued checkpoints, and the checksums and reports that a node
-	// keeps.
-	maxRecentChecks = 8
+	// maxRecentConsistencyChecks limits the queued checkpoints, and the checksums and reports that
+	// a node keeps.
+	maxRecentConsistencyChecks = 8
 	// checksumPollInterval is how often a checksum RPC checks whether this node has reached the
 	// requested index.
 	checksumPollInterval = 20 * time.Millisecond
@@ -37,7 +37,7 @@ type consistencyChecker struct {
 	mu          sync.Mutex
 	checksums   []indexedChecksum // this node's recent checksums, oldest first
 	reports     []ConsistencyReport
-	changed     chan struct{} // closed when the next report is added
+	reportAdded chan struct{} // closed when the next report is added
 	lastCheckAt time.Time     // when the last checkpoint was applied
 	splitErr    error         // why writes are stopped, or nil
 	divergedErr error         // names the nodes that have diverged, or nil
@@ -73,12 +73,13 @@ type ConsistencyVerdict string
 const (
 	// VerdictAgreed means that a majority of the voters responded, and all checksums are equal.
 	VerdictAgreed ConsistencyVerdict = "agreed"
-	// VerdictDiverged means that a majority of the voters agrees, and some other node differs.
-	VerdictDiverged ConsistencyVerdict = "diverged"
-	// VerdictSplit means that the checksums differ, and none has a majority of the voters.
-	VerdictSplit ConsistencyVerdict = "split"
-	// VerdictInconclusive means that too few voters responded.
-	VerdictInconclusive ConsistencyVerdict = "unclear"
+	// VerdictMinorityDiverged means that a majority of the voters agrees, and some other node
+	// differs.
+	VerdictMinorityDiverged ConsistencyVerdict = "diverged"
+	// VerdictNoMajority means that the checksums differ, and none has a majority of the voters.
+	VerdictNoMajority ConsistencyVerdict = "split"
+	// VerdictTooFewResponses means that too few voters responded.
+	VerdictTooFewResponses ConsistencyVerdict = "unclear"
 )
 
 // consistencyCounts counts the consistency checks that found a difference, and the completed
@@ -90,7 +91,7 @@ type consistencyCounts struct {
 }
 
 func newConsistencyChecker(n *Node) *consistencyChecker {
-	return &consistencyChecker{node: n, checkpoints: make(chan state.State, maxRecentChecks), changed: make(chan struct{}), lastCheckAt: time.Now()}
+	return &consistencyChecker{node: n, checkpoints: make(chan state.State, maxRecentConsistencyChecks), reportAdded: make(chan struct{}), lastCheckAt: time.Now()}
 }
 
 // addCheckpoint queues the state at a checkpoint for comparison. The FSM goroutine calls it. If the
@@ -110,7 +111,7 @@ func (c *consistencyChecker) run() {
 			local := indexedChecksum{st.Index(), st.Checksum()}
 			c.mu.Lock()
 			c.checksums = append(c.checksums, local)
-			c.checksums = c.checksums[max(0, len(c.checksums)-maxRecentChecks):]
+			c.checksums = c.checksums[max(0, len(c.checksums)-maxRecentConsistencyChecks):]
 			c.lastCheckAt = time.Now()
 			c.mu.Unlock()
 			c.handleReport(c.compareWithPeers(local))
@@ -120,8 +121,8 @@ func (c *consistencyChecker) run() {
 	}
 }
 
-// runProposer periodically proposes a checkpoint while this node is the leader.
-func (c *consistencyChecker) runProposer() {
+// runCheckpointProposer periodically proposes a checkpoint while this node is the leader.
+func (c *consistencyChecker) runCheckpointProposer() {
 	tick := time.NewTicker(c.node.tuning.consistencyRetryInterval / 4)
 	defer tick.Stop()
 	for {
@@ -134,7 +135,7 @@ func (c *consistencyChecker) runProposer() {
 		}
 		c.mu.Lock()
 		elapsed := time.Since(c.lastCheckAt)
-		interval := c.node.tuning.consistencyInterval
+		interval := c.node.tuning.consistencyCheckInterval
 		if c.splitErr != nil {
 			interval = c.node.tuning.consistencyRetryInterval
 		}
@@ -157,10 +158,10 @@ func (n *Node) CheckConsistency(ctx context.Context) (ConsistencyReport, error) 
 	if err != nil {
 		return ConsistencyReport{}, err
 	}
-	c := n.checker
+	c := n.consistencyChecker
 	for {
 		c.mu.Lock()
-		changed := c.changed
+		changed := c.reportAdded
 		i := slices.IndexFunc(c.reports, func(r ConsistencyReport) bool { return r.Index == index })
 		var found ConsistencyReport
 		if i >= 0 {
@@ -236,7 +237,7 @@ func (c *consistencyChecker) compareWithPeers(local indexedChecksum) Consistency
 		}
 		wg.Go(func() {
 			var r checksumResponse
-			if c.node.peers.Call(ctx, m.ID, m.Address, rpcChecksum, checksumRequest{local.index}, &r) == nil {
+			if c.node.peerTransport.Call(ctx, m.ID, m.Address, rpcChecksum, checksumRequest{local.index}, &r) == nil {
 				votes[i].sum = &r.Checksum
 			}
 		})
@@ -248,7 +249,7 @@ func (c *consistencyChecker) compareWithPeers(local indexedChecksum) Consistency
 // compareChecksums determines which checksum, if any, has a majority of the voters, and returns the
 // report.
 func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
-	r := ConsistencyReport{Index: index, Verdict: VerdictInconclusive}
+	r := ConsistencyReport{Index: index, Verdict: VerdictTooFewResponses}
 	voters := 0
 	votersByChecksum := make(map[apply.Checksum]int)
 	for _, v := range votes {
@@ -272,9 +273,9 @@ func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
 	case majority != nil && len(votersByChecksum) == 1:
 		r.Verdict = VerdictAgreed
 	case majority != nil:
-		r.Verdict = VerdictDiverged
+		r.Verdict = VerdictMinorityDiverged
 	case len(votersByChecksum) > 1:
-		r.Verdict = VerdictSplit
+		r.Verdict = VerdictNoMajority
 	}
 	for _, v := range votes {
 		n := NodeChecksum{ID: v.id}
@@ -316,7 +317,7 @@ func (r ConsistencyReport) String() string {
 // divergedNodes returns the IDs of the nodes whose checksum differs from the majority's.
 func (r ConsistencyReport) divergedNodes() (ids []string) {
 	for _, n := range r.Nodes {
-		if r.Verdict == VerdictDiverged && n.Checksum != "" && !n.MatchesMajority {
+		if r.Verdict == VerdictMinorityDiverged && n.Checksum != "" && !n.MatchesMajority {
 			ids = append(ids, n.ID)
 		}
 	}
@@ -328,34 +329,34 @@ func (r ConsistencyReport) divergedNodes() (ids []string) {
 func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	diverged := r.divergedNodes()
 	if slices.Contains(diverged, c.node.config.ID) {
-		c.fenceDiverged(r)
+		c.fenceSelfAsDiverged(r)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch r.Verdict {
 	case VerdictAgreed:
 		c.splitErr, c.divergedErr = nil, nil
-	case VerdictDiverged:
+	case VerdictMinorityDiverged:
 		c.counts.Diverged++
 		c.splitErr = nil
 		c.divergedErr = fmt.Errorf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(diverged, ", "), r)
 		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "sums", r.String())
-	case VerdictSplit:
+	case VerdictNoMajority:
 		c.counts.Split++
 		c.splitErr = fmt.Errorf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "sums", r.String())
 	}
 	c.reports = append(c.reports, r)
-	c.reports = c.reports[max(0, len(c.reports)-maxRecentChecks):]
-	close(c.changed)
-	c.changed = make(chan struct{})
+	c.reports = c.reports[max(0, len(c.reports)-maxRecentConsistencyChecks):]
+	close(c.reportAdded)
+	c.reportAdded = make(chan struct{})
 }
 
 // checkWritable returns an error if this node would accept no writes as the leader.
 func (n *Node) checkWritable() error {
-	n.checker.mu.Lock()
-	err := n.checker.splitErr
-	n.checker.mu.Unlock()
+	n.consistencyChecker.mu.Lock()
+	err := n.consistencyChecker.splitErr
+	n.consistencyChecker.mu.Unlock()
 	if err != nil {
 		return err
 	}

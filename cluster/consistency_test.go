@@ -28,9 +28,9 @@ func corruptState(t testing.TB, n *Node) {
 	n.fsm.currentState.Store(&bad)
 }
 
-// waitIdle waits until the leader has created its initial secrets and all nodes have applied the
-// same entries.
-func (c *testCluster) waitIdle(n *Node) {
+// waitInitialWritesApplied waits until the leader has created its initial secrets and all nodes
+// have applied the same entries.
+func (c *testCluster) waitInitialWritesApplied(n *Node) {
 	c.t.Helper()
 	eventually(c.t, "the leader's first secrets", func() bool { return hasInitialSecrets(n) })
 	c.waitAllApplied(addTenant(c.t, n, "quiet"))
@@ -46,7 +46,7 @@ func hasInitialSecrets(n *Node) bool {
 func TestConsistencyCheckAgrees(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	addDomain(t, leader, "send.customer.test.")
 	for _, n := range c.nodes {
@@ -70,10 +70,10 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	addDomain(t, leader, "send.customer.test.")
-	c.waitIdle(leader)
+	c.waitInitialWritesApplied(leader)
 	bad := choose(leader, c)
 	corruptState(t, bad)
 	wasLeader := bad.isLeader()
@@ -93,7 +93,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	}
 	id := bad.config.ID
 	delete(c.nodes, id)
-	next := c.leader()
+	next := c.waitForLeader()
 	index := addTenant(t, next, "after")
 	for _, n := range c.nodes {
 		if n.fence.err() != nil {
@@ -140,9 +140,9 @@ func TestDivergedLeaderStepsDownAndFences(t *testing.T) {
 func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
-	c.waitIdle(leader)
+	c.waitInitialWritesApplied(leader)
 	var bad *Node
 	var down string
 	for id, n := range c.nodes {
@@ -158,7 +158,7 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	corruptState(t, bad)
 	r, err := leader.CheckConsistency(timeoutContext(t, testTimeout))
 	must(t, err)
-	if r.Verdict != VerdictSplit {
+	if r.Verdict != VerdictNoMajority {
 		t.Fatalf("CheckConsistency() = %+v, want a split verdict", r)
 	}
 	for _, n := range []*Node{leader, bad} {
@@ -179,20 +179,20 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
 	c.stop(bad.config.ID)
 	eventually(t, "writes to resume", func() bool { return leader.checkWritable() == nil })
-	c.waitAppliedOn(addTenant(t, c.leader(), "after"), leader.config.ID, down)
+	c.waitAppliedOn(addTenant(t, c.waitForLeader(), "after"), leader.config.ID, down)
 	if leader.fence.err() != nil || c.nodes[down].fence.err() != nil {
 		t.Error("a node in the majority was fenced")
 	}
 }
 
 // An inconclusive check leaves the effect of the previous verdict in place.
-func TestWritesStopUntilMajorityAgrees(t *testing.T) {
-	n := newTestCluster(t, 1).open("node-1")
+func TestWritesStopUntilMajorityChecksumsAgree(t *testing.T) {
+	n := newTestCluster(t, 1).openNode("node-1")
 	for _, s := range []struct {
 		verdict     ConsistencyVerdict
 		wantStopped bool
-	}{{VerdictInconclusive, false}, {VerdictSplit, true}, {VerdictInconclusive, true}, {VerdictDiverged, false}, {VerdictSplit, true}, {VerdictAgreed, false}} {
-		n.checker.handleReport(ConsistencyReport{Verdict: s.verdict})
+	}{{VerdictTooFewResponses, false}, {VerdictNoMajority, true}, {VerdictTooFewResponses, true}, {VerdictMinorityDiverged, false}, {VerdictNoMajority, true}, {VerdictAgreed, false}} {
+		n.consistencyChecker.handleReport(ConsistencyReport{Verdict: s.verdict})
 		if (n.checkWritable() != nil) != s.wantStopped {
 			t.Errorf("after verdict %s: checkWritable() = %v, want stopped = %t", s.verdict, n.checkWritable(), s.wantStopped)
 		}
@@ -220,15 +220,15 @@ func TestCompareChecksums(t *testing.T) {
 		"one node":                                {[]checksumVote{v("1", true, a)}, VerdictAgreed, ""},
 		"all agree":                               {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)}, VerdictAgreed, ""},
 		"one down":                                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictAgreed, ""},
-		"two down":                                {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictInconclusive, ""},
-		"one differs":                             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictDiverged, "2"},
-		"one differs and one is down":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictSplit, ""},
-		"two of five differ":                      {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, VerdictDiverged, "2 4"},
-		"two voters differ":                       {[]checksumVote{v("1", true, a), v("2", true, b)}, VerdictSplit, ""},
-		"a non-voter differs":                     {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, VerdictDiverged, "4"},
-		"non-voters make no majority":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, VerdictSplit, ""},
-		"non-voters alone decide nothing":         {[]checksumVote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, VerdictInconclusive, ""},
-		"three voters, three different checksums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)}, VerdictSplit, ""},
+		"two down":                                {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictTooFewResponses, ""},
+		"one differs":                             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictMinorityDiverged, "2"},
+		"one differs and one is down":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictNoMajority, ""},
+		"two of five differ":                      {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, VerdictMinorityDiverged, "2 4"},
+		"two voters differ":                       {[]checksumVote{v("1", true, a), v("2", true, b)}, VerdictNoMajority, ""},
+		"a non-voter differs":                     {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, VerdictMinorityDiverged, "4"},
+		"non-voters make no majority":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, VerdictNoMajority, ""},
+		"non-voters alone decide nothing":         {[]checksumVote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, VerdictTooFewResponses, ""},
+		"three voters, three different checksums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)}, VerdictNoMajority, ""},
 	} {
 		r := compareChecksums(7, tc.votes)
 		if r.Verdict != tc.verdict || strings.Join(r.divergedNodes(), " ") != tc.diverged {
@@ -241,19 +241,19 @@ func TestCompareChecksums(t *testing.T) {
 // other nodes is unchanged.
 func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.tuning.scrubInterval = 10 * time.Millisecond
+	c.tuning.memoryScrubInterval = 10 * time.Millisecond
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	addDomain(t, n, "send.customer.test.")
 	eventually(t, "two scrubs", func() bool { return n.consistencyCounts().Scrubs > 1 })
 	if issue := issuesWithCode(n, "memory"); issue != "" {
 		t.Fatalf("memory issue before the corruption = %q, want none", issue)
 	}
-	c.waitIdle(n)
+	c.waitInitialWritesApplied(n)
 	var snapshot bytes.Buffer
 	must(t, n.State().WriteSnapshot(&snapshot))
-	bad, err := state.ReadSnapshot(&snapshot)
+	bad, err := state.ReadUntrustedSnapshot(&snapshot)
 	must(t, err)
 	tenant, _ := bad.Accounts().Tenant("acme")
 	tenant.Name = "Acne" // modifies immutable data
@@ -269,7 +269,7 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 
 // consistencyCounts returns the node's counts of consistency checks and scrubs.
 func (n *Node) consistencyCounts() consistencyCounts {
-	c := n.checker
+	c := n.consistencyChecker
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.counts

@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-func TestLeaderRotatesCookieSecrets(t *testing.T) {
+func TestLeaderRotatesDNSCookieSecrets(t *testing.T) {
 	c := newTestCluster(t, 3)
 	var clock atomic.Int64
 	clock.Store(1_800_000_000)
@@ -17,7 +17,7 @@ func TestLeaderRotatesCookieSecrets(t *testing.T) {
 	c.startAll()
 	waitSecrets := func(ok func(nodes.CookieSecrets) bool) (s nodes.CookieSecrets) {
 		eventually(t, "all nodes to have the same cookie secrets", func() bool {
-			s = c.leader().State().Nodes().CookieSecrets()
+			s = c.waitForLeader().State().Nodes().CookieSecrets()
 			for _, n := range c.nodes {
 				if n.State().Nodes().CookieSecrets() != s {
 					return false

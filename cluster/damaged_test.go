@@ -20,9 +20,9 @@ import (
 func TestDamagedEntryIsNeverApplied(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	addTenant(t, c.leader(), "first")
-	addTenant(t, c.leader(), "damaged-0")
-	index := addTenant(t, c.leader(), "last")
+	addTenant(t, c.waitForLeader(), "first")
+	addTenant(t, c.waitForLeader(), "damaged-0")
+	index := addTenant(t, c.waitForLeader(), "last")
 	c.waitAllApplied(index)
 	id := c.follower().config.ID
 	c.stop(id)
@@ -34,7 +34,7 @@ func TestDamagedEntryIsNeverApplied(t *testing.T) {
 	}
 	must(t, os.WriteFile(path, bytes.ReplaceAll(text, []byte("damaged-0"), []byte("damaged-1")), 0o600))
 
-	n := c.open(id)
+	n := c.openNode(id)
 	if hasTenant(n, "damaged-1") {
 		t.Fatal("node applied the damaged entry")
 	}
@@ -42,7 +42,7 @@ func TestDamagedEntryIsNeverApplied(t *testing.T) {
 		t.Errorf("MinServingIndex() = %d, want at least %d", n.MinServingIndex(), index)
 	}
 	must(t, n.Start())
-	c.waitAllApplied(addTenant(t, c.leader(), "more"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "more"))
 	wantTenants(t, n, "damaged-0", "first", "last", "more")
 }
 
@@ -51,18 +51,18 @@ func TestDamagedEntryIsNeverApplied(t *testing.T) {
 func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	addTenant(t, c.leader(), "in-the-snapshot")
-	must(t, c.leader().takeSnapshot())
-	addTenant(t, c.leader(), "in-the-log")
-	damagedIndex := addTenant(t, c.leader(), "damaged")
-	last := addTenant(t, c.leader(), "last")
+	addTenant(t, c.waitForLeader(), "in-the-snapshot")
+	must(t, c.waitForLeader().takeSnapshot())
+	addTenant(t, c.waitForLeader(), "in-the-log")
+	damagedIndex := addTenant(t, c.waitForLeader(), "damaged")
+	last := addTenant(t, c.waitForLeader(), "last")
 	c.stop("node-1")
-	c.editLogEntry("node-1", damagedIndex, breakChecksum)
+	c.editLogEntry("node-1", damagedIndex, corruptEntryData)
 	for _, commit := range []bool{false, true} {
 		r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 		must(t, err)
-		if r.LastIndex != damagedIndex-1 || r.RequiredIndex < last {
-			t.Errorf("LastIndex = %d, RequiredIndex = %d, want %d and at least %d", r.LastIndex, r.RequiredIndex, damagedIndex-1, last)
+		if r.LastIndex != damagedIndex-1 || r.IndexBeforeDataLoss < last {
+			t.Errorf("LastIndex = %d, IndexBeforeDataLoss = %d, want %d and at least %d", r.LastIndex, r.IndexBeforeDataLoss, damagedIndex-1, last)
 		}
 		if commit {
 			must(t, r.Commit("the others are gone"))
@@ -70,8 +70,8 @@ func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
 		must(t, r.Close())
 	}
 	c.start("node-1")
-	addTenant(t, c.leader(), "more")
-	wantTenants(t, c.leader(), "in-the-log", "in-the-snapshot", "more")
+	addTenant(t, c.waitForLeader(), "more")
+	wantTenants(t, c.waitForLeader(), "in-the-log", "in-the-snapshot", "more")
 }
 
 // Without its log, the node that bootstrapped the cluster does not know that there are other
@@ -80,13 +80,13 @@ func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	c.installCA()
-	must(t, c.leader().takeSnapshot())
-	damagedIndex := addTenant(t, c.leader(), "damaged")
+	must(t, c.waitForLeader().takeSnapshot())
+	damagedIndex := addTenant(t, c.waitForLeader(), "damaged")
 	c.join(t, "node-2", true)
 	c.join(t, "node-3", true)
 	eventually(t, "node-1 to record a known peer", func() bool { return len(c.nodes["node-1"].knownPeers.listExcept("node-1")) > 0 })
 	c.stop("node-1")
-	c.editLogEntry("node-1", damagedIndex, breakChecksum)
+	c.editLogEntry("node-1", damagedIndex, corruptEntryData)
 	for range 2 {
 		// The first attempt must not hide the problem from the second.
 		if _, err := Open(c.nodeConfig("node-1")); err == nil || !strings.Contains(err.Error(), "second cluster") {
@@ -116,22 +116,22 @@ func (c *testCluster) editLogEntry(id string, index uint64, edit func(raw []byte
 	must(c.t, db.Close())
 }
 
-// breakChecksum flips a bit in the last byte of an entry's data, which precedes the length byte of
-// the key "Extensions".
-func breakChecksum(raw []byte) { raw[bytes.LastIndex(raw, []byte("Extensions"))-2] ^= 1 }
+// corruptEntryData flips a bit in the last byte of an entry's data, which precedes the length byte
+// of the key "Extensions".
+func corruptEntryData(raw []byte) { raw[bytes.LastIndex(raw, []byte("Extensions"))-2] ^= 1 }
 
-func breakEncoding(raw []byte) { raw[0] = 0xc1 } // an invalid byte in MessagePack
+func corruptEntryEncoding(raw []byte) { raw[0] = 0xc1 } // an invalid byte in MessagePack
 
 // A damaged entry that a snapshot covers is needed only by a lagging follower. Reading it for that
 // follower once fenced the leader.
-func TestDamagedCoveredEntryDoesNotFenceLeader(t *testing.T) {
+func TestDamagedSnapshottedEntryDoesNotFenceLeader(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.waitAllApplied(addTenant(t, c.leader(), "first"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "first"))
 	down := c.follower().config.ID
 	c.stop(down)
-	damagedIndex := addTenant(t, c.leader(), "damaged")
-	c.waitAllApplied(addTenant(t, c.leader(), "last"))
+	damagedIndex := addTenant(t, c.waitForLeader(), "damaged")
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "last"))
 	var others []string
 	for id, n := range c.nodes {
 		must(t, n.takeSnapshot())
@@ -139,10 +139,10 @@ func TestDamagedCoveredEntryDoesNotFenceLeader(t *testing.T) {
 	}
 	for _, id := range others {
 		c.stop(id)
-		c.editLogEntry(id, damagedIndex, breakChecksum)
+		c.editLogEntry(id, damagedIndex, corruptEntryData)
 	}
 	c.start(others...)
-	leader := c.leader()
+	leader := c.waitForLeader()
 	c.start(down)
 	c.waitAllApplied(addTenant(t, leader, "more"))
 	for id, n := range c.nodes {
@@ -164,16 +164,16 @@ func TestDamagedCoveredEntryDoesNotFenceLeader(t *testing.T) {
 }
 
 // Raft reads the last entry when it starts, even if a snapshot covers it.
-func TestStartWithDamagedCoveredLastEntry(t *testing.T) {
-	t.Run("checksum", func(t *testing.T) { testStartWithDamagedLastEntry(t, breakChecksum) })
-	t.Run("encoding", func(t *testing.T) { testStartWithDamagedLastEntry(t, breakEncoding) })
+func TestNodeStartsIfDamagedLastEntryIsSnapshotted(t *testing.T) {
+	t.Run("checksum", func(t *testing.T) { testStartWithDamagedLastEntry(t, corruptEntryData) })
+	t.Run("encoding", func(t *testing.T) { testStartWithDamagedLastEntry(t, corruptEntryEncoding) })
 }
 
 func testStartWithDamagedLastEntry(t *testing.T, damage func([]byte)) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	addTenant(t, c.leader(), "kept")
-	must(t, c.leader().takeSnapshot())
+	addTenant(t, c.waitForLeader(), "kept")
+	must(t, c.waitForLeader().takeSnapshot())
 	c.stop("node-1")
 	store, err := raftboltdb.NewBoltStore(filepath.Join(c.dataDir("node-1"), "raft.db"))
 	must(t, err)
@@ -195,14 +195,14 @@ func testStartWithDamagedLastEntry(t *testing.T, damage func([]byte)) {
 	must(t, err)
 	must(t, r.Close())
 	c.start("node-1")
-	addTenant(t, c.leader(), "more")
-	wantTenants(t, c.leader(), "kept", "more")
+	addTenant(t, c.waitForLeader(), "more")
+	wantTenants(t, c.waitForLeader(), "kept", "more")
 }
 
 func TestLostAppliedIndexRequiresCatchUp(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	names, index := addTenants(t, c.leader(), "a", 5)
+	names, index := addTenants(t, c.waitForLeader(), "a", 5)
 	c.waitAllApplied(index)
 	id := c.follower().config.ID
 	c.kill(id)
@@ -210,13 +210,13 @@ func TestLostAppliedIndexRequiresCatchUp(t *testing.T) {
 	info, err := os.Stat(path)
 	must(t, err)
 	must(t, os.WriteFile(path, make([]byte, info.Size()), 0o600))
-	n := c.open(id)
-	if n.boot.requiredIndex < index {
-		t.Fatalf("requiredIndex = %d, want at least %d", n.boot.requiredIndex, index)
+	n := c.openNode(id)
+	if n.boot.minServingIndex < index {
+		t.Fatalf("minServingIndex = %d, want at least %d", n.boot.minServingIndex, index)
 	}
 	must(t, n.Start())
-	last := addTenant(t, c.leader(), "b")
-	must(t, n.WaitApplied(timeoutContext(t, testTimeout), max(last, n.boot.requiredIndex)))
+	last := addTenant(t, c.waitForLeader(), "b")
+	must(t, n.WaitApplied(timeoutContext(t, testTimeout), max(last, n.boot.minServingIndex)))
 	wantTenants(t, n, append(names, "b")...)
 }
 
@@ -238,7 +238,7 @@ func TestLeaderReplacesDamagedSnapshot(t *testing.T) {
 			c.startAll()
 			down := c.follower().config.ID
 			c.stop(down)
-			names, index := addTenants(t, c.leader(), "a", 12)
+			names, index := addTenants(t, c.waitForLeader(), "a", 12)
 			c.waitAllApplied(index)
 			c.compactLogs()
 			for id, n := range c.nodes {

@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	// The default reserve is the size of the file system divided by defaultReserveDivisor, but at
-	// most maxDefaultReserve bytes.
-	defaultReserveDivisor = 20
-	maxDefaultReserve     = 1 << 30
+	// The default reserve is the size of the file system divided by defaultDiskReserveDivisor, but
+	// at most maxDefaultDiskReserve bytes.
+	defaultDiskReserveDivisor = 20
+	maxDefaultDiskReserve     = 1 << 30
 	// A disk that was low on space recovers only when the free space exceeds the reserve by the
-	// reserve divided by reserveHysteresisDivisor.
-	reserveHysteresisDivisor = 10
-	// peerDiskCheckRounds is how many times the leader measures its own disk between polls of the
+	// reserve divided by diskReserveHysteresisDivisor.
+	diskReserveHysteresisDivisor = 10
+	// diskChecksPerPeerPoll is how many times the leader measures its own disk between polls of the
 	// other voters' disks, and between attempts to transfer leadership.
-	peerDiskCheckRounds = 5
+	diskChecksPerPeerPoll = 5
 )
 
 // A diskMonitor watches the free space in the data directory. While space is low, the node writes
@@ -31,7 +31,7 @@ type diskMonitor struct {
 
 	// mu guards the fields below.
 	mu        sync.Mutex
-	current   DiskSpace
+	space     DiskSpace
 	statErr   error
 	localErr  error // set if space is low on this node
 	quorumErr error // set if too few voters have space, which stops writes
@@ -63,7 +63,7 @@ func (n *Node) runDiskMonitor() {
 		n.diskMonitor.measure()
 		if becameLow := n.diskMonitor.isLow() && !wasLow; n.isLeader() && (becameLow || countdown <= 0) {
 			n.diskMonitor.checkVoterDisks()
-			countdown = peerDiskCheckRounds
+			countdown = diskChecksPerPeerPoll
 		}
 		select {
 		case <-tick.C:
@@ -86,26 +86,26 @@ func (d *diskMonitor) measure() {
 		return
 	}
 	d.statErr = nil
-	reserve := d.node.config.DiskReserve
+	reserve := d.node.config.DiskReserveBytes
 	if reserve == 0 {
-		reserve = min(total/defaultReserveDivisor, maxDefaultReserve)
+		reserve = min(total/defaultDiskReserveDivisor, maxDefaultDiskReserve)
 	}
 	need := reserve
-	if d.current.Low {
-		need += reserve / reserveHysteresisDivisor
+	if d.space.Low {
+		need += reserve / diskReserveHysteresisDivisor
 	}
-	wasLow := d.current.Low
-	d.current = DiskSpace{Free: free, Total: total, Reserve: reserve, Low: free < need}
+	wasLow := d.space.Low
+	d.space = DiskSpace{Free: free, Total: total, Reserve: reserve, Low: free < need}
 	d.localErr = nil
-	if d.current.Low {
+	if d.space.Low {
 		d.localErr = fmt.Errorf("%s has %s free, and %s are kept in reserve: free space there; DNS and reading keys keep working",
 			d.node.config.DataDir, formatBytes(free), formatBytes(reserve))
 	}
 	switch {
-	case d.current.Low && !wasLow:
+	case d.space.Low && !wasLow:
 		d.node.logger.Error("disk is nearly full: snapshots and audit files are paused, and this node does not lead while another has space",
 			"path", d.node.config.DataDir, "free", free, "reserve", reserve)
-	case !d.current.Low && wasLow:
+	case !d.space.Low && wasLow:
 		d.node.logger.Info("disk has enough space again", "path", d.node.config.DataDir, "free", free)
 	}
 }
@@ -151,7 +151,7 @@ func (d *diskMonitor) checkVoterDisks() {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, leadershipTransferTimeout)
 	defer cancel()
-	if err := n.Members.transferAsLeader(ctx, target); err != nil {
+	if err := n.Members.transferOwnLeadership(ctx, target); err != nil {
 		n.logger.Warn("transferring leadership to a node with disk space", "to", target, "error", err)
 		return
 	}
@@ -201,28 +201,28 @@ func (d *diskMonitor) checkSpace(size int64) error {
 	if d.localErr != nil {
 		return d.localErr
 	}
-	if need := uint64(max(size, 0)) + d.current.Reserve; d.statErr == nil && d.current.Total > 0 && d.current.Free < need {
-		return fmt.Errorf("%s has %s free, and a snapshot with the reserve takes %s", d.node.config.DataDir, formatBytes(d.current.Free), formatBytes(need))
+	if need := uint64(max(size, 0)) + d.space.Reserve; d.statErr == nil && d.space.Total > 0 && d.space.Free < need {
+		return fmt.Errorf("%s has %s free, and a snapshot with the reserve takes %s", d.node.config.DataDir, formatBytes(d.space.Free), formatBytes(need))
 	}
 	return nil
 }
 
-// availableBytes returns the free space beyond the reserve. It returns 0 if there is none or it is
-// unknown.
-func (d *diskMonitor) availableBytes() uint64 {
+// bytesAboveReserve returns the free space beyond the reserve. It returns 0 if there is none or it
+// is unknown.
+func (d *diskMonitor) bytesAboveReserve() uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.statErr != nil || d.current.Free < d.current.Reserve {
+	if d.statErr != nil || d.space.Free < d.space.Reserve {
 		return 0
 	}
-	return d.current.Free - d.current.Reserve
+	return d.space.Free - d.space.Reserve
 }
 
 // DiskSpace returns the last measurement of the file system that holds the data directory.
 func (n *Node) DiskSpace() DiskSpace {
 	n.diskMonitor.mu.Lock()
 	defer n.diskMonitor.mu.Unlock()
-	return n.diskMonitor.current
+	return n.diskMonitor.space
 }
 
 // formatBytes formats a size for display, as in "1.5 GiB".

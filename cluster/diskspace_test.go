@@ -24,20 +24,20 @@ import (
 // fakeDisks simulates the free space of data directories. Each has 100 GiB, of which 10 GiB are
 // free unless setFree was called.
 type fakeDisks struct {
-	mu   sync.Mutex
-	free map[string]uint64
+	mu             sync.Mutex
+	freeBytesByDir map[string]uint64
 }
 
 func (d *fakeDisks) setFree(dir string, free uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.free[dir] = free
+	d.freeBytesByDir[dir] = free
 }
 
 func (d *fakeDisks) statfs(dir string) (free, total uint64, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	free, ok := d.free[dir]
+	free, ok := d.freeBytesByDir[dir]
 	if !ok {
 		free = 10 << 30
 	}
@@ -46,7 +46,7 @@ func (d *fakeDisks) statfs(dir string) (free, total uint64, err error) {
 
 func newClusterWithFakeDisks(t *testing.T, size int) (*testCluster, *fakeDisks) {
 	c := newTestCluster(t, size)
-	d := &fakeDisks{free: make(map[string]uint64)}
+	d := &fakeDisks{freeBytesByDir: make(map[string]uint64)}
 	c.tuning.statfs = d.statfs
 	return c, d
 }
@@ -54,7 +54,7 @@ func newClusterWithFakeDisks(t *testing.T, size int) (*testCluster, *fakeDisks) 
 func TestLowDiskLeaderTransfersLeadership(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
-	low := c.leader()
+	low := c.waitForLeader()
 	seedPlatform(t, low)
 	d.setFree(low.config.DataDir, 100<<20)
 	eventually(t, "another leader", func() bool { l := low.Leader(); return l != "" && l != low.config.ID })
@@ -82,7 +82,7 @@ func TestLowDiskLeaderTransfersLeadership(t *testing.T) {
 func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	addDomain(t, leader, "send.customer.test.")
 	c.waitAllApplied(leader.State().Index())
@@ -97,7 +97,7 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 		}
 		return true
 	})
-	c.leader() // the first to notice may have transferred leadership
+	c.waitForLeader() // the first to notice may have transferred leadership
 	for _, n := range c.nodes {
 		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
@@ -122,7 +122,7 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 func TestWritesStopWhenMajorityDisksAreLow(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	for _, n := range c.nodes {
 		if n != leader {
 			d.setFree(n.config.DataDir, 1<<20)
@@ -171,12 +171,12 @@ func TestFullDiskLosesNothing(t *testing.T) {
 func fillDisk(t *testing.T, dir string) {
 	must(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
 	must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=40m"))
-	c := newExtraCluster(t, 1)
+	c := newNonParallelCluster(t, 1)
 	c.dir = dir
 	// Simulate a disk that fills up between two measurements.
 	c.tuning.statfs = func(string) (free, total uint64, err error) { return 1 << 40, 1 << 40, nil }
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	var acked []string
 	long := strings.Repeat("x", 250)
 	for i := 0; n.fence.err() == nil; i++ {
@@ -210,7 +210,7 @@ func fillDisk(t *testing.T, dir string) {
 	c.stop("node-1")
 	must(t, syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size=400m"))
 	c.start("node-1")
-	n = c.leader()
+	n = c.waitForLeader()
 	for _, id := range acked {
 		if !hasTenant(n, id) {
 			t.Fatalf("acknowledged tenant %s was lost in the restart", id)
@@ -229,7 +229,7 @@ func fillDisk(t *testing.T, dir string) {
 func TestRestoreWithLowDiskChangesNothing(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	var snapshot bytes.Buffer
 	_, err := n.Backups.Save(timeoutContext(t, testTimeout), &snapshot)
 	must(t, err)
@@ -254,12 +254,12 @@ func TestRestoreWithLowDiskChangesNothing(t *testing.T) {
 func TestLowDiskBlocksSnapshots(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	install := raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: addTenant(t, n, "a") + 1}}
-	must(t, n.transport.checkRPC(install))
+	must(t, n.raftTransport.checkRPC(install))
 	d.setFree(n.config.DataDir, 1)
 	eventually(t, "the node to notice the low space", func() bool { return n.DiskSpace().Low })
-	if err := n.transport.checkRPC(install); err == nil || !strings.Contains(err.Error(), "free") {
+	if err := n.raftTransport.checkRPC(install); err == nil || !strings.Contains(err.Error(), "free") {
 		t.Errorf("checkRPC(InstallSnapshot) = %v, want an error about free space", err)
 	}
 	if err := n.takeSnapshot(); err == nil || !strings.Contains(err.Error(), "free") {
@@ -271,7 +271,7 @@ func TestLowDiskBlocksSnapshots(t *testing.T) {
 func TestRestoreNeedsSpaceOnEveryNode(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
-	leader, follower := c.leader(), c.follower()
+	leader, follower := c.waitForLeader(), c.follower()
 	must(t, leader.Backups.checkRestoreSpace(t.Context(), 4<<30))
 	if err := leader.Backups.checkRestoreSpace(t.Context(), 5<<30); err == nil || !strings.Contains(err.Error(), leader.config.DataDir) {
 		t.Errorf("checkRestoreSpace(5 GiB) = %v, want an error that names the leader's directory", err)

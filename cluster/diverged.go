@@ -11,14 +11,14 @@ import (
 	"authd/cluster/disk"
 )
 
-// divergedFile is the name of a marker file in the data directory. It means that this node's state
-// differs from that of the others. The next process discards the data and receives the state from
-// the leader.
-const divergedFile = "diverged"
+// divergedMarkerFile is the name of a marker file in the data directory. It means that this node's
+// state differs from that of the others. The next process discards the data and receives the state
+// from the leader.
+const divergedMarkerFile = "diverged"
 
-// fenceDiverged takes this node out of the cluster because its state has diverged. It marks the
-// data directory, transfers leadership to a voter in the majority, and fences the node.
-func (c *consistencyChecker) fenceDiverged(r ConsistencyReport) {
+// fenceSelfAsDiverged takes this node out of the cluster because its state has diverged. It marks
+// the data directory, transfers leadership to a voter in the majority, and fences the node.
+func (c *consistencyChecker) fenceSelfAsDiverged(r ConsistencyReport) {
 	n := c.node
 	cause := fmt.Errorf("state check at index %d: this node's state differs from the majority's (%s)", r.Index, r)
 	if err := markDiverged(n.config.DataDir, cause.Error()); err != nil {
@@ -30,7 +30,7 @@ func (c *consistencyChecker) fenceDiverged(r ConsistencyReport) {
 				continue
 			}
 			ctx, cancel := context.WithTimeout(n.ctx, leadershipTransferTimeout)
-			err := n.Members.transferAsLeader(ctx, m.ID)
+			err := n.Members.transferOwnLeadership(ctx, m.ID)
 			cancel()
 			if err == nil {
 				break
@@ -41,9 +41,9 @@ func (c *consistencyChecker) fenceDiverged(r ConsistencyReport) {
 	n.fence.trip(cause)
 }
 
-// markDiverged writes reason to the divergedFile in dir.
+// markDiverged writes reason to the divergedMarkerFile in dir.
 func markDiverged(dir, reason string) error {
-	f, err := os.OpenFile(filepath.Join(dir, divergedFile), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, divergedMarkerFile), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
@@ -54,8 +54,8 @@ func markDiverged(dir, reason string) error {
 // discardIfDiverged sets the snapshots aside and deletes the log if the data directory is marked as
 // diverged. The node then abstains from elections and answers no DNS queries until it has caught
 // up. The marker is removed last, so a crash only repeats the work.
-func (b *stateBuilder) discardIfDiverged() error {
-	path := filepath.Join(b.dir, divergedFile)
+func (b *bootStateBuilder) discardIfDiverged() error {
+	path := filepath.Join(b.dir, divergedMarkerFile)
 	reason, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -64,7 +64,9 @@ func (b *stateBuilder) discardIfDiverged() error {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
 	b.logger.Error("local state has diverged; discarding it and fetching it from the other nodes", "why", strings.TrimSpace(string(reason)))
-	if err := b.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex, v.RestoreIndex = max(v.CatchUpIndex, v.Index, b.lastIndex), 0 }); err != nil {
+	if err := b.disk.Applied.Update(func(v *disk.Position) {
+		v.CatchUpIndex, v.InstalledSnapshotIndex = max(v.CatchUpIndex, v.AppliedIndex, b.lastIndex), 0
+	}); err != nil {
 		return err
 	}
 	if err := b.disk.Snapshots.QuarantineAll(); err != nil {

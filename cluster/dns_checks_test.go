@@ -17,9 +17,9 @@ import (
 
 // A fakeParentZone simulates the parent zones of delegated domains.
 type fakeParentZone struct {
-	mu          sync.Mutex // guards the fields below
-	delegations map[zone.Name][]zone.ServerName
-	queries     map[string]int // number of traces, by node ID
+	mu           sync.Mutex // guards the fields below
+	delegations  map[zone.Name][]zone.ServerName
+	tracesByNode map[string]int // number of traces, by node ID
 }
 
 // A parentZoneProber is the [dnscheck.Prober] through which one node queries a fakeParentZone.
@@ -31,14 +31,14 @@ type parentZoneProber struct {
 func (p parentZoneProber) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.queries[p.node]++
+	p.tracesByNode[p.node]++
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		v := dnsprobe.ServerView{Server: "ns.parent.test./192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 		if servers := p.delegations[q.Name]; q.Type == zone.TypeNS && len(servers) > 0 {
 			v.Outcome = dnsprobe.OutcomeRecords
 			for _, s := range servers {
-				v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Name: s.Name, Value: s.Name.String()})
+				v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, TargetName: s.Name, Value: s.Name.String()})
 			}
 		}
 		traces[i] = dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: []dnsprobe.ServerView{v}}
@@ -72,8 +72,8 @@ func (p *fakeParentZone) undelegate(d *state.Domain) {
 func (p *fakeParentZone) takeQueryingNodes() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	ids := slices.Sorted(maps.Keys(p.queries))
-	clear(p.queries)
+	ids := slices.Sorted(maps.Keys(p.tracesByNode))
+	clear(p.tracesByNode)
 	return ids
 }
 
@@ -85,7 +85,7 @@ func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		v := newSimCluster(t, 3, hourScaleTuning())
-		dns := &fakeParentZone{delegations: map[zone.Name][]zone.ServerName{}, queries: map[string]int{}}
+		dns := &fakeParentZone{delegations: map[zone.Name][]zone.ServerName{}, tracesByNode: map[string]int{}}
 		prevEdit := v.editLeaderConfig
 		v.editLeaderConfig = func(c *LeaderConfig) {
 			prevEdit(c)
@@ -104,7 +104,7 @@ func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 			}
 		}
 		time.Sleep(10 * time.Minute)
-		for _, node := range v.ids() {
+		for _, node := range v.memberIDs() {
 			if at, next, ok := v.leaderJobsOf(v.nodes[node]).LastDNSCheck(timeoutContext(t, time.Minute), id); !ok || at == 0 || next == 0 {
 				t.Errorf("%s: last check at %d, next check at %d, want both nonzero", node, at, next)
 			}
@@ -114,21 +114,21 @@ func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 		}
 		d, _ := leader.State().Domain(id)
 		dns.delegate(d)
-		v.wait("the verified domain", 5*time.Minute, inState(state.DomainVerified))
+		v.waitUntil("the verified domain", 5*time.Minute, inState(state.DomainVerified))
 		if queried := dns.takeQueryingNodes(); !slices.Equal(queried, []string{leader.config.ID}) {
 			t.Errorf("nodes that checked the correct records = %v, want only the leader", queried)
 		}
 
 		v.kill(leader.config.ID)
-		leader = v.waitLeader(v.idsExcept(leader.config.ID)...)
-		leader.KeyUsage.RecordDelivery(id, 1, keyusage.Signer{Token: "mail"}) // a domain in use is checked hourly
+		leader = v.waitLeader(v.memberIDsExcept(leader.config.ID)...)
+		leader.KeyUsage.RecordDelivery(id, 1, keyusage.Signer{TokenID: "mail"}) // a domain in use is checked hourly
 		dns.undelegate(d)
-		v.wait("the degraded domain", 90*time.Minute, inState(state.DomainDegraded))
+		v.waitUntil("the degraded domain", 90*time.Minute, inState(state.DomainDegraded))
 		if queried := dns.takeQueryingNodes(); len(queried) != 2 {
 			t.Errorf("nodes that checked the removed records = %v, want 2", queried)
 		}
 		dns.delegate(d)
-		v.wait("the verified domain", 2*time.Hour, inState(state.DomainVerified))
+		v.waitUntil("the verified domain", 2*time.Hour, inState(state.DomainVerified))
 		v.shutdown()
 	})
 }

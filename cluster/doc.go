@@ -12,14 +12,15 @@
 // [Node.Start] then connects to the other nodes and starts Raft, and [Node.Close] shuts the node
 // down.
 //
-// The first nodes of a cluster are listed in [Config.Bootstrap]. To add one later, a member creates
-// a [JoinToken] with [Node.Invite], and the new node exchanges it for a certificate with [Join].
+// The first nodes of a cluster are listed in [Config.BootstrapMembers]. To add one later, a member
+// creates a [JoinToken] with [Node.Invite], and the new node exchanges it for a certificate with
+// [Join].
 //
 // # Reading and writing
 //
 // [Node.State] returns an immutable version of the data, which may lag behind the leader's.
-// [Node.WaitApplied] waits until it includes a given log index, and [Node.Changed] signals the next
-// version.
+// [Node.WaitApplied] waits until it includes a given log index, and [Node.StateChanged] signals the
+// next version.
 //
 // [Node.Propose] forwards commands to the leader and returns their results once they are committed.
 // A command that the state machine rejects is a result, not an error. After an error, the caller
@@ -60,23 +61,23 @@
 // applied was committed. It therefore stores its applied index on disk. The following rules make
 // that safe:
 //
-//  1. At startup, before Raft runs, the node builds the state from its newest valid
-//     snapshot and from its own log up to the applied index.
-//  2. The applied index is written after every batch, before any proposer receives a
-//     result. It is synced within a second, and immediately before the node confirms an
-//     index. The new state is published last.
+//  1. At startup, before Raft runs, the node builds the state from its newest valid snapshot and
+//     from its own log up to the applied index.
+//  2. The applied index is written after every batch, before any proposer receives a result. It is
+//     synced within a second, and immediately before the node confirms an index. The new state is
+//     published last.
 //  3. Raft sees only the snapshot from which the state was built, and never opens it
 //     (NoSnapshotRestoreOnStart).
-//  4. When Raft replays entries that the state already includes, they are skipped. A
-//     snapshot from the leader ends this phase. During the phase, and while an operator's
-//     restore is in progress in the log, the node takes no snapshot of its own.
-//  5. After a snapshot from the leader, the state's index is the one in the snapshot's
-//     metadata, never the one inside the snapshot. After an operator's restore it is the
-//     index of the restore's last entry.
-//  6. A snapshot from the leader clears the log, so no older entry can be applied on top
-//     of it. At startup, a node stops replaying at the first gap in its log.
-//  7. Every report of a node's progress uses the state's index, because Raft's own
-//     AppliedIndex runs ahead of it.
+//  4. When Raft replays entries that the state already includes, they are skipped. A snapshot from
+//     the leader ends this phase. During the phase, and while an operator's restore is in progress
+//     in the log, the node takes no snapshot of its own.
+//  5. After a snapshot from the leader, the state's index is the one in the snapshot's metadata,
+//     never the one inside the snapshot. After an operator's restore it is the index of the
+//     restore's last entry.
+//  6. A snapshot from the leader clears the log, so no older entry can be applied on top of it. At
+//     startup, a node stops replaying at the first gap in its log.
+//  7. Every report of a node's progress uses the state's index, because Raft's own AppliedIndex
+//     runs ahead of it.
 //
 // After an election, the leader appends one empty command. Raft's own no-op entries never reach the
 // FSM, so a node could otherwise wait for their index forever.
@@ -88,8 +89,8 @@
 //     compares two of them.
 //   - If the nodes' clocks disagree, planned key changes wait. DNS caches do not follow cluster
 //     time, so keys would sign too early if the leader's clock were fast. Cluster time therefore
-//     advances only while a majority of the clocks agree ([Node.ClockTrusted]). Emergency
-//     rotations still work.
+//     advances only while a majority of the clocks agree ([Node.ClockTrusted]). Emergency rotations
+//     still work.
 //   - Nodes identify each other by certificate. An address is only a hint: each node announces its
 //     own whenever it connects, and the leader updates the Raft configuration. The leader also asks
 //     the other voters to dial it back, because Raft does not notice when no node can connect to
@@ -97,12 +98,11 @@
 //   - Restoring a backup is a series of log entries. It is therefore ordered with all other
 //     changes, and happens on all nodes or on none.
 //   - Nodes compare their states every hour, because a bug could make them diverge without Raft
-//     noticing. A node that differs from the majority replaces its data. Each node
-//     also verifies its own state continuously, because faulty memory can change data without a
-//     write.
-//   - authd works around several weaknesses of hashicorp/raft. The unexported type transport
-//     lists each workaround with its reason. For example, followers learn that an entry is
-//     committed after 0.9 ms instead of 93 ms (medians).
+//     noticing. A node that differs from the majority replaces its data. Each node also verifies
+//     its own state continuously, because faulty memory can change data without a write.
+//   - authd works around several weaknesses of hashicorp/raft. The unexported type transport lists
+//     each workaround with its reason. For example, followers learn that an entry is committed
+//     after 0.9 ms instead of 93 ms (medians).
 //   - Writes are batched while an entry is in flight, because each entry costs a disk sync and two
 //     messages on every node.
 //   - A removed node stops answering DNS queries, because its answers would never be updated again

@@ -24,9 +24,9 @@ import (
 // quorum was never lost and there are now two clusters. Only an operator can decide which one to
 // keep, so the node only reports an issue.
 
-// supersededFile is the name of a marker file in the data directory. It means that the data belongs
-// to an abandoned epoch.
-const supersededFile = "superseded"
+// supersededMarkerFile is the name of a marker file in the data directory. It means that the data
+// belongs to an abandoned epoch.
+const supersededMarkerFile = "superseded"
 
 // peerConflictTTL is how long a [peerConflict] is reported after it was last recorded.
 const peerConflictTTL = time.Minute
@@ -39,13 +39,13 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	switch finding {
 	case findingSelfRemoved:
 		n.recordRemovalClaim(notMemberError(peerID)) // keep the connection; the peer rejects it itself
-	case findingPeerOutdated:
+	case findingPeerInOlderEpoch:
 		n.epochConflict.record(err)
-	case findingSelfSuperseded:
+	case findingSelfInOlderEpoch:
 		n.handleLaterEpoch(err)
 	}
 	if err == nil {
-		if err = compareStorageVersions(peerID, local, remote); errors.Is(err, state.ErrOtherRelease) {
+		if err = compareStorageVersions(peerID, local, remote); errors.Is(err, state.ErrIncompatibleRelease) {
 			n.fence.trip(err)
 		}
 	}
@@ -59,10 +59,10 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 type helloFinding uint8
 
 const (
-	findingNone           helloFinding = iota
-	findingSelfRemoved                 // an up-to-date peer does not know this node as a member
-	findingPeerOutdated                // the peer belongs to an earlier epoch
-	findingSelfSuperseded              // the peer is a member and belongs to a later epoch
+	findingNone             helloFinding = iota
+	findingSelfRemoved                   // an up-to-date peer does not know this node as a member
+	findingPeerInOlderEpoch              // the peer belongs to an earlier epoch
+	findingSelfInOlderEpoch              // the peer is a member and belongs to a later epoch
 )
 
 // compareEpochs interprets a peer's hello. It returns an error if the two nodes belong to different
@@ -71,37 +71,37 @@ func compareEpochs(peerID string, local, remote peer.Hello, isMember func(id str
 	switch {
 	case !local.HasState || !remote.HasState:
 		return findingNone, nil
-	case local.Epoch == remote.Epoch && remote.PeerNotMember && remote.Index >= local.Index:
+	case local.Epoch == remote.Epoch && remote.RecipientNotMember && remote.AppliedIndex >= local.AppliedIndex:
 		return findingSelfRemoved, nil
 	case local.Epoch == remote.Epoch:
 		return findingNone, nil
 	case remote.Epoch < local.Epoch:
-		return findingPeerOutdated, fmt.Errorf("node %q has the state of before the cluster was recovered (epoch %d, here %d): delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
+		return findingPeerInOlderEpoch, fmt.Errorf("node %q has the state of before the cluster was recovered (epoch %d, here %d): delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
 	case !isMember(peerID):
 		return findingNone, fmt.Errorf("node %q is of another epoch of the cluster (epoch %d, here %d), and not a member", peerID, remote.Epoch, local.Epoch)
 	}
-	return findingSelfSuperseded, fmt.Errorf("node %q is of a later epoch of the cluster (epoch %d, here %d), which was recovered without this node: stop this node, delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
+	return findingSelfInOlderEpoch, fmt.Errorf("node %q is of a later epoch of the cluster (epoch %d, here %d), which was recovered without this node: stop this node, delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
 }
 
 // A peerConflict records the most recent disagreement with a peer about the epoch or about this
 // node's membership.
 type peerConflict struct {
-	mu    sync.Mutex // guards the fields below
-	cause error
-	at    time.Time
+	mu         sync.Mutex // guards the fields below
+	cause      error
+	recordedAt time.Time
 }
 
 func (c *peerConflict) record(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cause, c.at = err, time.Now()
+	c.cause, c.recordedAt = err, time.Now()
 }
 
 // err returns the conflict, or nil if none was recorded within peerConflictTTL.
 func (c *peerConflict) err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.at) > peerConflictTTL {
+	if time.Since(c.recordedAt) > peerConflictTTL {
 		return nil
 	}
 	return c.cause
@@ -111,7 +111,7 @@ func (c *peerConflict) err() error {
 func (n *Node) newHello(peerID string) peer.Hello {
 	st := n.State()
 	return peer.Hello{
-		Epoch: st.Epoch(), HasState: st.Index() > 0, Index: st.Index(), PeerNotMember: n.isKnownNonMember(peerID),
+		Epoch: st.RecoveryEpoch(), HasState: st.Index() > 0, AppliedIndex: st.Index(), RecipientNotMember: n.isKnownNonMember(peerID),
 		StorageVersion: st.StorageVersion().Number, MaxStorageVersion: state.MaxStorageVersion, Release: st.StorageVersion().Release,
 	}
 }
@@ -121,7 +121,7 @@ func (n *Node) newHello(peerID string) peer.Hello {
 func (n *Node) handleLaterEpoch(reason error) {
 	n.epochConflict.record(reason)
 	leader := n.Leader()
-	if tenure := n.tenure.Load(); tenure != nil && leader == "" {
+	if tenure := n.leaderTenure.Load(); tenure != nil && leader == "" {
 		leader = tenure.leader // a quorum existed at some time since this process started
 	}
 	if leader != "" {
@@ -131,7 +131,7 @@ func (n *Node) handleLaterEpoch(reason error) {
 		return
 	}
 	text := reason.Error() + "\n"
-	err := disk.ReplaceFile(filepath.Join(n.config.DataDir, supersededFile), func(w io.Writer) error {
+	err := disk.ReplaceFile(filepath.Join(n.config.DataDir, supersededMarkerFile), func(w io.Writer) error {
 		_, err := io.WriteString(w, text)
 		return err
 	})
@@ -151,9 +151,9 @@ func (n *Node) recordRemovalClaim(reason error) {
 }
 
 // CheckDataDir returns an error if this program must not use the data directory, because an
-// incompatible release wrote it ([state.ErrOtherRelease]) or because its cluster was recovered
-// without it. It changes nothing and takes no lock, so a new process can call it while the old one
-// still runs.
+// incompatible release wrote it ([state.ErrIncompatibleRelease]) or because its cluster was
+// recovered without it. It changes nothing and takes no lock, so a new process can call it while
+// the old one still runs.
 func CheckDataDir(dir string) error {
 	if err := disk.CheckStorageVersion(dir); err != nil {
 		return err
@@ -168,7 +168,7 @@ func HasData(dir string) bool { return disk.HasData(dir) }
 // CheckSuperseded returns an error if the data directory must no longer be used because its cluster
 // was recovered without it.
 func CheckSuperseded(dir string) error {
-	path := filepath.Join(dir, supersededFile)
+	path := filepath.Join(dir, supersededMarkerFile)
 	reason, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil

@@ -20,10 +20,10 @@ func newRecoveredCluster(t *testing.T) *testCluster {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	c.installCA()
-	index := addTenant(t, c.leader(), "acme")
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
+	index := addTenant(t, c.waitForLeader(), "acme")
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 	c.kill("node-3")
-	c.waitAllApplied(addTenant(t, c.leader(), "without-3"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "without-3"))
 	c.kill("node-1")
 	c.kill("node-2")
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
@@ -33,7 +33,7 @@ func newRecoveredCluster(t *testing.T) *testCluster {
 	old := c.members
 	c.members = slices.DeleteFunc(slices.Clone(old), func(m Member) bool { return m.ID != "node-3" })
 	c.start("node-3")
-	if e := c.leader().State().Epoch(); e != 1 {
+	if e := c.waitForLeader().State().RecoveryEpoch(); e != 1 {
 		t.Fatalf("epoch after a recovery = %d, want 1", e)
 	}
 	c.members = old
@@ -42,7 +42,7 @@ func newRecoveredCluster(t *testing.T) *testCluster {
 
 // Two returning nodes are a majority of the old configuration. Without epochs, they would elect a
 // leader and serve alongside the recovered node.
-func TestOldEpochCannotReformCluster(t *testing.T) {
+func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 	c := newRecoveredCluster(t)
 	survivor := c.nodes["node-3"]
 	index := addTenant(t, survivor, "after")
@@ -70,8 +70,8 @@ func TestOldEpochCannotReformCluster(t *testing.T) {
 	if issue := issuesWithCode(survivor, "epoch"); !strings.Contains(issue, "before the cluster was recovered") {
 		t.Errorf("epoch issue = %q, want it to mention the recovery", issue)
 	}
-	if stats := survivor.Stats(); survivor.State().Epoch() != 1 || stats.PeerRejections == 0 {
-		t.Errorf("epoch = %d, PeerRejections = %d, want epoch 1 and some rejections", survivor.State().Epoch(), stats.PeerRejections)
+	if stats := survivor.Stats(); survivor.State().RecoveryEpoch() != 1 || stats.PeerRejections == 0 {
+		t.Errorf("epoch = %d, PeerRejections = %d, want epoch 1 and some rejections", survivor.State().RecoveryEpoch(), stats.PeerRejections)
 	}
 	// The node stays superseded after a restart, even if no peer is running.
 	c.stop("node-1")
@@ -79,7 +79,7 @@ func TestOldEpochCannotReformCluster(t *testing.T) {
 	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil || !strings.Contains(err.Error(), "add it again") {
 		t.Errorf("opening a superseded node = %v, want an error with the remedy", err)
 	}
-	must(t, os.Remove(filepath.Join(c.dataDir("node-1"), supersededFile)))
+	must(t, os.Remove(filepath.Join(c.dataDir("node-1"), supersededMarkerFile)))
 	n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning)
 	must(t, err)
 	must(t, n.Close(timeoutContext(t, testTimeout)))
@@ -101,30 +101,30 @@ func TestOldEpochDiskCannotRejoin(t *testing.T) {
 	c.stop("node-1")
 	must(t, os.RemoveAll(c.dataDir("node-1")))
 	config := c.nodeConfig("node-1")
-	config.Bootstrap = nil
+	config.BootstrapMembers = nil
 	n, err := openWithTuning(config, c.tuning)
 	must(t, err)
 	c.nodes["node-1"] = n
 	must(t, n.Start())
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, "acme", "after")
-	if e := n.State().Epoch(); e != 1 {
+	if e := n.State().RecoveryEpoch(); e != 1 {
 		t.Errorf("epoch of the rejoined node = %d, want 1", e)
 	}
 }
 
 // A mistaken recovery must not take down a majority that is still running.
-func TestRunningMajorityIsNotSuperseded(t *testing.T) {
+func TestMistakenRecoveryLeavesMajorityRunning(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.waitAllApplied(addTenant(t, c.leader(), "acme"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "acme"))
 	c.kill("node-3")
-	c.leader()
+	c.waitForLeader()
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	must(t, r.Commit("their disks are destroyed"))
 	must(t, r.Close())
-	recoveredNode := c.open("node-3")
+	recoveredNode := c.openNode("node-3")
 	must(t, recoveredNode.Start())
 	majority := []*Node{c.nodes["node-1"], c.nodes["node-2"]}
 	delete(c.nodes, "node-3")
@@ -132,7 +132,7 @@ func TestRunningMajorityIsNotSuperseded(t *testing.T) {
 	eventually(t, "both sides to report the epoch conflict", func() bool {
 		return recoveredNode.epochConflict.err() != nil && (majority[0].epochConflict.err() != nil || majority[1].epochConflict.err() != nil)
 	})
-	c.waitAllApplied(addTenant(t, c.leader(), "goes-on"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "goes-on"))
 	for _, n := range majority {
 		if n.fence.err() != nil || CheckSuperseded(n.config.DataDir) != nil {
 			t.Errorf("%s in the running majority was fenced or superseded: %v", n.config.ID, n.fence.err())
@@ -149,7 +149,7 @@ func TestPeerConflictExpires(t *testing.T) {
 	if errorText(r.err()) != "two clusters" {
 		t.Errorf("err() after record = %v, want the recorded error", r.err())
 	}
-	r.at = r.at.Add(-peerConflictTTL - time.Second)
+	r.recordedAt = r.recordedAt.Add(-peerConflictTTL - time.Second)
 	if err := r.err(); err != nil {
 		t.Errorf("err() after peerConflictTTL = %v, want nil", err)
 	}
@@ -159,9 +159,9 @@ func TestPeerConflictExpires(t *testing.T) {
 // A nonmember cannot supersede a cluster, whichever epoch it claims.
 func TestCompareEpochs(t *testing.T) {
 	hello := func(epoch uint32, index uint64) peer.Hello {
-		return peer.Hello{Epoch: epoch, HasState: true, Index: index}
+		return peer.Hello{Epoch: epoch, HasState: true, AppliedIndex: index}
 	}
-	notMember := func(h peer.Hello) peer.Hello { h.PeerNotMember = true; return h }
+	notMember := func(h peer.Hello) peer.Hello { h.RecipientNotMember = true; return h }
 	for name, tc := range map[string]struct {
 		local, remote peer.Hello
 		isMember      bool
@@ -171,8 +171,8 @@ func TestCompareEpochs(t *testing.T) {
 		"same epoch":                        {hello(1, 5), hello(1, 9), true, findingNone, true},
 		"local node has no state":           {peer.Hello{}, hello(1, 9), true, findingNone, true},
 		"peer has no state":                 {hello(1, 5), peer.Hello{}, true, findingNone, true},
-		"peer in earlier epoch":             {hello(1, 5), hello(0, 9), true, findingPeerOutdated, false},
-		"peer in later epoch":               {hello(1, 5), hello(2, 9), true, findingSelfSuperseded, false},
+		"peer in earlier epoch":             {hello(1, 5), hello(0, 9), true, findingPeerInOlderEpoch, false},
+		"peer in later epoch":               {hello(1, 5), hello(2, 9), true, findingSelfInOlderEpoch, false},
 		"nonmember in later epoch":          {hello(1, 5), hello(2, 9), false, findingNone, false},
 		"up-to-date peer denies membership": {hello(1, 5), notMember(hello(1, 5)), true, findingSelfRemoved, true},
 		"lagging peer denies membership":    {hello(1, 5), notMember(hello(1, 4)), true, findingNone, true},

@@ -16,7 +16,7 @@ import (
 // in package cluster_test, therefore injects them through NewLeader.
 
 // NewLeader creates the leader's jobs for a node and attaches them to it. TestMain sets it.
-var NewLeader func(LeaderConfig) (TestingLeader, error)
+var NewLeader func(LeaderConfig) (LeaderUnderTest, error)
 
 // LeaderConfig holds the fields of leader.Config that tests set.
 type LeaderConfig struct {
@@ -27,21 +27,21 @@ type LeaderConfig struct {
 	Now                                func() time.Time
 	Random                             io.Reader
 	MaxRoundInterval, RejectionBackoff time.Duration
-	// Deliver is called for each webhook delivery and returns the HTTP status. If it is nil,
+	// DeliverWebhook is called for each webhook delivery and returns the HTTP status. If it is nil,
 	// nothing is delivered.
-	Deliver  func(WebhookDelivery) (status int)
-	QueryTXT func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
+	DeliverWebhook func(WebhookDelivery) (status int)
+	QueryTXT       func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
 }
 
-// A WebhookDelivery holds the fields of a leader.Delivery that tests inspect.
+// A WebhookDelivery holds the fields of a leader.WebhookDelivery that tests inspect.
 type WebhookDelivery struct {
 	ID     string
 	Domain string
 	Seq    uint64
 }
 
-// TestingLeader is the part of *leader.Leader that tests use.
-type TestingLeader interface {
+// LeaderUnderTest is the part of *leader.Leader that tests use.
+type LeaderUnderTest interface {
 	// DomainWaits returns the nodes for which a domain's standby keys are waiting. The zero ID
 	// selects all domains.
 	DomainWaits(ctx context.Context, id state.ID) []PropagationWait
@@ -72,7 +72,7 @@ func (c *testCluster) attachLeaderJobs(n *Node) {
 }
 
 // leaderJobsOf returns the jobs attached to n, whether or not n is the leader.
-func (c *testCluster) leaderJobsOf(n *Node) TestingLeader {
+func (c *testCluster) leaderJobsOf(n *Node) LeaderUnderTest {
 	l, _ := c.leaderJobs.Load(n)
-	return l.(TestingLeader)
+	return l.(LeaderUnderTest)
 }

@@ -32,20 +32,21 @@ type failureDetector struct {
 	isConnected func(id string) bool
 
 	// mu guards the fields below.
-	mu             sync.Mutex
-	followerSince  time.Time                  // when this node last became a follower
-	timeoutLowered bool                       // Raft's heartbeat timeout is shortened
-	lastTriggerAt  time.Time                  // when triggerElectionTimeout last took effect
-	jitter         time.Duration              // added to the timeout, so that followers do not all campaign at once
-	deferUntil     time.Time                  // until then, another candidate goes first
-	lastPreVote    raft.RequestPreVoteRequest // this node's most recent request
-	lastPreVoteAt  time.Time
-	// steppedDown is set once this node has given up leadership during the current disk stall.
-	steppedDown bool
+	mu                      sync.Mutex
+	followerSince           time.Time                  // when this node last became a follower
+	heartbeatTimeoutLowered bool                       // Raft's heartbeat timeout is shortened
+	lastElectionTriggerAt   time.Time                  // when triggerElectionTimeout last took effect
+	jitter                  time.Duration              // added to the timeout, so that followers do not all campaign at once
+	deferCandidacyUntil     time.Time                  // until then, another candidate goes first
+	lastPreVote             raft.RequestPreVoteRequest // this node's most recent request
+	lastPreVoteAt           time.Time
+	// steppedDownForStall is set once this node has given up leadership during the current disk
+	// stall.
+	steppedDownForStall bool
 }
 
 func newFailureDetector(n *Node) *failureDetector {
-	return &failureDetector{node: n, isConnected: n.peers.HasRaftConnFrom, followerSince: time.Now()}
+	return &failureDetector{node: n, isConnected: n.peerTransport.HasRaftConnFrom, followerSince: time.Now()}
 }
 
 // The failure detector derives its durations by dividing the heartbeat timeout by these values.
@@ -81,7 +82,7 @@ func (d *failureDetector) checkLeader() {
 	t := &d.node.tuning
 	elapsed, leader := d.timeSinceContact()
 	if elapsed < t.leaderLeaseTimeout {
-		d.restoreTimeout()
+		d.restoreHeartbeatTimeout()
 		return
 	}
 	limit := t.heartbeatTimeout
@@ -114,22 +115,22 @@ func (d *failureDetector) timeSinceContact() (time.Duration, string) {
 // lease. The caller must hold d.mu.
 func (d *failureDetector) triggerElectionTimeout() {
 	t := &d.node.tuning
-	if time.Since(d.lastTriggerAt) < t.heartbeatTimeout/detectorRetriggerDivisor {
+	if time.Since(d.lastElectionTriggerAt) < t.heartbeatTimeout/detectorRetriggerDivisor {
 		return
 	}
-	d.lastTriggerAt = time.Now()
-	d.timeoutLowered = true
-	d.jitter = time.Duration(d.lastTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor) // random enough
+	d.lastElectionTriggerAt = time.Now()
+	d.heartbeatTimeoutLowered = true
+	d.jitter = time.Duration(d.lastElectionTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor) // random enough
 	d.setHeartbeatTimeout(t.heartbeatTimeout)
 	d.setHeartbeatTimeout(t.leaderLeaseTimeout)
 }
 
-// restoreTimeout restores the heartbeat timeout that triggerElectionTimeout shortened. The caller
-// must hold d.mu.
-func (d *failureDetector) restoreTimeout() {
-	if d.timeoutLowered {
-		d.timeoutLowered = false
-		d.lastTriggerAt = time.Time{}
+// restoreHeartbeatTimeout restores the heartbeat timeout that triggerElectionTimeout shortened. The
+// caller must hold d.mu.
+func (d *failureDetector) restoreHeartbeatTimeout() {
+	if d.heartbeatTimeoutLowered {
+		d.heartbeatTimeoutLowered = false
+		d.lastElectionTriggerAt = time.Time{}
 		d.setHeartbeatTimeout(d.node.tuning.heartbeatTimeout)
 	}
 }
@@ -151,10 +152,10 @@ func (d *failureDetector) suspectsLeader() bool {
 	return leader != "" && elapsed >= d.node.tuning.leaderLeaseTimeout/2
 }
 
-// waitWhileSuspect waits until this node has either heard from its leader again or given up on it,
-// for at most one lease. If the candidate's log is at least as long as this node's, this node lets
-// the candidate go first.
-func (d *failureDetector) waitWhileSuspect(req *raft.RequestPreVoteRequest, stop <-chan struct{}) {
+// waitWhileLeaderSuspected waits until this node has either heard from its leader again or given up
+// on it, for at most one lease. If the candidate's log is at least as long as this node's, this
+// node lets the candidate go first.
+func (d *failureDetector) waitWhileLeaderSuspected(req *raft.RequestPreVoteRequest, stop <-chan struct{}) {
 	t := &d.node.tuning
 	tick := time.NewTicker(t.leaderLeaseTimeout / 100)
 	defer tick.Stop()
@@ -162,7 +163,7 @@ func (d *failureDetector) waitWhileSuspect(req *raft.RequestPreVoteRequest, stop
 		d.mu.Lock()
 		if elapsed, _ := d.timeSinceContact(); elapsed >= t.leaderLeaseTimeout {
 			if req.LastLogIndex >= d.node.raft().LastIndex() {
-				d.deferUntil = time.Now().Add(t.heartbeatTimeout / detectorDeferDivisor)
+				d.deferCandidacyUntil = time.Now().Add(t.heartbeatTimeout / detectorDeferDivisor)
 			}
 			d.triggerElectionTimeout()
 		}
@@ -180,7 +181,7 @@ func (d *failureDetector) waitWhileSuspect(req *raft.RequestPreVoteRequest, stop
 func (d *failureDetector) allowPreVote(req *raft.RequestPreVoteRequest) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if time.Now().Before(d.deferUntil) || d.node.reachability.isAbstaining() {
+	if time.Now().Before(d.deferCandidacyUntil) || d.node.reachability.isAvoidingCandidacy() {
 		return false
 	}
 	d.lastPreVote, d.lastPreVoteAt = *req, time.Now()

@@ -27,19 +27,19 @@ func newSlowElectionCluster(t *testing.T) *testCluster {
 	first := c.nodes["node-1"]
 	second := c.nodes["node-2"]
 	must(t, sendTimeoutNow(second, first))
-	c.leader()
+	c.waitForLeader()
 	return c
 }
 
 // sendTimeoutNow makes one node ask another to start an election.
 func sendTimeoutNow(from, to *Node) error {
 	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.config.ID)}}
-	return from.transport.TimeoutNow(raft.ServerID(to.config.ID), to.transport.LocalAddr(), req, new(raft.TimeoutNowResponse))
+	return from.raftTransport.TimeoutNow(raft.ServerID(to.config.ID), to.raftTransport.LocalAddr(), req, new(raft.TimeoutNowResponse))
 }
 
 func TestFollowerCannotDeposeLeader(t *testing.T) {
 	c := newSlowElectionCluster(t)
-	leader := c.leader()
+	leader := c.waitForLeader()
 	c.waitAllApplied(addTenant(t, leader, "before"))
 	term := leader.raft().CurrentTerm()
 	for _, from := range c.nodes {
@@ -62,13 +62,13 @@ func TestFollowerCannotDeposeLeader(t *testing.T) {
 func TestCrashedLeaderIsReplacedQuickly(t *testing.T) {
 	c := newSlowElectionCluster(t)
 	for i := range 3 {
-		leader := c.leader()
+		leader := c.waitForLeader()
 		addTenant(t, leader, fmt.Sprintf("tenant-%d", i))
 		id := leader.config.ID
 		c.kill(id)
-		c.leader()
+		c.waitForLeader()
 		c.start(id)
-		c.leader()
+		c.waitForLeader()
 	}
 }
 
@@ -98,7 +98,7 @@ func TestPreVoteTieBreak(t *testing.T) {
 	if _, req := newCandidate("node-1", 3, 100); a.outranksCandidate(req) {
 		t.Error("outranksCandidate() = true with an expired pre-vote, want false")
 	}
-	a.deferUntil = time.Now().Add(time.Minute)
+	a.deferCandidacyUntil = time.Now().Add(time.Minute)
 	if a.allowPreVote(&raft.RequestPreVoteRequest{}) {
 		t.Error("allowPreVote() = true while deferring to another candidate, want false")
 	}

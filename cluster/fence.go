@@ -71,9 +71,9 @@ func (f *fence) err() error {
 	return f.cause
 }
 
-// park blocks the calling goroutine until the node is closed, and then terminates it. It never
-// returns, because Raft could handle neither an error nor a false report of success.
-func (f *fence) park() {
+// parkUntilClosed blocks the calling goroutine until the node is closed, and then terminates it. It
+// never returns, because Raft could handle neither an error nor a false report of success.
+func (f *fence) parkUntilClosed() {
 	<-f.released
 	runtime.Goexit()
 }
@@ -84,7 +84,7 @@ func (f *fence) releaseParked() { f.releaseOnce.Do(func() { close(f.released) })
 // tripAndPark fences the node with a formatted error and parks the calling goroutine.
 func (f *fence) tripAndPark(format string, args ...any) {
 	f.trip(fmt.Errorf(format, args...))
-	f.park()
+	f.parkUntilClosed()
 }
 
 // A diskFaultHook lets tests fail or block a disk operation before it starts.

@@ -14,12 +14,12 @@ import (
 func TestDiskErrorFencesLeader(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	addDomain(t, leader, "send.customer.test.")
 	id := leader.config.ID
 	full := func() error { return syscall.ENOSPC }
-	leader.faults.log.Store(&full)
+	leader.diskFaultHooks.log.Store(&full)
 
 	_, _, err := leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
 	if err == nil {
@@ -40,7 +40,7 @@ func TestDiskErrorFencesLeader(t *testing.T) {
 	}
 
 	delete(c.nodes, id)
-	next := c.leader()
+	next := c.waitForLeader()
 	index := addTenant(t, next, "after")
 	must(t, leader.Close(timeoutContext(t, testTimeout)))
 
@@ -53,10 +53,10 @@ func TestDiskErrorFencesLeader(t *testing.T) {
 func TestAppliedIndexWriteErrorFences(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	eventually(t, "the leader's first secrets", func() bool { return hasInitialSecrets(n) })
 	fail := func() error { return errors.New("the disk is gone") }
-	n.faults.applied.Store(&fail)
+	n.diskFaultHooks.applied.Store(&fail)
 	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 	if !errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("Propose() = %v, want ErrOutcomeUnknown because the entry is in the log", err)
@@ -69,7 +69,7 @@ func TestAppliedIndexWriteErrorFences(t *testing.T) {
 func TestUnreadableEntryFencesNode(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	addTenant(t, n, "before")
 	n.raft().Apply([]byte("no batch of this release"), time.Second)
 	eventually(t, "the node to be fenced", func() bool { return n.fence.err() != nil })
@@ -84,17 +84,17 @@ func TestUnreadableEntryFencesNode(t *testing.T) {
 func TestStalledLeaderIsReplaced(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	addTenant(t, leader, "before")
 	resume := make(chan struct{})
 	hang := func() error { <-resume; return nil }
-	leader.faults.log.Store(&hang)
+	leader.diskFaultHooks.log.Store(&hang)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go leader.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 	c.waitOtherLeader(leader)
 	close(resume)
-	index := addTenant(t, c.leader(), "after")
+	index := addTenant(t, c.waitForLeader(), "after")
 	c.waitAllApplied(index)
 }
 

@@ -19,8 +19,8 @@ func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 	if n.raft() == nil || n.fence.err() != nil {
 		return time.Time{}
 	}
-	at, done := n.freshness.refresh(func() bool {
-		ctx, cancel := context.WithTimeout(n.ctx, statusTimeout)
+	at, done := n.freshness.refreshInBackground(func() bool {
+		ctx, cancel := context.WithTimeout(n.ctx, statusRPCTimeout)
 		defer cancel()
 		return n.catchUp(ctx) == nil
 	})
@@ -30,7 +30,7 @@ func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 		case <-done:
 		case <-ctx.Done():
 		}
-		at, _ = n.freshness.refresh(nil)
+		at, _ = n.freshness.refreshInBackground(nil)
 	}
 	return at
 }
@@ -48,10 +48,10 @@ type freshnessTracker struct {
 	checkDone  chan struct{} // closed when the latest check ends; nil before the first
 }
 
-// refresh returns the last known result. If that is older than freshnessCheckInterval, no check is
-// running and check is not nil, it also runs check in the background. check reports whether the
-// node has caught up. The returned channel is closed when the latest check ends.
-func (c *freshnessTracker) refresh(check func() bool) (at time.Time, checkDone <-chan struct{}) {
+// refreshInBackground returns the last known result. If that is older than freshnessCheckInterval,
+// no check is running and check is not nil, it also runs check in the background. check reports
+// whether the node has caught up. The returned channel is closed when the latest check ends.
+func (c *freshnessTracker) refreshInBackground(check func() bool) (at time.Time, checkDone <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	idle := c.checkDone == nil

@@ -10,7 +10,7 @@ import (
 func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	for i := range 30 {
 		index := addTenant(t, leader, fmt.Sprint("t", i))
 		for _, n := range c.nodes {

@@ -23,7 +23,7 @@ import (
 // current state.
 type fsm struct {
 	zoneIndex   *zone.Index
-	appliedFile *disk.Applied
+	appliedFile *disk.AppliedIndexFile
 	fence       *fence
 	logger      *slog.Logger
 	// onSnapshotInstalled is called when a snapshot from the leader replaces the state, and
@@ -39,8 +39,9 @@ type fsm struct {
 	markDiverged func(reason string) error
 	// onCommit is called with the index of committed entries, before they are applied.
 	onCommit func(index uint64)
-	// onCheckpoint receives the state after each entry that requests a consistency check.
-	onCheckpoint func(state.State)
+	// onConsistencyCheckpoint receives the state after each entry that requests a consistency
+	// check.
+	onConsistencyCheckpoint func(state.State)
 
 	currentState atomic.Pointer[state.State]
 	// loadingSnapshot is set while a whole state is being read.
@@ -49,43 +50,43 @@ type fsm struct {
 	restorePending atomic.Bool
 	// committedConfig is the last committed Raft configuration, or nil if it is unknown.
 	committedConfig atomic.Pointer[raft.Configuration]
-	// history holds earlier states for incremental zone transfers.
-	history ixfrHistory
-	// installCount counts the calls of Restore.
-	installCount atomic.Uint64
+	// ixfrHistory holds earlier states for incremental zone transfers.
+	ixfrHistory ixfrHistory
+	// numSnapshotInstalls counts the calls of Restore.
+	numSnapshotInstalls atomic.Uint64
 
 	// Only Raft's FSM goroutine uses the fields from here to applier.
 	//
 	// bootIndex is the index of the state that was built from disk before Raft started. Raft
 	// delivers the entries up to it again, and they are skipped. A snapshot from the leader resets
 	// it to 0 (index contract, rule 4).
-	bootIndex           uint64
-	lastDeliveredIndex  uint64 // index of the last entry that Raft delivered
-	consecutiveInstalls int    // snapshots installed since the last applied entry
-	applier             applier
+	bootIndex                   uint64
+	lastDeliveredIndex          uint64 // index of the last entry that Raft delivered
+	consecutiveSnapshotInstalls int    // snapshots installed since the last applied entry
+	applier                     applier
 
 	// onApplyDuration receives the time that each batch took to apply, for the snapshot policy.
 	onApplyDuration func(time.Duration)
 
 	// mu guards changed, which is closed and replaced whenever a new state is published.
-	mu      sync.Mutex
-	changed chan struct{}
+	mu           sync.Mutex
+	stateChanged chan struct{}
 }
 
 // newFSM returns an fsm that continues from the state that was built from disk.
-func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.Applied, fence *fence, logger *slog.Logger) *fsm {
+func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.AppliedIndexFile, fence *fence, logger *slog.Logger) *fsm {
 	s := &fsm{
 		zoneIndex: zoneIndex, appliedFile: applied, fence: fence, logger: logger,
 		onSnapshotInstalled: func(*raft.SnapshotMeta) error { return nil }, markDiverged: func(string) error { return nil },
 		saveStorageVersion: func(state.StorageVersion) error { return nil }, onBackupRestored: func() {}, onStateReplaced: func(audit.Log) {},
-		onCommit: func(uint64) {}, onCheckpoint: func(state.State) {}, onApplyDuration: func(time.Duration) {},
-		bootIndex: boot.state.Index(),
-		applier:   applier{buildZoneIndex: true, pending: boot.pendingRestore},
-		changed:   make(chan struct{}),
+		onCommit: func(uint64) {}, onConsistencyCheckpoint: func(state.State) {}, onApplyDuration: func(time.Duration) {},
+		bootIndex:    boot.state.Index(),
+		applier:      applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
+		stateChanged: make(chan struct{}),
 	}
 	s.committedConfig.Store(&boot.committedConfig)
 	s.currentState.Store(&boot.state)
-	s.history.reset(boot.state)
+	s.ixfrHistory.reset(boot.state)
 	s.restorePending.Store(boot.pendingRestore != nil)
 	return s
 }
@@ -139,20 +140,20 @@ func (s *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 		if err != nil {
 			return nil, err
 		}
-		s.loadingSnapshot.Store(e.step.isEnd())
+		s.loadingSnapshot.Store(e.restoreStep.isEnd())
 		if responses[i], err = a.applyEntry(l, e); err != nil {
 			return nil, err
 		}
 		if a.batch.ConsistencyCheckRequested() {
 			// Nodes compare their states at this entry, not at the end of the batch.
-			s.onCheckpoint(a.currentState())
+			s.onConsistencyCheckpoint(a.currentState())
 		}
-		if s.history.enabled {
-			s.history.record(a.currentState())
+		if s.ixfrHistory.hasSecondaries {
+			s.ixfrHistory.record(a.currentState())
 		}
 	}
 	s.loadingSnapshot.Store(false)
-	s.restorePending.Store(a.pending != nil)
+	s.restorePending.Store(a.pendingRestore != nil)
 	return responses, s.publish(old)
 }
 
@@ -163,7 +164,7 @@ func (s *fsm) publish(old state.State) error {
 	if st.Index() == old.Index() {
 		return nil
 	}
-	s.consecutiveInstalls = 0
+	s.consecutiveSnapshotInstalls = 0
 	if st.StorageVersion() != old.StorageVersion() {
 		if err := s.saveStorageVersion(st.StorageVersion()); err != nil {
 			return err
@@ -179,9 +180,9 @@ func (s *fsm) publish(old state.State) error {
 		return nil
 	}
 	e := s.zoneIndex.Edit()
-	st.Publish(e, old, s.applier.changes)
+	st.PublishChangesToIndex(e, old, s.applier.changes)
 	e.Commit()
-	s.history.publish(st, s.applier.changes.DomainCount())
+	s.ixfrHistory.publish(st, s.applier.changes.DomainCount())
 	s.setCurrent(st)
 	return nil
 }
@@ -189,7 +190,7 @@ func (s *fsm) publish(old state.State) error {
 // replaceState publishes a state that may have nothing in common with the old one. source names its
 // origin for the log.
 func (s *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.State) {
-	s.history.reset(st)
+	s.ixfrHistory.reset(st)
 	s.zoneIndex.ReplaceWith(zoneIndex)
 	s.setCurrent(st)
 	// The old state is garbage now. An idle node would keep that memory for a long time.
@@ -212,15 +213,15 @@ func (s *fsm) current() state.State { return *s.currentState.Load() }
 func (s *fsm) notifyChanged() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	close(s.changed)
-	s.changed = make(chan struct{})
+	close(s.stateChanged)
+	s.stateChanged = make(chan struct{})
 }
 
 // nextChange returns a channel that is closed when the next state is published.
 func (s *fsm) nextChange() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.changed
+	return s.stateChanged
 }
 
 var (
@@ -235,29 +236,29 @@ func (s *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if s.lastDeliveredIndex < s.bootIndex {
 		return nil, errReplayIncomplete
 	}
-	if s.applier.pending != nil {
+	if s.applier.pendingRestore != nil {
 		return nil, errRestorePending
 	}
-	return &fsmSnapshot{state: s.current(), fsm: s, installCount: s.installCount.Load()}, nil
+	return &fsmSnapshot{state: s.current(), fsm: s, numSnapshotInstalls: s.numSnapshotInstalls.Load()}, nil
 }
 
 // Restore implements [raft.FSM]. It replaces the state, regardless of its index.
 func (s *fsm) Restore(r io.ReadCloser) error {
 	s.loadingSnapshot.Store(true)
-	s.installCount.Add(1)
+	s.numSnapshotInstalls.Add(1)
 	defer s.loadingSnapshot.Store(false)
 	st, meta, err := disk.ReadSnapshot(r, s.current())
 	if err != nil {
 		return err // the error already names the snapshot
 	}
-	s.consecutiveInstalls++
-	if s.consecutiveInstalls > maxConsecutiveInstalls {
-		s.fenceSnapshotLoop(meta)
+	s.consecutiveSnapshotInstalls++
+	if s.consecutiveSnapshotInstalls > maxConsecutiveSnapshotInstalls {
+		s.fenceForRepeatedInstalls(meta)
 	}
 	// Record the snapshot before any reader sees the new state. From here on, the log up to this
 	// index is obsolete, even if the process dies before Raft has deleted it.
 	if err = s.saveStorageVersion(st.StorageVersion()); err == nil {
-		err = s.appliedFile.Update(func(v *disk.Position) { v.Index, v.RestoreIndex = meta.Index, meta.Index })
+		err = s.appliedFile.Update(func(v *disk.Position) { v.AppliedIndex, v.InstalledSnapshotIndex = meta.Index, meta.Index })
 	}
 	if err == nil {
 		err = s.onSnapshotInstalled(meta)
@@ -271,20 +272,20 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 	s.restorePending.Store(false)
 	old := s.current()
 	s.onStateReplaced(*old.AuditLog())
-	s.replaceState("a snapshot", st.BuildIndex(), old, st)
+	s.replaceState("a snapshot", st.BuildDNSIndex(), old, st)
 	return nil
 }
 
-// maxConsecutiveInstalls limits the snapshots that are installed without an applied entry between
-// them. If a follower's log conflicts with the leader's, the leader may send snapshots forever
-// (hashicorp/raft issue 697). Package cluster/disk fixes the known causes, and this limit catches
-// the unknown ones.
-const maxConsecutiveInstalls = 3
+// maxConsecutiveSnapshotInstalls limits the snapshots that are installed without an applied entry
+// between them. If a follower's log conflicts with the leader's, the leader may send snapshots
+// forever (hashicorp/raft issue 697). Package cluster/disk fixes the known causes, and this limit
+// catches the unknown ones.
+const maxConsecutiveSnapshotInstalls = 3
 
-// fenceSnapshotLoop marks this node's data to be discarded and fences the node. The next process
-// starts with an empty log, which cannot conflict with the leader's.
-func (s *fsm) fenceSnapshotLoop(meta *raft.SnapshotMeta) {
-	cause := fmt.Errorf("%d consecutive snapshots were installed without a log entry: rejecting snapshot %s", s.consecutiveInstalls-1, meta.ID)
+// fenceForRepeatedInstalls marks this node's data to be discarded and fences the node. The next
+// process starts with an empty log, which cannot conflict with the leader's.
+func (s *fsm) fenceForRepeatedInstalls(meta *raft.SnapshotMeta) {
+	cause := fmt.Errorf("%d consecutive snapshots were installed without a log entry: rejecting snapshot %s", s.consecutiveSnapshotInstalls-1, meta.ID)
 	if err := s.markDiverged(cause.Error()); err != nil {
 		s.logger.Error("marking this node's state as diverged", "error", err)
 	}
@@ -293,9 +294,9 @@ func (s *fsm) fenceSnapshotLoop(meta *raft.SnapshotMeta) {
 
 // An fsmSnapshot implements [raft.FSMSnapshot] for an immutable state.
 type fsmSnapshot struct {
-	state        state.State
-	fsm          *fsm
-	installCount uint64 // value of fsm.installCount when the snapshot was taken
+	state               state.State
+	fsm                 *fsm
+	numSnapshotInstalls uint64 // value of fsm.numSnapshotInstalls when the snapshot was taken
 }
 
 // Persist implements raft.FSMSnapshot.
@@ -305,7 +306,7 @@ func (snap *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	}
 	// If a snapshot from the leader has replaced the state in the meantime, this one is obsolete.
 	// Raft would treat it as the newest and find a gap between it and the log.
-	if snap.fsm.installCount.Load() != snap.installCount {
+	if snap.fsm.numSnapshotInstalls.Load() != snap.numSnapshotInstalls {
 		return fmt.Errorf("writing snapshot %d: another snapshot has replaced the state", snap.state.Index())
 	}
 	// A snapshot beyond the durable applied index would not be trusted at the next start.

@@ -19,7 +19,7 @@ import (
 func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	id := addDomain(t, n, "send.customer.test.")
 	owner := parseName(t, "n.send.customer.test.")
@@ -41,7 +41,7 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 			default:
 			}
 			st := n.State()
-			applied := n.disk.Applied.Get().Index
+			applied := n.disk.Applied.Get().AppliedIndex
 			answer := lookupTXT(dns, owner)
 			if applied < st.Index() {
 				t.Errorf("state is at index %d, but the applied index is only %d", st.Index(), applied)
@@ -58,7 +58,7 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 	for i := range 400 {
 		text := fmt.Sprintf("%04d", i)
 		r := zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: 60, Data: [][]byte{append([]byte{byte(len(text))}, text...)}}
-		results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetRecords{Domain: id, Sets: []zone.RRset{r}})
+		results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetRecords{Domain: id, RRsets: []zone.RRset{r}})
 		must(t, err)
 		if results[0].Rejection != nil {
 			t.Fatalf("SetRecords was rejected: %v", results[0].Rejection)
@@ -71,14 +71,14 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 // be durable first, so that a restart cannot go back behind a published state.
 func TestSnapshotInstallPersistsBeforePublishing(t *testing.T) {
 	c := newTestCluster(t, 1)
-	n := c.open("node-1")
+	n := c.openNode("node-1")
 	var snapshot bytes.Buffer
 	must(t, state.Empty().WriteSnapshot(&snapshot))
 	calls := 0
 	n.fsm.onStateReplaced = func(audit.Log) {
 		calls++
 		pos := n.disk.Applied.Get()
-		if index := n.State().Index(); index == 10 || pos.Index != 10 || pos.RestoreIndex != 10 || n.disk.Applied.NumUnsynced() != 0 {
+		if index := n.State().Index(); index == 10 || pos.AppliedIndex != 10 || pos.InstalledSnapshotIndex != 10 || n.disk.Applied.NumUnsynced() != 0 {
 			t.Errorf("in onStateReplaced: state index %d, disk position %+v, want the old state and a synced position at 10", index, pos)
 		}
 	}
@@ -93,9 +93,9 @@ func TestSnapshotInstallPersistsBeforePublishing(t *testing.T) {
 func TestEntriesAfterOlderSnapshotAreApplied(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	addTenants(t, c.leader(), "gone", 5)
+	addTenants(t, c.waitForLeader(), "gone", 5)
 	c.stop("node-1")
-	n := c.open("node-1")
+	n := c.openNode("node-1")
 	var snapshot bytes.Buffer
 	must(t, state.Empty().WriteSnapshot(&snapshot))
 	installSnapshot(t, n, snapshot.Bytes(), 2)

@@ -114,8 +114,8 @@ func fastTuning() nodeTuning {
 	t.diskCheckInterval = 20 * time.Millisecond
 	t.dialBackInterval = 200 * time.Millisecond
 	t.certificateCheckInterval = 50 * time.Millisecond
-	t.promotionInterval = 50 * time.Millisecond
-	t.promotionDelay = 200 * time.Millisecond
+	t.voterPromotionInterval = 50 * time.Millisecond
+	t.voterPromotionDelay = 200 * time.Millisecond
 	t.consistencyRetryInterval = 200 * time.Millisecond
 	t.checksumTimeout = time.Second
 	t.restoreChunkSize = 1 << 10 // test snapshots are small
@@ -131,10 +131,10 @@ type testCluster struct {
 	members          []Member
 	nodes            map[string]*Node
 	keks             keys.KEKStore
-	source           keys.PairSource // shared by all nodes, so that no key is used twice
+	keySource        keys.PairSource // shared by all nodes, so that no key is used twice
 	editConfig       func(*Config)   // called on each node's configuration before it opens
 	editLeaderConfig func(*LeaderConfig)
-	leaderJobs       sync.Map // maps *Node to its TestingLeader
+	leaderJobs       sync.Map // maps *Node to its LeaderUnderTest
 }
 
 func newTestCluster(t testing.TB, size int) *testCluster {
@@ -142,17 +142,17 @@ func newTestCluster(t testing.TB, size int) *testCluster {
 	if t, ok := t.(*testing.T); ok {
 		t.Parallel() // cluster tests mostly wait for timers
 	}
-	return newExtraCluster(t, size)
+	return newNonParallelCluster(t, size)
 }
 
-// newExtraCluster is like newTestCluster but does not call t.Parallel, so a test can use it for a
-// second cluster.
-func newExtraCluster(t testing.TB, size int) *testCluster {
+// newNonParallelCluster is like newTestCluster but does not call t.Parallel, so a test can use it
+// for a second cluster.
+func newNonParallelCluster(t testing.TB, size int) *testCluster {
 	t.Helper()
 	c := &testCluster{
 		t: t, ca: newTestCA(t), dir: t.TempDir(), tuning: fastTuning(),
 		nodes: make(map[string]*Node),
-		keks:  keys.NewMemoryKEKs([32]byte{1}), source: keystest.NewSource(),
+		keks:  keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
 		editConfig: func(*Config) {}, editLeaderConfig: func(*LeaderConfig) {},
 	}
 	for i, address := range freeAddresses(t, size) {
@@ -201,9 +201,9 @@ func (c *testCluster) dataDir(id string) string { return filepath.Join(c.dir, id
 func (c *testCluster) nodeConfig(id string) Config {
 	config := Config{
 		Now: time.Now, Random: rand.Reader, ID: id, DataDir: c.dataDir(id), Bind: c.member(id).Address,
-		Bootstrap: c.members, TLS: c.ca.tlsConfig(id),
-		KEKs: c.keks, KeySource: c.source,
-		Logger: slog.New(uniqueKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
+		BootstrapMembers: c.members, TLS: c.ca.tlsConfig(id),
+		KEKs: c.keks, KeySource: c.keySource,
+		Logger: slog.New(uniqueLogKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
 	}
 	c.editConfig(&config)
 	return config
@@ -232,8 +232,8 @@ func (l testLogWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// open opens a node without starting it.
-func (c *testCluster) open(id string) *Node {
+// openNode opens a node without starting it.
+func (c *testCluster) openNode(id string) *Node {
 	c.t.Helper()
 	n, err := openWithTuning(c.nodeConfig(id), c.tuning)
 	must(c.t, err)
@@ -245,7 +245,7 @@ func (c *testCluster) open(id string) *Node {
 func (c *testCluster) start(ids ...string) {
 	c.t.Helper()
 	for _, id := range ids {
-		must(c.t, c.open(id).Start())
+		must(c.t, c.openNode(id).Start())
 	}
 }
 
@@ -303,8 +303,8 @@ func (c *testCluster) waitOtherLeader(old *Node) {
 	})
 }
 
-// leader waits until all running nodes agree on a running leader, and returns it.
-func (c *testCluster) leader() *Node {
+// waitForLeader waits until all running nodes agree on a running leader, and returns it.
+func (c *testCluster) waitForLeader() *Node {
 	c.t.Helper()
 	var leader *Node
 	eventually(c.t, "a leader", func() bool {
@@ -329,7 +329,7 @@ func (c *testCluster) leader() *Node {
 
 func (c *testCluster) follower() *Node {
 	c.t.Helper()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	for _, n := range c.nodes {
 		if n != leader {
 			return n
@@ -343,7 +343,7 @@ func (c *testCluster) follower() *Node {
 func (c *testCluster) removeMember(id string) {
 	c.t.Helper()
 	eventually(c.t, "the removal of "+id, func() bool {
-		leader := c.leader()
+		leader := c.waitForLeader()
 		return leader.Members.Remove(timeoutContext(c.t, testTimeout), id) == nil || !containsMember(leader.Members.list(), id)
 	})
 }
@@ -413,12 +413,12 @@ func wantZoneIndexConsistent(t testing.TB, n *Node) {
 	t.Helper()
 	for {
 		st := n.State()
-		applied := n.disk.Applied.Get().Index
-		diff := n.ZoneIndex().Diff(st.BuildIndex())
+		applied := n.disk.Applied.Get().AppliedIndex
+		diff := n.ZoneIndex().Diff(st.BuildDNSIndex())
 		if diff == nil {
 			return
 		}
-		if applied == st.Index() && n.disk.Applied.Get().Index == applied {
+		if applied == st.Index() && n.disk.Applied.Get().AppliedIndex == applied {
 			// No entry was being published, because the applied index changes first.
 			t.Fatalf("%s: zone index differs from the state at index %d: %v", n.config.ID, st.Index(), diff)
 		}
@@ -446,7 +446,7 @@ func seedPlatform(t testing.TB, n *Node) {
 			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 			MX:                []zone.MX{{Preference: 10, Host: parseName(t, "mx1.p-dns.test.")}},
 			TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
-			Policy:            keys.DefaultPolicy(),
+			RotationPolicy:    keys.DefaultPolicy(),
 		}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 	}
@@ -463,7 +463,7 @@ func addDomain(t testing.TB, n *Node, name string) state.ID {
 	must(t, err)
 	mustCommit(t, n, state.AddDomain{
 		ID: id, Name: parseName(t, name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default",
-		RegisteredDomain: parseName(t, "customer.test."), Active: active, Standby: standby,
+		RegisteredDomain: parseName(t, "customer.test."), ActiveKeys: active, StandbyKeys: standby,
 	})
 	return id
 }

@@ -14,14 +14,14 @@ import (
 // lower. This package itself logs the events that an operator needs to know about.
 func newRaftLogger(logger *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Name: "raft", Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(logSink{logger})
+	l.RegisterSink(raftLogSink{logger})
 	return l
 }
 
-type logSink struct{ logger *slog.Logger }
+type raftLogSink struct{ logger *slog.Logger }
 
 // Accept implements hclog.SinkAdapter.
-func (s logSink) Accept(name string, level hclog.Level, msg string, args ...any) {
+func (s raftLogSink) Accept(name string, level hclog.Level, msg string, args ...any) {
 	slogLevel := slog.LevelDebug
 	if level >= hclog.Error {
 		slogLevel = slog.LevelWarn

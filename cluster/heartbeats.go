@@ -10,9 +10,9 @@ import (
 
 // A heartbeatTracker records which members are failing to respond to this leader's heartbeats.
 type heartbeatTracker struct {
-	mu           sync.Mutex
-	failingSince map[string]time.Time // time of the first failed heartbeat, by node ID
-	added        map[string]bool      // nodes that this leader added, which may not have started yet
+	mu                 sync.Mutex
+	failingSinceByNode map[string]time.Time // time of the first failed heartbeat, by node ID
+	newlyAddedNodes    map[string]bool      // nodes that this leader added, which may not have started yet
 }
 
 // markAdded records a new member, so that its failed heartbeats are not reported as an outage. It
@@ -21,11 +21,11 @@ type heartbeatTracker struct {
 func (h *heartbeatTracker) markAdded(id string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	delete(h.failingSince, id)
-	if h.added == nil {
-		h.added = make(map[string]bool)
+	delete(h.failingSinceByNode, id)
+	if h.newlyAddedNodes == nil {
+		h.newlyAddedNodes = make(map[string]bool)
 	}
-	h.added[id] = true
+	h.newlyAddedNodes[id] = true
 }
 
 // runHeartbeatObserver feeds Raft's heartbeat observations to ms.heartbeats. The tracker is reset
@@ -58,16 +58,16 @@ func (h *heartbeatTracker) observe(event any, now time.Time) {
 	defer h.mu.Unlock()
 	switch o := event.(type) {
 	case raft.FailedHeartbeatObservation:
-		if h.failingSince == nil {
-			h.failingSince = make(map[string]time.Time)
+		if h.failingSinceByNode == nil {
+			h.failingSinceByNode = make(map[string]time.Time)
 		}
-		if id := string(o.PeerID); h.failingSince[id].IsZero() {
-			h.failingSince[id] = now
+		if id := string(o.PeerID); h.failingSinceByNode[id].IsZero() {
+			h.failingSinceByNode[id] = now
 		}
 	case raft.ResumedHeartbeatObservation:
-		delete(h.failingSince, string(o.PeerID))
+		delete(h.failingSinceByNode, string(o.PeerID))
 	case raft.RaftState:
-		h.failingSince, h.added = nil, nil
+		h.failingSinceByNode, h.newlyAddedNodes = nil, nil
 	}
 }
 
@@ -87,12 +87,12 @@ func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 	ms.heartbeats.mu.Lock()
 	defer ms.heartbeats.mu.Unlock()
 	for _, m := range ms.listOthers() {
-		since, failing := ms.heartbeats.failingSince[m.ID]
+		since, failing := ms.heartbeats.failingSinceByNode[m.ID]
 		if _, down := st.Nodes().MarkedDown(m.ID); !failing || down || ms.now().Sub(since) < unresponsiveTimeout || isJoiningMember(st, m) && ms.now().Sub(since) < joinStartupTimeout {
 			continue
 		}
 		text := fmt.Sprintf("%s does not answer at %s", m.ID, m.Address)
-		if isJoiningMember(st, m) || ms.heartbeats.added[m.ID] && !ms.knownPeers.contains(m.ID) {
+		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.knownPeers.contains(m.ID) {
 			text = fmt.Sprintf("%s was added, and has not answered at %s yet. If it votes, its vote is missing until then", m.ID, m.Address)
 		}
 		list = append(list, Issue{Code: "node_silent", Subject: m.ID, Since: since.Unix(), Message: text})

@@ -32,16 +32,16 @@ type Identity struct {
 type IdentityConfig struct {
 	ID                        string
 	CAFile, CertFile, KeyFile string // PEM files provided by the operator
-	// RenewedFile is where the node stores the key and the certificate that it renewed itself. The
-	// newer of that certificate and the one in CertFile is used.
-	RenewedFile string
+	// RenewedCertFile is where the node stores the key and the certificate that it renewed itself.
+	// The newer of that certificate and the one in CertFile is used.
+	RenewedCertFile string
 	// Now is the clock for verifying peers' certificates.
 	Now func() time.Time
 }
 
 // credentials holds the parsed contents of the identity files.
 type credentials struct {
-	pair         *tls.Certificate
+	keyPair      *tls.Certificate
 	roots        *x509.CertPool
 	fileContents []byte // all files concatenated, to detect changes
 }
@@ -58,10 +58,10 @@ func OpenIdentity(config IdentityConfig) (*Identity, error) {
 	return i, nil
 }
 
-// NewFallbackIdentity returns an identity for a node that has data but cannot currently read its
+// NewPlaceholderIdentity returns an identity for a node that has data but cannot currently read its
 // certificate files. It uses a self-signed certificate, which other nodes reject, until a reload
 // succeeds.
-func NewFallbackIdentity(config IdentityConfig) (*Identity, error) {
+func NewPlaceholderIdentity(config IdentityConfig) (*Identity, error) {
 	key, err := NewCertificateKey()
 	if err != nil {
 		return nil, err
@@ -75,13 +75,13 @@ func NewFallbackIdentity(config IdentityConfig) (*Identity, error) {
 		return nil, err
 	}
 	i := &Identity{config: config}
-	i.current.Store(&credentials{roots: x509.NewCertPool(), pair: &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: selfSigned}})
+	i.current.Store(&credentials{roots: x509.NewCertPool(), keyPair: &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: selfSigned}})
 	_, _ = i.reload() // loadErr records a failure, and the files are reloaded later
 	return i, nil
 }
 
 // Certificate returns the certificate and key in use. The caller must not modify them.
-func (i *Identity) Certificate() *tls.Certificate { return i.current.Load().pair }
+func (i *Identity) Certificate() *tls.Certificate { return i.current.Load().keyPair }
 
 // Roots returns the CAs that are currently trusted.
 func (i *Identity) Roots() *x509.CertPool { return i.current.Load().roots }
@@ -127,7 +127,7 @@ func (i *Identity) loadFiles() (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("reading link.key_file: %w", err)
 	}
-	renewed, err := os.ReadFile(i.config.RenewedFile)
+	renewed, err := os.ReadFile(i.config.RenewedCertFile)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return false, fmt.Errorf("reading renewed certificate: %w", err)
 	}
@@ -139,15 +139,15 @@ func (i *Identity) loadFiles() (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("reading link.cert_file and link.key_file: %w", err)
 	}
-	creds.pair = &pair
-	if name := peer.NodeName(pair.Leaf); name != i.config.ID {
+	creds.keyPair = &pair
+	if name := peer.NodeIDFromCert(pair.Leaf); name != i.config.ID {
 		return false, fmt.Errorf("reading link.cert_file: %s is the certificate of node %q, this is node %q", i.config.CertFile, name, i.config.ID)
 	}
 	// Ignore a renewed certificate if it is older, if its CA is no longer trusted, or if it belongs
 	// to another node that ran on this host.
-	if renewedPair, err := tls.X509KeyPair(renewed, renewed); err == nil && peer.NodeName(renewedPair.Leaf) == i.config.ID &&
+	if renewedPair, err := tls.X509KeyPair(renewed, renewed); err == nil && peer.NodeIDFromCert(renewedPair.Leaf) == i.config.ID &&
 		!renewedPair.Leaf.NotBefore.Before(pair.Leaf.NotBefore) && isSignedByRoots(renewedPair.Leaf, roots) {
-		creds.pair = &renewedPair
+		creds.keyPair = &renewedPair
 	}
 	i.current.Store(creds)
 	return true, nil
@@ -172,7 +172,7 @@ func (i *Identity) installRenewed(chain [][]byte, key crypto.Signer) error {
 	if err != nil {
 		return err
 	}
-	err = disk.ReplaceFile(i.config.RenewedFile, func(w io.Writer) error {
+	err = disk.ReplaceFile(i.config.RenewedCertFile, func(w io.Writer) error {
 		// The file gets mode 0600 from os.CreateTemp.
 		err := pem.Encode(w, &pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 		for _, der := range chain {

@@ -30,12 +30,13 @@ func (c *testCluster) snapshotIDs(id string) []string {
 	for _, e := range entries {
 		ids = append(ids, e.Name())
 	}
-	sort.Slice(ids, func(i, j int) bool { return snapshotIndex(ids[i]) < snapshotIndex(ids[j]) })
+	sort.Slice(ids, func(i, j int) bool { return indexFromSnapshotID(ids[i]) < indexFromSnapshotID(ids[j]) })
 	return ids
 }
 
-// snapshotIndex returns the index in a snapshot ID, which has the form "term-index-milliseconds".
-func snapshotIndex(id string) (index uint64) {
+// indexFromSnapshotID returns the index in a snapshot ID, which has the form
+// "term-index-milliseconds".
+func indexFromSnapshotID(id string) (index uint64) {
 	var term, millis uint64
 	fmt.Sscanf(id, "%d-%d-%d", &term, &index, &millis)
 	return index
@@ -76,7 +77,7 @@ func concatSorted(lists ...[]string) []string {
 func (c *testCluster) wantConverged(index uint64, tenants ...string) {
 	c.t.Helper()
 	c.waitAllApplied(index)
-	leader := c.leader()
+	leader := c.waitForLeader()
 	for _, n := range c.nodes {
 		wantTenants(c.t, n, tenants...)
 		wantZoneIndexConsistent(c.t, n)
@@ -104,7 +105,7 @@ func wantSameState(t testing.TB, a, b *Node) {
 func TestDamagedSnapshotFallsBackToOlder(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	addDomain(t, leader, "send.customer.test.")
 	first, _ := addTenants(t, leader, "a", 5)
@@ -121,11 +122,11 @@ func TestDamagedSnapshotFallsBackToOlder(t *testing.T) {
 		t.Fatalf("snapshots %v, want 2", snaps)
 	}
 	c.damageSnapshot(id, snaps[1])
-	n := c.open(id)
+	n := c.openNode(id)
 	wantTenants(t, n, want...)
 	wantZoneIndexConsistent(t, n)
-	if n.boot.requiredIndex != 0 || n.State().Index() < index {
-		t.Fatalf("state index = %d, requiredIndex = %d, want 0 required and index %d or later", n.State().Index(), n.boot.requiredIndex, index)
+	if n.boot.minServingIndex != 0 || n.State().Index() < index {
+		t.Fatalf("state index = %d, minServingIndex = %d, want 0 required and index %d or later", n.State().Index(), n.boot.minServingIndex, index)
 	}
 	listed, err := n.disk.Snapshots.List()
 	must(t, err)
@@ -133,13 +134,13 @@ func TestDamagedSnapshotFallsBackToOlder(t *testing.T) {
 		t.Fatalf("listed snapshots = %v, want only %s, from which the state was built", listed, snaps[0])
 	}
 	must(t, n.Start())
-	c.wantConverged(addTenant(t, c.leader(), "later"), concatSorted(want, []string{"later"})...)
+	c.wantConverged(addTenant(t, c.waitForLeader(), "later"), concatSorted(want, []string{"later"})...)
 }
 
-func TestDamagedSnapshotWithoutLogAbstains(t *testing.T) {
+func TestNodeWithDamagedSnapshotAndNoLogDoesNotVote(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	names, index := addTenants(t, leader, "a", 10)
 	c.waitAllApplied(index)
 	follower := c.follower()
@@ -154,12 +155,12 @@ func TestDamagedSnapshotWithoutLogAbstains(t *testing.T) {
 	must(t, stopped.Close())
 	c.damageSnapshot(id, c.snapshotIDs(id)[0])
 
-	n := c.open(id)
-	if n.boot.requiredIndex < index {
-		t.Fatalf("node at index %d has requiredIndex %d, want at least %d", n.State().Index(), n.boot.requiredIndex, index)
+	n := c.openNode(id)
+	if n.boot.minServingIndex < index {
+		t.Fatalf("node at index %d has minServingIndex %d, want at least %d", n.State().Index(), n.boot.minServingIndex, index)
 	}
-	if !n.mustAbstain() {
-		t.Fatal("mustAbstain() = false after losing acknowledged entries, want true")
+	if !n.mustAbstainFromElections() {
+		t.Fatal("mustAbstainFromElections() = false after losing acknowledged entries, want true")
 	}
 	if issues := issueMessages(n); !strings.Contains(issues, "has only applied") {
 		t.Errorf("issues = %q, want one about unapplied entries", issues)
@@ -170,7 +171,7 @@ func TestDamagedSnapshotWithoutLogAbstains(t *testing.T) {
 	}
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, names...)
-	eventually(t, "the node to stop abstaining", func() bool { return !n.mustAbstain() })
+	eventually(t, "the node to stop abstaining", func() bool { return !n.mustAbstainFromElections() })
 	wantZoneIndexConsistent(t, n)
 }
 
@@ -179,8 +180,8 @@ func TestDamagedSnapshotWithoutLogAbstains(t *testing.T) {
 func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	addTenants(t, c.leader(), "a", 10)
-	must(t, c.leader().takeSnapshot())
+	addTenants(t, c.waitForLeader(), "a", 10)
+	must(t, c.waitForLeader().takeSnapshot())
 	c.kill("node-1")
 	c.damageSnapshot("node-1", c.snapshotIDs("node-1")[0])
 	entries, err := os.ReadDir(c.dataDir("node-1"))
@@ -204,7 +205,7 @@ func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 func TestNoSnapshotDuringLogReplay(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	names, index := addTenants(t, c.leader(), "a", 10)
+	names, index := addTenants(t, c.waitForLeader(), "a", 10)
 	c.waitAllApplied(index)
 	for _, m := range c.members {
 		c.kill(m.ID)
@@ -228,27 +229,27 @@ func TestNoSnapshotDuringLogReplay(t *testing.T) {
 	}
 
 	c.start("node-2", "node-3")
-	after, index := addTenants(t, c.leader(), "b", 3)
+	after, index := addTenants(t, c.waitForLeader(), "b", 3)
 	c.waitAllApplied(index)
 	for id, n := range c.nodes {
 		must(t, n.takeSnapshot())
 		snaps := c.snapshotIDs(id)
-		if len(snaps) != 1 || snapshotIndex(snaps[0]) < index {
+		if len(snaps) != 1 || indexFromSnapshotID(snaps[0]) < index {
 			t.Fatalf("%s: snapshots %v, want one at %d or later", id, snaps, index)
 		}
 	}
 	c.stopAll()
 	for _, m := range c.members {
-		wantTenants(t, c.open(m.ID), concatSorted(names, after)...)
+		wantTenants(t, c.openNode(m.ID), concatSorted(names, after)...)
 	}
 }
 
 func TestPersistRejectsMismatchedIndex(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	addTenant(t, c.leader(), "a")
-	n := c.leader()
-	sink, err := n.disk.Snapshots.Create(1, n.State().Index()-1, 1, raft.Configuration{}, 1, n.transport)
+	addTenant(t, c.waitForLeader(), "a")
+	n := c.waitForLeader()
+	sink, err := n.disk.Snapshots.Create(1, n.State().Index()-1, 1, raft.Configuration{}, 1, n.raftTransport)
 	must(t, err)
 	defer sink.Cancel()
 	if err := (&fsmSnapshot{n.State(), n.fsm, 0}).Persist(sink); err == nil {
@@ -261,12 +262,12 @@ func TestPersistRejectsMismatchedIndex(t *testing.T) {
 func TestSnapshotSyncsAppliedIndex(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	addTenant(t, n, "a")
 	must(t, n.takeSnapshot())
 	metas, err := n.disk.Snapshots.List()
 	must(t, err)
-	if durable := n.disk.Applied.Get().Index - n.disk.Applied.NumUnsynced(); durable < metas[0].Index {
+	if durable := n.disk.Applied.Get().AppliedIndex - n.disk.Applied.NumUnsynced(); durable < metas[0].Index {
 		t.Errorf("snapshot index = %d, want at most the durable applied index %d", metas[0].Index, durable)
 	}
 }
@@ -276,7 +277,7 @@ func TestSnapshotSyncsAppliedIndex(t *testing.T) {
 func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []string, longerLog bool) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	count := 2
 	if longerLog {
 		count = 60
@@ -289,12 +290,12 @@ func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []str
 	after, index := addTenants(t, leader, "after", 3)
 	want := concatSorted(wantFromSnapshot, after)
 	c.wantConverged(index, want...)
-	must(t, leader.Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
+	must(t, leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}
 	for _, m := range c.members {
-		n := c.open(m.ID)
+		n := c.openNode(m.ID)
 		wantTenants(t, n, want...)
 		wantZoneIndexConsistent(t, n)
 		if n.State().Index() < index {
@@ -302,43 +303,43 @@ func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []str
 		}
 		must(t, n.Start())
 	}
-	more, index := addTenants(t, c.leader(), "again", 2)
+	more, index := addTenants(t, c.waitForLeader(), "again", 2)
 	c.wantConverged(index, concatSorted(want, more)...)
 }
 
 // backupOfOtherCluster returns a backup of a separate cluster after the given number of writes, and
 // the tenants in it.
 func backupOfOtherCluster(t *testing.T, writes int) (snapshot []byte, tenants []string) {
-	c := newExtraCluster(t, 1)
+	c := newNonParallelCluster(t, 1)
 	defer c.stopAll()
 	c.startAll()
-	seedPlatform(t, c.leader())
-	addDomain(t, c.leader(), "send.customer.test.")
+	seedPlatform(t, c.waitForLeader())
+	addDomain(t, c.waitForLeader(), "send.customer.test.")
 	// A cluster that verifies domains accepts only backups from a cluster that does too.
-	_, _, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	_, _, err := c.waitForLeader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	must(t, err)
-	tenants, _ = addTenants(t, c.leader(), "kept", writes)
+	tenants, _ = addTenants(t, c.waitForLeader(), "kept", writes)
 	var b bytes.Buffer
-	_, err = c.leader().Backups.Save(timeoutContext(t, testTimeout), &b)
+	_, err = c.waitForLeader().Backups.Save(timeoutContext(t, testTimeout), &b)
 	must(t, err)
 	return b.Bytes(), append(tenants, "acme")
 }
 
 // Replaying a restore at startup loads its snapshot again, so a new snapshot must be due. The audit
 // log must still receive the events from just before the restore.
-func TestReplayedRestoreForcesSnapshotAndKeepsAudit(t *testing.T) {
+func TestReplayedRestoreForcesSnapshotAndKeepsAuditEvents(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.tuning.snapshotCheckInterval = time.Hour // take no snapshot before the restart
 	c.startAll()
-	snapshot := saveBackup(t, c.leader())
-	addTenant(t, c.leader(), "gone")
-	mustRestore(t, c.leader(), snapshot)
+	snapshot := saveBackup(t, c.waitForLeader())
+	addTenant(t, c.waitForLeader(), "gone")
+	mustRestore(t, c.waitForLeader(), snapshot)
 	c.kill("node-1")
-	n := c.open("node-1")
+	n := c.openNode("node-1")
 	if !n.logTail.isSnapshotDue(time.Now(), 0) {
 		t.Error("isSnapshotDue() = false after replaying a restore, want true")
 	}
-	must(t, n.auditLogs.audit.WriteNew(n.State()))
+	must(t, n.auditLogs.eventWriter.WriteNewEvents(n.State()))
 	files, err := filepath.Glob(filepath.Join(n.config.DataDir, "audit", "*"))
 	if err != nil || len(files) != 1 {
 		t.Fatalf("audit files = %v, %v, want exactly one", files, err)
@@ -358,8 +359,8 @@ func TestRestoreIntoClusterWithHigherIndex(t *testing.T) {
 	testRestoreAndRestart(t, snapshot, tenants, true)
 }
 
-// calledBy reports whether a function with the given name is on the call stack.
-func calledBy(name string) bool {
+// isOnCallStack reports whether a function with the given name is on the call stack.
+func isOnCallStack(name string) bool {
 	var pcs [64]uintptr
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(2, pcs[:])])
 	for {
@@ -378,13 +379,13 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 	snapshot[len(snapshot)/2] ^= 1
 	c := newTestCluster(t, 1)
 	c.startAll()
-	addTenant(t, c.leader(), "kept")
-	_, err := c.leader().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+	addTenant(t, c.waitForLeader(), "kept")
+	_, err := c.waitForLeader().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) {
 		t.Fatalf("Restore(damaged snapshot) = %v, want ErrNotCommitted", err)
 	}
-	addTenant(t, c.leader(), "later")
-	wantTenants(t, c.leader(), "kept", "later")
+	addTenant(t, c.waitForLeader(), "later")
+	wantTenants(t, c.waitForLeader(), "kept", "later")
 }
 
 // appendUncommittedTail appends count entries to the log of a stopped node, in the term of its last
@@ -409,8 +410,8 @@ func (c *testCluster) appendUncommittedTail(id string, count int) {
 // the new leader's log.
 func (c *testCluster) forceNewTerm() {
 	c.t.Helper()
-	must(c.t, c.leader().Members.TransferLeadership(timeoutContext(c.t, testTimeout), ""))
-	c.leader()
+	must(c.t, c.waitForLeader().Members.TransferLeadership(timeoutContext(c.t, testTimeout), ""))
+	c.waitForLeader()
 }
 
 // compactLogs makes each running node take a snapshot and keep as little of its log as possible, so
@@ -429,7 +430,7 @@ func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.tuning.minTrailingLogs = 1
 	c.startAll()
-	names, index := addTenants(t, c.leader(), "a", 5)
+	names, index := addTenants(t, c.waitForLeader(), "a", 5)
 	c.waitAllApplied(index)
 	follower := c.follower()
 	id := follower.config.ID
@@ -439,23 +440,23 @@ func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 
 	// The other nodes continue in a new term and compact their logs.
 	c.forceNewTerm()
-	more, index := addTenants(t, c.leader(), "b", 10)
+	more, index := addTenants(t, c.waitForLeader(), "b", 10)
 	names = append(names, more...)
 	c.waitAllApplied(index)
 	c.compactLogs()
 
 	// The divergent tail is not replayed, and the installed snapshot replaces it.
-	n := c.open(id)
+	n := c.openNode(id)
 	if hasTenant(n, "never-committed") {
 		t.Fatal("node applied an uncommitted entry")
 	}
 	must(t, n.Start())
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, concatSorted(names)...)
-	if base := n.disk.Applied.Get().RestoreIndex; base == 0 {
+	if base := n.disk.Applied.Get().InstalledSnapshotIndex; base == 0 {
 		t.Fatal("node caught up without InstallSnapshot, so the test proves nothing")
 	}
-	more, index = addTenants(t, c.leader(), "c", 3)
+	more, index = addTenants(t, c.waitForLeader(), "c", 3)
 	names = append(names, more...)
 	c.waitAllApplied(index)
 	wantTenants(t, n, concatSorted(names)...)
@@ -468,37 +469,37 @@ func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 		t.Fatalf("snapshots %v, want the older one and the installed one", snaps)
 	}
 	c.damageSnapshot(id, snaps[1])
-	n = c.open(id)
+	n = c.openNode(id)
 	if hasTenant(n, "never-committed") {
 		t.Fatal("node applied the divergent tail after the restart")
 	}
-	if n.boot.requiredIndex < index || !n.mustAbstain() {
-		t.Fatalf("at index %d: requiredIndex = %d, want at least %d; mustAbstain() = %v, want true", n.State().Index(), n.boot.requiredIndex, index, n.mustAbstain())
+	if n.boot.minServingIndex < index || !n.mustAbstainFromElections() {
+		t.Fatalf("at index %d: minServingIndex = %d, want at least %d; mustAbstainFromElections() = %v, want true", n.State().Index(), n.boot.minServingIndex, index, n.mustAbstainFromElections())
 	}
 	must(t, n.Start())
-	c.wantConverged(addTenant(t, c.leader(), "d"), concatSorted(names, []string{"d"})...)
+	c.wantConverged(addTenant(t, c.waitForLeader(), "d"), concatSorted(names, []string{"d"})...)
 }
 
-func TestCrashAfterInstallDropsDivergentTail(t *testing.T) {
+func TestCrashAfterSnapshotInstallDropsDivergentTail(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.tuning.minTrailingLogs = 1
 	c.startAll()
-	names, index := addTenants(t, c.leader(), "a", 5)
+	names, index := addTenants(t, c.waitForLeader(), "a", 5)
 	c.waitAllApplied(index)
 	id := c.follower().config.ID
 	c.kill(id)
 	c.appendUncommittedTail(id, 30)
 	c.forceNewTerm()
-	more, index := addTenants(t, c.leader(), "b", 10)
+	more, index := addTenants(t, c.waitForLeader(), "b", 10)
 	names = append(names, more...)
 	c.waitAllApplied(index)
 	c.compactLogs()
 	// Simulate a crash during InstallSnapshot: the snapshot is on disk and the state is replaced,
 	// but the log is not yet cleared.
-	leader := c.leader()
+	leader := c.waitForLeader()
 	meta, r := newestSnapshot(t, leader)
-	n := c.open(id)
-	sink, err := n.disk.Snapshots.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, leader.transport)
+	n := c.openNode(id)
+	sink, err := n.disk.Snapshots.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, leader.raftTransport)
 	must(t, err)
 	b := new(bytes.Buffer)
 	_, err = b.ReadFrom(r)
@@ -512,25 +513,25 @@ func TestCrashAfterInstallDropsDivergentTail(t *testing.T) {
 	must(t, received.Close())
 	c.stop(id)
 
-	n = c.open(id)
+	n = c.openNode(id)
 	wantTenants(t, n, concatSorted(names)...)
 	if first, err := n.disk.Log.FirstIndex(); err != nil || first != 0 {
 		t.Fatalf("FirstIndex() = %d, %v, want an empty log", first, err)
 	}
 	must(t, n.Start())
-	last := addTenant(t, c.leader(), "c")
+	last := addTenant(t, c.waitForLeader(), "c")
 	c.waitAllApplied(last)
 	wantTenants(t, n, concatSorted(names, []string{"c"})...)
 	wantSameState(t, n, leader)
 }
 
-func TestUninstalledSnapshotIsSetAside(t *testing.T) {
+func TestReceivedButNotInstalledSnapshotIsQuarantined(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	names, _ := addTenants(t, n, "a", 3)
 	// The snapshot is written completely, but the process dies before the state is replaced.
-	sink, err := n.disk.Snapshots.Create(1, n.State().Index()+100, 99, raft.Configuration{}, 1, n.transport)
+	sink, err := n.disk.Snapshots.Create(1, n.State().Index()+100, 99, raft.Configuration{}, 1, n.raftTransport)
 	must(t, err)
 	must(t, state.Empty().WriteSnapshot(sink))
 	must(t, sink.Close())
@@ -538,7 +539,7 @@ func TestUninstalledSnapshotIsSetAside(t *testing.T) {
 		t.Fatalf("Snapshots.List() before the install = %v, %v, want none", listed, err)
 	}
 	c.kill("node-1")
-	n = c.open("node-1")
+	n = c.openNode("node-1")
 	wantTenants(t, n, names...)
 	if remaining := c.snapshotIDs("node-1"); len(remaining) != 0 {
 		t.Errorf("snapshots after the restart = %v, want none", remaining)
@@ -556,28 +557,28 @@ func newestSnapshot(t testing.TB, n *Node) (*raft.SnapshotMeta, io.ReadCloser) {
 	return meta, snapshot
 }
 
-// A delayedLeader delivers RPCs from a stopped leader to an isolated node, as if the network had
+// A delayedRPCSender delivers RPCs from a stopped leader to an isolated node, as if the network had
 // delayed them.
-type delayedLeader struct {
-	header raft.RPCHeader
-	term   uint64
-	to     *Node
+type delayedRPCSender struct {
+	header    raft.RPCHeader
+	term      uint64
+	recipient *Node
 }
 
-func newDelayedLeader(leader *Node) delayedLeader {
-	return delayedLeader{term: leader.raft().CurrentTerm(), header: raft.RPCHeader{
+func newDelayedRPCSender(leader *Node) delayedRPCSender {
+	return delayedRPCSender{term: leader.raft().CurrentTerm(), header: raft.RPCHeader{
 		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.config.ID), Addr: []byte(leader.config.Bind),
 	}}
 }
 
-func (l delayedLeader) deliver(message any, snapshot io.Reader) (any, error) {
+func (l delayedRPCSender) deliver(message any, snapshot io.Reader) (any, error) {
 	resp := make(chan raft.RPCResponse, 1)
-	l.to.transport.authenticated <- raft.RPC{RespChan: resp, Command: message, Reader: snapshot}
+	l.recipient.raftTransport.authenticatedRPCs <- raft.RPC{RespChan: resp, Command: message, Reader: snapshot}
 	r := <-resp
 	return r.Response, r.Error
 }
 
-func (l delayedLeader) installSnapshot(meta *raft.SnapshotMeta, snapshot io.Reader) error {
+func (l delayedRPCSender) installSnapshot(meta *raft.SnapshotMeta, snapshot io.Reader) error {
 	resp, err := l.deliver(&raft.InstallSnapshotRequest{
 		RPCHeader: l.header, SnapshotVersion: meta.Version, Term: l.term, LastLogIndex: meta.Index, LastLogTerm: meta.Term,
 		Configuration: raft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex, Size: meta.Size,
@@ -588,7 +589,7 @@ func (l delayedLeader) installSnapshot(meta *raft.SnapshotMeta, snapshot io.Read
 	return err
 }
 
-func (l delayedLeader) appendEntries(t testing.TB, prevIndex, prevTerm uint64, commit uint64, entries ...*raft.Log) bool {
+func (l delayedRPCSender) appendEntries(t testing.TB, prevIndex, prevTerm uint64, commit uint64, entries ...*raft.Log) bool {
 	t.Helper()
 	resp, err := l.deliver(&raft.AppendEntriesRequest{
 		RPCHeader: l.header, Term: l.term, PrevLogEntry: prevIndex, PrevLogTerm: prevTerm, LeaderCommitIndex: commit, Entries: entries,
@@ -602,23 +603,23 @@ func (l delayedLeader) appendEntries(t testing.TB, prevIndex, prevTerm uint64, c
 func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	before, _ := addTenants(t, leader, "a", 3)
 	must(t, leader.takeSnapshot())
 	meta, snapshot := newestSnapshot(t, leader)
 	after, index := addTenants(t, leader, "b", 3)
 	c.waitAllApplied(index)
 	id := c.follower().config.ID
-	sender := newDelayedLeader(leader)
+	sender := newDelayedRPCSender(leader)
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}
 	c.start(id)
-	sender.to = c.nodes[id]
+	sender.recipient = c.nodes[id]
 	if err := sender.installSnapshot(meta, snapshot); err == nil || !strings.Contains(err.Error(), "rejecting snapshot") {
 		t.Errorf("installing a snapshot at %d on a node at %d = %v, want a rejection", meta.Index, index, err)
 	}
-	wantTenants(t, sender.to, concatSorted(before, after)...)
+	wantTenants(t, sender.recipient, concatSorted(before, after)...)
 }
 
 // After a snapshot supersedes a follower's log, Raft still assumes the old last index. Neither a
@@ -627,7 +628,7 @@ func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
 func TestSupersededTailIsNeverCommitted(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	before, index := addTenants(t, leader, "a", 5)
 	c.waitAllApplied(index)
 	follower := c.follower()
@@ -642,13 +643,13 @@ func TestSupersededTailIsNeverCommitted(t *testing.T) {
 		must(t, leader.disk.Log.GetLog(i, l))
 		entries = append(entries, l)
 	}
-	sender := newDelayedLeader(leader)
+	sender := newDelayedRPCSender(leader)
 	c.stopAll()
 	c.appendUncommittedTail(id, int(index-lastIndex))
 
 	c.start(id)
 	n := c.nodes[id]
-	sender.to = n
+	sender.recipient = n
 	must(t, sender.installSnapshot(meta, snapshot))
 	if _, stale := n.disk.Log.StaleTail(); !stale || n.raft().LastIndex() != index {
 		t.Fatalf("stale tail ends at %d, want %d; the test proves nothing", n.raft().LastIndex(), index)

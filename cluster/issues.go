@@ -37,7 +37,7 @@ func (n *Node) Issues() (list []Issue) {
 		return fmt.Sprintf(format, args...)
 	}
 	index := n.fsm.current().Index()
-	add("state", messageIf(index < n.boot.requiredIndex, "this node has only applied %d of %d log entries", index, n.boot.requiredIndex))
+	add("state", messageIf(index < n.boot.minServingIndex, "this node has only applied %d of %d log entries", index, n.boot.minServingIndex))
 	cause := n.fence.err()
 	add("fence", messageIf(cause != nil, "this node has fenced itself off: %v. It still answers DNS, but its records grow old", cause))
 	members := n.Members.list()
@@ -49,11 +49,11 @@ func (n *Node) Issues() (list []Issue) {
 		memberErr = n.removalClaim.err()
 	}
 	addError("member", memberErr)
-	addError("node_off", n.Serving.checkNotMarkedDown())
+	addError("node_off", n.ServingNodes.checkNotMarkedDown())
 	if n.Leader() == "" && cause == nil && memberErr == nil {
 		add("leader", "there is no leader, so nothing can be changed. The nodes that run answer DNS")
 	}
-	add("elections", messageIf(n.mustAbstain(), "this node does not vote until it has caught up, because its disk lacks log entries that the cluster has"))
+	add("elections", messageIf(n.mustAbstainFromElections(), "this node does not vote until it has caught up, because its disk lacks log entries that the cluster has"))
 	addError("leader_unreachable", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
 	list = append(list, n.Members.unresponsiveNodeIssues()...)
 	list = append(list, n.markedDownIssues()...)
@@ -66,14 +66,14 @@ func (n *Node) Issues() (list []Issue) {
 		add("log", fmt.Sprintf("entry %d of the log is damaged, on the disk of %s. A snapshot has its changes, so nothing is lost", damagedIndex, n.config.DataDir))
 	}
 	add("disk", strings.Join(n.diskMonitor.problems(), "; "))
-	n.checker.mu.Lock()
-	consistency := cmp.Or(n.checker.splitErr, n.checker.divergedErr)
-	memory := n.checker.memoryErr
-	n.checker.mu.Unlock()
+	n.consistencyChecker.mu.Lock()
+	consistency := cmp.Or(n.consistencyChecker.splitErr, n.consistencyChecker.divergedErr)
+	memory := n.consistencyChecker.memoryErr
+	n.consistencyChecker.mu.Unlock()
 	addError("state_check", consistency)
 	addError("memory", memory)
 	addError("clock", n.clock.err())
-	addError("link", n.peers.ListenErr())
+	addError("link", n.peerTransport.ListenErr())
 	configuration, _ := n.configProblem.Load().(string)
 	add("configuration", configuration)
 	addError("certificate", n.Certificates.checkValidity())
@@ -82,7 +82,7 @@ func (n *Node) Issues() (list []Issue) {
 	addError("kek_command", n.Keyring.CheckKEKCommand())
 	addError("key_generator", n.Keyring.CheckGenerator())
 	addError("epoch", n.epochConflict.err())
-	list = append(list, n.term.jobs.Issues()...)
+	list = append(list, n.leaderJobRunner.jobs.Issues()...)
 	addError("audit", n.auditLogs.writeErr())
 	addError("key_usage", n.KeyUsage.SaveError())
 	add("reads", strings.Join(n.KeyAccessLog.Problems(), "; "))

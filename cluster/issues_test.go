@@ -14,7 +14,7 @@ import (
 func TestNodeReportsIssues(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	addTenant(t, n, "x")
 	if issues := issueMessages(n); issues != "" {
 		t.Errorf("issues of a healthy node = %q, want none", issues)
@@ -33,7 +33,7 @@ func TestNodeReportsIssues(t *testing.T) {
 func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	addTenant(t, leader, "x")
 	var stopped, other *Node
 	for _, n := range c.nodes {
@@ -50,13 +50,13 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 	eventually(t, "a failed heartbeat", func() bool {
 		leader.Members.heartbeats.mu.Lock()
 		defer leader.Members.heartbeats.mu.Unlock()
-		return !leader.Members.heartbeats.failingSince[stopped.config.ID].IsZero()
+		return !leader.Members.heartbeats.failingSinceByNode[stopped.config.ID].IsZero()
 	})
 	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
 		t.Errorf("node_silent issue before %s = %q, want none", unresponsiveTimeout, issues)
 	}
 	leader.Members.heartbeats.mu.Lock()
-	leader.Members.heartbeats.failingSince[stopped.config.ID] = leader.config.Now().Add(-unresponsiveTimeout)
+	leader.Members.heartbeats.failingSinceByNode[stopped.config.ID] = leader.config.Now().Add(-unresponsiveTimeout)
 	leader.Members.heartbeats.mu.Unlock()
 	if issues := issuesWithCode(leader, "node_silent"); !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
 		t.Errorf("node_silent issue = %q, want only %s", issues, stopped.config.ID)
@@ -78,11 +78,11 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 func TestMarkAddedClearsHeartbeatFailure(t *testing.T) {
 	var s heartbeatTracker
 	s.observe(raft.FailedHeartbeatObservation{PeerID: "node-2"}, time.Unix(1, 0))
-	if s.failingSince["node-2"].IsZero() {
+	if s.failingSinceByNode["node-2"].IsZero() {
 		t.Fatal("failed heartbeat was not recorded")
 	}
 	s.markAdded("node-2")
-	if !s.failingSince["node-2"].IsZero() {
+	if !s.failingSinceByNode["node-2"].IsZero() {
 		t.Error("markAdded kept the failure of the previous node with that name")
 	}
 }

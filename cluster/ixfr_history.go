@@ -8,11 +8,11 @@ import (
 	"authd/zone"
 )
 
-// maxHistoryStates limits the earlier states that a node keeps, one for each change of a platform
-// zone or of the catalog. They share nearly all their memory with the current state. If many
-// domains change, fewer are kept (see [state.MaxChangedDomains]). A secondary that is further
+// maxIXFRHistoryStates limits the earlier states that a node keeps, one for each change of a
+// platform zone or of the catalog. They share nearly all their memory with the current state. If
+// many domains change, fewer are kept (see [state.MaxDomainsPerIXFR]). A secondary that is further
 // behind receives a full zone transfer.
-const maxHistoryStates = 1000
+const maxIXFRHistoryStates = 1000
 
 // An ixfrHistory keeps the earlier states that secondaries may have transferred. States are
 // immutable, so an incremental zone transfer (IXFR) is the difference between two of them, and no
@@ -21,53 +21,53 @@ const maxHistoryStates = 1000
 // It records the state after each log entry, even within a batch, because another node may have
 // published the same entries one by one.
 type ixfrHistory struct {
-	// enabled is set if the state has any secondaries. Only Raft's FSM goroutine uses enabled and
-	// pending.
-	enabled bool
-	pending []state.State // recorded since the last call of publish
+	// hasSecondaries is set if the state has any secondaries. Only Raft's FSM goroutine uses
+	// enabled and pending.
+	hasSecondaries    bool
+	unpublishedStates []state.State // recorded since the last call of publish
 
-	mu             sync.Mutex // guards the fields below
-	entries        []historyEntry
-	changedDomains int // sum over entries
+	mu                  sync.Mutex // guards the fields below
+	entries             []ixfrHistoryEntry
+	totalChangedDomains int // sum over entries
 }
 
-// A historyEntry is a state with the number of domains that changed since the previous entry. Only
-// the old answers of those domains make the previous entry use additional memory.
-type historyEntry struct {
+// A ixfrHistoryEntry is a state with the number of domains that changed since the previous entry.
+// Only the old answers of those domains make the previous entry use additional memory.
+type ixfrHistoryEntry struct {
 	state.State
-	changedDomains int
+	numChangedDomains int
 }
 
 // record adds the state after one log entry. It becomes visible with the next call of publish.
-func (h *ixfrHistory) record(st state.State) { h.pending = append(h.pending, st) }
+func (h *ixfrHistory) record(st state.State) { h.unpublishedStates = append(h.unpublishedStates, st) }
 
 // publish adds the recorded states and st to the history, and drops the oldest entries beyond the
 // limits. It must be called before st becomes the current state. changedDomains is the number of
 // domains that changed since the last call.
 func (h *ixfrHistory) publish(st state.State, changedDomains int) {
-	pending := append(h.pending, st)
-	h.pending = nil
-	h.enabled = false
+	pending := append(h.unpublishedStates, st)
+	h.unpublishedStates = nil
+	h.hasSecondaries = false
 	for range st.PlatformConfig().Secondaries() {
-		h.enabled = true
+		h.hasSecondaries = true
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.enabled {
-		h.entries, h.changedDomains = nil, 0
+	if !h.hasSecondaries {
+		h.entries, h.totalChangedDomains = nil, 0
 		return
 	}
 	for _, st := range pending {
 		if last := len(h.entries) - 1; last >= 0 && sameSerials(h.entries[last].State, st) {
 			h.entries[last].State = st
 		} else {
-			h.entries = append(h.entries, historyEntry{State: st})
+			h.entries = append(h.entries, ixfrHistoryEntry{State: st})
 		}
 	}
-	h.entries[len(h.entries)-1].changedDomains += changedDomains
-	h.changedDomains += changedDomains
-	for len(h.entries) > maxHistoryStates || len(h.entries) > 1 && h.changedDomains-h.entries[0].changedDomains > state.MaxChangedDomains {
-		h.changedDomains -= h.entries[0].changedDomains
+	h.entries[len(h.entries)-1].numChangedDomains += changedDomains
+	h.totalChangedDomains += changedDomains
+	for len(h.entries) > maxIXFRHistoryStates || len(h.entries) > 1 && h.totalChangedDomains-h.entries[0].numChangedDomains > state.MaxDomainsPerIXFR {
+		h.totalChangedDomains -= h.entries[0].numChangedDomains
 		h.entries = slices.Delete(h.entries, 0, 1)
 	}
 }
@@ -75,9 +75,9 @@ func (h *ixfrHistory) publish(st state.State, changedDomains int) {
 // reset replaces the history with st, which does not derive from any earlier state.
 func (h *ixfrHistory) reset(st state.State) {
 	h.mu.Lock()
-	h.entries, h.changedDomains = nil, 0
+	h.entries, h.totalChangedDomains = nil, 0
 	h.mu.Unlock()
-	h.pending = nil
+	h.unpublishedStates = nil
 	h.publish(st, 0)
 }
 
@@ -87,7 +87,7 @@ func sameSerials(a, b state.State) bool {
 	return slices.Equal(zoneSerials(a), zoneSerials(b))
 }
 
-type zoneSerial struct{ number, serial uint32 }
+type zoneSerial struct{ zoneNumber, serial uint32 }
 
 func zoneSerials(st state.State) (list []zoneSerial) {
 	list = append(list, zoneSerial{0, st.PlatformConfig().CatalogSerial()}) // no platform zone has the number 0
@@ -100,7 +100,7 @@ func zoneSerials(st state.State) (list []zoneSerial) {
 // StateAtSerial returns the state in which the platform zone or catalog at apex had the given SOA
 // serial. It returns false if this node does not have that state.
 func (n *Node) StateAtSerial(apex zone.Name, serial uint32) (state.State, bool) {
-	h := &n.fsm.history
+	h := &n.fsm.ixfrHistory
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, v := range slices.Backward(h.entries) {

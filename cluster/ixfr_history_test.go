@@ -19,12 +19,12 @@ import (
 func TestStateAtSerial(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	apex := parseName(t, "p-dns.test.")
 	serial := func() uint32 { p, _ := n.State().PlatformConfig().ZoneByApex(apex); return p.Serial }
 	record := func(i byte) state.Command {
-		return state.SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, i}}}}}
+		return state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, i}}}}}
 	}
 	commit := func(command state.Command) uint32 {
 		t.Helper()
@@ -46,7 +46,7 @@ func TestStateAtSerial(t *testing.T) {
 	if !ok {
 		t.Fatalf("StateAtSerial(%d) found no state, want one", oldSerial)
 	}
-	removed, added, ok := n.State().ZoneChanges(st, apex)
+	removed, added, ok := n.State().PlatformZoneChanges(st, apex)
 	isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
 	removed = slices.DeleteFunc(removed, isSerialRecord)
 	added = slices.DeleteFunc(added, isSerialRecord)
@@ -84,24 +84,24 @@ func TestIXFRHistoryIsBounded(t *testing.T) {
 	commit(platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
 		Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}})
 	var h ixfrHistory
-	for i := range maxHistoryStates + 5 {
+	for i := range maxIXFRHistoryStates + 5 {
 		commit(state.RaiseSerial{Apex: apex, ReportedSerial: uint32(i) + 100})
 		h.record(st)
 		commit(accounts.AddTenant{ID: "t" + string(rune('a'+i%26)) + string(rune('a'+i/26%26)) + string(rune('a'+i/676)), Name: "x"})
 		h.publish(st, 1)
 	}
-	if len(h.entries) != maxHistoryStates || h.entries[maxHistoryStates-1].Index() != st.Index() {
-		t.Errorf("history has %d states up to index %d, want %d up to %d", len(h.entries), h.entries[len(h.entries)-1].Index(), maxHistoryStates, st.Index())
+	if len(h.entries) != maxIXFRHistoryStates || h.entries[maxIXFRHistoryStates-1].Index() != st.Index() {
+		t.Errorf("history has %d states up to index %d, want %d up to %d", len(h.entries), h.entries[len(h.entries)-1].Index(), maxIXFRHistoryStates, st.Index())
 	}
 	// A bulk rotation changes so many domains that only its last steps are kept.
 	commit(state.RaiseSerial{Apex: apex, ReportedSerial: 1 << 20})
-	h.publish(st, state.MaxChangedDomains)
+	h.publish(st, state.MaxDomainsPerIXFR)
 	if len(h.entries) != 2 {
-		t.Errorf("history has %d states after %d domains changed, want 2", len(h.entries), state.MaxChangedDomains)
+		t.Errorf("history has %d states after %d domains changed, want 2", len(h.entries), state.MaxDomainsPerIXFR)
 	}
 	commit(state.RaiseSerial{Apex: apex, ReportedSerial: 1 << 21})
-	h.publish(st, state.MaxChangedDomains+1)
-	if len(h.entries) != 1 || h.changedDomains != state.MaxChangedDomains+1 {
-		t.Errorf("history has %d states with %d changed domains, want only the current state", len(h.entries), h.changedDomains)
+	h.publish(st, state.MaxDomainsPerIXFR+1)
+	if len(h.entries) != 1 || h.totalChangedDomains != state.MaxDomainsPerIXFR+1 {
+		t.Errorf("history has %d states with %d changed domains, want only the current state", len(h.entries), h.totalChangedDomains)
 	}
 }

@@ -33,8 +33,8 @@ import (
 // The member commits the use of the token to the log before it returns the certificate, so each
 // token works once in the whole cluster. It then adds the node.
 //
-// The member also sends the KEK if root created the token on that host (see [Node.ShareKEK]). An
-// operator who creates a token over the network must copy the KEK by hand. A stolen admin token
+// The member also sends the KEK if root created the token on that host (see [Node.ShareKEKOnJoin]).
+// An operator who creates a token over the network must copy the KEK by hand. A stolen admin token
 // therefore cannot decrypt the private keys in old backups.
 
 const (
@@ -42,20 +42,20 @@ const (
 	// behind the node that created the token.
 	invitationWaitTimeout = time.Second
 
-	joinSecretSize   = 16 // bytes; 128 bits cannot be guessed before a token expires
-	fingerprintSize  = 16 // bytes; enough to rule out another CA with the same fingerprint
-	joinChecksumSize = 3  // bytes; detects typing errors
+	joinSecretSize    = 16 // bytes; 128 bits cannot be guessed before a token expires
+	caFingerprintSize = 16 // bytes; enough to rule out another CA with the same fingerprint
+	joinChecksumSize  = 3  // bytes; detects typing errors
 )
 
 // A JoinToken allows one node to join the cluster once.
 type JoinToken struct {
-	Secret      [joinSecretSize]byte
-	Fingerprint [fingerprintSize]byte // prefix of the SHA-256 hash of the CA certificate
+	Secret        [joinSecretSize]byte
+	CAFingerprint [caFingerprintSize]byte // prefix of the SHA-256 hash of the CA certificate
 }
 
-// Text returns the token, including its secret, as 56 letters and digits.
-func (t JoinToken) Text() string {
-	data := slices.Concat(t.Secret[:], t.Fingerprint[:])
+// SecretText returns the token, including its secret, as 56 letters and digits.
+func (t JoinToken) SecretText() string {
+	data := slices.Concat(t.Secret[:], t.CAFingerprint[:])
 	return joinTokenEncoding.EncodeToString(append(data, joinTokenChecksum(data)...))
 }
 
@@ -78,13 +78,14 @@ func (t JoinToken) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, t.Stri
 // LogValue returns the same placeholder as String.
 func (t JoinToken) LogValue() slog.Value { return slog.StringValue(t.String()) }
 
-// MarshalText returns the same placeholder as String. Only [JoinToken.Text] encodes the secret.
+// MarshalText returns the same placeholder as String. Only [JoinToken.SecretText] encodes the
+// secret.
 func (t JoinToken) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
-// ParseJoinToken parses the output of [JoinToken.Text], ignoring case. Errors do not include the
-// input.
+// ParseJoinToken parses the output of [JoinToken.SecretText], ignoring case. Errors do not include
+// the input.
 func ParseJoinToken(text string) (t JoinToken, err error) {
-	const size = joinSecretSize + fingerprintSize + joinChecksumSize
+	const size = joinSecretSize + caFingerprintSize + joinChecksumSize
 	text = strings.TrimSpace(text)
 	if want := joinTokenEncoding.EncodedLen(size); len(text) != want {
 		return t, fmt.Errorf("a join token has %d characters, but this one has %d: copy the whole line that authd node add printed", want, len(text))
@@ -94,7 +95,7 @@ func ParseJoinToken(text string) (t JoinToken, err error) {
 		return t, errors.New("there is a typing error in the join token: copy the line that authd node add printed")
 	}
 	copy(t.Secret[:], data)
-	copy(t.Fingerprint[:], data[joinSecretSize:])
+	copy(t.CAFingerprint[:], data[joinSecretSize:])
 	return t, nil
 }
 
@@ -102,11 +103,11 @@ func (t JoinToken) secretHash() [32]byte { return sha256.Sum256(t.Secret[:]) }
 
 // MatchesCA reports whether the token was created for the cluster with the given DER-encoded CA
 // certificate.
-func (t JoinToken) MatchesCA(ca []byte) bool { return caFingerprint(ca) == t.Fingerprint }
+func (t JoinToken) MatchesCA(ca []byte) bool { return caFingerprint(ca) == t.CAFingerprint }
 
-func caFingerprint(ca []byte) [fingerprintSize]byte {
+func caFingerprint(ca []byte) [caFingerprintSize]byte {
 	sum := sha256.Sum256(ca)
-	return [fingerprintSize]byte(sum[:])
+	return [caFingerprintSize]byte(sum[:])
 }
 
 // Invite creates a join token for the node m that is valid for ttl, and returns it with its expiry
@@ -118,13 +119,13 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member, apiHosts []str
 	if len(authority.Certificate) == 0 {
 		return JoinToken{}, time.Time{}, errNoCA
 	}
-	t := JoinToken{Fingerprint: caFingerprint(authority.Certificate)}
+	t := JoinToken{CAFingerprint: caFingerprint(authority.Certificate)}
 	if _, err := rand.Read(t.Secret[:]); err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
 	expiry := n.config.Now().Add(ttl)
 	results, _, err := n.Propose(ctx, actor, nodes.InviteNode{Invitation: nodes.Invitation{
-		ID: m.ID, Address: m.Address, Voter: m.Voter, Hash: t.secretHash(), ExpiresAt: expiry.Unix(), APIHosts: apiHosts,
+		ID: m.ID, Address: m.Address, Voter: m.Voter, TokenSecretHash: t.secretHash(), ExpiresAt: expiry.Unix(), APIHosts: apiHosts,
 	}})
 	if err == nil && results[0].Rejection != nil {
 		err = fmt.Errorf("inviting %s: %w", m.ID, results[0].Rejection)
@@ -135,29 +136,30 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member, apiHosts []str
 	return t, expiry, nil
 }
 
-// kekShares records the join tokens for which this node sends the KEK to the joining node.
-type kekShares struct {
+// kekSharingTokens records the join tokens for which this node sends the KEK to the joining node.
+type kekSharingTokens struct {
 	mu           sync.Mutex             // guards expiryByHash
 	expiryByHash map[[32]byte]time.Time // keyed by the hash of the token's secret
 }
 
-// ShareKEK makes this node send the KEK to the node that joins with t. The permission is kept only
-// in this node's memory, so it ends with a restart and does not apply to other members.
-func (n *Node) ShareKEK(t JoinToken, expiry time.Time) {
-	n.kekShares.mu.Lock()
-	defer n.kekShares.mu.Unlock()
-	maps.DeleteFunc(n.kekShares.expiryByHash, func(_ [32]byte, expiry time.Time) bool { return expiry.Before(n.config.Now()) })
-	if n.kekShares.expiryByHash == nil {
-		n.kekShares.expiryByHash = map[[32]byte]time.Time{}
+// ShareKEKOnJoin makes this node send the KEK to the node that joins with t. The permission is kept
+// only in this node's memory, so it ends with a restart and does not apply to other members.
+func (n *Node) ShareKEKOnJoin(t JoinToken, expiry time.Time) {
+	n.kekSharingTokens.mu.Lock()
+	defer n.kekSharingTokens.mu.Unlock()
+	maps.DeleteFunc(n.kekSharingTokens.expiryByHash, func(_ [32]byte, expiry time.Time) bool { return expiry.Before(n.config.Now()) })
+	if n.kekSharingTokens.expiryByHash == nil {
+		n.kekSharingTokens.expiryByHash = map[[32]byte]time.Time{}
 	}
-	n.kekShares.expiryByHash[t.secretHash()] = expiry
+	n.kekSharingTokens.expiryByHash[t.secretHash()] = expiry
 }
 
-// kekForToken returns the contents of the KEK file, provided that [Node.ShareKEK] was called for t.
+// kekForToken returns the contents of the KEK file, provided that [Node.ShareKEKOnJoin] was called
+// for t.
 func (n *Node) kekForToken(t JoinToken) ([]byte, error) {
-	n.kekShares.mu.Lock()
-	_, ok := n.kekShares.expiryByHash[t.secretHash()]
-	n.kekShares.mu.Unlock()
+	n.kekSharingTokens.mu.Lock()
+	_, ok := n.kekSharingTokens.expiryByHash[t.secretHash()]
+	n.kekSharingTokens.mu.Unlock()
 	if !ok || n.config.ReadKEKFile == nil {
 		return nil, errors.New("this node does not hand over the key-encryption key, because the line was made on another node or over the network, or the node has restarted: " +
 			"as root on this node, type authd node add again; or copy the file kek from a node to the new machine, and type authd join with --kek kek; " +
@@ -213,7 +215,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	// Validate the token locally first, so that an attacker cannot fill the log with proposals.
 	invitation, ok := n.waitForInvitation(ctx, t)
 	if !ok {
-		return joinRPCResponse{}, invalidTokenError(invitation, n.config.Now())
+		return joinRPCResponse{}, invalidJoinTokenError(invitation, n.config.Now())
 	}
 	if req.PreviousID != "" && req.PreviousID != invitation.ID {
 		return joinRPCResponse{}, fmt.Errorf("the line is for a new node %s, and the new machine has the files of %s. If you no longer need them, type this there, and then the line again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
@@ -244,7 +246,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 			return joinRPCResponse{}, err
 		}
 	}
-	results, _, err := n.Propose(ctx, Actor{ID: "join", Source: from}, nodes.AdmitNode{ID: invitation.ID, Hash: t.secretHash()})
+	results, _, err := n.Propose(ctx, Actor{ID: "join", ClientAddress: from}, nodes.AdmitNode{ID: invitation.ID, TokenSecretHash: t.secretHash()})
 	if err == nil && results[0].Rejection != nil {
 		err = results[0].Rejection
 	}
@@ -260,9 +262,9 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	return joinRPCResponse{ID: invitation.ID, Chain: chain, ClusterID: n.State().Settings().ClusterID, Address: invitation.Address, APIHosts: invitation.APIHosts, KEK: kek}, nil
 }
 
-// invalidTokenError explains why the join token for invitation was rejected. An invitation without
-// an ID means that the token is unknown.
-func invalidTokenError(invitation nodes.Invitation, now time.Time) error {
+// invalidJoinTokenError explains why the join token for invitation was rejected. An invitation
+// without an ID means that the token is unknown.
+func invalidJoinTokenError(invitation nodes.Invitation, now time.Time) error {
 	switch {
 	case invitation.ID == "":
 		return errors.New("this node does not know the join token: it was used before, or a later one was created for the same node. Type authd node add again")
@@ -280,8 +282,8 @@ func (n *Node) waitForInvitation(ctx context.Context, t JoinToken) (invitation n
 	for {
 		changed := n.fsm.nextChange()
 		all := n.State().Nodes().Invitations()
-		if i := slices.IndexFunc(all, func(inv nodes.Invitation) bool { return inv.Hash == t.secretHash() }); i >= 0 {
-			return all[i], all[i].IsValid(t.secretHash(), n.config.Now().Unix())
+		if i := slices.IndexFunc(all, func(inv nodes.Invitation) bool { return inv.TokenSecretHash == t.secretHash() }); i >= 0 {
+			return all[i], all[i].AcceptsToken(t.secretHash(), n.config.Now().Unix())
 		}
 		select {
 		case <-changed:
@@ -305,10 +307,10 @@ type JoinResult struct {
 
 // A JoinRequest holds the arguments of [Join].
 type JoinRequest struct {
-	Token      JoinToken
-	CSR        []byte // certificate signing request, in DER
-	WantsKEK   bool   // set unless the operator copied the KEK by hand
-	PreviousID string // node ID in files that already exist on the host, or ""
+	Token          JoinToken
+	CSR            []byte // certificate signing request, in DER
+	WantsKEK       bool   // set unless the operator copied the KEK by hand
+	PreviousNodeID string // node ID in files that already exist on the host, or ""
 }
 
 // Join asks the member at address to admit this node and to issue its certificate.
@@ -319,7 +321,7 @@ func Join(ctx context.Context, address string, r JoinRequest) (JoinResult, error
 func joinWithNetwork(ctx context.Context, network peer.Network, address string, r JoinRequest) (JoinResult, error) {
 	var reply joinRPCResponse
 	err := peer.Join(ctx, network, address, r.Token.verifyChain, joinRPCRequest{
-		Secret: r.Token.Secret[:], CSR: r.CSR, StorageVersion: state.MaxStorageVersion, WantsKEK: r.WantsKEK, PreviousID: r.PreviousID,
+		Secret: r.Token.Secret[:], CSR: r.CSR, StorageVersion: state.MaxStorageVersion, WantsKEK: r.WantsKEK, PreviousID: r.PreviousNodeID,
 	}, &reply)
 	if err == nil && reply.Error != "" {
 		err = errors.New(reply.Error)
@@ -330,7 +332,7 @@ func joinWithNetwork(ctx context.Context, network peer.Network, address string, 
 	if err != nil {
 		return JoinResult{}, fmt.Errorf("joining through %s: %w", address, err)
 	}
-	if caFingerprint(reply.Chain[1]) != r.Token.Fingerprint {
+	if caFingerprint(reply.Chain[1]) != r.Token.CAFingerprint {
 		return JoinResult{}, fmt.Errorf("joining through %s: the certificate's CA does not match the join token", address)
 	}
 	return JoinResult{ID: reply.ID, KEK: reply.KEK, Chain: reply.Chain, ClusterID: reply.ClusterID, Address: reply.Address, APIHosts: reply.APIHosts}, nil
@@ -341,7 +343,7 @@ func joinWithNetwork(ctx context.Context, network peer.Network, address string, 
 func (t JoinToken) verifyChain(chain []*x509.Certificate) error {
 	for _, ca := range chain[1:] {
 		sum := caFingerprint(ca.Raw)
-		if subtle.ConstantTimeCompare(sum[:], t.Fingerprint[:]) == 0 {
+		if subtle.ConstantTimeCompare(sum[:], t.CAFingerprint[:]) == 0 {
 			continue
 		}
 		roots := x509.NewCertPool()

@@ -22,14 +22,14 @@ import (
 // installCA stores the test's CA in the cluster, so that it can issue certificates.
 func (c *testCluster) installCA() {
 	c.t.Helper()
-	version, err := c.leader().Keyring.KEKVersion()
+	version, err := c.waitForLeader().Keyring.SealingKEKVersion()
 	must(c.t, err)
 	a, err := SealCA(c.keks, version, c.ca.cert, c.ca.key)
 	must(c.t, err)
-	mustCommit(c.t, c.leader(), nodes.SetCA{CA: a})
+	mustCommit(c.t, c.waitForLeader(), nodes.SetCA{CA: a})
 	for _, n := range c.nodes {
 		// A joining node may contact any member.
-		must(c.t, n.WaitApplied(timeoutContext(c.t, testTimeout), c.leader().State().Index()))
+		must(c.t, n.WaitApplied(timeoutContext(c.t, testTimeout), c.waitForLeader().State().Index()))
 	}
 }
 
@@ -52,7 +52,7 @@ func writeIdentityFiles(t testing.TB, id string, ca []byte, chain [][]byte, key 
 	must(t, err)
 	c := IdentityConfig{
 		ID: id, CAFile: filepath.Join(dir, "ca.pem"), CertFile: filepath.Join(dir, "cert.pem"),
-		KeyFile: filepath.Join(dir, "key.pem"), RenewedFile: filepath.Join(dir, "renewed.pem"), Now: time.Now,
+		KeyFile: filepath.Join(dir, "key.pem"), RenewedCertFile: filepath.Join(dir, "renewed.pem"), Now: time.Now,
 	}
 	must(t, os.WriteFile(c.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca}), 0o600))
 	must(t, os.WriteFile(c.CertFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: chain[0]}), 0o600))
@@ -78,7 +78,7 @@ func (c *testCluster) newIdentity(t *testing.T, hosts []string, notBefore time.T
 func (c *testCluster) join(t *testing.T, id string, voter bool) *Node {
 	t.Helper()
 	c.admitWithToken(t, id, voter)
-	return c.startJoined(t, id)
+	return c.startJoinedNode(t, id)
 }
 
 // admitWithToken invites a new node and redeems its join token. The node then has its certificate
@@ -86,7 +86,7 @@ func (c *testCluster) join(t *testing.T, id string, voter bool) *Node {
 func (c *testCluster) admitWithToken(t *testing.T, id string, voter bool, apiHosts ...string) {
 	t.Helper()
 	m := Member{ID: id, Address: freeAddresses(t, 1)[0], Voter: voter}
-	token, _, err := c.leader().Invite(timeoutContext(t, testTimeout), Actor{ID: "test"}, m, apiHosts, time.Hour)
+	token, _, err := c.waitForLeader().Invite(timeoutContext(t, testTimeout), Actor{ID: "test"}, m, apiHosts, time.Hour)
 	must(t, err)
 	key, csr := newCSR(t)
 	var via string
@@ -103,21 +103,21 @@ func (c *testCluster) admitWithToken(t *testing.T, id string, voter bool, apiHos
 	c.editConfig = func(config *Config) {
 		prevEdit(config)
 		if config.ID == id {
-			config.Identity, config.Bootstrap = identity, nil
+			config.Identity, config.BootstrapMembers = identity, nil
 		}
 	}
 }
 
-func (c *testCluster) startJoined(t *testing.T, id string) *Node {
+func (c *testCluster) startJoinedNode(t *testing.T, id string) *Node {
 	t.Helper()
 	c.start(id)
 	n := c.nodes[id]
-	if index := n.QueryCatchUpIndex(timeoutContext(t, testTimeout)); index == UnreachableIndex {
-		t.Fatalf("%s: QueryCatchUpIndex() = UnreachableIndex, want it to learn its membership", id)
+	if index := n.QueryCatchUpIndex(timeoutContext(t, testTimeout)); index == NeverReachedIndex {
+		t.Fatalf("%s: QueryCatchUpIndex() = NeverReachedIndex, want it to learn its membership", id)
 	} else {
 		must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	}
-	n.Serving.SetListening(true)
+	n.ServingNodes.SetListening(true)
 	return n
 }
 
@@ -125,7 +125,7 @@ func TestJoinedNodeReceivesState(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	c.installCA()
-	addTenant(t, c.leader(), "acme")
+	addTenant(t, c.waitForLeader(), "acme")
 	n := c.join(t, "node-4", true)
 	wantTenants(t, n, "acme")
 	c.waitInvitationClosed("node-4")
@@ -151,7 +151,7 @@ func TestRenewedCertificateKeepsAPIHosts(t *testing.T) {
 	c.startAll()
 	c.installCA()
 	c.admitWithToken(t, "node-4", false, "10.0.0.14", "api.example.test", "10.0.0.14")
-	identity := c.startJoined(t, "node-4").config.Identity
+	identity := c.startJoinedNode(t, "node-4").config.Identity
 	first := identity.Certificate().Leaf
 	peerHost, _, err := net.SplitHostPort(c.member("node-4").Address)
 	must(t, err)
@@ -184,17 +184,17 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 	for _, id := range []string{"node-4", "node-5"} {
 		c.admitWithToken(t, id, id == "node-4")
 	}
-	leader := c.leader()
+	leader := c.waitForLeader()
 	added := Member{ID: "node-6", Address: freeAddresses(t, 1)[0]}
 	must(t, leader.Members.Add(timeoutContext(t, testTimeout), added))
 	eventually(t, "heartbeats to the new nodes to fail", func() bool {
 		leader.Members.heartbeats.mu.Lock()
 		defer leader.Members.heartbeats.mu.Unlock()
 		for _, id := range []string{"node-4", "node-5", "node-6"} {
-			if leader.Members.heartbeats.failingSince[id].IsZero() {
+			if leader.Members.heartbeats.failingSinceByNode[id].IsZero() {
 				return false
 			}
-			leader.Members.heartbeats.failingSince[id] = leader.config.Now().Add(-time.Hour)
+			leader.Members.heartbeats.failingSinceByNode[id] = leader.config.Now().Add(-time.Hour)
 		}
 		return true
 	})
@@ -202,7 +202,7 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		t.Errorf("node_silent issues = %q, want 3 nodes that were added and have not answered", issue)
 	}
 	leader.Members.heartbeats.mu.Lock()
-	leader.Members.heartbeats.failingSince = map[string]time.Time{"node-4": leader.config.Now().Add(-joinStartupTimeout / 2)}
+	leader.Members.heartbeats.failingSinceByNode = map[string]time.Time{"node-4": leader.config.Now().Add(-joinStartupTimeout / 2)}
 	leader.Members.heartbeats.mu.Unlock()
 	if issue := issuesWithCode(leader, "node_silent"); strings.Contains(issue, "node-4") {
 		t.Errorf("node_silent issues = %q, want none for node-4 within joinStartupTimeout", issue)
@@ -214,7 +214,7 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 	}
 	c.removeMember("node-6")
 	for _, id := range []string{"node-4", "node-5"} {
-		n := c.startJoined(t, id)
+		n := c.startJoinedNode(t, id)
 		eventually(t, id+" to finish joining", func() bool { return !isJoiningMember(leader.State(), Member{ID: id}) })
 		must(t, n.Close(timeoutContext(t, testTimeout)))
 		delete(c.nodes, id)
@@ -222,11 +222,11 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 	eventually(t, "heartbeats to the stopped nodes to fail", func() bool {
 		leader.Members.heartbeats.mu.Lock()
 		defer leader.Members.heartbeats.mu.Unlock()
-		return !leader.Members.heartbeats.failingSince["node-4"].IsZero() && !leader.Members.heartbeats.failingSince["node-5"].IsZero()
+		return !leader.Members.heartbeats.failingSinceByNode["node-4"].IsZero() && !leader.Members.heartbeats.failingSinceByNode["node-5"].IsZero()
 	})
 	leader.Members.heartbeats.mu.Lock()
-	for id := range leader.Members.heartbeats.failingSince {
-		leader.Members.heartbeats.failingSince[id] = leader.config.Now().Add(-time.Hour)
+	for id := range leader.Members.heartbeats.failingSinceByNode {
+		leader.Members.heartbeats.failingSinceByNode[id] = leader.config.Now().Add(-time.Hour)
 	}
 	leader.Members.heartbeats.mu.Unlock()
 	if issue := issuesWithCode(leader, "node_silent"); !strings.Contains(issue, "node-4 does not answer") || !strings.Contains(issue, "node-5 does not answer") {
@@ -238,19 +238,19 @@ func TestLostVoterIsReplacedUnderSameName(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	c.installCA()
-	addTenant(t, c.leader(), "acme")
+	addTenant(t, c.waitForLeader(), "acme")
 	for _, n := range c.nodes {
-		n.Serving.SetListening(true) // only nodes that answer DNS queries are promoted
+		n.ServingNodes.SetListening(true) // only nodes that answer DNS queries are promoted
 	}
 	c.kill("node-3")
 	c.removeMember("node-3")
 	must(t, os.RemoveAll(c.dataDir("node-3")))
 	c.members = slices.DeleteFunc(slices.Clone(c.members), func(m Member) bool { return m.ID == "node-3" })
 	c.admitWithToken(t, "node-3", true) // same name, but a new address and an empty disk
-	leader := c.leader()
+	leader := c.waitForLeader()
 	leader.Members.updateMemberAddresses(timeoutContext(t, testTimeout), c.member(leader.config.ID).Address) // must not restore the old node's address
-	c.startJoined(t, "node-3")
-	eventually(t, "node-3 to become a voter", func() bool { return c.leader().Members.isVoter("node-3") })
+	c.startJoinedNode(t, "node-3")
+	eventually(t, "node-3 to become a voter", func() bool { return c.waitForLeader().Members.isVoter("node-3") })
 	// The new voter counts toward the quorum, so writes continue without another node.
 	for id, n := range c.nodes {
 		if id != "node-3" && !n.isLeader() {
@@ -258,7 +258,7 @@ func TestLostVoterIsReplacedUnderSameName(t *testing.T) {
 			break
 		}
 	}
-	must(t, c.nodes["node-3"].WaitApplied(timeoutContext(t, testTimeout), addTenant(t, c.leader(), "zeta")))
+	must(t, c.nodes["node-3"].WaitApplied(timeoutContext(t, testTimeout), addTenant(t, c.waitForLeader(), "zeta")))
 	wantTenants(t, c.nodes["node-3"], "acme", "zeta")
 }
 
@@ -266,15 +266,15 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	m := Member{ID: "node-4", Address: "127.0.0.1:7304"}
-	if _, _, err := c.leader().Invite(timeoutContext(t, testTimeout), Actor{}, m, nil, time.Hour); err == nil || !strings.Contains(err.Error(), "no CA") {
+	if _, _, err := c.waitForLeader().Invite(timeoutContext(t, testTimeout), Actor{}, m, nil, time.Hour); err == nil || !strings.Contains(err.Error(), "no CA") {
 		t.Errorf("Invite without a CA = %v, want an error about the missing CA", err)
 	}
 	c.installCA()
-	token, _, err := c.leader().Invite(timeoutContext(t, testTimeout), Actor{}, m, nil, time.Hour)
+	token, _, err := c.waitForLeader().Invite(timeoutContext(t, testTimeout), Actor{}, m, nil, time.Hour)
 	must(t, err)
-	parsed, err := ParseJoinToken(token.Text())
+	parsed, err := ParseJoinToken(token.SecretText())
 	if err != nil || parsed != token {
-		t.Errorf("ParseJoinToken(token.Text()) = %v, %v, want the same token", parsed, err)
+		t.Errorf("ParseJoinToken(token.SecretText()) = %v, %v, want the same token", parsed, err)
 	}
 	_, csr := newCSR(t)
 	via := c.member("node-1").Address
@@ -292,16 +292,16 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	altered.Secret[3]++
 	wantError("wrong secret", tryJoin(altered, csr), "does not know the join token")
 	altered = token
-	altered.Fingerprint[3]++
+	altered.CAFingerprint[3]++
 	wantError("wrong fingerprint", tryJoin(altered, csr), "its CA differs")
 	wantError("invalid CSR", tryJoin(token, []byte("csr")), "certificate request")
-	if containsMember(c.leader().Members.list(), "node-4") {
+	if containsMember(c.waitForLeader().Members.list(), "node-4") {
 		t.Fatal("a node was added with a bad token")
 	}
 	must(t, tryJoin(token, csr))
 	wantError("second use", tryJoin(token, csr), "used before")
 	snapshot := new(bytes.Buffer)
-	_, err = c.leader().Backups.Save(timeoutContext(t, testTimeout), snapshot)
+	_, err = c.waitForLeader().Backups.Save(timeoutContext(t, testTimeout), snapshot)
 	must(t, err)
 	if bytes.Contains(snapshot.Bytes(), token.Secret[:]) {
 		t.Error("backup contains the join token's secret")
@@ -311,10 +311,10 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	if bytes.Contains(snapshot.Bytes(), keyBytes) {
 		t.Error("backup contains the CA's private key in plaintext")
 	}
-	if lower, err := ParseJoinToken(" " + strings.ToLower(token.Text()) + "\n"); err != nil || lower != token {
+	if lower, err := ParseJoinToken(" " + strings.ToLower(token.SecretText()) + "\n"); err != nil || lower != token {
 		t.Errorf("ParseJoinToken(lower case with spaces) = %v, want the same token", err)
 	}
-	text := token.Text()
+	text := token.SecretText()
 	mistyped := text[:10] + string('A'+(text[10]-'A'+1)%26) + text[11:]
 	for bad, want := range map[string]string{"": "whole line", text[1:]: "has 55", text + "A": "has 57", mistyped: "typing error", "0" + text[1:]: "typing error"} {
 		if _, err := ParseJoinToken(bad); err == nil || !strings.Contains(err.Error(), want) || bad != "" && strings.Contains(err.Error(), bad) {
@@ -331,7 +331,7 @@ func TestJoinRejectsExpiredToken(t *testing.T) {
 	}
 	c.startAll()
 	c.installCA()
-	token, _, err := c.leader().Invite(timeoutContext(t, testTimeout), Actor{}, Member{ID: "node-2", Address: "127.0.0.1:7302"}, nil, time.Hour)
+	token, _, err := c.waitForLeader().Invite(timeoutContext(t, testTimeout), Actor{}, Member{ID: "node-2", Address: "127.0.0.1:7302"}, nil, time.Hour)
 	must(t, err)
 	offset.Store(int64(time.Hour + time.Minute))
 	_, csr := newCSR(t)
@@ -353,10 +353,10 @@ func TestOnlyInvitingNodeSharesKEK(t *testing.T) {
 		return Join(timeoutContext(t, testTimeout), c.member(via).Address, JoinRequest{Token: token, CSR: csr, WantsKEK: true})
 	}
 	if _, err := tryJoin(inviter.config.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
-		t.Errorf("Join before ShareKEK = %v, want an error that mentions --kek", err)
+		t.Errorf("Join before ShareKEKOnJoin = %v, want an error that mentions --kek", err)
 	}
-	inviter.ShareKEK(token, expiry)
-	if _, err := tryJoin(c.leader().config.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
+	inviter.ShareKEKOnJoin(token, expiry)
+	if _, err := tryJoin(c.waitForLeader().config.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
 		t.Errorf("Join through another node = %v, want an error that mentions --kek", err)
 	}
 	joined, err := tryJoin(inviter.config.ID) // the failed attempts did not use up the token
@@ -378,11 +378,11 @@ func TestCertificateRenewedBeforeExpiry(t *testing.T) {
 	eventually(t, "a renewed certificate", func() bool { return identity.Certificate().Leaf.NotAfter.After(old.NotAfter) })
 	c.stopAll() // a running node would replace the broken file below
 	leaf := identity.Certificate().Leaf
-	if peer.NodeName(leaf) != "node-1" || !slices.Equal(certificateHosts(leaf), certificateHosts(old)) || len(certificateHosts(leaf)) != 2 {
-		t.Errorf("renewed certificate is for %s and %v, want node-1 and %v", peer.NodeName(leaf), certificateHosts(leaf), certificateHosts(old))
+	if peer.NodeIDFromCert(leaf) != "node-1" || !slices.Equal(certificateHosts(leaf), certificateHosts(old)) || len(certificateHosts(leaf)) != 2 {
+		t.Errorf("renewed certificate is for %s and %v, want node-1 and %v", peer.NodeIDFromCert(leaf), certificateHosts(leaf), certificateHosts(old))
 	}
-	if info, err := os.Stat(files.RenewedFile); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("Stat(RenewedFile) = %v, %v, want mode 0600", info, err)
+	if info, err := os.Stat(files.RenewedCertFile); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("Stat(RenewedCertFile) = %v, %v, want mode 0600", info, err)
 	}
 	reopened, err := OpenIdentity(files)
 	must(t, err)
@@ -390,7 +390,7 @@ func TestCertificateRenewedBeforeExpiry(t *testing.T) {
 		t.Error("reopened identity does not use the renewed certificate")
 	}
 	// A broken renewed file is ignored.
-	must(t, os.WriteFile(files.RenewedFile, []byte("no PEM"), 0o600))
+	must(t, os.WriteFile(files.RenewedCertFile, []byte("no PEM"), 0o600))
 	if reopened, err = OpenIdentity(files); err != nil || !reopened.Certificate().Leaf.Equal(old) {
 		t.Errorf("OpenIdentity with a broken renewed file = %v, want the original certificate", err)
 	}
@@ -409,11 +409,11 @@ func TestCertificateFromFastClockIsValidNow(t *testing.T) {
 	}
 	c.startAll()
 	c.installCA()
-	if n := c.leader(); n.config.ID == "node-1" {
+	if n := c.waitForLeader(); n.config.ID == "node-1" {
 		// A leader detects clock jumps with the monotonic clock, but this fake clock shifts the
 		// monotonic reading too.
-		must(t, n.Members.transferAsLeader(timeoutContext(t, testTimeout), ""))
-		c.leader()
+		must(t, n.Members.transferOwnLeadership(timeoutContext(t, testTimeout), ""))
+		c.waitForLeader()
 	}
 	offset.Store(int64(200 * day))
 	eventually(t, "a renewed certificate", func() bool { return identity.Certificate().Leaf.NotAfter.After(old.NotAfter) })
@@ -430,7 +430,7 @@ func TestExpiringCertificateIsReported(t *testing.T) {
 		config.Identity = identity
 		config.Now = func() time.Time { return now }
 	}
-	n := c.open("node-1")
+	n := c.openNode("node-1")
 	for _, tc := range []struct {
 		after time.Duration
 		want  string
@@ -471,7 +471,7 @@ func TestCARollover(t *testing.T) {
 	must(t, os.WriteFile(files.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: next.cert.Raw}), 0o600))
 	eventually(t, "the old CA to be distrusted", func() bool { return !isSignedByRoots(old, identity.Roots()) })
 
-	later := *c.leader().Certificates
+	later := *c.waitForLeader().Certificates
 	for _, tc := range []struct {
 		remaining   time.Duration
 		wantProblem bool
@@ -485,7 +485,7 @@ func TestCARollover(t *testing.T) {
 
 // The base32 decoder skips newlines, so text of the right length may decode to too few bytes.
 func TestParseJoinTokenRejectsNewlines(t *testing.T) {
-	text := JoinToken{}.Text()
+	text := JoinToken{}.SecretText()
 	for _, count := range []int{1, 8, 48} {
 		bad := text[:1] + strings.Repeat("\n", count) + text[1+count:]
 		if _, err := ParseJoinToken(bad); err == nil {

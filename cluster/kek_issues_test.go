@@ -44,7 +44,7 @@ func issuesWithCode(n *Node, code string) (text string) {
 func TestWrongKEKIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	if issue := issuesWithCode(n, "kek"); issue != "" {
 		t.Errorf("kek issue without any domain = %q, want none", issue)
@@ -66,25 +66,25 @@ func TestWrongKEKIsReported(t *testing.T) {
 		c.stop("node-1")
 		c.keks = tc.keks
 		c.start("node-1")
-		n := c.leader()
+		n := c.waitForLeader()
 		if issue := issuesWithCode(n, "kek"); !strings.Contains(issue, tc.want) {
 			t.Errorf("kek issue = %q, want it to contain %q", issue, tc.want)
 		}
 	}
 }
 
-// A brokenGenerator is a key source that reports a fault.
-type brokenGenerator struct{ keys.PairSource }
+// A brokenKeyGenerator is a key source that reports a fault.
+type brokenKeyGenerator struct{ keys.PairSource }
 
-func (brokenGenerator) Fault() error {
+func (brokenKeyGenerator) Fault() error {
 	return errors.New("the key generator's child ended: no entropy today")
 }
 
 func TestKeyGeneratorFailureIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.source = brokenGenerator{keystest.NewSource()}
+	c.keySource = brokenKeyGenerator{keystest.NewSource()}
 	c.startAll()
-	if issue := issuesWithCode(c.leader(), "key_generator"); !strings.Contains(issue, "no entropy today") {
+	if issue := issuesWithCode(c.waitForLeader(), "key_generator"); !strings.Contains(issue, "no entropy today") {
 		t.Errorf("key_generator issue = %q, want the generator's error", issue)
 	}
 }
@@ -104,7 +104,7 @@ func TestBrokenKEKFileIsReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	for _, tc := range []struct {
 		content []byte
 		ok      bool
@@ -134,7 +134,7 @@ func TestKEKCommandFailureIsReported(t *testing.T) {
 	c.keks = failedCommandKEKs{c.keks}
 	c.startAll()
 	const want = "exit status 7; this node keeps the keys"
-	if got := issuesWithCode(c.leader(), "kek_command"); !strings.Contains(got, want) {
+	if got := issuesWithCode(c.waitForLeader(), "kek_command"); !strings.Contains(got, want) {
 		t.Errorf("kek_command = %q, want it to contain %q", got, want)
 	}
 }

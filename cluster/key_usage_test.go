@@ -48,16 +48,16 @@ func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id s
 	clock = c.useSharedClock()
 	c.useShortRejectionBackoff()
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	id = addDomain(t, leader, "send.customer.test.")
-	c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
+	c.waitForKeyRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
-		return ok && k.ConfirmedAt > 0
+		return ok && k.ServedByAllAt > 0
 	})
 	c.waitClockTrusted(leader)
-	clock.add(100 * day)
-	r := c.waitRing("the activation", leader, id, func(r keys.Ring) bool {
+	clock.advance(100 * day)
+	r := c.waitForKeyRing("the activation", leader, id, func(r keys.Ring) bool {
 		a, ok := r.ActiveKey(keys.RSA2048)
 		return ok && a.ID != 1
 	})
@@ -77,10 +77,10 @@ func (c *testCluster) waitClockTrusted(leader *Node) {
 	})
 }
 
-func keyName(t testing.TB, n *Node, id state.ID, k keys.Key) zone.Name {
+func keyRecordName(t testing.TB, n *Node, id state.ID, k keys.Key) zone.Name {
 	t.Helper()
 	d, _ := n.State().Domain(id)
-	name, err := d.KeyName(k)
+	name, err := d.KeyRecordName(k)
 	must(t, err)
 	return name
 }
@@ -89,33 +89,33 @@ func keyInStage(id uint32, want keys.Stage) func(keys.Ring) bool {
 	return func(r keys.Ring) bool { k, ok := r.KeyByID(id); return ok && k.Stage == want }
 }
 
-func TestQueryOnFollowerDelaysRevocation(t *testing.T) {
+func TestDNSQueryOnFollowerDelaysKeyRevocation(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
-	leader := c.leader()
+	leader := c.waitForLeader()
 	follower := c.follower()
 	c.waitAllApplied(leader.State().Index())
-	clock.add(15 * day)
+	clock.advance(15 * day)
 	must(t, follower.WaitApplied(timeoutContext(t, testTimeout), addTenant(t, leader, "later")))
-	queryTXT(t, c.listenDNS(follower), keyName(t, follower, id, old))
+	queryTXT(t, c.listenDNS(follower), keyRecordName(t, follower, id, old))
 	queriedAt := clock.now().Unix()
 	eventually(t, "the query to be counted", func() bool {
 		use := leader.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, old.ID)[old.ID]
 		return use.LastQueryAt == queriedAt && use.DailyQueries[0] == 1 && len(use.UnreachableNodes) == 0
 	})
-	clock.add(day + time.Hour) // the key is due for revocation, but was queried a day ago
-	r := c.waitRing("the revocation to be postponed", leader, id, func(r keys.Ring) bool { k, _ := r.KeyByID(old.ID); return k.InUseUntil != 0 })
-	if k, _ := r.KeyByID(old.ID); k.Stage != keys.Retired || k.InUseUntil != queriedAt+2*86400 {
+	clock.advance(day + time.Hour) // the key is due for revocation, but was queried a day ago
+	r := c.waitForKeyRing("the revocation to be postponed", leader, id, func(r keys.Ring) bool { k, _ := r.KeyByID(old.ID); return k.RevocationPostponedUntil != 0 })
+	if k, _ := r.KeyByID(old.ID); k.Stage != keys.Retired || k.RevocationPostponedUntil != queriedAt+2*86400 {
 		t.Fatalf("key = %+v, want it retired and in use until %d", k, queriedAt+2*86400)
 	}
-	clock.add(day)
-	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
+	clock.advance(day)
+	c.waitForKeyRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 }
 
 // A mail vendor keeps signing with the old key until it has the new one, even if its connector is
 // not running.
 func TestVendorKeyUseDelaysRevocation(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
-	leader := c.leader()
+	leader := c.waitForLeader()
 	reportVendorKey := func(key uint32) {
 		_, index := mustCommit(t, leader, state.RecordVendorStatus{Name: "ses", Domains: []state.VendorDomainReport{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: []uint32{key}}}}})
 		c.waitAllApplied(index)
@@ -124,28 +124,28 @@ func TestVendorKeyUseDelaysRevocation(t *testing.T) {
 	for range 2 {
 		// This is much longer than any mail server may cache a key.
 		k, _ := keyRing(t, leader, id).KeyByID(old.ID)
-		clock.add(40 * day)
+		clock.advance(40 * day)
 		now := clock.now().Unix()
-		c.waitRing("the revocation to be postponed", leader, id, func(r keys.Ring) bool {
+		c.waitForKeyRing("the revocation to be postponed", leader, id, func(r keys.Ring) bool {
 			current, _ := r.KeyByID(old.ID)
-			return current.Stage == keys.Retired && current.InUseUntil > max(k.InUseUntil, now)
+			return current.Stage == keys.Retired && current.RevocationPostponedUntil > max(k.RevocationPostponedUntil, now)
 		})
 	}
 	reportVendorKey(old.ID + 1)
-	clock.add(40 * day)
-	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
+	clock.advance(40 * day)
+	c.waitForKeyRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 }
 
-func TestUnreachableNodeBlocksOnlyRevocation(t *testing.T) {
+func TestUnreachableNodeBlocksOnlyKeyRevocation(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
-	leader := c.leader()
+	leader := c.waitForLeader()
 	down := c.follower().config.ID
-	clock.add(day)
+	clock.advance(day)
 	c.waitAllApplied(addTenant(t, leader, "later"))
 	c.kill(down)
-	leader = c.leader()
+	leader = c.waitForLeader()
 	c.waitClockTrusted(leader)
-	clock.add(29 * day) // beyond the maximum retirement period
+	clock.advance(29 * day) // beyond the maximum retirement period
 	eventually(t, "an issue that names the unreachable node", func() bool {
 		return strings.Contains(issueMessages(leader), "retired keys wait: "+down)
 	})
@@ -154,10 +154,10 @@ func TestUnreachableNodeBlocksOnlyRevocation(t *testing.T) {
 		t.Fatalf("key %s without a report from %s = %+v, want it still retired", k.Selector, down, k)
 	}
 	c.start(down)
-	c.leader()
+	c.waitForLeader()
 	// The node's key usage before the crash is unknown, but the maximum retirement period has
 	// passed.
-	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
+	c.waitForKeyRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 	if text := issueMessages(leader); strings.Contains(text, "retired keys wait") {
 		t.Errorf("issues after the revocation = %q, want no waiting keys", text)
 	}
@@ -170,12 +170,12 @@ func (c *testCluster) useShortRejectionBackoff() {
 
 func TestRotationPausesWithoutQuorum(t *testing.T) {
 	c, clock, domainID, old := clusterWithRetiredKey(t)
-	leader := c.leader()
-	c.waitRing("the next standby", leader, domainID, func(r keys.Ring) bool {
+	leader := c.waitForLeader()
+	c.waitForKeyRing("the next standby", leader, domainID, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
-		return ok && k.ConfirmedAt > 0
+		return ok && k.ServedByAllAt > 0
 	})
-	clock.add(time.Hour)
+	clock.advance(time.Hour)
 	c.waitAllApplied(addTenant(t, leader, "later"))
 	survivor := c.follower()
 	for id, n := range c.nodes {
@@ -185,7 +185,7 @@ func TestRotationPausesWithoutQuorum(t *testing.T) {
 	}
 	before := keyRing(t, survivor, domainID)
 	dns := c.listenDNS(survivor)
-	clock.add(120 * day) // an activation, a revocation and a publication are due
+	clock.advance(120 * day) // an activation, a revocation and a publication are due
 	eventually(t, "the loss of the leader", func() bool { return survivor.Leader() == "" })
 	survivor.fsm.notifyChanged()       // would make a leader look for due steps
 	time.Sleep(500 * time.Millisecond) // long enough to find some
@@ -194,7 +194,7 @@ func TestRotationPausesWithoutQuorum(t *testing.T) {
 		t.Errorf("the keys changed without a quorum:\n%+v\n%+v", before.Keys, after.Keys)
 	}
 	for _, k := range before.Keys {
-		if reply := queryTXT(t, dns, keyName(t, survivor, domainID, k)); reply[3]&0x0f != 0 || reply[7] != 1 || !strings.Contains(string(reply), k.Payload[:40]) {
+		if reply := queryTXT(t, dns, keyRecordName(t, survivor, domainID, k)); reply[3]&0x0f != 0 || reply[7] != 1 || !strings.Contains(string(reply), k.Payload[:40]) {
 			t.Errorf("response for %s key %s = %x, want its TXT record", k.Stage, k.Selector, reply)
 		}
 	}
@@ -209,7 +209,7 @@ func TestRotationPausesWithoutQuorum(t *testing.T) {
 			c.start(m.ID)
 		}
 	}
-	leader = c.leader()
+	leader = c.waitForLeader()
 	c.waitClockTrusted(leader)
 	eventually(t, "the rotation to resume", func() bool {
 		r := keyRing(t, leader, domainID)

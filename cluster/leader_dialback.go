@@ -17,15 +17,15 @@ import (
 
 // leaderReachability tracks whether a majority of the voters can connect to this node.
 type leaderReachability struct {
-	mu               sync.Mutex // guards the fields below
-	failedRounds     int        // consecutive rounds in which no majority reached this leader
-	abstaining       bool       // this node does not start elections
-	leaderlessRounds int        // consecutive rounds without any leader while abstaining
+	mu                   sync.Mutex // guards the fields below
+	failedDialBackRounds int        // consecutive rounds in which no majority reached this leader
+	avoidsCandidacy      bool       // this node does not start elections
+	leaderlessRounds     int        // consecutive rounds without any leader while abstaining
 }
 
-// maxDialBackRounds is the number of consecutive failed rounds after which a leader transfers
+// maxFailedDialBackRounds is the number of consecutive failed rounds after which a leader transfers
 // leadership, and of leaderless rounds after which an abstaining node campaigns again.
-const maxDialBackRounds = 2
+const maxFailedDialBackRounds = 2
 
 // A dialBackResponse is a node's report on connecting back to the caller. Address is where it
 // reached the caller, or "" if it could not. HasLeader is set if the node knows a leader.
@@ -36,7 +36,7 @@ type dialBackResponse struct {
 
 // handleDialBack tries to connect to the peer that requested a dial-back.
 func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackResponse {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, statusRPCTimeout)
 	defer cancel()
 	r := dialBackResponse{HasLeader: ms.node.Leader() != ""}
 	if err := ms.call(ctx, peerID, rpcStatus, statusRequest{}, nil); err != nil {
@@ -49,15 +49,15 @@ func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackRe
 
 // A dialBackResult summarizes which voters can connect to this node.
 type dialBackResult struct {
-	voters    int    // all voters, including this node
-	reachedBy int    // voters that reached this node, including itself
-	address   string // the address at which most of them reached it
-	hasLeader bool   // at least one of them knows a leader
+	numVoters    int    // all voters, including this node
+	numReachedBy int    // voters that reached this node, including itself
+	address      string // the address at which most of them reached it
+	hasLeader    bool   // at least one of them knows a leader
 }
 
 // requestDialBacks asks all other voters to connect to this node.
 func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
-	ctx, cancel := context.WithTimeout(ctx, 2*statusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*statusRPCTimeout)
 	defer cancel()
 	var mu sync.Mutex // guards r.reachedBy, r.hasLeader and addressCounts
 	var wg sync.WaitGroup
@@ -66,10 +66,10 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 		if !m.Voter {
 			continue
 		}
-		r.voters++
-		if m.ID == ms.self {
+		r.numVoters++
+		if m.ID == ms.nodeID {
 			mu.Lock()
-			r.reachedBy++
+			r.numReachedBy++
 			mu.Unlock()
 			continue
 		}
@@ -82,7 +82,7 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 			defer mu.Unlock()
 			r.hasLeader = r.hasLeader || resp.HasLeader
 			if resp.Address != "" {
-				r.reachedBy++
+				r.numReachedBy++
 				addressCounts[resp.Address]++
 			}
 		})
@@ -96,7 +96,7 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 	return r
 }
 
-func (r dialBackResult) hasMajority() bool { return r.reachedBy > r.voters/2 }
+func (r dialBackResult) hasMajority() bool { return r.numReachedBy > r.numVoters/2 }
 
 // runDialBackChecks periodically checks which voters can connect to this node, while it is the
 // leader or is abstaining because it was unreachable.
@@ -106,18 +106,18 @@ func (n *Node) runDialBackChecks() {
 	for {
 		select {
 		case <-tick.C:
-			n.checkReachable()
+			n.checkOwnReachability()
 		case <-n.ctx.Done():
 			return
 		}
 	}
 }
 
-func (n *Node) checkReachable() {
+func (n *Node) checkOwnReachability() {
 	isLeader := n.isLeader()
 	if !isLeader {
 		n.reachability.resetFailedRounds()
-		if !n.reachability.isAbstaining() {
+		if !n.reachability.isAvoidingCandidacy() {
 			return
 		}
 	}
@@ -136,19 +136,19 @@ func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (
 	defer r.mu.Unlock()
 	switch {
 	case result.hasMajority():
-		r.failedRounds = 0
+		r.failedDialBackRounds = 0
 		r.leaderlessRounds = 0
-		r.abstaining = false
+		r.avoidsCandidacy = false
 	case isLeader:
-		r.failedRounds++
-		return r.failedRounds >= maxDialBackRounds
+		r.failedDialBackRounds++
+		return r.failedDialBackRounds >= maxFailedDialBackRounds
 	case result.hasLeader:
 		r.leaderlessRounds = 0
 	default:
 		// A leader that few nodes can reach is better than none.
 		r.leaderlessRounds++
-		if r.leaderlessRounds >= maxDialBackRounds {
-			r.leaderlessRounds, r.abstaining = 0, false
+		if r.leaderlessRounds >= maxFailedDialBackRounds {
+			r.leaderlessRounds, r.avoidsCandidacy = 0, false
 		}
 	}
 	return false
@@ -157,20 +157,20 @@ func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (
 func (r *leaderReachability) resetFailedRounds() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.failedRounds = 0
+	r.failedDialBackRounds = 0
 }
 
-func (r *leaderReachability) isAbstaining() bool {
+func (r *leaderReachability) isAvoidingCandidacy() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.abstaining
+	return r.avoidsCandidacy
 }
 
-func (r *leaderReachability) startAbstaining() {
+func (r *leaderReachability) startAvoidingCandidacy() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.abstaining = true
-	r.failedRounds = 0
+	r.avoidsCandidacy = true
+	r.failedDialBackRounds = 0
 	r.leaderlessRounds = 0
 }
 
@@ -178,7 +178,7 @@ func (r *leaderReachability) startAbstaining() {
 func (r *leaderReachability) check(address string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.failedRounds < maxDialBackRounds {
+	if r.failedDialBackRounds < maxFailedDialBackRounds {
 		return nil
 	}
 	return fmt.Errorf("this node leads, but a majority of the voters can't connect to it, so their changes fail, and no other voter can be "+
@@ -192,16 +192,16 @@ func (n *Node) transferToReachableVoter() {
 		if !m.Voter {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(n.ctx, 4*statusTimeout)
+		ctx, cancel := context.WithTimeout(n.ctx, 4*statusRPCTimeout)
 		var majority bool
 		err := n.Members.call(ctx, m.ID, rpcCheckReachable, struct{}{}, &majority)
 		if err == nil && majority {
 			n.logger.Warn("a majority of the voters cannot connect to this node; transferring leadership", "to", m.ID)
-			err = n.Members.transferAsLeader(ctx, m.ID)
+			err = n.Members.transferOwnLeadership(ctx, m.ID)
 		}
 		cancel()
 		if err == nil && majority {
-			n.reachability.startAbstaining()
+			n.reachability.startAvoidingCandidacy()
 			return
 		}
 	}
@@ -212,7 +212,7 @@ func (n *Node) transferToReachableVoter() {
 func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string) {
 	for _, m := range ms.list() {
 		advertised, reached := ms.peers.PeerAddresses(m.ID)
-		if m.ID == ms.self {
+		if m.ID == ms.nodeID {
 			advertised, reached = selfAddress, selfAddress
 		}
 		if reached == "" || reached != advertised || reached == m.Address {
@@ -222,7 +222,7 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 		m.Address = reached
 		// A removed node's name may have been given to a new node at another address. Accept the
 		// address only if the member responds there.
-		if m.ID != ms.self && len(ms.pollStatus(ctx, []Member{m})) == 0 {
+		if m.ID != ms.nodeID && len(ms.pollStatus(ctx, []Member{m})) == 0 {
 			continue
 		}
 		if err := ms.updateMember(ctx, old, m); err != nil {
@@ -247,15 +247,15 @@ func (n *Node) guessMovedAddresses() {
 	}
 	for _, m := range n.Members.list() {
 		if addr, err := netip.ParseAddrPort(m.Address); err == nil && m.ID != n.config.ID && newSelf.IsValid() && newSelf.Addr() != oldSelf.Addr() {
-			n.peers.SetPeerAddress(m.ID, netip.AddrPortFrom(renumberAddr(addr.Addr(), oldSelf.Addr(), newSelf.Addr()), addr.Port()).String())
+			n.peerTransport.SetPeerAddress(m.ID, netip.AddrPortFrom(renumberAddr(addr.Addr(), oldSelf.Addr(), newSelf.Addr()), addr.Port()).String())
 		}
 	}
 	// The operator may have updated the bootstrap list after the move. If it does not have this
 	// node's current address, it is still the original list.
-	edited := slices.ContainsFunc(n.config.Bootstrap, func(m Member) bool { return m.ID == n.config.ID && m.Address == address })
-	for _, m := range n.config.Bootstrap {
+	edited := slices.ContainsFunc(n.config.BootstrapMembers, func(m Member) bool { return m.ID == n.config.ID && m.Address == address })
+	for _, m := range n.config.BootstrapMembers {
 		if edited && containsMember(n.Members.list(), m.ID) && !slices.Contains(n.Members.list(), m) {
-			n.peers.SetPeerAddress(m.ID, m.Address)
+			n.peerTransport.SetPeerAddress(m.ID, m.Address)
 		}
 	}
 }

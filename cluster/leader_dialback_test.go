@@ -16,15 +16,15 @@ import (
 // A firewallNetwork is a [peer.Network] that blocks incoming connections to some addresses. Nodes
 // at those addresses can still connect to others.
 type firewallNetwork struct {
-	mu      sync.Mutex // guards the fields below
-	blocked map[string]bool
-	dropAll bool // every dial blocks until its context is done
+	mu               sync.Mutex // guards the fields below
+	blockedAddresses map[string]bool
+	dropAll          bool // every dial blocks until its context is done
 }
 
 func (fw *firewallNetwork) setBlocked(address string, blocked bool) {
 	fw.mu.Lock()
 	defer fw.mu.Unlock()
-	fw.blocked[address] = blocked
+	fw.blockedAddresses[address] = blocked
 }
 
 // Listen implements peer.Network.
@@ -35,7 +35,7 @@ func (fw *firewallNetwork) Listen(_ context.Context, address string) (net.Listen
 // Dial implements peer.Network.
 func (fw *firewallNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
 	fw.mu.Lock()
-	blocked := fw.blocked[address]
+	blocked := fw.blockedAddresses[address]
 	dropAll := fw.dropAll
 	fw.mu.Unlock()
 	if dropAll {
@@ -50,18 +50,18 @@ func (fw *firewallNetwork) Dial(ctx context.Context, address string) (net.Conn, 
 
 func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 	c := newTestCluster(t, 3)
-	fw := &firewallNetwork{blocked: make(map[string]bool)}
+	fw := &firewallNetwork{blockedAddresses: make(map[string]bool)}
 	c.tuning.network = fw
 	c.startAll()
-	c.waitAllApplied(addTenant(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 
-	old := c.leader()
+	old := c.waitForLeader()
 	fw.setBlocked(old.config.Bind, true)
 	for _, m := range old.Members.listOthers() {
-		old.peers.Disconnect(m.ID) // the leader can reconnect, but the others cannot
+		old.peerTransport.Disconnect(m.ID) // the leader can reconnect, but the others cannot
 	}
 	c.waitOtherLeader(old)
-	if !old.reachability.isAbstaining() && issuesWithCode(old, "leader_unreachable") == "" {
+	if !old.reachability.isAvoidingCandidacy() && issuesWithCode(old, "leader_unreachable") == "" {
 		t.Error("old leader neither abstains nor reports that it is unreachable")
 	}
 	for id, n := range c.nodes {
@@ -70,17 +70,17 @@ func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 		}
 	}
 	fw.setBlocked(old.config.Bind, false)
-	eventually(t, "the old leader to take part in elections again", func() bool { return !old.reachability.isAbstaining() })
+	eventually(t, "the old leader to take part in elections again", func() bool { return !old.reachability.isAvoidingCandidacy() })
 	addTenant(t, old, "through-the-old-leader")
 }
 
 // A reload must not wait for a dial to a node that has moved away.
 func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 	c := newTestCluster(t, 3)
-	fw := &firewallNetwork{blocked: make(map[string]bool)}
+	fw := &firewallNetwork{blockedAddresses: make(map[string]bool)}
 	c.tuning.network = fw
 	c.startAll()
-	c.waitAllApplied(addTenant(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 	n := c.follower()
 	fw.mu.Lock()
 	fw.dropAll = true
@@ -88,8 +88,8 @@ func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 	eventually(t, "the node to ask for votes", func() bool {
 		for _, m := range n.Members.listOthers() {
 			// Disconnect on every attempt, because a dial may have been in progress.
-			n.peers.Disconnect(m.ID)
-			c.nodes[m.ID].peers.Disconnect(n.config.ID)
+			n.peerTransport.Disconnect(m.ID)
+			c.nodes[m.ID].peerTransport.Disconnect(n.config.ID)
 		}
 		return n.raft().State() == raft.Candidate
 	})
@@ -107,33 +107,33 @@ func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
 	r := new(leaderReachability)
 	for round := range 3 {
-		if transfer := r.recordRound(true, dialBackResult{voters: 5, reachedBy: 2}); transfer != (round >= maxDialBackRounds-1) {
+		if transfer := r.recordRound(true, dialBackResult{numVoters: 5, numReachedBy: 2}); transfer != (round >= maxFailedDialBackRounds-1) {
 			t.Errorf("round %d: recordRound() = %t, want %t", round, transfer, !transfer)
 		}
 	}
 	if p := errorText(r.check("192.0.2.1:7301")); !strings.Contains(p, "192.0.2.1:7301") {
 		t.Errorf("check() = %q, want it to name the address", p)
 	}
-	r.startAbstaining()
-	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2, hasLeader: true})
-	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2})
-	if !r.isAbstaining() {
-		t.Error("isAbstaining() = false after one leaderless round, want true")
+	r.startAvoidingCandidacy()
+	r.recordRound(false, dialBackResult{numVoters: 5, numReachedBy: 2, hasLeader: true})
+	r.recordRound(false, dialBackResult{numVoters: 5, numReachedBy: 2})
+	if !r.isAvoidingCandidacy() {
+		t.Error("isAvoidingCandidacy() = false after one leaderless round, want true")
 	}
-	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2})
-	if r.isAbstaining() {
-		t.Error("isAbstaining() = true after two leaderless rounds, want false")
+	r.recordRound(false, dialBackResult{numVoters: 5, numReachedBy: 2})
+	if r.isAvoidingCandidacy() {
+		t.Error("isAvoidingCandidacy() = true after two leaderless rounds, want false")
 	}
-	r.recordRound(true, dialBackResult{voters: 5, reachedBy: 2})
-	r.recordRound(true, dialBackResult{voters: 5, reachedBy: 3})
+	r.recordRound(true, dialBackResult{numVoters: 5, numReachedBy: 2})
+	r.recordRound(true, dialBackResult{numVoters: 5, numReachedBy: 3})
 	if err := r.check(""); err != nil {
 		t.Errorf("check() after a majority connected = %v, want nil", err)
 	}
 }
 
-// moveNodes makes the given nodes listen at new addresses after their next start, without telling
-// the other nodes. It returns the addresses by node ID.
-func (c *testCluster) moveNodes(ids ...string) map[string]string {
+// changeNodeAddresses makes the given nodes listen at new addresses after their next start, without
+// telling the other nodes. It returns the addresses by node ID.
+func (c *testCluster) changeNodeAddresses(ids ...string) map[string]string {
 	addresses := make(map[string]string)
 	for i, address := range freeAddresses(c.t, len(ids)) {
 		addresses[ids[i]] = address
@@ -162,14 +162,14 @@ func (c *testCluster) waitAddressesKnown(addresses map[string]string) {
 }
 
 func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
-	for name, role := range map[string]func(*testCluster) *Node{"the leader moves": (*testCluster).leader, "a follower moves": (*testCluster).follower} {
+	for name, role := range map[string]func(*testCluster) *Node{"the leader moves": (*testCluster).waitForLeader, "a follower moves": (*testCluster).follower} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestCluster(t, 3)
 			c.startAll()
-			c.waitAllApplied(addTenant(t, c.leader(), "before"))
+			c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 			id := role(c).config.ID
 			c.stopAll()
-			addresses := c.moveNodes(id)
+			addresses := c.changeNodeAddresses(id)
 			c.startAll()
 			for id, n := range c.nodes {
 				addTenant(t, n, "through-"+id)
@@ -179,15 +179,15 @@ func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
 	}
 }
 
-func TestAllNodesMoveAtOnce(t *testing.T) {
+func TestClusterSurvivesAllAddressesChanging(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.waitAllApplied(addTenant(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 	c.stopAll()
-	addresses := c.moveNodes("node-1", "node-2", "node-3")
+	addresses := c.changeNodeAddresses("node-1", "node-2", "node-3")
 	c.startAll()
 	n := c.nodes["node-1"]
-	if err := n.Members.Add(timeoutContext(t, 2*statusTimeout), Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true}); err == nil {
+	if err := n.Members.Add(timeoutContext(t, 2*statusRPCTimeout), Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true}); err == nil {
 		t.Error("Add with a wrong address succeeded, want an error")
 	}
 	for _, id := range []string{"node-2", "node-3"} {
@@ -200,10 +200,10 @@ func TestAllNodesMoveAtOnce(t *testing.T) {
 }
 
 // The network is renumbered twice, and the bootstrap list is never updated.
-func TestAllNodesMoveTwice(t *testing.T) {
+func TestClusterSurvivesAllAddressesChangingTwice(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.waitAllApplied(addTenant(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 	for _, ip := range []string{"127.200.1.1", "127.200.2.1"} {
 		addresses := make(map[string]string)
 		for id, n := range c.nodes {
@@ -238,10 +238,10 @@ func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.start("node-1") // it cannot be elected alone
 	n := c.nodes["node-1"]
-	for range maxDialBackRounds {
-		n.reachability.recordRound(true, dialBackResult{voters: 3, reachedBy: 1})
+	for range maxFailedDialBackRounds {
+		n.reachability.recordRound(true, dialBackResult{numVoters: 3, numReachedBy: 1})
 	}
-	n.checkReachable()
+	n.checkOwnReachability()
 	if got := issuesWithCode(n, "leader_unreachable"); got != "" {
 		t.Errorf("issue on a node that does not lead = %q, want none", got)
 	}

@@ -22,8 +22,8 @@ type LogLimiter struct {
 
 // A logSubject records when a subject was last logged, and how many messages were suppressed since.
 type logSubject struct {
-	lastLoggedAt time.Time
-	suppressed   int
+	lastLoggedAt  time.Time
+	numSuppressed int
 }
 
 // Allow reports whether a message about subject may be logged now. If so, it also returns the
@@ -37,11 +37,11 @@ func (l *LogLimiter) Allow(subject string) (suppressed int, ok bool) {
 		entry = l.addSubject(subject, now)
 	}
 	if !entry.lastLoggedAt.IsZero() && now.Sub(entry.lastLoggedAt) < logRepeatInterval {
-		entry.suppressed++
+		entry.numSuppressed++
 		return 0, false
 	}
-	suppressed = entry.suppressed
-	entry.lastLoggedAt, entry.suppressed = now, 0
+	suppressed = entry.numSuppressed
+	entry.lastLoggedAt, entry.numSuppressed = now, 0
 	return suppressed, true
 }
 

@@ -30,9 +30,9 @@ type raftAccess interface {
 	waitFuture(ctx context.Context, f raft.Future) error
 }
 
-// A replica is the interface through which a node's components read and change the replicated
+// A stateAccess is the interface through which a node's components read and change the replicated
 // state.
-type replica interface {
+type stateAccess interface {
 	State() state.State
 	Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error)
 }
@@ -40,26 +40,26 @@ type replica interface {
 // Members provides this node's view of the cluster's membership. Any node can request a change,
 // which the leader carries out. Members is safe for concurrent use.
 type Members struct {
-	self             string
-	bootstrapMembers []Member           // from [Config.Bootstrap]
-	bootConfig       raft.Configuration // the latest configuration on disk at startup
-	node             raftAccess
-	replica          replica
-	peers            *peer.Transport
-	localStatus      func(peerID string) statusResponse // returns this node's own status
-	knownPeers       *knownPeers
-	heartbeats       heartbeatTracker
-	vouched          vouchedMembers
-	changeSem        chan struct{}   // allows one configuration change at a time
-	nodeCtx          context.Context // canceled when the node closes
-	now              func() time.Time
-	logger           *slog.Logger
+	nodeID              string
+	bootstrapMembers    []Member           // from [Config.BootstrapMembers]
+	raftConfigAtStartup raft.Configuration // the latest configuration on disk at startup
+	node                raftAccess
+	replica             stateAccess
+	peers               *peer.Transport
+	localStatus         func(peerID string) statusResponse // returns this node's own status
+	knownPeers          *knownPeers
+	heartbeats          heartbeatTracker
+	reportedByPeers     peerReportedMembers
+	changeSem           chan struct{}   // allows one configuration change at a time
+	nodeCtx             context.Context // canceled when the node closes
+	now                 func() time.Time
+	logger              *slog.Logger
 }
 
 // list returns the members in Raft's latest configuration. Before Raft starts, it uses the
 // configuration on disk, or the bootstrap members if the disk has none.
 func (ms *Members) list() []Member {
-	servers := ms.bootConfig.Servers
+	servers := ms.raftConfigAtStartup.Servers
 	if ms.node.raft() != nil {
 		if f := ms.node.raft().GetConfiguration(); f.Error() == nil {
 			servers = f.Configuration().Servers
@@ -97,7 +97,7 @@ func (ms *Members) isVoter(id string) bool {
 func (ms *Members) listOthers() []Member {
 	var others []Member
 	for _, m := range ms.list() {
-		if m.ID != ms.self {
+		if m.ID != ms.nodeID {
 			others = append(others, m)
 		}
 	}
@@ -105,7 +105,7 @@ func (ms *Members) listOthers() []Member {
 }
 
 // call sends an RPC to the member with the given ID.
-func (ms *Members) call(ctx context.Context, id string, kind peer.Kind, req, reply any) error {
+func (ms *Members) call(ctx context.Context, id string, kind peer.CallKind, req, reply any) error {
 	for _, m := range ms.list() {
 		if m.ID == id {
 			return ms.peers.Call(ctx, m.ID, m.Address, kind, req, reply)
@@ -114,15 +114,15 @@ func (ms *Members) call(ctx context.Context, id string, kind peer.Kind, req, rep
 	return fmt.Errorf("%w: node %q is not a member", peer.ErrNotSent, id)
 }
 
-// pollStatus requests the status of members concurrently, waiting at most statusTimeout. The result
-// is keyed by ID and omits the members that did not respond.
+// pollStatus requests the status of members concurrently, waiting at most statusRPCTimeout. The
+// result is keyed by ID and omits the members that did not respond.
 func (ms *Members) pollStatus(ctx context.Context, members []Member) map[string]statusResponse {
 	return ms.pollStatusWith(ctx, members, statusRequest{})
 }
 
 // pollStatusWith is like pollStatus but sends req.
 func (ms *Members) pollStatusWith(ctx context.Context, members []Member, req statusRequest) map[string]statusResponse {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, statusRPCTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -150,7 +150,7 @@ type MemberStatus struct {
 	Leader       bool
 	Healthy      bool   // it responded within a second and is not fenced
 	Joining      bool   // it has used its join token but has not caught up, or if not Healthy has not started
-	Serving      bool   // its DNS listeners are open
+	ServingDNS   bool   // its DNS listeners are open
 	AppliedIndex uint64 // 0 if unknown
 	// KEKVersions lists the KEK versions that the member holds. It is nil if the member did not
 	// respond.
@@ -158,26 +158,26 @@ type MemberStatus struct {
 	Issues       []Issue   // issues that the member reports
 	Release      string    // version of its program, or "" if it did not respond
 	LastBackupAt time.Time // when a backup was last saved through it, or zero if unknown
-	// BackupKEKVersion is the oldest KEK version that the last backup needs.
-	BackupKEKVersion uint16
+	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
+	OldestBackupKEKVersion uint16
 }
 
 // Status returns the status of every member. It waits at most a second for their responses.
 func (ms *Members) Status(ctx context.Context) []MemberStatus {
 	members := ms.list()
 	replies := ms.pollStatus(ctx, ms.listOthers())
-	replies[ms.self] = ms.localStatus(ms.self)
+	replies[ms.nodeID] = ms.localStatus(ms.nodeID)
 	leader := ms.node.Leader()
 	statuses := make([]MemberStatus, len(members))
 	for i, m := range members {
 		r, ok := replies[m.ID]
 		statuses[i] = MemberStatus{
 			Member: m, Leader: m.ID == leader, Joining: isJoiningMember(ms.replica.State(), m),
-			Healthy: ok && !r.Fenced, Serving: r.Serving, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
+			Healthy: ok && !r.Fenced, ServingDNS: r.ServingDNS, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
 		}
 		if r.LastBackupAt > 0 {
 			statuses[i].LastBackupAt = time.Unix(r.LastBackupAt, 0)
-			statuses[i].BackupKEKVersion = r.BackupKEKVersion
+			statuses[i].OldestBackupKEKVersion = r.OldestBackupKEKVersion
 		}
 	}
 	return statuses

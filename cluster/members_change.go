@@ -18,8 +18,8 @@ import (
 const membershipChangeTimeout = 30 * time.Second
 
 const (
-	locateTimeout     = 15 * time.Second // includes the election after a member was located
-	maxLocateAttempts = 3
+	addressUpdateTimeout     = 15 * time.Second // includes the election after a member was located
+	maxAddressUpdateAttempts = 3
 )
 
 // A membershipOp is a kind of membership change, or a leadership transfer. Different releases
@@ -42,29 +42,29 @@ func (ms *Members) Add(ctx context.Context, m Member) error {
 	if m.ID == "" || m.Address == "" {
 		return fmt.Errorf("adding node %q at %q: ID and address are required", m.ID, m.Address)
 	}
-	if containsMember(ms.list(), m.ID) && m.ID != ms.self {
-		if err := ms.locateMember(ctx, m); err != nil {
+	if containsMember(ms.list(), m.ID) && m.ID != ms.nodeID {
+		if err := ms.applyNewMemberAddress(ctx, m); err != nil {
 			return err
 		}
 	}
 	return ms.requestChange(ctx, membershipRequest{Op: opAddMember, Member: m})
 }
 
-// locateMember tells the peer transport that m may have a new address. If there is no leader, it
-// contacts m there and waits for an election. When all nodes have moved, they can elect a leader
-// once a majority knows each other's addresses.
-func (ms *Members) locateMember(ctx context.Context, m Member) error {
-	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
+// applyNewMemberAddress tells the peer transport that m may have a new address. If there is no
+// leader, it contacts m there and waits for an election. When all nodes have moved, they can elect
+// a leader once a majority knows each other's addresses.
+func (ms *Members) applyNewMemberAddress(ctx context.Context, m Member) error {
+	ctx, cancel := context.WithTimeout(ctx, addressUpdateTimeout)
 	defer cancel()
 	ms.peers.SetPeerAddress(m.ID, m.Address)
-	tick := time.NewTicker(statusTimeout)
+	tick := time.NewTicker(statusRPCTimeout)
 	defer tick.Stop()
 	for failures := 0; ms.node.Leader() == ""; {
 		if len(ms.pollStatus(ctx, []Member{m})) == 0 {
 			// After a successful RPC, each node knows the other's address.
 			failures++
 		}
-		if failures == maxLocateAttempts {
+		if failures == maxAddressUpdateAttempts {
 			return fmt.Errorf("node %s was not reached at %s", m.ID, m.Address)
 		}
 		select {
@@ -100,7 +100,7 @@ func (ms *Members) requestChange(ctx context.Context, req membershipRequest) err
 		return ms.changeAsLeader(ctx, req)
 	}
 	leader := ms.node.Leader()
-	if leader == "" || leader == ms.self {
+	if leader == "" || leader == ms.nodeID {
 		return classifiedError{ErrNoLeader, nil}
 	}
 	err := ms.call(ctx, leader, rpcChangeMembership, req, nil)
@@ -113,24 +113,24 @@ func (ms *Members) requestChange(ctx context.Context, req membershipRequest) err
 // changeAsLeader carries out req. It returns [ErrNoLeader] if this node is not the leader.
 func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) error {
 	if !ms.node.isLeader() {
-		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.self)}
+		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.nodeID)}
 	}
 	if req.Op == opTransferLeadership {
-		return ms.transferAsLeader(ctx, req.Member.ID)
+		return ms.transferOwnLeadership(ctx, req.Member.ID)
 	}
 	if err := ms.changeConfiguration(ctx, req, nil); err != nil {
 		return err
 	}
 	if req.Op == opRemoveMember {
 		ms.peers.Disconnect(req.Member.ID)
-		if req.Member.ID == ms.self {
+		if req.Member.ID == ms.nodeID {
 			go ms.clearNodeRecords(req.Member.ID) // forwarded to the next leader, once there is one
 		} else {
 			// Do this before returning, because the caller may then invite a new node with the same
 			// name.
 			ms.clearNodeRecords(req.Member.ID)
 		}
-		ms.rebalanceAfterRemoval(ctx)
+		ms.ensureOddVotersAfterRemoval(ctx)
 		return ms.knownPeers.setKnown(req.Member.ID, false)
 	}
 	return nil
@@ -145,7 +145,7 @@ var errMemberChanged = errors.New("member was changed or removed in the meantime
 // operator's change.
 func (ms *Members) updateMember(ctx context.Context, old, updated Member) error {
 	if !ms.node.isLeader() {
-		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.self)}
+		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.nodeID)}
 	}
 	return ms.changeConfiguration(ctx, membershipRequest{Op: opAddMember, Member: updated}, &old)
 }
@@ -159,7 +159,7 @@ func (ms *Members) changeConfiguration(ctx context.Context, req membershipReques
 	select {
 	case ms.changeSem <- struct{}{}:
 		defer func() { <-ms.changeSem }()
-	case <-time.After(enqueueTimeout):
+	case <-time.After(raftEnqueueTimeout):
 		return classifyRaftError(raft.ErrEnqueueTimeout)
 	}
 	if expected != nil && !slices.Contains(ms.list(), *expected) {
@@ -172,15 +172,15 @@ func (ms *Members) changeConfiguration(ctx context.Context, req membershipReques
 	var f raft.Future
 	switch {
 	case req.Op == opAddMember && req.Member.Voter:
-		f = ms.node.raft().AddVoter(s.ID, s.Address, 0, enqueueTimeout)
+		f = ms.node.raft().AddVoter(s.ID, s.Address, 0, raftEnqueueTimeout)
 	case req.Op == opAddMember && ms.isVoter(req.Member.ID):
-		f = ms.node.raft().DemoteVoter(s.ID, 0, enqueueTimeout)
+		f = ms.node.raft().DemoteVoter(s.ID, 0, raftEnqueueTimeout)
 	case req.Op == opAddMember:
-		f = ms.node.raft().AddNonvoter(s.ID, s.Address, 0, enqueueTimeout)
+		f = ms.node.raft().AddNonvoter(s.ID, s.Address, 0, raftEnqueueTimeout)
 	case req.Op == opRemoveMember:
-		f = ms.node.raft().RemoveServer(s.ID, 0, enqueueTimeout)
+		f = ms.node.raft().RemoveServer(s.ID, 0, raftEnqueueTimeout)
 	default:
-		return fmt.Errorf("unknown membership operation %d; upgrade node %s", req.Op, ms.self)
+		return fmt.Errorf("unknown membership operation %d; upgrade node %s", req.Op, ms.nodeID)
 	}
 	if err := ms.node.waitFuture(ctx, f); err != nil {
 		return classifyRaftError(err)
@@ -188,9 +188,9 @@ func (ms *Members) changeConfiguration(ctx context.Context, req membershipReques
 	return nil
 }
 
-// rebalanceAfterRemoval makes the number of voters odd immediately. runVoterPromotion would do so
-// too, but another node might fail before then.
-func (ms *Members) rebalanceAfterRemoval(ctx context.Context) {
+// ensureOddVotersAfterRemoval makes the number of voters odd immediately. runVoterPromotion would
+// do so too, but another node might fail before then.
+func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 	if !ms.node.isLeader() {
 		return // this node removed itself, so the next leader rebalances
 	}
@@ -202,7 +202,7 @@ func (ms *Members) rebalanceAfterRemoval(ctx context.Context) {
 // clearNodeRecords removes a former member's invitation and its marks as down or as a permanent
 // nonvoter from the state. An operator may later give its name to another node.
 func (ms *Members) clearNodeRecords(id string) {
-	commands := []state.Command{nodes.CloseInvitation{ID: id, Removed: true}}
+	commands := []state.Command{nodes.CloseInvitation{ID: id, NodeRemoved: true}}
 	if _, ok := ms.replica.State().Nodes().MarkedDown(id); ok {
 		commands = append(commands, nodes.MarkDown{Node: id})
 	}
@@ -213,11 +213,11 @@ func (ms *Members) clearNodeRecords(id string) {
 	}
 }
 
-// transferAsLeader transfers leadership from this node to the voter to. If to is empty, it picks
-// the healthy voter with the highest applied index, because Raft's own choice could be a node that
-// is down.
-func (ms *Members) transferAsLeader(ctx context.Context, to string) error {
-	if to == ms.self {
+// transferOwnLeadership transfers leadership from this node to the voter to. If to is empty, it
+// picks the healthy voter with the highest applied index, because Raft's own choice could be a node
+// that is down.
+func (ms *Members) transferOwnLeadership(ctx context.Context, to string) error {
+	if to == ms.nodeID {
 		return nil
 	}
 	var target Member

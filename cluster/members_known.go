@@ -13,9 +13,9 @@ import (
 	"authd/cluster/disk"
 )
 
-// vouchedMembers caches the member IDs that other members report, which may include some that this
-// node does not know yet.
-type vouchedMembers struct {
+// peerReportedMembers caches the member IDs that other members report, which may include some that
+// this node does not know yet.
+type peerReportedMembers struct {
 	// mu guards the fields below.
 	mu         sync.Mutex
 	ids        map[string]bool
@@ -30,9 +30,9 @@ func (ms *Members) mayConnect(id string) bool {
 	if len(members) == 0 || containsMember(members, id) {
 		return true
 	}
-	cache := &ms.vouched
+	cache := &ms.reportedByPeers
 	cache.mu.Lock()
-	if time.Since(cache.lastPollAt) < statusTimeout {
+	if time.Since(cache.lastPollAt) < statusRPCTimeout {
 		defer cache.mu.Unlock()
 		return cache.ids[id]
 	}
@@ -123,8 +123,8 @@ func (k *knownPeers) setKnown(id string, known bool) error {
 // which case the node must not bootstrap.
 func (ms *Members) checkNeverJoined() error {
 	for id, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
-		if r.KnowsCaller {
-			return fmt.Errorf("node %s has taken part in this cluster before, according to %s, but its data directory is empty: a voter that lost its log must not vote; remove it from the cluster and add it again", ms.self, id)
+		if r.CallerHasParticipated {
+			return fmt.Errorf("node %s has taken part in this cluster before, according to %s, but its data directory is empty: a voter that lost its log must not vote; remove it from the cluster and add it again", ms.nodeID, id)
 		}
 	}
 	return nil

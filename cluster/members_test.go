@@ -14,18 +14,18 @@ import (
 func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	names, index := addTenants(t, c.leader(), "a", 5)
+	names, index := addTenants(t, c.waitForLeader(), "a", 5)
 
 	joining := Member{ID: "node-4", Address: freeAddresses(t, 1)[0]}
 	c.members = append(c.members, joining)
-	c.editConfig = func(config *Config) { config.Bootstrap = nil }
+	c.editConfig = func(config *Config) { config.BootstrapMembers = nil }
 	c.start("node-4")
 	n := c.nodes["node-4"]
-	if required := n.QueryCatchUpIndex(timeoutContext(t, 300*time.Millisecond)); required != UnreachableIndex {
-		t.Fatalf("QueryCatchUpIndex() before the node was added = %d, want UnreachableIndex", required)
+	if required := n.QueryCatchUpIndex(timeoutContext(t, 300*time.Millisecond)); required != NeverReachedIndex {
+		t.Fatalf("QueryCatchUpIndex() before the node was added = %d, want NeverReachedIndex", required)
 	}
-	if !n.mustAbstain() {
-		t.Error("mustAbstain() = false with an empty log, want true")
+	if !n.mustAbstainFromElections() {
+		t.Error("mustAbstainFromElections() = false with an empty log, want true")
 	}
 	delete(c.nodes, "node-4") // it is not a member yet and knows no leader
 	must(t, c.follower().Members.Add(timeoutContext(t, testTimeout), joining))
@@ -34,7 +34,7 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 	if n.MinServingIndex() < required {
 		t.Errorf("MinServingIndex() = %d, want at least the peers' index %d", n.MinServingIndex(), required)
 	}
-	if required < index || required == UnreachableIndex {
+	if required < index || required == NeverReachedIndex {
 		t.Fatalf("QueryCatchUpIndex() = %d, want a reachable index of at least %d", required, index)
 	}
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), required))
@@ -43,7 +43,7 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 
 	// As a nonvoter, it accepts writes and confirms indexes like the other nodes.
 	last := addTenant(t, n, "through-the-new-one")
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), last))
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), last))
 	for _, s := range n.Members.Status(timeoutContext(t, testTimeout)) {
 		if !s.Healthy || s.Voter == (s.ID == "node-4") {
 			t.Errorf("status = %+v, want healthy, with only node-4 as a nonvoter", s)
@@ -54,27 +54,27 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 func TestRemovedNodeIsRejected(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.waitAllApplied(addTenant(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
 	removed := c.follower()
 	id := removed.config.ID
 	c.stop(id)
 	c.removeMember(id)
-	index := addTenant(t, c.leader(), "after")
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index)) // does not wait for the removed node
+	index := addTenant(t, c.waitForLeader(), "after")
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index)) // does not wait for the removed node
 
-	n := c.open(id)
+	n := c.openNode(id)
 	must(t, n.Start())
 	delete(c.nodes, id)
 	defer n.Close(timeoutContext(t, 10*time.Second))
 	// The node still considers itself a member. The others reject it and tell it why.
-	if required := n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)); required != UnreachableIndex {
-		t.Errorf("QueryCatchUpIndex() on a removed node = %d, want UnreachableIndex", required)
+	if required := n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)); required != NeverReachedIndex {
+		t.Errorf("QueryCatchUpIndex() on a removed node = %d, want NeverReachedIndex", required)
 	}
 	if issues := issueMessages(n); !strings.Contains(issues, "says that this node is not a member") {
 		t.Errorf("issues = %q, want a peer's claim that this node is not a member", issues)
 	}
 	var r statusResponse
-	if err := n.Members.call(timeoutContext(t, testTimeout), c.leader().config.ID, rpcStatus, struct{}{}, &r); err == nil {
+	if err := n.Members.call(timeoutContext(t, testTimeout), c.waitForLeader().config.ID, rpcStatus, struct{}{}, &r); err == nil {
 		t.Error("status RPC from a removed node succeeded, want an error")
 	}
 }
@@ -82,12 +82,12 @@ func TestRemovedNodeIsRejected(t *testing.T) {
 func TestWipedVoterCannotBootstrapAgain(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	index := addTenant(t, c.leader(), "before")
+	index := addTenant(t, c.waitForLeader(), "before")
 	c.waitAllApplied(index)
 	id := c.follower().config.ID
 	c.stop(id)
 	must(t, os.RemoveAll(c.dataDir(id)))
-	n := c.open(id)
+	n := c.openNode(id)
 	err := n.Start()
 	if err == nil || !strings.Contains(err.Error(), "remove it from the cluster and add it again") {
 		t.Fatalf("Start with an empty disk = %v, want an error with the remedy", err)
@@ -98,15 +98,15 @@ func TestWipedVoterCannotBootstrapAgain(t *testing.T) {
 	// The remedy works.
 	m := c.member(id)
 	c.removeMember(id)
-	c.editConfig = func(config *Config) { config.Bootstrap = nil }
+	c.editConfig = func(config *Config) { config.BootstrapMembers = nil }
 	c.start(id)
 	n = c.nodes[id]
 	delete(c.nodes, id)
-	must(t, c.leader().Members.Add(timeoutContext(t, testTimeout), m))
+	must(t, c.waitForLeader().Members.Add(timeoutContext(t, testTimeout), m))
 	c.nodes[id] = n
 	required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout))
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), required))
-	eventually(t, "the node to stop abstaining", func() bool { return !n.mustAbstain() })
+	eventually(t, "the node to stop abstaining", func() bool { return !n.mustAbstainFromElections() })
 	wantTenants(t, n, "before")
 }
 
@@ -121,7 +121,7 @@ func TestOpenRejectsLockedDataDir(t *testing.T) {
 
 func TestOpenRejectsOtherNodesDataDir(t *testing.T) {
 	c := newTestCluster(t, 2)
-	c.open("node-1")
+	c.openNode("node-1")
 	c.stop("node-1")
 	config := c.nodeConfig("node-2")
 	config.DataDir = c.dataDir("node-1")
@@ -133,7 +133,7 @@ func TestOpenRejectsOtherNodesDataDir(t *testing.T) {
 func TestOpenRejectsMissingLog(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	addTenant(t, c.leader(), "a")
+	addTenant(t, c.waitForLeader(), "a")
 	c.stop("node-1")
 	must(t, os.Remove(c.dataDir("node-1")+"/"+"raft.db"))
 	if _, err := Open(c.nodeConfig("node-1")); err == nil || !strings.Contains(err.Error(), "log is missing") {
@@ -141,7 +141,7 @@ func TestOpenRejectsMissingLog(t *testing.T) {
 	}
 }
 
-func TestOpenNamesMissingConfigField(t *testing.T) {
+func TestOpenErrorNamesMissingConfigField(t *testing.T) {
 	c := newTestCluster(t, 1)
 	for field, change := range map[string]func(*Config){
 		"ID":        func(c *Config) { c.ID = "" },
@@ -151,7 +151,7 @@ func TestOpenNamesMissingConfigField(t *testing.T) {
 		"KEKs":      func(c *Config) { c.KEKs = nil },
 		"KeySource": func(c *Config) { c.KeySource = nil },
 		"Logger":    func(c *Config) { c.Logger = nil },
-		"Bootstrap": func(c *Config) { c.Bootstrap = []Member{{ID: "other", Address: "127.0.0.1:1"}} },
+		"Bootstrap": func(c *Config) { c.BootstrapMembers = []Member{{ID: "other", Address: "127.0.0.1:1"}} },
 	} {
 		config := c.nodeConfig("node-1")
 		change(&config)
@@ -164,7 +164,7 @@ func TestOpenNamesMissingConfigField(t *testing.T) {
 func TestTransferLeadership(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	var to string
 	eventually(t, "a leadership transfer", func() bool {
 		// Retry, because an election may intervene on a busy machine.
@@ -179,32 +179,32 @@ func TestTransferLeadership(t *testing.T) {
 	// A closing leader also transfers leadership, so the others need not wait for a timeout.
 	start := time.Now()
 	c.stop(to)
-	c.leader()
+	c.waitForLeader()
 	t.Logf("new leader elected %s after the old one was closed", time.Since(start))
 }
 
 // During a handover, the previous process answers on the same sockets from its last state. A full
 // disk once prolonged a handover, and a change that all nodes had confirmed was still answered with
 // the old data.
-func TestNoConfirmationWhilePreviousProcessServes(t *testing.T) {
+func TestNoPropagationConfirmedWhilePreviousProcessServes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	predecessorDone := make(chan struct{})
 	c.editConfig = func(config *Config) {
 		if config.ID == "node-2" {
-			config.PredecessorDone = predecessorDone
+			config.PreviousProcessDone = predecessorDone
 		}
 	}
 	c.startAll()
-	index := addTenant(t, c.leader(), "acme")
+	index := addTenant(t, c.waitForLeader(), "acme")
 	c.waitAllApplied(index)
 	for _, n := range c.nodes {
-		err := n.Serving.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index)
+		err := n.ServingNodes.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index)
 		if err == nil || !strings.Contains(err.Error(), "node-2") {
 			t.Errorf("%s: WaitPropagated() = %v, want an error that names node-2", n.config.ID, err)
 		}
 	}
 	close(predecessorDone)
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 }
 
 func TestWaitPropagatedNamesUnreachableNode(t *testing.T) {
@@ -212,22 +212,22 @@ func TestWaitPropagatedNamesUnreachableNode(t *testing.T) {
 	c.startAll()
 	down := c.follower().config.ID
 	c.kill(down)
-	index := addTenant(t, c.leader(), "a")
-	err := c.leader().Serving.WaitPropagated(timeoutContext(t, 500*time.Millisecond), index)
+	index := addTenant(t, c.waitForLeader(), "a")
+	err := c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, 500*time.Millisecond), index)
 	if err == nil || !strings.Contains(err.Error(), down) {
 		t.Fatalf("WaitPropagated() = %v, want an error that names %s", err, down)
 	}
 	c.start(down)
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
-	if applied := c.nodes[down].disk.Applied; applied.Get().Index-applied.NumUnsynced() < index {
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
+	if applied := c.nodes[down].disk.Applied; applied.Get().AppliedIndex-applied.NumUnsynced() < index {
 		t.Errorf("%s confirmed index %d with %d unsynced entries, want that index synced", down, index, applied.NumUnsynced())
 	}
 }
 
-func TestRestoreAdvancesSerials(t *testing.T) {
+func TestRestoreAdvancesSOASerials(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	id := addDomain(t, n, "send.customer.test.")
 	var snapshot bytes.Buffer
@@ -259,11 +259,11 @@ func TestRestoreAdvancesSerials(t *testing.T) {
 	wantZoneIndexConsistent(t, n)
 }
 
-func TestRestoreOnFollowerNamesLeader(t *testing.T) {
+func TestRestoreOnFollowerFailsAndNamesLeader(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	_, err := c.follower().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(nil), RestoreOptions{AllowUnsealed: true})
-	if !errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), c.leader().config.ID) {
+	if !errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), c.waitForLeader().config.ID) {
 		t.Errorf("Restore on a follower = %v, want ErrNoLeader with the leader's ID", err)
 	}
 }

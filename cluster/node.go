@@ -35,9 +35,9 @@ var (
 	ErrWritesStopped = fmt.Errorf("%w: writes are stopped", ErrNotCommitted)
 	// ErrBusy means that the leader has too many pending writes. It wraps [ErrNotCommitted].
 	ErrBusy = fmt.Errorf("%w: too many writes at once", ErrNotCommitted)
-	// ErrStorageVersion means that nodes with an older release could not read the write. It wraps
-	// [ErrNotCommitted].
-	ErrStorageVersion = fmt.Errorf("%w: not before all nodes are upgraded", ErrNotCommitted)
+	// ErrStorageVersionTooLow means that nodes with an older release could not read the write. It
+	// wraps [ErrNotCommitted].
+	ErrStorageVersionTooLow = fmt.Errorf("%w: not before all nodes are upgraded", ErrNotCommitted)
 	// ErrNoLeader means that no leader was available, so the write did not happen.
 	ErrNoLeader = errors.New("no leader")
 )
@@ -48,8 +48,8 @@ var (
 type Node struct {
 	// Members manages the cluster's membership, and Serving tracks the members that must answer DNS
 	// queries.
-	Members *Members
-	Serving *ServingNodes
+	Members      *Members
+	ServingNodes *ServingNodes
 	// KeyUsage records which DKIM keys are in use.
 	KeyUsage *keyusage.Tracker
 	// Keyring generates, encrypts and decrypts keys and secrets.
@@ -64,44 +64,44 @@ type Node struct {
 	tuning nodeTuning
 	logger *slog.Logger
 
-	fence      *fence
-	disk       *disk.Store
-	fsm        *fsm
-	boot       bootState
-	knownPeers *knownPeers
-	peers      *peer.Transport
+	fence         *fence
+	disk          *disk.Store
+	fsm           *fsm
+	boot          bootState
+	knownPeers    *knownPeers
+	peerTransport *peer.Transport
 
 	// These fields belong to the running node, and most are set by Start.
-	raftInstance   atomic.Pointer[raft.Raft]
-	tenure         atomic.Pointer[leaderTenure] // of the most recently known leader
-	transport      *transport
-	batcher        *proposalBatcher
-	ctx            context.Context
-	cancel         context.CancelFunc
-	wg             sync.WaitGroup
-	pendingFutures atomic.Int64 // Raft futures that waitFuture is waiting for
+	raftInstance    atomic.Pointer[raft.Raft]
+	leaderTenure    atomic.Pointer[leaderTenure] // of the most recently known leader
+	raftTransport   *raftTransport
+	proposalBatcher *proposalBatcher
+	ctx             context.Context
+	cancel          context.CancelFunc
+	wg              sync.WaitGroup
+	pendingFutures  atomic.Int64 // Raft futures that waitFuture is waiting for
 
-	kekShares         kekShares   // join tokens whose nodes receive the KEK
-	knowsCatchUpIndex atomic.Bool // set once a joining node knows which index it must reach
-	logTail           logTail
-	epochConflict     peerConflict
-	removalClaim      peerConflict // the last peer's claim that this node is not a member
-	removal           removalTracker
-	peerRejections    atomic.Uint64 // rejected connections and messages
-	logLimiter        LogLimiter    // for messages that would repeat every second
-	clock             *leaderClock
-	term              termRunner
-	auditLogs         *auditLogs
-	checker           *consistencyChecker
-	diskMonitor       *diskMonitor
-	storageVersions   storageVersionTracker
-	reachability      leaderReachability
-	freshness         freshnessTracker
+	kekSharingTokens   kekSharingTokens // join tokens whose nodes receive the KEK
+	knowsCatchUpIndex  atomic.Bool      // set once a joining node knows which index it must reach
+	logTail            logTail
+	epochConflict      peerConflict
+	removalClaim       peerConflict // the last peer's claim that this node is not a member
+	removalTracker     removalTracker
+	peerRejections     atomic.Uint64 // rejected connections and messages
+	logLimiter         LogLimiter    // for messages that would repeat every second
+	clock              *leaderClock
+	leaderJobRunner    leaderJobRunner
+	auditLogs          *auditLogs
+	consistencyChecker *consistencyChecker
+	diskMonitor        *diskMonitor
+	storageVersions    storageVersionTracker
+	reachability       leaderReachability
+	freshness          freshnessTracker
 
 	configProblem atomic.Value // a string; see SetConfigurationProblem
 	extraIssues   atomic.Pointer[func() []Issue]
 
-	faults struct{ log, applied, snapshots diskFaultHook } // used only by tests
+	diskFaultHooks struct{ log, applied, snapshots diskFaultHook } // used only by tests
 
 	closeOnce sync.Once
 	closeErr  error
@@ -133,9 +133,9 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	}
 	n.initComponents()
 	n.setFSMCallbacks()
-	if n.boot.requiredIndex > 0 {
+	if n.boot.minServingIndex > 0 {
 		n.logger.Warn("state on disk is older than what this node had served; it must catch up first",
-			"index", n.boot.state.Index(), "need", n.boot.requiredIndex)
+			"index", n.boot.state.Index(), "need", n.boot.minServingIndex)
 	}
 	return n, nil
 }
@@ -145,18 +145,18 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 func (n *Node) initPeers() (err error) {
 	c := peer.Config{
 		TLS: n.config.TLS, Network: n.tuning.network, Logger: n.logger,
-		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftPeer: n.recordKnownPeer, MemberAt: func(address string) string { return n.Members.idByAddress(address) }, OnReject: n.logRejectedPeer,
+		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftConnection: n.recordKnownPeer, MemberIDAtAddress: func(address string) string { return n.Members.idByAddress(address) }, OnReject: n.logRejectedPeer,
 		Handler: n.handleRPC, EncodeError: errorToCode, DecodeError: codeToError,
 		HandleJoin: n.handleJoin, CACert: func() ([]byte, error) { return n.Certificates.caCertificate() },
 	}
 	if n.config.Identity != nil {
 		c.RootCAs = n.config.Identity.Roots
 	}
-	if n.tuning.now != nil {
+	if n.tuning.certificateClock != nil {
 		c.TLS = c.TLS.Clone()
-		c.TLS.Time = n.tuning.now
+		c.TLS.Time = n.tuning.certificateClock
 	}
-	n.peers, err = peer.New(c)
+	n.peerTransport, err = peer.New(c)
 	return err
 }
 
@@ -177,23 +177,23 @@ func (n *Node) logRejectedPeer(msg, peerID string, attrs ...any) {
 // buildZoneIndex returns the zone index of the state that was built from disk.
 func (n *Node) buildZoneIndex() *zone.Index {
 	start := time.Now()
-	zoneIndex := n.boot.state.BuildIndex()
+	zoneIndex := n.boot.state.BuildDNSIndex()
 	n.logger.Info("state built", "index", n.boot.state.Index(), "domains", n.boot.state.DomainCount(), "read", n.boot.snapshotReadDuration,
-		"tail", n.boot.tailEntries, "replay", n.boot.replayDuration, "published", time.Since(start))
+		"tail", n.boot.logTailEntries, "replay", n.boot.replayDuration, "published", time.Since(start))
 	return zoneIndex
 }
 
 // initMembers creates n.Members and n.Serving.
 func (n *Node) initMembers(zoneIndex *zone.Index) {
 	n.Members = &Members{
-		self: n.config.ID, bootstrapMembers: n.config.Bootstrap, bootConfig: n.boot.latestConfig, node: n, replica: n, peers: n.peers,
+		nodeID: n.config.ID, bootstrapMembers: n.config.BootstrapMembers, raftConfigAtStartup: n.boot.latestConfig, node: n, replica: n, peers: n.peerTransport,
 		localStatus: n.localStatus, knownPeers: n.knownPeers, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
 		changeSem: make(chan struct{}, 1),
 	}
 	n.guessMovedAddresses()
-	n.Serving = &ServingNodes{
-		self: n.config.ID, members: n.Members, state: n.State, waitApplied: n.WaitApplied, appliedFile: n.disk.Applied,
-		client: zone.NewClient(zoneIndex), predecessorDone: n.config.PredecessorDone, fence: n.fence, nodeCtx: n.ctx,
+	n.ServingNodes = &ServingNodes{
+		nodeID: n.config.ID, members: n.Members, state: n.State, waitApplied: n.WaitApplied, appliedFile: n.disk.Applied,
+		dnsClient: zone.NewClient(zoneIndex), previousProcessDone: n.config.PreviousProcessDone, fence: n.fence, nodeCtx: n.ctx,
 	}
 }
 
@@ -201,9 +201,9 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 func (n *Node) openKeyUsage() (err error) {
 	n.KeyUsage, err = keyusage.Open(keyusage.Config{
 		ID: n.config.ID, Dir: n.config.DataDir, Context: n.ctx,
-		State: n.State, WaitApplied: n.WaitApplied, IsSoleProcess: n.Serving.isPredecessorDone, WaitSoleProcess: n.Serving.waitForPredecessor,
+		State: n.State, WaitApplied: n.WaitApplied, IsSoleProcess: n.ServingNodes.isPreviousProcessDone, WaitSoleProcess: n.ServingNodes.waitForPreviousProcess,
 		ServingNodes: func() (ids []string) {
-			for _, m := range n.Serving.List() {
+			for _, m := range n.ServingNodes.List() {
 				ids = append(ids, m.ID)
 			}
 			return ids
@@ -211,14 +211,14 @@ func (n *Node) openKeyUsage() (err error) {
 		CallNode: func(ctx context.Context, node string, req, reply any) error {
 			return n.Members.call(ctx, node, rpcKeyUsage, req, reply)
 		},
-		CollectInterval: n.tuning.keyUsageInterval, Now: n.config.Now, Logger: n.logger,
+		QueryCountInterval: n.tuning.keyUsageCollectInterval, Now: n.config.Now, Logger: n.logger,
 	})
 	return err
 }
 
 func (n *Node) newKeyring() *keyring.Keyring {
 	return keyring.New(keyring.Config{
-		State: n.State, KEKs: n.config.KEKs, Source: n.config.KeySource, Now: n.config.Now, Random: n.config.Random,
+		State: n.State, KEKs: n.config.KEKs, PairSource: n.config.KeySource, Now: n.config.Now, Random: n.config.Random,
 	})
 }
 
@@ -226,39 +226,39 @@ func (n *Node) newKeyring() *keyring.Keyring {
 func (n *Node) initComponents() {
 	n.logTail.init(n.boot)
 	n.clock = newLeaderClock(n)
-	n.term.jobs = noLeaderJobs{}
+	n.leaderJobRunner.jobs = noLeaderJobs{}
 	n.Keyring = n.newKeyring()
-	n.checker = newConsistencyChecker(n)
-	n.KeyAccessLog = auditlog.NewKeyAccessLog(n.config.DataDir, n.config.ID, n.config.Now, func() (nodes.KeyAccessHead, bool) { return n.State().Nodes().KeyAccessHead(n.config.ID) })
+	n.consistencyChecker = newConsistencyChecker(n)
+	n.KeyAccessLog = auditlog.NewKeyAccessLog(n.config.DataDir, n.config.ID, n.config.Now, func() (nodes.KeyAccessLogHead, bool) { return n.State().Nodes().KeyAccessHead(n.config.ID) })
 	n.auditLogs = &auditLogs{
-		audit: auditlog.NewEventWriter(n.config.DataDir), keyAccess: n.KeyAccessLog, self: n.config.ID, dir: n.config.DataDir, retention: n.config.Retention,
-		replica: n, nextChange: n.fsm.nextChange, space: n.diskMonitor, headInterval: n.tuning.accessLogHeadInterval, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
+		eventWriter: auditlog.NewEventWriter(n.config.DataDir), keyAccessLog: n.KeyAccessLog, nodeID: n.config.ID, dir: n.config.DataDir, retention: n.config.AuditRetention,
+		replica: n, nextStateChange: n.fsm.nextChange, diskMonitor: n.diskMonitor, headProposalInterval: n.tuning.accessLogHeadInterval, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
 	}
 	if n.boot.didRestore {
-		n.auditLogs.audit.StateReplaced(n.boot.auditBeforeRestore)
+		n.auditLogs.eventWriter.StateReplaced(n.boot.auditBeforeRestore)
 	}
 	n.Backups = &Backups{
-		node: n, replica: n, members: n.Members, keyring: n.Keyring, clock: n.clock, diskMonitor: n.diskMonitor, log: n.disk.Log,
-		fence: n.fence, dir: n.config.DataDir, chunkSize: n.tuning.restoreChunkSize, nodeCtx: n.ctx, logger: n.logger,
+		node: n, replica: n, members: n.Members, keyring: n.Keyring, clock: n.clock, diskMonitor: n.diskMonitor, raftLog: n.disk.Log,
+		fence: n.fence, stagingDir: n.config.DataDir, chunkSize: n.tuning.restoreChunkSize, nodeCtx: n.ctx, logger: n.logger,
 	}
 	n.Certificates = &Certificates{
-		self: n.config.ID, identity: n.config.Identity, keks: n.config.KEKs, keyring: n.Keyring, replica: n,
-		checkInterval: n.tuning.certificateCheckInterval, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
+		nodeID: n.config.ID, identity: n.config.Identity, keks: n.config.KEKs, keyring: n.Keyring, replica: n,
+		renewalCheckInterval: n.tuning.certificateCheckInterval, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
 	}
 }
 
 // setFSMCallbacks connects the FSM to the node's other components.
 func (n *Node) setFSMCallbacks() {
 	n.fsm.onApplyDuration = n.logTail.addReplayDuration
-	n.fsm.onCheckpoint = n.checker.addCheckpoint
+	n.fsm.onConsistencyCheckpoint = n.consistencyChecker.addCheckpoint
 	n.fsm.markDiverged = func(reason string) error { return markDiverged(n.config.DataDir, reason) }
-	n.fsm.onSnapshotInstalled = n.disk.MarkInstalled
+	n.fsm.onSnapshotInstalled = n.disk.MarkSnapshotInstalled
 	n.fsm.saveStorageVersion = n.disk.SetStorageVersion
 	n.fsm.onBackupRestored = n.logTail.forceSnapshot
-	n.fsm.onStateReplaced = n.auditLogs.audit.StateReplaced
+	n.fsm.onStateReplaced = n.auditLogs.eventWriter.StateReplaced
 }
 
-// openStores opens the data directory and builds the state from it. See [stateBuilder] for the
+// openStores opens the data directory and builds the state from it. See [bootStateBuilder] for the
 // meaning of forRecovery.
 func (n *Node) openStores(forRecovery bool) (err error) {
 	dir := n.config.DataDir
@@ -268,24 +268,24 @@ func (n *Node) openStores(forRecovery bool) (err error) {
 	n.diskMonitor = &diskMonitor{node: n}
 	if n.disk, err = disk.Open(disk.Config{
 		Dir: dir, ID: n.config.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: newRaftLogger(n.logger),
-		OnFailure: n.fence.trip, ExitGoroutine: n.fence.park,
+		OnFailure: n.fence.trip, ExitGoroutine: n.fence.parkUntilClosed,
 		OnAppend: n.logTail.add, SnapshotUrgency: n.logTail.snapshotUrgency, CheckSpace: n.diskMonitor.checkSpace,
-		Faults: disk.Faults{Log: n.faults.log.inject, Applied: n.faults.applied.inject, Snapshots: n.faults.snapshots.inject},
+		Faults: disk.Faults{Log: n.diskFaultHooks.log.inject, Applied: n.diskFaultHooks.applied.inject, Snapshots: n.diskFaultHooks.snapshots.inject},
 	}); err != nil {
 		return err
 	}
 	if n.knownPeers, err = openKnownPeers(filepath.Join(dir, "met")); err != nil {
 		return err
 	}
-	b := stateBuilder{disk: n.disk, dir: dir, logger: n.logger, forRecovery: forRecovery, id: n.config.ID, knownPeers: n.knownPeers}
+	b := bootStateBuilder{disk: n.disk, dir: dir, logger: n.logger, forRecovery: forRecovery, nodeID: n.config.ID, knownPeers: n.knownPeers}
 	if n.boot, err = b.build(); err != nil {
 		return err
 	}
 	if err := n.disk.SetStorageVersion(n.boot.state.StorageVersion()); err != nil {
 		return err
 	}
-	if broken := n.disk.Snapshots.QuarantinePath(); n.boot.isNew && len(n.config.Bootstrap) > 0 && broken != "" {
-		return fmt.Errorf("the snapshot in %s cannot be read, and the log is gone: this node has lost its data, and would answer that no domain exists; %s", broken, replaceNodeRemedy)
+	if broken := n.disk.Snapshots.QuarantinePath(); n.boot.hasNoRaftState && len(n.config.BootstrapMembers) > 0 && broken != "" {
+		return fmt.Errorf("the snapshot in %s cannot be read, and the log is gone: this node has lost its data, and would answer that no domain exists; %s", broken, replaceNodeAdvice)
 	}
 	return nil
 }
@@ -303,10 +303,10 @@ func (n *Node) closeStores() error {
 // A new node must first reach the index that the cluster had when it joined. Otherwise it would
 // deny that existing names exist.
 func (n *Node) MinServingIndex() uint64 {
-	if len(n.config.Bootstrap) == 0 {
-		return max(n.boot.requiredIndex, n.disk.Applied.Get().CatchUpIndex)
+	if len(n.config.BootstrapMembers) == 0 {
+		return max(n.boot.minServingIndex, n.disk.Applied.Get().CatchUpIndex)
 	}
-	return n.boot.requiredIndex
+	return n.boot.minServingIndex
 }
 
 // raft returns the Raft instance, or nil before Start.
@@ -355,9 +355,9 @@ func (n *Node) isDiskStalled() bool {
 	return n.fence.err() == nil && n.disk.IsStalled(n.tuning.diskStallTimeout)
 }
 
-// mustAbstain reports whether this node must neither vote nor campaign, because its log is
-// incomplete.
-func (n *Node) mustAbstain() bool {
+// mustAbstainFromElections reports whether this node must neither vote nor campaign, because its
+// log is incomplete.
+func (n *Node) mustAbstainFromElections() bool {
 	_, stale := n.disk.Log.StaleTail()
 	return stale || n.fsm.current().Index() < n.minVotingIndex()
 }
@@ -367,14 +367,14 @@ func (n *Node) mustAbstain() bool {
 // it knows the other nodes' index.
 func (n *Node) minVotingIndex() uint64 {
 	if n.isJoining() && !n.knowsCatchUpIndex.Load() {
-		return UnreachableIndex
+		return NeverReachedIndex
 	}
 	return n.disk.Applied.Get().CatchUpIndex
 }
 
 // isJoining reports whether this process started with an empty disk and does not bootstrap the
 // cluster.
-func (n *Node) isJoining() bool { return n.boot.isNew && len(n.config.Bootstrap) == 0 }
+func (n *Node) isJoining() bool { return n.boot.hasNoRaftState && len(n.config.BootstrapMembers) == 0 }
 
 // CatchUpProgress returns a counter that grows while this node receives log entries or snapshot
 // bytes. It also reports whether the node is currently loading a snapshot.

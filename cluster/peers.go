@@ -14,30 +14,34 @@ import (
 	"authd/cluster/state"
 )
 
-// statusTimeout limits status requests and other short RPCs.
-const statusTimeout = time.Second
+// statusRPCTimeout limits status requests and other short RPCs.
+const statusRPCTimeout = time.Second
 
-// UnreachableIndex is a log index that no node ever reaches. A node that must not answer DNS
+// NeverReachedIndex is a log index that no node ever reaches. A node that must not answer DNS
 // queries waits for it.
-const UnreachableIndex = math.MaxUint64
+const NeverReachedIndex = math.MaxUint64
 
 // handleRPC dispatches an RPC from another member.
-func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.Kind, body []byte) (any, error) {
+func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind, body []byte) (any, error) {
 	switch kind {
 	case rpcPropose:
 		return decodeAndHandle(body, func(req proposeRequest) (proposeResponse, error) { return n.handlePropose(ctx, req) })
-	case rpcLeaderJobs:
-		return n.term.jobs.HandleLeaderCall(body)
-	case rpcHelper:
-		return n.term.jobs.HandleHelperCall(ctx, body)
+	case rpcCallLeaderJobs:
+		return n.leaderJobRunner.jobs.HandleLeaderCall(body)
+	case rpcHelpLeader:
+		return n.leaderJobRunner.jobs.HandleHelperCall(ctx, body)
 	case rpcKeyUsage:
 		return n.KeyUsage.HandleRequest(ctx, body)
 	case rpcStatus:
 		return decodeAndHandle(body, func(req statusRequest) (statusResponse, error) { return n.handleStatus(peerID, req), nil })
 	case rpcConfirmApplied:
-		return decodeAndHandle(body, func(req confirmRequest) (confirmResponse, error) { return n.Serving.handleConfirm(ctx, req) })
+		return decodeAndHandle(body, func(req confirmAppliedRequest) (confirmAppliedResponse, error) {
+			return n.ServingNodes.handleConfirmApplied(ctx, req)
+		})
 	case rpcChecksum:
-		return decodeAndHandle(body, func(req checksumRequest) (checksumResponse, error) { return n.checker.handleChecksum(ctx, req) })
+		return decodeAndHandle(body, func(req checksumRequest) (checksumResponse, error) {
+			return n.consistencyChecker.handleChecksum(ctx, req)
+		})
 	case rpcReadIndex:
 		return n.readIndex(ctx)
 	case rpcDialBack:
@@ -64,28 +68,28 @@ func decodeAndHandle[A, R any](body []byte, handler func(A) (R, error)) (any, er
 
 // A statusRequest asks a node for its status.
 type statusRequest struct {
-	// Now is the caller's time in Unix seconds if it is the leader and a majority agrees with its
-	// clock. Otherwise it is 0.
-	Now int64 `cbor:"1,keyasint,omitempty"`
+	// TrustedLeaderTime is the caller's time in Unix seconds if it is the leader and a majority
+	// agrees with its clock. Otherwise it is 0.
+	TrustedLeaderTime int64 `cbor:"1,keyasint,omitempty"`
 }
 
 // A statusResponse is a node's report of its own status.
 type statusResponse struct {
 	AppliedIndex uint64   `cbor:"1,keyasint"`
-	Serving      bool     `cbor:"2,keyasint"`
+	ServingDNS   bool     `cbor:"2,keyasint"`
 	Members      []Member `cbor:"3,keyasint"`
 	Clock        int64    `cbor:"4,keyasint"` // in Unix seconds
-	// KnowsCaller is set if the caller has taken part in the cluster with a log before.
-	KnowsCaller bool `cbor:"5,keyasint"`
-	Fenced      bool `cbor:"6,keyasint"`
+	// CallerHasParticipated is set if the caller has taken part in the cluster with a log before.
+	CallerHasParticipated bool `cbor:"5,keyasint"`
+	Fenced                bool `cbor:"6,keyasint"`
 	// KEKVersions lists the KEK versions that the node holds.
 	KEKVersions []uint16 `cbor:"43,keyasint"`
 	// DiskLow is set if the node is low on disk space and should not become the leader.
 	DiskLow bool `cbor:"60,keyasint,omitempty"`
-	// DiskAvailable is the free space beyond the reserve, in bytes. It is 0 if there is none or it
-	// is unknown.
-	DiskAvailable uint64  `cbor:"61,keyasint,omitempty"`
-	Issues        []Issue `cbor:"70,keyasint,omitempty"`
+	// DiskBytesAboveReserve is the free space beyond the reserve, in bytes. It is 0 if there is
+	// none or it is unknown.
+	DiskBytesAboveReserve uint64  `cbor:"61,keyasint,omitempty"`
+	Issues                []Issue `cbor:"70,keyasint,omitempty"`
 	// CallerNotMember is set if the node is certain that the caller is not a member.
 	CallerNotMember bool `cbor:"71,keyasint,omitempty"`
 	// MaxStorageVersion is the highest storage version that the node's release supports. If the
@@ -97,8 +101,8 @@ type statusResponse struct {
 	// LastBackupAt is when a backup was last saved through the node, in Unix seconds, or 0 if that
 	// is unknown.
 	LastBackupAt int64 `cbor:"75,keyasint,omitempty"`
-	// BackupKEKVersion is the oldest KEK version that the last backup needs.
-	BackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
+	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
+	OldestBackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
 
 	// sentAt and receivedAt are the start and the end of the RPC by the caller's clock.
 	sentAt, receivedAt time.Time
@@ -120,35 +124,35 @@ func (r *statusResponse) clockSkew() time.Duration {
 // corrects future timestamps in this node's key usage.
 func (n *Node) handleStatus(peerID string, req statusRequest) statusResponse {
 	if n.raft() != nil {
-		n.transport.catchUp.markReachable(raft.ServerID(peerID))
+		n.raftTransport.unreachablePeers.markReachable(raft.ServerID(peerID))
 	}
-	if req.Now != 0 {
-		n.KeyUsage.CorrectFutureTimes(req.Now)
+	if req.TrustedLeaderTime != 0 {
+		n.KeyUsage.CorrectFutureTimes(req.TrustedLeaderTime)
 	}
 	return n.localStatus(peerID)
 }
 
 func (n *Node) localStatus(peerID string) statusResponse {
 	r := statusResponse{
-		AppliedIndex:      n.fsm.current().Index(),
-		Serving:           n.Serving.listening.Load(),
-		Clock:             n.config.Now().Unix(),
-		KnowsCaller:       n.Members.knownPeers.contains(peerID),
-		Fenced:            n.fence.err() != nil,
-		KEKVersions:       n.config.KEKs.Versions(),
-		DiskLow:           n.diskMonitor.isLow(),
-		DiskAvailable:     n.diskMonitor.availableBytes(),
-		Issues:            n.issuesForPeers(),
-		CallerNotMember:   n.isKnownNonMember(peerID),
-		MaxStorageVersion: state.MaxStorageVersion, Release: n.config.Release, StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionDelay),
+		AppliedIndex:          n.fsm.current().Index(),
+		ServingDNS:            n.ServingNodes.listening.Load(),
+		Clock:                 n.config.Now().Unix(),
+		CallerHasParticipated: n.Members.knownPeers.contains(peerID),
+		Fenced:                n.fence.err() != nil,
+		KEKVersions:           n.config.KEKs.Versions(),
+		DiskLow:               n.diskMonitor.isLow(),
+		DiskBytesAboveReserve: n.diskMonitor.bytesAboveReserve(),
+		Issues:                n.issuesForPeers(),
+		CallerNotMember:       n.isKnownNonMember(peerID),
+		MaxStorageVersion:     state.MaxStorageVersion, Release: n.config.Release, StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionRaiseDelay),
 	}
-	if !n.boot.isNew || n.raft() != nil {
+	if !n.boot.hasNoRaftState || n.raft() != nil {
 		r.Members = n.Members.list()
 	}
 	if n.config.LastBackup != nil {
 		at, kek := n.config.LastBackup()
 		r.LastBackupAt = max(0, at.Unix())
-		r.BackupKEKVersion = kek
+		r.OldestBackupKEKVersion = kek
 	}
 	return r
 }
@@ -156,30 +160,30 @@ func (n *Node) localStatus(peerID string) statusResponse {
 // QueryCatchUpIndex polls the other members for at most a second, and returns the index that this
 // node must apply before it opens its DNS listeners. A joining node first waits until it learns its
 // membership. The result is 0 if no member responded and the disk has everything that this node
-// ever served. It is [UnreachableIndex] if this node was removed from the cluster or has not been
+// ever served. It is [NeverReachedIndex] if this node was removed from the cluster or has not been
 // added yet. The node must have been started.
 func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
-	required := n.boot.requiredIndex
+	required := n.boot.minServingIndex
 	if n.isJoining() && !n.waitForMembership(ctx) {
-		return UnreachableIndex
+		return NeverReachedIndex
 	}
 	applied := n.fsm.current().Index()
 	for id, r := range n.Members.pollStatus(ctx, n.Members.listOthers()) {
 		if r.CallerNotMember && r.AppliedIndex >= applied && n.Leader() == "" {
 			// A node that hears from a leader is a member.
 			n.logger.Error("not a member of the cluster any more: must not serve", "peer", id)
-			return UnreachableIndex
+			return NeverReachedIndex
 		}
 		required = max(required, r.AppliedIndex)
 	}
 	if err := n.removalClaim.err(); err != nil && n.Leader() == "" {
 		n.logger.Error("not a member of the cluster any more: must not serve", "why", err)
-		return UnreachableIndex
+		return NeverReachedIndex
 	}
 	if n.isJoining() && !n.knowsCatchUpIndex.Load() {
 		if err := n.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex = required }); err != nil {
 			n.fence.trip(err)
-			return UnreachableIndex
+			return NeverReachedIndex
 		}
 		n.knowsCatchUpIndex.Store(true)
 	}

@@ -35,7 +35,7 @@ const (
 func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error {
 	// The other nodes' answers are compared with this node's, so it must apply the change first.
 	if err := s.waitApplied(ctx, index); err != nil {
-		return fmt.Errorf("waiting for %s itself to serve index %d: %w", s.self, index, err)
+		return fmt.Errorf("waiting for %s itself to serve index %d: %w", s.nodeID, index, err)
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -113,14 +113,14 @@ func (s *ServingNodes) newPropagationCheck(ctx context.Context, m Member, index 
 	if server == "" {
 		questions = nil // its listeners open only after it has caught up with its peers
 	}
-	return s.client.NewPropagationCheck(server, questions), nil
+	return s.dnsClient.NewPropagationCheck(server, questions), nil
 }
 
 // ConfirmApplied asks m, which may be this node, to confirm that it has applied index and would
 // still have it after a crash. It returns the address of the member's DNS server, or "" if its
 // listeners are closed.
 func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint64) (server string, err error) {
-	r, err := s.callConfirm(ctx, m, index)
+	r, err := s.callConfirmApplied(ctx, m, index)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("no confirmation: %w", err)
@@ -142,23 +142,23 @@ func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) erro
 	return check.Poll(ctx)
 }
 
-// callConfirm sends one confirmation request to m, or handles it locally if m is this node.
-func (s *ServingNodes) callConfirm(ctx context.Context, m Member, index uint64) (r confirmResponse, err error) {
-	if m.ID == s.self {
-		return s.handleConfirm(ctx, confirmRequest{index})
+// callConfirmApplied sends one confirmation request to m, or handles it locally if m is this node.
+func (s *ServingNodes) callConfirmApplied(ctx context.Context, m Member, index uint64) (r confirmAppliedResponse, err error) {
+	if m.ID == s.nodeID {
+		return s.handleConfirmApplied(ctx, confirmAppliedRequest{index})
 	}
-	err = s.members.peers.Call(ctx, m.ID, m.Address, rpcConfirmApplied, confirmRequest{index}, &r)
+	err = s.members.peers.Call(ctx, m.ID, m.Address, rpcConfirmApplied, confirmAppliedRequest{index}, &r)
 	return r, err
 }
 
 // SetDNSAddress sets the address at which this node and its peers can query its DNS listener. An
 // unspecified IP address stands for the host of the node's peer address, and the zero value means
 // that there is no listener. Call it before [ServingNodes.SetListening].
-func (s *ServingNodes) SetDNSAddress(address netip.AddrPort) { s.address.Store(&address) }
+func (s *ServingNodes) SetDNSAddress(address netip.AddrPort) { s.dnsListenerAddress.Store(&address) }
 
 // dnsAddress returns the address of this node's DNS listener, or "" if there is none.
 func (s *ServingNodes) dnsAddress() string {
-	if a := s.address.Load(); a != nil && a.IsValid() {
+	if a := s.dnsListenerAddress.Load(); a != nil && a.IsValid() {
 		return a.String()
 	}
 	return ""
@@ -173,38 +173,39 @@ func dialableAddress(listener netip.AddrPort, peerAddress string) string {
 	return listener.String()
 }
 
-type confirmRequest struct {
+type confirmAppliedRequest struct {
 	Index uint64 `cbor:"1,keyasint"`
 }
 
-type confirmResponse struct {
+type confirmAppliedResponse struct {
 	AppliedIndex uint64 `cbor:"1,keyasint"`
 	DNSAddress   string `cbor:"2,keyasint,omitempty"` // empty if the listener is closed
 }
 
-// handleConfirm returns once this node serves the requested index and would still serve it after a
-// crash.
-func (s *ServingNodes) handleConfirm(ctx context.Context, req confirmRequest) (confirmResponse, error) {
+// handleConfirmApplied returns once this node serves the requested index and would still serve it
+// after a crash.
+func (s *ServingNodes) handleConfirmApplied(ctx context.Context, req confirmAppliedRequest) (confirmAppliedResponse, error) {
 	if err := s.waitApplied(ctx, req.Index); err != nil {
-		return confirmResponse{}, err
+		return confirmAppliedResponse{}, err
 	}
-	if err := s.waitForPredecessor(ctx); err != nil {
-		return confirmResponse{}, err
+	if err := s.waitForPreviousProcess(ctx); err != nil {
+		return confirmAppliedResponse{}, err
 	}
 	if err := s.appliedFile.Sync(req.Index); err != nil {
 		s.fence.trip(err)
-		return confirmResponse{}, err
+		return confirmAppliedResponse{}, err
 	}
-	return confirmResponse{AppliedIndex: s.state().Index(), DNSAddress: s.dnsAddress()}, nil
+	return confirmAppliedResponse{AppliedIndex: s.state().Index(), DNSAddress: s.dnsAddress()}, nil
 }
 
-// waitForPredecessor waits until this node's previous process has stopped answering DNS queries.
-func (s *ServingNodes) waitForPredecessor(ctx context.Context) error {
-	if s.predecessorDone == nil {
+// waitForPreviousProcess waits until this node's previous process has stopped answering DNS
+// queries.
+func (s *ServingNodes) waitForPreviousProcess(ctx context.Context) error {
+	if s.previousProcessDone == nil {
 		return nil
 	}
 	select {
-	case <-s.predecessorDone:
+	case <-s.previousProcessDone:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("the previous process may still be answering: %w", ctx.Err())
@@ -215,14 +216,14 @@ func (s *ServingNodes) waitForPredecessor(ctx context.Context) error {
 	}
 }
 
-// isPredecessorDone reports whether this node's previous process, if any, has stopped answering DNS
-// queries.
-func (s *ServingNodes) isPredecessorDone() bool {
-	if s.predecessorDone == nil {
+// isPreviousProcessDone reports whether this node's previous process, if any, has stopped answering
+// DNS queries.
+func (s *ServingNodes) isPreviousProcessDone() bool {
+	if s.previousProcessDone == nil {
 		return true
 	}
 	select {
-	case <-s.predecessorDone:
+	case <-s.previousProcessDone:
 		return true
 	default:
 		return false

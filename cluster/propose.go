@@ -24,8 +24,8 @@ const (
 	// the log entries that have been passed to Raft but not applied yet.
 	maxQueuedProposals = 4096
 	maxEntriesInFlight = 4
-	// enqueueTimeout is how long Raft may take to accept an entry.
-	enqueueTimeout = 2 * time.Second
+	// raftEnqueueTimeout is how long Raft may take to accept an entry.
+	raftEnqueueTimeout = 2 * time.Second
 	// internalWriteTimeout limits a write that the node proposes on its own initiative.
 	internalWriteTimeout = time.Minute
 	// proposeRetryDelay is the delay before a proposal is retried, for example while there is no
@@ -35,19 +35,19 @@ const (
 
 // An Actor identifies the originator of a write for the audit log, and carries the write's options.
 type Actor struct {
-	ID     string // token ID
-	Kind   state.ActorKind
-	Source string // client address
-	Reason string
+	ID            string // token ID
+	Kind          state.ActorKind
+	ClientAddress string // client address
+	Reason        string
 	// Idempotency makes the commands take effect only once, however often they are proposed. The
 	// zero value disables that.
 	Idempotency state.Idempotency
-	// Undo is the API request that reverts the commands, as a JSON object. It is stored in the
-	// event of the first command.
-	Undo []byte
+	// UndoRequest is the API request that reverts the commands, as a JSON object. It is stored in
+	// the event of the first command.
+	UndoRequest []byte
 	// Precondition must hold for the object that the command changes. It may be used only with a
 	// single command.
-	Precondition state.Condition
+	Precondition state.Precondition
 }
 
 // Propose sends commands to the leader, which timestamps them and appends them to the log. Once
@@ -57,10 +57,10 @@ type Actor struct {
 func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{Actor: actor.ID, ActorKind: actor.Kind, Source: actor.Source, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), If: actor.Precondition, Command: c}
+		entries[i] = state.Entry{Actor: actor.ID, ActorKind: actor.Kind, Source: actor.ClientAddress, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), Precondition: actor.Precondition, Command: c}
 	}
 	if len(entries) > 0 {
-		entries[0].Undo = actor.Undo
+		entries[0].UndoRequest = actor.UndoRequest
 	}
 	batches, err := splitBatches(entries)
 	if err != nil {
@@ -139,7 +139,7 @@ func (n *Node) proposeBatch(ctx context.Context, b commandBatch) batchOutcome {
 		var o batchOutcome
 		switch leader := n.Leader(); {
 		case n.isLeader():
-			o = n.batcher.submit(ctx, b)
+			o = n.proposalBatcher.submit(ctx, b)
 		case leader != "" && leader != n.config.ID:
 			o = n.forwardToLeader(ctx, leader, b)
 		default:
@@ -178,7 +178,7 @@ func (n *Node) forwardToLeader(ctx context.Context, leader string, b commandBatc
 		return failedOutcome(ErrNotCommitted, err)
 	}
 	var reply proposeResponse
-	ctx, cancel := n.withLeaderTenure(ctx, leader)
+	ctx, cancel := n.cancelOnLeaderChange(ctx, leader)
 	defer cancel()
 	err = n.Members.call(ctx, leader, rpcPropose, proposeRequest{Batch: data}, &reply)
 	switch {
@@ -214,10 +214,10 @@ func (n *Node) runLeaderObserver() {
 	n.raft().RegisterObserver(observer)
 	defer n.raft().DeregisterObserver(observer)
 	for {
-		old, leader := n.tenure.Load(), n.Leader()
+		old, leader := n.leaderTenure.Load(), n.Leader()
 		if leader != "" && (old == nil || old.leader != leader) {
 			ctx, cancel := context.WithCancel(n.ctx)
-			n.tenure.Store(&leaderTenure{leader, ctx, cancel})
+			n.leaderTenure.Store(&leaderTenure{leader, ctx, cancel})
 			if old != nil {
 				old.cancel()
 			}
@@ -230,11 +230,11 @@ func (n *Node) runLeaderObserver() {
 	}
 }
 
-// withLeaderTenure returns a copy of ctx that is also canceled when a node other than leader
+// cancelOnLeaderChange returns a copy of ctx that is also canceled when a node other than leader
 // becomes the leader. The old leader is then probably hung or partitioned, so the caller should not
 // wait for its response.
-func (n *Node) withLeaderTenure(ctx context.Context, leader string) (context.Context, func()) {
-	tenure := n.tenure.Load()
+func (n *Node) cancelOnLeaderChange(ctx context.Context, leader string) (context.Context, func()) {
+	tenure := n.leaderTenure.Load()
 	if tenure == nil || tenure.leader != leader {
 		return ctx, func() {}
 	}
@@ -254,13 +254,13 @@ func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeRe
 	// Decode the batch before appending it to the log, because an entry that this node cannot read
 	// would fence it.
 	entries, err := state.DecodeBatch(req.Batch)
-	if errors.Is(err, state.ErrOtherRelease) {
-		return proposeResponse{}, classifiedError{ErrStorageVersion, fmt.Errorf("leader %s runs a release that does not support this command: upgrade it", n.config.ID)}
+	if errors.Is(err, state.ErrIncompatibleRelease) {
+		return proposeResponse{}, classifiedError{ErrStorageVersionTooLow, fmt.Errorf("leader %s runs a release that does not support this command: upgrade it", n.config.ID)}
 	}
 	if err != nil {
 		return proposeResponse{}, classifiedError{ErrNotCommitted, err}
 	}
-	o := n.batcher.submit(ctx, commandBatch{entries: entries, size: len(req.Batch)})
+	o := n.proposalBatcher.submit(ctx, commandBatch{entries: entries, size: len(req.Batch)})
 	return proposeResponse{Results: o.results, Index: o.index}, o.err
 }
 
@@ -274,10 +274,10 @@ type proposal struct {
 // A proposalBatcher turns proposals into log entries. Proposals that are queued at the same time
 // share one entry and one timestamp.
 type proposalBatcher struct {
-	node      *Node
-	queue     chan *proposal
-	entryDone chan struct{}                 // receives a value when an entry is no longer in flight
-	stalled   atomic.Pointer[chan struct{}] // closed when this leader steps down because its disk stalled
+	node        *Node
+	queue       chan *proposal
+	entryDone   chan struct{}                 // receives a value when an entry is no longer in flight
+	diskStalled atomic.Pointer[chan struct{}] // closed when this leader steps down because its disk stalled
 }
 
 func newProposalBatcher(n *Node) *proposalBatcher {
@@ -289,7 +289,7 @@ func newProposalBatcher(n *Node) *proposalBatcher {
 // failPending makes all waiting calls of submit fail because the disk has stalled.
 func (b *proposalBatcher) failPending() {
 	next := make(chan struct{})
-	if stalled := b.stalled.Swap(&next); stalled != nil {
+	if stalled := b.diskStalled.Swap(&next); stalled != nil {
 		close(*stalled)
 	}
 }
@@ -298,7 +298,7 @@ func (b *proposalBatcher) failPending() {
 func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchOutcome {
 	p := &proposal{commandBatch: batch, done: make(chan batchOutcome, 1)}
 	if err := b.node.checkStorageVersion(batch.entries); err != nil {
-		return failedOutcome(ErrStorageVersion, err)
+		return failedOutcome(ErrStorageVersionTooLow, err)
 	}
 	if err := b.node.checkWritable(); err != nil && !batch.isConsistencyCheck() {
 		return failedOutcome(ErrWritesStopped, err)
@@ -309,7 +309,7 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 		}
 		return failedOutcome(ErrOutcomeUnknown, cause)
 	}
-	stalled := *b.stalled.Load()
+	stalled := *b.diskStalled.Load()
 	select {
 	case b.queue <- p:
 	default:
@@ -371,14 +371,14 @@ func (b *proposalBatcher) run() {
 type proposalGroup struct {
 	proposals         []*proposal
 	numCommands, size int
-	overflow          *proposal // the first proposal that did not fit
+	overflowProposal  *proposal // the first proposal that did not fit
 }
 
-func (g *proposalGroup) isFull() bool { return g.overflow != nil }
+func (g *proposalGroup) isFull() bool { return g.overflowProposal != nil }
 
 func (g *proposalGroup) add(p *proposal) {
 	if len(g.proposals) > 0 && (g.numCommands+len(p.entries) > state.MaxBatchCommands || g.size+p.size > targetEntrySize) {
-		g.overflow = p
+		g.overflowProposal = p
 		return
 	}
 	g.proposals = append(g.proposals, p)
@@ -390,7 +390,7 @@ func (g *proposalGroup) add(p *proposal) {
 // group.
 func (g *proposalGroup) drain() []*proposal {
 	proposals := slices.DeleteFunc(g.proposals, func(p *proposal) bool { return !p.claimed.CompareAndSwap(false, true) })
-	overflow := g.overflow
+	overflow := g.overflowProposal
 	*g = proposalGroup{}
 	if overflow != nil {
 		g.add(overflow)
@@ -426,7 +426,7 @@ func (b *proposalBatcher) proposeGroup(group []*proposal) {
 		deliver(failedOutcome(ErrNotCommitted, err))
 		return
 	}
-	future := b.node.raft().Apply(data, enqueueTimeout)
+	future := b.node.raft().Apply(data, raftEnqueueTimeout)
 	b.node.wg.Go(func() { deliver(b.waitForEntry(future, len(entries))) })
 }
 

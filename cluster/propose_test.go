@@ -43,7 +43,7 @@ func TestForwardedProposalReturnsRejections(t *testing.T) {
 func TestConcurrentProposalsShareLogEntries(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	before := addTenant(t, leader, "first")
 	const writers, perWriter = 64, 5
 	var wg sync.WaitGroup
@@ -79,8 +79,8 @@ func TestProposeSplitsManyCommands(t *testing.T) {
 	}
 	// The last command conflicts with the first, so the results show the order of the entries.
 	commands = append(commands, accounts.AddTenant{ID: "t0000", Name: "y"})
-	before := c.leader().State().Index()
-	results, index, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, commands...)
+	before := c.waitForLeader().State().Index()
+	results, index, err := c.waitForLeader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, commands...)
 	must(t, err)
 	if got := index - before; got < 3 {
 		t.Errorf("Propose used %d log entries, want at least 3", got)
@@ -90,8 +90,8 @@ func TestProposeSplitsManyCommands(t *testing.T) {
 			t.Errorf("command %d: rejection = %v, want rejected = %t", i, r.Rejection, want)
 		}
 	}
-	if len(results) != len(commands) || c.leader().State().Index() < index {
-		t.Fatalf("Propose returned %d results at index %d with the state at %d, want %d applied results", len(results), index, c.leader().State().Index(), len(commands))
+	if len(results) != len(commands) || c.waitForLeader().State().Index() < index {
+		t.Fatalf("Propose returned %d results at index %d with the state at %d, want %d applied results", len(results), index, c.waitForLeader().State().Index(), len(commands))
 	}
 	batches, err := splitBatches(make([]state.Entry, 0))
 	if err != nil || len(batches) != 0 {
@@ -102,7 +102,7 @@ func TestProposeSplitsManyCommands(t *testing.T) {
 func TestProposeRejectsOversizeCommand(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	_, _, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
+	_, _, err := c.waitForLeader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
 		accounts.AddTenant{ID: "x", Name: strings.Repeat("x", maxEntrySize)})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "bytes") {
 		t.Errorf("Propose(oversize command) = %v, want ErrNotCommitted with the size", err)
@@ -126,7 +126,7 @@ func TestProposeWithoutLeader(t *testing.T) {
 func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	addTenant(t, c.leader(), "before")
+	addTenant(t, c.waitForLeader(), "before")
 	// The write must reach the leader's log before the leader's lease ends. If it comes too late,
 	// it must never happen, and the test tries again with another tenant.
 	var (
@@ -139,7 +139,7 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	)
 	eventually(t, "a write in the log of a leader without quorum", func() bool {
 		c.start(others...)
-		leader = c.leader()
+		leader = c.waitForLeader()
 		others = nil
 		for id, n := range c.nodes {
 			if n != leader {
@@ -166,9 +166,9 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	// The write takes effect after all. The old leader's log has the entry, so the one node that
 	// returns cannot win an election against it.
 	c.start(others[0])
-	addTenant(t, c.leader(), "after")
+	addTenant(t, c.waitForLeader(), "after")
 	c.start(others[1])
-	index := addTenant(t, c.leader(), "later")
+	index := addTenant(t, c.waitForLeader(), "later")
 	c.waitAllApplied(index)
 	for _, n := range c.nodes {
 		if !hasTenant(n, tenantID) {
@@ -185,7 +185,7 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 func TestCanceledQueuedProposalIsNotCommitted(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	ctx, cancel := context.WithCancel(context.Background())
 	// This batcher is not running, so the proposal stays queued.
 	idle := newProposalBatcher(leader)
@@ -231,7 +231,7 @@ func TestProposalGroupOverflow(t *testing.T) {
 
 func TestFullQueueReturnsErrBusy(t *testing.T) {
 	c := newTestCluster(t, 1)
-	b := newProposalBatcher(c.open("node-1")) // not running, so its queue is never drained
+	b := newProposalBatcher(c.openNode("node-1")) // not running, so its queue is never drained
 	for range maxQueuedProposals {
 		b.queue <- &proposal{}
 	}
@@ -247,7 +247,7 @@ func TestFullQueueReturnsErrBusy(t *testing.T) {
 
 func TestProposeBeforeStart(t *testing.T) {
 	c := newTestCluster(t, 1)
-	n := c.open("node-1")
+	n := c.openNode("node-1")
 	if _, _, err := n.Propose(timeoutContext(t, time.Second), Actor{}, accounts.AddTenant{ID: "x", Name: "x"}); !errors.Is(err, ErrNotCommitted) {
 		t.Errorf("Propose before Start = %v, want ErrNotCommitted", err)
 	}
@@ -258,14 +258,14 @@ func TestProposeBeforeStart(t *testing.T) {
 func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	old, follower := c.leader(), c.follower()
+	old, follower := c.waitForLeader(), c.follower()
 	c.waitAllApplied(addTenant(t, old, "before"))
-	eventually(t, "the follower to track the leader", func() bool { r := follower.tenure.Load(); return r != nil && r.leader == old.config.ID })
+	eventually(t, "the follower to track the leader", func() bool { r := follower.leaderTenure.Load(); return r != nil && r.leader == old.config.ID })
 
 	resume := make(chan struct{})
 	defer close(resume)
 	hang := func() error { <-resume; return nil }
-	old.faults.log.Store(&hang)
+	old.diskFaultHooks.log.Store(&hang)
 	ctx := timeoutContext(t, 60*time.Second)
 	_, _, err := follower.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "hangs", Name: "hangs"})
 	if !errors.Is(err, ErrOutcomeUnknown) || ctx.Err() != nil {

@@ -30,17 +30,17 @@ func (plainStreamLayer) Dial(a raft.ServerAddress, d time.Duration) (net.Conn, e
 }
 
 // newTestTransport returns a running transport on a new loopback port.
-func newTestTransport(t *testing.T) *transport {
+func newTestTransport(t *testing.T) *raftTransport {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
-	tr := newTransport(newNetworkTransport(plainStreamLayer{l}, newRaftLogger(slog.New(slog.DiscardHandler))), newFence(slog.New(slog.DiscardHandler)))
+	tr := wrapRaftTransport(newNetworkTransport(plainStreamLayer{l}, newRaftLogger(slog.New(slog.DiscardHandler))), newFence(slog.New(slog.DiscardHandler)))
 	t.Cleanup(func() { tr.Close() })
 	go tr.run()
 	return tr
 }
 
-func (t *transport) address() raft.ServerAddress { return t.LocalAddr() }
+func (t *raftTransport) address() raft.ServerAddress { return t.LocalAddr() }
 
 // A heartbeat on Raft's fast path changes the term and state concurrently with an append
 // (hashicorp/raft issue 695).
@@ -112,14 +112,14 @@ func TestDefaultTimersBoundStallFailover(t *testing.T) {
 	}
 }
 
-// stallPoints are the disk operations at which a stall can first block a leader: an append to the
-// log, or the write of the applied index.
-var stallPoints = []struct {
+// diskStallPoints are the disk operations at which a stall can first block a leader: an append to
+// the log, or the write of the applied index.
+var diskStallPoints = []struct {
 	name  string
 	fault func(n *Node) *diskFaultHook
 }{
-	{"append", func(n *Node) *diskFaultHook { return &n.faults.log }},
-	{"applied index", func(n *Node) *diskFaultHook { return &n.faults.applied }},
+	{"append", func(n *Node) *diskFaultHook { return &n.diskFaultHooks.log }},
+	{"applied index", func(n *Node) *diskFaultHook { return &n.diskFaultHooks.applied }},
 }
 
 // stallDisk blocks the disk operations of hook until resume is called.
@@ -135,7 +135,7 @@ func stallDisk(t *testing.T, hook *diskFaultHook) (resume func()) {
 // While its disk is stalled, the old leader reports the stall, accepts no writes and no longer
 // names itself as the leader, although Raft still does.
 func TestStalledLeaderRejectsWrites(t *testing.T) {
-	for _, point := range stallPoints {
+	for _, point := range diskStallPoints {
 		t.Run(point.name, func(t *testing.T) { testStalledLeaderRejectsWrites(t, point.fault) })
 	}
 }
@@ -144,7 +144,7 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	c := newTestCluster(t, 3)
 	c.tuning.leaderWaitTimeout = 10 * time.Millisecond
 	c.startAll()
-	old := c.leader()
+	old := c.waitForLeader()
 	addTenant(t, old, "before")
 	resume := stallDisk(t, fault(old))
 	ctx, cancel := context.WithCancel(context.Background())
@@ -171,7 +171,7 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	c.waitOtherLeader(old)
 	resume()
 	err = <-stuck
-	index := addTenant(t, c.leader(), "after")
+	index := addTenant(t, c.waitForLeader(), "after")
 	c.waitAllApplied(index)
 	switch applied := hasTenant(old, "stuck"); {
 	case errors.Is(err, ErrOutcomeUnknown):
@@ -180,20 +180,20 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	default:
 		t.Errorf("stalled Propose = %v, applied = %t; want ErrOutcomeUnknown or the true outcome", err, applied)
 	}
-	wantSameState(t, old, c.leader())
+	wantSameState(t, old, c.waitForLeader())
 }
 
 // The followers' timeouts are long, so it is the stalled leader's TimeoutNow that starts the
 // election. The writes that wait for its disk fail at the same time.
 func TestStalledLeaderSendsTimeoutNow(t *testing.T) {
-	for _, point := range stallPoints {
+	for _, point := range diskStallPoints {
 		t.Run(point.name, func(t *testing.T) { testStalledLeaderSendsTimeoutNow(t, point.fault) })
 	}
 }
 
 func testStalledLeaderSendsTimeoutNow(t *testing.T, fault func(*Node) *diskFaultHook) {
 	c := newSlowElectionCluster(t)
-	old := c.leader()
+	old := c.waitForLeader()
 	c.waitAllApplied(addTenant(t, old, "before"))
 	resume := stallDisk(t, fault(old))
 	_, _, err := old.Propose(timeoutContext(t, time.Minute), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
@@ -203,12 +203,12 @@ func testStalledLeaderSendsTimeoutNow(t *testing.T, fault func(*Node) *diskFault
 	}
 	c.waitOtherLeader(old)
 	resume()
-	index := addTenant(t, c.leader(), "after")
+	index := addTenant(t, c.waitForLeader(), "after")
 	c.waitAllApplied(index)
-	wantSameState(t, old, c.leader())
+	wantSameState(t, old, c.waitForLeader())
 }
 
-func TestTransferTarget(t *testing.T) {
+func TestTransferTargetIsMostUpToDateVoter(t *testing.T) {
 	members := []Member{{"node-1", "1", true}, {"node-2", "2", true}, {"node-3", "3", true}, {"node-4", "4", false}}
 	progress := func(term, last uint64) *followerProgress { return &followerProgress{term: term, matchIndex: last} }
 	for name, tc := range map[string]struct {
@@ -222,9 +222,9 @@ func TestTransferTarget(t *testing.T) {
 		"leader itself":              {map[raft.ServerID]*followerProgress{"node-1": progress(7, 99), "node-2": progress(7, 90)}, ""},
 		"equal match index":          {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 90)}, "node-3"},
 	} {
-		tr := &transport{followers: tc.followers}
-		if target, ok := tr.transferTarget(7, "node-1", members); target.ID != tc.want || ok != (tc.want != "") {
-			t.Errorf("%s: transferTarget() = %q, %t, want %q", name, target.ID, ok, tc.want)
+		tr := &raftTransport{followers: tc.followers}
+		if target, ok := tr.leadershipTransferTarget(7, "node-1", members); target.ID != tc.want || ok != (tc.want != "") {
+			t.Errorf("%s: leadershipTransferTarget() = %q, %t, want %q", name, target.ID, ok, tc.want)
 		}
 	}
 }
@@ -252,19 +252,19 @@ func installSnapshot(t *testing.T, n *Node, snapshot []byte, index uint64) {
 
 // A leader that sends one snapshot after another would never stop on its own (hashicorp/raft issue
 // 697).
-func TestSnapshotLoopFencesNode(t *testing.T) {
+func TestRepeatedSnapshotInstallsFenceNode(t *testing.T) {
 	c := newTestCluster(t, 1)
-	n := c.open("node-1")
+	n := c.openNode("node-1")
 	t.Cleanup(n.fence.releaseParked)
 	var snapshot bytes.Buffer
 	must(t, state.Empty().WriteSnapshot(&snapshot))
-	for i := range uint64(maxConsecutiveInstalls) {
+	for i := range uint64(maxConsecutiveSnapshotInstalls) {
 		installSnapshot(t, n, snapshot.Bytes(), 10+i)
 	}
 	data, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.Reschedule{}}})
 	must(t, err)
 	n.fsm.Apply(&raft.Log{Index: 20, Type: raft.LogCommand, Data: data}) // an applied entry resets the count
-	for i := range uint64(maxConsecutiveInstalls) {
+	for i := range uint64(maxConsecutiveSnapshotInstalls) {
 		installSnapshot(t, n, snapshot.Bytes(), 30+i)
 	}
 	if n.fence.err() != nil {
@@ -274,33 +274,33 @@ func TestSnapshotLoopFencesNode(t *testing.T) {
 	if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "consecutive snapshots") {
 		t.Fatalf("fence error = %v, want one about consecutive snapshots", err)
 	}
-	if _, err := os.Stat(filepath.Join(c.dataDir("node-1"), divergedFile)); err != nil {
-		t.Errorf("Stat(divergedFile) = %v, want the marker to exist", err)
+	if _, err := os.Stat(filepath.Join(c.dataDir("node-1"), divergedMarkerFile)); err != nil {
+		t.Errorf("Stat(divergedMarkerFile) = %v, want the marker to exist", err)
 	}
 }
 
-// A deadlineConn records the latest deadline that is set on it.
-type deadlineConn struct {
+// A deadlineRecordingConn records the latest deadline that is set on it.
+type deadlineRecordingConn struct {
 	net.Conn
 	deadline *time.Time
 }
 
-func (c deadlineConn) SetDeadline(t time.Time) error {
+func (c deadlineRecordingConn) SetDeadline(t time.Time) error {
 	if t.After(*c.deadline) {
 		*c.deadline = t
 	}
 	return c.Conn.SetDeadline(t)
 }
 
-type deadlineStreamLayer struct {
+type deadlineRecordingLayer struct {
 	plainStreamLayer
 	deadline *time.Time
 }
 
-func (s deadlineStreamLayer) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
+func (s deadlineRecordingLayer) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
 	near, far := net.Pipe()
 	far.Close()
-	return deadlineConn{near, s.deadline}, nil
+	return deadlineRecordingConn{near, s.deadline}, nil
 }
 
 // By default, Raft would wait eleven hours for a snapshot of 1 GiB, and replication to that
@@ -309,7 +309,7 @@ func TestInstallSnapshotTimeoutIsBounded(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	var deadline time.Time
-	network := newNetworkTransport(deadlineStreamLayer{plainStreamLayer{l}, &deadline}, newRaftLogger(slog.New(slog.DiscardHandler)))
+	network := newNetworkTransport(deadlineRecordingLayer{plainStreamLayer{l}, &deadline}, newRaftLogger(slog.New(slog.DiscardHandler)))
 	defer network.Close()
 	args := &raft.InstallSnapshotRequest{Size: 1 << 30}
 	err = network.InstallSnapshot("node-2", "x", args, new(raft.InstallSnapshotResponse), bytes.NewReader(nil))

@@ -26,17 +26,17 @@ import (
 // A Recovery turns the only surviving node into a single-node cluster. It keeps the node's stores
 // open until Close is called. The recovery takes effect only with [Recovery.Commit].
 type Recovery struct {
-	// Member is this node, which becomes the only member. LostMembers are the others. A member that
-	// appeared only in lost log entries has no address.
-	Member      Member
+	// Survivor is this node, which becomes the only member. LostMembers are the others. A member
+	// that appeared only in lost log entries has no address.
+	Survivor    Member
 	LostMembers []Member
 	// AppliedIndex is the last entry that this node had applied, and LastIndex is the end of its
 	// log. The entries between the two are kept, because other nodes may have acknowledged them.
 	// Entries that only other nodes had are lost.
 	AppliedIndex, LastIndex uint64
-	// RequiredIndex is the index that this node had reached before its disk lost entries, or 0 if
-	// it lost none.
-	RequiredIndex uint64
+	// IndexBeforeDataLoss is the index that this node had reached before its disk lost entries, or
+	// 0 if it lost none.
+	IndexBeforeDataLoss uint64
 	// NumDomains is the number of domains in the recovered state.
 	NumDomains int
 
@@ -58,33 +58,33 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 	if err := n.openStores(true); err != nil {
 		return nil, err
 	}
-	if n.boot.isNew {
+	if n.boot.hasNoRaftState {
 		return nil, errors.New("the data directory holds no state: there is nothing to recover from")
 	}
 	r = &Recovery{
-		AppliedIndex: n.disk.Applied.Get().Index, RequiredIndex: n.boot.requiredIndex,
+		AppliedIndex: n.disk.Applied.Get().AppliedIndex, IndexBeforeDataLoss: n.boot.minServingIndex,
 		dir: dir, node: n, state: n.boot.state,
 	}
 	for _, s := range n.boot.latestConfig.Servers {
 		m := Member{ID: string(s.ID), Address: string(s.Address), Voter: s.Suffrage == raft.Voter}
 		if m.ID == id {
-			r.Member = m
+			r.Survivor = m
 		} else {
 			r.LostMembers = append(r.LostMembers, m)
 		}
 	}
 	for _, other := range n.knownPeers.listExcept(id) {
-		if r.RequiredIndex > 0 && !containsMember(r.LostMembers, other) {
+		if r.IndexBeforeDataLoss > 0 && !containsMember(r.LostMembers, other) {
 			// The lost entries may have added this node.
 			r.LostMembers = append(r.LostMembers, Member{ID: other})
 		}
 	}
-	if r.Member.ID == "" && address == "" {
+	if r.Survivor.ID == "" && address == "" {
 		return nil, errors.New("this node's own log says that it was removed from the cluster: give its address to recover from it anyway")
 	}
-	r.Member.ID, r.Member.Voter = id, true
+	r.Survivor.ID, r.Survivor.Voter = id, true
 	if address != "" {
-		r.Member.Address = address
+		r.Survivor.Address = address
 	}
 	if err := r.applyLogTail(); err != nil {
 		return nil, err
@@ -112,7 +112,7 @@ func (r *Recovery) applyLogTail() error {
 	if err != nil {
 		return err
 	}
-	a := applier{pending: n.boot.pendingRestore}
+	a := applier{pendingRestore: n.boot.pendingRestore}
 	a.beginBatch(r.state)
 	defer func() {
 		r.state = a.endBatch()
@@ -121,7 +121,7 @@ func (r *Recovery) applyLogTail() error {
 	for index := snapshotIndex + 1; index <= last; index++ {
 		var l raft.Log
 		if err := n.disk.Log.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
-			break // RequiredIndex reports the loss
+			break // IndexBeforeDataLoss reports the loss
 		} else if err != nil {
 			return fmt.Errorf("entry %d: %w", index, err)
 		}
@@ -153,8 +153,8 @@ func (r *Recovery) applyLogTail() error {
 func (r *Recovery) Commit(statement string) error {
 	n := r.node
 	st := r.recoveredState(statement, time.Now())
-	config := raft.Configuration{Servers: []raft.Server{toRaftServer(r.Member)}}
-	_, addrEncoder := raft.NewInmemTransport(raft.ServerAddress(r.Member.Address)) // used only to encode addresses
+	config := raft.Configuration{Servers: []raft.Server{toRaftServer(r.Survivor)}}
+	_, addrEncoder := raft.NewInmemTransport(raft.ServerAddress(r.Survivor.Address)) // used only to encode addresses
 	defer addrEncoder.Close()
 	sink, err := n.disk.Snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.term, config, r.LastIndex, addrEncoder)
 	if err != nil {
@@ -166,7 +166,9 @@ func (r *Recovery) Commit(statement string) error {
 	if err := sink.Close(); err != nil {
 		return fmt.Errorf("writing snapshot: %w", err)
 	}
-	err = n.disk.Applied.Update(func(v *disk.Position) { v.Index, v.RestoreIndex, v.CatchUpIndex = r.LastIndex, r.LastIndex, 0 })
+	err = n.disk.Applied.Update(func(v *disk.Position) {
+		v.AppliedIndex, v.InstalledSnapshotIndex, v.CatchUpIndex = r.LastIndex, r.LastIndex, 0
+	})
 	if err != nil {
 		return err
 	}

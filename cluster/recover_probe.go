@@ -31,14 +31,14 @@ func (r *Recovery) FindLiveMembers(ctx context.Context, roots *x509.CertPool) []
 
 func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network, roots *x509.CertPool) []string {
 	return probeAll(ctx, r.LostMembers, func(ctx context.Context, m Member) string {
-		cert, unresponsive := peer.Identify(ctx, network, m.Address)
+		cert, unresponsive := peer.FetchCertificate(ctx, network, m.Address)
 		switch {
 		case unresponsive:
 			return fmt.Sprintf("something at %s, the address of node %s, takes connections and does not say what it is", m.Address, m.ID)
 		case cert == nil || !isSignedByRoots(cert, roots):
 			return ""
 		}
-		return fmt.Sprintf("node %s lives at %s", peer.NodeName(cert), m.Address)
+		return fmt.Sprintf("node %s lives at %s", peer.NodeIDFromCert(cert), m.Address)
 	})
 }
 
@@ -104,13 +104,13 @@ func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 	for i, m := range r.LostMembers {
 		lost[i] = m.ID
 	}
-	entries := []state.Entry{newEntry(state.RecordClusterEvent{Event: "cluster.recovered", Node: r.Member.ID, LostNodes: lost})}
+	entries := []state.Entry{newEntry(state.RecordClusterEvent{EventType: "cluster.recovered", Node: r.Survivor.ID, NodesRemovedByRecovery: lost})}
 	for _, m := range r.LostMembers {
 		entries = append(entries,
-			newEntry(nodes.CloseInvitation{ID: m.ID, Removed: true}),
+			newEntry(nodes.CloseInvitation{ID: m.ID, NodeRemoved: true}),
 			newEntry(nodes.MarkDown{Node: m.ID}))
 	}
 	// Raft's own entries do not advance the state's index, but the snapshot covers them too.
 	st, _, _ := r.state.Apply(r.LastIndex, entries)
-	return st.NextEpoch(at.Unix())
+	return st.WithNextEpoch(at.Unix())
 }

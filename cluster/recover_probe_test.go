@@ -69,8 +69,8 @@ func TestFindLiveMembers(t *testing.T) {
 func TestFindLiveNameServers(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	seedPlatform(t, c.leader())
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), c.leader().State().Index()))
+	seedPlatform(t, c.waitForLeader())
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), c.waitForLeader().State().Index()))
 	c.kill("node-1")
 	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
@@ -107,7 +107,7 @@ func TestFindLiveNameServers(t *testing.T) {
 func TestRecoveryClearsLostMembers(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	_, index := mustCommit(t, c.leader(), nodes.MarkDown{Node: "node-2", Down: true})
+	_, index := mustCommit(t, c.waitForLeader(), nodes.MarkDown{Node: "node-2", Down: true})
 	c.waitAllApplied(index)
 	c.stop("node-1")
 	c.stop("node-2")
@@ -118,7 +118,7 @@ func TestRecoveryClearsLostMembers(t *testing.T) {
 	must(t, r.Close())
 	c.members = []Member{c.member("node-3")}
 	c.start("node-3")
-	st := c.leader().State()
+	st := c.waitForLeader().State()
 	if down := st.Nodes().DownNodes(); len(down) > 0 {
 		t.Errorf("DownNodes() after the recovery = %v, want none", down)
 	}

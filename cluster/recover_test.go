@@ -13,8 +13,8 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 	c.installCA()
 	var want []string
 	for _, id := range []string{"acme", "beta", "gamma"} {
-		index := addTenant(t, c.leader(), id)
-		must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
+		index := addTenant(t, c.waitForLeader(), id)
+		must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 		want = append(want, id)
 	}
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
@@ -23,7 +23,7 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	if r.Member.ID != "node-3" || len(r.LostMembers) != 2 || r.AppliedIndex == 0 || r.LastIndex < r.AppliedIndex || r.RequiredIndex != 0 {
+	if r.Survivor.ID != "node-3" || len(r.LostMembers) != 2 || r.AppliedIndex == 0 || r.LastIndex < r.AppliedIndex || r.IndexBeforeDataLoss != 0 {
 		t.Errorf("OpenRecovery() = %+v, want node-3 with 2 lost members and a complete log", r)
 	}
 	if _, err := openWithTuning(c.nodeConfig("node-3"), c.tuning); err == nil || !strings.Contains(err.Error(), "another process") {
@@ -34,7 +34,7 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 
 	c.members = slices.DeleteFunc(slices.Clone(c.members), func(m Member) bool { return m.ID != "node-3" })
 	c.start("node-3")
-	n := c.leader()
+	n := c.waitForLeader()
 	wantTenants(t, n, want...)
 	if len(n.Members.list()) != 1 {
 		t.Errorf("members after the recovery = %v, want only node-3", n.Members.list())
@@ -50,11 +50,11 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 	c.waitVoters(3)
 }
 
-func TestUncommittedRecoveryChangesNothing(t *testing.T) {
+func TestRecoveryWithoutCommitChangesNothing(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	index := addTenant(t, c.leader(), "acme")
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
+	index := addTenant(t, c.waitForLeader(), "acme")
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
 		c.kill(id)
 	}
@@ -68,8 +68,8 @@ func TestUncommittedRecoveryChangesNothing(t *testing.T) {
 		t.Errorf("OpenRecovery(empty directory) = %v, want an error about missing state", err)
 	}
 	c.startAll()
-	addTenant(t, c.leader(), "zeta")
-	if n := len(c.leader().Members.list()); n != 3 {
+	addTenant(t, c.waitForLeader(), "zeta")
+	if n := len(c.waitForLeader().Members.list()); n != 3 {
 		t.Errorf("cluster has %d members, want 3", n)
 	}
 }

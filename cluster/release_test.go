@@ -20,11 +20,11 @@ import (
 )
 
 // These are storage versions as they appear in file headers. Both have the same length.
-var currentVersionLabel, futureVersionLabel = []byte(state.FirstStorageVersion.String()), []byte("storage version 9")
+var currentStorageVersionLabel, futureStorageVersionLabel = []byte(state.FirstStorageVersion.String()), []byte("storage version 9")
 
-// relabelSnapshots replaces the storage version in the header of every snapshot in the data
+// rewriteSnapshotVersions replaces the storage version in the header of every snapshot in the data
 // directory dir.
-func relabelSnapshots(t *testing.T, dir string, from, to []byte) {
+func rewriteSnapshotVersions(t *testing.T, dir string, from, to []byte) {
 	t.Helper()
 	snapshots, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "state.bin"))
 	must(t, err)
@@ -60,30 +60,30 @@ func newStoppedNode(t *testing.T) (c *testCluster, dir string) {
 	c.tuning.minTrailingLogs = 1
 	c.startAll()
 	for _, tenant := range []string{"one", "two"} {
-		addTenant(t, c.leader(), tenant)
+		addTenant(t, c.waitForLeader(), tenant)
 		c.compactLogs()
 	}
-	addTenant(t, c.leader(), "three")
+	addTenant(t, c.waitForLeader(), "three")
 	c.stop("node-1")
 	return c, c.dataDir("node-1")
 }
 
 // A single start of an older release once deleted the newest snapshot and the log.
-func TestNewerDataIsLeftUntouched(t *testing.T) {
+func TestDataOfNewerReleaseIsLeftUntouched(t *testing.T) {
 	c, dir := newStoppedNode(t)
 	storageVersionFile := filepath.Join(dir, "storage-version")
 	for name, relabel := range map[string]func(from, relabel []byte){
 		"the storage version file": func(_, to []byte) {
 			must(t, os.WriteFile(storageVersionFile, append(to, " for authd v7.0.0\n"...), 0o600))
 		},
-		"snapshots": func(from, to []byte) { relabelSnapshots(t, dir, from, to) },
+		"snapshots": func(from, to []byte) { rewriteSnapshotVersions(t, dir, from, to) },
 	} {
-		relabel(currentVersionLabel, futureVersionLabel)
+		relabel(currentStorageVersionLabel, futureStorageVersionLabel)
 		before := fileHashes(t, dir)
 		_, openErr := Open(c.nodeConfig("node-1"))
 		_, recoverErr := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger)
 		for op, err := range map[string]error{"start": openErr, "recovery": recoverErr, "check": CheckDataDir(dir)} {
-			if !errors.Is(err, state.ErrOtherRelease) || !strings.Contains(err.Error(), "install") {
+			if !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install") {
 				t.Errorf("%s of a newer release: %s = %v, want ErrOtherRelease with the remedy", name, op, err)
 			}
 			if name == "the storage version file" && !strings.Contains(err.Error(), "v7.0.0") {
@@ -93,14 +93,14 @@ func TestNewerDataIsLeftUntouched(t *testing.T) {
 		if !maps.Equal(before, fileHashes(t, dir)) {
 			t.Errorf("%s of a newer release: data directory changed, want it untouched", name)
 		}
-		relabel(futureVersionLabel, currentVersionLabel)
+		relabel(futureStorageVersionLabel, currentStorageVersionLabel)
 	}
-	must(t, os.WriteFile(storageVersionFile, append(currentVersionLabel, '\n'), 0o600))
+	must(t, os.WriteFile(storageVersionFile, append(currentStorageVersionLabel, '\n'), 0o600))
 	c.start("node-1")
-	wantTenants(t, c.leader(), "one", "three", "two")
+	wantTenants(t, c.waitForLeader(), "one", "three", "two")
 }
 
-func TestNewerLogEntryIsKept(t *testing.T) {
+func TestLogEntryOfNewerReleaseIsKept(t *testing.T) {
 	c, dir := newStoppedNode(t)
 	store := c.openDisk("node-1")
 	last, err := store.Log.LastIndex()
@@ -108,22 +108,22 @@ func TestNewerLogEntryIsKept(t *testing.T) {
 	var original raft.Log
 	must(t, store.Log.GetLog(last, &original))
 	must(t, store.Log.StoreLog(&raft.Log{Index: last, Term: original.Term, Type: raft.LogCommand, Data: []byte{2, 'x'}}))
-	must(t, store.Applied.Update(func(v *disk.Position) { v.Index = last }))
+	must(t, store.Applied.Update(func(v *disk.Position) { v.AppliedIndex = last }))
 	must(t, store.Close())
-	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrOtherRelease) || strings.Contains(err.Error(), "delete") {
+	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) || strings.Contains(err.Error(), "delete") {
 		t.Errorf("Open() = %v, want ErrOtherRelease without advice to delete the data", err)
 	}
-	if _, err := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger); !errors.Is(err, state.ErrOtherRelease) {
+	if _, err := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger); !errors.Is(err, state.ErrIncompatibleRelease) {
 		t.Errorf("OpenRecovery() = %v, want ErrOtherRelease", err)
 	}
 	store = c.openDisk("node-1")
 	must(t, store.Log.StoreLog(&original))
 	must(t, store.Close())
 	c.start("node-1")
-	wantTenants(t, c.leader(), "one", "three", "two")
+	wantTenants(t, c.waitForLeader(), "one", "three", "two")
 }
 
-func TestNewerKeyUsageFileIsKept(t *testing.T) {
+func TestKeyUsageFileOfNewerReleaseIsKept(t *testing.T) {
 	c, dir := newStoppedNode(t)
 	path := filepath.Join(dir, "key_usage")
 	body, err := cbor.Marshal(map[int]any{1: 1 << 10, 5: "another form"})
@@ -131,7 +131,7 @@ func TestNewerKeyUsageFileIsKept(t *testing.T) {
 	sum := sha256.Sum256(body)
 	text := append(sum[:], body...)
 	must(t, os.WriteFile(path, text, 0o600))
-	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrOtherRelease) {
+	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) {
 		t.Errorf("Open() = %v, want ErrOtherRelease", err)
 	}
 	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, text) {
@@ -141,29 +141,29 @@ func TestNewerKeyUsageFileIsKept(t *testing.T) {
 
 // A follower once downloaded the same unreadable snapshot repeatedly, and deleted its own snapshots
 // to keep it.
-func TestFollowerRejectsNewerSnapshotByHeader(t *testing.T) {
+func TestFollowerRejectsSnapshotOfNewerReleaseByHeader(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.tuning.minTrailingLogs = 1
 	c.startAll()
-	c.waitAllApplied(addTenant(t, c.leader(), "one"))
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "one"))
 	c.compactLogs()
 	id := c.follower().config.ID
 	c.stop(id)
-	addTenants(t, c.leader(), "a", 12)
+	addTenants(t, c.waitForLeader(), "a", 12)
 	c.compactLogs()
 	for other := range c.nodes {
-		relabelSnapshots(t, c.dataDir(other), currentVersionLabel, futureVersionLabel)
+		rewriteSnapshotVersions(t, c.dataDir(other), currentStorageVersionLabel, futureStorageVersionLabel)
 	}
 	snapshots := filepath.Join(c.dataDir(id), "snapshots")
 	before := fileHashes(t, snapshots)
-	n := c.open(id)
+	n := c.openNode(id)
 	must(t, n.Start())
 	select {
 	case <-n.Fenced():
 	case <-time.After(testTimeout):
 		t.Fatal("follower was not fenced after receiving an unreadable snapshot")
 	}
-	if err := n.fence.err(); !errors.Is(err, state.ErrOtherRelease) {
+	if err := n.fence.err(); !errors.Is(err, state.ErrIncompatibleRelease) {
 		t.Errorf("fence error = %v, want ErrOtherRelease", err)
 	}
 	if n.disk.Snapshots.BytesReceived() != 0 {
@@ -173,7 +173,7 @@ func TestFollowerRejectsNewerSnapshotByHeader(t *testing.T) {
 	if !maps.Equal(before, fileHashes(t, snapshots)) {
 		t.Error("follower's own snapshots changed, want them untouched")
 	}
-	n = c.open(id)
+	n = c.openNode(id)
 	if !hasTenant(n, "one") {
 		t.Error("follower lost its data")
 	}

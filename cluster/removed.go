@@ -33,20 +33,20 @@ const (
 
 // A removalTracker records since when this node appears to have been removed from the cluster.
 type removalTracker struct {
-	mu         sync.Mutex
-	since      time.Time // zero if it appears to be a member
-	lastPollAt time.Time
+	mu                sync.Mutex
+	seemsRemovedSince time.Time // zero if it appears to be a member
+	lastPollAt        time.Time
 }
 
 // pollForRemoval asks the other members whether this node was removed, at most once per
 // removalPollInterval.
 func (n *Node) pollForRemoval() {
-	n.removal.mu.Lock()
-	due := time.Since(n.removal.lastPollAt) >= removalPollInterval
+	n.removalTracker.mu.Lock()
+	due := time.Since(n.removalTracker.lastPollAt) >= removalPollInterval
 	if due {
-		n.removal.lastPollAt = time.Now()
+		n.removalTracker.lastPollAt = time.Now()
 	}
-	n.removal.mu.Unlock()
+	n.removalTracker.mu.Unlock()
 	if !due {
 		return
 	}
@@ -66,17 +66,17 @@ func (n *Node) CheckMembership() error {
 		n.pollForRemoval()
 	}
 	err := n.removalClaim.err()
-	if err == nil && n.isRemovedInLog() {
+	if err == nil && n.logShowsOwnRemoval() {
 		err = errRemovedInLog
 	}
-	n.removal.mu.Lock()
-	defer n.removal.mu.Unlock()
+	n.removalTracker.mu.Lock()
+	defer n.removalTracker.mu.Unlock()
 	switch {
 	case err == nil || n.Leader() != "":
-		n.removal.since = time.Time{}
-	case n.removal.since.IsZero():
-		n.removal.since = time.Now()
-	case time.Since(n.removal.since) >= n.tuning.removalGracePeriod:
+		n.removalTracker.seemsRemovedSince = time.Time{}
+	case n.removalTracker.seemsRemovedSince.IsZero():
+		n.removalTracker.seemsRemovedSince = time.Now()
+	case time.Since(n.removalTracker.seemsRemovedSince) >= n.tuning.removalGracePeriod:
 		return err
 	}
 	return nil
@@ -89,8 +89,8 @@ func notMemberError(peerID string) error {
 	return fmt.Errorf("node %q, which is at least as up to date, says that this node is not a member of the cluster: add it again, or stop it for good", peerID)
 }
 
-// isRemovedInLog reports whether this node's own log shows that it is no longer a member.
-func (n *Node) isRemovedInLog() bool { return n.isKnownNonMember(n.config.ID) }
+// logShowsOwnRemoval reports whether this node's own log shows that it is no longer a member.
+func (n *Node) logShowsOwnRemoval() bool { return n.isKnownNonMember(n.config.ID) }
 
 // isKnownNonMember reports whether id is in neither the last committed configuration nor the latest
 // one. It returns false if no committed configuration is known.

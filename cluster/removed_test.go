@@ -23,7 +23,7 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 	}
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.waitLeader()
-		id := v.idsExcept(leader.config.ID)[0]
+		id := v.memberIDsExcept(leader.config.ID)[0]
 		removed := v.nodes[id]
 		if err := v.pollMembership(removed, 5*time.Minute); err != nil {
 			t.Fatalf("CheckMembership() of a member = %v, want nil", err)
@@ -39,8 +39,8 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		// Once it is added again, the node hears from the leader and is a member immediately.
 		m := v.member(id)
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), m))
-		v.setParticipant(id, true)
-		v.wait("the node to hear from the leader", 5*time.Minute, func() bool { return removed.Leader() != "" })
+		v.setExpectedMember(id, true)
+		v.waitUntil("the node to hear from the leader", 5*time.Minute, func() bool { return removed.Leader() != "" })
 		if err := removed.CheckMembership(); err != nil {
 			t.Errorf("CheckMembership() after being added again = %v, want nil", err)
 		}
@@ -63,7 +63,7 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 	}
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.waitLeader()
-		others := v.idsExcept(leader.config.ID)
+		others := v.memberIDsExcept(leader.config.ID)
 		target := v.nodes[others[0]]
 		for _, far := range others[1:] {
 			for _, near := range []string{leader.config.ID, target.config.ID} {
@@ -91,9 +91,9 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 }
 
 // A lagging peer may not know yet that a node was added again, but the leader does.
-func TestRemovalClaimIgnoredWithLeader(t *testing.T) {
+func TestPeerRemovalClaimIgnoredWhileLeaderIsKnown(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, v *simCluster) {
-		n := v.nodes[v.idsExcept(v.waitLeader().config.ID)[0]]
+		n := v.nodes[v.memberIDsExcept(v.waitLeader().config.ID)[0]]
 		for range 120 {
 			n.removalClaim.record(errRemovedInLog)
 			if err := n.CheckMembership(); err != nil {
@@ -111,38 +111,38 @@ func TestRemovalClaimIgnoredWithLeader(t *testing.T) {
 func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.waitLeader()
-		others := v.idsExcept(leader.config.ID)
+		others := v.memberIDsExcept(leader.config.ID)
 		readded := v.nodes[others[0]]
 		stalePeer := v.nodes[others[1]]
 		readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) // opens the connection that is used below
 		v.removeNode(leader, readded.config.ID)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
-		v.wait("the removal to be known", time.Minute, func() bool {
+		v.waitUntil("the removal to be known", time.Minute, func() bool {
 			return stalePeer.isKnownNonMember(readded.config.ID) && stalePeer.fsm.current().Index() >= readded.fsm.current().Index()
 		})
-		for _, id := range v.idsExcept(stalePeer.config.ID) {
+		for _, id := range v.memberIDsExcept(stalePeer.config.ID) {
 			v.network.cut(id, stalePeer.config.ID)
 			v.network.cut(stalePeer.config.ID, id)
 		}
-		v.setParticipant(stalePeer.config.ID, false)
-		v.wait("the removed node to lose its leader", time.Minute, func() bool { return readded.Leader() == "" })
-		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) != UnreachableIndex {
-			t.Error("QueryCatchUpIndex() of a removed node is reachable, want UnreachableIndex")
+		v.setExpectedMember(stalePeer.config.ID, false)
+		v.waitUntil("the removed node to lose its leader", time.Minute, func() bool { return readded.Leader() == "" })
+		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) != NeverReachedIndex {
+			t.Error("QueryCatchUpIndex() of a removed node is reachable, want NeverReachedIndex")
 		}
 		before := readded.fsm.currentState.Load()
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), v.member(readded.config.ID)))
-		v.wait("the node to hear from the leader", time.Minute, func() bool { return readded.Leader() != "" })
+		v.waitUntil("the node to hear from the leader", time.Minute, func() bool { return readded.Leader() != "" })
 		time.Sleep(10 * time.Second)                     // wait for the entries that follow the new membership
 		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
 		if r := readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())[stalePeer.config.ID]; !r.CallerNotMember || r.AppliedIndex < readded.fsm.current().Index() {
 			t.Fatalf("stale peer's status = %+v, want CallerNotMember at an index no lower than the node's", r)
 		}
-		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) == UnreachableIndex {
-			t.Error("QueryCatchUpIndex() = UnreachableIndex for a member that hears from the leader")
+		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) == NeverReachedIndex {
+			t.Error("QueryCatchUpIndex() = NeverReachedIndex for a member that hears from the leader")
 		}
 		readded.fsm.currentState.Store(current)
-		v.setParticipant(readded.config.ID, true)
-		v.setParticipant(stalePeer.config.ID, true)
+		v.setExpectedMember(readded.config.ID, true)
+		v.setExpectedMember(stalePeer.config.ID, true)
 		v.heal()
 		v.waitLeader()
 	})

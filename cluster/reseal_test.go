@@ -26,7 +26,7 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	must(t, err)
 	c.keks = keks
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	const domains = 12
 	before := map[state.ID]string{}
@@ -37,7 +37,7 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	derived := waitDerivedKey(t, c)
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
-	if got, err := leader.Keyring.KEKVersion(); got != 1 {
+	if got, err := leader.Keyring.SealingKEKVersion(); got != 1 {
 		t.Fatalf("before the rotation, KEKVersion() = %d, %v, want 1", got, err)
 	}
 	for _, s := range leader.Members.Status(timeoutContext(t, testTimeout)) {
@@ -47,10 +47,10 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	}
 	mustCommit(t, leader, state.SetKEK{Version: version})
 	c.kill(leader.config.ID)
-	leader = c.leader()
+	leader = c.waitForLeader()
 	eventually(t, "all keys to be resealed", func() bool {
 		st := leader.State()
-		return st.KEKVersion() == version && st.ResealBacklog() == 0 && len(st.SealedCountByKEK()) == 1
+		return st.KEKVersion() == version && st.NumKeysToReseal() == 0 && len(st.SealedCountByKEK()) == 1
 	})
 	for id, pem := range before {
 		if got := c.activePrivateKey(leader, id); got != pem {
@@ -63,8 +63,8 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	id := c.addCNAMEDomain(leader, "later.test")
 	d, _ := leader.State().Domain(id)
 	for _, k := range d.Ring().Keys {
-		if keys.SealedVersion(k.Sealed) != version {
-			t.Errorf("new key is sealed under KEK version %d, want %d", keys.SealedVersion(k.Sealed), version)
+		if keys.SealingKEKVersion(k.SealedPrivateKey) != version {
+			t.Errorf("new key is sealed under KEK version %d, want %d", keys.SealingKEKVersion(k.SealedPrivateKey), version)
 		}
 	}
 }
@@ -84,10 +84,10 @@ func TestCAResealedUnderNewKEK(t *testing.T) {
 	c.installCA()
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
-	_, _, err = c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetKEK{Version: version})
+	_, _, err = c.waitForLeader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetKEK{Version: version})
 	must(t, err)
 	eventually(t, "the CA key and the root secret to be resealed", func() bool {
-		counts := c.leader().State().SealedCountByKEK()
+		counts := c.waitForLeader().State().SealedCountByKEK()
 		return len(counts) == 1 && counts[version] == 2
 	})
 	text, err := os.ReadFile(path)
@@ -100,7 +100,7 @@ func TestCAResealedUnderNewKEK(t *testing.T) {
 		t.Fatalf("KEK versions = %v, want only the new one for the test to prove anything", versions)
 	}
 	c.start("node-1")
-	c.leader()
+	c.waitForLeader()
 	c.join(t, "node-2", false)
 }
 
@@ -113,7 +113,7 @@ func (c *testCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 	must(c.t, err)
 	add := state.AddDomain{ID: id, Name: name, RegisteredDomain: name, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default"}
 	ctx := timeoutContext(c.t, testTimeout)
-	add.Active, add.Standby, err = n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
+	add.ActiveKeys, add.StandbyKeys, err = n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 	must(c.t, err)
 	mustCommit(c.t, n, add)
 	return id
@@ -160,40 +160,40 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.keks = correctKEKs
 	c.startAll()
-	seedPlatform(t, c.leader())
+	seedPlatform(t, c.waitForLeader())
 	waitDerivedKey(t, c)
-	late, err := c.leader().Keyring.SealSecret("late", []byte("secret"))
+	late, err := c.waitForLeader().Keyring.SealSecret("late", []byte("secret"))
 	must(t, err)
-	mustCommit(t, c.leader(), state.SetKEK{Version: 2})
-	resealed := func() bool { return c.leader().State().ResealBacklog() == 0 }
+	mustCommit(t, c.waitForLeader(), state.SetKEK{Version: 2})
+	resealed := func() bool { return c.waitForLeader().State().NumKeysToReseal() == 0 }
 	eventually(t, "the root secret to be resealed", resealed)
 
 	c.stop("node-1")
 	c.keks = wrongKEKs
 	opens := new(atomic.Int64)
-	c.editConfig = func(config *Config) { config.KEKs = countingKEKs{config.KEKs, opens} }
+	c.editConfig = func(config *Config) { config.KEKs = openCountingKEKs{config.KEKs, opens} }
 	c.start("node-1")
-	mustCommit(t, c.leader(), nodes.PutSecret{Secret: late})
+	mustCommit(t, c.waitForLeader(), nodes.PutSecret{Secret: late})
 	before := opens.Load()
 	eventually(t, "the leader to attempt a reseal", func() bool { return opens.Load() > before+2 || resealed() })
 
 	c.stop("node-1")
 	c.keks = correctKEKs
 	c.start("node-1")
-	mustCommit(t, c.leader(), state.SetKEK{Version: 2})
+	mustCommit(t, c.waitForLeader(), state.SetKEK{Version: 2})
 	eventually(t, "the late secret to be resealed", resealed)
-	if _, err := c.leader().Keyring.OpenSecret(late.Name); err != nil {
+	if _, err := c.waitForLeader().Keyring.OpenSecret(late.Name); err != nil {
 		t.Errorf("OpenSecret() = %v, want nil", err)
 	}
 }
 
-// countingKEKs is a KEK store that counts the calls of Open.
-type countingKEKs struct {
+// openCountingKEKs is a KEK store that counts the calls of Open.
+type openCountingKEKs struct {
 	keys.KEKStore
 	opens *atomic.Int64
 }
 
-func (k countingKEKs) Open(b keys.SealBinding, sealed []byte) ([]byte, error) {
+func (k openCountingKEKs) Open(b keys.SealBinding, sealed []byte) ([]byte, error) {
 	k.opens.Add(1)
 	return k.KEKStore.Open(b, sealed)
 }

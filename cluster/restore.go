@@ -22,14 +22,14 @@ import (
 // use.
 type Backups struct {
 	node        raftAccess
-	replica     replica
+	replica     stateAccess
 	members     *Members
 	keyring     *keyring.Keyring
 	clock       *leaderClock
 	diskMonitor *diskMonitor
-	log         *disk.Log
+	raftLog     *disk.Log
 	fence       *fence
-	dir         string // directory for the staged snapshot
+	stagingDir  string // directory for the staged snapshot
 	chunkSize   int    // snapshot bytes per log entry
 	nodeCtx     context.Context
 	logger      *slog.Logger
@@ -49,9 +49,9 @@ func (c contextWriter) Write(b []byte) (int, error) {
 	return c.w.Write(b)
 }
 
-// maxChunksInFlight limits the snapshot chunks that are in flight during a restore. Other writes
-// wait behind them, so they may add up to about as many bytes as ordinary entries in flight.
-const maxChunksInFlight = 8
+// maxRestoreChunksInFlight limits the snapshot chunks that are in flight during a restore. Other
+// writes wait behind them, so they may add up to about as many bytes as ordinary entries in flight.
+const maxRestoreChunksInFlight = 8
 
 // restoreTimeout limits the time from the first log entry of a restore to its last. Waits for
 // cached answers of the old state to expire are counted from that deadline at the latest.
@@ -115,8 +115,8 @@ type stagedSnapshot struct {
 // release's format. All DNS answers are rebuilt here, so that the other nodes need not rebuild
 // them. The file is unlinked, so it disappears when the process exits.
 func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts RestoreOptions) (*stagedSnapshot, error) {
-	r := NewSealReader(src)
-	st, err := state.ReadSnapshotSharing(r, b.replica.State())
+	r := NewSealStrippingReader(src)
+	st, err := state.ReadSnapshotSharingMemory(r, b.replica.State())
 	if err != nil {
 		return nil, err
 	}
@@ -148,7 +148,7 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	if err := b.diskMonitor.checkSpace(0); err != nil {
 		return nil, err
 	}
-	file, err := os.CreateTemp(b.dir, "restore-*")
+	file, err := os.CreateTemp(b.stagingDir, "restore-*")
 	if err != nil {
 		return nil, err
 	}
@@ -175,7 +175,7 @@ func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 	if err := b.diskMonitor.checkSpace(need); err != nil {
 		return err
 	}
-	used, err := b.log.UsedBytes()
+	used, err := b.raftLog.UsedBytes()
 	if err != nil {
 		return err
 	}
@@ -184,9 +184,9 @@ func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 			formatBytes(uint64(used)), formatBytes(disk.MaxLogSize), formatBytes(uint64(size)))
 	}
 	for id, r := range b.members.pollStatus(ctx, b.members.listOthers()) {
-		if r.DiskLow || r.DiskAvailable > 0 && r.DiskAvailable < uint64(need) {
+		if r.DiskLow || r.DiskBytesAboveReserve > 0 && r.DiskBytesAboveReserve < uint64(need) {
 			return fmt.Errorf("node %s has %s free on its disk beyond its reserve, and a restore needs %s: free space there",
-				id, formatBytes(r.DiskAvailable), formatBytes(uint64(need)))
+				id, formatBytes(r.DiskBytesAboveReserve), formatBytes(uint64(need)))
 		}
 	}
 	return nil
@@ -203,7 +203,7 @@ func (b *Backups) runRestore(ctx context.Context, actor Actor, staged *stagedSna
 	}
 	go func() {
 		defer b.restoring.Store(false)
-		b.proposeAbort(term)
+		b.proposeRestoreAbort(term)
 	}()
 	return 0, err
 }
@@ -211,7 +211,7 @@ func (b *Backups) runRestore(ctx context.Context, actor Actor, staged *stagedSna
 // classifyRestoreError converts the error of one step to the outcome of the whole restore. Unless
 // the last entry was sent, the restore is certainly not committed.
 func classifyRestoreError(err error, endSent bool) error {
-	var rejected stepRejectedError
+	var rejected restoreStepRejectedError
 	switch {
 	case err == nil:
 		return nil
@@ -232,7 +232,7 @@ func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedS
 	ctx, cancel := context.WithTimeout(ctx, restoreTimeout)
 	defer cancel()
 	deadline := b.clock.proposalTime() + int64(restoreTimeout/time.Second)
-	first, err := b.waitForStep(ctx, b.node.raft().Apply(encodeBeginStep(staged.size, deadline, staged.sum), enqueueTimeout))
+	first, err := b.waitForRestoreStep(ctx, b.node.raft().Apply(encodeRestoreBegin(staged.size, deadline, staged.sum), raftEnqueueTimeout))
 	if err != nil {
 		return 0, false, err
 	}
@@ -240,13 +240,13 @@ func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedS
 		return 0, false, err
 	}
 	commands, err := state.EncodeBatch([]state.Entry{{
-		At: b.clock.proposalTime(), Actor: actor.ID, Source: actor.Source, Reason: actor.Reason,
-		Command: state.RecordClusterEvent{Event: "cluster.restored"},
+		At: b.clock.proposalTime(), Actor: actor.ID, Source: actor.ClientAddress, Reason: actor.Reason,
+		Command: state.RecordClusterEvent{EventType: "cluster.restored"},
 	}})
 	if err != nil {
 		return 0, false, err
 	}
-	last, err := b.waitForStep(ctx, b.node.raft().Apply(encodeEndStep(first.index, commands), enqueueTimeout))
+	last, err := b.waitForRestoreStep(ctx, b.node.raft().Apply(encodeRestoreEnd(first.index, commands), raftEnqueueTimeout))
 	return last.index, true, err
 }
 
@@ -259,18 +259,18 @@ func (b *Backups) sendChunks(ctx context.Context, id uint64, staged *stagedSnaps
 	var lastResult restoreStepResult
 	drainTo := func(limit int) (err error) {
 		for ; len(inFlight) > limit && err == nil; inFlight = inFlight[1:] {
-			lastResult, err = b.waitForStep(ctx, inFlight[0])
+			lastResult, err = b.waitForRestoreStep(ctx, inFlight[0])
 		}
 		return err
 	}
 	for offset := int64(0); offset < staged.size; {
-		data := encodeChunkHeader(id, offset, b.chunkSize)
+		data := encodeRestoreChunkHeader(id, offset, b.chunkSize)
 		chunk := data[len(data) : len(data)+int(min(int64(b.chunkSize), staged.size-offset))]
 		if _, err := io.ReadFull(staged.file, chunk); err != nil {
 			return fmt.Errorf("reading the snapshot again: %w", err)
 		}
 		offset += int64(len(chunk))
-		if err := drainTo(maxChunksInFlight - 1); err != nil {
+		if err := drainTo(maxRestoreChunksInFlight - 1); err != nil {
 			return err
 		}
 		inFlight = append(inFlight, b.node.raft().Apply(data[:len(data)+len(chunk)], chunkEnqueueTimeout))
@@ -286,13 +286,13 @@ func (b *Backups) sendChunks(ctx context.Context, id uint64, staged *stagedSnaps
 	}
 }
 
-// A stepRejectedError is the reason why all nodes rejected an entry of a restore.
-type stepRejectedError string
+// A restoreStepRejectedError is the reason why all nodes rejected an entry of a restore.
+type restoreStepRejectedError string
 
-func (e stepRejectedError) Error() string { return "rejected: " + string(e) }
+func (e restoreStepRejectedError) Error() string { return "rejected: " + string(e) }
 
-// waitForStep waits until one entry of a restore has been applied, and returns its result.
-func (b *Backups) waitForStep(ctx context.Context, f raft.ApplyFuture) (s restoreStepResult, err error) {
+// waitForRestoreStep waits until one entry of a restore has been applied, and returns its result.
+func (b *Backups) waitForRestoreStep(ctx context.Context, f raft.ApplyFuture) (s restoreStepResult, err error) {
 	if err := b.node.waitFuture(ctx, f); err != nil {
 		return s, err
 	}
@@ -301,17 +301,17 @@ func (b *Backups) waitForStep(ctx context.Context, f raft.ApplyFuture) (s restor
 	case !ok:
 		return s, fmt.Errorf("entry %d came back as %T", f.Index(), f.Response())
 	case s.rejection != nil:
-		return s, stepRejectedError(s.rejection.Error())
+		return s, restoreStepRejectedError(s.rejection.Error())
 	}
 	return s, nil
 }
 
-// proposeAbort aborts the restore that this leader began in term, so that the nodes can take
+// proposeRestoreAbort aborts the restore that this leader began in term, so that the nodes can take
 // snapshots again. If this node is no longer the leader, the next leader's first entry has the same
 // effect.
-func (b *Backups) proposeAbort(term uint64) {
+func (b *Backups) proposeRestoreAbort(term uint64) {
 	for b.node.raft().State() == raft.Leader && b.node.raft().CurrentTerm() == term && b.fence.err() == nil {
-		if b.node.waitFuture(b.nodeCtx, b.node.raft().Apply(encodeAbortStep(), enqueueTimeout)) == nil {
+		if b.node.waitFuture(b.nodeCtx, b.node.raft().Apply(encodeRestoreAbort(), raftEnqueueTimeout)) == nil {
 			return
 		}
 		select {

@@ -18,9 +18,10 @@ import (
 // index of its first entry. A pending restore is aborted if another one begins or a new leader is
 // elected.
 //
-// While the chunks arrive, a goroutine already loads the snapshot (see [state.Restore]), so that
-// the last entry applies quickly. A node that restarts in the middle reads the chunks from its log
-// again. No node therefore takes a snapshot during a restore, because that would truncate the log.
+// While the chunks arrive, a goroutine already loads the snapshot (see [state.PendingRestore]), so
+// that the last entry applies quickly. A node that restarts in the middle reads the chunks from its
+// log again. No node therefore takes a snapshot during a restore, because that would truncate the
+// log.
 //
 // Loading the snapshot in a single step would block all writes for too long: 3.5 s with 100,000
 // domains. In two steps, restoring a million domains takes 3 min 14 s and blocks writes for at most
@@ -40,50 +41,51 @@ const restoreEntryTag = 'R'
 // integers in big-endian order. [Node.checkStorageVersion] does not see these entries, so
 // [Backups.Restore] must check the storage version itself before it uses a new kind of step.
 const (
-	stepBegin = 'b' // snapshot size, deadline, SHA-256 hash
-	stepChunk = 'p' // restore ID, offset in the snapshot, chunk
-	stepEnd   = 'e' // restore ID, batch of commands to apply to the restored state
-	stepAbort = 'x'
+	restoreStepBegin = 'b' // snapshot size, deadline, SHA-256 hash
+	restoreStepChunk = 'p' // restore ID, offset in the snapshot, chunk
+	restoreStepEnd   = 'e' // restore ID, batch of commands to apply to the restored state
+	restoreStepAbort = 'x'
 )
 
 // restoreChunkSize equals the size of an ordinary full entry, so restores need no larger buffers.
 const restoreChunkSize = targetEntrySize
 
-func encodeBeginStep(size, deadline int64, sum [sha256.Size]byte) []byte {
-	b := binary.BigEndian.AppendUint64([]byte{restoreEntryTag, stepBegin}, uint64(size))
+func encodeRestoreBegin(size, deadline int64, sum [sha256.Size]byte) []byte {
+	b := binary.BigEndian.AppendUint64([]byte{restoreEntryTag, restoreStepBegin}, uint64(size))
 	return append(binary.BigEndian.AppendUint64(b, uint64(deadline)), sum[:]...)
 }
 
-// encodeChunkHeader returns the header of a chunk entry, with spare capacity for chunkSize bytes.
-func encodeChunkHeader(id uint64, offset int64, chunkSize int) []byte {
+// encodeRestoreChunkHeader returns the header of a chunk entry, with spare capacity for chunkSize
+// bytes.
+func encodeRestoreChunkHeader(id uint64, offset int64, chunkSize int) []byte {
 	b := make([]byte, 0, 2+8+8+chunkSize)
-	b = binary.BigEndian.AppendUint64(append(b, restoreEntryTag, stepChunk), id)
+	b = binary.BigEndian.AppendUint64(append(b, restoreEntryTag, restoreStepChunk), id)
 	return binary.BigEndian.AppendUint64(b, uint64(offset))
 }
 
-func encodeEndStep(id uint64, batch []byte) []byte {
-	return append(binary.BigEndian.AppendUint64([]byte{restoreEntryTag, stepEnd}, id), batch...)
+func encodeRestoreEnd(id uint64, batch []byte) []byte {
+	return append(binary.BigEndian.AppendUint64([]byte{restoreEntryTag, restoreStepEnd}, id), batch...)
 }
 
-func encodeAbortStep() []byte { return []byte{restoreEntryTag, stepAbort} }
+func encodeRestoreAbort() []byte { return []byte{restoreEntryTag, restoreStepAbort} }
 
 // A restoreStep is one decoded log entry of a restore.
 type restoreStep struct {
-	kind     byte
-	id       uint64
-	size     int64             // stepBegin only
-	deadline int64             // stepBegin only, in Unix seconds
-	sum      [sha256.Size]byte // stepBegin only
-	offset   int64             // stepChunk only
-	chunk    []byte            // stepChunk only
-	commands []state.Entry     // stepEnd only
+	kind         byte
+	restoreID    uint64
+	snapshotSize int64             // restoreStepBegin only
+	deadline     int64             // restoreStepBegin only, in Unix seconds
+	sum          [sha256.Size]byte // restoreStepBegin only
+	offset       int64             // restoreStepChunk only
+	chunk        []byte            // restoreStepChunk only
+	commands     []state.Entry     // restoreStepEnd only
 }
 
 // isEnd reports whether s is the last entry of a restore. Applying that entry may block until the
 // snapshot is loaded. s may be nil.
-func (s *restoreStep) isEnd() bool { return s != nil && s.kind == stepEnd }
+func (s *restoreStep) isEnd() bool { return s != nil && s.kind == restoreStepEnd }
 
-var errUnknownRestoreStep = fmt.Errorf("%w: unknown restore step", state.ErrOtherRelease)
+var errUnknownRestoreStep = fmt.Errorf("%w: unknown restore step", state.ErrIncompatibleRelease)
 
 // decodeRestoreStep decodes the bytes that follow restoreEntryTag.
 func decodeRestoreStep(data []byte) (s restoreStep, err error) {
@@ -102,20 +104,20 @@ func decodeRestoreStep(data []byte) (s restoreStep, err error) {
 	}
 	s.kind, data = data[0], data[1:]
 	switch s.kind {
-	case stepBegin:
-		s.size = int64(readUint64())
+	case restoreStepBegin:
+		s.snapshotSize = int64(readUint64())
 		s.deadline = int64(readUint64())
-		bad = bad || len(data) != copy(s.sum[:], data) || len(data) < len(s.sum) || s.size < 0 || s.deadline < 0
-	case stepChunk:
-		s.id = readUint64()
+		bad = bad || len(data) != copy(s.sum[:], data) || len(data) < len(s.sum) || s.snapshotSize < 0 || s.deadline < 0
+	case restoreStepChunk:
+		s.restoreID = readUint64()
 		s.offset = int64(readUint64())
 		s.chunk = data
-	case stepEnd:
-		s.id = readUint64()
+	case restoreStepEnd:
+		s.restoreID = readUint64()
 		if !bad {
 			s.commands, err = state.DecodeBatch(data)
 		}
-	case stepAbort:
+	case restoreStepAbort:
 		bad = len(data) > 0
 	default:
 		bad = true
@@ -128,28 +130,29 @@ func decodeRestoreStep(data []byte) (s restoreStep, err error) {
 
 // A pendingRestore is a restore whose first entry has been applied but whose last has not.
 type pendingRestore struct {
-	id, term       uint64
-	size, received int64
-	deadline       int64
-	sum            [sha256.Size]byte
-	chunks         chan []byte   // read by load; closed after the last chunk or on abort
-	loaded         chan struct{} // closed when load has set the fields below
-	receivedSum    [sha256.Size]byte
-	result         *state.Restore
-	err            error
+	id, term                    uint64
+	snapshotSize, bytesReceived int64
+	deadline                    int64
+	expectedSum                 [sha256.Size]byte
+	chunks                      chan []byte   // read by load; closed after the last chunk or on abort
+	loaded                      chan struct{} // closed when load has set the fields below
+	receivedSum                 [sha256.Size]byte
+	result                      *state.PendingRestore
+	err                         error
 }
 
-// maxBufferedChunks limits the chunks that wait to be loaded. Beyond that, applying the log blocks.
-const maxBufferedChunks = 64
+// maxBufferedRestoreChunks limits the chunks that wait to be loaded. Beyond that, applying the log
+// blocks.
+const maxBufferedRestoreChunks = 64
 
 // beginRestore starts loading a snapshot that will replace base. If buildIndex is set, it also
 // builds the zone index.
 func beginRestore(l *raft.Log, s *restoreStep, base state.State, buildIndex bool) *pendingRestore {
 	p := &pendingRestore{
-		id: l.Index, term: l.Term, size: s.size, deadline: s.deadline, sum: s.sum,
-		chunks: make(chan []byte, maxBufferedChunks), loaded: make(chan struct{}),
+		id: l.Index, term: l.Term, snapshotSize: s.snapshotSize, deadline: s.deadline, expectedSum: s.sum,
+		chunks: make(chan []byte, maxBufferedRestoreChunks), loaded: make(chan struct{}),
 	}
-	if p.size == 0 {
+	if p.snapshotSize == 0 {
 		close(p.chunks)
 	}
 	go p.load(base, buildIndex)
@@ -168,7 +171,7 @@ func (p *pendingRestore) load(base state.State, buildIndex bool) {
 		sum.Sum(p.receivedSum[:0])
 		close(p.loaded)
 	}()
-	p.result, p.err = state.LoadRestore(in, base, p.deadline, buildIndex)
+	p.result, p.err = state.PrepareRestore(in, base, p.deadline, buildIndex)
 }
 
 // addChunk passes the next chunk to the loading goroutine.
@@ -177,15 +180,15 @@ func (p *pendingRestore) addChunk(chunk []byte) {
 		return
 	}
 	p.chunks <- chunk
-	p.received += int64(len(chunk))
-	if p.received == p.size {
+	p.bytesReceived += int64(len(chunk))
+	if p.bytesReceived == p.snapshotSize {
 		close(p.chunks)
 	}
 }
 
 // abort stops the loading goroutine if it is still waiting for chunks. p may be nil.
 func (p *pendingRestore) abort() {
-	if p != nil && p.received < p.size {
+	if p != nil && p.bytesReceived < p.snapshotSize {
 		close(p.chunks)
 	}
 }
@@ -219,32 +222,32 @@ type restoreStepResult struct {
 // invalid, which is then the case on all nodes.
 func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection, err error) {
 	switch s.kind {
-	case stepBegin:
+	case restoreStepBegin:
 		a.abortRestore()
-		a.pending = beginRestore(l, s, a.currentState(), a.buildZoneIndex)
+		a.pendingRestore = beginRestore(l, s, a.currentState(), a.restoreBuildsZoneIndex)
 		return nil, nil
-	case stepAbort:
+	case restoreStepAbort:
 		a.abortRestore()
 		return nil, nil
 	}
-	p := a.pending
-	if p == nil || p.id != s.id {
+	p := a.pendingRestore
+	if p == nil || p.id != s.restoreID {
 		return errors.New("it was given up before, by an election or another restore"), nil
 	}
-	if s.kind == stepChunk {
-		if s.offset != p.received || int64(len(s.chunk)) > p.size-p.received {
+	if s.kind == restoreStepChunk {
+		if s.offset != p.bytesReceived || int64(len(s.chunk)) > p.snapshotSize-p.bytesReceived {
 			a.abortRestore()
-			return fmt.Errorf("a piece of %d bytes for %d of %d, and %d are there", len(s.chunk), s.offset, p.size, p.received), nil
+			return fmt.Errorf("a piece of %d bytes for %d of %d, and %d are there", len(s.chunk), s.offset, p.snapshotSize, p.bytesReceived), nil
 		}
 		p.addChunk(s.chunk)
 		return nil, nil
 	}
 	a.abortRestore()
-	if p.received == p.size {
+	if p.bytesReceived == p.snapshotSize {
 		<-p.loaded
 	}
-	if p.received != p.size || p.receivedSum != p.sum {
-		return fmt.Errorf("what came, %d of %d bytes, is not what was sent", p.received, p.size), nil
+	if p.bytesReceived != p.snapshotSize || p.receivedSum != p.expectedSum {
+		return fmt.Errorf("what came, %d of %d bytes, is not what was sent", p.bytesReceived, p.snapshotSize), nil
 	}
 	return a.finishRestore(l, p, s.commands)
 }
@@ -265,11 +268,11 @@ func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state
 		return nil, fmt.Errorf("restoring the snapshot that began at %d: %w", p.id, p.err)
 	}
 	st, zoneIndex := p.result.Finish(old)
-	st = st.WithIndex(l.Index)
+	st = st.WithRaftIndex(l.Index)
 	a.beginBatch(st)
 	a.didRestore = true
 	a.restoredState = st
-	a.zoneIndex = zoneIndex
+	a.restoredZoneIndex = zoneIndex
 	a.auditBeforeRestore = *old.AuditLog()
 	a.batch.Apply(l.Index, commands)
 	return nil, nil

@@ -17,21 +17,21 @@ import (
 // farDeadline is a restore deadline, in Unix seconds, that the tests never reach.
 const farDeadline = 1 << 40
 
-// A manualRestore is a restore whose log entries a test proposes one by one. It runs in simulated
+// A stepwiseRestore is a restore whose log entries a test proposes one by one. It runs in simulated
 // time, because an election on a busy machine would abort it.
-type manualRestore struct {
+type stepwiseRestore struct {
 	*simCluster
-	snapshot []byte
-	tenants  []string // the tenants in snapshot
-	id       uint64
-	sent     int
+	snapshot  []byte
+	tenants   []string // the tenants in snapshot
+	id        uint64
+	bytesSent int
 }
 
-// runManualRestore runs test with a restore that has not begun. Its snapshot comes from another
+// runStepwiseRestore runs test with a restore that has not begun. Its snapshot comes from another
 // cluster with the given number of writes.
-func runManualRestore(t *testing.T, writes int, test func(t *testing.T, mr *manualRestore)) {
+func runStepwiseRestore(t *testing.T, writes int, test func(t *testing.T, mr *stepwiseRestore)) {
 	t.Helper()
-	mr := manualRestore{tenants: []string{"acme"}}
+	mr := stepwiseRestore{tenants: []string{"acme"}}
 	tuning := hourScaleTuning()
 	tuning.restoreChunkSize = 1 << 10
 	tuning.minTrailingLogs = 1
@@ -49,55 +49,55 @@ func runManualRestore(t *testing.T, writes int, test func(t *testing.T, mr *manu
 // stripSeal returns the snapshot in a backup as the leader would send it through the log.
 func stripSeal(t testing.TB, snapshot []byte) []byte {
 	t.Helper()
-	st, err := state.ReadSnapshot(NewSealReader(bytes.NewReader(snapshot)))
+	st, err := state.ReadUntrustedSnapshot(NewSealStrippingReader(bytes.NewReader(snapshot)))
 	must(t, err)
 	var b bytes.Buffer
 	must(t, st.WriteSnapshot(&b))
 	return b.Bytes()
 }
 
-func (mr *manualRestore) sendBegin() {
+func (mr *stepwiseRestore) sendBegin() {
 	mr.t.Helper()
-	s := mr.proposeStep(encodeBeginStep(int64(len(mr.snapshot)), farDeadline, sha256.Sum256(mr.snapshot)))
+	s := mr.proposeStep(encodeRestoreBegin(int64(len(mr.snapshot)), farDeadline, sha256.Sum256(mr.snapshot)))
 	mr.id = s.index
 	if s.rejection != nil {
 		mr.t.Fatalf("first entry of the restore was rejected: %v", s.rejection)
 	}
 }
 
-func (mr *manualRestore) proposeStep(data []byte) restoreStepResult {
+func (mr *stepwiseRestore) proposeStep(data []byte) restoreStepResult {
 	mr.t.Helper()
-	f := mr.leader().raft().Apply(data, time.Second)
+	f := mr.waitForLeader().raft().Apply(data, time.Second)
 	must(mr.t, f.Error())
 	return f.Response().(restoreStepResult)
 }
 
 // sendChunksUpTo proposes the next chunks of the snapshot up to offset, and returns the last
 // result.
-func (mr *manualRestore) sendChunksUpTo(offset int) restoreStepResult {
+func (mr *stepwiseRestore) sendChunksUpTo(offset int) restoreStepResult {
 	mr.t.Helper()
 	var s restoreStepResult
-	for mr.sent < offset && s.rejection == nil {
-		chunk := mr.snapshot[mr.sent:min(offset, mr.sent+mr.tuning.restoreChunkSize)]
-		s = mr.proposeStep(append(encodeChunkHeader(mr.id, int64(mr.sent), len(chunk)), chunk...))
-		mr.sent += len(chunk)
+	for mr.bytesSent < offset && s.rejection == nil {
+		chunk := mr.snapshot[mr.bytesSent:min(offset, mr.bytesSent+mr.tuning.restoreChunkSize)]
+		s = mr.proposeStep(append(encodeRestoreChunkHeader(mr.id, int64(mr.bytesSent), len(chunk)), chunk...))
+		mr.bytesSent += len(chunk)
 	}
 	return s
 }
 
-func (mr *manualRestore) sendEnd() restoreStepResult {
+func (mr *stepwiseRestore) sendEnd() restoreStepResult {
 	mr.t.Helper()
-	return mr.proposeStep(encodeEndStep(mr.id, mr.eventBatch()))
+	return mr.proposeStep(encodeRestoreEnd(mr.id, mr.restoredEventBatch()))
 }
 
-func (mr *manualRestore) eventBatch() []byte {
-	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: state.RecordClusterEvent{Event: "cluster.restored"}}})
+func (mr *stepwiseRestore) restoredEventBatch() []byte {
+	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: state.RecordClusterEvent{EventType: "cluster.restored"}}})
 	must(mr.t, err)
 	return batch
 }
 
 // finish proposes the remaining chunks and the last entry.
-func (mr *manualRestore) finish() {
+func (mr *stepwiseRestore) finish() {
 	mr.t.Helper()
 	mr.sendChunksUpTo(len(mr.snapshot))
 	if s := mr.sendEnd(); s.rejection != nil {
@@ -108,13 +108,13 @@ func (mr *manualRestore) finish() {
 // During a restore, the chunks exist only in the log. A restarted node reads them from there, so no
 // node may take a snapshot that would compact them.
 func TestRestoreSurvivesFollowerRestart(t *testing.T) {
-	runManualRestore(t, 30, func(t *testing.T, mr *manualRestore) {
-		_, before := addTenants(t, mr.leader(), "gone", 5)
+	runStepwiseRestore(t, 30, func(t *testing.T, mr *stepwiseRestore) {
+		_, before := addTenants(t, mr.waitForLeader(), "gone", 5)
 		mr.waitAllApplied(before)
 		mr.compactLogs()
 		mr.sendBegin()
 		half := mr.sendChunksUpTo(len(mr.snapshot) / 2)
-		mr.waitAllApplied(addTenant(t, mr.leader(), "during"))
+		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "during"))
 		for id, n := range mr.nodes {
 			if err := n.takeSnapshot(); err == nil || !strings.Contains(err.Error(), errRestorePending.Error()) || !n.fsm.restorePending.Load() {
 				t.Errorf("%s: takeSnapshot() during a restore = %v, want errRestorePending", id, err)
@@ -122,25 +122,25 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 		}
 		id := mr.follower().config.ID
 		mr.kill(id)
-		n := mr.open(id)
-		if pending := n.boot.pendingRestore; pending == nil || pending.id != mr.id || pending.received != int64(mr.sent) || n.State().Index() < half.index {
-			t.Fatalf("reopened at index %d with pending restore %+v, want %d bytes of restore %d", n.State().Index(), pending, mr.sent, mr.id)
+		n := mr.openNode(id)
+		if pending := n.boot.pendingRestore; pending == nil || pending.id != mr.id || pending.bytesReceived != int64(mr.bytesSent) || n.State().Index() < half.index {
+			t.Fatalf("reopened at index %d with pending restore %+v, want %d bytes of restore %d", n.State().Index(), pending, mr.bytesSent, mr.id)
 		}
 		must(t, n.Close(t.Context()))
 		mr.start(id)
 		mr.finish()
-		after, index := addTenants(t, mr.leader(), "after", 2)
+		after, index := addTenants(t, mr.waitForLeader(), "after", 2)
 		want := concatSorted(mr.tenants, after)
 		mr.wantConverged(index, want...)
 		for _, n := range mr.nodes {
-			if n.disk.Applied.Get().RestoreIndex > before {
+			if n.disk.Applied.Get().InstalledSnapshotIndex > before {
 				t.Errorf("%s received a snapshot, want it to catch up from the log", n.config.ID)
 			}
 			must(t, n.takeSnapshot())
 		}
 		mr.stopAll()
-		for _, id := range mr.ids() {
-			n := mr.open(id)
+		for _, id := range mr.memberIDs() {
+			n := mr.openNode(id)
 			wantTenants(t, n, want...)
 			must(t, n.Close(t.Context()))
 		}
@@ -149,8 +149,8 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 
 // A restore whose last entry is beyond the applied index may have been acknowledged by other nodes.
 func TestRecoveryCompletesPendingRestore(t *testing.T) {
-	runManualRestore(t, 3, func(t *testing.T, mr *manualRestore) {
-		mr.waitAllApplied(addTenant(t, mr.leader(), "gone"))
+	runStepwiseRestore(t, 3, func(t *testing.T, mr *stepwiseRestore) {
+		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "gone"))
 		mr.sendBegin()
 		mr.waitAllApplied(mr.sendChunksUpTo(len(mr.snapshot)).index)
 		id := mr.follower().config.ID
@@ -161,7 +161,7 @@ func TestRecoveryCompletesPendingRestore(t *testing.T) {
 		must(t, err)
 		var l raft.Log
 		must(t, store.GetLog(last, &l))
-		must(t, store.StoreLog(&raft.Log{Index: last + 1, Term: l.Term, Type: raft.LogCommand, Data: encodeEndStep(mr.id, mr.eventBatch())}))
+		must(t, store.StoreLog(&raft.Log{Index: last + 1, Term: l.Term, Type: raft.LogCommand, Data: encodeRestoreEnd(mr.id, mr.restoredEventBatch())}))
 		must(t, stopped.Close())
 		r, err := OpenRecovery(id, mr.dataDir(id), "", slog.New(slog.DiscardHandler))
 		must(t, err)
@@ -180,15 +180,15 @@ func TestRecoveryCompletesPendingRestore(t *testing.T) {
 
 // A new leader does not continue a restore that its predecessor began.
 func TestNewTermAbortsRestore(t *testing.T) {
-	runManualRestore(t, 3, func(t *testing.T, mr *manualRestore) {
+	runStepwiseRestore(t, 3, func(t *testing.T, mr *stepwiseRestore) {
 		mr.sendBegin()
 		mr.sendChunksUpTo(len(mr.snapshot))
-		mr.waitAllApplied(addTenant(t, mr.leader(), "kept"))
+		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "kept"))
 		mr.forceNewTerm()
 		if s := mr.sendEnd(); s.rejection == nil {
 			t.Error("last entry of the previous leader's restore was accepted, want a rejection")
 		}
-		mr.wantConverged(addTenant(t, mr.leader(), "later"), "acme", "kept", "later")
+		mr.wantConverged(addTenant(t, mr.waitForLeader(), "later"), "acme", "kept", "later")
 		for _, n := range mr.nodes {
 			must(t, n.takeSnapshot())
 		}
@@ -196,10 +196,10 @@ func TestNewTermAbortsRestore(t *testing.T) {
 }
 
 func TestNewRestoreAbortsPendingRestore(t *testing.T) {
-	runManualRestore(t, 3, func(t *testing.T, mr *manualRestore) {
+	runStepwiseRestore(t, 3, func(t *testing.T, mr *stepwiseRestore) {
 		mr.sendBegin()
 		mr.sendChunksUpTo(len(mr.snapshot) / 2)
-		index := mustRestore(t, mr.leader(), mr.snapshot)
+		index := mustRestore(t, mr.waitForLeader(), mr.snapshot)
 		if s := mr.sendChunksUpTo(len(mr.snapshot)); s.rejection == nil {
 			t.Error("chunk of the older restore was accepted, want a rejection")
 		}
@@ -208,7 +208,7 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 		}
 		mr.waitAllApplied(index)
 		event := ""
-		for e := range mr.leader().State().AuditLog().EventsAfter(0) {
+		for e := range mr.waitForLeader().State().AuditLog().EventsAfter(0) {
 			if e.Index == index {
 				event = e.Actor + ": " + e.Type
 			}
@@ -216,7 +216,7 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 		if event != "test: cluster.restored" {
 			t.Errorf("audit event = %q, want cluster.restored by test", event)
 		}
-		mr.wantConverged(addTenant(t, mr.leader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
+		mr.wantConverged(addTenant(t, mr.waitForLeader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
 		for _, n := range mr.nodes {
 			eventually(t, "a snapshot that covers the restore", func() bool {
 				metas, err := n.disk.Snapshots.List()
@@ -230,14 +230,14 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
 	for name, compact := range map[string]bool{"from the log": false, "from a snapshot": true} {
 		t.Run(name, func(t *testing.T) {
-			runManualRestore(t, 20, func(t *testing.T, mr *manualRestore) {
+			runStepwiseRestore(t, 20, func(t *testing.T, mr *stepwiseRestore) {
 				mr.sendBegin()
 				mr.sendChunksUpTo(len(mr.snapshot) / 2)
-				mr.waitAllApplied(addTenant(t, mr.leader(), "gone"))
+				mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "gone"))
 				down := mr.follower().config.ID
 				mr.kill(down) // in the middle of the restore
 				mr.finish()
-				after, index := addTenants(t, mr.leader(), "after", 10)
+				after, index := addTenants(t, mr.waitForLeader(), "after", 10)
 				if compact {
 					mr.waitAllApplied(index)
 					mr.compactLogs()
@@ -245,10 +245,10 @@ func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
 				mr.start(down)
 				n := mr.nodes[down]
 				must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
-				if installed := n.disk.Applied.Get().RestoreIndex > 0; installed != compact {
+				if installed := n.disk.Applied.Get().InstalledSnapshotIndex > 0; installed != compact {
 					t.Errorf("follower installed a snapshot = %v, want %v", installed, compact)
 				}
-				last := addTenant(t, mr.leader(), "last")
+				last := addTenant(t, mr.waitForLeader(), "last")
 				mr.wantConverged(last, concatSorted(mr.tenants, after, []string{"last"})...)
 				if n.fsm.restorePending.Load() {
 					t.Error("restore is still pending on the follower, want it finished")
@@ -267,12 +267,12 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 	damaged[len(damaged)/2] ^= 1
 	half := len(snapshot) / 2
 	chunk := func(id uint64, offset int, data []byte) []byte {
-		return append(encodeChunkHeader(id, int64(offset), len(data)), data...)
+		return append(encodeRestoreChunkHeader(id, int64(offset), len(data)), data...)
 	}
 	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.RecordClusterEvent{}}})
 	must(t, err)
-	begin := encodeBeginStep(int64(len(snapshot)), farDeadline, sha256.Sum256(snapshot))
-	valid := [][]byte{begin, chunk(1, 0, snapshot[:half]), chunk(1, half, snapshot[half:]), encodeEndStep(1, batch)}
+	begin := encodeRestoreBegin(int64(len(snapshot)), farDeadline, sha256.Sum256(snapshot))
+	valid := [][]byte{begin, chunk(1, 0, snapshot[:half]), chunk(1, half, snapshot[half:]), encodeRestoreEnd(1, batch)}
 	replacing := func(i int, data []byte) [][]byte { return slices.Concat(valid[:i], [][]byte{data}, valid[i+1:]) }
 	terms := func(list ...uint64) []uint64 { return list }
 	for name, tc := range map[string]struct {
@@ -286,17 +286,17 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 		"oversize chunk":           {entries: replacing(2, chunk(1, half, snapshot)), want: "given up"},
 		"missing chunk":            {entries: replacing(2, nil), want: "bytes"},
 		"checksum mismatch":        {entries: replacing(2, chunk(1, half, damaged[half:])), want: "not what was sent"},
-		"not a snapshot": {entries: [][]byte{encodeBeginStep(4, farDeadline, sha256.Sum256([]byte("none"))), chunk(1, 0, []byte("none")), encodeEndStep(1, batch)},
+		"not a snapshot": {entries: [][]byte{encodeRestoreBegin(4, farDeadline, sha256.Sum256([]byte("none"))), chunk(1, 0, []byte("none")), encodeRestoreEnd(1, batch)},
 			want: "error"},
-		"damaged snapshot": {entries: [][]byte{encodeBeginStep(int64(len(damaged)), farDeadline, sha256.Sum256(damaged)), chunk(1, 0, damaged), encodeEndStep(1, batch)},
+		"damaged snapshot": {entries: [][]byte{encodeRestoreBegin(int64(len(damaged)), farDeadline, sha256.Sum256(damaged)), chunk(1, 0, damaged), encodeRestoreEnd(1, batch)},
 			want: "error"},
-		"aborted":                    {entries: replacing(2, encodeAbortStep()), want: "given up"},
+		"aborted":                    {entries: replacing(2, encodeRestoreAbort()), want: "given up"},
 		"superseded":                 {entries: replacing(2, begin), want: "given up"},
 		"new term at last entry":     {entries: valid, terms: terms(1, 1, 1, 2), want: "given up"},
 		"new term before last entry": {entries: replacing(2, nil), terms: terms(1, 1, 2, 2), want: "given up"},
-		"deadline passed":            {entries: replacing(0, encodeBeginStep(int64(len(snapshot)), 0, sha256.Sum256(snapshot))), want: "try again"},
-		"empty chunk":                {entries: [][]byte{begin, chunk(1, 0, snapshot), chunk(1, len(snapshot), nil), encodeEndStep(1, batch)}},
-		"empty snapshot":             {entries: [][]byte{encodeBeginStep(0, farDeadline, sha256.Sum256(nil)), chunk(1, 0, nil), encodeEndStep(1, batch)}, want: "error"},
+		"deadline passed":            {entries: replacing(0, encodeRestoreBegin(int64(len(snapshot)), 0, sha256.Sum256(snapshot))), want: "try again"},
+		"empty chunk":                {entries: [][]byte{begin, chunk(1, 0, snapshot), chunk(1, len(snapshot), nil), encodeRestoreEnd(1, batch)}},
+		"empty snapshot":             {entries: [][]byte{encodeRestoreBegin(0, farDeadline, sha256.Sum256(nil)), chunk(1, 0, nil), encodeRestoreEnd(1, batch)}, want: "error"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var a applier
@@ -324,35 +324,35 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 			case tc.want != "" && (!strings.Contains(rejection, tc.want) || a.didRestore):
 				t.Errorf("rejection = %q, want %q and no restore", rejection, tc.want)
 			}
-			if tc.want != "" && st.WithIndex(0).Checksum() != before.Checksum() {
+			if tc.want != "" && st.WithRaftIndex(0).Checksum() != before.Checksum() {
 				t.Error("failed restore changed the state")
 			}
-			if st.Index() != uint64(len(tc.entries)) || (a.pending != nil) != (name == "superseded") {
-				t.Errorf("state index = %d, want %d; pending restore = %+v, want one only if superseded", st.Index(), len(tc.entries), a.pending)
+			if st.Index() != uint64(len(tc.entries)) || (a.pendingRestore != nil) != (name == "superseded") {
+				t.Errorf("state index = %d, want %d; pending restore = %+v, want one only if superseded", st.Index(), len(tc.entries), a.pendingRestore)
 			}
 		})
 	}
 }
 
 func FuzzRestoreStep(f *testing.F) {
-	f.Add(encodeBeginStep(7, farDeadline, [32]byte{1}))
-	f.Add(append(encodeChunkHeader(3, 4, 5), "piece"...))
-	f.Add(encodeEndStep(3, nil))
-	f.Add(encodeAbortStep())
+	f.Add(encodeRestoreBegin(7, farDeadline, [32]byte{1}))
+	f.Add(append(encodeRestoreChunkHeader(3, 4, 5), "piece"...))
+	f.Add(encodeRestoreEnd(3, nil))
+	f.Add(encodeRestoreAbort())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		l := &raft.Log{Index: 1, Term: 1, Type: raft.LogCommand, Data: append([]byte{restoreEntryTag}, data...)}
 		e, err := decodeEntry(l)
 		if err != nil {
 			return
 		}
-		a := applier{pending: beginRestore(&raft.Log{Index: 3, Term: 1}, &restoreStep{size: 8}, state.Empty(), true)}
+		a := applier{pendingRestore: beginRestore(&raft.Log{Index: 3, Term: 1}, &restoreStep{snapshotSize: 8}, state.Empty(), true)}
 		defer a.abortRestore()
 		a.beginBatch(state.Empty())
 		if _, err := a.applyEntry(l, e); err != nil {
 			t.Fatal(err)
 		}
-		if st := a.endBatch(); st.Index() != 1 || a.pending != nil && a.pending.received > a.pending.size {
-			t.Errorf("state index = %d, pending restore = %+v, want index 1 and no more bytes than announced", st.Index(), a.pending)
+		if st := a.endBatch(); st.Index() != 1 || a.pendingRestore != nil && a.pendingRestore.bytesReceived > a.pendingRestore.snapshotSize {
+			t.Errorf("state index = %d, pending restore = %+v, want index 1 and no more bytes than announced", st.Index(), a.pendingRestore)
 		}
 	})
 }

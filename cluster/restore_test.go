@@ -43,7 +43,7 @@ func (c *testCluster) restoreOnLeader(snapshot []byte) (index uint64) {
 	c.t.Helper()
 	eventually(c.t, "a restore", func() (ok bool) {
 		var err error
-		index, err = c.leader().Backups.Restore(timeoutContext(c.t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+		index, err = c.waitForLeader().Backups.Restore(timeoutContext(c.t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 		return err == nil
 	})
 	return index
@@ -54,15 +54,15 @@ func (c *testCluster) restoreOnLeader(snapshot []byte) (index uint64) {
 func TestRestoreRejectsInvalidSeal(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	eventually(t, "the root secret", func() bool {
 		_, ok := n.State().Nodes().Secret(nodes.RootSecretName)
 		return ok
 	})
 	sealed := saveBackup(t, n)
-	snapshot := sealed[:len(sealed)-sealLength]
-	st, err := state.ReadSnapshot(NewSealReader(iotest.OneByteReader(bytes.NewReader(sealed))))
+	snapshot := sealed[:len(sealed)-backupSealLength]
+	st, err := state.ReadUntrustedSnapshot(NewSealStrippingReader(iotest.OneByteReader(bytes.NewReader(sealed))))
 	must(t, err)
 	var tampered bytes.Buffer
 	st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: st.Time(), Actor: "thief", Command: accounts.AddTenant{ID: "thief", Name: "Thief"}}})
@@ -90,10 +90,10 @@ func TestRestoreRejectsInvalidSeal(t *testing.T) {
 
 // A backup from authd dev contains domains that count as verified although their ownership was
 // never proved.
-func TestRestoreRejectsBackupWithoutVerification(t *testing.T) {
+func TestRestoreRejectsBackupWithDomainVerificationOff(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n) // with verification off
 	demo := saveBackup(t, n)
 	mustRestore(t, n, demo)
@@ -114,7 +114,7 @@ func TestRestoreRejectsBackupWithoutVerification(t *testing.T) {
 func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	snapshot := saveBackup(t, n)
 	stop := make(chan struct{})
@@ -155,23 +155,23 @@ func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
 
 // restoreWithHook restores the snapshot with [Backups.Restore], and calls hook during the leader's
 // second append to its log.
-func (mr *manualRestore) restoreWithHook(ctx context.Context, hook func(leader *Node)) error {
-	leader := mr.leader()
+func (mr *stepwiseRestore) restoreWithHook(ctx context.Context, hook func(leader *Node)) error {
+	leader := mr.waitForLeader()
 	var appends atomic.Int64
 	fault := func() error {
-		if calledBy("StoreLogs") && appends.Add(1) == 2 {
+		if isOnCallStack("StoreLogs") && appends.Add(1) == 2 {
 			hook(leader)
 		}
 		return nil
 	}
-	leader.faults.log.Store(&fault)
-	defer leader.faults.log.Store(nil)
+	leader.diskFaultHooks.log.Store(&fault)
+	defer leader.diskFaultHooks.log.Store(nil)
 	_, err := leader.Backups.Restore(ctx, Actor{}, bytes.NewReader(mr.snapshot), RestoreOptions{AllowUnsealed: true})
 	return err
 }
 
 func TestConcurrentRestoreIsRejected(t *testing.T) {
-	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
+	runStepwiseRestore(t, 10, func(t *testing.T, mr *stepwiseRestore) {
 		var second error
 		must(t, mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) {
 			_, second = leader.Backups.Restore(timeoutContext(t, time.Second), Actor{}, bytes.NewReader(mr.snapshot), RestoreOptions{AllowUnsealed: true})
@@ -179,26 +179,26 @@ func TestConcurrentRestoreIsRejected(t *testing.T) {
 		if !errors.Is(second, ErrNotCommitted) || !strings.Contains(second.Error(), "in progress") {
 			t.Errorf("concurrent Restore() = %v, want ErrNotCommitted because another is in progress", second)
 		}
-		mr.wantConverged(addTenant(t, mr.leader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
+		mr.wantConverged(addTenant(t, mr.waitForLeader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
 	})
 }
 
 // Another restore aborts this one, as would happen if the leader lost and regained leadership.
 func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
-	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
-		err := mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) { leader.raft().Apply(encodeBeginStep(1, farDeadline, [32]byte{}), 0) })
+	runStepwiseRestore(t, 10, func(t *testing.T, mr *stepwiseRestore) {
+		err := mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) { leader.raft().Apply(encodeRestoreBegin(1, farDeadline, [32]byte{}), 0) })
 		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "given up before") {
 			t.Errorf("aborted Restore() = %v, want ErrNotCommitted with the rejection", err)
 		}
-		mr.wantConverged(addTenant(t, mr.leader(), "after"), "acme", "after")
+		mr.wantConverged(addTenant(t, mr.waitForLeader(), "after"), "acme", "after")
 	})
 }
 
 // A snapshot that is being written while a restore completes holds the earlier state, and the log
 // continues after it.
 func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
-	runManualRestore(t, 2, func(t *testing.T, mr *manualRestore) {
-		leader := mr.leader()
+	runStepwiseRestore(t, 2, func(t *testing.T, mr *stepwiseRestore) {
+		leader := mr.waitForLeader()
 		_, before := addTenants(t, leader, "gone", 10)
 		mr.waitAllApplied(before)
 		reached := make(chan struct{})
@@ -212,7 +212,7 @@ func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 			}
 			return nil
 		}
-		leader.faults.snapshots.Store(&block)
+		leader.diskFaultHooks.snapshots.Store(&block)
 		go func() { errc <- leader.takeSnapshot() }()
 		<-reached
 		restored := mustRestore(t, leader, mr.snapshot)
@@ -226,11 +226,11 @@ func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 		mr.wantConverged(index, want...)
 		id := leader.config.ID
 		mr.kill(id)
-		n := mr.open(id)
+		n := mr.openNode(id)
 		wantTenants(t, n, want...)
 		must(t, n.Close(t.Context()))
 		mr.start(id)
-		mr.wantConverged(addTenant(t, mr.leader(), "later"), concatSorted(want, []string{"later"})...)
+		mr.wantConverged(addTenant(t, mr.waitForLeader(), "later"), concatSorted(want, []string{"later"})...)
 	})
 }
 
@@ -239,15 +239,15 @@ func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 func TestPersistFailsAfterSnapshotInstall(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	addTenant(t, c.leader(), "a")
-	must(t, c.leader().takeSnapshot())
-	id := c.leader().config.ID
+	addTenant(t, c.waitForLeader(), "a")
+	must(t, c.waitForLeader().takeSnapshot())
+	id := c.waitForLeader().config.ID
 	c.stop(id)
-	n := c.open(id)
+	n := c.openNode(id)
 	n.fsm.lastDeliveredIndex = n.fsm.bootIndex
 	pending, err := n.fsm.Snapshot()
 	must(t, err)
-	sink, err := n.disk.Snapshots.Create(1, n.State().Index(), 1, raft.Configuration{}, 1, n.transport)
+	sink, err := n.disk.Snapshots.Create(1, n.State().Index(), 1, raft.Configuration{}, 1, n.raftTransport)
 	must(t, err)
 	defer sink.Cancel()
 	_, r := newestSnapshot(t, n)
@@ -286,7 +286,7 @@ func TestLeaderPartitionedDuringRestore(t *testing.T) {
 					if errors.Is(err, ErrOutcomeUnknown) {
 						unknown++
 					}
-					if v.operator.last.index > 0 {
+					if v.operator.lastEffectiveRestore.index > 0 {
 						committed++
 					}
 				})
@@ -309,37 +309,37 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 	addDomain(t, v.waitLeader(), "send.customer.test.")
 	v.healAndVerify()
 	old := v.waitLeader()
-	id, snapshot := old.config.ID, v.saveAndVerify(old)
+	id, snapshot := old.config.ID, v.saveAndVerifyBackup(old)
 	must(t, v.trackedWrite(old, "since", time.Minute))
 	var appends atomic.Int64
 	fault := func() error {
-		if calledBy("StoreLogs") && appends.Add(1) == appendNum {
+		if isOnCallStack("StoreLogs") && appends.Add(1) == appendNum {
 			v.isolate(id)
 		}
 		return nil
 	}
-	hooked := v.idsExcept(id)
+	hooked := v.memberIDsExcept(id)
 	if onLeader {
 		hooked = []string{id}
 	}
 	for _, id := range hooked {
-		v.nodes[id].faults.log.Store(&fault)
+		v.nodes[id].diskFaultHooks.log.Store(&fault)
 	}
 	index, err := old.Backups.Restore(timeoutContext(t, time.Hour), Actor{ID: "test"}, bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
 	for _, id := range hooked {
-		v.nodes[id].faults.log.Store(nil)
+		v.nodes[id].diskFaultHooks.log.Store(nil)
 	}
-	survivors := v.idsExcept(id)
+	survivors := v.memberIDsExcept(id)
 	switch {
 	case err == nil:
-		v.operator.last = restoreAttempt{index: index, tenants: snapshot.tenants}
-		survivors = v.ids()
+		v.operator.lastEffectiveRestore = restoreAttempt{index: index, tenants: snapshot.tenants}
+		survivors = v.memberIDs()
 	case !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted):
 		t.Errorf("Restore on a partitioned leader = %v, want ErrOutcomeUnknown or ErrNotCommitted", err)
 	case !hasTenant(old, "since"):
 		t.Error("partitioned leader applied a restore that it does not know to be committed")
 	default:
-		v.operator.unresolved = &restoreAttempt{tenants: snapshot.tenants, witnessTenant: "since", err: err}
+		v.operator.unresolvedRestore = &restoreAttempt{tenants: snapshot.tenants, tenantAddedBefore: "since", err: err}
 		if kill {
 			v.kill(id)
 		}
@@ -358,8 +358,8 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 // If the caller cancels before the last entry, the restore is aborted and snapshots are possible
 // again.
 func TestCanceledRestoreIsAborted(t *testing.T) {
-	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
-		mr.waitAllApplied(addTenant(t, mr.leader(), "kept"))
+	runStepwiseRestore(t, 10, func(t *testing.T, mr *stepwiseRestore) {
+		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "kept"))
 		ctx, cancel := context.WithCancel(t.Context())
 		err := mr.restoreWithHook(ctx, func(*Node) {
 			cancel()
@@ -368,8 +368,8 @@ func TestCanceledRestoreIsAborted(t *testing.T) {
 		if !errors.Is(err, ErrNotCommitted) {
 			t.Errorf("canceled Restore() = %v, want ErrNotCommitted", err)
 		}
-		leader := mr.leader()
-		mr.wait("the restore to be aborted", time.Minute, func() bool { return !leader.fsm.restorePending.Load() && !leader.Backups.restoring.Load() })
+		leader := mr.waitForLeader()
+		mr.waitUntil("the restore to be aborted", time.Minute, func() bool { return !leader.fsm.restorePending.Load() && !leader.Backups.restoring.Load() })
 		must(t, leader.takeSnapshot())
 		if !hasTenant(leader, "kept") {
 			t.Error("canceled restore replaced the state")
@@ -377,13 +377,13 @@ func TestCanceledRestoreIsAborted(t *testing.T) {
 	})
 }
 
-// outdatedKEKs is a KEK store that reports the wrong versions while outdated is set.
-type outdatedKEKs struct {
+// wrongVersionsKEKs is a KEK store that reports the wrong versions while outdated is set.
+type wrongVersionsKEKs struct {
 	keys.KEKStore
 	outdated *atomic.Bool
 }
 
-func (k outdatedKEKs) Versions() []uint16 {
+func (k wrongVersionsKEKs) Versions() []uint16 {
 	if k.outdated.Load() {
 		return []uint16{7}
 	}
@@ -396,10 +396,10 @@ func TestRestoreRequiresKEKOnAllNodes(t *testing.T) {
 	outdated := make(map[string]*atomic.Bool)
 	c.editConfig = func(config *Config) {
 		outdated[config.ID] = new(atomic.Bool)
-		config.KEKs = outdatedKEKs{config.KEKs, outdated[config.ID]}
+		config.KEKs = wrongVersionsKEKs{config.KEKs, outdated[config.ID]}
 	}
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	addDomain(t, n, "send.customer.test.")
 	backup := saveBackup(t, n)

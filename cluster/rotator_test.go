@@ -18,26 +18,26 @@ import (
 
 // A testClock is a fake clock that advances only when add is called.
 type testClock struct {
-	mu sync.Mutex
-	at time.Time
+	mu      sync.Mutex
+	current time.Time
 }
 
 func (c *testClock) now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.at
+	return c.current
 }
 
-func (c *testClock) add(d time.Duration) {
+func (c *testClock) advance(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.at = c.at.Add(d)
+	c.current = c.current.Add(d)
 }
 
 const day = 24 * time.Hour
 
 func newTestClock() *testClock {
-	return &testClock{at: time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC)}
+	return &testClock{current: time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC)}
 }
 
 // useSharedClock makes all nodes use one fake clock, and returns it.
@@ -66,7 +66,7 @@ func keyRing(t testing.TB, n *Node, id state.ID) keys.Ring {
 	return d.Ring()
 }
 
-func (c *testCluster) waitRing(desc string, n *Node, id state.ID, ok func(keys.Ring) bool) keys.Ring {
+func (c *testCluster) waitForKeyRing(desc string, n *Node, id state.ID, ok func(keys.Ring) bool) keys.Ring {
 	c.t.Helper()
 	var r keys.Ring
 	eventually(c.t, desc, func() bool { r = keyRing(c.t, n, id); return ok(r) })
@@ -77,12 +77,12 @@ func TestScheduledRotationCompletes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clock := c.useSharedClock()
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	id := addDomain(t, leader, "send.customer.test.")
-	first := c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
+	first := c.waitForKeyRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
-		return ok && k.ConfirmedAt > 0
+		return ok && k.ServedByAllAt > 0
 	})
 	standby, _ := first.StandbyKey(keys.RSA2048)
 	eventually(t, "the leader's clock to be trusted", func() bool {
@@ -91,14 +91,14 @@ func TestScheduledRotationCompletes(t *testing.T) {
 		return leader.clock.trusted
 	})
 
-	clock.add(100 * day)
-	after := c.waitRing("the activation and the next standby", leader, id, func(r keys.Ring) bool {
+	clock.advance(100 * day)
+	after := c.waitForKeyRing("the activation and the next standby", leader, id, func(r keys.Ring) bool {
 		a, ok := r.ActiveKey(keys.RSA2048)
 		s, ok2 := r.StandbyKey(keys.RSA2048)
-		return ok && ok2 && a.ID == standby.ID && s.ConfirmedAt > 0
+		return ok && ok2 && a.ID == standby.ID && s.ServedByAllAt > 0
 	})
 	next, _ := after.StandbyKey(keys.RSA2048)
-	if next.ID == standby.ID || after.ReadyAt(next) < next.ConfirmedAt+keys.UniquePublishInterval {
+	if next.ID == standby.ID || after.ActivatableAt(next) < next.ServedByAllAt+keys.UniqueSelectorPublishInterval {
 		t.Errorf("next standby = %+v, want a new key that waits for negative caches to expire", next)
 	}
 	c.waitAllApplied(leader.State().Index())
@@ -120,7 +120,7 @@ func TestScheduledRotationWithFixedSlots(t *testing.T) {
 	c := newTestCluster(t, 1)
 	clock := c.useSharedClock()
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	ctx := timeoutContext(t, testTimeout)
 	id, err := n.Keyring.NewID()
@@ -128,12 +128,12 @@ func TestScheduledRotationWithFixedSlots(t *testing.T) {
 	algorithms := []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 	policy := keys.DefaultPolicy()
 	policy.Algorithms = algorithms
-	putPool := platform.PutPool{ID: "both", Spec: platform.PoolSpec{SPFAll: "~all", SPF: []string{"ip4:192.0.2.0/24"}, Policy: policy}}
+	putPool := platform.PutPool{ID: "both", Spec: platform.PoolSpec{SPFAll: "~all", SPF: []string{"ip4:192.0.2.0/24"}, RotationPolicy: policy}}
 	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.FixedSlots, algorithms)
 	must(t, err)
 	results, _, err := n.Propose(ctx, Actor{ID: "test"}, putPool, state.AddDomain{
 		ID: id, Name: parseName(t, "customer.test."), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "both",
-		RegisteredDomain: parseName(t, "customer.test."), Active: active, Standby: standby,
+		RegisteredDomain: parseName(t, "customer.test."), ActiveKeys: active, StandbyKeys: standby,
 	})
 	must(t, err)
 	for _, r := range results {
@@ -141,20 +141,20 @@ func TestScheduledRotationWithFixedSlots(t *testing.T) {
 			t.Fatalf("adding the pool and the domain was rejected: %v", r.Rejection)
 		}
 	}
-	c.waitRing("confirmed standbys", n, id, func(r keys.Ring) bool {
+	c.waitForKeyRing("confirmed standbys", n, id, func(r keys.Ring) bool {
 		for _, a := range algorithms {
-			if k, ok := r.StandbyKey(a); !ok || k.ConfirmedAt == 0 {
+			if k, ok := r.StandbyKey(a); !ok || k.ServedByAllAt == 0 {
 				return false
 			}
 		}
 		return true
 	})
-	clock.add(100 * day)
-	c.waitRing("both algorithms rotated", n, id, func(r keys.Ring) bool {
+	clock.advance(100 * day)
+	c.waitForKeyRing("both algorithms rotated", n, id, func(r keys.Ring) bool {
 		for _, a := range algorithms {
 			k, ok := r.ActiveKey(a)
 			s, ok2 := r.StandbyKey(a)
-			if !ok || !ok2 || k.ActivatedAt < clock.now().Unix()-int64(day/time.Second) || s.ConfirmedAt == 0 {
+			if !ok || !ok2 || k.ActivatedAt < clock.now().Unix()-int64(day/time.Second) || s.ServedByAllAt == 0 {
 				return false
 			}
 		}
@@ -168,16 +168,16 @@ func TestScheduledRotationWithFixedSlots(t *testing.T) {
 	}
 }
 
-func TestUnreachableMemberBlocksOnlyConfirmation(t *testing.T) {
+func TestUnreachableMemberBlocksOnlyStandbyConfirmation(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clock := c.useSharedClock()
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	id := addDomain(t, leader, "send.customer.test.")
-	c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
+	c.waitForKeyRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
-		return ok && k.ConfirmedAt > 0
+		return ok && k.ServedByAllAt > 0
 	})
 	eventually(t, "the leader's clock to be trusted", func() bool {
 		leader.clock.mu.Lock()
@@ -187,20 +187,20 @@ func TestUnreachableMemberBlocksOnlyConfirmation(t *testing.T) {
 	down := c.follower().config.ID
 	c.kill(down)
 
-	clock.add(100 * day)
-	blocked := c.waitRing("the activation and an unconfirmed standby", leader, id, func(r keys.Ring) bool {
+	clock.advance(100 * day)
+	blocked := c.waitForKeyRing("the activation and an unconfirmed standby", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
-		return ok && k.ConfirmedAt == 0
+		return ok && k.ServedByAllAt == 0
 	})
 	next, _ := blocked.StandbyKey(keys.RSA2048)
 	eventually(t, "an issue that names the node", func() bool { return strings.Contains(issueMessages(leader), "standby keys wait: for "+down) })
-	if k, _ := keyRing(t, leader, id).StandbyKey(keys.RSA2048); k.ConfirmedAt != 0 {
+	if k, _ := keyRing(t, leader, id).StandbyKey(keys.RSA2048); k.ServedByAllAt != 0 {
 		t.Fatalf("standby %s was confirmed without %s", k.Selector, down)
 	}
 	c.start(down)
-	c.waitRing("the standby to be confirmed", leader, id, func(r keys.Ring) bool {
+	c.waitForKeyRing("the standby to be confirmed", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
-		return ok && k.ID == next.ID && k.ConfirmedAt > 0
+		return ok && k.ID == next.ID && k.ServedByAllAt > 0
 	})
 }
 
@@ -208,10 +208,10 @@ func TestSlowClockIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
 	clock := c.useSharedClock()
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	addTenant(t, n, "before")
 	before := n.State().Time()
-	clock.add(-time.Hour)
+	clock.advance(-time.Hour)
 	n.fsm.notifyChanged()
 	eventually(t, "an issue about the clock", func() bool { return strings.Contains(issueMessages(n), "behind the cluster's time") })
 	addTenant(t, n, "after")
@@ -227,10 +227,10 @@ func TestUnreachableNonvoterDoesNotStopClusterTime(t *testing.T) {
 	c.startAll()
 	c.installCA()
 	c.admitWithToken(t, "node-4", false)
-	n := c.leader()
+	n := c.waitForLeader()
 	addTenant(t, n, "before")
 	before := n.State().Time()
-	clock.add(time.Hour)
+	clock.advance(time.Hour)
 	eventually(t, "cluster time to advance", func() bool {
 		addTenant(t, n, "after")
 		return n.State().Time() >= before+3600
@@ -242,15 +242,15 @@ func TestUnreachableNonvoterDoesNotStopClusterTime(t *testing.T) {
 
 // A node that recorded key usage with a fast clock must learn the correct time from the next clock
 // check. Otherwise that usage would count as current on whichever day the node is next queried.
-func TestLeaderCorrectsFutureKeyUsage(t *testing.T) {
+func TestLeaderCorrectsKeyUsageTimesInFuture(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clocks := c.usePerNodeClocks()
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	addTenant(t, leader, "before")
 	id := c.follower().config.ID
 	c.kill(id)
-	clocks[id].add(10 * 365 * day)
+	clocks[id].advance(10 * 365 * day)
 	c.start(id)
 	restarted := c.nodes[id]
 	restarted.KeyUsage.RecordSignerRequest(numberedSigner(1), 0)
@@ -261,9 +261,9 @@ func TestLeaderCorrectsFutureKeyUsage(t *testing.T) {
 	if now := clocks[leader.config.ID].now().Unix(); latest() < now+9*365*24*3600 {
 		t.Fatalf("key usage was recorded %d s ahead, want about ten years for the test to prove anything", latest()-now)
 	}
-	clocks[id].add(-10 * 365 * day)
+	clocks[id].advance(-10 * 365 * day)
 	eventually(t, "the future timestamp to be corrected", func() bool {
-		leader = c.leader()
+		leader = c.waitForLeader()
 		leader.clock.requestCheck() // otherwise it checks only once a minute
 		return latest() <= clocks[leader.config.ID].now().Unix()+int64(maxClockSkew/time.Second)
 	})
@@ -273,12 +273,12 @@ func TestLeaderClockJumpDoesNotAdvanceClusterTime(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clocks := c.usePerNodeClocks()
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	addTenant(t, leader, "before")
 	before := leader.State().Time()
 	lc := leader.clock
 	lc.mu.Lock()
-	clocks[leader.config.ID].add(10 * 365 * day)
+	clocks[leader.config.ID].advance(10 * 365 * day)
 	lc.trusted = false // as the next check would find
 	lc.numJumps++      // invalidates a check that may be in progress
 	lc.mu.Unlock()
@@ -305,13 +305,13 @@ func TestClockJumpDuringCheckIsNotTrusted(t *testing.T) {
 		id := config.ID
 		config.Now = func() time.Time {
 			if target := jumpNode.Load(); target != nil && *target != id && jumpNode.CompareAndSwap(target, nil) {
-				clocks[*target].add(time.Hour)
+				clocks[*target].advance(time.Hour)
 			}
 			return clocks[id].now()
 		}
 	}
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	lc := leader.clock
 	eventually(t, "the leader's clock to be trusted", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
 	lc.mu.Lock()
@@ -331,7 +331,7 @@ func TestClockJumpTrustedOnceMajorityAgrees(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clocks := c.usePerNodeClocks()
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	lc := leader.clock
 	eventually(t, "the leader's clock to be trusted", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
 	addTenant(t, leader, "before")
@@ -339,14 +339,14 @@ func TestClockJumpTrustedOnceMajorityAgrees(t *testing.T) {
 	lc.mu.Lock()
 	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // every change of the fake clock is a jump
 	lc.mu.Unlock()
-	clocks[leader.config.ID].add(time.Hour)
+	clocks[leader.config.ID].advance(time.Hour)
 	addTenant(t, leader, "after")
 	if got := leader.State().Time(); got != before {
 		t.Errorf("after the leader's clock jumped, cluster time went from %d to %d, want no change", before, got)
 	}
 	for _, n := range c.nodes {
 		if n != leader {
-			clocks[n.config.ID].add(time.Hour)
+			clocks[n.config.ID].advance(time.Hour)
 		}
 	}
 	eventually(t, "cluster time to advance by an hour", func() bool {
@@ -359,7 +359,7 @@ func TestPendingDomainsExpire(t *testing.T) {
 	c := newTestCluster(t, 1)
 	clock := c.useSharedClock()
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	must(t, err)
@@ -367,22 +367,22 @@ func TestPendingDomainsExpire(t *testing.T) {
 	if d, _ := n.State().Domain(id); d.State != state.DomainPending {
 		t.Fatalf("domain state = %v, want pending", d.State)
 	}
-	clock.add(15 * day)
+	clock.advance(15 * day)
 	eventually(t, "the domain to be deleted", func() bool { _, exists := n.State().Domain(id); return !exists })
 	wantZoneIndexConsistent(t, n)
 }
 
-// A repeatingSource supplies a new domain's first key and fails for its standby key, so that the
+// A duplicateKeySource supplies a new domain's first key and fails for its standby key, so that the
 // leader must generate that one. It then returns the first key three more times before it supplies
 // new ones.
-type repeatingSource struct {
+type duplicateKeySource struct {
 	keys.PairSource
 	mu    sync.Mutex // guards the fields below
 	first *keys.Pair
 	calls int
 }
 
-func (s *repeatingSource) TakePair(ctx context.Context, a keys.Algorithm) (p *keys.Pair, err error) {
+func (s *duplicateKeySource) TakePair(ctx context.Context, a keys.Algorithm) (p *keys.Pair, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.calls++
@@ -400,13 +400,13 @@ func (s *repeatingSource) TakePair(ctx context.Context, a keys.Algorithm) (p *ke
 
 func TestDuplicateStandbyKeyIsReplacedImmediately(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.source = &repeatingSource{PairSource: c.source}
+	c.keySource = &duplicateKeySource{PairSource: c.keySource}
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	id := addDomain(t, n, "send.customer.test.")
 	// The leader must not wait for the backoff of a rejected step.
-	c.waitRing("a standby", n, id, func(r keys.Ring) bool {
+	c.waitForKeyRing("a standby", n, id, func(r keys.Ring) bool {
 		_, ok := r.StandbyKey(keys.RSA2048)
 		return ok
 	})

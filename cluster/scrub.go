@@ -10,20 +10,20 @@ import (
 // recomputes the checksum of its whole state. A mismatch only raises an issue: if a bug in the
 // checksums caused it, fencing would stop all nodes at once.
 const (
-	// scrubInterval is the pause between two scrubs.
-	scrubInterval = 10 * time.Minute
-	// scrubIdleFactor is the ratio of sleep time to work time during a scrub. It limits the scrub
-	// to 1% of a core.
-	scrubIdleFactor = 100
+	// memoryScrubInterval is the pause between two scrubs.
+	memoryScrubInterval = 10 * time.Minute
+	// scrubSleepToWorkRatio is the ratio of sleep time to work time during a scrub. It limits the
+	// scrub to 1% of a core.
+	scrubSleepToWorkRatio = 100
 )
 
-// runScrubber repeatedly recomputes the checksum of this node's state and compares it with the
-// stored one.
-func (c *consistencyChecker) runScrubber() {
+// runMemoryScrubber repeatedly recomputes the checksum of this node's state and compares it with
+// the stored one.
+func (c *consistencyChecker) runMemoryScrubber() {
 	n := c.node
 	for {
 		select {
-		case <-time.After(n.tuning.scrubInterval):
+		case <-time.After(n.tuning.memoryScrubInterval):
 		case <-n.ctx.Done():
 			return
 		}
@@ -31,7 +31,7 @@ func (c *consistencyChecker) runScrubber() {
 		start := time.Now()
 		computed := st.RecomputeChecksum(func() bool {
 			select {
-			case <-time.After(scrubIdleFactor * time.Since(start)):
+			case <-time.After(scrubSleepToWorkRatio * time.Since(start)):
 			case <-n.ctx.Done():
 				return false
 			}

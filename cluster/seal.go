@@ -21,30 +21,31 @@ import (
 // access token to a backup and wait for a restore.
 
 const (
-	sealPrefix = "authd-seal "
-	sealLength = len(sealPrefix) + 2*sha256.Size + 1 // including the final newline
+	backupSealPrefix = "authd-seal "
+	backupSealLength = len(backupSealPrefix) + 2*sha256.Size + 1 // including the final newline
 )
 
-// A SealReader reads the snapshot in a backup and strips the trailing seal.
-type SealReader struct {
+// A SealStrippingReader reads the snapshot in a backup and strips the trailing seal.
+type SealStrippingReader struct {
 	r    *bufio.Reader
 	sum  hash.Hash
 	seal string // set at EOF; empty if the backup has no seal
 }
 
-// NewSealReader returns a SealReader for the backup in r, which need not have a seal.
-func NewSealReader(r io.Reader) *SealReader {
-	return &SealReader{r: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
+// NewSealStrippingReader returns a SealStrippingReader for the backup in r, which need not have a
+// seal.
+func NewSealStrippingReader(r io.Reader) *SealStrippingReader {
+	return &SealStrippingReader{r: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
 }
 
-// Read implements [io.Reader]. It withholds the last sealLength bytes until it knows whether they
-// are the seal.
-func (s *SealReader) Read(b []byte) (n int, err error) {
-	peeked, err := s.r.Peek(sealLength + 1)
-	limit := s.r.Buffered() - sealLength
+// Read implements [io.Reader]. It withholds the last backupSealLength bytes until it knows whether
+// they are the seal.
+func (s *SealStrippingReader) Read(b []byte) (n int, err error) {
+	peeked, err := s.r.Peek(backupSealLength + 1)
+	limit := s.r.Buffered() - backupSealLength
 	if err == io.EOF {
 		limit = len(peeked)
-		if limit == sealLength && strings.HasPrefix(string(peeked), sealPrefix) {
+		if limit == backupSealLength && strings.HasPrefix(string(peeked), backupSealPrefix) {
 			s.seal = string(peeked)
 			_, _ = s.r.Discard(limit) // cannot fail, because the bytes are buffered
 			limit = 0
@@ -66,7 +67,7 @@ func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err erro
 	st, sum := b.replica.State(), sha256.New()
 	// Check the KEK first, because the API cannot report an error to its client after the first
 	// byte.
-	if _, err := b.keyring.KEKVersion(); err != nil {
+	if _, err := b.keyring.SealingKEKVersion(); err != nil {
 		return 0, fmt.Errorf("sealing snapshot: %w", err)
 	}
 	if err := st.WriteSnapshot(contextWriter{ctx, io.MultiWriter(w, sum)}); err != nil {
@@ -94,12 +95,12 @@ func (b *Backups) computeSeal(st state.State, sum []byte) (string, error) {
 	}
 	mac := hmac.New(sha256.New, key[:])
 	mac.Write(sum)
-	return sealPrefix + hex.EncodeToString(mac.Sum(nil)) + "\n", nil
+	return backupSealPrefix + hex.EncodeToString(mac.Sum(nil)) + "\n", nil
 }
 
 // verifySeal returns an error if the seal that r found is missing or invalid, in which case an
 // attacker without the KEK may have written the backup.
-func (b *Backups) verifySeal(st state.State, r *SealReader) error {
+func (b *Backups) verifySeal(st state.State, r *SealStrippingReader) error {
 	if r.seal == "" {
 		return errors.New("the backup has no seal, so an attacker may have added an access token to it. If you know who wrote it: authd backup restore FILE --unsealed")
 	}

@@ -16,18 +16,18 @@ import (
 // ServingNodes tracks the members that must serve each change in DNS, and checks that they do. It
 // is safe for concurrent use.
 type ServingNodes struct {
-	self            string
-	members         *Members
-	state           func() state.State
-	waitApplied     func(ctx context.Context, index uint64) error
-	appliedFile     *disk.Applied
-	client          *zone.Client
-	predecessorDone <-chan struct{} // see [Config.PredecessorDone]
-	fence           *fence
-	nodeCtx         context.Context // canceled when the node closes
+	nodeID              string
+	members             *Members
+	state               func() state.State
+	waitApplied         func(ctx context.Context, index uint64) error
+	appliedFile         *disk.AppliedIndexFile
+	dnsClient           *zone.Client
+	previousProcessDone <-chan struct{} // see [Config.PreviousProcessDone]
+	fence               *fence
+	nodeCtx             context.Context // canceled when the node closes
 
-	listening atomic.Bool
-	address   atomic.Pointer[netip.AddrPort] // address of this node's DNS listener, or nil
+	listening          atomic.Bool
+	dnsListenerAddress atomic.Pointer[netip.AddrPort] // address of this node's DNS listener, or nil
 }
 
 // SetListening records whether this node's DNS listeners are open.
@@ -54,10 +54,10 @@ func (s *ServingNodes) List() []Member {
 // checkNotMarkedDown returns an error if an operator has marked this node down.
 // Changes do not wait for such a node, so it must receive no traffic.
 func (s *ServingNodes) checkNotMarkedDown() error {
-	o, down := s.state().Nodes().MarkedDown(s.self)
+	o, down := s.state().Nodes().MarkedDown(s.nodeID)
 	if !down {
 		return nil
 	}
 	return fmt.Errorf("an operator declared this node off at %s, with the reason %q: no change waits for it; send it nothing before authd node on %s",
-		time.Unix(o.Since, 0).UTC().Format(time.RFC3339), o.Reason, s.self)
+		time.Unix(o.Since, 0).UTC().Format(time.RFC3339), o.Reason, s.nodeID)
 }

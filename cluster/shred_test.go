@@ -48,18 +48,18 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	c.keks, err = keys.OpenKEKFile(path)
 	must(t, err)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	id := c.addCNAMEDomain(n, "gone.test")
 	kept := c.addCNAMEDomain(n, "kept.test")
 	d, _ := n.State().Domain(id)
 	k, ok := d.Ring().ActiveKey(keys.RSA2048)
-	if !ok || len(k.Sealed) < 100 {
-		t.Fatalf("sealed key has %d bytes, want at least 100", len(k.Sealed))
+	if !ok || len(k.SealedPrivateKey) < 100 {
+		t.Fatalf("sealed key has %d bytes, want at least 100", len(k.SealedPrivateKey))
 	}
-	ciphertext := bytes.Clone(k.Sealed[14:]) // skip the KEK version and the nonce
+	ciphertext := bytes.Clone(k.SealedPrivateKey[14:]) // skip the KEK version and the nonce
 	binding := keys.SealBinding{Owner: id.String(), Selector: k.Selector, KeyID: k.ID}
-	sealed := bytes.Clone(k.Sealed)
+	sealed := bytes.Clone(k.SealedPrivateKey)
 	compactions := 0
 	compact := func() {
 		t.Helper()
@@ -121,7 +121,7 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
 	propose(state.SetKEK{Version: version})
-	eventually(t, "all keys to be resealed", func() bool { return len(n.State().SealedCountByKEK()) == 1 && n.State().ResealBacklog() == 0 })
+	eventually(t, "all keys to be resealed", func() bool { return len(n.State().SealedCountByKEK()) == 1 && n.State().NumKeysToReseal() == 0 })
 	if _, err := c.keks.Open(binding, sealed); err != nil {
 		t.Fatalf("Open while the old KEK exists = %v, want nil", err)
 	}

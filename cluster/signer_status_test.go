@@ -18,15 +18,15 @@ func TestSignersGatheredFromAllNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clock := c.useSharedClock()
 	c.startAll()
-	leader, follower := c.leader(), c.follower()
+	leader, follower := c.waitForLeader(), c.follower()
 	start := clock.now().Unix()
-	mx1 := keyusage.Signer{Token: "t", Name: "mx1"}
+	mx1 := keyusage.Signer{TokenID: "t", Name: "mx1"}
 	mx2 := signerWithToken("t")
 	leader.KeyUsage.RecordSignerRequest(mx1, start-30)
 	leader.KeyUsage.RecordDelivery(state.ID{1}, 1, mx2)
-	clock.add(time.Minute)
+	clock.advance(time.Minute)
 	follower.KeyUsage.RecordSignerRequest(mx1, 0)
-	want := []keyusage.SignerStatus{{Signer: mx2, SignerActivity: keyusage.SignerActivity{LastSeenAt: start, FirstSeenAt: start}}, {Signer: mx1, SignerActivity: keyusage.SignerActivity{LastSeenAt: start + 60, SyncedAt: start - 30, FirstSeenAt: start}}}
+	want := []keyusage.SignerStatus{{Signer: mx2, SignerActivity: keyusage.SignerActivity{LastSeenAt: start, FirstSeenAt: start}}, {Signer: mx1, SignerActivity: keyusage.SignerActivity{LastSeenAt: start + 60, KeyChangesSyncedAt: start - 30, FirstSeenAt: start}}}
 	if got, unreachable := leader.KeyUsage.Signers(timeoutContext(t, testTimeout)); !slices.Equal(got, want) || len(unreachable) > 0 {
 		t.Errorf("Signers() = %+v, unreachable %v, want %+v and none", got, unreachable, want)
 	}
@@ -48,24 +48,24 @@ func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 	clock := c.useSharedClock()
 	c.useShortRejectionBackoff()
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
 	id := addDomain(t, n, "send.customer.test.")
-	c.waitRing("a confirmed standby", n, id, func(r keys.Ring) bool {
+	c.waitForKeyRing("a confirmed standby", n, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
-		return ok && k.ConfirmedAt > 0
+		return ok && k.ServedByAllAt > 0
 	})
 	c.waitClockTrusted(n)
-	clock.add(2 * day)
-	fileSigner := keyusage.Signer{Token: "mta", Name: "mx-3"}                    // reads key files, and its reload fails
-	tenantSigner := keyusage.Signer{Token: "free", Name: "mx-9", Tenant: "acme"} // a tenant's own reports are not trusted
+	clock.advance(2 * day)
+	fileSigner := keyusage.Signer{TokenID: "mta", Name: "mx-3"}                    // reads key files, and its reload fails
+	tenantSigner := keyusage.Signer{TokenID: "free", Name: "mx-9", Tenant: "acme"} // a tenant's own reports are not trusted
 	for _, s := range []keyusage.Signer{numberedSigner(1), numberedSigner(2), fileSigner, tenantSigner} {
 		n.KeyUsage.RecordDelivery(id, 1, s)
 	}
-	clock.add(time.Minute)
+	clock.advance(time.Minute)
 	mustCommit(t, n, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
-	c.waitRing("the revocation", n, id, keyInStage(1, keys.Revoked))
-	clock.add(3 * time.Minute)
+	c.waitForKeyRing("the revocation", n, id, keyInStage(1, keys.Revoked))
+	clock.advance(3 * time.Minute)
 	n.KeyUsage.RecordSignerRequest(numberedSigner(2), 0) // has not needed this key since, and will fetch it before it signs
 	n.KeyUsage.RecordSignerRequest(fileSigner, 0)
 	wantReported := func(want ...string) {
@@ -86,32 +86,32 @@ func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 	wantReported("192.0.2.1 ", "mx-3 ") // the first has made no request since, perhaps because its token is invalid
 	n.KeyUsage.RecordDelivery(id, 2, numberedSigner(1))
 	wantReported("mx-3 ")
-	n.KeyUsage.RecordKeyDropped(id, 1, fileSigner)
+	n.KeyUsage.RecordSignerDroppedKey(id, 1, fileSigner)
 	wantReported()
 }
 
 // A signer fetches a key. Later another token appears at its address, and the first token is no
 // longer valid. That counts as the same signer with a new token, unless both were active at the
 // same time. All three lists of signers must agree.
-func TestSignersSharingAddressStayDistinct(t *testing.T) {
+func TestConcurrentSignersAtOneAddressStayDistinct(t *testing.T) {
 	for _, overlap := range []bool{false, true} {
 		t.Run(fmt.Sprint("overlap: ", overlap), func(t *testing.T) {
 			c := newTestCluster(t, 1)
 			clock := c.useSharedClock()
 			c.startAll()
-			n := c.leader()
+			n := c.waitForLeader()
 			id := c.addConfirmedDomains(n, 1)[0]
 			nat := netip.MustParseAddr("192.0.2.1")
 			old := keyusage.SignerFromAddr("revoked", nat)
 			other := keyusage.SignerFromAddr("other", nat)
 			n.KeyUsage.RecordDelivery(id, 1, old)
-			clock.add(time.Minute)
+			clock.advance(time.Minute)
 			n.KeyUsage.RecordDelivery(id, 1, other)
-			clock.add(time.Minute)
+			clock.advance(time.Minute)
 			if overlap {
 				n.KeyUsage.RecordSignerRequest(old, 0) // still active, but has no mail for this domain
 			}
-			clock.add(time.Minute)
+			clock.advance(time.Minute)
 			rotation := startRotation(t, n, state.RotationSpec{Scope: state.RotationScope{Domains: []state.ID{id}}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1})
 			eventually(t, "the switch", func() bool { return rotationByID(n, rotation).State == state.RotationDone })
 			n.KeyUsage.RecordDelivery(id, 2, other)
@@ -119,7 +119,7 @@ func TestSignersSharingAddressStayDistinct(t *testing.T) {
 			all, _ := n.KeyUsage.Signers(timeoutContext(t, testTimeout))
 			rotationSigners, _ := n.KeyUsage.RotationSigners(timeoutContext(t, testTimeout), rotation)
 			for view, list := range map[string]any{"all mail servers": all, "the key": n.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, 1)[1].Signers, "the rotation": rotationSigners.OnOldKeys} {
-				if text := fmt.Sprint(list); strings.Contains(text, old.Token) != overlap {
+				if text := fmt.Sprint(list); strings.Contains(text, old.TokenID) != overlap {
 					t.Errorf("signers of %s = %s, want the old token listed: %t", view, text, overlap)
 				}
 			}

@@ -23,7 +23,7 @@ func signerWithToken(token string) keyusage.Signer {
 func signerTokens(list []keyusage.Signer) string {
 	var ids []string
 	for _, s := range list {
-		ids = append(ids, s.Token)
+		ids = append(ids, s.TokenID)
 	}
 	return strings.Join(ids, " ")
 }
@@ -42,23 +42,23 @@ func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 			clock := c.useSharedClock()
 			c.useShortRejectionBackoff()
 			c.startAll()
-			leader := c.leader()
+			leader := c.waitForLeader()
 			seedPlatform(t, leader)
 			id := addDomain(t, leader, "send.customer.test.")
-			c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
+			c.waitForKeyRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
 				k, ok := r.StandbyKey(keys.RSA2048)
-				return ok && k.ConfirmedAt > 0
+				return ok && k.ServedByAllAt > 0
 			})
 			c.waitClockTrusted(leader)
-			clock.add(2 * day) // keys fetched before the nodes started have expired from signers' caches
+			clock.advance(2 * day) // keys fetched before the nodes started have expired from signers' caches
 			nodes := []*Node{c.nodes["node-1"], c.nodes["node-2"], c.nodes["node-3"]}
-			named := keyusage.Signer{Token: "mta", Name: "mx-3"}
+			named := keyusage.Signer{TokenID: "mta", Name: "mx-3"}
 			for i, s := range []keyusage.Signer{numberedSigner(1), numberedSigner(2), named} {
 				nodes[i].KeyUsage.RecordDelivery(id, 1, s)
 			}
-			clock.add(time.Minute)
+			clock.advance(time.Minute)
 			c.waitAllApplied(addTenant(t, leader, "later"))
-			_, index := mustCommit(t, leader, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched})
+			_, index := mustCommit(t, leader, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevokeAfterSignersSwitch})
 			c.waitAllApplied(index)
 			nodes[0].KeyUsage.RecordDelivery(id, 2, numberedSigner(1))
 			wantBlockedBy := func(want string) {
@@ -85,11 +85,11 @@ func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 			nodes[1].KeyUsage.RecordDelivery(id, 2, named) // it has the new key but has not reloaded
 			wantBlockedBy("mx-3")
 			if allSwitch {
-				nodes[1].KeyUsage.RecordKeyDropped(id, 1, named)
+				nodes[1].KeyUsage.RecordSignerDroppedKey(id, 1, named)
 			} else {
-				clock.add(keys.DefaultPolicy().EmergencyTimeout - 61*time.Second)
+				clock.advance(keys.DefaultPolicy().EmergencyTimeout - 61*time.Second)
 				wantBlockedBy("mx-3")
-				clock.add(2 * time.Minute)
+				clock.advance(2 * time.Minute)
 			}
 			eventually(t, "the revocation", func() bool {
 				k, _ := keyRing(t, leader, id).KeyByID(1)

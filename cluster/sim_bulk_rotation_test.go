@@ -43,7 +43,7 @@ func addManyDomains(t testing.TB, n *Node, count int) {
 		must(t, err)
 		batch = append(batch, state.AddDomain{
 			ID: id, Name: parseName(t, fmt.Sprintf("send.customer-%d.test.", i)), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default",
-			RegisteredDomain: parseName(t, fmt.Sprintf("customer-%d.test.", i)), Active: active, Standby: standby,
+			RegisteredDomain: parseName(t, fmt.Sprintf("customer-%d.test.", i)), ActiveKeys: active, StandbyKeys: standby,
 		})
 	}
 	for chunk := range slices.Chunk(batch, 100) {
@@ -61,10 +61,10 @@ func (sim *simCluster) bootstrapWithDomains(domains int) (leader *Node) {
 	seedPlatform(sim.t, leader)
 	pool, _ := leader.State().PlatformConfig().Pool("default")
 	spec := pool.PoolSpec
-	spec.Policy.Algorithms = []keys.Algorithm{keys.Ed25519}
+	spec.RotationPolicy.Algorithms = []keys.Algorithm{keys.Ed25519}
 	sim.mustPropose(leader, platform.PutPool{ID: "default", Spec: spec})
 	addManyDomains(sim.t, leader, domains)
-	sim.wait("confirmed standbys", 2*time.Hour, func() bool { return countKeys(leader, keys.Standby) == domains })
+	sim.waitUntil("confirmed standbys", 2*time.Hour, func() bool { return countKeys(leader, keys.Standby) == domains })
 	return leader
 }
 
@@ -72,7 +72,7 @@ func (sim *simCluster) bootstrapWithDomains(domains int) (leader *Node) {
 func countKeys(n *Node, stage keys.Stage) (count int) {
 	for d := range n.State().Domains(state.ID{}) {
 		for _, k := range d.Ring().Keys {
-			if k.Stage == stage && (stage != keys.Standby || k.ConfirmedAt != 0) {
+			if k.Stage == stage && (stage != keys.Standby || k.ServedByAllAt != 0) {
 				count++
 			}
 		}
@@ -90,15 +90,15 @@ func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimCluster(t, 3, hourScaleTuning())
 		delay := time.Duration(0)
-		sim.source = &slowKeySource{keystest.NewSource(), func() time.Duration { return delay }}
+		sim.keySource = &slowKeySource{keystest.NewSource(), func() time.Duration { return delay }}
 		leader := sim.bootstrapWithDomains(domains)
 
 		delay = keyDelay
-		spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevoke, Total: domains}
+		spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, KeyStoreCompromised: true, OldKeyAction: keys.ActionRevoke, Total: domains}
 		id := startRotation(t, leader, spec)
 		start := time.Now()
 		var first time.Duration
-		sim.wait("the rotation to finish", time.Hour, func() bool {
+		sim.waitUntil("the rotation to finish", time.Hour, func() bool {
 			r := rotationByID(leader, id)
 			if first == 0 && r.Switched > 0 {
 				first = time.Since(start)
@@ -106,7 +106,7 @@ func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 			return r.State == state.RotationDone
 		})
 		r := rotationByID(leader, id)
-		if limit := time.Duration(keys.UniquePublishInterval)*time.Second + 20*time.Second; first > limit {
+		if limit := time.Duration(keys.UniqueSelectorPublishInterval)*time.Second + 20*time.Second; first > limit {
 			t.Errorf("the first domain switched after %s, want at most %s", first, limit)
 		}
 		if r.Switched != domains {
@@ -127,11 +127,11 @@ func TestDeadNodeDoesNotDelayEmergencyRevocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimCluster(t, 3, hourScaleTuning())
 		leader := sim.bootstrapWithDomains(domains)
-		sim.isolate(sim.idsExcept(leader.config.ID)[0])
-		id := startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: domains})
-		sim.wait("the switch", time.Minute, func() bool { return rotationByID(leader, id).State == state.RotationDone })
+		sim.isolate(sim.memberIDsExcept(leader.config.ID)[0])
+		id := startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeAfterSignersSwitch, Total: domains})
+		sim.waitUntil("the switch", time.Minute, func() bool { return rotationByID(leader, id).State == state.RotationDone })
 		switched := time.Now()
-		sim.wait("all old keys to be revoked", time.Hour, func() bool { return countKeys(leader, keys.Revoked) == domains })
+		sim.waitUntil("all old keys to be revoked", time.Hour, func() bool { return countKeys(leader, keys.Revoked) == domains })
 		if took := time.Since(switched); took > keys.DefaultPolicy().EmergencyTimeout+usageQueryTimeout+2*time.Second {
 			t.Errorf("the last old key was revoked %s after the switch, want about the emergency timeout", took)
 		}

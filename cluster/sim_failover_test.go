@@ -52,12 +52,12 @@ func (sim *simCluster) killLeader(round int, r *rand.Rand) time.Duration {
 	downtime := 200*time.Millisecond + randDuration(4*time.Second)
 	sim.counts.faults++
 	var others []*Node
-	for _, other := range sim.idsExcept(id) {
+	for _, other := range sim.memberIDsExcept(id) {
 		others = append(others, sim.nodes[other])
 	}
 	start := time.Now()
 	sim.kill(id)
-	sim.writes.Go(func() {
+	sim.backgroundOps.Go(func() {
 		time.Sleep(downtime)
 		sim.start(id)
 	})
@@ -69,8 +69,8 @@ func (sim *simCluster) killLeader(round int, r *rand.Rand) time.Duration {
 	}
 	took := time.Since(start)
 	if took > 2*time.Second && testing.Verbose() {
-		sim.t.Logf("kill %d: %s, restarted after %s: writes resumed after %s\n%s", round, id, downtime, took, sim.log.since(start))
+		sim.t.Logf("kill %d: %s, restarted after %s: writes resumed after %s\n%s", round, id, downtime, took, sim.log.linesSince(start))
 	}
-	sim.writes.Wait()
+	sim.backgroundOps.Wait()
 	return took
 }

@@ -34,8 +34,8 @@ func (sim *simCluster) addRotatingDomains() {
 	slots.Period = 8 * day
 	leader := sim.waitLeader()
 	for id, policy := range map[string]keys.Policy{"default": unique, "slots": slots} {
-		results, _, err := leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, platform.PutPool{ID: id, Spec: platform.PoolSpec{
-			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy,
+		results, _, err := leader.Propose(timeoutContext(sim.t, sim.maxElectionDuration()), Actor{ID: "test"}, platform.PutPool{ID: id, Spec: platform.PoolSpec{
+			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: policy,
 		}})
 		must(sim.t, err)
 		if r := results[0].Rejection; r != nil {
@@ -46,11 +46,11 @@ func (sim *simCluster) addRotatingDomains() {
 	addDomain(sim.t, leader, "post.customer.test.")
 	domainID, err := leader.Keyring.NewID()
 	must(sim.t, err)
-	active, standby, err := leader.Keyring.GenerateInitialKeys(timeoutContext(sim.t, sim.electionDeadline()), fairqueue.Flow{Bucket: "test"}, domainID, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
+	active, standby, err := leader.Keyring.GenerateInitialKeys(timeoutContext(sim.t, sim.maxElectionDuration()), fairqueue.Flow{Bucket: "test"}, domainID, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 	must(sim.t, err)
-	results, _, err := leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, state.AddDomain{
+	results, _, err := leader.Propose(timeoutContext(sim.t, sim.maxElectionDuration()), Actor{ID: "test"}, state.AddDomain{
 		ID: domainID, Name: parseName(sim.t, "slots.test."), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "slots",
-		RegisteredDomain: parseName(sim.t, "slots.test."), Active: active, Standby: standby,
+		RegisteredDomain: parseName(sim.t, "slots.test."), ActiveKeys: active, StandbyKeys: standby,
 	})
 	must(sim.t, err)
 	if r := results[0].Rejection; r != nil {
@@ -71,8 +71,8 @@ func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
 			sim.counts.faults++
 			sim.partition(id, name != "no-receive", name != "no-send")
 			start := time.Now()
-			sim.writes.Go(func() { sim.trackedWrite(old, "at-once-"+name, time.Minute) })
-			newLeader := sim.waitLeader(sim.idsExcept(id)...)
+			sim.backgroundOps.Go(func() { sim.trackedWrite(old, "at-once-"+name, time.Minute) })
+			newLeader := sim.waitLeader(sim.memberIDsExcept(id)...)
 			// The followers wait up to 4 s for the old leader, and may need two elections.
 			if took := time.Since(start); took > 15*time.Second {
 				t.Errorf("%s: electing a new leader took %s, want at most 15s", name, took)
@@ -99,13 +99,13 @@ func TestFlappingNetworkLosesNoWrites(t *testing.T) {
 		// The intervals are both shorter and longer than a connection survives.
 		for _, interval := range []time.Duration{time.Second, 5 * time.Second, 25 * time.Second} {
 			for i := range 60 {
-				id := sim.ids()[i%3]
+				id := sim.memberIDs()[i%3]
 				sim.counts.faults++
 				sim.partition(id, i%2 == 0, i%3 == 0)
 				time.Sleep(interval)
 				sim.heal()
-				n := sim.nodes[sim.idsExcept(id)[0]]
-				sim.writes.Go(func() { sim.trackedWrite(n, fmt.Sprintf("flap-%s-%d", interval, i), time.Minute) })
+				n := sim.nodes[sim.memberIDsExcept(id)[0]]
+				sim.backgroundOps.Go(func() { sim.trackedWrite(n, fmt.Sprintf("flap-%s-%d", interval, i), time.Minute) })
 				time.Sleep(interval)
 			}
 			sim.healAndVerify()
@@ -173,7 +173,7 @@ func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
 		addDomain(t, sim.waitLeader(), "send.customer.test.")
 		for round := range 3 {
 			leader := sim.waitLeader()
-			down := sim.idsExcept(leader.config.ID)[round%2]
+			down := sim.memberIDsExcept(leader.config.ID)[round%2]
 			sim.counts.faults++
 			sim.stop(down)
 			for i := range 100 {
@@ -181,12 +181,12 @@ func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
 			}
 			must(t, compactLog(leader))
 			time.Sleep(time.Hour)
-			before := sim.totals().installs
+			before := sim.totals().snapshotInstalls
 			sim.start(down)
-			sim.wait("the snapshot", time.Minute, func() bool { return sim.totals().installs > before })
-			sim.wait("the entries after the snapshot", time.Minute, func() bool { return sim.nodes[down].State().Index() >= leader.State().Index() })
+			sim.waitUntil("the snapshot", time.Minute, func() bool { return sim.totals().snapshotInstalls > before })
+			sim.waitUntil("the entries after the snapshot", time.Minute, func() bool { return sim.nodes[down].State().Index() >= leader.State().Index() })
 			sim.healAndVerify()
-			if got := sim.totals().installs; got != before+1 {
+			if got := sim.totals().snapshotInstalls; got != before+1 {
 				t.Errorf("%d snapshot installs, want 1", got-before)
 			}
 		}
@@ -202,7 +202,7 @@ func TestReturningNodeCatchesUpImmediately(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		for round, downtime := range []time.Duration{3 * time.Second, 6 * time.Second, time.Minute, time.Hour} {
 			leader := sim.waitLeader()
-			id := sim.idsExcept(leader.config.ID)[round%2]
+			id := sim.memberIDsExcept(leader.config.ID)[round%2]
 			sim.counts.faults++
 			sim.stop(id)
 			start := time.Now()
@@ -249,13 +249,13 @@ func TestNoKeyChangesWithoutQuorum(t *testing.T) {
 				t.Errorf("%s applied %d entries without a quorum, want at most 8", id, applied)
 			}
 		}
-		if after := sim.totals(); after.revoked != before.revoked || after.activated != before.activated {
-			t.Errorf("without a quorum, %d keys were revoked and %d activated, want none", after.revoked-before.revoked, after.activated-before.activated)
+		if after := sim.totals(); after.keysRevoked != before.keysRevoked || after.keysActivated != before.keysActivated {
+			t.Errorf("without a quorum, %d keys were revoked and %d activated, want none", after.keysRevoked-before.keysRevoked, after.keysActivated-before.keysActivated)
 		}
 		sim.heal()
-		sim.wait("rotation to resume", 3*day, func() bool {
+		sim.waitUntil("rotation to resume", 3*day, func() bool {
 			after := sim.totals()
-			return after.revoked > before.revoked && after.activated > before.activated
+			return after.keysRevoked > before.keysRevoked && after.keysActivated > before.keysActivated
 		})
 	})
 }
@@ -266,17 +266,17 @@ func TestLongPartitionBlocksRevocation(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		time.Sleep(2 * day)
-		isolated := sim.idsExcept(sim.waitLeader().config.ID)[0]
+		isolated := sim.memberIDsExcept(sim.waitLeader().config.ID)[0]
 		before := sim.totals()
 		sim.counts.faults++
 		sim.isolate(isolated)
 		time.Sleep(16 * day)
 		during := sim.totals()
-		if during.activated <= before.activated || during.revoked != before.revoked {
-			t.Errorf("%d keys were activated and %d revoked during the partition, want some and none", during.activated-before.activated, during.revoked-before.revoked)
+		if during.keysActivated <= before.keysActivated || during.keysRevoked != before.keysRevoked {
+			t.Errorf("%d keys were activated and %d revoked during the partition, want some and none", during.keysActivated-before.keysActivated, during.keysRevoked-before.keysRevoked)
 		}
 		sim.wantKeysServed(isolated, sim.nodes[isolated])
 		sim.heal()
-		sim.wait("the blocked revocations", 2*day, func() bool { return sim.totals().revoked > during.revoked })
+		sim.waitUntil("the blocked revocations", 2*day, func() bool { return sim.totals().keysRevoked > during.keysRevoked })
 	})
 }

@@ -11,11 +11,11 @@ import (
 	"authd/zone"
 )
 
-// watchStates checks the invariants whenever n publishes a state, until n closes.
-func (sim *simCluster) watchStates(n *Node) {
+// watchInvariants checks the invariants whenever n publishes a state, until n closes.
+func (sim *simCluster) watchInvariants(n *Node) {
 	for {
 		changed := n.fsm.nextChange()
-		sim.checkState(n, n.State())
+		sim.checkStateInvariants(n, n.State())
 		select {
 		case <-changed:
 		case <-n.ctx.Done():
@@ -24,20 +24,20 @@ func (sim *simCluster) watchStates(n *Node) {
 	}
 }
 
-func (sim *simCluster) checkState(n *Node, st state.State) {
+func (sim *simCluster) checkStateInvariants(n *Node, st state.State) {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	id, index := n.config.ID, st.Index()
-	sim.counts.states++
-	sim.highestIndex[id] = max(sim.highestIndex[id], index)
+	sim.counts.statesChecked++
+	sim.highestIndexByNode[id] = max(sim.highestIndexByNode[id], index)
 	if sim.splitBrain {
 		return
 	}
-	if sim.checksums[index] == nil {
-		sim.checksums[index] = make(map[string]apply.Checksum)
+	if sim.checksumsByIndexAndNode[index] == nil {
+		sim.checksumsByIndexAndNode[index] = make(map[string]apply.Checksum)
 	}
-	sim.checksums[index][id] = st.Checksum()
-	for other, sum := range sim.checksums[index] {
+	sim.checksumsByIndexAndNode[index][id] = st.Checksum()
+	for other, sum := range sim.checksumsByIndexAndNode[index] {
 		if sum != st.Checksum() {
 			sim.t.Errorf("%s: checksums of %s and %s differ at index %d", sim.elapsed(), id, other, index)
 		}
@@ -49,29 +49,29 @@ func (sim *simCluster) checkState(n *Node, st state.State) {
 		pool, _ := st.PlatformConfig().Pool(d.Pool)
 		if d.Mode == zone.ModeDelegated && d.State != state.DomainPending {
 			// Only these domains have a zone that is served.
-			sim.checkSerial(nodeZone{id, d.Name}, d.Serial+pool.Serial)
+			sim.checkSerialNeverDecreases(nodeZone{id, d.Name}, d.Serial+pool.Serial)
 		}
 		for _, k := range d.Ring().Keys {
-			sim.checkKey(id, st, d, k)
+			sim.checkKeyStageTiming(id, st, d, k)
 		}
 	}
 	for p := range st.PlatformConfig().AllZones() {
-		sim.checkSerial(nodeZone{id, p.Apex}, p.Serial)
+		sim.checkSerialNeverDecreases(nodeZone{id, p.Apex}, p.Serial)
 	}
 }
 
-// checkSerial checks that a zone's serial never decreases on a node (RFC 1982). A secondary would
-// otherwise stop transferring the zone.
-func (sim *simCluster) checkSerial(key nodeZone, serial uint32) {
-	if last, ok := sim.serials[key]; ok && int32(serial-last) < 0 {
+// checkSerialNeverDecreases checks that a zone's serial never decreases on a node (RFC 1982). A
+// secondary would otherwise stop transferring the zone.
+func (sim *simCluster) checkSerialNeverDecreases(key nodeZone, serial uint32) {
+	if last, ok := sim.lastSerials[key]; ok && int32(serial-last) < 0 {
 		sim.t.Errorf("%s: %s: serial of %s decreased from %d to %d", sim.elapsed(), key.node, key.zone, last, serial)
 	}
-	sim.serials[key] = serial
+	sim.lastSerials[key] = serial
 }
 
-// checkKey records a key's stage on node id, and checks the timing of its confirmation, activation
-// and revocation.
-func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k keys.Key) {
+// checkKeyStageTiming records a key's stage on node id, and checks the timing of its confirmation,
+// activation and revocation.
+func (sim *simCluster) checkKeyStageTiming(id string, st state.State, d *state.Domain, k keys.Key) {
 	ref := keyRef{d.ID, k.ID, k.CreatedAt}
 	history := sim.keyHistories[ref]
 	if history == nil {
@@ -79,58 +79,58 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 		sim.keyHistories[ref] = history
 	}
 	now := time.Now()
-	if history.servedSince[id].IsZero() && k.Stage != keys.Revoked {
-		history.servedSince[id] = now
-		if !slices.Contains(sim.participants, id) {
-			history.servedSince[id] = sim.startTime // the node has not been queried yet, so no cache has a negative answer
+	if history.servedSinceByNode[id].IsZero() && k.Stage != keys.Revoked {
+		history.servedSinceByNode[id] = now
+		if !slices.Contains(sim.expectedMembers, id) {
+			history.servedSinceByNode[id] = sim.startTime // the node has not been queried yet, so no cache has a negative answer
 		}
 	}
 	violation := func(format string, args ...any) {
 		sim.t.Errorf("%s: %s, key %s of %s: %s", sim.elapsed(), id, k.Selector, d.Name, fmt.Sprintf(format, args...))
-		sim.logContextOnce.Do(func() { sim.t.Logf("before that:\n%s", sim.log.since(now.Add(-time.Hour))) })
+		sim.logViolationOnce.Do(func() { sim.t.Logf("before that:\n%s", sim.log.linesSince(now.Add(-time.Hour))) })
 	}
-	if k.ConfirmedAt != 0 && !history.confirmed && !history.restored {
-		history.confirmed = true
-		for _, member := range sim.participants {
+	if k.ServedByAllAt != 0 && !history.propagationConfirmed && !history.restoredFromBackup {
+		history.propagationConfirmed = true
+		for _, member := range sim.expectedMembers {
 			if _, down := st.Nodes().MarkedDown(member); down {
-				history.servedSince[member] = sim.startTime // an operator has stated that the node receives no queries
-			} else if history.servedSince[member].IsZero() {
+				history.servedSinceByNode[member] = sim.startTime // an operator has stated that the node receives no queries
+			} else if history.servedSinceByNode[member].IsZero() {
 				violation("confirmed, but %s has never served it", member)
 			}
 		}
 	}
-	if k.Stage == keys.Active && !history.retiredSince[id].IsZero() {
+	if k.Stage == keys.Active && !history.retiredSinceByNode[id].IsZero() {
 		// A restore has reactivated the key.
-		delete(history.retiredSince, id)
+		delete(history.retiredSinceByNode, id)
 		history.revoked = false
 	}
 	switch {
 	case k.Stage == keys.Active && history.activeSince.IsZero():
 		history.activeSince = now
-		sim.counts.activated++
-		if k.PublishInterval == 0 || history.restored {
+		sim.counts.keysActivated++
+		if k.PublishInterval == 0 || history.restoredFromBackup {
 			return // the domain's first key is active from the start
 		}
-		for _, member := range sim.participants {
-			if since := history.servedSince[member]; since.IsZero() || now.Sub(since) < time.Duration(k.PublishInterval-keys.ClockMargin)*time.Second {
+		for _, member := range sim.expectedMembers {
+			if since := history.servedSinceByNode[member]; since.IsZero() || now.Sub(since) < time.Duration(k.PublishInterval-keys.ClockSkewMargin)*time.Second {
 				violation("activated too early: %s has served it only since %s", member, since)
 			}
 		}
-	case k.Stage == keys.Retired && history.retiredSince[id].IsZero():
-		history.retiredSince[id] = now
+	case k.Stage == keys.Retired && history.retiredSinceByNode[id].IsZero():
+		history.retiredSinceByNode[id] = now
 	case k.Stage == keys.Revoked && !history.revoked && k.RetiredAt != 0:
 		history.revoked = true
-		sim.counts.revoked++
-		if history.restored {
+		sim.counts.keysRevoked++
+		if history.restoredFromBackup {
 			return
 		}
 		pool, _ := st.PlatformConfig().Pool(d.Pool)
 		// An entry's timestamp is the time of its proposal. It reaches the other nodes within one
 		// leader lease.
-		minRetired := pool.Policy.SignerCacheTTL + pool.Policy.RetireInterval - maxClockSkew - sim.tuning.leaderLeaseTimeout
+		minRetired := pool.RotationPolicy.SignerCacheTTL + pool.RotationPolicy.RetireInterval - maxClockSkew - sim.tuning.leaderLeaseTimeout
 		first := now
-		for _, member := range sim.participants {
-			since := history.retiredSince[member]
+		for _, member := range sim.expectedMembers {
+			since := history.retiredSinceByNode[member]
 			if since.IsZero() {
 				violation("revoked before %s knew that it was retired", member)
 			} else if since.Before(first) {
@@ -143,16 +143,16 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 	}
 }
 
-// wantBoundedRetirement checks that no retired key is kept for longer than any past key usage could
-// justify.
-func (sim *simCluster) wantBoundedRetirement(id string, n *Node) {
+// wantRetiredKeysNotOverdue checks that no retired key is kept for longer than any past key usage
+// could justify.
+func (sim *simCluster) wantRetiredKeysNotOverdue(id string, n *Node) {
 	sim.t.Helper()
 	st := n.State()
 	for d := range st.Domains(state.ID{}) {
 		pool, _ := st.PlatformConfig().Pool(d.Pool)
-		limit := time.Now().Add(pool.Policy.SignerCacheTTL + max(pool.Policy.MinRetireInterval, pool.Policy.MaxRetireInterval) + time.Minute)
+		limit := time.Now().Add(pool.RotationPolicy.SignerCacheTTL + max(pool.RotationPolicy.MinRetireInterval, pool.RotationPolicy.MaxRetireInterval) + time.Minute)
 		for _, k := range d.Ring().Keys {
-			if until := time.Unix(k.InUseUntil, 0); k.Stage == keys.Retired && until.After(limit) {
+			if until := time.Unix(k.RevocationPostponedUntil, 0); k.Stage == keys.Retired && until.After(limit) {
 				sim.t.Errorf("%s: %s, key %s of %s: stays retired until %s, %s from now, want at most the policy's maximum", sim.elapsed(), id, k.Selector, d.Name, until.UTC(), time.Until(until))
 			}
 		}
@@ -169,7 +169,7 @@ func (sim *simCluster) wantKeysServed(id string, n *Node) {
 			continue
 		}
 		for _, k := range d.Ring().Keys {
-			name, err := d.KeyName(k)
+			name, err := d.KeyRecordName(k)
 			must(sim.t, err)
 			want := k.Payload
 			if k.Stage == keys.Revoked {

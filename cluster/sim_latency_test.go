@@ -24,7 +24,7 @@ func TestNodesMayBeFarApart(t *testing.T) {
 			runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
 				sim.network.setLatency(roundTrip / 2)
 				leader := sim.waitLeader()
-				follower := sim.nodes[sim.idsExcept(leader.config.ID)[0]]
+				follower := sim.nodes[sim.memberIDsExcept(leader.config.ID)[0]]
 				elections := sim.totals().elections
 				measure := func(name string, via *Node) (stored, visible time.Duration) {
 					const changes = 10
@@ -32,7 +32,7 @@ func TestNodesMayBeFarApart(t *testing.T) {
 						start := time.Now()
 						must(t, sim.trackedWrite(via, fmt.Sprintf("%s-%d", name, i), time.Minute))
 						stored += time.Since(start) / changes
-						must(t, leader.Serving.WaitPropagated(context.Background(), leader.State().Index()))
+						must(t, leader.ServingNodes.WaitPropagated(context.Background(), leader.State().Index()))
 						visible += time.Since(start) / changes
 						time.Sleep(time.Second)
 					}

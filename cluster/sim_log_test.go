@@ -9,15 +9,15 @@ import (
 )
 
 // A simLog keeps the most recent log lines of all nodes, and counts the lines that contain one of
-// countedMessages.
+// countedLogMessages.
 type simLog struct {
-	mu     sync.Mutex
-	lines  []string
-	counts map[string]int
+	mu              sync.Mutex
+	lines           []string
+	countsByMessage map[string]int
 }
 
-// countedMessages are the log messages that appear in a simulation's statistics.
-var countedMessages = []string{"this node leads", "state replaced by a snapshot", "certificate renewed", "node admitted"}
+// countedLogMessages are the log messages that appear in a simulation's statistics.
+var countedLogMessages = []string{"this node leads", "state replaced by a snapshot", "certificate renewed", "node admitted"}
 
 func (l *simLog) writerFor(id string) io.Writer { return prefixWriter{l, id} }
 
@@ -35,12 +35,12 @@ func (l *simLog) Write(b []byte) (int, error) {
 	line := strings.TrimSpace(string(b))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.counts == nil {
-		l.counts = make(map[string]int)
+	if l.countsByMessage == nil {
+		l.countsByMessage = make(map[string]int)
 	}
-	for _, msg := range countedMessages {
+	for _, msg := range countedLogMessages {
 		if strings.Contains(line, msg) {
-			l.counts[msg]++
+			l.countsByMessage[msg]++
 		}
 	}
 	l.lines = append(l.lines, line)
@@ -51,7 +51,7 @@ func (l *simLog) Write(b []byte) (int, error) {
 func (l *simLog) countOf(msg string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.counts[msg]
+	return l.countsByMessage[msg]
 }
 
 func (l *simLog) String() string {
@@ -60,8 +60,8 @@ func (l *simLog) String() string {
 	return strings.Join(l.lines, "\n")
 }
 
-// since returns the lines that were logged at or after start.
-func (l *simLog) since(start time.Time) string {
+// linesSince returns the lines that were logged at or after start.
+func (l *simLog) linesSince(start time.Time) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	i := slices.IndexFunc(l.lines, func(line string) bool {

@@ -15,23 +15,23 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// memberDays is the default minimum duration of the membership simulation. One round through all
-// scenarios always runs, and takes about a month.
-const memberDays = 1
+// defaultMembershipSimDays is the default minimum duration of the membership simulation. One round
+// through all scenarios always runs, and takes about a month.
+const defaultMembershipSimDays = 1
 
 // The test adds and removes the members of a cluster of five voters while faults occur. For a
 // longer run:
 //
 //	AUTHD_VIRTUAL_DAYS=365 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run MembersComeAndGo -v -timeout 1h
 func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
-	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", memberDays)) * day
+	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultMembershipSimDays)) * day
 	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
 	const size = 5
-	foreign := foreignSnapshot(t)
+	foreign := otherClusterBackup(t)
 	runLongSimOfSize(t, size, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		r := rand.New(rand.NewPCG(rngSeed, size))
-		sim.operator.foreign = foreign
+		sim.operator.otherClusterBackup = foreign
 		runPhase := func(d time.Duration, extend func([]simFault, time.Duration, uint64) []simFault) {
 			rngSeed := r.Uint64()
 			sim.runFaults(d, extend(randomFaults(d, rngSeed, size), d, rngSeed))
@@ -44,13 +44,13 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 			}
 			before, changed := sim.totals(), time.Now()
 			runPhase(14*day, withoutRestores)
-			if after := sim.totals(); after.activated == before.activated {
+			if after := sim.totals(); after.keysActivated == before.keysActivated {
 				t.Errorf("%s: no key was activated since the last membership change", sim.elapsed())
 			}
 			sim.wantNoOverdueKeys(changed)
-			sim.wantNothingPending()
+			sim.wantMembershipSettled()
 		}
-		for _, id := range sim.ids() {
+		for _, id := range sim.memberIDs() {
 			if remaining := time.Until(sim.nodes[id].Certificates.Expiry()); remaining < CertificateLifetime/3-2*day {
 				t.Errorf("certificate of %s expires in %s, want it renewed", id, remaining)
 			}
@@ -63,15 +63,15 @@ func TestStuckJoinIsReported(t *testing.T) {
 	runSim(t, monthScaleTuning(), func(t *testing.T, sim *simCluster) {
 		leader, newID := sim.waitLeader(), sim.spareHost()
 		sim.allowPromotion(leader, newID)
-		must(t, leader.Members.Add(timeoutContext(t, sim.electionDeadline()), Member{ID: newID, Address: sim.member(newID).Address}))
+		must(t, leader.Members.Add(timeoutContext(t, sim.maxElectionDuration()), Member{ID: newID, Address: sim.member(newID).Address}))
 		for _, wantIssue := range []bool{false, true} {
-			time.Sleep(catchUpWarningDelay * 2 / 3)
+			time.Sleep(slowJoinWarningDelay * 2 / 3)
 			if issues := issuesWithCode(leader, "waits"); strings.Contains(issues, "authd node remove "+newID) != wantIssue {
 				t.Errorf("%s: waits issue = %q, want the new node reported: %t", sim.elapsed(), issues, wantIssue)
 			}
 		}
 		sim.removeNode(leader, newID)
-		sim.wantNothingPending()
+		sim.wantMembershipSettled()
 	})
 }
 
@@ -81,7 +81,7 @@ func TestStuckJoinIsReported(t *testing.T) {
 func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
 	sim.t.Helper()
 	const maxDowntime = 4 * day // the longest downtime that consecutive faults can cause
-	sim.wait("all overdue tasks to run", 6*time.Hour, func() bool {
+	sim.waitUntil("all overdue tasks to run", 6*time.Hour, func() bool {
 		st := sim.waitLeader().State()
 		return len(st.DueTasksAfter(state.DueTask{}, 1, time.Now().Add(-10*time.Minute).Unix())) == 0
 	})
@@ -93,25 +93,25 @@ func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
 			if since.Before(changed) {
 				since = changed
 			}
-			limit := since.Add(maxDowntime + pool.Policy.SignerCacheTTL + pool.Policy.MinRetireInterval)
-			if until := time.Unix(k.InUseUntil, 0); until.After(limit) {
+			limit := since.Add(maxDowntime + pool.RotationPolicy.SignerCacheTTL + pool.RotationPolicy.MinRetireInterval)
+			if until := time.Unix(k.RevocationPostponedUntil, 0); until.After(limit) {
 				sim.t.Errorf("%s: key %s of %s was retired at %s and is kept until %s, want at most %s", sim.elapsed(), k.Selector, d.Name, time.Unix(k.RetiredAt, 0).UTC(), until.UTC(), limit.UTC())
 			}
 		}
 	}
 }
 
-// wantNothingPending fails the test if a node is not a voter, an invitation is open, or the leader
-// reports that it is waiting for something.
-func (sim *simCluster) wantNothingPending() {
+// wantMembershipSettled fails the test if a node is not a voter, an invitation is open, or the
+// leader reports that it is waiting for something.
+func (sim *simCluster) wantMembershipSettled() {
 	sim.t.Helper()
-	sim.waitAllVoters()
+	sim.waitAllAreVoters()
 	leader := sim.waitLeader()
 	if issues := issuesWithCode(leader, "waits") + issuesWithCode(leader, "rotation") + issuesWithCode(leader, "node_silent"); issues != "" {
 		sim.t.Errorf("%s: leader's issues with all nodes running = %q, want none", sim.elapsed(), issues)
 	}
 	for _, m := range leader.Members.list() {
-		if _, open := leader.State().Nodes().InvitationFor(m.ID); open || !slices.Contains(sim.ids(), m.ID) {
+		if _, open := leader.State().Nodes().InvitationFor(m.ID); open || !slices.Contains(sim.memberIDs(), m.ID) {
 			sim.t.Errorf("%s: %s still has an invitation or should not be a member", sim.elapsed(), m.ID)
 		}
 	}
@@ -121,9 +121,9 @@ func (sim *simCluster) wantNothingPending() {
 // partitioned. Five voters can tolerate that. One time in four there is no fault.
 func (sim *simCluster) withRandomFault(r *rand.Rand, exclude []string, change func(leader *Node)) {
 	sim.t.Helper()
-	ids := slices.DeleteFunc(sim.ids(), func(id string) bool { return slices.Contains(exclude, id) })
+	ids := slices.DeleteFunc(sim.memberIDs(), func(id string) bool { return slices.Contains(exclude, id) })
 	faulty := ids[r.IntN(len(ids))]
-	connected := slices.DeleteFunc(sim.idsExcept(faulty), func(id string) bool { return sim.nodes[id] == nil })
+	connected := slices.DeleteFunc(sim.memberIDsExcept(faulty), func(id string) bool { return sim.nodes[id] == nil })
 	sim.counts.faults++
 	switch r.IntN(4) {
 	case 0:
@@ -140,20 +140,20 @@ func (sim *simCluster) withRandomFault(r *rand.Rand, exclude []string, change fu
 	sim.startIfStopped(faulty)
 }
 
-// setParticipant adds a node to the expected members, or removes it.
-func (sim *simCluster) setParticipant(id string, participates bool) {
+// setExpectedMember adds a node to the expected members, or removes it.
+func (sim *simCluster) setExpectedMember(id string, participates bool) {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	sim.participants = slices.DeleteFunc(slices.Clone(sim.participants), func(other string) bool { return other == id })
+	sim.expectedMembers = slices.DeleteFunc(slices.Clone(sim.expectedMembers), func(other string) bool { return other == id })
 	if participates {
-		sim.participants = append(sim.participants, id)
-		slices.Sort(sim.participants)
+		sim.expectedMembers = append(sim.expectedMembers, id)
+		slices.Sort(sim.expectedMembers)
 	}
 }
 
 // spareHost returns the ID of a host that is not a member.
 func (sim *simCluster) spareHost() string {
-	participants := sim.ids()
+	participants := sim.memberIDs()
 	for _, m := range sim.members {
 		if !slices.Contains(participants, m.ID) {
 			return m.ID
@@ -165,15 +165,15 @@ func (sim *simCluster) spareHost() string {
 
 // randomFollower returns the ID of a random member other than the leader.
 func (sim *simCluster) randomFollower(r *rand.Rand) string {
-	others := sim.idsExcept(sim.waitLeader().config.ID)
+	others := sim.memberIDsExcept(sim.waitLeader().config.ID)
 	return others[r.IntN(len(others))]
 }
 
 // removeNode removes a member, as an operator would after taking it out of service.
 func (sim *simCluster) removeNode(leader *Node, id string) {
 	sim.t.Helper()
-	sim.setParticipant(id, false)
-	must(sim.t, leader.Members.Remove(timeoutContext(sim.t, sim.electionDeadline()), id))
+	sim.setExpectedMember(id, false)
+	must(sim.t, leader.Members.Remove(timeoutContext(sim.t, sim.maxElectionDuration()), id))
 }
 
 // wipeDisk deletes a node's data directory and the simulation's observations of the node.
@@ -181,10 +181,10 @@ func (sim *simCluster) wipeDisk(id string) {
 	must(sim.t, os.RemoveAll(sim.dataDir(id)))
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	sim.forgetNode(id)
+	sim.forgetNodeObservations(id)
 	for _, history := range sim.keyHistories {
-		delete(history.servedSince, id)
-		delete(history.retiredSince, id)
+		delete(history.servedSinceByNode, id)
+		delete(history.retiredSinceByNode, id)
 	}
 }
 
@@ -207,23 +207,23 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 		sim.t.Errorf("%s: second use of a join token = %v, want an error that it was used before", sim.elapsed(), err)
 	}
 	sim.identityFiles[id] = writeIdentityFiles(sim.t, id, joined.Chain[1], joined.Chain, key)
-	sim.joined[id] = true
+	sim.joinedByToken[id] = true
 	joinIndex := leader.State().Index()
 	sim.start(id)
 	n := sim.nodes[id]
-	sim.wait(id+" to open its listeners", sim.electionDeadline(), n.Serving.listening.Load)
+	sim.waitUntil(id+" to open its listeners", sim.maxElectionDuration(), n.ServingNodes.listening.Load)
 	if index := n.State().Index(); index < joinIndex {
 		sim.t.Errorf("%s: %s opened its listeners at index %d, want at least %d, the index when it joined", sim.elapsed(), id, index, joinIndex)
 	}
-	sim.setParticipant(id, true)
+	sim.setExpectedMember(id, true)
 }
 
-// waitAllVoters waits until all participants are voters. All of them must be healthy.
-func (sim *simCluster) waitAllVoters() {
+// waitAllAreVoters waits until all participants are voters. All of them must be healthy.
+func (sim *simCluster) waitAllAreVoters() {
 	sim.t.Helper()
-	sim.wait("all nodes to become voters", 6*sim.tuning.promotionInterval+sim.electionDeadline(), func() bool {
-		leader := sim.leaderAmong(sim.ids()...)
-		return leader != nil && !slices.ContainsFunc(sim.ids(), func(id string) bool { return !leader.Members.isVoter(id) })
+	sim.waitUntil("all nodes to become voters", 6*sim.tuning.voterPromotionInterval+sim.maxElectionDuration(), func() bool {
+		leader := sim.leaderAmong(sim.memberIDs()...)
+		return leader != nil && !slices.ContainsFunc(sim.memberIDs(), func(id string) bool { return !leader.Members.isVoter(id) })
 	})
 }
 
@@ -238,7 +238,7 @@ func (sim *simCluster) replaceDeadNode(r *rand.Rand) {
 		sim.removeNode(leader, dead)
 		sim.joinVia(leader, leader.config.ID, newID, true)
 	})
-	sim.waitAllVoters()
+	sim.waitAllAreVoters()
 	sim.wipeDisk(dead)
 }
 
@@ -248,18 +248,18 @@ func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	dead := sim.randomFollower(r)
 	newID := sim.spareHost()
 	sim.kill(dead)
-	sim.setParticipant(dead, false)
+	sim.setExpectedMember(dead, false)
 	sim.counts.faults++
 	leader := sim.waitLeader()
 	sim.joinVia(leader, leader.config.ID, newID, true)
-	sim.waitAllVoters()
+	sim.waitAllAreVoters()
 	time.Sleep(3 * time.Hour)
 	leader = sim.waitLeader()
 	if leader.Members.isVoter(dead) || !strings.Contains(issuesWithCode(leader, "node_silent"), dead) {
 		sim.t.Errorf("%s: dead node %s: isVoter() = %t, want a nonvoter that is reported as unresponsive; issues: %s", sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
 	}
 	sim.removeNode(leader, dead)
-	sim.waitAllVoters()
+	sim.waitAllAreVoters()
 	sim.wipeDisk(dead)
 }
 
@@ -276,8 +276,8 @@ func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	removed := sim.nodes[id]
 	delete(sim.nodes, id)
 	time.Sleep(day)
-	if removed.Serving.listening.Load() || removed.isLeader() {
-		sim.t.Errorf("%s: removed node %s: listening = %t, isLeader() = %t, want false for both", sim.elapsed(), id, removed.Serving.listening.Load(), removed.isLeader())
+	if removed.ServingNodes.listening.Load() || removed.isLeader() {
+		sim.t.Errorf("%s: removed node %s: listening = %t, isLeader() = %t, want false for both", sim.elapsed(), id, removed.ServingNodes.listening.Load(), removed.isLeader())
 	}
 	if n := sim.totals().elections - elections; n != 0 {
 		sim.t.Errorf("%s: %d elections after removed node %s restarted, want 0", sim.elapsed(), n, id)
@@ -288,7 +288,7 @@ func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	sim.nodes[id] = removed
 	sim.stop(id)
 	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, id, true) })
-	sim.waitAllVoters()
+	sim.waitAllAreVoters()
 }
 
 // rejoinWipedNode deletes a voter's disk. The node must fail to bootstrap again, but can rejoin
@@ -297,10 +297,10 @@ func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
 	id := sim.randomFollower(r)
 	sim.kill(id)
 	sim.counts.faults++
-	bootstrapped := !sim.joined[id]
+	bootstrapped := !sim.joinedByToken[id]
 	sim.wipeDisk(id)
 	if bootstrapped {
-		n := sim.open(id)
+		n := sim.openNode(id)
 		if err := n.Start(); err == nil || !strings.Contains(err.Error(), "taken part in this cluster before") {
 			sim.t.Errorf("%s: %s: Start with an empty disk = %v, want an error that it took part before", sim.elapsed(), id, err)
 		}
@@ -308,11 +308,11 @@ func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
 	}
 	sim.withRandomFault(r, []string{id}, func(leader *Node) {
 		sim.removeNode(leader, id)
-		followers := sim.idsExcept(leader.config.ID)
+		followers := sim.memberIDsExcept(leader.config.ID)
 		via := followers[slices.IndexFunc(followers, func(id string) bool { return sim.nodes[id] != nil && !sim.network.isCut(id, leader.config.ID) })]
 		sim.joinVia(leader, via, id, true)
 	})
-	sim.waitAllVoters()
+	sim.waitAllAreVoters()
 }
 
 // removeLeader makes the leader remove itself. The others elect a new leader, and the old one
@@ -322,10 +322,10 @@ func (sim *simCluster) removeLeader(r *rand.Rand) {
 	id := old.config.ID
 	sim.removeNode(old, id)
 	sim.waitLeader()
-	must(sim.t, sim.trackedWrite(sim.waitLeader(), "without-"+id+time.Now().Format("0102"), sim.electionDeadline()))
+	must(sim.t, sim.trackedWrite(sim.waitLeader(), "without-"+id+time.Now().Format("0102"), sim.maxElectionDuration()))
 	sim.stop(id)
 	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, id, true) })
-	sim.waitAllVoters()
+	sim.waitAllAreVoters()
 }
 
 // addAndPromoteNonvoter adds a nonvoter. Changes wait for it like for any other node, until it is
@@ -335,18 +335,18 @@ func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, newID, false) })
 	sim.isolate(newID)
 	sim.counts.faults++
-	index, err := sim.addUniqueTenant(sim.waitLeader(sim.idsExcept(newID)...))
+	index, err := sim.addUniqueTenant(sim.waitLeader(sim.memberIDsExcept(newID)...))
 	must(sim.t, err)
-	leader := sim.waitLeader(sim.idsExcept(newID)...)
+	leader := sim.waitLeader(sim.memberIDsExcept(newID)...)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
-	if err := leader.Serving.WaitPropagated(ctx, index); err == nil {
+	if err := leader.ServingNodes.WaitPropagated(ctx, index); err == nil {
 		sim.t.Errorf("%s: WaitPropagated(%d) succeeded while %s is partitioned, want an error", sim.elapsed(), index, newID)
 	}
 	sim.mustPropose(leader, nodes.MarkDown{Node: newID, Down: true})
-	must(sim.t, leader.Serving.WaitPropagated(timeoutContext(sim.t, sim.electionDeadline()), index))
+	must(sim.t, leader.ServingNodes.WaitPropagated(timeoutContext(sim.t, sim.maxElectionDuration()), index))
 	sim.heal()
-	sim.wait(newID+" to catch up", sim.electionDeadline(), func() bool { return sim.nodes[newID].State().Index() >= leader.State().Index() })
+	sim.waitUntil(newID+" to catch up", sim.maxElectionDuration(), func() bool { return sim.nodes[newID].State().Index() >= leader.State().Index() })
 	sim.mustPropose(leader, nodes.MarkDown{Node: newID})
 	removedID := sim.randomFollower(r)
 	for removedID == newID {
@@ -359,7 +359,7 @@ func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 		sim.allowPromotion(leader, newID)
 		sim.removeNode(leader, removedID)
 	})
-	sim.waitAllVoters()
+	sim.waitAllAreVoters()
 	sim.stop(removedID)
 	sim.wipeDisk(removedID)
 }
@@ -368,19 +368,19 @@ func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 // marking that as used.
 func (sim *simCluster) allowPromotion(leader *Node, id string) {
 	sim.t.Helper()
-	i := nodes.Invitation{ID: id, Address: sim.member(id).Address, Voter: true, Hash: [32]byte{1}, ExpiresAt: leader.config.Now().Add(time.Hour).Unix()}
+	i := nodes.Invitation{ID: id, Address: sim.member(id).Address, Voter: true, TokenSecretHash: [32]byte{1}, ExpiresAt: leader.config.Now().Add(time.Hour).Unix()}
 	sim.mustPropose(leader, nodes.InviteNode{Invitation: i})
-	sim.mustPropose(leader, nodes.AdmitNode{ID: id, Hash: i.Hash})
+	sim.mustPropose(leader, nodes.AdmitNode{ID: id, TokenSecretHash: i.TokenSecretHash})
 }
 
 func (sim *simCluster) addUniqueTenant(leader *Node) (index uint64, err error) {
-	_, index, err = leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("p%d", time.Now().Unix()), Name: "x"})
+	_, index, err = leader.Propose(timeoutContext(sim.t, sim.maxElectionDuration()), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("p%d", time.Now().Unix()), Name: "x"})
 	return index, err
 }
 
 func (sim *simCluster) mustPropose(leader *Node, c state.Command) {
 	sim.t.Helper()
-	results, _, err := leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, c)
+	results, _, err := leader.Propose(timeoutContext(sim.t, sim.maxElectionDuration()), Actor{ID: "test"}, c)
 	must(sim.t, err)
 	if r := results[0].Rejection; r != nil {
 		sim.t.Fatalf("command %T was rejected: %v", c, r)

@@ -24,18 +24,18 @@ const (
 // A simFault is a scheduled fault or operator action. Its times are relative to the start of the
 // schedule.
 type simFault struct {
-	at, until time.Duration
-	kind      string
-	node      int // index of a member; the cluster's size selects the current leader
-	skew      time.Duration
+	startOffset, endOffset time.Duration
+	kind                   string
+	nodeIndex              int // index of a member; the cluster's size selects the current leader
+	clockSkew              time.Duration
 }
 
-// clockJumps are the simulated clock errors. They range from a wrong time zone to a dead battery,
-// both within and beyond the validity of the cluster's CA.
-var clockJumps = []time.Duration{time.Hour, -time.Hour, 200 * day, -200 * day, 10 * 365 * day, -10 * 365 * day}
+// simulatedClockSkews are the simulated clock errors. They range from a wrong time zone to a dead
+// battery, both within and beyond the validity of the cluster's CA.
+var simulatedClockSkews = []time.Duration{time.Hour, -time.Hour, 200 * day, -200 * day, 10 * 365 * day, -10 * 365 * day}
 
 func (f simFault) String() string {
-	return fmt.Sprintf("%s to %s: %s of %d %s", f.at, f.until, f.kind, f.node+1, f.skew)
+	return fmt.Sprintf("%s to %s: %s of %d %s", f.startOffset, f.endOffset, f.kind, f.nodeIndex+1, f.clockSkew)
 }
 
 // randomFaults returns a schedule with one fault per half day on average. Most last less than an
@@ -47,21 +47,21 @@ func randomFaults(duration time.Duration, seed uint64, size int) (list []simFaul
 	randDuration := func(d time.Duration) time.Duration { return time.Duration(r.Int64N(int64(d))) }
 	var clockUntil time.Duration
 	for at := time.Hour; at < duration; at += randDuration(day) {
-		f := simFault{at: at, kind: kinds[r.IntN(len(kinds))], node: r.IntN(size + 1)}
+		f := simFault{startOffset: at, kind: kinds[r.IntN(len(kinds))], nodeIndex: r.IntN(size + 1)}
 		length := randDuration(time.Hour)
 		if r.IntN(6) == 0 {
 			length = randDuration(2 * day)
 		}
-		f.until = at + length
+		f.endOffset = at + length
 		if f.kind == "flap" {
-			f.until = at + length%(10*time.Minute)
+			f.endOffset = at + length%(10*time.Minute)
 		}
 		if f.kind == "clock" || f.kind == "reboot" {
-			f.skew = clockJumps[r.IntN(len(clockJumps))]
+			f.clockSkew = simulatedClockSkews[r.IntN(len(simulatedClockSkews))]
 			if at < clockUntil {
 				continue
 			}
-			clockUntil = f.until + time.Hour
+			clockUntil = f.endOffset + time.Hour
 		}
 		list = append(list, f)
 	}
@@ -107,8 +107,8 @@ func TestRotationsThroughFaultsForAMonth(t *testing.T) {
 		// Two domains with unique selectors rotate every five days, give or take 10%, and faults
 		// cost little time.
 		c := sim.totals()
-		if minCount := int(duration / (8 * day)); c.activated < minCount || c.revoked < minCount-3 {
-			t.Errorf("%d keys were activated and %d revoked in %s, want at least %d and %d", c.activated, c.revoked, duration, minCount, minCount-3)
+		if minCount := int(duration / (8 * day)); c.keysActivated < minCount || c.keysRevoked < minCount-3 {
+			t.Errorf("%d keys were activated and %d revoked in %s, want at least %d and %d", c.keysActivated, c.keysRevoked, duration, minCount, minCount-3)
 		}
 	})
 }
@@ -122,25 +122,25 @@ func (sim *simCluster) runFaults(duration time.Duration, schedule []simFault) {
 		now := time.Since(start)
 		sim.wantNoneFenced()
 		active = slices.DeleteFunc(active, func(af *activeFault) bool {
-			if af.until <= now {
+			if af.endOffset <= now {
 				sim.endFault(af)
 				return true
 			}
 			return false
 		})
-		for ; next < len(schedule) && schedule[next].at <= now; next++ {
+		for ; next < len(schedule) && schedule[next].startOffset <= now; next++ {
 			active = append(active, sim.startFault(schedule[next]))
 		}
 		if !time.Now().Before(hour) {
 			hour = hour.Add(time.Hour)
-			ids := sim.ids()
+			ids := sim.memberIDs()
 			if n := sim.nodes[ids[writes%len(ids)]]; n != nil {
 				tenant := fmt.Sprintf("t-%s-%d", hour.Format("0102-15"), writes)
-				sim.writes.Go(func() { sim.writeAndCheckServed(n, tenant, time.Hour) })
+				sim.backgroundOps.Go(func() { sim.writeAndCheckServed(n, tenant, time.Hour) })
 			}
 			writes++
 			if writes%24 == 0 {
-				sim.checkAnswers()
+				sim.checkDNSMatchesState()
 			}
 		}
 		time.Sleep(min(time.Until(hour), sim.timeToNextEvent(now, schedule[next:], active)))
@@ -156,26 +156,26 @@ func (sim *simCluster) runFaults(duration time.Duration, schedule []simFault) {
 // writeAndCheckServed adds a tenant through n. If WaitPropagated then succeeds, it checks that
 // every running member has applied the write.
 func (sim *simCluster) writeAndCheckServed(n *Node, tenant string, timeout time.Duration) {
-	ids := sim.ids()
+	ids := sim.memberIDs()
 	if sim.trackedWrite(n, tenant, timeout) != nil {
 		return
 	}
 	sim.mu.Lock()
-	index := sim.acked[tenant]
+	index := sim.ackedIndexByTenant[tenant]
 	sim.mu.Unlock()
 	// Use a short timeout, because polling an unreachable node for an hour would dominate the run
 	// time.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	if n.Serving.WaitPropagated(ctx, index) != nil {
+	if n.ServingNodes.WaitPropagated(ctx, index) != nil {
 		return
 	}
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	sim.counts.served++
+	sim.counts.writesServedInDNS++
 	for _, id := range ids {
 		other := sim.running[id]
-		if other == nil || !slices.Contains(sim.participants, id) {
+		if other == nil || !slices.Contains(sim.expectedMembers, id) {
 			continue // it was stopped or removed in the meantime
 		}
 		if applied := other.State().Index(); applied < index {
@@ -184,9 +184,9 @@ func (sim *simCluster) writeAndCheckServed(n *Node, tenant string, timeout time.
 	}
 }
 
-// checkAnswers checks that each running node's DNS answers match its own state.
-func (sim *simCluster) checkAnswers() {
-	for _, id := range sim.ids() {
+// checkDNSMatchesState checks that each running node's DNS answers match its own state.
+func (sim *simCluster) checkDNSMatchesState() {
+	for _, id := range sim.memberIDs() {
 		if n := sim.nodes[id]; n != nil {
 			wantZoneIndexConsistent(sim.t, n)
 			sim.mu.Lock()
@@ -199,10 +199,10 @@ func (sim *simCluster) checkAnswers() {
 func (sim *simCluster) timeToNextEvent(now time.Duration, upcoming []simFault, active []*activeFault) time.Duration {
 	next := time.Hour
 	if len(upcoming) > 0 {
-		next = min(next, upcoming[0].at-now)
+		next = min(next, upcoming[0].startOffset-now)
 	}
 	for _, af := range active {
-		next = min(next, af.until-now)
+		next = min(next, af.endOffset-now)
 	}
 	return max(next, time.Second)
 }
@@ -210,53 +210,53 @@ func (sim *simCluster) timeToNextEvent(now time.Duration, upcoming []simFault, a
 // An activeFault is a fault that has started, with the ID of the affected node.
 type activeFault struct {
 	simFault
-	id   string
-	done chan struct{} // closed to end a flapping fault
+	nodeID       string
+	stopFlapping chan struct{} // closed to end a flapping fault
 }
 
 // startFault injects f into the cluster.
 func (sim *simCluster) startFault(f simFault) *activeFault {
-	ids := sim.ids()
-	af := &activeFault{simFault: f, id: ids[f.node%len(ids)], done: make(chan struct{})}
-	if f.node == sim.size {
+	ids := sim.memberIDs()
+	af := &activeFault{simFault: f, nodeID: ids[f.nodeIndex%len(ids)], stopFlapping: make(chan struct{})}
+	if f.nodeIndex == sim.numBootstrapMembers {
 		if leader := sim.leaderAmong(ids...); leader != nil {
-			af.id = leader.config.ID
+			af.nodeID = leader.config.ID
 		}
 	}
 	if f.kind != "save" && f.kind != "restore" {
 		sim.counts.faults++
 	}
-	sim.log.Write([]byte(fmt.Sprintf("%s: fault: %s: %s", sim.elapsed(), f, af.id)))
+	sim.log.Write([]byte(fmt.Sprintf("%s: fault: %s: %s", sim.elapsed(), f, af.nodeID)))
 	switch f.kind {
 	case "stop":
-		sim.stopIfRunning(af.id, sim.stop)
+		sim.stopIfRunning(af.nodeID, sim.stop)
 	case "kill":
-		sim.stopIfRunning(af.id, sim.kill)
+		sim.stopIfRunning(af.nodeID, sim.kill)
 	case "quorum":
-		for _, id := range sim.idsExcept(af.id) {
+		for _, id := range sim.memberIDsExcept(af.nodeID) {
 			sim.stopIfRunning(id, sim.stop)
 		}
 	case "isolate":
-		sim.isolate(af.id)
+		sim.isolate(af.nodeID)
 	case "mute":
-		sim.partition(af.id, true, false)
+		sim.partition(af.nodeID, true, false)
 	case "deaf":
-		sim.partition(af.id, false, true)
+		sim.partition(af.nodeID, false, true)
 	case "flap":
-		sim.writes.Go(func() { sim.flap(af) })
+		sim.backgroundOps.Go(func() { sim.flap(af) })
 	case "clock":
-		sim.clocks[af.id].setSkew(f.skew)
+		sim.clocks[af.nodeID].setSkew(f.clockSkew)
 	case "reboot":
-		sim.clocks[af.id].setSkew(f.skew)
-		sim.stopIfRunning(af.id, sim.kill)
-		sim.startIfStopped(af.id)
+		sim.clocks[af.nodeID].setSkew(f.clockSkew)
+		sim.stopIfRunning(af.nodeID, sim.kill)
+		sim.startIfStopped(af.nodeID)
 	case "save":
-		sim.operatorSave(af)
+		sim.operatorSaveBackup(af)
 	case "restore":
 		sim.operatorRestore(af)
 	case "compact":
 		for _, n := range sim.nodes {
-			sim.writes.Go(func() { compactLog(n) })
+			sim.backgroundOps.Go(func() { compactLog(n) })
 		}
 	}
 	return af
@@ -266,17 +266,17 @@ func (sim *simCluster) startFault(f simFault) *activeFault {
 func (sim *simCluster) endFault(af *activeFault) {
 	switch af.kind {
 	case "stop", "kill":
-		sim.startIfStopped(af.id)
+		sim.startIfStopped(af.nodeID)
 	case "quorum":
-		for _, id := range sim.idsExcept(af.id) {
+		for _, id := range sim.memberIDsExcept(af.nodeID) {
 			sim.startIfStopped(id)
 		}
 	case "isolate", "mute", "deaf":
 		sim.heal()
 	case "flap":
-		close(af.done)
+		close(af.stopFlapping)
 	case "clock", "reboot":
-		sim.clocks[af.id].setSkew(0)
+		sim.clocks[af.nodeID].setSkew(0)
 	}
 }
 
@@ -298,11 +298,11 @@ func (sim *simCluster) startIfStopped(id string) {
 // flap repeatedly isolates and reconnects a node until the fault ends.
 func (sim *simCluster) flap(af *activeFault) {
 	for interval := time.Second; ; interval = interval%time.Minute + 7*time.Second {
-		sim.isolate(af.id)
+		sim.isolate(af.nodeID)
 		time.Sleep(interval)
 		sim.heal()
 		select {
-		case <-af.done:
+		case <-af.stopFlapping:
 			return
 		case <-time.After(interval):
 		}
@@ -313,21 +313,21 @@ func TestClockJumpsRevokeNothingEarly(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		time.Sleep(3 * day)
-		for i, skew := range clockJumps {
+		for i, skew := range simulatedClockSkews {
 			leader := sim.waitLeader()
 			sim.skewClock(leader, leader.config.ID, skew, i)
-			sim.skewClock(sim.waitLeader(), sim.idsExcept(sim.waitLeader().config.ID)[0], skew, i)
+			sim.skewClock(sim.waitLeader(), sim.memberIDsExcept(sim.waitLeader().config.ID)[0], skew, i)
 		}
 		leader := sim.waitLeader()
-		for i, id := range sim.ids() {
+		for i, id := range sim.memberIDs() {
 			// No two clocks agree.
 			sim.clocks[id].setSkew(time.Duration(i-1) * time.Hour)
 		}
 		sim.checkClusterTime(leader, true, "apart")
 		sim.healAndVerify()
 		time.Sleep(20 * day)
-		if c := sim.totals(); c.activated < 6 || c.revoked < 4 {
-			t.Errorf("%d keys were activated and %d revoked after the clocks were corrected, want at least 6 and 4", c.activated, c.revoked)
+		if c := sim.totals(); c.keysActivated < 6 || c.keysRevoked < 4 {
+			t.Errorf("%d keys were activated and %d revoked after the clocks were corrected, want at least 6 and 4", c.keysActivated, c.keysRevoked)
 		}
 	})
 }
@@ -339,17 +339,17 @@ func (sim *simCluster) skewClock(leader *Node, id string, skew time.Duration, i 
 	sim.clocks[id].setSkew(skew)
 	sim.checkClusterTime(leader, id == leader.config.ID, fmt.Sprintf("%s-%d", id, i))
 	sim.clocks[id].setSkew(0)
-	sim.reconnect(id)
-	sim.wait("cluster time to match the true time", 3*time.Hour, func() bool {
+	sim.breakConnections(id)
+	sim.waitUntil("cluster time to match the true time", 3*time.Hour, func() bool {
 		leader = sim.waitLeader()
 		sim.trackedWrite(leader, fmt.Sprintf("right-%s-%d-%d", id, i, time.Now().Unix()), time.Minute)
 		return time.Now().Unix()-leader.State().Time() < 60
 	})
-	sim.wait(id+" to catch up over new connections", 3*time.Hour, func() bool { return sim.nodes[id].State().Index() == leader.State().Index() })
+	sim.waitUntil(id+" to catch up over new connections", 3*time.Hour, func() bool { return sim.nodes[id].State().Index() == leader.State().Index() })
 }
 
-// reconnect breaks all connections of a node, so that it must open new ones.
-func (sim *simCluster) reconnect(id string) {
+// breakConnections breaks all connections of a node, so that it must open new ones.
+func (sim *simCluster) breakConnections(id string) {
 	sim.isolate(id)
 	time.Sleep(2 * deadConnTimeout)
 	sim.heal()
@@ -376,7 +376,7 @@ func (sim *simCluster) checkClusterTime(leader *Node, wantFrozen bool, name stri
 		sim.t.Errorf("%s: with one follower's clock wrong, cluster time advanced by %s, want 2h", sim.elapsed(), advanced)
 	case wantFrozen && advanced != 0:
 		sim.t.Errorf("%s: with an untrusted leader clock, cluster time advanced by %s, want 0", sim.elapsed(), advanced)
-	case wantFrozen && (after.activated != before.activated || after.revoked != before.revoked):
+	case wantFrozen && (after.keysActivated != before.keysActivated || after.keysRevoked != before.keysRevoked):
 		sim.t.Errorf("%s: keys were activated or revoked while cluster time stood still", sim.elapsed())
 	case wantFrozen && !strings.Contains(issueMessages(leader), "clock is"):
 		sim.t.Errorf("%s: issues = %q, want one about the clock", sim.elapsed(), issueMessages(leader))

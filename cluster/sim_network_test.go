@@ -21,9 +21,9 @@ import (
 type simNetwork struct {
 	// mu guards the fields below and all connections.
 	mu        sync.Mutex
-	latency   time.Duration           // one way
-	listeners map[string]*simListener // by address
-	cuts      map[direction]time.Time // when each cut began
+	latency   time.Duration               // one way
+	listeners map[string]*simListener     // by address
+	cutSince  map[linkDirection]time.Time // when each cut began
 	conns     map[*simConn]bool
 }
 
@@ -37,12 +37,12 @@ type simAddr string
 func (simAddr) Network() string  { return "wire" }
 func (a simAddr) String() string { return string(a) }
 
-type direction struct{ from, to string }
+type linkDirection struct{ from, to string }
 
 func newSimNetwork(latency time.Duration) *simNetwork {
 	return &simNetwork{
 		latency: latency, listeners: make(map[string]*simListener),
-		cuts: make(map[direction]time.Time), conns: make(map[*simConn]bool),
+		cutSince: make(map[linkDirection]time.Time), conns: make(map[*simConn]bool),
 	}
 }
 
@@ -57,15 +57,15 @@ func (sn *simNetwork) setLatency(latency time.Duration) {
 func (sn *simNetwork) cut(from, to string) {
 	sn.mu.Lock()
 	defer sn.mu.Unlock()
-	d, since := direction{from, to}, time.Now()
-	if !sn.cuts[d].IsZero() {
+	d, since := linkDirection{from, to}, time.Now()
+	if !sn.cutSince[d].IsZero() {
 		return
 	}
-	sn.cuts[d] = since
+	sn.cutSince[d] = since
 	time.AfterFunc(deadConnTimeout, func() {
 		sn.mu.Lock()
 		defer sn.mu.Unlock()
-		if !sn.cuts[d].Equal(since) {
+		if !sn.cutSince[d].Equal(since) {
 			return
 		}
 		for c := range sn.conns {
@@ -81,7 +81,7 @@ func (sn *simNetwork) cut(from, to string) {
 func (sn *simNetwork) heal(from, to string) {
 	sn.mu.Lock()
 	defer sn.mu.Unlock()
-	delete(sn.cuts, direction{from, to})
+	delete(sn.cutSince, linkDirection{from, to})
 	for c := range sn.conns {
 		c.changed.Broadcast()
 	}
@@ -95,7 +95,7 @@ func (sn *simNetwork) isCut(a, b string) bool {
 }
 
 func (sn *simNetwork) isCutLocked(a, b string) bool {
-	return !sn.cuts[direction{a, b}].IsZero() || !sn.cuts[direction{b, a}].IsZero()
+	return !sn.cutSince[linkDirection{a, b}].IsZero() || !sn.cutSince[linkDirection{b, a}].IsZero()
 }
 
 // forHost returns the network as seen from host.
@@ -222,7 +222,7 @@ func (c *simConn) Read(b []byte) (int, error) {
 	c.network.mu.Lock()
 	defer c.network.mu.Unlock()
 	for {
-		switch open := c.network.cuts[direction{c.remoteHost, c.localHost}].IsZero(); {
+		switch open := c.network.cutSince[linkDirection{c.remoteHost, c.localHost}].IsZero(); {
 		case c.closed:
 			return 0, net.ErrClosed
 		case c.err != nil:

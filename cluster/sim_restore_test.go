@@ -16,54 +16,54 @@ import (
 	"authd/cluster/state"
 )
 
-// restoreDays is the default duration of the restore simulation, and keptSnapshots is the number of
-// backups that the simulated operator keeps.
+// defaultRestoreSimDays is the default duration of the restore simulation, and numKeptBackups is
+// the number of backups that the simulated operator keeps.
 const (
-	restoreDays   = 8
-	keptSnapshots = 4
-	// If a restore's disk stall would exceed partitionThreshold, the leader is partitioned for
-	// partitionDuration instead, which is long enough for an election. Above
+	defaultRestoreSimDays = 8
+	numKeptBackups        = 4
+	// If a restore's disk stall would exceed stallToPartitionThreshold, the leader is partitioned
+	// for partitionDuration instead, which is long enough for an election. Above
 	// partitionAndStallThreshold, it suffers both faults.
-	partitionThreshold         = 15 * time.Minute
+	stallToPartitionThreshold  = 15 * time.Minute
 	partitionAndStallThreshold = 25 * time.Minute
 	partitionDuration          = 3 * time.Hour
 )
 
-// A simOperator saves backups and restores them, one at a time.
-type simOperator struct {
-	snapshots  []savedSnapshot
-	foreign    savedSnapshot // from another cluster
-	busy       bool
-	tries      int
-	unresolved *restoreAttempt // a failed restore whose real outcome has not been checked yet
-	last       restoreAttempt  // the last restore that took effect
+// A simBackupOperator saves backups and restores them, one at a time.
+type simBackupOperator struct {
+	backups              []savedBackup
+	otherClusterBackup   savedBackup // from another cluster
+	busy                 bool
+	numRestoreAttempts   int
+	unresolvedRestore    *restoreAttempt // a failed restore whose real outcome has not been checked yet
+	lastEffectiveRestore restoreAttempt  // the last restore that took effect
 }
 
-type savedSnapshot struct {
+type savedBackup struct {
 	data    []byte
 	tenants map[string]bool
 }
 
 // A restoreAttempt records one restore. If it took effect, all tenants acknowledged before its
-// index are gone, except those in the snapshot. witnessTenant is added just before the restore and
-// is in no snapshot, so its absence shows that a restore with an unknown outcome took effect.
+// index are gone, except those in the snapshot. tenantAddedBefore is added just before the restore
+// and is in no snapshot, so its absence shows that a restore with an unknown outcome took effect.
 type restoreAttempt struct {
-	index         uint64
-	tenants       map[string]bool
-	witnessTenant string
-	err           error
+	index             uint64
+	tenants           map[string]bool
+	tenantAddedBefore string
+	err               error
 }
 
 // For a longer run:
 //
 //	AUTHD_VIRTUAL_DAYS=365 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run RestoresAmidFaults -v -timeout 1h
 func TestRestoresAmidFaultsForAWeek(t *testing.T) {
-	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", restoreDays)) * day
+	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultRestoreSimDays)) * day
 	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
-	foreign := foreignSnapshot(t)
+	foreign := otherClusterBackup(t)
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
-		sim.operator.foreign = foreign
+		sim.operator.otherClusterBackup = foreign
 		sim.runFaults(duration, withRestores(randomFaults(duration, rngSeed, 3), duration, rngSeed))
 		sim.healAndVerify()
 		if c := sim.totals(); c.restores < int(duration/(4*day)) {
@@ -72,15 +72,15 @@ func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 	})
 }
 
-// foreignSnapshot returns a backup of another cluster that serves the same names.
-func foreignSnapshot(t *testing.T) (snapshot savedSnapshot) {
+// otherClusterBackup returns a backup of another cluster that serves the same names.
+func otherClusterBackup(t *testing.T) (snapshot savedBackup) {
 	if testing.Short() {
 		return snapshot // runLongSim skips the test
 	}
 	runSimOfSize(t, 1, monthScaleTuning(), func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		must(t, sim.trackedWrite(sim.waitLeader(), "foreign", time.Minute))
-		snapshot = sim.saveAndVerify(sim.waitLeader())
+		snapshot = sim.saveAndVerifyBackup(sim.waitLeader())
 	})
 	return snapshot
 }
@@ -89,56 +89,56 @@ func foreignSnapshot(t *testing.T) (snapshot savedSnapshot) {
 func withRestores(schedule []simFault, duration time.Duration, seed uint64) []simFault {
 	r := rand.New(rand.NewPCG(seed, 1))
 	for at := 2 * time.Hour; at < duration; at += time.Duration(r.Int64N(int64(16 * time.Hour))) {
-		f := simFault{at: at, until: at, kind: "save", node: r.IntN(keptSnapshots + 1)}
+		f := simFault{startOffset: at, endOffset: at, kind: "save", nodeIndex: r.IntN(numKeptBackups + 1)}
 		if r.IntN(2) == 0 {
 			f.kind = "restore"
 		}
 		if r.IntN(2) == 0 {
-			f.skew = time.Duration(r.Int64N(int64(40 * time.Minute))) // how long the disk stalls
+			f.clockSkew = time.Duration(r.Int64N(int64(40 * time.Minute))) // how long the disk stalls
 		}
 		schedule = append(schedule, f)
 	}
-	slices.SortStableFunc(schedule, func(a, b simFault) int { return cmp.Compare(a.at, b.at) })
+	slices.SortStableFunc(schedule, func(a, b simFault) int { return cmp.Compare(a.startOffset, b.startOffset) })
 	return schedule
 }
 
 func withoutRestores(schedule []simFault, _ time.Duration, _ uint64) []simFault { return schedule }
 
-// saveAndVerify saves a backup through n and checks that it matches the node's state.
-func (sim *simCluster) saveAndVerify(n *Node) savedSnapshot {
+// saveAndVerifyBackup saves a backup through n and checks that it matches the node's state.
+func (sim *simCluster) saveAndVerifyBackup(n *Node) savedBackup {
 	var b bytes.Buffer
 	index, err := n.Backups.Save(timeoutContext(sim.t, time.Minute), &b)
 	must(sim.t, err)
 	text := bytes.Clone(b.Bytes())
-	st, err := state.ReadSnapshot(NewSealReader(&b))
+	st, err := state.ReadUntrustedSnapshot(NewSealStrippingReader(&b))
 	must(sim.t, err)
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	if sum, ok := sim.checksums[index][n.config.ID]; st.Index() != index || ok && sum != st.Checksum() {
+	if sum, ok := sim.checksumsByIndexAndNode[index][n.config.ID]; st.Index() != index || ok && sum != st.Checksum() {
 		sim.t.Errorf("%s: backup of %s at index %d has index %d or a different checksum", sim.elapsed(), n.config.ID, index, st.Index())
 	}
-	snapshot := savedSnapshot{text, make(map[string]bool)}
+	snapshot := savedBackup{text, make(map[string]bool)}
 	for tenant := range st.Accounts().Tenants("") {
 		snapshot.tenants[tenant.ID] = true
 	}
 	return snapshot
 }
 
-// operatorSave saves a backup through the selected node, if it is running.
-func (sim *simCluster) operatorSave(af *activeFault) {
-	n := sim.nodes[af.id]
+// operatorSaveBackup saves a backup through the selected node, if it is running.
+func (sim *simCluster) operatorSaveBackup(af *activeFault) {
+	n := sim.nodes[af.nodeID]
 	if n == nil {
 		return
 	}
 	o := &sim.operator
-	o.snapshots = append(o.snapshots, sim.saveAndVerify(n))
-	o.snapshots = o.snapshots[max(0, len(o.snapshots)-keptSnapshots):]
+	o.backups = append(o.backups, sim.saveAndVerifyBackup(n))
+	o.backups = o.backups[max(0, len(o.backups)-numKeptBackups):]
 }
 
 // operatorRestore starts a restore on the current leader in the background, unless one is in
 // progress.
 func (sim *simCluster) operatorRestore(af *activeFault) {
-	o, n := &sim.operator, sim.leaderAmong(af.id)
+	o, n := &sim.operator, sim.leaderAmong(af.nodeID)
 	if n == nil {
 		n = sim.anyLeader()
 	}
@@ -149,14 +149,14 @@ func (sim *simCluster) operatorRestore(af *activeFault) {
 	if busy || n == nil {
 		return
 	}
-	snapshot := o.foreign
-	if af.node < len(o.snapshots) {
-		snapshot = o.snapshots[af.node]
+	snapshot := o.otherClusterBackup
+	if af.nodeIndex < len(o.backups) {
+		snapshot = o.backups[af.nodeIndex]
 	}
-	o.tries++
-	attempt := restoreAttempt{tenants: snapshot.tenants, witnessTenant: fmt.Sprintf("witness-%d", o.tries)}
-	sim.writes.Go(func() {
-		attempt.err = sim.restoreWithFaults(n, snapshot, &attempt, af.skew)
+	o.numRestoreAttempts++
+	attempt := restoreAttempt{tenants: snapshot.tenants, tenantAddedBefore: fmt.Sprintf("witness-%d", o.numRestoreAttempts)}
+	sim.backgroundOps.Go(func() {
+		attempt.err = sim.restoreWithFaults(n, snapshot, &attempt, af.clockSkew)
 		sim.mu.Lock()
 		defer sim.mu.Unlock()
 		o.busy = false
@@ -173,27 +173,27 @@ func (sim *simCluster) anyLeader() *Node {
 	return nil
 }
 
-func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedSnapshot, attempt *restoreAttempt, stall time.Duration) error {
-	if err := sim.trackedWrite(n, attempt.witnessTenant, time.Minute); err != nil {
+func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedBackup, attempt *restoreAttempt, stall time.Duration) error {
+	if err := sim.trackedWrite(n, attempt.tenantAddedBefore, time.Minute); err != nil {
 		return err
 	}
 	sim.resolveLastRestore(n)
-	sim.exemptRestoredKeys(snapshot)
+	sim.skipTimingOfRestoredKeys(snapshot)
 	// Inject the fault in one of the first six appends, each of which may hold several chunks.
 	skipAppends := int64(stall/time.Second) % 6
 	var appends atomic.Int64
 	fault := func() error {
-		if stall == 0 || !calledBy("StoreLogs") || appends.Add(1) != skipAppends+1 {
+		if stall == 0 || !isOnCallStack("StoreLogs") || appends.Add(1) != skipAppends+1 {
 			return nil
 		}
-		if stall > partitionThreshold {
+		if stall > stallToPartitionThreshold {
 			sim.isolate(n.config.ID)
-			sim.writes.Go(func() {
+			sim.backgroundOps.Go(func() {
 				time.Sleep(partitionDuration)
 				sim.heal()
 			})
 		}
-		if stall < partitionThreshold || stall > partitionAndStallThreshold {
+		if stall < stallToPartitionThreshold || stall > partitionAndStallThreshold {
 			select {
 			case <-time.After(stall):
 			case <-n.ctx.Done():
@@ -201,10 +201,10 @@ func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedSnapshot, attemp
 		}
 		return nil
 	}
-	n.faults.log.Store(&fault)
-	defer n.faults.log.Store(nil)
+	n.diskFaultHooks.log.Store(&fault)
+	defer n.diskFaultHooks.log.Store(nil)
 	for i := range 3 {
-		sim.writes.Go(func() { sim.trackedWrite(n, fmt.Sprintf("beside-%s-%d", attempt.witnessTenant, i), time.Hour) })
+		sim.backgroundOps.Go(func() { sim.trackedWrite(n, fmt.Sprintf("beside-%s-%d", attempt.tenantAddedBefore, i), time.Hour) })
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
@@ -214,12 +214,12 @@ func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedSnapshot, attemp
 	switch {
 	case attempt.err == nil:
 		sim.counts.restores++
-		sim.operator.last = *attempt
+		sim.operator.lastEffectiveRestore = *attempt
 	case errors.Is(attempt.err, ErrOutcomeUnknown):
-		sim.counts.restoresUnknown++
-		sim.operator.unresolved = attempt
+		sim.counts.unknownOutcomeRestores++
+		sim.operator.unresolvedRestore = attempt
 	case errors.Is(attempt.err, ErrNotCommitted), errors.Is(attempt.err, ErrNoLeader):
-		sim.operator.unresolved = attempt
+		sim.operator.unresolvedRestore = attempt
 	default:
 		sim.t.Errorf("%s: Restore() = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader", sim.elapsed(), attempt.err)
 	}
@@ -231,9 +231,9 @@ func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedSnapshot, attemp
 func (sim *simCluster) resolveLastRestore(n *Node) {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	attempt := sim.operator.unresolved
-	sim.operator.unresolved = nil
-	if attempt == nil || hasTenant(n, attempt.witnessTenant) {
+	attempt := sim.operator.unresolvedRestore
+	sim.operator.unresolvedRestore = nil
+	if attempt == nil || hasTenant(n, attempt.tenantAddedBefore) {
 		return
 	}
 	if !errors.Is(attempt.err, ErrOutcomeUnknown) {
@@ -244,14 +244,14 @@ func (sim *simCluster) resolveLastRestore(n *Node) {
 			attempt.index = e.Index
 		}
 	}
-	sim.operator.last = *attempt
+	sim.operator.lastEffectiveRestore = *attempt
 }
 
-// exemptRestoredKeys exempts the keys in snapshot from the timing checks. The simulation does not
-// know how long they were served before, and it records no key usage that would protect a retired
-// key that a restore reactivates.
-func (sim *simCluster) exemptRestoredKeys(snapshot savedSnapshot) {
-	st, err := state.ReadSnapshot(NewSealReader(bytes.NewReader(snapshot.data)))
+// skipTimingOfRestoredKeys exempts the keys in snapshot from the timing checks. The simulation does
+// not know how long they were served before, and it records no key usage that would protect a
+// retired key that a restore reactivates.
+func (sim *simCluster) skipTimingOfRestoredKeys(snapshot savedBackup) {
+	st, err := state.ReadUntrustedSnapshot(NewSealStrippingReader(bytes.NewReader(snapshot.data)))
 	must(sim.t, err)
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
@@ -261,22 +261,22 @@ func (sim *simCluster) exemptRestoredKeys(snapshot savedSnapshot) {
 			if sim.keyHistories[ref] == nil {
 				sim.keyHistories[ref] = newKeyHistory()
 			}
-			sim.keyHistories[ref].restored = true
+			sim.keyHistories[ref].restoredFromBackup = true
 		}
 	}
 }
 
-// wantReportedOutcomes checks the tenants on n against the reported outcomes of all writes and
+// wantTenantsMatchOutcomes checks the tenants on n against the reported outcomes of all writes and
 // restores. The caller must hold sim.mu.
-func (sim *simCluster) wantReportedOutcomes(id string, n *Node) {
+func (sim *simCluster) wantTenantsMatchOutcomes(id string, n *Node) {
 	sim.t.Helper()
-	last := sim.operator.last
+	last := sim.operator.lastEffectiveRestore
 	for tenant := range last.tenants {
 		if !hasTenant(n, tenant) {
 			sim.t.Errorf("%s: %s lacks tenant %s from the snapshot restored at index %d", sim.elapsed(), id, tenant, last.index)
 		}
 	}
-	for tenant, index := range sim.acked {
+	for tenant, index := range sim.ackedIndexByTenant {
 		switch want := index > last.index || last.tenants[tenant]; {
 		case want && !hasTenant(n, tenant):
 			sim.t.Errorf("%s: %s lost the acknowledged tenant %s", sim.elapsed(), id, tenant)
@@ -284,7 +284,7 @@ func (sim *simCluster) wantReportedOutcomes(id string, n *Node) {
 			sim.t.Errorf("%s: %s has tenant %s from index %d, although a snapshot without it was restored at %d", sim.elapsed(), id, tenant, index, last.index)
 		}
 	}
-	for tenant := range sim.notCommitted {
+	for tenant := range sim.notCommittedTenants {
 		if hasTenant(n, tenant) {
 			sim.t.Errorf("%s: %s has tenant %s, whose write was reported as not committed", sim.elapsed(), id, tenant)
 		}
@@ -302,12 +302,13 @@ func (sim *simCluster) wantNoneFenced() {
 	}
 }
 
-// forgetNode discards the indexes and serials observed on a node. The caller must hold sim.mu.
-func (sim *simCluster) forgetNode(id string) {
-	delete(sim.highestIndex, id)
-	for key := range sim.serials {
+// forgetNodeObservations discards the indexes and serials observed on a node. The caller must hold
+// sim.mu.
+func (sim *simCluster) forgetNodeObservations(id string) {
+	delete(sim.highestIndexByNode, id)
+	for key := range sim.lastSerials {
 		if key.node == id {
-			delete(sim.serials, key)
+			delete(sim.lastSerials, key)
 		}
 	}
 }

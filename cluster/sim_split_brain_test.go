@@ -20,7 +20,7 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		time.Sleep(4 * day)
-		id := sim.idsExcept(sim.waitLeader().config.ID)[0]
+		id := sim.memberIDsExcept(sim.waitLeader().config.ID)[0]
 		sim.stop(id)
 		r, err := OpenRecovery(id, sim.dataDir(id), "", slog.New(slog.DiscardHandler))
 		must(t, err)
@@ -42,11 +42,11 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		sim.mu.Unlock()
 		sim.start(id)
 		recovered := sim.waitLeader(id)
-		old := sim.waitLeader(sim.idsExcept(id)...)
+		old := sim.waitLeader(sim.memberIDsExcept(id)...)
 		atSplit := old.State()
 		time.Sleep(20 * day)
 
-		old = sim.waitLeader(sim.idsExcept(id)...)
+		old = sim.waitLeader(sim.memberIDsExcept(id)...)
 		must(t, sim.trackedWrite(old, "of-the-old", time.Minute))
 		for d := range old.State().Domains(state.ID{}) {
 			oldDomain, _ := atSplit.Domain(d.ID)
@@ -56,8 +56,8 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 				if k.ActivatedAt > atSplit.Time() {
 					switched++
 				}
-				if known && before.Stage != keys.Revoked && k.Stage == keys.Revoked || !known && k.ConfirmedAt != 0 {
-					t.Errorf("%s: the old cluster advanced key %s of %s to %v (confirmed at %d) without %s", sim.elapsed(), k.Selector, d.Name, k.Stage, k.ConfirmedAt, id)
+				if known && before.Stage != keys.Revoked && k.Stage == keys.Revoked || !known && k.ServedByAllAt != 0 {
+					t.Errorf("%s: the old cluster advanced key %s of %s to %v (confirmed at %d) without %s", sim.elapsed(), k.Selector, d.Name, k.Stage, k.ServedByAllAt, id)
 				}
 			}
 			if switched > 1 {
@@ -75,7 +75,7 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		}
 
 		sim.heal()
-		sim.wait("both clusters to report the epoch conflict", time.Hour, func() bool {
+		sim.waitUntil("both clusters to report the epoch conflict", time.Hour, func() bool {
 			reporting := 0
 			for _, n := range sim.nodes {
 				if n.epochConflict.err() != nil {
@@ -86,7 +86,7 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		})
 		// A node that loses its leader is not fenced, because it has seen a quorum since it
 		// started.
-		last := sim.idsExcept(id)[slices.IndexFunc(sim.idsExcept(id), func(other string) bool { return sim.nodes[other] != old })]
+		last := sim.memberIDsExcept(id)[slices.IndexFunc(sim.memberIDsExcept(id), func(other string) bool { return sim.nodes[other] != old })]
 		sim.stop(old.config.ID)
 		time.Sleep(day)
 		if err := sim.nodes[last].fence.err(); err != nil {
@@ -94,9 +94,9 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		}
 		sim.stop(last)
 		// An old node that is started again sees no leader, and fences itself.
-		restarted := sim.idsExcept(id)[0]
+		restarted := sim.memberIDsExcept(id)[0]
 		sim.start(restarted)
-		sim.wait(restarted+" to be fenced", time.Hour, func() bool { return sim.nodes[restarted].fence.err() != nil })
+		sim.waitUntil(restarted+" to be fenced", time.Hour, func() bool { return sim.nodes[restarted].fence.err() != nil })
 		must(t, sim.trackedWrite(recovered, "goes-on", time.Minute))
 	})
 }

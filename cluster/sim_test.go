@@ -32,40 +32,40 @@ import (
 // its invariants on the states that the nodes publish.
 type simCluster struct {
 	*testCluster
-	network        *simNetwork
-	clocks         map[string]*skewedClock
-	hosts          map[netip.AddrPort]string
-	identityFiles  map[string]IdentityConfig
-	log            *simLog
-	logContextOnce sync.Once // logs the context of the first key violation
-	startTime      time.Time
-	skipInvariants bool // set if there are too many domains to check every state
-	size           int  // number of bootstrap members; the other members are spare hosts
+	network             *simNetwork
+	clocks              map[string]*skewedClock
+	nodeByDNSAddress    map[netip.AddrPort]string
+	identityFiles       map[string]IdentityConfig
+	log                 *simLog
+	logViolationOnce    sync.Once // logs the context of the first key violation
+	startTime           time.Time
+	skipInvariants      bool // set if there are too many domains to check every state
+	numBootstrapMembers int  // number of bootstrap members; the other members are spare hosts
 
 	// mu guards the fields below.
-	mu           sync.Mutex
-	splitBrain   bool     // there are two clusters, so states are no longer compared
-	participants []string // the nodes that the operator regards as members
-	joined       map[string]bool
-	running      map[string]*Node
-	serials      map[nodeZone]uint32
-	checksums    map[uint64]map[string]apply.Checksum // by index and node ID
-	highestIndex map[string]uint64                    // highest index observed, by node ID
-	keyHistories map[keyRef]*keyHistory
-	acked        map[string]uint64 // log index of each acknowledged write, by tenant
-	notCommitted map[string]bool   // tenants whose write was reported as not committed
-	operator     simOperator
-	writes       sync.WaitGroup
-	watchers     sync.WaitGroup
-	counts       simCounts
+	mu                      sync.Mutex
+	splitBrain              bool     // there are two clusters, so states are no longer compared
+	expectedMembers         []string // the nodes that the operator regards as members
+	joinedByToken           map[string]bool
+	running                 map[string]*Node
+	lastSerials             map[nodeZone]uint32
+	checksumsByIndexAndNode map[uint64]map[string]apply.Checksum // by index and node ID
+	highestIndexByNode      map[string]uint64                    // highest index observed, by node ID
+	keyHistories            map[keyRef]*keyHistory
+	ackedIndexByTenant      map[string]uint64 // log index of each acknowledged write, by tenant
+	notCommittedTenants     map[string]bool   // tenants whose write was reported as not committed
+	operator                simBackupOperator
+	backgroundOps           sync.WaitGroup
+	invariantWatchers       sync.WaitGroup
+	counts                  simCounts
 }
 
 // simCounts holds the statistics of a simulation.
 type simCounts struct {
-	elections, restarts, installs, faults      int
-	restores, restoresUnknown                  int
-	acked, served, notCommitted, unknown       int
-	states, activated, revoked, answersChecked int
+	elections, restarts, snapshotInstalls, faults                            int
+	restores, unknownOutcomeRestores                                         int
+	ackedWrites, writesServedInDNS, notCommittedWrites, unknownOutcomeWrites int
+	statesChecked, keysActivated, keysRevoked, answersChecked                int
 }
 
 type nodeZone struct {
@@ -82,22 +82,22 @@ type keyRef struct {
 // A keyHistory records the observed life cycle of a key, in true simulated time rather than by any
 // node's clock.
 type keyHistory struct {
-	servedSince  map[string]time.Time // when each node began to serve the record
-	confirmed    bool                 // it passed the propagation check
-	activeSince  time.Time
-	retiredSince map[string]time.Time // when each node stopped signing with it
-	revoked      bool
-	restored     bool // it was in a restored backup, so its timing is not checked
+	servedSinceByNode    map[string]time.Time // when each node began to serve the record
+	propagationConfirmed bool                 // it passed the propagation check
+	activeSince          time.Time
+	retiredSinceByNode   map[string]time.Time // when each node stopped signing with it
+	revoked              bool
+	restoredFromBackup   bool // it was in a restored backup, so its timing is not checked
 }
 
 func newKeyHistory() *keyHistory {
-	return &keyHistory{servedSince: make(map[string]time.Time), retiredSince: make(map[string]time.Time)}
+	return &keyHistory{servedSinceByNode: make(map[string]time.Time), retiredSinceByNode: make(map[string]time.Time)}
 }
 
 // A skewedClock is a node's wall clock with an adjustable error.
 type skewedClock struct {
-	mu                 sync.Mutex
-	skew, reportedSkew time.Duration
+	mu                        sync.Mutex
+	skew, skewAtLastJumpCheck time.Duration
 }
 
 func (c *skewedClock) now() time.Time {
@@ -117,8 +117,8 @@ func (c *skewedClock) setSkew(skew time.Duration) {
 func (c *skewedClock) jumpBetween(_, _ time.Time) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	d := c.skew - c.reportedSkew
-	c.reportedSkew = c.skew
+	d := c.skew - c.skewAtLastJumpCheck
+	c.skewAtLastJumpCheck = c.skew
 	return d
 }
 
@@ -131,18 +131,18 @@ func monthScaleTuning() nodeTuning {
 	t.leaderLeaseTimeout = 5 * time.Minute
 	t.commitTimeout = 10 * time.Minute
 	t.leaderWaitTimeout = time.Minute
-	t.consistencyInterval = 6 * time.Hour
+	t.consistencyCheckInterval = 6 * time.Hour
 	t.consistencyRetryInterval = 10 * time.Minute
 	t.diskCheckInterval = 10 * time.Minute
 	t.snapshotCheckInterval = 10 * time.Minute
-	t.keyUsageInterval = 10 * time.Minute
+	t.keyUsageCollectInterval = 10 * time.Minute
 	t.accessLogHeadInterval = 10 * time.Minute
 	t.certificateCheckInterval = time.Hour
-	t.promotionInterval = time.Hour
+	t.voterPromotionInterval = time.Hour
 	t.dialBackInterval = time.Hour
 	t.clockCheckInterval = 10 * time.Minute
-	t.storageVersionInterval = time.Hour
-	t.scrubInterval = 6 * time.Hour
+	t.storageVersionPollInterval = time.Hour
+	t.memoryScrubInterval = 6 * time.Hour
 	t.minTrailingLogs = 16
 	t.restoreChunkSize = 1 << 10
 	t.noSync = true
@@ -185,30 +185,30 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 	t.Helper()
 	sim := &simCluster{
 		testCluster: &testCluster{
-			t: t, ca: newTestCA(t), dir: memoryDir(t), tuning: tuning,
+			t: t, ca: newTestCA(t), dir: ramTempDir(t), tuning: tuning,
 			nodes: make(map[string]*Node),
-			keks:  keys.NewMemoryKEKs([32]byte{1}), source: keystest.NewSource(),
+			keks:  keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
 		},
 		network: newSimNetwork(time.Millisecond), clocks: make(map[string]*skewedClock),
-		hosts: make(map[netip.AddrPort]string), identityFiles: make(map[string]IdentityConfig), log: &simLog{}, startTime: time.Now(),
-		size: size, joined: make(map[string]bool), serials: make(map[nodeZone]uint32),
-		running: make(map[string]*Node), checksums: make(map[uint64]map[string]apply.Checksum), highestIndex: make(map[string]uint64),
-		keyHistories: make(map[keyRef]*keyHistory), acked: make(map[string]uint64), notCommitted: make(map[string]bool),
+		nodeByDNSAddress: make(map[netip.AddrPort]string), identityFiles: make(map[string]IdentityConfig), log: &simLog{}, startTime: time.Now(),
+		numBootstrapMembers: size, joinedByToken: make(map[string]bool), lastSerials: make(map[nodeZone]uint32),
+		running: make(map[string]*Node), checksumsByIndexAndNode: make(map[uint64]map[string]apply.Checksum), highestIndexByNode: make(map[string]uint64),
+		keyHistories: make(map[keyRef]*keyHistory), ackedIndexByTenant: make(map[string]uint64), notCommittedTenants: make(map[string]bool),
 	}
-	for i := range size + spareHosts {
+	for i := range size + numSpareHosts {
 		id := fmt.Sprintf("node-%d", i+1)
 		sim.members = append(sim.members, Member{ID: id, Address: id + ":7300", Voter: true})
 		sim.clocks[id] = &skewedClock{}
-		sim.hosts[simDNSAddress(i)] = id
+		sim.nodeByDNSAddress[simDNSAddress(i)] = id
 		if i < size {
 			sim.identityFiles[id] = sim.issueInitialIdentity(t, id)
-			sim.participants = append(sim.participants, id)
+			sim.expectedMembers = append(sim.expectedMembers, id)
 		}
 	}
 	sim.editConfig = func(c *Config) {
-		c.Bootstrap = sim.members[:size]
-		if sim.joined[c.ID] {
-			c.Bootstrap = nil
+		c.BootstrapMembers = sim.members[:size]
+		if sim.joinedByToken[c.ID] {
+			c.BootstrapMembers = nil
 		}
 		c.Now = sim.clocks[c.ID].now
 		identity, err := OpenIdentity(sim.identityFiles[c.ID])
@@ -225,7 +225,7 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 	}
 	t.Cleanup(func() {
 		sim.stopAll() // in case the test failed early
-		sim.watchers.Wait()
+		sim.invariantWatchers.Wait()
 		if t.Failed() {
 			t.Log(sim.log.String())
 		}
@@ -244,9 +244,9 @@ func (sim *simCluster) issueInitialIdentity(t *testing.T, id string) IdentityCon
 	return writeIdentityFiles(t, id, sim.ca.cert.Raw, [][]byte{der}, key)
 }
 
-// memoryDir returns a temporary directory, in /dev/shm if that has enough space. Months of
+// ramTempDir returns a temporary directory, in /dev/shm if that has enough space. Months of
 // simulated time involve many syncs, which take real time on a disk.
-func memoryDir(t *testing.T) string {
+func ramTempDir(t *testing.T) string {
 	const minFree = 256 << 20
 	free, _, err := statfs("/dev/shm")
 	if err != nil || free < minFree {
@@ -260,24 +260,24 @@ func memoryDir(t *testing.T) string {
 	return dir
 }
 
-// spareHosts is the number of simulated hosts that are not initial members and can join later.
-const spareHosts = 2
+// numSpareHosts is the number of simulated hosts that are not initial members and can join later.
+const numSpareHosts = 2
 
 func simDNSAddress(i int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(101 + i)}), 53)
 }
 
-// open opens a node without starting it.
-func (sim *simCluster) open(id string) *Node {
+// openNode opens a node without starting it.
+func (sim *simCluster) openNode(id string) *Node {
 	sim.t.Helper()
 	tuning := sim.tuning
 	tuning.network = sim.network.forHost(id)
-	tuning.now = sim.clocks[id].now
+	tuning.certificateClock = sim.clocks[id].now
 	n, err := openWithTuning(sim.nodeConfig(id), tuning)
 	must(sim.t, err)
 	sim.attachLeaderJobs(n)
 	clock := sim.clocks[id]
-	clock.reportedSkew = clock.skew
+	clock.skewAtLastJumpCheck = clock.skew
 	n.clock.jumpBetween = clock.jumpBetween
 	return n
 }
@@ -286,16 +286,16 @@ func (sim *simCluster) open(id string) *Node {
 func (sim *simCluster) start(ids ...string) {
 	sim.t.Helper()
 	for _, id := range ids {
-		n := sim.open(id)
+		n := sim.openNode(id)
 		sim.mu.Lock()
-		if index := n.State().Index(); index < sim.highestIndex[id] {
-			sim.t.Errorf("%s: %s restarted at index %d, want at least its earlier index %d", sim.elapsed(), id, index, sim.highestIndex[id])
+		if index := n.State().Index(); index < sim.highestIndexByNode[id] {
+			sim.t.Errorf("%s: %s restarted at index %d, want at least its earlier index %d", sim.elapsed(), id, index, sim.highestIndexByNode[id])
 		}
 		sim.mu.Unlock()
 		must(sim.t, n.Start())
 		for i, m := range sim.members {
 			if m.ID == id {
-				n.Serving.SetDNSAddress(simDNSAddress(i))
+				n.ServingNodes.SetDNSAddress(simDNSAddress(i))
 			}
 		}
 		sim.nodes[id] = n
@@ -303,20 +303,21 @@ func (sim *simCluster) start(ids ...string) {
 		sim.running[id] = n
 		sim.mu.Unlock()
 		if !sim.skipInvariants {
-			sim.watchers.Go(func() { sim.watchStates(n) })
+			sim.invariantWatchers.Go(func() { sim.watchInvariants(n) })
 		}
-		sim.watchers.Go(func() { sim.openListeners(n) })
+		sim.invariantWatchers.Go(func() { sim.markListeningWhenCaughtUp(n) })
 	}
 }
 
-// openListeners marks the node's DNS listeners as open once it has caught up with its peers.
-func (sim *simCluster) openListeners(n *Node) {
-	if required := n.QueryCatchUpIndex(n.ctx); required != UnreachableIndex && n.WaitApplied(n.ctx, required) == nil {
-		n.Serving.SetListening(true)
+// markListeningWhenCaughtUp marks the node's DNS listeners as open once it has caught up with its
+// peers.
+func (sim *simCluster) markListeningWhenCaughtUp(n *Node) {
+	if required := n.QueryCatchUpIndex(n.ctx); required != NeverReachedIndex && n.WaitApplied(n.ctx, required) == nil {
+		n.ServingNodes.SetListening(true)
 	}
 }
 
-func (sim *simCluster) startAll() { sim.start(sim.ids()...) }
+func (sim *simCluster) startAll() { sim.start(sim.memberIDs()...) }
 
 // stop shuts a node down cleanly.
 func (sim *simCluster) stop(id string) {
@@ -341,10 +342,10 @@ func (sim *simCluster) shutdown() {
 		sim.healAndVerify()
 	}
 	sim.stopAll()
-	sim.watchers.Wait()
+	sim.invariantWatchers.Wait()
 	c := sim.totals()
 	sim.t.Logf("%s of simulated time: %d faults, %d elections, %d restarts, %d snapshot installs; %d restores, %d with unknown outcome; writes: %d acknowledged, %d of them served by all, %d not committed, %d unknown; keys: %d activated, %d revoked, %d answers; %d states compared",
-		time.Since(sim.startTime).Round(time.Minute), c.faults, c.elections, c.restarts, c.installs, c.restores, c.restoresUnknown, c.acked, c.served, c.notCommitted, c.unknown, c.activated, c.revoked, c.answersChecked, c.states)
+		time.Since(sim.startTime).Round(time.Minute), c.faults, c.elections, c.restarts, c.snapshotInstalls, c.restores, c.unknownOutcomeRestores, c.ackedWrites, c.writesServedInDNS, c.notCommittedWrites, c.unknownOutcomeWrites, c.keysActivated, c.keysRevoked, c.answersChecked, c.statesChecked)
 }
 
 func (sim *simCluster) totals() simCounts {
@@ -352,14 +353,14 @@ func (sim *simCluster) totals() simCounts {
 	defer sim.mu.Unlock()
 	c := sim.counts
 	c.elections = sim.log.countOf("this node leads")
-	c.installs = sim.log.countOf("state replaced by a snapshot")
+	c.snapshotInstalls = sim.log.countOf("state replaced by a snapshot")
 	return c
 }
 
 func (sim *simCluster) elapsed() string { return "after " + time.Since(sim.startTime).String() }
 
-// wait polls ok once per simulated second, and fails the test after timeout.
-func (sim *simCluster) wait(desc string, timeout time.Duration, ok func() bool) {
+// waitUntil polls ok once per simulated second, and fails the test after timeout.
+func (sim *simCluster) waitUntil(desc string, timeout time.Duration, ok func() bool) {
 	sim.t.Helper()
 	for start := time.Now(); !ok(); time.Sleep(time.Second) {
 		if time.Since(start) > timeout {
@@ -368,8 +369,8 @@ func (sim *simCluster) wait(desc string, timeout time.Duration, ok func() bool) 
 	}
 }
 
-// electionDeadline returns how long an election may take when a majority is connected.
-func (sim *simCluster) electionDeadline() time.Duration { return 12 * sim.tuning.electionTimeout }
+// maxElectionDuration returns how long an election may take when a majority is connected.
+func (sim *simCluster) maxElectionDuration() time.Duration { return 12 * sim.tuning.electionTimeout }
 
 // leaderAmong returns the leader on which the running nodes among ids agree, or nil if there is
 // none.
@@ -388,15 +389,15 @@ func (sim *simCluster) leaderAmong(ids ...string) *Node {
 	return leader
 }
 
-// ids returns the IDs of the nodes that take part in the cluster.
-func (sim *simCluster) ids() []string {
+// memberIDs returns the IDs of the nodes that take part in the cluster.
+func (sim *simCluster) memberIDs() []string {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	return slices.Clone(sim.participants)
+	return slices.Clone(sim.expectedMembers)
 }
 
-func (sim *simCluster) idsExcept(id string) []string {
-	return slices.DeleteFunc(sim.ids(), func(other string) bool { return other == id })
+func (sim *simCluster) memberIDsExcept(id string) []string {
+	return slices.DeleteFunc(sim.memberIDs(), func(other string) bool { return other == id })
 }
 
 // waitLeader waits until the given nodes, or all if none are given, agree on a leader, and returns
@@ -404,9 +405,9 @@ func (sim *simCluster) idsExcept(id string) []string {
 func (sim *simCluster) waitLeader(ids ...string) (leader *Node) {
 	sim.t.Helper()
 	if len(ids) == 0 {
-		ids = sim.ids()
+		ids = sim.memberIDs()
 	}
-	sim.wait("a leader among "+strings.Join(ids, ", "), sim.electionDeadline(), func() bool {
+	sim.waitUntil("a leader among "+strings.Join(ids, ", "), sim.maxElectionDuration(), func() bool {
 		sim.wantNoneFenced()
 		leader = sim.leaderAmong(ids...)
 		return leader != nil
@@ -438,13 +439,13 @@ func (sim *simCluster) trackedWrite(n *Node, tenant string, timeout time.Duratio
 	case err == nil && results[0].Rejection != nil:
 		sim.t.Errorf("%s: adding tenant %s was rejected: %v", sim.elapsed(), tenant, results[0].Rejection)
 	case err == nil:
-		sim.counts.acked++
-		sim.acked[tenant] = index
+		sim.counts.ackedWrites++
+		sim.ackedIndexByTenant[tenant] = index
 	case errors.Is(err, ErrOutcomeUnknown):
-		sim.counts.unknown++
+		sim.counts.unknownOutcomeWrites++
 	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader):
-		sim.counts.notCommitted++
-		sim.notCommitted[tenant] = true
+		sim.counts.notCommittedWrites++
+		sim.notCommittedTenants[tenant] = true
 	default:
 		sim.t.Errorf("%s: adding tenant %s = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader", sim.elapsed(), tenant, err)
 	}
@@ -456,22 +457,22 @@ func (sim *simCluster) trackedWrite(n *Node, tenant string, timeout time.Duratio
 func (sim *simCluster) healAndVerify() {
 	sim.t.Helper()
 	sim.heal()
-	for _, id := range sim.ids() {
+	for _, id := range sim.memberIDs() {
 		sim.clocks[id].setSkew(0)
 		if sim.nodes[id] == nil {
 			sim.start(id)
 		}
 	}
 	sim.waitLeader()
-	sim.writes.Wait()
-	sim.wait("a write", sim.electionDeadline(), func() bool {
-		return sim.trackedWrite(sim.waitLeader(), fmt.Sprintf("settled-%d", len(sim.acked)), sim.electionDeadline()) == nil
+	sim.backgroundOps.Wait()
+	sim.waitUntil("a write", sim.maxElectionDuration(), func() bool {
+		return sim.trackedWrite(sim.waitLeader(), fmt.Sprintf("settled-%d", len(sim.ackedIndexByTenant)), sim.maxElectionDuration()) == nil
 	})
-	sim.wait("all nodes to serve the write", sim.electionDeadline(), func() bool {
+	sim.waitUntil("all nodes to serve the write", sim.maxElectionDuration(), func() bool {
 		leader := sim.waitLeader()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		return leader.Serving.WaitPropagated(ctx, leader.State().Index()) == nil
+		return leader.ServingNodes.WaitPropagated(ctx, leader.State().Index()) == nil
 	})
 	synctest.Wait()
 	sim.resolveLastRestore(sim.waitLeader())
@@ -479,12 +480,12 @@ func (sim *simCluster) healAndVerify() {
 	defer sim.mu.Unlock()
 	for id, n := range sim.nodes {
 		wantZoneIndexConsistent(sim.t, n)
-		sim.wantBoundedRetirement(id, n)
+		sim.wantRetiredKeysNotOverdue(id, n)
 		if c := n.consistencyCounts(); c.Diverged+c.Split > 0 {
 			sim.t.Errorf("%s: %s has consistency counts %+v, want no diverged or split check", sim.elapsed(), id, c)
 		}
 		sim.wantKeysServed(id, n)
-		sim.wantReportedOutcomes(id, n)
+		sim.wantTenantsMatchOutcomes(id, n)
 	}
 }
 
@@ -494,7 +495,7 @@ func (sim *simCluster) queryTXT(ctx context.Context, caller, server string, name
 	if err != nil {
 		return nil, err
 	}
-	id := sim.hosts[address]
+	id := sim.nodeByDNSAddress[address]
 	for sim.network.isCut(caller, id) {
 		select {
 		case <-time.After(time.Second):
@@ -505,7 +506,7 @@ func (sim *simCluster) queryTXT(ctx context.Context, caller, server string, name
 	sim.mu.Lock()
 	n := sim.running[id]
 	sim.mu.Unlock()
-	if n == nil || !n.Serving.listening.Load() {
+	if n == nil || !n.ServingNodes.listening.Load() {
 		return nil, syscall.ECONNREFUSED
 	}
 	dns := zone.NewResponder(n.ZoneIndex(), id)

@@ -54,7 +54,7 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		prevEdit := sim.editLeaderConfig
 		sim.editLeaderConfig = func(c *LeaderConfig) {
 			prevEdit(c)
-			c.Deliver = hook.receive
+			c.DeliverWebhook = hook.receive
 		}
 		sim.startAll()
 		seedPlatform(t, sim.waitLeader())
@@ -79,7 +79,7 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 			time.Sleep(time.Hour / (rounds - 1))
 		}
 		before := hook.setAvailable(true)
-		sim.wait("deliveries to resume", 3*time.Hour, func() bool { return hook.setAvailable(true) > before })
+		sim.waitUntil("deliveries to resume", 3*time.Hour, func() bool { return hook.setAvailable(true) > before })
 		sim.replaceLeader()
 
 		want := map[uint64]string{} // domain of each event, by sequence number
@@ -89,9 +89,9 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		for e := range st.AuditLog().EventsMatching(h.Tenant, h.SubscribesToType, 0, math.MaxUint64) {
 			want[e.Seq], last = e.Domain, e.Seq
 		}
-		sim.wait("the last event", 3*time.Hour, func() bool {
+		sim.waitUntil("the last event", 3*time.Hour, func() bool {
 			h, _ := sim.waitLeader().State().Accounts().Webhook("h1")
-			return h.After >= last && h.FailingSince == 0
+			return h.LastDeliveredSeq >= last && h.FailingSince == 0
 		})
 		hook.mu.Lock()
 		defer hook.mu.Unlock()
@@ -111,7 +111,7 @@ func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 		prevEdit := sim.editLeaderConfig
 		sim.editLeaderConfig = func(c *LeaderConfig) {
 			prevEdit(c)
-			c.Deliver = func(d WebhookDelivery) int {
+			c.DeliverWebhook = func(d WebhookDelivery) int {
 				if strings.HasPrefix(d.ID, "slow") {
 					time.Sleep(15 * time.Second)
 					return 504
@@ -125,7 +125,7 @@ func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 		leader := sim.waitLeader()
 		after, _ := leader.State().AuditLog().Head()
 		for _, id := range []string{"quick", "slow-1", "slow-2"} {
-			sim.mustPropose(leader, accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Types: []string{"tenant.*"}, After: after}})
+			sim.mustPropose(leader, accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Types: []string{"tenant.*"}, LastDeliveredSeq: after}})
 		}
 		time.Sleep(time.Second)
 		for i := range 20 {
@@ -146,7 +146,7 @@ func (sim *simCluster) replaceLeader() {
 	sim.t.Helper()
 	id := sim.waitLeader().config.ID
 	sim.kill(id)
-	sim.waitLeader(sim.idsExcept(id)...)
+	sim.waitLeader(sim.memberIDsExcept(id)...)
 	sim.start(id)
 	sim.waitLeader()
 }

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// maxTailBytes and maxReplayDuration limit the log after the last snapshot: how much a restart
-	// has to read, and how long applying it may take.
-	maxTailBytes      = 256 << 20
+	// maxLogTailBytes and maxReplayDuration limit the log after the last snapshot: how much a
+	// restart has to read, and how long applying it may take.
+	maxLogTailBytes   = 256 << 20
 	maxReplayDuration = 3 * time.Second
 	// After a snapshot, the node waits snapshotCooldownFactor times as long as it took before it
 	// takes the next. If replaying the log would take longer than urgentReplayDuration, the factor
@@ -34,22 +34,23 @@ const (
 // is due. It is safe for concurrent use.
 type logTail struct {
 	mu sync.Mutex
-	tailSize
+	logTailSize
 	// No regular snapshot is due before cooldownUntil, and no urgent one before
 	// urgentCooldownUntil.
 	cooldownUntil, urgentCooldownUntil time.Time
 }
 
-// A tailSize measures the log after the last snapshot. replayDuration estimates how long a restart
-// would need for it, from the time that applying the entries took. The number of entries would be a
-// poor estimate, because one entry may hold a single change or an import of a hundred domains.
-type tailSize struct {
+// A logTailSize measures the log after the last snapshot. replayDuration estimates how long a
+// restart would need for it, from the time that applying the entries took. The number of entries
+// would be a poor estimate, because one entry may hold a single change or an import of a hundred
+// domains.
+type logTailSize struct {
 	entries, bytes int64
 	replayDuration time.Duration
 }
 
 func (t *logTail) init(boot bootState) {
-	t.tailSize = tailSize{int64(boot.tailEntries), boot.tailBytes, boot.replayDuration}
+	t.logTailSize = logTailSize{int64(boot.logTailEntries), boot.logTailBytes, boot.replayDuration}
 	if boot.didRestore {
 		t.forceSnapshot()
 	}
@@ -74,14 +75,14 @@ func (t *logTail) addReplayDuration(elapsed time.Duration) {
 func (t *logTail) forceSnapshot() { t.addReplayDuration(maxReplayDuration + 1) }
 
 // size returns the current size of the tail.
-func (t *logTail) size() tailSize {
+func (t *logTail) size() logTailSize {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.tailSize
+	return t.logTailSize
 }
 
 // isSnapshotDue reports whether a node should take a snapshot now. rank is its position among the
-// members (see [Node.memberRank]).
+// members (see [Node.rankByID]).
 func (t *logTail) isSnapshotDue(now time.Time, rank int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -92,7 +93,7 @@ func (t *logTail) isSnapshotDue(now time.Time, rank int) bool {
 		return true
 	}
 	percent := max(100-snapshotStaggerPercent*int64(rank), 100-2*snapshotStaggerPercent)
-	return !now.Before(t.cooldownUntil) && (t.bytes > maxTailBytes*percent/100 || t.replayDuration > maxReplayDuration*time.Duration(percent)/100)
+	return !now.Before(t.cooldownUntil) && (t.bytes > maxLogTailBytes*percent/100 || t.replayDuration > maxReplayDuration*time.Duration(percent)/100)
 }
 
 // snapshotUrgency returns how urgent the snapshot in progress is, from 0 to 2. If the tail keeps
@@ -101,9 +102,9 @@ func (t *logTail) snapshotUrgency() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
-	case t.replayDuration > urgentReplayDuration || t.bytes > 2*maxTailBytes:
+	case t.replayDuration > urgentReplayDuration || t.bytes > 2*maxLogTailBytes:
 		return 2
-	case t.replayDuration > (maxReplayDuration+urgentReplayDuration)/2 || t.bytes > maxTailBytes*3/2:
+	case t.replayDuration > (maxReplayDuration+urgentReplayDuration)/2 || t.bytes > maxLogTailBytes*3/2:
 		return 1
 	}
 	return 0
@@ -122,7 +123,7 @@ func (t *logTail) trailingLogs(minLogs uint64) uint64 {
 
 // recordSnapshot subtracts the part of the tail that a finished snapshot covers, and starts the
 // cooldown. elapsed is how long the snapshot took.
-func (t *logTail) recordSnapshot(covered tailSize, elapsed time.Duration, now time.Time) {
+func (t *logTail) recordSnapshot(covered logTailSize, elapsed time.Duration, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.entries = t.entries - covered.entries
@@ -145,15 +146,15 @@ func (n *Node) runSnapshotter() {
 		case <-n.ctx.Done():
 			return
 		}
-		due := n.logTail.isSnapshotDue(time.Now(), n.memberRank()) || n.disk.Snapshots.IsCorrupt()
-		if due && !n.fsm.restorePending.Load() && n.diskMonitor.checkSpace(n.disk.Snapshots.LastSize()) == nil {
+		due := n.logTail.isSnapshotDue(time.Now(), n.rankByID()) || n.disk.Snapshots.IsCorrupt()
+		if due && !n.fsm.restorePending.Load() && n.diskMonitor.checkSpace(n.disk.Snapshots.NewestSize()) == nil {
 			n.takeSnapshot()
 		}
 	}
 }
 
-// memberRank returns the number of members whose ID sorts before this node's.
-func (n *Node) memberRank() (count int) {
+// rankByID returns the number of members whose ID sorts before this node's.
+func (n *Node) rankByID() (count int) {
 	for _, m := range n.Members.list() {
 		if m.ID < n.config.ID {
 			count++
@@ -185,10 +186,10 @@ func (n *Node) takeSnapshot() error {
 	elapsed := time.Since(start)
 	switch {
 	case errors.Is(err, raft.ErrNothingNewToSnapshot):
-		size, err = tailSize{}, nil
+		size, err = logTailSize{}, nil
 	case err != nil:
 		n.logger.Warn("taking snapshot", "error", err)
-		size = tailSize{}
+		size = logTailSize{}
 		elapsed = max(elapsed, n.tuning.snapshotCheckInterval)
 	default:
 		n.logger.Info("snapshot made", "index", n.fsm.current().Index(), "took", elapsed)

@@ -13,40 +13,40 @@ import (
 	"authd/zone"
 )
 
-// serveDNS starts a DNS server for n and advertises its address to the other nodes.
-func (c *testCluster) serveDNS(n *Node) *zone.Server {
+// serveAndAdvertiseDNS starts a DNS server for n and advertises its address to the other nodes.
+func (c *testCluster) serveAndAdvertiseDNS(n *Node) *zone.Server {
 	c.t.Helper()
 	s := c.listenDNS(n)
-	n.Serving.SetDNSAddress(s.Addresses()[0])
+	n.ServingNodes.SetDNSAddress(s.Addresses()[0])
 	return s
 }
 
 func hasConfirmedStandby(r keys.Ring) bool {
 	k, ok := r.StandbyKey(keys.RSA2048)
-	return ok && k.ConfirmedAt > 0
+	return ok && k.ServedByAllAt > 0
 }
 
-// waitBlockedBy waits until via reports that the domain's standby key is waiting only for node,
-// with a reason that contains the given text.
-func (c *testCluster) waitBlockedBy(via *Node, id state.ID, node, reason string) PropagationWait {
+// waitStandbyBlockedBy waits until via reports that the domain's standby key is waiting only for
+// node, with a reason that contains the given text.
+func (c *testCluster) waitStandbyBlockedBy(via *Node, id state.ID, node, reason string) PropagationWait {
 	c.t.Helper()
 	var list []PropagationWait
 	eventually(c.t, "a key that waits for "+node+": "+reason, func() bool {
-		list = c.leaderJobsOf(via).DomainWaits(timeoutContext(c.t, statusTimeout), id)
+		list = c.leaderJobsOf(via).DomainWaits(timeoutContext(c.t, statusRPCTimeout), id)
 		return len(list) == 1 && list[0].Node == node && strings.Contains(list[0].Reason, reason)
 	})
 	return list[0]
 }
 
-func TestStaleListenerBlocksStandbyConfirmation(t *testing.T) {
+func TestStaleDNSListenerBlocksStandbyConfirmation(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	stale := c.follower()
 	for _, n := range c.nodes {
 		if n != stale {
-			c.serveDNS(n)
+			c.serveAndAdvertiseDNS(n)
 		}
 	}
 	// The node applies all entries, but its listener serves an empty zone index.
@@ -55,10 +55,10 @@ func TestStaleListenerBlocksStandbyConfirmation(t *testing.T) {
 	})
 	must(t, err)
 	t.Cleanup(func() { emptyServer.Close(timeoutContext(t, 5*time.Second)) })
-	stale.Serving.SetDNSAddress(emptyServer.Addresses()[0])
+	stale.ServingNodes.SetDNSAddress(emptyServer.Addresses()[0])
 
 	id := addDomain(t, leader, "send.customer.test.")
-	first := c.waitBlockedBy(leader, id, stale.config.ID, "REFUSED")
+	first := c.waitStandbyBlockedBy(leader, id, stale.config.ID, "REFUSED")
 	if k, _ := keyRing(t, leader, id).StandbyKey(keys.RSA2048); first.Key != k.ID || first.Since == 0 {
 		t.Errorf("wait = %+v, want key %d and a start time", first, k.ID)
 	}
@@ -68,14 +68,14 @@ func TestStaleListenerBlocksStandbyConfirmation(t *testing.T) {
 	if _, ok := stale.State().Domain(id); !ok {
 		t.Error("stale node has not applied the domain, so the test proves nothing")
 	}
-	if got := c.waitBlockedBy(stale, id, stale.config.ID, "REFUSED"); got.Since != first.Since {
+	if got := c.waitStandbyBlockedBy(stale, id, stale.config.ID, "REFUSED"); got.Since != first.Since {
 		t.Errorf("wait reported by a follower = %+v, want the leader's %+v", got, first)
 	}
 	if text := issueMessages(leader); !strings.Contains(text, "standby keys wait: for "+stale.config.ID+" since") {
 		t.Errorf("issues = %q, want standby keys waiting for the stale node", text)
 	}
-	c.serveDNS(stale)
-	c.waitRing("a confirmed standby", leader, id, hasConfirmedStandby)
+	c.serveAndAdvertiseDNS(stale)
+	c.waitForKeyRing("a confirmed standby", leader, id, hasConfirmedStandby)
 	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(leader).DomainWaits(t.Context(), state.ID{})) == 0 })
 }
 
@@ -85,17 +85,17 @@ func addDomainWithNodeDown(t *testing.T) (c *testCluster, leader *Node, down str
 	t.Helper()
 	c = newTestCluster(t, 3)
 	c.startAll()
-	seedPlatform(t, c.leader())
+	seedPlatform(t, c.waitForLeader())
 	down = c.follower().config.ID
 	for id, n := range c.nodes {
 		if id != down {
-			c.serveDNS(n)
+			c.serveAndAdvertiseDNS(n)
 		}
 	}
 	c.kill(down)
-	leader = c.leader()
+	leader = c.waitForLeader()
 	domainID = addDomain(t, leader, "send.customer.test.")
-	c.waitBlockedBy(leader, domainID, down, "no confirmation")
+	c.waitStandbyBlockedBy(leader, domainID, down, "no confirmation")
 	return c, leader, down, domainID
 }
 
@@ -109,11 +109,11 @@ func TestDownNodeBlocksStandbyConfirmation(t *testing.T) {
 			}
 			if outcome == "back" {
 				c.start(down)
-				c.leader()
+				c.waitForLeader()
 			} else {
 				c.removeMember(down)
 			}
-			c.waitRing("a confirmed standby", leader, id, hasConfirmedStandby)
+			c.waitForKeyRing("a confirmed standby", leader, id, hasConfirmedStandby)
 		})
 	}
 }
@@ -124,7 +124,7 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	c, leader, down, id := addDomainWithNodeDown(t)
 	errc := make(chan error, 1)
 	index := addTenant(t, leader, "acme-2")
-	go func() { errc <- leader.Serving.WaitPropagated(timeoutContext(t, testTimeout), index) }()
+	go func() { errc <- leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index) }()
 	markDown := func(isDown bool) uint64 {
 		t.Helper()
 		_, index := mustCommit(t, leader, nodes.MarkDown{Node: down, Down: isDown})
@@ -132,8 +132,8 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	}
 	markIndex := markDown(true)
 	must(t, <-errc)
-	c.waitRing("a confirmed standby", leader, id, hasConfirmedStandby)
-	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(c.leader()).DomainWaits(t.Context(), state.ID{})) == 0 })
+	c.waitForKeyRing("a confirmed standby", leader, id, hasConfirmedStandby)
+	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(c.waitForLeader()).DomainWaits(t.Context(), state.ID{})) == 0 })
 	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), markIndex)) // it may be a follower by now
 	if issues := issueMessages(leader); !strings.Contains(issues, down+" is declared off") {
 		t.Errorf("issues = %q, want a reminder of the node that is marked down", issues)
@@ -145,47 +145,47 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	eventually(t, "the node to report that it is marked down", func() bool {
 		return strings.Contains(issuesWithCode(restarted, "node_off"), "authd node on "+down)
 	})
-	leader = c.leader()
+	leader = c.waitForLeader()
 	markDown(false)
 	eventually(t, "the node_off issue to clear", func() bool { return issuesWithCode(restarted, "node_off") == "" })
 	c.kill(down)
-	leader = c.leader() // the killed node may have been the leader
+	leader = c.waitForLeader() // the killed node may have been the leader
 	index = addTenant(t, leader, "acme-3")
 	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), index))
-	if err := leader.Serving.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index); err == nil || !strings.Contains(err.Error(), down) {
+	if err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index); err == nil || !strings.Contains(err.Error(), down) {
 		t.Errorf("WaitPropagated after the mark was removed = %v, want an error that names the node", err)
 	}
 	markDown(true)
 	c.removeMember(down)
-	leader = c.leader()
+	leader = c.waitForLeader()
 	eventually(t, "the removed node's mark to be cleared", func() bool { return len(leader.State().Nodes().DownNodes()) == 0 })
 }
 
 func TestQueryTXTWithManyNames(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	n := c.leader()
+	n := c.waitForLeader()
 	seedPlatform(t, n)
-	s := c.serveDNS(n)
+	s := c.serveAndAdvertiseDNS(n)
 	var ids []state.ID
 	for _, name := range []string{"a.customer.test.", "b.customer.test.", "c.customer.test."} {
 		ids = append(ids, addDomain(t, n, name))
 	}
 	for _, id := range ids {
-		c.waitRing("confirmation", n, id, hasConfirmedStandby)
+		c.waitForKeyRing("confirmation", n, id, hasConfirmedStandby)
 	}
 	var names []zone.Name
 	var texts []string
 	for _, id := range ids {
 		k, _ := keyRing(t, n, id).StandbyKey(keys.RSA2048)
-		names = append(names, keyName(t, n, id, k))
+		names = append(names, keyRecordName(t, n, id, k))
 		texts = append(texts, k.Payload)
 	}
 	many := make([]zone.Name, 3000)
 	for i := range many {
 		many[i] = names[i%len(names)]
 	}
-	answers, err := n.Serving.client.QueryTXT(timeoutContext(t, testTimeout), s.Addresses()[0].String(), many)
+	answers, err := n.ServingNodes.dnsClient.QueryTXT(timeoutContext(t, testTimeout), s.Addresses()[0].String(), many)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,9 +13,9 @@ import (
 
 const (
 	// raftRPCTimeout limits one Raft RPC. InstallSnapshot gets that much time for every
-	// snapshotTimeoutScale bytes, which includes loading the snapshot.
-	raftRPCTimeout       = 10 * time.Second
-	snapshotTimeoutScale = 32 << 20
+	// snapshotBytesPerTimeout bytes, which includes loading the snapshot.
+	raftRPCTimeout          = 10 * time.Second
+	snapshotBytesPerTimeout = 32 << 20
 	// maxPooledConns limits the idle connections that Raft keeps to each peer.
 	maxPooledConns = 3
 	// maxAppendEntries limits the entries in one AppendEntries RPC, to 4 MiB at targetEntrySize.
@@ -36,8 +36,8 @@ func (n *Node) Start() error {
 	n.wg.Go(n.runElectionWatcher)
 	n.wg.Go(n.runLeaderObserver)
 	n.wg.Go(n.Members.runHeartbeatObserver)
-	n.wg.Go(n.transport.detector.run)
-	n.wg.Go(n.batcher.run)
+	n.wg.Go(n.raftTransport.detector.run)
+	n.wg.Go(n.proposalBatcher.run)
 	n.wg.Go(func() { n.clock.run(n.fsm.notifyChanged) }) // wake the goroutines that wait on Changed
 	n.wg.Go(n.KeyUsage.Run)
 	n.wg.Go(n.runSnapshotter)
@@ -48,48 +48,48 @@ func (n *Node) Start() error {
 	if n.config.Identity != nil {
 		n.wg.Go(n.Certificates.runRenewal)
 	}
-	n.wg.Go(n.checker.run)
+	n.wg.Go(n.consistencyChecker.run)
 	n.wg.Go(n.runDiskMonitor)
-	n.wg.Go(n.checker.runProposer)
-	n.wg.Go(n.checker.runScrubber)
-	n.wg.Go(n.auditLogs.runAccessLogReporter)
+	n.wg.Go(n.consistencyChecker.runCheckpointProposer)
+	n.wg.Go(n.consistencyChecker.runMemoryScrubber)
+	n.wg.Go(n.auditLogs.runAccessLogHeadProposer)
 	n.wg.Go(n.auditLogs.runPruner)
 	return nil
 }
 
 func (n *Node) startRaft() error {
-	bootstrapping := n.boot.isNew && len(n.config.Bootstrap) > 0
+	bootstrapping := n.boot.hasNoRaftState && len(n.config.BootstrapMembers) > 0
 	if bootstrapping {
 		if err := n.Members.checkNeverJoined(); err != nil {
 			return err
 		}
 	}
-	if err := n.peers.Listen(n.config.Bind, n.config.Advertise, !n.boot.isNew); err != nil {
+	if err := n.peerTransport.Listen(n.config.Bind, n.config.Advertise, !n.boot.hasNoRaftState); err != nil {
 		return err
 	}
 	logger := newRaftLogger(n.logger)
-	n.transport = newTransport(newNetworkTransport(n.peers.RaftStreamLayer(), logger), n.fence)
-	n.transport.mustAbstain = n.mustAbstain
-	n.transport.isLeader = n.isLeader
-	n.transport.leaderID = n.Leader
-	n.transport.brokenConns = n.peers.ConnErrors
-	n.transport.isDiskStalled = n.isDiskStalled
-	n.transport.replicatesTo = n.replicatesTo
-	n.transport.pollInterval = n.tuning.leaderLeaseTimeout
-	n.transport.nodeDone = n.ctx.Done()
-	n.transport.checkSpace = n.diskMonitor.checkSpace
-	n.transport.logEnd = n.disk.Log.StaleTail
-	n.transport.lastIndex = func() uint64 { return n.raft().LastIndex() }
-	n.transport.appliedIndex = func() uint64 { return n.fsm.current().Index() }
-	n.transport.detector = newFailureDetector(n)
+	n.raftTransport = wrapRaftTransport(newNetworkTransport(n.peerTransport.RaftStreamLayer(), logger), n.fence)
+	n.raftTransport.mustAbstainFromElections = n.mustAbstainFromElections
+	n.raftTransport.isLeader = n.isLeader
+	n.raftTransport.leaderID = n.Leader
+	n.raftTransport.numBrokenConns = n.peerTransport.ConnErrors
+	n.raftTransport.isDiskStalled = n.isDiskStalled
+	n.raftTransport.replicatesTo = n.replicatesTo
+	n.raftTransport.reachabilityPollInterval = n.tuning.leaderLeaseTimeout
+	n.raftTransport.nodeDone = n.ctx.Done()
+	n.raftTransport.checkSpace = n.diskMonitor.checkSpace
+	n.raftTransport.logEnd = n.disk.Log.StaleTail
+	n.raftTransport.lastIndex = func() uint64 { return n.raft().LastIndex() }
+	n.raftTransport.appliedIndex = func() uint64 { return n.fsm.current().Index() }
+	n.raftTransport.detector = newFailureDetector(n)
 	if !n.tuning.noCommitNotices {
-		n.fsm.onCommit = n.transport.advanceCommitIndex
+		n.fsm.onCommit = n.raftTransport.advanceCommitIndex
 	}
-	n.fence.setOnTrip(func() { n.transport.Close() })
-	n.wg.Go(n.transport.run)
+	n.fence.setOnTrip(func() { n.raftTransport.Close() })
+	n.wg.Go(n.raftTransport.run)
 	n.wg.Go(func() {
 		newPeerTransport := func(s raft.StreamLayer) *raft.NetworkTransport { return newNetworkTransport(s, logger) }
-		n.peers.ServeRaft(newPeerTransport, n.transport.authenticated, n.transport.stop)
+		n.peerTransport.ServeRaft(newPeerTransport, n.raftTransport.authenticatedRPCs, n.raftTransport.stop)
 	})
 
 	c := n.raftConfig()
@@ -102,14 +102,14 @@ func (n *Node) startRaft() error {
 	if err != nil {
 		return err
 	}
-	n.batcher = newProposalBatcher(n)
+	n.proposalBatcher = newProposalBatcher(n)
 	n.disk.Log.EnableFencing()
-	r, err := newRaft(c, n.fsm, cache, n.disk.Log, n.disk.Snapshots, n.transport)
+	r, err := newRaft(c, n.fsm, cache, n.disk.Log, n.disk.Snapshots, n.raftTransport)
 	if err != nil {
 		return err
 	}
 	n.raftInstance.Store(r)
-	n.peers.Start()
+	n.peerTransport.Start()
 	return nil
 }
 
@@ -123,7 +123,7 @@ func newNetworkTransport(stream raft.StreamLayer, logger hclog.Logger) *raft.Net
 		MaxRPCsInFlight: 1,
 		Timeout:         raftRPCTimeout,
 	})
-	network.TimeoutScale = snapshotTimeoutScale
+	network.TimeoutScale = snapshotBytesPerTimeout
 	return network
 }
 
@@ -163,10 +163,10 @@ func (n *Node) raftConfig() *raft.Config {
 // bootstrap writes the initial Raft configuration, which must be the same on all initial members.
 func (n *Node) bootstrap(c *raft.Config) error {
 	var config raft.Configuration
-	for _, m := range n.config.Bootstrap {
+	for _, m := range n.config.BootstrapMembers {
 		config.Servers = append(config.Servers, toRaftServer(m))
 	}
-	if err := raft.BootstrapCluster(c, n.disk.Log, n.disk.Log, n.disk.Snapshots, n.transport, config); err != nil {
+	if err := raft.BootstrapCluster(c, n.disk.Log, n.disk.Log, n.disk.Snapshots, n.raftTransport, config); err != nil {
 		return fmt.Errorf("bootstrapping the cluster: %w", err)
 	}
 	return nil
@@ -195,7 +195,7 @@ func (n *Node) runElectionWatcher() {
 // appendEmptyCommand commits an empty command, retrying while this node is the leader.
 func (n *Node) appendEmptyCommand() {
 	for n.isLeader() {
-		if n.waitFuture(n.ctx, n.raft().Apply(nil, enqueueTimeout)) == nil {
+		if n.waitFuture(n.ctx, n.raft().Apply(nil, raftEnqueueTimeout)) == nil {
 			return
 		}
 		select {
@@ -256,7 +256,7 @@ func (n *Node) Close(ctx context.Context) error {
 func (n *Node) close(ctx context.Context) error {
 	if n.raft() != nil && n.isLeader() && len(n.Members.list()) > 1 {
 		ctx, cancel := context.WithTimeout(ctx, leadershipTransferTimeout)
-		if err := n.Members.transferAsLeader(ctx, ""); err != nil {
+		if err := n.Members.transferOwnLeadership(ctx, ""); err != nil {
 			n.logger.Warn("transferring leadership", "error", err)
 		}
 		cancel()
@@ -266,17 +266,17 @@ func (n *Node) close(ctx context.Context) error {
 	n.fence.releaseParked() // Shutdown waits for Raft's goroutines, including the parked ones
 	if n.raft() != nil {
 		shutdown := n.raft().Shutdown()
-		n.transport.Close() // Shutdown also waits for RPCs to unresponsive nodes
+		n.raftTransport.Close() // Shutdown also waits for RPCs to unresponsive nodes
 		if err := shutdown.Error(); err != nil {
 			n.logger.Warn("stopping Raft", "error", err)
 		}
 	}
 	n.fsm.applier.abortRestore()
-	if n.transport != nil {
-		n.transport.Close()
+	if n.raftTransport != nil {
+		n.raftTransport.Close()
 	}
-	n.Serving.client.Close()
-	err := n.peers.Close()
+	n.ServingNodes.dnsClient.Close()
+	err := n.peerTransport.Close()
 	n.wg.Wait()
 	clean := n.fence.err() == nil // on a fenced node, the record of key usage may be incomplete
 	return errors.Join(err, n.KeyUsage.Close(clean), n.KeyAccessLog.Close(), n.closeStores())

@@ -11,16 +11,16 @@ import (
 // A slowFuture is a Raft future that resolves half of futureDrainTimeout after the node begins to
 // close.
 type slowFuture struct {
-	node    *Node
-	waiting chan struct{}
-	state   chan raft.RaftState // receives Raft's state when the future resolves
+	node              *Node
+	waiting           chan struct{}
+	stateWhenResolved chan raft.RaftState // receives Raft's state when the future resolves
 }
 
 func (f slowFuture) Error() error {
 	close(f.waiting)
 	<-f.node.ctx.Done()
 	time.Sleep(futureDrainTimeout / 2)
-	f.state <- f.node.raft().State()
+	f.stateWhenResolved <- f.node.raft().State()
 	return nil
 }
 
@@ -29,11 +29,11 @@ func (f slowFuture) Error() error {
 func TestCloseDrainsPendingFutures(t *testing.T) {
 	runSimOfSize(t, 1, monthScaleTuning(), func(t *testing.T, v *simCluster) {
 		n := v.waitLeader()
-		future := slowFuture{node: n, waiting: make(chan struct{}), state: make(chan raft.RaftState, 1)}
+		future := slowFuture{node: n, waiting: make(chan struct{}), stateWhenResolved: make(chan raft.RaftState, 1)}
 		go n.waitFuture(context.Background(), future)
 		<-future.waiting
 		v.stop(n.config.ID)
-		if s := <-future.state; s == raft.Shutdown {
+		if s := <-future.stateWhenResolved; s == raft.Shutdown {
 			t.Error("Raft was shut down while a future was pending")
 		}
 		if err := n.waitFuture(context.Background(), nil); err == nil || n.pendingFutures.Load() != 0 {

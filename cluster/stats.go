@@ -4,23 +4,23 @@ import "time"
 
 // Stats holds a node's internal measurements, for export as metrics.
 type Stats struct {
-	// TailEntries and TailBytes are the size of the log that a restart would replay.
-	TailEntries, TailBytes int64
-	Disk                   DiskSpace
-	ClockOffset            time.Duration // this node's time minus cluster time
-	PeerRejections         uint64        // rejected connections and messages from other nodes
-	KeysReady              int
+	// LogTailEntries and LogTailBytes are the size of the log that a restart would replay.
+	LogTailEntries, LogTailBytes int64
+	Disk                         DiskSpace
+	ClockOffset                  time.Duration // this node's time minus cluster time
+	PeerRejections               uint64        // rejected connections and messages from other nodes
+	PregeneratedKeys             int
 }
 
 // Stats returns the node's current measurements.
 func (n *Node) Stats() Stats {
-	stats := Stats{Disk: n.DiskSpace(), PeerRejections: n.peerRejections.Load(), KeysReady: n.config.KeySource.NumReady()}
+	stats := Stats{Disk: n.DiskSpace(), PeerRejections: n.peerRejections.Load(), PregeneratedKeys: n.config.KeySource.NumReady()}
 	if clusterTime := n.fsm.current().Time(); clusterTime > 0 {
 		stats.ClockOffset = time.Duration(n.config.Now().Unix()-clusterTime) * time.Second
 	}
 	n.logTail.mu.Lock()
 	defer n.logTail.mu.Unlock()
-	stats.TailEntries = n.logTail.entries
-	stats.TailBytes = n.logTail.bytes
+	stats.LogTailEntries = n.logTail.entries
+	stats.LogTailBytes = n.logTail.bytes
 	return stats
 }

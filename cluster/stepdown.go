@@ -5,7 +5,7 @@ import (
 )
 
 // A leader whose disk has stalled cannot use Raft's leadership transfer, because Raft's main
-// goroutine is blocked on the disk. It stops sending heartbeats instead (see [transport]). The
+// goroutine is blocked on the disk. It stops sending heartbeats instead (see [raftTransport]). The
 // followers would notice that only after the heartbeat timeout, so the leader also sends TimeoutNow
 // to the voter with the longest log (Raft dissertation, section 3.10). This is safe, because a
 // voter that lacks a committed entry cannot be elected. If the RPC is lost, the missing heartbeats
@@ -21,15 +21,15 @@ import (
 func (d *failureDetector) stepDownIfStalled() {
 	n := d.node
 	if !n.isDiskStalled() {
-		d.steppedDown = false
+		d.steppedDownForStall = false
 		return
 	}
-	if d.steppedDown || n.raft().State() != raft.Leader {
+	if d.steppedDownForStall || n.raft().State() != raft.Leader {
 		return
 	}
-	d.steppedDown = true
-	n.batcher.failPending()
-	target, ok := n.transport.transferTarget(n.raft().CurrentTerm(), n.config.ID, n.Members.list())
+	d.steppedDownForStall = true
+	n.proposalBatcher.failPending()
+	target, ok := n.raftTransport.leadershipTransferTarget(n.raft().CurrentTerm(), n.config.ID, n.Members.list())
 	n.logger.Error("disk stalled; stepping down as leader", "for", n.tuning.diskStallTimeout, "to", target.ID)
 	if !ok {
 		return
@@ -37,19 +37,19 @@ func (d *failureDetector) stepDownIfStalled() {
 	n.wg.Go(func() {
 		req := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
 			ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.config.ID),
-			Addr: n.transport.EncodePeer(raft.ServerID(n.config.ID), n.transport.LocalAddr()),
+			Addr: n.raftTransport.EncodePeer(raft.ServerID(n.config.ID), n.raftTransport.LocalAddr()),
 		}}
-		err := n.transport.TimeoutNow(raft.ServerID(target.ID), raft.ServerAddress(target.Address), &req, new(raft.TimeoutNowResponse))
+		err := n.raftTransport.TimeoutNow(raft.ServerID(target.ID), raft.ServerAddress(target.Address), &req, new(raft.TimeoutNowResponse))
 		if err != nil {
 			n.logger.Warn("leadership transfer after disk stall failed", "to", target.ID, "error", err)
 		}
 	})
 }
 
-// transferTarget returns the voter that is known to have replicated the most of this leader's log
-// in term. It returns false if the voters that follow this leader are not a majority, because a
-// candidate that cannot win would only raise the term.
-func (t *transport) transferTarget(term uint64, self string, members []Member) (target Member, ok bool) {
+// leadershipTransferTarget returns the voter that is known to have replicated the most of this
+// leader's log in term. It returns false if the voters that follow this leader are not a majority,
+// because a candidate that cannot win would only raise the term.
+func (t *raftTransport) leadershipTransferTarget(term uint64, self string, members []Member) (target Member, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	voters, numFollowing := 0, 0

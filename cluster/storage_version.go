@@ -20,12 +20,12 @@ import (
 // for a day. Until then, every node can be downgraded.
 
 const (
-	// storageVersionInterval is how often the leader polls the members for the storage versions
+	// storageVersionPollInterval is how often the leader polls the members for the storage versions
 	// that they support.
-	storageVersionInterval = time.Minute
-	// storageVersionDelay is how long all members must have supported a storage version before the
-	// leader raises it.
-	storageVersionDelay = 24 * time.Hour
+	storageVersionPollInterval = time.Minute
+	// storageVersionRaiseDelay is how long all members must have supported a storage version before
+	// the leader raises it.
+	storageVersionRaiseDelay = 24 * time.Hour
 )
 
 // StorageVersionStatus describes the cluster's storage version and any pending raise of it.
@@ -33,10 +33,10 @@ type StorageVersionStatus struct {
 	StorageVersion state.StorageVersion
 	Pinned         bool // an operator has disabled automatic raises
 	Nodes          []NodeStorageVersion
-	// Next is the highest storage version that all members support. RaiseAt is when the leader will
-	// raise the storage version to it, or zero if that is unknown or not scheduled.
-	Next    state.StorageVersion
-	RaiseAt time.Time
+	// HighestCommon is the highest storage version that all members support. RaiseAt is when the
+	// leader will raise the storage version to it, or zero if that is unknown or not scheduled.
+	HighestCommon state.StorageVersion
+	RaiseAt       time.Time
 	// BlockedReason explains why the storage version cannot be raised. It is empty if nothing
 	// blocks a raise or there is no higher version.
 	BlockedReason string
@@ -52,10 +52,10 @@ type NodeStorageVersion struct {
 // A storageVersionTracker records which storage versions the members support, while this node is
 // the leader.
 type storageVersionTracker struct {
-	mu     sync.Mutex                    // guards the fields below
-	byNode map[string]NodeStorageVersion // each member's last response, by ID
-	next   uint16                        // the highest version that all members support
-	since  time.Time                     // since when they have supported next; zero if no raise is scheduled
+	mu                   sync.Mutex                    // guards the fields below
+	byNode               map[string]NodeStorageVersion // each member's last response, by ID
+	highestCommonVersion uint16                        // the highest version that all members support
+	allSupportSince      time.Time                     // since when they have supported next; zero if no raise is scheduled
 }
 
 // StorageVersion polls all members for the storage versions that they support, and returns the
@@ -73,7 +73,7 @@ func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
 		}
 	}
 	s.evaluate(state.MaxStorageVersion, st, n.config.Now())
-	s.Next.Release = n.config.Release
+	s.HighestCommon.Release = n.config.Release
 	return s
 }
 
@@ -81,11 +81,11 @@ func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
 // version that this program supports.
 func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now time.Time) {
 	highest := s.StorageVersion.Number
-	s.Next.Number = localMax
+	s.HighestCommon.Number = localMax
 	var unresponsive, outdated []string
 	for _, node := range s.Nodes {
 		highest = max(highest, node.MaxSupported)
-		s.Next.Number = min(s.Next.Number, node.MaxSupported)
+		s.HighestCommon.Number = min(s.HighestCommon.Number, node.MaxSupported)
 	}
 	for _, node := range s.Nodes {
 		switch {
@@ -98,11 +98,11 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now tim
 	joinPending := slices.ContainsFunc(st.Nodes().Invitations(), func(i nodes.Invitation) bool {
 		return i.AdmittedAt != 0 || i.ExpiresAt > now.Unix()
 	})
-	s.Next.Number = max(s.Next.Number, s.StorageVersion.Number)
+	s.HighestCommon.Number = max(s.HighestCommon.Number, s.StorageVersion.Number)
 	switch {
 	case len(unresponsive) > 0:
 		s.BlockedReason = strings.Join(unresponsive, ", ") + " did not say which storage version its program knows: start it, or remove it from the cluster"
-	case len(outdated) > 0 && s.Next.Number == s.StorageVersion.Number:
+	case len(outdated) > 0 && s.HighestCommon.Number == s.StorageVersion.Number:
 		s.BlockedReason = strings.Join(outdated, ", ") + " has an older program: upgrade it"
 	case highest == s.StorageVersion.Number:
 	case joinPending:
@@ -115,7 +115,7 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now tim
 // runStorageVersionRaiser raises the storage version when that is due, while this node is the
 // leader.
 func (n *Node) runStorageVersionRaiser() {
-	tick := time.NewTicker(n.tuning.storageVersionInterval)
+	tick := time.NewTicker(n.tuning.storageVersionPollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -128,7 +128,7 @@ func (n *Node) runStorageVersionRaiser() {
 			continue
 		}
 		st := n.State()
-		delay := n.tuning.storageVersionDelay
+		delay := n.tuning.storageVersionRaiseDelay
 		if st.DomainCount() == 0 {
 			delay = 0 // a new cluster has no reason to downgrade
 		}
@@ -154,7 +154,7 @@ func (n *Node) runStorageVersionRaiser() {
 func (t *storageVersionTracker) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.byNode, t.since = nil, time.Time{}
+	t.byNode, t.allSupportSince = nil, time.Time{}
 }
 
 // recordStatus records the members' responses in s. For a member that did not respond, its previous
@@ -174,14 +174,14 @@ func (t *storageVersionTracker) recordStatus(localMax uint16, s StorageVersionSt
 	t.byNode = byNode
 	s.BlockedReason = ""
 	s.evaluate(localMax, st, now)
-	if s.BlockedReason != "" || s.Next.Number <= s.StorageVersion.Number {
-		t.since = time.Time{}
-		return s.Next, false
+	if s.BlockedReason != "" || s.HighestCommon.Number <= s.StorageVersion.Number {
+		t.allSupportSince = time.Time{}
+		return s.HighestCommon, false
 	}
-	if t.since.IsZero() || t.next != s.Next.Number {
-		t.next, t.since = s.Next.Number, now
+	if t.allSupportSince.IsZero() || t.highestCommonVersion != s.HighestCommon.Number {
+		t.highestCommonVersion, t.allSupportSince = s.HighestCommon.Number, now
 	}
-	return s.Next, now.Sub(t.since) >= delay
+	return s.HighestCommon, now.Sub(t.allSupportSince) >= delay
 }
 
 // raiseTime returns when the storage version will be raised, in Unix seconds, or 0 if no raise is
@@ -189,10 +189,10 @@ func (t *storageVersionTracker) recordStatus(localMax uint16, s StorageVersionSt
 func (t *storageVersionTracker) raiseTime(delay time.Duration) int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.since.IsZero() {
+	if t.allSupportSince.IsZero() {
 		return 0
 	}
-	return t.since.Add(delay).Unix()
+	return t.allSupportSince.Add(delay).Unix()
 }
 
 // outdatedNodes returns the sorted IDs of the members that this leader has not seen to support
@@ -226,7 +226,8 @@ func (n *Node) checkStorageVersion(entries []state.Entry) error {
 }
 
 // compareStorageVersions returns an error if either this node or a peer cannot read the other's
-// data. The error wraps [state.ErrOtherRelease] if this node's release is the one that is too old.
+// data. The error wraps [state.ErrIncompatibleRelease] if this node's release is the one that is
+// too old.
 func compareStorageVersions(peerID string, local, remote peer.Hello) error {
 	if remote.StorageVersion > local.MaxStorageVersion {
 		return fmt.Errorf("node %q says: %w", peerID, state.StorageVersion{Number: remote.StorageVersion, Release: remote.Release}.Check())
@@ -237,11 +238,11 @@ func compareStorageVersions(peerID string, local, remote peer.Hello) error {
 	return nil
 }
 
-// CheckRelease returns an error if this node has found that its release cannot read the cluster's
-// data. The error names a release that can. Such a node must not start answering DNS queries,
-// because its answers would become stale.
-func (n *Node) CheckRelease() error {
-	if err := n.fence.err(); errors.Is(err, state.ErrOtherRelease) {
+// CheckReleaseCompatible returns an error if this node has found that its release cannot read the
+// cluster's data. The error names a release that can. Such a node must not start answering DNS
+// queries, because its answers would become stale.
+func (n *Node) CheckReleaseCompatible() error {
+	if err := n.fence.err(); errors.Is(err, state.ErrIncompatibleRelease) {
 		return err
 	}
 	return nil

@@ -16,7 +16,7 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 	st := state.Empty()
 	ca := nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{2}}}
 	invited, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: ca}, {At: now.Unix(), Command: nodes.InviteNode{Invitation: nodes.Invitation{
-		ID: "node-4", Address: "192.0.2.14:7301", Hash: [32]byte{1}, ExpiresAt: now.Add(time.Hour).Unix(),
+		ID: "node-4", Address: "192.0.2.14:7301", TokenSecretHash: [32]byte{1}, ExpiresAt: now.Add(time.Hour).Unix(),
 	}}}})
 	pinned, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: state.SetStorageVersion{Pin: new(true)}}})
 	for _, tc := range []struct {
@@ -36,8 +36,8 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], MaxSupported: supported})
 		}
 		s.evaluate(2, tc.state, now)
-		if tc.wantReason == "" && (s.BlockedReason != "" || s.Next.Number != 2) || !strings.Contains(s.BlockedReason, tc.wantReason) {
-			t.Errorf("%s: Next = %d, BlockedReason = %q, want reason %q, or version 2 if there is none", tc.name, s.Next.Number, s.BlockedReason, tc.wantReason)
+		if tc.wantReason == "" && (s.BlockedReason != "" || s.HighestCommon.Number != 2) || !strings.Contains(s.BlockedReason, tc.wantReason) {
+			t.Errorf("%s: Next = %d, BlockedReason = %q, want reason %q, or version 2 if there is none", tc.name, s.HighestCommon.Number, s.BlockedReason, tc.wantReason)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func TestStorageVersionRaisedAfterDelay(t *testing.T) {
 		{27 * time.Hour, []uint16{2, 2}, false},
 		{51 * time.Hour, []uint16{2, 2}, true},
 	} {
-		if _, due := tracker.recordStatus(2, newStatus(tc.supported...), state.Empty(), now.Add(tc.after), storageVersionDelay); due != tc.due {
+		if _, due := tracker.recordStatus(2, newStatus(tc.supported...), state.Empty(), now.Add(tc.after), storageVersionRaiseDelay); due != tc.due {
 			t.Errorf("after %s with supported versions %v: due = %t, want %t", tc.after, tc.supported, due, tc.due)
 		}
 	}
@@ -74,11 +74,11 @@ func TestStorageVersionRaisedAfterDelay(t *testing.T) {
 	}
 }
 
-func TestOutdatedJoinDoesNotUseToken(t *testing.T) {
+func TestJoinByOutdatedReleaseDoesNotConsumeToken(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	c.installCA()
-	n := c.leader()
+	n := c.waitForLeader()
 	token, _, err := n.Invite(t.Context(), Actor{ID: "test"}, Member{ID: "node-4", Address: freeAddresses(t, 1)[0]}, nil, time.Hour)
 	must(t, err)
 	_, csr := newCSR(t)
@@ -96,10 +96,10 @@ func TestCompareStorageVersions(t *testing.T) {
 	old := peer.Hello{StorageVersion: 1, MaxStorageVersion: state.MaxStorageVersion}
 	raised := peer.Hello{StorageVersion: state.MaxStorageVersion + 1, MaxStorageVersion: state.MaxStorageVersion + 1, Release: "v1.1.0"}
 	upgraded := peer.Hello{StorageVersion: 1, MaxStorageVersion: state.MaxStorageVersion + 1}
-	if err := compareStorageVersions("node-2", old, raised); !errors.Is(err, state.ErrOtherRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
+	if err := compareStorageVersions("node-2", old, raised); !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
 		t.Errorf("compareStorageVersions on the outdated node = %v, want ErrOtherRelease with the release to install", err)
 	}
-	if err := compareStorageVersions("node-1", raised, old); err == nil || errors.Is(err, state.ErrOtherRelease) {
+	if err := compareStorageVersions("node-1", raised, old); err == nil || errors.Is(err, state.ErrIncompatibleRelease) {
 		t.Errorf("compareStorageVersions on the upgraded node = %v, want an error other than ErrOtherRelease", err)
 	}
 	if err := errors.Join(compareStorageVersions("node-2", old, upgraded), compareStorageVersions("node-1", upgraded, old)); err != nil {

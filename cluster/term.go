@@ -13,8 +13,8 @@ type LeaderJobs interface {
 	// HandleLeaderCall handles a CBOR-encoded request that another node sent with
 	// [Node.CallLeader].
 	HandleLeaderCall(req []byte) (reply any, err error)
-	// HandleHelperCall handles a CBOR-encoded request that the leader sent with [Node.CallHelper].
-	// It runs on a node that is not the leader.
+	// HandleHelperCall handles a CBOR-encoded request that the leader sent with
+	// [Node.CallHelperNode]. It runs on a node that is not the leader.
 	HandleHelperCall(ctx context.Context, req []byte) (reply any, err error)
 	// Issues returns the issues that only the leader can detect.
 	Issues() []Issue
@@ -31,10 +31,10 @@ func (noLeaderJobs) HandleHelperCall(context.Context, []byte) (any, error) { ret
 
 // SetLeaderJobs sets the jobs that run whenever this node is the leader. It must be called before
 // [Node.Start].
-func (n *Node) SetLeaderJobs(jobs LeaderJobs) { n.term.jobs = jobs }
+func (n *Node) SetLeaderJobs(jobs LeaderJobs) { n.leaderJobRunner.jobs = jobs }
 
-// A termRunner runs the leader's jobs during each term in which this node is the leader.
-type termRunner struct {
+// A leaderJobRunner runs the leader's jobs during each term in which this node is the leader.
+type leaderJobRunner struct {
 	jobs LeaderJobs
 
 	mu sync.Mutex // guards the fields below
@@ -49,7 +49,7 @@ type termRunner struct {
 // each election and also periodically, because Raft reports neither a stalled disk nor a tripped
 // fence.
 func (n *Node) syncLeaderJobs() {
-	t := &n.term
+	t := &n.leaderJobRunner
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	isLeader := n.isLeader() && n.ctx.Err() == nil
@@ -83,34 +83,35 @@ func (n *Node) syncLeaderJobs() {
 	})
 }
 
-// Changed returns a channel that is closed when the state changes next, or when the result of
+// StateChanged returns a channel that is closed when the state changes next, or when the result of
 // [Node.ClockTrusted] may have changed.
-func (n *Node) Changed() <-chan struct{} { return n.fsm.nextChange() }
+func (n *Node) StateChanged() <-chan struct{} { return n.fsm.nextChange() }
 
 // ClockTrusted reports whether this leader's clock may decide which steps are due. That requires a
 // majority of the voters to agree with it, and it must not be behind cluster time.
-func (n *Node) ClockTrusted() bool { return n.clock.canSchedule(n.State().Time()) }
+func (n *Node) ClockTrusted() bool { return n.clock.isTrustedForScheduling(n.State().Time()) }
 
 // CallLeader sends req to [LeaderJobs.HandleLeaderCall] on the leader and decodes the response into
 // reply. It returns false if there is no leader, if this node is the leader, or if the call does
 // not succeed within a second.
 func (n *Node) CallLeader(ctx context.Context, req, reply any) bool {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, statusRPCTimeout)
 	defer cancel()
 	leader := n.Leader()
-	return leader != "" && leader != n.config.ID && n.Members.call(ctx, leader, rpcLeaderJobs, req, reply) == nil
+	return leader != "" && leader != n.config.ID && n.Members.call(ctx, leader, rpcCallLeaderJobs, req, reply) == nil
 }
 
-// CallHelper delegates part of the leader's work by sending req to [LeaderJobs.HandleHelperCall] on
-// another member. helperIndex selects the member, modulo their number, so incrementing it cycles
-// through all of them. CallHelper returns false if there is no other member or the call fails.
-func (n *Node) CallHelper(ctx context.Context, helperIndex int, req, reply any) bool {
+// CallHelperNode delegates part of the leader's work by sending req to
+// [LeaderJobs.HandleHelperCall] on another member. helperIndex selects the member, modulo their
+// number, so incrementing it cycles through all of them. CallHelperNode returns false if there is
+// no other member or the call fails.
+func (n *Node) CallHelperNode(ctx context.Context, helperIndex int, req, reply any) bool {
 	others := n.Members.listOthers()
 	if len(others) == 0 {
 		return false
 	}
 	m := others[helperIndex%len(others)]
-	if err := n.peers.Call(ctx, m.ID, m.Address, rpcHelper, req, reply); err != nil {
+	if err := n.peerTransport.Call(ctx, m.ID, m.Address, rpcHelpLeader, req, reply); err != nil {
 		n.logger.Info("helper call failed", "peer", m.ID, "error", err)
 		return false
 	}

@@ -10,19 +10,19 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// A termRecorder is a [LeaderJobs] that signals when its jobs start and end.
-type termRecorder struct {
+// A recordingLeaderJobs is a [LeaderJobs] that signals when its jobs start and end.
+type recordingLeaderJobs struct {
 	noLeaderJobs
 	started, ended chan struct{}
 }
 
-func (jobs termRecorder) Lead(ctx context.Context) {
+func (jobs recordingLeaderJobs) Lead(ctx context.Context) {
 	jobs.started <- struct{}{}
 	<-ctx.Done()
 	jobs.ended <- struct{}{}
 }
 
-func (jobs termRecorder) wait(t *testing.T, desc string, c chan struct{}) {
+func (jobs recordingLeaderJobs) wait(t *testing.T, desc string, c chan struct{}) {
 	t.Helper()
 	select {
 	case <-c:
@@ -34,13 +34,13 @@ func (jobs termRecorder) wait(t *testing.T, desc string, c chan struct{}) {
 // Raft still considers a node the leader when its disk has stalled or it is fenced.
 func TestLeaderJobsStopOnStallAndFence(t *testing.T) {
 	c := newTestCluster(t, 1) // no other node can be elected
-	n := c.open("node-1")
-	jobs := termRecorder{started: make(chan struct{}, 10), ended: make(chan struct{}, 10)}
+	n := c.openNode("node-1")
+	jobs := recordingLeaderJobs{started: make(chan struct{}, 10), ended: make(chan struct{}, 10)}
 	n.SetLeaderJobs(jobs)
 	must(t, n.Start())
 	jobs.wait(t, "the jobs to start", jobs.started)
 	addTenant(t, n, "before") // ensures that the next log operation is an append
-	resume := stallDisk(t, &n.faults.log)
+	resume := stallDisk(t, &n.diskFaultHooks.log)
 	go n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 	jobs.wait(t, "the jobs to stop after the disk stalled", jobs.ended)
 	if n.raft().State() != raft.Leader {

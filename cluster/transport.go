@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A transport wraps [raft.NetworkTransport] to work around weaknesses of hashicorp/raft.
+// A raftTransport wraps [raft.NetworkTransport] to work around weaknesses of hashicorp/raft.
 //
 //   - Heartbeats go through Raft's main goroutine. The heartbeat fast path changes the term and
 //     state concurrently with an append, so nodes can commit different entries (hashicorp/raft
@@ -22,49 +22,49 @@ import (
 //     or after CommitTimeout. A short timeout would use CPU time permanently, and an extra entry
 //     would cost an fsync on every node.
 //   - A follower applies only entries that the leader has sent (Raft dissertation, figure 3.1), and
-//     never old ones that a snapshot has replaced; see [transport.limitCommitIndex].
+//     never old ones that a snapshot has replaced; see [raftTransport.limitCommitIndex].
 //   - A snapshot that is older than this node's state is rejected.
 //   - TimeoutNow is accepted only from the current leader. Raft accepts it from any node, because
 //     the RPC has no term.
 //   - While this node suspects that its leader is gone, pre-vote requests are delayed briefly; see
 //     [failureDetector].
-//   - Replication resumes as soon as an unreachable peer returns; see [peerCatchUp].
+//   - Replication resumes as soon as an unreachable peer returns; see [unreachablePeers].
 //   - A node can send RPCs only under the ID in its certificate, which package peer enforces.
 //   - Election RPCs are retried if the pooled connection was broken, as after a peer's restart.
 //     Raft tries only once, and the candidate would then wait for two to four seconds.
-type transport struct {
+type raftTransport struct {
 	*raft.NetworkTransport
 	fence *fence
 	// isDiskStalled reports whether a write to the local disk has blocked for too long.
 	isDiskStalled func() bool
-	// mustAbstain reports whether this node must take no part in elections.
-	mustAbstain func() bool
+	// mustAbstainFromElections reports whether this node must take no part in elections.
+	mustAbstainFromElections func() bool
 	// checkSpace returns an error if a snapshot of size bytes cannot be stored.
 	checkSpace func(size int64) error
 	// isLeader reports whether this node is the leader. leaderID returns the leader's ID, or "" if
 	// none is known.
 	isLeader func() bool
 	leaderID func() string
-	// brokenConns returns the number of pooled connections that turned out to be closed when they
-	// were used.
-	brokenConns func() uint64
+	// numBrokenConns returns the number of pooled connections that turned out to be closed when
+	// they were used.
+	numBrokenConns func() uint64
 	// replicatesTo reports whether this node is the leader and id is a member at target.
-	// waitUntilReachable calls it once per pollInterval.
-	replicatesTo func(id raft.ServerID, target raft.ServerAddress) bool
-	pollInterval time.Duration
-	nodeDone     <-chan struct{} // closed when the node closes
+	// waitUntilReachable calls it once per reachabilityPollInterval.
+	replicatesTo             func(id raft.ServerID, target raft.ServerAddress) bool
+	reachabilityPollInterval time.Duration
+	nodeDone                 <-chan struct{} // closed when the node closes
 	// logEnd returns the index at which the log really ends, and reports whether Raft still assumes
 	// a stale end that a snapshot has replaced.
 	logEnd func() (index uint64, stale bool)
 	// lastIndex returns Raft's last log index, and appliedIndex returns the index of the state.
 	lastIndex, appliedIndex func() uint64
-	catchUp                 peerCatchUp
+	unreachablePeers        unreachablePeers
 	// detector may be nil, in which case pre-vote requests go straight to Raft.
 	detector *failureDetector
 
-	consumer      chan raft.RPC
-	authenticated chan raft.RPC // incoming RPCs whose sender ID matches the peer's certificate
-	stop          chan struct{}
+	rpcsToRaft        chan raft.RPC
+	authenticatedRPCs chan raft.RPC // incoming RPCs whose sender ID matches the peer's certificate
+	stop              chan struct{}
 
 	// mu guards the fields below.
 	mu          sync.Mutex
@@ -74,13 +74,13 @@ type transport struct {
 
 // A followerProgress is the leader's knowledge of one follower's log in the current term.
 type followerProgress struct {
-	address         raft.ServerAddress
-	template        raft.AppendEntriesRequest // the last request to the follower, without its entries
-	term            uint64
-	matchIndex      uint64 // last entry that is known to match the leader's log
-	matchTerm       uint64 // term of the entry at matchIndex
-	sentCommitIndex uint64 // highest commit index sent to the follower
-	notifyInFlight  bool
+	address              raft.ServerAddress
+	requestTemplate      raft.AppendEntriesRequest // the last request to the follower, without its entries
+	term                 uint64
+	matchIndex           uint64 // last entry that is known to match the leader's log
+	matchTerm            uint64 // term of the entry at matchIndex
+	sentCommitIndex      uint64 // highest commit index sent to the follower
+	commitNoticeInFlight bool
 }
 
 // maxSnapshotSize limits the size in bytes of a snapshot from the leader. It allows about thirty
@@ -88,44 +88,44 @@ type followerProgress struct {
 const maxSnapshotSize = 64 << 30
 
 var (
-	errDiskStalled       = errors.New("heartbeat withheld: the local log store is stalled")
-	errDeferringElection = errors.New("deferring to another candidate")
-	errAbstaining        = errors.New("this node lost log entries and abstains from elections until it has caught up")
+	errDiskStalled             = errors.New("heartbeat withheld: the local log store is stalled")
+	errDeferringElection       = errors.New("deferring to another candidate")
+	errAbstainingFromElections = errors.New("this node lost log entries and abstains from elections until it has caught up")
 )
 
-func newTransport(t *raft.NetworkTransport, f *fence) *transport {
-	return &transport{
+func wrapRaftTransport(t *raft.NetworkTransport, f *fence) *raftTransport {
+	return &raftTransport{
 		NetworkTransport: t, fence: f,
-		isDiskStalled: func() bool { return false },
-		mustAbstain:   func() bool { return false },
-		isLeader:      func() bool { return false },
-		leaderID:      func() string { return "" },
-		brokenConns:   func() uint64 { return 0 },
-		checkSpace:    func(int64) error { return nil },
-		lastIndex:     func() uint64 { return 0 },
-		appliedIndex:  func() uint64 { return 0 },
-		logEnd:        func() (uint64, bool) { return 0, false },
-		replicatesTo:  func(raft.ServerID, raft.ServerAddress) bool { return false },
-		pollInterval:  time.Second,
-		catchUp:       peerCatchUp{unreachable: make(map[raft.ServerID]chan struct{})},
-		consumer:      make(chan raft.RPC),
-		authenticated: make(chan raft.RPC),
-		stop:          make(chan struct{}),
-		followers:     make(map[raft.ServerID]*followerProgress),
+		isDiskStalled:            func() bool { return false },
+		mustAbstainFromElections: func() bool { return false },
+		isLeader:                 func() bool { return false },
+		leaderID:                 func() string { return "" },
+		numBrokenConns:           func() uint64 { return 0 },
+		checkSpace:               func(int64) error { return nil },
+		lastIndex:                func() uint64 { return 0 },
+		appliedIndex:             func() uint64 { return 0 },
+		logEnd:                   func() (uint64, bool) { return 0, false },
+		replicatesTo:             func(raft.ServerID, raft.ServerAddress) bool { return false },
+		reachabilityPollInterval: time.Second,
+		unreachablePeers:         unreachablePeers{wakeByPeer: make(map[raft.ServerID]chan struct{})},
+		rpcsToRaft:               make(chan raft.RPC),
+		authenticatedRPCs:        make(chan raft.RPC),
+		stop:                     make(chan struct{}),
+		followers:                make(map[raft.ServerID]*followerProgress),
 	}
 }
 
-// SetHeartbeatHandler does nothing, which disables Raft's heartbeat fast path; see [transport].
-func (t *transport) SetHeartbeatHandler(func(raft.RPC)) {}
+// SetHeartbeatHandler does nothing, which disables Raft's heartbeat fast path; see [raftTransport].
+func (t *raftTransport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // AppendEntriesPipeline reports that pipelining is not supported. Pipelined replication never
 // resumes after a follower's disk has stalled (hashicorp/raft issue 612).
-func (t *transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+func (t *raftTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
 // AppendEntries implements raft.Transport.
-func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if len(args.Entries) == 0 && t.isDiskStalled() {
 		return errDiskStalled
 	}
@@ -136,7 +136,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		}
 	}
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
-	t.catchUp.recordResult(id, err)
+	t.unreachablePeers.recordResult(id, err)
 	if !heartbeat {
 		t.recordReplication(id, target, args, err == nil && resp.Success && resp.Term == args.Term)
 	}
@@ -145,7 +145,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 
 // recordReplication updates a follower's progress after an AppendEntries RPC. A failure discards
 // the progress.
-func (t *transport) recordReplication(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, success bool) {
+func (t *raftTransport) recordReplication(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, success bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !success {
@@ -157,8 +157,8 @@ func (t *transport) recordReplication(id raft.ServerID, target raft.ServerAddres
 		f = &followerProgress{term: args.Term}
 		t.followers[id] = f
 	}
-	f.address, f.template = target, *args
-	f.template.Entries = nil
+	f.address, f.requestTemplate = target, *args
+	f.requestTemplate.Entries = nil
 	f.matchIndex = args.PrevLogEntry
 	f.matchTerm = args.PrevLogTerm
 	if n := len(args.Entries); n > 0 {
@@ -171,7 +171,7 @@ func (t *transport) recordReplication(id raft.ServerID, target raft.ServerAddres
 
 // advanceCommitIndex records that the entries up to index are committed, and notifies the
 // followers.
-func (t *transport) advanceCommitIndex(index uint64) {
+func (t *raftTransport) advanceCommitIndex(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.commitIndex = max(t.commitIndex, index)
@@ -193,13 +193,13 @@ func (f *followerProgress) commitIndexToSend(commitIndex uint64) uint64 {
 // sendCommit sends the new commit index to a follower, in an empty AppendEntries RPC that the local
 // Raft instance does not know about. At most one such RPC per follower is in flight. The caller
 // must hold t.mu.
-func (t *transport) sendCommit(id raft.ServerID, f *followerProgress) {
+func (t *raftTransport) sendCommit(id raft.ServerID, f *followerProgress) {
 	index := f.commitIndexToSend(t.commitIndex)
-	if index == 0 || f.notifyInFlight || !t.isLeader() || t.isDiskStalled() {
+	if index == 0 || f.commitNoticeInFlight || !t.isLeader() || t.isDiskStalled() {
 		return
 	}
-	f.notifyInFlight, f.sentCommitIndex = true, index
-	args := f.template // has the term and leader to which f's progress applies
+	f.commitNoticeInFlight, f.sentCommitIndex = true, index
+	args := f.requestTemplate // has the term and leader to which f's progress applies
 	args.PrevLogEntry = f.matchIndex
 	args.PrevLogTerm = f.matchTerm
 	args.LeaderCommitIndex = index
@@ -209,7 +209,7 @@ func (t *transport) sendCommit(id raft.ServerID, f *followerProgress) {
 		err := t.NetworkTransport.AppendEntries(id, target, &args, &resp)
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		f.notifyInFlight = false
+		f.commitNoticeInFlight = false
 		if err == nil && t.followers[id] == f {
 			t.sendCommit(id, f)
 		}
@@ -217,17 +217,17 @@ func (t *transport) sendCommit(id raft.ServerID, f *followerProgress) {
 }
 
 // RequestVote implements raft.Transport.
-func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	if t.mustAbstain() {
-		return errAbstaining
+func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if t.mustAbstainFromElections() {
+		return errAbstainingFromElections
 	}
 	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if t.mustAbstain() {
-		return errAbstaining
+func (t *raftTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if t.mustAbstainFromElections() {
+		return errAbstainingFromElections
 	}
 	if t.detector != nil && !t.detector.allowPreVote(args) {
 		return errDeferringElection
@@ -236,16 +236,16 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 }
 
 // TimeoutNow implements raft.Transport.
-func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+func (t *raftTransport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
 	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
 }
 
 // retryOnBrokenConn calls send again while it fails because a pooled connection was broken. Each
 // attempt removes one such connection from Raft's pool. The request must be safe to deliver twice.
-func (t *transport) retryOnBrokenConn(send func() error) (err error) {
+func (t *raftTransport) retryOnBrokenConn(send func() error) (err error) {
 	for range maxPooledConns + 1 {
-		before := t.brokenConns()
-		if err = send(); err == nil || t.brokenConns() == before {
+		before := t.numBrokenConns()
+		if err = send(); err == nil || t.numBrokenConns() == before {
 			return err
 		}
 	}
@@ -253,14 +253,14 @@ func (t *transport) retryOnBrokenConn(send func() error) (err error) {
 }
 
 // Consumer implements raft.Transport.
-func (t *transport) Consumer() <-chan raft.RPC { return t.consumer }
+func (t *raftTransport) Consumer() <-chan raft.RPC { return t.rpcsToRaft }
 
 // run filters incoming RPCs and delivers them to Raft until the transport is closed.
-func (t *transport) run() {
+func (t *raftTransport) run() {
 	for {
 		var rpc raft.RPC
 		select {
-		case rpc = <-t.authenticated:
+		case rpc = <-t.authenticatedRPCs:
 		case rpc = <-t.NetworkTransport.Consumer():
 		case <-t.stop:
 			return
@@ -288,7 +288,7 @@ func (t *transport) run() {
 // lower. After a snapshot has replaced the end of the log, Raft still assumes the old end. It would
 // then skip entries that have yet to arrive, and never apply them. An RPC that was in flight when
 // the snapshot arrived may even extend the old end.
-func (t *transport) limitCommitIndex(rpc raft.RPC, req *raft.AppendEntriesRequest) (answered bool) {
+func (t *raftTransport) limitCommitIndex(rpc raft.RPC, req *raft.AppendEntriesRequest) (answered bool) {
 	req.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
 	end, stale := t.logEnd()
 	if !stale || req.PrevLogEntry <= end {
@@ -299,13 +299,13 @@ func (t *transport) limitCommitIndex(rpc raft.RPC, req *raft.AppendEntriesReques
 }
 
 // handlePreVote rejects, delays or delivers a pre-vote request, as the failure detector decides.
-func (t *transport) handlePreVote(rpc raft.RPC, req *raft.RequestPreVoteRequest) {
+func (t *raftTransport) handlePreVote(rpc raft.RPC, req *raft.RequestPreVoteRequest) {
 	switch {
 	case t.detector.outranksCandidate(req):
 		rpc.Respond(nil, errDeferringElection)
 	case t.detector.suspectsLeader():
 		go func() {
-			t.detector.waitWhileSuspect(req, t.stop)
+			t.detector.waitWhileLeaderSuspected(req, t.stop)
 			t.deliverToRaft(rpc)
 		}()
 	default:
@@ -314,23 +314,23 @@ func (t *transport) handlePreVote(rpc raft.RPC, req *raft.RequestPreVoteRequest)
 }
 
 // deliverToRaft passes an RPC to Raft, unless the transport is closed first.
-func (t *transport) deliverToRaft(rpc raft.RPC) {
+func (t *raftTransport) deliverToRaft(rpc raft.RPC) {
 	select {
-	case t.consumer <- rpc:
+	case t.rpcsToRaft <- rpc:
 	case <-t.stop:
 	}
 }
 
 // checkRPC returns an error if an incoming RPC must be rejected without reaching Raft.
-func (t *transport) checkRPC(rpc raft.RPC) error {
+func (t *raftTransport) checkRPC(rpc raft.RPC) error {
 	switch c := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
-		if t.mustAbstain() {
-			return errAbstaining
+		if t.mustAbstainFromElections() {
+			return errAbstainingFromElections
 		}
 	case *raft.TimeoutNowRequest:
-		if t.mustAbstain() {
-			return errAbstaining
+		if t.mustAbstainFromElections() {
+			return errAbstainingFromElections
 		}
 		// TimeoutNow has no term. Without this check, a former leader whose process was suspended
 		// could depose the new leader as soon as it resumes.
@@ -356,7 +356,7 @@ func (t *transport) checkRPC(rpc raft.RPC) error {
 }
 
 // Close implements raft.WithClose.
-func (t *transport) Close() error {
+func (t *raftTransport) Close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	select {

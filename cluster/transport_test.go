@@ -14,7 +14,7 @@ func TestFollowersLearnCommitImmediately(t *testing.T) {
 	c.tuning.commitTimeout = time.Hour // so that Raft itself never notifies the followers
 	c.tuning.leaderLeaseTimeout = c.tuning.heartbeatTimeout
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	for range 3 {
 		_, index := addTenants(t, leader, "t", 5)
 		c.waitAllApplied(index)
@@ -31,7 +31,7 @@ func TestCommitIndexCappedAtMatchIndex(t *testing.T) {
 }
 
 func TestFailedAppendResetsFollowerProgress(t *testing.T) {
-	tr := newTransport(nil, nil)
+	tr := wrapRaftTransport(nil, nil)
 	args := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 9, PrevLogTerm: 2, Entries: []*raft.Log{{Index: 10, Term: 3}}, LeaderCommitIndex: 9}
 	tr.recordReplication("node-2", "", args, true)
 	if f := tr.followers["node-2"]; f == nil || f.matchIndex != 10 || f.matchTerm != 3 || f.sentCommitIndex != 9 {
@@ -48,11 +48,11 @@ func TestFailedAppendResetsFollowerProgress(t *testing.T) {
 func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	oldLeader := c.leader()
+	oldLeader := c.waitForLeader()
 	c.waitAllApplied(addTenant(t, oldLeader, "acme"))
 	must(t, oldLeader.Members.TransferLeadership(timeoutContext(t, testTimeout), ""))
 	var restarted string
-	eventually(t, "another leader", func() bool { return c.leader() != oldLeader })
+	eventually(t, "another leader", func() bool { return c.waitForLeader() != oldLeader })
 	for id, n := range c.nodes {
 		if n != oldLeader && !n.isLeader() {
 			restarted = id
@@ -60,14 +60,14 @@ func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 	}
 	c.kill(restarted)
 	c.start(restarted)
-	c.waitAllApplied(addTenant(t, c.leader(), "zeta"))
-	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(oldLeader.config.ID), Addr: []byte(oldLeader.transport.LocalAddr())}
+	c.waitAllApplied(addTenant(t, c.waitForLeader(), "zeta"))
+	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(oldLeader.config.ID), Addr: []byte(oldLeader.raftTransport.LocalAddr())}
 	address := raft.ServerAddress(c.member(restarted).Address)
-	connErrors := oldLeader.peers.ConnErrors()
-	if err := oldLeader.transport.RequestVote(raft.ServerID(restarted), address, &raft.RequestVoteRequest{RPCHeader: header}, new(raft.RequestVoteResponse)); err != nil {
+	connErrors := oldLeader.peerTransport.ConnErrors()
+	if err := oldLeader.raftTransport.RequestVote(raft.ServerID(restarted), address, &raft.RequestVoteRequest{RPCHeader: header}, new(raft.RequestVoteResponse)); err != nil {
 		t.Errorf("RequestVote to a restarted peer = %v, want nil", err)
 	}
-	if oldLeader.peers.ConnErrors() == connErrors {
+	if oldLeader.peerTransport.ConnErrors() == connErrors {
 		t.Error("no pooled connection was broken, so the test proves nothing")
 	}
 }
@@ -75,27 +75,27 @@ func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 // A node that lost entries that it may have acknowledged neither votes nor campaigns, whichever RPC
 // is involved.
 func TestAbstainingNodeSkipsElections(t *testing.T) {
-	tr := &transport{mustAbstain: func() bool { return true }, checkSpace: func(int64) error { return nil }}
+	tr := &raftTransport{mustAbstainFromElections: func() bool { return true }, checkSpace: func(int64) error { return nil }}
 	for _, req := range []any{&raft.RequestVoteRequest{}, &raft.RequestPreVoteRequest{}, &raft.TimeoutNowRequest{}} {
-		if err := tr.checkRPC(raft.RPC{Command: req}); !errors.Is(err, errAbstaining) {
-			t.Errorf("checkRPC(%T) = %v, want errAbstaining", req, err)
+		if err := tr.checkRPC(raft.RPC{Command: req}); !errors.Is(err, errAbstainingFromElections) {
+			t.Errorf("checkRPC(%T) = %v, want errAbstainingFromElections", req, err)
 		}
 	}
 	if err := tr.checkRPC(raft.RPC{Command: &raft.AppendEntriesRequest{}}); err != nil {
 		t.Errorf("checkRPC(AppendEntries) = %v, want nil", err)
 	}
-	if err := tr.RequestVote("node-2", "x", nil, nil); !errors.Is(err, errAbstaining) {
-		t.Errorf("RequestVote() = %v, want errAbstaining", err)
+	if err := tr.RequestVote("node-2", "x", nil, nil); !errors.Is(err, errAbstainingFromElections) {
+		t.Errorf("RequestVote() = %v, want errAbstainingFromElections", err)
 	}
-	if err := tr.RequestPreVote("node-2", "x", nil, nil); !errors.Is(err, errAbstaining) {
-		t.Errorf("RequestPreVote() = %v, want errAbstaining", err)
+	if err := tr.RequestPreVote("node-2", "x", nil, nil); !errors.Is(err, errAbstainingFromElections) {
+		t.Errorf("RequestPreVote() = %v, want errAbstainingFromElections", err)
 	}
 }
 
 // A leader that resumes after being suspended concludes that its disk stalled. It would then make a
 // follower start an election against the new leader.
 func TestTimeoutNowAcceptedOnlyFromLeader(t *testing.T) {
-	tr := newTransport(nil, nil)
+	tr := wrapRaftTransport(nil, nil)
 	for _, tc := range []struct {
 		leader   string
 		accepted bool
@@ -109,7 +109,7 @@ func TestTimeoutNowAcceptedOnlyFromLeader(t *testing.T) {
 }
 
 func TestInstallSnapshotRejectsInvalidSize(t *testing.T) {
-	tr := newTransport(nil, nil)
+	tr := wrapRaftTransport(nil, nil)
 	tr.checkSpace = func(size int64) error {
 		if size > 1<<30 {
 			return errors.New("disk: 1 GiB free")
@@ -132,7 +132,7 @@ func TestInstallSnapshotRejectsInvalidSize(t *testing.T) {
 // A snapshot older than the state is rejected, unless the node's log lacks entries that it had
 // applied. In that case the later entries follow the snapshot.
 func TestInstallSnapshotRejectsOlderState(t *testing.T) {
-	tr := newTransport(nil, nil)
+	tr := wrapRaftTransport(nil, nil)
 	tr.appliedIndex = func() uint64 { return 383 }
 	for _, tc := range []struct {
 		lastIndex, snapshotIndex uint64

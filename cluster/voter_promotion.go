@@ -19,7 +19,7 @@ import (
 // all other nodes.
 
 // maxPromotionLag is how many entries a nonvoter may be behind the leader and still count as caught
-// up. It must stay caught up for nodeTuning.promotionDelay to be promoted.
+// up. It must stay caught up for nodeTuning.voterPromotionDelay to be promoted.
 const maxPromotionLag = 250
 
 // isJoiningMember reports whether member has used its join token but has not caught up yet. Usually
@@ -29,12 +29,12 @@ func isJoiningMember(st state.State, member Member) bool {
 	return ok && i.AdmittedAt != 0 && !member.Voter
 }
 
-// catchUpWarningDelay is how long a new node may take to catch up before the leader reports an
+// slowJoinWarningDelay is how long a new node may take to catch up before the leader reports an
 // issue.
-const catchUpWarningDelay = time.Hour
+const slowJoinWarningDelay = time.Hour
 
 // slowJoinIssues returns an issue for each new node that has not caught up within
-// catchUpWarningDelay. The cluster waits for such a node until an operator removes it. It returns
+// slowJoinWarningDelay. The cluster waits for such a node until an operator removes it. It returns
 // nil on a follower.
 func (ms *Members) slowJoinIssues() (list []Issue) {
 	if !ms.node.isLeader() {
@@ -43,7 +43,7 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 	st := ms.replica.State()
 	for _, m := range ms.listOthers() {
 		i, _ := st.Nodes().InvitationFor(m.ID)
-		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= catchUpWarningDelay {
+		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
 			message := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node remove %s", m.ID, m.ID)
 			list = append(list, Issue{Code: "waits", Subject: m.ID, Since: i.AdmittedAt, Message: message})
 		}
@@ -54,7 +54,7 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 // runVoterPromotion promotes and demotes members while this node is the leader, and completes the
 // invitations of nodes that have caught up.
 func (n *Node) runVoterPromotion() {
-	tick := time.NewTicker(n.tuning.promotionInterval)
+	tick := time.NewTicker(n.tuning.voterPromotionInterval)
 	defer tick.Stop()
 	caughtUpSince := map[string]time.Time{}
 	unresponsiveSince := map[string]time.Time{}
@@ -73,17 +73,17 @@ func (n *Node) runVoterPromotion() {
 		if err := n.Members.completeInvitations(n.ctx, caughtUp); err != nil {
 			n.logger.Warn("completing the invitation of a node that has caught up", "error", err)
 		}
-		ready := n.stableMembers(caughtUp, caughtUpSince)
-		unresponsive := n.stableMembers(n.Members.replaceableVoters(n.ctx, caughtUp), unresponsiveSince)
-		if err := n.Members.balanceVoters(n.ctx, ready, unresponsive); err != nil && !errors.Is(err, errMemberChanged) {
+		ready := n.membersPastPromotionDelay(caughtUp, caughtUpSince)
+		unresponsive := n.membersPastPromotionDelay(n.Members.replaceableVoters(n.ctx, caughtUp), unresponsiveSince)
+		if err := n.Members.balanceToOddVoters(n.ctx, ready, unresponsive); err != nil && !errors.Is(err, errMemberChanged) {
 			n.logger.Warn("rebalancing voters", "error", err)
 		}
 	}
 }
 
-// stableMembers returns those of members that have been in the list of every call for
-// promotionDelay. It updates since, which records when each one first appeared.
-func (n *Node) stableMembers(members []Member, since map[string]time.Time) (stableMembers []Member) {
+// membersPastPromotionDelay returns those of members that have been in the list of every call for
+// voterPromotionDelay. It updates since, which records when each one first appeared.
+func (n *Node) membersPastPromotionDelay(members []Member, since map[string]time.Time) (membersPastPromotionDelay []Member) {
 	for id := range since {
 		if !containsMember(members, id) {
 			delete(since, id)
@@ -93,11 +93,11 @@ func (n *Node) stableMembers(members []Member, since map[string]time.Time) (stab
 		if since[m.ID].IsZero() {
 			since[m.ID] = time.Now()
 		}
-		if time.Since(since[m.ID]) >= n.tuning.promotionDelay {
-			stableMembers = append(stableMembers, m)
+		if time.Since(since[m.ID]) >= n.tuning.voterPromotionDelay {
+			membersPastPromotionDelay = append(membersPastPromotionDelay, m)
 		}
 	}
-	return stableMembers
+	return membersPastPromotionDelay
 }
 
 // caughtUpNonvoters returns the nonvoters that answer DNS queries and are at most maxPromotionLag
@@ -107,7 +107,7 @@ func (ms *Members) caughtUpNonvoters(ctx context.Context) []Member {
 	replies := ms.pollStatus(ctx, nonvoters)
 	return slices.DeleteFunc(nonvoters, func(m Member) bool {
 		r, ok := replies[m.ID]
-		return !ok || !r.Serving || r.Fenced || r.AppliedIndex+maxPromotionLag < ms.replica.State().Index()
+		return !ok || !r.ServingDNS || r.Fenced || r.AppliedIndex+maxPromotionLag < ms.replica.State().Index()
 	})
 }
 
@@ -134,14 +134,14 @@ func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []M
 	if len(ms.filterPromotable(caughtUp)) != 1 {
 		return nil
 	}
-	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter || m.ID == ms.self })
+	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter || m.ID == ms.nodeID })
 	replies := ms.pollStatus(ctx, voters)
 	return slices.DeleteFunc(voters, func(m Member) bool { _, responded := replies[m.ID]; return responded })
 }
 
-// balanceVoters makes the number of voters odd. It then promotes two of the ready nodes or, if only
-// one is ready, swaps it for an unresponsive voter.
-func (ms *Members) balanceVoters(ctx context.Context, ready, unresponsive []Member) error {
+// balanceToOddVoters makes the number of voters odd. It then promotes two of the ready nodes or, if
+// only one is ready, swaps it for an unresponsive voter.
+func (ms *Members) balanceToOddVoters(ctx context.Context, ready, unresponsive []Member) error {
 	if err := ms.ensureOddVoters(ctx); err != nil {
 		return err
 	}
@@ -185,7 +185,7 @@ func (ms *Members) filterPromotable(ready []Member) []Member {
 // pickVoterToDemote returns an unresponsive voter, or else the one with the lowest applied index.
 // It never returns this node.
 func (ms *Members) pickVoterToDemote(ctx context.Context, voters []Member) (pick Member) {
-	voters = slices.DeleteFunc(voters, func(m Member) bool { return m.ID == ms.self })
+	voters = slices.DeleteFunc(voters, func(m Member) bool { return m.ID == ms.nodeID })
 	replies := ms.pollStatus(ctx, voters)
 	for _, m := range voters {
 		if pick.ID == "" || replies[m.ID].AppliedIndex < replies[pick.ID].AppliedIndex {

@@ -8,7 +8,7 @@ import (
 )
 
 // voters returns the sorted IDs of the voters in the leader's configuration, separated by spaces.
-func (c *testCluster) voters() string { return votersKnownBy(c.leader()) }
+func (c *testCluster) voters() string { return votersKnownBy(c.waitForLeader()) }
 
 func votersKnownBy(n *Node) string {
 	var ids []string
@@ -40,7 +40,7 @@ func (c *testCluster) waitVoters(count int) {
 func (c *testCluster) waitInvitationClosed(id string) {
 	c.t.Helper()
 	eventually(c.t, "the completed invitation of "+id, func() bool {
-		_, open := c.leader().State().Nodes().InvitationFor(id)
+		_, open := c.waitForLeader().State().Nodes().InvitationFor(id)
 		return !open
 	})
 }
@@ -52,7 +52,7 @@ func TestVotersPromotedInPairs(t *testing.T) {
 	c.installCA()
 	c.join(t, "node-2", true)
 	c.waitInvitationClosed("node-2")
-	time.Sleep(3 * c.tuning.promotionDelay) // there is no event to wait for if no promotion happens
+	time.Sleep(3 * c.tuning.voterPromotionDelay) // there is no event to wait for if no promotion happens
 	if got := c.voters(); got != "node-1" {
 		t.Fatalf("voters with two nodes = %q, want node-1", got)
 	}
@@ -60,18 +60,18 @@ func TestVotersPromotedInPairs(t *testing.T) {
 	addTenant(t, c.nodes["node-1"], "without-the-second")
 
 	c.start("node-2")
-	c.nodes["node-2"].Serving.SetListening(true)
+	c.nodes["node-2"].ServingNodes.SetListening(true)
 	c.join(t, "node-3", true)
 	c.waitVoters(3)
-	addTenant(t, c.leader(), "with-three")
-	dead := c.leader().config.ID
+	addTenant(t, c.waitForLeader(), "with-three")
+	dead := c.waitForLeader().config.ID
 	c.kill(dead)
-	addTenant(t, c.leader(), "any-one-may-fail")
+	addTenant(t, c.waitForLeader(), "any-one-may-fail")
 
 	c.removeMember(dead)
 	c.waitVoters(1)
 	c.kill(c.follower().config.ID)
-	addTenant(t, c.leader(), "alone-again")
+	addTenant(t, c.waitForLeader(), "alone-again")
 }
 
 // An operator adds a replacement for a lost node but forgets to remove the old one.
@@ -87,9 +87,9 @@ func TestNewNodeReplacesUnresponsiveVoter(t *testing.T) {
 		return strings.Contains(voters, "node-4") && !strings.Contains(voters, lost) && len(strings.Fields(voters)) == 3
 	})
 	c.waitVoters(3)
-	addTenant(t, c.leader(), "with-the-replacement")
-	c.kill(c.leader().config.ID)
-	addTenant(t, c.leader(), "any-one-may-fail")
+	addTenant(t, c.waitForLeader(), "with-the-replacement")
+	c.kill(c.waitForLeader().config.ID)
+	addTenant(t, c.waitForLeader(), "any-one-may-fail")
 }
 
 // A cluster may be bootstrapped with two nodes, by mistake or because the third is added later.
@@ -98,7 +98,7 @@ func TestTwoBootstrapMembersKeepOneVoter(t *testing.T) {
 	c.startAll()
 	c.waitVoters(1)
 	c.kill(c.follower().config.ID)
-	addTenant(t, c.leader(), "without-the-second")
+	addTenant(t, c.waitForLeader(), "without-the-second")
 }
 
 func TestPermanentNonvoterIsNeverPromoted(t *testing.T) {
@@ -109,7 +109,7 @@ func TestPermanentNonvoterIsNeverPromoted(t *testing.T) {
 	c.join(t, "node-3", true)
 	c.waitInvitationClosed("node-2")
 	c.waitInvitationClosed("node-3")
-	time.Sleep(3 * c.tuning.promotionDelay)
+	time.Sleep(3 * c.tuning.voterPromotionDelay)
 	if got := c.voters(); got != "node-1" {
 		t.Fatalf("voters = %q, want node-1", got)
 	}
@@ -124,7 +124,7 @@ func TestPermanentNonvoterIsNeverPromoted(t *testing.T) {
 func TestDemotionDoesNotAddRemovedNode(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	members := c.leader().Members
+	members := c.waitForLeader().Members
 	removed := Member{ID: "node-2", Address: freeAddresses(t, 1)[0], Voter: true}
 	if err := members.setSuffrage(timeoutContext(t, testTimeout), removed, false); err == nil {
 		t.Error("setSuffrage(removed node) = nil, want an error")

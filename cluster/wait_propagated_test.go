@@ -15,34 +15,34 @@ import (
 	"authd/zone"
 )
 
-// A staleListener is a DNS server with its own zone index, which does not follow its node's state.
-// It simulates a leftover process or a missed update.
-type staleListener struct {
+// A staleDNSListener is a DNS server with its own zone index, which does not follow its node's
+// state. It simulates a leftover process or a missed update.
+type staleDNSListener struct {
 	t         testing.TB
 	zoneIndex *zone.Index
 }
 
-func newStaleListener(t testing.TB, n *Node) *staleListener {
+func newStaleDNSListener(t testing.TB, n *Node) *staleDNSListener {
 	t.Helper()
-	s := &staleListener{t: t, zoneIndex: n.State().BuildIndex()}
+	s := &staleDNSListener{t: t, zoneIndex: n.State().BuildDNSIndex()}
 	server, err := zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: s.zoneIndex, Logger: slog.New(slog.DiscardHandler),
 	})
 	must(t, err)
 	t.Cleanup(func() { server.Close(timeoutContext(t, 5*time.Second)) })
-	n.Serving.SetDNSAddress(server.Addresses()[0])
+	n.ServingNodes.SetDNSAddress(server.Addresses()[0])
 	return s
 }
 
 // update makes the listener answer from st.
-func (s *staleListener) update(st state.State) { s.zoneIndex.ReplaceWith(st.BuildIndex()) }
+func (s *staleDNSListener) update(st state.State) { s.zoneIndex.ReplaceWith(st.BuildDNSIndex()) }
 
 // For every kind of change, WaitPropagated must detect a listener that still serves the old
 // answers, although its node has applied and confirmed the index.
 func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	apex := parseName(t, "p-dns.test.")
 	ctx := timeoutContext(t, 5*testTimeout)
@@ -51,17 +51,17 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	deleted := addDomain(t, leader, "send-2.customer.test.")
 	// Wait for the first standby keys to be confirmed, so that only the test changes the state.
 	for _, n := range c.nodes {
-		c.serveDNS(n)
+		c.serveAndAdvertiseDNS(n)
 	}
 	for _, id := range []state.ID{delegated, cname, deleted} {
-		c.waitRing("confirmation", leader, id, func(r keys.Ring) bool {
+		c.waitForKeyRing("confirmation", leader, id, func(r keys.Ring) bool {
 			_, ok := r.StandbyKey(keys.RSA2048)
 			return !ok || hasConfirmedStandby(r)
 		})
 	}
 	stale := c.follower()
 	c.waitAllApplied(leader.State().Index())
-	s := newStaleListener(t, stale)
+	s := newStaleDNSListener(t, stale)
 
 	www := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}}}
 	extra := zone.RRset{Owner: parseName(t, "www.send.customer.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 2}}}
@@ -77,15 +77,15 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 		desc    string
 		command state.Command
 	}{
-		{"add platform zone record", state.SetRecords{Apex: apex, Sets: []zone.RRset{www}}},
-		{"remove platform zone record", state.SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
+		{"add platform zone record", state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{www}}},
+		{"remove platform zone record", state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
 		{"change zone contact", platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
 		{"change name server address", platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
 		{"add name server", platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
 		{"remove name server", platform.RemoveNameServer{Label: "ns3"}},
 		{"change pool", platform.PutPool{ID: "default", Spec: spec}},
-		{"add domain record", state.SetRecords{Domain: delegated, Sets: []zone.RRset{extra}}},
-		{"remove domain record", state.SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
+		{"add domain record", state.SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}}},
+		{"remove domain record", state.SetRecords{Domain: delegated, RRsets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
 		{"change DMARC policy", state.PatchDomain{ID: delegated, DMARC: &policy}},
 		{"revoke key", state.RevokeKey{Domain: delegated, Selector: selector(delegated), Force: true}},
 		{"revoke key in slot", state.RevokeKey{Domain: cname, Selector: selector(cname), Force: true}},
@@ -94,7 +94,7 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	} {
 		before := leader.State()
 		results, index := mustCommit(t, leader, change.command)
-		questions := state.ChangedQuestions(before, leader.State(), change.command, results[0])
+		questions := state.QuestionsWithChangedAnswers(before, leader.State(), change.command, results[0])
 		if len(questions) == 0 {
 			t.Errorf("%s: ChangedQuestions() is empty, want at least one", change.desc)
 			continue
@@ -102,7 +102,7 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 		must(t, stale.WaitApplied(ctx, index))
 		eventually(t, change.desc+" to be blocked by the stale listener", func() bool {
 			// Retry, because on a busy machine other nodes may time out too.
-			err := leader.Serving.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index, questions...)
+			err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index, questions...)
 			if err == nil {
 				t.Fatalf("%s: WaitPropagated(%v) succeeded with a stale listener, want an error", change.desc, questions)
 			}
@@ -110,7 +110,7 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 			return strings.Contains(msg, stale.config.ID+" (") && strings.Contains(msg, "answers otherwise to") && !strings.Contains(msg, leader.config.ID)
 		})
 		s.update(leader.State())
-		if err := leader.Serving.WaitPropagated(ctx, index, questions...); err != nil {
+		if err := leader.ServingNodes.WaitPropagated(ctx, index, questions...); err != nil {
 			t.Errorf("%s: WaitPropagated after the listener's update = %v, want nil", change.desc, err)
 		}
 	}
@@ -121,19 +121,19 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	for _, n := range c.nodes {
-		c.serveDNS(n)
+		c.serveAndAdvertiseDNS(n)
 	}
 	apex := parseName(t, "p-dns.test.")
 	ctx := timeoutContext(t, 5*testTimeout)
 	change := func(i int) (index uint64, q []zone.Question) {
 		before := leader.State()
 		set := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{4}, "%04d", i)}}
-		command := state.SetRecords{Apex: apex, Sets: []zone.RRset{set}}
+		command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
 		results, index := mustCommit(t, leader, command)
-		return index, state.ChangedQuestions(before, leader.State(), command, results[0])
+		return index, state.QuestionsWithChangedAnswers(before, leader.State(), command, results[0])
 	}
 	index, questions := change(0)
 	stop := make(chan struct{})
@@ -150,7 +150,7 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 		}
 	}()
 	for range 20 {
-		must(t, leader.Serving.WaitPropagated(ctx, index, questions...))
+		must(t, leader.ServingNodes.WaitPropagated(ctx, index, questions...))
 	}
 	close(stop)
 	<-stopped
@@ -165,10 +165,10 @@ func BenchmarkServedOnAllThree(b *testing.B) {
 	c.tuning = defaultTuning()
 	c.tuning.leaderWaitTimeout = 20 * time.Second
 	c.startAll()
-	leader := c.leader()
+	leader := c.waitForLeader()
 	seedPlatform(b, leader)
 	for _, n := range c.nodes {
-		c.serveDNS(n)
+		c.serveAndAdvertiseDNS(n)
 	}
 	apex, i := parseName(b, "p-dns.test."), 0
 	for _, queryDNS := range []bool{false, true} {
@@ -178,15 +178,15 @@ func BenchmarkServedOnAllThree(b *testing.B) {
 			for b.Loop() {
 				i++
 				set := zone.RRset{Owner: parseName(b, fmt.Sprintf("n%d.p-dns.test.", i%100)), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{6}, "%06d", i)}}
-				command := state.SetRecords{Apex: apex, Sets: []zone.RRset{set}}
+				command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
 				start, before := time.Now(), leader.State()
 				results, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, command)
 				must(b, err)
 				var questions []zone.Question
 				if queryDNS {
-					questions = state.ChangedQuestions(before, leader.State(), command, results[0])
+					questions = state.QuestionsWithChangedAnswers(before, leader.State(), command, results[0])
 				}
-				must(b, leader.Serving.WaitPropagated(b.Context(), index, questions...))
+				must(b, leader.ServingNodes.WaitPropagated(b.Context(), index, questions...))
 				latencies = append(latencies, time.Since(start))
 			}
 			b.ReportMetric(float64((processCPUTime()-cpuBefore).Microseconds())/float64(b.N), "cpu-us/op")

@@ -27,7 +27,7 @@ func parseBINDPrivateKey(text string) (*Pair, error) {
 	}
 	algorithm, _, _ := strings.Cut(fields["Algorithm"], " ")
 	if algorithm == dnssecEd25519Algorithm {
-		return parsePrivateBase64(fields["PrivateKey"], maxWrapDepth)
+		return parsePrivateBase64(fields["PrivateKey"], maxEncodingLayers)
 	}
 	if !dnssecRSAAlgorithms[algorithm] {
 		return nil, unsupportedDNSSECAlgorithm(algorithm)

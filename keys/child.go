@@ -13,18 +13,18 @@ import (
 const (
 	// childStopTimeout is how long a child process may take to exit before it is killed.
 	childStopTimeout = 2 * time.Second
-	// maxChildStderr limits the bytes of a child's standard error that are kept for the log.
-	maxChildStderr = 4 << 10
+	// maxChildStderrBytes limits the bytes of a child's standard error that are kept for the log.
+	maxChildStderrBytes = 4 << 10
 )
 
-// runChild starts a child process and calls communicate with its standard input and output. It
-// returns a non-nil error that describes why the child or communicate ended. Goroutines have no
+// runChildProcess starts a child process and calls communicate with its standard input and output.
+// It returns a non-nil error that describes why the child or communicate ended. Goroutines have no
 // priority, so work that must not delay DNS answers runs in a child.
 //
 // The child lowers its own priority. It must not inherit a low one from the thread that starts it:
 // Go forks with vfork, so that thread cannot be preempted until the child has called exec. If
 // either of them waits for a CPU, the next garbage collection stops the whole node for as long.
-func runChild(ctx context.Context, command []string, communicate func(to io.Writer, from io.Reader) error) error {
+func runChildProcess(ctx context.Context, command []string, communicate func(to io.Writer, from io.Reader) error) error {
 	// The child exits when its standard input is closed, which also happens if this process dies.
 	child := exec.CommandContext(ctx, command[0], command[1:]...)
 	child.Env = []string{"GOTRACEBACK=none"}
@@ -65,7 +65,7 @@ func runChild(ctx context.Context, command []string, communicate func(to io.Writ
 	return err
 }
 
-// A tailBuffer is an [io.Writer] that keeps the last maxChildStderr bytes written to it.
+// A tailBuffer is an [io.Writer] that keeps the last maxChildStderrBytes bytes written to it.
 type tailBuffer struct {
 	mu   sync.Mutex // guards text
 	text []byte
@@ -75,7 +75,7 @@ func (t *tailBuffer) Write(b []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.text = append(t.text, b...)
-	if extra := len(t.text) - maxChildStderr; extra > 0 {
+	if extra := len(t.text) - maxChildStderrBytes; extra > 0 {
 		t.text = append(t.text[:0], t.text[extra:]...)
 	}
 	return len(b), nil

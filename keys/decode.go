@@ -16,10 +16,10 @@ func DecodeRing(b string, payload func(selector string) string) (Ring, error) {
 
 // DecodeReusing is like [DecodeRing], but reuses the memory of old, which must no longer be in use.
 func (old Ring) DecodeReusing(b string, payload func(selector string) string) (Ring, error) {
-	d := ringDecoder{rest: b}
+	d := ringDecoder{unread: b}
 	r, err := d.readRing(old, payload)
 	if err != nil {
-		return Ring{}, fmt.Errorf("decoding ring at byte %d: %w", len(b)-len(d.rest), err)
+		return Ring{}, fmt.Errorf("decoding ring at byte %d: %w", len(b)-len(d.unread), err)
 	}
 	if err := r.validate(); err != nil {
 		return Ring{}, fmt.Errorf("decoding ring: %w", err)
@@ -29,13 +29,13 @@ func (old Ring) DecodeReusing(b string, payload func(selector string) string) (R
 
 // A ringDecoder reads the fields of an encoded ring in order. It keeps the first error.
 type ringDecoder struct {
-	rest string
-	err  error
+	unread string
+	err    error
 }
 
 func (d *ringDecoder) readRing(old Ring, payload func(string) string) (Ring, error) {
 	version := d.readByte()
-	if d.err == nil && version != ringVersion1 && version != ringVersion2 {
+	if d.err == nil && version != ringEncodingV1 && version != ringEncodingV2 {
 		return Ring{}, fmt.Errorf("version %d is newer than this release", version)
 	}
 	r := Ring{Mode: SelectorMode(d.readByte())}
@@ -47,9 +47,9 @@ func (d *ringDecoder) readRing(old Ring, payload func(string) string) (Ring, err
 	if jitter < -1000 || jitter > 1000 {
 		return Ring{}, fmt.Errorf("invalid jitter %d", jitter)
 	}
-	r.Jitter = int16(jitter)
+	r.PeriodJitter = int16(jitter)
 	r.DeletingSince = d.readVarint()
-	count := d.readCount(2 * MaxKeys)
+	count := d.readCount(2 * MaxKeysPerAlgorithm)
 	r.Keys = slices.Grow(old.Keys[:0], count)
 	var prev Key
 	for range count {
@@ -66,18 +66,18 @@ func (d *ringDecoder) readRing(old Ring, payload func(string) string) (Ring, err
 		r.Keys = append(r.Keys, key)
 		prev = key
 	}
-	names := readTimeMap(d, maxReservedSelectors, identityTime)
+	names := readTimeMap(d, maxReservedSelectors, unchangedTime)
 	if r.Mode == FixedSlots {
 		r.SlotFreeAt = names
 	} else {
-		r.RemovedAt = names
+		r.RemovedAtBySelector = names
 	}
 	d.readRollbackTargets(&r, old.RollbackTarget)
-	if version == ringVersion2 {
+	if version == ringEncodingV2 {
 		d.readVersion2Fields(&r)
 	}
-	if d.err == nil && d.rest != "" {
-		return Ring{}, fmt.Errorf("%d trailing bytes", len(d.rest))
+	if d.err == nil && d.unread != "" {
+		return Ring{}, fmt.Errorf("%d trailing bytes", len(d.unread))
 	}
 	return r, d.err
 }
@@ -99,17 +99,17 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 	}
 	k.CreatedAt = prev.CreatedAt + d.readVarint()
 	for _, field := range k.optionalFields() {
-		if flags&field.flag == 0 {
+		if flags&field.presenceFlag == 0 {
 			continue
 		}
-		*field.value = field.base + d.readVarint()
+		*field.value = field.deltaBase + d.readVarint()
 		if *field.value == 0 {
 			d.setError(errors.New("optional field is 0"))
 		}
 	}
 	if mode == FixedSlots {
 		k.Slot = d.readByte()
-		if k.Slot < 1 || k.Slot > maxSlots {
+		if k.Slot < 1 || k.Slot > maxSlotsPerAlgorithm {
 			d.setError(fmt.Errorf("invalid slot %d", k.Slot))
 			return k
 		}
@@ -118,7 +118,7 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 		k.Selector = d.readString(maxSelectorLen)
 	}
 	if sealed := d.readString(maxSealedSize); sealed != "" {
-		k.Sealed = unsafe.Slice(unsafe.StringData(sealed), len(sealed))
+		k.SealedPrivateKey = unsafe.Slice(unsafe.StringData(sealed), len(sealed))
 	}
 	return k
 }
@@ -173,14 +173,14 @@ func (d *ringDecoder) readRollbackTargets(r *Ring, old map[Algorithm]uint32) {
 
 func (d *ringDecoder) readVersion2Fields(r *Ring) {
 	r.BulkRotation = d.readUint32()
-	r.DroppedCachedUntil = d.readVarint()
-	r.LastDeliveries = readTimeMap(d, 2*maxSlots, decodeLastDelivery)
-	if len(r.LastDeliveries) > 0 && r.Mode != FixedSlots {
+	r.RemovedLeakCachedUntil = d.readVarint()
+	r.LastDeliveryBySlot = readTimeMap(d, 2*maxSlotsPerAlgorithm, decodeLastDelivery)
+	if len(r.LastDeliveryBySlot) > 0 && r.Mode != FixedSlots {
 		d.setError(errors.New("slot deliveries in a ring without slots"))
 	}
 	count := d.readCount(2)
 	if count == 0 {
-		if r.BulkRotation == 0 && r.DroppedCachedUntil == 0 && len(r.LastDeliveries) == 0 {
+		if r.BulkRotation == 0 && r.RemovedLeakCachedUntil == 0 && len(r.LastDeliveryBySlot) == 0 {
 			d.setError(errors.New("version 2 ring has only version 1 fields"))
 		}
 		return
@@ -195,14 +195,14 @@ func (d *ringDecoder) readVersion2Fields(r *Ring) {
 		}
 		pending := PendingSwitch{OldKeyAction: OldKeyAction(d.readByte())}
 		flags := d.readByte()
-		if flags&^(flagStoreLeaked|flagPlanned|flagDrill) != 0 {
+		if flags&^(switchFlagAllKeysLeaked|switchFlagPlanned|switchFlagDrill) != 0 {
 			d.setError(fmt.Errorf("invalid pending switch flags %#x", flags))
 		}
-		pending.StoreCompromised = flags&flagStoreLeaked != 0
-		pending.Planned = flags&flagPlanned != 0
-		pending.Drill = flags&flagDrill != 0
-		pending.KeyID = d.readUint32()
-		pending.CacheDeadline = d.readVarint()
+		pending.AllKeysLeaked = flags&switchFlagAllKeysLeaked != 0
+		pending.Planned = flags&switchFlagPlanned != 0
+		pending.Drill = flags&switchFlagDrill != 0
+		pending.OldKeyID = d.readUint32()
+		pending.CacheWaitDeadline = d.readVarint()
 		r.PendingSwitch[a] = pending
 		last = a
 	}
@@ -215,12 +215,12 @@ func (d *ringDecoder) setError(err error) {
 }
 
 func (d *ringDecoder) readByte() byte {
-	if d.err != nil || d.rest == "" {
+	if d.err != nil || d.unread == "" {
 		d.setError(errors.New("unexpected end of data"))
 		return 0
 	}
-	b := d.rest[0]
-	d.rest = d.rest[1:]
+	b := d.unread[0]
+	d.unread = d.unread[1:]
 	return b
 }
 
@@ -270,12 +270,12 @@ func (d *ringDecoder) readCount(limit int) int {
 
 func (d *ringDecoder) readString(limit int) string {
 	length := d.readCount(limit)
-	if length > len(d.rest) {
+	if length > len(d.unread) {
 		d.setError(errors.New("unexpected end of data"))
 		return ""
 	}
-	s := d.rest[:length]
-	d.rest = d.rest[length:]
+	s := d.unread[:length]
+	d.unread = d.unread[length:]
 	return s
 }
 
@@ -291,11 +291,11 @@ func (r Ring) validate() error {
 			return fmt.Errorf("key %d: %s is unknown", k.ID, k.Stage)
 		case k.ID >= r.NextID:
 			return fmt.Errorf("key %d is not below the next ID %d", k.ID, r.NextID)
-		case (k.RevokeDeadline != 0 || k.InUseUntil != 0) && k.Stage != Retired:
+		case (k.RevokeDeadline != 0 || k.RevocationPostponedUntil != 0) && k.Stage != Retired:
 			return fmt.Errorf("key %d is %s but has a revocation time", k.ID, k.Stage)
 		case k.RoutinelyRetired && (k.Stage != Retired || r.Mode != UniqueSelectors):
 			return fmt.Errorf("key %d is %s but is marked as routinely retired", k.ID, k.Stage)
-		case k.PublicOnly && len(k.Sealed) > 0:
+		case k.PublicOnly && len(k.SealedPrivateKey) > 0:
 			return fmt.Errorf("key %d is public-only with a sealed key", k.ID)
 		}
 		for j := range i {
@@ -306,7 +306,7 @@ func (r Ring) validate() error {
 		// Several standbys are legal in two cases. With fixed slots, one may be waiting for the
 		// customer's record. And before the first key signs, all keys are standbys; see
 		// [Ring.RequireReconfirmation].
-		if k.isStandby() && r.Mode == UniqueSelectors && r.hasKey(k.Algorithm, Active) || k.Stage == Active {
+		if k.isActivatableStandby() && r.Mode == UniqueSelectors && r.hasKeyInStage(k.Algorithm, Active) || k.Stage == Active {
 			if seen[k.Algorithm][k.Stage] {
 				return fmt.Errorf("two %s keys of %s", k.Stage, k.Algorithm)
 			}
@@ -327,11 +327,11 @@ func (r Ring) validate() error {
 		if !pending.OldKeyAction.isValid() {
 			return fmt.Errorf("pending switch: %s is unknown", pending.OldKeyAction)
 		}
-		k, _ := r.KeyByID(pending.KeyID)
+		k, _ := r.KeyByID(pending.OldKeyID)
 		isActive := k.Stage == Active && r.DeletingSince == 0
 		wasActiveAtDeletion := k.Stage == Retired && r.DeletingSince != 0 && k.RetiredAt == r.DeletingSince
 		if k.Algorithm != a || !isActive && !wasActiveAtDeletion {
-			return fmt.Errorf("pending switch: key %d of %s is not active", pending.KeyID, a)
+			return fmt.Errorf("pending switch: key %d of %s is not active", pending.OldKeyID, a)
 		}
 	}
 	return nil

@@ -141,17 +141,18 @@ func unsupportedAlgorithm(algorithm string) error {
 	return errors.New("it is " + name + ", which DKIM does not support: generate an RSA or Ed25519 key")
 }
 
-// foreignFormatPrefixes lists the prefixes that identify key formats of other protocols.
-var foreignFormatPrefixes = []struct {
+// unsupportedFormatPrefixes lists the prefixes that identify key formats of other protocols.
+var unsupportedFormatPrefixes = []struct {
 	prefix string
 	format keyFormat
 }{
 	{"ssh-", formatSSH}, {"ecdsa-sha2-", formatSSH}, {"PuTTY-User-Key-File", formatSSH}, {"---- BEGIN SSH2", formatSSH}, {"openssh-key-v1", formatSSH},
 }
 
-// detectTextFormat identifies an unsupported key format by its prefix, or returns formatUnknown.
-func detectTextFormat(text string) keyFormat {
-	for _, s := range foreignFormatPrefixes {
+// detectUnsupportedTextFormat identifies an unsupported key format by its prefix, or returns
+// formatUnknown.
+func detectUnsupportedTextFormat(text string) keyFormat {
+	for _, s := range unsupportedFormatPrefixes {
 		if strings.HasPrefix(text, s.prefix) {
 			return s.format
 		}

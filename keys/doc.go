@@ -21,11 +21,11 @@
 // A standby may sign from its ready time on, when all nodes serve its record and all cached older
 // answers for its selector have expired. A Ring rejects an earlier activation. It does not query
 // the nodes: the caller must do that before it applies [StepConfirm]. Nor does it check the
-// customer's DNS: the caller stores the result of that check in [Ring.Observed].
+// customer's DNS: the caller stores the result of that check in [Ring.CustomerDNS].
 //
 // Apart from scheduled steps, a ring changes through [Ring.RotateEmergency], [Ring.Import],
-// [Ring.BeginDeletion] and [Ring.RestoreOver]. [Ring.Exposures] lists the compromised keys that
-// still verify. [Ring.AppendEncoded] and [DecodeRing] convert a ring to and from bytes.
+// [Ring.BeginDeletion] and [Ring.AdjustBackupToReplace]. [Ring.Exposures] lists the compromised
+// keys that still verify. [Ring.AppendEncoded] and [DecodeRing] convert a ring to and from bytes.
 //
 // # Key pairs and records
 //
@@ -47,13 +47,13 @@
 //
 //   - A key signs only if the customer's DNS points to it. A domain in CNAME mode therefore starts
 //     without an active key, and the DNS check that verifies the domain chooses the first one. See
-//     [Observed].
+//     [CustomerDNS].
 //   - A domain in CNAME mode has two or three fixed selectors, called slots, because the customer's
 //     records do not change. Keys rotate through them: one signs, one is the standby, and one stays
 //     published for mail in transit. See [FixedSlots].
 //   - A retired key is revoked when it is no longer used. Nodes track fetches of the private key
 //     and DNS queries for the public key. By default the key stays published for 16 to 22 days
-//     after the switch, and longer if a node does not report. See [Usage].
+//     after the switch, and longer if a node does not report. See [RetiredKeyUsage].
 //   - A compromised key is not revoked before its successor signs, so mail always has a valid
 //     signature. See [Ring.RotateEmergency].
 //

@@ -16,12 +16,12 @@ const (
 	ActionRetire OldKeyAction = 1
 	// ActionRevoke revokes the old key in the same change that activates the new one.
 	ActionRevoke OldKeyAction = 2
-	// ActionRevokeWhenSwitched retires the old key, and revokes it once every signer has fetched
-	// the new one, or after [Policy.EmergencyTimeout] at the latest.
-	ActionRevokeWhenSwitched OldKeyAction = 3
+	// ActionRevokeAfterSignersSwitch retires the old key, and revokes it once every signer has
+	// fetched the new one, or after [Policy.EmergencyTimeout] at the latest.
+	ActionRevokeAfterSignersSwitch OldKeyAction = 3
 )
 
-func (a OldKeyAction) isValid() bool { return a >= ActionRetire && a <= ActionRevokeWhenSwitched }
+func (a OldKeyAction) isValid() bool { return a >= ActionRetire && a <= ActionRevokeAfterSignersSwitch }
 
 // String returns the action's name in the API.
 func (a OldKeyAction) String() string {
@@ -30,7 +30,7 @@ func (a OldKeyAction) String() string {
 		return "retire"
 	case ActionRevoke:
 		return "revoke"
-	case ActionRevokeWhenSwitched:
+	case ActionRevokeAfterSignersSwitch:
 		return "revoke_when_switched"
 	}
 	return fmt.Sprintf("action %d", uint8(a))
@@ -39,25 +39,25 @@ func (a OldKeyAction) String() string {
 // A PendingSwitch is a requested key switch that is waiting for its standby. Unless Planned is set,
 // the standby is activated at its ready time, without the publish safety margin.
 type PendingSwitch struct {
-	KeyID        uint32 // the active key to replace
+	OldKeyID     uint32 // the active key to replace
 	OldKeyAction OldKeyAction
-	// StoreCompromised is set if all private keys leaked. The standby was then revoked when the
-	// switch was requested, and repeating the request revokes no further key.
-	StoreCompromised bool
+	// AllKeysLeaked is set if all private keys leaked. The standby was then revoked when the switch
+	// was requested, and repeating the request revokes no further key.
+	AllKeysLeaked bool
 	// Planned is set for a routine rotation, in which the standby also waits for
 	// [Policy.PublishSafety].
 	Planned bool
 	// Drill is set for a practice emergency, which never revokes an older key to free a slot.
 	Drill bool
-	// CacheDeadline is the latest time, in Unix seconds, until which the new key may wait for the
-	// customer's previous record at its slot to expire from caches. If that takes longer, the new
-	// key takes over the compromised key's slot. Zero means no deadline.
-	CacheDeadline int64
+	// CacheWaitDeadline is the latest time, in Unix seconds, until which the new key may wait for
+	// the customer's previous record at its slot to expire from caches. If that takes longer, the
+	// new key takes over the compromised key's slot. Zero means no deadline.
+	CacheWaitDeadline int64
 }
 
 // IsEmergency reports whether the switch replaces a key that is believed to be compromised. A
 // planned rotation or a drill must not overwrite such a switch.
-func (s PendingSwitch) IsEmergency() bool { return s.KeyID != 0 && !s.Planned && !s.Drill }
+func (s PendingSwitch) IsEmergency() bool { return s.OldKeyID != 0 && !s.Planned && !s.Drill }
 
 // RotateEmergency replaces the active key as soon as verifiers can see its successor. A standby
 // that is ready signs at once; otherwise [StepActivate] becomes due at its ready time. Apart from
@@ -81,20 +81,20 @@ func (r Ring) RotateEmergency(a Algorithm, from uint32, action OldKeyAction, at 
 // A second call for the same active key revokes nothing, because the current standby was generated
 // after the leak, unless that standby has since been marked as compromised.
 func (r Ring) RotateAfterStoreCompromise(a Algorithm, from uint32, action OldKeyAction, at int64, p Policy) (Ring, error) {
-	return r.startEmergency(a, from, PendingSwitch{OldKeyAction: action, StoreCompromised: true}, at, p)
+	return r.startEmergency(a, from, PendingSwitch{OldKeyAction: action, AllKeysLeaked: true}, at, p)
 }
 
-// RevokeCompromisedWhileDeleting handles a leak of all private keys in a domain that is scheduled
-// for deletion. It applies action to all retired keys. If the domain is restored, revoked keys stay
+// RevokeLeakedDuringDeletion handles a leak of all private keys in a domain that is scheduled for
+// deletion. It applies action to all retired keys. If the domain is restored, revoked keys stay
 // revoked, and a key that signs again is replaced as soon as possible. For any other domain it
 // returns r unchanged.
-func (r Ring) RevokeCompromisedWhileDeleting(a Algorithm, action OldKeyAction, at int64, p Policy) Ring {
+func (r Ring) RevokeLeakedDuringDeletion(a Algorithm, action OldKeyAction, at int64, p Policy) Ring {
 	if r.DeletingSince == 0 {
 		return r
 	}
-	if i := r.activeAtDeletion(a); i >= 0 && action == ActionRetire {
+	if i := r.indexActiveAtDeletion(a); i >= 0 && action == ActionRetire {
 		// Restoring the domain would make this key sign again, so it must be replaced then.
-		r = r.withPendingSwitch(a, PendingSwitch{KeyID: r.Keys[i].ID, OldKeyAction: action})
+		r = r.withPendingSwitch(a, PendingSwitch{OldKeyID: r.Keys[i].ID, OldKeyAction: action})
 	}
 	return r.revokeLeakedKeys(a, action, at, p)
 }
@@ -133,38 +133,38 @@ func (r Ring) applyEmergency(a Algorithm, from uint32, pending PendingSwitch, at
 	if from != 0 && (!hasActive || from != active.ID) {
 		return r.applyEmergencyToInactiveKey(a, from, pending, at, p)
 	}
-	compromisedStandby := func(k Key) bool { return k.Algorithm == a && k.isStandby() && k.Compromised }
-	if pending.StoreCompromised && (!r.PendingSwitch[a].StoreCompromised || slices.ContainsFunc(r.Keys, compromisedStandby)) {
+	compromisedStandby := func(k Key) bool { return k.Algorithm == a && k.isActivatableStandby() && k.Compromised }
+	if pending.AllKeysLeaked && (!r.PendingSwitch[a].AllKeysLeaked || slices.ContainsFunc(r.Keys, compromisedStandby)) {
 		r = r.revokeLeakedKeys(a, pending.OldKeyAction, at, p)
 	}
-	pending.KeyID = active.ID
-	pending.StoreCompromised = pending.StoreCompromised || r.PendingSwitch[a].StoreCompromised
+	pending.OldKeyID = active.ID
+	pending.AllKeysLeaked = pending.AllKeysLeaked || r.PendingSwitch[a].AllKeysLeaked
 	if hasActive {
-		pending.CacheDeadline = r.cacheDeadline(a, pending, at)
+		pending.CacheWaitDeadline = r.cacheWaitDeadline(a, pending, at)
 		r = r.withPendingSwitch(a, pending)
 	}
 	standby, ok := r.StandbyKey(a)
 	switch {
-	case r.keyToReplaceInPlace(a) >= 0:
+	case r.keyToReplaceInSameSlot(a) >= 0:
 		return r, nil // StepPublish is due now and replaces the key in its slot
 	case !ok && pending.Drill:
 		return r, nil
 	case !ok:
 		return r.revokeToFreeSlot(a, r.autoRollbackTarget(a), at), nil
-	case r.checkReady(&standby, at) != nil:
+	case r.checkActivatable(&standby, at) != nil:
 		return r, nil // StepActivate is due at the standby's ready time
 	}
 	return r.activateKey(r.keyIndex(standby.ID), at, p)
 }
 
-// cacheDeadline returns the [PendingSwitch.CacheDeadline] for an emergency rotation. Repeating the
-// request does not extend the deadline.
-func (r Ring) cacheDeadline(a Algorithm, pending PendingSwitch, at int64) int64 {
+// cacheWaitDeadline returns the [PendingSwitch.CacheWaitDeadline] for an emergency rotation.
+// Repeating the request does not extend the deadline.
+func (r Ring) cacheWaitDeadline(a Algorithm, pending PendingSwitch, at int64) int64 {
 	switch existing := r.PendingSwitch[a]; {
 	case r.Mode != FixedSlots || !pending.IsEmergency() || pending.OldKeyAction == ActionRetire:
 		return 0
-	case existing.CacheDeadline != 0:
-		return existing.CacheDeadline
+	case existing.CacheWaitDeadline != 0:
+		return existing.CacheWaitDeadline
 	}
 	return at + TTLLong + TTLOverrunMargin // a reused slot has to wait this long anyway
 }
@@ -177,22 +177,22 @@ func (r Ring) revokeLeakedKeys(a Algorithm, action OldKeyAction, at int64, p Pol
 	if r.Mode == FixedSlots && !r.hasEverSigned(a) {
 		r = r.clone()
 		r.Keys = slices.DeleteFunc(r.Keys, func(k Key) bool {
-			unused := k.Algorithm == a && k.isStandby() && !r.isTXTKey(&k)
+			unused := k.Algorithm == a && k.isActivatableStandby() && !r.hasCustomerTXTCopy(&k)
 			if unused && r.isResolvable(&k) {
-				r.DroppedCachedUntil = r.cachedUntilAfterDrop(&k, at)
+				r.RemovedLeakCachedUntil = r.cachedUntilAfterRemoval(&k, at)
 			}
 			return unused
 		})
 	}
 	for i := range r.Keys {
 		switch k := &r.Keys[i]; {
-		case k.Algorithm == a && k.isStandby():
+		case k.Algorithm == a && k.isActivatableStandby():
 			r = r.withKeyRevoked(i, at)
 		case k.Algorithm != a || k.Stage != Retired || k.PublicOnly:
 		case action == ActionRevoke:
 			r = r.withKeyRevoked(i, at)
-		case action == ActionRevokeWhenSwitched && k.RevokeDeadline == 0:
-			r = r.revokeWhenSwitched(i, at, p)
+		case action == ActionRevokeAfterSignersSwitch && k.RevokeDeadline == 0:
+			r = r.revokeAfterSignersSwitch(i, at, p)
 		}
 	}
 	return r.clearRollbackTarget(a)
@@ -235,10 +235,10 @@ func (r Ring) RequestRotation(a Algorithm) (Ring, error) {
 		return Ring{}, fmt.Errorf("rotating: no active %s key", a)
 	case active.PublicOnly:
 		return Ring{}, fmt.Errorf("rotating: the private %s key is kept elsewhere", a)
-	case r.PendingSwitch[a].KeyID != 0:
+	case r.PendingSwitch[a].OldKeyID != 0:
 		return r, nil
 	}
-	return r.withPendingSwitch(a, PendingSwitch{KeyID: active.ID, OldKeyAction: ActionRetire, Planned: true}), nil
+	return r.withPendingSwitch(a, PendingSwitch{OldKeyID: active.ID, OldKeyAction: ActionRetire, Planned: true}), nil
 }
 
 // JoinBulkRotation returns the ring marked as part of the bulk rotation with the given number. The
@@ -249,7 +249,7 @@ func (r Ring) JoinBulkRotation(number uint32, before Ring) Ring {
 	for i := range r.Keys {
 		k := &r.Keys[i]
 		if prev, _ := before.KeyByID(k.ID); k.Stage == Active && prev.Stage != Active {
-			k.ActivatedByRotation = int64(number)
+			k.ActivatedByBulkRotation = int64(number)
 		}
 	}
 	return r.finishBulkRotationIfDone()
@@ -278,32 +278,32 @@ func (r Ring) applyEmergencyToInactiveKey(a Algorithm, from uint32, pending Pend
 		return Ring{}, fmt.Errorf("%q is standby and has signed nothing: revoke it instead", k.Selector)
 	}
 	switch {
-	case k.Stage != Retired || !r.hasKey(a, Active):
+	case k.Stage != Retired || !r.hasKeyInStage(a, Active):
 	case pending.OldKeyAction == ActionRevoke:
 		return r.withKeyRevoked(i, at), nil
-	case pending.OldKeyAction == ActionRevokeWhenSwitched && k.RevokeDeadline == 0:
-		return r.revokeWhenSwitched(i, at, p), nil
+	case pending.OldKeyAction == ActionRevokeAfterSignersSwitch && k.RevokeDeadline == 0:
+		return r.revokeAfterSignersSwitch(i, at, p), nil
 	case !pending.Drill:
-		return r.distrustRetiredKey(i), nil
+		return r.forbidAutomaticReuse(i), nil
 	}
 	return r, nil
 }
 
-// distrustRetiredKey records that the retired key at index i must not be used again automatically;
-// see [Ring.VendorMayKeepSigning]. An operator can still roll back to it.
-func (r Ring) distrustRetiredKey(i int) Ring {
+// forbidAutomaticReuse records that the retired key at index i must not be used again
+// automatically; see [Ring.VendorMayKeepSigning]. An operator can still roll back to it.
+func (r Ring) forbidAutomaticReuse(i int) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
 	k.RoutinelyRetired = false
-	if r.Mode == FixedSlots && r.Observed.Checked && !r.retiredByEmergency(k) {
-		next.LastDeliveries[k.Selector] = r.lastDeliveryOf(k)
+	if r.Mode == FixedSlots && r.CustomerDNS.Checked && !r.retiredByEmergency(k) {
+		next.LastDeliveryBySlot[k.Selector] = r.lastDeliveryOf(k)
 	}
 	return next
 }
 
-// revokeWhenSwitched schedules the retired key at index i for revocation when all signers use a
-// newer key, or after [Policy.EmergencyTimeout] at the latest.
-func (r Ring) revokeWhenSwitched(i int, at int64, p Policy) Ring {
+// revokeAfterSignersSwitch schedules the retired key at index i for revocation when all signers use
+// a newer key, or after [Policy.EmergencyTimeout] at the latest.
+func (r Ring) revokeAfterSignersSwitch(i int, at int64, p Policy) Ring {
 	next := r.clone()
 	next.Keys[i].Compromised = true
 	next.Keys[i].RevokeDeadline = at + seconds(p.EmergencyTimeout)
@@ -316,46 +316,46 @@ func (r Ring) revokeWhenSwitched(i int, at int64, p Policy) Ring {
 // assuming that it is published and confirmed without delay. It returns 0 if no switch is currently
 // possible, for example because the customer must add a record first.
 func (r Ring) EarliestSwitchAt(a Algorithm, at int64, p Policy) int64 {
-	if r.keyToReplaceInPlace(a) >= 0 {
+	if r.keyToReplaceInSameSlot(a) >= 0 {
 		return at
 	}
 	if standby, ok := r.StandbyKey(a); ok {
-		if ready := r.ReadyAt(standby); ready != 0 || !r.IsResolvable(standby) {
+		if ready := r.ActivatableAt(standby); ready != 0 || !r.IsResolvable(standby) {
 			return ready
 		}
 		at = max(at, standby.CreatedAt)
-		return max(at+standby.PublishInterval, r.signerCacheClearAt(standby.Selector, at, p), r.observedRecord(a, standby.Slot).CacheClearAt)
+		return max(at+standby.PublishInterval, r.signerCacheClearAt(standby.Selector, at, p), r.observedRecord(a, standby.Slot).OldAnswerExpiresAt)
 	}
 	due, ok := r.publishDueAt(a, p)
 	if !ok {
 		return r.earliestSwitchInRevokedSlot(a, at, p)
 	}
 	due = max(due, at)
-	placement, err := r.NextPlacement(a, due)
+	placement, err := r.NextIDAndSelector(a, due)
 	slot := parseSlotLabel(a, placement.Selector)
 	switch {
 	case err != nil:
 		return 0
-	case r.Mode == FixedSlots && r.rankSlot(a, slot) != rankHasCNAME, r.Mode == UniqueSelectors && r.NeedsCustomerRecord(a):
+	case r.Mode == FixedSlots && r.rankSlot(a, slot) != slotRankHasCNAME, r.Mode == UniqueSelectors && r.NeedsCustomerRecord(a):
 		return 0
-	case !r.isFirstKey(a, placement.Selector):
+	case !r.isNeverQueriedFirstKey(a, placement.Selector):
 		due = max(due+r.publishInterval(placement.Selector), r.signerCacheClearAt(placement.Selector, due, p))
 	}
-	return max(due, r.observedRecord(a, slot).CacheClearAt)
+	return max(due, r.observedRecord(a, slot).OldAnswerExpiresAt)
 }
 
 // signerCacheClearAt returns the time after which no signer can still have the slot's previous key,
 // assuming that the slot's next key is confirmed at the given time. It returns 0 if there is no
 // such key to wait for.
 func (r Ring) signerCacheClearAt(slot string, at int64, p Policy) int64 {
-	last, ok := r.LastDeliveries[slot]
+	last, ok := r.LastDeliveryBySlot[slot]
 	if !ok {
 		return 0
 	}
 	if last.Confirmed {
 		at = last.At
 	}
-	return at + p.remainingCacheTTL(at)
+	return at + p.remainingSignerCacheTTL(at)
 }
 
 // earliestSwitchInRevokedSlot implements [Ring.EarliestSwitchAt] when no slot is free, so that the
@@ -363,11 +363,11 @@ func (r Ring) signerCacheClearAt(slot string, at int64, p Policy) int64 {
 func (r Ring) earliestSwitchInRevokedSlot(a Algorithm, at int64, p Policy) (earliest int64) {
 	for i := range r.Keys {
 		k := &r.Keys[i]
-		if r.Mode != FixedSlots || k.Algorithm != a || k.Stage != Revoked || r.rankSlot(a, k.Slot) != rankHasCNAME {
+		if r.Mode != FixedSlots || k.Algorithm != a || k.Stage != Revoked || r.rankSlot(a, k.Slot) != slotRankHasCNAME {
 			continue
 		}
 		free := max(at, r.SlotFreeAt[k.Selector])
-		if ready := max(free+TTLLong+TTLOverrunMargin, r.signerCacheClearAt(k.Selector, free, p), r.observedRecord(a, k.Slot).CacheClearAt); earliest == 0 || ready < earliest {
+		if ready := max(free+TTLLong+TTLOverrunMargin, r.signerCacheClearAt(k.Selector, free, p), r.observedRecord(a, k.Slot).OldAnswerExpiresAt); earliest == 0 || ready < earliest {
 			earliest = ready
 		}
 	}
@@ -380,7 +380,7 @@ func (r Ring) earliestSwitchInRevokedSlot(a Algorithm, at int64, p Policy) (earl
 // has a copy of the key in a TXT record.
 func (r Ring) ExposedUntil(id uint32, p Policy) int64 {
 	k, ok := r.KeyByID(id)
-	if !ok || r.isTXTKey(&k) {
+	if !ok || r.hasCustomerTXTCopy(&k) {
 		return 0
 	}
 	switch k.Stage {
@@ -393,10 +393,10 @@ func (r Ring) ExposedUntil(id uint32, p Policy) int64 {
 		return r.revocationDueAt(&k, p) + TTLLong
 	case Active:
 		standby, ok := r.StandbyKey(k.Algorithm)
-		if pending := r.PendingSwitch[k.Algorithm]; !ok || pending.KeyID != id || r.ReadyAt(standby) == 0 {
+		if pending := r.PendingSwitch[k.Algorithm]; !ok || pending.OldKeyID != id || r.ActivatableAt(standby) == 0 {
 			return 0
 		}
-		return r.switchKey(r.keyIndex(standby.ID), r.ReadyAt(standby), p).ExposedUntil(id, p)
+		return r.switchKey(r.keyIndex(standby.ID), r.ActivatableAt(standby), p).ExposedUntil(id, p)
 	}
 	return 0
 }

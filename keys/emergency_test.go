@@ -32,11 +32,11 @@ func TestRotateEmergencyRejectsInvalidArguments(t *testing.T) {
 // override it.
 func TestRepeatedSwitchRequestsChangeNothing(t *testing.T) {
 	late := int64(testTime + 10_000)
-	r, err := ringWithConfirmedStandby(t, UniqueSelectors).RotateEmergency(RSA2048, 1, ActionRevokeWhenSwitched, late, DefaultPolicy())
+	r, err := ringWithConfirmedStandby(t, UniqueSelectors).RotateEmergency(RSA2048, 1, ActionRevokeAfterSignersSwitch, late, DefaultPolicy())
 	if err != nil {
 		t.Fatal(err)
 	}
-	again, err := r.RotateEmergency(RSA2048, 1, ActionRevokeWhenSwitched, late+60, DefaultPolicy())
+	again, err := r.RotateEmergency(RSA2048, 1, ActionRevokeAfterSignersSwitch, late+60, DefaultPolicy())
 	if k, _ := again.KeyByID(1); err != nil || k.RevokeDeadline != late+seconds(DefaultPolicy().EmergencyTimeout) {
 		t.Errorf("after a repeated request, RevokeDeadline is %d s after the first, error %v; want EmergencyTimeout", k.RevokeDeadline-late, err)
 	}
@@ -78,7 +78,7 @@ func TestRequestRotationRejectsPublicOnlyKey(t *testing.T) {
 func TestActionRetireDoesNotRevokeReplacedKey(t *testing.T) {
 	late := int64(testTime + 10_000)
 	r, err := ringWithConfirmedStandby(t, FixedSlots).Import(&Material{Algorithm: RSA2048, Payload: "v=DKIM1; k=rsa; p=elsewhere", PublicOnly: true, Imported: true}, late)
-	if err != nil || len(r.Keys) != maxSlots {
+	if err != nil || len(r.Keys) != maxSlotsPerAlgorithm {
 		t.Fatalf("Import left %d keys, error %v; want all slots filled", len(r.Keys), err)
 	}
 	if r, err = r.RotateEmergency(RSA2048, 1, ActionRetire, late, DefaultPolicy()); err != nil {
@@ -106,7 +106,7 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.SlotFreeAt = tt.freeAt
-		r.LastDeliveries = tt.deliveries
+		r.LastDeliveryBySlot = tt.deliveries
 		predicted := r.EarliestSwitchAt(RSA2048, testTime, DefaultPolicy())
 		_, due, ok := r.NextStep(DefaultPolicy())
 		m := testMaterial(2, RSA2048, map[SelectorMode]string{UniqueSelectors: "s2"}[mode])
@@ -120,8 +120,8 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 			t.Errorf("%s: EarliestSwitchAt() = +%d s before publishing and +%d s after, want equal", mode, predicted-testTime, again-testTime)
 		}
 		r = mustApplySteps(t, r, due, Step{Kind: StepConfirm, KeyID: 2})
-		if k, _ := r.StandbyKey(RSA2048); r.ReadyAt(k) != predicted {
-			t.Errorf("%s: EarliestSwitchAt() = +%d s and ReadyAt() = +%d s, want equal", mode, predicted-testTime, r.ReadyAt(k)-testTime)
+		if k, _ := r.StandbyKey(RSA2048); r.ActivatableAt(k) != predicted {
+			t.Errorf("%s: EarliestSwitchAt() = +%d s and ActivatableAt() = +%d s, want equal", mode, predicted-testTime, r.ActivatableAt(k)-testTime)
 		}
 	}
 	// If every slot holds a key, the revoked key's slot becomes free first.
@@ -151,7 +151,7 @@ func TestRollbackIsNotAttributedToBulkRotation(t *testing.T) {
 		t.Fatalf("RequestRotation: PendingSwitch = %v, error %v; want a pending switch", pending.PendingSwitch, err)
 	}
 	rolledBack := mustApplySteps(t, pending.JoinBulkRotation(7, before), at, Step{Kind: StepActivate, KeyID: 1})
-	if k, _ := rolledBack.KeyByID(1); k.Stage != Active || k.ActivatedByRotation != 0 {
-		t.Errorf("key 1 is %s with ActivatedByRotation %d, want active and 0", k.Stage, k.ActivatedByRotation)
+	if k, _ := rolledBack.KeyByID(1); k.Stage != Active || k.ActivatedByBulkRotation != 0 {
+		t.Errorf("key 1 is %s with ActivatedByBulkRotation %d, want active and 0", k.Stage, k.ActivatedByBulkRotation)
 	}
 }

@@ -9,15 +9,15 @@ import (
 // The first byte of an encoded ring is its version. A new format needs a new version, and
 // [DecodeRing] must keep reading the old ones, because snapshots contain them.
 //
-// Version 2 adds BulkRotation, DroppedCachedUntil, LastDeliveries and PendingSwitch. It is written
-// only if one of them is set.
+// Version 2 adds BulkRotation, RemovedLeakCachedUntil, LastDeliveryBySlot and PendingSwitch. It is
+// written only if one of them is set.
 const (
-	ringVersion1 = 1
-	ringVersion2 = 2
+	ringEncodingV1 = 1
+	ringEncodingV2 = 2
 )
 
-// maxReservedSelectors limits the entries in [Ring.SlotFreeAt] and [Ring.RemovedAt]. A ring rejects
-// a new key whose removal could exceed the limit.
+// maxReservedSelectors limits the entries in [Ring.SlotFreeAt] and [Ring.RemovedAtBySelector]. A
+// ring rejects a new key whose removal could exceed the limit.
 const maxReservedSelectors = 1024
 
 // The flags of an encoded key hold its boolean fields and indicate which optional fields follow.
@@ -30,8 +30,8 @@ const (
 	flagPublicOnly
 	flagImported
 	flagRevokeDeadline
-	flagInUseUntil
-	flagActivatedByRotation
+	flagRevocationPostponedUntil
+	flagActivatedByBulkRotation
 	flagSignerCachedUntil
 	flagRoutinelyRetired
 	flagCompromised
@@ -41,17 +41,17 @@ const (
 // are stored with the DNS answers. Equal rings have equal encodings.
 //
 // Version 1 consists of the version, Mode, NextID, Jitter, DeletingSince, Keys, either SlotFreeAt
-// or RemovedAt, and RollbackTarget. Version 2 adds BulkRotation, DroppedCachedUntil, LastDeliveries
-// and PendingSwitch. Maps are sorted by key, and numbers are minimal varints. A key's times are
-// relative to its CreatedAt, which is relative to that of the previous key.
+// or RemovedAtBySelector, and RollbackTarget. Version 2 adds BulkRotation, RemovedLeakCachedUntil,
+// LastDeliveryBySlot and PendingSwitch. Maps are sorted by key, and numbers are minimal varints. A
+// key's times are relative to its CreatedAt, which is relative to that of the previous key.
 func (r Ring) AppendEncoded(dst []byte) []byte {
-	version := byte(ringVersion1)
-	if len(r.PendingSwitch) > 0 || r.BulkRotation != 0 || r.DroppedCachedUntil != 0 || len(r.LastDeliveries) > 0 {
-		version = ringVersion2
+	version := byte(ringEncodingV1)
+	if len(r.PendingSwitch) > 0 || r.BulkRotation != 0 || r.RemovedLeakCachedUntil != 0 || len(r.LastDeliveryBySlot) > 0 {
+		version = ringEncodingV2
 	}
 	dst = append(dst, version, byte(r.Mode))
 	dst = binary.AppendUvarint(dst, uint64(r.NextID))
-	dst = binary.AppendVarint(dst, int64(r.Jitter))
+	dst = binary.AppendVarint(dst, int64(r.PeriodJitter))
 	dst = binary.AppendVarint(dst, r.DeletingSince)
 	dst = binary.AppendUvarint(dst, uint64(len(r.Keys)))
 	var prev Key
@@ -60,46 +60,46 @@ func (r Ring) AppendEncoded(dst []byte) []byte {
 		prev = r.Keys[i]
 	}
 	if r.Mode == FixedSlots {
-		dst = appendTimeMap(dst, r.SlotFreeAt, identityTime)
+		dst = appendTimeMap(dst, r.SlotFreeAt, unchangedTime)
 	} else {
-		dst = appendTimeMap(dst, r.RemovedAt, identityTime)
+		dst = appendTimeMap(dst, r.RemovedAtBySelector, unchangedTime)
 	}
 	dst = binary.AppendUvarint(dst, uint64(len(r.RollbackTarget)))
 	for _, a := range slices.Sorted(maps.Keys(r.RollbackTarget)) {
 		dst = append(dst, byte(a))
 		dst = binary.AppendUvarint(dst, uint64(r.RollbackTarget[a]))
 	}
-	if version == ringVersion1 {
+	if version == ringEncodingV1 {
 		return dst
 	}
 	dst = binary.AppendUvarint(dst, uint64(r.BulkRotation))
-	dst = binary.AppendVarint(dst, r.DroppedCachedUntil)
-	dst = appendTimeMap(dst, r.LastDeliveries, LastDelivery.encode)
+	dst = binary.AppendVarint(dst, r.RemovedLeakCachedUntil)
+	dst = appendTimeMap(dst, r.LastDeliveryBySlot, LastDelivery.encode)
 	dst = binary.AppendUvarint(dst, uint64(len(r.PendingSwitch)))
 	for _, a := range slices.Sorted(maps.Keys(r.PendingSwitch)) {
 		dst = append(dst, byte(a), byte(r.PendingSwitch[a].OldKeyAction), r.PendingSwitch[a].flags())
-		dst = binary.AppendUvarint(dst, uint64(r.PendingSwitch[a].KeyID))
-		dst = binary.AppendVarint(dst, r.PendingSwitch[a].CacheDeadline)
+		dst = binary.AppendUvarint(dst, uint64(r.PendingSwitch[a].OldKeyID))
+		dst = binary.AppendVarint(dst, r.PendingSwitch[a].CacheWaitDeadline)
 	}
 	return dst
 }
 
 // These are the flags of an encoded [PendingSwitch].
 const (
-	flagStoreLeaked = 1 << iota
-	flagPlanned
-	flagDrill
+	switchFlagAllKeysLeaked = 1 << iota
+	switchFlagPlanned
+	switchFlagDrill
 )
 
 func (s PendingSwitch) flags() (flags byte) {
-	if s.StoreCompromised {
-		flags |= flagStoreLeaked
+	if s.AllKeysLeaked {
+		flags |= switchFlagAllKeysLeaked
 	}
 	if s.Planned {
-		flags |= flagPlanned
+		flags |= switchFlagPlanned
 	}
 	if s.Drill {
-		flags |= flagDrill
+		flags |= switchFlagDrill
 	}
 	return flags
 }
@@ -114,7 +114,7 @@ func appendTimeMap[V any](dst []byte, times map[string]V, toInt func(V) int64) [
 	return dst
 }
 
-func identityTime(at int64) int64 { return at }
+func unchangedTime(at int64) int64 { return at }
 
 // encode returns d.At, negated if d is not confirmed.
 func (d LastDelivery) encode() int64 {
@@ -135,7 +135,7 @@ func (k *Key) appendEncoded(dst []byte, mode SelectorMode, prev *Key) []byte {
 	var flags uint16
 	for _, field := range k.optionalFields() {
 		if *field.value != 0 {
-			flags |= field.flag
+			flags |= field.presenceFlag
 		}
 	}
 	if k.PublicOnly {
@@ -156,7 +156,7 @@ func (k *Key) appendEncoded(dst []byte, mode SelectorMode, prev *Key) []byte {
 	dst = binary.AppendVarint(dst, k.CreatedAt-prev.CreatedAt)
 	for _, field := range k.optionalFields() {
 		if *field.value != 0 {
-			dst = binary.AppendVarint(dst, *field.value-field.base)
+			dst = binary.AppendVarint(dst, *field.value-field.deltaBase)
 		}
 	}
 	if mode == FixedSlots {
@@ -164,26 +164,26 @@ func (k *Key) appendEncoded(dst []byte, mode SelectorMode, prev *Key) []byte {
 	} else {
 		dst = appendString(dst, k.Selector)
 	}
-	return appendString(dst, k.Sealed)
+	return appendString(dst, k.SealedPrivateKey)
 }
 
 type optionalKeyField struct {
-	flag  uint16
-	value *int64
-	base  int64
+	presenceFlag uint16
+	value        *int64
+	deltaBase    int64
 }
 
 // optionalFields returns the key's optional numeric fields in encoding order.
 func (k *Key) optionalFields() [9]optionalKeyField {
 	return [9]optionalKeyField{
-		{flagConfirmedAt, &k.ConfirmedAt, k.CreatedAt},
+		{flagConfirmedAt, &k.ServedByAllAt, k.CreatedAt},
 		{flagPublishInterval, &k.PublishInterval, 0},
 		{flagActivatedAt, &k.ActivatedAt, k.CreatedAt},
 		{flagRetiredAt, &k.RetiredAt, k.CreatedAt},
 		{flagRevokedAt, &k.RevokedAt, k.CreatedAt},
 		{flagRevokeDeadline, &k.RevokeDeadline, k.CreatedAt},
-		{flagInUseUntil, &k.InUseUntil, k.CreatedAt},
-		{flagActivatedByRotation, &k.ActivatedByRotation, 0},
+		{flagRevocationPostponedUntil, &k.RevocationPostponedUntil, k.CreatedAt},
+		{flagActivatedByBulkRotation, &k.ActivatedByBulkRotation, 0},
 		{flagSignerCachedUntil, &k.SignerCachedUntil, k.CreatedAt},
 	}
 }

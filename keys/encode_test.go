@@ -29,7 +29,7 @@ func TestEncodedRingIsSmall(t *testing.T) {
 		r := testRing(t, mode)
 		length := len(r.AppendEncoded(nil))
 		for _, k := range r.Keys {
-			length -= len(k.Sealed)
+			length -= len(k.SealedPrivateKey)
 		}
 		if length > limit {
 			t.Errorf("%s: four keys take %d bytes besides the sealed keys, want at most %d", mode, length, limit)
@@ -40,12 +40,12 @@ func TestEncodedRingIsSmall(t *testing.T) {
 func TestEqualRingsEncodeToEqualBytes(t *testing.T) {
 	a := testRing(t, UniqueSelectors)
 	b := testRing(t, UniqueSelectors)
-	b.RemovedAt = map[string]int64{}
+	b.RemovedAtBySelector = map[string]int64{}
 	b.RollbackTarget = map[Algorithm]uint32{}
 	if !bytes.Equal(a.AppendEncoded(nil), b.AppendEncoded(nil)) {
 		t.Error("nil and empty maps encode differently, want equal bytes")
 	}
-	a.RemovedAt = map[string]int64{"a": 1, "b": 2, "c": 3, "d": 4}
+	a.RemovedAtBySelector = map[string]int64{"a": 1, "b": 2, "c": 3, "d": 4}
 	want := a.AppendEncoded(nil)
 	for range 20 {
 		if !bytes.Equal(a.AppendEncoded(nil), want) {
@@ -71,15 +71,15 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 		"two active keys":                  {func(r *Ring) { r.Keys[0].Stage, r.Keys[0].RoutinelyRetired = Active, false }, "two active"},
 		"duplicate selector":               {func(r *Ring) { r.Keys[1].Selector = "s1" }, "same selector"},
 		"active key with RevokeDeadline":   {func(r *Ring) { r.Keys[1].RevokeDeadline = testTime }, "has a revocation time"},
-		"active key with InUseUntil":       {func(r *Ring) { r.Keys[1].InUseUntil = testTime + 20_000 }, "has a revocation time"},
+		"active key with InUseUntil":       {func(r *Ring) { r.Keys[1].RevocationPostponedUntil = testTime + 20_000 }, "has a revocation time"},
 		"active key with RoutinelyRetired": {func(r *Ring) { r.Keys[1].RoutinelyRetired = true }, "routinely retired"},
 		"a sealed public-only key":         {func(r *Ring) { r.Keys[0].PublicOnly = true }, "public-only"},
 		"pending switch during deletion": {func(r *Ring) {
-			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 2, OldKeyAction: ActionRetire}}
+			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {OldKeyID: 2, OldKeyAction: ActionRetire}}
 			r.DeletingSince = testTime
 		}, "not active"},
 		"pending switch for an inactive key": {func(r *Ring) {
-			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 1, OldKeyAction: ActionRetire}}
+			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {OldKeyID: 1, OldKeyAction: ActionRetire}}
 		}, "not active"},
 	} {
 		r := valid.clone()
@@ -93,7 +93,7 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	active.RemovedAt = map[string]int64{"zzza": 1, "zzzb": 1}
+	active.RemovedAtBySelector = map[string]int64{"zzza": 1, "zzzb": 1}
 	encoded := string(active.AppendEncoded(nil))
 	const flagsOffset, createdAtEnd = 6, 6 + 4 + 5 // offsets for the only key; see AppendEncoded
 	if encoded[flagsOffset] != flagActivatedAt {
@@ -117,13 +117,13 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	}
 	full := valid.clone()
 	for i := range maxReservedSelectors - len(full.Keys) {
-		full.RemovedAt["f"+big.NewInt(int64(i)).String()] = 1
+		full.RemovedAtBySelector["f"+big.NewInt(int64(i)).String()] = 1
 	}
 	m = testMaterial(3, RSA2048, "s9")
 	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "wait a month") {
 		t.Errorf("publish with too many reserved selectors = %v, want an error that advises waiting a month", err)
 	}
-	delete(full.RemovedAt, "f0")
+	delete(full.RemovedAtBySelector, "f0")
 	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err != nil {
 		t.Error(err)
 	}
@@ -143,14 +143,14 @@ func TestVersion2EncodingIsCanonical(t *testing.T) {
 		}
 	}
 	v2 := string(r.AppendEncoded(nil))
-	if v1[0] != ringVersion1 || v2[0] != ringVersion2 {
+	if v1[0] != ringEncodingV1 || v2[0] != ringEncodingV2 {
 		t.Fatalf("versions without and with a pending switch = %d and %d, want 1 and 2", v1[0], v2[0])
 	}
 	decoded, err := DecodeRing(v2, payloadLookup(r))
-	if err != nil || decoded.PendingSwitch[RSA2048] != (PendingSwitch{KeyID: 1, OldKeyAction: ActionRevoke}) || decoded.PendingSwitch[Ed25519] != (PendingSwitch{KeyID: 2, OldKeyAction: ActionRevoke}) {
+	if err != nil || decoded.PendingSwitch[RSA2048] != (PendingSwitch{OldKeyID: 1, OldKeyAction: ActionRevoke}) || decoded.PendingSwitch[Ed25519] != (PendingSwitch{OldKeyID: 2, OldKeyAction: ActionRevoke}) {
 		t.Fatalf("decoded PendingSwitch = %+v, error %v; want ActionRevoke for keys 1 and 2", decoded.PendingSwitch, err)
 	}
-	body := v2[1 : len(v2)-13] // without LastDeliveries and the two pending switches
+	body := v2[1 : len(v2)-13] // without LastDeliveryBySlot and the two pending switches
 	for name, tt := range map[string]struct{ encoded, wantErr string }{
 		"no pending switch":             {"\x02" + body + "\x00\x00\x00", "version 1"},
 		"three pending switches":        {"\x02" + body + "\x00\x00\x03", "3 items"},

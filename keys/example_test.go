@@ -16,8 +16,8 @@ func ExampleRing() {
 	// Real material comes from a Pair and a KEKStore. A ring does not look inside it.
 	newMaterial := func(id uint32) keys.Material {
 		return keys.Material{
-			ID: id, Algorithm: keys.RSA2048, Selector: fmt.Sprint("s", id),
-			Sealed: []byte("sealed private key"), Payload: fmt.Sprint("v=DKIM1; p=key", id),
+			SealedForKeyID: id, Algorithm: keys.RSA2048, Selector: fmt.Sprint("s", id),
+			SealedPrivateKey: []byte("sealed private key"), Payload: fmt.Sprint("v=DKIM1; p=key", id),
 		}
 	}
 	policy := keys.DefaultPolicy()
@@ -35,7 +35,7 @@ func ExampleRing() {
 		case keys.StepPublish:
 			material = new(newMaterial(ring.NextID))
 		case keys.StepRevoke:
-			step.Usage = &keys.Usage{Complete: true, SignersSwitched: true} // no node saw the key in use
+			step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: true} // no node saw the key in use
 		}
 		ring, err = ring.ApplyStep(step, now, policy, material)
 		if err != nil {

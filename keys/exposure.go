@@ -22,15 +22,15 @@ type Exposure struct {
 	// Key is the zero Key for keys that have been removed from the ring.
 	Key  Key
 	Kind ExposureKind
-	// Until is the latest time at which the key expires from caches, in Unix seconds. It is 0 if
-	// that depends on manual action, on a step that is not scheduled yet, or on a step that is
+	// CachedUntil is the latest time at which the key expires from caches, in Unix seconds. It is 0
+	// if that depends on manual action, on a step that is not scheduled yet, or on a step that is
 	// overdue.
-	Until int64
+	CachedUntil int64
 }
 
-// stepDelayMargin is the time, in seconds, that [Exposure.Until] allows the leader to apply a step
-// that is due.
-const stepDelayMargin = 60
+// stepDelayMarginSeconds is the time, in seconds, that [Exposure.CachedUntil] allows the leader to
+// apply a step that is due.
+const stepDelayMarginSeconds = 60
 
 // Exposures returns the compromised keys whose signatures may verify at the given time.
 func (r Ring) Exposures(at int64, p Policy) []Exposure {
@@ -39,12 +39,12 @@ func (r Ring) Exposures(at int64, p Policy) []Exposure {
 		if !r.Keys[i].Compromised {
 			continue
 		}
-		if e := r.exposureOf(&r.Keys[i], at, p); e.Kind != ExposureCached || at < e.Until {
+		if e := r.exposureOf(&r.Keys[i], at, p); e.Kind != ExposureCached || at < e.CachedUntil {
 			list = append(list, e)
 		}
 	}
-	if at < r.DroppedCachedUntil {
-		list = append(list, Exposure{Kind: ExposureCached, Until: r.DroppedCachedUntil})
+	if at < r.RemovedLeakCachedUntil {
+		list = append(list, Exposure{Kind: ExposureCached, CachedUntil: r.RemovedLeakCachedUntil})
 	}
 	return list
 }
@@ -52,7 +52,7 @@ func (r Ring) Exposures(at int64, p Policy) []Exposure {
 func (r Ring) exposureOf(k *Key, at int64, p Policy) Exposure {
 	e := Exposure{Key: *k, Kind: ExposurePublished}
 	switch {
-	case r.isTXTKey(k):
+	case r.hasCustomerTXTCopy(k):
 		e.Kind = ExposureTXTKey
 		return e
 	case k.Stage == Active:
@@ -61,7 +61,7 @@ func (r Ring) exposureOf(k *Key, at int64, p Policy) Exposure {
 		e.Kind = ExposureCached
 	}
 	if revokedAt := r.latestRevocationAt(k, at, p); revokedAt != 0 {
-		e.Until = r.cachedUntil(k, revokedAt)
+		e.CachedUntil = r.cachedUntil(k, revokedAt)
 	}
 	return e
 }
@@ -77,18 +77,18 @@ func (r Ring) latestRevocationAt(k *Key, at int64, p Policy) int64 {
 		if due == 0 {
 			// Queries postpone the revocation up to MaxRetireInterval, and an attacker's mail
 			// causes queries.
-			due = max(r.revocationDueAt(k, p), lastSignatureAt(k, p)+seconds(p.MaxRetireInterval))
+			due = max(r.revocationDueAt(k, p), lastPossibleSignatureAt(k, p)+seconds(p.MaxRetireInterval))
 		}
-		if at <= due+stepDelayMargin {
-			return due + stepDelayMargin
+		if at <= due+stepDelayMarginSeconds {
+			return due + stepDelayMarginSeconds
 		}
 	case Active:
 		i := r.standbyIndex(k.Algorithm)
-		if i < 0 || !r.PendingSwitch[k.Algorithm].IsEmergency() || r.keyToReplaceInPlace(k.Algorithm) >= 0 {
+		if i < 0 || !r.PendingSwitch[k.Algorithm].IsEmergency() || r.keyToReplaceInSameSlot(k.Algorithm) >= 0 {
 			return 0
 		}
-		if due := r.readyAt(&r.Keys[i]); due != 0 && at <= due+stepDelayMargin {
-			next := r.switchKey(i, due+stepDelayMargin, p)
+		if due := r.activatableAt(&r.Keys[i]); due != 0 && at <= due+stepDelayMarginSeconds {
+			next := r.switchKey(i, due+stepDelayMarginSeconds, p)
 			return next.latestRevocationAt(&next.Keys[next.keyIndex(k.ID)], at, p)
 		}
 	}
@@ -99,15 +99,15 @@ func (r Ring) latestRevocationAt(k *Key, at int64, p Policy) int64 {
 func (r *Ring) cachedUntil(k *Key, withdrawnAt int64) int64 {
 	if r.Mode == FixedSlots {
 		// The customer may have deleted a pasted copy, which has a TTL of its own.
-		return max(withdrawnAt+TTLLong, r.observedRecord(k.Algorithm, k.Slot).CacheClearAt)
+		return max(withdrawnAt+TTLLong, r.observedRecord(k.Algorithm, k.Slot).OldAnswerExpiresAt)
 	}
 	return withdrawnAt + TTLLong
 }
 
-// cachedUntilAfterDrop returns the value of [Ring.DroppedCachedUntil] after k is removed from the
-// ring at the given time.
-func (r *Ring) cachedUntilAfterDrop(k *Key, at int64) int64 {
-	until := r.DroppedCachedUntil
+// cachedUntilAfterRemoval returns the value of [Ring.RemovedLeakCachedUntil] after k is removed
+// from the ring at the given time.
+func (r *Ring) cachedUntilAfterRemoval(k *Key, at int64) int64 {
+	until := r.RemovedLeakCachedUntil
 	switch {
 	case k.Compromised && k.Stage == Revoked:
 		until = max(until, r.cachedUntil(k, k.RevokedAt))
@@ -152,19 +152,19 @@ func (r Ring) markCompromisedFunc(match func(*Key) bool) Ring {
 	return r
 }
 
-// copyCompromisedFrom copies the information about compromised keys from the current ring to r,
+// copyCompromiseMarksFrom copies the information about compromised keys from the current ring to r,
 // which comes from a backup. It modifies r's keys in place.
-func (r *Ring) copyCompromisedFrom(current Ring, at int64) {
-	r.DroppedCachedUntil = max(r.DroppedCachedUntil, current.DroppedCachedUntil)
+func (r *Ring) copyCompromiseMarksFrom(current Ring, at int64) {
+	r.RemovedLeakCachedUntil = max(r.RemovedLeakCachedUntil, current.RemovedLeakCachedUntil)
 	for i := range current.Keys {
 		k := &current.Keys[i]
 		if !k.Compromised {
 			continue
 		}
 		// A revoked key has no payload to compare, and an earlier restore may have reused its ID.
-		if j := r.keyIndex(k.ID); j >= 0 && (r.publishes(k) || r.Keys[j].CreatedAt == k.CreatedAt) {
+		if j := r.keyIndex(k.ID); j >= 0 && (r.publishesSameKey(k) || r.Keys[j].CreatedAt == k.CreatedAt) {
 			r.Keys[j].Compromised = true
 		}
-		r.DroppedCachedUntil = max(r.DroppedCachedUntil, current.cachedUntilAfterDrop(k, at))
+		r.RemovedLeakCachedUntil = max(r.RemovedLeakCachedUntil, current.cachedUntilAfterRemoval(k, at))
 	}
 }

@@ -11,18 +11,18 @@ import (
 // bytes), the algorithm (one byte), the length of the payload (two bytes), the payload, and the
 // compact private key.
 const (
-	frameHeaderSize = 2
-	pairHeaderSize  = 3
-	maxFrameSize    = 4096
+	frameHeaderSize  = 2
+	pairHeaderSize   = 3
+	maxPairFrameSize = 4096
 )
 
-// writePair writes p as one frame, in a single call to Write.
-func writePair(w io.Writer, p *Pair) error {
+// writePairFrame writes p as one frame, in a single call to Write.
+func writePairFrame(w io.Writer, p *Pair) error {
 	compact := p.CompactPrivateKey()
 	defer clear(compact)
 	length := pairHeaderSize + len(p.payload) + len(compact)
-	if length > maxFrameSize-frameHeaderSize {
-		return fmt.Errorf("pair of %d bytes exceeds the limit of %d", length, maxFrameSize-frameHeaderSize)
+	if length > maxPairFrameSize-frameHeaderSize {
+		return fmt.Errorf("pair of %d bytes exceeds the limit of %d", length, maxPairFrameSize-frameHeaderSize)
 	}
 	frame := make([]byte, 0, frameHeaderSize+length)
 	defer func() { clear(frame[:cap(frame)]) }()
@@ -35,16 +35,17 @@ func writePair(w io.Writer, p *Pair) error {
 	return err
 }
 
-// readPair reads a frame written by [writePair] and checks that the private and public keys match.
-// The sender has already run [Pair.SelfTest]. It returns [io.EOF] only at a frame boundary.
-func readPair(r io.Reader) (*Pair, error) {
+// readPairFrame reads a frame written by [writePairFrame] and checks that the private and public
+// keys match. The sender has already run [Pair.SelfTest]. It returns [io.EOF] only at a frame
+// boundary.
+func readPairFrame(r io.Reader) (*Pair, error) {
 	var header [frameHeaderSize]byte
 	if _, err := io.ReadFull(r, header[:]); err != nil {
 		return nil, err // callers test for io.EOF
 	}
 	length := int(binary.BigEndian.Uint16(header[:]))
-	if length <= pairHeaderSize || length > maxFrameSize-frameHeaderSize {
-		return nil, fmt.Errorf("invalid frame size %d, want %d to %d", length, pairHeaderSize+1, maxFrameSize-frameHeaderSize)
+	if length <= pairHeaderSize || length > maxPairFrameSize-frameHeaderSize {
+		return nil, fmt.Errorf("invalid frame size %d, want %d to %d", length, pairHeaderSize+1, maxPairFrameSize-frameHeaderSize)
 	}
 	frame := make([]byte, length)
 	defer clear(frame)
@@ -60,7 +61,7 @@ func readPair(r io.Reader) (*Pair, error) {
 	if size > len(rest) {
 		return nil, fmt.Errorf("payload size %d exceeds frame size %d", size, length)
 	}
-	p, err := PairFromCompact(string(rest[:size]), rest[size:])
+	p, err := PairFromCompactKey(string(rest[:size]), rest[size:])
 	if err != nil {
 		return nil, err
 	}

@@ -17,8 +17,8 @@ func FuzzDecodeRing(f *testing.F) {
 		if again := r.AppendEncoded(nil); string(again) != encoded {
 			t.Fatalf("decoding and encoding %x = %x, want the same bytes", encoded, again)
 		}
-		if len(r.Keys) > 2*MaxKeys || len(r.SlotFreeAt)+len(r.RemovedAt) > maxReservedSelectors {
-			t.Fatalf("decoded ring has %d keys and %d reserved selectors, want both within their limits", len(r.Keys), len(r.SlotFreeAt)+len(r.RemovedAt))
+		if len(r.Keys) > 2*MaxKeysPerAlgorithm || len(r.SlotFreeAt)+len(r.RemovedAtBySelector) > maxReservedSelectors {
+			t.Fatalf("decoded ring has %d keys and %d reserved selectors, want both within their limits", len(r.Keys), len(r.SlotFreeAt)+len(r.RemovedAtBySelector))
 		}
 		// Any decoded ring must be usable.
 		policy := DefaultPolicy()
@@ -63,12 +63,12 @@ func FuzzParsePrivate(f *testing.F) {
 		if err := p.SelfTest(); err != nil {
 			t.Fatal(err)
 		}
-		again, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
+		again, err := PairFromCompactKey(p.Payload(), p.CompactPrivateKey())
 		if err != nil {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(again.PKCS8(), p.PKCS8()) {
-			t.Fatal("PairFromCompact returned a different key, want the original")
+			t.Fatal("PairFromCompactKey returned a different key, want the original")
 		}
 	})
 }
@@ -78,12 +78,12 @@ func FuzzReadPair(f *testing.F) {
 	f.Fuzz(func(t *testing.T, frames []byte) {
 		in := bytes.NewReader(frames)
 		for {
-			p, err := readPair(in)
+			p, err := readPairFrame(in)
 			if err != nil {
 				return
 			}
 			if p.Payload() == "" {
-				t.Fatal("readPair returned a pair with an empty payload, want a public key")
+				t.Fatal("readPairFrame returned a pair with an empty payload, want a public key")
 			}
 		}
 	})

@@ -34,11 +34,11 @@ func runTestChild(mode string, args []string) int {
 	switch mode {
 	case "generator-real":
 		// Run at normal priority, so that tests do not wait for an idle CPU.
-		if err := runGenerator(context.Background()); err != nil {
+		if err := runGeneratorAtCurrentPriority(context.Background()); err != nil {
 			return 1
 		}
 	case "generator-idle":
-		if err := RunGenerator(context.Background()); err != nil {
+		if err := RunGeneratorProcess(context.Background()); err != nil {
 			return 1
 		}
 	case "generator-signs":
@@ -55,13 +55,13 @@ func runTestChild(mode string, args []string) int {
 		p, _ := generateTestedPair(RSA2048)
 		other, _ := generateTestedPair(RSA2048)
 		p.payload = other.payload
-		_ = writePair(os.Stdout, p)
+		_ = writePairFrame(os.Stdout, p)
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-silent": // runs, but sends nothing
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-once": // sends one pair and exits
 		p, _ := generateTestedPair(RSA2048)
-		_ = writePair(os.Stdout, p)
+		_ = writePairFrame(os.Stdout, p)
 	case "generator-environment": // prints its environment to standard error
 		os.Stderr.WriteString(strings.Join(os.Environ(), ","))
 		return 1
@@ -145,7 +145,7 @@ func (lb *logBuffer) waitForText(t *testing.T, want string) {
 	}
 }
 
-func startGenerator(t *testing.T, mode string, bufferedPairs int) (*Generator, *logBuffer) {
+func startTestGenerator(t *testing.T, mode string, bufferedPairs int) (*Generator, *logBuffer) {
 	t.Helper()
 	log := newLogBuffer()
 	g, err := StartGenerator(GeneratorConfig{Command: []string{testExecutable(t), mode}, BufferedPairs: bufferedPairs, Logger: slog.New(slog.NewTextHandler(log, nil))})
@@ -168,7 +168,7 @@ func timeoutContext(t *testing.T) context.Context {
 }
 
 func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
-	g, _ := startGenerator(t, "generator-real", 2)
+	g, _ := startTestGenerator(t, "generator-real", 2)
 	seen := map[string]bool{}
 	for range 4 {
 		p, err := g.TakePair(timeoutContext(t), RSA2048)
@@ -193,7 +193,7 @@ func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
 }
 
 func TestGeneratorRestartsChild(t *testing.T) {
-	g, log := startGenerator(t, "generator-once", 8)
+	g, log := startTestGenerator(t, "generator-once", 8)
 	for range 3 {
 		// Each pair needs a new child.
 		if _, err := g.TakePair(timeoutContext(t), RSA2048); err != nil {
@@ -204,7 +204,7 @@ func TestGeneratorRestartsChild(t *testing.T) {
 }
 
 func TestGeneratorReportsChildStderr(t *testing.T) {
-	g, log := startGenerator(t, "generator-dies", 1)
+	g, log := startTestGenerator(t, "generator-dies", 1)
 	log.waitForText(t, "exit status 3: no entropy today")
 	ctx, cancel := context.WithCancel(timeoutContext(t))
 	cancel()
@@ -231,9 +231,9 @@ func waitForFault(t *testing.T, g *Generator, want string) {
 }
 
 func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
-	crashing, _ := startGenerator(t, "generator-dies", 1)
+	crashing, _ := startTestGenerator(t, "generator-dies", 1)
 	waitForFault(t, crashing, "no entropy today")
-	stalled, _ := startGenerator(t, "generator-silent", 1)
+	stalled, _ := startTestGenerator(t, "generator-silent", 1)
 	if err := stalled.Fault(); err != nil {
 		t.Errorf("Fault() right after the start = %v, want nil", err)
 	}
@@ -242,7 +242,7 @@ func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
 	stalled.mu.Unlock()
 	waitForFault(t, stalled, "has produced no key")
 	// A generator with a full buffer is idle, which is not a fault.
-	full, _ := startGenerator(t, "generator-real", 1)
+	full, _ := startTestGenerator(t, "generator-real", 1)
 	waitForFault(t, full, "")
 	for deadline := time.Now().Add(testTimeout); ; time.Sleep(5 * time.Millisecond) {
 		full.mu.Lock()
@@ -263,8 +263,8 @@ func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
 
 // If other programs occupy all CPUs, the child produces nothing. It must still be possible to add
 // domains.
-func TestGeneratorFallsBackWhenChildStalls(t *testing.T) {
-	g, _ := startGenerator(t, "generator-silent", 2)
+func TestPairsAreGeneratedInProcessWhenChildStalls(t *testing.T) {
+	g, _ := startTestGenerator(t, "generator-silent", 2)
 	for deadline := time.Now().Add(testTimeout); g.NumReady() < 2; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("NumReady() = %d, want 2", g.NumReady())
@@ -276,9 +276,9 @@ func TestGeneratorFallsBackWhenChildStalls(t *testing.T) {
 }
 
 func TestTakePairNowDoesNotWaitForBuffer(t *testing.T) {
-	g := &Generator{pairs: make(chan *Pair, 1)} // nothing refills the buffer
+	g := &Generator{readyPairs: make(chan *Pair, 1)} // nothing refills the buffer
 	ready := mustGenerate(t, RSA2048)
-	g.pairs <- ready
+	g.readyPairs <- ready
 	for _, wantReady := range []bool{true, false} {
 		p, err := g.TakePairNow(RSA2048)
 		if err != nil {
@@ -291,7 +291,7 @@ func TestTakePairNowDoesNotWaitForBuffer(t *testing.T) {
 }
 
 func TestGeneratorRejectsMismatchedPair(t *testing.T) {
-	g, log := startGenerator(t, "generator-lies", 1)
+	g, log := startTestGenerator(t, "generator-lies", 1)
 	log.waitForText(t, "private and public keys do not match")
 	if p, err := g.TakePair(timeoutContext(t), RSA2048); err != nil || p.SelfTest() != nil {
 		t.Errorf("TakePair() error = %v, want a valid pair instead of the mismatched one", err)
@@ -299,18 +299,18 @@ func TestGeneratorRejectsMismatchedPair(t *testing.T) {
 }
 
 func TestGeneratorKillsHungChild(t *testing.T) {
-	_, log := startGenerator(t, "generator-stubborn", 1)
+	_, log := startTestGenerator(t, "generator-stubborn", 1)
 	log.waitForText(t, "signal: killed")
 }
 
 func TestGeneratorChildInheritsNoEnvironment(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "secret")
-	_, log := startGenerator(t, "generator-environment", 1)
+	_, log := startTestGenerator(t, "generator-environment", 1)
 	log.waitForText(t, "exit status 1: GOTRACEBACK=none\"")
 }
 
 func TestTakePairFailsAfterClose(t *testing.T) {
-	g, _ := startGenerator(t, "generator-dies", 1)
+	g, _ := startTestGenerator(t, "generator-dies", 1)
 	if err := g.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -339,17 +339,17 @@ func startGeneratorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser) 
 		_ = child.Process.Kill() // normally the child has already exited
 		_ = child.Wait()
 	})
-	if _, err := readPair(out); err != nil {
+	if _, err := readPairFrame(out); err != nil {
 		t.Fatal(err)
 	}
 	return in, out
 }
 
-// A priority is the scheduling policy and the nice value of a thread.
-type priority struct{ policy, nice int }
+// A threadPriority is the scheduling policy and the nice value of a thread.
+type threadPriority struct{ policy, nice int }
 
 // readPriority parses a stat file; see proc_pid_stat(5).
-func readPriority(t *testing.T, path string) priority {
+func readPriority(t *testing.T, path string) threadPriority {
 	t.Helper()
 	stat, err := os.ReadFile(path)
 	if err != nil {
@@ -363,11 +363,11 @@ func readPriority(t *testing.T, path string) priority {
 		}
 		return n
 	}
-	return priority{policy: field(41), nice: field(19)}
+	return threadPriority{policy: field(41), nice: field(19)}
 }
 
-// checkPriority checks the priority of every thread of a process.
-func checkPriority(t *testing.T, pid int, want priority) {
+// checkAllThreadPriorities checks the priority of every thread of a process.
+func checkAllThreadPriorities(t *testing.T, pid int, want threadPriority) {
 	t.Helper()
 	paths, err := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/stat")
 	if err != nil || len(paths) == 0 {
@@ -381,22 +381,22 @@ func checkPriority(t *testing.T, pid int, want priority) {
 }
 
 func TestGeneratorChildHasTheLowestPriority(t *testing.T) {
-	startGenerator(t, "generator-idle", 1)
+	startTestGenerator(t, "generator-idle", 1)
 	pid := waitForChild(t)
 	waitFor(t, "every thread of the child to have idle priority", func() bool {
 		paths, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/stat")
 		return len(paths) > 0 && !slices.ContainsFunc(paths, func(path string) bool {
-			return readPriority(t, path) != priority{policy: unix.SCHED_IDLE, nice: 19}
+			return readPriority(t, path) != threadPriority{policy: unix.SCHED_IDLE, nice: 19}
 		})
 	})
 }
 
 // A child that inherits a low priority was forked by a thread that had it, and such a thread can
-// stall the node; see runChild.
+// stall the node; see runChildProcess.
 func TestChildStartsAtParentPriority(t *testing.T) {
 	want := readPriority(t, "/proc/self/stat")
-	startGenerator(t, "generator-silent", 1)
-	checkPriority(t, waitForChild(t), want)
+	startTestGenerator(t, "generator-silent", 1)
+	checkAllThreadPriorities(t, waitForChild(t), want)
 }
 
 // waitFor polls until done reports true.
@@ -436,7 +436,7 @@ func TestGeneratorChildShrinksPipeAndStopsAtEOF(t *testing.T) {
 	}
 	// The pairs already written arrive intact, followed by EOF.
 	for {
-		_, err := readPair(out)
+		_, err := readPairFrame(out)
 		if errors.Is(err, io.EOF) {
 			return
 		}
@@ -512,20 +512,20 @@ func TestStartGeneratorRejectsInvalidConfig(t *testing.T) {
 func TestReadPairRejectsMalformedFrames(t *testing.T) {
 	var buf bytes.Buffer
 	p := mustGenerate(t, Ed25519)
-	if err := writePair(&buf, p); err != nil {
+	if err := writePairFrame(&buf, p); err != nil {
 		t.Fatal(err)
 	}
 	good := buf.Bytes()
-	again, err := readPair(bytes.NewReader(good))
+	again, err := readPairFrame(bytes.NewReader(good))
 	if err != nil || again.Payload() != p.Payload() {
-		t.Fatalf("readPair() = %v, %v; want the pair that was written", again, err)
+		t.Fatalf("readPairFrame() = %v, %v; want the pair that was written", again, err)
 	}
-	if _, err := readPair(bytes.NewReader(nil)); !errors.Is(err, io.EOF) {
-		t.Errorf("readPair(empty input) = %v, want io.EOF", err)
+	if _, err := readPairFrame(bytes.NewReader(nil)); !errors.Is(err, io.EOF) {
+		t.Errorf("readPairFrame(empty input) = %v, want io.EOF", err)
 	}
 	for length := 1; length < len(good); length++ {
-		if _, err := readPair(bytes.NewReader(good[:length])); err == nil || errors.Is(err, io.EOF) {
-			t.Errorf("readPair(first %d bytes) = %v, want an error other than io.EOF", length, err)
+		if _, err := readPairFrame(bytes.NewReader(good[:length])); err == nil || errors.Is(err, io.EOF) {
+			t.Errorf("readPairFrame(first %d bytes) = %v, want an error other than io.EOF", length, err)
 		}
 	}
 	change := func(at int, value uint16) []byte {
@@ -542,8 +542,8 @@ func TestReadPairRejectsMalformedFrames(t *testing.T) {
 		"payload none": change(frameHeaderSize+pairHeaderSize-2, 0),
 		"algorithm":    algorithm,
 	} {
-		if _, err := readPair(bytes.NewReader(b)); err == nil {
-			t.Errorf("%s: readPair succeeded, want an error", name)
+		if _, err := readPairFrame(bytes.NewReader(b)); err == nil {
+			t.Errorf("%s: readPairFrame succeeded, want an error", name)
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 )
 
 // maxPublicOnlyKeys limits the public-only keys per algorithm in a ring with unique selectors. The
-// rest of MaxKeys is for keys that rotate. With fixed slots the limit is one, because an emergency
-// rotation needs a slot besides the active key's.
+// rest of MaxKeysPerAlgorithm is for keys that rotate. With fixed slots the limit is one, because
+// an emergency rotation needs a slot besides the active key's.
 const maxPublicOnlyKeys = 8
 
 // Import returns the ring with a key added that the operator supplied.
@@ -37,18 +37,18 @@ func (r Ring) Import(m *Material, at int64) (Ring, error) {
 			return Ring{}, err
 		}
 	}
-	if i := r.standbyToReplace(m.Algorithm, m.PublicOnly, m.Selector); i >= 0 {
+	if i := r.standbyReplacedByImport(m.Algorithm, m.PublicOnly, m.Selector); i >= 0 {
 		if pending, isPending := r.PendingSwitch[m.Algorithm]; isPending && !pending.Planned {
-			return Ring{}, fmt.Errorf("importing key: an emergency rotation of key %d is waiting for standby %q: import the key once that standby is active", pending.KeyID, r.Keys[i].Selector)
+			return Ring{}, fmt.Errorf("importing key: an emergency rotation of key %d is waiting for standby %q: import the key once that standby is active", pending.OldKeyID, r.Keys[i].Selector)
 		}
-		if r.isTXTKey(&r.Keys[i]) {
+		if r.hasCustomerTXTCopy(&r.Keys[i]) {
 			return Ring{}, fmt.Errorf("importing key: the customer's DNS has standby %q as a TXT record, which authd cannot change: import the key once that standby is active", r.Keys[i].Selector)
 		}
 		if r.Mode == UniqueSelectors {
 			next = r.withKeyRevoked(i, at)
 		} else {
 			next = r.clone()
-			next.DroppedCachedUntil = r.cachedUntilAfterDrop(&r.Keys[i], at)
+			next.RemovedLeakCachedUntil = r.cachedUntilAfterRemoval(&r.Keys[i], at)
 			next.Keys = slices.Delete(next.Keys, i, i+1)
 		}
 	}
@@ -59,12 +59,12 @@ func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	return next.appendKey(key).finishBulkRotationIfDone(), nil
 }
 
-// DelayNewestKey returns the ring with its newest key prevented from signing before until. Until
-// then, caches may hold another sender's record for the same selector.
-func (r Ring) DelayNewestKey(until int64) Ring {
+// DelayNewestKeyActivation returns the ring with its newest key prevented from signing before
+// until. Until then, caches may hold another sender's record for the same selector.
+func (r Ring) DelayNewestKeyActivation(until int64) Ring {
 	next := r.clone()
 	k := &next.Keys[len(next.Keys)-1]
-	k.PublishInterval = max(k.PublishInterval, until+ClockMargin-k.CreatedAt)
+	k.PublishInterval = max(k.PublishInterval, until+ClockSkewMargin-k.CreatedAt)
 	return next
 }
 
@@ -77,17 +77,17 @@ func (e *DuplicateKeyError) Error() string {
 	return fmt.Sprintf("the domain has this key already, at selector %q", e.Selector)
 }
 
-// ImportPlacement returns the ID and slot that [Ring.Import] would assign to a key.
-func (r Ring) ImportPlacement(a Algorithm, publicOnly bool, at int64) (Placement, error) {
-	if i := r.standbyToReplace(a, publicOnly, ""); i >= 0 && r.Mode == FixedSlots {
-		return Placement{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
+// NextImportIDAndSelector returns the ID and slot that [Ring.Import] would assign to a key.
+func (r Ring) NextImportIDAndSelector(a Algorithm, publicOnly bool, at int64) (IDAndSelector, error) {
+	if i := r.standbyReplacedByImport(a, publicOnly, ""); i >= 0 && r.Mode == FixedSlots {
+		return IDAndSelector{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
 	}
-	return r.NextPlacement(a, at)
+	return r.NextIDAndSelector(a, at)
 }
 
-// standbyToReplace returns the index of the standby that an imported key replaces, or -1 if it
-// replaces none.
-func (r Ring) standbyToReplace(a Algorithm, publicOnly bool, selector string) int {
+// standbyReplacedByImport returns the index of the standby that an imported key replaces, or -1 if
+// it replaces none.
+func (r Ring) standbyReplacedByImport(a Algorithm, publicOnly bool, selector string) int {
 	i := r.standbyIndex(a)
 	if publicOnly && (i < 0 || r.Mode == UniqueSelectors || r.Keys[i].Selector != selector) {
 		return -1
@@ -95,13 +95,13 @@ func (r Ring) standbyToReplace(a Algorithm, publicOnly bool, selector string) in
 	return i
 }
 
-// isStandby reports whether k is a standby that authd can activate, which excludes public-only
-// keys.
-func (k *Key) isStandby() bool { return k.Stage == Standby && !k.PublicOnly }
+// isActivatableStandby reports whether k is a standby that authd can activate, which excludes
+// public-only keys.
+func (k *Key) isActivatableStandby() bool { return k.Stage == Standby && !k.PublicOnly }
 
-// countPublicOnly returns the number of public-only keys of algorithm a in the standby stage. Such
-// keys are published here and sign elsewhere.
-func (r Ring) countPublicOnly(a Algorithm) (n int) {
+// countPublicOnlyStandbys returns the number of public-only keys of algorithm a in the standby
+// stage. Such keys are published here and sign elsewhere.
+func (r Ring) countPublicOnlyStandbys(a Algorithm) (n int) {
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Algorithm == a && k.PublicOnly && k.Stage == Standby {
 			n++
@@ -115,7 +115,7 @@ func (r Ring) checkPublicOnlyLimit(a Algorithm) error {
 	if r.Mode == FixedSlots {
 		limit = 1
 	}
-	if n := r.countPublicOnly(a); n >= limit {
+	if n := r.countPublicOnlyStandbys(a); n >= limit {
 		return fmt.Errorf("importing key: the domain has reached the limit of %d public-only %s keys: revoke one first", n, a)
 	}
 	return nil

@@ -22,21 +22,21 @@ const (
 	// fixed slots, whose selectors always have an earlier answer.
 	TTLOverrunMargin = 3600
 
-	// ClockMargin is the largest clock difference between two consecutive leaders, each of which
-	// agrees with a majority of the nodes.
-	ClockMargin = 60
-	// UniquePublishInterval is the [Key.PublishInterval] of a unique selector: the time after its
-	// confirmation for which caches may still hold a negative answer.
-	UniquePublishInterval = TTLNegative + ClockMargin
+	// ClockSkewMargin is the largest clock difference between two consecutive leaders, each of
+	// which agrees with a majority of the nodes.
+	ClockSkewMargin = 60
+	// UniqueSelectorPublishInterval is the [Key.PublishInterval] of a unique selector: the time
+	// after its confirmation for which caches may still hold a negative answer.
+	UniqueSelectorPublishInterval = TTLNegative + ClockSkewMargin
 )
 
 const (
-	newRSABits     = 2048      // size of generated keys, and minimum for new imported keys
-	minRSABits     = 1024      // the shortest that verifiers accept (RFC 8301, section 3.2)
-	maxRSABits     = 4096      // the longest that verifiers must support (RFC 8301, section 3.2)
-	minRSAExponent = 65537     // smaller exponents have a history of verifier bugs
-	maxRSAExponent = 1<<31 - 1 // the largest that common verifiers support
-	maxPayloadSize = 2048      // in bytes; a 4096-bit key needs 760
+	newKeyRSABits     = 2048      // size of generated keys, and minimum for new imported keys
+	minRSABits        = 1024      // the shortest that verifiers accept (RFC 8301, section 3.2)
+	maxRSABits        = 4096      // the longest that verifiers must support (RFC 8301, section 3.2)
+	minRSAExponent    = 65537     // smaller exponents have a history of verifier bugs
+	maxRSAExponent    = 1<<31 - 1 // the largest that common verifiers support
+	maxTXTPayloadSize = 2048      // in bytes; a 4096-bit key needs 760
 )
 
 // errRevokedPayload is returned by [ParseRecord] for a record with an empty p= tag.
@@ -79,8 +79,8 @@ func payloadPrefix(a Algorithm) string {
 //
 // Errors do not quote the p= value, because it may be a private key pasted by mistake.
 func ParseRecord(text string) (PublicKey, error) {
-	if len(text) > maxPayloadSize {
-		return PublicKey{}, fmt.Errorf("reading key record: %d bytes, at most %d", len(text), maxPayloadSize)
+	if len(text) > maxTXTPayloadSize {
+		return PublicKey{}, fmt.Errorf("reading key record: %d bytes, at most %d", len(text), maxTXTPayloadSize)
 	}
 	tags, err := parseTags(text)
 	if err != nil {

@@ -14,64 +14,64 @@ import (
 	"sync/atomic"
 )
 
-// labCompactSize is the size in bytes of a lab pair's compact private key, which equals that of a
-// real prime.
-const labCompactSize = newRSABits / 2 / 8
+// labPrivateKeySize is the size in bytes of a lab pair's compact private key, which equals that of
+// a real prime.
+const labPrivateKeySize = newKeyRSABits / 2 / 8
 
-// NewLabSource returns a source of fake RSA pairs for scale tests. The pairs are distinct, have the
-// size of real keys and take microseconds to generate, but cannot sign. The same seed yields the
-// same sequence. NewLabSource exists only with the lab build tag.
-func NewLabSource(seed uint64) PairSource { return &labSource{seed: seed} }
+// NewFakePairSource returns a source of fake RSA pairs for scale tests. The pairs are distinct,
+// have the size of real keys and take microseconds to generate, but cannot sign. The same seed
+// yields the same sequence. NewFakePairSource exists only with the lab build tag.
+func NewFakePairSource(seed uint64) PairSource { return &fakePairSource{seed: seed} }
 
-type labSource struct {
-	seed uint64
-	next atomic.Uint64
+type fakePairSource struct {
+	seed        uint64
+	pairCounter atomic.Uint64
 }
 
 // TakePair implements [PairSource]. It never blocks.
-func (s *labSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
+func (s *fakePairSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
 	if !a.isValid() {
 		return nil, fmt.Errorf("taking lab pair: %s is unknown", a)
 	}
 	var label [17]byte
 	label[0] = byte(a)
 	binary.BigEndian.PutUint64(label[1:], s.seed)
-	binary.BigEndian.PutUint64(label[9:], s.next.Add(1))
+	binary.BigEndian.PutUint64(label[9:], s.pairCounter.Add(1))
 	if a == Ed25519 {
 		seed := sha256.Sum256(label[:])
 		return Generate(bytes.NewReader(seed[:]), Ed25519)
 	}
-	compact := make([]byte, labCompactSize)
+	compact := make([]byte, labPrivateKeySize)
 	fillPseudorandom(compact, label[:])
-	return newLabPair(compact), nil
+	return newFakePair(compact), nil
 }
 
 // NumReady implements [PairSource]. The source is never exhausted.
-func (s *labSource) NumReady() int { return MaxBufferedPairs }
+func (s *fakePairSource) NumReady() int { return MaxBufferedPairs }
 
-// NewLabSigningSource returns a source of working RSA pairs that take about a millisecond each,
+// NewPrimeCombiningSource returns a source of working RSA pairs that take about a millisecond each,
 // because it combines two of the given primes. The pairs sign and verify, but are insecure: two
 // public keys with a common prime reveal both private keys. The seed selects the first combination.
-func NewLabSigningSource(seed uint64, primes []*big.Int) (PairSource, error) {
+func NewPrimeCombiningSource(seed uint64, primes []*big.Int) (PairSource, error) {
 	if len(primes) < 2 {
 		return nil, fmt.Errorf("lab signers: %d primes, want two or more", len(primes))
 	}
-	s := &labSigningSource{labSource: labSource{seed: seed}, primes: primes}
+	s := &primeCombiningSource{fakePairSource: fakePairSource{seed: seed}, primes: primes}
 	return s, nil
 }
 
-type labSigningSource struct {
-	labSource
+type primeCombiningSource struct {
+	fakePairSource
 	primes []*big.Int
 }
 
 // TakePair implements [PairSource]. It never blocks.
-func (s *labSigningSource) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
+func (s *primeCombiningSource) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA2048 {
-		return s.labSource.TakePair(ctx, a)
+		return s.fakePairSource.TakePair(ctx, a)
 	}
 	count := uint64(len(s.primes))
-	n := (s.seed%(count*count) + s.next.Add(1)) % (count * (count - 1) / 2)
+	n := (s.seed%(count*count) + s.pairCounter.Add(1)) % (count * (count - 1) / 2)
 	j := uint64(1) // find the nth combination of two indexes i < j
 	for n >= j {
 		n -= j
@@ -85,23 +85,23 @@ func (s *labSigningSource) TakePair(ctx context.Context, a Algorithm) (*Pair, er
 	return newRSAPair(key), nil
 }
 
-// newLabPair derives a fake public key from compact, which lets [PairFromCompact] recognize a lab
-// pair.
+// newFakePair derives a fake public key from compact, which lets [PairFromCompactKey] recognize a
+// lab pair.
 //
 // Taking a buffered real pair costs nothing, so this function must be cheap too. It therefore
 // assembles the DER by hand.
-func newLabPair(compact []byte) *Pair {
+func newFakePair(compact []byte) *Pair {
 	const offset = len(spkiPrefix)
-	var spki [offset + newRSABits/8 + len(spkiSuffix)]byte
+	var spki [offset + newKeyRSABits/8 + len(spkiSuffix)]byte
 	copy(spki[:], spkiPrefix)
-	modulus := spki[offset : offset+newRSABits/8]
+	modulus := spki[offset : offset+newKeyRSABits/8]
 	fillPseudorandom(modulus, compact)
 	modulus[0] |= 0xc0
 	modulus[len(modulus)-1] |= 1
 	copy(spki[offset+len(modulus):], spkiSuffix)
 	public := PublicKey{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent}}
 	payload := payloadPrefix(RSA2048) + base64.StdEncoding.EncodeToString(spki[:])
-	return &Pair{public: public, payload: payload, private: func() *privateKey { return &privateKey{lab: compact} }}
+	return &Pair{public: public, payload: payload, private: func() *privateKey { return &privateKey{fakeCompact: compact} }}
 }
 
 // These bytes precede and follow the modulus in the SubjectPublicKeyInfo of a 2048-bit key with
@@ -112,11 +112,11 @@ const (
 	spkiSuffix = "\x02\x03\x01\x00\x01"
 )
 
-func labPairFromCompact(payload string, compact []byte) (*Pair, bool) {
-	if len(compact) != labCompactSize {
+func fakePairFromCompact(payload string, compact []byte) (*Pair, bool) {
+	if len(compact) != labPrivateKeySize {
 		return nil, false
 	}
-	p := newLabPair(bytes.Clone(compact))
+	p := newFakePair(bytes.Clone(compact))
 	return p, p.payload == payload
 }
 

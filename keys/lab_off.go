@@ -2,4 +2,4 @@
 
 package keys
 
-func labPairFromCompact(string, []byte) (*Pair, bool) { return nil, false }
+func fakePairFromCompact(string, []byte) (*Pair, bool) { return nil, false }

@@ -11,10 +11,10 @@ import (
 	"testing"
 )
 
-func TestLabPairsLookRealButCannotSign(t *testing.T) {
-	source := NewLabSource(7)
-	sameSeed := NewLabSource(7)
-	otherSeed := NewLabSource(8)
+func TestFakePairsLookRealButCannotSign(t *testing.T) {
+	source := NewFakePairSource(7)
+	sameSeed := NewFakePairSource(7)
+	otherSeed := NewFakePairSource(8)
 	seen := map[string]bool{}
 	genuine := mustGenerate(t, RSA2048)
 	for range 1000 {
@@ -26,7 +26,7 @@ func TestLabPairsLookRealButCannotSign(t *testing.T) {
 			t.Fatal("TakePair returned the same pair twice, want distinct pairs")
 		}
 		seen[p.Payload()] = true
-		if len(p.Payload()) != len(genuine.Payload()) || len(p.CompactPrivateKey()) != len(genuine.CompactPrivateKey()) || p.public.rsa.N.BitLen() != newRSABits {
+		if len(p.Payload()) != len(genuine.Payload()) || len(p.CompactPrivateKey()) != len(genuine.CompactPrivateKey()) || p.public.rsa.N.BitLen() != newKeyRSABits {
 			t.Fatalf("lab pair has a payload of %d bytes and a compact key of %d, want the sizes of a real 2048-bit pair", len(p.Payload()), len(p.CompactPrivateKey()))
 		}
 		if p.Payload() != p.public.Payload() {
@@ -40,37 +40,37 @@ func TestLabPairsLookRealButCannotSign(t *testing.T) {
 		}
 	}
 	p, _ := source.TakePair(context.Background(), RSA2048)
-	if err := p.SelfTest(); !errors.Is(err, errLabPair) {
-		t.Errorf("SelfTest() = %v, want errLabPair", err)
+	if err := p.SelfTest(); !errors.Is(err, errFakePairCannotSign) {
+		t.Errorf("SelfTest() = %v, want errFakePairCannotSign", err)
 	}
-	if _, err := p.Signer().Sign(nil, nil, nil); !errors.Is(err, errLabPair) {
-		t.Errorf("Sign() = %v, want errLabPair", err)
+	if _, err := p.Signer().Sign(nil, nil, nil); !errors.Is(err, errFakePairCannotSign) {
+		t.Errorf("Sign() = %v, want errFakePairCannotSign", err)
 	}
 	if _, err := ParsePrivate(string(p.PKCS8())); err == nil {
 		t.Error("ParsePrivate accepted a lab key, want an error")
 	}
-	restored, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
+	restored, err := PairFromCompactKey(p.Payload(), p.CompactPrivateKey())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(restored.CompactPrivateKey(), p.CompactPrivateKey()) || restored.Payload() != p.Payload() {
-		t.Error("PairFromCompact returned a different pair, want the original")
+		t.Error("PairFromCompactKey returned a different pair, want the original")
 	}
 	if ed, err := source.TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
 		t.Errorf("TakePair(Ed25519) = %v, %v; want a pair that passes SelfTest", ed, err)
 	}
 }
 
-func TestLabSigningSourceYieldsValidPairs(t *testing.T) {
+func TestPrimeCombiningSourceYieldsValidPairs(t *testing.T) {
 	var primes []*big.Int
 	for range 5 {
-		p, err := rand.Prime(rand.Reader, newRSABits/2)
+		p, err := rand.Prime(rand.Reader, newKeyRSABits/2)
 		if err != nil {
 			t.Fatal(err)
 		}
 		primes = append(primes, p)
 	}
-	source, err := NewLabSigningSource(12345, primes)
+	source, err := NewPrimeCombiningSource(12345, primes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func TestLabSigningSourceYieldsValidPairs(t *testing.T) {
 			t.Error("TakePair repeated a pair before all combinations were used, want distinct pairs")
 		}
 		seen[p.Payload()] = true
-		restored, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
+		restored, err := PairFromCompactKey(p.Payload(), p.CompactPrivateKey())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -95,13 +95,13 @@ func TestLabSigningSourceYieldsValidPairs(t *testing.T) {
 	if ed, err := source.TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
 		t.Errorf("TakePair(Ed25519) = %v, %v; want a pair that passes SelfTest", ed, err)
 	}
-	if _, err := NewLabSigningSource(1, primes[:1]); err == nil {
-		t.Error("NewLabSigningSource accepted a single prime, want an error")
+	if _, err := NewPrimeCombiningSource(1, primes[:1]); err == nil {
+		t.Error("NewPrimeCombiningSource accepted a single prime, want an error")
 	}
 }
 
-func BenchmarkLabPair(b *testing.B) {
-	source := NewLabSource(1)
+func BenchmarkGenerateFakePair(b *testing.B) {
+	source := NewFakePairSource(1)
 	for b.Loop() {
 		if _, err := source.TakePair(context.Background(), RSA2048); err != nil {
 			b.Fatal(err)

@@ -5,52 +5,52 @@ import (
 	"math"
 )
 
-// Observed records which of a ring's selectors the customer's DNS resolves to authd. It is not part
-// of the ring's encoding, so the caller sets it after decoding. The zero value describes a domain
-// whose DNS has never been checked, and treats every selector as resolvable.
-type Observed struct {
+// CustomerDNS records which of a ring's selectors the customer's DNS resolves to authd. It is not
+// part of the ring's encoding, so the caller sets it after decoding. The zero value describes a
+// domain whose DNS has never been checked, and treats every selector as resolvable.
+type CustomerDNS struct {
 	Checked bool // the customer's DNS has been checked
 	// ChangedAt is when Records last changed, in Unix seconds, or 0 if that is unknown. If the
 	// active key's record disappears, and the standby was not ready by this time, the ring rolls
 	// back to the previous key.
-	ChangedAt int64
-	NumSlots  uint8 // slots per algorithm, 2 or 3; 0 means 3
+	ChangedAt         int64
+	SlotsPerAlgorithm uint8 // slots per algorithm, 2 or 3; 0 means 3
 	// Records is indexed by algorithm, RSA first, and then by slot. With unique selectors, the
 	// first entry describes the delegation and applies to all keys.
-	Records [2][maxSlots]ObservedRecord
+	Records [2][maxSlotsPerAlgorithm]ObservedRecord
 }
 
 // An ObservedRecord is the result of checking one selector in the customer's DNS.
 type ObservedRecord struct {
-	Found        bool  // the selector resolves to authd's record or to a pasted copy of a key
-	CacheClearAt int64 // when the previous answer expires from the last cache, in Unix seconds
-	// VisibleAt is when the last cached denial of the name expires, or 0 if there is none. A cache
-	// can deny a name that was never queried; see [state.Domain.AggressiveNSECTTL].
-	VisibleAt        int64
-	TXTKeyID         uint32 // the key that the customer copied into a TXT record, or 0 for a CNAME
-	PlatformZoneDown bool   // not found only because the CNAME's target zone is down
+	Found              bool  // the selector resolves to authd's record or to a pasted copy of a key
+	OldAnswerExpiresAt int64 // when the previous answer expires from the last cache, in Unix seconds
+	// NegativeCacheExpiresAt is when the last cached denial of the name expires, or 0 if there is
+	// none. A cache can deny a name that was never queried; see [state.Domain.AggressiveNSECTTL].
+	NegativeCacheExpiresAt int64
+	TXTKeyID               uint32 // the key that the customer copied into a TXT record, or 0 for a CNAME
+	PlatformZoneDown       bool   // not found only because the CNAME's target zone is down
 }
 
-// numSlots returns the number of slots per algorithm.
-func (r *Ring) numSlots() uint8 {
-	if r.Observed.NumSlots == 0 {
-		return maxSlots
+// slotsPerAlgorithm returns the number of slots per algorithm.
+func (r *Ring) slotsPerAlgorithm() uint8 {
+	if r.CustomerDNS.SlotsPerAlgorithm == 0 {
+		return maxSlotsPerAlgorithm
 	}
-	return r.Observed.NumSlots
+	return r.CustomerDNS.SlotsPerAlgorithm
 }
 
 // observedRecord returns the last observation of a slot in the customer's DNS. With unique
 // selectors, it ignores its arguments and returns that of the delegation.
 func (r *Ring) observedRecord(a Algorithm, slot uint8) ObservedRecord {
 	switch {
-	case !r.Observed.Checked:
+	case !r.CustomerDNS.Checked:
 		return ObservedRecord{Found: true}
 	case r.Mode == UniqueSelectors:
-		return r.Observed.Records[0][0]
+		return r.CustomerDNS.Records[0][0]
 	case a == Ed25519:
-		return r.Observed.Records[1][slot-1]
+		return r.CustomerDNS.Records[1][slot-1]
 	}
-	return r.Observed.Records[0][slot-1]
+	return r.CustomerDNS.Records[0][slot-1]
 }
 
 // IsResolvable reports whether verifiers can resolve k's record, either because the customer's DNS
@@ -62,26 +62,26 @@ func (r *Ring) isResolvable(k *Key) bool {
 	return rec.Found && (rec.TXTKeyID == 0 || rec.TXTKeyID == k.ID)
 }
 
-// ReadyAt returns the time from which k may be activated: all nodes serve its record, the
+// ActivatableAt returns the time from which k may be activated: all nodes serve its record, the
 // customer's DNS points to it, and the previous answers of both have expired from caches. It
 // returns 0 if that time is not known yet.
-func (r Ring) ReadyAt(k Key) int64 { return r.readyAt(&k) }
+func (r Ring) ActivatableAt(k Key) int64 { return r.activatableAt(&k) }
 
-func (r *Ring) readyAt(k *Key) int64 {
+func (r *Ring) activatableAt(k *Key) int64 {
 	switch {
-	case k.ConfirmedAt == 0:
+	case k.ServedByAllAt == 0:
 		return 0
 	case r.mayActivateUnresolvable(k):
-		return k.ConfirmedAt + k.PublishInterval
+		return k.ServedByAllAt + k.PublishInterval
 	case !r.isResolvable(k):
 		return 0
 	}
 	if r.activeIndex(k.Algorithm) < 0 {
 		// No mail has been signed yet, so no verifier has queried the selector. Only caches that
 		// deny names without querying them matter.
-		return max(k.ConfirmedAt+k.PublishInterval, r.observedRecord(k.Algorithm, k.Slot).VisibleAt)
+		return max(k.ServedByAllAt+k.PublishInterval, r.observedRecord(k.Algorithm, k.Slot).NegativeCacheExpiresAt)
 	}
-	return max(k.ConfirmedAt+k.PublishInterval, r.observedRecord(k.Algorithm, k.Slot).CacheClearAt)
+	return max(k.ServedByAllAt+k.PublishInterval, r.observedRecord(k.Algorithm, k.Slot).OldAnswerExpiresAt)
 }
 
 // ActivateFirstKeys activates a standby that is ready for each algorithm that has no active key. If
@@ -89,7 +89,7 @@ func (r *Ring) readyAt(k *Key) int64 {
 func (r Ring) ActivateFirstKeys(at int64, p Policy) Ring {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		k, ok := r.StandbyKey(a)
-		if !ok || r.hasKey(a, Active) {
+		if !ok || r.hasKeyInStage(a, Active) {
 			continue
 		}
 		if next, err := r.activateKey(r.keyIndex(k.ID), at, p); err == nil {
@@ -127,13 +127,14 @@ func unresolvableError(k *Key) error {
 	return &NotReadyError{Subject: fmt.Sprintf("%s %q", k.Stage, k.Selector), Reason: "receivers do not find the record of that selector"}
 }
 
-// checkReady returns a [*NotReadyError] if some verifier may not see k's record at the given time.
-func (r *Ring) checkReady(k *Key, at int64) error {
+// checkActivatable returns a [*NotReadyError] if some verifier may not see k's record at the given
+// time.
+func (r *Ring) checkActivatable(k *Key, at int64) error {
 	subject := fmt.Sprintf("%s %q", k.Stage, k.Selector)
-	switch ready := r.readyAt(k); {
+	switch ready := r.activatableAt(k); {
 	case !r.mayActivateUnresolvable(k) && !r.isResolvable(k):
 		return unresolvableError(k)
-	case k.ConfirmedAt == 0:
+	case k.ServedByAllAt == 0:
 		return &NotReadyError{Subject: subject, Reason: "not every serving node has confirmed that it answers the record"}
 	case at < ready:
 		return &NotReadyError{Subject: subject, ReadyAt: ready}
@@ -146,51 +147,52 @@ func (r *Ring) checkReady(k *Key, at int64) error {
 // selectors, the delegation is missing. The rotation resumes automatically when the record appears.
 func (r Ring) NeedsCustomerRecord(a Algorithm) bool {
 	switch {
-	case !r.Observed.Checked || r.DeletingSince != 0:
+	case !r.CustomerDNS.Checked || r.DeletingSince != 0:
 		return false
 	case r.Mode == UniqueSelectors:
 		return !r.observedRecord(a, 0).Found && !r.PendingSwitch[a].IsEmergency()
 	}
-	return !r.hasKey(a, Standby) && !r.hasSpareSlotBy(a, true, math.MaxInt64) && r.keyToReplaceInPlace(a) < 0
+	return !r.hasKeyInStage(a, Standby) && !r.hasSpareSlotByDeadline(a, true, math.MaxInt64) && r.keyToReplaceInSameSlot(a) < 0
 }
 
-// isTXTKey reports whether the customer's DNS has a copy of k's public key in a TXT record. authd
-// cannot change or revoke such a copy.
-func (r *Ring) isTXTKey(k *Key) bool {
+// hasCustomerTXTCopy reports whether the customer's DNS has a copy of k's public key in a TXT
+// record. authd cannot change or revoke such a copy.
+func (r *Ring) hasCustomerTXTCopy(k *Key) bool {
 	return r.Mode == FixedSlots && r.observedRecord(k.Algorithm, k.Slot).TXTKeyID == k.ID
 }
 
-// IsTXTKey reports whether the customer's DNS has a copy of k's public key in a TXT record.
-func (r Ring) IsTXTKey(k Key) bool { return r.isTXTKey(&k) }
+// HasCustomerTXTCopy reports whether the customer's DNS has a copy of k's public key in a TXT
+// record.
+func (r Ring) HasCustomerTXTCopy(k Key) bool { return r.hasCustomerTXTCopy(&k) }
 
-// RevokedTXTKeys returns the IDs of the keys that are revoked or have a revocation deadline, but of
-// which the customer's DNS still has a copy. An attacker who has such a key can sign until the
-// customer removes the record.
-func (r Ring) RevokedTXTKeys() []uint32 {
+// RevokedKeysWithTXTCopy returns the IDs of the keys that are revoked or have a revocation
+// deadline, but of which the customer's DNS still has a copy. An attacker who has such a key can
+// sign until the customer removes the record.
+func (r Ring) RevokedKeysWithTXTCopy() []uint32 {
 	var list []uint32
 	for i := range r.Keys {
-		if k := &r.Keys[i]; (k.Stage == Revoked || k.RevokeDeadline != 0) && r.isTXTKey(k) {
+		if k := &r.Keys[i]; (k.Stage == Revoked || k.RevokeDeadline != 0) && r.hasCustomerTXTCopy(k) {
 			list = append(list, k.ID)
 		}
 	}
 	return list
 }
 
-// SlotHasTXTKey reports whether the customer's DNS has a copy of one of the ring's keys at the
+// SlotHasTXTCopy reports whether the customer's DNS has a copy of one of the ring's keys at the
 // given slot.
-func (r Ring) SlotHasTXTKey(a Algorithm, slot uint8) bool {
+func (r Ring) SlotHasTXTCopy(a Algorithm, slot uint8) bool {
 	return r.observedRecord(a, slot).TXTKeyID != 0
 }
 
-// NeedsConfirmation reports whether k is waiting for [StepConfirm]. That applies to a new standby,
-// and to an active key that took over its predecessor's slot in an emergency.
-func (r Ring) NeedsConfirmation(k Key) bool { return r.needsConfirmation(&k) }
+// AwaitsNodeConfirmation reports whether k is waiting for [StepConfirm]. That applies to a new
+// standby, and to an active key that took over its predecessor's slot in an emergency.
+func (r Ring) AwaitsNodeConfirmation(k Key) bool { return r.awaitsNodeConfirmation(&k) }
 
-func (r *Ring) needsConfirmation(k *Key) bool {
-	if k.ConfirmedAt != 0 {
+func (r *Ring) awaitsNodeConfirmation(k *Key) bool {
+	if k.ServedByAllAt != 0 {
 		return false
 	}
-	_, replaced := r.LastDeliveries[k.Selector]
+	_, replaced := r.LastDeliveryBySlot[k.Selector]
 	return k.Stage == Standby || k.Stage == Active && k.PublishInterval != 0 && replaced
 }
 
@@ -198,10 +200,10 @@ func (r *Ring) needsConfirmation(k *Key) bool {
 // assuming that the customer's record already existed. It returns 0 if k is unresolvable or not yet
 // confirmed by every serving node.
 func (r Ring) VerifiableAt(k Key) int64 {
-	if !r.IsResolvable(k) || r.NeedsConfirmation(k) {
+	if !r.IsResolvable(k) || r.AwaitsNodeConfirmation(k) {
 		return 0
 	}
-	servedAt := k.ConfirmedAt
+	servedAt := k.ServedByAllAt
 	if servedAt == 0 {
 		servedAt = k.CreatedAt // a domain's first key
 	}
@@ -233,10 +235,10 @@ func (r Ring) RotationDueAt(a Algorithm, p Policy) int64 {
 	return active.ActivatedAt + r.jitteredPeriod(p)
 }
 
-// SwitchCanWait reports whether the next key switch for algorithm a is routine, because the active
-// key is resolvable and no emergency rotation is pending.
-func (r Ring) SwitchCanWait(a Algorithm) bool {
-	return r.hasKey(a, Active) && !r.activeKeyUnresolvable(a) && !r.PendingSwitch[a].IsEmergency()
+// NextSwitchIsRoutine reports whether the next key switch for algorithm a is routine, because the
+// active key is resolvable and no emergency rotation is pending.
+func (r Ring) NextSwitchIsRoutine(a Algorithm) bool {
+	return r.hasKeyInStage(a, Active) && !r.activeKeyUnresolvable(a) && !r.PendingSwitch[a].IsEmergency()
 }
 
 // activeKeyUnresolvable reports whether verifiers can no longer resolve the active key of algorithm
@@ -249,7 +251,7 @@ func (r *Ring) activeKeyUnresolvable(a Algorithm) bool {
 // isUnconfirmedReplacement reports whether k took over a compromised key's slot and was retired
 // before every serving node had confirmed it. Some nodes may still serve the compromised key in
 // that slot.
-func isUnconfirmedReplacement(k *Key) bool { return k.ConfirmedAt == 0 && k.PublishInterval != 0 }
+func isUnconfirmedReplacement(k *Key) bool { return k.ServedByAllAt == 0 && k.PublishInterval != 0 }
 
 // autoRollbackAt returns the time at which the retired key k is reactivated because its successor's
 // record has disappeared from the customer's DNS. It reports false if no such rollback is due, in
@@ -260,25 +262,25 @@ func (r *Ring) autoRollbackAt(k *Key) (int64, bool) {
 		return 0, false
 	}
 	if i := r.standbyIndex(k.Algorithm); i >= 0 {
-		if ready := r.readyAt(&r.Keys[i]); ready != 0 && ready <= r.Observed.ChangedAt {
+		if ready := r.activatableAt(&r.Keys[i]); ready != 0 && ready <= r.CustomerDNS.ChangedAt {
 			return 0, false
 		}
 	}
-	return max(k.RetiredAt, r.observedRecord(k.Algorithm, k.Slot).CacheClearAt), true
+	return max(k.RetiredAt, r.observedRecord(k.Algorithm, k.Slot).OldAnswerExpiresAt), true
 }
 
 // retiredByEmergency reports whether an emergency rotation replaced the retired key k, which
-// [Ring.switchKey] records in LastDeliveries. An operator can still roll back to such a key, for
-// example after a false alarm.
+// [Ring.switchKey] records in LastDeliveryBySlot. An operator can still roll back to such a key,
+// for example after a false alarm.
 func (r *Ring) retiredByEmergency(k *Key) bool {
-	return r.LastDeliveries[k.Selector].At >= k.RetiredAt
+	return r.LastDeliveryBySlot[k.Selector].At >= k.RetiredAt
 }
 
 // VendorMayKeepSigning reports whether a mail vendor that cannot resolve the new key's record may
 // keep signing with the retired key k. That requires k to be the key that the last rotation
 // replaced, and that rotation to have been routine.
 func (r Ring) VendorMayKeepSigning(k Key) bool {
-	routine := k.RoutinelyRetired || r.Mode == FixedSlots && r.Observed.Checked && !r.retiredByEmergency(&k)
+	routine := k.RoutinelyRetired || r.Mode == FixedSlots && r.CustomerDNS.Checked && !r.retiredByEmergency(&k)
 	return routine && k.Stage == Retired && r.RollbackTarget[k.Algorithm] == k.ID && !k.PublicOnly && !isUnconfirmedReplacement(&k)
 }
 

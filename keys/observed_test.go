@@ -6,52 +6,52 @@ import (
 	"testing"
 )
 
-// pastedRing returns a ring whose active key k1 and standby k2 the customer has pasted as TXT
-// records.
-func pastedRing(t *testing.T) Ring {
+// ringWithTXTCopies returns a ring whose active key k1 and standby k2 the customer has pasted as
+// TXT records.
+func ringWithTXTCopies(t *testing.T) Ring {
 	t.Helper()
 	r, err := NewRing(FixedSlots, 0, testTime, []Material{testMaterial(1, RSA2048, "")}, []Material{testMaterial(2, RSA2048, "")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.Observed.Checked = true
-	r.Observed.Records[0] = [maxSlots]ObservedRecord{{Found: true, TXTKeyID: 1}, {Found: true, TXTKeyID: 2}, {Found: true}}
+	r.CustomerDNS.Checked = true
+	r.CustomerDNS.Records[0] = [maxSlotsPerAlgorithm]ObservedRecord{{Found: true, TXTKeyID: 1}, {Found: true, TXTKeyID: 2}, {Found: true}}
 	return r
 }
 
-func TestImportDoesNotReplacePastedStandby(t *testing.T) {
+func TestImportKeepsStandbyThatCustomerCopiedToTXT(t *testing.T) {
 	m := testMaterial(3, RSA2048, "")
-	r := pastedRing(t)
+	r := ringWithTXTCopies(t)
 	if _, err := r.Import(&m, testTime+1); err == nil || !strings.Contains(err.Error(), `has standby "k2" as a TXT record`) {
 		t.Errorf("Import over a pasted standby = %v, want an error about the TXT record", err)
 	}
-	r.Observed.Records[0][1] = ObservedRecord{Found: true}
+	r.CustomerDNS.Records[0][1] = ObservedRecord{Found: true}
 	if next, err := r.Import(&m, testTime+1); err != nil || next.Keys[1].ID != 3 || next.Keys[1].Selector != "k2" {
 		t.Errorf("Import over a standby with a CNAME = %v, %v; want key 3 at k2", next.Keys, err)
 	}
 }
 
 // After a restore, a new key may get the ID of one that the customer pasted after the backup.
-func TestRestoreOverClearsUnknownPastedKeyID(t *testing.T) {
-	backup, current := pastedRing(t), pastedRing(t)
+func TestBackupRestoreForgetsTXTCopyOfUnknownKey(t *testing.T) {
+	backup, current := ringWithTXTCopies(t), ringWithTXTCopies(t)
 	backup.Keys = backup.Keys[:1]
 	backup.NextID = 2
-	backup.Observed = Observed{}
-	next := backup.RestoreOver(current, testTime+1)
+	backup.CustomerDNS = CustomerDNS{}
+	next := backup.AdjustBackupToReplace(current, testTime+1)
 	if k, _ := next.ActiveKey(RSA2048); !next.IsResolvable(k) {
 		t.Error("IsResolvable(key pasted before the backup) = false, want true")
 	}
 	key := Key{ID: 2, Slot: 2, Selector: "k2", Algorithm: RSA2048, Stage: Standby}
-	if next.IsResolvable(key) || next.isTXTKey(&key) {
+	if next.IsResolvable(key) || next.hasCustomerTXTCopy(&key) {
 		t.Error("a new key with the pasted key's ID counts as resolvable or pasted, want neither")
 	}
 }
 
-// Without [Observed.ChangedAt], it is unknown whether the standby was ready when the record
+// Without [CustomerDNS.ChangedAt], it is unknown whether the standby was ready when the record
 // disappeared. The ring therefore rolls back first, and then rotates to the standby.
-func TestRecordLostAtUnknownTimeRollsBackFirst(t *testing.T) {
-	r := pastedRing(t)
-	r.Observed = Observed{}
+func TestActiveRecordLostAtUnknownTimeRollsBackInsteadOfUsingStandby(t *testing.T) {
+	r := ringWithTXTCopies(t)
+	r.CustomerDNS = CustomerDNS{}
 	r = mustApplySteps(t, r, testTime, Step{Kind: StepConfirm, KeyID: 2}, Step{Kind: StepActivate, KeyID: 2})
 	third := testMaterial(3, RSA2048, "")
 	r, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime, DefaultPolicy(), &third)
@@ -59,8 +59,8 @@ func TestRecordLostAtUnknownTimeRollsBackFirst(t *testing.T) {
 		t.Fatal(err)
 	}
 	r = mustApplySteps(t, r, testTime, Step{Kind: StepConfirm, KeyID: 3})
-	r.Observed.Checked = true
-	r.Observed.Records[0] = [maxSlots]ObservedRecord{{Found: true}, {}, {Found: true}}
+	r.CustomerDNS.Checked = true
+	r.CustomerDNS.Records[0] = [maxSlotsPerAlgorithm]ObservedRecord{{Found: true}, {}, {Found: true}}
 	late := testTime + seconds(5*day)
 	for _, want := range []uint32{1, 3} {
 		step, due, _ := r.NextStep(DefaultPolicy())
@@ -74,11 +74,11 @@ func TestRecordLostAtUnknownTimeRollsBackFirst(t *testing.T) {
 // A key that took over a compromised key's slot is retired before all nodes have confirmed it. The
 // ring must not roll back to it, because some nodes may still serve the compromised key.
 func TestNoRollbackToUnconfirmedKey(t *testing.T) {
-	r := pastedRing(t)
+	r := ringWithTXTCopies(t)
 	setFoundSlots := func(slots ...int) {
-		r.Observed.Records[0] = [maxSlots]ObservedRecord{}
+		r.CustomerDNS.Records[0] = [maxSlotsPerAlgorithm]ObservedRecord{}
 		for _, slot := range slots {
-			r.Observed.Records[0][slot-1].Found = true
+			r.CustomerDNS.Records[0][slot-1].Found = true
 		}
 	}
 	setFoundSlots(1)
@@ -114,11 +114,11 @@ func TestNoRollbackToUnresolvableKey(t *testing.T) {
 	r := Ring{
 		Mode: UniqueSelectors, NextID: 3, RollbackTarget: map[Algorithm]uint32{RSA2048: 1},
 		Keys: []Key{
-			{ID: 1, Algorithm: RSA2048, Selector: "a", Stage: Retired, CreatedAt: 1, ConfirmedAt: 2, ActivatedAt: 3, RetiredAt: 100},
-			{ID: 2, Algorithm: RSA2048, Selector: "b", Stage: Active, CreatedAt: 1, ConfirmedAt: 2, ActivatedAt: 100},
+			{ID: 1, Algorithm: RSA2048, Selector: "a", Stage: Retired, CreatedAt: 1, ServedByAllAt: 2, ActivatedAt: 3, RetiredAt: 100},
+			{ID: 2, Algorithm: RSA2048, Selector: "b", Stage: Active, CreatedAt: 1, ServedByAllAt: 2, ActivatedAt: 100},
 		},
-		PendingSwitch: map[Algorithm]PendingSwitch{RSA2048: {KeyID: 2, OldKeyAction: ActionRetire}},
-		Observed:      Observed{Checked: true},
+		PendingSwitch: map[Algorithm]PendingSwitch{RSA2048: {OldKeyID: 2, OldKeyAction: ActionRetire}},
+		CustomerDNS:   CustomerDNS{Checked: true},
 	}
 	next, err := r.ApplyStep(Step{Kind: StepActivate, KeyID: 1}, 200, DefaultPolicy(), nil)
 	if _, notReady := errors.AsType[*NotReadyError](err); !notReady {
@@ -136,13 +136,13 @@ func TestOnlyFirstActiveKeySkipsPublishInterval(t *testing.T) {
 		t.Fatal(err)
 	}
 	r = mustApplySteps(t, r, testTime, Step{Kind: StepConfirm, KeyID: 2})
-	r.Observed.Checked = true
-	r.Observed.Records[0] = [maxSlots]ObservedRecord{{}, {}, {Found: true}}
+	r.CustomerDNS.Checked = true
+	r.CustomerDNS.Records[0] = [maxSlotsPerAlgorithm]ObservedRecord{{}, {}, {Found: true}}
 	m := testMaterial(3, RSA2048, "")
 	if r, err = r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+1, p, &m); err != nil {
 		t.Fatal(err)
 	}
-	r.Observed.Records[0][1].Found = true
+	r.CustomerDNS.Records[0][1].Found = true
 	late := testTime + seconds(day)
 	r = r.ActivateFirstKeys(late, p)
 	if k, _ := r.ActiveKey(RSA2048); k.ID != 2 {
@@ -150,7 +150,7 @@ func TestOnlyFirstActiveKeySkipsPublishInterval(t *testing.T) {
 	}
 	r = mustApplySteps(t, r, late, Step{Kind: StepConfirm, KeyID: 3})
 	k, _ := r.KeyByID(3)
-	if at := r.ReadyAt(k); k.Selector != "k3" || at != late+TTLShort+TTLOverrunMargin {
+	if at := r.ActivatableAt(k); k.Selector != "k3" || at != late+TTLShort+TTLOverrunMargin {
 		t.Errorf("key at %s is ready %d s after its confirmation, want k3 and %d s", k.Selector, at-late, TTLShort+TTLOverrunMargin)
 	}
 }

@@ -62,9 +62,9 @@ type Pair struct {
 }
 
 type privateKey struct {
-	rsa *rsa.PrivateKey
-	ed  ed25519.PrivateKey
-	lab []byte // compact private key of a lab pair, which cannot sign
+	rsa         *rsa.PrivateKey
+	ed          ed25519.PrivateKey
+	fakeCompact []byte // compact private key of a lab pair, which cannot sign
 }
 
 func newPair(public PublicKey, private privateKey) *Pair {
@@ -77,7 +77,7 @@ func newPair(public PublicKey, private privateKey) *Pair {
 func Generate(random io.Reader, a Algorithm) (*Pair, error) {
 	switch a {
 	case RSA2048:
-		key, err := rsa.GenerateKey(random, newRSABits)
+		key, err := rsa.GenerateKey(random, newKeyRSABits)
 		if err != nil {
 			return nil, fmt.Errorf("generating rsa key: %w", err)
 		}
@@ -130,10 +130,10 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 	return key, nil
 }
 
-// PairFromCompact reconstructs a pair from the results of [Pair.Payload] and
+// PairFromCompactKey reconstructs a pair from the results of [Pair.Payload] and
 // [Pair.CompactPrivateKey]. It does not retain compact, which the caller should clear.
-func PairFromCompact(payload string, compact []byte) (*Pair, error) {
-	if p, ok := labPairFromCompact(payload, compact); ok {
+func PairFromCompactKey(payload string, compact []byte) (*Pair, error) {
+	if p, ok := fakePairFromCompact(payload, compact); ok {
 		return p, nil
 	}
 	public, err := ParseRecord(payload)
@@ -165,8 +165,8 @@ const selfTestMessage = "From: check@authd.example\r\nTo: check@authd.example\r\
 // SelfTest signs a message with the pair, and verifies the DKIM signature against [Pair.Payload] as
 // a receiving mail server would.
 func (p *Pair) SelfTest() error {
-	if p.private().lab != nil {
-		return fmt.Errorf("checking pair: %w", errLabPair)
+	if p.private().fakeCompact != nil {
+		return fmt.Errorf("checking pair: %w", errFakePairCannotSign)
 	}
 	var signed bytes.Buffer
 	err := dkim.Sign(&signed, strings.NewReader(selfTestMessage), &dkim.SignOptions{
@@ -203,8 +203,8 @@ func (p *Pair) CheckNewKeySize() error { return p.public.CheckNewKeySize() }
 // CheckNewKeySize returns an error if p is an RSA key of fewer than 2048 bits, which is too short
 // for a new key.
 func (p PublicKey) CheckNewKeySize() error {
-	if p.rsa != nil && p.rsa.N.BitLen() < newRSABits {
-		return fmt.Errorf("rsa key has %d bits, at least %d are required: generate a new one", p.rsa.N.BitLen(), newRSABits)
+	if p.rsa != nil && p.rsa.N.BitLen() < newKeyRSABits {
+		return fmt.Errorf("rsa key has %d bits, at least %d are required: generate a new one", p.rsa.N.BitLen(), newKeyRSABits)
 	}
 	return nil
 }
@@ -218,8 +218,8 @@ func (p *Pair) Payload() string { return p.payload }
 // should clear it after use.
 func (p *Pair) CompactPrivateKey() []byte {
 	switch {
-	case p.private().lab != nil:
-		return bytes.Clone(p.private().lab)
+	case p.private().fakeCompact != nil:
+		return bytes.Clone(p.private().fakeCompact)
 	case p.private().rsa != nil:
 		return p.private().rsa.Primes[0].Bytes()
 	}
@@ -231,8 +231,8 @@ func (p *Pair) CompactPrivateKey() []byte {
 func (p *Pair) PKCS8() []byte {
 	var der []byte
 	switch {
-	case p.private().lab != nil:
-		return pem.EncodeToMemory(&pem.Block{Type: "LAB KEY", Bytes: p.private().lab})
+	case p.private().fakeCompact != nil:
+		return pem.EncodeToMemory(&pem.Block{Type: "LAB KEY", Bytes: p.private().fakeCompact})
 	case p.private().rsa != nil:
 		der, _ = x509.MarshalPKCS8PrivateKey(p.private().rsa)
 	default:
@@ -266,22 +266,24 @@ func (p *Pair) SeedBase64() string {
 // Signer returns the private key as a [crypto.Signer]. For a lab pair, every call to Sign fails.
 func (p *Pair) Signer() crypto.Signer {
 	switch {
-	case p.private().lab != nil:
-		return labSigner{p.public.rsa}
+	case p.private().fakeCompact != nil:
+		return fakePairSigner{p.public.rsa}
 	case p.private().rsa != nil:
 		return p.private().rsa
 	}
 	return p.private().ed
 }
 
-// errLabPair is returned for an attempt to sign with a lab pair.
-var errLabPair = errors.New("a lab pair for scale tests cannot sign")
+// errFakePairCannotSign is returned for an attempt to sign with a lab pair.
+var errFakePairCannotSign = errors.New("a lab pair for scale tests cannot sign")
 
-type labSigner struct{ public *rsa.PublicKey }
+type fakePairSigner struct{ public *rsa.PublicKey }
 
-func (s labSigner) Public() crypto.PublicKey { return s.public }
+func (s fakePairSigner) Public() crypto.PublicKey { return s.public }
 
-func (s labSigner) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) { return nil, errLabPair }
+func (s fakePairSigner) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) {
+	return nil, errFakePairCannotSign
+}
 
 // String returns the public key's TXT payload.
 func (p Pair) String() string {

@@ -52,12 +52,12 @@ func TestCompactPrivateKeyRoundTrip(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		p := mustGenerate(t, a)
 		compact := p.CompactPrivateKey()
-		again, err := PairFromCompact(p.Payload(), compact)
+		again, err := PairFromCompactKey(p.Payload(), compact)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(again.PKCS8(), p.PKCS8()) {
-			t.Errorf("%s: PairFromCompact returned a different key, want the original", a)
+			t.Errorf("%s: PairFromCompactKey returned a different key, want the original", a)
 		}
 		if again.SeedBase64() != p.SeedBase64() || (p.SeedBase64() == "") != (a == RSA2048) {
 			t.Errorf("%s: SeedBase64() = %q before and %q after the round trip, want equal, and empty only for RSA", a, p.SeedBase64(), again.SeedBase64())
@@ -65,12 +65,12 @@ func TestCompactPrivateKeyRoundTrip(t *testing.T) {
 		if want := map[Algorithm]int{RSA2048: 128, Ed25519: 32}[a]; len(compact) != want {
 			t.Errorf("%s: compact form has %d bytes, want %d", a, len(compact), want)
 		}
-		if _, err := PairFromCompact(mustGenerate(t, a).Payload(), compact); err == nil {
-			t.Errorf("%s: PairFromCompact accepted another pair's public key, want an error", a)
+		if _, err := PairFromCompactKey(mustGenerate(t, a).Payload(), compact); err == nil {
+			t.Errorf("%s: PairFromCompactKey accepted another pair's public key, want an error", a)
 		}
 		for _, broken := range [][]byte{nil, {0}, {1}, compact[1:], append(bytes.Clone(compact), 0)} {
-			if _, err := PairFromCompact(p.Payload(), broken); err == nil {
-				t.Errorf("%s: PairFromCompact accepted an invalid compact key of %d bytes, want an error", a, len(broken))
+			if _, err := PairFromCompactKey(p.Payload(), broken); err == nil {
+				t.Errorf("%s: PairFromCompactKey accepted an invalid compact key of %d bytes, want an error", a, len(broken))
 			}
 		}
 	}
@@ -109,12 +109,12 @@ func TestImportedKeyOf4096BitsSigns(t *testing.T) {
 	if p.Algorithm() != RSA2048 || p.public.rsa.N.BitLen() != 4096 {
 		t.Errorf("imported key is %s with %d bits, want rsa2048 with 4096 bits", p.Algorithm(), p.public.rsa.N.BitLen())
 	}
-	again, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
+	again, err := PairFromCompactKey(p.Payload(), p.CompactPrivateKey())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if again.Payload() != p.Payload() {
-		t.Error("PairFromCompact returned a different key, want the original")
+		t.Error("PairFromCompactKey returned a different key, want the original")
 	}
 }
 
@@ -293,13 +293,13 @@ func shortEd25519DER(t *testing.T) []byte {
 	return der
 }
 
-// A pairContainer holds secrets in exported fields and in unexported ones, where fmt cannot call
+// A secretsHolder holds secrets in exported fields and in unexported ones, where fmt cannot call
 // their methods.
-type pairContainer struct {
-	Named  *Pair
-	Value  Pair
-	hidden Pair
-	keks   KEKStore
+type secretsHolder struct {
+	ExportedPointer *Pair
+	ExportedValue   Pair
+	unexportedValue Pair
+	keks            KEKStore
 }
 
 func TestPrivateKeysAreNeverPrinted(t *testing.T) {
@@ -321,7 +321,7 @@ func TestPrivateKeysAreNeverPrinted(t *testing.T) {
 				base64.StdEncoding.EncodeToString(b)[:40], strings.Trim(fmt.Sprintf("%#v", b), "[]byte{}")[:40], string(b))
 		}
 		var out bytes.Buffer
-		for _, value := range []any{p, *p, pairContainer{p, *p, *p, keks}, &pairContainer{p, *p, *p, keks}, []*Pair{p}, map[string]Pair{"p": *p}, keks} {
+		for _, value := range []any{p, *p, secretsHolder{p, *p, *p, keks}, &secretsHolder{p, *p, *p, keks}, []*Pair{p}, map[string]Pair{"p": *p}, keks} {
 			for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d", "%t", "%p"} {
 				fmt.Fprintf(&out, verb+"\n", value)
 			}

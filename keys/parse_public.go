@@ -73,7 +73,7 @@ func parsePublic(text string, depth int) (PublicKey, error) {
 	switch {
 	case text == "":
 		return PublicKey{}, errors.New("it is empty: want the TXT payload, its p=, or PEM")
-	case depth > maxWrapDepth:
+	case depth > maxEncodingLayers:
 		return PublicKey{}, errors.New("it is nested too deeply: import only the key")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
 		return parsePublicJSON(text, depth)
@@ -151,10 +151,10 @@ func joinQuotedStrings(text string) (string, error) {
 func isDecimal(text string) bool { return strings.Trim(text, "0123456789") == "" }
 
 func parsePublicBase64(text string, depth int) (PublicKey, error) {
-	if format := detectTextFormat(text); format != formatUnknown {
+	if format := detectUnsupportedTextFormat(text); format != formatUnknown {
 		return PublicKey{}, format.mismatchError()
 	}
-	data, ok := decodeBase64Lenient(unescaper.Replace(text))
+	data, ok := decodeBase64Lenient(keyTextUnescaper.Replace(text))
 	switch {
 	case !ok:
 		return PublicKey{}, errors.New("neither a TXT payload, nor base64, nor PEM")

@@ -22,9 +22,9 @@ type Policy struct {
 	QuietPeriod time.Duration `cbor:"10,keyasint"`
 	// PreviousCacheTTL is the longest earlier SignerCacheTTL that signers may still be applying.
 	// [Policy.Supersede] maintains it.
-	PreviousCacheTTL SupersededTTL `cbor:"11,keyasint"`
-	// EmergencyTimeout is how long [ActionRevokeWhenSwitched] waits for signers that still use the
-	// compromised key.
+	PreviousCacheTTL SupersededCacheTTL `cbor:"11,keyasint"`
+	// EmergencyTimeout is how long [ActionRevokeAfterSignersSwitch] waits for signers that still
+	// use the compromised key.
 	EmergencyTimeout time.Duration `cbor:"12,keyasint"`
 	// Algorithms lists the algorithms that the pool's domains sign with.
 	Algorithms []Algorithm `cbor:"9,keyasint"`
@@ -35,9 +35,9 @@ type Policy struct {
 	StorageVersion uint16 `cbor:"-"`
 }
 
-// A SupersededTTL is a former [Policy.SignerCacheTTL], in seconds, and the Unix time at which it
-// was replaced. It applies to keys that signers fetched until then.
-type SupersededTTL struct {
+// A SupersededCacheTTL is a former [Policy.SignerCacheTTL], in seconds, and the Unix time at which
+// it was replaced. It applies to keys that signers fetched until then.
+type SupersededCacheTTL struct {
 	TTL          int64 `cbor:"1,keyasint,omitempty"`
 	SupersededAt int64 `cbor:"2,keyasint,omitempty"`
 }
@@ -47,23 +47,23 @@ type SupersededTTL struct {
 func (p Policy) Supersede(old Policy, at int64) Policy {
 	p.PreviousCacheTTL = old.PreviousCacheTTL
 	if p.PreviousCacheTTL.SupersededAt+p.PreviousCacheTTL.TTL+seconds(retireIntervalUpperBound) < at {
-		p.PreviousCacheTTL = SupersededTTL{} // too old to affect any revocation
+		p.PreviousCacheTTL = SupersededCacheTTL{} // too old to affect any revocation
 	}
 	if oldTTL := seconds(old.SignerCacheTTL); oldTTL > seconds(p.SignerCacheTTL) {
-		p.PreviousCacheTTL = SupersededTTL{TTL: max(oldTTL, p.PreviousCacheTTL.TTL), SupersededAt: at}
+		p.PreviousCacheTTL = SupersededCacheTTL{TTL: max(oldTTL, p.PreviousCacheTTL.TTL), SupersededAt: at}
 	}
 	return p
 }
 
-// remainingCacheTTL returns the number of seconds after at for which a signer may keep using a key
-// that it had fetched by then.
-func (p Policy) remainingCacheTTL(at int64) int64 {
+// remainingSignerCacheTTL returns the number of seconds after at for which a signer may keep using
+// a key that it had fetched by then.
+func (p Policy) remainingSignerCacheTTL(at int64) int64 {
 	return max(seconds(p.SignerCacheTTL), min(at, p.PreviousCacheTTL.SupersededAt)+p.PreviousCacheTTL.TTL-at)
 }
 
-// EffectiveCacheTTL returns the maximum age, in seconds, of a cached key that a signer may be using
-// at the given time. It takes a superseded, longer TTL into account.
-func (p Policy) EffectiveCacheTTL(at int64) int64 {
+// EffectiveSignerCacheTTL returns the maximum age, in seconds, of a cached key that a signer may be
+// using at the given time. It takes a superseded, longer TTL into account.
+func (p Policy) EffectiveSignerCacheTTL(at int64) int64 {
 	if at < p.PreviousCacheTTL.SupersededAt+p.PreviousCacheTTL.TTL {
 		return max(seconds(p.SignerCacheTTL), p.PreviousCacheTTL.TTL)
 	}
@@ -102,8 +102,8 @@ func (e *PolicyError) Error() string { return e.Field + ": " + e.Message }
 // advice of RFC 6376 to keep a key record published after the last signature, so that queued mail
 // still verifies.
 const (
-	minPeriod                = 5 * day
-	maxPeriod                = 730 * day
+	minRotationPeriod        = 5 * day
+	maxRotationPeriod        = 730 * day
 	maxPublishSafety         = 30 * day
 	minSignerCacheTTL        = time.Minute
 	maxSignerCacheTTL        = 7 * day
@@ -116,9 +116,9 @@ const (
 	maxEmergencyTimeout      = 7 * day
 )
 
-// A PolicyDuration points to one of a policy's durations and holds its name in the API and in
+// A PolicyDurationField points to one of a policy's durations and holds its name in the API and in
 // events.
-type PolicyDuration struct {
+type PolicyDurationField struct {
 	Name  string
 	Value *time.Duration
 
@@ -128,23 +128,23 @@ type PolicyDuration struct {
 
 // Durations returns all durations of p. The API and events use this list to read and write them by
 // name.
-func (p *Policy) Durations() []PolicyDuration { return p.durationsWithBounds(UniqueSelectors) }
+func (p *Policy) Durations() []PolicyDurationField { return p.durationsWithBounds(UniqueSelectors) }
 
 // durationsWithBounds returns the durations of p with their bounds for the given selector mode. The
 // period must be at least five days, and with fixed slots at least MaxRetireInterval plus one day.
-func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDuration {
-	shortest := minPeriod
+func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDurationField {
+	shortest := minRotationPeriod
 	reason := "with minted selectors"
 	if mode == FixedSlots {
-		shortest = max(minPeriod, p.MaxRetireInterval+day)
+		shortest = max(minRotationPeriod, p.MaxRetireInterval+day)
 		reason = "in slots: retire_max and a day"
 	}
-	return []PolicyDuration{
+	return []PolicyDurationField{
 		{"retire_max", &p.MaxRetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},
 		{"retire_min", &p.MinRetireInterval, retireIntervalLowerBound, p.MaxRetireInterval, "the most is retire_max"},
 		{"retire", &p.RetireInterval, p.MinRetireInterval, p.MaxRetireInterval, "between retire_min and retire_max"},
 		{"signer_hold", &p.SignerCacheTTL, minSignerCacheTTL, maxSignerCacheTTL, ""},
-		{"period", &p.Period, shortest, maxPeriod, reason},
+		{"period", &p.Period, shortest, maxRotationPeriod, reason},
 		{"publish_safety", &p.PublishSafety, 0, min(maxPublishSafety, p.Period), "and never longer than the period"},
 		{"rollback", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is retire_min"},
 		{"revoked_for", &p.RevokedPeriod, minRevokedPeriod, maxRevokedPeriod, ""},
@@ -155,7 +155,7 @@ func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDuration {
 
 // EqualDurations reports whether p and other have the same durations, and thus the same schedule.
 func (p Policy) EqualDurations(other Policy) bool {
-	return slices.EqualFunc(p.Durations(), other.Durations(), func(a, b PolicyDuration) bool { return *a.Value == *b.Value })
+	return slices.EqualFunc(p.Durations(), other.Durations(), func(a, b PolicyDurationField) bool { return *a.Value == *b.Value })
 }
 
 // Check returns a [*PolicyError] if p is invalid for rings with the given selector mode.
@@ -168,7 +168,7 @@ func (p Policy) Check(mode SelectorMode) error {
 	return p.checkAlgorithms()
 }
 
-func (d *PolicyDuration) checkBounds() error {
+func (d *PolicyDurationField) checkBounds() error {
 	value, reason := *d.Value, d.boundReason
 	if reason != "" {
 		reason = " (" + reason + ")"
@@ -205,8 +205,8 @@ func (p Policy) checkAlgorithms() error {
 // period.
 const maxJitterFraction = 0.1
 
-// JitterForID derives [Ring.Jitter] from a domain's ID, so that domains that were imported together
-// do not all rotate on the same day.
+// JitterForID derives [Ring.PeriodJitter] from a domain's ID, so that domains that were imported
+// together do not all rotate on the same day.
 func JitterForID(id []byte) int16 {
 	h := fnv.New64a()
 	_, _ = h.Write(id) // a hash never fails

@@ -48,12 +48,12 @@ func TestSupersededCacheTTLAppliesUntilIrrelevant(t *testing.T) {
 	const at, later = testTime, testTime + 86400
 	p := policyWithCacheTTL(time.Hour).Supersede(policyWithCacheTTL(5*day), at)
 	p = policyWithCacheTTL(30*time.Minute).Supersede(p, later)
-	if remaining := p.remainingCacheTTL(later); remaining < 4*86400 {
-		t.Errorf("remainingCacheTTL() one day into a five-day TTL = %d s, want at least 4 days", remaining)
+	if remaining := p.remainingSignerCacheTTL(later); remaining < 4*86400 {
+		t.Errorf("remainingSignerCacheTTL() one day into a five-day TTL = %d s, want at least 4 days", remaining)
 	}
 	expiry := p.PreviousCacheTTL.SupersededAt + p.PreviousCacheTTL.TTL + seconds(retireIntervalUpperBound)
 	for when, wantKept := range map[int64]bool{expiry: true, expiry + 1: false} {
-		if p := p.Supersede(p, when); (p.PreviousCacheTTL != SupersededTTL{}) != wantKept {
+		if p := p.Supersede(p, when); (p.PreviousCacheTTL != SupersededCacheTTL{}) != wantKept {
 			t.Errorf("%d s after expiry, PreviousCacheTTL = %+v, want kept = %t", when-expiry, p.PreviousCacheTTL, wantKept)
 		}
 	}
@@ -78,7 +78,7 @@ func TestJitterSpreadsIDsEvenly(t *testing.T) {
 	}
 }
 
-func TestDefaultPolicyIsValidInBothModes(t *testing.T) {
+func TestDefaultPolicyIsValidInBothSelectorModes(t *testing.T) {
 	for _, mode := range []SelectorMode{UniqueSelectors, FixedSlots} {
 		if err := DefaultPolicy().Check(mode); err != nil {
 			t.Errorf("Check(%s) = %v, want nil", mode, err)

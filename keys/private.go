@@ -47,7 +47,7 @@ func parsePrivate(text string, depth int) (*Pair, error) {
 	switch {
 	case text == "":
 		return nil, errors.New("it is empty")
-	case depth > maxWrapDepth:
+	case depth > maxEncodingLayers:
 		return nil, errors.New("it is nested too deeply: import only the key")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
 		return parsePrivateJSON(text, depth)
@@ -111,7 +111,7 @@ func parsePrivateDER(der []byte) (*Pair, error) {
 // parsePrivateBase64 parses a key in bare base64, as used by cloud consoles and rspamd. A DNS
 // record may follow the key, as in the output of rspamadm dkim_keygen.
 func parsePrivateBase64(text string, depth int) (*Pair, error) {
-	if format := detectTextFormat(text); format != formatUnknown {
+	if format := detectUnsupportedTextFormat(text); format != formatUnknown {
 		return nil, format.mismatchError()
 	}
 	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.HasPrefix(l, ";") }) // drop comments
@@ -125,7 +125,7 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 	if hasRecord && strings.TrimSpace(key) == "" {
 		return nil, errors.New("it is a DNS record, which contains only the public key: import the matching private key; if the key signs elsewhere, import it as a public key")
 	}
-	data, ok := decodeBase64Lenient(unescaper.Replace(key))
+	data, ok := decodeBase64Lenient(keyTextUnescaper.Replace(key))
 	if !ok {
 		return nil, errNoPrivateKey
 	}
@@ -137,8 +137,8 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 		return parseLibsodiumKey(data)
 	case strings.Contains(string(data), pemBegin):
 		return parsePrivate(string(data), depth+1)
-	case detectTextFormat(string(data)) != formatUnknown:
-		return nil, detectTextFormat(string(data)).mismatchError()
+	case detectUnsupportedTextFormat(string(data)) != formatUnknown:
+		return nil, detectUnsupportedTextFormat(string(data)).mismatchError()
 	}
 	p, err := parsePrivateDER(data)
 	if errors.Is(err, errNoPrivateKey) {
@@ -254,7 +254,7 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 			return nil, errors.New("rsa private and public keys do not match: the private exponent belongs to another key")
 		}
 	}
-	// The key was rebuilt from one prime, as in [PairFromCompact], so both encode to the same
+	// The key was rebuilt from one prime, as in [PairFromCompactKey], so both encode to the same
 	// bytes. Check that it can be encoded.
 	if _, err := x509.MarshalPKCS8PrivateKey(private); err != nil {
 		return nil, fmt.Errorf("rsa key: %w", err)

@@ -11,13 +11,13 @@ import (
 
 // A ringSimulation applies random operations to a ring and checks its invariants.
 type ringSimulation struct {
-	ring             Ring
-	policy           Policy
-	algorithms       []Algorithm
-	now              int64
-	used             map[string]bool // unique selectors that were ever in the ring
-	live             map[string]bool // selectors in the ring after the last operation
-	mayLackActiveKey map[Algorithm]bool
+	ring              Ring
+	policy            Policy
+	algorithms        []Algorithm
+	now               int64
+	everUsedSelectors map[string]bool // unique selectors that were ever in the ring
+	currentSelectors  map[string]bool // selectors in the ring after the last operation
+	mayLackActiveKey  map[Algorithm]bool
 }
 
 // TestRingInvariantsHoldUnderRandomOperations applies scheduled and manual steps, whether due or
@@ -35,7 +35,7 @@ func TestRingInvariantsHoldUnderRandomOperations(t *testing.T) {
 
 func newRingSimulation(t *rapid.T) *ringSimulation {
 	hours := rapid.IntRange(0, 400)
-	sim := &ringSimulation{now: testTime, used: map[string]bool{}, mayLackActiveKey: map[Algorithm]bool{}}
+	sim := &ringSimulation{now: testTime, everUsedSelectors: map[string]bool{}, mayLackActiveKey: map[Algorithm]bool{}}
 	sim.policy = DefaultPolicy()
 	sim.policy.Period = 5 * day
 	for i, delay := range []*time.Duration{
@@ -111,8 +111,8 @@ func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 		}
 	case op < 11:
 		step := Step{Kind: StepKind(rapid.IntRange(1, 5).Draw(t, "kind"))}
-		step.Usage = &Usage{
-			Complete: rapid.Bool().Draw(t, "complete"), SignersSwitched: rapid.Bool().Draw(t, "switched"),
+		step.Usage = &RetiredKeyUsage{
+			AllNodesReported: rapid.Bool().Draw(t, "complete"), SignersSwitched: rapid.Bool().Draw(t, "switched"),
 			LastQueryAt: sim.now - int64(rapid.IntRange(0, 5*86400).Draw(t, "asked")), LastDeliveryAt: sim.now - int64(rapid.IntRange(0, 30*86400).Draw(t, "handed out")),
 		}
 		if step.Kind == StepPublish {
@@ -151,7 +151,7 @@ func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 		return
 	default:
 		var material []Material
-		for i, a := range sim.ring.AlgorithmsNeedingKey(sim.algorithms) {
+		for i, a := range sim.ring.AlgorithmsNeedingUndeleteKey(sim.algorithms) {
 			material = append(material, sim.newMaterial(a, i, false))
 			sim.mayLackActiveKey[a] = true
 		}
@@ -166,11 +166,11 @@ func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 // changeCustomerDNS randomly changes the observed records. The customer may paste any key that is
 // in a slot.
 func (sim *ringSimulation) changeCustomerDNS(t *rapid.T) {
-	observed := &sim.ring.Observed
+	observed := &sim.ring.CustomerDNS
 	observed.Checked = rapid.IntRange(0, 9).Draw(t, "known") > 0
 	observed.ChangedAt = sim.now
 	for _, a := range sim.algorithms {
-		for slot := range maxSlots {
+		for slot := range maxSlotsPerAlgorithm {
 			record := &observed.Records[a-1][slot]
 			switch rapid.IntRange(0, 5).Draw(t, "record") {
 			case 0, 1:
@@ -184,7 +184,7 @@ func (sim *ringSimulation) changeCustomerDNS(t *rapid.T) {
 			default:
 				continue
 			}
-			record.CacheClearAt = sim.now + int64(rapid.IntRange(0, 2*86400).Draw(t, "clear"))
+			record.OldAnswerExpiresAt = sim.now + int64(rapid.IntRange(0, 2*86400).Draw(t, "clear"))
 		}
 	}
 }
@@ -204,7 +204,7 @@ func (sim *ringSimulation) checkFollowsCustomerDNS(t *rapid.T, next Ring, emerge
 		}
 	}
 	for _, k := range sim.ring.Keys {
-		if after, _ := next.KeyBySelector(k.Selector); sim.ring.isTXTKey(&k) && after.ID != k.ID {
+		if after, _ := next.KeyBySelector(k.Selector); sim.ring.hasCustomerTXTCopy(&k) && after.ID != k.ID {
 			t.Fatalf("pasted key %d at %s was replaced by key %d, want it kept", k.ID, k.Selector, after.ID)
 		}
 	}
@@ -228,7 +228,7 @@ func (sim *ringSimulation) checkNoEarlyRevocation(t *rapid.T, next Ring) {
 // deletion rejects it, that a key still signs afterwards, and that repeating it changes nothing.
 func (sim *ringSimulation) rotateEmergency(t *rapid.T) Ring {
 	a := rapid.SampledFrom(sim.algorithms).Draw(t, "algorithm")
-	action := rapid.SampledFrom([]OldKeyAction{ActionRetire, ActionRevoke, ActionRevokeWhenSwitched}).Draw(t, "action")
+	action := rapid.SampledFrom([]OldKeyAction{ActionRetire, ActionRevoke, ActionRevokeAfterSignersSwitch}).Draw(t, "action")
 	before, hadActive := sim.ring.ActiveKey(a)
 	var from uint32
 	if hadActive && rapid.Bool().Draw(t, "from") {
@@ -253,7 +253,7 @@ func (sim *ringSimulation) rotateEmergency(t *rapid.T) Ring {
 	case !hadActive:
 	case !hasActive:
 		t.Fatal("no active key after an emergency rotation, want one")
-	case after.ID == before.ID && (next.PendingSwitch[a].KeyID != before.ID || next.PendingSwitch[a].OldKeyAction != action || !next.PendingSwitch[a].IsEmergency()):
+	case after.ID == before.ID && (next.PendingSwitch[a].OldKeyID != before.ID || next.PendingSwitch[a].OldKeyAction != action || !next.PendingSwitch[a].IsEmergency()):
 		t.Fatalf("%s is still active with PendingSwitch %+v, want a pending emergency for it", after.Selector, next.PendingSwitch[a])
 	case after.ID != before.ID && (k.Stage == Revoked) != (action == ActionRevoke):
 		t.Fatalf("%s is %s, want the result of action %s", k.Selector, k.Stage, action)
@@ -272,7 +272,7 @@ func (sim *ringSimulation) applyStep(step Step, reuseSelector bool) (Ring, error
 		m = &material
 	}
 	if step.Usage == nil {
-		step.Usage = &Usage{Complete: true, SignersSwitched: true}
+		step.Usage = &RetiredKeyUsage{AllNodesReported: true, SignersSwitched: true}
 	}
 	return sim.ring.ApplyStep(step, sim.now, sim.policy, m)
 }
@@ -300,8 +300,8 @@ func (sim *ringSimulation) checkInvariants(t *rapid.T) {
 		if k, _ := r.KeyByID(p.KeyID); p.Kind == StepActivate && !r.IsResolvable(k) && !r.mayActivateUnresolvable(&k) {
 			t.Fatalf("activation of the unresolvable key %s is planned, want none", k.Selector)
 		}
-		if k, _ := r.KeyByID(p.KeyID); p.Kind == StepActivate && k.Stage == Standby && r.PendingSwitch[k.Algorithm].KeyID != 0 && !r.PendingSwitch[k.Algorithm].Planned && p.Due != r.ReadyAt(k) {
-			t.Fatalf("emergency activation of %s is due at %d, want its ready time %d", k.Selector, p.Due, r.ReadyAt(k))
+		if k, _ := r.KeyByID(p.KeyID); p.Kind == StepActivate && k.Stage == Standby && r.PendingSwitch[k.Algorithm].OldKeyID != 0 && !r.PendingSwitch[k.Algorithm].Planned && p.Due != r.ActivatableAt(k) {
+			t.Fatalf("emergency activation of %s is due at %d, want its ready time %d", k.Selector, p.Due, r.ActivatableAt(k))
 		}
 	}
 	for _, a := range sim.algorithms {
@@ -320,7 +320,7 @@ func (sim *ringSimulation) checkInvariants(t *rapid.T) {
 		if signed := !sim.mayLackActiveKey[a]; r.DeletingSince != 0 && (count[Active] > 0 || signed && count[Standby] > 0) {
 			t.Fatalf("keys by stage during deletion = %v, want no active or standby key", count)
 		}
-		if total := count[Standby] + count[Active] + count[Retired] + count[Revoked]; r.Mode == FixedSlots && total > maxSlots || total > MaxKeys {
+		if total := count[Standby] + count[Active] + count[Retired] + count[Revoked]; r.Mode == FixedSlots && total > maxSlotsPerAlgorithm || total > MaxKeysPerAlgorithm {
 			t.Fatalf("ring has %d %s keys, want no more than the mode's limit", total, a)
 		}
 	}
@@ -337,7 +337,7 @@ func (sim *ringSimulation) checkRecords(t *rapid.T) {
 		}
 		answers[record.Selector] = record
 	}
-	if want := maxSlots * len(sim.algorithms); sim.ring.Mode == FixedSlots && len(answers) != want {
+	if want := maxSlotsPerAlgorithm * len(sim.algorithms); sim.ring.Mode == FixedSlots && len(answers) != want {
 		t.Fatalf("%d slots have a record, want %d", len(answers), want)
 	}
 	for _, k := range sim.ring.Keys {
@@ -345,7 +345,7 @@ func (sim *ringSimulation) checkRecords(t *rapid.T) {
 		want := k.Payload
 		if k.Stage == Revoked {
 			want = RevokedPayload(k.Algorithm)
-			if len(k.Sealed) > 0 {
+			if len(k.SealedPrivateKey) > 0 {
 				t.Fatalf("revoked key %s still has its private key, want it discarded", k.Selector)
 			}
 		}
@@ -366,16 +366,16 @@ func (sim *ringSimulation) checkRecords(t *rapid.T) {
 func (sim *ringSimulation) checkSelectors(t *rapid.T) {
 	live := map[string]bool{}
 	for _, k := range sim.ring.Keys {
-		if sim.ring.Mode == UniqueSelectors && sim.used[k.Selector] && !sim.live[k.Selector] {
+		if sim.ring.Mode == UniqueSelectors && sim.everUsedSelectors[k.Selector] && !sim.currentSelectors[k.Selector] {
 			t.Fatalf("removed selector %s is in the ring again, want it never reused", k.Selector)
 		}
 		if sim.ring.Mode == FixedSlots && k.Stage != Revoked && sim.ring.SlotFreeAt[k.Selector] > k.CreatedAt {
 			t.Fatalf("slot %s was reused at %d, want no sooner than %d", k.Selector, k.CreatedAt, sim.ring.SlotFreeAt[k.Selector])
 		}
 		live[k.Selector] = true
-		sim.used[k.Selector] = true
+		sim.everUsedSelectors[k.Selector] = true
 	}
-	sim.live = live
+	sim.currentSelectors = live
 }
 
 // TestScheduleNeverFallsBehind checks that every key signs for exactly its period, under any valid

@@ -21,13 +21,13 @@ func (r Ring) Records(algorithms []Algorithm) []Record {
 		}
 		return records
 	}
-	records := make([]Record, 0, maxSlots*len(algorithms))
+	records := make([]Record, 0, maxSlotsPerAlgorithm*len(algorithms))
 	for _, a := range algorithms {
-		for slot := uint8(1); slot <= maxSlots; slot++ {
+		for slot := uint8(1); slot <= maxSlotsPerAlgorithm; slot++ {
 			label := SlotLabel(a, slot)
 			if key, ok := r.KeyBySelector(label); ok {
 				records = append(records, key.dnsRecord())
-			} else if slot <= r.numSlots() {
+			} else if slot <= r.slotsPerAlgorithm() {
 				records = append(records, Record{Selector: label, Payload: RevokedPayload(a), ShortTTL: true})
 			}
 		}

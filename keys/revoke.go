@@ -45,7 +45,7 @@ func (r Ring) revokeActive(i int, at int64, force bool) (Ring, error) {
 		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector,
 			&NotReadyError{Subject: fmt.Sprintf("a standby of %s", k.Algorithm), Reason: "none is published yet"})
 	}
-	if err := r.checkReady(&r.Keys[j], at); err != nil && !force {
+	if err := r.checkActivatable(&r.Keys[j], at); err != nil && !force {
 		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector, err)
 	}
 	// Activate the standby first, so that there is always an active key.
@@ -56,7 +56,7 @@ func (r Ring) revokeActive(i int, at int64, force bool) (Ring, error) {
 // keys are retired and standbys are revoked. The keys of an algorithm that has never signed are
 // unchanged.
 //
-// If an emergency rotation with [ActionRevoke] or [ActionRevokeWhenSwitched] was pending, its
+// If an emergency rotation with [ActionRevoke] or [ActionRevokeAfterSignersSwitch] was pending, its
 // action applies now, and [Ring.Undelete] does not reactivate the key. One with [ActionRetire]
 // stays pending, and resumes if the domain is restored.
 func (r Ring) BeginDeletion(at int64, p Policy) Ring {
@@ -66,7 +66,7 @@ func (r Ring) BeginDeletion(at int64, p Policy) Ring {
 	next := r.clone()
 	next.DeletingSince, next.BulkRotation = at, 0
 	maps.DeleteFunc(next.PendingSwitch, func(_ Algorithm, pending PendingSwitch) bool {
-		return !pending.IsEmergency() || pending.OldKeyAction == ActionRevokeWhenSwitched
+		return !pending.IsEmergency() || pending.OldKeyAction == ActionRevokeAfterSignersSwitch
 	})
 	for i := range next.Keys {
 		k := &next.Keys[i]
@@ -76,8 +76,8 @@ func (r Ring) BeginDeletion(at int64, p Policy) Ring {
 			next = next.withKeyRevoked(i, at)
 		case k.Stage == Active:
 			k.Stage, k.RetiredAt = Retired, at
-			if pending.OldKeyAction == ActionRevokeWhenSwitched {
-				next = next.revokeWhenSwitched(i, at, p)
+			if pending.OldKeyAction == ActionRevokeAfterSignersSwitch {
+				next = next.revokeAfterSignersSwitch(i, at, p)
 			}
 		case k.Stage == Standby && r.hasEverSigned(k.Algorithm):
 			next = next.withKeyRevoked(i, at)
@@ -108,30 +108,30 @@ func (r Ring) ChangePool(from, to Policy, at int64) Ring {
 		if k.Stage == Retired {
 			last = k.RetiredAt
 		}
-		if cachedUntil := last + from.remainingCacheTTL(last); (k.Stage == Active || k.Stage == Retired) && cachedUntil > last+to.remainingCacheTTL(last) {
+		if cachedUntil := last + from.remainingSignerCacheTTL(last); (k.Stage == Active || k.Stage == Retired) && cachedUntil > last+to.remainingSignerCacheTTL(last) {
 			k.SignerCachedUntil = max(k.SignerCachedUntil, cachedUntil)
 		}
 	}
 	return next
 }
 
-// AlgorithmsNeedingKey returns those of the given algorithms for which [Ring.Undelete] needs a new
-// key, because the old one has been revoked since the deletion began. A ring that has never had a
-// key needs none.
-func (r Ring) AlgorithmsNeedingKey(algorithms []Algorithm) []Algorithm {
+// AlgorithmsNeedingUndeleteKey returns those of the given algorithms for which [Ring.Undelete]
+// needs a new key, because the old one has been revoked since the deletion began. A ring that has
+// never had a key needs none.
+func (r Ring) AlgorithmsNeedingUndeleteKey(algorithms []Algorithm) []Algorithm {
 	var needed []Algorithm
 	for _, a := range algorithms {
-		if r.NextID > 1 && r.activeAtDeletion(a) < 0 && !r.hasKey(a, Active) && r.standbyIndex(a) < 0 {
+		if r.NextID > 1 && r.indexActiveAtDeletion(a) < 0 && !r.hasKeyInStage(a, Active) && r.standbyIndex(a) < 0 {
 			needed = append(needed, a)
 		}
 	}
 	return needed
 }
 
-// activeAtDeletion returns the index of the key that was active when the deletion began, provided
-// that it is still retired and has no revocation deadline. Otherwise it returns -1. If a rotation
-// retired another key in the same second, the newer key is chosen.
-func (r Ring) activeAtDeletion(a Algorithm) int {
+// indexActiveAtDeletion returns the index of the key that was active when the deletion began,
+// provided that it is still retired and has no revocation deadline. Otherwise it returns -1. If a
+// rotation retired another key in the same second, the newer key is chosen.
+func (r Ring) indexActiveAtDeletion(a Algorithm) int {
 	found := -1
 	for i := range r.Keys {
 		k := &r.Keys[i]
@@ -156,20 +156,23 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 	if r.DeletingSince == 0 {
 		return r, nil
 	}
-	needed := r.AlgorithmsNeedingKey(algorithms)
+	needed := r.AlgorithmsNeedingUndeleteKey(algorithms)
 	next := r.clone()
 	for _, a := range algorithms {
-		if i := r.activeAtDeletion(a); i >= 0 {
+		if i := r.indexActiveAtDeletion(a); i >= 0 {
 			k := &next.Keys[i]
 			k.Stage = Active
 			k.RetiredAt = 0
 			k.RevokeDeadline = 0
-			k.InUseUntil = 0
+			k.RevocationPostponedUntil = 0
 			k.RoutinelyRetired = false
 		}
 	}
 	next.DeletingSince = 0
-	maps.DeleteFunc(next.PendingSwitch, func(a Algorithm, pending PendingSwitch) bool { k, _ := next.ActiveKey(a); return k.ID != pending.KeyID })
+	maps.DeleteFunc(next.PendingSwitch, func(a Algorithm, pending PendingSwitch) bool {
+		k, _ := next.ActiveKey(a)
+		return k.ID != pending.OldKeyID
+	})
 	for i := range material {
 		m := &material[i]
 		if !slices.Contains(needed, m.Algorithm) {

@@ -47,38 +47,39 @@ type Key struct {
 	// Imported is set if the operator supplied the key.
 	Imported bool
 	// RoutinelyRetired is set if a planned rotation, not an emergency, retired the key. It is used
-	// only with unique selectors. With fixed slots, [Ring.LastDeliveries] holds this information.
+	// only with unique selectors. With fixed slots, [Ring.LastDeliveryBySlot] holds this
+	// information.
 	RoutinelyRetired bool
 	// Compromised is set if an unauthorized party may have the private key. Emergency rotations and
 	// [Ring.ForceRevoke] set it, and drills do not. Nothing clears it, not even a rollback. See
 	// [Ring.Exposures].
 	Compromised bool
 
-	CreatedAt   int64 // when the key and its record were proposed
-	ConfirmedAt int64 // when all serving nodes had confirmed that they serve the record
-	// PublishInterval is the number of seconds after ConfirmedAt for which caches may still hold an
-	// older answer for the selector (the publication interval of RFC 7583). It is 0 if no verifier
-	// can have queried the selector, [UniquePublishInterval] if the selector did not exist, and
-	// otherwise at least the slot's earlier TTL plus [TTLOverrunMargin].
+	CreatedAt     int64 // when the key and its record were proposed
+	ServedByAllAt int64 // when all serving nodes had confirmed that they serve the record
+	// PublishInterval is the number of seconds after ServedByAllAt for which caches may still hold
+	// an older answer for the selector (the publication interval of RFC 7583). It is 0 if no
+	// verifier can have queried the selector, [UniqueSelectorPublishInterval] if the selector did
+	// not exist, and otherwise at least the slot's earlier TTL plus [TTLOverrunMargin].
 	PublishInterval int64
 	ActivatedAt     int64
 	RetiredAt       int64 // when the key stopped being active
 	RevokedAt       int64
 	// RevokeDeadline is the latest time at which the retired key is revoked. Only an emergency
-	// rotation with [ActionRevokeWhenSwitched] sets it.
+	// rotation with [ActionRevokeAfterSignersSwitch] sets it.
 	RevokeDeadline int64
-	// InUseUntil is the time to which the revocation of the retired key was postponed, because the
-	// key was still in use.
-	InUseUntil int64
+	// RevocationPostponedUntil is the time to which the revocation of the retired key was
+	// postponed, because the key was still in use.
+	RevocationPostponedUntil int64
 	// SignerCachedUntil is the time until which signers may cache the key under the policy of the
 	// domain's previous pool. If it is 0, only the current policy applies.
 	SignerCachedUntil int64
-	// ActivatedByRotation is the number of the bulk rotation that activated the key, or 0 if none
-	// did.
-	ActivatedByRotation int64
+	// ActivatedByBulkRotation is the number of the bulk rotation that activated the key, or 0 if
+	// none did.
+	ActivatedByBulkRotation int64
 
-	Sealed  []byte // sealed compact private key; empty once revoked
-	Payload string // TXT payload of the public key; empty once revoked
+	SealedPrivateKey []byte // sealed compact private key; empty once revoked
+	Payload          string // TXT payload of the public key; empty once revoked
 }
 
 // A Ring is the immutable set of one domain's DKIM keys. Methods that make a change return a new
@@ -91,19 +92,19 @@ type Ring struct {
 	// from the last cache. The slot cannot get a new key before then. It is used only with fixed
 	// slots.
 	SlotFreeAt map[string]int64
-	// RemovedAt holds the removal time of each removed selector, to prevent its reuse; see
-	// [selectorReservationMonths]. It is used only with unique selectors.
-	RemovedAt map[string]int64
-	// LastDeliveries holds, by slot, the last time at which nodes may have delivered the slot's
+	// RemovedAtBySelector holds the removal time of each removed selector, to prevent its reuse;
+	// see [selectorReservationMonths]. It is used only with unique selectors.
+	RemovedAtBySelector map[string]int64
+	// LastDeliveryBySlot holds, by slot, the last time at which nodes may have delivered the slot's
 	// previous key to a signer. It lists only slots whose key has signed and was then revoked early
 	// or replaced in an emergency.
 	//
 	// A signer that has cached the previous key could sign with it under the slot's new record. The
 	// slot's next key must therefore wait for [Policy.SignerCacheTTL] after this time.
-	LastDeliveries map[string]LastDelivery
-	// Jitter adjusts the rotation period by -1000 to 1000 thousandths of [maxJitterFraction]. See
-	// [JitterForID].
-	Jitter int16
+	LastDeliveryBySlot map[string]LastDelivery
+	// PeriodJitter adjusts the rotation period by -1000 to 1000 thousandths of [maxJitterFraction].
+	// See [JitterForID].
+	PeriodJitter int16
 	// RollbackTarget holds, by algorithm, the ID of the previous key, which a rollback reactivates.
 	RollbackTarget map[Algorithm]uint32
 	// PendingSwitch holds, by algorithm, the requested key switches that are waiting for a standby.
@@ -115,12 +116,12 @@ type Ring struct {
 	// DeletingSince is the time at which the domain was scheduled for deletion, or 0. While it is
 	// set, no key signs and no new key is published.
 	DeletingSince int64
-	// DroppedCachedUntil is the time until which caches may hold a compromised key that is no
+	// RemovedLeakCachedUntil is the time until which caches may hold a compromised key that is no
 	// longer in Keys, or a removed record that may have contained one. It is 0 if there is neither.
-	DroppedCachedUntil int64
-	// Observed is the result of the last check of the customer's DNS. [Ring.AppendEncoded] omits
+	RemovedLeakCachedUntil int64
+	// CustomerDNS is the result of the last check of the customer's DNS. [Ring.AppendEncoded] omits
 	// it.
-	Observed Observed
+	CustomerDNS CustomerDNS
 }
 
 // A LastDelivery is the last time at which a node may have delivered a private key to a signer.
@@ -156,26 +157,26 @@ func (m SelectorMode) String() string {
 type Material struct {
 	Algorithm Algorithm `cbor:"1,keyasint"`
 	// Selector is the key's selector. With fixed slots, it is the slot for which the private key
-	// was sealed (see [Ring.NextPlacement]), and the ring uses no other. If it is empty, the ring
-	// chooses a slot.
-	Selector   string `cbor:"2,keyasint"`
-	Sealed     []byte `cbor:"3,keyasint"`
-	Payload    string `cbor:"4,keyasint"`
-	PublicOnly bool   `cbor:"5,keyasint"`
-	Imported   bool   `cbor:"6,keyasint"`
-	// ID is the key ID for which the private key was sealed. The ring rejects material sealed for
-	// any ID but its next one, because the key could never be opened. ID may be 0 if Sealed is
-	// empty.
-	ID uint32 `cbor:"7,keyasint"`
+	// was sealed (see [Ring.NextIDAndSelector]), and the ring uses no other. If it is empty, the
+	// ring chooses a slot.
+	Selector         string `cbor:"2,keyasint"`
+	SealedPrivateKey []byte `cbor:"3,keyasint"`
+	Payload          string `cbor:"4,keyasint"`
+	PublicOnly       bool   `cbor:"5,keyasint"`
+	Imported         bool   `cbor:"6,keyasint"`
+	// SealedForKeyID is the key ID for which the private key was sealed. The ring rejects material
+	// sealed for any ID but its next one, because the key could never be opened. ID may be 0 if
+	// Sealed is empty.
+	SealedForKeyID uint32 `cbor:"7,keyasint"`
 }
 
 const (
-	// maxSlots is the largest number of slots per algorithm: one each for the active, retired and
-	// standby keys.
-	maxSlots = 3
-	// MaxKeys limits the keys per algorithm in a ring with unique selectors. The most demanding
-	// policy that [Policy.Check] allows needs 26, and the rest is for manual rotations.
-	MaxKeys = 32
+	// maxSlotsPerAlgorithm is the largest number of slots per algorithm: one each for the active,
+	// retired and standby keys.
+	maxSlotsPerAlgorithm = 3
+	// MaxKeysPerAlgorithm limits the keys per algorithm in a ring with unique selectors. The most
+	// demanding policy that [Policy.Check] allows needs 26, and the rest is for manual rotations.
+	MaxKeysPerAlgorithm = 32
 	// maxSealedSize limits the size of a sealed key in bytes. It allows for the prime of a 4096-bit
 	// key, [SealedOverhead], and the envelope of a key management service.
 	maxSealedSize = 1024
@@ -187,7 +188,7 @@ const (
 // SlotLabel returns the selector of a slot: k1 to k3 for RSA, and ke1 to ke3 for Ed25519. It panics
 // if slot is out of range.
 func SlotLabel(a Algorithm, slot uint8) string {
-	if slot < 1 || slot > maxSlots {
+	if slot < 1 || slot > maxSlotsPerAlgorithm {
 		panic(fmt.Sprintf("keys: invalid slot %d", slot))
 	}
 	if a == Ed25519 {
@@ -198,7 +199,7 @@ func SlotLabel(a Algorithm, slot uint8) string {
 
 // parseSlotLabel is the inverse of [SlotLabel]. It returns 0 if label is not a slot of algorithm a.
 func parseSlotLabel(a Algorithm, label string) uint8 {
-	for slot := uint8(1); slot <= maxSlots; slot++ {
+	for slot := uint8(1); slot <= maxSlotsPerAlgorithm; slot++ {
 		if SlotLabel(a, slot) == label {
 			return slot
 		}
@@ -224,10 +225,10 @@ func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Materi
 	if jitter < -1000 || jitter > 1000 {
 		return Ring{}, fmt.Errorf("creating ring: jitter %d, want -1000 to 1000", jitter)
 	}
-	r := Ring{Mode: mode, NextID: 1, Jitter: jitter}
+	r := Ring{Mode: mode, NextID: 1, PeriodJitter: jitter}
 	for i := range active {
 		key, err := r.newStandbyKey(&active[i], at)
-		if err == nil && r.hasKey(key.Algorithm, Active) {
+		if err == nil && r.hasKeyInStage(key.Algorithm, Active) {
 			err = fmt.Errorf("two active keys of %s", key.Algorithm)
 		}
 		if err != nil {
@@ -238,7 +239,7 @@ func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Materi
 	}
 	for i := range standby {
 		key, err := r.newStandbyKey(&standby[i], at)
-		if err == nil && len(active) > 0 && r.hasKey(key.Algorithm, Standby) {
+		if err == nil && len(active) > 0 && r.hasKeyInStage(key.Algorithm, Standby) {
 			err = fmt.Errorf("two standby keys of %s", key.Algorithm)
 		}
 		if err != nil {
@@ -272,8 +273,8 @@ func (r Ring) keyFromMaterial(m *Material, at int64) (Key, error) {
 	if err := m.validate(); err != nil {
 		return Key{}, err
 	}
-	if len(m.Sealed) > 0 && m.ID != r.NextID {
-		return Key{}, fmt.Errorf("private key is sealed for key %d, but the next key is %d: seal it for that (Ring.NextPlacement)", m.ID, r.NextID)
+	if len(m.SealedPrivateKey) > 0 && m.SealedForKeyID != r.NextID {
+		return Key{}, fmt.Errorf("private key is sealed for key %d, but the next key is %d: seal it for that (Ring.NextPlacement)", m.SealedForKeyID, r.NextID)
 	}
 	if r.NextID == 1<<32-1 {
 		return Key{}, errors.New("key IDs are used up")
@@ -281,7 +282,7 @@ func (r Ring) keyFromMaterial(m *Material, at int64) (Key, error) {
 	return Key{
 		ID: r.NextID, Selector: m.Selector, Algorithm: m.Algorithm, Stage: Standby,
 		PublicOnly: m.PublicOnly, Imported: m.Imported, CreatedAt: at,
-		Sealed: m.Sealed, Payload: m.Payload,
+		SealedPrivateKey: m.SealedPrivateKey, Payload: m.Payload,
 	}, nil
 }
 
@@ -291,13 +292,13 @@ func (m *Material) validate() error {
 		return fmt.Errorf("%s is unknown", m.Algorithm)
 	case m.Payload == "" || m.Payload == RevokedPayload(m.Algorithm):
 		return errors.New("no payload")
-	case len(m.Payload) > maxPayloadSize:
-		return fmt.Errorf("payload of %d bytes, at most %d", len(m.Payload), maxPayloadSize)
-	case len(m.Sealed) > maxSealedSize:
-		return fmt.Errorf("sealed key of %d bytes, at most %d", len(m.Sealed), maxSealedSize)
-	case m.PublicOnly && len(m.Sealed) > 0:
+	case len(m.Payload) > maxTXTPayloadSize:
+		return fmt.Errorf("payload of %d bytes, at most %d", len(m.Payload), maxTXTPayloadSize)
+	case len(m.SealedPrivateKey) > maxSealedSize:
+		return fmt.Errorf("sealed key of %d bytes, at most %d", len(m.SealedPrivateKey), maxSealedSize)
+	case m.PublicOnly && len(m.SealedPrivateKey) > 0:
 		return errors.New("public-only key with a sealed private key")
-	case !m.PublicOnly && len(m.Sealed) == 0:
+	case !m.PublicOnly && len(m.SealedPrivateKey) == 0:
 		return errors.New("no sealed private key: set public-only where it is kept elsewhere")
 	}
 	return nil
@@ -312,14 +313,14 @@ func (r Ring) checkUniqueSelector(m *Material) error {
 	if _, ok := r.KeyBySelector(m.Selector); ok {
 		return fmt.Errorf("selector %q is in use", m.Selector)
 	}
-	if _, ok := r.RemovedAt[m.Selector]; ok {
+	if _, ok := r.RemovedAtBySelector[m.Selector]; ok {
 		return fmt.Errorf("selector %q was used before: choose another", m.Selector)
 	}
 	count := r.countKeys(m.Algorithm)
-	if len(r.RemovedAt)+len(r.Keys) >= maxReservedSelectors {
-		return fmt.Errorf("the domain has reached its limit with %d recently used selectors: wait a month", len(r.RemovedAt))
+	if len(r.RemovedAtBySelector)+len(r.Keys) >= maxReservedSelectors {
+		return fmt.Errorf("the domain has reached its limit with %d recently used selectors: wait a month", len(r.RemovedAtBySelector))
 	}
-	if count >= MaxKeys {
+	if count >= MaxKeysPerAlgorithm {
 		return fmt.Errorf("the domain has reached the limit of %d %s keys: wait until one is removed", count, m.Algorithm)
 	}
 	return nil
@@ -346,7 +347,7 @@ func (e *NotReadyError) Error() string {
 // no such switch, the key that was retired last.
 func (r Ring) LastReplacedKey(a Algorithm) (last Key, ok bool) {
 	if pending, isPending := r.PendingSwitch[a]; isPending {
-		return r.KeyByID(pending.KeyID)
+		return r.KeyByID(pending.OldKeyID)
 	}
 	for _, k := range r.Keys {
 		if k.Algorithm == a && k.Stage != Active && k.RetiredAt != 0 && k.RetiredAt >= last.RetiredAt {
@@ -407,10 +408,10 @@ func (r *Ring) standbyIndex(a Algorithm) int {
 	best, bestAt := -1, int64(0)
 	for i := range r.Keys {
 		k := &r.Keys[i]
-		if k.Algorithm != a || !k.isStandby() {
+		if k.Algorithm != a || !k.isActivatableStandby() {
 			continue
 		}
-		at := r.readyAt(k)
+		at := r.activatableAt(k)
 		sooner := best < 0 || at != 0 && (bestAt == 0 || at < bestAt)
 		if sooner || at == 0 && bestAt == 0 && r.isResolvable(k) && !r.isResolvable(&r.Keys[best]) {
 			best, bestAt = i, at
@@ -419,8 +420,8 @@ func (r *Ring) standbyIndex(a Algorithm) int {
 	return best
 }
 
-// hasKey reports whether algorithm a has a key in stage s, which must be Active or Standby.
-func (r Ring) hasKey(a Algorithm, s Stage) bool {
+// hasKeyInStage reports whether algorithm a has a key in stage s, which must be Active or Standby.
+func (r Ring) hasKeyInStage(a Algorithm, s Stage) bool {
 	if s == Active {
 		return r.activeIndex(a) >= 0
 	}
@@ -464,10 +465,10 @@ func (r Ring) clone() Ring {
 	if r.Mode == FixedSlots {
 		r.SlotFreeAt = cloneMap(r.SlotFreeAt)
 	} else {
-		r.RemovedAt = cloneMap(r.RemovedAt)
+		r.RemovedAtBySelector = cloneMap(r.RemovedAtBySelector)
 	}
 	r.RollbackTarget = cloneMap(r.RollbackTarget)
-	r.LastDeliveries = cloneMap(r.LastDeliveries)
+	r.LastDeliveryBySlot = cloneMap(r.LastDeliveryBySlot)
 	r.PendingSwitch = maps.Clone(r.PendingSwitch)
 	return r
 }

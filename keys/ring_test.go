@@ -11,7 +11,7 @@ import (
 const testTime = 1_800_000_000
 
 func testMaterial(id uint32, a Algorithm, selector string) Material {
-	return Material{Algorithm: a, Selector: selector, Sealed: fmt.Appendf(nil, "sealed %d", id), ID: id,
+	return Material{Algorithm: a, Selector: selector, SealedPrivateKey: fmt.Appendf(nil, "sealed %d", id), SealedForKeyID: id,
 		Payload: fmt.Sprintf("%skey%d", RevokedPayload(a), id)}
 }
 
@@ -66,10 +66,10 @@ func TestNewRingRejectsInvalidInput(t *testing.T) {
 		"no payload":                  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = "" }), nil, "no payload"},
 		"revoked payload":             {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = RevokedPayload(RSA2048) }), nil, "no payload"},
 		"long payload":                {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "at most 2048"},
-		"nothing sealed":              {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Sealed = nil }), nil, "no sealed private key"},
-		"sealed key too long":         {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Sealed = make([]byte, 1025) }), nil, "at most 1024"},
+		"nothing sealed":              {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.SealedPrivateKey = nil }), nil, "no sealed private key"},
+		"sealed key too long":         {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.SealedPrivateKey = make([]byte, 1025) }), nil, "at most 1024"},
 		"public-only with sealed key": {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.PublicOnly = true }), nil, "public-only key with a sealed"},
-		"sealed for another ID":       {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.ID = 2 }), nil, "sealed for key 2, but the next key is 1"},
+		"sealed for another ID":       {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.SealedForKeyID = 2 }), nil, "sealed for key 2, but the next key is 1"},
 		"no such slot":                {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "ke1" }), nil, "want k1 to k3"},
 		"slot taken": {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "k2" }),
 			[]Material{testMaterial(2, RSA2048, "k2")}, "slot k2 is not free"},
@@ -96,16 +96,16 @@ func TestNewRingKeepsRequestedSlots(t *testing.T) {
 	if active.Selector != "k3" || standby.Selector != "k1" {
 		t.Errorf("active and standby selectors = %s and %s, want k3 and k1", active.Selector, standby.Selector)
 	}
-	placement, err := r.NextPlacement(RSA2048, testTime)
+	placement, err := r.NextIDAndSelector(RSA2048, testTime)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := (Placement{ID: 3, Selector: "k2"}); placement != want {
-		t.Errorf("NextPlacement() = %+v, want %+v", placement, want)
+	if want := (IDAndSelector{ID: 3, Selector: "k2"}); placement != want {
+		t.Errorf("NextIDAndSelector() = %+v, want %+v", placement, want)
 	}
 }
 
-func TestPublishRejectsMaterialForWrongPlacement(t *testing.T) {
+func TestPublishRejectsMaterialForWrongIDOrSlot(t *testing.T) {
 	r, err := NewRing(FixedSlots, 0, testTime, []Material{testMaterial(1, RSA2048, "")}, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -137,7 +137,7 @@ func TestRemovedSelectorsStayReserved(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for r.hasKey(RSA2048, Standby) {
+	for r.hasKeyInStage(RSA2048, Standby) {
 		k, _ := r.StandbyKey(RSA2048)
 		if r, err = r.Revoke(k.ID, at); err != nil {
 			t.Fatal(err)
@@ -193,17 +193,17 @@ func TestReservedSelectorListStaysSmall(t *testing.T) {
 			material := testMaterial(r.NextID, RSA2048, selector)
 			m = &material
 		}
-		step.Usage = &Usage{Complete: true}
+		step.Usage = &RetiredKeyUsage{AllNodesReported: true}
 		if r, err = r.ApplyStep(step, now, p, m); err != nil {
 			t.Fatal(err)
 		}
-		maxReserved = max(maxReserved, len(r.RemovedAt))
+		maxReserved = max(maxReserved, len(r.RemovedAtBySelector))
 	}
 	if r.NextID < 60 {
 		t.Fatalf("NextID = %d, want at least 60", r.NextID)
 	}
 	if maxReserved > 4 {
-		t.Errorf("RemovedAt had %d entries, want at most 4", maxReserved)
+		t.Errorf("RemovedAtBySelector had %d entries, want at most 4", maxReserved)
 	}
 }
 
@@ -222,7 +222,7 @@ func TestKeysPerAlgorithmAreLimited(t *testing.T) {
 		}
 		return err
 	}
-	for i := 1; i < MaxKeys; i++ {
+	for i := 1; i < MaxKeysPerAlgorithm; i++ {
 		if err := publish(); err != nil {
 			t.Fatal(err)
 		}
@@ -231,11 +231,11 @@ func TestKeysPerAlgorithmAreLimited(t *testing.T) {
 			if r, err = r.ApplyStep(Step{Kind: kind, Algorithm: RSA2048, KeyID: k.ID}, at, p, nil); err != nil {
 				t.Fatal(err)
 			}
-			at += UniquePublishInterval
+			at += UniqueSelectorPublishInterval
 		}
 	}
 	if err := publish(); err == nil {
-		t.Errorf("publish succeeded and left %d keys of one algorithm, want an error at MaxKeys", len(r.Keys))
+		t.Errorf("publish succeeded and left %d keys of one algorithm, want an error at MaxKeysPerAlgorithm", len(r.Keys))
 	}
 	if step, _, _ := r.NextStep(p); step.Kind != StepRevoke {
 		t.Errorf("NextStep() in a full ring = %s, want revoke", step.Kind)
@@ -249,8 +249,8 @@ func TestSelectorReservationExpiresAfterTwoMonths(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := reservationExpired("2611-aaaaaa", at.Unix()); got != want {
-			t.Errorf("reservationExpired(2611-aaaaaa) on %s = %t, want %t", date, got, want)
+		if got := selectorReservationExpired("2611-aaaaaa", at.Unix()); got != want {
+			t.Errorf("selectorReservationExpired(2611-aaaaaa) on %s = %t, want %t", date, got, want)
 		}
 	}
 	if month, ok := parseSelectorMonth("7001-aaaaaa"); !ok || month != 2070*12 {
@@ -264,8 +264,8 @@ func TestUndeleteIgnoresUnneededMaterial(t *testing.T) {
 	if err != nil || len(restored.Keys) != len(r.Keys) {
 		t.Errorf("Undelete changed the number of keys from %d to %d, error %v; want it unchanged", len(r.Keys), len(restored.Keys), err)
 	}
-	if needs := restored.AlgorithmsNeedingKey([]Algorithm{RSA2048, Ed25519}); len(needs) > 0 {
-		t.Errorf("AlgorithmsNeedingKey() with active keys = %v, want none", needs)
+	if needs := restored.AlgorithmsNeedingUndeleteKey([]Algorithm{RSA2048, Ed25519}); len(needs) > 0 {
+		t.Errorf("AlgorithmsNeedingUndeleteKey() with active keys = %v, want none", needs)
 	}
 }
 

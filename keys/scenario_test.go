@@ -17,15 +17,15 @@ import (
 
 // The README in testdata describes the format of the scenarios in testdata/rotations.
 
-const minScenarios = 12
+const minScenarioFiles = 12
 
 func TestRotations(t *testing.T) {
 	files, err := filepath.Glob("../testdata/rotations/*.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(files) < minScenarios {
-		t.Fatalf("%d scenarios found, want at least %d", len(files), minScenarios)
+	if len(files) < minScenarioFiles {
+		t.Fatalf("%d scenarios found, want at least %d", len(files), minScenarioFiles)
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
@@ -33,15 +33,15 @@ func TestRotations(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s := &scenario{start: time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC).Unix(), policy: shortRetirePolicy(), usage: Usage{Complete: true}}
-			s.now = s.start
+			s := &scenario{startTime: time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC).Unix(), policy: shortRetirePolicy(), usage: RetiredKeyUsage{AllNodesReported: true}}
+			s.now = s.startTime
 			for i, line := range strings.Split(string(text), "\n") {
 				line, _, _ = strings.Cut(line, "#")
 				if err := s.runLine(strings.TrimSpace(line)); err != nil {
 					t.Fatalf("%s:%d: %s: %v", file, i+1, strings.TrimSpace(line), err)
 				}
 			}
-			if s.expectations == 0 {
+			if s.numExpectations == 0 {
 				t.Errorf("%s has no expectations, want at least one", file)
 			}
 		})
@@ -49,12 +49,12 @@ func TestRotations(t *testing.T) {
 }
 
 type scenario struct {
-	start, now   int64
-	policy       Policy
-	ring         Ring
-	algorithms   []Algorithm
-	expectations int
-	usage        Usage // complete and unused until a usage line changes it
+	startTime, now  int64
+	policy          Policy
+	ring            Ring
+	algorithms      []Algorithm
+	numExpectations int
+	usage           RetiredKeyUsage // complete and unused until a usage line changes it
 }
 
 func (s *scenario) runLine(runLine string) error {
@@ -64,37 +64,37 @@ func (s *scenario) runLine(runLine string) error {
 	words := strings.Fields(runLine)
 	switch words[0] {
 	case "expect":
-		s.expectations++
-		return s.expect(words[1:])
+		s.numExpectations++
+		return s.checkExpectation(words[1:])
 	case "refused":
-		s.expectations++
+		s.numExpectations++
 		return s.expectRejection(strings.TrimPrefix(runLine, "refused"))
 	case "at":
-		offset, err := parseOffset(words[1])
+		offset, err := parseTimeOffset(words[1])
 		if err != nil {
 			return err
 		}
-		if s.start+offset < s.now {
+		if s.startTime+offset < s.now {
 			return errors.New("time must not go backward")
 		}
-		s.now = s.start + offset
+		s.now = s.startTime + offset
 		return nil
 	}
 	return s.runCommand(words)
 }
 
-// expectRejection runs a line of the form "refused [until +TIME] COMMAND [| WORDS]", without its
-// first word.
+// expectRejection runs a line of the form "refused [servedUntil +TIME] COMMAND [| WORDS]", without
+// its first word.
 func (s *scenario) expectRejection(rest string) error {
 	command, want, _ := strings.Cut(rest, "|")
 	words := strings.Fields(command)
 	var until int64
 	if words[0] == "until" {
-		offset, err := parseOffset(words[1])
+		offset, err := parseTimeOffset(words[1])
 		if err != nil {
 			return err
 		}
-		until, words = s.start+offset, words[2:]
+		until, words = s.startTime+offset, words[2:]
 	}
 	before := s.ring.AppendEncoded(nil)
 	err := s.runCommand(words)
@@ -112,7 +112,7 @@ func (s *scenario) expectRejection(rest string) error {
 		return fmt.Errorf("got error %q, want a NotReadyError", err)
 	}
 	if until != 0 && notReady.ReadyAt != until {
-		return fmt.Errorf("not ready until %s, want %s", s.formatOffset(notReady.ReadyAt), s.formatOffset(until))
+		return fmt.Errorf("not ready until %s, want %s", s.formatTimeOffset(notReady.ReadyAt), s.formatTimeOffset(until))
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func (s *scenario) runCommand(words []string) error {
 	case "usage":
 		return s.setUsage(words[1:])
 	case "dns":
-		return s.setObserved(words[1:])
+		return s.setCustomerDNS(words[1:])
 	case "ring":
 		next, err = s.startRing(words[1:])
 	case "step":
@@ -219,17 +219,17 @@ func (s *scenario) roundTripRing() error {
 	if !bytes.Equal(decoded.AppendEncoded(nil), encoded) {
 		return errors.New("the decoded ring encodes differently, want the same bytes")
 	}
-	decoded.Observed = s.ring.Observed
+	decoded.CustomerDNS = s.ring.CustomerDNS
 	s.ring = decoded
 	return nil
 }
 
 var observedRecordPattern = regexp.MustCompile(`^(delegation|ke?[123])=(?:(alias|found)|missing|key(\d+))(?:@(.+))?$`)
 
-// setObserved runs a command with the arguments "[slots=2] [SELECTOR=alias|missing|keyN[@TIME]]…
+// setCustomerDNS runs a command with the arguments "[slots=2] [SELECTOR=alias|missing|keyN[@TIME]]…
 // [delegation=found|missing[@TIME]]".
-func (s *scenario) setObserved(words []string) error {
-	observed := &s.ring.Observed
+func (s *scenario) setCustomerDNS(words []string) error {
+	observed := &s.ring.CustomerDNS
 	if !observed.Checked {
 		for a := range observed.Records {
 			for slot := range observed.Records[a] {
@@ -240,7 +240,7 @@ func (s *scenario) setObserved(words []string) error {
 	observed.Checked, observed.ChangedAt = true, s.now
 	for _, word := range words {
 		if word == "slots=2" {
-			observed.NumSlots = 2
+			observed.SlotsPerAlgorithm = 2
 			continue
 		}
 		match := observedRecordPattern.FindStringSubmatch(word)
@@ -257,11 +257,11 @@ func (s *scenario) setObserved(words []string) error {
 		if match[4] == "" {
 			continue
 		}
-		clearAt, err := parseOffset(match[4])
+		clearAt, err := parseTimeOffset(match[4])
 		if err != nil {
 			return err
 		}
-		record.CacheClearAt = s.start + clearAt
+		record.OldAnswerExpiresAt = s.startTime + clearAt
 	}
 	return nil
 }
@@ -278,7 +278,7 @@ func (s *scenario) setPolicy(words []string) error {
 		if fields[name] == nil {
 			return fmt.Errorf("unknown field %q", name)
 		}
-		span, err := parseOffset("+" + value)
+		span, err := parseTimeOffset("+" + value)
 		if err != nil {
 			return err
 		}
@@ -290,29 +290,29 @@ func (s *scenario) setPolicy(words []string) error {
 	return nil
 }
 
-// setUsage runs a command with the arguments "[unknown] [switched] [pendingByClient=TIME]
-// [deliveredUntil=TIME]".
+// setUsage runs a command with the arguments "[unknown] [switched] [numPendingByClient=TIME]
+// [oldKeyDeliveredUntil=TIME]".
 func (s *scenario) setUsage(words []string) error {
-	s.usage = Usage{Complete: true}
+	s.usage = RetiredKeyUsage{AllNodesReported: true}
 	for _, word := range words {
 		name, value, _ := strings.Cut(word, "=")
 		switch name {
 		case "unknown":
-			s.usage.Complete = false
+			s.usage.AllNodesReported = false
 			continue
 		case "switched":
 			s.usage.SignersSwitched = true
 			continue
 		}
-		offset, err := parseOffset(value)
+		offset, err := parseTimeOffset(value)
 		if err != nil {
 			return err
 		}
 		switch name {
 		case "asked":
-			s.usage.LastQueryAt = s.start + offset
+			s.usage.LastQueryAt = s.startTime + offset
 		case "handed":
-			s.usage.LastDeliveryAt = s.start + offset
+			s.usage.LastDeliveryAt = s.startTime + offset
 		default:
 			return fmt.Errorf("unknown key usage %q", name)
 		}
@@ -376,7 +376,7 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 // "…p=key7" and, with unique selectors, the selector s7.
 func (s *scenario) newMaterial(r Ring, a Algorithm, idOffset int) Material {
 	id := r.NextID + uint32(idOffset)
-	m := Material{Algorithm: a, ID: id, Sealed: fmt.Appendf(nil, "sealed %d", id), Payload: fmt.Sprintf("%skey%d", RevokedPayload(a), id)}
+	m := Material{Algorithm: a, SealedForKeyID: id, SealedPrivateKey: fmt.Appendf(nil, "sealed %d", id), Payload: fmt.Sprintf("%skey%d", RevokedPayload(a), id)}
 	if r.Mode == UniqueSelectors {
 		m.Selector = fmt.Sprintf("s%d", id)
 	}
@@ -391,7 +391,7 @@ func (s *scenario) runStep(words []string) (Ring, error) {
 			return Ring{}, errors.New("no step is planned")
 		}
 		if due > s.now {
-			return Ring{}, fmt.Errorf("%s %s is due only at %s", next.Kind, s.ring.describeStepTarget(next), s.formatOffset(due))
+			return Ring{}, fmt.Errorf("%s %s is due only at %s", next.Kind, s.ring.describeStepTarget(next), s.formatTimeOffset(due))
 		}
 		return s.applyStep(s.ring, next, s.now)
 	}
@@ -441,7 +441,7 @@ func (s *scenario) runDueSteps(words []string) (Ring, error) {
 		except = words[1]
 	}
 	r := s.ring
-	clock := max(s.start, s.ring.Observed.ChangedAt) // no step can precede the last change in the customer's DNS
+	clock := max(s.startTime, s.ring.CustomerDNS.ChangedAt) // no step can precede the last change in the customer's DNS
 	for range 1000 {
 		planned := slices.DeleteFunc(r.PlannedSteps(s.policy), func(p PlannedStep) bool { return p.Kind.String() == except })
 		if len(planned) == 0 || planned[0].Due > s.now {
@@ -457,7 +457,7 @@ func (s *scenario) runDueSteps(words []string) (Ring, error) {
 	return Ring{}, errors.New("steps are still due after 1000 iterations")
 }
 
-func (s *scenario) expect(words []string) error {
+func (s *scenario) checkExpectation(words []string) error {
 	switch words[0] {
 	case "step":
 		return s.expectStep(words[1:])
@@ -469,17 +469,17 @@ func (s *scenario) expect(words []string) error {
 		return compareText(got, words[2])
 	case "ready":
 		key, _ := s.ring.KeyBySelector(words[1])
-		if s.ring.ReadyAt(key) == 0 {
+		if s.ring.ActivatableAt(key) == 0 {
 			return compareText("unknown", words[2])
 		}
-		return compareText(s.formatOffset(s.ring.ReadyAt(key)), words[2])
+		return compareText(s.formatTimeOffset(s.ring.ActivatableAt(key)), words[2])
 	case "verifiable":
 		key, _ := s.ring.KeyBySelector(words[1])
 		until := s.ring.VerifiableAt(key)
 		if until == 0 {
 			return compareText("unknown", words[2])
 		}
-		return compareText(s.formatOffset(until), words[2])
+		return compareText(s.formatTimeOffset(until), words[2])
 	case "needs_record":
 		a, err := ParseAlgorithm(words[1])
 		if err != nil {
@@ -488,7 +488,7 @@ func (s *scenario) expect(words []string) error {
 		return compareText(map[bool]string{true: "yes", false: "no"}[s.ring.NeedsCustomerRecord(a)], words[2])
 	case "pasted":
 		got := []string{}
-		for _, id := range s.ring.RevokedTXTKeys() {
+		for _, id := range s.ring.RevokedKeysWithTXTCopy() {
 			got = append(got, fmt.Sprintf("key%d", id))
 		}
 		return compareText(cmp.Or(strings.Join(got, " "), "none"), strings.Join(words[1:], " "))
@@ -498,7 +498,7 @@ func (s *scenario) expect(words []string) error {
 		if until == 0 {
 			return compareText("unknown", words[2])
 		}
-		return compareText(s.formatOffset(until), words[2])
+		return compareText(s.formatTimeOffset(until), words[2])
 	case "txt":
 		got := []string{"none"}
 		for _, record := range s.ring.Records(s.algorithms) {
@@ -527,7 +527,7 @@ func (s *scenario) expectStep(words []string) error {
 	if key, ok := s.ring.KeyByID(next.KeyID); ok {
 		subject = key.Selector
 	}
-	return compareText(fmt.Sprintf("%s %s %s", next.Kind, subject, s.formatOffset(max(due, s.start))), strings.Join(words, " "))
+	return compareText(fmt.Sprintf("%s %s %s", next.Kind, subject, s.formatTimeOffset(max(due, s.startTime))), strings.Join(words, " "))
 }
 
 func compareText(got, want string) error {
@@ -542,11 +542,11 @@ var timeUnits = []struct {
 	seconds int64
 }{{"d", 86400}, {"h", 3600}, {"m", 60}, {"s", 1}}
 
-var offsetPattern = regexp.MustCompile(`^\+(?:\d+[dhms])+$`)
+var timeOffsetPattern = regexp.MustCompile(`^\+(?:\d+[dhms])+$`)
 
-// parseOffset parses a time offset such as "+30d2h" and returns it in seconds.
-func parseOffset(text string) (int64, error) {
-	if !offsetPattern.MatchString(text) {
+// parseTimeOffset parses a time offset such as "+30d2h" and returns it in seconds.
+func parseTimeOffset(text string) (int64, error) {
+	if !timeOffsetPattern.MatchString(text) {
 		return 0, fmt.Errorf("time %q, want +30d2h5m", text)
 	}
 	var total, number int64
@@ -565,8 +565,8 @@ func parseOffset(text string) (int64, error) {
 	return total, nil
 }
 
-func (s *scenario) formatOffset(at int64) string {
-	rest := at - s.start
+func (s *scenario) formatTimeOffset(at int64) string {
+	rest := at - s.startTime
 	if rest == 0 {
 		return "+0d"
 	}

@@ -38,7 +38,7 @@ func (r Ring) PlannedSteps(p Policy) []PlannedStep {
 
 // nextStepForKey returns the next step planned for k, and reports whether there is one.
 func (r Ring) nextStepForKey(k *Key, p Policy) (PlannedStep, bool) {
-	if r.needsConfirmation(k) {
+	if r.awaitsNodeConfirmation(k) {
 		return newPlannedStep(StepConfirm, k, k.CreatedAt), true
 	}
 	switch k.Stage {
@@ -57,13 +57,13 @@ func (r Ring) nextStepForKey(k *Key, p Policy) (PlannedStep, bool) {
 		}
 		return newPlannedStep(StepRevoke, k, r.revocationDueAt(k, p)), true
 	case Revoked:
-		return newPlannedStep(StepRemove, k, r.removalDueAt(k, p)), !r.isTXTKey(k)
+		return newPlannedStep(StepRemove, k, r.removalDueAt(k, p)), !r.hasCustomerTXTCopy(k)
 	}
 	return PlannedStep{}, false
 }
 
 func newPlannedStep(kind StepKind, k *Key, due int64) PlannedStep {
-	return PlannedStep{Step{Kind: kind, Algorithm: k.Algorithm, KeyID: k.ID, CreatedAt: k.CreatedAt}, due}
+	return PlannedStep{Step{Kind: kind, Algorithm: k.Algorithm, KeyID: k.ID, KeyCreatedAt: k.CreatedAt}, due}
 }
 
 // activationDueAt returns the scheduled activation time of a confirmed standby, and reports whether
@@ -76,7 +76,7 @@ func (r Ring) activationDueAt(standby *Key, p Policy) (int64, bool) {
 	if standby.PublicOnly || r.DeletingSince != 0 {
 		return 0, false
 	}
-	ready := r.readyAt(standby)
+	ready := r.activatableAt(standby)
 	if ready == 0 {
 		return 0, false // the customer's DNS does not point to it
 	}
@@ -93,7 +93,7 @@ func (r Ring) activationDueAt(standby *Key, p Policy) (int64, bool) {
 	switch {
 	case !ok:
 		return ready, true // it is the first key, or the domain was restored
-	case active.PublicOnly || r.Mode == FixedSlots && r.countPublicOnly(standby.Algorithm) > 0:
+	case active.PublicOnly || r.Mode == FixedSlots && r.countPublicOnlyStandbys(standby.Algorithm) > 0:
 		return 0, false
 	}
 	return max(active.ActivatedAt+r.jitteredPeriod(p), ready+seconds(p.PublishSafety)), true
@@ -102,28 +102,29 @@ func (r Ring) activationDueAt(standby *Key, p Policy) (int64, bool) {
 // jitteredPeriod returns the policy's rotation period, in seconds, adjusted by the ring's jitter.
 func (r Ring) jitteredPeriod(p Policy) int64 {
 	period := seconds(p.Period)
-	return period + period*int64(r.Jitter)/int64(1000/maxJitterFraction)
+	return period + period*int64(r.PeriodJitter)/int64(1000/maxJitterFraction)
 }
 
-// lastSignatureAt returns the latest time at which a signer may have signed with the retired key k.
-func lastSignatureAt(k *Key, p Policy) int64 {
-	return max(k.RetiredAt+p.remainingCacheTTL(k.RetiredAt), k.SignerCachedUntil)
+// lastPossibleSignatureAt returns the latest time at which a signer may have signed with the
+// retired key k.
+func lastPossibleSignatureAt(k *Key, p Policy) int64 {
+	return max(k.RetiredAt+p.remainingSignerCacheTTL(k.RetiredAt), k.SignerCachedUntil)
 }
 
 // earliestRevocationAt returns the earliest time at which [StepRevoke] may revoke the retired key
 // k.
 func earliestRevocationAt(k *Key, p Policy) int64 {
-	return lastSignatureAt(k, p) + seconds(p.MinRetireInterval)
+	return lastPossibleSignatureAt(k, p) + seconds(p.MinRetireInterval)
 }
 
 // revocationDueAt returns the scheduled revocation time of the retired key k. If the domain is
 // scheduled for deletion, only the minimum retire interval applies.
 func (r Ring) revocationDueAt(k *Key, p Policy) int64 {
-	due := max(earliestRevocationAt(k, p), k.InUseUntil)
+	due := max(earliestRevocationAt(k, p), k.RevocationPostponedUntil)
 	if r.DeletingSince != 0 {
 		return due
 	}
-	return max(due, lastSignatureAt(k, p)+seconds(p.RetireInterval))
+	return max(due, lastPossibleSignatureAt(k, p)+seconds(p.RetireInterval))
 }
 
 // removalDueAt returns the time at which the revoked key k is due to be removed from the ring,
@@ -132,7 +133,7 @@ func (r Ring) removalDueAt(k *Key, p Policy) int64 {
 	if r.Mode == FixedSlots {
 		return r.SlotFreeAt[k.Selector]
 	}
-	if r.PendingSwitch[k.Algorithm].IsEmergency() && r.countKeys(k.Algorithm) >= MaxKeys {
+	if r.PendingSwitch[k.Algorithm].IsEmergency() && r.countKeys(k.Algorithm) >= MaxKeysPerAlgorithm {
 		// Otherwise an attacker could keep a stolen key active by filling the ring with revoked
 		// keys.
 		return k.RevokedAt

@@ -50,20 +50,20 @@ type KEKStore interface {
 }
 
 const (
-	versionSize = 2
-	nonceSize   = 12
-	tagSize     = 16
-	kekSize     = 32 // AES-256
+	kekVersionSize = 2
+	nonceSize      = 12
+	gcmTagSize     = 16
+	kekSize        = 32 // AES-256
 )
 
 // SealedOverhead is the number of bytes that sealing adds: the KEK version, and the nonce and tag
 // of AES-256-GCM.
-const SealedOverhead = versionSize + nonceSize + tagSize
+const SealedOverhead = kekVersionSize + nonceSize + gcmTagSize
 
-// SealedVersion returns the version of the KEK that sealed a key, or 0 if sealed is too short to
-// have one.
-func SealedVersion(sealed []byte) uint16 {
-	if len(sealed) < versionSize {
+// SealingKEKVersion returns the version of the KEK that sealed a key, or 0 if sealed is too short
+// to have one.
+func SealingKEKVersion(sealed []byte) uint16 {
+	if len(sealed) < kekVersionSize {
 		return 0
 	}
 	return binary.BigEndian.Uint16(sealed)
@@ -72,14 +72,14 @@ func SealedVersion(sealed []byte) uint16 {
 // memoryKEKs is an immutable, in-memory [KEKStore]. Random nonces are safe for 2^32 seals under one
 // key (NIST SP 800-38D, section 8.3), which allows 4,000 for each of a million domains.
 type memoryKEKs struct {
-	current  uint16
-	versions map[uint16]cipher.AEAD
-	macKeys  map[uint16][32]byte // by KEK version
+	currentVersion  uint16
+	aeadByVersion   map[uint16]cipher.AEAD
+	macKeyByVersion map[uint16][32]byte // by KEK version
 }
 
 // NewMemoryKEKs returns a store that holds key as version 1. It is intended for tests.
 func NewMemoryKEKs(key [kekSize]byte) KEKStore {
-	return &memoryKEKs{current: 1, versions: map[uint16]cipher.AEAD{1: newAEAD(key[:])}, macKeys: map[uint16][32]byte{1: deriveMACKey(key[:])}}
+	return &memoryKEKs{currentVersion: 1, aeadByVersion: map[uint16]cipher.AEAD{1: newAEAD(key[:])}, macKeyByVersion: map[uint16][32]byte{1: deriveMACKey(key[:])}}
 }
 
 // deriveMACKey derives the key for [KEKStore.MAC] from a KEK, using HKDF (RFC 5869).
@@ -106,39 +106,39 @@ func newAEAD(key []byte) cipher.AEAD {
 
 // Seal implements [KEKStore]. The result consists of the version, nonce, ciphertext and tag.
 func (k *memoryKEKs) Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error) {
-	return k.SealWithVersion(random, k.current, b, compact)
+	return k.SealWithVersion(random, k.currentVersion, b, compact)
 }
 
 // Versions implements [KEKStore].
 func (k *memoryKEKs) Versions() []uint16 {
-	list := make([]uint16, 0, len(k.versions))
-	if len(k.versions) == 0 {
+	list := make([]uint16, 0, len(k.aeadByVersion))
+	if len(k.aeadByVersion) == 0 {
 		return list
 	}
-	for v := range k.versions {
-		if v != k.current {
+	for v := range k.aeadByVersion {
+		if v != k.currentVersion {
 			list = append(list, v)
 		}
 	}
 	slices.Sort(list)
-	return append(list, k.current)
+	return append(list, k.currentVersion)
 }
 
 // SealWithVersion implements [KEKStore].
 func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error) {
-	aead, ok := k.versions[version]
+	aead, ok := k.aeadByVersion[version]
 	if !ok {
 		return nil, fmt.Errorf("sealing private key: this node does not hold key-encryption key version %d", version)
 	}
 	if len(compact) == 0 {
 		return nil, errors.New("sealing private key: it is empty")
 	}
-	sealed := make([]byte, versionSize+nonceSize, SealedOverhead+len(compact))
+	sealed := make([]byte, kekVersionSize+nonceSize, SealedOverhead+len(compact))
 	binary.BigEndian.PutUint16(sealed, version)
-	if _, err := io.ReadFull(random, sealed[versionSize:]); err != nil {
+	if _, err := io.ReadFull(random, sealed[kekVersionSize:]); err != nil {
 		return nil, fmt.Errorf("sealing private key: generating nonce: %w", err)
 	}
-	return aead.Seal(sealed, sealed[versionSize:], compact, b.associatedData(version)), nil
+	return aead.Seal(sealed, sealed[kekVersionSize:], compact, b.associatedData(version)), nil
 }
 
 // Open implements [KEKStore].
@@ -147,11 +147,11 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 		return nil, fmt.Errorf("opening private key %d (%s): ciphertext has %d bytes, want more than %d", b.KeyID, b.Selector, len(sealed), SealedOverhead)
 	}
 	version := binary.BigEndian.Uint16(sealed)
-	aead, ok := k.versions[version]
+	aead, ok := k.aeadByVersion[version]
 	if !ok {
 		return nil, fmt.Errorf("opening private key %d (%s): it needs key-encryption key version %d, which this node does not hold", b.KeyID, b.Selector, version)
 	}
-	compact, err := aead.Open(nil, sealed[versionSize:versionSize+nonceSize], sealed[versionSize+nonceSize:], b.associatedData(version))
+	compact, err := aead.Open(nil, sealed[kekVersionSize:kekVersionSize+nonceSize], sealed[kekVersionSize+nonceSize:], b.associatedData(version))
 	if err != nil {
 		return nil, fmt.Errorf("opening private key %d (%s): it was altered or sealed for another key, or this node's key-encryption key version %d is wrong", b.KeyID, b.Selector, version)
 	}
@@ -160,7 +160,7 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 
 // MAC implements [KEKStore].
 func (k *memoryKEKs) MAC(version uint16, text []byte) (mac [32]byte, err error) {
-	key, ok := k.macKeys[version]
+	key, ok := k.macKeyByVersion[version]
 	if !ok {
 		return mac, fmt.Errorf("computing MAC: this node does not hold key-encryption key version %d", version)
 	}
@@ -181,7 +181,7 @@ func (b SealBinding) associatedData(version uint16) []byte {
 
 // String describes the store without revealing its keys.
 func (k *memoryKEKs) String() string {
-	return fmt.Sprintf("KEK store of key-encryption key version %d", k.current)
+	return fmt.Sprintf("KEK store of key-encryption key version %d", k.currentVersion)
 }
 
 // GoString implements [fmt.GoStringer] without revealing the keys.
@@ -259,13 +259,13 @@ func parseKEKFile(text []byte) (*memoryKEKs, error) {
 	if len(text) > maxKEKFileSize {
 		return nil, fmt.Errorf("more than %d bytes", maxKEKFileSize)
 	}
-	k := &memoryKEKs{versions: map[uint16]cipher.AEAD{}, macKeys: map[uint16][32]byte{}}
+	k := &memoryKEKs{aeadByVersion: map[uint16]cipher.AEAD{}, macKeyByVersion: map[uint16][32]byte{}}
 	for number, line := range kekLines(string(text)) {
 		if err := k.addLine(line); err != nil {
 			return nil, fmt.Errorf("line %d: %w", number, err)
 		}
 	}
-	if len(k.versions) == 0 {
+	if len(k.aeadByVersion) == 0 {
 		return nil, errors.New(`no key: want lines "version base64(32 bytes)"`)
 	}
 	return k, nil
@@ -292,8 +292,8 @@ func kekLines(text string) iter.Seq2[int, string] {
 	}
 }
 
-// ExtractKEKFile returns the KEKs in a recovery file, in the format that [OpenKEKFile] reads.
-func ExtractKEKFile(recovery []byte) (file []byte) {
+// KEKsFromRecoveryFile returns the KEKs in a recovery file, in the format that [OpenKEKFile] reads.
+func KEKsFromRecoveryFile(recovery []byte) (file []byte) {
 	for _, line := range kekLines(string(recovery)) {
 		file = append(file, line+"\n"...)
 	}
@@ -311,7 +311,7 @@ func (k *memoryKEKs) addLine(line string) error {
 	if err != nil || version == 0 {
 		return errors.New("version is not a number from 1 to 65535")
 	}
-	if _, dup := k.versions[uint16(version)]; dup {
+	if _, dup := k.aeadByVersion[uint16(version)]; dup {
 		return fmt.Errorf("duplicate version %d", version)
 	}
 	key, err := base64.StdEncoding.Strict().DecodeString(fields[1])
@@ -322,9 +322,9 @@ func (k *memoryKEKs) addLine(line string) error {
 	if len(key) != kekSize {
 		return fmt.Errorf("key of version %d has %d bytes, want %d", version, len(key), kekSize)
 	}
-	k.versions[uint16(version)] = newAEAD(key)
-	k.macKeys[uint16(version)] = deriveMACKey(key)
-	k.current = uint16(version)
+	k.aeadByVersion[uint16(version)] = newAEAD(key)
+	k.macKeyByVersion[uint16(version)] = deriveMACKey(key)
+	k.currentVersion = uint16(version)
 	return nil
 }
 
@@ -366,10 +366,10 @@ func syncDir(path string) error {
 // unchanged if that key does not exist or has no private key.
 func (r Ring) WithSealedKey(id uint32, sealed []byte) Ring {
 	i := r.keyIndex(id)
-	if i < 0 || len(r.Keys[i].Sealed) == 0 {
+	if i < 0 || len(r.Keys[i].SealedPrivateKey) == 0 {
 		return r
 	}
 	r.Keys = slices.Clone(r.Keys)
-	r.Keys[i].Sealed = sealed
+	r.Keys[i].SealedPrivateKey = sealed
 	return r
 }

@@ -22,19 +22,20 @@ type kekFile struct {
 	mu       sync.Mutex // guards the fields below
 	keks     *memoryKEKs
 	fileInfo fs.FileInfo
-	// fault is the error from the last attempt to reload the file, or nil.
-	fault error
-	guard KEKGuard // may be nil
+	// reloadErr is the error from the last attempt to reload the file, or nil.
+	reloadErr   error
+	reloadGuard KEKReloadGuard // may be nil
 }
 
-// A KEKGuard returns an error if a store must keep its old keys instead of loading the next ones.
-type KEKGuard func(old, next KEKStore) error
+// A KEKReloadGuard returns an error if a store must keep its old keys instead of loading the next
+// ones.
+type KEKReloadGuard func(old, next KEKStore) error
 
 // SetGuard makes k consult guard whenever the file has changed. Fault returns the guard's error.
-func (k *kekFile) SetGuard(guard KEKGuard) {
+func (k *kekFile) SetGuard(guard KEKReloadGuard) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.guard = guard
+	k.reloadGuard = guard
 }
 
 // OpenKEKFile returns a store of the key-encryption keys in a file. Each line has a version and a
@@ -54,24 +55,24 @@ func DeferredKEKFile(path string) KEKStore {
 	return &kekFile{path: path, keks: &memoryKEKs{}}
 }
 
-// snapshot returns the keys that are loaded. If reload is set, it first reloads the file if that
+// loadedKEKs returns the keys that are loaded. If reload is set, it first reloads the file if that
 // has changed.
-func (k *kekFile) snapshot(reload bool) *memoryKEKs {
+func (k *kekFile) loadedKEKs(reload bool) *memoryKEKs {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !reload {
 		return k.keks
 	}
 	info, err := os.Stat(k.path)
-	k.fault = err
+	k.reloadErr = err
 	if err != nil || os.SameFile(info, k.fileInfo) && info.ModTime().Equal(k.fileInfo.ModTime()) && info.Size() == k.fileInfo.Size() {
 		return k.keks
 	}
 	keks, newInfo, err := readKEKFile(k.path)
-	if err == nil && k.guard != nil {
-		err = k.guard(k.keks, keks)
+	if err == nil && k.reloadGuard != nil {
+		err = k.reloadGuard(k.keks, keks)
 	}
-	k.fault = err
+	k.reloadErr = err
 	if err == nil {
 		k.keks, k.fileInfo = keks, newInfo
 	}
@@ -81,47 +82,47 @@ func (k *kekFile) snapshot(reload bool) *memoryKEKs {
 // Fault implements [FaultReporter]. An error means that the file is missing, invalid or rejected by
 // the guard, so the loaded keys may be unavailable after a restart.
 func (k *kekFile) Fault() error {
-	k.snapshot(true)
+	k.loadedKEKs(true)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.fault
+	return k.reloadErr
 }
 
 // Seal implements [KEKStore].
 func (k *kekFile) Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error) {
-	return k.snapshot(false).Seal(random, b, compact)
+	return k.loadedKEKs(false).Seal(random, b, compact)
 }
 
 // SealWithVersion implements [KEKStore].
 func (k *kekFile) SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error) {
-	return k.snapshotWithVersion(version).SealWithVersion(random, version, b, compact)
+	return k.loadedKEKsWithVersion(version).SealWithVersion(random, version, b, compact)
 }
 
 // Open implements [KEKStore].
 func (k *kekFile) Open(b SealBinding, sealed []byte) ([]byte, error) {
-	return k.snapshotWithVersion(SealedVersion(sealed)).Open(b, sealed)
+	return k.loadedKEKsWithVersion(SealingKEKVersion(sealed)).Open(b, sealed)
 }
 
 // MAC implements [KEKStore].
 func (k *kekFile) MAC(version uint16, text []byte) ([32]byte, error) {
-	return k.snapshotWithVersion(version).MAC(version, text)
+	return k.loadedKEKsWithVersion(version).MAC(version, text)
 }
 
 // Versions implements [KEKStore].
-func (k *kekFile) Versions() []uint16 { return k.snapshot(true).Versions() }
+func (k *kekFile) Versions() []uint16 { return k.loadedKEKs(true).Versions() }
 
-// snapshotWithVersion returns the keys that are loaded, after reloading the file if they do not
+// loadedKEKsWithVersion returns the keys that are loaded, after reloading the file if they do not
 // include version.
-func (k *kekFile) snapshotWithVersion(version uint16) *memoryKEKs {
-	keks := k.snapshot(false)
-	if _, ok := keks.versions[version]; ok {
+func (k *kekFile) loadedKEKsWithVersion(version uint16) *memoryKEKs {
+	keks := k.loadedKEKs(false)
+	if _, ok := keks.aeadByVersion[version]; ok {
 		return keks
 	}
-	return k.snapshot(true)
+	return k.loadedKEKs(true)
 }
 
 // String describes the store without revealing its keys.
-func (k *kekFile) String() string { return k.snapshot(false).String() }
+func (k *kekFile) String() string { return k.loadedKEKs(false).String() }
 
 // GoString implements [fmt.GoStringer] without revealing the keys.
 func (k *kekFile) GoString() string { return k.String() }

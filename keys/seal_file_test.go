@@ -40,8 +40,8 @@ func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 		t.Errorf("Versions() = %v, want [1 2]", got)
 	}
 	second, err := keks.SealWithVersion(rand.Reader, 2, b, []byte("half"))
-	if err != nil || SealedVersion(second) != 2 || SealedVersion(first) != 1 {
-		t.Fatalf("sealed versions = %d and %d, error %v; want 1 and 2", SealedVersion(first), SealedVersion(second), err)
+	if err != nil || SealingKEKVersion(second) != 2 || SealingKEKVersion(first) != 1 {
+		t.Fatalf("sealed versions = %d and %d, error %v; want 1 and 2", SealingKEKVersion(first), SealingKEKVersion(second), err)
 	}
 	for _, sealed := range [][]byte{first, second} {
 		if compact, err := other.Open(b, sealed); err != nil || string(compact) != "half" {
@@ -79,8 +79,8 @@ func TestAddKEKVersionHandlesMissingFinalNewline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if sealed, err := keks.Seal(rand.Reader, SealBinding{"token", "s1", 1}, []byte("half")); err != nil || SealedVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
-		t.Errorf("Seal used version %d of %v, error %v; want 8 of [7 8]", SealedVersion(sealed), keks.Versions(), err)
+	if sealed, err := keks.Seal(rand.Reader, SealBinding{"token", "s1", 1}, []byte("half")); err != nil || SealingKEKVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
+		t.Errorf("Seal used version %d of %v, error %v; want 8 of [7 8]", SealingKEKVersion(sealed), keks.Versions(), err)
 	}
 	if text, err := os.ReadFile(path); err != nil || strings.Count(string(text), "\n") != 2 {
 		t.Errorf("file has %d lines, error %v; want 2", strings.Count(string(text), "\n"), err)

@@ -75,7 +75,7 @@ func TestEverySealHasAFreshNonce(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen[string(sealed[versionSize:versionSize+nonceSize])] = true
+		seen[string(sealed[kekVersionSize:kekVersionSize+nonceSize])] = true
 	}
 	if len(seen) != 100 {
 		t.Errorf("100 seals used %d distinct nonces, want 100", len(seen))

@@ -75,12 +75,12 @@ func isLowerAlnum(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <=
 
 // selectorReservationMonths is the number of months after a generated selector's own month for
 // which a ring remembers its removal. The ring rejects new keys with older selectors, so no
-// selector is reused and [Ring.RemovedAt] stays small.
+// selector is reused and [Ring.RemovedAtBySelector] stays small.
 const selectorReservationMonths = 2
 
-// reservationExpired reports whether selector is a generated one that is more than
+// selectorReservationExpired reports whether selector is a generated one that is more than
 // [selectorReservationMonths] old at the given time.
-func reservationExpired(selector string, at int64) bool {
+func selectorReservationExpired(selector string, at int64) bool {
 	month, ok := parseSelectorMonth(selector)
 	now := time.Unix(at, 0).UTC()
 	return ok && month+selectorReservationMonths < now.Year()*12+int(now.Month())-1

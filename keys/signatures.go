@@ -28,24 +28,24 @@ import (
 //
 // A SigningService is safe for concurrent use.
 type SigningService struct {
-	command   []string
-	logger    *slog.Logger
-	timeout   time.Duration // childReplyTimeout, except in tests
-	stalled   atomic.Bool   // whether a request has timed out since the child's last reply
-	wg        sync.WaitGroup
-	ctx       context.Context // canceled by Close
-	cancel    context.CancelFunc
-	taskAdded chan struct{} // signals an addition to queue
+	childCommand []string
+	logger       *slog.Logger
+	replyTimeout time.Duration // childReplyTimeout, except in tests
+	childStalled atomic.Bool   // whether a request has timed out since the child's last reply
+	wg           sync.WaitGroup
+	ctx          context.Context // canceled by Close
+	cancel       context.CancelFunc
+	taskAdded    chan struct{} // signals an addition to queue
 
-	localSem  chan struct{} // held while this process signs
-	localKeys parsedKeyCache
+	inProcessSem      chan struct{} // held while this process signs
+	inProcessKeyCache parsedKeyCache
 
-	mu              sync.Mutex // guards the fields below
-	lastTaskID      uint64
-	pending         map[uint64]chan<- signResult
-	pendingByClient map[string]int // number of callers in Sign, by client
-	queue           []signTask     // tasks not yet sent to the child
-	childDown       chan struct{}  // closed while no child is ready; replaced when one becomes ready
+	mu                 sync.Mutex // guards the fields below
+	lastTaskID         uint64
+	replyByTaskID      map[uint64]chan<- signResult
+	numPendingByClient map[string]int // number of callers in Sign, by client
+	unsentTasks        []signTask     // tasks not yet sent to the child
+	childDown          chan struct{}  // closed while no child is ready; replaced when one becomes ready
 }
 
 // A signTask is a request to the child, which replies with a signResult. The child's first reply is
@@ -77,14 +77,14 @@ var ErrBusy = errors.New("this node has too many signatures to make")
 // [SigningService.Close] is called. The command must run a program that calls [RunSigningProcess].
 func StartSigningService(command []string, logger *slog.Logger) *SigningService {
 	s := &SigningService{
-		command:         command,
-		logger:          logger,
-		timeout:         childReplyTimeout,
-		taskAdded:       make(chan struct{}, 1),
-		localSem:        make(chan struct{}, 1),
-		pending:         map[uint64]chan<- signResult{},
-		pendingByClient: map[string]int{},
-		childDown:       make(chan struct{}),
+		childCommand:       command,
+		logger:             logger,
+		replyTimeout:       childReplyTimeout,
+		taskAdded:          make(chan struct{}, 1),
+		inProcessSem:       make(chan struct{}, 1),
+		replyByTaskID:      map[uint64]chan<- signResult{},
+		numPendingByClient: map[string]int{},
+		childDown:          make(chan struct{}),
 	}
 	close(s.childDown)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -105,8 +105,8 @@ func (s *SigningService) Sign(ctx context.Context, client string, private, diges
 		return nil, ErrBusy
 	}
 	defer s.removeTask(client, id)
-	timeout := s.timeout
-	if s.stalled.Load() {
+	timeout := s.replyTimeout
+	if s.childStalled.Load() {
 		timeout = 0 // The child still gets the task, so its reply can end the stall.
 	}
 	select {
@@ -116,12 +116,12 @@ func (s *SigningService) Sign(ctx context.Context, client string, private, diges
 		}
 		return r.Signature, nil
 	case <-childDown:
-		return s.signLocally(ctx, private, digest)
+		return s.signInProcess(ctx, private, digest)
 	case <-time.After(timeout):
-		if !s.stalled.Swap(true) {
-			s.logger.Warn("the signing process is not responding; the node signs in its place", "timeout", s.timeout)
+		if !s.childStalled.Swap(true) {
+			s.logger.Warn("the signing process is not responding; the node signs in its place", "timeout", s.replyTimeout)
 		}
-		return s.signLocally(ctx, private, digest)
+		return s.signInProcess(ctx, private, digest)
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
 	case <-s.ctx.Done():
@@ -129,12 +129,12 @@ func (s *SigningService) Sign(ctx context.Context, client string, private, diges
 	}
 }
 
-// signLocally signs in this process.
-func (s *SigningService) signLocally(ctx context.Context, private, digest []byte) ([]byte, error) {
+// signInProcess signs in this process.
+func (s *SigningService) signInProcess(ctx context.Context, private, digest []byte) ([]byte, error) {
 	select {
-	case s.localSem <- struct{}{}:
-		defer func() { <-s.localSem }()
-		return s.localKeys.sign(private, digest)
+	case s.inProcessSem <- struct{}{}:
+		defer func() { <-s.inProcessSem }()
+		return s.inProcessKeyCache.sign(private, digest)
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
 	}
@@ -145,13 +145,13 @@ func (s *SigningService) signLocally(ctx context.Context, private, digest []byte
 func (s *SigningService) addTask(client string, reply chan<- signResult, private, digest []byte) (id uint64, childDown <-chan struct{}, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.pendingByClient[client] >= maxPendingSignTasks-len(s.pending) {
+	if s.numPendingByClient[client] >= maxPendingSignTasks-len(s.replyByTaskID) {
 		return 0, nil, false
 	}
 	s.lastTaskID++
-	s.pending[s.lastTaskID] = reply
-	s.pendingByClient[client]++
-	s.queue = append(s.queue, signTask{s.lastTaskID, private, digest})
+	s.replyByTaskID[s.lastTaskID] = reply
+	s.numPendingByClient[client]++
+	s.unsentTasks = append(s.unsentTasks, signTask{s.lastTaskID, private, digest})
 	select {
 	case s.taskAdded <- struct{}{}:
 	default:
@@ -163,10 +163,10 @@ func (s *SigningService) addTask(client string, reply chan<- signResult, private
 func (s *SigningService) popTask() (t signTask, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.queue) == 0 {
+	if len(s.unsentTasks) == 0 {
 		return t, false
 	}
-	t, s.queue = s.queue[0], s.queue[1:]
+	t, s.unsentTasks = s.unsentTasks[0], s.unsentTasks[1:]
 	return t, true
 }
 
@@ -174,11 +174,11 @@ func (s *SigningService) popTask() (t signTask, ok bool) {
 func (s *SigningService) removeTask(client string, id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.pending, id)
-	s.queue = slices.DeleteFunc(s.queue, func(t signTask) bool { return t.ID == id })
-	s.pendingByClient[client]--
-	if s.pendingByClient[client] == 0 {
-		delete(s.pendingByClient, client)
+	delete(s.replyByTaskID, id)
+	s.unsentTasks = slices.DeleteFunc(s.unsentTasks, func(t signTask) bool { return t.ID == id })
+	s.numPendingByClient[client]--
+	if s.numPendingByClient[client] == 0 {
+		delete(s.numPendingByClient, client)
 	}
 }
 
@@ -191,13 +191,13 @@ func (s *SigningService) Close() error {
 
 // superviseChild runs the child process, and restarts it with backoff until the service is closed.
 func (s *SigningService) superviseChild() {
-	for backoff := minRestartBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxRestartBackoff) {
-		err := runChild(s.ctx, s.command, func(w io.Writer, r io.Reader) error {
+	for backoff := minChildRestartBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxChildRestartBackoff) {
+		err := runChildProcess(s.ctx, s.childCommand, func(w io.Writer, r io.Reader) error {
 			replies := gob.NewDecoder(r)
 			if err := replies.Decode(new(signResult)); err != nil {
 				return fmt.Errorf("wait for the signer to start: %w", err)
 			}
-			backoff = minRestartBackoff
+			backoff = minChildRestartBackoff
 			return s.exchangeTasks(w, replies)
 		})
 		if s.ctx.Err() != nil {
@@ -218,7 +218,7 @@ func (s *SigningService) exchangeTasks(w io.Writer, replies *gob.Decoder) error 
 	s.mu.Lock()
 	s.childDown = done
 	s.mu.Unlock()
-	s.localKeys.clear()
+	s.inProcessKeyCache.clear()
 
 	var sender sync.WaitGroup
 	sender.Go(func() {
@@ -243,25 +243,25 @@ func (s *SigningService) exchangeTasks(w io.Writer, replies *gob.Decoder) error 
 		if err := replies.Decode(&r); err != nil {
 			return err
 		}
-		s.stalled.Store(false)
+		s.childStalled.Store(false)
 		s.mu.Lock()
-		if reply := s.pending[r.ID]; reply != nil {
+		if reply := s.replyByTaskID[r.ID]; reply != nil {
 			reply <- r
-			delete(s.pending, r.ID)
+			delete(s.replyByTaskID, r.ID)
 		}
 		s.mu.Unlock()
 	}
 }
 
-// signerNice is how much higher the child's nice value is than the node's. On a contended CPU, the
-// child gets a third as much time as a DNS worker or any other busy thread. At 15 it would get a
-// thirtieth, and miss the agent's deadline on a busy host.
-const signerNice = 5
+// signingProcessNice is how much higher the child's nice value is than the node's. On a contended
+// CPU, the child gets a third as much time as a DNS worker or any other busy thread. At 15 it would
+// get a thirtieth, and miss the agent's deadline on a busy host.
+const signingProcessNice = 5
 
 // RunSigningProcess is the main function of a [SigningService]'s child process. It lowers the
 // priority of the calling process, and signs the tasks on standard input until that ends.
 func RunSigningProcess() error {
-	if err := addNice(signerNice); err != nil {
+	if err := addNice(signingProcessNice); err != nil {
 		return fmt.Errorf("lower the signer's priority: %w", err)
 	}
 	return serveSignTasks(os.Stdin, os.Stdout)
@@ -301,8 +301,8 @@ func serveSignTasks(in io.Reader, out io.Writer) error {
 // A parsedKeyCache caches parsed private keys, because parsing a key takes as long as signing with
 // it.
 type parsedKeyCache struct {
-	mu     sync.Mutex // guards byText
-	byText map[string]crypto.Signer
+	mu              sync.Mutex // guards signerByKeyText
+	signerByKeyText map[string]crypto.Signer
 }
 
 // maxCachedKeys limits the entries in a parsedKeyCache, which use about 4 kB each.
@@ -311,12 +311,12 @@ const maxCachedKeys = 16384
 func (c *parsedKeyCache) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.byText = nil
+	c.signerByKeyText = nil
 }
 
 func (c *parsedKeyCache) sign(text, digest []byte) ([]byte, error) {
 	c.mu.Lock()
-	signer, cached := c.byText[string(text)]
+	signer, cached := c.signerByKeyText[string(text)]
 	c.mu.Unlock()
 	if !cached {
 		pair, err := ParsePrivate(string(text))
@@ -325,10 +325,10 @@ func (c *parsedKeyCache) sign(text, digest []byte) ([]byte, error) {
 		}
 		signer = pair.Signer()
 		c.mu.Lock()
-		if c.byText == nil || len(c.byText) >= maxCachedKeys {
-			c.byText = map[string]crypto.Signer{}
+		if c.signerByKeyText == nil || len(c.signerByKeyText) >= maxCachedKeys {
+			c.signerByKeyText = map[string]crypto.Signer{}
 		}
-		c.byText[string(text)] = signer
+		c.signerByKeyText[string(text)] = signer
 		c.mu.Unlock()
 	}
 	hash := crypto.SHA256

@@ -18,13 +18,13 @@ import (
 func startTestSigningService(t *testing.T, command ...string) *SigningService {
 	t.Helper()
 	s := StartSigningService(command, slog.New(slog.DiscardHandler))
-	s.timeout = time.Hour
+	s.replyTimeout = time.Hour
 	t.Cleanup(func() { s.Close() })
 	return s
 }
 
-// waitForSigner waits until the child of s is ready, and returns its process ID.
-func waitForSigner(t *testing.T, s *SigningService) int {
+// waitForSigningChild waits until the child of s is ready, and returns its process ID.
+func waitForSigningChild(t *testing.T, s *SigningService) int {
 	t.Helper()
 	waitFor(t, "the signer to be ready", func() bool {
 		s.mu.Lock()
@@ -55,17 +55,17 @@ func signAndVerify(ctx context.Context, s *SigningService, p *Pair) error {
 	return rsa.VerifyPKCS1v15(p.Signer().Public().(*rsa.PublicKey), crypto.SHA256, digest[:], signature)
 }
 
-func TestSignerStartsBeforeFirstRequest(t *testing.T) {
+func TestSigningChildStartsBeforeFirstRequest(t *testing.T) {
 	want := readPriority(t, "/proc/self/stat")
 	want.nice = min(want.nice+5, 19)
 	s := startTestSigningService(t, testExecutable(t), "generator-signs")
-	checkPriority(t, waitForSigner(t, s), want)
+	checkAllThreadPriorities(t, waitForSigningChild(t, s), want)
 }
 
 func TestSigningServiceSignsInChild(t *testing.T) {
 	s := startTestSigningService(t, testExecutable(t), "generator-signs")
-	waitForSigner(t, s)
-	s.localSem <- struct{}{} // only the child can sign
+	waitForSigningChild(t, s)
+	s.inProcessSem <- struct{}{} // only the child can sign
 	pairs := []*Pair{mustGenerate(t, RSA2048), mustGenerate(t, Ed25519)}
 	ctx := timeoutContext(t)
 	var wg sync.WaitGroup
@@ -91,7 +91,7 @@ func TestSigningServiceSignsInChild(t *testing.T) {
 	}
 }
 
-func TestSignWithoutReadyChild(t *testing.T) {
+func TestSignSucceedsWithoutReadyChild(t *testing.T) {
 	for name, command := range map[string][]string{
 		"never ready": {testExecutable(t), "generator-silent"},
 		"crashes":     {testExecutable(t), "generator-dies"},
@@ -108,12 +108,12 @@ func TestSignWithoutReadyChild(t *testing.T) {
 
 func TestSignSurvivesStalledChild(t *testing.T) {
 	s := startTestSigningService(t, testExecutable(t), "generator-never-signs")
-	s.timeout = time.Millisecond
-	waitForSigner(t, s)
+	s.replyTimeout = time.Millisecond
+	waitForSigningChild(t, s)
 	if err := signAndVerify(timeoutContext(t), s, mustGenerate(t, Ed25519)); err != nil {
 		t.Errorf("Sign while the child does not reply: %v", err)
 	}
-	s.timeout = time.Hour // Later requests must not wait for the child again.
+	s.replyTimeout = time.Hour // Later requests must not wait for the child again.
 	if err := signAndVerify(timeoutContext(t), s, mustGenerate(t, Ed25519)); err != nil {
 		t.Errorf("second Sign while the child does not reply: %v", err)
 	}
@@ -121,7 +121,7 @@ func TestSignSurvivesStalledChild(t *testing.T) {
 
 func TestSignSurvivesChildDeath(t *testing.T) {
 	s := startTestSigningService(t, testExecutable(t), "generator-never-signs")
-	first := waitForSigner(t, s)
+	first := waitForSigningChild(t, s)
 	p := mustGenerate(t, Ed25519)
 	ctx := timeoutContext(t)
 	result := make(chan error, 1)
@@ -129,7 +129,7 @@ func TestSignSurvivesChildDeath(t *testing.T) {
 	waitFor(t, "the task to be sent to the child", func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return len(s.pending) == 1 && len(s.queue) == 0
+		return len(s.replyByTaskID) == 1 && len(s.unsentTasks) == 0
 	})
 	if err := syscall.Kill(first, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -137,14 +137,14 @@ func TestSignSurvivesChildDeath(t *testing.T) {
 	if err := <-result; err != nil {
 		t.Errorf("Sign while the child is killed: %v", err)
 	}
-	if second := waitForSigner(t, s); second == first {
+	if second := waitForSigningChild(t, s); second == first {
 		t.Errorf("child after the kill = %d, want a new process", second)
 	}
 }
 
 func TestPendingSignaturesAreLimitedPerClient(t *testing.T) {
 	s := startTestSigningService(t, testExecutable(t), "generator-never-signs")
-	waitForSigner(t, s)
+	waitForSigningChild(t, s)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var wg sync.WaitGroup
@@ -162,7 +162,7 @@ func TestPendingSignaturesAreLimitedPerClient(t *testing.T) {
 		waitFor(t, "all requests to be admitted or rejected", func() bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			admitted = s.pendingByClient[client]
+			admitted = s.numPendingByClient[client]
 			return admitted+int(rejected.Load()) == n
 		})
 		return admitted
@@ -179,7 +179,7 @@ func TestPendingSignaturesAreLimitedPerClient(t *testing.T) {
 	wg.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n := len(s.pending) + len(s.pendingByClient) + len(s.queue); n > 0 {
+	if n := len(s.replyByTaskID) + len(s.numPendingByClient) + len(s.unsentTasks); n > 0 {
 		t.Errorf("%d entries are left after all callers gave up, want 0", n)
 	}
 }

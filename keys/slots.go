@@ -10,63 +10,65 @@ import (
 type slotRank uint8
 
 const (
-	rankHasCNAME  slotRank = iota // the customer's DNS has a CNAME to the slot
-	rankNoRecord                  // the customer's DNS has no record; the customer can paste the new key
-	rankPastedKey                 // the customer's DNS has a copy of an old key, which must be replaced
-	rankUnusable                  // worse than all other ranks
+	slotRankHasCNAME   slotRank = iota // the customer's DNS has a CNAME to the slot
+	slotRankNoRecord                   // the customer's DNS has no record; the customer can paste the new key
+	slotRankOldTXTCopy                 // the customer's DNS has a copy of an old key, which must be replaced
+	slotRankUnusable                   // worse than all other ranks
 )
 
 func (r *Ring) rankSlot(a Algorithm, slot uint8) slotRank {
 	switch rec := r.observedRecord(a, slot); {
 	case rec.TXTKeyID != 0:
-		return rankPastedKey
+		return slotRankOldTXTCopy
 	case !rec.Found:
-		return rankNoRecord
+		return slotRankNoRecord
 	}
-	return rankHasCNAME
+	return slotRankHasCNAME
 }
 
 // hasSpareSlot reports whether the customer's DNS points to a slot that the next key can use. Such
 // a slot is free, holds a retired or revoked key, or already holds the standby.
-func (r *Ring) hasSpareSlot(a Algorithm) bool { return r.hasSpareSlotBy(a, false, math.MaxInt64) }
+func (r *Ring) hasSpareSlot(a Algorithm) bool {
+	return r.hasSpareSlotByDeadline(a, false, math.MaxInt64)
+}
 
-// hasSpareSlotBy is like [Ring.hasSpareSlot], but ignores slots for which caches may hold the
-// customer's previous record beyond deadline. If includeDown is set, it also accepts slots whose
-// platform zone is down, because the customer's record is correct.
-func (r *Ring) hasSpareSlotBy(a Algorithm, includeDown bool, deadline int64) bool {
-	for slot := uint8(1); slot <= r.numSlots(); slot++ {
+// hasSpareSlotByDeadline is like [Ring.hasSpareSlot], but ignores slots for which caches may hold
+// the customer's previous record beyond deadline. If includeDown is set, it also accepts slots
+// whose platform zone is down, because the customer's record is correct.
+func (r *Ring) hasSpareSlotByDeadline(a Algorithm, includeDown bool, deadline int64) bool {
+	for slot := uint8(1); slot <= r.slotsPerAlgorithm(); slot++ {
 		k, used := r.KeyBySelector(SlotLabel(a, slot))
-		hasCNAME := r.rankSlot(a, slot) == rankHasCNAME || includeDown && r.observedRecord(a, slot).PlatformZoneDown
-		if hasCNAME && r.observedRecord(a, slot).CacheClearAt <= deadline && (!used || k.isStandby() || k.Stage == Retired || k.Stage == Revoked) {
+		hasCNAME := r.rankSlot(a, slot) == slotRankHasCNAME || includeDown && r.observedRecord(a, slot).PlatformZoneDown
+		if hasCNAME && r.observedRecord(a, slot).OldAnswerExpiresAt <= deadline && (!used || k.isActivatableStandby() || k.Stage == Retired || k.Stage == Revoked) {
 			return true
 		}
 	}
 	return false
 }
 
-// worstUsableRank returns the worst rank of a slot that may get a new key now. Usually the slot
+// worstUsableSlotRank returns the worst rank of a slot that may get a new key now. Usually the slot
 // needs a CNAME. But a customer can paste a key only after it exists, so if there is no spare slot,
 // one key is published in a slot that verifiers cannot resolve yet.
-func (r *Ring) worstUsableRank(a Algorithm) slotRank {
-	isUnresolvableStandby := func(k Key) bool { return k.Algorithm == a && k.isStandby() && !r.isResolvable(&k) }
-	if !r.Observed.Checked || r.hasSpareSlot(a) || slices.ContainsFunc(r.Keys, isUnresolvableStandby) {
-		return rankHasCNAME
+func (r *Ring) worstUsableSlotRank(a Algorithm) slotRank {
+	isUnresolvableStandby := func(k Key) bool { return k.Algorithm == a && k.isActivatableStandby() && !r.isResolvable(&k) }
+	if !r.CustomerDNS.Checked || r.hasSpareSlot(a) || slices.ContainsFunc(r.Keys, isUnresolvableStandby) {
+		return slotRankHasCNAME
 	}
-	return rankPastedKey
+	return slotRankOldTXTCopy
 }
 
 // chooseSlot returns the slot for a new key: the wanted one or, if wanted is empty, the best one
 // available. The slot must be empty and its old record must have expired from caches. Otherwise the
 // error is a [*NotReadyError].
 func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
-	if slot := parseSlotLabel(a, wanted); wanted != "" && (slot == 0 || slot > r.numSlots()) {
-		return 0, fmt.Errorf("selector %q is not a slot of %s, want %s to %s", truncateForError(wanted), a, SlotLabel(a, 1), SlotLabel(a, r.numSlots()))
+	if slot := parseSlotLabel(a, wanted); wanted != "" && (slot == 0 || slot > r.slotsPerAlgorithm()) {
+		return 0, fmt.Errorf("selector %q is not a slot of %s, want %s to %s", truncateForError(wanted), a, SlotLabel(a, 1), SlotLabel(a, r.slotsPerAlgorithm()))
 	}
 	notReady := NotReadyError{Subject: fmt.Sprintf("a slot of %s", a)}
-	worst := r.worstUsableRank(a)
-	best, bestRank := uint8(0), rankUnusable
-	clearAt := func(slot uint8) int64 { return max(at, r.observedRecord(a, slot).CacheClearAt) }
-	for slot := uint8(1); slot <= r.numSlots(); slot++ {
+	worst := r.worstUsableSlotRank(a)
+	best, bestRank := uint8(0), slotRankUnusable
+	clearAt := func(slot uint8) int64 { return max(at, r.observedRecord(a, slot).OldAnswerExpiresAt) }
+	for slot := uint8(1); slot <= r.slotsPerAlgorithm(); slot++ {
 		label := SlotLabel(a, slot)
 		rank := r.rankSlot(a, slot)
 		if wanted != "" && label != wanted {
@@ -84,7 +86,7 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 			}
 			continue
 		}
-		if used && (k.Stage != Revoked || r.isTXTKey(&k)) {
+		if used && (k.Stage != Revoked || r.hasCustomerTXTCopy(&k)) {
 			continue
 		}
 		// A revoked key is removed, which frees its slot, once it has expired from all caches.
@@ -102,27 +104,27 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 	return 0, &notReady
 }
 
-// A Placement is the ID and selector that a new key will have in a ring. The private key must be
-// sealed for them.
-type Placement struct {
+// A IDAndSelector is the ID and selector that a new key will have in a ring. The private key must
+// be sealed for them.
+type IDAndSelector struct {
 	ID       uint32
 	Selector string // empty with unique selectors, which the caller generates
 }
 
-// NextPlacement returns the ID and slot that [StepPublish] would assign to a new key of algorithm
-// a.
-func (r Ring) NextPlacement(a Algorithm, at int64) (Placement, error) {
+// NextIDAndSelector returns the ID and slot that [StepPublish] would assign to a new key of
+// algorithm a.
+func (r Ring) NextIDAndSelector(a Algorithm, at int64) (IDAndSelector, error) {
 	if r.Mode == UniqueSelectors {
-		return Placement{ID: r.NextID}, nil
+		return IDAndSelector{ID: r.NextID}, nil
 	}
-	if i := r.keyToReplaceInPlace(a); i >= 0 {
-		return Placement{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
+	if i := r.keyToReplaceInSameSlot(a); i >= 0 {
+		return IDAndSelector{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
 	}
 	slot, err := r.chooseSlot(a, "", at)
 	if err != nil {
-		return Placement{}, err
+		return IDAndSelector{}, err
 	}
-	return Placement{ID: r.NextID, Selector: SlotLabel(a, slot)}, nil
+	return IDAndSelector{ID: r.NextID, Selector: SlotLabel(a, slot)}, nil
 }
 
 // newSuccessorKey is like [Ring.newStandbyKey] for an existing ring. It also sets the publish
@@ -132,16 +134,16 @@ func (r Ring) newSuccessorKey(m *Material, at int64) (Key, error) {
 	if err != nil {
 		return Key{}, err
 	}
-	if r.Mode == UniqueSelectors && reservationExpired(key.Selector, at) {
+	if r.Mode == UniqueSelectors && selectorReservationExpired(key.Selector, at) {
 		return Key{}, fmt.Errorf("selector %q is dated too far in the past to rule out reuse: choose another", key.Selector)
 	}
 	key.PublishInterval = r.publishInterval(key.Selector)
 	return key, nil
 }
 
-// isFirstKey reports whether no key of algorithm a has signed yet and selector is unused, so that
-// no verifier has had a reason to query it.
-func (r Ring) isFirstKey(a Algorithm, selector string) bool {
+// isNeverQueriedFirstKey reports whether no key of algorithm a has signed yet and selector is
+// unused, so that no verifier has had a reason to query it.
+func (r Ring) isNeverQueriedFirstKey(a Algorithm, selector string) bool {
 	_, used := r.SlotFreeAt[selector]
 	return !used && !r.hasEverSigned(a)
 }
@@ -155,7 +157,7 @@ func (r Ring) hasEverSigned(a Algorithm) bool {
 // selector after a new key is published there.
 func (r Ring) publishInterval(selector string) int64 {
 	if r.Mode == UniqueSelectors {
-		return UniquePublishInterval
+		return UniqueSelectorPublishInterval
 	}
 	// A previously used slot now has an empty p= with a short TTL. But no propagation check has
 	// confirmed that, so a node may have served the old key until now.
@@ -176,17 +178,17 @@ func (r Ring) publishDueAt(a Algorithm, p Policy) (int64, bool) {
 		}
 	}
 	switch {
-	case r.keyToReplaceInPlace(a) >= 0:
+	case r.keyToReplaceInSameSlot(a) >= 0:
 		return latest, true
-	case r.DeletingSince != 0 || r.hasKey(a, Standby) || count == 0 && !slices.Contains(p.Algorithms, a):
+	case r.DeletingSince != 0 || r.hasKeyInStage(a, Standby) || count == 0 && !slices.Contains(p.Algorithms, a):
 		return 0, false
 	case r.Mode == UniqueSelectors:
-		return latest, count < MaxKeys
+		return latest, count < MaxKeysPerAlgorithm
 	}
 	free := int64(0)
-	worst := r.worstUsableRank(a)
-	best := rankUnusable
-	for slot := uint8(1); slot <= r.numSlots(); slot++ {
+	worst := r.worstUsableSlotRank(a)
+	best := slotRankUnusable
+	for slot := uint8(1); slot <= r.slotsPerAlgorithm(); slot++ {
 		label := SlotLabel(a, slot)
 		rank := r.rankSlot(a, slot)
 		if _, used := r.KeyBySelector(label); used || rank > worst || rank > best {
@@ -196,7 +198,7 @@ func (r Ring) publishDueAt(a Algorithm, p Policy) (int64, bool) {
 			free, best = freeAt, rank
 		}
 	}
-	return max(latest, free), best != rankUnusable
+	return max(latest, free), best != slotRankUnusable
 }
 
 // revokeToFreeSlot ensures that a standby can be published. If no slot with a CNAME is free or
@@ -207,8 +209,8 @@ func (r Ring) revokeToFreeSlot(a Algorithm, keepID uint32, at int64) Ring {
 		return r
 	}
 	oldest := -1
-	for slot := uint8(1); slot <= r.numSlots(); slot++ {
-		if r.rankSlot(a, slot) != rankHasCNAME {
+	for slot := uint8(1); slot <= r.slotsPerAlgorithm(); slot++ {
+		if r.rankSlot(a, slot) != slotRankHasCNAME {
 			continue
 		}
 		k, used := r.KeyBySelector(SlotLabel(a, slot))
@@ -225,20 +227,20 @@ func (r Ring) revokeToFreeSlot(a Algorithm, keepID uint32, at int64) Ring {
 	return r.withKeyRevoked(oldest, at)
 }
 
-// keyToReplaceInPlace returns the index of a compromised active key whose slot the next key must
+// keyToReplaceInSameSlot returns the index of a compromised active key whose slot the next key must
 // take over, or -1 if there is none.
 //
 // That happens only in an emergency, if the customer's DNS points to no other slot, or if caches
 // would hold the other slot's previous record for too long. The compromised key would otherwise
 // keep signing, or be revoked without a successor. A pasted key is never replaced in place, because
 // verifiers would not see the change.
-func (r *Ring) keyToReplaceInPlace(a Algorithm) int {
+func (r *Ring) keyToReplaceInSameSlot(a Algorithm) int {
 	pending := r.PendingSwitch[a]
-	if r.Mode != FixedSlots || !r.Observed.Checked || r.DeletingSince != 0 || !pending.IsEmergency() || pending.OldKeyAction == ActionRetire {
+	if r.Mode != FixedSlots || !r.CustomerDNS.Checked || r.DeletingSince != 0 || !pending.IsEmergency() || pending.OldKeyAction == ActionRetire {
 		return -1
 	}
-	i := r.keyIndex(pending.KeyID)
-	if i < 0 || r.Keys[i].Stage != Active || r.isTXTKey(&r.Keys[i]) || r.hasSpareSlotInTime(a, pending.CacheDeadline) {
+	i := r.keyIndex(pending.OldKeyID)
+	if i < 0 || r.Keys[i].Stage != Active || r.hasCustomerTXTCopy(&r.Keys[i]) || r.hasSpareSlotInTime(a, pending.CacheWaitDeadline) {
 		return -1
 	}
 	return i
@@ -249,15 +251,15 @@ func (r *Ring) keyToReplaceInPlace(a Algorithm) int {
 // its slot is considered.
 func (r *Ring) hasSpareSlotInTime(a Algorithm, deadline int64) bool {
 	if k, ok := r.StandbyKey(a); ok {
-		return r.observedRecord(a, k.Slot).CacheClearAt <= deadline
+		return r.observedRecord(a, k.Slot).OldAnswerExpiresAt <= deadline
 	}
-	return r.hasSpareSlotBy(a, false, deadline)
+	return r.hasSpareSlotByDeadline(a, false, deadline)
 }
 
-// replaceInPlace replaces the compromised key at index i with a new key in the same slot, which
+// replaceInSameSlot replaces the compromised key at index i with a new key in the same slot, which
 // signs at once. Signatures may fail to verify until all nodes have confirmed the new record, and
 // caches and signers have dropped the old key. See [Ring.VerifiableAt].
-func (r Ring) replaceInPlace(i int, m *Material, at int64) (Ring, error) {
+func (r Ring) replaceInSameSlot(i int, m *Material, at int64) (Ring, error) {
 	old := &r.Keys[i]
 	if m.Selector != "" && m.Selector != old.Selector {
 		return Ring{}, fmt.Errorf("the key is sealed for %q, but replaces the compromised key at %q: seal it for that (Ring.NextPlacement)", truncateForError(m.Selector), old.Selector)
@@ -270,12 +272,12 @@ func (r Ring) replaceInPlace(i int, m *Material, at int64) (Ring, error) {
 	key.Stage = Active
 	key.ActivatedAt = at
 	key.PublishInterval = TTLLong + TTLOverrunMargin
-	key.ActivatedByRotation = int64(r.BulkRotation)
+	key.ActivatedByBulkRotation = int64(r.BulkRotation)
 	next := r.clone()
-	next.LastDeliveries[old.Selector] = LastDelivery{At: at}
+	next.LastDeliveryBySlot[old.Selector] = LastDelivery{At: at}
 	delete(next.RollbackTarget, old.Algorithm)
 	delete(next.PendingSwitch, old.Algorithm)
-	next.DroppedCachedUntil = r.cachedUntilAfterDrop(old, at)
+	next.RemovedLeakCachedUntil = r.cachedUntilAfterRemoval(old, at)
 	next.Keys = slices.Delete(next.Keys, i, i+1)
 	return next.appendKey(key).finishBulkRotationIfDone(), nil
 }

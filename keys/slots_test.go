@@ -8,29 +8,29 @@ import (
 	"time"
 )
 
-// slotGenerations is the number of keys per algorithm that the simulation activates.
-const slotGenerations = 1000
+// numSimulatedKeyGenerations is the number of keys per algorithm that the simulation activates.
+const numSimulatedKeyGenerations = 1000
 
 // A slotAnswer is a record that a slot served during some period.
 type slotAnswer struct {
-	payload string
-	ttl     int64
-	until   int64 // when the leader last served it; other nodes may lag
+	payload     string
+	ttl         int64
+	servedUntil int64 // when the leader last served it; other nodes may lag
 }
 
 // A slotSimulation holds a ring with fixed slots and the history of all its DNS answers. The
 // history is the oracle for the ring's ready times.
 type slotSimulation struct {
 	*rand.Rand
-	ring             Ring
-	policy           Policy
-	algorithms       []Algorithm
-	now              int64
-	unreachableUntil int64 // a node is unreachable until then, so nothing is confirmed
-	history          map[string][]slotAnswer
-	deliveredUntil   map[string]int64 // by slot, the last time a node may have delivered its previous key
-	numReuses        int
-	numActivations   map[Algorithm]int
+	ring                 Ring
+	policy               Policy
+	algorithms           []Algorithm
+	now                  int64
+	nodeUnreachableUntil int64 // a node is unreachable until then, so nothing is confirmed
+	answersBySlot        map[string][]slotAnswer
+	oldKeyDeliveredUntil map[string]int64 // by slot, the last time a node may have delivered its previous key
+	numSlotReuses        int
+	numActivations       map[Algorithm]int
 }
 
 // TestSlotReuseWaitsForCachesAndSigners simulates a thousand key generations for each set of
@@ -41,14 +41,14 @@ func TestSlotReuseWaitsForCachesAndSigners(t *testing.T) {
 		algorithms := [][]Algorithm{{RSA2048}, {Ed25519}, {RSA2048, Ed25519}}[seed%3]
 		t.Run(fmt.Sprint(seed, algorithms), func(t *testing.T) {
 			sim := newSlotSimulation(t, seed, algorithms)
-			for steps := 0; slices.ContainsFunc(algorithms, func(a Algorithm) bool { return sim.numActivations[a] < slotGenerations }); steps++ {
-				if steps > 100*slotGenerations {
-					t.Fatalf("after %d steps, activations = %v, want slotGenerations per algorithm; ring: %+v", steps, sim.numActivations, sim.ring)
+			for steps := 0; slices.ContainsFunc(algorithms, func(a Algorithm) bool { return sim.numActivations[a] < numSimulatedKeyGenerations }); steps++ {
+				if steps > 100*numSimulatedKeyGenerations {
+					t.Fatalf("after %d steps, activations = %v, want numSimulatedKeyGenerations per algorithm; ring: %+v", steps, sim.numActivations, sim.ring)
 				}
 				sim.runRandomEvent(t)
 			}
-			if sim.numReuses < slotGenerations {
-				t.Errorf("slots were reused %d times, want at least %d", sim.numReuses, slotGenerations)
+			if sim.numSlotReuses < numSimulatedKeyGenerations {
+				t.Errorf("slots were reused %d times, want at least %d", sim.numSlotReuses, numSimulatedKeyGenerations)
 			}
 		})
 	}
@@ -58,7 +58,7 @@ func newSlotSimulation(t *testing.T, seed uint64, algorithms []Algorithm) *slotS
 	t.Helper()
 	sim := &slotSimulation{
 		Rand: rand.New(rand.NewPCG(seed, 4)), policy: DefaultPolicy(), algorithms: algorithms, now: testTime,
-		history: map[string][]slotAnswer{}, deliveredUntil: map[string]int64{}, numActivations: map[Algorithm]int{},
+		answersBySlot: map[string][]slotAnswer{}, oldKeyDeliveredUntil: map[string]int64{}, numActivations: map[Algorithm]int{},
 	}
 	sim.policy.Period = sim.policy.MaxRetireInterval + 24*time.Hour // the shortest period allowed with fixed slots
 	var first []Material
@@ -79,12 +79,12 @@ func (sim *slotSimulation) runRandomEvent(t *testing.T) {
 	t.Helper()
 	switch sim.IntN(20) {
 	case 0:
-		before := sim.unreachableUntil
-		sim.unreachableUntil = max(sim.unreachableUntil, sim.now+sim.Int64N(20*86400))
-		for slot, until := range sim.deliveredUntil {
+		before := sim.nodeUnreachableUntil
+		sim.nodeUnreachableUntil = max(sim.nodeUnreachableUntil, sim.now+sim.Int64N(20*86400))
+		for slot, until := range sim.oldKeyDeliveredUntil {
 			if until == before && sim.now < before {
 				// The node that may deliver the key is still unreachable.
-				sim.deliveredUntil[slot] = sim.unreachableUntil
+				sim.oldKeyDeliveredUntil[slot] = sim.nodeUnreachableUntil
 			}
 		}
 		return
@@ -95,7 +95,7 @@ func (sim *slotSimulation) runRandomEvent(t *testing.T) {
 		if sim.IntN(2) == 0 {
 			rotate = Ring.RotateAfterStoreCompromise
 		}
-		next, err := rotate(sim.ring, a, 0, []OldKeyAction{ActionRetire, ActionRevoke, ActionRevokeWhenSwitched}[sim.IntN(3)], sim.now, sim.policy)
+		next, err := rotate(sim.ring, a, 0, []OldKeyAction{ActionRetire, ActionRevoke, ActionRevokeAfterSignersSwitch}[sim.IntN(3)], sim.now, sim.policy)
 		if err != nil {
 			t.Fatalf("emergency rotation = %v, want nil", err)
 		}
@@ -111,13 +111,13 @@ func (sim *slotSimulation) runRandomEvent(t *testing.T) {
 	for _, planned := range sim.ring.PlannedSteps(sim.policy) {
 		due := max(sim.now, planned.Due)
 		if planned.Kind == StepConfirm || planned.Kind == StepRevoke {
-			due = max(due, sim.unreachableUntil)
+			due = max(due, sim.nodeUnreachableUntil)
 		}
 		// Sometimes try the step before it is due. The ring must then reject it unless it is safe.
 		if sim.IntN(4) == 0 {
 			due -= sim.Int64N(1 + due - sim.now)
 		}
-		if due < sim.unreachableUntil && planned.Kind == StepConfirm {
+		if due < sim.nodeUnreachableUntil && planned.Kind == StepConfirm {
 			continue
 		}
 		if sim.tryStep(t, planned.Step, due) {
@@ -136,7 +136,7 @@ func (sim *slotSimulation) tryStep(t *testing.T, step Step, at int64) bool {
 		m = &material
 	case StepRevoke:
 		k, _ := sim.ring.KeyByID(step.KeyID)
-		step.Usage = &Usage{Complete: at >= sim.unreachableUntil, SignersSwitched: true, LastQueryAt: at - sim.Int64N(5*86400), LastDeliveryAt: sim.deliveredUntil[k.Selector]}
+		step.Usage = &RetiredKeyUsage{AllNodesReported: at >= sim.nodeUnreachableUntil, SignersSwitched: true, LastQueryAt: at - sim.Int64N(5*86400), LastDeliveryAt: sim.oldKeyDeliveredUntil[k.Selector]}
 	}
 	next, err := sim.ring.ApplyStep(step, at, sim.policy, m)
 	if err != nil {
@@ -152,7 +152,7 @@ func (sim *slotSimulation) tryStep(t *testing.T, step Step, at int64) bool {
 func (sim *slotSimulation) transitionTo(t *testing.T, next Ring) {
 	t.Helper()
 	records := next.Records(sim.algorithms)
-	if len(records) != maxSlots*len(sim.algorithms) {
+	if len(records) != maxSlotsPerAlgorithm*len(sim.algorithms) {
 		t.Fatalf("Records() has %d entries, want one per slot", len(records))
 	}
 	for _, r := range records {
@@ -160,16 +160,16 @@ func (sim *slotSimulation) transitionTo(t *testing.T, next Ring) {
 		if r.ShortTTL {
 			ttl = TTLShort
 		}
-		list := sim.history[r.Selector]
+		list := sim.answersBySlot[r.Selector]
 		if len(list) > 0 {
 			prev := &list[len(list)-1]
-			prev.until = sim.now
+			prev.servedUntil = sim.now
 			if prev.payload != r.Payload {
 				sim.checkSlotReuse(t, r, list)
 			}
 		}
 		if len(list) == 0 || list[len(list)-1].payload != r.Payload || list[len(list)-1].ttl != ttl {
-			sim.history[r.Selector] = append(list, slotAnswer{r.Payload, ttl, sim.now})
+			sim.answersBySlot[r.Selector] = append(list, slotAnswer{r.Payload, ttl, sim.now})
 		}
 	}
 	for _, k := range next.Keys {
@@ -177,7 +177,7 @@ func (sim *slotSimulation) transitionTo(t *testing.T, next Ring) {
 		case k.Stage == Active && prev.Stage != Active:
 			sim.checkActivation(t, k)
 		case k.Stage != Active && prev.Stage == Active:
-			sim.deliveredUntil[k.Selector] = max(sim.now, sim.unreachableUntil)
+			sim.oldKeyDeliveredUntil[k.Selector] = max(sim.now, sim.nodeUnreachableUntil)
 		}
 	}
 	sim.ring = next
@@ -194,12 +194,12 @@ func (sim *slotSimulation) checkSlotReuse(t *testing.T, r Record, history []slot
 		if v.payload == RevokedPayload(RSA2048) || v.payload == RevokedPayload(Ed25519) {
 			continue
 		}
-		if free := v.until + v.ttl + TTLOverrunMargin; sim.now < free {
+		if free := v.servedUntil + v.ttl + TTLOverrunMargin; sim.now < free {
 			t.Fatalf("slot %s was reused at %d, but caches may hold an earlier key (answer %d of %d), want no sooner than %d", r.Selector, sim.now, i+1, len(history), free)
 		}
 	}
 	if len(history) > 1 {
-		sim.numReuses++
+		sim.numSlotReuses++
 	}
 }
 
@@ -212,14 +212,14 @@ func (sim *slotSimulation) checkActivation(t *testing.T, k Key) {
 		return // skip the first activation and rollbacks
 	}
 	// A signer that caches keys by selector may still have the slot's previous key.
-	if until, ok := sim.deliveredUntil[k.Selector]; ok && sim.now < until+seconds(sim.policy.SignerCacheTTL) {
+	if until, ok := sim.oldKeyDeliveredUntil[k.Selector]; ok && sim.now < until+seconds(sim.policy.SignerCacheTTL) {
 		t.Fatalf("key %d in slot %s was activated at %d while a signer may have the previous key, want no sooner than %d", k.ID, k.Selector, sim.now, until+seconds(sim.policy.SignerCacheTTL))
 	}
-	for _, v := range sim.history[k.Selector] {
+	for _, v := range sim.answersBySlot[k.Selector] {
 		if v.payload == k.Payload {
 			continue
 		}
-		if ready := max(v.until, k.ConfirmedAt) + v.ttl + TTLOverrunMargin; sim.now < ready {
+		if ready := max(v.servedUntil, k.ServedByAllAt) + v.ttl + TTLOverrunMargin; sim.now < ready {
 			t.Fatalf("key %d in slot %s was activated at %d while caches may hold another answer, want no sooner than %d", k.ID, k.Selector, sim.now, ready)
 		}
 	}

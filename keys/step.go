@@ -43,11 +43,11 @@ type Step struct {
 	Algorithm Algorithm `cbor:"2,keyasint"`
 	KeyID     uint32    `cbor:"3,keyasint"` // 0 for StepPublish
 	// Usage is the evidence that [StepRevoke] needs. It is nil if usage is unknown.
-	Usage *Usage `cbor:"4,keyasint,omitempty"`
-	// CreatedAt is the key's creation time in Unix seconds. It identifies the key that the nodes
+	Usage *RetiredKeyUsage `cbor:"4,keyasint,omitempty"`
+	// KeyCreatedAt is the key's creation time in Unix seconds. It identifies the key that the nodes
 	// were asked about, because another key may have the same ID after a restore. It is 0 if the
 	// step does not depend on such a query.
-	CreatedAt int64 `cbor:"5,keyasint,omitempty"`
+	KeyCreatedAt int64 `cbor:"5,keyasint,omitempty"`
 }
 
 // A PlannedStep is a step and the time at which it is due.
@@ -64,8 +64,8 @@ type PlannedStep struct {
 // standby that is not ready, revoking a key within the minimum retire interval, or removing a key
 // before it is due.
 //
-// [StepRevoke] needs the [Usage] from every serving node. If the key is still in use, the step
-// succeeds but only postpones the revocation.
+// [StepRevoke] needs the [RetiredKeyUsage] from every serving node. If the key is still in use, the
+// step succeeds but only postpones the revocation.
 //
 // Applying StepActivate to the previous key is a rollback. It is allowed within
 // [Policy.RollbackPeriod], or later if verifiers cannot resolve the active key.
@@ -150,7 +150,7 @@ func (r Ring) Rollback(a Algorithm, from uint32, at int64, p Policy) (Ring, erro
 		return r.ApplyStep(Step{Kind: StepActivate, KeyID: r.RollbackTarget[a]}, at, p, nil)
 	}
 	if last, _ := r.LastReplacedKey(a); last.Stage == Revoked {
-		return Ring{}, fmt.Errorf("%q is %s%s", last.Selector, last.Stage, last.revokedHint())
+		return Ring{}, fmt.Errorf("%q is %s%s", last.Selector, last.Stage, last.remedyIfRevoked())
 	}
 	return Ring{}, fmt.Errorf("the active %s key has no predecessor or is the result of a rollback: there is nothing to go back to; rotate to the standby instead", a)
 }
@@ -162,8 +162,8 @@ func (r Ring) publishKey(s Step, at int64, m *Material) (Ring, error) {
 	if r.DeletingSince != 0 {
 		return Ring{}, errors.New("the domain is leaving")
 	}
-	if i := r.keyToReplaceInPlace(m.Algorithm); i >= 0 {
-		return r.replaceInPlace(i, m, at)
+	if i := r.keyToReplaceInSameSlot(m.Algorithm); i >= 0 {
+		return r.replaceInSameSlot(i, m, at)
 	}
 	if k, ok := r.StandbyKey(m.Algorithm); ok {
 		return Ring{}, fmt.Errorf("%q is standby already", k.Selector)
@@ -172,42 +172,42 @@ func (r Ring) publishKey(s Step, at int64, m *Material) (Ring, error) {
 	if err != nil {
 		return Ring{}, err
 	}
-	if r.isFirstKey(m.Algorithm, key.Selector) {
+	if r.isNeverQueriedFirstKey(m.Algorithm, key.Selector) {
 		key.PublishInterval = 0
 	}
 	return r.appendKey(key).finishBulkRotationIfDone(), nil
 }
 
 func (r Ring) confirmKey(i int, at int64, p Policy) (Ring, error) {
-	if k := &r.Keys[i]; k.ConfirmedAt != 0 {
+	if k := &r.Keys[i]; k.ServedByAllAt != 0 {
 		return Ring{}, errors.New("it is confirmed already")
-	} else if !r.needsConfirmation(k) {
+	} else if !r.awaitsNodeConfirmation(k) {
 		return Ring{}, fmt.Errorf("it is %s, not standby", k.Stage)
 	}
 	next := r.clone()
 	k := &next.Keys[i]
-	k.ConfirmedAt = at
-	for slot, delivery := range r.LastDeliveries {
+	k.ServedByAllAt = at
+	for slot, delivery := range r.LastDeliveryBySlot {
 		if !delivery.Confirmed && (slot == k.Selector || k.publishedAfter(delivery.At, parseSlotLabel(k.Algorithm, slot) != 0)) {
-			next.LastDeliveries[slot] = LastDelivery{at, true} // all nodes have applied the old key's retirement
+			next.LastDeliveryBySlot[slot] = LastDelivery{at, true} // all nodes have applied the old key's retirement
 		}
 	}
-	if last, ok := next.LastDeliveries[k.Selector]; ok {
-		k.PublishInterval = max(k.PublishInterval, last.At+p.remainingCacheTTL(last.At)-at)
+	if last, ok := next.LastDeliveryBySlot[k.Selector]; ok {
+		k.PublishInterval = max(k.PublishInterval, last.At+p.remainingSignerCacheTTL(last.At)-at)
 	}
 	return next, nil
 }
 
-// lastDeliveryOf returns the [Ring.LastDeliveries] entry for a key that is being revoked. If all
-// nodes have confirmed a key that was published after k was retired, they had also applied k's
+// lastDeliveryOf returns the [Ring.LastDeliveryBySlot] entry for a key that is being revoked. If
+// all nodes have confirmed a key that was published after k was retired, they had also applied k's
 // retirement, so the entry is the time of that confirmation.
 func (r Ring) lastDeliveryOf(k *Key) LastDelivery {
 	delivery := LastDelivery{At: k.RetiredAt}
 	for i := range r.Keys {
 		other := &r.Keys[i]
-		confirmsRetirement := other.ActivatedAt != k.RetiredAt && other.ConfirmedAt != 0 && other.publishedAfter(k.RetiredAt, other.Algorithm == k.Algorithm)
-		if confirmsRetirement && (!delivery.Confirmed || other.ConfirmedAt < delivery.At) {
-			delivery = LastDelivery{other.ConfirmedAt, true}
+		confirmsRetirement := other.ActivatedAt != k.RetiredAt && other.ServedByAllAt != 0 && other.publishedAfter(k.RetiredAt, other.Algorithm == k.Algorithm)
+		if confirmsRetirement && (!delivery.Confirmed || other.ServedByAllAt < delivery.At) {
+			delivery = LastDelivery{other.ServedByAllAt, true}
 		}
 	}
 	return delivery
@@ -229,20 +229,20 @@ func (r Ring) activateKey(i int, at int64, p Policy) (Ring, error) {
 		return r.rollBackTo(i, at, p)
 	}
 	if k.Stage != Standby {
-		return Ring{}, fmt.Errorf("it is %s, not standby%s", k.Stage, k.revokedHint())
+		return Ring{}, fmt.Errorf("it is %s, not standby%s", k.Stage, k.remedyIfRevoked())
 	}
 	if k.PublicOnly {
 		return Ring{}, errors.New("its private key is kept elsewhere, so authd cannot sign with it")
 	}
-	if err := r.checkReady(k, at); err != nil {
+	if err := r.checkActivatable(k, at); err != nil {
 		return Ring{}, err
 	}
 	return r.switchKey(i, at, p), nil
 }
 
-// revokedHint returns the remedy to append to an error about activating k, or "" if k is not
+// remedyIfRevoked returns the remedy to append to an error about activating k, or "" if k is not
 // revoked.
-func (k *Key) revokedHint() string {
+func (k *Key) remedyIfRevoked() string {
 	if k.Stage != Revoked {
 		return ""
 	}
@@ -255,38 +255,38 @@ func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 	a := r.Keys[i].Algorithm
 	pending, isPending := r.PendingSwitch[a]
 	next := r.promoteKey(i, at)
-	if !r.hasKey(a, Active) {
+	if !r.hasKeyInStage(a, Active) {
 		next.setStandbyPublishIntervals(a)
 	}
-	if pending.IsEmergency() && r.Mode == FixedSlots && r.Observed.Checked {
+	if pending.IsEmergency() && r.Mode == FixedSlots && r.CustomerDNS.Checked {
 		// Prevent an automatic rollback; see [Ring.retiredByEmergency].
-		old := r.keyIndex(pending.KeyID)
-		next.LastDeliveries[r.Keys[old].Selector] = LastDelivery{At: at}
+		old := r.keyIndex(pending.OldKeyID)
+		next.LastDeliveryBySlot[r.Keys[old].Selector] = LastDelivery{At: at}
 	}
 	if old := next.keyIndex(next.RollbackTarget[a]); old >= 0 && r.Mode == UniqueSelectors {
 		next.Keys[old].RoutinelyRetired = !pending.IsEmergency()
 	}
-	if pending.StoreCompromised {
+	if pending.AllKeysLeaked {
 		next = next.clearRollbackTarget(a)
 	}
 	switch {
 	case !isPending || pending.Planned || pending.Drill:
 		return next // without an emergency, no key is revoked early to free a slot
 	case pending.OldKeyAction == ActionRevoke:
-		return next.withKeyRevoked(next.keyIndex(pending.KeyID), at)
-	case pending.OldKeyAction == ActionRevokeWhenSwitched:
-		next = next.revokeWhenSwitched(next.keyIndex(pending.KeyID), at, p)
+		return next.withKeyRevoked(next.keyIndex(pending.OldKeyID), at)
+	case pending.OldKeyAction == ActionRevokeAfterSignersSwitch:
+		next = next.revokeAfterSignersSwitch(next.keyIndex(pending.OldKeyID), at, p)
 	}
-	return next.revokeToFreeSlot(a, pending.KeyID, at)
+	return next.revokeToFreeSlot(a, pending.OldKeyID, at)
 }
 
 // promoteKey makes the key at index i active and retires the previous active key.
 func (r Ring) promoteKey(i int, at int64) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
-	k.ActivatedByRotation = 0
-	if r.PendingSwitch[k.Algorithm].KeyID != 0 {
-		k.ActivatedByRotation = int64(r.BulkRotation)
+	k.ActivatedByBulkRotation = 0
+	if r.PendingSwitch[k.Algorithm].OldKeyID != 0 {
+		k.ActivatedByBulkRotation = int64(r.BulkRotation)
 	}
 	delete(next.RollbackTarget, k.Algorithm)
 	delete(next.PendingSwitch, k.Algorithm)
@@ -301,9 +301,9 @@ func (r Ring) promoteKey(i int, at int64) Ring {
 	k.ActivatedAt = at
 	k.RetiredAt = 0
 	k.RevokeDeadline = 0
-	k.InUseUntil = 0
+	k.RevocationPostponedUntil = 0
 	k.RoutinelyRetired = false
-	delete(next.LastDeliveries, k.Selector)
+	delete(next.LastDeliveryBySlot, k.Selector)
 	return next
 }
 
@@ -324,15 +324,15 @@ func (r Ring) rollBackTo(i int, at int64, p Policy) (Ring, error) {
 	if until := k.RetiredAt + seconds(p.RollbackPeriod); at > until && !isAutomatic {
 		return Ring{}, fmt.Errorf("it stopped signing too long ago: its rollback window of %s ended at %s; rotate to the standby instead", p.RollbackPeriod, time.Unix(until, 0).UTC().Format(time.RFC3339))
 	}
-	if clearAt := r.observedRecord(k.Algorithm, k.Slot).CacheClearAt; at < clearAt {
+	if clearAt := r.observedRecord(k.Algorithm, k.Slot).OldAnswerExpiresAt; at < clearAt {
 		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired %q", k.Selector), ReadyAt: clearAt}
 	}
 	next := r.switchKey(i, at, p)
-	next.Keys[i].ActivatedByRotation = 0
+	next.Keys[i].ActivatedByBulkRotation = 0
 	delete(next.RollbackTarget, k.Algorithm) // a rollback cannot itself be rolled back
 	if isAutomatic {
 		// The key had been replaced for a reason, so rotate again as soon as possible.
-		next = next.withPendingSwitch(k.Algorithm, PendingSwitch{KeyID: k.ID, OldKeyAction: ActionRetire, Planned: true})
+		next = next.withPendingSwitch(k.Algorithm, PendingSwitch{OldKeyID: k.ID, OldKeyAction: ActionRetire, Planned: true})
 	}
 	return next, nil
 }
@@ -348,20 +348,20 @@ func (r Ring) withKeyRevoked(i int, at int64) Ring {
 		k.RetiredAt = at
 	}
 	if next.Mode == FixedSlots && k.ActivatedAt != 0 {
-		next.LastDeliveries[k.Selector] = r.lastDeliveryOf(k)
+		next.LastDeliveryBySlot[k.Selector] = r.lastDeliveryOf(k)
 	}
 	if next.RollbackTarget[k.Algorithm] == k.ID {
 		delete(next.RollbackTarget, k.Algorithm)
 	}
-	if next.PendingSwitch[k.Algorithm].KeyID == k.ID {
+	if next.PendingSwitch[k.Algorithm].OldKeyID == k.ID {
 		delete(next.PendingSwitch, k.Algorithm)
 	}
 	k.Stage = Revoked
 	k.RevokedAt = at
 	k.RevokeDeadline = 0
-	k.InUseUntil = 0
+	k.RevocationPostponedUntil = 0
 	k.RoutinelyRetired = false
-	k.Sealed = nil
+	k.SealedPrivateKey = nil
 	k.Payload = ""
 	return next
 }
@@ -371,7 +371,7 @@ func (r Ring) removeKey(i int, at int64, p Policy) (Ring, error) {
 	if k.Stage != Revoked {
 		return Ring{}, fmt.Errorf("it is %s, not revoked", k.Stage)
 	}
-	if r.isTXTKey(k) {
+	if r.hasCustomerTXTCopy(k) {
 		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("removing revoked %q", k.Selector), Reason: "the customer's DNS still has its public key as a TXT record"}
 	}
 	if due := r.removalDueAt(k, p); at < due {
@@ -379,10 +379,10 @@ func (r Ring) removeKey(i int, at int64, p Policy) (Ring, error) {
 	}
 	next := r.clone()
 	if next.Mode == UniqueSelectors {
-		maps.DeleteFunc(next.RemovedAt, func(selector string, _ int64) bool { return reservationExpired(selector, at) })
-		next.RemovedAt[k.Selector] = at
+		maps.DeleteFunc(next.RemovedAtBySelector, func(selector string, _ int64) bool { return selectorReservationExpired(selector, at) })
+		next.RemovedAtBySelector[k.Selector] = at
 	}
-	next.DroppedCachedUntil = r.cachedUntilAfterDrop(k, at)
+	next.RemovedLeakCachedUntil = r.cachedUntilAfterRemoval(k, at)
 	next.Keys = slices.Delete(next.Keys, i, i+1)
 	return next, nil
 }

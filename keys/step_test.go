@@ -12,7 +12,7 @@ import (
 func TestStepTimeLimitsAreExact(t *testing.T) {
 	p := DefaultPolicy()
 	activate := Step{Kind: StepActivate, KeyID: 2}
-	revoke := Step{Kind: StepRevoke, KeyID: 1, Usage: &Usage{Complete: true}}
+	revoke := Step{Kind: StepRevoke, KeyID: 1, Usage: &RetiredKeyUsage{AllNodesReported: true}}
 	remove := Step{Kind: StepRemove, KeyID: 1}
 	const retired = testTime + 10_000
 	withRetired := func(mode SelectorMode) Ring {
@@ -26,7 +26,7 @@ func TestStepTimeLimitsAreExact(t *testing.T) {
 		allowedFrom  int64
 		allowedUntil int64 // inclusive; 0 means no limit
 	}{
-		"ready time of a unique selector":      {ring: ringWithConfirmedStandby(t, UniqueSelectors), step: activate, allowedFrom: testTime + UniquePublishInterval},
+		"ready time of a unique selector":      {ring: ringWithConfirmedStandby(t, UniqueSelectors), step: activate, allowedFrom: testTime + UniqueSelectorPublishInterval},
 		"ready time of a slot":                 {ring: ringWithConfirmedStandby(t, FixedSlots), step: activate, allowedFrom: testTime + TTLShort + TTLOverrunMargin},
 		"earliest revocation":                  {ring: withRetired(UniqueSelectors), step: revoke, allowedFrom: revocableAt},
 		"earliest revocation with fixed slots": {ring: withRetired(FixedSlots), step: revoke, allowedFrom: revocableAt},
@@ -82,7 +82,7 @@ func TestApplyStepRejectsInvalidSteps(t *testing.T) {
 		"confirm of an active key":    {r, Step{Kind: StepConfirm, KeyID: 1}, late, nil, "not standby"},
 		"confirm again":               {r, Step{Kind: StepConfirm, KeyID: 2}, late, nil, "confirmed already"},
 		"a second standby":            {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "standby already"},
-		"revocation of an active key": {r, Step{Kind: StepRevoke, KeyID: 1, Usage: &Usage{Complete: true}}, late * 2, nil, "not retired"},
+		"revocation of an active key": {r, Step{Kind: StepRevoke, KeyID: 1, Usage: &RetiredKeyUsage{AllNodesReported: true}}, late * 2, nil, "not retired"},
 		"removal of an active key":    {r, Step{Kind: StepRemove, KeyID: 1}, late * 2, nil, "not revoked"},
 		"publish during deletion":     {deleting, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "leaving"},
 		"activation during deletion":  {deleting, Step{Kind: StepActivate, KeyID: 1}, late, nil, "leaving"},
@@ -104,14 +104,14 @@ func TestRevokeClearsReferencesToKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if waiting, err = waiting.RotateEmergency(RSA2048, 0, ActionRetire, late, DefaultPolicy()); err != nil || waiting.PendingSwitch[RSA2048].KeyID != 1 {
+	if waiting, err = waiting.RotateEmergency(RSA2048, 0, ActionRetire, late, DefaultPolicy()); err != nil || waiting.PendingSwitch[RSA2048].OldKeyID != 1 {
 		t.Fatalf("RotateEmergency: PendingSwitch = %+v, error %v; want a pending switch for key 1", waiting.PendingSwitch, err)
 	}
 	forceRevoked, err := waiting.ForceRevoke(1, late)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if k, _ := forceRevoked.KeyByID(1); len(forceRevoked.PendingSwitch) > 0 || k.RetiredAt != late || k.RevokedAt != late || k.Sealed != nil || k.Payload != "" {
+	if k, _ := forceRevoked.KeyByID(1); len(forceRevoked.PendingSwitch) > 0 || k.RetiredAt != late || k.RevokedAt != late || k.SealedPrivateKey != nil || k.Payload != "" {
 		t.Errorf("after ForceRevoke, PendingSwitch = %+v and key = %+v; want no pending switch, and the key revoked now without key data", forceRevoked.PendingSwitch, k)
 	}
 	rotated := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), late, Step{Kind: StepActivate, KeyID: 2})
@@ -143,8 +143,8 @@ func TestNoRollbackWithoutPredecessor(t *testing.T) {
 		t.Fatal(err)
 	}
 	r = mustApplySteps(t, r, late, Step{Kind: StepConfirm, KeyID: 3})
-	r = mustApplySteps(t, r, late+UniquePublishInterval, Step{Kind: StepActivate, KeyID: 3})
-	if _, err := r.ApplyStep(Step{Kind: StepActivate, KeyID: 1}, late+UniquePublishInterval, DefaultPolicy(), nil); err == nil || len(r.RollbackTarget) > 0 {
+	r = mustApplySteps(t, r, late+UniqueSelectorPublishInterval, Step{Kind: StepActivate, KeyID: 3})
+	if _, err := r.ApplyStep(Step{Kind: StepActivate, KeyID: 1}, late+UniqueSelectorPublishInterval, DefaultPolicy(), nil); err == nil || len(r.RollbackTarget) > 0 {
 		t.Errorf("rollback to key 1: RollbackTarget = %v, error %v; want no target and an error", r.RollbackTarget, err)
 	}
 }
@@ -153,7 +153,7 @@ func TestQueriesDoNotPostponeRevocationDuringDeletion(t *testing.T) {
 	p, late := DefaultPolicy(), int64(testTime+10_000)
 	r := ringWithConfirmedStandby(t, UniqueSelectors).BeginDeletion(late, DefaultPolicy())
 	end := late + seconds(p.SignerCacheTTL+p.MinRetireInterval)
-	if until, err := r.RevocableAt(1, end, p, &Usage{Complete: true, LastQueryAt: end - 1}); err != nil || until != end {
+	if until, err := r.RevocableAt(1, end, p, &RetiredKeyUsage{AllNodesReported: true, LastQueryAt: end - 1}); err != nil || until != end {
 		t.Errorf("RevocableAt() = %d s after the minimum retire interval, %v; want 0, nil", until-end, err)
 	}
 }
@@ -176,7 +176,7 @@ func TestApplyStepDoesNotModifyRing(t *testing.T) {
 				}
 				m = &material
 			}
-			step.Usage = &Usage{Complete: true}
+			step.Usage = &RetiredKeyUsage{AllNodesReported: true}
 			next, err := r.ApplyStep(step, max(due, testTime), p, m)
 			if err != nil {
 				t.Fatal(err)

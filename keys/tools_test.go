@@ -11,9 +11,9 @@ import (
 	"unicode/utf16"
 )
 
-// readToolOutput returns a file from testdata/tools, which holds the output of other key tools. See
-// the README there.
-func readToolOutput(t *testing.T, name string) string {
+// readKeyToolTestdata returns a file from testdata/tools, which holds the output of other key
+// tools. See the README there.
+func readKeyToolTestdata(t *testing.T, name string) string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join("testdata", "tools", name))
 	if err != nil {
@@ -31,7 +31,7 @@ func TestParseKeyPairsFromOtherTools(t *testing.T) {
 		"test-openssl-ed25519.private": "test-openssl-ed25519.public",
 		"test-rspamadm-ed25519.stdout": "test-rspamadm-ed25519.stdout", // the output has both keys
 	} {
-		p, err := ParsePrivate(readToolOutput(t, private))
+		p, err := ParsePrivate(readKeyToolTestdata(t, private))
 		if err != nil {
 			t.Errorf("ParsePrivate(%s) = %v, want nil", private, err)
 			continue
@@ -39,28 +39,28 @@ func TestParseKeyPairsFromOtherTools(t *testing.T) {
 		if err := p.SelfTest(); err != nil {
 			t.Errorf("%s: SelfTest() = %v, want nil", private, err)
 		}
-		publicKey, err := ParsePublic(readToolOutput(t, public))
+		publicKey, err := ParsePublic(readKeyToolTestdata(t, public))
 		if err != nil || publicKey.Payload() != p.Payload() {
 			t.Errorf("ParsePublic(%s) did not return the public key of %s (error %v), want a match", public, private, err)
 		}
 	}
-	if _, err := ParsePrivate(readToolOutput(t, "test-rspamadm-rsa.stdout")); err != nil {
+	if _, err := ParsePrivate(readKeyToolTestdata(t, "test-rspamadm-rsa.stdout")); err != nil {
 		t.Errorf("ParsePrivate(PEM key followed by its DNS record) = %v, want nil", err)
 	}
 }
 
 func TestParsePublicAcceptsTXTPresentationFormats(t *testing.T) {
-	want, err := ParsePublic(readToolOutput(t, "test-opendkim-genkey.txt"))
+	want, err := ParsePublic(readKeyToolTestdata(t, "test-opendkim-genkey.txt"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	short := readToolOutput(t, "test-dig-short.txt")
+	short := readKeyToolTestdata(t, "test-dig-short.txt")
 	_, quoted, _ := strings.Cut(short, "\n") // the first line is the target of a CNAME
 	joined := strings.ReplaceAll(strings.Trim(strings.TrimSpace(quoted), `"`), `" "`, "")
 	_, bare, _ := strings.Cut(joined, "p=")
 	for name, text := range map[string]string{
 		"dig +short, through a CNAME":          short,
-		"dig":                                  readToolOutput(t, "test-dig.txt"),
+		"dig":                                  readKeyToolTestdata(t, "test-dig.txt"),
 		"semicolons escaped":                   strings.ReplaceAll(quoted, ";", `\;`),
 		"semicolons as decimal escapes":        strings.ReplaceAll(quoted, ";", `\059`),
 		"curly quotes":                         strings.ReplaceAll(strings.ReplaceAll(quoted, `"v`, "“v"), `"`, "”"),
@@ -76,9 +76,9 @@ func TestParsePublicAcceptsTXTPresentationFormats(t *testing.T) {
 	}
 }
 
-// pemVariants returns the forms that a PEM file can take after passing through editors, shells and
-// configuration files, by description.
-func pemVariants(t *testing.T, pem string) map[string]string {
+// mangledPEMVariants returns the forms that a PEM file can take after passing through editors,
+// shells and configuration files, by description.
+func mangledPEMVariants(t *testing.T, pem string) map[string]string {
 	t.Helper()
 	escaped := strings.ReplaceAll(pem, "\n", `\n`)
 	document, err := json.Marshal(map[string]any{"data": map[string]any{"data": map[string]string{"private_key": pem, "public": "x"}}})
@@ -127,12 +127,12 @@ func pemVariants(t *testing.T, pem string) map[string]string {
 
 func TestParsePrivateAcceptsWrappedPEM(t *testing.T) {
 	for _, name := range []string{"test-openssl-pkcs1.private", "test-opendkim-genkey.private", "test-openssl-ed25519.private"} {
-		pem := readToolOutput(t, name)
+		pem := readKeyToolTestdata(t, name)
 		want, err := ParsePrivate(pem)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for variant, text := range pemVariants(t, pem) {
+		for variant, text := range mangledPEMVariants(t, pem) {
 			if got, err := ParsePrivate(text); err != nil || got.Payload() != want.Payload() {
 				t.Errorf("%s, %s: ParsePrivate error = %v, want nil and the original key", name, variant, err)
 			}
@@ -142,12 +142,12 @@ func TestParsePrivateAcceptsWrappedPEM(t *testing.T) {
 
 func TestParsePublicAcceptsWrappedPEM(t *testing.T) {
 	for _, name := range []string{"test-openssl-pkcs1.public", "test-openssl-ed25519.public"} {
-		pem := readToolOutput(t, name)
+		pem := readKeyToolTestdata(t, name)
 		want, err := ParsePublic(pem)
 		if err != nil {
 			t.Fatal(err)
 		}
-		texts := pemVariants(t, pem)
+		texts := mangledPEMVariants(t, pem)
 		delete(texts, "a Kubernetes secret") // tls.key is a private key
 		for variant, text := range texts {
 			if got, err := ParsePublic(text); err != nil || got.Payload() != want.Payload() {
@@ -183,22 +183,22 @@ func jsonString(text string) string {
 }
 
 func TestParseErrorsNameFormatAndRemedy(t *testing.T) {
-	rsa := readToolOutput(t, "test-openssl-pkcs1.private")
-	ed := readToolOutput(t, "test-openssl-ed25519.private")
+	rsa := readKeyToolTestdata(t, "test-openssl-pkcs1.private")
+	ed := readKeyToolTestdata(t, "test-openssl-ed25519.private")
 	bothKeys := `{"a":{"key":` + jsonString(rsa) + `},"b":{"key":` + jsonString(ed) + `}}`
 	for name, tt := range map[string]struct{ text, private, public string }{
-		"a certificate":                {readToolOutput(t, "test-refused-certificate.pem"), "it is a certificate", "openssl x509 -pubkey"},
-		"a certificate request":        {readToolOutput(t, "test-refused-request.pem"), "it is a certificate request", "it is a certificate request"},
-		"an encrypted key":             {readToolOutput(t, "test-refused-encrypted.pem"), "decrypt it first", "it is a private key"},
-		"an encrypted PKCS #1 key":     {readToolOutput(t, "test-refused-encrypted-pkcs1.pem"), "decrypt it first", "it is a private key"},
-		"an EC key":                    {readToolOutput(t, "test-refused-ec.pem"), "it is an EC key", "it is a private key"},
-		"an SSH key":                   {readToolOutput(t, "test-refused-ssh"), "it is an SSH key", "it is a private key"},
-		"an SSH public key":            {readToolOutput(t, "test-refused-ssh.pub"), "it is an SSH key", "it is an SSH key"},
-		"a PKCS #12 file":              {readToolOutput(t, "test-refused-pkcs12.base64"), "openssl pkcs12", "openssl pkcs12"},
-		"BIND's ECDSA key":             {readToolOutput(t, "test-refused-bind-ecdsa.private"), `algorithm "13"`, "it is a private key"},
-		"BIND's ECDSA record":          {readToolOutput(t, "test-refused-bind-ecdsa.key"), "it is a DNS record", `algorithm "13"`},
-		"a public key":                 {readToolOutput(t, "test-openssl-pkcs1.public"), "it is a public key", ""},
-		"a DNS record":                 {readToolOutput(t, "test-opendkim-genkey.txt"), "it is a DNS record", ""},
+		"a certificate":                {readKeyToolTestdata(t, "test-refused-certificate.pem"), "it is a certificate", "openssl x509 -pubkey"},
+		"a certificate request":        {readKeyToolTestdata(t, "test-refused-request.pem"), "it is a certificate request", "it is a certificate request"},
+		"an encrypted key":             {readKeyToolTestdata(t, "test-refused-encrypted.pem"), "decrypt it first", "it is a private key"},
+		"an encrypted PKCS #1 key":     {readKeyToolTestdata(t, "test-refused-encrypted-pkcs1.pem"), "decrypt it first", "it is a private key"},
+		"an EC key":                    {readKeyToolTestdata(t, "test-refused-ec.pem"), "it is an EC key", "it is a private key"},
+		"an SSH key":                   {readKeyToolTestdata(t, "test-refused-ssh"), "it is an SSH key", "it is a private key"},
+		"an SSH public key":            {readKeyToolTestdata(t, "test-refused-ssh.pub"), "it is an SSH key", "it is an SSH key"},
+		"a PKCS #12 file":              {readKeyToolTestdata(t, "test-refused-pkcs12.base64"), "openssl pkcs12", "openssl pkcs12"},
+		"BIND's ECDSA key":             {readKeyToolTestdata(t, "test-refused-bind-ecdsa.private"), `algorithm "13"`, "it is a private key"},
+		"BIND's ECDSA record":          {readKeyToolTestdata(t, "test-refused-bind-ecdsa.key"), "it is a DNS record", `algorithm "13"`},
+		"a public key":                 {readKeyToolTestdata(t, "test-openssl-pkcs1.public"), "it is a public key", ""},
+		"a DNS record":                 {readKeyToolTestdata(t, "test-opendkim-genkey.txt"), "it is a DNS record", ""},
 		"a private key":                {ed, "", "it is a private key"},
 		"a private key in bare base64": {strings.Split(ed, "\n")[1], "", "it is a private key"},
 		"a truncated key":              {rsa[:800], "has no line -----END", "has no line -----END"},

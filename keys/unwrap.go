@@ -20,9 +20,9 @@ const (
 	// maxKeyTextSize limits the size of the input in bytes. A 4096-bit key in PEM needs 3.3 KiB,
 	// and a JSON document may contain it three times.
 	maxKeyTextSize = 16 << 10
-	// maxWrapDepth limits the layers of encoding around a key. A PEM file in base64 in a JSON
+	// maxEncodingLayers limits the layers of encoding around a key. A PEM file in base64 in a JSON
 	// document has two.
-	maxWrapDepth = 3
+	maxEncodingLayers = 3
 	// maxJSONDepth limits the nesting of a JSON document. The search keeps the path of every
 	// enclosing level in memory, and a 16 KiB document could have 8,000 levels whose paths total
 	// 100 MB.
@@ -50,9 +50,9 @@ func KeyFileToText(data []byte) string {
 	return string(data)
 }
 
-// unescaper undoes the escaping of newlines and base64 characters by JSON, shells and environment
-// files. Doubly escaped newlines must come first in the list.
-var unescaper = strings.NewReplacer(
+// keyTextUnescaper undoes the escaping of newlines and base64 characters by JSON, shells and
+// environment files. Doubly escaped newlines must come first in the list.
+var keyTextUnescaper = strings.NewReplacer(
 	`\\r`, "", `\\n`, "\n", `\r`, "", `\n`, "\n", `\t`, " ", `\/`, "/",
 	`\u002b`, "+", `\u002B`, "+", `\u003d`, "=", `\u003D`, "=", `\u002f`, "/", `\u002F`, "/",
 )
@@ -74,7 +74,7 @@ const pemBegin, pemEnd, pemDashes = "-----BEGIN ", "-----END ", "-----"
 // findPEMBlocks returns the PEM blocks in text, ignoring any text around them. Unlike encoding/pem,
 // it accepts blocks that are indented or have lost their newlines.
 func findPEMBlocks(text string) (blocks []pemBlock, err error) {
-	text = unescaper.Replace(text)
+	text = keyTextUnescaper.Replace(text)
 	for {
 		_, rest, ok := strings.Cut(text, pemBegin)
 		if !ok {

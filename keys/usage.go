@@ -2,13 +2,13 @@ package keys
 
 import "fmt"
 
-// Usage summarizes what the serving nodes know about the use of a retired key. It can postpone the
-// key's revocation, but cannot shorten [Policy.MinRetireInterval]. A node that does not know
-// whether the key was used reports it as used. Times are in Unix seconds.
-type Usage struct {
-	// Complete is set if every serving node has applied the key's retirement and contributed to
-	// this report.
-	Complete bool `cbor:"1,keyasint"`
+// RetiredKeyUsage summarizes what the serving nodes know about the use of a retired key. It can
+// postpone the key's revocation, but cannot shorten [Policy.MinRetireInterval]. A node that does
+// not know whether the key was used reports it as used. Times are in Unix seconds.
+type RetiredKeyUsage struct {
+	// AllNodesReported is set if every serving node has applied the key's retirement and
+	// contributed to this report.
+	AllNodesReported bool `cbor:"1,keyasint"`
 	// LastQueryAt is the last time that a node received a query for the key's record, or may have
 	// failed to count one. It is 0 if there was no such time.
 	LastQueryAt int64 `cbor:"2,keyasint"`
@@ -21,8 +21,8 @@ type Usage struct {
 }
 
 // revokeOrPostpone revokes the retired key at index i. If the key is still in use, it sets
-// [Key.InUseUntil] instead, and the step is due again at that time.
-func (r Ring) revokeOrPostpone(i int, at int64, p Policy, u *Usage) (Ring, error) {
+// [Key.RevocationPostponedUntil] instead, and the step is due again at that time.
+func (r Ring) revokeOrPostpone(i int, at int64, p Policy, u *RetiredKeyUsage) (Ring, error) {
 	k := &r.Keys[i]
 	until, err := r.revocableAt(k, at, p, u)
 	if err != nil {
@@ -32,19 +32,19 @@ func (r Ring) revokeOrPostpone(i int, at int64, p Policy, u *Usage) (Ring, error
 		next := r.withKeyRevoked(i, at)
 		if k.RevokeDeadline == 0 {
 			// The usage report shows that no signer has the key any more.
-			delete(next.LastDeliveries, k.Selector)
+			delete(next.LastDeliveryBySlot, k.Selector)
 		}
 		return next, nil
 	}
 	next := r.clone()
-	next.Keys[i].InUseUntil = until
+	next.Keys[i].RevocationPostponedUntil = until
 	return next, nil
 }
 
 // RevocableAt returns the time at which [StepRevoke] will revoke a retired key if there is no
 // further use of it. It returns a [*NotReadyError] within the minimum retire interval, or if u is
 // nil or incomplete.
-func (r Ring) RevocableAt(id uint32, at int64, p Policy, u *Usage) (int64, error) {
+func (r Ring) RevocableAt(id uint32, at int64, p Policy, u *RetiredKeyUsage) (int64, error) {
 	i := r.keyIndex(id)
 	if i < 0 {
 		return 0, fmt.Errorf("key %d: no such key in the ring", id)
@@ -52,33 +52,33 @@ func (r Ring) RevocableAt(id uint32, at int64, p Policy, u *Usage) (int64, error
 	return r.revocableAt(&r.Keys[i], at, p, u)
 }
 
-func (r Ring) revocableAt(k *Key, at int64, p Policy, u *Usage) (int64, error) {
+func (r Ring) revocableAt(k *Key, at int64, p Policy, u *RetiredKeyUsage) (int64, error) {
 	subject := fmt.Sprintf("revoking retired %q", k.Selector)
 	switch {
 	case k.Stage != Retired:
 		return 0, fmt.Errorf("it is %s, not retired", k.Stage)
-	case k.RevokeDeadline != 0 && (at >= k.RevokeDeadline || u != nil && u.Complete && u.SignersSwitched):
+	case k.RevokeDeadline != 0 && (at >= k.RevokeDeadline || u != nil && u.AllNodesReported && u.SignersSwitched):
 		return at, nil
 	case k.RevokeDeadline != 0:
 		return 0, &NotReadyError{Subject: subject, ReadyAt: k.RevokeDeadline}
 	case at < earliestRevocationAt(k, p):
 		return 0, &NotReadyError{Subject: subject, ReadyAt: earliestRevocationAt(k, p)}
-	case u == nil || !u.Complete:
+	case u == nil || !u.AllNodesReported:
 		return 0, &NotReadyError{Subject: subject, Reason: "not every serving node has reported whether it is still queried"}
 	}
-	return max(at, r.inUseUntil(k, p, u)), nil
+	return max(at, r.revocationPostponedUntil(k, p, u)), nil
 }
 
-// inUseUntil returns the time to which u postpones the revocation of k. Queries postpone it up to
-// [Policy.MaxRetireInterval]. A delivery of the private key after its retirement postpones it
-// without limit.
-func (r Ring) inUseUntil(k *Key, p Policy, u *Usage) int64 {
+// revocationPostponedUntil returns the time to which u postpones the revocation of k. Queries
+// postpone it up to [Policy.MaxRetireInterval]. A delivery of the private key after its retirement
+// postpones it without limit.
+func (r Ring) revocationPostponedUntil(k *Key, p Policy, u *RetiredKeyUsage) int64 {
 	var until int64
 	if u.LastDeliveryAt > k.RetiredAt {
-		until = u.LastDeliveryAt + p.remainingCacheTTL(u.LastDeliveryAt) + seconds(p.MinRetireInterval)
+		until = u.LastDeliveryAt + p.remainingSignerCacheTTL(u.LastDeliveryAt) + seconds(p.MinRetireInterval)
 	}
 	if u.LastQueryAt > 0 && r.DeletingSince == 0 {
-		until = max(until, min(u.LastQueryAt+seconds(p.QuietPeriod), lastSignatureAt(k, p)+seconds(p.MaxRetireInterval)))
+		until = max(until, min(u.LastQueryAt+seconds(p.QuietPeriod), lastPossibleSignatureAt(k, p)+seconds(p.MaxRetireInterval)))
 	}
 	return until
 }

@@ -10,7 +10,7 @@ import (
 // immutable value in a single allocation without pointers. Values can be compared with ==, because
 // the same [Plan] always renders to the same bytes. The zero value holds no records.
 //
-// The bytes are a block in the layout of version blockFormat.
+// The bytes are a block in the layout of version blockFormatVersion.
 type Answers string
 
 // Anchors returns the names under which an [Index] finds b: the apex of a verified delegated
@@ -28,7 +28,7 @@ func (b Answers) servedAnchors() []anchor {
 	if b == "" {
 		return nil
 	}
-	return slices.DeleteFunc(listAnchors(block(b)), func(a anchor) bool { return a.kind == anchorUnproven })
+	return slices.DeleteFunc(listAnchors(recordBlock(b)), func(a anchor) bool { return a.kind == anchorUnprovenZone })
 }
 
 // Attachment returns the [Plan.Attachment] that b was rendered with. The result shares b's memory.
@@ -36,20 +36,20 @@ func (b Answers) Attachment() string {
 	if b == "" {
 		return ""
 	}
-	return string(b[readUint32(block(b), offsetAttachment):])
+	return string(b[readUint32(recordBlock(b), blockOffsetAttachment):])
 }
 
 // WithSerialAndAttachment returns a copy of b with the given serial and attachment. The result is
 // the same as rendering the plan again with those two fields changed.
 func (b Answers) WithSerialAndAttachment(serial uint32, attachment []byte) Answers {
-	end := int(readUint32(block(b), offsetAttachment))
+	end := int(readUint32(recordBlock(b), blockOffsetAttachment))
 	var encoded [4]byte
 	binary.LittleEndian.PutUint32(encoded[:], serial)
 	var out strings.Builder // avoids copying the result
 	out.Grow(end + len(attachment))
-	out.WriteString(string(b[:offsetSerial]))
+	out.WriteString(string(b[:blockOffsetSerial]))
 	out.Write(encoded[:])
-	out.WriteString(string(b[offsetSerial+len(encoded) : end]))
+	out.WriteString(string(b[blockOffsetSerial+len(encoded) : end]))
 	out.Write(attachment)
 	return Answers(out.String())
 }
@@ -62,18 +62,18 @@ func (b Answers) LookupTXT(owner Name) (string, bool) {
 	}
 	var p hashedName
 	p.setName(string(owner))
-	off := firstAnchorOffset(block(b))
-	for i := range readUint16(block(b), offsetNumAnchors) {
-		a, next := readAnchor(block(b), off)
+	off := firstAnchorOffset(recordBlock(b))
+	for i := range readUint16(recordBlock(b), blockOffsetNumAnchors) {
+		a, next := readAnchor(recordBlock(b), off)
 		off = next
 		if !owner.In(Name(a.name)) {
 			continue
 		}
-		n, ok := findNode(block(b), i, p.hash[p.numLabels], p.name[:p.length-len(a.name)])
+		n, ok := findNode(recordBlock(b), i, p.suffixHashes[p.numLabels], p.name[:p.length-len(a.name)])
 		if !ok {
 			continue
 		}
-		if r := n.findRRset(TypeTXT); r.count > 0 {
+		if r := n.findRRset(TypeTXT); r.numRecords > 0 {
 			length := int(r.wire[10])<<8 | int(r.wire[11])
 			return joinTXTStrings(r.wire[recordHeaderSize : recordHeaderSize+length]), true
 		}

@@ -18,14 +18,14 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the expected replies in testdata/answers")
 
-const answersDir = "../testdata/answers"
+const scenarioDir = "../testdata/answers"
 
 // TestAnswers runs every scenario in testdata/answers over UDP and TCP, both directly against a
 // Responder and through real sockets.
 func TestAnswers(t *testing.T) {
-	files, err := filepath.Glob(filepath.Join(answersDir, "*.txt"))
+	files, err := filepath.Glob(filepath.Join(scenarioDir, "*.txt"))
 	if err != nil || len(files) < 60 {
-		t.Fatalf("Glob(%s) found %d scenarios, error %v; want at least 60", answersDir, len(files), err)
+		t.Fatalf("Glob(%s) found %d scenarios, error %v; want at least 60", scenarioDir, len(files), err)
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
@@ -51,7 +51,7 @@ func runScenario(t *testing.T, file string) {
 	}
 	idx := s.buildIndex(t)
 	if *update {
-		updateScenario(t, file, text, s, idx)
+		rewriteScenarioFile(t, file, text, s, idx)
 		return
 	}
 	server, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
@@ -152,15 +152,15 @@ func formatReply(m *dns.Msg) []string {
 				continue
 			}
 			data := strings.SplitN(rr.String(), "\t", 5)[4] // skip the name, TTL, class and type
-			lines = append(lines, contractMacros(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, Type(h.Rrtype), data)))
+			lines = append(lines, restoreMacros(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, Type(h.Rrtype), data)))
 		}
 	}
 	return lines
 }
 
-// updateScenario rewrites a scenario file with the current replies. Review the diff before
+// rewriteScenarioFile rewrites a scenario file with the current replies. Review the diff before
 // committing it.
-func updateScenario(t *testing.T, file, text string, s *scenario, idx *Index) {
+func rewriteScenarioFile(t *testing.T, file, text string, s *scenario, idx *Index) {
 	var out []string
 	numQueries := 0
 	skip := false

@@ -44,9 +44,9 @@ func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
 	withCookie := func(cookie string) []byte {
 		return packTestQuery(b, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(cookie)))
 	}
-	r := newLimitedResponder(b, RateLimit{Total: maxRate})
+	r := newRateLimitedResponder(b, RateLimit{Total: maxConfigurableRate})
 	buffer := make([]byte, 0, MaxUDPSize)
-	validCookie := replyCookie(mustUnpack(b, r.reply(nil, withCookie(clientCookie), udpFrom("192.0.2.1"))))
+	validCookie := replyCookie(mustUnpack(b, r.reply(nil, withCookie(clientCookie), udpQuerySource("192.0.2.1"))))
 	for _, c := range []struct {
 		name    string
 		message []byte
@@ -56,7 +56,7 @@ func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
 		{"client cookie", withCookie(clientCookie), time.Second}, {"good cookie", withCookie(validCookie), 0}, {"bad cookie", withCookie(validCookie[:46] + "00"), time.Second},
 	} {
 		b.Run(c.name, func(b *testing.B) {
-			from := udpFrom("192.0.2.1")
+			from := udpQuerySource("192.0.2.1")
 			b.ReportAllocs()
 			for b.Loop() {
 				r.uptime += int64(c.step)
@@ -66,11 +66,11 @@ func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
 	}
 	b.Run("limiter alone, distinct names of a busy prefix", func(b *testing.B) {
 		l := r.shared.limiter
-		from := udpFrom("198.51.100.1")
+		from := udpQuerySource("198.51.100.1")
 		i := 0
 		for b.Loop() {
 			i++
-			l.countReply(from, int64(i)*2000, classAnswer, distinctKey(i))
+			l.countReply(from, int64(i)*2000, rateClassAnswer, distinctNameKey(i))
 		}
 	})
 }

@@ -1,6 +1,6 @@
 package zone
 
-// A block is the memory layout of a domain's [Answers] or of a platform zone. It is a single
+// A recordBlock is the memory layout of a domain's [Answers] or of a platform zone. It is a single
 // allocation without pointers, made of these sections:
 //
 //	header      format, flags, anchor and node counts, tenant, pool, serial, attachment offset
@@ -11,53 +11,53 @@ package zone
 //
 // Integers are little-endian. RRsets are stored in wire format, with a compression pointer to the
 // question name (offset 12) as their owner.
-type block = string
+type recordBlock = string
 
-// blockFormat is the version of the block layout. A new layout requires a new
+// blockFormatVersion is the version of the block layout. A new layout requires a new
 // [Plan.StorageVersion], and blocks of both formats then coexist.
-const blockFormat = 1
+const blockFormatVersion = 1
 
 // Offsets of the fields in a block header, and sizes of a block's fixed parts, in bytes.
 const (
-	offsetFormat     = 0  // 8 bits; entMarker if the value is an entPlaceholder
-	offsetNumAnchors = 2  // 16 bits
-	offsetNumNodes   = 4  // 32 bits
-	offsetTenant     = 8  // 32 bits
-	offsetPool       = 12 // 32 bits
-	offsetSerial     = 16 // 32 bits
-	offsetAttachment = 20 // 32 bits
-	blockHeaderSize  = 24
+	blockOffsetFormat     = 0  // 8 bits; emptyNonTerminalMarker if the value is an emptyNonTerminalPlaceholder
+	blockOffsetNumAnchors = 2  // 16 bits
+	blockOffsetNumNodes   = 4  // 32 bits
+	blockOffsetTenant     = 8  // 32 bits
+	blockOffsetPool       = 12 // 32 bits
+	blockOffsetSerial     = 16 // 32 bits
+	blockOffsetAttachment = 20 // 32 bits
+	blockHeaderSize       = 24
 
-	indexEntrySize   = 8 // hash and offset, 32 bits each
-	anchorHeaderSize = 6 // kind (8 bits), platform zone (32), name length (8)
-	nodeHeaderSize   = 7 // anchor (16 bits), flags (16), RRset count (16), name length (8)
-	rrsetHeaderSize  = 6 // type, record count and data length, 16 bits each
-	recordHeaderSize = 12
+	nodeIndexEntrySize = 8 // hash and offset, 32 bits each
+	anchorHeaderSize   = 6 // kind (8 bits), platform zone (32), name length (8)
+	nodeHeaderSize     = 7 // anchor (16 bits), flags (16), RRset count (16), name length (8)
+	rrsetHeaderSize    = 6 // type, record count and data length, 16 bits each
+	recordHeaderSize   = 12
 )
 
 // An anchorKind identifies the kind of subtree that begins at an anchor.
 type anchorKind uint8
 
 const (
-	anchorZone     anchorKind = 1 // a delegated zone with its own SOA record
-	anchorTarget   anchorKind = 2 // a domain's subtree within a platform zone
-	anchorUnproven anchorKind = 3 // an unproven zone, which is stored but not served
-	anchorPlatform anchorKind = 4 // a platform zone
+	anchorDelegatedZone anchorKind = 1 // a delegated zone with its own SOA record
+	anchorCNAMETarget   anchorKind = 2 // a domain's subtree within a platform zone
+	anchorUnprovenZone  anchorKind = 3 // an unproven zone, which is stored but not served
+	anchorPlatformZone  anchorKind = 4 // a platform zone
 )
 
 // Node flags.
 const (
-	nodeAlwaysExists = 1 << iota // exists even without records of its own (RFC 8020)
-	nodeApex                     // serves the zone's SOA record
-	nodePoolMail                 // serves the pool's MX and SPF records
-	nodePoolClick                // serves the pool's tracking host records
-	nodePoolDMARC                // serves the pool's DMARC policy
-	nodeNameServer               // serves the addresses of the name server whose label follows the name
-	nodeZoneCut                  // has NS records and is not an apex
-	nodeCountQueries             // holds a key that no longer signs; TXT queries are counted
-	nodeAtOrBelowCut             // lies at or below a zone cut
-	nodeDKIMKey                  // holds one of the domain's managed DKIM keys
-	nodeSerialTXT                // serves the zone's serial as a TXT record; see SerialName
+	nodeFlagAlwaysExists = 1 << iota // exists even without records of its own (RFC 8020)
+	nodeFlagApex                     // serves the zone's SOA record
+	nodeFlagPoolMail                 // serves the pool's MX and SPF records
+	nodeFlagPoolTracking             // serves the pool's tracking host records
+	nodeFlagPoolDMARC                // serves the pool's DMARC policy
+	nodeFlagNameServer               // serves the addresses of the name server whose label follows the name
+	nodeFlagZoneCut                  // has NS records and is not an apex
+	nodeFlagCountQueries             // holds a key that no longer signs; TXT queries are counted
+	nodeFlagAtOrBelowCut             // lies at or below a zone cut
+	nodeFlagDKIMKey                  // holds one of the domain's managed DKIM keys
+	nodeFlagSerialTXT                // serves the zone's serial as a TXT record; see SerialName
 )
 
 func readUint16(s string, off int) int {
@@ -73,30 +73,30 @@ func readUint32(s string, off int) uint32 {
 // An anchor is the root of a subtree in a block, such as a zone apex or a CNAME target. The [Index]
 // finds a block by the names of its anchors, and node names are relative to them.
 type anchor struct {
-	index    int
-	kind     anchorKind
-	platform uint32
-	name     string
+	indexInBlock       int
+	kind               anchorKind
+	platformZoneNumber uint32
+	name               string
 }
 
 // readAnchor decodes the anchor at offset off and returns it with the offset of the next anchor.
-func readAnchor(b block, off int) (a anchor, next int) {
+func readAnchor(b recordBlock, off int) (a anchor, next int) {
 	next = off + anchorHeaderSize + int(b[off+5])
-	return anchor{kind: anchorKind(b[off]), platform: readUint32(b, off+1), name: b[off+anchorHeaderSize : next]}, next
+	return anchor{kind: anchorKind(b[off]), platformZoneNumber: readUint32(b, off+1), name: b[off+anchorHeaderSize : next]}, next
 }
 
 // firstAnchorOffset returns the offset of the first anchor in b.
-func firstAnchorOffset(b block) int {
-	return blockHeaderSize + int(readUint32(b, offsetNumNodes))*indexEntrySize
+func firstAnchorOffset(b recordBlock) int {
+	return blockHeaderSize + int(readUint32(b, blockOffsetNumNodes))*nodeIndexEntrySize
 }
 
 // findAnchor returns the anchor whose name equals suffix. It skips unproven zones.
-func findAnchor(b block, suffix []byte) (anchor, bool) {
+func findAnchor(b recordBlock, suffix []byte) (anchor, bool) {
 	off := firstAnchorOffset(b)
-	for i := range readUint16(b, offsetNumAnchors) {
+	for i := range readUint16(b, blockOffsetNumAnchors) {
 		a, next := readAnchor(b, off)
-		if len(a.name) == len(suffix) && a.name == string(suffix) && a.kind != anchorUnproven {
-			a.index = i
+		if len(a.name) == len(suffix) && a.name == string(suffix) && a.kind != anchorUnprovenZone {
+			a.indexInBlock = i
 			return a, true
 		}
 		off = next
@@ -105,12 +105,12 @@ func findAnchor(b block, suffix []byte) (anchor, bool) {
 }
 
 // listAnchors returns all anchors of b. It allocates, so the query path must not call it.
-func listAnchors(b block) []anchor {
-	list := make([]anchor, 0, readUint16(b, offsetNumAnchors))
+func listAnchors(b recordBlock) []anchor {
+	list := make([]anchor, 0, readUint16(b, blockOffsetNumAnchors))
 	off := firstAnchorOffset(b)
-	for i := range readUint16(b, offsetNumAnchors) {
+	for i := range readUint16(b, blockOffsetNumAnchors) {
 		a, next := readAnchor(b, off)
-		a.index = i
+		a.indexInBlock = i
 		list = append(list, a)
 		off = next
 	}
@@ -119,34 +119,34 @@ func listAnchors(b block) []anchor {
 
 // A node is one owner name in a block. The zero value means that there is no such name.
 type node struct {
-	b   block
-	off int
+	block  recordBlock
+	offset int
 }
 
-func (n node) isValid() bool      { return n.b != "" }
-func (n node) anchorIndex() int   { return readUint16(n.b, n.off) }
-func (n node) flags() int         { return readUint16(n.b, n.off+2) }
-func (n node) numRRsets() int     { return readUint16(n.b, n.off+4) }
+func (n node) isValid() bool      { return n.block != "" }
+func (n node) anchorIndex() int   { return readUint16(n.block, n.offset) }
+func (n node) flags() int         { return readUint16(n.block, n.offset+2) }
+func (n node) numRRsets() int     { return readUint16(n.block, n.offset+4) }
 func (n node) hasFlag(f int) bool { return n.flags()&f != 0 }
 
 // relativeName returns the wire-format labels that precede the name of the node's anchor.
 func (n node) relativeName() string {
-	off := n.off + nodeHeaderSize
-	return n.b[off : off+int(n.b[n.off+6])]
+	off := n.offset + nodeHeaderSize
+	return n.block[off : off+int(n.block[n.offset+6])]
 }
 
 // isNameServerLabel returns the label of the name server whose addresses the node serves. The node
-// must have the nodeNameServer flag.
-func (n node) serverLabel() string {
-	off := n.off + nodeHeaderSize + int(n.b[n.off+6])
-	return n.b[off+1 : off+1+int(n.b[off])]
+// must have the nodeFlagNameServer flag.
+func (n node) nameServerLabel() string {
+	off := n.offset + nodeHeaderSize + int(n.block[n.offset+6])
+	return n.block[off+1 : off+1+int(n.block[off])]
 }
 
 // rrsetsOffset returns the offset of the node's first RRset in its block.
 func (n node) rrsetsOffset() int {
-	off := n.off + nodeHeaderSize + int(n.b[n.off+6])
-	if n.hasFlag(nodeNameServer) {
-		off += 1 + int(n.b[off])
+	off := n.offset + nodeHeaderSize + int(n.block[n.offset+6])
+	if n.hasFlag(nodeFlagNameServer) {
+		off += 1 + int(n.block[off])
 	}
 	return off
 }
@@ -154,16 +154,16 @@ func (n node) rrsetsOffset() int {
 // A wireRRset is an RRset in wire format, ready to be copied into a reply. The owner of each record
 // is a compression pointer to the question name.
 type wireRRset struct {
-	wire   string
-	rrtype Type
-	count  uint16
+	wire       string
+	rrtype     Type
+	numRecords uint16
 }
 
 // findRRset returns the node's own RRset of type t, or the zero value if it has none.
 func (n node) findRRset(t Type) wireRRset {
 	off := n.rrsetsOffset()
 	for range n.numRRsets() {
-		r, next := readRRset(n.b, off)
+		r, next := readRRset(n.block, off)
 		if r.rrtype >= t { // RRsets are sorted by type
 			if r.rrtype == t {
 				return r
@@ -175,9 +175,9 @@ func (n node) findRRset(t Type) wireRRset {
 	return wireRRset{}
 }
 
-func readRRset(b block, off int) (r wireRRset, next int) {
+func readRRset(b recordBlock, off int) (r wireRRset, next int) {
 	next = off + rrsetHeaderSize + readUint16(b, off+4)
-	return wireRRset{rrtype: Type(readUint16(b, off)), count: uint16(readUint16(b, off+2)), wire: b[off+rrsetHeaderSize : next]}, next
+	return wireRRset{rrtype: Type(readUint16(b, off)), numRecords: uint16(readUint16(b, off+2)), wire: b[off+rrsetHeaderSize : next]}, next
 }
 
 // nodeHash returns the 32 bits of a name's hash that a block's node index stores.
@@ -186,13 +186,13 @@ func nodeHash(h uint64) uint32 { return uint32(h >> 16) }
 // searchNodeIndex returns the position of the first entry in b's node index whose hash is at least
 // h. The binary search is written to compile to conditional moves, because the CPU would mispredict
 // half of the branches.
-func searchNodeIndex(b block, h uint32) int {
+func searchNodeIndex(b recordBlock, h uint32) int {
 	first := 0
-	remaining := int(readUint32(b, offsetNumNodes))
+	remaining := int(readUint32(b, blockOffsetNumNodes))
 	for remaining > 0 {
 		half := (remaining + 1) / 2
 		next := first
-		if readUint32(b, blockHeaderSize+(first+half-1)*indexEntrySize) < h {
+		if readUint32(b, blockHeaderSize+(first+half-1)*nodeIndexEntrySize) < h {
 			next = first + half
 		}
 		first = next
@@ -203,25 +203,25 @@ func searchNodeIndex(b block, h uint32) int {
 
 // nodeWithHashAt returns the node at position i of b's node index, and reports whether there is
 // such a node and its hash is h.
-func nodeWithHashAt(b block, i int, h uint32) (node, bool) {
-	if i >= int(readUint32(b, offsetNumNodes)) || readUint32(b, blockHeaderSize+i*indexEntrySize) != h {
+func nodeWithHashAt(b recordBlock, i int, h uint32) (node, bool) {
+	if i >= int(readUint32(b, blockOffsetNumNodes)) || readUint32(b, blockHeaderSize+i*nodeIndexEntrySize) != h {
 		return node{}, false
 	}
-	return node{b: b, off: int(readUint32(b, blockHeaderSize+i*indexEntrySize+4))}, true
+	return node{block: b, offset: int(readUint32(b, blockHeaderSize+i*nodeIndexEntrySize+4))}, true
 }
 
-// nodeEnd returns the offset at which the node at position i of the node index ends. Nodes are
-// stored in index order, and the attachment follows the last one.
-func nodeEnd(b block, i int) int {
-	if i+1 < int(readUint32(b, offsetNumNodes)) {
-		return int(readUint32(b, blockHeaderSize+(i+1)*indexEntrySize+4))
+// nodeEndOffset returns the offset at which the node at position i of the node index ends. Nodes
+// are stored in index order, and the attachment follows the last one.
+func nodeEndOffset(b recordBlock, i int) int {
+	if i+1 < int(readUint32(b, blockOffsetNumNodes)) {
+		return int(readUint32(b, blockHeaderSize+(i+1)*nodeIndexEntrySize+4))
 	}
-	return int(readUint32(b, offsetAttachment))
+	return int(readUint32(b, blockOffsetAttachment))
 }
 
 // findNode returns the node of anchor a with the given relative name. hash is the hash of the full
 // name.
-func findNode(b block, a int, hash uint64, labels []byte) (node, bool) {
+func findNode(b recordBlock, a int, hash uint64, labels []byte) (node, bool) {
 	h := nodeHash(hash)
 	for i := searchNodeIndex(b, h); ; i++ {
 		n, ok := nodeWithHashAt(b, i, h)
@@ -236,7 +236,7 @@ func findNode(b block, a int, hash uint64, labels []byte) (node, bool) {
 
 // findWildcard returns the wildcard node (RFC 4592, section 2.1.1) directly below the name that
 // labels and anchor a form. parent is the hash of that name.
-func findWildcard(b block, a int, parent uint64, labels []byte) (node, bool) {
+func findWildcard(b recordBlock, a int, parent uint64, labels []byte) (node, bool) {
 	h := nodeHash(hashLabel(parent, []byte{'*'}))
 	for i := searchNodeIndex(b, h); ; i++ {
 		n, ok := nodeWithHashAt(b, i, h)
@@ -249,11 +249,13 @@ func findWildcard(b block, a int, parent uint64, labels []byte) (node, bool) {
 	}
 }
 
-// entMarker is the first byte of an index value that holds the name of an empty non-terminal
-// instead of a block. Such a name exists only because anchors lie below it (RFC 8020).
-const entMarker = 0xff
+// emptyNonTerminalMarker is the first byte of an index value that holds the name of an empty
+// non-terminal instead of a block. Such a name exists only because anchors lie below it (RFC 8020).
+const emptyNonTerminalMarker = 0xff
 
-// entPlaceholder returns the value that the index stores for the empty non-terminal n.
-func entPlaceholder(n Name) Answers { return Answers(append([]byte{entMarker}, n...)) }
+// emptyNonTerminalPlaceholder returns the value that the index stores for the empty non-terminal n.
+func emptyNonTerminalPlaceholder(n Name) Answers {
+	return Answers(append([]byte{emptyNonTerminalMarker}, n...))
+}
 
-func isENT(b Answers) bool { return b[offsetFormat] == entMarker }
+func isEmptyNonTerminal(b Answers) bool { return b[blockOffsetFormat] == emptyNonTerminalMarker }

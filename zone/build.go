@@ -11,35 +11,35 @@ import (
 
 // A blockBuilder collects the anchors and nodes of a block and then encodes them.
 type blockBuilder struct {
-	tenant     uint32
-	pool       uint32
-	serial     uint32
-	anchors    []anchor
-	nodes      buildNodeSet
-	hasCuts    bool // some node has the nodeZoneCut flag
-	attachment []byte
+	tenantNumber uint32
+	poolNumber   uint32
+	serial       uint32
+	anchors      []anchor
+	nodes        draftNodeSet
+	hasCuts      bool // some node has the nodeFlagZoneCut flag
+	attachment   []byte
 }
 
-type buildNode struct {
-	name        Name
-	anchor      int
-	flags       int
-	serverLabel string // set if flags has nodeNameServer
-	sets        []RRset
+type draftNode struct {
+	name            Name
+	anchorIndex     int
+	flags           int
+	nameServerLabel string // set if flags has nodeFlagNameServer
+	rrsets          []RRset
 }
 
-// A buildNodeSet finds nodes by name. A domain has about ten nodes, which are allocated together
+// A draftNodeSet finds nodes by name. A domain has about ten nodes, which are allocated together
 // and searched linearly. A platform zone may have thousands, which need a map.
-type buildNodeSet struct {
-	list   []*buildNode
-	arena  []buildNode
-	byName map[Name]*buildNode // only used beyond maxLinearNodes
+type draftNodeSet struct {
+	list   []*draftNode
+	arena  []draftNode
+	byName map[Name]*draftNode // only used beyond maxLinearSearchNodes
 }
 
-const maxLinearNodes = 16
+const maxLinearSearchNodes = 16
 
 // find returns the node named n, or nil if there is none.
-func (s *buildNodeSet) find(n Name) *buildNode {
+func (s *draftNodeSet) find(n Name) *draftNode {
 	if s.byName != nil {
 		return s.byName[n]
 	}
@@ -52,21 +52,21 @@ func (s *buildNodeSet) find(n Name) *buildNode {
 }
 
 // add adds n, whose name must not be in the set yet, and returns the stored node.
-func (s *buildNodeSet) add(n buildNode) *buildNode {
+func (s *draftNodeSet) add(n draftNode) *draftNode {
 	if s.list == nil {
-		s.list = make([]*buildNode, 0, maxLinearNodes)
-		s.arena = make([]buildNode, 0, maxLinearNodes)
+		s.list = make([]*draftNode, 0, maxLinearSearchNodes)
+		s.arena = make([]draftNode, 0, maxLinearSearchNodes)
 	}
 	if len(s.arena) == cap(s.arena) {
-		s.arena = make([]buildNode, 0, maxLinearNodes)
+		s.arena = make([]draftNode, 0, maxLinearSearchNodes)
 	}
 	s.arena = append(s.arena, n)
 	bn := &s.arena[len(s.arena)-1]
 	s.list = append(s.list, bn)
 	if s.byName != nil {
 		s.byName[n.name] = bn
-	} else if len(s.list) > maxLinearNodes {
-		s.byName = make(map[Name]*buildNode)
+	} else if len(s.list) > maxLinearSearchNodes {
+		s.byName = make(map[Name]*draftNode)
 		for _, bn := range s.list {
 			s.byName[bn.name] = bn
 		}
@@ -75,29 +75,29 @@ func (s *buildNodeSet) add(n buildNode) *buildNode {
 }
 
 // addAnchor adds an anchor named n unless it already exists, and returns the node at that name.
-func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n Name) *buildNode {
+func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n Name) *draftNode {
 	for i, a := range b.anchors {
 		if a.name == string(n) {
 			return b.ensureNode(i, n)
 		}
 	}
-	b.anchors = append(b.anchors, anchor{kind: kind, platform: platform, name: string(n)})
+	b.anchors = append(b.anchors, anchor{kind: kind, platformZoneNumber: platform, name: string(n)})
 	bn := b.ensureNode(len(b.anchors)-1, n)
-	if kind != anchorTarget { // a zone apex always exists; a target only if it has records
-		bn.flags |= nodeAlwaysExists
+	if kind != anchorCNAMETarget { // a zone apex always exists; a target only if it has records
+		bn.flags |= nodeFlagAlwaysExists
 	}
 	return bn
 }
 
 // ensureNode returns the node named n, which is at or below the given anchor. If necessary, it
 // creates the node and the empty non-terminals above it (RFC 8020).
-func (b *blockBuilder) ensureNode(anchor int, n Name) *buildNode {
+func (b *blockBuilder) ensureNode(anchor int, n Name) *draftNode {
 	if bn := b.nodes.find(n); bn != nil {
 		return bn
 	}
-	bn := b.nodes.add(buildNode{name: n, anchor: anchor})
+	bn := b.nodes.add(draftNode{name: n, anchorIndex: anchor})
 	if string(n) != b.anchors[anchor].name {
-		b.ensureNode(anchor, n.Parent()).flags |= nodeAlwaysExists
+		b.ensureNode(anchor, n.Parent()).flags |= nodeFlagAlwaysExists
 	}
 	return bn
 }
@@ -111,17 +111,18 @@ const (
 	// compared one by one. By chance, one in a thousand of the largest zones has a single
 	// collision, but an attacker can construct any number.
 	maxHashCollisions = 8
-	// maxZoneNames and maxPlatformNames limit the names in a delegated zone and in a platform zone.
-	// Empty non-terminals count too, because one small record can create a hundred of them.
-	maxZoneNames     = 8192
-	maxPlatformNames = 65536
+	// maxNamesPerDelegatedZone and maxNamesPerPlatformZone limit the names in a delegated zone and
+	// in a platform zone. Empty non-terminals count too, because one small record can create a
+	// hundred of them.
+	maxNamesPerDelegatedZone = 8192
+	maxNamesPerPlatformZone  = 65536
 )
 
 // checkNameLimit returns an error if the zone cannot hold another name.
 func (b *blockBuilder) checkNameLimit() error {
-	limit := maxZoneNames
-	if b.anchors[0].kind == anchorPlatform {
-		limit = maxPlatformNames
+	limit := maxNamesPerDelegatedZone
+	if b.anchors[0].kind == anchorPlatformZone {
+		limit = maxNamesPerPlatformZone
 	}
 	if len(b.nodes.list) >= limit {
 		return fmt.Errorf("%d names with those above its records, a zone has at most %d: leave some out, or use names of fewer labels", len(b.nodes.list), limit)
@@ -141,29 +142,29 @@ func checkHashCollisions(nodes []hashedNode) error {
 }
 
 // add adds s to the node. It returns an error if the node already has that type, or too many types.
-func (bn *buildNode) add(s RRset) error {
-	for _, existing := range bn.sets {
+func (bn *draftNode) add(s RRset) error {
+	for _, existing := range bn.rrsets {
 		if existing.Type == s.Type {
 			return fmt.Errorf("%s %s is there twice", s.Owner, s.Type)
 		}
 	}
-	if len(bn.sets) == maxTypesPerName {
-		return fmt.Errorf("%s %s: %d other types there, a name has at most %d", s.Owner, s.Type, len(bn.sets), maxTypesPerName)
+	if len(bn.rrsets) == maxTypesPerName {
+		return fmt.Errorf("%s %s: %d other types there, a name has at most %d", s.Owner, s.Type, len(bn.rrsets), maxTypesPerName)
 	}
 	if len(s.Data) > 0 {
-		bn.sets = append(bn.sets, s)
+		bn.rrsets = append(bn.rrsets, s)
 	}
 	return nil
 }
 
-func (bn *buildNode) hasType(t Type) bool {
-	return slices.ContainsFunc(bn.sets, func(s RRset) bool { return s.Type == t })
+func (bn *draftNode) hasType(t Type) bool {
+	return slices.ContainsFunc(bn.rrsets, func(s RRset) bool { return s.Type == t })
 }
 
 // A hashedNode is a node together with the hash of its name.
 type hashedNode struct {
 	hash uint32
-	*buildNode
+	*draftNode
 }
 
 // sortedNodes returns the nodes sorted by hash and then by name, so that the order does not depend
@@ -173,7 +174,7 @@ func (b *blockBuilder) sortedNodes() []hashedNode {
 	list := make([]hashedNode, 0, len(b.nodes.list))
 	for _, bn := range b.nodes.list {
 		p.setName(string(bn.name))
-		list = append(list, hashedNode{nodeHash(p.hash[p.numLabels]), bn})
+		list = append(list, hashedNode{nodeHash(p.suffixHashes[p.numLabels]), bn})
 	}
 	slices.SortFunc(list, func(x, y hashedNode) int {
 		return cmp.Or(cmp.Compare(x.hash, y.hash), strings.Compare(string(x.name), string(y.name)))
@@ -181,14 +182,14 @@ func (b *blockBuilder) sortedNodes() []hashedNode {
 	return list
 }
 
-// maxAnchors limits the anchors of one block, which are searched linearly.
-const maxAnchors = 64
+// maxAnchorsPerBlock limits the anchors of one block, which are searched linearly.
+const maxAnchorsPerBlock = 64
 
 // estimateSize estimates the size of the encoded block, so that its buffer rarely has to grow.
 func (b *blockBuilder) estimateSize(nodes []hashedNode) int {
-	size := blockHeaderSize + len(b.attachment) + len(nodes)*(indexEntrySize+48)
+	size := blockHeaderSize + len(b.attachment) + len(nodes)*(nodeIndexEntrySize+48)
 	for _, bn := range nodes {
-		for _, s := range bn.sets {
+		for _, s := range bn.rrsets {
 			for _, data := range s.Data {
 				size += len(data) + 32
 			}
@@ -198,9 +199,9 @@ func (b *blockBuilder) estimateSize(nodes []hashedNode) int {
 }
 
 // build encodes the block.
-func (b *blockBuilder) build() (block, error) {
-	if len(b.anchors) > maxAnchors {
-		return "", fmt.Errorf("%d names outside the zone, at most %d", len(b.anchors), maxAnchors)
+func (b *blockBuilder) build() (recordBlock, error) {
+	if len(b.anchors) > maxAnchorsPerBlock {
+		return "", fmt.Errorf("%d names outside the zone, at most %d", len(b.anchors), maxAnchorsPerBlock)
 	}
 	if b.hasCuts {
 		b.markNodesBelowCuts()
@@ -209,57 +210,57 @@ func (b *blockBuilder) build() (block, error) {
 	if err := checkHashCollisions(nodes); err != nil {
 		return "", err
 	}
-	out := make([]byte, blockHeaderSize+len(nodes)*indexEntrySize, b.estimateSize(nodes))
-	out[offsetFormat] = blockFormat
+	out := make([]byte, blockHeaderSize+len(nodes)*nodeIndexEntrySize, b.estimateSize(nodes))
+	out[blockOffsetFormat] = blockFormatVersion
 	le := binary.LittleEndian
-	le.PutUint16(out[offsetNumAnchors:], uint16(len(b.anchors)))
-	le.PutUint32(out[offsetNumNodes:], uint32(len(nodes)))
-	le.PutUint32(out[offsetTenant:], b.tenant)
-	le.PutUint32(out[offsetPool:], b.pool)
-	le.PutUint32(out[offsetSerial:], b.serial)
+	le.PutUint16(out[blockOffsetNumAnchors:], uint16(len(b.anchors)))
+	le.PutUint32(out[blockOffsetNumNodes:], uint32(len(nodes)))
+	le.PutUint32(out[blockOffsetTenant:], b.tenantNumber)
+	le.PutUint32(out[blockOffsetPool:], b.poolNumber)
+	le.PutUint32(out[blockOffsetSerial:], b.serial)
 	for _, a := range b.anchors {
 		out = append(out, byte(a.kind))
-		out = le.AppendUint32(out, a.platform)
+		out = le.AppendUint32(out, a.platformZoneNumber)
 		out = append(out, byte(len(a.name)))
 		out = append(out, a.name...)
 	}
 	for i, bn := range nodes {
-		le.PutUint32(out[blockHeaderSize+i*indexEntrySize:], bn.hash)
-		le.PutUint32(out[blockHeaderSize+i*indexEntrySize+4:], uint32(len(out)))
-		out = b.appendNode(out, bn.buildNode)
+		le.PutUint32(out[blockHeaderSize+i*nodeIndexEntrySize:], bn.hash)
+		le.PutUint32(out[blockHeaderSize+i*nodeIndexEntrySize+4:], uint32(len(out)))
+		out = b.appendNode(out, bn.draftNode)
 	}
-	le.PutUint32(out[offsetAttachment:], uint32(len(out)))
+	le.PutUint32(out[blockOffsetAttachment:], uint32(len(out)))
 	out = append(out, b.attachment...)
-	return block(out), nil
+	return recordBlock(out), nil
 }
 
 // markNodesBelowCuts flags every node at or below a zone cut, so that a lookup can tell from a
 // single node whether it must return a referral.
 func (b *blockBuilder) markNodesBelowCuts() {
 	for _, bn := range b.nodes.list {
-		apex := Name(b.anchors[bn.anchor].name)
+		apex := Name(b.anchors[bn.anchorIndex].name)
 		for ancestor := bn.name; ancestor != apex; ancestor = ancestor.Parent() {
-			if b.nodes.find(ancestor).flags&nodeZoneCut != 0 {
-				bn.flags |= nodeAtOrBelowCut
+			if b.nodes.find(ancestor).flags&nodeFlagZoneCut != 0 {
+				bn.flags |= nodeFlagAtOrBelowCut
 			}
 		}
 	}
 }
 
-func (b *blockBuilder) appendNode(out []byte, bn *buildNode) []byte {
+func (b *blockBuilder) appendNode(out []byte, bn *draftNode) []byte {
 	le := binary.LittleEndian
-	labels := bn.name[:len(bn.name)-len(b.anchors[bn.anchor].name)]
-	out = le.AppendUint16(out, uint16(bn.anchor))
+	labels := bn.name[:len(bn.name)-len(b.anchors[bn.anchorIndex].name)]
+	out = le.AppendUint16(out, uint16(bn.anchorIndex))
 	out = le.AppendUint16(out, uint16(bn.flags))
-	out = le.AppendUint16(out, uint16(len(bn.sets)))
+	out = le.AppendUint16(out, uint16(len(bn.rrsets)))
 	out = append(out, byte(len(labels)))
 	out = append(out, labels...)
-	if bn.flags&nodeNameServer != 0 {
-		out = append(out, byte(len(bn.serverLabel)))
-		out = append(out, bn.serverLabel...)
+	if bn.flags&nodeFlagNameServer != 0 {
+		out = append(out, byte(len(bn.nameServerLabel)))
+		out = append(out, bn.nameServerLabel...)
 	}
-	slices.SortFunc(bn.sets, func(x, y RRset) int { return cmp.Compare(x.Type, y.Type) })
-	for _, s := range bn.sets {
+	slices.SortFunc(bn.rrsets, func(x, y RRset) int { return cmp.Compare(x.Type, y.Type) })
+	for _, s := range bn.rrsets {
 		out = le.AppendUint16(out, uint16(s.Type))
 		out = le.AppendUint16(out, uint16(len(s.Data)))
 		lengthOffset := len(out)
@@ -269,19 +270,19 @@ func (b *blockBuilder) appendNode(out []byte, bn *buildNode) []byte {
 	return out
 }
 
-// questionPointer is the compression pointer to the question name, which directly follows the
+// questionNamePointer is the compression pointer to the question name, which directly follows the
 // header.
-const questionPointer = 0xc000 | headerSize
+const questionNamePointer = 0xc000 | headerSize
 
 // newWireRRset encodes one record for each RDATA in data.
 func newWireRRset(t Type, ttl uint32, data [][]byte) wireRRset {
-	return wireRRset{wire: string(appendRecords(nil, t, ttl, data)), rrtype: t, count: uint16(len(data))}
+	return wireRRset{wire: string(appendRecords(nil, t, ttl, data)), rrtype: t, numRecords: uint16(len(data))}
 }
 
 func appendRecords(out []byte, t Type, ttl uint32, data [][]byte) []byte {
 	be := binary.BigEndian
 	for _, d := range data {
-		out = be.AppendUint16(out, questionPointer)
+		out = be.AppendUint16(out, questionNamePointer)
 		out = be.AppendUint16(out, uint16(t))
 		out = be.AppendUint16(out, classIN)
 		out = be.AppendUint32(out, ttl)

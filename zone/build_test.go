@@ -18,7 +18,7 @@ func collidingLabels(t testing.TB, parent Name, n int) (labels []string) {
 	for i := uint64(1); len(labels) < n; i++ {
 		label := make([]byte, 16)
 		binary.LittleEndian.PutUint64(label, i*0x0101010101010101|0x8080808080808080)
-		binary.LittleEndian.PutUint64(label[8:], mixHash(p.hash[p.numLabels]^binary.LittleEndian.Uint64(label), hashMultiplier)^1)
+		binary.LittleEndian.PutUint64(label[8:], mixHash(p.suffixHashes[p.numLabels]^binary.LittleEndian.Uint64(label), hashMultiplier)^1)
 		if !strings.ContainsFunc(string(label), func(r rune) bool { return r >= 'A' && r <= 'Z' }) && len(labels) < n {
 			labels = append(labels, string(label))
 		}
@@ -28,7 +28,7 @@ func collidingLabels(t testing.TB, parent Name, n int) (labels []string) {
 
 // Names that were chosen to collide in the node index would force a linear search.
 func TestRenderRejectsHashCollisions(t *testing.T) {
-	p := delegatedPlan(t, "send.customer.test", testID)
+	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	for i, label := range collidingLabels(t, p.Zone, maxHashCollisions+1) {
 		s := mustRRset(t, "x.test", TypeA, 300, "192.0.2.1")
 		s.Owner = mustChild(p.Zone, label)
@@ -48,7 +48,7 @@ func TestRenderRejectsHashCollisions(t *testing.T) {
 }
 
 func TestRenderLimitsTypesPerName(t *testing.T) {
-	p := delegatedPlan(t, "send.customer.test", testID)
+	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	for i := range maxTypesPerName + 1 {
 		p.Records = append(p.Records, RRset{mustParseName(t, "a.send.customer.test"), Type(65280 + i), 300, [][]byte{{0}}})
 		if _, err := Render(p); (err != nil) != (i == maxTypesPerName) || err != nil && !strings.Contains(err.Error(), "at most 32") {
@@ -60,14 +60,14 @@ func TestRenderLimitsTypesPerName(t *testing.T) {
 // One small record can create a hundred empty non-terminals, so those count toward the limit.
 func TestRenderLimitsNamesPerZone(t *testing.T) {
 	deep := func(i int) string { return strings.Repeat("x.", 110) + fmt.Sprint(i) }
-	p := delegatedPlan(t, "send.customer.test", testID)
-	for i := range maxZoneNames/110 + 2 {
+	p := delegatedPlan(t, "send.customer.test", testDomainID)
+	for i := range maxNamesPerDelegatedZone/110 + 2 {
 		p.Records = append(p.Records, mustRRset(t, deep(i)+".send.customer.test", TypeA, 300, "192.0.2.1"))
 	}
 	if _, err := Render(p); err == nil || !strings.Contains(err.Error(), "fewer labels") {
 		t.Errorf("Render with %d names: error = %v, want the name limit error", len(p.Records)*111, err)
 	}
-	p.Records = p.Records[:maxZoneNames/120]
+	p.Records = p.Records[:maxNamesPerDelegatedZone/120]
 	b, err := Render(p)
 	if err != nil {
 		t.Fatal(err)
@@ -80,7 +80,7 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 		t.Errorf("reply for a deep name = %s, want 1 answer", m)
 	}
 	plan := testPlatform(t)
-	for i := range maxPlatformNames/110 + 2 {
+	for i := range maxNamesPerPlatformZone/110 + 2 {
 		plan.Records = append(plan.Records, mustRRset(t, deep(i)+".p.example", TypeA, 300, "192.0.2.1"))
 	}
 	if _, err := RenderPlatform(plan); err == nil || !strings.Contains(err.Error(), "fewer labels") {

@@ -24,11 +24,11 @@ func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
 	workers := make([]*bulkLoadWorker, numWorkers)
 	var wg sync.WaitGroup
 	for i := range workers {
-		c := &sharedTables{pools: e.shared.pools, platforms: e.shared.platforms}
-		w := &bulkLoadWorker{Editor: Editor{index: e.index, shared: c, entDeltas: make(map[Name]int32)}, shardStart: make([]int32, shardCount+1)}
+		c := &sharedTables{poolsByNumber: e.shared.poolsByNumber, platforms: e.shared.platforms}
+		w := &bulkLoadWorker{Editor: Editor{index: e.index, shared: c, entCountDeltas: make(map[Name]int32)}, firstSlotByShard: make([]int32, shardCount+1)}
 		workers[i] = w
 		chunk := list[len(list)*i/numWorkers : len(list)*(i+1)/numWorkers]
-		wg.Go(func() { w.collect(chunk) })
+		wg.Go(func() { w.collectSlots(chunk) })
 	}
 	wg.Wait()
 	for _, w := range workers {
@@ -36,11 +36,11 @@ func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
 			e.shared.anchorDepths[k] |= w.shared.anchorDepths[k]
 			e.shared.hashedDepths[k] |= w.shared.hashedDepths[k]
 		}
-		for n, delta := range w.entDeltas {
-			e.entDeltas[n] += delta
+		for n, delta := range w.entCountDeltas {
+			e.entCountDeltas[n] += delta
 		}
 	}
-	shards := make([]*shard, shardCount)
+	shards := make([]*indexShard, shardCount)
 	for i := range numWorkers {
 		from := shardCount * i / numWorkers
 		to := shardCount * (i + 1) / numWorkers
@@ -49,14 +49,14 @@ func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
 	wg.Wait()
 	for i, s := range shards {
 		if s != nil {
-			e.shards[i] = s
+			e.modifiedShards[i] = s
 		}
 	}
 }
 
 // isEmpty reports whether neither the index nor the editor has any shard.
 func (e *Editor) isEmpty() bool {
-	if len(e.shards) > 0 {
+	if len(e.modifiedShards) > 0 {
 		return false
 	}
 	for i := range e.index.shards {
@@ -71,24 +71,24 @@ func (e *Editor) isEmpty() bool {
 // Editor only collects depths and ENT counts and is never committed.
 type bulkLoadWorker struct {
 	Editor
-	slots      []indexSlot
-	shardStart []int32 // index of each shard's first slot, followed by len(slots)
+	slots            []indexSlot
+	firstSlotByShard []int32 // index of each shard's first slot, followed by len(slots)
 }
 
-func (w *bulkLoadWorker) collect(list []Answers) {
+func (w *bulkLoadWorker) collectSlots(list []Answers) {
 	unsorted := make([]indexSlot, 0, len(list)+len(list)/2)
 	for _, b := range list {
 		anchors := b.servedAnchors()
-		for _, key := range w.indexKeys(anchors) {
+		for _, key := range w.registerAnchorKeys(anchors) {
 			unsorted = append(unsorted, indexSlot{key, b})
-			w.shardStart[shardIndex(key)+1]++
+			w.firstSlotByShard[shardIndex(key)+1]++
 		}
 		w.adjustENTCounts(b, 1)
 	}
 	for i := range shardCount {
-		w.shardStart[i+1] += w.shardStart[i]
+		w.firstSlotByShard[i+1] += w.firstSlotByShard[i]
 	}
-	next := slices.Clone(w.shardStart)
+	next := slices.Clone(w.firstSlotByShard)
 	w.slots = make([]indexSlot, len(unsorted))
 	for _, s := range unsorted {
 		i := shardIndex(s.hash)
@@ -99,18 +99,18 @@ func (w *bulkLoadWorker) collect(list []Answers) {
 
 // buildShards builds shards[from:to] from the slots that the workers collected. It sizes each shard
 // to the average load factor that individual inserts would produce.
-func buildShards(workers []*bulkLoadWorker, shards []*shard, from, to int) {
+func buildShards(workers []*bulkLoadWorker, shards []*indexShard, from, to int) {
 	for i := from; i < to; i++ {
 		used := 0
 		for _, w := range workers {
-			used += int(w.shardStart[i+1] - w.shardStart[i])
+			used += int(w.firstSlotByShard[i+1] - w.firstSlotByShard[i])
 		}
 		if used == 0 {
 			continue
 		}
-		s := &shard{slots: make([]indexSlot, max(minShardSlots, used*3/2+1))}
+		s := &indexShard{slots: make([]indexSlot, max(minShardSlots, used*3/2+1))}
 		for _, w := range workers {
-			for _, entry := range w.slots[w.shardStart[i]:w.shardStart[i+1]] {
+			for _, entry := range w.slots[w.firstSlotByShard[i]:w.firstSlotByShard[i+1]] {
 				s.insert(entry.hash, entry.answers)
 			}
 		}

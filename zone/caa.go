@@ -31,7 +31,7 @@ func (p *Pool) renderCAA(plan *PoolPlan) error {
 		}
 		data = append(data, caaIssueData(ca))
 	}
-	p.caa = newWireRRset(TypeCAA, TTLTracking, sortRDATA(data))
+	p.trackingCAA = newWireRRset(TypeCAA, TTLTracking, sortRDATA(data))
 	return nil
 }
 

@@ -47,16 +47,16 @@ func (m managedNames) checkConflict(apex Name, s RRset) error {
 		return fmt.Errorf("%s %s: not at the apex of a zone", s.Owner, s.Type)
 	case s.Owner == apex && s.Type == TypeTXT:
 		return checkTXTBesideSPF(s)
-	case s.Owner.In(m.keys):
-		return checkThirdPartyKey(s)
+	case s.Owner.In(m.domainKeyParent):
+		return checkThirdPartyDKIMRecord(s)
 	}
 	return nil
 }
 
-// checkThirdPartyKey validates an RRset below _domainkey, where the customer's other mail services
-// may publish their keys. It rejects wildcards, which would answer for managed selectors that are
-// not published yet, and resolvers would cache those answers.
-func checkThirdPartyKey(s RRset) error {
+// checkThirdPartyDKIMRecord validates an RRset below _domainkey, where the customer's other mail
+// services may publish their keys. It rejects wildcards, which would answer for managed selectors
+// that are not published yet, and resolvers would cache those answers.
+func checkThirdPartyDKIMRecord(s RRset) error {
 	if s.Type != TypeTXT && s.Type != TypeCNAME {
 		return fmt.Errorf("%s %s: below %s are DKIM keys alone: TXT, or a CNAME to one", s.Owner, s.Type, labelDomainKey)
 	}
@@ -75,7 +75,7 @@ func (m managedNames) isReserved(apex, owner Name, t Type) bool {
 	case owner == m.bounce:
 		return slices.Contains([]Type{TypeMX, TypeTXT, TypeCNAME, TypeNS}, t)
 	}
-	return owner == m.click || owner == m.dmarc || owner == m.keys
+	return owner == m.tracking || owner == m.dmarc || owner == m.domainKeyParent
 }
 
 // checkTXTBesideSPF validates TXT records that will share an RRset with the pool's SPF record.
@@ -105,10 +105,10 @@ func (b *blockBuilder) addUserRRset(anchor int, s RRset) error {
 	if s.Owner.FirstLabel() == "*" && (s.Type == TypeNS || s.Type == TypeDS) {
 		return fmt.Errorf("%s %s: a wildcard cannot be a cut (RFC 4592 sections 4.2 and 4.4)", s.Owner, s.Type)
 	}
-	if bn.flags&nodeDKIMKey != 0 {
+	if bn.flags&nodeFlagDKIMKey != 0 {
 		return fmt.Errorf("%s %s: a DKIM key of this domain's own is there, and managed: leave the record out, or use another selector", s.Owner, s.Type)
 	}
-	if len(bn.sets) > 0 && (s.Type == TypeCNAME || bn.hasType(TypeCNAME)) && !bn.hasType(s.Type) {
+	if len(bn.rrsets) > 0 && (s.Type == TypeCNAME || bn.hasType(TypeCNAME)) && !bn.hasType(s.Type) {
 		return fmt.Errorf("%s: other records beside a CNAME (RFC 1034 section 3.6.2)", s.Owner)
 	}
 	if err := bn.add(s); err != nil {
@@ -118,7 +118,7 @@ func (b *blockBuilder) addUserRRset(anchor int, s RRset) error {
 		return nil
 	}
 	if s.Type == TypeNS {
-		bn.flags |= nodeZoneCut
+		bn.flags |= nodeFlagZoneCut
 		b.hasCuts = true
 	}
 	return nil
@@ -136,8 +136,8 @@ func (b *blockBuilder) checkCuts(sets []RRset) error {
 		return nil
 	}
 	for _, bn := range b.nodes.list {
-		for _, s := range bn.sets {
-			if err := b.checkOccluded(s); err != nil {
+		for _, s := range bn.rrsets {
+			if err := b.checkNotHiddenByCut(s); err != nil {
 				return &RRsetError{s.Owner, s.Type, err}
 			}
 		}
@@ -150,19 +150,19 @@ func (b *blockBuilder) checkCut(s RRset) error {
 	bn := b.nodes.find(s.Owner)
 	isAddress := s.Type == TypeA || s.Type == TypeAAAA
 	switch {
-	case s.Type == TypeDS && bn.flags&nodeZoneCut == 0:
+	case s.Type == TypeDS && bn.flags&nodeFlagZoneCut == 0:
 		return fmt.Errorf("%s DS: only beside an NS record that makes a cut (RFC 4035 section 2.4)", s.Owner)
-	case bn.flags&nodeZoneCut != 0 && s.Type != TypeNS && s.Type != TypeDS && !isAddress:
+	case bn.flags&nodeFlagZoneCut != 0 && s.Type != TypeNS && s.Type != TypeDS && !isAddress:
 		return fmt.Errorf("%s %s: hidden by the delegation there", s.Owner, s.Type)
-	case bn.flags&nodeZoneCut != 0 && s.Type == TypeNS:
-		return checkReferral(s)
+	case bn.flags&nodeFlagZoneCut != 0 && s.Type == TypeNS:
+		return checkReferralLimits(s)
 	}
 	return nil
 }
 
-// checkReferral returns an error if the NS RRset s exceeds the lookup limits, because its referral
-// would then lack required glue (RFC 9471, section 3.1).
-func checkReferral(s RRset) error {
+// checkReferralLimits returns an error if the NS RRset s exceeds the lookup limits, because its
+// referral would then lack required glue (RFC 9471, section 3.1).
+func checkReferralLimits(s RRset) error {
 	labels := 0
 	for _, d := range s.Data {
 		labels += Name(d).NumLabels()
@@ -173,15 +173,15 @@ func checkReferral(s RRset) error {
 	return nil
 }
 
-// checkOccluded returns an error if s lies below a zone cut and is not glue. It considers only s,
-// so that the error can be attributed to one line of a zone file.
-func (b *blockBuilder) checkOccluded(s RRset) error {
-	apex := b.anchors[b.nodes.find(s.Owner).anchor].name
+// checkNotHiddenByCut returns an error if s lies below a zone cut and is not glue. It considers
+// only s, so that the error can be attributed to one line of a zone file.
+func (b *blockBuilder) checkNotHiddenByCut(s RRset) error {
+	apex := b.anchors[b.nodes.find(s.Owner).anchorIndex].name
 	if string(s.Owner) == apex {
 		return nil
 	}
 	for ancestor := s.Owner.Parent(); string(ancestor) != apex; ancestor = ancestor.Parent() {
-		if b.nodes.find(ancestor).flags&nodeZoneCut != 0 && s.Type != TypeA && s.Type != TypeAAAA {
+		if b.nodes.find(ancestor).flags&nodeFlagZoneCut != 0 && s.Type != TypeA && s.Type != TypeAAAA {
 			return fmt.Errorf("%s %s: hidden by the delegation at %s", s.Owner, s.Type, ancestor)
 		}
 	}

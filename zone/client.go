@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	// maxQueriesPerBatch limits the queries that are sent at once. A connection is replaced after
-	// maxQueriesPerConn queries, because servers limit how many they accept on one connection.
-	maxQueriesPerBatch, maxQueriesPerConn = 1024, 2048
+	// maxClientQueriesPerBatch limits the queries that are sent at once. A connection is replaced
+	// after maxClientQueriesPerConn queries, because servers limit how many they accept on one
+	// connection.
+	maxClientQueriesPerBatch, maxClientQueriesPerConn = 1024, 2048
 	// clientWriteTimeout limits the time to write a batch of queries.
 	clientWriteTimeout = 2 * time.Second
 	// clientQueryTimeout limits each call of [Client.Query]. A connection that has delivered no
@@ -54,21 +55,21 @@ type Client struct {
 	localResponders sync.Pool // of *localResponder
 
 	// mu guards the fields below.
-	mu      sync.Mutex
-	servers map[string]*clientServer
-	closed  bool
+	mu            sync.Mutex
+	connsByServer map[string]*serverConnEntry
+	closed        bool
 }
 
-// A clientServer holds a [Client]'s connection to one server.
-type clientServer struct {
-	dialing chan struct{} // semaphore that is held while dialing
+// A serverConnEntry holds a [Client]'s connection to one server.
+type serverConnEntry struct {
+	dialSem chan struct{} // semaphore that is held while dialing
 	conn    *clientConn   // nil before the first dial; guarded by Client.mu
 }
 
 // NewClient returns a client whose propagation checks compare replies with those of the given
 // index. The caller must close it.
 func NewClient(idx *Index) *Client {
-	c := &Client{servers: make(map[string]*clientServer)}
+	c := &Client{connsByServer: make(map[string]*serverConnEntry)}
 	c.localResponders.New = func() any { return &localResponder{NewResponder(idx, ""), make([]byte, 0, MaxTCPSize)} }
 	return c
 }
@@ -78,7 +79,7 @@ func (c *Client) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
-	for _, s := range c.servers {
+	for _, s := range c.connsByServer {
 		if s.conn != nil {
 			s.conn.conn.Close()
 		}
@@ -92,7 +93,7 @@ func (c *Client) Query(ctx context.Context, server string, questions []Question)
 	defer cancel()
 	var replies [][]byte
 	for len(questions) > 0 {
-		batch := questions[:min(len(questions), maxQueriesPerBatch)]
+		batch := questions[:min(len(questions), maxClientQueriesPerBatch)]
 		batchReplies, err := c.queryWithRetry(ctx, server, batch)
 		if err != nil {
 			return nil, fmt.Errorf("query DNS server %s: %w", server, err)
@@ -126,8 +127,8 @@ func (c *Client) getConn(ctx context.Context, server string, numQueries int) (cc
 		return cc, true, nil
 	}
 	select {
-	case s.dialing <- struct{}{}: // only one of several concurrent callers dials
-		defer func() { <-s.dialing }()
+	case s.dialSem <- struct{}{}: // only one of several concurrent callers dials
+		defer func() { <-s.dialSem }()
 	case <-ctx.Done():
 		return nil, false, ctx.Err()
 	}
@@ -139,7 +140,7 @@ func (c *Client) getConn(ctx context.Context, server string, numQueries int) (cc
 	if err != nil {
 		return nil, false, err
 	}
-	cc = &clientConn{conn: conn, numQueries: numQueries, numReserved: numQueries, pending: make(map[uint16]pendingQuery), done: make(chan struct{})}
+	cc = &clientConn{conn: conn, numQueries: numQueries, numReserved: numQueries, pendingByID: make(map[uint16]pendingQuery), readLoopDone: make(chan struct{})}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -153,15 +154,15 @@ func (c *Client) getConn(ctx context.Context, server string, numQueries int) (cc
 
 // reusableConn returns the entry for server, and its open connection if numQueries queries could be
 // reserved on it. Otherwise the connection is nil.
-func (c *Client) reusableConn(server string, numQueries int) (*clientServer, *clientConn) {
+func (c *Client) reusableConn(server string, numQueries int) (*serverConnEntry, *clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := c.servers[server]
+	s := c.connsByServer[server]
 	if s == nil {
-		s = &clientServer{dialing: make(chan struct{}, 1)}
-		c.servers[server] = s
+		s = &serverConnEntry{dialSem: make(chan struct{}, 1)}
+		c.connsByServer[server] = s
 	}
-	if s.conn == nil || !s.conn.reserve(numQueries) {
+	if s.conn == nil || !s.conn.reserveQueries(numQueries) {
 		return s, nil
 	}
 	return s, s.conn
@@ -169,46 +170,46 @@ func (c *Client) reusableConn(server string, numQueries int) (*clientServer, *cl
 
 // A clientConn is a TCP connection that carries pipelined queries.
 type clientConn struct {
-	conn net.Conn
-	done chan struct{} // closed when readLoop exits
+	conn         net.Conn
+	readLoopDone chan struct{} // closed when readLoop exits
 
 	writeMu sync.Mutex // serializes writes to conn
 
 	// mu guards the fields below.
 	mu          sync.Mutex
-	numQueries  int // queries counted against maxQueriesPerConn
+	numQueries  int // queries counted against maxClientQueriesPerConn
 	numReserved int // queries that are reserved but not yet in pending
-	lastID      uint16
-	lastReply   time.Time
-	pending     map[uint16]pendingQuery
+	lastQueryID uint16
+	lastReplyAt time.Time
+	pendingByID map[uint16]pendingQuery
 }
 
 // A pendingQuery is a query that awaits its reply. The caller owns the batch's replies once all of
 // them have arrived.
 type pendingQuery struct {
-	question []byte // the query as sent, without its header
-	batch    *queryBatch
-	index    int
+	question     []byte // the query as sent, without its header
+	batch        *queryBatch
+	indexInBatch int
 }
 
 type queryBatch struct {
-	replies   [][]byte
-	remaining int
-	done      chan struct{}
+	replies       [][]byte
+	numUnanswered int
+	done          chan struct{}
 }
 
-// reserve reserves capacity for n more queries and reports whether it succeeded. If the connection
-// is exhausted, it is closed as soon as no queries are reserved or pending.
-func (cc *clientConn) reserve(n int) bool {
+// reserveQueries reserves capacity for n more queries and reports whether it succeeded. If the
+// connection is exhausted, it is closed as soon as no queries are reserved or pending.
+func (cc *clientConn) reserveQueries(n int) bool {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	select {
-	case <-cc.done:
+	case <-cc.readLoopDone:
 		return false
 	default:
 	}
-	if cc.numQueries+n > maxQueriesPerConn {
-		cc.numQueries = maxQueriesPerConn
+	if cc.numQueries+n > maxClientQueriesPerConn {
+		cc.numQueries = maxClientQueriesPerConn
 		cc.closeIfExhausted()
 		return false
 	}
@@ -217,16 +218,16 @@ func (cc *clientConn) reserve(n int) bool {
 	return true
 }
 
-// closeIfExhausted closes the connection if it has reached maxQueriesPerConn and no queries are
-// reserved or pending. The caller must hold cc.mu.
+// closeIfExhausted closes the connection if it has reached maxClientQueriesPerConn and no queries
+// are reserved or pending. The caller must hold cc.mu.
 func (cc *clientConn) closeIfExhausted() {
-	if cc.numQueries >= maxQueriesPerConn && cc.numReserved == 0 && len(cc.pending) == 0 {
+	if cc.numQueries >= maxClientQueriesPerConn && cc.numReserved == 0 && len(cc.pendingByID) == 0 {
 		cc.conn.Close()
 	}
 }
 
 func (cc *clientConn) exchange(ctx context.Context, questions []Question) ([][]byte, error) {
-	b := &queryBatch{replies: make([][]byte, len(questions)), remaining: len(questions), done: make(chan struct{})}
+	b := &queryBatch{replies: make([][]byte, len(questions)), numUnanswered: len(questions), done: make(chan struct{})}
 	out, ids, err := cc.registerQueries(b, questions)
 	if err != nil {
 		return nil, err
@@ -247,7 +248,7 @@ func (cc *clientConn) exchange(ctx context.Context, questions []Question) ([][]b
 		return b.replies, nil
 	case <-ctx.Done():
 		err = ctx.Err()
-	case <-cc.done:
+	case <-cc.readLoopDone:
 		select {
 		case <-b.done:
 			return b.replies, nil
@@ -258,10 +259,10 @@ func (cc *clientConn) exchange(ctx context.Context, questions []Question) ([][]b
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	for _, id := range ids {
-		delete(cc.pending, id)
+		delete(cc.pendingByID, id)
 	}
 	cc.closeIfExhausted()
-	if cc.lastReply.Before(start) && time.Since(start) > clientStallTimeout {
+	if cc.lastReplyAt.Before(start) && time.Since(start) > clientStallTimeout {
 		cc.conn.Close()
 	}
 	return nil, err
@@ -274,13 +275,13 @@ func (cc *clientConn) registerQueries(b *queryBatch, questions []Question) (out 
 	defer cc.mu.Unlock()
 	cc.numReserved -= len(questions)
 	for i, q := range questions {
-		cc.lastID++ // the connection is replaced long before IDs wrap around
-		wire, err := q.packQuery(cc.lastID)
+		cc.lastQueryID++ // the connection is replaced long before IDs wrap around
+		wire, err := q.packQuery(cc.lastQueryID)
 		if err != nil {
 			return nil, nil, err
 		}
-		cc.pending[cc.lastID] = pendingQuery{wire[headerSize:], b, i}
-		ids = append(ids, cc.lastID)
+		cc.pendingByID[cc.lastQueryID] = pendingQuery{wire[headerSize:], b, i}
+		ids = append(ids, cc.lastQueryID)
 		out = append(binary.BigEndian.AppendUint16(out, uint16(len(wire))), wire...)
 	}
 	return out, ids, nil
@@ -288,7 +289,7 @@ func (cc *clientConn) registerQueries(b *queryBatch, questions []Question) (out 
 
 // readLoop delivers replies to the waiting callers until the connection fails.
 func (cc *clientConn) readLoop() {
-	defer close(cc.done)
+	defer close(cc.readLoopDone)
 	defer cc.conn.Close()
 	for {
 		var size [lengthPrefixSize]byte
@@ -299,30 +300,30 @@ func (cc *clientConn) readLoop() {
 		if _, err := io.ReadFull(cc.conn, reply); err != nil || len(reply) < headerSize {
 			return
 		}
-		if !cc.deliver(binary.BigEndian.Uint16(reply), reply) {
+		if !cc.deliverReply(binary.BigEndian.Uint16(reply), reply) {
 			return
 		}
 	}
 }
 
-// deliver stores a reply in its batch. It returns false if the reply does not repeat the question
-// that was sent with that ID.
-func (cc *clientConn) deliver(id uint16, reply []byte) bool {
+// deliverReply stores a reply in its batch. It returns false if the reply does not repeat the
+// question that was sent with that ID.
+func (cc *clientConn) deliverReply(id uint16, reply []byte) bool {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
-	pq, ok := cc.pending[id]
+	pq, ok := cc.pendingByID[id]
 	if !ok {
 		return true // the caller is no longer waiting
 	}
 	if !bytes.HasPrefix(reply[headerSize:], pq.question) {
 		return false
 	}
-	delete(cc.pending, id)
-	cc.lastReply = time.Now()
+	delete(cc.pendingByID, id)
+	cc.lastReplyAt = time.Now()
 	reply[0], reply[1] = 0, 0
-	pq.batch.replies[pq.index] = reply
-	pq.batch.remaining--
-	if pq.batch.remaining == 0 {
+	pq.batch.replies[pq.indexInBatch] = reply
+	pq.batch.numUnanswered--
+	if pq.batch.numUnanswered == 0 {
 		close(pq.batch.done)
 	}
 	cc.closeIfExhausted()

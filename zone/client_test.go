@@ -79,7 +79,7 @@ func TestClientReconnectsAfterServerCloses(t *testing.T) {
 	}
 	defaultServer := startTestServer(t, defaultLimits(), "127.0.0.1")
 	var questions []Question
-	for len(questions) < 3*maxQueriesPerConn {
+	for len(questions) < 3*maxClientQueriesPerConn {
 		questions = append(questions, sampleQuestions(t)...)
 	}
 	if replies, err := client.Query(ctx, defaultServer.Addresses()[0].String(), questions); err != nil || len(replies) != len(questions) {
@@ -90,28 +90,28 @@ func TestClientReconnectsAfterServerCloses(t *testing.T) {
 // Other callers may exhaust a connection before the caller that dialed it has sent its queries.
 func TestClientKeepsExhaustedConnectionForReservedQueries(t *testing.T) {
 	client, ctx := newTestClient(t, NewIndex())
-	server := fakeServer(t, func(query []byte) []byte { return query })
+	server := startFakeTCPServer(t, func(query []byte) []byte { return query })
 	questions := sampleQuestions(t)
 	cc, _, err := client.getConn(ctx, server, len(questions))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if cc.reserve(maxQueriesPerConn) {
-		t.Fatal("reserve(maxQueriesPerConn) = true, want false")
+	if cc.reserveQueries(maxClientQueriesPerConn) {
+		t.Fatal("reserveQueries(maxQueriesPerConn) = true, want false")
 	}
 	if _, err := cc.exchange(ctx, questions); err != nil {
 		t.Fatalf("exchange() = %v, want nil", err)
 	}
 	select {
-	case <-cc.done:
+	case <-cc.readLoopDone:
 	case <-ctx.Done():
 		t.Error("the exhausted connection is open after its last reply, want it closed")
 	}
 }
 
-// fakeServer starts a TCP server that replies to each query with the result of answer, or not at
-// all if that is nil. It returns the server's address.
-func fakeServer(t testing.TB, answer func(query []byte) []byte) string {
+// startFakeTCPServer starts a TCP server that replies to each query with the result of answer, or
+// not at all if that is nil. It returns the server's address.
+func startFakeTCPServer(t testing.TB, answer func(query []byte) []byte) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -147,7 +147,7 @@ func fakeServer(t testing.TB, answer func(query []byte) []byte) string {
 
 func TestClientRejectsMismatchedReply(t *testing.T) {
 	client, ctx := newTestClient(t, newPacketTestIndex(t))
-	server := fakeServer(t, func(query []byte) []byte {
+	server := startFakeTCPServer(t, func(query []byte) []byte {
 		reply := append([]byte{}, query...)
 		reply[2] |= 0x80
 		reply[headerSize+1] ^= 1 // change the name
@@ -156,7 +156,7 @@ func TestClientRejectsMismatchedReply(t *testing.T) {
 	if _, err := client.Query(ctx, server, sampleQuestions(t)[:1]); err == nil || !strings.Contains(err.Error(), server) {
 		t.Errorf("Query with a mismatched reply: error = %v, want one that names %s", err, server)
 	}
-	short := fakeServer(t, func(query []byte) []byte { return query[:headerSize-1] })
+	short := startFakeTCPServer(t, func(query []byte) []byte { return query[:headerSize-1] })
 	if _, err := client.Query(ctx, short, sampleQuestions(t)[:1]); err == nil {
 		t.Error("Query with a truncated reply header succeeded, want an error")
 	}
@@ -168,7 +168,7 @@ func TestClientDropsUnresponsiveConnection(t *testing.T) {
 	client, ctx := newTestClient(t, newPacketTestIndex(t))
 	unresponsive := true
 	var mu sync.Mutex
-	server := fakeServer(t, func(query []byte) []byte {
+	server := startFakeTCPServer(t, func(query []byte) []byte {
 		mu.Lock()
 		defer mu.Unlock()
 		if unresponsive {
@@ -214,8 +214,8 @@ func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
 	if !errors.As(err, &mismatch) || !strings.Contains(err.Error(), "answers otherwise to TXT of short.p-dns.test.: 1 records") {
 		t.Errorf("Poll against an empty index = %v, want a mismatch for short.p-dns.test", err)
 	}
-	if len(check.pending) != len(sampleQuestions(t))-1 { // both sides refuse elsewhere.example
-		t.Errorf("%d questions are pending, want all but one", len(check.pending))
+	if len(check.pendingQuestions) != len(sampleQuestions(t))-1 { // both sides refuse elsewhere.example
+		t.Errorf("%d questions are pending, want all but one", len(check.pendingQuestions))
 	}
 	if err := check.Poll(ctx); !errors.As(err, &mismatch) {
 		t.Errorf("second Poll = %v, want a mismatch", err)

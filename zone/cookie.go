@@ -26,7 +26,7 @@ const (
 	serverCookieSize    = 16 // as issued by authd; other servers use 8 to 32
 	minServerCookieSize = 8
 	maxServerCookieSize = 32
-	cookieSize          = clientCookieSize + serverCookieSize
+	fullCookieSize      = clientCookieSize + serverCookieSize
 
 	cookieVersion      = 1
 	maxCookieAge       = 3600
@@ -54,18 +54,18 @@ func isValidCookieLength(length int) bool {
 // verify checks the cookie of a query. Unless it returns cookieNone, it stores the cookie for the
 // response in reply: the client cookie followed by a server cookie, which is renewed if necessary.
 // now is in Unix seconds.
-func (s *CookieSecrets) verify(reply *[cookieSize]byte, cookie []byte, from *querySource, now uint32) cookieState {
-	if len(cookie) == 0 || from.length == 0 || s == nil || s.Current == (CookieSecret{}) {
+func (s *CookieSecrets) verify(reply *[fullCookieSize]byte, cookie []byte, from *querySource, now uint32) cookieState {
+	if len(cookie) == 0 || from.addressLen == 0 || s == nil || s.Current == (CookieSecret{}) {
 		return cookieNone
 	}
 	state := cookieClientOnly
 	if len(cookie) > clientCookieSize {
 		state = cookieInvalid
-		if len(cookie) == cookieSize && cookie[clientCookieSize] == cookieVersion {
+		if len(cookie) == fullCookieSize && cookie[clientCookieSize] == cookieVersion {
 			issuedAt := binary.BigEndian.Uint32(cookie[clientCookieSize+4:])
 			age := int32(now - issuedAt) // serial number arithmetic (RFC 1982); the timestamp wraps in 2106
 			if age <= maxCookieAge && age >= -maxCookieClockSkew {
-				got := binary.LittleEndian.Uint64(cookie[cookieSize-8:])
+				got := binary.LittleEndian.Uint64(cookie[fullCookieSize-8:])
 				switch {
 				case got == s.Current.hash(cookie, from):
 					state = cookieValid
@@ -85,7 +85,7 @@ func (s *CookieSecrets) verify(reply *[cookieSize]byte, cookie []byte, from *que
 	reply[10] = 0
 	reply[11] = 0
 	binary.BigEndian.PutUint32(reply[12:], now)
-	binary.LittleEndian.PutUint64(reply[cookieSize-8:], s.Current.hash(reply[:], from))
+	binary.LittleEndian.PutUint64(reply[fullCookieSize-8:], s.Current.hash(reply[:], from))
 	return state
 }
 
@@ -95,8 +95,8 @@ func (s *CookieSecret) hash(cookie []byte, from *querySource) uint64 {
 	const prefixSize = clientCookieSize + 8
 	var input [prefixSize + 16]byte
 	copy(input[:prefixSize], cookie)
-	copy(input[prefixSize:], from.address[:from.length])
-	return sipHash(s, input[:prefixSize+from.length])
+	copy(input[prefixSize:], from.address[:from.addressLen])
+	return sipHash(s, input[:prefixSize+from.addressLen])
 }
 
 // sipHash returns the 64-bit SipHash-2-4 of data.

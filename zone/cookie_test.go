@@ -74,7 +74,7 @@ func TestServerCookies(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			from := newQuerySource(netip.MustParseAddr(c.from), false)
-			var reply [cookieSize]byte
+			var reply [fullCookieSize]byte
 			if got := c.secrets.verify(&reply, unhex(t, c.cookie), &from, c.now); got != c.want {
 				t.Errorf("verify = %d, want %d", got, c.want)
 			}
@@ -84,7 +84,7 @@ func TestServerCookies(t *testing.T) {
 			if c.want == cookieNone {
 				return
 			}
-			var again [cookieSize]byte
+			var again [fullCookieSize]byte
 			if got := c.secrets.verify(&again, reply[:], &from, c.now); got != cookieValid {
 				t.Errorf("verify(reply cookie) = %d, want cookieValid", got)
 			}
@@ -104,7 +104,7 @@ func TestValidCookieLengths(t *testing.T) {
 func BenchmarkServerCookie(b *testing.B) {
 	from := newQuerySource(netip.MustParseAddr("198.51.100.100"), false)
 	secrets := CookieSecrets{Current: CookieSecret{1}}
-	var reply [cookieSize]byte
+	var reply [fullCookieSize]byte
 	secrets.verify(&reply, make([]byte, clientCookieSize), &from, 1000)
 	cookie := append([]byte(nil), reply[:]...)
 	for b.Loop() {
@@ -118,15 +118,15 @@ func TestZeroSecretValidatesNoCookie(t *testing.T) {
 	from := newQuerySource(netip.MustParseAddr("192.0.2.1"), false)
 	const now = 1_800_000_000
 	makeCookie := func(s *CookieSecret, version byte) []byte {
-		cookie := make([]byte, cookieSize)
+		cookie := make([]byte, fullCookieSize)
 		copy(cookie, "client!!")
 		cookie[clientCookieSize] = version
 		binary.BigEndian.PutUint32(cookie[12:], now)
-		binary.LittleEndian.PutUint64(cookie[cookieSize-8:], s.hash(cookie, &from))
+		binary.LittleEndian.PutUint64(cookie[fullCookieSize-8:], s.hash(cookie, &from))
 		return cookie
 	}
 	secrets := &CookieSecrets{Current: CookieSecret{1}}
-	var reply [cookieSize]byte
+	var reply [fullCookieSize]byte
 	for desc, c := range map[string]struct {
 		cookie []byte
 		want   cookieState

@@ -23,7 +23,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// defaultZoneSeed is a seed whose zones trigger every rule in diffRules.
+// defaultZoneSeed is a seed whose zones trigger every rule in toleratedDifferences.
 const defaultZoneSeed = 100
 
 var zoneSeed = flag.Uint64("realm", defaultZoneSeed, "seed for the zones and queries of the differential test")
@@ -35,19 +35,19 @@ const (
 )
 
 // TestDifferentialAgainstKnotAndNSD loads the same zones into authd, Knot and NSD, and sends all
-// three the same queries. Every difference must be explained by one of diffRules, and every rule
-// must explain at least one difference.
+// three the same queries. Every difference must be explained by one of toleratedDifferences, and
+// every rule must explain at least one difference.
 func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
 	zonetest.RequirePrograms(t, "knotd", "nsd")
-	c := &diffRun{ruleHits: make([]int, len(diffRules))}
+	c := &differentialRun{ruleHits: make([]int, len(toleratedDifferences))}
 	for i := range uint64(numZoneSets) {
 		seed := *zoneSeed + i
-		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) { c.run(newZoneSet(t, seed)) })
+		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) { c.run(newRandomZoneSet(t, seed)) })
 	}
-	if c.compared < 2*20000 {
-		t.Errorf("compared %d replies, want at least 40000", c.compared)
+	if c.numCompared < 2*20000 {
+		t.Errorf("compared %d replies, want at least 40000", c.numCompared)
 	}
-	for i, rule := range diffRules {
+	for i, rule := range toleratedDifferences {
 		if c.ruleHits[i] == 0 && *zoneSeed == defaultZoneSeed { // other seeds need not trigger every rule
 			t.Errorf("rule %q matched no difference; remove it", rule.name)
 		}
@@ -55,16 +55,16 @@ func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
 	}
 }
 
-// A diffRun accumulates the results of the differential test over all zone sets.
-type diffRun struct {
-	compared int
-	ruleHits []int // parallel to diffRules
+// A differentialRun accumulates the results of the differential test over all zone sets.
+type differentialRun struct {
+	numCompared int
+	ruleHits    []int // parallel to toleratedDifferences
 }
 
 // run compares the servers' replies for one set of zones.
-func (c *diffRun) run(zs *zoneSet) {
+func (c *differentialRun) run(zs *randomZoneSet) {
 	dir := zs.TempDir()
-	peers := []*peerServer{zs.startKnot(dir), zs.startNSD(dir)}
+	peers := []*thirdPartyServer{zs.startKnot(dir), zs.startNSD(dir)}
 	for _, p := range peers {
 		p.waitUntilServing(zs)
 	}
@@ -75,8 +75,8 @@ func (c *diffRun) run(zs *zoneSet) {
 		ours := summarizeReply(zs.T, responder.Reply(nil, q.packet, q.tcp))
 		for _, p := range peers {
 			theirs := summarizeReply(zs.T, p.query(q))
-			c.compared++
-			d := &replyDiff{zones: zs, q: q, peer: p.name, ours: ours.clone(), theirs: theirs, overTCP: func(ours bool) *replySummary {
+			c.numCompared++
+			d := &replyDiff{zones: zs, query: q, otherServerName: p.name, ours: ours.clone(), theirs: theirs, requeryOverTCP: func(ours bool) *replySummary {
 				q := q
 				q.tcp = true
 				if ours {
@@ -84,7 +84,7 @@ func (c *diffRun) run(zs *zoneSet) {
 				}
 				return summarizeReply(zs.T, p.query(q))
 			}}
-			if remaining := applyDiffRules(d, c.ruleHits); remaining != "" {
+			if remaining := removeToleratedDifferences(d, c.ruleHits); remaining != "" {
 				unexplained++
 				if unexplained <= 10 {
 					zs.Errorf("%s: %s\nauthd replied\n%s%s differs; peer replied\n%safter applying the rules\n%s%s", p.name, q, ours, remaining, theirs, d.ours, d.theirs)
@@ -97,8 +97,8 @@ func (c *diffRun) run(zs *zoneSet) {
 	}
 }
 
-// A peerServer is a running third-party name server to compare with.
-type peerServer struct {
+// A thirdPartyServer is a running third-party name server to compare with.
+type thirdPartyServer struct {
 	*testing.T
 	name   string
 	addr   string
@@ -129,11 +129,11 @@ func (lb *logBuffer) String() string {
 
 // Timeouts for the third-party servers.
 const (
-	peerStartTimeout = 20 * time.Second
-	peerReplyTimeout = 3 * time.Second
+	thirdPartyStartTimeout = 20 * time.Second
+	thirdPartyReplyTimeout = 3 * time.Second
 )
 
-func (zs *zoneSet) startKnot(dir string) *peerServer {
+func (zs *randomZoneSet) startKnot(dir string) *thirdPartyServer {
 	serverDir := filepath.Join(dir, "knot")
 	addr, address, port := freeLoopbackAddr(zs.T)
 	var conf strings.Builder
@@ -144,10 +144,10 @@ func (zs *zoneSet) startKnot(dir string) *peerServer {
 		fmt.Fprintf(&conf, "  - domain: %q\n    file: \"%d.zone\"\n", z.apex, i)
 	}
 	zs.writeZones(serverDir, conf.String())
-	return zs.startPeer("knotd", addr, "-c", filepath.Join(serverDir, "conf"))
+	return zs.startThirdPartyServer("knotd", addr, "-c", filepath.Join(serverDir, "conf"))
 }
 
-func (zs *zoneSet) startNSD(dir string) *peerServer {
+func (zs *randomZoneSet) startNSD(dir string) *thirdPartyServer {
 	serverDir := filepath.Join(dir, "nsd")
 	addr, address, port := freeLoopbackAddr(zs.T)
 	var conf strings.Builder
@@ -158,10 +158,10 @@ func (zs *zoneSet) startNSD(dir string) *peerServer {
 		fmt.Fprintf(&conf, "zone:\n  name: %q\n  zonefile: \"%d.zone\"\n", z.apex, i)
 	}
 	zs.writeZones(serverDir, conf.String())
-	return zs.startPeer("nsd", addr, "-d", "-c", filepath.Join(serverDir, "conf"))
+	return zs.startThirdPartyServer("nsd", addr, "-d", "-c", filepath.Join(serverDir, "conf"))
 }
 
-func (zs *zoneSet) writeZones(serverDir, conf string) {
+func (zs *randomZoneSet) writeZones(serverDir, conf string) {
 	if err := os.Mkdir(serverDir, 0o755); err != nil {
 		zs.Fatal(err)
 	}
@@ -199,9 +199,9 @@ func freeLoopbackAddr(t *testing.T) (addr, address, port string) {
 	return "", "", ""
 }
 
-// startPeer runs a name server until the test ends.
-func (zs *zoneSet) startPeer(program, addr string, arguments ...string) *peerServer {
-	p := &peerServer{T: zs.T, name: program, addr: addr, log: &logBuffer{}, exited: make(chan struct{})}
+// startThirdPartyServer runs a name server until the test ends.
+func (zs *randomZoneSet) startThirdPartyServer(program, addr string, arguments ...string) *thirdPartyServer {
+	p := &thirdPartyServer{T: zs.T, name: program, addr: addr, log: &logBuffer{}, exited: make(chan struct{})}
 	file, err := zonetest.FindProgram(program)
 	if err != nil {
 		zs.Fatal(err)
@@ -229,14 +229,14 @@ func (zs *zoneSet) startPeer(program, addr string, arguments ...string) *peerSer
 }
 
 // waitUntilServing waits until the server is authoritative for every zone.
-func (p *peerServer) waitUntilServing(zs *zoneSet) {
+func (p *thirdPartyServer) waitUntilServing(zs *randomZoneSet) {
 	p.Helper()
 	var err error
 	if p.udp, err = net.Dial("udp", p.addr); err != nil {
 		p.Fatal(err)
 	}
 	p.Cleanup(func() { p.udp.Close() })
-	deadline := time.Now().Add(peerStartTimeout)
+	deadline := time.Now().Add(thirdPartyStartTimeout)
 	for _, z := range zs.zones {
 		for !p.servesZone(z.apex) {
 			select {
@@ -257,7 +257,7 @@ func (p *peerServer) waitUntilServing(zs *zoneSet) {
 	}
 }
 
-func (p *peerServer) servesZone(apex Name) bool {
+func (p *thirdPartyServer) servesZone(apex Name) bool {
 	packet := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, apex...)
 	packet = append(packet, 0, byte(TypeSOA), 0, classIN)
 	buf := make([]byte, 65535)
@@ -270,7 +270,7 @@ func (p *peerServer) servesZone(apex Name) bool {
 }
 
 // query sends q to the server and returns its reply.
-func (p *peerServer) query(q diffQuery) []byte {
+func (p *thirdPartyServer) query(q differentialQuery) []byte {
 	p.Helper()
 	buf := make([]byte, 65535)
 	if q.tcp {
@@ -280,7 +280,7 @@ func (p *peerServer) query(q diffQuery) []byte {
 		if _, err := p.udp.Write(q.packet); err != nil {
 			p.Fatalf("%s: %v: %s", p.name, err, p.log)
 		}
-		_ = p.udp.SetReadDeadline(time.Now().Add(peerReplyTimeout))
+		_ = p.udp.SetReadDeadline(time.Now().Add(thirdPartyReplyTimeout))
 		for {
 			n, err := p.udp.Read(buf)
 			if err != nil {
@@ -298,13 +298,13 @@ func (p *peerServer) query(q diffQuery) []byte {
 }
 
 // queryTCP sends q over the existing TCP connection, and reconnects if the server has closed it.
-func (p *peerServer) queryTCP(q diffQuery, buf []byte) []byte {
+func (p *thirdPartyServer) queryTCP(q differentialQuery, buf []byte) []byte {
 	p.Helper()
 	message := binary.BigEndian.AppendUint16(nil, uint16(len(q.packet)))
 	message = append(message, q.packet...)
 	var err error
 	for range 2 {
-		_ = p.tcp.SetDeadline(time.Now().Add(peerReplyTimeout))
+		_ = p.tcp.SetDeadline(time.Now().Add(thirdPartyReplyTimeout))
 		if _, err = p.tcp.Write(message); err == nil {
 			if _, err = io.ReadFull(p.tcp, buf[:2]); err == nil {
 				n := int(binary.BigEndian.Uint16(buf))
@@ -326,7 +326,7 @@ func (p *peerServer) queryTCP(q diffQuery, buf []byte) []byte {
 type replySummary struct {
 	header     string // RCODE, flags, ID and echoed question
 	opt        string
-	tc         bool
+	truncated  bool
 	answer     []string // each section is sorted and in lower case
 	authority  []string
 	additional []string
@@ -338,7 +338,7 @@ func summarizeReply(t *testing.T, reply []byte) *replySummary {
 	if err := m.Unpack(reply); err != nil {
 		t.Fatalf("unpacking %x: %v", reply, err)
 	}
-	s := &replySummary{tc: m.Truncated}
+	s := &replySummary{truncated: m.Truncated}
 	question := []byte{}
 	if len(m.Question) == 1 {
 		length := nameLength(reply[12:])
@@ -377,7 +377,7 @@ func (s *replySummary) clone() *replySummary {
 
 func (s *replySummary) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "  %s tc %t\n  opt %s\n", s.header, s.tc, s.opt)
+	fmt.Fprintf(&b, "  %s tc %t\n  opt %s\n", s.header, s.truncated, s.opt)
 	for i, list := range [][]string{s.answer, s.authority, s.additional} {
 		for _, line := range list {
 			fmt.Fprintf(&b, "  %s %s\n", [...]string{"answer", "authority", "additional"}[i], line)
@@ -392,7 +392,7 @@ func firstDifference(a, b *replySummary) string {
 	switch {
 	case a.header != b.header:
 		return "head"
-	case a.tc != b.tc:
+	case a.truncated != b.truncated:
 		return "TC"
 	case a.opt != b.opt:
 		return "OPT"

@@ -10,42 +10,42 @@ import (
 	"github.com/miekg/dns"
 )
 
-// A zoneSet is a randomly generated [Index] together with the same data as plain zones, which other
-// name servers can load.
-type zoneSet struct {
+// A randomZoneSet is a randomly generated [Index] together with the same data as plain zones, which
+// other name servers can load.
+type randomZoneSet struct {
 	*testing.T
-	random *rand.Rand
-	index  *Index
-	zones  []generatedZone
-	owners []Name // all owner names and empty non-terminals
-	cuts   []Name // names with NS records, other than zone apexes
+	random     *rand.Rand
+	index      *Index
+	zones      []generatedZone
+	ownerNames []Name // all owner names and empty non-terminals
+	zoneCuts   []Name // names with NS records, other than zone apexes
 }
 
-// A generatedZone holds the records of one zone in a zoneSet.
+// A generatedZone holds the records of one zone in a randomZoneSet.
 type generatedZone struct {
 	apex   Name
 	tenant uint32 // 0 for a platform zone
-	sets   []RRset
+	rrsets []RRset
 }
 
-// These set the size of a zoneSet. More zones would not find more bugs, which depend on how names
-// relate within a zone and across neighboring zones.
+// These set the size of a randomZoneSet. More zones would not find more bugs, which depend on how
+// names relate within a zone and across neighboring zones.
 const (
 	zonesPerSet   = 16
 	rrsetsPerZone = 40
 )
 
-// newZoneSet generates delegated zones for three tenants, domains in CNAME mode, and a platform
-// zone, with user-supplied records of many types.
-func newZoneSet(t *testing.T, seed uint64) *zoneSet {
-	zs := &zoneSet{T: t, random: rand.New(rand.NewPCG(seed, 1)), index: NewIndex()}
+// newRandomZoneSet generates delegated zones for three tenants, domains in CNAME mode, and a
+// platform zone, with user-supplied records of many types.
+func newRandomZoneSet(t *testing.T, seed uint64) *randomZoneSet {
+	zs := &randomZoneSet{T: t, random: rand.New(rand.NewPCG(seed, 1)), index: NewIndex()}
 	e := zs.index.Edit()
 	pool := mustRenderPool(t, testPool(t))
 	e.SetPool(1, pool)
 	platform := zs.randomPlatform()
 	rendered := mustRenderPlatform(t, platform)
 	e.SetPlatform(1, rendered)
-	platformZone := generatedZone{apex: platform.Apex, sets: rendered.RRsets(platform.Serial)}
+	platformZone := generatedZone{apex: platform.Apex, rrsets: rendered.RRsets(platform.Serial)}
 	for i := range zonesPerSet {
 		apex := fmt.Sprintf("z%d.customer.test", i)
 		if i >= zonesPerSet-2 { // nested in another zone of the same tenant
@@ -72,9 +72,9 @@ func newZoneSet(t *testing.T, seed uint64) *zoneSet {
 		zone := generatedZone{apex: p.Zone, tenant: p.Tenant}
 		for _, s := range ServedRRsets(b, pool, []*Platform{rendered}) {
 			if s.Owner.In(p.Zone) {
-				zone.sets = append(zone.sets, s)
+				zone.rrsets = append(zone.rrsets, s)
 			} else {
-				platformZone.sets = append(platformZone.sets, s)
+				platformZone.rrsets = append(platformZone.rrsets, s)
 			}
 		}
 		zs.zones = append(zs.zones, zone)
@@ -87,7 +87,7 @@ func newZoneSet(t *testing.T, seed uint64) *zoneSet {
 		}
 		b := mustRender(t, p)
 		e.Put("", b)
-		platformZone.sets = append(platformZone.sets, ServedRRsets(b, pool, []*Platform{rendered})...)
+		platformZone.rrsets = append(platformZone.rrsets, ServedRRsets(b, pool, []*Platform{rendered})...)
 	}
 	e.Commit()
 	zs.zones = append(zs.zones, platformZone)
@@ -96,12 +96,12 @@ func newZoneSet(t *testing.T, seed uint64) *zoneSet {
 }
 
 // domainID returns the i-th domain ID.
-func (zs *zoneSet) domainID(i int) string { return fmt.Sprintf("%c%s", 'a'+i, testID[:25]) }
+func (zs *randomZoneSet) domainID(i int) string { return fmt.Sprintf("%c%s", 'a'+i, testDomainID[:25]) }
 
-func (zs *zoneSet) pick(from ...string) string { return from[zs.random.IntN(len(from))] }
+func (zs *randomZoneSet) pick(from ...string) string { return from[zs.random.IntN(len(from))] }
 
 // randomPlatform returns a platform zone with random operator records.
-func (zs *zoneSet) randomPlatform() PlatformPlan {
+func (zs *randomZoneSet) randomPlatform() PlatformPlan {
 	p := testPlatform(zs.T)
 	p.Records = append(p.Records, zs.randomRecords(p.Apex, nil, func(sets []RRset) bool {
 		candidate := p
@@ -114,7 +114,7 @@ func (zs *zoneSet) randomPlatform() PlatformPlan {
 
 // randomRecords extends sets with random RRsets up to rrsetsPerZone, keeping only combinations that
 // isValid accepts.
-func (zs *zoneSet) randomRecords(apex Name, sets []RRset, isValid func([]RRset) bool) []RRset {
+func (zs *randomZoneSet) randomRecords(apex Name, sets []RRset, isValid func([]RRset) bool) []RRset {
 	for len(sets) < rrsetsPerZone {
 		more := zs.randomRRsets(apex)
 		if next := append(slices.Clone(sets), more...); isValid(next) {
@@ -126,7 +126,7 @@ func (zs *zoneSet) randomRecords(apex Name, sets []RRset, isValid func([]RRset) 
 
 var ownerLabels = []string{"a", "b", "c", "a.b", "*", "*.a", "www", "_sip._tcp", "ent.deep", `o\.dd`, `n\000l.b`, `h\255h`, "xyz", "mail"}
 
-func (zs *zoneSet) randomOwner(apex Name) Name {
+func (zs *randomZoneSet) randomOwner(apex Name) Name {
 	text := zs.pick(ownerLabels...)
 	for zs.random.IntN(3) == 0 {
 		text = zs.pick("a", "b", "c", "x", "xyz") + "." + text
@@ -138,7 +138,7 @@ func (zs *zoneSet) randomOwner(apex Name) Name {
 }
 
 // randomTarget returns a random name in the same zone, in another zone, or outside all zones.
-func (zs *zoneSet) randomTarget(apex Name) string {
+func (zs *randomZoneSet) randomTarget(apex Name) string {
 	switch zs.random.IntN(8) {
 	case 0:
 		return "host.elsewhere.example."
@@ -174,7 +174,7 @@ func uncheckedRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...
 }
 
 // randomRRsets returns a random RRset, a CNAME loop, or a delegation with its glue.
-func (zs *zoneSet) randomRRsets(apex Name) []RRset {
+func (zs *randomZoneSet) randomRRsets(apex Name) []RRset {
 	owner := zs.randomOwner(apex)
 	text := owner.String()
 	ttl := []uint32{60, 300, 3600, 86400}[zs.random.IntN(4)]
@@ -219,7 +219,7 @@ func (zs *zoneSet) randomRRsets(apex Name) []RRset {
 }
 
 // randomDelegation returns the records of a zone cut, whose name servers are below it or elsewhere.
-func (zs *zoneSet) randomDelegation(owner string, ttl uint32) []RRset {
+func (zs *randomZoneSet) randomDelegation(owner string, ttl uint32) []RRset {
 	below := []string{"ns." + owner, "ns2." + owner}
 	switch zs.random.IntN(4) {
 	case 0:
@@ -235,16 +235,16 @@ func (zs *zoneSet) randomDelegation(owner string, ttl uint32) []RRset {
 }
 
 // collectNames fills in zs.owners and zs.cuts.
-func (zs *zoneSet) collectNames() {
+func (zs *randomZoneSet) collectNames() {
 	seen := map[Name]bool{}
 	for _, z := range zs.zones {
-		for _, s := range z.sets {
+		for _, s := range z.rrsets {
 			for n := s.Owner; n.In(z.apex) && !seen[n]; n = n.Parent() {
 				seen[n] = true
-				zs.owners = append(zs.owners, n)
+				zs.ownerNames = append(zs.ownerNames, n)
 			}
 			if s.Type == TypeNS && s.Owner != z.apex {
-				zs.cuts = append(zs.cuts, s.Owner)
+				zs.zoneCuts = append(zs.zoneCuts, s.Owner)
 			}
 		}
 	}
@@ -253,7 +253,7 @@ func (zs *zoneSet) collectNames() {
 // zoneFile returns z in master file format (RFC 1035, section 5).
 func (z generatedZone) zoneFile() string {
 	var b strings.Builder
-	for _, s := range z.sets {
+	for _, s := range z.rrsets {
 		for _, v := range s.Values() {
 			fmt.Fprintf(&b, "%s %d IN %s %s\n", s.Owner, s.TTL, s.Type, v)
 		}
@@ -261,15 +261,15 @@ func (z generatedZone) zoneFile() string {
 	return b.String()
 }
 
-// A diffQuery is a query that is sent to all servers under comparison.
-type diffQuery struct {
+// A differentialQuery is a query that is sent to all servers under comparison.
+type differentialQuery struct {
 	name   Name
 	qtype  Type
 	tcp    bool
 	packet []byte
 }
 
-func (q diffQuery) String() string {
+func (q differentialQuery) String() string {
 	transport := "UDP"
 	if q.tcp {
 		transport = "TCP"
@@ -278,8 +278,8 @@ func (q diffQuery) String() string {
 }
 
 // randomQuery returns a query with a random name, type, flags, letter case and EDNS record.
-func (zs *zoneSet) randomQuery() diffQuery {
-	q := diffQuery{name: zs.randomQueryName(), tcp: zs.random.IntN(10) == 0}
+func (zs *randomZoneSet) randomQuery() differentialQuery {
+	q := differentialQuery{name: zs.randomQueryName(), tcp: zs.random.IntN(10) == 0}
 	q.qtype = zs.randomQueryType(q.name)
 	header := []byte{byte(zs.random.IntN(256)), byte(zs.random.IntN(256)), 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}
 	if zs.random.IntN(2) == 0 {
@@ -304,7 +304,7 @@ func (zs *zoneSet) randomQuery() diffQuery {
 }
 
 // addRandomOPT usually adds an OPT record to q, with a random size, version, flags or option.
-func (zs *zoneSet) addRandomOPT(q diffQuery) diffQuery {
+func (zs *randomZoneSet) addRandomOPT(q differentialQuery) differentialQuery {
 	if zs.random.IntN(3) == 0 {
 		return q
 	}
@@ -329,8 +329,8 @@ func (zs *zoneSet) addRandomOPT(q diffQuery) diffQuery {
 
 // randomQueryName returns an existing name, a descendant or sibling of one, or occasionally a name
 // outside all zones.
-func (zs *zoneSet) randomQueryName() Name {
-	n := zs.owners[zs.random.IntN(len(zs.owners))]
+func (zs *randomZoneSet) randomQueryName() Name {
+	n := zs.ownerNames[zs.random.IntN(len(zs.ownerNames))]
 	label := func() string { return zs.pick("nothing", "a", "b", "*", "ns", "xyz", `q\.q`, "0") }
 	below := func(n Name, labels ...string) Name {
 		for _, l := range labels {
@@ -348,9 +348,9 @@ func (zs *zoneSet) randomQueryName() Name {
 	case 2:
 		return below(n.Parent(), label())
 	case 3:
-		return below(zs.cuts[zs.random.IntN(len(zs.cuts))], label())
+		return below(zs.zoneCuts[zs.random.IntN(len(zs.zoneCuts))], label())
 	case 4:
-		return zs.cuts[zs.random.IntN(len(zs.cuts))]
+		return zs.zoneCuts[zs.random.IntN(len(zs.zoneCuts))]
 	case 5:
 		if n.FirstLabel() == "*" {
 			return below(n.Parent(), label())
@@ -363,11 +363,11 @@ func (zs *zoneSet) randomQueryName() Name {
 	return n
 }
 
-func (zs *zoneSet) randomQueryType(n Name) Type {
+func (zs *randomZoneSet) randomQueryType(n Name) Type {
 	if zs.random.IntN(2) == 0 {
 		var existing []Type
 		for _, z := range zs.zones {
-			for _, s := range z.sets {
+			for _, s := range z.rrsets {
 				if s.Owner == n {
 					existing = append(existing, s.Type)
 				}

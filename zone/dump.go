@@ -20,24 +20,24 @@ func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
 	}
 	views := make(map[int]*zoneView)
 	for _, a := range b.servedAnchors() {
-		v := &zoneView{b: block(b), anchor: a, pool: pool, shared: c, platform: c.findPlatform(a.platform)}
-		if v.platform != nil || a.kind == anchorZone {
-			views[a.index] = v
+		v := &zoneView{block: recordBlock(b), anchor: a, pool: pool, shared: c, platform: c.findPlatform(a.platformZoneNumber)}
+		if v.platform != nil || a.kind == anchorDelegatedZone {
+			views[a.indexInBlock] = v
 		}
 	}
-	return blockRRsets(block(b), views)
+	return blockRRsets(recordBlock(b), views)
 }
 
 // RRsets returns the platform zone's own RRsets with the given serial, in canonical order. They do
 // not include the names of domains within the zone.
 func (p *Platform) RRsets(serial uint32) []RRset {
-	v := &zoneView{b: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial), shared: &sharedTables{}}
+	v := &zoneView{block: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial), shared: &sharedTables{}}
 	return blockRRsets(p.block, map[int]*zoneView{0: v})
 }
 
 // SOA returns the zone's SOA record with the given serial.
 func (p *Platform) SOA(serial uint32) RRset {
-	v := &zoneView{anchor: anchor{kind: anchorPlatform}, platform: &platformEntry{Platform: p, serial: serial}}
+	v := &zoneView{anchor: anchor{kind: anchorPlatformZone}, platform: &platformEntry{Platform: p, serial: serial}}
 	var s soaRecord
 	v.fillSOA(&s, TTLSOA)
 	return RRset{Owner: p.apex, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
@@ -46,18 +46,18 @@ func (p *Platform) SOA(serial uint32) RRset {
 // VisitTargetRRsets calls yield for each RRset that b serves within the platform zone: its CNAME
 // targets and its name server names. If yield returns false, it stops and returns false.
 func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bool) bool {
-	anchors := listAnchors(block(b))
+	anchors := listAnchors(recordBlock(b))
 	if !slices.ContainsFunc(anchors, p.containsTarget) {
 		return true
 	}
 	entry := &platformEntry{Platform: p}
-	for i := range int(readUint32(block(b), offsetNumNodes)) {
-		n := node{b: block(b), off: int(readUint32(block(b), blockHeaderSize+i*indexEntrySize+4))}
+	for i := range int(readUint32(recordBlock(b), blockOffsetNumNodes)) {
+		n := node{block: recordBlock(b), offset: int(readUint32(recordBlock(b), blockHeaderSize+i*nodeIndexEntrySize+4))}
 		a := anchors[n.anchorIndex()]
 		if !p.containsTarget(a) {
 			continue
 		}
-		v := zoneView{b: block(b), anchor: a, pool: pool, platform: entry}
+		v := zoneView{block: recordBlock(b), anchor: a, pool: pool, platform: entry}
 		if !v.nodeExists(n) {
 			continue
 		}
@@ -72,7 +72,7 @@ func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bo
 
 // containsTarget reports whether a is a target in this platform zone.
 func (p *Platform) containsTarget(a anchor) bool {
-	return a.kind == anchorTarget && a.platform == p.number
+	return a.kind == anchorCNAMETarget && a.platformZoneNumber == p.number
 }
 
 // Zone returns the apex of the delegated zone that b serves, or "" if the domain is in CNAME mode
@@ -81,8 +81,8 @@ func (b Answers) Zone() Name {
 	if b == "" {
 		return ""
 	}
-	a, _ := readAnchor(block(b), firstAnchorOffset(block(b)))
-	if a.kind != anchorZone {
+	a, _ := readAnchor(recordBlock(b), firstAnchorOffset(recordBlock(b)))
+	if a.kind != anchorDelegatedZone {
 		return ""
 	}
 	return Name(a.name)
@@ -90,8 +90,8 @@ func (b Answers) Zone() Name {
 
 // SameTargets reports whether both pools serve the same records at CNAME targets.
 func (p *Pool) SameTargets(other *Pool) bool {
-	return p == other || p.mx == other.mx && p.spf == other.spf && p.clickA == other.clickA && p.clickAAAA == other.clickAAAA &&
-		p.clickCNAME == other.clickCNAME && p.caa == other.caa
+	return p == other || p.bounceMX == other.bounceMX && p.spf == other.spf && p.trackingA == other.trackingA && p.trackingAAAA == other.trackingAAAA &&
+		p.trackingCNAME == other.trackingCNAME && p.trackingCAA == other.trackingCAA
 }
 
 // SameAnswers reports whether both pools serve the same records for all domains.
@@ -102,7 +102,7 @@ func (p *Pool) SameAnswers(other *Pool) bool {
 // SameRecords reports whether both platform zones have the same records, ignoring their serials and
 // the names of domains.
 func (p *Platform) SameRecords(other *Platform) bool {
-	return p == other || p.mname == other.mname && p.contact == other.contact && (p.block == other.block ||
+	return p == other || p.mname == other.mname && p.soaContact == other.soaContact && (p.block == other.block ||
 		slices.EqualFunc(p.RRsets(0), other.RRsets(0), func(a, b RRset) bool {
 			return a.Owner == b.Owner && a.Type == b.Type && a.TTL == b.TTL && slices.EqualFunc(a.Data, b.Data, slices.Equal)
 		}))
@@ -112,11 +112,11 @@ func (p *Platform) SameRecords(other *Platform) bool {
 // different records of their own, or serve records from different pools.
 func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 	if old != "" && new != "" && old.Pool() == new.Pool() &&
-		old[blockHeaderSize:readUint32(block(old), offsetAttachment)] == new[blockHeaderSize:readUint32(block(new), offsetAttachment)] {
+		old[blockHeaderSize:readUint32(recordBlock(old), blockOffsetAttachment)] == new[blockHeaderSize:readUint32(recordBlock(new), blockOffsetAttachment)] {
 		return nil
 	}
-	before := old.targetFingerprints()
-	after := new.targetFingerprints()
+	before := old.fingerprintsByPlatformZone()
+	after := new.fingerprintsByPlatformZone()
 	for number, fingerprint := range before {
 		if after[number] != fingerprint {
 			changed = append(changed, number)
@@ -130,27 +130,27 @@ func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 	return changed
 }
 
-// targetFingerprints returns, by platform zone number, a comparable encoding of the records that b
-// has in that zone.
-func (b Answers) targetFingerprints() map[uint32]string {
+// fingerprintsByPlatformZone returns, by platform zone number, a comparable encoding of the records
+// that b has in that zone.
+func (b Answers) fingerprintsByPlatformZone() map[uint32]string {
 	if b == "" {
 		return nil
 	}
-	const sharedFlags = nodePoolMail | nodePoolClick | nodePoolDMARC | nodeNameServer
+	const sharedFlags = nodeFlagPoolMail | nodeFlagPoolTracking | nodeFlagPoolDMARC | nodeFlagNameServer
 	fingerprints := make(map[uint32][]byte)
-	anchors := listAnchors(block(b))
-	for i := range int(readUint32(block(b), offsetNumNodes)) {
-		n := node{b: block(b), off: int(readUint32(block(b), blockHeaderSize+i*indexEntrySize+4))}
+	anchors := listAnchors(recordBlock(b))
+	for i := range int(readUint32(recordBlock(b), blockOffsetNumNodes)) {
+		n := node{block: recordBlock(b), offset: int(readUint32(recordBlock(b), blockHeaderSize+i*nodeIndexEntrySize+4))}
 		a := anchors[n.anchorIndex()]
-		if a.kind != anchorTarget || n.numRRsets() == 0 && !n.hasFlag(sharedFlags) {
+		if a.kind != anchorCNAMETarget || n.numRRsets() == 0 && !n.hasFlag(sharedFlags) {
 			continue
 		}
-		fingerprint := append(append(fingerprints[a.platform], n.relativeName()...), a.name...)
+		fingerprint := append(append(fingerprints[a.platformZoneNumber], n.relativeName()...), a.name...)
 		fingerprint = binary.LittleEndian.AppendUint16(fingerprint, uint16(n.flags()&sharedFlags))
-		if n.hasFlag(sharedFlags &^ nodeNameServer) {
+		if n.hasFlag(sharedFlags &^ nodeFlagNameServer) {
 			fingerprint = binary.LittleEndian.AppendUint32(fingerprint, b.Pool())
 		}
-		fingerprints[a.platform] = append(fingerprint, b[n.off+nodeHeaderSize+len(n.relativeName()):nodeEnd(block(b), i)]...)
+		fingerprints[a.platformZoneNumber] = append(fingerprint, b[n.offset+nodeHeaderSize+len(n.relativeName()):nodeEndOffset(recordBlock(b), i)]...)
 	}
 	out := make(map[uint32]string, len(fingerprints))
 	for number, fingerprint := range fingerprints {
@@ -161,10 +161,10 @@ func (b Answers) targetFingerprints() map[uint32]string {
 
 // blockRRsets returns, in canonical order, the RRsets of all nodes in b whose anchor has an entry
 // in views.
-func blockRRsets(b block, views map[int]*zoneView) []RRset {
+func blockRRsets(b recordBlock, views map[int]*zoneView) []RRset {
 	var out []RRset
-	for i := range int(readUint32(b, offsetNumNodes)) {
-		n := node{b: b, off: int(readUint32(b, blockHeaderSize+i*indexEntrySize+4))}
+	for i := range int(readUint32(b, blockOffsetNumNodes)) {
+		n := node{block: b, offset: int(readUint32(b, blockHeaderSize+i*nodeIndexEntrySize+4))}
 		if v := views[n.anchorIndex()]; v != nil && v.nodeExists(n) {
 			out = append(out, v.nodeRRsets(n)...)
 		}
@@ -190,14 +190,14 @@ func (v *zoneView) nodeRRsets(n node) []RRset {
 	types := []Type{TypeA, TypeAAAA, TypeCNAME, TypeMX, TypeTXT, TypeCAA} // the types that sharedRRset can return
 	off := n.rrsetsOffset()
 	for range n.numRRsets() {
-		r, next := readRRset(n.b, off)
+		r, next := readRRset(n.block, off)
 		if !slices.Contains(types, r.rrtype) {
 			types = append(types, r.rrtype)
 		}
 		off = next
 	}
 	var out []RRset
-	if n.hasFlag(nodeApex) {
+	if n.hasFlag(nodeFlagApex) {
 		var s soaRecord
 		v.fillSOA(&s, TTLSOA)
 		out = append(out, RRset{Owner: owner, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}})

@@ -56,7 +56,7 @@ func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 			}
 		}
 		for _, z := range m.zones {
-			for n, sets := range z.sets {
+			for n, sets := range z.rrsetsByOwner {
 				for _, s := range sets {
 					if !listed[fmt.Sprint(n, s.Type)] {
 						t.Fatalf("%s %s is in the reference model but not listed", n, s.Type)
@@ -77,7 +77,7 @@ func TestServedRRsetsWithMissingInputs(t *testing.T) {
 		t.Errorf("ServedRRsets of empty answers = %v, want nil", s)
 	}
 	// Without the pool and platform zones, only the zone's own records remain.
-	p := delegatedPlan(t, "send.customer.test", testID)
+	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	var got []string
 	for _, s := range ServedRRsets(mustRender(t, p), nil, nil) {
 		got = append(got, s.Owner.String()+" "+s.Type.String())

@@ -9,32 +9,32 @@ import (
 // An Editor collects changes to an [Index] and publishes them on [Editor.Commit]. It is not safe
 // for concurrent use, and an index may have only one open editor at a time.
 type Editor struct {
-	index         *Index
-	shared        *sharedTables  // a private copy, which Commit publishes
-	tablesCopied  bool           // shared.pools and shared.platforms have been copied too
-	sharedChanged bool           // a pool or platform zone was replaced; see recountENTs
-	shards        map[int]*shard // private copies of the modified shards
-	entDeltas     map[Name]int32 // pending changes to Index.entCounts
-	name          hashedName
+	index                 *Index
+	shared                *sharedTables       // a private copy, which Commit publishes
+	sharedTablesCopied    bool                // shared.pools and shared.platforms have been copied too
+	poolOrPlatformChanged bool                // a pool or platform zone was replaced; see recountENTs
+	modifiedShards        map[int]*indexShard // private copies of the modified shards
+	entCountDeltas        map[Name]int32      // pending changes to Index.entCounts
+	scratchName           hashedName
 }
 
 // Edit returns a new editor for idx.
 func (idx *Index) Edit() *Editor {
 	c := *idx.shared.Load()
-	return &Editor{index: idx, shared: &c, shards: make(map[int]*shard), entDeltas: make(map[Name]int32)}
+	return &Editor{index: idx, shared: &c, modifiedShards: make(map[int]*indexShard), entCountDeltas: make(map[Name]int32)}
 }
 
-// copyTables copies the pool and platform tables before their first modification, because readers
-// may still use the originals.
-func (e *Editor) copyTables() {
-	if e.tablesCopied {
+// copySharedTables copies the pool and platform tables before their first modification, because
+// readers may still use the originals.
+func (e *Editor) copySharedTables() {
+	if e.sharedTablesCopied {
 		return
 	}
-	e.tablesCopied = true
+	e.sharedTablesCopied = true
 	e.shared.platforms = slices.Clone(e.shared.platforms)
-	e.shared.pools = maps.Clone(e.shared.pools)
-	if e.shared.pools == nil {
-		e.shared.pools = make(map[uint32]*Pool)
+	e.shared.poolsByNumber = maps.Clone(e.shared.poolsByNumber)
+	if e.shared.poolsByNumber == nil {
+		e.shared.poolsByNumber = make(map[uint32]*Pool)
 	}
 }
 
@@ -44,7 +44,7 @@ func (e *Editor) Put(old, new Answers) {
 	before := old.servedAnchors()
 	after := new.servedAnchors()
 	if slices.Equal(before, after) {
-		for _, key := range e.indexKeys(after) {
+		for _, key := range e.registerAnchorKeys(after) {
 			e.mutableShard(key).replace(key, old, new)
 		}
 		if old != "" && new != "" && old.Pool() == new.Pool() {
@@ -54,26 +54,26 @@ func (e *Editor) Put(old, new Answers) {
 		e.adjustENTCounts(new, 1)
 		return
 	}
-	for _, key := range e.indexKeys(before) {
+	for _, key := range e.registerAnchorKeys(before) {
 		e.mutableShard(key).remove(key, old)
 	}
-	for _, key := range e.indexKeys(after) {
+	for _, key := range e.registerAnchorKeys(after) {
 		e.mutableShard(key).insert(key, new)
 	}
 	e.adjustENTCounts(old, -1)
 	e.adjustENTCounts(new, 1)
 }
 
-// indexKeys returns the distinct index keys of the given anchors, and records their depths in the
-// shared tables.
-func (e *Editor) indexKeys(list []anchor) []uint64 {
+// registerAnchorKeys returns the distinct index keys of the given anchors, and records their depths
+// in the shared tables.
+func (e *Editor) registerAnchorKeys(list []anchor) []uint64 {
 	keys := make([]uint64, 0, 8)
 	for _, a := range list {
-		e.name.setName(a.name)
-		d := e.name.numLabels
-		key := e.name.indexKey(d, a.kind)
+		e.scratchName.setName(a.name)
+		d := e.scratchName.numLabels
+		key := e.scratchName.indexKey(d, a.kind)
 		e.shared.anchorDepths.add(d)
-		if key == e.name.hash[d] {
+		if key == e.scratchName.suffixHashes[d] {
 			e.shared.hashedDepths.add(d)
 		}
 		if !slices.Contains(keys, key) {
@@ -85,20 +85,20 @@ func (e *Editor) indexKeys(list []anchor) []uint64 {
 
 // SetPool adds or replaces the pool with the given number. If p is nil, it removes the pool.
 func (e *Editor) SetPool(number uint32, p *Pool) {
-	e.copyTables()
-	e.sharedChanged = true
+	e.copySharedTables()
+	e.poolOrPlatformChanged = true
 	if p == nil {
-		delete(e.shared.pools, number)
+		delete(e.shared.poolsByNumber, number)
 		return
 	}
-	e.shared.pools[number] = p
+	e.shared.poolsByNumber[number] = p
 }
 
 // SetPlatform adds or replaces the platform zone with the given number, using the serial from its
 // plan. If p is nil, it removes the zone.
 func (e *Editor) SetPlatform(number uint32, p *Platform) {
-	e.copyTables()
-	e.sharedChanged = true
+	e.copySharedTables()
+	e.poolOrPlatformChanged = true
 	e.shared.platforms = slices.DeleteFunc(e.shared.platforms, func(entry *platformEntry) bool { return entry.number == number })
 	if p == nil {
 		return
@@ -110,7 +110,7 @@ func (e *Editor) SetPlatform(number uint32, p *Platform) {
 
 // SetSerial changes the serial of a platform zone without rendering the zone again.
 func (e *Editor) SetSerial(number uint32, serial uint32) {
-	e.copyTables()
+	e.copySharedTables()
 	for i, p := range e.shared.platforms {
 		if p.number == number {
 			e.shared.platforms[i] = p.Platform.withSerial(serial)
@@ -122,32 +122,32 @@ func (e *Editor) SetSerial(number uint32, serial uint32) {
 // used afterwards.
 func (e *Editor) Commit() {
 	e.recountENTs()
-	for n, delta := range e.entDeltas {
+	for n, delta := range e.entCountDeltas {
 		e.commitENTCount(n, delta)
 	}
 	e.index.shared.Store(e.shared)
-	for i, s := range e.shards {
-		if s.used == 0 {
+	for i, s := range e.modifiedShards {
+		if s.numUsedSlots == 0 {
 			s = nil
 		}
 		e.index.shards[i].Store(s)
 	}
 	e.index = nil
 	e.shared = nil
-	e.shards = nil
+	e.modifiedShards = nil
 }
 
 // mutableShard returns the editor's private copy of the shard for key.
-func (e *Editor) mutableShard(key uint64) *shard {
+func (e *Editor) mutableShard(key uint64) *indexShard {
 	i := shardIndex(key)
-	if s, ok := e.shards[i]; ok {
+	if s, ok := e.modifiedShards[i]; ok {
 		return s
 	}
-	s := new(shard)
+	s := new(indexShard)
 	if published := e.index.shards[i].Load(); published != nil {
-		s.used, s.slots = published.used, slices.Clone(published.slots)
+		s.numUsedSlots, s.slots = published.numUsedSlots, slices.Clone(published.slots)
 	}
-	e.shards[i] = s
+	e.modifiedShards[i] = s
 	return s
 }
 
@@ -155,8 +155,8 @@ func (e *Editor) mutableShard(key uint64) *shard {
 const minShardSlots = 4
 
 // insert adds b under key, unless that entry already exists.
-func (s *shard) insert(key uint64, b Answers) {
-	if (s.used+1)*5 > len(s.slots)*4 {
+func (s *indexShard) insert(key uint64, b Answers) {
+	if (s.numUsedSlots+1)*5 > len(s.slots)*4 {
 		s.resize(max(minShardSlots, len(s.slots)*3/2))
 	}
 	i := s.homeSlot(key)
@@ -166,11 +166,11 @@ func (s *shard) insert(key uint64, b Answers) {
 		}
 	}
 	s.slots[i] = indexSlot{key, b}
-	s.used++
+	s.numUsedSlots++
 }
 
 // replace replaces old with new under key. If old is not present, it inserts new.
-func (s *shard) replace(key uint64, old, new Answers) {
+func (s *indexShard) replace(key uint64, old, new Answers) {
 	if i, ok := s.findSlot(key, old); ok {
 		s.slots[i].answers = new
 		return
@@ -180,7 +180,7 @@ func (s *shard) replace(key uint64, old, new Answers) {
 
 // remove deletes the entry for b under key. It shifts later entries into the gap, so that probing
 // needs no tombstones.
-func (s *shard) remove(key uint64, b Answers) {
+func (s *indexShard) remove(key uint64, b Answers) {
 	gap, ok := s.findSlot(key, b)
 	if !ok {
 		return
@@ -193,13 +193,13 @@ func (s *shard) remove(key uint64, b Answers) {
 		}
 	}
 	s.slots[gap] = indexSlot{}
-	s.used--
-	if len(s.slots) > 4*minShardSlots && s.used*4 < len(s.slots) {
+	s.numUsedSlots--
+	if len(s.slots) > 4*minShardSlots && s.numUsedSlots*4 < len(s.slots) {
 		s.resize(len(s.slots) / 2)
 	}
 }
 
-func (s *shard) findSlot(key uint64, b Answers) (int, bool) {
+func (s *indexShard) findSlot(key uint64, b Answers) (int, bool) {
 	if len(s.slots) == 0 {
 		return 0, false
 	}
@@ -211,7 +211,7 @@ func (s *shard) findSlot(key uint64, b Answers) (int, bool) {
 	return 0, false
 }
 
-func (s *shard) nextSlot(i int) int {
+func (s *indexShard) nextSlot(i int) int {
 	i++
 	if i == len(s.slots) {
 		return 0
@@ -219,7 +219,7 @@ func (s *shard) nextSlot(i int) int {
 	return i
 }
 
-func (s *shard) resize(size int) {
+func (s *indexShard) resize(size int) {
 	old := s.slots
 	s.slots = make([]indexSlot, size)
 	for _, entry := range old {

@@ -17,7 +17,7 @@ func (e *Editor) adjustENTCounts(b Answers, delta int32) {
 		return
 	}
 	c := e.shared
-	if published := e.index.shared.Load(); published.pools[b.Pool()] != nil {
+	if published := e.index.shared.Load(); published.poolsByNumber[b.Pool()] != nil {
 		c = published // recountENTs later accounts for changes to the pool
 	}
 	e.adjustENTCountsWith(c, b, delta)
@@ -25,17 +25,17 @@ func (e *Editor) adjustENTCounts(b Answers, delta int32) {
 
 // adjustENTCountsWith is like adjustENTCounts, but takes the domain's pool from c.
 func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
-	v := zoneView{b: block(b), pool: c.pools[b.Pool()]}
+	v := zoneView{block: recordBlock(b), pool: c.poolsByNumber[b.Pool()]}
 	for _, a := range b.servedAnchors() {
-		e.name.setName(a.name)
+		e.scratchName.setName(a.name)
 		parent := Name(a.name).Parent()
-		if a.kind == anchorTarget {
-			n, ok := findNode(v.b, a.index, e.name.hash[e.name.numLabels], nil)
-			if !ok || n.hasFlag(nodeNameServer) || !v.nodeExists(n) {
+		if a.kind == anchorCNAMETarget {
+			n, ok := findNode(v.block, a.indexInBlock, e.scratchName.suffixHashes[e.scratchName.numLabels], nil)
+			if !ok || n.hasFlag(nodeFlagNameServer) || !v.nodeExists(n) {
 				continue // the parent of a server name, such as ns1, has addresses and is no ENT
 			}
-			if _, ok := e.name.idKey(e.name.numLabels); ok {
-				e.entDeltas[parent] += delta // the next ancestor is the zone apex
+			if _, ok := e.scratchName.domainIDKey(e.scratchName.numLabels); ok {
+				e.entCountDeltas[parent] += delta // the next ancestor is the zone apex
 				continue
 			}
 		}
@@ -46,14 +46,14 @@ func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 // adjustAncestorCounts adds delta to the counts of n and its ancestors.
 func (e *Editor) adjustAncestorCounts(n Name, delta int32) {
 	for ; n.NumLabels() >= minENTLabels; n = n.Parent() {
-		e.entDeltas[n] += delta
+		e.entCountDeltas[n] += delta
 	}
 }
 
 // recountENTs corrects the counts for all domains whose pool has gained or lost its mail or
 // tracking host records. That is rare, and requires a scan of the whole index.
 func (e *Editor) recountENTs() {
-	if !e.sharedChanged {
+	if !e.poolOrPlatformChanged {
 		return
 	}
 	old := e.index.shared.Load()
@@ -69,17 +69,17 @@ func (e *Editor) recountENTs() {
 	}
 	for i := range shardCount {
 		s := e.index.shards[i].Load()
-		if modified, ok := e.shards[i]; ok {
+		if modified, ok := e.modifiedShards[i]; ok {
 			s = modified
 		}
 		if s == nil {
 			continue
 		}
 		for _, entry := range s.slots {
-			if entry.answers == "" || isENT(entry.answers) {
+			if entry.answers == "" || isEmptyNonTerminal(entry.answers) {
 				continue
 			}
-			if _, ok := before[entry.answers.Pool()]; ok && e.indexKeys(entry.answers.servedAnchors())[0] == entry.hash { // visit each domain only under its first key
+			if _, ok := before[entry.answers.Pool()]; ok && e.registerAnchorKeys(entry.answers.servedAnchors())[0] == entry.hash { // visit each domain only under its first key
 				e.adjustENTCountsWith(old, entry.answers, -1)
 				e.adjustENTCountsWith(e.shared, entry.answers, 1)
 			}
@@ -90,9 +90,9 @@ func (e *Editor) recountENTs() {
 // poolRecordPresence returns, by pool number, a comparable summary of whether the pool has mail
 // records and tracking host records.
 func (c *sharedTables) poolRecordPresence() map[uint32]string {
-	presence := make(map[uint32]string, len(c.pools))
-	for number, p := range c.pools {
-		presence[number] = fmt.Sprint(p.hasMail(), p.hasTrackingHost())
+	presence := make(map[uint32]string, len(c.poolsByNumber))
+	for number, p := range c.poolsByNumber {
+		presence[number] = fmt.Sprint(p.hasMailRecords(), p.hasTrackingHost())
 	}
 	return presence
 }
@@ -110,13 +110,13 @@ func (e *Editor) commitENTCount(n Name, delta int32) {
 	if (before == 0) == (after == 0) {
 		return
 	}
-	e.name.setName(string(n))
-	d := e.name.numLabels
+	e.scratchName.setName(string(n))
+	d := e.scratchName.numLabels
 	e.shared.hashedDepths.add(d)
-	key := e.name.hash[d]
+	key := e.scratchName.suffixHashes[d]
 	if after == 0 {
-		e.mutableShard(key).remove(key, entPlaceholder(n))
+		e.mutableShard(key).remove(key, emptyNonTerminalPlaceholder(n))
 	} else {
-		e.mutableShard(key).insert(key, entPlaceholder(n))
+		e.mutableShard(key).insert(key, emptyNonTerminalPlaceholder(n))
 	}
 }

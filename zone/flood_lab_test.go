@@ -11,9 +11,9 @@ import (
 //
 //	go test -tags lab -run 'At100kQPS|At20kQPS' -v ./zone
 func TestUDPFloodAt100kQPS(t *testing.T) {
-	f := floodConfig{sockets: 8, perSecond: 100_000, duration: 10 * time.Second, clientQueries: 100}
-	total := testFlood(t, f)
-	if got, want := total.queries.Load(), int64(f.perSecond)*9; got < want {
+	f := floodConfig{numSockets: 8, queriesPerSecond: 100_000, duration: 10 * time.Second, numLegitimateQueries: 100}
+	total := checkClientResolvesDuringFlood(t, f)
+	if got, want := total.queries.Load(), int64(f.queriesPerSecond)*9; got < want {
 		t.Errorf("sent %d queries in %s, want at least %d; the machine is too busy", got, f.duration, want)
 	}
 	if total.replyBytes.Load() > total.queryBytes.Load() {
@@ -21,4 +21,4 @@ func TestUDPFloodAt100kQPS(t *testing.T) {
 	}
 }
 
-func TestDistinctNamesAt20kQPSAreNotLimited(t *testing.T) { testDistinctNames(t, 200_000) }
+func TestDistinctNamesAt20kQPSAreNotLimited(t *testing.T) { checkDistinctNamesNotLimited(t, 200_000) }

@@ -18,19 +18,19 @@ import (
 // A floodConfig describes a flood of UDP queries from one /24, which is sent in bursts of a
 // millisecond.
 type floodConfig struct {
-	sockets, perSecond int
-	duration           time.Duration
-	clientQueries      int // sent by a legitimate client in the same prefix
+	numSockets, queriesPerSecond int
+	duration                     time.Duration
+	numLegitimateQueries         int // sent by a legitimate client in the same prefix
 }
 
 const (
-	quickFloodQPS    = 20_000 // a rate that a busy two-core machine can still send
+	lightFloodQPS    = 20_000 // a rate that a busy two-core machine can still send
 	distinctNamesQPS = 20_000
 )
 
 // floodStats counts the queries and replies of a flood.
 type floodStats struct {
-	queries, replies, complete             atomic.Int64
+	queries, replies, untruncatedReplies   atomic.Int64
 	queryBytes, replyBytes, truncatedBytes atomic.Int64 // truncatedBytes covers the replies without an answer
 }
 
@@ -55,7 +55,7 @@ func (f floodConfig) run(t testing.TB, s *Server, messages [][]byte, once bool, 
 	t.Helper()
 	var workers sync.WaitGroup
 	deadline := time.Now().Add(f.duration)
-	for i := range f.sockets {
+	for i := range f.numSockets {
 		conn, err := net.DialUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 77, byte(1+i))}, net.UDPAddrFromAddrPort(s.Addresses()[0]))
 		if err != nil {
 			t.Fatal(err)
@@ -65,14 +65,14 @@ func (f floodConfig) run(t testing.TB, s *Server, messages [][]byte, once bool, 
 		workers.Go(func() {
 			start, done := time.Now(), 0
 			for next := i; time.Now().Before(deadline) && (!once || next < len(messages)); {
-				due := int(time.Since(start).Seconds() * float64(f.perSecond) / float64(f.sockets))
+				due := int(time.Since(start).Seconds() * float64(f.queriesPerSecond) / float64(f.numSockets))
 				for ; done < due && (!once || next < len(messages)); done++ {
 					m := messages[next%len(messages)]
 					if _, err := conn.Write(m); err == nil {
 						stats.queries.Add(1)
 						stats.queryBytes.Add(int64(len(m)))
 					}
-					next += f.sockets
+					next += f.numSockets
 				}
 				time.Sleep(time.Millisecond)
 			}
@@ -101,7 +101,7 @@ func (stats *floodStats) countReplies(conn *net.UDPConn) {
 		stats.replies.Add(1)
 		stats.replyBytes.Add(int64(n))
 		if n >= headerSize && buffer[2]&2 == 0 && binary.BigEndian.Uint16(buffer[6:]) > 0 {
-			stats.complete.Add(1)
+			stats.untruncatedReplies.Add(1)
 		} else {
 			stats.truncatedBytes.Add(int64(n))
 		}
@@ -137,12 +137,12 @@ func TestClientResolvesDuringSpoofedFlood(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	testFlood(t, floodConfig{sockets: 8, perSecond: quickFloodQPS, duration: 3 * time.Second, clientQueries: 100})
+	checkClientResolvesDuringFlood(t, floodConfig{numSockets: 8, queriesPerSecond: lightFloodQPS, duration: 3 * time.Second, numLegitimateQueries: 100})
 }
 
-// testFlood floods a server while a legitimate client queries it, checks the result, and returns
-// the flood's statistics.
-func testFlood(t *testing.T, f floodConfig) *floodStats {
+// checkClientResolvesDuringFlood floods a server while a legitimate client queries it, checks the
+// result, and returns the flood's statistics.
+func checkClientResolvesDuringFlood(t *testing.T, f floodConfig) *floodStats {
 	s := startFloodServer(t, newPacketTestIndex(t))
 	const qname = "key.p-dns.test."
 	message := packTestQuery(t, qname, dns.TypeTXT, withEDNS(1232))
@@ -150,11 +150,11 @@ func testFlood(t *testing.T, f floodConfig) *floodStats {
 	resolved, stop := 0, make(chan struct{})
 	go func() {
 		defer close(stop)
-		for range f.clientQueries {
+		for range f.numLegitimateQueries {
 			if resolveDuringFlood(s.Addresses()[0].String(), qname) {
 				resolved++
 			}
-			time.Sleep(f.duration / time.Duration(2*f.clientQueries))
+			time.Sleep(f.duration / time.Duration(2*f.numLegitimateQueries))
 		}
 	}()
 	start := time.Now()
@@ -162,13 +162,13 @@ func testFlood(t *testing.T, f floodConfig) *floodStats {
 	<-stop
 	elapsed := time.Since(start)
 	t.Logf("%d queries, %d replies, %d of them complete, %d bytes in, %d out; the client resolved %d of %d", stats.queries.Load(),
-		stats.replies.Load(), stats.complete.Load(), stats.queryBytes.Load(), stats.replyBytes.Load(), resolved, f.clientQueries)
-	if resolved < f.clientQueries*99/100 {
-		t.Errorf("the client resolved %d of %d queries, want at least 99 percent", resolved, f.clientQueries)
+		stats.replies.Load(), stats.untruncatedReplies.Load(), stats.queryBytes.Load(), stats.replyBytes.Load(), resolved, f.numLegitimateQueries)
+	if resolved < f.numLegitimateQueries*99/100 {
+		t.Errorf("the client resolved %d of %d queries, want at least 99 percent", resolved, f.numLegitimateQueries)
 	}
 	// Allow the initial burst, plus the sustained rate in case a busy machine pauses the flood.
-	if limit := int64(defaultAnswerRate*(elapsed.Seconds()+1)) + int64(s.shared.limiter.initialAllowance()); stats.complete.Load() > limit {
-		t.Errorf("got %d complete replies in %s, want at most %d", stats.complete.Load(), elapsed, limit)
+	if limit := int64(defaultAnswerRate*(elapsed.Seconds()+1)) + int64(s.shared.limiter.initialAllowance()); stats.untruncatedReplies.Load() > limit {
+		t.Errorf("got %d complete replies in %s, want at most %d", stats.untruncatedReplies.Load(), elapsed, limit)
 	}
 	if stats.truncatedBytes.Load() > stats.queryBytes.Load() {
 		t.Errorf("truncated replies total %d bytes, want at most the %d bytes of the queries", stats.truncatedBytes.Load(), stats.queryBytes.Load())
@@ -185,10 +185,10 @@ func TestDistinctNamesAreNotTruncatedOverUDP(t *testing.T) {
 	if testing.Short() {
 		names = 4_000
 	}
-	testDistinctNames(t, names)
+	checkDistinctNamesNotLimited(t, names)
 }
 
-func testDistinctNames(t *testing.T, names int) {
+func checkDistinctNamesNotLimited(t *testing.T, names int) {
 	idx, questions := newLargeIndex(t, names)
 	messages := make([][]byte, len(questions))
 	for i, q := range questions {
@@ -196,9 +196,9 @@ func testDistinctNames(t *testing.T, names int) {
 	}
 	s := startFloodServer(t, idx)
 	var stats floodStats
-	floodConfig{sockets: 8, perSecond: distinctNamesQPS, duration: time.Minute}.run(t, s, messages, true, &stats)
-	t.Logf("%d queries, %d replies, %d of them complete", stats.queries.Load(), stats.replies.Load(), stats.complete.Load())
-	if truncated := stats.replies.Load() - stats.complete.Load(); truncated > 0 || stats.replies.Load() < int64(names)*9/10 {
+	floodConfig{numSockets: 8, queriesPerSecond: distinctNamesQPS, duration: time.Minute}.run(t, s, messages, true, &stats)
+	t.Logf("%d queries, %d replies, %d of them complete", stats.queries.Load(), stats.replies.Load(), stats.untruncatedReplies.Load())
+	if truncated := stats.replies.Load() - stats.untruncatedReplies.Load(); truncated > 0 || stats.replies.Load() < int64(names)*9/10 {
 		t.Errorf("got %d replies to %d queries, %d of them truncated; want at least 90 percent answered and none truncated", stats.replies.Load(), names, truncated)
 	}
 }

@@ -12,12 +12,12 @@ type hashedName struct {
 	name      [256]byte
 	length    int
 	numLabels int
-	// cachedIDDepth is the depth of the suffix whose idKey is in cachedIDKey, or 0 if there is
-	// none.
+	// cachedIDDepth is the depth of the suffix whose domainIDKey is in cachedIDKey, or 0 if there
+	// is none.
 	cachedIDDepth int
 	cachedIDKey   uint64
-	offset        [maxLabels + 1]uint8
-	hash          [maxLabels + 1]uint64
+	suffixOffsets [maxLabels + 1]uint8
+	suffixHashes  [maxLabels + 1]uint64
 }
 
 // setName sets p to name, which must be a valid [Name].
@@ -29,7 +29,7 @@ func (p *hashedName) setName(name string) {
 // setQueryName sets p to a wire-format name from a query, which may be in mixed case and must not
 // exceed maxNameLength bytes.
 func (p *hashedName) setQueryName(name []byte) {
-	foldName(&p.name, name)
+	copyNameLowercase(&p.name, name)
 	p.length = len(name)
 	p.splitLabels()
 }
@@ -44,29 +44,29 @@ func (p *hashedName) splitLabels() {
 		off += p.name[off] + 1
 	}
 	p.numLabels = count
-	p.offset[0], p.hash[0] = off, rootHash
-	h := uint64(rootHash)
+	p.suffixOffsets[0], p.suffixHashes[0] = off, rootNameHash
+	h := uint64(rootNameHash)
 	for d := 1; d <= count; d++ {
 		off := starts[count-d]
 		h = hashLabel(h, p.name[off+1:off+1+p.name[off]])
-		p.offset[d], p.hash[d] = off, h
+		p.suffixOffsets[d], p.suffixHashes[d] = off, h
 	}
 }
 
 // suffix returns the suffix at depth d in wire format.
-func (p *hashedName) suffix(d int) []byte { return p.name[p.offset[d]:p.length] }
+func (p *hashedName) suffix(d int) []byte { return p.name[p.suffixOffsets[d]:p.length] }
 
 // label returns the first label of the suffix at depth d.
 func (p *hashedName) label(d int) []byte {
-	off := p.offset[d]
+	off := p.suffixOffsets[d]
 	return p.name[off+1 : off+1+p.name[off]]
 }
 
 // The hash constants are odd numbers without a pattern in their bits. Blocks store node hashes, so
-// changing them requires a new blockFormat.
+// changing them requires a new blockFormatVersion.
 const (
-	rootHash           = 0x9e3779b97f4a7c15
-	idSeed             = 0xd6e8feb86659fd93
+	rootNameHash       = 0x9e3779b97f4a7c15
+	domainIDHashSeed   = 0xd6e8feb86659fd93
 	hashMultiplier     = 0xa0761d6478bd642f
 	hashTailMultiplier = 0xe7037ed1a0b428db
 )
@@ -81,12 +81,12 @@ func hashLabel(parent uint64, label []byte) uint64 {
 		h = mixHash(h^binary.LittleEndian.Uint64(label), hashMultiplier)
 		label = label[8:]
 	}
-	return mixHash(h^loadTail(label)^uint64(len(label))<<56, hashTailMultiplier)
+	return mixHash(h^loadLabelTail(label)^uint64(len(label))<<56, hashTailMultiplier)
 }
 
-// loadTail returns a label tail of up to seven bytes as a little-endian number. Most labels have
-// spare capacity after them, which allows a single load.
-func loadTail(label []byte) uint64 {
+// loadLabelTail returns a label tail of up to seven bytes as a little-endian number. Most labels
+// have spare capacity after them, which allows a single load.
+func loadLabelTail(label []byte) uint64 {
 	if cap(label) >= 8 {
 		return binary.LittleEndian.Uint64(label[:8]) & (1<<(8*len(label)) - 1)
 	}
@@ -102,60 +102,61 @@ func mixHash(a, b uint64) uint64 {
 	return hi ^ lo
 }
 
-// idKey returns the index key for the suffix at depth d, and reports whether that suffix begins
-// with a domain ID followed by a reserved label. The key depends only on the ID, so <id>.dkim,
-// <id>.bounce and <id>.ns1 in a platform zone share one index slot.
-func (p *hashedName) idKey(d int) (uint64, bool) {
-	if d < 3 || p.name[p.offset[d]] != idLength {
+// domainIDKey returns the index key for the suffix at depth d, and reports whether that suffix
+// begins with a domain ID followed by a reserved label. The key depends only on the ID, so
+// <id>.dkim, <id>.bounce and <id>.ns1 in a platform zone share one index slot.
+func (p *hashedName) domainIDKey(d int) (uint64, bool) {
+	if d < 3 || p.name[p.suffixOffsets[d]] != domainIDLength {
 		return 0, false
 	}
 	if d == p.cachedIDDepth {
 		return p.cachedIDKey, true
 	}
 	id := p.label(d)
-	if !isReservedLabel(string(p.label(d-1))) || !isIDLabel(id) {
+	if !isReservedLabel(string(p.label(d-1))) || !isDomainIDLabel(id) {
 		return 0, false
 	}
 	p.cachedIDDepth = d
-	p.cachedIDKey = hashLabel(idSeed, id)
+	p.cachedIDKey = hashLabel(domainIDHashSeed, id)
 	return p.cachedIDKey, true
 }
 
 // indexKey returns the index key of the anchor at depth d.
 func (p *hashedName) indexKey(d int, kind anchorKind) uint64 {
-	if kind == anchorTarget {
-		if k, ok := p.idKey(d); ok {
+	if kind == anchorCNAMETarget {
+		if k, ok := p.domainIDKey(d); ok {
 			return k
 		}
 	}
-	return p.hash[d]
+	return p.suffixHashes[d]
 }
 
-// idLength is the length of a domain ID in a name: 128 bits in base32.
-const idLength = 26
+// domainIDLength is the length of a domain ID in a name: 128 bits in base32.
+const domainIDLength = 26
 
-// isIDLabel reports whether label consists of 26 characters from a-z and 2-7. It checks eight bytes
-// at a time; the last load overlaps the previous one.
-func isIDLabel(label []byte) bool {
-	if len(label) != idLength {
+// isDomainIDLabel reports whether label consists of 26 characters from a-z and 2-7. It checks eight
+// bytes at a time; the last load overlaps the previous one.
+func isDomainIDLabel(label []byte) bool {
+	if len(label) != domainIDLength {
 		return false
 	}
 	le := binary.LittleEndian
-	return idCharMask(le.Uint64(label))&idCharMask(le.Uint64(label[8:]))&
-		idCharMask(le.Uint64(label[16:]))&idCharMask(le.Uint64(label[idLength-8:])) == highBits
+	return domainIDCharMask(le.Uint64(label))&domainIDCharMask(le.Uint64(label[8:]))&
+		domainIDCharMask(le.Uint64(label[16:]))&domainIDCharMask(le.Uint64(label[domainIDLength-8:])) == highBitOfEachByte
 }
 
-// idCharMask returns a word with the high bit set in each byte of x that is a valid ID character.
-func idCharMask(x uint64) uint64 {
-	low := x &^ highBits
-	letter := (low + (0x80-'a')*lowBits) &^ (low + (0x80-'z'-1)*lowBits)
-	number := (low + (0x80-'2')*lowBits) &^ (low + (0x80-'7'-1)*lowBits)
-	return (letter | number) &^ x & highBits
+// domainIDCharMask returns a word with the high bit set in each byte of x that is a valid ID
+// character.
+func domainIDCharMask(x uint64) uint64 {
+	low := x &^ highBitOfEachByte
+	letter := (low + (0x80-'a')*lowBitOfEachByte) &^ (low + (0x80-'z'-1)*lowBitOfEachByte)
+	number := (low + (0x80-'2')*lowBitOfEachByte) &^ (low + (0x80-'7'-1)*lowBitOfEachByte)
+	return (letter | number) &^ x & highBitOfEachByte
 }
 
 const (
-	lowBits  = 0x0101010101010101
-	highBits = 0x80 * lowBits
+	lowBitOfEachByte  = 0x0101010101010101
+	highBitOfEachByte = 0x80 * lowBitOfEachByte
 )
 
 // IsReservedLabel reports whether authd reserves label directly below the apex of a platform zone.

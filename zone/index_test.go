@@ -16,10 +16,10 @@ import (
 // A planGenerator generates random plans from a small set of labels, zones and tenants, so that
 // they often overlap.
 type planGenerator struct {
-	t         *rapid.T
-	platforms []*PlatformPlan
-	pools     []*PoolPlan
-	names     []Name // candidates for record targets and query names
+	t              *rapid.T
+	platforms      []*PlatformPlan
+	pools          []*PoolPlan
+	candidateNames []Name // candidates for record targets and query names
 }
 
 func nameOrPanic(text string) Name {
@@ -31,9 +31,9 @@ func nameOrPanic(text string) Name {
 }
 
 var (
-	generatorZones        = []string{"a.test", "b.a.test", "c.b.a.test", "e.d.a.test", "g.test", "send.g.test"}
-	generatorOwners       = []string{"@", "www", "w", "*.w", "x.w", "sub", "ns.sub", "y.z", "*", "bounce", "old", "d", "click", "_dmarc"}
-	generatorBoundTargets = []string{"shop.p.example", "k.shop.p.example", "a.b.shop.p.example", "z.q.example", "x.www.p.example"}
+	candidateZoneNames    = []string{"a.test", "b.a.test", "c.b.a.test", "e.d.a.test", "g.test", "send.g.test"}
+	candidateOwnerNames   = []string{"@", "www", "w", "*.w", "x.w", "sub", "ns.sub", "y.z", "*", "bounce", "old", "d", "click", "_dmarc"}
+	candidateCNAMETargets = []string{"shop.p.example", "k.shop.p.example", "a.b.shop.p.example", "z.q.example", "x.www.p.example"}
 )
 
 func newPlanGenerator(t *rapid.T) *planGenerator {
@@ -42,10 +42,10 @@ func newPlanGenerator(t *rapid.T) *planGenerator {
 		{"ns1", []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}},
 		{"ns2", []netip.Addr{netip.MustParseAddr("192.0.2.2")}},
 	}
-	for _, zone := range generatorZones {
+	for _, zone := range candidateZoneNames {
 		for _, label := range []string{"", "nothing.", "www.", "x.w.", "w.", "q.w.", "sub.", "ns.sub.", "bounce.", "click.", "_dmarc.", "_domainkey.",
 			"s1._domainkey.", "d.", "y.z.", "z.", "host.old.", "x.www.", "*.w."} {
-			g.names = append(g.names, nameOrPanic(label+zone))
+			g.candidateNames = append(g.candidateNames, nameOrPanic(label+zone))
 		}
 	}
 	for i, apex := range []string{"p.example", "q.example"} {
@@ -53,18 +53,18 @@ func newPlanGenerator(t *rapid.T) *planGenerator {
 			NS: []Name{nameOrPanic("ns1." + apex), nameOrPanic("ns2." + apex)}}
 		g.platforms = append(g.platforms, p)
 		for _, label := range []string{"", "ns1.", "www.", "mx.", "any.", "dkim.", "shop.", "b.shop.", "x.shop.", "w.", "lab.", "x.lab.", "l.leg.", "x.dkim.", "a.b.shop.", "k.shop."} {
-			g.names = append(g.names, nameOrPanic(label+apex))
+			g.candidateNames = append(g.candidateNames, nameOrPanic(label+apex))
 		}
 	}
 	for i := range 8 {
-		id := generatedID(i)
+		id := generatedDomainID(i)
 		for _, n := range []string{".ns1.p.example", ".ns2.q.example", ".bounce.p.example", ".click.q.example", ".dkim.p.example", ".dmarc.p.example"} {
-			g.names = append(g.names, nameOrPanic(id+n))
+			g.candidateNames = append(g.candidateNames, nameOrPanic(id+n))
 		}
-		g.names = append(g.names, nameOrPanic("k1."+id+".dkim.p.example"), nameOrPanic("x."+id+".dkim.p.example"), nameOrPanic("x."+id+".click.q.example"))
+		g.candidateNames = append(g.candidateNames, nameOrPanic("k1."+id+".dkim.p.example"), nameOrPanic("x."+id+".dkim.p.example"), nameOrPanic("x."+id+".click.q.example"))
 	}
-	for _, n := range generatorBoundTargets {
-		g.names = append(g.names, nameOrPanic(n))
+	for _, n := range candidateCNAMETargets {
+		g.candidateNames = append(g.candidateNames, nameOrPanic(n))
 	}
 	for _, p := range g.platforms {
 		p.Records = g.drawRecords(p.Apex, []string{"@", "www", "mx", "*", "x.shop", "w.shop", "lab", "ns.lab", "leg", "x.www"}, func(s []RRset) bool {
@@ -79,7 +79,7 @@ func newPlanGenerator(t *rapid.T) *planGenerator {
 	return g
 }
 
-func generatedID(i int) string { return strings.Repeat(string(rune('a'+i)), idLength) }
+func generatedDomainID(i int) string { return strings.Repeat(string(rune('a'+i)), domainIDLength) }
 
 func (g *planGenerator) drawPool(number uint32) *PoolPlan {
 	p := &PoolPlan{Number: number, ID: fmt.Sprint("pool", number), Serial: rapid.Uint32().Draw(g.t, "serial")}
@@ -88,7 +88,7 @@ func (g *planGenerator) drawPool(number uint32) *PoolPlan {
 		p.SPFAll = "~all"
 	}
 	if rapid.Bool().Draw(g.t, "mx") {
-		p.MX = []MX{{10, rapid.SampledFrom(g.names).Draw(g.t, "host")}, {20, nameOrPanic("mx.p.example")}}
+		p.MX = []MX{{10, rapid.SampledFrom(g.candidateNames).Draw(g.t, "host")}, {20, nameOrPanic("mx.p.example")}}
 	}
 	if rapid.Bool().Draw(g.t, "replies") {
 		p.ReplyMX = []MX{{10, nameOrPanic("replies.p.example")}}
@@ -97,7 +97,7 @@ func (g *planGenerator) drawPool(number uint32) *PoolPlan {
 	case 1:
 		p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("192.0.2.80"), netip.MustParseAddr("2001:db8::80")}
 	case 2:
-		p.TrackingCNAME = rapid.SampledFrom(g.names).Draw(g.t, "edge")
+		p.TrackingCNAME = rapid.SampledFrom(g.candidateNames).Draw(g.t, "edge")
 	}
 	if p.TrackingCNAME == "" && rapid.Bool().Draw(g.t, "caa") {
 		p.CAA = []string{"ca.example", "ca.example; accounturi=https://ca.example/1"}
@@ -116,7 +116,7 @@ func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]
 		if label := rapid.SampledFrom(owners).Draw(g.t, "owner"); label != "@" {
 			owner = nameOrPanic(label + "." + apex.String())
 		}
-		target := rapid.SampledFrom(g.names).Draw(g.t, "target").String()
+		target := rapid.SampledFrom(g.candidateNames).Draw(g.t, "target").String()
 		kind := rapid.SampledFrom([]struct {
 			t Type
 			v string
@@ -143,13 +143,13 @@ func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 	if rapid.Bool().Draw(g.t, "policy") {
 		p.DMARC = "v=DMARC1; p=reject"
 	}
-	id := generatedID(i)
+	id := generatedDomainID(i)
 	if rapid.IntRange(0, 2).Draw(g.t, "mode") == 0 {
 		p.Mode = ModeCNAME
 		g.drawTargets(p, id, used)
 		return p
 	}
-	p.Zone = nameOrPanic(rapid.SampledFrom(generatorZones).Draw(g.t, "zone"))
+	p.Zone = nameOrPanic(rapid.SampledFrom(candidateZoneNames).Draw(g.t, "zone"))
 	p.Proven = !used[p.Zone] && rapid.IntRange(0, 3).Draw(g.t, "proven") > 0
 	if p.Proven {
 		used[p.Zone] = true
@@ -160,7 +160,7 @@ func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 			p.Keys = append(p.Keys, KeyRecord{Owner: mustChild(p.Zone, selector, "_domainkey"), TTL: TTLKey, Payload: "v=DKIM1; p=" + selector})
 		}
 	}
-	p.Records = g.drawRecords(p.Zone, generatorOwners, func(s []RRset) bool {
+	p.Records = g.drawRecords(p.Zone, candidateOwnerNames, func(s []RRset) bool {
 		p.Records = s
 		_, err := Render(*p)
 		return err == nil
@@ -170,7 +170,7 @@ func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 
 func (g *planGenerator) drawTargets(p *Plan, id string, used map[Name]bool) {
 	pickTarget := func(generated string, platform uint32) Target {
-		if n := nameOrPanic(rapid.SampledFrom(generatorBoundTargets).Draw(g.t, "bound")); !used[n] && rapid.Bool().Draw(g.t, "bind") {
+		if n := nameOrPanic(rapid.SampledFrom(candidateCNAMETargets).Draw(g.t, "bound")); !used[n] && rapid.Bool().Draw(g.t, "bind") {
 			used[n] = true
 			number := uint32(1)
 			if n.In(g.platforms[1].Apex) {
@@ -210,10 +210,10 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// domainPlans holds the current plan of each generated domain, by its number.
-type domainPlans map[int]*Plan
+// plansByDomainNumber holds the current plan of each generated domain, by its number.
+type plansByDomainNumber map[int]*Plan
 
-func (c domainPlans) usedNames(except int) map[Name]bool {
+func (c plansByDomainNumber) usedNames(except int) map[Name]bool {
 	used := map[Name]bool{}
 	for i, p := range c {
 		if i == except {
@@ -229,7 +229,7 @@ func (c domainPlans) usedNames(except int) map[Name]bool {
 	return used
 }
 
-func (c domainPlans) list() (plans []*Plan) {
+func (c plansByDomainNumber) list() (plans []*Plan) {
 	for _, p := range c {
 		plans = append(plans, p)
 	}
@@ -242,7 +242,7 @@ func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
 		idx := g.newIndex()
-		current := domainPlans{}
+		current := plansByDomainNumber{}
 		g.applyRandomChanges(idx, current, 12)
 		rebuilt := g.newIndex()
 		e := rebuilt.Edit()
@@ -283,7 +283,7 @@ func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 
 // applyRandomChanges makes n random changes to idx, spread over several commits, and updates
 // current to match.
-func (g *planGenerator) applyRandomChanges(idx *Index, current domainPlans, n int) {
+func (g *planGenerator) applyRandomChanges(idx *Index, current plansByDomainNumber, n int) {
 	e := idx.Edit()
 	for range n {
 		i := rapid.IntRange(0, 7).Draw(g.t, "domain")
@@ -326,12 +326,12 @@ func TestLookupMatchesReferenceModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
 		idx := g.newIndex()
-		current := domainPlans{}
+		current := plansByDomainNumber{}
 		g.applyRandomChanges(idx, current, 8)
 		m := newModel(g.platforms, g.pools, current.list())
 		r := NewResponder(idx, "")
 		for range 40 {
-			n := rapid.SampledFrom(g.names).Draw(t, "name")
+			n := rapid.SampledFrom(g.candidateNames).Draw(t, "name")
 			if rapid.IntRange(0, 5).Draw(t, "deeper") == 0 && len(n) < 200 {
 				n = mustChild(n, rapid.SampledFrom([]string{"x", "*", "w", "q"}).Draw(t, "label"))
 			}
@@ -346,7 +346,7 @@ func TestLookupMatchesReferenceModel(t *testing.T) {
 }
 
 // describe formats the current plans for a failure message.
-func (g *planGenerator) describe(current domainPlans) string {
+func (g *planGenerator) describe(current plansByDomainNumber) string {
 	var b strings.Builder
 	for i, p := range current {
 		fmt.Fprintf(&b, "domain %d: mode %d tenant %d pool %d zone %s proven %v targets %v\n", i, p.Mode, p.Tenant, p.Pool, p.Zone, p.Proven, p.Targets)
@@ -365,22 +365,22 @@ func (g *planGenerator) describe(current domainPlans) string {
 	return b.String()
 }
 
-// TestIsIDLabel compares the word-at-a-time check with a simple check of each byte.
-func TestIsIDLabel(t *testing.T) {
+// TestIsDomainIDLabel compares the word-at-a-time check with a simple check of each byte.
+func TestIsDomainIDLabel(t *testing.T) {
 	id := []byte("abcdefghijklmnopqrstuvwxyz")
 	for i := range id {
 		for c := range 256 {
 			label := slices.Clone(id)
 			label[i] = byte(c)
 			want := 'a' <= c && c <= 'z' || '2' <= c && c <= '7'
-			if got := isIDLabel(label); got != want {
-				t.Fatalf("isIDLabel(%q) = %t, want %t", label, got, want)
+			if got := isDomainIDLabel(label); got != want {
+				t.Fatalf("isDomainIDLabel(%q) = %t, want %t", label, got, want)
 			}
 		}
 	}
 	for _, other := range []string{"", "abcdefghijklmnopqrstuvwxy", "abcdefghijklmnopqrstuvwxyza"} {
-		if isIDLabel([]byte(other)) {
-			t.Errorf("isIDLabel(%q) = true, want false", other)
+		if isDomainIDLabel([]byte(other)) {
+			t.Errorf("isDomainIDLabel(%q) = true, want false", other)
 		}
 	}
 }
@@ -392,7 +392,7 @@ func TestHashLabelIgnoresSpareCapacity(t *testing.T) {
 		label := bytes.Repeat([]byte("x"), length)
 		clipped := slices.Clip(slices.Clone(label))
 		withCapacity := append(slices.Clone(label), "behind it"...)[:length]
-		if hashLabel(rootHash, clipped) != hashLabel(rootHash, withCapacity) {
+		if hashLabel(rootNameHash, clipped) != hashLabel(rootNameHash, withCapacity) {
 			t.Errorf("hash of a %d-byte label depends on the bytes after it", length)
 		}
 	}
@@ -405,12 +405,12 @@ func TestDepthSetIteratesInDescendingOrder(t *testing.T) {
 			s.add(d)
 		}
 		var got []int
-		for d := s.atMost(maxLabels); d > 0; d = s.atMost(d - 1) {
+		for d := s.largestAtMost(maxLabels); d > 0; d = s.largestAtMost(d - 1) {
 			got = append(got, d)
 		}
 		slices.Reverse(got)
 		if !slices.Equal(got, want) {
-			t.Errorf("iterating with atMost = %v, want %v", got, want)
+			t.Errorf("iterating with largestAtMost = %v, want %v", got, want)
 		}
 		for d := range maxLabels + 1 {
 			if s.has(d) != slices.Contains(want, d) {
@@ -423,7 +423,7 @@ func TestDepthSetIteratesInDescendingOrder(t *testing.T) {
 // The names have up to 110 labels, with a zone cut and a wildcard along the way.
 func TestLookupOfDeepNames(t *testing.T) {
 	chain := func(n int) string { return strings.Repeat("x.", n) }
-	p := delegatedPlan(t, "deep.test", testID)
+	p := delegatedPlan(t, "deep.test", testDomainID)
 	p.Records = []RRset{
 		mustRRset(t, chain(90)+"a.deep.test", TypeTXT, 300, `"end"`),
 		mustRRset(t, "*."+chain(70)+"a.deep.test", TypeTXT, 300, `"wild"`),
@@ -463,7 +463,7 @@ func TestLookupOfDeepNames(t *testing.T) {
 func TestShardRandomInsertAndRemove(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
-		s := new(shard)
+		s := new(indexShard)
 		held := make(map[uint64]Answers)
 		for step := range 100 {
 			key := uint64(random.IntN(12)) << 28 // few distinct keys, so that home slots collide
@@ -474,8 +474,8 @@ func TestShardRandomInsertAndRemove(t *testing.T) {
 				held[key] = Answers(fmt.Sprint(key, step))
 				s.insert(key, held[key])
 			}
-			if s.used != len(held) {
-				t.Fatalf("shard.used = %d, want %d", s.used, len(held))
+			if s.numUsedSlots != len(held) {
+				t.Fatalf("shard.used = %d, want %d", s.numUsedSlots, len(held))
 			}
 			for key, b := range held {
 				if _, ok := s.findSlot(key, b); !ok {

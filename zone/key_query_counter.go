@@ -10,11 +10,11 @@ import (
 // its shard, which [KeyQueryCounter.Drain] replaces. Queries that do not fit into a full table are
 // reported as lost.
 type KeyQueryCounter struct {
-	shards [keyQueryShards]keyQueryShard
+	shards [numKeyQueryShards]keyQueryShard
 
 	// drainMu serializes calls of Drain and guards retired.
-	drainMu sync.Mutex
-	retired [keyQueryShards]*keyQueryTable
+	drainMu       sync.Mutex
+	tablesToDrain [numKeyQueryShards]*keyQueryTable
 }
 
 type keyQueryShard struct {
@@ -24,14 +24,14 @@ type keyQueryShard struct {
 
 // A keyQueryTable is an open-addressing hash table of query counts by name hash.
 type keyQueryTable struct {
-	used, lost atomic.Uint64
-	entries    []keyQueryEntry // the length is a power of two
+	numUsedEntries, numUncountedQueries atomic.Uint64
+	entries                             []keyQueryEntry // the length is a power of two
 }
 
 type keyQueryEntry struct{ hash, count atomic.Uint64 }
 
 const (
-	keyQueryShards       = 8
+	numKeyQueryShards    = 8
 	maxKeyQueryProbes    = 16
 	minKeyQueryTableSize = 1 << 8  // entries per shard
 	maxKeyQueryTableSize = 1 << 16 // 1 MiB per shard
@@ -55,7 +55,7 @@ func newKeyQueryTable(size int) *keyQueryTable {
 func NameHash(n Name) uint64 {
 	var p hashedName
 	p.setName(string(n))
-	return p.hash[p.numLabels]
+	return p.suffixHashes[p.numLabels]
 }
 
 // increment counts one query for the name with the given hash. It is safe for concurrent use.
@@ -66,7 +66,7 @@ func (s *keyQueryShard) increment(hash uint64) {
 		e := &t.entries[(hash+i)&mask]
 		stored := e.hash.Load()
 		if stored == 0 && e.hash.CompareAndSwap(0, hash) {
-			t.used.Add(1)
+			t.numUsedEntries.Add(1)
 			stored = hash
 		}
 		if stored == hash || e.hash.Load() == hash {
@@ -74,7 +74,7 @@ func (s *keyQueryShard) increment(hash uint64) {
 			return
 		}
 	}
-	t.lost.Add(1)
+	t.numUncountedQueries.Add(1)
 }
 
 // Drain calls add with the counts, by [NameHash], that were collected before the previous call of
@@ -85,27 +85,27 @@ func (c *KeyQueryCounter) Drain(add func(hash, count uint64)) (lost uint64) {
 	c.drainMu.Lock()
 	defer c.drainMu.Unlock()
 	for i := range c.shards {
-		if t := c.retired[i]; t != nil {
+		if t := c.tablesToDrain[i]; t != nil {
 			for j := range t.entries {
 				if hash := t.entries[j].hash.Load(); hash != 0 {
 					add(hash, t.entries[j].count.Load())
 				}
 			}
-			lost += t.lost.Load()
-			c.retired[i] = nil
+			lost += t.numUncountedQueries.Load()
+			c.tablesToDrain[i] = nil
 		}
 		t := c.shards[i].table.Load()
-		used, size := int(t.used.Load()), len(t.entries)
+		used, size := int(t.numUsedEntries.Load()), len(t.entries)
 		switch {
-		case used == 0 && t.lost.Load() == 0:
+		case used == 0 && t.numUncountedQueries.Load() == 0:
 			continue
-		case (used > size/4 || t.lost.Load() > 0) && size < maxKeyQueryTableSize:
+		case (used > size/4 || t.numUncountedQueries.Load() > 0) && size < maxKeyQueryTableSize:
 			size *= 4
 		case used < size/32 && size > minKeyQueryTableSize:
 			size /= 4
 		}
 		c.shards[i].table.Store(newKeyQueryTable(size))
-		c.retired[i] = t
+		c.tablesToDrain[i] = t
 	}
 	return lost
 }

@@ -15,13 +15,13 @@ func drainCounts(c *KeyQueryCounter) (counts map[uint64]uint64, lost uint64) {
 }
 
 func TestOnlyQueriesForRetiredKeysAreCounted(t *testing.T) {
-	p := delegatedPlan(t, "send.customer.test", testID)
+	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	active := p.Keys[0]
 	old := KeyRecord{Owner: mustParseName(t, "old._domainkey.send.customer.test."), TTL: TTLKey, Payload: "v=DKIM1; p=", CountQueries: true}
 	p.Keys = append(p.Keys, old)
 	c := NewKeyQueryCounter()
 	r := NewResponder(newTestIndex(t, p), "")
-	r.keyQueries = &c.shards[0]
+	r.keyQueryCounts = &c.shards[0]
 	out := make([]byte, 0, MaxUDPSize)
 	for _, q := range []struct {
 		name  string

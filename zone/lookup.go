@@ -3,24 +3,24 @@ package zone
 // A zoneView is the part of the [Index] in which a name is looked up: a delegated zone, a platform
 // zone, or a domain's CNAME target within a platform zone.
 type zoneView struct {
-	b         block
-	anchor    anchor
-	depth     int            // number of labels in the anchor
-	apexDepth int            // number of labels in the zone apex; equals depth except for targets
-	platform  *platformEntry // the enclosing platform zone, or the one that supplies the SOA contact
-	pool      *Pool          // nil for a platform zone or if the pool does not exist
-	shared    *sharedTables
-	// isParentOfDS is set if the query asks for DS records at the apex of a child zone. That name
-	// then exists in this zone even if it has no node here (RFC 4035, section 3.1.4.1).
-	isParentOfDS bool
+	block       recordBlock
+	anchor      anchor
+	anchorDepth int            // number of labels in the anchor
+	apexDepth   int            // number of labels in the zone apex; equals depth except for targets
+	platform    *platformEntry // the enclosing platform zone, or the one that supplies the SOA contact
+	pool        *Pool          // nil for a platform zone or if the pool does not exist
+	shared      *sharedTables
+	// answersChildDSQuery is set if the query asks for DS records at the apex of a child zone. That
+	// name then exists in this zone even if it has no node here (RFC 4035, section 3.1.4.1).
+	answersChildDSQuery bool
 }
 
 // A lookupStep tells the lookup loop how to continue after it has searched one zone.
 type lookupStep uint8
 
 const (
-	stepDone        lookupStep = iota // the result is complete
-	stepFollowCNAME                   // repeat the lookup for the CNAME target in lookupResult.name
+	lookupDone        lookupStep = iota // the result is complete
+	lookupFollowCNAME                   // repeat the lookup for the CNAME target in lookupResult.currentName
 )
 
 // lookup fills res with the answer to q. It uses only the query name and type; the caller checks
@@ -32,22 +32,22 @@ func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 	res.reset(q)
 	var v zoneView
 	for {
-		n, knownDepth, ok := idx.locateName(&v, res.name, q.qtype == TypeDS)
-		if ok && res.hops == 0 {
-			res.aa = true
+		n, knownDepth, ok := idx.locateName(&v, res.currentName, q.qtype == TypeDS)
+		if ok && res.cnameHops == 0 {
+			res.authoritative = true
 		}
-		if !ok || !res.enterTenant(&v) {
-			if res.hops > 0 {
+		if !ok || !res.confineChainToTenant(&v) {
+			if res.cnameHops > 0 {
 				res.setOutcome(OutcomeAlias, rcodeSuccess)
 			}
 			break
 		}
-		if idx.searchZone(q, res, &v, n, knownDepth) == stepDone {
+		if idx.searchZone(q, res, &v, n, knownDepth) == lookupDone {
 			break
 		}
 	}
-	if res.numAuthority == 0 {
-		res.numAnswer = res.numRefs
+	if res.numAuthorityRefs == 0 {
+		res.numAnswerRefs = res.numRefs
 	}
 	idx.addAdditional(res)
 }
@@ -61,17 +61,17 @@ func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, knownDepth int, ok bool) {
 	c := idx.shared.Load()
 	childApexDepth := 0
-	for d := c.anchorDepths.atMost(p.numLabels); d > 0; d = c.anchorDepths.atMost(d - 1) {
-		if !idx.viewAtDepth(v, c, p, d) {
+	for d := c.anchorDepths.largestAtMost(p.numLabels); d > 0; d = c.anchorDepths.largestAtMost(d - 1) {
+		if !idx.setViewAtDepth(v, c, p, d) {
 			continue
 		}
 		if isDS && d == p.numLabels && v.apexDepth == d {
 			childApexDepth = d
 			continue
 		}
-		v.isParentOfDS = childApexDepth > 0
+		v.answersChildDSQuery = childApexDepth > 0
 		n = v.nodeAtDepth(p, p.numLabels)
-		if v.anchor.kind == anchorTarget && !n.isValid() {
+		if v.anchor.kind == anchorCNAMETarget && !n.isValid() {
 			if !v.nodeAtDepth(p, d).isValid() {
 				continue // a target without records does not exist
 			}
@@ -79,7 +79,7 @@ func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, kno
 		}
 		return n, d, true
 	}
-	if childApexDepth == 0 || !idx.viewAtDepth(v, c, p, childApexDepth) {
+	if childApexDepth == 0 || !idx.setViewAtDepth(v, c, p, childApexDepth) {
 		return n, 0, false
 	}
 	return v.nodeAtDepth(p, p.numLabels), childApexDepth, true
@@ -89,31 +89,31 @@ func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, kno
 // may have records for a name below the target. It returns p's node in that zone, if any, and the
 // depth of p's deepest ancestor that exists in the target.
 func (v *zoneView) switchToPlatformZone(p *hashedName) (n node, knownDepth int) {
-	knownDepth = v.depth
+	knownDepth = v.anchorDepth
 	for v.nodeAtDepth(p, knownDepth+1).isValid() {
 		knownDepth++
 	}
-	isParentOfDS := v.isParentOfDS
+	isParentOfDS := v.answersChildDSQuery
 	v.setPlatformZone(v.platform, v.shared)
-	v.isParentOfDS = isParentOfDS
+	v.answersChildDSQuery = isParentOfDS
 	return v.nodeAtDepth(p, p.numLabels), knownDepth
 }
 
-// viewAtDepth sets v to the anchor or platform zone that equals p's suffix at depth d, and reports
-// whether there is one.
-func (idx *Index) viewAtDepth(v *zoneView, c *sharedTables, p *hashedName, d int) bool {
-	if key, ok := p.idKey(d); ok {
+// setViewAtDepth sets v to the anchor or platform zone that equals p's suffix at depth d, and
+// reports whether there is one.
+func (idx *Index) setViewAtDepth(v *zoneView, c *sharedTables, p *hashedName, d int) bool {
+	if key, ok := p.domainIDKey(d); ok {
 		if b, a, ok := idx.findAnswers(p, d, key); ok {
-			return idx.viewAnchor(v, b, a, p, d)
+			return idx.setViewToAnchor(v, b, a, p, d)
 		}
 	}
 	if c.hashedDepths.has(d) {
-		if b, a, ok := idx.findAnswers(p, d, p.hash[d]); ok {
-			return idx.viewAnchor(v, b, a, p, d)
+		if b, a, ok := idx.findAnswers(p, d, p.suffixHashes[d]); ok {
+			return idx.setViewToAnchor(v, b, a, p, d)
 		}
 	}
 	for _, z := range c.platforms {
-		if z.apexDepth == d && z.apexHash == p.hash[d] && string(z.apex) == string(p.suffix(d)) {
+		if z.apexDepth == d && z.apexHash == p.suffixHashes[d] && string(z.apex) == string(p.suffix(d)) {
 			v.setPlatformZone(z, c)
 			return true
 		}
@@ -123,28 +123,28 @@ func (idx *Index) viewAtDepth(v *zoneView, c *sharedTables, p *hashedName, d int
 
 // setPlatformZone sets v to the platform zone z.
 func (v *zoneView) setPlatformZone(z *platformEntry, c *sharedTables) {
-	v.b = z.block
-	v.anchor = anchor{kind: anchorPlatform, name: string(z.apex)}
-	v.depth, v.apexDepth = z.apexDepth, z.apexDepth
+	v.block = z.block
+	v.anchor = anchor{kind: anchorPlatformZone, name: string(z.apex)}
+	v.anchorDepth, v.apexDepth = z.apexDepth, z.apexDepth
 	v.platform = z
 	v.pool = nil
 	v.shared = c
-	v.isParentOfDS = false
+	v.answersChildDSQuery = false
 }
 
-// viewAnchor sets v to one anchor of b and reports whether that anchor can be served. It reloads
-// the shared tables, because those that b needs were published before b but possibly after the
-// caller's load.
-func (idx *Index) viewAnchor(v *zoneView, b Answers, an anchor, p *hashedName, d int) bool {
+// setViewToAnchor sets v to one anchor of b and reports whether that anchor can be served. It
+// reloads the shared tables, because those that b needs were published before b but possibly after
+// the caller's load.
+func (idx *Index) setViewToAnchor(v *zoneView, b Answers, an anchor, p *hashedName, d int) bool {
 	c := idx.shared.Load()
-	v.b, v.anchor = block(b), an
-	v.depth, v.apexDepth = d, d
-	v.platform = c.findPlatform(an.platform)
-	v.pool = c.pools[readUint32(block(b), offsetPool)]
+	v.block, v.anchor = recordBlock(b), an
+	v.anchorDepth, v.apexDepth = d, d
+	v.platform = c.findPlatform(an.platformZoneNumber)
+	v.pool = c.poolsByNumber[readUint32(recordBlock(b), blockOffsetPool)]
 	v.shared = c
-	v.isParentOfDS = false
-	if an.kind == anchorTarget {
-		if v.platform == nil || v.platform.apexDepth > d || v.platform.apexHash != p.hash[v.platform.apexDepth] {
+	v.answersChildDSQuery = false
+	if an.kind == anchorCNAMETarget {
+		if v.platform == nil || v.platform.apexDepth > d || v.platform.apexHash != p.suffixHashes[v.platform.apexDepth] {
 			return false // the target's platform zone does not exist
 		}
 		v.apexDepth = v.platform.apexDepth
@@ -152,33 +152,33 @@ func (idx *Index) viewAnchor(v *zoneView, b Answers, an anchor, p *hashedName, d
 	return true
 }
 
-// enterTenant reports whether the CNAME chain may continue in v. The first domain that the chain
-// enters confines it to that domain's tenant.
-func (res *lookupResult) enterTenant(v *zoneView) bool {
-	if v.anchor.kind == anchorPlatform {
+// confineChainToTenant reports whether the CNAME chain may continue in v. The first domain that the
+// chain enters confines it to that domain's tenant.
+func (res *lookupResult) confineChainToTenant(v *zoneView) bool {
+	if v.anchor.kind == anchorPlatformZone {
 		return true
 	}
-	tenant := readUint32(v.b, offsetTenant)
-	if res.hasTenant {
-		return res.tenant == tenant
+	tenant := readUint32(v.block, blockOffsetTenant)
+	if res.hasChainTenant {
+		return res.chainTenant == tenant
 	}
-	res.tenant, res.hasTenant = tenant, true
+	res.chainTenant, res.hasChainTenant = tenant, true
 	return true
 }
 
 // searchZone looks up the current name of the CNAME chain in v. n is the name's node, if it has
 // one, and the suffix at knownDepth exists and is not a zone cut.
 func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n node, knownDepth int) lookupStep {
-	p := res.name
+	p := res.currentName
 	exists, d := n.isValid(), p.numLabels
 	if !exists {
 		// Continue with the deepest ancestor that has a node.
-		d = deepestExisting(knownDepth, p.numLabels-1, func(d int) bool { return v.nodeAtDepth(p, d).isValid() })
+		d = deepestExistingDepth(knownDepth, p.numLabels-1, func(d int) bool { return v.nodeAtDepth(p, d).isValid() })
 		n = v.nodeAtDepth(p, d)
 	}
-	if d > knownDepth && n.hasFlag(nodeAtOrBelowCut) {
+	if d > knownDepth && n.hasFlag(nodeFlagAtOrBelowCut) {
 		cutDepth := v.findCutDepth(p, knownDepth, d)
-		if cut := v.nodeAtDepth(p, cutDepth); cut.isValid() && cut.hasFlag(nodeZoneCut) && (cutDepth < p.numLabels || q.qtype != TypeDS) {
+		if cut := v.nodeAtDepth(p, cutDepth); cut.isValid() && cut.hasFlag(nodeFlagZoneCut) && (cutDepth < p.numLabels || q.qtype != TypeDS) {
 			return v.addReferral(res, cut, cutDepth)
 		}
 	}
@@ -186,16 +186,16 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 		return v.answerFromNode(q, res, n)
 	}
 	encloser := idx.closestEncloserDepth(v, p, d) // RFC 4592, section 3.3.1
-	if encloser == p.numLabels || v.isParentOfDS {
-		return v.addNegative(res, OutcomeNoData, rcodeSuccess)
+	if encloser == p.numLabels || v.answersChildDSQuery {
+		return v.addNegativeAnswer(res, OutcomeNoData, rcodeSuccess)
 	}
-	labels := p.name[p.offset[encloser] : p.length-len(v.anchor.name)]
-	if n, ok := findWildcard(v.b, v.anchor.index, p.hash[encloser], labels); ok {
-		res.setRateLimitKey(hashLabel(p.hash[encloser], []byte{'*'}))
+	labels := p.name[p.suffixOffsets[encloser] : p.length-len(v.anchor.name)]
+	if n, ok := findWildcard(v.block, v.anchor.indexInBlock, p.suffixHashes[encloser], labels); ok {
+		res.setRateLimitKey(hashLabel(p.suffixHashes[encloser], []byte{'*'}))
 		return v.answerFromNode(q, res, n)
 	}
-	res.setRateLimitKey(p.hash[v.apexDepth])
-	return v.addNegative(res, OutcomeNXDomain, rcodeNXDomain)
+	res.setRateLimitKey(p.suffixHashes[v.apexDepth])
+	return v.addNegativeAnswer(res, OutcomeNXDomain, rcodeNXDomain)
 }
 
 // closestEncloserDepth returns the depth of p's closest encloser, given that its deepest node in v
@@ -205,13 +205,13 @@ func (idx *Index) closestEncloserDepth(v *zoneView, p *hashedName, d int) int {
 	if d == p.numLabels || !exists(d+1) { // the common case; each probe is a cache miss
 		return d
 	}
-	return deepestExisting(d+1, p.numLabels, exists)
+	return deepestExistingDepth(d+1, p.numLabels, exists)
 }
 
-// deepestExisting returns the largest depth from low to high for which exists is true, as it must
-// be for low. All ancestors of an existing name exist (RFC 8020), so it can use binary search,
+// deepestExistingDepth returns the largest depth from low to high for which exists is true, as it
+// must be for low. All ancestors of an existing name exist (RFC 8020), so it can use binary search,
 // which keeps names with many labels cheap.
-func deepestExisting(low, high int, exists func(d int) bool) int {
+func deepestExistingDepth(low, high int, exists func(d int) bool) int {
 	for low < high {
 		if mid := (low + high + 1) / 2; exists(mid) {
 			low = mid
@@ -225,17 +225,17 @@ func deepestExisting(low, high int, exists func(d int) bool) int {
 // findCutDepth returns the depth of the topmost zone cut below knownDepth. The node at depth d must
 // be at or below a cut.
 func (v *zoneView) findCutDepth(p *hashedName, knownDepth, d int) int {
-	return 1 + deepestExisting(knownDepth, d-1, func(d int) bool {
+	return 1 + deepestExistingDepth(knownDepth, d-1, func(d int) bool {
 		n := v.nodeAtDepth(p, d)
-		return n.isValid() && !n.hasFlag(nodeAtOrBelowCut)
+		return n.isValid() && !n.hasFlag(nodeFlagAtOrBelowCut)
 	})
 }
 
 // nodeAtDepth returns the node for p's suffix at depth d, or the zero node if that name does not
 // exist. A name that only serves pool records does not exist if the pool has none for it.
 func (v *zoneView) nodeAtDepth(p *hashedName, d int) node {
-	labels := p.name[p.offset[d] : p.length-len(v.anchor.name)]
-	n, ok := findNode(v.b, v.anchor.index, p.hash[d], labels)
+	labels := p.name[p.suffixOffsets[d] : p.length-len(v.anchor.name)]
+	n, ok := findNode(v.block, v.anchor.indexInBlock, p.suffixHashes[d], labels)
 	if !ok || !v.nodeExists(n) {
 		return node{}
 	}
@@ -243,19 +243,19 @@ func (v *zoneView) nodeAtDepth(p *hashedName, d int) node {
 }
 
 func (v *zoneView) nodeExists(n node) bool {
-	if n.hasFlag(nodeAlwaysExists) || n.numRRsets() > 0 {
+	if n.hasFlag(nodeFlagAlwaysExists) || n.numRRsets() > 0 {
 		return true
 	}
 	pool := v.pool
 	switch {
 	case pool == nil:
 		return false
-	case n.hasFlag(nodePoolMail):
-		return pool.hasMail()
-	case n.hasFlag(nodePoolClick):
+	case n.hasFlag(nodeFlagPoolMail):
+		return pool.hasMailRecords()
+	case n.hasFlag(nodeFlagPoolTracking):
 		return pool.hasTrackingHost()
-	case n.hasFlag(nodePoolDMARC):
-		return pool.dmarc.count > 0
+	case n.hasFlag(nodeFlagPoolDMARC):
+		return pool.dmarc.numRecords > 0
 	}
 	return false
 }
@@ -263,30 +263,30 @@ func (v *zoneView) nodeExists(n node) bool {
 // sharedRRset returns the records of type t that n serves without storing them: those of the pool,
 // a name server's addresses, or a platform zone's serial.
 func (v *zoneView) sharedRRset(n node, t Type) wireRRset {
-	if n.hasFlag(nodeNameServer) {
+	if n.hasFlag(nodeFlagNameServer) {
 		return v.nameServerRRset(n, t)
 	}
 	pool := v.pool
 	switch {
 	case pool == nil: // usually a platform zone
-		if n.hasFlag(nodeSerialTXT) && t == TypeTXT {
+		if n.hasFlag(nodeFlagSerialTXT) && t == TypeTXT {
 			return v.platform.serialTXT
 		}
-	case n.hasFlag(nodeApex) && t == TypeMX:
+	case n.hasFlag(nodeFlagApex) && t == TypeMX:
 		return pool.replyMX
-	case n.hasFlag(nodePoolMail) && t == TypeMX:
-		return pool.mx
-	case n.hasFlag(nodePoolMail) && t == TypeTXT:
+	case n.hasFlag(nodeFlagPoolMail) && t == TypeMX:
+		return pool.bounceMX
+	case n.hasFlag(nodeFlagPoolMail) && t == TypeTXT:
 		return pool.spf
-	case n.hasFlag(nodePoolClick) && t == TypeA:
-		return pool.clickA
-	case n.hasFlag(nodePoolClick) && t == TypeAAAA:
-		return pool.clickAAAA
-	case n.hasFlag(nodePoolClick) && t == TypeCNAME:
-		return pool.clickCNAME
-	case n.hasFlag(nodePoolClick) && t == TypeCAA:
-		return pool.caa
-	case n.hasFlag(nodePoolDMARC) && t == TypeTXT:
+	case n.hasFlag(nodeFlagPoolTracking) && t == TypeA:
+		return pool.trackingA
+	case n.hasFlag(nodeFlagPoolTracking) && t == TypeAAAA:
+		return pool.trackingAAAA
+	case n.hasFlag(nodeFlagPoolTracking) && t == TypeCNAME:
+		return pool.trackingCNAME
+	case n.hasFlag(nodeFlagPoolTracking) && t == TypeCAA:
+		return pool.trackingCAA
+	case n.hasFlag(nodeFlagPoolDMARC) && t == TypeTXT:
 		return pool.dmarc
 	}
 	return wireRRset{}
@@ -296,7 +296,7 @@ func (v *zoneView) nameServerRRset(n node, t Type) wireRRset {
 	if v.platform == nil {
 		return wireRRset{}
 	}
-	s := v.platform.findServer(n.serverLabel())
+	s := v.platform.findNameServer(n.nameServerLabel())
 	switch {
 	case s == nil:
 	case t == TypeA:
@@ -310,49 +310,49 @@ func (v *zoneView) nameServerRRset(n node, t Type) wireRRset {
 // answerFromNode answers q from the matching node n (RFC 1034, section 4.3.2, step 3a).
 func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) lookupStep {
 	alias := n.findRRset(TypeCNAME)
-	if alias.count == 0 {
+	if alias.numRecords == 0 {
 		alias = v.sharedRRset(n, TypeCNAME)
 	}
-	if res.add(alias, res.owner) {
+	if res.add(alias, res.currentNameLocation) {
 		if q.qtype == TypeCNAME || q.qtype == TypeANY { // the CNAME is the answer (RFC 8482, section 4.2)
 			res.setOutcome(OutcomeFound, rcodeSuccess)
-			return stepDone
+			return lookupDone
 		}
-		res.name.setName(alias.wire[recordHeaderSize:])
+		res.currentName.setName(alias.wire[recordHeaderSize:])
 		return res.followCNAME()
 	}
 	if q.qtype == TypeANY {
 		if !v.hasData(n) {
-			return v.addNegative(res, OutcomeNoData, rcodeSuccess)
+			return v.addNegativeAnswer(res, OutcomeNoData, rcodeSuccess)
 		}
 		res.isMinimalANY = true
 		res.setOutcome(OutcomeFound, rcodeSuccess)
-		return stepDone
+		return lookupDone
 	}
-	if q.qtype == TypeTXT && n.hasFlag(nodeCountQueries) {
-		res.countedKeyHash = res.name.hash[res.name.numLabels]
+	if q.qtype == TypeTXT && n.hasFlag(nodeFlagCountQueries) {
+		res.countedKeyHash = res.currentName.suffixHashes[res.currentName.numLabels]
 	}
 	found := false
-	if q.qtype == TypeSOA && n.hasFlag(nodeApex) {
+	if q.qtype == TypeSOA && n.hasFlag(nodeFlagApex) {
 		v.addSOA(res, TTLSOA)
 		found = true
 	}
-	found = res.add(v.sharedRRset(n, q.qtype), res.owner) || found
-	found = res.add(n.findRRset(q.qtype), res.owner) || found
+	found = res.add(v.sharedRRset(n, q.qtype), res.currentNameLocation) || found
+	found = res.add(n.findRRset(q.qtype), res.currentNameLocation) || found
 	if !found {
-		return v.addNegative(res, OutcomeNoData, rcodeSuccess)
+		return v.addNegativeAnswer(res, OutcomeNoData, rcodeSuccess)
 	}
 	res.setOutcome(OutcomeFound, rcodeSuccess)
-	return stepDone
+	return lookupDone
 }
 
 // hasData reports whether n, which must not have a CNAME, has records of any type.
 func (v *zoneView) hasData(n node) bool {
-	if n.numRRsets() > 0 || n.hasFlag(nodeApex) {
+	if n.numRRsets() > 0 || n.hasFlag(nodeFlagApex) {
 		return true
 	}
 	for _, t := range [...]Type{TypeA, TypeAAAA, TypeMX, TypeTXT, TypeCAA} {
-		if v.sharedRRset(n, t).count > 0 {
+		if v.sharedRRset(n, t).numRecords > 0 {
 			return true
 		}
 	}
@@ -362,61 +362,61 @@ func (v *zoneView) hasData(n node) bool {
 // followCNAME advances the chain to res.name, the target of the CNAME that was just added. It ends
 // the lookup if the chain loops or reaches a limit.
 func (res *lookupResult) followCNAME() lookupStep {
-	res.owner = nameLocation{ref: int16(res.numRefs - 1), offset: recordHeaderSize}
-	res.hops++
-	hash := res.name.hash[res.name.numLabels]
-	for _, visited := range res.chainHashes[:res.hops] {
+	res.currentNameLocation = nameLocation{rrsetRefIndex: int16(res.numRefs - 1), offset: recordHeaderSize}
+	res.cnameHops++
+	hash := res.currentName.suffixHashes[res.currentName.numLabels]
+	for _, visited := range res.chainHashes[:res.cnameHops] {
 		if visited == hash {
 			res.setOutcome(OutcomeAlias, rcodeSuccess) // a CNAME loop; answer with the records found so far
-			return stepDone
+			return lookupDone
 		}
 	}
-	res.labelsFollowed += res.name.numLabels
-	if res.hops == maxCNAMEHops || res.labelsFollowed > maxFollowedLabels {
+	res.labelsFollowed += res.currentName.numLabels
+	if res.cnameHops == maxCNAMEHops || res.labelsFollowed > maxFollowedLabels {
 		res.setOutcome(OutcomeAlias, rcodeSuccess)
-		return stepDone
+		return lookupDone
 	}
-	res.chainHashes[res.hops] = hash
-	return stepFollowCNAME
+	res.chainHashes[res.cnameHops] = hash
+	return lookupFollowCNAME
 }
 
 // addReferral adds the delegation at the zone cut n (RFC 1034, section 4.3.2, step 3b).
 func (v *zoneView) addReferral(res *lookupResult, n node, d int) lookupStep {
-	res.numAnswer = res.numRefs
-	res.setRateLimitKey(res.name.hash[d])
+	res.numAnswerRefs = res.numRefs
+	res.setRateLimitKey(res.currentName.suffixHashes[d])
 	res.add(n.findRRset(TypeNS), res.suffixLocation(d))
-	res.numAuthority = 1
-	res.labelsFollowed = 0 // checkReferral guarantees that all glue fits within the limit
-	if res.hops == 0 {
-		res.aa = false
+	res.numAuthorityRefs = 1
+	res.labelsFollowed = 0 // checkReferralLimits guarantees that all glue fits within the limit
+	if res.cnameHops == 0 {
+		res.authoritative = false
 	}
 	res.setOutcome(OutcomeReferral, rcodeSuccess)
-	return stepDone
+	return lookupDone
 }
 
-// addNegative completes a negative answer by adding the zone's SOA record to the authority section
-// (RFC 2308, section 2).
-func (v *zoneView) addNegative(res *lookupResult, o Outcome, rcode uint8) lookupStep {
-	res.numAnswer = res.numRefs
+// addNegativeAnswer completes a negative answer by adding the zone's SOA record to the authority
+// section (RFC 2308, section 2).
+func (v *zoneView) addNegativeAnswer(res *lookupResult, o Outcome, rcode uint8) lookupStep {
+	res.numAnswerRefs = res.numRefs
 	v.addSOA(res, TTLNegative)
-	res.numAuthority = 1
+	res.numAuthorityRefs = 1
 	res.setOutcome(o, rcode)
-	return stepDone
+	return lookupDone
 }
 
 func (v *zoneView) addSOA(res *lookupResult, ttl uint32) {
 	v.fillSOA(&res.soa, ttl)
-	res.add(wireRRset{rrtype: TypeSOA, count: 1}, res.suffixLocation(v.apexDepth))
-	res.refs[res.numRefs-1].kind = refSOA
+	res.add(wireRRset{rrtype: TypeSOA, numRecords: 1}, res.suffixLocation(v.apexDepth))
+	res.rrsetRefs[res.numRefs-1].kind = refKindSOA
 }
 
 // fillSOA sets s to the SOA record of v's zone, with its current serial.
 func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 	s.ttl = ttl
 	z := v.platform
-	if v.anchor.kind != anchorZone {
+	if v.anchor.kind != anchorDelegatedZone {
 		s.mname = z.mname
-		s.rname = z.contact
+		s.rname = z.soaContact
 		s.serial = z.serial
 		s.mnamePrefixLen = z.mnamePrefixLen
 		s.rnamePrefixLen = z.contactPrefixLen
@@ -424,10 +424,10 @@ func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 	}
 	s.mname = v.primaryNameServer()
 	s.rname = Root
-	s.serial = readUint32(v.b, offsetSerial)
+	s.serial = readUint32(v.block, blockOffsetSerial)
 	s.mnamePrefixLen, s.rnamePrefixLen = 0, 0
 	if z != nil {
-		s.rname = z.contact
+		s.rname = z.soaContact
 		if s.mname.In(z.apex) { // always true, unless the answers were read from a damaged file
 			s.rnamePrefixLen = z.contactPrefixLen
 		}
@@ -440,7 +440,7 @@ func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 // primaryNameServer returns the first name server of a delegated zone. Its anchor directly follows
 // that of the zone.
 func (v *zoneView) primaryNameServer() Name {
-	_, next := readAnchor(v.b, firstAnchorOffset(v.b))
-	s, _ := readAnchor(v.b, next)
+	_, next := readAnchor(v.block, firstAnchorOffset(v.block))
+	s, _ := readAnchor(v.block, next)
 	return Name(s.name)
 }

@@ -15,22 +15,22 @@ const (
 // A lookupResult holds the RRsets that a lookup found, as references into domains' answers, pools
 // and platform zones. It has a fixed size and is reused between queries.
 type lookupResult struct {
-	outcome Outcome
-	rcode   uint8 // RCODE for the last name of the CNAME chain (RFC 6604, section 3)
-	aa      bool  // the server is authoritative for the first name (RFC 1034, section 4.3.1)
-	// isMinimalANY is set for an ANY query if the name has data. appendAnswer then writes no answer
-	// records, and the caller adds a single HINFO record (RFC 8482, section 4.2).
+	outcome       Outcome
+	rcode         uint8 // RCODE for the last name of the CNAME chain (RFC 6604, section 3)
+	authoritative bool  // the server is authoritative for the first name (RFC 1034, section 4.3.1)
+	// isMinimalANY is set for an ANY query if the name has data. appendRecordSections then writes
+	// no answer records, and the caller adds a single HINFO record (RFC 8482, section 4.2).
 	isMinimalANY bool
 
-	refs         [maxRefs]rrsetRef // in message order
-	numRefs      int
-	numAnswer    int // number of refs in the answer section
-	numAuthority int // number of refs in the authority section; the remainder is additional
-	soa          soaRecord
+	rrsetRefs        [maxRRsetRefs]rrsetRef // in message order
+	numRefs          int
+	numAnswerRefs    int // number of refs in the answer section
+	numAuthorityRefs int // number of refs in the authority section; the remainder is additional
+	soa              soaRecord
 
-	tenant         uint32 // the tenant to whose zones the CNAME chain is confined
-	hasTenant      bool   // the chain has entered a tenant's data, so tenant is valid
-	hops           int
+	chainTenant    uint32 // the tenant to whose zones the CNAME chain is confined
+	hasChainTenant bool   // the chain has entered a tenant's data, so tenant is valid
+	cnameHops      int
 	labelsFollowed int                      // total labels of the CNAME targets and hosts followed so far
 	chainHashes    [maxCNAMEHops + 1]uint64 // hashes of the names in the CNAME chain, to detect loops
 	// rateLimitKey is the hash under which the reply is rate limited. It is that of the query name,
@@ -38,11 +38,11 @@ type lookupResult struct {
 	rateLimitKey uint64
 	// countedKeyHash is the hash of the DKIM key name to report to the [KeyQueryCounter], or 0 if
 	// there is none.
-	countedKeyHash uint64
-	name           *hashedName // last name of the CNAME chain; points to nameBuf or to a prefetched name
-	nameBuf        hashedName
-	owner          nameLocation // location of name in the message
-	hostName       hashedName   // scratch space for a host in the additional section
+	countedKeyHash      uint64
+	currentName         *hashedName // last name of the CNAME chain; points to nameBuf or to a prefetched name
+	nameBuf             hashedName
+	currentNameLocation nameLocation // location of name in the message
+	scratchHostName     hashedName   // scratch space for a host in the additional section
 }
 
 // Limits on the work and size of one lookup.
@@ -55,37 +55,38 @@ const (
 	// lookup follows. It allows 8 targets and 16 hosts of ten labels each, and keeps names of a
 	// hundred labels from costing more than those.
 	maxFollowedLabels = 256
-	// maxRefs allows two refs per CNAME hop, two for the end of the chain (the pool's TXT records
-	// and the domain's own), one for the authority section, and those of the additional hosts.
-	maxRefs = 2*maxCNAMEHops + 3 + maxAdditionalHosts*maxRRsetsPerHost
+	// maxRRsetRefs allows two refs per CNAME hop, two for the end of the chain (the pool's TXT
+	// records and the domain's own), one for the authority section, and those of the additional
+	// hosts.
+	maxRRsetRefs = 2*maxCNAMEHops + 3 + maxAdditionalHosts*maxRRsetsPerHost
 )
 
 // A nameLocation identifies an uncompressed name in a reply, either in the question or in the data
 // of an RRset. It is the target of a compression pointer.
 type nameLocation struct {
-	ref    int16  // index into lookupResult.refs, or inQuestion
-	offset uint16 // offset within the RRset or the question name
+	rrsetRefIndex int16  // index into lookupResult.rrsetRefs, or refIndexQuestion
+	offset        uint16 // offset within the RRset or the question name
 }
 
-const inQuestion = -1
+const refIndexQuestion = -1
 
-// A refKind selects how an rrsetRef is written to the reply.
-type refKind uint8
+// A rrsetRefKind selects how an rrsetRef is written to the reply.
+type rrsetRefKind uint8
 
 const (
-	refRecords refKind = iota // copy the stored wire-format records
-	refSOA                    // encode lookupResult.soa
+	refKindStoredRecords rrsetRefKind = iota // copy the stored wire-format records
+	refKindSOA                               // encode lookupResult.soa
 )
 
 // An rrsetRef refers to an RRset that belongs in the reply. An RRset whose records come from both a
 // pool and a domain takes two of them.
 type rrsetRef struct {
 	wireRRset
-	kind      refKind
-	owner     nameLocation
-	isGlue    bool   // an additional record that must not be omitted (RFC 9471, section 3.1)
-	hostHash  uint64 // hash of the owner name; only set in the additional section
-	writtenAt int    // offset in the output buffer; set when the RRset is written
+	kind         rrsetRefKind
+	owner        nameLocation
+	isGlue       bool   // an additional record that must not be omitted (RFC 9471, section 3.1)
+	hostHash     uint64 // hash of the owner name; only set in the additional section
+	outputOffset int    // offset in the output buffer; set when the RRset is written
 }
 
 // An soaRecord holds the variable fields of the SOA record in a reply.
@@ -101,34 +102,34 @@ type soaRecord struct {
 func (res *lookupResult) reset(q *parsedQuery) {
 	res.outcome = OutcomeRefused
 	res.rcode = rcodeRefused
-	res.aa = false
+	res.authoritative = false
 	res.isMinimalANY = false
 	res.numRefs = 0
-	res.numAnswer = 0
-	res.numAuthority = 0
-	res.tenant = 0
-	res.hasTenant = false
-	res.hops = 0
+	res.numAnswerRefs = 0
+	res.numAuthorityRefs = 0
+	res.chainTenant = 0
+	res.hasChainTenant = false
+	res.cnameHops = 0
 	res.labelsFollowed = 0
-	res.name = q.prefetched
-	if res.name == nil {
-		res.name = &res.nameBuf
-		res.name.setQueryName(q.qname)
+	res.currentName = q.prefetchedName
+	if res.currentName == nil {
+		res.currentName = &res.nameBuf
+		res.currentName.setQueryName(q.qname)
 	}
-	res.chainHashes[0] = res.name.hash[res.name.numLabels]
+	res.chainHashes[0] = res.currentName.suffixHashes[res.currentName.numLabels]
 	res.rateLimitKey = res.chainHashes[0]
 	res.countedKeyHash = 0
-	res.owner = nameLocation{ref: inQuestion}
+	res.currentNameLocation = nameLocation{rrsetRefIndex: refIndexQuestion}
 }
 
 // add appends r with the given owner and reports whether it did. It ignores an empty RRset.
 func (res *lookupResult) add(r wireRRset, owner nameLocation) bool {
-	if r.count == 0 {
+	if r.numRecords == 0 {
 		return false
 	}
-	dst := &res.refs[res.numRefs]
+	dst := &res.rrsetRefs[res.numRefs]
 	dst.wireRRset, dst.owner = r, owner
-	dst.kind = refRecords
+	dst.kind = refKindStoredRecords
 	dst.isGlue = false
 	dst.hostHash = 0
 	res.numRefs++
@@ -137,14 +138,14 @@ func (res *lookupResult) add(r wireRRset, owner nameLocation) bool {
 
 // setRateLimitKey sets the rate limit key, unless the lookup has already followed a CNAME.
 func (res *lookupResult) setRateLimitKey(hash uint64) {
-	if res.hops == 0 {
+	if res.cnameHops == 0 {
 		res.rateLimitKey = hash
 	}
 }
 
 // suffixLocation returns the location in the reply of the current name's suffix at depth d.
 func (res *lookupResult) suffixLocation(d int) nameLocation {
-	return nameLocation{ref: res.owner.ref, offset: res.owner.offset + uint16(res.name.offset[d])}
+	return nameLocation{rrsetRefIndex: res.currentNameLocation.rrsetRefIndex, offset: res.currentNameLocation.offset + uint16(res.currentName.suffixOffsets[d])}
 }
 
 // setOutcome records the final outcome and RCODE of the lookup.

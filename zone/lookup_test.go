@@ -8,17 +8,17 @@ import (
 
 // The query path must not allocate, whatever the outcome of the lookup.
 func TestLookupDoesNotAllocate(t *testing.T) {
-	p := delegatedPlan(t, "send.customer.test", testID)
+	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	p.Records = []RRset{mustRRset(t, "www.send.customer.test", TypeCNAME, 300, "mx1.p.example."), mustRRset(t, "*.w.send.customer.test", TypeTXT, 300, "x"),
 		mustRRset(t, "sub.send.customer.test", TypeNS, 300, "ns1.p.example.")}
-	idx := newTestIndex(t, p, cnamePlan(t, otherID))
+	idx := newTestIndex(t, p, cnamePlan(t, otherDomainID))
 	for _, c := range []struct {
 		name    string
 		t       Type
 		outcome Outcome
 	}{
 		{"2511-abcdef._domainkey.send.customer.test", TypeTXT, OutcomeFound},
-		{"k1." + otherID + ".dkim.p.example", TypeTXT, OutcomeFound},
+		{"k1." + otherDomainID + ".dkim.p.example", TypeTXT, OutcomeFound},
 		{"send.customer.test", TypeNS, OutcomeFound},
 		{"send.customer.test", TypeMX, OutcomeFound},
 		{"send.customer.test", TypeSOA, OutcomeFound},
@@ -28,7 +28,7 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 		{"x.sub.send.customer.test", TypeA, OutcomeReferral},
 		{"_domainkey.send.customer.test", TypeTXT, OutcomeNoData},
 		{"nothing.send.customer.test", TypeA, OutcomeNXDomain},
-		{"x." + otherID + ".dkim.p.example", TypeTXT, OutcomeNXDomain},
+		{"x." + otherDomainID + ".dkim.p.example", TypeTXT, OutcomeNXDomain},
 		{"elsewhere.test", TypeA, OutcomeRefused},
 	} {
 		q := newParsedQuery(t, c.name, c.t)
@@ -36,7 +36,7 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 		buffer := make([]byte, 0, MaxTCPSize)
 		allocations := testing.AllocsPerRun(100, func() {
 			idx.lookup(q, res)
-			appendAnswer(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
+			appendRecordSections(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
 		})
 		if allocations != 0 || res.outcome != c.outcome {
 			t.Errorf("lookup(%s %s): %v allocations, outcome %d; want 0 allocations, outcome %d", c.name, c.t, allocations, res.outcome, c.outcome)
@@ -61,8 +61,8 @@ func appendQuestion(b []byte, q *parsedQuery) []byte {
 // While answers, pools and serials are replaced, a reader must see either the old or the new
 // answers, never a mixture and never none.
 func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
-	before := delegatedPlan(t, "send.customer.test", testID)
-	after := delegatedPlan(t, "send.customer.test", testID)
+	before := delegatedPlan(t, "send.customer.test", testDomainID)
+	after := delegatedPlan(t, "send.customer.test", testDomainID)
 	after.Serial = before.Serial + 1
 	after.Keys[0].Payload = "v=DKIM1; p="
 	plans := []Plan{before, after}
@@ -84,11 +84,11 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 				default:
 				}
 				idx.lookup(q, res)
-				if res.outcome != OutcomeFound || res.numAnswer != 1 {
+				if res.outcome != OutcomeFound || res.numAnswerRefs != 1 {
 					t.Errorf("lookup outcome = %d, want OutcomeFound with one RRset", res.outcome)
 					return
 				}
-				text := joinTXTStrings(res.refs[0].wire[recordHeaderSize:])
+				text := joinTXTStrings(res.rrsetRefs[0].wire[recordHeaderSize:])
 				if text != plans[0].Keys[0].Payload && text != plans[1].Keys[0].Payload {
 					t.Errorf("TXT = %q, want the old or the new payload", text)
 					return
@@ -116,7 +116,7 @@ func newLargeIndex(b testing.TB, n int) (*Index, []*parsedQuery) {
 	e := idx.Edit()
 	var questions []*parsedQuery
 	for i := range n {
-		id := digitsToID(fmt.Sprintf("%026d", i))
+		id := digitsToDomainID(fmt.Sprintf("%026d", i))
 		if i%2 == 0 {
 			zone := fmt.Sprintf("send.customer-%d.test", i)
 			e.Put("", mustRender(b, delegatedPlan(b, zone, id)))
@@ -130,8 +130,9 @@ func newLargeIndex(b testing.TB, n int) (*Index, []*parsedQuery) {
 	return idx, questions
 }
 
-// digitsToID maps decimal digits to base32 letters, which turns a 26-digit number into a domain ID.
-func digitsToID(text string) string {
+// digitsToDomainID maps decimal digits to base32 letters, which turns a 26-digit number into a
+// domain ID.
+func digitsToDomainID(text string) string {
 	out := []byte(text)
 	for i := range out {
 		out[i] += 'a' - '0'
@@ -149,13 +150,13 @@ func BenchmarkLookup(b *testing.B) {
 		i = i*1664525 + 1013904223 // pick a random domain, to defeat the CPU caches
 		q := questions[int(uint64(i)*uint64(len(questions))>>32)]
 		idx.lookup(q, res)
-		appendAnswer(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
+		appendRecordSections(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
 	}
 }
 
-// BenchmarkBatch measures the cost per message when full batches are prefetched and then answered.
-// Each message is for a random domain.
-func BenchmarkBatch(b *testing.B) {
+// BenchmarkPrefetchedQueryBatch measures the cost per message when full batches are prefetched and
+// then answered. Each message is for a random domain.
+func BenchmarkPrefetchedQueryBatch(b *testing.B) {
 	for _, n := range []int{10, 100_000, 400_000} {
 		b.Run(fmt.Sprint(n, " domains"), func(b *testing.B) {
 			idx, questions := newLargeIndex(b, n)
@@ -186,13 +187,13 @@ func BenchmarkBatch(b *testing.B) {
 	}
 }
 
-// BenchmarkPut measures rendering and publishing one change. Apart from the shards that are copied,
-// its cost must not grow with the number of domains.
-func BenchmarkPut(b *testing.B) {
+// BenchmarkRenderAndPublishDomain measures rendering and publishing one change. Apart from the
+// shards that are copied, its cost must not grow with the number of domains.
+func BenchmarkRenderAndPublishDomain(b *testing.B) {
 	for _, n := range []int{1_000, 100_000} {
 		b.Run(fmt.Sprint(n, " domains"), func(b *testing.B) {
 			idx, _ := newLargeIndex(b, n)
-			p := cnamePlan(b, digitsToID(fmt.Sprintf("%026d", 77)))
+			p := cnamePlan(b, digitsToDomainID(fmt.Sprintf("%026d", 77)))
 			current := mustRender(b, p)
 			b.ReportAllocs()
 			for b.Loop() {

@@ -18,7 +18,7 @@ type modelZone struct {
 	apex          Name
 	tenant        uint32 // 0 for a platform zone
 	soa           string // RDATA in presentation format
-	sets          map[Name][]RRset
+	rrsetsByOwner map[Name][]RRset
 	alwaysExists  map[Name]bool   // names that exist even without records at or below them
 	targetTenants map[Name]uint32 // the tenant of each target in a platform zone
 	isTarget      map[Name]bool   // targets in a platform zone, which hide operator records at the same name
@@ -69,7 +69,7 @@ func mustChild(n Name, labels ...string) Name {
 }
 
 func (m *referenceModel) newZone(apex Name, tenant uint32, soa string) *modelZone {
-	z := &modelZone{apex: apex, tenant: tenant, soa: soa, sets: map[Name][]RRset{}, alwaysExists: map[Name]bool{apex: true}, targetTenants: map[Name]uint32{}, isTarget: map[Name]bool{}}
+	z := &modelZone{apex: apex, tenant: tenant, soa: soa, rrsetsByOwner: map[Name][]RRset{}, alwaysExists: map[Name]bool{apex: true}, targetTenants: map[Name]uint32{}, isTarget: map[Name]bool{}}
 	m.zones = append(m.zones, z)
 	return z
 }
@@ -77,26 +77,26 @@ func (m *referenceModel) newZone(apex Name, tenant uint32, soa string) *modelZon
 // addTarget calls fill to add the records of the target n. If there are any, they replace the
 // operator's records at n, and the name belongs to tenant.
 func (z *modelZone) addTarget(n Name, tenant uint32, fill func()) {
-	operatorSets := z.sets[n]
-	delete(z.sets, n)
+	operatorSets := z.rrsetsByOwner[n]
+	delete(z.rrsetsByOwner, n)
 	fill()
-	if len(z.sets[n]) > 0 {
+	if len(z.rrsetsByOwner[n]) > 0 {
 		z.targetTenants[n], z.isTarget[n] = tenant, true
 	} else if operatorSets != nil {
-		z.sets[n] = operatorSets
+		z.rrsetsByOwner[n] = operatorSets
 	}
 }
 
 func (z *modelZone) add(s RRset) {
-	for i, existing := range z.sets[s.Owner] {
+	for i, existing := range z.rrsetsByOwner[s.Owner] {
 		if existing.Type == s.Type { // merge the pool's SPF record with the domain's TXT records
 			existing.Data = sortRDATA(slices.Concat(existing.Data, s.Data))
-			z.sets[s.Owner][i] = existing
+			z.rrsetsByOwner[s.Owner][i] = existing
 			return
 		}
 	}
 	if len(s.Data) > 0 {
-		z.sets[s.Owner] = append(z.sets[s.Owner], s)
+		z.rrsetsByOwner[s.Owner] = append(z.rrsetsByOwner[s.Owner], s)
 	}
 }
 
@@ -112,7 +112,7 @@ func (z *modelZone) addAddresses(n Name, ttl uint32, s NameServer) {
 
 func bounceMX(pool *PoolPlan) []MX { return pool.MX }
 
-func (z *modelZone) addMail(n Name, pool *PoolPlan, hosts func(*PoolPlan) []MX) {
+func (z *modelZone) addMailRecords(n Name, pool *PoolPlan, hosts func(*PoolPlan) []MX) {
 	if pool == nil {
 		return
 	}
@@ -124,7 +124,7 @@ func (z *modelZone) addMail(n Name, pool *PoolPlan, hosts func(*PoolPlan) []MX) 
 	}
 }
 
-func (z *modelZone) addClick(n Name, pool *PoolPlan) {
+func (z *modelZone) addTrackingHost(n Name, pool *PoolPlan) {
 	if pool == nil {
 		return
 	}
@@ -148,7 +148,7 @@ func (m *referenceModel) addTargets(zonesByNumber map[uint32]*modelZone, p *Plan
 	}
 	for _, t := range p.Targets.Keys {
 		put(t, func(z *modelZone) {
-			if parent := t.Name.Parent(); len(parent.FirstLabel()) == idLength {
+			if parent := t.Name.Parent(); len(parent.FirstLabel()) == domainIDLength {
 				z.targetTenants[parent] = p.Tenant // an empty non-terminal that still belongs to the tenant
 			}
 			for _, k := range p.Keys {
@@ -158,8 +158,8 @@ func (m *referenceModel) addTargets(zonesByNumber map[uint32]*modelZone, p *Plan
 			}
 		})
 	}
-	put(p.Targets.Bounce, func(z *modelZone) { z.addMail(p.Targets.Bounce.Name, pool, bounceMX) })
-	put(p.Targets.Tracking, func(z *modelZone) { z.addClick(p.Targets.Tracking.Name, pool) })
+	put(p.Targets.Bounce, func(z *modelZone) { z.addMailRecords(p.Targets.Bounce.Name, pool, bounceMX) })
+	put(p.Targets.Tracking, func(z *modelZone) { z.addTrackingHost(p.Targets.Tracking.Name, pool) })
 	if p.DMARC != "" {
 		put(p.Targets.DMARC, func(z *modelZone) { z.add(TextRRset(p.Targets.DMARC.Name, TTLDMARC, p.DMARC)) })
 	}
@@ -177,9 +177,9 @@ func (m *referenceModel) addZone(p *Plan, contact Name) {
 		ns = append(ns, s.Name)
 	}
 	z.add(newNameRRset(p.Zone, TypeNS, TTLNS, ns))
-	z.addMail(p.Zone, pool, func(pool *PoolPlan) []MX { return pool.ReplyMX })
-	z.addMail(mustChild(p.Zone, "bounce"), pool, bounceMX)
-	z.addClick(mustChild(p.Zone, "click"), pool)
+	z.addMailRecords(p.Zone, pool, func(pool *PoolPlan) []MX { return pool.ReplyMX })
+	z.addMailRecords(mustChild(p.Zone, "bounce"), pool, bounceMX)
+	z.addTrackingHost(mustChild(p.Zone, "click"), pool)
 	z.alwaysExists[mustChild(p.Zone, "_domainkey")] = true
 	switch {
 	case p.DMARC != "":
@@ -198,13 +198,13 @@ func (m *referenceModel) addZone(p *Plan, contact Name) {
 // A modelReply is the reference model's reply, with records in the format of formatReply.
 type modelReply struct {
 	rcode                         string
-	aa                            bool
+	authoritative                 bool
 	answer, authority, additional []string
 }
 
 func (r *modelReply) lines() []string {
 	head := "reply " + r.rcode
-	if r.aa {
+	if r.authoritative {
 		head += " aa"
 	}
 	for _, section := range [][]string{r.answer, r.authority, r.additional} {
@@ -229,7 +229,7 @@ func (z *modelZone) formatSOA(section string, ttl int) string {
 // nameExists reports whether n exists in z, because it or a descendant has records or a child zone
 // lies below it (RFC 8020).
 func (m *referenceModel) nameExists(z *modelZone, n Name) bool {
-	for existing := range z.sets {
+	for existing := range z.rrsetsByOwner {
 		if existing.In(n) {
 			return true
 		}
@@ -248,7 +248,7 @@ func (m *referenceModel) nameExists(z *modelZone, n Name) bool {
 }
 
 func (z *modelZone) findRRset(n Name, t Type) (RRset, bool) {
-	for _, s := range z.sets[n] {
+	for _, s := range z.rrsetsByOwner[n] {
 		if s.Type == t {
 			return s, true
 		}
@@ -299,7 +299,7 @@ func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 			r.rcode = "REFUSED"
 			return r
 		}
-		r.aa = r.aa || hops == 0
+		r.authoritative = r.authoritative || hops == 0
 		if z == nil || hops == maxCNAMEHops {
 			return r
 		}
@@ -322,10 +322,10 @@ func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 		n, seen[next] = next, true
 	}
 	types := []Type{TypeA, TypeAAAA}
-	if t.isService() && referralZone == nil {
+	if t.hasSVCBLayout() && referralZone == nil {
 		types = append(types, t)
 	}
-	m.addHosts(r, hosts, types, tenant, referralZone)
+	m.addAdditionalHosts(r, hosts, types, tenant, referralZone)
 	return r
 }
 
@@ -340,7 +340,7 @@ func (m *referenceModel) resolveInZone(r *modelReply, z *modelZone, n Name, t Ty
 		encloser = s
 		if cut, ok := z.findRRset(s, TypeNS); ok && (s != n || t != TypeDS) {
 			r.authority = formatRRset("authority", s, cut)
-			r.aa = r.aa && hops > 0
+			r.authoritative = r.authoritative && hops > 0
 			r.rcode = "referral"
 			return "", targetHosts(s, cut)
 		}
@@ -367,7 +367,7 @@ func (m *referenceModel) answerFromName(r *modelReply, z *modelZone, n, source N
 		}
 		return Name(c.Data[0]), nil
 	}
-	if t == TypeANY && (len(z.sets[source]) > 0 || source == z.apex) {
+	if t == TypeANY && (len(z.rrsetsByOwner[source]) > 0 || source == z.apex) {
 		r.answer = append(r.answer, fmt.Sprintf("answer %s 3600 HINFO \"RFC8482\" \"\"", n))
 		return "", nil
 	}
@@ -386,14 +386,14 @@ func (m *referenceModel) answerFromName(r *modelReply, z *modelZone, n, source N
 
 // targetHosts returns the distinct hosts that the records in s refer to.
 func targetHosts(owner Name, s RRset) []Name {
-	off, ok := targetOffset(s.Type)
+	off, ok := rdataTargetOffset(s.Type)
 	if !ok || s.Type == TypeCNAME || s.Type == TypePTR {
 		return nil
 	}
 	var list []Name
 	for _, d := range s.Data {
 		n, _ := readName(d[off:])
-		if n == Root && s.Type.isService() && bigEndian16(d) > 0 {
+		if n == Root && s.Type.hasSVCBLayout() && bigEndian16(d) > 0 {
 			n = owner
 		}
 		if !slices.Contains(list, n) {
@@ -403,9 +403,9 @@ func targetHosts(owner Name, s RRset) []Name {
 	return list
 }
 
-// addHosts adds the records of hosts to the additional section. referralZone is non-nil if the
-// reply is a referral, in which case glue is included.
-func (m *referenceModel) addHosts(r *modelReply, hosts []Name, types []Type, tenant uint32, referralZone *modelZone) {
+// addAdditionalHosts adds the records of hosts to the additional section. referralZone is non-nil
+// if the reply is a referral, in which case glue is included.
+func (m *referenceModel) addAdditionalHosts(r *modelReply, hosts []Name, types []Type, tenant uint32, referralZone *modelZone) {
 	for _, h := range hosts {
 		z := m.closestZone(h, false)
 		if z == nil {

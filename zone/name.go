@@ -56,8 +56,8 @@ func ParseName(text string) (Name, error) {
 	return Name(wire), nil
 }
 
-// finishLabel fills in the length byte at wire[start] for the label that extends to the end of
-// wire.
+// finishLabel fills in the length byte at wire[messageStart] for the label that extends to the end
+// of wire.
 func finishLabel(wire []byte, start int) error {
 	switch n := len(wire) - start - 1; {
 	case n == 0:
@@ -299,8 +299,8 @@ func toLowerASCII(c byte) byte {
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
-// maxQuotedLength is the number of bytes of invalid input that an error message repeats.
-const maxQuotedLength = 80
+// maxQuotedInputLength is the number of bytes of invalid input that an error message repeats.
+const maxQuotedInputLength = 80
 
 // escapeInput is like quoteInput without the quotation marks, for suggestions that users copy.
 func escapeInput(text string) string {
@@ -309,10 +309,10 @@ func escapeInput(text string) string {
 	return quoted[1:end] + quoted[end+1:]
 }
 
-// quoteInput quotes text for an error message, truncated to maxQuotedLength bytes.
+// quoteInput quotes text for an error message, truncated to maxQuotedInputLength bytes.
 func quoteInput(text string) string {
-	if len(text) > maxQuotedLength {
-		return fmt.Sprintf("%q…", text[:maxQuotedLength])
+	if len(text) > maxQuotedInputLength {
+		return fmt.Sprintf("%q…", text[:maxQuotedInputLength])
 	}
 	return fmt.Sprintf("%q", text)
 }

@@ -18,7 +18,7 @@ func mustParseName(t testing.TB, text string) Name {
 	return n
 }
 
-func TestNamesAreFoldedAndAbsolute(t *testing.T) {
+func TestParsedNamesAreLowercaseAndAbsolute(t *testing.T) {
 	for text, want := range map[string]string{
 		"Example.TEST":       "example.test.",
 		"example.test.":      "example.test.",

@@ -21,7 +21,7 @@ func ParseOwner(text string, apex Name) (Name, error) {
 		return apex, nil
 	}
 	text = toASCIIName(strings.TrimSpace(text))
-	n, err := parseUserName(text)
+	n, err := parseNameFromInput(text)
 	if err != nil {
 		return "", err
 	}
@@ -49,9 +49,9 @@ func hasTrailingDot(text string) bool {
 	return before != text && escapes%2 == 0
 }
 
-// parseUserName is like [ParseName] for user input. It also rejects text that is almost certainly a
-// mistake, such as a URL or a misplaced asterisk.
-func parseUserName(text string) (Name, error) {
+// parseNameFromInput is like [ParseName] for user input. It also rejects text that is almost
+// certainly a mistake, such as a URL or a misplaced asterisk.
+func parseNameFromInput(text string) (Name, error) {
 	// Allow all-numeric names such as 2.0.0.127, which DNS block lists use (RFC 5782, section 2.1).
 	if err := checkLooksLikeName(text); err != nil && !allDigits(strings.ReplaceAll(text, ".", "")) {
 		return "", fmt.Errorf("%s: %w", quoteInput(text), err)
@@ -130,8 +130,9 @@ func cutLast(text string, sep byte) (before, after string, ok bool) {
 
 func allDigits(text string) bool { return strings.Trim(text, "0123456789") == "" }
 
-// invalidALabels is the placeholder that toALabels returns for a name that cannot be converted.
-const invalidALabels = "xn--…"
+// invalidPunycodePlaceholder is the placeholder that toALabels returns for a name that cannot be
+// converted.
+const invalidPunycodePlaceholder = "xn--…"
 
 // toALabels converts an internationalized name to its ASCII form (RFC 5891, section 4). The result
 // depends on the Unicode tables in this binary, so the behavior of the state machine must not
@@ -140,7 +141,7 @@ func toALabels(text string) string {
 	profile := idna.New(idna.MapForLookup(), idna.StrictDomainName(false))
 	name, err := profile.ToASCII(text)
 	if err != nil || name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-_.*") != "" {
-		return invalidALabels
+		return invalidPunycodePlaceholder
 	}
 	return name
 }
@@ -179,7 +180,7 @@ func toASCIIName(text string) string {
 	if !strings.ContainsFunc(text, func(c rune) bool { return c > unicode.MaxASCII }) {
 		return text
 	}
-	if name := toALabels(text); name != invalidALabels {
+	if name := toALabels(text); name != invalidPunycodePlaceholder {
 		return name
 	}
 	return text

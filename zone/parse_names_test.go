@@ -80,8 +80,8 @@ func FuzzOwner(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		n, err := ParseOwner(text, apex)
 		if err != nil {
-			if len(err.Error()) > 20*maxQuotedLength {
-				t.Fatalf("error message has %d bytes, want at most %d", len(err.Error()), 20*maxQuotedLength)
+			if len(err.Error()) > 20*maxQuotedInputLength {
+				t.Fatalf("error message has %d bytes, want at most %d", len(err.Error()), 20*maxQuotedInputLength)
 			}
 			return
 		}
@@ -106,7 +106,7 @@ func FuzzRecordData(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, kind uint16, data []byte) {
 		s := RRset{Owner: "\x01b\x00", Type: Type(kind), TTL: 300, Data: [][]byte{data}}
-		foldRDATANames(s.Type, data)
+		lowercaseRDATANames(s.Type, data)
 		if CheckRecord(s.Owner, s.Type, data) != nil || checkStoredRRset(s) != nil {
 			return
 		}

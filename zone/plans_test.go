@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	testID  = "abcdefghijklmnopqrstuvwxyz"
-	otherID = "zyxwvutsrqponmlkjihgfedcba"
+	testDomainID  = "abcdefghijklmnopqrstuvwxyz"
+	otherDomainID = "zyxwvutsrqponmlkjihgfedcba"
 )
 
 // rsaPayload has the length of an RSA-2048 DKIM record.

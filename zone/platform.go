@@ -7,18 +7,18 @@ import (
 
 // A Platform is a rendered platform zone, as returned by [RenderPlatform]. It is immutable.
 type Platform struct {
-	number    uint32
-	apex      Name
-	apexDepth int // number of labels in apex
-	apexHash  uint64
-	contact   Name
-	mname     Name
+	number     uint32
+	apex       Name
+	apexDepth  int // number of labels in apex
+	apexHash   uint64
+	soaContact Name
+	mname      Name
 	// These are the numbers of bytes that precede the apex in mname and contact, or 0 if the name
 	// cannot be compressed.
 	mnamePrefixLen, contactPrefixLen int
 	serial                           uint32
-	block                            block
-	servers                          []nameServerRRsets
+	block                            recordBlock
+	nameServers                      []nameServerRRsets
 }
 
 // nameServerRRsets holds the address records that every [ServerName] of one name server serves.
@@ -27,12 +27,12 @@ type nameServerRRsets struct {
 	a, aaaa wireRRset
 }
 
-// findServer returns the name server with the given label, or nil if there is none. A linear search
-// suffices, because there are only a few.
-func (p *Platform) findServer(label string) *nameServerRRsets {
-	for i := range p.servers {
-		if p.servers[i].label == label {
-			return &p.servers[i]
+// findNameServer returns the name server with the given label, or nil if there is none. A linear
+// search suffices, because there are only a few.
+func (p *Platform) findNameServer(label string) *nameServerRRsets {
+	for i := range p.nameServers {
+		if p.nameServers[i].label == label {
+			return &p.nameServers[i]
 		}
 	}
 	return nil
@@ -49,7 +49,7 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 		return nil, fmt.Errorf("rendering %s: contact %q is no name", p.Apex, p.Contact)
 	}
 	out := &Platform{number: p.Number, apex: p.Apex, apexDepth: p.Apex.NumLabels(),
-		contact: p.Contact, mname: p.Apex, serial: p.Serial}
+		soaContact: p.Contact, mname: p.Apex, serial: p.Serial}
 	if len(p.NS) > 0 {
 		out.mname = p.NS[0]
 	}
@@ -61,11 +61,11 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	}
 	var apex hashedName
 	apex.setName(string(p.Apex))
-	out.apexHash = apex.hash[apex.numLabels]
+	out.apexHash = apex.suffixHashes[apex.numLabels]
 
 	b := blockBuilder{serial: p.Serial}
-	b.addAnchor(anchorPlatform, p.Number, p.Apex).flags |= nodeApex
-	for _, step := range []func(*blockBuilder, *PlatformPlan) error{renderSerial, out.renderServers, renderSPFIncludes, renderDefaultDMARC, renderOperatorRecords} {
+	b.addAnchor(anchorPlatformZone, p.Number, p.Apex).flags |= nodeFlagApex
+	for _, step := range []func(*blockBuilder, *PlatformPlan) error{renderSerialTXT, out.renderNameServers, renderSPFIncludes, renderDefaultDMARC, renderOperatorRecords} {
 		if err := step(&b, &p); err != nil {
 			return nil, fmt.Errorf("rendering %s: %w", p.Apex, err)
 		}
@@ -77,32 +77,32 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	return out, nil
 }
 
-// renderSerial adds the node that serves the zone's serial as a TXT record.
-func renderSerial(b *blockBuilder, plan *PlatformPlan) error {
+// renderSerialTXT adds the node that serves the zone's serial as a TXT record.
+func renderSerialTXT(b *blockBuilder, plan *PlatformPlan) error {
 	n, err := SerialName(plan.Apex)
 	if err != nil {
 		return err
 	}
-	b.ensureNode(0, n).flags |= nodeSerialTXT | nodeAlwaysExists
+	b.ensureNode(0, n).flags |= nodeFlagSerialTXT | nodeFlagAlwaysExists
 	return nil
 }
 
-// renderServers adds the apex NS RRset and the addresses of the name servers and secondaries.
-func (p *Platform) renderServers(b *blockBuilder, plan *PlatformPlan) error {
+// renderNameServers adds the apex NS RRset and the addresses of the name servers and secondaries.
+func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error {
 	if len(plan.NS) > 0 {
 		if err := b.nodes.find(plan.Apex).add(newNameRRset(plan.Apex, TypeNS, TTLNS, plan.NS)); err != nil {
 			return err
 		}
 	}
 	for _, s := range plan.Servers {
-		if !isNameServerLabel(s.Label) || p.findServer(s.Label) != nil {
+		if !isNameServerLabel(s.Label) || p.findNameServer(s.Label) != nil {
 			return fmt.Errorf("name server %s: a label ns1, ns2, …, each once", quoteInput(s.Label))
 		}
 		n, err := plan.Apex.Child(s.Label)
 		if err != nil {
 			return err
 		}
-		ipv4, ipv6, err := addressData(s.Addresses)
+		ipv4, ipv6, err := addressesToRDATA(s.Addresses)
 		if err != nil {
 			return fmt.Errorf("name server %s: %w", s.Label, err)
 		}
@@ -110,8 +110,8 @@ func (p *Platform) renderServers(b *blockBuilder, plan *PlatformPlan) error {
 		if rrsets.a, rrsets.aaaa, err = newAddressRRsets(TTLNameServer, slices.Concat(s.Addresses, plan.DelegatedSecondaryAddrs)); err != nil {
 			return fmt.Errorf("name server %s with secondaries for delegated domains: %w", s.Label, err)
 		}
-		p.servers = append(p.servers, rrsets)
-		b.ensureNode(0, n).flags |= nodeAlwaysExists
+		p.nameServers = append(p.nameServers, rrsets)
+		b.ensureNode(0, n).flags |= nodeFlagAlwaysExists
 		if err := b.addServerAddresses(n, ipv4, ipv6); err != nil {
 			return err
 		}
@@ -129,7 +129,7 @@ func renderSecondaries(b *blockBuilder, plan *PlatformPlan) error {
 		if err != nil {
 			return err
 		}
-		ipv4, ipv6, err := addressData(s.Addresses)
+		ipv4, ipv6, err := addressesToRDATA(s.Addresses)
 		if err != nil {
 			return fmt.Errorf("secondary %s: %w", s.Label, err)
 		}

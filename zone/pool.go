@@ -10,17 +10,17 @@ import (
 // A Pool holds the wire-format RRsets that the domains of a pool share, as returned by
 // [RenderPool]. It is immutable.
 type Pool struct {
-	number     uint32
-	serial     uint32
-	mx         wireRRset
-	replyMX    wireRRset
-	spf        wireRRset
-	clickA     wireRRset
-	clickAAAA  wireRRset
-	clickCNAME wireRRset
-	caa        wireRRset // served at tracking hosts
-	dmarc      wireRRset
-	includes   []RRset
+	number        uint32
+	serial        uint32
+	bounceMX      wireRRset
+	replyMX       wireRRset
+	spf           wireRRset
+	trackingA     wireRRset
+	trackingAAAA  wireRRset
+	trackingCNAME wireRRset
+	trackingCAA   wireRRset // served at tracking hosts
+	dmarc         wireRRset
+	spfIncludes   []RRset
 }
 
 // RenderPool validates and compiles the plan of a pool.
@@ -34,16 +34,16 @@ func RenderPool(p PoolPlan) (*Pool, error) {
 	return out, nil
 }
 
-func (p *Pool) hasMail() bool { return p.mx.count+p.spf.count > 0 }
+func (p *Pool) hasMailRecords() bool { return p.bounceMX.numRecords+p.spf.numRecords > 0 }
 
 func (p *Pool) hasTrackingHost() bool {
-	return p.clickA.count+p.clickAAAA.count+p.clickCNAME.count+p.caa.count > 0
+	return p.trackingA.numRecords+p.trackingAAAA.numRecords+p.trackingCNAME.numRecords+p.trackingCAA.numRecords > 0
 }
 
 // Includes returns the RRsets that must be published in the platform zone of
 // [PoolPlan.IncludeBase]: the SPF record for customers to include, and its parts if it had to be
 // split.
-func (p *Pool) Includes() []RRset { return p.includes }
+func (p *Pool) Includes() []RRset { return p.spfIncludes }
 
 // maxSPFLookups is the number of DNS lookups that an SPF record may require (RFC 7208, section
 // 4.6.4). In a pool's record, only include mechanisms count toward it.
@@ -74,13 +74,13 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 			return err
 		}
 	}
-	if lookups := CountSPFLookups(plan.SPF) + len(p.includes); lookups > maxPoolSPFLookups || len(text) > MaxSPFLength {
+	if lookups := CountSPFLookups(plan.SPF) + len(p.spfIncludes); lookups > maxPoolSPFLookups || len(text) > MaxSPFLength {
 		return fmt.Errorf("spf: %d mechanisms need %d includes, and receivers follow %d (RFC 7208 section 4.6.4): merge address ranges, or include fewer vendors",
 			len(plan.SPF), lookups, maxPoolSPFLookups)
 	}
 	p.spf = newWireTXT(TTLMail, text)
 	if plan.IncludeBase != "" {
-		p.includes = append(p.includes, TextRRset(plan.IncludeBase, TTLMail, text))
+		p.spfIncludes = append(p.spfIncludes, TextRRset(plan.IncludeBase, TTLMail, text))
 	}
 	return nil
 }
@@ -138,7 +138,7 @@ func (p *Pool) splitSPF(plan *PoolPlan) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		p.includes = append(p.includes, TextRRset(owner, TTLMail, formatSPF(rest[:n], "-all")))
+		p.spfIncludes = append(p.spfIncludes, TextRRset(owner, TTLMail, formatSPF(rest[:n], "-all")))
 		includes = append(includes, "include:"+owner.Host())
 		rest = rest[n:]
 	}
@@ -146,7 +146,7 @@ func (p *Pool) splitSPF(plan *PoolPlan) (string, error) {
 }
 
 func (p *Pool) renderMX(plan *PoolPlan) (err error) {
-	if p.mx, err = newMXRRset(plan.MX); err == nil {
+	if p.bounceMX, err = newMXRRset(plan.MX); err == nil {
 		p.replyMX, err = newMXRRset(plan.ReplyMX)
 	}
 	return err
@@ -177,11 +177,11 @@ func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
 		if n, ok := readName([]byte(plan.TrackingCNAME)); !ok || n != plan.TrackingCNAME || n == Root {
 			return fmt.Errorf("click: CNAME %q is no name of a host", plan.TrackingCNAME)
 		}
-		p.clickCNAME = newWireRRset(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
+		p.trackingCNAME = newWireRRset(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
 		return nil
 	}
 	var err error
-	p.clickA, p.clickAAAA, err = newAddressRRsets(TTLTracking, plan.TrackingAddresses)
+	p.trackingA, p.trackingAAAA, err = newAddressRRsets(TTLTracking, plan.TrackingAddresses)
 	if err != nil {
 		return fmt.Errorf("click: %w", err)
 	}
@@ -203,8 +203,8 @@ func newWireTXT(ttl uint32, text string) wireRRset {
 	return newWireRRset(TypeTXT, ttl, [][]byte{encodeTXT(text)})
 }
 
-// addressData converts addresses to the sorted RDATA of A and AAAA records.
-func addressData(addresses []netip.Addr) (ipv4, ipv6 [][]byte, err error) {
+// addressesToRDATA converts addresses to the sorted RDATA of A and AAAA records.
+func addressesToRDATA(addresses []netip.Addr) (ipv4, ipv6 [][]byte, err error) {
 	for _, a := range addresses {
 		switch {
 		case a.Is4():
@@ -222,7 +222,7 @@ func addressData(addresses []netip.Addr) (ipv4, ipv6 [][]byte, err error) {
 }
 
 func newAddressRRsets(ttl uint32, addresses []netip.Addr) (a, aaaa wireRRset, err error) {
-	ipv4, ipv6, err := addressData(addresses)
+	ipv4, ipv6, err := addressesToRDATA(addresses)
 	if err != nil {
 		return wireRRset{}, wireRRset{}, err
 	}

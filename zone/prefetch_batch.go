@@ -23,17 +23,17 @@ const (
 	maxPrefetchNodeBytes = 512
 )
 
-// A prefetchQuery holds the progress of prefetching for one query.
-type prefetchQuery struct {
-	key      uint64 // index key of the likely anchor, or 0 if there is none
-	nodeHash uint32 // hash of the query name in a block's node index
-	shard    *shard
-	answers  string
+// A queryPrefetchState holds the progress of prefetching for one query.
+type queryPrefetchState struct {
+	anchorIndexKey uint64 // index key of the likely anchor, or 0 if there is none
+	nodeHash       uint32 // hash of the query name in a block's node index
+	shard          *indexShard
+	answers        string
 }
 
 // A prefetchBatch holds the working state of [Responder.Prefetch].
 type prefetchBatch struct {
-	queries [maxPrefetchBatch]prefetchQuery
+	queries [maxPrefetchBatch]queryPrefetchState
 	// names holds the parsed name of each query. Its length is 0 if the message has no valid name.
 	names      [maxPrefetchBatch]hashedName
 	numQueries int
@@ -42,17 +42,17 @@ type prefetchBatch struct {
 // UsePrefetched declares that the next call of [Responder.Reply] is for the message at index in the
 // last batch passed to [Responder.Prefetch], so that its name need not be parsed again.
 func (r *Responder) UsePrefetched(index int) {
-	r.query.prefetched = nil
+	r.query.prefetchedName = nil
 	if index < r.prefetched.numQueries && r.prefetched.names[index].length > 0 {
-		r.query.prefetched = &r.prefetched.names[index]
+		r.query.prefetchedName = &r.prefetched.names[index]
 	}
 }
 
 // clearPrefetched invalidates the name that [Responder.UsePrefetched] set, because the lookup may
 // have overwritten it with a CNAME target.
 func (q *parsedQuery) clearPrefetched() {
-	if q.prefetched != nil {
-		q.prefetched.length, q.prefetched = 0, nil
+	if q.prefetchedName != nil {
+		q.prefetchedName.length, q.prefetchedName = 0, nil
 	}
 }
 
@@ -70,18 +70,18 @@ func (r *Responder) Prefetch(batch [][]byte) {
 	queries := pb.queries[:n]
 	c := r.index.shared.Load()
 	for i := range queries {
-		queries[i] = prefetchQuery{}
+		queries[i] = queryPrefetchState{}
 		queries[i].parseName(&pb.names[i], batch[i], c)
 	}
 	for i := range queries {
-		queries[i].shard = r.index.shards[shardIndex(queries[i].key)].Load()
-		prefetchLine(queries[i].shard)
+		queries[i].shard = r.index.shards[shardIndex(queries[i].anchorIndexKey)].Load()
+		prefetchCacheLine(queries[i].shard)
 	}
 	for i := range queries {
-		queries[i].prefetchSlot()
+		queries[i].prefetchIndexSlot()
 	}
 	for i := range queries {
-		queries[i].prefetchHeader()
+		queries[i].prefetchBlockHeader()
 	}
 	for i := range queries {
 		queries[i].prefetchNodeIndex()
@@ -91,12 +91,12 @@ func (r *Responder) Prefetch(batch [][]byte) {
 	}
 }
 
-// prefetchLine prefetches the first cache line of *ptr.
-func prefetchLine[T any](ptr *T) { prefetch((*byte)(unsafe.Pointer(ptr)), 1) }
+// prefetchCacheLine prefetches the first cache line of *ptr.
+func prefetchCacheLine[T any](ptr *T) { prefetch((*byte)(unsafe.Pointer(ptr)), 1) }
 
 // parseName parses the question name of message into p, and computes the index key of the longest
 // anchor that could be above it.
-func (pq *prefetchQuery) parseName(p *hashedName, message []byte, c *sharedTables) {
+func (pq *queryPrefetchState) parseName(p *hashedName, message []byte, c *sharedTables) {
 	p.length = 0
 	if len(message) <= headerSize {
 		return
@@ -106,34 +106,34 @@ func (pq *prefetchQuery) parseName(p *hashedName, message []byte, c *sharedTable
 		return
 	}
 	p.setQueryName(message[headerSize : headerSize+length])
-	pq.nodeHash = nodeHash(p.hash[p.numLabels])
-	for d := c.anchorDepths.atMost(p.numLabels); d > 0; d = c.anchorDepths.atMost(d - 1) {
-		if key, ok := p.idKey(d); ok {
-			pq.key = key
+	pq.nodeHash = nodeHash(p.suffixHashes[p.numLabels])
+	for d := c.anchorDepths.largestAtMost(p.numLabels); d > 0; d = c.anchorDepths.largestAtMost(d - 1) {
+		if key, ok := p.domainIDKey(d); ok {
+			pq.anchorIndexKey = key
 			return
 		}
 		if c.hashedDepths.has(d) {
-			pq.key = p.hash[d]
+			pq.anchorIndexKey = p.suffixHashes[d]
 			return
 		}
 	}
 }
 
-// prefetchSlot prefetches the index slot at which probing for the key begins.
-func (pq *prefetchQuery) prefetchSlot() {
+// prefetchIndexSlot prefetches the index slot at which probing for the key begins.
+func (pq *queryPrefetchState) prefetchIndexSlot() {
 	if pq.shard != nil {
-		prefetchLine(&pq.shard.slots[pq.shard.homeSlot(pq.key)])
+		prefetchCacheLine(&pq.shard.slots[pq.shard.homeSlot(pq.anchorIndexKey)])
 	}
 }
 
-// prefetchHeader finds the answers under the key and prefetches their block header.
-func (pq *prefetchQuery) prefetchHeader() {
+// prefetchBlockHeader finds the answers under the key and prefetches their block header.
+func (pq *queryPrefetchState) prefetchBlockHeader() {
 	s := pq.shard
 	if s == nil {
 		return
 	}
-	for i := s.homeSlot(pq.key); s.slots[i].answers != ""; i = s.nextSlot(i) {
-		if s.slots[i].hash == pq.key {
+	for i := s.homeSlot(pq.anchorIndexKey); s.slots[i].answers != ""; i = s.nextSlot(i) {
+		if s.slots[i].hash == pq.anchorIndexKey {
 			pq.answers = string(s.slots[i].answers)
 			pq.prefetchRange(0, blockHeaderSize)
 			return
@@ -142,8 +142,8 @@ func (pq *prefetchQuery) prefetchHeader() {
 }
 
 // prefetchNodeIndex prefetches the node index and the anchors of the block.
-func (pq *prefetchQuery) prefetchNodeIndex() {
-	if len(pq.answers) < blockHeaderSize || pq.answers[offsetFormat] == entMarker {
+func (pq *queryPrefetchState) prefetchNodeIndex() {
+	if len(pq.answers) < blockHeaderSize || pq.answers[blockOffsetFormat] == emptyNonTerminalMarker {
 		pq.answers = ""
 		return
 	}
@@ -151,19 +151,19 @@ func (pq *prefetchQuery) prefetchNodeIndex() {
 }
 
 // prefetchNode prefetches the node that matches the hash of the query name, including its records.
-func (pq *prefetchQuery) prefetchNode() {
+func (pq *queryPrefetchState) prefetchNode() {
 	b := pq.answers
 	if b == "" {
 		return
 	}
 	i := searchNodeIndex(b, pq.nodeHash)
 	if n, ok := nodeWithHashAt(b, i, pq.nodeHash); ok {
-		pq.prefetchRange(n.off, min(n.off+maxPrefetchNodeBytes, nodeEnd(b, i)))
+		pq.prefetchRange(n.offset, min(n.offset+maxPrefetchNodeBytes, nodeEndOffset(b, i)))
 	}
 }
 
 // prefetchRange prefetches pq.answers[from:to], clipped to the end of the block.
-func (pq *prefetchQuery) prefetchRange(from, to int) {
+func (pq *queryPrefetchState) prefetchRange(from, to int) {
 	to = min(to, len(pq.answers))
 	if from < to {
 		prefetch(unsafe.StringData(pq.answers[from:]), to-from)

@@ -14,9 +14,9 @@ import (
 // server that is stuck at an older state never passes. SOA serials are ignored, because unrelated
 // changes increase them.
 type PropagationCheck struct {
-	client  *Client
-	server  string
-	pending []checkedQuestion // questions that have not passed yet
+	client           *Client
+	server           string
+	pendingQuestions []propagationQuestion // questions that have not passed yet
 }
 
 // A localResponder computes the replies that a server of the local [Index] would send.
@@ -25,7 +25,7 @@ type localResponder struct {
 	buf       []byte
 }
 
-type checkedQuestion struct {
+type propagationQuestion struct {
 	question                    Question
 	localAnswers, remoteAnswers []string // as returned by normalizeReply
 }
@@ -35,7 +35,7 @@ type checkedQuestion struct {
 func (c *Client) NewPropagationCheck(server string, questions []Question) *PropagationCheck {
 	pc := &PropagationCheck{client: c, server: server}
 	for _, q := range questions {
-		pc.pending = append(pc.pending, checkedQuestion{question: q})
+		pc.pendingQuestions = append(pc.pendingQuestions, propagationQuestion{question: q})
 	}
 	return pc
 }
@@ -55,11 +55,11 @@ func (e *MismatchError) Error() string {
 // otherwise a [*MismatchError] for the first that has not. Any other error means that the server
 // could not be queried.
 func (pc *PropagationCheck) Poll(ctx context.Context) error {
-	if len(pc.pending) == 0 {
+	if len(pc.pendingQuestions) == 0 {
 		return nil
 	}
-	questions := make([]Question, len(pc.pending))
-	for i, cq := range pc.pending {
+	questions := make([]Question, len(pc.pendingQuestions))
+	for i, cq := range pc.pendingQuestions {
 		questions[i] = cq.question
 	}
 	replies, err := pc.client.Query(ctx, pc.server, questions)
@@ -69,8 +69,8 @@ func (pc *PropagationCheck) Poll(ctx context.Context) error {
 	lr := pc.client.localResponders.Get().(*localResponder)
 	defer pc.client.localResponders.Put(lr)
 	var mismatch error
-	var stillPending []checkedQuestion
-	for i, cq := range pc.pending {
+	var stillPending []propagationQuestion
+	for i, cq := range pc.pendingQuestions {
 		localReply, err := lr.answer(cq.question)
 		if err != nil {
 			return err
@@ -96,7 +96,7 @@ func (pc *PropagationCheck) Poll(ctx context.Context) error {
 		}
 		stillPending = append(stillPending, cq)
 	}
-	pc.pending = stillPending
+	pc.pendingQuestions = stillPending
 	return mismatch
 }
 

@@ -4,15 +4,15 @@ import "encoding/binary"
 
 // A parsedQuery holds the fields of a DNS query that the server uses. Its slices alias the message.
 type parsedQuery struct {
-	id     uint16
-	opcode uint8
-	rd     bool // recursion desired; copied to the reply (RFC 1035, section 4.1.1)
+	id               uint16
+	opcode           uint8
+	recursionDesired bool // recursion desired; copied to the reply (RFC 1035, section 4.1.1)
 
-	prefetched  *hashedName // the name as parsed by Responder.Prefetch, or nil; parse does not reset it
-	qname       []byte      // in wire format, in its original case
-	qtype       Type
-	class       uint16
-	questionEnd int // offset after the question, or headerSize if none was parsed
+	prefetchedName *hashedName // the name as parsed by Responder.Prefetch, or nil; parse does not reset it
+	qname          []byte      // in wire format, in its original case
+	qtype          Type
+	class          uint16
+	questionEnd    int // offset after the question, or headerSize if none was parsed
 
 	hasEDNS        bool
 	ednsVersion    uint8
@@ -62,9 +62,10 @@ const (
 	ednsFlagDO          = 0x80 // in the third byte of the OPT record's TTL (RFC 6891, section 6.1.3)
 	optionHeaderSize    = 4
 
-	// maxQueryAdditional limits the additional records in a query to an OPT record and a signature.
-	// Queries with more are rejected by their count alone, so that no packet can force a long scan.
-	maxQueryAdditional = 2
+	// maxQueryAdditionalRecords limits the additional records in a query to an OPT record and a
+	// signature. Queries with more are rejected by their count alone, so that no packet can force a
+	// long scan.
+	maxQueryAdditionalRecords = 2
 )
 
 // Query types and meta-types, which never appear in a zone (RFC 6895, section 3.1).
@@ -84,7 +85,7 @@ const (
 // record make a message malformed.
 func (q *parsedQuery) parse(message []byte) queryVerdict {
 	q.opcode = 0
-	q.rd = false
+	q.recursionDesired = false
 	q.qname = nil
 	q.qtype = 0
 	q.class = 0
@@ -102,7 +103,7 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 	}
 	q.id = binary.BigEndian.Uint16(message)
 	q.opcode = message[2] >> 3 & 0x0f
-	q.rd = message[2]&0x01 != 0
+	q.recursionDesired = message[2]&0x01 != 0
 	if q.opcode != opcodeQuery {
 		return verdictNotImplemented // NOTIFY, UPDATE and other opcodes are not parsed further
 	}
@@ -113,7 +114,7 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 	answers := binary.BigEndian.Uint16(message[6:])
 	authority := binary.BigEndian.Uint16(message[8:])
 	additional := binary.BigEndian.Uint16(message[10:])
-	if answers != 0 || additional > maxQueryAdditional {
+	if answers != 0 || additional > maxQueryAdditionalRecords {
 		return verdictMalformed
 	}
 	// Only an IXFR query may have an authority record: the SOA of the client's version (RFC 1995,
@@ -158,8 +159,8 @@ func (q *parsedQuery) classify(noQuestion bool) queryVerdict {
 // q.questionEnd.
 func (q *parsedQuery) parseQuestion(message []byte) bool {
 	length := 0
-	if q.prefetched != nil {
-		length = q.prefetched.length
+	if q.prefetchedName != nil {
+		length = q.prefetchedName.length
 	} else {
 		length = nameLength(message[headerSize:])
 	}
@@ -224,9 +225,9 @@ func (q *parsedQuery) parseOPT(record []byte) bool {
 	return q.ednsVersion != 0 || q.parseOptions(record[recordFixedSize:])
 }
 
-// parseOptions parses the options of an OPT record and reports whether they are valid. It ignores
-// unknown options, all cookies but the first (RFC 7873, section 5.2), and the data of a keepalive
-// option, which clients must leave empty (RFC 7828, section 3.2.1).
+// parseKeyValueFields parses the options of an OPT record and reports whether they are valid. It
+// ignores unknown options, all cookies but the first (RFC 7873, section 5.2), and the data of a
+// keepalive option, which clients must leave empty (RFC 7828, section 3.2.1).
 func (q *parsedQuery) parseOptions(parseOptions []byte) bool {
 	for len(parseOptions) > 0 {
 		if len(parseOptions) < optionHeaderSize {
@@ -317,10 +318,11 @@ func ownerNameLength(b []byte) (length int, uncompressed bool) {
 	return 0, false
 }
 
-// foldName copies name to dst, converting ASCII letters to lower case. Length bytes are at most 63
-// and never look like letters, so it can process eight bytes at a time without regard to labels. If
-// name has spare capacity, as it does within a message, the tail is processed in the same way.
-func foldName(dst *[256]byte, name []byte) {
+// copyNameLowercase copies name to dst, converting ASCII letters to lower case. Length bytes are at
+// most 63 and never look like letters, so it can process eight bytes at a time without regard to
+// labels. If name has spare capacity, as it does within a message, the tail is processed in the
+// same way.
+func copyNameLowercase(dst *[256]byte, name []byte) {
 	const (
 		ones = 0x0101010101010101
 		high = 0x80 * ones

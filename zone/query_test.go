@@ -27,9 +27,9 @@ func FuzzQuery(f *testing.F) {
 }
 
 // This is a deterministic counterpart of FuzzQuery that runs with every test run.
-func TestParserAgreesOnMutatedQueries(t *testing.T) { testMutations(t, 100_000, 6891) }
+func TestParserAgreesOnMutatedQueries(t *testing.T) { compareParsersOnMutations(t, 100_000, 6891) }
 
-func testMutations(t *testing.T, mutations int, seed uint64) {
+func compareParsersOnMutations(t *testing.T, mutations int, seed uint64) {
 	random := rand.New(rand.NewPCG(1035, seed))
 	seeds := seedQueries(t)
 	verdicts := map[queryVerdict]int{}
@@ -60,8 +60,8 @@ func compareParsers(message []byte) string {
 	if got == verdictDrop || m == nil {
 		return ""
 	}
-	if q.id != m.Id || q.rd != m.RecursionDesired || int(q.opcode) != m.Opcode {
-		return fmt.Sprintf("header id %d rd %t opcode %d, want %s", q.id, q.rd, q.opcode, m.MsgHdr.String())
+	if q.id != m.Id || q.recursionDesired != m.RecursionDesired || int(q.opcode) != m.Opcode {
+		return fmt.Sprintf("header id %d rd %t opcode %d, want %s", q.id, q.recursionDesired, q.opcode, m.MsgHdr.String())
 	}
 	if got == verdictNotImplemented && q.opcode != opcodeQuery || got == verdictMalformed {
 		return ""
@@ -79,7 +79,7 @@ func compareParsers(message []byte) string {
 	}
 	var p hashedName
 	p.setQueryName(q.qname)
-	if !isFolded(p.suffix(p.numLabels), name[:length]) {
+	if !isLowercaseOf(p.suffix(p.numLabels), name[:length]) {
 		return fmt.Sprintf("folded name %q of %q", p.suffix(p.numLabels), name[:length])
 	}
 	if uint16(q.qtype) != m.Question[0].Qtype || q.class != m.Question[0].Qclass {
@@ -110,8 +110,9 @@ func compareEDNS(q *parsedQuery, m *dns.Msg) string {
 	return ""
 }
 
-// isFolded reports whether folded equals name with only its ASCII letters converted to lower case.
-func isFolded(folded, name []byte) bool {
+// isLowercaseOf reports whether folded equals name with only its ASCII letters converted to lower
+// case.
+func isLowercaseOf(folded, name []byte) bool {
 	for i, c := range name {
 		if 'A' <= c && c <= 'Z' {
 			c |= 0x20
@@ -156,7 +157,7 @@ func oracleVerdict(message []byte) (queryVerdict, *dns.Msg) {
 	if count(4) > 1 {
 		return verdictMalformed, header
 	}
-	readable, cleaned := stripUnparsed(message)
+	readable, cleaned := stripPartsParserIgnores(message)
 	if !readable {
 		return verdictMalformed, header
 	}
@@ -238,10 +239,10 @@ func oracleQuestionVerdict(question dns.Question, m *dns.Msg, signed bool) query
 	return verdictStandardQuery
 }
 
-// stripUnparsed applies the intentional differences listed at oracleVerdict. It reports whether
-// message is valid by authd's rules, and returns a copy without the parts that authd skips, for
-// miekg/dns to parse.
-func stripUnparsed(message []byte) (readable bool, cleaned []byte) {
+// stripPartsParserIgnores applies the intentional differences listed at oracleVerdict. It reports
+// whether message is valid by authd's rules, and returns a copy without the parts that authd skips,
+// for miekg/dns to parse.
+func stripPartsParserIgnores(message []byte) (readable bool, cleaned []byte) {
 	off := headerSize
 	if binary.BigEndian.Uint16(message[4:]) == 1 {
 		name, end, err := dns.UnpackDomainName(message, headerSize)
@@ -466,9 +467,9 @@ func TestFoldNameChangesOnlyLetters(t *testing.T) {
 			name[i] = byte(i + shift)
 		}
 		var folded [256]byte
-		foldName(&folded, name)
-		if !isFolded(folded[:255], name) {
-			t.Fatalf("foldName(%q) = %q, want only ASCII letters changed", name, folded[:255])
+		copyNameLowercase(&folded, name)
+		if !isLowercaseOf(folded[:255], name) {
+			t.Fatalf("copyNameLowercase(%q) = %q, want only ASCII letters changed", name, folded[:255])
 		}
 	}
 }

@@ -22,7 +22,7 @@ func CheckRecord(owner Name, t Type, data []byte) error {
 	}
 	l := rdataLayouts[t]
 	err := l.forEachField(data, func(f rdataField, field []byte) error {
-		if f != fieldName {
+		if f != rdataFieldName {
 			return nil
 		}
 		n, ok := readName(field)
@@ -71,11 +71,11 @@ type rdataField int
 
 // Variable-length fields.
 const (
-	fieldName         rdataField = -1 - iota // an uncompressed host name
-	fieldString                              // a character string of at most 255 bytes
-	fieldStrings                             // one or more character strings
-	fieldNonEmptyRest                        // the remaining data, at least one byte
-	fieldRest                                // the remaining data, possibly empty
+	rdataFieldName         rdataField = -1 - iota // an uncompressed host name
+	rdataFieldString                              // a character string of at most 255 bytes
+	rdataFieldStrings                             // one or more character strings
+	rdataFieldNonEmptyRest                        // the remaining data, at least one byte
+	rdataFieldRest                                // the remaining data, possibly empty
 )
 
 // An rdataLayout describes the RDATA of one record type.
@@ -91,17 +91,17 @@ type rdataLayout struct {
 var rdataLayouts = map[Type]rdataLayout{
 	TypeA:     {"192.0.2.7", []rdataField{4}, nil},
 	TypeAAAA:  {"2001:db8::7", []rdataField{16}, checkAAAA},
-	TypeNS:    {"ns1.other.example.", []rdataField{fieldName}, nil},
-	TypeCNAME: {"www.other.example.", []rdataField{fieldName}, nil},
-	TypePTR:   {"mx1.other.example.", []rdataField{fieldName}, nil},
-	TypeMX:    {"10 mx1.other.example.", []rdataField{2, fieldName}, checkNullMX},
-	TypeSRV:   {"0 5 443 www.other.example.", []rdataField{6, fieldName}, nil},
-	TypeTXT:   {`"any text"`, []rdataField{fieldStrings}, nil},
-	TypeDS:    {"12345 13 2 (a SHA-256 digest in hexadecimal)", []rdataField{4, fieldNonEmptyRest}, checkDS},
-	TypeTLSA:  {"3 1 1 (a SHA-256 digest in hexadecimal)", []rdataField{3, fieldNonEmptyRest}, checkTLSA},
-	TypeSVCB:  {"1 www.other.example. alpn=h2", []rdataField{2, fieldName, fieldRest}, checkSVCB},
-	TypeHTTPS: {"1 . alpn=h2,h3", []rdataField{2, fieldName, fieldRest}, checkSVCB},
-	TypeCAA:   {`0 issue "ca.example"`, []rdataField{1, fieldString, fieldRest}, checkCAA},
+	TypeNS:    {"ns1.other.example.", []rdataField{rdataFieldName}, nil},
+	TypeCNAME: {"www.other.example.", []rdataField{rdataFieldName}, nil},
+	TypePTR:   {"mx1.other.example.", []rdataField{rdataFieldName}, nil},
+	TypeMX:    {"10 mx1.other.example.", []rdataField{2, rdataFieldName}, checkNullMX},
+	TypeSRV:   {"0 5 443 www.other.example.", []rdataField{6, rdataFieldName}, nil},
+	TypeTXT:   {`"any text"`, []rdataField{rdataFieldStrings}, nil},
+	TypeDS:    {"12345 13 2 (a SHA-256 digest in hexadecimal)", []rdataField{4, rdataFieldNonEmptyRest}, checkDS},
+	TypeTLSA:  {"3 1 1 (a SHA-256 digest in hexadecimal)", []rdataField{3, rdataFieldNonEmptyRest}, checkTLSA},
+	TypeSVCB:  {"1 www.other.example. alpn=h2", []rdataField{2, rdataFieldName, rdataFieldRest}, checkSVCB},
+	TypeHTTPS: {"1 . alpn=h2,h3", []rdataField{2, rdataFieldName, rdataFieldRest}, checkSVCB},
+	TypeCAA:   {`0 issue "ca.example"`, []rdataField{1, rdataFieldString, rdataFieldRest}, checkCAA},
 }
 
 // forEachField splits data into the fields of l and calls visit for each. It returns an error if
@@ -130,30 +130,30 @@ func (f rdataField) size(data []byte) (n int, ok bool) {
 	switch {
 	case f >= 0:
 		return int(f), int(f) <= len(data)
-	case f == fieldName:
+	case f == rdataFieldName:
 		n = nameLength(data)
 		return n, n > 0
-	case f == fieldString:
+	case f == rdataFieldString:
 		if len(data) == 0 {
 			return 0, false
 		}
 		n = int(data[0]) + 1
 		return n, n <= len(data)
-	case f == fieldStrings:
+	case f == rdataFieldStrings:
 		for n < len(data) {
 			n += int(data[n]) + 1
 		}
 		return len(data), n > 0 && n == len(data)
 	}
-	return len(data), f == fieldRest || len(data) > 0
+	return len(data), f == rdataFieldRest || len(data) > 0
 }
 
-// foldRDATANames converts the names in data to lower case, in place. It does nothing for
+// lowercaseRDATANames converts the names in data to lower case, in place. It does nothing for
 // unsupported types.
-func foldRDATANames(t Type, data []byte) {
+func lowercaseRDATANames(t Type, data []byte) {
 	// Ignore errors here, because CheckRecord rejects truncated data.
 	_ = rdataLayouts[t].forEachField(data, func(f rdataField, field []byte) error {
-		if f == fieldName {
+		if f == rdataFieldName {
 			for i := range field {
 				field[i] = toLowerASCII(field[i])
 			}

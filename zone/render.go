@@ -17,7 +17,7 @@ import (
 // Rules for user input belong in [CheckRecord] or [CheckDMARCPolicy], which the API calls before it
 // proposes a command.
 func Render(p Plan) (Answers, error) {
-	b := blockBuilder{tenant: p.Tenant, pool: p.Pool, serial: p.Serial, attachment: p.Attachment}
+	b := blockBuilder{tenantNumber: p.Tenant, poolNumber: p.Pool, serial: p.Serial, attachment: p.Attachment}
 	if p.KeysFrom != "" {
 		b.attachment = []byte(p.KeysFrom.Attachment())
 	}
@@ -51,37 +51,37 @@ func (p *Plan) displayName() string {
 	return "a plan"
 }
 
-// maxDelegatedServers limits the name servers of a delegated domain.
-const maxDelegatedServers = 4
+// maxNameServersPerDelegation limits the name servers of a delegated domain.
+const maxNameServersPerDelegation = 4
 
 func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	switch {
 	case p.Zone == "" || p.Zone.NumLabels() < 2:
 		return fmt.Errorf("the zone %q needs at least two labels", p.Zone)
-	case len(p.Servers) == 0 || len(p.Servers) > maxDelegatedServers:
-		return fmt.Errorf("%d name servers, a delegated domain has 1 to %d", len(p.Servers), maxDelegatedServers)
+	case len(p.Servers) == 0 || len(p.Servers) > maxNameServersPerDelegation:
+		return fmt.Errorf("%d name servers, a delegated domain has 1 to %d", len(p.Servers), maxNameServersPerDelegation)
 	case p.KeysFrom != "" && (len(p.Keys) > 0 || len(p.Attachment) > 0):
 		return fmt.Errorf("both KeysFrom and keys or an attachment are set")
 	case len(p.Targets.Keys) > 0 || p.Targets.Bounce.Name != "" || p.Targets.Tracking.Name != "":
 		return fmt.Errorf("a delegated domain has no targets but that of its policy")
 	}
-	kind := anchorUnproven
+	kind := anchorUnprovenZone
 	if p.Proven {
-		kind = anchorZone
+		kind = anchorDelegatedZone
 	}
 	apex := b.addAnchor(kind, p.Servers[0].Platform, p.Zone)
-	apex.flags |= nodeApex | nodePoolMail
-	names := make([]Name, 0, maxDelegatedServers)
+	apex.flags |= nodeFlagApex | nodeFlagPoolMail
+	names := make([]Name, 0, maxNameServersPerDelegation)
 	for _, s := range p.Servers {
 		if s.Name == "" || s.Name.In(p.Zone) || !isNameServerLabel(s.Server) {
 			return fmt.Errorf("server name %q for %q: it must lie in a platform zone and name a server ns1, ns2, …", s.Name, s.Server)
 		}
-		bn := b.addAnchor(anchorTarget, s.Platform, s.Name)
-		if bn.flags&nodeNameServer != 0 {
+		bn := b.addAnchor(anchorCNAMETarget, s.Platform, s.Name)
+		if bn.flags&nodeFlagNameServer != 0 {
 			return fmt.Errorf("server name %s is there twice", s.Name)
 		}
-		bn.flags |= nodeNameServer | nodeAlwaysExists // a name server always has addresses
-		bn.serverLabel = s.Server
+		bn.flags |= nodeFlagNameServer | nodeFlagAlwaysExists // a name server always has addresses
+		bn.nameServerLabel = s.Server
 		names = append(names, s.Name)
 	}
 	if err := apex.add(newNameRRset(p.Zone, TypeNS, TTLNS, names)); err != nil {
@@ -102,21 +102,21 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 // Labels of the managed names in a delegated zone.
 const (
 	labelBounce    = "bounce"
-	labelClick     = "click"
+	labelTracking  = "click"
 	labelDMARC     = "_dmarc"
 	labelDomainKey = "_domainkey"
 )
 
 // managedNames holds the names in a delegated zone whose records authd manages.
-type managedNames struct{ bounce, click, dmarc, keys Name }
+type managedNames struct{ bounce, tracking, dmarc, domainKeyParent Name }
 
 // newManagedNames returns the managed names of the zone at apex. A name that would be too long is
 // left empty; [Render] rejects such a zone.
 func newManagedNames(apex Name) (m managedNames) {
 	m.bounce, _ = apex.Child(labelBounce)
-	m.click, _ = apex.Child(labelClick)
+	m.tracking, _ = apex.Child(labelTracking)
 	m.dmarc, _ = apex.Child(labelDMARC)
-	m.keys, _ = apex.Child(labelDomainKey)
+	m.domainKeyParent, _ = apex.Child(labelDomainKey)
 	return m
 }
 
@@ -127,7 +127,7 @@ func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
 		label string
 		name  *Name
 		flags int
-	}{{labelBounce, &m.bounce, nodePoolMail}, {labelClick, &m.click, nodePoolClick}, {labelDMARC, &m.dmarc, nodePoolDMARC}, {labelDomainKey, &m.keys, nodeAlwaysExists}} {
+	}{{labelBounce, &m.bounce, nodeFlagPoolMail}, {labelTracking, &m.tracking, nodeFlagPoolTracking}, {labelDMARC, &m.dmarc, nodeFlagPoolDMARC}, {labelDomainKey, &m.domainKeyParent, nodeFlagAlwaysExists}} {
 		if *c.name, err = p.Zone.Child(c.label); err != nil {
 			return m, err
 		}
@@ -139,29 +139,29 @@ func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
 		}
 	}
 	for _, k := range p.Keys {
-		if k.Owner == m.keys || !k.Owner.In(m.keys) {
-			return m, fmt.Errorf("key %s: not below %s", k.Owner, m.keys)
+		if k.Owner == m.domainKeyParent || !k.Owner.In(m.domainKeyParent) {
+			return m, fmt.Errorf("key %s: not below %s", k.Owner, m.domainKeyParent)
 		}
-		if err := b.addKey(b.ensureNode(0, k.Owner), k); err != nil {
+		if err := b.addDKIMKey(b.ensureNode(0, k.Owner), k); err != nil {
 			return m, err
 		}
 	}
 	if p.KeysFrom == "" {
 		return m, nil
 	}
-	return m, b.copyKeys(block(p.KeysFrom))
+	return m, b.copyDKIMKeys(recordBlock(p.KeysFrom))
 }
 
-// copyKeys copies the managed DKIM keys from an earlier block of the same delegated zone.
-func (b *blockBuilder) copyKeys(from block) error {
-	for i := range int(readUint32(from, offsetNumNodes)) {
-		n := node{b: from, off: int(readUint32(from, blockHeaderSize+i*indexEntrySize+4))}
-		if n.anchorIndex() != 0 || !n.hasFlag(nodeDKIMKey) {
+// copyDKIMKeys copies the managed DKIM keys from an earlier block of the same delegated zone.
+func (b *blockBuilder) copyDKIMKeys(from recordBlock) error {
+	for i := range int(readUint32(from, blockOffsetNumNodes)) {
+		n := node{block: from, offset: int(readUint32(from, blockHeaderSize+i*nodeIndexEntrySize+4))}
+		if n.anchorIndex() != 0 || !n.hasFlag(nodeFlagDKIMKey) {
 			continue
 		}
 		owner := Name(n.relativeName() + b.anchors[0].name)
 		bn := b.ensureNode(0, owner)
-		bn.flags |= n.flags() & (nodeDKIMKey | nodeCountQueries)
+		bn.flags |= n.flags() & (nodeFlagDKIMKey | nodeFlagCountQueries)
 		if err := bn.add(n.findRRset(TypeTXT).decode(owner)); err != nil {
 			return err
 		}
@@ -170,16 +170,16 @@ func (b *blockBuilder) copyKeys(from block) error {
 }
 
 // addDMARC publishes the domain's own DMARC policy at bn, instead of the pool's.
-func (b *blockBuilder) addDMARC(bn *buildNode, text string) error {
+func (b *blockBuilder) addDMARC(bn *draftNode, text string) error {
 	if err := checkDMARCLength(text); err != nil {
 		return err
 	}
-	bn.flags &^= nodePoolDMARC
+	bn.flags &^= nodeFlagPoolDMARC
 	return bn.add(TextRRset(bn.name, TTLDMARC, text))
 }
 
-// addKey publishes the DKIM key record k at bn.
-func (b *blockBuilder) addKey(bn *buildNode, k KeyRecord) error {
+// addDKIMKey publishes the DKIM key record k at bn.
+func (b *blockBuilder) addDKIMKey(bn *draftNode, k KeyRecord) error {
 	s := TextRRset(k.Owner, k.TTL, k.Payload)
 	if k.Payload == "" {
 		return fmt.Errorf("key %s: no payload", k.Owner)
@@ -187,9 +187,9 @@ func (b *blockBuilder) addKey(bn *buildNode, k KeyRecord) error {
 	if err := checkStoredRRset(s); err != nil {
 		return err
 	}
-	bn.flags |= nodeDKIMKey
+	bn.flags |= nodeFlagDKIMKey
 	if k.CountQueries {
-		bn.flags |= nodeCountQueries
+		bn.flags |= nodeFlagCountQueries
 	}
 	return bn.add(s)
 }
@@ -211,14 +211,14 @@ func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
 		if bn == nil || !hasTarget(p.Targets.Keys, k.Owner) {
 			return fmt.Errorf("key %s: not one of the targets", k.Owner)
 		}
-		if err := b.addKey(bn, k); err != nil {
+		if err := b.addDKIMKey(bn, k); err != nil {
 			return err
 		}
 	}
 	for _, c := range []struct {
 		target Target
 		flags  int
-	}{{p.Targets.Bounce, nodePoolMail}, {p.Targets.Tracking, nodePoolClick}} {
+	}{{p.Targets.Bounce, nodeFlagPoolMail}, {p.Targets.Tracking, nodeFlagPoolTracking}} {
 		if c.target.Name == "" {
 			continue
 		}
@@ -258,14 +258,14 @@ func hasTarget(list []Target, n Name) bool {
 
 // addTarget adds the node for a CNAME target. The key slots of a domain share their parent,
 // <id>.dkim.<platform zone>, as their anchor. Any other target is its own anchor.
-func (b *blockBuilder) addTarget(t Target) (*buildNode, error) {
+func (b *blockBuilder) addTarget(t Target) (*draftNode, error) {
 	if b.nodes.find(t.Name) != nil || t.Name.NumLabels() < 3 {
 		return nil, fmt.Errorf("target %s: used twice, or not below a platform zone", t.Name)
 	}
 	parent := t.Name.Parent()
-	if !isIDLabel([]byte(parent.FirstLabel())) || parent.Parent().FirstLabel() != "dkim" {
-		return b.addAnchor(anchorTarget, t.Platform, t.Name), nil
+	if !isDomainIDLabel([]byte(parent.FirstLabel())) || parent.Parent().FirstLabel() != "dkim" {
+		return b.addAnchor(anchorCNAMETarget, t.Platform, t.Name), nil
 	}
-	b.addAnchor(anchorTarget, t.Platform, parent)
-	return b.ensureNode(b.nodes.find(parent).anchor, t.Name), nil
+	b.addAnchor(anchorCNAMETarget, t.Platform, parent)
+	return b.ensureNode(b.nodes.find(parent).anchorIndex, t.Name), nil
 }

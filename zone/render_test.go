@@ -54,7 +54,7 @@ func TestRenderValidatesUserRecords(t *testing.T) {
 		{"x.send.customer.test", TypeDS, []string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "cut"},
 		{long + "." + long + "." + long + ".send.customer.test", TypeTXT, []string{"fits"}, ""},
 	} {
-		p := delegatedPlan(t, "send.customer.test", testID)
+		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		p.Records = []RRset{mustRRset(t, c.owner, c.typ, TTLMail, c.values...)}
 		_, err := Render(p)
 		if c.wantErr == "" {
@@ -84,12 +84,12 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 		"cut below a cut":               {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.a"+zone, TypeNS, 300, "x.test.")}, "hidden"},
 		"apex TXT with a different TTL": {[]RRset{mustRRset(t, "send.customer.test", TypeTXT, 300, "x")}, "TTL 300"},
 	} {
-		p := delegatedPlan(t, "send.customer.test", testID)
+		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		p.Records = c.sets
 		_, err := Render(p)
 		checkErrorContains(t, desc, err, c.wantErr)
 	}
-	p := delegatedPlan(t, "send.customer.test", testID)
+	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	p.Records = []RRset{mustRRset(t, "a"+zone, TypeNS, 300, "ns.a"+zone), mustRRset(t, "ns.a"+zone, TypeA, 300, "192.0.2.1"),
 		mustRRset(t, "ns.a"+zone, TypeAAAA, 300, "2001:db8::1"), mustRRset(t, "a"+zone, TypeDS, 300, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}
 	if _, err := Render(p); err != nil {
@@ -115,7 +115,7 @@ func TestRenderRejectsMalformedRRsets(t *testing.T) {
 		"TTL 0":                       {owner, TypeA, 0, [][]byte{{1, 1, 1, 1}}},
 		"oversized data":              {owner, 65400, 300, [][]byte{make([]byte, maxRRsetSize+1)}},
 	} {
-		p := delegatedPlan(t, "send.customer.test", testID)
+		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		p.Records = []RRset{s}
 		if _, err := Render(p); err == nil {
 			t.Errorf("%s: Render succeeded, want an error", desc)
@@ -144,7 +144,7 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 		"a key of TTL 1":         {func(p *Plan) { p.Keys[0].TTL = 1 }, "TTL 1"},
 		"a long policy":          {func(p *Plan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "at most"},
 	} {
-		p := delegatedPlan(t, "send.customer.test", testID)
+		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		c.change(&p)
 		_, err := Render(p)
 		checkErrorContains(t, desc, err, c.wantErr)
@@ -157,11 +157,11 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 		"extra records":              {func(p *Plan) { p.Records = []RRset{mustRRset(t, "a.test", TypeA, 300, "192.0.2.1")} }, "extra records"},
 		"a slot without target":      {func(p *Plan) { p.Targets.Keys[1] = Target{} }, "without a target"},
 		"a target twice":             {func(p *Plan) { p.Targets.Bounce = p.Targets.Tracking }, "twice"},
-		"a key at no target":         {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "k9."+testID+".dkim.p.example") }, "not one of the targets"},
+		"a key at no target":         {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "k9."+testDomainID+".dkim.p.example") }, "not one of the targets"},
 		"a key at the bounce target": {func(p *Plan) { p.Keys[0].Owner = p.Targets.Bounce.Name }, "not one of the targets"},
 		"a policy without target":    {func(p *Plan) { p.DMARC, p.Targets.DMARC = "v=DMARC1; p=none", Target{} }, "without a target"},
 	} {
-		p := cnamePlan(t, testID)
+		p := cnamePlan(t, testDomainID)
 		c.change(&p)
 		_, err := Render(p)
 		checkErrorContains(t, "CNAME mode, "+desc, err, c.wantErr)
@@ -175,7 +175,7 @@ func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 		if CheckDMARCPolicy(policy) == nil {
 			t.Fatalf("CheckDMARCPolicy(%q) = nil, want an error; this test needs a policy that the API rejects", policy)
 		}
-		p := delegatedPlan(t, "send.customer.test", testID)
+		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		pool := testPool(t)
 		p.DMARC, pool.DMARC = policy, policy
 		if b, err := Render(p); err != nil {
@@ -200,7 +200,7 @@ func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 		if CheckRecord(s.Owner, s.Type, s.Data[0]) == nil {
 			t.Fatalf("%s: CheckRecord = nil, want an error; this test needs a record that the API rejects", desc)
 		}
-		p := delegatedPlan(t, "send.customer.test", testID)
+		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		p.Records = []RRset{s}
 		if _, err := Render(p); err != nil {
 			t.Errorf("%s: Render error = %v, want nil", desc, err)
@@ -321,7 +321,7 @@ func TestLongSPFRecordIsSplit(t *testing.T) {
 }
 
 func TestAnswersRetainPlanData(t *testing.T) {
-	p := cnamePlan(t, testID)
+	p := cnamePlan(t, testDomainID)
 	p.Attachment = []byte("sealed\x00halves")
 	b := mustRender(t, p)
 	if b.Attachment() != string(p.Attachment) {
@@ -336,7 +336,7 @@ func TestAnswersRetainPlanData(t *testing.T) {
 	if _, ok := b.LookupTXT(mustParseName(t, "elsewhere.test")); ok || Answers("").Attachment() != "" || Answers("").Anchors() != nil {
 		t.Error("want no TXT record for a foreign name, and no attachment or anchors for empty Answers")
 	}
-	unproven := delegatedPlan(t, "send.customer.test", testID)
+	unproven := delegatedPlan(t, "send.customer.test", testDomainID)
 	unproven.Proven = false
 	b = mustRender(t, unproven)
 	if _, ok := b.LookupTXT(unproven.Keys[0].Owner); !ok {
@@ -354,8 +354,8 @@ func TestAnswersRetainPlanData(t *testing.T) {
 
 // A domain in CNAME mode with three RSA keys and their sealed private keys is the typical case, so
 // its size determines the memory that a million domains need.
-func TestTypicalAnswersSize(t *testing.T) {
-	p := cnamePlan(t, testID)
+func TestTypicalDomainFitsMemoryBudget(t *testing.T) {
+	p := cnamePlan(t, testDomainID)
 	p.Attachment = make([]byte, 560)
 	if b := mustRender(t, p); len(b) > 2200 {
 		t.Errorf("answers have %d bytes, want at most 2200", len(b))

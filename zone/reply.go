@@ -6,32 +6,32 @@ import "encoding/binary"
 // depends on the question. Replies therefore copy records as they are, and only the SOA record is
 // encoded each time.
 
-// appendAnswer appends the answer, authority and additional sections of res to dst, which must
-// already hold the header and question of a message that begins at offset start. It sets AA, TC,
-// RCODE and the three record counts; the caller sets the other header fields. It does not allocate
-// if dst has enough capacity.
+// appendRecordSections appends the answer, authority and additional sections of res to dst, which
+// must already hold the header and question of a message that begins at offset start. It sets AA,
+// TC, RCODE and the three record counts; the caller sets the other header fields. It does not
+// allocate if dst has enough capacity.
 //
 // The message does not exceed limit bytes. The caller must reserve space for its OPT record and add
 // that to ARCOUNT. Additional records that do not fit are omitted. If any other record or any glue
 // does not fit (RFC 9471, section 3.1), the message is reduced to its header and question, with TC
 // set.
-func appendAnswer(dst []byte, start int, q *parsedQuery, res *lookupResult, limit int) []byte {
+func appendRecordSections(dst []byte, start int, q *parsedQuery, res *lookupResult, limit int) []byte {
 	var w replyWriter
-	w.out, w.start, w.limit, w.res = dst, start, start+limit, res
+	w.out, w.messageStart, w.maxOutLen, w.lookup = dst, start, start+limit, res
 	questionEnd := len(dst)
 	var counts [3]uint16 // answer, authority, additional
 	fits := true
 	for i := 0; i < res.numRefs && fits; i++ {
 		section := 2
 		switch {
-		case i < res.numAnswer:
+		case i < res.numAnswerRefs:
 			section = 0
-		case i < res.numAnswer+res.numAuthority:
+		case i < res.numAnswerRefs+res.numAuthorityRefs:
 			section = 1
 		}
 		if w.writeRRset(i) {
-			counts[section] += res.refs[i].count
-		} else if section < 2 || res.refs[i].isGlue {
+			counts[section] += res.rrsetRefs[i].numRecords
+		} else if section < 2 || res.rrsetRefs[i].isGlue {
 			fits = false
 		}
 	}
@@ -40,7 +40,7 @@ func appendAnswer(dst []byte, start int, q *parsedQuery, res *lookupResult, limi
 	}
 	h := w.out[start:]
 	h[2] &^= flagAA | flagTC
-	if res.aa {
+	if res.authoritative {
 		h[2] |= flagAA
 	}
 	if !fits {
@@ -61,30 +61,30 @@ const (
 
 // A replyWriter writes the RRsets of a lookupResult to a message.
 type replyWriter struct {
-	out   []byte
-	start int // offset of the message in out
-	limit int // maximum length of out
-	res   *lookupResult
+	out          []byte
+	messageStart int // offset of the message in out
+	maxOutLen    int // maximum length of out
+	lookup       *lookupResult
 }
 
 // writeRRset appends the RRset w.res.refs[i] and reports whether it fit. If it does not fit,
 // nothing is appended.
 func (w *replyWriter) writeRRset(i int) bool {
-	r := &w.res.refs[i]
-	r.writtenAt = len(w.out)
+	r := &w.lookup.rrsetRefs[i]
+	r.outputOffset = len(w.out)
 	if w.messageOffset(r.owner) > maxPointerOffset {
 		return false
 	}
-	pointer := w.pointerTo(r.owner)
-	if r.kind == refSOA {
+	pointer := w.compressionPointerTo(r.owner)
+	if r.kind == refKindSOA {
 		return w.writeSOA(pointer)
 	}
 	off := len(w.out)
-	if off+len(r.wire) > w.limit {
+	if off+len(r.wire) > w.maxOutLen {
 		return false
 	}
 	w.out = append(w.out, r.wire...)
-	if pointer == questionPointer {
+	if pointer == questionNamePointer {
 		return true
 	}
 	for off < len(w.out) {
@@ -96,10 +96,10 @@ func (w *replyWriter) writeRRset(i int) bool {
 
 // messageOffset returns the offset of loc from the start of the message.
 func (w *replyWriter) messageOffset(loc nameLocation) int {
-	if loc.ref == inQuestion {
+	if loc.rrsetRefIndex == refIndexQuestion {
 		return headerSize + int(loc.offset)
 	}
-	return w.res.refs[loc.ref].writtenAt - w.start + int(loc.offset)
+	return w.lookup.rrsetRefs[loc.rrsetRefIndex].outputOffset - w.messageStart + int(loc.offset)
 }
 
 // maxPointerOffset is the largest offset that a compression pointer can hold (RFC 1035, section
@@ -107,7 +107,7 @@ func (w *replyWriter) messageOffset(loc nameLocation) int {
 // SVCB or HTTPS record can lie beyond it, because their parameters can be long.
 const maxPointerOffset = 0x3fff
 
-func (w *replyWriter) pointerTo(loc nameLocation) uint16 {
+func (w *replyWriter) compressionPointerTo(loc nameLocation) uint16 {
 	return 0xc000 | uint16(w.messageOffset(loc))
 }
 
@@ -123,19 +123,19 @@ const (
 // writeSOA appends the SOA record, with pointer as its owner, and reports whether it fit. It is the
 // only record whose data is compressed, which RFC 3597, section 4, allows.
 func (w *replyWriter) writeSOA(pointer uint16) bool {
-	s := &w.res.soa
+	s := &w.lookup.soa
 	mname, rname := len(s.mname), len(s.rname) // encoded lengths
 	rnamePointer := pointer                    // points to the suffix of rname
 	if s.mnamePrefixLen > 0 {
 		mname = s.mnamePrefixLen + 2
 	} else {
-		rnamePointer = 0xc000 | uint16(len(w.out)-w.start+recordHeaderSize+mname-(rname-s.rnamePrefixLen))
+		rnamePointer = 0xc000 | uint16(len(w.out)-w.messageStart+recordHeaderSize+mname-(rname-s.rnamePrefixLen))
 	}
 	if s.rnamePrefixLen > 0 {
 		rname = s.rnamePrefixLen + 2
 	}
 	length := mname + rname + soaNumbersSize
-	if len(w.out)+recordHeaderSize+length > w.limit {
+	if len(w.out)+recordHeaderSize+length > w.maxOutLen {
 		return false
 	}
 	w.writeRecordHeader(pointer, TypeSOA, s.ttl, length)

@@ -10,42 +10,42 @@ import (
 // A Responder answers DNS messages from an [Index]. It holds the buffers for the current query and
 // is not safe for concurrent use, so each worker has its own.
 type Responder struct {
-	index       *Index
-	nsid        string
-	query       parsedQuery
-	result      lookupResult
-	keyQueries  *keyQueryShard // nil if queries for keys are not counted
-	counts      batchCounts    // drained by the worker that owns the responder
-	tsigHandler TSIGHandler    // nil if there are no TSIG keys
+	index          *Index
+	nsid           string
+	query          parsedQuery
+	result         lookupResult
+	keyQueryCounts *keyQueryShard // nil if queries for keys are not counted
+	batchStats     batchCounts    // drained by the worker that owns the responder
+	tsigHandler    TSIGHandler    // nil if there are no TSIG keys
 
 	// beginBatch derives the fields after shared from it, once per batch.
-	shared   *responderShared // nil disables rate limits and cookies
-	secrets  *CookieSecrets
-	uptime   int64  // nanoseconds since the server started
-	unixTime uint32 // in seconds
+	shared        *responderShared // nil disables rate limits and cookies
+	cookieSecrets *CookieSecrets
+	uptime        int64  // nanoseconds since the server started
+	unixTime      uint32 // in seconds
 
 	// These fields describe the current query.
-	options replyOptions
-	cookie  [cookieSize]byte // valid if options.cookie is set
-	// transfer is set if the query is answered by a zone transfer instead of a single reply. The
-	// caller of reply must take and clear it.
-	transfer TransferFunc
+	options     ednsReplyOptions
+	replyCookie [fullCookieSize]byte // valid if options.cookie is set
+	// pendingZoneTransfer is set if the query is answered by a zone transfer instead of a single
+	// reply. The caller of reply must take and clear it.
+	pendingZoneTransfer TransferFunc
 
 	prefetched prefetchBatch // state of the current batch
 }
 
 // responderShared holds the state that all responders of a [Server] share.
 type responderShared struct {
-	secrets          atomic.Pointer[CookieSecrets]
+	cookieSecrets    atomic.Pointer[CookieSecrets]
 	limiter          *rateLimiter // nil if rate limiting is off
 	startTime        time.Time
 	keepaliveTimeout uint16 // TCP idle timeout in units of 100 ms (RFC 7828)
 }
 
-// replyOptions selects the EDNS options of a reply.
-type replyOptions struct {
+// ednsReplyOptions selects the EDNS options of a reply.
+type ednsReplyOptions struct {
 	nsid, cookie, keepalive bool
-	extended                extendedError // edeNone omits the option
+	extendedError           extendedError // edeNone omits the option
 }
 
 // An extendedError is an Extended DNS Error code (RFC 8914, section 4). Replies carry only the
@@ -71,7 +71,7 @@ func (r *Responder) beginBatch(now time.Time) {
 	if r.shared == nil {
 		return
 	}
-	r.secrets = r.shared.secrets.Load()
+	r.cookieSecrets = r.shared.cookieSecrets.Load()
 	r.uptime = int64(now.Sub(r.shared.startTime))
 	r.unixTime = uint32(now.Unix())
 }
@@ -119,18 +119,18 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	v := q.parse(message)
 	if v == verdictDrop {
 		q.clearPrefetched()
-		r.counts[counterDropped]++
+		r.batchStats[droppedCounterIndex]++
 		return dst
 	}
-	cookie := r.secrets.verify(&r.cookie, q.cookie, from, r.unixTime)
+	cookie := r.cookieSecrets.verify(&r.replyCookie, q.cookie, from, r.unixTime)
 	if v == verdictCookieOnly && cookie == cookieNone {
 		v = verdictMalformed // behave like a server without cookie support
 	}
 	rcode := v.rcode()
 	if v == verdictStandardQuery {
 		r.index.lookup(q, &r.result)
-		if r.result.countedKeyHash != 0 && r.keyQueries != nil {
-			r.keyQueries.increment(r.result.countedKeyHash)
+		if r.result.countedKeyHash != 0 && r.keyQueryCounts != nil {
+			r.keyQueryCounts.increment(r.result.countedKeyHash)
 		}
 		rcode = int(r.result.rcode)
 	} else if r.tsigHandler != nil {
@@ -138,11 +138,11 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 			return out
 		}
 	}
-	r.chooseOptions(v, cookie, from)
+	r.chooseEDNSOptions(v, cookie, from)
 	truncate := false
 	switch {
 	case cookie != cookieValid && r.applyRateLimit(v, from):
-		r.options = replyOptions{}
+		r.options = ednsReplyOptions{}
 		truncate = r.canTruncate(v)
 		if truncate {
 			rcode = r.rateLimitedRcode(cookie, message)
@@ -169,9 +169,9 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	if v == verdictUnknownTSIGKey {
 		dst = q.appendBadKeyTSIG(dst, start)
 	}
-	r.counts[counterRcodes+rcode]++
+	r.batchStats[firstRcodeCounter+rcode]++
 	if q.questionEnd > headerSize {
-		r.counts[counterTypes+typeGroup(q.qtype)]++
+		r.batchStats[firstTypeCounter+queryTypeGroup(q.qtype)]++
 	}
 	q.clearPrefetched()
 	return dst
@@ -184,17 +184,17 @@ func (r *Responder) appendSections(dst []byte, start, limit int) []byte {
 	if q.hasEDNS {
 		capacity -= r.optLength()
 	}
-	dst = appendAnswer(dst, start, q, a, capacity)
+	dst = appendRecordSections(dst, start, q, a, capacity)
 	if a.isMinimalANY {
 		dst = appendHINFO(dst, start)
 	}
 	return dst
 }
 
-// chooseOptions selects the EDNS options of the reply.
-func (r *Responder) chooseOptions(v queryVerdict, cookie cookieState, from *querySource) {
+// chooseEDNSOptions selects the EDNS options of the reply.
+func (r *Responder) chooseEDNSOptions(v queryVerdict, cookie cookieState, from *querySource) {
 	q := &r.query
-	r.options = replyOptions{nsid: q.wantsNSID && r.nsid != "", cookie: cookie != cookieNone}
+	r.options = ednsReplyOptions{nsid: q.wantsNSID && r.nsid != "", cookie: cookie != cookieNone}
 	if !q.hasEDNS {
 		return
 	}
@@ -202,32 +202,32 @@ func (r *Responder) chooseOptions(v queryVerdict, cookie cookieState, from *quer
 	r.options.keepalive = q.wantsKeepalive && from.tcp && r.shared != nil
 	switch {
 	case v == verdictStandardQuery && r.result.outcome == OutcomeRefused:
-		r.options.extended = edeNotAuthoritative
+		r.options.extendedError = edeNotAuthoritative
 	case v == verdictRefused || v == verdictNotImplemented:
-		r.options.extended = edeNotSupported
+		r.options.extendedError = edeNotSupported
 	}
 }
 
 // applyRateLimit counts a reply and reports whether it exceeds a rate limit. TCP is exempt, because
 // its addresses cannot be forged and connections have their own limits.
 func (r *Responder) applyRateLimit(v queryVerdict, from *querySource) bool {
-	if from.tcp || from.length == 0 || r.shared == nil || r.shared.limiter == nil {
+	if from.tcp || from.addressLen == 0 || r.shared == nil || r.shared.limiter == nil {
 		return false
 	}
-	class, key := classError, uint64(0)
+	class, key := rateClassError, uint64(0)
 	if r.canTruncate(v) {
-		class, key = classAnswer, r.result.rateLimitKey
+		class, key = rateClassAnswer, r.result.rateLimitKey
 		if r.result.outcome == OutcomeNXDomain {
-			class = classNXDomain
+			class = rateClassNXDomain
 		}
 	}
 	switch r.shared.limiter.countReply(from, r.uptime, class, key) {
 	case withinLimit:
 		return false
-	case overTotalLimit:
-		r.counts[counterRateLimited+int(numLimitClasses)]++
+	case overTotalRateLimit:
+		r.batchStats[firstRateLimitCounter+int(numRateLimitClasses)]++
 	default:
-		r.counts[counterRateLimited+int(class)]++
+		r.batchStats[firstRateLimitCounter+int(class)]++
 	}
 	return true
 }
@@ -242,7 +242,7 @@ func (r *Responder) canTruncate(v queryVerdict) bool {
 // caller sets TC. A client with an invalid server cookie instead gets BADCOOKIE and a new cookie to
 // retry with (RFC 7873, section 5.2.3), provided that the reply is no longer than the query.
 func (r *Responder) rateLimitedRcode(cookie cookieState, message []byte) int {
-	if cookie != cookieInvalid || r.query.questionEnd+optSize+optionHeaderSize+cookieSize > len(message) {
+	if cookie != cookieInvalid || r.query.questionEnd+optSize+optionHeaderSize+fullCookieSize > len(message) {
 		return rcodeSuccess
 	}
 	r.options.cookie = true
@@ -282,7 +282,7 @@ func (q *parsedQuery) maxReplySize(tcp bool) int {
 // set RA, AD or CD (RFC 4035, section 3.1.6), and Z is reserved.
 func appendHeaderAndQuestion(dst, message []byte, q *parsedQuery, rcode int) []byte {
 	flags := 0x80 | q.opcode<<3
-	if q.rd {
+	if q.recursionDesired {
 		flags |= 0x01
 	}
 	questions := byte(0)
@@ -300,12 +300,12 @@ func (r *Responder) optLength() int {
 		length += optionHeaderSize + len(r.nsid)
 	}
 	if o.cookie {
-		length += optionHeaderSize + cookieSize
+		length += optionHeaderSize + fullCookieSize
 	}
 	if o.keepalive {
 		length += optionHeaderSize + 2
 	}
-	if o.extended != edeNone {
+	if o.extendedError != edeNone {
 		length += optionHeaderSize + 2
 	}
 	return length
@@ -325,16 +325,16 @@ func (r *Responder) appendOPT(dst []byte, start, rcode int) []byte {
 		dst = append(dst, r.nsid...)
 	}
 	if o.cookie {
-		dst = append(dst, 0, optionCookie, 0, cookieSize)
-		dst = append(dst, r.cookie[:]...)
+		dst = append(dst, 0, optionCookie, 0, fullCookieSize)
+		dst = append(dst, r.replyCookie[:]...)
 	}
 	if o.keepalive {
 		dst = append(dst, 0, optionKeepalive, 0, 2, byte(r.shared.keepaliveTimeout>>8), byte(r.shared.keepaliveTimeout))
 	}
-	if o.extended != edeNone {
-		dst = append(dst, 0, optionExtendedError, 0, 2, byte(o.extended>>8), byte(o.extended))
+	if o.extendedError != edeNone {
+		dst = append(dst, 0, optionExtendedError, 0, 2, byte(o.extendedError>>8), byte(o.extendedError))
 	}
-	incrementCount(dst[start:], offsetARCount)
+	incrementSectionCount(dst[start:], offsetARCount)
 	return dst
 }
 
@@ -354,7 +354,7 @@ func (q *parsedQuery) appendBadKeyTSIG(dst []byte, start int) []byte {
 	dst = append(dst, 0, 0)
 	dst = append(dst, s.originalID...)
 	dst = append(dst, 0, tsigBadKey, 0, 0)
-	incrementCount(dst[start:], offsetARCount)
+	incrementSectionCount(dst[start:], offsetARCount)
 	return dst
 }
 
@@ -363,7 +363,7 @@ func (q *parsedQuery) appendBadKeyTSIG(dst []byte, start int) []byte {
 func appendHINFO(dst []byte, start int) []byte {
 	dst = append(dst, 0xc0, headerSize, 0, byte(typeHINFO), 0, classIN, 0, 0, ttlHINFO>>8, ttlHINFO&0xff, 0, 9)
 	dst = append(dst, "\x07RFC8482\x00"...)
-	incrementCount(dst[start:], offsetANCount)
+	incrementSectionCount(dst[start:], offsetANCount)
 	return dst
 }
 
@@ -377,6 +377,6 @@ const (
 	offsetARCount = 10
 )
 
-func incrementCount(message []byte, off int) {
+func incrementSectionCount(message []byte, off int) {
 	binary.BigEndian.PutUint16(message[off:], binary.BigEndian.Uint16(message[off:])+1)
 }

@@ -10,20 +10,20 @@ import (
 	"github.com/miekg/dns"
 )
 
-var testSecrets = CookieSecrets{Current: CookieSecret{1, 2, 3}, Previous: CookieSecret{4, 5, 6}}
+var testCookieSecrets = CookieSecrets{Current: CookieSecret{1, 2, 3}, Previous: CookieSecret{4, 5, 6}}
 
 // testStartTime is the fake start time of the server in responder tests.
 var testStartTime = time.Unix(1_800_000_000, 0)
 
-// newLimitedResponder returns a responder with cookies and the rate limits c, whose clock is at
+// newRateLimitedResponder returns a responder with cookies and the rate limits c, whose clock is at
 // testStartTime.
-func newLimitedResponder(t testing.TB, c RateLimit) *Responder {
+func newRateLimitedResponder(t testing.TB, c RateLimit) *Responder {
 	t.Helper()
 	g := &responderShared{limiter: newRateLimiter(c), startTime: testStartTime, keepaliveTimeout: 100}
 	if g.limiter != nil {
-		g.limiter.seed = 1
+		g.limiter.hashSeed = 1
 	}
-	g.secrets.Store(&testSecrets)
+	g.cookieSecrets.Store(&testCookieSecrets)
 	r := newResponder(newPacketTestIndex(t), "node-1", g)
 	r.beginBatch(testStartTime)
 	return r
@@ -60,14 +60,14 @@ func extendedErrorCode(t testing.TB, m *dns.Msg) int {
 }
 
 func TestReplyIncludesServerCookie(t *testing.T) {
-	r := newLimitedResponder(t, RateLimit{})
-	from := udpFrom("192.0.2.1")
+	r := newRateLimitedResponder(t, RateLimit{})
+	from := udpQuerySource("192.0.2.1")
 	reply := func(qname, cookie string) *dns.Msg {
 		return mustUnpack(t, r.reply(nil, packTestQuery(t, qname, dns.TypeTXT, withEDNS(1232, cookieOption(cookie))), from))
 	}
 	first := reply("short.p-dns.test.", clientCookie)
 	valid := replyCookie(first)
-	if len(valid) != 2*cookieSize || valid[:16] != clientCookie || len(first.Answer) != 1 {
+	if len(valid) != 2*fullCookieSize || valid[:16] != clientCookie || len(first.Answer) != 1 {
 		t.Fatalf("reply to a client cookie has cookie %q and %d answers, want a full cookie and 1 answer", valid, len(first.Answer))
 	}
 	if got := replyCookie(reply("short.p-dns.test.", valid)); got != valid {
@@ -84,7 +84,7 @@ func TestReplyIncludesServerCookie(t *testing.T) {
 	if m.Rcode != dns.RcodeSuccess || len(m.Answer) != 1 || replyCookie(m) != valid {
 		t.Errorf("reply to an invalid cookie = %s with cookie %q, want the answer and a new cookie", dns.RcodeToString[m.Rcode], replyCookie(m))
 	}
-	from = udpFrom("192.0.2.2")
+	from = udpQuerySource("192.0.2.2")
 	if got := replyCookie(reply("short.p-dns.test.", valid)); got == valid {
 		t.Error("cookie was echoed to another address, want a new one")
 	}
@@ -95,8 +95,8 @@ func TestReplyIncludesServerCookie(t *testing.T) {
 
 // A query may carry a cookie without a question (RFC 7873, section 5.4).
 func TestCookieOnlyQuery(t *testing.T) {
-	r := newLimitedResponder(t, RateLimit{})
-	from := udpFrom("2001:db8::1")
+	r := newRateLimitedResponder(t, RateLimit{})
+	from := udpQuerySource("2001:db8::1")
 	sendCookieOnly := func(cookie string, change ...func(*dns.Msg)) *dns.Msg {
 		m := new(dns.Msg)
 		m.SetEdns0(1232, false)
@@ -114,7 +114,7 @@ func TestCookieOnlyQuery(t *testing.T) {
 	}
 	m := sendCookieOnly(clientCookie)
 	valid := replyCookie(m)
-	if describeReply(m) != "NOERROR qd0 opt" || len(valid) != 2*cookieSize {
+	if describeReply(m) != "NOERROR qd0 opt" || len(valid) != 2*fullCookieSize {
 		t.Errorf("client cookie: reply = %s with cookie %q, want NOERROR with a full cookie", describeReply(m), valid)
 	}
 	if m := sendCookieOnly(valid); describeReply(m) != "NOERROR qd0 opt" || replyCookie(m) != valid {
@@ -129,24 +129,24 @@ func TestCookieOnlyQuery(t *testing.T) {
 	if m := sendCookieOnly(clientCookie, func(m *dns.Msg) { m.IsEdns0().SetVersion(1) }); describeReply(m) != "BADVERS qd0 opt" {
 		t.Errorf("EDNS version 1: reply = %s, want BADVERS", describeReply(m))
 	}
-	r.secrets = nil
+	r.cookieSecrets = nil
 	if m := sendCookieOnly(clientCookie); describeReply(m) != "FORMERR qd0 opt" || replyCookie(m) != "" {
 		t.Errorf("cookies disabled: reply = %s, want FORMERR without a cookie", describeReply(m))
 	}
 }
 
 func TestInvalidCookieLengthGetsFormErr(t *testing.T) {
-	r := newLimitedResponder(t, RateLimit{})
+	r := newRateLimitedResponder(t, RateLimit{})
 	// Leave another client's cookie in the responder, to check that it does not leak into later
 	// replies.
-	r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), udpFrom("198.51.100.1"))
+	r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), udpQuerySource("198.51.100.1"))
 	for length := range 50 {
 		message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, &dns.EDNS0_LOCAL{Code: dns.EDNS0COOKIE, Data: make([]byte, length)}))
 		want := "FORMERR qd1 opt"
 		if isValidCookieLength(length) {
 			want = "NOERROR qd1 opt"
 		}
-		m := mustUnpack(t, r.reply(nil, message, udpFrom("192.0.2.1")))
+		m := mustUnpack(t, r.reply(nil, message, udpQuerySource("192.0.2.1")))
 		if got := describeReply(m); got != want {
 			t.Errorf("cookie of %d bytes: reply = %s, want %s", length, got, want)
 		}
@@ -157,7 +157,7 @@ func TestInvalidCookieLengthGetsFormErr(t *testing.T) {
 }
 
 func TestExtendedErrorCodes(t *testing.T) {
-	r := newLimitedResponder(t, RateLimit{})
+	r := newRateLimitedResponder(t, RateLimit{})
 	class := func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }
 	for _, c := range []struct {
 		name    string
@@ -172,14 +172,14 @@ func TestExtendedErrorCodes(t *testing.T) {
 		{"answer", packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), -1},
 		{"NXDOMAIN", packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, withEDNS(1232)), -1},
 	} {
-		if got := extendedErrorCode(t, mustUnpack(t, r.reply(nil, c.message, udpFrom("192.0.2.1")))); got != c.want {
+		if got := extendedErrorCode(t, mustUnpack(t, r.reply(nil, c.message, udpQuerySource("192.0.2.1")))); got != c.want {
 			t.Errorf("%s: extended error = %d, want %d", c.name, got, c.want)
 		}
 	}
 }
 
 func TestKeepaliveIsAnsweredOverTCP(t *testing.T) {
-	r := newLimitedResponder(t, RateLimit{})
+	r := newRateLimitedResponder(t, RateLimit{})
 	withKeepalive := withEDNS(1232, &dns.EDNS0_TCP_KEEPALIVE{Code: dns.EDNS0TCPKEEPALIVE})
 	for _, c := range []struct {
 		tcp    bool
@@ -214,22 +214,22 @@ func TestRateLimitedRepliesAreTruncated(t *testing.T) {
 		from        *querySource
 		want        string
 	}{
-		{"answer", "key.p-dns.test.", withEDNS(1232), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"answer without EDNS", "key.p-dns.test.", func(*dns.Msg) {}, udpFrom("192.0.2.9"), "NOERROR tc qd1"},
-		{"NXDOMAIN", "none.p-dns.test.", withEDNS(1232), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"with NSID", "key.p-dns.test.", withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"client cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie)), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(invalidCookie)), udpFrom("192.0.2.9"), "BADCOOKIE qd1 opt"},
-		{"short invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie+"0123456789abcdef")), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"refused", "elsewhere.test.", withEDNS(1232), udpFrom("192.0.2.9"), "REFUSED qd1 opt"},
+		{"answer", "key.p-dns.test.", withEDNS(1232), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"answer without EDNS", "key.p-dns.test.", func(*dns.Msg) {}, udpQuerySource("192.0.2.9"), "NOERROR tc qd1"},
+		{"NXDOMAIN", "none.p-dns.test.", withEDNS(1232), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"with NSID", "key.p-dns.test.", withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"client cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie)), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(invalidCookie)), udpQuerySource("192.0.2.9"), "BADCOOKIE qd1 opt"},
+		{"short invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie+"0123456789abcdef")), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"refused", "elsewhere.test.", withEDNS(1232), udpQuerySource("192.0.2.9"), "REFUSED qd1 opt"},
 		{"TCP", "key.p-dns.test.", withEDNS(1232), &tcp, "NOERROR qd1 opt"},
-		{"another prefix", "key.p-dns.test.", withEDNS(1232), udpFrom("192.0.3.9"), "NOERROR qd1 opt"},
-		{"another name", "short.p-dns.test.", withEDNS(1232), udpFrom("192.0.2.9"), "NOERROR qd1 opt"},
+		{"another prefix", "key.p-dns.test.", withEDNS(1232), udpQuerySource("192.0.3.9"), "NOERROR qd1 opt"},
+		{"another name", "short.p-dns.test.", withEDNS(1232), udpQuerySource("192.0.2.9"), "NOERROR qd1 opt"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := newLimitedResponder(t, RateLimit{})
+			r := newRateLimitedResponder(t, RateLimit{})
 			for _, qname := range []string{"key.p-dns.test.", "none.p-dns.test.", "elsewhere.test."} {
-				exhaustRateLimit(t, r, packTestQuery(t, qname, dns.TypeTXT, withEDNS(1232)), udpFrom("192.0.2.1"))
+				exhaustRateLimit(t, r, packTestQuery(t, qname, dns.TypeTXT, withEDNS(1232)), udpQuerySource("192.0.2.1"))
 			}
 			message := packTestQuery(t, c.qname, dns.TypeTXT, c.change)
 			reply := r.reply(nil, message, c.from)
@@ -258,8 +258,8 @@ func TestRateLimitedRepliesAreTruncated(t *testing.T) {
 }
 
 func TestValidCookieIsNotLimitedAndNotCounted(t *testing.T) {
-	r := newLimitedResponder(t, RateLimit{})
-	from := udpFrom("192.0.2.1")
+	r := newRateLimitedResponder(t, RateLimit{})
+	from := udpQuerySource("192.0.2.1")
 	valid := replyCookie(mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), from)))
 	message := packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(valid)))
 	for i := range 5000 {
@@ -277,7 +277,7 @@ func TestValidCookieIsNotLimitedAndNotCounted(t *testing.T) {
 // back to TCP.
 func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 	const perSecond, seconds, batch = 100_000, 2, 64
-	r := newLimitedResponder(t, RateLimit{})
+	r := newRateLimitedResponder(t, RateLimit{})
 	message := packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232))
 	client := packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232), func(m *dns.Msg) { m.Id = 77 })
 	tcp := newQuerySource(netip.MustParseAddr("192.0.2.77"), true)
@@ -291,7 +291,7 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 		if i%batch == 0 { // a batch shares one clock reading
 			r.beginBatch(testStartTime.Add(time.Duration(i) * time.Second / perSecond))
 		}
-		reply := r.reply(buffer, message, udpFrom(fmt.Sprintf("192.0.2.%d", i%256)))
+		reply := r.reply(buffer, message, udpQuerySource(fmt.Sprintf("192.0.2.%d", i%256)))
 		if len(reply) == 0 {
 			t.Fatal("query was dropped, want a reply")
 		}
@@ -304,7 +304,7 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 		}
 		if i%2000 == 1000 {
 			attempts++
-			m := mustUnpack(t, r.reply(buffer, client, udpFrom("192.0.2.77")))
+			m := mustUnpack(t, r.reply(buffer, client, udpQuerySource("192.0.2.77")))
 			if m.Truncated {
 				m = mustUnpack(t, r.reply(buffer, client, &tcp))
 			}
@@ -326,9 +326,9 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 
 // Replies must not allocate even with rate limits and all EDNS options in use.
 func TestCookiesAndLimitsDoNotAllocate(t *testing.T) {
-	r := newLimitedResponder(t, RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
+	r := newRateLimitedResponder(t, RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
 	buffer := make([]byte, 0, MaxTCPSize)
-	valid := replyCookie(mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), udpFrom("192.0.2.1"))))
+	valid := replyCookie(mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), udpQuerySource("192.0.2.1"))))
 	allOptions := func(cookie string) func(*dns.Msg) {
 		return withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}, cookieOption(cookie), &dns.EDNS0_TCP_KEEPALIVE{Code: dns.EDNS0TCPKEEPALIVE})
 	}
@@ -341,7 +341,7 @@ func TestCookiesAndLimitsDoNotAllocate(t *testing.T) {
 		"NXDOMAIN":      packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, allOptions(clientCookie)),
 		"refused":       packTestQuery(t, "elsewhere.test.", dns.TypeTXT, allOptions(clientCookie)),
 	} {
-		for _, from := range []*querySource{udpFrom("192.0.2.1"), udpFrom("198.51.100.1"), udpFrom("2001:db8::1"), &tcp} {
+		for _, from := range []*querySource{udpQuerySource("192.0.2.1"), udpQuerySource("198.51.100.1"), udpQuerySource("2001:db8::1"), &tcp} {
 			if n := testing.AllocsPerRun(500, func() { r.reply(buffer, message, from) }); n != 0 {
 				t.Errorf("%s from %s: %v allocations, want 0", name, from.addr(), n)
 			}
@@ -355,7 +355,7 @@ func FuzzGuardedReply(f *testing.F) {
 		f.Add(seed, false)
 		f.Add(seed, true)
 	}
-	r := newLimitedResponder(f, RateLimit{})
+	r := newRateLimitedResponder(f, RateLimit{})
 	buffer := make([]byte, 0, MaxTCPSize)
 	f.Fuzz(func(t *testing.T, message []byte, tcp bool) {
 		from := newQuerySource(netip.MustParseAddr("192.0.2.1"), tcp)
@@ -378,10 +378,10 @@ func FuzzGuardedReply(f *testing.F) {
 
 // NXDOMAIN replies have their own, lower limit, which all nonexistent names of a zone share.
 func TestNXDomainHasSeparateRateLimit(t *testing.T) {
-	r := newLimitedResponder(t, RateLimit{Answers: 1000, NXDomains: 10})
+	r := newRateLimitedResponder(t, RateLimit{Answers: 1000, NXDomains: 10})
 	truncated := 0
 	for n := range 200 {
-		if m := mustUnpack(t, r.reply(nil, packTestQuery(t, fmt.Sprintf("no%d.p-dns.test.", n), dns.TypeA), udpFrom("192.0.2.1"))); m.Truncated {
+		if m := mustUnpack(t, r.reply(nil, packTestQuery(t, fmt.Sprintf("no%d.p-dns.test.", n), dns.TypeA), udpQuerySource("192.0.2.1"))); m.Truncated {
 			truncated++
 		}
 	}
@@ -389,7 +389,7 @@ func TestNXDomainHasSeparateRateLimit(t *testing.T) {
 		t.Errorf("%d of 200 NXDOMAIN replies were truncated, want at least 150", truncated)
 	}
 	for range 200 {
-		if m := mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), udpFrom("192.0.2.1"))); m.Truncated {
+		if m := mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), udpQuerySource("192.0.2.1"))); m.Truncated {
 			t.Fatal("answer for an existing name was truncated by the NXDOMAIN limit")
 		}
 	}

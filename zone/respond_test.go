@@ -250,7 +250,7 @@ func TestReplyDoesNotAllocate(t *testing.T) {
 // A reply may use its size limit exactly, but not one byte more. A truncated reply has no records,
 // and its counts are zero.
 func TestTruncationAtExactSizeLimit(t *testing.T) {
-	p := delegatedPlan(t, "send.customer.test", testID)
+	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	p.Records = []RRset{mustRRset(t, "old.send.customer.test", TypeCNAME, 300, "elsewhere.test."), mustRRset(t, "t.send.customer.test", TypeTXT, 300, "x")}
 	idx := newTestIndex(t, p)
 	for _, c := range []struct {
@@ -268,7 +268,7 @@ func TestTruncationAtExactSizeLimit(t *testing.T) {
 			t.Fatalf("%s: outcome = %d, want %d", c.name, res.outcome, c.outcome)
 		}
 		reply := func(limit int) ([]byte, bool) {
-			out := appendAnswer(appendQuestion(make([]byte, 0, MaxTCPSize), q), 0, q, res, limit)
+			out := appendRecordSections(appendQuestion(make([]byte, 0, MaxTCPSize), q), 0, q, res, limit)
 			return out, out[2]&flagTC != 0
 		}
 		full, _ := reply(MaxTCPSize)

@@ -5,7 +5,7 @@ import "testing"
 // The zone and queries are those of RFC 4592, section 2.2.1, with a different apex.
 func TestRFC4592WildcardExamples(t *testing.T) {
 	const zone = "example.test"
-	p := delegatedPlan(t, zone, testID)
+	p := delegatedPlan(t, zone, testDomainID)
 	p.Records = []RRset{
 		mustRRset(t, "*."+zone, TypeTXT, 3600, "this is a wildcard"),
 		mustRRset(t, "*."+zone, TypeMX, 3600, "10 host1."+zone+"."),
@@ -42,7 +42,7 @@ func TestRFC4592WildcardExamples(t *testing.T) {
 
 // RFC 4592, section 4.2, leaves NS records at a wildcard undefined, so [Render] rejects them.
 func TestRFC4592WildcardNSIsRejected(t *testing.T) {
-	p := delegatedPlan(t, "example.test", testID)
+	p := delegatedPlan(t, "example.test", testDomainID)
 	p.Records = []RRset{mustRRset(t, "*.example.test", TypeNS, 3600, "elsewhere.test.")}
 	_, err := Render(p)
 	checkErrorContains(t, "a wildcard NS", err, "wildcard")

@@ -16,7 +16,7 @@ func TestRFC9471ReferralIncludesAllGlue(t *testing.T) {
 		servers, labels int // labels is the number of labels in each server's name
 		wantRejected    bool
 	}{{1, 100, false}, {13, 5, false}, {maxAdditionalHosts, maxFollowedLabels / maxAdditionalHosts, false}, {maxAdditionalHosts, maxFollowedLabels/maxAdditionalHosts + 1, true}, {maxAdditionalHosts + 1, 5, true}} {
-		p := delegatedPlan(t, "customer.test", testID)
+		p := delegatedPlan(t, "customer.test", testDomainID)
 		var names []string
 		for i := range c.servers {
 			names = append(names, fmt.Sprintf("%sns%d.cut.customer.test", strings.Repeat("x.", c.labels-4), i))

@@ -158,7 +158,7 @@ func checkStoredRDATA(t Type, data []byte) error {
 			return fmt.Errorf("data are not strings")
 		}
 	default:
-		off, ok := targetOffset(t)
+		off, ok := rdataTargetOffset(t)
 		if !ok {
 			return nil
 		}
@@ -166,16 +166,16 @@ func checkStoredRDATA(t Type, data []byte) error {
 			return fmt.Errorf("data too short")
 		}
 		n, ok := readName(data[off:])
-		if !ok || len(n) != len(data)-off && !t.isService() || string(n) != string(data[off:off+len(n)]) {
+		if !ok || len(n) != len(data)-off && !t.hasSVCBLayout() || string(n) != string(data[off:off+len(n)]) {
 			return fmt.Errorf("data have no name in lower case where one belongs, or more after it")
 		}
 	}
 	return nil
 }
 
-// targetOffset returns the offset of the target name in RDATA of type t, and reports whether the
-// type has one. The name ends the RDATA, except in SVCB and HTTPS records.
-func targetOffset(t Type) (int, bool) {
+// rdataTargetOffset returns the offset of the target name in RDATA of type t, and reports whether
+// the type has one. The name ends the RDATA, except in SVCB and HTTPS records.
+func rdataTargetOffset(t Type) (int, bool) {
 	switch t {
 	case TypeNS, TypeCNAME, TypePTR:
 		return 0, true
@@ -187,9 +187,9 @@ func targetOffset(t Type) (int, bool) {
 	return 0, false
 }
 
-// isService reports whether t has the SVCB layout, in which parameters follow the target name (RFC
-// 9460, section 2.2).
-func (t Type) isService() bool { return t == TypeSVCB || t == TypeHTTPS }
+// hasSVCBLayout reports whether t has the SVCB layout, in which parameters follow the target name
+// (RFC 9460, section 2.2).
+func (t Type) hasSVCBLayout() bool { return t == TypeSVCB || t == TypeHTTPS }
 
 // parseRDATA converts one record value from presentation format to wire format.
 func parseRDATA(t Type, value string) ([]byte, error) {
@@ -311,7 +311,7 @@ func parseGenericRDATA(t Type, fields []string) ([]byte, error) {
 	if uint64(len(data)) != length {
 		return nil, fmt.Errorf(`\# says %d octets, there are %d`, length, len(data))
 	}
-	foldRDATANames(t, data)
+	lowercaseRDATANames(t, data)
 	if err := checkStoredRDATA(t, data); err != nil {
 		return nil, err
 	}
@@ -359,7 +359,7 @@ func packRDATA(t Type, rr dns.RR) ([]byte, error) {
 	}
 	const headerLen = 1 + 10 // root owner name, then type, class, TTL and length
 	data := slices.Clone(buf[headerLen:end])
-	foldRDATANames(t, data)
+	lowercaseRDATANames(t, data)
 	if err := checkStoredRDATA(t, data); err != nil {
 		return nil, err
 	}
@@ -410,7 +410,7 @@ func formatTypedRDATA(t Type, data []byte) (string, bool) {
 		return "", false
 	}
 	text := strings.TrimPrefix(rr.String(), rr.Header().String())
-	if t.isService() {
+	if t.hasSVCBLayout() {
 		text = plainSvcValuePattern.ReplaceAllString(strings.ReplaceAll(text, `=""`, ""), "=$1")
 	}
 	return text, true
@@ -425,13 +425,13 @@ var plainSvcValuePattern = regexp.MustCompile(`="([^"\\ ]+)"`)
 // other servers reject.
 func formatNameRDATA(t Type, data []byte) (string, bool) {
 	l := rdataLayouts[t]
-	if !slices.Contains(l.fields, fieldName) {
+	if !slices.Contains(l.fields, rdataFieldName) {
 		return "", false
 	}
 	var words []string
 	err := l.forEachField(data, func(f rdataField, field []byte) error {
 		switch {
-		case f == fieldName:
+		case f == rdataFieldName:
 			words = append(words, Name(field).String())
 		case f < 0 || f%2 != 0:
 			return errors.ErrUnsupported

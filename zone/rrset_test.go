@@ -175,7 +175,7 @@ func TestAmbiguousValuesAreRejected(t *testing.T) {
 			t.Errorf("CheckDMARCPolicy(%q) = nil, want an error", policy)
 		}
 	}
-	if _, _, err := addressData([]netip.Addr{netip.MustParseAddr("fe80::1%eth0")}); err == nil {
-		t.Error("addressData with a scoped IPv6 address succeeded, want an error")
+	if _, _, err := addressesToRDATA([]netip.Addr{netip.MustParseAddr("fe80::1%eth0")}); err == nil {
+		t.Error("addressesToRDATA with a scoped IPv6 address succeeded, want an error")
 	}
 }

@@ -30,14 +30,16 @@ type scenarioQuestion struct {
 	wantLines  []string // in the format of formatReply
 }
 
-var idMacro, runMacro = regexp.MustCompile(`\{([a-z]+)\}`), regexp.MustCompile(`\{(.)\*(\d+)\}`)
+var domainIDMacroPattern, repeatMacroPattern = regexp.MustCompile(`\{([a-z]+)\}`), regexp.MustCompile(`\{(.)\*(\d+)\}`)
 
-// expandID returns the domain ID that the macro {label} stands for.
-func expandID(label string) string { return (label + strings.Repeat("2", idLength))[:idLength] }
+// expandDomainIDMacro returns the domain ID that the macro {label} stands for.
+func expandDomainIDMacro(label string) string {
+	return (label + strings.Repeat("2", domainIDLength))[:domainIDLength]
+}
 
 func expandMacros(text string) string {
-	text = idMacro.ReplaceAllStringFunc(text, func(m string) string { return expandID(m[1 : len(m)-1]) })
-	return runMacro.ReplaceAllStringFunc(text, func(m string) string {
+	text = domainIDMacroPattern.ReplaceAllStringFunc(text, func(m string) string { return expandDomainIDMacro(m[1 : len(m)-1]) })
+	return repeatMacroPattern.ReplaceAllStringFunc(text, func(m string) string {
 		n, _ := strconv.Atoi(m[3 : len(m)-1])
 		return strings.Repeat(m[1:2], n)
 	})
@@ -45,10 +47,10 @@ func expandMacros(text string) string {
 
 var expandedIDPattern = regexp.MustCompile(`\b([a-z]{1,12})2{14,25}\b`)
 
-// contractMacros is the inverse of expandMacros.
-func contractMacros(text string) string {
+// restoreMacros is the inverse of expandMacros.
+func restoreMacros(text string) string {
 	text = expandedIDPattern.ReplaceAllStringFunc(text, func(m string) string {
-		if len(m) != idLength {
+		if len(m) != domainIDLength {
 			return m
 		}
 		return "{" + strings.TrimRight(m, "2") + "}"
@@ -131,9 +133,9 @@ func parseAddresses(t *testing.T, fields []string) (list []netip.Addr) {
 	return list
 }
 
-// parseOptions parses key=value fields, which override defaults. A field without a value is set to
-// "yes".
-func parseOptions(fields []string, defaults ...string) map[string]string {
+// parseKeyValueFields parses key=value fields, which override defaults. A field without a value is
+// set to "yes".
+func parseKeyValueFields(fields []string, defaults ...string) map[string]string {
 	opts := make(map[string]string)
 	for _, f := range append(defaults, fields...) {
 		if key, value, ok := strings.Cut(f, "="); ok {
@@ -180,7 +182,7 @@ func parseRecord(t *testing.T, apex Name, sets []RRset, fields []string, line st
 }
 
 func (s *scenario) addPlatform(t *testing.T, fields []string) func([]string, string) {
-	opts := parseOptions(fields[1:], "serial=7", "contact=hostmaster."+fields[0])
+	opts := parseKeyValueFields(fields[1:], "serial=7", "contact=hostmaster."+fields[0])
 	p := &PlatformPlan{Number: uint32(len(s.platforms) + 1), Apex: mustParseName(t, fields[0]),
 		Contact: mustParseName(t, opts["contact"]), Serial: parseNumber(t, opts["serial"]), Servers: s.servers}
 	for _, ns := range s.servers {
@@ -193,7 +195,7 @@ func (s *scenario) addPlatform(t *testing.T, fields []string) func([]string, str
 }
 
 func (s *scenario) addPool(t *testing.T, fields []string) func([]string, string) {
-	opts := parseOptions(fields[1:], "serial=100")
+	opts := parseKeyValueFields(fields[1:], "serial=100")
 	p := &PoolPlan{Number: uint32(len(s.pools) + 1), ID: fields[0], Serial: parseNumber(t, opts["serial"])}
 	p.IncludeBase = mustParseName(t, fields[0]+".spf."+s.platforms[0].Apex.String())
 	s.pools = append(s.pools, p)
@@ -245,11 +247,11 @@ func (s *scenario) addDomain(t *testing.T, mode Mode, opts map[string]string) *P
 }
 
 func (s *scenario) addDelegatedDomain(t *testing.T, fields []string) func([]string, string) {
-	opts := parseOptions(fields[1:], "tenant=acme", "serial=5", "id="+expandID("acme"))
+	opts := parseKeyValueFields(fields[1:], "tenant=acme", "serial=5", "id="+expandDomainIDMacro("acme"))
 	p := s.addDomain(t, ModeDelegated, opts)
 	p.Zone = mustParseName(t, fields[0])
 	p.Proven = opts["unproven"] == ""
-	for i, ns := range s.servers[:min(len(s.servers), maxDelegatedServers)] {
+	for i, ns := range s.servers[:min(len(s.servers), maxNameServersPerDelegation)] {
 		z := s.platforms[i%len(s.platforms)]
 		p.Servers = append(p.Servers, ServerName{mustParseName(t, opts["id"]+"."+ns.Label+"."+z.Apex.String()), z.Number, ns.Label})
 	}
@@ -267,7 +269,7 @@ func (s *scenario) addDelegatedDomain(t *testing.T, fields []string) func([]stri
 }
 
 func (s *scenario) addCNAMEDomain(t *testing.T, fields []string) func([]string, string) {
-	opts := parseOptions(fields, "tenant=blog", "serial=5", "id="+expandID("blog"))
+	opts := parseKeyValueFields(fields, "tenant=blog", "serial=5", "id="+expandDomainIDMacro("blog"))
 	p := s.addDomain(t, ModeCNAME, opts)
 	apex := s.platforms[0].Apex.String()
 	for _, slot := range []string{"k1", "k2", "k3"} {

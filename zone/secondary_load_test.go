@@ -19,7 +19,7 @@ import (
 )
 
 // numGeneratedRRsets is the number of random RRsets that the name servers load. Each has its own
-// name, so it must be below maxZoneNames.
+// name, so it must be below maxNamesPerDelegatedZone.
 const numGeneratedRRsets = 3000
 
 // A secondary rejects a whole zone if it considers one record malformed. BIND, Knot, NSD and
@@ -125,7 +125,7 @@ func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
 // returns the records that dig prints.
 func digAll(t *testing.T, apex Name, sets []RRset) string {
 	t.Helper()
-	plan := delegatedPlan(t, apex.Host(), strings.Repeat("a", idLength))
+	plan := delegatedPlan(t, apex.Host(), strings.Repeat("a", domainIDLength))
 	plan.Records = sets
 	server, err := listen(ServerConfig{
 		Workers: 1, Index: newTestIndex(t, plan), Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),

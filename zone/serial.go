@@ -24,7 +24,7 @@ func (p *Platform) SerialRRset(serial uint32) (set RRset, ok bool) {
 	var hashed hashedName
 	hashed.setName(string(n))
 	labels := n[:len(n)-len(p.apex)]
-	if found, ok := findNode(p.block, 0, hashed.hash[hashed.numLabels], []byte(labels)); !ok || !found.hasFlag(nodeSerialTXT) {
+	if found, ok := findNode(p.block, 0, hashed.suffixHashes[hashed.numLabels], []byte(labels)); !ok || !found.hasFlag(nodeFlagSerialTXT) {
 		return set, false
 	}
 	return RRset{Owner: n, Type: TypeTXT, TTL: TTLSerial, Data: serialTXTData(serial)}, true

@@ -70,8 +70,8 @@ const (
 	// datagrams. The kernel may still be delivering some; on a busy machine they have arrived 20 ms
 	// later.
 	udpDrainDuration = 100 * time.Millisecond
-	// maxPortAttempts limits the attempts to find a port that is free for both UDP and TCP.
-	maxPortAttempts = 16
+	// maxFreePortAttempts limits the attempts to find a port that is free for both UDP and TCP.
+	maxFreePortAttempts = 16
 )
 
 // serverLimits holds a server's timeouts and TCP limits (RFC 7766, section 6.2). They are variables
@@ -81,7 +81,7 @@ type serverLimits struct {
 	maxConnsPerPrefix    int // open connections from one /24 or /56
 	maxQueriesPerConn    int
 	messageTimeout       time.Duration // from the first byte of a message to its last
-	stallTimeout         time.Duration // grace period before a waiting connection is preferred for eviction
+	evictionGracePeriod  time.Duration // grace period before a waiting connection is preferred for eviction
 	idleTimeout          time.Duration // between messages
 	writeTimeout         time.Duration // for the client to accept its replies
 	udpDrainDuration     time.Duration // the constant of the same name, except in tests
@@ -91,7 +91,7 @@ type serverLimits struct {
 }
 
 func defaultLimits() serverLimits {
-	return serverLimits{maxConns: 4096, maxConnsPerPrefix: 64, maxQueriesPerConn: 4096, messageTimeout: 2 * time.Second, stallTimeout: 250 * time.Millisecond, idleTimeout: 10 * time.Second, writeTimeout: 2 * time.Second, udpDrainDuration: udpDrainDuration,
+	return serverLimits{maxConns: 4096, maxConnsPerPrefix: 64, maxQueriesPerConn: 4096, messageTimeout: 2 * time.Second, evictionGracePeriod: 250 * time.Millisecond, idleTimeout: 10 * time.Second, writeTimeout: 2 * time.Second, udpDrainDuration: udpDrainDuration,
 		transferTimeout: 30 * time.Minute, transferWriteTimeout: 10 * time.Second}
 }
 
@@ -101,37 +101,37 @@ const activeConnsPerCPU = 2
 // and one TCP listener, all with SO_REUSEPORT. It can hand these sockets over to a successor
 // process; see [Socket].
 type Server struct {
-	config    ServerConfig
-	limits    serverLimits
-	addresses []netip.AddrPort
-	failed    []FailedAddress
-	workers   []*udpWorker
-	listeners []*tcpListener
-	counters  []*socketCounters
-	// activeConns is a semaphore that limits how many connections are answered concurrently.
+	config          ServerConfig
+	limits          serverLimits
+	addresses       []netip.AddrPort
+	failedAddresses []FailedAddress
+	workers         []*udpWorker
+	listeners       []*tcpListener
+	counters        []*socketCounters
+	// activeConnSem is a semaphore that limits how many connections are answered concurrently.
 	// Without it, thousands of busy connections could starve Raft and the API of CPU time.
-	activeConns   chan struct{}
+	activeConnSem chan struct{}
 	shared        *responderShared
 	numResponders atomic.Uint32 // spreads responders over the shards of the KeyQueryCounter
 	// responders holds *Responder values for the active connections. replyBuffers holds *[]byte
 	// values, which stay in use until a possibly slow client has accepted the replies.
 	responders, replyBuffers sync.Pool
 
-	socketsShared atomic.Bool // another process also holds the sockets
-	pause         atomic.Pointer[pauseState]
-	closing       atomic.Bool
-	stopReading   atomic.Bool   // set during Close once udpDrainDuration has passed
-	stopped       chan struct{} // closed when closing is set
-	wg            sync.WaitGroup
+	socketsSharedWithProcess atomic.Bool // another process also holds the sockets
+	pause                    atomic.Pointer[pauseState]
+	closing                  atomic.Bool
+	stopReading              atomic.Bool   // set during Close once udpDrainDuration has passed
+	closeStarted             chan struct{} // closed when closing is set
+	wg                       sync.WaitGroup
 
 	// mu guards the fields below. It is taken to accept and close connections, but not to answer
 	// queries.
-	mu            sync.Mutex
-	conns         map[*tcpConn]struct{}
-	connsByPrefix map[uint64]map[*tcpConn]struct{} // the same connections as conns, by client prefix
-	accepted      uint64
-	evicted       uint64
-	rejected      uint64
+	mu               sync.Mutex
+	conns            map[*tcpConn]struct{}
+	connsByPrefix    map[uint64]map[*tcpConn]struct{} // the same connections as conns, by client prefix
+	numAcceptedConns uint64
+	numEvictedConns  uint64
+	numRejectedConns uint64
 }
 
 // A FailedAddress is an address that a [Server] does not serve because its sockets could not be
@@ -142,7 +142,7 @@ type FailedAddress struct {
 }
 
 // FailedAddresses returns the addresses in [ServerConfig.Listen] that could not be opened.
-func (s *Server) FailedAddresses() []FailedAddress { return s.failed }
+func (s *Server) FailedAddresses() []FailedAddress { return s.failedAddresses }
 
 // Listen opens the configured sockets and starts answering queries. If only some addresses can be
 // opened, it serves those; see [Server.FailedAddresses]. If none can, it returns the error for the
@@ -167,15 +167,15 @@ func listen(c ServerConfig, l serverLimits) (*Server, error) {
 		c.Workers = 1
 	}
 	s := newServer(c, l)
-	s.socketsShared.Store(len(c.Inherited) > 0)
+	s.socketsSharedWithProcess.Store(len(c.Inherited) > 0)
 	for _, address := range c.Listen {
 		if err := s.openAddress(address); err != nil {
-			s.failed = append(s.failed, FailedAddress{address, fmt.Errorf("listen for DNS on %s: %w", address, err)})
+			s.failedAddresses = append(s.failedAddresses, FailedAddress{address, fmt.Errorf("listen for DNS on %s: %w", address, err)})
 		}
 	}
-	if len(s.failed) > 0 && len(s.listeners) == 0 {
+	if len(s.failedAddresses) > 0 && len(s.listeners) == 0 {
 		s.closeAllSockets()
-		return nil, s.failed[0].Err
+		return nil, s.failedAddresses[0].Err
 	}
 	for _, w := range s.workers {
 		s.wg.Go(w.run)
@@ -189,7 +189,7 @@ func listen(c ServerConfig, l serverLimits) (*Server, error) {
 // newServer returns a server that has no sockets yet.
 func newServer(c ServerConfig, l serverLimits) *Server {
 	s := &Server{
-		config: c, limits: l, stopped: make(chan struct{}), activeConns: make(chan struct{}, l.maxActiveConns),
+		config: c, limits: l, closeStarted: make(chan struct{}), activeConnSem: make(chan struct{}, l.maxActiveConns),
 		conns: map[*tcpConn]struct{}{}, connsByPrefix: map[uint64]map[*tcpConn]struct{}{},
 		shared: &responderShared{limiter: newRateLimiter(c.RateLimit), startTime: time.Now(), keepaliveTimeout: uint16(l.idleTimeout / (time.Second / 10))},
 	}
@@ -206,14 +206,14 @@ func (s *Server) makeResponder() *Responder {
 	r := newResponder(s.config.Index, s.config.NSID, s.shared)
 	r.tsigHandler = s.config.TSIGHandler
 	if s.config.KeyQueries != nil {
-		r.keyQueries = &s.config.KeyQueries.shards[s.numResponders.Add(1)%keyQueryShards]
+		r.keyQueryCounts = &s.config.KeyQueries.shards[s.numResponders.Add(1)%numKeyQueryShards]
 	}
 	return r
 }
 
 // SetCookieSecrets sets the secrets that create and verify server cookies, starting with the next
 // batch of queries. Cookies are disabled until the first call. It is safe for concurrent use.
-func (s *Server) SetCookieSecrets(c CookieSecrets) { s.shared.secrets.Store(&c) }
+func (s *Server) SetCookieSecrets(c CookieSecrets) { s.shared.cookieSecrets.Store(&c) }
 
 // Addresses returns the addresses that the server listens on, in the order of
 // [ServerConfig.Listen]. Failed addresses are omitted, and port 0 is replaced by the actual port.
@@ -234,7 +234,7 @@ func (s *Server) openAddress(address netip.AddrPort) error {
 			return nil
 		}
 		// A port that is free for UDP may be in use for TCP.
-		if address.Port() != 0 || attempt == maxPortAttempts || !errors.Is(err, syscall.EADDRINUSE) {
+		if address.Port() != 0 || attempt == maxFreePortAttempts || !errors.Is(err, syscall.EADDRINUSE) {
 			return err
 		}
 	}
@@ -292,8 +292,8 @@ func (s *Server) newCounters(proto string, address netip.AddrPort) *socketCounte
 // to be aborted, the error wraps that of ctx. Close may be called more than once.
 func (s *Server) Close(ctx context.Context) error {
 	if s.closing.CompareAndSwap(false, true) {
-		close(s.stopped)
-		if !s.socketsShared.Load() {
+		close(s.closeStarted)
+		if !s.socketsSharedWithProcess.Load() {
 			for _, w := range s.workers {
 				w.stopReceiving() // on all sockets, before any worker stops reading
 			}

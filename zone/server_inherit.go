@@ -30,7 +30,7 @@ type Socket struct {
 // Sockets returns duplicates of all of the server's sockets, for a successor process. The caller
 // must close them. The server keeps running.
 func (s *Server) Sockets() (sockets []Socket, err error) {
-	s.socketsShared.Store(true)
+	s.socketsSharedWithProcess.Store(true)
 	add := func(conn syscall.Conn, tcp bool, address netip.AddrPort) {
 		if err != nil {
 			return
@@ -56,12 +56,12 @@ func (s *Server) Sockets() (sockets []Socket, err error) {
 // TakeSocketOwnership tells the server that the process whose sockets it inherited has exited.
 // Until then, [Server.Close] does not make the sockets refuse new datagrams, because that would
 // affect both processes.
-func (s *Server) TakeSocketOwnership() { s.socketsShared.Store(false) }
+func (s *Server) TakeSocketOwnership() { s.socketsSharedWithProcess.Store(false) }
 
 // A pauseState coordinates one period during which the server does not read its sockets.
 type pauseState struct {
-	parked  sync.WaitGroup // counts the workers and listeners that have not stopped yet
-	resumed chan struct{}
+	awaitingPause sync.WaitGroup // counts the workers and listeners that have not stopped yet
+	resumed       chan struct{}
 }
 
 // Pause stops reading from the sockets, and waits until all datagrams already read are answered or
@@ -70,7 +70,7 @@ type pauseState struct {
 // sockets again.
 func (s *Server) Pause(ctx context.Context) error {
 	p := &pauseState{resumed: make(chan struct{})}
-	p.parked.Add(len(s.workers) + len(s.listeners))
+	p.awaitingPause.Add(len(s.workers) + len(s.listeners))
 	if !s.pause.CompareAndSwap(nil, p) {
 		return errors.New("DNS server is already paused")
 	}
@@ -82,7 +82,7 @@ func (s *Server) Pause(ctx context.Context) error {
 	}
 	parked := make(chan struct{})
 	go func() {
-		p.parked.Wait()
+		p.awaitingPause.Wait()
 		close(parked)
 	}()
 	select {
@@ -112,10 +112,10 @@ func (s *Server) waitIfPaused() bool {
 	if p == nil {
 		return false
 	}
-	p.parked.Done()
+	p.awaitingPause.Done()
 	select {
 	case <-p.resumed:
-	case <-s.stopped:
+	case <-s.closeStarted:
 	}
 	return true
 }

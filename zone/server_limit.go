@@ -42,7 +42,7 @@ const (
 	defaultNXDomainRate = 50
 	defaultErrorRate    = 50
 	defaultTotalRate    = 50_000
-	maxRate             = 100_000_000
+	maxConfigurableRate = 100_000_000
 	maxExemptPrefixes   = 256
 )
 
@@ -53,8 +53,8 @@ func (c *RateLimit) Check() error {
 		key  string
 		rate int
 	}{{"answers", c.Answers}, {"nxdomain", c.NXDomains}, {"errors", c.Errors}, {"total", c.Total}} {
-		if n.rate < 0 || n.rate > maxRate {
-			return fmt.Errorf("%s: %d is not between 0 and %d", n.key, n.rate, maxRate)
+		if n.rate < 0 || n.rate > maxConfigurableRate {
+			return fmt.Errorf("%s: %d is not between 0 and %d", n.key, n.rate, maxConfigurableRate)
 		}
 	}
 	if len(c.Exempt) > maxExemptPrefixes {
@@ -81,14 +81,14 @@ func (c *RateLimit) isExempt(a netip.Addr) bool {
 	return false
 }
 
-// A limitClass is a category of replies with its own rate limit.
-type limitClass uint8
+// A rateLimitClass is a category of replies with its own rate limit.
+type rateLimitClass uint8
 
 const (
-	classAnswer limitClass = iota
-	classNXDomain
-	classError
-	numLimitClasses
+	rateClassAnswer rateLimitClass = iota
+	rateClassNXDomain
+	rateClassError
+	numRateLimitClasses
 )
 
 // The rate limiter's tables have a fixed size of 3 MiB in total. Keys that map to the same counter
@@ -107,17 +107,17 @@ const (
 // A client prefix that stays below the lowest limit touches only one counter in a small table.
 // Replies are counted by name only for busier prefixes.
 type rateLimiter struct {
-	config  RateLimit
-	seed    uint64 // keeps attackers from predicting which keys share a counter
-	busy    gcraRate
-	total   gcraRate
-	classes [numLimitClasses]gcraRate
+	config              RateLimit
+	hashSeed            uint64 // keeps attackers from predicting which keys share a counter
+	busyPrefixThreshold gcraRate
+	totalRate           gcraRate
+	rateByClass         [numRateLimitClasses]gcraRate
 
-	prefixes [numPrefixCounters]prefixCounters
-	names    [numNameCounters]atomic.Int64
+	countersByPrefix [numPrefixCounters]prefixCounters
+	countersByName   [numNameCounters]atomic.Int64
 }
 
-type prefixCounters struct{ busy, total atomic.Int64 }
+type prefixCounters struct{ busyThresholdCounter, totalRateCounter atomic.Int64 }
 
 // A gcraRate holds the parameters of one rate limit, in nanoseconds.
 type gcraRate struct {
@@ -125,7 +125,7 @@ type gcraRate struct {
 	burst    int64 // how far a counter may run ahead of the clock
 	// If sticky is set, a client that reaches the limit gets no complete replies until its query
 	// rate drops below the limit. Otherwise it keeps getting them at the allowed rate.
-	sticky bool
+	blocksUntilRateDrops bool
 }
 
 // nanosPerSecond is also the burst size of the configurable limits: a client may use one second's
@@ -137,7 +137,7 @@ func newGCRARate(n, defaultRate int, burst int64, sticky bool) gcraRate {
 		n = defaultRate
 	}
 	interval := nanosPerSecond / int64(n)
-	return gcraRate{interval: interval, burst: max(burst, interval), sticky: sticky}
+	return gcraRate{interval: interval, burst: max(burst, interval), blocksUntilRateDrops: sticky}
 }
 
 func newRateLimiter(c RateLimit) *rateLimiter {
@@ -146,41 +146,41 @@ func newRateLimiter(c RateLimit) *rateLimiter {
 	}
 	var seed [8]byte
 	rand.Read(seed[:]) // never fails
-	l := &rateLimiter{config: c, seed: binary.LittleEndian.Uint64(seed[:])}
-	l.classes[classAnswer] = newGCRARate(c.Answers, defaultAnswerRate, nanosPerSecond, true)
-	l.classes[classNXDomain] = newGCRARate(c.NXDomains, defaultNXDomainRate, nanosPerSecond, true)
-	l.classes[classError] = newGCRARate(c.Errors, defaultErrorRate, nanosPerSecond, true)
+	l := &rateLimiter{config: c, hashSeed: binary.LittleEndian.Uint64(seed[:])}
+	l.rateByClass[rateClassAnswer] = newGCRARate(c.Answers, defaultAnswerRate, nanosPerSecond, true)
+	l.rateByClass[rateClassNXDomain] = newGCRARate(c.NXDomains, defaultNXDomainRate, nanosPerSecond, true)
+	l.rateByClass[rateClassError] = newGCRARate(c.Errors, defaultErrorRate, nanosPerSecond, true)
 	// The total limit is not sticky, so that a large resolver retries only its excess queries over
 	// TCP rather than all of them.
-	l.total = newGCRARate(c.Total, defaultTotalRate, nanosPerSecond, false)
-	slowest := max(l.classes[classAnswer].interval, l.classes[classNXDomain].interval, l.classes[classError].interval)
-	l.busy = gcraRate{interval: slowest, burst: nanosPerSecond / 4, sticky: true}
+	l.totalRate = newGCRARate(c.Total, defaultTotalRate, nanosPerSecond, false)
+	slowest := max(l.rateByClass[rateClassAnswer].interval, l.rateByClass[rateClassNXDomain].interval, l.rateByClass[rateClassError].interval)
+	l.busyPrefixThreshold = gcraRate{interval: slowest, burst: nanosPerSecond / 4, blocksUntilRateDrops: true}
 	return l
 }
 
-// A limitResult identifies the rate limit that a reply exceeds, if any.
-type limitResult uint8
+// A rateLimitResult identifies the rate limit that a reply exceeds, if any.
+type rateLimitResult uint8
 
 const (
-	withinLimit limitResult = iota
-	overNameLimit
-	overTotalLimit
+	withinLimit rateLimitResult = iota
+	overPerNameRateLimit
+	overTotalRateLimit
 )
 
 // countReply counts a reply of the given class to a client and returns the limit that it exceeds,
 // if any. nameKey is the lookup's rate limit key, and now is in nanoseconds.
-func (l *rateLimiter) countReply(from *querySource, now int64, class limitClass, nameKey uint64) limitResult {
-	prefix := mixHash(from.prefixKey()^l.seed, hashMultiplier)
-	p := &l.prefixes[prefix>>(64-16)]
-	if l.busy.allow(&p.busy, now) || l.config.isExempt(from.addr()) {
+func (l *rateLimiter) countReply(from *querySource, now int64, class rateLimitClass, nameKey uint64) rateLimitResult {
+	prefix := mixHash(from.prefixKey()^l.hashSeed, hashMultiplier)
+	p := &l.countersByPrefix[prefix>>(64-16)]
+	if l.busyPrefixThreshold.allow(&p.busyThresholdCounter, now) || l.config.isExempt(from.addr()) {
 		return withinLimit
 	}
-	if !l.total.allow(&p.total, now) {
-		return overTotalLimit
+	if !l.totalRate.allow(&p.totalRateCounter, now) {
+		return overTotalRateLimit
 	}
 	key := mixHash(prefix^nameKey^uint64(class), hashTailMultiplier)
-	if !l.classes[class].allow(&l.names[key>>(64-18)], now) {
-		return overNameLimit
+	if !l.rateByClass[class].allow(&l.countersByName[key>>(64-18)], now) {
+		return overPerNameRateLimit
 	}
 	return withinLimit
 }
@@ -194,7 +194,7 @@ func (r *gcraRate) allow(counter *atomic.Int64, now int64) (ok bool) {
 		next := max(old, now) + r.interval
 		ok = next-now <= r.burst
 		if !ok {
-			if !r.sticky {
+			if !r.blocksUntilRateDrops {
 				return false
 			}
 			next = min(next, now+r.burst+r.interval)

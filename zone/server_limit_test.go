@@ -16,22 +16,24 @@ func newTestLimiter(c RateLimit) *rateLimiter {
 		c.Exempt = []netip.Prefix{}
 	}
 	l := newRateLimiter(c)
-	l.seed = 1
+	l.hashSeed = 1
 	return l
 }
 
-func udpFrom(address string) *querySource {
+func udpQuerySource(address string) *querySource {
 	s := newQuerySource(netip.MustParseAddr(address), false)
 	return &s
 }
 
 // initialAllowance returns the number of replies that a prefix gets before the limiter starts
 // counting them by name.
-func (l *rateLimiter) initialAllowance() int { return int(l.busy.burst / l.busy.interval) }
+func (l *rateLimiter) initialAllowance() int {
+	return int(l.busyPrefixThreshold.burst / l.busyPrefixThreshold.interval)
+}
 
 // simulateFlood counts replies at a constant rate, in batches of a millisecond that share a
 // timestamp. It returns the number that were within the limits.
-func (l *rateLimiter) simulateFlood(from *querySource, start time.Duration, seconds, perSecond int, class limitClass, nameKey func(i int) uint64) (passed int) {
+func (l *rateLimiter) simulateFlood(from *querySource, start time.Duration, seconds, perSecond int, class rateLimitClass, nameKey func(i int) uint64) (passed int) {
 	for i := range seconds * perSecond {
 		now := int64(start) + int64(i)*1000/int64(perSecond)*(nanosPerSecond/1000)
 		if l.countReply(from, now, class, nameKey(i)) == withinLimit {
@@ -41,22 +43,22 @@ func (l *rateLimiter) simulateFlood(from *querySource, start time.Duration, seco
 	return passed
 }
 
-func sameKey(int) uint64       { return 7 }
-func distinctKey(i int) uint64 { return mixHash(uint64(i)+1, hashMultiplier) }
+func sameNameKey(int) uint64       { return 7 }
+func distinctNameKey(i int) uint64 { return mixHash(uint64(i)+1, hashMultiplier) }
 
 func TestFloodForOneNameOnlyGetsBurst(t *testing.T) {
 	for _, c := range []struct {
-		class limitClass
+		class rateLimitClass
 		limit int
-	}{{classAnswer, defaultAnswerRate}, {classNXDomain, defaultNXDomainRate}, {classError, defaultErrorRate}} {
+	}{{rateClassAnswer, defaultAnswerRate}, {rateClassNXDomain, defaultNXDomainRate}, {rateClassError, defaultErrorRate}} {
 		l := newTestLimiter(RateLimit{})
 		want := c.limit + l.initialAllowance()
 		// The initial burst passes, and nothing more while the flood lasts.
-		if got := l.simulateFlood(udpFrom("192.0.2.1"), 0, 3, 100_000, c.class, sameKey); got != want {
+		if got := l.simulateFlood(udpQuerySource("192.0.2.1"), 0, 3, 100_000, c.class, sameNameKey); got != want {
 			t.Errorf("class %d: %d of 300,000 replies passed, want %d", c.class, got, want)
 		}
 		// Ten seconds later, the counters have expired.
-		if got := l.simulateFlood(udpFrom("192.0.2.200"), 13*time.Second, 1, 100_000, c.class, sameKey); got != want {
+		if got := l.simulateFlood(udpQuerySource("192.0.2.200"), 13*time.Second, 1, 100_000, c.class, sameNameKey); got != want {
 			t.Errorf("class %d: %d passed after a pause, want %d", c.class, got, want)
 		}
 	}
@@ -64,10 +66,10 @@ func TestFloodForOneNameOnlyGetsBurst(t *testing.T) {
 
 func TestRateBelowLimitIsNotLimited(t *testing.T) {
 	l := newTestLimiter(RateLimit{})
-	if got := l.simulateFlood(udpFrom("192.0.2.1"), 0, 60, defaultAnswerRate-10, classAnswer, sameKey); got != 60*(defaultAnswerRate-10) {
+	if got := l.simulateFlood(udpQuerySource("192.0.2.1"), 0, 60, defaultAnswerRate-10, rateClassAnswer, sameNameKey); got != 60*(defaultAnswerRate-10) {
 		t.Errorf("%d answers passed, want all %d", got, 60*(defaultAnswerRate-10))
 	}
-	if got := l.simulateFlood(udpFrom("2001:db8::1"), 0, 60, 40, classNXDomain, sameKey); got != 60*40 {
+	if got := l.simulateFlood(udpQuerySource("2001:db8::1"), 0, 60, 40, rateClassNXDomain, sameNameKey); got != 60*40 {
 		t.Errorf("%d NXDOMAIN replies passed, want all %d", got, 60*40)
 	}
 }
@@ -76,7 +78,7 @@ func TestRateBelowLimitIsNotLimited(t *testing.T) {
 func TestDistinctNamesFromOnePrefixAreNeverLimited(t *testing.T) {
 	for _, from := range []string{"192.0.2.1", "2001:db8::1"} {
 		l := newTestLimiter(RateLimit{})
-		if got := l.simulateFlood(udpFrom(from), 0, 5, 20_000, classAnswer, distinctKey); got != 5*20_000 {
+		if got := l.simulateFlood(udpQuerySource(from), 0, 5, 20_000, rateClassAnswer, distinctNameKey); got != 5*20_000 {
 			t.Errorf("from %s: %d replies passed, want all %d", from, got, 5*20_000)
 		}
 	}
@@ -84,7 +86,7 @@ func TestDistinctNamesFromOnePrefixAreNeverLimited(t *testing.T) {
 
 func TestTotalLimitAllowsSustainedRate(t *testing.T) {
 	l := newTestLimiter(RateLimit{Total: 1000})
-	got := l.simulateFlood(udpFrom("192.0.2.1"), 0, 10, 5000, classAnswer, distinctKey)
+	got := l.simulateFlood(udpQuerySource("192.0.2.1"), 0, 10, 5000, rateClassAnswer, distinctNameKey)
 	if want := 10*1000 + 1000 + l.initialAllowance(); got < want-10 || got > want {
 		t.Errorf("%d passed, want %d in ten seconds with the burst", got, want)
 	}
@@ -92,24 +94,24 @@ func TestTotalLimitAllowsSustainedRate(t *testing.T) {
 
 func TestLimitsAreKeyedByPrefixNameAndClass(t *testing.T) {
 	l := newTestLimiter(RateLimit{})
-	l.simulateFlood(udpFrom("192.0.2.1"), 0, 1, 10_000, classAnswer, sameKey)
-	l.simulateFlood(udpFrom("2001:db8:0:100::1"), 0, 1, 10_000, classAnswer, sameKey)
+	l.simulateFlood(udpQuerySource("192.0.2.1"), 0, 1, 10_000, rateClassAnswer, sameNameKey)
+	l.simulateFlood(udpQuerySource("2001:db8:0:100::1"), 0, 1, 10_000, rateClassAnswer, sameNameKey)
 	for _, c := range []struct {
 		name    string
 		from    string
-		class   limitClass
+		class   rateLimitClass
 		nameKey uint64
-		want    limitResult
+		want    rateLimitResult
 	}{
-		{"same address and name", "192.0.2.1", classAnswer, 7, overNameLimit},
-		{"a neighbour in the /24", "192.0.2.254", classAnswer, 7, overNameLimit},
-		{"the next /24", "192.0.3.1", classAnswer, 7, withinLimit},
-		{"another name", "192.0.2.1", classAnswer, 8, withinLimit},
-		{"another class", "192.0.2.1", classNXDomain, 7, withinLimit},
-		{"a neighbour in the /56", "2001:db8:0:1ff::1", classAnswer, 7, overNameLimit},
-		{"the next /56", "2001:db8:0:200::1", classAnswer, 7, withinLimit},
+		{"same address and name", "192.0.2.1", rateClassAnswer, 7, overPerNameRateLimit},
+		{"a neighbour in the /24", "192.0.2.254", rateClassAnswer, 7, overPerNameRateLimit},
+		{"the next /24", "192.0.3.1", rateClassAnswer, 7, withinLimit},
+		{"another name", "192.0.2.1", rateClassAnswer, 8, withinLimit},
+		{"another class", "192.0.2.1", rateClassNXDomain, 7, withinLimit},
+		{"a neighbour in the /56", "2001:db8:0:1ff::1", rateClassAnswer, 7, overPerNameRateLimit},
+		{"the next /56", "2001:db8:0:200::1", rateClassAnswer, 7, withinLimit},
 	} {
-		if got := l.countReply(udpFrom(c.from), nanosPerSecond, c.class, c.nameKey); got != c.want {
+		if got := l.countReply(udpQuerySource(c.from), nanosPerSecond, c.class, c.nameKey); got != c.want {
 			t.Errorf("%s: countReply = %d, want %d", c.name, got, c.want)
 		}
 	}
@@ -132,7 +134,7 @@ func TestExemptPrefixesAreNotLimited(t *testing.T) {
 		{"loopback with an empty list", []netip.Prefix{}, "127.0.0.1", false},
 	} {
 		l := newRateLimiter(RateLimit{Exempt: c.exempt})
-		passed := l.simulateFlood(udpFrom(c.from), 0, 1, 10_000, classAnswer, sameKey)
+		passed := l.simulateFlood(udpQuerySource(c.from), 0, 1, 10_000, rateClassAnswer, sameNameKey)
 		if (passed == 10_000) != c.want {
 			t.Errorf("%s: %d of 10,000 replies passed, want exempt = %t", c.name, passed, c.want)
 		}
@@ -140,13 +142,13 @@ func TestExemptPrefixesAreNotLimited(t *testing.T) {
 }
 
 func TestRateLimitKeyGroupsEquivalentNames(t *testing.T) {
-	plan := delegatedPlan(t, "send.customer.test", testID)
+	plan := delegatedPlan(t, "send.customer.test", testDomainID)
 	plan.Records = []RRset{
 		mustRRset(t, "*.wild.send.customer.test", TypeTXT, 300, `"x"`),
 		mustRRset(t, "below.send.customer.test", TypeNS, 300, "ns.elsewhere.test."),
 		mustRRset(t, "www.send.customer.test", TypeA, 300, "192.0.2.1"),
 	}
-	idx := newTestIndex(t, plan, cnamePlan(t, otherID))
+	idx := newTestIndex(t, plan, cnamePlan(t, otherDomainID))
 	responder := NewResponder(idx, "")
 	keyOf := func(qname string, qtype uint16) uint64 {
 		responder.Reply(nil, packTestQuery(t, qname, qtype), true)
@@ -164,8 +166,8 @@ func TestRateLimitKeyGroupsEquivalentNames(t *testing.T) {
 		{"names that do not exist", "a.send.customer.test.", "c.b.send.customer.test.", dns.TypeTXT, true},
 		{"names that do not exist of two zones", "a.send.customer.test.", "a.p.example.", dns.TypeTXT, false},
 		{"names below one delegation", "a.below.send.customer.test.", "b.below.send.customer.test.", dns.TypeA, true},
-		{"two customers' targets", "k1." + otherID + ".dkim.p.example.", otherID + ".bounce.p.example.", dns.TypeTXT, false},
-		{"two customers' targets without data", "k1." + otherID + ".dkim.p.example.", otherID + ".bounce.p.example.", dns.TypeAAAA, false},
+		{"two customers' targets", "k1." + otherDomainID + ".dkim.p.example.", otherDomainID + ".bounce.p.example.", dns.TypeTXT, false},
+		{"two customers' targets without data", "k1." + otherDomainID + ".dkim.p.example.", otherDomainID + ".bounce.p.example.", dns.TypeAAAA, false},
 	} {
 		if got := keyOf(c.first, c.qtype) == keyOf(c.second, c.qtype); got != c.wantSame {
 			t.Errorf("%s: same rate limit key = %t, want %t", c.name, got, c.wantSame)
@@ -175,8 +177,8 @@ func TestRateLimitKeyGroupsEquivalentNames(t *testing.T) {
 
 func TestRateLimiterDoesNotAllocate(t *testing.T) {
 	l := newTestLimiter(RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}})
-	from, i := udpFrom("198.51.100.1"), 0
-	if n := testing.AllocsPerRun(1000, func() { i++; l.countReply(from, int64(i), classAnswer, distinctKey(i/2)) }); n != 0 {
+	from, i := udpQuerySource("198.51.100.1"), 0
+	if n := testing.AllocsPerRun(1000, func() { i++; l.countReply(from, int64(i), rateClassAnswer, distinctNameKey(i/2)) }); n != 0 {
 		t.Errorf("countReply allocates %v times, want 0", n)
 	}
 }
@@ -190,9 +192,9 @@ func TestRateLimitCheckRejectsInvalidValues(t *testing.T) {
 	}
 	for field, c := range map[string]RateLimit{
 		"answers: -1":             {Answers: -1},
-		"nxdomain: 100000001":     {NXDomains: maxRate + 1},
+		"nxdomain: 100000001":     {NXDomains: maxConfigurableRate + 1},
 		"errors: -5":              {Errors: -5},
-		"total: 100000001":        {Total: maxRate + 1},
+		"total: 100000001":        {Total: maxConfigurableRate + 1},
 		"exempt: 257":             {Exempt: prefixes(maxExemptPrefixes + 1)},
 		"exempt[1]: 192.0.2.1/24": {Exempt: append(prefixes(1), netip.MustParsePrefix("192.0.2.1/24"))},
 		"exempt[0]: ":             {Exempt: []netip.Prefix{{}}},
@@ -202,7 +204,7 @@ func TestRateLimitCheckRejectsInvalidValues(t *testing.T) {
 			t.Errorf("Check() = %v, want an error that begins with %q", err, field)
 		}
 	}
-	largest := RateLimit{Answers: maxRate, NXDomains: maxRate, Errors: maxRate, Total: maxRate, Exempt: prefixes(maxExemptPrefixes)}
+	largest := RateLimit{Answers: maxConfigurableRate, NXDomains: maxConfigurableRate, Errors: maxConfigurableRate, Total: maxConfigurableRate, Exempt: prefixes(maxExemptPrefixes)}
 	if err := largest.Check(); err != nil {
 		t.Errorf("Check() with the largest valid values = %v, want nil", err)
 	}

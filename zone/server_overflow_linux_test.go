@@ -12,7 +12,7 @@ import (
 // The kernel drops and counts the datagrams that do not fit into the receive buffer. The server
 // answers the others, and later queries too.
 func TestKernelDropsAreCounted(t *testing.T) {
-	w := newIdleWorker(t, "127.0.0.1")
+	w := newUnstartedWorker(t, "127.0.0.1")
 	if err := withFD(w.raw, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<10) }); err != nil {
 		t.Fatal(err)
 	}

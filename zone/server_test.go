@@ -284,8 +284,8 @@ func TestDurationBucketIndex(t *testing.T) {
 	for d, want := range map[time.Duration]int{
 		-1: 0, 0: 0, 1: 0, 2000: 0, 2001: 1, 4000: 1, 4001: 2, 8000: 2, time.Millisecond: 9, time.Second: 19, 2 * time.Second: 20, time.Hour: 20,
 	} {
-		if got := bucketIndex(d); got != want {
-			t.Errorf("bucketIndex(%s) = %d, want %d", d, got, want)
+		if got := durationBucketIndex(d); got != want {
+			t.Errorf("durationBucketIndex(%s) = %d, want %d", d, got, want)
 		}
 	}
 }
@@ -324,7 +324,7 @@ func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close(t.Context())
-	s.SetCookieSecrets(testSecrets)
+	s.SetCookieSecrets(testCookieSecrets)
 	for _, address := range s.Addresses() {
 		conn := mustDial(t, "udp", address)
 		good := replyCookie(mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))))))

@@ -48,15 +48,15 @@ func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *quer
 		return dst, false
 	}
 	start := len(dst)
-	dst, r.transfer = r.tsigHandler.Reply(dst, message, from.addr(), from.tcp)
-	r.counts[counterTypes+typeGroup(q.qtype)]++
+	dst, r.pendingZoneTransfer = r.tsigHandler.Reply(dst, message, from.addr(), from.tcp)
+	r.batchStats[firstTypeCounter+queryTypeGroup(q.qtype)]++
 	switch {
-	case r.transfer != nil:
-		r.counts[counterRcodes+rcodeSuccess]++
+	case r.pendingZoneTransfer != nil:
+		r.batchStats[firstRcodeCounter+rcodeSuccess]++
 	case len(dst) >= start+headerSize:
-		r.counts[counterRcodes+int(dst[start+3]&0x0f)]++
+		r.batchStats[firstRcodeCounter+int(dst[start+3]&0x0f)]++
 	default:
-		r.counts[counterDropped]++
+		r.batchStats[droppedCounterIndex]++
 	}
 	q.clearPrefetched()
 	return dst, true
@@ -65,12 +65,12 @@ func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *quer
 var errServerClosing = errors.New("server is closing")
 
 // sendTransfer writes the pending zone transfer of c and reports whether the connection may
-// continue. Meanwhile the connection does not count toward activeConns and cannot be evicted.
+// continue. Meanwhile the connection does not count toward activeConnSem and cannot be evicted.
 func (s *Server) sendTransfer(c *tcpConn) bool {
-	transfer := c.transfer
-	c.transfer = nil
+	transfer := c.pendingZoneTransfer
+	c.pendingZoneTransfer = nil
 	transferDeadline := time.Now().Add(s.limits.transferTimeout)
-	c.state.Store(connTransferring)
+	c.state.Store(connInZoneTransfer)
 	err := transfer(func(message []byte) error {
 		if s.closing.Load() {
 			return errServerClosing

@@ -161,7 +161,7 @@ func TestTransfersDoNotBlockQueries(t *testing.T) {
 	l := defaultLimits()
 	l.maxActiveConns = 1
 	l.maxConnsPerPrefix = transfers + 2
-	l.stallTimeout = 0
+	l.evictionGracePeriod = 0
 	s, h := startTSIGServer(t, l)
 	for range transfers {
 		conn := mustDial(t, "tcp", s.Addresses()[0])

@@ -8,9 +8,9 @@ import (
 // A querySource is the client address and transport of a query. Cookies are bound to the address,
 // and rate limits apply to its prefix.
 type querySource struct {
-	address [16]byte
-	length  int  // 4 or 16 bytes, or 0 if the address is unknown
-	tcp     bool // the address cannot be forged, and UDP size limits do not apply
+	address    [16]byte
+	addressLen int  // 4 or 16 bytes, or 0 if the address is unknown
+	tcp        bool // the address cannot be forged, and UDP size limits do not apply
 }
 
 // All addresses within a prefix of these lengths count as one client. They are the usual
@@ -25,16 +25,16 @@ func newQuerySource(a netip.Addr, tcp bool) querySource {
 	a = a.Unmap()
 	if a.Is4() {
 		ipv4 := a.As4()
-		s.length = copy(s.address[:], ipv4[:])
+		s.addressLen = copy(s.address[:], ipv4[:])
 	} else if a.Is6() {
 		s.address = a.As16()
-		s.length = len(s.address)
+		s.addressLen = len(s.address)
 	}
 	return s
 }
 
 func (s *querySource) addr() netip.Addr {
-	if s.length == 4 {
+	if s.addressLen == 4 {
 		return netip.AddrFrom4([4]byte(s.address[:4]))
 	}
 	return netip.AddrFrom16(s.address)
@@ -43,7 +43,7 @@ func (s *querySource) addr() netip.Addr {
 // prefixKey returns a number that identifies the client's prefix. IPv4 and IPv6 prefixes never have
 // the same key.
 func (s *querySource) prefixKey() uint64 {
-	if s.length == 4 {
+	if s.addressLen == 4 {
 		return uint64(binary.BigEndian.Uint32(s.address[:])) >> (32 - ipv4PrefixBits)
 	}
 	return binary.BigEndian.Uint64(s.address[:])>>(64-ipv6PrefixBits) | 1<<63

@@ -38,15 +38,15 @@ type DurationHistogram struct {
 // Indexes into batchCounts. Each worker counts into its own batchCounts without synchronization,
 // and adds it to its socketCounters once per batch.
 const (
-	counterTypes       = 0
-	counterRcodes      = counterTypes + numTypeGroups
-	counterRateLimited = counterRcodes + numRcodeCounters
-	counterDropped     = counterRateLimited + numLimitCounters
-	numCounters        = counterDropped + 1
+	firstTypeCounter      = 0
+	firstRcodeCounter     = firstTypeCounter + numQueryTypeGroups
+	firstRateLimitCounter = firstRcodeCounter + numRcodeCounters
+	droppedCounterIndex   = firstRateLimitCounter + numRateLimitCounters
+	numCounters           = droppedCounterIndex + 1
 
-	numTypeGroups    = 12
-	numRcodeCounters = 24                       // NOERROR through BADCOOKIE
-	numLimitCounters = int(numLimitClasses) + 1 // one per class, plus the total limit
+	numQueryTypeGroups   = 12
+	numRcodeCounters     = 24                           // NOERROR through BADCOOKIE
+	numRateLimitCounters = int(numRateLimitClasses) + 1 // one per class, plus the total limit
 )
 
 type batchCounts [numCounters]uint32
@@ -54,27 +54,27 @@ type batchCounts [numCounters]uint32
 // The histogram's bucket bounds double from 2 µs to 1.05 s. A final bucket holds all longer
 // durations.
 const (
-	firstBucketBound = 2 * time.Microsecond
-	numBucketBounds  = 20
+	firstDurationBucketBound = 2 * time.Microsecond
+	numDurationBucketBounds  = 20
 )
 
-// bucketIndex returns the index of the histogram bucket for d.
-func bucketIndex(d time.Duration) int {
-	return min(bits.Len64(uint64(max(d-1, 0)/firstBucketBound)), numBucketBounds)
+// durationBucketIndex returns the index of the histogram bucket for d.
+func durationBucketIndex(d time.Duration) int {
+	return min(bits.Len64(uint64(max(d-1, 0)/firstDurationBucketBound)), numDurationBucketBounds)
 }
 
 // socketCounters holds the running totals of one socket, which [Server.Stats] reads. The padding
 // prevents false sharing between workers.
 type socketCounters struct {
-	proto, family string // such as "udp" and "ipv4"
-	values        [numCounters]atomic.Uint64
-	durations     [numBucketBounds + 1]atomic.Uint64
-	totalDuration atomic.Int64 // in nanoseconds
-	_             [64]byte
+	proto, family   string // such as "udp" and "ipv4"
+	values          [numCounters]atomic.Uint64
+	durationBuckets [numDurationBucketBounds + 1]atomic.Uint64
+	totalDuration   atomic.Int64 // in nanoseconds
+	_               [64]byte
 }
 
-// drainBatch adds the counts in t to c and resets t.
-func (c *socketCounters) drainBatch(t *batchCounts) {
+// addAndResetBatch adds the counts in t to c and resets t.
+func (c *socketCounters) addAndResetBatch(t *batchCounts) {
 	for i, n := range t {
 		if n != 0 {
 			c.values[i].Add(uint64(n))
@@ -85,13 +85,13 @@ func (c *socketCounters) drainBatch(t *batchCounts) {
 
 // observeDuration records n messages whose batch took d from being read to being answered.
 func (c *socketCounters) observeDuration(n int, d time.Duration) {
-	c.durations[bucketIndex(d)].Add(uint64(n))
+	c.durationBuckets[durationBucketIndex(d)].Add(uint64(n))
 	c.totalDuration.Add(int64(n) * int64(d))
 }
 
-// typeGroup returns the group in which queries of type t are counted. Common types have their own
-// group and all others share one, so that clients cannot create counters.
-func typeGroup(t Type) int {
+// queryTypeGroup returns the group in which queries of type t are counted. Common types have their
+// own group and all others share one, so that clients cannot create counters.
+func queryTypeGroup(t Type) int {
 	switch t {
 	case TypeA:
 		return 1
@@ -119,8 +119,8 @@ func typeGroup(t Type) int {
 	return 0
 }
 
-func typeGroupNames() [numTypeGroups]string {
-	return [numTypeGroups]string{"other", "A", "NS", "CNAME", "SOA", "MX", "TXT", "AAAA", "HTTPS", "DS", "ANY", "XFR"}
+func typeGroupNames() [numQueryTypeGroups]string {
+	return [numQueryTypeGroups]string{"other", "A", "NS", "CNAME", "SOA", "MX", "TXT", "AAAA", "HTTPS", "DS", "ANY", "XFR"}
 }
 
 func rcodeNames() [numRcodeCounters]string {
@@ -131,8 +131,8 @@ func rcodeNames() [numRcodeCounters]string {
 	}
 }
 
-func limitNames() [numLimitCounters]string {
-	return [numLimitCounters]string{classAnswer: "answer", classNXDomain: "nxdomain", classError: "error", numLimitClasses: "total"}
+func rateLimitNames() [numRateLimitCounters]string {
+	return [numRateLimitCounters]string{rateClassAnswer: "answer", rateClassNXDomain: "nxdomain", rateClassError: "error", numRateLimitClasses: "total"}
 }
 
 // Stats returns the server's counters. The maps contain every type group and response code, even
@@ -145,7 +145,7 @@ func (s *Server) Stats() Stats {
 	}
 	groups := typeGroupNames()
 	rcodes := rcodeNames()
-	limits := limitNames()
+	limits := rateLimitNames()
 	for _, w := range s.workers {
 		merged.KernelDropped += kernelDropCount(w.socket)
 	}
@@ -157,10 +157,10 @@ func (s *Server) Stats() Stats {
 				}
 			}
 		}
-		merge(merged.Queries, c.proto+"/"+c.family+"/", groups[:], counterTypes)
-		merge(merged.Responses, c.proto+"/", rcodes[:], counterRcodes)
-		merge(merged.RateLimited, "", limits[:], counterRateLimited)
-		merged.Dropped += c.values[counterDropped].Load()
+		merge(merged.Queries, c.proto+"/"+c.family+"/", groups[:], firstTypeCounter)
+		merge(merged.Responses, c.proto+"/", rcodes[:], firstRcodeCounter)
+		merge(merged.RateLimited, "", limits[:], firstRateLimitCounter)
+		merged.Dropped += c.values[droppedCounterIndex].Load()
 		merged.Durations[c.proto] = c.addDurations(merged.Durations[c.proto])
 	}
 	return merged
@@ -168,13 +168,13 @@ func (s *Server) Stats() Stats {
 
 func (c *socketCounters) addDurations(h DurationHistogram) DurationHistogram {
 	if h.Counts == nil {
-		h.Counts = make([]uint64, numBucketBounds+1)
-		for i := range numBucketBounds {
-			h.Bounds = append(h.Bounds, firstBucketBound<<i)
+		h.Counts = make([]uint64, numDurationBucketBounds+1)
+		for i := range numDurationBucketBounds {
+			h.Bounds = append(h.Bounds, firstDurationBucketBound<<i)
 		}
 	}
-	for i := range c.durations {
-		h.Counts[i] += c.durations[i].Load()
+	for i := range c.durationBuckets {
+		h.Counts[i] += c.durationBuckets[i].Load()
 	}
 	h.Sum += time.Duration(c.totalDuration.Load())
 	return h

@@ -34,49 +34,51 @@ type tcpConn struct {
 	conn     *net.TCPConn
 	counters *socketCounters
 	from     querySource
-	// state is a result of waitingState, or one of connBusy, connEvicted and connTransferring.
+	// state is a result of encodeWaitingConnState, or one of connBusy, connEvicted and
+	// connInZoneTransfer.
 	state   atomic.Int64
 	evicted chan struct{} // closed when the connection is evicted to admit another
 
-	buffer       [lengthPrefixSize + maxTCPQuerySize]byte
-	buffered     int       // number of bytes in buffer
-	skip         int       // bytes of an oversized message that remain to be discarded
-	messageStart time.Time // when the first byte of the buffered message arrived
-	numQueries   int       // messages received so far
+	buffer           [lengthPrefixSize + maxTCPQuerySize]byte
+	bufferedBytes    int       // number of bytes in buffer
+	bytesToDiscard   int       // bytes of an oversized message that remain to be discarded
+	messageStartedAt time.Time // when the first byte of the buffered message arrived
+	numQueries       int       // messages received so far
 
-	transfer TransferFunc // pending zone transfer in reply to the last message
+	pendingZoneTransfer TransferFunc // pending zone transfer in reply to the last message
 }
 
 const (
-	connBusy         = -1 // answering queries
-	connEvicted      = -2
-	connTransferring = -3 // writing a zone transfer
+	connBusy           = -1 // answering queries
+	connEvicted        = -2
+	connInZoneTransfer = -3 // writing a zone transfer
 )
 
-// waitingState returns the state of a connection that has been waiting for input since d, measured
-// from the start of the server. The low waitFlagBits bits of the state hold the wait flags.
-func waitingState(d time.Duration, midMessage, served bool) int64 {
+// encodeWaitingConnState returns the state of a connection that has been waiting for input since d,
+// measured from the start of the server. The low waitFlagBits bits of the state hold the wait
+// flags.
+func encodeWaitingConnState(d time.Duration, midMessage, served bool) int64 {
 	state := int64(d) << waitFlagBits
 	if midMessage {
-		state |= waitMidMessage
+		state |= waitFlagMidMessage
 	}
 	if served {
-		state |= waitServedBefore
+		state |= waitFlagServedBefore
 	}
 	return state
 }
 
 const (
-	waitMidMessage   = 1 // part of a message has arrived
-	waitServedBefore = 2 // the connection has been answered before
-	waitForWrite     = 4 // waiting for the client to accept its replies
-	waitForSlot      = 8 // waiting for the activeConns semaphore
-	waitFlagBits     = 4
+	waitFlagMidMessage    = 1 // part of a message has arrived
+	waitFlagServedBefore  = 2 // the connection has been answered before
+	waitFlagBlockedWrite  = 4 // waiting for the client to accept its replies
+	waitFlagActiveConnSem = 8 // waiting for the activeConnSem semaphore
+	waitFlagBits          = 4
 )
 
 // isIdleState reports whether a connection in the given state is waiting for a new message.
 func isIdleState(state int64) bool {
-	return state >= 0 && state&(waitMidMessage|waitForWrite|waitForSlot) == 0
+	return state >= 0 && state&(waitFlagMidMessage|waitFlagBlockedWrite|waitFlagActiveConnSem) == 0
 }
 
 // evictionRank ranks a waiting connection by the harm that closing it would do. The lowest rank is
@@ -94,15 +96,15 @@ func isIdleState(state int64) bool {
 func evictionRank(state int64, stalledBefore time.Duration) int {
 	isStalled := time.Duration(state>>waitFlagBits) <= stalledBefore
 	switch {
-	case state&waitForSlot != 0 && state&waitServedBefore != 0:
+	case state&waitFlagActiveConnSem != 0 && state&waitFlagServedBefore != 0:
 		return 2
-	case state&waitForSlot != 0:
+	case state&waitFlagActiveConnSem != 0:
 		return rankNeverEvict
-	case isIdleState(state) && (isStalled || state&waitServedBefore != 0):
+	case isIdleState(state) && (isStalled || state&waitFlagServedBefore != 0):
 		return 0
 	case isStalled:
 		return 1
-	case state&waitForWrite != 0:
+	case state&waitFlagBlockedWrite != 0:
 		return 3
 	}
 	return 4
@@ -116,7 +118,7 @@ const rankNeverEvict = 5
 func (s *Server) admitConn(conn *net.TCPConn, counts *socketCounters) {
 	remote := conn.RemoteAddr().(*net.TCPAddr).AddrPort().Addr()
 	c := &tcpConn{conn: conn, counters: counts, from: newQuerySource(remote, true), evicted: make(chan struct{})}
-	c.state.Store(waitingState(time.Since(s.shared.startTime), false, false))
+	c.state.Store(encodeWaitingConnState(time.Since(s.shared.startTime), false, false))
 	if !s.registerConn(c) {
 		conn.Close()
 		return
@@ -138,16 +140,16 @@ func (s *Server) registerConn(c *tcpConn) bool {
 	defer s.mu.Unlock()
 	ok := true
 	if siblings := s.connsByPrefix[prefix]; len(siblings) >= s.limits.maxConnsPerPrefix && !s.config.RateLimit.isExempt(c.from.addr().Unmap()) {
-		ok = s.evictOne(siblings)
+		ok = s.evictOneConn(siblings)
 	}
 	if ok && len(s.conns) >= s.limits.maxConns {
-		ok = s.evictOne(s.conns)
+		ok = s.evictOneConn(s.conns)
 	}
 	if !ok {
-		s.rejected++
+		s.numRejectedConns++
 		return false
 	}
-	s.accepted++
+	s.numAcceptedConns++
 	s.conns[c] = struct{}{}
 	if s.connsByPrefix[prefix] == nil {
 		s.connsByPrefix[prefix] = map[*tcpConn]struct{}{}
@@ -170,12 +172,12 @@ func (s *Server) unregisterConn(c *tcpConn) {
 // in a random sample has waited nearly as long as the longest overall.
 const evictionSampleSize = 128
 
-// evictOne closes one waiting connection in set and reports whether it found one. The caller must
-// hold s.mu.
-func (s *Server) evictOne(set map[*tcpConn]struct{}) bool {
+// evictOneConn closes one waiting connection in set and reports whether it found one. The caller
+// must hold s.mu.
+func (s *Server) evictOneConn(set map[*tcpConn]struct{}) bool {
 	const maxAttempts = 4 // the victim may become active before it is closed
 	for range maxAttempts {
-		c, state := s.chooseVictim(set)
+		c, state := s.chooseConnToEvict(set)
 		if c == nil {
 			return false
 		}
@@ -183,18 +185,18 @@ func (s *Server) evictOne(set map[*tcpConn]struct{}) bool {
 			c.conn.Close()
 			close(c.evicted)
 			s.unregisterConn(c)
-			s.evicted++
+			s.numEvictedConns++
 			return true
 		}
 	}
 	return false
 }
 
-// chooseVictim returns the connection to evict from set, and the state in which it was observed.
-// Among those of the lowest rank it picks the one that has waited longest. It returns nil if there
-// is no candidate.
-func (s *Server) chooseVictim(set map[*tcpConn]struct{}) (chosen *tcpConn, state int64) {
-	stalledBefore := time.Since(s.shared.startTime) - s.limits.stallTimeout
+// chooseConnToEvict returns the connection to evict from set, and the state in which it was
+// observed. Among those of the lowest rank it picks the one that has waited longest. It returns nil
+// if there is no candidate.
+func (s *Server) chooseConnToEvict(set map[*tcpConn]struct{}) (chosen *tcpConn, state int64) {
+	stalledBefore := time.Since(s.shared.startTime) - s.limits.evictionGracePeriod
 	bestRank, examined := 0, 0
 	for c := range set {
 		examined++
@@ -221,7 +223,7 @@ func (s *Server) chooseVictim(set map[*tcpConn]struct{}) (chosen *tcpConn, state
 func (s *Server) connectionStats() ConnectionStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return ConnectionStats{Open: len(s.conns), Accepted: s.accepted, Evicted: s.evicted, Rejected: s.rejected}
+	return ConnectionStats{Open: len(s.conns), Accepted: s.numAcceptedConns, Evicted: s.numEvictedConns, Rejected: s.numRejectedConns}
 }
 
 // closeIdleConns closes the connections that are idle or in a zone transfer, which another node can
@@ -232,11 +234,11 @@ func (s *Server) closeIdleConns() {
 	defer s.mu.Unlock()
 	for c := range s.conns {
 		state := c.state.Load()
-		if isIdleState(state) && state&waitServedBefore == 0 && time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) < closingReadTimeout {
+		if isIdleState(state) && state&waitFlagServedBefore == 0 && time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) < closingReadTimeout {
 			c.conn.SetReadDeadline(time.Now().Add(closingReadTimeout))
 			continue
 		}
-		if state == connTransferring || isIdleState(state) && c.state.CompareAndSwap(state, connEvicted) {
+		if state == connInZoneTransfer || isIdleState(state) && c.state.CompareAndSwap(state, connEvicted) {
 			c.conn.Close()
 		}
 	}
@@ -257,13 +259,13 @@ func (s *Server) serveConn(c *tcpConn) {
 
 // readMore reads more data into c's buffer and reports whether the connection may continue.
 func (s *Server) readMore(c *tcpConn) bool {
-	isIdle := c.buffered == 0 && c.skip == 0
-	start, deadline := c.messageStart, c.messageStart.Add(s.limits.messageTimeout)
+	isIdle := c.bufferedBytes == 0 && c.bytesToDiscard == 0
+	start, deadline := c.messageStartedAt, c.messageStartedAt.Add(s.limits.messageTimeout)
 	if isIdle {
 		start = time.Now()
 		deadline = start.Add(s.limits.idleTimeout)
 	}
-	state := waitingState(start.Sub(s.shared.startTime), !isIdle, c.numQueries > 0)
+	state := encodeWaitingConnState(start.Sub(s.shared.startTime), !isIdle, c.numQueries > 0)
 	c.state.Store(state)
 	if isIdle {
 		if s.closing.Load() {
@@ -277,41 +279,41 @@ func (s *Server) readMore(c *tcpConn) bool {
 	if isIdle && s.closing.Load() && deadline.Sub(start) > closingReadTimeout {
 		c.conn.SetReadDeadline(start.Add(closingReadTimeout)) // the call above may have overridden closeIdleConns
 	}
-	n, err := c.conn.Read(c.buffer[c.buffered:])
+	n, err := c.conn.Read(c.buffer[c.bufferedBytes:])
 	if !c.state.CompareAndSwap(state, connBusy) {
 		return false // evicted
 	}
 	if isIdle {
-		c.messageStart = time.Now()
+		c.messageStartedAt = time.Now()
 	}
-	c.buffered += n
+	c.bufferedBytes += n
 	return err == nil
 }
 
-// acquireSlot acquires the activeConns semaphore for c. It returns false if c is evicted while it
-// waits.
-func (s *Server) acquireSlot(c *tcpConn) bool {
+// acquireActiveConnSem acquires the activeConnSem semaphore for c. It returns false if c is evicted
+// while it waits.
+func (s *Server) acquireActiveConnSem(c *tcpConn) bool {
 	select {
-	case s.activeConns <- struct{}{}:
+	case s.activeConnSem <- struct{}{}:
 		return true
 	default:
 	}
-	state := waitingState(time.Since(s.shared.startTime), false, c.numQueries > 0) | waitForSlot
+	state := encodeWaitingConnState(time.Since(s.shared.startTime), false, c.numQueries > 0) | waitFlagActiveConnSem
 	c.state.Store(state)
 	select {
-	case s.activeConns <- struct{}{}:
+	case s.activeConnSem <- struct{}{}:
 	case <-c.evicted:
 		return false
 	}
 	if !c.state.CompareAndSwap(state, connBusy) {
-		<-s.activeConns
+		<-s.activeConnSem
 		return false
 	}
 	return true
 }
 
 // answerBuffered answers all complete messages in c's buffer and reports whether the connection may
-// continue. It holds the activeConns semaphore while it builds replies, but not while it writes
+// continue. It holds the activeConnSem semaphore while it builds replies, but not while it writes
 // them, which may block on the client.
 func (s *Server) answerBuffered(c *tcpConn) bool {
 	start, queriesBefore := time.Now(), c.numQueries
@@ -320,19 +322,19 @@ func (s *Server) answerBuffered(c *tcpConn) bool {
 			c.counters.observeDuration(c.numQueries-queriesBefore, time.Since(start))
 		}
 	}()
-	off := min(c.skip, c.buffered)
-	c.skip -= off
+	off := min(c.bytesToDiscard, c.bufferedBytes)
+	c.bytesToDiscard -= off
 	for more := true; more; {
-		if !s.acquireSlot(c) {
+		if !s.acquireActiveConnSem(c) {
 			return false
 		}
 		out, ok := s.replyBuffers.Get().(*[]byte), false
 		off, more, ok = s.appendReplies(c, out, off)
-		<-s.activeConns
+		<-s.activeConnSem
 		ok = s.writeReplies(c, *out) && ok
 		*out = (*out)[:0]
 		s.replyBuffers.Put(out)
-		if ok && c.transfer != nil {
+		if ok && c.pendingZoneTransfer != nil {
 			transferStart := time.Now()
 			ok, more = s.sendTransfer(c), true
 			start = start.Add(time.Since(transferStart)) // keep the transfer out of the latency histogram
@@ -342,9 +344,9 @@ func (s *Server) answerBuffered(c *tcpConn) bool {
 		}
 	}
 	if off > 0 {
-		c.buffered = copy(c.buffer[:], c.buffer[off:c.buffered])
-		if c.skip == 0 { // otherwise the oversized message keeps its deadline
-			c.messageStart = time.Now()
+		c.bufferedBytes = copy(c.buffer[:], c.buffer[off:c.bufferedBytes])
+		if c.bytesToDiscard == 0 { // otherwise the oversized message keeps its deadline
+			c.messageStartedAt = time.Now()
 		}
 	}
 	return true
@@ -357,12 +359,12 @@ func (s *Server) answerBuffered(c *tcpConn) bool {
 func (s *Server) appendReplies(c *tcpConn, out *[]byte, off int) (next int, more, ok bool) {
 	r := s.responders.Get().(*Responder)
 	defer s.responders.Put(r)
-	defer c.counters.drainBatch(&r.counts)
+	defer c.counters.addAndResetBatch(&r.batchStats)
 	r.beginBatch(time.Now())
-	for c.numQueries < s.limits.maxQueriesPerConn && c.buffered-off >= lengthPrefixSize {
+	for c.numQueries < s.limits.maxQueriesPerConn && c.bufferedBytes-off >= lengthPrefixSize {
 		length := int(binary.BigEndian.Uint16(c.buffer[off:]))
 		size := min(length, maxTCPQuerySize)
-		if c.buffered-off-lengthPrefixSize < size {
+		if c.bufferedBytes-off-lengthPrefixSize < size {
 			break
 		}
 		off += lengthPrefixSize
@@ -371,13 +373,13 @@ func (s *Server) appendReplies(c *tcpConn, out *[]byte, off int) (next int, more
 			return off, false, false
 		}
 		off += size
-		c.skip = length - size
-		if skipped := min(c.skip, c.buffered-off); skipped > 0 {
+		c.bytesToDiscard = length - size
+		if skipped := min(c.bytesToDiscard, c.bufferedBytes-off); skipped > 0 {
 			off += skipped
-			c.skip -= skipped
+			c.bytesToDiscard -= skipped
 		}
-		if r.transfer != nil {
-			c.transfer, r.transfer = r.transfer, nil
+		if r.pendingZoneTransfer != nil {
+			c.pendingZoneTransfer, r.pendingZoneTransfer = r.pendingZoneTransfer, nil
 			return off, true, true
 		}
 		if len(*out) >= tcpFlushThreshold {
@@ -394,7 +396,7 @@ func (s *Server) writeReplies(c *tcpConn, out []byte) bool {
 		return true
 	}
 	start := time.Now()
-	state := waitingState(start.Sub(s.shared.startTime), false, true) | waitForWrite
+	state := encodeWaitingConnState(start.Sub(s.shared.startTime), false, true) | waitFlagBlockedWrite
 	c.state.Store(state)
 	c.conn.SetWriteDeadline(start.Add(s.limits.writeTimeout))
 	_, err := c.conn.Write(out)
@@ -422,7 +424,7 @@ func (r *Responder) appendFramedReply(out, message []byte, from *querySource) ([
 	start := len(out)
 	out = r.reply(append(out, 0, 0), message, from)
 	length := len(out) - start - lengthPrefixSize
-	if r.transfer != nil {
+	if r.pendingZoneTransfer != nil {
 		return out[:start], true
 	}
 	if length == 0 {

@@ -21,9 +21,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// startNonExemptServer starts a server on loopback that applies its limits to all client addresses
-// except 127.200.0.0/16.
-func startNonExemptServer(t testing.TB, l serverLimits) *Server {
+// startServerLimitingLoopback starts a server on loopback that applies its limits to all client
+// addresses except 127.200.0.0/16.
+func startServerLimitingLoopback(t testing.TB, l serverLimits) *Server {
 	t.Helper()
 	s, err := listen(ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: newPacketTestIndex(t),
@@ -56,7 +56,7 @@ func dialFrom(t testing.TB, s *Server, from string) net.Conn {
 func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 	l := defaultLimits()
 	l.maxConnsPerPrefix, l.maxConns = 4, 100
-	s := startNonExemptServer(t, l)
+	s := startServerLimitingLoopback(t, l)
 	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	roundTrip := func(conn net.Conn) { conn.Write(query); mustReadMessage(t, conn) }
 	neighbor := dialFrom(t, s, "127.0.2.1") // idle the longest, but in another prefix
@@ -91,8 +91,8 @@ func TestIdleConnsAreEvictedBeforeStalled(t *testing.T) {
 	l := defaultLimits()
 	l.maxConnsPerPrefix = 3
 	l.messageTimeout = time.Minute
-	l.stallTimeout = 0
-	s := startNonExemptServer(t, l)
+	l.evictionGracePeriod = 0
+	s := startServerLimitingLoopback(t, l)
 	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	stalled := []net.Conn{dialFrom(t, s, "127.0.1.1"), dialFrom(t, s, "127.0.1.2")}
 	for i, conn := range stalled {
@@ -111,9 +111,9 @@ func TestIdleConnsAreEvictedBeforeStalled(t *testing.T) {
 	}
 }
 
-// dialNonReader opens a connection that sends queries forever and never reads, and waits until the
-// server's write has stalled. The channel is closed when the connection fails.
-func dialNonReader(t *testing.T, s *Server) (conn net.Conn, closed chan struct{}) {
+// dialNonReadingClient opens a connection that sends queries forever and never reads, and waits
+// until the server's write has stalled. The channel is closed when the connection fails.
+func dialNonReadingClient(t *testing.T, s *Server) (conn net.Conn, closed chan struct{}) {
 	t.Helper()
 	conn = mustDial(t, "tcp", s.Addresses()[0])
 	conn.(*net.TCPConn).SetReadBuffer(4096)
@@ -130,7 +130,7 @@ func dialNonReader(t *testing.T, s *Server) (conn net.Conn, closed chan struct{}
 		for _, c := range s.openConns() {
 			if c.conn.RemoteAddr().String() == conn.LocalAddr().String() {
 				state := c.state.Load()
-				return state >= 0 && state&waitForWrite != 0 && time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) > s.limits.stallTimeout
+				return state >= 0 && state&waitFlagBlockedWrite != 0 && time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) > s.limits.evictionGracePeriod
 			}
 		}
 		return false
@@ -142,11 +142,11 @@ func dialNonReader(t *testing.T, s *Server) (conn net.Conn, closed chan struct{}
 func TestNonReadingClientIsEvicted(t *testing.T) {
 	l := defaultLimits()
 	l.maxConns = 1
-	l.stallTimeout = 20 * time.Millisecond
+	l.evictionGracePeriod = 20 * time.Millisecond
 	l.writeTimeout = time.Minute
 	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
-	_, closed := dialNonReader(t, s)
+	_, closed := dialNonReadingClient(t, s)
 	raw, err := s.openConns()[0].conn.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
@@ -170,16 +170,16 @@ func TestNonReadingClientIsEvicted(t *testing.T) {
 	}
 }
 
-// A connection must release the activeConns semaphore while it waits for its client to read, and
+// A connection must release the activeConnSem semaphore while it waits for its client to read, and
 // however it ends.
 func TestActiveConnSlotsAreReleased(t *testing.T) {
 	l := defaultLimits()
 	l.maxActiveConns = 1
-	l.stallTimeout = 20 * time.Millisecond
+	l.evictionGracePeriod = 20 * time.Millisecond
 	l.writeTimeout = time.Minute
 	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
-	conn, closed := dialNonReader(t, s)
+	conn, closed := dialNonReadingClient(t, s)
 	roundTrip := func() {
 		t.Helper()
 		other := mustDial(t, "tcp", s.Addresses()[0])
@@ -192,9 +192,9 @@ func TestActiveConnSlotsAreReleased(t *testing.T) {
 	expectConnClosed(t, broken)
 	conn.Close()
 	<-closed
-	waitFor(t, func() bool { return len(s.activeConns) == 0 })
+	waitFor(t, func() bool { return len(s.activeConnSem) == 0 })
 	roundTrip()
-	s.activeConns <- struct{}{} // simulate another active connection
+	s.activeConnSem <- struct{}{} // simulate another active connection
 	waiting := mustDial(t, "tcp", s.Addresses()[0])
 	waiting.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 3)))
 	waitFor(t, func() bool { return s.numBusyConns() == 1 })
@@ -203,13 +203,13 @@ func TestActiveConnSlotsAreReleased(t *testing.T) {
 		t.Errorf("Read without a free slot: error = %v, want a timeout", err)
 	}
 	waiting.SetReadDeadline(time.Now().Add(testTimeout))
-	<-s.activeConns
+	<-s.activeConnSem
 	mustReadMessage(t, waiting)
 }
 
 // A connection that has been served and is waiting to be served again is evicted in favor of one
 // that has not been served yet.
-func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
+func TestAlreadyServedWaitingConnIsEvictedForNewConn(t *testing.T) {
 	l := defaultLimits()
 	l.maxConns, l.maxActiveConns = 2, 1
 	s := startTestServer(t, l, "127.0.0.1")
@@ -222,10 +222,10 @@ func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 		served = append(served, conn)
 	}
 	waitFor(t, func() bool { return s.numBusyConns() == 0 })
-	s.activeConns <- struct{}{} // simulate another active connection
+	s.activeConnSem <- struct{}{} // simulate another active connection
 	t.Cleanup(func() {
 		select {
-		case <-s.activeConns:
+		case <-s.activeConnSem:
 		default:
 		}
 	})
@@ -241,7 +241,7 @@ func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 		waitFor(t, func() bool { return s.numBusyConns() == i+1 && len(s.openConns()) == l.maxConns })
 	}
 	expectConnClosed(t, mustDial(t, "tcp", s.Addresses()[0])) // rejected, because both connections await their first answer
-	<-s.activeConns
+	<-s.activeConnSem
 	mustReadMessage(t, first)
 	mustReadMessage(t, second)
 	if got := s.Stats().Connections; got != (ConnectionStats{Open: 2, Accepted: 4, Evicted: 2, Rejected: 1}) {
@@ -258,7 +258,7 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 	const readers, maxBytesPerConn = 24, 64 << 10
 	l := defaultLimits()
 	l.writeTimeout = time.Minute
-	l.stallTimeout = 20 * time.Millisecond
+	l.evictionGracePeriod = 20 * time.Millisecond
 	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
 	heap := func() uint64 {
@@ -268,10 +268,10 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return m.HeapAlloc
 	}
-	dialNonReader(t, s)
+	dialNonReadingClient(t, s)
 	before := heap()
 	for range readers {
-		dialNonReader(t, s)
+		dialNonReadingClient(t, s)
 	}
 	perConn := (int64(heap()) - int64(before)) / readers
 	t.Logf("%d bytes per connection", perConn)
@@ -285,9 +285,9 @@ func TestTCPAvailableDuringConnectionFlood(t *testing.T) {
 	l := defaultLimits()
 	l.maxConns = 128
 	l.maxConnsPerPrefix = 32
-	l.stallTimeout = 20 * time.Millisecond
+	l.evictionGracePeriod = 20 * time.Millisecond
 	l.messageTimeout = 300 * time.Millisecond
-	testConnFlood(t, l, connFloodConfig{idle: 300, slow: 200, prefixes: 20, redialDelay: 200 * time.Millisecond}, 100)
+	checkAvailableDuringConnFlood(t, l, connFloodConfig{numIdleConns: 300, numStallingConns: 200, numSourcePrefixes: 20, redialDelay: 200 * time.Millisecond}, 100)
 }
 
 // Attackers that pipeline queries continuously are never idle, but must still be evicted.
@@ -299,38 +299,39 @@ func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
 	l.maxConns = 64
 	l.maxConnsPerPrefix = 16
 	l.maxQueriesPerConn = 1 << 20
-	testConnFlood(t, l, connFloodConfig{greedy: 100, prefixes: 10, redialDelay: 50 * time.Millisecond}, 20)
+	checkAvailableDuringConnFlood(t, l, connFloodConfig{numPipeliningConns: 100, numSourcePrefixes: 10, redialDelay: 50 * time.Millisecond}, 20)
 }
 
 // A connFloodConfig describes an attack with connections that are idle, stall in the middle of a
 // message (slow), or send queries continuously (greedy). They come from several prefixes, including
 // the legitimate client's, and each reconnects after redialDelay when it is closed.
 type connFloodConfig struct {
-	idle, slow, greedy, prefixes int
-	redialDelay                  time.Duration
+	numIdleConns, numStallingConns, numPipeliningConns, numSourcePrefixes int
+	redialDelay                                                           time.Duration
 }
 
-// testConnFlood checks that a legitimate client gets its answers during the attack c.
-func testConnFlood(t *testing.T, l serverLimits, c connFloodConfig, numQueries int) {
-	s := startNonExemptServer(t, l)
+// checkAvailableDuringConnFlood checks that a legitimate client gets its answers during the attack
+// c.
+func checkAvailableDuringConnFlood(t *testing.T, l serverLimits, c connFloodConfig, numQueries int) {
+	s := startServerLimitingLoopback(t, l)
 	address := s.Addresses()[0].String()
 	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	stop := make(chan struct{})
 	var attackers sync.WaitGroup
-	for i := range c.idle + c.slow + c.greedy {
+	for i := range c.numIdleConns + c.numStallingConns + c.numPipeliningConns {
 		var data []byte
 		switch {
-		case i >= c.idle+c.slow:
+		case i >= c.numIdleConns+c.numStallingConns:
 			data = bytes.Repeat(query, 100)
-		case i >= c.idle:
+		case i >= c.numIdleConns:
 			data = query[:5]
 		}
-		from := fmt.Sprintf("127.0.%d.%d", i%c.prefixes, 2+i/c.prefixes%250)
+		from := fmt.Sprintf("127.0.%d.%d", i%c.numSourcePrefixes, 2+i/c.numSourcePrefixes%250)
 		attackers.Go(func() { runAttacker(address, from, data, c.redialDelay, stop) })
 	}
 	waitFor(t, func() bool {
 		stats := s.Stats().Connections
-		return stats.Accepted+stats.Rejected >= uint64(c.idle+c.slow+c.greedy)
+		return stats.Accepted+stats.Rejected >= uint64(c.numIdleConns+c.numStallingConns+c.numPipeliningConns)
 	})
 	answered, failures := 0, map[string]int{}
 	var longest time.Duration

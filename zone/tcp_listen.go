@@ -19,9 +19,9 @@ const (
 	// acceptDrainDuration is how long a closing listener keeps accepting established connections.
 	// The kernel resets those that remain.
 	acceptDrainDuration = 20 * time.Millisecond
-	// maxAcceptDrains limits how often a closing listener extends its drain because more
+	// maxAcceptDrainExtensions limits how often a closing listener extends its drain because more
 	// connections have arrived.
-	maxAcceptDrains = 50
+	maxAcceptDrainExtensions = 50
 	// acceptRetryDelay is the delay after a failed accept, which usually means that the process is
 	// out of descriptors.
 	acceptRetryDelay = 50 * time.Millisecond
@@ -100,7 +100,7 @@ func (l *tcpListener) run() {
 			// Keep accepting connections that were established at the last moment, because the
 			// kernel resets those left over.
 			drains++
-			if drains > maxAcceptDrains || l.server.socketsShared.Load() || !l.hasPendingConn() {
+			if drains > maxAcceptDrainExtensions || l.server.socketsSharedWithProcess.Load() || !l.hasPendingConn() {
 				return
 			}
 			l.startDrain()
@@ -108,7 +108,7 @@ func (l *tcpListener) run() {
 			l.server.config.Logger.Error("accepting DNS connection", "address", l.listener.Addr().String(), "error", err)
 			select {
 			case <-time.After(acceptRetryDelay):
-			case <-l.server.stopped:
+			case <-l.server.closeStarted:
 			}
 		}
 	}

@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// batchSize is the number of datagrams that one system call receives or sends. At 64,
+	// udpBatchSize is the number of datagrams that one system call receives or sends. At 64,
 	// benchmarks show the call overhead at a few percent, and larger batches would only delay their
 	// first reply.
-	batchSize = 64
+	udpBatchSize = 64
 	// maxUDPQuerySize is the number of bytes of a datagram that are read. A longer one is truncated
 	// and gets a FORMERR.
 	maxUDPQuerySize = 2048
@@ -40,7 +40,7 @@ const (
 	// supportsReusePort reports whether each worker can have its own socket on the same port.
 	supportsReusePort = true
 
-	controlWords = 6 // 48 bytes, for a cmsghdr and an in6_pktinfo
+	controlMessageWords = 6 // 48 bytes, for a cmsghdr and an in6_pktinfo
 )
 
 // mmsghdr mirrors struct mmsghdr from recvmmsg(2). Go pads it in the same way as C.
@@ -74,23 +74,23 @@ func newUDPSocket(conn *net.UDPConn) (*udpSocket, error) {
 // A udpWorker answers the queries on one UDP socket, on its own thread. It receives, answers and
 // sends in batches, using buffers that are allocated once.
 type udpWorker struct {
-	server     *Server
-	socket     *udpSocket
-	raw        syscall.RawConn
-	wake       *os.File // an eventfd that interrupts waitReadable
-	pollFDs    [2]unix.PollFd
-	responder  *Responder
-	counters   *socketCounters
-	isWildcard bool
-	received   int // size of the last batch, whose headers must be reset
+	server              *Server
+	socket              *udpSocket
+	raw                 syscall.RawConn
+	wakeEventFD         *os.File // an eventfd that interrupts waitReadable
+	pollFDs             [2]unix.PollFd
+	responder           *Responder
+	counters            *socketCounters
+	boundToWildcardAddr bool
+	lastBatchSize       int // size of the last batch, whose headers must be reset
 
-	in, out         [batchSize]mmsghdr
-	inData, outData [batchSize]unix.Iovec
-	from            [batchSize]unix.RawSockaddrInet6 // also large enough for IPv4
-	control         [batchSize][controlWords]uint64
-	messages        [batchSize][]byte // the current batch, as slices of queries
-	queries         *[batchSize][maxUDPQuerySize]byte
-	replies         *[batchSize][MaxUDPSize]byte
+	recvHeaders, sendHeaders [udpBatchSize]mmsghdr
+	recvIovecs, sendIovecs   [udpBatchSize]unix.Iovec
+	senderAddrs              [udpBatchSize]unix.RawSockaddrInet6 // also large enough for IPv4
+	controlMessages          [udpBatchSize][controlMessageWords]uint64
+	messages                 [udpBatchSize][]byte // the current batch, as slices of queries
+	queryBuffers             *[udpBatchSize][maxUDPQuerySize]byte
+	replyBuffers             *[udpBatchSize][MaxUDPSize]byte
 }
 
 func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWorker, error) {
@@ -103,35 +103,35 @@ func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWo
 		return nil, os.NewSyscallError("eventfd", err)
 	}
 	w := &udpWorker{
-		server: s, socket: socket, raw: raw, wake: os.NewFile(uintptr(wake), "wake"),
-		responder:  s.makeResponder(),
-		counters:   s.newCounters("udp", address),
-		isWildcard: address.Addr().IsUnspecified(),
-		received:   batchSize,
-		queries:    new([batchSize][maxUDPQuerySize]byte),
-		replies:    new([batchSize][MaxUDPSize]byte),
+		server: s, socket: socket, raw: raw, wakeEventFD: os.NewFile(uintptr(wake), "wake"),
+		responder:           s.makeResponder(),
+		counters:            s.newCounters("udp", address),
+		boundToWildcardAddr: address.Addr().IsUnspecified(),
+		lastBatchSize:       udpBatchSize,
+		queryBuffers:        new([udpBatchSize][maxUDPQuerySize]byte),
+		replyBuffers:        new([udpBatchSize][MaxUDPSize]byte),
 	}
-	for i := range batchSize {
-		w.inData[i].Base = &w.queries[i][0]
-		w.inData[i].SetLen(maxUDPQuerySize)
-		w.in[i].header.Name = (*byte)(unsafe.Pointer(&w.from[i]))
-		w.in[i].header.Iov = &w.inData[i]
-		w.in[i].header.SetIovlen(1)
-		if w.isWildcard {
-			w.in[i].header.Control = (*byte)(unsafe.Pointer(&w.control[i]))
+	for i := range udpBatchSize {
+		w.recvIovecs[i].Base = &w.queryBuffers[i][0]
+		w.recvIovecs[i].SetLen(maxUDPQuerySize)
+		w.recvHeaders[i].header.Name = (*byte)(unsafe.Pointer(&w.senderAddrs[i]))
+		w.recvHeaders[i].header.Iov = &w.recvIovecs[i]
+		w.recvHeaders[i].header.SetIovlen(1)
+		if w.boundToWildcardAddr {
+			w.recvHeaders[i].header.Control = (*byte)(unsafe.Pointer(&w.controlMessages[i]))
 		}
-		w.out[i].header.Iov = &w.outData[i]
-		w.out[i].header.SetIovlen(1)
+		w.sendHeaders[i].header.Iov = &w.sendIovecs[i]
+		w.sendHeaders[i].header.SetIovlen(1)
 	}
 	return w, nil
 }
 
 // interrupt wakes the worker if it is waiting for a datagram.
-func (w *udpWorker) interrupt() { w.wake.Write([]byte{7: 1}) } // nonzero in either byte order
+func (w *udpWorker) interrupt() { w.wakeEventFD.Write([]byte{7: 1}) } // nonzero in either byte order
 
 func (w *udpWorker) close() {
 	w.socket.Close()
-	w.wake.Close()
+	w.wakeEventFD.Close()
 }
 
 // stopReceiving makes the kernel refuse new datagrams as if the socket were closed, while those
@@ -167,7 +167,7 @@ func (w *udpWorker) run() {
 	raiseThreadPriority()
 	defer w.close()
 	w.raw.Control(func(fd uintptr) {
-		raw, err := w.wake.SyscallConn()
+		raw, err := w.wakeEventFD.SyscallConn()
 		if err != nil {
 			return // already closed
 		}
@@ -201,7 +201,7 @@ func (w *udpWorker) waitReadable() {
 		time.Sleep(pollRetryDelay)
 	case n > 0 && w.pollFDs[1].Revents != 0:
 		var buf [8]byte
-		w.wake.Read(buf[:])
+		w.wakeEventFD.Read(buf[:])
 	}
 }
 
@@ -216,26 +216,26 @@ func (w *udpWorker) serveBatch(fd uintptr) bool {
 	w.responder.beginBatch(start)
 	w.sendBatch(fd, w.answerBatch(n))
 	w.counters.observeDuration(n, time.Since(start))
-	w.counters.drainBatch(&w.responder.counts)
+	w.counters.addAndResetBatch(&w.responder.batchStats)
 	return true
 }
 
-// receiveBatch reads up to batchSize datagrams without blocking and returns their number. It uses
-// RawSyscall6 because the call never blocks, and involving the scheduler would cost more than the
-// call itself.
+// receiveBatch reads up to udpBatchSize datagrams without blocking and returns their number. It
+// uses RawSyscall6 because the call never blocks, and involving the scheduler would cost more than
+// the call itself.
 func (w *udpWorker) receiveBatch(fd uintptr) int {
-	for i := range w.received {
-		w.in[i].header.Namelen = unix.SizeofSockaddrInet6
-		if w.isWildcard {
-			w.in[i].header.SetControllen(controlWords * 8)
+	for i := range w.lastBatchSize {
+		w.recvHeaders[i].header.Namelen = unix.SizeofSockaddrInet6
+		if w.boundToWildcardAddr {
+			w.recvHeaders[i].header.SetControllen(controlMessageWords * 8)
 		}
 	}
-	w.received = 0
+	w.lastBatchSize = 0
 	for range maxReceiveAttempts {
-		n, _, errno := unix.RawSyscall6(unix.SYS_RECVMMSG, fd, uintptr(unsafe.Pointer(&w.in[0])), batchSize, unix.MSG_DONTWAIT, 0, 0)
+		n, _, errno := unix.RawSyscall6(unix.SYS_RECVMMSG, fd, uintptr(unsafe.Pointer(&w.recvHeaders[0])), udpBatchSize, unix.MSG_DONTWAIT, 0, 0)
 		if errno == 0 {
-			w.received = int(n)
-			return w.received
+			w.lastBatchSize = int(n)
+			return w.lastBatchSize
 		}
 		if errno == unix.EAGAIN {
 			break
@@ -249,30 +249,30 @@ func (w *udpWorker) answerBatch(n int) int {
 	numReplies := 0
 	var from querySource
 	for i := range n {
-		w.messages[i] = w.queries[i][:w.in[i].length]
+		w.messages[i] = w.queryBuffers[i][:w.recvHeaders[i].length]
 	}
 	w.responder.Prefetch(w.messages[:n])
 	for i := range n {
 		if !w.shouldAnswer(i) {
-			w.responder.counts[counterDropped]++
+			w.responder.batchStats[droppedCounterIndex]++
 			continue
 		}
-		w.readSource(i, &from)
+		w.readSenderAddr(i, &from)
 		w.responder.UsePrefetched(i)
-		reply := w.responder.reply(w.replies[numReplies][:0], w.messages[i], &from)
+		reply := w.responder.reply(w.replyBuffers[numReplies][:0], w.messages[i], &from)
 		if len(reply) == 0 {
 			continue
 		}
-		w.outData[numReplies].Base = &reply[0]
-		w.outData[numReplies].SetLen(len(reply))
-		h := &w.out[numReplies].header
-		h.Name = w.in[i].header.Name
-		h.Namelen = w.in[i].header.Namelen
+		w.sendIovecs[numReplies].Base = &reply[0]
+		w.sendIovecs[numReplies].SetLen(len(reply))
+		h := &w.sendHeaders[numReplies].header
+		h.Name = w.recvHeaders[i].header.Name
+		h.Namelen = w.recvHeaders[i].header.Namelen
 		h.Control = nil
 		h.SetControllen(0)
-		if w.isWildcard && w.setReplySource(i) {
-			h.Control = w.in[i].header.Control
-			h.Controllen = w.in[i].header.Controllen
+		if w.boundToWildcardAddr && w.setReplySource(i) {
+			h.Control = w.recvHeaders[i].header.Control
+			h.Controllen = w.recvHeaders[i].header.Controllen
 		}
 		numReplies++
 	}
@@ -282,25 +282,25 @@ func (w *udpWorker) answerBatch(n int) int {
 // shouldAnswer reports whether the source port of message i may receive a reply.
 func (w *udpWorker) shouldAnswer(i int) bool {
 	// The port is in network byte order, at the same offset in both address families.
-	return !isReflectionPort(binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(&w.from[i].Port))[:]))
+	return !isReflectionPort(binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(&w.senderAddrs[i].Port))[:]))
 }
 
-// readSource stores the sender's address of message i in from.
-func (w *udpWorker) readSource(i int, from *querySource) {
-	if w.from[i].Family == unix.AF_INET {
-		ipv4 := (*unix.RawSockaddrInet4)(unsafe.Pointer(&w.from[i]))
-		from.length = copy(from.address[:], ipv4.Addr[:])
+// readSenderAddr stores the sender's address of message i in from.
+func (w *udpWorker) readSenderAddr(i int, from *querySource) {
+	if w.senderAddrs[i].Family == unix.AF_INET {
+		ipv4 := (*unix.RawSockaddrInet4)(unsafe.Pointer(&w.senderAddrs[i]))
+		from.addressLen = copy(from.address[:], ipv4.Addr[:])
 		return
 	}
-	from.address = w.from[i].Addr
-	from.length = len(from.address)
+	from.address = w.senderAddrs[i].Addr
+	from.addressLen = len(from.address)
 }
 
 // setReplySource rewrites the packet info of message i, so that the reply is sent from the queried
 // address over whichever interface routes to the client. It returns false if the message has no
 // packet info.
 func (w *udpWorker) setReplySource(i int) bool {
-	h := &w.in[i].header
+	h := &w.recvHeaders[i].header
 	c := (*unix.Cmsghdr)(unsafe.Pointer(h.Control))
 	data := unsafe.Add(unsafe.Pointer(c), unix.CmsgLen(0))
 	switch {
@@ -321,11 +321,11 @@ func (w *udpWorker) setReplySource(i int) bool {
 // retry.
 func (w *udpWorker) sendBatch(fd uintptr, n int) {
 	for i := 0; i < n; {
-		sent, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG, fd, uintptr(unsafe.Pointer(&w.out[i])), uintptr(n-i), unix.MSG_DONTWAIT, 0, 0)
+		sent, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG, fd, uintptr(unsafe.Pointer(&w.sendHeaders[i])), uintptr(n-i), unix.MSG_DONTWAIT, 0, 0)
 		switch {
 		case errno == unix.EINTR:
 		case errno != 0 || sent == 0:
-			w.responder.counts[counterDropped]++
+			w.responder.batchStats[droppedCounterIndex]++
 			i++
 		default:
 			i += int(sent)

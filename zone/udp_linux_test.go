@@ -12,9 +12,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// newIdleWorker returns a worker that is not running, so datagrams queue in its socket until the
-// test serves them.
-func newIdleWorker(t *testing.T, address string) *udpWorker {
+// newUnstartedWorker returns a worker that is not running, so datagrams queue in its socket until
+// the test serves them.
+func newUnstartedWorker(t *testing.T, address string) *udpWorker {
 	t.Helper()
 	s := newServer(ServerConfig{Index: newPacketTestIndex(t), Logger: slog.New(slog.DiscardHandler)}, defaultLimits())
 	addr := netip.AddrPortFrom(netip.MustParseAddr(address), 0)
@@ -42,13 +42,13 @@ func (w *udpWorker) serveQueuedBatches() (n int) {
 // The batches mix clients, replies of different lengths, and messages that get no reply.
 func TestBatchRepliesReachTheirSenders(t *testing.T) {
 	for _, address := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
-		t.Run(address, func(t *testing.T) { testBatch(t, address) })
+		t.Run(address, func(t *testing.T) { checkBatchRepliesReachSenders(t, address) })
 	}
 }
 
-func testBatch(t *testing.T, address string) {
+func checkBatchRepliesReachSenders(t *testing.T, address string) {
 	const clients, perClient = 7, 20 // several batches in total
-	w := newIdleWorker(t, address)
+	w := newUnstartedWorker(t, address)
 	to := w.socket.address
 	if a := to.Addr(); a.IsUnspecified() && a.Is4() {
 		to = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), to.Port())
@@ -70,7 +70,7 @@ func testBatch(t *testing.T, address string) {
 			conn.Write(message)
 		}
 	}
-	if n := w.serveQueuedBatches(); n < 2 || n > clients*perClient*2/batchSize+1 {
+	if n := w.serveQueuedBatches(); n < 2 || n > clients*perClient*2/udpBatchSize+1 {
 		t.Errorf("served %d batches, want several full ones", n)
 	}
 	buffer := make([]byte, MaxUDPSize)
@@ -90,9 +90,9 @@ func testBatch(t *testing.T, address string) {
 
 // A datagram that is already queued when the server closes must still be answered.
 func TestClosingWorkerAnswersQueuedDatagrams(t *testing.T) {
-	w := newIdleWorker(t, "127.0.0.1")
+	w := newUnstartedWorker(t, "127.0.0.1")
 	conn := mustDial(t, "udp", w.socket.address)
-	const queued = 3 * batchSize
+	const queued = 3 * udpBatchSize
 	for range queued {
 		conn.Write(packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))
 	}
@@ -110,7 +110,7 @@ func TestClosingWorkerAnswersQueuedDatagrams(t *testing.T) {
 }
 
 func TestServeBatchDoesNotAllocate(t *testing.T) {
-	w := newIdleWorker(t, "127.0.0.1")
+	w := newUnstartedWorker(t, "127.0.0.1")
 	conn := mustDial(t, "udp", w.socket.address)
 	message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)
 	buffer := make([]byte, MaxUDPSize)
@@ -130,9 +130,9 @@ func TestServeBatchDoesNotAllocate(t *testing.T) {
 }
 
 func TestSuccessorAnswersQueuedDatagram(t *testing.T) {
-	idle := newIdleWorker(t, "127.0.0.1")    // not running, so the query stays queued
-	for !isFreeForTCP(idle.socket.address) { // the port was only checked for UDP
-		idle = newIdleWorker(t, "127.0.0.1")
+	idle := newUnstartedWorker(t, "127.0.0.1") // not running, so the query stays queued
+	for !isFreeForTCP(idle.socket.address) {   // the port was only checked for UDP
+		idle = newUnstartedWorker(t, "127.0.0.1")
 	}
 	first := idle.server
 	first.workers = append(first.workers, idle)

@@ -77,12 +77,12 @@ func (w *udpWorker) run() {
 		w.responder.beginBatch(start)
 		source := newQuerySource(from.Addr(), false)
 		if isReflectionPort(from.Port()) {
-			w.responder.counts[counterDropped]++
+			w.responder.batchStats[droppedCounterIndex]++
 		} else if out := w.responder.reply(reply, query[:n], &source); len(out) > 0 {
 			w.socket.WriteToUDPAddrPort(out, from)
 		}
 		w.counters.observeDuration(1, time.Since(start))
-		w.counters.drainBatch(&w.responder.counts)
+		w.counters.addAndResetBatch(&w.responder.batchStats)
 	}
 }
 

@@ -8,8 +8,8 @@ import (
 // An AnswersValidator checks [Answers] that were read from a file rather than produced by [Render].
 // It can be reused without allocating, but is not safe for concurrent use.
 type AnswersValidator struct {
-	name hashedName
-	b    block
+	scratchName hashedName
+	block       recordBlock
 }
 
 // errDamagedAnswers is returned for bytes that [Render] cannot have produced.
@@ -18,28 +18,28 @@ var errDamagedAnswers = errors.New("damaged answers")
 // Check returns an error unless b is a well-formed block, so that no query can cause a read outside
 // it. It does not check the meaning of the records.
 func (v *AnswersValidator) Check(b Answers) error {
-	if len(b) < blockHeaderSize || b[offsetFormat] != blockFormat {
-		return fmt.Errorf("%w: not a block of format %d", errDamagedAnswers, blockFormat)
+	if len(b) < blockHeaderSize || b[blockOffsetFormat] != blockFormatVersion {
+		return fmt.Errorf("%w: not a block of format %d", errDamagedAnswers, blockFormatVersion)
 	}
-	v.b = block(b)
-	numAnchors := readUint16(v.b, offsetNumAnchors)
-	numNodes := int(readUint32(v.b, offsetNumNodes))
-	end := int(readUint32(v.b, offsetAttachment))
-	if numAnchors > maxAnchors || end > len(b) || numNodes > (end-blockHeaderSize)/(indexEntrySize+nodeHeaderSize) {
+	v.block = recordBlock(b)
+	numAnchors := readUint16(v.block, blockOffsetNumAnchors)
+	numNodes := int(readUint32(v.block, blockOffsetNumNodes))
+	end := int(readUint32(v.block, blockOffsetAttachment))
+	if numAnchors > maxAnchorsPerBlock || end > len(b) || numNodes > (end-blockHeaderSize)/(nodeIndexEntrySize+nodeHeaderSize) {
 		return fmt.Errorf("%w: header counts exceed the size", errDamagedAnswers)
 	}
-	var names [maxAnchors]string
+	var names [maxAnchorsPerBlock]string
 	hasZone := false
-	off := firstAnchorOffset(v.b)
+	off := firstAnchorOffset(v.block)
 	for k := range numAnchors {
-		if off+anchorHeaderSize > end || off+anchorHeaderSize+int(v.b[off+5]) > end {
+		if off+anchorHeaderSize > end || off+anchorHeaderSize+int(v.block[off+5]) > end {
 			return fmt.Errorf("%w: anchor %d", errDamagedAnswers, k)
 		}
-		a, next := readAnchor(v.b, off)
-		if a.kind < anchorZone || a.kind > anchorUnproven || wireNameLength(a.name) != len(a.name) || len(a.name) < 2 {
+		a, next := readAnchor(v.block, off)
+		if a.kind < anchorDelegatedZone || a.kind > anchorUnprovenZone || wireNameLength(a.name) != len(a.name) || len(a.name) < 2 {
 			return fmt.Errorf("%w: anchor %d", errDamagedAnswers, k)
 		}
-		hasZone = hasZone || a.kind == anchorZone
+		hasZone = hasZone || a.kind == anchorDelegatedZone
 		names[k], off = a.name, next
 	}
 	if hasZone && numAnchors < 2 { // primaryNameServer reads the second anchor
@@ -47,9 +47,9 @@ func (v *AnswersValidator) Check(b Answers) error {
 	}
 	prevHash := uint32(0)
 	for k := range numNodes {
-		entry := blockHeaderSize + k*indexEntrySize
-		hash := readUint32(v.b, entry)
-		nodeOffset := int(readUint32(v.b, entry+4))
+		entry := blockHeaderSize + k*nodeIndexEntrySize
+		hash := readUint32(v.block, entry)
+		nodeOffset := int(readUint32(v.block, entry+4))
 		if hash < prevHash || nodeOffset < off || !v.isValidNode(nodeOffset, end, names[:numAnchors], hash) {
 			return fmt.Errorf("%w: node %d", errDamagedAnswers, k)
 		}
@@ -64,9 +64,9 @@ func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint
 	if off+nodeHeaderSize > end {
 		return false
 	}
-	n := node{v.b, off}
-	size := int(v.b[off+6])
-	if n.anchorIndex() >= len(anchors) || off+nodeHeaderSize+size > end || n.hasFlag(nodeSerialTXT) { // only platform zones serve their serial as TXT
+	n := node{v.block, off}
+	size := int(v.block[off+6])
+	if n.anchorIndex() >= len(anchors) || off+nodeHeaderSize+size > end || n.hasFlag(nodeFlagSerialTXT) { // only platform zones serve their serial as TXT
 		return false
 	}
 	labels := n.relativeName()
@@ -74,18 +74,18 @@ func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint
 	if size+len(anchor) > maxNameLength || !isValidRelativeName(labels) {
 		return false
 	}
-	v.name.length = copy(v.name.name[:maxNameLength], labels)
-	v.name.length += copy(v.name.name[v.name.length:maxNameLength], anchor)
-	v.name.splitLabels()
-	if nodeHash(v.name.hash[v.name.numLabels]) != hash {
+	v.scratchName.length = copy(v.scratchName.name[:maxNameLength], labels)
+	v.scratchName.length += copy(v.scratchName.name[v.scratchName.length:maxNameLength], anchor)
+	v.scratchName.splitLabels()
+	if nodeHash(v.scratchName.suffixHashes[v.scratchName.numLabels]) != hash {
 		return false
 	}
 	off += nodeHeaderSize + size
-	if n.hasFlag(nodeNameServer) {
-		if off >= end || off+1+int(v.b[off]) > end {
+	if n.hasFlag(nodeFlagNameServer) {
+		if off >= end || off+1+int(v.block[off]) > end {
 			return false
 		}
-		off += 1 + int(v.b[off])
+		off += 1 + int(v.block[off])
 	}
 	return v.hasValidRRsets(n, off, end)
 }
@@ -94,10 +94,10 @@ func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint
 // end before end.
 func (v *AnswersValidator) hasValidRRsets(n node, off, end int) bool {
 	for range n.numRRsets() {
-		if off+rrsetHeaderSize > end || off+rrsetHeaderSize+readUint16(v.b, off+4) > end {
+		if off+rrsetHeaderSize > end || off+rrsetHeaderSize+readUint16(v.block, off+4) > end {
 			return false
 		}
-		r, next := readRRset(v.b, off)
+		r, next := readRRset(v.block, off)
 		if !isValidWireRRset(r) {
 			return false
 		}
@@ -109,23 +109,23 @@ func (v *AnswersValidator) hasValidRRsets(n node, off, end int) bool {
 // isValidWireRRset reports whether r holds exactly r.count records of its type, and whether every
 // target name that a lookup follows is well formed.
 func isValidWireRRset(r wireRRset) bool {
-	offset, hasTarget := targetOffset(r.rrtype)
-	if r.count == 0 || r.rrtype == TypeCNAME && r.count != 1 {
+	offset, hasTarget := rdataTargetOffset(r.rrtype)
+	if r.numRecords == 0 || r.rrtype == TypeCNAME && r.numRecords != 1 {
 		return false
 	}
 	off := 0
-	for range r.count {
+	for range r.numRecords {
 		if off+recordHeaderSize > len(r.wire) {
 			return false
 		}
 		next := off + recordHeaderSize + int(r.wire[off+10])<<8 + int(r.wire[off+11])
-		if next > len(r.wire) || int(r.wire[off])<<8+int(r.wire[off+1]) != questionPointer || int(r.wire[off+2])<<8+int(r.wire[off+3]) != int(r.rrtype) {
+		if next > len(r.wire) || int(r.wire[off])<<8+int(r.wire[off+1]) != questionNamePointer || int(r.wire[off+2])<<8+int(r.wire[off+3]) != int(r.rrtype) {
 			return false
 		}
 		if hasTarget {
 			name := min(off+recordHeaderSize+offset, next)
 			length := wireNameLength(r.wire[name:next])
-			if length == 0 || length != next-name && !r.rrtype.isService() {
+			if length == 0 || length != next-name && !r.rrtype.hasSVCBLayout() {
 				return false
 			}
 		}
@@ -161,17 +161,17 @@ func isValidRelativeName(s string) bool {
 }
 
 // Tenant returns the [Plan.Tenant] that b was rendered with, or 0 if b is empty.
-func (b Answers) Tenant() uint32 { return b.headerField(offsetTenant) }
+func (b Answers) Tenant() uint32 { return b.headerField(blockOffsetTenant) }
 
 // Pool returns the [Plan.Pool] that b was rendered with, or 0 if b is empty.
-func (b Answers) Pool() uint32 { return b.headerField(offsetPool) }
+func (b Answers) Pool() uint32 { return b.headerField(blockOffsetPool) }
 
 // Serial returns the domain's serial, or 0 if b is empty.
-func (b Answers) Serial() uint32 { return b.headerField(offsetSerial) }
+func (b Answers) Serial() uint32 { return b.headerField(blockOffsetSerial) }
 
 func (b Answers) headerField(off int) uint32 {
 	if b == "" {
 		return 0
 	}
-	return readUint32(block(b), off)
+	return readUint32(recordBlock(b), off)
 }

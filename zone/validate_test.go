@@ -14,7 +14,7 @@ import (
 func TestValidatorAcceptsRenderedAnswers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
-		plans := domainPlans{}
+		plans := plansByDomainNumber{}
 		g.applyRandomChanges(g.newIndex(), plans, 6)
 		var validator AnswersValidator
 		for _, p := range plans {
@@ -35,7 +35,7 @@ func TestCorruptAnswersAreRejectedOrSafe(t *testing.T) {
 	rejected, accepted := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
-		plans := domainPlans{}
+		plans := plansByDomainNumber{}
 		g.applyRandomChanges(g.newIndex(), plans, 4)
 		var validator AnswersValidator
 		for _, d := range slices.Sorted(maps.Keys(plans)) { // sorted, so that failures are reproducible
@@ -72,8 +72,8 @@ func TestCorruptNodeFlagsAreRejectedOrSafe(t *testing.T) {
 		for _, set := range ServedRRsets(intact, mustRenderPool(t, testPool(t)), []*Platform{mustRenderPlatform(t, testPlatform(t))}) {
 			names = append(names, set.Owner)
 		}
-		for i := range int(readUint32(block(intact), offsetNumNodes)) {
-			off := int(readUint32(block(intact), blockHeaderSize+i*indexEntrySize+4)) + 2
+		for i := range int(readUint32(recordBlock(intact), blockOffsetNumNodes)) {
+			off := int(readUint32(recordBlock(intact), blockHeaderSize+i*nodeIndexEntrySize+4)) + 2
 			for flag := range 16 {
 				data := []byte(intact)
 				binary.LittleEndian.PutUint16(data[off:], binary.LittleEndian.Uint16(data[off:])^1<<flag)
@@ -91,8 +91,8 @@ func TestCorruptNodeFlagsAreRejectedOrSafe(t *testing.T) {
 
 // queryAllNames adds b to an index and looks up all of the generator's names.
 func (g *planGenerator) queryAllNames(t *rapid.T, b Answers) {
-	indexAndQuery(t, g.newIndex(), b, g.names)
-	for _, n := range g.names {
+	indexAndQuery(t, g.newIndex(), b, g.candidateNames)
+	for _, n := range g.candidateNames {
 		b.LookupTXT(n)
 	}
 }

@@ -30,11 +30,11 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	e := idx.Edit()
 	// Build a CNAME chain through ten zones.
 	for i := range 10 {
-		p := delegatedPlan(t, fmt.Sprintf("hop%d.test", i), digitsToID(fmt.Sprintf("%026d", 9_000_000+i)))
+		p := delegatedPlan(t, fmt.Sprintf("hop%d.test", i), digitsToDomainID(fmt.Sprintf("%026d", 9_000_000+i)))
 		p.Records = []RRset{mustRRset(t, fmt.Sprintf("a.hop%d.test", i), TypeCNAME, 300, fmt.Sprintf("a.hop%d.test", i+1))}
 		e.Put("", mustRender(t, p))
 	}
-	p := delegatedPlan(t, "worst.test", digitsToID(fmt.Sprintf("%026d", 9_100_000)))
+	p := delegatedPlan(t, "worst.test", digitsToDomainID(fmt.Sprintf("%026d", 9_100_000)))
 	deep := strings.Repeat("x.", 121) + "worst.test"
 	var servers, exchangers []string
 	for i := range 13 {
@@ -68,7 +68,7 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 		repeated = append(repeated, fmt.Sprintf("%d types.worst.test", i))
 	}
 	for i := range maxTypesPerName {
-		p.Records = append(p.Records, RRset{mustParseName(t, "types.worst.test"), privateType(i), 300, [][]byte{{0}}})
+		p.Records = append(p.Records, RRset{mustParseName(t, "types.worst.test"), privateUseRRType(i), 300, [][]byte{{0}}})
 	}
 	for _, label := range collidingLabels(t, p.Zone, maxHashCollisions) {
 		s := mustRRset(t, "x.test", TypeTXT, 300, `"alike"`)
@@ -86,9 +86,9 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	return idx, typical
 }
 
-// privateType returns the i-th private-use type. Its data is opaque, and it sorts after all common
-// types.
-func privateType(i int) Type { return Type(65280 + i) }
+// privateUseRRType returns the i-th private-use type. Its data is opaque, and it sorts after all
+// common types.
+func privateUseRRType(i int) Type { return Type(65280 + i) }
 
 // worstCaseQueries returns the most expensive known queries for the index from newWorstCaseIndex.
 func worstCaseQueries(t testing.TB) []worstCaseQuery {
@@ -100,7 +100,7 @@ func worstCaseQueries(t testing.TB) []worstCaseQuery {
 		{"123 labels that exist", q(strings.Repeat("x.", 121)+"worst.test.", dns.TypeTXT)},
 		{"123 labels below an existing name", q("y."+strings.Repeat("x.", 120)+"worst.test.", dns.TypeTXT)},
 		{"124 labels below a platform zone", q(strings.Repeat("x.", 122)+"p.example.", dns.TypeTXT)},
-		{"110 labels below a token", q(strings.Repeat("x.", 106)+testID+".dkim.p.example.", dns.TypeTXT)},
+		{"110 labels below a token", q(strings.Repeat("x.", 106)+testDomainID+".dkim.p.example.", dns.TypeTXT)},
 		{"longest name, no such name", q(longest, dns.TypeTXT)},
 		{"chain of aliases through ten zones", q("a.hop0.test.", dns.TypeTXT)},
 		{"wildcard, 100 labels deep", q(strings.Repeat("x.", 100)+"wild.worst.test.", dns.TypeTXT)},
@@ -110,7 +110,7 @@ func worstCaseQueries(t testing.TB) []worstCaseQuery {
 		{"MX with 4 hosts of 121 labels", q("long.worst.test.", dns.TypeMX)},
 		{"8 aliases of 121 labels to MX with hosts of 121 labels", q(strings.Repeat("c.", 117)+"0.l.worst.test.", dns.TypeMX)},
 		{"MX with 16 times a host of 32 types", q("again.worst.test.", dns.TypeMX)},
-		{"last of 32 types", q("types.worst.test.", uint16(privateType(maxTypesPerName-1)))},
+		{"last of 32 types", q("types.worst.test.", uint16(privateUseRRType(maxTypesPerName-1)))},
 		{"a name like seven others", q(mustChild(mustParseName(t, "worst.test"), collidingLabels(t, mustParseName(t, "worst.test"), maxHashCollisions)[maxHashCollisions-1]).String(), dns.TypeTXT)},
 		{"ANY", q("many.worst.test.", dns.TypeANY)},
 	}
@@ -206,8 +206,8 @@ func TestWorstCaseQueriesStayWithinLimits(t *testing.T) {
 		}
 		r.result = lookupResult{}
 		reply := r.Reply(make([]byte, 0, MaxTCPSize), s.message, true)
-		if res := &r.result; res.numRefs > maxRefs || res.hops > maxCNAMEHops {
-			t.Errorf("%s: %d RRsets and %d CNAME hops, want at most %d and %d", s.name, res.numRefs, res.hops, maxRefs, maxCNAMEHops)
+		if res := &r.result; res.numRefs > maxRRsetRefs || res.cnameHops > maxCNAMEHops {
+			t.Errorf("%s: %d RRsets and %d CNAME hops, want at most %d and %d", s.name, res.numRefs, res.cnameHops, maxRRsetRefs, maxCNAMEHops)
 		}
 		if len(s.message) < headerSize+5 || s.message[2] != 0 || len(reply) == 0 {
 			continue

@@ -44,7 +44,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: agree [-count N] FILE ADDRESS...")
 		os.Exit(2)
 	}
-	numQueries, numDiffs, err := run(flag.Arg(0), flag.Args()[1:], *loose, *count, *tries)
+	numQueries, numDiffs, err := compareServers(flag.Arg(0), flag.Args()[1:], *loose, *count, *tries)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "agree:", err)
 		os.Exit(1)
@@ -57,7 +57,7 @@ func main() {
 	}
 }
 
-func run(file string, servers []string, loose string, count, tries int) (numQueries, numDiffs int, err error) {
+func compareServers(file string, servers []string, loose string, count, tries int) (numQueries, numDiffs int, err error) {
 	questions, err := readQuestions(file, count)
 	if err != nil {
 		return 0, 0, err
@@ -65,7 +65,7 @@ func run(file string, servers []string, loose string, count, tries int) (numQuer
 	for _, q := range questions {
 		first := ""
 		for i, server := range servers {
-			got, err := queryCanonical(server, q, tries)
+			got, err := queryCanonicalAnswer(server, q, tries)
 			if err != nil {
 				return numQueries, numDiffs, fmt.Errorf("%s %s at %s: %w", q.name, dns.TypeToString[q.qtype], server, err)
 			}
@@ -121,9 +121,9 @@ func readQuestions(file string, count int) ([]question, error) {
 	return sample, lines.Err()
 }
 
-// queryCanonical sends q to server and returns the answer in a canonical text format, in which
-// equivalent answers are equal.
-func queryCanonical(server string, q question, tries int) (string, error) {
+// queryCanonicalAnswer sends q to server and returns the answer in a canonical text format, in
+// which equivalent answers are equal.
+func queryCanonicalAnswer(server string, q question, tries int) (string, error) {
 	m := new(dns.Msg)
 	m.SetQuestion(q.name, q.qtype)
 	m.RecursionDesired = false

@@ -17,57 +17,57 @@ import (
 
 // A trialResult is the outcome of one trial. It is stored as one line of the progress file.
 type trialResult struct {
-	Fault           string        `json:"fault"`
-	Seed            uint64        `json:"seed"`
-	Ops             int           `json:"ops"`
-	Succeeded       int           `json:"succeeded"`
-	LostWrites      int           `json:"lost"`
-	WrongAnswers    int           `json:"wrong"`
-	NotLinearizable bool          `json:"illegal,omitempty"`
-	CheckTimedOut   bool          `json:"undecided,omitempty"`
-	StatesDiffer    bool          `json:"differ,omitempty"`
-	Queries         int64         `json:"asked"`
-	HealthyQueries  int64         `json:"left"`           // queries to nodes without a fault
-	HealthyFailures int64         `json:"failed"`         // HealthyQueries that timed out
-	LateAnswers     int64         `json:"late,omitempty"` // HealthyFailures answered after queryTimeout
-	FaultyFailures  int64         `json:"own"`            // timeouts at nodes with a fault
-	WriteGap        time.Duration `json:"write_gap"`
-	WriteRecovery   time.Duration `json:"back"`
-	AnswerGap       time.Duration `json:"answer_gap"`
-	ForgottenWrites int           `json:"forgotten,omitempty"`
-	ManualRestarts  int           `json:"by_hand,omitempty"`
-	AbortReason     string        `json:"stuck,omitempty"`
+	Fault                        string        `json:"fault"`
+	Seed                         uint64        `json:"seed"`
+	Ops                          int           `json:"ops"`
+	SucceededOps                 int           `json:"succeeded"`
+	LostWrites                   int           `json:"lost"`
+	WrongAnswers                 int           `json:"wrong"`
+	NotLinearizable              bool          `json:"illegal,omitempty"`
+	LinearizabilityCheckTimedOut bool          `json:"undecided,omitempty"`
+	StatesDiffer                 bool          `json:"differ,omitempty"`
+	Queries                      int64         `json:"asked"`
+	HealthyNodeQueries           int64         `json:"left"`           // queries to nodes without a fault
+	HealthyNodeTimeouts          int64         `json:"failed"`         // HealthyNodeQueries that timed out
+	LateAnswers                  int64         `json:"late,omitempty"` // HealthyNodeTimeouts answered after queryTimeout
+	FaultyNodeTimeouts           int64         `json:"own"`            // timeouts at nodes with a fault
+	MaxWriteGap                  time.Duration `json:"write_gap"`
+	WriteRecoveryTime            time.Duration `json:"back"`
+	MaxAnswerGap                 time.Duration `json:"answer_gap"`
+	UnconfirmedWritesLost        int           `json:"forgotten,omitempty"`
+	ManualRestarts               int           `json:"by_hand,omitempty"`
+	AbortReason                  string        `json:"stuck,omitempty"`
 }
 
 // passed reports whether the trial found no defect.
 func (r *trialResult) passed() bool {
-	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable && !r.CheckTimedOut && !r.StatesDiffer &&
-		r.HealthyFailures == 0 && r.ManualRestarts == 0 && r.AbortReason == ""
+	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable && !r.LinearizabilityCheckTimedOut && !r.StatesDiffer &&
+		r.HealthyNodeTimeouts == 0 && r.ManualRestarts == 0 && r.AbortReason == ""
 }
 
 // isConclusive reports whether the trial completed and at least half of its operations succeeded.
-func (r *trialResult) isConclusive() bool { return r.AbortReason == "" && 2*r.Succeeded >= r.Ops }
+func (r *trialResult) isConclusive() bool { return r.AbortReason == "" && 2*r.SucceededOps >= r.Ops }
 
 // A campaign runs a sequence of trials, each of which injects one fault.
 type campaign struct {
 	dir              string
 	binary           string
 	seed             uint64
-	plainDirs        bool
+	plainDirsAsDisks bool
 	allowLateAnswers bool // do not count late answers as failures
-	queryRate        int  // queries per second to each node
+	queryRatePerNode int  // queries per second to each node
 	// If queriesPerFault is nonzero, each fault is repeated until that many queries have been sent
 	// to healthy nodes. Otherwise the number of runs decides.
 	queriesPerFault int64
 	out             io.Writer
 
-	ctx           context.Context
-	cluster       *testCluster
-	workload      *workload
-	probes        *probeSet
-	clusterTrials int // trials run on the current cluster
-	numClusters   int
-	results       []trialResult
+	ctx                    context.Context
+	cluster                *testCluster
+	workload               *workload
+	probes                 *probeSet
+	trialsOnCurrentCluster int // trials run on the current cluster
+	numClustersStarted     int
+	results                []trialResult
 
 	mu       sync.Mutex // guards problems, which the probe goroutines also append to
 	problems []string
@@ -101,7 +101,7 @@ func faultSchedule(selected []fault, runs int, seed uint64) func(yield func(faul
 func (c *campaign) scheduleByQueryCount(selected []fault) func(yield func(fault) bool) {
 	return func(yield func(fault) bool) {
 		for _, f := range selected {
-			for c.healthyQueryCount(f) < c.queriesPerFault {
+			for c.countHealthyNodeQueries(f) < c.queriesPerFault {
 				if !yield(f) {
 					return
 				}
@@ -110,10 +110,10 @@ func (c *campaign) scheduleByQueryCount(selected []fault) func(yield func(fault)
 	}
 }
 
-func (c *campaign) healthyQueryCount(f fault) (total int64) {
+func (c *campaign) countHealthyNodeQueries(f fault) (total int64) {
 	for i := range c.results {
 		if c.results[i].Fault == f.name {
-			total += c.results[i].HealthyQueries
+			total += c.results[i].HealthyNodeQueries
 		}
 	}
 	return total
@@ -202,14 +202,14 @@ func (c *campaign) printResult(number int, r trialResult) {
 	status := "good"
 	if !r.passed() {
 		status = "BAD"
-		if r.HealthyFailures > 0 {
-			status = fmt.Sprintf("BAD, %d of %d failed queries were answered late", r.LateAnswers, r.HealthyFailures)
+		if r.HealthyNodeTimeouts > 0 {
+			status = fmt.Sprintf("BAD, %d of %d failed queries were answered late", r.LateAnswers, r.HealthyNodeTimeouts)
 		}
 	} else if !r.isConclusive() {
 		status = "good, but inconclusive: too few operations succeeded"
 	}
 	fmt.Fprintf(c.out, "%4d %-20s seed %-20d %5d of %5d writes, gap %6.2fs, back %6.2fs, %6d queries, %6d of them at nodes left alone, own failures %5d: %s\n", number, r.Fault, r.Seed,
-		r.Succeeded, r.Ops, r.WriteGap.Seconds(), r.WriteRecovery.Seconds(), r.Queries, r.HealthyQueries, r.FaultyFailures, status)
+		r.SucceededOps, r.Ops, r.MaxWriteGap.Seconds(), r.WriteRecoveryTime.Seconds(), r.Queries, r.HealthyNodeQueries, r.FaultyNodeTimeouts, status)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	const maxProblems = 12
@@ -239,7 +239,7 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 		c.tearDownCluster()
 		return r
 	}
-	if c.clusterTrials >= maxTrialsPerCluster {
+	if c.trialsOnCurrentCluster >= maxTrialsPerCluster {
 		c.tearDownCluster()
 	}
 	if c.cluster == nil {
@@ -247,10 +247,10 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 			return abort(err)
 		}
 	}
-	c.clusterTrials++
+	c.trialsOnCurrentCluster++
 	t := &trial{testCluster: c.cluster, workload: c.workload, random: rand.New(rand.NewPCG(seed, 2))}
 	c.workload.mu.Lock()
-	domains := len(c.workload.domains)
+	domains := len(c.workload.addedDomains)
 	c.workload.mu.Unlock()
 	c.workload.beginTrial()
 	c.probes.takeStats()
@@ -263,7 +263,7 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 		return abort(fmt.Errorf("%s: %w", f.name, err))
 	}
 	sleep(c.ctx, 300*time.Millisecond)
-	r.WriteGap, r.WriteRecovery = c.workload.writeGaps()
+	r.MaxWriteGap, r.WriteRecoveryTime = c.workload.maxWriteGapAndRecovery()
 
 	c.workload.pauseMu.Lock()
 	v, err := c.workload.verify(c.ctx, domains)
@@ -277,36 +277,36 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 	if !r.passed() {
 		dir := c.saveLogs(f.name)
 		c.reportProblem("logs: %s", dir)
-		text := strings.Join(append(v.problems, v.illegalOps...), "\n") + "\n"
+		text := strings.Join(append(v.problems, v.nonLinearizableOps...), "\n") + "\n"
 		if err := os.WriteFile(filepath.Join(dir, "complaints"), []byte(text), 0o644); err != nil {
 			c.reportProblem("%v", err)
 		}
-		c.clusterTrials = maxTrialsPerCluster // start the next trial on a fresh cluster
+		c.trialsOnCurrentCluster = maxTrialsPerCluster // start the next trial on a fresh cluster
 	}
 	return r
 }
 
 // summarizeTrial fills in r from the workload, the probes and the findings of the checks.
-func (c *campaign) summarizeTrial(r *trialResult, t *trial, v findings) {
-	r.Ops, r.Succeeded = c.workload.history.Load().countOps()
+func (c *campaign) summarizeTrial(r *trialResult, t *trial, v trialFindings) {
+	r.Ops, r.SucceededOps = c.workload.history.Load().countOps()
 	r.LostWrites = v.lostWrites + t.findings.lostWrites
 	r.WrongAnswers = v.wrongAnswers + t.findings.wrongAnswers
 	r.NotLinearizable = v.notLinearizable
-	r.CheckTimedOut = v.checkTimedOut
+	r.LinearizabilityCheckTimedOut = v.linearizabilityCheckTimedOut
 	r.StatesDiffer = v.statesDiffer
-	r.ForgottenWrites = t.forgottenWrites
+	r.UnconfirmedWritesLost = t.unconfirmedWritesLost
 	r.ManualRestarts = t.manualRestarts
 	for _, stats := range c.probes.takeStats() {
-		r.Queries += stats.sent
-		r.HealthyQueries += stats.healthyQueries
-		r.HealthyFailures += stats.healthyFailures
+		r.Queries += stats.queriesSent
+		r.HealthyNodeQueries += stats.healthyNodeQueries
+		r.HealthyNodeTimeouts += stats.healthyNodeTimeouts
 		r.LateAnswers += stats.lateAnswers
 		if c.allowLateAnswers {
-			r.HealthyFailures -= min(stats.lateAnswers, stats.healthyFailures)
+			r.HealthyNodeTimeouts -= min(stats.lateAnswers, stats.healthyNodeTimeouts)
 		}
-		r.FaultyFailures += stats.faultyFailures
+		r.FaultyNodeTimeouts += stats.faultyNodeTimeouts
 		r.WrongAnswers += int(stats.wrongAnswers)
-		r.AnswerGap = max(r.AnswerGap, stats.maxAnswerGap)
+		r.MaxAnswerGap = max(r.MaxAnswerGap, stats.maxAnswerGap)
 	}
 	for _, line := range append(v.problems, t.findings.problems...) {
 		c.reportProblem("%s", line)
@@ -315,16 +315,16 @@ func (c *campaign) summarizeTrial(r *trialResult, t *trial, v findings) {
 
 // setUpCluster starts a new cluster with its workload and probes.
 func (c *campaign) setUpCluster(seed uint64) error {
-	c.numClusters++
-	c.clusterTrials = 0
-	dir := filepath.Join(c.dir, fmt.Sprintf("world-%d", c.numClusters))
+	c.numClustersStarted++
+	c.trialsOnCurrentCluster = 0
+	dir := filepath.Join(c.dir, fmt.Sprintf("world-%d", c.numClustersStarted))
 	if err := os.RemoveAll(dir); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	tc, err := startCluster(c.ctx, dir, c.binary, c.plainDirs, nil)
+	tc, err := startCluster(c.ctx, dir, c.binary, c.plainDirsAsDisks, nil)
 	c.cluster = tc
 	if err != nil {
 		return fmt.Errorf("start cluster: %w", err)
@@ -335,7 +335,7 @@ func (c *campaign) setUpCluster(seed uint64) error {
 		return fmt.Errorf("populate cluster: %w", err)
 	}
 	c.workload.startClients(c.ctx)
-	c.probes = &probeSet{cluster: tc, interval: time.Second / time.Duration(c.queryRate), registers: c.workload.registers, reportProblem: c.reportProblem}
+	c.probes = &probeSet{cluster: tc, interval: time.Second / time.Duration(c.queryRatePerNode), registers: c.workload.registers, reportProblem: c.reportProblem}
 	return c.probes.start()
 }
 

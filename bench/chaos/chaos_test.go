@@ -130,9 +130,9 @@ func TestAbortedWriteHasUnknownOutcome(t *testing.T) {
 		tc.nodes[i] = &node{num: i + 1, cluster: tc}
 		tc.httpClients[i] = &http.Client{Transport: &http.Transport{DialContext: dial, DialTLSContext: dial}}
 	}
-	c := &client{workload: &workload{cluster: tc}}
+	c := &workloadClient{workload: &workload{cluster: tc}}
 	for _, want := range []outcome{outcomeApplied, outcomeUnknown, outcomeNotApplied} {
-		c.nodeIndex = 0
+		c.targetNodeIndex = 0
 		if _, _, got := c.sendOnce(t.Context(), http.MethodPut, "/", recordBody(1), "a key"); got != want {
 			t.Errorf("sendOnce() outcome = %d, want %d", got, want)
 		}
@@ -166,9 +166,9 @@ func TestParseTXTReply(t *testing.T) {
 func TestAppendTotalsAccumulates(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "totals.md")
 	first := summarizeByFault([]trialResult{
-		{Fault: "leader-kill", Ops: 10, Succeeded: 9, WriteGap: 4 * time.Second, WriteRecovery: 3 * time.Second, Queries: 100, HealthyQueries: 70},
-		{Fault: "leader-kill", Ops: 10, Succeeded: 4, LostWrites: 1},
-		{Fault: "restore", Ops: 10, Succeeded: 10, NotLinearizable: true, HealthyFailures: 2},
+		{Fault: "leader-kill", Ops: 10, SucceededOps: 9, MaxWriteGap: 4 * time.Second, WriteRecoveryTime: 3 * time.Second, Queries: 100, HealthyNodeQueries: 70},
+		{Fault: "leader-kill", Ops: 10, SucceededOps: 4, LostWrites: 1},
+		{Fault: "restore", Ops: 10, SucceededOps: 10, NotLinearizable: true, HealthyNodeTimeouts: 2},
 	}, "abc", 7)
 	for range 2 {
 		if err := appendTotals(path, first); err != nil {

@@ -19,25 +19,25 @@ import (
 // nodes have confirmed. No answer may be below that bound. Records that several clients write must
 // have a linearizable history. Finally, the snapshots of all nodes must be identical.
 
-// findings holds the defects that the checks after a fault detected.
-type findings struct {
-	lostWrites, wrongAnswers int
-	notLinearizable          bool
-	checkTimedOut            bool
-	statesDiffer             bool
-	problems                 []string
-	illegalOps               []string // the operations on keys whose history is not linearizable
+// trialFindings holds the defects that the checks after a fault detected.
+type trialFindings struct {
+	lostWrites, wrongAnswers     int
+	notLinearizable              bool
+	linearizabilityCheckTimedOut bool
+	statesDiffer                 bool
+	problems                     []string
+	nonLinearizableOps           []string // the operations on keys whose history is not linearizable
 }
 
-func (f *findings) reportProblem(format string, args ...any) {
+func (f *trialFindings) reportProblem(format string, args ...any) {
 	f.problems = append(f.problems, fmt.Sprintf(format, args...))
 }
 
 // verify checks the data of all nodes against the responses that the clients received. The clients
 // must be paused. firstDomain is the index of the first added domain that no earlier call has
 // checked.
-func (w *workload) verify(ctx context.Context, firstDomain int) (f findings, err error) {
-	if err := w.syncNodes(ctx); err != nil {
+func (w *workload) verify(ctx context.Context, firstDomain int) (f trialFindings, err error) {
+	if err := w.waitAllNodesCaughtUp(ctx); err != nil {
 		return f, err
 	}
 	h := w.history.Load()
@@ -46,7 +46,7 @@ func (w *workload) verify(ctx context.Context, firstDomain int) (f findings, err
 	if err := w.recordFinalReads(ctx, h, &f); err != nil {
 		return f, err
 	}
-	if err := w.compareSnapshots(ctx); errors.Is(err, errStatesDiffer) {
+	if err := w.waitForIdenticalSnapshots(ctx); errors.Is(err, errStatesDiffer) {
 		f.statesDiffer = true
 		f.reportProblem("%v", err)
 	} else if err != nil {
@@ -56,19 +56,20 @@ func (w *workload) verify(ctx context.Context, firstDomain int) (f findings, err
 	case porcupine.Illegal:
 		f.notLinearizable = true
 		f.reportProblem("history is not linearizable")
-		f.illegalOps = h.describeViolations()
+		f.nonLinearizableOps = h.describeViolations()
 	case porcupine.Unknown:
-		f.checkTimedOut = true
+		f.linearizabilityCheckTimedOut = true
 		f.reportProblem("linearizability check timed out after %s", linearizabilityTimeout)
 	}
 	return f, nil
 }
 
-// syncNodes makes a write and waits until all nodes have applied it, and thus all earlier writes.
-func (w *workload) syncNodes(ctx context.Context) error {
-	path := recordPath(delegatedName(0), "level") + "?wait=served"
+// waitAllNodesCaughtUp makes a write and waits until all nodes have applied it, and thus all
+// earlier writes.
+func (w *workload) waitAllNodesCaughtUp(ctx context.Context) error {
+	path := recordPath(delegatedDomainName(0), "level") + "?wait=served"
 	return waitFor(ctx, recoveryTimeout, "all nodes to apply a write", func() error {
-		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPut, path, recordBody(w.serial.Add(1)), nil)
+		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPut, path, recordBody(w.uniqueValueCounter.Add(1)), nil)
 		if err != nil {
 			return err
 		}
@@ -81,11 +82,11 @@ func (w *workload) syncNodes(ctx context.Context) error {
 
 // verifyRegisters checks that all nodes serve the same value for each register, and that the value
 // is within the register's bounds.
-func (w *workload) verifyRegisters(f *findings) {
+func (w *workload) verifyRegisters(f *trialFindings) {
 	for _, r := range w.registers() {
 		values := map[string]bool{}
 		for i := range w.cluster.nodes {
-			text, err := queryWithRetry(i+1, r.query)
+			text, err := queryWithRetry(i+1, r.packedQuery)
 			if err != nil {
 				f.wrongAnswers++
 				f.reportProblem("node-%d: query %s: %v", i+1, r.name(), err)
@@ -93,8 +94,8 @@ func (w *workload) verifyRegisters(f *findings) {
 			}
 			values[text] = true
 			number, err := strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
-			switch acked := r.maxAcked.Load(); {
-			case err != nil || number > r.maxSent.Load():
+			switch acked := r.maxValueAcked.Load(); {
+			case err != nil || number > r.maxValueSent.Load():
 				f.wrongAnswers++
 				f.reportProblem("node-%d: %s = %q, which was never written", i+1, r.name(), text)
 			case number < acked:
@@ -111,9 +112,9 @@ func (w *workload) verifyRegisters(f *findings) {
 
 // verifyDomains checks that every node serves a DKIM key for each added domain, starting at index
 // firstDomain.
-func (w *workload) verifyDomains(f *findings, firstDomain int) {
+func (w *workload) verifyDomains(f *trialFindings, firstDomain int) {
 	w.mu.Lock()
-	domains := w.domains[firstDomain:]
+	domains := w.addedDomains[firstDomain:]
 	w.mu.Unlock()
 	for _, c := range domains {
 		for i := range w.cluster.nodes {
@@ -142,7 +143,7 @@ func isTimeout(err error) bool {
 
 // recordFinalReads appends to h a read of every register and contested name. All nodes are in sync
 // by now, so it reads from the first.
-func (w *workload) recordFinalReads(ctx context.Context, h *history, f *findings) error {
+func (w *workload) recordFinalReads(ctx context.Context, h *history, f *trialFindings) error {
 	n := w.cluster.nodes[0]
 	addRead := func(key, value string, start time.Time) {
 		h.record(operation{client: numClients, key: key, kind: opGet, value: value, start: start, end: time.Now()})
@@ -157,14 +158,14 @@ func (w *workload) recordFinalReads(ctx context.Context, h *history, f *findings
 	}
 	for i := range numDelegatedDomains {
 		for k := range sharedRegistersPerDomain {
-			if err := read(fmt.Sprintf("s%d", k), delegatedName(i)); err != nil {
+			if err := read(fmt.Sprintf("s%d", k), delegatedDomainName(i)); err != nil {
 				return err
 			}
 		}
 	}
 	for _, r := range w.registers() {
 		start := time.Now()
-		text, err := queryWithRetry(n.num, r.query)
+		text, err := queryWithRetry(n.num, r.packedQuery)
 		if err != nil {
 			return err
 		}
@@ -172,13 +173,13 @@ func (w *workload) recordFinalReads(ctx context.Context, h *history, f *findings
 	}
 	for i := range numContestedNames {
 		start := time.Now()
-		got, err := w.cluster.getDomainID(ctx, n, contestedName(i))
+		got, err := w.cluster.getDomainID(ctx, n, contestedDomainName(i))
 		if err != nil {
 			f.wrongAnswers++
-			f.reportProblem("%s: %v", contestedName(i), err)
+			f.reportProblem("%s: %v", contestedDomainName(i), err)
 			continue
 		}
-		addRead(contestedName(i), got, start)
+		addRead(contestedDomainName(i), got, start)
 	}
 	return nil
 }
@@ -198,7 +199,7 @@ func (w *workload) startNextHistory() {
 	old.mu.Unlock()
 	start := next.start
 	for key, o := range last {
-		o.kind, o.carriedOver = opPut, true
+		o.kind, o.fromPreviousHistory = opPut, true
 		if strings.HasSuffix(key, ".contested.test") && o.value != "" {
 			o.kind = opAddDomain
 		}
@@ -216,11 +217,11 @@ func (w *workload) startNextHistory() {
 
 var errStatesDiffer = errors.New("states differ")
 
-// compareSnapshots waits until the snapshots of all nodes are identical. It syncs the nodes before
-// each attempt, because a node without a leader may merely be behind.
-func (w *workload) compareSnapshots(ctx context.Context) error {
+// waitForIdenticalSnapshots waits until the snapshots of all nodes are identical. It syncs the
+// nodes before each attempt, because a node without a leader may merely be behind.
+func (w *workload) waitForIdenticalSnapshots(ctx context.Context) error {
 	return waitFor(ctx, 20*time.Second, "identical snapshots", func() error {
-		if err := w.syncNodes(ctx); err != nil {
+		if err := w.waitAllNodesCaughtUp(ctx); err != nil {
 			return err
 		}
 		var checksums [numNodes][sha256.Size]byte
@@ -243,22 +244,22 @@ func (w *workload) compareSnapshots(ctx context.Context) error {
 	})
 }
 
-// verifyLoneNode checks that n, the only running node, still serves every value that it served
-// before or that all nodes confirmed. After a power loss, seenBeforePowerLoss holds the values that
-// n had served. It may lose the unconfirmed ones, which are only counted in forgotten.
-func (w *workload) verifyLoneNode(n *node, seenBeforePowerLoss map[*register]int64) (f findings, forgotten int) {
+// verifyOnlyRunningNode checks that n, the only running node, still serves every value that it
+// served before or that all nodes confirmed. After a power loss, seenBeforePowerLoss holds the
+// values that n had served. It may lose the unconfirmed ones, which are only counted in forgotten.
+func (w *workload) verifyOnlyRunningNode(n *node, seenBeforePowerLoss map[*txtRegister]int64) (f trialFindings, forgotten int) {
 	for _, r := range w.registers() {
-		text, err := queryWithRetry(n.num, r.query)
+		text, err := queryWithRetry(n.num, r.packedQuery)
 		if err != nil {
 			f.wrongAnswers++
 			f.reportProblem("%s (alone): query %s: %v", n.id(), r.name(), err)
 			continue
 		}
 		number, err := strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
-		served := r.maxServed.Load()
-		seen := r.maxSeen[n.num-1].Load()
+		served := r.maxServedByAllNodes.Load()
+		seen := r.maxSeenByNode[n.num-1].Load()
 		switch {
-		case err != nil || number > r.maxSent.Load():
+		case err != nil || number > r.maxValueSent.Load():
 			f.wrongAnswers++
 			f.reportProblem("%s (alone): %s = %q, which was never written", n.id(), r.name(), text)
 		case number < served:

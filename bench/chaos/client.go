@@ -21,17 +21,17 @@ const (
 	idempotentRetryTimeout = 15 * time.Second // how long sendWithRetry keeps trying
 )
 
-// A client sends a sequence of random API requests, one at a time.
-type client struct {
-	workload  *workload
-	id        int
-	nodeIndex int // the node that gets the next request
-	lastTrial int // the trial in which nodeIndex was last reset
-	count     int64
-	random    *rand.Rand
+// A workloadClient sends a sequence of random API requests, one at a time.
+type workloadClient struct {
+	workload          *workload
+	id                int
+	targetNodeIndex   int // the node that gets the next request
+	lastResetTrialNum int // the trial in which targetNodeIndex was last reset
+	numOps            int64
+	random            *rand.Rand
 }
 
-func (c *client) run(ctx context.Context) {
+func (c *workloadClient) run(ctx context.Context) {
 	for {
 		select {
 		case <-c.workload.stop:
@@ -51,17 +51,17 @@ func (c *client) run(ctx context.Context) {
 // resetNodeForTrial points the client back at its initial node when a new trial has begun.
 // Otherwise a rolling restart would leave all clients on one node, and a fault there would look
 // like an outage of the whole cluster.
-func (c *client) resetNodeForTrial() {
+func (c *workloadClient) resetNodeForTrial() {
 	c.workload.mu.Lock()
 	current := c.workload.trialNum
 	c.workload.mu.Unlock()
-	if current != c.lastTrial {
-		c.lastTrial, c.nodeIndex = current, c.id%numNodes
+	if current != c.lastResetTrialNum {
+		c.lastResetTrialNum, c.targetNodeIndex = current, c.id%numNodes
 	}
 }
 
-func (c *client) doRandomOperation(ctx context.Context) outcome {
-	if c.id == waitServedClient {
+func (c *workloadClient) doRandomOperation(ctx context.Context) outcome {
+	if c.id == waitServedClientID {
 		return c.writeOwnRegister(ctx)
 	}
 	switch p := c.random.IntN(100); {
@@ -70,7 +70,7 @@ func (c *client) doRandomOperation(ctx context.Context) outcome {
 	case p < 70:
 		return c.writeSharedRegister(ctx)
 	case p < 85:
-		return c.toggleContestedDomain(ctx)
+		return c.addOrDeleteContestedDomain(ctx)
 	case p < 95:
 		return c.addUniqueDomain(ctx)
 	default:
@@ -80,28 +80,28 @@ func (c *client) doRandomOperation(ctx context.Context) outcome {
 
 // sendOnce sends one request and returns the response, the index of the node that it used, and the
 // outcome. If that node is unreachable or unavailable, the client moves on to the next one.
-func (c *client) sendOnce(ctx context.Context, method, path string, body any, idempotencyKey string) (*response, int, outcome) {
-	node := c.nodeIndex
+func (c *workloadClient) sendOnce(ctx context.Context, method, path string, body any, idempotencyKey string) (*response, int, outcome) {
+	node := c.targetNodeIndex
 	header := map[string]string{}
 	if idempotencyKey != "" {
 		header["Idempotency-Key"] = idempotencyKey
 	}
 	r, err := c.workload.cluster.request(ctx, c.workload.cluster.nodes[node], method, path, body, header)
 	if err != nil {
-		c.nodeIndex = (c.nodeIndex + 1) % numNodes
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % numNodes
 		if dial := (*net.OpError)(nil); errors.As(err, &dial) && dial.Op == "dial" {
 			return nil, node, outcomeNotApplied
 		}
 		return nil, node, outcomeUnknown
 	}
 	if r.status == http.StatusServiceUnavailable {
-		c.nodeIndex = (c.nodeIndex + 1) % numNodes // the node has no leader, is fenced, or is stopping
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % numNodes // the node has no leader, is fenced, or is stopping
 	}
-	return r, node, classifyResponse(r)
+	return r, node, writeOutcome(r)
 }
 
-// classifyResponse returns the outcome of a write, given its response.
-func classifyResponse(r *response) outcome {
+// writeOutcome returns the outcome of a write, given its response.
+func writeOutcome(r *response) outcome {
 	var problem struct {
 		Code string `json:"code"`
 	}
@@ -117,8 +117,8 @@ func classifyResponse(r *response) outcome {
 
 // sendWithRetry repeats a request with an Idempotency-Key until its outcome is known or
 // idempotentRetryTimeout expires.
-func (c *client) sendWithRetry(ctx context.Context, method, path string, body any) (r *response, node int, o outcome) {
-	key := fmt.Sprintf("chaos-%d-%d-%d", c.workload.seed, c.id, c.workload.serial.Add(1))
+func (c *workloadClient) sendWithRetry(ctx context.Context, method, path string, body any) (r *response, node int, o outcome) {
+	key := fmt.Sprintf("chaos-%d-%d-%d", c.workload.seed, c.id, c.workload.uniqueValueCounter.Add(1))
 	maybeApplied := false
 	for deadline := time.Now().Add(idempotentRetryTimeout); ; {
 		r, node, o = c.sendOnce(ctx, method, path, body, key)
@@ -135,14 +135,14 @@ func (c *client) sendWithRetry(ctx context.Context, method, path string, body an
 		if time.Now().After(deadline) || ctx.Err() != nil {
 			return r, node, outcomeUnknown
 		}
-		c.nodeIndex = (c.nodeIndex + 1) % numNodes
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % numNodes
 		time.Sleep(failureBackoff)
 	}
 }
 
 // writeOwnRegister increments a register that only this client writes. After a write with an
 // unknown outcome, it stops using that register, so that the value can never decrease.
-func (c *client) writeOwnRegister(ctx context.Context) outcome {
+func (c *workloadClient) writeOwnRegister(ctx context.Context) outcome {
 	c.workload.mu.Lock()
 	registers := c.workload.writableRegisters[c.id]
 	c.workload.mu.Unlock()
@@ -154,11 +154,11 @@ func (c *client) writeOwnRegister(ctx context.Context) outcome {
 	}
 	k := c.random.IntN(len(registers))
 	r := registers[k]
-	number := r.maxSent.Load() + 1
-	r.maxSent.Store(number)
+	number := r.maxValueSent.Load() + 1
+	r.maxValueSent.Store(number)
 	path := recordPath(r.domain, r.label)
 	idempotent := c.random.IntN(3) == 0
-	if c.id == waitServedClient {
+	if c.id == waitServedClientID {
 		path += "?wait=served"
 	}
 	start := time.Now()
@@ -173,13 +173,13 @@ func (c *client) writeOwnRegister(ctx context.Context) outcome {
 	c.workload.history.Load().record(operation{client: c.id, key: r.name(), kind: opPut, value: registerValue(number), start: start, end: time.Now(), outcome: o})
 	switch o {
 	case outcomeApplied:
-		storeMax(&r.maxAcked, number)
-		if !c.workload.cluster.nodes[node].reloading.Load() {
-			storeMax(&r.maxSeen[node], number)
+		storeMax(&r.maxValueAcked, number)
+		if !c.workload.cluster.nodes[node].handingOver.Load() {
+			storeMax(&r.maxSeenByNode[node], number)
 		}
-		if c.id == waitServedClient {
+		if c.id == waitServedClientID {
 			if reply.status == http.StatusOK {
-				storeMax(&r.maxServed, number)
+				storeMax(&r.maxServedByAllNodes, number)
 			}
 		} else {
 			c.workload.observeAck(start)
@@ -195,10 +195,10 @@ func (c *client) writeOwnRegister(ctx context.Context) outcome {
 // writeSharedRegister writes a register that all clients share, and then reads one from the same
 // node. A node that has acknowledged a write has applied all writes acknowledged earlier, so the
 // read is linearizable if it counts as having started with the write.
-func (c *client) writeSharedRegister(ctx context.Context) outcome {
+func (c *workloadClient) writeSharedRegister(ctx context.Context) outcome {
 	domain, label := c.randomSharedRegister()
-	c.count++
-	v := fmt.Sprintf("v%d-%d", c.id, c.workload.serial.Add(1))
+	c.numOps++
+	v := fmt.Sprintf("v%d-%d", c.id, c.workload.uniqueValueCounter.Add(1))
 	start := time.Now()
 	_, node, o := c.sendOnce(ctx, http.MethodPut, recordPath(domain, label), map[string]any{"ttl": 60, "values": []string{v}}, "")
 	c.workload.history.Load().record(operation{client: c.id, key: label + "." + domain, kind: opPut, value: v, start: start, end: time.Now(), outcome: o})
@@ -213,8 +213,8 @@ func (c *client) writeSharedRegister(ctx context.Context) outcome {
 	return outcomeApplied
 }
 
-func (c *client) randomSharedRegister() (domain, label string) {
-	return delegatedName(c.random.IntN(numDelegatedDomains)), fmt.Sprintf("s%d", c.random.IntN(sharedRegistersPerDomain))
+func (c *workloadClient) randomSharedRegister() (domain, label string) {
+	return delegatedDomainName(c.random.IntN(numDelegatedDomains)), fmt.Sprintf("s%d", c.random.IntN(sharedRegistersPerDomain))
 }
 
 // getTXTRecord returns the value of a TXT record from n's API, or "" if there is no such record.
@@ -267,13 +267,13 @@ func parseDomainID(r *response) string {
 	return d.ID
 }
 
-// toggleContestedDomain picks a domain name that all clients compete for. It adds the domain if it
-// does not exist, and deletes it otherwise.
-func (c *client) toggleContestedDomain(ctx context.Context) outcome {
-	name := contestedName(c.random.IntN(numContestedNames))
-	id, err := c.workload.cluster.getDomainID(ctx, c.workload.cluster.nodes[c.nodeIndex], name)
+// addOrDeleteContestedDomain picks a domain name that all clients compete for. It adds the domain
+// if it does not exist, and deletes it otherwise.
+func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome {
+	name := contestedDomainName(c.random.IntN(numContestedNames))
+	id, err := c.workload.cluster.getDomainID(ctx, c.workload.cluster.nodes[c.targetNodeIndex], name)
 	if err != nil {
-		c.nodeIndex = (c.nodeIndex + 1) % numNodes
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % numNodes
 		return outcomeNotApplied
 	}
 	start := time.Now()
@@ -306,7 +306,7 @@ func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 		return o
 	}
 	c.workload.observeAck(start)
-	name = contestedName(c.random.IntN(numContestedNames))
+	name = contestedDomainName(c.random.IntN(numContestedNames))
 	if got, err := c.workload.cluster.getDomainID(ctx, c.workload.cluster.nodes[node], name); err == nil {
 		c.workload.history.Load().record(operation{client: c.id, key: name, kind: opGet, value: got, start: start, end: time.Now()})
 	}
@@ -314,8 +314,8 @@ func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 }
 
 // addUniqueDomain adds a domain with a new name. The domain is never deleted.
-func (c *client) addUniqueDomain(ctx context.Context) outcome {
-	name := fmt.Sprintf("u%d-%d.claims.test", c.id, c.workload.serial.Add(1))
+func (c *workloadClient) addUniqueDomain(ctx context.Context) outcome {
+	name := fmt.Sprintf("u%d-%d.claims.test", c.id, c.workload.uniqueValueCounter.Add(1))
 	start := time.Now()
 	r, _, o := c.sendWithRetry(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "domain": name, "mode": api.ModeCNAME})
 	op := operation{client: c.id, key: name, kind: opAddDomain, start: start, end: time.Now(), outcome: o}
@@ -323,7 +323,7 @@ func (c *client) addUniqueDomain(ctx context.Context) outcome {
 		op.value = parseDomainID(r)
 		c.workload.observeAck(start)
 		c.workload.mu.Lock()
-		c.workload.domains = append(c.workload.domains, addedDomain{name, op.value, packTXTQuery("k1." + op.value + ".dkim.p-dns.test")})
+		c.workload.addedDomains = append(c.workload.addedDomains, addedDomain{name, op.value, packTXTQuery("k1." + op.value + ".dkim.p-dns.test")})
 		c.workload.mu.Unlock()
 	}
 	c.workload.history.Load().record(op)
@@ -331,9 +331,9 @@ func (c *client) addUniqueDomain(ctx context.Context) outcome {
 }
 
 // rotateRandomDomain requests an emergency key rotation for one of the delegated domains.
-func (c *client) rotateRandomDomain(ctx context.Context) outcome {
+func (c *workloadClient) rotateRandomDomain(ctx context.Context) outcome {
 	start := time.Now()
-	r, _, o := c.sendOnce(ctx, http.MethodPost, "/v1/domains/"+delegatedName(c.random.IntN(numDelegatedDomains))+"/rotate",
+	r, _, o := c.sendOnce(ctx, http.MethodPost, "/v1/domains/"+delegatedDomainName(c.random.IntN(numDelegatedDomains))+"/rotate",
 		map[string]any{"emergency": true, "reason": "chaos"}, "")
 	switch {
 	case o == outcomeApplied:

@@ -33,19 +33,19 @@ const (
 
 // A testCluster is a cluster of real authd processes, each in its own network namespace.
 type testCluster struct {
-	dir         string
-	binary      string
-	token       string
-	env         []string // additional environment variables for the nodes
-	nodes       [numNodes]*node
-	httpClients [numNodes]*http.Client
+	dir          string
+	binary       string
+	token        string
+	extraNodeEnv []string // additional environment variables for the nodes
+	nodes        [numNodes]*node
+	httpClients  [numNodes]*http.Client
 }
 
 // startCluster sets up a cluster as an operator would, and starts it. The HTTP clients validate
 // certificates against now, or against the system clock if now is nil. The variables in env are
 // added to the nodes' environment.
 func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now func() time.Time, env ...string) (*testCluster, error) {
-	tc := &testCluster{dir: dir, binary: binary, env: env}
+	tc := &testCluster{dir: dir, binary: binary, extraNodeEnv: env}
 	args := []string{"start", "--files", filepath.Join(dir, "cluster"), "--dns", "0.0.0.0:53"}
 	for i := 1; i <= numNodes; i++ {
 		args = append(args, "--node", fmt.Sprintf("node-%d=%s:7301", i, clientFacingAddr(i)))
@@ -83,7 +83,7 @@ func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now f
 		}}
 	}
 	for _, n := range tc.nodes {
-		if err := tc.reconnect(n); err != nil {
+		if err := tc.healPartition(n); err != nil {
 			return nil, err
 		}
 	}

@@ -15,9 +15,9 @@ import (
 // down without affecting the host's file systems.
 type disk struct {
 	// If image is empty, dir is an ordinary directory, which does not support faults.
-	image, dir string
-	mounted    bool
-	frozen     bool
+	imagePath, dir string
+	mounted        bool
+	frozen         bool
 }
 
 // diskSize is small so that a disk fills quickly. The image file is sparse.
@@ -26,15 +26,15 @@ const diskSize = 192 << 20
 // newDisk creates a file system in dir+".img" and mounts it at dir. If plainDir is set, it only
 // creates the directory.
 func newDisk(dir string, plainDir bool) (*disk, error) {
-	d := &disk{image: dir + ".img", dir: dir}
+	d := &disk{imagePath: dir + ".img", dir: dir}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 	if plainDir {
-		d.image = ""
+		d.imagePath = ""
 		return d, nil
 	}
-	f, err := os.Create(d.image)
+	f, err := os.Create(d.imagePath)
 	if err != nil {
 		return nil, err
 	}
@@ -42,14 +42,14 @@ func newDisk(dir string, plainDir bool) (*disk, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := runCommand("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", d.image); err != nil {
+	if err := runCommand("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", d.imagePath); err != nil {
 		return nil, err
 	}
 	return d, d.mount()
 }
 
 func (d *disk) mount() error {
-	if err := runCommand("mount", "-o", "loop,noatime", d.image, d.dir); err != nil {
+	if err := runCommand("mount", "-o", "loop,noatime", d.imagePath, d.dir); err != nil {
 		return err
 	}
 	d.mounted = true
@@ -73,16 +73,16 @@ func (d *disk) unmount() error {
 // These are the ioctl requests FIFREEZE, FITHAW and EXT4_IOC_SHUTDOWN. File system tests use the
 // last one to simulate a power loss.
 const (
-	ioctlFreeze   = 0xc0045877
-	ioctlThaw     = 0xc0045878
-	ioctlShutdown = 0x8004587d
+	ioctlFreezeFS   = 0xc0045877
+	ioctlThawFS     = 0xc0045878
+	ioctlShutdownFS = 0x8004587d
 
-	// shutdownNoLogFlush makes ioctlShutdown discard all data that has not reached the disk.
-	shutdownNoLogFlush = 2
+	// fsShutdownNoLogFlush makes ioctlShutdownFS discard all data that has not reached the disk.
+	fsShutdownNoLogFlush = 2
 )
 
 func (d *disk) ioctl(request uintptr, argument uint32) error {
-	if d.image == "" {
+	if d.imagePath == "" {
 		return errors.New("disk faults are not supported with -plain")
 	}
 	f, err := os.Open(d.dir)
@@ -99,7 +99,7 @@ func (d *disk) ioctl(request uintptr, argument uint32) error {
 
 // freeze makes every write and sync block until thaw is called.
 func (d *disk) freeze() error {
-	if err := d.ioctl(ioctlFreeze, 0); err != nil {
+	if err := d.ioctl(ioctlFreezeFS, 0); err != nil {
 		return fmt.Errorf("freeze %s: %w", d.dir, err)
 	}
 	d.frozen = true
@@ -110,7 +110,7 @@ func (d *disk) thaw() error {
 	if !d.frozen {
 		return nil
 	}
-	if err := d.ioctl(ioctlThaw, 0); err != nil {
+	if err := d.ioctl(ioctlThawFS, 0); err != nil {
 		return fmt.Errorf("thaw %s: %w", d.dir, err)
 	}
 	d.frozen = false
@@ -120,7 +120,7 @@ func (d *disk) thaw() error {
 // fail simulates a disk failure or power loss. It discards unsynced data, and makes all further
 // writes and syncs return EIO.
 func (d *disk) fail() error {
-	if err := d.ioctl(ioctlShutdown, shutdownNoLogFlush); err != nil {
+	if err := d.ioctl(ioctlShutdownFS, fsShutdownNoLogFlush); err != nil {
 		return fmt.Errorf("shut down %s: %w", d.dir, err)
 	}
 	return nil
@@ -136,17 +136,17 @@ func (d *disk) remount() error {
 
 // remove unmounts the disk and deletes its data.
 func (d *disk) remove() error {
-	if d.image == "" {
+	if d.imagePath == "" {
 		return os.RemoveAll(d.dir)
 	}
-	return errors.Join(d.unmount(), os.Remove(d.image))
+	return errors.Join(d.unmount(), os.Remove(d.imagePath))
 }
 
 func (d *disk) fillerPath() string { return filepath.Join(d.dir, "filler") }
 
 // fill allocates all free space to a filler file.
 func (d *disk) fill() error {
-	if d.image == "" {
+	if d.imagePath == "" {
 		return errors.New("filling a disk is not supported with -plain")
 	}
 	f, err := os.Create(d.fillerPath())

@@ -25,9 +25,9 @@ type trial struct {
 	random   *rand.Rand
 
 	// findings holds the defects that the fault's own checks detected.
-	findings        findings
-	manualRestarts  int // nodes that did not recover by themselves
-	forgottenWrites int // served but unconfirmed writes that a node lost with its power
+	findings              trialFindings
+	manualRestarts        int // nodes that did not recover by themselves
+	unconfirmedWritesLost int // served but unconfirmed writes that a node lost with its power
 }
 
 // allFaults returns all faults, in the order in which they are reported.
@@ -44,7 +44,7 @@ func allFaults() []fault {
 		{"deaf-leader", "the leader can send to its peers, but not receive", onLeader(partitionNode(false, true, 4*time.Second, 8*time.Second)), 3},
 		{"mute-leader", "the leader can receive from its peers, but not send", onLeader(partitionNode(true, false, 4*time.Second, 8*time.Second)), 3},
 		{"unreachable-leader", "the leader can connect to its peers, but they cannot connect to it", onLeader((*trial).blockInboundPeers), 3},
-		{"all-moved", "all nodes get new addresses at the same time", moveAllNodes, 3},
+		{"all-moved", "all nodes get new addresses at the same time", changeAllPeerAddrs, 3},
 		{"ipv6-gone", "all nodes lose their IPv6 addresses for a while, and one restarts", removeIPv6, 3},
 		{"flapping", "links between the nodes fail and recover at random", flapLinks, 3},
 		{"disk-full", "the leader's disk is full", onLeader((*trial).fillDisk), 3},
@@ -56,17 +56,17 @@ func allFaults() []fault {
 		{"disk-error", "the leader's disk returns EIO", onLeader((*trial).failDisk), 3},
 		{"follower-disk-error", "a follower's disk returns EIO", onFollower((*trial).failDisk), 2},
 		{"sync-error", "fsync returns EIO on a follower (strace)", failFsync, 2},
-		{"corrupt-log", "a stopped node's raft.db is corrupted or truncated", corruptLog, 10},
+		{"corrupt-log", "a stopped node's raft.db is corrupted or truncated", corruptRaftLog, 10},
 		{"corrupt-snapshot", "a stopped node's newest snapshot is corrupted or truncated", corruptSnapshot, 5},
 		{"corrupt-applied-index", "a stopped node's applied index is corrupted or truncated", corruptAppliedIndex, 5},
 		{"wiped", "a follower comes back with an empty disk", wipeFollower, 3},
-		{"restore", "the state is saved and restored, through the log", saveAndRestore, 2},
+		{"restore", "the state is saved and restored, through the log", saveAndRestoreSnapshot, 2},
 		{"restore-kill", "SIGKILL of the leader while the state is restored", interruptRestore, 2},
 		{"leader-clock", "the leader's clock is off by an hour or ten years for a while", onLeader((*trial).stepClock), 3},
 		{"follower-clock", "a follower's clock is off by an hour or ten years for a while", onFollower((*trial).stepClock), 2},
 		{"rolling-restart", "each node in turn gets SIGTERM and restarts", rollingRestart, 3},
 		{"broken-configuration", "all nodes get an invalid configuration, then reload and restart", breakConfig, 3},
-		{"hand-over", "each node hands over to a new process", reloadEachNode, 3},
+		{"hand-over", "each node hands over to a new process", handOverEachNode, 3},
 		{"transfer", "leadership is transferred", transferLeadership, 5},
 	}
 }
@@ -120,9 +120,9 @@ func (t *trial) randomFollower(ctx context.Context) (*node, error) {
 	return t.otherNodes(leader)[t.random.IntN(numNodes-1)], nil
 }
 
-// injectAt marks n as faulty, so that its query failures are expected, records the time of the
-// fault, and calls inject.
-func (t *trial) injectAt(n *node, inject func() error) error {
+// markFaultyAndInject marks n as faulty, so that its query failures are expected, records the time
+// of the fault, and calls inject.
+func (t *trial) markFaultyAndInject(n *node, inject func() error) error {
 	n.faulty.Store(true)
 	t.workload.markFaultStart()
 	return inject()
@@ -139,7 +139,7 @@ func (t *trial) waitRecovered(ctx context.Context, nodes ...*node) error {
 			if err := n.checkReady(ctx); err != nil {
 				return err
 			}
-			_, err := queryNode(n.num, t.workload.registers()[0].query)
+			_, err := queryNode(n.num, t.workload.registers()[0].packedQuery)
 			return err
 		})
 		if err != nil {
@@ -150,10 +150,11 @@ func (t *trial) waitRecovered(ctx context.Context, nodes ...*node) error {
 	return nil
 }
 
-// waitForWrites waits until the cluster has acknowledged a write that began after the fault.
-func (t *trial) waitForWrites(ctx context.Context) error {
+// waitForWriteAfterFault waits until the cluster has acknowledged a write that began after the
+// fault.
+func (t *trial) waitForWriteAfterFault(ctx context.Context) error {
 	return waitFor(ctx, recoveryTimeout, "a write after the fault", func() error {
-		if _, recovery := t.workload.writeGaps(); recovery == 0 {
+		if _, recovery := t.workload.maxWriteGapAndRecovery(); recovery == 0 {
 			return fmt.Errorf("no write was acknowledged")
 		}
 		return nil

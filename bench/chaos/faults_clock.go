@@ -16,9 +16,9 @@ var clockOffsets = [...]time.Duration{-10 * year, -time.Hour, time.Hour, 10 * ye
 
 const (
 	year = 365 * 24 * time.Hour
-	// maxClockSkew limits the difference between the state machine's time and a node's clock once
-	// all clocks are correct again. It is smaller than any of the clockOffsets.
-	maxClockSkew = 5 * time.Minute
+	// maxStateClockSkew limits the difference between the state machine's time and a node's clock
+	// once all clocks are correct again. It is smaller than any of the clockOffsets.
+	maxStateClockSkew = 5 * time.Minute
 )
 
 // stepClock offsets n's wall clock for a while. The node must keep answering, and the state
@@ -29,7 +29,7 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 		return err
 	}
 	sleep(ctx, t.randomDuration(4*time.Second, 8*time.Second))
-	err := t.waitForWrites(ctx)
+	err := t.waitForWriteAfterFault(ctx)
 	if err == nil && t.random.IntN(2) == 0 {
 		// Restart the node, so that it opens new connections with the wrong clock.
 		n.faulty.Store(true)
@@ -51,15 +51,15 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 	if err := t.waitRecovered(ctx, n); err != nil {
 		return err
 	}
-	if err := t.waitOrRestart(ctx, n); err != nil {
+	if err := t.waitHealthyOrRestartNode(ctx, n); err != nil {
 		return err
 	}
 	for _, n := range t.nodes {
-		skew, err := n.fetchClockSkew(ctx)
+		skew, err := n.fetchStateClockSkew(ctx)
 		if err != nil {
 			return err
 		}
-		if skew.Abs() > maxClockSkew {
+		if skew.Abs() > maxStateClockSkew {
 			t.findings.wrongAnswers++
 			t.findings.reportProblem("state machine time is %s off the clock of %s after a clock step", -skew, n.id())
 		}
@@ -67,9 +67,9 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 	return nil
 }
 
-// fetchClockSkew returns how far n's clock is ahead of the state machine's time, according to its
-// metrics.
-func (n *node) fetchClockSkew(ctx context.Context) (time.Duration, error) {
+// fetchStateClockSkew returns how far n's clock is ahead of the state machine's time, according to
+// its metrics.
+func (n *node) fetchStateClockSkew(ctx context.Context) (time.Duration, error) {
 	const metric = "authd_clock_ahead_seconds "
 	r, err := n.cluster.request(ctx, n, http.MethodGet, "/metrics", nil, nil)
 	if err != nil {

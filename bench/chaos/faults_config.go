@@ -41,7 +41,7 @@ func breakConfig(ctx context.Context, t *trial) (err error) {
 			return err
 		}
 	}
-	if err := t.expectReloadFailure(ctx); err != nil {
+	if err := t.expectConfigRejectedOnSIGHUP(ctx); err != nil {
 		return err
 	}
 	for _, n := range t.nodes {
@@ -53,10 +53,10 @@ func breakConfig(ctx context.Context, t *trial) (err error) {
 	if err := t.waitRecovered(ctx, t.nodes[:]...); err != nil {
 		return err
 	}
-	if err := t.writeThroughEach(ctx, t.nodes[:]...); err != nil {
+	if err := t.writeThroughEachNode(ctx, t.nodes[:]...); err != nil {
 		return err
 	}
-	if err := t.waitConfigFallback(ctx, true); err != nil {
+	if err := t.waitUsingOlderConfig(ctx, true); err != nil {
 		return err
 	}
 	for n, text := range originals {
@@ -64,15 +64,15 @@ func breakConfig(ctx context.Context, t *trial) (err error) {
 			return err
 		}
 	}
-	if err := reloadEachNode(ctx, t); err != nil {
+	if err := handOverEachNode(ctx, t); err != nil {
 		return err
 	}
-	return t.waitConfigFallback(ctx, false)
+	return t.waitUsingOlderConfig(ctx, false)
 }
 
-// expectReloadFailure sends SIGHUP to all nodes, and checks that each reports an invalid
+// expectConfigRejectedOnSIGHUP sends SIGHUP to all nodes, and checks that each reports an invalid
 // configuration and keeps its process.
-func (t *trial) expectReloadFailure(ctx context.Context) error {
+func (t *trial) expectConfigRejectedOnSIGHUP(ctx context.Context) error {
 	var before [numNodes]int
 	for i, n := range t.nodes {
 		var err error
@@ -83,7 +83,7 @@ func (t *trial) expectReloadFailure(ctx context.Context) error {
 			return fmt.Errorf("send SIGHUP to %s: %w", n.id(), err)
 		}
 	}
-	if err := t.waitConfigFallback(ctx, true); err != nil {
+	if err := t.waitUsingOlderConfig(ctx, true); err != nil {
 		return err
 	}
 	for i, n := range t.nodes {
@@ -98,9 +98,9 @@ func (t *trial) expectReloadFailure(ctx context.Context) error {
 	return nil
 }
 
-// waitConfigFallback waits until all nodes (if want is true) or no nodes (if it is false) report
+// waitUsingOlderConfig waits until all nodes (if want is true) or no nodes (if it is false) report
 // that they are running with an older configuration.
-func (t *trial) waitConfigFallback(ctx context.Context, want bool) error {
+func (t *trial) waitUsingOlderConfig(ctx context.Context, want bool) error {
 	for _, n := range t.nodes {
 		err := waitFor(ctx, recoveryTimeout, n.id()+" to report its configuration status", func() error {
 			r, err := n.cluster.request(ctx, n, http.MethodGet, "/ready", nil, nil)

@@ -19,21 +19,21 @@ func (t *trial) fillDisk(ctx context.Context, n *node) error {
 		return err
 	}
 	sleep(ctx, t.randomDuration(6*time.Second, 9*time.Second))
-	if err := t.waitForWrites(ctx); err != nil {
+	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return errors.Join(err, n.disk.removeFiller())
 	}
 	if err := n.disk.removeFiller(); err != nil {
 		return err
 	}
-	return t.waitOrRestart(ctx, n)
+	return t.waitHealthyOrRestartNode(ctx, n)
 }
 
 // selfRecoveryTimeout is how long a fenced node has to recover by itself.
 const selfRecoveryTimeout = 30 * time.Second
 
-// waitOrRestart waits for the cluster to become healthy. If it does not, waitOrRestart restarts n,
-// as an operator would, and counts a manual restart.
-func (t *trial) waitOrRestart(ctx context.Context, n *node) error {
+// waitHealthyOrRestartNode waits for the cluster to become healthy. If it does not,
+// waitHealthyOrRestartNode restarts n, as an operator would, and counts a manual restart.
+func (t *trial) waitHealthyOrRestartNode(ctx context.Context, n *node) error {
 	err := t.waitHealthy(ctx, selfRecoveryTimeout)
 	if err == nil || ctx.Err() != nil {
 		return err
@@ -68,10 +68,10 @@ func stallDisk(d time.Duration) nodeFault {
 		if err := n.disk.thaw(); err != nil {
 			return err
 		}
-		if err := t.waitForWrites(ctx); err != nil {
+		if err := t.waitForWriteAfterFault(ctx); err != nil {
 			return err
 		}
-		return t.waitOrRestart(ctx, n)
+		return t.waitHealthyOrRestartNode(ctx, n)
 	}
 }
 
@@ -92,7 +92,7 @@ func stallDisksRepeatedly(ctx context.Context, t *trial) error {
 		}
 		sleep(ctx, t.randomDuration(50*time.Millisecond, 200*time.Millisecond))
 	}
-	return t.waitForWrites(ctx)
+	return t.waitForWriteAfterFault(ctx)
 }
 
 // failDisk makes all of n's disk writes fail. The node must keep answering DNS queries. It is then
@@ -103,7 +103,7 @@ func (t *trial) failDisk(ctx context.Context, n *node) error {
 		return err
 	}
 	sleep(ctx, t.randomDuration(5*time.Second, 8*time.Second))
-	if err := t.waitForWrites(ctx); err != nil {
+	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
 	n.faulty.Store(true)
@@ -153,7 +153,7 @@ func delayFsync(ctx context.Context, t *trial) error {
 		}
 	}
 	sleep(ctx, 6*time.Second)
-	if err := t.waitForWrites(ctx); err != nil {
+	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
 	return t.killAndRestart(ctx, n)
@@ -169,7 +169,7 @@ func failFsync(ctx context.Context, t *trial) error {
 		return err
 	}
 	sleep(ctx, 6*time.Second)
-	if err := t.waitForWrites(ctx); err != nil {
+	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
 	return t.killAndRestart(ctx, n)
@@ -218,10 +218,10 @@ func (t *trial) corruptNodeFile(ctx context.Context, pattern string) error {
 	if err != nil {
 		return err
 	}
-	if err := t.injectAt(n, n.kill); err != nil {
+	if err := t.markFaultyAndInject(n, n.kill); err != nil {
 		return err
 	}
-	if err := t.waitForWrites(ctx); err != nil {
+	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
 	files, err := filepath.Glob(filepath.Join(n.dataDir(), pattern))
@@ -243,11 +243,12 @@ func (t *trial) corruptNodeFile(ctx context.Context, pattern string) error {
 		return err
 	}
 	// The node detected the corruption and exited, which is acceptable. Replace it, as it advises.
-	return t.replaceNode(ctx, n)
+	return t.wipeAndRejoinNode(ctx, n)
 }
 
-// replaceNode deletes the data of a stopped node, removes it from the cluster and adds it again.
-func (t *trial) replaceNode(ctx context.Context, n *node) error {
+// wipeAndRejoinNode deletes the data of a stopped node, removes it from the cluster and adds it
+// again.
+func (t *trial) wipeAndRejoinNode(ctx context.Context, n *node) error {
 	if err := os.RemoveAll(n.dataDir()); err != nil {
 		return err
 	}
@@ -269,7 +270,7 @@ func (t *trial) replaceNode(ctx context.Context, n *node) error {
 	return t.waitRecovered(ctx, n)
 }
 
-func corruptLog(ctx context.Context, t *trial) error { return t.corruptNodeFile(ctx, "raft.db") }
+func corruptRaftLog(ctx context.Context, t *trial) error { return t.corruptNodeFile(ctx, "raft.db") }
 func corruptAppliedIndex(ctx context.Context, t *trial) error {
 	return t.corruptNodeFile(ctx, "applied")
 }
@@ -302,7 +303,7 @@ func (t *trial) ensureSnapshots(ctx context.Context) error {
 	if checkSnapshots() == nil {
 		return nil
 	}
-	if err := saveAndRestore(ctx, t); err != nil { // every node takes a snapshot after a restore
+	if err := saveAndRestoreSnapshot(ctx, t); err != nil { // every node takes a snapshot after a restore
 		return err
 	}
 	return waitFor(ctx, recoveryTimeout, "a snapshot on every node", checkSnapshots)
@@ -316,13 +317,13 @@ func wipeFollower(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	if err := t.injectAt(n, n.kill); err != nil {
+	if err := t.markFaultyAndInject(n, n.kill); err != nil {
 		return err
 	}
-	if err := t.waitForWrites(ctx); err != nil {
+	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
-	return t.replaceNode(ctx, n)
+	return t.wipeAndRejoinNode(ctx, n)
 }
 
 // downloadSnapshot syncs all nodes and returns the leader and its snapshot. The caller must have
@@ -331,7 +332,7 @@ func (t *trial) downloadSnapshot(ctx context.Context) (leader *node, snapshot []
 	if leader, err = t.findLeader(ctx); err != nil {
 		return nil, nil, err
 	}
-	if err := t.workload.syncNodes(ctx); err != nil {
+	if err := t.workload.waitAllNodesCaughtUp(ctx); err != nil {
 		return nil, nil, err
 	}
 	t.workload.markFaultStart()
@@ -352,7 +353,7 @@ func interruptRestore(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	if err := t.waitForWrites(ctx); err != nil {
+	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
 	if err := leader.start(); err != nil {
@@ -374,14 +375,14 @@ func (t *trial) killLeaderDuringRestore(ctx context.Context) (*node, error) {
 		t.request(ctx, leader, http.MethodPost, "/v1/cluster/snapshot", snapshot, nil)
 	}()
 	sleep(ctx, t.randomDuration(0, 100*time.Millisecond))
-	err = t.injectAt(leader, leader.kill)
+	err = t.markFaultyAndInject(leader, leader.kill)
 	<-finished
 	return leader, err
 }
 
-// saveAndRestore downloads a snapshot and restores it. It pauses the clients meanwhile, because the
-// restore would discard their writes.
-func saveAndRestore(ctx context.Context, t *trial) error {
+// saveAndRestoreSnapshot downloads a snapshot and restores it. It pauses the clients meanwhile,
+// because the restore would discard their writes.
+func saveAndRestoreSnapshot(ctx context.Context, t *trial) error {
 	t.workload.pauseMu.Lock()
 	defer t.workload.pauseMu.Unlock()
 	leader, snapshot, err := t.downloadSnapshot(ctx)
@@ -393,7 +394,7 @@ func saveAndRestore(ctx context.Context, t *trial) error {
 		return err
 	}
 	// The snapshot equals the current state, so an unknown outcome is acceptable.
-	if r.status/100 != 2 && classifyResponse(r) != outcomeUnknown {
+	if r.status/100 != 2 && writeOutcome(r) != outcomeUnknown {
 		return fmt.Errorf("restore snapshot: %d: %s", r.status, bytes.TrimSpace(r.body))
 	}
 	if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {

@@ -24,7 +24,7 @@ func (t *trial) isolate(n *node, canReceive, canSend bool) error {
 	return errors.Join(errs...)
 }
 
-func (tc *testCluster) reconnect(n *node) error {
+func (tc *testCluster) healPartition(n *node) error {
 	var errs []error
 	for _, o := range tc.otherNodes(n) {
 		errs = append(errs, unblockTraffic(n, o), unblockTraffic(o, n))
@@ -42,10 +42,10 @@ func partitionNode(canReceive, canSend bool, minDuration, maxDuration time.Durat
 			return err
 		}
 		sleep(ctx, d)
-		if err := t.reconnect(n); err != nil {
+		if err := t.healPartition(n); err != nil {
 			return err
 		}
-		return t.waitForWrites(ctx)
+		return t.waitForWriteAfterFault(ctx)
 	}
 }
 
@@ -66,38 +66,38 @@ func flapLinks(ctx context.Context, t *trial) error {
 		}
 	}
 	for _, n := range t.nodes {
-		if err := t.reconnect(n); err != nil {
+		if err := t.healPartition(n); err != nil {
 			return err
 		}
 	}
-	return t.waitForWrites(ctx)
+	return t.waitForWriteAfterFault(ctx)
 }
 
 // blockInboundPeers prevents other nodes from connecting to the leader n, so that they cannot
 // forward writes, while n can still connect to them. It waits until they accept writes again.
 func (t *trial) blockInboundPeers(ctx context.Context, n *node) (err error) {
 	t.workload.markFaultStart()
-	if err := n.setFirewall(true); err != nil {
+	if err := n.setPeerPortBlocked(true); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, n.setFirewall(false)) }()
-	return t.writeThroughEach(ctx, t.otherNodes(n)...)
+	defer func() { err = errors.Join(err, n.setPeerPortBlocked(false)) }()
+	return t.writeThroughEachNode(ctx, t.otherNodes(n)...)
 }
 
-// writeThroughEach waits until each of the nodes has accepted a write.
-func (t *trial) writeThroughEach(ctx context.Context, nodes ...*node) error {
+// writeThroughEachNode waits until each of the nodes has accepted a write.
+func (t *trial) writeThroughEachNode(ctx context.Context, nodes ...*node) error {
 	for _, n := range nodes {
-		if err := t.retryRequest(ctx, n, http.MethodPut, recordPath(delegatedName(0), "level"), recordBody(t.workload.serial.Add(1)), nil); err != nil {
+		if err := t.retryRequest(ctx, n, http.MethodPut, recordPath(delegatedDomainName(0), "level"), recordBody(t.workload.uniqueValueCounter.Add(1)), nil); err != nil {
 			return fmt.Errorf("write through %s: %w", n.id(), err)
 		}
 	}
 	return nil
 }
 
-// moveAllNodes changes the peer addresses of all nodes at once. If only the network prefix changes,
-// the nodes must find each other. If the host parts change too, it registers the new addresses
-// through the API, as an operator would.
-func moveAllNodes(ctx context.Context, t *trial) error {
+// changeAllPeerAddrs changes the peer addresses of all nodes at once. If only the network prefix
+// changes, the nodes must find each other. If the host parts change too, it registers the new
+// addresses through the API, as an operator would.
+func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 	network := 1 + t.random.IntN(200)
 	shift := t.random.IntN(numNodes)
 	restart := t.random.IntN(2) == 0
@@ -115,7 +115,7 @@ func moveAllNodes(ctx context.Context, t *trial) error {
 		}
 	}
 	for _, n := range t.nodes {
-		if err := t.reconnect(n); err != nil {
+		if err := t.healPartition(n); err != nil {
 			return err
 		}
 	}
@@ -123,7 +123,7 @@ func moveAllNodes(ctx context.Context, t *trial) error {
 	if restart {
 		err = t.restartAll()
 	} else {
-		err = t.reload(ctx, t.nodes[:]...)
+		err = t.handOverToNewProcesses(ctx, t.nodes[:]...)
 	}
 	if err != nil {
 		return err
@@ -143,7 +143,7 @@ func moveAllNodes(ctx context.Context, t *trial) error {
 			return err
 		}
 	}
-	return t.writeThroughEach(ctx, t.nodes[:]...)
+	return t.writeThroughEachNode(ctx, t.nodes[:]...)
 }
 
 // restartAll kills all nodes and then starts them again.
@@ -178,14 +178,14 @@ func removeIPv6(ctx context.Context, t *trial) (err error) {
 	}
 	chosen := t.nodes[t.random.IntN(numNodes)]
 	if t.random.IntN(2) == 0 {
-		chosen.reloading.Store(true) // it reloads by itself when its address returns
-		defer chosen.reloading.Store(false)
+		chosen.handingOver.Store(true) // it reloads by itself when its address returns
+		defer chosen.handingOver.Store(false)
 		err = t.killAndRestart(ctx, chosen)
 	} else {
-		err = t.reload(ctx, chosen)
+		err = t.handOverToNewProcesses(ctx, chosen)
 	}
 	if err == nil {
-		err = t.writeThroughEach(ctx, t.nodes[:]...)
+		err = t.writeThroughEachNode(ctx, t.nodes[:]...)
 	}
 	if err != nil {
 		return err
@@ -197,7 +197,7 @@ func removeIPv6(ctx context.Context, t *trial) (err error) {
 	}
 	for _, n := range t.nodes {
 		err := waitFor(ctx, recoveryTimeout, n.id()+" to answer over IPv6", func() error {
-			_, err := queryServer(clientFacingAddr6(n.num), t.workload.registers()[0].query)
+			_, err := queryServer(clientFacingAddr6(n.num), t.workload.registers()[0].packedQuery)
 			return err
 		})
 		if err != nil {

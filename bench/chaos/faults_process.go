@@ -11,10 +11,10 @@ import (
 
 // crashNode kills n, waits until the other nodes accept writes, and restarts it.
 func (t *trial) crashNode(ctx context.Context, n *node) error {
-	if err := t.injectAt(n, n.kill); err != nil {
+	if err := t.markFaultyAndInject(n, n.kill); err != nil {
 		return err
 	}
-	if err := t.waitForWrites(ctx); err != nil {
+	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
 	sleep(ctx, t.randomDuration(0, 500*time.Millisecond))
@@ -66,40 +66,40 @@ func (t *trial) crashAllNodes(ctx context.Context, losePower bool) error {
 	if err := t.waitRecovered(ctx, t.nodes[:]...); err != nil {
 		return err
 	}
-	return t.waitForWrites(ctx)
+	return t.waitForWriteAfterFault(ctx)
 }
 
 // startAndVerifyAlone starts n while all other nodes are down, and checks that it still has its
 // data.
 func (t *trial) startAndVerifyAlone(ctx context.Context, n *node, lostPower bool) error {
-	var seen map[*register]int64
+	var seen map[*txtRegister]int64
 	if lostPower {
 		// After a power loss, any node may have lost the writes that not all nodes had confirmed.
-		seen = t.workload.resetSeenBounds(n)
+		seen = t.workload.resetMaxSeenToConfirmed(n)
 	}
 	if err := n.start(); err != nil {
 		return err
 	}
 	// Wait only for DNS answers, because the node cannot become ready without a leader.
 	err := waitFor(ctx, startTimeout, n.id()+" to answer alone", func() error {
-		_, err := queryNode(n.num, t.workload.registers()[0].query)
+		_, err := queryNode(n.num, t.workload.registers()[0].packedQuery)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	t.findings, t.forgottenWrites = t.workload.verifyLoneNode(n, seen)
+	t.findings, t.unconfirmedWritesLost = t.workload.verifyOnlyRunningNode(n, seen)
 	return nil
 }
 
-// resetSeenBounds lowers each node's bound for every register to the value that all nodes have
-// confirmed. It returns the previous bounds of n.
-func (w *workload) resetSeenBounds(n *node) map[*register]int64 {
-	seen := map[*register]int64{}
+// resetMaxSeenToConfirmed lowers each node's bound for every register to the value that all nodes
+// have confirmed. It returns the previous bounds of n.
+func (w *workload) resetMaxSeenToConfirmed(n *node) map[*txtRegister]int64 {
+	seen := map[*txtRegister]int64{}
 	for _, r := range w.registers() {
-		seen[r] = r.maxSeen[n.num-1].Load()
-		for i := range r.maxSeen {
-			r.maxSeen[i].Store(r.maxServed.Load())
+		seen[r] = r.maxSeenByNode[n.num-1].Load()
+		for i := range r.maxSeenByNode {
+			r.maxSeenByNode[i].Store(r.maxServedByAllNodes.Load())
 		}
 	}
 	return seen
@@ -112,7 +112,7 @@ func cutPower(ctx context.Context, t *trial) error     { return t.crashAllNodes(
 func suspendNode(minDuration, maxDuration time.Duration) nodeFault {
 	return func(t *trial, ctx context.Context, n *node) error {
 		d := t.randomDuration(minDuration, maxDuration)
-		err := t.injectAt(n, func() error { return n.signal(syscall.SIGSTOP) })
+		err := t.markFaultyAndInject(n, func() error { return n.signal(syscall.SIGSTOP) })
 		if err != nil {
 			return err
 		}
@@ -120,7 +120,7 @@ func suspendNode(minDuration, maxDuration time.Duration) nodeFault {
 		if err := n.signal(syscall.SIGCONT); err != nil {
 			return err
 		}
-		if err := t.waitForWrites(ctx); err != nil {
+		if err := t.waitForWriteAfterFault(ctx); err != nil {
 			return err
 		}
 		return t.waitRecovered(ctx, n)
@@ -145,31 +145,31 @@ func rollingRestart(ctx context.Context, t *trial) error {
 			return err
 		}
 	}
-	return t.waitForWrites(ctx)
+	return t.waitForWriteAfterFault(ctx)
 }
 
-// reloadEachNode makes each node in turn hand over to a new process, as during an upgrade. No query
-// may fail, even at the node that is reloading.
-func reloadEachNode(ctx context.Context, t *trial) error {
+// handOverEachNode makes each node in turn hand over to a new process, as during an upgrade. No
+// query may fail, even at the node that is reloading.
+func handOverEachNode(ctx context.Context, t *trial) error {
 	t.workload.markFaultStart()
 	for _, n := range t.nodes {
-		if err := t.reload(ctx, n); err != nil {
+		if err := t.handOverToNewProcesses(ctx, n); err != nil {
 			return err
 		}
 		if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
 			return err
 		}
 	}
-	return t.waitForWrites(ctx)
+	return t.waitForWriteAfterFault(ctx)
 }
 
-// reload sends SIGHUP to the nodes, and waits until each has a new process and its old one has
-// exited.
-func (t *trial) reload(ctx context.Context, nodes ...*node) error {
+// handOverToNewProcesses sends SIGHUP to the nodes, and waits until each has a new process and its
+// old one has exited.
+func (t *trial) handOverToNewProcesses(ctx context.Context, nodes ...*node) error {
 	before := make(map[*node]int)
 	for _, n := range nodes {
-		n.reloading.Store(true)
-		defer n.reloading.Store(false)
+		n.handingOver.Store(true)
+		defer n.handingOver.Store(false)
 		var err error
 		if before[n], err = n.readPID(); err != nil {
 			return err
@@ -206,5 +206,5 @@ func transferLeadership(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	return t.waitForWrites(ctx)
+	return t.waitForWriteAfterFault(ctx)
 }

@@ -31,13 +31,13 @@ const (
 // An operation is one client call in a history. It starts before the request is sent and ends after
 // the response has arrived.
 type operation struct {
-	client      int
-	key         string
-	kind        opKind
-	value       string
-	start, end  time.Time
-	outcome     outcome
-	carriedOver bool // copied from the previous history
+	client              int
+	key                 string
+	kind                opKind
+	value               string
+	start, end          time.Time
+	outcome             outcome
+	fromPreviousHistory bool // copied from the previous history
 }
 
 // unknownDomainID stands for the ID of a domain that was added by an operation of unknown outcome.
@@ -64,7 +64,7 @@ func (h *history) countOps() (total, succeeded int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, o := range h.ops {
-		if o.carriedOver {
+		if o.fromPreviousHistory {
 			continue
 		}
 		total++
@@ -82,7 +82,7 @@ func (h *history) unknownOpsSince(since time.Time) (ops []operation) {
 	defer h.mu.Unlock()
 	for _, o := range h.ops {
 		if o.outcome == outcomeUnknown && o.start.After(since) {
-			o.carriedOver = true
+			o.fromPreviousHistory = true
 			ops = append(ops, o)
 		}
 	}
@@ -109,7 +109,7 @@ func linearizabilityModel() porcupine.Model {
 			return parts
 		},
 		Init: func() any { return "" },
-		Step: func(s, input, _ any) (bool, any) { return stepModel(s.(string), input.(operation)) },
+		Step: func(s, input, _ any) (bool, any) { return applyOpToModel(s.(string), input.(operation)) },
 		DescribeOperation: func(input, _ any) string {
 			o := input.(operation)
 			return o.key + ": " + o.String()
@@ -118,9 +118,9 @@ func linearizabilityModel() porcupine.Model {
 	}
 }
 
-// stepModel applies o to a key's state. It reports whether o's result is possible in that state,
-// and returns the next state.
-func stepModel(state string, o operation) (bool, string) {
+// applyOpToModel applies o to a key's state. It reports whether o's result is possible in that
+// state, and returns the next state.
+func applyOpToModel(state string, o operation) (bool, string) {
 	switch o.kind {
 	case opPut:
 		return true, o.value

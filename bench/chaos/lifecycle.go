@@ -21,8 +21,8 @@ import (
 // All pools use these defaults for the settings that protect mail in transit. Their other settings
 // are as short as allowed, so that keys rotate often. Durations are in cluster time.
 const (
-	signerHoldDuration = 24 * time.Hour
-	minRetireDuration  = 7 * 24 * time.Hour
+	signerKeyCacheDuration = 24 * time.Hour
+	minRetireDuration      = 7 * 24 * time.Hour
 )
 
 // lifecyclePools are the pools of the test's domains. Those with slots rotate more slowly, because
@@ -43,22 +43,22 @@ var lifecyclePools = []struct {
 // These are the kinds of key transitions at which mail is checked. The values label the rows of the
 // report.
 const (
-	transitionPublished       = "standby published"
-	transitionSlotRefilled    = "slot refilled"
-	transitionConfirmed       = "standby confirmed"
-	transitionScheduledSwitch = "activated by schedule"
-	transitionManualSwitch    = "activated by hand"
-	transitionEmergency       = "emergency"
-	transitionRolledBack      = "rolled back"
-	transitionRevokePostponed = "revocation put off"
-	transitionScheduledRevoke = "revoked after its retirement"
-	transitionManualRevoke    = "revoked by request"
-	transitionRemoved         = "removed"
-	transitionMailExpiry      = "end of a mail's rights"
-	transitionNone            = "at rest"
+	transitionStandbyPublished = "standby published"
+	transitionSlotRefilled     = "slot refilled"
+	transitionStandbyConfirmed = "standby confirmed"
+	transitionScheduledSwitch  = "activated by schedule"
+	transitionManualSwitch     = "activated by hand"
+	transitionEmergency        = "emergency"
+	transitionRolledBack       = "rolled back"
+	transitionRevokePostponed  = "revocation put off"
+	transitionScheduledRevoke  = "revoked after its retirement"
+	transitionManualRevoke     = "revoked by request"
+	transitionKeyRemoved       = "removed"
+	transitionMailExpiry       = "end of a mail's rights"
+	transitionNone             = "at rest"
 )
 
-var transitionKinds = []string{transitionPublished, transitionSlotRefilled, transitionConfirmed, transitionScheduledSwitch, transitionManualSwitch, transitionEmergency, transitionRolledBack, transitionRevokePostponed, transitionScheduledRevoke, transitionManualRevoke, transitionRemoved, transitionMailExpiry, transitionNone}
+var transitionKinds = []string{transitionStandbyPublished, transitionSlotRefilled, transitionStandbyConfirmed, transitionScheduledSwitch, transitionManualSwitch, transitionEmergency, transitionRolledBack, transitionRevokePostponed, transitionScheduledRevoke, transitionManualRevoke, transitionKeyRemoved, transitionMailExpiry, transitionNone}
 
 // transitionForStep returns the kind of transition that a scheduled key step causes, or "" if the
 // step is unknown.
@@ -68,26 +68,26 @@ func transitionForStep(step api.KeyStep, usesSlots bool) string {
 		if usesSlots {
 			return transitionSlotRefilled
 		}
-		return transitionPublished
+		return transitionStandbyPublished
 	case api.StepConfirm:
-		return transitionConfirmed
+		return transitionStandbyConfirmed
 	case api.StepActivate:
 		return transitionScheduledSwitch
 	case api.StepRevoke:
 		return transitionScheduledRevoke
 	case api.StepRemove:
-		return transitionRemoved
+		return transitionKeyRemoved
 	}
 	return ""
 }
 
 // transitionStats counts the checks made at one kind of transition.
 type transitionStats struct {
-	events                    int // transitions of all domains, watched or not
-	checksBefore, checksAfter int // verifications of mail signed before and after the transition
-	activations               int // activations checked against the caches
-	failed, early             int
-	expectedFailures          int // of keys that were revoked on request or marked as unverifiable
+	numTransitions                         int // transitions of all domains, watched or not
+	checksOfEarlierMail, checksOfLaterMail int // verifications of mail signed before and after the transition
+	activationsChecked                     int // activations checked against the caches
+	failedVerifications, earlyActivations  int
+	expectedFailures                       int // of keys that were revoked on request or marked as unverifiable
 }
 
 // A lifecycleTest checks that signed mail always verifies while keys rotate. It runs a cluster in
@@ -97,44 +97,44 @@ type lifecycleTest struct {
 	cluster        *testCluster
 	clock          *scaledClock
 	out            io.Writer
-	caches         [numNodes]*worstCaseCache
-	queue          *checkQueue
-	customers      *fakeDNS
+	resolverCaches [numNodes]*stalestResolverCache
+	upcomingChecks *checkQueue
+	customerDNS    *fakeDNS
 	watchedByID    map[string]*watchedDomain
 	watchedDomains []*watchedDomain
 
-	mu               sync.Mutex // guards the following fields
-	random           *rand.Rand
-	stats            map[string]*transitionStats
-	skippedChecks    map[string]int
-	faults           map[string]int
-	requests         map[string]int
-	numProblems      int
-	lastSeq          uint64 // sequence number of the last event handled
-	rotations        int
-	standbys         map[string]standbyInfo // keys that have not signed yet, by domain ID and selector
-	activatedKeys    map[string]bool        // keys that have signed, by domain ID and selector
-	done             chan struct{}          // closed when targetRotations is reached
-	targetRotations  int
-	faultFreeSince   time.Time // zero while a fault is active
-	dnsStats         customerDNSStats
-	awaitingDNSCheck int // responses to signers that upcoming DNS checks must correct
+	mu                           sync.Mutex // guards the following fields
+	random                       *rand.Rand
+	statsByTransition            map[string]*transitionStats
+	skippedChecksByReason        map[string]int
+	faultCounts                  map[string]int
+	operatorRequestCounts        map[string]int
+	numProblems                  int
+	lastEventSeq                 uint64 // sequence number of the last event handled
+	numRotations                 int
+	standbyKeys                  map[string]standbyInfo // keys that have not signed yet, by domain ID and selector
+	activatedKeys                map[string]bool        // keys that have signed, by domain ID and selector
+	targetRotationsReached       chan struct{}          // closed when targetRotations is reached
+	targetRotations              int
+	faultFreeSince               time.Time // zero while a fault is active
+	dnsStats                     customerDNSStats
+	numResponsesAwaitingDNSCheck int // responses to signers that upcoming DNS checks must correct
 }
 
 // A standbyInfo describes a standby key, according to the event stream.
 type standbyInfo struct {
-	isInitial   bool // created with its domain, so no cache has an earlier answer
-	usesSlots   bool
-	confirmedAt time.Time
+	createdWithDomain bool // created with its domain, so no cache has an earlier answer
+	usesSlots         bool
+	confirmedAt       time.Time
 }
 
 func (l *lifecycleTest) updateStats(kind string, f func(*transitionStats)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c := l.stats[kind]
+	c := l.statsByTransition[kind]
 	if c == nil {
 		c = &transitionStats{}
-		l.stats[kind] = c
+		l.statsByTransition[kind] = c
 	}
 	f(c)
 }
@@ -158,16 +158,16 @@ func (l *lifecycleTest) reportProblemLocked(format string, args ...any) {
 func (l *lifecycleTest) countSkippedCheck(reason string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.skippedChecks[reason]++
+	l.skippedChecksByReason[reason]++
 }
 
-func (l *lifecycleTest) intN(n int) int {
+func (l *lifecycleTest) randomIntN(n int) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.random.IntN(n)
 }
 
-func (l *lifecycleTest) randomNode() *node { return l.cluster.nodes[l.intN(numNodes)] }
+func (l *lifecycleTest) randomNode() *node { return l.cluster.nodes[l.randomIntN(numNodes)] }
 
 // fetchDomain returns a domain and its keys from a random node.
 func (l *lifecycleTest) fetchDomain(ctx context.Context, id string) (*apiDomain, error) {
@@ -203,7 +203,7 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 	}
 	for _, p := range lifecyclePools {
 		p.dkim["period"] = p.period.String()
-		p.dkim["signer_hold"] = signerHoldDuration.String()
+		p.dkim["signer_hold"] = signerKeyCacheDuration.String()
 		p.dkim["retire_min"] = minRetireDuration.String()
 		p.dkim["revoked_for"] = "24h"
 		p.dkim["quiet"] = "24h"
@@ -222,7 +222,7 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 	start := time.Now()
 	spread := l.clock.realDuration(lifecyclePools[0].period / 2)
 	for i := range domains {
-		pool := lifecyclePools[weighted[l.intN(len(weighted))]]
+		pool := lifecyclePools[weighted[l.randomIntN(len(weighted))]]
 		sleep(ctx, time.Until(start.Add(spread*time.Duration(i)/time.Duration(domains))))
 		nth := i * watched / domains
 		wg.Go(func() {
@@ -251,7 +251,7 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesS
 	if err := l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": name, "mode": mode, "pool": pool}, &v); err != nil {
 		return err
 	}
-	customer, err := l.customers.addCustomer(i, v.Records)
+	customer, err := l.customerDNS.addCustomer(i, v.Records)
 	if err != nil {
 		return err
 	}
@@ -260,13 +260,13 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesS
 	}
 	d := &watchedDomain{
 		name: name, id: v.ID, usesSlots: usesSlots, allowRevocation: allowRevocation, customer: customer,
-		mailByKey: map[string]signedMail{}, checkedActivations: map[string]bool{}, scheduledChecks: map[string]bool{}, maybeRevoked: map[string]bool{},
-		initialKeys: map[uint32]bool{},
+		latestMailByPublicKey: map[string]signedMail{}, checkedActivations: map[string]bool{}, scheduledChecks: map[string]bool{}, possiblyRevokedKeys: map[string]bool{},
+		initiallyActiveKeyIDs: map[uint32]bool{},
 	}
 	l.mu.Lock()
 	for _, k := range v.Keys {
 		if k.Stage == api.KeyActive {
-			d.initialKeys[k.ID] = true
+			d.initiallyActiveKeyIDs[k.ID] = true
 			l.activatedKeys[v.ID+k.Selector] = true
 		}
 	}
@@ -276,7 +276,7 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesS
 	}
 	l.mu.Unlock()
 	if watched {
-		l.queue.add(time.Now(), d, transitionNone, false)
+		l.upcomingChecks.add(time.Now(), d, transitionNone, false)
 	}
 	return nil
 }
@@ -307,7 +307,7 @@ func (l *lifecycleTest) followEvents(ctx context.Context, n *node) {
 
 func (l *lifecycleTest) readEventStream(ctx context.Context, n *node) error {
 	l.mu.Lock()
-	after := l.lastSeq
+	after := l.lastEventSeq
 	l.mu.Unlock()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s/v1/events?after=%d", n.apiURL(), after), nil)
 	if err != nil {
@@ -336,7 +336,7 @@ func (l *lifecycleTest) readEventStream(ctx context.Context, n *node) error {
 			d := l.watchedByID[e.DomainID]
 			l.mu.Unlock()
 			if d != nil {
-				l.queue.add(time.Now(), d, kind, false)
+				l.upcomingChecks.add(time.Now(), d, kind, false)
 			}
 		}
 	}
@@ -348,27 +348,27 @@ func (l *lifecycleTest) readEventStream(ctx context.Context, n *node) error {
 func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if e.Seq <= l.lastSeq {
+	if e.Seq <= l.lastEventSeq {
 		return ""
 	}
-	l.lastSeq = e.Seq
+	l.lastEventSeq = e.Seq
 	id, usesSlots := e.DomainID+e.Data.Selector, strings.HasPrefix(e.Data.Selector, "k")
 	manual := e.Actor != "rotator"
 	switch e.Type {
 	case "key.published":
-		kind = transitionPublished
+		kind = transitionStandbyPublished
 		if usesSlots {
 			kind = transitionSlotRefilled
 		}
-		l.standbys[id] = standbyInfo{usesSlots: usesSlots}
+		l.standbyKeys[id] = standbyInfo{usesSlots: usesSlots}
 		delete(l.activatedKeys, id)
 	case "key.confirmed":
-		kind = transitionConfirmed
-		standby, known := l.standbys[id]
-		standby.isInitial = !known
+		kind = transitionStandbyConfirmed
+		standby, known := l.standbyKeys[id]
+		standby.createdWithDomain = !known
 		standby.usesSlots = usesSlots
 		standby.confirmedAt = e.Time
-		l.standbys[id] = standby
+		l.standbyKeys[id] = standby
 	case "key.replacing":
 		if e.Data.Emergency {
 			kind = transitionEmergency
@@ -387,20 +387,20 @@ func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 			kind = transitionManualRevoke
 		}
 	case "key.removed":
-		kind = transitionRemoved
+		kind = transitionKeyRemoved
 	case "key.needs_record":
-		l.dnsStats.rotationsHeld++
+		l.dnsStats.rotationsPostponed++
 	}
 	if kind == "" {
 		return ""
 	}
-	if l.stats[kind] == nil {
-		l.stats[kind] = &transitionStats{}
+	if l.statsByTransition[kind] == nil {
+		l.statsByTransition[kind] = &transitionStats{}
 	}
-	l.stats[kind].events++
-	if l.rotations >= l.targetRotations && l.targetRotations > 0 {
+	l.statsByTransition[kind].numTransitions++
+	if l.numRotations >= l.targetRotations && l.targetRotations > 0 {
 		l.targetRotations = 0
-		close(l.done)
+		close(l.targetRotationsReached)
 	}
 	return kind
 }
@@ -411,7 +411,7 @@ func (l *lifecycleTest) checkActivationEvent(e *keyEvent, id string, manual bool
 	if l.activatedKeys[id] && !e.Data.Emergency { // an emergency may reuse the compromised key's selector
 		return transitionRolledBack
 	}
-	l.rotations++
+	l.numRotations++
 	kind := transitionScheduledSwitch
 	if manual {
 		kind = transitionManualSwitch
@@ -419,33 +419,33 @@ func (l *lifecycleTest) checkActivationEvent(e *keyEvent, id string, manual bool
 	if e.Data.Emergency {
 		kind = transitionEmergency
 	}
-	standby, known := l.standbys[id]
+	standby, known := l.standbyKeys[id]
 	if !known {
 		return kind // published before the test began to follow events
 	}
 	ready := standby.confirmedAt
 	switch {
-	case standby.isInitial:
+	case standby.createdWithDomain:
 	case standby.usesSlots:
 		ready = ready.Add(time.Hour) // TTL of the slot's previous key
 	default:
 		ready = ready.Add(300 * time.Second) // negative TTL
 	}
 	if standby.confirmedAt.IsZero() || e.Time.Before(ready) {
-		if l.stats[kind] == nil {
-			l.stats[kind] = &transitionStats{}
+		if l.statsByTransition[kind] == nil {
+			l.statsByTransition[kind] = &transitionStats{}
 		}
-		l.stats[kind].early++
+		l.statsByTransition[kind].earlyActivations++
 		l.reportProblemLocked("%s of %s activated at %s, confirmed at %s", e.Data.Selector, e.DomainID, e.Time, standby.confirmedAt)
 	}
-	delete(l.standbys, id)
+	delete(l.standbyKeys, id)
 	l.activatedKeys[id] = true
 	return kind
 }
 
-// pollUnconfirmedKeys makes the caches query the names of unconfirmed standby keys, so that they
-// cache a negative answer from any node that lacks the record.
-func (l *lifecycleTest) pollUnconfirmedKeys(ctx context.Context) {
+// cacheUnconfirmedKeyAnswers makes the caches query the names of unconfirmed standby keys, so that
+// they cache a negative answer from any node that lacks the record.
+func (l *lifecycleTest) cacheUnconfirmedKeyAnswers(ctx context.Context) {
 	const maxNames = 16
 	for ctx.Err() == nil {
 		var names []string
@@ -454,7 +454,7 @@ func (l *lifecycleTest) pollUnconfirmedKeys(ctx context.Context) {
 		l.mu.Unlock()
 		for _, d := range domains {
 			if d.mu.TryLock() {
-				names = append(names, d.unconfirmedNames...)
+				names = append(names, d.unconfirmedKeyRecordNames...)
 				d.mu.Unlock()
 			}
 			if len(names) >= maxNames {
@@ -462,7 +462,7 @@ func (l *lifecycleTest) pollUnconfirmedKeys(ctx context.Context) {
 			}
 		}
 		for _, name := range names {
-			for _, c := range l.caches {
+			for _, c := range l.resolverCaches {
 				_, _ = c.refresh(name)
 			}
 		}
@@ -475,8 +475,8 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 	if err := os.MkdirAll(o.dir, 0o755); err != nil {
 		return nil, err
 	}
-	primes := filepath.Join(o.dir, fmt.Sprintf("primes-%d", o.numPrimes()))
-	if err := writePrimes(primes, o.numPrimes()); err != nil {
+	primes := filepath.Join(o.dir, fmt.Sprintf("primes-%d", o.numRSAPrimes()))
+	if err := writePrimes(primes, o.numRSAPrimes()); err != nil {
 		return nil, fmt.Errorf("generate primes: %w", err)
 	}
 	dir := filepath.Join(o.dir, "life")
@@ -487,15 +487,15 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 		return nil, err
 	}
 	l := &lifecycleTest{
-		clock: newScaledClock(o.clockScale), out: out, queue: newCheckQueue(), watchedByID: map[string]*watchedDomain{},
-		random: rand.New(rand.NewPCG(o.seed, 3)), stats: map[string]*transitionStats{}, skippedChecks: map[string]int{}, faults: map[string]int{},
-		requests: map[string]int{}, standbys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}, done: make(chan struct{}),
+		clock: newScaledClock(o.clockScale), out: out, upcomingChecks: newCheckQueue(), watchedByID: map[string]*watchedDomain{},
+		random: rand.New(rand.NewPCG(o.seed, 3)), statsByTransition: map[string]*transitionStats{}, skippedChecksByReason: map[string]int{}, faultCounts: map[string]int{},
+		operatorRequestCounts: map[string]int{}, standbyKeys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}, targetRotationsReached: make(chan struct{}),
 	}
-	for i := range l.caches {
-		l.caches[i] = &worstCaseCache{node: i + 1, clock: l.clock, entries: map[string][]cacheEntry{}}
+	for i := range l.resolverCaches {
+		l.resolverCaches[i] = &stalestResolverCache{upstreamNode: i + 1, clock: l.clock, entriesByName: map[string][]cacheEntry{}}
 	}
 	var err error
-	if l.customers, err = startFakeDNS(l.clock); err != nil {
+	if l.customerDNS, err = startFakeDNS(l.clock); err != nil {
 		return l, fmt.Errorf("start customer DNS: %w", err)
 	}
 	tc, err := startCluster(ctx, dir, o.binary, true, l.clock.now, l.clock.envVar(), "AUTHD_LAB_PRIMES="+primes)

@@ -21,15 +21,15 @@ import (
 	"authd/api"
 )
 
-// An apiKey is a DKIM key as the API returns it.
-type apiKey struct {
+// An apiDKIMKey is a DKIM key as the API returns it.
+type apiDKIMKey struct {
 	ID          uint32       `json:"id"`
 	Selector    string       `json:"selector"`
 	Stage       api.KeyStage `json:"stage"`
-	Public      string       `json:"public"`
+	PublicKey   string       `json:"public"`
 	ReadyAt     *time.Time   `json:"ready_at"`
-	DueAt       *time.Time   `json:"due_at"`
-	Next        api.KeyStep  `json:"next"`
+	NextStepAt  *time.Time   `json:"due_at"`
+	NextStep    api.KeyStep  `json:"next"`
 	CreatedAt   time.Time    `json:"created_at"`
 	ActivatedAt *time.Time   `json:"activated_at"`
 }
@@ -38,7 +38,7 @@ type apiKey struct {
 type apiDomain struct {
 	ID      string          `json:"id"`
 	State   api.DomainState `json:"state"`
-	Keys    []apiKey        `json:"keys"`
+	Keys    []apiDKIMKey    `json:"keys"`
 	Records []apiRecord     `json:"records"`
 }
 
@@ -49,36 +49,36 @@ type apiRecord struct {
 	Value string `json:"value"`
 }
 
-// owner returns the record's fully qualified name.
-func (r apiRecord) owner() string { return fqdn(r.Name) }
+// ownerFQDN returns the record's fully qualified name.
+func (r apiRecord) ownerFQDN() string { return fqdn(r.Name) }
 
 // A signedMail is a DKIM-signed message that must verify until a deadline.
 type signedMail struct {
-	selector, public string // public is the key's p= tag
-	text             []byte
-	keyFetchedAt     time.Time // when the signing key was requested
-	validUntil       time.Time // the message must verify until then
-	finalCheckDone   bool
-	unverifiable     bool // the node marked the key as unverifiable
+	selector, publicKey   string // public is the key's p= tag
+	text                  []byte
+	keyFetchedAt          time.Time // when the signing key was requested
+	mustVerifyUntil       time.Time // the message must verify until then
+	finalCheckDone        bool
+	keyMarkedUnverifiable bool // the node marked the key as unverifiable
 }
 
 // A watchedDomain is a domain whose mail is signed and verified at every key transition.
 type watchedDomain struct {
-	name, id        string
-	usesSlots       bool
-	customer        *customerZone
-	allowRevocation bool            // the test may request the revocation of its keys
-	initialKeys     map[uint32]bool // IDs of keys that were active from the start, and never standby
+	name, id              string
+	usesSlots             bool
+	customer              *customerZone
+	allowRevocation       bool            // the test may request the revocation of its keys
+	initiallyActiveKeyIDs map[uint32]bool // IDs of keys that were active from the start, and never standby
 
-	mu                 sync.Mutex            // serializes checks and guards the following fields
-	cnameTargets       map[string]string     // targets of the customer's CNAME records, by owner
-	mailByKey          map[string]signedMail // the latest mail signed with each key, by p= tag
-	checkedActivations map[string]bool
-	scheduledChecks    map[string]bool // queued checks that precede a key step or a mail's expiry
-	keyNames           []string        // DNS names of its keys
-	unconfirmedNames   []string        // DNS names of unconfirmed standby keys
-	maybeRevoked       map[string]bool // p= tags of keys that the test's requests may have revoked
-	lastSelector       string          // first selector in the latest response to a signer
+	mu                        sync.Mutex            // serializes checks and guards the following fields
+	cnameTargets              map[string]string     // targets of the customer's CNAME records, by owner
+	latestMailByPublicKey     map[string]signedMail // the latest mail signed with each key, by p= tag
+	checkedActivations        map[string]bool
+	scheduledChecks           map[string]bool // queued checks that precede a key step or a mail's expiry
+	keyRecordNames            []string        // DNS names of its keys
+	unconfirmedKeyRecordNames []string        // DNS names of unconfirmed standby keys
+	possiblyRevokedKeys       map[string]bool // p= tags of keys that the test's requests may have revoked
+	lastDeliveredSelector     string          // first selector in the latest response to a signer
 }
 
 // keyRecordName returns the name at which a receiver finds the selector's TXT record, after
@@ -91,23 +91,23 @@ func (wd *watchedDomain) keyRecordName(selector string) string {
 	return name
 }
 
-// updateKeyNames updates the DNS names of the domain's keys from an API response.
-func (wd *watchedDomain) updateKeyNames(v *apiDomain) {
+// updateKeyRecordNames updates the DNS names of the domain's keys from an API response.
+func (wd *watchedDomain) updateKeyRecordNames(v *apiDomain) {
 	if wd.usesSlots && len(wd.cnameTargets) == 0 {
 		wd.cnameTargets = map[string]string{}
 		for _, r := range v.Records {
 			if r.Type == "CNAME" {
-				wd.cnameTargets[r.owner()] = fqdn(r.Value)
+				wd.cnameTargets[r.ownerFQDN()] = fqdn(r.Value)
 			}
 		}
 	}
-	wd.keyNames = wd.keyNames[:0]
-	wd.unconfirmedNames = nil
+	wd.keyRecordNames = wd.keyRecordNames[:0]
+	wd.unconfirmedKeyRecordNames = nil
 	for _, k := range v.Keys {
 		name := wd.keyRecordName(k.Selector)
-		wd.keyNames = append(wd.keyNames, name)
+		wd.keyRecordNames = append(wd.keyRecordNames, name)
 		if k.Stage == api.KeyStandby && k.ReadyAt == nil {
-			wd.unconfirmedNames = append(wd.unconfirmedNames, name)
+			wd.unconfirmedKeyRecordNames = append(wd.unconfirmedKeyRecordNames, name)
 		}
 	}
 }
@@ -120,9 +120,10 @@ func publicKeyTag(payload string) string {
 	return p
 }
 
-// checkDomain checks a domain at a transition of the given kind. Mail signed earlier must still
-// verify, and so must mail signed now. If before is set, the transition has not happened yet.
-func (l *lifecycleTest) checkDomain(ctx context.Context, wd *watchedDomain, kind string, before bool) {
+// checkDomainAtTransition checks a domain at a transition of the given kind. Mail signed earlier
+// must still verify, and so must mail signed now. If before is set, the transition has not happened
+// yet.
+func (l *lifecycleTest) checkDomainAtTransition(ctx context.Context, wd *watchedDomain, kind string, before bool) {
 	wd.mu.Lock()
 	defer wd.mu.Unlock()
 	if kind == transitionMailExpiry {
@@ -131,26 +132,26 @@ func (l *lifecycleTest) checkDomain(ctx context.Context, wd *watchedDomain, kind
 	}
 	v, err := l.fetchDomain(ctx, wd.id)
 	if err == nil {
-		wd.updateKeyNames(v)
+		wd.updateKeyRecordNames(v)
 		for _, k := range v.Keys {
-			l.checkActivation(wd, &k, kind)
+			l.checkActivationNotEarly(wd, &k, kind)
 		}
 	} else {
 		l.countSkippedCheck("a domain could not be read")
 	}
-	for _, name := range wd.keyNames {
-		for _, c := range l.caches {
+	for _, name := range wd.keyRecordNames {
+		for _, c := range l.resolverCaches {
 			_, _ = c.refresh(name) // cache an answer that may be stale later
 		}
 	}
 	l.checkExpiringMail(wd)
-	for _, m := range wd.mailByKey {
-		l.verifyEverywhere(wd, m, kind, true)
+	for _, m := range wd.latestMailByPublicKey {
+		l.verifyViaNodesAndCaches(wd, m, kind, true)
 	}
 	for _, m := range l.signWithActiveKeys(ctx, wd, kind) {
-		l.verifyEverywhere(wd, m, kind, before)
-		if old, ok := wd.mailByKey[m.public]; !ok || old.unverifiable || !m.unverifiable {
-			wd.mailByKey[m.public] = m
+		l.verifyViaNodesAndCaches(wd, m, kind, before)
+		if old, ok := wd.latestMailByPublicKey[m.publicKey]; !ok || old.keyMarkedUnverifiable || !m.keyMarkedUnverifiable {
+			wd.latestMailByPublicKey[m.publicKey] = m
 		}
 	}
 	l.scheduleChecks(wd, v)
@@ -159,59 +160,59 @@ func (l *lifecycleTest) checkDomain(ctx context.Context, wd *watchedDomain, kind
 // checkExpiringMail verifies mail that is about to expire one last time, and drops mail that has
 // expired. The caller must hold wd.mu.
 func (l *lifecycleTest) checkExpiringMail(wd *watchedDomain) {
-	for p, m := range wd.mailByKey {
-		switch remaining := l.clock.realTimeUntil(m.validUntil); {
+	for p, m := range wd.latestMailByPublicKey {
+		switch remaining := l.clock.realTimeUntil(m.mustVerifyUntil); {
 		case remaining <= 0:
 			if !m.finalCheckDone {
 				l.countSkippedCheck("mails whose rights ended before the last check came")
 			}
-			delete(wd.mailByKey, p)
-		case remaining < 2*finalCheckLead && !m.finalCheckDone:
-			l.verifyEverywhere(wd, m, transitionMailExpiry, true)
+			delete(wd.latestMailByPublicKey, p)
+		case remaining < 2*preMailExpiryCheckLead && !m.finalCheckDone:
+			l.verifyViaNodesAndCaches(wd, m, transitionMailExpiry, true)
 			m.finalCheckDone = true
-			wd.mailByKey[p] = m
+			wd.latestMailByPublicKey[p] = m
 		}
 	}
 }
 
-// These intervals are in real time. A mail is verified for the last time finalCheckLead before it
-// expires, and a domain is checked preStepCheckLead before a key step is due.
+// These intervals are in real time. A mail is verified for the last time preMailExpiryCheckLead
+// before it expires, and a domain is checked preKeyStepCheckLead before a key step is due.
 const (
-	finalCheckLead    = 150 * time.Millisecond
-	preStepCheckLead  = 120 * time.Millisecond
-	idleCheckInterval = 10 * time.Second
+	preMailExpiryCheckLead = 150 * time.Millisecond
+	preKeyStepCheckLead    = 120 * time.Millisecond
+	idleCheckInterval      = 10 * time.Second
 )
 
 // scheduleChecks queues the domain's next idle check, and the checks before upcoming key steps and
 // mail expiries. The caller must hold wd.mu.
 func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, v *apiDomain) {
 	now := time.Now()
-	l.queue.add(now.Add(idleCheckInterval), wd, transitionNone, false)
-	for p, m := range wd.mailByKey {
-		id := fmt.Sprint("end", p, m.validUntil.UnixNano())
-		if d := l.clock.realTimeUntil(m.validUntil) - finalCheckLead; d < idleCheckInterval && !wd.scheduledChecks[id] {
+	l.upcomingChecks.add(now.Add(idleCheckInterval), wd, transitionNone, false)
+	for p, m := range wd.latestMailByPublicKey {
+		id := fmt.Sprint("end", p, m.mustVerifyUntil.UnixNano())
+		if d := l.clock.realTimeUntil(m.mustVerifyUntil) - preMailExpiryCheckLead; d < idleCheckInterval && !wd.scheduledChecks[id] {
 			wd.scheduledChecks[id] = true
-			l.queue.add(now.Add(d), wd, transitionMailExpiry, true)
+			l.upcomingChecks.add(now.Add(d), wd, transitionMailExpiry, true)
 		}
 	}
 	if v == nil {
 		return
 	}
 	for _, k := range v.Keys {
-		if k.DueAt == nil || k.Next == "" || k.Next == api.StepConfirm {
+		if k.NextStepAt == nil || k.NextStep == "" || k.NextStep == api.StepConfirm {
 			continue
 		}
-		id := fmt.Sprint(k.ID, k.Next, k.DueAt.Unix())
-		if d := l.clock.realTimeUntil(*k.DueAt) - preStepCheckLead; d > 0 && d < idleCheckInterval && !wd.scheduledChecks[id] {
+		id := fmt.Sprint(k.ID, k.NextStep, k.NextStepAt.Unix())
+		if d := l.clock.realTimeUntil(*k.NextStepAt) - preKeyStepCheckLead; d > 0 && d < idleCheckInterval && !wd.scheduledChecks[id] {
 			wd.scheduledChecks[id] = true
-			l.queue.add(now.Add(d), wd, transitionForStep(k.Next, wd.usesSlots), true)
+			l.upcomingChecks.add(now.Add(d), wd, transitionForStep(k.NextStep, wd.usesSlots), true)
 		}
 	}
 }
 
-// checkActivation checks that an active key was not activated before it was ready, and that no
-// cache held a different record at that moment. It checks each activation once.
-func (l *lifecycleTest) checkActivation(wd *watchedDomain, k *apiKey, kind string) {
+// checkActivationNotEarly checks that an active key was not activated before it was ready, and that
+// no cache held a different record at that moment. It checks each activation once.
+func (l *lifecycleTest) checkActivationNotEarly(wd *watchedDomain, k *apiDKIMKey, kind string) {
 	if k.Stage != api.KeyActive || k.ActivatedAt == nil {
 		return
 	}
@@ -228,21 +229,21 @@ func (l *lifecycleTest) checkActivation(wd *watchedDomain, k *apiKey, kind strin
 	// A key's ready time changes with the customer's records. In CNAME mode, any DNS check may
 	// change it, even right after the activation. In those cases only checkActivationEvent can tell
 	// whether the activation was early.
-	early := !wd.usesSlots && !wd.initialKeys[k.ID] && !l.customers.wasEverBroken(wd.customer) && (k.ReadyAt == nil || k.ActivatedAt.Before(*k.ReadyAt))
+	early := !wd.usesSlots && !wd.initiallyActiveKeyIDs[k.ID] && !l.customerDNS.wasEverBroken(wd.customer) && (k.ReadyAt == nil || k.ActivatedAt.Before(*k.ReadyAt))
 	if early {
 		l.reportProblem("%s: %s was activated at %s, but was ready only at %v", wd.name, k.Selector, k.ActivatedAt, k.ReadyAt)
 	}
-	for i, c := range l.caches {
+	for i, c := range l.resolverCaches {
 		text, ok := c.answerAt(wd.keyRecordName(k.Selector), *k.ActivatedAt)
-		if ok && text != k.Public {
+		if ok && text != k.PublicKey {
 			early = true
 			l.reportProblem("%s: %s was activated at %s, while the cache of node-%d still had another record: %s", wd.name, k.Selector, k.ActivatedAt, i+1, c.describe(wd.keyRecordName(k.Selector)))
 		}
 	}
 	l.updateStats(kind, func(c *transitionStats) {
-		c.activations++
+		c.activationsChecked++
 		if early {
-			c.early++
+			c.earlyActivations++
 		}
 	})
 }
@@ -270,21 +271,21 @@ func (l *lifecycleTest) signWithActiveKeys(ctx context.Context, wd *watchedDomai
 		} `json:"data"`
 	}
 	err = json.Unmarshal(r.body, &doc)
-	if err == nil && len(doc.Data.Selectors) == 0 && l.mayBeLost(wd.customer) {
+	if err == nil && len(doc.Data.Selectors) == 0 && l.domainStateMayBeLost(wd.customer) {
 		return nil
 	}
 	if err != nil || len(doc.Data.Selectors) == 0 {
 		l.reportProblem("%s returned no signing key for %s: %s", n.id(), wd.name, r.body)
-		l.updateStats(kind, func(c *transitionStats) { c.failed++ })
+		l.updateStats(kind, func(c *transitionStats) { c.failedVerifications++ })
 		return nil
 	}
 	var selectors []string
 	for _, k := range doc.Data.Selectors {
 		selectors = append(selectors, k.Selector)
-		m := signedMail{selector: k.Selector, public: k.Public, keyFetchedAt: keyFetchedAt, validUntil: keyFetchedAt.Add(signerHoldDuration + minRetireDuration), unverifiable: doc.Data.Unverifiable}
+		m := signedMail{selector: k.Selector, publicKey: k.Public, keyFetchedAt: keyFetchedAt, mustVerifyUntil: keyFetchedAt.Add(signerKeyCacheDuration + minRetireDuration), keyMarkedUnverifiable: doc.Data.Unverifiable}
 		if m.text, err = signMessage(wd.name, k.Selector, k.Key); err != nil {
 			l.reportProblem("%s: sign with %s from %s: %v", wd.name, k.Selector, n.id(), err)
-			l.updateStats(kind, func(c *transitionStats) { c.failed++ })
+			l.updateStats(kind, func(c *transitionStats) { c.failedVerifications++ })
 			continue
 		}
 		signed = append(signed, m)
@@ -323,15 +324,15 @@ func signMessage(domain, selector, key string) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// verifyEverywhere verifies m with the key record from every node and from every cache. It skips
-// those that do not answer.
-func (l *lifecycleTest) verifyEverywhere(wd *watchedDomain, m signedMail, kind string, before bool) {
+// verifyViaNodesAndCaches verifies m with the key record from every node and from every cache. It
+// skips those that do not answer.
+func (l *lifecycleTest) verifyViaNodesAndCaches(wd *watchedDomain, m signedMail, kind string, before bool) {
 	name := wd.keyRecordName(m.selector)
-	for i, c := range l.caches {
-		if !l.clock.now().Before(m.validUntil) {
+	for i, c := range l.resolverCaches {
+		if !l.clock.now().Before(m.mustVerifyUntil) {
 			return
 		}
-		direct, err := queryTXT(c.node, name)
+		direct, err := queryTXT(c.upstreamNode, name)
 		if err == nil {
 			l.verifyAndCount(wd, m, kind, before, fmt.Sprintf("node-%d", i+1), direct.text)
 		}
@@ -343,29 +344,29 @@ func (l *lifecycleTest) verifyEverywhere(wd *watchedDomain, m signedMail, kind s
 
 func (l *lifecycleTest) verifyAndCount(wd *watchedDomain, m signedMail, kind string, before bool, source, record string) {
 	err := verifyDKIM(m.text, record)
-	if err != nil && !l.clock.now().Before(m.validUntil) {
+	if err != nil && !l.clock.now().Before(m.mustVerifyUntil) {
 		return // the mail expired while the query was in flight
 	}
-	expected := err != nil && (wd.maybeRevoked[m.public] || m.unverifiable)
+	expected := err != nil && (wd.possiblyRevokedKeys[m.publicKey] || m.keyMarkedUnverifiable)
 	l.updateStats(kind, func(c *transitionStats) {
 		switch {
 		case expected:
 			c.expectedFailures++
 		case before:
-			c.checksBefore++
+			c.checksOfEarlierMail++
 		default:
-			c.checksAfter++
+			c.checksOfLaterMail++
 		}
 		if err != nil && !expected {
-			c.failed++
+			c.failedVerifications++
 		}
 	})
 	if err == nil || expected {
 		return
 	}
-	cacheIndex := slices.IndexFunc(l.caches[:], func(c *worstCaseCache) bool { return strings.HasSuffix(source, fmt.Sprint(c.node)) })
+	cacheIndex := slices.IndexFunc(l.resolverCaches[:], func(c *stalestResolverCache) bool { return strings.HasSuffix(source, fmt.Sprint(c.upstreamNode)) })
 	l.reportProblem("%s (%s): mail signed at %s with %s failed to verify through %s at %s: %v; record: %.60q; cache: %s", wd.name, wd.id, m.keyFetchedAt.UTC().Format("02T15:04:05"), m.selector,
-		source, l.clock.now().UTC().Format("02T15:04:05"), err, record, l.caches[cacheIndex].describe(wd.keyRecordName(m.selector)))
+		source, l.clock.now().UTC().Format("02T15:04:05"), err, record, l.resolverCaches[cacheIndex].describe(wd.keyRecordName(m.selector)))
 }
 
 // verifyDKIM verifies the single DKIM signature of message against a key record.

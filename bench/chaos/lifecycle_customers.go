@@ -15,39 +15,40 @@ import (
 
 // These constants bound the time that authd may take to detect a change in a customer's DNS.
 const (
-	// detectionDelay is in cluster time. authd checks each domain once a day, and accepts that
-	// records are missing after two more checks, ten minutes apart.
-	detectionDelay = 24*time.Hour + 2*10*time.Minute
-	// detectionSlack is added in real time, because the leader starts checks only once per second.
-	// The time that queries wait for the rate limiter is added too; see fakeDNS.maxQueueDelay.
-	detectionSlack = 6 * time.Second
-	// lostDomainDelay is how long all of a domain's records must be missing before signers get no
-	// key.
-	lostDomainDelay = 72 * time.Hour
+	// dnsChangeDetectionDelay is in cluster time. authd checks each domain once a day, and accepts
+	// that records are missing after two more checks, ten minutes apart.
+	dnsChangeDetectionDelay = 24*time.Hour + 2*10*time.Minute
+	// dnsChangeDetectionSlack is added in real time, because the leader starts checks only once per
+	// second. The time that queries wait for the rate limiter is added too; see
+	// fakeDNS.maxRateLimitDelay.
+	dnsChangeDetectionSlack = 6 * time.Second
+	// missingRecordsGracePeriod is how long all of a domain's records must be missing before
+	// signers get no key.
+	missingRecordsGracePeriod = 72 * time.Hour
 )
 
 // customerDNSStats counts the changes that customers made to their DNS, and the responses that
 // signers got as a result.
 type customerDNSStats struct {
 	recordsRemoved, recordsChanged, serverFailures int
-	selectorSwitches, rotationsHeld                int // key switches due to a missing record; postponed rotations
-	verifiable                                     int // responses with a key whose record exists
-	markedUnverifiable                             int // responses with a key marked as unverifiable
-	markedWhenDue                                  int // of those, the responses that had to be marked by then
-	recentlyMissing                                int // responses with a key whose record went missing only recently
-	domainLost                                     int // responses without a key, because the domain was lost
-	wronglyVerifiable                              int // responses with an unverifiable key that was not marked
+	switchesForMissingRecord, rotationsPostponed   int // key switches due to a missing record; postponed rotations
+	verifiableKeyResponses                         int // responses with a key whose record exists
+	markedUnverifiableResponses                    int // responses with a key marked as unverifiable
+	markedAfterDetectionDeadline                   int // of those, the responses that had to be marked by then
+	recentlyMissingKeyResponses                    int // responses with a key whose record went missing only recently
+	lostDomainResponses                            int // responses without a key, because the domain was lost
+	unmarkedUnverifiableResponses                  int // responses with an unverifiable key that was not marked
 }
 
 func (c *customerDNSStats) String() string {
 	held := ""
-	if c.rotationsHeld > 0 {
-		held = fmt.Sprintf(", %d rotations were held", c.rotationsHeld)
+	if c.rotationsPostponed > 0 {
+		held = fmt.Sprintf(", %d rotations were held", c.rotationsPostponed)
 	}
 	return fmt.Sprintf("%d records vanished, %d changed, %d name servers failed; signing moved %d times to a record that was there%s. "+
 		"Signers got a key whose record was there %d times, one marked as unverifiable %d times (%d times it had to be by then), one whose record had vanished "+
 		"a short while before %d times, none for a lost domain %d times, and one that nobody could verify %d times",
-		c.recordsRemoved, c.recordsChanged, c.serverFailures, c.selectorSwitches, held, c.verifiable, c.markedUnverifiable, c.markedWhenDue, c.recentlyMissing, c.domainLost, c.wronglyVerifiable)
+		c.recordsRemoved, c.recordsChanged, c.serverFailures, c.switchesForMissingRecord, held, c.verifiableKeyResponses, c.markedUnverifiableResponses, c.markedAfterDetectionDeadline, c.recentlyMissingKeyResponses, c.lostDomainResponses, c.unmarkedUnverifiableResponses)
 }
 
 // verifyNewDomain requests DNS checks of a new domain, as a customer would, until it is verified
@@ -117,12 +118,12 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 			l.dnsStats.recordsRemoved += len(indexes)
 		}
 		l.mu.Unlock()
-		l.customers.breakZone(z, indexes, useWrongValue)
+		l.customerDNS.breakZone(z, indexes, useWrongValue)
 		sleep(ctx, duration)
 		if ctx.Err() != nil {
 			return
 		}
-		l.customers.repairZone(z)
+		l.customerDNS.repairZone(z)
 	}
 }
 
@@ -130,52 +131,53 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 // least one must have a record, unless n marked them as unverifiable or cannot have detected the
 // problem yet. The caller must hold wd.mu.
 func (l *lifecycleTest) checkKeyPublished(wd *watchedDomain, n *node, selectors []string, unverifiable bool, kind string) {
-	missingSince := l.customers.missingSince(wd.customer, selectors[:1])
-	if wd.lastSelector != "" && wd.lastSelector != selectors[0] && !l.customers.missingSince(wd.customer, []string{wd.lastSelector}).IsZero() && missingSince.IsZero() {
+	missingSince := l.customerDNS.selectorsMissingSince(wd.customer, selectors[:1])
+	if wd.lastDeliveredSelector != "" && wd.lastDeliveredSelector != selectors[0] && !l.customerDNS.selectorsMissingSince(wd.customer, []string{wd.lastDeliveredSelector}).IsZero() && missingSince.IsZero() {
 		l.mu.Lock()
-		l.dnsStats.selectorSwitches++
+		l.dnsStats.switchesForMissingRecord++
 		l.mu.Unlock()
 	}
-	wd.lastSelector = selectors[0]
-	missingSince = l.customers.missingSince(wd.customer, selectors)
-	queueDelay := l.customers.maxQueueDelay(wd.customer)
+	wd.lastDeliveredSelector = selectors[0]
+	missingSince = l.customerDNS.selectorsMissingSince(wd.customer, selectors)
+	queueDelay := l.customerDNS.maxRateLimitDelay(wd.customer)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
 	case unverifiable:
-		l.dnsStats.markedUnverifiable++
-		if !missingSince.IsZero() && l.isDetectionOverdue(missingSince, queueDelay) {
-			l.dnsStats.markedWhenDue++
+		l.dnsStats.markedUnverifiableResponses++
+		if !missingSince.IsZero() && l.isDNSDetectionOverdue(missingSince, queueDelay) {
+			l.dnsStats.markedAfterDetectionDeadline++
 		}
 	case missingSince.IsZero():
-		l.dnsStats.verifiable++
-	case !l.isDetectionOverdue(missingSince, queueDelay):
-		l.dnsStats.recentlyMissing++
-		l.awaitingDNSCheck++
+		l.dnsStats.verifiableKeyResponses++
+	case !l.isDNSDetectionOverdue(missingSince, queueDelay):
+		l.dnsStats.recentlyMissingKeyResponses++
+		l.numResponsesAwaitingDNSCheck++
 	default:
-		l.dnsStats.wronglyVerifiable++
-		if l.stats[kind] == nil {
-			l.stats[kind] = &transitionStats{}
+		l.dnsStats.unmarkedUnverifiableResponses++
+		if l.statsByTransition[kind] == nil {
+			l.statsByTransition[kind] = &transitionStats{}
 		}
-		l.stats[kind].failed++
+		l.statsByTransition[kind].failedVerifications++
 		l.reportProblemLocked("%s (%s): %s returned %s as verifiable at %s, but the customer's record has been missing since %s", wd.name, wd.id, n.id(),
 			strings.Join(selectors, " and "), l.clock.now().UTC().Format("02T15:04:05"), missingSince.UTC().Format("02T15:04:05"))
 	}
 }
 
-// isDetectionOverdue reports whether all nodes must by now have detected a DNS change made at
+// isDNSDetectionOverdue reports whether all nodes must by now have detected a DNS change made at
 // since. Only the time since the last fault counts. queueDelay is the real time that the nodes'
 // queries may have waited for the rate limiter. The caller must hold l.mu.
-func (l *lifecycleTest) isDetectionOverdue(since time.Time, queueDelay time.Duration) bool {
+func (l *lifecycleTest) isDNSDetectionOverdue(since time.Time, queueDelay time.Duration) bool {
 	if l.faultFreeSince.After(since) {
 		since = l.faultFreeSince
 	}
-	return !l.faultFreeSince.IsZero() && l.clock.now().Sub(since) > l.detectionTimeout()+queueDelay*time.Duration(l.clock.factor)
+	return !l.faultFreeSince.IsZero() && l.clock.now().Sub(since) > l.dnsChangeDetectionTimeout()+queueDelay*time.Duration(l.clock.factor)
 }
 
-// detectionTimeout returns the cluster time within which all nodes must detect a DNS change.
-func (l *lifecycleTest) detectionTimeout() time.Duration {
-	return detectionDelay + detectionSlack*time.Duration(l.clock.factor)
+// dnsChangeDetectionTimeout returns the cluster time within which all nodes must detect a DNS
+// change.
+func (l *lifecycleTest) dnsChangeDetectionTimeout() time.Duration {
+	return dnsChangeDetectionDelay + dnsChangeDetectionSlack*time.Duration(l.clock.factor)
 }
 
 // setFaultFree records whether the cluster is free of injected faults from now on.
@@ -188,19 +190,19 @@ func (l *lifecycleTest) setFaultFree(faultFree bool) {
 	}
 }
 
-// mayBeLost reports whether authd may consider the customer's domain lost, and so return no key.
-// That is the case if all its records were missing for three days, and are still missing or were
-// repaired only recently.
-func (l *lifecycleTest) mayBeLost(z *customerZone) bool {
-	removedAt, repairedAt := l.customers.lastTotalOutage(z)
-	queueDelay := l.customers.maxQueueDelay(z)
+// domainStateMayBeLost reports whether authd may consider the customer's domain lost, and so return
+// no key. That is the case if all its records were missing for three days, and are still missing or
+// were repaired only recently.
+func (l *lifecycleTest) domainStateMayBeLost(z *customerZone) bool {
+	removedAt, repairedAt := l.customerDNS.lastAllRecordsOutage(z)
+	queueDelay := l.customerDNS.maxRateLimitDelay(z)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	lost := !removedAt.IsZero() && (repairedAt.IsZero() && l.clock.now().Sub(removedAt) >= lostDomainDelay || repairedAt.Sub(removedAt) >= lostDomainDelay && !l.isDetectionOverdue(repairedAt, queueDelay))
+	lost := !removedAt.IsZero() && (repairedAt.IsZero() && l.clock.now().Sub(removedAt) >= missingRecordsGracePeriod || repairedAt.Sub(removedAt) >= missingRecordsGracePeriod && !l.isDNSDetectionOverdue(repairedAt, queueDelay))
 	if lost {
-		l.dnsStats.domainLost++
+		l.dnsStats.lostDomainResponses++
 		if !repairedAt.IsZero() {
-			l.awaitingDNSCheck++
+			l.numResponsesAwaitingDNSCheck++
 		}
 	}
 	return lost

@@ -10,18 +10,19 @@ import (
 	"github.com/miekg/dns"
 )
 
-// customerNetwork holds the addresses of the customers' name servers (RFC 2544). Each customer has
-// its own address, because a node sends at most ten queries per real second to one server, which
-// would be too few in accelerated time. This process answers at all of them.
-const customerNetwork = "198.18.0.0/15"
+// customerNameServerSubnet holds the addresses of the customers' name servers (RFC 2544). Each
+// customer has its own address, because a node sends at most ten queries per real second to one
+// server, which would be too few in accelerated time. This process answers at all of them.
+const customerNameServerSubnet = "198.18.0.0/15"
 
-// verifyConfigSection is the part of a node's configuration that directs its DNS checks to fakeDNS.
-const verifyConfigSection = "\n[verify]\nresolvers = [\"" + hostAddress + ":53\"]\nallow = [\"192.0.2.0/24\", \"" + customerNetwork + "\"]\ntimeout = \"500ms\"\n"
+// dnsCheckConfigSection is the part of a node's configuration that directs its DNS checks to
+// fakeDNS.
+const dnsCheckConfigSection = "\n[verify]\nresolvers = [\"" + hostAddress + ":53\"]\nallow = [\"192.0.2.0/24\", \"" + customerNameServerSubnet + "\"]\ntimeout = \"500ms\"\n"
 
 const (
-	// nodeQueriesPerSecond is a node's rate limit for queries to one name server, in real time.
+	// nodeQPSPerNameServer is a node's rate limit for queries to one name server, in real time.
 	// Diagnosing eight records takes more than fifty queries, which a second node then repeats.
-	nodeQueriesPerSecond = 10
+	nodeQPSPerNameServer = 10
 	// maxDNSCheckDuration is the longest real time that all the checks needed to detect a change
 	// may take.
 	maxDNSCheckDuration = 30 * time.Second
@@ -32,23 +33,23 @@ const (
 type fakeDNS struct {
 	clock *scaledClock
 
-	mu         sync.Mutex          // guards the following fields and all customerZones
-	records    map[string][]dns.RR // by owner name
-	zones      map[string]*customerZone
-	numQueries int // queries to customers' name servers
+	mu             sync.Mutex          // guards the following fields and all customerZones
+	recordsByOwner map[string][]dns.RR // by owner name
+	zones          map[string]*customerZone
+	numQueries     int // queries to customers' name servers
 }
 
 // A customerZone is a customer's DNS zone, with the records that authd requires in it.
 type customerZone struct {
 	apex               string
 	records            []requiredRecord
-	failure            serverFailure
-	numChecks          int // queries for its first record, which approximate DNS checks
+	serverFailureMode  serverFailure
+	numDNSChecks       int // queries for its first record, which approximate DNS checks
 	queriesSinceChange int // queries to its name server since its records last changed
 	everBroken         bool
-	// allBrokenAt is when all its records were removed or changed at once, and repairedAt is when
-	// they were restored.
-	allBrokenAt, repairedAt time.Time
+	// allRecordsBrokenAt is when all its records were removed or changed at once, and repairedAt is
+	// when they were restored.
+	allRecordsBrokenAt, repairedAt time.Time
 }
 
 // A requiredRecord is a record that authd asked the customer to add.
@@ -66,12 +67,12 @@ const (
 	failureServfail
 )
 
-// startFakeDNS routes customerNetwork to this process and serves DNS on port 53 until the program
-// exits.
+// startFakeDNS routes customerNameServerSubnet to this process and serves DNS on port 53 until the
+// program exits.
 func startFakeDNS(clock *scaledClock) (*fakeDNS, error) {
-	steps := [][]string{{"route", "add", "local", customerNetwork, "dev", "lo"}}
+	steps := [][]string{{"route", "add", "local", customerNameServerSubnet, "dev", "lo"}}
 	for i := 1; i <= numNodes; i++ {
-		steps = append(steps, []string{"-n", netnsName(i), "route", "add", customerNetwork, "via", hostAddress})
+		steps = append(steps, []string{"-n", netnsName(i), "route", "add", customerNameServerSubnet, "via", hostAddress})
 	}
 	for _, s := range steps {
 		if err := runCommand("ip", s...); err != nil {
@@ -97,7 +98,7 @@ func startFakeDNS(clock *scaledClock) (*fakeDNS, error) {
 // newFakeDNS returns a fakeDNS with the root zone, the zone "test" and the delegation of the
 // platform zone.
 func newFakeDNS(clock *scaledClock) *fakeDNS {
-	c := &fakeDNS{clock: clock, records: map[string][]dns.RR{}, zones: map[string]*customerZone{}}
+	c := &fakeDNS{clock: clock, recordsByOwner: map[string][]dns.RR{}, zones: map[string]*customerZone{}}
 	c.addRecord(". 3600 SOA ns.test. hostmaster.test. 1 3600 600 86400 300")
 	c.addRecord(". 3600 NS ns.test.")
 	c.addZone("test.", "198.18.0.1")
@@ -114,7 +115,7 @@ func (c *fakeDNS) addRecord(format string, args ...any) {
 	if err != nil {
 		panic(err)
 	}
-	c.records[rr.Header().Name] = append(c.records[rr.Header().Name], rr)
+	c.recordsByOwner[rr.Header().Name] = append(c.recordsByOwner[rr.Header().Name], rr)
 }
 
 // addZone adds a zone with one name server at address, and a negative TTL of five minutes.
@@ -133,12 +134,12 @@ func (c *fakeDNS) addCustomer(i int, required []apiRecord) (*customerZone, error
 	c.addRecord("%s 3600 MX 10 mx.%s", z.apex, z.apex)
 	c.addRecord("_dmarc.%s 3600 TXT \"v=DMARC1; p=none\"", z.apex)
 	for _, r := range required {
-		rr, err := dns.NewRR(fmt.Sprintf("%s 300 %s %s", r.owner(), r.Type, fqdn(r.Value)))
+		rr, err := dns.NewRR(fmt.Sprintf("%s 300 %s %s", r.ownerFQDN(), r.Type, fqdn(r.Value)))
 		if err != nil {
 			return nil, fmt.Errorf("parse required record: %w", err)
 		}
 		z.records = append(z.records, requiredRecord{RR: rr})
-		c.records[rr.Header().Name] = []dns.RR{rr}
+		c.recordsByOwner[rr.Header().Name] = []dns.RR{rr}
 	}
 	c.zones[z.apex] = z
 	return z, nil
@@ -165,9 +166,9 @@ func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 		c.numQueries++
 		z.queriesSinceChange++
 		if first := z.records[0]; name == first.Header().Name && (q.Qtype == dns.TypeTXT || q.Qtype == dns.TypeDS) {
-			z.numChecks++
+			z.numDNSChecks++
 		}
-		switch z.failure {
+		switch z.serverFailureMode {
 		case failureTimeout:
 			return nil
 		case failureServfail:
@@ -179,7 +180,7 @@ func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 	m.Authoritative = !query.RecursionDesired
 	m.RecursionAvailable = query.RecursionDesired
 	m.AuthenticatedData = query.RecursionDesired
-	for _, rr := range c.records[name] {
+	for _, rr := range c.recordsByOwner[name] {
 		if t := rr.Header().Rrtype; t == q.Qtype || t == dns.TypeCNAME {
 			m.Answer = append(m.Answer, rr)
 		}
@@ -189,13 +190,13 @@ func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 		m.Answer = nil
 		m.Ns = cut
 		for _, rr := range cut {
-			m.Extra = append(m.Extra, c.records[rr.(*dns.NS).Ns]...)
+			m.Extra = append(m.Extra, c.recordsByOwner[rr.(*dns.NS).Ns]...)
 		}
 		return m
 	}
 	if len(m.Answer) == 0 {
-		m.Ns = c.records[apex][:1] // the SOA record
-		if len(c.records[name]) == 0 {
+		m.Ns = c.recordsByOwner[apex][:1] // the SOA record
+		if len(c.recordsByOwner[name]) == 0 {
 			m.Rcode = dns.RcodeNameError
 		}
 	}
@@ -207,7 +208,7 @@ func (c *fakeDNS) enclosingZone(name string) string {
 	labels := dns.SplitDomainName(name)
 	for i := range labels {
 		owner := dns.Fqdn(strings.Join(labels[i:], "."))
-		if rrs := c.records[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeSOA {
+		if rrs := c.recordsByOwner[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeSOA {
 			return owner
 		}
 	}
@@ -218,7 +219,7 @@ func (c *fakeDNS) enclosingZone(name string) string {
 // is none.
 func (c *fakeDNS) findZoneCut(name, apex string) []dns.RR {
 	for owner := name; owner != apex; {
-		if rrs := c.records[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeNS {
+		if rrs := c.recordsByOwner[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeNS {
 			return rrs
 		}
 		next, end := dns.NextLabel(owner, 0)
@@ -238,23 +239,23 @@ func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) 
 	defer c.mu.Unlock()
 	z.everBroken, z.queriesSinceChange = true, 0
 	if indexes == nil {
-		z.failure = failureTimeout
+		z.serverFailureMode = failureTimeout
 		if useWrongValue {
-			z.failure = failureServfail
+			z.serverFailureMode = failureServfail
 		}
 		return
 	}
 	now := c.clock.now()
-	z.allBrokenAt = (time.Time{})
+	z.allRecordsBrokenAt = (time.Time{})
 	z.repairedAt = (time.Time{})
 	if len(indexes) == len(z.records) {
-		z.allBrokenAt = now
+		z.allRecordsBrokenAt = now
 	}
 	for _, i := range indexes {
 		r := &z.records[i]
 		name := r.Header().Name
 		r.missingSince = now
-		delete(c.records, name)
+		delete(c.recordsByOwner, name)
 		switch _, isNS := r.RR.(*dns.NS); {
 		case useWrongValue && isNS:
 			c.addRecord("%s 300 NS ns.test.", name)
@@ -269,18 +270,18 @@ func (c *fakeDNS) repairZone(z *customerZone) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	z.repairedAt = c.clock.now()
-	z.failure = failureNone
+	z.serverFailureMode = failureNone
 	z.queriesSinceChange = 0
 	for i := range z.records {
 		r := &z.records[i]
 		r.missingSince = time.Time{}
-		c.records[r.Header().Name] = []dns.RR{r.RR}
+		c.recordsByOwner[r.Header().Name] = []dns.RR{r.RR}
 	}
 }
 
-// missingSince returns the time since which the records of all the given selectors have been
-// missing. It returns the zero time if at least one is correct.
-func (c *fakeDNS) missingSince(z *customerZone, selectors []string) (since time.Time) {
+// selectorsMissingSince returns the time since which the records of all the given selectors have
+// been missing. It returns the zero time if at least one is correct.
+func (c *fakeDNS) selectorsMissingSince(z *customerZone, selectors []string) (since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range selectors {
@@ -300,20 +301,20 @@ func (c *fakeDNS) missingSince(z *customerZone, selectors []string) (since time.
 	return since
 }
 
-// lastTotalOutage returns when the latest breakZone broke all of the customer's records, and when
-// they were repaired. Either time is zero if that has not happened.
-func (c *fakeDNS) lastTotalOutage(z *customerZone) (since, repairedAt time.Time) {
+// lastAllRecordsOutage returns when the latest breakZone broke all of the customer's records, and
+// when they were repaired. Either time is zero if that has not happened.
+func (c *fakeDNS) lastAllRecordsOutage(z *customerZone) (since, repairedAt time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return z.allBrokenAt, z.repairedAt
+	return z.allRecordsBrokenAt, z.repairedAt
 }
 
-// maxQueueDelay returns the real time that queries to the customer's name server may have waited
-// for the nodes' rate limiters since its records last changed.
-func (c *fakeDNS) maxQueueDelay(z *customerZone) time.Duration {
+// maxRateLimitDelay returns the real time that queries to the customer's name server may have
+// waited for the nodes' rate limiters since its records last changed.
+func (c *fakeDNS) maxRateLimitDelay(z *customerZone) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return min(time.Duration(z.queriesSinceChange)*time.Second/nodeQueriesPerSecond, maxDNSCheckDuration)
+	return min(time.Duration(z.queriesSinceChange)*time.Second/nodeQPSPerNameServer, maxDNSCheckDuration)
 }
 
 // wasEverBroken reports whether breakZone has ever been called for z.
@@ -323,13 +324,13 @@ func (c *fakeDNS) wasEverBroken(z *customerZone) bool {
 	return z.everBroken
 }
 
-// queryCounts returns the number of DNS checks and the number of queries that customers' name
-// servers have received.
-func (c *fakeDNS) queryCounts() (queryCounts, numQueries int) {
+// checkAndQueryCounts returns the number of DNS checks and the number of queries that customers'
+// name servers have received.
+func (c *fakeDNS) checkAndQueryCounts() (checkAndQueryCounts, numQueries int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, z := range c.zones {
-		queryCounts += z.numChecks
+		checkAndQueryCounts += z.numDNSChecks
 	}
-	return queryCounts, c.numQueries
+	return checkAndQueryCounts, c.numQueries
 }

@@ -97,14 +97,14 @@ func TestCheckKeyPublishedDetectsMissingRecord(t *testing.T) {
 		unverifiable   bool
 		want           customerDNSStats
 	}{
-		"record present":         {nil, 0, 48 * time.Hour, false, customerDNSStats{verifiable: 1}},
-		"other record missing":   {[]int{1}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{verifiable: 1}},
-		"missing for an hour":    {[]int{0}, time.Hour, 48 * time.Hour, false, customerDNSStats{recentlyMissing: 1}},
-		"missing during a fault": {[]int{0}, 48 * time.Hour, 0, false, customerDNSStats{recentlyMissing: 1}},
-		"missing for two days":   {[]int{0}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{wronglyVerifiable: 1}},
-		"marked unverifiable":    {[]int{0}, 48 * time.Hour, 48 * time.Hour, true, customerDNSStats{markedUnverifiable: 1, markedWhenDue: 1}},
+		"record present":         {nil, 0, 48 * time.Hour, false, customerDNSStats{verifiableKeyResponses: 1}},
+		"other record missing":   {[]int{1}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{verifiableKeyResponses: 1}},
+		"missing for an hour":    {[]int{0}, time.Hour, 48 * time.Hour, false, customerDNSStats{recentlyMissingKeyResponses: 1}},
+		"missing during a fault": {[]int{0}, 48 * time.Hour, 0, false, customerDNSStats{recentlyMissingKeyResponses: 1}},
+		"missing for two days":   {[]int{0}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{unmarkedUnverifiableResponses: 1}},
+		"marked unverifiable":    {[]int{0}, 48 * time.Hour, 48 * time.Hour, true, customerDNSStats{markedUnverifiableResponses: 1, markedAfterDetectionDeadline: 1}},
 	} {
-		l := &lifecycleTest{clock: c.clock, customers: c, stats: map[string]*transitionStats{}, out: t.Output()}
+		l := &lifecycleTest{clock: c.clock, customerDNS: c, statsByTransition: map[string]*transitionStats{}, out: t.Output()}
 		c.repairZone(z)
 		c.breakZone(z, append([]int{}, test.missing...), false)
 		for _, i := range test.missing {
@@ -114,13 +114,13 @@ func TestCheckKeyPublishedDetectsMissingRecord(t *testing.T) {
 			l.faultFreeSince = c.clock.now().Add(-test.faultFree)
 		}
 		l.checkKeyPublished(&watchedDomain{customer: z}, &node{}, []string{"k1"}, test.unverifiable, transitionNone)
-		if l.dnsStats != test.want || (l.stats[transitionNone] != nil) != (test.want.wronglyVerifiable > 0) {
-			t.Errorf("%s: stats = %+v, want %+v (and a failure only if wronglyVerifiable > 0)", name, l.dnsStats, test.want)
+		if l.dnsStats != test.want || (l.statsByTransition[transitionNone] != nil) != (test.want.unmarkedUnverifiableResponses > 0) {
+			t.Errorf("%s: stats = %+v, want %+v (and a failure only if unmarkedUnverifiableResponses > 0)", name, l.dnsStats, test.want)
 		}
 	}
 }
 
-func TestMayBeLostRequiresLongOutage(t *testing.T) {
+func TestDomainStateMayBeLostOnlyAfterLongRecordOutage(t *testing.T) {
 	c, z, _ := newTwoCustomerDNS(t)
 	now := c.clock.now()
 	for name, test := range map[string]struct {
@@ -140,10 +140,10 @@ func TestMayBeLostRequiresLongOutage(t *testing.T) {
 			}
 			return at
 		}
-		z.allBrokenAt, z.repairedAt = ago(test.brokenAgo), ago(test.repairedAgo)
-		l := &lifecycleTest{clock: c.clock, customers: c, faultFreeSince: now.Add(-1000 * time.Hour)}
-		if got := l.mayBeLost(z); got != test.want {
-			t.Errorf("%s: mayBeLost() = %t, want %t", name, got, test.want)
+		z.allRecordsBrokenAt, z.repairedAt = ago(test.brokenAgo), ago(test.repairedAgo)
+		l := &lifecycleTest{clock: c.clock, customerDNS: c, faultFreeSince: now.Add(-1000 * time.Hour)}
+		if got := l.domainStateMayBeLost(z); got != test.want {
+			t.Errorf("%s: domainStateMayBeLost() = %t, want %t", name, got, test.want)
 		}
 	}
 }

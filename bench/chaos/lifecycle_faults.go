@@ -54,7 +54,7 @@ func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
 	for round := 1; ; round++ {
 		delay := t.randomDuration(1500*time.Millisecond, 6*time.Second)
 		if round%faultsPerQuietPeriod == 0 {
-			delay = l.clock.realDuration(l.detectionTimeout()) + idleCheckInterval
+			delay = l.clock.realDuration(l.dnsChangeDetectionTimeout()) + idleCheckInterval
 		}
 		sleep(ctx, delay)
 		if ctx.Err() != nil {
@@ -80,7 +80,7 @@ func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
 		}
 		l.setFaultFree(true)
 		l.mu.Lock()
-		l.faults[f.name]++
+		l.faultCounts[f.name]++
 		l.mu.Unlock()
 	}
 }
@@ -101,12 +101,12 @@ func (l *lifecycleTest) rotateDuringPartition(ctx context.Context, t *trial, n *
 		return err
 	}
 	const numRotations = 4
-	revocable := l.revocableDomains()
+	revocable := l.domainsAllowingRevocation()
 	for range numRotations {
-		l.performAction(ctx, storeCompromisedAction(), revocable[t.random.IntN(len(revocable))], t.otherNodes(n)[t.random.IntN(numNodes-1)])
+		l.performAction(ctx, keyStoreCompromisedAction(), revocable[t.random.IntN(len(revocable))], t.otherNodes(n)[t.random.IntN(numNodes-1)])
 	}
 	sleep(ctx, t.randomDuration(7*time.Second, 12*time.Second))
-	return t.reconnect(n)
+	return t.healPartition(n)
 }
 
 func partitionTemporarily(ctx context.Context, t *trial, n *node, canReceive, canSend bool) error {
@@ -115,16 +115,16 @@ func partitionTemporarily(ctx context.Context, t *trial, n *node, canReceive, ca
 		return err
 	}
 	sleep(ctx, d)
-	return t.reconnect(n)
+	return t.healPartition(n)
 }
 
 // An operatorAction is an API request that an operator might make about a domain's keys.
 type operatorAction struct {
-	name      string
-	weight    int
-	mayRevoke bool // signed mail may stop verifying as a result
+	name         string
+	weight       int
+	mayRevokeKey bool // signed mail may stop verifying as a result
 	// buildRequest returns the request and the key that it affects.
-	buildRequest func(wd *watchedDomain, v *apiDomain) (path string, body map[string]any, key apiKey)
+	buildRequest func(wd *watchedDomain, v *apiDomain) (path string, body map[string]any, key apiDKIMKey)
 }
 
 // rotateActionName is the name of an ordinary manual rotation, which is sometimes followed by a
@@ -132,60 +132,60 @@ type operatorAction struct {
 const rotateActionName = "rotate"
 
 func rollbackAction() operatorAction {
-	return operatorAction{"roll back", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+	return operatorAction{"roll back", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 		k := findKeyInStage(v, api.KeyActive)
 		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"back": true, "from": k.Selector, "reason": "chaos"}, k
 	}}
 }
 
-// emergencyRequest returns a buildRequest function for an emergency rotation with the given
+// emergencyRotationBuilder returns a buildRequest function for an emergency rotation with the given
 // parameters.
-func emergencyRequest(old api.OldKeyAction, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
-	return func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+func emergencyRotationBuilder(old api.OldKeyAction, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
+	return func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 		k := findKeyInStage(v, api.KeyActive)
 		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector, "emergency": true, "old": old, "compromised": compromised, "reason": "chaos"}, k
 	}
 }
 
-func storeCompromisedAction() operatorAction {
-	return operatorAction{"emergency, store", 1, true, emergencyRequest(api.OldKeyRetire, "store")}
+func keyStoreCompromisedAction() operatorAction {
+	return operatorAction{"emergency, store", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "store")}
 }
 
 func operatorActions() []operatorAction {
-	rotateRequest := func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+	rotateRequest := func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 		k := findKeyInStage(v, api.KeyActive)
 		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector}, k
 	}
 	return []operatorAction{
 		{rotateActionName, 6, false, rotateRequest},
 		rollbackAction(),
-		{"rotation of one by /v1/rotations", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+		{"rotation of one by /v1/rotations", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{wd.id}}, "reason": "chaos"}, findKeyInStage(v, api.KeyActive)
 		}},
-		{"emergency, retire", 1, true, emergencyRequest(api.OldKeyRetire, "key")},
-		{"emergency, revoke", 1, true, emergencyRequest(api.OldKeyRevoke, "key")},
-		{"emergency, revoke when switched", 1, true, emergencyRequest(api.OldKeyRevokeWhenSwitched, "key")},
-		storeCompromisedAction(),
-		{"revoke a retired key", 2, true, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+		{"emergency, retire", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "key")},
+		{"emergency, revoke", 1, true, emergencyRotationBuilder(api.OldKeyRevoke, "key")},
+		{"emergency, revoke when switched", 1, true, emergencyRotationBuilder(api.OldKeyRevokeWhenSwitched, "key")},
+		keyStoreCompromisedAction(),
+		{"revoke a retired key", 2, true, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 			k := findKeyInStage(v, api.KeyRetired)
 			return "/v1/domains/" + wd.id + "/keys/" + k.Selector + "/revoke", map[string]any{"reason": "chaos"}, k
 		}},
 	}
 }
 
-// findKeyInStage returns the domain's first key in the given stage, or the zero apiKey if there is
-// none.
-func findKeyInStage(v *apiDomain, stage api.KeyStage) apiKey {
+// findKeyInStage returns the domain's first key in the given stage, or the zero apiDKIMKey if there
+// is none.
+func findKeyInStage(v *apiDomain, stage api.KeyStage) apiDKIMKey {
 	for _, k := range v.Keys {
 		if k.Stage == stage {
 			return k
 		}
 	}
-	return apiKey{}
+	return apiDKIMKey{}
 }
 
-// revocableDomains returns the watched domains whose keys the test may revoke.
-func (l *lifecycleTest) revocableDomains() (list []*watchedDomain) {
+// domainsAllowingRevocation returns the watched domains whose keys the test may revoke.
+func (l *lifecycleTest) domainsAllowingRevocation() (list []*watchedDomain) {
 	for _, wd := range l.watchedDomains {
 		if wd.allowRevocation {
 			list = append(list, wd)
@@ -203,12 +203,12 @@ func (l *lifecycleTest) simulateOperator(ctx context.Context, seed uint64, meanI
 			weighted = append(weighted, action)
 		}
 	}
-	revocable := l.revocableDomains()
+	revocable := l.domainsAllowingRevocation()
 	for ctx.Err() == nil {
 		sleep(ctx, time.Duration(random.Int64N(int64(2*meanInterval))))
 		action := weighted[random.IntN(len(weighted))]
 		list := l.watchedDomains
-		if action.mayRevoke {
+		if action.mayRevokeKey {
 			list = revocable
 		}
 		wd := list[random.IntN(len(list))]
@@ -237,13 +237,13 @@ func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction
 	if key.Selector == "" {
 		return false
 	}
-	if action.mayRevoke {
+	if action.mayRevokeKey {
 		// The request names one key, but an emergency rotation may also revoke retired keys to free
 		// a slot.
 		wd.mu.Lock()
 		for _, k := range v.Keys {
 			if k.ID == key.ID && body["old"] != api.OldKeyRetire || wd.usesSlots && body["emergency"] != nil && k.Stage == api.KeyRetired {
-				wd.maybeRevoked[publicKeyTag(k.Public)] = true
+				wd.possiblyRevokedKeys[publicKeyTag(k.PublicKey)] = true
 			}
 		}
 		wd.mu.Unlock()
@@ -255,7 +255,7 @@ func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction
 		label += ": not done"
 	}
 	l.mu.Lock()
-	l.requests[label]++
+	l.operatorRequestCounts[label]++
 	l.mu.Unlock()
 	return ok
 }

@@ -16,16 +16,16 @@ type checkQueue struct {
 }
 
 type scheduledCheck struct {
-	at     time.Time
-	domain *watchedDomain
-	kind   string
-	before bool
+	dueAt            time.Time
+	domain           *watchedDomain
+	transitionKind   string
+	beforeTransition bool
 }
 
 type checkHeap []scheduledCheck
 
 func (h checkHeap) Len() int           { return len(h) }
-func (h checkHeap) Less(i, j int) bool { return h[i].at.Before(h[j].at) }
+func (h checkHeap) Less(i, j int) bool { return h[i].dueAt.Before(h[j].dueAt) }
 func (h checkHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 func (h *checkHeap) Push(x any)        { *h = append(*h, x.(scheduledCheck)) }
 func (h *checkHeap) Pop() any {
@@ -58,13 +58,13 @@ func (q *checkQueue) add(at time.Time, wd *watchedDomain, kind string, before bo
 	}
 }
 
-// next waits until a check is due and returns it. It reports false if ctx is done.
-func (q *checkQueue) next(ctx context.Context) (check scheduledCheck, ok bool) {
+// waitNextDue waits until a check is due and returns it. It reports false if ctx is done.
+func (q *checkQueue) waitNextDue(ctx context.Context) (check scheduledCheck, ok bool) {
 	for ctx.Err() == nil {
 		q.mu.Lock()
 		wait := time.Second
 		if len(q.checks) > 0 {
-			wait = time.Until(q.checks[0].at)
+			wait = time.Until(q.checks[0].dueAt)
 			if wait <= 0 {
 				check = heap.Pop(&q.checks).(scheduledCheck)
 				q.mu.Unlock()

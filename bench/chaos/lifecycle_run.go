@@ -12,16 +12,16 @@ import (
 	"time"
 )
 
-// numPrimes returns the number of primes from which the nodes build RSA keys.
-func (o *options) numPrimes() int { return min(600, 40+o.rotations/10) }
+// numRSAPrimes returns the number of primes from which the nodes build RSA keys.
+func (o *options) numRSAPrimes() int { return min(600, 40+o.targetRotations/10) }
 
-// minChecksPerKind returns how many verifications each kind of transition needs, of mail from
-// before it and from after it, for the run to pass. Short runs have no minimum.
-func (o *options) minChecksPerKind() int {
-	if o.rotations < 1000 {
+// minChecksPerTransitionKind returns how many verifications each kind of transition needs, of mail
+// from before it and from after it, for the run to pass. Short runs have no minimum.
+func (o *options) minChecksPerTransitionKind() int {
+	if o.targetRotations < 1000 {
 		return 0
 	}
-	return min(200, o.rotations/50)
+	return min(200, o.targetRotations/50)
 }
 
 // runLifecycleTest runs the life cycle test that o describes and prints its report. It reports
@@ -61,7 +61,7 @@ func (l *lifecycleTest) run(ctx context.Context, o options) error {
 	defer stop()
 	const numCheckers = 6
 	faultsDone := make(chan error, 1)
-	exited := make(chan struct{}, numCheckers+numNodes+3+o.watched)
+	exited := make(chan struct{}, numCheckers+numNodes+3+o.numWatchedDomains)
 	numGoroutines := 0
 	spawn := func(f func()) {
 		numGoroutines++
@@ -72,22 +72,22 @@ func (l *lifecycleTest) run(ctx context.Context, o options) error {
 	}
 	for range numCheckers {
 		spawn(func() {
-			for check, ok := l.queue.next(workCtx); ok; check, ok = l.queue.next(workCtx) {
-				l.checkDomain(workCtx, check.domain, check.kind, check.before)
+			for check, ok := l.upcomingChecks.waitNextDue(workCtx); ok; check, ok = l.upcomingChecks.waitNextDue(workCtx) {
+				l.checkDomainAtTransition(workCtx, check.domain, check.transitionKind, check.beforeTransition)
 			}
 		})
 	}
-	spawn(func() { l.pollUnconfirmedKeys(workCtx) })
-	if err := l.setUp(ctx, o.domains, o.watched); err != nil {
+	spawn(func() { l.cacheUnconfirmedKeyAnswers(workCtx) })
+	if err := l.setUp(ctx, o.numDomains, o.numWatchedDomains); err != nil {
 		return err
 	}
 	l.mu.Lock()
-	l.targetRotations = l.rotations + o.rotations // on a slow machine, many rotations happen during setUp
+	l.targetRotations = l.numRotations + o.targetRotations // on a slow machine, many rotations happen during setUp
 	l.mu.Unlock()
 	faultCtx, stopFaults := context.WithCancel(workCtx)
 	defer stopFaults()
 	for i, wd := range l.watchedDomains {
-		spawn(func() { l.simulateCustomer(faultCtx, wd.customer, i%carelessCustomerRatio == 0, o.seed+uint64(i)) })
+		spawn(func() { l.simulateCustomer(faultCtx, wd.customer, i%carelessCustomerOneIn == 0, o.seed+uint64(i)) })
 	}
 	l.setFaultFree(true)
 	for i := range uint64(2) {
@@ -98,13 +98,13 @@ func (l *lifecycleTest) run(ctx context.Context, o options) error {
 	timeout := time.NewTimer(o.timeLimit)
 	for tick := time.NewTicker(20 * time.Second); ; {
 		select {
-		case <-l.done:
+		case <-l.targetRotationsReached:
 		case err = <-faultsDone:
 		case <-ctx.Done():
 			err = ctx.Err()
 		case <-timeout.C:
 			l.mu.Lock()
-			err = fmt.Errorf("only %d rotations within %s", l.rotations, o.timeLimit)
+			err = fmt.Errorf("only %d rotations within %s", l.numRotations, o.timeLimit)
 			l.mu.Unlock()
 		case <-tick.C:
 			l.printProgress()
@@ -122,7 +122,7 @@ func (l *lifecycleTest) run(ctx context.Context, o options) error {
 	if err := l.repairCluster(ctx); err != nil {
 		return err
 	}
-	sleep(ctx, l.clock.realDuration(l.detectionTimeout()))
+	sleep(ctx, l.clock.realDuration(l.dnsChangeDetectionTimeout()))
 	stop()
 	for range numGoroutines {
 		<-exited
@@ -134,11 +134,11 @@ func (l *lifecycleTest) run(ctx context.Context, o options) error {
 // in the customers' DNS or the detection is overdue.
 func (l *lifecycleTest) runFinalChecks(ctx context.Context) error {
 	for {
-		l.awaitingDNSCheck = 0 // the other goroutines have stopped
+		l.numResponsesAwaitingDNSCheck = 0 // the other goroutines have stopped
 		for _, wd := range l.watchedDomains {
-			l.checkDomain(ctx, wd, transitionNone, false)
+			l.checkDomainAtTransition(ctx, wd, transitionNone, false)
 		}
-		if l.awaitingDNSCheck == 0 || ctx.Err() != nil {
+		if l.numResponsesAwaitingDNSCheck == 0 || ctx.Err() != nil {
 			return ctx.Err()
 		}
 		sleep(ctx, time.Second)
@@ -148,7 +148,7 @@ func (l *lifecycleTest) runFinalChecks(ctx context.Context) error {
 // repairCluster undoes any fault that was interrupted, and waits until the cluster is healthy.
 func (l *lifecycleTest) repairCluster(ctx context.Context) error {
 	for _, n := range l.cluster.nodes {
-		if err := l.cluster.reconnect(n); err != nil {
+		if err := l.cluster.healPartition(n); err != nil {
 			return err
 		}
 		if !n.isRunning() {
@@ -166,8 +166,8 @@ func (l *lifecycleTest) repairCluster(ctx context.Context) error {
 	return err
 }
 
-// One in carelessCustomerRatio customers leaves its domain without records for days.
-const carelessCustomerRatio = 16
+// One in carelessCustomerOneIn customers leaves its domain without records for days.
+const carelessCustomerOneIn = 16
 
 func (l *lifecycleTest) printProgress() {
 	l.mu.Lock()
@@ -175,43 +175,43 @@ func (l *lifecycleTest) printProgress() {
 	checks := 0
 	failed := 0
 	early := 0
-	for _, c := range l.stats {
-		checks = checks + c.checksBefore + c.checksAfter
-		failed = failed + c.failed
-		early = early + c.early
+	for _, c := range l.statsByTransition {
+		checks = checks + c.checksOfEarlierMail + c.checksOfLaterMail
+		failed = failed + c.failedVerifications
+		early = early + c.earlyActivations
 	}
 	faults := 0
-	for _, n := range l.faults {
+	for _, n := range l.faultCounts {
 		faults += n
 	}
 	fmt.Fprintf(l.out, "day %5.1f: %d rotations, %d faults, %d checks, %d failed, %d early\n",
-		l.clock.now().Sub(time.Unix(l.clock.epoch, 0)).Hours()/24, l.rotations, faults, checks, failed, early)
+		l.clock.now().Sub(time.Unix(l.clock.scaledStartUnix, 0)).Hours()/24, l.numRotations, faults, checks, failed, early)
 }
 
 // passed reports whether no check failed, and there were enough rotations and checks.
 func (l *lifecycleTest) passed(o options) bool {
 	checks := 0
-	for _, c := range l.stats {
-		checks += c.checksBefore + c.checksAfter
+	for _, c := range l.statsByTransition {
+		checks += c.checksOfEarlierMail + c.checksOfLaterMail
 	}
 	if checks == 0 {
 		return false // even a short run must have verified some mail
 	}
 	for _, kind := range transitionKinds {
-		c := l.stats[kind]
+		c := l.statsByTransition[kind]
 		if c == nil {
 			c = &transitionStats{}
 		}
-		if c.checksBefore < o.minChecksPerKind() || c.checksAfter < o.minChecksPerKind() && kind != transitionMailExpiry || c.failed+c.early > 0 {
+		if c.checksOfEarlierMail < o.minChecksPerTransitionKind() || c.checksOfLaterMail < o.minChecksPerTransitionKind() && kind != transitionMailExpiry || c.failedVerifications+c.earlyActivations > 0 {
 			return false
 		}
 	}
-	return l.rotations >= o.rotations
+	return l.numRotations >= o.targetRotations
 }
 
 const (
-	lifecycleHeading      = "## A key's whole life\n\n"
-	lifecycleIntroduction = "`LIFE=10000 make chaos` lets time run thousands of times faster for a real cluster of three nodes, until keys\n" +
+	lifecycleReportHeading = "## A key's whole life\n\n"
+	lifecycleReportIntro   = "`LIFE=10000 make chaos` lets time run thousands of times faster for a real cluster of three nodes, until keys\n" +
 		"have rotated 10,000 times. Keys rotate by schedule, by hand and in emergencies, while nodes are killed and cut\n" +
 		"off. `chaos -life 30 -domains 60 -watched 30 -scale 50000` is the short form, and `make test-all` runs it.\n" +
 		"\n" +
@@ -245,24 +245,24 @@ func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 	var b strings.Builder
 	days := float64(elapsed) * float64(o.clockScale) / float64(24*time.Hour)
 	fmt.Fprintf(&b, "### %s, seed %d\n\n`chaos -life %d -domains %d -watched %d -scale %d -seed %d`: %d rotations of %d domains in %.0f days of the\ncluster, which took %s. ",
-		o.commit, o.seed, o.rotations, o.domains, o.watched, o.clockScale, o.seed, l.rotations, o.domains, days, elapsed.Round(time.Second))
-	fmt.Fprintf(&b, "Faults: %s. Requests: %s. Not checked: %s.\n\n", formatCounts(l.faults), formatCounts(l.requests), formatCounts(l.skippedChecks))
-	checks, queries := l.customers.queryCounts()
+		o.commit, o.seed, o.targetRotations, o.numDomains, o.numWatchedDomains, o.clockScale, o.seed, l.numRotations, o.numDomains, days, elapsed.Round(time.Second))
+	fmt.Fprintf(&b, "Faults: %s. Requests: %s. Not checked: %s.\n\n", formatCounts(l.faultCounts), formatCounts(l.operatorRequestCounts), formatCounts(l.skippedChecksByReason))
+	checks, queries := l.customerDNS.checkAndQueryCounts()
 	fmt.Fprintf(&b, "Customers' DNS: %d DNS checks with %d questions. %s.\n\n", checks, queries, &l.dnsStats)
 	b.WriteString("| transition | seen | mail from before it | mail from after it | activations held against the caches | failed | early | excepted |\n|---|--:|--:|--:|--:|--:|--:|--:|\n")
 	var total transitionStats
 	for _, kind := range transitionKinds {
-		c := l.stats[kind]
+		c := l.statsByTransition[kind]
 		if c == nil {
 			c = &transitionStats{}
 		}
 		b.WriteString(c.formatRow(kind))
-		total.events += c.events
-		total.checksBefore += c.checksBefore
-		total.checksAfter += c.checksAfter
-		total.activations += c.activations
-		total.failed += c.failed
-		total.early += c.early
+		total.numTransitions += c.numTransitions
+		total.checksOfEarlierMail += c.checksOfEarlierMail
+		total.checksOfLaterMail += c.checksOfLaterMail
+		total.activationsChecked += c.activationsChecked
+		total.failedVerifications += c.failedVerifications
+		total.earlyActivations += c.earlyActivations
 		total.expectedFailures += c.expectedFailures
 	}
 	b.WriteString(total.formatRow("all"))
@@ -271,7 +271,7 @@ func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 }
 
 func (c *transitionStats) formatRow(kind string) string {
-	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.events, c.checksBefore, c.checksAfter, c.activations, c.failed, c.early, c.expectedFailures)
+	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.numTransitions, c.checksOfEarlierMail, c.checksOfLaterMail, c.activationsChecked, c.failedVerifications, c.earlyActivations, c.expectedFailures)
 }
 
 // formatCounts returns a list such as "2 a, 1 b", sorted by name, or "none" if m is empty.
@@ -299,17 +299,17 @@ func appendLifecycleReport(path, text string) error {
 	}
 	before, runs := cutLifecycleSection(string(old))
 	if runs == "" {
-		runs = lifecycleHeading + lifecycleIntroduction
+		runs = lifecycleReportHeading + lifecycleReportIntro
 	}
 	return os.WriteFile(path, []byte(strings.TrimRight(before, "\n")+"\n\n"+runs+text), 0o644)
 }
 
-// cutLifecycleSection splits the text of the results file at lifecycleHeading. If there is no such
-// heading, runs is empty.
+// cutLifecycleSection splits the text of the results file at lifecycleReportHeading. If there is no
+// such heading, runs is empty.
 func cutLifecycleSection(text string) (before, runs string) {
-	before, after, found := strings.Cut(text, lifecycleHeading)
+	before, after, found := strings.Cut(text, lifecycleReportHeading)
 	if !found {
 		return text, ""
 	}
-	return before, lifecycleHeading + after
+	return before, lifecycleReportHeading + after
 }

@@ -35,7 +35,7 @@ func TestMailVerifiesDuringAcceleratedRotation(t *testing.T) {
 // The cache must be as stale as the TTLs allow, but no more.
 func TestCacheReturnsOldestUnexpiredAnswer(t *testing.T) {
 	clock := newScaledClock(1000)
-	c := &worstCaseCache{clock: clock, entries: map[string][]cacheEntry{}}
+	c := &stalestResolverCache{clock: clock, entriesByName: map[string][]cacheEntry{}}
 	start := clock.now()
 	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
 	store := func(seconds int, text string, ttl int) {
@@ -94,7 +94,7 @@ func TestParseTXTAnswer(t *testing.T) {
 }
 
 func TestScaledClock(t *testing.T) {
-	s := &scaledClock{epoch: 1_000_000, realStart: time.Unix(50, 0), factor: 8000}
+	s := &scaledClock{scaledStartUnix: 1_000_000, realStart: time.Unix(50, 0), factor: 8000}
 	if got := s.fromReal(time.Unix(51, 0)); !got.Equal(time.Unix(1_008_000, 0)) {
 		t.Errorf("fromReal(start + 1s) = %d, want 1008000", got.Unix())
 	}
@@ -126,7 +126,7 @@ func TestHandleEventDetectsEarlyActivation(t *testing.T) {
 		"reused slot":                     {[]testEvent{{Selector: "k2", Type: "published"}, {Selector: "k2", Type: "confirmed"}, {Selector: "k2", Type: "activated", At: time.Unix(4599, 0)}}, 1, transitionScheduledSwitch, 1},
 		"rollback":                        {[]testEvent{{Type: "confirmed"}, {Type: "activated", At: time.Unix(1000, 0)}, {Type: "activated", Actor: "a1", At: time.Unix(1001, 0)}}, 0, transitionRolledBack, 1},
 	} {
-		l := &lifecycleTest{out: io.Discard, stats: map[string]*transitionStats{}, standbys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}}
+		l := &lifecycleTest{out: io.Discard, statsByTransition: map[string]*transitionStats{}, standbyKeys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}}
 		kind := ""
 		for i, event := range c.events {
 			e := keyEvent{Seq: uint64(i + 1), Time: time.Unix(1000, 0), Type: "key." + event.Type, DomainID: "t", Actor: cmp.Or(event.Actor, "rotator")}
@@ -137,18 +137,18 @@ func TestHandleEventDetectsEarlyActivation(t *testing.T) {
 			kind = l.handleEvent(&e)
 		}
 		early := 0
-		for _, n := range l.stats {
-			early += n.early
+		for _, n := range l.statsByTransition {
+			early += n.earlyActivations
 		}
-		if early != c.early || kind != c.kind || l.rotations != c.rotations {
-			t.Errorf("%s: got %d early, kind %q, %d rotations; want %d, %q, %d", name, early, kind, l.rotations, c.early, c.kind, c.rotations)
+		if early != c.early || kind != c.kind || l.numRotations != c.rotations {
+			t.Errorf("%s: got %d early, kind %q, %d rotations; want %d, %q, %d", name, early, kind, l.numRotations, c.early, c.kind, c.rotations)
 		}
 	}
 }
 
 func TestLifecycleReportsAndTotalsShareFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "totals.md")
-	rows := summarizeByFault([]trialResult{{Fault: "leader-kill", Ops: 10, Succeeded: 9}}, "abc", 7)
+	rows := summarizeByFault([]trialResult{{Fault: "leader-kill", Ops: 10, SucceededOps: 9}}, "abc", 7)
 	for _, add := range []func() error{
 		func() error { return appendTotals(path, rows) },
 		func() error { return appendLifecycleReport(path, "### first\n\nrow\n\n") },
@@ -166,7 +166,7 @@ func TestLifecycleReportsAndTotalsShareFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, fragment := range []string{"### first", "### second", lifecycleIntroduction, lifecycleHeading, additionsHeading} {
+	for _, fragment := range []string{"### first", "### second", lifecycleReportIntro, lifecycleReportHeading, perCampaignHeading} {
 		if strings.Count(string(text), fragment) != 1 {
 			t.Errorf("file does not contain %q exactly once:\n%s", fragment, text)
 		}
@@ -174,12 +174,12 @@ func TestLifecycleReportsAndTotalsShareFile(t *testing.T) {
 }
 
 func TestShortRunNeedsVerifiedMail(t *testing.T) {
-	o := options{rotations: 30}
-	l := &lifecycleTest{rotations: 30, stats: map[string]*transitionStats{}}
+	o := options{targetRotations: 30}
+	l := &lifecycleTest{numRotations: 30, statsByTransition: map[string]*transitionStats{}}
 	if l.passed(o) {
 		t.Error("passed() without any verification = true, want false")
 	}
-	l.stats[transitionKinds[0]] = &transitionStats{checksAfter: 1}
+	l.statsByTransition[transitionKinds[0]] = &transitionStats{checksOfLaterMail: 1}
 	if !l.passed(o) {
 		t.Error("passed() with one verification = false, want true")
 	}

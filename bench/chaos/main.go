@@ -30,49 +30,49 @@ import (
 
 // options holds the command-line flags.
 type options struct {
-	binary, dir, totalsPath, commit, faults string
-	runs, rate                              int
-	queries                                 int64
-	seed                                    uint64
-	timeLimit                               time.Duration
-	list, plainDirs, allowLateAnswers       bool
+	binary, dir, totalsPath, commit, faultNames    string
+	runsPerFault, queryRatePerNode                 int
+	queriesPerFault                                int64
+	seed                                           uint64
+	timeLimit                                      time.Duration
+	listFaults, plainDirsAsDisks, allowLateAnswers bool
 
-	rotations, domains, watched int
-	clockScale                  int64
+	targetRotations, numDomains, numWatchedDomains int
+	clockScale                                     int64
 }
 
 func parseOptions(args []string) (o options, err error) {
 	f := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	f.StringVar(&o.binary, "binary", "", "authd binary to test, built with -tags lab so that key generation is free")
 	f.StringVar(&o.dir, "dir", filepath.Join(os.TempDir(), "authd-chaos"), "directory for disks, logs and progress; an interrupted run resumes from it")
-	f.StringVar(&o.faults, "faults", "", "comma-separated list of faults (default all)")
-	f.IntVar(&o.runs, "runs", 0, "number of runs of each fault; with 0, run each once and then by weight until -limit")
-	f.IntVar(&o.rate, "rate", 1000, "DNS queries per second to each node")
-	f.Int64Var(&o.queries, "queries", 0, "repeat each fault until this many queries were sent to healthy nodes, instead of using -runs")
+	f.StringVar(&o.faultNames, "faults", "", "comma-separated list of faults (default all)")
+	f.IntVar(&o.runsPerFault, "runs", 0, "number of runs of each fault; with 0, run each once and then by weight until -limit")
+	f.IntVar(&o.queryRatePerNode, "rate", 1000, "DNS queries per second to each node")
+	f.Int64Var(&o.queriesPerFault, "queries", 0, "repeat each fault until this many queries were sent to healthy nodes, instead of using -runs")
 	f.Uint64Var(&o.seed, "seed", 0, "random seed; 0 chooses a new one")
 	f.DurationVar(&o.timeLimit, "limit", 55*time.Minute, "time after which no new run starts")
 	f.StringVar(&o.totalsPath, "totals", "", "file of cumulative results to add to")
 	f.StringVar(&o.commit, "commit", "unknown", "commit that the binary was built from, for -totals")
-	f.BoolVar(&o.list, "list", false, "list the faults and exit")
+	f.BoolVar(&o.listFaults, "list", false, "list the faults and exit")
 	f.BoolVar(&o.allowLateAnswers, "busy", false, "do not count late answers as failures, for machines that are busy with other work")
-	f.BoolVar(&o.plainDirs, "plain", false, "use ordinary directories as disks; needs no root, but does not support disk faults")
-	f.IntVar(&o.rotations, "life", 0, "test the key life cycle in accelerated time until this many rotations have happened")
-	f.IntVar(&o.domains, "domains", 900, "with -life: number of domains")
-	f.IntVar(&o.watched, "watched", 150, "with -life: number of domains whose mail is verified at each transition")
+	f.BoolVar(&o.plainDirsAsDisks, "plain", false, "use ordinary directories as disks; needs no root, but does not support disk faults")
+	f.IntVar(&o.targetRotations, "life", 0, "test the key life cycle in accelerated time until this many rotations have happened")
+	f.IntVar(&o.numDomains, "domains", 900, "with -life: number of domains")
+	f.IntVar(&o.numWatchedDomains, "watched", 150, "with -life: number of domains whose mail is verified at each transition")
 	f.Int64Var(&o.clockScale, "scale", 8000, "with -life: cluster seconds per real second")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
-	if !o.list && o.binary == "" {
+	if !o.listFaults && o.binary == "" {
 		return o, fmt.Errorf("-binary is required")
 	}
-	if o.rotations > 0 && (o.domains < 9 || o.watched < 1 || o.watched > o.domains || o.clockScale < 100 || o.clockScale > 50000) {
+	if o.targetRotations > 0 && (o.numDomains < 9 || o.numWatchedDomains < 1 || o.numWatchedDomains > o.numDomains || o.clockScale < 100 || o.clockScale > 50000) {
 		return o, fmt.Errorf("-life requires -domains of at least 9, -watched from 1 to -domains, and -scale from 100 to 50000")
 	}
-	if o.rate < 1 || o.rate > 20000 {
-		return o, fmt.Errorf("-rate: %d is not between 1 and 20000", o.rate)
+	if o.queryRatePerNode < 1 || o.queryRatePerNode > 20000 {
+		return o, fmt.Errorf("-rate: %d is not between 1 and 20000", o.queryRatePerNode)
 	}
-	if o.queries < 0 || o.queries > 0 && o.runs > 0 {
+	if o.queriesPerFault < 0 || o.queriesPerFault > 0 && o.runsPerFault > 0 {
 		return o, errors.New("-queries must be positive and cannot be combined with -runs")
 	}
 	// A node would resolve a relative path against its configuration directory, and so store its
@@ -87,12 +87,12 @@ func main() {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
 		os.Exit(2)
 	}
-	if o.list {
+	if o.listFaults {
 		fmt.Println(formatFaultList(allFaults()))
 		return
 	}
 	if !inOwnNamespaces() {
-		status, err := reexecInNamespaces(os.Stdout, os.Stderr, o.plainDirs || o.rotations > 0)
+		status, err := reexecInNamespaces(os.Stdout, os.Stderr, o.plainDirsAsDisks || o.targetRotations > 0)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 		}
@@ -101,7 +101,7 @@ func main() {
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
 	run := runCampaign
-	if o.rotations > 0 {
+	if o.targetRotations > 0 {
 		run = runLifecycleTest
 	}
 	passed, err := run(ctx, o, os.Stdout)
@@ -117,9 +117,9 @@ func main() {
 // whether all trials passed.
 func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 	selected := allFaults()
-	if o.faults != "" {
+	if o.faultNames != "" {
 		selected = nil
-		for name := range strings.SplitSeq(o.faults, ",") {
+		for name := range strings.SplitSeq(o.faultNames, ",") {
 			f, err := lookupFault(strings.TrimSpace(name))
 			if err != nil {
 				return false, err
@@ -136,7 +136,7 @@ func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 	if err := createNetwork(numNodes); err != nil {
 		return false, fmt.Errorf("create network: %w", err)
 	}
-	c := &campaign{dir: o.dir, binary: o.binary, seed: o.seed, queryRate: o.rate, queriesPerFault: o.queries, plainDirs: o.plainDirs, allowLateAnswers: o.allowLateAnswers, out: out, ctx: ctx}
+	c := &campaign{dir: o.dir, binary: o.binary, seed: o.seed, queryRatePerNode: o.queryRatePerNode, queriesPerFault: o.queriesPerFault, plainDirsAsDisks: o.plainDirsAsDisks, allowLateAnswers: o.allowLateAnswers, out: out, ctx: ctx}
 	if c.seed == 0 {
 		c.seed = rand.Uint64N(1 << 40)
 	}
@@ -144,7 +144,7 @@ func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 		return false, err
 	}
 	fmt.Fprintf(out, "seed %d, %d runs already done\n", c.seed, len(c.results))
-	if err := c.run(selected, o.runs, time.Now().Add(o.timeLimit)); err != nil {
+	if err := c.run(selected, o.runsPerFault, time.Now().Add(o.timeLimit)); err != nil {
 		return false, err
 	}
 	rows := summarizeByFault(c.results, o.commit, c.seed)

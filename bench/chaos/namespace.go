@@ -9,12 +9,12 @@ import (
 	"syscall"
 )
 
-// inNamespacesEnv is the environment variable that reexecInNamespaces sets for its child.
-const inNamespacesEnv = "AUTHD_CHAOS_INSIDE"
+// inNamespacesEnvVar is the environment variable that reexecInNamespaces sets for its child.
+const inNamespacesEnvVar = "AUTHD_CHAOS_INSIDE"
 
 // inOwnNamespaces reports whether this process runs in private namespaces, where it may create
 // networks and mounts.
-func inOwnNamespaces() bool { return os.Getenv(inNamespacesEnv) != "" }
+func inOwnNamespaces() bool { return os.Getenv(inNamespacesEnvVar) != "" }
 
 // reexecInNamespaces runs this program again as the init process of new network, PID and mount
 // namespaces, and returns its exit status. The kernel cleans up everything that the child created,
@@ -25,7 +25,7 @@ func reexecInNamespaces(stdout, stderr *os.File, plainDirs bool) (int, error) {
 	}
 	c := exec.Command("/proc/self/exe", os.Args[1:]...)
 	c.Args[0] = os.Args[0]
-	c.Env = append(os.Environ(), inNamespacesEnv+"=1")
+	c.Env = append(os.Environ(), inNamespacesEnvVar+"=1")
 	c.Stdout, c.Stderr = stdout, stderr
 	c.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags:   syscall.CLONE_NEWNET | syscall.CLONE_NEWPID,
@@ -131,9 +131,9 @@ func (n *node) setIPv6(on bool) error {
 	return runCommand("ip", "-n", netnsName(n.num), "addr", "replace", clientFacingAddr6(n.num)+"/64", "dev", "eth0", "nodad")
 }
 
-// setFirewall blocks or allows connections to n's peer port. It does not affect outgoing
+// setPeerPortBlocked blocks or allows connections to n's peer port. It does not affect outgoing
 // connections.
-func (n *node) setFirewall(blocked bool) error {
+func (n *node) setPeerPortBlocked(blocked bool) error {
 	rules := "add table inet chaos; delete table inet chaos"
 	if blocked {
 		rules += "; add table inet chaos { chain in { type filter hook input priority 0; tcp dport 7301 drop; }; }"

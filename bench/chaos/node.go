@@ -34,9 +34,9 @@ type node struct {
 	// during that time.
 	faulty atomic.Bool
 
-	// reloading is set while a new process takes over. The new process acknowledges writes before
+	// handingOver is set while a new process takes over. The new process acknowledges writes before
 	// its DNS server answers, and until then the old process serves older data.
-	reloading atomic.Bool
+	handingOver atomic.Bool
 }
 
 func (n *node) id() string      { return fmt.Sprintf("node-%d", n.num) }
@@ -56,9 +56,9 @@ func (n *node) start(prefix ...string) error {
 	args = append(args, n.cluster.binary, "serve", "--config", n.configPath)
 	c := exec.Command("nsenter", args...)
 	c.Stdout, c.Stderr = logFile, logFile
-	c.Env = append(append(os.Environ(), "STATE_DIRECTORY="+n.dataDir()), n.cluster.env...) // as systemd does
-	if len(n.cluster.env) == 0 {                                                           // otherwise env sets an accelerated clock
-		c.Env = append(c.Env, "AUTHD_LAB_CLOCK="+n.clockFile())
+	c.Env = append(append(os.Environ(), "STATE_DIRECTORY="+n.dataDir()), n.cluster.extraNodeEnv...) // as systemd does
+	if len(n.cluster.extraNodeEnv) == 0 {                                                           // otherwise env sets an accelerated clock
+		c.Env = append(c.Env, "AUTHD_LAB_CLOCK="+n.clockOffsetFile())
 	}
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := c.Start(); err != nil {
@@ -135,11 +135,11 @@ func (n *node) waitExit(timeout time.Duration) error {
 
 func (n *node) pidFile() string { return filepath.Join(n.cluster.dir, n.id()+".pid") }
 
-// clockFile returns the path of the file that holds the node's clock offset in seconds.
-func (n *node) clockFile() string { return filepath.Join(n.cluster.dir, n.id()+".clock") }
+// clockOffsetFile returns the path of the file that holds the node's clock offset in seconds.
+func (n *node) clockOffsetFile() string { return filepath.Join(n.cluster.dir, n.id()+".clock") }
 
 func (n *node) setClockOffset(offset time.Duration) error {
-	return os.WriteFile(n.clockFile(), fmt.Appendf(nil, "%d\n", int64(offset.Seconds())), 0o600)
+	return os.WriteFile(n.clockOffsetFile(), fmt.Appendf(nil, "%d\n", int64(offset.Seconds())), 0o600)
 }
 
 // readPID returns the ID of the node's current process, from its PID file.
@@ -189,7 +189,7 @@ func (n *node) checkReady(ctx context.Context) error {
 // resetNetwork restores the node's initial addresses and firewall, which a previous cluster may
 // have changed.
 func (n *node) resetNetwork() error {
-	return errors.Join(n.setPeerAddr(peerAddress(0, n.num)), n.setIPv6(true), n.setFirewall(false))
+	return errors.Join(n.setPeerAddr(peerAddress(0, n.num)), n.setIPv6(true), n.setPeerPortBlocked(false))
 }
 
 var (
@@ -215,7 +215,7 @@ func (n *node) writeConfigs() error {
 	if !bootstrapSectionRE.Match(text) {
 		return fmt.Errorf("%s has no [bootstrap] section", n.configPath)
 	}
-	extraConfig := "\n[dns.rate_limit]\nexempt = [\"192.0.2.0/24\", \"" + peerNetwork + "\"]\n" + verifyConfigSection
+	extraConfig := "\n[dns.rate_limit]\nexempt = [\"192.0.2.0/24\", \"" + peerNetwork + "\"]\n" + dnsCheckConfigSection
 	joinConfig := bootstrapSectionRE.ReplaceAll(text, nil)
 	if err := os.WriteFile(n.joinConfigPath, append(joinConfig, extraConfig...), 0o600); err != nil {
 		return err

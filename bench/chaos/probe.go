@@ -17,19 +17,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A register is a TXT record to which a single client writes increasing numbers. At any moment, the
-// value that a node may serve therefore has a lower and an upper bound.
-type register struct {
+// A txtRegister is a TXT record to which a single client writes increasing numbers. At any moment,
+// the value that a node may serve therefore has a lower and an upper bound.
+type txtRegister struct {
 	domain, label string
-	query         []byte // the DNS query for the record in wire format, with ID 0
+	packedQuery   []byte // the DNS query for the record in wire format, with ID 0
 
-	maxSent   atomic.Int64           // highest value sent to any node
-	maxAcked  atomic.Int64           // highest value acknowledged
-	maxServed atomic.Int64           // highest value that all nodes are confirmed to serve
-	maxSeen   [numNodes]atomic.Int64 // highest value that each node has served or acknowledged
+	maxValueSent        atomic.Int64           // highest value sent to any node
+	maxValueAcked       atomic.Int64           // highest value acknowledged
+	maxServedByAllNodes atomic.Int64           // highest value that all nodes are confirmed to serve
+	maxSeenByNode       [numNodes]atomic.Int64 // highest value that each node has served or acknowledged
 }
 
-func (r *register) name() string { return r.label + "." + r.domain }
+func (r *txtRegister) name() string { return r.label + "." + r.domain }
 
 // registerValue returns the text of a register that holds number.
 func registerValue(number int64) string { return "v" + strconv.FormatInt(number, 10) }
@@ -44,9 +44,10 @@ func storeMax(bound *atomic.Int64, n int64) {
 	}
 }
 
-// lowerBound returns the lowest value that the node with the given index may serve from now on.
-func (r *register) lowerBound(node int) int64 {
-	return max(r.maxServed.Load(), r.maxSeen[node].Load())
+// minAllowedValue returns the lowest value that the node with the given index may serve from now
+// on.
+func (r *txtRegister) minAllowedValue(node int) int64 {
+	return max(r.maxServedByAllNodes.Load(), r.maxSeenByNode[node].Load())
 }
 
 // packTXTQuery returns a TXT query for name in wire format, with ID 0.
@@ -84,17 +85,17 @@ func parseTXTReply(query, reply []byte) (string, error) {
 
 // probeStats counts the results of the probe queries to one node.
 type probeStats struct {
-	sent, healthyFailures, faultyFailures, wrongAnswers int64
-	lateAnswers                                         int64         // healthyFailures that were answered after the timeout
-	healthyQueries                                      int64         // queries answered or timed out while the node had no fault
-	maxAnswerGap                                        time.Duration // longest interval between answers while the node had no fault
+	queriesSent, healthyNodeTimeouts, faultyNodeTimeouts, wrongAnswers int64
+	lateAnswers                                                        int64         // healthyNodeTimeouts that were answered after the timeout
+	healthyNodeQueries                                                 int64         // queries answered or timed out while the node had no fault
+	maxAnswerGap                                                       time.Duration // longest interval between answers while the node had no fault
 }
 
 // A probeSet continuously queries every node and checks the answers. It never retries a query.
 type probeSet struct {
 	cluster       *testCluster
 	interval      time.Duration // mean time between queries to one node
-	registers     func() []*register
+	registers     func() []*txtRegister
 	reportProblem func(format string, args ...any)
 
 	mu           sync.Mutex // guards stats, statsResetAt and the probers' pending queries
@@ -107,20 +108,20 @@ type probeSet struct {
 
 // A pendingQuery is a probe query that has not been answered yet.
 type pendingQuery struct {
-	sentAt     time.Time // zero if the entry is unused
-	register   *register
-	lowerBound int64
-	nodeFaulty bool
-	timedOut   bool // already counted as a failure, so an answer would be late
+	sentAt          time.Time // zero if the entry is unused
+	register        *txtRegister
+	minAllowedValue int64
+	nodeFaulty      bool
+	timedOut        bool // already counted as a failure, so an answer would be late
 }
 
 // queryTimeout is how long a node may take to answer a DNS query.
 const queryTimeout = 2 * time.Second
 
 const (
-	sweepInterval     = 100 * time.Millisecond
-	burstSize         = 10      // queries sent at once
-	receiveBufferSize = 8 << 20 // holds the answers that arrive while this program waits for a CPU
+	queryExpiryInterval = 100 * time.Millisecond
+	queriesPerBurst     = 10      // queries sent at once
+	receiveBufferSize   = 8 << 20 // holds the answers that arrive while this program waits for a CPU
 )
 
 func (p *probeSet) start() error {
@@ -138,7 +139,7 @@ func (p *probeSet) start() error {
 		if err := growReceiveBuffer(raw); err != nil {
 			return err
 		}
-		prober := &nodeProber{set: p, node: i, conn: u, raw: raw, pending: make([]pendingQuery, 1<<16)}
+		prober := &nodeProber{set: p, node: i, conn: u, raw: raw, pendingByQueryID: make([]pendingQuery, 1<<16)}
 		p.wg.Go(prober.sendLoop)
 		p.wg.Go(prober.receiveLoop)
 	}
@@ -175,21 +176,21 @@ func (p *probeSet) takeStats() (all [numNodes]probeStats) {
 
 // A nodeProber sends probe queries to one node.
 type nodeProber struct {
-	set          *probeSet
-	node         int
-	conn         *net.UDPConn
-	raw          syscall.RawConn
-	pending      []pendingQuery // indexed by query ID; guarded by probeSet.mu
-	lastID       uint16
-	query        []byte
-	lastAnswerAt time.Time // reset to zero when the node is faulty
+	set              *probeSet
+	node             int
+	conn             *net.UDPConn
+	raw              syscall.RawConn
+	pendingByQueryID []pendingQuery // indexed by query ID; guarded by probeSet.mu
+	lastQueryID      uint16
+	query            []byte
+	lastAnswerAt     time.Time // reset to zero when the node is faulty
 }
 
 func (p *nodeProber) isNodeFaulty() bool { return p.set.cluster.nodes[p.node].faulty.Load() }
 
 func (p *nodeProber) sendLoop() {
 	defer p.conn.Close()
-	tick := time.NewTicker(burstSize * p.set.interval)
+	tick := time.NewTicker(queriesPerBurst * p.set.interval)
 	defer tick.Stop()
 	for {
 		select {
@@ -201,21 +202,21 @@ func (p *nodeProber) sendLoop() {
 		if len(registers) == 0 {
 			continue
 		}
-		for range burstSize {
+		for range queriesPerBurst {
 			p.sendQuery(registers[rand.IntN(len(registers))])
 		}
 	}
 }
 
-func (p *nodeProber) sendQuery(r *register) {
-	p.query = append(p.query[:0], r.query...)
+func (p *nodeProber) sendQuery(r *txtRegister) {
+	p.query = append(p.query[:0], r.packedQuery...)
 	p.set.mu.Lock()
-	p.lastID++
-	id := p.lastID
+	p.lastQueryID++
+	id := p.lastQueryID
 	binary.BigEndian.PutUint16(p.query, id)
-	p.markTimedOut(&p.pending[id])
-	p.pending[id] = pendingQuery{sentAt: time.Now(), register: r, lowerBound: r.lowerBound(p.node), nodeFaulty: p.isNodeFaulty()}
-	p.set.stats[p.node].sent++
+	p.markTimedOut(&p.pendingByQueryID[id])
+	p.pendingByQueryID[id] = pendingQuery{sentAt: time.Now(), register: r, minAllowedValue: r.minAllowedValue(p.node), nodeFaulty: p.isNodeFaulty()}
+	p.set.stats[p.node].queriesSent++
 	p.set.mu.Unlock()
 	// An error here stems from the ICMP response to an earlier query. If this query is lost, it
 	// times out.
@@ -234,10 +235,10 @@ func (p *nodeProber) markTimedOut(q *pendingQuery) {
 	switch {
 	case q.nodeFaulty && q.sentAt.Before(p.set.statsResetAt): // sent during the previous trial
 	case q.nodeFaulty:
-		c.faultyFailures++
+		c.faultyNodeTimeouts++
 	default:
-		c.healthyFailures++
-		c.healthyQueries++
+		c.healthyNodeTimeouts++
+		c.healthyNodeQueries++
 		p.set.reportProblem("node-%d did not answer the query for %s, sent at %s, within %s", p.node+1, q.register.name(), q.sentAt.Format("15:04:05.000"), queryTimeout)
 	}
 }
@@ -246,8 +247,8 @@ func (p *nodeProber) expireQueries() {
 	p.set.mu.Lock()
 	defer p.set.mu.Unlock()
 	faulty := p.isNodeFaulty()
-	for i := range p.pending {
-		q := &p.pending[i]
+	for i := range p.pendingByQueryID {
+		q := &p.pendingByQueryID[i]
 		if q.sentAt.IsZero() || q.timedOut {
 			continue
 		}
@@ -269,7 +270,7 @@ func (p *nodeProber) receiveLoop() {
 		default:
 		}
 		// Errors are ignored: they are either the deadline, or ICMP errors while the node is down.
-		_ = p.conn.SetReadDeadline(time.Now().Add(sweepInterval))
+		_ = p.conn.SetReadDeadline(time.Now().Add(queryExpiryInterval))
 		_ = p.raw.Read(func(fd uintptr) bool {
 			for {
 				n, _, err := unix.Recvfrom(int(fd), buf, unix.MSG_DONTWAIT)
@@ -280,7 +281,7 @@ func (p *nodeProber) receiveLoop() {
 					p.handleReply(buf[:n])
 				}
 			}
-			if time.Since(lastSweep) < sweepInterval {
+			if time.Since(lastSweep) < queryExpiryInterval {
 				return false
 			}
 			p.expireQueries()
@@ -294,7 +295,7 @@ func (p *nodeProber) receiveLoop() {
 func (p *nodeProber) handleReply(reply []byte) {
 	p.set.mu.Lock()
 	defer p.set.mu.Unlock()
-	q := &p.pending[binary.BigEndian.Uint16(reply)]
+	q := &p.pendingByQueryID[binary.BigEndian.Uint16(reply)]
 	if q.sentAt.IsZero() {
 		return // no query with this ID is pending
 	}
@@ -306,7 +307,7 @@ func (p *nodeProber) handleReply(reply []byte) {
 		return
 	}
 	r, c := q.register, &p.set.stats[p.node]
-	text, err := parseTXTReply(r.query, reply)
+	text, err := parseTXTReply(r.packedQuery, reply)
 	number := int64(-1)
 	if err == nil {
 		number, err = strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
@@ -315,18 +316,18 @@ func (p *nodeProber) handleReply(reply []byte) {
 	case err != nil:
 		c.wrongAnswers++
 		p.set.reportProblem("node-%d: bad answer for %s: %v", p.node+1, r.name(), err)
-	case number < q.lowerBound || number > r.maxSent.Load():
+	case number < q.minAllowedValue || number > r.maxValueSent.Load():
 		c.wrongAnswers++
 		p.set.reportProblem("node-%d: %s = %d, want from %d (served by all %d, seen here %d) to %d", p.node+1, r.name(), number,
-			q.lowerBound, r.maxServed.Load(), r.maxSeen[p.node].Load(), r.maxSent.Load())
+			q.minAllowedValue, r.maxServedByAllNodes.Load(), r.maxSeenByNode[p.node].Load(), r.maxValueSent.Load())
 	default:
-		storeMax(&r.maxSeen[p.node], number)
+		storeMax(&r.maxSeenByNode[p.node], number)
 	}
 	now := time.Now()
 	if q.nodeFaulty || p.isNodeFaulty() {
 		p.lastAnswerAt = time.Time{}
 	} else {
-		c.healthyQueries++
+		c.healthyNodeQueries++
 		if !p.lastAnswerAt.IsZero() {
 			c.maxAnswerGap = max(c.maxAnswerGap, now.Sub(p.lastAnswerAt))
 		}

@@ -12,22 +12,22 @@ import (
 
 // A faultSummary aggregates the trials of one fault. It is one row of the result tables.
 type faultSummary struct {
-	commit                   string
-	seed                     uint64
-	fault                    string
-	runs                     int
-	linearizable             int // conclusive trials with a linearizable history
-	inconsistent             int
-	ops                      int
-	lostWrites               int
-	wrongAnswers             int
-	aborted                  int // trials that were aborted or needed a manual restart
-	queries                  int64
-	healthyQueries           int64 // queries to nodes without a fault; zero in the oldest rows
-	healthyFailures          int64
-	faultyFailures           int64
-	maxWriteGap              time.Duration
-	recoveryP50, recoveryP99 time.Duration // time from the fault to the next successful write
+	commit                             string
+	seed                               uint64
+	fault                              string
+	runs                               int
+	linearizableRuns                   int // conclusive trials with a linearizable history
+	inconsistentRuns                   int
+	ops                                int
+	lostWrites                         int
+	wrongAnswers                       int
+	abortedRuns                        int // trials that were aborted or needed a manual restart
+	queries                            int64
+	healthyNodeQueries                 int64 // queries to nodes without a fault; zero in the oldest rows
+	healthyNodeTimeouts                int64
+	faultyNodeTimeouts                 int64
+	maxWriteGap                        time.Duration
+	writeRecoveryP50, writeRecoveryP99 time.Duration // time from the fault to the next successful write
 }
 
 // summarizeByFault returns one summary for each fault that occurs in results.
@@ -40,8 +40,8 @@ func summarizeByFault(results []trialResult, commit string, seed uint64) (rows [
 				continue
 			}
 			r.addResult(result)
-			if result.WriteRecovery > 0 {
-				recoveries = append(recoveries, result.WriteRecovery)
+			if result.WriteRecoveryTime > 0 {
+				recoveries = append(recoveries, result.WriteRecoveryTime)
 			}
 		}
 		if r.runs == 0 {
@@ -49,8 +49,8 @@ func summarizeByFault(results []trialResult, commit string, seed uint64) (rows [
 		}
 		slices.Sort(recoveries)
 		if n := len(recoveries); n > 0 {
-			r.recoveryP50 = recoveries[n/2]
-			r.recoveryP99 = recoveries[min(n-1, n*99/100)]
+			r.writeRecoveryP50 = recoveries[n/2]
+			r.writeRecoveryP99 = recoveries[min(n-1, n*99/100)]
 		}
 		rows = append(rows, r)
 	}
@@ -59,23 +59,23 @@ func summarizeByFault(results []trialResult, commit string, seed uint64) (rows [
 
 func (r *faultSummary) addResult(result trialResult) {
 	r.runs++
-	r.ops += result.Succeeded
+	r.ops += result.SucceededOps
 	r.lostWrites += result.LostWrites
 	r.wrongAnswers += result.WrongAnswers
 	r.queries += result.Queries
-	r.healthyQueries += result.HealthyQueries
-	r.healthyFailures += result.HealthyFailures
-	r.faultyFailures += result.FaultyFailures
-	r.maxWriteGap = max(r.maxWriteGap, result.WriteGap)
+	r.healthyNodeQueries += result.HealthyNodeQueries
+	r.healthyNodeTimeouts += result.HealthyNodeTimeouts
+	r.faultyNodeTimeouts += result.FaultyNodeTimeouts
+	r.maxWriteGap = max(r.maxWriteGap, result.MaxWriteGap)
 	switch {
 	case result.AbortReason != "":
-		r.aborted++
-	case result.NotLinearizable || result.StatesDiffer || result.CheckTimedOut:
-		r.inconsistent++
+		r.abortedRuns++
+	case result.NotLinearizable || result.StatesDiffer || result.LinearizabilityCheckTimedOut:
+		r.inconsistentRuns++
 	case result.ManualRestarts > 0:
-		r.aborted++
+		r.abortedRuns++
 	case result.isConclusive():
-		r.linearizable++
+		r.linearizableRuns++
 	}
 }
 
@@ -83,33 +83,33 @@ func (r *faultSummary) addResult(result trialResult) {
 // higher ones.
 func (r faultSummary) merge(o faultSummary) faultSummary {
 	r.runs += o.runs
-	r.linearizable += o.linearizable
-	r.inconsistent += o.inconsistent
+	r.linearizableRuns += o.linearizableRuns
+	r.inconsistentRuns += o.inconsistentRuns
 	r.ops += o.ops
 	r.lostWrites += o.lostWrites
 	r.wrongAnswers += o.wrongAnswers
-	r.aborted += o.aborted
+	r.abortedRuns += o.abortedRuns
 	r.queries += o.queries
-	r.healthyQueries += o.healthyQueries
-	r.healthyFailures += o.healthyFailures
-	r.faultyFailures += o.faultyFailures
+	r.healthyNodeQueries += o.healthyNodeQueries
+	r.healthyNodeTimeouts += o.healthyNodeTimeouts
+	r.faultyNodeTimeouts += o.faultyNodeTimeouts
 	r.maxWriteGap = max(r.maxWriteGap, o.maxWriteGap)
-	r.recoveryP50 = max(r.recoveryP50, o.recoveryP50)
-	r.recoveryP99 = max(r.recoveryP99, o.recoveryP99)
+	r.writeRecoveryP50 = max(r.writeRecoveryP50, o.writeRecoveryP50)
+	r.writeRecoveryP99 = max(r.writeRecoveryP99, o.writeRecoveryP99)
 	return r
 }
 
 const (
 	summaryTableHeader = "| fault | runs | legal histories | illegal | stuck | writes | lost | wrong | DNS queries | at nodes left alone | failed there | failed at the node | worst gap | back p50 | back p99 |\n" +
 		"|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
-	additionsTableHeader = "| commit | seed " + "| fault | runs | legal histories | illegal | stuck | writes | lost | wrong | DNS queries | at nodes left alone | failed there | failed at the node | worst gap | back p50 | back p99 |\n" +
+	perCampaignTableHeader = "| commit | seed " + "| fault | runs | legal histories | illegal | stuck | writes | lost | wrong | DNS queries | at nodes left alone | failed there | failed at the node | worst gap | back p50 | back p99 |\n" +
 		"|---|--:|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
 )
 
 func (r faultSummary) formatRow() string {
 	seconds := func(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
-	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %s | %s | %s |\n", r.fault, r.runs, r.linearizable, r.inconsistent, r.aborted, r.ops,
-		r.lostWrites, r.wrongAnswers, r.queries, r.healthyQueries, r.healthyFailures, r.faultyFailures, seconds(r.maxWriteGap), seconds(r.recoveryP50), seconds(r.recoveryP99))
+	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %s | %s | %s |\n", r.fault, r.runs, r.linearizableRuns, r.inconsistentRuns, r.abortedRuns, r.ops,
+		r.lostWrites, r.wrongAnswers, r.queries, r.healthyNodeQueries, r.healthyNodeTimeouts, r.faultyNodeTimeouts, seconds(r.maxWriteGap), seconds(r.writeRecoveryP50), seconds(r.writeRecoveryP99))
 }
 
 // formatSummaryTable returns a Markdown table of rows, followed by their total.
@@ -125,8 +125,8 @@ func formatSummaryTable(rows []faultSummary) string {
 	return b.String()
 }
 
-// totalsIntroduction is the beginning of the totals file.
-const totalsIntroduction = "# What `make chaos` has found\n\n" +
+// totalsFileIntro is the beginning of the totals file.
+const totalsFileIntro = "# What `make chaos` has found\n\n" +
 	"`make chaos` breaks a real cluster of three nodes while clients read and write, and compares the answers\n" +
 	"with what the cluster had confirmed. Each node has a disk and a network of its own. The program writes this\n" +
 	"file, and adds to it with each run.\n\n"
@@ -169,7 +169,7 @@ const totalsNotes = "Some early runs failed in other ways:\n\n" +
 	"The sum has all runs, also those of old commits. After a killed leader, the first commits needed about five\n" +
 	"seconds for the next write, and the last ones need one.\n\n"
 
-const additionsHeading = "## Additions\n\n"
+const perCampaignHeading = "## Additions\n\n"
 
 // appendTotals adds rows to the cumulative results file at path, and recomputes its totals.
 func appendTotals(path string, rows []faultSummary) error {
@@ -191,9 +191,9 @@ func appendTotals(path string, rows []faultSummary) error {
 		}
 	}
 	var b strings.Builder
-	b.WriteString(totalsIntroduction + formatLostWrites(all) + " " + totalsNotes)
+	b.WriteString(totalsFileIntro + formatLostWrites(all) + " " + totalsNotes)
 	b.WriteString(formatSummaryTable(totals))
-	b.WriteString("\n" + additionsHeading + additionsTableHeader)
+	b.WriteString("\n" + perCampaignHeading + perCampaignTableHeader)
 	for _, r := range all {
 		fmt.Fprintf(&b, "| %s | %d %s", r.commit, r.seed, r.formatRow())
 	}
@@ -214,7 +214,7 @@ func readTotals(path string) (rows []faultSummary, err error) {
 		return nil, err
 	}
 	faultPart, _ := cutLifecycleSection(string(text))
-	_, after, found := strings.Cut(strings.TrimRight(faultPart, "\n")+"\n", additionsHeading+additionsTableHeader)
+	_, after, found := strings.Cut(strings.TrimRight(faultPart, "\n")+"\n", perCampaignHeading+perCampaignTableHeader)
 	if !found {
 		return nil, fmt.Errorf("%s has no table of additions", path)
 	}
@@ -249,18 +249,18 @@ func parseSummaryRow(line string) (r faultSummary, err error) {
 	r.seed = seed
 	err = errors.Join(err, e)
 	r.runs = int(number(3))
-	r.linearizable = int(number(4))
-	r.inconsistent = int(number(5))
-	r.aborted = int(number(6))
+	r.linearizableRuns = int(number(4))
+	r.inconsistentRuns = int(number(5))
+	r.abortedRuns = int(number(6))
 	r.ops = int(number(7))
 	r.lostWrites = int(number(8))
 	r.wrongAnswers = int(number(9))
 	r.queries = number(10)
-	r.healthyQueries = number(11)
-	r.healthyFailures = number(12)
-	r.faultyFailures = number(13)
+	r.healthyNodeQueries = number(11)
+	r.healthyNodeTimeouts = number(12)
+	r.faultyNodeTimeouts = number(13)
 	r.maxWriteGap = seconds(14)
-	r.recoveryP50 = seconds(15)
-	r.recoveryP99 = seconds(16)
+	r.writeRecoveryP50 = seconds(15)
+	r.writeRecoveryP99 = seconds(16)
 	return r, err
 }

@@ -16,14 +16,14 @@ import (
 // clients compete for, and adds domains with unique names.
 const (
 	numClients               = 9
-	waitServedClient         = 0 // the client that writes with ?wait=served
+	waitServedClientID       = 0 // the client that writes with ?wait=served
 	numDelegatedDomains      = 6
 	sharedRegistersPerDomain = 3
 	numContestedNames        = 6
 )
 
-func delegatedName(i int) string { return fmt.Sprintf("d%d.chaos.test", i) }
-func contestedName(i int) string { return fmt.Sprintf("c%d.contested.test", i) }
+func delegatedDomainName(i int) string { return fmt.Sprintf("d%d.chaos.test", i) }
+func contestedDomainName(i int) string { return fmt.Sprintf("c%d.contested.test", i) }
 
 // An addedDomain is a domain whose creation was acknowledged, so all nodes must keep serving it.
 type addedDomain struct {
@@ -36,23 +36,23 @@ type workload struct {
 	cluster *testCluster
 	seed    uint64
 
-	history atomic.Pointer[history]
-	pauseMu sync.RWMutex // clients hold a read lock during each operation
-	stop    chan struct{}
-	wg      sync.WaitGroup
-	serial  atomic.Int64
+	history            atomic.Pointer[history]
+	pauseMu            sync.RWMutex // clients hold a read lock during each operation
+	stop               chan struct{}
+	wg                 sync.WaitGroup
+	uniqueValueCounter atomic.Int64
 
 	mu                sync.Mutex // guards the following fields
-	allRegisters      []*register
-	writableRegisters [numClients][]*register
-	domains           []addedDomain
+	allRegisters      []*txtRegister
+	writableRegisters [numClients][]*txtRegister
+	addedDomains      []addedDomain
 	trialNum          int       // number of the current trial
 	lastAckAt         time.Time // when a write was last acknowledged
 	maxWriteGap       time.Duration
 	faultAt           time.Time // when the fault was injected
-	// writeRecovery is the time from the fault until the first acknowledgment of a write that began
-	// after it, or 0 if there has been none.
-	writeRecovery time.Duration
+	// writeRecoveryTime is the time from the fault until the first acknowledgment of a write that
+	// began after it, or 0 if there has been none.
+	writeRecoveryTime time.Duration
 }
 
 // noVerificationSettings are cluster settings that turn off DNS checks, so that all customers'
@@ -81,7 +81,7 @@ func (w *workload) setUp(ctx context.Context) error {
 		steps = append(steps, struct {
 			method, path string
 			body         any
-		}{"POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": delegatedName(i), "mode": api.ModeDelegated}})
+		}{"POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": delegatedDomainName(i), "mode": api.ModeDelegated}})
 	}
 	for _, s := range steps {
 		if err := w.cluster.retryRequest(ctx, n, s.method, s.path, s.body, nil); err != nil {
@@ -100,17 +100,17 @@ func (w *workload) setUp(ctx context.Context) error {
 
 // addRegister creates a register for a client and waits until all nodes serve it.
 func (w *workload) addRegister(ctx context.Context, client int) error {
-	k := w.serial.Add(1)
-	r := &register{domain: delegatedName(int(k) % numDelegatedDomains), label: fmt.Sprintf("r%d", k)}
-	r.query = packTXTQuery(r.name())
-	r.maxSent.Store(1)
-	r.maxAcked.Store(1)
+	k := w.uniqueValueCounter.Add(1)
+	r := &txtRegister{domain: delegatedDomainName(int(k) % numDelegatedDomains), label: fmt.Sprintf("r%d", k)}
+	r.packedQuery = packTXTQuery(r.name())
+	r.maxValueSent.Store(1)
+	r.maxValueAcked.Store(1)
 	path := recordPath(r.domain, r.label) + "?wait=served"
 	body, start := recordBody(1), time.Now()
 	for _, n := range w.cluster.nodes { // try each node until one accepts the write
 		got, err := w.cluster.request(ctx, n, http.MethodPut, path, body, nil)
 		if err == nil && got.status == http.StatusOK {
-			r.maxServed.Store(1)
+			r.maxServedByAllNodes.Store(1)
 			w.history.Load().record(operation{client: client, key: r.name(), kind: opPut, value: registerValue(1), start: start, end: time.Now()})
 			w.mu.Lock()
 			w.allRegisters = append(w.allRegisters, r)
@@ -131,7 +131,7 @@ func recordBody(number int64) map[string]any {
 }
 
 // registers returns all registers, including those that are no longer written.
-func (w *workload) registers() []*register {
+func (w *workload) registers() []*txtRegister {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.allRegisters[:len(w.allRegisters):len(w.allRegisters)]
@@ -140,7 +140,7 @@ func (w *workload) registers() []*register {
 func (w *workload) startClients(ctx context.Context) {
 	w.stop = make(chan struct{})
 	for i := range numClients {
-		c := &client{workload: w, id: i, nodeIndex: i % numNodes, random: rand.New(rand.NewPCG(w.seed, uint64(i)))}
+		c := &workloadClient{workload: w, id: i, targetNodeIndex: i % numNodes, random: rand.New(rand.NewPCG(w.seed, uint64(i)))}
 		w.wg.Go(func() { c.run(ctx) })
 	}
 }
@@ -159,8 +159,8 @@ func (w *workload) observeAck(start time.Time) {
 		w.maxWriteGap = max(w.maxWriteGap, now.Sub(w.lastAckAt))
 	}
 	w.lastAckAt = now
-	if !w.faultAt.IsZero() && w.writeRecovery == 0 && start.After(w.faultAt) {
-		w.writeRecovery = now.Sub(w.faultAt)
+	if !w.faultAt.IsZero() && w.writeRecoveryTime == 0 && start.After(w.faultAt) {
+		w.writeRecoveryTime = now.Sub(w.faultAt)
 	}
 }
 
@@ -172,22 +172,22 @@ func (w *workload) beginTrial() {
 	w.lastAckAt = time.Time{}
 	w.maxWriteGap = 0
 	w.faultAt = time.Time{}
-	w.writeRecovery = 0
+	w.writeRecoveryTime = 0
 }
 
 func (w *workload) markFaultStart() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.faultAt = time.Now()
-	w.writeRecovery = 0
+	w.writeRecoveryTime = 0
 	w.maxWriteGap = 0
 	w.lastAckAt = time.Now()
 }
 
-// writeGaps returns the longest interval between acknowledged writes since the fault, and the time
-// from the fault to the first acknowledgment of a write that began after it.
-func (w *workload) writeGaps() (maxWriteGap, writeRecovery time.Duration) {
+// maxWriteGapAndRecovery returns the longest interval between acknowledged writes since the fault,
+// and the time from the fault to the first acknowledgment of a write that began after it.
+func (w *workload) maxWriteGapAndRecovery() (maxWriteGap, writeRecovery time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.maxWriteGap, w.writeRecovery
+	return w.maxWriteGap, w.writeRecoveryTime
 }

@@ -15,7 +15,7 @@ import (
 // exportZones writes every zone that authd serves as a zone file (RFC 1035, section 5). Domains'
 // records below the platform zone go into that zone's file.
 func (g *generator) exportZones() error {
-	if err := os.MkdirAll(filepath.Join(g.dir, "zones", "d"), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(g.outputDir, "zones", "d"), 0o755); err != nil {
 		return err
 	}
 	f, err := os.Create(g.zoneFilePath(platformApex))
@@ -46,7 +46,7 @@ func (g *generator) exportPlatformZone(out *bufio.Writer) error {
 	if !ok {
 		return errors.New("no platform zone")
 	}
-	fmt.Fprintf(out, "%[1]s. %[2]d IN SOA ns1.%[1]s. %[3]s %[4]d 7200 1800 1209600 %[5]d\n", platformApex, zone.TTLSOA, p.Contact, p.Serial, zone.TTLNegative)
+	fmt.Fprintf(out, "%[1]s. %[2]d IN SOA ns1.%[1]s. %[3]s %[4]d 7200 1800 1209600 %[5]d\n", platformApex, zone.TTLSOA, p.SOAContact, p.Serial, zone.TTLNegative)
 	for s := range g.st.PlatformConfig().NameServers() {
 		fmt.Fprintf(out, "%[1]s. %[2]d IN NS %[3]s.%[1]s.\n", platformApex, zone.TTLNS, s.Label)
 		for _, a := range s.Addresses {
@@ -101,7 +101,7 @@ func writeRRset(out *bufio.Writer, s zone.RRset) {
 
 func (g *generator) zoneFilePath(z string) string {
 	if z == platformApex {
-		return filepath.Join(g.dir, "zones", platformApex+".zone")
+		return filepath.Join(g.outputDir, "zones", platformApex+".zone")
 	}
-	return filepath.Join(g.dir, "zones", "d", z+".zone")
+	return filepath.Join(g.outputDir, "zones", "d", z+".zone")
 }

@@ -24,42 +24,42 @@ import (
 
 // options holds the command-line flags.
 type options struct {
-	dir          string // output directory
-	clusterDir   string // data directory of a stopped "authd dev", for its KEK and members
-	numCNAME     int
-	numDelegated int
-	numQueries   int
-	seed         uint64
-	bare         bool   // write only the snapshots and a sample of names
-	laggingNode  string // ID of a node that gets the state without any domains
+	outputDir           string // output directory
+	clusterDir          string // data directory of a stopped "authd dev", for its KEK and members
+	numCNAMEDomains     int
+	numDelegatedDomains int
+	numQueries          int
+	seed                uint64
+	skipAuxiliaryFiles  bool   // write only the snapshots and a sample of names
+	nodeWithoutDomains  string // ID of a node that gets the state without any domains
 }
 
 func main() {
 	var o options
-	flag.StringVar(&o.dir, "dir", "", "output directory")
+	flag.StringVar(&o.outputDir, "dir", "", "output directory")
 	flag.StringVar(&o.clusterDir, "cluster", "", "directory of a stopped authd dev, whose nodes get the snapshot (default DIR/authd)")
-	flag.IntVar(&o.numCNAME, "n", 100_000, "number of domains in CNAME mode")
-	flag.IntVar(&o.numDelegated, "m", 10_000, "number of delegated zones")
+	flag.IntVar(&o.numCNAMEDomains, "n", 100_000, "number of domains in CNAME mode")
+	flag.IntVar(&o.numDelegatedDomains, "m", 10_000, "number of delegated zones")
 	flag.IntVar(&o.numQueries, "q", 1_000_000, "number of queries per file")
 	flag.Uint64Var(&o.seed, "seed", 1, "random seed")
-	flag.BoolVar(&o.bare, "bare", false, "write only the snapshots and a sample of names (DIR/names), without zone files or queries")
-	flag.StringVar(&o.laggingNode, "behind", "", "give this node the state without domains, so that the leader sends it a snapshot")
+	flag.BoolVar(&o.skipAuxiliaryFiles, "bare", false, "write only the snapshots and a sample of names (DIR/names), without zone files or queries")
+	flag.StringVar(&o.nodeWithoutDomains, "behind", "", "give this node the state without domains, so that the leader sends it a snapshot")
 	flag.Parse()
-	if err := run(o); err != nil {
+	if err := generateBenchmarkData(o); err != nil {
 		fmt.Fprintln(os.Stderr, "data:", err)
 		os.Exit(1)
 	}
 }
 
-func run(o options) (err error) {
-	if o.dir == "" || o.numCNAME < 1 || o.numDelegated < 1 || o.numQueries < 1 {
+func generateBenchmarkData(o options) (err error) {
+	if o.outputDir == "" || o.numCNAMEDomains < 1 || o.numDelegatedDomains < 1 || o.numQueries < 1 {
 		return fmt.Errorf("-dir is required, and -n, -m and -q must be at least 1")
 	}
-	if o.dir, err = filepath.Abs(o.dir); err != nil {
+	if o.outputDir, err = filepath.Abs(o.outputDir); err != nil {
 		return err
 	}
 	if o.clusterDir == "" {
-		o.clusterDir = filepath.Join(o.dir, "authd")
+		o.clusterDir = filepath.Join(o.outputDir, "authd")
 	}
 	start := time.Now()
 	logProgress := func(step string) { fmt.Printf("%6.1fs %s\n", time.Since(start).Seconds(), step) }
@@ -83,7 +83,7 @@ func run(o options) (err error) {
 
 // writeAuxiliaryFiles writes all output other than the snapshots.
 func (g *generator) writeAuxiliaryFiles(logProgress func(string)) error {
-	if g.bare {
+	if g.skipAuxiliaryFiles {
 		return g.writeSampleNames()
 	}
 	if err := g.exportZones(); err != nil {
@@ -104,11 +104,11 @@ func (g *generator) writeSampleNames() error {
 	for i := range 1000 {
 		n := i * len(g.domains) / 1000
 		c := g.domains[n]
-		if n < g.numCNAME {
+		if n < g.numCNAMEDomains {
 			fmt.Fprintf(&b, "k1.%s.dkim.%s. %[1]s\n", c.id, platformApex)
 		} else {
-			fmt.Fprintf(&b, "%s._domainkey.%s. %s\n", c.selectors[0], delegatedZoneName(n-g.numCNAME), c.id)
+			fmt.Fprintf(&b, "%s._domainkey.%s. %s\n", c.selectors[0], delegatedZoneName(n-g.numCNAMEDomains), c.id)
 		}
 	}
-	return os.WriteFile(filepath.Join(g.dir, "names"), []byte(b.String()), 0o600)
+	return os.WriteFile(filepath.Join(g.outputDir, "names"), []byte(b.String()), 0o600)
 }

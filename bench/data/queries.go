@@ -19,14 +19,14 @@ var queryMix = [...]struct {
 	percent int
 }{{"dkim", 45}, {"spf", 25}, {"mx", 15}, {"click", 10}, {"dmarc", 3}, {"nx", 2}}
 
-// activeKeyFraction is the fraction of DKIM queries that ask for the active key. The rest ask for
-// the standby key, which stands in for the retired key after a rotation.
-const activeKeyFraction = 0.8
+// activeKeyQueryFraction is the fraction of DKIM queries that ask for the active key. The rest ask
+// for the standby key, which stands in for the retired key after a rotation.
+const activeKeyQueryFraction = 0.8
 
 // writeQueryFiles writes one query file per workload. Each line has the form "name TYPE". Names
 // that begin with "nx-" do not exist, and all others have records of the given type.
 func (g *generator) writeQueryFiles() error {
-	if err := os.MkdirAll(filepath.Join(g.dir, "q"), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(g.outputDir, "q"), 0o755); err != nil {
 		return err
 	}
 	total := len(g.domains)
@@ -43,16 +43,18 @@ func (g *generator) writeQueryFiles() error {
 		{"case", func() string { return g.randomizeCase(g.queryLine(uniform(), g.randomQueryKind())) }},
 		// This workload is a random-subdomain attack on one tenant's zone.
 		{"nx", func() string { return fmt.Sprintf("nx-%x.%s A", g.random.Uint64(), victim) }},
-		{"cname", func() string { return g.queryLine(g.random.IntN(g.numCNAME), g.randomQueryKind()) }},
-		{"deleg", func() string { return g.queryLine(g.numCNAME+g.random.IntN(g.numDelegated), g.randomQueryKind()) }},
+		{"cname", func() string { return g.queryLine(g.random.IntN(g.numCNAMEDomains), g.randomQueryKind()) }},
+		{"deleg", func() string {
+			return g.queryLine(g.numCNAMEDomains+g.random.IntN(g.numDelegatedDomains), g.randomQueryKind())
+		}},
 	}
 	for _, f := range files {
-		if err := g.writeWorkload(f.name, f.next); err != nil {
+		if err := g.writeWorkloadQueries(f.name, f.next); err != nil {
 			return err
 		}
 	}
 	// A server has finished loading once it answers for the first and last domain of each mode.
-	boundaries := []int{0, g.numCNAME - 1, g.numCNAME, total - 1}
+	boundaries := []int{0, g.numCNAMEDomains - 1, g.numCNAMEDomains, total - 1}
 	pos := 0
 	return g.writeQueryFile("ready", len(boundaries), func() string {
 		pos++
@@ -60,12 +62,12 @@ func (g *generator) writeQueryFiles() error {
 	})
 }
 
-func (g *generator) writeWorkload(name string, next func() string) error {
+func (g *generator) writeWorkloadQueries(name string, next func() string) error {
 	return g.writeQueryFile(name, g.numQueries, next)
 }
 
 func (g *generator) writeQueryFile(name string, count int, next func() string) error {
-	f, err := os.Create(filepath.Join(g.dir, "q", name+".q"))
+	f, err := os.Create(filepath.Join(g.outputDir, "q", name+".q"))
 	if err != nil {
 		return err
 	}
@@ -109,11 +111,11 @@ func (g *generator) newZipfSampler(total int) func() int {
 func (g *generator) queryLine(i int, kind string) string {
 	c := &g.domains[i]
 	selector := c.selectors[0]
-	if kind == "dkim" && g.random.Float64() >= activeKeyFraction {
+	if kind == "dkim" && g.random.Float64() >= activeKeyQueryFraction {
 		selector = c.selectors[1]
 	}
 	owner := map[string]string{}
-	if i < g.numCNAME {
+	if i < g.numCNAMEDomains {
 		id := c.id.String()
 		owner["dkim"] = selector + "." + id + ".dkim." + platformApex
 		owner["spf"] = id + ".bounce." + platformApex
@@ -121,7 +123,7 @@ func (g *generator) queryLine(i int, kind string) string {
 		owner["dmarc"] = id + ".dmarc." + platformApex
 		owner["nx"] = fmt.Sprintf("nx-%x.%s.dkim.%s", g.random.Uint32(), id, platformApex)
 	} else {
-		z := delegatedZoneName(i - g.numCNAME)
+		z := delegatedZoneName(i - g.numCNAMEDomains)
 		owner["dkim"] = selector + "._domainkey." + z
 		owner["spf"] = z
 		owner["click"] = "click." + z

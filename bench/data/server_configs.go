@@ -13,7 +13,7 @@ import (
 // zones, the same number of workers (which bench/run fills in), minimal responses, no rate limiting
 // and no query log. The ports must match those in bench/run.
 func (g *generator) writeServerConfigs() error {
-	zones := make([]string, g.numDelegated)
+	zones := make([]string, g.numDelegatedDomains)
 	for i := range zones {
 		zones[i] = delegatedZoneName(i)
 	}
@@ -21,9 +21,9 @@ func (g *generator) writeServerConfigs() error {
 		Dir, Apex string
 		Zones     []string
 		Workers   string
-	}{g.dir, platformApex, zones, "@WORKERS@"}
+	}{g.outputDir, platformApex, zones, "@WORKERS@"}
 	for _, dir := range []string{"template", "run/knot", "run/nsd", "run/bind", "run/pdns"} {
-		if err := os.MkdirAll(filepath.Join(g.dir, filepath.FromSlash(dir)), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(g.outputDir, filepath.FromSlash(dir)), 0o755); err != nil {
 			return err
 		}
 	}
@@ -32,7 +32,7 @@ func (g *generator) writeServerConfigs() error {
 		if err := template.Must(template.New(file).Parse(text)).Execute(&b, values); err != nil {
 			return err
 		}
-		if err := os.WriteFile(filepath.Join(g.dir, "template", file), []byte(b.String()), 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(g.outputDir, "template", file), []byte(b.String()), 0o644); err != nil {
 			return err
 		}
 	}

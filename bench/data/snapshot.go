@@ -36,8 +36,8 @@ func (g *generator) installSnapshots() error {
 			}
 		}
 		st := g.st
-		if n.id == g.laggingNode {
-			st = g.initialState
+		if n.id == g.nodeWithoutDomains {
+			st = g.stateWithoutDomains
 		}
 		if err := writeRaftSnapshot(dir, st, members); err != nil {
 			return fmt.Errorf("write snapshot for %s: %w", n.id, err)

@@ -24,10 +24,10 @@ import (
 
 // These constants describe the generated data set.
 const (
-	platformApex = "platform.test"
-	numTenants   = 1000
-	numPools     = 16
-	batchSize    = 128 // domains added per log entry
+	platformApex       = "platform.test"
+	numTenants         = 1000
+	numPools           = 16
+	domainsPerLogEntry = 128 // domains added per log entry
 )
 
 // A domainInfo holds the data needed to generate queries for one domain.
@@ -39,15 +39,15 @@ type domainInfo struct {
 // A generator builds the benchmark's state by applying the commands that a leader would propose.
 type generator struct {
 	options
-	st           state.State
-	initialState state.State // the state before the first domain was added
-	logIndex     uint64
-	createdAt    int64
-	random       *rand.Rand
-	entropy      *rand.ChaCha8
-	keks         keys.KEKStore
-	pairSource   keys.PairSource
-	domains      []domainInfo // domains in CNAME mode, then delegated domains
+	st                  state.State
+	stateWithoutDomains state.State // the state before the first domain was added
+	logIndex            uint64
+	createdAt           int64
+	random              *rand.Rand
+	entropy             *rand.ChaCha8
+	keks                keys.KEKStore
+	keyPairSource       keys.PairSource
+	domains             []domainInfo // domains in CNAME mode, then delegated domains
 }
 
 func newGenerator(o options) (*generator, error) {
@@ -59,7 +59,7 @@ func newGenerator(o options) (*generator, error) {
 	if g.keks, err = keys.OpenKEKFile(filepath.Join(o.clusterDir, "kek")); err != nil {
 		return nil, err
 	}
-	g.pairSource = keys.NewLabSource(o.seed)
+	g.keyPairSource = keys.NewFakePairSource(o.seed)
 	token, err := os.ReadFile(filepath.Join(o.clusterDir, "admin.token"))
 	if err != nil {
 		return nil, err
@@ -82,21 +82,21 @@ func (g *generator) bootstrap(token []byte) error {
 		if err != nil {
 			return err
 		}
-		commands = append(commands, state.SetRecords{Apex: mustParseName(platformApex), Sets: []zone.RRset{set}})
+		commands = append(commands, state.SetRecords{PlatformApex: mustParseName(platformApex), RRsets: []zone.RRset{set}})
 	}
 	for i := range numPools {
 		commands = append(commands, platform.PutPool{ID: poolID(i), Spec: platform.PoolSpec{
 			SPF: []string{fmt.Sprintf("ip4:198.51.100.%d/28", i*16)}, SPFAll: "~all",
 			MX:                []zone.MX{{Preference: 10, Host: mustParseName("mx1." + platformApex)}, {Preference: 20, Host: mustParseName("mx2." + platformApex)}},
 			TrackingAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), netip.MustParseAddr(fmt.Sprintf("2001:db8:113::%x", i+1))},
-			Policy:            keys.DefaultPolicy(),
+			RotationPolicy:    keys.DefaultPolicy(),
 		}})
 	}
 	for i := range numTenants {
 		commands = append(commands, accounts.AddTenant{ID: tenantID(i), Name: tenantID(i)})
 	}
 	for len(commands) > 0 {
-		n := min(len(commands), batchSize)
+		n := min(len(commands), domainsPerLogEntry)
 		if err := g.apply(commands[:n]); err != nil {
 			return err
 		}
@@ -138,12 +138,12 @@ func (g *generator) apply(commands []state.Command) error {
 // minute, so that the nodes have no work due when they start. With -bare, it also rotates each
 // domain's key once.
 func (g *generator) addDomains() error {
-	g.initialState = g.st
-	total := g.numCNAME + g.numDelegated
+	g.stateWithoutDomains = g.st
+	total := g.numCNAMEDomains + g.numDelegatedDomains
 	g.domains = make([]domainInfo, 0, total)
 	for i := 0; i < total; {
 		var commands, confirms, activations, publishes []state.Command
-		for ; i < total && len(commands) < batchSize; i++ {
+		for ; i < total && len(commands) < domainsPerLogEntry; i++ {
 			add, err := g.newDomainCommand(i)
 			if err != nil {
 				return err
@@ -151,7 +151,7 @@ func (g *generator) addDomains() error {
 			commands = append(commands, add)
 			confirms = append(confirms, state.StepKey{
 				Domain: add.ID,
-				Step:   keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: add.Standby[0].ID},
+				Step:   keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: add.StandbyKeys[0].SealedForKeyID},
 			})
 			activations = append(activations, state.RotateKeys{Domain: add.ID, To: state.RotateToNext})
 			publish, err := g.publishThirdKeyCommand(add)
@@ -166,7 +166,7 @@ func (g *generator) addDomains() error {
 		if err := g.apply(confirms); err != nil {
 			return err
 		}
-		if !g.bare {
+		if !g.skipAuxiliaryFiles {
 			continue // the query files cover only the first two keys
 		}
 		if err := g.apply(activations); err != nil {
@@ -192,7 +192,7 @@ func (g *generator) addDomains() error {
 // generated only with -bare.
 func (g *generator) publishThirdKeyCommand(add state.AddDomain) (state.StepKey, error) {
 	c := state.StepKey{Domain: add.ID, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}}
-	if !g.bare {
+	if !g.skipAuxiliaryFiles {
 		return c, nil
 	}
 	selector := "k3"
@@ -217,9 +217,9 @@ func (g *generator) newDomainCommand(i int) (state.AddDomain, error) {
 	c.RegisteredDomain = mustParseName(fmt.Sprintf("k%07d.test", i))
 	c.Name = c.RegisteredDomain
 	selectors := [2]string{"k1", "k2"}
-	if i >= g.numCNAME {
+	if i >= g.numCNAMEDomains {
 		c.Mode = zone.ModeDelegated
-		c.Name = mustParseName(delegatedZoneName(i - g.numCNAME))
+		c.Name = mustParseName(delegatedZoneName(i - g.numCNAMEDomains))
 		c.RegisteredDomain = c.Name.Parent()
 		for j := range selectors {
 			var err error
@@ -237,8 +237,8 @@ func (g *generator) newDomainCommand(i int) (state.AddDomain, error) {
 	if err != nil {
 		return c, err
 	}
-	c.Active = []keys.Material{active}
-	c.Standby = []keys.Material{standby}
+	c.ActiveKeys = []keys.Material{active}
+	c.StandbyKeys = []keys.Material{standby}
 	g.domains = append(g.domains, domainInfo{id: c.ID, selectors: selectors})
 	return c, nil
 }
@@ -248,7 +248,7 @@ func delegatedZoneName(i int) string { return fmt.Sprintf("em.c%07d.test", i) }
 // newSealedKey takes a fake key pair from the lab source and seals it for the given domain, key ID
 // and selector, as a node would.
 func (g *generator) newSealedKey(domainID state.ID, id uint32, selector string) (keys.Material, error) {
-	p, err := g.pairSource.TakePair(context.Background(), keys.RSA2048)
+	p, err := g.keyPairSource.TakePair(context.Background(), keys.RSA2048)
 	if err != nil {
 		return keys.Material{}, err
 	}
@@ -256,5 +256,5 @@ func (g *generator) newSealedKey(domainID state.ID, id uint32, selector string) 
 	if err != nil {
 		return keys.Material{}, err
 	}
-	return keys.Material{Algorithm: keys.RSA2048, Selector: selector, ID: id, Sealed: sealed, Payload: p.Payload()}, nil
+	return keys.Material{Algorithm: keys.RSA2048, Selector: selector, SealedForKeyID: id, SealedPrivateKey: sealed, Payload: p.Payload()}, nil
 }

@@ -32,13 +32,13 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: replay [-profile FILE] [-rounds N] SNAPSHOT QUESTIONS")
 		os.Exit(2)
 	}
-	if err := run(flag.Arg(0), flag.Arg(1), *profile, *rounds); err != nil {
+	if err := replayQueries(flag.Arg(0), flag.Arg(1), *profile, *rounds); err != nil {
 		fmt.Fprintln(os.Stderr, "replay:", err)
 		os.Exit(1)
 	}
 }
 
-func run(snapshot, queryFile, profile string, rounds int) error {
+func replayQueries(snapshot, queryFile, profile string, rounds int) error {
 	index, err := loadIndex(snapshot)
 	if err != nil {
 		return err
@@ -102,14 +102,14 @@ func loadIndex(snapshot string) (*zone.Index, error) {
 		return nil, err
 	}
 	defer f.Close()
-	st, err := state.LoadSnapshot(bufio.NewReaderSize(f, 1<<20), state.State{})
+	st, err := state.LoadTrustedSnapshot(bufio.NewReaderSize(f, 1<<20), state.State{})
 	if err != nil {
 		return nil, err
 	}
 	fmt.Printf("%d domains\n", st.DomainCount())
 	index := zone.NewIndex()
 	e := index.Edit()
-	st.PublishAll(e)
+	st.PublishAllToIndex(e)
 	e.Commit()
 	return index, nil
 }

@@ -29,9 +29,9 @@ const (
 // An httpClient is a minimal HTTP/1.1 client that uses one persistent connection per concurrent
 // request. It is kept cheap because it shares the CPUs with the servers being measured.
 type httpClient struct {
-	host   string
-	header string // header lines sent with every request
-	idle   chan *httpConn
+	host      string
+	header    string // header lines sent with every request
+	idleConns chan *httpConn
 }
 
 // An httpConn is a persistent connection of an httpClient.
@@ -42,7 +42,7 @@ type httpConn struct {
 }
 
 func newHTTPClient(base string, clients int, header http.Header) *httpClient {
-	c := &httpClient{host: strings.TrimPrefix(base, "http://"), idle: make(chan *httpConn, clients)}
+	c := &httpClient{host: strings.TrimPrefix(base, "http://"), idleConns: make(chan *httpConn, clients)}
 	lines := []string{"Host: " + c.host, "Content-Type: application/json"}
 	for name := range header {
 		lines = append(lines, name+": "+header.Get(name))
@@ -53,7 +53,7 @@ func newHTTPClient(base string, clients int, header http.Header) *httpClient {
 
 func (c *httpClient) getConn() (*httpConn, error) {
 	select {
-	case conn := <-c.idle:
+	case conn := <-c.idleConns:
 		return conn, nil
 	default:
 	}
@@ -67,7 +67,7 @@ func (c *httpClient) getConn() (*httpConn, error) {
 // putIdleConn adds conn to the idle pool. It reports false if the pool is full.
 func (c *httpClient) putIdleConn(conn *httpConn) bool {
 	select {
-	case c.idle <- conn:
+	case c.idleConns <- conn:
 		return true
 	default:
 		return false
@@ -125,7 +125,7 @@ func (c *httpConn) roundTrip(method, path, header string, body []byte) (r *http.
 func (b *benchmark) measureAuthd() error {
 	dir := filepath.Join(b.dir, "authd")
 	p, err := b.startDevCluster(dir)
-	if err == nil && b.numDomains > 0 {
+	if err == nil && b.numPreloadedDomains > 0 {
 		p.stop()
 		if err = b.preloadDomains(dir); err == nil {
 			p, err = b.startDevCluster(dir)
@@ -156,7 +156,7 @@ func (b *benchmark) measureAuthd() error {
 		return err
 	}
 	for _, clients := range []int{1, 8, 64} {
-		if err := b.measureChanges("authd record", clients, func(_ int, n uint64) error { return putRecord(c, b.numImports, n, fmt.Sprint(n)) }); err != nil {
+		if err := b.measureChanges("authd record", clients, func(_ int, n uint64) error { return putRecord(c, b.numDomainsToImport, n, fmt.Sprint(n)) }); err != nil {
 			return err
 		}
 	}
@@ -166,7 +166,7 @@ func (b *benchmark) measureAuthd() error {
 	}); err != nil {
 		return err
 	}
-	return b.measureVisibility(c)
+	return b.measureTimeUntilServed(c)
 }
 
 // startDevCluster starts three nodes with "authd dev" and waits until they are ready.
@@ -196,10 +196,10 @@ func (b *benchmark) preloadDomains(dir string) error {
 	if err != nil {
 		return err
 	}
-	out, err := exec.Command(b.dataBinary, "-bare", "-dir", outDir, "-cluster", dir,
-		"-n", fmt.Sprint(b.numDomains*7/10), "-m", fmt.Sprint(b.numDomains-b.numDomains*7/10)).CombinedOutput()
+	out, err := exec.Command(b.dataGeneratorBinary, "-bare", "-dir", outDir, "-cluster", dir,
+		"-n", fmt.Sprint(b.numPreloadedDomains*7/10), "-m", fmt.Sprint(b.numPreloadedDomains-b.numPreloadedDomains*7/10)).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("generate %d domains: %w: %s", b.numDomains, err, out)
+		return fmt.Errorf("generate %d domains: %w: %s", b.numPreloadedDomains, err, out)
 	}
 	return nil
 }
@@ -224,7 +224,7 @@ func (b *benchmark) measureImport(addr, token string) error {
 	file := filepath.Join(b.dir, "customers.csv")
 	var text strings.Builder
 	text.WriteString("tenant,domain,mode,pool\n")
-	for i := range b.numImports {
+	for i := range b.numDomainsToImport {
 		fmt.Fprintf(&text, "acme,send.customer%d.example,delegated,default\n", i)
 	}
 	if err := os.WriteFile(file, []byte(text.String()), 0o600); err != nil {
@@ -239,9 +239,9 @@ func (b *benchmark) measureImport(addr, token string) error {
 		return fmt.Errorf("import: %w: %s", err, out)
 	}
 	elapsed := time.Since(startTime)
-	rate := float64(b.numImports) / elapsed.Seconds()
-	b.rates["authd import"] = rate
-	fmt.Printf("| authd import of %d, checked first | 1 | %.0f | | | %.0f | 0 |\n", b.numImports, rate, microsecondsPerChange(descendantCPUTime()-cpuBefore, b.numImports))
+	rate := float64(b.numDomainsToImport) / elapsed.Seconds()
+	b.changeRateByLabel["authd import"] = rate
+	fmt.Printf("| authd import of %d, checked first | 1 | %.0f | | | %.0f | 0 |\n", b.numDomainsToImport, rate, microsecondsPerChange(descendantCPUTime()-cpuBefore, b.numDomainsToImport))
 	return nil
 }
 
@@ -252,10 +252,10 @@ func putRecord(c *httpClient, domains int, n uint64, marker string) error {
 	return c.call("PUT", "/v1/domains/"+domain+"/records/note/TXT", map[string]any{"ttl": 300, "values": []string{value}}, nil)
 }
 
-// measureVisibility measures the time until all three nodes serve a changed record. It makes
+// measureTimeUntilServed measures the time until all three nodes serve a changed record. It makes
 // changes at a tenth of the rate that 64 clients reached.
-func (b *benchmark) measureVisibility(c *httpClient) error {
-	rate := b.rates["authd record, 64"] / 10
+func (b *benchmark) measureTimeUntilServed(c *httpClient) error {
+	rate := b.changeRateByLabel["authd record, 64"] / 10
 	var (
 		mu        sync.Mutex
 		latencies []time.Duration
@@ -273,9 +273,9 @@ func (b *benchmark) measureVisibility(c *httpClient) error {
 		marker := fmt.Sprintf("%x", rand.Uint64())
 		wg.Go(func() {
 			sentAt := time.Now()
-			err := putRecord(c, b.numImports, n, marker)
+			err := putRecord(c, b.numDomainsToImport, n, marker)
 			for node := 1; err == nil && node <= 3; node++ {
-				err = waitForTXT(authdDNSBasePort+node, fmt.Sprintf("note.send.customer%d.example.", n*7919%uint64(b.numImports)), marker)
+				err = waitForTXT(authdDNSBasePort+node, fmt.Sprintf("note.send.customer%d.example.", n*7919%uint64(b.numDomainsToImport)), marker)
 			}
 			mu.Lock()
 			defer mu.Unlock()

@@ -30,14 +30,14 @@ import (
 
 // A benchmark holds the settings and results of one run.
 type benchmark struct {
-	dir         string
-	authdBinary string
-	duration    time.Duration
-	numImports  int
-	dataBinary  string // path of the bench/data program
-	numDomains  int
-	rates       map[string]float64 // changes per second, by row label
-	numChanges  atomic.Uint64      // changes started by measureChanges, in all rows
+	dir                 string
+	authdBinary         string
+	duration            time.Duration
+	numDomainsToImport  int
+	dataGeneratorBinary string // path of the bench/data program
+	numPreloadedDomains int
+	changeRateByLabel   map[string]float64 // changes per second, by row label
+	numChanges          atomic.Uint64      // changes started by measureChanges, in all rows
 }
 
 func main() {
@@ -48,17 +48,17 @@ func main() {
 		}
 		return
 	}
-	b := &benchmark{rates: map[string]float64{}}
+	b := &benchmark{changeRateByLabel: map[string]float64{}}
 	seconds := flag.Int("seconds", 6, "duration of each measurement")
 	only := flag.String("only", "authd,bind,pdns,knot,raft", "comma-separated list of servers to measure")
-	flag.IntVar(&b.numImports, "import", 10_000, "number of domains in the bulk import")
-	flag.IntVar(&b.numDomains, "domains", 0, "number of domains that authd has before the import")
-	flag.StringVar(&b.dataBinary, "data", "", "bench/data, built with the tag lab; for -domains")
+	flag.IntVar(&b.numDomainsToImport, "import", 10_000, "number of domains in the bulk import")
+	flag.IntVar(&b.numPreloadedDomains, "domains", 0, "number of domains that authd has before the import")
+	flag.StringVar(&b.dataGeneratorBinary, "data", "", "bench/data, built with the tag lab; for -domains")
 	flag.StringVar(&b.authdBinary, "authd", "", "authd, built with the tag lab")
 	flag.StringVar(&b.dir, "dir", "", "working directory; its contents are deleted")
 	flag.Parse()
 	b.duration = time.Duration(*seconds) * time.Second
-	if b.dir == "" || b.authdBinary == "" || b.numDomains > 0 && b.dataBinary == "" {
+	if b.dir == "" || b.authdBinary == "" || b.numPreloadedDomains > 0 && b.dataGeneratorBinary == "" {
 		fmt.Fprintln(os.Stderr, "writes: -authd and -dir are required, and -domains requires -data; see bench/README.md")
 		os.Exit(2)
 	}
@@ -84,12 +84,13 @@ func (b *benchmark) run(names []string) error {
 			}
 		}
 	}
-	b.printRatios()
+	b.printRatesVersusOtherServers()
 	return nil
 }
 
-// printRatios prints authd's rates relative to those of the other servers that were measured.
-func (b *benchmark) printRatios() {
+// printRatesVersusOtherServers prints authd's rates relative to those of the other servers that
+// were measured.
+func (b *benchmark) printRatesVersusOtherServers() {
 	fmt.Print("\n| authd | to | ratio |\n|---|---|---|\n")
 	for _, r := range [][2]string{
 		{"authd record, 64", "bind update, 64"}, {"authd record, 8", "bind update, 8"},
@@ -97,7 +98,7 @@ func (b *benchmark) printRatios() {
 		{"authd import", "knot batches of 100"}, {"authd import", "knot batches of 1000"},
 		{"authd record, 1", "raft, 1"}, {"authd record, 8", "raft, 8"}, {"authd record, 64", "raft, 64"},
 	} {
-		if ours, theirs := b.rates[r[0]], b.rates[r[1]]; ours > 0 && theirs > 0 {
+		if ours, theirs := b.changeRateByLabel[r[0]], b.changeRateByLabel[r[1]]; ours > 0 && theirs > 0 {
 			fmt.Printf("| %s | %s | %.2f |\n", r[0], r[1], ours/theirs)
 		}
 	}
@@ -145,7 +146,7 @@ func (b *benchmark) measureChanges(label string, clients int, change func(client
 
 func (b *benchmark) printRow(printRow string, clients int, rate float64, cpuTime time.Duration, latencies []time.Duration, failures []error) {
 	slices.Sort(latencies)
-	b.rates[fmt.Sprintf("%s, %d", printRow, clients)] = rate
+	b.changeRateByLabel[fmt.Sprintf("%s, %d", printRow, clients)] = rate
 	firstError := ""
 	if len(failures) > 0 {
 		firstError = " " + strings.ReplaceAll(failures[0].Error(), "\n", " ")

@@ -55,7 +55,7 @@ func (b *benchmark) measureBIND() error {
 	}
 	var zone strings.Builder
 	zone.WriteString(minimalZone + "ns1 A 192.0.2.53\n")
-	for i := range b.numImports {
+	for i := range b.numDomainsToImport {
 		fmt.Fprintf(&zone, "k%d TXT %s\n", i, dkimSizedTXT("old"))
 	}
 	conf := fmt.Sprintf(`options { directory %[1]q; listen-on port %[2]d { 127.0.0.1; }; listen-on-v6 { none; };
@@ -84,7 +84,7 @@ zone "platform.test" { type primary; file "%[1]s/zone"; allow-update { 127.0.0.1
 			defer conns[i].Close()
 		}
 		if err := b.measureChanges("bind update", clients, func(client int, n uint64) error {
-			return sendDynamicUpdate(conns[client], fmt.Sprintf("k%d.platform.test.", n*7919%uint64(b.numImports)), fmt.Sprint(n))
+			return sendDynamicUpdate(conns[client], fmt.Sprintf("k%d.platform.test.", n*7919%uint64(b.numDomainsToImport)), fmt.Sprint(n))
 		}); err != nil {
 			return err
 		}
@@ -144,15 +144,18 @@ default-api-rectify=no
 	}
 	defer p.stop()
 	c := newHTTPClient(fmt.Sprintf("http://127.0.0.1:%d", pdnsAPIPort), 64, http.Header{"X-Api-Key": {"k"}})
-	add := func(zone string) error { return c.call("POST", "/api/v1/servers/localhost/zones", pdnsZone(zone), nil) }
+	add := func(zone string) error {
+		return c.call("POST", "/api/v1/servers/localhost/zones", pdnsCreateZoneBody(zone), nil)
+	}
 	if err := waitFor("pdns to accept a zone", time.Minute, func() error { return add("first.example.") }); err != nil {
 		return err
 	}
 	return b.measureChanges("pdns domain", 64, func(_ int, n uint64) error { return add(fmt.Sprintf("send.added%d.example.", n)) })
 }
 
-// pdnsZone returns the API request for a zone with the same records as a delegated domain in authd.
-func pdnsZone(zone string) map[string]any {
+// pdnsCreateZoneBody returns the API request for a zone with the same records as a delegated domain
+// in authd.
+func pdnsCreateZoneBody(zone string) map[string]any {
 	set := func(name, typ string, values ...string) map[string]any {
 		records := []map[string]any{}
 		for _, v := range values {
@@ -206,7 +209,7 @@ template:
 		"bounce MX 10 mx1.platform.test.\nbounce TXT \"v=spf1 ip4:192.0.2.0/24 ~all\"\n" +
 		"s1._domainkey TXT " + dkimSizedTXT("1") + "\ns2._domainkey TXT " + dkimSizedTXT("2") + "\nclick A 192.0.2.80\n"
 	files := map[string]string{"knot.conf": conf}
-	names := make([]string, b.numImports)
+	names := make([]string, b.numDomainsToImport)
 	for i := range names {
 		names[i] = fmt.Sprintf("send.customer%d.example", i)
 		files[names[i]+".zone"] = zone
@@ -240,7 +243,7 @@ template:
 	}
 	rate := float64(len(names)) / time.Since(startTime).Seconds()
 	row := fmt.Sprintf("knot batches of %d", batch)
-	b.rates[row] = rate
+	b.changeRateByLabel[row] = rate
 	fmt.Printf("| %s, %d zones | 1 | %.0f | | | %.0f | 0 |\n", row, len(names), rate, microsecondsPerChange(descendantCPUTime()-cpuBefore, len(names)))
 	return nil
 }

@@ -64,7 +64,7 @@ func (b *benchmark) measureRaft() error {
 		var clients int
 		var rate float64
 		if n, _ := fmt.Sscanf(lines.Text(), "%d %g", &clients, &rate); n == 2 {
-			b.rates[fmt.Sprintf("raft, %d", clients)] = rate
+			b.changeRateByLabel[fmt.Sprintf("raft, %d", clients)] = rate
 			fmt.Printf("| raft, empty machine | %d | %.0f | | | | 0 |\n", clients, rate)
 		}
 	}

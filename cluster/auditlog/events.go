@@ -32,45 +32,46 @@ const (
 // once. Except for [EventWriter.StateReplaced], its methods must be called from a single goroutine.
 type EventWriter struct {
 	fileSeries
-	// restored is set once the state has been replaced by another, which may have fewer events.
-	restored atomic.Bool
+	// stateWasReplaced is set once the state has been replaced by another, which may have fewer
+	// events.
+	stateWasReplaced atomic.Bool
 	// mu guards replaced, the event logs of replaced states. Their last events may not have been
 	// written yet.
-	mu       sync.Mutex
-	replaced []audit.Log
+	mu                sync.Mutex
+	replacedStateLogs []audit.Log
 
-	seq  uint64     // sequence number of the last event written
-	hash audit.Hash // hash of that event
+	lastSeq  uint64     // sequence number of the last event written
+	lastHash audit.Hash // hash of that event
 }
 
-// NewEventWriter returns a writer for the given data directory. [EventWriter.WriteNew] opens the
-// files.
+// NewEventWriter returns a writer for the given data directory. [EventWriter.WriteNewEvents] opens
+// the files.
 func NewEventWriter(dataDir string) *EventWriter {
 	return &EventWriter{fileSeries: newFileSeries(dataDir, EventLogName, maxEventFileSize)}
 }
 
-// maxReplacedLogs limits how many event logs of replaced states may wait to be written. Usually
-// there is at most one, for about a second.
-const maxReplacedLogs = 4
+// maxReplacedStateLogs limits how many event logs of replaced states may wait to be written.
+// Usually there is at most one, for about a second.
+const maxReplacedStateLogs = 4
 
 // StateReplaced tells w that the state with the given events is being replaced, for example by a
 // restore.
 func (w *EventWriter) StateReplaced(events audit.Log) {
-	w.restored.Store(true)
+	w.stateWasReplaced.Store(true)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.replaced = append(w.replaced, events)
-	if len(w.replaced) > maxReplacedLogs {
-		w.replaced = w.replaced[1:]
+	w.replacedStateLogs = append(w.replacedStateLogs, events)
+	if len(w.replacedStateLogs) > maxReplacedStateLogs {
+		w.replacedStateLogs = w.replacedStateLogs[1:]
 	}
 }
 
-// WriteNew writes the events that are not yet in the files: first those of replaced states, then
-// those of st.
-func (w *EventWriter) WriteNew(st state.State) error {
+// WriteNewEvents writes the events that are not yet in the files: first those of replaced states,
+// then those of st.
+func (w *EventWriter) WriteNewEvents(st state.State) error {
 	for {
 		w.mu.Lock()
-		replaced := w.replaced
+		replaced := w.replacedStateLogs
 		w.mu.Unlock()
 		if len(replaced) == 0 {
 			return w.writeEvents(st.AuditLog())
@@ -79,7 +80,7 @@ func (w *EventWriter) WriteNew(st state.State) error {
 			return err
 		}
 		w.mu.Lock()
-		w.replaced = w.replaced[min(1, len(w.replaced)):]
+		w.replacedStateLogs = w.replacedStateLogs[min(1, len(w.replacedStateLogs)):]
 		w.mu.Unlock()
 	}
 }
@@ -91,12 +92,12 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 		}
 	}
 	head, _ := events.Head()
-	if head < w.seq && !w.restored.Load() {
+	if head < w.lastSeq && !w.stateWasReplaced.Load() {
 		return nil // the state was rebuilt to an earlier index and will catch up
 	}
 	if reason := w.gapReason(events); reason != "" {
-		base, hash := events.Base()
-		line, err := appendLine(nil, Line{Gap: &Gap{After: w.seq, Until: base, Reason: reason}, Hash: hash.String()})
+		base, hash := events.LastEvicted()
+		line, err := appendLine(nil, Line{Gap: &Gap{After: w.lastSeq, Until: base, Reason: reason}, Hash: hash.String()})
 		if err != nil {
 			return err
 		}
@@ -106,12 +107,12 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 	}
 	var chunk, line []byte
 	var err error
-	seq, hash := w.seq, w.hash
-	for e := range events.EventsAfter(w.seq) {
+	seq, hash := w.lastSeq, w.lastHash
+	for e := range events.EventsAfter(w.lastSeq) {
 		if line, err = appendEvent(line[:0], e); err != nil {
 			return err
 		}
-		if size := len(chunk) + len(line) + 1; len(chunk) > 0 && (size > writeChunkSize || w.size+int64(size) > w.maxFileSize-maxHeaderLineSize) {
+		if size := len(chunk) + len(line) + 1; len(chunk) > 0 && (size > writeChunkSize || w.syncedSize+int64(size) > w.maxFileSize-maxHeaderLineSize) {
 			if err := w.write(chunk, seq, hash); err != nil {
 				return err
 			}
@@ -132,10 +133,10 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 // gapReason returns the reason why events cannot continue the files without a gap, or "" if they
 // can.
 func (w *EventWriter) gapReason(events *audit.Log) string {
-	if base, _ := events.Base(); w.seq < base {
+	if base, _ := events.LastEvicted(); w.lastSeq < base {
 		return "this node was away for longer than the cluster remembers: another node's files have these"
 	}
-	if hash, ok := events.HashAt(w.seq); ok && hash == w.hash {
+	if hash, ok := events.HashAt(w.lastSeq); ok && hash == w.lastHash {
 		return ""
 	}
 	return "the state was replaced by a backup: what follows is another history"
@@ -144,16 +145,16 @@ func (w *EventWriter) gapReason(events *audit.Log) string {
 // write appends complete lines, the last of which is for the event with the given seq and hash.
 func (w *EventWriter) write(lines []byte, seq uint64, hash audit.Hash) error {
 	var header []byte
-	if w.seq > 0 {
+	if w.lastSeq > 0 {
 		var err error
-		if header, err = appendLine(nil, Line{PreviousSeq: w.seq, Hash: w.hash.String()}); err != nil {
+		if header, err = appendLine(nil, Line{PreviousSeq: w.lastSeq, Hash: w.lastHash.String()}); err != nil {
 			return err
 		}
 	}
 	if err := w.appendLines(lines, header); err != nil {
 		return err
 	}
-	w.seq, w.hash = seq, hash
+	w.lastSeq, w.lastHash = seq, hash
 	return nil
 }
 
@@ -168,9 +169,9 @@ func (w *EventWriter) openFiles() error {
 		return err
 	}
 	last, size := 1, int64(0)
-	w.seq, w.hash = 0, audit.Hash{}
+	w.lastSeq, w.lastHash = 0, audit.Hash{}
 	// The newest file may still be empty, so search backward.
-	for i := len(existing) - 1; i >= 0 && w.seq == 0; i-- {
+	for i := len(existing) - 1; i >= 0 && w.lastSeq == 0; i-- {
 		validSize, err := w.resumeFromFile(existing[i].number)
 		if err != nil {
 			return fmt.Errorf("%s: %w; move the file away, and the gap will be recorded", w.path(existing[i].number), err)
@@ -222,17 +223,17 @@ func (w *EventWriter) resumeFromLine(line []byte) error {
 	if err != nil {
 		return err
 	}
-	w.hash = hash
+	w.lastHash = hash
 	switch {
 	case l.Gap != nil:
-		w.seq = l.Gap.Until
+		w.lastSeq = l.Gap.Until
 	case l.PreviousSeq != 0:
-		w.seq = l.PreviousSeq
+		w.lastSeq = l.PreviousSeq
 	case l.Event != nil:
-		w.seq = l.Seq
+		w.lastSeq = l.Seq
 	}
 	return nil
 }
 
-// Close closes the current file. [EventWriter.WriteNew] reopens it.
+// Close closes the current file. [EventWriter.WriteNewEvents] reopens it.
 func (w *EventWriter) Close() error { return w.close() }

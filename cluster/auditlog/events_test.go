@@ -16,9 +16,9 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// applyChanges returns st after applying the given number of commands, each of which emits one
-// event.
-func applyChanges(t *testing.T, st state.State, changes int) state.State {
+// applyEventCommands returns st after applying the given number of commands, each of which emits
+// one event.
+func applyEventCommands(t *testing.T, st state.State, changes int) state.State {
 	t.Helper()
 	for i := range changes {
 		var results []state.Result
@@ -38,7 +38,7 @@ func verifyEventFiles(t testing.TB, dir string) (events int, gaps []Gap) {
 	t.Helper()
 	c, err := verifyDir(filepath.Join(dir, EventLogName))
 	must(t, err)
-	return c.Count, c.Gaps
+	return c.NumEntries, c.Gaps
 }
 
 // verifyDir verifies all log files in dir, as an auditor would.
@@ -72,19 +72,19 @@ func writeEventFiles(t *testing.T, dir string, limit int64, st state.State) *Eve
 	t.Helper()
 	w := NewEventWriter(dir)
 	w.maxFileSize = limit
-	must(t, w.WriteNew(st))
+	must(t, w.WriteNewEvents(st))
 	return w
 }
 
 func TestEventWriterResumesWithoutGapOrDuplicate(t *testing.T) {
 	dir := t.TempDir()
-	st := applyChanges(t, state.Empty(), 10)
+	st := applyEventCommands(t, state.Empty(), 10)
 	// Simulate a kill in the middle of a line, without closing the writer.
 	w := writeEventFiles(t, dir, maxEventFileSize, st)
-	must(t, os.Truncate(w.path(1), w.size-7))
-	st = applyChanges(t, st, 10)
+	must(t, os.Truncate(w.path(1), w.syncedSize-7))
+	st = applyEventCommands(t, st, 10)
 	w = writeEventFiles(t, dir, maxEventFileSize, st)
-	must(t, w.WriteNew(st))
+	must(t, w.WriteNewEvents(st))
 	must(t, w.Close())
 	writeEventFiles(t, dir, maxEventFileSize, st)
 	if changes, gaps := verifyEventFiles(t, dir); changes != 20 || len(gaps) != 0 {
@@ -117,15 +117,15 @@ func TestEventsAreRewrittenAfterFailedSync(t *testing.T) {
 		}
 		st, failed := state.Empty(), 0
 		for range 8 {
-			st = applyChanges(t, st, 5)
-			if err := w.WriteNew(st); err == nil {
+			st = applyEventCommands(t, st, 5)
+			if err := w.WriteNewEvents(st); err == nil {
 				continue
 			}
 			failed++
-			if info, err := os.Stat(w.path(w.number)); err == nil && info.Size() > good[w.path(w.number)] {
-				t.Errorf("after sync %d failed, the file has %d bytes, want at most the %d synced bytes", failAt, info.Size(), good[w.path(w.number)])
+			if info, err := os.Stat(w.path(w.currentNumber)); err == nil && info.Size() > good[w.path(w.currentNumber)] {
+				t.Errorf("after sync %d failed, the file has %d bytes, want at most the %d synced bytes", failAt, info.Size(), good[w.path(w.currentNumber)])
 			}
-			must(t, w.WriteNew(st))
+			must(t, w.WriteNewEvents(st))
 		}
 		must(t, w.Close())
 		if changes, gaps := verifyEventFiles(t, dir); failed != 1 || changes != 40 || len(gaps) != 0 {
@@ -138,7 +138,7 @@ func TestAuditFilesRotate(t *testing.T) {
 	dir := t.TempDir()
 	st := state.Empty()
 	for range 20 {
-		st = applyChanges(t, st, 5)
+		st = applyEventCommands(t, st, 5)
 		writeEventFiles(t, dir, 2000, st)
 	}
 	files, err := filepath.Glob(filepath.Join(dir, EventLogName, "*"))
@@ -158,10 +158,10 @@ func TestAuditFilesRotate(t *testing.T) {
 	must(t, os.Remove(files[0]))
 	w := writeEventFiles(t, dir, 2000, st)
 	must(t, w.rotate())
-	st = applyChanges(t, st, 1)
+	st = applyEventCommands(t, st, 1)
 	w = writeEventFiles(t, dir, 2000, st)
-	if w.seq != 101 {
-		t.Errorf("seq after resuming = %d, want 101", w.seq)
+	if w.lastSeq != 101 {
+		t.Errorf("seq after resuming = %d, want 101", w.lastSeq)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestEventWriterRecordsGapAfterLongOutage(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	dir := t.TempDir()
-	st := applyChanges(t, state.Empty(), 5)
+	st := applyEventCommands(t, state.Empty(), 5)
 	writeEventFiles(t, dir, maxEventFileSize, st)
 	// Apply more changes than the state retains events for, as if the node had been down.
 	for n := 0; n < audit.MaxEvents+10; n += state.MaxBatchCommands {
@@ -181,32 +181,32 @@ func TestEventWriterRecordsGapAfterLongOutage(t *testing.T) {
 		st, _, _ = st.Apply(st.Index()+1, entries)
 	}
 	w := writeEventFiles(t, dir, maxEventFileSize, st)
-	base, _ := st.AuditLog().Base()
+	base, _ := st.AuditLog().LastEvicted()
 	changes, gaps := verifyEventFiles(t, dir)
 	if changes != audit.MaxEvents+5 || len(gaps) != 1 || gaps[0].After != 5 || gaps[0].Until != base || gaps[0].Reason == "" {
 		t.Errorf("files have %d events and gaps %+v, want %d events and one gap from 5 to %d with a reason", changes, gaps, audit.MaxEvents+5, base)
 	}
-	must(t, w.WriteNew(st))
+	must(t, w.WriteNewEvents(st))
 	if after, _ := verifyEventFiles(t, dir); after != changes {
-		t.Errorf("files have %d events after a second WriteNew, want still %d", after, changes)
+		t.Errorf("files have %d events after a second WriteNewEvents, want still %d", after, changes)
 	}
 }
 
 func TestEventWriterRecordsGapAfterRestore(t *testing.T) {
 	dir := t.TempDir()
-	common := applyChanges(t, state.Empty(), 3)
-	written := applyChanges(t, common, 5)
+	common := applyEventCommands(t, state.Empty(), 3)
+	written := applyEventCommands(t, common, 5)
 	w := writeEventFiles(t, dir, maxEventFileSize, written)
 	// A state that lags behind the files, as after a power failure, is ignored until it catches up.
-	must(t, w.WriteNew(applyChanges(t, common, 2)))
-	if w.seq != 8 {
-		t.Fatalf("seq after WriteNew with a lagging state = %d, want 8", w.seq)
+	must(t, w.WriteNewEvents(applyEventCommands(t, common, 2)))
+	if w.lastSeq != 8 {
+		t.Fatalf("seq after WriteNewEvents with a lagging state = %d, want 8", w.lastSeq)
 	}
 	// Two more events arrive just before a restore. They must be written too.
-	w.StateReplaced(*applyChanges(t, written, 2).AuditLog())
-	must(t, w.WriteNew(common))
+	w.StateReplaced(*applyEventCommands(t, written, 2).AuditLog())
+	must(t, w.WriteNewEvents(common))
 	other, _, _ := common.Apply(common.Index()+1, []state.Entry{{At: 1_900_000_000, Command: accounts.AddTenant{ID: "other", Name: "O"}}})
-	must(t, w.WriteNew(other))
+	must(t, w.WriteNewEvents(other))
 	changes, gaps := verifyEventFiles(t, dir)
 	if changes != 8+2+3+1 || len(gaps) != 1 || gaps[0].After != 10 || gaps[0].Until != 0 {
 		t.Errorf("files have %d events and gaps %+v, want 14 events and one gap from 10 to 0", changes, gaps)
@@ -216,8 +216,8 @@ func TestEventWriterRecordsGapAfterRestore(t *testing.T) {
 func TestEventWriterReportsUnwritableDirectory(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(dir, EventLogName), nil, 0o600))
-	if err := NewEventWriter(dir).WriteNew(applyChanges(t, state.Empty(), 1)); err == nil {
-		t.Error("WriteNew succeeded although its directory cannot be created, want error")
+	if err := NewEventWriter(dir).WriteNewEvents(applyEventCommands(t, state.Empty(), 1)); err == nil {
+		t.Error("WriteNewEvents succeeded although its directory cannot be created, want error")
 	}
 }
 
@@ -229,7 +229,7 @@ func TestAppendEventMatchesEncodingJSON(t *testing.T) {
 			if f := reflect.ValueOf(e).Elem().Field(j); f.Kind() == reflect.String && f.String() == "" {
 				f.SetString(text)
 			}
-			want, err := marshal(e)
+			want, err := marshalWithoutHTMLEscape(e)
 			if err != nil {
 				t.Fatal(err)
 			}

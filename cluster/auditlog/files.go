@@ -14,10 +14,10 @@ type fileSeries struct {
 	maxFileSize int64                // size in bytes at which the next file is started
 	sync        func(*os.File) error // os.File.Sync, except in tests
 
-	file   *os.File // nil until opened
-	number int
-	size   int64 // bytes of complete lines that are on disk
-	dirty  bool  // the file may have more than size bytes
+	file            *os.File // nil until opened
+	currentNumber   int
+	syncedSize      int64 // bytes of complete lines that are on disk
+	needsTruncation bool  // the file may have more than size bytes
 }
 
 func newFileSeries(dataDir, name string, maxFileSize int64) fileSeries {
@@ -39,9 +39,9 @@ func (f *fileSeries) open(number int, size int64) error {
 		return errors.Join(err, file.Close())
 	}
 	f.file = file
-	f.number = number
-	f.size = size
-	f.dirty = false
+	f.currentNumber = number
+	f.syncedSize = size
+	f.needsTruncation = false
 	return nil
 }
 
@@ -51,26 +51,26 @@ func (f *fileSeries) appendLines(lines, header []byte) error {
 	if err := f.truncateFailedWrite(); err != nil {
 		return err
 	}
-	if f.size > 0 && f.size+int64(len(lines)) > f.maxFileSize {
+	if f.syncedSize > 0 && f.syncedSize+int64(len(lines)) > f.maxFileSize {
 		if err := f.rotate(); err != nil {
 			return err
 		}
 	}
-	if f.size == 0 && len(header) > 0 {
+	if f.syncedSize == 0 && len(header) > 0 {
 		lines = append(header, lines...)
 	}
-	f.dirty = true
-	_, err := f.file.WriteAt(lines, f.size)
+	f.needsTruncation = true
+	_, err := f.file.WriteAt(lines, f.syncedSize)
 	if err == nil {
 		err = f.sync(f.file)
 	}
 	if err != nil {
 		// Remove the failed write now, so that the next process does not read it if this one is
 		// killed. If that fails too, truncateFailedWrite retries.
-		f.file.Truncate(f.size)
+		f.file.Truncate(f.syncedSize)
 		return err
 	}
-	f.size, f.dirty = f.size+int64(len(lines)), false
+	f.syncedSize, f.needsTruncation = f.syncedSize+int64(len(lines)), false
 	return nil
 }
 
@@ -78,19 +78,19 @@ func (f *fileSeries) appendLines(lines, header []byte) error {
 // Those lines must be written again: the kernel reports a failed write only once, so a second sync
 // would succeed and prove nothing.
 func (f *fileSeries) truncateFailedWrite() error {
-	if !f.dirty {
+	if !f.needsTruncation {
 		return nil
 	}
-	if err := errors.Join(f.file.Truncate(f.size), f.sync(f.file)); err != nil {
+	if err := errors.Join(f.file.Truncate(f.syncedSize), f.sync(f.file)); err != nil {
 		return err
 	}
-	f.dirty = false
+	f.needsTruncation = false
 	return nil
 }
 
 // rotate switches to a new, empty file.
 func (f *fileSeries) rotate() error {
-	next, err := os.OpenFile(f.path(f.number+1), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	next, err := os.OpenFile(f.path(f.currentNumber+1), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
@@ -99,8 +99,8 @@ func (f *fileSeries) rotate() error {
 	}
 	f.file.Close() // already synced
 	f.file = next
-	f.number = f.number + 1
-	f.size = 0
+	f.currentNumber = f.currentNumber + 1
+	f.syncedSize = 0
 	return nil
 }
 

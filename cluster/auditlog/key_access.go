@@ -24,9 +24,9 @@ const (
 	maxRememberedReads = 2_000_000
 )
 
-// ErrKeyAccessLog indicates that a key read could not be recorded, so the key must not be
+// ErrKeyReadNotRecorded indicates that a key read could not be recorded, so the key must not be
 // delivered.
-var ErrKeyAccessLog = errors.New("cannot write key access log")
+var ErrKeyReadNotRecorded = errors.New("cannot write key access log")
 
 // A KeyAccessLog records the first delivery of each private key to each access token, before the
 // key leaves the node. After a token has been stolen, the log shows which keys were exposed. A
@@ -39,53 +39,53 @@ type KeyAccessLog struct {
 	// fileSeries belongs to the writer goroutine while writing is set, and is otherwise guarded by
 	// mu.
 	fileSeries
-	node string
-	now  func() time.Time
-	// committed returns the head of this log as recorded in the replicated state, and false if none
-	// is recorded.
-	committed func() (nodes.KeyAccessHead, bool)
-	appended  chan struct{} // see Appended
+	nodeID string
+	now    func() time.Time
+	// committedHead returns the head of this log as recorded in the replicated state, and false if
+	// none is recorded.
+	committedHead func() (nodes.KeyAccessLogHead, bool)
+	appended      chan struct{} // see Appended
 
-	mu           sync.Mutex // guards the fields below
-	recorded     map[readID]struct{}
-	repeats      uint64
-	nextBatch    *readBatch // waiting to be written, or nil
-	currentBatch *readBatch // being written, or nil
-	writing      bool
-	lastErr      error // result of the last write or open
-	gapErr       error // why entries are missing from the files; kept until restart
+	mu               sync.Mutex // guards the fields below
+	recordedReads    map[keyTokenID]struct{}
+	numRepeatedReads uint64
+	nextBatch        *keyReadBatch // waiting to be written, or nil
+	currentBatch     *keyReadBatch // being written, or nil
+	writing          bool
+	lastErr          error // result of the last write or open
+	gapErr           error // why entries are missing from the files; kept until restart
 
-	opened bool
-	seq    uint64 // sequence number of the last entry
-	hash   audit.Hash
+	opened   bool
+	lastSeq  uint64 // sequence number of the last entry
+	lastHash audit.Hash
 }
 
-// A readID identifies a key together with the access token that received it. It is a SHA-256
+// A keyTokenID identifies a key together with the access token that received it. It is a SHA-256
 // truncated to 128 bits, which suffices because a token's holder cannot choose the input.
-type readID [16]byte
+type keyTokenID [16]byte
 
-func readIDOf(r *KeyRead) (id readID) {
-	text := strconv.AppendQuote(make([]byte, 0, 100), r.Token) // presized, because this runs for every key request
+func keyTokenIDOf(r *KeyRead) (id keyTokenID) {
+	text := strconv.AppendQuote(make([]byte, 0, 100), r.TokenID) // presized, because this runs for every key request
 	text = strconv.AppendQuote(text, r.DomainID)
-	sum := sha256.Sum256(strconv.AppendUint(text, uint64(r.Key), 10))
+	sum := sha256.Sum256(strconv.AppendUint(text, uint64(r.KeyID), 10))
 	copy(id[:], sum[:])
 	return id
 }
 
-// A readBatch is a group of key reads that are written and synced together.
-type readBatch struct {
+// A keyReadBatch is a group of key reads that are written and synced together.
+type keyReadBatch struct {
 	reads []*KeyRead
-	ids   map[readID]struct{}
+	ids   map[keyTokenID]struct{}
 	done  chan struct{} // closed once err is set
 	err   error
 }
 
 // NewKeyAccessLog returns the key access log of a node. The committed function returns the log's
 // head as recorded in the replicated state, and false if none is recorded.
-func NewKeyAccessLog(dataDir, node string, now func() time.Time, committed func() (nodes.KeyAccessHead, bool)) *KeyAccessLog {
+func NewKeyAccessLog(dataDir, node string, now func() time.Time, committed func() (nodes.KeyAccessLogHead, bool)) *KeyAccessLog {
 	return &KeyAccessLog{
-		fileSeries: newFileSeries(dataDir, KeyAccessLogName, maxKeyAccessFileSize), node: node, now: now,
-		committed: committed, recorded: make(map[readID]struct{}), appended: make(chan struct{}, 1),
+		fileSeries: newFileSeries(dataDir, KeyAccessLogName, maxKeyAccessFileSize), nodeID: node, now: now,
+		committedHead: committed, recordedReads: make(map[keyTokenID]struct{}), appended: make(chan struct{}, 1),
 	}
 }
 
@@ -95,17 +95,17 @@ func (log *KeyAccessLog) Appended() <-chan struct{} { return log.appended }
 
 // RecordKeyRead records that a private key is about to be delivered. For the first read of a key by
 // a token, it waits until the entry is on disk; repeats are only counted. If it returns an error,
-// which wraps [ErrKeyAccessLog], the caller must not deliver the key.
+// which wraps [ErrKeyReadNotRecorded], the caller must not deliver the key.
 func (log *KeyAccessLog) RecordKeyRead(r KeyRead) error {
-	r.Node, r.At = log.node, log.now().UTC().Truncate(time.Second)
-	id := readIDOf(&r)
+	r.Node, r.At = log.nodeID, log.now().UTC().Truncate(time.Second)
+	id := keyTokenIDOf(&r)
 	log.mu.Lock()
 	if err := log.ensureOpen(); err != nil {
 		log.mu.Unlock()
-		return fmt.Errorf("%w: %w", ErrKeyAccessLog, err)
+		return fmt.Errorf("%w: %w", ErrKeyReadNotRecorded, err)
 	}
-	if _, ok := log.recorded[id]; ok {
-		log.repeats++
+	if _, ok := log.recordedReads[id]; ok {
+		log.numRepeatedReads++
 		log.mu.Unlock()
 		return nil
 	}
@@ -117,25 +117,25 @@ func (log *KeyAccessLog) RecordKeyRead(r KeyRead) error {
 	log.mu.Unlock()
 	<-b.done
 	if b.err != nil {
-		return fmt.Errorf("%w: %w", ErrKeyAccessLog, b.err)
+		return fmt.Errorf("%w: %w", ErrKeyReadNotRecorded, b.err)
 	}
 	return nil
 }
 
 // addToBatch adds r to the next batch, unless an unfinished batch already has the same read. It
 // returns the batch to wait for.
-func (log *KeyAccessLog) addToBatch(r *KeyRead, id readID) *readBatch {
-	for _, b := range []*readBatch{log.currentBatch, log.nextBatch} {
+func (log *KeyAccessLog) addToBatch(r *KeyRead, id keyTokenID) *keyReadBatch {
+	for _, b := range []*keyReadBatch{log.currentBatch, log.nextBatch} {
 		if b == nil {
 			continue
 		}
 		if _, ok := b.ids[id]; ok {
-			log.repeats++
+			log.numRepeatedReads++
 			return b
 		}
 	}
 	if log.nextBatch == nil {
-		log.nextBatch = &readBatch{ids: make(map[readID]struct{}), done: make(chan struct{})}
+		log.nextBatch = &keyReadBatch{ids: make(map[keyTokenID]struct{}), done: make(chan struct{})}
 	}
 	log.nextBatch.ids[id] = struct{}{}
 	log.nextBatch.reads = append(log.nextBatch.reads, r)
@@ -165,11 +165,11 @@ func (log *KeyAccessLog) writeBatches() {
 		log.mu.Lock()
 		log.currentBatch, log.lastErr = nil, b.err
 		if b.err == nil {
-			if len(log.recorded)+len(b.ids) > maxRememberedReads {
-				clear(log.recorded)
+			if len(log.recordedReads)+len(b.ids) > maxRememberedReads {
+				clear(log.recordedReads)
 			}
 			for id := range b.ids {
-				log.recorded[id] = struct{}{}
+				log.recordedReads[id] = struct{}{}
 			}
 		}
 		close(b.done)
@@ -181,7 +181,7 @@ func (log *KeyAccessLog) writeBatches() {
 // nothing else modifies them while the writer is running.
 func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 	var lines []byte
-	seq, hash := log.seq, log.hash
+	seq, hash := log.lastSeq, log.lastHash
 	for _, r := range reads {
 		seq++
 		r.Seq = seq
@@ -190,14 +190,14 @@ func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 			return err
 		}
 		hash = next
-		if lines, err = appendLine(lines, Line{Read: r, Hash: hash.String()}); err != nil {
+		if lines, err = appendLine(lines, Line{KeyRead: r, Hash: hash.String()}); err != nil {
 			return err
 		}
 	}
 	var header []byte
-	if log.seq > 0 {
+	if log.lastSeq > 0 {
 		var err error
-		if header, err = appendLine(nil, Line{PreviousSeq: log.seq, Hash: log.hash.String()}); err != nil {
+		if header, err = appendLine(nil, Line{PreviousSeq: log.lastSeq, Hash: log.lastHash.String()}); err != nil {
 			return err
 		}
 	}
@@ -205,7 +205,7 @@ func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 		return err
 	}
 	log.mu.Lock()
-	log.seq, log.hash = seq, hash
+	log.lastSeq, log.lastHash = seq, hash
 	log.mu.Unlock()
 	select {
 	case log.appended <- struct{}{}:
@@ -218,7 +218,7 @@ func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 func (log *KeyAccessLog) Head() (seq uint64, hash audit.Hash, repeats uint64) {
 	log.mu.Lock()
 	defer log.mu.Unlock()
-	return log.seq, log.hash, log.repeats
+	return log.lastSeq, log.lastHash, log.numRepeatedReads
 }
 
 // Problems describes why first reads are being denied and why entries are missing. It returns nil

@@ -21,9 +21,9 @@ func (log *KeyAccessLog) openFiles() (err error) {
 	if err != nil {
 		return err
 	}
-	committed, _ := log.committed()
-	log.repeats = max(log.repeats, committed.Repeats)
-	log.seq, log.hash = 0, audit.Hash{}
+	committed, _ := log.committedHead()
+	log.numRepeatedReads = max(log.numRepeatedReads, committed.RepeatedFetches)
+	log.lastSeq, log.lastHash = 0, audit.Hash{}
 	number, size, corrupt, matchesCommitted := log.scanLastFiles(existing, committed)
 	if corrupt {
 		// Keep the corrupt file as evidence, and start a new one.
@@ -35,7 +35,7 @@ func (log *KeyAccessLog) openFiles() (err error) {
 	if corrupt {
 		err = log.recordGap(committed, log.gapErr)
 	} else if !matchesCommitted {
-		err = log.recordGap(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node do not have it: they end with entry %d", committed.Seq, committed.Head, log.seq))
+		err = log.recordGap(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node do not have it: they end with entry %d", committed.Seq, committed.LastEntryHash, log.lastSeq))
 	}
 	if err != nil {
 		return errors.Join(err, log.close())
@@ -46,7 +46,7 @@ func (log *KeyAccessLog) openFiles() (err error) {
 // scanLastFiles reads the last two files. It returns the number and valid size of the newest,
 // whether that file is corrupt, and whether the files are consistent with the committed head. Reads
 // in older files are not remembered, so they are logged again if they recur.
-func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.KeyAccessHead) (last int, size int64, corrupt, matchesCommitted bool) {
+func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.KeyAccessLogHead) (last int, size int64, corrupt, matchesCommitted bool) {
 	last = 1
 	matchesCommitted = committed.Seq == 0
 	verifier := Verifier{}
@@ -54,15 +54,15 @@ func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.
 		var err error
 		last = f.number
 		size, err = log.scanFile(last, &verifier, func(l *Line) {
-			earlier := l.Read != nil && verifier.Count == 1 && i == 0 && committed.Seq < l.Read.Seq
-			matchesCommitted = matchesCommitted || earlier || verifier.seq == committed.Seq && verifier.hash == committed.Head
+			earlier := l.KeyRead != nil && verifier.NumEntries == 1 && i == 0 && committed.Seq < l.KeyRead.Seq
+			matchesCommitted = matchesCommitted || earlier || verifier.lastSeq == committed.Seq && verifier.lastHash == committed.LastEntryHash
 		})
 		corrupt = err != nil
 		if corrupt {
 			log.gapErr = fmt.Errorf("%s: %w", log.path(last), err)
-			verifier = Verifier{seq: verifier.seq, hash: verifier.hash}
+			verifier = Verifier{lastSeq: verifier.lastSeq, lastHash: verifier.lastHash}
 		}
-		log.seq, log.hash = verifier.seq, verifier.hash
+		log.lastSeq, log.lastHash = verifier.lastSeq, verifier.lastHash
 	}
 	return last, size, corrupt, matchesCommitted
 }
@@ -70,11 +70,11 @@ func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.
 // recordGap writes a gap line and continues the log after the last entry that either the files or
 // the replicated state have. Keys are still delivered, because that is the node's purpose and
 // denying them would undo nothing. The caller must hold mu.
-func (log *KeyAccessLog) recordGap(committed nodes.KeyAccessHead, reason error) error {
-	gap := Gap{After: log.seq, Until: max(log.seq, committed.Seq), Reason: reason.Error()}
-	hash := log.hash
-	if committed.Seq >= log.seq {
-		hash = committed.Head
+func (log *KeyAccessLog) recordGap(committed nodes.KeyAccessLogHead, reason error) error {
+	gap := Gap{After: log.lastSeq, Until: max(log.lastSeq, committed.Seq), Reason: reason.Error()}
+	hash := log.lastHash
+	if committed.Seq >= log.lastSeq {
+		hash = committed.LastEntryHash
 	}
 	line, err := appendLine(nil, Line{Gap: &gap, Hash: hash.String()})
 	if err != nil {
@@ -83,23 +83,23 @@ func (log *KeyAccessLog) recordGap(committed nodes.KeyAccessHead, reason error) 
 	if err := log.appendLines(line, nil); err != nil {
 		return err
 	}
-	log.seq = gap.Until
-	log.hash = hash
+	log.lastSeq = gap.Until
+	log.lastHash = hash
 	log.gapErr = reason
 	return nil
 }
 
-// Check opens the files if necessary, and records a gap if the committed head is ahead of them or
-// differs from them. A starting node may learn the committed head only after it has opened the
-// files.
-func (log *KeyAccessLog) Check() error {
+// CheckAgainstCommittedHead opens the files if necessary, and records a gap if the committed head
+// is ahead of them or differs from them. A starting node may learn the committed head only after it
+// has opened the files.
+func (log *KeyAccessLog) CheckAgainstCommittedHead() error {
 	log.mu.Lock()
 	defer log.mu.Unlock()
 	if err := log.ensureOpen(); err != nil || log.writing {
 		return err
 	}
-	if committed, _ := log.committed(); committed.Seq > log.seq || committed.Seq == log.seq && committed.Head != log.hash {
-		log.lastErr = log.recordGap(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node end with entry %d", committed.Seq, committed.Head, log.seq))
+	if committed, _ := log.committedHead(); committed.Seq > log.lastSeq || committed.Seq == log.lastSeq && committed.LastEntryHash != log.lastHash {
+		log.lastErr = log.recordGap(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node end with entry %d", committed.Seq, committed.LastEntryHash, log.lastSeq))
 	}
 	return log.lastErr
 }
@@ -130,7 +130,7 @@ func (log *KeyAccessLog) scanFile(number int, verifier *Verifier, visit func(*Li
 	for {
 		end := bytes.IndexByte(text, '\n')
 		if end < 0 && len(text) >= maxLineSize {
-			return size, fmt.Errorf("after entry %d: %d bytes without a newline", verifier.seq, len(text))
+			return size, fmt.Errorf("after entry %d: %d bytes without a newline", verifier.lastSeq, len(text))
 		}
 		if end < 0 {
 			return size, nil
@@ -139,8 +139,8 @@ func (log *KeyAccessLog) scanFile(number int, verifier *Verifier, visit func(*Li
 		if err != nil {
 			return size, err
 		}
-		if l.Read != nil && len(log.recorded) < maxRememberedReads {
-			log.recorded[readIDOf(l.Read)] = struct{}{}
+		if l.KeyRead != nil && len(log.recordedReads) < maxRememberedReads {
+			log.recordedReads[keyTokenIDOf(l.KeyRead)] = struct{}{}
 		}
 		visit(l)
 		size += int64(end) + 1

@@ -19,8 +19,8 @@ import (
 // A testAccessLog is a key access log in a temporary directory, together with its committed head.
 type testAccessLog struct {
 	*KeyAccessLog
-	t         testing.TB
-	committed nodes.KeyAccessHead
+	t             testing.TB
+	committedHead nodes.KeyAccessLogHead
 }
 
 func newTestAccessLog(t testing.TB) *testAccessLog {
@@ -32,7 +32,7 @@ func newTestAccessLog(t testing.TB) *testAccessLog {
 
 func (log *testAccessLog) open(dir string) *KeyAccessLog {
 	return NewKeyAccessLog(dir, "node-1", func() time.Time { return time.Unix(1_800_000_000, 0) },
-		func() (nodes.KeyAccessHead, bool) { return log.committed, log.committed.Seq > 0 })
+		func() (nodes.KeyAccessLogHead, bool) { return log.committedHead, log.committedHead.Seq > 0 })
 }
 
 // restart closes the log and opens a new one on the same directory.
@@ -52,19 +52,19 @@ func (log *testAccessLog) mustRecord(token string, key uint32) {
 }
 
 func testKeyRead(token string, key uint32) KeyRead {
-	return KeyRead{Token: token, Source: "192.0.2.1", DomainID: "b6tk3kfkxn4hnxvvwmrgjm4jwa", Domain: "send.customer.test.", Selector: "2601-aaaaaa", Key: key}
+	return KeyRead{TokenID: token, ClientAddress: "192.0.2.1", DomainID: "b6tk3kfkxn4hnxvvwmrgjm4jwa", Domain: "send.customer.test.", Selector: "2601-aaaaaa", KeyID: key}
 }
 
 // commitHead simulates committing the log's current head to the replicated state.
 func (log *testAccessLog) commitHead() {
-	log.committed.Node = "node-1"
-	log.committed.Seq, log.committed.Head, log.committed.Repeats = log.Head()
+	log.committedHead.Node = "node-1"
+	log.committedHead.Seq, log.committedHead.LastEntryHash, log.committedHead.RepeatedFetches = log.Head()
 }
 
 // verify verifies the files and returns the number of entries and the gaps.
 func (log *testAccessLog) verify() (entries int, gaps []Gap, err error) {
 	c, err := verifyDir(log.dir)
-	return c.Count, c.Gaps, err
+	return c.NumEntries, c.Gaps, err
 }
 
 func (log *testAccessLog) checkCounts(entries, gaps int) {
@@ -111,11 +111,11 @@ func TestFailedWriteIsTruncatedBeforeRotation(t *testing.T) {
 	log := newTestAccessLog(t)
 	log.mustRecord("one", 1)
 	log.sync = func(*os.File) error { return errors.New("input/output error") }
-	if err := log.RecordKeyRead(testKeyRead("two", 1)); !errors.Is(err, ErrKeyAccessLog) {
-		t.Fatalf("RecordKeyRead() = %v, want ErrKeyAccessLog", err)
+	if err := log.RecordKeyRead(testKeyRead("two", 1)); !errors.Is(err, ErrKeyReadNotRecorded) {
+		t.Fatalf("RecordKeyRead() = %v, want ErrKeyReadNotRecorded", err)
 	}
 	log.sync = (*os.File).Sync
-	log.maxFileSize = log.size + 1
+	log.maxFileSize = log.syncedSize + 1
 	log.mustRecord("three", 1)
 	log.mustRecord("two", 1)
 	log.checkCounts(3, 0)
@@ -130,13 +130,13 @@ func TestFailedWriteIsTruncatedBeforeRotation(t *testing.T) {
 
 // A repeated read is not synced, so the entry for the first read must be known to be on disk, even
 // if a killed process wrote it.
-func TestExistingEntriesAreSyncedOnOpen(t *testing.T) {
+func TestExistingEntriesAreFsyncedOnOpen(t *testing.T) {
 	log := newTestAccessLog(t)
 	log.mustRecord("one", 1)
 	log.restart()
 	log.sync = func(*os.File) error { return errors.New("input/output error") }
-	if err := log.RecordKeyRead(testKeyRead("one", 1)); !errors.Is(err, ErrKeyAccessLog) {
-		t.Errorf("RecordKeyRead() of a repeat whose entry may not be on disk = %v, want ErrKeyAccessLog", err)
+	if err := log.RecordKeyRead(testKeyRead("one", 1)); !errors.Is(err, ErrKeyReadNotRecorded) {
+		t.Errorf("RecordKeyRead() of a repeat whose entry may not be on disk = %v, want ErrKeyReadNotRecorded", err)
 	}
 	log.sync = (*os.File).Sync
 	log.mustRecord("one", 1)
@@ -149,8 +149,8 @@ func TestFailedSyncTruncatesFile(t *testing.T) {
 	for name, op := range map[string]func(log *testAccessLog) error{
 		"an entry": func(log *testAccessLog) error { return log.RecordKeyRead(testKeyRead("two", 1)) },
 		"a gap": func(log *testAccessLog) error {
-			log.committed = nodes.KeyAccessHead{Node: "node-1", Seq: 1 << 60}
-			return log.Check()
+			log.committedHead = nodes.KeyAccessLogHead{Node: "node-1", Seq: 1 << 60}
+			return log.CheckAgainstCommittedHead()
 		},
 	} {
 		log := newTestAccessLog(t)
@@ -159,11 +159,11 @@ func TestFailedSyncTruncatesFile(t *testing.T) {
 		if op(log) == nil {
 			t.Fatalf("%s: write succeeded although sync failed, want error", name)
 		}
-		if info, err := os.Stat(log.path(1)); err != nil || info.Size() != log.size {
-			t.Errorf("%s: file has %d bytes, want %d (error %v)", name, info.Size(), log.size, err)
+		if info, err := os.Stat(log.path(1)); err != nil || info.Size() != log.syncedSize {
+			t.Errorf("%s: file has %d bytes, want %d (error %v)", name, info.Size(), log.syncedSize, err)
 		}
 		log.sync = (*os.File).Sync
-		log.committed = nodes.KeyAccessHead{}
+		log.committedHead = nodes.KeyAccessLogHead{}
 		log.mustRecord("three", 1)
 		log.restart()
 		log.mustRecord("three", 1)
@@ -197,8 +197,8 @@ func TestFullDiskDeniesOnlyFirstKeyReads(t *testing.T) {
 	log.sync = func(*os.File) error { return full }
 	long := testKeyRead("two", 1)
 	long.Domain = strings.Repeat("a.", 100) + "test."
-	if err := log.RecordKeyRead(long); !errors.Is(err, ErrKeyAccessLog) || !errors.Is(err, full) {
-		t.Fatalf("RecordKeyRead() = %v, want ErrKeyAccessLog wrapping the disk error", err)
+	if err := log.RecordKeyRead(long); !errors.Is(err, ErrKeyReadNotRecorded) || !errors.Is(err, full) {
+		t.Fatalf("RecordKeyRead() = %v, want ErrKeyReadNotRecorded wrapping the disk error", err)
 	}
 	log.mustRecord("one", 1)
 	if p := log.Problems(); len(p) != 1 || !strings.Contains(p[0], "no space") {
@@ -240,8 +240,8 @@ func TestKeyAccessLogRotates(t *testing.T) {
 	log.restart()
 	log.mustRecord("one", 19)
 	log.checkCounts(20, 0)
-	if log.number < 3 {
-		t.Errorf("got %d files, want at least 3", log.number)
+	if log.currentNumber < 3 {
+		t.Errorf("got %d files, want at least 3", log.currentNumber)
 	}
 	if err := os.Remove(log.path(1)); err != nil {
 		// Simulate archiving the oldest file.
@@ -316,8 +316,8 @@ func TestKeyAccessLogDetectsTampering(t *testing.T) {
 func TestCheckRecordsGapUpToCommittedHead(t *testing.T) {
 	log := newTestAccessLog(t)
 	log.mustRecord("one", 1)
-	log.committed = nodes.KeyAccessHead{Node: "node-1", Seq: 9, Head: audit.Hash{9}, Repeats: 4}
-	if err := log.Check(); err != nil {
+	log.committedHead = nodes.KeyAccessLogHead{Node: "node-1", Seq: 9, LastEntryHash: audit.Hash{9}, RepeatedFetches: 4}
+	if err := log.CheckAgainstCommittedHead(); err != nil {
 		t.Fatal(err)
 	}
 	log.mustRecord("one", 2)

@@ -17,8 +17,8 @@ const maxLineSize = 64 << 10
 // or a file header (PreviousSeq).
 type Line struct {
 	*audit.Event
-	Read *KeyRead `json:"read,omitempty"`
-	Gap  *Gap     `json:"gap,omitempty"`
+	KeyRead *KeyRead `json:"read,omitempty"`
+	Gap     *Gap     `json:"gap,omitempty"`
 	// PreviousSeq is the sequence number of the last entry in the preceding files. It appears in
 	// the first line of a file, so that the file can be verified without them.
 	PreviousSeq uint64 `json:"follows,omitempty"`
@@ -38,21 +38,21 @@ type Gap struct {
 
 // A KeyRead records the first time that a node delivered a private key to an access token.
 type KeyRead struct {
-	Seq      uint64    `json:"seq"`
-	At       time.Time `json:"at"`
-	Node     string    `json:"node"`
-	Token    string    `json:"token"`     // ID of the access token
-	Source   string    `json:"source"`    // client address
-	DomainID string    `json:"domain_id"` // ID of the domain
-	Domain   string    `json:"domain"`
-	Selector string    `json:"selector"`
-	Key      uint32    `json:"key"`
+	Seq           uint64    `json:"seq"`
+	At            time.Time `json:"at"`
+	Node          string    `json:"node"`
+	TokenID       string    `json:"token"`     // ID of the access token
+	ClientAddress string    `json:"source"`    // client address
+	DomainID      string    `json:"domain_id"` // ID of the domain
+	Domain        string    `json:"domain"`
+	Selector      string    `json:"selector"`
+	KeyID         uint32    `json:"key"`
 }
 
 // hashAfter returns the hash of r when it follows an entry with hash prev. That is the SHA-256 of
 // prev and the JSON of r as it appears in its line.
 func (r *KeyRead) hashAfter(prev audit.Hash) (audit.Hash, error) {
-	text, err := marshal(r)
+	text, err := marshalWithoutHTMLEscape(r)
 	if err != nil {
 		return prev, err
 	}
@@ -63,9 +63,9 @@ func hashKeyRead(prev audit.Hash, text []byte) audit.Hash {
 	return sha256.Sum256(append(prev[:], text...))
 }
 
-// marshal is like json.Marshal, but does not escape <, > and &, because an event's data is hashed
-// as text.
-func marshal(v any) ([]byte, error) {
+// marshalWithoutHTMLEscape is like json.Marshal, but does not escape <, > and &, because an event's
+// data is hashed as text.
+func marshalWithoutHTMLEscape(v any) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
@@ -75,7 +75,7 @@ func marshal(v any) ([]byte, error) {
 
 // appendLine appends the JSON encoding of l and a newline to b.
 func appendLine(b []byte, l Line) ([]byte, error) {
-	text, err := marshal(l)
+	text, err := marshalWithoutHTMLEscape(l)
 	return append(append(b, text...), '\n'), err
 }
 
@@ -101,7 +101,7 @@ func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 			b = append(append(append(b, '"'), f.text...), '"')
 			continue
 		}
-		quoted, err := marshal(f.text)
+		quoted, err := marshalWithoutHTMLEscape(f.text)
 		if err != nil {
 			return nil, err
 		}

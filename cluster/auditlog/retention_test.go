@@ -72,7 +72,7 @@ func TestEventWriterContinuesAfterPrune(t *testing.T) {
 	dir := t.TempDir()
 	st := state.Empty()
 	for range 20 {
-		st = applyChanges(t, st, 5)
+		st = applyEventCommands(t, st, 5)
 		writeEventFiles(t, dir, 2000, st)
 		_, err := Retention{MaxBytes: 5000}.Prune(dir, "audit", time.Now())
 		must(t, err)

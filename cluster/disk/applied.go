@@ -22,69 +22,70 @@ import (
 // be in the middle of a sync, and one is written after each applied batch. A torn write therefore
 // never damages the last synced value, and a sync never blocks an apply.
 const (
-	appliedFile = "applied"
+	appliedIndexFileName = "applied"
 
-	numSlots        = 3
-	slotSpacing     = 4096 // one page, so that no write touches two slots
-	slotSize        = 48
-	slotMagicPrefix = "authdap" // the same in all releases; the version follows it
-	slotMagic       = slotMagicPrefix + "1"
+	numPositionSlots = 3
+	slotSpacing      = 4096 // one page, so that no write touches two slots
+	slotSize         = 48
+	slotMagicPrefix  = "authdap" // the same in all releases; the version follows it
+	slotMagic        = slotMagicPrefix + "1"
 
-	// maxSyncDelay is the longest time for which an applied index may remain unsynced. An index
-	// that the node has confirmed to other nodes is always durable.
-	maxSyncDelay = time.Second
+	// maxAppliedSyncDelay is the longest time for which an applied index may remain unsynced. An
+	// index that the node has confirmed to other nodes is always durable.
+	maxAppliedSyncDelay = time.Second
 )
 
 // A Position records a node's progress through the Raft log.
 type Position struct {
-	// Index is the last applied index. It is 0 if nothing has been applied or the index is unknown.
-	Index uint64
-	// RestoreIndex is the index of the last snapshot that replaced the state at run time. Log
-	// entries up to it must not be replayed: the snapshot superseded them, and they may belong to a
-	// tail that was never committed.
-	RestoreIndex uint64
+	// AppliedIndex is the last applied index. It is 0 if nothing has been applied or the index is
+	// unknown.
+	AppliedIndex uint64
+	// InstalledSnapshotIndex is the index of the last snapshot that replaced the state at run time.
+	// Log entries up to it must not be replayed: the snapshot superseded them, and they may belong
+	// to a tail that was never committed.
+	InstalledSnapshotIndex uint64
 	// CatchUpIndex is nonzero if this node lost entries that it may have acknowledged. The node
 	// neither votes nor stands for election until its state has reached this index.
 	CatchUpIndex uint64
 }
 
-// Applied is the open file that stores a node's applied index.
-type Applied struct {
+// AppliedIndexFile is the open file that stores a node's applied index.
+type AppliedIndexFile struct {
 	file *os.File
 
 	// writeMu is held during a write, which a stalled disk may block, but never during a sync. It
 	// is acquired before mu.
-	writeMu sync.Mutex
-	stall   stallTimer // times the write in progress, which blocks applying
+	writeMu    sync.Mutex
+	stallTimer stallTimer // times the write in progress, which blocks applying
 
 	// mu guards the fields below. It is not held while writing or syncing.
-	mu          sync.Mutex
-	value       Position
-	sequence    uint64
-	writeSlot   int      // slot for the next write
-	durableSlot int      // slot known to be on disk
-	synced      Position // durableSlot holds this position or a later one
-	dirty       bool
-	timer       *time.Timer
-	closed      bool
-	syncErr     error // error of the first failed sync
+	mu             sync.Mutex
+	position       Position
+	writeSequence  uint64
+	writeSlot      int      // slot for the next write
+	durableSlot    int      // slot known to be on disk
+	syncedPosition Position // durableSlot holds this position or a later one
+	dirty          bool
+	syncTimer      *time.Timer
+	closed         bool
+	syncErr        error // error of the first failed sync
 
 	// syncMu serializes syncs.
 	syncMu sync.Mutex
 	// onSyncError is called when a background sync fails.
 	onSyncError func(error)
 
-	fault func() error // test hook, called before every write
+	faultHook func() error // test hook, called before every write
 }
 
-// openApplied opens or creates the applied index file. It arranges for onSyncError to be called,
-// possibly more than once, if a background sync fails.
-func openApplied(path string, fault func() error, onSyncError func(error)) (*Applied, error) {
+// openAppliedIndexFile opens or creates the applied index file. It arranges for onSyncError to be
+// called, possibly more than once, if a background sync fails.
+func openAppliedIndexFile(path string, fault func() error, onSyncError func(error)) (*AppliedIndexFile, error) {
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("opening applied index: %w", err)
 	}
-	a := &Applied{file: file, fault: fault, onSyncError: onSyncError}
+	a := &AppliedIndexFile{file: file, faultHook: fault, onSyncError: onSyncError}
 	if err := a.load(); err != nil {
 		file.Close()
 		return nil, fmt.Errorf("reading applied index in %s: %w", path, err)
@@ -95,12 +96,12 @@ func openApplied(path string, fault func() error, onSyncError func(error)) (*App
 // HasData reports whether the node with data directory dir has ever applied an entry. It modifies
 // nothing and needs no lock.
 func HasData(dir string) bool {
-	content, err := os.ReadFile(filepath.Join(dir, appliedFile))
-	if err != nil || len(content) < numSlots*slotSpacing {
+	content, err := os.ReadFile(filepath.Join(dir, appliedIndexFileName))
+	if err != nil || len(content) < numPositionSlots*slotSpacing {
 		return false
 	}
-	for slot := range numSlots {
-		if v, _, ok := decodeSlot(content[slot*slotSpacing:][:slotSize]); ok && v.Index > 0 {
+	for slot := range numPositionSlots {
+		if v, _, ok := decodeSlot(content[slot*slotSpacing:][:slotSize]); ok && v.AppliedIndex > 0 {
 			return true
 		}
 	}
@@ -108,8 +109,8 @@ func HasData(dir string) bool {
 }
 
 // load reads the slots, or preallocates a new file.
-func (a *Applied) load() error {
-	content := make([]byte, numSlots*slotSpacing)
+func (a *AppliedIndexFile) load() error {
+	content := make([]byte, numPositionSlots*slotSpacing)
 	n, err := a.file.ReadAt(content, 0)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -120,38 +121,38 @@ func (a *Applied) load() error {
 			return err
 		}
 	}
-	for slot := range numSlots {
+	for slot := range numPositionSlots {
 		raw := content[slot*slotSpacing:][:slotSize]
-		if hasOtherVersion(raw) {
-			return fmt.Errorf("%w: format is %q, but this program reads %q: install the release that the other nodes run", state.ErrOtherRelease, raw[:len(slotMagic)], slotMagic)
+		if hasOtherFormatVersion(raw) {
+			return fmt.Errorf("%w: format is %q, but this program reads %q: install the release that the other nodes run", state.ErrIncompatibleRelease, raw[:len(slotMagic)], slotMagic)
 		}
 		v, sequence, ok := decodeSlot(raw)
-		if ok && sequence >= a.sequence {
-			a.value = v
-			a.sequence = sequence
+		if ok && sequence >= a.writeSequence {
+			a.position = v
+			a.writeSequence = sequence
 			a.durableSlot = slot
 		}
 	}
-	a.synced = a.value
-	a.writeSlot = (a.durableSlot + 1) % numSlots
+	a.syncedPosition = a.position
+	a.writeSlot = (a.durableSlot + 1) % numPositionSlots
 	// The data may exist only in the page cache, if the previous process was killed between a write
 	// and its sync.
 	return a.file.Sync()
 }
 
-// hasOtherVersion reports whether slot was written in another version of the format. If the
+// hasOtherFormatVersion reports whether slot was written in another version of the format. If the
 // checksum is valid for the current version, the version byte is merely corrupt, and the result is
 // false.
-func hasOtherVersion(slot []byte) bool {
+func hasOtherFormatVersion(slot []byte) bool {
 	_, _, valid := decodeSlot(append([]byte(slotMagic), slot[len(slotMagic):]...))
 	return !valid && string(slot[:len(slotMagicPrefix)]) == slotMagicPrefix && string(slot[:len(slotMagic)]) != slotMagic
 }
 
-func (a *Applied) preallocate() error {
-	if err := a.file.Truncate(numSlots * slotSpacing); err != nil {
+func (a *AppliedIndexFile) preallocate() error {
+	if err := a.file.Truncate(numPositionSlots * slotSpacing); err != nil {
 		return err
 	}
-	if err := allocate(a.file, numSlots*slotSpacing); err != nil {
+	if err := allocate(a.file, numPositionSlots*slotSpacing); err != nil {
 		return fmt.Errorf("preallocating: %w", err)
 	}
 	return a.file.Sync()
@@ -163,8 +164,8 @@ func encodeSlot(v Position, sequence uint64) []byte {
 	b := make([]byte, 0, slotSize)
 	b = append(b, slotMagic...)
 	b = binary.BigEndian.AppendUint64(b, sequence)
-	b = binary.BigEndian.AppendUint64(b, v.Index)
-	b = binary.BigEndian.AppendUint64(b, v.RestoreIndex)
+	b = binary.BigEndian.AppendUint64(b, v.AppliedIndex)
+	b = binary.BigEndian.AppendUint64(b, v.InstalledSnapshotIndex)
 	b = binary.BigEndian.AppendUint64(b, v.CatchUpIndex)
 	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 	return append(b, 0, 0, 0, 0)
@@ -175,42 +176,42 @@ func decodeSlot(b []byte) (v Position, sequence uint64, ok bool) {
 	if string(b[:8]) != slotMagic || binary.BigEndian.Uint32(b[body:]) != crc32.Checksum(b[:body], crc32.MakeTable(crc32.Castagnoli)) {
 		return v, 0, false
 	}
-	v.Index = binary.BigEndian.Uint64(b[16:])
-	v.RestoreIndex = binary.BigEndian.Uint64(b[24:])
+	v.AppliedIndex = binary.BigEndian.Uint64(b[16:])
+	v.InstalledSnapshotIndex = binary.BigEndian.Uint64(b[24:])
 	v.CatchUpIndex = binary.BigEndian.Uint64(b[32:])
 	return v, binary.BigEndian.Uint64(b[8:]), true
 }
 
 // Get returns the most recently written position.
-func (a *Applied) Get() Position {
+func (a *AppliedIndexFile) Get() Position {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.value
+	return a.position
 }
 
 // NumUnsynced returns the number of applied entries that the node would forget if it lost power
 // now.
-func (a *Applied) NumUnsynced() uint64 {
+func (a *AppliedIndexFile) NumUnsynced() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.value.Index - min(a.synced.Index, a.value.Index)
+	return a.position.AppliedIndex - min(a.syncedPosition.AppliedIndex, a.position.AppliedIndex)
 }
 
 // Advance records an applied index. It writes the index immediately, so that killing the process
-// loses nothing, and syncs it within maxSyncDelay.
-func (a *Applied) Advance(index uint64) error {
-	return a.write(func(v *Position) { v.Index = index })
+// loses nothing, and syncs it within maxAppliedSyncDelay.
+func (a *AppliedIndexFile) Advance(index uint64) error {
+	return a.write(func(v *Position) { v.AppliedIndex = index })
 }
 
 // Update modifies the position with the given function and returns once the result is on disk.
-func (a *Applied) Update(update func(*Position)) error {
+func (a *AppliedIndexFile) Update(update func(*Position)) error {
 	if err := a.write(update); err != nil {
 		return err
 	}
 	return a.Sync(0)
 }
 
-func (a *Applied) write(update func(*Position)) error {
+func (a *AppliedIndexFile) write(update func(*Position)) error {
 	a.writeMu.Lock()
 	defer a.writeMu.Unlock()
 	a.mu.Lock()
@@ -218,14 +219,14 @@ func (a *Applied) write(update func(*Position)) error {
 		a.mu.Unlock()
 		return fmt.Errorf("writing applied index: %w", os.ErrClosed)
 	}
-	update(&a.value)
-	a.sequence++
-	slot := encodeSlot(a.value, a.sequence)
+	update(&a.position)
+	a.writeSequence++
+	slot := encodeSlot(a.position, a.writeSequence)
 	offset := int64(a.writeSlot) * slotSpacing
 	a.mu.Unlock()
-	a.stall.begin()
+	a.stallTimer.begin()
 	err := a.writeSlotAt(slot, offset)
-	a.stall.end()
+	a.stallTimer.end()
 	if err != nil {
 		return fmt.Errorf("writing applied index: %w", err)
 	}
@@ -233,21 +234,22 @@ func (a *Applied) write(update func(*Position)) error {
 	defer a.mu.Unlock()
 	if !a.dirty {
 		a.dirty = true
-		a.timer = time.AfterFunc(maxSyncDelay, a.syncInBackground)
+		a.syncTimer = time.AfterFunc(maxAppliedSyncDelay, a.syncInBackground)
 	}
 	return nil
 }
 
-func (a *Applied) writeSlotAt(slot []byte, offset int64) error {
-	if err := injectFault(a.fault); err != nil {
+func (a *AppliedIndexFile) writeSlotAt(slot []byte, offset int64) error {
+	if err := injectFault(a.faultHook); err != nil {
 		return err
 	}
 	_, err := a.file.WriteAt(slot, offset)
 	return err
 }
 
-// syncInBackground syncs the last writes of a node that has not called Sync for maxSyncDelay.
-func (a *Applied) syncInBackground() {
+// syncInBackground syncs the last writes of a node that has not called Sync for
+// maxAppliedSyncDelay.
+func (a *AppliedIndexFile) syncInBackground() {
 	if err := a.Sync(0); err != nil && a.onSyncError != nil {
 		a.onSyncError(err)
 	}
@@ -255,21 +257,21 @@ func (a *Applied) syncInBackground() {
 
 // Sync returns once index is on disk. If index is 0, it waits for everything written before the
 // call.
-func (a *Applied) Sync(index uint64) error {
+func (a *AppliedIndexFile) Sync(index uint64) error {
 	a.syncMu.Lock()
 	defer a.syncMu.Unlock()
 
 	a.writeMu.Lock() // switch slots only between writes
 	a.mu.Lock()
-	if a.syncErr != nil || a.closed || !a.dirty || index != 0 && a.synced.Index >= index {
+	if a.syncErr != nil || a.closed || !a.dirty || index != 0 && a.syncedPosition.AppliedIndex >= index {
 		defer a.writeMu.Unlock()
 		defer a.mu.Unlock()
 		return a.syncErr
 	}
-	slot, value := a.writeSlot, a.value
+	slot, value := a.writeSlot, a.position
 	a.writeSlot = 3 - slot - a.durableSlot // the remaining slot
 	a.dirty = false
-	a.timer.Stop()
+	a.syncTimer.Stop()
 	a.mu.Unlock()
 	a.writeMu.Unlock()
 
@@ -282,12 +284,12 @@ func (a *Applied) Sync(index uint64) error {
 		a.syncErr = fmt.Errorf("syncing applied index: %w", err)
 		return a.syncErr
 	}
-	a.durableSlot, a.synced = slot, value
+	a.durableSlot, a.syncedPosition = slot, value
 	return nil
 }
 
 // close syncs and closes the file.
-func (a *Applied) close() error {
+func (a *AppliedIndexFile) close() error {
 	err := a.Sync(0)
 	a.writeMu.Lock()
 	defer a.writeMu.Unlock()
@@ -297,8 +299,8 @@ func (a *Applied) close() error {
 		return err
 	}
 	a.closed = true
-	if a.timer != nil {
-		a.timer.Stop()
+	if a.syncTimer != nil {
+		a.syncTimer.Stop()
 	}
 	return errors.Join(err, a.file.Close())
 }

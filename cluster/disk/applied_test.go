@@ -10,22 +10,22 @@ import (
 	"authd/cluster/state"
 )
 
-func newApplied(t *testing.T) (*Applied, string) {
+func newTestAppliedFile(t *testing.T) (*AppliedIndexFile, string) {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), appliedFile)
-	return mustOpenApplied(t, path), path
+	path := filepath.Join(t.TempDir(), appliedIndexFileName)
+	return mustOpenAppliedFile(t, path), path
 }
 
-func mustOpenApplied(t *testing.T, path string) *Applied {
+func mustOpenAppliedFile(t *testing.T, path string) *AppliedIndexFile {
 	t.Helper()
-	a, err := openApplied(path, nil, func(err error) { t.Errorf("background sync: %v", err) })
+	a, err := openAppliedIndexFile(path, nil, func(err error) { t.Errorf("background sync: %v", err) })
 	must(t, err)
 	t.Cleanup(func() { a.close() })
 	return a
 }
 
-// tearSlot simulates a torn write by zeroing the second half of a slot.
-func tearSlot(t *testing.T, path string, slot int) {
+// simulateTornWrite simulates a torn write by zeroing the second half of a slot.
+func simulateTornWrite(t *testing.T, path string, slot int) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	must(t, err)
@@ -35,17 +35,17 @@ func tearSlot(t *testing.T, path string, slot int) {
 }
 
 func TestAppliedIndexSurvivesKillWithoutSync(t *testing.T) {
-	a, path := newApplied(t)
+	a, path := newTestAppliedFile(t)
 	for i := range uint64(10) {
 		must(t, a.Advance(i+1))
 	}
-	if got := mustOpenApplied(t, path).Get().Index; got != 10 {
+	if got := mustOpenAppliedFile(t, path).Get().AppliedIndex; got != 10 {
 		t.Errorf("index after reopening = %d, want 10", got)
 	}
 }
 
 func TestTornWritePreservesSyncedIndex(t *testing.T) {
-	a, path := newApplied(t)
+	a, path := newTestAppliedFile(t)
 	for round := range uint64(7) {
 		must(t, a.Advance(round*10+1))
 		must(t, a.Sync(round*10+1))
@@ -54,15 +54,15 @@ func TestTornWritePreservesSyncedIndex(t *testing.T) {
 		a.mu.Lock()
 		slot := a.writeSlot
 		a.mu.Unlock()
-		tearSlot(t, path, slot)
-		if got := mustOpenApplied(t, path).Get().Index; got != round*10+1 {
+		simulateTornWrite(t, path, slot)
+		if got := mustOpenAppliedFile(t, path).Get().AppliedIndex; got != round*10+1 {
 			t.Fatalf("round %d: index %d after a torn write, want the synced %d", round, got, round*10+1)
 		}
 	}
 }
 
 func TestSyncRedirectsWritesToThirdSlot(t *testing.T) {
-	a, _ := newApplied(t)
+	a, _ := newTestAppliedFile(t)
 	must(t, a.Advance(1))
 	must(t, a.Sync(1))
 	must(t, a.Advance(2))
@@ -77,19 +77,19 @@ func TestSyncRedirectsWritesToThirdSlot(t *testing.T) {
 }
 
 func TestDestroyedAppliedIndexReadsAsZero(t *testing.T) {
-	a, path := newApplied(t)
+	a, path := newTestAppliedFile(t)
 	must(t, a.Advance(7))
 	must(t, a.close())
-	for slot := range numSlots {
-		tearSlot(t, path, slot)
+	for slot := range numPositionSlots {
+		simulateTornWrite(t, path, slot)
 	}
-	if got := mustOpenApplied(t, path).Get(); got != (Position{}) {
+	if got := mustOpenAppliedFile(t, path).Get(); got != (Position{}) {
 		t.Errorf("Get() = %+v after destroying all slots, want the zero Position", got)
 	}
 }
 
 func TestAppliedIndexToleratesAnyCorruptByte(t *testing.T) {
-	a, path := newApplied(t)
+	a, path := newTestAppliedFile(t)
 	for _, index := range []uint64{6, 7} {
 		// Each index goes to a different slot.
 		must(t, a.Advance(index))
@@ -98,12 +98,12 @@ func TestAppliedIndexToleratesAnyCorruptByte(t *testing.T) {
 	must(t, a.close())
 	good, err := os.ReadFile(path)
 	must(t, err)
-	for slot := range numSlots {
+	for slot := range numPositionSlots {
 		for offset := range slotSize {
 			damaged := slices.Clone(good)
 			damaged[slot*slotSpacing+offset] ^= 2
 			must(t, os.WriteFile(path, damaged, 0o600))
-			if got := mustOpenApplied(t, path).Get().Index; got != 6 && got != 7 {
+			if got := mustOpenAppliedFile(t, path).Get().AppliedIndex; got != 6 && got != 7 {
 				t.Errorf("after corrupting byte %d of slot %d: index = %d, want 6 or 7", offset, slot, got)
 			}
 		}
@@ -111,28 +111,28 @@ func TestAppliedIndexToleratesAnyCorruptByte(t *testing.T) {
 }
 
 func TestAppliedIndexRejectsOtherVersion(t *testing.T) {
-	path := filepath.Join(t.TempDir(), appliedFile)
-	content := make([]byte, numSlots*slotSpacing)
+	path := filepath.Join(t.TempDir(), appliedIndexFileName)
+	content := make([]byte, numPositionSlots*slotSpacing)
 	copy(content, slotMagicPrefix+"2 and a layout of its own")
 	must(t, os.WriteFile(path, content, 0o600))
-	if _, err := openApplied(path, nil, nil); !errors.Is(err, state.ErrOtherRelease) {
-		t.Errorf("openApplied() error = %v, want ErrOtherRelease", err)
+	if _, err := openAppliedIndexFile(path, nil, nil); !errors.Is(err, state.ErrIncompatibleRelease) {
+		t.Errorf("openAppliedIndexFile() error = %v, want ErrOtherRelease", err)
 	}
 }
 
 func TestAdvancePreservesOtherPositionFields(t *testing.T) {
-	a, path := newApplied(t)
-	want := Position{Index: 9, RestoreIndex: 8, CatchUpIndex: 12}
+	a, path := newTestAppliedFile(t)
+	want := Position{AppliedIndex: 9, InstalledSnapshotIndex: 8, CatchUpIndex: 12}
 	must(t, a.Update(func(v *Position) { *v = want }))
 	must(t, a.Advance(10))
-	want.Index = 10
-	if got := mustOpenApplied(t, path).Get(); got != want {
+	want.AppliedIndex = 10
+	if got := mustOpenAppliedFile(t, path).Get(); got != want {
 		t.Errorf("Get() = %+v, want %+v", got, want)
 	}
 }
 
 func TestAppliedIndexSyncErrorIsPermanent(t *testing.T) {
-	a, err := openApplied(filepath.Join(t.TempDir(), appliedFile), nil, func(error) {})
+	a, err := openAppliedIndexFile(filepath.Join(t.TempDir(), appliedIndexFileName), nil, func(error) {})
 	must(t, err)
 	must(t, a.Advance(1))
 	must(t, a.file.Close()) // simulate a failed disk
@@ -151,7 +151,7 @@ func must(t testing.TB, err error) {
 }
 
 func FuzzDecodeSlot(f *testing.F) {
-	f.Add(encodeSlot(Position{Index: 1, RestoreIndex: 2, CatchUpIndex: 3}, 4))
+	f.Add(encodeSlot(Position{AppliedIndex: 1, InstalledSnapshotIndex: 2, CatchUpIndex: 3}, 4))
 	f.Add(make([]byte, slotSize))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) < slotSize {

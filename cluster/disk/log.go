@@ -40,14 +40,14 @@ type Log struct {
 	path string
 	cfg  Config
 
-	stall stallTimer // times the append in progress
+	stallTimer stallTimer // times the append in progress
 
-	// mu guards numCorruptReads and corruptIndex.
-	mu              sync.Mutex
-	numCorruptReads uint64 // reads of corrupt entries that the snapshot covers
-	corruptIndex    uint64 // highest such entry still in the log, or 0
+	// mu guards numCorruptReads and highestCorruptIndex.
+	mu                  sync.Mutex
+	numCorruptReads     uint64 // reads of corrupt entries that the snapshot covers
+	highestCorruptIndex uint64 // highest such entry still in the log, or 0
 
-	base atomic.Pointer[logBase]
+	baseSnapshot atomic.Pointer[baseSnapshot]
 
 	// fencingEnabled is set once Raft uses the log. Until then, disk errors are returned to the
 	// caller.
@@ -72,7 +72,7 @@ func openLog(cfg Config) (*Log, error) {
 		return nil, fmt.Errorf("opening %s: another process uses it; stop that one first, or give this node a data directory of its own", cfg.Dir)
 	}
 	if errors.Is(err, berrors.ErrVersionMismatch) {
-		return nil, fmt.Errorf("opening %s (left unchanged): %w: install the release that the other nodes run", path, state.ErrOtherRelease)
+		return nil, fmt.Errorf("opening %s (left unchanged): %w: install the release that the other nodes run", path, state.ErrIncompatibleRelease)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("opening %s: %w; remove this node from the cluster, delete its data directory and add it again", path, err)
@@ -87,7 +87,7 @@ func (s *Log) EnableFencing() { s.fencingEnabled.Store(true) }
 // runOrFence runs one bbolt operation. If fencing is enabled, a disk error fences the node and ends
 // the calling goroutine, so that Raft never sees the error.
 func (s *Log) runOrFence(op string, fn func() error) error {
-	err := s.runRecovering(fn)
+	err := s.runCatchingPanics(fn)
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return err
 	}
@@ -99,9 +99,9 @@ func (s *Log) runOrFence(op string, fn func() error) error {
 	return err
 }
 
-// runRecovering runs one bbolt operation, and converts panics and faults in the memory mapping to
-// errors.
-func (s *Log) runRecovering(fn func() error) (err error) {
+// runCatchingPanics runs one bbolt operation, and converts panics and faults in the memory mapping
+// to errors.
+func (s *Log) runCatchingPanics(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if r := recover(); r != nil {
@@ -156,7 +156,7 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 	if dispensable {
 		return err // do not synthesize an entry, because Raft would send it to other nodes
 	}
-	if base := s.base.Load(); base != nil && errors.Is(err, raft.ErrLogNotFound) && base.synthesize(index, l) {
+	if base := s.baseSnapshot.Load(); base != nil && errors.Is(err, raft.ErrLogNotFound) && base.synthesizeEntry(index, l) {
 		return nil
 	}
 	return err
@@ -166,7 +166,7 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 // index. Only other nodes can still need such an entry, and Raft sends them the snapshot if the
 // entry is not found. Corruption in it is therefore no reason to fence the node.
 func (s *Log) coveredBySnapshot(index uint64) bool {
-	base := s.base.Load()
+	base := s.baseSnapshot.Load()
 	return s.fencingEnabled.Load() && base != nil && index <= base.index
 }
 
@@ -176,8 +176,8 @@ func (s *Log) recordCorruption(index uint64, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.numCorruptReads++
-	if index > s.corruptIndex {
-		s.corruptIndex = index
+	if index > s.highestCorruptIndex {
+		s.highestCorruptIndex = index
 		s.cfg.Logger.Error("corrupt log entry is covered by the snapshot; nodes that need the entry will receive the snapshot", "error", cause)
 	}
 }
@@ -187,10 +187,10 @@ func (s *Log) recordCorruption(index uint64, cause error) {
 func (s *Log) CorruptReads() (count, index uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.numCorruptReads, s.corruptIndex
+	return s.numCorruptReads, s.highestCorruptIndex
 }
 
-// A logBase identifies the snapshot that precedes the log. It works around two defects in
+// A baseSnapshot identifies the snapshot that precedes the log. It works around two defects in
 // hashicorp/raft, each of which makes a follower reject all entries and receive the same snapshot
 // forever:
 //
@@ -201,19 +201,19 @@ func (s *Log) CorruptReads() (count, index uint64) {
 //
 // [Log.GetLog] therefore synthesizes these entries. They are never sent to other nodes, because a
 // leader sends an entry only if it finds the preceding one, and these have none.
-type logBase struct {
-	index, term uint64
-	staleEnd    uint64 // last index of a superseded tail; 0 after the next append
+type baseSnapshot struct {
+	index, term  uint64
+	staleTailEnd uint64 // last index of a superseded tail; 0 after the next append
 }
 
-// synthesize fills in l and returns true if index is the snapshot's last entry or belongs to the
-// superseded tail. An entry of the tail gets term 0, which no leader has, so Raft deletes it.
-func (b *logBase) synthesize(index uint64, l *raft.Log) bool {
+// synthesizeEntry fills in l and returns true if index is the snapshot's last entry or belongs to
+// the superseded tail. An entry of the tail gets term 0, which no leader has, so Raft deletes it.
+func (b *baseSnapshot) synthesizeEntry(index uint64, l *raft.Log) bool {
 	switch {
 	case index == b.index && index > 1:
 		*l = raft.Log{Index: index, Term: b.term, Type: raft.LogNoop}
 		return true
-	case index > b.index && index <= b.staleEnd:
+	case index > b.index && index <= b.staleTailEnd:
 		*l = raft.Log{Index: index, Type: raft.LogNoop}
 		return true
 	}
@@ -236,11 +236,11 @@ func (s *Log) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements raft.LogStore.
 func (s *Log) StoreLogs(logs []*raft.Log) error {
-	s.stall.begin()
+	s.stallTimer.begin()
 	err := s.runOrFence("appending to log", func() error { return s.bolt.StoreLogs(withChecksums(logs)) })
-	s.stall.end()
-	if base := s.base.Load(); base != nil && base.staleEnd > 0 {
-		s.base.Store(&logBase{index: base.index, term: base.term})
+	s.stallTimer.end()
+	if base := s.baseSnapshot.Load(); base != nil && base.staleTailEnd > 0 {
+		s.baseSnapshot.Store(&baseSnapshot{index: base.index, term: base.term})
 	}
 	var size int64
 	for _, l := range logs {
@@ -282,52 +282,53 @@ func (s *Log) DeleteRange(low, high uint64) error {
 		} else {
 			low = to + 1
 			// Compaction is not urgent, so pause to let commits through.
-			time.Sleep(min(pauseFactor*time.Since(start), maxThrottlePause))
+			time.Sleep(min(throttlePauseFactor*time.Since(start), maxThrottlePause))
 		}
 	}
 	return nil
 }
 
-// clearCorruption resets corruptIndex if that entry is in the deleted range.
+// clearCorruption resets highestCorruptIndex if that entry is in the deleted range.
 func (s *Log) clearCorruption(from, to uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if from <= s.corruptIndex && s.corruptIndex <= to {
-		s.corruptIndex = 0
+	if from <= s.highestCorruptIndex && s.highestCorruptIndex <= to {
+		s.highestCorruptIndex = 0
 	}
 }
 
-// setBase records the snapshot that precedes the log, unless a later one is already recorded.
-func (s *Log) setBase(index, term uint64) {
-	base := &logBase{index: index, term: term}
-	if old := s.base.Load(); old != nil {
+// setBaseSnapshot records the snapshot that precedes the log, unless a later one is already
+// recorded.
+func (s *Log) setBaseSnapshot(index, term uint64) {
+	base := &baseSnapshot{index: index, term: term}
+	if old := s.baseSnapshot.Load(); old != nil {
 		if old.index > index {
 			return // a later snapshot was installed while this one was being written
 		}
-		base.staleEnd = old.staleEnd
+		base.staleTailEnd = old.staleTailEnd
 	}
-	s.base.Store(base)
+	s.baseSnapshot.Store(base)
 }
 
-// supersede records that a snapshot from the leader has replaced the whole log.
-func (s *Log) supersede(index, term uint64) error {
+// supersedeWithSnapshot records that a snapshot from the leader has replaced the whole log.
+func (s *Log) supersedeWithSnapshot(index, term uint64) error {
 	last, err := s.LastIndex()
 	if err != nil {
 		return err
 	}
-	base := &logBase{index: index, term: term}
+	base := &baseSnapshot{index: index, term: term}
 	if last > index {
-		base.staleEnd = last
+		base.staleTailEnd = last
 	}
-	s.base.Store(base)
+	s.baseSnapshot.Store(base)
 	return nil
 }
 
 // StaleTail reports whether Raft's cached last index still refers to entries that a snapshot has
 // replaced. If so, index is the real last index; otherwise it is meaningless.
 func (s *Log) StaleTail() (index uint64, stale bool) {
-	base := s.base.Load()
-	if base == nil || base.staleEnd == 0 {
+	base := s.baseSnapshot.Load()
+	if base == nil || base.staleTailEnd == 0 {
 		return 0, false
 	}
 	return base.index, true
@@ -340,16 +341,16 @@ func (s *Log) close() error {
 	return nil
 }
 
-// ownerKey is the stable store key for the ID of the node that owns the data directory.
-const ownerKey = "authd-node"
+// ownerNodeIDKey is the stable store key for the ID of the node that owns the data directory.
+const ownerNodeIDKey = "authd-node"
 
 // checkOwner returns an error if the data directory belongs to another node, and claims it if it
 // has no owner. Two nodes with one identity could vote twice.
 func (s *Log) checkOwner(dir, id string) error {
-	owner, err := s.bolt.Get([]byte(ownerKey))
+	owner, err := s.bolt.Get([]byte(ownerNodeIDKey))
 	switch {
 	case errors.Is(err, raftboltdb.ErrKeyNotFound):
-		return s.bolt.Set([]byte(ownerKey), []byte(id))
+		return s.bolt.Set([]byte(ownerNodeIDKey), []byte(id))
 	case err != nil:
 		return fmt.Errorf("reading owner of %s: %w", dir, err)
 	case !bytes.Equal(owner, []byte(id)):

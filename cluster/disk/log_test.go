@@ -42,9 +42,9 @@ func TestLateSnapshotDoesNotRewindLogBase(t *testing.T) {
 	s, err := openLog(testConfig(t))
 	must(t, err)
 	defer s.close()
-	must(t, s.supersede(10, 2))
-	s.setBase(9, 1)
-	if base := s.base.Load(); base.index != 10 {
+	must(t, s.supersedeWithSnapshot(10, 2))
+	s.setBaseSnapshot(9, 1)
+	if base := s.baseSnapshot.Load(); base.index != 10 {
 		t.Errorf("log base index = %d, want 10, the index of the installed snapshot", base.index)
 	}
 }
@@ -90,7 +90,7 @@ func TestCorruptCompactableEntryDoesNotFence(t *testing.T) {
 		s, err = openLog(c)
 		must(t, err)
 		var got raft.Log
-		s.setBase(written.Index+1, written.Term)
+		s.setBaseSnapshot(written.Index+1, written.Term)
 		s.EnableFencing()
 		err = s.GetLog(written.Index, &got)
 		same := err == nil && got.Term == written.Term && got.Type == written.Type && bytes.Equal(got.Data, written.Data)

@@ -19,9 +19,9 @@ import (
 
 const (
 	// These names match those used by raft.FileSnapshotStore.
-	snapshotDir = "snapshots"
-	stateFile   = "state.bin"
-	tmpSuffix   = ".tmp" // marks a snapshot that is being written or removed
+	snapshotDir       = "snapshots"
+	snapshotStateFile = "state.bin"
+	tmpSuffix         = ".tmp" // marks a snapshot that is being written or removed
 
 	quarantineDir = "broken" // holds the last unusable snapshot for inspection
 	// numRetainedSnapshots is the number of snapshots kept: the newest and its predecessor.
@@ -35,15 +35,15 @@ type Snapshots struct {
 	files *raft.FileSnapshotStore
 	dir   string
 	cfg   Config
-	// onWritten is called after this node has written a snapshot of its own state.
-	onWritten func(index, term uint64)
+	// onLocalSnapshot is called after this node has written a snapshot of its own state.
+	onLocalSnapshot func(index, term uint64)
 
 	bytesReceived atomic.Int64 // see BytesReceived
-	corrupt       atomic.Bool  // see IsCorrupt
+	foundCorrupt  atomic.Bool  // see IsCorrupt
 
 	// mu guards usable.
-	mu     sync.Mutex
-	usable map[string]bool
+	mu        sync.Mutex
+	usableIDs map[string]bool
 }
 
 func openSnapshots(cfg Config, onWritten func(index, term uint64)) (*Snapshots, error) {
@@ -51,7 +51,7 @@ func openSnapshots(cfg Config, onWritten func(index, term uint64)) (*Snapshots, 
 	if err != nil {
 		return nil, fmt.Errorf("opening snapshots in %s: %w", cfg.Dir, err)
 	}
-	s := &Snapshots{files: files, dir: cfg.Dir, cfg: cfg, usable: make(map[string]bool), onWritten: onWritten}
+	s := &Snapshots{files: files, dir: cfg.Dir, cfg: cfg, usableIDs: make(map[string]bool), onLocalSnapshot: onWritten}
 	return s, s.removeUnfinished()
 }
 
@@ -74,7 +74,7 @@ func (s *Snapshots) removeUnfinished() error {
 // loadNewest loads the newest readable snapshot whose index is at most maxIndex, and marks it as
 // usable. A maxIndex of 0 means no limit. Snapshots that are passed over are quarantined, and ok is
 // false if none remains. A snapshot from an incompatible release is left in place and results in
-// [state.ErrOtherRelease].
+// [state.ErrIncompatibleRelease].
 func (s *Snapshots) loadNewest(maxIndex uint64) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
 	// The store lists only a few snapshots, so quarantining one may reveal an older one.
 	for {
@@ -89,7 +89,7 @@ func (s *Snapshots) loadNewest(maxIndex uint64) (st state.State, meta *raft.Snap
 				s.markUsable(meta.ID)
 				return st, meta, true, nil
 			}
-			if errors.Is(err, state.ErrOtherRelease) {
+			if errors.Is(err, state.ErrIncompatibleRelease) {
 				return st, nil, false, fmt.Errorf("loading snapshot %s (left in place): %w", meta.ID, err)
 			}
 			s.cfg.Logger.Error("snapshot cannot be used", "id", meta.ID, "index", meta.Index, "error", err)
@@ -104,11 +104,11 @@ func (s *Snapshots) loadNewest(maxIndex uint64) (st state.State, meta *raft.Snap
 	}
 }
 
-var errNotInstalled = errors.New("snapshot was received or restored, but the node stopped before installing it")
+var errSnapshotNotInstalled = errors.New("snapshot was received or restored, but the node stopped before installing it")
 
 func (s *Snapshots) load(meta *raft.SnapshotMeta, maxIndex uint64) (state.State, error) {
 	if maxIndex != 0 && meta.Index > maxIndex {
-		return state.State{}, errNotInstalled
+		return state.State{}, errSnapshotNotInstalled
 	}
 	r, err := s.openStateFile(meta)
 	if err != nil {
@@ -122,18 +122,18 @@ func (s *Snapshots) load(meta *raft.SnapshotMeta, maxIndex uint64) (state.State,
 // snapshot. The index stored in the snapshot is only valid for the cluster and the moment in which
 // it was written.
 func loadSnapshot(r io.Reader, index uint64, similar state.State) (state.State, error) {
-	st, err := state.LoadSnapshot(r, similar)
+	st, err := state.LoadTrustedSnapshot(r, similar)
 	if err != nil {
 		return st, err
 	}
-	return st.WithIndex(index), nil
+	return st.WithRaftIndex(index), nil
 }
 
 // markUsable makes [Snapshots.List] include the snapshot from now on.
 func (s *Snapshots) markUsable(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.usable[id] = true
+	s.usableIDs[id] = true
 }
 
 // quarantine moves a snapshot out of the store, replacing any previously quarantined one.
@@ -192,15 +192,15 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	defer s.mu.Unlock()
 	kept := metas[:0]
 	for _, meta := range metas {
-		if s.usable[meta.ID] {
+		if s.usableIDs[meta.ID] {
 			kept = append(kept, meta)
 		}
 	}
 	return kept, nil
 }
 
-// LastSize returns the size of the newest snapshot in bytes, or 0 if there is none.
-func (s *Snapshots) LastSize() int64 {
+// NewestSize returns the size of the newest snapshot in bytes, or 0 if there is none.
+func (s *Snapshots) NewestSize() int64 {
 	metas, err := s.List()
 	if err != nil || len(metas) == 0 {
 		return 0
@@ -245,7 +245,7 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 // the log that follows the older one may have been compacted.
 func (s *Snapshots) verifyBeforeSend(meta *raft.SnapshotMeta) error {
 	s.mu.Lock()
-	listed := s.usable[meta.ID]
+	listed := s.usableIDs[meta.ID]
 	s.mu.Unlock()
 	if !listed {
 		// The snapshot has just been received, and ReadSnapshot verifies it.
@@ -258,25 +258,25 @@ func (s *Snapshots) verifyBeforeSend(meta *raft.SnapshotMeta) error {
 	r, err := s.openStateFile(meta)
 	if err == nil {
 		defer r.Close()
-		err = state.CheckSnapshot(r)
+		err = state.VerifySnapshotChecksums(r)
 	}
-	if err == nil || errors.Is(err, state.ErrOtherRelease) {
+	if err == nil || errors.Is(err, state.ErrIncompatibleRelease) {
 		// In the latter case, the follower reports which release it needs.
 		return nil
 	}
-	s.corrupt.Store(true)
+	s.foundCorrupt.Store(true)
 	return fmt.Errorf("cannot send snapshot %s, so this node will write a new one: %w", meta.ID, err)
 }
 
 // IsCorrupt reports whether a snapshot that a follower needs has turned out to be unreadable. The
 // condition clears when this node writes a new snapshot.
-func (s *Snapshots) IsCorrupt() bool { return s.corrupt.Load() }
+func (s *Snapshots) IsCorrupt() bool { return s.foundCorrupt.Load() }
 
 // openStateFile opens the state file of a snapshot and checks its size. It bypasses
 // raft.FileSnapshotStore, which would read the file an extra time to verify its own checksum. Every
 // frame of a snapshot already has one.
 func (s *Snapshots) openStateFile(meta *raft.SnapshotMeta) (*os.File, error) {
-	f, err := os.Open(filepath.Join(s.dir, snapshotDir, meta.ID, stateFile))
+	f, err := os.Open(filepath.Join(s.dir, snapshotDir, meta.ID, snapshotStateFile))
 	if err != nil {
 		return nil, err
 	}
@@ -292,7 +292,7 @@ func (s *Snapshots) openStateFile(meta *raft.SnapshotMeta) (*os.File, error) {
 }
 
 // ReadSnapshot reads the state from a reader returned by [Snapshots.Open]. The result shares memory
-// with similar where possible; see [state.LoadSnapshot].
+// with similar where possible; see [state.LoadTrustedSnapshot].
 func ReadSnapshot(r io.ReadCloser, similar state.State) (st state.State, meta *raft.SnapshotMeta, err error) {
 	meta, ok := snapshotMetaOf(r)
 	if !ok {
@@ -311,7 +311,7 @@ func WriteSnapshot(sink raft.SnapshotSink, st state.State) error {
 		if ours.index != st.Index() {
 			return fmt.Errorf("writing snapshot: Raft's index is %d, but the state is at %d", ours.index, st.Index())
 		}
-		ours.isLocal = true
+		ours.isOwnState = true
 	}
 	if err := st.WriteSnapshot(sink); err != nil {
 		return fmt.Errorf("writing snapshot: %w", err)
@@ -334,13 +334,13 @@ func snapshotMetaOf(r io.ReadCloser) (*raft.SnapshotMeta, bool) {
 }
 
 // A snapshotSink is a throttled raft.SnapshotSink. It records the index that Raft assigned to the
-// snapshot, and whether the data is this node's own state (isLocal) or was received.
+// snapshot, and whether the data is this node's own state (isOwnState) or was received.
 type snapshotSink struct {
 	raft.SnapshotSink
 	store         *Snapshots
 	index         uint64
 	term          uint64
-	isLocal       bool
+	isOwnState    bool
 	throttle      *writeThrottle
 	header        []byte // received bytes, buffered until the header is complete
 	headerChecked bool   // the header names a supported storage version
@@ -350,7 +350,7 @@ type snapshotSink struct {
 // anything. If this release cannot read the snapshot, Write fails and fences the node, which would
 // otherwise be sent the same snapshot again and again.
 func (s *snapshotSink) Write(b []byte) (int, error) {
-	if s.isLocal || s.headerChecked {
+	if s.isOwnState || s.headerChecked {
 		return s.write(b)
 	}
 	s.header = append(s.header, b...)
@@ -361,7 +361,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 	if err == nil {
 		err = version.Check()
 	}
-	if errors.Is(err, state.ErrOtherRelease) {
+	if errors.Is(err, state.ErrIncompatibleRelease) {
 		s.store.cfg.OnFailure(fmt.Errorf("receiving snapshot from the leader: %w", err))
 	}
 	if err != nil {
@@ -377,7 +377,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 
 func (s *snapshotSink) write(b []byte) (int, error) {
 	n, err := s.SnapshotSink.Write(b)
-	if !s.isLocal {
+	if !s.isOwnState {
 		s.store.bytesReceived.Add(int64(n))
 	}
 	if err == nil {
@@ -389,10 +389,10 @@ func (s *snapshotSink) write(b []byte) (int, error) {
 // currentPauseFactor returns the pause after each chunk, as a multiple of the time that the chunk
 // took.
 func (s *snapshotSink) currentPauseFactor() int {
-	if !s.isLocal {
+	if !s.isOwnState {
 		return 0 // the leader is waiting for the transfer
 	}
-	return max(pauseFactor-s.store.cfg.SnapshotUrgency(), 0)
+	return max(throttlePauseFactor-s.store.cfg.SnapshotUrgency(), 0)
 }
 
 // Cancel implements raft.SnapshotSink.
@@ -415,7 +415,7 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	if err != nil {
 		return nil, err
 	}
-	p, err := newWriteThrottle(filepath.Join(s.dir, snapshotDir, sink.ID()+tmpSuffix, stateFile))
+	p, err := newWriteThrottle(filepath.Join(s.dir, snapshotDir, sink.ID()+tmpSuffix, snapshotStateFile))
 	if err != nil {
 		return nil, errors.Join(err, sink.Cancel())
 	}
@@ -423,25 +423,25 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 }
 
 // Close implements raft.SnapshotSink. It marks a local snapshot as usable. A received one becomes
-// usable only after it has replaced the state; see [Store.MarkInstalled].
+// usable only after it has replaced the state; see [Store.MarkSnapshotInstalled].
 func (s *snapshotSink) Close() error {
 	s.throttle.close()
-	if !s.isLocal {
+	if !s.isOwnState {
 		return s.SnapshotSink.Close()
 	}
 	s.store.markUsable(s.ID()) // first, because Close can fail after publishing the snapshot
 	if err := s.SnapshotSink.Close(); err != nil {
 		return err
 	}
-	s.store.corrupt.Store(false)
-	s.store.onWritten(s.index, s.term)
-	return s.store.reap()
+	s.store.foundCorrupt.Store(false)
+	s.store.onLocalSnapshot(s.index, s.term)
+	return s.store.removeOld()
 }
 
-// reap gradually removes the snapshots beyond numRetainedSnapshots. The underlying store would
+// removeOld gradually removes the snapshots beyond numRetainedSnapshots. The underlying store would
 // remove them in one step, so it is configured to retain one more. A follower that is receiving a
 // removed snapshot is sent the newest one instead.
-func (s *Snapshots) reap() error {
+func (s *Snapshots) removeOld() error {
 	metas, err := s.files.List()
 	if err != nil {
 		return fmt.Errorf("listing snapshots: %w", err)
@@ -452,7 +452,7 @@ func (s *Snapshots) reap() error {
 		if err := os.Rename(filepath.Join(s.dir, snapshotDir, meta.ID), path); err != nil {
 			return fmt.Errorf("removing old snapshot: %w", err)
 		}
-		if err := errors.Join(removeGradually(filepath.Join(path, stateFile)), os.RemoveAll(path)); err != nil {
+		if err := errors.Join(removeGradually(filepath.Join(path, snapshotStateFile)), os.RemoveAll(path)); err != nil {
 			return fmt.Errorf("removing old snapshot: %w", err)
 		}
 	}

@@ -17,9 +17,9 @@ import (
 // changes.
 const storageVersionFile = "storage-version"
 
-// CheckStorageVersion returns an error wrapping [state.ErrOtherRelease] if this release cannot read
-// the data directory. It reads the storage version file and the headers of the snapshots, which may
-// be newer than that file. It modifies nothing and needs no lock.
+// CheckStorageVersion returns an error wrapping [state.ErrIncompatibleRelease] if this release
+// cannot read the data directory. It reads the storage version file and the headers of the
+// snapshots, which may be newer than that file. It modifies nothing and needs no lock.
 func CheckStorageVersion(dir string) error {
 	version, err := readStorageVersion(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -52,7 +52,7 @@ func readStorageVersion(dir string) (state.StorageVersion, error) {
 // checkSnapshotVersions checks the storage version in the header of every snapshot. It skips
 // unreadable headers.
 func checkSnapshotVersions(dir string) error {
-	snapshots, err := filepath.Glob(filepath.Join(dir, snapshotDir, "*", stateFile))
+	snapshots, err := filepath.Glob(filepath.Join(dir, snapshotDir, "*", snapshotStateFile))
 	if err != nil {
 		return err
 	}

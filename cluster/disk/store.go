@@ -57,7 +57,7 @@ func injectFault(fault func() error) error {
 // A Store is an open data directory. Its components are safe for concurrent use.
 type Store struct {
 	Log       *Log
-	Applied   *Applied
+	Applied   *AppliedIndexFile
 	Snapshots *Snapshots
 
 	dir string
@@ -65,7 +65,7 @@ type Store struct {
 
 // Open opens a node's data directory, creating it if necessary. If the data was written by an
 // incompatible release, Open modifies nothing and returns an error wrapping
-// [state.ErrOtherRelease].
+// [state.ErrIncompatibleRelease].
 func Open(cfg Config) (_ *Store, err error) {
 	if err := CheckStorageVersion(cfg.Dir); err != nil {
 		return nil, err
@@ -86,10 +86,10 @@ func Open(cfg Config) (_ *Store, err error) {
 	if err := s.Log.checkOwner(cfg.Dir, cfg.ID); err != nil {
 		return nil, err
 	}
-	if s.Applied, err = openApplied(filepath.Join(cfg.Dir, appliedFile), cfg.Faults.Applied, cfg.OnFailure); err != nil {
+	if s.Applied, err = openAppliedIndexFile(filepath.Join(cfg.Dir, appliedIndexFileName), cfg.Faults.Applied, cfg.OnFailure); err != nil {
 		return nil, err
 	}
-	if s.Snapshots, err = openSnapshots(cfg, s.Log.setBase); err != nil {
+	if s.Snapshots, err = openSnapshots(cfg, s.Log.setBaseSnapshot); err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -100,21 +100,22 @@ func Open(cfg Config) (_ *Store, err error) {
 // one to Raft from then on. If there is no such snapshot, ok is false.
 func (s *Store) LoadNewestSnapshot(applied uint64) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
 	if st, meta, ok, err = s.Snapshots.loadNewest(applied); ok {
-		s.Log.setBase(meta.Index, meta.Term)
+		s.Log.setBaseSnapshot(meta.Index, meta.Term)
 	}
 	return st, meta, ok, err
 }
 
-// MarkInstalled records that a received snapshot has replaced the state and superseded the log.
-func (s *Store) MarkInstalled(meta *raft.SnapshotMeta) error {
+// MarkSnapshotInstalled records that a received snapshot has replaced the state and superseded the
+// log.
+func (s *Store) MarkSnapshotInstalled(meta *raft.SnapshotMeta) error {
 	s.Snapshots.markUsable(meta.ID)
-	return s.Log.supersede(meta.Index, meta.Term)
+	return s.Log.supersedeWithSnapshot(meta.Index, meta.Term)
 }
 
 // IsStalled reports whether a log append or a write of the applied index has been waiting for the
 // disk for longer than limit.
 func (s *Store) IsStalled(limit time.Duration) bool {
-	return s.Log.stall.exceeds(limit) || s.Applied.stall.exceeds(limit)
+	return s.Log.stallTimer.exceeds(limit) || s.Applied.stallTimer.exceeds(limit)
 }
 
 // Close syncs the applied index and closes all files.

@@ -11,9 +11,10 @@ const (
 	// fsync waits behind at most that much data, and a commit waits a millisecond or two for a
 	// core.
 	flushChunkSize = 1 << 20
-	// pauseFactor is the pause after a chunk of background work, as a multiple of the time that the
-	// chunk took. Work that is not urgent thus uses a third of the disk's time, and less of a core.
-	pauseFactor = 2
+	// throttlePauseFactor is the pause after a chunk of background work, as a multiple of the time
+	// that the chunk took. Work that is not urgent thus uses a third of the disk's time, and less
+	// of a core.
+	throttlePauseFactor = 2
 	// maxThrottlePause limits the pause after a chunk, so that a slow disk is not slowed much
 	// further.
 	maxThrottlePause = 100 * time.Millisecond
@@ -25,10 +26,10 @@ const (
 // A writeThrottle slows down the writing of a snapshot so that it does not delay commits. It
 // flushes the file in chunks instead of once at the end, and pauses between them.
 type writeThrottle struct {
-	file       *os.File // a second handle for the sink's file
-	size       int64    // bytes written
-	synced     int64    // bytes flushed to disk
-	chunkStart time.Time
+	file         *os.File // a second handle for the sink's file
+	bytesWritten int64    // bytes written
+	bytesFlushed int64    // bytes flushed to disk
+	chunkStart   time.Time
 }
 
 func newWriteThrottle(path string) (*writeThrottle, error) {
@@ -42,14 +43,14 @@ func newWriteThrottle(path string) (*writeThrottle, error) {
 // afterWrite records that n bytes were written. If that completes a chunk, it flushes the chunk and
 // then sleeps for factor() times as long as the chunk took, up to maxThrottlePause.
 func (t *writeThrottle) afterWrite(n int, factor func() int) error {
-	t.size += int64(n)
-	if t.size-t.synced < flushChunkSize || t.file == nil {
+	t.bytesWritten += int64(n)
+	if t.bytesWritten-t.bytesFlushed < flushChunkSize || t.file == nil {
 		return nil
 	}
-	if err := flushRange(t.file, t.synced, t.size-t.synced); err != nil {
+	if err := flushRange(t.file, t.bytesFlushed, t.bytesWritten-t.bytesFlushed); err != nil {
 		return fmt.Errorf("flushing snapshot: %w", err)
 	}
-	t.synced = t.size
+	t.bytesFlushed = t.bytesWritten
 	time.Sleep(min(time.Duration(factor())*time.Since(t.chunkStart), maxThrottlePause))
 	t.chunkStart = time.Now()
 	return nil
@@ -73,7 +74,7 @@ func removeGradually(path string) error {
 		if err := os.Truncate(path, size); err != nil {
 			return err
 		}
-		time.Sleep(min(max(pauseFactor*time.Since(start), time.Millisecond), maxThrottlePause))
+		time.Sleep(min(max(throttlePauseFactor*time.Since(start), time.Millisecond), maxThrottlePause))
 	}
 	return os.Remove(path)
 }

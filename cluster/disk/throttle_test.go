@@ -22,12 +22,12 @@ func TestThrottleFlushesSnapshotInChunks(t *testing.T) {
 		_, err := f.Write(piece)
 		must(t, err)
 		must(t, p.afterWrite(len(piece), func() int { return 0 }))
-		if unflushed := p.size - p.synced; unflushed >= flushChunkSize {
+		if unflushed := p.bytesWritten - p.bytesFlushed; unflushed >= flushChunkSize {
 			t.Errorf("after %d writes, %d bytes are unflushed, want less than flushChunkSize", i+1, unflushed)
 		}
 	}
-	if p.synced != 2*flushChunkSize {
-		t.Errorf("flushed %d bytes, want %d", p.synced, 2*flushChunkSize)
+	if p.bytesFlushed != 2*flushChunkSize {
+		t.Errorf("flushed %d bytes, want %d", p.bytesFlushed, 2*flushChunkSize)
 	}
 	p.close()
 	p.close()
@@ -46,11 +46,11 @@ func TestOldSnapshotsAreReaped(t *testing.T) {
 		sink, err := s.Create(1, index+1, 1, raft.Configuration{}, 0, nil)
 		must(t, err)
 		local := sink.(*snapshotSink)
-		local.isLocal = true
+		local.isOwnState = true
 		_, err = local.Write(make([]byte, 100))
 		must(t, err)
 		// Make the file sparse and longer than truncateChunkSize.
-		must(t, os.Truncate(filepath.Join(dir, snapshotDir, sink.ID()+tmpSuffix, stateFile), 3*truncateChunkSize))
+		must(t, os.Truncate(filepath.Join(dir, snapshotDir, sink.ID()+tmpSuffix, snapshotStateFile), 3*truncateChunkSize))
 		must(t, local.Close())
 	}
 	entries, err := os.ReadDir(filepath.Join(dir, snapshotDir))
@@ -69,7 +69,7 @@ func TestQuarantineAllKeepsNewestSnapshot(t *testing.T) {
 	for index := range uint64(numRetainedSnapshots) {
 		sink, err := s.Create(1, index+1, 1, raft.Configuration{}, 0, nil)
 		must(t, err)
-		sink.(*snapshotSink).isLocal = true
+		sink.(*snapshotSink).isOwnState = true
 		must(t, sink.Close())
 		newest = sink.ID()
 	}

@@ -8,7 +8,8 @@
 //   - A [Queue] limits concurrency, and serves waiting flows in round-robin order.
 //   - A [Semaphore] limits a quantity, and keeps one bucket from using all of it.
 //   - A [RecentUsage] identifies the buckets that have recently exceeded their quota.
-//   - [ChooseVictim] picks an item of the largest bucket to evict when capacity has run out.
+//   - [ChooseEvictionVictim] picks an item of the largest bucket to evict when capacity has run
+//     out.
 package fairqueue
 
 import (
@@ -37,7 +38,7 @@ type Flow struct {
 // Queue is safe for concurrent use.
 type Queue struct {
 	mu          sync.Mutex  // guards the fields below
-	free        int         // unused slots; 0 while there are waiters
+	freeSlots   int         // unused slots; 0 while there are waiters
 	waiters     []*waiter   // in order of arrival
 	numGranted  uint64      // slots granted to waiters so far
 	urgentUsage RecentUsage // recent urgent requests, by bucket
@@ -48,14 +49,14 @@ type waiter struct {
 	flow   Flow
 	urgent bool
 	ready  chan struct{} // closed when the waiter is granted a slot
-	// bucketTurn and accountTurn hold the queue's numGranted at the time when the waiter's bucket
-	// or account was last served, or when the waiter arrived if that is later. Lower values go
-	// first.
-	bucketTurn, accountTurn uint64
+	// bucketLastServedTurn and accountLastServedTurn hold the queue's numGranted at the time when
+	// the waiter's bucket or account was last served, or when the waiter arrived if that is later.
+	// Lower values go first.
+	bucketLastServedTurn, accountLastServedTurn uint64
 }
 
 // New returns a Queue that admits up to slots callers at a time.
-func New(slots int) *Queue { return &Queue{free: slots, urgentUsage: RecentUsage{}} }
+func New(slots int) *Queue { return &Queue{freeSlots: slots, urgentUsage: RecentUsage{}} }
 
 // Acquire blocks until a slot is available or ctx is done. If it returns nil, the caller must call
 // [Queue.Release] after use.
@@ -84,11 +85,11 @@ func (q *Queue) enqueue(flow Flow, urgent bool) *waiter {
 		urgent = !q.urgentUsage.OverQuota(flow.Bucket, now)
 		q.urgentUsage.Record(flow.Bucket, now)
 	}
-	if q.free > 0 {
-		q.free--
+	if q.freeSlots > 0 {
+		q.freeSlots--
 		return nil
 	}
-	w := &waiter{flow: flow, urgent: urgent, ready: make(chan struct{}), bucketTurn: q.numGranted, accountTurn: q.numGranted}
+	w := &waiter{flow: flow, urgent: urgent, ready: make(chan struct{}), bucketLastServedTurn: q.numGranted, accountLastServedTurn: q.numGranted}
 	q.waiters = append(q.waiters, w)
 	return w
 }
@@ -109,7 +110,7 @@ func (q *Queue) Release() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.waiters) == 0 {
-		q.free++
+		q.freeSlots++
 		return
 	}
 	next := slices.MinFunc(q.waiters, (*waiter).compare) // ties go to the earliest arrival
@@ -117,10 +118,10 @@ func (q *Queue) Release() {
 	q.numGranted++
 	for _, w := range q.waiters {
 		if w.flow.Bucket == next.flow.Bucket {
-			w.bucketTurn = q.numGranted
+			w.bucketLastServedTurn = q.numGranted
 		}
 		if w.flow == next.flow {
-			w.accountTurn = q.numGranted
+			w.accountLastServedTurn = q.numGranted
 		}
 	}
 	close(next.ready)
@@ -135,7 +136,7 @@ func (w *waiter) compare(other *waiter) int {
 		}
 		return 1
 	}
-	return cmp.Or(cmp.Compare(w.bucketTurn, other.bucketTurn), cmp.Compare(w.accountTurn, other.accountTurn))
+	return cmp.Or(cmp.Compare(w.bucketLastServedTurn, other.bucketLastServedTurn), cmp.Compare(w.accountLastServedTurn, other.accountLastServedTurn))
 }
 
 // HasOtherWaiters reports whether any flow other than the given one is waiting.

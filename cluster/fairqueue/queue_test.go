@@ -52,7 +52,7 @@ func TestQueueServesFlowsRoundRobin(t *testing.T) {
 		if got := run(); got != "a b c a b a a a" {
 			t.Errorf("service order = %q, want %q", got, "a b c a b a a a")
 		}
-		if q.free != 1 || len(q.waiters) != 0 || q.HasOtherWaiters(Flow{}) {
+		if q.freeSlots != 1 || len(q.waiters) != 0 || q.HasOtherWaiters(Flow{}) {
 			t.Errorf("queue = %+v, want 1 free slot and no waiters", q)
 		}
 	})
@@ -124,7 +124,7 @@ func TestCanceledWaiterHoldsNoSlot(t *testing.T) {
 			t.Errorf("service order = %q, want %q", got, "a")
 		}
 		q.Release()
-		if q.free != 2 || q.HasOtherWaiters(Flow{}) {
+		if q.freeSlots != 2 || q.HasOtherWaiters(Flow{}) {
 			t.Errorf("queue = %+v, want 2 free slots and no waiters", q)
 		}
 	})
@@ -151,8 +151,8 @@ func TestConcurrentCancellationLeaksNoSlots(t *testing.T) {
 	for range waiters {
 		<-done
 	}
-	if q.free != slots || q.HasOtherWaiters(Flow{}) {
-		t.Errorf("%d slots are free, want %d and no waiters; queue = %+v", q.free, slots, q)
+	if q.freeSlots != slots || q.HasOtherWaiters(Flow{}) {
+		t.Errorf("%d slots are free, want %d and no waiters; queue = %+v", q.freeSlots, slots, q)
 	}
 }
 
@@ -161,7 +161,7 @@ func TestConcurrentCancellationLeaksNoSlots(t *testing.T) {
 func TestFrequentUrgentRequestsLosePriority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(1)
-		for range maxRecentUses + 1 {
+		for range recentUsesQuota + 1 {
 			if err := q.Acquire(t.Context(), parseFlow("greedy/1"), true); err != nil {
 				t.Fatal(err)
 			}

@@ -16,9 +16,9 @@ type decayingCount struct {
 }
 
 const (
-	// maxRecentUses is the decayed count above which a bucket loses its priority.
-	maxRecentUses = 30
-	usageHalfLife = 10 * time.Minute
+	// recentUsesQuota is the decayed count above which a bucket loses its priority.
+	recentUsesQuota = 30
+	usageHalfLife   = 10 * time.Minute
 	// maxTrackedBuckets is the number of buckets at which idle ones are dropped.
 	maxTrackedBuckets = 10_000
 )
@@ -41,5 +41,5 @@ func (r RecentUsage) Record(bucket string, now time.Time) {
 
 // OverQuota reports whether bucket has recently had more than its quota of uses.
 func (r RecentUsage) OverQuota(bucket string, now time.Time) bool {
-	return r[bucket].valueAt(now) > maxRecentUses
+	return r[bucket].valueAt(now) > recentUsesQuota
 }

@@ -13,9 +13,9 @@ import (
 type Semaphore struct {
 	limit int64
 
-	mu       sync.Mutex // guards the fields below
-	used     int64
-	byBucket map[string]int64 // amount held by each bucket
+	mu           sync.Mutex // guards the fields below
+	used         int64
+	heldByBucket map[string]int64 // amount held by each bucket
 }
 
 // fairShareDivisor applies once half of a [Semaphore] is in use: a bucket may then hold at most the
@@ -24,7 +24,7 @@ const fairShareDivisor = 8
 
 // NewSemaphore returns a Semaphore with the given capacity.
 func NewSemaphore(limit int64) *Semaphore {
-	return &Semaphore{limit: limit, byBucket: map[string]int64{}}
+	return &Semaphore{limit: limit, heldByBucket: map[string]int64{}}
 }
 
 // Limit returns the total capacity of the semaphore.
@@ -32,12 +32,12 @@ func (s *Semaphore) Limit() int64 { return s.limit }
 
 // TryAcquire acquires n units for bucket without blocking, and reports whether it succeeded.
 func (s *Semaphore) TryAcquire(bucket string, n int64) bool {
-	return s.TryAcquireReserving(0, bucket, n)
+	return s.TryAcquireLeavingReserve(0, bucket, n)
 }
 
-// TryAcquireReserving is like [Semaphore.TryAcquire], but treats the capacity as smaller by reserve
-// units, which stay available to other callers.
-func (s *Semaphore) TryAcquireReserving(reserve int64, bucket string, n int64) bool {
+// TryAcquireLeavingReserve is like [Semaphore.TryAcquire], but treats the capacity as smaller by
+// reserve units, which stay available to other callers.
+func (s *Semaphore) TryAcquireLeavingReserve(reserve int64, bucket string, n int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.fits(reserve, bucket, n) {
@@ -57,7 +57,7 @@ func (s *Semaphore) CanAcquire(bucket string, n int64) bool {
 // fits reports whether bucket may acquire n more units. A bucket that holds nothing yet may acquire
 // any amount that is free.
 func (s *Semaphore) fits(reserve int64, bucket string, n int64) bool {
-	limit, held := s.limit-reserve, s.byBucket[bucket]
+	limit, held := s.limit-reserve, s.heldByBucket[bucket]
 	free := limit - s.used
 	return n == 0 || n <= free && (held == 0 || s.used+n <= limit/2 || fairShareDivisor*(held+n) <= free)
 }
@@ -74,9 +74,9 @@ func (s *Semaphore) Release(bucket string, n int64) { s.ForceAcquire(bucket, -n)
 
 func (s *Semaphore) add(bucket string, n int64) {
 	s.used += n
-	s.byBucket[bucket] += n
-	if s.byBucket[bucket] == 0 {
-		delete(s.byBucket, bucket)
+	s.heldByBucket[bucket] += n
+	if s.heldByBucket[bucket] == 0 {
+		delete(s.heldByBucket, bucket)
 	}
 }
 
@@ -84,7 +84,7 @@ func (s *Semaphore) add(bucket string, n int64) {
 func (s *Semaphore) HeldBy(bucket string) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.byBucket[bucket]
+	return s.heldByBucket[bucket]
 }
 
 // Available returns the number of units that are not held. It can be negative after
@@ -95,10 +95,11 @@ func (s *Semaphore) Available() int64 {
 	return s.limit - s.used
 }
 
-// ChooseVictim returns the item to evict to make room for a new one: among the items of the largest
-// buckets, the one that has been idle longest. The describe function returns an item's bucket and
-// the time since which it has been idle. ChooseVictim returns the zero value if there are no items.
-func ChooseVictim[T any](items iter.Seq[T], describe func(T) (bucket string, idleSince int64)) (victim T) {
+// ChooseEvictionVictim returns the item to evict to make room for a new one: among the items of the
+// largest buckets, the one that has been idle longest. The describe function returns an item's
+// bucket and the time since which it has been idle. ChooseEvictionVictim returns the zero value if
+// there are no items.
+func ChooseEvictionVictim[T any](items iter.Seq[T], describe func(T) (bucket string, idleSince int64)) (victim T) {
 	count := map[string]int{}
 	maxCount := 0
 	oldest := int64(0)

@@ -24,13 +24,13 @@ func TestSemaphoreKeepsCapacityForNewBuckets(t *testing.T) {
 	if n := fill("customer"); n < 3 {
 		t.Errorf("after 21 greedy buckets, a new one acquired %d units, want at least 3", n)
 	}
-	for bucket := range sem.byBucket {
+	for bucket := range sem.heldByBucket {
 		sem.Release(bucket, sem.HeldBy(bucket))
 	}
-	if sem.Available() != limit || len(sem.byBucket) != 0 {
+	if sem.Available() != limit || len(sem.heldByBucket) != 0 {
 		t.Errorf("semaphore = %+v after releasing everything, want it empty", sem)
 	}
-	if sem.TryAcquire("a", limit+1) || sem.TryAcquireReserving(1, "a", limit) || !sem.CanAcquire("a", limit) || !sem.TryAcquire("a", limit) || sem.TryAcquire("b", 1) || !sem.TryAcquire("b", 0) {
+	if sem.TryAcquire("a", limit+1) || sem.TryAcquireLeavingReserve(1, "a", limit) || !sem.CanAcquire("a", limit) || !sem.TryAcquire("a", limit) || sem.TryAcquire("b", 1) || !sem.TryAcquire("b", 0) {
 		t.Error("want requests to succeed up to the limit minus the reserve, and to fail beyond it")
 	}
 	sem.Release("a", limit)
@@ -52,8 +52,8 @@ func TestVictimComesFromLargestBucket(t *testing.T) {
 		{"b", 3}: {{"a", 1}, {"b", 4}, {"b", 3}, {"c", 2}},
 		{"c", 5}: {{"a", 1}, {"c", 7}, {"b", 3}, {"c", 5}, {"c", 6}, {"b", 2}},
 	} {
-		if got := ChooseVictim(slices.Values(items), describe); got != want {
-			t.Errorf("ChooseVictim() = %v, want %v", got, want)
+		if got := ChooseEvictionVictim(slices.Values(items), describe); got != want {
+			t.Errorf("ChooseEvictionVictim() = %v, want %v", got, want)
 		}
 	}
 }

@@ -24,13 +24,13 @@ const (
 	idMACSize    = 5
 )
 
-// An IDProof is the result of verifying a domain ID against a name and a tenant.
-type IDProof uint8
+// An DomainIDProof is the result of verifying a domain ID against a name and a tenant.
+type DomainIDProof uint8
 
 const (
 	// ProofNone means that the ID belongs to another name, or that this node lacks the KEK that
 	// generated it.
-	ProofNone IDProof = iota
+	ProofNone DomainIDProof = iota
 	// ProofName means that the ID was generated for the name, but for another tenant. The domain
 	// may have been transferred.
 	ProofName
@@ -39,7 +39,7 @@ const (
 )
 
 // String returns the proof's name in the API.
-func (p IDProof) String() string { return [...]string{"none", "name", "tenant"}[p] }
+func (p DomainIDProof) String() string { return [...]string{"none", "name", "tenant"}[p] }
 
 // NewDomainID generates an ID for a new domain that authenticates its name and tenant. See
 // [Keyring.VerifyDomainID].
@@ -48,7 +48,7 @@ func (kr *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	if _, err := io.ReadFull(kr.config.Random, id[:idRandomSize]); err != nil {
 		return id, fmt.Errorf("generating ID: %w", err)
 	}
-	version, err := kr.sealer.sealVersion()
+	version, err := kr.sealer.sealingKEKVersion()
 	if err != nil {
 		return id, err
 	}
@@ -62,7 +62,7 @@ func (kr *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 // addIDMACs returns id with the MACs for n and tenant written after its random bytes.
 func (kr *Keyring) addIDMACs(version uint16, id state.ID, n zone.Name, tenant string) (state.ID, error) {
 	text := append([]byte("authd domain ID\x00"), id[:idRandomSize]...)
-	n = platform.FromDomainOf(n) // the ID must stay valid if the customer changes the mode
+	n = platform.FromDomainOfDelegation(n) // the ID must stay valid if the customer changes the mode
 	text = append(binary.BigEndian.AppendUint16(text, uint16(len(n))), n...)
 	nameMAC, err := kr.config.KEKs.MAC(version, text)
 	if err != nil {
@@ -76,7 +76,7 @@ func (kr *Keyring) addIDMACs(version uint16, id state.ID, n zone.Name, tenant st
 
 // VerifyDomainID checks whether id was generated for the given name and tenant. It tries every KEK
 // version that this node has.
-func (kr *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best IDProof) {
+func (kr *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best DomainIDProof) {
 	for _, version := range kr.config.KEKs.Versions() {
 		want, err := kr.addIDMACs(version, id, n, tenant)
 		switch {

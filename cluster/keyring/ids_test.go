@@ -11,7 +11,7 @@ import (
 )
 
 func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
-	n := newTestNode(t, keystest.NewSource())
+	n := newTestKeyring(t, keystest.NewSource())
 	parseName := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
 		must(t, err)
@@ -25,7 +25,7 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 		must(t, err)
 		n.config.KEKs, n.sealer.config.KEKs = keks, keks
 	}
-	checkProof := func(when string, id state.ID, name, tenant string, want IDProof) {
+	checkProof := func(when string, id state.ID, name, tenant string, want DomainIDProof) {
 		t.Helper()
 		if got := n.VerifyDomainID(id, parseName(name), tenant); got != want {
 			t.Errorf("%s: VerifyDomainID(%s, %s) = %s, want %s", when, name, tenant, got, want)

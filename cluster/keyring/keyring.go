@@ -17,23 +17,23 @@ type Config struct {
 	// State returns the state that this node has applied.
 	State func() state.State
 	// KEKs seals and opens keys and secrets, and Source supplies key pairs.
-	KEKs   keys.KEKStore
-	Source keys.PairSource
-	Now    func() time.Time
-	Random io.Reader
+	KEKs       keys.KEKStore
+	PairSource keys.PairSource
+	Now        func() time.Time
+	Random     io.Reader
 }
 
 // A Keyring generates IDs, DKIM keys and secrets, and seals and opens the latter two. It is safe
 // for concurrent use.
 type Keyring struct {
-	config    Config
-	pairQueue *fairqueue.Queue // orders the callers that wait for an RSA pair
-	sealer    *sealer
+	config       Config
+	rsaPairQueue *fairqueue.Queue // orders the callers that wait for an RSA pair
+	sealer       *sealer
 }
 
 // New returns a Keyring with the given configuration.
 func New(config Config) *Keyring {
-	return &Keyring{config: config, pairQueue: fairqueue.New(1), sealer: &sealer{config: config}}
+	return &Keyring{config: config, rsaPairQueue: fairqueue.New(1), sealer: &sealer{config: config}}
 }
 
 // NewID generates a random ID for an object other than a domain. For domains, use
@@ -50,17 +50,17 @@ func (kr *Keyring) NewID() (state.ID, error) {
 // in a fair queue, in which emergencies have priority.
 func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
 	if a == keys.RSA2048 {
-		if err := kr.pairQueue.Acquire(ctx, flow, emergency); err != nil {
+		if err := kr.rsaPairQueue.Acquire(ctx, flow, emergency); err != nil {
 			return nil, fmt.Errorf("taking a key of %s: %w", a, err)
 		}
-		defer kr.pairQueue.Release()
+		defer kr.rsaPairQueue.Release()
 	}
 	var p *keys.Pair
 	var err error
-	if urgent, ok := kr.config.Source.(keys.UrgentPairSource); ok && emergency {
+	if urgent, ok := kr.config.PairSource.(keys.UrgentPairSource); ok && emergency {
 		p, err = urgent.TakePairNow(a) // on a busy host, TakePair yields only one pair a second
 	} else {
-		p, err = kr.config.Source.TakePair(ctx, a)
+		p, err = kr.config.PairSource.TakePair(ctx, a)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("taking a key of %s: %w", a, err)
@@ -68,15 +68,15 @@ func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Alg
 	return p, nil
 }
 
-// standbyTimeout is how long a new domain waits for its standby keys. A busy host generates a key
-// in one to two seconds.
-const standbyTimeout = 3 * time.Second
+// standbyGenerationTimeout is how long a new domain waits for its standby keys. A busy host
+// generates a key in one to two seconds.
+const standbyGenerationTimeout = 3 * time.Second
 
 // GenerateInitialKeys returns the sealed keys for a new domain. It waits for one active key per
 // algorithm. It also returns a standby for each, unless other callers are waiting for a key or the
-// source has none within standbyTimeout. A standby that is created with its domain need not wait
-// for caches, because its selector has never been queried. Each RSA key is queued separately under
-// flow.
+// source has none within standbyGenerationTimeout. A standby that is created with its domain need
+// not wait for caches, because its selector has never been queried. Each RSA key is queued
+// separately under flow.
 func (kr *Keyring) GenerateInitialKeys(ctx context.Context, flow fairqueue.Flow, domainID state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
 	id := uint32(1) // keys.NewRing numbers the active keys first, then the standbys
 	for _, a := range algorithms {
@@ -90,10 +90,10 @@ func (kr *Keyring) GenerateInitialKeys(ctx context.Context, flow fairqueue.Flow,
 		}
 		active, id = append(active, m), id+1
 	}
-	standbyCtx, cancel := context.WithTimeout(ctx, standbyTimeout)
+	standbyCtx, cancel := context.WithTimeout(ctx, standbyGenerationTimeout)
 	defer cancel()
 	for _, a := range algorithms {
-		if a == keys.RSA2048 && kr.pairQueue.HasOtherWaiters(flow) {
+		if a == keys.RSA2048 && kr.rsaPairQueue.HasOtherWaiters(flow) {
 			continue
 		}
 		p, err := kr.takePair(standbyCtx, flow, a, false)
@@ -110,8 +110,8 @@ func (kr *Keyring) GenerateInitialKeys(ctx context.Context, flow fairqueue.Flow,
 }
 
 // initialPlacement returns the placement that [keys.NewRing] assigns to a key.
-func initialPlacement(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot uint8) keys.Placement {
-	p := keys.Placement{ID: id}
+func initialPlacement(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot uint8) keys.IDAndSelector {
+	p := keys.IDAndSelector{ID: id}
 	if mode == keys.FixedSlots {
 		p.Selector = keys.SlotLabel(a, slot)
 	}
@@ -134,7 +134,7 @@ func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id
 	at := kr.config.Now().Unix()
 	list := make([]keys.Material, len(algorithms))
 	for i, a := range algorithms {
-		placement, err := ring.NextPlacement(a, max(at, kr.config.State().Time()))
+		placement, err := ring.NextIDAndSelector(a, max(at, kr.config.State().Time()))
 		if err != nil {
 			return nil, fmt.Errorf("choosing a slot for a new %s key: %w", a, err)
 		}
@@ -142,7 +142,7 @@ func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id
 		emergency := ring.PendingSwitch[a].IsEmergency() && d.State != state.DomainPending
 		keyFlow := flow
 		if emergency {
-			keyFlow = fairqueue.Flow{Bucket: string(cmp.Or(d.PaidDomain, d.Name)), Account: d.Tenant}
+			keyFlow = fairqueue.Flow{Bucket: string(cmp.Or(d.PurchasedDomain, d.Name)), Account: d.Tenant}
 		}
 		p, err := kr.takePair(ctx, keyFlow, a, emergency)
 		if err != nil {
@@ -161,14 +161,14 @@ func (kr *Keyring) SealImportedKey(domainID state.ID, id uint32, selector string
 	if err := p.SelfTest(); err != nil {
 		return keys.Material{}, fmt.Errorf("checking the key of selector %q: %w", selector, err)
 	}
-	m, err := kr.sealPair(domainID, keys.Placement{ID: id, Selector: selector}, p)
+	m, err := kr.sealPair(domainID, keys.IDAndSelector{ID: id, Selector: selector}, p)
 	m.Imported = true
 	return m, err
 }
 
 // sealPair seals p for a placement in the ring of domain id, and generates a unique selector if the
 // placement has none. The caller or the [keys.PairSource] must have tested p.
-func (kr *Keyring) sealPair(id state.ID, placement keys.Placement, p *keys.Pair) (keys.Material, error) {
+func (kr *Keyring) sealPair(id state.ID, placement keys.IDAndSelector, p *keys.Pair) (keys.Material, error) {
 	var err error
 	if placement.Selector == "" {
 		if placement.Selector, err = keys.NewUniqueSelector(kr.config.Random, kr.config.Now()); err != nil {
@@ -182,8 +182,8 @@ func (kr *Keyring) sealPair(id state.ID, placement keys.Placement, p *keys.Pair)
 		return keys.Material{}, fmt.Errorf("sealing key %q: %w", placement.Selector, err)
 	}
 	return keys.Material{
-		Algorithm: p.Algorithm(), Selector: placement.Selector, ID: placement.ID,
-		Sealed: sealed, Payload: p.Payload(),
+		Algorithm: p.Algorithm(), Selector: placement.Selector, SealedForKeyID: placement.ID,
+		SealedPrivateKey: sealed, Payload: p.Payload(),
 	}, nil
 }
 
@@ -192,12 +192,12 @@ func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	if k.PublicOnly {
 		return nil, fmt.Errorf("opening key %q: its private key is kept elsewhere", k.Selector)
 	}
-	compact, err := kr.config.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
+	compact, err := kr.config.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.SealedPrivateKey)
 	if err != nil {
 		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
 	}
 	defer clear(compact)
-	p, err := keys.PairFromCompact(k.Payload, compact)
+	p, err := keys.PairFromCompactKey(k.Payload, compact)
 	if err != nil {
 		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
 	}

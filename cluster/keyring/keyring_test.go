@@ -20,26 +20,26 @@ import (
 	"authd/zone"
 )
 
-// A testNode is a Keyring with a local state and no cluster.
-type testNode struct {
+// A testKeyring is a Keyring with a local state and no cluster.
+type testKeyring struct {
 	*Keyring
 	t  testing.TB
 	st state.State
 }
 
-func newTestNode(t testing.TB, source keys.PairSource) *testNode {
-	n := &testNode{t: t, st: state.Empty()}
+func newTestKeyring(t testing.TB, source keys.PairSource) *testKeyring {
+	n := &testKeyring{t: t, st: state.Empty()}
 	n.Keyring = New(Config{
 		State: func() state.State { return n.st },
-		KEKs:  keys.NewMemoryKEKs([32]byte{1}), Source: source, Now: time.Now, Random: rand.Reader,
+		KEKs:  keys.NewMemoryKEKs([32]byte{1}), PairSource: source, Now: time.Now, Random: rand.Reader,
 	})
 	return n
 }
 
-// A chanSource is a [keys.PairSource] that has only the pairs that a test sends to it.
-type chanSource chan *keys.Pair
+// A chanPairSource is a [keys.PairSource] that has only the pairs that a test sends to it.
+type chanPairSource chan *keys.Pair
 
-func (s chanSource) TakePair(ctx context.Context, _ keys.Algorithm) (*keys.Pair, error) {
+func (s chanPairSource) TakePair(ctx context.Context, _ keys.Algorithm) (*keys.Pair, error) {
 	select {
 	case p := <-s:
 		return p, nil
@@ -48,11 +48,11 @@ func (s chanSource) TakePair(ctx context.Context, _ keys.Algorithm) (*keys.Pair,
 	}
 }
 
-func (s chanSource) NumReady() int { return len(s) }
+func (s chanPairSource) NumReady() int { return len(s) }
 
 // addDomain adds a domain with its initial keys, and sets up the platform if it is the first
 // domain.
-func (n *testNode) addDomain(name string) *state.Domain {
+func (n *testKeyring) addDomain(name string) *state.Domain {
 	n.t.Helper()
 	id, err := n.NewID()
 	must(n.t, err)
@@ -68,7 +68,7 @@ func (n *testNode) addDomain(name string) *state.Domain {
 		platform.PutZone{Apex: parseName("p-dns.test."), Contact: parseName("hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 	}
 	if n.st.DomainCount() > 0 {
@@ -76,7 +76,7 @@ func (n *testNode) addDomain(name string) *state.Domain {
 	}
 	commands = append(commands, state.AddDomain{
 		ID: id, Name: parseName(name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: parseName("customer.test."),
-		Active: active, Standby: standby,
+		ActiveKeys: active, StandbyKeys: standby,
 	})
 	var entries []state.Entry
 	for _, c := range commands {
@@ -104,15 +104,15 @@ func must(t testing.TB, err error) {
 func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 	const numRequests = 12
 	synctest.Test(t, func(t *testing.T) {
-		source := make(chanSource, keystest.NumPairs)
-		n := newTestNode(t, source)
+		source := make(chanPairSource, keystest.NumPairs)
+		n := newTestKeyring(t, source)
 		done := make(chan string, numRequests+1)
 		requestKeys := func(tenantID string) {
 			active, standby, err := n.GenerateInitialKeys(t.Context(), fairqueue.Flow{Bucket: tenantID}, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 			if err != nil || len(active) != 1 {
 				t.Errorf("GenerateInitialKeys for %s = %d active keys, %v; want 1, nil", tenantID, len(active), err)
 			}
-			if len(standby) > 0 && n.pairQueue.HasOtherWaiters(fairqueue.Flow{Bucket: tenantID}) {
+			if len(standby) > 0 && n.rsaPairQueue.HasOtherWaiters(fairqueue.Flow{Bucket: tenantID}) {
 				t.Errorf("%s got a standby while others wait for an active key, want no standby", tenantID)
 			}
 			done <- tenantID
@@ -143,8 +143,8 @@ func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 	const numRequests = 200
 	synctest.Test(t, func(t *testing.T) {
-		source := make(chanSource, keystest.NumPairs)
-		n := newTestNode(t, source)
+		source := make(chanPairSource, keystest.NumPairs)
+		n := newTestKeyring(t, source)
 		var entries []state.Entry
 		for i := range numRequests {
 			entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: fmt.Sprint("free", i)}})
@@ -155,7 +155,7 @@ func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 		done := make(chan string, numRequests+1)
 		requestKeys := func(tenantID string) {
 			tenant, _ := n.st.Accounts().Tenant(tenantID)
-			flow := fairqueue.Flow{Bucket: tenant.QuotaBucket(), Account: tenantID}
+			flow := fairqueue.Flow{Bucket: tenant.QuotaBucketKey(), Account: tenantID}
 			if _, _, err := n.GenerateInitialKeys(ctx, flow, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048}); err == nil {
 				done <- tenantID
 			}
@@ -183,14 +183,16 @@ func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 	})
 }
 
-// A starvedSource is a generator whose child gets no CPU time.
-type starvedSource struct{ chanSource }
+// A cpuStarvedPairSource is a generator whose child gets no CPU time.
+type cpuStarvedPairSource struct{ chanPairSource }
 
-func (starvedSource) TakePairNow(keys.Algorithm) (*keys.Pair, error) { return keystest.Pair(0), nil }
+func (cpuStarvedPairSource) TakePairNow(keys.Algorithm) (*keys.Pair, error) {
+	return keystest.Pair(0), nil
+}
 
 func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNode(t, starvedSource{})
+		n := newTestKeyring(t, cpuStarvedPairSource{})
 		for _, emergency := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			_, err := n.takePair(ctx, fairqueue.Flow{Bucket: "acme"}, keys.RSA2048, emergency)
@@ -205,9 +207,9 @@ func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
 func TestPlannedRotationsAndDrillsWaitForTheGenerator(t *testing.T) {
 	for name, spec := range map[string]state.RotationSpec{"planned": {}, "drill": {Drill: true}, "emergency": {Emergency: true}} {
 		synctest.Test(t, func(t *testing.T) {
-			source := make(chanSource, 1)
+			source := make(chanPairSource, 1)
 			source <- keystest.Pair(1) // the domain gets no standby
-			n := newTestNode(t, starvedSource{source})
+			n := newTestKeyring(t, cpuStarvedPairSource{source})
 			id := n.addDomain("a.customer.test.").ID
 			spec.Scope.All = true
 			spec.OldKeyAction = keys.ActionRetire
@@ -243,7 +245,7 @@ func (k *recordingKEKs) Open(b keys.SealBinding, sealed []byte) (plain []byte, e
 }
 
 func TestPlaintextKeysAreCleared(t *testing.T) {
-	n := newTestNode(t, keystest.NewSource())
+	n := newTestKeyring(t, keystest.NewSource())
 	keks := &recordingKEKs{KEKStore: n.config.KEKs}
 	config := n.config
 	config.KEKs = keks

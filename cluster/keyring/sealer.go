@@ -26,18 +26,18 @@ const (
 type sealer struct {
 	config Config
 
-	mu          sync.Mutex // guards the fields below
-	lastCheckAt time.Time
-	versions    []uint16 // the node's KEK versions at lastCheckAt
-	scanCursor  state.ID
-	lastErr     error
+	mu                 sync.Mutex // guards the fields below
+	lastCheckAt        time.Time
+	checkedKEKVersions []uint16 // the node's KEK versions at lastCheckAt
+	nextDomainToCheck  state.ID
+	lastErr            error
 }
 
 // ErrWrongKEK indicates that a node lacks the cluster's key-encryption key.
 var ErrWrongKEK = errors.New("the key-encryption key is wrong or missing")
 
-// CABinding returns the binding with which the private key of the cluster's CA is sealed.
-func CABinding() keys.SealBinding { return keys.SealBinding{Selector: "cluster-authority"} }
+// CASealBinding returns the binding with which the private key of the cluster's CA is sealed.
+func CASealBinding() keys.SealBinding { return keys.SealBinding{Selector: "cluster-authority"} }
 
 // CheckKEK returns the version of the key-encryption key that seals the root secret in st. It
 // returns an error that wraps [ErrWrongKEK] if k does not open that secret. While st has no root
@@ -50,7 +50,7 @@ func CheckKEK(st state.State, k keys.KEKStore) (version uint16, err error) {
 	if !ok {
 		return CheckKEKOpensCA(st.Nodes().CA(), k)
 	}
-	return checkCanOpen(k, "the root secret", SecretBinding(root.Name), root.Sealed)
+	return checkCanOpen(k, "the root secret", SecretSealBinding(root.Name), root.Sealed)
 }
 
 // CheckKEKOpensCA is like [CheckKEK], but checks the private key of the CA a. It returns 0 if a has
@@ -59,11 +59,11 @@ func CheckKEKOpensCA(a nodes.CA, k keys.KEKStore) (version uint16, err error) {
 	if len(a.SealedKey) == 0 {
 		return 0, nil
 	}
-	return checkCanOpen(k, "the CA's key", CABinding(), a.SealedKey)
+	return checkCanOpen(k, "the CA's key", CASealBinding(), a.SealedKey)
 }
 
 func checkCanOpen(k keys.KEKStore, name string, b keys.SealBinding, sealed []byte) (version uint16, err error) {
-	version = keys.SealedVersion(sealed)
+	version = keys.SealingKEKVersion(sealed)
 	plain, err := k.Open(b, sealed)
 	clear(plain)
 	if err != nil {
@@ -72,11 +72,11 @@ func checkCanOpen(k keys.KEKStore, name string, b keys.SealBinding, sealed []byt
 	return version, nil
 }
 
-// CanOpenVersion reports whether k opens any key or secret in st that is sealed with the given KEK
-// version. It may scan every domain.
-func CanOpenVersion(st state.State, k keys.KEKStore, version uint16) bool {
+// CanOpenKEKVersion reports whether k opens any key or secret in st that is sealed with the given
+// KEK version. It may scan every domain.
+func CanOpenKEKVersion(st state.State, k keys.KEKStore, version uint16) bool {
 	canOpen := func(b keys.SealBinding, sealed []byte) bool {
-		if len(sealed) == 0 || keys.SealedVersion(sealed) != version {
+		if len(sealed) == 0 || keys.SealingKEKVersion(sealed) != version {
 			return false
 		}
 		plain, err := k.Open(b, sealed)
@@ -84,16 +84,16 @@ func CanOpenVersion(st state.State, k keys.KEKStore, version uint16) bool {
 		return err == nil
 	}
 	for _, s := range st.Nodes().Secrets() {
-		if canOpen(SecretBinding(s.Name), s.Sealed) {
+		if canOpen(SecretSealBinding(s.Name), s.Sealed) {
 			return true
 		}
 	}
-	if canOpen(CABinding(), st.Nodes().CA().SealedKey) {
+	if canOpen(CASealBinding(), st.Nodes().CA().SealedKey) {
 		return true
 	}
 	for d := range st.Domains(state.ID{}) {
 		for _, key := range d.Ring().Keys {
-			if canOpen(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.Sealed) {
+			if canOpen(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.SealedPrivateKey) {
 				return true
 			}
 		}
@@ -102,27 +102,27 @@ func CanOpenVersion(st state.State, k keys.KEKStore, version uint16) bool {
 }
 
 func (s *sealer) seal(b keys.SealBinding, plain []byte) ([]byte, error) {
-	version, err := s.sealVersion()
+	version, err := s.sealingKEKVersion()
 	if err != nil {
 		return nil, err
 	}
 	return s.config.KEKs.SealWithVersion(s.config.Random, version, b, plain)
 }
 
-// sealVersion returns the KEK version to seal with. That is the root secret's version, the only one
-// that the node can check. A KEK rotation reseals the root secret first.
-func (s *sealer) sealVersion() (uint16, error) {
+// sealingKEKVersion returns the KEK version to seal with. That is the root secret's version, the
+// only one that the node can check. A KEK rotation reseals the root secret first.
+func (s *sealer) sealingKEKVersion() (uint16, error) {
 	st := s.config.State()
 	if v, err := CheckKEK(st, s.config.KEKs); v != 0 || err != nil {
 		return v, err
 	}
-	return s.bootstrapVersion(st), nil
+	return s.bootstrapKEKVersion(st), nil
 }
 
-// bootstrapVersion returns the KEK version to seal with while st has no root secret and no CA: the
-// one that the operator selected, or else the most used one. Other nodes may lack a version that
-// was only added to this node's file.
-func (s *sealer) bootstrapVersion(st state.State) uint16 {
+// bootstrapKEKVersion returns the KEK version to seal with while st has no root secret and no CA:
+// the one that the operator selected, or else the most used one. Other nodes may lack a version
+// that was only added to this node's file.
+func (s *sealer) bootstrapKEKVersion(st state.State) uint16 {
 	if v := st.KEKVersion(); v != 0 {
 		return v
 	}
@@ -146,9 +146,9 @@ func (s *sealer) cachedCheck() error {
 	defer s.mu.Unlock()
 	now := s.config.Now()
 	versions := s.config.KEKs.Versions()
-	if s.lastCheckAt.IsZero() || now.Sub(s.lastCheckAt).Abs() >= kekCheckInterval || !slices.Equal(versions, s.versions) {
+	if s.lastCheckAt.IsZero() || now.Sub(s.lastCheckAt).Abs() >= kekCheckInterval || !slices.Equal(versions, s.checkedKEKVersions) {
 		s.lastCheckAt = now
-		s.versions = versions
+		s.checkedKEKVersions = versions
 		s.lastErr = s.check()
 	}
 	return s.lastErr
@@ -158,11 +158,11 @@ func (s *sealer) check() error {
 	if err := CheckKEKVersions(s.config.State(), s.config.KEKs.Versions(), "this node"); err != nil {
 		return fmt.Errorf("%w; signers that ask this node get no key", err)
 	}
-	if _, err := s.sealVersion(); err != nil {
+	if _, err := s.sealingKEKVersion(); err != nil {
 		return fmt.Errorf("%w; this node creates no keys, and signers that ask it get none", err)
 	}
-	next, found, err := openNextKey(s.config.State(), s.config.KEKs, s.scanCursor, maxDomainsPerKEKCheck)
-	s.scanCursor = next
+	next, found, err := tryOpenNextKey(s.config.State(), s.config.KEKs, s.nextDomainToCheck, maxDomainsPerKEKCheck)
+	s.nextDomainToCheck = next
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: is this node's key-encryption key that of this cluster? Signers that ask this node get no key", err)
@@ -184,10 +184,10 @@ func CheckKEKVersions(st state.State, versions []uint16, node string) error {
 	return nil
 }
 
-// openNextKey tries to open the first sealed key in the domains from ID from on, scanning at most
-// maxDomains. It returns the ID at which the next scan should start, whether it found a key, and
-// any error from opening it. After a failure, the next scan starts at the same domain.
-func openNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int) (next state.ID, found bool, err error) {
+// tryOpenNextKey tries to open the first sealed key in the domains from ID from on, scanning at
+// most maxDomains. It returns the ID at which the next scan should start, whether it found a key,
+// and any error from opening it. After a failure, the next scan starts at the same domain.
+func tryOpenNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int) (next state.ID, found bool, err error) {
 	scanned := 0
 	for d := range st.Domains(from) {
 		scanned++
@@ -195,10 +195,10 @@ func openNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int)
 			return d.ID, false, nil
 		}
 		for _, key := range d.Ring().Keys {
-			if len(key.Sealed) == 0 {
+			if len(key.SealedPrivateKey) == 0 {
 				continue
 			}
-			compact, err := k.Open(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.Sealed)
+			compact, err := k.Open(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.SealedPrivateKey)
 			clear(compact)
 			if err != nil {
 				return d.ID, true, fmt.Errorf("the key of selector %q of %s cannot be opened: %w", key.Selector, d.Name, err)
@@ -226,13 +226,13 @@ func (kr *Keyring) CheckCanDecrypt(st state.State) error {
 // TryOpenKey tries to open one private key in st. It reports whether st has such a key, and
 // returns an error if k does not open it.
 func TryOpenKey(st state.State, k keys.KEKStore) (found bool, err error) {
-	_, found, err = openNextKey(st, k, state.ID{}, st.DomainCount())
+	_, found, err = tryOpenNextKey(st, k, state.ID{}, st.DomainCount())
 	return found, err
 }
 
-// KEKVersion returns the version of the key-encryption key to seal with, or an error that wraps
-// [ErrWrongKEK] if this node must not seal.
-func (kr *Keyring) KEKVersion() (uint16, error) { return kr.sealer.sealVersion() }
+// SealingKEKVersion returns the version of the key-encryption key to seal with, or an error that
+// wraps [ErrWrongKEK] if this node must not seal.
+func (kr *Keyring) SealingKEKVersion() (uint16, error) { return kr.sealer.sealingKEKVersion() }
 
 // CheckSealing returns an error if this node cannot seal or open private keys.
 func (kr *Keyring) CheckSealing() error { return kr.sealer.cachedCheck() }
@@ -240,12 +240,12 @@ func (kr *Keyring) CheckSealing() error { return kr.sealer.cachedCheck() }
 // CheckGenerator returns an error if the key generator has failed. It returns nil if the source
 // does not report failures.
 func (kr *Keyring) CheckGenerator() error {
-	s, ok := kr.config.Source.(keys.FaultReporter)
+	s, ok := kr.config.PairSource.(keys.FaultReporter)
 	if !ok {
 		return nil
 	}
 	if err := s.Fault(); err != nil {
-		return fmt.Errorf("no keys are made: %w; %d are left, and without any, adding domains and rotations wait", err, kr.config.Source.NumReady())
+		return fmt.Errorf("no keys are made: %w; %d are left, and without any, adding domains and rotations wait", err, kr.config.PairSource.NumReady())
 	}
 	return nil
 }

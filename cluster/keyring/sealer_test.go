@@ -18,7 +18,7 @@ import (
 
 // Each check opens a key of a different domain, so a key that cannot be opened is eventually found.
 func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
-	n := newTestNode(t, keystest.NewSource())
+	n := newTestKeyring(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	n.addDomain("b.customer.test.")
 	check := func() error {
@@ -33,7 +33,7 @@ func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
 	}
 	c := n.config
 	c.KEKs = keys.NewMemoryKEKs([32]byte{2})
-	foreign := &testNode{Keyring: New(c), t: t, st: state.Empty()}
+	foreign := &testKeyring{Keyring: New(c), t: t, st: state.Empty()}
 	foreign.addDomain("alone.customer.test.")
 	if err := n.CheckCanDecrypt(foreign.st); err == nil || !strings.Contains(err.Error(), "cannot be opened") {
 		t.Errorf("CheckCanDecrypt(another cluster's state) = %v, want an error with \"cannot be opened\"", err)
@@ -56,7 +56,7 @@ func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
 }
 
 // withKEKs returns a Keyring for the state of n whose KEK version i+1 is derived from seeds[i].
-func (n *testNode) withKEKs(seeds ...byte) *Keyring {
+func (n *testKeyring) withKEKs(seeds ...byte) *Keyring {
 	var text []byte
 	for i, seed := range seeds {
 		key := [32]byte{seed}
@@ -69,7 +69,7 @@ func (n *testNode) withKEKs(seeds ...byte) *Keyring {
 	return New(c)
 }
 
-func (n *testNode) apply(c state.Command) {
+func (n *testKeyring) apply(c state.Command) {
 	n.t.Helper()
 	next, results, _ := n.st.Apply(n.st.Index()+1, []state.Entry{{At: time.Now().Unix(), Actor: "test", Command: c}})
 	if r := results[0].Rejection; r != nil {
@@ -78,14 +78,14 @@ func (n *testNode) apply(c state.Command) {
 	n.st = next
 }
 
-func (n *testNode) addRootSecret() {
+func (n *testKeyring) addRootSecret() {
 	root, err := n.NewRootSecret(rand.Reader)
 	must(n.t, err)
 	n.apply(root)
 }
 
 func TestWrongKEKSealsNothing(t *testing.T) {
-	n := newTestNode(t, keystest.NewSource())
+	n := newTestKeyring(t, keystest.NewSource())
 	n.addRootSecret()
 	wrongKEK := n.withKEKs(9)
 	if wrongKEK.CheckSealing() == nil || wrongKEK.CheckCanDecrypt(n.st) == nil {
@@ -98,7 +98,7 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	_, errs["SealImportedKey"] = wrongKEK.SealImportedKey(d.ID, 9, "old", keystest.Pair(0))
 	_, errs["SealSecret"] = wrongKEK.SealSecret("other", []byte("secret"))
 	_, errs["NewDomainID"] = wrongKEK.NewDomainID(d.Name, "acme")
-	_, errs["KEKVersion"] = wrongKEK.KEKVersion()
+	_, errs["KEKVersion"] = wrongKEK.SealingKEKVersion()
 	for name, err := range errs {
 		if !errors.Is(err, ErrWrongKEK) {
 			t.Errorf("%s() = %v, want %v", name, err, ErrWrongKEK)
@@ -108,12 +108,12 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 
 // A node cannot check a new version until the leader has resealed the root secret.
 func TestUncheckedKEKVersionIsNotUsed(t *testing.T) {
-	n := newTestNode(t, keystest.NewSource())
+	n := newTestKeyring(t, keystest.NewSource())
 	n.addRootSecret()
 	n.apply(state.SetKEK{Version: 2})
 	s, err := n.withKEKs(1, 9).SealSecret("other", []byte("secret"))
 	must(t, err)
-	if _, err := n.withKEKs(1, 2).config.KEKs.Open(SecretBinding(s.Name), s.Sealed); err != nil {
+	if _, err := n.withKEKs(1, 2).config.KEKs.Open(SecretSealBinding(s.Name), s.Sealed); err != nil {
 		t.Errorf("Open() with the cluster's keys = %v, want nil", err)
 	}
 }
@@ -121,7 +121,7 @@ func TestUncheckedKEKVersionIsNotUsed(t *testing.T) {
 // After a restore without keys, the domains' keys are sealed with another cluster's KEK version 1.
 // That must not prevent sealing new keys.
 func TestSealsAfterRestoreWithoutKeys(t *testing.T) {
-	n := newTestNode(t, keystest.NewSource())
+	n := newTestKeyring(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	n.Keyring = n.withKEKs(9)
 	n.addRootSecret()
@@ -129,8 +129,8 @@ func TestSealsAfterRestoreWithoutKeys(t *testing.T) {
 }
 
 func TestRootSecretRequiresKEKThatOpensCA(t *testing.T) {
-	n := newTestNode(t, keystest.NewSource())
-	sealed, err := n.config.KEKs.Seal(rand.Reader, CABinding(), []byte("key"))
+	n := newTestKeyring(t, keystest.NewSource())
+	sealed, err := n.config.KEKs.Seal(rand.Reader, CASealBinding(), []byte("key"))
 	must(t, err)
 	n.apply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: sealed}})
 	wrongKEK := n.withKEKs(9)
@@ -144,15 +144,15 @@ func TestRootSecretRequiresKEKThatOpensCA(t *testing.T) {
 }
 
 func TestCanOpenVersionTriesDomainKeys(t *testing.T) {
-	n := newTestNode(t, keystest.NewSource())
+	n := newTestKeyring(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	for _, tt := range []struct {
 		seeds   []byte
 		version uint16
 		want    bool
 	}{{[]byte{1, 2}, 1, true}, {[]byte{1, 2}, 2, false}, {[]byte{9, 2}, 1, false}} {
-		if got := CanOpenVersion(n.st, n.withKEKs(tt.seeds...).config.KEKs, tt.version); got != tt.want {
-			t.Errorf("CanOpenVersion(%v, %d) = %t, want %t", tt.seeds, tt.version, got, tt.want)
+		if got := CanOpenKEKVersion(n.st, n.withKEKs(tt.seeds...).config.KEKs, tt.version); got != tt.want {
+			t.Errorf("CanOpenKEKVersion(%v, %d) = %t, want %t", tt.seeds, tt.version, got, tt.want)
 		}
 	}
 }

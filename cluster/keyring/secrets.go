@@ -49,7 +49,7 @@ func (kr *Keyring) openSecret(st state.State, name string) ([]byte, error) {
 	if !ok {
 		return nil, fmt.Errorf("opening the secret %q: %w", name, ErrNoSecret)
 	}
-	plain, err := kr.config.KEKs.Open(SecretBinding(name), s.Sealed)
+	plain, err := kr.config.KEKs.Open(SecretSealBinding(name), s.Sealed)
 	if err != nil {
 		return nil, fmt.Errorf("opening the secret %q: %w", name, err)
 	}
@@ -70,14 +70,14 @@ func (kr *Keyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 
 // SealSecret encrypts a named secret for use in [nodes.PutSecret].
 func (kr *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
-	sealed, err := kr.sealer.seal(SecretBinding(name), plain)
+	sealed, err := kr.sealer.seal(SecretSealBinding(name), plain)
 	if err != nil {
 		return nodes.Secret{}, fmt.Errorf("sealing the secret %q: %w", name, err)
 	}
 	return nodes.Secret{Name: name, Sealed: sealed}, nil
 }
 
-// SecretBinding returns the binding with which the named secret is sealed.
-func SecretBinding(name string) keys.SealBinding {
+// SecretSealBinding returns the binding with which the named secret is sealed.
+func SecretSealBinding(name string) keys.SealBinding {
 	return keys.SealBinding{Owner: name, Selector: "platform-secret"}
 }

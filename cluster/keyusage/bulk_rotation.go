@@ -21,14 +21,14 @@ const (
 	// initialShardsPerBatch is the number of shards in a scan's first request. Later requests are
 	// sized to return about targetDeliveriesPerBatch deliveries.
 	initialShardsPerBatch = 8
-	// oldKeyFetchPeriod is an upper bound, in seconds and including clock skew, on how long a key
-	// can still be fetched by selector after its successor was activated.
-	oldKeyFetchPeriod = 20 * 60
-	// scanTimeout limits a scan of all deliveries. The next scan starts no sooner than
-	// minScanInterval after it, and no sooner than scanCooldownFactor times its duration.
-	scanTimeout        = time.Minute
-	minScanInterval    = 2 * time.Second
-	scanCooldownFactor = 20
+	// oldKeyFetchableSeconds is an upper bound, in seconds and including clock skew, on how long a
+	// key can still be fetched by selector after its successor was activated.
+	oldKeyFetchableSeconds = 20 * 60
+	// signerScanTimeout limits a scan of all deliveries. The next scan starts no sooner than
+	// minSignerScanInterval after it, and no sooner than scanCooldownFactor times its duration.
+	signerScanTimeout     = time.Minute
+	minSignerScanInterval = 2 * time.Second
+	scanCooldownFactor    = 20
 )
 
 // A deliveriesRequest asks a node for its key deliveries for the domains in a range of shards.
@@ -49,13 +49,13 @@ type deliveriesReply struct {
 
 // A deliveryRow is one delivery in a deliveriesReply. Signer is an index into the reply's Signers.
 type deliveryRow struct {
-	_       struct{} `cbor:",toarray"`
-	Domain  state.ID
-	Signer  int
-	Key     uint32
-	At      int64
-	Dropped bool
-	Signed  bool // the node signed for the signer, which holds no keys
+	_                struct{} `cbor:",toarray"`
+	Domain           state.ID
+	SignerIndex      int
+	KeyID            uint32
+	At               int64
+	SignerDroppedKey bool
+	SignedByNode     bool // the node signed for the signer, which holds no keys
 }
 
 // handleDeliveriesRequest returns this node's key deliveries in the requested shards.
@@ -86,23 +86,23 @@ func (t *Tracker) appendShardDeliveries(shard int, since int64, signerIndex map[
 				r.IncompleteUntil = math.MaxInt64
 				return
 			}
-			i, ok := signerIndex[d.Signer]
+			i, ok := signerIndex[d.SignerNumber]
 			if !ok {
 				i = len(signerIndex)
-				signerIndex[d.Signer] = i
-				activity := t.signers.activities[d.Signer]
-				r.Signers = append(r.Signers, t.signers.byNumber[d.Signer])
+				signerIndex[d.SignerNumber] = i
+				activity := t.signers.activities[d.SignerNumber]
+				r.Signers = append(r.Signers, t.signers.byNumber[d.SignerNumber])
 				r.FirstSeenAt = append(r.FirstSeenAt, activity.FirstSeenAt)
 				r.LastSeenAt = append(r.LastSeenAt, activity.LastSeenAt)
 			}
-			r.Rows = append(r.Rows, deliveryRow{Domain: id, Signer: i, Key: d.Key, At: d.At, Dropped: d.Dropped, Signed: d.Signatures > 0})
+			r.Rows = append(r.Rows, deliveryRow{Domain: id, SignerIndex: i, KeyID: d.KeyID, At: d.At, SignerDroppedKey: d.SignerDroppedKey, SignedByNode: d.Signatures > 0})
 		}
 	}
 }
 
 // RotationSigners lists the signers that still use keys that a bulk rotation replaces.
 type RotationSigners struct {
-	At        time.Time
+	ScannedAt time.Time
 	OnOldKeys []Signer // sorted by Signer.Compare
 	// UnreportedNodes lists the nodes that did not reply, or whose record of deliveries is
 	// incomplete.
@@ -111,7 +111,7 @@ type RotationSigners struct {
 
 // A signerScan holds the progress and the last result of the scans for one bulk rotation.
 type signerScan struct {
-	running    chan struct{} // closed when the current scan ends; nil if none is running
+	done       chan struct{} // closed when the current scan ends; nil if none is running
 	hasResult  bool
 	result     RotationSigners
 	nextScanAt time.Time // earliest start of the next scan
@@ -128,7 +128,7 @@ type signerScans struct {
 // calls in between return the last result. It reports false if the rotation does not exist or there
 // is no result yet.
 func (t *Tracker) RotationSigners(ctx context.Context, id state.ID) (RotationSigners, bool) {
-	s := &t.scans
+	s := &t.signerScans
 	s.mu.Lock()
 	st := t.config.State()
 	maps.DeleteFunc(s.byRotation, func(id state.ID, _ *signerScan) bool { _, exists := st.Rotations().Get(id); return !exists })
@@ -145,11 +145,11 @@ func (t *Tracker) RotationSigners(ctx context.Context, id state.ID) (RotationSig
 		}
 		s.byRotation[id] = scan
 	}
-	if scan.running == nil && !time.Now().Before(scan.nextScanAt) {
-		scan.running = make(chan struct{})
-		go t.runSignerScan(scan, st, r) // bounded by scanTimeout; Close does not wait for it
+	if scan.done == nil && !time.Now().Before(scan.nextScanAt) {
+		scan.done = make(chan struct{})
+		go t.runSignerScan(scan, st, r) // bounded by signerScanTimeout; Close does not wait for it
 	}
-	running := scan.running
+	running := scan.done
 	s.mu.Unlock()
 	if running != nil {
 		select {
@@ -163,29 +163,29 @@ func (t *Tracker) RotationSigners(ctx context.Context, id state.ID) (RotationSig
 }
 
 func (t *Tracker) runSignerScan(scan *signerScan, st state.State, r *state.BulkRotation) {
-	ctx, cancel := context.WithTimeout(t.config.Context, scanTimeout)
+	ctx, cancel := context.WithTimeout(t.config.Context, signerScanTimeout)
 	defer cancel()
 	start := time.Now()
 	found := t.findSignersOnOldKeys(ctx, st, r)
-	t.scans.mu.Lock()
-	defer t.scans.mu.Unlock()
-	close(scan.running)
-	scan.running = nil
+	t.signerScans.mu.Lock()
+	defer t.signerScans.mu.Unlock()
+	close(scan.done)
+	scan.done = nil
 	scan.result = found
 	scan.hasResult = true
-	scan.nextScanAt = time.Now().Add(max(minScanInterval, scanCooldownFactor*time.Since(start)))
+	scan.nextScanAt = time.Now().Add(max(minSignerScanInterval, scanCooldownFactor*time.Since(start)))
 }
 
 // findSignersOnOldKeys scans the deliveries of all nodes, in batches of shards, for signers that
 // use a key that r replaces.
 func (t *Tracker) findSignersOnOldKeys(ctx context.Context, st state.State, r *state.BulkRotation) RotationSigners {
 	now := t.config.Now()
-	s := signerSearch{st: st, r: r, now: now.Unix(), onOldKeys: make(map[Signer]bool), activities: make(map[Signer]SignerActivity), unreported: make(map[string]bool)}
+	s := oldKeySignerSearch{st: st, rotation: r, now: now.Unix(), onOldKeys: make(map[Signer]bool), activities: make(map[Signer]SignerActivity), unreportedNodes: make(map[string]bool)}
 	for first, batchSize := 0, initialShardsPerBatch; first < NumShards && ctx.Err() == nil; {
 		until := min(first+batchSize, NumShards)
 		rows := 0
 		req := deliveriesRequest{st.Index(), first, until, s.now - MaxSignerCacheTTL(st)}
-		for id, bySigner := range t.collectDeliveries(ctx, req, max(req.Since, r.OldestDomainCreatedAt), s.activities, s.unreported) {
+		for id, bySigner := range t.collectDeliveries(ctx, req, max(req.Since, r.OldestDomainCreatedAt), s.activities, s.unreportedNodes) {
 			s.checkDomain(id, bySigner)
 			rows += len(bySigner)
 		}
@@ -193,17 +193,17 @@ func (t *Tracker) findSignersOnOldKeys(ctx context.Context, st state.State, r *s
 		batchSize = max(1, min(4*batchSize, batchSize*targetDeliveriesPerBatch/max(rows, 1)))
 	}
 	if ctx.Err() != nil {
-		s.unreported[t.config.ID] = true // the scan did not finish in time
+		s.unreportedNodes[t.config.ID] = true // the scan did not finish in time
 	}
-	return RotationSigners{At: now, OnOldKeys: slices.SortedFunc(maps.Keys(s.onOldKeys), Signer.Compare), UnreportedNodes: slices.Sorted(maps.Keys(s.unreported))}
+	return RotationSigners{ScannedAt: now, OnOldKeys: slices.SortedFunc(maps.Keys(s.onOldKeys), Signer.Compare), UnreportedNodes: slices.Sorted(maps.Keys(s.unreportedNodes))}
 }
 
 // MaxSignerCacheTTL returns the longest time, in seconds, for which any pool lets a signer cache a
 // key. It is at least that of the default policy.
 func MaxSignerCacheTTL(st state.State) int64 {
-	ttl := keys.DefaultPolicy().EffectiveCacheTTL(st.Time())
+	ttl := keys.DefaultPolicy().EffectiveSignerCacheTTL(st.Time())
 	for p := range st.PlatformConfig().Pools() {
-		ttl = max(ttl, p.Policy.EffectiveCacheTTL(st.Time()))
+		ttl = max(ttl, p.RotationPolicy.EffectiveSignerCacheTTL(st.Time()))
 	}
 	return ttl
 }
@@ -224,54 +224,55 @@ func (t *Tracker) collectDeliveries(ctx context.Context, req deliveriesRequest, 
 			activities[s] = activity
 		}
 		for _, row := range r.Rows {
-			if row.Signer < 0 || row.Signer >= len(r.Signers) {
+			if row.SignerIndex < 0 || row.SignerIndex >= len(r.Signers) {
 				unreported[node] = true
 				continue
 			}
 			if all[row.Domain] == nil {
 				all[row.Domain] = make(map[Signer][]delivery)
 			}
-			if row.Signed {
+			if row.SignedByNode {
 				continue
 			}
-			id := r.Signers[row.Signer]
-			all[row.Domain][id] = append(all[row.Domain][id], delivery{Key: row.Key, At: row.At, Dropped: row.Dropped})
+			id := r.Signers[row.SignerIndex]
+			all[row.Domain][id] = append(all[row.Domain][id], delivery{KeyID: row.KeyID, At: row.At, SignerDroppedKey: row.SignerDroppedKey})
 		}
 	})
 	return all
 }
 
-// FetchedDomains returns the domains for which a signer has fetched a key from any node since the
-// given Unix time. It covers the shards from first up to but not including until. A domain's shard
-// is the first byte of its ID. Nodes that do not reply are ignored.
-func (t *Tracker) FetchedDomains(ctx context.Context, first, until int, since int64) []state.ID {
+// DomainsWithKeyFetches returns the domains for which a signer has fetched a key from any node
+// since the given Unix time. It covers the shards from first up to but not including until. A
+// domain's shard is the first byte of its ID. Nodes that do not reply are ignored.
+func (t *Tracker) DomainsWithKeyFetches(ctx context.Context, first, until int, since int64) []state.ID {
 	req := deliveriesRequest{Index: t.config.State().Index(), FirstShard: first, EndShard: until, Since: since}
 	return slices.Collect(maps.Keys(t.collectDeliveries(ctx, req, since, make(map[Signer]SignerActivity), make(map[string]bool))))
 }
 
-// A signerSearch accumulates the signers that use an old key of any domain in a bulk rotation.
-type signerSearch struct {
-	st         state.State
-	r          *state.BulkRotation
-	now        int64
-	onOldKeys  map[Signer]bool
-	activities map[Signer]SignerActivity
-	unreported map[string]bool
+// A oldKeySignerSearch accumulates the signers that use an old key of any domain in a bulk
+// rotation.
+type oldKeySignerSearch struct {
+	st              state.State
+	rotation        *state.BulkRotation
+	now             int64
+	onOldKeys       map[Signer]bool
+	activities      map[Signer]SignerActivity
+	unreportedNodes map[string]bool
 }
 
 // checkDomain adds the signers that use an old key of one domain to s.onOldKeys. It decodes the
 // domain's ring only if the status of some signer is still undecided.
-func (s *signerSearch) checkDomain(domainID state.ID, bySigner map[Signer][]delivery) {
-	deleteReplacedSigners(s.st, bySigner, s.activities)
+func (s *oldKeySignerSearch) checkDomain(domainID state.ID, bySigner map[Signer][]delivery) {
+	dropDeliveriesOfOldTokens(s.st, bySigner, s.activities)
 	maps.DeleteFunc(bySigner, func(id Signer, list []delivery) bool {
-		return s.onOldKeys[id] || !id.Overflow && id.Name == "" && s.fetchedAfterRotation(list)
+		return s.onOldKeys[id] || !id.IsOverflowEntry && id.Name == "" && s.fetchedAfterRotation(list)
 	})
 	d, ok := s.st.Domain(domainID)
 	if len(bySigner) == 0 || !ok {
 		return
 	}
 	ring := d.Ring()
-	for _, old := range s.r.ReplacedKeys(d, ring) {
+	for _, old := range s.rotation.ReplacedKeys(d, ring) {
 		query := newKeyQuery(s.st, d, ring, old)
 		for id, list := range bySigner {
 			if signerUsesOldKey(id, list, query, s.now) {
@@ -283,8 +284,8 @@ func (s *signerSearch) checkDomain(domainID state.ID, bySigner map[Signer][]deli
 
 // fetchedAfterRotation reports whether list has a delivery from after the rotation had finished and
 // its old keys could no longer be fetched.
-func (s *signerSearch) fetchedAfterRotation(list []delivery) bool {
-	return s.r.State == state.RotationDone && slices.ContainsFunc(list, func(d delivery) bool { return d.At > s.r.EndedAt+oldKeyFetchPeriod })
+func (s *oldKeySignerSearch) fetchedAfterRotation(list []delivery) bool {
+	return s.rotation.State == state.RotationDone && slices.ContainsFunc(list, func(d delivery) bool { return d.At > s.rotation.EndedAt+oldKeyFetchableSeconds })
 }
 
 // signerUsesOldKey reports whether the deliveries in list show that a signer may still use the old
@@ -294,5 +295,5 @@ func signerUsesOldKey(id Signer, list []delivery, old keyQuery, now int64) bool 
 	for _, d := range list {
 		fetch.addDelivery(&old, d)
 	}
-	return fetch.usesOldKey(old.CacheTTL, now)
+	return fetch.usesOldKey(old.SignerCacheTTL, now)
 }

@@ -18,16 +18,16 @@ import (
 // reuses the in-memory types, because no other program reads it. Deliveries are encoded one shard
 // at a time, so that saving does not block signers for long.
 type usageFile struct {
-	Version      int                    `cbor:"1,keyasint"`
-	Completeness completeness           `cbor:"2,keyasint"`
-	StateTime    int64                  `cbor:"3,keyasint"` // the replicated state's time when the file was written
-	Since        int64                  `cbor:"4,keyasint"`
-	Gaps         []dataGap              `cbor:"5,keyasint"`
-	Queries      map[uint64]queryCounts `cbor:"6,keyasint"`
-	Deliveries   []cbor.RawMessage      `cbor:"7,keyasint"` // one element per shard of a deliveryTable
-	Latest       int64                  `cbor:"8,keyasint"`
-	Signers      []Signer               `cbor:"9,keyasint"` // indexed by delivery.Signer
-	Activity     []SignerActivity       `cbor:"10,keyasint"`
+	Version           int                    `cbor:"1,keyasint"`
+	Completeness      completeness           `cbor:"2,keyasint"`
+	StateTime         int64                  `cbor:"3,keyasint"` // the replicated state's time when the file was written
+	CountedSince      int64                  `cbor:"4,keyasint"`
+	Gaps              []dataGap              `cbor:"5,keyasint"`
+	QueriesByNameHash map[uint64]queryCounts `cbor:"6,keyasint"`
+	DeliveryShards    []cbor.RawMessage      `cbor:"7,keyasint"` // one element per shard of a deliveryTable
+	LatestTime        int64                  `cbor:"8,keyasint"`
+	Signers           []Signer               `cbor:"9,keyasint"` // indexed by delivery.SignerNumber
+	SignerActivities  []SignerActivity       `cbor:"10,keyasint"`
 }
 
 // A completeness value indicates which data in a usage file is final, meaning that the node
@@ -57,15 +57,15 @@ func (t *Tracker) save(level completeness) error {
 		if err != nil {
 			return fmt.Errorf("encoding key usage: %w", err)
 		}
-		f.Deliveries = append(f.Deliveries, shard)
+		f.DeliveryShards = append(f.DeliveryShards, shard)
 	}
 	t.mu.Lock()
-	f.Since = t.countedSince
+	f.CountedSince = t.queriesCountedSince
 	f.Gaps = t.gaps
-	f.Queries = t.queries
-	f.Latest = t.latestTime
+	f.QueriesByNameHash = t.queriesByNameHash
+	f.LatestTime = t.latestRecordedTime
 	f.Signers = t.signers.byNumber
-	f.Activity = t.signers.activities
+	f.SignerActivities = t.signers.activities
 	body, err := cbor.Marshal(f)
 	t.mu.Unlock()
 	if err != nil {
@@ -105,11 +105,11 @@ func (t *Tracker) load(now int64) error {
 	if err != nil {
 		return err
 	}
-	t.countedSince = f.Since
+	t.queriesCountedSince = f.CountedSince
 	t.gaps = f.Gaps
-	t.latestTime = f.Latest
-	if f.Queries != nil {
-		t.queries = f.Queries
+	t.latestRecordedTime = f.LatestTime
+	if f.QueriesByNameHash != nil {
+		t.queriesByNameHash = f.QueriesByNameHash
 	}
 	if t.deliveries, t.signers, t.numDeliveries, err = f.decodeDeliveries(); err != nil {
 		return err
@@ -117,8 +117,8 @@ func (t *Tracker) load(now int64) error {
 	switch f.Completeness {
 	case completeAll:
 	case completeDeliveries:
-		t.countedSince = now
-		t.latestTime = max(t.latestTime, now)
+		t.queriesCountedSince = now
+		t.latestRecordedTime = max(t.latestRecordedTime, now)
 	default:
 		t.recordGap(f.StateTime, now)
 	}
@@ -137,7 +137,7 @@ func parseUsageFile(data []byte) (f usageFile, err error) {
 		return f, err
 	}
 	if f.Version != usageFileVersion {
-		return f, fmt.Errorf("%w: version %d, this program reads %d: install the release that ran here before", state.ErrOtherRelease, f.Version, usageFileVersion)
+		return f, fmt.Errorf("%w: version %d, this program reads %d: install the release that ran here before", state.ErrIncompatibleRelease, f.Version, usageFileVersion)
 	}
 	return f, nil
 }
@@ -154,20 +154,20 @@ func usageDecMode() cbor.DecMode {
 // an error if a delivery refers to an unknown signer.
 func (f *usageFile) decodeDeliveries() (table deliveryTable, signers signerTable, entries int, err error) {
 	table = newDeliveryTable()
-	signers, ok := newSignerTable(f.Signers, f.Activity)
-	if !ok || len(f.Deliveries) != NumShards {
+	signers, ok := newSignerTable(f.Signers, f.SignerActivities)
+	if !ok || len(f.DeliveryShards) != NumShards {
 		return table, signers, 0, errors.New("invalid signer table or missing delivery shards")
 	}
 	mode := usageDecMode()
-	for i, shard := range f.Deliveries {
+	for i, shard := range f.DeliveryShards {
 		if err := mode.Unmarshal(shard, &table[i]); err != nil {
 			return table, signers, 0, err
 		}
 		for _, list := range table[i] {
 			entries += len(list)
 			for _, d := range list {
-				if int(d.Signer) >= len(f.Signers) || f.Signers[d.Signer] == (Signer{}) {
-					return table, signers, 0, fmt.Errorf("delivery refers to unknown signer %d", d.Signer)
+				if int(d.SignerNumber) >= len(f.Signers) || f.Signers[d.SignerNumber] == (Signer{}) {
+					return table, signers, 0, fmt.Errorf("delivery refers to unknown signer %d", d.SignerNumber)
 				}
 			}
 		}

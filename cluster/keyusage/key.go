@@ -19,21 +19,21 @@ const (
 
 // A keyQuery identifies a key whose usage is requested. Times are in Unix seconds.
 type keyQuery struct {
-	Domain    state.ID `cbor:"1,keyasint"`
-	Key       uint32   `cbor:"2,keyasint"`
-	NameHash  uint64   `cbor:"3,keyasint"` // zone.NameHash of the key record's owner name
-	RetiredAt int64    `cbor:"4,keyasint"` // 0 if the key has not been retired
-	CacheTTL  int64    `cbor:"5,keyasint"` // how long a signer may cache the key, in seconds
-	NewerKeys []uint32 `cbor:"6,keyasint"` // IDs of later keys of the same algorithm
-	CreatedAt int64    `cbor:"7,keyasint"` // no delivery can be older than this
+	Domain         state.ID `cbor:"1,keyasint"`
+	KeyID          uint32   `cbor:"2,keyasint"`
+	NameHash       uint64   `cbor:"3,keyasint"` // zone.NameHash of the key record's owner name
+	RetiredAt      int64    `cbor:"4,keyasint"` // 0 if the key has not been retired
+	SignerCacheTTL int64    `cbor:"5,keyasint"` // how long a signer may cache the key, in seconds
+	NewerKeyIDs    []uint32 `cbor:"6,keyasint"` // IDs of later keys of the same algorithm
+	CreatedAt      int64    `cbor:"7,keyasint"` // no delivery can be older than this
 }
 
 type keysRequest struct {
-	Index uint64     `cbor:"1,keyasint"` // log index to apply before replying
-	Keys  []keyQuery `cbor:"2,keyasint"`
-	// Now is the current Unix time if the sender is the leader and a majority of the nodes agrees
-	// with its clock. Otherwise it is 0.
-	Now int64 `cbor:"3,keyasint,omitempty"`
+	MinAppliedIndex uint64     `cbor:"1,keyasint"` // log index to apply before replying
+	Keys            []keyQuery `cbor:"2,keyasint"`
+	// TrustedLeaderTime is the current Unix time if the sender is the leader and a majority of the
+	// nodes agrees with its clock. Otherwise it is 0.
+	TrustedLeaderTime int64 `cbor:"3,keyasint,omitempty"`
 }
 
 type keysReply struct {
@@ -42,26 +42,26 @@ type keysReply struct {
 
 // A nodeKeyReport is one node's usage data for one key.
 type nodeKeyReport struct {
-	CountedSince      int64                    `cbor:"1,keyasint"` // the node has counted all queries since this time
-	LastQueryAt       int64                    `cbor:"2,keyasint"` // 0 if there was no query
-	Day               int64                    `cbor:"3,keyasint"`
-	DailyQueries      [QueryHistoryDays]uint32 `cbor:"4,keyasint"`
-	LastDeliveryAt    int64                    `cbor:"5,keyasint"` // last delivery, recorded or possibly lost
-	Signers           []SignerFetch            `cbor:"6,keyasint"`
-	SignersIncomplete bool                     `cbor:"7,keyasint"` // Signers may lack entries
+	QueriesCountedSince int64                    `cbor:"1,keyasint"` // the node has counted all queries since this time
+	LastQueryAt         int64                    `cbor:"2,keyasint"` // 0 if there was no query
+	NewestDay           int64                    `cbor:"3,keyasint"`
+	DailyQueries        [QueryHistoryDays]uint32 `cbor:"4,keyasint"`
+	LastDeliveryAt      int64                    `cbor:"5,keyasint"` // last delivery, recorded or possibly lost
+	Signers             []SignerFetch            `cbor:"6,keyasint"`
+	SignersIncomplete   bool                     `cbor:"7,keyasint"` // Signers may lack entries
 }
 
 // A SignerFetch records when a signer last fetched a key (FetchedAt) and when it last fetched a
-// newer key of the same domain (SwitchedAt). Zero means never. After a rollback, a signer fetches
-// the older key last, and so counts as using it.
+// newer key of the same domain (NewerKeyFetchedAt). Zero means never. After a rollback, a signer
+// fetches the older key last, and so counts as using it.
 //
 // A named signer reports which keys it signs with, because it may keep using an old key long after
 // fetching the next one. For such a signer, FetchedAt also covers its last report that it uses the
-// key, and SwitchedAt is its last report that it does not.
+// key, and NewerKeyFetchedAt is its last report that it does not.
 type SignerFetch struct {
-	Signer     Signer `cbor:"1,keyasint"`
-	FetchedAt  int64  `cbor:"2,keyasint"`
-	SwitchedAt int64  `cbor:"3,keyasint"`
+	Signer            Signer `cbor:"1,keyasint"`
+	FetchedAt         int64  `cbor:"2,keyasint"`
+	NewerKeyFetchedAt int64  `cbor:"3,keyasint"`
 	// FirstRequestAt and LastRequestAt are the times of the signer's first and last request of any
 	// kind, at the nodes that delivered one of these keys to it.
 	FirstRequestAt int64 `cbor:"4,keyasint"`
@@ -71,16 +71,16 @@ type SignerFetch struct {
 // usesOldKey reports whether the signer may still sign with the key, because it fetched the key
 // within cacheTTL and has not switched since. An overflow signer never counts as switched.
 func (s SignerFetch) usesOldKey(cacheTTL, now int64) bool {
-	return s.FetchedAt != 0 && s.FetchedAt >= now-cacheTTL && (s.FetchedAt > s.SwitchedAt || s.Signer.Overflow)
+	return s.FetchedAt != 0 && s.FetchedAt >= now-cacheTTL && (s.FetchedAt > s.NewerKeyFetchedAt || s.Signer.IsOverflowEntry)
 }
 
 // addDelivery updates s with d if d concerns the key k or a newer one.
 func (s *SignerFetch) addDelivery(k *keyQuery, d delivery) {
 	switch {
-	case d.Key == k.Key && !d.Dropped:
+	case d.KeyID == k.KeyID && !d.SignerDroppedKey:
 		s.FetchedAt = max(s.FetchedAt, d.At)
-	case d.Key == k.Key, !d.Dropped && s.Signer.Name == "" && slices.Contains(k.NewerKeys, d.Key):
-		s.SwitchedAt = max(s.SwitchedAt, d.At)
+	case d.KeyID == k.KeyID, !d.SignerDroppedKey && s.Signer.Name == "" && slices.Contains(k.NewerKeyIDs, d.KeyID):
+		s.NewerKeyFetchedAt = max(s.NewerKeyFetchedAt, d.At)
 	}
 }
 
@@ -95,13 +95,13 @@ func (t *Tracker) waitUpToDate(ctx context.Context, index uint64) error {
 
 // handleKeysRequest returns this node's usage data for the requested keys.
 func (t *Tracker) handleKeysRequest(ctx context.Context, req keysRequest) (keysReply, error) {
-	if err := t.waitUpToDate(ctx, req.Index); err != nil {
+	if err := t.waitUpToDate(ctx, req.MinAppliedIndex); err != nil {
 		return keysReply{}, err
 	}
 	now := t.now()
-	if req.Now != 0 {
-		t.CorrectFutureTimes(req.Now)
-		now = req.Now
+	if req.TrustedLeaderTime != 0 {
+		t.CorrectFutureTimes(req.TrustedLeaderTime)
+		now = req.TrustedLeaderTime
 	}
 	var r keysReply
 	capacity := maxSignersPerReply
@@ -126,8 +126,8 @@ func (r *keysReply) add(row nodeKeyReport, capacity int) int {
 func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	queries := t.queries[k.NameHash].shiftToDay(now / secondsPerDay)
-	row := nodeKeyReport{CountedSince: t.countedSince, LastQueryAt: queries.Last, Day: queries.Day, DailyQueries: queries.Days}
+	queries := t.queriesByNameHash[k.NameHash].shiftToDay(now / secondsPerDay)
+	row := nodeKeyReport{QueriesCountedSince: t.queriesCountedSince, LastQueryAt: queries.Last, NewestDay: queries.Day, DailyQueries: queries.Days}
 	for _, g := range t.gaps {
 		// A gap does not affect keys that were retired before it began; see [dataGap].
 		if k.RetiredAt != 0 && g.From <= k.RetiredAt && k.RetiredAt <= g.Until+maxClockSkew {
@@ -135,27 +135,27 @@ func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
 		}
 		// A restarted node reapplies everything that it had applied before, so a key whose delivery
 		// it may have lost was created no later than the end of the gap.
-		row.SignersIncomplete = row.SignersIncomplete || g.Until >= max(now-k.CacheTTL, k.CreatedAt)
+		row.SignersIncomplete = row.SignersIncomplete || g.Until >= max(now-k.SignerCacheTTL, k.CreatedAt)
 	}
 	signerIndex := make(map[uint32]int) // index in row.Signers, by signer number
 	for _, d := range t.deliveries.shardFor(k.Domain)[k.Domain] {
-		if d.Key != k.Key && !slices.Contains(k.NewerKeys, d.Key) {
+		if d.KeyID != k.KeyID && !slices.Contains(k.NewerKeyIDs, d.KeyID) {
 			continue // an older key, or one of another algorithm
 		}
 		if d.Signatures > 0 {
 			// The node signed for the signer, which never had the key. But signed mail may be in
 			// transit.
-			if d.Key == k.Key {
+			if d.KeyID == k.KeyID {
 				row.LastDeliveryAt = max(row.LastDeliveryAt, d.At)
 			}
 			continue
 		}
-		i, ok := signerIndex[d.Signer]
+		i, ok := signerIndex[d.SignerNumber]
 		if !ok {
 			i = len(row.Signers)
-			activity := t.signers.activities[d.Signer]
-			signerIndex[d.Signer] = i
-			row.Signers = append(row.Signers, SignerFetch{Signer: t.signers.byNumber[d.Signer], FirstRequestAt: activity.FirstSeenAt, LastRequestAt: activity.LastSeenAt})
+			activity := t.signers.activities[d.SignerNumber]
+			signerIndex[d.SignerNumber] = i
+			row.Signers = append(row.Signers, SignerFetch{Signer: t.signers.byNumber[d.SignerNumber], FirstRequestAt: activity.FirstSeenAt, LastRequestAt: activity.LastSeenAt})
 		}
 		row.Signers[i].addDelivery(&k, d)
 		row.LastDeliveryAt = max(row.LastDeliveryAt, row.Signers[i].FetchedAt)
@@ -165,23 +165,23 @@ func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
 
 // A KeyReport is the usage data for one key, merged from all nodes. Times are in Unix seconds.
 type KeyReport struct {
-	UnreachableNodes  []string // nodes that did not report
-	CountedSince      int64    // the reporting nodes have counted all queries since this time
-	LastQueryAt       int64    // 0 if there was no query
-	Day               int64    // the day of DailyQueries[0], in days since 1970
-	DailyQueries      [QueryHistoryDays]uint32
-	LastDeliveryAt    int64 // last delivery, recorded or possibly lost; 0 if there was none
-	Signers           []SignerFetch
-	SignersIncomplete bool // Signers may lack entries
+	UnreachableNodes    []string // nodes that did not report
+	QueriesCountedSince int64    // the reporting nodes have counted all queries since this time
+	LastQueryAt         int64    // 0 if there was no query
+	NewestDay           int64    // the day of DailyQueries[0], in days since 1970
+	DailyQueries        [QueryHistoryDays]uint32
+	LastDeliveryAt      int64 // last delivery, recorded or possibly lost; 0 if there was none
+	Signers             []SignerFetch
+	SignersIncomplete   bool // Signers may lack entries
 }
 
 // Usage summarizes the report as the evidence that [keys.StepRevoke] needs. Signers may cache a key
 // for cacheTTL seconds.
-func (r *KeyReport) Usage(cacheTTL, now int64) keys.Usage {
-	usage := keys.Usage{
-		Complete: len(r.UnreachableNodes) == 0, LastQueryAt: max(r.LastQueryAt, r.CountedSince), LastDeliveryAt: r.LastDeliveryAt,
+func (r *KeyReport) Usage(cacheTTL, now int64) keys.RetiredKeyUsage {
+	usage := keys.RetiredKeyUsage{
+		AllNodesReported: len(r.UnreachableNodes) == 0, LastQueryAt: max(r.LastQueryAt, r.QueriesCountedSince), LastDeliveryAt: r.LastDeliveryAt,
 	}
-	usage.SignersSwitched = usage.Complete && !r.SignersIncomplete && len(r.SignersOnOldKey(cacheTTL, now)) == 0
+	usage.SignersSwitched = usage.AllNodesReported && !r.SignersIncomplete && len(r.SignersOnOldKey(cacheTTL, now)) == 0
 	return usage
 }
 
@@ -198,16 +198,16 @@ func (r *KeyReport) SignersOnOldKey(cacheTTL, now int64) []SignerFetch {
 }
 
 func (r *KeyReport) merge(row nodeKeyReport) {
-	r.CountedSince = max(r.CountedSince, row.CountedSince)
+	r.QueriesCountedSince = max(r.QueriesCountedSince, row.QueriesCountedSince)
 	r.LastQueryAt = max(r.LastQueryAt, row.LastQueryAt)
 	r.LastDeliveryAt = max(r.LastDeliveryAt, row.LastDeliveryAt)
 	r.SignersIncomplete = r.SignersIncomplete || row.SignersIncomplete
-	total := queryCounts{Day: r.Day, Days: r.DailyQueries}.shiftToDay(row.Day)
-	other := queryCounts{Day: row.Day, Days: row.DailyQueries}.shiftToDay(total.Day)
+	total := queryCounts{Day: r.NewestDay, Days: r.DailyQueries}.shiftToDay(row.NewestDay)
+	other := queryCounts{Day: row.NewestDay, Days: row.DailyQueries}.shiftToDay(total.Day)
 	for i := range total.Days {
 		total.Days[i] = uint32(min(uint64(total.Days[i])+uint64(other.Days[i]), 1<<32-1))
 	}
-	r.Day, r.DailyQueries = total.Day, total.Days
+	r.NewestDay, r.DailyQueries = total.Day, total.Days
 	for _, s := range row.Signers {
 		i := slices.IndexFunc(r.Signers, func(existing SignerFetch) bool { return existing.Signer == s.Signer })
 		if i < 0 {
@@ -216,21 +216,21 @@ func (r *KeyReport) merge(row nodeKeyReport) {
 		}
 		existing := &r.Signers[i]
 		existing.FetchedAt = max(existing.FetchedAt, s.FetchedAt)
-		existing.SwitchedAt = max(existing.SwitchedAt, s.SwitchedAt)
+		existing.NewerKeyFetchedAt = max(existing.NewerKeyFetchedAt, s.NewerKeyFetchedAt)
 		existing.FirstRequestAt = earlierNonzero(existing.FirstRequestAt, s.FirstRequestAt)
 		existing.LastRequestAt = max(existing.LastRequestAt, s.LastRequestAt)
 	}
 }
 
-// addVendors records a current use of the key by each mail vendor that has it. A vendor keeps
+// addVendorUsage records a current use of the key by each mail vendor that has it. A vendor keeps
 // signing even if its connector has been offline for so long that the nodes have forgotten it.
-func (r *KeyReport) addVendors(st state.State, k keyQuery, now int64) {
+func (r *KeyReport) addVendorUsage(st state.State, k keyQuery, now int64) {
 	d, ok := st.Domain(k.Domain)
 	if !ok {
 		return
 	}
 	for v, vendorState := range st.VendorStatuses(d) {
-		if !slices.Contains(vendorState.Keys, k.Key) {
+		if !slices.Contains(vendorState.Keys, k.KeyID) {
 			continue
 		}
 		r.LastDeliveryAt = max(r.LastDeliveryAt, now)
@@ -240,7 +240,7 @@ func (r *KeyReport) addVendors(st state.State, k keyQuery, now int64) {
 			r.Signers = append(r.Signers, SignerFetch{Signer: Signer{Name: v.Name}})
 		}
 		r.Signers[i].FetchedAt = now
-		r.Signers[i].SwitchedAt = 0
+		r.Signers[i].NewerKeyFetchedAt = 0
 	}
 }
 
@@ -261,8 +261,8 @@ func (t *Tracker) DomainKeyReports(ctx context.Context, domainID state.ID, ids .
 		}
 	}
 	reports := make(map[uint32]KeyReport)
-	for i, r := range t.collectKeyReports(ctx, keysRequest{Index: st.Index(), Keys: queries}) {
-		reports[queries[i].Key] = r
+	for i, r := range t.collectKeyReports(ctx, keysRequest{MinAppliedIndex: st.Index(), Keys: queries}) {
+		reports[queries[i].KeyID] = r
 	}
 	return reports
 }
@@ -278,7 +278,7 @@ type KeyRef struct {
 // majority of the nodes may call it, because every node corrects its recorded times to now.
 func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []KeyReport {
 	st := t.config.State()
-	req := keysRequest{Index: st.Index(), Now: now}
+	req := keysRequest{MinAppliedIndex: st.Index(), TrustedLeaderTime: now}
 	reports := make([]KeyReport, len(refs))
 	positions := []int(nil)
 	for i, ref := range refs {
@@ -299,18 +299,18 @@ func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []
 
 // newKeyQuery returns the query that asks nodes about the key k of domain d.
 func newKeyQuery(st state.State, d *state.Domain, ring keys.Ring, k keys.Key) keyQuery {
-	name, err := d.KeyName(k)
+	name, err := d.KeyRecordName(k)
 	if err != nil {
 		panic("keyusage: key has no owner name: " + err.Error())
 	}
-	query := keyQuery{Domain: d.ID, Key: k.ID, NameHash: zone.NameHash(name), RetiredAt: k.RetiredAt, CreatedAt: k.CreatedAt}
+	query := keyQuery{Domain: d.ID, KeyID: k.ID, NameHash: zone.NameHash(name), RetiredAt: k.RetiredAt, CreatedAt: k.CreatedAt}
 	for i := range ring.Keys {
 		if other := &ring.Keys[i]; other.ID > k.ID && other.Algorithm == k.Algorithm {
-			query.NewerKeys = append(query.NewerKeys, other.ID)
+			query.NewerKeyIDs = append(query.NewerKeyIDs, other.ID)
 		}
 	}
 	if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
-		query.CacheTTL = pool.Policy.EffectiveCacheTTL(st.Time())
+		query.SignerCacheTTL = pool.RotationPolicy.EffectiveSignerCacheTTL(st.Time())
 	}
 	return query
 }
@@ -329,8 +329,8 @@ func (t *Tracker) collectKeyReports(ctx context.Context, req keysRequest) []KeyR
 	})
 	st := t.config.State()
 	for i := range reports {
-		reports[i].Signers = removeReplacedSigners(st, reports[i].Signers)
-		reports[i].addVendors(st, req.Keys[i], max(req.Now, t.now()))
+		reports[i].Signers = dropFetchesOfOldTokens(st, reports[i].Signers)
+		reports[i].addVendorUsage(st, req.Keys[i], max(req.TrustedLeaderTime, t.now()))
 		slices.Sort(reports[i].UnreachableNodes)
 		slices.SortFunc(reports[i].Signers, func(a, b SignerFetch) int { return a.Signer.Compare(b.Signer) })
 	}

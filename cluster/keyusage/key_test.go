@@ -15,20 +15,20 @@ import (
 
 func TestKeyReportListsSignersOnOldKey(t *testing.T) {
 	report := KeyReport{}
-	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("a"), FetchedAt: 100}, {Signer: signerWithToken("b"), FetchedAt: 100}, {Signer: signerWithToken("c"), FetchedAt: 10}, {Signer: signerWithToken("d"), SwitchedAt: 120}}})
-	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("b"), SwitchedAt: 120}, {Signer: signerWithToken("d"), FetchedAt: 90}}})
-	if onOldKey := joinFetchTokens(report.SignersOnOldKey(50, 130)); onOldKey != "a" {
+	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("a"), FetchedAt: 100}, {Signer: signerWithToken("b"), FetchedAt: 100}, {Signer: signerWithToken("c"), FetchedAt: 10}, {Signer: signerWithToken("d"), NewerKeyFetchedAt: 120}}})
+	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("b"), NewerKeyFetchedAt: 120}, {Signer: signerWithToken("d"), FetchedAt: 90}}})
+	if onOldKey := joinFetchTokenIDs(report.SignersOnOldKey(50, 130)); onOldKey != "a" {
 		t.Errorf("SignersOnOldKey() = %q, want a: b and d have switched, and c's cached key has expired", onOldKey)
 	}
-	if usage := report.Usage(50, 130); !usage.Complete || usage.SignersSwitched {
+	if usage := report.Usage(50, 130); !usage.AllNodesReported || usage.SignersSwitched {
 		t.Errorf("Usage() = %+v, want complete and not switched", usage)
 	}
-	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("a"), SwitchedAt: 125}}})
+	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("a"), NewerKeyFetchedAt: 125}}})
 	if usage := report.Usage(50, 130); !usage.SignersSwitched {
 		t.Errorf("after all signers fetched the next key, Usage() = %+v, want switched", usage)
 	}
 	report.UnreachableNodes = []string{"node-3"}
-	if usage := report.Usage(50, 130); usage.SignersSwitched || usage.Complete {
+	if usage := report.Usage(50, 130); usage.SignersSwitched || usage.AllNodesReported {
 		t.Errorf("with an unreachable node, Usage() = %+v, want neither complete nor switched", usage)
 	}
 }
@@ -44,25 +44,25 @@ func TestUsageIsConservativeWithIncompleteData(t *testing.T) {
 		switched    bool
 		onOldKey    string
 	}{
-		"counting began after the last query": {report: KeyReport{CountedSince: 100, LastQueryAt: 40}, complete: true, lastQueryAt: 100, switched: true},
-		"queried after counting began":        {report: KeyReport{CountedSince: 100, LastQueryAt: 140}, complete: true, lastQueryAt: 140, switched: true},
+		"counting began after the last query": {report: KeyReport{QueriesCountedSince: 100, LastQueryAt: 40}, complete: true, lastQueryAt: 100, switched: true},
+		"queried after counting began":        {report: KeyReport{QueriesCountedSince: 100, LastQueryAt: 140}, complete: true, lastQueryAt: 140, switched: true},
 		"unreachable node":                    {report: KeyReport{UnreachableNodes: []string{"node-3"}}},
 		"incomplete signer list":              {report: KeyReport{SignersIncomplete: true}, complete: true},
 		"signer within the cache TTL":         {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL}}}, complete: true, onOldKey: "s"},
 		"signer past the cache TTL":           {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL - 1}}}, complete: true, switched: true},
-		"signer fetched a newer key":          {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, SwitchedAt: now}}}, complete: true, switched: true},
-		"signer rolled back":                  {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, SwitchedAt: now - 1}}}, complete: true, onOldKey: "s"},
-		"signer fetched only a newer key":     {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), SwitchedAt: now}}}, complete: true, switched: true},
+		"signer fetched a newer key":          {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, NewerKeyFetchedAt: now}}}, complete: true, switched: true},
+		"signer rolled back":                  {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, NewerKeyFetchedAt: now - 1}}}, complete: true, onOldKey: "s"},
+		"signer fetched only a newer key":     {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), NewerKeyFetchedAt: now}}}, complete: true, switched: true},
 	} {
 		usage := tt.report.Usage(cacheTTL, now)
-		if usage.Complete != tt.complete || usage.LastQueryAt != tt.lastQueryAt || usage.SignersSwitched != tt.switched || joinFetchTokens(tt.report.SignersOnOldKey(cacheTTL, now)) != tt.onOldKey {
+		if usage.AllNodesReported != tt.complete || usage.LastQueryAt != tt.lastQueryAt || usage.SignersSwitched != tt.switched || joinFetchTokenIDs(tt.report.SignersOnOldKey(cacheTTL, now)) != tt.onOldKey {
 			t.Errorf("%s: Usage() = %+v, SignersOnOldKey() = %v; want complete %t, last query %d, switched %t, signers %q", name, usage, tt.report.SignersOnOldKey(cacheTTL, now), tt.complete, tt.lastQueryAt, tt.switched, tt.onOldKey)
 		}
 	}
 	var report KeyReport
-	report.merge(nodeKeyReport{CountedSince: 7, LastQueryAt: 5, LastDeliveryAt: 3, SignersIncomplete: true, Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2}}})
-	report.merge(nodeKeyReport{CountedSince: 6, LastQueryAt: 8, LastDeliveryAt: 1, Signers: []SignerFetch{{Signer: signerWithToken("s"), SwitchedAt: 4}}})
-	if report.CountedSince != 7 || report.LastQueryAt != 8 || report.LastDeliveryAt != 3 || !report.SignersIncomplete || !slices.Equal(report.Signers, []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2, SwitchedAt: 4}}) {
+	report.merge(nodeKeyReport{QueriesCountedSince: 7, LastQueryAt: 5, LastDeliveryAt: 3, SignersIncomplete: true, Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2}}})
+	report.merge(nodeKeyReport{QueriesCountedSince: 6, LastQueryAt: 8, LastDeliveryAt: 1, Signers: []SignerFetch{{Signer: signerWithToken("s"), NewerKeyFetchedAt: 4}}})
+	if report.QueriesCountedSince != 7 || report.LastQueryAt != 8 || report.LastDeliveryAt != 3 || !report.SignersIncomplete || !slices.Equal(report.Signers, []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2, NewerKeyFetchedAt: 4}}) {
 		t.Errorf("merged report = %+v, want the later of each time, and incomplete signers", report)
 	}
 }
@@ -84,11 +84,11 @@ func TestTooManySignersMarksOnlyThatKeyIncomplete(t *testing.T) {
 }
 
 // newNodeWithDomain returns a node with one domain, whose active key is 1 and whose standby is 2.
-func newNodeWithDomain(t *testing.T) (*testNode, state.ID) {
+func newNodeWithDomain(t *testing.T) (*testTracker, state.ID) {
 	t.Helper()
-	n := newTestNode(t, 1_800_000_000)
+	n := newTestTracker(t, 1_800_000_000)
 	key := func(id uint32) keys.Material {
-		return keys.Material{Algorithm: keys.RSA2048, ID: id, Selector: fmt.Sprintf("s%d", id), Payload: fmt.Sprintf("v=DKIM1; k=rsa; p=%d", id), Sealed: []byte{byte(id)}}
+		return keys.Material{Algorithm: keys.RSA2048, SealedForKeyID: id, Selector: fmt.Sprintf("s%d", id), Payload: fmt.Sprintf("v=DKIM1; k=rsa; p=%d", id), SealedPrivateKey: []byte{byte(id)}}
 	}
 	parseName := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
@@ -101,11 +101,11 @@ func newNodeWithDomain(t *testing.T) (*testNode, state.ID) {
 		platform.PutZone{Apex: parseName("p-dns.test."), Contact: parseName("hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 		state.AddDomain{
 			ID: id, Name: parseName("send.customer.test."), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: parseName("customer.test."),
-			Active: []keys.Material{key(1)}, Standby: []keys.Material{key(2)},
+			ActiveKeys: []keys.Material{key(1)}, StandbyKeys: []keys.Material{key(2)},
 		},
 	)
 	return n, id
@@ -113,7 +113,7 @@ func newNodeWithDomain(t *testing.T) (*testNode, state.ID) {
 
 // A signer fetches both keys of a domain that signs with two algorithms. Neither is the other's
 // successor.
-func TestNewerKeyMustHaveSameAlgorithm(t *testing.T) {
+func TestKeyOfOtherAlgorithmIsNotSuccessor(t *testing.T) {
 	n, id := newNodeWithDomain(t)
 	d, _ := n.st.Domain(id)
 	ring := d.Ring()
@@ -123,12 +123,12 @@ func TestNewerKeyMustHaveSameAlgorithm(t *testing.T) {
 	n.RecordDelivery(id, 1, signerWithToken("signer"))
 	n.RecordDelivery(id, 8, signerWithToken("signer"))
 	got := n.localKeyReport(query, n.clock)
-	if len(got.Signers) != 1 || got.Signers[0].SwitchedAt != 0 {
+	if len(got.Signers) != 1 || got.Signers[0].NewerKeyFetchedAt != 0 {
 		t.Errorf("after a fetch of another algorithm's key, Signers = %+v, want one signer that has not switched", got.Signers)
 	}
 	n.RecordDelivery(id, 2, signerWithToken("signer"))
 	got = n.localKeyReport(query, n.clock)
-	if got.Signers[0].SwitchedAt == 0 {
+	if got.Signers[0].NewerKeyFetchedAt == 0 {
 		t.Errorf("after a fetch of the successor, Signers = %+v, want a signer that has switched", got.Signers)
 	}
 }
@@ -140,13 +140,13 @@ func TestVendorUsesKeyUntilItReportsOtherwise(t *testing.T) {
 	reportVendorKeys := func(keys ...uint32) {
 		n.apply(state.RecordVendorStatus{Name: "ses", Domains: []state.VendorDomainReport{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: keys}}}})
 	}
-	cacheTTL := keys.DefaultPolicy().EffectiveCacheTTL(n.clock)
-	n.RecordDelivery(id, 1, Signer{Token: "a", Name: "ses"})
+	cacheTTL := keys.DefaultPolicy().EffectiveSignerCacheTTL(n.clock)
+	n.RecordDelivery(id, 1, Signer{TokenID: "a", Name: "ses"})
 	reportVendorKeys(1)
 	n.clock += 100 * secondsPerDay
 	reports := n.DomainKeyReports(t.Context(), id, 1, 2)
 	old, next := reports[1], reports[2]
-	if usage := old.Usage(cacheTTL, n.clock); usage.SignersSwitched || usage.LastDeliveryAt != n.clock || len(old.Signers) != 1 || old.Signers[0].Signer.Token != "a" {
+	if usage := old.Usage(cacheTTL, n.clock); usage.SignersSwitched || usage.LastDeliveryAt != n.clock || len(old.Signers) != 1 || old.Signers[0].Signer.TokenID != "a" {
 		t.Errorf("the vendor's key: usage = %+v, signers = %+v; want a current use by token a", usage, old.Signers)
 	}
 	if usage := next.Usage(cacheTTL, n.clock); !usage.SignersSwitched || usage.LastDeliveryAt != 0 {

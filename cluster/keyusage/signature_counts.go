@@ -59,10 +59,10 @@ func (t *Tracker) appendShardSignatures(shard int, token string, r *signaturesRe
 	for id, list := range t.deliveries[shard] {
 		count := SignatureCount{Domain: id}
 		for _, d := range list {
-			if d.Signatures > 0 && t.signers.byNumber[d.Signer].Token == token {
+			if d.Signatures > 0 && t.signers.byNumber[d.SignerNumber].TokenID == token {
 				count.Signatures = count.Signatures + d.Signatures
 				count.LastSignedAt = max(count.LastSignedAt, d.At)
-				r.FirstSeenAt = earlierNonzero(r.FirstSeenAt, t.signers.activities[d.Signer].FirstSeenAt)
+				r.FirstSeenAt = earlierNonzero(r.FirstSeenAt, t.signers.activities[d.SignerNumber].FirstSeenAt)
 			}
 		}
 		if count.Signatures > 0 {

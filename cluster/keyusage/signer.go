@@ -27,11 +27,11 @@ const (
 // address is stored unhashed, because after a leak an operator must find the server that has not
 // switched.
 type Signer struct {
-	Token   string     `cbor:"1,keyasint"` // ID of the access token
+	TokenID string     `cbor:"1,keyasint"` // ID of the access token
 	Address netip.Addr `cbor:"2,keyasint"` // masked to /64 for IPv6; zero for the node's local socket
-	// Overflow marks the entry that stands for all signers of the token beyond the limit. It never
-	// counts as switched, because it is unknown whether all of them have fetched a newer key.
-	Overflow bool `cbor:"3,keyasint,omitempty"`
+	// IsOverflowEntry marks the entry that stands for all signers of the token beyond the limit. It
+	// never counts as switched, because it is unknown whether all of them have fetched a newer key.
+	IsOverflowEntry bool `cbor:"3,keyasint,omitempty"`
 	// Name is the self-assigned name of a signer that reports which keys it uses, and is empty for
 	// other signers. A named signer has no Address, because several may share one.
 	Name string `cbor:"4,keyasint,omitempty"`
@@ -47,14 +47,14 @@ func SignerFromAddr(token string, addr netip.Addr) Signer {
 		prefix, _ := addr.Prefix(ipv6SignerPrefixLen) // cannot fail for an IPv6 address
 		addr = prefix.Addr()
 	}
-	return Signer{Token: token, Address: addr.Unmap()}
+	return Signer{TokenID: token, Address: addr.Unmap()}
 }
 
 // AddressString returns the signer's address or IPv6 prefix as text. It returns "others" for an
 // overflow entry, and "" if the signer has no address.
 func (s Signer) AddressString() string {
 	switch {
-	case s.Overflow:
+	case s.IsOverflowEntry:
 		return "others"
 	case s.Address.Is6():
 		return netip.PrefixFrom(s.Address, ipv6SignerPrefixLen).String()
@@ -66,7 +66,7 @@ func (s Signer) AddressString() string {
 
 // Compare orders signers by token, then by name and address.
 func (s Signer) Compare(other Signer) int {
-	return cmp.Or(cmp.Compare(s.Token, other.Token), cmp.Compare(s.Name, other.Name), s.Address.Compare(other.Address), cmp.Compare(s.AddressString(), other.AddressString()))
+	return cmp.Or(cmp.Compare(s.TokenID, other.TokenID), cmp.Compare(s.Name, other.Name), s.Address.Compare(other.Address), cmp.Compare(s.AddressString(), other.AddressString()))
 }
 
 // SignerActivity holds the times of a signer's requests, in Unix seconds.
@@ -74,9 +74,9 @@ type SignerActivity struct {
 	_ struct{} `cbor:",toarray"`
 	// LastSeenAt is the time of the signer's last request with a valid token.
 	LastSeenAt int64
-	// SyncedAt is the time up to which the signer knows all changes of active keys, or 0 if it does
-	// not follow them.
-	SyncedAt int64
+	// KeyChangesSyncedAt is the time up to which the signer knows all changes of active keys, or 0
+	// if it does not follow them.
+	KeyChangesSyncedAt int64
 	// FirstSeenAt is the time of the signer's first request.
 	FirstSeenAt int64
 }
@@ -84,7 +84,7 @@ type SignerActivity struct {
 // merge updates a with the activity from another node or a later request.
 func (a *SignerActivity) merge(other SignerActivity) {
 	a.LastSeenAt = max(a.LastSeenAt, other.LastSeenAt)
-	a.SyncedAt = max(a.SyncedAt, other.SyncedAt)
+	a.KeyChangesSyncedAt = max(a.KeyChangesSyncedAt, other.KeyChangesSyncedAt)
 	a.FirstSeenAt = earlierNonzero(a.FirstSeenAt, other.FirstSeenAt)
 }
 
@@ -98,30 +98,30 @@ func earlierNonzero(a, b int64) int64 {
 
 // A signerTable assigns numbers to signers, which keeps each delivery small.
 type signerTable struct {
-	byNumber     []Signer // the zero Signer marks a free number
-	activities   []SignerActivity
-	numbers      map[Signer]uint32
-	free         []uint32
-	countByToken map[string]int // number of signers per access token
+	byNumber       []Signer // the zero Signer marks a free number
+	activities     []SignerActivity
+	numberBySigner map[Signer]uint32
+	freeNumbers    []uint32
+	countByToken   map[string]int // number of signers per access token
 }
 
 // newSignerTable returns a table in which each signer's number is its index in byNumber. It reports
 // false if a signer occurs twice or the slices differ in length.
 func newSignerTable(byNumber []Signer, activities []SignerActivity) (signerTable, bool) {
-	t := signerTable{byNumber: byNumber, activities: activities, numbers: make(map[Signer]uint32), countByToken: make(map[string]int)}
+	t := signerTable{byNumber: byNumber, activities: activities, numberBySigner: make(map[Signer]uint32), countByToken: make(map[string]int)}
 	if len(byNumber) != len(activities) {
 		return t, false
 	}
 	for i, s := range byNumber {
-		if _, dup := t.numbers[s]; dup {
+		if _, dup := t.numberBySigner[s]; dup {
 			return t, false
 		}
 		if s == (Signer{}) {
-			t.free = append(t.free, uint32(i))
+			t.freeNumbers = append(t.freeNumbers, uint32(i))
 			continue
 		}
-		t.numbers[s] = uint32(i)
-		t.countByToken[s.Token]++
+		t.numberBySigner[s] = uint32(i)
+		t.countByToken[s.TokenID]++
 	}
 	return t, true
 }
@@ -130,7 +130,7 @@ func newSignerTable(byNumber []Signer, activities []SignerActivity) (signerTable
 // gets the number of its token's overflow entry. It reports false if that entry cannot be added
 // either.
 func (t *signerTable) numberFor(s Signer) (uint32, bool) {
-	if n, ok := t.numbers[s]; ok {
+	if n, ok := t.numberBySigner[s]; ok {
 		return n, true
 	}
 	tokenLimit := maxSignersPerToken
@@ -139,23 +139,23 @@ func (t *signerTable) numberFor(s Signer) (uint32, bool) {
 		tokenLimit = maxSignersPerTenantToken
 		totalLimit = maxSigners / 2
 	}
-	if full := t.countByToken[s.Token] >= tokenLimit || len(t.numbers) >= totalLimit; full && !s.Overflow {
-		return t.numberFor(Signer{Token: s.Token, Overflow: true, Tenant: s.Tenant})
+	if full := t.countByToken[s.TokenID] >= tokenLimit || len(t.numberBySigner) >= totalLimit; full && !s.IsOverflowEntry {
+		return t.numberFor(Signer{TokenID: s.TokenID, IsOverflowEntry: true, Tenant: s.Tenant})
 	}
-	if len(t.numbers) >= 2*maxSigners {
+	if len(t.numberBySigner) >= 2*maxSigners {
 		return 0, false
 	}
 	n := uint32(len(t.byNumber))
-	if last := len(t.free) - 1; last >= 0 {
-		n, t.free = t.free[last], t.free[:last]
+	if last := len(t.freeNumbers) - 1; last >= 0 {
+		n, t.freeNumbers = t.freeNumbers[last], t.freeNumbers[:last]
 		t.byNumber[n] = s
 		t.activities[n] = SignerActivity{}
 	} else {
 		t.byNumber = append(t.byNumber, s)
 		t.activities = append(t.activities, SignerActivity{})
 	}
-	t.numbers[s] = n
-	t.countByToken[s.Token]++
+	t.numberBySigner[s] = n
+	t.countByToken[s.TokenID]++
 	return n, true
 }
 
@@ -166,13 +166,13 @@ func (t *signerTable) prune(used []bool, cutoff int64) {
 		if s == (Signer{}) || i < len(used) && used[i] || t.activities[i].LastSeenAt >= cutoff {
 			continue
 		}
-		delete(t.numbers, s)
-		t.countByToken[s.Token]--
-		if t.countByToken[s.Token] == 0 {
-			delete(t.countByToken, s.Token)
+		delete(t.numberBySigner, s)
+		t.countByToken[s.TokenID]--
+		if t.countByToken[s.TokenID] == 0 {
+			delete(t.countByToken, s.TokenID)
 		}
 		t.byNumber[i] = Signer{}
 		t.activities[i] = SignerActivity{}
-		t.free = append(t.free, uint32(i))
+		t.freeNumbers = append(t.freeNumbers, uint32(i))
 	}
 }

@@ -26,9 +26,9 @@ func (t *Tracker) RecordSignerRequest(s Signer, syncedAt int64) {
 	now := t.now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.latestTime = max(t.latestTime, now)
+	t.latestRecordedTime = max(t.latestRecordedTime, now)
 	if number, ok := t.signers.numberFor(s); ok {
-		t.signers.activities[number].merge(SignerActivity{LastSeenAt: now, SyncedAt: min(syncedAt, now), FirstSeenAt: now})
+		t.signers.activities[number].merge(SignerActivity{LastSeenAt: now, KeyChangesSyncedAt: min(syncedAt, now), FirstSeenAt: now})
 	}
 }
 
@@ -62,8 +62,8 @@ func (t *Tracker) Signers(ctx context.Context) (list []SignerStatus, unreachable
 		}
 	})
 	st := t.config.State()
-	for s := range replacedSigners(st, all) {
-		if !isValidToken(st, s.Token) {
+	for s := range signersWithNewerToken(st, all) {
+		if !isValidToken(st, s.TokenID) {
 			// If both tokens are valid, two signers may share a name, which operators should see.
 			delete(all, s)
 		}
@@ -75,13 +75,13 @@ func (t *Tracker) Signers(ctx context.Context) (list []SignerStatus, unreachable
 	return list, unreachable
 }
 
-// replacedSigners returns the signers in all that have since moved to a newer token. An emergency
-// rotation must not wait for them.
+// signersWithNewerToken returns the signers in all that have since moved to a newer token. An
+// emergency rotation must not wait for them.
 //
 // A name identifies a signer, because names are unique. An address does not, because several
 // signers with their own tokens may share one. An unnamed signer therefore counts as replaced only
 // if its token is invalid and the new token first appeared after its last request.
-func replacedSigners(st state.State, all map[Signer]SignerActivity) map[Signer]bool {
+func signersWithNewerToken(st state.State, all map[Signer]SignerActivity) map[Signer]bool {
 	type host struct {
 		name    string
 		address netip.Addr
@@ -89,7 +89,7 @@ func replacedSigners(st state.State, all map[Signer]SignerActivity) map[Signer]b
 	lastSeen, newest := make(map[host]Signer, len(all)), make(map[host]Signer, len(all)) // by last request and by first request
 	for s, activity := range all {
 		h := host{s.Name, s.Address}
-		if other, ok := lastSeen[h]; !s.Overflow && (!ok || activity.LastSeenAt > all[other].LastSeenAt) {
+		if other, ok := lastSeen[h]; !s.IsOverflowEntry && (!ok || activity.LastSeenAt > all[other].LastSeenAt) {
 			lastSeen[h] = s
 		}
 		if other, ok := newest[h]; !ok || activity.FirstSeenAt > all[other].FirstSeenAt {
@@ -100,10 +100,10 @@ func replacedSigners(st state.State, all map[Signer]SignerActivity) map[Signer]b
 	for s, activity := range all {
 		h := host{s.Name, s.Address}
 		successor, ok := lastSeen[h]
-		if !ok || s.Overflow || activity.LastSeenAt >= all[successor].LastSeenAt || s.Token == successor.Token {
+		if !ok || s.IsOverflowEntry || activity.LastSeenAt >= all[successor].LastSeenAt || s.TokenID == successor.TokenID {
 			continue
 		}
-		if s.Name != "" || !isValidToken(st, s.Token) && newest[h] != s && all[newest[h]].FirstSeenAt >= activity.LastSeenAt {
+		if s.Name != "" || !isValidToken(st, s.TokenID) && newest[h] != s && all[newest[h]].FirstSeenAt >= activity.LastSeenAt {
 			replaced[s] = true
 		}
 	}
@@ -129,19 +129,19 @@ func activityForDomain(s Signer, first, last, lastKeyRequest int64) SignerActivi
 	return SignerActivity{FirstSeenAt: first, LastSeenAt: max(last, lastKeyRequest)}
 }
 
-// removeReplacedSigners removes from list, in place, the signers that have moved to a newer token.
-func removeReplacedSigners(st state.State, list []SignerFetch) []SignerFetch {
+// dropFetchesOfOldTokens removes from list, in place, the signers that have moved to a newer token.
+func dropFetchesOfOldTokens(st state.State, list []SignerFetch) []SignerFetch {
 	all := make(map[Signer]SignerActivity, len(list))
 	for _, s := range list {
-		all[s.Signer] = activityForDomain(s.Signer, s.FirstRequestAt, s.LastRequestAt, max(s.FetchedAt, s.SwitchedAt))
+		all[s.Signer] = activityForDomain(s.Signer, s.FirstRequestAt, s.LastRequestAt, max(s.FetchedAt, s.NewerKeyFetchedAt))
 	}
-	replaced := replacedSigners(st, all)
+	replaced := signersWithNewerToken(st, all)
 	return slices.DeleteFunc(list, func(s SignerFetch) bool { return replaced[s.Signer] })
 }
 
-// deleteReplacedSigners is like [removeReplacedSigners] for the deliveries of one domain, grouped
-// by signer.
-func deleteReplacedSigners(st state.State, bySigner map[Signer][]delivery, activities map[Signer]SignerActivity) {
+// dropDeliveriesOfOldTokens is like [dropFetchesOfOldTokens] for the deliveries of one domain,
+// grouped by signer.
+func dropDeliveriesOfOldTokens(st state.State, bySigner map[Signer][]delivery, activities map[Signer]SignerActivity) {
 	all := make(map[Signer]SignerActivity, len(bySigner))
 	for s, list := range bySigner {
 		var lastKeyRequest int64
@@ -150,7 +150,7 @@ func deleteReplacedSigners(st state.State, bySigner map[Signer][]delivery, activ
 		}
 		all[s] = activityForDomain(s, activities[s].FirstSeenAt, activities[s].LastSeenAt, lastKeyRequest)
 	}
-	for s := range replacedSigners(st, all) {
+	for s := range signersWithNewerToken(st, all) {
 		delete(bySigner, s)
 	}
 }

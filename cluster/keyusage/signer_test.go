@@ -16,20 +16,20 @@ func signerWithToken(token string) Signer {
 	return SignerFromAddr(token, netip.AddrFrom4([4]byte{10, sum[0], sum[1], sum[2]}))
 }
 
-func joinTokens(list []Signer) string {
+func joinSignerTokenIDs(list []Signer) string {
 	var ids []string
 	for _, s := range list {
-		ids = append(ids, s.Token)
+		ids = append(ids, s.TokenID)
 	}
 	return strings.Join(ids, " ")
 }
 
-func joinFetchTokens(list []SignerFetch) string {
+func joinFetchTokenIDs(list []SignerFetch) string {
 	var signers []Signer
 	for _, s := range list {
 		signers = append(signers, s.Signer)
 	}
-	return joinTokens(signers)
+	return joinSignerTokenIDs(signers)
 }
 
 func signerAtHost(n int) Signer {
@@ -39,7 +39,7 @@ func signerAtHost(n int) Signer {
 // The overflow entry stands for many signers, so it is unknown whether all of them have the new
 // key.
 func TestOverflowSignersNeverCountAsSwitched(t *testing.T) {
-	n := newTestNode(t, 100_000)
+	n := newTestTracker(t, 100_000)
 	for i := range maxSignersPerToken + 3 {
 		from := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
 		n.RecordDelivery(state.ID{1}, 1, SignerFromAddr("mta", from))
@@ -47,7 +47,7 @@ func TestOverflowSignersNeverCountAsSwitched(t *testing.T) {
 	}
 	n.RecordDelivery(state.ID{1}, 1, signerWithToken("other"))
 	var report KeyReport
-	report.merge(n.localKeyReport(keyQuery{Domain: state.ID{1}, Key: 1, CacheTTL: 60, NewerKeys: []uint32{2}}, 100_000))
+	report.merge(n.localKeyReport(keyQuery{Domain: state.ID{1}, KeyID: 1, SignerCacheTTL: 60, NewerKeyIDs: []uint32{2}}, 100_000))
 	if got := report.SignersOnOldKey(60, 100_000); len(got) != 2 || got[0].Signer.AddressString() != "others" || got[1].Signer != signerWithToken("other") {
 		t.Errorf("SignersOnOldKey() = %+v, want the overflow entry and the signer with token other", got)
 	}
@@ -74,7 +74,7 @@ func TestIPv6HostsInOnePrefixAreOneSigner(t *testing.T) {
 }
 
 func TestSignersExpireWithTheirLastDelivery(t *testing.T) {
-	n := newTestNode(t, 1_000_000_000)
+	n := newTestTracker(t, 1_000_000_000)
 	n.RecordDelivery(state.ID{1}, 1, signerAtHost(1))
 	n.clock += retentionPeriod - 10
 	n.RecordDelivery(state.ID{2}, 1, signerAtHost(2))
@@ -84,27 +84,27 @@ func TestSignersExpireWithTheirLastDelivery(t *testing.T) {
 	if len(n.signers.byNumber) != 2 || n.signers.countByToken["mta"] != 2 || n.numDeliveries != 2 {
 		t.Errorf("signer table = %+v with %d deliveries, want 2 signers and 2 deliveries", n.signers, n.numDeliveries)
 	}
-	if got := n.localKeyReport(keyQuery{Domain: state.ID{3}, Key: 1}, n.clock); len(got.Signers) != 1 || got.Signers[0].Signer != signerAtHost(3) {
+	if got := n.localKeyReport(keyQuery{Domain: state.ID{3}, KeyID: 1}, n.clock); len(got.Signers) != 1 || got.Signers[0].Signer != signerAtHost(3) {
 		t.Errorf("Signers = %+v, want only the signer that reused the number", got.Signers)
 	}
 }
 
 // An attacker can create hundreds of accounts and register thousands of signers.
 func TestTenantSignersCannotDisplacePlatformSigners(t *testing.T) {
-	n := newTestNode(t, 100_000)
+	n := newTestTracker(t, 100_000)
 	for account := range maxSigners / maxSignersPerTenantToken {
 		for server := range maxSignersPerTenantToken {
-			n.RecordSignerRequest(Signer{Token: fmt.Sprint("free", account), Name: fmt.Sprint("mx", server), Tenant: fmt.Sprint("free", account)}, 0)
+			n.RecordSignerRequest(Signer{TokenID: fmt.Sprint("free", account), Name: fmt.Sprint("mx", server), Tenant: fmt.Sprint("free", account)}, 0)
 		}
 	}
 	for server := range 3 * maxSignersPerTenantToken {
-		n.RecordDelivery(state.ID{1}, 1, Signer{Token: "one", Name: fmt.Sprint("mx", server), Tenant: "one"})
+		n.RecordDelivery(state.ID{1}, 1, Signer{TokenID: "one", Name: fmt.Sprint("mx", server), Tenant: "one"})
 	}
 	if n.numDeliveries != 1 {
 		t.Errorf("stored %d deliveries for the tenant's key, want 1", n.numDeliveries)
 	}
 	n.RecordDelivery(state.ID{2}, 1, signerAtHost(1))
-	if got := n.localKeyReport(keyQuery{Domain: state.ID{2}, Key: 1}, n.clock); len(got.Signers) != 1 || got.Signers[0].Signer != signerAtHost(1) {
+	if got := n.localKeyReport(keyQuery{Domain: state.ID{2}, KeyID: 1}, n.clock); len(got.Signers) != 1 || got.Signers[0].Signer != signerAtHost(1) {
 		t.Errorf("Signers = %+v, want only the platform's signer with its own entry", got.Signers)
 	}
 }

@@ -26,13 +26,13 @@ const (
 	// maxDeliveries limits the recorded deliveries, which use 32 bytes each plus about 70 per
 	// domain. It allows four signers for each of a million domains.
 	maxDeliveries = 1 << 22
-	// maxGaps limits the recorded periods in which deliveries may have been lost.
-	maxGaps = 32
+	// maxDataGaps limits the recorded periods in which deliveries may have been lost.
+	maxDataGaps = 32
 
 	secondsPerDay = 24 * 3600
 	// maxClockSkew is the largest difference between two nodes' clocks, in seconds, at which both
 	// still count as correct.
-	maxClockSkew = keys.ClockMargin / 2
+	maxClockSkew = keys.ClockSkewMargin / 2
 )
 
 // QueryHistoryDays is the number of days for which daily query counts are kept.
@@ -56,10 +56,10 @@ type Config struct {
 	// one. CallNode sends a request to [Tracker.HandleRequest] on another node.
 	ServingNodes func() []string
 	CallNode     func(ctx context.Context, node string, req, reply any) error
-	// CollectInterval is how often the DNS workers' query counts are collected.
-	CollectInterval time.Duration
-	Now             func() time.Time
-	Logger          *slog.Logger
+	// QueryCountInterval is how often the DNS workers' query counts are collected.
+	QueryCountInterval time.Duration
+	Now                func() time.Time
+	Logger             *slog.Logger
 }
 
 // A Tracker records the key usage that one node observes: DNS queries for retired and revoked keys,
@@ -73,19 +73,19 @@ type Tracker struct {
 	config       Config
 	path         string
 	queryCounter *zone.KeyQueryCounter
-	scans        signerScans
+	signerScans  signerScans
 
 	// mu guards the fields below.
-	mu            sync.Mutex
-	countedSince  int64 // all queries since this time have been counted
-	gaps          []dataGap
-	queries       map[uint64]queryCounts
-	deliveries    deliveryTable
-	signers       signerTable
-	numDeliveries int   // total for all domains
-	latestTime    int64 // the latest time recorded anywhere in the tracker
-	saveErr       error
-	clockAhead    bool // the last comparison with the leader's time found future times
+	mu                  sync.Mutex
+	queriesCountedSince int64 // all queries since this time have been counted
+	gaps                []dataGap
+	queriesByNameHash   map[uint64]queryCounts
+	deliveries          deliveryTable
+	signers             signerTable
+	numDeliveries       int   // total for all domains
+	latestRecordedTime  int64 // the latest time recorded anywhere in the tracker
+	saveErr             error
+	foundFutureTimes    bool // the last comparison with the leader's time found future times
 }
 
 // queryCounts holds the DNS query counts for one name. Its field names are part of the file format.
@@ -97,12 +97,13 @@ type queryCounts struct {
 
 // A delivery records when a signer last fetched a key or reported that it signs with it.
 type delivery struct {
-	_      struct{} `cbor:",toarray"`
-	Signer uint32   // number in the signerTable
-	Key    uint32
-	At     int64
-	// Dropped is set if At is instead the signer's last report that it does not sign with the key.
-	Dropped bool
+	_            struct{} `cbor:",toarray"`
+	SignerNumber uint32   // number in the signerTable
+	KeyID        uint32
+	At           int64
+	// SignerDroppedKey is set if At is instead the signer's last report that it does not sign with
+	// the key.
+	SignerDroppedKey bool
 	// Signatures is the number of signatures that this node created with the key for a signer that
 	// holds no keys.
 	Signatures uint64
@@ -132,20 +133,20 @@ type dataGap struct{ From, Until int64 }
 
 // Open returns a Tracker with the data saved in c.Dir. If the file is corrupt, the tracker starts
 // empty and treats earlier usage as unknown. If the file is from an incompatible release, Open
-// leaves it alone and returns an error that wraps [state.ErrOtherRelease].
+// leaves it alone and returns an error that wraps [state.ErrIncompatibleRelease].
 func Open(c Config) (*Tracker, error) {
 	t := newTracker(c)
 	now := t.now()
-	if err := t.load(now); errors.Is(err, state.ErrOtherRelease) {
+	if err := t.load(now); errors.Is(err, state.ErrIncompatibleRelease) {
 		return nil, fmt.Errorf("%s was left unchanged: %w", t.path, err)
 	} else if err != nil {
 		// Usage until now is unknown, which only delays revocations.
 		c.Logger.Warn("key usage data is lost; starting with empty counts", "file", t.path, "error", err)
-		t.queries = make(map[uint64]queryCounts)
+		t.queriesByNameHash = make(map[uint64]queryCounts)
 		t.deliveries = newDeliveryTable()
 		t.numDeliveries = 0
 		t.signers, _ = newSignerTable(nil, nil)
-		t.countedSince, t.gaps = now, []dataGap{{0, now}}
+		t.queriesCountedSince, t.gaps = now, []dataGap{{0, now}}
 	}
 	if err := t.save(completeNone); err != nil {
 		c.Logger.Error("saving key usage failed", "error", err)
@@ -156,7 +157,7 @@ func Open(c Config) (*Tracker, error) {
 func newTracker(c Config) *Tracker {
 	t := &Tracker{
 		config: c, path: filepath.Join(c.Dir, "key_usage"), queryCounter: zone.NewKeyQueryCounter(),
-		queries: make(map[uint64]queryCounts), deliveries: newDeliveryTable(),
+		queriesByNameHash: make(map[uint64]queryCounts), deliveries: newDeliveryTable(),
 	}
 	t.signers, _ = newSignerTable(nil, nil)
 	return t
@@ -173,24 +174,24 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 	limit := now + maxClockSkew
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.latestTime <= limit {
-		t.clockAhead = false
+	if t.latestRecordedTime <= limit {
+		t.foundFutureTimes = false
 		return
 	}
-	if !t.clockAhead {
+	if !t.foundFutureTimes {
 		// Warn only once, because this repeats every minute while the clock stays ahead.
-		t.config.Logger.Warn("key usage was recorded while the clock was ahead; clamping it to the current time", "ahead", time.Duration(t.latestTime-limit)*time.Second)
+		t.config.Logger.Warn("key usage was recorded while the clock was ahead; clamping it to the current time", "ahead", time.Duration(t.latestRecordedTime-limit)*time.Second)
 	}
-	t.clockAhead = true
-	t.latestTime = limit
-	t.countedSince = min(t.countedSince, limit)
+	t.foundFutureTimes = true
+	t.latestRecordedTime = limit
+	t.queriesCountedSince = min(t.queriesCountedSince, limit)
 	for i := range t.gaps {
 		t.gaps[i].Until = min(t.gaps[i].Until, limit)
 	}
-	for hash, q := range t.queries {
+	for hash, q := range t.queriesByNameHash {
 		q.Last = min(q.Last, limit)
 		q.Day = min(q.Day, limit/secondsPerDay)
-		t.queries[hash] = q
+		t.queriesByNameHash[hash] = q
 	}
 	for _, shard := range t.deliveries {
 		// This is rare, so holding the lock for all shards is acceptable.
@@ -201,15 +202,15 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 		}
 	}
 	for i, a := range t.signers.activities {
-		t.signers.activities[i] = SignerActivity{LastSeenAt: min(a.LastSeenAt, limit), SyncedAt: min(a.SyncedAt, limit), FirstSeenAt: min(a.FirstSeenAt, limit)}
+		t.signers.activities[i] = SignerActivity{LastSeenAt: min(a.LastSeenAt, limit), KeyChangesSyncedAt: min(a.KeyChangesSyncedAt, limit), FirstSeenAt: min(a.FirstSeenAt, limit)}
 	}
 }
 
 // recordGap records that usage data between from and now may be missing. The caller must hold t.mu.
 func (t *Tracker) recordGap(from, now int64) {
-	t.countedSince = now
-	t.latestTime = max(t.latestTime, now)
-	if len(t.gaps) == maxGaps {
+	t.queriesCountedSince = now
+	t.latestRecordedTime = max(t.latestRecordedTime, now)
+	if len(t.gaps) == maxDataGaps {
 		t.gaps = append([]dataGap{{t.gaps[0].From, t.gaps[1].Until}}, t.gaps[2:]...)
 	}
 	t.gaps = append(t.gaps, dataGap{from, now})
@@ -218,7 +219,7 @@ func (t *Tracker) recordGap(from, now int64) {
 // Run periodically collects query counts, prunes old data and saves the tracker, until the node
 // closes.
 func (t *Tracker) Run() {
-	ticker := time.NewTicker(t.config.CollectInterval)
+	ticker := time.NewTicker(t.config.QueryCountInterval)
 	defer ticker.Stop()
 	lastSave := time.Now()
 	for {
@@ -264,17 +265,17 @@ func (t *Tracker) collectQueryCounts() {
 	now := t.now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.latestTime = max(t.latestTime, now)
+	t.latestRecordedTime = max(t.latestRecordedTime, now)
 	lost := t.queryCounter.Drain(func(hash, count uint64) {
-		q, ok := t.queries[hash]
-		if !ok && len(t.queries) >= maxQueriedNames {
-			t.countedSince = now
+		q, ok := t.queriesByNameHash[hash]
+		if !ok && len(t.queriesByNameHash) >= maxQueriedNames {
+			t.queriesCountedSince = now
 			return
 		}
-		t.queries[hash] = q.addQueries(now, count)
+		t.queriesByNameHash[hash] = q.addQueries(now, count)
 	})
 	if lost > 0 || !t.config.IsSoleProcess() {
-		t.countedSince = now
+		t.queriesCountedSince = now
 	}
 }
 
@@ -305,9 +306,9 @@ func (t *Tracker) pruneExpired() {
 	cutoff := t.now() - retentionPeriod
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for hash, q := range t.queries {
+	for hash, q := range t.queriesByNameHash {
 		if q.Last < cutoff {
-			delete(t.queries, hash)
+			delete(t.queriesByNameHash, hash)
 		}
 	}
 	used := make([]bool, len(t.signers.byNumber))
@@ -315,7 +316,7 @@ func (t *Tracker) pruneExpired() {
 		for id, list := range shard {
 			kept := slices.DeleteFunc(list, func(d delivery) bool { return d.At < cutoff })
 			for _, d := range kept {
-				used[d.Signer] = true
+				used[d.SignerNumber] = true
 			}
 			t.numDeliveries -= len(list) - len(kept)
 			if len(kept) == 0 {
@@ -342,8 +343,8 @@ func (t *Tracker) RecordSignature(id state.ID, key uint32, s Signer) {
 	t.recordUse(id, key, s, false, 1)
 }
 
-// RecordKeyDropped records that the named signer s reported that it does not sign with a key.
-func (t *Tracker) RecordKeyDropped(id state.ID, key uint32, s Signer) {
+// RecordSignerDroppedKey records that the named signer s reported that it does not sign with a key.
+func (t *Tracker) RecordSignerDroppedKey(id state.ID, key uint32, s Signer) {
 	t.recordUse(id, key, s, true, 0)
 }
 
@@ -351,14 +352,14 @@ func (t *Tracker) recordUse(id state.ID, key uint32, s Signer, dropped bool, sig
 	now := t.now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.latestTime = max(t.latestTime, now)
+	t.latestRecordedTime = max(t.latestRecordedTime, now)
 	list := t.deliveries.shardFor(id)[id]
 	signer, ok := t.signers.numberFor(s)
 	if ok {
 		t.signers.activities[signer].merge(SignerActivity{LastSeenAt: now, FirstSeenAt: now})
 	}
 	for i := range list {
-		if ok && list[i].Key == key && list[i].Signer == signer && list[i].Dropped == dropped {
+		if ok && list[i].KeyID == key && list[i].SignerNumber == signer && list[i].SignerDroppedKey == dropped {
 			list[i].At = max(list[i].At, now)
 			list[i].Signatures += signed
 			return
@@ -371,7 +372,7 @@ func (t *Tracker) recordUse(id state.ID, key uint32, s Signer, dropped bool, sig
 		}
 		return
 	}
-	t.deliveries.shardFor(id)[id] = append(list, delivery{Signer: signer, Key: key, At: now, Dropped: dropped, Signatures: signed})
+	t.deliveries.shardFor(id)[id] = append(list, delivery{SignerNumber: signer, KeyID: key, At: now, SignerDroppedKey: dropped, Signatures: signed})
 	t.numDeliveries++
 }
 

@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-// fallbackDelay is how long connect waits for a peer's configured address before it also tries the
-// address that the peer advertised.
-const fallbackDelay = 250 * time.Millisecond
+// advertisedAddressDialDelay is how long connect waits for a peer's configured address before it
+// also tries the address that the peer advertised.
+const advertisedAddressDialDelay = 250 * time.Millisecond
 
 // An addressBook remembers the addresses of peers. A node is identified by its certificate, so an
 // address is only a hint. Each node advertises its own on every connection.
 type addressBook struct {
-	mu         sync.Mutex        // guards the fields below
-	advertised map[string]string // by peer: last address from its Hello or from SetPeerAddress
-	lastDialed map[string]string // by peer: last address dialed successfully
+	mu               sync.Mutex        // guards the fields below
+	advertisedByPeer map[string]string // by peer: last address from its Hello or from SetPeerAddress
+	lastDialedByPeer map[string]string // by peer: last address dialed successfully
 }
 
 // SetPeerAddress records an address at which peer may be reachable, such as one supplied by an
@@ -25,7 +25,7 @@ type addressBook struct {
 func (t *Transport) SetPeerAddress(peer, address string) {
 	t.addrs.mu.Lock()
 	defer t.addrs.mu.Unlock()
-	t.addrs.advertised[peer] = address
+	t.addrs.advertisedByPeer[peer] = address
 }
 
 // PeerAddresses returns the address that peer last advertised (or that was set with SetPeerAddress)
@@ -33,22 +33,22 @@ func (t *Transport) SetPeerAddress(peer, address string) {
 func (t *Transport) PeerAddresses(peer string) (advertised, lastDialed string) {
 	t.addrs.mu.Lock()
 	defer t.addrs.mu.Unlock()
-	return t.addrs.advertised[peer], t.addrs.lastDialed[peer]
+	return t.addrs.advertisedByPeer[peer], t.addrs.lastDialedByPeer[peer]
 }
 
 func (t *Transport) setLastDialed(peer, address string) {
 	t.addrs.mu.Lock()
 	defer t.addrs.mu.Unlock()
-	t.addrs.lastDialed[peer] = address
+	t.addrs.lastDialedByPeer[peer] = address
 }
 
 // connect dials node id at target, its configured address. If that fails or takes longer than
-// fallbackDelay, it also tries the node's advertised address and returns the first connection that
-// succeeds. If id is empty, connect looks it up by target; if no member is known there, any member
-// may answer.
+// advertisedAddressDialDelay, it also tries the node's advertised address and returns the first
+// connection that succeeds. If id is empty, connect looks it up by target; if no member is known
+// there, any member may answer.
 func (t *Transport) connect(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
 	if id == "" {
-		id = t.cfg.MemberAt(target)
+		id = t.cfg.MemberIDAtAddress(target)
 	}
 	advertised, _ := t.PeerAddresses(id)
 	if advertised == "" || advertised == target {
@@ -68,7 +68,7 @@ func (t *Transport) connect(ctx context.Context, id, target, protocol string) (*
 	}()
 	go func() {
 		select {
-		case <-time.After(fallbackDelay):
+		case <-time.After(advertisedAddressDialDelay):
 		case <-failed:
 		case <-ctx.Done():
 		}
@@ -95,7 +95,7 @@ func (t *Transport) connect(ctx context.Context, id, target, protocol string) (*
 // addressOwner returns the ID of the member configured at address. It returns "" if there is none
 // or if that member now advertises a different address.
 func (t *Transport) addressOwner(address string) string {
-	owner := t.cfg.MemberAt(address)
+	owner := t.cfg.MemberIDAtAddress(address)
 	if advertised, _ := t.PeerAddresses(owner); advertised != "" && advertised != address {
 		return ""
 	}

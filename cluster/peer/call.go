@@ -29,21 +29,21 @@ const (
 	maxCallTimeout = time.Minute
 )
 
-// Kind identifies the operation that a call requests. Users of the package define the values.
-type Kind uint8
+// CallKind identifies the operation that a call requests. Users of the package define the values.
+type CallKind uint8
 
 type callRequest struct {
 	ID            uint64          `cbor:"1,keyasint"`
-	Kind          Kind            `cbor:"2,keyasint"`
+	Kind          CallKind        `cbor:"2,keyasint"`
 	TimeoutMillis int64           `cbor:"3,keyasint"` // time until the caller's deadline
 	Body          cbor.RawMessage `cbor:"4,keyasint"`
 }
 
 type callReply struct {
-	ID   uint64          `cbor:"1,keyasint"`
-	Code uint8           `cbor:"2,keyasint"`
-	Text string          `cbor:"3,keyasint,omitempty"`
-	Body cbor.RawMessage `cbor:"4,keyasint,omitempty"`
+	ID        uint64          `cbor:"1,keyasint"`
+	ErrorCode uint8           `cbor:"2,keyasint"`
+	ErrorText string          `cbor:"3,keyasint,omitempty"`
+	Body      cbor.RawMessage `cbor:"4,keyasint,omitempty"`
 }
 
 func writeFrame(c net.Conn, w *bufio.Writer, v any) error {
@@ -83,7 +83,7 @@ func readFrameLimit(r *bufio.Reader, v any, limit uint32) error {
 }
 
 // A Handler serves one call from peer. Its reply is encoded as CBOR.
-type Handler func(ctx context.Context, peer string, kind Kind, body []byte) (reply any, err error)
+type Handler func(ctx context.Context, peer string, kind CallKind, body []byte) (reply any, err error)
 
 // serveCalls serves calls on c until the connection fails or is closed.
 func (t *Transport) serveCalls(peer string, c net.Conn) {
@@ -122,8 +122,8 @@ func (t *Transport) handleCall(ctx context.Context, peer string, req callRequest
 		reply.Body, err = cbor.Marshal(body)
 	}
 	if err != nil {
-		reply.Code = t.cfg.EncodeError(err)
-		reply.Text = err.Error()
+		reply.ErrorCode = t.cfg.EncodeError(err)
+		reply.ErrorText = err.Error()
 		reply.Body = nil
 	}
 	return reply
@@ -131,7 +131,7 @@ func (t *Transport) handleCall(ctx context.Context, peer string, req callRequest
 
 // Call sends args to node id at address, waits for the response and decodes it into reply, unless
 // reply is nil. If the error wraps [ErrNotSent], the node definitely did not receive the request.
-func (t *Transport) Call(ctx context.Context, id, address string, kind Kind, args, reply any) error {
+func (t *Transport) Call(ctx context.Context, id, address string, kind CallKind, args, reply any) error {
 	c, err := t.clientFor(id, address)
 	if err != nil {
 		return err
@@ -140,8 +140,8 @@ func (t *Transport) Call(ctx context.Context, id, address string, kind Kind, arg
 	switch {
 	case err != nil:
 		return err
-	case r.Code != 0:
-		return t.cfg.DecodeError(r.Code, r.Text)
+	case r.ErrorCode != 0:
+		return t.cfg.DecodeError(r.ErrorCode, r.ErrorText)
 	case reply == nil:
 		return nil
 	}
@@ -151,22 +151,22 @@ func (t *Transport) Call(ctx context.Context, id, address string, kind Kind, arg
 func (t *Transport) clientFor(id, address string) (*callClient, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.clients == nil {
+	if t.callClients == nil {
 		return nil, fmt.Errorf("%w: node closed", ErrNotSent)
 	}
 	key := id + " " + address
-	c := t.clients[key]
+	c := t.callClients[key]
 	if c == nil {
 		c = newCallClient(func(ctx context.Context) (net.Conn, error) { return t.connect(ctx, id, address, protocolCall) })
-		t.clients[key] = c
+		t.callClients[key] = c
 	}
 	return c, nil
 }
 
 func (t *Transport) closeClients() {
 	t.mu.Lock()
-	clients := t.clients
-	t.clients = nil
+	clients := t.callClients
+	t.callClients = nil
 	t.mu.Unlock()
 	for _, c := range clients {
 		c.Close()
@@ -192,7 +192,7 @@ func newCallClient(dial func(ctx context.Context) (net.Conn, error)) *callClient
 }
 
 // call sends a request and waits for the reply. Its errors are those of [Transport.Call].
-func (c *callClient) call(ctx context.Context, kind Kind, args any) (*callReply, error) {
+func (c *callClient) call(ctx context.Context, kind CallKind, args any) (*callReply, error) {
 	body, err := cbor.Marshal(args)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)

@@ -13,10 +13,10 @@ import (
 type Hello struct {
 	Epoch uint32 // cluster epoch
 	// HasState is false for a new node, which belongs to whichever cluster it joins.
-	HasState bool
-	Index    uint64 // log index of the sender's state
-	// PeerNotMember is set if the sender believes that the recipient is not a cluster member.
-	PeerNotMember bool
+	HasState     bool
+	AppliedIndex uint64 // log index of the sender's state
+	// RecipientNotMember is set if the sender believes that the recipient is not a cluster member.
+	RecipientNotMember bool
 	// StorageVersion is the version of the sender's data, and MaxStorageVersion is the highest
 	// version that its binary supports. Release names a release that supports StorageVersion.
 	StorageVersion, MaxStorageVersion uint16
@@ -34,8 +34,8 @@ const (
 )
 
 const (
-	flagHasState      = 1
-	flagPeerNotMember = 2
+	flagHasState           = 1
+	flagRecipientNotMember = 2
 )
 
 func (h Hello) encode() []byte {
@@ -43,14 +43,14 @@ func (h Hello) encode() []byte {
 	if h.HasState {
 		flags |= flagHasState
 	}
-	if h.PeerNotMember {
-		flags |= flagPeerNotMember
+	if h.RecipientNotMember {
+		flags |= flagRecipientNotMember
 	}
 	release := h.Release[:min(len(h.Release), 255)]
 	address := h.Address[:min(len(h.Address), 255)]
 	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixedSize+len(release)+1+len(address)))
 	b = binary.BigEndian.AppendUint32(append(b, flags), h.Epoch)
-	b = binary.BigEndian.AppendUint64(b, h.Index)
+	b = binary.BigEndian.AppendUint64(b, h.AppliedIndex)
 	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(b, h.StorageVersion), h.MaxStorageVersion)
 	b = append(append(b, byte(len(release))), release...)
 	return append(append(b, byte(len(address))), address...)
@@ -68,19 +68,19 @@ func readHello(r io.Reader) (h Hello, err error) {
 	if _, err := io.ReadFull(r, b); err != nil {
 		return h, err
 	}
-	release, rest := cutString(b[helloFixedSize-1:])
-	address, _ := cutString(rest)
+	release, rest := cutLengthPrefixedString(b[helloFixedSize-1:])
+	address, _ := cutLengthPrefixedString(rest)
 	return Hello{
-		Epoch: binary.BigEndian.Uint32(b[1:]), Index: binary.BigEndian.Uint64(b[5:]),
-		HasState: b[0]&flagHasState != 0, PeerNotMember: b[0]&flagPeerNotMember != 0,
+		Epoch: binary.BigEndian.Uint32(b[1:]), AppliedIndex: binary.BigEndian.Uint64(b[5:]),
+		HasState: b[0]&flagHasState != 0, RecipientNotMember: b[0]&flagRecipientNotMember != 0,
 		StorageVersion: binary.BigEndian.Uint16(b[13:]), MaxStorageVersion: binary.BigEndian.Uint16(b[15:]),
 		Release: release, Address: address,
 	}, nil
 }
 
-// cutString splits a string with a one-byte length prefix off the front of b. If b is too short, it
-// returns as much of the string as is present.
-func cutString(b []byte) (s string, rest []byte) {
+// cutLengthPrefixedString splits a string with a one-byte length prefix off the front of b. If b is
+// too short, it returns as much of the string as is present.
+func cutLengthPrefixedString(b []byte) (s string, rest []byte) {
 	if len(b) == 0 {
 		return "", nil
 	}

@@ -10,14 +10,14 @@ import (
 	"syscall"
 )
 
-// Identify returns the certificate of the server listening at address, or nil if it gets none. A
-// nil network means TCP. The certificate is not verified: an expired one still shows that a node is
-// running. Identify needs no certificate of its own, because a node presents its certificate before
-// it checks the client's.
+// FetchCertificate returns the certificate of the server listening at address, or nil if it gets
+// none. A nil network means TCP. The certificate is not verified: an expired one still shows that a
+// node is running. Identify needs no certificate of its own, because a node presents its
+// certificate before it checks the client's.
 //
 // The unresponsive result is true if something accepted the connection but timed out or hung up
 // without presenting a certificate, as a stopped or overloaded process would.
-func Identify(ctx context.Context, network Network, address string) (cert *x509.Certificate, unresponsive bool) {
+func FetchCertificate(ctx context.Context, network Network, address string) (cert *x509.Certificate, unresponsive bool) {
 	if network == nil {
 		network = tcpNetwork{}
 	}

@@ -54,7 +54,7 @@ func Join(ctx context.Context, network Network, address string, verify func(chai
 
 // serveJoin serves a join request from a node that has no certificate yet. The connection stays
 // pending, and so can be evicted, until the request has been read; serveJoin then calls
-// removePending. That way idle connections cannot keep a new node from joining.
+// removeUnauthenticated. That way idle connections cannot keep a new node from joining.
 func (t *Transport) serveJoin(c net.Conn, removePending func()) {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout)

@@ -21,7 +21,7 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 	ca := newTestCA(t)
 	members := []string{"node-1", "node-2", "node-3"}
 	receiver := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) {
-		tr.cfg.MemberAt = func(address string) string {
+		tr.cfg.MemberIDAtAddress = func(address string) string {
 			return map[string]string{"192.0.2.2:7301": "node-2", "192.0.2.3:7301": "node-3"}[address]
 		}
 	}, members...)
@@ -54,7 +54,7 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 		return raft.RPCHeader{ProtocolVersion: 3, ID: []byte(id), Addr: []byte(address)}
 	}
 	for name, sendRPC := range send {
-		before := receiver.rejected.Load()
+		before := receiver.numRejections.Load()
 		for _, spoof := range []struct {
 			header  raft.RPCHeader
 			wantErr string
@@ -67,7 +67,7 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 				t.Errorf("%s as %q at %q: error = %v, want it to contain %q", name, spoof.header.ID, spoof.header.Addr, err, spoof.wantErr)
 			}
 		}
-		if n := receiver.rejected.Load() - before; n != 3 {
+		if n := receiver.numRejections.Load() - before; n != 3 {
 			t.Errorf("%s: got %d rejections, want 3", name, n)
 		}
 		done := make(chan error, 1)

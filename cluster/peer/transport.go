@@ -27,10 +27,10 @@ const (
 	listenRetryInterval = time.Second
 	// defaultHandshakeTimeout limits the TLS handshake and Hello exchange together.
 	defaultHandshakeTimeout = 3 * time.Second
-	// maxPendingConns limits inbound connections that are not yet authenticated. At the limit, the
-	// oldest is evicted. A member authenticates within milliseconds, so an attacker would have to
-	// open this many connections in that time to lock it out.
-	maxPendingConns = 64
+	// maxUnauthenticatedConns limits inbound connections that are not yet authenticated. At the
+	// limit, the oldest is evicted. A member authenticates within milliseconds, so an attacker
+	// would have to open this many connections in that time to lock it out.
+	maxUnauthenticatedConns = 64
 	// maxConnsPerPeer limits the connections to and from one peer. Raft pools three and opens more
 	// for votes and snapshots; calls use one.
 	maxConnsPerPeer = 24
@@ -53,10 +53,10 @@ type Config struct {
 	// Authorize is called after peer has presented its certificate and its Hello. A non-nil error
 	// rejects the connection.
 	Authorize func(peer string, remote Hello) error
-	// OnRaftPeer is called for every Raft connection, inbound or outbound.
-	OnRaftPeer func(peer string)
-	// MemberAt returns the ID of the member configured at address, or "" if there is none.
-	MemberAt func(address string) string
+	// OnRaftConnection is called for every Raft connection, inbound or outbound.
+	OnRaftConnection func(peer string)
+	// MemberIDAtAddress returns the ID of the member configured at address, or "" if there is none.
+	MemberIDAtAddress func(address string) string
 	// OnReject is called with a log message and attributes when a connection or Raft message is
 	// rejected. The peer argument is a node ID, or the remote host if the ID is unknown.
 	OnReject func(msg, peer string, attrs ...any)
@@ -97,10 +97,10 @@ type Transport struct {
 	joinSem          chan struct{}
 
 	// mu guards conns, pending and clients.
-	mu      sync.Mutex
-	conns   map[net.Conn]connInfo
-	pending []net.Conn             // not yet authenticated, oldest first
-	clients map[string]*callClient // by ID and address; nil after Close
+	mu                   sync.Mutex
+	conns                map[net.Conn]connInfo
+	unauthenticatedConns []net.Conn             // not yet authenticated, oldest first
+	callClients          map[string]*callClient // by ID and address; nil after Close
 
 	addrs addressBook
 }
@@ -138,11 +138,11 @@ func New(cfg Config) (*Transport, error) {
 	raftCtx, cancelRaft := context.WithCancel(ctx)
 	return &Transport{
 		cfg: cfg, baseTLS: tc, ctx: ctx, cancel: cancel, raftCtx: raftCtx, cancelRaft: cancelRaft, handshakeTimeout: defaultHandshakeTimeout,
-		raftConns: make(chan *trackedConn),
-		joinSem:   make(chan struct{}, maxConcurrentJoins),
-		conns:     make(map[net.Conn]connInfo),
-		clients:   make(map[string]*callClient),
-		addrs:     addressBook{advertised: make(map[string]string), lastDialed: make(map[string]string)},
+		raftConns:   make(chan *trackedConn),
+		joinSem:     make(chan struct{}, maxConcurrentJoins),
+		conns:       make(map[net.Conn]connInfo),
+		callClients: make(map[string]*callClient),
+		addrs:       addressBook{advertisedByPeer: make(map[string]string), lastDialedByPeer: make(map[string]string)},
 	}, nil
 }
 
@@ -241,29 +241,29 @@ func (t *Transport) Start() {
 				}
 				continue
 			}
-			t.addPending(c)
+			t.addUnauthenticated(c)
 			t.wg.Add(1)
 			go t.serveConn(c)
 		}
 	}()
 }
 
-// addPending tracks a connection that is not yet authenticated, and evicts the oldest one if there
-// are too many.
-func (t *Transport) addPending(c net.Conn) {
+// addUnauthenticated tracks a connection that is not yet authenticated, and evicts the oldest one
+// if there are too many.
+func (t *Transport) addUnauthenticated(c net.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.pending = append(t.pending, c)
-	if len(t.pending) > maxPendingConns {
-		t.pending[0].Close()
-		t.pending = slices.Delete(t.pending, 0, 1)
+	t.unauthenticatedConns = append(t.unauthenticatedConns, c)
+	if len(t.unauthenticatedConns) > maxUnauthenticatedConns {
+		t.unauthenticatedConns[0].Close()
+		t.unauthenticatedConns = slices.Delete(t.unauthenticatedConns, 0, 1)
 	}
 }
 
-func (t *Transport) removePending(c net.Conn) {
+func (t *Transport) removeUnauthenticated(c net.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.pending = slices.DeleteFunc(t.pending, func(p net.Conn) bool { return p == c })
+	t.unauthenticatedConns = slices.DeleteFunc(t.unauthenticatedConns, func(p net.Conn) bool { return p == c })
 }
 
 // serveConn authenticates an inbound connection and dispatches it by protocol.
@@ -272,10 +272,10 @@ func (t *Transport) serveConn(c net.Conn) {
 	server := tls.Server(c, t.serverTLSConfig())
 	peer, err := t.handshake(server, false)
 	if err == nil && server.ConnectionState().NegotiatedProtocol == protocolJoin {
-		t.serveJoin(server, func() { t.removePending(c) })
+		t.serveJoin(server, func() { t.removeUnauthenticated(c) })
 		return
 	}
-	t.removePending(c)
+	t.removeUnauthenticated(c)
 	if err != nil {
 		t.cfg.OnReject("node connection refused", remoteHost(c), "from", c.RemoteAddr().String(), "error", err)
 		c.Close()
@@ -292,7 +292,7 @@ func (t *Transport) serveConn(c net.Conn) {
 		t.serveCalls(peer, server)
 		return
 	}
-	t.cfg.OnRaftPeer(peer)
+	t.cfg.OnRaftConnection(peer)
 	select {
 	case t.raftConns <- &trackedConn{Conn: server, transport: t, peer: peer}:
 	case <-t.ctx.Done():
@@ -346,7 +346,7 @@ func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, err erro
 	if p := state.NegotiatedProtocol; p != protocolRaft && p != protocolCall {
 		return "", fmt.Errorf("unsupported protocol %q", p)
 	}
-	peer = NodeName(state.PeerCertificates[0])
+	peer = NodeIDFromCert(state.PeerCertificates[0])
 	if peer == "" {
 		return "", errors.New("certificate has no DNS name")
 	}
@@ -363,9 +363,9 @@ func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, err erro
 	return peer, nil
 }
 
-// NodeName returns the ID of the node that c was issued to, which is its first DNS name, or "" if
-// it has none.
-func NodeName(c *x509.Certificate) string {
+// NodeIDFromCert returns the ID of the node that c was issued to, which is its first DNS name, or
+// "" if it has none.
+func NodeIDFromCert(c *x509.Certificate) string {
 	if len(c.DNSNames) == 0 {
 		return ""
 	}
@@ -399,7 +399,7 @@ func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*tra
 	}
 	t.setLastDialed(peer, target)
 	if protocol == protocolRaft {
-		t.cfg.OnRaftPeer(peer)
+		t.cfg.OnRaftConnection(peer)
 	}
 	return &trackedConn{Conn: client, transport: t, peer: peer}, nil
 }

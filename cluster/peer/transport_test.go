@@ -89,7 +89,7 @@ func timeoutContext(t testing.TB, d time.Duration) context.Context {
 // A testTransport is a Transport that counts rejections.
 type testTransport struct {
 	*Transport
-	rejected atomic.Int64
+	numRejections atomic.Int64
 }
 
 // startTransport returns a running transport that authorizes the given members.
@@ -113,9 +113,9 @@ func startTransportWith(t *testing.T, c *tls.Config, configure func(*Transport),
 			}
 			return nil
 		},
-		OnRaftPeer: func(string) {}, MemberAt: func(string) string { return "" },
-		OnReject:    func(string, string, ...any) { tr.rejected.Add(1) },
-		Handler:     func(_ context.Context, peer string, _ Kind, _ []byte) (any, error) { return peer, nil },
+		OnRaftConnection: func(string) {}, MemberIDAtAddress: func(string) string { return "" },
+		OnReject:    func(string, string, ...any) { tr.numRejections.Add(1) },
+		Handler:     func(_ context.Context, peer string, _ CallKind, _ []byte) (any, error) { return peer, nil },
 		EncodeError: func(error) uint8 { return 1 },
 		DecodeError: func(_ uint8, text string) error { return errors.New(text) },
 	})
@@ -215,13 +215,13 @@ func TestEitherEndCanRejectHello(t *testing.T) {
 		"server rejects": {2, 2, false},
 		"both reject":    {1, 2, false},
 	} {
-		client := newNode("node-1", Hello{Epoch: 1, HasState: true, Index: 7}, c.clientWants)
-		_, err := callWhoAmI(t, client, newNode("node-2", Hello{Epoch: 2, HasState: true, PeerNotMember: true}, c.serverWants), "node-2")
+		client := newNode("node-1", Hello{Epoch: 1, HasState: true, AppliedIndex: 7}, c.clientWants)
+		_, err := callWhoAmI(t, client, newNode("node-2", Hello{Epoch: 2, HasState: true, RecipientNotMember: true}, c.serverWants), "node-2")
 		if (err == nil) != c.ok {
 			t.Errorf("%s: call error = %v, want success = %t", name, err, c.ok)
 		}
 	}
-	for _, h := range []Hello{{}, {Epoch: 1 << 31, HasState: true, Index: 1 << 63, PeerNotMember: true}, {HasState: true}, {PeerNotMember: true}, {StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"}} {
+	for _, h := range []Hello{{}, {Epoch: 1 << 31, HasState: true, AppliedIndex: 1 << 63, RecipientNotMember: true}, {HasState: true}, {RecipientNotMember: true}, {StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"}} {
 		if got, err := readHello(bytes.NewReader(append(h.encode(), "more"...))); err != nil || got != h {
 			t.Errorf("round trip of %+v = %+v, want it unchanged", h, got)
 		}
@@ -266,7 +266,7 @@ func isTimeout(err error) bool {
 func TestIdleHandshakesAreClosed(t *testing.T) {
 	ca := newTestCA(t)
 	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) { tr.handshakeTimeout = 2 * time.Second }, "node-1", "node-2")
-	conns := make([]net.Conn, maxPendingConns+8)
+	conns := make([]net.Conn, maxUnauthenticatedConns+8)
 	for i := range conns {
 		c, err := net.Dial("tcp", tr.listener.Addr().String())
 		must(t, err)
@@ -291,7 +291,7 @@ func TestIdleHandshakesAreClosed(t *testing.T) {
 func TestMemberConnectsDuringFlood(t *testing.T) {
 	ca := newTestCA(t)
 	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) { tr.handshakeTimeout = time.Minute }, "node-1", "node-2")
-	const floodSize = 3 * maxPendingConns
+	const floodSize = 3 * maxUnauthenticatedConns
 	for range floodSize {
 		c, err := net.Dial("tcp", tr.listener.Addr().String())
 		must(t, err)
@@ -301,15 +301,15 @@ func TestMemberConnectsDuringFlood(t *testing.T) {
 	if callerID, err := callWhoAmI(t, b, tr, "node-1"); err != nil || callerID != "node-2" {
 		t.Errorf("callWhoAmI() = %q, %v; want node-2, nil", callerID, err)
 	}
-	for ctx := timeoutContext(t, time.Minute); tr.rejected.Load() <= floodSize-maxPendingConns; time.Sleep(time.Millisecond) {
+	for ctx := timeoutContext(t, time.Minute); tr.numRejections.Load() <= floodSize-maxUnauthenticatedConns; time.Sleep(time.Millisecond) {
 		must(t, ctx.Err())
 	}
 	tr.mu.Lock()
-	pending := len(tr.pending)
+	pending := len(tr.unauthenticatedConns)
 	tr.mu.Unlock()
 	must(t, tr.Close())
-	if pending != maxPendingConns-1 || len(tr.pending) != 0 {
-		t.Errorf("%d pending connections, %d after Close; want maxPendingConns-1 and 0", pending, len(tr.pending))
+	if pending != maxUnauthenticatedConns-1 || len(tr.unauthenticatedConns) != 0 {
+		t.Errorf("%d pending connections, %d after Close; want maxUnauthenticatedConns-1 and 0", pending, len(tr.unauthenticatedConns))
 	}
 }
 
@@ -322,7 +322,7 @@ func TestJoinSucceedsDuringConnectionFlood(t *testing.T) {
 		tr.cfg.HandleJoin = func(context.Context, string, []byte) any { return "welcome" }
 	})
 	addr := tr.listener.Addr().String()
-	for range maxPendingConns + 1 {
+	for range maxUnauthenticatedConns + 1 {
 		c, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocolJoin}})
 		must(t, err)
 		defer c.Close()
@@ -358,9 +358,9 @@ func TestNewRequiresRootCAs(t *testing.T) {
 func TestConcurrentCallsShareConn(t *testing.T) {
 	client, server := net.Pipe()
 	release := make(chan struct{})
-	const slowKind, fastKind Kind = 1, 2
+	const slowKind, fastKind CallKind = 1, 2
 	tr := startTransportWith(t, newTestCA(t).tlsConfig("node-1"), func(tr *Transport) {
-		tr.cfg.Handler = func(_ context.Context, _ string, kind Kind, _ []byte) (any, error) {
+		tr.cfg.Handler = func(_ context.Context, _ string, kind CallKind, _ []byte) (any, error) {
 			if kind == slowKind {
 				<-release
 			}
@@ -370,7 +370,7 @@ func TestConcurrentCallsShareConn(t *testing.T) {
 	go tr.serveCalls("node-1", server)
 	c := newCallClient(func(context.Context) (net.Conn, error) { return client, nil })
 	defer c.Close()
-	call := func(kind Kind) error {
+	call := func(kind CallKind) error {
 		_, err := c.call(timeoutContext(t, time.Minute), kind, struct{}{})
 		return err
 	}
@@ -398,7 +398,7 @@ func TestLostReplyIsNotErrNotSent(t *testing.T) {
 }
 
 func FuzzReadFrame(f *testing.F) {
-	for _, v := range []any{callRequest{ID: 1, Kind: 1, Body: []byte{0xa0}}, callReply{ID: 2, Text: "x"}} {
+	for _, v := range []any{callRequest{ID: 1, Kind: 1, Body: []byte{0xa0}}, callReply{ID: 2, ErrorText: "x"}} {
 		client, server := net.Pipe()
 		go func() { writeFrame(client, bufio.NewWriter(client), v); client.Close() }()
 		b, err := io.ReadAll(server)

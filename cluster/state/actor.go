@@ -5,11 +5,12 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// checkActor rejects an entry whose token has been revoked. A handler cannot do this, because the
-// leader may order the revocation before a write that another node has already accepted.
+// checkActorNotRevoked rejects an entry whose token has been revoked. A handler cannot do this,
+// because the leader may order the revocation before a write that another node has already
+// accepted.
 //
 // Expiry is left to the handlers, so that a wrong cluster time cannot block every write.
-func (w *writer) checkActor() *apply.Rejection {
+func (w *writer) checkActorNotRevoked() *apply.Rejection {
 	if w.entry.ActorKind != ActorToken {
 		return nil
 	}
@@ -33,5 +34,5 @@ func (w *writer) actorToken() *accounts.AccessToken {
 	return &accounts.AccessToken{}
 }
 
-// actorIsAdmin reports whether the current entry's actor is an admin or a node.
-func (w *writer) actorIsAdmin() bool { return w.actorToken().Scope == accounts.ScopeAdmin }
+// actorIsAdminOrNode reports whether the current entry's actor is an admin or a node.
+func (w *writer) actorIsAdminOrNode() bool { return w.actorToken().Scope == accounts.ScopeAdmin }

@@ -20,9 +20,9 @@ func (f *fixture) addToken(id string, t accounts.AccessToken) string {
 
 // withActor calls fn with the given token as the actor. The empty token stands for a node.
 func (f *fixture) withActor(token string, fn func()) {
-	saved := f.author
-	defer func() { f.author = saved }()
-	f.author = Entry{Actor: token, ActorKind: ifElse(token == "", ActorNode, ActorToken), Reason: "test"}
+	saved := f.entryTemplate
+	defer func() { f.entryTemplate = saved }()
+	f.entryTemplate = Entry{Actor: token, ActorKind: ifElse(token == "", ActorNode, ActorToken), Reason: "test"}
 	fn()
 }
 

@@ -33,12 +33,12 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 		"delegated, TTL of one hour": {zone.ModeDelegated, hour, hour},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newVerifyingFixture(t)
+			f := newFixtureRequiringVerification(t)
 			id := testID(1)
 			f.mustApply(newAddDomain(id, "send.customer.test", c.mode, "acme"))
 			f.advanceClock(hour)
-			f.runDueBatch()
-			dnsCheck := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, f.domain(id).ObservedCount()), AggressiveNSECTTL: c.nsecTTL}
+			f.applyDueStepsInOneBatch()
+			dnsCheck := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, f.domain(id).NumRecordsToCheck()), AggressiveNSECTTL: c.nsecTTL}
 			for i := range dnsCheck.Records {
 				dnsCheck.Records[i] = found
 			}
@@ -51,18 +51,18 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 				}
 				return
 			}
-			visible := foundAt + int64(c.wait) + keys.ClockMargin
+			visible := foundAt + int64(c.wait) + keys.ClockSkewMargin
 			if got := f.domain(id).VisibleAt(); got != visible {
 				t.Errorf("VisibleAt() is %d s after the DNS check, want %d", got-foundAt, visible-foundAt)
 			}
-			f.runDueBatch()
+			f.applyDueStepsInOneBatch()
 			f.advanceClock(visible - f.now - 1)
-			f.runDueBatch()
+			f.applyDueStepsInOneBatch()
 			if selector := f.signingSelector(id); selector != "" {
 				t.Errorf("%s signs before VisibleAt, want no key", selector)
 			}
 			f.advanceClock(1)
-			f.runDueBatch()
+			f.applyDueStepsInOneBatch()
 			if f.signingSelector(id) == "" {
 				t.Errorf("no key signs at VisibleAt; keys: %+v", f.domain(id).Ring().Keys)
 			}
@@ -77,15 +77,15 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 func TestNewDelegatedDomainRotatesImmediately(t *testing.T) {
 	found := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	for mode, wantRotate := range map[zone.Mode]bool{zone.ModeDelegated: true, zone.ModeCNAME: false} {
-		f := newVerifyingFixture(t)
+		f := newFixtureRequiringVerification(t)
 		id := testID(1)
 		added := newAddDomain(id, "send.customer.test", mode, "acme")
-		added.Standby = nil // as if key generation had fallen behind
+		added.StandbyKeys = nil // as if key generation had fallen behind
 		f.mustApply(added)
 		for range 2 {
 			// Publish and confirm the standby key before the customer creates the records.
 			f.advanceClock(1)
-			f.runDueBatch()
+			f.applyDueStepsInOneBatch()
 		}
 		f.observeKeyRecords(id, found, found, found)
 		first := f.signingSelector(id)
@@ -113,7 +113,7 @@ func TestKeyReplacedBeforeVerificationNeverSigns(t *testing.T) {
 		"retire": {To: RotateEmergency, OldKeyAction: keys.ActionRetire},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newVerifyingFixture(t)
+			f := newFixtureRequiringVerification(t)
 			id := testID(1)
 			f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
 			stolen, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048)
@@ -121,7 +121,7 @@ func TestKeyReplacedBeforeVerificationNeverSigns(t *testing.T) {
 			f.mustApply(c)
 			f.mustApply(RecordDNSCheck{ID: id, Records: []ObservedRecord{{Status: StatusFound, ProvesOwnership: true}}, AggressiveNSECTTL: 600})
 			for range 4 {
-				f.runDueBatch()
+				f.applyDueStepsInOneBatch()
 				f.advanceClock(hour)
 			}
 			if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == stolen.ID {

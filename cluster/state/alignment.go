@@ -13,13 +13,13 @@ import (
 // organizational domain (RFC 7489, section 3.1.2; CERT VU#244112). Only the mail server can prevent
 // that, and CheckAlignment tells it how.
 
-// An Alignment is the result of [State.CheckAlignment].
-type Alignment uint8
+// An AlignmentResult is the result of [State.CheckAlignment].
+type AlignmentResult uint8
 
 const (
 	// AlignmentForeignFrom means that the From: domain aligns with a domain that the tenant may not
 	// use.
-	AlignmentForeignFrom Alignment = iota
+	AlignmentForeignFrom AlignmentResult = iota
 	// AlignmentForeignMailFrom means that the MAIL FROM domain aligns with a domain that the tenant
 	// may not use.
 	AlignmentForeignMailFrom
@@ -31,11 +31,11 @@ const (
 	AlignmentUnknownFrom
 )
 
-// MailDomains are the domains that DMARC compares in a message.
-type MailDomains struct {
-	From     zone.Name
-	FromOrg  zone.Name // the organizational domain of From, by the caller's public suffix list
-	MailFrom zone.Name // empty for the null sender
+// DMARCIdentifiers are the domains that DMARC compares in a message.
+type DMARCIdentifiers struct {
+	From          zone.Name
+	FromOrgDomain zone.Name // the organizational domain of From, by the caller's public suffix list
+	MailFrom      zone.Name // empty for the null sender
 }
 
 // CheckAlignment decides whether tenant may send a message with the given domains. A tenant that
@@ -48,19 +48,19 @@ type MailDomains struct {
 // domain's tenant.
 //
 // The cost does not depend on the total number of domains.
-func (st State) CheckAlignment(tenant string, mail MailDomains) Alignment {
+func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
 	t := st.tables()
-	ownKey := "" // the tenant's key in byOrg
+	ownKey := "" // the tenant's key in indexByOrgDomain
 	if account, ok := t.accounts.Tenant(tenant); ok && !account.Suspended {
-		ownKey = tenantKey(account.Number)
+		ownKey = tenantIndexPrefix(account.Number)
 	} else {
 		tenant = ""
 	}
 
 	result := AlignmentOwnFrom
-	switch owners := t.closestOwners(mail.From); {
+	switch owners := t.tenantsOfClosestDomains(mail.From); {
 	case slices.Contains(owners, tenant):
-	case len(owners) > 0, t.hasOtherTenant(mail.From, ownKey), t.hasPlatformZoneIn(mail.FromOrg):
+	case len(owners) > 0, t.orgDomainHasOtherTenant(mail.From, ownKey), t.hasPlatformZoneIn(mail.FromOrgDomain):
 		return AlignmentForeignFrom
 	default:
 		result = AlignmentUnknownFrom
@@ -69,108 +69,110 @@ func (st State) CheckAlignment(tenant string, mail MailDomains) Alignment {
 	if mail.MailFrom == "" {
 		return result
 	}
-	owners := t.bounceHostOwners(mail.MailFrom)
+	owners := t.tenantsOfBounceHost(mail.MailFrom)
 	if len(owners) == 0 {
-		owners = t.closestOwners(mail.MailFrom)
+		owners = t.tenantsOfClosestDomains(mail.MailFrom)
 	}
 	if d := t.domainOfBounceTarget(mail.MailFrom); d != nil {
-		owners = []string{d.effectiveTenant()}
+		owners = []string{d.tenantThatSends()}
 	}
-	if !slices.Contains(owners, tenant) && (len(owners) > 0 || t.hasOtherTenant(mail.MailFrom, ownKey)) {
+	if !slices.Contains(owners, tenant) && (len(owners) > 0 || t.orgDomainHasOtherTenant(mail.MailFrom, ownKey)) {
 		return AlignmentForeignMailFrom
 	}
 	return result
 }
 
-// effectiveTenant returns the tenant that sends as d. For a [FallbackDomain], that is not the
+// tenantThatSends returns the tenant that sends as d. For a [FromRewriteDomain], that is not the
 // tenant that owns d.
-func (d *Domain) effectiveTenant() string { return cmp.Or(d.SendingTenant, d.Tenant) }
+func (d *Domain) tenantThatSends() string { return cmp.Or(d.FromRewriteTenant, d.Tenant) }
 
-// closestOwners returns the sending tenants of the verified or degraded domains that are closest to
-// n. Those are the domains named n, or else those below n that sign for it, or else the nearest
-// ones above it. Among these, a verified domain displaces a degraded one, whose customer may have
-// changed tenants.
-func (t *tables) closestOwners(n zone.Name) []string {
+// tenantsOfClosestDomains returns the sending tenants of the verified or degraded domains that are
+// closest to n. Those are the domains named n, or else those below n that sign for it, or else the
+// nearest ones above it. Among these, a verified domain displaces a degraded one, whose customer
+// may have changed tenants.
+func (t *tables) tenantsOfClosestDomains(n zone.Name) []string {
 	var owners []string
 	add := func(ids []ID, isBelow bool) {
 		var degraded []string
 		for _, id := range ids {
-			d, ok := t.headOf(id)
+			d, ok := t.domainBasicFields(id)
 			if !ok || d.State != DomainVerified && d.State != DomainDegraded {
 				continue
 			}
-			if isBelow && d.SendingTenant != "" {
+			if isBelow && d.FromRewriteTenant != "" {
 				continue // a fallback domain does not cover the platform's domain above it
 			}
 			if d.State == DomainDegraded {
-				degraded = append(degraded, d.effectiveTenant())
+				degraded = append(degraded, d.tenantThatSends())
 			} else {
-				owners = append(owners, d.effectiveTenant())
+				owners = append(owners, d.tenantThatSends())
 			}
 		}
 		if len(owners) == 0 {
 			owners = degraded
 		}
 	}
-	add(t.indexes[byName].lookup(n), false)
+	add(t.indexes[indexByName].lookup(n), false)
 	if len(owners) == 0 {
-		add(t.indexes[bySigningScope].lookupN(n, maxSubtreeScan), true)
+		add(t.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage), true)
 	}
 	for len(owners) == 0 && n != zone.Root {
 		n = n.Parent()
-		add(t.indexes[byName].lookup(n), false)
+		add(t.indexes[indexByName].lookup(n), false)
 	}
 	return owners
 }
 
-// bounceHostOwners returns the tenants of the active CNAME domains whose bounce record was found at
-// n. Other tenants with a domain of the same name must not use its SPF record.
-func (t *tables) bounceHostOwners(n zone.Name) []string {
+// tenantsOfBounceHost returns the tenants of the active CNAME domains whose bounce record was found
+// at n. Other tenants with a domain of the same name must not use its SPF record.
+func (t *tables) tenantsOfBounceHost(n zone.Name) []string {
 	var owners []string
-	for _, id := range t.indexes[byName].lookup(n.Parent()) {
-		if head, _ := t.headOf(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified && head.State != DomainDegraded {
+	for _, id := range t.indexes[indexByName].lookup(n.Parent()) {
+		if head, _ := t.domainBasicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified && head.State != DomainDegraded {
 			continue
 		}
-		d, _ := t.find(id)
-		if host, isFound := d.EffectiveHost(PurposeBounce); isFound && host == n.Host() {
+		d, _ := t.findDomain(id)
+		if host, isFound := d.WorkingHostFor(PurposeBounce); isFound && host == n.Host() {
 			owners = append(owners, d.Tenant)
 		}
 	}
 	return owners
 }
 
-// A key in the index byOrg consists of an organizational domain, one of these ranks, a tenant and a
-// domain ID.
+// A key in the index indexByOrgDomain consists of an organizational domain, one of these ranks, a
+// tenant and a domain ID.
 const (
-	// rankActive is for verified and degraded domains.
-	rankActive = "a"
-	// rankFormer is for domains that were verified, and are now lost or scheduled for deletion.
-	rankFormer = "f"
-	// rankBounce is for claims whose bounce record was found. That makes SPF pass, but it proves
-	// nothing: an attacker can claim a name below which the owner has such a record.
-	rankBounce = "b"
+	// orgClassVerified is for verified and degraded domains.
+	orgClassVerified = "a"
+	// orgClassFormerlyVerified is for domains that were verified, and are now lost or scheduled for
+	// deletion.
+	orgClassFormerlyVerified = "f"
+	// orgClassBounceOnly is for claims whose bounce record was found. That makes SPF pass, but it
+	// proves nothing: an attacker can claim a name below which the owner has such a record.
+	orgClassBounceOnly = "b"
 )
 
-// orgRank returns d's rank in the index byOrg, or "" if the customer's DNS never pointed to d's SPF
-// record.
-func (d *Domain) orgRank() string {
+// orgIndexClass returns d's rank in the index indexByOrgDomain, or "" if the customer's DNS never
+// pointed to d's SPF record.
+func (d *Domain) orgIndexClass() string {
 	bounce := len(d.Targets.Keys)
 	switch {
 	case d.VerifiedAt != 0 && (d.State == DomainVerified || d.State == DomainDegraded):
-		return rankActive
+		return orgClassVerified
 	case d.VerifiedAt != 0:
-		return rankFormer
+		return orgClassFormerlyVerified
 	case d.Mode == zone.ModeCNAME && bounce < len(d.Observed) && d.Observed[bounce].Status == StatusFound:
-		return rankBounce
+		return orgClassBounceOnly
 	}
 	return ""
 }
 
-// hasOtherTenant reports whether n is in an organizational domain in which a tenant other than the
-// one with the index key ownKey has a domain. Claims count only if no domain there is active.
-func (t *tables) hasOtherTenant(n zone.Name, ownKey string) bool {
+// orgDomainHasOtherTenant reports whether n is in an organizational domain in which a tenant other
+// than the one with the index key ownKey has a domain. Claims count only if no domain there is
+// active.
+func (t *tables) orgDomainHasOtherTenant(n zone.Name, ownKey string) bool {
 	firstKey := func(start, prefix string) (first string) {
-		t.indexes[byOrg].Ascend(start, func(key string, _ struct{}) bool {
+		t.indexes[indexByOrgDomain].Ascend(start, func(key string, _ struct{}) bool {
 			if strings.HasPrefix(key, prefix) {
 				first = key
 			}
@@ -179,17 +181,17 @@ func (t *tables) hasOtherTenant(n zone.Name, ownKey string) bool {
 		return first
 	}
 	for ; n != zone.Root; n = n.Parent() {
-		for _, rank := range [...]string{rankFormer, rankActive, rankBounce} {
+		for _, rank := range [...]string{orgClassFormerlyVerified, orgClassVerified, orgClassBounceOnly} {
 			prefix := n.SortKey() + exactNameSep + rank
 			first := firstKey(prefix, prefix)
 			if first == "" {
 				continue
 			}
 			// Each tenant's keys are one range, so any other tenant's are before or after it.
-			if ownKey == "" || !strings.HasPrefix(first, prefix+ownKey) || firstKey(prefix+ownKey+afterAllIDs, prefix) != "" {
+			if ownKey == "" || !strings.HasPrefix(first, prefix+ownKey) || firstKey(prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
 				return true
 			}
-			if rank == rankActive {
+			if rank == orgClassVerified {
 				break
 			}
 		}
@@ -197,8 +199,8 @@ func (t *tables) hasOtherTenant(n zone.Name, ownKey string) bool {
 	return false
 }
 
-// afterAllIDs sorts after the 16 bytes of every ID.
-const afterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"
+// keySuffixAfterAllIDs sorts after the 16 bytes of every ID.
+const keySuffixAfterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"
 
 // hasPlatformZoneIn reports whether a platform zone is at or below org. The bounce targets in such
 // a zone have SPF records, and would let any tenant pass DMARC as the platform.
@@ -212,14 +214,14 @@ func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
 }
 
 // domainOfBounceTarget returns the domain whose bounce record points to n, or nil. Mail servers use
-// n as MAIL FROM until the customer has added that record (see [Domain.EffectiveHost]).
+// n as MAIL FROM until the customer has added that record (see [Domain.WorkingHostFor]).
 func (t *tables) domainOfBounceTarget(n zone.Name) *Domain {
-	ids := t.indexes[byBoundName].lookup(n)
+	ids := t.indexes[indexByBoundTarget].lookup(n)
 	if id, err := ParseID(n.FirstLabel()); err == nil {
 		ids = append(ids, id)
 	}
 	for _, id := range ids {
-		if d, ok := t.find(id); ok && d.Targets.Bounce.Name == n {
+		if d, ok := t.findDomain(id); ok && d.Targets.Bounce.Name == n {
 			return d
 		}
 	}

@@ -12,15 +12,15 @@ import (
 	"authd/zone"
 )
 
-func mailDomains(from, mailFrom zone.Name) MailDomains {
-	return MailDomains{From: from, FromOrg: lastTwoLabels(from), MailFrom: mailFrom}
+func newDMARCIdentifiers(from, mailFrom zone.Name) DMARCIdentifiers {
+	return DMARCIdentifiers{From: from, FromOrgDomain: lastTwoLabels(from), MailFrom: mailFrom}
 }
 
 func TestCheckAlignment(t *testing.T) {
-	f := newVerifyingFixture(t)
-	check := func(tenant, from, mailFrom string, want Alignment) {
+	f := newFixtureRequiringVerification(t)
+	check := func(tenant, from, mailFrom string, want AlignmentResult) {
 		t.Helper()
-		mail := mailDomains(mustName(from), "")
+		mail := newDMARCIdentifiers(mustName(from), "")
 		if mailFrom != "" {
 			mail.MailFrom = mustName(mailFrom)
 		}
@@ -88,18 +88,18 @@ func TestCheckAlignment(t *testing.T) {
 	check("acme", "news.bank.test", "bounce.send.bank.test", AlignmentForeignFrom)
 	f.mustApply(DeleteDomain{ID: bank})
 	check("zeta", "bank.test", "", AlignmentForeignFrom)
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: bank, Immediate: true})
 	check("zeta", "bank.test", "", AlignmentUnknownFrom)
 }
 
 // A customer who changes tenants withdraws the former tenant's right to send.
 func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	former := f.addVerifiedDomain(1, "shop.test", "acme", "shop.test")
-	bounce, _ := f.domain(f.addVerifiedDomain(2, "shop.test", "zeta", "shop.test")).EffectiveHost(PurposeBounce)
-	mail := mailDomains(mustName("shop.test"), mustName(bounce))
-	check := func(when, tenant string, want Alignment) {
+	bounce, _ := f.domain(f.addVerifiedDomain(2, "shop.test", "zeta", "shop.test")).WorkingHostFor(PurposeBounce)
+	mail := newDMARCIdentifiers(mustName("shop.test"), mustName(bounce))
+	check := func(when, tenant string, want AlignmentResult) {
 		t.Helper()
 		if got := f.st.CheckAlignment(tenant, mail); got != want {
 			t.Errorf("%s: CheckAlignment(%q) with the new tenant's bounce host = %d, want %d", when, tenant, got, want)
@@ -114,7 +114,7 @@ func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
 }
 
 // alignmentByScan is the oracle for CheckAlignment. It looks at every domain and uses no index.
-func alignmentByScan(st State, all []*Domain, tenant string, mail MailDomains) Alignment {
+func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifiers) AlignmentResult {
 	if account, ok := st.Accounts().Tenant(tenant); !ok || account.Suspended {
 		tenant = "no tenant"
 	}
@@ -123,7 +123,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail MailDomains) A
 		const far = 1000
 		best := far
 		for _, d := range all {
-			_, hasBounce := d.EffectiveHost(PurposeBounce)
+			_, hasBounce := d.WorkingHostFor(PurposeBounce)
 			isActiveBeside := func(o *Domain) bool {
 				return (o.State == DomainVerified || o.State == DomainDegraded) && org(o) == org(d)
 			}
@@ -136,13 +136,13 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail MailDomains) A
 			case d.State != DomainVerified && d.State != DomainDegraded:
 			case n.In(d.Name):
 				distance = 2 * (n.NumLabels() - d.Name.NumLabels())
-			case d.SendingTenant == "" && d.Name.In(n) && n.In(d.SigningScope()):
+			case d.FromRewriteTenant == "" && d.Name.In(n) && n.In(d.SigningScope()):
 				distance = 1
 			}
 			if distance < far {
 				distance = 2*distance + ifElse(d.State == DomainDegraded, 1, 0)
 			}
-			isOwn := d.SendingTenant == tenant || d.SendingTenant == "" && d.Tenant == tenant
+			isOwn := d.FromRewriteTenant == tenant || d.FromRewriteTenant == "" && d.Tenant == tenant
 			if distance < best {
 				best, own = distance, isOwn
 			} else if distance == best && best < far {
@@ -153,7 +153,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail MailDomains) A
 	}
 	own, foreign := classify(mail.From)
 	for p := range st.PlatformConfig().AllZones() {
-		foreign = foreign || !own && lastTwoLabels(p.Apex) == mail.FromOrg
+		foreign = foreign || !own && lastTwoLabels(p.Apex) == mail.FromOrgDomain
 	}
 	if foreign {
 		return AlignmentForeignFrom
@@ -162,7 +162,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail MailDomains) A
 		_, foreign = classify(mail.MailFrom)
 		var users []string
 		for _, d := range all {
-			host, isFound := d.EffectiveHost(PurposeBounce)
+			host, isFound := d.WorkingHostFor(PurposeBounce)
 			if d.Mode == zone.ModeCNAME && (d.State == DomainVerified || d.State == DomainDegraded) && isFound && host == mail.MailFrom.Host() {
 				users = append(users, d.Tenant)
 			}
@@ -186,9 +186,9 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail MailDomains) A
 // TestCheckAlignmentMatchesScan applies random commands, and then checks every name at, above,
 // below and beside each domain.
 func TestCheckAlignmentMatchesScan(t *testing.T) {
-	results := map[Alignment]int{}
+	results := map[AlignmentResult]int{}
 	rapid.Check(t, func(t *rapid.T) {
-		r := newRandomRun(t)
+		r := newRandomLogRun(t)
 		for range 6 {
 			r.applyRandomBatch()
 		}
@@ -199,7 +199,7 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		for _, d := range all {
 			tenants = append(tenants, d.Tenant)
 			if target := d.Targets.Bounce.Name; target != "" {
-				names = append(names, target, mustName(d.Names.Bounce+"."+d.Name.Host()))
+				names = append(names, target, mustName(d.CustomerNames.Bounce+"."+d.Name.Host()))
 			}
 			for n := d.Name; n.NumLabels() >= 2; n = n.Parent() {
 				names = append(names, n)
@@ -213,7 +213,7 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		names = slices.Compact(names)
 		for _, tenant := range slices.Compact(tenants) {
 			for _, n := range names {
-				for _, mail := range []MailDomains{mailDomains(n, ""), mailDomains(n, n), mailDomains(mustName("unknown.test"), n)} {
+				for _, mail := range []DMARCIdentifiers{newDMARCIdentifiers(n, ""), newDMARCIdentifiers(n, n), newDMARCIdentifiers(mustName("unknown.test"), n)} {
 					got := st.CheckAlignment(tenant, mail)
 					want := alignmentByScan(st, all, tenant, mail)
 					if got != want {
@@ -230,13 +230,13 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 }
 
 // A tenant cannot hide another tenant's domain behind many of its own.
-func TestCheckAlignmentSkipsOwnDomains(t *testing.T) {
-	f := newVerifyingFixture(t)
+func TestAlignmentFindsForeignDomainAmongManyOwn(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
 	for i := range uint64(5) {
 		domain := fmt.Sprintf("d%d.uni.test", i)
 		f.addVerifiedDomain(i+1, domain, "acme", domain)
 	}
-	mail := mailDomains(mustName("uni.test"), "")
+	mail := newDMARCIdentifiers(mustName("uni.test"), "")
 	if got := f.st.CheckAlignment("acme", mail); got != AlignmentUnknownFrom {
 		t.Errorf("CheckAlignment as the only tenant = %d, want %d", got, AlignmentUnknownFrom)
 	}

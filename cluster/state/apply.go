@@ -15,7 +15,7 @@ import (
 // result for each command, and the changes to publish. The outcome depends only on st and the
 // arguments. Apply panics if a command can be neither applied nor rejected, which indicates a bug
 // or a diverged replica.
-func (st State) Apply(index uint64, entries []Entry) (State, []Result, Delta) {
+func (st State) Apply(index uint64, entries []Entry) (State, []Result, AnswersDelta) {
 	a := st.NewApplier()
 	results := a.Apply(index, entries)
 	next, delta := a.Finish()
@@ -34,43 +34,44 @@ func (st State) NewApplier() *Applier {
 // Apply applies the commands of the Raft log entry at index, and returns their results.
 func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 	w := a.w
-	w.index, w.numRotated = index, 0
+	w.raftIndex, w.domainsRotatedInEntry = index, 0
 	w.beginEntry()
 	results := make([]Result, len(entries))
 	for i, e := range entries {
 		results[i] = w.apply(e)
 	}
-	w.raiseSerials()
+	w.raiseChangedZoneSerials()
 	return results
 }
 
 // Finish returns the resulting state and the combined changes of all entries. The Applier must not
 // be used afterward.
-func (a *Applier) Finish() (State, Delta) {
+func (a *Applier) Finish() (State, AnswersDelta) {
 	w := a.w
 	a.w = nil
 	return State{t: w.tables}, w.delta
 }
 
 // Index returns the Raft index of the last entry applied.
-func (a *Applier) Index() uint64 { return a.w.index }
+func (a *Applier) Index() uint64 { return a.w.raftIndex }
 
 // ConsistencyCheckRequested reports whether a [CheckConsistency] command has been applied.
-func (a *Applier) ConsistencyCheckRequested() bool { return a.w.delta.checkRequested }
+func (a *Applier) ConsistencyCheckRequested() bool { return a.w.delta.consistencyCheckRequested }
 
 // A writer is a mutable fork of a state's tables to which commands are applied. Each command method
 // validates before it writes, so that a rejected command changes nothing.
 type writer struct {
 	*tables
-	delta    Delta
-	entry    Entry
-	baseline entryBaseline
-	eventCtx eventContext // included in the events of the current command
-	// numRotated counts the domains that bulk rotations have processed in the current log entry.
-	numRotated int
+	delta       AnswersDelta
+	entry       Entry
+	beforeEntry versionsBeforeEntry
+	eventCtx    eventContext // included in the events of the current command
+	// domainsRotatedInEntry counts the domains that bulk rotations have processed in the current
+	// log entry.
+	domainsRotatedInEntry int
 	// oldIndexKeys and newIndexKeys are scratch buffers for reindex.
 	oldIndexKeys, newIndexKeys indexKeys
-	loadedChain                *audit.Chain // from the header of the snapshot being read
+	snapshotAuditChain         *audit.ChainEnds // from the header of the snapshot being read
 }
 
 // These types group the command methods by topic. Shared helpers for the tables, indexes and events
@@ -82,28 +83,28 @@ type (
 	keyRules     struct{ *writer } // keys, and single and bulk rotations
 )
 
-// bindRule adapts a command method of a type such as domainRules for the command table.
-func bindRule[R ~struct{ *writer }, C Command](rule func(R, C) Result) func(*writer, C) Result {
+// adaptRule adapts a command method of a type such as domainRules for the command table.
+func adaptRule[R ~struct{ *writer }, C Command](rule func(R, C) Result) func(*writer, C) Result {
 	return func(w *writer, c C) Result { return rule(R{w}, c) }
 }
 
-// accountsRule adapts a command method of package accounts for the command table. nodesRule and
-// platformRule do the same for their packages.
-func accountsRule[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
+// adaptAccountsRule adapts a command method of package accounts for the command table.
+// adaptNodesRule and adaptPlatformRule do the same for their packages.
+func adaptAccountsRule[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.accounts, w, c)
 		return Result{Changed: changed, Rejection: r}
 	}
 }
 
-func nodesRule[C Command](apply func(*nodes.Nodes, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
+func adaptNodesRule[C Command](apply func(*nodes.Nodes, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.nodes, w, c)
 		return Result{Changed: changed, Rejection: r}
 	}
 }
 
-func platformRule[C Command](apply func(*platform.Config, platform.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
+func adaptPlatformRule[C Command](apply func(*platform.Config, platform.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.platformConfig, w, c)
 		return Result{Changed: changed, Rejection: r}
@@ -136,42 +137,42 @@ func (w *writer) apply(e Entry) Result {
 	if e.At > w.time {
 		w.time = e.At
 	}
-	if previous, ok := w.previousResult(e.Idempotency); ok {
+	if previous, ok := w.cachedIdempotentResult(e.Idempotency); ok {
 		return previous
 	}
 	info, ok := lookupCommand(e.Command.Code())
 	if !ok {
-		panic(fmt.Sprintf("apply log index %d: unsupported command type %T: install the release that the other nodes run", w.index, e.Command))
+		panic(fmt.Sprintf("apply log index %d: unsupported command type %T: install the release that the other nodes run", w.raftIndex, e.Command))
 	}
 	w.entry, w.eventCtx = e, eventContext{}
-	if r := w.checkActor(); r != nil {
+	if r := w.checkActorNotRevoked(); r != nil {
 		return rejected(r)
 	}
-	if r := w.checkCondition(e.If, info, e.Command); r != nil {
+	if r := w.checkPrecondition(e.Precondition, info, e.Command); r != nil {
 		return rejected(r)
 	}
 	result := info.apply(w, e.Command)
 	if result.Rejection != nil {
 		return result
 	}
-	w.baseline.at = w.time
-	result.ETag = w.etagAfter(info, e.Command)
+	w.beforeEntry.lastCommandAt = w.time
+	result.ETag = w.etagAfterCommand(info, e.Command)
 	w.cacheResult(e.Idempotency, result)
 	return result
 }
 
-// checkConsistency marks the current log entry as one after which the nodes compare their
+// requestConsistencyCheck marks the current log entry as one after which the nodes compare their
 // checksums.
-func (w clusterRules) checkConsistency(CheckConsistency) Result {
-	w.delta.checkRequested = true
+func (w clusterRules) requestConsistencyCheck(CheckConsistency) Result {
+	w.delta.consistencyCheckRequested = true
 	return resultUnchanged
 }
 
 // scheduleAndStore computes the due time and exposure rank of d from its ring, and stores it. The
 // answers of d must already be rendered. For a new domain, old is nil.
 func (w *writer) scheduleAndStore(old, d *Domain, ring keys.Ring) {
-	d.DueAt, d.Priority = w.dueAt(d, ring)
-	d.exposureRank = w.rankExposure(d, ring)
+	d.NextKeyStepAt, d.Priority = w.nextKeyStepDue(d, ring)
+	d.exposureRank = w.computeExposureRank(d, ring)
 	w.storeDomain(old, d)
 }
 
@@ -181,12 +182,12 @@ func (w *writer) storeDomain(old, d *Domain) {
 	w.updateVendorCounts(old, d)
 	r := encodeDomain(d)
 	prev := w.setDomain(r)
-	w.accounts.AdjustTenantUsage(d.Tenant, 0, r.excessSize()-prev.excessSize())
+	w.accounts.AdjustTenantUsage(d.Tenant, 0, r.bytesOverAllowance()-prev.bytesOverAllowance())
 	w.reindex(old, d)
 	w.updateGroupCounts(old, d)
 	if old == nil || old.Answers != d.Answers {
 		w.delta.addDomain(d.ID)
-		setIfAbsent(w.baseline.answers, d.ID, prev.answers)
+		setIfAbsent(w.beforeEntry.answers, d.ID, prev.answers)
 	}
 }
 
@@ -194,15 +195,15 @@ func (w *writer) storeDomain(old, d *Domain) {
 // first, and otherwise the time of its next key step, offset by its priority. It returns 0 if
 // nothing is scheduled.
 func (d *Domain) dueQueueTime() int64 {
-	if d.DeleteAt != 0 && (d.DueAt == 0 || d.DeleteAt < d.DueAt) {
+	if d.DeleteAt != 0 && (d.NextKeyStepAt == 0 || d.DeleteAt < d.NextKeyStepAt) {
 		return d.DeleteAt
 	}
-	return d.DueAt + int64(d.Priority)*priorityOffset
+	return d.NextKeyStepAt + int64(d.Priority)*queueTimeOffsetPerPriority
 }
 
-// bumpSerial increments the serial of d after a change that is visible in DNS. The SOA serial of a
-// delegated zone is the sum of the domain's serial and its pool's.
-func bumpSerial(d *Domain) { d.Serial++ }
+// bumpDomainSerial increments the serial of d after a change that is visible in DNS. The SOA serial
+// of a delegated zone is the sum of the domain's serial and its pool's.
+func bumpDomainSerial(d *Domain) { d.Serial++ }
 
 // platformZoneNumbers returns the distinct numbers of the platform zones in which d has names.
 func (d *Domain) platformZoneNumbers() (numbers []uint32) {
@@ -229,6 +230,6 @@ func (d *Domain) platformZoneNumbers() (numbers []uint32) {
 	return numbers
 }
 
-// initialSerial returns the serial for a new domain. Using the current time puts it past the serial
-// of any earlier domain with the same name.
-func (w *writer) initialSerial() uint32 { return uint32(w.time) }
+// initialDomainSerial returns the serial for a new domain. Using the current time puts it past the
+// serial of any earlier domain with the same name.
+func (w *writer) initialDomainSerial() uint32 { return uint32(w.time) }

@@ -16,7 +16,7 @@ import (
 func newFixtureWithDeletingDomain(t *testing.T) *fixture {
 	t.Helper()
 	f := newFixture(t)
-	f.addDelegated(1, "send.customer.test", "acme")
+	f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	return f
 }
@@ -28,13 +28,13 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 	f.advanceClock(100 * day)
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	d := f.domain(testID(1))
-	if d.State != DomainDeleting || d.DeleteAt != f.now+deletionDelay {
+	if d.State != DomainDeleting || d.DeleteAt != f.now+domainDeletionDelay {
 		t.Fatalf("domain after DeleteDomain = %+v, want deleting with DeleteAt at the end of the grace period", d)
 	}
 	if int32(d.Serial-before.Serial) <= 0 {
 		t.Errorf("serial went from %d to %d, want an increase", before.Serial, d.Serial)
 	}
-	if signer, _ := f.st.SigningDomainFor(mustName("send.customer.test"), AnySender()); signer != nil {
+	if signer, _ := f.st.SigningDomainFor(mustName("send.customer.test"), AllDomainsFilter()); signer != nil {
 		t.Error("domain scheduled for deletion still signs")
 	}
 	if _, ok := f.servedRRset(testID(1), "bounce.send.customer.test", zone.TypeMX); !ok {
@@ -62,16 +62,16 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 func TestRestoreDomainAfterRevocationNeedsNewKey(t *testing.T) {
 	f := newFixture(t)
 	short := testPoolSpec()
-	short.Policy.MinRetireInterval = 7 * 24 * time.Hour
-	short.Policy.RetireInterval = 7 * 24 * time.Hour
+	short.RotationPolicy.MinRetireInterval = 7 * 24 * time.Hour
+	short.RotationPolicy.RetireInterval = 7 * 24 * time.Hour
 	f.mustApply(platform.PutPool{ID: "default", Spec: short})
-	f.addDelegated(1, "send.customer.test", "acme")
+	f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	f.advanceClock(9 * day)
 	f.runDueTasks()
 	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindInvalid, "keys", "rsa2048")
-	m := fakeMaterial(3, "2601-cccccc", "CCCC")
-	f.mustApply(RestoreDomain{ID: testID(1), Active: []keys.Material{m}})
+	m := fakeKeyMaterial(3, "2601-cccccc", "CCCC")
+	f.mustApply(RestoreDomain{ID: testID(1), ActiveKeys: []keys.Material{m}})
 	if k, ok := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.Payload != m.Payload {
 		t.Errorf("active key = %+v, want the key from RestoreDomain", k)
 	}
@@ -79,7 +79,7 @@ func TestRestoreDomainAfterRevocationNeedsNewKey(t *testing.T) {
 
 func TestExpiredDomainLeavesTombstone(t *testing.T) {
 	f := newFixtureWithDeletingDomain(t)
-	f.advanceClock(deletionDelay)
+	f.advanceClock(domainDeletionDelay)
 	f.runDueTasks()
 	if _, ok := f.st.Domain(testID(1)); ok || !f.st.IsTombstoned(testID(1)) || len(f.st.DomainsNamed(mustName("send.customer.test"))) != 0 {
 		t.Fatal("expired domain still exists or has no tombstone")
@@ -96,13 +96,13 @@ func TestExpiredDomainLeavesTombstone(t *testing.T) {
 }
 
 func TestPendingDomainExpires(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.advanceClock(14*day - 1)
 	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
 	f.advanceClock(1)
 	tasks := f.st.Due(10, f.now)
-	if len(tasks) != 1 || !tasks[0].Expire || tasks[0].Domain != testID(1) {
+	if len(tasks) != 1 || !tasks[0].IsDomainExpiry || tasks[0].Domain != testID(1) {
 		t.Fatalf("due tasks = %+v, want only the domain's expiry", tasks)
 	}
 	f.mustApply(ExpireDomain{testID(1)})
@@ -118,7 +118,7 @@ func TestImmediateDeletionRequiresReason(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	f.mustReject(DeleteDomain{ID: testID(1), Immediate: true}, apply.KindInvalid, "reason")
-	f.author.Reason = "fraud"
+	f.entryTemplate.Reason = "fraud"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	if r := f.mustApply(DeleteDomain{ID: testID(1), Immediate: true}); r.Changed {
 		t.Error("repeated DeleteDomain: Changed = true, want false")
@@ -131,9 +131,9 @@ func TestImmediateDeletionRequiresReason(t *testing.T) {
 func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
 	f := newFixture(t)
 	slow := testPoolSpec()
-	slow.Policy.SignerCacheTTL = 7 * 24 * time.Hour
-	slow.Policy.MinRetireInterval = 20 * 24 * time.Hour
-	slow.Policy.RetireInterval = 21 * 24 * time.Hour
+	slow.RotationPolicy.SignerCacheTTL = 7 * 24 * time.Hour
+	slow.RotationPolicy.MinRetireInterval = 20 * 24 * time.Hour
+	slow.RotationPolicy.RetireInterval = 21 * 24 * time.Hour
 	f.mustApply(platform.PutPool{ID: "slow", Spec: slow})
 	for n, pool := range []string{"default", "slow"} {
 		c := newAddDomain(testID(uint64(n+1)), fmt.Sprintf("send.customer%d.example", n+1), zone.ModeDelegated, "acme")
@@ -144,10 +144,10 @@ func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
 	deletedAt := f.now
 	first := f.domain(testID(1)).DeleteAt
 	second := f.domain(testID(2)).DeleteAt
-	if first != deletedAt+deletionDelay || second != deletedAt+27*day {
-		t.Errorf("DeleteAt is %d s and %d s after the deletion, want %d and %d", first-deletedAt, second-deletedAt, deletionDelay, 27*day)
+	if first != deletedAt+domainDeletionDelay || second != deletedAt+27*day {
+		t.Errorf("DeleteAt is %d s and %d s after the deletion, want %d and %d", first-deletedAt, second-deletedAt, domainDeletionDelay, 27*day)
 	}
-	f.now = deletedAt + deletionDelay - 1
+	f.now = deletedAt + domainDeletionDelay - 1
 	f.runDueTasks() // revokes the key, whose removal would be due a month later
 	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
 	f.advanceClock(1)

@@ -71,19 +71,19 @@ type ObservedRecord struct {
 	Since, CacheExpiry int64
 }
 
-// updatedBy returns the observation that results when a DNS check at the given time reports next
-// for the record s.
-func (s ObservedRecord) updatedBy(next ObservedRecord, at int64) ObservedRecord {
+// afterObservation returns the observation that results when a DNS check at the given time reports
+// next for the record s.
+func (s ObservedRecord) afterObservation(next ObservedRecord, at int64) ObservedRecord {
 	if next.Status == StatusUnknown {
 		return s
 	}
-	next.CacheTTL = min(next.CacheTTL, maxCacheTTL)
+	next.CacheTTL = min(next.CacheTTL, maxResolverCacheTTL)
 	next.Since = s.Since
 	next.CacheExpiry = s.CacheExpiry
 	switch {
 	case next.Partial:
 		// The check does not report the TTL of the other servers' answers.
-		next.CacheTTL = max(next.CacheTTL, assumedCacheTTL)
+		next.CacheTTL = max(next.CacheTTL, assumedResolverCacheTTL)
 	case next.Status == StatusFound && next.TXTKeyChecksum == 0 && next.TXTKeyID == 0:
 		next.CacheTTL = 0
 	}
@@ -92,10 +92,10 @@ func (s ObservedRecord) updatedBy(next ObservedRecord, at int64) ObservedRecord 
 		return next
 	}
 	if s.Status == StatusUnknown {
-		s.CacheTTL = assumedCacheTTL
+		s.CacheTTL = assumedResolverCacheTTL
 	}
 	if s.CacheTTL > 0 {
-		next.CacheExpiry = max(s.CacheExpiry, at+int64(s.CacheTTL)+keys.ClockMargin)
+		next.CacheExpiry = max(s.CacheExpiry, at+int64(s.CacheTTL)+keys.ClockSkewMargin)
 	}
 	if !s.isMissingOrWrong() || !next.isMissingOrWrong() {
 		next.Since = at
@@ -109,76 +109,77 @@ func (s ObservedRecord) isMissingOrWrong() bool {
 }
 
 const (
-	// lostTimeout is how long all records that can verify a domain must be missing before it is
-	// lost, in seconds. It spans a weekend, when customers tend to change DNS providers.
-	lostTimeout = 72 * 3600
-	// unreachableTimeout is how long a domain's name servers must be unreachable before it is
+	// domainLostTimeout is how long all records that can verify a domain must be missing before it
+	// is lost, in seconds. It spans a weekend, when customers tend to change DNS providers.
+	domainLostTimeout = 72 * 3600
+	// degradeAfterUnreachable is how long a domain's name servers must be unreachable before it is
 	// degraded, in seconds.
-	unreachableTimeout = 24 * 3600
-	// maxCacheTTL is the longest that resolvers are assumed to cache an answer, in seconds. It
-	// matches BIND's default of a week.
-	maxCacheTTL = 7 * 24 * 3600
-	// assumedCacheTTL is the TTL assumed for an answer that no DNS check saw, in seconds. That was
-	// most likely a negative answer, and this is a typical negative TTL.
-	assumedCacheTTL = 3600
+	degradeAfterUnreachable = 24 * 3600
+	// maxResolverCacheTTL is the longest that resolvers are assumed to cache an answer, in seconds.
+	// It matches BIND's default of a week.
+	maxResolverCacheTTL = 7 * 24 * 3600
+	// assumedResolverCacheTTL is the TTL assumed for an answer that no DNS check saw, in seconds.
+	// That was most likely a negative answer, and this is a typical negative TTL.
+	assumedResolverCacheTTL = 3600
 	// maxAggressiveNSECTTL limits Domain.AggressiveNSECTTL, in seconds. By default, no resolver
 	// caches a negative answer for longer.
 	maxAggressiveNSECTTL = 3 * 3600
 )
 
-// SlotCount returns the number of key slots for each algorithm in CNAME mode, which is 2 or 3.
-func (d *Domain) SlotCount() int {
+// SlotsPerAlgorithm returns the number of key slots for each algorithm in CNAME mode, which is 2 or
+// 3.
+func (d *Domain) SlotsPerAlgorithm() int {
 	if len(d.Algorithms) == 0 || len(d.Targets.Keys) == 0 {
 		return platform.DefaultSlotCount
 	}
 	return len(d.Targets.Keys) / len(d.Algorithms)
 }
 
-// ObservedCount returns the number of records that a DNS check of d must report.
-func (d *Domain) ObservedCount() int {
+// NumRecordsToCheck returns the number of records that a DNS check of d must report.
+func (d *Domain) NumRecordsToCheck() int {
 	if d.NeedsWildcard() {
-		return d.minObservedCount() + 1
+		return d.numRecordsWithoutWildcard() + 1
 	}
-	return d.minObservedCount()
+	return d.numRecordsWithoutWildcard()
 }
 
-// minObservedCount returns the number of records in Observed without the wildcard, which is last.
-// After a change of the pool, Observed may lack the wildcard's entry or keep one that is no longer
-// used.
-func (d *Domain) minObservedCount() int {
+// numRecordsWithoutWildcard returns the number of records in Observed without the wildcard, which
+// is last. After a change of the pool, Observed may lack the wildcard's entry or keep one that is
+// no longer used.
+func (d *Domain) numRecordsWithoutWildcard() int {
 	if d.Mode == zone.ModeCNAME {
 		return len(d.Targets.Keys) + 2 // plus the bounce host and the tracking host
 	}
 	return 1
 }
 
-// proofRecords returns the observations that can verify d: those of the delegation or of the key
-// records.
-func (d *Domain) proofRecords() []ObservedRecord {
+// ownershipObservations returns the observations that can verify d: those of the delegation or of
+// the key records.
+func (d *Domain) ownershipObservations() []ObservedRecord {
 	return d.Observed[:min(len(d.Observed), max(1, len(d.Targets.Keys)))]
 }
 
 // IsVerifiedByImportOnly reports whether d is verified only because it was imported as already in
 // use, and no DNS check has found its records yet.
 func (d *Domain) IsVerifiedByImportOnly() bool {
-	return slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since == 0 })
+	return slices.ContainsFunc(d.ownershipObservations(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since == 0 })
 }
 
 // hasOwnershipProof reports whether the customer's DNS shows that the tenant of d may use the name.
 func (d *Domain) hasOwnershipProof() bool {
-	return slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.ProvesOwnership })
+	return slices.ContainsFunc(d.ownershipObservations(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.ProvesOwnership })
 }
 
-// HasOnlyForeignKeys reports whether key records of d were found, but none proves ownership,
-// because their private keys are external or the keys have been revoked.
-func (d *Domain) HasOnlyForeignKeys() bool {
-	return !d.hasOwnershipProof() && slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound })
+// KeyRecordsLackOwnershipProof reports whether key records of d were found, but none proves
+// ownership, because their private keys are external or the keys have been revoked.
+func (d *Domain) KeyRecordsLackOwnershipProof() bool {
+	return !d.hasOwnershipProof() && slices.ContainsFunc(d.ownershipObservations(), func(s ObservedRecord) bool { return s.Status == StatusFound })
 }
 
 // VisibleAt returns when all receivers will see a record that verifies d, in Unix seconds, or 0 if
 // there is no delay. Until then no key signs, and d is not ready.
 func (d *Domain) VisibleAt() (at int64) {
-	for _, s := range d.proofRecords() {
+	for _, s := range d.ownershipObservations() {
 		if visible := d.recordVisibleAt(s); s.Status == StatusFound && s.ProvesOwnership && (at == 0 || visible < at) {
 			at = visible
 		}
@@ -192,13 +193,13 @@ func (d *Domain) recordVisibleAt(s ObservedRecord) int64 {
 	if d.AggressiveNSECTTL == 0 || s.Status != StatusFound {
 		return 0
 	}
-	return s.Since + int64(d.AggressiveNSECTTL) + keys.ClockMargin
+	return s.Since + int64(d.AggressiveNSECTTL) + keys.ClockSkewMargin
 }
 
 // proofsMissingSince returns the time since which all records that can verify d have been missing
 // or wrong, or 0 if they are not.
 func (d *Domain) proofsMissingSince() (since int64) {
-	for _, s := range d.proofRecords() {
+	for _, s := range d.ownershipObservations() {
 		if !s.isMissingOrWrong() {
 			return 0
 		}
@@ -209,13 +210,13 @@ func (d *Domain) proofsMissingSince() (since int64) {
 
 // observedForRing converts the observations of d to the form that package keys uses to decide which
 // key may sign.
-func (d *Domain) observedForRing(ring keys.Ring) keys.Observed {
-	observed := keys.Observed{Checked: true}
+func (d *Domain) observedForRing(ring keys.Ring) keys.CustomerDNS {
+	observed := keys.CustomerDNS{Checked: true}
 	for _, s := range d.Observed {
 		observed.ChangedAt = max(observed.ChangedAt, s.Since)
 	}
 	convert := func(s ObservedRecord) keys.ObservedRecord {
-		return keys.ObservedRecord{Found: s.Status == StatusFound, TXTKeyID: s.TXTKeyID, CacheClearAt: s.CacheExpiry, VisibleAt: d.recordVisibleAt(s)}
+		return keys.ObservedRecord{Found: s.Status == StatusFound, TXTKeyID: s.TXTKeyID, OldAnswerExpiresAt: s.CacheExpiry, NegativeCacheExpiresAt: d.recordVisibleAt(s)}
 	}
 	if d.Mode != zone.ModeCNAME {
 		if len(d.Observed) > 0 {
@@ -223,9 +224,9 @@ func (d *Domain) observedForRing(ring keys.Ring) keys.Observed {
 		}
 		return observed
 	}
-	slots := d.SlotCount()
-	observed.NumSlots = uint8(slots)
-	for _, p := range d.unresolvableZones {
+	slots := d.SlotsPerAlgorithm()
+	observed.SlotsPerAlgorithm = uint8(slots)
+	for _, p := range d.unresolvablePlatformZones {
 		observed.ChangedAt = max(observed.ChangedAt, p.UnresolvableSince)
 	}
 	for i := range min(len(d.Observed), len(d.Targets.Keys)) {
@@ -239,7 +240,7 @@ func (d *Domain) observedForRing(ring keys.Ring) keys.Observed {
 		}
 		// A pasted key is in the customer's own zone, so an unresolvable platform zone does not
 		// affect it.
-		if r.TXTKeyID == 0 && slices.ContainsFunc(d.unresolvableZones, func(p *platform.Zone) bool { return p.Number == d.Targets.Keys[i].Platform }) {
+		if r.TXTKeyID == 0 && slices.ContainsFunc(d.unresolvablePlatformZones, func(p *platform.Zone) bool { return p.Number == d.Targets.Keys[i].Platform }) {
 			r = keys.ObservedRecord{PlatformZoneDown: r.Found}
 		}
 		observed.Records[row][i%slots] = r
@@ -249,7 +250,7 @@ func (d *Domain) observedForRing(ring keys.Ring) keys.Observed {
 
 // assumeAllFound returns observations in which all records of d were found at the given time.
 func (d *Domain) assumeAllFound(at int64) []ObservedRecord {
-	observed := make([]ObservedRecord, d.ObservedCount())
+	observed := make([]ObservedRecord, d.NumRecordsToCheck())
 	for i := range observed {
 		observed[i] = ObservedRecord{Status: StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys)), Since: at}
 	}
@@ -268,46 +269,47 @@ func (w domainRules) recordDNSCheck(c RecordDNSCheck) Result {
 		result.Rejection = apply.Invalid("records", "a record of %s has a status that this version does not know", apply.QuoteName(old.Name))
 		return result
 	}
-	if len(c.Records) != old.ObservedCount() {
-		result.Rejection = apply.Stale("domain", "%s has %d records by now, not %d: check again", apply.QuoteName(old.Name), old.ObservedCount(), len(c.Records))
+	if len(c.Records) != old.NumRecordsToCheck() {
+		result.Rejection = apply.Stale("domain", "%s has %d records by now, not %d: check again", apply.QuoteName(old.Name), old.NumRecordsToCheck(), len(c.Records))
 		return result
 	}
 	w.eventCtx.queriedServers = c.Servers
-	d, changed := old.afterCheck(c, w.time)
+	d, changed := old.withDNSCheckApplied(c, w.time)
 	if !changed {
 		result.Changed = w.remindIfRecordDue(old)
 		return result
 	}
-	result.Rejection = w.storeChecked(old, d)
+	result.Rejection = w.storeAfterDNSCheck(old, d)
 	result.Changed = result.Rejection == nil
 	return result
 }
 
-// IsChangedByCheck reports whether applying c at the given time would change d.
-func (d *Domain) IsChangedByCheck(c RecordDNSCheck, at int64) bool {
-	if len(c.Records) != d.ObservedCount() {
+// WouldChangeOnDNSCheck reports whether applying c at the given time would change d.
+func (d *Domain) WouldChangeOnDNSCheck(c RecordDNSCheck, at int64) bool {
+	if len(c.Records) != d.NumRecordsToCheck() {
 		return false
 	}
-	_, changed := d.afterCheck(c, at)
+	_, changed := d.withDNSCheckApplied(c, at)
 	return changed
 }
 
-// StateAfterCheck returns the state that d would have after c is applied at the given time.
-func (d *Domain) StateAfterCheck(c RecordDNSCheck, at int64) DomainState {
-	if len(c.Records) != d.ObservedCount() {
+// StateAfterDNSCheck returns the state that d would have after c is applied at the given time.
+func (d *Domain) StateAfterDNSCheck(c RecordDNSCheck, at int64) DomainState {
+	if len(c.Records) != d.NumRecordsToCheck() {
 		return d.State
 	}
-	next, _ := d.afterCheck(c, at)
+	next, _ := d.withDNSCheckApplied(c, at)
 	return next.State
 }
 
-// afterCheck returns a copy of d with the result c applied, and reports whether it differs from d.
-func (d *Domain) afterCheck(c RecordDNSCheck, at int64) (*Domain, bool) {
+// withDNSCheckApplied returns a copy of d with the result c applied, and reports whether it differs
+// from d.
+func (d *Domain) withDNSCheckApplied(c RecordDNSCheck, at int64) (*Domain, bool) {
 	next := *d
 	observed := make([]ObservedRecord, len(c.Records))
 	copy(observed, d.Observed)
 	for i, result := range c.Records {
-		merged := observed[i].updatedBy(result, at)
+		merged := observed[i].afterObservation(result, at)
 		if observed[i].Since == 0 && observed[i].Status == StatusFound && result.Status == StatusFound {
 			// The record already existed when the domain was imported.
 			merged.Since = d.CreatedAt - 1
@@ -318,16 +320,16 @@ func (d *Domain) afterCheck(c RecordDNSCheck, at int64) (*Domain, bool) {
 	}
 	answered := slices.ContainsFunc(c.Records, func(s ObservedRecord) bool { return s.Status != StatusUnknown })
 	switch {
-	case c.UnreachableSince != 0 && d.UnreachableSince == 0:
-		next.UnreachableSince = min(c.UnreachableSince, at)
-	case c.UnreachableSince == 0 && answered:
-		next.UnreachableSince = 0
+	case c.NameServersDownSince != 0 && d.NameServersDownSince == 0:
+		next.NameServersDownSince = min(c.NameServersDownSince, at)
+	case c.NameServersDownSince == 0 && answered:
+		next.NameServersDownSince = 0
 	}
-	if c.ScopeLabels != 0 {
-		next.ScopeLabels = min(c.ScopeLabels, uint8(d.Name.NumLabels()))
+	if c.SigningScopeLabelCount != 0 {
+		next.SigningScopeLabelCount = min(c.SigningScopeLabelCount, uint8(d.Name.NumLabels()))
 	}
-	if c.ZoneLabels != 0 {
-		next.ZoneLabels = min(c.ZoneLabels, uint8(d.Name.NumLabels()))
+	if c.ZoneApexLabelCount != 0 {
+		next.ZoneApexLabelCount = min(c.ZoneApexLabelCount, uint8(d.Name.NumLabels()))
 	}
 	if c.AggressiveNSECTTL != 0 {
 		next.AggressiveNSECTTL = min(c.AggressiveNSECTTL, maxAggressiveNSECTTL)
@@ -338,16 +340,18 @@ func (d *Domain) afterCheck(c RecordDNSCheck, at int64) (*Domain, bool) {
 	} else if c.Misconfiguration != MisconfigurationUnknown {
 		next.Misconfigured = c.Misconfiguration == MisconfigurationFound
 	}
-	return &next, next.State != d.State || next.UnreachableSince != d.UnreachableSince || next.ScopeLabels != d.ScopeLabels || next.ZoneLabels != d.ZoneLabels || next.AggressiveNSECTTL != d.AggressiveNSECTTL || next.Misconfigured != d.Misconfigured ||
+	return &next, next.State != d.State || next.NameServersDownSince != d.NameServersDownSince || next.SigningScopeLabelCount != d.SigningScopeLabelCount || next.ZoneApexLabelCount != d.ZoneApexLabelCount || next.AggressiveNSECTTL != d.AggressiveNSECTTL || next.Misconfigured != d.Misconfigured ||
 		!slices.Equal(next.Observed, d.Observed)
 }
 
 // IsUnresolvable reports whether d is degraded and its name servers are unreachable.
-func (d *Domain) IsUnresolvable() bool { return d.State == DomainDegraded && d.UnreachableSince != 0 }
+func (d *Domain) IsUnresolvable() bool {
+	return d.State == DomainDegraded && d.NameServersDownSince != 0
+}
 
 // updateState derives d.State from the observations at the given time.
 func (d *Domain) updateState(pointsToOtherTenant bool, at int64) {
-	unreachable := d.UnreachableSince != 0 && d.UnreachableSince+unreachableTimeout <= at
+	unreachable := d.NameServersDownSince != 0 && d.NameServersDownSince+degradeAfterUnreachable <= at
 	switch {
 	case d.State == DomainDeleting:
 	case d.hasOwnershipProof() && !unreachable:
@@ -355,25 +359,25 @@ func (d *Domain) updateState(pointsToOtherTenant bool, at int64) {
 	case d.State == DomainVerified:
 		d.State = DomainDegraded
 	}
-	if missingSince := d.proofsMissingSince(); d.State == DomainDegraded && missingSince != 0 && (pointsToOtherTenant || missingSince+lostTimeout <= at) {
+	if missingSince := d.proofsMissingSince(); d.State == DomainDegraded && missingSince != 0 && (pointsToOtherTenant || missingSince+domainLostTimeout <= at) {
 		d.State = DomainLost
 	}
 }
 
-// storeChecked stores d after a DNS check and emits the resulting events. A newly verified
+// storeAfterDNSCheck stores d after a DNS check and emits the resulting events. A newly verified
 // delegated domain may displace other tenants' domains.
-func (w domainRules) storeChecked(old, d *Domain) *apply.Rejection {
+func (w domainRules) storeAfterDNSCheck(old, d *Domain) *apply.Rejection {
 	var displaced []*Domain
 	if d.State == DomainVerified && !old.ownsZone() {
 		if d.Mode == zone.ModeDelegated {
-			superseded, r := w.supersededZones(d)
+			superseded, r := w.zonesDisplacedBy(d)
 			if r != nil {
 				return r
 			}
-			w.unverifyAll(superseded)
-			w.unverifyForeignDomains(d)
+			w.unverifyDomains(superseded)
+			w.unverifyOtherTenantsInZone(d)
 		} else if old.State == DomainPending || old.State == DomainLost {
-			if r := w.checkProofNotCached(d); r != nil {
+			if r := w.checkProofNotFromStaleCache(d); r != nil {
 				return r
 			}
 		}
@@ -389,50 +393,50 @@ func (w domainRules) storeChecked(old, d *Domain) *apply.Rejection {
 		d.Observed = []ObservedRecord{d.Observed[0]}
 		d.Observed[0].CacheExpiry = 0
 	}
-	d.Observed = w.skipRecordCacheWait(d.Observed)
+	d.Observed = w.skipRecordCacheWaitInDemo(d.Observed)
 	oldRing, ring := old.Ring(), d.Ring()
 	if old.VerifiedAt == 0 && d.VerifiedAt != 0 {
 		if d.Mode == zone.ModeDelegated {
-			ring = ring.SkipCacheWait()
+			ring = ring.SkipStandbyPublishIntervals()
 		}
-		ring = w.awaitDelegationVisible(d, w.awaitSecondaries(d, ring, 0))
+		ring = w.delayKeyUntilDelegationVisible(d, w.markKeysAwaitingSecondaries(d, ring, 0))
 	}
 	if d.State == DomainVerified {
-		ring = w.renewSharedKeys(ring.ActivateFirstKeys(w.time, w.policy(d)))
-		ring = w.skipKeyCacheWait(ring)
+		ring = w.scheduleSharedKeyReplacement(ring.ActivateFirstKeys(w.time, w.rotationPolicy(d)))
+		ring = w.skipKeyCacheWaitInDemo(ring)
 	}
-	if !sameStages(oldRing, ring) || d.Mode == zone.ModeDelegated && d.VerifiedAt != old.VerifiedAt {
-		bumpSerial(d)
-		answers, err := w.render(d, ring)
+	if !sameKeyStages(oldRing, ring) || d.Mode == zone.ModeDelegated && d.VerifiedAt != old.VerifiedAt {
+		bumpDomainSerial(d)
+		answers, err := w.renderAnswers(d, ring)
 		if err != nil {
 			return apply.Invalid("domain", "%v", err)
 		}
 		d.Answers = answers
-		ring.Observed = d.observedForRing(ring)
+		ring.CustomerDNS = d.observedForRing(ring)
 	} else if len(oldRing.PendingSwitch) != len(ring.PendingSwitch) {
 		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, ring.AppendEncoded(make([]byte, 0, typicalRingSize)))
 	}
-	w.unverifyAll(displaced)
+	w.unverifyDomains(displaced)
 	w.updateKeyIndex(d.ID, oldRing, ring)
-	w.updatePastedCounts(old, d, oldRing, ring)
+	w.updateTXTKeyCountsAndFinish(old, d, oldRing, ring)
 	w.updateRotationCounts(oldRing, ring)
 	w.updateRotationExposure(d, oldRing, ring)
-	needsReminder := w.updateRecordRequest(d, ring)
+	needsReminder := w.updateKeyRecordRequestTime(d, ring)
 	w.scheduleAndStore(old, d, ring)
 	w.emitDomainEvent(dnsCheckEventType(old, d, oldRing, ring), d)
 	w.emitKeyEvents(d, oldRing, ring)
 	if needsReminder {
-		w.emitNeedsRecord(d, ring)
+		w.emitKeyNeedsRecord(d, ring)
 	}
 	return nil
 }
 
-// renewSharedKeys schedules the replacement of imported keys that other domains have too, once the
-// customer's DNS allows another key to sign. An attacker who steals a shared key could sign for all
-// those domains.
-func (w domainRules) renewSharedKeys(ring keys.Ring) keys.Ring {
+// scheduleSharedKeyReplacement schedules the replacement of imported keys that other domains have
+// too, once the customer's DNS allows another key to sign. An attacker who steals a shared key
+// could sign for all those domains.
+func (w domainRules) scheduleSharedKeyReplacement(ring keys.Ring) keys.Ring {
 	for _, k := range ring.SigningKeys() {
-		if !k.Imported || ring.NeedsCustomerRecord(k.Algorithm) || w.publicKeys.firstSharer(hashPublicKey(k.Payload)) == "" {
+		if !k.Imported || ring.NeedsCustomerRecord(k.Algorithm) || w.publicKeys.secondDomainWithKey(hashPublicKey(k.Payload)) == "" {
 			continue
 		}
 		if next, err := ring.RequestRotation(k.Algorithm); err == nil {
@@ -442,9 +446,9 @@ func (w domainRules) renewSharedKeys(ring keys.Ring) keys.Ring {
 	return ring
 }
 
-// awaitDelegationVisible makes the active key of a delegated domain wait until all receivers can
-// see the delegation. In CNAME mode, no key is active at this point.
-func (w domainRules) awaitDelegationVisible(d *Domain, ring keys.Ring) keys.Ring {
+// delayKeyUntilDelegationVisible makes the active key of a delegated domain wait until all
+// receivers can see the delegation. In CNAME mode, no key is active at this point.
+func (w domainRules) delayKeyUntilDelegationVisible(d *Domain, ring keys.Ring) keys.Ring {
 	if d.Mode != zone.ModeDelegated || d.VisibleAt() <= w.time || !hasActiveKey(ring) {
 		return ring
 	}
@@ -459,7 +463,7 @@ func (w domainRules) awaitDelegationVisible(d *Domain, ring keys.Ring) keys.Ring
 // dnsCheckEventType returns the type of the event for a DNS check that changed old to d.
 func dnsCheckEventType(old, d *Domain, oldRing, ring keys.Ring) string {
 	switch {
-	case !old.isReady(oldRing) && d.isReady(ring):
+	case !old.isReadyToSign(oldRing) && d.isReadyToSign(ring):
 		return "domain.verified"
 	case old.State == d.State, d.State == DomainVerified:
 		// "domain.verified" is emitted later, when the first key becomes active.
@@ -470,17 +474,17 @@ func dnsCheckEventType(old, d *Domain, oldRing, ring keys.Ring) string {
 	return "domain.lost"
 }
 
-// isReady reports whether mail from d can be signed with ring and verified by receivers. Clients
-// wait for that moment, so any code that changes a domain's state or keys must then emit
-// "domain.verified", through dnsCheckEventType or emitIfReady.
-func (d *Domain) isReady(ring keys.Ring) bool {
+// isReadyToSign reports whether mail from d can be signed with ring and verified by receivers.
+// Clients wait for that moment, so any code that changes a domain's state or keys must then emit
+// "domain.verified", through dnsCheckEventType or emitVerifiedIfNewlyReady.
+func (d *Domain) isReadyToSign(ring keys.Ring) bool {
 	return d != nil && d.State == DomainVerified && hasActiveKey(ring)
 }
 
-// emitIfReady emits "domain.verified" if d is ready with ring and old was not with oldRing. If the
-// domain is new to its tenant, old is nil.
-func (w *writer) emitIfReady(old, d *Domain, oldRing, ring keys.Ring) {
-	if !old.isReady(oldRing) && d.isReady(ring) {
+// emitVerifiedIfNewlyReady emits "domain.verified" if d is ready with ring and old was not with
+// oldRing. If the domain is new to its tenant, old is nil.
+func (w *writer) emitVerifiedIfNewlyReady(old, d *Domain, oldRing, ring keys.Ring) {
+	if !old.isReadyToSign(oldRing) && d.isReadyToSign(ring) {
 		w.emitDomainEvent("domain.verified", d)
 	}
 }

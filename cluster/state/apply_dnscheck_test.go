@@ -19,7 +19,7 @@ const hour = 3600
 // newFixtureWithPendingCNAMEDomain returns a verifying fixture and the ID of acme's domain
 // customer.test, which is in CNAME mode and has had no DNS check.
 func newFixtureWithPendingCNAMEDomain(t testing.TB) (*fixture, ID) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	return f, testID(1)
 }
@@ -67,7 +67,7 @@ func TestRecordsWithoutOwnershipProofDoNotVerify(t *testing.T) {
 
 func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
-		f := newVerifyingFixture(t)
+		f := newFixtureRequiringVerification(t)
 		f.mustApply(newAddDomain(testID(1), "send.customer.test", mode, "acme"))
 		id := testID(1)
 		f.verifyDomain(id)
@@ -77,9 +77,9 @@ func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 		f.mustHaveState(id, DomainDegraded)
 		f.advanceClock(2 * day)
 		f.mustApply(f.newDNSCheck(id, StatusWrong)) // the records were not found in between
-		f.now = missingSince + lostTimeout - 1
-		if f.domain(id).IsChangedByCheck(f.newDNSCheck(id, StatusWrong), f.now) {
-			t.Fatal("IsChangedByCheck = true a second before lostTimeout, want false")
+		f.now = missingSince + domainLostTimeout - 1
+		if f.domain(id).WouldChangeOnDNSCheck(f.newDNSCheck(id, StatusWrong), f.now) {
+			t.Fatal("WouldChangeOnDNSCheck = true a second before domainLostTimeout, want false")
 		}
 		f.advanceClock(1)
 		f.mustApply(f.newDNSCheck(id, StatusWrong))
@@ -112,7 +112,7 @@ func TestFoundRecordResetsLostTimeout(t *testing.T) {
 	f.advanceClock(2 * day)
 	f.mustApply(f.newDNSCheck(id, StatusMissing))
 	f.mustHaveState(id, DomainDegraded)
-	f.advanceClock(lostTimeout - 1)
+	f.advanceClock(domainLostTimeout - 1)
 	f.mustApply(f.newDNSCheck(id, StatusMissing))
 	f.mustHaveState(id, DomainDegraded)
 	f.advanceClock(1)
@@ -139,19 +139,19 @@ func TestUnresolvableDomainDegradesButKeepsSigning(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
 	dnsCheck := f.newDNSCheck(id, StatusUnknown)
-	dnsCheck.UnreachableSince = f.now
+	dnsCheck.NameServersDownSince = f.now
 	f.advanceClock(hour)
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainVerified)
 	f.advanceClock(day - hour - 1)
-	dnsCheck.UnreachableSince = f.now // a new leader knows only of the latest timeouts
-	if f.domain(id).IsChangedByCheck(dnsCheck, f.now) {
-		t.Error("IsChangedByCheck = true before a day has passed, want false")
+	dnsCheck.NameServersDownSince = f.now // a new leader knows only of the latest timeouts
+	if f.domain(id).WouldChangeOnDNSCheck(dnsCheck, f.now) {
+		t.Error("WouldChangeOnDNSCheck = true before a day has passed, want false")
 	}
 	f.advanceClock(1)
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainDegraded)
-	if d := f.domain(id); !d.IsUnresolvable() || !f.st.CanSign(d) || !d.IsVerifiable() {
+	if d := f.domain(id); !d.IsUnresolvable() || !f.st.CanSign(d) || !d.SignaturesVerifiable() {
 		t.Errorf("domain = %+v, want unresolvable, but able to sign and verifiable", d)
 	}
 	f.advanceClock(100 * day)
@@ -169,8 +169,8 @@ func TestInconclusiveDNSCheckChangesNothing(t *testing.T) {
 		f.mustApply(f.newDNSCheck(id, before...))
 		f.advanceClock(hour)
 		dnsCheck := f.newDNSCheck(id, StatusUnknown)
-		dnsCheck.ScopeLabels = 0
-		if f.domain(id).IsChangedByCheck(dnsCheck, f.now) || f.mustApply(dnsCheck).Changed {
+		dnsCheck.SigningScopeLabelCount = 0
+		if f.domain(id).WouldChangeOnDNSCheck(dnsCheck, f.now) || f.mustApply(dnsCheck).Changed {
 			t.Errorf("inconclusive DNS check after %v changed the domain", before)
 		}
 	}
@@ -181,21 +181,21 @@ func TestDNSCheckWithWrongRecordCountIsStale(t *testing.T) {
 	dnsCheck := f.newDNSCheck(id)
 	dnsCheck.Records = dnsCheck.Records[1:]
 	f.mustReject(dnsCheck, apply.KindStale, "domain", "check again")
-	if f.domain(id).IsChangedByCheck(dnsCheck, f.now) {
-		t.Error("IsChangedByCheck = true for a stale check, want false")
+	if f.domain(id).WouldChangeOnDNSCheck(dnsCheck, f.now) {
+		t.Error("WouldChangeOnDNSCheck = true for a stale check, want false")
 	}
 	dnsCheck.ID = testID(9)
 	f.mustReject(dnsCheck, apply.KindNotFound, "domain")
 }
 
 func TestLostDomainDoesNotBlockSubzones(t *testing.T) {
-	f := newVerifyingFixture(t)
-	old := f.addDelegated(1, "send.customer.test", "acme")
+	f := newFixtureRequiringVerification(t)
+	old := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(old)
 	f.mustApply(f.newDNSCheck(old, StatusMissing))
-	x := f.addDelegated(2, "x.send.customer.test", "zeta")
-	y := f.addDelegated(3, "y.send.customer.test", "zeta")
-	f.advanceClock(lostTimeout)
+	x := f.addDelegatedDomain(2, "x.send.customer.test", "zeta")
+	y := f.addDelegatedDomain(3, "y.send.customer.test", "zeta")
+	f.advanceClock(domainLostTimeout)
 	f.mustApply(f.newDNSCheck(old, StatusMissing))
 	f.verifyDomain(x)
 	f.verifyDomain(y)
@@ -222,12 +222,12 @@ func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
 			{"lost", func(f *fixture, id ID) {
 				f.verifyDomain(id)
 				f.mustApply(f.newDNSCheck(id, StatusMissing))
-				f.advanceClock(lostTimeout)
+				f.advanceClock(domainLostTimeout)
 				f.mustApply(f.newDNSCheck(id, StatusMissing))
 			}, nil, DomainPending},
 		} {
 			t.Run(fmt.Sprint(mode, " ", c.name), func(t *testing.T) {
-				f := newVerifyingFixture(t)
+				f := newFixtureRequiringVerification(t)
 				id := testID(1)
 				f.mustApply(newAddDomain(id, "send.customer.test", mode, "acme"))
 				c.before(f, id)
@@ -266,7 +266,7 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 		return f.domain(id).Observed[1]
 	}
 	f.verifyDomain(id)
-	if s := f.domain(id).Observed[1]; s.CacheExpiry != f.now+assumedCacheTTL+keys.ClockMargin {
+	if s := f.domain(id).Observed[1]; s.CacheExpiry != f.now+assumedResolverCacheTTL+keys.ClockSkewMargin {
 		t.Errorf("first DNS check: CacheExpiry is in %d s, want the assumed TTL plus the clock margin", s.CacheExpiry-f.now)
 	}
 	f.advanceClock(10 * day)
@@ -275,7 +275,7 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 	removedAt := f.now
 	dnsCheck(60, StatusMissing, 0)
 	f.advanceClock(60)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != removedAt+2*day+keys.ClockMargin || s.Since != f.now {
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != removedAt+2*day+keys.ClockSkewMargin || s.Since != f.now {
 		t.Errorf("CacheExpiry = %d, want %d plus the clock margin, when the wrong record expires from caches", s.CacheExpiry, removedAt+2*day)
 	}
 	f.advanceClock(10 * day)
@@ -283,29 +283,29 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 	f.advanceClock(hour)
 	dnsCheck(5*hour, StatusMissing, 0) // the zone's negative TTL has changed
 	f.advanceClock(hour)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+5*hour+keys.ClockMargin {
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+5*hour+keys.ClockSkewMargin {
 		t.Errorf("CacheExpiry is in %d s, want the new negative TTL plus the clock margin", s.CacheExpiry-f.now)
 	}
 	// A CNAME replaces a pasted key.
 	f.advanceClock(10 * day)
 	dnsCheck(7*hour, StatusFound, 2)
 	f.advanceClock(day)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+7*hour+keys.ClockMargin {
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+7*hour+keys.ClockSkewMargin {
 		t.Errorf("CacheExpiry is in %d s, want the pasted key's TTL plus the clock margin", s.CacheExpiry-f.now)
 	}
 	f.advanceClock(30 * day)
 	dnsCheck(1<<31, StatusMissing, 0)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+maxCacheTTL+keys.ClockMargin {
-		t.Errorf("after a huge TTL: CacheExpiry is in %d s, want maxCacheTTL plus the clock margin", s.CacheExpiry-f.now)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+maxResolverCacheTTL+keys.ClockSkewMargin {
+		t.Errorf("after a huge TTL: CacheExpiry is in %d s, want maxResolverCacheTTL plus the clock margin", s.CacheExpiry-f.now)
 	}
-	if observed := f.domain(id).Ring().Observed; !observed.Checked || observed.Records[0][1] != (keys.ObservedRecord{Found: true, CacheClearAt: f.now + maxCacheTTL + keys.ClockMargin}) {
+	if observed := f.domain(id).Ring().CustomerDNS; !observed.Checked || observed.Records[0][1] != (keys.ObservedRecord{Found: true, OldAnswerExpiresAt: f.now + maxResolverCacheTTL + keys.ClockSkewMargin}) {
 		t.Errorf("Ring().Observed = %+v, want the second slot found with the same cache expiry", observed)
 	}
 }
 
-// The leader proposes a DNS check only if IsChangedByCheck predicts a change, so the prediction
-// must be exact.
-func TestIsChangedByCheckAgreesWithApply(t *testing.T) {
+// The leader proposes a DNS check only if WouldChangeOnDNSCheck predicts a change, so the
+// prediction must be exact.
+func TestWouldChangeOnDNSCheckAgreesWithApply(t *testing.T) {
 	changed, unchanged := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
 		st := Empty()
@@ -330,19 +330,19 @@ func TestIsChangedByCheckAgreesWithApply(t *testing.T) {
 			if !ok {
 				continue
 			}
-			want := d.IsChangedByCheck(c, at)
+			want := d.WouldChangeOnDNSCheck(c, at)
 			if r := apply(c); r.Rejection == nil && r.Changed != want {
-				t.Fatalf("IsChangedByCheck = %t, but Apply returned: %s", want, r.describe())
+				t.Fatalf("WouldChangeOnDNSCheck = %t, but Apply returned: %s", want, r.describe())
 			} else if r.Rejection != nil && want {
-				t.Fatalf("IsChangedByCheck = true, but Apply rejected the check: %s", r.describe())
+				t.Fatalf("WouldChangeOnDNSCheck = true, but Apply rejected the check: %s", r.describe())
 			}
 			if want {
 				changed++
 			} else {
 				unchanged++
 			}
-			if after, _ := st.Domain(c.ID); after.IsChangedByCheck(c, at) {
-				t.Fatalf("IsChangedByCheck = true after applying the same check %+v; Observed = %+v", c, after.Observed)
+			if after, _ := st.Domain(c.ID); after.WouldChangeOnDNSCheck(c, at) {
+				t.Fatalf("WouldChangeOnDNSCheck = true after applying the same check %+v; Observed = %+v", c, after.Observed)
 			}
 		}
 	})
@@ -353,7 +353,7 @@ func TestIsChangedByCheckAgreesWithApply(t *testing.T) {
 
 // If one of a customer's two name servers is outdated, half of the receivers would not find a newly
 // activated key.
-func TestPartialRecordBlocksKeySwitch(t *testing.T) {
+func TestRecordMissingAtSomeServersBlocksKeySwitch(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
 	resolvable := func() (active, standby bool) {
@@ -378,8 +378,8 @@ func TestPartialRecordBlocksKeySwitch(t *testing.T) {
 func TestObservationsSurviveSnapshot(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	dnsCheck := f.newDNSCheck(id, StatusFound, StatusMissing, StatusWrong, StatusUnknown, StatusFound)
-	dnsCheck.ScopeLabels = 1
-	dnsCheck.UnreachableSince = startTime
+	dnsCheck.SigningScopeLabelCount = 1
+	dnsCheck.NameServersDownSince = startTime
 	dnsCheck.Records[0].TXTKeyID = 1
 	dnsCheck.Records[0].TXTKeyChecksum = 1<<32 - 1
 	dnsCheck.Records[0].Partial = true
@@ -388,14 +388,14 @@ func TestObservationsSurviveSnapshot(t *testing.T) {
 	scope := mustName("customer.test")
 	f.mustApply(PatchDomain{ID: id, SigningScope: &scope})
 	want := f.domain(id)
-	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
+	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got, _ := reloaded.Domain(id); !reflect.DeepEqual(got, want) {
 		t.Errorf("domain after a snapshot round trip:\n%+v\nwant:\n%+v", got, want)
 	}
-	if want.Observed[0].TXTKeyID != 1 || !want.Observed[0].Partial || want.Observed[2].CacheTTL != maxCacheTTL || want.ScopeLabels != 1 || want.ScopeLimitLabels != 2 || want.UnreachableSince != startTime {
+	if want.Observed[0].TXTKeyID != 1 || !want.Observed[0].Partial || want.Observed[2].CacheTTL != maxResolverCacheTTL || want.SigningScopeLabelCount != 1 || want.ScopeLimitLabelCount != 2 || want.NameServersDownSince != startTime {
 		t.Errorf("domain = %+v, want the values from the DNS check, with CacheTTL capped", want)
 	}
 }
@@ -415,7 +415,7 @@ func TestIdenticalObservationsEncodeCompactly(t *testing.T) {
 // A former agency deletes its domain, and restores it after the customer has moved to another
 // tenant. The old observations may be outdated, and must not let the agency's key sign the
 // customer's mail.
-func TestRestoredDomainNeedsNewDNSCheck(t *testing.T) {
+func TestUndeletedDomainNeedsNewDNSCheck(t *testing.T) {
 	f, agency := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(agency)
 	f.advanceClock(day)
@@ -425,11 +425,11 @@ func TestRestoredDomainNeedsNewDNSCheck(t *testing.T) {
 	f.advanceClock(10 * day)
 	f.mustApply(RestoreDomain{ID: agency})
 	f.mustHaveState(agency, DomainDegraded)
-	f.checkSigningDomain("customer.test", AnySender(), testID(2))
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), testID(2))
 	f.verifyDomain(agency)
 	f.mustHaveState(agency, DomainVerified)
-	if !f.domain(agency).IsVerifiable() {
-		t.Error("IsVerifiable() = false after a new DNS check, want true")
+	if !f.domain(agency).SignaturesVerifiable() {
+		t.Error("SignaturesVerifiable() = false after a new DNS check, want true")
 	}
 	f.checkInvariants()
 }
@@ -448,7 +448,7 @@ func TestKeySwitchesWhenActiveRecordDisappears(t *testing.T) {
 	f.mustHaveState(id, DomainVerified)
 	f.runDueTasks()
 	d := f.domain(id)
-	if k, _ := d.Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || !d.IsVerifiable() {
+	if k, _ := d.Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || !d.SignaturesVerifiable() {
 		t.Errorf("active key = %s, want k2 and verifiable", k.Selector)
 	}
 	f.checkInvariants()

@@ -22,46 +22,46 @@ func (w domainRules) addDomain(c AddDomain) Result {
 		return rejected(r)
 	}
 	w.emitDomainEvent("domain.added", d)
-	w.emitIfReady(nil, d, keys.Ring{}, d.Ring())
+	w.emitVerifiedIfNewlyReady(nil, d, keys.Ring{}, d.Ring())
 	return Result{ID: d.ID, Changed: true}
 }
 
 // insertDomain stores the new domain d with its initial keys. It stores nothing if it returns a
 // rejection.
 func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
-	if r := w.platformConfig.CheckMode(d.Mode); r != nil {
+	if r := w.platformConfig.CheckDomainModeServable(d.Mode); r != nil {
 		return r
 	}
-	active, standby := c.Active, c.Standby
+	active, standby := c.ActiveKeys, c.StandbyKeys
 	if d.Mode == zone.ModeCNAME && d.State == DomainPending {
 		active, standby = nil, slices.Concat(active, standby) // the customer's DNS determines which key signs first
 	}
-	ring, err := keys.NewRing(d.keyRingMode(), keys.JitterForID(d.ID[:]), w.time, active, standby)
+	ring, err := keys.NewRing(d.selectorMode(), keys.JitterForID(d.ID[:]), w.time, active, standby)
 	if err != nil {
 		return apply.Invalid("keys", "%v", err)
 	}
-	if d.VerifiedAt != 0 && !c.AlreadyInUse {
-		ring = w.awaitSecondaries(d, ring, w.time)
+	if d.VerifiedAt != 0 && !c.KeyRecordExists {
+		ring = w.markKeysAwaitingSecondaries(d, ring, w.time)
 	}
-	ring.Observed = d.observedForRing(ring)
-	if r := w.checkNewKeys(d, keys.Ring{}, ring, c.AlreadyInUse); r != nil {
+	ring.CustomerDNS = d.observedForRing(ring)
+	if r := w.checkNewKeys(d, keys.Ring{}, ring, c.KeyRecordExists); r != nil {
 		return r
 	}
 	displaced := w.takeOverZone(d) // these are lost domains; any others were rejected as conflicts
-	if d.Answers, err = w.render(d, ring); err != nil {
+	if d.Answers, err = w.renderAnswers(d, ring); err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
 	if r := w.checkMemoryQuota(d); r != nil {
 		return r
 	}
-	w.unverifyAll(displaced)
-	if d.ownsZone() && c.AlreadyInUse {
-		w.unverifyForeignDomains(d)
+	w.unverifyDomains(displaced)
+	if d.ownsZone() && c.KeyRecordExists {
+		w.unverifyOtherTenantsInZone(d)
 	}
 	if domains := w.domainsNamed(d.Name); len(domains) >= maxDomainsPerName {
 		w.withoutActor(func() { w.deleteClaim(claimToEvict(w.tables, domains)) })
 	}
-	w.registerDomain(d, indexDataOf(ring, keys.Ring{}))
+	w.registerDomain(d, changedKeyIndexData(ring, keys.Ring{}))
 	w.scheduleAndStore(nil, d, ring)
 	return nil
 }
@@ -74,7 +74,7 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	if r := w.checkNewDomain(c); r != nil {
 		return nil, r
 	}
-	if r := apply.CheckLabels(c.Labels); r != nil {
+	if r := apply.CheckKeyValueLabels(c.Labels); r != nil {
 		return nil, r
 	}
 	if r := apply.CheckDMARC("dmarc", c.DMARC); r != nil {
@@ -83,9 +83,9 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	pool, _ := w.platformConfig.Pool(c.Pool)
 	d := &Domain{
 		ID: c.ID, Name: c.Name, Mode: c.Mode, State: DomainPending, Tenant: c.Tenant, Pool: c.Pool,
-		Labels: maps.Clone(c.Labels), DMARC: c.DMARC, Algorithms: slices.Clone(pool.Policy.Algorithms),
-		Serial: w.initialSerial(), RegisteredDomain: c.RegisteredDomain, PaidDomain: c.PaidDomain, OverrideSuffixCheck: c.OverrideSuffixCheck, SendingTenant: c.SendingTenant, CreatedAt: w.time, DeleteAt: w.time + pendingTimeout,
-		poolWildcard: pool.NeedsWildcard(),
+		Labels: maps.Clone(c.Labels), DMARC: c.DMARC, Algorithms: slices.Clone(pool.RotationPolicy.Algorithms),
+		Serial: w.initialDomainSerial(), RegisteredDomain: c.RegisteredDomain, PurchasedDomain: c.PurchasedDomain, OverrideSuffixCheck: c.OverrideSuffixCheck, FromRewriteTenant: c.SendingTenant, CreatedAt: w.time, DeleteAt: w.time + pendingDomainTimeout,
+		poolNeedsDKIMWildcard: pool.NeedsWildcard(),
 	}
 	if len(d.Labels) == 0 {
 		d.Labels = nil
@@ -94,32 +94,32 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		return nil, r
 	}
 	if c.Mode == zone.ModeCNAME {
-		if r := w.assignTargets(d, c, pool.Names); r != nil {
+		if r := w.assignCNAMETargets(d, c, pool.RecordNamePattern); r != nil {
 			return nil, r
 		}
 	} else {
 		if len(c.BoundTargets.Keys) > 0 || c.BoundTargets.Bounce != "" || c.BoundTargets.Tracking != "" || c.BoundTargets.DMARC != "" {
 			return nil, apply.Invalid("targets", "a delegated domain has no targets: they belong to mode cname")
 		}
-		if !c.Names.isEmpty() {
+		if !c.CustomerNames.isEmpty() {
 			return nil, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
 		}
-		if r := w.assignServers(d, c); r != nil {
+		if r := w.assignNameServers(d, c); r != nil {
 			return nil, r
 		}
 	}
-	return d, w.verifyWithoutCheck(d, c)
+	return d, w.verifyIfNoCheckNeeded(d, c)
 }
 
-// verifyWithoutCheck marks a new domain as verified if it needs no DNS check: verification is off,
-// an admin imports a domain that is already in use, or authd serves the parent zone for the same
-// tenant.
-func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection {
-	if w.settings().RequiresVerification(d) && !c.AlreadyInUse && !w.tenantOwnsParentZone(d) {
+// verifyIfNoCheckNeeded marks a new domain as verified if it needs no DNS check: verification is
+// off, an admin imports a domain that is already in use, or authd serves the parent zone for the
+// same tenant.
+func (w domainRules) verifyIfNoCheckNeeded(d *Domain, c AddDomain) *apply.Rejection {
+	if w.settings().RequiresVerification(d) && !c.KeyRecordExists && !w.tenantOwnsParentZone(d) {
 		return nil
 	}
 	if d.Mode == zone.ModeDelegated {
-		if r := w.checkOwnership(d, nil); r != nil {
+		if r := w.checkZoneOwnershipConflict(d, nil); r != nil {
 			return r
 		}
 	}
@@ -127,11 +127,11 @@ func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection
 	d.State = DomainVerified
 	d.VerifiedAt = w.time
 	d.DeleteAt = 0
-	if !c.AlreadyInUse {
-		d.ScopeLabels = scopeLabelsOf(d, ifElse(w.settings().RequiresVerification(d), d.Name, d.RegisteredDomain))
+	if !c.KeyRecordExists {
+		d.SigningScopeLabelCount = signingScopeLabelCount(d, ifElse(w.settings().RequiresVerification(d), d.Name, d.RegisteredDomain))
 		return nil
 	}
-	if len(c.Active) == 0 {
+	if len(c.ActiveKeys) == 0 {
 		return apply.Invalid("live", "%s is in use, so it needs the key that its mail is signed with: give it in keys", apply.QuoteName(d.Name))
 	}
 	for i := range d.Observed {
@@ -140,7 +140,7 @@ func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection
 	if d.Mode == zone.ModeCNAME {
 		// Only the records of the imported keys are assumed to exist.
 		for i := range d.Observed {
-			keyIndex := slices.IndexFunc(c.Active, func(m keys.Material) bool { return d.slotLabelAt(i) == initialSlotLabel(m) })
+			keyIndex := slices.IndexFunc(c.ActiveKeys, func(m keys.Material) bool { return d.slotLabelAt(i) == initialSlotLabel(m) })
 			switch {
 			case keyIndex < 0:
 				d.Observed[i] = ObservedRecord{}
@@ -154,14 +154,14 @@ func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection
 	if c.SigningScope != "" && (!apply.IsCanonicalName(c.SigningScope) || !d.Name.In(c.SigningScope) || c.SigningScope.NumLabels() == 0) {
 		return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(c.SigningScope), apply.QuoteName(d.Name))
 	}
-	d.ScopeLabels = scopeLabelsOf(d, c.SigningScope)
+	d.SigningScopeLabelCount = signingScopeLabelCount(d, c.SigningScope)
 	return nil
 }
 
 // tenantOwnsParentZone reports whether d is a delegated domain inside a verified zone that authd
 // serves for the same tenant, so that no delegation has to be added.
 func (w domainRules) tenantOwnsParentZone(d *Domain) bool {
-	parent := w.ownerAbove(d.Name.Parent())
+	parent := w.domainOwningEnclosingZone(d.Name.Parent())
 	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant && parent.State == DomainVerified
 }
 
@@ -173,22 +173,22 @@ func initialSlotLabel(m keys.Material) string {
 	return m.Selector
 }
 
-// scopeLabelsOf returns the value of Domain.ScopeLabels for the signing scope top. An empty top
-// selects the domain's own name.
-func scopeLabelsOf(d *Domain, top zone.Name) uint8 {
+// signingScopeLabelCount returns the value of Domain.SigningScopeLabelCount for the signing scope
+// top. An empty top selects the domain's own name.
+func signingScopeLabelCount(d *Domain, top zone.Name) uint8 {
 	if top == "" {
 		top = d.Name
 	}
 	return uint8(top.NumLabels())
 }
 
-// scopeLimit returns the highest name for which the tenant allows d to sign, or "" if it has set no
-// limit.
-func (d *Domain) scopeLimit() zone.Name {
-	if d.ScopeLimitLabels == 0 {
+// signingScopeLimit returns the highest name for which the tenant allows d to sign, or "" if it has
+// set no limit.
+func (d *Domain) signingScopeLimit() zone.Name {
+	if d.ScopeLimitLabelCount == 0 {
 		return ""
 	}
-	return ancestorWithLabels(d.Name, int(d.ScopeLimitLabels))
+	return ancestorWithLabels(d.Name, int(d.ScopeLimitLabelCount))
 }
 
 // checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another
@@ -204,7 +204,7 @@ func (w domainRules) checkIDUnused(id ID) *apply.Rejection {
 	default:
 		return apply.Conflict("token", "ID %s begins like another domain's: draw another", id)
 	}
-	if w.tombstones.Has(id) {
+	if w.idTombstones.Has(id) {
 		return apply.Conflict("token", "ID %s belonged to a domain that ended: it is never used again", id)
 	}
 	return nil
@@ -233,7 +233,7 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 			return r
 		}
 	}
-	pool, r := w.platformConfig.PoolForTenant(c.Pool, c.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
+	pool, r := w.platformConfig.PoolIfTenantAllowed(c.Pool, c.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
 	if r != nil {
 		return r
 	}
@@ -245,10 +245,10 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	if p := w.platformConfig.OverlappingZone(c.Name); p != nil {
 		return apply.Conflict("domain", "%s: the platform zone %s is there", apply.QuoteName(c.Name), p.Apex.Host())
 	}
-	if r := checkSuffix(c); r != nil {
+	if r := checkPublicSuffixRules(c); r != nil {
 		return r
 	}
-	if r := checkDomainCapacity(w.domains.Len(), w.tombstones.Len()); r != nil {
+	if r := checkClusterDomainLimits(w.domains.Len(), w.idTombstones.Len()); r != nil {
 		return r
 	}
 	domains := w.domainsNamed(c.Name)
@@ -267,9 +267,9 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// checkDomainCapacity enforces the cluster's limits on the number of domains and on the number of
-// IDs ever used, which are kept as tombstones.
-func checkDomainCapacity(domains, tombstones int) *apply.Rejection {
+// checkClusterDomainLimits enforces the cluster's limits on the number of domains and on the number
+// of IDs ever used, which are kept as tombstones.
+func checkClusterDomainLimits(domains, tombstones int) *apply.Rejection {
 	if domains >= maxDomains {
 		return apply.Invalid("domain", "%d domains already: at most %d", domains, maxDomains)
 	}
@@ -279,14 +279,14 @@ func checkDomainCapacity(domains, tombstones int) *apply.Rejection {
 	return nil
 }
 
-// checkSuffix prevents claiming a public suffix, or delegating a registered domain, by accident. It
-// relies on the proposer's public suffix list, whose results are in c.
-func checkSuffix(c AddDomain) *apply.Rejection {
+// checkPublicSuffixRules prevents claiming a public suffix, or delegating a registered domain, by
+// accident. It relies on the proposer's public suffix list, whose results are in c.
+func checkPublicSuffixRules(c AddDomain) *apply.Rejection {
 	if c.RegisteredDomain != "" && (!apply.IsCanonicalName(c.RegisteredDomain) || !c.Name.In(c.RegisteredDomain)) {
 		return apply.Invalid("domain", "the registrable domain %s is not %s or above it", apply.QuoteName(c.RegisteredDomain), apply.QuoteName(c.Name))
 	}
-	if c.PaidDomain != "" && (!apply.IsCanonicalName(c.PaidDomain) || !c.Name.In(c.PaidDomain)) {
-		return apply.Invalid("domain", "the paid domain %s is not %s or above it", apply.QuoteName(c.PaidDomain), apply.QuoteName(c.Name))
+	if c.PurchasedDomain != "" && (!apply.IsCanonicalName(c.PurchasedDomain) || !c.Name.In(c.PurchasedDomain)) {
+		return apply.Invalid("domain", "the paid domain %s is not %s or above it", apply.QuoteName(c.PurchasedDomain), apply.QuoteName(c.Name))
 	}
 	if c.OverrideSuffixCheck {
 		return nil
@@ -311,21 +311,21 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 		return Result{ID: c.ID, Rejection: r}
 	}
 	visible := d.Pool != old.Pool || d.DMARC != old.DMARC
-	if !visible && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabels == old.ScopeLimitLabels && slices.Equal(d.Names.relativeNames(), old.Names.relativeNames()) {
+	if !visible && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
 		return Result{ID: c.ID}
 	}
 	if visible {
-		d.Serial = w.serialInPool(old, d.Pool)
+		d.Serial = w.serialAfterPoolMove(old, d.Pool)
 	}
 	oldRing := old.Ring()
 	ring := oldRing
 	if d.Pool != old.Pool {
-		ring = ring.ChangePool(w.policy(old), w.policy(&d), w.time)
-		if !d.isNewClaim(oldRing) {
-			ring = renewAfterPoolChange(&d, oldRing, ring)
+		ring = ring.ChangePool(w.rotationPolicy(old), w.rotationPolicy(&d), w.time)
+		if !d.isNeverVerifiedDelegation(oldRing) {
+			ring = rotateKeysAfterPoolChange(&d, oldRing, ring)
 		}
 	}
-	answers, err := w.render(&d, ring)
+	answers, err := w.renderAnswers(&d, ring)
 	if err != nil {
 		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc", "%v", err)}
 	}
@@ -334,12 +334,12 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 		return Result{ID: c.ID, Rejection: r}
 	}
 	if old.Pool != d.Pool {
-		w.adjustPoolUsage(old, -1)
-		w.adjustPoolUsage(&d, 1)
+		w.adjustPoolDomainCount(old, -1)
+		w.adjustPoolDomainCount(&d, 1)
 	}
 	w.emitDomainEvent("domain.changed", &d)
 	if old.Pool != d.Pool {
-		w.storeRendered(old, &d, oldRing, ring)
+		w.storeRenderedDomain(old, &d, oldRing, ring)
 	} else {
 		w.scheduleAndStore(old, &d, ring)
 	}
@@ -349,7 +349,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 // applyPatch validates the non-nil fields of c and writes them to d, which is a copy of old.
 func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
 	if c.Pool != nil && *c.Pool != old.Pool {
-		pool, r := w.platformConfig.PoolForTenant(*c.Pool, old.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
+		pool, r := w.platformConfig.PoolIfTenantAllowed(*c.Pool, old.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
 		if r != nil {
 			return r
 		}
@@ -360,10 +360,10 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 		}
 		w.recordPoolChange(d)
 		d.Pool = *c.Pool
-		d.poolWildcard = pool.NeedsWildcard()
+		d.poolNeedsDKIMWildcard = pool.NeedsWildcard()
 	}
 	if c.Labels != nil {
-		if r := apply.CheckLabels(*c.Labels); r != nil {
+		if r := apply.CheckKeyValueLabels(*c.Labels); r != nil {
 			return r
 		}
 		d.Labels = maps.Clone(*c.Labels)
@@ -379,13 +379,13 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 		if top != "" && (!apply.IsCanonicalName(top) || !old.Name.In(top) || top == zone.Root) {
 			return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(top), apply.QuoteName(old.Name))
 		}
-		d.ScopeLimitLabels = 0
+		d.ScopeLimitLabelCount = 0
 		if top != "" {
-			d.ScopeLimitLabels = uint8(top.NumLabels())
+			d.ScopeLimitLabelCount = uint8(top.NumLabels())
 		}
 	}
-	if c.Names != nil {
-		d.Names, r = w.patchedNames(old, *c.Names)
+	if c.CustomerNames != nil {
+		d.CustomerNames, r = w.patchedCustomerNames(old, *c.CustomerNames)
 		if r != nil {
 			return r
 		}
@@ -393,21 +393,21 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 	return nil
 }
 
-// patchedNames returns the customer's names for d with the requested ones substituted. The names
-// cannot change once the domain has been verified.
-func (w domainRules) patchedNames(d *Domain, requested CustomerNames) (CustomerNames, *apply.Rejection) {
+// patchedCustomerNames returns the customer's names for d with the requested ones substituted. The
+// names cannot change once the domain has been verified.
+func (w domainRules) patchedCustomerNames(d *Domain, requested CustomerNames) (CustomerNames, *apply.Rejection) {
 	if d.Mode != zone.ModeCNAME {
-		return d.Names, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
+		return d.CustomerNames, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
 	}
 	if d.VerifiedAt != 0 {
-		return d.Names, apply.Conflict("names", "the customer's DNS has the names of %s already, so they stay", apply.QuoteName(d.Name))
+		return d.CustomerNames, apply.Conflict("names", "the customer's DNS has the names of %s already, so they stay", apply.QuoteName(d.Name))
 	}
-	return w.withRequestedNames(d, d.Names, requested, w.takenNames(d), d.SlotCount())
+	return w.withRequestedNames(d, d.CustomerNames, requested, w.recordNamesInUse(d), d.SlotsPerAlgorithm())
 }
 
-// serialInPool returns the serial that d needs after moving to pool, so that the zone's SOA serial,
-// the sum of the domain's and the pool's, still increases (RFC 1982).
-func (w domainRules) serialInPool(d *Domain, pool string) uint32 {
+// serialAfterPoolMove returns the serial that d needs after moving to pool, so that the zone's SOA
+// serial, the sum of the domain's and the pool's, still increases (RFC 1982).
+func (w domainRules) serialAfterPoolMove(d *Domain, pool string) uint32 {
 	from, _ := w.platformConfig.Pool(d.Pool)
 	to, _ := w.platformConfig.Pool(pool)
 	if from.Serial > to.Serial {
@@ -418,10 +418,10 @@ func (w domainRules) serialInPool(d *Domain, pool string) uint32 {
 
 // requireDomain returns the domain with the given ID, or a rejection if it does not exist.
 func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
-	if d, ok := w.find(id); ok {
+	if d, ok := w.findDomain(id); ok {
 		return d, nil
 	}
-	if w.tombstones.Has(id) {
+	if w.idTombstones.Has(id) {
 		return nil, apply.NotFound("domain", "domain %s has ended: its names are never given again", id)
 	}
 	return nil, apply.NotFound("domain", "no domain %s", id)

@@ -15,7 +15,7 @@ import (
 )
 
 func TestDelegatedZoneServedAfterVerification(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	d := f.domain(testID(1))
 	if d.State != DomainPending || d.DeleteAt != startTime+14*day {
@@ -78,7 +78,7 @@ func TestNameServersFixedAtDomainCreation(t *testing.T) {
 
 // After a total data loss, the platform zones and name servers may differ from those that existed
 // when the customer created the records.
-func TestRecoveredDomainKeepsExistingTargets(t *testing.T) {
+func TestDomainReaddedAfterDataLossKeepsTargets(t *testing.T) {
 	f := newFixture(t) // has the zones p-dns.test and p-dns.example
 	targets := func(id ID) (list []string) {
 		for _, r := range f.domain(id).CustomerRecords() {
@@ -90,7 +90,7 @@ func TestRecoveredDomainKeepsExistingTargets(t *testing.T) {
 		t.Helper()
 		c := newAddDomain(testID(n), fmt.Sprintf("send.customer%d.test", n), mode, "acme")
 		for _, text := range existing {
-			c.ExistingTargets = append(c.ExistingTargets, mustName(strings.ReplaceAll(text, "ID", testID(n).String())))
+			c.RecoveredTargets = append(c.RecoveredTargets, mustName(strings.ReplaceAll(text, "ID", testID(n).String())))
 		}
 		f.mustApply(c)
 		return targets(testID(n))
@@ -113,12 +113,12 @@ func TestRecoveredDomainKeepsExistingTargets(t *testing.T) {
 		}
 	}
 	c := newAddDomain(testID(8), "send.customer8.test", zone.ModeDelegated, "acme")
-	c.ExistingTargets = []zone.Name{mustName(testID(8).String() + ".ns8.p-dns.test"), mustName(testID(8).String() + ".ns9.p-dns.test")}
+	c.RecoveredTargets = []zone.Name{mustName(testID(8).String() + ".ns8.p-dns.test"), mustName(testID(8).String() + ".ns9.p-dns.test")}
 	f.mustReject(c, apply.KindConflict, "copied", "name servers that are not there")
 }
 
 func TestCNAMEDomainServedWhilePending(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	d := f.domain(testID(1))
 	id := testID(1).String()
@@ -154,17 +154,17 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 }
 
 func TestAddDomainValidation(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"))
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	f.mustApply(newAddDomain(testID(3), "gone.customer.test", zone.ModeCNAME, "acme"))
 	f.verifyDomain(testID(3))
 	f.mustApply(DeleteDomain{ID: testID(3), Immediate: true})
 	f.mustApply(newAddDomain(testID(4), "left.customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(DeleteDomain{ID: testID(4)})
 	fast := testPoolSpec()
-	fast.Policy.Period = fast.Policy.MaxRetireInterval
+	fast.RotationPolicy.Period = fast.RotationPolicy.MaxRetireInterval
 	f.mustApply(platform.PutPool{ID: "fast", Spec: fast})
 	f.mustApply(platform.PutZone{Apex: mustName("dns.platform.test"), Contact: mustName("hostmaster.p-dns.test")})
 
@@ -197,7 +197,7 @@ func TestAddDomainValidation(t *testing.T) {
 		{"above a platform zone", modified(cname, func(c *AddDomain) { c.Name = mustName("platform.test"); c.RegisteredDomain = "" }), apply.KindConflict, "domain", "dns.platform.test"},
 		{"a public suffix", modified(cname, func(c *AddDomain) { c.Name = mustName("co.test"); c.IsPublicSuffix = true; c.RegisteredDomain = "" }), apply.KindInvalid, "domain", "public suffix"},
 		{"the registrable domain", modified(delegated, func(c *AddDomain) { c.Name = mustName("customer.test") }), apply.KindInvalid, "domain", "send.customer.test"},
-		{"unrelated paid domain", modified(delegated, func(c *AddDomain) { c.PaidDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
+		{"unrelated paid domain", modified(delegated, func(c *AddDomain) { c.PurchasedDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
 		{"unrelated registrable domain", modified(delegated, func(c *AddDomain) { c.RegisteredDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
 		{"duplicate name", modified(delegated, func(c *AddDomain) { c.Name = mustName("send.customer.test") }), apply.KindConflict, "domain", testID(1).String()},
 		{"duplicate of a domain scheduled for deletion", modified(cname, func(c *AddDomain) { c.Name = mustName("left.customer.test") }), apply.KindConflict, "domain", "restore"},
@@ -205,11 +205,11 @@ func TestAddDomainValidation(t *testing.T) {
 		{"bound targets in delegated mode", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "targets", "cname"},
 		{"newline in DMARC policy", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc", "ASCII"},
 		{"empty label key", modified(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), apply.KindInvalid, "labels", ""},
-		{"no active key", modified(delegated, func(c *AddDomain) { c.Active = nil }), apply.KindInvalid, "keys", "rsa2048"},
-		{"two active keys", modified(delegated, func(c *AddDomain) { c.Active = append(c.Active[:1:1], c.Active[0]) }), apply.KindInvalid, "keys", "2 active"},
-		{"a key of another algorithm", modified(delegated, func(c *AddDomain) { c.Standby[0].Algorithm = keys.Ed25519 }), apply.KindInvalid, "keys", "ed25519"},
-		{"a bad selector", modified(delegated, func(c *AddDomain) { c.Active[0].Selector = "no spaces" }), apply.KindInvalid, "keys", "selector"},
-		{"control character in payload", modified(delegated, func(c *AddDomain) { c.Active[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
+		{"no active key", modified(delegated, func(c *AddDomain) { c.ActiveKeys = nil }), apply.KindInvalid, "keys", "rsa2048"},
+		{"two active keys", modified(delegated, func(c *AddDomain) { c.ActiveKeys = append(c.ActiveKeys[:1:1], c.ActiveKeys[0]) }), apply.KindInvalid, "keys", "2 active"},
+		{"a key of another algorithm", modified(delegated, func(c *AddDomain) { c.StandbyKeys[0].Algorithm = keys.Ed25519 }), apply.KindInvalid, "keys", "ed25519"},
+		{"a bad selector", modified(delegated, func(c *AddDomain) { c.ActiveKeys[0].Selector = "no spaces" }), apply.KindInvalid, "keys", "selector"},
+		{"control character in payload", modified(delegated, func(c *AddDomain) { c.ActiveKeys[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
@@ -235,10 +235,10 @@ func TestAddDomainRequiresNameServer(t *testing.T) {
 	bare.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "domain", "name server")
 }
 
-func TestBoundTargets(t *testing.T) {
+func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	f := newFixture(t)
-	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
-	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("lent.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}})
+	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
+	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("lent.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}})
 	bound := func(id ID, b BoundTargets) AddDomain {
 		c := newAddDomain(id, "bound.test", zone.ModeCNAME, "acme")
 		c.BoundTargets = b
@@ -290,15 +290,15 @@ func TestBoundTargets(t *testing.T) {
 		})
 	}
 	f.t = t
-	f.mustReject(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", testID(1).String())
-	f.mustReject(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("old.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}}, apply.KindConflict, "name", "hide")
-	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
+	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", testID(1).String())
+	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("old.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}}, apply.KindConflict, "name", "hide")
+	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
 
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	reuse := bound(testID(2), BoundTargets{Keys: keys3})
 	f.mustReject(reuse, apply.KindConflict, "targets.keys[0]", "ended")
-	f.mustReject(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", "ended")
+	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", "ended")
 }
 
 func TestSerialIncreasesOnPoolChange(t *testing.T) {
@@ -312,7 +312,7 @@ func TestSerialIncreasesOnPoolChange(t *testing.T) {
 		f.mustApply(platform.PutPool{ID: "default", Spec: p})
 	}
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	serial := func() uint32 { return f.st.tables().zoneSerial(f.domain(testID(1))) }
+	serial := func() uint32 { return f.st.tables().delegatedZoneSerial(f.domain(testID(1))) }
 	for _, pool := range []string{"other", "default", "other"} {
 		before := serial()
 		f.mustApply(PatchDomain{ID: testID(1), Pool: &pool})
@@ -361,7 +361,7 @@ func TestTenantClaimsNameOncePerMode(t *testing.T) {
 // An attacker who claims a name from many accounts, without verifying it, cannot stop others from
 // claiming it.
 func TestNewClaimEvictsUnprovenClaim(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	const contested = "send.customer1.example"
 	var entries []Entry
 	add := func(c Command) { f.now++; entries = append(entries, Entry{At: f.now, Command: c}) }
@@ -378,13 +378,13 @@ func TestNewClaimEvictsUnprovenClaim(t *testing.T) {
 	f.mustApply(accounts.AddTenant{ID: "third"})
 	before := len(f.st.DomainsNamed(mustName(contested)))
 
-	f.author = Entry{Actor: "somebody", Source: "192.0.2.1", Reason: "secret"}
+	f.entryTemplate = Entry{Actor: "somebody", Source: "192.0.2.1", Reason: "secret"}
 	f.mustApply(newAddDomain(testID(2001), contested, zone.ModeCNAME, "third"))
 	f.checkEvicted(testID(5), "scheduled for deletion")
 	f.mustApply(newAddDomain(testID(2002), contested, zone.ModeDelegated, "zeta"))
 	f.checkEvicted(testID(8), "older claim of the tenant with two")
 	for e := range f.st.AuditLog().EventsOfDomain(testID(8).String()) {
-		if e.Type == "domain.removed" && (e.Actor != actorCluster || e.Source != "" || e.Reason != "") {
+		if e.Type == "domain.removed" && (e.Actor != clusterActorName || e.Source != "" || e.Reason != "") {
 			t.Errorf("eviction event = %+v, want no details of the new claimant", e)
 		}
 	}
@@ -405,7 +405,7 @@ func TestClaimsOfProvenTenantAreNotEvicted(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	for n := range uint64(9) {
 		f.mustApply(newAddDomain(testID(n+1), fmt.Sprintf("send.c%d.example", n), zone.ModeCNAME, "acme"))
 		if n%2 == 0 {
@@ -468,14 +468,14 @@ func TestSubzoneOfOwnDelegationVerifiedImmediately(t *testing.T) {
 
 // A platform that migrates to authd may have a target named after each customer, and a customer may
 // be called "serial".
-func TestBoundTargetNamedSerial(t *testing.T) {
+func TestBoundTargetMayBeNamedSerial(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "bound.test", zone.ModeCNAME, "acme")
 	c.BoundTargets.Keys = []zone.Name{mustName("serial.dkim.p-dns.test"), mustName("s2.old.p-dns.test"), mustName("s3.old.p-dns.example")}
 	f.mustApply(c)
 	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 	var texts []string
-	for s := range f.st.ZoneRecords(p) {
+	for s := range f.st.PlatformZoneRecords(p) {
 		if s.Owner == c.BoundTargets.Keys[0] {
 			texts = append(texts, s.Values()...)
 		}

@@ -14,9 +14,9 @@ const MaxResealBatch = 200
 // has been chosen.
 func (st State) KEKVersion() uint16 { return st.tables().kekVersion }
 
-// ResealBacklog returns the number of private keys and secrets that are not sealed under the
+// NumKeysToReseal returns the number of private keys and secrets that are not sealed under the
 // current KEK version.
-func (st State) ResealBacklog() (backlog int) {
+func (st State) NumKeysToReseal() (backlog int) {
 	t := st.tables()
 	if t.kekVersion == 0 {
 		return 0
@@ -57,22 +57,22 @@ func (w clusterRules) reseal(c Reseal) Result {
 }
 
 func (w clusterRules) resealKey(item *ResealedKey) bool {
-	if keys.SealedVersion(item.Sealed) != w.kekVersion || len(item.OldPrefix) == 0 {
+	if keys.SealingKEKVersion(item.Sealed) != w.kekVersion || len(item.OldCiphertextPrefix) == 0 {
 		return false
 	}
 	if item.Domain == (ID{}) {
-		return w.nodes.Reseal(item.Secret, item.OldPrefix, item.Sealed)
+		return w.nodes.Reseal(item.Secret, item.OldCiphertextPrefix, item.Sealed)
 	}
-	old, ok := w.find(item.Domain)
+	old, ok := w.findDomain(item.Domain)
 	if !ok {
 		return false
 	}
 	oldRing := old.Ring()
-	key, ok := oldRing.KeyByID(item.Key)
-	if !ok || len(item.Sealed) > apply.MaxSealedKeySize || len(key.Sealed) != len(item.Sealed) || !bytes.HasPrefix(key.Sealed, item.OldPrefix) {
+	key, ok := oldRing.KeyByID(item.KeyID)
+	if !ok || len(item.Sealed) > apply.MaxSealedKeySize || len(key.SealedPrivateKey) != len(item.Sealed) || !bytes.HasPrefix(key.SealedPrivateKey, item.OldCiphertextPrefix) {
 		return false
 	}
-	ring := oldRing.WithSealedKey(item.Key, item.Sealed)
+	ring := oldRing.WithSealedKey(item.KeyID, item.Sealed)
 	d := *old
 	return w.renderAndStore(old, &d, oldRing, ring) == nil
 }

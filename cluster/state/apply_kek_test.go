@@ -17,9 +17,9 @@ func withKEKVersion(version uint16, sealed []byte) []byte {
 func TestResealIsCompareAndSwap(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	original := f.domain(testID(1)).Ring().Keys[0].Sealed
+	original := f.domain(testID(1)).Ring().Keys[0].SealedPrivateKey
 	reseal := func(version uint16, old []byte) Reseal {
-		return Reseal{[]ResealedKey{{Domain: testID(1), Key: 1, OldPrefix: old, Sealed: withKEKVersion(version, original)}}}
+		return Reseal{[]ResealedKey{{Domain: testID(1), KeyID: 1, OldCiphertextPrefix: old, Sealed: withKEKVersion(version, original)}}}
 	}
 	checkNoOp := func(desc string, c Reseal) {
 		t.Helper()
@@ -29,20 +29,20 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 	}
 	checkNoOp("no KEK version set", reseal(2, original[:14]))
 	f.mustApply(SetKEK{2})
-	if backlog := f.st.ResealBacklog(); backlog != 2 {
-		t.Errorf("ResealBacklog() = %d, want 2", backlog)
+	if backlog := f.st.NumKeysToReseal(); backlog != 2 {
+		t.Errorf("NumKeysToReseal() = %d, want 2", backlog)
 	}
 	serial := f.domain(testID(1)).Serial
 	checkNoOp("wrong old prefix", reseal(2, bytes.Repeat([]byte{9}, 14)))
 	checkNoOp("empty old prefix", reseal(2, nil))
 	checkNoOp("wrong KEK version", reseal(3, original[:14]))
-	checkNoOp("unknown key", Reseal{[]ResealedKey{{Domain: testID(1), Key: 9, OldPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
-	checkNoOp("unknown domain", Reseal{[]ResealedKey{{Domain: testID(9), Key: 1, OldPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
-	checkNoOp("different length", Reseal{[]ResealedKey{{Domain: testID(1), Key: 1, OldPrefix: original[:14], Sealed: withKEKVersion(2, append(bytes.Clone(original), 0))}}})
+	checkNoOp("unknown key", Reseal{[]ResealedKey{{Domain: testID(1), KeyID: 9, OldCiphertextPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
+	checkNoOp("unknown domain", Reseal{[]ResealedKey{{Domain: testID(9), KeyID: 1, OldCiphertextPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
+	checkNoOp("different length", Reseal{[]ResealedKey{{Domain: testID(1), KeyID: 1, OldCiphertextPrefix: original[:14], Sealed: withKEKVersion(2, append(bytes.Clone(original), 0))}}})
 	f.mustApply(reseal(2, original[:14]))
 	checkNoOp("already resealed", reseal(2, original[:14]))
-	if got := f.domain(testID(1)).Ring().Keys[0].Sealed; !bytes.Equal(got, withKEKVersion(2, original)) || f.st.ResealBacklog() != 1 || f.st.SealedCountByKEK()[2] != 1 {
-		t.Errorf("sealed key = %q, backlog = %d, counts = %v; want one key under version 2 and a backlog of 1", got, f.st.ResealBacklog(), f.st.SealedCountByKEK())
+	if got := f.domain(testID(1)).Ring().Keys[0].SealedPrivateKey; !bytes.Equal(got, withKEKVersion(2, original)) || f.st.NumKeysToReseal() != 1 || f.st.SealedCountByKEK()[2] != 1 {
+		t.Errorf("sealed key = %q, backlog = %d, counts = %v; want one key under version 2 and a backlog of 1", got, f.st.NumKeysToReseal(), f.st.SealedCountByKEK())
 	}
 	if after := f.domain(testID(1)).Serial; after != serial {
 		t.Errorf("Reseal changed the serial from %d to %d, although DNS answers are the same", serial, after)
@@ -58,7 +58,7 @@ func TestRevocationErasesPrivateKey(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.advanceClock(1)
-	sealed := f.domain(testID(1)).Ring().Keys[0].Sealed
+	sealed := f.domain(testID(1)).Ring().Keys[0].SealedPrivateKey
 	if !bytes.Contains(mustSnapshot(t, f.st), sealed) {
 		t.Fatal("snapshot does not contain the active private key")
 	}
@@ -66,8 +66,8 @@ func TestRevocationErasesPrivateKey(t *testing.T) {
 	if bytes.Contains([]byte(f.domain(testID(1)).Answers), sealed) || bytes.Contains(mustSnapshot(t, f.st), sealed) {
 		t.Error("private key remains after revocation")
 	}
-	standby := f.domain(testID(1)).Ring().Keys[1].Sealed
-	f.author.Reason = "gone"
+	standby := f.domain(testID(1)).Ring().Keys[1].SealedPrivateKey
+	f.entryTemplate.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	if bytes.Contains(mustSnapshot(t, f.st), standby) || len(f.st.SealedCountByKEK()) > 0 {
 		t.Errorf("private key remains after the domain's removal; SealedCountByKEK() = %v", f.st.SealedCountByKEK())
@@ -81,10 +81,10 @@ func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 	original := withKEKVersion(1, []byte("..a nonce of 12 and the key"))
 	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: original}})
 	f.mustApply(SetKEK{2})
-	if f.st.ResealBacklog() != 1 || f.st.SealedCountByKEK()[1] != 1 {
-		t.Fatalf("backlog = %d, counts = %v; want one key under version 1", f.st.ResealBacklog(), f.st.SealedCountByKEK())
+	if f.st.NumKeysToReseal() != 1 || f.st.SealedCountByKEK()[1] != 1 {
+		t.Fatalf("backlog = %d, counts = %v; want one key under version 1", f.st.NumKeysToReseal(), f.st.SealedCountByKEK())
 	}
-	resealCA := Reseal{[]ResealedKey{{OldPrefix: original[:14], Sealed: withKEKVersion(2, original)}}}
+	resealCA := Reseal{[]ResealedKey{{OldCiphertextPrefix: original[:14], Sealed: withKEKVersion(2, original)}}}
 	other := withKEKVersion(1, []byte("..another nonce and another"))
 	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("another CA"), SealedKey: other}})
 	if r := f.apply(resealCA); r.Changed || !bytes.Equal(f.st.Nodes().CA().SealedKey, other) {
@@ -92,8 +92,8 @@ func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 	}
 	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: original}})
 	f.mustApply(resealCA)
-	if a := f.st.Nodes().CA(); !bytes.Equal(a.SealedKey, withKEKVersion(2, original)) || string(a.Certificate) != "certificate" || f.st.ResealBacklog() != 0 {
-		t.Errorf("authority = %q, backlog = %d; want the resealed key, the same certificate and 0", a, f.st.ResealBacklog())
+	if a := f.st.Nodes().CA(); !bytes.Equal(a.SealedKey, withKEKVersion(2, original)) || string(a.Certificate) != "certificate" || f.st.NumKeysToReseal() != 0 {
+		t.Errorf("authority = %q, backlog = %d; want the resealed key, the same certificate and 0", a, f.st.NumKeysToReseal())
 	}
 }
 
@@ -105,7 +105,7 @@ func TestRestoreKeepsCurrentKEKVersion(t *testing.T) {
 	backup := f.st
 	f.advanceClock(60)
 	f.mustApply(SetKEK{2})
-	if next := mustRestore(t, backup, f.st, f.st); next.KEKVersion() != 2 || next.ResealBacklog() != 2 {
-		t.Errorf("KEKVersion() = %d, ResealBacklog() = %d; want 2, 2", next.KEKVersion(), next.ResealBacklog())
+	if next := mustRestore(t, backup, f.st, f.st); next.KEKVersion() != 2 || next.NumKeysToReseal() != 2 {
+		t.Errorf("KEKVersion() = %d, NumKeysToReseal() = %d; want 2, 2", next.KEKVersion(), next.NumKeysToReseal())
 	}
 }

@@ -21,31 +21,31 @@ func (w keyRules) stepKey(c StepKey) Result {
 		return rejected(r)
 	}
 	result := Result{ID: c.Domain}
-	ring, policy := old.Ring(), w.policy(old)
-	result.Rejection = w.checkDue(old, ring, policy, c.Step)
+	ring, policy := old.Ring(), w.rotationPolicy(old)
+	result.Rejection = w.checkStepDue(old, ring, policy, c.Step)
 	if result.Rejection != nil {
 		return result
 	}
 	next, err := ring.ApplyStep(c.Step, w.time, policy, c.Material)
 	if err != nil {
-		result.Rejection = keyRejection(old, "key", err)
+		result.Rejection = ringErrorRejection(old, "key", err)
 		return result
 	}
 	return w.storeRing(old, ring, next)
 }
 
-// checkDue rejects a step that is not due. If the pool's policy has postponed the step, it also
+// checkStepDue rejects a step that is not due. If the pool's policy has postponed the step, it also
 // moves the domain to its new position in the queue.
-func (w keyRules) checkDue(d *Domain, ring keys.Ring, policy keys.Policy, step keys.Step) *apply.Rejection {
+func (w keyRules) checkStepDue(d *Domain, ring keys.Ring, policy keys.Policy, step keys.Step) *apply.Rejection {
 	for _, p := range ring.PlannedSteps(policy) {
-		restored := step.CreatedAt != 0 && step.CreatedAt != p.CreatedAt // after a restore, another key can have the same ID
+		restored := step.KeyCreatedAt != 0 && step.KeyCreatedAt != p.KeyCreatedAt // after a restore, another key can have the same ID
 		if p.Kind != step.Kind || p.Algorithm != step.Algorithm || p.KeyID != step.KeyID || restored {
 			continue
 		}
 		if p.Due <= w.time {
 			return nil
 		}
-		if due, _ := w.dueAt(d, ring); due != d.DueAt {
+		if due, _ := w.nextKeyStepDue(d, ring); due != d.NextKeyStepAt {
 			next := *d
 			w.scheduleAndStore(d, &next, ring)
 		}
@@ -62,13 +62,13 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 	}
 	w.eventCtx.emergency = c.To == RotateEmergency
 	result, ring := Result{ID: c.Domain}, old.Ring()
-	fromKey, found := findKey(old, ring, c.FromSelector)
+	fromKey, found := findKeyBySelectorOrSlot(old, ring, c.FromSelector)
 	switch {
 	case c.To < RotateToNext || c.To > RotateEmergency:
 		result.Rejection = apply.Invalid("", "the way to rotate has the unknown number %d", c.To)
 	case !w.eventCtx.emergency && old.State == DomainDeleting:
 		result.Rejection = apply.Conflict("domain", "%s was removed and signs no mail; restore it first, or use an emergency rotation if a key was stolen", apply.QuoteName(old.Name))
-	case !w.eventCtx.emergency && w.isSuspended(old):
+	case !w.eventCtx.emergency && w.isDomainTenantSuspended(old):
 		result.Rejection = apply.Conflict("domain", "tenant %s of %s is suspended: resume it first; for a leaked key make it an emergency, which is carried out all the same", old.Tenant, apply.QuoteName(old.Name))
 	case c.FromSelector != "" && !found:
 		result.Rejection = apply.Invalid("from", "%s has no key with the selector %s: look at its keys, or leave from out", apply.QuoteName(old.Name), apply.Quote(c.FromSelector))
@@ -80,19 +80,19 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 	}
 	next, rotated := ring, false
 	for _, a := range old.Algorithms {
-		from := expectedKeyID(ring, c.ExpectedKeys, a)
+		from := expectedKeyID(ring, c.ExpectedActiveKeyIDs, a)
 		switch {
-		case c.FromSelector == "" || c.StoreCompromised && fromKey.Stage == keys.Active:
+		case c.FromSelector == "" || c.KeyStoreCompromised && fromKey.Stage == keys.Active:
 		case fromKey.Algorithm != a:
 			continue
 		default:
 			from = fromKey.ID
 		}
-		after, replaced, err := w.rotateKey(next, a, from, w.policy(old), &c)
+		after, replaced, err := w.rotateKey(next, a, from, w.rotationPolicy(old), &c)
 		switch {
 		case err == nil:
 			next, rotated = after, true
-			result.Replaced = append(result.Replaced, replaced)
+			result.ReplacedKeys = append(result.ReplacedKeys, replaced)
 		case result.Rejection == nil:
 			result.Rejection = old.rotationRejection(ring, a, c.To, err)
 		}
@@ -102,11 +102,11 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 		return Result{ID: c.Domain, Rejection: result.Rejection}
 	}
 	if c.To == RotateToPrevious {
-		next = renewAfterPoolChange(old, ring, next)
+		next = rotateKeysAfterPoolChange(old, ring, next)
 	}
-	replaced := result.Replaced
+	replaced := result.ReplacedKeys
 	result = w.storeRingIfChanged(old, ring, next)
-	result.Replaced = replaced
+	result.ReplacedKeys = replaced
 	return result
 }
 
@@ -127,7 +127,7 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 	if from == 0 {
 		from = active.ID
 	}
-	replaced := ReplacedKey{Algorithm: a, Key: from}
+	replaced := ReplacedKey{Algorithm: a, KeyID: from}
 	switch c.To {
 	case RotateToNext:
 		next, err := ring.Rotate(a, from, w.time, p)
@@ -137,16 +137,16 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 		return next, replaced, err
 	}
 	if ring.DeletingSince != 0 {
-		return rotateDeletingDomain(ring, a, w.time, p, c)
+		return emergencyRotateDeletingDomain(ring, a, w.time, p, c)
 	}
 	detached := ring
 	// Rolling back a bulk rotation must not undo a manual emergency rotation.
 	detached.BulkRotation = 0
 	old := c.OldKeyAction
-	if pending := ring.PendingSwitch[a]; pending.IsEmergency() && old == keys.ActionRetire && !w.actorIsAdmin() {
+	if pending := ring.PendingSwitch[a]; pending.IsEmergency() && old == keys.ActionRetire && !w.actorIsAdminOrNode() {
 		old = pending.OldKeyAction // Only an admin may keep a key that is already due to be revoked.
 	}
-	next, err := switchInEmergency(detached, a, from, &RotationSpec{OldKeyAction: old, StoreCompromised: c.StoreCompromised}, w.time, p)
+	next, err := scheduleEmergencyKeySwitch(detached, a, from, &RotationSpec{OldKeyAction: old, KeyStoreCompromised: c.KeyStoreCompromised}, w.time, p)
 	if err != nil {
 		return ring, replaced, err
 	}
@@ -154,41 +154,41 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 		// The remaining pending switches still belong to the bulk rotation.
 		next.BulkRotation = ring.BulkRotation
 	}
-	replaced.addOtherKeys(c, ring, next)
+	replaced.recordOtherAffectedKeys(c, ring, next)
 	return next, replaced, nil
 }
 
-// rotateDeletingDomain performs an emergency rotation in a domain that is scheduled for deletion.
-// No key signs there, so c.OldKeyAction applies to all retired keys.
-func rotateDeletingDomain(ring keys.Ring, a keys.Algorithm, now int64, p keys.Policy, c *RotateKeys) (keys.Ring, ReplacedKey, error) {
-	if c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeWhenSwitched {
+// emergencyRotateDeletingDomain performs an emergency rotation in a domain that is scheduled for
+// deletion. No key signs there, so c.OldKeyAction applies to all retired keys.
+func emergencyRotateDeletingDomain(ring keys.Ring, a keys.Algorithm, now int64, p keys.Policy, c *RotateKeys) (keys.Ring, ReplacedKey, error) {
+	if c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeAfterSignersSwitch {
 		return ring, ReplacedKey{}, fmt.Errorf("unknown old key action: %s", c.OldKeyAction)
 	}
 	last, _ := ring.LastReplacedKey(a)
-	next := ring.RevokeCompromisedWhileDeleting(a, c.OldKeyAction, now, p)
-	replaced := ReplacedKey{Algorithm: a, Key: last.ID}
-	replaced.addOtherKeys(&RotateKeys{OldKeyAction: c.OldKeyAction, StoreCompromised: true}, ring, next)
+	next := ring.RevokeLeakedDuringDeletion(a, c.OldKeyAction, now, p)
+	replaced := ReplacedKey{Algorithm: a, KeyID: last.ID}
+	replaced.recordOtherAffectedKeys(&RotateKeys{OldKeyAction: c.OldKeyAction, KeyStoreCompromised: true}, ring, next)
 	return next, replaced, nil
 }
 
-// addOtherKeys records in rk how an emergency rotation from oldRing to ring affected the
+// recordOtherAffectedKeys records in rk how an emergency rotation from oldRing to ring affected the
 // algorithm's other keys.
-func (rk *ReplacedKey) addOtherKeys(c *RotateKeys, oldRing, ring keys.Ring) {
+func (rk *ReplacedKey) recordOtherAffectedKeys(c *RotateKeys, oldRing, ring keys.Ring) {
 	for _, k := range oldRing.Keys {
 		after, ok := ring.KeyByID(k.ID)
-		if k.Algorithm != rk.Algorithm || k.ID == rk.Key || !ok {
+		if k.Algorithm != rk.Algorithm || k.ID == rk.KeyID || !ok {
 			continue
 		}
-		stolen := c.StoreCompromised && k.Stage == keys.Retired && !k.PublicOnly
+		stolen := c.KeyStoreCompromised && k.Stage == keys.Retired && !k.PublicOnly
 		if stolen {
-			rk.AlsoCompromised = append(rk.AlsoCompromised, k.ID)
+			rk.CompromisedRetiredKeyIDs = append(rk.CompromisedRetiredKeyIDs, k.ID)
 		}
 		switch {
 		case after.Stage != keys.Revoked:
-		case c.StoreCompromised && k.Stage == keys.Standby, stolen && c.OldKeyAction == keys.ActionRevoke:
-			rk.Revoked = append(rk.Revoked, k.ID)
+		case c.KeyStoreCompromised && k.Stage == keys.Standby, stolen && c.OldKeyAction == keys.ActionRevoke:
+			rk.OtherRevokedKeyIDs = append(rk.OtherRevokedKeyIDs, k.ID)
 		case k.Stage == keys.Retired:
-			rk.RevokedForSlot = append(rk.RevokedForSlot, k.ID)
+			rk.RevokedToFreeSlot = append(rk.RevokedToFreeSlot, k.ID)
 		}
 	}
 }
@@ -197,7 +197,7 @@ func (rk *ReplacedKey) addOtherKeys(c *RotateKeys, oldRing, ring keys.Ring) {
 // that explains the remedy.
 func (d *Domain) rotationRejection(ring keys.Ring, a keys.Algorithm, to RotationTarget, err error) *apply.Rejection {
 	_, published := ring.StandbyKey(a)
-	missing := d.AwaitedRecords(ring)
+	missing := d.RecordsNeededForNextKey(ring)
 	switch _, notReady := errors.AsType[*keys.NotReadyError](err); {
 	case to == RotateToNext && !published && ring.NeedsCustomerRecord(a) && len(missing) > 0:
 		return apply.Conflict("domain", "the next key of %s cannot sign before its customer adds the DNS record %s: authd show %s prints it",
@@ -206,11 +206,11 @@ func (d *Domain) rotationRejection(ring keys.Ring, a keys.Algorithm, to Rotation
 		return apply.TooEarly("domain", 0, "%s signs no mail yet: its customer has to add the DNS records first, and authd show %s prints them", d.Name.Host(), d.Name.Host())
 	case notReady && to == RotateToNext && d.slotsFull(ring, a):
 		return apply.TooEarly("key", 0, "all %d selectors of %s hold a key that mail may still need, so there is no next key until a retired one is revoked: authd key list %s says when",
-			d.SlotCount(), d.Name.Host(), d.Name.Host())
+			d.SlotsPerAlgorithm(), d.Name.Host(), d.Name.Host())
 	case to == RotateToPrevious && !notReady:
-		return apply.Conflict("domain", "%s: %s", apply.QuoteName(d.Name), d.withSelectors(err.Error()))
+		return apply.Conflict("domain", "%s: %s", apply.QuoteName(d.Name), d.replaceSlotLabelsWithSelectors(err.Error()))
 	}
-	return keyRejection(d, "key", err)
+	return ringErrorRejection(d, "key", err)
 }
 
 // slotsFull reports whether every slot of algorithm a holds an active or a retired key.
@@ -221,27 +221,27 @@ func (d *Domain) slotsFull(ring keys.Ring, a keys.Algorithm) bool {
 			used++
 		}
 	}
-	return d.Mode == zone.ModeCNAME && used == d.SlotCount()
+	return d.Mode == zone.ModeCNAME && used == d.SlotsPerAlgorithm()
 }
 
-// switchInEmergency schedules the replacement of one key for as soon as receivers can see the next
-// one. It serves both manual and bulk rotations.
-func switchInEmergency(ring keys.Ring, a keys.Algorithm, from uint32, spec *RotationSpec, now int64, p keys.Policy) (keys.Ring, error) {
+// scheduleEmergencyKeySwitch schedules the replacement of one key for as soon as receivers can see
+// the next one. It serves both manual and bulk rotations.
+func scheduleEmergencyKeySwitch(ring keys.Ring, a keys.Algorithm, from uint32, spec *RotationSpec, now int64, p keys.Policy) (keys.Ring, error) {
 	switch {
 	case spec.Drill:
 		return ring.RotateDrill(a, from, now, p)
-	case spec.StoreCompromised:
+	case spec.KeyStoreCompromised:
 		return ring.RotateAfterStoreCompromise(a, from, spec.OldKeyAction, now, p)
 	}
 	return ring.RotateEmergency(a, from, spec.OldKeyAction, now, p)
 }
 
-// isSuspended reports whether the tenant that owns d, or the one that sends as d, is suspended.
-// Planned rotations are then rejected, but emergency rotations are not, because a leaked key is
-// dangerous either way.
-func (t *tables) isSuspended(d *Domain) bool {
+// isDomainTenantSuspended reports whether the tenant that owns d, or the one that sends as d, is
+// suspended. Planned rotations are then rejected, but emergency rotations are not, because a leaked
+// key is dangerous either way.
+func (t *tables) isDomainTenantSuspended(d *Domain) bool {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
-	return ok && tenant.Suspended || t.isSendingTenantSuspended(d)
+	return ok && tenant.Suspended || t.isFromRewriteTenantSuspended(d)
 }
 
 // revokeKey revokes a key immediately, so that its record has an empty p= tag.
@@ -252,7 +252,7 @@ func (w keyRules) revokeKey(c RevokeKey) Result {
 	}
 	result := Result{ID: c.Domain}
 	ring := old.Ring()
-	key, ok := findKey(old, ring, c.Selector)
+	key, ok := findKeyBySelectorOrSlot(old, ring, c.Selector)
 	if !ok {
 		result.Rejection = apply.NotFound("selector", "%s has no key %s", apply.QuoteName(old.Name), apply.Quote(c.Selector))
 		return result
@@ -261,7 +261,7 @@ func (w keyRules) revokeKey(c RevokeKey) Result {
 		return result
 	}
 	isNext := key.Stage == keys.Standby && !key.PublicOnly
-	if isNext && ring.PendingSwitch[key.Algorithm].IsEmergency() && !w.actorIsAdmin() {
+	if isNext && ring.PendingSwitch[key.Algorithm].IsEmergency() && !w.actorIsAdminOrNode() {
 		result.Rejection = apply.Forbidden("selector", "key %s is about to replace a compromised key of %s, so only an admin can revoke it", apply.Quote(c.Selector), apply.QuoteName(old.Name))
 		return result
 	}
@@ -271,15 +271,15 @@ func (w keyRules) revokeKey(c RevokeKey) Result {
 	}
 	next, err := revoke(key.ID, w.time)
 	if err != nil {
-		result.Rejection = keyRejection(old, "selector", err)
+		result.Rejection = ringErrorRejection(old, "selector", err)
 		return result
 	}
 	return w.storeRingIfChanged(old, ring, next)
 }
 
-// findKey looks up a key by its DKIM selector, or else by its slot label. The selector takes
-// precedence, because a customer may use k2 as the selector of the first slot.
-func findKey(d *Domain, ring keys.Ring, selector string) (keys.Key, bool) {
+// findKeyBySelectorOrSlot looks up a key by its DKIM selector, or else by its slot label. The
+// selector takes precedence, because a customer may use k2 as the selector of the first slot.
+func findKeyBySelectorOrSlot(d *Domain, ring keys.Ring, selector string) (keys.Key, bool) {
 	if k, ok := d.KeyBySelector(ring, selector); ok {
 		return k, true
 	}
@@ -298,17 +298,17 @@ func checkInitialKeys(c AddDomain, algorithms []keys.Algorithm) *apply.Rejection
 		return n
 	}
 	for _, a := range algorithms {
-		if len(c.Active)+len(c.Standby) == 0 {
+		if len(c.ActiveKeys)+len(c.StandbyKeys) == 0 {
 			break // keys are generated later, so that a bulk import need not wait
 		}
-		if n := count(c.Active, a); n != 1 {
+		if n := count(c.ActiveKeys, a); n != 1 {
 			return apply.Invalid("keys", "%d active keys of %s: want one", n, a)
 		}
-		if n := count(c.Standby, a); n > 1 {
+		if n := count(c.StandbyKeys, a); n > 1 {
 			return apply.Invalid("keys", "%d standby keys of %s: want at most one", n, a)
 		}
 	}
-	for _, list := range [][]keys.Material{c.Active, c.Standby} {
+	for _, list := range [][]keys.Material{c.ActiveKeys, c.StandbyKeys} {
 		for _, m := range list {
 			found := false
 			for _, a := range algorithms {
@@ -343,26 +343,26 @@ func (w keyRules) importKey(c ImportKey) Result {
 	ring := old.Ring()
 	next, err := ring.Import(&c.Material, w.time)
 	if err != nil {
-		result.Rejection = importRejection(old, err)
+		result.Rejection = keyImportRejection(old, err)
 		return result
 	}
-	if old.SelectorCacheExpiry > w.time {
-		next = next.DelayNewestKey(old.SelectorCacheExpiry)
+	if old.RemovedSelectorCacheExpiry > w.time {
+		next = next.DelayNewestKeyActivation(old.RemovedSelectorCacheExpiry)
 	}
 	return w.storeRingIfChanged(old, ring, next)
 }
 
-func importRejection(d *Domain, err error) *apply.Rejection {
+func keyImportRejection(d *Domain, err error) *apply.Rejection {
 	var inUse *keys.DuplicateKeyError
 	if errors.As(err, &inUse) {
 		return domainConflict([]ID{d.ID}, "key", "%s has this key already, at selector %s", apply.QuoteName(d.Name), apply.Quote(d.Selector(keys.Key{Selector: inUse.Selector})))
 	}
-	return keyRejection(d, "key", err)
+	return ringErrorRejection(d, "key", err)
 }
 
 // storeRingIfChanged is like storeRing, but does nothing if ring equals oldRing.
 func (w keyRules) storeRingIfChanged(old *Domain, oldRing, ring keys.Ring) Result {
-	if sameStages(oldRing, ring) && oldRing.BulkRotation == ring.BulkRotation && maps.Equal(oldRing.PendingSwitch, ring.PendingSwitch) && bytes.Equal(oldRing.AppendEncoded(nil), ring.AppendEncoded(nil)) {
+	if sameKeyStages(oldRing, ring) && oldRing.BulkRotation == ring.BulkRotation && maps.Equal(oldRing.PendingSwitch, ring.PendingSwitch) && bytes.Equal(oldRing.AppendEncoded(nil), ring.AppendEncoded(nil)) {
 		return Result{ID: old.ID}
 	}
 	return w.storeRing(old, oldRing, ring)
@@ -371,26 +371,26 @@ func (w keyRules) storeRingIfChanged(old *Domain, oldRing, ring keys.Ring) Resul
 // storeRing stores the domain old with a new ring, and emits the resulting events.
 func (w keyRules) storeRing(old *Domain, oldRing, ring keys.Ring) Result {
 	d, result := *old, Result{ID: old.ID}
-	ring = w.skipKeyCacheWait(ring)
-	if !sameStages(oldRing, ring) {
-		bumpSerial(&d)
+	ring = w.skipKeyCacheWaitInDemo(ring)
+	if !sameKeyStages(oldRing, ring) {
+		bumpDomainSerial(&d)
 	}
 	if slices.Equal(oldRing.Records(d.Algorithms), ring.Records(d.Algorithms)) {
 		// The DNS records are unchanged, as when a standby is confirmed, so skip rendering.
 		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, ring.AppendEncoded(make([]byte, 0, typicalRingSize)))
-		w.storeRendered(old, &d, oldRing, ring)
+		w.storeRenderedDomain(old, &d, oldRing, ring)
 	} else if r := w.renderAndStore(old, &d, oldRing, ring); r != nil {
 		result.Rejection = r
 		return result
 	}
-	w.emitIfReady(old, &d, oldRing, ring)
+	w.emitVerifiedIfNewlyReady(old, &d, oldRing, ring)
 	result.Changed = true
 	return result
 }
 
-// sameStages reports whether a and b have the same keys in the same stages, so that DNS queries
+// sameKeyStages reports whether a and b have the same keys in the same stages, so that DNS queries
 // cannot tell them apart.
-func sameStages(a, b keys.Ring) bool {
+func sameKeyStages(a, b keys.Ring) bool {
 	return slices.EqualFunc(a.Keys, b.Keys, func(a, b keys.Key) bool { return a.ID == b.ID && a.Stage == b.Stage })
 }
 
@@ -400,33 +400,33 @@ func (w *writer) renderAndStore(old, d *Domain, oldRing, ring keys.Ring) *apply.
 	if r := w.checkNewKeys(d, oldRing, ring, false); r != nil {
 		return r
 	}
-	answers, err := w.render(d, ring)
+	answers, err := w.renderAnswers(d, ring)
 	if err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
 	d.Answers = answers
-	w.storeRendered(old, d, oldRing, ring)
+	w.storeRenderedDomain(old, d, oldRing, ring)
 	return nil
 }
 
-// storeRendered stores d, whose answers are already rendered and whose keys are validated. It
+// storeRenderedDomain stores d, whose answers are already rendered and whose keys are validated. It
 // updates the key index and the counters of bulk rotations, and emits key events.
-func (w *writer) storeRendered(old, d *Domain, oldRing, ring keys.Ring) {
-	ring.Observed = d.observedForRing(ring) // the active key may have changed
+func (w *writer) storeRenderedDomain(old, d *Domain, oldRing, ring keys.Ring) {
+	ring.CustomerDNS = d.observedForRing(ring) // the active key may have changed
 	w.updateKeyIndex(d.ID, oldRing, ring)
-	w.updatePastedCounts(old, d, oldRing, ring)
+	w.updateTXTKeyCountsAndFinish(old, d, oldRing, ring)
 	w.updateRotationCounts(oldRing, ring)
 	w.updateRotationExposure(d, oldRing, ring)
 	w.emitKeyEvents(d, oldRing, ring)
-	if w.updateRecordRequest(d, ring) {
-		w.emitNeedsRecord(d, ring)
+	if w.updateKeyRecordRequestTime(d, ring) {
+		w.emitKeyNeedsRecord(d, ring)
 	}
 	w.scheduleAndStore(old, d, ring)
 }
 
-// keyRejection converts an error from the ring of d to a rejection.
-func keyRejection(d *Domain, field string, err error) *apply.Rejection {
-	text := d.withSelectors(err.Error())
+// ringErrorRejection converts an error from the ring of d to a rejection.
+func ringErrorRejection(d *Domain, field string, err error) *apply.Rejection {
+	text := d.replaceSlotLabelsWithSelectors(err.Error())
 	var notReady *keys.NotReadyError
 	if errors.As(err, &notReady) {
 		return apply.TooEarly(field, notReady.ReadyAt, "%s", text)
@@ -434,13 +434,14 @@ func keyRejection(d *Domain, field string, err error) *apply.Rejection {
 	return apply.Invalid(field, "%s", text)
 }
 
-// withSelectors replaces the slot labels in an error message with the customer's selectors.
-func (d *Domain) withSelectors(text string) string {
+// replaceSlotLabelsWithSelectors replaces the slot labels in an error message with the customer's
+// selectors.
+func (d *Domain) replaceSlotLabelsWithSelectors(text string) string {
 	// Replace all labels in one pass, because one slot's selector may equal another slot's label.
 	var pairs []string
-	for i := range min(len(d.Targets.Keys), len(d.Names.DKIM)) {
+	for i := range min(len(d.Targets.Keys), len(d.CustomerNames.DKIMSelectors)) {
 		slot := d.slotLabelAt(i)
-		selector := d.Names.DKIM[i]
+		selector := d.CustomerNames.DKIMSelectors[i]
 		pairs = append(pairs, apply.Quote(slot), apply.Quote(selector), "("+slot+")", "("+selector+")", "slot "+slot, "slot "+selector)
 	}
 	return strings.NewReplacer(pairs...).Replace(text)

@@ -23,7 +23,7 @@ func (f *fixture) runDueTasks() {
 		if len(tasks) == 0 {
 			return
 		}
-		if tasks[0].Expire {
+		if tasks[0].IsDomainExpiry {
 			f.mustApply(ExpireDomain{tasks[0].Domain})
 			continue
 		}
@@ -36,7 +36,7 @@ func (f *fixture) runDueTasks() {
 func (f *fixture) commandForTask(task DueTask) StepKey {
 	c := StepKey{Domain: task.Domain, Step: task.Step}
 	if c.Step.Kind == keys.StepRevoke {
-		c.Step.Usage = &keys.Usage{Complete: true}
+		c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true}
 	}
 	if task.Step.Kind == keys.StepPublish {
 		ring := f.domain(task.Domain).Ring()
@@ -44,7 +44,7 @@ func (f *fixture) commandForTask(task DueTask) StepKey {
 		if ring.Mode == keys.UniqueSelectors {
 			selector = fakeSelector(f.now, ring.NextID)
 		}
-		m := fakeMaterial(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, task.Domain))
+		m := fakeKeyMaterial(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, task.Domain))
 		c.Material = &m
 	}
 	return c
@@ -112,18 +112,18 @@ func TestRevocationDependsOnKeyUsage(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext, FromSelector: "2601-aaaaaa"})
-	revoke := func(usage *keys.Usage) StepKey {
+	revoke := func(usage *keys.RetiredKeyUsage) StepKey {
 		return StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: usage}}
 	}
-	unused := &keys.Usage{Complete: true}
+	unused := &keys.RetiredKeyUsage{AllNodesReported: true}
 	f.advanceClock(15 * day)
 	f.mustReject(revoke(unused), apply.KindTooEarly, "key")
 	f.advanceClock(day)
 	f.mustReject(revoke(nil), apply.KindTooEarly, "key", "not every serving node")
-	f.mustReject(revoke(&keys.Usage{LastQueryAt: f.now}), apply.KindTooEarly, "key", "not every serving node")
+	f.mustReject(revoke(&keys.RetiredKeyUsage{LastQueryAt: f.now}), apply.KindTooEarly, "key", "not every serving node")
 	serial := f.domain(testID(1)).Serial
-	f.mustApply(revoke(&keys.Usage{Complete: true, LastQueryAt: f.now - 3600}))
-	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Retired || k.InUseUntil != f.now-3600+2*day {
+	f.mustApply(revoke(&keys.RetiredKeyUsage{AllNodesReported: true, LastQueryAt: f.now - 3600}))
+	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Retired || k.RevocationPostponedUntil != f.now-3600+2*day {
 		t.Errorf("key after a recent query = %+v, want retired and in use for two days after the query", k)
 	}
 	if after := f.domain(testID(1)).Serial; after != serial {
@@ -140,7 +140,7 @@ func TestRevocationDependsOnKeyUsage(t *testing.T) {
 func TestStepKeyRejectsStaleSteps(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	m := fakeMaterial(3, "2601-cccccc", "CCCC")
+	m := fakeKeyMaterial(3, "2601-cccccc", "CCCC")
 	step := func(kind keys.StepKind, key uint32) StepKey {
 		return StepKey{Domain: testID(1), Step: keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: key}}
 	}
@@ -184,8 +184,8 @@ func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 	f := newFixture(t)
 	withImportedKey := func(n uint64, domain, tenant string) AddDomain {
 		c := newAddDomain(testID(n), domain, zone.ModeDelegated, tenant)
-		c.Active[0].Imported = true
-		c.Active[0].Payload = "v=DKIM1; k=rsa; p=SHARED"
+		c.ActiveKeys[0].Imported = true
+		c.ActiveKeys[0].Payload = "v=DKIM1; k=rsa; p=SHARED"
 		return c
 	}
 	f.mustApply(withImportedKey(1, "a.customer.test", "acme"))
@@ -194,7 +194,7 @@ func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 	if len(r.Conflicts) != 1 {
 		t.Errorf("Conflicts = %v, want one domain", r.Conflicts)
 	}
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	f.mustReject(withImportedKey(3, "c.customer.test", "zeta"), apply.KindConflict, "keys")
 	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
@@ -204,14 +204,14 @@ func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 func TestEachAlgorithmHasOwnSlots(t *testing.T) {
 	f := newFixture(t)
 	p := testPoolSpec()
-	p.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
+	p.RotationPolicy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 	f.mustApply(platform.PutPool{ID: "both", Spec: p})
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 	c.Pool = "both"
 	f.mustReject(c, apply.KindInvalid, "keys", "ed25519")
-	ed := keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=EEEE", Sealed: []byte("sealed")}
-	c.Active = append(c.Active, ed)
-	c.Standby[0].ID = 3
+	ed := keys.Material{Algorithm: keys.Ed25519, SealedForKeyID: 2, Payload: "v=DKIM1; k=ed25519; p=EEEE", SealedPrivateKey: []byte("sealed")}
+	c.ActiveKeys = append(c.ActiveKeys, ed)
+	c.StandbyKeys[0].SealedForKeyID = 3
 	f.mustApply(c)
 	d := f.domain(testID(1))
 	if len(d.Targets.Keys) != 6 || d.Targets.Keys[3].Name != mustName("ke1."+testID(1).String()+".dkim.p-dns.test") {
@@ -236,9 +236,9 @@ func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.verifyDomain(testID(1))
 	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
-	slow := f.domain(testID(1)).DueAt
+	slow := f.domain(testID(1)).NextKeyStepAt
 	p := testPoolSpec()
-	p.Policy.Period /= 2
+	p.RotationPolicy.Period /= 2
 	f.mustApply(platform.PutPool{ID: "default", Spec: p})
 	if !f.st.IsRescheduling() {
 		t.Fatal("IsRescheduling() = false after the rotation period changed, want true")
@@ -246,9 +246,9 @@ func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
 	for f.st.IsRescheduling() {
 		f.mustApply(Reschedule{})
 	}
-	fast := f.domain(testID(1)).DueAt
+	fast := f.domain(testID(1)).NextKeyStepAt
 	if fast >= slow-30*day {
-		t.Errorf("DueAt = %d after halving the period, want at least 30 days before %d", fast, slow)
+		t.Errorf("NextKeyStepAt = %d after halving the period, want at least 30 days before %d", fast, slow)
 	}
 	if r := f.mustApply(Reschedule{}); r.Changed {
 		t.Error("Reschedule with nothing to do: Changed = true, want false")
@@ -261,12 +261,12 @@ func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
 		t.Fatalf("due tasks = %v, want one", tasks)
 	}
 	before := f.st
-	next, results, _ := before.Apply(f.index+1, []Entry{{At: f.now, Command: f.commandForTask(tasks[0])}})
+	next, results, _ := before.Apply(f.raftIndex+1, []Entry{{At: f.now, Command: f.commandForTask(tasks[0])}})
 	if results[0].Rejection == nil || results[0].Rejection.Kind != apply.KindTooEarly {
 		t.Fatalf("early step: %s; want a KindTooEarly rejection", results[0].describe())
 	}
-	if d, _ := next.Domain(testID(1)); d.DueAt != slow {
-		t.Errorf("DueAt = %d, want %d", d.DueAt, slow)
+	if d, _ := next.Domain(testID(1)); d.NextKeyStepAt != slow {
+		t.Errorf("NextKeyStepAt = %d, want %d", d.NextKeyStepAt, slow)
 	}
 }
 
@@ -274,9 +274,9 @@ func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
 // the pool's policy has changed or the domain has moved to another pool since.
 func TestRevocationHonorsEarlierSignerCacheTTL(t *testing.T) {
 	short := testPoolSpec()
-	short.Policy.SignerCacheTTL = time.Hour
+	short.RotationPolicy.SignerCacheTTL = time.Hour
 	long := testPoolSpec()
-	long.Policy.SignerCacheTTL = 5 * 24 * time.Hour
+	long.RotationPolicy.SignerCacheTTL = 5 * 24 * time.Hour
 	other := "short"
 	for name, c := range map[string]struct {
 		shorten      Command
@@ -310,7 +310,7 @@ func TestRevocationHonorsEarlierSignerCacheTTL(t *testing.T) {
 			f.advanceClock(2 * day)
 			f.mustApply(retire)
 		}
-		reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
+		reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -361,9 +361,9 @@ func TestRejectedStepChangesNothing(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer1.example", zone.ModeCNAME, "acme"))
 	c := newAddDomain(testID(2), "customer2.example", zone.ModeCNAME, "zeta")
-	c.Standby = nil
+	c.StandbyKeys = nil
 	f.mustApply(c)
-	m := fakeMaterial(2, "", "AAAA"+testID(1).String())
+	m := fakeKeyMaterial(2, "", "AAAA"+testID(1).String())
 	f.mustReject(StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindConflict, "keys", "another tenant's")
 	m.Payload = "v=DKIM1; k=rsa; p=\x01"
 	f.mustReject(StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindInvalid, "keys", "printable")
@@ -401,11 +401,11 @@ func TestSuspensionBlocksManualRotation(t *testing.T) {
 
 // Generating the keys for a bulk import takes hours. All other tasks take priority, and the keys of
 // verified domains come before those of pending domains.
-func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
-	f := newVerifyingFixture(t)
+func TestBulkImportKeyGenerationHasLowestPriority(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
 	addKeyless := func(n uint64) ID {
 		c := newAddDomain(testID(n), fmt.Sprintf("c%d.test", n), zone.ModeCNAME, "acme")
-		c.Active, c.Standby = nil, nil
+		c.ActiveKeys, c.StandbyKeys = nil, nil
 		f.mustApply(c)
 		return c.ID
 	}
@@ -441,15 +441,15 @@ func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 	// An emergency rotation does not raise the priority of an unverified domain, because no mail
 	// depends on its next key.
 	for _, task := range all[11:13] {
-		f.mustApply(RotateKeys{Domain: task.Domain, To: RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched})
+		f.mustApply(RotateKeys{Domain: task.Domain, To: RotateEmergency, OldKeyAction: keys.ActionRevokeAfterSignersSwitch})
 	}
 	if next := f.st.Due(2, f.now); next[0].Domain != d.ID && next[1].Domain != d.ID {
 		t.Errorf("first tasks = %+v, want the verified domain's key among them", next)
 	}
 
 	// The other domains are never verified. They expire even though they still wait for keys.
-	f.now += pendingTimeout
-	if tasks := f.st.Due(100, f.now); !slices.ContainsFunc(tasks, func(t DueTask) bool { return t.Expire && t.Domain == last }) {
+	f.now += pendingDomainTimeout
+	if tasks := f.st.Due(100, f.now); !slices.ContainsFunc(tasks, func(t DueTask) bool { return t.IsDomainExpiry && t.Domain == last }) {
 		t.Errorf("due tasks = %+v, want the expiry of the domain that waits for its key", tasks)
 	}
 }
@@ -458,7 +458,7 @@ func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 // unused.
 func (f *fixture) revocableAt(id ID, key uint32) int64 {
 	d := f.domain(id)
-	_, err := d.Ring().RevocableAt(key, f.now, f.st.Policy(d), &keys.Usage{Complete: true})
+	_, err := d.Ring().RevocableAt(key, f.now, f.st.RotationPolicy(d), &keys.RetiredKeyUsage{AllNodesReported: true})
 	if notReady, ok := errors.AsType[*keys.NotReadyError](err); ok {
 		return notReady.ReadyAt
 	}

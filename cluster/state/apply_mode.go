@@ -27,28 +27,28 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	}
 	name := old.Name
 	if c.Mode == zone.ModeCNAME {
-		name = platform.FromDomainOf(name)
+		name = platform.FromDomainOfDelegation(name)
 	}
 	if pool, ok := w.platformConfig.Pool(old.Pool); ok {
-		name, result.Rejection = pool.SetupNameFor(name, old.RegisteredDomain, c.Mode)
+		name, result.Rejection = pool.DomainToSetUpFor(name, old.RegisteredDomain, c.Mode)
 		if result.Rejection != nil {
 			return result
 		}
 	}
 	// Work on a fork, so that a rejection changes nothing.
 	savedTables, savedDelta := w.tables, w.delta
-	w.tables, w.delta = savedTables.fork(), Delta{}
+	w.tables, w.delta = savedTables.fork(), AnswersDelta{}
 	w.unregisterDomain(old)
 	add := AddDomain{
 		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, Labels: old.Labels, DMARC: old.DMARC,
-		RegisteredDomain: old.RegisteredDomain, PaidDomain: old.PaidDomain, OverrideSuffixCheck: old.OverrideSuffixCheck,
+		RegisteredDomain: old.RegisteredDomain, PurchasedDomain: old.PurchasedDomain, OverrideSuffixCheck: old.OverrideSuffixCheck,
 	}
 	d, r := w.newDomain(add)
 	if r == nil {
 		d.CreatedAt = old.CreatedAt
-		d.LinkGeneration = old.LinkGeneration
+		d.SetupLinkGeneration = old.SetupLinkGeneration
 		d.Serial = max(d.Serial, old.Serial+1)
-		d.ScopeLimitLabels = min(old.ScopeLimitLabels, uint8(d.Name.NumLabels())) // The new name may be shorter.
+		d.ScopeLimitLabelCount = min(old.ScopeLimitLabelCount, uint8(d.Name.NumLabels())) // The new name may be shorter.
 		r = w.insertDomain(d, add)
 	}
 	if r != nil {
@@ -58,7 +58,7 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	}
 	w.delta.Merge(savedDelta)
 	w.emitDomainEvent("domain.changed", d)
-	w.emitIfReady(old, d, old.Ring(), d.Ring())
+	w.emitVerifiedIfNewlyReady(old, d, old.Ring(), d.Ring())
 	result.Changed = true
 	return result
 }
@@ -70,7 +70,7 @@ func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
 	switch {
 	case d.State != DomainPending || d.VerifiedAt != 0:
 		return domainConflict([]ID{d.ID}, "mode", "%s has been verified, so its mode stays: add the name in the other mode as another domain", apply.QuoteName(d.Name))
-	case len(d.boundNames()) > 0:
+	case len(d.adminBoundTargets()) > 0:
 		return domainConflict([]ID{d.ID}, "mode", "%s has targets that an admin chose, so its mode stays", apply.QuoteName(d.Name))
 	case slices.ContainsFunc(d.Ring().Keys, isImported):
 		return domainConflict([]ID{d.ID}, "mode", "%s has keys that somebody brought, so its mode stays", apply.QuoteName(d.Name))

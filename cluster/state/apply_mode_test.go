@@ -11,7 +11,7 @@ import (
 )
 
 func TestChangeModeOnlyBeforeVerification(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	c := newAddDomain(testID(50), "send.customer.test", zone.ModeDelegated, "acme")
 	c.Labels = map[string]string{"plan": "gold"}
 	f.mustApply(c)
@@ -22,7 +22,7 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
 	d := f.domain(testID(50))
-	if d.Mode != zone.ModeCNAME || len(d.CustomerRecords()) < 4 || len(d.Servers) > 0 || d.State != DomainPending || d.Labels["plan"] != "gold" || d.LinkGeneration != 1 {
+	if d.Mode != zone.ModeCNAME || len(d.CustomerRecords()) < 4 || len(d.Servers) > 0 || d.State != DomainPending || d.Labels["plan"] != "gold" || d.SetupLinkGeneration != 1 {
 		t.Errorf("domain after ChangeMode = %+v, want pending in CNAME mode with the same labels and link generation", d)
 	}
 	if f.mustApply(ChangeMode{testID(50), zone.ModeCNAME}).Changed {
@@ -34,7 +34,7 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 		t.Errorf("domain after changing back = %+v, want the original name servers and a higher serial", reverted)
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
-	f.mustApply(RecordDNSCheck{ID: testID(50), Records: slices.Repeat([]ObservedRecord{{Status: StatusFound, ProvesOwnership: true}}, f.domain(testID(50)).ObservedCount())})
+	f.mustApply(RecordDNSCheck{ID: testID(50), Records: slices.Repeat([]ObservedRecord{{Status: StatusFound, ProvesOwnership: true}}, f.domain(testID(50)).NumRecordsToCheck())})
 	f.mustReject(ChangeMode{testID(50), zone.ModeDelegated}, apply.KindConflict, "mode")
 	if got := f.st.AvailableModes(f.domain(testID(50))); !slices.Equal(got, []zone.Mode{zone.ModeCNAME}) {
 		t.Errorf("AvailableModes of a verified domain = %v, want only CNAME", got)
@@ -44,7 +44,7 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 
 // Both modes can send mail from the registered domain, but only a subdomain of it can be delegated.
 func TestChangeModeDelegatesSubdomainOfRegisteredDomain(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	c := newAddDomain(testID(50), "customer.test", zone.ModeCNAME, "acme")
 	c.RegisteredDomain = c.Name
 	f.mustApply(c)
@@ -60,8 +60,8 @@ func TestChangeModeDelegatesSubdomainOfRegisteredDomain(t *testing.T) {
 	checkStateInvariants(t, f.st)
 }
 
-func TestChangeModeRejectsCustomizedDomains(t *testing.T) {
-	f := newVerifyingFixture(t)
+func TestChangeModeRejectedIfDataWouldBeLost(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
 	add := func(n uint64, domain string, mode zone.Mode, edit func(*AddDomain)) {
 		t.Helper()
 		c := newAddDomain(testID(n), domain, mode, "acme")
@@ -69,12 +69,12 @@ func TestChangeModeRejectsCustomizedDomains(t *testing.T) {
 		f.mustApply(c)
 	}
 	add(50, "a.kept.test", zone.ModeCNAME, func(c *AddDomain) { c.BoundTargets.Bounce = mustName("bounce.old.p-dns.test") })
-	add(51, "b.kept.test", zone.ModeCNAME, func(c *AddDomain) { c.Active[0].Imported = true })
+	add(51, "b.kept.test", zone.ModeCNAME, func(c *AddDomain) { c.ActiveKeys[0].Imported = true })
 	add(52, "c.kept.test", zone.ModeDelegated, func(*AddDomain) {})
-	f.mustApply(SetRecords{Domain: testID(52), Sets: []zone.RRset{mustRRset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")}})
+	f.mustApply(SetRecords{Domain: testID(52), RRsets: []zone.RRset{mustRRset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")}})
 	vendor := testPoolSpec()
 	// A subdomain then cannot sign mail from whole.test.
-	vendor.RequiresExactFrom = true
+	vendor.VendorRequiresExactFrom = true
 	f.mustApply(platform.PutPool{ID: "vendor", Spec: vendor})
 	add(53, "whole.test", zone.ModeCNAME, func(c *AddDomain) { c.RegisteredDomain, c.Pool = mustName("whole.test"), "vendor" })
 	add(54, "both.kept.test", zone.ModeCNAME, func(*AddDomain) {})
@@ -87,7 +87,7 @@ func TestChangeModeRejectsCustomizedDomains(t *testing.T) {
 			t.Errorf("%s: change to mode %v was accepted, want a rejection", d.Name, other)
 		}
 		// A rejection advances only the applied index.
-		if after := mustSnapshot(t, f.st.WithIndex(f.st.Index()-1)); !bytes.Equal(before, after) {
+		if after := mustSnapshot(t, f.st.WithRaftIndex(f.st.Index()-1)); !bytes.Equal(before, after) {
 			t.Errorf("%s: rejected ChangeMode changed the state", d.Name)
 		}
 		if got := f.st.AvailableModes(d); !slices.Equal(got, []zone.Mode{d.Mode}) {
@@ -98,21 +98,21 @@ func TestChangeModeRejectsCustomizedDomains(t *testing.T) {
 }
 
 func TestChangeModeKeepsSnapshotReadable(t *testing.T) {
-	f := newVerifyingFixture(t)
-	id := f.addDelegated(1, "send.customer.test", "acme")
+	f := newFixtureRequiringVerification(t)
+	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.mustApply(PatchDomain{ID: id, SigningScope: new(mustName("send.customer.test"))})
 	f.mustApply(ChangeMode{id, zone.ModeCNAME})
 	if got := f.domain(id).Name; got != mustName("customer.test") {
 		t.Fatalf("name = %s, want customer.test", got)
 	}
-	f.reload()
+	f.reloadFromSnapshot()
 }
 
 func TestChangeModeKeepsConsistencyCheckRequest(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	a := f.st.NewApplier()
-	results := a.Apply(f.index+1, []Entry{
+	results := a.Apply(f.raftIndex+1, []Entry{
 		{At: f.now, Command: CheckConsistency{}},
 		{At: f.now, Command: ChangeMode{testID(1), zone.ModeCNAME}},
 	})

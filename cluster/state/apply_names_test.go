@@ -9,18 +9,18 @@ import (
 	"authd/zone"
 )
 
-// A recordSite is an owner name in a platform zone (apex is set) or in a delegated domain (id is
-// set). SetRecords follows the same rules in both.
-type recordSite struct {
-	apex  zone.Name
-	id    ID
-	owner string
+// A recordLocation is an owner name in a platform zone (apex is set) or in a delegated domain (id
+// is set). SetRecords follows the same rules in both.
+type recordLocation struct {
+	platformApex zone.Name
+	domainID     ID
+	owner        string
 }
 
-func forEachRecordSite(t *testing.T, run func(t *testing.T, f *fixture, site recordSite)) {
-	for name, site := range map[string]recordSite{
-		"platform zone": {apex: mustName("p-dns.test"), owner: "www.p-dns.test"},
-		"domain":        {id: testID(1), owner: "www.send.customer.test"},
+func forEachRecordLocation(t *testing.T, run func(t *testing.T, f *fixture, site recordLocation)) {
+	for name, site := range map[string]recordLocation{
+		"platform zone": {platformApex: mustName("p-dns.test"), owner: "www.p-dns.test"},
+		"domain":        {domainID: testID(1), owner: "www.send.customer.test"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -36,10 +36,10 @@ func withoutTTL(s zone.RRset) zone.RRset {
 	return s
 }
 
-func (f *fixture) checkRecords(site recordSite, want ...zone.RRset) {
+func (f *fixture) checkRecords(site recordLocation, want ...zone.RRset) {
 	f.t.Helper()
 	var got []zone.RRset
-	for _, s := range f.st.tables().extraRecords(site.apex, site.id) {
+	for _, s := range f.st.tables().extraRecords(site.platformApex, site.domainID) {
 		if s.Owner == mustName(site.owner) {
 			got = append(got, s)
 		}
@@ -51,21 +51,21 @@ func (f *fixture) checkRecords(site recordSite, want ...zone.RRset) {
 
 // Two ACME clients that validate the same name concurrently need both TXT values to be present (RFC
 // 8555, section 8.4).
-func TestAddAndRemoveIndividualValues(t *testing.T) {
-	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
+func TestAddAndRemoveIndividualRRsetValues(t *testing.T) {
+	forEachRecordLocation(t, func(t *testing.T, f *fixture, site recordLocation) {
 		txt := func(ttl uint32, values ...string) zone.RRset {
 			return mustRRset(site.owner, zone.TypeTXT, ttl, values...)
 		}
 		txtNoTTL := func(values ...string) zone.RRset { return withoutTTL(txt(300, values...)) }
 		add := func(s zone.RRset) SetRecords {
-			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceListedValues, Sets: []zone.RRset{s}}
+			return SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, Replace: EditListedValues, RRsets: []zone.RRset{s}}
 		}
 		drop := func(values ...string) SetRecords {
 			s := txtNoTTL(values...)
-			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceListedValues, Sets: []zone.RRset{{Owner: s.Owner, Type: s.Type}}, Remove: s.Data}
+			return SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, Replace: EditListedValues, RRsets: []zone.RRset{{Owner: s.Owner, Type: s.Type}}, RemoveValues: s.Data}
 		}
 		f.mustApply(add(txtNoTTL("name")))
-		f.checkRecords(site, txt(defaultAddedTTL, "name"))
+		f.checkRecords(site, txt(defaultNewRRsetTTL, "name"))
 		f.mustApply(add(txt(60, "name", "wildcard")))
 		f.checkRecords(site, txt(60, "name", "wildcard"))
 		f.mustApply(add(txtNoTTL("third")))
@@ -79,7 +79,7 @@ func TestAddAndRemoveIndividualValues(t *testing.T) {
 		f.mustApply(drop("name"))
 		f.checkRecords(site, txt(60, "third", "wildcard"))
 		swap := drop("third")
-		swap.Sets = []zone.RRset{txtNoTTL("fifth")}
+		swap.RRsets = []zone.RRset{txtNoTTL("fifth")}
 		f.mustApply(swap)
 		f.checkRecords(site, txt(60, "fifth", "wildcard"))
 		if r := f.mustApply(drop("fifth", "wildcard")); r.ETag != 0 {
@@ -93,9 +93,9 @@ func TestAddAndRemoveIndividualValues(t *testing.T) {
 }
 
 func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
-	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
+	forEachRecordLocation(t, func(t *testing.T, f *fixture, site recordLocation) {
 		change := func(s zone.RRset) SetRecords {
-			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceListedValues, Sets: []zone.RRset{s}}
+			return SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, Replace: EditListedValues, RRsets: []zone.RRset{s}}
 		}
 		full := zone.RRset{Owner: mustName(site.owner), Type: zone.TypeA, TTL: 300}
 		for i := range apply.MaxRecordsPerRRset {
@@ -111,23 +111,23 @@ func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
 	})
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(SetRecords{Domain: testID(1), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
-	f.checkRecords(recordSite{id: testID(1), owner: "send.customer.test"}, mustRRset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
-	f.mustReject(SetRecords{Apex: mustName("p-dns.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, apply.KindInvalid, "name", "managed")
-	f.mustReject(SetRecords{Apex: mustName("none.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "zone")
-	f.mustReject(SetRecords{Domain: testID(9), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
+	f.mustApply(SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []zone.RRset{withoutTTL(mustRRset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
+	f.checkRecords(recordLocation{domainID: testID(1), owner: "send.customer.test"}, mustRRset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
+	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), Replace: EditListedValues, RRsets: []zone.RRset{withoutTTL(mustRRset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, apply.KindInvalid, "name", "managed")
+	f.mustReject(SetRecords{PlatformApex: mustName("none.test"), Replace: EditListedValues, RRsets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "zone")
+	f.mustReject(SetRecords{Domain: testID(9), Replace: EditListedValues, RRsets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
 }
 
 // A host that switches between address records and a CNAME to a CDN is never without records.
 func TestReplaceAllTypesIsAtomic(t *testing.T) {
-	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
+	forEachRecordLocation(t, func(t *testing.T, f *fixture, site recordLocation) {
 		a := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 		cname := mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")
 		set := func(sets ...zone.RRset) SetRecords {
-			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceAllTypes, Sets: sets}
+			return SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, Replace: ReplaceAllTypes, RRsets: sets}
 		}
-		f.mustApply(SetRecords{Apex: site.apex, Domain: site.id, Sets: []zone.RRset{a}})
-		f.mustApply(SetRecords{Apex: site.apex, Domain: site.id, Sets: []zone.RRset{mustRRset(site.owner, zone.TypeAAAA, 300, "2001:db8::1")}})
+		f.mustApply(SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, RRsets: []zone.RRset{a}})
+		f.mustApply(SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, RRsets: []zone.RRset{mustRRset(site.owner, zone.TypeAAAA, 300, "2001:db8::1")}})
 		f.mustApply(set(cname))
 		f.checkRecords(site, cname)
 		if r := f.mustApply(set(cname)); r.Changed {
@@ -145,11 +145,11 @@ func TestReplaceAllTypesIsAtomic(t *testing.T) {
 func TestReplaceAllTypesAuthorizesEachChange(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	site := recordSite{id: testID(1), owner: "sub.send.customer.test"}
+	site := recordLocation{domainID: testID(1), owner: "sub.send.customer.test"}
 	ns := mustRRset(site.owner, zone.TypeNS, 300, "ns.other.test.")
 	a := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 	set := func(set zone.RRset) SetRecords {
-		return SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{set}}
+		return SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{set}}
 	}
 	tenant := f.addToken("own", accounts.AccessToken{Scope: "tenant:acme"})
 	f.withActor(tenant, func() { f.mustReject(set(ns), apply.KindForbidden, "type", "admin") })

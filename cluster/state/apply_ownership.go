@@ -23,14 +23,14 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 			continue
 		}
 		displaced = append(displaced, other)
-		if newSerial, oldSerial := w.zoneSerial(d), w.zoneSerial(other); int32(oldSerial-newSerial) >= 0 {
+		if newSerial, oldSerial := w.delegatedZoneSerial(d), w.delegatedZoneSerial(other); int32(oldSerial-newSerial) >= 0 {
 			d.Serial += oldSerial - newSerial + 1
 		}
 	}
 	return displaced
 }
 
-// supersededZones returns the zones of other tenants that lose their verification because a DNS
+// zonesDisplacedBy returns the zones of other tenants that lose their verification because a DNS
 // check found the delegation of d.
 //
 // Zones below d are superseded, because the parent now delegates the whole subtree to d. A zone
@@ -39,9 +39,9 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 //
 // The list is not limited, because the other tenant could then add zones faster than they are
 // superseded. Each was added by a command that cost as much as superseding it does.
-func (w domainRules) supersededZones(d *Domain) (list []*Domain, r *apply.Rejection) {
+func (w domainRules) zonesDisplacedBy(d *Domain) (list []*Domain, r *apply.Rejection) {
 	for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
-		other := w.ownerOf(n)
+		other := w.domainOwningZone(n)
 		if other == nil {
 			continue
 		}
@@ -49,97 +49,97 @@ func (w domainRules) supersededZones(d *Domain) (list []*Domain, r *apply.Reject
 			break // no other tenant can own a zone above this one
 		}
 		if other.State != DomainDeleting && other.hasOwnershipProof() {
-			return nil, w.checkOwnership(d, w.ownerOf(d.Name))
+			return nil, w.checkZoneOwnershipConflict(d, w.domainOwningZone(d.Name))
 		}
 		list = append(list, other)
 	}
 	prefix := d.Name.SortKey()
 	for from := prefix + subtreeSep; ; {
-		below := w.indexes[byOwnedZone].firstFrom(from, prefix)
+		below := w.indexes[indexByOwnedZone].firstFrom(from, prefix)
 		if len(below) == 0 {
 			return list, nil
 		}
-		other, _ := w.find(below[0])
+		other, _ := w.findDomain(below[0])
 		from = other.Name.SortKey() + subtreeSep
 		if other.Tenant == d.Tenant {
-			from = afterSubtree(other.Name)
+			from = indexKeyAfterSubtree(other.Name)
 			continue
 		}
 		list = append(list, other)
 	}
 }
 
-// unverifyForeignDomains removes the verification of other tenants' domains inside the zone of d,
-// except for those that own a zone themselves.
+// unverifyOtherTenantsInZone removes the verification of other tenants' domains inside the zone of
+// d, except for those that own a zone themselves.
 //
 // It is called when a tenant gets the zone, or when the zone's records are removed. Such domains
 // were verified by records that no longer exist, but authd would keep serving a lost zone, and
 // would let a domain in CNAME mode sign for three more days. A DNS check can verify them again.
-func (w *writer) unverifyForeignDomains(d *Domain) {
+func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	var list []*Domain
 	prefix := d.Name.SortKey()
-	w.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
+	w.indexes[indexByName].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) {
 			return false
 		}
-		r, _ := w.domains.Get(idAtEndOfKey(key).key())
-		if head := r.decodeHead(); head.ID == d.ID || head.Tenant == d.Tenant || r.verifiedAt() == 0 {
+		r, _ := w.domains.Get(idAtEndOfKey(key).tableKey())
+		if head := r.decodeBasicFields(); head.ID == d.ID || head.Tenant == d.Tenant || r.verifiedAt() == 0 {
 			return true
 		}
 		other := w.decodeDomain(r)
 		if other.Mode == zone.ModeDelegated && (other.ownsZone() || other.Name == d.Name) {
-			// These are handled by supersededZones and takeOverZone.
+			// These are handled by zonesDisplacedBy and takeOverZone.
 			return true
 		}
 		list = append(list, other)
 		return true
 	})
-	w.unverifyAll(list)
+	w.unverifyDomains(list)
 }
 
-// checkProofNotCached rejects the verification of a CNAME domain inside another tenant's zone while
-// records that were removed from that zone may still be cached. The DNS check may have seen those
-// records.
-func (w domainRules) checkProofNotCached(d *Domain) *apply.Rejection {
-	owner := w.ownerAbove(d.Name)
+// checkProofNotFromStaleCache rejects the verification of a CNAME domain inside another tenant's
+// zone while records that were removed from that zone may still be cached. The DNS check may have
+// seen those records.
+func (w domainRules) checkProofNotFromStaleCache(d *Domain) *apply.Rejection {
+	owner := w.domainOwningEnclosingZone(d.Name)
 	if owner == nil || owner.Tenant == d.Tenant {
 		return nil
 	}
-	if until := owner.Ring().DroppedCachedUntil; w.time < until {
+	if until := owner.Ring().RemovedLeakCachedUntil; w.time < until {
 		return apply.TooEarly("domain", until, "%s cannot be verified yet, because compromised records were removed from its DNS zone", apply.QuoteName(d.Name))
 	}
 	return nil
 }
 
-// checkOwnership rejects d if another tenant owns a zone at, above or below its name, so that every
-// subtree has one owner. If owner is not nil, it is the current owner of the name itself, which is
-// about to be displaced and is ignored.
+// checkZoneOwnershipConflict rejects d if another tenant owns a zone at, above or below its name,
+// so that every subtree has one owner. If owner is not nil, it is the current owner of the name
+// itself, which is about to be displaced and is ignored.
 //
 // The search below d skips the subtree of each zone that it finds, where the invariant already
 // holds. Its cost is thus bounded by the tenant's own zones directly below d. Tenants see the
 // rejection, so it names the conflicting domain but not its tenant.
-func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Rejection {
-	if other := t.ownerAbove(d.Name); other != nil && other.Tenant != d.Tenant && (owner == nil || other.ID != owner.ID) {
+func (t *tables) checkZoneOwnershipConflict(d *Domain, owner *Domain) *apply.Rejection {
+	if other := t.domainOwningEnclosingZone(d.Name); other != nil && other.Tenant != d.Tenant && (owner == nil || other.ID != owner.ID) {
 		return domainConflict([]ID{other.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 	}
 	if owner != nil {
 		// The displaced owner hides the zones above it, so search again from the parent.
-		if other := t.ownerAbove(d.Name.Parent()); other != nil && other.Tenant != d.Tenant {
+		if other := t.domainOwningEnclosingZone(d.Name.Parent()); other != nil && other.Tenant != d.Tenant {
 			return domainConflict([]ID{other.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 		}
 	}
 	prefix := d.Name.SortKey()
 	for from := prefix + subtreeSep; ; {
-		below := t.indexes[byOwnedZone].firstFrom(from, prefix)
+		below := t.indexes[indexByOwnedZone].firstFrom(from, prefix)
 		if len(below) == 0 {
 			return nil
 		}
-		r, _ := t.domains.Get(below[0].key())
-		other := r.decodeHead()
+		r, _ := t.domains.Get(below[0].tableKey())
+		other := r.decodeBasicFields()
 		if other.Tenant != d.Tenant {
 			return domainConflict([]ID{other.ID}, "domain", "%s lies above %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 		}
-		from = afterSubtree(other.Name)
+		from = indexKeyAfterSubtree(other.Name)
 	}
 }
 
@@ -150,47 +150,47 @@ func (d *Domain) ownsZone() bool {
 	return d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && d.State != DomainLost
 }
 
-// ownerOf returns the domain that owns the zone n, or nil.
-func (t *tables) ownerOf(n zone.Name) *Domain {
-	owner := t.findAll(t.indexes[byOwnedZone].lookup(n))
+// domainOwningZone returns the domain that owns the zone n, or nil.
+func (t *tables) domainOwningZone(n zone.Name) *Domain {
+	owner := t.findDomains(t.indexes[indexByOwnedZone].lookup(n))
 	if len(owner) == 0 {
 		return nil
 	}
 	return owner[0]
 }
 
-// ownerAbove returns the domain that owns the closest zone at or above n, or nil.
-func (t *tables) ownerAbove(n zone.Name) *Domain {
+// domainOwningEnclosingZone returns the domain that owns the closest zone at or above n, or nil.
+func (t *tables) domainOwningEnclosingZone(n zone.Name) *Domain {
 	for ; n != zone.Root; n = n.Parent() {
-		if d := t.ownerOf(n); d != nil {
+		if d := t.domainOwningZone(n); d != nil {
 			return d
 		}
 	}
 	return nil
 }
 
-// zoneSerial returns the SOA serial of the delegated zone of d.
-func (t *tables) zoneSerial(d *Domain) uint32 {
+// delegatedZoneSerial returns the SOA serial of the delegated zone of d.
+func (t *tables) delegatedZoneSerial(d *Domain) uint32 {
 	pool, _ := t.platformConfig.Pool(d.Pool)
 	return d.Serial + pool.Serial
 }
 
-// unverifyAll calls unverify for each domain. The events omit the actor, because the domains may
-// belong to other tenants.
-func (w *writer) unverifyAll(displaced []*Domain) {
+// unverifyDomains calls unverify for each domain. The events omit the actor, because the domains
+// may belong to other tenants.
+func (w *writer) unverifyDomains(displaced []*Domain) {
 	w.withoutActor(func() {
 		for _, other := range displaced {
-			w.unverify(other)
+			w.unverifyDomain(other)
 		}
 	})
 }
 
-// unverify removes the verification of a domain to which DNS no longer points, and stops serving
-// its zone if it is delegated. Unless it is scheduled for deletion, the domain is lost until a DNS
-// check verifies it again.
-func (w *writer) unverify(old *Domain) {
+// unverifyDomain removes the verification of a domain to which DNS no longer points, and stops
+// serving its zone if it is delegated. Unless it is scheduled for deletion, the domain is lost
+// until a DNS check verifies it again.
+func (w *writer) unverifyDomain(old *Domain) {
 	d := *old
-	d.VerifiedAt, d.ScopeLabels = 0, 0
+	d.VerifiedAt, d.SigningScopeLabelCount = 0, 0
 	d.Observed = []ObservedRecord{{Status: StatusWrong, CacheTTL: zone.TTLNS, Since: w.time}}
 	if d.State != DomainDeleting {
 		d.State = DomainLost
@@ -198,17 +198,17 @@ func (w *writer) unverify(old *Domain) {
 	if d.Mode == zone.ModeCNAME {
 		// The targets are served whether or not the domain is verified, so the answers do not
 		// change.
-		d.Observed = slices.Repeat([]ObservedRecord{{Status: StatusMissing, CacheTTL: zone.TTLNS, Since: w.time}}, d.ObservedCount())
+		d.Observed = slices.Repeat([]ObservedRecord{{Status: StatusMissing, CacheTTL: zone.TTLNS, Since: w.time}}, d.NumRecordsToCheck())
 	} else {
-		bumpSerial(&d)
-		answers, err := w.renderWithKeys(&d)
+		bumpDomainSerial(&d)
+		answers, err := w.renderKeepingCurrentKeys(&d)
 		if err != nil {
 			panic("render unverified domain " + d.ID.String() + ": " + err.Error() + ": this is a bug: stop this node and report it")
 		}
 		d.Answers = answers
 	}
 	ring := d.Ring()
-	w.updatePastedCounts(old, &d, old.Ring(), ring)
+	w.updateTXTKeyCountsAndFinish(old, &d, old.Ring(), ring)
 	w.updateRotationCounts(old.Ring(), ring)
 	w.scheduleAndStore(old, &d, ring)
 	switch old.State {

@@ -10,7 +10,7 @@ import (
 	"authd/zone"
 )
 
-func (f *fixture) addDelegated(n uint64, domain, tenant string) ID {
+func (f *fixture) addDelegatedDomain(n uint64, domain, tenant string) ID {
 	f.t.Helper()
 	f.mustApply(newAddDomain(testID(n), domain, zone.ModeDelegated, tenant))
 	return testID(n)
@@ -21,16 +21,16 @@ func (f *fixture) addManyRecords(id ID) {
 	f.t.Helper()
 	c := SetRecords{Domain: id}
 	for n := range 200 {
-		c.Sets = append(c.Sets, mustRRset(fmt.Sprintf("n%d.%s", n, f.domain(id).Name.Host()), zone.TypeA, 300, "192.0.2.1"))
+		c.RRsets = append(c.RRsets, mustRRset(fmt.Sprintf("n%d.%s", n, f.domain(id).Name.Host()), zone.TypeA, 300, "192.0.2.1"))
 	}
-	slices.SortFunc(c.Sets, apply.CompareRRsets)
+	slices.SortFunc(c.RRsets, apply.CompareRRsets)
 	f.mustApply(c)
 }
 
 func TestPendingDomainReservesNoName(t *testing.T) {
-	f := newVerifyingFixture(t)
-	a := f.addDelegated(1, "send.customer.test", "acme")
-	b := f.addDelegated(2, "send.customer.test", "zeta")
+	f := newFixtureRequiringVerification(t)
+	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
+	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	if n := len(f.st.DomainsNamed(mustName("send.customer.test"))); n != 2 {
 		t.Fatalf("DomainsNamed returned %d domains, want 2", n)
 	}
@@ -41,24 +41,24 @@ func TestPendingDomainReservesNoName(t *testing.T) {
 }
 
 // Tenants can read the rejection, so it must not name the owner of the conflicting domain.
-func TestRejectedDNSCheckHidesOtherTenant(t *testing.T) {
-	f := newVerifyingFixture(t)
-	f.verifyDomain(f.addDelegated(1, "x.customer.test", "acme"))
-	inner := f.addDelegated(2, "send.x.customer.test", "zeta")
+func TestDNSCheckRejectionDoesNotNameOtherTenant(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.verifyDomain(f.addDelegatedDomain(1, "x.customer.test", "acme"))
+	inner := f.addDelegatedDomain(2, "send.x.customer.test", "zeta")
 	if r := f.mustReject(f.newDNSCheck(inner), apply.KindConflict, "domain"); strings.Contains(r.Message, "acme") {
 		t.Errorf("rejection message = %q, want no mention of the tenant acme", r.Message)
 	}
 }
 
 func TestZoneOwnershipFollowsDelegation(t *testing.T) {
-	f := newVerifyingFixture(t)
-	a := f.addDelegated(1, "send.customer.test", "acme")
+	f := newFixtureRequiringVerification(t)
+	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(a)
 	for range 3 {
-		f.mustApply(SetRecords{Domain: a, Sets: []zone.RRset{mustRRset("x.send.customer.test", zone.TypeA, uint32(300+f.index), "192.0.2.1")}})
+		f.mustApply(SetRecords{Domain: a, RRsets: []zone.RRset{mustRRset("x.send.customer.test", zone.TypeA, uint32(300+f.raftIndex), "192.0.2.1")}})
 	}
-	oldSerial := f.st.tables().zoneSerial(f.domain(a))
-	b := f.addDelegated(2, "send.customer.test", "zeta")
+	oldSerial := f.st.tables().delegatedZoneSerial(f.domain(a))
+	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.advanceClock(5)
 	f.verifyDomain(b)
 	if d := f.domain(a); d.State != DomainLost || d.VerifiedAt != 0 || d.DeleteAt != 0 || f.st.CanSign(d) {
@@ -70,7 +70,7 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	if _, ok := f.servedRRset(b, "send.customer.test", zone.TypeMX); !ok {
 		t.Error("new owner's zone is not served")
 	}
-	if newSerial := f.st.tables().zoneSerial(f.domain(b)); int32(newSerial-oldSerial) <= 0 {
+	if newSerial := f.st.tables().delegatedZoneSerial(f.domain(b)); int32(newSerial-oldSerial) <= 0 {
 		t.Errorf("zone serial went from %d to %d, want an increase", oldSerial, newSerial)
 	}
 	f.checkInvariants()
@@ -83,9 +83,9 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 
 // The former owner's own DNS check may detect the loss before the new owner is verified.
 func TestDomainLostEventEmittedOnce(t *testing.T) {
-	f := newVerifyingFixture(t)
-	a := f.addDelegated(1, "send.customer.test", "acme")
-	b := f.addDelegated(2, "send.customer.test", "zeta")
+	f := newFixtureRequiringVerification(t)
+	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
+	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.verifyDomain(a)
 	check := f.newDNSCheck(a, StatusWrong)
 	check.PointsToOtherTenant = true
@@ -97,13 +97,13 @@ func TestDomainLostEventEmittedOnce(t *testing.T) {
 }
 
 func TestDeletingDomainLosesZoneToNewDelegation(t *testing.T) {
-	f := newVerifyingFixture(t)
-	a := f.addDelegated(1, "send.customer.test", "acme")
+	f := newFixtureRequiringVerification(t)
+	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(a)
 	f.mustApply(DeleteDomain{ID: a})
-	b := f.addDelegated(2, "send.customer.test", "zeta")
+	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.verifyDomain(b)
-	if d := f.domain(a); d.State != DomainDeleting || d.VerifiedAt != 0 || d.DeleteAt != startTime+deletionDelay {
+	if d := f.domain(a); d.State != DomainDeleting || d.VerifiedAt != 0 || d.DeleteAt != startTime+domainDeletionDelay {
 		t.Errorf("former owner's domain = %+v, want unverified and still scheduled for deletion", d)
 	}
 	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Contains(events, "domain.lost") || !strings.Contains(events, "domain.dns_changed") {
@@ -117,32 +117,32 @@ func TestDeletingDomainLosesZoneToNewDelegation(t *testing.T) {
 }
 
 func TestVerifiedZoneExcludesOtherTenants(t *testing.T) {
-	f := newVerifyingFixture(t)
-	middle := f.addDelegated(1, "mail.dept.customer.test", "acme")
+	f := newFixtureRequiringVerification(t)
+	middle := f.addDelegatedDomain(1, "mail.dept.customer.test", "acme")
 	f.verifyDomain(middle)
-	below := f.addDelegated(2, "a.b.mail.dept.customer.test", "zeta")
+	below := f.addDelegatedDomain(2, "a.b.mail.dept.customer.test", "zeta")
 	if r := f.mustReject(f.newDNSCheck(below), apply.KindConflict, "domain", middle.String()); !slices.Equal(r.Conflicts, []string{middle.String()}) {
 		t.Errorf("Conflicts = %v, want only the enclosing domain", r.Conflicts)
 	}
 	// Names that only look similar do not conflict.
 	for n, domain := range []string{"xmail.dept.customer.test", "mail.dept2.customer.test", "mail-dept.customer.test", "mailx.dept.customer.test"} {
-		f.verifyDomain(f.addDelegated(10+uint64(n), domain, "zeta"))
+		f.verifyDomain(f.addDelegatedDomain(10+uint64(n), domain, "zeta"))
 	}
 	// The tenant's own zones may nest.
-	f.verifyDomain(f.addDelegated(20, "own.mail.dept.customer.test", "acme"))
-	f.verifyDomain(f.addDelegated(21, "deep.own.mail.dept.customer.test", "acme"))
-	f.author.Reason = "test"
+	f.verifyDomain(f.addDelegatedDomain(20, "own.mail.dept.customer.test", "acme"))
+	f.verifyDomain(f.addDelegatedDomain(21, "deep.own.mail.dept.customer.test", "acme"))
+	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: middle, Immediate: true})
-	f.verifyDomain(f.addDelegated(22, "x.mail.dept.customer.test", "zeta"))
+	f.verifyDomain(f.addDelegatedDomain(22, "x.mail.dept.customer.test", "zeta"))
 }
 
 func TestLosingZoneAlsoLosesSubzones(t *testing.T) {
-	f := newVerifyingFixture(t)
-	a := f.addDelegated(1, "send.customer.test", "acme")
+	f := newFixtureRequiringVerification(t)
+	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(a)
-	nested := f.addDelegated(2, "x.send.customer.test", "acme")
+	nested := f.addDelegatedDomain(2, "x.send.customer.test", "acme")
 	f.verifyDomain(nested)
-	b := f.addDelegated(3, "send.customer.test", "zeta")
+	b := f.addDelegatedDomain(3, "send.customer.test", "zeta")
 	f.verifyDomain(b)
 	f.mustHaveState(a, DomainLost)
 	f.mustHaveState(nested, DomainLost)
@@ -150,8 +150,8 @@ func TestLosingZoneAlsoLosesSubzones(t *testing.T) {
 }
 
 func TestCNAMEDomainAllowedInOtherTenantsZone(t *testing.T) {
-	f := newVerifyingFixture(t)
-	f.verifyDomain(f.addDelegated(1, "send.customer.test", "acme"))
+	f := newFixtureRequiringVerification(t)
+	f.verifyDomain(f.addDelegatedDomain(1, "send.customer.test", "acme"))
 	for n, domain := range []string{"send.customer.test", "x.send.customer.test"} {
 		id := testID(uint64(n + 2))
 		f.mustApply(newAddDomain(id, domain, zone.ModeCNAME, "zeta"))
@@ -164,7 +164,7 @@ func TestCNAMEDomainAllowedInOtherTenantsZone(t *testing.T) {
 
 func TestOwnershipEnforcedWithVerificationOff(t *testing.T) {
 	f := newFixture(t)
-	a := f.addDelegated(1, "send.customer.test", "acme")
+	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	if f.domain(a).State != DomainVerified {
 		t.Errorf("state of a new domain = %s, want verified", f.domain(a).State)
 	}
@@ -176,16 +176,16 @@ func TestOwnershipEnforcedWithVerificationOff(t *testing.T) {
 
 // A tenant's own subzones do not keep it from owning the parent name, but any subzone of another
 // tenant does.
-func TestOwnershipIgnoresTenantsOwnZones(t *testing.T) {
-	f := newVerifyingFixture(t)
-	a := f.addDelegated(1, "a.mail.customer.example", "acme")
-	z := f.addDelegated(2, "b.mail.customer.example", "zeta")
+func TestOwnSubzonesDoNotBlockParentOwnership(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	a := f.addDelegatedDomain(1, "a.mail.customer.example", "acme")
+	z := f.addDelegatedDomain(2, "b.mail.customer.example", "zeta")
 	f.verifyDomain(a)
 	f.verifyDomain(z)
 	top := newAddDomain(testID(3), "mail.customer.example", zone.ModeDelegated, "acme")
-	top.AlreadyInUse = true // asserted by an admin, without a DNS check
+	top.KeyRecordExists = true // asserted by an admin, without a DNS check
 	f.mustReject(top, apply.KindConflict, "domain", `lies above "b.mail.customer.example"`)
-	f.author.Reason = "moved"
+	f.entryTemplate.Reason = "moved"
 	f.mustApply(DeleteDomain{ID: z, Immediate: true})
 	f.mustApply(top)
 }
@@ -193,17 +193,17 @@ func TestOwnershipIgnoresTenantsOwnZones(t *testing.T) {
 // Once the customer delegates a name to a domain, earlier delegations below that name are no longer
 // visible in DNS, so other tenants lose them.
 func TestDelegationEvictsOtherTenantsSubzones(t *testing.T) {
-	f := newVerifyingFixture(t)
-	agency := f.addDelegated(1, "news.send.customer.test", "zeta")
-	nested := f.addDelegated(2, "x.news.send.customer.test", "zeta")
-	deleting := f.addDelegated(3, "old.send.customer.test", "zeta")
-	own := f.addDelegated(4, "own.send.customer.test", "acme")
-	sibling := f.addDelegated(5, "shop.customer.test", "zeta")
+	f := newFixtureRequiringVerification(t)
+	agency := f.addDelegatedDomain(1, "news.send.customer.test", "zeta")
+	nested := f.addDelegatedDomain(2, "x.news.send.customer.test", "zeta")
+	deleting := f.addDelegatedDomain(3, "old.send.customer.test", "zeta")
+	own := f.addDelegatedDomain(4, "own.send.customer.test", "acme")
+	sibling := f.addDelegatedDomain(5, "shop.customer.test", "zeta")
 	for _, id := range []ID{agency, nested, deleting, own, sibling} {
 		f.verifyDomain(id)
 	}
 	f.mustApply(DeleteDomain{ID: deleting})
-	f.verifyDomain(f.addDelegated(6, "send.customer.test", "acme"))
+	f.verifyDomain(f.addDelegatedDomain(6, "send.customer.test", "acme"))
 	for id, want := range map[ID]DomainState{agency: DomainLost, nested: DomainLost, deleting: DomainDeleting, own: DomainVerified, sibling: DomainVerified, testID(6): DomainVerified} {
 		f.mustHaveState(id, want)
 		if d := f.domain(id); (d.VerifiedAt != 0) != (want == DomainVerified) {
@@ -221,9 +221,9 @@ func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 		"delegation missing":     func(f *fixture, agency ID) { f.mustApply(f.newDNSCheck(agency, StatusMissing)) },
 		"scheduled for deletion": func(f *fixture, agency ID) { f.mustApply(DeleteDomain{ID: agency}) },
 	} {
-		f := newVerifyingFixture(t)
-		agency := f.addDelegated(1, "send.customer.test", "zeta")
-		victim := f.addDelegated(2, "news.send.customer.test", "acme")
+		f := newFixtureRequiringVerification(t)
+		agency := f.addDelegatedDomain(1, "send.customer.test", "zeta")
+		victim := f.addDelegatedDomain(2, "news.send.customer.test", "acme")
 		f.verifyDomain(agency)
 		f.mustReject(f.newDNSCheck(victim), apply.KindConflict, "domain", "lies within")
 		undelegate(f, agency)
@@ -241,10 +241,10 @@ func TestSingleDNSCheckEvictsManySubzones(t *testing.T) {
 	}
 	f := newFixture(t)
 	for n := range uint64(310) {
-		f.addDelegated(n+10, fmt.Sprintf("n%d.send.customer.test", n), "zeta")
+		f.addDelegatedDomain(n+10, fmt.Sprintf("n%d.send.customer.test", n), "zeta")
 	}
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test"}})
-	id := f.addDelegated(1, "send.customer.test", "acme")
+	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(id)
 	f.mustHaveState(id, DomainVerified)
 	f.checkInvariants()
@@ -253,18 +253,18 @@ func TestSingleDNSCheckEvictsManySubzones(t *testing.T) {
 // A tenant may have thousands of subzones, each with many records.
 func TestOwnershipCheckCostIgnoresSubzoneRecords(t *testing.T) {
 	f := newFixture(t)
-	top := f.addDelegated(1, "mail.customer.example", "acme")
-	below := f.addDelegated(2, "a.mail.customer.example", "acme")
+	top := f.addDelegatedDomain(1, "mail.customer.example", "acme")
+	below := f.addDelegatedDomain(2, "a.mail.customer.example", "acme")
 	allocs := func() float64 {
 		return testing.AllocsPerRun(10, func() {
-			if r := f.st.tables().checkOwnership(f.domain(top), nil); r != nil {
-				t.Fatalf("checkOwnership = %v, want nil", r)
+			if r := f.st.tables().checkZoneOwnershipConflict(f.domain(top), nil); r != nil {
+				t.Fatalf("checkZoneOwnershipConflict = %v, want nil", r)
 			}
 		})
 	}
 	before := allocs()
 	f.addManyRecords(below)
 	if after := allocs(); after != before {
-		t.Errorf("checkOwnership made %.0f allocations, want %.0f as without the subzone's records", after, before)
+		t.Errorf("checkZoneOwnershipConflict made %.0f allocations, want %.0f as without the subzone's records", after, before)
 	}
 }

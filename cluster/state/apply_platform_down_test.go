@@ -10,11 +10,11 @@ import (
 	"authd/zone"
 )
 
-func TestUnresolvableZoneHidesItsKeys(t *testing.T) {
+func TestKeysInUnresolvablePlatformZoneCountAsMissing(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(newAddDomain(testID(2), "mail.customer.test", zone.ModeDelegated, "acme"))
-	found := func(id ID, slot int) bool { return f.domain(id).Ring().Observed.Records[0][slot].Found }
+	found := func(id ID, slot int) bool { return f.domain(id).Ring().CustomerDNS.Records[0][slot].Found }
 	first := mustName("p-dns.test")
 	f.advanceClock(day)
 	f.mustApply(platform.RecordZoneStatus{Apex: first, Unresolvable: true})
@@ -30,19 +30,19 @@ func TestUnresolvableZoneHidesItsKeys(t *testing.T) {
 	if r := f.mustApply(platform.RecordZoneStatus{Apex: first, Unresolvable: true}); r.Changed {
 		t.Error("repeated RecordZoneStatus: Changed = true, want false")
 	}
-	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
+	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d, _ := reloaded.Domain(testID(1)); d.Ring().Observed.Records[0][0].Found || !reloaded.IsRescheduling() {
+	if d, _ := reloaded.Domain(testID(1)); d.Ring().CustomerDNS.Records[0][0].Found || !reloaded.IsRescheduling() {
 		t.Error("snapshot lost the zone's status or the pending reschedule")
 	}
 	for f.st.IsRescheduling() {
 		f.mustApply(Reschedule{})
 	}
 	d := f.domain(testID(1))
-	if due, priority := f.st.tables().dueAt(d, d.Ring()); d.DueAt != due || d.Priority != priority {
-		t.Errorf("DueAt, Priority = %d, %d; want %d, %d", d.DueAt, d.Priority, due, priority)
+	if due, priority := f.st.tables().nextKeyStepDue(d, d.Ring()); d.NextKeyStepAt != due || d.Priority != priority {
+		t.Errorf("NextKeyStepAt, Priority = %d, %d; want %d, %d", d.NextKeyStepAt, d.Priority, due, priority)
 	}
 	f.mustApply(platform.RecordZoneStatus{Apex: first})
 	if !found(testID(1), 0) || !found(testID(1), 2) {
@@ -53,9 +53,9 @@ func TestUnresolvableZoneHidesItsKeys(t *testing.T) {
 }
 
 // A key that the customer pasted as a TXT record does not depend on any platform zone.
-func TestPastedKeySurvivesUnresolvableZone(t *testing.T) {
+func TestTXTKeySurvivesUnresolvablePlatformZone(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	f.observeKeyRecords(id, pastedRecord(1), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
+	f.observeKeyRecords(id, txtKeyObservation(1), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
 	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true})
 	ring := f.domain(id).Ring()
 	if active, _ := ring.ActiveKey(keys.RSA2048); active.Selector != "k1" || !ring.IsResolvable(active) {
@@ -71,15 +71,15 @@ func TestUnresolvableZoneNeedsNoCustomerAction(t *testing.T) {
 	f.observeKeyRecords(id, alias, alias)
 	f.mustApply(RevokeKey{Domain: id, Selector: "k2"}) // leaves no standby key
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
-	if r := f.advanceRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Fatalf("rotation = %+v, want Waiting 1, NeedsRecord 0", r)
+	if r := f.advanceDueRotations(); r.Waiting != 1 || r.NumAwaitingCustomerRecord != 0 {
+		t.Fatalf("rotation = %+v, want Waiting 1, NumAwaitingCustomerRecord 0", r)
 	}
 	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}) // slot 2 points into this zone
-	if ring := f.domain(id).Ring(); ring.NeedsCustomerRecord(keys.RSA2048) || ring.Observed.Records[0][1].Found {
-		t.Errorf("Observed = %+v, want slot 2 not found and no customer record needed", ring.Observed)
+	if ring := f.domain(id).Ring(); ring.NeedsCustomerRecord(keys.RSA2048) || ring.CustomerDNS.Records[0][1].Found {
+		t.Errorf("Observed = %+v, want slot 2 not found and no customer record needed", ring.CustomerDNS)
 	}
 	f.observeKeyRecords(id, alias, alias, alias)
-	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Errorf("Waiting = %d, NeedsRecord = %d; want 1, 0", r.Waiting, r.NeedsRecord)
+	if r := f.bulkRotation(); r.Waiting != 1 || r.NumAwaitingCustomerRecord != 0 {
+		t.Errorf("Waiting = %d, NumAwaitingCustomerRecord = %d; want 1, 0", r.Waiting, r.NumAwaitingCustomerRecord)
 	}
 }

@@ -35,9 +35,9 @@ func TestVisibleChangesAdvancePlatformZoneSerial(t *testing.T) {
 		long.SPF = append(long.SPF, fmt.Sprintf("ip4:198.51.%d.0/24", 100+i))
 	}
 	last := serial()
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	for _, c := range []Command{
-		SetRecords{Apex: apex, Sets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}},
+		SetRecords{PlatformApex: apex, RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 		platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}},
 		newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
@@ -49,7 +49,7 @@ func TestVisibleChangesAdvancePlatformZoneSerial(t *testing.T) {
 		platform.RemoveNameServer{Label: "ns3"},
 		platform.PutPool{ID: "default", Spec: long},
 		platform.PutPool{ID: "default", Spec: testPoolSpec()},
-		SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}}},
+		SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}}},
 	} {
 		f.mustApply(c)
 		if current := serial(); int32(current-last) <= 0 {
@@ -85,15 +85,15 @@ func TestPoolChangeRepublishesNoDomains(t *testing.T) {
 	s := testPoolSpec()
 	s.SPF = []string{"ip4:203.0.113.0/24"}
 	before := f.st
-	next, _, delta := f.st.Apply(f.index+1, []Entry{{At: f.now, Command: platform.PutPool{ID: "default", Spec: s}}})
-	if len(delta.domains) != 0 || len(delta.pools) != 1 {
-		t.Errorf("delta has %d domains and %d pools, want 0 and 1", len(delta.domains), len(delta.pools))
+	next, _, delta := f.st.Apply(f.raftIndex+1, []Entry{{At: f.now, Command: platform.PutPool{ID: "default", Spec: s}}})
+	if len(delta.domains) != 0 || len(delta.poolIDByNumber) != 1 {
+		t.Errorf("delta has %d domains and %d pools, want 0 and 1", len(delta.domains), len(delta.poolIDByNumber))
 	}
-	index := before.BuildIndex()
+	index := before.BuildDNSIndex()
 	e := index.Edit()
-	next.Publish(e, before, delta)
+	next.PublishChangesToIndex(e, before, delta)
 	e.Commit()
-	if diff := index.Diff(next.BuildIndex()); diff != nil {
+	if diff := index.Diff(next.BuildDNSIndex()); diff != nil {
 		t.Errorf("updated index differs from a rebuilt one: %v", diff)
 	}
 	d, _ := next.Domain(testID(1))
@@ -127,7 +127,7 @@ func TestTenants(t *testing.T) {
 	}
 	f.advanceClock(day)
 	f.runDueTasks() // key rotation continues
-	if k, _ := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048); k.ConfirmedAt == 0 {
+	if k, _ := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048); k.ServedByAllAt == 0 {
 		t.Error("standby key of a suspended tenant is unconfirmed, want it confirmed")
 	}
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
@@ -136,7 +136,7 @@ func TestTenants(t *testing.T) {
 
 func TestAccessTokens(t *testing.T) {
 	f := newFixture(t)
-	a := accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: startTime + 1, Note: "ci"}
+	a := accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: startTime + 1, Note: "ci"}
 	f.mustApply(accounts.AddAccessToken{Token: a})
 	if got, ok := f.st.Accounts().TokenByHash(a.Hash); !ok || got.ID != "a1" || got.CreatedAt != startTime {
 		t.Fatalf("TokenByHash = %+v, want token a1 created at the start time", got)
@@ -157,7 +157,9 @@ func TestAccessTokens(t *testing.T) {
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Scope = "root" }), apply.KindInvalid, "scope", "root")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Scope = "tenant:nobody" }), apply.KindInvalid, "scope", "nobody")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.ExpiresAt = startTime }), apply.KindInvalid, "expires_at")
-	f.mustReject(modified(func(b *accounts.AccessToken) { b.Subnets = []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")} }), apply.KindInvalid, "subnets[0]")
+	f.mustReject(modified(func(b *accounts.AccessToken) {
+		b.AllowedSubnets = []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")}
+	}), apply.KindInvalid, "subnets[0]")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Note = "\x00" }), apply.KindInvalid, "note")
 	f.mustApply(modified(func(b *accounts.AccessToken) { b.Scope = "tenant:acme" }))
 	f.mustApply(accounts.RevokeAccessToken{ID: "a1"})
@@ -171,8 +173,8 @@ func TestTimeIsMonotonic(t *testing.T) {
 	f := newFixture(t)
 	f.now = startTime - 100
 	f.mustApply(accounts.AddTenant{ID: "late"})
-	if f.st.Time() != startTime || f.st.Index() != f.index {
-		t.Errorf("Time() = %d, Index() = %d; want %d, %d", f.st.Time(), f.st.Index(), startTime, f.index)
+	if f.st.Time() != startTime || f.st.Index() != f.raftIndex {
+		t.Errorf("Time() = %d, Index() = %d; want %d, %d", f.st.Time(), f.st.Index(), startTime, f.raftIndex)
 	}
 	if tenant, _ := f.st.Accounts().Tenant("late"); tenant.CreatedAt != startTime {
 		t.Errorf("CreatedAt = %d, want %d", tenant.CreatedAt, startTime)

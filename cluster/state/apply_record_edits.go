@@ -8,19 +8,19 @@ import (
 	"authd/zone"
 )
 
-// defaultAddedTTL is the TTL, in seconds, of an RRset that is created by adding a value without a
-// TTL. It is short because such records, like ACME challenges, tend to be temporary.
-const defaultAddedTTL = 300
+// defaultNewRRsetTTL is the TTL, in seconds, of an RRset that is created by adding a value without
+// a TTL. It is short because such records, like ACME challenges, tend to be temporary.
+const defaultNewRRsetTTL = 300
 
-// mergeValues returns the RRset that results from adding the values in c.Sets and removing those in
-// c.Remove.
-func (w recordRules) mergeValues(c SetRecords) ([]zone.RRset, *apply.Rejection) {
-	if len(c.Sets) != 1 || len(c.Sets[0].Data) > apply.MaxRecordsPerRRset || len(c.Remove) > apply.MaxRecordsPerRRset {
+// mergeRRsetValues returns the RRset that results from adding the values in c.Sets and removing
+// those in c.Remove.
+func (w recordRules) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection) {
+	if len(c.RRsets) != 1 || len(c.RRsets[0].Data) > apply.MaxRecordsPerRRset || len(c.RemoveValues) > apply.MaxRecordsPerRRset {
 		return nil, apply.Invalid("add", "want values of one name and type: at most %d to add, and %d to remove", apply.MaxRecordsPerRRset, apply.MaxRecordsPerRRset)
 	}
-	next := c.Sets[0]
+	next := c.RRsets[0]
 	next.Data = slices.Clone(next.Data)
-	for _, s := range w.extraRecords(c.Apex, c.Domain) {
+	for _, s := range w.extraRecords(c.PlatformApex, c.Domain) {
 		if s.Owner != next.Owner || s.Type != next.Type {
 			continue
 		}
@@ -30,13 +30,13 @@ func (w recordRules) mergeValues(c SetRecords) ([]zone.RRset, *apply.Rejection) 
 		}
 	}
 	if next.TTL == 0 {
-		next.TTL = defaultAddedTTL
-		if d, ok := w.find(c.Domain); ok && c.Apex == "" && next.Owner == d.Name && next.Type == zone.TypeTXT {
+		next.TTL = defaultNewRRsetTTL
+		if d, ok := w.findDomain(c.Domain); ok && c.PlatformApex == "" && next.Owner == d.Name && next.Type == zone.TypeTXT {
 			next.TTL = zone.TTLMail // it shares an RRset with the SPF record
 		}
 	}
 	next.Data = slices.DeleteFunc(next.Data, func(data []byte) bool {
-		return slices.ContainsFunc(c.Remove, func(removed []byte) bool { return bytes.Equal(data, removed) })
+		return slices.ContainsFunc(c.RemoveValues, func(removed []byte) bool { return bytes.Equal(data, removed) })
 	})
 	slices.SortFunc(next.Data, bytes.Compare)
 	next.Data = slices.CompactFunc(next.Data, bytes.Equal)
@@ -49,15 +49,15 @@ func (w recordRules) mergeValues(c SetRecords) ([]zone.RRset, *apply.Rejection) 
 // replaceAllTypes returns the changes that leave the single RRset in c as the only one at its owner
 // name.
 func (w recordRules) replaceAllTypes(c SetRecords) ([]zone.RRset, *apply.Rejection) {
-	if len(c.Sets) != 1 || len(c.Sets[0].Data) == 0 {
+	if len(c.RRsets) != 1 || len(c.RRsets[0].Data) == 0 {
 		return nil, apply.Invalid("values", "want records of one name and type, and no others there")
 	}
 	var sets []zone.RRset
-	for _, s := range w.extraRecords(c.Apex, c.Domain) {
-		if s.Owner == c.Sets[0].Owner && s.Type != c.Sets[0].Type {
+	for _, s := range w.extraRecords(c.PlatformApex, c.Domain) {
+		if s.Owner == c.RRsets[0].Owner && s.Type != c.RRsets[0].Type {
 			// Removals come first, so that the new RRset fits within the limits.
 			sets = append(sets, zone.RRset{Owner: s.Owner, Type: s.Type})
 		}
 	}
-	return append(sets, c.Sets[0]), nil
+	return append(sets, c.RRsets[0]), nil
 }

@@ -7,12 +7,12 @@ import (
 
 // setRecords changes the extra records of a platform zone or a delegated domain.
 func (w recordRules) setRecords(c SetRecords) Result {
-	sets := c.Sets
+	sets := c.RRsets
 	var r *apply.Rejection
 	switch c.Replace {
 	case ReplaceSameType:
-	case ReplaceListedValues:
-		sets, r = w.mergeValues(c)
+	case EditListedValues:
+		sets, r = w.mergeRRsetValues(c)
 	case ReplaceAllTypes:
 		sets, r = w.replaceAllTypes(c)
 	default:
@@ -21,8 +21,8 @@ func (w recordRules) setRecords(c SetRecords) Result {
 	switch {
 	case r != nil:
 		return rejected(r)
-	case c.Apex != "":
-		changed, r := w.platformConfig.PutRecords(w, c.Apex, sets...)
+	case c.PlatformApex != "":
+		changed, r := w.platformConfig.PutRecords(w, c.PlatformApex, sets...)
 		return Result{Changed: changed, Rejection: r}
 	}
 	return w.putDomainRecords(c.Domain, sets...)
@@ -31,11 +31,11 @@ func (w recordRules) setRecords(c SetRecords) Result {
 // storeRecords renders and stores d after the RRsets in sets have changed, and emits an event. If
 // rendering fails, the rejection names field.
 func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *apply.Rejection {
-	bumpSerial(d)
-	d.SelectorCacheExpiry = max(d.SelectorCacheExpiry, w.selectorCacheExpiry(old, d))
+	bumpDomainSerial(d)
+	d.RemovedSelectorCacheExpiry = max(d.RemovedSelectorCacheExpiry, w.removedSelectorCacheExpiry(old, d))
 	var err error
-	if d.Answers, err = w.renderWithKeys(d); err != nil {
-		return apply.RejectRenderError(field, err)
+	if d.Answers, err = w.renderKeepingCurrentKeys(d); err != nil {
+		return apply.RejectionFromRenderError(field, err)
 	}
 	if r := w.checkMemoryQuota(d); r != nil {
 		return r
@@ -43,28 +43,28 @@ func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRse
 	w.storeDomain(old, d)
 	data := apply.NewEventData()
 	data.AddRRsets(sets)
-	w.emitForDomain("domain.records_changed", d, data)
+	w.emitDataForDomain("domain.records_changed", d, data)
 	return nil
 }
 
-// selectorCacheExpiry returns when caches will have dropped the extra records below _domainkey that
-// old has and d does not. It returns 0 if there are none.
-func (w recordRules) selectorCacheExpiry(old, d *Domain) (expiry int64) {
+// removedSelectorCacheExpiry returns when caches will have dropped the extra records below
+// _domainkey that old has and d does not. It returns 0 if there are none.
+func (w recordRules) removedSelectorCacheExpiry(old, d *Domain) (expiry int64) {
 	keysName, err := d.Name.Child("_domainkey")
 	if err != nil {
 		return 0
 	}
 	isAtSelector := func(s zone.RRset) bool { return s.Owner.In(keysName) }
-	for _, s := range missingRRsets(d.Records, old.Records, isAtSelector) {
+	for _, s := range missingOrChangedRRsets(d.Records, old.Records, isAtSelector) {
 		expiry = max(expiry, w.time+int64(s.TTL))
 	}
 	return expiry
 }
 
-// missingRRsets returns the RRsets in others that list lacks or has with a different TTL or data,
-// considering only those for which include is true. It runs in linear time, because a domain may
-// have a thousand RRsets and all nodes wait while a command is applied.
-func missingRRsets(list, others []zone.RRset, include func(zone.RRset) bool) (missing []zone.RRset) {
+// missingOrChangedRRsets returns the RRsets in others that list lacks or has with a different TTL
+// or data, considering only those for which include is true. It runs in linear time, because a
+// domain may have a thousand RRsets and all nodes wait while a command is applied.
+func missingOrChangedRRsets(list, others []zone.RRset, include func(zone.RRset) bool) (missing []zone.RRset) {
 	type key struct {
 		owner zone.Name
 		t     zone.Type
@@ -103,7 +103,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 			result.Rejection = r.WithRRset(set)
 			return result
 		}
-		if r := w.authorizeGrant(old, Grant{Record: &set}); r != nil {
+		if r := w.authorizeGrant(old, SendingGrant{Record: &set}); r != nil {
 			result.Rejection = r.WithRRset(set)
 			return result
 		}

@@ -13,7 +13,7 @@ func TestExtraRecords(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"))
-	put := func(s zone.RRset) SetRecords { return SetRecords{Domain: testID(1), Sets: []zone.RRset{s}} }
+	put := func(s zone.RRset) SetRecords { return SetRecords{Domain: testID(1), RRsets: []zone.RRset{s}} }
 	f.mustApply(put(mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")))
 	if r := f.mustApply(put(mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1"))); r.Changed {
 		t.Error("repeated SetRecords: Changed = true, want false")
@@ -43,7 +43,7 @@ func TestExtraRecords(t *testing.T) {
 		{"SOA", put(zone.RRset{Owner: mustName("send.customer.test"), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{{0}}}), "type", "SOA"},
 		{"invalid RDATA", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{1}}}), "values", ""},
 		{"duplicate value", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}, {192, 0, 2, 1}}}), "values[1]", "twice"},
-		{"CNAME mode", SetRecords{Domain: testID(2), Sets: []zone.RRset{mustRRset("www.customer.test", zone.TypeA, 300, "192.0.2.1")}}, "name", "cname"},
+		{"CNAME mode", SetRecords{Domain: testID(2), RRsets: []zone.RRset{mustRRset("www.customer.test", zone.TypeA, 300, "192.0.2.1")}}, "name", "cname"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
@@ -51,7 +51,7 @@ func TestExtraRecords(t *testing.T) {
 		})
 	}
 	f.t = t
-	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{ns}})
+	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{ns}})
 	f.mustApply(put(zone.RRset{Owner: mustName("www.send.customer.test"), Type: zone.TypeA}))
 	if _, ok := f.servedRRset(testID(1), "www.send.customer.test", zone.TypeA); ok {
 		t.Error("removed record is still served")
@@ -91,34 +91,34 @@ func TestDomainRecordSizeLimit(t *testing.T) {
 		return mustRRset(owner, zone.TypeTXT, 300, values...)
 	}
 	f := newFixture(t)
-	delegated := f.addDelegated(1, "send.customer1.example", "acme")
+	delegated := f.addDelegatedDomain(1, "send.customer1.example", "acme")
 	var sets []zone.RRset
 	for n := range maxDomainRecordBytes / 28_000 {
 		sets = append(sets, largeTXT(fmt.Sprintf("x%02d.send.customer1.example", n)))
 	}
-	f.mustApply(SetRecords{Domain: delegated, Sets: sets})
+	f.mustApply(SetRecords{Domain: delegated, RRsets: sets})
 	extra := largeTXT("y.send.customer1.example")
-	f.mustReject(SetRecords{Domain: delegated, Sets: []zone.RRset{extra}}, apply.KindInvalid, "values", "bytes of records in all")
-	f.mustApply(SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: mustName("x00.send.customer1.example"), Type: zone.TypeTXT}}}) // frees space
-	f.mustApply(SetRecords{Domain: delegated, Sets: []zone.RRset{extra}})
+	f.mustReject(SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}}, apply.KindInvalid, "values", "bytes of records in all")
+	f.mustApply(SetRecords{Domain: delegated, RRsets: []zone.RRset{{Owner: mustName("x00.send.customer1.example"), Type: zone.TypeTXT}}}) // frees space
+	f.mustApply(SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}})
 }
 
 // Applying a command blocks every node, so the cost per RRset must stay small even for a command
 // that replaces the maximum number.
-func BenchmarkReplaceAllDomainRecords(b *testing.B) {
+func BenchmarkReplaceMaxRRsetsOfOneDomain(b *testing.B) {
 	f := newFixture(b)
-	d := f.addDelegated(1, "send.customer1.example", "acme")
+	d := f.addDelegatedDomain(1, "send.customer1.example", "acme")
 	var commands [2]SetRecords
 	for i := range commands {
 		commands[i] = SetRecords{Domain: d}
 		for n := range MaxDomainRRsets {
 			owner := fmt.Sprintf("s%03d._domainkey.send.customer1.example", n)
-			commands[i].Sets = append(commands[i].Sets, mustRRset(owner, zone.TypeCNAME, uint32(300+i), "key.other.example."))
+			commands[i].RRsets = append(commands[i].RRsets, mustRRset(owner, zone.TypeCNAME, uint32(300+i), "key.other.example."))
 		}
 	}
 	f.mustApply(commands[0])
 	for b.Loop() {
-		_, results, _ := f.st.Apply(f.index+1, []Entry{{At: f.now, Command: commands[1]}})
+		_, results, _ := f.st.Apply(f.raftIndex+1, []Entry{{At: f.now, Command: commands[1]}})
 		if !results[0].Changed {
 			b.Fatalf("Changed = false, want true; rejection: %v", results[0].Rejection)
 		}

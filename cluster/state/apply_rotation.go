@@ -12,10 +12,10 @@ type RotationVerb uint8
 
 // These values are stored in the log and must not change.
 const (
-	VerbPause    RotationVerb = 1
-	VerbResume   RotationVerb = 2 // also advances to the next stage without waiting
-	VerbAbort    RotationVerb = 3
-	VerbRollback RotationVerb = 4
+	RotationVerbPause    RotationVerb = 1
+	RotationVerbResume   RotationVerb = 2 // also advances to the next stage without waiting
+	RotationVerbAbort    RotationVerb = 3
+	RotationVerbRollback RotationVerb = 4
 )
 
 // startRotation creates a bulk rotation. [AdvanceRotation] commands then carry it out.
@@ -23,24 +23,24 @@ func (w keyRules) startRotation(c StartRotation) Result {
 	if _, exists := w.rotations.Get(c.ID); exists {
 		return Result{ID: c.ID}
 	}
-	if r := w.checkRotation(c); r != nil {
+	if r := w.checkStartRotation(c); r != nil {
 		return rejected(r)
 	}
-	if r := w.reserveRotationSlot(c); r != nil {
+	if r := w.makeRoomForRotation(c); r != nil {
 		return rejected(r)
 	}
-	w.rotations.last++
+	w.rotations.lastNumber++
 	spec := c.RotationSpec
 	if spec.Drill {
 		spec.OldKeyAction = keys.ActionRetire
 	}
-	if len(spec.CanaryStages) == 0 {
-		spec.CanaryStages = []uint8{100}
+	if len(spec.CanaryStagePercents) == 0 {
+		spec.CanaryStagePercents = []uint8{100}
 	}
 	rotation := &BulkRotation{
-		ID: c.ID, Number: w.rotations.last, RotationSpec: spec,
+		ID: c.ID, Number: w.rotations.lastNumber, RotationSpec: spec,
 		Actor: sanitizeText(w.entry.Actor, maxActorLen), Reason: sanitizeText(w.entry.Reason, apply.MaxReasonLen),
-		StartedAt: w.time, State: RotationRunning, Tenant: w.scopeTenant(&spec.Scope), StartedByTenant: w.accounts.TenantOfToken(w.entry.Actor),
+		StartedAt: w.time, State: RotationRunning, Tenant: w.soleTenantInScope(&spec.Scope), StartedByTenant: w.accounts.TenantOfToken(w.entry.Actor),
 		MarkingCompromised: spec.Emergency && !spec.Drill,
 	}
 	w.rotations.byNumber.Set(rotation.Number, rotation)
@@ -48,11 +48,11 @@ func (w keyRules) startRotation(c StartRotation) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
-// scopeTenant returns the tenant to which all domains in s belong, or "" if the scope is not
+// soleTenantInScope returns the tenant to which all domains in s belong, or "" if the scope is not
 // limited to one tenant.
-func (w keyRules) scopeTenant(s *RotationScope) (owner string) {
+func (w keyRules) soleTenantInScope(s *RotationScope) (owner string) {
 	for i, id := range s.Domains {
-		d, ok := w.find(id)
+		d, ok := w.findDomain(id)
 		if !ok || i > 0 && d.Tenant != owner {
 			return ""
 		}
@@ -61,27 +61,27 @@ func (w keyRules) scopeTenant(s *RotationScope) (owner string) {
 	return s.Tenant + owner // at most one of the two is nonempty
 }
 
-func (w keyRules) checkRotation(c StartRotation) *apply.Rejection {
+func (w keyRules) checkStartRotation(c StartRotation) *apply.Rejection {
 	if r := w.checkRotationScope(&c.Scope); r != nil {
 		return r
 	}
 	emergency := c.Emergency || c.Drill
 	switch {
-	case c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeWhenSwitched:
+	case c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeAfterSignersSwitch:
 		return apply.Invalid("old", "%s is unknown, want retire, revoke or revoke_when_switched", c.OldKeyAction)
 	case !emergency && c.OldKeyAction != keys.ActionRetire:
 		return apply.Invalid("old", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.OldKeyAction)
-	case c.CompromisedToken != nil && (!c.Emergency || c.Drill || c.StoreCompromised || c.OldKeyAction != keys.ActionRevokeWhenSwitched || len(c.Scope.Domains) > 0):
+	case c.CompromisedToken != nil && (!c.Emergency || c.Drill || c.KeyStoreCompromised || c.OldKeyAction != keys.ActionRevokeAfterSignersSwitch || len(c.Scope.Domains) > 0):
 		return apply.Invalid("compromised", "a rotation for a stolen token must be a plain emergency")
-	case c.StoreCompromised && (!emergency || c.Drill):
+	case c.KeyStoreCompromised && (!emergency || c.Drill):
 		return apply.Invalid("compromised", "store is possible only in an emergency, and not in a drill")
-	case len(c.CanaryStages) > maxCanaryStages || len(c.CanaryStages) > 0 && c.CanaryStages[len(c.CanaryStages)-1] != 100:
+	case len(c.CanaryStagePercents) > maxCanaryStages || len(c.CanaryStagePercents) > 0 && c.CanaryStagePercents[len(c.CanaryStagePercents)-1] != 100:
 		return apply.Invalid("canary", "want at most %d stages in percent, rising, the last of them 100", maxCanaryStages)
-	case c.PauseDuration < 0 || c.PauseDuration > maxPauseDuration:
-		return apply.Invalid("pause", "%d s, want 0 to %d", c.PauseDuration, maxPauseDuration)
+	case c.StagePauseSeconds < 0 || c.StagePauseSeconds > maxCanaryPauseSeconds:
+		return apply.Invalid("pause", "%d s, want 0 to %d", c.StagePauseSeconds, maxCanaryPauseSeconds)
 	}
-	for i, percent := range c.CanaryStages {
-		if percent == 0 || percent > 100 || i > 0 && percent <= c.CanaryStages[i-1] {
+	for i, percent := range c.CanaryStagePercents {
+		if percent == 0 || percent > 100 || i > 0 && percent <= c.CanaryStagePercents[i-1] {
 			return apply.Invalid("canary", "stage %d is %d %%: want percents that rise to 100", i+1, percent)
 		}
 	}
@@ -112,17 +112,17 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 		return apply.Invalid("scope.domains", "%d domains, at most %d in a list: use a tenant or a pool", len(s.Domains), maxRotationDomainList)
 	}
 	for i, id := range s.Domains {
-		if _, ok := w.domains.Get(id.key()); !ok {
+		if _, ok := w.domains.Get(id.tableKey()); !ok {
 			return apply.NotFound("scope.domains", "no domain %s", id)
 		}
-		if i > 0 && id.key() <= s.Domains[i-1].key() {
+		if i > 0 && id.tableKey() <= s.Domains[i-1].tableKey() {
 			return apply.Invalid("scope.domains", "domain %s is not behind the one before: want them in order, each once", id)
 		}
 	}
 	return nil
 }
 
-// reserveRotationSlot makes room for the bulk rotation c, or rejects it if too many are running. If
+// makeRoomForRotation makes room for the bulk rotation c, or rejects it if too many are running. If
 // too many are stored, it deletes the oldest finished one, preferring the same tenant's, and then
 // any tenant's.
 //
@@ -131,9 +131,9 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 // because an attacker can pause an emergency indefinitely. If tenants hold all their slots of one
 // kind, the rotation with the fewest unstarted domains is aborted. The domains that it has started
 // still finish.
-func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
-	limit := MaxRotations
-	tenantLimit := (MaxRotations - maxPlannedRotations) / 2
+func (w keyRules) makeRoomForRotation(c StartRotation) *apply.Rejection {
+	limit := MaxStoredBulkRotations
+	tenantLimit := (MaxStoredBulkRotations - maxPlannedRotations) / 2
 	if !c.Emergency {
 		limit = maxPlannedRotations
 		tenantLimit = maxPlannedRotations / 2
@@ -160,30 +160,30 @@ func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
 		}
 		return true
 	})
-	running := all.open
+	running := all.unfinished
 	if !c.Emergency {
-		running -= tenants.open
+		running -= tenants.unfinished
 	}
-	if c.Emergency && !w.actorIsAdmin() {
-		running = all.open - tenants.open
+	if c.Emergency && !w.actorIsAdminOrNode() {
+		running = all.unfinished - tenants.unfinished
 		limit = maxNonAdminRotations
 	}
 	switch {
-	case own.open >= maxTenantRotations:
-		return apply.Conflict("scope", "%d rotations of tenant %s are under way, at most %d at a time: let one end, or abort it", own.open, apply.Quote(tenant), maxTenantRotations)
+	case own.unfinished >= maxTenantRotations:
+		return apply.Conflict("scope", "%d rotations of tenant %s are under way, at most %d at a time: let one end, or abort it", own.unfinished, apply.Quote(tenant), maxTenantRotations)
 	case tenant == "" && running >= limit:
 		return apply.Conflict("scope", "%d rotations are under way, at most %d at a time: let one end, or abort it", running, limit)
 	case tenant != "" && numSameKind >= tenantLimit:
 		w.withoutActor(func() { w.abortRotation(victim) })
-		tenants.oldestEnded = cmp.Or(tenants.oldestEnded, victim.Number)
+		tenants.oldestEndedNumber = cmp.Or(tenants.oldestEndedNumber, victim.Number)
 	}
 	switch {
 	case own.total >= maxTenantRotations:
-		w.rotations.byNumber.Delete(own.oldestEnded)
-	case tenants.oldestEnded != 0 && (all.total >= MaxRotations || tenant != "" && tenants.total >= MaxRotations/2):
-		w.rotations.byNumber.Delete(tenants.oldestEnded)
-	case all.total >= MaxRotations:
-		w.rotations.byNumber.Delete(all.oldestEnded)
+		w.rotations.byNumber.Delete(own.oldestEndedNumber)
+	case tenants.oldestEndedNumber != 0 && (all.total >= MaxStoredBulkRotations || tenant != "" && tenants.total >= MaxStoredBulkRotations/2):
+		w.rotations.byNumber.Delete(tenants.oldestEndedNumber)
+	case all.total >= MaxStoredBulkRotations:
+		w.rotations.byNumber.Delete(all.oldestEndedNumber)
 	}
 	return nil
 }
@@ -198,16 +198,16 @@ func (w keyRules) abortRotation(r *BulkRotation) {
 
 // rotationCounts counts stored bulk rotations.
 type rotationCounts struct {
-	total, open int
-	oldestEnded uint32 // number of the oldest finished rotation, or 0
+	total, unfinished int
+	oldestEndedNumber uint32 // number of the oldest finished rotation, or 0
 }
 
 func (c *rotationCounts) add(number uint32, r *BulkRotation) {
 	c.total++
 	if !r.HasEnded() {
-		c.open++
-	} else if c.oldestEnded == 0 {
-		c.oldestEnded = number
+		c.unfinished++
+	} else if c.oldestEndedNumber == 0 {
+		c.oldestEndedNumber = number
 	}
 }
 
@@ -215,68 +215,69 @@ func (c *rotationCounts) add(number uint32, r *BulkRotation) {
 func (w keyRules) controlRotation(c ControlRotation) Result {
 	old, ok := w.rotations.Get(c.ID)
 	if !ok {
-		return rejected(apply.NotFound("id", "no rotation %s: it never existed, or %d newer ones replaced it", c.ID, MaxRotations))
+		return rejected(apply.NotFound("id", "no rotation %s: it never existed, or %d newer ones replaced it", c.ID, MaxStoredBulkRotations))
 	}
 	next, result := *old, Result{ID: c.ID}
 	endedRejection := apply.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
-	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorIsAdmin()
+	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorIsAdminOrNode()
 	switch {
-	case c.Verb != VerbResume && !mayStop:
+	case c.Verb != RotationVerbResume && !mayStop:
 		result.Rejection = apply.Forbidden("state", "rotation %s is an emergency, so only an admin or the token that started it can stop it", c.ID)
-	case c.Verb == VerbPause && old.HasEnded(), c.Verb == VerbResume && old.HasEnded():
+	case c.Verb == RotationVerbPause && old.HasEnded(), c.Verb == RotationVerbResume && old.HasEnded():
 		result.Rejection = endedRejection
-	case c.Verb == VerbPause:
-		// Clear PausedAt, or a pause between stages would end on its own.
-		next.State, next.PausedAt = RotationPaused, 0
-	case c.Verb == VerbResume:
+	case c.Verb == RotationVerbPause:
+		// Clear StagePauseStartedAt, or a pause between stages would end on its own.
+		next.State, next.StagePauseStartedAt = RotationPaused, 0
+	case c.Verb == RotationVerbResume:
 		next.resume()
-	case c.Verb == VerbAbort && old.State == RotationDone:
+	case c.Verb == RotationVerbAbort && old.State == RotationDone:
 		result.Rejection = apply.Conflict("id", "rotation %s is done: roll it back instead", c.ID)
-	case c.Verb == VerbAbort:
+	case c.Verb == RotationVerbAbort:
 		next.State = RotationAborted
 		if next.EndedAt == 0 {
 			next.EndedAt = w.time
 		}
-	case c.Verb == VerbRollback:
+	case c.Verb == RotationVerbRollback:
 		result.Rejection = next.startRollback()
 	default:
 		result.Rejection = apply.Invalid("verb", "verb %d is unknown", c.Verb)
 	}
-	if result.Rejection != nil || sameControlState(&next, old) {
+	if result.Rejection != nil || sameRotationControlFields(&next, old) {
 		return result
 	}
 	w.rotations.byNumber.Set(next.Number, &next)
-	w.emitRotationEvent(eventTypeOfVerb(c.Verb), &next)
-	w.finishStageIfDone(next.Number)
+	w.emitRotationEvent(rotationVerbEventType(c.Verb), &next)
+	w.finishCanaryStageIfDone(next.Number)
 	result.Changed = true
 	return result
 }
 
-func eventTypeOfVerb(verb RotationVerb) string {
+func rotationVerbEventType(verb RotationVerb) string {
 	switch verb {
-	case VerbPause:
+	case RotationVerbPause:
 		return "rotation.paused"
-	case VerbResume:
+	case RotationVerbResume:
 		return "rotation.resumed"
-	case VerbAbort:
+	case RotationVerbAbort:
 		return "rotation.aborted"
 	}
 	return "rotation.rolled_back"
 }
 
-// sameControlState reports whether a and b agree in all fields that a ControlRotation can change.
-func sameControlState(a, b *BulkRotation) bool {
-	return a.State == b.State && a.PausedAt == b.PausedAt && a.Stage == b.Stage && a.RollingBack == b.RollingBack
+// sameRotationControlFields reports whether a and b agree in all fields that a ControlRotation can
+// change.
+func sameRotationControlFields(a, b *BulkRotation) bool {
+	return a.State == b.State && a.StagePauseStartedAt == b.StagePauseStartedAt && a.CanaryStageIndex == b.CanaryStageIndex && a.RollingBack == b.RollingBack
 }
 
 // resume sets r running. It advances to the next stage if the current one has started all its
 // domains.
 func (r *BulkRotation) resume() {
-	stageOver := r.PausedAt != 0 || r.numProcessed() >= r.stageLimit() && (r.State == RotationRunning || r.BlockingCount() == 0)
-	if stageOver && int(r.Stage)+1 < len(r.CanaryStages) {
-		r.Stage++
+	stageOver := r.StagePauseStartedAt != 0 || r.numProcessed() >= r.domainCountAtStageEnd() && (r.State == RotationRunning || r.NumDomainsBlockingStage() == 0)
+	if stageOver && int(r.CanaryStageIndex)+1 < len(r.CanaryStagePercents) {
+		r.CanaryStageIndex++
 	}
-	r.State, r.PausedAt = RotationRunning, 0
+	r.State, r.StagePauseStartedAt = RotationRunning, 0
 }
 
 // startRollback begins to roll back the domains that r has started, or resumes an aborted rollback.
@@ -287,20 +288,20 @@ func (r *BulkRotation) startRollback() *apply.Rejection {
 		return nil
 	case r.RollingBack:
 		return nil
-	case r.StoreCompromised:
+	case r.KeyStoreCompromised:
 		return apply.Conflict("id", "the keys before rotation %s are in the leaked store: there is no way back to them", r.ID)
 	case r.Emergency && !r.Drill && r.OldKeyAction != keys.ActionRetire:
 		return apply.Conflict("id", "rotation %s revokes the old keys, and a revoked key never signs again: rotate forward instead", r.ID)
 	}
 	r.RollingBack = true
 	r.State = RotationRunning
-	r.PausedAt = 0
+	r.StagePauseStartedAt = 0
 	r.EndedAt = 0
 	if !r.ScanDone {
-		r.RollbackEnd = r.Cursor
-		if r.RollbackEnd == "" {
+		r.RollbackEndCursor = r.Cursor
+		if r.RollbackEndCursor == "" {
 			// No domain was started, so the range to roll back is empty.
-			r.RollbackEnd = "\x00"
+			r.RollbackEndCursor = "\x00"
 		}
 	}
 	r.Cursor, r.ScanDone = "", false
@@ -317,27 +318,27 @@ func (w *writer) editRotation(number uint32, change func(*BulkRotation)) {
 	}
 }
 
-// finishStageIfDone pauses a bulk rotation at the end of a stage, or marks it done after the last
-// one, once it has nothing left to wait for.
-func (w *writer) finishStageIfDone(number uint32) {
+// finishCanaryStageIfDone pauses a bulk rotation at the end of a stage, or marks it done after the
+// last one, once it has nothing left to wait for.
+func (w *writer) finishCanaryStageIfDone(number uint32) {
 	r, ok := w.rotations.byNumber.Get(number)
-	if !ok || r.State != RotationRunning || r.BlockingCount() > 0 && !r.RollingBack {
+	if !ok || r.State != RotationRunning || r.NumDomainsBlockingStage() > 0 && !r.RollingBack {
 		return
 	}
 	switch {
-	case r.ScanDone && r.RemainingTXTKeys > 0 && !r.RollingBack: // not done: an attacker can still sign with the pasted keys
+	case r.ScanDone && r.NumOldTXTKeysPublished > 0 && !r.RollingBack: // not done: an attacker can still sign with the pasted keys
 	case r.ScanDone:
 		w.editRotation(number, func(r *BulkRotation) { r.State, r.EndedAt = RotationDone, w.time })
-		w.emitRotationByNumber("rotation.done", number)
-	case r.numProcessed() >= r.stageLimit():
-		w.editRotation(number, func(r *BulkRotation) { r.State, r.PausedAt = RotationPaused, max(w.time, 1) })
-		w.emitRotationByNumber("rotation.paused", number)
+		w.emitRotationEventByNumber("rotation.done", number)
+	case r.numProcessed() >= r.domainCountAtStageEnd():
+		w.editRotation(number, func(r *BulkRotation) { r.State, r.StagePauseStartedAt = RotationPaused, max(w.time, 1) })
+		w.emitRotationEventByNumber("rotation.paused", number)
 	}
 }
 
-// emitRotationByNumber emits an event with the current status of the bulk rotation with the given
-// number.
-func (w *writer) emitRotationByNumber(eventType string, number uint32) {
+// emitRotationEventByNumber emits an event with the current status of the bulk rotation with the
+// given number.
+func (w *writer) emitRotationEventByNumber(eventType string, number uint32) {
 	if r, ok := w.rotations.byNumber.Get(number); ok {
 		w.emitRotationEvent(eventType, r)
 	}

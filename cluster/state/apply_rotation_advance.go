@@ -6,10 +6,11 @@ import (
 )
 
 const (
-	// maxRotatedPerEntry and maxScannedPerEntry limit the domains that one log entry rotates and
-	// examines. They keep it well under 20 ms, during which no other command is applied.
-	maxRotatedPerEntry = 128
-	maxScannedPerEntry = 4000
+	// maxDomainsRotatedPerEntry and maxDomainsScannedPerEntry limit the domains that one log entry
+	// rotates and examines. They keep it well under 20 ms, during which no other command is
+	// applied.
+	maxDomainsRotatedPerEntry = 128
+	maxDomainsScannedPerEntry = 4000
 )
 
 // advanceRotation processes the next batch of domains of a bulk rotation. It does nothing if none
@@ -20,7 +21,7 @@ func (w keyRules) advanceRotation(c AdvanceRotation) Result {
 		return Result{ID: c.ID}
 	}
 	if !r.isSwitchDue(w.time) {
-		w.markNextBatch(r)
+		w.markNextBatchCompromised(r)
 		return Result{ID: c.ID, Changed: true}
 	}
 	if r.State == RotationPaused {
@@ -44,25 +45,25 @@ func (w keyRules) advanceRotation(c AdvanceRotation) Result {
 			r.advanceMarkCursor(cursor, scanDone)
 		}
 	})
-	w.finishStageIfDone(r.Number)
+	w.finishCanaryStageIfDone(r.Number)
 	return Result{ID: c.ID, Changed: true}
 }
 
 // nextRotationBatch returns as many of the next domains of r as the current log entry may still
 // rotate. It also returns the new cursor, and whether the scan is complete.
 func (w keyRules) nextRotationBatch(r *BulkRotation) (list []*Domain, cursor string, scanDone bool) {
-	capacity := min(int64(maxRotatedPerEntry-w.numRotated), int64(r.stageLimit())-int64(r.numProcessed()))
+	capacity := min(int64(maxDomainsRotatedPerEntry-w.domainsRotatedInEntry), int64(r.domainCountAtStageEnd())-int64(r.numProcessed()))
 	scanned := 0
 	cursor, scanDone = r.Cursor, true
 	if capacity <= 0 {
 		return nil, cursor, false
 	}
-	w.scanRotation(r, r.Cursor, func(d *Domain, included bool) bool {
-		key := d.ID.key()
-		if r.RollbackEnd != "" && key >= r.RollbackEnd {
+	w.scanRotationCandidates(r, r.Cursor, func(d *Domain, included bool) bool {
+		key := d.ID.tableKey()
+		if r.RollbackEndCursor != "" && key >= r.RollbackEndCursor {
 			return false
 		}
-		if int64(len(list)) == capacity || scanned == maxScannedPerEntry {
+		if int64(len(list)) == capacity || scanned == maxDomainsScannedPerEntry {
 			scanDone = false
 			return false
 		}
@@ -73,7 +74,7 @@ func (w keyRules) nextRotationBatch(r *BulkRotation) (list []*Domain, cursor str
 		}
 		return true
 	})
-	w.numRotated += len(list)
+	w.domainsRotatedInEntry += len(list)
 	return list, cursor, scanDone
 }
 
@@ -85,14 +86,14 @@ func (w keyRules) rotateDomain(r *BulkRotation, old *Domain) {
 		skipped = !w.endCompromisedGrants(r, old)
 	} else if next, changed := w.rotatedRing(r, old, w.markCompromised(r, old, ring)); changed {
 		next = next.JoinBulkRotation(r.Number, ring)
-		rejection := w.storeRotated(r, old, ring, next)
+		rejection := w.storeRotatedDomain(r, old, ring, next)
 		// The ring stays out of the rotation if no key signs and the standby needs no change.
 		skipped = rejection != nil || next.BulkRotation == 0
-	} else if r.hasYetToMark(old) {
+	} else if r.hasYetToMarkCompromised(old) {
 		w.storeRingIfChanged(old, ring, w.markCompromised(r, old, ring))
 	}
 	w.editRotation(r.Number, func(r *BulkRotation) {
-		r.Started++
+		r.NumDomainsStarted++
 		if skipped {
 			r.Skipped++
 		} else if r.OldestDomainCreatedAt == 0 || old.CreatedAt < r.OldestDomainCreatedAt {
@@ -105,19 +106,19 @@ func (w keyRules) rotateDomain(r *BulkRotation, old *Domain) {
 // requires. It reports false if d is skipped.
 func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.Ring, changed bool) {
 	emergency := r.Emergency || r.Drill
-	p := w.policy(d)
+	p := w.rotationPolicy(d)
 	switch {
 	case d.State == DomainDeleting && r.Emergency && !r.Drill:
 		next = ring
 		for _, a := range d.Algorithms {
 			// There is no key to switch to, so the domain is counted as skipped.
-			next = next.RevokeCompromisedWhileDeleting(a, r.OldKeyAction, w.time, p)
+			next = next.RevokeLeakedDuringDeletion(a, r.OldKeyAction, w.time, p)
 		}
 		return next, true
-	case d.State == DomainDeleting || !emergency && w.isSuspended(d):
+	case d.State == DomainDeleting || !emergency && w.isDomainTenantSuspended(d):
 		return ring, false
 	}
-	if r.OldKeyAction == keys.ActionRetire && !r.StoreCompromised && hasPendingEmergency(ring) {
+	if r.OldKeyAction == keys.ActionRetire && !r.KeyStoreCompromised && hasPendingEmergency(ring) {
 		// A weaker rotation would downgrade the pending emergency, and its rollback would cancel
 		// it.
 		return ring, false
@@ -135,7 +136,7 @@ func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next 
 			if pending := next.PendingSwitch[a]; pending.IsEmergency() && spec.OldKeyAction == keys.ActionRetire {
 				spec.OldKeyAction = pending.OldKeyAction // The key is already due to be revoked.
 			}
-			after, err = switchInEmergency(next, a, active.ID, &spec, w.time, p)
+			after, err = scheduleEmergencyKeySwitch(next, a, active.ID, &spec, w.time, p)
 		} else {
 			after, err = next.RequestRotation(a)
 		}
@@ -166,15 +167,15 @@ func (w keyRules) rollBackDomain(r *BulkRotation, old *Domain) {
 	notRolledBack := false
 	changed := false
 	for _, a := range old.Algorithms {
-		if next.BulkRotation == r.Number && next.PendingSwitch[a].KeyID != 0 {
+		if next.BulkRotation == r.Number && next.PendingSwitch[a].OldKeyID != 0 {
 			next, changed = next.CancelPendingSwitch(a), true
 			continue
 		}
 		active, ok := next.ActiveKey(a)
-		if !ok || active.ActivatedByRotation != int64(r.Number) {
+		if !ok || active.ActivatedByBulkRotation != int64(r.Number) {
 			continue // it never switched, or a later rotation has replaced the key
 		}
-		after, err := next.Rollback(a, 0, w.time, w.policy(old))
+		after, err := next.Rollback(a, 0, w.time, w.rotationPolicy(old))
 		if err != nil {
 			notRolledBack = true
 			continue
@@ -185,11 +186,11 @@ func (w keyRules) rollBackDomain(r *BulkRotation, old *Domain) {
 		next.BulkRotation = 0
 	}
 	if changed {
-		next = renewAfterPoolChange(old, ring, next)
+		next = rotateKeysAfterPoolChange(old, ring, next)
 	}
 	switch {
 	case changed:
-		notRolledBack = w.storeRotated(r, old, ring, next) != nil || notRolledBack
+		notRolledBack = w.storeRotatedDomain(r, old, ring, next) != nil || notRolledBack
 	case !notRolledBack:
 		notRolledBack = true // it never switched
 	}
@@ -202,20 +203,21 @@ func (w keyRules) rollBackDomain(r *BulkRotation, old *Domain) {
 	})
 }
 
-// storeRotated stores a domain with the ring next, and attributes the key events to the actor who
-// started r.
-func (w keyRules) storeRotated(r *BulkRotation, old *Domain, ring, next keys.Ring) (rejection *apply.Rejection) {
-	w.asRotation(r, func() { rejection = w.storeRingIfChanged(old, ring, next).Rejection })
+// storeRotatedDomain stores a domain with the ring next, and attributes the key events to the actor
+// who started r.
+func (w keyRules) storeRotatedDomain(r *BulkRotation, old *Domain, ring, next keys.Ring) (rejection *apply.Rejection) {
+	w.attributeEventsToRotation(r, func() { rejection = w.storeRingIfChanged(old, ring, next).Rejection })
 	return rejection
 }
 
-// asRotation calls f, and attributes the events of f to r and to the actor who started r.
-func (w keyRules) asRotation(r *BulkRotation, f func()) {
+// attributeEventsToRotation calls f, and attributes the events of f to r and to the actor who
+// started r.
+func (w keyRules) attributeEventsToRotation(r *BulkRotation, f func()) {
 	saved := w.entry
 	w.entry.Actor = r.Actor
 	w.entry.Source = ""
 	w.entry.Reason = r.Reason
-	w.eventCtx = eventContext{emergency: r.Emergency, rotation: r.ID.String()}
+	w.eventCtx = eventContext{emergency: r.Emergency, rotationID: r.ID.String()}
 	f()
 	w.entry, w.eventCtx = saved, eventContext{}
 }

@@ -37,8 +37,8 @@ func newFixtureWithDomains(t testing.TB, n int) *fixture {
 // mustApplyBatch applies entries as one log entry and fails the test if any is rejected.
 func (f *fixture) mustApplyBatch(entries []Entry) {
 	f.t.Helper()
-	f.index++
-	next, results, _ := f.st.Apply(f.index, entries)
+	f.raftIndex++
+	next, results, _ := f.st.Apply(f.raftIndex, entries)
 	for i, r := range results {
 		if r.Rejection != nil {
 			f.t.Fatalf("%T was rejected: %s", entries[i].Command, r.Rejection.Message)
@@ -47,8 +47,8 @@ func (f *fixture) mustApplyBatch(entries []Entry) {
 	f.st = next
 }
 
-// runDueBatch applies the key steps that are currently due, in a single batch.
-func (f *fixture) runDueBatch() {
+// applyDueStepsInOneBatch applies the key steps that are currently due, in a single batch.
+func (f *fixture) applyDueStepsInOneBatch() {
 	f.t.Helper()
 	var entries []Entry
 	for _, task := range f.st.Due(10_000, f.now) {
@@ -68,9 +68,9 @@ func (f *fixture) bulkRotation() *BulkRotation {
 	return r
 }
 
-// advanceRotation advances bulk rotations until none is due, as the leader would. It returns the
-// one that newStartRotation started.
-func (f *fixture) advanceRotation() *BulkRotation {
+// advanceDueRotations advances bulk rotations until none is due, as the leader would. It returns
+// the one that newStartRotation started.
+func (f *fixture) advanceDueRotations() *BulkRotation {
 	f.t.Helper()
 	for range 10_000 {
 		due := f.st.Rotations().DueIDs(f.now)
@@ -87,7 +87,7 @@ func (f *fixture) advanceRotation() *BulkRotation {
 func (f *fixture) refillStandbyKeys() {
 	f.t.Helper()
 	for range 3 {
-		f.runDueBatch()
+		f.applyDueStepsInOneBatch()
 	}
 }
 
@@ -99,24 +99,24 @@ func newStartRotation(spec RotationSpec) StartRotation {
 }
 
 func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
-	const n = 2*maxRotatedPerEntry + 10
+	const n = 2*maxDomainsRotatedPerEntry + 10
 	f := newFixtureWithDomains(t, n)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: n}))
 	entries := 0
 	for len(f.st.Rotations().DueIDs(f.now)) > 0 {
-		before := f.bulkRotation().Started
+		before := f.bulkRotation().NumDomainsStarted
 		f.mustApply(AdvanceRotation{testID(99)})
-		if started := f.bulkRotation().Started - before; started > maxRotatedPerEntry {
-			t.Fatalf("one log entry rotated %d domains, want at most %d", started, maxRotatedPerEntry)
+		if started := f.bulkRotation().NumDomainsStarted - before; started > maxDomainsRotatedPerEntry {
+			t.Fatalf("one log entry rotated %d domains, want at most %d", started, maxDomainsRotatedPerEntry)
 		}
 		entries++
 	}
 	r := f.bulkRotation()
-	if r.State != RotationDone || r.Switched != n || r.Started != n || r.Refilling != n || entries != 3 {
+	if r.State != RotationDone || r.Switched != n || r.NumDomainsStarted != n || r.NumAwaitingNewStandby != n || entries != 3 {
 		t.Fatalf("after %d log entries, rotation = %+v; want all domains switched in 3", entries, r)
 	}
 	for d := range f.st.Domains(ID{}) {
-		if f.keyStage(d.ID, 1) != keys.Revoked || f.keyStage(d.ID, 2) != keys.Active || r.Outcome(d) != OutcomeSwitched {
+		if f.keyStage(d.ID, 1) != keys.Revoked || f.keyStage(d.ID, 2) != keys.Active || r.Outcome(d) != RotationOutcomeSwitched {
 			t.Fatalf("%s: key stages = %s, %s, outcome = %s; want revoked, active, switched", d.Name.Host(), f.keyStage(d.ID, 1), f.keyStage(d.ID, 2), r.Outcome(d))
 		}
 	}
@@ -132,8 +132,8 @@ func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
 	f.advanceClock(3 * 3600)
 	f.refillStandbyKeys()
 	r = f.bulkRotation()
-	if r.Refilled != n || r.Refilling != 0 {
-		t.Errorf("Refilled = %d, Refilling = %d; want %d, 0", r.Refilled, r.Refilling, n)
+	if r.NumWithNewStandby != n || r.NumAwaitingNewStandby != 0 {
+		t.Errorf("Refilled = %d, Refilling = %d; want %d, 0", r.NumWithNewStandby, r.NumAwaitingNewStandby, n)
 	}
 	f.checkInvariants()
 }
@@ -141,12 +141,12 @@ func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
 // The limit on rotated domains applies to a whole log entry, however many AdvanceRotation commands
 // it contains.
 func TestAdvanceRotationLimitIsPerLogEntry(t *testing.T) {
-	f := newFixtureWithDomains(t, maxRotatedPerEntry+5)
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: maxRotatedPerEntry + 5}))
+	f := newFixtureWithDomains(t, maxDomainsRotatedPerEntry+5)
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: maxDomainsRotatedPerEntry + 5}))
 	entry := Entry{At: f.now, Actor: "rotator", Command: AdvanceRotation{testID(99)}}
-	st, _, _ := f.st.Apply(f.index+1, []Entry{entry, entry})
-	if r, _ := st.Rotations().Get(testID(99)); r.Started != maxRotatedPerEntry {
-		t.Errorf("one log entry rotated %d domains, want %d", r.Started, maxRotatedPerEntry)
+	st, _, _ := f.st.Apply(f.raftIndex+1, []Entry{entry, entry})
+	if r, _ := st.Rotations().Get(testID(99)); r.NumDomainsStarted != maxDomainsRotatedPerEntry {
+		t.Errorf("one log entry rotated %d domains, want %d", r.NumDomainsStarted, maxDomainsRotatedPerEntry)
 	}
 }
 
@@ -168,17 +168,17 @@ func TestPlannedRotationWaitsAndSkipsSuspendedTenants(t *testing.T) {
 	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)})
 	f.mustApply(DeleteDomain{ID: testID(2)})
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Total: 5}))
-	r := f.advanceRotation()
+	r := f.advanceDueRotations()
 	if r.Waiting != 3 || r.Skipped != 2 || r.Switched != 0 {
 		t.Fatalf("rotation = %+v, want Waiting 3, Skipped 2, Switched 0", r)
 	}
 	f.advanceClock(day + 1)
-	f.runDueBatch()
+	f.applyDueStepsInOneBatch()
 	r = f.bulkRotation()
 	if r.State != RotationDone || r.Switched != 3 {
 		t.Errorf("rotation a day later = %+v, want done with Switched 3", r)
 	}
-	if d, _ := f.st.Domain(testID(50)); r.Outcome(d) != OutcomeSkipped {
+	if d, _ := f.st.Domain(testID(50)); r.Outcome(d) != RotationOutcomeSkipped {
 		t.Errorf("outcome for the suspended tenant's domain = %s, want skipped", r.Outcome(d))
 	}
 }
@@ -186,18 +186,18 @@ func TestPlannedRotationWaitsAndSkipsSuspendedTenants(t *testing.T) {
 func TestCanaryStagesResumeManuallyOrAfterPause(t *testing.T) {
 	for _, pause := range []int64{0, 600} {
 		f := newFixtureWithDomains(t, 20)
-		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Drill: true, OldKeyAction: keys.ActionRevoke, CanaryStages: []uint8{1, 10, 100}, PauseDuration: pause, Total: 20}))
+		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Drill: true, OldKeyAction: keys.ActionRevoke, CanaryStagePercents: []uint8{1, 10, 100}, StagePauseSeconds: pause, Total: 20}))
 		for stage, want := range []uint32{1, 2, 20} {
-			r := f.advanceRotation()
-			if r.Started != want || int(r.Stage) != stage || (r.State == RotationPaused) != (want < 20) {
+			r := f.advanceDueRotations()
+			if r.NumDomainsStarted != want || int(r.CanaryStageIndex) != stage || (r.State == RotationPaused) != (want < 20) {
 				t.Fatalf("pause %d, stage %d: rotation = %+v, want Started %d and paused unless the stage is the last", pause, stage, r, want)
 			}
 			f.advanceClock(pause + 1)
 			if pause == 0 && want < 20 {
-				if f.advanceRotation().Started != want {
+				if f.advanceDueRotations().NumDomainsStarted != want {
 					t.Fatal("rotation without a pause duration resumed automatically")
 				}
-				f.mustApply(ControlRotation{testID(99), VerbResume})
+				f.mustApply(ControlRotation{testID(99), RotationVerbResume})
 			}
 		}
 		if r := f.bulkRotation(); r.State != RotationDone || r.Switched != 20 {
@@ -211,32 +211,32 @@ func TestCanaryStagesResumeManuallyOrAfterPause(t *testing.T) {
 
 func TestBulkRotationPauseAbortRollback(t *testing.T) {
 	f := newFixtureWithDomains(t, 20)
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStages: []uint8{50, 100}, Total: 20}))
-	f.mustApply(ControlRotation{testID(99), VerbPause})
-	if r := f.advanceRotation(); r.Started != 0 || r.State != RotationPaused {
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStagePercents: []uint8{50, 100}, Total: 20}))
+	f.mustApply(ControlRotation{testID(99), RotationVerbPause})
+	if r := f.advanceDueRotations(); r.NumDomainsStarted != 0 || r.State != RotationPaused {
 		t.Fatalf("rotation after pause = %+v, want paused with Started 0", r)
 	}
-	f.mustApply(ControlRotation{testID(99), VerbResume})
-	if r := f.advanceRotation(); r.Started != 10 {
+	f.mustApply(ControlRotation{testID(99), RotationVerbResume})
+	if r := f.advanceDueRotations(); r.NumDomainsStarted != 10 {
 		t.Fatalf("rotation after resume = %+v, want Started 10", r)
 	}
-	f.mustApply(ControlRotation{testID(99), VerbAbort})
-	f.mustReject(ControlRotation{testID(99), VerbResume}, apply.KindConflict, "id", "aborted")
-	if r := f.advanceRotation(); r.Started != 10 || r.State != RotationAborted {
+	f.mustApply(ControlRotation{testID(99), RotationVerbAbort})
+	f.mustReject(ControlRotation{testID(99), RotationVerbResume}, apply.KindConflict, "id", "aborted")
+	if r := f.advanceDueRotations(); r.NumDomainsStarted != 10 || r.State != RotationAborted {
 		t.Fatalf("rotation after abort = %+v, want aborted with Started 10", r)
 	}
 	f.advanceClock(3600)
-	f.mustApply(ControlRotation{testID(99), VerbRollback})
-	r := f.advanceRotation()
+	f.mustApply(ControlRotation{testID(99), RotationVerbRollback})
+	r := f.advanceDueRotations()
 	if r.State != RotationDone || !r.RollingBack || r.RolledBack != 10 || r.NotRolledBack != 0 {
 		t.Fatalf("rotation after rollback = %+v, want done with RolledBack 10, NotRolledBack 0", r)
 	}
 	rolledBack, outstanding := 0, 0
 	for d := range f.st.Domains(ID{}) {
 		switch r.Outcome(d) {
-		case OutcomeRolledBack:
+		case RotationOutcomeRolledBack:
 			rolledBack++
-		case OutcomeOutstanding:
+		case RotationOutcomeNotStarted:
 			outstanding++
 		}
 		if f.keyStage(d.ID, 1) != keys.Active {
@@ -252,14 +252,14 @@ func TestBulkRotationPauseAbortRollback(t *testing.T) {
 func TestLateBulkRollbackKeepsNewKeys(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 3}))
-	f.advanceRotation()
+	f.advanceDueRotations()
 	f.advanceClock(2 * day)
-	f.mustApply(ControlRotation{testID(99), VerbRollback})
-	if r := f.advanceRotation(); r.NotRolledBack != 3 || r.RolledBack != 0 || r.State != RotationDone {
+	f.mustApply(ControlRotation{testID(99), RotationVerbRollback})
+	if r := f.advanceDueRotations(); r.NotRolledBack != 3 || r.RolledBack != 0 || r.State != RotationDone {
 		t.Errorf("rotation = %+v, want done with NotRolledBack 3, RolledBack 0", r)
 	}
 	f.mustApply(DeleteDomain{ID: testID(1)})
-	if got := f.rotationOutcome(testID(1)); got == OutcomeReplaced {
+	if got := f.rotationOutcome(testID(1)); got == RotationOutcomeReplacedSince {
 		t.Errorf("outcome for a domain scheduled for deletion = %s, want any other", got)
 	}
 }
@@ -275,33 +275,33 @@ func (f *fixture) rotationOutcome(id ID) string {
 func TestBulkRollbackSkipsDomainsRotatedSince(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 3}))
-	f.advanceRotation()
+	f.advanceDueRotations()
 	f.refillStandbyKeys()
 	f.advanceClock(3 * 3600)
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
-	if f.keyStage(testID(1), 3) != keys.Active || f.rotationOutcome(testID(1)) != OutcomeSwitched {
+	if f.keyStage(testID(1), 3) != keys.Active || f.rotationOutcome(testID(1)) != RotationOutcomeSwitched {
 		t.Fatalf("after the emergency: key stage = %s, outcome = %s; want active, switched", f.keyStage(testID(1), 3), f.rotationOutcome(testID(1)))
 	}
-	f.mustApply(ControlRotation{testID(99), VerbRollback})
-	if r := f.advanceRotation(); r.State != RotationDone || r.RolledBack != 2 || r.NotRolledBack != 1 {
+	f.mustApply(ControlRotation{testID(99), RotationVerbRollback})
+	if r := f.advanceDueRotations(); r.State != RotationDone || r.RolledBack != 2 || r.NotRolledBack != 1 {
 		t.Errorf("rotation = %+v, want done with RolledBack 2, NotRolledBack 1", r)
 	}
-	if f.keyStage(testID(1), 3) != keys.Active || f.rotationOutcome(testID(1)) != OutcomeReplaced || f.rotationOutcome(testID(2)) != OutcomeRolledBack {
+	if f.keyStage(testID(1), 3) != keys.Active || f.rotationOutcome(testID(1)) != RotationOutcomeReplacedSince || f.rotationOutcome(testID(2)) != RotationOutcomeRolledBack {
 		t.Errorf("emergency key stage = %s, outcomes = %s, %s; want active, replaced, rolled back", f.keyStage(testID(1), 3), f.rotationOutcome(testID(1)), f.rotationOutcome(testID(2)))
 	}
 	f.checkInvariants()
 }
 
-func TestBulkRotationExcludesNewerDomains(t *testing.T) {
+func TestBulkRotationExcludesDomainsAddedLater(t *testing.T) {
 	for name, scope := range map[string]RotationScope{"all": {All: true}, "tenant": {Tenant: "acme"}, "pool": {Pool: "default"}} {
 		f := newFixtureWithDomains(t, 2)
-		f.mustApply(newStartRotation(RotationSpec{Scope: scope, Emergency: true, CanaryStages: []uint8{50, 100}, Total: 2}))
-		f.advanceRotation()
+		f.mustApply(newStartRotation(RotationSpec{Scope: scope, Emergency: true, CanaryStagePercents: []uint8{50, 100}, Total: 2}))
+		f.advanceDueRotations()
 		f.advanceClock(60)
-		f.verifyDomain(f.addDelegated(7, "late.customer.test", "acme"))
+		f.verifyDomain(f.addDelegatedDomain(7, "late.customer.test", "acme"))
 		f.mustApply(StepKey{Domain: testID(7), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
-		f.mustApply(ControlRotation{testID(99), VerbResume})
-		if r := f.advanceRotation(); r.State != RotationDone || r.Started != 2 || f.keyStage(testID(7), 1) != keys.Active {
+		f.mustApply(ControlRotation{testID(99), RotationVerbResume})
+		if r := f.advanceDueRotations(); r.State != RotationDone || r.NumDomainsStarted != 2 || f.keyStage(testID(7), 1) != keys.Active {
 			t.Errorf("%s: newer domain's first key is %s, rotation = %+v; want active, and done with Started 2", name, f.keyStage(testID(7), 1), r)
 		}
 	}
@@ -315,34 +315,34 @@ func TestPoolRotationMembershipFixedAtStart(t *testing.T) {
 	move := func(n uint64, pool string) { f.mustApply(PatchDomain{ID: testID(n), Pool: &pool}) }
 	move(6, "other")
 	f.advanceClock(60)
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, CanaryStages: []uint8{20, 100}, Total: 5}))
-	f.advanceRotation()
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, CanaryStagePercents: []uint8{20, 100}, Total: 5}))
+	f.advanceDueRotations()
 	f.advanceClock(60)
 	move(6, "default")
 	for n := range uint64(4) { // at most one of these has been rotated
 		move(n+1, "other")
 	}
 	move(4, "default") // returns to the pool
-	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
+	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.st = reloaded
-	f.mustApply(ControlRotation{testID(99), VerbResume})
-	if r := f.advanceRotation(); r.State != RotationDone || r.Switched != 5 || r.Started != 5 {
+	f.mustApply(ControlRotation{testID(99), RotationVerbResume})
+	if r := f.advanceDueRotations(); r.State != RotationDone || r.Switched != 5 || r.NumDomainsStarted != 5 {
 		t.Errorf("rotation = %+v, want done with Started 5, Switched 5", r)
 	}
 	scanned := 0
 	for d := range f.st.DomainsInRotation(f.bulkRotation(), ID{}, &scanned) {
-		if d.ID == testID(6) || f.rotationOutcome(d.ID) != OutcomeSwitched {
+		if d.ID == testID(6) || f.rotationOutcome(d.ID) != RotationOutcomeSwitched {
 			t.Errorf("rotation lists %s with outcome %s, want only the original domains, all switched", d.Name.Host(), f.rotationOutcome(d.ID))
 		}
 	}
 	if f.keyStage(testID(6), 1) != keys.Active {
 		t.Error("domain that joined the pool later was rotated")
 	}
-	f.mustApply(ControlRotation{testID(99), VerbRollback})
-	if r := f.advanceRotation(); r.RolledBack != 5 || r.NotRolledBack != 0 {
+	f.mustApply(ControlRotation{testID(99), RotationVerbRollback})
+	if r := f.advanceDueRotations(); r.RolledBack != 5 || r.NotRolledBack != 0 {
 		t.Errorf("rotation after rollback = %+v, want RolledBack 5, NotRolledBack 0", r)
 	}
 	f.checkInvariants()
@@ -364,34 +364,34 @@ func TestStartRotationValidation(t *testing.T) {
 		"in order":                  {RotationSpec{Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}}, apply.KindInvalid, "scope.domains"},
 		"at most 5000":              {RotationSpec{Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}}, apply.KindInvalid, "scope.domains"},
 		"only in an emergency: set": {RotationSpec{Scope: all, OldKeyAction: keys.ActionRevoke}, apply.KindInvalid, "old"},
-		"only in an emergency, and": {RotationSpec{Scope: all, StoreCompromised: true}, apply.KindInvalid, "compromised"},
-		"not in a drill":            {RotationSpec{Scope: all, StoreCompromised: true, Drill: true}, apply.KindInvalid, "compromised"},
-		"the last of them 100":      {RotationSpec{Scope: all, CanaryStages: []uint8{1, 10}}, apply.KindInvalid, "canary"},
-		"rise to 100":               {RotationSpec{Scope: all, CanaryStages: []uint8{10, 1, 100}}, apply.KindInvalid, "canary"},
-		"want 0 to":                 {RotationSpec{Scope: all, PauseDuration: -1}, apply.KindInvalid, "pause"},
+		"only in an emergency, and": {RotationSpec{Scope: all, KeyStoreCompromised: true}, apply.KindInvalid, "compromised"},
+		"not in a drill":            {RotationSpec{Scope: all, KeyStoreCompromised: true, Drill: true}, apply.KindInvalid, "compromised"},
+		"the last of them 100":      {RotationSpec{Scope: all, CanaryStagePercents: []uint8{1, 10}}, apply.KindInvalid, "canary"},
+		"rise to 100":               {RotationSpec{Scope: all, CanaryStagePercents: []uint8{10, 1, 100}}, apply.KindInvalid, "canary"},
+		"want 0 to":                 {RotationSpec{Scope: all, StagePauseSeconds: -1}, apply.KindInvalid, "pause"},
 	} {
 		f.mustReject(newStartRotation(c.spec), c.kind, c.field, wantText)
 	}
-	f.mustReject(ControlRotation{testID(99), VerbPause}, apply.KindNotFound, "id")
+	f.mustReject(ControlRotation{testID(99), RotationVerbPause}, apply.KindNotFound, "id")
 	for i := range maxPlannedRotations {
 		f.mustApply(StartRotation{testID(uint64(200 + i)), RotationSpec{Scope: all, OldKeyAction: keys.ActionRetire}})
-		f.mustApply(ControlRotation{testID(uint64(200 + i)), VerbPause})
+		f.mustApply(ControlRotation{testID(uint64(200 + i)), RotationVerbPause})
 	}
 	f.mustReject(newStartRotation(RotationSpec{Scope: all}), apply.KindConflict, "scope", "let one end, or abort it")
 	f.mustApply(newStartRotation(RotationSpec{Scope: all, Emergency: true}))
-	f.mustApply(ControlRotation{testID(99), VerbAbort})
-	f.mustApply(ControlRotation{testID(99), VerbAbort}) // aborting is idempotent
-	for i := range 2 * MaxRotations {
+	f.mustApply(ControlRotation{testID(99), RotationVerbAbort})
+	f.mustApply(ControlRotation{testID(99), RotationVerbAbort}) // aborting is idempotent
+	for i := range 2 * MaxStoredBulkRotations {
 		id := testID(uint64(300 + i))
 		f.mustApply(StartRotation{id, RotationSpec{Scope: all, Emergency: true, OldKeyAction: keys.ActionRetire}})
-		f.mustApply(ControlRotation{id, VerbAbort})
+		f.mustApply(ControlRotation{id, RotationVerbAbort})
 	}
 	kept := 0
 	for range f.st.Rotations().All() {
 		kept++
 	}
-	if _, ok := f.st.Rotations().Get(testID(200)); kept != MaxRotations || !ok {
-		t.Errorf("table has %d rotations, includes the paused one = %t; want %d, true", kept, ok, MaxRotations)
+	if _, ok := f.st.Rotations().Get(testID(200)); kept != MaxStoredBulkRotations || !ok {
+		t.Errorf("table has %d rotations, includes the paused one = %t; want %d, true", kept, ok, MaxStoredBulkRotations)
 	}
 }
 
@@ -403,22 +403,22 @@ func TestTenantCannotExhaustRotationTable(t *testing.T) {
 		f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{byte(i + 1)}, Scope: scope}})
 	}
 	all := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire}
-	tenantSpec := RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRetire, CanaryStages: []uint8{1, 100}}
+	tenantSpec := RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRetire, CanaryStagePercents: []uint8{1, 100}}
 	f.mustApply(StartRotation{testID(200), all})
-	f.mustApply(ControlRotation{testID(200), VerbAbort})
+	f.mustApply(ControlRotation{testID(200), RotationVerbAbort})
 	for i := range maxTenantRotations {
-		f.author.Actor = fmt.Sprint("t", i%2)
+		f.entryTemplate.Actor = fmt.Sprint("t", i%2)
 		f.mustApply(StartRotation{testID(uint64(300 + i)), tenantSpec})
 	}
 	f.mustReject(StartRotation{testID(400), tenantSpec}, apply.KindConflict, "scope", `tenant "acme"`, "at most 4", "abort it")
-	f.author.Actor = "t2"
+	f.entryTemplate.Actor = "t2"
 	f.mustApply(StartRotation{testID(401), all})
-	f.author.Actor = "t0"
-	for i := range 2 * MaxRotations {
-		f.mustApply(ControlRotation{testID(uint64(300 + i)), VerbAbort})
+	f.entryTemplate.Actor = "t0"
+	for i := range 2 * MaxStoredBulkRotations {
+		f.mustApply(ControlRotation{testID(uint64(300 + i)), RotationVerbAbort})
 		f.mustApply(StartRotation{testID(uint64(300 + i + maxTenantRotations)), tenantSpec})
 	}
-	f.author.Actor = "an admin's"
+	f.entryTemplate.Actor = "an admin's"
 	f.mustApply(StartRotation{testID(402), all})
 	for _, id := range []ID{testID(200), testID(401), testID(402)} {
 		if _, ok := f.st.Rotations().Get(id); !ok {
@@ -440,39 +440,39 @@ func TestManyTenantsCannotBlockPlatformRotations(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	global := RotationSpec{Scope: RotationScope{All: true}, OldKeyAction: keys.ActionRetire}
 	f.mustApply(StartRotation{testID(200), global})
-	f.mustApply(ControlRotation{testID(200), VerbAbort})
+	f.mustApply(ControlRotation{testID(200), RotationVerbAbort})
 	start := func(i, n int, total uint32) StartRotation {
 		tenant := fmt.Sprint("free", i)
-		return StartRotation{testID(uint64(1000 + 10*i + n)), RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: n > 0, OldKeyAction: keys.ActionRetire, CanaryStages: []uint8{1, 100}, Total: total}}
+		return StartRotation{testID(uint64(1000 + 10*i + n)), RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: n > 0, OldKeyAction: keys.ActionRetire, CanaryStagePercents: []uint8{1, 100}, Total: total}}
 	}
 	actAsNewTenant := func(i int) {
 		tenant := fmt.Sprint("free", i)
-		f.author.Actor = ""
+		f.entryTemplate.Actor = ""
 		f.mustApply(accounts.AddTenant{ID: tenant})
 		f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: tenant, Hash: [32]byte{byte(i + 1)}, Scope: accounts.Scope("tenant:" + tenant)}})
-		f.author.Actor = tenant
+		f.entryTemplate.Actor = tenant
 	}
 	actAsNewTenant(0)
 	large := f.mustApply(start(0, 1, 300))
-	for i := 1; i < MaxRotations; i++ {
+	for i := 1; i < MaxStoredBulkRotations; i++ {
 		actAsNewTenant(i)
 		for n := range maxTenantRotations {
 			c := start(i, n, 2)
 			if r := f.apply(c); r.Rejection == nil && i%2 == 0 {
-				f.mustApply(ControlRotation{c.ID, VerbAbort})
+				f.mustApply(ControlRotation{c.ID, RotationVerbAbort})
 			}
 		}
 	}
-	actAsNewTenant(MaxRotations)
-	f.mustApply(start(MaxRotations, 1, 1)) // evicts a rotation with few remaining domains
+	actAsNewTenant(MaxStoredBulkRotations)
+	f.mustApply(start(MaxStoredBulkRotations, 1, 1)) // evicts a rotation with few remaining domains
 	if r, ok := f.st.Rotations().Get(large.ID); !ok || r.HasEnded() {
 		t.Error("small rotations of other tenants evicted or aborted the large one")
 	}
-	f.author.Actor = ""
-	for i := range MaxRotations + 1 {
+	f.entryTemplate.Actor = ""
+	for i := range MaxStoredBulkRotations + 1 {
 		f.mustApply(accounts.RevokeAccessToken{ID: fmt.Sprint("free", i)})
 	}
-	f.author.Actor = "an admin's"
+	f.entryTemplate.Actor = "an admin's"
 	for i := range maxPlannedRotations {
 		f.mustApply(StartRotation{testID(uint64(300 + i)), global})
 	}
@@ -489,19 +489,19 @@ func TestManyTenantsCannotBlockPlatformRotations(t *testing.T) {
 // rotation.
 func TestPausedEmergenciesDoNotBlockPlannedRotations(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
-	const attackers = MaxRotations / maxTenantRotations
+	const attackers = MaxStoredBulkRotations / maxTenantRotations
 	for i := range attackers + 1 {
 		tenant := fmt.Sprint("free", i)
-		f.author.Actor = ""
+		f.entryTemplate.Actor = ""
 		f.mustApply(accounts.AddTenant{ID: tenant})
 		f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: tenant, Hash: [32]byte{byte(i + 1)}, Scope: accounts.Scope("tenant:" + tenant)}})
-		f.author.Actor = tenant
-		spec := RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: i < attackers, OldKeyAction: keys.ActionRetire, CanaryStages: []uint8{1, 100}}
+		f.entryTemplate.Actor = tenant
+		spec := RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: i < attackers, OldKeyAction: keys.ActionRetire, CanaryStagePercents: []uint8{1, 100}}
 		for n := range maxTenantRotations {
 			c := StartRotation{testID(uint64(1000 + 10*i + n)), spec}
 			f.mustApply(c)
 			if i < attackers {
-				f.mustApply(ControlRotation{c.ID, VerbPause})
+				f.mustApply(ControlRotation{c.ID, RotationVerbPause})
 			}
 		}
 	}
@@ -511,31 +511,31 @@ func TestPausedEmergenciesDoNotBlockPlannedRotations(t *testing.T) {
 			open++
 		}
 	}
-	if open > MaxRotations/2 {
-		t.Errorf("tenants hold %d of %d table entries, want at most half", open, MaxRotations)
+	if open > MaxStoredBulkRotations/2 {
+		t.Errorf("tenants hold %d of %d table entries, want at most half", open, MaxStoredBulkRotations)
 	}
 }
 
-// A bulk rotation's ExposedUntil is the maximum over its domains.
+// A bulk rotation's OldKeysCachedUntil is the maximum over its domains.
 func TestBulkRotationReportsLatestExposure(t *testing.T) {
-	policy := testPoolSpec().Policy
+	policy := testPoolSpec().RotationPolicy
 	retireDelay := int64((policy.SignerCacheTTL + policy.RetireInterval) / time.Second)
-	for action, delay := range map[keys.OldKeyAction]int64{keys.ActionRevoke: 0, keys.ActionRevokeWhenSwitched: int64(keys.DefaultPolicy().EmergencyTimeout.Seconds()), keys.ActionRetire: retireDelay} {
+	for action, delay := range map[keys.OldKeyAction]int64{keys.ActionRevoke: 0, keys.ActionRevokeAfterSignersSwitch: int64(keys.DefaultPolicy().EmergencyTimeout.Seconds()), keys.ActionRetire: retireDelay} {
 		f := newFixtureWithDomains(t, 4)
-		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: action, CanaryStages: []uint8{50, 100}, Total: 4}))
+		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: action, CanaryStagePercents: []uint8{50, 100}, Total: 4}))
 		startedAt := f.now
-		if r := f.advanceRotation(); r.ExposedUntil != startedAt+delay+keys.TTLLong {
-			t.Errorf("%s: ExposedUntil = %d, want %d", action, r.ExposedUntil, startedAt+delay+keys.TTLLong)
+		if r := f.advanceDueRotations(); r.OldKeysCachedUntil != startedAt+delay+keys.TTLLong {
+			t.Errorf("%s: ExposedUntil = %d, want %d", action, r.OldKeysCachedUntil, startedAt+delay+keys.TTLLong)
 		}
 		f.advanceClock(600)
-		f.mustApply(ControlRotation{testID(99), VerbResume})
-		f.advanceRotation()
+		f.mustApply(ControlRotation{testID(99), RotationVerbResume})
+		f.advanceDueRotations()
 		latest := int64(0)
 		for d := range f.st.Domains(ID{}) {
 			latest = max(latest, d.Ring().ExposedUntil(1, policy))
 		}
-		if r := f.bulkRotation(); r.ExposedUntil != f.now+delay+keys.TTLLong || r.ExposedUntil != latest {
-			t.Errorf("%s: ExposedUntil = %d, want %d, the maximum over all domains", action, r.ExposedUntil, latest)
+		if r := f.bulkRotation(); r.OldKeysCachedUntil != f.now+delay+keys.TTLLong || r.OldKeysCachedUntil != latest {
+			t.Errorf("%s: ExposedUntil = %d, want %d, the maximum over all domains", action, r.OldKeysCachedUntil, latest)
 		}
 	}
 }
@@ -544,14 +544,14 @@ func TestPostponedRevocationExtendsRotationExposure(t *testing.T) {
 	for name, scope := range map[string]RotationScope{"all": {All: true}, "tenant": {Tenant: "acme"}, "list": {Domains: []ID{testID(1)}}} {
 		f := newFixtureWithDomains(t, 2)
 		f.mustApply(newStartRotation(RotationSpec{Scope: scope, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 2}))
-		planned := f.advanceRotation().ExposedUntil
+		planned := f.advanceDueRotations().OldKeysCachedUntil
 		f.advanceClock(planned - keys.TTLLong - f.now)
 		f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{
-			Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: &keys.Usage{Complete: true, LastQueryAt: f.now - 60},
+			Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: &keys.RetiredKeyUsage{AllNodesReported: true, LastQueryAt: f.now - 60},
 		}})
 		k, _ := f.domain(testID(1)).Ring().KeyByID(1)
-		if r := f.bulkRotation(); k.InUseUntil <= f.now || r.ExposedUntil != k.InUseUntil+keys.TTLLong {
-			t.Errorf("%s: InUseUntil = %d, ExposedUntil = %d (was %d); want exposure until one TTL after InUseUntil", name, k.InUseUntil, r.ExposedUntil, planned)
+		if r := f.bulkRotation(); k.RevocationPostponedUntil <= f.now || r.OldKeysCachedUntil != k.RevocationPostponedUntil+keys.TTLLong {
+			t.Errorf("%s: InUseUntil = %d, ExposedUntil = %d (was %d); want exposure until one TTL after InUseUntil", name, k.RevocationPostponedUntil, r.OldKeysCachedUntil, planned)
 		}
 	}
 }
@@ -559,7 +559,7 @@ func TestPostponedRevocationExtendsRotationExposure(t *testing.T) {
 func TestBulkRotationCountsKeysRevokedForSlots(t *testing.T) {
 	f := newFixtureWithDomains(t, 4) // two are in CNAME mode
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 4}))
-	f.advanceRotation()
+	f.advanceDueRotations()
 	f.advanceClock(3 * 3600)
 	f.refillStandbyKeys()
 	f.advanceClock(3 * 3600)
@@ -568,37 +568,37 @@ func TestBulkRotationCountsKeysRevokedForSlots(t *testing.T) {
 	f.mustApply(second)
 	f.mustApply(AdvanceRotation{testID(98)})
 	r, _ := f.st.Rotations().Get(testID(98))
-	if f.bulkRotation().RevokedForSlot != 0 || r.RevokedForSlot != 2 || f.keyStage(testID(2), 1) != keys.Revoked || f.keyStage(testID(1), 1) != keys.Retired {
-		t.Errorf("RevokedForSlot = %d (first rotation: %d), key stages = %s, %s; want 2 (0), revoked, retired", r.RevokedForSlot, f.bulkRotation().RevokedForSlot, f.keyStage(testID(2), 1), f.keyStage(testID(1), 1))
+	if f.bulkRotation().NumRevokedToFreeSlot != 0 || r.NumRevokedToFreeSlot != 2 || f.keyStage(testID(2), 1) != keys.Revoked || f.keyStage(testID(1), 1) != keys.Retired {
+		t.Errorf("RevokedForSlot = %d (first rotation: %d), key stages = %s, %s; want 2 (0), revoked, retired", r.NumRevokedToFreeSlot, f.bulkRotation().NumRevokedToFreeSlot, f.keyStage(testID(2), 1), f.keyStage(testID(1), 1))
 	}
 }
 
 func BenchmarkRotationApply(b *testing.B) {
-	f := newFixtureWithDomains(b, maxRotatedPerEntry)
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: maxRotatedPerEntry}))
+	f := newFixtureWithDomains(b, maxDomainsRotatedPerEntry)
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: maxDomainsRotatedPerEntry}))
 	entries := []Entry{{At: f.now, Actor: "rotator", Command: AdvanceRotation{testID(99)}}}
 	b.ReportAllocs()
 	for b.Loop() {
-		f.st.Apply(f.index+1, entries)
+		f.st.Apply(f.raftIndex+1, entries)
 	}
-	b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(b.N)/maxRotatedPerEntry, "µs/domain")
+	b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(b.N)/maxDomainsRotatedPerEntry, "µs/domain")
 }
 
 // A rotation resumes automatically after the pause between canary stages, unless an operator pauses
 // it.
 func TestManualPauseCancelsAutomaticResume(t *testing.T) {
 	f := newFixtureWithDomains(t, 20)
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStages: []uint8{10, 100}, PauseDuration: 600, Total: 20}))
-	if r := f.advanceRotation(); r.Started != 2 || r.PausedAt == 0 {
-		t.Fatalf("rotation after the first stage = %+v, want Started 2 and PausedAt set", r)
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStagePercents: []uint8{10, 100}, StagePauseSeconds: 600, Total: 20}))
+	if r := f.advanceDueRotations(); r.NumDomainsStarted != 2 || r.StagePauseStartedAt == 0 {
+		t.Fatalf("rotation after the first stage = %+v, want Started 2 and StagePauseStartedAt set", r)
 	}
-	f.mustApply(ControlRotation{testID(99), VerbPause})
+	f.mustApply(ControlRotation{testID(99), RotationVerbPause})
 	f.advanceClock(day)
-	if r := f.advanceRotation(); r.Started != 2 || r.State != RotationPaused {
+	if r := f.advanceDueRotations(); r.NumDomainsStarted != 2 || r.State != RotationPaused {
 		t.Fatalf("rotation after pause = %+v, want paused with Started 2", r)
 	}
-	f.mustApply(ControlRotation{testID(99), VerbResume})
-	if r := f.advanceRotation(); r.Started != 20 || r.State != RotationDone {
+	f.mustApply(ControlRotation{testID(99), RotationVerbResume})
+	if r := f.advanceDueRotations(); r.NumDomainsStarted != 20 || r.State != RotationDone {
 		t.Errorf("rotation after resume = %+v, want done with Started 20", r)
 	}
 }
@@ -606,14 +606,14 @@ func TestManualPauseCancelsAutomaticResume(t *testing.T) {
 func TestAbortedRollbackCanBeRestarted(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 3}))
-	f.advanceRotation()
-	f.mustApply(ControlRotation{testID(99), VerbRollback})
-	f.mustApply(ControlRotation{testID(99), VerbAbort})
-	if r := f.advanceRotation(); r.State != RotationAborted || r.RolledBack != 0 {
+	f.advanceDueRotations()
+	f.mustApply(ControlRotation{testID(99), RotationVerbRollback})
+	f.mustApply(ControlRotation{testID(99), RotationVerbAbort})
+	if r := f.advanceDueRotations(); r.State != RotationAborted || r.RolledBack != 0 {
 		t.Fatalf("rotation after abort = %+v, want aborted with RolledBack 0", r)
 	}
-	f.mustApply(ControlRotation{testID(99), VerbRollback})
-	if r := f.advanceRotation(); r.State != RotationDone || r.RolledBack != 3 {
+	f.mustApply(ControlRotation{testID(99), RotationVerbRollback})
+	if r := f.advanceDueRotations(); r.State != RotationDone || r.RolledBack != 3 {
 		t.Errorf("rotation after the second rollback = %+v, want done with RolledBack 3", r)
 	}
 }
@@ -621,7 +621,7 @@ func TestAbortedRollbackCanBeRestarted(t *testing.T) {
 // An emergency rotation that revokes the old keys cannot be rolled back.
 func TestRevokingRotationRejectsRollback(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
-	f.author.Reason = "leaked"
+	f.entryTemplate.Reason = "leaked"
 	f.mustApply(newStartRotation(RotationSpec{Emergency: true, OldKeyAction: keys.ActionRevoke, Scope: RotationScope{All: true}}))
-	f.mustReject(ControlRotation{testID(99), VerbRollback}, apply.KindConflict, "id", "revoked key never signs again")
+	f.mustReject(ControlRotation{testID(99), RotationVerbRollback}, apply.KindConflict, "id", "revoked key never signs again")
 }

@@ -13,7 +13,7 @@ func (SetStorageVersion) Code() apply.Code { return 6 }
 
 // applyStorageVersion raises, pins or unpins the storage version, but never lowers it. The proposer
 // has checked that all nodes support the new version. A node that does not stops before this entry,
-// in decodeBody.
+// in decodeCommandBody.
 func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	raises := c.StorageVersion.Number > w.storageVersion()
 	pinned := w.versionPinned
@@ -47,16 +47,18 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
 	saved := w.tables
 	w.tables = saved.fork()
-	w.version = version
+	w.storedVersion = version
 	if r := w.platformConfig.RaiseStorageVersion(w); r != nil {
 		w.tables = saved
 		return r
 	}
-	w.queueReschedule(allPools)
+	w.queueReschedule(rescheduleAllPools)
 	return nil
 }
 
-func (t *tables) storageVersion() uint16 { return max(t.version.Number, FirstStorageVersion.Number) }
+func (t *tables) storageVersion() uint16 {
+	return max(t.storedVersion.Number, FirstStorageVersion.Number)
+}
 
 // StorageVersionPinned reports whether an operator has pinned the storage version.
 func (st State) StorageVersionPinned() bool { return st.tables().versionPinned }

@@ -8,10 +8,10 @@ import (
 	"authd/zone"
 )
 
-// assignServers chooses the NS names of a delegated domain, which never change afterward. There is
-// one for each name server, distributed over the platform zones, which ideally are under different
-// TLDs.
-func (w domainRules) assignServers(d *Domain, c AddDomain) *apply.Rejection {
+// assignNameServers chooses the NS names of a delegated domain, which never change afterward. There
+// is one for each name server, distributed over the platform zones, which ideally are under
+// different TLDs.
+func (w domainRules) assignNameServers(d *Domain, c AddDomain) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	servers := slices.Collect(w.platformConfig.NameServers())
 	if len(servers) == 0 || len(zones) == 0 {
@@ -20,18 +20,18 @@ func (w domainRules) assignServers(d *Domain, c AddDomain) *apply.Rejection {
 	id := d.ID.label()
 	for i, s := range servers {
 		p := w.zoneOfExistingTarget(c, s.Label)
-		if p == nil && len(c.ExistingTargets) > 1 {
+		if p == nil && len(c.RecoveredTargets) > 1 {
 			continue // the name server is newer than the customer's records
 		}
 		if p == nil {
 			p = zones[i%len(zones)]
 		}
-		n, err := id.name(p.Apex, s.Label)
+		n, err := id.generatedName(p.Apex, s.Label)
 		if err != nil {
 			return apply.Invalid("domain", "%v", err)
 		}
 		d.Servers = append(d.Servers, zone.ServerName{Name: n, Platform: p.Number, Server: s.Label})
-		if len(d.Servers) == maxServerNames {
+		if len(d.Servers) == maxCustomerNSRecords {
 			break
 		}
 	}
@@ -44,24 +44,25 @@ func (w domainRules) assignServers(d *Domain, c AddDomain) *apply.Rejection {
 // zoneOfExistingTarget returns the platform zone in which the name generated from c.ID and labels
 // is one of c.ExistingTargets, or nil.
 func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platform.Zone {
-	if len(c.ExistingTargets) == 0 {
+	if len(c.RecoveredTargets) == 0 {
 		return nil
 	}
 	id := c.ID.label()
 	for p := range w.platformConfig.AllZones() {
-		if n, err := id.name(p.Apex, labels...); err == nil && slices.Contains(c.ExistingTargets, n) {
+		if n, err := id.generatedName(p.Apex, labels...); err == nil && slices.Contains(c.RecoveredTargets, n) {
 			return p
 		}
 	}
 	return nil
 }
 
-// assignTargets chooses the names of a domain in CNAME mode: the owners of the customer's CNAME
-// records, and their targets in the platform zones. An admin may bind existing names as targets.
+// assignCNAMETargets chooses the names of a domain in CNAME mode: the owners of the customer's
+// CNAME records, and their targets in the platform zones. An admin may bind existing names as
+// targets.
 //
 // Slots 1 and 3 and the bounce host are in the first platform zone, and slot 2 and the tracking
 // host in the second. If one zone stops resolving, signing can switch to the other.
-func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.NamePattern) *apply.Rejection {
+func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform.RecordNamePattern) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	if len(zones) == 0 {
 		return apply.Conflict("domain", "a domain in mode cname needs a platform zone: add one first")
@@ -71,7 +72,7 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 	for _, list := range []struct {
 		field string
 		count int
-	}{{"targets.keys", len(b.Keys)}, {"names.dkim", len(c.Names.DKIM)}} {
+	}{{"targets.keys", len(b.Keys)}, {"names.dkim", len(c.CustomerNames.DKIMSelectors)}} {
 		if list.count == 0 {
 			continue
 		}
@@ -80,11 +81,11 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 			return apply.Invalid(list.field, "%d names: want 2 or 3 for each of the pool's %d algorithms", list.count, len(d.Algorithms))
 		}
 	}
-	if n := len(c.Names.DKIM); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
+	if n := len(c.CustomerNames.DKIMSelectors); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
 		return apply.Invalid("names.dkim", "%d selectors for %d targets", n, len(b.Keys))
 	}
 	var r *apply.Rejection
-	d.Names, r = w.chooseCustomerNames(d, c, pattern, slots)
+	d.CustomerNames, r = w.chooseCustomerNames(d, c, pattern, slots)
 	if r != nil {
 		return r
 	}
@@ -96,7 +97,7 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 			if p == nil {
 				p = zones[nth%min(len(zones), 2)]
 			}
-			n, err := id.name(p.Apex, labels...)
+			n, err := id.generatedName(p.Apex, labels...)
 			if err != nil {
 				return zone.Target{}, apply.Invalid("domain", "%v", err)
 			}
@@ -117,21 +118,21 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
-		t, r := assign(apply.IndexedField("targets.keys", i), bound, i%slots, labelOfSlot(d.Algorithms, slots, i), platform.LabelDKIM)
+		t, r := assign(apply.IndexedFieldName("targets.keys", i), bound, i%slots, labelOfSlot(d.Algorithms, slots, i), platform.DKIMSubtreeLabel)
 		if r != nil {
 			return r
 		}
 		d.Targets.Keys = append(d.Targets.Keys, t)
 	}
-	d.Targets.Bounce, r = assign("targets.bounce", b.Bounce, 0, platform.LabelBounce)
+	d.Targets.Bounce, r = assign("targets.bounce", b.Bounce, 0, platform.BounceSubtreeLabel)
 	if r != nil {
 		return r
 	}
-	d.Targets.Tracking, r = assign("targets.click", b.Tracking, 1, platform.LabelTracking)
+	d.Targets.Tracking, r = assign("targets.click", b.Tracking, 1, platform.TrackingSubtreeLabel)
 	if r != nil {
 		return r
 	}
-	d.Targets.DMARC, r = assign("targets.dmarc", b.DMARC, 0, platform.LabelDMARC)
+	d.Targets.DMARC, r = assign("targets.dmarc", b.DMARC, 0, platform.DMARCSubtreeLabel)
 	return r
 }
 
@@ -145,11 +146,11 @@ func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *
 	if p == nil || p.Apex == n {
 		return nil, apply.Invalid(field, "%s is not below a platform zone", apply.QuoteName(n))
 	}
-	if !platform.IsBindable(n, p.Apex) {
+	if !platform.IsBindableAsTarget(n, p.Apex) {
 		return nil, apply.Invalid(field, "%s is managed: authd itself answers ns1…, dkim, bounce, click, dmarc, and spf with all below it", apply.QuoteName(n))
 	}
 	serial, _ := zone.SerialName(p.Apex)
-	if reports := w.settings().DMARCReportHost; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(platform.WebNames(p.Apex), n.In) {
+	if reports := w.settings().DMARCReportHost; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(platform.SetupAndAPIHosts(p.Apex), n.In) {
 		return nil, apply.Conflict(field, "authd itself answers %s: choose another name", apply.QuoteName(n))
 	}
 	if s := w.platformConfig.SecondaryOwningName(n, p.Apex); s != nil {
@@ -158,13 +159,13 @@ func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *
 	for rest := n; rest != p.Apex; rest = rest.Parent() {
 		// A label that looks like an ID would be mistaken for a generated name.
 		if _, err := ParseID(rest.FirstLabel()); err == nil || rest.FirstLabel() == "*" {
-			return nil, apply.Invalid(field, "%s: bind a name that exists, without wildcards or labels of %d base32 characters", apply.QuoteName(n), IDLength)
+			return nil, apply.Invalid(field, "%s: bind a name that exists, without wildcards or labels of %d base32 characters", apply.QuoteName(n), IDTextLength)
 		}
 	}
-	if holders := w.indexes[byBoundName].lookup(n); holders != nil {
-		return nil, domainConflict(holders, field, "%s is bound to domain %s", apply.QuoteName(n), formatIDs(holders))
+	if holders := w.indexes[indexByBoundTarget].lookup(n); holders != nil {
+		return nil, domainConflict(holders, field, "%s is bound to domain %s", apply.QuoteName(n), formatFirstIDs(holders))
 	}
-	if w.nameTombstones.Has(hash16(string(n))) {
+	if w.nameTombstones.Has(truncatedSHA256(string(n))) {
 		return nil, apply.Conflict(field, "%s was bound to a domain that ended: it is never given again", apply.QuoteName(n))
 	}
 	for i := range p.Records {

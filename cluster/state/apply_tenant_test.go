@@ -25,7 +25,7 @@ func TestDomainQuotaAppliesToTenantTokens(t *testing.T) {
 	f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:acme"}})
 	f.mustApply(setMaxDomains("acme", 2))
 	withActor := func(actor string) *fixture {
-		f.author = Entry{Actor: actor, Reason: "a test"}
+		f.entryTemplate = Entry{Actor: actor, Reason: "a test"}
 		return f
 	}
 	checkQuotaExceeded := func(n uint64, count, limit string) {
@@ -64,9 +64,9 @@ func TestDomainQuotaAppliesToTenantTokens(t *testing.T) {
 	f.checkInvariants()
 }
 
-// deepRRset returns an RRset whose owner has over 100 labels. Its empty non-terminals make a record
-// of a few hundred bytes take about 10 kB of memory.
-func deepRRset(label, domain string) zone.RRset {
+// rrsetWithManyLabels returns an RRset whose owner has over 100 labels. Its empty non-terminals
+// make a record of a few hundred bytes take about 10 kB of memory.
+func rrsetWithManyLabels(label, domain string) zone.RRset {
 	return mustRRset(label+strings.Repeat(".x", 100)+"."+domain, zone.TypeA, 300, "192.0.2.1")
 }
 
@@ -77,33 +77,33 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), domain, zone.ModeDelegated, "acme"))
 	size := func() int {
 		account, _ := f.st.Accounts().Tenant("acme")
-		return account.ExcessBytes
+		return account.BytesOverDomainAllowance
 	}
 	if n := size(); n != 0 {
 		t.Fatalf("ExcessBytes with an ordinary domain = %d, want 0", n)
 	}
-	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("a", domain)}})
+	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{rrsetWithManyLabels("a", domain)}})
 	sizeOne := size()
-	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("b", domain)}})
+	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{rrsetWithManyLabels("b", domain)}})
 	if sizeTwo := size(); sizeOne == 0 || sizeTwo <= sizeOne {
 		t.Fatalf("ExcessBytes after each deep record = %d, %d; want positive and increasing", sizeOne, sizeTwo)
 	}
 	limit := uint32(size())
-	f.mustApply(accounts.PatchTenant{ID: "acme", MaxBytes: &limit})
+	f.mustApply(accounts.PatchTenant{ID: "acme", MaxMemoryBytes: &limit})
 
 	withActor := func(actor string) *fixture {
-		f.author = Entry{Actor: actor, Reason: "a test"}
+		f.entryTemplate = Entry{Actor: actor, Reason: "a test"}
 		return f
 	}
 	labels := map[string]string{"a": "1"}
 	heavy := newAddDomain(testID(2), "send2.customer.test", zone.ModeDelegated, "acme")
 	heavy.Labels = make(map[string]string)
-	for n := range apply.MaxLabels {
+	for n := range apply.MaxLabelsPerObject {
 		heavy.Labels[fmt.Sprintf("label%d", n)] = strings.Repeat("x", apply.MaxLabelValueLen)
 	}
 	growing := []Command{
-		SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset("www."+domain, zone.TypeA, 300, "192.0.2.1")}},
-		SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("c", domain)}},
+		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www."+domain, zone.TypeA, 300, "192.0.2.1")}},
+		SetRecords{Domain: testID(1), RRsets: []zone.RRset{rrsetWithManyLabels("c", domain)}},
 		PatchDomain{ID: testID(1), Labels: &labels},
 		heavy,
 	}
@@ -122,7 +122,7 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 	// Removals are accepted even over the quota, and they release their bytes.
 	removeAll := SetRecords{Domain: testID(1)}
 	for _, s := range f.domain(testID(1)).Records {
-		removeAll.Sets = append(removeAll.Sets, zone.RRset{Owner: s.Owner, Type: s.Type})
+		removeAll.RRsets = append(removeAll.RRsets, zone.RRset{Owner: s.Owner, Type: s.Type})
 	}
 	withActor("own").mustApply(removeAll)
 	withActor("own").mustApply(DeleteDomain{ID: testID(2)})
@@ -134,10 +134,10 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 	f.checkInvariants()
 }
 
-// markEstablished records that the tenant has verified names under many registered domains.
-func (w *writer) markEstablished(tenant string) {
+// giveTenantFullLimits records that the tenant has verified names under many registered domains.
+func (w *writer) giveTenantFullLimits(tenant string) {
 	for n := range 3000 {
-		w.accounts.AddRegisteredDomain(tenant, mustName(fmt.Sprintf("customer%d.example", n)))
+		w.accounts.MarkRegisteredDomainVerified(tenant, mustName(fmt.Sprintf("customer%d.example", n)))
 	}
 }
 
@@ -145,11 +145,11 @@ func TestDefaultMemoryQuota(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:acme"}})
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.author.Actor = "own"
+	f.entryTemplate.Actor = "own"
 	forged := f.st.tables().fork()
 	wr := &writer{tables: forged}
 	wr.accounts.AdjustTenantUsage("acme", 0, 16<<20)
-	wr.markEstablished("acme")
+	wr.giveTenantFullLimits("acme")
 	f.st = State{t: forged}
-	f.mustReject(SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("a", "send.customer.test")}}, apply.KindConflict, "tenant", "at most 16777216")
+	f.mustReject(SetRecords{Domain: testID(1), RRsets: []zone.RRset{rrsetWithManyLabels("a", "send.customer.test")}}, apply.KindConflict, "tenant", "at most 16777216")
 }

@@ -17,12 +17,12 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	}
 	d := *old
 	d.Tenant = c.Tenant
-	d.SendingTenant = ""
+	d.FromRewriteTenant = ""
 	d.DMARCTotals = DMARCTotals{}
-	d.LinkRequestedAt = 0
-	d.RecordRequestedAt = 0
+	d.SetupLinkRequestedAt = 0
+	d.NextKeyRecordRequestedAt = 0
 	// Invalidate the former tenant's setup links, even if the domain is transferred back.
-	d.LinkGeneration++
+	d.SetupLinkGeneration++
 	result.Rejection = w.checkTransfer(old, &d)
 	if result.Rejection != nil {
 		return result
@@ -30,22 +30,22 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	ring := old.Ring()
 	e, err := w.endGrants(&d, ring, d.Grants(ring), 0)
 	if err != nil {
-		result.Rejection = keyRejection(old, "domain", err)
+		result.Rejection = ringErrorRejection(old, "domain", err)
 		return result
 	}
-	stored, _ := w.domains.Get(d.ID.key())
-	w.accounts.AdjustTenantUsage(old.Tenant, -1, -stored.excessSize())
-	w.accounts.AdjustTenantUsage(d.Tenant, 1, stored.excessSize())
+	stored, _ := w.domains.Get(d.ID.tableKey())
+	w.accounts.AdjustTenantUsage(old.Tenant, -1, -stored.bytesOverAllowance())
+	w.accounts.AdjustTenantUsage(d.Tenant, 1, stored.bytesOverAllowance())
 	w.eventCtx.emergency = true
 	w.emitDomainEvent("domain.given_away", old) // for the former tenant
 	w.emitDomainEvent("domain.moved", e.domain)
 	w.storeEndedGrants(old, ring, e)
 	if d.ownsZone() {
-		w.unverifyForeignDomains(e.domain)
+		w.unverifyOtherTenantsInZone(e.domain)
 	}
-	w.emitIfReady(nil, e.domain, ring, e.ring) // the domain is new to this tenant
+	w.emitVerifiedIfNewlyReady(nil, e.domain, ring, e.ring) // the domain is new to this tenant
 	result.Changed = true
-	result.Removed = e.removed
+	result.RemovedRecords = e.removedRecords
 	return result
 }
 
@@ -57,7 +57,7 @@ func (w domainRules) checkTransfer(old, d *Domain) *apply.Rejection {
 	if old.State == DomainDeleting {
 		return domainConflict([]ID{d.ID}, "domain", "domain %s of %s is leaving: restore it first", d.ID, apply.QuoteName(d.Name))
 	}
-	if _, r := w.platformConfig.PoolForTenant(d.Pool, d.Tenant, false); r != nil {
+	if _, r := w.platformConfig.PoolIfTenantAllowed(d.Pool, d.Tenant, false); r != nil {
 		return r
 	}
 	for _, other := range w.domainsNamed(d.Name) {
@@ -66,7 +66,7 @@ func (w domainRules) checkTransfer(old, d *Domain) *apply.Rejection {
 		}
 	}
 	if d.ownsZone() {
-		return w.checkOwnership(d, old)
+		return w.checkZoneOwnershipConflict(d, old)
 	}
 	return nil
 }

@@ -21,8 +21,8 @@ import (
 func allEvents(st State) []*audit.Event { return slices.Collect(st.AuditLog().EventsAfter(0)) }
 
 func TestChangeEmitsAuditEvent(t *testing.T) {
-	f := newVerifyingFixture(t)
-	f.author = Entry{Actor: "a1", Source: "192.0.2.9", Reason: "new customer"}
+	f := newFixtureRequiringVerification(t)
+	f.entryTemplate = Entry{Actor: "a1", Source: "192.0.2.9", Reason: "new customer"}
 	before, _ := f.st.AuditLog().Head()
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	got := slices.Collect(f.st.AuditLog().EventsAfter(before))
@@ -31,7 +31,7 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 	}
 	e := got[0]
 	want := audit.Event{
-		Seq: before + 1, Index: f.index, Time: e.Time, Type: "domain.added", Domain: "send.customer.test", DomainID: testID(1).String(), Tenant: "acme",
+		Seq: before + 1, Index: f.raftIndex, Time: e.Time, Type: "domain.added", Domain: "send.customer.test", DomainID: testID(1).String(), Tenant: "acme",
 		Actor: "a1", Source: "192.0.2.9", Reason: "new customer", Hash: e.Hash,
 		Data: json.RawMessage(`{"state":"pending","mode":"delegated","pool":"default","gone_at":"2026-01-15T00:00:00Z","signs_up_to":"send.customer.test"}`),
 	}
@@ -82,10 +82,10 @@ func TestKeyStageChangesEmitEvents(t *testing.T) {
 	}
 }
 
-func TestRemovalEventNamesDomain(t *testing.T) {
+func TestDomainRemovalEventIncludesName(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
-	f.author.Reason = "fraud"
+	f.entryTemplate.Reason = "fraud"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	last := allEvents(f.st)[len(allEvents(f.st))-1]
 	if last.Type != "domain.removed" || last.Domain != "customer.test" || last.Tenant != "acme" || last.Reason != "fraud" {
@@ -113,7 +113,7 @@ func TestAuditLogContainsNoSecrets(t *testing.T) {
 	for _, c := range exampleCommands() {
 		f.apply(c)
 	}
-	for _, c := range variedCommands() {
+	for _, c := range commandsCreatingEverything() {
 		f.apply(c)
 	}
 	f.advanceClock(day)
@@ -133,7 +133,7 @@ func TestAuditLogContainsNoSecrets(t *testing.T) {
 
 func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
 	f := newFixture(t)
-	f.author.Reason = "the true reason"
+	f.entryTemplate.Reason = "the true reason"
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	for _, c := range []struct {
 		reason string
@@ -143,15 +143,15 @@ func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
 		for i := range frames {
 			frames[i].body = bytes.Replace(frames[i].body, []byte("the true reason"), []byte(c.reason), 1)
 		}
-		if _, err := ReadSnapshot(bytes.NewReader(assembleSnapshot(FirstStorageVersion.snapshotHeader(), frames))); (err == nil) != c.valid || !c.valid && !strings.Contains(err.Error(), "chain") {
-			t.Errorf("reason %q: ReadSnapshot error = %v, want valid = %t (else a hash chain error)", c.reason, err, c.valid)
+		if _, err := ReadUntrustedSnapshot(bytes.NewReader(assembleSnapshot(FirstStorageVersion.snapshotHeaderLine(), frames))); (err == nil) != c.valid || !c.valid && !strings.Contains(err.Error(), "chain") {
+			t.Errorf("reason %q: ReadUntrustedSnapshot error = %v, want valid = %t (else a hash chain error)", c.reason, err, c.valid)
 		}
 	}
 }
 
 func TestEventWithInvalidUTF8RoundTrips(t *testing.T) {
 	f := newFixture(t)
-	f.author.Reason = "caf\xe9 \x00 \u2028 <&>"
+	f.entryTemplate.Reason = "caf\xe9 \x00 \u2028 <&>"
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	all := allEvents(f.st)
 	e := all[len(all)-1]
@@ -174,11 +174,11 @@ func BenchmarkApplyWithAudit(b *testing.B) {
 }
 
 // EventsOfDomain must not return events of other domains whose text contains the domain's ID.
-func TestEventsOfDomainIgnoresMentions(t *testing.T) {
-	f := newVerifyingFixture(t)
-	f.addDelegated(1, "send.customer1.example", "acme")
-	f.author.Reason = "as for " + testID(1).String()
-	f.addDelegated(2, "send.customer2.example", "acme")
+func TestEventsOfDomainSkipsEventsOnlyMentioningID(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.addDelegatedDomain(1, "send.customer1.example", "acme")
+	f.entryTemplate.Reason = "as for " + testID(1).String()
+	f.addDelegatedDomain(2, "send.customer2.example", "acme")
 	found := slices.Collect(f.st.AuditLog().EventsOfDomain(testID(1).String()))
 	if len(found) != 1 || found[0].Domain != "send.customer1.example" {
 		t.Errorf("EventsOfDomain returned %d events, want only the domain's own: %+v", len(found), found)

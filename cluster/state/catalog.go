@@ -22,16 +22,16 @@ func (st State) CatalogRecords() iter.Seq[zone.RRset] {
 		}
 		st.tables().domains.Scan(func(_ string, r storedDomain) bool {
 			apex := r.answers.Zone()
-			return apex == "" || yield(memberRecord(apex))
+			return apex == "" || yield(catalogMemberRecord(apex))
 		})
 	}
 }
 
-// memberRecord returns the catalog's record for the zone apex. Its label depends only on the name,
-// because a new label would make secondaries drop the zone and transfer it again, for example when
-// another tenant takes it over.
-func memberRecord(apex zone.Name) zone.RRset {
-	hash := hash16(string(apex))
+// catalogMemberRecord returns the catalog's record for the zone apex. Its label depends only on the
+// name, because a new label would make secondaries drop the zone and transfer it again, for example
+// when another tenant takes it over.
+func catalogMemberRecord(apex zone.Name) zone.RRset {
+	hash := truncatedSHA256(string(apex))
 	return zone.CatalogMember(hex.EncodeToString(hash[:]), apex)
 }
 
@@ -39,7 +39,7 @@ func memberRecord(apex zone.Name) zone.RRset {
 // old, for IXFR. It reports false if the whole zone should be sent instead.
 func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool) {
 	cur, prev := st.tables(), old.tables()
-	ids, ok := changedDomains(cur, prev)
+	ids, ok := domainsWithChangedAnswers(cur, prev)
 	if !ok {
 		return nil, nil, false
 	}
@@ -47,9 +47,9 @@ func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool)
 	prevRecords := make(rrsetMap)
 	for id := range ids {
 		for t, sets := range map[*tables]rrsetMap{cur: curRecords, prev: prevRecords} {
-			r, _ := t.domains.Get(id.key())
+			r, _ := t.domains.Get(id.tableKey())
 			if apex := r.answers.Zone(); apex != "" {
-				sets.add([]zone.RRset{memberRecord(apex)})
+				sets.add([]zone.RRset{catalogMemberRecord(apex)})
 			}
 		}
 	}
@@ -105,12 +105,12 @@ func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSeria
 	return list
 }
 
-// awaitSecondaries returns ring with the keys published at or after since marked as awaiting a
-// propagation check, if d is delegated and secondaries serve delegated zones. A secondary that has
-// not transferred the zone yet may deny those keys, because it has an older version or only the
-// parent zone.
-func (t *tables) awaitSecondaries(d *Domain, ring keys.Ring, since int64) keys.Ring {
-	if d.Mode != zone.ModeDelegated || !t.platformConfig.HasDelegatedSecondary() {
+// markKeysAwaitingSecondaries returns ring with the keys published at or after since marked as
+// awaiting a propagation check, if d is delegated and secondaries serve delegated zones. A
+// secondary that has not transferred the zone yet may deny those keys, because it has an older
+// version or only the parent zone.
+func (t *tables) markKeysAwaitingSecondaries(d *Domain, ring keys.Ring, since int64) keys.Ring {
+	if d.Mode != zone.ModeDelegated || !t.platformConfig.HasSecondaryForDelegatedZones() {
 		return ring
 	}
 	return ring.RequireReconfirmation(since, t.time)

@@ -16,14 +16,14 @@ import (
 	"authd/zone"
 )
 
-func addDelegatedSecondary(f *fixture) {
+func addSecondaryForDelegatedZones(f *fixture) {
 	f.t.Helper()
 	c := newPutSecondary("copier", "203.0.113.77")
-	c.ServesDelegated = true
+	c.ServesDelegatedZones = true
 	f.mustApply(c)
 }
 
-func catalogData(st State) recordSet {
+func catalogRecordSet(st State) recordSet {
 	all := make(recordSet)
 	for s := range st.CatalogRecords() {
 		all.add(s)
@@ -31,8 +31,8 @@ func catalogData(st State) recordSet {
 	return all
 }
 
-// delegatedZoneData returns the records of all delegated zones, by apex.
-func delegatedZoneData(st State) map[zone.Name]recordSet {
+// delegatedZoneRecordsByApex returns the records of all delegated zones, by apex.
+func delegatedZoneRecordsByApex(st State) map[zone.Name]recordSet {
 	all := make(map[zone.Name]recordSet)
 	for d := range st.Domains(ID{}) {
 		apex := d.Answers.Zone()
@@ -53,8 +53,8 @@ func delegatedZoneData(st State) map[zone.Name]recordSet {
 // notified.
 func checkDelegatedZoneChanges(t fataler, before, after State) {
 	t.Helper()
-	oldCatalog := catalogData(before)
-	newCatalog := catalogData(after)
+	oldCatalog := catalogRecordSet(before)
+	newCatalog := catalogRecordSet(after)
 	if removed, added, ok := after.CatalogChanges(before); ok {
 		checkZoneDiff(t, oldCatalog, newCatalog, removed, added)
 	}
@@ -69,8 +69,8 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 	for _, z := range after.DelegatedZonesChangedSince(before) {
 		notified[z.Apex] = z.Serial
 	}
-	old := delegatedZoneData(before)
-	for apex, records := range delegatedZoneData(after) {
+	old := delegatedZoneRecordsByApex(before)
+	for apex, records := range delegatedZoneRecordsByApex(after) {
 		soa, _, _ := after.DelegatedZone(apex)
 		oldSOA, _, existed := before.DelegatedZone(apex)
 		if existed && maps.Equal(old[apex], records) {
@@ -92,26 +92,28 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 	if f.st.PlatformConfig().CatalogSerial() != 0 {
 		t.Error("catalog exists although no secondary serves delegated zones")
 	}
-	addDelegatedSecondary(f)
-	member := memberRecord(mustName("send.a.test"))
-	if all := catalogData(f.st); len(all) != 3 || !all[encodeRecord(member, member.Data[0])] {
+	addSecondaryForDelegatedZones(f)
+	member := catalogMemberRecord(mustName("send.a.test"))
+	if all := catalogRecordSet(f.st); len(all) != 3 || !all[encodeRecord(member, member.Data[0])] {
 		t.Errorf("catalog has %d records, want the version, NS, and one member zone", len(all))
 	}
 	server := f.domain(testID(1)).Servers[0].Name
-	addresses := func() []string { return queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), server, zone.TypeA) }
+	addresses := func() []string {
+		return queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), server, zone.TypeA)
+	}
 	if got := addresses(); slices.Contains(got, "3600 203.0.113.77") {
 		t.Errorf("addresses before the secondary is listed = %q, want only the node's", got)
 	}
-	f.mustApply(platform.RecordSecondaryStatus{Name: "copier", Listed: new(true)})
+	f.mustApply(platform.RecordSecondaryStatus{Name: "copier", ListedInNS: new(true)})
 	if got := addresses(); len(got) != 2 || !slices.Contains(got, "3600 203.0.113.77") {
 		t.Errorf("addresses after the secondary is listed = %q, want the node's and the secondary's", got)
 	}
 	if got := platformRRsetText(t, f.st, "p-dns.test", "ns1.p-dns.test", zone.TypeA); got != "192.0.2.53" {
 		t.Errorf("ns1 has the addresses %s, want only the node's, as in the registrar's glue", got)
 	}
-	checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
-	if !f.st.HasUncountedQueries(f.domain(testID(1))) {
-		t.Error("HasUncountedQueries = false for a zone that a secondary serves, want true")
+	checkZoneTransferMatchesAnswers(t, f.st, f.st.BuildDNSIndex())
+	if !f.st.SecondariesMayServeKeys(f.domain(testID(1))) {
+		t.Error("SecondariesMayServeKeys = false for a zone that a secondary serves, want true")
 	}
 	f.mustReject(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "delegated", "add another secondary")
 	f.mustApply(platform.RemoveSecondary{Name: "copier"})
@@ -123,8 +125,8 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 // A secondary that has not transferred a zone yet may answer NXDOMAIN for the key, because it
 // serves the parent zone or a former tenant's version of the zone.
 func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
-	f := newVerifyingFixture(t)
-	addDelegatedSecondary(f)
+	f := newFixtureRequiringVerification(t)
+	addSecondaryForDelegatedZones(f)
 	numActive := func(id ID) int {
 		ring := f.domain(id).Ring()
 		return len(slices.DeleteFunc(ring.Keys, func(k keys.Key) bool { return k.Stage != keys.Active }))
@@ -136,9 +138,9 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 			t.Errorf("%s: a key is active before the secondaries were checked", when)
 		}
 		f.advanceClock(1) // earlier confirmations do not count
-		f.confirmKeys(id)
-		f.advanceClock(keys.UniquePublishInterval) // a replacement key must wait for caches
-		f.runDueBatch()
+		f.confirmKeysPropagated(id)
+		f.advanceClock(keys.UniqueSelectorPublishInterval) // a replacement key must wait for caches
+		f.applyDueStepsInOneBatch()
 		if numActive(id) != 1 {
 			t.Errorf("%s: %d keys are active after confirmation, want 1", when, numActive(id))
 		}
@@ -151,7 +153,7 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 	checkStartsSigning(first, "customer delegated the zone")
 	f.mustApply(newAddDomain(below, "x.send.customer.test", zone.ModeDelegated, "acme"))
 	checkStartsSigning(below, "authd serves the parent zone")
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: below, Immediate: true})
 	f.mustApply(newAddDomain(other, "send.customer.test", zone.ModeDelegated, "zeta"))
 	f.verifyDomain(other)
@@ -163,14 +165,14 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 
 // Another tenant owned the zone in the meantime, and signers may still have the old key.
 func TestRegainedZoneRevokesFormerKey(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	id, other := testID(1), testID(2)
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
 	f.verifyDomain(id)
 	old, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048)
-	addDelegatedSecondary(f)
+	addSecondaryForDelegatedZones(f)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
-	if r := f.advanceRotation(); r.Waiting != 1 {
+	if r := f.advanceDueRotations(); r.Waiting != 1 {
 		t.Fatalf("rotation = %+v, want Waiting 1", r)
 	}
 	f.mustApply(newAddDomain(other, "send.customer.test", zone.ModeDelegated, "zeta"))
@@ -189,9 +191,9 @@ func TestRegainedZoneRevokesFormerKey(t *testing.T) {
 		t.Errorf("Waiting = %d after the key was replaced, want 0", r.Waiting)
 	}
 	f.advanceClock(1)
-	f.confirmKeys(id)
-	f.advanceClock(keys.UniquePublishInterval)
-	f.runDueBatch()
+	f.confirmKeysPropagated(id)
+	f.advanceClock(keys.UniqueSelectorPublishInterval)
+	f.applyDueStepsInOneBatch()
 	if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == old.ID {
 		t.Errorf("ActiveKey after confirmation = %d, %t; want a new key", k.ID, ok)
 	}
@@ -200,13 +202,13 @@ func TestRegainedZoneRevokesFormerKey(t *testing.T) {
 
 // The leader may have checked a key's propagation just before the customer delegated the zone, when
 // no server was serving it.
-func TestConfirmationBeforeDelegationIsStale(t *testing.T) {
-	f := newVerifyingFixture(t)
-	addDelegatedSecondary(f)
+func TestPropagationConfirmedBeforeDelegationIsRejected(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	addSecondaryForDelegatedZones(f)
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
 	var inFlight []StepKey
-	for _, p := range f.domain(id).Ring().PlannedSteps(f.st.Policy(f.domain(id))) {
+	for _, p := range f.domain(id).Ring().PlannedSteps(f.st.RotationPolicy(f.domain(id))) {
 		if p.Kind == keys.StepConfirm {
 			inFlight = append(inFlight, StepKey{Domain: id, Step: p.Step})
 		}
@@ -222,7 +224,7 @@ func TestConfirmationBeforeDelegationIsStale(t *testing.T) {
 
 func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
 	f := newFixture(t)
-	addDelegatedSecondary(f)
+	addSecondaryForDelegatedZones(f)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	backup := f.st
 	for range 3 {
@@ -258,7 +260,7 @@ func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 		f.mustApply(newAddDomain(testID(n+1), fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
 	}
 	slower := s
-	slower.Policy.MaxRetireInterval += time.Hour
+	slower.RotationPolicy.MaxRetireInterval += time.Hour
 	slower.Tenants = []string{"acme", "zeta"}
 	moved := slower
 	moved.SPF = []string{"ip4:198.51.100.0/24"}

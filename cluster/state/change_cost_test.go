@@ -10,24 +10,24 @@ import (
 	"authd/zone"
 )
 
-// A publishedState is a State and its DNS index, updated together as on a node.
-type publishedState struct {
+// A stateWithDNSIndex is a State and its DNS index, updated together as on a node.
+type stateWithDNSIndex struct {
 	testing.TB
-	st         State
-	index      *zone.Index
-	lastDomain uint64 // number of the most recently added domain
+	st               State
+	index            *zone.Index
+	lastDomainNumber uint64 // number of the most recently added domain
 }
 
-func newPublishedState(t testing.TB, domains int) *publishedState {
-	p := &publishedState{TB: t, st: newFixture(t).st, index: zone.NewIndex()}
+func newStateWithDNSIndex(t testing.TB, domains int) *stateWithDNSIndex {
+	p := &stateWithDNSIndex{TB: t, st: newFixture(t).st, index: zone.NewIndex()}
 	e := p.index.Edit()
-	p.st.PublishAll(e)
+	p.st.PublishAllToIndex(e)
 	e.Commit()
 	p.apply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
 	for domains > 0 {
 		var batch []Command
 		for range min(domains, MaxBatchCommands) {
-			batch = append(batch, p.nextDomain())
+			batch = append(batch, p.nextAddDomainCommand())
 		}
 		domains -= len(batch)
 		p.apply(batch...)
@@ -35,18 +35,18 @@ func newPublishedState(t testing.TB, domains int) *publishedState {
 	return p
 }
 
-// nextDomain returns a command that adds a new domain. Every tenth domain is delegated.
-func (p *publishedState) nextDomain() AddDomain {
-	p.lastDomain++
+// nextAddDomainCommand returns a command that adds a new domain. Every tenth domain is delegated.
+func (p *stateWithDNSIndex) nextAddDomainCommand() AddDomain {
+	p.lastDomainNumber++
 	mode := zone.ModeCNAME
-	if p.lastDomain%10 == 0 {
+	if p.lastDomainNumber%10 == 0 {
 		mode = zone.ModeDelegated
 	}
-	return newAddDomain(testID(p.lastDomain), fmt.Sprintf("send.customer-%09d.test", p.lastDomain), mode, "acme")
+	return newAddDomain(testID(p.lastDomainNumber), fmt.Sprintf("send.customer-%09d.test", p.lastDomainNumber), mode, "acme")
 }
 
 // apply applies the commands as one batch and publishes the result to the index.
-func (p *publishedState) apply(commands ...Command) {
+func (p *stateWithDNSIndex) apply(commands ...Command) {
 	p.Helper()
 	entries := make([]Entry, len(commands))
 	for i, c := range commands {
@@ -59,7 +59,7 @@ func (p *publishedState) apply(commands ...Command) {
 		}
 	}
 	e := p.index.Edit()
-	next.Publish(e, p.st, delta)
+	next.PublishChangesToIndex(e, p.st, delta)
 	e.Commit()
 	p.st = next
 }
@@ -67,8 +67,8 @@ func (p *publishedState) apply(commands ...Command) {
 // allocStats is the average cost of a change: bytes allocated and number of allocations.
 type allocStats struct{ bytes, allocs float64 }
 
-// measure applies the commands one at a time and returns their average cost.
-func (p *publishedState) measure(commands []Command) allocStats {
+// measureAllocs applies the commands one at a time and returns their average cost.
+func (p *stateWithDNSIndex) measureAllocs(commands []Command) allocStats {
 	p.Helper()
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -87,18 +87,18 @@ func (p *publishedState) measure(commands []Command) allocStats {
 // and 1.12 times with a million. A cost proportional to the number of domains would have a ratio of
 // 10,000.
 const (
-	smallDomainCount = 10
-	largeDomainCount = 100_000
-	maxBytesRatio    = 1.15
-	maxAllocsRatio   = 1.1
-	changesPerKind   = 200
+	smallDomainCount    = 10
+	largeDomainCount    = 100_000
+	maxAllocBytesGrowth = 1.15
+	maxAllocCountGrowth = 1.1
+	changesPerKind      = 200
 )
 
 func TestChangeCostIndependentOfDomainCount(t *testing.T) {
 	if testing.Short() {
 		t.Skip("adds 100,000 domains; run make test-all")
 	}
-	compareChangeCosts(t, largeDomainCount, maxBytesRatio, maxAllocsRatio)
+	compareChangeCosts(t, largeDomainCount, maxAllocBytesGrowth, maxAllocCountGrowth)
 }
 
 // compareChangeCosts checks that changes to a state with many domains cost at most the given
@@ -121,10 +121,10 @@ func compareChangeCosts(t *testing.T, domains int, maxBytesRatio, maxAllocsRatio
 // measureChangeCosts returns the costs of adding a domain, applying a key step, removing a domain,
 // and changing the pool of all domains.
 func measureChangeCosts(t *testing.T, domains int) [4]allocStats {
-	p := newPublishedState(t, domains)
+	p := newStateWithDNSIndex(t, domains)
 	var add, rotate, remove, pool []Command
 	for i := range changesPerKind {
-		c := p.nextDomain()
+		c := p.nextAddDomainCommand()
 		add = append(add, c)
 		rotate = append(rotate, StepKey{Domain: c.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 		remove = append(remove, DeleteDomain{ID: c.ID, Immediate: true})
@@ -132,5 +132,5 @@ func measureChangeCosts(t *testing.T, domains int) [4]allocStats {
 		spec.SPF = append(spec.SPF, fmt.Sprintf("ip4:198.51.100.%d", i))
 		pool = append(pool, platform.PutPool{ID: "default", Spec: spec})
 	}
-	return [...]allocStats{p.measure(add), p.measure(rotate), p.measure(remove), p.measure(pool)}
+	return [...]allocStats{p.measureAllocs(add), p.measureAllocs(rotate), p.measureAllocs(remove), p.measureAllocs(pool)}
 }

@@ -12,29 +12,29 @@ const (
 	// maxChangedQuestions limits the questions returned for one command. Its other changes are
 	// published at the same time as these.
 	maxChangedQuestions = 16
-	// maxPoolSampleScan limits the domains that are examined to find one in a given pool.
-	maxPoolSampleScan = 1000
+	// maxScanForPoolDomain limits the domains that are examined to find one in a given pool.
+	maxScanForPoolDomain = 1000
 )
 
-// ChangedQuestions returns DNS questions whose answers the command c changed, so that the caller
-// can check whether the change has propagated. If a change affects many domains, as with a pool,
-// one domain represents them all. The states before and after must precede and include the command.
-// The result is empty if no answer changed.
-func ChangedQuestions(before, after State, c Command, r Result) []zone.Question {
+// QuestionsWithChangedAnswers returns DNS questions whose answers the command c changed, so that
+// the caller can check whether the change has propagated. If a change affects many domains, as with
+// a pool, one domain represents them all. The states before and after must precede and include the
+// command. The result is empty if no answer changed.
+func QuestionsWithChangedAnswers(before, after State, c Command, r Result) []zone.Question {
 	var list []zone.Question
 	switch c := c.(type) {
 	case SetRecords:
-		list = recordQuestions(before, after, c)
+		list = changedRecordQuestions(before, after, c)
 	case platform.PutZone:
-		list = zoneQuestions(c.Apex)
+		list = platformZoneQuestions(c.Apex)
 	case platform.RemoveZone:
-		list = zoneQuestions(c.Apex)
+		list = platformZoneQuestions(c.Apex)
 	case platform.PutNameServer:
-		list = serverQuestions(after, c.Label)
+		list = nameServerQuestions(after, c.Label)
 	case platform.RemoveNameServer:
-		list = serverQuestions(after, c.Label)
+		list = nameServerQuestions(after, c.Label)
 	case platform.PutPool:
-		list = poolQuestions(before, after, c.ID)
+		list = changedPoolQuestions(before, after, c.ID)
 	default:
 		if r.ID != (ID{}) {
 			// The command concerned a domain.
@@ -44,13 +44,13 @@ func ChangedQuestions(before, after State, c Command, r Result) []zone.Question 
 	return list[:min(len(list), maxChangedQuestions)]
 }
 
-func recordQuestions(before, after State, c SetRecords) (list []zone.Question) {
-	for _, s := range c.Sets {
+func changedRecordQuestions(before, after State, c SetRecords) (list []zone.Question) {
+	for _, s := range c.RRsets {
 		list = append(list, zone.Question{Name: s.Owner, Type: s.Type})
 	}
 	if c.Replace == ReplaceAllTypes {
-		for _, s := range before.tables().extraRecords(c.Apex, c.Domain) {
-			if s.Owner == c.Sets[0].Owner && s.Type != c.Sets[0].Type {
+		for _, s := range before.tables().extraRecords(c.PlatformApex, c.Domain) {
+			if s.Owner == c.RRsets[0].Owner && s.Type != c.RRsets[0].Type {
 				list = append(list, zone.Question{Name: s.Owner, Type: s.Type})
 			}
 		}
@@ -58,11 +58,11 @@ func recordQuestions(before, after State, c SetRecords) (list []zone.Question) {
 	return list
 }
 
-func zoneQuestions(apex zone.Name) []zone.Question {
+func platformZoneQuestions(apex zone.Name) []zone.Question {
 	return []zone.Question{{Name: apex, Type: zone.TypeSOA}, {Name: apex, Type: zone.TypeNS}}
 }
 
-func serverQuestions(st State, label string) []zone.Question {
+func nameServerQuestions(st State, label string) []zone.Question {
 	p, ok := st.tables().platformConfig.FirstZone()
 	if !ok {
 		return nil
@@ -74,16 +74,16 @@ func serverQuestions(st State, label string) []zone.Question {
 	return []zone.Question{{Name: name, Type: zone.TypeA}, {Name: name, Type: zone.TypeAAAA}}
 }
 
-// poolQuestions returns the changed questions of one domain in the pool. It returns nil if there is
-// none among the first maxPoolSampleScan domains.
-func poolQuestions(before, after State, id string) []zone.Question {
+// changedPoolQuestions returns the changed questions of one domain in the pool. It returns nil if
+// there is none among the first maxScanForPoolDomain domains.
+func changedPoolQuestions(before, after State, id string) []zone.Question {
 	scanned := 0
 	for d := range after.Domains(ID{}) {
 		if d.Pool == id && (d.Mode == zone.ModeCNAME || d.VerifiedAt != 0) {
 			return differingQuestions(before.ServedRRsets(d), after.ServedRRsets(d))
 		}
 		scanned++
-		if scanned == maxPoolSampleScan {
+		if scanned == maxScanForPoolDomain {
 			break
 		}
 	}

@@ -8,29 +8,29 @@ import (
 )
 
 func (r storedDomain) checksum() apply.Checksum {
-	return apply.HashStrings(apply.SeedDomain, r.meta, string(r.answers))
+	return apply.HashStrings(apply.SeedDomain, r.encodedFields, string(r.answers))
 }
 
 func (v cachedResult) checksum(key string) apply.Checksum {
-	b := append(v.request[:], v.id[:]...)
-	b = binary.BigEndian.AppendUint64(b, v.index)
-	b = binary.BigEndian.AppendUint64(b, uint64(v.at))
+	b := append(v.requestHash[:], v.objectID[:]...)
+	b = binary.BigEndian.AppendUint64(b, v.raftIndex)
+	b = binary.BigEndian.AppendUint64(b, uint64(v.appliedAt))
 	if v.changed {
 		b = append(b, 1)
 	}
-	return apply.HashStrings(apply.SeedResult, key, string(b))
+	return apply.HashStrings(apply.SeedCachedResult, key, string(b))
 }
 
 // Checksum returns the checksum of st, which nodes compare to detect divergence. It is maintained
 // incrementally, so its cost does not depend on the number of domains.
 func (st State) Checksum() apply.Checksum {
 	t := st.tables()
-	return t.checksum + t.accounts.Checksum() + t.results.checksum + t.headerChecksum()
+	return t.checksum + t.accounts.Checksum() + t.idempotentResults.checksum + t.headerChecksum()
 }
 
-// entriesPerPause is the number of entries that RecomputeChecksum hashes between calls of its pause
-// function.
-const entriesPerPause = 256
+// checksumEntriesPerPause is the number of entries that RecomputeChecksum hashes between calls of
+// its pause function.
+const checksumEntriesPerPause = 256
 
 // RecomputeChecksum computes [State.Checksum] from all data, which reveals memory corruption. It
 // periodically calls pause, unless that is nil. If pause returns false, the scan is cut short and
@@ -42,13 +42,13 @@ func (st State) RecomputeChecksum(pause func() bool) apply.Checksum {
 	add := func(v apply.Checksum) bool {
 		total += v
 		entries++
-		return pause == nil || entries%entriesPerPause != 0 || pause()
+		return pause == nil || entries%checksumEntriesPerPause != 0 || pause()
 	}
 	t.domains.Scan(func(_ string, r storedDomain) bool { return add(r.checksum()) })
-	t.tombstones.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
+	t.idTombstones.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
 	t.nameTombstones.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedNameTombstone, string(v[:]))) })
-	t.accounts.Scrub(add)
-	t.results.byKey.Scan(func(key string, v cachedResult) bool { return add(v.checksum(key)) })
+	t.accounts.RecomputeEntryChecksums(add)
+	t.idempotentResults.byKey.Scan(func(key string, v cachedResult) bool { return add(v.checksum(key)) })
 	return total + t.headerChecksum()
 }
 
@@ -62,7 +62,7 @@ func (t *tables) headerChecksum() apply.Checksum {
 // methods.
 
 func (t *tables) setDomain(r storedDomain) (old storedDomain) {
-	old, ok := t.domains.Set(r.meta[:len(ID{})], r)
+	old, ok := t.domains.Set(r.encodedFields[:len(ID{})], r)
 	if ok {
 		t.checksum -= old.checksum()
 	}
@@ -76,7 +76,7 @@ func (t *tables) loadDomains(lists [][]storedDomain, sum apply.Checksum) {
 	t.domains.BulkLoad(func(yield func(string, storedDomain) bool) {
 		for _, list := range lists {
 			for _, r := range list {
-				yield(r.meta[:len(ID{})], r)
+				yield(r.encodedFields[:len(ID{})], r)
 			}
 		}
 	})
@@ -84,23 +84,23 @@ func (t *tables) loadDomains(lists [][]storedDomain, sum apply.Checksum) {
 }
 
 func (t *tables) dropDomain(id ID) (old storedDomain) {
-	old, ok := t.domains.Delete(id.key())
+	old, ok := t.domains.Delete(id.tableKey())
 	if ok {
 		t.checksum -= old.checksum()
 	}
 	return old
 }
 
-// addTombstone records the ID of a deleted domain, so that it is never reused.
-func (t *tables) addTombstone(id ID) {
-	if t.tombstones.Add(id) {
-		t.checksum += apply.HashStrings(apply.SeedIDTombstone, id.key())
+// addIDTombstone records the ID of a deleted domain, so that it is never reused.
+func (t *tables) addIDTombstone(id ID) {
+	if t.idTombstones.Add(id) {
+		t.checksum += apply.HashStrings(apply.SeedIDTombstone, id.tableKey())
 	}
 }
 
-func (t *tables) addTombstoneName(n zone.Name) { t.addTombstoneHash(hash16(string(n))) }
+func (t *tables) addNameTombstone(n zone.Name) { t.addNameTombstoneByHash(truncatedSHA256(string(n))) }
 
-func (t *tables) addTombstoneHash(h [16]byte) {
+func (t *tables) addNameTombstoneByHash(h [16]byte) {
 	if t.nameTombstones.Add(h) {
 		t.checksum += apply.HashStrings(apply.SeedNameTombstone, string(h[:]))
 	}

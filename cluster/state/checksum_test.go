@@ -24,16 +24,16 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		accounts.AddTenant{ID: "another", Name: "Another"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
 		setMaxDomains("acme", 7),
-		accounts.PatchTenant{ID: "acme", MaxBytes: new(uint32(7))},
+		accounts.PatchTenant{ID: "acme", MaxMemoryBytes: new(uint32(7))},
 		accounts.PatchTenant{ID: "acme", MaxChanges: new(uint32(7))},
-		SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}},
+		SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}},
 		platform.PutPool{ID: "another", Spec: testPoolSpec()},
 		platform.PutPool{ID: "default", Spec: other},
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: make([]byte, 64)}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/"}},
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin}},
-		SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")}},
+		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")}},
 		DeleteDomain{ID: testID(1), Immediate: true},
 		CheckConsistency{}, // changes only the applied index, which is enough
 	} {
@@ -47,7 +47,7 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		}
 		seen[sum] = fmt.Sprintf("%T", c)
 	}
-	withEvent, _, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Command: RecordClusterEvent{Event: "node.added", Node: "node-2"}}})
+	withEvent, _, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Command: RecordClusterEvent{EventType: "node.added", Node: "node-2"}}})
 	if withEvent.Checksum() == withAuditLogOf(withEvent, f.st).Checksum() {
 		t.Error("an audit event does not affect the checksum")
 	}
@@ -70,10 +70,10 @@ func TestRecomputeChecksumDetectsMemoryCorruption(t *testing.T) {
 		t.Fatal("Checksum() differs from RecomputeChecksum before the corruption")
 	}
 	corrupt := f.st.tables().fork()
-	r, _ := corrupt.domains.Get(testID(1).key())
+	r, _ := corrupt.domains.Get(testID(1).tableKey())
 	flipped := []byte(r.answers)
 	flipped[len(flipped)/2] ^= 1
-	corrupt.domains.Set(testID(1).key(), storedDomain{r.meta, zone.Answers(flipped)})
+	corrupt.domains.Set(testID(1).tableKey(), storedDomain{r.encodedFields, zone.Answers(flipped)})
 	st := State{t: corrupt}
 	if st.Checksum() != f.st.Checksum() || st.RecomputeChecksum(nil) == st.Checksum() {
 		t.Errorf("Checksum() = %x before and %x after the corruption, RecomputeChecksum = %x; want only the last to differ", f.st.Checksum(), st.Checksum(), st.RecomputeChecksum(nil))
@@ -81,8 +81,8 @@ func TestRecomputeChecksumDetectsMemoryCorruption(t *testing.T) {
 }
 
 func TestChecksumSurvivesSnapshot(t *testing.T) {
-	p := newPublishedState(t, 300)
-	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, p.st)))
+	p := newStateWithDNSIndex(t, 300)
+	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, p.st)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +94,7 @@ func TestChecksumSurvivesSnapshot(t *testing.T) {
 // BenchmarkChecksum compares Checksum, whose cost does not depend on the number of domains, with
 // RecomputeChecksum, which reads all of them.
 func BenchmarkChecksum(b *testing.B) {
-	p := newPublishedState(b, 10_000)
+	p := newStateWithDNSIndex(b, 10_000)
 	b.Run("incremental", func(b *testing.B) {
 		for b.Loop() {
 			p.st.Checksum()

@@ -11,7 +11,7 @@ func (d *Domain) isUnproven() bool {
 }
 
 // isEvictableClaim reports whether d has never been verified and has no names that an admin bound.
-func (d *Domain) isEvictableClaim() bool { return d.isUnproven() && len(d.boundNames()) == 0 }
+func (d *Domain) isEvictableClaim() bool { return d.isUnproven() && len(d.adminBoundTargets()) == 0 }
 
 // claimToEvict returns the claim to delete when a name has too many domains, or nil if none is
 // evictable. It prefers claims that are already scheduled for deletion, then those of the tenant
@@ -20,7 +20,7 @@ func (d *Domain) isEvictableClaim() bool { return d.isUnproven() && len(d.boundN
 func claimToEvict(t *tables, domains []*Domain) (victim *Domain) {
 	claimRatio := func(d *Domain) float64 {
 		tenant, _ := t.accounts.Tenant(d.Tenant)
-		return float64(tenant.UnprovenCount) / float64(1+tenant.RegisteredDomainCount())
+		return float64(tenant.UnprovenDomainCount) / float64(1+tenant.RegisteredDomainCount())
 	}
 	for _, d := range domains {
 		if !d.isEvictableClaim() {
@@ -45,12 +45,12 @@ func (w *writer) deleteClaim(d *Domain) {
 // is for side effects on another tenant's domains, because that tenant reads the events.
 func (w *writer) withoutActor(fn func()) {
 	saved := w.entry
-	w.entry.Actor = actorCluster
+	w.entry.Actor = clusterActorName
 	w.entry.Source = ""
 	w.entry.Reason = ""
 	fn()
 	w.entry = saved
 }
 
-// actorCluster is the actor of events whose real actor is withheld.
-const actorCluster = "cluster"
+// clusterActorName is the actor of events whose real actor is withheld.
+const clusterActorName = "cluster"

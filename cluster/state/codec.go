@@ -9,37 +9,37 @@ import (
 	"authd/zone"
 )
 
-// A codec encodes or decodes a stored domain. Each method either writes the value that its argument
-// points to, or reads into it. That way [Domain] needs only one list of fields, and the two
-// directions cannot disagree.
+// A domainCodec encodes or decodes a stored domain. Each method either writes the value that its
+// argument points to, or reads into it. That way [Domain] needs only one list of fields, and the
+// two directions cannot disagree.
 //
 // After the first error, a decoding codec reads zero values, and err holds the error.
-type codec struct {
+type domainCodec struct {
 	decoding bool
 	out      []byte // encoded output
 	in       string // remaining input; decoded strings alias it
 	err      error
-	// version is the format version of the record. See domainFormatVersion.
-	version byte
+	// formatVersion is the format version of the record. See domainFormatVersion.
+	formatVersion byte
 	// Generated names are not stored. They are derived from id, the domain's ID, and when decoding
 	// from the platform zones in tables.
-	id     idLabel
-	tables *tables
+	domainIDLabel idLabel
+	tables        *tables
 }
 
 // maxCodecListLen limits a decoded list length before anything is allocated.
 const maxCodecListLen = 1 << 16
 
-func newDecoder(s string) codec { return codec{decoding: true, in: s} }
+func newDecodingCodec(s string) domainCodec { return domainCodec{decoding: true, in: s} }
 
-func (c *codec) fail() {
+func (c *domainCodec) fail() {
 	if c.err == nil {
 		c.err = apply.ErrCorrupt
 	}
 	c.in = ""
 }
 
-func (c *codec) byte(v *byte) {
+func (c *domainCodec) byte(v *byte) {
 	switch {
 	case !c.decoding:
 		c.out = append(c.out, *v)
@@ -51,7 +51,7 @@ func (c *codec) byte(v *byte) {
 	}
 }
 
-func (c *codec) bool(v *bool) {
+func (c *domainCodec) bool(v *bool) {
 	var b byte
 	if *v {
 		b = 1
@@ -60,7 +60,7 @@ func (c *codec) bool(v *bool) {
 	*v = b == 1
 }
 
-func (c *codec) uint32(v *uint32) {
+func (c *domainCodec) uint32(v *uint32) {
 	if !c.decoding {
 		c.out = binary.AppendUvarint(c.out, uint64(*v))
 		return
@@ -73,7 +73,7 @@ func (c *codec) uint32(v *uint32) {
 	*v = uint32(n)
 }
 
-func (c *codec) time(v *int64) {
+func (c *domainCodec) time(v *int64) {
 	if !c.decoding {
 		c.out = binary.AppendUvarint(c.out, uint64(*v))
 		return
@@ -86,7 +86,7 @@ func (c *codec) time(v *int64) {
 	*v = int64(n)
 }
 
-func (c *codec) string(v *string) {
+func (c *domainCodec) string(v *string) {
 	if c.decoding {
 		*v = c.readString()
 	} else {
@@ -94,9 +94,9 @@ func (c *codec) string(v *string) {
 	}
 }
 
-// count encodes length, or decodes a list length, and returns it. Decoding fails if the remaining
+// listLen encodes length, or decodes a list length, and returns it. Decoding fails if the remaining
 // input has less than one byte for each element.
-func (c *codec) count(length int) int {
+func (c *domainCodec) listLen(length int) int {
 	if !c.decoding {
 		c.out = binary.AppendUvarint(c.out, uint64(length))
 		return length
@@ -111,20 +111,20 @@ func (c *codec) count(length int) int {
 
 // codeSliceLen encodes the length of *list, or decodes it and allocates the slice. It returns the
 // slice, whose elements the caller then encodes or decodes.
-func codeSliceLen[T any](c *codec, list *[]T) []T {
-	if n := c.count(len(*list)); c.decoding && n > 0 {
+func codeSliceLen[T any](c *domainCodec, list *[]T) []T {
+	if n := c.listLen(len(*list)); c.decoding && n > 0 {
 		*list = make([]T, n)
 	}
 	return *list
 }
 
 // labels encodes or decodes a map of labels, sorted by key.
-func (c *codec) labels(m *map[string]string) {
+func (c *domainCodec) labels(m *map[string]string) {
 	var names []string
 	if !c.decoding && len(*m) > 0 {
 		names = slices.Sorted(maps.Keys(*m))
 	}
-	n := c.count(len(names))
+	n := c.listLen(len(names))
 	if c.decoding && n > 0 {
 		*m = make(map[string]string, n)
 	}
@@ -141,7 +141,7 @@ func (c *codec) labels(m *map[string]string) {
 	}
 }
 
-func (c *codec) rrsets(sets *[]zone.RRset) {
+func (c *domainCodec) rrsets(sets *[]zone.RRset) {
 	list := codeSliceLen(c, sets)
 	for i := range list {
 		s := &list[i]
@@ -162,7 +162,7 @@ func (c *codec) rrsets(sets *[]zone.RRset) {
 }
 
 // uvarint decodes an unsigned varint, with a fast path for a single byte.
-func (c *codec) uvarint() uint64 {
+func (c *domainCodec) uvarint() uint64 {
 	if c.in != "" && c.in[0] < 0x80 {
 		v := c.in[0]
 		c.in = c.in[1:]
@@ -172,7 +172,7 @@ func (c *codec) uvarint() uint64 {
 }
 
 // longUvarint decodes an unsigned varint of any length. It accepts only the shortest encoding.
-func (c *codec) longUvarint() uint64 {
+func (c *domainCodec) longUvarint() uint64 {
 	var v uint64
 	for i := 0; i < len(c.in) && i < binary.MaxVarintLen64; i++ {
 		b := c.in[i]
@@ -190,7 +190,7 @@ func (c *codec) longUvarint() uint64 {
 }
 
 // readString decodes a length-prefixed string. The result aliases the input.
-func (c *codec) readString() string {
+func (c *domainCodec) readString() string {
 	n := c.uvarint()
 	if n > uint64(len(c.in)) {
 		c.fail()

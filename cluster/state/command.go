@@ -14,17 +14,17 @@ type Command interface {
 
 // An Entry is a command together with the metadata that its proposer adds.
 type Entry struct {
-	At          int64  // proposer's clock in Unix seconds; the state's time never decreases
-	Actor       string // token ID, or a name such as "rotator"
-	ActorKind   ActorKind
-	Source      string // client address, if any
-	Reason      string
-	Idempotency Idempotency // zero if the request has no idempotency key
-	If          Condition
-	Undo        []byte // JSON of the request that undoes the command, for its event; may be nil
-	Command     Command
+	At           int64  // proposer's clock in Unix seconds; the state's time never decreases
+	Actor        string // token ID, or a name such as "rotator"
+	ActorKind    ActorKind
+	Source       string // client address, if any
+	Reason       string
+	Idempotency  Idempotency // zero if the request has no idempotency key
+	Precondition Precondition
+	UndoRequest  []byte // JSON of the request that undoes the command, for its event; may be nil
+	Command      Command
 
-	body []byte // cached encoding of Command, or nil
+	encodedCommand []byte // cached encoding of Command, or nil
 }
 
 // An ActorKind identifies how the actor of an entry was authenticated. The values are stored in the
@@ -40,8 +40,9 @@ const (
 // SetSettings is the command that updates the cluster's settings. ClusterID can be set only once.
 type SetSettings struct {
 	Settings Settings `cbor:"1,keyasint"`
-	// Base is the version that the client edited to produce Settings. See [apply.Merge].
-	Base *Settings `cbor:"2,keyasint,omitempty"`
+	// MergeBase is the version that the client edited to produce Settings. See
+	// [apply.ThreeWayMerge].
+	MergeBase *Settings `cbor:"2,keyasint,omitempty"`
 }
 
 func (SetSettings) Code() apply.Code { return 1 }
@@ -62,26 +63,28 @@ type AddDomain struct {
 	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
 	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`
-	// Active has one key for each algorithm, or is empty if the keys are to be generated later.
+	// ActiveKeys has one key for each algorithm, or is empty if the keys are to be generated later.
 	// Standby has at most one for each algorithm. In CNAME mode, all are standbys until a DNS check
 	// finds the record of one.
-	Active  []keys.Material `cbor:"13,keyasint"`
-	Standby []keys.Material `cbor:"14,keyasint"`
-	// Names are the owner names of the customer's records in CNAME mode. Empty fields get defaults.
-	Names CustomerNames `cbor:"15,keyasint,omitempty"`
-	// AlreadyInUse is an admin's assertion that the customer's DNS already has the record of the
+	ActiveKeys  []keys.Material `cbor:"13,keyasint"`
+	StandbyKeys []keys.Material `cbor:"14,keyasint"`
+	// CustomerNames are the owner names of the customer's records in CNAME mode. Empty fields get
+	// defaults.
+	CustomerNames CustomerNames `cbor:"15,keyasint,omitempty"`
+	// KeyRecordExists is an admin's assertion that the customer's DNS already has the record of the
 	// active key. The domain is then verified until a DNS check shows otherwise, and signs for
 	// names up to SigningScope.
-	AlreadyInUse bool      `cbor:"16,keyasint,omitempty"`
-	SigningScope zone.Name `cbor:"17,keyasint,omitempty"`
-	// SendingTenant is set only for a [FallbackDomain], which authd adds itself.
+	KeyRecordExists bool      `cbor:"16,keyasint,omitempty"`
+	SigningScope    zone.Name `cbor:"17,keyasint,omitempty"`
+	// SendingTenant is set only for a [FromRewriteDomain], which authd adds itself.
 	SendingTenant string `cbor:"18,keyasint,omitempty"`
-	// PaidDomain sets [Domain.PaidDomain]. It comes from the same list as RegisteredDomain.
-	PaidDomain zone.Name `cbor:"19,keyasint,omitempty"`
-	// ExistingTargets lists names containing ID to which the customer's DNS already points, when a
+	// PurchasedDomain sets [Domain.PurchasedDomain]. It comes from the same list as
+	// RegisteredDomain.
+	PurchasedDomain zone.Name `cbor:"19,keyasint,omitempty"`
+	// RecoveredTargets lists names containing ID to which the customer's DNS already points, when a
 	// domain is recovered after all data was lost. The domain gets these names instead of those
 	// that the current platform zones and name servers would yield.
-	ExistingTargets []zone.Name `cbor:"20,keyasint,omitempty"`
+	RecoveredTargets []zone.Name `cbor:"20,keyasint,omitempty"`
 }
 
 func (AddDomain) Code() apply.Code { return 37 }
@@ -104,37 +107,37 @@ type PatchDomain struct {
 	// SigningScope limits the highest name for which the domain signs. An empty name removes the
 	// limit, so that only the customer's DNS decides.
 	SigningScope *zone.Name `cbor:"6,keyasint"`
-	// Names replaces the owner names of the customer's records. It is rejected once the domain has
-	// been verified.
-	Names *CustomerNames `cbor:"7,keyasint"`
+	// CustomerNames replaces the owner names of the customer's records. It is rejected once the
+	// domain has been verified.
+	CustomerNames *CustomerNames `cbor:"7,keyasint"`
 }
 
 func (PatchDomain) Code() apply.Code { return 38 }
 
 // RecordDNSCheck is the command that stores the result of a check of a customer's DNS. The leader
-// proposes it only if [Domain.IsChangedByCheck] reports true.
+// proposes it only if [Domain.WouldChangeOnDNSCheck] reports true.
 type RecordDNSCheck struct {
 	ID ID `cbor:"1,keyasint"`
 	// Records corresponds to [Domain.Observed]. A record with StatusUnknown keeps the previous
 	// observation.
 	Records []ObservedRecord `cbor:"2,keyasint"`
 	Servers []string         `cbor:"3,keyasint,omitempty"` // the servers that were queried, for the event
-	// ScopeLabels is the number of labels in the highest name for which the customer's DNS lets the
-	// domain sign, or 0 if the check did not determine it.
-	ScopeLabels uint8 `cbor:"4,keyasint,omitempty"`
+	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
+	// DNS lets the domain sign, or 0 if the check did not determine it.
+	SigningScopeLabelCount uint8 `cbor:"4,keyasint,omitempty"`
 	// PointsToOtherTenant is set if all records that could verify the domain point to another
 	// tenant's domain in this cluster, and not through a wildcard.
 	PointsToOtherTenant bool `cbor:"5,keyasint,omitempty"`
-	// UnreachableSince is when the domain's name servers stopped answering while other domains at
-	// the same DNS provider still resolved, in Unix seconds. It is 0 if the check did not determine
-	// that.
-	UnreachableSince int64 `cbor:"6,keyasint,omitempty"`
+	// NameServersDownSince is when the domain's name servers stopped answering while other domains
+	// at the same DNS provider still resolved, in Unix seconds. It is 0 if the check did not
+	// determine that.
+	NameServersDownSince int64 `cbor:"6,keyasint,omitempty"`
 	// Misconfiguration indicates whether the customer has added a record incorrectly.
 	Misconfiguration Misconfiguration `cbor:"7,keyasint,omitempty"`
 	// AggressiveNSECTTL updates [Domain.AggressiveNSECTTL], unless it is 0.
 	AggressiveNSECTTL uint32 `cbor:"8,keyasint,omitempty"`
-	// ZoneLabels updates [Domain.ZoneLabels], unless it is 0.
-	ZoneLabels uint8 `cbor:"9,keyasint,omitempty"`
+	// ZoneApexLabelCount updates [Domain.ZoneApexLabelCount], unless it is 0.
+	ZoneApexLabelCount uint8 `cbor:"9,keyasint,omitempty"`
 }
 
 func (RecordDNSCheck) Code() apply.Code { return 39 }
@@ -187,8 +190,8 @@ func (DeleteDomain) Code() apply.Code { return 44 }
 // RestoreDomain is the command that cancels a domain's scheduled deletion. Active has a new key for
 // each algorithm whose active key has been removed in the meantime.
 type RestoreDomain struct {
-	ID     ID              `cbor:"1,keyasint"`
-	Active []keys.Material `cbor:"2,keyasint"`
+	ID         ID              `cbor:"1,keyasint"`
+	ActiveKeys []keys.Material `cbor:"2,keyasint"`
 }
 
 func (RestoreDomain) Code() apply.Code { return 45 }
@@ -203,27 +206,27 @@ func (ExpireDomain) Code() apply.Code { return 46 }
 // SetRecords is the command that atomically changes the operator's records in the platform zone
 // Apex or, if Apex is empty, the extra records of the delegated domain Domain.
 type SetRecords struct {
-	Apex   zone.Name `cbor:"1,keyasint,omitempty"`
-	Domain ID        `cbor:"2,keyasint"`
-	// Sets lists the RRsets to store. An RRset without data is removed.
-	Sets    []zone.RRset `cbor:"3,keyasint"`
-	Replace ReplaceMode  `cbor:"4,keyasint,omitempty"`
-	Remove  [][]byte     `cbor:"5,keyasint,omitempty"` // values to remove with ReplaceListedValues
+	PlatformApex zone.Name `cbor:"1,keyasint,omitempty"`
+	Domain       ID        `cbor:"2,keyasint"`
+	// RRsets lists the RRsets to store. An RRset without data is removed.
+	RRsets       []zone.RRset      `cbor:"3,keyasint"`
+	Replace      RecordReplaceMode `cbor:"4,keyasint,omitempty"`
+	RemoveValues [][]byte          `cbor:"5,keyasint,omitempty"` // values to remove with EditListedValues
 }
 
-// A ReplaceMode selects which existing records [SetRecords] removes.
-type ReplaceMode uint8
+// A RecordReplaceMode selects which existing records [SetRecords] removes.
+type RecordReplaceMode uint8
 
 const (
 	// ReplaceSameType replaces the RRset with the same owner and type.
-	ReplaceSameType ReplaceMode = 0
-	// ReplaceListedValues removes only the values in SetRecords.Remove, and adds the values of the
-	// command's single RRset to the existing ones. A nonzero TTL then applies to the whole RRset
-	// (RFC 2181, section 5.2).
-	ReplaceListedValues ReplaceMode = 1
+	ReplaceSameType RecordReplaceMode = 0
+	// EditListedValues removes only the values in SetRecords.RemoveValues, and adds the values of
+	// the command's single RRset to the existing ones. A nonzero TTL then applies to the whole
+	// RRset (RFC 2181, section 5.2).
+	EditListedValues RecordReplaceMode = 1
 	// ReplaceAllTypes replaces all records at the owner of the command's single RRset. That turns
 	// addresses into a CNAME without the name ever being empty.
-	ReplaceAllTypes ReplaceMode = 2
+	ReplaceAllTypes RecordReplaceMode = 2
 )
 
 func (SetRecords) Code() apply.Code { return 47 }
@@ -252,16 +255,17 @@ type RotateKeys struct {
 	Domain ID             `cbor:"1,keyasint"`
 	To     RotationTarget `cbor:"2,keyasint"`
 	// FromSelector, if not empty, names the key to replace, and limits the rotation to that key's
-	// algorithm. The limit does not apply if StoreCompromised is set and the key is active.
+	// algorithm. The limit does not apply if KeyStoreCompromised is set and the key is active.
 	FromSelector string `cbor:"3,keyasint"`
-	// ExpectedKeys lists the IDs of the keys that were active when the client made the request. A
-	// key that has been replaced since is not replaced again. If it is empty, the currently active
-	// keys are replaced.
-	ExpectedKeys []uint32 `cbor:"4,keyasint"`
-	// OldKeyAction determines what happens to the replaced keys in an emergency. StoreCompromised
-	// means that all private keys of the domain are compromised, so its standbys are revoked too.
-	OldKeyAction     keys.OldKeyAction `cbor:"5,keyasint"`
-	StoreCompromised bool              `cbor:"6,keyasint"`
+	// ExpectedActiveKeyIDs lists the IDs of the keys that were active when the client made the
+	// request. A key that has been replaced since is not replaced again. If it is empty, the
+	// currently active keys are replaced.
+	ExpectedActiveKeyIDs []uint32 `cbor:"4,keyasint"`
+	// OldKeyAction determines what happens to the replaced keys in an emergency.
+	// KeyStoreCompromised means that all private keys of the domain are compromised, so its
+	// standbys are revoked too.
+	OldKeyAction        keys.OldKeyAction `cbor:"5,keyasint"`
+	KeyStoreCompromised bool              `cbor:"6,keyasint"`
 }
 
 func (RotateKeys) Code() apply.Code { return 50 }

@@ -34,14 +34,14 @@ type RaiseSerial struct {
 func (RaiseSerial) Code() apply.Code { return 25 }
 
 // A ResealedKey is a private key that has been sealed under another KEK. It replaces the ciphertext
-// that begins with OldPrefix, a unique KEK version and nonce. If Domain is zero, it is the platform
-// secret named Secret, or the CA's key if Secret is empty too.
+// that begins with OldCiphertextPrefix, a unique KEK version and nonce. If Domain is zero, it is
+// the platform secret named Secret, or the CA's key if Secret is empty too.
 type ResealedKey struct {
-	Domain    ID     `cbor:"1,keyasint"`
-	Key       uint32 `cbor:"2,keyasint"`
-	OldPrefix []byte `cbor:"3,keyasint"`
-	Sealed    []byte `cbor:"4,keyasint"`
-	Secret    string `cbor:"5,keyasint,omitempty"`
+	Domain              ID     `cbor:"1,keyasint"`
+	KeyID               uint32 `cbor:"2,keyasint"`
+	OldCiphertextPrefix []byte `cbor:"3,keyasint"`
+	Sealed              []byte `cbor:"4,keyasint"`
+	Secret              string `cbor:"5,keyasint,omitempty"`
 }
 
 // Reschedule is the command that recomputes the due times of the next batch of domains after a
@@ -53,13 +53,13 @@ func (Reschedule) Code() apply.Code { return 2 }
 // RecordClusterEvent is the command that adds an event to the audit log for a change outside the
 // state machine: of membership or leadership, or a restore or recovery. It changes nothing else.
 type RecordClusterEvent struct {
-	Event string `cbor:"1,keyasint"` // the event type; one of clusterEventTypes
-	Node  string `cbor:"2,keyasint"` // the node concerned, if any
+	EventType string `cbor:"1,keyasint"` // the event type; one of clusterEventTypes
+	Node      string `cbor:"2,keyasint"` // the node concerned, if any
 	// Address and Voter describe a node that was added.
 	Address string `cbor:"3,keyasint"`
 	Voter   bool   `cbor:"4,keyasint"`
-	// LostNodes lists the nodes that a recovery removed from the cluster.
-	LostNodes []string `cbor:"5,keyasint"`
+	// NodesRemovedByRecovery lists the nodes that a recovery removed from the cluster.
+	NodesRemovedByRecovery []string `cbor:"5,keyasint"`
 }
 
 func (RecordClusterEvent) Code() apply.Code { return 11 }

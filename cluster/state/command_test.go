@@ -42,76 +42,76 @@ func exampleCommands() []Command {
 	labels := map[string]string{"b": "2", "a": "1"}
 	names := []zone.Name{mustName("customer.test")}
 	customerNames := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
-	m := fakeMaterial(1, "2601-aaaaaa", "AAAA")
+	m := fakeKeyMaterial(1, "2601-aaaaaa", "AAAA")
 	m.PublicOnly, m.Imported = true, true
 	addresses := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
-	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", FallbackParent: mustName("notify.test"), FallbackTenant: "platform", DemoTenant: "initech",
-		Settings: platform.Settings{HiddenNodes: true, DMARCReportHost: mustName("reports.p-dns.test"), DMARCPolicyName: mustName("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
+	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", FromRewriteBase: mustName("notify.test"), FromRewriteBaseOwner: "platform", AlwaysVerifyTenant: "initech",
+		Settings: platform.Settings{HideNodesBehindSecondaries: true, DMARCReportHost: mustName("reports.p-dns.test"), DMARCPolicyName: mustName("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
 	pool := platform.PoolSpec{
-		KeepPending:     true,
-		CosigningDomain: mustName("platform.test"), CosigningTenant: "platform", ReplyHost: mustName("mx2.p-dns.test"), CAA: []string{"ca.example"},
-		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", RequiresExactFrom: true, PrefersDelegation: true, Wildcard: true, VendorWildcard: true, MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
-		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: platform.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, Policy: keys.DefaultPolicy().Supersede(keys.Policy{SignerCacheTTL: 2 * keys.DefaultPolicy().SignerCacheTTL}, startTime),
+		KeepPendingDomains: true,
+		CosigningDomain:    mustName("platform.test"), CosigningTenant: "platform", ReplyHost: mustName("mx2.p-dns.test"), CAA: []string{"ca.example"},
+		SPF: []string{"include:vendor.example"}, AllowSPFIncludes: true, SPFAll: "~all", Vendor: "ses", VendorRequiresExactFrom: true, PrefersDelegation: true, AskForDKIMWildcard: true, VendorNeedsDKIMWildcard: true, MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
+		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, RecordNamePattern: platform.RecordNamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, RotationPolicy: keys.DefaultPolicy().Supersede(keys.Policy{SignerCacheTTL: 2 * keys.DefaultPolicy().SignerCacheTTL}, startTime),
 	}
 	appearance := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
 	return []Command{
-		SetSettings{Settings: settings, Base: &settings},
+		SetSettings{Settings: settings, MergeBase: &settings},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("hostmaster.p-dns.test"), Internal: true},
 		platform.PutNameServer{Label: "ns1", Addresses: addresses},
-		platform.PutPool{ID: "default", Spec: pool, Base: &pool},
-		accounts.AddTenant{ID: "acme", Name: "Acmé", MaxDomains: 7, MaxBytes: 8, MaxChanges: 9},
-		accounts.PatchTenant{ID: "acme", Suspended: new(true), MaxDomains: new(uint32(7)), MaxBytes: new(uint32(8)), MaxChanges: new(uint32(9)), FrameAncestors: &text, Language: &text, Name: &text},
+		platform.PutPool{ID: "default", Spec: pool, MergeBase: &pool},
+		accounts.AddTenant{ID: "acme", Name: "Acmé", MaxDomains: 7, MaxMemoryBytes: 8, MaxChanges: 9},
+		accounts.PatchTenant{ID: "acme", Suspended: new(true), MaxDomains: new(uint32(7)), MaxMemoryBytes: new(uint32(8)), MaxChanges: new(uint32(9)), FrameAncestors: &text, Language: &text, Name: &text},
 		AddDomain{
 			ID: testID(1), Name: mustName("send.customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", Labels: labels,
 			DMARC: "v=DMARC1; p=none", RegisteredDomain: mustName("customer.test"), IsPublicSuffix: true, OverrideSuffixCheck: true,
 			BoundTargets: BoundTargets{Keys: names, Bounce: names[0], Tracking: names[0], DMARC: names[0]},
-			Active:       []keys.Material{m}, Standby: []keys.Material{m}, Names: customerNames, AlreadyInUse: true, SigningScope: names[0], SendingTenant: "zeta", PaidDomain: mustName("customer.test"), ExistingTargets: names,
+			ActiveKeys:   []keys.Material{m}, StandbyKeys: []keys.Material{m}, CustomerNames: customerNames, KeyRecordExists: true, SigningScope: names[0], SendingTenant: "zeta", PurchasedDomain: mustName("customer.test"), RecoveredTargets: names,
 		},
-		PatchDomain{ID: testID(1), Pool: &text, Labels: &labels, DMARC: &text, SigningScope: &names[0], Names: &customerNames},
+		PatchDomain{ID: testID(1), Pool: &text, Labels: &labels, DMARC: &text, SigningScope: &names[0], CustomerNames: &customerNames},
 		RecordDNSCheck{testID(1), []ObservedRecord{{Status: StatusWrong, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 2, CacheTTL: 3, Since: 4, CacheExpiry: 5}}, []string{"192.0.2.1:53"}, 2, true, 7, MisconfigurationFound, 3600, 2},
 		TransferDomain{testID(1), "zeta"},
 		platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true},
-		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, FullySigned: true, Resolvable: true},
+		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true, Resolvable: true},
 		AddSetupLink{testID(1), 5},
 		RevokeSetupLinks{testID(1)},
 		RequestSetupLink{testID(1)},
 		ChangeMode{testID(1), zone.ModeCNAME},
-		accounts.SetAppearance{Appearance: appearance, Tenant: "acme", Base: &appearance},
+		accounts.SetAppearance{Appearance: appearance, Tenant: "acme", MergeBase: &appearance},
 		DeleteDomain{testID(1), true},
 		RestoreDomain{testID(1), []keys.Material{m}},
 		ExpireDomain{testID(1)},
 		RecordVendorStatus{"ses", []VendorDomainReport{{testID(1), VendorReport{VendorFailed, "é", []uint32{1, 2}}}}, &VendorQueue{7, 8}, &VendorAccount{"ses", "access_key", "é"}, 9, "t"},
 		ForgetVendor{"ses"},
-		RecordDMARCReport{1, startTime, startTime + 1, []ReportedDomain{{testID(1), []ReportedKey{{1, 2, 3, 4, VerdictPassing}}, 4, []FailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
+		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
 		RecordClusterEvent{"node.added", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
 		SetRecords{mustName("p-dns.test"), testID(1), []zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
-		StepKey{testID(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.Usage{Complete: true, LastQueryAt: 1, LastDeliveryAt: 2, SignersSwitched: true}, CreatedAt: 4}, &m},
+		StepKey{testID(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.RetiredKeyUsage{AllNodesReported: true, LastQueryAt: 1, LastDeliveryAt: 2, SignersSwitched: true}, KeyCreatedAt: 4}, &m},
 		RevokeKey{testID(1), "2601-aaaaaa", true},
 		RotateKeys{testID(1), RotateEmergency, "2601-aaaaaa", []uint32{1}, keys.ActionRevoke, true},
 		ImportKey{testID(1), m},
 		StartRotation{testID(1), RotationSpec{
-			Scope: RotationScope{"acme", "default", []ID{testID(1)}, true}, Emergency: true, Drill: true, StoreCompromised: true,
-			OldKeyAction: keys.ActionRevoke, CanaryStages: []uint8{1, 100}, PauseDuration: 60, Total: 7, ExpectedEndAt: 8, CompromisedToken: &CompromisedToken{Token: accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, CosigningDomains: names},
+			Scope: RotationScope{"acme", "default", []ID{testID(1)}, true}, Emergency: true, Drill: true, KeyStoreCompromised: true,
+			OldKeyAction: keys.ActionRevoke, CanaryStagePercents: []uint8{1, 100}, StagePauseSeconds: 60, Total: 7, ExpectedEndAt: 8, CompromisedToken: &CompromisedToken{Token: accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, CosigningDomains: names},
 		}},
 		AdvanceRotation{testID(1)},
-		ControlRotation{testID(1), VerbRollback},
+		ControlRotation{testID(1), RotationVerbRollback},
 		SetKEK{2},
 		SetStorageVersion{StorageVersion{1, "v1.1.0"}, new(true)},
 		Reseal{[]ResealedKey{{testID(1), 1, []byte{0, 1}, []byte{0, 2}, "root"}}},
 		nodes.PutSecret{Secret: nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Replace: true},
-		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, Head: audit.Hash{1}, Repeats: 7},
-		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Tenant: "acme", Types: []string{"domain.*"}, Note: "note", After: 5, Generation: 6, RotatedAt: 7, CreatedAt: 8, FailingSince: 9, DisabledReason: "gone", DisabledAt: 10, Revision: 11, RestoreNoticePending: true}},
+		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{1}, RepeatedFetches: 7},
+		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Tenant: "acme", Types: []string{"domain.*"}, Note: "note", LastDeliveredSeq: 5, SecretGeneration: 6, SecretRotatedAt: 7, CreatedAt: 8, FailingSince: 9, DisabledReason: "gone", DisabledAt: 10, CursorRevision: 11, RestoreNoticePending: true}},
 		accounts.RemoveWebhook{ID: "h1"},
 		accounts.RotateWebhookSecret{ID: "h1", FromGeneration: 1},
-		accounts.SetWebhook{ID: "h1", After: new(uint64(5)), DisableReason: "gone", Revision: 1},
-		accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: "h1", Revision: 1, After: 5, FailingSince: 6, RestoreAnnounced: true}}},
-		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, ServesDelegated: true, SignsZones: true, Notify: addresses, Base: &platform.PutSecondary{Name: "backup"}},
+		accounts.SetWebhook{ID: "h1", ResumeAfterSeq: new(uint64(5)), DisableReason: "gone", Revision: 1},
+		accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: "h1", Revision: 1, LastDeliveredSeq: 5, FailingSince: 6, RestoreAnnounced: true}}},
+		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, ServesDelegatedZones: true, SignsZones: true, NotifyTargets: addresses, MergeBase: &platform.PutSecondary{Name: "backup"}},
 		platform.RemoveSecondary{Name: "backup", Immediate: true},
-		platform.RecordSecondaryStatus{Name: "backup", Listed: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: mustName("p-dns.test"), PendingZones: []zone.Name{mustName("q-dns.test")}},
+		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: mustName("p-dns.test"), PendingZones: []zone.Name{mustName("q-dns.test")}},
 		RaiseSerial{mustName("p-dns.test"), 7},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, EnforcesFrom: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600, Vendor: "postmark"}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600, Vendor: "postmark"}},
 		accounts.RevokeAccessToken{ID: "a1"},
-		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, ExpiresAt: 5}},
+		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: 5}},
 		platform.RemoveZone{Apex: mustName("p-dns.test")},
 		platform.RemovePool{ID: "default"}, platform.SetPoolTenant{Pool: "default", Tenant: "acme", Remove: true},
 		platform.RemoveNameServer{Label: "ns1"},
@@ -119,9 +119,9 @@ func exampleCommands() []Command {
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		CheckConsistency{},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{2}}},
-		nodes.InviteNode{Invitation: nodes.Invitation{ID: "node-4", Address: "192.0.2.14:7301", Voter: true, Hash: [32]byte{1}, ExpiresAt: 5, AdmittedAt: 6, APIHosts: []string{"10.0.0.14"}}},
-		nodes.AdmitNode{ID: "node-4", Hash: [32]byte{1}},
-		nodes.CloseInvitation{ID: "node-4", Removed: true},
+		nodes.InviteNode{Invitation: nodes.Invitation{ID: "node-4", Address: "192.0.2.14:7301", Voter: true, TokenSecretHash: [32]byte{1}, ExpiresAt: 5, AdmittedAt: 6, APIHosts: []string{"10.0.0.14"}}},
+		nodes.AdmitNode{ID: "node-4", TokenSecretHash: [32]byte{1}},
+		nodes.CloseInvitation{ID: "node-4", NodeRemoved: true},
 		nodes.MarkDown{Node: "node-4", Down: true},
 	}
 }
@@ -137,7 +137,7 @@ func fakeCookieSecret(n byte) (s zone.CookieSecret) {
 func TestCommandCodesArePinned(t *testing.T) {
 	inTable := make(map[apply.Code]string)
 	inExamples := make(map[apply.Code]string)
-	for code, c := range commands {
+	for code, c := range commandsByCode {
 		if c.name != "" {
 			inTable[apply.Code(code)] = c.name
 		}
@@ -157,7 +157,7 @@ func TestCommandEncodingRoundTrip(t *testing.T) {
 	for _, c := range exampleCommands() {
 		t.Run(reflect.TypeOf(c).Name(), func(t *testing.T) {
 			checkAllFieldsSet(t, reflect.ValueOf(c), reflect.TypeOf(c).Name())
-			want := Entry{At: startTime, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, ETags: []apply.ETag{1, 1 << 63}}, Command: c}
+			want := Entry{At: startTime, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), Precondition: Precondition{Exists: true, Absent: true, ETags: []apply.ETag{1, 1 << 63}}, Command: c}
 			data, err := EncodeBatch([]Entry{want, want})
 			if err != nil {
 				t.Fatal(err)
@@ -217,11 +217,11 @@ func TestDecodeBatchRejectsInvalidInput(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return append([]byte{batchVersion}, b...)
+		return append([]byte{batchFormatVersion}, b...)
 	}
 	for name, data := range map[string][]byte{
 		"no data":                  {},
-		"another version":          append([]byte{batchVersion + 1}, valid[1:]...),
+		"another version":          append([]byte{batchFormatVersion + 1}, valid[1:]...),
 		"truncated":                valid[:len(valid)-1],
 		"trailing bytes":           append(bytes.Clone(valid), 0),
 		"no entries":               raw([]any{}),
@@ -264,7 +264,7 @@ func TestBatchLimits(t *testing.T) {
 	if _, err := EncodeBatch([]Entry{tooLarge}); err == nil {
 		t.Error("EncodeBatch with too many bytes succeeded, want an error")
 	}
-	if _, err := DecodeBatch(append([]byte{batchVersion}, make([]byte, maxBatchBytes)...)); err == nil {
+	if _, err := DecodeBatch(append([]byte{batchFormatVersion}, make([]byte, maxBatchBytes)...)); err == nil {
 		t.Error("DecodeBatch with too many bytes succeeded, want an error")
 	}
 }

@@ -5,10 +5,10 @@ import (
 	"authd/zone"
 )
 
-// A Condition is a precondition on the object that a command changes, as in If-Match and
+// A Precondition is a precondition on the object that a command changes, as in If-Match and
 // If-None-Match (RFC 9110, section 13.1). It is evaluated when the command is applied, because
 // concurrent writes are ordered only there. The zero Condition always holds.
-type Condition struct {
+type Precondition struct {
 	_ struct{} `cbor:",toarray"`
 	// Exists requires the object to exist.
 	Exists bool
@@ -18,10 +18,10 @@ type Condition struct {
 	ETags []apply.ETag
 }
 
-// MaxETags is the maximum number of ETags in a Condition.
-const MaxETags = 16
+// MaxPreconditionETags is the maximum number of ETags in a Condition.
+const MaxPreconditionETags = 16
 
-func (c Condition) isSet() bool { return c.Exists || c.Absent || len(c.ETags) > 0 }
+func (c Precondition) isSet() bool { return c.Exists || c.Absent || len(c.ETags) > 0 }
 
 // IfMatchField and IfNoneMatchField are the values of [apply.Rejection.Field] for a failed
 // Condition.
@@ -30,16 +30,16 @@ const (
 	IfNoneMatchField = "If-None-Match"
 )
 
-// checkCondition rejects cmd if c does not hold. If the object is missing and the command cannot
+// checkPrecondition rejects cmd if c does not hold. If the object is missing and the command cannot
 // create it, the command is left to reject that itself.
-func (t *tables) checkCondition(c Condition, info *commandInfo, cmd Command) *apply.Rejection {
+func (t *tables) checkPrecondition(c Precondition, info *commandInfo, cmd Command) *apply.Rejection {
 	if !c.isSet() {
 		return nil
 	}
-	if info.etag == nil {
+	if info.currentETag == nil {
 		return apply.Invalid(IfMatchField, "no condition is taken with this request: send it without")
 	}
-	current := info.etag(t, cmd)
+	current := info.currentETag(t, cmd)
 	switch {
 	case current != 0 && c.Absent:
 		return apply.Stale(IfNoneMatchField, "it already exists: read it, then change it")
@@ -56,24 +56,25 @@ func (t *tables) checkCondition(c Condition, info *commandInfo, cmd Command) *ap
 	return apply.Stale(IfMatchField, "somebody else has changed it since you read it: read it again, and repeat your change")
 }
 
-// etagAfter returns the ETag of the object that c has just changed, which the client can use as the
-// precondition of its next write. It returns 0 if the object no longer exists or has no ETag.
-func (t *tables) etagAfter(info *commandInfo, c Command) apply.ETag {
-	if c, ok := c.(SetRecords); ok && c.Replace == ReplaceSameType && len(c.Sets) == 1 {
+// etagAfterCommand returns the ETag of the object that c has just changed, which the client can use
+// as the precondition of its next write. It returns 0 if the object no longer exists or has no
+// ETag.
+func (t *tables) etagAfterCommand(info *commandInfo, c Command) apply.ETag {
+	if c, ok := c.(SetRecords); ok && c.Replace == ReplaceSameType && len(c.RRsets) == 1 {
 		// In the most common case, the command itself holds the new records.
-		return apply.RRsetETag(c.Sets, c.Sets[0].Owner, c.Sets[0].Type)
+		return apply.RRsetETag(c.RRsets, c.RRsets[0].Owner, c.RRsets[0].Type)
 	}
-	if info.etag == nil {
+	if info.currentETag == nil {
 		return 0
 	}
-	return info.etag(t, c)
+	return info.currentETag(t, c)
 }
 
 // extraRecords returns the operator's records in the platform zone apex or, if apex is empty, the
 // extra records of the domain id.
 func (t *tables) extraRecords(apex zone.Name, id ID) []zone.RRset {
 	if apex == "" {
-		if d, ok := t.find(id); ok {
+		if d, ok := t.findDomain(id); ok {
 			return d.Records
 		}
 		return nil
@@ -87,10 +88,10 @@ func (t *tables) extraRecords(apex zone.Name, id ID) []zone.RRset {
 // recordsETag returns the current ETag of the RRset that c changes, or 0 unless c changes exactly
 // one.
 func (t *tables) recordsETag(c SetRecords) apply.ETag {
-	if c.Replace > ReplaceAllTypes || len(c.Sets) != 1 {
+	if c.Replace > ReplaceAllTypes || len(c.RRsets) != 1 {
 		return 0
 	}
-	return apply.RRsetETag(t.extraRecords(c.Apex, c.Domain), c.Sets[0].Owner, c.Sets[0].Type)
+	return apply.RRsetETag(t.extraRecords(c.PlatformApex, c.Domain), c.RRsets[0].Owner, c.RRsets[0].Type)
 }
 
 func (t *tables) poolETag(id string) apply.ETag {
@@ -129,7 +130,7 @@ func (t *tables) tenantETag(id string) apply.ETag {
 }
 
 func (t *tables) domainETag(id ID) apply.ETag {
-	if d, ok := t.find(id); ok {
+	if d, ok := t.findDomain(id); ok {
 		return d.ETag()
 	}
 	return 0
@@ -137,5 +138,5 @@ func (t *tables) domainETag(id ID) apply.ETag {
 
 // ETag returns the ETag of d, which covers the fields that [PatchDomain] can change.
 func (d *Domain) ETag() apply.ETag {
-	return apply.NewETag(apply.HashObject(apply.SeedETag, PatchDomain{ID: d.ID, Pool: &d.Pool, Labels: &d.Labels, DMARC: &d.DMARC, SigningScope: new(d.scopeLimit()), Names: &d.Names}))
+	return apply.NewETag(apply.HashObject(apply.SeedETag, PatchDomain{ID: d.ID, Pool: &d.Pool, Labels: &d.Labels, DMARC: &d.DMARC, SigningScope: new(d.signingScopeLimit()), CustomerNames: &d.CustomerNames}))
 }

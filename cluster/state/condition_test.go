@@ -31,10 +31,10 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 		"name server":         {server("192.0.2.1"), server("192.0.2.2"), nil},
 		"tenant":              {accounts.PatchTenant{ID: "acme", Suspended: new(true)}, accounts.PatchTenant{ID: "acme", MaxDomains: new(uint32(5))}, nil},
 		"domain":              {PatchDomain{ID: testID(1), DMARC: &policyNone}, PatchDomain{ID: testID(1), DMARC: &policyReject}, nil},
-		"record of a zone":    {SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{txt(zoneOwner, "a")}}, SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{txt(zoneOwner, "b")}}, SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{{Owner: mustName(zoneOwner), Type: zone.TypeTXT}}}},
-		"record of a domain":  {SetRecords{Domain: testID(1), Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Sets: []zone.RRset{txt(domainOwner, "b")}}, SetRecords{Domain: testID(1), Sets: []zone.RRset{{Owner: mustName(domainOwner), Type: zone.TypeTXT}}}},
-		"values of a record":  {SetRecords{Domain: testID(1), Replace: ReplaceListedValues, Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: ReplaceListedValues, Sets: []zone.RRset{txt(domainOwner, "b")}}, nil},
-		"all types of a name": {SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{txt(domainOwner, "b")}}, nil},
+		"record of a zone":    {SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{txt(zoneOwner, "a")}}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{txt(zoneOwner, "b")}}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{{Owner: mustName(zoneOwner), Type: zone.TypeTXT}}}},
+		"record of a domain":  {SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "b")}}, SetRecords{Domain: testID(1), RRsets: []zone.RRset{{Owner: mustName(domainOwner), Type: zone.TypeTXT}}}},
+		"values of a record":  {SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []zone.RRset{txt(domainOwner, "b")}}, nil},
+		"all types of a name": {SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{txt(domainOwner, "b")}}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -44,13 +44,13 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 			if first.ETag == 0 || first.ETag == initialTag {
 				t.Fatalf("ETag after the first write = %s, want nonzero and different from %s", first.ETag, initialTag)
 			}
-			f.author.If = Condition{ETags: []apply.ETag{7, initialTag}}
+			f.entryTemplate.Precondition = Precondition{ETags: []apply.ETag{7, initialTag}}
 			f.mustReject(c.second, apply.KindStale, IfMatchField, "read it again")
-			f.author.If = Condition{Absent: true}
+			f.entryTemplate.Precondition = Precondition{Absent: true}
 			f.mustReject(c.second, apply.KindStale, IfNoneMatchField, "already")
-			f.author.If = Condition{ETags: []apply.ETag{7, first.ETag}}
+			f.entryTemplate.Precondition = Precondition{ETags: []apply.ETag{7, first.ETag}}
 			second := f.mustApply(c.second)
-			f.author.If = Condition{}
+			f.entryTemplate.Precondition = Precondition{}
 			if repeated := f.mustApply(c.second); repeated.Changed || repeated.ETag != second.ETag {
 				t.Errorf("repeated write: ETag = %s, want %s and no change", repeated.ETag, second.ETag)
 			}
@@ -60,14 +60,14 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 			if c.remove == nil {
 				return
 			}
-			f.author.If = Condition{Exists: true}
+			f.entryTemplate.Precondition = Precondition{Exists: true}
 			if r := f.mustApply(c.remove); r.ETag != 0 {
 				t.Errorf("ETag after removal = %s, want zero", r.ETag)
 			}
 			f.mustReject(c.second, apply.KindStale, IfMatchField, "does not exist")
-			f.author.If = Condition{ETags: []apply.ETag{second.ETag}}
+			f.entryTemplate.Precondition = Precondition{ETags: []apply.ETag{second.ETag}}
 			f.mustReject(c.second, apply.KindStale, IfMatchField, "does not exist")
-			f.author.If = Condition{Absent: true}
+			f.entryTemplate.Precondition = Precondition{Absent: true}
 			f.mustApply(c.second)
 		})
 	}
@@ -90,7 +90,7 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 	if after := tags(); after != before {
 		t.Errorf("ETags of pool, tenant, domain and zone changed from %v to %v, want no change", before, after)
 	}
-	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeTXT, 300, "a")}})
+	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeTXT, 300, "a")}})
 	if after := tags(); after[3] == before[3] {
 		t.Error("adding a record did not change the zone's ETag, so a conditional delete could remove it unnoticed")
 	}
@@ -99,11 +99,11 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 // A request for a missing object is rejected as not found, not for its condition.
 func TestNotFoundTakesPrecedenceOverCondition(t *testing.T) {
 	f := newFixture(t)
-	f.author.If = Condition{ETags: []apply.ETag{7}}
+	f.entryTemplate.Precondition = Precondition{ETags: []apply.ETag{7}}
 	f.mustReject(platform.RemovePool{ID: "none"}, apply.KindNotFound, "pool")
 	f.mustReject(accounts.PatchTenant{ID: "none"}, apply.KindNotFound, "tenant")
 	f.mustReject(PatchDomain{ID: testID(9)}, apply.KindNotFound, "domain")
-	f.mustReject(RecordClusterEvent{Event: "node.removed", Node: "node-1"}, apply.KindInvalid, IfMatchField, "without")
+	f.mustReject(RecordClusterEvent{EventType: "node.removed", Node: "node-1"}, apply.KindInvalid, IfMatchField, "without")
 }
 
 func TestETagHasCanonicalText(t *testing.T) {
@@ -120,12 +120,14 @@ func TestETagHasCanonicalText(t *testing.T) {
 }
 
 // currentETag returns the ETag of the object that c modifies.
-func currentETag(tab State, c Command) apply.ETag { return commands[c.Code()].etag(tab.tables(), c) }
+func currentETag(tab State, c Command) apply.ETag {
+	return commandsByCode[c.Code()].currentETag(tab.tables(), c)
+}
 
 func TestDomainETagCoversCustomerNames(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	before := f.domain(id).ETag()
-	f.mustApply(PatchDomain{ID: id, Names: &CustomerNames{Bounce: "em77"}})
+	f.mustApply(PatchDomain{ID: id, CustomerNames: &CustomerNames{Bounce: "em77"}})
 	if f.domain(id).ETag() == before {
 		t.Error("changing the customer names did not change the domain's ETag")
 	}

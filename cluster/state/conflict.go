@@ -7,8 +7,8 @@ func domainConflict(ids []ID, field, format string, args ...any) *apply.Rejectio
 	return apply.DomainConflict(idStrings(ids), field, format, args...)
 }
 
-// formatIDs formats the first few of ids for a message.
-func formatIDs(ids []ID) string { return apply.JoinTruncated(idStrings(ids)) }
+// formatFirstIDs formats the first few of ids for a message.
+func formatFirstIDs(ids []ID) string { return apply.JoinTruncated(idStrings(ids)) }
 
 func idStrings(ids []ID) (list []string) {
 	for _, id := range ids {

@@ -17,19 +17,21 @@ import (
 // CustomerNames holds the owner names of the CNAME records that a customer adds in CNAME mode,
 // relative to the domain.
 type CustomerNames struct {
-	// DKIM has one selector for each slot, grouped by algorithm.
-	DKIM     []string `cbor:"1,keyasint,omitempty"`
-	Bounce   string   `cbor:"2,keyasint,omitempty"`
-	Tracking string   `cbor:"3,keyasint,omitempty"`
+	// DKIMSelectors has one selector for each slot, grouped by algorithm.
+	DKIMSelectors []string `cbor:"1,keyasint,omitempty"`
+	Bounce        string   `cbor:"2,keyasint,omitempty"`
+	Tracking      string   `cbor:"3,keyasint,omitempty"`
 }
 
-func (n CustomerNames) isEmpty() bool { return len(n.DKIM) == 0 && n.Bounce == "" && n.Tracking == "" }
+func (n CustomerNames) isEmpty() bool {
+	return len(n.DKIMSelectors) == 0 && n.Bounce == "" && n.Tracking == ""
+}
 
 // relativeNames returns all owner names relative to the domain, with _domainkey appended to the
 // selectors.
 func (n CustomerNames) relativeNames() []string {
 	var list []string
-	for _, s := range n.DKIM {
+	for _, s := range n.DKIMSelectors {
 		list = append(list, s+"."+domainKeyLabel)
 	}
 	return append(list, n.Bounce, n.Tracking)
@@ -58,14 +60,14 @@ func (st State) Brand() string { return st.tables().brand() }
 // chooseCustomerNames returns the owner names for a new domain in CNAME mode. Names that c does not
 // request come from the pool's pattern, with a suffix that makes them unique, so that they never
 // have to change because of other records in the customer's DNS.
-func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, pattern platform.NamePattern, slots int) (CustomerNames, *apply.Rejection) {
-	names := namesFromPattern(pattern, w.brand(), d.Algorithms, slots).withSuffix(nameSuffix(d.Name, d.Tenant))
-	return w.withRequestedNames(d, names, c.Names, w.takenNames(d), slots)
+func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, pattern platform.RecordNamePattern, slots int) (CustomerNames, *apply.Rejection) {
+	names := namesFromPattern(pattern, w.brand(), d.Algorithms, slots).withSuffix(defaultRecordNameSuffix(d.Name, d.Tenant))
+	return w.withRequestedNames(d, names, c.CustomerNames, w.recordNamesInUse(d), slots)
 }
 
-// nameSuffix returns the suffix of the default record names for a domain and tenant. It depends on
-// nothing else, so that authd can find the records again after losing all data.
-func nameSuffix(domain zone.Name, tenant string) string {
+// defaultRecordNameSuffix returns the suffix of the default record names for a domain and tenant.
+// It depends on nothing else, so that authd can find the records again after losing all data.
+func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
 	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
 	return "-" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:4])
 }
@@ -73,14 +75,14 @@ func nameSuffix(domain zone.Name, tenant string) string {
 // withSuffix returns n with suffix appended to every name.
 func (n CustomerNames) withSuffix(suffix string) CustomerNames {
 	out := CustomerNames{Bounce: n.Bounce + suffix, Tracking: n.Tracking + suffix}
-	for _, s := range n.DKIM {
-		out.DKIM = append(out.DKIM, s+suffix)
+	for _, s := range n.DKIMSelectors {
+		out.DKIMSelectors = append(out.DKIMSelectors, s+suffix)
 	}
 	return out
 }
 
 // namesFromPattern expands a pool's name pattern for the given algorithms and number of slots.
-func namesFromPattern(p platform.NamePattern, brand string, algorithms []keys.Algorithm, slots int) CustomerNames {
+func namesFromPattern(p platform.RecordNamePattern, brand string, algorithms []keys.Algorithm, slots int) CustomerNames {
 	names := CustomerNames{Bounce: p.Bounce, Tracking: p.Tracking}
 	if names.Bounce == "" {
 		names.Bounce = brand + "-bounce"
@@ -90,7 +92,7 @@ func namesFromPattern(p platform.NamePattern, brand string, algorithms []keys.Al
 	}
 	for _, a := range algorithms {
 		for slot := range slots {
-			names.DKIM = append(names.DKIM, p.Selector(brand, ifElse(a == keys.Ed25519, "-ed", "")+strconv.Itoa(slot+1)))
+			names.DKIMSelectors = append(names.DKIMSelectors, p.Selector(brand, ifElse(a == keys.Ed25519, "-ed", "")+strconv.Itoa(slot+1)))
 		}
 	}
 	return names
@@ -99,16 +101,16 @@ func namesFromPattern(p platform.NamePattern, brand string, algorithms []keys.Al
 // withRequestedNames returns names with the nonempty fields of requested substituted. It rejects
 // names that are invalid, repeated or in taken.
 func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
-	if n := len(requested.DKIM); n > 0 {
+	if n := len(requested.DKIMSelectors); n > 0 {
 		if n != slots*len(d.Algorithms) {
 			return names, apply.Invalid("names.dkim", "%d selectors: want %d for each of the pool's %d algorithms", n, slots, len(d.Algorithms))
 		}
-		for i, s := range requested.DKIM {
+		for i, s := range requested.DKIMSelectors {
 			if err := keys.CheckSelector(s); err != nil {
-				return names, apply.Invalid(apply.IndexedField("names.dkim", i), "%v", err)
+				return names, apply.Invalid(apply.IndexedFieldName("names.dkim", i), "%v", err)
 			}
 		}
-		names.DKIM = slices.Clone(requested.DKIM)
+		names.DKIMSelectors = slices.Clone(requested.DKIMSelectors)
 	}
 	for _, host := range []struct {
 		field, name string
@@ -137,13 +139,13 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 	return names, nil
 }
 
-// takenNames maps the record names that are verified for other domains with the same name as d to
-// those domains.
-func (t *tables) takenNames(d *Domain) map[string]*Domain {
+// recordNamesInUse maps the record names that are verified for other domains with the same name as
+// d to those domains.
+func (t *tables) recordNamesInUse(d *Domain) map[string]*Domain {
 	taken := make(map[string]*Domain)
 	for _, other := range t.domainsNamed(d.Name) {
 		if other.Mode == zone.ModeCNAME && other.ID != d.ID && other.hasOwnershipProof() {
-			for _, n := range other.Names.relativeNames() {
+			for _, n := range other.CustomerNames.relativeNames() {
 				taken[n] = other
 			}
 		}
@@ -151,19 +153,19 @@ func (t *tables) takenNames(d *Domain) map[string]*Domain {
 	return taken
 }
 
-// A Purpose identifies the function of a record that a customer adds.
-type Purpose string
+// A RecordPurpose identifies the function of a record that a customer adds.
+type RecordPurpose string
 
 // These values are part of the API.
 const (
-	PurposeDelegation Purpose = "delegation"
-	PurposeDKIM       Purpose = "dkim"
-	PurposeBounce     Purpose = "bounce"
-	PurposeTracking   Purpose = "click"
-	PurposeWildcard   Purpose = "wildcard"
-	PurposeMX         Purpose = "mx"
-	PurposeSPF        Purpose = "spf"
-	PurposeDMARC      Purpose = "dmarc"
+	PurposeDelegation RecordPurpose = "delegation"
+	PurposeDKIM       RecordPurpose = "dkim"
+	PurposeBounce     RecordPurpose = "bounce"
+	PurposeTracking   RecordPurpose = "click"
+	PurposeWildcard   RecordPurpose = "wildcard"
+	PurposeMX         RecordPurpose = "mx"
+	PurposeSPF        RecordPurpose = "spf"
+	PurposeDMARC      RecordPurpose = "dmarc"
 )
 
 // A CustomerRecord is a record that a customer must add to their own DNS.
@@ -173,42 +175,43 @@ type CustomerRecord struct {
 	Type    string
 	Value   string // in zone file syntax; names end with a dot
 	TTL     uint32
-	Purpose Purpose
+	Purpose RecordPurpose
 	// Target is the name to which the record points.
 	Target zone.Name
 	// ObservedIndex is the record's index in [Domain.Observed], or -1 if it is not tracked there.
 	ObservedIndex int
 }
 
-// CustomerTTL is the TTL recommended for customers' records, in seconds. Only their targets change,
-// so the TTL matters only for correcting a misconfiguration, for which an hour is short enough.
-const CustomerTTL = 3600
+// CustomerRecordTTL is the TTL recommended for customers' records, in seconds. Only their targets
+// change, so the TTL matters only for correcting a misconfiguration, for which an hour is short
+// enough.
+const CustomerRecordTTL = 3600
 
 // CustomerRecords returns the records that the customer must add to set up d.
 func (d *Domain) CustomerRecords() []CustomerRecord {
 	if d.Mode == zone.ModeDelegated {
 		records := make([]CustomerRecord, 0, len(d.Servers))
 		for _, s := range d.Servers {
-			records = append(records, CustomerRecord{Owner: d.Name, Type: "NS", Value: s.Name.String(), TTL: CustomerTTL, Purpose: PurposeDelegation, Target: s.Name})
+			records = append(records, CustomerRecord{Owner: d.Name, Type: "NS", Value: s.Name.String(), TTL: CustomerRecordTTL, Purpose: PurposeDelegation, Target: s.Name})
 		}
 		return records
 	}
 	var records []CustomerRecord
-	add := func(p Purpose, index int, t zone.Target, name string) {
+	add := func(p RecordPurpose, index int, t zone.Target, name string) {
 		if t.Name == "" {
 			return
 		}
 		if n, err := d.Name.Child(strings.Split(name, ".")...); err == nil {
 			// AddDomain rejects names that are too long.
-			records = append(records, CustomerRecord{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerTTL, Purpose: p, Target: t.Name, ObservedIndex: index})
+			records = append(records, CustomerRecord{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerRecordTTL, Purpose: p, Target: t.Name, ObservedIndex: index})
 		}
 	}
 	for i, t := range d.Targets.Keys {
-		add(PurposeDKIM, i, t, d.Names.DKIM[i]+"."+domainKeyLabel)
+		add(PurposeDKIM, i, t, d.CustomerNames.DKIMSelectors[i]+"."+domainKeyLabel)
 	}
-	add(PurposeBounce, len(d.Targets.Keys), d.Targets.Bounce, d.Names.Bounce)
-	add(PurposeTracking, len(d.Targets.Keys)+1, d.Targets.Tracking, d.Names.Tracking)
-	if r, ok := d.WildcardRecord(); ok && d.NeedsWildcard() {
+	add(PurposeBounce, len(d.Targets.Keys), d.Targets.Bounce, d.CustomerNames.Bounce)
+	add(PurposeTracking, len(d.Targets.Keys)+1, d.Targets.Tracking, d.CustomerNames.Tracking)
+	if r, ok := d.DKIMWildcardRecord(); ok && d.NeedsWildcard() {
 		records = append(records, r)
 	}
 	if d.DMARC != "" {
@@ -239,7 +242,7 @@ func (d *Domain) slotIndex(label string) int {
 
 // slotLabelAt returns the label, such as "k1", of the slot at index i in d.Targets.Keys.
 func (d *Domain) slotLabelAt(i int) string {
-	return labelOfSlot(d.Algorithms, d.SlotCount(), i)
+	return labelOfSlot(d.Algorithms, d.SlotsPerAlgorithm(), i)
 }
 
 func labelOfSlot(algorithms []keys.Algorithm, slots, i int) string {
@@ -265,8 +268,8 @@ func (d *Domain) Selector(k keys.Key) string {
 	if d.Mode != zone.ModeCNAME {
 		return k.Selector
 	}
-	if pos := d.slotIndex(k.Selector); pos >= 0 && pos < len(d.Names.DKIM) {
-		return d.Names.DKIM[pos]
+	if pos := d.slotIndex(k.Selector); pos >= 0 && pos < len(d.CustomerNames.DKIMSelectors) {
+		return d.CustomerNames.DKIMSelectors[pos]
 	}
 	panic(fmt.Sprintf("key %s of domain %s has no slot", k.Selector, d.ID))
 }
@@ -283,11 +286,11 @@ func (d *Domain) SlotLabel(r CustomerRecord) string {
 // DomainOfTarget returns the domain that owns n, a bound or generated name in a platform zone.
 func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
 	t := st.tables()
-	if holders := t.indexes[byBoundName].lookup(n); len(holders) > 0 {
-		return t.find(holders[0])
+	if holders := t.indexes[indexByBoundTarget].lookup(n); len(holders) > 0 {
+		return t.findDomain(holders[0])
 	}
 	if id, ok := FindIDInName(n); ok {
-		return t.find(id)
+		return t.findDomain(id)
 	}
 	return nil, false
 }
@@ -302,10 +305,10 @@ func FindIDInName(n zone.Name) (ID, bool) {
 	return ID{}, false
 }
 
-// MissingPrerequisites returns the platform zone and the name server label that must be added
+// MissingZoneAndServerFor returns the platform zone and the name server label that must be added
 // before n, a name that authd once generated for a customer, can be served again. Each is empty if
 // it exists or is not needed.
-func (st State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string) {
+func (st State) MissingZoneAndServerFor(n zone.Name) (apex zone.Name, server string) {
 	for ; n != zone.Root; n = n.Parent() {
 		if _, err := ParseID(n.FirstLabel()); err != nil {
 			continue
@@ -318,7 +321,7 @@ func (st State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string
 		if _, ok := st.PlatformConfig().ZoneByApex(n.Parent()); !ok {
 			apex = n.Parent()
 		}
-		if _, ok := st.PlatformConfig().NameServer(n.FirstLabel()); !ok && platform.IsServerLabel(n.FirstLabel()) {
+		if _, ok := st.PlatformConfig().NameServer(n.FirstLabel()); !ok && platform.IsNameServerLabel(n.FirstLabel()) {
 			server = n.FirstLabel()
 		}
 		break
@@ -329,9 +332,9 @@ func (st State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string
 // The customer's DNS determines which key can sign next, so a domain sometimes has to wait for its
 // customer to add or delete a record.
 
-// AwaitedRecords returns the records of which the customer must add one before the next key in
-// ring, the ring of d, can sign. It returns none if d is not waiting for its customer.
-func (d *Domain) AwaitedRecords(ring keys.Ring) []CustomerRecord {
+// RecordsNeededForNextKey returns the records of which the customer must add one before the next
+// key in ring, the ring of d, can sign. It returns none if d is not waiting for its customer.
+func (d *Domain) RecordsNeededForNextKey(ring keys.Ring) []CustomerRecord {
 	needsRecord := func(a keys.Algorithm) bool { return ring.NeedsCustomerRecord(a) }
 	if !slices.ContainsFunc(d.Algorithms, needsRecord) {
 		return nil
@@ -340,11 +343,11 @@ func (d *Domain) AwaitedRecords(ring keys.Ring) []CustomerRecord {
 		switch {
 		case r.Purpose == PurposeDelegation:
 			return !d.Observation(r).isMissingOrWrong()
-		case r.Purpose != PurposeDKIM || !needsRecord(d.Algorithms[r.ObservedIndex/d.SlotCount()]):
+		case r.Purpose != PurposeDKIM || !needsRecord(d.Algorithms[r.ObservedIndex/d.SlotsPerAlgorithm()]):
 			return true
 		}
-		active, _ := ring.ActiveKey(d.Algorithms[r.ObservedIndex/d.SlotCount()])
-		return d.SlotLabel(r) == active.Selector || !d.Observation(r).isMissingOrWrong() && !d.SafeToRemove(r, ring)
+		active, _ := ring.ActiveKey(d.Algorithms[r.ObservedIndex/d.SlotsPerAlgorithm()])
+		return d.SlotLabel(r) == active.Selector || !d.Observation(r).isMissingOrWrong() && !d.IsObsoleteTXTKeyRecord(r, ring)
 	})
 }
 
@@ -356,9 +359,9 @@ func OwnerNames(records []CustomerRecord) (names []string) {
 	return names
 }
 
-// SafeToRemove reports whether the customer can delete r, because it is a pasted TXT record whose
-// key has been revoked or removed.
-func (d *Domain) SafeToRemove(r CustomerRecord, ring keys.Ring) bool {
+// IsObsoleteTXTKeyRecord reports whether the customer can delete r, because it is a pasted TXT
+// record whose key has been revoked or removed.
+func (d *Domain) IsObsoleteTXTKeyRecord(r CustomerRecord, ring keys.Ring) bool {
 	observed := d.Observation(r)
 	if r.Purpose != PurposeDKIM || observed.Status != StatusFound || observed.TXTKeyID == 0 {
 		return false
@@ -370,7 +373,7 @@ func (d *Domain) SafeToRemove(r CustomerRecord, ring keys.Ring) bool {
 // CompromisedTXTKeyRecords returns the customer's pasted TXT records that still publish a
 // compromised key.
 func (d *Domain) CompromisedTXTKeyRecords(ring keys.Ring) []CustomerRecord {
-	stolen := ring.RevokedTXTKeys()
+	stolen := ring.RevokedKeysWithTXTCopy()
 	if len(stolen) == 0 {
 		return nil
 	}
@@ -379,23 +382,23 @@ func (d *Domain) CompromisedTXTKeyRecords(ring keys.Ring) []CustomerRecord {
 	})
 }
 
-// HasTXTKeys reports whether the customer publishes any key of d as a TXT record instead of a
+// HasAnyTXTKey reports whether the customer publishes any key of d as a TXT record instead of a
 // CNAME.
-func (d *Domain) HasTXTKeys() bool {
-	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID != 0 })
+func (d *Domain) HasAnyTXTKey() bool {
+	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.ownershipObservations(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID != 0 })
 }
 
-// UsesTXTKeys reports whether the customer appears unable to add CNAME records: all key records
+// UsesOnlyTXTKeys reports whether the customer appears unable to add CNAME records: all key records
 // that were found are TXT records, and at least one was added after d was created. Older ones show
 // nothing, because authd had not asked for a CNAME yet.
-func (d *Domain) UsesTXTKeys() bool {
+func (d *Domain) UsesOnlyTXTKeys() bool {
 	isAlias := func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID == 0 }
 	addedLater := func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since >= d.CreatedAt }
-	return d.HasTXTKeys() && !slices.ContainsFunc(d.proofRecords(), isAlias) && slices.ContainsFunc(d.proofRecords(), addedLater)
+	return d.HasAnyTXTKey() && !slices.ContainsFunc(d.ownershipObservations(), isAlias) && slices.ContainsFunc(d.ownershipObservations(), addedLater)
 }
 
-// IsPreexisting reports whether the customer already had the record r when d was imported.
-func (d *Domain) IsPreexisting(r CustomerRecord) bool {
+// RecordPredatesImport reports whether the customer already had the record r when d was imported.
+func (d *Domain) RecordPredatesImport(r CustomerRecord) bool {
 	observed := d.Observation(r)
 	return observed.Status == StatusFound && observed.Since < d.CreatedAt
 }
@@ -413,22 +416,22 @@ func (d *Domain) KeyTXTValue(r CustomerRecord, ring keys.Ring) string {
 	return ""
 }
 
-// EffectiveHost returns the bounce host or tracking host that currently works for d. If the
+// WorkingHostFor returns the bounce host or tracking host that currently works for d. If the
 // customer's record was found, that is the customer's name and isCustomers is true. Otherwise it is
 // the target in the platform zone, or "" for a delegated domain.
-func (d *Domain) EffectiveHost(p Purpose) (host string, isCustomers bool) {
+func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool) {
 	if d.Mode == zone.ModeDelegated {
 		if len(d.Observed) == 0 || d.Observed[0].Status != StatusFound {
 			return "", false
 		}
-		return ifElse(p == PurposeBounce, platform.LabelBounce, platform.LabelTracking) + "." + d.Name.Host(), true
+		return ifElse(p == PurposeBounce, platform.BounceSubtreeLabel, platform.TrackingSubtreeLabel) + "." + d.Name.Host(), true
 	}
 	pos := len(d.Targets.Keys)
-	name := d.Names.Bounce
+	name := d.CustomerNames.Bounce
 	target := d.Targets.Bounce
 	if p == PurposeTracking {
 		pos = pos + 1
-		name = d.Names.Tracking
+		name = d.CustomerNames.Tracking
 		target = d.Targets.Tracking
 	}
 	if target.Name != "" && pos < len(d.Observed) && d.Observed[pos].Status == StatusFound {

@@ -14,15 +14,15 @@ import (
 
 func (f *fixture) checkCustomerNames(id ID, want CustomerNames) {
 	f.t.Helper()
-	if got := f.domain(id).Names; !slices.Equal(got.relativeNames(), want.relativeNames()) {
+	if got := f.domain(id).CustomerNames; !slices.Equal(got.relativeNames(), want.relativeNames()) {
 		f.t.Errorf("Names = %v, want %v", got, want)
 	}
 }
 
 func TestCustomerNamesFromBrandPoolOrRequest(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	patterned := testPoolSpec()
-	patterned.Names = platform.NamePattern{DKIM: "s{n}.mail", Bounce: "rp"}
+	patterned.RecordNamePattern = platform.RecordNamePattern{DKIM: "s{n}.mail", Bounce: "rp"}
 	f.mustApply(platform.PutPool{ID: "two", Spec: patterned})
 	add := func(n uint64, domain string, edit func(*AddDomain)) ID {
 		c := newAddDomain(testID(n), domain, zone.ModeCNAME, "acme")
@@ -34,10 +34,12 @@ func TestCustomerNamesFromBrandPoolOrRequest(t *testing.T) {
 	f.checkCustomerNames(brand, CustomerNames{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
 	pool := add(2, "b.test", func(c *AddDomain) { c.Pool = "two" })
 	f.checkCustomerNames(pool, CustomerNames{[]string{"s1.mail-sqld", "s2.mail-sqld", "s3.mail-sqld"}, "rp-sqld", "links-sqld"})
-	requested := add(3, "c.test", func(c *AddDomain) { c.Names = CustomerNames{DKIM: []string{"s1", "s2"}, Bounce: "em77"} })
+	requested := add(3, "c.test", func(c *AddDomain) {
+		c.CustomerNames = CustomerNames{DKIMSelectors: []string{"s1", "s2"}, Bounce: "em77"}
+	})
 	f.checkCustomerNames(requested, CustomerNames{[]string{"s1", "s2"}, "em77", "links-27t3"})
-	if d := f.domain(requested); d.SlotCount() != 2 || d.ObservedCount() != 4 {
-		t.Errorf("SlotCount() = %d, ObservedCount() = %d; want 2, 4", d.SlotCount(), d.ObservedCount())
+	if d := f.domain(requested); d.SlotsPerAlgorithm() != 2 || d.NumRecordsToCheck() != 4 {
+		t.Errorf("SlotsPerAlgorithm() = %d, NumRecordsToCheck() = %d; want 2, 4", d.SlotsPerAlgorithm(), d.NumRecordsToCheck())
 	}
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test"}})
 	f.checkCustomerNames(add(4, "d.test", func(*AddDomain) {}), CustomerNames{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
@@ -45,13 +47,13 @@ func TestCustomerNamesFromBrandPoolOrRequest(t *testing.T) {
 }
 
 func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	both := testPoolSpec()
-	both.Policy.Algorithms = append(both.Policy.Algorithms, keys.Ed25519)
+	both.RotationPolicy.Algorithms = append(both.RotationPolicy.Algorithms, keys.Ed25519)
 	f.mustApply(platform.PutPool{ID: "both", Spec: both})
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-	c.Pool, c.Standby = "both", nil
-	c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
+	c.Pool, c.StandbyKeys = "both", nil
+	c.ActiveKeys = append(c.ActiveKeys, keys.Material{Algorithm: keys.Ed25519, SealedForKeyID: 2, Payload: "v=DKIM1; k=ed25519; p=E", SealedPrivateKey: []byte("sealed")})
 	f.mustApply(c)
 	d := f.domain(testID(1))
 	f.checkCustomerNames(d.ID, CustomerNames{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas"})
@@ -63,19 +65,19 @@ func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
 	}
 	f.mustApply(f.newDNSCheck(d.ID, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusMissing, StatusMissing))
 	d = f.domain(testID(1))
-	if d.State != DomainVerified || !d.IsVerifiable() || d.Ring().Observed.NumSlots != 3 {
-		t.Errorf("state = %s, IsVerifiable() = %t; want verified, true and 3 slots", d.State, d.IsVerifiable())
+	if d.State != DomainVerified || !d.SignaturesVerifiable() || d.Ring().CustomerDNS.SlotsPerAlgorithm != 3 {
+		t.Errorf("state = %s, SignaturesVerifiable() = %t; want verified, true and 3 slots", d.State, d.SignaturesVerifiable())
 	}
 }
 
 // Two tenants may have the same customer, or an attacker may claim the name. Neither case may
 // change the records that a customer was told to create.
 func TestTenantsGetDistinctCustomerNames(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "zeta"))
 	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"))
-	first := f.domain(testID(1)).Names
-	second := f.domain(testID(2)).Names
+	first := f.domain(testID(1)).CustomerNames
+	second := f.domain(testID(2)).CustomerNames
 	for _, n := range first.relativeNames() {
 		if slices.Contains(second.relativeNames(), n) {
 			t.Errorf("both tenants use the name %s, want distinct names", n)
@@ -89,61 +91,61 @@ func TestTenantsGetDistinctCustomerNames(t *testing.T) {
 
 	c := newAddDomain(testID(4), "customer.test", zone.ModeCNAME, "fourth")
 	f.mustApply(accounts.AddTenant{ID: "fourth"})
-	c.Names = CustomerNames{Bounce: second.Bounce}
+	c.CustomerNames = CustomerNames{Bounce: second.Bounce}
 	f.mustReject(c, apply.KindConflict, "names", testID(2).String(), second.Bounce, "choose another")
 }
 
 // An attacker adds the victim's domain with the record names that the victim has used for years.
 // The claim is unproven, so the victim can still migrate with those names.
 func TestUnprovenDomainReservesNoCustomerNames(t *testing.T) {
-	f := newVerifyingFixture(t)
-	names := CustomerNames{DKIM: []string{"s1", "s2", "s3"}, Bounce: "em77", Tracking: "go"}
+	f := newFixtureRequiringVerification(t)
+	names := CustomerNames{DKIMSelectors: []string{"s1", "s2", "s3"}, Bounce: "em77", Tracking: "go"}
 	attacker := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "zeta")
 	victim := newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme")
-	attacker.Names, victim.Names = names, names
+	attacker.CustomerNames, victim.CustomerNames = names, names
 	f.mustApply(attacker)
 	f.mustApply(victim)
 	f.checkCustomerNames(testID(2), names)
 	f.verifyDomain(testID(2))
 	f.mustApply(accounts.AddTenant{ID: "third"})
 	late := newAddDomain(testID(3), "customer.test", zone.ModeCNAME, "third")
-	late.Names = CustomerNames{Bounce: "em77"}
+	late.CustomerNames = CustomerNames{Bounce: "em77"}
 	f.mustReject(late, apply.KindConflict, "names", "em77", "choose another")
 	f.checkInvariants()
 }
 
 func TestCustomerNamesValidation(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	for _, c := range []struct {
 		names    CustomerNames
 		field    string
 		wantText string
 	}{
-		{CustomerNames{DKIM: []string{"a", "b", "c", "d"}}, "names.dkim", "2 or 3"},
-		{CustomerNames{DKIM: []string{"a"}}, "names.dkim", "2 or 3"},
-		{CustomerNames{DKIM: []string{"a", "b", "a"}}, "names", "twice"},
-		{CustomerNames{DKIM: []string{"a", "b c"}}, "names.dkim[1]", "b c"},
-		{CustomerNames{DKIM: []string{"a", ""}}, "names.dkim[1]", "no selector"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b", "c", "d"}}, "names.dkim", "2 or 3"},
+		{CustomerNames{DKIMSelectors: []string{"a"}}, "names.dkim", "2 or 3"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b", "a"}}, "names", "twice"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b c"}}, "names.dkim[1]", "b c"},
+		{CustomerNames{DKIMSelectors: []string{"a", ""}}, "names.dkim[1]", "no selector"},
 		{CustomerNames{Bounce: "a.b"}, "names.bounce", "one label"},
 		{CustomerNames{Tracking: "_x"}, "names.click", "one label"},
 		{CustomerNames{Bounce: "links", Tracking: "links"}, "names", "twice"},
 	} {
 		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-		add.Names = c.names
+		add.CustomerNames = c.names
 		f.mustReject(add, apply.KindInvalid, c.field, c.wantText)
 	}
 	delegated := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
-	delegated.Names.Bounce = "rp"
+	delegated.CustomerNames.Bounce = "rp"
 	f.mustReject(delegated, apply.KindInvalid, "names", "cname")
 	for _, c := range []struct {
-		pattern platform.NamePattern
+		pattern platform.RecordNamePattern
 		field   string
 	}{
-		{platform.NamePattern{DKIM: "s"}, "names.dkim"}, {platform.NamePattern{DKIM: "{n}{n}"}, "names.dkim"}, {platform.NamePattern{DKIM: "-{n}"}, "names.dkim"},
-		{platform.NamePattern{Bounce: "a.b"}, "names.bounce"}, {platform.NamePattern{Tracking: "*"}, "names.click"},
+		{platform.RecordNamePattern{DKIM: "s"}, "names.dkim"}, {platform.RecordNamePattern{DKIM: "{n}{n}"}, "names.dkim"}, {platform.RecordNamePattern{DKIM: "-{n}"}, "names.dkim"},
+		{platform.RecordNamePattern{Bounce: "a.b"}, "names.bounce"}, {platform.RecordNamePattern{Tracking: "*"}, "names.click"},
 	} {
 		pool := testPoolSpec()
-		pool.Names = c.pattern
+		pool.RecordNamePattern = c.pattern
 		f.mustReject(platform.PutPool{ID: "odd", Spec: pool}, apply.KindInvalid, c.field)
 	}
 }
@@ -151,28 +153,28 @@ func TestCustomerNamesValidation(t *testing.T) {
 // A record name that would be too long is rejected when the domain is added, before the customer
 // tries to create the record.
 func TestAddDomainRejectsOverlongRecordNames(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	long := strings.Repeat(strings.Repeat("x", 59)+".", 4) + "test"
 	f.mustReject(newAddDomain(testID(1), long, zone.ModeCNAME, "acme"), apply.KindInvalid, "domain", "too long")
 }
 
 func TestCustomerNamesFixedAfterVerification(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta"))
 	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
-	f.mustApply(PatchDomain{ID: testID(1), Names: &CustomerNames{DKIM: []string{"x1", "x2", "x3"}, Tracking: "go"}})
+	f.mustApply(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2", "x3"}, Tracking: "go"}})
 	f.checkCustomerNames(testID(1), CustomerNames{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
-	f.mustReject(PatchDomain{ID: testID(1), Names: &CustomerNames{DKIM: []string{"x1", "x2"}}}, apply.KindInvalid, "names.dkim", "want 3")
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2"}}}, apply.KindInvalid, "names.dkim", "want 3")
 	f.verifyDomain(testID(1))
-	f.mustReject(PatchDomain{ID: testID(2), Names: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "names", testID(1).String())
-	f.mustReject(PatchDomain{ID: testID(1), Names: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
+	f.mustReject(PatchDomain{ID: testID(2), CustomerNames: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "names", testID(1).String())
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
 	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
-	f.mustReject(PatchDomain{ID: testID(1), Names: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
+	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
 }
 
 func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(platform.RemoveZone{Apex: mustName("p-dns.example")})
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	for _, r := range f.domain(testID(1)).CustomerRecords() {
@@ -196,43 +198,43 @@ func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
 
 // An import adds customers whose records already exist.
 func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	live := newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme")
-	live.AlreadyInUse = true
+	live.KeyRecordExists = true
 	f.mustApply(live)
 	d := f.domain(testID(1))
-	if d.State != DomainVerified || !d.IsVerifiable() || d.SigningScope() != d.Name || d.Observed[1] != (ObservedRecord{}) {
+	if d.State != DomainVerified || !d.SignaturesVerifiable() || d.SigningScope() != d.Name || d.Observed[1] != (ObservedRecord{}) {
 		t.Errorf("domain = %+v, want verified, scoped to its own name, with the second slot unobserved", d)
 	}
 	thirdSlot := newAddDomain(testID(2), "send.customer2.test", zone.ModeCNAME, "acme")
-	thirdSlot.AlreadyInUse = true
-	thirdSlot.Active[0].Selector = "k3"
+	thirdSlot.KeyRecordExists = true
+	thirdSlot.ActiveKeys[0].Selector = "k3"
 	thirdSlot.SigningScope = mustName("customer2.test")
 	f.mustApply(thirdSlot)
-	if d := f.domain(testID(2)); !d.IsVerifiable() || d.SigningScope() != mustName("customer2.test") || d.Observed[0] != (ObservedRecord{}) {
+	if d := f.domain(testID(2)); !d.SignaturesVerifiable() || d.SigningScope() != mustName("customer2.test") || d.Observed[0] != (ObservedRecord{}) {
 		t.Errorf("domain = %+v, want verifiable, scoped to customer2.test, with the first slot unobserved", d)
 	}
 	invalid := newAddDomain(testID(3), "send.customer3.test", zone.ModeCNAME, "acme")
-	invalid.AlreadyInUse = true
+	invalid.KeyRecordExists = true
 	invalid.SigningScope = mustName("customer2.test")
 	f.mustReject(invalid, apply.KindInvalid, "signs_up_to", "customer2.test")
 	invalid.SigningScope = ""
-	invalid.Active = nil
-	invalid.Standby = nil
+	invalid.ActiveKeys = nil
+	invalid.StandbyKeys = nil
 	f.mustReject(invalid, apply.KindInvalid, "live", "key")
 	f.checkInvariants()
 }
 
 // An imported domain can take over a zone only after the previous owner has been marked lost.
 func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
-	f := newVerifyingFixture(t)
-	old := f.addDelegated(1, "send.customer.test", "acme")
+	f := newFixtureRequiringVerification(t)
+	old := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(old)
 	f.mustApply(f.newDNSCheck(old, StatusMissing))
 	live := newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta")
-	live.AlreadyInUse = true
+	live.KeyRecordExists = true
 	f.mustReject(live, apply.KindConflict, "domain", old.String())
-	f.advanceClock(lostTimeout)
+	f.advanceClock(domainLostTimeout)
 	f.mustApply(f.newDNSCheck(old, StatusMissing))
 	f.mustApply(live)
 	if _, ok := f.servedRRset(old, "send.customer.test", zone.TypeMX); ok || f.domain(old).VerifiedAt != 0 {
@@ -246,7 +248,7 @@ func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
 func TestCustomerSelectorTakesPrecedenceOverSlotName(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-	c.Names.DKIM = []string{"k2", "k3", "k1"}
+	c.CustomerNames.DKIMSelectors = []string{"k2", "k3", "k1"}
 	f.mustApply(c)
 	f.mustApply(RevokeKey{Domain: testID(1), Selector: "k3"})
 	ring := f.domain(testID(1)).Ring()
@@ -259,17 +261,17 @@ func TestCustomerSelectorTakesPrecedenceOverSlotName(t *testing.T) {
 // A bulk import adds domains without waiting for their keys to be generated.
 func TestDomainAddedWithoutKeysGetsKeys(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
-		f := newVerifyingFixture(t)
+		f := newFixtureRequiringVerification(t)
 		c := newAddDomain(testID(1), "send.customer.test", mode, "acme")
-		c.Active, c.Standby = nil, nil
+		c.ActiveKeys, c.StandbyKeys = nil, nil
 		f.mustApply(c)
 		f.verifyDomain(testID(1))
-		if d := f.domain(testID(1)); d.State != DomainVerified || d.IsVerifiable() {
-			t.Errorf("without keys: state = %s, IsVerifiable() = %t; want verified, false", d.State, d.IsVerifiable())
+		if d := f.domain(testID(1)); d.State != DomainVerified || d.SignaturesVerifiable() {
+			t.Errorf("without keys: state = %s, SignaturesVerifiable() = %t; want verified, false", d.State, d.SignaturesVerifiable())
 		}
 		f.checkInvariants()
 		f.runDueTasks()
-		if d := f.domain(testID(1)); !d.IsVerifiable() {
+		if d := f.domain(testID(1)); !d.SignaturesVerifiable() {
 			t.Errorf("mode %d: keys = %+v, want a verifiable active key", mode, d.Ring().Keys)
 		}
 		f.checkInvariants()

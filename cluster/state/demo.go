@@ -13,21 +13,21 @@ import (
 // A production cluster cannot enable it: a node with VerificationDisabled starts only if it listens
 // on loopback alone, the API can set neither field, and the cluster rejects backups of the demo.
 func (s Settings) SkipsCacheWait() bool {
-	return s.VerificationDisabled && s.DemoTenant == AllTenants
+	return s.VerificationDisabled && s.AlwaysVerifyTenant == VerifyAllTenants
 }
 
-// skipKeyCacheWait returns ring unchanged, except in the demo, where confirmed standby keys do not
-// wait for caches to drop authd's previous answer.
-func (t *tables) skipKeyCacheWait(ring keys.Ring) keys.Ring {
+// skipKeyCacheWaitInDemo returns ring unchanged, except in the demo, where confirmed standby keys
+// do not wait for caches to drop authd's previous answer.
+func (t *tables) skipKeyCacheWaitInDemo(ring keys.Ring) keys.Ring {
 	if !t.settings().SkipsCacheWait() {
 		return ring
 	}
-	return ring.SkipCacheWait()
+	return ring.SkipStandbyPublishIntervals()
 }
 
-// skipRecordCacheWait returns observed unchanged, except in the demo, where keys do not wait for
-// caches to drop the previous answer of the customer's DNS.
-func (t *tables) skipRecordCacheWait(observed []ObservedRecord) []ObservedRecord {
+// skipRecordCacheWaitInDemo returns observed unchanged, except in the demo, where keys do not wait
+// for caches to drop the previous answer of the customer's DNS.
+func (t *tables) skipRecordCacheWaitInDemo(observed []ObservedRecord) []ObservedRecord {
 	if !t.settings().SkipsCacheWait() {
 		return observed
 	}

@@ -10,7 +10,7 @@ import (
 
 var (
 	productionSettings = Settings{ClusterID: "test", Brand: "acme"}
-	demoSettings       = Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, DemoTenant: AllTenants}
+	demoSettings       = Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, AlwaysVerifyTenant: VerifyAllTenants}
 )
 
 // newFixtureWithNewCustomer returns a fixture with one CNAME domain, testID(1), whose records have
@@ -55,8 +55,8 @@ func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
 	const wait = 65 * 60
 	for name, s := range map[string]Settings{
 		"production":          productionSettings,
-		"demo_tenant alone":   {ClusterID: "test", Brand: "acme", DemoTenant: AllTenants},
-		"dev --examples mode": {ClusterID: "test", Brand: "acme", VerificationDisabled: true, DemoTenant: "acme"},
+		"demo_tenant alone":   {ClusterID: "test", Brand: "acme", AlwaysVerifyTenant: VerifyAllTenants},
+		"dev --examples mode": {ClusterID: "test", Brand: "acme", VerificationDisabled: true, AlwaysVerifyTenant: "acme"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixtureWithNewCustomer(t, s)
@@ -64,7 +64,7 @@ func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
 			for range 2 {
 				f.now += wait - 1
 				f.mustReject(rotate, apply.KindTooEarly, "key")
-				f.now += 1 + keys.ClockMargin
+				f.now += 1 + keys.ClockSkewMargin
 				f.mustApply(rotate)
 				f.runDueTasks()
 			}

@@ -10,11 +10,12 @@ import (
 	"authd/zone"
 )
 
-// A sharedContent is a textual form of the data that many domains share, for comparing two states.
-type sharedContent struct {
-	global  string
-	pools   map[string]string
-	records map[rrsetKey]string // the operator's records in the platform zones
+// A sharedConfigText is a textual form of the data that many domains share, for comparing two
+// states.
+type sharedConfigText struct {
+	global          string
+	pools           map[string]string
+	platformRecords map[rrsetKey]string // the operator's records in the platform zones
 }
 
 // An rrsetKey is the owner and type of an RRset.
@@ -23,12 +24,12 @@ type rrsetKey struct {
 	zone.Type
 }
 
-func (st State) sharedContent() sharedContent {
-	s := sharedContent{pools: map[string]string{}, records: map[rrsetKey]string{}}
+func (st State) sharedConfigText() sharedConfigText {
+	s := sharedConfigText{pools: map[string]string{}, platformRecords: map[rrsetKey]string{}}
 	all := strings.Builder{}
 	for p := range st.PlatformConfig().AllZones() {
 		for _, set := range p.Records {
-			s.records[rrsetKey{set.Owner, set.Type}] = fmt.Sprint(set)
+			s.platformRecords[rrsetKey{set.Owner, set.Type}] = fmt.Sprint(set)
 		}
 		spf, err := p.Apex.Child(platform.LabelSPF)
 		// Pass a fixed serial, so that the SOA does not differ.
@@ -36,86 +37,87 @@ func (st State) sharedContent() sharedContent {
 			if err == nil && set.Owner.In(spf) {
 				continue // pools are compared separately
 			}
-			if secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex); secondary != nil && !secondary.IsListed() {
+			if secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex); secondary != nil && !secondary.IsListedInNS() {
 				continue // an unlisted secondary gets no queries
 			}
-			if s.records[rrsetKey{set.Owner, set.Type}] == "" {
+			if s.platformRecords[rrsetKey{set.Owner, set.Type}] == "" {
 				fmt.Fprint(&all, set)
 			}
 		}
 		fmt.Fprint(&all, p.UnresolvableSince != 0) // affects which keys and domains sign
 	}
 	for secondary := range st.PlatformConfig().Secondaries() {
-		if secondary.IsListed() {
-			fmt.Fprint(&all, secondary.Name, secondary.ConfiguredAddresses()) // include addresses that are not published yet
+		if secondary.IsListedInNS() {
+			fmt.Fprint(&all, secondary.Name, secondary.DesiredAddresses()) // include addresses that are not published yet
 		}
 	}
 	s.global = all.String()
 	for p := range st.PlatformConfig().Pools() {
 		spec := p.PoolSpec
 		// These fields affect only new domains.
-		spec.Policy.Algorithms = nil
+		spec.RotationPolicy.Algorithms = nil
 		spec.Labels = nil
-		spec.Names = platform.NamePattern{}
+		spec.RecordNamePattern = platform.RecordNamePattern{}
 		spec.Tenants = nil
-		spec.KeepPending = false
+		spec.KeepPendingDomains = false
 		s.pools[p.ID] = fmt.Sprintf("%+v", spec)
 	}
 	return s
 }
 
-// AffectedDomains returns the domains whose DNS answers or signing differ between st and next, or
+// DomainsAffectedBy returns the domains whose DNS answers or signing differ between st and next, or
 // will as a result of the change, mapped to their tenants. It omits new domains. The state next
 // must be derived from st.
-func (st State) AffectedDomains(next State) map[ID]string {
-	c := stateDiff{prev: st, next: next, before: st.sharedContent(), after: next.sharedContent(), affected: map[ID]string{}, scannedScopes: map[zone.Name]bool{}}
-	c.addSharedChanges()
-	c.addRotations()
-	c.addRemovedVendors()
-	c.addSuspensions()
+func (st State) DomainsAffectedBy(next State) map[ID]string {
+	c := stateDiff{prev: st, next: next, sharedBefore: st.sharedConfigText(), sharedAfter: next.sharedConfigText(), tenantByAffectedDomain: map[ID]string{}, scannedScopes: map[zone.Name]bool{}}
+	c.addDomainsOfChangedConfig()
+	c.addDomainsOfRotations()
+	c.addDomainsOfRemovedVendors()
+	c.addDomainsOfSuspensionChanges()
 	old, cur := st.tables(), next.tables()
 	cur.domains.ScanChanged(&old.domains, func(id string, r storedDomain) {
 		if before, ok := old.domains.Get(id); !ok || before != r {
-			c.addSigningScope(cur.decodeDomain(r))
+			c.addDomainsInSigningScope(cur.decodeDomain(r))
 		}
 	})
 	old.domains.ScanChanged(&cur.domains, func(id string, r storedDomain) {
 		if after, ok := cur.domains.Get(id); !ok || after != r {
-			c.addSigningScope(old.decodeDomain(r))
+			c.addDomainsInSigningScope(old.decodeDomain(r))
 		}
 	})
-	return c.affected
+	return c.tenantByAffectedDomain
 }
 
 // A stateDiff collects the domains that a change affects. It compares shared data once rather than
 // for each domain.
 type stateDiff struct {
-	prev, next    State
-	before, after sharedContent
-	affected      map[ID]string
-	scannedScopes map[zone.Name]bool // names that addSigningScope has scanned
+	prev, next                State
+	sharedBefore, sharedAfter sharedConfigText
+	tenantByAffectedDomain    map[ID]string
+	scannedScopes             map[zone.Name]bool // names that addDomainsInSigningScope has scanned
 }
 
-// addSharedChanges adds the domains that depend on a pool, platform zone or secondary that changed.
-func (c *stateDiff) addSharedChanges() {
-	all := c.before.global != c.after.global
+// addDomainsOfChangedConfig adds the domains that depend on a pool, platform zone or secondary that
+// changed.
+func (c *stateDiff) addDomainsOfChangedConfig() {
+	all := c.sharedBefore.global != c.sharedAfter.global
 	pools := map[string]bool{}
 	for p := range c.prev.PlatformConfig().Pools() {
-		pools[p.ID] = c.before.pools[p.ID] != c.after.pools[p.ID]
+		pools[p.ID] = c.sharedBefore.pools[p.ID] != c.sharedAfter.pools[p.ID]
 	}
 	changed := func(key rrsetKey) {
 		all = all || key.Name == c.prev.Settings().DMARCPolicyName
 		for p := range c.prev.PlatformConfig().Pools() {
-			pools[p.ID] = pools[p.ID] || p.RefersTo(key.Name)
+			pools[p.ID] = pools[p.ID] || p.HasRecordPointingTo(key.Name)
 		}
 	}
-	for key, text := range c.before.records {
-		if c.after.records[key] != text {
+	for key, text := range c.sharedBefore.platformRecords {
+		if c.sharedAfter.platformRecords[key] != text {
 			changed(key)
 		}
 	}
-	for key := range c.after.records {
-		if c.before.records[key] == "" {
+	for key := range c.sharedAfter.platformRecords {
+		if c.sharedBefore.platformRecords[key] == "" {
 			changed(key)
 		}
 	}
@@ -123,71 +125,73 @@ func (c *stateDiff) addSharedChanges() {
 		return
 	}
 	c.prev.tables().domains.Scan(func(_ string, r storedDomain) bool {
-		if d := r.decodeHead(); all || pools[d.Pool] {
-			c.affected[d.ID] = d.Tenant
+		if d := r.decodeBasicFields(); all || pools[d.Pool] {
+			c.tenantByAffectedDomain[d.ID] = d.Tenant
 		}
 		return true
 	})
 }
 
-// addRotations adds the domains of the bulk rotations that were started or rolled back, whose keys
-// will change later.
-func (c *stateDiff) addRotations() {
+// addDomainsOfRotations adds the domains of the bulk rotations that were started or rolled back,
+// whose keys will change later.
+func (c *stateDiff) addDomainsOfRotations() {
 	for r := range c.next.Rotations().All() {
 		if before, ok := c.prev.Rotations().Get(r.ID); ok && before.RollingBack == r.RollingBack {
 			continue
 		}
 		scanned := 0
 		for d := range c.next.DomainsInRotation(r, ID{}, &scanned) {
-			c.affected[d.ID] = d.Tenant
+			c.tenantByAffectedDomain[d.ID] = d.Tenant
 		}
 	}
 }
 
-// addRemovedVendors adds the domains of mail vendors that were removed. Their DNS answers are
-// unchanged, but their old keys are no longer kept for the vendor, so their mail may fail later.
-func (c *stateDiff) addRemovedVendors() {
+// addDomainsOfRemovedVendors adds the domains of mail vendors that were removed. Their DNS answers
+// are unchanged, but their old keys are no longer kept for the vendor, so their mail may fail
+// later.
+func (c *stateDiff) addDomainsOfRemovedVendors() {
 	if c.prev.tables().vendors.Len() <= c.next.tables().vendors.Len() {
 		return
 	}
 	for d := range c.prev.Domains(ID{}) {
 		for v := range c.prev.VendorStatuses(d) {
 			if _, ok := c.next.tables().vendors.Get(v.Number); !ok {
-				c.affected[d.ID] = d.Tenant
+				c.tenantByAffectedDomain[d.ID] = d.Tenant
 			}
 		}
 	}
 }
 
-// addSuspensions adds the domains affected by tenants that were suspended or resumed.
-func (c *stateDiff) addSuspensions() {
+// addDomainsOfSuspensionChanges adds the domains affected by tenants that were suspended or
+// resumed.
+func (c *stateDiff) addDomainsOfSuspensionChanges() {
 	for _, tenant := range c.next.Accounts().SuspensionChangesSince(c.prev.Accounts()) {
 		for d := range c.prev.DomainsOfTenant(tenant, ID{}) {
 			if c.prev.CanSign(d) != c.next.CanSign(d) {
-				c.affected[d.ID] = d.Tenant
+				c.tenantByAffectedDomain[d.ID] = d.Tenant
 			}
-			c.addSigningScope(d)
+			c.addDomainsInSigningScope(d)
 		}
-		if d := c.prev.ExistingFallback(tenant); d != nil {
-			c.addSigningScope(d)
+		if d := c.prev.ExistingFromRewriteDomain(tenant); d != nil {
+			c.addDomainsInSigningScope(d)
 		}
 	}
 }
 
-// addSigningScope adds the domains in the signing scope of d, including d, that differ between the
-// two states.
-func (c *stateDiff) addSigningScope(d *Domain) {
+// addDomainsInSigningScope adds the domains in the signing scope of d, including d, that differ
+// between the two states.
+func (c *stateDiff) addDomainsInSigningScope(d *Domain) {
 	top := d.SigningScope()
 	if c.scannedScopes[top] {
 		return
 	}
 	c.scannedScopes[top] = true
-	for _, id := range c.prev.tables().indexes[byName].inSubtree(top, maxSubtreeScan) {
-		if _, ok := c.affected[id]; ok {
+	for _, id := range c.prev.tables().indexes[indexByName].inSubtree(top, maxSubdomainsScannedPerMessage) {
+		if _, ok := c.tenantByAffectedDomain[id]; ok {
 			continue
 		}
 		if d, _ := c.prev.Domain(id); c.differs(d) {
-			c.affected[id] = d.Tenant
+			c.tenantByAffectedDomain[id] = d.Tenant
 		}
 	}
 }
@@ -197,11 +201,11 @@ func (c *stateDiff) addSigningScope(d *Domain) {
 func (c *stateDiff) differs(d *Domain) bool {
 	cur, ok := c.next.Domain(d.ID)
 	if !ok || d.Answers != cur.Answers || d.Tenant != cur.Tenant || d.SigningScope() != cur.SigningScope() ||
-		c.prev.CanSign(d) != c.next.CanSign(cur) || c.before.pools[d.Pool] != c.after.pools[cur.Pool] {
+		c.prev.CanSign(d) != c.next.CanSign(cur) || c.sharedBefore.pools[d.Pool] != c.sharedAfter.pools[cur.Pool] {
 		return true
 	}
 	// Several tenants may have the same name.
-	old := c.prev.BestSigningDomain(d.Name, AnySender())
-	best := c.next.BestSigningDomain(d.Name, AnySender())
+	old := c.prev.BestSigningDomain(d.Name, AllDomainsFilter())
+	best := c.next.BestSigningDomain(d.Name, AllDomainsFilter())
 	return (old == nil) != (best == nil) || old != nil && old.ID != best.ID
 }

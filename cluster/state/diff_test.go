@@ -14,9 +14,9 @@ import (
 	"authd/zone"
 )
 
-// visibleBehavior describes a domain as seen from outside: its records, and which domain signs its
-// mail. It is an oracle that is independent of [State.AffectedDomains].
-func visibleBehavior(st State, d *Domain) string {
+// describeRecordsAndSigning describes a domain as seen from outside: its records, and which domain
+// signs its mail. It is an oracle that is independent of [State.DomainsAffectedBy].
+func describeRecordsAndSigning(st State, d *Domain) string {
 	var b strings.Builder
 	for _, set := range st.ServedRRsets(d) {
 		if set.Type != zone.TypeSOA {
@@ -24,33 +24,33 @@ func visibleBehavior(st State, d *Domain) string {
 		}
 	}
 	fmt.Fprint(&b, st.CanSign(d))
-	if best := st.BestSigningDomain(d.Name, AnySender()); best != nil {
+	if best := st.BestSigningDomain(d.Name, AllDomainsFilter()); best != nil {
 		fmt.Fprint(&b, " ", best.ID)
 	}
 	return b.String()
 }
 
-// AffectedDomains must report every domain whose DNS answers or signing change, whichever command
+// DomainsAffectedBy must report every domain whose DNS answers or signing change, whichever command
 // is the cause. New commands are covered without being registered anywhere.
 func TestAffectedDomainsMissesNoChange(t *testing.T) {
 	changes := map[string]int{}
 	falsePositives := map[string]int{}
 	property := func(t *rapid.T) {
-		r := newRandomRun(t)
+		r := newRandomLogRun(t)
 		for range batchesPerRun {
-			st, e := r.replicas[0], r.g.entry(r.replicas[0])
+			st, e := r.replicas[0], r.generator.entry(r.replicas[0])
 			next, _, _ := st.Apply(st.Index()+1, []Entry{e})
-			affected := st.AffectedDomains(next)
+			affected := st.DomainsAffectedBy(next)
 			kind := reflect.TypeOf(e.Command).Name()
 			for d := range st.Domains(ID{}) {
 				after, ok := next.Domain(d.ID)
-				differs := !ok || visibleBehavior(st, d) != visibleBehavior(next, after)
+				differs := !ok || describeRecordsAndSigning(st, d) != describeRecordsAndSigning(next, after)
 				_, reported := affected[d.ID]
 				if differs {
 					changes[kind]++
 				}
 				if differs && !reported {
-					t.Fatalf("%+v changed %s, but AffectedDomains omits it; before:\n%s\nafter:\n%s", e.Command, d.Name.Host(), visibleBehavior(st, d), visibleBehavior(next, after))
+					t.Fatalf("%+v changed %s, but DomainsAffectedBy omits it; before:\n%s\nafter:\n%s", e.Command, d.Name.Host(), describeRecordsAndSigning(st, d), describeRecordsAndSigning(next, after))
 				}
 				if !differs && reported {
 					falsePositives[kind]++
@@ -77,7 +77,7 @@ func TestAffectedDomainsMissesNoChange(t *testing.T) {
 // A change to a pool or a tenant affects all of its domains. Finding those of a pool should take at
 // most a second with 100,000 domains.
 func BenchmarkAffectedDomains(b *testing.B) {
-	pub := newPublishedState(b, 100_000)
+	pub := newStateWithDNSIndex(b, 100_000)
 	p, _ := pub.st.PlatformConfig().Pool("default")
 	other := p.PoolSpec
 	other.DMARC = "v=DMARC1; p=reject"
@@ -88,7 +88,7 @@ func BenchmarkAffectedDomains(b *testing.B) {
 		}
 		b.Run(reflect.TypeOf(c).Name(), func(b *testing.B) {
 			for b.Loop() {
-				b.ReportMetric(float64(len(pub.st.AffectedDomains(next))), "domains")
+				b.ReportMetric(float64(len(pub.st.DomainsAffectedBy(next))), "domains")
 			}
 		})
 	}
@@ -114,7 +114,7 @@ func TestLongSPFChangeAffectsOnlyItsPool(t *testing.T) {
 	before := f.st
 	f.mustApply(platform.PutPool{ID: "long", Spec: longSPF("198.51.100")})
 	want := map[ID]string{testID(1): "acme"}
-	if got := before.AffectedDomains(f.st); !reflect.DeepEqual(got, want) {
-		t.Errorf("AffectedDomains() = %v, want %v", got, want)
+	if got := before.DomainsAffectedBy(f.st); !reflect.DeepEqual(got, want) {
+		t.Errorf("DomainsAffectedBy() = %v, want %v", got, want)
 	}
 }

@@ -28,7 +28,7 @@ func (d *Domain) dmarcTarget() zone.Target {
 	}
 	server := d.Servers[0] // ID.ns1.<platform zone>
 	id := d.ID.label()
-	n, err := id.name(server.Name.Parent().Parent(), platform.LabelDMARC)
+	n, err := id.generatedName(server.Name.Parent().Parent(), platform.DMARCSubtreeLabel)
 	if err != nil {
 		panic("build DMARC target of domain " + d.ID.String() + ": " + err.Error()) // unreachable: the server name is about as long
 	}

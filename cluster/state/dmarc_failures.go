@@ -15,28 +15,28 @@ import (
 
 const (
 	maxReportSenderLen = 320 // in bytes
-	// newKeyPeriod is how long a key counts as new after its activation, in seconds.
-	newKeyPeriod = 7 * secondsPerDay
-	// failureTTL is how long mail counts as failing after the last day on which a report showed
+	// keyCountsAsNewFor is how long a key counts as new after its activation, in seconds.
+	keyCountsAsNewFor = 7 * secondsPerDay
+	// mailFailureTTL is how long mail counts as failing after the last day on which a report showed
 	// that, in seconds.
-	failureTTL = 14 * secondsPerDay
+	mailFailureTTL = 14 * secondsPerDay
 )
 
 // A receiverReport is one receiver's report about one domain.
 type receiverReport struct {
-	report *RecordDMARCReport
-	domain *ReportedDomain
-	bit    uint32 // the large receiver's bit, or 0 for other receivers
+	report      *RecordDMARCReport
+	domain      *DMARCReportDomain
+	receiverBit uint32 // the large receiver's bit, or 0 for other receivers
 }
 
 // forKey returns the results for the key with the given ID, or the zero value if there are none.
-func (r *receiverReport) forKey(key uint32) ReportedKey {
+func (r *receiverReport) forKey(key uint32) DMARCReportKey {
 	for _, k := range r.domain.Keys {
-		if k.Key == key {
+		if k.KeyID == key {
 			return k
 		}
 	}
-	return ReportedKey{}
+	return DMARCReportKey{}
 }
 
 // applyVerdicts updates the failure status from one receiver's verdicts. It returns the key for
@@ -45,15 +45,15 @@ func (r *receiverReport) forKey(key uint32) ReportedKey {
 func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (failing keys.Key) {
 	day := startOfDay(reported.report.End)
 	passes := false
-	if m.LastFailingDay < day-failureTTL {
-		m.FailingReceivers = 0
+	if m.LastFailingDay < day-mailFailureTTL {
+		m.FailingReceiverBits = 0
 	}
 	for _, k := range ring.Keys {
 		v := reported.forKey(k.ID).Verdict
 		if v == VerdictPassing {
-			m.PassedReceivers |= reported.bit
+			m.PassedReceiverBits |= reported.receiverBit
 		}
-		if k.Stage != keys.Active && (m.FailingReceivers == 0 || k.ID != m.FailingKey) {
+		if k.Stage != keys.Active && (m.FailingReceiverBits == 0 || k.ID != m.FailingKeyID) {
 			// Ignore inactive keys, for which reports keep arriving for a few days.
 			continue
 		}
@@ -62,93 +62,94 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (f
 			failing = k
 		}
 	}
-	if passes || failing.ID == 0 || m.PassedReceivers&reported.bit == 0 {
+	if passes || failing.ID == 0 || m.PassedReceiverBits&reported.receiverBit == 0 {
 		if day > m.LastFailingDay {
 			// A receiver may send several reports for one day, about different names.
-			m.FailingReceivers &^= reported.bit
+			m.FailingReceiverBits &^= reported.receiverBit
 		}
-		if m.FailingReceivers == 0 {
-			m.FailingKey = 0
-			m.FailingSince = 0
+		if m.FailingReceiverBits == 0 {
+			m.FailingKeyID = 0
+			m.KeyFailingSince = 0
 			m.LastFailingDay = 0
 		}
 		return keys.Key{}
 	}
-	if m.FailingReceivers == 0 || m.FailingReceivers&reported.bit == 0 && m.FailingSince < startOfDay(failing.ActivatedAt) {
+	if m.FailingReceiverBits == 0 || m.FailingReceiverBits&reported.receiverBit == 0 && m.KeyFailingSince < startOfDay(failing.ActivatedAt) {
 		// If the failure predates this key, it was another key's.
-		m.FailingSince = day
+		m.KeyFailingSince = day
 	}
-	m.FailingReceivers = m.FailingReceivers | reported.bit
-	m.FailingKey = failing.ID
+	m.FailingReceiverBits = m.FailingReceiverBits | reported.receiverBit
+	m.FailingKeyID = failing.ID
 	m.LastFailingDay = max(m.LastFailingDay, day)
-	if failing.ID <= m.LastFailedKey {
+	if failing.ID <= m.LastAlertedKeyID {
 		return keys.Key{}
 	}
-	m.LastFailedKey = failing.ID
+	m.LastAlertedKeyID = failing.ID
 	return failing
 }
 
-// failingKey returns the key whose mail fails, and reports whether there is one and it is still
-// active.
-func (d *Domain) failingKey() (key keys.Key, ok bool) {
-	if d.DMARCTotals.FailingReceivers == 0 {
+// keyWithFailingMail returns the key whose mail fails, and reports whether there is one and it is
+// still active.
+func (d *Domain) keyWithFailingMail() (key keys.Key, ok bool) {
+	if d.DMARCTotals.FailingReceiverBits == 0 {
 		return key, false
 	}
-	key, _ = d.Ring().KeyByID(d.DMARCTotals.FailingKey)
+	key, _ = d.Ring().KeyByID(d.DMARCTotals.FailingKeyID)
 	return key, key.Stage == keys.Active
 }
 
-// beganWithKey reports whether the failure began while k was new, so that the previous key had
-// worked.
-func (m *DMARCTotals) beganWithKey(k keys.Key) bool {
-	return m.FailingSince >= startOfDay(k.ActivatedAt) && m.FailingSince < k.ActivatedAt+newKeyPeriod
+// failureBeganWithKey reports whether the failure began while k was new, so that the previous key
+// had worked.
+func (m *DMARCTotals) failureBeganWithKey(k keys.Key) bool {
+	return m.KeyFailingSince >= startOfDay(k.ActivatedAt) && m.KeyFailingSince < k.ActivatedAt+keyCountsAsNewFor
 }
 
-// FailingKey returns the active key of d whose mail fails at a large receiver, and whether the
-// failure began with that key. If no mail fails, ok is false.
-func (st State) FailingKey(d *Domain) (key keys.Key, isNew, ok bool) {
-	key, ok = d.failingKey()
-	if !ok || d.DMARCTotals.LastFailingDay < startOfDay(st.Time())-failureTTL {
+// KeyWithFailingMail returns the active key of d whose mail fails at a large receiver, and whether
+// the failure began with that key. If no mail fails, ok is false.
+func (st State) KeyWithFailingMail(d *Domain) (key keys.Key, isNew, ok bool) {
+	key, ok = d.keyWithFailingMail()
+	if !ok || d.DMARCTotals.LastFailingDay < startOfDay(st.Time())-mailFailureTTL {
 		return keys.Key{}, false, false
 	}
-	return key, d.DMARCTotals.beganWithKey(key), true
+	return key, d.DMARCTotals.failureBeganWithKey(key), true
 }
 
-// These are the key prefixes of the index byFailingMail. It has two keys for each domain: one
+// These are the key prefixes of the index indexByFailingMail. It has two keys for each domain: one
 // ordered by ID, and one by whether the key is new and then by the last failing day.
-const failingByID, failingNewKey, failingOldKey = "i", "n", "o"
+const failingMailPrefixByID, failingMailPrefixNewKey, failingMailPrefixOldKey = "i", "n", "o"
 
 func failingIndexPrefix(kind string, until int64) string {
 	return string(binary.BigEndian.AppendUint64([]byte(kind), uint64(until)))
 }
 
-// failingIndexPrefixes returns the keys of d in the index byFailingMail, without the trailing ID.
+// failingIndexPrefixes returns the keys of d in the index indexByFailingMail, without the trailing
+// ID.
 func (d *Domain) failingIndexPrefixes() []string {
-	key, ok := d.failingKey()
+	key, ok := d.keyWithFailingMail()
 	if !ok {
 		return nil
 	}
-	kind := failingOldKey
-	if d.DMARCTotals.beganWithKey(key) {
-		kind = failingNewKey
+	kind := failingMailPrefixOldKey
+	if d.DMARCTotals.failureBeganWithKey(key) {
+		kind = failingMailPrefixNewKey
 	}
-	return []string{failingByID, failingIndexPrefix(kind, d.DMARCTotals.LastFailingDay)}
+	return []string{failingMailPrefixByID, failingIndexPrefix(kind, d.DMARCTotals.LastFailingDay)}
 }
 
 // DomainsWithFailingMail iterates over the domains whose mail fails in order of ID, starting at
-// from. It includes failures that have expired; [State.FailingKey] filters those out.
+// from. It includes failures that have expired; [State.KeyWithFailingMail] filters those out.
 func (st State) DomainsWithFailingMail(from ID) iter.Seq[*Domain] {
-	return st.domainsWithPrefix(&st.tables().indexes[byFailingMail], failingByID, from)
+	return st.domainsWithPrefix(&st.tables().indexes[indexByFailingMail], failingMailPrefixByID, from)
 }
 
-// CountFailingMail returns the number of domains whose mail fails, up to limit. It counts either
-// the failures that began with a new key, or the others.
-func (st State) CountFailingMail(isNew bool, limit int) (n int) {
-	kind := failingOldKey
+// CountDomainsWithFailingMail returns the number of domains whose mail fails, up to limit. It
+// counts either the failures that began with a new key, or the others.
+func (st State) CountDomainsWithFailingMail(isNew bool, limit int) (n int) {
+	kind := failingMailPrefixOldKey
 	if isNew {
-		kind = failingNewKey
+		kind = failingMailPrefixNewKey
 	}
-	st.tables().indexes[byFailingMail].Ascend(failingIndexPrefix(kind, max(0, startOfDay(st.Time())-failureTTL)), func(key string, _ struct{}) bool {
+	st.tables().indexes[indexByFailingMail].Ascend(failingIndexPrefix(kind, max(0, startOfDay(st.Time())-mailFailureTTL)), func(key string, _ struct{}) bool {
 		if n == limit || key[:1] != kind {
 			return false
 		}
@@ -165,9 +166,9 @@ func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Key
 	counts := reported.forKey(k.ID)
 	data := apply.NewEventData()
 	data.AddString("selector", d.Selector(k))
-	data.AddBool("new_key", d.DMARCTotals.beganWithKey(k))
+	data.AddBool("new_key", d.DMARCTotals.failureBeganWithKey(k))
 	data.AddString("receiver", sanitizeText(reported.report.Sender, maxReportSenderLen))
 	data.AddInt("passed", int64(counts.Passed))
 	data.AddInt("failed", int64(counts.Failed))
-	w.emitForDomain("domain.mail_fails", d, data)
+	w.emitDataForDomain("domain.mail_fails", d, data)
 }

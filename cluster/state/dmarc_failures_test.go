@@ -17,13 +17,13 @@ func (f *fixture) newReceiverReport(id ID, receiver string, key, passed, failed 
 	before, _ := f.st.AuditLog().Head()
 	c := f.newDMARCReport(crc32.ChecksumIEEE(fmt.Append(nil, receiver, key, passed, f.now, before)), id, 0, 0)
 	c.Sender = "dmarc@" + receiver
-	c.Receiver = map[string]uint8{"large.test": 1, "other.test": 32}[receiver]
-	c.Domains[0].Keys = []ReportedKey{{Key: key, Passed: passed, Failed: failed, Verdict: approximateVerdict(passed, failed)}}
+	c.LargeReceiverNumber = map[string]uint8{"large.test": 1, "other.test": 32}[receiver]
+	c.Domains[0].Keys = []DMARCReportKey{{KeyID: key, Passed: passed, Failed: failed, Verdict: approximateVerdict(passed, failed)}}
 	return c
 }
 
 // approximateVerdict approximates the verdict that a node derives from these counts.
-func approximateVerdict(passed, failed uint32) Verdict {
+func approximateVerdict(passed, failed uint32) DKIMPassVerdict {
 	switch {
 	case passed > 9*failed:
 		return VerdictPassing
@@ -46,23 +46,23 @@ func (f *fixture) mailFailureEvents(id ID) string {
 	return strings.Join(list, "\n")
 }
 
-func (f *fixture) failingDomains() (list []string) {
+func (f *fixture) domainsWithFailingMail() (list []string) {
 	for d := range f.st.DomainsWithFailingMail(ID{}) {
-		if _, _, ok := f.st.FailingKey(d); ok {
+		if _, _, ok := f.st.KeyWithFailingMail(d); ok {
 			list = append(list, d.Name.Host())
 		}
 	}
-	if n := f.st.CountFailingMail(true, 99) + f.st.CountFailingMail(false, 99); n != len(list) {
-		f.t.Errorf("CountFailingMail totals %d, want the length of %v", n, list)
+	if n := f.st.CountDomainsWithFailingMail(true, 99) + f.st.CountDomainsWithFailingMail(false, 99); n != len(list) {
+		f.t.Errorf("CountDomainsWithFailingMail totals %d, want the length of %v", n, list)
 	}
 	return list
 }
 
-func TestFailingNewKeyEmitsEvent(t *testing.T) {
+func TestMailFailingWithNewKeyEmitsEvent(t *testing.T) {
 	f := newFixture(t)
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
-	f.confirmKeys(id)
+	f.confirmKeysPropagated(id)
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 1))
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "new.test", 1, 90, 1))
@@ -73,8 +73,8 @@ func TestFailingNewKeyEmitsEvent(t *testing.T) {
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "new.test", 2, 0, 500))  // an unknown receiver is not trusted
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 50)) // the old key is no longer active
-	if got := f.mailFailureEvents(id); got != "" || f.failingDomains() != nil {
-		t.Errorf("events = %q, failing domains = %v; want none", got, f.failingDomains())
+	if got := f.mailFailureEvents(id); got != "" || f.domainsWithFailingMail() != nil {
+		t.Errorf("events = %q, failing domains = %v; want none", got, f.domainsWithFailingMail())
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 3, 40))
@@ -84,7 +84,7 @@ func TestFailingNewKeyEmitsEvent(t *testing.T) {
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
-	if got := f.failingDomains(); len(got) != 1 {
+	if got := f.domainsWithFailingMail(); len(got) != 1 {
 		t.Errorf("failing domains = %v, want one", got)
 	}
 	f.checkInvariants()
@@ -92,27 +92,27 @@ func TestFailingNewKeyEmitsEvent(t *testing.T) {
 	f.advanceClock(day)
 	f.runDueTasks()
 	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
-	if got := f.failingDomains(); got != nil {
+	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains after another rotation = %v, want none", got)
 	}
 	f.checkInvariants()
 }
 
-func TestPassingReportClearsFailure(t *testing.T) {
+func TestPassingDMARCReportClearsMailFailure(t *testing.T) {
 	f := newFixture(t)
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
-	f.advanceClock(newKeyPeriod + day)
+	f.advanceClock(keyCountsAsNewFor + day)
 	for range 3 {
 		// Only the key's first failure emits an event.
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
-		if got := f.failingDomains(); len(got) != 1 {
+		if got := f.domainsWithFailingMail(); len(got) != 1 {
 			t.Errorf("failing domains after a failing report = %v, want one", got)
 		}
 		f.advanceClock(day)
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
-		if got := f.failingDomains(); got != nil {
+		if got := f.domainsWithFailingMail(); got != nil {
 			t.Errorf("failing domains after a passing report = %v, want none", got)
 		}
 		f.advanceClock(day)
@@ -122,9 +122,9 @@ func TestPassingReportClearsFailure(t *testing.T) {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
-	f.author.Reason = "a test"
+	f.entryTemplate.Reason = "a test"
 	f.mustApply(DeleteDomain{ID: id, Immediate: true})
-	if got := f.failingDomains(); got != nil {
+	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains after the removal = %v, want none", got)
 	}
 	f.checkInvariants()
@@ -135,9 +135,9 @@ func TestPassingReportClearsFailure(t *testing.T) {
 func (f *fixture) addDomainWithPassingMail(receiver string) ID {
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
-	f.confirmKeys(id)
+	f.confirmKeysPropagated(id)
 	f.mustApply(f.newReceiverReport(id, receiver, 1, 90, 0))
-	f.advanceClock(newKeyPeriod + day)
+	f.advanceClock(keyCountsAsNewFor + day)
 	return id
 }
 
@@ -148,12 +148,12 @@ func TestExistingFailureNotBlamedOnNewKey(t *testing.T) {
 	f.advanceClock(day)
 	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90)) // covers the old key's last hours
-	if got := f.failingDomains(); got != nil {
+	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains after a report on the retired key = %v, want none", got)
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 90))
-	if got := f.mailFailureEvents(id); strings.Count(got, "domain.mail_fails") != 2 || strings.Contains(got, "new_key") || f.st.CountFailingMail(true, 99) != 0 {
+	if got := f.mailFailureEvents(id); strings.Count(got, "domain.mail_fails") != 2 || strings.Contains(got, "new_key") || f.st.CountDomainsWithFailingMail(true, 99) != 0 {
 		t.Errorf("want two failure events, neither blaming a new key; events:\n%s", got)
 	}
 	f.checkInvariants()
@@ -164,30 +164,30 @@ func TestMailFailureClearsOrExpires(t *testing.T) {
 	id := f.addDomainWithPassingMail("large.test")
 	reportFailure := func() {
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
-		if f.failingDomains() == nil {
+		if f.domainsWithFailingMail() == nil {
 			t.Error("no domain is failing after a failing report")
 		}
 		f.advanceClock(day)
 	}
 	reportFailure()
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 1, 0)) // very low volume
-	if got := f.failingDomains(); got != nil {
+	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains after one passing message = %v, want none", got)
 	}
 	reportFailure()
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 10)) // mostly passing
-	if got := f.failingDomains(); got != nil {
+	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains after a mostly passing report = %v, want none", got)
 	}
 	reportFailure()
-	f.advanceClock(failureTTL - day)
+	f.advanceClock(mailFailureTTL - day)
 	f.mustApply(CheckConsistency{})
-	if f.failingDomains() == nil {
-		t.Error("failure expired before failureTTL")
+	if f.domainsWithFailingMail() == nil {
+		t.Error("failure expired before mailFailureTTL")
 	}
 	f.advanceClock(day)
 	f.mustApply(CheckConsistency{})
-	if got := f.failingDomains(); got != nil {
+	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains two weeks after the last report = %v, want none", got)
 	}
 	f.checkInvariants()
@@ -200,12 +200,12 @@ func TestSameDayReportDoesNotClearFailure(t *testing.T) {
 	id := f.addDomainWithPassingMail("large.test")
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
-	if f.failingDomains() == nil {
+	if f.domainsWithFailingMail() == nil {
 		t.Error("a second report on the same day cleared the failure")
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
-	if got := f.failingDomains(); got != nil {
+	if got := f.domainsWithFailingMail(); got != nil {
 		t.Errorf("failing domains a day later = %v, want none", got)
 	}
 	f.checkInvariants()
@@ -226,8 +226,8 @@ func TestOtherReceiversFailureDoesNotMaskNewKey(t *testing.T) {
 		for _, receiver := range order {
 			f.mustApply(f.newReceiverReport(id, receiver, 2, 0, 90))
 		}
-		if f.st.CountFailingMail(true, 9) != 1 {
-			t.Errorf("report order %v: CountFailingMail does not count the new key, want 1", order)
+		if f.st.CountDomainsWithFailingMail(true, 9) != 1 {
+			t.Errorf("report order %v: CountDomainsWithFailingMail does not count the new key, want 1", order)
 		}
 		f.checkInvariants()
 	}
@@ -237,7 +237,7 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 	f := newFixture(t)
 	old := []ID{f.addDomainWithPassingMail("large.test"), testID(2)}
 	f.mustApply(newAddDomain(old[1], "send.second.test", zone.ModeDelegated, "acme"))
-	f.advanceClock(newKeyPeriod + day)
+	f.advanceClock(keyCountsAsNewFor + day)
 	fresh := testID(3)
 	f.mustApply(newAddDomain(fresh, "send.third.test", zone.ModeDelegated, "acme"))
 	f.advanceClock(day)
@@ -245,11 +245,11 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 	}
-	numOld := f.st.CountFailingMail(false, 9)
-	numNew := f.st.CountFailingMail(true, 1)
-	capped := f.st.CountFailingMail(false, 1)
+	numOld := f.st.CountDomainsWithFailingMail(false, 9)
+	numNew := f.st.CountDomainsWithFailingMail(true, 1)
+	capped := f.st.CountDomainsWithFailingMail(false, 1)
 	if numOld != 2 || numNew != 1 || capped != 1 {
-		t.Errorf("CountFailingMail = %d old keys (%d with a limit of 1) and %d new keys, want 2 (1) and 1", numOld, capped, numNew)
+		t.Errorf("CountDomainsWithFailingMail = %d old keys (%d with a limit of 1) and %d new keys, want 2 (1) and 1", numOld, capped, numNew)
 	}
 	f.checkInvariants()
 }
@@ -259,9 +259,9 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 func TestOnePassingSignatureSuppressesFailure(t *testing.T) {
 	ring := keys.Ring{Keys: []keys.Key{{ID: 1, Stage: keys.Active}, {ID: 2, Stage: keys.Active}}}
 	for _, c := range []struct{ failed, wantKey uint32 }{{0, 0}, {15, 0}, {60, 2}} {
-		totals := DMARCTotals{PassedReceivers: 1}
-		report := receiverReport{bit: 1, report: &RecordDMARCReport{End: startTime}, domain: &ReportedDomain{
-			Keys: []ReportedKey{{Key: 1, Verdict: approximateVerdict(100-c.failed, c.failed)}, {Key: 2, Verdict: VerdictFailing}},
+		totals := DMARCTotals{PassedReceiverBits: 1}
+		report := receiverReport{receiverBit: 1, report: &RecordDMARCReport{End: startTime}, domain: &DMARCReportDomain{
+			Keys: []DMARCReportKey{{KeyID: 1, Verdict: approximateVerdict(100-c.failed, c.failed)}, {KeyID: 2, Verdict: VerdictFailing}},
 		}}
 		if got := totals.applyVerdicts(&report, ring).ID; got != c.wantKey {
 			t.Errorf("%d of 100 messages fail with the other key: applyVerdicts returned key %d, want %d", c.failed, got, c.wantKey)
@@ -269,13 +269,13 @@ func TestOnePassingSignatureSuppressesFailure(t *testing.T) {
 	}
 }
 
-func TestForeignServerFailuresEmitNoEvent(t *testing.T) {
+func TestMailFailingFromNonPlatformServersEmitsNoEvent(t *testing.T) {
 	f := newFixture(t)
 	id := f.addDomainWithPassingMail("large.test")
 	c := f.newReceiverReport(id, "large.test", 1, 2, 0)
-	c.Domains[0].Keys[0].FailedElsewhere = 500
+	c.Domains[0].Keys[0].FailedFromOtherServers = 500
 	f.mustApply(c)
-	if got := f.mailFailureEvents(id); got != "" || f.failingDomains() != nil {
+	if got := f.mailFailureEvents(id); got != "" || f.domainsWithFailingMail() != nil {
 		t.Errorf("want no failure; events:\n%s", got)
 	}
 	if got := f.domain(id).DMARCTotals.Keys[0].Failed; got != 500 {

@@ -16,58 +16,59 @@ type DMARCTotals struct {
 	// LastReportDay is the last day that any report covered, or 0 if there has been none.
 	LastReportDay int64
 	// Keys holds the totals for the keys in the domain's ring, sorted by key ID.
-	Keys []KeyTotals
-	// Failed is the number of messages that failed DMARC since FailedSince, including messages from
-	// other senders.
-	Failed      uint32
-	FailedSince int64
-	// Sources lists the servers that sent most of the failed messages, largest first.
-	Sources []FailureSource
-	// PassedReceivers and FailingReceivers have one bit for each large receiver. They record where
-	// mail has ever passed, and where it fails now.
-	PassedReceivers, FailingReceivers uint32
-	// FailingKey is the ID of the key whose mail has failed from FailingSince to LastFailingDay.
-	// All three are 0 if FailingReceivers is.
-	FailingKey                   uint32
-	FailingSince, LastFailingDay int64
-	// LastFailedKey is the ID of the newest key for which a failure event was emitted.
-	LastFailedKey uint32
-	// seenReports identifies the reports already counted. Each takes seenReportSize bytes: the low
-	// bits of its hash, and three bits of its last day.
-	seenReports string
+	Keys []DMARCKeyTotals
+	// Failed is the number of messages that failed DMARC since FailedCountSince, including messages
+	// from other senders.
+	Failed           uint32
+	FailedCountSince int64
+	// TopFailureSources lists the servers that sent most of the failed messages, largest first.
+	TopFailureSources []DMARCFailureSource
+	// PassedReceiverBits and FailingReceiverBits have one bit for each large receiver. They record
+	// where mail has ever passed, and where it fails now.
+	PassedReceiverBits, FailingReceiverBits uint32
+	// FailingKeyID is the ID of the key whose mail has failed from KeyFailingSince to
+	// LastFailingDay. All three are 0 if FailingReceiverBits is.
+	FailingKeyID                    uint32
+	KeyFailingSince, LastFailingDay int64
+	// LastAlertedKeyID is the ID of the newest key for which a failure event was emitted.
+	LastAlertedKeyID uint32
+	// countedReportHashes identifies the reports already counted. Each takes reportHashEntrySize
+	// bytes: the low bits of its hash, and three bits of its last day.
+	countedReportHashes string
 }
 
-// KeyTotals holds the reported numbers of messages that were signed with one key.
-type KeyTotals struct {
-	Key            uint32 // key ID
+// DMARCKeyTotals holds the reported numbers of messages that were signed with one key.
+type DMARCKeyTotals struct {
+	KeyID          uint32 // key ID
 	Since          int64
 	Passed, Failed uint32 // saturating at math.MaxUint32
 }
 
-// A FailureSource is a server that sent messages that failed DMARC.
-type FailureSource struct {
+// A DMARCFailureSource is a server that sent messages that failed DMARC.
+type DMARCFailureSource struct {
 	Address netip.Addr `cbor:"1,keyasint"`
 	Failed  uint32     `cbor:"2,keyasint"`
 }
 
 const (
-	// MaxReportAge is how long after the end of its period a report is still counted, in seconds.
-	// Receivers send reports within hours, and their mail servers retry for a few days. A domain
-	// needs to remember a report only this long to avoid counting it twice.
-	MaxReportAge = 5 * secondsPerDay
-	// maxSeenReports limits the reports that a domain remembers. Only the largest senders get this
-	// many in five days.
-	maxSeenReports = 400
-	// seenReportSize is the size of an entry in seenReports, in bytes: 21 bits of hash and 3 bits
-	// of day. At a hundred reports a day, a domain has about one collision a year.
-	seenReportSize = 3
-	// failureCountPeriod is how long failed messages are accumulated before the count is reset, in
-	// seconds.
-	failureCountPeriod = 30 * secondsPerDay
-	// MaxFailureSources is the maximum length of [DMARCTotals.Sources].
-	MaxFailureSources = 4
-	// MaxReportDomains limits the domains in one report, which covers one name and its subdomains.
-	MaxReportDomains = 100
+	// MaxDMARCReportAge is how long after the end of its period a report is still counted, in
+	// seconds. Receivers send reports within hours, and their mail servers retry for a few days. A
+	// domain needs to remember a report only this long to avoid counting it twice.
+	MaxDMARCReportAge = 5 * secondsPerDay
+	// maxRememberedDMARCReports limits the reports that a domain remembers. Only the largest
+	// senders get this many in five days.
+	maxRememberedDMARCReports = 400
+	// reportHashEntrySize is the size of an entry in countedReportHashes, in bytes: 21 bits of hash
+	// and 3 bits of day. At a hundred reports a day, a domain has about one collision a year.
+	reportHashEntrySize = 3
+	// dmarcFailureCountPeriod is how long failed messages are accumulated before the count is
+	// reset, in seconds.
+	dmarcFailureCountPeriod = 30 * secondsPerDay
+	// MaxDMARCFailureSources is the maximum length of [DMARCTotals.TopFailureSources].
+	MaxDMARCFailureSources = 4
+	// MaxDomainsPerDMARCReport limits the domains in one report, which covers one name and its
+	// subdomains.
+	MaxDomainsPerDMARCReport = 100
 
 	secondsPerDay = 24 * 60 * 60
 )
@@ -79,46 +80,46 @@ type RecordDMARCReport struct {
 	// ReportHash is a hash of the fields that identify the report.
 	ReportHash uint32 `cbor:"1,keyasint"`
 	// Begin and End delimit the period that the report covers, in Unix seconds.
-	Begin   int64            `cbor:"2,keyasint"`
-	End     int64            `cbor:"3,keyasint"`
-	Domains []ReportedDomain `cbor:"4,keyasint"`
+	Begin   int64               `cbor:"2,keyasint"`
+	End     int64               `cbor:"3,keyasint"`
+	Domains []DMARCReportDomain `cbor:"4,keyasint"`
 	// Sender is the authenticated email address that sent the report.
 	Sender string `cbor:"5,keyasint"`
-	// Receiver identifies a large receiver, from 1 to 32, whose verdicts can cause events. It is 0
-	// for all others.
-	Receiver uint8 `cbor:"6,keyasint,omitempty"`
+	// LargeReceiverNumber identifies a large receiver, from 1 to 32, whose verdicts can cause
+	// events. It is 0 for all others.
+	LargeReceiverNumber uint8 `cbor:"6,keyasint,omitempty"`
 }
 
-// A ReportedDomain is the part of a DMARC report that concerns one domain.
-type ReportedDomain struct {
-	Domain  ID              `cbor:"1,keyasint"`
-	Keys    []ReportedKey   `cbor:"2,keyasint,omitempty"`
-	Failed  uint32          `cbor:"3,keyasint,omitempty"`
-	Sources []FailureSource `cbor:"4,keyasint,omitempty"`
+// A DMARCReportDomain is the part of a DMARC report that concerns one domain.
+type DMARCReportDomain struct {
+	Domain  ID                   `cbor:"1,keyasint"`
+	Keys    []DMARCReportKey     `cbor:"2,keyasint,omitempty"`
+	Failed  uint32               `cbor:"3,keyasint,omitempty"`
+	Sources []DMARCFailureSource `cbor:"4,keyasint,omitempty"`
 }
 
-// A ReportedKey is the part of a DMARC report that concerns one key.
-type ReportedKey struct {
-	Key    uint32 `cbor:"1,keyasint"`
+// A DMARCReportKey is the part of a DMARC report that concerns one key.
+type DMARCReportKey struct {
+	KeyID  uint32 `cbor:"1,keyasint"`
 	Passed uint32 `cbor:"2,keyasint,omitempty"`
 	Failed uint32 `cbor:"3,keyasint,omitempty"`
-	// FailedElsewhere counts the failed messages that did not come from the platform's servers.
-	// They do not affect Verdict, because mailing lists modify messages and anyone can forge a
-	// signature.
-	FailedElsewhere uint32 `cbor:"4,keyasint,omitempty"`
+	// FailedFromOtherServers counts the failed messages that did not come from the platform's
+	// servers. They do not affect Verdict, because mailing lists modify messages and anyone can
+	// forge a signature.
+	FailedFromOtherServers uint32 `cbor:"4,keyasint,omitempty"`
 	// Verdict is the assessment of Passed and Failed.
-	Verdict Verdict `cbor:"5,keyasint,omitempty"`
+	Verdict DKIMPassVerdict `cbor:"5,keyasint,omitempty"`
 }
 
-// A Verdict is an assessment of how well a key's signatures verify at one receiver.
-type Verdict uint8
+// A DKIMPassVerdict is an assessment of how well a key's signatures verify at one receiver.
+type DKIMPassVerdict uint8
 
 // Higher verdicts are better.
 const (
-	VerdictUnclear       Verdict = iota
-	VerdictFailing               // far too many messages fail
-	VerdictMostlyPassing         // most messages pass, which ends a failure
-	VerdictPassing               // nearly all pass, so a later failure at this receiver causes an event
+	VerdictUnclear       DKIMPassVerdict = iota
+	VerdictFailing                       // far too many messages fail
+	VerdictMostlyPassing                 // most messages pass, which ends a failure
+	VerdictPassing                       // nearly all pass, so a later failure at this receiver causes an event
 )
 
 func (RecordDMARCReport) Code() apply.Code { return 57 }
@@ -129,15 +130,15 @@ func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 	if c.Begin < 0 || c.End < c.Begin || c.End > w.time+secondsPerDay {
 		return rejected(apply.Invalid("end", "the report is about a time to come, or ends before it begins"))
 	}
-	if len(c.Domains) > MaxReportDomains || slices.ContainsFunc(c.Domains, func(d ReportedDomain) bool { return !d.isValid() }) {
-		return rejected(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxFailureSources))
+	if len(c.Domains) > MaxDomainsPerDMARCReport || slices.ContainsFunc(c.Domains, func(d DMARCReportDomain) bool { return !d.isValid() }) {
+		return rejected(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxDomainsPerDMARCReport, MaxDMARCFailureSources))
 	}
 	// If Receiver is 0, the shift count wraps to 255 and the bit is 0.
-	reported := receiverReport{report: &c, bit: 1 << (c.Receiver - 1)}
+	reported := receiverReport{report: &c, receiverBit: 1 << (c.LargeReceiverNumber - 1)}
 	result := resultUnchanged
 	for i := range c.Domains {
-		old, ok := w.find(c.Domains[i].Domain)
-		if !ok || c.End < w.time-MaxReportAge {
+		old, ok := w.findDomain(c.Domains[i].Domain)
+		if !ok || c.End < w.time-MaxDMARCReportAge {
 			continue
 		}
 		d, ring := *old, old.Ring()
@@ -153,26 +154,26 @@ func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 	return result
 }
 
-func (d *ReportedDomain) isValid() bool {
-	return len(d.Sources) <= MaxFailureSources && !slices.ContainsFunc(d.Sources, func(s FailureSource) bool { return !s.Address.IsValid() || s.Address.Zone() != "" })
+func (d *DMARCReportDomain) isValid() bool {
+	return len(d.Sources) <= MaxDMARCFailureSources && !slices.ContainsFunc(d.Sources, func(s DMARCFailureSource) bool { return !s.Address.IsValid() || s.Address.Zone() != "" })
 }
 
 // addCounts adds the message counts in reported to m. It reports false if the report was already
 // counted.
-func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *ReportedDomain, ring keys.Ring, now int64) bool {
+func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomain, ring keys.Ring, now int64) bool {
 	if !m.markReportSeen(c, now) {
 		return false
 	}
 	m.LastReportDay = max(m.LastReportDay, startOfDay(c.End))
-	totals := make([]KeyTotals, 0, len(m.Keys)+len(reported.Keys))
+	totals := make([]DMARCKeyTotals, 0, len(m.Keys)+len(reported.Keys))
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
-		total := KeyTotals{Key: k.ID}
-		if pos, ok := slices.BinarySearchFunc(m.Keys, k.ID, func(s KeyTotals, id uint32) int { return cmp.Compare(s.Key, id) }); ok {
+		total := DMARCKeyTotals{KeyID: k.ID}
+		if pos, ok := slices.BinarySearchFunc(m.Keys, k.ID, func(s DMARCKeyTotals, id uint32) int { return cmp.Compare(s.KeyID, id) }); ok {
 			total = m.Keys[pos]
 		}
 		for _, reportedItem := range reported.Keys {
-			if reportedItem.Key == k.ID {
+			if reportedItem.KeyID == k.ID {
 				total.add(reportedItem, startOfDay(min(max(c.Begin, k.CreatedAt), c.End)))
 			}
 		}
@@ -180,53 +181,53 @@ func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *ReportedDomain, 
 			totals = append(totals, total)
 		}
 	}
-	slices.SortFunc(totals, func(a, b KeyTotals) int { return cmp.Compare(a.Key, b.Key) })
+	slices.SortFunc(totals, func(a, b DMARCKeyTotals) int { return cmp.Compare(a.KeyID, b.KeyID) })
 	m.Keys = totals
 	m.addFailures(reported, startOfDay(c.Begin), now)
 	return true
 }
 
-func (s *KeyTotals) add(reportedItem ReportedKey, since int64) {
+func (s *DMARCKeyTotals) add(reportedItem DMARCReportKey, since int64) {
 	s.Passed = saturatingAdd(s.Passed, reportedItem.Passed)
-	s.Failed = saturatingAdd(s.Failed, saturatingAdd(reportedItem.Failed, reportedItem.FailedElsewhere))
+	s.Failed = saturatingAdd(s.Failed, saturatingAdd(reportedItem.Failed, reportedItem.FailedFromOtherServers))
 	if s.Since == 0 || since < s.Since {
 		s.Since = since
 	}
 }
 
 // addFailures adds the messages that failed DMARC. Only the largest sources are kept.
-func (m *DMARCTotals) addFailures(reported *ReportedDomain, since, now int64) {
-	if m.FailedSince < now-failureCountPeriod {
+func (m *DMARCTotals) addFailures(reported *DMARCReportDomain, since, now int64) {
+	if m.FailedCountSince < now-dmarcFailureCountPeriod {
 		m.Failed = 0
-		m.FailedSince = 0
-		m.Sources = nil
+		m.FailedCountSince = 0
+		m.TopFailureSources = nil
 	}
 	if reported.Failed == 0 {
 		return
 	}
-	if m.FailedSince == 0 {
-		m.FailedSince = max(since, startOfDay(now-failureCountPeriod)+secondsPerDay)
+	if m.FailedCountSince == 0 {
+		m.FailedCountSince = max(since, startOfDay(now-dmarcFailureCountPeriod)+secondsPerDay)
 	}
 	m.Failed = saturatingAdd(m.Failed, reported.Failed)
-	sources := slices.Clone(m.Sources)
+	sources := slices.Clone(m.TopFailureSources)
 	for _, reportedItem := range reported.Sources {
-		pos := slices.IndexFunc(sources, func(s FailureSource) bool { return s.Address == reportedItem.Address })
+		pos := slices.IndexFunc(sources, func(s DMARCFailureSource) bool { return s.Address == reportedItem.Address })
 		if pos < 0 {
 			sources = append(sources, reportedItem)
 		} else {
 			sources[pos].Failed = saturatingAdd(sources[pos].Failed, reportedItem.Failed)
 		}
 	}
-	m.Sources = TopFailureSources(sources)
+	m.TopFailureSources = TopFailureSources(sources)
 }
 
 // TopFailureSources sorts list in place by failures, largest first, and returns at most
-// MaxFailureSources of them.
-func TopFailureSources(list []FailureSource) []FailureSource {
-	slices.SortFunc(list, func(a, b FailureSource) int {
+// MaxDMARCFailureSources of them.
+func TopFailureSources(list []DMARCFailureSource) []DMARCFailureSource {
+	slices.SortFunc(list, func(a, b DMARCFailureSource) int {
 		return cmp.Or(cmp.Compare(b.Failed, a.Failed), a.Address.Compare(b.Address))
 	})
-	return list[:min(len(list), MaxFailureSources)]
+	return list[:min(len(list), MaxDMARCFailureSources)]
 }
 
 // markReportSeen remembers the report c, and forgets those that are too old to be counted again. It
@@ -235,25 +236,25 @@ func (m *DMARCTotals) markReportSeen(c *RecordDMARCReport, now int64) bool {
 	last, tomorrow := m.LastReportDay/secondsPerDay, now/secondsPerDay+1 // by the receiver's clock, a report may end tomorrow
 	hash := c.ReportHash<<3 | uint32(c.End/secondsPerDay)&7
 	entry := string([]byte{byte(hash >> 16), byte(hash >> 8), byte(hash)})
-	kept := make([]byte, 0, len(m.seenReports)+seenReportSize)
-	for rest := m.seenReports; rest != ""; rest = rest[seenReportSize:] {
-		day := last - (last-int64(rest[seenReportSize-1]))&7 // no entry was older than a week at the last report
-		if tomorrow-day > MaxReportAge/secondsPerDay+1 {
+	kept := make([]byte, 0, len(m.countedReportHashes)+reportHashEntrySize)
+	for rest := m.countedReportHashes; rest != ""; rest = rest[reportHashEntrySize:] {
+		day := last - (last-int64(rest[reportHashEntrySize-1]))&7 // no entry was older than a week at the last report
+		if tomorrow-day > MaxDMARCReportAge/secondsPerDay+1 {
 			continue
 		}
-		if rest[:seenReportSize] == entry {
+		if rest[:reportHashEntrySize] == entry {
 			return false
 		}
-		kept = append(kept, rest[:seenReportSize]...)
+		kept = append(kept, rest[:reportHashEntrySize]...)
 	}
 	kept = append(kept, entry...)
-	m.seenReports = string(kept[max(0, len(kept)-maxSeenReports*seenReportSize):])
+	m.countedReportHashes = string(kept[max(0, len(kept)-maxRememberedDMARCReports*reportHashEntrySize):])
 	return true
 }
 
-// HasReport reports whether all domains in c have already counted the report.
-func (st State) HasReport(c *RecordDMARCReport) bool {
-	return !slices.ContainsFunc(c.Domains, func(reported ReportedDomain) bool {
+// HasCountedDMARCReport reports whether all domains in c have already counted the report.
+func (st State) HasCountedDMARCReport(c *RecordDMARCReport) bool {
+	return !slices.ContainsFunc(c.Domains, func(reported DMARCReportDomain) bool {
 		d, ok := st.Domain(reported.Domain)
 		if !ok {
 			return false
@@ -269,7 +270,7 @@ func startOfDay(t int64) int64 { return t - t%secondsPerDay }
 func saturatingAdd(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
 
 // codeDMARCTotals encodes or decodes d.DMARCTotals.
-func (d *Domain) codeDMARCTotals(c *codec) {
+func (d *Domain) codeDMARCTotals(c *domainCodec) {
 	m := &d.DMARCTotals
 	c.day(&m.LastReportDay)
 	if m.LastReportDay == 0 {
@@ -278,41 +279,41 @@ func (d *Domain) codeDMARCTotals(c *codec) {
 	totals := codeSliceLen(c, &m.Keys)
 	for i := range totals {
 		k := &totals[i]
-		c.uint32(&k.Key)
-		c.dayBefore(m.LastReportDay, &k.Since)
+		c.uint32(&k.KeyID)
+		c.dayRelativeTo(m.LastReportDay, &k.Since)
 		c.uint32(&k.Passed)
 		c.uint32(&k.Failed)
 	}
 	c.uint32(&m.Failed)
 	if m.Failed > 0 {
-		c.dayBefore(m.LastReportDay, &m.FailedSince)
-		sources := codeSliceLen(c, &m.Sources)
+		c.dayRelativeTo(m.LastReportDay, &m.FailedCountSince)
+		sources := codeSliceLen(c, &m.TopFailureSources)
 		for i := range sources {
 			c.address(&sources[i].Address)
 			c.uint32(&sources[i].Failed)
 		}
 	}
-	c.uint32(&m.PassedReceivers)
-	c.uint32(&m.LastFailedKey)
-	c.uint32(&m.FailingReceivers)
-	if m.FailingReceivers != 0 {
-		c.uint32(&m.FailingKey)
-		c.dayBefore(m.LastReportDay, &m.FailingSince)
-		c.dayBefore(m.LastReportDay, &m.LastFailingDay)
+	c.uint32(&m.PassedReceiverBits)
+	c.uint32(&m.LastAlertedKeyID)
+	c.uint32(&m.FailingReceiverBits)
+	if m.FailingReceiverBits != 0 {
+		c.uint32(&m.FailingKeyID)
+		c.dayRelativeTo(m.LastReportDay, &m.KeyFailingSince)
+		c.dayRelativeTo(m.LastReportDay, &m.LastFailingDay)
 	}
-	c.string(&m.seenReports)
+	c.string(&m.countedReportHashes)
 }
 
 // day encodes or decodes the start of a day as a day number.
-func (c *codec) day(v *int64) {
+func (c *domainCodec) day(v *int64) {
 	n := uint32(*v / secondsPerDay)
 	c.uint32(&n)
 	*v = int64(n) * secondsPerDay
 }
 
-// dayBefore encodes or decodes *v, which is 0 or a day no later than until, relative to until. That
-// usually takes one byte.
-func (c *codec) dayBefore(until int64, v *int64) {
+// dayRelativeTo encodes or decodes *v, which is 0 or a day no later than until, relative to until.
+// That usually takes one byte.
+func (c *domainCodec) dayRelativeTo(until int64, v *int64) {
 	n := uint32(0)
 	if *v != 0 {
 		n = uint32((until-*v)/secondsPerDay) + 1
@@ -323,7 +324,7 @@ func (c *codec) dayBefore(until int64, v *int64) {
 	}
 }
 
-func (c *codec) address(a *netip.Addr) {
+func (c *domainCodec) address(a *netip.Addr) {
 	text := string(a.AsSlice())
 	c.string(&text)
 	if c.decoding {
@@ -335,11 +336,11 @@ func (c *codec) address(a *netip.Addr) {
 func (d *Domain) validDMARCTotals() bool {
 	m := &d.DMARCTotals
 	for i, k := range m.Keys {
-		if k.Since <= 0 || i > 0 && m.Keys[i-1].Key >= k.Key {
+		if k.Since <= 0 || i > 0 && m.Keys[i-1].KeyID >= k.KeyID {
 			return false
 		}
 	}
-	valid := !slices.ContainsFunc(m.Sources, func(s FailureSource) bool { return !s.Address.IsValid() })
-	valid = valid && m.FailedSince >= 0 && m.FailingSince >= 0 && m.LastFailingDay >= 0
-	return valid && len(m.Sources) <= MaxFailureSources && len(m.seenReports)%seenReportSize == 0 && len(m.seenReports) <= maxSeenReports*seenReportSize
+	valid := !slices.ContainsFunc(m.TopFailureSources, func(s DMARCFailureSource) bool { return !s.Address.IsValid() })
+	valid = valid && m.FailedCountSince >= 0 && m.KeyFailingSince >= 0 && m.LastFailingDay >= 0
+	return valid && len(m.TopFailureSources) <= MaxDMARCFailureSources && len(m.countedReportHashes)%reportHashEntrySize == 0 && len(m.countedReportHashes) <= maxRememberedDMARCReports*reportHashEntrySize
 }

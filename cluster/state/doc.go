@@ -1,27 +1,27 @@
 // Package state is authd's replicated state machine. It holds the data that all nodes share:
-// customers' domains with their DKIM keys, the tenants that own them, the platform's own zones,
-// and the cluster's settings. It does no I/O and knows nothing of Raft; package [authd/cluster]
-// orders the commands, applies them here, and publishes the results.
+// customers' domains with their DKIM keys, the tenants that own them, the platform's own zones, and
+// the cluster's settings. It does no I/O and knows nothing of Raft; package [authd/cluster] orders
+// the commands, applies them here, and publishes the results.
 //
 // # States and commands
 //
 // A [State] is one immutable version of the data, starting from [Empty]. The only way to change the
 // data is a [Command], such as [AddDomain] or [RotateKeys], wrapped in an [Entry] that says who
 // proposed it and when. [State.Apply] returns the next version, a [Result] for each command, and a
-// [Delta] that lists the DNS answers that changed. [State.Publish] copies those to the [zone.Index]
-// that queries read:
+// [AnswersDelta] that lists the DNS answers that changed. [State.PublishChangesToIndex] copies
+// those to the [zone.Index] that queries read:
 //
 //	next, results, delta := st.Apply(raftIndex, entries)
 //	editor := index.Edit()
 //	next.Publish(editor, st, delta)
 //	editor.Commit()
 //
-// A rejected command changes nothing, and its Result says why. An entry's [Condition] guards
+// A rejected command changes nothing, and its Result says why. An entry's [Precondition] guards
 // against concurrent writes, and its [Idempotency] against repeated ones.
 //
 // Versions share most of their memory, so callers must not modify anything that they obtain from a
 // State. In return, reading needs no lock, and a dry run is an Apply whose result is discarded;
-// [State.AffectedDomains] reports what it would have changed.
+// [State.DomainsAffectedBy] reports what it would have changed.
 //
 // # Domains and keys
 //
@@ -31,9 +31,9 @@
 //   - Setup. [AddDomain] creates it, and [Domain.CustomerRecords] lists the records that the
 //     customer must add. [RecordDNSCheck] stores which of them were found, which determines the
 //     [DomainState].
-//   - Signing. [State.SigningDomainFor] chooses the domain whose key signs a [Sender]'s mail. A
-//     [Grant] is anything that lets its holder send as a domain, and a [CompromisedToken] selects
-//     the grants that must end when a token is stolen.
+//   - Signing. [State.SigningDomainFor] chooses the domain whose key signs a [DomainFilter]'s mail.
+//     A [SendingGrant] is anything that lets its holder send as a domain, and a [CompromisedToken]
+//     selects the grants that must end when a token is stolen.
 //   - Rotation. Package [keys] defines the life cycle of a key. [State.DueTasksAfter] lists the
 //     steps that are due, and the leader proposes each as a [StepKey]. [RotateKeys] rotates the
 //     keys of one domain on request, and a [BulkRotation] those of all domains in a scope.
@@ -55,8 +55,8 @@
 // # Storage
 //
 // [EncodeBatch] and [DecodeBatch] define the format of the Raft log. [State.WriteSnapshot] and
-// [LoadSnapshot] save and load a state, and [Restore] replaces it with a backup. Nodes compare
-// [State.Checksum] to detect divergence.
+// [LoadTrustedSnapshot] save and load a state, and [PendingRestore] replaces it with a backup.
+// Nodes compare [State.Checksum] to detect divergence.
 //
 // # Determinism
 //

@@ -59,36 +59,36 @@ type Domain struct {
 	Pool   string
 	Labels map[string]string
 	DMARC  string // the domain's own policy, or empty
-	// Names holds the owner names of the customer's records in CNAME mode.
-	Names   CustomerNames
-	Servers []zone.ServerName
-	Targets zone.Targets
+	// CustomerNames holds the owner names of the customer's records in CNAME mode.
+	CustomerNames CustomerNames
+	Servers       []zone.ServerName
+	Targets       zone.Targets
 	// Observed holds the results of checking the customer's DNS. In CNAME mode it has one element
 	// for each of Targets.Keys, the bounce host, the tracking host and any wildcard. A delegated
 	// domain has one element. It is empty before the first check.
 	Observed []ObservedRecord
-	// UnreachableSince is when the domain's name servers stopped answering while other domains at
-	// the same DNS provider still resolved, or 0. After a day, the domain is degraded.
-	UnreachableSince int64
+	// NameServersDownSince is when the domain's name servers stopped answering while other domains
+	// at the same DNS provider still resolved, or 0. After a day, the domain is degraded.
+	NameServersDownSince int64
 	// AggressiveNSECTTL is how long, in seconds, resolvers may deny a new name in the customer's
 	// zone that they never queried (RFC 8198), or 0 if they do not. The first key waits that long;
 	// see [Domain.VisibleAt].
 	AggressiveNSECTTL uint32
 	// Misconfigured is set if the customer of a pending domain has added a record incorrectly.
 	Misconfigured bool
-	// LinkRequestedAt is when the customer last requested a new setup link.
-	LinkRequestedAt int64
-	// RecordRequestedAt is when it became time for the customer to add a record for the next key,
-	// or 0 if none is needed yet.
-	RecordRequestedAt int64
-	// ScopeLabels is the number of labels in the highest name for which the customer's DNS lets the
-	// domain sign; 0 means its own name. ScopeLimitLabels is the same for the tenant's limit; 0
-	// means none. See [Domain.SigningScope].
-	ScopeLabels, ScopeLimitLabels uint8
-	// ZoneLabels is the number of labels in the apex of the zone in which the customer adds the
-	// records. It is 0 unless a DNS check found a zone other than the registered domain. See
-	// [Domain.CustomerZone].
-	ZoneLabels uint8
+	// SetupLinkRequestedAt is when the customer last requested a new setup link.
+	SetupLinkRequestedAt int64
+	// NextKeyRecordRequestedAt is when it became time for the customer to add a record for the next
+	// key, or 0 if none is needed yet.
+	NextKeyRecordRequestedAt int64
+	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
+	// DNS lets the domain sign; 0 means its own name. ScopeLimitLabelCount is the same for the
+	// tenant's limit; 0 means none. See [Domain.SigningScope].
+	SigningScopeLabelCount, ScopeLimitLabelCount uint8
+	// ZoneApexLabelCount is the number of labels in the apex of the zone in which the customer adds
+	// the records. It is 0 unless a DNS check found a zone other than the registered domain. See
+	// [Domain.CustomerZoneApex].
+	ZoneApexLabelCount uint8
 	// Records holds the extra records of a delegated zone, in canonical order.
 	Records []zone.RRset
 	// Algorithms is fixed when the domain is added, because the slots of CNAME mode depend on it.
@@ -97,20 +97,20 @@ type Domain struct {
 	// RegisteredDomain is the registered domain of Name, according to the proposer's public suffix
 	// list.
 	RegisteredDomain zone.Name
-	// PaidDomain is the enclosing domain for which a registry is paid. It usually equals
+	// PurchasedDomain is the enclosing domain for which a registry is paid. It usually equals
 	// RegisteredDomain, but some providers give away names under a public suffix of their own, and
 	// verifying a hundred of those costs nothing.
-	PaidDomain zone.Name
+	PurchasedDomain zone.Name
 	// OverrideSuffixCheck is set if an admin allowed Name to be a public suffix or a delegated
 	// registered domain.
 	OverrideSuffixCheck bool
-	// SendingTenant is set only for a [FallbackDomain], which the platform owns. It is the tenant
-	// that sends as this name until its customers have added their records.
-	SendingTenant string
-	// LinkGeneration counts the revocations of the domain's setup links. It is part of each link's
-	// signature.
-	LinkGeneration uint32
-	CreatedAt      int64
+	// FromRewriteTenant is set only for a [FromRewriteDomain], which the platform owns. It is the
+	// tenant that sends as this name until its customers have added their records.
+	FromRewriteTenant string
+	// SetupLinkGeneration counts the revocations of the domain's setup links. It is part of each
+	// link's signature.
+	SetupLinkGeneration uint32
+	CreatedAt           int64
 	// VerifiedAt is when the customer's DNS first pointed to the domain. It is 0 if that never
 	// happened, if another tenant's zone displaced the domain, or if it was scheduled for deletion
 	// while lost.
@@ -118,9 +118,9 @@ type Domain struct {
 	DeletingSince int64
 	DeletedBy     string // the actor that scheduled the deletion
 	DeleteAt      int64  // when a pending or deleting domain expires
-	DueAt         int64  // when the next key step is due, or 0
+	NextKeyStepAt int64  // when the next key step is due, or 0
 	// Priority is the priority of the next key step in the queue.
-	Priority Priority
+	Priority TaskPriority
 	// PoolChangedAt is when the domain last moved to another pool, or 0. FormerPoolRotations lists,
 	// in ascending order, the numbers of the bulk rotations that still include it although it has
 	// left their pools.
@@ -128,20 +128,20 @@ type Domain struct {
 	FormerPoolRotations []uint32
 	// FormerPools lets a stolen token be traced to domains that have left its pools.
 	FormerPools []FormerPool
-	// SelectorCacheExpiry is when caches will have dropped the extra records below _domainkey that
-	// were removed or changed, or 0 if there were none.
-	SelectorCacheExpiry int64
+	// RemovedSelectorCacheExpiry is when caches will have dropped the extra records below
+	// _domainkey that were removed or changed, or 0 if there were none.
+	RemovedSelectorCacheExpiry int64
 	// Vendors holds the domain's status at each mail vendor, sorted by vendor number.
-	Vendors []VendorStatus
+	Vendors []VendorDomainStatus
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
 	Answers     zone.Answers
 
-	// exposureRank is the domain's rank in the index byExposure, or 0 if it is not in it.
+	// exposureRank is the domain's rank in the index indexByKeyExposure, or 0 if it is not in it.
 	exposureRank int64
-	// unresolvableZones lists the platform zones that currently do not resolve. It is derived, not
-	// stored.
-	unresolvableZones []*platform.Zone
-	// poolWildcard is true if the pool asks for *._domainkey. It is derived, not stored.
-	poolWildcard bool
+	// unresolvablePlatformZones lists the platform zones that currently do not resolve. It is
+	// derived, not stored.
+	unresolvablePlatformZones []*platform.Zone
+	// poolNeedsDKIMWildcard is true if the pool asks for *._domainkey. It is derived, not stored.
+	poolNeedsDKIMWildcard bool
 }

@@ -28,14 +28,14 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 		f.mustApply(TransferDomain{id, "zeta"})
 		f.checkInvariants()
 		d := f.domain(id)
-		if d.Tenant != "zeta" || d.ID != before.ID || len(d.Names.relativeNames()) != len(before.Names.relativeNames()) || d.State != DomainVerified {
+		if d.Tenant != "zeta" || d.ID != before.ID || len(d.CustomerNames.relativeNames()) != len(before.CustomerNames.relativeNames()) || d.State != DomainVerified {
 			t.Errorf("domain after the transfer = %+v, want it verified, with the same ID and names, owned by zeta", d)
 		}
 		if active, _ := d.Ring().ActiveKey(keys.RSA2048); active.ID != standby.ID {
 			t.Errorf("active key = %d, want the former standby key %d", active.ID, standby.ID)
 		}
-		f.checkSigningDomain("send.customer.test", TenantSender("acme"), ID{})
-		f.checkSigningDomain("send.customer.test", TenantSender("zeta"), id)
+		f.checkSigningDomain("send.customer.test", TenantDomainFilter("acme"), ID{})
+		f.checkSigningDomain("send.customer.test", TenantDomainFilter("zeta"), id)
 		for tenant, want := range map[string]int{"acme": 0, "zeta": 1} {
 			if account, _ := f.st.Accounts().Tenant(tenant); account.DomainCount != want {
 				t.Errorf("%s has %d domains, want %d", tenant, account.DomainCount, want)
@@ -53,17 +53,17 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 func TestTransferDomainKeepsSigning(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-	c.Standby = nil
+	c.StandbyKeys = nil
 	f.mustApply(c)
 	f.mustApply(TransferDomain{testID(1), "zeta"})
-	f.checkSigningDomain("customer.test", TenantSender("zeta"), testID(1))
+	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), testID(1))
 	for range 50 {
 		f.advanceClock(hour)
 		for _, task := range f.st.Due(10, f.now) {
 			// The old key's revocation may still be rejected when it is first due.
 			f.apply(f.commandForTask(task))
 		}
-		f.checkSigningDomain("customer.test", TenantSender("zeta"), testID(1))
+		f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), testID(1))
 	}
 	if k, ok := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == 1 {
 		t.Errorf("active key = %d, want a new key", k.ID)
@@ -72,19 +72,19 @@ func TestTransferDomainKeepsSigning(t *testing.T) {
 }
 
 func TestTransferDomainValidation(t *testing.T) {
-	f := newVerifyingFixture(t)
-	id := f.addDelegated(1, "send.customer.test", "acme")
+	f := newFixtureRequiringVerification(t)
+	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(id)
 	if r := f.mustApply(TransferDomain{id, "acme"}); r.Changed {
 		t.Error("transfer to the current tenant: Changed = true, want false")
 	}
 	f.mustReject(TransferDomain{testID(9), "zeta"}, apply.KindNotFound, "domain")
 	f.mustReject(TransferDomain{id, "nobody"}, apply.KindNotFound, "tenant", "nobody")
-	conflicting := f.addDelegated(2, "send.customer.test", "zeta")
+	conflicting := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "tenant", conflicting.String())
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: conflicting, Immediate: true})
-	nested := f.addDelegated(3, "x.send.customer.test", "acme")
+	nested := f.addDelegatedDomain(3, "x.send.customer.test", "acme")
 	f.verifyDomain(nested)
 	if r := f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", nested.String()); strings.Contains(r.Message, "acme") {
 		t.Errorf("rejection message = %q, want no mention of the tenant acme", r.Message)
@@ -108,7 +108,7 @@ func TestTransferDomainValidation(t *testing.T) {
 func TestTransferDomainLeavesFormerTenantsRotation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Domains: []ID{testID(1)}}, Emergency: true, Total: 1}))
-	f.advanceRotation()
+	f.advanceDueRotations()
 	if f.keyStage(testID(1), 2) != keys.Active {
 		t.Fatalf("stage of the next key = %s, want active", f.keyStage(testID(1), 2))
 	}
@@ -117,8 +117,8 @@ func TestTransferDomainLeavesFormerTenantsRotation(t *testing.T) {
 	for d := range f.st.DomainsInRotation(f.bulkRotation(), ID{}, &scanned) {
 		t.Errorf("former tenant's rotation lists a domain of %s, want none", d.Tenant)
 	}
-	f.mustApply(ControlRotation{testID(99), VerbRollback})
-	f.advanceRotation()
+	f.mustApply(ControlRotation{testID(99), RotationVerbRollback})
+	f.advanceDueRotations()
 	if ring := f.domain(testID(1)).Ring(); f.keyStage(testID(1), 1) == keys.Active || !ring.PendingSwitch[keys.RSA2048].IsEmergency() {
 		t.Errorf("keys after the rollback = %+v, want the former tenant's key inactive and an emergency switch pending", ring.Keys)
 	}
@@ -132,7 +132,7 @@ func TestTransferDomainRevokesImportedKeys(t *testing.T) {
 		f.mustApply(newImportKey(f, testID(1), "MINE", func(m *keys.Material) {
 			m.PublicOnly = publicOnly
 			if publicOnly {
-				m.Sealed, m.ID = nil, 0
+				m.SealedPrivateKey, m.SealedForKeyID = nil, 0
 			}
 		}))
 		f.mustApply(TransferDomain{testID(1), "zeta"})

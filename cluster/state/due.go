@@ -7,37 +7,37 @@ import (
 	"authd/keys"
 )
 
-// A Priority selects a section of the queue of due tasks. Generating the keys for an import of
+// A TaskPriority selects a section of the queue of due tasks. Generating the keys for an import of
 // 100,000 domains takes hours, so those tasks are queued behind all others.
-type Priority uint8
+type TaskPriority uint8
 
 const (
-	PriorityNormal        Priority = iota // all other tasks, in order of due time
-	PriorityStandbyKey                    // generating a standby for a domain that already has a working key
-	PriorityPendingDomain                 // generating keys for a domain whose records have not been added yet
+	PriorityNormal        TaskPriority = iota // all other tasks, in order of due time
+	PriorityStandbyKey                        // generating a standby for a domain that already has a working key
+	PriorityPendingDomain                     // generating keys for a domain whose records have not been added yet
 	numPriorities
 )
 
-// priorityOffset is added to a due time once for each priority level. It exceeds any real time, so
-// the sections of the queue do not overlap.
-const priorityOffset = 1 << 40
+// queueTimeOffsetPerPriority is added to a due time once for each priority level. It exceeds any
+// real time, so the sections of the queue do not overlap.
+const queueTimeOffsetPerPriority = 1 << 40
 
 // A DueTask is a scheduled key step or domain expiry, as returned by [State.DueTasksAfter].
 type DueTask struct {
-	Domain ID
-	Tenant string    // the domain's tenant
-	Expire bool      // the task is an ExpireDomain
-	Step   keys.Step // the key step, unless Expire is set
+	Domain         ID
+	Tenant         string    // the domain's tenant
+	IsDomainExpiry bool      // the task is an ExpireDomain
+	Step           keys.Step // the key step, unless Expire is set
 
 	queueTime int64 // position in the queue
 }
 
 // IsLowPriority reports whether t generates a key that is not needed yet.
-func (t DueTask) IsLowPriority() bool { return t.queueTime >= priorityOffset }
+func (t DueTask) IsLowPriority() bool { return t.queueTime >= queueTimeOffsetPerPriority }
 
 // IsQueuedAfter reports whether the domain of t comes after that of other in the queue.
 func (t DueTask) IsQueuedAfter(other DueTask) bool {
-	return timeKey(t.queueTime, t.Domain) > timeKey(other.queueTime, other.Domain)
+	return timeIndexKey(t.queueTime, t.Domain) > timeIndexKey(other.queueTime, other.Domain)
 }
 
 // DueTasksAfter returns the tasks that are due at the given time, ordered by priority and then by
@@ -48,28 +48,28 @@ func (st State) DueTasksAfter(last DueTask, limit int, at int64) (list []DueTask
 	t := st.tables()
 	from := ""
 	if last != (DueTask{}) {
-		from = timeKey(last.queueTime, last.Domain) + "\x00"
+		from = timeIndexKey(last.queueTime, last.Domain) + "\x00"
 	}
-	for priority := Priority(last.queueTime / priorityOffset); priority < numPriorities; priority++ {
-		t.indexes[byDueTime].Ascend(max(from, timeKey(int64(priority)*priorityOffset, ID{})), func(key string, _ struct{}) bool {
-			queueTime := timeOfKey(key)
-			if queueTime > at+int64(priority)*priorityOffset || len(list) >= limit {
+	for priority := TaskPriority(last.queueTime / queueTimeOffsetPerPriority); priority < numPriorities; priority++ {
+		t.indexes[indexByDueTime].Ascend(max(from, timeIndexKey(int64(priority)*queueTimeOffsetPerPriority, ID{})), func(key string, _ struct{}) bool {
+			queueTime := timeFromIndexKey(key)
+			if queueTime > at+int64(priority)*queueTimeOffsetPerPriority || len(list) >= limit {
 				return false
 			}
-			list = append(list, t.dueTasks(idFromKey(key[8:]), queueTime, at)...)
+			list = append(list, t.dueTasks(idFromTableKey(key[8:]), queueTime, at)...)
 			return true
 		})
 	}
 	return list
 }
 
-// timeOfKey returns the time at the start of an index key.
-func timeOfKey(key string) int64 { return int64(binary.BigEndian.Uint64([]byte(key[:8]))) }
+// timeFromIndexKey returns the time at the start of an index key.
+func timeFromIndexKey(key string) int64 { return int64(binary.BigEndian.Uint64([]byte(key[:8]))) }
 
 // AwaitsFirstKey reports whether d is waiting for its first key to be generated.
 func (st State) AwaitsFirstKey(d *Domain) bool {
 	ring := d.Ring()
-	step, _, ok := ring.NextStep(st.tables().policy(d))
+	step, _, ok := ring.NextStep(st.tables().rotationPolicy(d))
 	_, hasActive := ring.ActiveKey(step.Algorithm)
 	return ok && !hasActive && step.Kind == keys.StepPublish
 }
@@ -84,10 +84,10 @@ func (st State) FirstKeyQueuePosition(d *Domain) (n int, ok bool) {
 	if d.Priority == PriorityNormal {
 		return 0, true
 	}
-	ownKey := timeKey(d.dueQueueTime(), d.ID)
+	ownKey := timeIndexKey(d.dueQueueTime(), d.ID)
 	for priority := PriorityStandbyKey; priority <= d.Priority; priority++ {
-		t.indexes[byDueTime].Ascend(timeKey(int64(priority)*priorityOffset, ID{}), func(key string, _ struct{}) bool {
-			if key >= ownKey || timeOfKey(key) > t.time+int64(priority)*priorityOffset {
+		t.indexes[indexByDueTime].Ascend(timeIndexKey(int64(priority)*queueTimeOffsetPerPriority, ID{}), func(key string, _ struct{}) bool {
+			if key >= ownKey || timeFromIndexKey(key) > t.time+int64(priority)*queueTimeOffsetPerPriority {
 				return false
 			}
 			n++
@@ -99,15 +99,15 @@ func (st State) FirstKeyQueuePosition(d *Domain) (n int, ok bool) {
 
 // dueTasks returns the tasks of one domain that are due at the given time.
 func (t *tables) dueTasks(id ID, queueTime, at int64) []DueTask {
-	d, ok := t.find(id)
+	d, ok := t.findDomain(id)
 	if !ok {
 		panic("due queue refers to missing domain " + id.String() + ": stop this node and restore it from a snapshot")
 	}
 	if d.DeleteAt != 0 && d.DeleteAt <= at {
-		return []DueTask{{Domain: id, Expire: true, queueTime: queueTime}}
+		return []DueTask{{Domain: id, IsDomainExpiry: true, queueTime: queueTime}}
 	}
 	var list []DueTask
-	planned := d.Ring().PlannedSteps(t.policy(d))
+	planned := d.Ring().PlannedSteps(t.rotationPolicy(d))
 	for _, p := range planned {
 		if p.Due <= at {
 			list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: p.Step, queueTime: queueTime})
@@ -121,10 +121,10 @@ func (t *tables) dueTasks(id ID, queueTime, at int64) []DueTask {
 	return list
 }
 
-// dueAt returns the due time and priority of the next step in ring, the ring of d. The time is 0 if
-// no step is scheduled.
-func (t *tables) dueAt(d *Domain, ring keys.Ring) (int64, Priority) {
-	step, due, ok := ring.NextStep(t.policy(d))
+// nextKeyStepDue returns the due time and priority of the next step in ring, the ring of d. The
+// time is 0 if no step is scheduled.
+func (t *tables) nextKeyStepDue(d *Domain, ring keys.Ring) (int64, TaskPriority) {
+	step, due, ok := ring.NextStep(t.rotationPolicy(d))
 	if !ok {
 		return 0, PriorityNormal
 	}
@@ -132,7 +132,7 @@ func (t *tables) dueAt(d *Domain, ring keys.Ring) (int64, Priority) {
 }
 
 // stepPriority returns the priority with which d waits for step.
-func stepPriority(d *Domain, ring keys.Ring, step keys.Step) Priority {
+func stepPriority(d *Domain, ring keys.Ring, step keys.Step) TaskPriority {
 	_, urgent := ring.PendingSwitch[step.Algorithm]
 	active, hasActive := ring.ActiveKey(step.Algorithm)
 	switch {
@@ -153,8 +153,8 @@ func stepPriority(d *Domain, ring keys.Ring, step keys.Step) Priority {
 // work.
 const maxDomainsPerReschedule = 1000
 
-// allPools is used in place of a pool number to reschedule all domains.
-const allPools = 0
+// rescheduleAllPools is used in place of a pool number to reschedule all domains.
+const rescheduleAllPools = 0
 
 // queueReschedule arranges for the due times of a pool's domains to be recomputed, restarting any
 // scan of that pool that is in progress.
@@ -183,11 +183,11 @@ func (w clusterRules) reschedule(Reschedule) Result {
 		}
 		scanned++
 		d := w.decodeDomain(r)
-		if s.Pool != allPools && d.Pool != id {
+		if s.Pool != rescheduleAllPools && d.Pool != id {
 			return true
 		}
 		ring := d.Ring()
-		if due, priority := w.dueAt(d, ring); due != d.DueAt || priority != d.Priority || w.rankExposure(d, ring) != d.exposureRank {
+		if due, priority := w.nextKeyStepDue(d, ring); due != d.NextKeyStepAt || priority != d.Priority || w.computeExposureRank(d, ring) != d.exposureRank {
 			moved = append(moved, d)
 		}
 		return true

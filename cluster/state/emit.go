@@ -46,21 +46,21 @@ func (w *writer) IsDomainID(label string) bool {
 }
 
 func (w *writer) OverlappingDomains(apex zone.Name) []string {
-	ids := w.indexes[byName].firstInSubtree(apex)
+	ids := w.indexes[indexByName].firstInSubtree(apex)
 	for parent := apex.Parent(); ids == nil && parent != zone.Root; parent = parent.Parent() {
-		ids = w.indexes[byName].lookup(parent)
+		ids = w.indexes[indexByName].lookup(parent)
 	}
 	return idStrings(ids)
 }
 
 func (w *writer) DomainsBoundTo(n zone.Name, includeBelow bool) []string {
 	if includeBelow {
-		return idStrings(w.indexes[byBoundName].firstInSubtree(n))
+		return idStrings(w.indexes[indexByBoundTarget].firstInSubtree(n))
 	}
-	return idStrings(w.indexes[byBoundName].lookup(n))
+	return idStrings(w.indexes[indexByBoundTarget].lookup(n))
 }
 
-func (w *writer) WasBound(n zone.Name) bool { return w.nameTombstones.Has(hash16(string(n))) }
+func (w *writer) WasBound(n zone.Name) bool { return w.nameTombstones.Has(truncatedSHA256(string(n))) }
 
 // ZoneChanged marks a platform zone for publication, and reschedules all domains if its
 // resolvability changed.
@@ -72,10 +72,10 @@ func (w *writer) ZoneChanged(old, next *platform.Zone) {
 		w.delta.addZone(old.Number)
 	case old.Answers() != next.Answers():
 		w.delta.addZone(next.Number)
-		setIfAbsent(w.baseline.zones, next.Number, old.Answers())
+		setIfAbsent(w.beforeEntry.zones, next.Number, old.Answers())
 	}
 	if old != nil && next != nil && old.UnresolvableSince != next.UnresolvableSince {
-		w.queueReschedule(allPools)
+		w.queueReschedule(rescheduleAllPools)
 	}
 }
 
@@ -92,32 +92,32 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 	if old == nil {
 		return
 	}
-	setIfAbsent(w.baseline.pools, next.Number, old)
-	if next.DomainCount() > 0 && !old.Policy.EqualDurations(next.Policy) {
+	setIfAbsent(w.beforeEntry.pools, next.Number, old)
+	if next.DomainCount() > 0 && !old.RotationPolicy.EqualDurations(next.RotationPolicy) {
 		w.queueReschedule(next.Number)
 	}
 }
 
-// emitForDomain appends an event that concerns d.
-func (w *writer) emitForDomain(eventType string, d *Domain, data *apply.EventData) {
+// emitDataForDomain appends an event that concerns d.
+func (w *writer) emitDataForDomain(eventType string, d *Domain, data *apply.EventData) {
 	w.appendEvent(&audit.Event{Type: eventType, Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Data: data.JSON()})
 }
 
 // appendEvent fills in the index, time, actor and reason of the current entry, and appends e to the
 // audit log.
 func (w *writer) appendEvent(e *audit.Event) {
-	e.Index, e.Time = w.index, time.Unix(w.time, 0)
+	e.Index, e.Time = w.raftIndex, time.Unix(w.time, 0)
 	e.Actor = sanitizeText(w.entry.Actor, maxActorLen)
-	e.Source = sanitizeText(w.entry.Source, maxSourceLen)
+	e.Source = sanitizeText(w.entry.Source, maxClientAddressLen)
 	e.Reason = w.Reason()
-	if w.entry.Undo != nil {
+	if w.entry.UndoRequest != nil {
 		// Only the first event of a command includes the undo request.
 		prefix := bytes.TrimSuffix(e.Data, []byte("}"))
 		if len(prefix) > 1 {
 			prefix = append(prefix, ',')
 		}
-		e.Data = slices.Concat(prefix, []byte(`"undo":`), w.entry.Undo, []byte("}"))
-		w.entry.Undo = nil
+		e.Data = slices.Concat(prefix, []byte(`"undo":`), w.entry.UndoRequest, []byte("}"))
+		w.entry.UndoRequest = nil
 	}
 	w.audit.Add(e)
 }

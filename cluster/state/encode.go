@@ -9,12 +9,13 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// batchVersion is the first byte of a Raft log entry that holds commands. A change to the envelope
-// needs a new version, which must be below 32, because package cluster uses the other values.
-const batchVersion = 1
+// batchFormatVersion is the first byte of a Raft log entry that holds commands. A change to the
+// envelope needs a new version, which must be below 32, because package cluster uses the other
+// values.
+const batchFormatVersion = 1
 
-// An envelope is the encoding of an Entry in the log.
-type envelope struct {
+// An entryEnvelope is the encoding of an Entry in the log.
+type entryEnvelope struct {
 	_           struct{} `cbor:",toarray"`
 	Code        apply.Code
 	At          int64
@@ -22,8 +23,8 @@ type envelope struct {
 	Source      string
 	Reason      string
 	Body        cbor.RawMessage
-	Idempotency *Idempotency // nil if not set
-	If          *Condition   // nil if not set
+	Idempotency *Idempotency  // nil if not set
+	If          *Precondition // nil if not set
 	Undo        []byte
 	Kind        ActorKind
 }
@@ -35,9 +36,9 @@ const (
 	maxEncodedETagSize  = 9
 )
 
-// MaxUndoSize is the maximum size of [Entry.Undo], in bytes. A longer request must be omitted,
-// because a truncated one would be harmful.
-const MaxUndoSize = 8 << 10
+// MaxUndoRequestSize is the maximum size of [Entry.UndoRequest], in bytes. A longer request must be
+// omitted, because a truncated one would be harmful.
+const MaxUndoRequestSize = 8 << 10
 
 // Encode validates e and caches the encoding of its command for [EncodeBatch]. It returns an upper
 // bound on the size of e in a batch, in bytes.
@@ -48,12 +49,12 @@ func (e *Entry) Encode() (size int, err error) {
 	if err := e.check(); err != nil {
 		return 0, err
 	}
-	if e.body == nil {
-		if e.body, err = apply.Marshal(e.Command); err != nil {
+	if e.encodedCommand == nil {
+		if e.encodedCommand, err = apply.Marshal(e.Command); err != nil {
 			return 0, fmt.Errorf("encode command with code %d: %w", e.Command.Code(), err)
 		}
 	}
-	return len(e.body) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Undo) + len(e.If.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
+	return len(e.encodedCommand) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.UndoRequest) + len(e.Precondition.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
 }
 
 // EncodeBatch encodes entries as the data of one Raft log entry. The encoding is deterministic. It
@@ -62,18 +63,18 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 	if len(entries) == 0 || len(entries) > MaxBatchCommands {
 		return nil, fmt.Errorf("encode batch: %d commands, want 1 to %d", len(entries), MaxBatchCommands)
 	}
-	out := make([]envelope, len(entries))
+	out := make([]entryEnvelope, len(entries))
 	for i := range entries {
 		e := entries[i] // copy, because Encode modifies the entry
 		if _, err := e.Encode(); err != nil {
 			return nil, fmt.Errorf("encode batch: entry %d: %w", i, err)
 		}
-		out[i] = envelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.body, Undo: e.Undo, Kind: e.ActorKind}
+		out[i] = entryEnvelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.encodedCommand, Undo: e.UndoRequest, Kind: e.ActorKind}
 		if e.Idempotency.isSet() {
 			out[i].Idempotency = &entries[i].Idempotency
 		}
-		if e.If.isSet() {
-			out[i].If = &entries[i].If
+		if e.Precondition.isSet() {
+			out[i].If = &entries[i].Precondition
 		}
 	}
 	data, err := apply.Marshal(out)
@@ -83,7 +84,7 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 	if len(data)+1 > maxBatchBytes {
 		return nil, fmt.Errorf("encode batch: %d bytes, want at most %d", len(data)+1, maxBatchBytes)
 	}
-	return append([]byte{batchVersion}, data...), nil
+	return append([]byte{batchFormatVersion}, data...), nil
 }
 
 // check validates the metadata of e.
@@ -95,21 +96,21 @@ func (e Entry) check() error {
 		return fmt.Errorf("actor has %d bytes, want at most %d", len(e.Actor), maxActorLen)
 	case e.ActorKind > ActorSetupLink:
 		return fmt.Errorf("unknown actor kind %d", e.ActorKind)
-	case len(e.Source) > maxSourceLen:
-		return fmt.Errorf("source has %d bytes, want at most %d", len(e.Source), maxSourceLen)
+	case len(e.Source) > maxClientAddressLen:
+		return fmt.Errorf("source has %d bytes, want at most %d", len(e.Source), maxClientAddressLen)
 	case len(e.Reason) > apply.MaxReasonLen:
 		return fmt.Errorf("reason has %d bytes, want at most %d", len(e.Reason), apply.MaxReasonLen)
-	case len(e.Undo) > MaxUndoSize:
-		return fmt.Errorf("undo request has %d bytes, want at most %d", len(e.Undo), MaxUndoSize)
-	case len(e.If.ETags) > MaxETags:
-		return fmt.Errorf("condition has %d ETags, want at most %d", len(e.If.ETags), MaxETags)
+	case len(e.UndoRequest) > MaxUndoRequestSize:
+		return fmt.Errorf("undo request has %d bytes, want at most %d", len(e.UndoRequest), MaxUndoRequestSize)
+	case len(e.Precondition.ETags) > MaxPreconditionETags:
+		return fmt.Errorf("condition has %d ETags, want at most %d", len(e.Precondition.ETags), MaxPreconditionETags)
 	}
 	return nil
 }
 
 // DecodeBatch decodes the output of [EncodeBatch]. If the format or a command is not recognized,
-// the error wraps [ErrOtherRelease]. Log entries are protected by checksums on disk and in transit,
-// so corruption is not the likely cause.
+// the error wraps [ErrIncompatibleRelease]. Log entries are protected by checksums on disk and in
+// transit, so corruption is not the likely cause.
 func DecodeBatch(data []byte) ([]Entry, error) {
 	if len(data) == 0 {
 		return nil, errors.New("decode batch: no data")
@@ -117,12 +118,12 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 	if len(data) > maxBatchBytes {
 		return nil, fmt.Errorf("decode batch: %d bytes, want at most %d", len(data), maxBatchBytes)
 	}
-	if data[0] != batchVersion {
-		return nil, fmt.Errorf("decode batch: %w", otherReleaseError("unsupported version %d, want %d", data[0], batchVersion))
+	if data[0] != batchFormatVersion {
+		return nil, fmt.Errorf("decode batch: %w", incompatibleReleaseError("unsupported version %d, want %d", data[0], batchFormatVersion))
 	}
-	var in []envelope
+	var in []entryEnvelope
 	if err := apply.Unmarshal(data[1:], &in); err != nil {
-		return nil, fmt.Errorf("decode batch: %w", otherReleaseError("%w", err))
+		return nil, fmt.Errorf("decode batch: %w", incompatibleReleaseError("%w", err))
 	}
 	if len(in) == 0 || len(in) > MaxBatchCommands {
 		return nil, fmt.Errorf("decode batch: %d commands, want 1 to %d", len(in), MaxBatchCommands)
@@ -131,18 +132,18 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 	for i, env := range in {
 		info, ok := lookupCommand(env.Code)
 		if !ok {
-			return nil, fmt.Errorf("decode batch: entry %d: %w", i, otherReleaseError("unknown command code %d", env.Code))
+			return nil, fmt.Errorf("decode batch: entry %d: %w", i, incompatibleReleaseError("unknown command code %d", env.Code))
 		}
 		c, err := info.decode(env.Body)
 		if err != nil {
 			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)
 		}
-		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, Undo: env.Undo, Command: c}
+		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, UndoRequest: env.Undo, Command: c}
 		if env.Idempotency != nil {
 			entries[i].Idempotency = *env.Idempotency
 		}
 		if env.If != nil {
-			entries[i].If = *env.If
+			entries[i].Precondition = *env.If
 		}
 		if err := entries[i].check(); err != nil {
 			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)

@@ -14,25 +14,25 @@ var clusterEventTypes = []string{"node.added", "node.removed", "cluster.leader_c
 
 // recordClusterEvent emits an event for a change outside the state machine.
 func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
-	if !slices.Contains(clusterEventTypes, c.Event) {
-		return rejected(apply.Invalid("event", "%s: want one of %s", apply.Quote(c.Event), strings.Join(clusterEventTypes, ", ")))
+	if !slices.Contains(clusterEventTypes, c.EventType) {
+		return rejected(apply.Invalid("event", "%s: want one of %s", apply.Quote(c.EventType), strings.Join(clusterEventTypes, ", ")))
 	}
-	for _, text := range append([]string{c.Node, c.Address}, c.LostNodes...) {
+	for _, text := range append([]string{c.Node, c.Address}, c.NodesRemovedByRecovery...) {
 		if r := apply.CheckDisplayText("note", text); r != nil {
 			return rejected(r)
 		}
 	}
 	data := apply.NewEventData()
-	if c.Event == "node.added" || c.Event == "node.removed" {
+	if c.EventType == "node.added" || c.EventType == "node.removed" {
 		data.AddString("id", c.Node)
 		data.AddString("address", c.Address)
 		data.AddBool("voter", c.Voter)
 	} else {
 		data.AddString("id", w.settings().ClusterID)
 		data.AddString("node", c.Node)
-		data.AddStrings("lost", c.LostNodes)
+		data.AddStrings("lost", c.NodesRemovedByRecovery)
 	}
-	w.Emit(c.Event, "", data)
+	w.Emit(c.EventType, "", data)
 	return resultChanged
 }
 
@@ -45,20 +45,20 @@ func (w *writer) emitDomainEvent(eventType string, d *Domain) {
 	data.AddString("pool", d.Pool)
 	data.AddTime("verified_at", d.VerifiedAt)
 	data.AddBool("unresolvable", d.IsUnresolvable())
-	addObservedData(data, d)
+	addBadRecordsToEvent(data, d)
 	data.AddStrings("asked", w.eventCtx.queriedServers)
 	if eventType != "domain.removed" {
-		data.AddTime("gone_at", w.expiryTime(d))
+		data.AddTime("gone_at", w.domainDeletionTime(d))
 	}
 	data.AddString("dmarc", d.DMARC)
 	data.AddLabels(d.Labels)
 	data.AddStrings("ready_at", w.readyVendors(d))
 	data.AddString("signs_up_to", d.SigningScope().Host())
-	w.emitForDomain(eventType, d, data)
+	w.emitDataForDomain(eventType, d, data)
 }
 
-// addObservedData adds the names of the customer's records that are missing or wrong.
-func addObservedData(data *apply.EventData, d *Domain) {
+// addBadRecordsToEvent adds the names of the customer's records that are missing or wrong.
+func addBadRecordsToEvent(data *apply.EventData, d *Domain) {
 	missing, wrong := []string{}, []string{}
 	for i, r := range d.CustomerRecords() {
 		if d.Mode != zone.ModeCNAME && i > 0 {
@@ -82,10 +82,10 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 		before, _ := oldRing.KeyByID(k.ID)
 		switch {
 		case k.Stage != before.Stage:
-			w.emitKeyEvent(eventTypeOfStage(k.Stage), d, k)
-		case k.Stage == keys.Standby && k.ConfirmedAt != before.ConfirmedAt:
+			w.emitKeyEvent(keyStageEventType(k.Stage), d, k)
+		case k.Stage == keys.Standby && k.ServedByAllAt != before.ServedByAllAt:
 			w.emitKeyEvent("key.confirmed", d, k)
-		case k.Stage == keys.Retired && (k.InUseUntil != before.InUseUntil || k.RevokeDeadline != before.RevokeDeadline):
+		case k.Stage == keys.Retired && (k.RevocationPostponedUntil != before.RevocationPostponedUntil || k.RevokeDeadline != before.RevokeDeadline):
 			w.emitKeyEvent("key.retired", d, k)
 		case oldRing.VendorMayKeepSigning(before) && !ring.VendorMayKeepSigning(k) && ring.RollbackTarget[k.Algorithm] == k.ID:
 			w.emitKeyEvent("key.retired", d, k) // the key is compromised, and mail vendors must stop using it
@@ -99,7 +99,7 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 	for _, a := range d.Algorithms {
 		before, wasPending := oldRing.PendingSwitch[a]
 		pending, isPending := ring.PendingSwitch[a]
-		k, _ := ring.KeyByID(max(pending.KeyID, before.KeyID)) // if both keys are set, they are the same
+		k, _ := ring.KeyByID(max(pending.OldKeyID, before.OldKeyID)) // if both keys are set, they are the same
 		k.Algorithm = a
 		switch {
 		case isPending && pending != before:
@@ -114,10 +114,10 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 type eventContext struct {
 	queriedServers []string // the customer's name servers that a DNS check queried
 	emergency      bool
-	rotation       string // ID of the bulk rotation, if any
+	rotationID     string // ID of the bulk rotation, if any
 }
 
-func eventTypeOfStage(s keys.Stage) string {
+func keyStageEventType(s keys.Stage) string {
 	switch s {
 	case keys.Standby:
 		return "key.published"
@@ -130,7 +130,7 @@ func eventTypeOfStage(s keys.Stage) string {
 }
 
 func (w *writer) emitKeyEvent(eventType string, d *Domain, k keys.Key) {
-	w.emitForDomain(eventType, d, w.keyEventData(eventType, d, k))
+	w.emitDataForDomain(eventType, d, w.keyEventData(eventType, d, k))
 }
 
 func (w *writer) keyEventData(eventType string, d *Domain, k keys.Key) *apply.EventData {
@@ -143,10 +143,10 @@ func (w *writer) keyEventData(eventType string, d *Domain, k keys.Key) *apply.Ev
 	data.AddBool("imported", k.Imported)
 	data.AddBool("public_only", k.PublicOnly)
 	if k.Stage == keys.Retired {
-		data.AddTime("retired_until", max(k.InUseUntil, k.RevokeDeadline))
+		data.AddTime("retired_until", max(k.RevocationPostponedUntil, k.RevokeDeadline))
 	}
 	data.AddBool("emergency", w.eventCtx.emergency)
-	data.AddString("rotation", w.eventCtx.rotation)
+	data.AddString("rotation", w.eventCtx.rotationID)
 	return data
 }
 
@@ -159,7 +159,7 @@ func (w *writer) emitRotationEvent(eventType string, r *BulkRotation) {
 	data.AddString("pool", r.Scope.Pool)
 	data.AddString("tenant", r.Scope.Tenant)
 	data.AddInt("total", int64(r.Total))
-	data.AddInt("begun", int64(r.Started))
+	data.AddInt("begun", int64(r.NumDomainsStarted))
 	data.AddInt("switched", int64(r.Switched))
 	data.AddInt("waiting", int64(r.Waiting))
 	data.AddInt("skipped", int64(r.Skipped))

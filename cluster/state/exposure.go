@@ -7,19 +7,19 @@ import (
 	"authd/zone"
 )
 
-// Exposures returns the compromised keys of d whose signatures may verify at the given time, in
-// Unix seconds. Every view that warns of a compromised key presents this result.
+// CompromisedKeyExposures returns the compromised keys of d whose signatures may verify at the
+// given time, in Unix seconds. Every view that warns of a compromised key presents this result.
 //
 // It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
 // needs only the public key in DNS.
-func (st State) Exposures(d *Domain, at int64) []keys.Exposure {
+func (st State) CompromisedKeyExposures(d *Domain, at int64) []keys.Exposure {
 	t := st.tables()
 	if !d.wasEverResolvable() {
 		return nil
 	}
 	var marking []*BulkRotation
 	for r := range t.rotations.All() {
-		if r.hasYetToMark(d) {
+		if r.hasYetToMarkCompromised(d) {
 			marking = append(marking, r)
 		}
 	}
@@ -30,14 +30,14 @@ func (st State) Exposures(d *Domain, at int64) []keys.Exposure {
 	for _, r := range marking {
 		ring = t.markCompromised(r, d, ring)
 	}
-	return ring.Exposures(at, t.policy(d))
+	return ring.Exposures(at, t.rotationPolicy(d))
 }
 
 // wasEverResolvable reports whether receivers may ever have found a key of d. It is false for a
 // claim of which the customer's DNS has no record, so that an attacker's claim raises no issue.
 func (d *Domain) wasEverResolvable() bool {
 	isFound := func(s ObservedRecord) bool { return s.Status == StatusFound }
-	if !d.isUnproven() || slices.ContainsFunc(d.proofRecords(), isFound) {
+	if !d.isUnproven() || slices.ContainsFunc(d.ownershipObservations(), isFound) {
 		return true
 	}
 	// In CNAME mode, a key is activated only after verification, which the domain may have lost
@@ -46,71 +46,73 @@ func (d *Domain) wasEverResolvable() bool {
 	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.Ring().Keys, hasSigned)
 }
 
-// An exposure rank orders the domains in the index byExposure, the highest rank first. If only
-// caches hold a domain's compromised keys, its rank is the time at which they expire, so the
+// An exposure rank orders the domains in the index indexByKeyExposure, the highest rank first. If
+// only caches hold a domain's compromised keys, its rank is the time at which they expire, so the
 // warning ends without a write. Otherwise the rank is higher than any time.
 const (
-	rankPublished = 1 << 40 // added to the planned end time
-	rankOpenEnded = 1 << 41 // no end is planned
+	exposureRankPlannedEnd = 1 << 40 // added to the planned end time
+	exposureRankOpenEnded  = 1 << 41 // no end is planned
 )
 
-// rankExposure returns the exposure rank of d with the given ring, or 0 if no key is exposed.
-func (t *tables) rankExposure(d *Domain, ring keys.Ring) int64 {
+// computeExposureRank returns the exposure rank of d with the given ring, or 0 if no key is
+// exposed.
+func (t *tables) computeExposureRank(d *Domain, ring keys.Ring) int64 {
 	var rank int64
 	// Time 0 keeps the rank independent of when the domain is stored.
-	for _, e := range ring.Exposures(0, t.policy(d)) {
+	for _, e := range ring.Exposures(0, t.rotationPolicy(d)) {
 		switch {
-		case e.Until == 0:
-			return rankOpenEnded
+		case e.CachedUntil == 0:
+			return exposureRankOpenEnded
 		case e.Kind == keys.ExposureCached:
-			rank = max(rank, e.Until)
+			rank = max(rank, e.CachedUntil)
 		default:
-			rank = max(rank, rankPublished+e.Until)
+			rank = max(rank, exposureRankPlannedEnd+e.CachedUntil)
 		}
 	}
 	return rank
 }
 
-// exposureOrder converts a rank to its position in the index byExposure, and back.
-func exposureOrder(rank int64) int64 { return rankOpenEnded + 1 - rank }
+// exposureIndexPosition converts a rank to its position in the index indexByKeyExposure, and back.
+func exposureIndexPosition(rank int64) int64 { return exposureRankOpenEnded + 1 - rank }
 
-// An ExposureSummary describes the compromised keys of all domains.
-type ExposureSummary struct {
+// An KeyExposureSummary describes the compromised keys of all domains.
+type KeyExposureSummary struct {
 	// Domains are domains with exposed keys, starting with those for which no end is planned.
 	Domains []*Domain
 	// HasMore reports that the limit cut Domains short.
 	HasMore bool
-	// MarkingCompromised reports that an emergency rotation has not marked the keys of all its
+	// StillMarkingKeys reports that an emergency rotation has not marked the keys of all its
 	// domains yet.
-	MarkingCompromised bool
-	// Deleted reports that caches may hold a compromised key of a domain that no longer exists.
-	Deleted bool
-	// HasTXTKeys reports that only the customer can end the exposure of one of Domains.
-	HasTXTKeys bool
+	StillMarkingKeys bool
+	// DeletedDomainExposed reports that caches may hold a compromised key of a domain that no
+	// longer exists.
+	DeletedDomainExposed bool
+	// HasExposedTXTKeys reports that only the customer can end the exposure of one of Domains.
+	HasExposedTXTKeys bool
 	// Until is when the last exposure ends, or 0 if that is not known.
 	Until int64
 }
 
 // Exposed reports whether any compromised key may verify.
-func (s ExposureSummary) Exposed() bool {
-	return len(s.Domains) > 0 || s.MarkingCompromised || s.Deleted
+func (s KeyExposureSummary) Exposed() bool {
+	return len(s.Domains) > 0 || s.StillMarkingKeys || s.DeletedDomainExposed
 }
 
-// SummarizeExposures summarizes [State.Exposures] over all domains. Its cost depends on limit, the
-// number of domains that it examines, and not on the number of domains that exist.
-func (st State) SummarizeExposures(at int64, limit int) ExposureSummary {
+// SummarizeExposures summarizes [State.CompromisedKeyExposures] over all domains. Its cost depends
+// on limit, the number of domains that it examines, and not on the number of domains that exist.
+func (st State) SummarizeExposures(at int64, limit int) KeyExposureSummary {
 	t := st.tables()
-	s := ExposureSummary{Deleted: at < t.deletedExposure}
+	s := KeyExposureSummary{DeletedDomainExposed: at < t.deletedKeysExposedUntil}
 	for r := range t.rotations.All() {
-		s.MarkingCompromised = s.MarkingCompromised || r.MarkingCompromised
+		s.StillMarkingKeys = s.StillMarkingKeys || r.MarkingCompromised
 	}
-	if s.Deleted {
-		s.Until = t.deletedExposure
+	if s.DeletedDomainExposed {
+		s.Until = t.deletedKeysExposedUntil
 	}
-	openEnded := s.MarkingCompromised
+	openEnded := s.StillMarkingKeys
 	examined := 0
-	t.indexes[byExposure].Scan(func(key string, _ struct{}) bool {
-		if exposureOrder(timeOfKey(key)) <= at {
+	t.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
+		if exposureIndexPosition(timeFromIndexKey(key)) <= at {
 			return false
 		}
 		if examined == limit {
@@ -118,21 +120,21 @@ func (st State) SummarizeExposures(at int64, limit int) ExposureSummary {
 			return false
 		}
 		examined++
-		d, _ := t.find(idAtEndOfKey(key))
-		exposures := st.Exposures(d, at)
+		d, _ := t.findDomain(idAtEndOfKey(key))
+		exposures := st.CompromisedKeyExposures(d, at)
 		if len(exposures) > 0 {
 			s.Domains = append(s.Domains, d)
 		}
 		for _, e := range exposures {
-			s.Until = max(s.Until, e.Until)
-			s.HasTXTKeys = s.HasTXTKeys || e.Kind == keys.ExposureTXTKey
-			openEnded = openEnded || e.Until == 0
+			s.Until = max(s.Until, e.CachedUntil)
+			s.HasExposedTXTKeys = s.HasExposedTXTKeys || e.Kind == keys.ExposureTXTKey
+			openEnded = openEnded || e.CachedUntil == 0
 		}
 		return true
 	})
 	// Of the domains that were not examined, only the first with a purely cached key can end later.
-	t.indexes[byExposure].Ascend(timeKey(exposureOrder(rankPublished), ID{}), func(key string, _ struct{}) bool {
-		s.Until = max(s.Until, exposureOrder(timeOfKey(key)))
+	t.indexes[indexByKeyExposure].Ascend(timeIndexKey(exposureIndexPosition(exposureRankPlannedEnd), ID{}), func(key string, _ struct{}) bool {
+		s.Until = max(s.Until, exposureIndexPosition(timeFromIndexKey(key)))
 		return false
 	})
 	// After a change of policy, the index has the old order until all domains are rescheduled.
@@ -142,32 +144,33 @@ func (st State) SummarizeExposures(at int64, limit int) ExposureSummary {
 	return s
 }
 
-// recordDeletedExposure remembers how long caches may hold compromised keys of d, which is about to
-// be deleted. A pasted key cannot be tracked any further, because DNS checks need the domain.
-func (w *writer) recordDeletedExposure(d *Domain) {
-	for _, e := range (State{t: w.tables}).Exposures(d, w.time) {
+// recordDeletedDomainExposure remembers how long caches may hold compromised keys of d, which is
+// about to be deleted. A pasted key cannot be tracked any further, because DNS checks need the
+// domain.
+func (w *writer) recordDeletedDomainExposure(d *Domain) {
+	for _, e := range (State{t: w.tables}).CompromisedKeyExposures(d, w.time) {
 		until := w.time + keys.TTLLong
 		if e.Kind == keys.ExposureCached {
-			until = e.Until
+			until = e.CachedUntil
 		}
-		w.deletedExposure = max(w.deletedExposure, until)
+		w.deletedKeysExposedUntil = max(w.deletedKeysExposedUntil, until)
 	}
 }
 
-// hasYetToMark reports whether r declared the keys of d compromised, but has not marked them in the
-// ring yet.
-func (r *BulkRotation) hasYetToMark(d *Domain) bool {
-	return r.MarkingCompromised && d.ID.key() >= r.MarkCursor && r.includes(d)
+// hasYetToMarkCompromised reports whether r declared the keys of d compromised, but has not marked
+// them in the ring yet.
+func (r *BulkRotation) hasYetToMarkCompromised(d *Domain) bool {
+	return r.MarkingCompromised && d.ID.tableKey() >= r.CompromiseMarkCursor && r.includes(d)
 }
 
 // markCompromised returns ring, the ring of d, with those keys marked as compromised that r has yet
 // to mark.
 func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) keys.Ring {
-	if !r.hasYetToMark(d) {
+	if !r.hasYetToMarkCompromised(d) {
 		return ring
 	}
 	if r.CompromisedToken == nil {
-		return ring.MarkCompromised(r.StartedAt, r.StoreCompromised)
+		return ring.MarkCompromised(r.StartedAt, r.KeyStoreCompromised)
 	}
 	for _, g := range (State{t: t}).CompromisedGrants(r.CompromisedToken, d, ring) {
 		if g.Key != nil && g.Key.CreatedAt <= r.StartedAt {
@@ -177,15 +180,15 @@ func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) key
 	return ring
 }
 
-// markNextBatch marks the compromised keys of the next domains of r, which is not currently
-// replacing keys.
-func (w keyRules) markNextBatch(r *BulkRotation) {
+// markNextBatchCompromised marks the compromised keys of the next domains of r, which is not
+// currently replacing keys.
+func (w keyRules) markNextBatchCompromised(r *BulkRotation) {
 	rest := *r
-	rest.Cursor = r.MarkCursor
-	rest.RollbackEnd = ""
+	rest.Cursor = r.CompromiseMarkCursor
+	rest.RollbackEndCursor = ""
 	rest.RollingBack = false
-	rest.Started = 0
-	rest.CanaryStages = nil
+	rest.NumDomainsStarted = 0
+	rest.CanaryStagePercents = nil
 	list, cursor, scanDone := w.nextRotationBatch(&rest)
 	for _, d := range list {
 		ring := d.Ring()
@@ -198,8 +201,8 @@ func (w keyRules) markNextBatch(r *BulkRotation) {
 // is set.
 func (r *BulkRotation) advanceMarkCursor(cursor string, scanDone bool) {
 	if !r.MarkingCompromised || scanDone {
-		r.MarkingCompromised, r.MarkCursor = false, ""
+		r.MarkingCompromised, r.CompromiseMarkCursor = false, ""
 		return
 	}
-	r.MarkCursor = max(r.MarkCursor, cursor)
+	r.CompromiseMarkCursor = max(r.CompromiseMarkCursor, cursor)
 }

@@ -39,13 +39,13 @@ func TestFirstActiveKeyHasObservedRecord(t *testing.T) {
 		"all records":                         {[]ObservedRecord{alias, alias, alias}, "acme1-cxas"},
 		"the first is missing":                {[]ObservedRecord{missing, alias, alias}, "acme2-cxas"},
 		"another sender has the first":        {[]ObservedRecord{{Status: StatusWrong, CacheTTL: day}, alias, alias}, "acme2-cxas"},
-		"the second key is pasted":            {[]ObservedRecord{missing, pastedRecord(2)}, "acme2-cxas"},
-		"the first is pasted, and an alias":   {[]ObservedRecord{pastedRecord(1), alias}, "acme1-cxas"},
+		"the second key is pasted":            {[]ObservedRecord{missing, txtKeyObservation(2)}, "acme2-cxas"},
+		"the first is pasted, and an alias":   {[]ObservedRecord{txtKeyObservation(1), alias}, "acme1-cxas"},
 		"only the third, which has no key":    {[]ObservedRecord{missing, missing, alias}, "acme3-cxas"},
 		"second key pasted in the first slot": {[]ObservedRecord{{Status: StatusWrong, CacheTTL: hour}, missing, alias}, "acme3-cxas"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newVerifyingFixture(t)
+			f := newFixtureRequiringVerification(t)
 			id := testID(1)
 			f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
 			if active, _ := f.activeSelectorsAndVerifiedEvents(id); active != nil {
@@ -57,9 +57,9 @@ func TestFirstActiveKeyHasObservedRecord(t *testing.T) {
 				if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != len(events) {
 					t.Errorf("active selectors = %s with %d domain.verified events, want one event as soon as a key is active", active, len(events))
 				}
-				f.runDueBatch()
+				f.applyDueStepsInOneBatch()
 			}
-			if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || active[0] != c.want || len(events) != 1 || !f.domain(id).IsVerifiableAt(f.domain(id).Ring(), f.now) {
+			if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || active[0] != c.want || len(events) != 1 || !f.domain(id).SignaturesVerifiableAt(f.domain(id).Ring(), f.now) {
 				t.Errorf("active selectors = %s, want %s, verifiable, with one domain.verified event; events = %s", active, c.want, events)
 			}
 			f.checkInvariants()
@@ -68,18 +68,18 @@ func TestFirstActiveKeyHasObservedRecord(t *testing.T) {
 }
 
 func TestFirstKeyWaitsForConfirmation(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
-	dnsCheck := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, f.domain(id).ObservedCount())}
+	dnsCheck := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, f.domain(id).NumRecordsToCheck())}
 	dnsCheck.Records[1] = ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainVerified)
 	if active, events := f.activeSelectorsAndVerifiedEvents(id); active != nil || events != nil {
 		t.Errorf("before confirmation: active selectors = %s, events = %s; want none", active, events)
 	}
-	f.confirmKeys(id)
-	f.runDueBatch()
+	f.confirmKeysPropagated(id)
+	f.applyDueStepsInOneBatch()
 	if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || active[0] != "acme2-cxas" || len(events) != 1 {
 		t.Errorf("after confirmation: active selectors = %s, events = %s; want acme2-cxas and one event", active, events)
 	}
@@ -87,13 +87,13 @@ func TestFirstKeyWaitsForConfirmation(t *testing.T) {
 
 // Each algorithm signs only once the record of one of its own keys has been found.
 func TestEachAlgorithmActivatesWithItsOwnRecord(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	both := testPoolSpec()
-	both.Policy.Algorithms = append(both.Policy.Algorithms, keys.Ed25519)
+	both.RotationPolicy.Algorithms = append(both.RotationPolicy.Algorithms, keys.Ed25519)
 	f.mustApply(platform.PutPool{ID: "both", Spec: both})
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-	c.Pool, c.Standby = "both", nil
-	c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
+	c.Pool, c.StandbyKeys = "both", nil
+	c.ActiveKeys = append(c.ActiveKeys, keys.Material{Algorithm: keys.Ed25519, SealedForKeyID: 2, Payload: "v=DKIM1; k=ed25519; p=E", SealedPrivateKey: []byte("sealed")})
 	f.mustApply(c)
 	alias := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	f.observeKeyRecords(c.ID, alias)
@@ -109,18 +109,18 @@ func TestEachAlgorithmActivatesWithItsOwnRecord(t *testing.T) {
 // The key store leaks before the first key signs. A key generated after the leak signs immediately,
 // even if the customer has created the record of only one selector.
 func TestEmergencyBeforeFirstActivation(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
-	f.confirmKeys(id)
+	f.confirmKeysPropagated(id)
 	f.advanceClock(hour)
-	f.mustApply(RotateKeys{Domain: id, To: RotateEmergency, OldKeyAction: keys.ActionRevoke, StoreCompromised: true})
+	f.mustApply(RotateKeys{Domain: id, To: RotateEmergency, OldKeyAction: keys.ActionRevoke, KeyStoreCompromised: true})
 	leakedAt := f.now
 	f.advanceClock(1)
-	f.runDueBatch()
+	f.applyDueStepsInOneBatch()
 	f.observeKeyRecords(id, ObservedRecord{}, ObservedRecord{Status: StatusFound, ProvesOwnership: true})
 	for range 3 {
-		f.runDueBatch()
+		f.applyDueStepsInOneBatch()
 	}
 	k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048)
 	if !ok || k.CreatedAt <= leakedAt || f.domain(id).Selector(k) != "acme2-cxas" {

@@ -21,11 +21,11 @@ const startTime = 1767225600
 
 // A fixture holds a State under test and a clock that timestamps the commands applied to it.
 type fixture struct {
-	t      testing.TB
-	st     State
-	now    int64
-	index  uint64
-	author Entry // supplies the actor and reason of later commands
+	t             testing.TB
+	st            State
+	now           int64
+	raftIndex     uint64
+	entryTemplate Entry // supplies the actor and reason of later commands
 	// onBatch, if not nil, is called with each batch, encoded as in the Raft log.
 	onBatch func([]byte)
 }
@@ -35,27 +35,27 @@ type fixture struct {
 // off, so new domains are verified immediately.
 func newFixture(t testing.TB) *fixture {
 	t.Helper()
-	f := &fixture{t: t, st: Empty(), now: startTime, author: Entry{Actor: "admin-1"}}
+	f := &fixture{t: t, st: Empty(), now: startTime, entryTemplate: Entry{Actor: "admin-1"}}
 	for _, c := range bootstrapCommands() {
 		f.mustApply(c)
 	}
 	return f
 }
 
-// newVerifyingFixture is like newFixture, but new domains stay pending until a DNS check verifies
-// them.
-func newVerifyingFixture(t testing.TB) *fixture {
+// newFixtureRequiringVerification is like newFixture, but new domains stay pending until a DNS
+// check verifies them.
+func newFixtureRequiringVerification(t testing.TB) *fixture {
 	f := newFixture(t)
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
 	return f
 }
 
-// confirmKeys records that all nodes serve the domain's keys.
-func (f *fixture) confirmKeys(id ID) {
+// confirmKeysPropagated records that all nodes serve the domain's keys.
+func (f *fixture) confirmKeysPropagated(id ID) {
 	f.t.Helper()
 	ring := f.domain(id).Ring()
 	for _, k := range ring.Keys {
-		if ring.NeedsConfirmation(k) {
+		if ring.AwaitsNodeConfirmation(k) {
 			f.mustApply(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, KeyID: k.ID}})
 		}
 	}
@@ -67,10 +67,10 @@ func (f *fixture) confirmKeys(id ID) {
 func (f *fixture) newDNSCheck(id ID, statuses ...RecordStatus) RecordDNSCheck {
 	f.t.Helper()
 	if f.domain(id).State == DomainPending {
-		f.confirmKeys(id)
+		f.confirmKeysPropagated(id)
 	}
 	d := f.domain(id)
-	c := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, d.ObservedCount()), ScopeLabels: scopeLabelsOf(d, d.RegisteredDomain)}
+	c := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, d.NumRecordsToCheck()), SigningScopeLabelCount: signingScopeLabelCount(d, d.RegisteredDomain)}
 	for i := range c.Records {
 		c.Records[i] = ObservedRecord{Status: StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys))}
 		if len(statuses) > 0 {
@@ -104,7 +104,7 @@ func testPoolSpec() platform.PoolSpec {
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
-		Policy:            keys.DefaultPolicy(),
+		RotationPolicy:    keys.DefaultPolicy(),
 	}
 }
 
@@ -123,11 +123,11 @@ func testID(n uint64) (id ID) {
 	return id
 }
 
-// fakeMaterial returns key material that looks real but cannot sign.
-func fakeMaterial(id uint32, selector, seed string) keys.Material {
+// fakeKeyMaterial returns key material that looks real but cannot sign.
+func fakeKeyMaterial(id uint32, selector, seed string) keys.Material {
 	return keys.Material{
-		Algorithm: keys.RSA2048, Selector: selector, ID: id,
-		Payload: "v=DKIM1; k=rsa; p=" + seed, Sealed: []byte("sealed key of " + seed),
+		Algorithm: keys.RSA2048, Selector: selector, SealedForKeyID: id,
+		Payload: "v=DKIM1; k=rsa; p=" + seed, SealedPrivateKey: []byte("sealed key of " + seed),
 	}
 }
 
@@ -138,8 +138,8 @@ func newAddDomain(id ID, domain string, mode zone.Mode, tenant string) AddDomain
 	if mode == zone.ModeCNAME {
 		active, standby = "", ""
 	}
-	c.Active = []keys.Material{fakeMaterial(1, active, "AAAA"+id.String())}
-	c.Standby = []keys.Material{fakeMaterial(2, standby, "BBBB"+id.String())}
+	c.ActiveKeys = []keys.Material{fakeKeyMaterial(1, active, "AAAA"+id.String())}
+	c.StandbyKeys = []keys.Material{fakeKeyMaterial(2, standby, "BBBB"+id.String())}
 	return c
 }
 
@@ -156,7 +156,7 @@ func lastTwoLabels(n zone.Name) zone.Name {
 // a rejection has no effect.
 func (f *fixture) apply(c Command) Result {
 	f.t.Helper()
-	e := f.author
+	e := f.entryTemplate
 	e.At, e.Command = f.now, c
 	data, err := EncodeBatch([]Entry{e})
 	if err != nil {
@@ -170,8 +170,8 @@ func (f *fixture) apply(c Command) Result {
 		f.onBatch(data)
 	}
 	before := mustSnapshot(f.t, f.st)
-	f.index++
-	next, results, delta := f.st.Apply(f.index, entries)
+	f.raftIndex++
+	next, results, delta := f.st.Apply(f.raftIndex, entries)
 	if !bytes.Equal(before, mustSnapshot(f.t, f.st)) {
 		f.t.Fatalf("applying %T modified the previous state", c)
 	}
@@ -182,24 +182,24 @@ func (f *fixture) apply(c Command) Result {
 		if after := mustSnapshot(f.t, withIndexAndTimeOf(next, f.st)); !bytes.Equal(before, after) {
 			f.t.Fatalf("%T was rejected (%s), but changed the state", c, results[0].Rejection.Message)
 		}
-		if len(delta.domains)+len(delta.pools)+len(delta.zones) != 0 {
+		if len(delta.domains)+len(delta.poolIDByNumber)+len(delta.recordsChangedByZone) != 0 {
 			f.t.Fatalf("%T was rejected (%s), but its delta is not empty", c, results[0].Rejection.Message)
 		}
 	}
-	f.checkEventCount(c, results[0], next)
+	f.checkEventsMatchChange(c, results[0], next)
 	f.st = next
 	return results[0]
 }
 
-// checkEventCount checks that c emitted events if and only if it changed the state. Commands that
-// have emitsNoEvent set in the command table must emit none.
-func (f *fixture) checkEventCount(c Command, r Result, next State) {
+// checkEventsMatchChange checks that c emitted events if and only if it changed the state. Commands
+// that have emitsNoEvent set in the command table must emit none.
+func (f *fixture) checkEventsMatchChange(c Command, r Result, next State) {
 	f.t.Helper()
 	before, _ := f.st.AuditLog().Head()
 	after, _ := next.AuditLog().Head()
-	emitsNoEvent := commands[c.Code()].emitsNoEvent
+	emitsNoEvent := commandsByCode[c.Code()].emitsNoEvent
 	emitted := after - before
-	if r.OriginalIndex != 0 {
+	if r.FirstAppliedIndex != 0 {
 		r.Changed = false // the original command emitted the events
 	}
 	_, isAdvance := c.(AdvanceRotation)               // emits nothing for skipped domains
@@ -214,7 +214,7 @@ func (f *fixture) checkEventCount(c Command, r Result, next State) {
 // withIndexAndTimeOf returns st with the applied index and time of other.
 func withIndexAndTimeOf(st, other State) State {
 	t := *st.tables()
-	t.index, t.time = other.Index(), other.Time()
+	t.raftIndex, t.time = other.Index(), other.Time()
 	return State{t: &t}
 }
 

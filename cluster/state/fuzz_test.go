@@ -20,7 +20,7 @@ func FuzzDecodeBatch(f *testing.F) {
 		}
 		f.Add(data)
 	}
-	fx := newVariedFixture(f)
+	fx := newFixtureWithEverything(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		entries, err := DecodeBatch(data)
 		if err != nil {
@@ -60,23 +60,23 @@ func FuzzReadSnapshot(f *testing.F) {
 // FuzzSnapshotSections replaces one section of a valid snapshot and recomputes the checksums, so
 // that the input reaches the section parsers.
 func FuzzSnapshotSections(f *testing.F) {
-	data := mustSnapshot(f, newVariedFixture(f).st)
+	data := mustSnapshot(f, newFixtureWithEverything(f).st)
 	frames := splitSnapshot(f, data)
 	for i, frame := range frames {
 		f.Add(uint8(i), frame.body)
 	}
 	f.Fuzz(func(t *testing.T, index uint8, body []byte) {
-		list := append([]frame(nil), frames...)
+		list := append([]snapshotFrame(nil), frames...)
 		list[int(index)%len(list)].body = body
-		checkSnapshotReaders(t, assembleSnapshot(FirstStorageVersion.snapshotHeader(), list))
+		checkSnapshotReaders(t, assembleSnapshot(FirstStorageVersion.snapshotHeaderLine(), list))
 	})
 }
 
-// checkSnapshotReaders checks that ReadSnapshot and LoadSnapshot return either a usable state or an
-// error with the zero State.
+// checkSnapshotReaders checks that ReadUntrustedSnapshot and LoadTrustedSnapshot return either a
+// usable state or an error with the zero State.
 func checkSnapshotReaders(t *testing.T, data []byte) {
-	st, err := ReadSnapshot(bytes.NewReader(data))
-	loaded, loadErr := LoadSnapshot(bytes.NewReader(data), State{})
+	st, err := ReadUntrustedSnapshot(bytes.NewReader(data))
+	loaded, loadErr := LoadTrustedSnapshot(bytes.NewReader(data), State{})
 	if err != nil && st != (State{}) || loadErr != nil && loaded != (State{}) {
 		t.Fatal("got a nonzero State together with an error")
 	}
@@ -92,14 +92,14 @@ func checkSnapshotReaders(t *testing.T, data []byte) {
 // expose panics.
 func exerciseState(t *testing.T, st State) {
 	written := mustSnapshot(t, st)
-	reloaded, err := LoadSnapshot(bytes.NewReader(written), st)
+	reloaded, err := LoadTrustedSnapshot(bytes.NewReader(written), st)
 	if err != nil {
-		t.Fatalf("LoadSnapshot of the rewritten snapshot: %v", err)
+		t.Fatalf("LoadTrustedSnapshot of the rewritten snapshot: %v", err)
 	}
 	if !bytes.Equal(mustSnapshot(t, reloaded), written) {
 		t.Fatal("snapshot changed after a round trip")
 	}
-	r := zone.NewResponder(st.BuildIndex(), "")
+	r := zone.NewResponder(st.BuildDNSIndex(), "")
 	buffer := make([]byte, 0, 4096)
 	for d := range st.Domains(ID{}) {
 		_ = fmt.Sprint(d.CustomerRecords())

@@ -21,9 +21,9 @@ import (
 
 // A commandGenerator draws random commands. Many are valid, and many are just barely invalid.
 type commandGenerator struct {
-	t   *rapid.T
-	now int64
-	seq uint64 // makes IDs and strings unique
+	t             *rapid.T
+	now           int64
+	uniqueCounter uint64 // makes IDs and strings unique
 }
 
 func (g *commandGenerator) pick(label string, choices ...string) string {
@@ -49,9 +49,9 @@ func (g *commandGenerator) entry(st State) Entry {
 	if g.oneIn("key", 8) {
 		e.Idempotency = NewIdempotency("admin-1", g.pick("key", "a", "b", "c", "d", "e"), []byte(g.pick("request", "x", "y")))
 	}
-	if commands[e.Command.Code()].etag != nil && g.oneIn("condition", 4) {
+	if commandsByCode[e.Command.Code()].currentETag != nil && g.oneIn("condition", 4) {
 		tag := currentETag(st, e.Command)
-		e.If = rapid.SampledFrom([]Condition{{Exists: true}, {Absent: true}, {ETags: []apply.ETag{tag}}, {ETags: []apply.ETag{1, 2}}}).Draw(g.t, "if")
+		e.Precondition = rapid.SampledFrom([]Precondition{{Exists: true}, {Absent: true}, {ETags: []apply.ETag{tag}}, {ETags: []apply.ETag{1, 2}}}).Draw(g.t, "if")
 	}
 	return e
 }
@@ -64,7 +64,7 @@ func (g *commandGenerator) command(st State) Command {
 	case n < 22:
 		return g.addDomain(st)
 	case n < 37:
-		return g.dueTask(st)
+		return g.dueTaskCommand(st)
 	case n < 49:
 		return g.dnsCheck(st)
 	case n < 54:
@@ -101,13 +101,13 @@ func (g *commandGenerator) command(st State) Command {
 	case n < 74:
 		return g.setManyRRsets(st)
 	case n < 79:
-		return g.arbitraryStep(st)
+		return g.arbitraryKeyStep(st)
 	case n < 85:
 		if g.oneIn("kek", 8) {
 			return g.kekCommand(st)
 		}
 		if g.oneIn("key access", 8) {
-			return nodes.RecordKeyAccessHead{Node: g.pick("node", "node-1", "node-2"), Seq: uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")), Head: audit.Hash{1}, Repeats: 3}
+			return nodes.RecordKeyAccessHead{Node: g.pick("node", "node-1", "node-2"), Seq: uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")), HeadHash: audit.Hash{1}, RepeatedFetches: 3}
 		}
 		if g.oneIn("import", 4) {
 			return g.importKey(st)
@@ -120,20 +120,20 @@ func (g *commandGenerator) command(st State) Command {
 		}
 		return RevokeKey{Domain: g.domainID(st), Selector: g.selector(), Force: g.oneIn("force", 2)}
 	default:
-		return g.globalCommand()
+		return g.nonDomainCommand()
 	}
 }
 
-// globalCommand draws a command that does not refer to a domain.
-func (g *commandGenerator) globalCommand() Command {
+// nonDomainCommand draws a command that does not refer to a domain.
+func (g *commandGenerator) nonDomainCommand() Command {
 	apex := mustName(g.pick("zone", "p-dns.test", "p-dns.example", "third.test", "customer.test"))
 	tenant := g.pick("tenant", "acme", "zeta", "third", "fourth")
 	pool := g.pick("pool", "default", "second", "third")
 	server := g.pick("server", "ns1", "ns2", "ns3", "ns10", "mx1")
-	g.seq++
+	g.uniqueCounter++
 	switch rapid.IntRange(0, 18).Draw(g.t, "shared") {
 	case 0:
-		return SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: g.oneIn("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: platform.Settings{HiddenNodes: g.oneIn("hidden", 3),
+		return SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: g.oneIn("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: platform.Settings{HideNodesBehindSecondaries: g.oneIn("hidden", 3),
 			DMARCReportHost: rapid.SampledFrom([]zone.Name{"", "", mustName("in.p-dns.test"), mustName("reports.p-dns.test"), mustName("reports.elsewhere.test")}).Draw(g.t, "reports host"), ACMEDirectoryURL: g.pick("acme", "", "https://ca.example/directory")}}}
 	case 1:
 		return platform.PutZone{Apex: apex, Contact: mustName(g.pick("contact", "a.p-dns.test", "b.p-dns.test")), Internal: false}
@@ -142,17 +142,17 @@ func (g *commandGenerator) globalCommand() Command {
 			return platform.RecordZoneStatus{Apex: apex, Unresolvable: g.oneIn("down", 2)}
 		}
 		if g.oneIn("parent", 2) {
-			return platform.RecordParentStatus{Apex: apex, HasDS: g.oneIn("ds", 2), FullySigned: g.oneIn("covered", 2)}
+			return platform.RecordParentStatus{Apex: apex, HasDS: g.oneIn("ds", 2), AllServersSign: g.oneIn("covered", 2)}
 		}
 		return platform.RemoveZone{Apex: apex}
 	case 3, 4, 5:
 		owner := g.pick("owner", "www", "a.b", "b", "x.old", "s1.old", "old", "backup", "x.other", "ns1", "k.dkim", "*")
-		return g.varyReplaceMode(SetRecords{Apex: apex, Sets: []zone.RRset{g.rrset(owner + "." + apex.Host())}})
+		return g.varyReplaceMode(SetRecords{PlatformApex: apex, RRsets: []zone.RRset{g.rrset(owner + "." + apex.Host())}})
 	case 6:
 		if g.oneIn("secondary", 2) {
 			return g.secondaryCommand(apex)
 		}
-		return platform.PutNameServer{Label: server, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.seq)})}}
+		return platform.PutNameServer{Label: server, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.uniqueCounter)})}}
 	case 7:
 		return platform.RemoveNameServer{Label: server}
 	case 8, 9:
@@ -171,7 +171,7 @@ func (g *commandGenerator) globalCommand() Command {
 			if g.oneIn("domains", 2) {
 				c.MaxDomains = new(uint32(rapid.IntRange(0, 3).Draw(g.t, "max domains")))
 			} else {
-				c.MaxBytes = new(rapid.SampledFrom([]uint32{0, 1, 5000}).Draw(g.t, "max bytes"))
+				c.MaxMemoryBytes = new(rapid.SampledFrom([]uint32{0, 1, 5000}).Draw(g.t, "max bytes"))
 				c.MaxChanges = new(rapid.SampledFrom([]uint32{0, 7200}).Draw(g.t, "max changes"))
 			}
 			return c
@@ -187,7 +187,7 @@ func (g *commandGenerator) globalCommand() Command {
 	case 17:
 		return nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}}}
 	case 15:
-		return RecordClusterEvent{Event: g.pick("note", "node.added", "cluster.restored", "domain.added"), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxDisplayTextLen+1))}
+		return RecordClusterEvent{EventType: g.pick("note", "node.added", "cluster.restored", "domain.added"), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxDisplayTextLen+1))}
 	case 13:
 		if g.oneIn("appearance", 3) {
 			return accounts.SetAppearance{Appearance: accounts.Appearance{Name: g.pick("name", "Acme", "", "A\n"), Logo: strings.Repeat("x", rapid.SampledFrom([]int{0, 9, 50_000 + 1}).Draw(g.t, "logo"))}, Tenant: g.pick("appearance of", "", "acme", "nobody")}
@@ -203,10 +203,10 @@ func (g *commandGenerator) globalCommand() Command {
 		}
 	case 12:
 		scope := accounts.Scope(g.pick("scope", "admin", "signer", "read", "tenant:acme", "tenant:nobody", "root"))
-		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.seq)}, Scope: scope}}
+		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.uniqueCounter)}, Scope: scope}}
 	}
 	if g.oneIn("log out", 2) {
-		return accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{byte(g.seq)}, ExpiresAt: startTime + int64(rapid.IntRange(0, 1000).Draw(g.t, "until"))}}
+		return accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{byte(g.uniqueCounter)}, ExpiresAt: startTime + int64(rapid.IntRange(0, 1000).Draw(g.t, "until"))}}
 	}
 	return accounts.RevokeAccessToken{ID: g.pick("id", "a1", "a2", "a3")}
 }
@@ -218,23 +218,23 @@ func (g *commandGenerator) secondaryCommand(apex zone.Name) Command {
 		return platform.RemoveSecondary{Name: label, Immediate: g.oneIn("off", 2)}
 	case 1:
 		if g.oneIn("moved", 2) {
-			return platform.RecordSecondaryStatus{Name: label, VerifiedAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.seq - 1)})}}
+			return platform.RecordSecondaryStatus{Name: label, VerifiedAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.uniqueCounter - 1)})}}
 		}
 		return platform.RecordSecondaryStatus{Name: label, MarkedDown: new(g.oneIn("off", 2))}
 	case 2:
 		if g.oneIn("has", 4) {
 			return platform.RecordSecondaryStatus{Name: label, LoadedZone: apex}
 		}
-		return platform.RecordSecondaryStatus{Name: label, Listed: new(!g.oneIn("not listed", 4))}
+		return platform.RecordSecondaryStatus{Name: label, ListedInNS: new(!g.oneIn("not listed", 4))}
 	case 3:
 		return RaiseSerial{apex, uint32(g.now) + rapid.SampledFrom([]uint32{0, 5, 1 << 31}).Draw(g.t, "past")}
 	}
-	c := platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.seq)})}, ServesDelegated: g.oneIn("delegated", 3)}
+	c := platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.uniqueCounter)})}, ServesDelegatedZones: g.oneIn("delegated", 3)}
 	if g.oneIn("notify", 4) {
-		c.Notify = c.Addresses
+		c.NotifyTargets = c.Addresses
 	}
 	if !g.oneIn("no key", 4) {
-		c.Secret = fakeTSIGSecret(label, byte(g.seq))
+		c.Secret = fakeTSIGSecret(label, byte(g.uniqueCounter))
 	}
 	return c
 }
@@ -248,20 +248,20 @@ func (g *commandGenerator) webhookCommand() Command {
 	case 1:
 		return accounts.RotateWebhookSecret{ID: id, FromGeneration: uint32(rapid.IntRange(0, 2).Draw(g.t, "generation"))}
 	case 2:
-		return accounts.SetWebhook{ID: id, After: &after}
+		return accounts.SetWebhook{ID: id, ResumeAfterSeq: &after}
 	case 3:
 		return accounts.SetWebhook{ID: id, DisableReason: "it is gone", Revision: uint32(rapid.IntRange(0, 2).Draw(g.t, "revision"))}
 	case 4:
-		return accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: id, After: after, FailingSince: int64(rapid.IntRange(0, 1).Draw(g.t, "failing"))}}}
+		return accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: id, LastDeliveredSeq: after, FailingSince: int64(rapid.IntRange(0, 1).Draw(g.t, "failing"))}}}
 	}
-	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Tenant: g.pick("tenant", "", "acme", "nobody"), After: after}}
+	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Tenant: g.pick("tenant", "", "acme", "nobody"), LastDeliveredSeq: after}}
 }
 
 func (g *commandGenerator) poolSpec() platform.PoolSpec {
 	s := testPoolSpec()
 	for range rapid.SampledFrom([]int{0, 1, 40}).Draw(g.t, "mechanisms") {
-		g.seq++
-		s.SPF = append(s.SPF, fmt.Sprintf("ip4:198.%d.%d.0/24", g.seq/256%256, g.seq%256))
+		g.uniqueCounter++
+		s.SPF = append(s.SPF, fmt.Sprintf("ip4:198.%d.%d.0/24", g.uniqueCounter/256%256, g.uniqueCounter%256))
 	}
 	s.DMARC = g.dmarcPolicy()
 	if g.oneIn("limited", 4) {
@@ -273,15 +273,15 @@ func (g *commandGenerator) poolSpec() platform.PoolSpec {
 	}
 	switch rapid.IntRange(0, 3).Draw(g.t, "period") {
 	case 0:
-		s.Policy.Period = s.Policy.MaxRetireInterval // too short for CNAME slots
+		s.RotationPolicy.Period = s.RotationPolicy.MaxRetireInterval // too short for CNAME slots
 	case 1:
-		s.Policy.Period /= 2
+		s.RotationPolicy.Period /= 2
 	}
 	if g.oneIn("pattern", 3) {
-		s.Names = platform.NamePattern{DKIM: g.pick("pattern", "", "s{n}", "a.{n}b", "{n}{n}"), Bounce: g.pick("bounce", "", "rp")}
+		s.RecordNamePattern = platform.RecordNamePattern{DKIM: g.pick("pattern", "", "s{n}", "a.{n}b", "{n}{n}"), Bounce: g.pick("bounce", "", "rp")}
 	}
 	if g.oneIn("both algorithms", 5) {
-		s.Policy.Algorithms = append(s.Policy.Algorithms, keys.Ed25519)
+		s.RotationPolicy.Algorithms = append(s.RotationPolicy.Algorithms, keys.Ed25519)
 	}
 	return s
 }
@@ -292,24 +292,24 @@ func (g *commandGenerator) dmarcPolicy() string {
 }
 
 func (g *commandGenerator) rrset(owner string) zone.RRset {
-	g.seq++
+	g.uniqueCounter++
 	switch rapid.IntRange(0, 5).Draw(g.t, "type") {
 	case 0:
 		return zone.RRset{Owner: mustName(owner), Type: zone.TypeA}
 	case 1:
-		return mustRRset(owner, zone.TypeTXT, rapid.SampledFrom([]uint32{300, 3600}).Draw(g.t, "ttl"), fmt.Sprint("text ", g.seq))
+		return mustRRset(owner, zone.TypeTXT, rapid.SampledFrom([]uint32{300, 3600}).Draw(g.t, "ttl"), fmt.Sprint("text ", g.uniqueCounter))
 	case 2:
 		return mustRRset(owner, zone.TypeNS, 300, "ns.elsewhere.test.")
 	case 3:
 		return mustRRset(owner, zone.TypeCNAME, 300, "elsewhere.test.")
 	}
-	return mustRRset(owner, zone.TypeA, 300, fmt.Sprintf("192.0.2.%d", g.seq%256))
+	return mustRRset(owner, zone.TypeA, 300, fmt.Sprintf("192.0.2.%d", g.uniqueCounter%256))
 }
 
 // domainID usually draws the ID of an existing domain, and sometimes an arbitrary ID.
 func (g *commandGenerator) domainID(st State) ID {
 	if st.DomainCount() == 0 || g.oneIn("arbitrary ID", 15) {
-		return testID(rapid.Uint64Range(0, g.seq+1).Draw(g.t, "id"))
+		return testID(rapid.Uint64Range(0, g.uniqueCounter+1).Draw(g.t, "id"))
 	}
 	skip := rapid.IntRange(0, st.DomainCount()-1).Draw(g.t, "domain")
 	var id ID
@@ -324,8 +324,8 @@ func (g *commandGenerator) domainID(st State) ID {
 }
 
 func (g *commandGenerator) addDomain(st State) Command {
-	g.seq++
-	id := testID(g.seq)
+	g.uniqueCounter++
+	id := testID(g.uniqueCounter)
 	if g.oneIn("reuse ID", 12) {
 		id = g.domainID(st)
 	}
@@ -337,32 +337,32 @@ func (g *commandGenerator) addDomain(st State) Command {
 	c.DMARC = g.dmarcPolicy()
 	c.OverrideSuffixCheck = g.oneIn("override", 2)
 	if mode == zone.ModeCNAME && g.oneIn("names", 3) {
-		c.Names = g.customerNames(1)
+		c.CustomerNames = g.customerNames(1)
 	}
-	c.AlreadyInUse = g.oneIn("live", 8)
-	if c.AlreadyInUse && g.oneIn("signs above", 2) {
+	c.KeyRecordExists = g.oneIn("live", 8)
+	if c.KeyRecordExists && g.oneIn("signs above", 2) {
 		c.SigningScope = mustName(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 	}
-	if pool, ok := st.PlatformConfig().Pool(c.Pool); ok && len(pool.Policy.Algorithms) == 2 {
-		ed := keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E" + id.String(), Sealed: []byte("sealed")}
+	if pool, ok := st.PlatformConfig().Pool(c.Pool); ok && len(pool.RotationPolicy.Algorithms) == 2 {
+		ed := keys.Material{Algorithm: keys.Ed25519, SealedForKeyID: 2, Payload: "v=DKIM1; k=ed25519; p=E" + id.String(), SealedPrivateKey: []byte("sealed")}
 		if mode == zone.ModeDelegated {
 			ed.Selector = "2601-eeeeee"
 		}
-		c.Active = append(c.Active, ed)
-		c.Standby[0].ID = 3
+		c.ActiveKeys = append(c.ActiveKeys, ed)
+		c.StandbyKeys[0].SealedForKeyID = 3
 	}
 	if g.oneIn("no standby", 3) {
-		c.Standby = nil
+		c.StandbyKeys = nil
 	}
 	if g.oneIn("imported", 5) {
-		c.Active[0].Imported = true
-		c.Active[0].Payload = "v=DKIM1; k=rsa; p=" + g.pick("key", "SHARED1", "SHARED2")
+		c.ActiveKeys[0].Imported = true
+		c.ActiveKeys[0].Payload = "v=DKIM1; k=rsa; p=" + g.pick("key", "SHARED1", "SHARED2")
 	}
 	if g.oneIn("copied", 6) {
-		c.ExistingTargets = []zone.Name{mustName(id.String() + ".ns2.p-dns.test"), mustName("k2." + id.String() + ".dkim.p-dns.test"), mustName("www.p-dns.test")}
+		c.RecoveredTargets = []zone.Name{mustName(id.String() + ".ns2.p-dns.test"), mustName("k2." + id.String() + ".dkim.p-dns.test"), mustName("www.p-dns.test")}
 	}
 	if g.oneIn("no keys", 6) {
-		c.Active, c.Standby = nil, nil
+		c.ActiveKeys, c.StandbyKeys = nil, nil
 	}
 	if mode == zone.ModeCNAME && g.oneIn("bound", 2) {
 		c.BoundTargets.Bounce = mustName(g.pick("bounce", "old", "x.old", "b.old", "www", "c") + ".p-dns.test")
@@ -378,15 +378,15 @@ func (g *commandGenerator) addDomain(st State) Command {
 
 // dnsCheck draws the result of a check of a customer's DNS.
 func (g *commandGenerator) dnsCheck(st State) Command {
-	c := RecordDNSCheck{ID: g.domainID(st), PointsToOtherTenant: g.oneIn("elsewhere", 8), UnreachableSince: int64(ifElse(g.oneIn("unreachable", 8), startTime, 0))}
+	c := RecordDNSCheck{ID: g.domainID(st), PointsToOtherTenant: g.oneIn("elsewhere", 8), NameServersDownSince: int64(ifElse(g.oneIn("unreachable", 8), startTime, 0))}
 	d, ok := st.Domain(c.ID)
 	if !ok {
 		return c
 	}
-	c.ScopeLabels = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "scope labels"))
-	c.ZoneLabels = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "zone"))
+	c.SigningScopeLabelCount = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "scope labels"))
+	c.ZoneApexLabelCount = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "zone"))
 	c.Misconfiguration = Misconfiguration(rapid.IntRange(0, 2).Draw(g.t, "misconfiguration"))
-	c.Records = make([]ObservedRecord, d.ObservedCount())
+	c.Records = make([]ObservedRecord, d.NumRecordsToCheck())
 	if g.oneIn("outdated", 15) {
 		c.Records = c.Records[1:]
 	}
@@ -413,7 +413,7 @@ func (g *commandGenerator) vendorCommand(st State) Command {
 	}
 	c := RecordVendorStatus{Name: name}
 	for range rapid.IntRange(0, 3).Draw(g.t, "reported") {
-		status := VendorReport{State: VendorState(rapid.IntRange(0, 4).Draw(g.t, "state"))}
+		status := VendorReport{State: VendorDomainState(rapid.IntRange(0, 4).Draw(g.t, "state"))}
 		if status.State != VendorRemoved || g.oneIn("gone with keys", 8) {
 			status.Reason = g.pick("reason", "", "PENDING", "a\nb")
 			status.Keys = rapid.SampledFrom([][]uint32{nil, {1}, {1, 2}, {2, 1}}).Draw(g.t, "keys there")
@@ -434,20 +434,20 @@ func (g *commandGenerator) dmarcReport(st State) Command {
 	c := RecordDMARCReport{ReportHash: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")), End: g.now - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended"))}
 	c.Begin = max(c.End-day, 0)
 	c.Sender = "a@receiver.test"
-	c.Receiver = uint8(rapid.IntRange(0, 2).Draw(g.t, "receiver"))
+	c.LargeReceiverNumber = uint8(rapid.IntRange(0, 2).Draw(g.t, "receiver"))
 	count := func(label string) uint32 {
 		return rapid.SampledFrom([]uint32{0, 1, 300, math.MaxUint32}).Draw(g.t, label)
 	}
 	for range rapid.IntRange(0, 2).Draw(g.t, "reported") {
-		d := ReportedDomain{Domain: g.domainID(st), Failed: count("failed")}
+		d := DMARCReportDomain{Domain: g.domainID(st), Failed: count("failed")}
 		for range rapid.IntRange(0, 2).Draw(g.t, "keys") {
-			d.Keys = append(d.Keys, ReportedKey{
+			d.Keys = append(d.Keys, DMARCReportKey{
 				uint32(rapid.IntRange(1, 3).Draw(g.t, "key")), count("key passed"), count("key failed"), count("key failed elsewhere"),
-				Verdict(rapid.IntRange(0, 4).Draw(g.t, "verdict")),
+				DKIMPassVerdict(rapid.IntRange(0, 4).Draw(g.t, "verdict")),
 			})
 		}
 		for range rapid.IntRange(0, 5).Draw(g.t, "sources") {
-			d.Sources = append(d.Sources, FailureSource{netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(0, 5).Draw(g.t, "source"))}), count("from there")})
+			d.Sources = append(d.Sources, DMARCFailureSource{netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(0, 5).Draw(g.t, "source"))}), count("from there")})
 		}
 		c.Domains = append(c.Domains, d)
 	}
@@ -460,7 +460,7 @@ func (g *commandGenerator) customerNames(algorithms int) (n CustomerNames) {
 		prefix := g.pick("selector", "acme", "s", "a.b", "-", "acme1")
 		slots := rapid.IntRange(2, 4).Draw(g.t, "slots")
 		for i := range slots * algorithms {
-			n.DKIM = append(n.DKIM, fmt.Sprint(prefix, i+1))
+			n.DKIMSelectors = append(n.DKIMSelectors, fmt.Sprint(prefix, i+1))
 		}
 	}
 	n.Bounce = g.pick("bounce", "", "", "em77", "links", "_")
@@ -470,14 +470,14 @@ func (g *commandGenerator) customerNames(algorithms int) (n CustomerNames) {
 
 // keyMaterial returns material for the ring's next key.
 func (g *commandGenerator) keyMaterial(ring keys.Ring, a keys.Algorithm) keys.Material {
-	g.seq++
-	m := fakeMaterial(ring.NextID, "", fmt.Sprint("M", g.seq))
+	g.uniqueCounter++
+	m := fakeKeyMaterial(ring.NextID, "", fmt.Sprint("M", g.uniqueCounter))
 	if a == keys.Ed25519 {
 		m.Algorithm = a
-		m.Payload = fmt.Sprint("v=DKIM1; k=ed25519; p=M", g.seq)
+		m.Payload = fmt.Sprint("v=DKIM1; k=ed25519; p=M", g.uniqueCounter)
 	}
 	if ring.Mode == keys.UniqueSelectors {
-		m.Selector = fakeSelector(g.now, uint32(g.seq))
+		m.Selector = fakeSelector(g.now, uint32(g.uniqueCounter))
 	}
 	return m
 }
@@ -486,10 +486,10 @@ func (g *commandGenerator) restoreDomain(st State) Command {
 	c := RestoreDomain{ID: g.domainID(st)}
 	if d, ok := st.Domain(c.ID); ok && !g.oneIn("no material", 4) {
 		ring := d.Ring()
-		for i, a := range ring.AlgorithmsNeedingKey(d.Algorithms) {
+		for i, a := range ring.AlgorithmsNeedingUndeleteKey(d.Algorithms) {
 			material := g.keyMaterial(ring, a)
-			material.ID += uint32(i)
-			c.Active = append(c.Active, material)
+			material.SealedForKeyID += uint32(i)
+			c.ActiveKeys = append(c.ActiveKeys, material)
 		}
 	}
 	return c
@@ -518,7 +518,7 @@ func (g *commandGenerator) patchDomain(st State) Command {
 	}
 	if g.oneIn("names", 6) {
 		names := g.customerNames(1)
-		c.Names = &names
+		c.CustomerNames = &names
 	}
 	return c
 }
@@ -533,22 +533,22 @@ func (g *commandGenerator) setOneRRset(st State) Command {
 	if g.oneIn("deep", 8) {
 		owner = strings.Repeat("x.", 90) // creates many empty non-terminals
 	}
-	c.Sets = []zone.RRset{g.rrset(owner + domain)}
+	c.RRsets = []zone.RRset{g.rrset(owner + domain)}
 	return c
 }
 
 // varyReplaceMode sometimes changes a SetRecords command for one RRset so that it adds or removes
 // individual values, or replaces all types at the name.
 func (g *commandGenerator) varyReplaceMode(cmd SetRecords) Command {
-	set := cmd.Sets[0]
+	set := cmd.RRsets[0]
 	switch rapid.IntRange(0, 3).Draw(g.t, "shape") {
 	case 0:
-		cmd.Replace = ReplaceListedValues
+		cmd.Replace = EditListedValues
 		if g.oneIn("take out", 2) {
-			cmd.Sets[0].Data, cmd.Remove = nil, set.Data
+			cmd.RRsets[0].Data, cmd.RemoveValues = nil, set.Data
 		}
 		if g.oneIn("no ttl", 2) {
-			cmd.Sets[0].TTL = 0
+			cmd.RRsets[0].TTL = 0
 		}
 	case 1:
 		cmd.Replace = ReplaceAllTypes
@@ -559,12 +559,12 @@ func (g *commandGenerator) varyReplaceMode(cmd SetRecords) Command {
 func (g *commandGenerator) setManyRRsets(st State) Command {
 	c := SetRecords{Domain: g.domainID(st)}
 	for range rapid.IntRange(0, 4).Draw(g.t, "sets") {
-		set := g.setOneRRset(st).(SetRecords).Sets[0]
+		set := g.setOneRRset(st).(SetRecords).RRsets[0]
 		if d, ok := st.Domain(c.Domain); ok && len(set.Data) > 0 && set.Owner.In(d.Name) {
-			c.Sets = append(c.Sets, set)
+			c.RRsets = append(c.RRsets, set)
 		}
 	}
-	slices.SortFunc(c.Sets, apply.CompareRRsets)
+	slices.SortFunc(c.RRsets, apply.CompareRRsets)
 	return c
 }
 
@@ -578,12 +578,12 @@ func (g *commandGenerator) kekCommand(st State) Command {
 		return SetKEK{version}
 	}
 	if a := st.Nodes().CA().SealedKey; len(a) > 2 && g.oneIn("authority", 4) {
-		return Reseal{[]ResealedKey{{OldPrefix: a[:2], Sealed: withKEKVersion(version, a)}}}
+		return Reseal{[]ResealedKey{{OldCiphertextPrefix: a[:2], Sealed: withKEKVersion(version, a)}}}
 	}
-	resealed := ResealedKey{Domain: g.domainID(st), Key: uint32(rapid.IntRange(1, 3).Draw(g.t, "key"))}
+	resealed := ResealedKey{Domain: g.domainID(st), KeyID: uint32(rapid.IntRange(1, 3).Draw(g.t, "key"))}
 	if d, ok := st.Domain(resealed.Domain); ok {
-		if k, ok := d.Ring().KeyByID(resealed.Key); ok && len(k.Sealed) > 2 {
-			resealed.OldPrefix, resealed.Sealed = k.Sealed[:2], withKEKVersion(version, k.Sealed)
+		if k, ok := d.Ring().KeyByID(resealed.KeyID); ok && len(k.SealedPrivateKey) > 2 {
+			resealed.OldCiphertextPrefix, resealed.Sealed = k.SealedPrivateKey[:2], withKEKVersion(version, k.SealedPrivateKey)
 		}
 	}
 	return Reseal{[]ResealedKey{resealed}}
@@ -591,10 +591,10 @@ func (g *commandGenerator) kekCommand(st State) Command {
 
 func (g *commandGenerator) importKey(st State) Command {
 	c := ImportKey{Domain: g.domainID(st)}
-	placement := keys.Placement{ID: 3, Selector: "k3"}
+	placement := keys.IDAndSelector{ID: 3, Selector: "k3"}
 	publicOnly := g.oneIn("public", 3)
 	if d, ok := st.Domain(c.Domain); ok {
-		if p, err := d.Ring().ImportPlacement(keys.RSA2048, publicOnly, max(st.Time(), g.now)); err == nil {
+		if p, err := d.Ring().NextImportIDAndSelector(keys.RSA2048, publicOnly, max(st.Time(), g.now)); err == nil {
 			placement = p
 		}
 	}
@@ -602,19 +602,19 @@ func (g *commandGenerator) importKey(st State) Command {
 		placement.Selector = g.pick("selector", "brought1", "brought2", "2601-aaaaaa")
 	}
 	// There are few distinct keys, so that different tenants import the same one.
-	c.Material = fakeMaterial(placement.ID, placement.Selector, g.pick("key", "AAAA", "BBBB", "CCCC", "DDDD"))
+	c.Material = fakeKeyMaterial(placement.ID, placement.Selector, g.pick("key", "AAAA", "BBBB", "CCCC", "DDDD"))
 	c.Material.Imported = true
 	if publicOnly {
 		c.Material.PublicOnly = true
-		c.Material.Sealed = nil
-		c.Material.ID = 0
+		c.Material.SealedPrivateKey = nil
+		c.Material.SealedForKeyID = 0
 	}
 	return c
 }
 
 // rotateKeys draws a RotateKeys command, sometimes with an invalid target or action.
 func (g *commandGenerator) rotateKeys(st State) Command {
-	c := RotateKeys{Domain: g.domainID(st), To: RotationTarget(rapid.IntRange(0, 4).Draw(g.t, "to")), OldKeyAction: keys.OldKeyAction(rapid.IntRange(0, 4).Draw(g.t, "action")), StoreCompromised: g.oneIn("store", 3)}
+	c := RotateKeys{Domain: g.domainID(st), To: RotationTarget(rapid.IntRange(0, 4).Draw(g.t, "to")), OldKeyAction: keys.OldKeyAction(rapid.IntRange(0, 4).Draw(g.t, "action")), KeyStoreCompromised: g.oneIn("store", 3)}
 	if g.oneIn("from", 3) {
 		c.FromSelector = g.selector()
 	}
@@ -625,7 +625,7 @@ func (g *commandGenerator) bulkRotationCommand(st State) Command {
 	if due := st.Rotations().DueIDs(g.now); len(due) > 0 && g.oneIn("advance", 2) {
 		return AdvanceRotation{due[0]}
 	}
-	g.seq++
+	g.uniqueCounter++
 	id := testID(1 << 40)
 	for r := range st.Rotations().All() {
 		id = r.ID
@@ -636,11 +636,11 @@ func (g *commandGenerator) bulkRotationCommand(st State) Command {
 	if g.oneIn("control", 2) {
 		return ControlRotation{id, RotationVerb(rapid.IntRange(0, 4).Draw(g.t, "verb"))}
 	}
-	c := StartRotation{ID: testID(1<<40 + g.seq), RotationSpec: RotationSpec{
+	c := StartRotation{ID: testID(1<<40 + g.uniqueCounter), RotationSpec: RotationSpec{
 		Emergency: g.oneIn("emergency", 2), OldKeyAction: keys.OldKeyAction(rapid.IntRange(1, 3).Draw(g.t, "action")), Total: uint32(st.DomainCount()),
 	}}
-	c.StoreCompromised = c.Emergency && g.oneIn("store", 3)
-	c.Drill = !c.StoreCompromised && g.oneIn("drill", 4)
+	c.KeyStoreCompromised = c.Emergency && g.oneIn("store", 3)
+	c.Drill = !c.KeyStoreCompromised && g.oneIn("drill", 4)
 	switch g.pick("scope", "all", "tenant", "pool", "list") {
 	case "all":
 		c.Scope.All = true
@@ -652,14 +652,15 @@ func (g *commandGenerator) bulkRotationCommand(st State) Command {
 		c.Scope.Domains = []ID{g.domainID(st)}
 	}
 	if g.oneIn("canary", 3) {
-		c.CanaryStages = []uint8{10, 50, 100}
-		c.PauseDuration = int64(g.seq % 3 * day)
+		c.CanaryStagePercents = []uint8{10, 50, 100}
+		c.StagePauseSeconds = int64(g.uniqueCounter % 3 * day)
 	}
 	return c
 }
 
-// dueTask draws a command that the leader would propose, advancing the clock until a task is due.
-func (g *commandGenerator) dueTask(st State) Command {
+// dueTaskCommand draws a command that the leader would propose, advancing the clock until a task is
+// due.
+func (g *commandGenerator) dueTaskCommand(st State) Command {
 	tasks := st.Due(5, g.now)
 	for len(tasks) == 0 {
 		g.now += 5 * day
@@ -669,15 +670,15 @@ func (g *commandGenerator) dueTask(st State) Command {
 		tasks = st.Due(5, g.now)
 	}
 	task := rapid.SampledFrom(tasks).Draw(g.t, "task")
-	if task.Expire {
+	if task.IsDomainExpiry {
 		return ExpireDomain{task.Domain}
 	}
 	return g.stepKey(st, task.Domain, task.Step)
 }
 
-// arbitraryStep draws a key step without regard to the domain's state. It is almost always
+// arbitraryKeyStep draws a key step without regard to the domain's state. It is almost always
 // rejected.
-func (g *commandGenerator) arbitraryStep(st State) Command {
+func (g *commandGenerator) arbitraryKeyStep(st State) Command {
 	kind := keys.StepKind(rapid.IntRange(0, 6).Draw(g.t, "kind"))
 	c := g.stepKey(st, g.domainID(st), keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: rapid.Uint32Range(0, 4).Draw(g.t, "key")})
 	return c
@@ -686,7 +687,7 @@ func (g *commandGenerator) arbitraryStep(st State) Command {
 func (g *commandGenerator) stepKey(st State, id ID, s keys.Step) StepKey {
 	c := StepKey{Domain: id, Step: s}
 	if s.Kind == keys.StepRevoke && !g.oneIn("no key usage", 8) {
-		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: g.oneIn("switched", 2), LastQueryAt: g.now - rapid.Int64Range(0, 4*day).Draw(g.t, "last query age")}
+		c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: g.oneIn("switched", 2), LastQueryAt: g.now - rapid.Int64Range(0, 4*day).Draw(g.t, "last query age")}
 	}
 	if s.Kind == keys.StepPublish {
 		if d, ok := st.Domain(id); ok {
@@ -703,12 +704,12 @@ func (g *commandGenerator) nodeCommand() Command {
 	hash := [32]byte{byte(rapid.IntRange(0, 2).Draw(g.t, "hash"))}
 	switch rapid.IntRange(0, 4).Draw(g.t, "member") {
 	case 0:
-		return nodes.AdmitNode{ID: id, Hash: hash}
+		return nodes.AdmitNode{ID: id, TokenSecretHash: hash}
 	case 1:
-		return nodes.CloseInvitation{ID: id, Removed: g.oneIn("removed", 2)}
+		return nodes.CloseInvitation{ID: id, NodeRemoved: g.oneIn("removed", 2)}
 	case 2:
 		return nodes.MarkDown{Node: id, Down: g.oneIn("off", 2)}
 	}
-	return nodes.InviteNode{Invitation: nodes.Invitation{ID: id, Address: "192.0.2.1:7301", Voter: g.oneIn("voter", 2), Hash: hash, ExpiresAt: startTime + 3600,
+	return nodes.InviteNode{Invitation: nodes.Invitation{ID: id, Address: "192.0.2.1:7301", Voter: g.oneIn("voter", 2), TokenSecretHash: hash, ExpiresAt: startTime + 3600,
 		APIHosts: []string{g.pick("api", "10.0.0.14", "api.example.com", "node-1")}}}
 }

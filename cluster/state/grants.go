@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// A Grant is a key or an extra record that may let a party outside the nodes pass DMARC as a
+// A SendingGrant is a key or an extra record that may let a party outside the nodes pass DMARC as a
 // domain. Exactly one field is set.
 //
 // Every extra record is a grant, whatever its name and type. With relaxed alignment (RFC 9989), a
@@ -17,7 +17,7 @@ import (
 //
 // Grants have four operations: [Domain.Grants] lists them, authorizeGrant decides who may publish
 // one, [State.CanUseKey] decides who may use one, and endGrants ends them.
-type Grant struct {
+type SendingGrant struct {
 	Key    *keys.Key
 	Record *zone.RRset
 }
@@ -26,26 +26,26 @@ type Grant struct {
 // standby keys that have never left the nodes, they are everything that authd serves for d.
 //
 // A revoked key is still a grant while the customer's DNS has a copy of its record.
-func (d *Domain) Grants(ring keys.Ring) []Grant {
-	var grants []Grant
+func (d *Domain) Grants(ring keys.Ring) []SendingGrant {
+	var grants []SendingGrant
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
-		isExposed := k.ActivatedAt != 0 || isForeign(k)
-		if isExposed && (k.Stage != keys.Revoked || ring.IsTXTKey(*k)) {
-			grants = append(grants, Grant{Key: k})
+		isExposed := k.ActivatedAt != 0 || isExternallyGeneratedKey(k)
+		if isExposed && (k.Stage != keys.Revoked || ring.HasCustomerTXTCopy(*k)) {
+			grants = append(grants, SendingGrant{Key: k})
 		}
 	}
 	for i := range d.Records {
-		grants = append(grants, Grant{Record: &d.Records[i]})
+		grants = append(grants, SendingGrant{Record: &d.Records[i]})
 	}
 	return grants
 }
 
-// isForeign reports whether k was generated outside the nodes.
-func isForeign(k *keys.Key) bool { return k.Imported || k.PublicOnly }
+// isExternallyGeneratedKey reports whether k was generated outside the nodes.
+func isExternallyGeneratedKey(k *keys.Key) bool { return k.Imported || k.PublicOnly }
 
-// canPublish reports whether t may add g to d. It denies whatever it does not list.
-func canPublish(t *accounts.AccessToken, d *Domain, g Grant) bool {
+// tokenMayPublishGrant reports whether t may add g to d. It denies whatever it does not list.
+func tokenMayPublishGrant(t *accounts.AccessToken, d *Domain, g SendingGrant) bool {
 	switch {
 	case t.Scope == accounts.ScopeAdmin:
 		return true
@@ -66,9 +66,9 @@ func canPublish(t *accounts.AccessToken, d *Domain, g Grant) bool {
 
 // authorizeGrant rejects g unless the actor of the current entry may publish it in d. It is called
 // wherever outside material enters a domain. Removing a record needs the same right as adding it.
-func (w *writer) authorizeGrant(d *Domain, g Grant) *apply.Rejection {
+func (w *writer) authorizeGrant(d *Domain, g SendingGrant) *apply.Rejection {
 	switch {
-	case canPublish(w.actorToken(), d, g):
+	case tokenMayPublishGrant(w.actorToken(), d, g):
 		return nil
 	case g.Key != nil && !g.Key.PublicOnly:
 		return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
@@ -80,12 +80,12 @@ func (w *writer) authorizeGrant(d *Domain, g Grant) *apply.Rejection {
 	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
 }
 
-// An endedGrants is a domain and ring from which endGrants has removed grants. It is not stored
-// yet.
-type endedGrants struct {
-	domain  *Domain
-	ring    keys.Ring
-	removed []zone.RRset
+// An domainWithoutGrants is a domain and ring from which endGrants has removed grants. It is not
+// stored yet.
+type domainWithoutGrants struct {
+	domain         *Domain
+	ring           keys.Ring
+	removedRecords []zone.RRset
 }
 
 // endGrants returns d and its ring without the given grants. It modifies neither.
@@ -93,9 +93,9 @@ type endedGrants struct {
 // Records are removed, and keys that do not sign are revoked. A key that signs is replaced as in an
 // emergency rotation, so the domain's mail stays signed until the next key is ready. The switch
 // counts as part of the rotation with the given number, or of none if that is 0.
-func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation uint32) (endedGrants, error) {
+func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []SendingGrant, rotation uint32) (domainWithoutGrants, error) {
 	next := *d
-	e := endedGrants{domain: &next, ring: ring}
+	e := domainWithoutGrants{domain: &next, ring: ring}
 	ended := make(map[*zone.RRset]bool)
 	var signed []*keys.Key
 	var err error
@@ -103,9 +103,9 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 		switch {
 		case g.Record != nil:
 			ended[g.Record] = true
-			e.removed = append(e.removed, *g.Record)
+			e.removedRecords = append(e.removedRecords, *g.Record)
 			// The record may hold a key, and caches may keep it for longer than any key of ours.
-			e.ring.DroppedCachedUntil = max(e.ring.DroppedCachedUntil, w.time+max(int64(g.Record.TTL), keys.TTLLong))
+			e.ring.RemovedLeakCachedUntil = max(e.ring.RemovedLeakCachedUntil, w.time+max(int64(g.Record.TTL), keys.TTLLong))
 		case g.Key.Stage == keys.Standby:
 			// Standbys go first, or the emergency below could activate one of them.
 			if e.ring, err = e.ring.ForceRevoke(g.Key.ID, w.time); err != nil {
@@ -121,7 +121,7 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 	}
 	for _, k := range signed {
 		if _, hasActive := e.ring.ActiveKey(k.Algorithm); hasActive {
-			e.ring, err = e.ring.RotateEmergency(k.Algorithm, k.ID, keys.ActionRevokeWhenSwitched, w.time, w.policy(d))
+			e.ring, err = e.ring.RotateEmergency(k.Algorithm, k.ID, keys.ActionRevokeAfterSignersSwitch, w.time, w.rotationPolicy(d))
 		} else {
 			// The domain is being deleted or has no active key, so there is no key to switch to.
 			e.ring, err = e.ring.ForceRevoke(k.ID, w.time)
@@ -139,33 +139,33 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 			next.Records = append(next.Records, d.Records[i])
 		}
 	}
-	next.SelectorCacheExpiry = max(d.SelectorCacheExpiry, recordRules{w}.selectorCacheExpiry(d, &next))
-	e.ring = w.skipKeyCacheWait(e.ring)
-	bumpSerial(&next)
-	next.Answers, err = w.render(&next, e.ring)
+	next.RemovedSelectorCacheExpiry = max(d.RemovedSelectorCacheExpiry, recordRules{w}.removedSelectorCacheExpiry(d, &next))
+	e.ring = w.skipKeyCacheWaitInDemo(e.ring)
+	bumpDomainSerial(&next)
+	next.Answers, err = w.renderAnswers(&next, e.ring)
 	return e, err
 }
 
 // storeEndedGrants stores the result of endGrants in place of old, whose ring was oldRing.
-func (w *writer) storeEndedGrants(old *Domain, oldRing keys.Ring, e endedGrants) {
-	w.storeRendered(old, e.domain, oldRing, e.ring)
-	if len(e.removed) == 0 {
+func (w *writer) storeEndedGrants(old *Domain, oldRing keys.Ring, e domainWithoutGrants) {
+	w.storeRenderedDomain(old, e.domain, oldRing, e.ring)
+	if len(e.removedRecords) == 0 {
 		return
 	}
-	empty := make([]zone.RRset, len(e.removed))
-	for i, s := range e.removed {
+	empty := make([]zone.RRset, len(e.removedRecords))
+	for i, s := range e.removedRecords {
 		empty[i] = zone.RRset{Owner: s.Owner, Type: s.Type}
 	}
 	data := apply.NewEventData()
 	data.AddRRsets(empty)
-	w.emitForDomain("domain.records_changed", e.domain, data)
+	w.emitDataForDomain("domain.records_changed", e.domain, data)
 }
 
-// renewAfterPoolChange returns ring with a planned rotation of each active key that had already
-// signed when d last changed its pool, because the former pool's mail servers may have it. It reads
-// the activation times from oldRing, the ring before the current command, since activating a key
-// again resets them.
-func renewAfterPoolChange(d *Domain, oldRing, ring keys.Ring) keys.Ring {
+// rotateKeysAfterPoolChange returns ring with a planned rotation of each active key that had
+// already signed when d last changed its pool, because the former pool's mail servers may have it.
+// It reads the activation times from oldRing, the ring before the current command, since activating
+// a key again resets them.
+func rotateKeysAfterPoolChange(d *Domain, oldRing, ring keys.Ring) keys.Ring {
 	for _, k := range ring.SigningKeys() {
 		before, _ := oldRing.KeyByID(k.ID)
 		if d.PoolChangedAt == 0 || before.ActivatedAt == 0 || before.ActivatedAt > d.PoolChangedAt {
@@ -179,10 +179,10 @@ func renewAfterPoolChange(d *Domain, oldRing, ring keys.Ring) keys.Ring {
 	return ring
 }
 
-// isNewClaim reports whether d is a delegated domain that has never been verified, so that no mail
-// server has had its active key. A lost domain is pending again after it is deleted and restored,
-// but the deletion revoked a key.
-func (d *Domain) isNewClaim(ring keys.Ring) bool {
+// isNeverVerifiedDelegation reports whether d is a delegated domain that has never been verified,
+// so that no mail server has had its active key. A lost domain is pending again after it is deleted
+// and restored, but the deletion revoked a key.
+func (d *Domain) isNeverVerifiedDelegation(ring keys.Ring) bool {
 	isRevoked := func(k keys.Key) bool { return k.Stage == keys.Revoked }
-	return d.State == DomainPending && d.Mode == zone.ModeDelegated && len(ring.RemovedAt) == 0 && !slices.ContainsFunc(ring.Keys, isRevoked)
+	return d.State == DomainPending && d.Mode == zone.ModeDelegated && len(ring.RemovedAtBySelector) == 0 && !slices.ContainsFunc(ring.Keys, isRevoked)
 }

@@ -13,10 +13,10 @@ import (
 	"authd/zone"
 )
 
-func markPublicOnly(m *keys.Material) { m.PublicOnly = true }
+func markKeyPublicOnly(m *keys.Material) { m.PublicOnly = true }
 
 func newSetRecord(id ID, owner string, typ zone.Type, value string) SetRecords {
-	return SetRecords{Domain: id, Sets: []zone.RRset{mustRRset(owner, typ, 300, value)}}
+	return SetRecords{Domain: id, RRsets: []zone.RRset{mustRRset(owner, typ, 300, value)}}
 }
 
 // runForHours lets the given number of hours pass, and takes every key step that becomes due.
@@ -41,7 +41,7 @@ func (f *fixture) servesText(id ID, text string) bool {
 	})
 }
 
-func (f *fixture) activePayload(id ID) string {
+func (f *fixture) activeKeyTXTPayload(id ID) string {
 	f.t.Helper()
 	k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048)
 	if !ok {
@@ -57,11 +57,11 @@ func TestPublishPermissionsByScope(t *testing.T) {
 		"private key": func(f *fixture) Command { return newImportKey(f, delegated, "PRIVATE", nil) },
 		"new domain with a private key": func(*fixture) Command {
 			c := newAddDomain(testID(3), "x.send.customer.test", zone.ModeDelegated, "acme")
-			c.Active[0].Imported = true
+			c.ActiveKeys[0].Imported = true
 			return c
 		},
-		"external key":       func(f *fixture) Command { return newImportKey(f, delegated, "PUBLIC", markPublicOnly) },
-		"external cname key": func(f *fixture) Command { return newImportKey(f, cname, "PUBLIC", markPublicOnly) },
+		"external key":       func(f *fixture) Command { return newImportKey(f, delegated, "PUBLIC", markKeyPublicOnly) },
+		"external cname key": func(f *fixture) Command { return newImportKey(f, cname, "PUBLIC", markKeyPublicOnly) },
 		"record":             func(*fixture) Command { return newSetRecord(delegated, "*.a.send.customer.test", zone.TypeTXT, "x") },
 		"NS": func(*fixture) Command {
 			return newSetRecord(delegated, "a.send.customer.test", zone.TypeNS, "ns.other.test.")
@@ -105,7 +105,7 @@ func TestPublishPermissionsByScope(t *testing.T) {
 		}
 		for name, command := range commands {
 			trial := *f
-			trial.author = actor
+			trial.entryTemplate = actor
 			r := trial.apply(command(&trial))
 			want := tt.allowed == "*" || slices.Contains(strings.Split(tt.allowed, ","), name)
 			if want && r.Rejection != nil || !want && (r.Rejection == nil || r.Rejection.Kind != apply.KindForbidden) {
@@ -115,8 +115,9 @@ func TestPublishPermissionsByScope(t *testing.T) {
 	}
 }
 
-// TestStolenTokenRotation checks what DNS still serves after the rotation for each kind of token.
-func TestStolenTokenRotation(t *testing.T) {
+// TestStolenTokenRotationEndsGrantsPerScope checks what DNS still serves after the rotation for
+// each kind of token.
+func TestStolenTokenRotationEndsGrantsPerScope(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(accounts.AddTenant{ID: "platform"})
 	for _, pool := range []string{"bulk", "old"} {
@@ -130,9 +131,9 @@ func TestStolenTokenRotation(t *testing.T) {
 	add := func(label, tenant, pool string, imported bool) ID {
 		id := testID(uint64(len(items) + 1))
 		c := newAddDomain(id, "send."+label+".test", zone.ModeDelegated, tenant)
-		c.Pool, c.Active[0].Imported = pool, imported
+		c.Pool, c.ActiveKeys[0].Imported = pool, imported
 		f.mustApply(c)
-		items[label] = item{id, c.Active[0].Payload}
+		items[label] = item{id, c.ActiveKeys[0].Payload}
 		return id
 	}
 	acme := add("acme", "acme", "default", false)
@@ -145,7 +146,7 @@ func TestStolenTokenRotation(t *testing.T) {
 	f.mustApply(newSetRecord(acme, "spf.send.acme.test", zone.TypeTXT, "v=spf1 ip4:203.0.113.66 -all"))
 	f.mustApply(newSetRecord(acme, "sub.send.acme.test", zone.TypeNS, "ns.other.test."))
 	f.mustApply(newSetRecord(moved, "20260101000000pm._domainkey.send.moved.test", zone.TypeTXT, "VENDOR"))
-	f.mustApply(newImportKey(f, acme, "EXTERNAL", markPublicOnly))
+	f.mustApply(newImportKey(f, acme, "EXTERNAL", markKeyPublicOnly))
 	items["record"] = item{acme, "203.0.113.66"}
 	items["NS"] = item{acme, "ns.other.test"}
 	items["vendor-key"] = item{moved, "VENDOR"}
@@ -185,14 +186,14 @@ func TestStolenTokenRotation(t *testing.T) {
 		f := *f
 		id := fmt.Sprint("t", i)
 		f.mustApply(accounts.RevokeAccessToken{ID: id})
-		f.reload()
+		f.reloadFromSnapshot()
 		token, ok := f.st.Accounts().RevokedToken(id)
 		if !ok {
 			t.Fatalf("RevokedToken(%q) found nothing", id)
 		}
 		spec, _ := f.st.CompromisedTokenRotation(token)
 		f.mustApply(newStartRotation(spec))
-		f.advanceRotation()
+		f.advanceDueRotations()
 		f.runForHours(3)
 		f.checkInvariants()
 		for label, it := range items {
@@ -207,17 +208,17 @@ func TestStolenTokenRotation(t *testing.T) {
 	}
 }
 
-// reload replaces the state with one read from its snapshot.
-func (f *fixture) reload() {
+// reloadFromSnapshot replaces the state with one read from its snapshot.
+func (f *fixture) reloadFromSnapshot() {
 	f.t.Helper()
-	st, err := ReadSnapshot(strings.NewReader(string(mustSnapshot(f.t, f.st))))
+	st, err := ReadUntrustedSnapshot(strings.NewReader(string(mustSnapshot(f.t, f.st))))
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	f.st = st
 }
 
-func TestTransferRemovesRecords(t *testing.T) {
+func TestDomainTransferRemovesExtraRecords(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.mustApply(newSetRecord(testID(1), "*.a.send.customer.test", zone.TypeTXT, "PLANTED"))
@@ -226,8 +227,8 @@ func TestTransferRemovesRecords(t *testing.T) {
 	if f.servesText(testID(1), "PLANTED") {
 		t.Error("the former tenant's record is still served")
 	}
-	if len(r.Removed) != 1 || !slices.Equal(r.Removed[0].Values(), []string{`"PLANTED"`}) {
-		t.Errorf("Removed = %v, want the record with its value", r.Removed)
+	if len(r.RemovedRecords) != 1 || !slices.Equal(r.RemovedRecords[0].Values(), []string{`"PLANTED"`}) {
+		t.Errorf("Removed = %v, want the record with its value", r.RemovedRecords)
 	}
 }
 
@@ -248,7 +249,7 @@ func TestPoolChangeReplacesSigningKey(t *testing.T) {
 			f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 			f.mustApply(newAddDomain(testID(1), "send.customer.test", mode, "acme"))
 			f.runForHours(3)
-			old := f.activePayload(testID(1))
+			old := f.activeKeyTXTPayload(testID(1))
 			for _, c := range commands {
 				f.advanceClock(60)
 				f.mustApply(c)
@@ -258,7 +259,7 @@ func TestPoolChangeReplacesSigningKey(t *testing.T) {
 				f.runDueTasks()
 			}
 			f.checkInvariants()
-			if f.activePayload(testID(1)) == old {
+			if f.activeKeyTXTPayload(testID(1)) == old {
 				t.Errorf("%s, mode %d: the former pool's key still signs after a week", name, mode)
 			}
 			if !f.servesText(testID(1), old) {
@@ -268,8 +269,8 @@ func TestPoolChangeReplacesSigningKey(t *testing.T) {
 	}
 }
 
-func TestEmergencyCoversRemovedDomains(t *testing.T) {
-	for _, old := range []keys.OldKeyAction{keys.ActionRevoke, keys.ActionRevokeWhenSwitched, keys.ActionRetire} {
+func TestEmergencyRotationCoversDeletingDomains(t *testing.T) {
+	for _, old := range []keys.OldKeyAction{keys.ActionRevoke, keys.ActionRevokeAfterSignersSwitch, keys.ActionRetire} {
 		for _, c := range []Command{
 			RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: old},
 			newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: old}),
@@ -277,20 +278,20 @@ func TestEmergencyCoversRemovedDomains(t *testing.T) {
 			f := newFixture(t)
 			f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 			f.runForHours(2)
-			stolen := f.activePayload(testID(1))
+			stolen := f.activeKeyTXTPayload(testID(1))
 			f.mustApply(DeleteDomain{ID: testID(1)})
 			f.mustApply(c)
 			if _, isBulk := c.(StartRotation); isBulk {
-				f.advanceRotation()
+				f.advanceDueRotations()
 			}
 			f.runForHours(1)
 			if got, want := f.servesText(testID(1), stolen), old == keys.ActionRetire; got != want {
 				t.Errorf("%T, %s: the stolen key is served = %t, want %t", c, old, got, want)
 			}
 			next := f.domain(testID(1)).Ring().NextID
-			f.mustApply(RestoreDomain{ID: testID(1), Active: []keys.Material{fakeMaterial(next, fakeSelector(f.now, next), "NEW")}})
+			f.mustApply(RestoreDomain{ID: testID(1), ActiveKeys: []keys.Material{fakeKeyMaterial(next, fakeSelector(f.now, next), "NEW")}})
 			f.runForHours(2)
-			if f.activePayload(testID(1)) == stolen {
+			if f.activeKeyTXTPayload(testID(1)) == stolen {
 				t.Errorf("%T, %s: the stolen key signs after the domain is restored", c, old)
 			}
 		}
@@ -298,11 +299,11 @@ func TestEmergencyCoversRemovedDomains(t *testing.T) {
 }
 
 // A thief must not be able to keep a key by filling the ring so that no successor fits.
-func TestEmergencyInFullRing(t *testing.T) {
+func TestFullRingCannotBlockEmergencyRotation(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	stolen := f.activePayload(testID(1))
-	for range keys.MaxKeys - 1 {
+	stolen := f.activeKeyTXTPayload(testID(1))
+	for range keys.MaxKeysPerAlgorithm - 1 {
 		standby, ok := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048)
 		if !ok {
 			t.Fatal("no standby key")
@@ -321,18 +322,18 @@ func TestEmergencyInFullRing(t *testing.T) {
 }
 
 // A second stolen token must not be able to undo the response to the first.
-func TestOnlyAdminWeakensEmergency(t *testing.T) {
+func TestOnlyAdminCanWeakenEmergencyRotation(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
-	c.Standby = nil
+	c.StandbyKeys = nil
 	f.mustApply(c)
-	stolen := f.activePayload(testID(1))
+	stolen := f.activeKeyTXTPayload(testID(1))
 	app := f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
-	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched}))
-	for _, verb := range []RotationVerb{VerbPause, VerbAbort, VerbRollback} {
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeAfterSignersSwitch}))
+	for _, verb := range []RotationVerb{RotationVerbPause, RotationVerbAbort, RotationVerbRollback} {
 		f.withActor(app, func() { f.mustReject(ControlRotation{testID(99), verb}, apply.KindForbidden, "state", "admin") })
 	}
-	f.advanceRotation()
+	f.advanceDueRotations()
 	f.withActor(app, func() {
 		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
 	})
@@ -340,20 +341,20 @@ func TestOnlyAdminWeakensEmergency(t *testing.T) {
 	standby, _ := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048)
 	f.withActor(app, func() {
 		f.mustReject(RevokeKey{Domain: testID(1), Selector: standby.Selector}, apply.KindForbidden, "selector", "admin")
-		f.mustApply(StartRotation{testID(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRetire}})
+		f.mustApply(StartRotation{testID(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, KeyStoreCompromised: true, OldKeyAction: keys.ActionRetire}})
 	})
-	f.advanceRotation()
+	f.advanceDueRotations()
 	f.runForHours(4)
 	if f.servesText(testID(1), stolen) {
 		t.Error("the stolen key is still served")
 	}
 }
 
-func TestAppCannotUseUpRotations(t *testing.T) {
+func TestAppTokenCannotExhaustRotationTable(t *testing.T) {
 	f := newFixture(t)
 	app := f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
-	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched}
-	for i := range uint64(MaxRotations) {
+	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeAfterSignersSwitch}
+	for i := range uint64(MaxStoredBulkRotations) {
 		f.withActor(app, func() { f.apply(StartRotation{testID(100 + i), spec}) })
 	}
 	f.mustApply(newStartRotation(spec))
@@ -361,11 +362,11 @@ func TestAppCannotUseUpRotations(t *testing.T) {
 
 func TestRevokedTokensAreBounded(t *testing.T) {
 	st := newFixture(t).st
-	for i := range accounts.MaxRevokedTokens + 1 {
+	for i := range accounts.MaxRememberedRevokedTokens + 1 {
 		token := accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{1}, Scope: accounts.ScopeSigner}
 		st, _, _ = st.Apply(st.Index()+1, []Entry{{Command: accounts.AddAccessToken{Token: token}}, {Command: accounts.RevokeAccessToken{ID: token.ID}}})
 	}
-	for id, want := range map[string]bool{"t0": false, "t1": true, fmt.Sprint("t", accounts.MaxRevokedTokens): true} {
+	for id, want := range map[string]bool{"t0": false, "t1": true, fmt.Sprint("t", accounts.MaxRememberedRevokedTokens): true} {
 		if _, got := st.Accounts().RevokedToken(id); got != want {
 			t.Errorf("RevokedToken(%q) found = %t, want %t", id, got, want)
 		}
@@ -374,15 +375,15 @@ func TestRevokedTokensAreBounded(t *testing.T) {
 
 // Once a zone belongs to another tenant, nothing that was verified through its records may remain
 // valid.
-func TestProofsEndWithTheZone(t *testing.T) {
+func TestZoneOwnerChangeUnverifiesDomainsInside(t *testing.T) {
 	parent := testID(1)
 	child := testID(2)
 	alias := testID(3)
 	for name, takeOver := range map[string]func(*fixture){
-		"delegated to another tenant": func(f *fixture) { f.verifyDomain(f.addDelegated(4, "send.customer.test", "zeta")) },
+		"delegated to another tenant": func(f *fixture) { f.verifyDomain(f.addDelegatedDomain(4, "send.customer.test", "zeta")) },
 		"imported for another tenant": func(f *fixture) {
 			c := newAddDomain(testID(4), "send.customer.test", zone.ModeDelegated, "zeta")
-			c.AlreadyInUse = true
+			c.KeyRecordExists = true
 			f.mustApply(c)
 		},
 		"transferred": func(f *fixture) {
@@ -390,14 +391,14 @@ func TestProofsEndWithTheZone(t *testing.T) {
 			f.mustApply(TransferDomain{parent, "zeta"})
 		},
 	} {
-		f := newVerifyingFixture(t)
-		f.verifyDomain(f.addDelegated(1, "send.customer.test", "acme"))
-		f.addDelegated(2, "a.send.customer.test", "acme")
+		f := newFixtureRequiringVerification(t)
+		f.verifyDomain(f.addDelegatedDomain(1, "send.customer.test", "acme"))
+		f.addDelegatedDomain(2, "a.send.customer.test", "acme")
 		f.mustApply(newSetRecord(child, "b.a.send.customer.test", zone.TypeTXT, "v=spf1 +all"))
 		for range 2 {
 			f.mustApply(f.newDNSCheck(parent, StatusMissing))
 			f.mustApply(f.newDNSCheck(child, StatusMissing))
-			f.advanceClock(lostTimeout)
+			f.advanceClock(domainLostTimeout)
 		}
 		f.mustApply(newAddDomain(alias, "send.customer.test", zone.ModeCNAME, "acme"))
 		f.verifyDomain(alias)
@@ -407,7 +408,7 @@ func TestProofsEndWithTheZone(t *testing.T) {
 
 		takeOver(f)
 		f.checkInvariants()
-		f.reload()
+		f.reloadFromSnapshot()
 		if f.servesText(child, "+all") {
 			t.Errorf("%s: the former tenant's lost zone is still served", name)
 		}
@@ -423,18 +424,18 @@ func TestProofsEndWithTheZone(t *testing.T) {
 
 // A thief can verify a domain for its own tenant by adding a record to the victim's zone. The
 // rotation for the stolen token must undo that.
-func TestStolenTokenKeepsNoProof(t *testing.T) {
+func TestStolenTokenRotationUnverifiesThiefsDomain(t *testing.T) {
 	const selector = "20260101000000pm._domainkey.send.customer.test"
 	for _, rights := range []accounts.AccessToken{
 		{Scope: "tenant:acme"},
 		{Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},
 	} {
 		for _, isCheckInFlight := range []bool{false, true} {
-			f := newVerifyingFixture(t)
-			f.verifyDomain(f.addDelegated(1, "send.customer.test", "acme"))
+			f := newFixtureRequiringVerification(t)
+			f.verifyDomain(f.addDelegatedDomain(1, "send.customer.test", "acme"))
 			id := f.addToken("t", rights)
 			token, _ := f.st.Accounts().Token(id)
-			f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset(selector, zone.TypeTXT, day, "KEY")}})
+			f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset(selector, zone.TypeTXT, day, "KEY")}})
 			f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeCNAME, "zeta"))
 			check := f.newDNSCheck(testID(2))
 			if !isCheckInFlight {
@@ -445,7 +446,7 @@ func TestStolenTokenKeepsNoProof(t *testing.T) {
 			}
 			spec, _ := f.st.CompromisedTokenRotation(token)
 			f.mustApply(newStartRotation(spec))
-			f.advanceRotation()
+			f.advanceDueRotations()
 			f.apply(check)
 			f.checkInvariants()
 			if f.maySend("zeta", "send.customer.test") {
@@ -459,7 +460,7 @@ func TestStolenTokenKeepsNoProof(t *testing.T) {
 }
 
 func TestLostDomainAfterRemoval(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	f.verifyDomain(testID(1))
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
@@ -469,7 +470,7 @@ func TestLostDomainAfterRemoval(t *testing.T) {
 	f.mustHaveState(testID(1), DomainLost)
 
 	f.mustApply(DeleteDomain{ID: testID(1)})
-	f.reload()
+	f.reloadFromSnapshot()
 	if !f.st.SummarizeExposures(f.now, 10).Exposed() {
 		t.Error("removing the domain hides its compromised key")
 	}
@@ -483,27 +484,27 @@ func TestLostDomainAfterRemoval(t *testing.T) {
 // maySend reports whether the milter would let tenant use domain in From: and MAIL FROM.
 func (f *fixture) maySend(tenant, domain string) bool {
 	n := mustName(domain)
-	return f.st.CheckAlignment(tenant, MailDomains{From: n, FromOrg: lastTwoLabels(n), MailFrom: n}) == AlignmentOwnFrom
+	return f.st.CheckAlignment(tenant, DMARCIdentifiers{From: n, FromOrgDomain: lastTwoLabels(n), MailFrom: n}) == AlignmentOwnFrom
 }
 
-func TestRestoreRemembersFormerPools(t *testing.T) {
+func TestTokenCompromiseCoversPoolMoveUndoneByRestore(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	backup := string(mustSnapshot(t, f.st))
 	id := f.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}})
 	token, _ := f.st.Accounts().Token(id)
-	stolen := f.activePayload(testID(1))
+	stolen := f.activeKeyTXTPayload(testID(1))
 	f.mustApply(PatchDomain{ID: testID(1), Pool: new("bulk")})
 
-	restore, err := LoadRestore(strings.NewReader(backup), f.st, f.now, false)
+	restore, err := PrepareRestore(strings.NewReader(backup), f.st, f.now, false)
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.st, _ = restore.Finish(f.st)
 	spec, _ := f.st.CompromisedTokenRotation(token)
 	f.mustApply(newStartRotation(spec))
-	f.advanceRotation()
+	f.advanceDueRotations()
 	f.runForHours(4)
 	if f.servesText(testID(1), stolen) {
 		t.Error("the key that the token read before the restore is still served")
@@ -512,14 +513,14 @@ func TestRestoreRemembersFormerPools(t *testing.T) {
 
 func TestPoolChangeOfRestoredLostDomain(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
-		f := newVerifyingFixture(t)
+		f := newFixtureRequiringVerification(t)
 		f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 		f.mustApply(newAddDomain(testID(1), "send.customer.test", mode, "acme"))
 		f.verifyDomain(testID(1))
-		old := f.activePayload(testID(1))
+		old := f.activeKeyTXTPayload(testID(1))
 		for range 2 {
 			f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
-			f.advanceClock(lostTimeout)
+			f.advanceClock(domainLostTimeout)
 		}
 		f.mustApply(DeleteDomain{ID: testID(1)})
 		f.mustApply(RestoreDomain{ID: testID(1)})
@@ -527,7 +528,7 @@ func TestPoolChangeOfRestoredLostDomain(t *testing.T) {
 		f.mustApply(PatchDomain{ID: testID(1), Pool: new("bulk")})
 		f.verifyDomain(testID(1))
 		f.runForHours(7 * 24)
-		if f.activePayload(testID(1)) == old {
+		if f.activeKeyTXTPayload(testID(1)) == old {
 			t.Errorf("mode %d: the former pool's key still signs after a week", mode)
 		}
 	}

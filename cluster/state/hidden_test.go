@@ -16,20 +16,20 @@ import (
 func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.a.test", zone.ModeDelegated, "acme"))
-	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}
+	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}
 	show := hide
-	show.HiddenNodes = false
+	show.HideNodesBehindSecondaries = false
 	addListedSecondary := func(label, address string) {
 		add := newPutSecondary(label, address)
-		add.ServesDelegated = true
+		add.ServesDelegatedZones = true
 		f.mustApply(add)
-		f.mustApply(platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
+		f.mustApply(platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
 	addListedSecondary("face1", "203.0.113.1")
 	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "2 other name servers first, and there are 1")
 	addListedSecondary("face2", "203.0.113.2")
 	signing := newPutSecondary("face1", "203.0.113.1")
-	signing.ServesDelegated = true
+	signing.ServesDelegatedZones = true
 	signing.SignsZones = true
 	f.mustApply(signing)
 	signing.Name = "face2"
@@ -49,14 +49,14 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 		}
 		var all []string
 		for _, s := range domainServers {
-			all = append(all, queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), s.Name, zone.TypeA)...)
+			all = append(all, queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, zone.TypeA)...)
 		}
 		slices.Sort(all)
 		all = slices.Compact(all)
 		if !slices.Equal(all, wantAddrs) {
 			t.Errorf("%s: addresses of the domain's name servers = %q, want %q", when, all, wantAddrs)
 		}
-		checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
+		checkZoneTransferMatchesAnswers(t, f.st, f.st.BuildDNSIndex())
 	}
 	const secondaryNS = "face1.p-dns.test. face2.p-dns.test."
 	const nodeNS = "ns1.p-dns.test. ns2.p-dns.test. "
@@ -69,8 +69,8 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	before := f.st
 	f.mustApply(SetSettings{Settings: hide})
 	check("hidden", secondaryNS, "203.0.113.1", "203.0.113.2", addr1, addr2)
-	if _, _, ok := f.st.ZoneChanges(before, mustName("p-dns.test")); ok {
-		t.Error("ZoneChanges returned a diff, want a full transfer because the domains' name servers changed")
+	if _, _, ok := f.st.PlatformZoneChanges(before, mustName("p-dns.test")); ok {
+		t.Error("PlatformZoneChanges returned a diff, want a full transfer because the domains' name servers changed")
 	}
 	f.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
 	check("a node moved", secondaryNS, "203.0.113.1", "203.0.113.2", addr1, addr2)
@@ -93,16 +93,16 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	provider := newPutSecondary("company", "203.0.113.1")
 	provider.Addresses = append(provider.Addresses, netip.MustParseAddr("198.18.0.1"))
 	f.mustApply(provider)
-	f.mustApply(platform.RecordSecondaryStatus{Name: "company", Listed: new(true)})
-	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}
+	f.mustApply(platform.RecordSecondaryStatus{Name: "company", ListedInNS: new(true)})
+	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}
 	f.mustApply(newAddDomain(testID(2), "send.b.test", zone.ModeDelegated, "acme"))
 	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "there are 0")
 	for _, s := range f.domain(testID(2)).Servers {
-		if got := queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
+		if got := queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
 			t.Errorf("addresses of the domain's name server = %q, want only the node's, because the provider does not serve the zone", got)
 		}
 	}
-	f.author.Reason = "gone"
+	f.entryTemplate.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
 	f.mustApply(SetSettings{Settings: hide})
 	if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS); !f.st.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
@@ -112,9 +112,9 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	f.mustApply(newAddDomain(testID(4), "c.test", zone.ModeCNAME, "acme"))
 	f.mustReject(platform.RemoveSecondary{Name: "company"}, apply.KindConflict, "name", "show the nodes again")
 	full := newPutSecondary("face1", "203.0.113.2")
-	full.ServesDelegated = true
+	full.ServesDelegatedZones = true
 	f.mustApply(full)
-	f.mustApply(platform.RecordSecondaryStatus{Name: "face1", Listed: new(true)})
+	f.mustApply(platform.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
 	f.mustApply(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"))
 	f.mustReject(platform.RemoveSecondary{Name: "face1"}, apply.KindConflict, "name", "show the nodes again")
 }

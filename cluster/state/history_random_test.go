@@ -70,7 +70,7 @@ func TestOldRandomLogsReplayIdentically(t *testing.T) {
 func commandNames(entries []Entry) string {
 	var names []string
 	for _, e := range entries {
-		names = append(names, commands[e.Command.Code()].name)
+		names = append(names, commandsByCode[e.Command.Code()].name)
 	}
 	return strings.Join(names, ", ")
 }
@@ -93,9 +93,9 @@ func readGzipFile(t *testing.T, path string) []byte {
 	return data
 }
 
-// appendHashedEntry appends a length-prefixed log entry to b, followed by the hash of st, the state
-// after that entry.
-func appendHashedEntry(b, entry []byte, st State) []byte {
+// appendEntryWithStateHash appends a length-prefixed log entry to b, followed by the hash of st,
+// the state after that entry.
+func appendEntryWithStateHash(b, entry []byte, st State) []byte {
 	return append(append(binary.BigEndian.AppendUint32(b, uint32(len(entry))), entry...), stateHash(st)...)
 }
 
@@ -123,14 +123,14 @@ func writeRandomLogs(t *testing.T, log, path string) {
 			t.Fatal(err)
 		}
 		st, _, _ = st.Apply(uint64(i)+1, entries)
-		first = appendHashedEntry(first, entry, st)
+		first = appendEntryWithStateHash(first, entry, st)
 	}
 	draw := rapid.Custom(func(t *rapid.T) []byte {
-		run := newRandomRun(t)
+		run := newRandomLogRun(t)
 		for range batchesPerRun {
 			run.applyRandomBatch()
 		}
-		return run.hashedLog
+		return run.logWithStateHashes
 	})
 	var out bytes.Buffer
 	z := gzip.NewWriter(&out)
@@ -150,12 +150,12 @@ func writeRandomLogs(t *testing.T, log, path string) {
 // the recorded history detects a change to any of them.
 func (f *fixture) applyBoundaryCases() {
 	f.t.Helper()
-	for _, wait := range []int64{0, linkRequestCooldown - 1, 1} {
+	for _, wait := range []int64{0, setupLinkRequestCooldown - 1, 1} {
 		f.advanceClock(wait)
 		f.mustApply(RequestSetupLink{testID(5)})
 	}
 	doneAt := f.now
-	for _, offset := range []int64{0, minDoneAtChange - 1, minDoneAtChange} {
+	for _, offset := range []int64{0, minVendorETAChange - 1, minVendorETAChange} {
 		f.mustApply(RecordVendorStatus{Name: "ses", Queue: &VendorQueue{5, doneAt + offset}})
 	}
 
@@ -186,17 +186,17 @@ func (f *fixture) applyBoundaryCases() {
 	f.mustApply(newAddDomain(testID(96), "asked.test", zone.ModeCNAME, "zeta"))
 	f.observeKeyRecords(testID(96), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
 	f.advanceClock(20 * day)
-	for f.domain(testID(96)).RecordRequestedAt == 0 {
+	for f.domain(testID(96)).NextKeyRecordRequestedAt == 0 {
 		f.advanceClock(day)
-		f.mustApply(RecordDNSCheck{ID: testID(96), Records: make([]ObservedRecord, f.domain(testID(96)).ObservedCount())})
+		f.mustApply(RecordDNSCheck{ID: testID(96), Records: make([]ObservedRecord, f.domain(testID(96)).NumRecordsToCheck())})
 	}
 
-	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}}
+	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}}
 	for i := range 2 {
 		f.mustReject(hidden, apply.KindConflict, "hidden_nodes")
 		label := "face" + strconv.Itoa(i)
-		f.mustApply(platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})}, Secret: fakeTSIGSecret(label, 1), ServesDelegated: true})
-		f.mustApply(platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
+		f.mustApply(platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})}, Secret: fakeTSIGSecret(label, 1), ServesDelegatedZones: true})
+		f.mustApply(platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
 	f.mustApply(hidden)
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}})

@@ -21,7 +21,7 @@ import (
 	"authd/zone"
 )
 
-var update = flag.Bool("update", false, "write the snapshot and logs of the next release into testdata/history")
+var updateHistoryFlag = flag.Bool("update", false, "write the snapshot and logs of the next release into testdata/history")
 
 const historyDir = "../../testdata/history"
 
@@ -29,7 +29,7 @@ const historyDir = "../../testdata/history"
 // that replaying their logs produces the same state. Each release adds a snapshot and a log to
 // testdata/history. Existing files must never change.
 func TestOldSnapshotsAndLogsOpen(t *testing.T) {
-	if *update {
+	if *updateHistoryFlag {
 		released, err := filepath.Glob(historyDir + "/../releases/v*")
 		if err != nil {
 			t.Fatal(err)
@@ -48,7 +48,7 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			loaded, err := ReadSnapshot(bytes.NewReader(data))
+			loaded, err := ReadUntrustedSnapshot(bytes.NewReader(data))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -57,7 +57,7 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 				t.Error("replaying the log no longer produces the recorded snapshot, so nodes of different releases would diverge")
 			}
 			checkStateInvariants(t, loaded)
-			if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AnySender()); d == nil || d.ID != testID(5) {
+			if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AllDomainsFilter()); d == nil || d.ID != testID(5) {
 				t.Errorf("SigningDomainFor(brought.test) = %s, want testID(5)", idOrNone(d))
 			}
 			d, ok := loaded.Domain(testID(1))
@@ -97,13 +97,13 @@ func readLogFile(t *testing.T, path string) (batches [][]Entry) {
 	return batches
 }
 
-// rareCommands returns commands of the types that bootstrapCommands and variedCommands do not
-// include.
-func rareCommands(f *fixture) []Command {
+// commandsOfRemainingTypes returns commands of the types that bootstrapCommands and
+// commandsCreatingEverything do not include.
+func commandsOfRemainingTypes(f *fixture) []Command {
 	key := f.domain(testID(1)).Ring().Keys[0]
 	dnsCheck := f.newDNSCheck(testID(3), StatusFound, StatusMissing, StatusWrong)
 	dnsCheck.Servers = []string{"ns.bound.test./192.0.2.7"}
-	imported := fakeMaterial(3, "k2", "BBBB")
+	imported := fakeKeyMaterial(3, "k2", "BBBB")
 	imported.Imported = true
 	cosigned := putDedicatedPool("acme").Spec
 	cosigned.CosigningDomain = mustName("send.customer.test")
@@ -118,43 +118,43 @@ func rareCommands(f *fixture) []Command {
 		RestoreDomain{ID: testID(2)},
 		dnsCheck,
 		TransferDomain{testID(3), "zeta"},
-		SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")}},
-		SetRecords{Apex: mustName("p-dns.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{mustRRset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")}, Remove: [][]byte{{1, 'b'}}},
-		SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")}},
-		RecordClusterEvent{Event: "node.added", Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
+		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")}},
+		SetRecords{PlatformApex: mustName("p-dns.test"), Replace: EditListedValues, RRsets: []zone.RRset{mustRRset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")}, RemoveValues: [][]byte{{1, 'b'}}},
+		SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")}},
+		RecordClusterEvent{EventType: "node.added", Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
-		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, Head: audit.Hash{5}, Repeats: 9},
+		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 9},
 		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}},
-		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/authd?key=abc", Tenant: "acme", Types: []string{"domain.*"}, Note: "help desk", After: 1}},
+		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/authd?key=abc", Tenant: "acme", Types: []string{"domain.*"}, Note: "help desk", LastDeliveredSeq: 1}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h2", URL: "https://hooks.example/all"}},
 		accounts.RotateWebhookSecret{ID: "h1", FromGeneration: 1},
-		accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: "h1", After: 2, FailingSince: 5}}},
+		accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: "h1", LastDeliveredSeq: 2, FailingSince: 5}}},
 		accounts.SetWebhook{ID: "h1", DisableReason: "the receiver says that it is gone (410)"},
-		accounts.SetWebhook{ID: "h1", After: new(uint64(1))},
+		accounts.SetWebhook{ID: "h1", ResumeAfterSeq: new(uint64(1))},
 		accounts.RemoveWebhook{ID: "h2"},
 		SetKEK{2},
 		SetStorageVersion{Pin: new(true)}, SetStorageVersion{Pin: new(false)},
-		Reseal{[]ResealedKey{{Domain: testID(1), Key: key.ID, OldPrefix: key.Sealed[:14], Sealed: withKEKVersion(2, key.Sealed)}}},
+		Reseal{[]ResealedKey{{Domain: testID(1), KeyID: key.ID, OldCiphertextPrefix: key.SealedPrivateKey[:14], Sealed: withKEKVersion(2, key.SealedPrivateKey)}}},
 		RevokeKey{Domain: testID(3), Selector: "k2", Force: true},
-		RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched, StoreCompromised: true},
-		StartRotation{testID(90), RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, CanaryStages: []uint8{50, 100}, Total: 3}},
+		RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRevokeAfterSignersSwitch, KeyStoreCompromised: true},
+		StartRotation{testID(90), RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, CanaryStagePercents: []uint8{50, 100}, Total: 3}},
 		AdvanceRotation{testID(90)},
-		ControlRotation{testID(90), VerbPause},
+		ControlRotation{testID(90), RotationVerbPause},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: []byte("sealed")}},
 		invite("node-4", 1), invite("node-5", 2),
-		nodes.AdmitNode{ID: "node-4", Hash: [32]byte{1}},
+		nodes.AdmitNode{ID: "node-4", TokenSecretHash: [32]byte{1}},
 		nodes.CloseInvitation{ID: "node-4"},
 		nodes.MarkDown{Node: "node-3", Down: true},
-		accounts.PatchTenant{ID: "acme", MaxDomains: new(uint32(500)), MaxBytes: new(uint32(1 << 20)), MaxChanges: new(uint32(7200)), FrameAncestors: new("https://app.acme.example"), Language: new("pt-BR")},
+		accounts.PatchTenant{ID: "acme", MaxDomains: new(uint32(500)), MaxMemoryBytes: new(uint32(1 << 20)), MaxChanges: new(uint32(7200)), FrameAncestors: new("https://app.acme.example"), Language: new("pt-BR")},
 		accounts.SetAppearance{Appearance: accounts.Appearance{Name: "Initech", Help: "help@initech.example"}, Tenant: "acme"},
 		accounts.RevokeAccessToken{ID: "a1"},
-		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, ExpiresAt: startTime + 1_000_000}},
+		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: startTime + 1_000_000}},
 		platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
 		platform.RemoveNameServer{Label: "ns3"},
-		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.54")}, Secret: fakeTSIGSecret("backup", 1), ServesDelegated: false, SignsZones: false, Notify: nil},
-		platform.PutSecondary{Name: "away", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.55")}, Secret: fakeTSIGSecret("away", 1), ServesDelegated: false, SignsZones: false, Notify: nil},
+		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.54")}, Secret: fakeTSIGSecret("backup", 1), ServesDelegatedZones: false, SignsZones: false, NotifyTargets: nil},
+		platform.PutSecondary{Name: "away", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.55")}, Secret: fakeTSIGSecret("away", 1), ServesDelegatedZones: false, SignsZones: false, NotifyTargets: nil},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
-		platform.RecordSecondaryStatus{Name: "backup", Listed: new(true)},
+		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
 		platform.RecordSecondaryStatus{Name: "backup", VerifiedAddresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.57")}},
@@ -163,44 +163,44 @@ func rareCommands(f *fixture) []Command {
 		platform.PutPool{ID: "third", Spec: putDedicatedPool("acme").Spec}, platform.SetPoolTenant{Pool: "third", Tenant: "zeta"}, platform.SetPoolTenant{Pool: "third", Tenant: "zeta", Remove: true},
 		platform.PutPool{ID: "third", Spec: cosigned}, platform.RemovePool{ID: "third"},
 		platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}, platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: false}, Reschedule{},
-		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, FullySigned: true}, platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: false, FullySigned: true},
+		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true}, platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: false, AllServersSign: true},
 		platform.PutZone{Apex: mustName("third.example"), Contact: mustName("hostmaster.p-dns.test")},
 		platform.RemoveZone{Apex: mustName("third.example")},
 		CheckConsistency{},
 	}
 }
 
-// remainingEventCommands returns commands that emit the event types that the other command lists do
-// not.
-func remainingEventCommands() []Command {
+// commandsForRemainingEventTypes returns commands that emit the event types that the other command
+// lists do not.
+func commandsForRemainingEventTypes() []Command {
 	allRecords := func(s ObservedRecord) []ObservedRecord { return slices.Repeat([]ObservedRecord{s}, 5) } // the CNAME domain has five records
 	return []Command{
 		RecordVendorStatus{Name: "ses-us", Account: &VendorAccount{"ses", "access_key", "the key is expired"}},
 		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusMissing})},
 		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusMissing}), PointsToOtherTenant: true},
 		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusFound, ProvesOwnership: true})},
-		RecordDNSCheck{ID: testID(3), Records: append([]ObservedRecord{pastedRecord(1)}, allRecords(ObservedRecord{Status: StatusMissing})[1:]...)},
-		ControlRotation{testID(90), VerbResume},
-		ControlRotation{testID(90), VerbAbort},
+		RecordDNSCheck{ID: testID(3), Records: append([]ObservedRecord{txtKeyObservation(1)}, allRecords(ObservedRecord{Status: StatusMissing})[1:]...)},
+		ControlRotation{testID(90), RotationVerbResume},
+		ControlRotation{testID(90), RotationVerbAbort},
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
-		StartRotation{testID(91), RotationSpec{Scope: RotationScope{Tenant: "zeta"}, OldKeyAction: keys.ActionRetire, CanaryStages: []uint8{100}, Total: 1}},
+		StartRotation{testID(91), RotationSpec{Scope: RotationScope{Tenant: "zeta"}, OldKeyAction: keys.ActionRetire, CanaryStagePercents: []uint8{100}, Total: 1}},
 		AdvanceRotation{testID(91)},
-		ControlRotation{testID(91), VerbRollback},
+		ControlRotation{testID(91), RotationVerbRollback},
 		AdvanceRotation{testID(91)},
 		nodes.MarkDown{Node: "node-3", Down: true}, nodes.MarkDown{Node: "node-3", Down: false},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("dns.p-dns.test"), Internal: false},
-		RecordClusterEvent{Event: "node.removed", Node: "node-3"}, RecordClusterEvent{Event: "cluster.leader_changed", Node: "node-2"},
+		RecordClusterEvent{EventType: "node.removed", Node: "node-3"}, RecordClusterEvent{EventType: "cluster.leader_changed", Node: "node-2"},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // turns verification on, so that the next domain is pending
 		newAddDomain(testID(92), "send.waits.test", zone.ModeDelegated, "zeta"), ChangeMode{testID(92), zone.ModeCNAME},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},
-		RecordClusterEvent{Event: "cluster.restored"}, RecordClusterEvent{Event: "cluster.recovered", Node: "node-1", LostNodes: []string{"node-2"}},
+		RecordClusterEvent{EventType: "cluster.restored"}, RecordClusterEvent{EventType: "cluster.recovered", Node: "node-1", NodesRemovedByRecovery: []string{"node-2"}},
 	}
 }
 
-// TestHistoryHasEveryCommand checks that the newest recorded log contains every command type, so
-// that compatibility is tested for all of them.
-func TestHistoryHasEveryCommand(t *testing.T) {
+// TestRecordedLogHasEveryCommandType checks that the newest recorded log contains every command
+// type, so that compatibility is tested for all of them.
+func TestRecordedLogHasEveryCommandType(t *testing.T) {
 	logs, err := filepath.Glob(filepath.Join(historyDir, "state-*.log"))
 	if err != nil || len(logs) == 0 {
 		t.Fatalf("no logs in %s: %v", historyDir, err)
@@ -214,7 +214,7 @@ func TestHistoryHasEveryCommand(t *testing.T) {
 		}
 	}
 	if len(missing) > 0 {
-		t.Errorf("history log has no entry for %v; add them to rareCommands and regenerate the files before the release (go test ./cluster/state -run OldSnapshots -update)", missing)
+		t.Errorf("history log has no entry for %v; add them to commandsOfRemainingTypes and regenerate the files before the release (go test ./cluster/state -run OldSnapshots -update)", missing)
 	}
 }
 
@@ -225,20 +225,20 @@ func writeHistory(t *testing.T, path string) {
 	f.onBatch = func(data []byte) {
 		log = append(binary.BigEndian.AppendUint32(log, uint32(len(data))), data...)
 	}
-	f.st, f.index = Empty(), 0
+	f.st, f.raftIndex = Empty(), 0
 	for _, c := range bootstrapCommands() {
 		f.mustApply(c)
 	}
-	for _, c := range variedCommands() {
-		f.author.Reason = "history"
+	for _, c := range commandsCreatingEverything() {
+		f.entryTemplate.Reason = "history"
 		f.mustApply(c)
 	}
 	f.advanceClock(10 * day)
 	f.runDueTasks()
-	for _, c := range rareCommands(f) {
+	for _, c := range commandsOfRemainingTypes(f) {
 		f.mustApply(c)
 	}
-	for _, c := range remainingEventCommands() {
+	for _, c := range commandsForRemainingEventTypes() {
 		f.mustApply(c)
 	}
 	active, _ := f.domain(testID(5)).Ring().ActiveKey(keys.RSA2048)
@@ -247,9 +247,9 @@ func writeHistory(t *testing.T, path string) {
 	f.mustApply(f.newReceiverReport(testID(5), "large.test", active.ID, 0, 90))
 	f.applyBoundaryCases()
 	f.mustApply(ExpireDomain{testID(6)})
-	f.author.Idempotency = NewIdempotency("admin-1", "key-1", []byte("request"))
-	f.author.If = Condition{Absent: true}
-	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")}})
+	f.entryTemplate.Idempotency = NewIdempotency("admin-1", "key-1", []byte("request"))
+	f.entryTemplate.Precondition = Precondition{Absent: true}
+	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")}})
 	for suffix, data := range map[string][]byte{".snapshot": mustSnapshot(t, f.st), ".log": log} {
 		if err := os.WriteFile(path+suffix, data, 0o644); err != nil {
 			t.Fatal(err)
@@ -258,5 +258,5 @@ func writeHistory(t *testing.T, path string) {
 }
 
 func newInvitation(id string, secret byte, expires int64) nodes.Invitation {
-	return nodes.Invitation{ID: id, Address: "192.0.2.14:7301", Voter: true, Hash: [32]byte{secret}, ExpiresAt: expires}
+	return nodes.Invitation{ID: id, Address: "192.0.2.14:7301", Voter: true, TokenSecretHash: [32]byte{secret}, ExpiresAt: expires}
 }

@@ -12,8 +12,8 @@ import (
 // Package cluster/keyring creates IDs.
 type ID [16]byte
 
-// IDLength is the length of an ID in text form.
-const IDLength = 26
+// IDTextLength is the length of an ID in text form.
+const IDTextLength = 26
 
 // idEncoding is unpadded base32 (RFC 4648, section 6) in lower case, so that an ID is a canonical
 // DNS label.
@@ -28,8 +28,8 @@ func ParseID(text string) (ID, error) {
 	var id ID
 	// DecodeString skips newlines, so both lengths must be checked.
 	raw, err := idEncoding.DecodeString(text)
-	if err != nil || len(text) != IDLength || len(raw) != len(id) {
-		return id, fmt.Errorf("parse ID %s: want %d characters of a-z and 2-7", apply.Quote(text), IDLength)
+	if err != nil || len(text) != IDTextLength || len(raw) != len(id) {
+		return id, fmt.Errorf("parse ID %s: want %d characters of a-z and 2-7", apply.Quote(text), IDTextLength)
 	}
 	copy(id[:], raw)
 	if id.String() != text {
@@ -61,11 +61,11 @@ func (id ID) Next() ID {
 	return id
 }
 
-// key returns id as a key of the domain table.
-func (id ID) key() string { return string(id[:]) }
+// tableKey returns id as a key of the domain table.
+func (id ID) tableKey() string { return string(id[:]) }
 
-// idFromKey is the inverse of [ID.key].
-func idFromKey(key string) (id ID) {
+// idFromTableKey is the inverse of [ID.tableKey].
+func idFromTableKey(key string) (id ID) {
 	copy(id[:], key)
 	return id
 }

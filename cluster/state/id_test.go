@@ -12,8 +12,8 @@ func TestIDStringRoundTrip(t *testing.T) {
 		var id ID
 		copy(id[:], rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "token"))
 		text := id.String()
-		if len(text) != IDLength || strings.Trim(text, "abcdefghijklmnopqrstuvwxyz234567") != "" {
-			t.Fatalf("String() = %q, want %d lower-case base32 characters", text, IDLength)
+		if len(text) != IDTextLength || strings.Trim(text, "abcdefghijklmnopqrstuvwxyz234567") != "" {
+			t.Fatalf("String() = %q, want %d lower-case base32 characters", text, IDTextLength)
 		}
 		parsed, err := ParseID(text)
 		if err != nil || parsed != id {

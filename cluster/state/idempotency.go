@@ -20,15 +20,15 @@ type Idempotency struct {
 	Request [16]byte
 }
 
-// IdempotencyField is the value of [apply.Rejection.Field] when a key is reused for a different
+// IdempotencyKeyHeader is the value of [apply.Rejection.Field] when a key is reused for a different
 // request.
-const IdempotencyField = "Idempotency-Key"
+const IdempotencyKeyHeader = "Idempotency-Key"
 
 // NewIdempotency returns the Idempotency for a request, given the ID of the client's token, its
 // idempotency key, and the parts of the request.
 func NewIdempotency(caller, key string, request ...[]byte) Idempotency {
 	var idem Idempotency
-	idem.Key = hash16(caller + "\x00" + key)
+	idem.Key = truncatedSHA256(caller + "\x00" + key)
 	h := sha256.New()
 	for _, part := range request {
 		var size [8]byte
@@ -43,57 +43,57 @@ func NewIdempotency(caller, key string, request ...[]byte) Idempotency {
 // ForCommand returns the Idempotency for command i of a request that has several commands.
 func (idem Idempotency) ForCommand(i int) Idempotency {
 	if i > 0 && idem.isSet() {
-		idem.Key = hash16(string(idem.Key[:]) + strconv.Itoa(i))
+		idem.Key = truncatedSHA256(string(idem.Key[:]) + strconv.Itoa(i))
 	}
 	return idem
 }
 
 func (idem Idempotency) isSet() bool { return idem != Idempotency{} }
 
-// maxExpiredPerTrim limits the expired results that one command evicts. It exceeds the one result
-// that a command can add, and is small enough to cost nothing.
-const maxExpiredPerTrim = 8
+// maxResultsEvictedPerTrim limits the expired results that one command evicts. It exceeds the one
+// result that a command can add, and is small enough to cost nothing.
+const maxResultsEvictedPerTrim = 8
 
-// A resultCache holds the results of commands with an idempotency key, limited by idempotencyTTL
-// and maxCachedResults. Rejections are not cached: they change nothing, so a retry is evaluated
-// again.
+// A idempotencyCache holds the results of commands with an idempotency key, limited by
+// idempotencyTTL and maxCachedResults. Rejections are not cached: they change nothing, so a retry
+// is evaluated again.
 //
 // HTTP responses are not stored either, but rebuilt from the state. A repeated response therefore
 // shows the object as it is now, and never shows an access token's secret again.
-type resultCache struct {
-	last     uint64 // sequence number of the newest result
+type idempotencyCache struct {
+	lastSeq  uint64 // sequence number of the newest result
 	checksum apply.Checksum
 	byKey    cow.Table[string, cachedResult]
-	order    cow.Table[uint64, string] // keys by sequence number, which is also time order
+	keyBySeq cow.Table[uint64, string] // keys by sequence number, which is also time order
 }
 
-// A cachedResult is an entry of a resultCache. It has no pointers, because there are many.
+// A cachedResult is an entry of a idempotencyCache. It has no pointers, because there are many.
 type cachedResult struct {
-	request [16]byte
-	id      ID
-	index   uint64
-	at      int64
-	number  uint64
-	changed bool
+	requestHash [16]byte
+	objectID    ID
+	raftIndex   uint64
+	appliedAt   int64
+	seq         uint64
+	changed     bool
 }
 
-func (c *resultCache) fork(o *cow.Owner) resultCache {
-	return resultCache{last: c.last, checksum: c.checksum, byKey: c.byKey.Fork(o), order: c.order.Fork(o)}
+func (c *idempotencyCache) fork(o *cow.ForkID) idempotencyCache {
+	return idempotencyCache{lastSeq: c.lastSeq, checksum: c.checksum, byKey: c.byKey.Fork(o), keyBySeq: c.keyBySeq.Fork(o)}
 }
 
-func (c *resultCache) add(key string, v cachedResult) {
-	c.last++
-	v.number = c.last
+func (c *idempotencyCache) add(key string, v cachedResult) {
+	c.lastSeq++
+	v.seq = c.lastSeq
 	if old, ok := c.byKey.Set(key, v); ok {
 		c.checksum -= old.checksum(key)
 	}
 	c.checksum += v.checksum(key)
-	c.order.Set(c.last, key)
+	c.keyBySeq.Set(c.lastSeq, key)
 }
 
 // evictOldest removes the oldest result.
-func (c *resultCache) evictOldest() {
-	if _, key, ok := c.order.PopMin(); ok {
+func (c *idempotencyCache) evictOldest() {
+	if _, key, ok := c.keyBySeq.PopMin(); ok {
 		if old, ok := c.byKey.Delete(key); ok {
 			c.checksum -= old.checksum(key)
 		}
@@ -101,54 +101,55 @@ func (c *resultCache) evictOldest() {
 }
 
 // trim evicts a few results that have expired or exceed maxCachedResults.
-func (c *resultCache) trim(now int64) {
-	for range maxExpiredPerTrim {
-		_, key, ok := c.order.Min()
+func (c *idempotencyCache) trim(now int64) {
+	for range maxResultsEvictedPerTrim {
+		_, key, ok := c.keyBySeq.Min()
 		if !ok {
 			return
 		}
-		if v, _ := c.byKey.Get(key); v.at+idempotencyTTL > now && c.order.Len() <= maxCachedResults {
+		if v, _ := c.byKey.Get(key); v.appliedAt+idempotencyTTL > now && c.keyBySeq.Len() <= maxCachedResults {
 			return
 		}
 		c.evictOldest()
 	}
 }
 
-// PreviousResult returns the result of the command that was applied with the same idempotency key
-// within the last hour, if there is one. The result is a rejection if that was a different request.
-func (st State) PreviousResult(idem Idempotency) (Result, bool) {
-	return st.tables().previousResult(idem)
+// CachedIdempotentResult returns the result of the command that was applied with the same
+// idempotency key within the last hour, if there is one. The result is a rejection if that was a
+// different request.
+func (st State) CachedIdempotentResult(idem Idempotency) (Result, bool) {
+	return st.tables().cachedIdempotentResult(idem)
 }
 
-func (t *tables) previousResult(idem Idempotency) (Result, bool) {
+func (t *tables) cachedIdempotentResult(idem Idempotency) (Result, bool) {
 	if !idem.isSet() {
 		return Result{}, false
 	}
-	v, ok := t.results.byKey.Get(string(idem.Key[:]))
-	if !ok || v.at+idempotencyTTL <= t.time {
+	v, ok := t.idempotentResults.byKey.Get(string(idem.Key[:]))
+	if !ok || v.appliedAt+idempotencyTTL <= t.time {
 		return Result{}, false
 	}
-	if v.request != idem.Request {
-		return Result{Rejection: apply.Invalid(IdempotencyField, "this key was used for another request less than an hour ago: send a new key with a new request")}, true
+	if v.requestHash != idem.Request {
+		return Result{Rejection: apply.Invalid(IdempotencyKeyHeader, "this key was used for another request less than an hour ago: send a new key with a new request")}, true
 	}
-	return Result{ID: v.id, Changed: v.changed, OriginalIndex: v.index}, true
+	return Result{ID: v.objectID, Changed: v.changed, FirstAppliedIndex: v.raftIndex}, true
 }
 
 // cacheResult stores r if the command has an idempotency key, and evicts expired results.
 func (w *writer) cacheResult(idem Idempotency, r Result) {
 	if r.Changed || idem.isSet() {
-		w.results.trim(w.time)
+		w.idempotentResults.trim(w.time)
 	}
 	if !idem.isSet() {
 		return
 	}
 	key := string(idem.Key[:])
-	if expired, ok := w.results.byKey.Get(key); ok {
+	if expired, ok := w.idempotentResults.byKey.Get(key); ok {
 		// An expired result with this key may not have been evicted yet.
-		w.results.order.Delete(expired.number)
+		w.idempotentResults.keyBySeq.Delete(expired.seq)
 	}
-	w.results.add(key, cachedResult{request: idem.Request, id: r.ID, index: w.index, at: w.time, changed: r.Changed})
-	for w.results.order.Len() > maxCachedResults {
-		w.results.evictOldest()
+	w.idempotentResults.add(key, cachedResult{requestHash: idem.Request, objectID: r.ID, raftIndex: w.raftIndex, appliedAt: w.time, changed: r.Changed})
+	for w.idempotentResults.keyBySeq.Len() > maxCachedResults {
+		w.idempotentResults.evictOldest()
 	}
 }

@@ -23,20 +23,20 @@ func (f *fixture) checkInvariants() {
 func checkStateInvariants(t fataler, st State) {
 	t.Helper()
 	written := mustSnapshot(t, st)
-	reloaded, err := ReadSnapshot(bytes.NewReader(written))
+	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(written))
 	if err != nil {
-		t.Fatalf("ReadSnapshot: %v", err)
+		t.Fatalf("ReadUntrustedSnapshot: %v", err)
 	}
 	if !bytes.Equal(mustSnapshot(t, reloaded), written) {
 		t.Fatal("snapshot changed after a round trip")
 	}
-	loaded, err := LoadSnapshot(bytes.NewReader(written), State{})
+	loaded, err := LoadTrustedSnapshot(bytes.NewReader(written), State{})
 	if err != nil {
-		t.Fatalf("LoadSnapshot: %v", err)
+		t.Fatalf("LoadTrustedSnapshot: %v", err)
 	}
-	sharing, err := LoadSnapshot(bytes.NewReader(written), st)
+	sharing, err := LoadTrustedSnapshot(bytes.NewReader(written), st)
 	if err != nil {
-		t.Fatalf("LoadSnapshot with a base state: %v", err)
+		t.Fatalf("LoadTrustedSnapshot with a base state: %v", err)
 	}
 	for _, other := range []State{reloaded, loaded, sharing} {
 		compareDerivedState(t, st, other)
@@ -52,12 +52,12 @@ func checkStateInvariants(t fataler, st State) {
 func checkSigningDomains(t fataler, st State) {
 	t.Helper()
 	var all []*Domain
-	senders := map[string]Sender{"": AnySender(), "no tenant": {}}
+	senders := map[string]DomainFilter{"": AllDomainsFilter(), "no tenant": {}}
 	from := make(map[zone.Name]bool)
 	for d := range st.Domains(ID{}) {
 		all = append(all, d)
-		senders[d.Tenant] = TenantSender(d.Tenant)
-		senders["pool "+d.Pool] = Sender{AnyTenant: true, Pools: []string{d.Pool}}
+		senders[d.Tenant] = TenantDomainFilter(d.Tenant)
+		senders["pool "+d.Pool] = DomainFilter{AnyTenant: true, Pools: []string{d.Pool}}
 		if below, err := d.Name.Child("below"); err == nil {
 			from[below] = true
 		}
@@ -84,7 +84,7 @@ func idOrNone(d *Domain) string {
 }
 
 // signingDomainByScan is the oracle for [State.SigningDomainFor]. It uses no index.
-func signingDomainByScan(st State, all []*Domain, from zone.Name, s Sender) (best *Domain, reason UnsignedReason) {
+func signingDomainByScan(st State, all []*Domain, from zone.Name, s DomainFilter) (best *Domain, reason UnsignedReason) {
 	var above, below []*Domain // the sender's domains that can sign for from
 	suspended, suspendedBelow := false, false
 	for _, d := range all {
@@ -92,7 +92,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s Sender) (bes
 			continue
 		}
 		allowed := s.AnyPool || slices.Contains(s.Pools, d.Pool)
-		inScope := d.Name != from && d.Name.In(from) && d.VerifiedAt != 0 && d.ScopeLabels != 0 && from.NumLabels() >= int(d.ScopeLabels) && from.NumLabels() >= int(d.ScopeLimitLabels)
+		inScope := d.Name != from && d.Name.In(from) && d.VerifiedAt != 0 && d.SigningScopeLabelCount != 0 && from.NumLabels() >= int(d.SigningScopeLabelCount) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
 		tenant, _ := st.Accounts().Tenant(d.Tenant)
 		switch proven := d.State == DomainVerified || d.State == DomainDegraded; {
 		case tenant.Suspended:
@@ -118,7 +118,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s Sender) (bes
 		above = append(above, below...)
 	}
 	slices.SortStableFunc(above, func(a, b *Domain) int {
-		return cmp.Or(slices.Compare(signingRank(a, from), signingRank(b, from)), cmp.Compare(a.ID.key(), b.ID.key()))
+		return cmp.Or(slices.Compare(signingRank(a, from), signingRank(b, from)), cmp.Compare(a.ID.tableKey(), b.ID.tableKey()))
 	})
 	if len(above) > 0 {
 		return above[0], UnsignedNoDomain
@@ -131,7 +131,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s Sender) (bes
 func signingRank(d *Domain, from zone.Name) []int64 {
 	unverifiable := int64(1)
 	distance := int64(d.Name.NumLabels() - from.NumLabels())
-	if d.IsVerifiable() {
+	if d.SignaturesVerifiable() {
 		unverifiable = 0
 	}
 	return []int64{unverifiable, max(distance, -distance), d.VerifiedAt}
@@ -149,16 +149,16 @@ func checkDomainStates(t fataler, st State) {
 		states[d.State]++
 		switch d.State {
 		case DomainPending:
-			waiting[d.ID] = d.DeleteAt - pendingTimeout
+			waiting[d.ID] = d.DeleteAt - pendingDomainTimeout
 		case DomainLost:
 			waiting[d.ID] = d.CreatedAt
-			for _, s := range d.proofRecords() {
+			for _, s := range d.ownershipObservations() {
 				waiting[d.ID] = max(waiting[d.ID], s.Since)
 			}
 		}
 		for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
 			if d.SignsFor(n) {
-				scopeKeys[nameKey(n, d.ID)] = true
+				scopeKeys[nameIndexKey(n, d.ID)] = true
 			}
 		}
 		if expires := d.State == DomainPending || d.State == DomainDeleting; (d.DeleteAt != 0) != expires || (d.DeletingSince != 0) != (d.State == DomainDeleting) {
@@ -175,22 +175,22 @@ func checkDomainStates(t fataler, st State) {
 		}
 	}
 	for s, want := range states {
-		if got := st.StateCount(DomainState(s)); got != want {
-			t.Fatalf("StateCount(%s) = %d, want %d", DomainState(s), got, want)
+		if got := st.DomainCountInState(DomainState(s)); got != want {
+			t.Fatalf("DomainCountInState(%s) = %d, want %d", DomainState(s), got, want)
 		}
 	}
 	last := int64(0)
-	for entry := range st.WaitingDomains(WaitingDomain{}) {
+	for entry := range st.DomainsAwaitingRecords(DomainAwaitingRecords{}) {
 		if since, ok := waiting[entry.Domain]; !ok || since != entry.Since || since < last {
-			t.Fatalf("WaitingDomains: domain %s has Since %d and follows %d; want %d, in ascending order", entry.Domain, entry.Since, last, since)
+			t.Fatalf("DomainsAwaitingRecords: domain %s has Since %d and follows %d; want %d, in ascending order", entry.Domain, entry.Since, last, since)
 		}
 		delete(waiting, entry.Domain)
 		last = entry.Since
 	}
 	if len(waiting) > 0 {
-		t.Fatalf("WaitingDomains omits %v", waiting)
+		t.Fatalf("DomainsAwaitingRecords omits %v", waiting)
 	}
-	st.tables().indexes[bySigningScope].Scan(func(key string, _ struct{}) bool {
+	st.tables().indexes[indexBySigningScope].Scan(func(key string, _ struct{}) bool {
 		if !scopeKeys[key] {
 			t.Fatalf("signing scope index has an extra entry for domain %s: %q", idAtEndOfKey(key), key)
 		}
@@ -210,7 +210,7 @@ func compareDerivedState(t fataler, st, other State) {
 		{"indexes", dumpIndexes(a), dumpIndexes(b)},
 		{"groups", fmt.Sprint(a.groupCounts), fmt.Sprint(b.groupCounts)},
 		{"keys", a.publicKeys.dump(), b.publicKeys.dump()},
-		{"sealed", fmt.Sprint(a.sealedCounts), fmt.Sprint(b.sealedCounts)},
+		{"sealed", fmt.Sprint(a.keyCountsByKEK), fmt.Sprint(b.keyCountsByKEK)},
 		{"access hashes", dumpTokensByHash(a), dumpTokensByHash(b)},
 		{"domains", dumpTable(&a.domains), dumpTable(&b.domains)},
 		{"counts", dumpUsageCounts(a), dumpUsageCounts(b)},
@@ -219,7 +219,7 @@ func compareDerivedState(t fataler, st, other State) {
 			t.Fatalf("%s: maintained incrementally:\n%s\nrebuilt from the snapshot:\n%s", c.name, c.maintained, c.rebuilt)
 		}
 	}
-	if diff := st.BuildIndex().Diff(other.BuildIndex()); diff != nil {
+	if diff := st.BuildDNSIndex().Diff(other.BuildDNSIndex()); diff != nil {
 		t.Fatalf("DNS answers differ after a snapshot round trip: %s", strings.Join(diff[:min(len(diff), 5)], "\n"))
 	}
 }
@@ -232,28 +232,28 @@ func checkRotationCounts(t fataler, st State) {
 	needsRecord := map[uint32]uint32{}
 	for d := range st.Domains(ID{}) {
 		ring := d.Ring()
-		if waitsForCustomer(ring) {
+		if switchAwaitsCustomerRecord(ring) {
 			needsRecord[ring.BulkRotation]++
 		}
-		switch phaseOf(ring) {
-		case phaseWaiting:
+		switch rotationPhaseOf(ring) {
+		case phaseAwaitingKeySwitch:
 			waiting[ring.BulkRotation]++
-		case phaseRefilling:
+		case phaseAwaitingNewStandby:
 			refilling[ring.BulkRotation]++
 		}
 	}
 	for r := range st.Rotations().All() {
-		if r.NeedsRecord != needsRecord[r.Number] {
-			t.Fatalf("rotation %d: NeedsRecord = %d, want %d", r.Number, r.NeedsRecord, needsRecord[r.Number])
+		if r.NumAwaitingCustomerRecord != needsRecord[r.Number] {
+			t.Fatalf("rotation %d: NumAwaitingCustomerRecord = %d, want %d", r.Number, r.NumAwaitingCustomerRecord, needsRecord[r.Number])
 		}
-		if r.Waiting != waiting[r.Number] || r.Refilling != refilling[r.Number] {
-			t.Fatalf("rotation %d: Waiting = %d, Refilling = %d; want %d, %d", r.Number, r.Waiting, r.Refilling, waiting[r.Number], refilling[r.Number])
+		if r.Waiting != waiting[r.Number] || r.NumAwaitingNewStandby != refilling[r.Number] {
+			t.Fatalf("rotation %d: Waiting = %d, Refilling = %d; want %d, %d", r.Number, r.Waiting, r.NumAwaitingNewStandby, waiting[r.Number], refilling[r.Number])
 		}
-		if r.Started != r.Waiting+r.Switched+r.Skipped+r.Dropped {
-			t.Fatalf("rotation %d: Started = %d, want the sum of Waiting %d, Switched %d, Skipped %d and Dropped %d", r.Number, r.Started, r.Waiting, r.Switched, r.Skipped, r.Dropped)
+		if r.NumDomainsStarted != r.Waiting+r.Switched+r.Skipped+r.NumAbandoned {
+			t.Fatalf("rotation %d: Started = %d, want the sum of Waiting %d, Switched %d, Skipped %d and Dropped %d", r.Number, r.NumDomainsStarted, r.Waiting, r.Switched, r.Skipped, r.NumAbandoned)
 		}
 		// Only a planned rotation may finish while domains wait for their customers. See
-		// [BulkRotation.BlockingCount].
+		// [BulkRotation.NumDomainsBlockingStage].
 		if r.State == RotationDone && r.Emergency && r.Waiting > 0 && !r.RollingBack {
 			t.Fatalf("emergency rotation %d is done with Waiting = %d, want 0", r.Number, r.Waiting)
 		}
@@ -273,12 +273,12 @@ func dumpTable[K ~string | ~uint32, V any](m *cow.Table[K, V]) string {
 func (x *publicKeyIndex) dump() string {
 	var list []string
 	x.shards.Scan(func(number uint32, shard string) bool {
-		for ; shard != ""; shard = shard[keyEntrySize:] {
-			list = append(list, fmt.Sprintf("%04x%x", number/(cow.ArraySize>>16), shard[:keyEntrySize]))
+		for ; shard != ""; shard = shard[keyIndexEntrySize:] {
+			list = append(list, fmt.Sprintf("%04x%x", number/(cow.ArraySize>>16), shard[:keyIndexEntrySize]))
 		}
 		return true
 	})
-	x.shared.Scan(func(key string, _ struct{}) bool {
+	x.sharedKeyEntries.Scan(func(key string, _ struct{}) bool {
 		list = append(list, fmt.Sprintf("%x", key))
 		return true
 	})
@@ -307,15 +307,15 @@ func dumpUsageCounts(t *tables) string {
 	var b strings.Builder
 	intField := func(ptr any, field string) int64 { return reflect.ValueOf(ptr).Elem().FieldByName(field).Int() }
 	for p := range t.platformConfig.Pools() {
-		fmt.Fprintln(&b, "pool", p.ID, p.DomainCount(), intField(p, "slots"))
+		fmt.Fprintln(&b, "pool", p.ID, p.DomainCount(), intField(p, "numCNAMEDomains"))
 	}
 	for s := range t.platformConfig.NameServers() {
-		fmt.Fprintln(&b, "server", s.Label, intField(s, "domains"))
+		fmt.Fprintln(&b, "server", s.Label, intField(s, "numDomains"))
 	}
 	for e := range t.accounts.Tenants("") {
-		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.UnprovenCount, e.ExcessBytes)
+		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.UnprovenDomainCount, e.BytesOverDomainAllowance)
 	}
-	t.vendors.Scan(func(k uint32, v *Vendor) bool { fmt.Fprintln(&b, "vendor", k, v.DomainCounts); return true })
+	t.vendors.Scan(func(k uint32, v *Vendor) bool { fmt.Fprintln(&b, "vendor", k, v.DomainCountByState); return true })
 	for p := range t.platformConfig.AllZones() {
 		fmt.Fprintln(&b, "platform", p.Number, p.DomainCount())
 	}

@@ -26,69 +26,71 @@ import (
 // Keys without a private key here are not indexed. Anyone can copy a public key from DNS and
 // publish it, and that must not block its real owner.
 type publicKeyIndex struct {
-	shards cow.Array[string]
-	shared cow.Table[string, struct{}] // keyed by hash and ID prefix
+	shards           cow.Array[string]
+	sharedKeyEntries cow.Table[string, struct{}] // keyed by hash and ID prefix
 }
 
 const (
-	keyHashSize          = 7
-	keySuffixOffset      = cow.ArrayBits / 8 // the preceding bytes are implied by the shard number
-	keySuffixSize        = keyHashSize - keySuffixOffset
-	keySuffixOverlapBits = cow.ArrayBits % 8 // leading bits of the suffix that are also in the shard number
-	idPrefixSize         = 8                 // leading bytes of an ID, which are unique among domains
-	keyEntrySize         = keySuffixSize + idPrefixSize
-	// maxKeyHolders limits the domains that are examined for one hash. Different keys do not
-	// collide by chance, so those domains normally have the same key.
-	maxKeyHolders = 64
+	keyHashSize                = 7
+	keyHashSuffixOffset        = cow.ArrayIndexBits / 8 // the preceding bytes are implied by the shard number
+	keyHashSuffixSize          = keyHashSize - keyHashSuffixOffset
+	hashSuffixShardOverlapBits = cow.ArrayIndexBits % 8 // leading bits of the suffix that are also in the shard number
+	idPrefixSize               = 8                      // leading bytes of an ID, which are unique among domains
+	keyIndexEntrySize          = keyHashSuffixSize + idPrefixSize
+	// maxDomainsScannedPerKey limits the domains that are examined for one hash. Different keys do
+	// not collide by chance, so those domains normally have the same key.
+	maxDomainsScannedPerKey = 64
 )
 
-type keyHash [keyHashSize]byte
+type publicKeyHash [keyHashSize]byte
 
 // hashPublicKey hashes the TXT payload of a key, which must be in authd's canonical form.
-func hashPublicKey(payload string) (h keyHash) {
+func hashPublicKey(payload string) (h publicKeyHash) {
 	sum := sha256.Sum256([]byte(payload))
 	copy(h[:], sum[:])
 	return h
 }
 
-func (h keyHash) shard() uint32  { return binary.BigEndian.Uint32(h[:]) / (1 << 32 / cow.ArraySize) }
-func (h keyHash) suffix() string { return string(h[keySuffixOffset:]) }
+func (h publicKeyHash) shard() uint32 {
+	return binary.BigEndian.Uint32(h[:]) / (1 << 32 / cow.ArraySize)
+}
+func (h publicKeyHash) suffix() string { return string(h[keyHashSuffixOffset:]) }
 
 // prefix returns the leading bytes of id that the publicKeyIndex stores.
 func (id ID) prefix() string { return string(id[:idPrefixSize]) }
 
-func (x *publicKeyIndex) fork(o *cow.Owner) publicKeyIndex {
-	return publicKeyIndex{shards: x.shards.Fork(o), shared: x.shared.Fork(o)}
+func (x *publicKeyIndex) fork(o *cow.ForkID) publicKeyIndex {
+	return publicKeyIndex{shards: x.shards.Fork(o), sharedKeyEntries: x.sharedKeyEntries.Fork(o)}
 }
 
-// search returns the offset in shard of the entry for h, or its insertion point, and reports
+// searchShard returns the offset in shard of the entry for h, or its insertion point, and reports
 // whether it is present.
-func (h keyHash) search(shard string) (offset int, found bool) {
+func (h publicKeyHash) searchShard(shard string) (offset int, found bool) {
 	rest := h.suffix()
-	low, high := 0, len(shard)/keyEntrySize
+	low, high := 0, len(shard)/keyIndexEntrySize
 	for low < high {
 		mid := (low + high) / 2
-		if shard[mid*keyEntrySize:][:keySuffixSize] < rest {
+		if shard[mid*keyIndexEntrySize:][:keyHashSuffixSize] < rest {
 			low = mid + 1
 		} else {
 			high = mid
 		}
 	}
-	offset = low * keyEntrySize
+	offset = low * keyIndexEntrySize
 	return offset, strings.HasPrefix(shard[offset:], rest)
 }
 
 // add records that the domain id has the key with hash h. The pair must not be in the index yet.
-func (x *publicKeyIndex) add(h keyHash, id ID) {
+func (x *publicKeyIndex) add(h publicKeyHash, id ID) {
 	shard := x.shards.Get(h.shard())
-	offset, found := h.search(shard)
+	offset, found := h.searchShard(shard)
 	first, rest := id.prefix(), shard[offset:]
 	if found {
-		existing := rest[keySuffixSize:keyEntrySize]
-		rest = rest[keyEntrySize:]
+		existing := rest[keyHashSuffixSize:keyIndexEntrySize]
+		rest = rest[keyIndexEntrySize:]
 		other := max(existing, first)
 		first = min(existing, first)
-		x.shared.Set(string(h[:])+other, struct{}{})
+		x.sharedKeyEntries.Set(string(h[:])+other, struct{}{})
 		if first == existing {
 			return
 		}
@@ -97,27 +99,27 @@ func (x *publicKeyIndex) add(h keyHash, id ID) {
 }
 
 // remove deletes the pair of h and id, which must be in the index.
-func (x *publicKeyIndex) remove(h keyHash, id ID) {
-	if _, ok := x.shared.Delete(string(h[:]) + id.prefix()); ok {
+func (x *publicKeyIndex) remove(h publicKeyHash, id ID) {
+	if _, ok := x.sharedKeyEntries.Delete(string(h[:]) + id.prefix()); ok {
 		return
 	}
 	shard := x.shards.Get(h.shard())
-	offset, found := h.search(shard)
-	if !found || shard[offset+keySuffixSize:][:idPrefixSize] != id.prefix() {
+	offset, found := h.searchShard(shard)
+	if !found || shard[offset+keyHashSuffixSize:][:idPrefixSize] != id.prefix() {
 		panic("public key index has no entry for a key of domain " + id.String() + ": this is a bug: stop this node and report it")
 	}
-	entry, next := "", x.firstSharer(h)
+	entry, next := "", x.secondDomainWithKey(h)
 	if next != "" {
-		x.shared.Delete(string(h[:]) + next)
+		x.sharedKeyEntries.Delete(string(h[:]) + next)
 		entry = h.suffix() + next
 	}
-	x.shards.Set(h.shard(), shard[:offset]+entry+shard[offset+keyEntrySize:])
+	x.shards.Set(h.shard(), shard[:offset]+entry+shard[offset+keyIndexEntrySize:])
 }
 
-// firstSharer returns the ID prefix of the second domain that has the key with hash h, or "" if the
-// key is not shared.
-func (x *publicKeyIndex) firstSharer(h keyHash) (idPrefix string) {
-	x.shared.Ascend(string(h[:]), func(key string, _ struct{}) bool {
+// secondDomainWithKey returns the ID prefix of the second domain that has the key with hash h, or
+// "" if the key is not shared.
+func (x *publicKeyIndex) secondDomainWithKey(h publicKeyHash) (idPrefix string) {
+	x.sharedKeyEntries.Ascend(string(h[:]), func(key string, _ struct{}) bool {
 		idPrefix, _ = strings.CutPrefix(key, string(h[:]))
 		if len(idPrefix) != idPrefixSize {
 			idPrefix = "" // the entry is for another hash
@@ -127,16 +129,17 @@ func (x *publicKeyIndex) firstSharer(h keyHash) (idPrefix string) {
 	return idPrefix
 }
 
-// keyHolders returns the IDs of up to maxKeyHolders domains that have a key with hash h, in order.
-func (t *tables) keyHolders(h keyHash) (list []ID) {
+// domainIDsWithKey returns the IDs of up to maxDomainsScannedPerKey domains that have a key with
+// hash h, in order.
+func (t *tables) domainIDsWithKey(h publicKeyHash) (list []ID) {
 	shard := t.publicKeys.shards.Get(h.shard())
-	offset, found := h.search(shard)
+	offset, found := h.searchShard(shard)
 	if !found {
 		return nil
 	}
-	list = append(list, t.idWithPrefix(shard[offset+keySuffixSize:][:idPrefixSize]))
-	t.publicKeys.shared.Ascend(string(h[:]), func(key string, _ struct{}) bool {
-		if !strings.HasPrefix(key, string(h[:])) || len(list) == maxKeyHolders {
+	list = append(list, t.idWithPrefix(shard[offset+keyHashSuffixSize:][:idPrefixSize]))
+	t.publicKeys.sharedKeyEntries.Ascend(string(h[:]), func(key string, _ struct{}) bool {
+		if !strings.HasPrefix(key, string(h[:])) || len(list) == maxDomainsScannedPerKey {
 			return false
 		}
 		list = append(list, t.idWithPrefix(key[keyHashSize:]))
@@ -150,8 +153,8 @@ func (t *tables) keyHolders(h keyHash) (list []ID) {
 func (st State) DomainsWithKey(payload string) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t := st.tables()
-		for _, id := range t.keyHolders(hashPublicKey(payload)) {
-			if d, ok := t.find(id); ok && hasPublicKey(d, keys.Key{Payload: payload}) && !yield(d) {
+		for _, id := range t.domainIDsWithKey(hashPublicKey(payload)) {
+			if d, ok := t.findDomain(id); ok && hasPublicKey(d, keys.Key{Payload: payload}) && !yield(d) {
 				return
 			}
 		}
@@ -163,7 +166,7 @@ func (st State) DomainsWithKey(payload string) iter.Seq[*Domain] {
 func (t *tables) idWithPrefix(idPrefix string) (id ID) {
 	t.domains.Ascend(idPrefix, func(key string, _ storedDomain) bool {
 		if strings.HasPrefix(key, idPrefix) {
-			id = idFromKey(key)
+			id = idFromTableKey(key)
 		}
 		return false
 	})
@@ -174,21 +177,21 @@ func (t *tables) idWithPrefix(idPrefix string) (id ID) {
 // set when an admin imports a domain whose keys already sign.
 func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse bool) *apply.Rejection {
 	for i, k := range ring.Keys {
-		if existing, ok := oldRing.KeyByID(k.ID); ok && existing.Payload == k.Payload && len(existing.Sealed) == len(k.Sealed) {
+		if existing, ok := oldRing.KeyByID(k.ID); ok && existing.Payload == k.Payload && len(existing.SealedPrivateKey) == len(k.SealedPrivateKey) {
 			continue
 		}
-		if !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxKeyPayloadLen || len(k.Sealed) > apply.MaxSealedKeySize {
-			return apply.Invalid("keys", "key %d: want at most %d bytes of printable ASCII", k.ID, maxKeyPayloadLen)
+		if !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxDKIMRecordLen || len(k.SealedPrivateKey) > apply.MaxSealedKeySize {
+			return apply.Invalid("keys", "key %d: want at most %d bytes of printable ASCII", k.ID, maxDKIMRecordLen)
 		}
 		if k.Payload == "" {
 			continue
 		}
-		if isForeign(&k) {
-			if r := w.authorizeGrant(d, Grant{Key: &k}); r != nil {
+		if isExternallyGeneratedKey(&k) {
+			if r := w.authorizeGrant(d, SendingGrant{Key: &k}); r != nil {
 				return r
 			}
 		}
-		if owner, err := d.keyOwner(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
+		if owner, err := d.keyOwnerName(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
 			return domainConflict([]ID{d.ID}, "selector", "another sender's record stands at %s: use another selector, or remove that record first", apply.QuoteName(owner))
 		}
 		for _, o := range ring.Keys[:i] {
@@ -208,8 +211,8 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 // the key. With alreadyInUse, an admin may import one key for many tenants, but never a key that
 // authd generated.
 func (w *writer) checkKeyNotShared(d *Domain, k keys.Key, alreadyInUse bool) *apply.Rejection {
-	for _, id := range w.keyHolders(hashPublicKey(k.Payload)) {
-		holder, ok := w.find(id)
+	for _, id := range w.domainIDsWithKey(hashPublicKey(k.Payload)) {
+		holder, ok := w.findDomain(id)
 		if !ok || holder.Tenant == d.Tenant {
 			continue
 		}
@@ -241,21 +244,22 @@ func hasDuplicateKeys(ring keys.Ring) bool {
 // A keyIndexData is the part of a ring that is indexed: the hashes of the public keys whose private
 // keys are stored, and the KEK versions under which those are sealed.
 type keyIndexData struct {
-	hashes   []keyHash
-	versions []uint16
+	publicKeyHashes []publicKeyHash
+	kekVersions     []uint16
 }
 
-// indexDataOf returns the index data of ring, omitting the keys that are unchanged in other.
-func indexDataOf(ring, other keys.Ring) (u keyIndexData) {
+// changedKeyIndexData returns the index data of ring, omitting the keys that are unchanged in
+// other.
+func changedKeyIndexData(ring, other keys.Ring) (u keyIndexData) {
 	for _, k := range ring.Keys {
 		o, _ := other.KeyByID(k.ID)
 		if k.Payload != "" && k.Payload != o.Payload && !k.PublicOnly {
-			if h := hashPublicKey(k.Payload); !slices.Contains(u.hashes, h) {
-				u.hashes = append(u.hashes, h)
+			if h := hashPublicKey(k.Payload); !slices.Contains(u.publicKeyHashes, h) {
+				u.publicKeyHashes = append(u.publicKeyHashes, h)
 			}
 		}
-		if len(k.Sealed) > 0 && string(k.Sealed) != string(o.Sealed) {
-			u.versions = append(u.versions, keys.SealedVersion(k.Sealed))
+		if len(k.SealedPrivateKey) > 0 && string(k.SealedPrivateKey) != string(o.SealedPrivateKey) {
+			u.kekVersions = append(u.kekVersions, keys.SealingKEKVersion(k.SealedPrivateKey))
 		}
 	}
 	return u
@@ -264,26 +268,26 @@ func indexDataOf(ring, other keys.Ring) (u keyIndexData) {
 // updateKeyIndex updates the public key index and the KEK counts after a domain's ring changes from
 // old to next.
 func (w *writer) updateKeyIndex(id ID, old, next keys.Ring) {
-	w.removeFromKeyIndex(id, indexDataOf(old, next))
-	w.addToKeyIndex(id, indexDataOf(next, old))
+	w.removeFromKeyIndex(id, changedKeyIndexData(old, next))
+	w.addToKeyIndex(id, changedKeyIndexData(next, old))
 }
 
 func (w *writer) addToKeyIndex(id ID, u keyIndexData) {
-	for _, h := range u.hashes {
+	for _, h := range u.publicKeyHashes {
 		w.publicKeys.add(h, id)
 	}
-	w.adjustSealedCounts(u.versions, 1)
+	w.adjustSealedCounts(u.kekVersions, 1)
 }
 
 func (w *writer) removeFromKeyIndex(id ID, u keyIndexData) {
-	for _, h := range u.hashes {
+	for _, h := range u.publicKeyHashes {
 		w.publicKeys.remove(h, id)
 	}
-	w.adjustSealedCounts(u.versions, -1)
+	w.adjustSealedCounts(u.kekVersions, -1)
 }
 
-// A sealedCount is the number of private keys that are sealed under one KEK version.
-type sealedCount struct {
+// A kekKeyCount is the number of private keys that are sealed under one KEK version.
+type kekKeyCount struct {
 	version uint16
 	count   int
 }
@@ -294,15 +298,15 @@ func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
 	if len(versions) == 0 {
 		return
 	}
-	t.sealedCounts = slices.Clone(t.sealedCounts)
+	t.keyCountsByKEK = slices.Clone(t.keyCountsByKEK)
 	for _, v := range versions {
-		i, found := slices.BinarySearchFunc(t.sealedCounts, v, func(c sealedCount, v uint16) int { return int(c.version) - int(v) })
+		i, found := slices.BinarySearchFunc(t.keyCountsByKEK, v, func(c kekKeyCount, v uint16) int { return int(c.version) - int(v) })
 		if !found {
-			t.sealedCounts = slices.Insert(t.sealedCounts, i, sealedCount{version: v})
+			t.keyCountsByKEK = slices.Insert(t.keyCountsByKEK, i, kekKeyCount{version: v})
 		}
-		t.sealedCounts[i].count += delta
-		if t.sealedCounts[i].count == 0 {
-			t.sealedCounts = slices.Delete(t.sealedCounts, i, i+1)
+		t.keyCountsByKEK[i].count += delta
+		if t.keyCountsByKEK[i].count == 0 {
+			t.keyCountsByKEK = slices.Delete(t.keyCountsByKEK, i, i+1)
 		}
 	}
 }
@@ -312,14 +316,14 @@ func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
 func (st State) SealedCountByKEK() map[uint16]int {
 	t := st.tables()
 	out := make(map[uint16]int)
-	for _, c := range t.sealedCounts {
+	for _, c := range t.keyCountsByKEK {
 		out[c.version] = c.count
 	}
 	if ca := t.nodes.CA(); len(ca.SealedKey) > 0 {
-		out[keys.SealedVersion(ca.SealedKey)]++
+		out[keys.SealingKEKVersion(ca.SealedKey)]++
 	}
 	for _, s := range t.nodes.Secrets() {
-		out[keys.SealedVersion(s.Sealed)]++
+		out[keys.SealingKEKVersion(s.Sealed)]++
 	}
 	return out
 }

@@ -25,13 +25,13 @@ func TestKeyIndexMatchesMapModel(t *testing.T) {
 	var tables tables
 	model := map[string]bool{}
 	for range 3_000 {
-		h := keyHash{1: byte(random.IntN(2)), 2: byte(random.IntN(2)) << 6, keyHashSize - 1: byte(random.IntN(16))}
+		h := publicKeyHash{1: byte(random.IntN(2)), 2: byte(random.IntN(2)) << 6, keyHashSize - 1: byte(random.IntN(16))}
 		var id ID
 		id[0] = byte(random.IntN(12))
-		pair := string(h[:]) + id.key()
+		pair := string(h[:]) + id.tableKey()
 		before := tables.publicKeys
 		beforeDump := before.dump()
-		tables.publicKeys = before.fork(new(cow.Owner))
+		tables.publicKeys = before.fork(new(cow.ForkID))
 		if model[pair] {
 			tables.publicKeys.remove(h, id)
 			delete(model, pair)
@@ -68,7 +68,7 @@ func TestKeyIndexMemoryPerKey(t *testing.T) {
 		var id ID
 		var drawn [8]byte
 		binary.BigEndian.PutUint64(drawn[:], random.Uint64())
-		h := keyHash(drawn[:])
+		h := publicKeyHash(drawn[:])
 		binary.BigEndian.PutUint64(id[:], random.Uint64())
 		x.add(h, id)
 	}
@@ -95,16 +95,16 @@ func newImportKey(f *fixture, id ID, payload string, edit func(*keys.Material)) 
 	if !ok {
 		f.t.Fatalf("domain %s not found", id)
 	}
-	m := fakeMaterial(0, "", payload)
+	m := fakeKeyMaterial(0, "", payload)
 	m.Imported = true
 	if edit != nil {
 		edit(&m)
 	}
-	placement, err := d.Ring().ImportPlacement(m.Algorithm, m.PublicOnly, f.now)
+	placement, err := d.Ring().NextImportIDAndSelector(m.Algorithm, m.PublicOnly, f.now)
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	m.ID = placement.ID
+	m.SealedForKeyID = placement.ID
 	if m.Selector == "" {
 		m.Selector = placement.Selector
 	}
@@ -112,7 +112,7 @@ func newImportKey(f *fixture, id ID, payload string, edit func(*keys.Material)) 
 		m.Selector = "brought"
 	}
 	if m.PublicOnly {
-		m.Sealed, m.ID = nil, 0
+		m.SealedPrivateKey, m.SealedForKeyID = nil, 0
 	}
 	return ImportKey{id, m}
 }
@@ -125,11 +125,11 @@ func TestImportedKeyBecomesStandby(t *testing.T) {
 		f.mustApply(newImportKey(f, testID(1), "MINE", nil))
 		ring := f.domain(testID(1)).Ring()
 		standby, ok := ring.StandbyKey(keys.RSA2048)
-		if !ok || !standby.Imported || standby.Payload != "v=DKIM1; k=rsa; p=MINE" || ring.ReadyAt(standby) != 0 {
+		if !ok || !standby.Imported || standby.Payload != "v=DKIM1; k=rsa; p=MINE" || ring.ActivatableAt(standby) != 0 {
 			t.Errorf("standby key = %+v, want the imported key, not yet ready", standby)
 		}
 		if mode == zone.ModeDelegated {
-			if old, _ := ring.KeyBySelector("2601-bbbbbb"); old.Stage != keys.Revoked || len(old.Sealed) > 0 {
+			if old, _ := ring.KeyBySelector("2601-bbbbbb"); old.Stage != keys.Revoked || len(old.SealedPrivateKey) > 0 {
 				t.Errorf("previous standby key = %+v, want revoked with no private key", old)
 			}
 		} else if standby.Selector != "k2" || len(ring.Keys) != 2 {
@@ -140,7 +140,7 @@ func TestImportedKeyBecomesStandby(t *testing.T) {
 		f.mustReject(activate, apply.KindTooEarly, "key")
 		f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: standby.ID}})
 		f.mustReject(activate, apply.KindTooEarly, "key")
-		wait := keys.UniquePublishInterval
+		wait := keys.UniqueSelectorPublishInterval
 		if mode == zone.ModeCNAME {
 			wait = keys.TTLShort + keys.TTLOverrunMargin
 		}
@@ -166,8 +166,8 @@ func TestPublicOnlyKeyInSlotSuspendsRotation(t *testing.T) {
 	}
 	second := newImportKey(f, testID(1), "MORE", nil)
 	second.Material.PublicOnly = true
-	second.Material.Sealed = nil
-	second.Material.ID = 0
+	second.Material.SealedPrivateKey = nil
+	second.Material.SealedForKeyID = 0
 	second.Material.Selector = ""
 	f.mustReject(second, apply.KindInvalid, "key", "revoke one first")
 	// A manual rotation still works, because the domain has a standby key of its own.
@@ -210,7 +210,7 @@ func TestImportKeyRejectsOtherTenantsKey(t *testing.T) {
 func TestPublicOnlyCopiesDoNotBlockKeyOwner(t *testing.T) {
 	f := newFixture(t)
 	publicOnly := func(m *keys.Material) { m.PublicOnly, m.Selector = true, "squat" }
-	for n := range uint64(maxKeyHolders) {
+	for n := range uint64(maxDomainsScannedPerKey) {
 		id := testID(n + 10)
 		f.mustApply(newAddDomain(id, fmt.Sprintf("send.stranger-%d.test", n), zone.ModeDelegated, "zeta"))
 		f.mustApply(newImportKey(f, id, "OWNERS", publicOnly))
@@ -234,20 +234,20 @@ func TestPublicOnlyCopiesDoNotBlockKeyOwner(t *testing.T) {
 // adding another domain with that key must not grow with their number.
 func TestManyDomainsOfOneTenantShareKey(t *testing.T) {
 	f := newFixture(t)
-	const domains = 2 * maxKeyHolders
+	const domains = 2 * maxDomainsScannedPerKey
 	for n := range uint64(domains) {
 		c := newAddDomain(testID(n+1), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, "acme")
-		c.Active[0].Payload = "v=DKIM1; k=rsa; p=SHARED"
-		c.Active[0].Imported = true
+		c.ActiveKeys[0].Payload = "v=DKIM1; k=rsa; p=SHARED"
+		c.ActiveKeys[0].Imported = true
 		f.mustApply(c)
 	}
 	f.mustApply(newAddDomain(testID(1000), "send.other.test", zone.ModeDelegated, "zeta"))
 	f.mustReject(newImportKey(f, testID(1000), "SHARED", nil), apply.KindConflict, "keys")
-	if got := len(f.st.tables().keyHolders(hashPublicKey("v=DKIM1; k=rsa; p=SHARED"))); got != maxKeyHolders {
-		t.Errorf("keyHolders returned %d domains, want %d", got, maxKeyHolders)
+	if got := len(f.st.tables().domainIDsWithKey(hashPublicKey("v=DKIM1; k=rsa; p=SHARED"))); got != maxDomainsScannedPerKey {
+		t.Errorf("domainIDsWithKey returned %d domains, want %d", got, maxDomainsScannedPerKey)
 	}
 	for n := range uint64(domains) {
-		f.author.Reason = "gone"
+		f.entryTemplate.Reason = "gone"
 		f.mustApply(DeleteDomain{ID: testID(n + 1), Immediate: true})
 	}
 	f.mustApply(newImportKey(f, testID(1000), "SHARED", nil))
@@ -260,22 +260,22 @@ func TestSharedKeyLeavesIndexWithLastDomain(t *testing.T) {
 	f := newFixture(t)
 	add := func(n uint64, tenant string) {
 		c := newAddDomain(testID(n), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, tenant)
-		c.Active[0].Payload = payload
-		c.Active[0].Imported = true
-		c.AlreadyInUse = true
+		c.ActiveKeys[0].Payload = payload
+		c.ActiveKeys[0].Imported = true
+		c.KeyRecordExists = true
 		f.mustApply(c)
 	}
-	for n := range uint64(maxKeyHolders + 1) {
+	for n := range uint64(maxDomainsScannedPerKey + 1) {
 		add(n+1, "acme")
 	}
 	add(500, "zeta")
 	f.checkInvariants()
 	f.mustApply(newAddDomain(testID(1000), "send.new.test", zone.ModeDelegated, "zeta"))
 	f.mustReject(newImportKey(f, testID(1000), "SHARED", nil), apply.KindConflict, "keys")
-	f.author.Reason = "gone"
+	f.entryTemplate.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(500), Immediate: true})
 	f.checkInvariants()
-	for n := range uint64(maxKeyHolders + 1) {
+	for n := range uint64(maxDomainsScannedPerKey + 1) {
 		f.mustApply(DeleteDomain{ID: testID(n + 1), Immediate: true})
 	}
 	if len(slices.Collect(f.st.DomainsWithKey(payload))) > 0 {

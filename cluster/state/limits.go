@@ -9,22 +9,22 @@ const (
 	// maxBatchBytes is the maximum size of an encoded log entry.
 	maxBatchBytes = 4 << 20
 
-	maxActorLen  = 128 // in bytes
-	maxSourceLen = 64  // in bytes; enough for an address and port
+	maxActorLen         = 128 // in bytes
+	maxClientAddressLen = 64  // in bytes; enough for an address and port
 
-	// maxServerNames is the maximum number of NS records that a customer adds.
-	maxServerNames = 4
+	// maxCustomerNSRecords is the maximum number of NS records that a customer adds.
+	maxCustomerNSRecords = 4
 
 	maxDomains = 20_000_000
 	// maxTombstones limits the IDs of deleted domains plus those of existing ones, which will
 	// eventually be deleted. Each takes about 25 bytes. A deleted domain counts against its
-	// tenant's quota for deletionDelay, so one tenant with the default quota would need two
+	// tenant's quota for domainDeletionDelay, so one tenant with the default quota would need two
 	// centuries to reach the limit.
 	maxTombstones = 50_000_000
-	// domainSizeAllowance is the number of bytes of each domain that do not count against its
+	// quotaFreeBytesPerDomain is the number of bytes of each domain that do not count against its
 	// tenant's memory quota. It is three times the average size, so that key steps rarely change a
 	// tenant's usage.
-	domainSizeAllowance = 8 << 10
+	quotaFreeBytesPerDomain = 8 << 10
 	// maxDomainsPerName limits the domains with the same name. A tenant can have only one for each
 	// mode, so reaching the limit takes many colluding tenants.
 	maxDomainsPerName = 256
@@ -36,12 +36,13 @@ const (
 	MaxDomainRRsets      = 1000
 	maxDomainRecordBytes = 256 << 10
 
-	// MaxRotations limits the bulk rotations that are stored, and therefore those that are running.
-	// The lower limit for planned rotations leaves room for emergencies. Each tenant's own tokens
-	// can have maxTenantRotations, and all tenants together half of MaxRotations.
-	MaxRotations        = 64
-	maxPlannedRotations = 16
-	maxTenantRotations  = 4
+	// MaxStoredBulkRotations limits the bulk rotations that are stored, and therefore those that
+	// are running. The lower limit for planned rotations leaves room for emergencies. Each tenant's
+	// own tokens can have maxTenantRotations, and all tenants together half of
+	// MaxStoredBulkRotations.
+	MaxStoredBulkRotations = 64
+	maxPlannedRotations    = 16
+	maxTenantRotations     = 4
 	// maxNonAdminRotations is the number of the platform's unfinished rotations at which only an
 	// admin can start another emergency. Together with the tenants' half, it leaves room for the
 	// admin.
@@ -50,24 +51,24 @@ const (
 	// at 16 bytes for each.
 	maxRotationDomainList = 5000
 	maxCanaryStages       = 8
-	maxPauseDuration      = 30 * 24 * 3600 // in seconds
+	maxCanaryPauseSeconds = 30 * 24 * 3600 // in seconds
 
 	// idempotencyTTL is how long the result of a request with an Idempotency-Key is cached, in
 	// seconds. At most maxCachedResults are kept.
 	idempotencyTTL   = 3600
 	maxCachedResults = 200_000
 
-	// maxKeyPayloadLen is the maximum length of a DKIM record, in bytes. A 4096-bit RSA key needs
+	// maxDKIMRecordLen is the maximum length of a DKIM record, in bytes. A 4096-bit RSA key needs
 	// 750.
-	maxKeyPayloadLen = 2048
+	maxDKIMRecordLen = 2048
 )
 
 // These durations in the life cycle of a domain are in seconds.
 const (
-	// pendingTimeout is how long a domain may wait for verification before it is deleted.
-	pendingTimeout = 14 * 24 * 3600
-	// deletionDelay is how long the bounce MX and SPF records are still served after a domain is
-	// scheduled for deletion. Mail servers retry for five days, and DKIM2 signatures are valid for
-	// 14.
-	deletionDelay = 16 * 24 * 3600
+	// pendingDomainTimeout is how long a domain may wait for verification before it is deleted.
+	pendingDomainTimeout = 14 * 24 * 3600
+	// domainDeletionDelay is how long the bounce MX and SPF records are still served after a domain
+	// is scheduled for deletion. Mail servers retry for five days, and DKIM2 signatures are valid
+	// for 14.
+	domainDeletionDelay = 16 * 24 * 3600
 )

@@ -14,23 +14,23 @@ import (
 // The cost of listing domains does not depend on their total number. Most domains are healthy, and
 // the others are indexed by group. Another index has the domains of each tenant.
 
-// A DomainGroup classifies domains by the attention that they need. It refines [DomainState].
-type DomainGroup uint8
+// A DomainHealthGroup classifies domains by the attention that they need. It refines [DomainState].
+type DomainHealthGroup uint8
 
 const (
-	GroupHealthy       DomainGroup = iota // verified, with all the records that its keys need
-	GroupLost                             // in the state DomainLost
-	GroupDegraded                         // in the state DomainDegraded
-	GroupIncomplete                       // verified, but a record for a future key is missing or wrong
-	GroupTXTKeys                          // like GroupIncomplete, for a customer who pastes each key as a TXT record
-	GroupPending                          // the customer has not added all records yet
-	GroupMisconfigured                    // pending, and the customer has added a record incorrectly
-	GroupDeleting                         // scheduled for deletion
+	GroupHealthy          DomainHealthGroup = iota // verified, with all the records that its keys need
+	GroupLost                                      // in the state DomainLost
+	GroupDegraded                                  // in the state DomainDegraded
+	GroupMissingKeyRecord                          // verified, but a record for a future key is missing or wrong
+	GroupMissingTXTKey                             // like GroupMissingKeyRecord, for a customer who pastes each key as a TXT record
+	GroupPending                                   // the customer has not added all records yet
+	GroupMisconfigured                             // pending, and the customer has added a record incorrectly
+	GroupDeleting                                  // scheduled for deletion
 	numGroups
 )
 
 // State returns the state of the domains in g.
-func (g DomainGroup) State() DomainState {
+func (g DomainHealthGroup) State() DomainState {
 	switch g {
 	case GroupPending, GroupMisconfigured:
 		return DomainPending
@@ -45,10 +45,10 @@ func (g DomainGroup) State() DomainState {
 }
 
 // String returns the name of g.State().
-func (g DomainGroup) String() string { return g.State().String() }
+func (g DomainHealthGroup) String() string { return g.State().String() }
 
-// Group returns the group to which d belongs.
-func (d *Domain) Group() DomainGroup {
+// HealthGroup returns the group to which d belongs.
+func (d *Domain) HealthGroup() DomainHealthGroup {
 	switch d.State {
 	case DomainPending:
 		if d.Misconfigured {
@@ -63,21 +63,21 @@ func (d *Domain) Group() DomainGroup {
 		return GroupDeleting
 	}
 	switch {
-	case !slices.ContainsFunc(d.proofRecords(), ObservedRecord.isMissingOrWrong):
+	case !slices.ContainsFunc(d.ownershipObservations(), ObservedRecord.isMissingOrWrong):
 		return GroupHealthy
-	case d.HasTXTKeys():
-		return GroupTXTKeys
+	case d.HasAnyTXTKey():
+		return GroupMissingTXTKey
 	}
-	return GroupIncomplete
+	return GroupMissingKeyRecord
 }
 
-// GroupCount returns the number of domains in g.
-func (st State) GroupCount(g DomainGroup) int { return st.tables().groupCounts[g] }
+// DomainCountInGroup returns the number of domains in g.
+func (st State) DomainCountInGroup(g DomainHealthGroup) int { return st.tables().groupCounts[g] }
 
-// StateCount returns the number of domains in the state s.
-func (st State) StateCount(s DomainState) (n int) {
+// DomainCountInState returns the number of domains in the state s.
+func (st State) DomainCountInState(s DomainState) (n int) {
 	for g, count := range st.tables().groupCounts {
-		if DomainGroup(g).State() == s {
+		if DomainHealthGroup(g).State() == s {
 			n += count
 		}
 	}
@@ -85,30 +85,30 @@ func (st State) StateCount(s DomainState) (n int) {
 }
 
 // DomainsInGroup iterates over the domains in g in order of ID, starting at from.
-func (st State) DomainsInGroup(g DomainGroup, from ID) iter.Seq[*Domain] {
+func (st State) DomainsInGroup(g DomainHealthGroup, from ID) iter.Seq[*Domain] {
 	if g != GroupHealthy {
-		return st.domainsWithPrefix(&st.tables().indexes[byGroup], string(g), from)
+		return st.domainsWithPrefix(&st.tables().indexes[indexByHealthGroup], string(g), from)
 	}
 	return func(yield func(*Domain) bool) {
 		for d := range st.Domains(from) {
-			if d.Group() == GroupHealthy && !yield(d) {
+			if d.HealthGroup() == GroupHealthy && !yield(d) {
 				return
 			}
 		}
 	}
 }
 
-// DomainsByName iterates over all domains, ordered by reversed name and then by ID, so that names
-// with a common suffix are adjacent. It starts at the given name and ID, or at the beginning if
-// name is empty.
-func (st State) DomainsByName(name zone.Name, id ID) iter.Seq[*Domain] {
+// DomainsSortedByName iterates over all domains, ordered by reversed name and then by ID, so that
+// names with a common suffix are adjacent. It starts at the given name and ID, or at the beginning
+// if name is empty.
+func (st State) DomainsSortedByName(name zone.Name, id ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t, from := st.tables(), ""
 		if name != "" {
-			from = nameKey(name, id)
+			from = nameIndexKey(name, id)
 		}
-		t.indexes[byName].Ascend(from, func(key string, _ struct{}) bool {
-			d, ok := t.find(idAtEndOfKey(key))
+		t.indexes[indexByName].Ascend(from, func(key string, _ struct{}) bool {
+			d, ok := t.findDomain(idAtEndOfKey(key))
 			return !ok || yield(d)
 		})
 	}
@@ -120,21 +120,21 @@ func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
 	if !ok {
 		return func(func(*Domain) bool) {}
 	}
-	return st.domainsWithPrefix(&st.tables().indexes[byTenant], tenantKey(t.Number), from)
+	return st.domainsWithPrefix(&st.tables().indexes[indexByTenant], tenantIndexPrefix(t.Number), from)
 }
 
-// domainIDsOf returns the IDs of up to limit domains of a tenant.
-func (t *tables) domainIDsOf(tenant string, limit int) (list []ID) {
+// domainIDsOfTenant returns the IDs of up to limit domains of a tenant.
+func (t *tables) domainIDsOfTenant(tenant string, limit int) (list []ID) {
 	account, ok := t.accounts.Tenant(tenant)
 	if !ok {
 		return nil
 	}
-	prefix := tenantKey(account.Number)
-	t.indexes[byTenant].Ascend(prefix, func(key string, _ struct{}) bool {
+	prefix := tenantIndexPrefix(account.Number)
+	t.indexes[indexByTenant].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) || len(list) == limit {
 			return false
 		}
-		list = append(list, idFromKey(key[len(prefix):]))
+		list = append(list, idFromTableKey(key[len(prefix):]))
 		return true
 	})
 	return list
@@ -145,17 +145,17 @@ func (t *tables) domainIDsOf(tenant string, limit int) (list []ID) {
 func (st State) domainsWithPrefix(index *domainIndex, prefix string, from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t := st.tables()
-		index.Ascend(prefix+from.key(), func(key string, _ struct{}) bool {
+		index.Ascend(prefix+from.tableKey(), func(key string, _ struct{}) bool {
 			if !strings.HasPrefix(key, prefix) {
 				return false
 			}
-			d, ok := t.find(idFromKey(key[len(prefix):]))
+			d, ok := t.findDomain(idFromTableKey(key[len(prefix):]))
 			return !ok || yield(d)
 		})
 	}
 }
 
-func tenantKey(number uint32) string {
+func tenantIndexPrefix(number uint32) string {
 	return string(binary.BigEndian.AppendUint32(nil, number))
 }
 
@@ -166,27 +166,27 @@ func (w *writer) updateGroupCounts(old, d *Domain) {
 	isUnproven := d != nil && d.isUnproven()
 	if wasUnproven != isUnproven || isUnproven && old.Tenant != d.Tenant {
 		if wasUnproven {
-			w.accounts.AdjustUnprovenCount(old.Tenant, -1)
+			w.accounts.AdjustUnprovenDomainCount(old.Tenant, -1)
 		}
 		if isUnproven {
-			w.accounts.AdjustUnprovenCount(d.Tenant, 1)
+			w.accounts.AdjustUnprovenDomainCount(d.Tenant, 1)
 		}
 	}
 	if d != nil && !d.isUnproven() {
-		w.accounts.AddRegisteredDomain(d.Tenant, cmp.Or(d.PaidDomain, d.RegisteredDomain, d.Name))
+		w.accounts.MarkRegisteredDomainVerified(d.Tenant, cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name))
 	}
 	if old != nil {
-		w.groupCounts[old.Group()]--
+		w.groupCounts[old.HealthGroup()]--
 	}
 	if d != nil {
-		w.groupCounts[d.Group()]++
+		w.groupCounts[d.HealthGroup()]++
 	}
 }
 
 // These limit the work of SearchDomains.
 const (
-	maxSearchTLDs = 2000 // top-level domains that are searched
-	maxSearchLen  = 253  // bytes of the search text
+	maxSearchTLDs    = 2000 // top-level domains that are searched
+	maxSearchTextLen = 253  // bytes of the search text
 )
 
 // secondLevelLabels lists common second-level labels of country registries, such as co in
@@ -202,12 +202,12 @@ var secondLevelLabels = [...]string{"", "co", "com", "net", "org", "ac", "edu", 
 // domains.
 func (st State) SearchDomains(text string, limit, maxScanned int, visible func(*Domain) bool) (found []*Domain, more bool) {
 	text = strings.Trim(strings.ToLower(text), ".")
-	if text == "" || len(text) > maxSearchLen {
+	if text == "" || len(text) > maxSearchTextLen {
 		return nil, false
 	}
 	seen := map[ID]bool{}
 	collect := func(prefix string) bool {
-		st.tables().indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
+		st.tables().indexes[indexByName].Ascend(prefix, func(key string, _ struct{}) bool {
 			if !strings.HasPrefix(key, prefix) {
 				return false
 			}
@@ -250,7 +250,7 @@ func (st State) topLevelDomains() iter.Seq[string] {
 		from := ""
 		for range maxSearchTLDs {
 			tld := ""
-			st.tables().indexes[byName].Ascend(from, func(key string, _ struct{}) bool {
+			st.tables().indexes[indexByName].Ascend(from, func(key string, _ struct{}) bool {
 				tld = key[:strings.IndexByte(key, 0)+1]
 				return false
 			})
@@ -262,16 +262,16 @@ func (st State) topLevelDomains() iter.Seq[string] {
 	}
 }
 
-// DomainsOfUnlistedTenants iterates over the domains in pool whose tenants are no longer in its
+// DomainsOfDisallowedTenants iterates over the domains in pool whose tenants are no longer in its
 // list of allowed tenants. It scans all domains, and decodes only the basic fields of each, such as
 // its name, state and tenant.
-func (st State) DomainsOfUnlistedTenants(pool *platform.Pool) iter.Seq[*Domain] {
+func (st State) DomainsOfDisallowedTenants(pool *platform.Pool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		if len(pool.Tenants) == 0 {
 			return
 		}
 		st.tables().domains.Scan(func(_ string, r storedDomain) bool {
-			d := r.decodeHead()
+			d := r.decodeBasicFields()
 			return d.Pool != pool.ID || pool.AllowsTenant(d.Tenant) || yield(&d)
 		})
 	}

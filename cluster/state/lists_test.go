@@ -17,21 +17,21 @@ func joinDomainNames(domains iter.Seq[*Domain]) string {
 }
 
 func TestListDomainsByGroupTenantAndName(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	for i, domain := range []string{"well.example", "waits.example", "lacks.example"} {
 		f.mustApply(newAddDomain(testID(uint64(i+1)), domain, zone.ModeCNAME, "acme"))
 	}
 	f.mustApply(newAddDomain(testID(4), "other.example", zone.ModeCNAME, "zeta"))
 	f.verifyDomain(testID(1))
 	f.mustApply(f.newDNSCheck(testID(3), StatusFound, StatusFound, StatusMissing))
-	if got := joinDomainNames(f.st.DomainsInGroup(GroupIncomplete, ID{})); got != "lacks.example" {
-		t.Errorf("DomainsInGroup(GroupIncomplete) = %q, want lacks.example", got)
+	if got := joinDomainNames(f.st.DomainsInGroup(GroupMissingKeyRecord, ID{})); got != "lacks.example" {
+		t.Errorf("DomainsInGroup(GroupMissingKeyRecord) = %q, want lacks.example", got)
 	}
 	if got := joinDomainNames(f.st.DomainsInGroup(GroupHealthy, ID{})); got != "well.example" {
 		t.Errorf("DomainsInGroup(GroupHealthy) = %q, want well.example", got)
 	}
-	if n := f.st.StateCount(DomainVerified); n != 2 {
-		t.Errorf("StateCount(DomainVerified) = %d, want 2", n)
+	if n := f.st.DomainCountInState(DomainVerified); n != 2 {
+		t.Errorf("DomainCountInState(DomainVerified) = %d, want 2", n)
 	}
 	if got := joinDomainNames(f.st.DomainsOfTenant("zeta", ID{})); got != "other.example" {
 		t.Errorf("DomainsOfTenant(zeta) = %q, want other.example", got)
@@ -39,11 +39,11 @@ func TestListDomainsByGroupTenantAndName(t *testing.T) {
 	if got := joinDomainNames(f.st.DomainsOfTenant("nobody", ID{})); got != "" {
 		t.Errorf("DomainsOfTenant(nobody) = %q, want none", got)
 	}
-	if got := joinDomainNames(f.st.DomainsByName("", ID{})); got != "lacks.example other.example waits.example well.example" {
-		t.Errorf("DomainsByName = %q, want all four in order", got)
+	if got := joinDomainNames(f.st.DomainsSortedByName("", ID{})); got != "lacks.example other.example waits.example well.example" {
+		t.Errorf("DomainsSortedByName = %q, want all four in order", got)
 	}
-	if got := joinDomainNames(f.st.DomainsByName(mustName("waits.example"), testID(2))); got != "waits.example well.example" {
-		t.Errorf("DomainsByName from waits.example = %q, want the last two", got)
+	if got := joinDomainNames(f.st.DomainsSortedByName(mustName("waits.example"), testID(2))); got != "waits.example well.example" {
+		t.Errorf("DomainsSortedByName from waits.example = %q, want the last two", got)
 	}
 	f.mustApply(TransferDomain{ID: testID(3), Tenant: "zeta"})
 	if got := strings.Fields(joinDomainNames(f.st.DomainsOfTenant("zeta", ID{}))); len(got) != 2 {
@@ -52,7 +52,7 @@ func TestListDomainsByGroupTenantAndName(t *testing.T) {
 }
 
 func TestListMisconfiguredDomains(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "wrong.example", zone.ModeCNAME, "acme"))
 	f.mustApply(newAddDomain(testID(2), "waits.example", zone.ModeCNAME, "acme"))
 	checkMisconfigured := func(want string) {
@@ -65,8 +65,8 @@ func TestListMisconfiguredDomains(t *testing.T) {
 	dnsCheck.Misconfiguration = MisconfigurationFound
 	f.mustApply(dnsCheck)
 	checkMisconfigured("wrong.example")
-	if n := f.st.StateCount(DomainPending); n != 2 {
-		t.Errorf("StateCount(DomainPending) = %d, want 2", n)
+	if n := f.st.DomainCountInState(DomainPending); n != 2 {
+		t.Errorf("DomainCountInState(DomainPending) = %d, want 2", n)
 	}
 	dnsCheck.Misconfiguration = MisconfigurationUnknown
 	f.mustApply(dnsCheck)

@@ -33,8 +33,8 @@ func TestMillionDMARCTotals(t *testing.T) {
 	}
 	random := rand.NewChaCha8([32]byte{1})
 	for n := range domains {
-		d, ring := newLabDomain(t, w, random, n*(millionCNAME+millionDelegated)/domains)
-		w.registerDomain(d, indexDataOf(ring, keys.Ring{}))
+		d, ring := newLabDomain(t, w, random, n*(numLabCNAMEDomains+numLabDelegatedDomains)/domains)
+		w.registerDomain(d, changedKeyIndexData(ring, keys.Ring{}))
 		w.scheduleAndStore(nil, d, ring)
 		w = forkWriterAfterBatch(w, n)
 	}
@@ -45,7 +45,7 @@ func TestMillionDMARCTotals(t *testing.T) {
 		all = append(all, d.ID)
 	}
 	for n, id := range all {
-		old, _ := w.find(id)
+		old, _ := w.findDomain(id)
 		d := *old
 		d.DMARCTotals = totals
 		w.storeDomain(old, &d)
@@ -70,10 +70,10 @@ func typicalDMARCTotals(t *testing.T) DMARCTotals {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	for n := range uint32(40) {
 		c := f.newDMARCReport(n*7919, testID(1), 5000, 20)
-		c.Domains[0].Keys = append(c.Domains[0].Keys, ReportedKey{Key: 2, Passed: 5000, Failed: 20})
+		c.Domains[0].Keys = append(c.Domains[0].Keys, DMARCReportKey{KeyID: 2, Passed: 5000, Failed: 20})
 		if n%10 == 0 {
 			c.Domains[0].Failed = 7
-			c.Domains[0].Sources = []FailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
+			c.Domains[0].Sources = []DMARCFailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
 		}
 		f.mustApply(c)
 		f.advanceClock(day / 2)
@@ -102,7 +102,7 @@ func logStateSize(t *testing.T, desc string, tables *tables) {
 		t.Fatal(err)
 	}
 	cpu, start := processCPUTime(t), time.Now()
-	st, err := LoadSnapshot(bufio.NewReader(file), State{})
+	st, err := LoadTrustedSnapshot(bufio.NewReader(file), State{})
 	if err != nil {
 		t.Fatal(err)
 	}

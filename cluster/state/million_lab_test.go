@@ -26,9 +26,9 @@ import (
 //
 //	go test -tags lab -run Million -timeout 30m -v ./cluster/state
 const (
-	millionCNAME     = 700_000
-	millionDelegated = 300_000
-	gcPercent        = 10 // about the value that a node chooses at this size
+	numLabCNAMEDomains     = 700_000
+	numLabDelegatedDomains = 300_000
+	gcPercent              = 10 // about the value that a node chooses at this size
 )
 
 // realisticKeyMaterial returns key material that has the size of a real key but cannot sign.
@@ -38,7 +38,7 @@ func realisticKeyMaterial(random *rand.ChaCha8, mode keys.SelectorMode, id uint3
 	_, _ = random.Read(public)
 	_, _ = random.Read(sealed)
 	binary.BigEndian.PutUint16(sealed, 1) // all keys use one KEK version, as in a real cluster
-	m := keys.Material{Algorithm: keys.RSA2048, ID: id, Sealed: sealed, Payload: "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(public)}
+	m := keys.Material{Algorithm: keys.RSA2048, SealedForKeyID: id, SealedPrivateKey: sealed, Payload: "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(public)}
 	if mode == keys.UniqueSelectors {
 		m.Selector = fmt.Sprintf("2601-%s", ID(public[:16]).String()[:6])
 	}
@@ -53,18 +53,18 @@ func newLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain
 	registered := mustName(fmt.Sprintf("customer-%d.test", n))
 	c.Name = registered
 	c.RegisteredDomain = registered
-	if n >= millionCNAME {
+	if n >= numLabCNAMEDomains {
 		c.Mode = zone.ModeDelegated
 		c.Name = mustName(fmt.Sprintf("send.customer-%d.test", n))
 	}
-	mode := (&Domain{Mode: c.Mode}).keyRingMode()
-	c.Active = []keys.Material{realisticKeyMaterial(random, mode, 1)}
-	c.Standby = []keys.Material{realisticKeyMaterial(random, mode, 2)}
+	mode := (&Domain{Mode: c.Mode}).selectorMode()
+	c.ActiveKeys = []keys.Material{realisticKeyMaterial(random, mode, 1)}
+	c.StandbyKeys = []keys.Material{realisticKeyMaterial(random, mode, 2)}
 	d, r := domainRules{w}.newDomain(c)
 	if r != nil {
 		t.Fatal(r)
 	}
-	ring, err := keys.NewRing(mode, keys.JitterForID(id[:]), startTime, c.Active, c.Standby)
+	ring, err := keys.NewRing(mode, keys.JitterForID(id[:]), startTime, c.ActiveKeys, c.StandbyKeys)
 	third := realisticKeyMaterial(random, mode, 3)
 	for i, s := range []keys.Step{{Kind: keys.StepConfirm, KeyID: 2}, {Kind: keys.StepActivate, KeyID: 2}, {Kind: keys.StepPublish}} {
 		var m *keys.Material
@@ -79,7 +79,7 @@ func newLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d.Answers, err = w.render(d, ring); err != nil {
+	if d.Answers, err = w.renderAnswers(d, ring); err != nil {
 		t.Fatal(err)
 	}
 	return d, ring
@@ -107,17 +107,17 @@ func TestMillionDomains(t *testing.T) {
 	st := State{t: w.tables}
 	published := State{}
 	var answerBytes, metaBytes int
-	for n := range millionCNAME + millionDelegated {
+	for n := range numLabCNAMEDomains + numLabDelegatedDomains {
 		d, ring := newLabDomain(t, w, random, n)
-		w.registerDomain(d, indexDataOf(ring, keys.Ring{}))
+		w.registerDomain(d, changedKeyIndexData(ring, keys.Ring{}))
 		w.scheduleAndStore(nil, d, ring)
 		if n%10_000 == 9_999 {
 			e := index.Edit()
 			st = State{t: w.tables}
 			if published.t == nil {
-				st.PublishAll(e)
+				st.PublishAllToIndex(e)
 			} else {
-				st.Publish(e, published, w.delta)
+				st.PublishChangesToIndex(e, published, w.delta)
 			}
 			e.Commit()
 			published = st
@@ -126,7 +126,7 @@ func TestMillionDomains(t *testing.T) {
 	}
 	st.tables().domains.Scan(func(_ string, r storedDomain) bool {
 		answerBytes += len(r.answers)
-		metaBytes += len(r.meta)
+		metaBytes += len(r.encodedFields)
 		return true
 	})
 	count := st.DomainCount()
@@ -135,11 +135,11 @@ func TestMillionDomains(t *testing.T) {
 	logMemoryUse(t, "idle, after returning free memory to the OS", true)
 
 	debug.SetGCPercent(-1)
-	st = measureChanges(t, st, index, 3_000, "between collections")
+	st = measureCommandCPUTime(t, st, index, 3_000, "between collections")
 	debug.SetGCPercent(gcPercent)
-	st = measureChanges(t, st, index, 20_000, "back to back, collections included")
+	st = measureCommandCPUTime(t, st, index, 20_000, "back to back, collections included")
 	logMemoryUse(t, "after the changes", false)
-	measureLookups(t, st, index)
+	measureQueryCPUTime(t, st, index)
 	measureSnapshot(t, st)
 	runtime.KeepAlive(index)
 }
@@ -154,9 +154,9 @@ func randomDomainID(st State, random *rand.Rand) ID {
 	return randomDomainID(st, random)
 }
 
-// measureChanges logs the CPU time to apply and publish a command, over n single commands and then
-// in batches.
-func measureChanges(t *testing.T, st State, index *zone.Index, n int, when string) State {
+// measureCommandCPUTime logs the CPU time to apply and publish a command, over n single commands
+// and then in batches.
+func measureCommandCPUTime(t *testing.T, st State, index *zone.Index, n int, when string) State {
 	runtime.GC()
 	random := rand.New(rand.NewPCG(1, 2))
 	var elapsed [3]time.Duration
@@ -179,7 +179,7 @@ func measureChanges(t *testing.T, st State, index *zone.Index, n int, when strin
 		start := threadCPUTime(t)
 		next, results, delta := st.Apply(st.Index()+1, []Entry{{At: startTime + 100, Command: c}})
 		e := index.Edit()
-		next.Publish(e, st, delta)
+		next.PublishChangesToIndex(e, st, delta)
 		e.Commit()
 		d := threadCPUTime(t) - start
 		if results[0].Rejection != nil {
@@ -205,7 +205,7 @@ func measureChanges(t *testing.T, st State, index *zone.Index, n int, when strin
 		}
 		next, _, delta := st.Apply(st.Index()+1, entries)
 		e := index.Edit()
-		next.Publish(e, st, delta)
+		next.PublishChangesToIndex(e, st, delta)
 		e.Commit()
 		st = next
 	}
@@ -213,15 +213,15 @@ func measureChanges(t *testing.T, st State, index *zone.Index, n int, when strin
 	return st
 }
 
-// measureLookups logs the CPU time to answer a query, from wire format to wire format.
-func measureLookups(t *testing.T, st State, index *zone.Index) {
+// measureQueryCPUTime logs the CPU time to answer a query, from wire format to wire format.
+func measureQueryCPUTime(t *testing.T, st State, index *zone.Index) {
 	const n = 200_000
 	random := rand.New(rand.NewPCG(3, 4))
 	queries := make([][]byte, n)
 	for i := range queries {
 		id := randomDomainID(st, random)
 		d, _ := st.Domain(id)
-		owner, _ := d.keyOwner(d.Ring().Keys[random.IntN(3)].Selector)
+		owner, _ := d.keyOwnerName(d.Ring().Keys[random.IntN(3)].Selector)
 		queries[i] = ednsQuery(owner, zone.TypeTXT)
 	}
 	r := zone.NewResponder(index, "")
@@ -273,7 +273,7 @@ func measureSnapshot(t *testing.T, st State) {
 	logMemoryUse(t, "after writing the snapshot", false)
 	_, _ = f.Seek(0, 0)
 	start = time.Now()
-	loaded, err := LoadSnapshot(f, State{})
+	loaded, err := LoadTrustedSnapshot(f, State{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -281,7 +281,7 @@ func measureSnapshot(t *testing.T, st State) {
 	start = time.Now()
 	index := zone.NewIndex()
 	e := index.Edit()
-	loaded.PublishAll(e)
+	loaded.PublishAllToIndex(e)
 	e.Commit()
 	t.Logf("index filled in %s", time.Since(start).Round(time.Millisecond))
 	if loaded.DomainCount() != st.DomainCount() {

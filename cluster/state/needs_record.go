@@ -6,22 +6,22 @@ import (
 	"authd/keys"
 )
 
-// A customer is asked to add the record for the next key when 1/recordNoticeDivisor of the rotation
-// period remains, such as one month of three. That avoids asking a customer who has only just added
-// the first records.
-const recordNoticeDivisor = 3
+// A customer is asked to add the record for the next key when 1/recordNoticePeriodDivisor of the
+// rotation period remains, such as one month of three. That avoids asking a customer who has only
+// just added the first records.
+const recordNoticePeriodDivisor = 3
 
 // nextKeyNeedsRecord reports whether d is verified and its next key is waiting for the customer to
 // add a record.
 func (d *Domain) nextKeyNeedsRecord(ring keys.Ring) bool {
-	return d.State == DomainVerified && len(d.AwaitedRecords(ring)) > 0
+	return d.State == DomainVerified && len(d.RecordsNeededForNextKey(ring)) > 0
 }
 
-// IsRecordDue reports whether, at the given time, the customer should be asked to add a record for
-// the next key. The ring and the policy p must be those of d.
-func (d *Domain) IsRecordDue(ring keys.Ring, p keys.Policy, at int64) bool {
+// IsNextKeyRecordDue reports whether, at the given time, the customer should be asked to add a
+// record for the next key. The ring and the policy p must be those of d.
+func (d *Domain) IsNextKeyRecordDue(ring keys.Ring, p keys.Policy, at int64) bool {
 	isDueSoon := func(a keys.Algorithm) bool {
-		return ring.NeedsCustomerRecord(a) && ring.RotationDueAt(a, p)-int64(p.Period.Seconds())/recordNoticeDivisor <= at
+		return ring.NeedsCustomerRecord(a) && ring.RotationDueAt(a, p)-int64(p.Period.Seconds())/recordNoticePeriodDivisor <= at
 	}
 	return slices.ContainsFunc(d.Algorithms, isDueSoon) && d.nextKeyNeedsRecord(ring)
 }
@@ -29,17 +29,18 @@ func (d *Domain) IsRecordDue(ring keys.Ring, p keys.Policy, at int64) bool {
 // NeedsRecordReminder reports whether a [RecordDNSCheck] for d would emit the event
 // key.needs_record at the given time, even if the check found no change.
 func (st State) NeedsRecordReminder(d *Domain, at int64) bool {
-	return d.RecordRequestedAt == 0 && d.IsRecordDue(d.Ring(), st.Policy(d), at)
+	return d.NextKeyRecordRequestedAt == 0 && d.IsNextKeyRecordDue(d.Ring(), st.RotationPolicy(d), at)
 }
 
-// updateRecordRequest sets or clears d.RecordRequestedAt, and reports whether it was newly set.
-func (w *writer) updateRecordRequest(d *Domain, ring keys.Ring) (isNew bool) {
-	isDue := d.IsRecordDue(ring, w.policy(d), w.time)
-	isNew = isDue && d.RecordRequestedAt == 0
+// updateKeyRecordRequestTime sets or clears d.RecordRequestedAt, and reports whether it was newly
+// set.
+func (w *writer) updateKeyRecordRequestTime(d *Domain, ring keys.Ring) (isNew bool) {
+	isDue := d.IsNextKeyRecordDue(ring, w.rotationPolicy(d), w.time)
+	isNew = isDue && d.NextKeyRecordRequestedAt == 0
 	if isNew {
-		d.RecordRequestedAt = w.time
+		d.NextKeyRecordRequestedAt = w.time
 	} else if !isDue {
-		d.RecordRequestedAt = 0
+		d.NextKeyRecordRequestedAt = 0
 	}
 	return isNew
 }
@@ -48,25 +49,25 @@ func (w *writer) updateRecordRequest(d *Domain, ring keys.Ring) (isNew bool) {
 // called after a DNS check that changed nothing else.
 func (w *writer) remindIfRecordDue(old *Domain) bool {
 	d, ring := *old, old.Ring()
-	if !w.updateRecordRequest(&d, ring) {
+	if !w.updateKeyRecordRequestTime(&d, ring) {
 		return false
 	}
 	w.scheduleAndStore(old, &d, ring)
-	w.emitNeedsRecord(&d, ring)
+	w.emitKeyNeedsRecord(&d, ring)
 	return true
 }
 
-// emitNeedsRecord emits the event that the next key of d is waiting for the customer to add a
+// emitKeyNeedsRecord emits the event that the next key of d is waiting for the customer to add a
 // record.
-func (w *writer) emitNeedsRecord(d *Domain, ring keys.Ring) {
-	names := OwnerNames(d.AwaitedRecords(ring))
+func (w *writer) emitKeyNeedsRecord(d *Domain, ring keys.Ring) {
+	names := OwnerNames(d.RecordsNeededForNextKey(ring))
 	for _, a := range d.Algorithms {
 		if ring.NeedsCustomerRecord(a) {
 			k, _ := ring.ActiveKey(a)
 			k.Algorithm = a
 			data := w.keyEventData("key.needs_record", d, k)
 			data.AddStrings("missing", names)
-			w.emitForDomain("key.needs_record", d, data)
+			w.emitDataForDomain("key.needs_record", d, data)
 			return
 		}
 	}

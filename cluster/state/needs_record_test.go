@@ -9,9 +9,9 @@ import (
 	"authd/zone"
 )
 
-// pastedRecord returns the observation of a TXT record into which the customer has pasted the given
-// key.
-func pastedRecord(key uint32) ObservedRecord {
+// txtKeyObservation returns the observation of a TXT record into which the customer has pasted the
+// given key.
+func txtKeyObservation(key uint32) ObservedRecord {
 	return ObservedRecord{Status: StatusFound, ProvesOwnership: true, TXTKeyID: key, TXTKeyChecksum: key, CacheTTL: hour}
 }
 
@@ -24,10 +24,10 @@ func (f *fixture) observeKeyRecords(id ID, records ...ObservedRecord) {
 	f.mustApply(dnsCheck)
 }
 
-func (f *fixture) awaitedLabels(id ID) string {
+func (f *fixture) awaitedSlotLabels(id ID) string {
 	var names []string
 	d := f.domain(id)
-	for _, r := range d.AwaitedRecords(d.Ring()) {
+	for _, r := range d.RecordsNeededForNextKey(d.Ring()) {
 		names = append(names, r.Owner.FirstLabel())
 	}
 	return strings.Join(names, " ")
@@ -36,23 +36,23 @@ func (f *fixture) awaitedLabels(id ID) string {
 func TestDomainWithOneKeyRecordAwaitsAnother(t *testing.T) {
 	alias := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	if got := f.awaitedLabels(id); got != "" {
+	if got := f.awaitedSlotLabels(id); got != "" {
 		t.Errorf("awaited records before any DNS check = %q, want none", got)
 	}
 	f.observeKeyRecords(id)
 	f.observeKeyRecords(id, alias)
-	if got := f.awaitedLabels(id); got != "acme2-cxas acme3-cxas" {
+	if got := f.awaitedSlotLabels(id); got != "acme2-cxas acme3-cxas" {
 		t.Errorf("awaited records = %q, want the second and third", got)
 	}
 	f.advanceClock(hour)
-	f.runDueBatch()
+	f.applyDueStepsInOneBatch()
 	f.observeKeyRecords(id, alias, ObservedRecord{}, alias)
-	if got := f.awaitedLabels(id); got != "" {
+	if got := f.awaitedSlotLabels(id); got != "" {
 		t.Errorf("awaited records with two present = %q, want none", got)
 	}
 	f.advanceClock(hour)
 	f.observeKeyRecords(id, alias)
-	if got := f.awaitedLabels(id); got != "acme2-cxas acme3-cxas" {
+	if got := f.awaitedSlotLabels(id); got != "acme2-cxas acme3-cxas" {
 		t.Errorf("awaited records after one disappeared = %q, want the second and third", got)
 	}
 }
@@ -60,7 +60,7 @@ func TestDomainWithOneKeyRecordAwaitsAnother(t *testing.T) {
 // A customer may add the records one at a time, and only the first is urgent. The next record is
 // requested a month before it is needed.
 func TestNextRecordRequestedMonthBeforeRotation(t *testing.T) {
-	for name, records := range map[string][]ObservedRecord{"alias": {{Status: StatusFound, ProvesOwnership: true}}, "pasted": {pastedRecord(1)}} {
+	for name, records := range map[string][]ObservedRecord{"alias": {{Status: StatusFound, ProvesOwnership: true}}, "pasted": {txtKeyObservation(1)}} {
 		t.Run(name, func(t *testing.T) {
 			f, id := newFixtureWithPendingCNAMEDomain(t)
 			numEvents := func() (n int) {
@@ -73,24 +73,24 @@ func TestNextRecordRequestedMonthBeforeRotation(t *testing.T) {
 			}
 			f.observeKeyRecords(id, records...)
 			d := f.domain(id)
-			ring, p := d.Ring(), f.st.Policy(d)
-			if f.awaitedLabels(id) == "" || numEvents() != 0 || d.IsRecordDue(ring, p, f.now) {
-				t.Errorf("after the first record: awaited = %q with %d events; want records awaited, but none due and no event", f.awaitedLabels(id), numEvents())
+			ring, p := d.Ring(), f.st.RotationPolicy(d)
+			if f.awaitedSlotLabels(id) == "" || numEvents() != 0 || d.IsNextKeyRecordDue(ring, p, f.now) {
+				t.Errorf("after the first record: awaited = %q with %d events; want records awaited, but none due and no event", f.awaitedSlotLabels(id), numEvents())
 			}
 			due := ring.RotationDueAt(keys.RSA2048, p)
 			for f.now < due+40*day {
 				f.advanceClock(day)
-				f.runDueBatch()
+				f.applyDueStepsInOneBatch()
 				d := f.domain(id)
 				needsReminder := f.st.NeedsRecordReminder(d, f.now)
-				f.mustApply(RecordDNSCheck{ID: id, Records: make([]ObservedRecord, d.ObservedCount())})
-				if want := f.now >= due-30*day; numEvents() != map[bool]int{true: 1}[want] || f.domain(id).IsRecordDue(ring, p, f.now) != want || needsReminder != (want && f.now < due-29*day) {
+				f.mustApply(RecordDNSCheck{ID: id, Records: make([]ObservedRecord, d.NumRecordsToCheck())})
+				if want := f.now >= due-30*day; numEvents() != map[bool]int{true: 1}[want] || f.domain(id).IsNextKeyRecordDue(ring, p, f.now) != want || needsReminder != (want && f.now < due-29*day) {
 					t.Fatalf("%d days before the rotation: %d key.needs_record events; want one reminder, 30 days before", (due-f.now)/day, numEvents())
 				}
 			}
 			f.observeKeyRecords(id, records[0], ObservedRecord{Status: StatusFound, ProvesOwnership: true})
-			if d := f.domain(id); d.RecordRequestedAt != 0 || numEvents() != 1 {
-				t.Errorf("after the second record: domain = %+v with %d events; want RecordRequestedAt 0 and one event", d, numEvents())
+			if d := f.domain(id); d.NextKeyRecordRequestedAt != 0 || numEvents() != 1 {
+				t.Errorf("after the second record: domain = %+v with %d events; want NextKeyRecordRequestedAt 0 and one event", d, numEvents())
 			}
 			f.checkInvariants()
 		})
@@ -120,8 +120,8 @@ func (c *customerScenario) checkActiveKey(after string) keys.Key {
 	if !ok || c.records[i].Status != StatusFound || c.records[i].TXTKeyID != 0 && c.records[i].TXTKeyID != active.ID {
 		c.t.Fatalf("after %s: active key at %s has ID %d, which receivers cannot find in the customer's records %+v", after, active.Selector, active.ID, c.records)
 	}
-	if !d.IsVerifiableAt(d.Ring(), c.now) {
-		c.t.Fatalf("after %s: IsVerifiableAt = false, want true", after)
+	if !d.SignaturesVerifiableAt(d.Ring(), c.now) {
+		c.t.Fatalf("after %s: SignaturesVerifiableAt = false, want true", after)
 	}
 	return active
 }
@@ -135,13 +135,13 @@ func (c *customerScenario) runUntil(desc string, cond func(d *Domain, ring keys.
 			return
 		}
 		c.advanceClock(3 * hour)
-		c.runDueBatch()
+		c.applyDueStepsInOneBatch()
 		c.checkActiveKey("some time")
 	}
 	c.t.Fatalf("timed out waiting until %s", desc)
 }
 
-func (c *customerScenario) runUntilActive(slot string) {
+func (c *customerScenario) runUntilSlotActive(slot string) {
 	c.t.Helper()
 	c.runUntil(slot+" signs", func(_ *Domain, ring keys.Ring) bool {
 		active, _ := ring.ActiveKey(keys.RSA2048)
@@ -149,9 +149,9 @@ func (c *customerScenario) runUntilActive(slot string) {
 	})
 }
 
-func (c *customerScenario) runUntilRemovable(slot int) {
+func (c *customerScenario) runUntilRecordRemovable(slot int) {
 	c.t.Helper()
-	c.runUntil("a record can be removed", func(d *Domain, ring keys.Ring) bool { return d.SafeToRemove(d.CustomerRecords()[slot], ring) })
+	c.runUntil("a record can be removed", func(d *Domain, ring keys.Ring) bool { return d.IsObsoleteTXTKeyRecord(d.CustomerRecords()[slot], ring) })
 }
 
 func TestSwitchBetweenTXTAndCNAMEKeepsSigning(t *testing.T) {
@@ -164,7 +164,7 @@ func TestSwitchBetweenTXTAndCNAMEKeepsSigning(t *testing.T) {
 		text := d.KeyTXTValue(d.CustomerRecords()[slot], d.Ring())
 		for _, k := range d.Ring().Keys {
 			if text != "" && k.Payload == text {
-				return pastedRecord(k.ID)
+				return txtKeyObservation(k.ID)
 			}
 		}
 		t.Fatalf("no key to paste at slot %d; keys: %+v", slot, d.Ring().Keys)
@@ -172,78 +172,78 @@ func TestSwitchBetweenTXTAndCNAMEKeepsSigning(t *testing.T) {
 	}
 	c.setRecord(0, keyToPaste(0))
 	c.setRecord(1, keyToPaste(1))
-	c.runUntilActive("k2")
-	c.runUntilRemovable(0)
+	c.runUntilSlotActive("k2")
+	c.runUntilRecordRemovable(0)
 	c.setRecord(0, alias) // replaces the old pasted key
-	c.runUntilActive("k1")
-	c.runUntilRemovable(1)
+	c.runUntilSlotActive("k1")
+	c.runUntilRecordRemovable(1)
 	c.setRecord(1, alias)
 	c.setRecord(2, alias)
-	c.runUntilActive("k2")
+	c.runUntilSlotActive("k2")
 	// Switch back: paste the active key in place of its CNAME, and then the next key.
 	c.setRecord(1, keyToPaste(1))
 	c.runUntil("there is a next key", func(_ *Domain, ring keys.Ring) bool { _, ok := ring.StandbyKey(keys.RSA2048); return ok })
 	next, _ := c.domain(id).Ring().StandbyKey(keys.RSA2048)
-	c.setRecord(c.domain(id).slotIndex(next.Selector), pastedRecord(next.ID))
-	c.runUntilActive(next.Selector)
+	c.setRecord(c.domain(id).slotIndex(next.Selector), txtKeyObservation(next.ID))
+	c.runUntilSlotActive(next.Selector)
 	f.checkInvariants()
 }
 
 func TestEmergencyWaitsForPastedKeyRemoval(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	f.observeKeyRecords(id, pastedRecord(1), pastedRecord(2))
+	f.observeKeyRecords(id, txtKeyObservation(1), txtKeyObservation(2))
 	f.mustApply(newAddDomain(testID(2), "other.test", zone.ModeCNAME, "acme"))
 	f.observeKeyRecords(testID(2), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
 	f.advanceClock(2 * hour)
-	f.runDueBatch()
+	f.applyDueStepsInOneBatch()
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 2}))
-	r := f.advanceRotation()
-	if r.State != RotationRunning || r.Switched != 1 || r.RemainingTXTKeys != 1 {
-		t.Fatalf("rotation = %+v, want running with Switched 1, RemainingTXTKeys 1", r)
+	r := f.advanceDueRotations()
+	if r.State != RotationRunning || r.Switched != 1 || r.NumOldTXTKeysPublished != 1 {
+		t.Fatalf("rotation = %+v, want running with Switched 1, NumOldTXTKeysPublished 1", r)
 	}
 	// The other domain has only one record, so its next key replaces the stolen key in the same
 	// slot.
-	f.runDueBatch()
-	if d := f.domain(testID(2)); d.IsVerifiableAt(d.Ring(), f.now) {
-		t.Error("IsVerifiableAt = true right after an in-place replacement, want false")
+	f.applyDueStepsInOneBatch()
+	if d := f.domain(testID(2)); d.SignaturesVerifiableAt(d.Ring(), f.now) {
+		t.Error("SignaturesVerifiableAt = true right after an in-place replacement, want false")
 	}
 	r = f.bulkRotation()
-	if r.State != RotationRunning || r.Waiting != 0 || r.RemainingTXTKeys != 1 {
-		t.Fatalf("rotation = %+v, want running with Waiting 0, RemainingTXTKeys 1", r)
+	if r.State != RotationRunning || r.Waiting != 0 || r.NumOldTXTKeysPublished != 1 {
+		t.Fatalf("rotation = %+v, want running with Waiting 0, NumOldTXTKeysPublished 1", r)
 	}
 	d := f.domain(id)
 	if compromised := d.CompromisedTXTKeyRecords(d.Ring()); len(compromised) != 1 || compromised[0].Owner != mustName("acme1-cxas._domainkey.customer.test") {
 		t.Errorf("CompromisedTXTKeyRecords = %v, want only the first record", compromised)
 	}
 	f.advanceClock(hour)
-	f.observeKeyRecords(id, ObservedRecord{}, pastedRecord(2))
+	f.observeKeyRecords(id, ObservedRecord{}, txtKeyObservation(2))
 	dnsCheck := f.newDNSCheck(id, StatusMissing)
-	dnsCheck.Records[1] = pastedRecord(2)
+	dnsCheck.Records[1] = txtKeyObservation(2)
 	f.mustApply(dnsCheck)
 	r = f.bulkRotation()
-	if r.State != RotationDone || r.RemainingTXTKeys != 0 {
-		t.Errorf("rotation after the record's removal = %+v, want done with RemainingTXTKeys 0", r)
+	if r.State != RotationDone || r.NumOldTXTKeysPublished != 0 {
+		t.Errorf("rotation after the record's removal = %+v, want done with NumOldTXTKeysPublished 0", r)
 	}
 	f.checkInvariants()
 }
 
 func TestRotationCountsDomainsNeedingRecords(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	f.observeKeyRecords(id, pastedRecord(1))
+	f.observeKeyRecords(id, txtKeyObservation(1))
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1}))
-	if r := f.advanceRotation(); r.Waiting != 1 || r.NeedsRecord != 1 {
-		t.Fatalf("rotation = %+v, want Waiting 1, NeedsRecord 1", r)
+	if r := f.advanceDueRotations(); r.Waiting != 1 || r.NumAwaitingCustomerRecord != 1 {
+		t.Fatalf("rotation = %+v, want Waiting 1, NumAwaitingCustomerRecord 1", r)
 	}
 	f.advanceClock(hour)
-	f.observeKeyRecords(id, pastedRecord(1), pastedRecord(2))
-	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Errorf("rotation after the next key was pasted = %+v, want Waiting 1, NeedsRecord 0", r)
+	f.observeKeyRecords(id, txtKeyObservation(1), txtKeyObservation(2))
+	if r := f.bulkRotation(); r.Waiting != 1 || r.NumAwaitingCustomerRecord != 0 {
+		t.Errorf("rotation after the next key was pasted = %+v, want Waiting 1, NumAwaitingCustomerRecord 0", r)
 	}
 }
 
 func TestRestoreInvalidatesKeyPastedAfterBackup(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
-	f.observeKeyRecords(id, pastedRecord(1))
+	f.observeKeyRecords(id, txtKeyObservation(1))
 	backup := f.st
 	f.advanceClock(hour)
 	f.mustApply(RevokeKey{Domain: id, Selector: "k2"}) // the next key gets ID 3
@@ -255,8 +255,8 @@ func TestRestoreInvalidatesKeyPastedAfterBackup(t *testing.T) {
 	if !ok {
 		t.Fatalf("keys = %+v, want one with ID 3", f.domain(id).Ring().Keys)
 	}
-	records := []ObservedRecord{pastedRecord(1), {}, {}}
-	records[f.domain(id).slotIndex(third.Selector)] = pastedRecord(3)
+	records := []ObservedRecord{txtKeyObservation(1), {}, {}}
+	records[f.domain(id).slotIndex(third.Selector)] = txtKeyObservation(3)
 	f.observeKeyRecords(id, records...)
 	f.st = mustRestore(t, backup, f.st, f.st)
 	d := f.domain(id)
@@ -274,8 +274,8 @@ func TestRestoreInvalidatesKeyPastedAfterBackup(t *testing.T) {
 func (f *fixture) checkDueAt(id ID) {
 	f.t.Helper()
 	d := f.domain(id)
-	if due, priority := f.st.tables().dueAt(d, d.Ring()); d.DueAt != due || d.Priority != priority {
-		f.t.Errorf("DueAt, Priority = %d, %d; want %d, %d", d.DueAt, d.Priority, due, priority)
+	if due, priority := f.st.tables().nextKeyStepDue(d, d.Ring()); d.NextKeyStepAt != due || d.Priority != priority {
+		f.t.Errorf("NextKeyStepAt, Priority = %d, %d; want %d, %d", d.NextKeyStepAt, d.Priority, due, priority)
 	}
 }
 
@@ -294,8 +294,8 @@ func TestDueAtReflectsStateAfterCommand(t *testing.T) {
 		f.runDueTasks()
 		f.checkDueAt(id)
 	}
-	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || f.awaitedLabels(id) == "" {
-		t.Errorf("active key = %s, awaited records = %q; want k2 and at least one record", k.Selector, f.awaitedLabels(id))
+	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || f.awaitedSlotLabels(id) == "" {
+		t.Errorf("active key = %s, awaited records = %q; want k2 and at least one record", k.Selector, f.awaitedSlotLabels(id))
 	}
 	f.mustApply(DeleteDomain{ID: id})
 	f.advanceClock(day)
@@ -304,21 +304,21 @@ func TestDueAtReflectsStateAfterCommand(t *testing.T) {
 }
 
 func TestRotationCountsLostDomainAsNeedingRecord(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.verifyDomain(testID(1))
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
-	if r := f.advanceRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Fatalf("rotation = %+v, want Waiting 1, NeedsRecord 0", r)
+	if r := f.advanceDueRotations(); r.Waiting != 1 || r.NumAwaitingCustomerRecord != 0 {
+		t.Fatalf("rotation = %+v, want Waiting 1, NumAwaitingCustomerRecord 0", r)
 	}
 	f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"))
 	f.verifyDomain(testID(2))
 	f.mustHaveState(testID(1), DomainLost)
-	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 1 {
-		t.Errorf("after losing the zone: Waiting = %d, NeedsRecord = %d; want 1, 1", r.Waiting, r.NeedsRecord)
+	if r := f.bulkRotation(); r.Waiting != 1 || r.NumAwaitingCustomerRecord != 1 {
+		t.Errorf("after losing the zone: Waiting = %d, NumAwaitingCustomerRecord = %d; want 1, 1", r.Waiting, r.NumAwaitingCustomerRecord)
 	}
 	f.verifyDomain(testID(1))
-	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Errorf("after regaining the zone: Waiting = %d, NeedsRecord = %d; want 1, 0", r.Waiting, r.NeedsRecord)
+	if r := f.bulkRotation(); r.Waiting != 1 || r.NumAwaitingCustomerRecord != 0 {
+		t.Errorf("after regaining the zone: Waiting = %d, NumAwaitingCustomerRecord = %d; want 1, 0", r.Waiting, r.NumAwaitingCustomerRecord)
 	}
 }

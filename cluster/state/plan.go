@@ -9,19 +9,19 @@ import (
 	"authd/zone"
 )
 
-// typicalRingSize and typicalMetaSize are buffer sizes, in bytes, that the encoded keys and the
-// other fields of a domain rarely exceed.
-const typicalRingSize, typicalMetaSize = 768, 256
+// typicalRingSize and typicalDomainMetadataSize are buffer sizes, in bytes, that the encoded keys
+// and the other fields of a domain rarely exceed.
+const typicalRingSize, typicalDomainMetadataSize = 768, 256
 
-// plan returns the DNS records of d. It depends only on d, its ring, and the numbers of its tenant
-// and pool, so rendering a domain from a snapshot reproduces the same answers.
-func (d *Domain) plan(tenant, pool uint32, ring keys.Ring) (zone.Plan, error) {
-	p := d.planWithoutKeys(tenant, pool)
+// recordPlan returns the DNS records of d. It depends only on d, its ring, and the numbers of its
+// tenant and pool, so rendering a domain from a snapshot reproduces the same answers.
+func (d *Domain) recordPlan(tenant, pool uint32, ring keys.Ring) (zone.Plan, error) {
+	p := d.recordPlanWithoutKeys(tenant, pool)
 	p.Attachment = ring.AppendEncoded(make([]byte, 0, typicalRingSize))
 	records := ring.Records(d.Algorithms)
 	p.Keys = make([]zone.KeyRecord, 0, len(records))
 	for _, r := range records {
-		owner, err := d.keyOwner(r.Selector)
+		owner, err := d.keyOwnerName(r.Selector)
 		if err != nil {
 			return zone.Plan{}, err
 		}
@@ -34,7 +34,7 @@ func (d *Domain) plan(tenant, pool uint32, ring keys.Ring) (zone.Plan, error) {
 	return p, nil
 }
 
-func (d *Domain) planWithoutKeys(tenant, pool uint32) zone.Plan {
+func (d *Domain) recordPlanWithoutKeys(tenant, pool uint32) zone.Plan {
 	p := zone.Plan{
 		Mode:   d.Mode,
 		Tenant: tenant,
@@ -56,8 +56,9 @@ func (d *Domain) planWithoutKeys(tenant, pool uint32) zone.Plan {
 	return p
 }
 
-// keyOwner returns the owner name of the TXT record for a selector or slot label in the ring of d.
-func (d *Domain) keyOwner(selector string) (zone.Name, error) {
+// keyOwnerName returns the owner name of the TXT record for a selector or slot label in the ring of
+// d.
+func (d *Domain) keyOwnerName(selector string) (zone.Name, error) {
 	if d.Mode == zone.ModeDelegated {
 		if !strings.Contains(selector, ".") {
 			return d.Name.Child(selector, "_domainkey")
@@ -71,12 +72,12 @@ func (d *Domain) keyOwner(selector string) (zone.Name, error) {
 	return "", fmt.Errorf("no target for selector %s", apply.Quote(selector))
 }
 
-// KeyName returns the name at which authd serves the TXT record of k, a key of d.
-func (d *Domain) KeyName(k keys.Key) (zone.Name, error) { return d.keyOwner(k.Selector) }
+// KeyRecordName returns the name at which authd serves the TXT record of k, a key of d.
+func (d *Domain) KeyRecordName(k keys.Key) (zone.Name, error) { return d.keyOwnerName(k.Selector) }
 
-// keyRingMode returns how the ring of d assigns selectors: fixed slots in CNAME mode, and unique
+// selectorMode returns how the ring of d assigns selectors: fixed slots in CNAME mode, and unique
 // selectors otherwise.
-func (d *Domain) keyRingMode() keys.SelectorMode {
+func (d *Domain) selectorMode() keys.SelectorMode {
 	if d.Mode == zone.ModeCNAME {
 		return keys.FixedSlots
 	}
@@ -85,18 +86,18 @@ func (d *Domain) keyRingMode() keys.SelectorMode {
 
 // Ring decodes and returns the keys of d, which takes a few microseconds.
 func (d *Domain) Ring() keys.Ring {
-	r, err := keys.DecodeRing(d.Answers.Attachment(), d.servedPayload)
+	r, err := keys.DecodeRing(d.Answers.Attachment(), d.servedKeyPayload)
 	if err != nil {
 		panic(fmt.Sprintf("decode keys of domain %s: %v: stop this node and restore it from a snapshot", d.ID, err))
 	}
-	r.Observed = d.observedForRing(r)
+	r.CustomerDNS = d.observedForRing(r)
 	return r
 }
 
-// servedPayload returns the TXT payload that is served for a selector or slot label, or "" if there
-// is none.
-func (d *Domain) servedPayload(selector string) string {
-	owner, err := d.keyOwner(selector)
+// servedKeyPayload returns the TXT payload that is served for a selector or slot label, or "" if
+// there is none.
+func (d *Domain) servedKeyPayload(selector string) string {
+	owner, err := d.keyOwnerName(selector)
 	if err != nil {
 		return ""
 	}
@@ -104,22 +105,22 @@ func (d *Domain) servedPayload(selector string) string {
 	return text
 }
 
-// render returns the answers of d with the keys in ring, in wire format.
-func (t *tables) render(d *Domain, ring keys.Ring) (zone.Answers, error) {
-	return t.renderWith(d, func(tenant, pool uint32) (zone.Plan, error) { return d.plan(tenant, pool, ring) })
+// renderAnswers returns the answers of d with the keys in ring, in wire format.
+func (t *tables) renderAnswers(d *Domain, ring keys.Ring) (zone.Answers, error) {
+	return t.renderFromPlan(d, func(tenant, pool uint32) (zone.Plan, error) { return d.recordPlan(tenant, pool, ring) })
 }
 
-// renderWithKeys is like render, but copies the keys from the current answers of d without decoding
-// them.
-func (t *tables) renderWithKeys(d *Domain) (zone.Answers, error) {
-	return t.renderWith(d, func(tenant, pool uint32) (zone.Plan, error) {
-		p := d.planWithoutKeys(tenant, pool)
+// renderKeepingCurrentKeys is like render, but copies the keys from the current answers of d
+// without decoding them.
+func (t *tables) renderKeepingCurrentKeys(d *Domain) (zone.Answers, error) {
+	return t.renderFromPlan(d, func(tenant, pool uint32) (zone.Plan, error) {
+		p := d.recordPlanWithoutKeys(tenant, pool)
 		p.KeysFrom = d.Answers
 		return p, nil
 	})
 }
 
-func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan, error)) (zone.Answers, error) {
+func (t *tables) renderFromPlan(d *Domain, plan func(tenant, pool uint32) (zone.Plan, error)) (zone.Answers, error) {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
 	if !ok {
 		return "", fmt.Errorf("domain %s: no tenant %s", d.ID, apply.Quote(d.Tenant))
@@ -136,14 +137,14 @@ func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan
 	return zone.Render(p)
 }
 
-// Policy returns the key rotation policy that applies to d.
-func (st State) Policy(d *Domain) keys.Policy { return st.tables().policy(d) }
+// RotationPolicy returns the key rotation policy that applies to d.
+func (st State) RotationPolicy(d *Domain) keys.Policy { return st.tables().rotationPolicy(d) }
 
-// policy returns the policy of the pool of d, but with the algorithms that were fixed when d was
-// added.
-func (t *tables) policy(d *Domain) keys.Policy {
+// rotationPolicy returns the policy of the pool of d, but with the algorithms that were fixed when
+// d was added.
+func (t *tables) rotationPolicy(d *Domain) keys.Policy {
 	pool, _ := t.platformConfig.Pool(d.Pool)
-	p := pool.Policy
+	p := pool.RotationPolicy
 	p.Algorithms = d.Algorithms
 	p.StorageVersion = t.storageVersion()
 	return p

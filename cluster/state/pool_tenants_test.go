@@ -48,7 +48,7 @@ func TestTenantCannotProbeForPools(t *testing.T) {
 	f.mustApply(putDedicatedPool("acme"))
 	f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:zeta"}})
 	f.mustApply(newAddDomain(testID(3), "send.customer3.example", zone.ModeCNAME, "zeta"))
-	f.author = Entry{Actor: "own"}
+	f.entryTemplate = Entry{Actor: "own"}
 	for _, pool := range []string{"dedicated", "nothing"} {
 		want := fmt.Sprintf(`there is no pool %q for tenant "zeta": ask the operator which pools it can use`, pool)
 		c := addToDedicatedPool(1, "zeta")
@@ -70,14 +70,14 @@ func TestRestrictingPoolKeepsExistingDomains(t *testing.T) {
 	f.mustApply(putDedicatedPool("acme"))
 	unlisted := func() (names []string) {
 		pool, _ := f.st.PlatformConfig().Pool("dedicated")
-		for d := range f.st.DomainsOfUnlistedTenants(pool) {
+		for d := range f.st.DomainsOfDisallowedTenants(pool) {
 			names = append(names, d.Name.Host()+" of "+d.Tenant)
 		}
 		slices.Sort(names)
 		return names
 	}
 	if got := unlisted(); !slices.Equal(got, []string{"send.customer2.example of zeta", "send.customer3.example of zeta"}) {
-		t.Errorf("DomainsOfUnlistedTenants = %q, want both of zeta's domains", got)
+		t.Errorf("DomainsOfDisallowedTenants = %q, want both of zeta's domains", got)
 	}
 	f.mustApply(PatchDomain{ID: testID(2), Labels: &map[string]string{"a": "1"}}) // existing domains can still be edited
 
@@ -89,7 +89,7 @@ func TestRestrictingPoolKeepsExistingDomains(t *testing.T) {
 	f.mustApply(PatchDomain{ID: testID(2), Pool: &other})
 	f.mustApply(restore)
 	if got := unlisted(); !slices.Equal(got, []string{"send.customer3.example of zeta"}) {
-		t.Errorf("DomainsOfUnlistedTenants = %q, want only zeta's remaining domain", got)
+		t.Errorf("DomainsOfDisallowedTenants = %q, want only zeta's remaining domain", got)
 	}
 	f.checkInvariants()
 }
@@ -98,7 +98,7 @@ func TestCNAMEDomainRejectsFastRotatingPool(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	fast, pool := testPoolSpec(), "fast"
-	fast.Policy.Period = fast.Policy.MaxRetireInterval
+	fast.RotationPolicy.Period = fast.RotationPolicy.MaxRetireInterval
 	f.mustApply(platform.PutPool{ID: pool, Spec: fast})
 	f.mustReject(PatchDomain{ID: testID(1), Pool: &pool}, apply.KindInvalid, "pool", "too fast")
 	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.period", "slots")
@@ -106,29 +106,29 @@ func TestCNAMEDomainRejectsFastRotatingPool(t *testing.T) {
 
 // Customers of a mail vendor can already send mail, so they may add authd's records at any time.
 func TestKeepPendingPreventsExpiry(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	restricted := putDedicatedPool("acme")
-	restricted.Spec.KeepPending = true
+	restricted.Spec.KeepPendingDomains = true
 	unrestricted := putDedicatedPool()
-	unrestricted.Spec.KeepPending = true
+	unrestricted.Spec.KeepPendingDomains = true
 	f.mustReject(unrestricted, apply.KindInvalid, "keep_pending")
 	f.mustApply(restricted)
 	f.mustApply(addToDedicatedPool(1, "acme"))
 	for range 3 {
-		f.advanceClock(pendingTimeout)
+		f.advanceClock(pendingDomainTimeout)
 		f.mustApply(ExpireDomain{testID(1)})
-		if d := f.domain(testID(1)); d.State != DomainPending || d.DeleteAt != f.now+pendingTimeout {
+		if d := f.domain(testID(1)); d.State != DomainPending || d.DeleteAt != f.now+pendingDomainTimeout {
 			t.Fatalf("state = %s, DeleteAt = %d; want pending with a renewed timeout", d.State, d.DeleteAt)
-		} else if at := f.st.ExpiryTime(d); at != 0 {
-			t.Fatalf("ExpiryTime = %d with KeepPending, want 0", at)
+		} else if at := f.st.DomainDeletionTime(d); at != 0 {
+			t.Fatalf("DomainDeletionTime = %d with KeepPending, want 0", at)
 		}
 	}
 	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
 	f.mustApply(putDedicatedPool("acme"))
-	if d := f.domain(testID(1)); f.st.ExpiryTime(d) != d.DeleteAt {
-		t.Error("ExpiryTime differs from DeleteAt after KeepPending was turned off")
+	if d := f.domain(testID(1)); f.st.DomainDeletionTime(d) != d.DeleteAt {
+		t.Error("DomainDeletionTime differs from DeleteAt after KeepPending was turned off")
 	}
-	f.advanceClock(pendingTimeout)
+	f.advanceClock(pendingDomainTimeout)
 	f.mustApply(ExpireDomain{testID(1)})
 	if _, ok := f.st.Domain(testID(1)); ok {
 		t.Error("domain did not expire after KeepPending was turned off")

@@ -20,20 +20,20 @@ import (
 //
 // With rapid's default of 100 runs, these constants yield well over 10,000 commands.
 const (
-	batchesPerRun = 25
-	maxPerBatch   = 10
+	batchesPerRun       = 25
+	maxCommandsPerBatch = 10
 )
 
 func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 	commands, rejections := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
-		run := newRandomRun(t)
+		run := newRandomLogRun(t)
 		for range batchesPerRun {
 			run.applyRandomBatch()
 		}
 		run.finish()
-		commands += run.commands
-		rejections += run.rejections
+		commands += run.numCommands
+		rejections += run.numRejections
 	})
 	want := 10_000
 	if testing.Short() {
@@ -51,27 +51,27 @@ func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 // Agents and DNS checks report continuously, and a node proposes only the reports that differ from
 // the state. The state machine must agree that they differ, or the information is lost. This once
 // made a working agent appear unresponsive.
-func TestProposedObservationsChangeState(t *testing.T) {
+func TestOnlyReportsThatChangeStateAreProposed(t *testing.T) {
 	applied := map[string]int{}
 	rapid.Check(t, func(t *rapid.T) {
-		r := newRandomRun(t)
+		r := newRandomLogRun(t)
 		for range 3 {
 			r.applyRandomBatch()
 		}
 		st := r.replicas[0]
 		for range 20 {
-			r.g.now += rapid.SampledFrom([]int64{1, 60, vendorHeartbeatInterval}).Draw(t, "later")
-			c := r.g.dnsCheck(st)
-			if r.g.oneIn("vendor", 2) {
-				c = r.g.vendorCommand(st)
+			r.generator.now += rapid.SampledFrom([]int64{1, 60, vendorHeartbeatInterval}).Draw(t, "later")
+			c := r.generator.dnsCheck(st)
+			if r.generator.oneIn("vendor", 2) {
+				c = r.generator.vendorCommand(st)
 			}
 			diff := func(st State) (Command, bool) {
 				switch report := c.(type) {
 				case RecordVendorStatus:
-					return st.DiffVendorReport(report, r.g.now)
+					return st.DiffVendorReport(report, r.generator.now)
 				case RecordDNSCheck:
 					d, ok := st.Domain(report.ID)
-					return c, ok && d.IsChangedByCheck(report, r.g.now)
+					return c, ok && d.WouldChangeOnDNSCheck(report, r.generator.now)
 				}
 				return nil, false
 			}
@@ -82,7 +82,7 @@ func TestProposedObservationsChangeState(t *testing.T) {
 			if !isNew {
 				continue
 			}
-			next, results, _ := st.Apply(st.Index()+1, []Entry{{At: r.g.now + 1, Actor: "admin-1", Command: proposed}})
+			next, results, _ := st.Apply(st.Index()+1, []Entry{{At: r.generator.now + 1, Actor: "admin-1", Command: proposed}})
 			if results[0].Rejection != nil {
 				continue
 			}
@@ -98,27 +98,27 @@ func TestProposedObservationsChangeState(t *testing.T) {
 	}
 }
 
-// A randomRun is a random log and three replicas that apply it.
-type randomRun struct {
-	t               *rapid.T
-	g               commandGenerator
-	replicas        [3]State
-	dnsIndex        *zone.Index // published incrementally from the first replica
-	published       State       // the state that dnsIndex reflects
-	delta           Delta       // changes since published
-	index           uint64
-	commands        int
-	rejections      int
-	applier         *Applier           // applies all entries since the last publication as one batch
-	tombstonedIDs   map[ID]bool        // IDs of removed domains
-	tombstonedNames map[zone.Name]bool // targets that were bound to removed domains
-	zones           map[zone.Name]recordSet
-	hashedLog       []byte // the log, with a state hash after each entry
+// A randomLogRun is a random log and three replicas that apply it.
+type randomLogRun struct {
+	t                  *rapid.T
+	generator          commandGenerator
+	replicas           [3]State
+	dnsIndex           *zone.Index  // published incrementally from the first replica
+	publishedState     State        // the state that dnsIndex reflects
+	unpublishedDelta   AnswersDelta // changes since published
+	raftIndex          uint64
+	numCommands        int
+	numRejections      int
+	applier            *Applier           // applies all entries since the last publication as one batch
+	tombstonedIDs      map[ID]bool        // IDs of removed domains
+	tombstonedNames    map[zone.Name]bool // targets that were bound to removed domains
+	recordsByApex      map[zone.Name]recordSet
+	logWithStateHashes []byte // the log, with a state hash after each entry
 }
 
-func newRandomRun(t *rapid.T) *randomRun {
-	r := &randomRun{t: t, dnsIndex: zone.NewIndex(), tombstonedIDs: make(map[ID]bool), tombstonedNames: make(map[zone.Name]bool)}
-	r.g = commandGenerator{t: t, now: startTime}
+func newRandomLogRun(t *rapid.T) *randomLogRun {
+	r := &randomLogRun{t: t, dnsIndex: zone.NewIndex(), tombstonedIDs: make(map[ID]bool), tombstonedNames: make(map[zone.Name]bool)}
+	r.generator = commandGenerator{t: t, now: startTime}
 	for i := range r.replicas {
 		r.replicas[i] = Empty()
 	}
@@ -126,25 +126,25 @@ func newRandomRun(t *rapid.T) *randomRun {
 	for _, c := range bootstrapCommands() {
 		entries = append(entries, Entry{At: startTime, Actor: "admin-1", Command: c})
 	}
-	if r.g.oneIn("verification", 2) {
+	if r.generator.oneIn("verification", 2) {
 		entries = append(entries, Entry{At: startTime, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}})
 	}
 	r.apply(entries)
 	return r
 }
 
-func (r *randomRun) applyRandomBatch() {
-	n := rapid.IntRange(1, maxPerBatch).Draw(r.t, "commands")
+func (r *randomLogRun) applyRandomBatch() {
+	n := rapid.IntRange(1, maxCommandsPerBatch).Draw(r.t, "commands")
 	entries := make([]Entry, n)
 	for i := range entries {
-		entries[i] = r.g.entry(r.replicas[0])
+		entries[i] = r.generator.entry(r.replicas[0])
 	}
 	r.apply(entries)
 	for i := 1; i < len(r.replicas); i++ {
 		if rapid.IntRange(0, 9).Draw(r.t, "restore") == 0 {
-			st, err := ReadSnapshot(bytes.NewReader(mustSnapshot(r.t, r.replicas[i])))
+			st, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(r.t, r.replicas[i])))
 			if err != nil {
-				r.t.Fatalf("replica %d: ReadSnapshot: %v", i, err)
+				r.t.Fatalf("replica %d: ReadUntrustedSnapshot: %v", i, err)
 			}
 			r.replicas[i] = st
 		}
@@ -154,12 +154,12 @@ func (r *randomRun) applyRandomBatch() {
 	}
 }
 
-func (r *randomRun) apply(entries []Entry) {
+func (r *randomLogRun) apply(entries []Entry) {
 	data, err := EncodeBatch(entries)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.index++
+	r.raftIndex++
 	before := r.replicas[0]
 	if r.applier == nil {
 		r.applier = before.NewApplier()
@@ -170,11 +170,11 @@ func (r *randomRun) apply(entries []Entry) {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		next, results, delta := r.replicas[i].Apply(r.index, entries)
+		next, results, delta := r.replicas[i].Apply(r.raftIndex, entries)
 		r.replicas[i] = next
 		if i == 0 {
 			first = results
-			r.delta.Merge(delta)
+			r.unpublishedDelta.Merge(delta)
 		} else if fmt.Sprint(results) != fmt.Sprint(first) {
 			for k := range results {
 				if fmt.Sprint(results[k]) != fmt.Sprint(first[k]) {
@@ -186,15 +186,15 @@ func (r *randomRun) apply(entries []Entry) {
 	if entries, err = DecodeBatch(data); err != nil {
 		r.t.Fatal(err)
 	}
-	if results := r.applier.Apply(r.index, entries); fmt.Sprint(results) != fmt.Sprint(first) {
-		r.t.Fatalf("results of entry %d with a shared Applier = %v, want %v", r.index, results, first)
+	if results := r.applier.Apply(r.raftIndex, entries); fmt.Sprint(results) != fmt.Sprint(first) {
+		r.t.Fatalf("results of entry %d with a shared Applier = %v, want %v", r.raftIndex, results, first)
 	}
 	r.checkChecksums()
-	r.hashedLog = appendHashedEntry(r.hashedLog, data, r.replicas[0])
-	r.commands += len(entries)
+	r.logWithStateHashes = appendEntryWithStateHash(r.logWithStateHashes, data, r.replicas[0])
+	r.numCommands += len(entries)
 	for i, result := range first {
 		if result.Rejection != nil {
-			r.rejections++
+			r.numRejections++
 			if result.Changed {
 				r.t.Fatalf("%T was rejected, but Changed = true: %s", entries[i].Command, result.describe())
 			}
@@ -202,16 +202,16 @@ func (r *randomRun) apply(entries []Entry) {
 	}
 	r.checkRejectionsHaveNoEffect(before, entries, first)
 	r.checkTombstones(before)
-	oldZones := r.zones
-	r.zones = allPlatformZoneData(r.t, r.replicas[0])
-	checkPlatformZoneChanges(r.t, before, r.replicas[0], oldZones, r.zones, entries)
+	oldZones := r.recordsByApex
+	r.recordsByApex = platformZoneRecordsByApex(r.t, r.replicas[0])
+	checkPlatformZoneChanges(r.t, before, r.replicas[0], oldZones, r.recordsByApex, entries)
 	checkDelegatedZoneChanges(r.t, before, r.replicas[0])
 	checkZoneOwners(r.t, r.replicas[0])
 }
 
 // checkChecksums checks that all replicas have the same checksum, whether or not they were restored
 // from a snapshot, and that it equals a recomputed one.
-func (r *randomRun) checkChecksums() {
+func (r *randomLogRun) checkChecksums() {
 	want := r.replicas[0].Checksum()
 	for i, st := range r.replicas {
 		if st.Checksum() != want {
@@ -226,7 +226,7 @@ func (r *randomRun) checkChecksums() {
 // checkRejectionsHaveNoEffect checks that the batch produces the same state without its rejected
 // commands. It keeps key steps that were rejected as too early, because they may reschedule the
 // domain.
-func (r *randomRun) checkRejectionsHaveNoEffect(before State, entries []Entry, results []Result) {
+func (r *randomLogRun) checkRejectionsHaveNoEffect(before State, entries []Entry, results []Result) {
 	var accepted []Entry
 	at := before.Time()
 	for i, e := range entries {
@@ -237,22 +237,22 @@ func (r *randomRun) checkRejectionsHaveNoEffect(before State, entries []Entry, r
 			accepted = append(accepted, e)
 		}
 	}
-	next, _, _ := before.Apply(r.index, accepted)
+	next, _, _ := before.Apply(r.raftIndex, accepted)
 	if want := r.replicas[0]; !bytes.Equal(mustSnapshot(r.t, withIndexAndTimeOf(next, want)), mustSnapshot(r.t, want)) {
 		r.t.Fatal("a rejected command changed the state")
 	}
 }
 
 // checkTombstones checks that the ID and the bound targets of a removed domain are never reused.
-func (r *randomRun) checkTombstones(before State) {
+func (r *randomLogRun) checkTombstones(before State) {
 	after := r.replicas[0]
 	for d := range before.Domains(ID{}) {
-		if d.State == DomainLost && len(d.boundNames()) == 0 {
+		if d.State == DomainLost && len(d.adminBoundTargets()) == 0 {
 			continue // one batch may make it an unproven claim and remove it, which leaves no tombstone
 		}
-		if _, ok := after.Domain(d.ID); !ok && (!d.isUnproven() || len(d.boundNames()) > 0) {
+		if _, ok := after.Domain(d.ID); !ok && (!d.isUnproven() || len(d.adminBoundTargets()) > 0) {
 			r.tombstonedIDs[d.ID] = true
-			for _, n := range d.boundNames() {
+			for _, n := range d.adminBoundTargets() {
 				r.tombstonedNames[n] = true
 			}
 		}
@@ -263,7 +263,7 @@ func (r *randomRun) checkTombstones(before State) {
 		}
 	}
 	for d := range after.Domains(ID{}) {
-		for _, n := range d.boundNames() {
+		for _, n := range d.adminBoundTargets() {
 			if r.tombstonedNames[n] {
 				r.t.Fatalf("bound target %s of a removed domain was reused by domain %s", n, d.ID)
 			}
@@ -271,26 +271,26 @@ func (r *randomRun) checkTombstones(before State) {
 	}
 }
 
-func (r *randomRun) publish() {
+func (r *randomLogRun) publish() {
 	batched, delta := r.applier.Finish()
 	r.applier = nil
 	if !bytes.Equal(mustSnapshot(r.t, batched), mustSnapshot(r.t, r.replicas[0])) || batched.Checksum() != r.replicas[0].Checksum() {
 		r.t.Fatal("applying entries with a shared Applier and one at a time produced different states")
 	}
-	if fmt.Sprint(delta) != fmt.Sprint(r.delta) {
-		r.t.Fatalf("delta with a shared Applier = %v, want %v", delta, r.delta)
+	if fmt.Sprint(delta) != fmt.Sprint(r.unpublishedDelta) {
+		r.t.Fatalf("delta with a shared Applier = %v, want %v", delta, r.unpublishedDelta)
 	}
 	e := r.dnsIndex.Edit()
-	r.replicas[0].Publish(e, r.published, r.delta)
+	r.replicas[0].PublishChangesToIndex(e, r.publishedState, r.unpublishedDelta)
 	e.Commit()
-	r.published, r.delta = r.replicas[0], Delta{}
-	if diff := r.dnsIndex.Diff(r.replicas[0].BuildIndex()); diff != nil {
+	r.publishedState, r.unpublishedDelta = r.replicas[0], AnswersDelta{}
+	if diff := r.dnsIndex.Diff(r.replicas[0].BuildDNSIndex()); diff != nil {
 		r.t.Fatalf("incrementally published index differs from a rebuilt one:\n%s", strings.Join(diff[:min(len(diff), 5)], "\n"))
 	}
-	checkTransferMatchesAnswers(r.t, r.published, r.dnsIndex)
+	checkZoneTransferMatchesAnswers(r.t, r.publishedState, r.dnsIndex)
 }
 
-func (r *randomRun) finish() {
+func (r *randomLogRun) finish() {
 	if r.applier != nil {
 		r.publish()
 	}

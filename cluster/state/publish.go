@@ -4,81 +4,82 @@ import (
 	"authd/zone"
 )
 
-// A Delta identifies the domains, pools and platform zones whose answers changed in one or more
-// calls of Apply. [State.Publish] takes the answers themselves from the old and new states.
-type Delta struct {
-	domains        map[ID]struct{}
-	pools          map[uint32]string // pool IDs by number
-	zones          map[uint32]bool   // by number; false if only the serial changed
-	checkRequested bool              // a CheckConsistency was applied
+// A AnswersDelta identifies the domains, pools and platform zones whose answers changed in one or
+// more calls of Apply. [State.PublishChangesToIndex] takes the answers themselves from the old and
+// new states.
+type AnswersDelta struct {
+	domains                   map[ID]struct{}
+	poolIDByNumber            map[uint32]string // pool IDs by number
+	recordsChangedByZone      map[uint32]bool   // by number; false if only the serial changed
+	consistencyCheckRequested bool              // a CheckConsistency was applied
 }
 
 // DomainCount returns the number of domains whose answers changed.
-func (d Delta) DomainCount() int { return len(d.domains) }
+func (d AnswersDelta) DomainCount() int { return len(d.domains) }
 
-func (d *Delta) addDomain(id ID) {
+func (d *AnswersDelta) addDomain(id ID) {
 	if d.domains == nil {
 		d.domains = make(map[ID]struct{})
 	}
 	d.domains[id] = struct{}{}
 }
 
-func (d *Delta) addPool(number uint32, id string) {
-	if d.pools == nil {
-		d.pools = make(map[uint32]string)
+func (d *AnswersDelta) addPool(number uint32, id string) {
+	if d.poolIDByNumber == nil {
+		d.poolIDByNumber = make(map[uint32]string)
 	}
-	d.pools[number] = id
+	d.poolIDByNumber[number] = id
 }
 
-func (d *Delta) addZone(number uint32) {
-	if d.zones == nil {
-		d.zones = make(map[uint32]bool)
+func (d *AnswersDelta) addZone(number uint32) {
+	if d.recordsChangedByZone == nil {
+		d.recordsChangedByZone = make(map[uint32]bool)
 	}
-	d.zones[number] = true
+	d.recordsChangedByZone[number] = true
 }
 
-func (d *Delta) addSerial(number uint32) {
-	if d.zones == nil {
-		d.zones = make(map[uint32]bool)
+func (d *AnswersDelta) addZoneSerialChange(number uint32) {
+	if d.recordsChangedByZone == nil {
+		d.recordsChangedByZone = make(map[uint32]bool)
 	}
-	if !d.zones[number] {
-		d.zones[number] = false // only the serial has changed so far
+	if !d.recordsChangedByZone[number] {
+		d.recordsChangedByZone[number] = false // only the serial has changed so far
 	}
 }
 
 // Merge adds the changes in other to d. It may take over the memory of other, which must not be
 // used afterward.
-func (d *Delta) Merge(other Delta) {
-	d.checkRequested = d.checkRequested || other.checkRequested
+func (d *AnswersDelta) Merge(other AnswersDelta) {
+	d.consistencyCheckRequested = d.consistencyCheckRequested || other.consistencyCheckRequested
 	if d.domains == nil {
 		d.domains, other.domains = other.domains, nil
 	}
 	for id := range other.domains {
 		d.addDomain(id)
 	}
-	for number, id := range other.pools {
+	for number, id := range other.poolIDByNumber {
 		d.addPool(number, id)
 	}
-	for number, recordsChanged := range other.zones {
+	for number, recordsChanged := range other.recordsChangedByZone {
 		if recordsChanged {
 			d.addZone(number)
 		} else {
-			d.addSerial(number)
+			d.addZoneSerialChange(number)
 		}
 	}
 }
 
-// Publish writes the changes d between old and st to the index that DNS queries read. The caller
-// must commit e.
-func (st State) Publish(e *zone.Editor, old State, d Delta) {
+// PublishChangesToIndex writes the changes d between old and st to the index that DNS queries read.
+// The caller must commit e.
+func (st State) PublishChangesToIndex(e *zone.Editor, old State, d AnswersDelta) {
 	prev, cur := old.tables(), st.tables()
 	// Add shared answers before the domains that refer to them, and remove them afterward.
-	for number, id := range d.pools {
+	for number, id := range d.poolIDByNumber {
 		if p, ok := cur.platformConfig.Pool(id); ok && p.Number == number {
 			e.SetPool(number, p.Answers())
 		}
 	}
-	for number, recordsChanged := range d.zones {
+	for number, recordsChanged := range d.recordsChangedByZone {
 		if p, ok := cur.platformConfig.ZoneByNumber(number); ok {
 			if recordsChanged {
 				e.SetPlatform(number, p.Answers())
@@ -87,35 +88,35 @@ func (st State) Publish(e *zone.Editor, old State, d Delta) {
 		}
 	}
 	for id := range d.domains {
-		before, _ := prev.domains.Get(id.key())
-		after, _ := cur.domains.Get(id.key())
+		before, _ := prev.domains.Get(id.tableKey())
+		after, _ := cur.domains.Get(id.tableKey())
 		if before.answers != after.answers {
 			e.Put(before.answers, after.answers)
 		}
 	}
-	for number := range d.zones {
+	for number := range d.recordsChangedByZone {
 		if _, ok := cur.platformConfig.ZoneByNumber(number); !ok {
 			e.SetPlatform(number, nil)
 		}
 	}
-	for number, id := range d.pools {
+	for number, id := range d.poolIDByNumber {
 		if p, ok := cur.platformConfig.Pool(id); !ok || p.Number != number {
 			e.SetPool(number, nil)
 		}
 	}
 }
 
-// BuildIndex returns a new DNS index with all answers in st.
-func (st State) BuildIndex() *zone.Index {
+// BuildDNSIndex returns a new DNS index with all answers in st.
+func (st State) BuildDNSIndex() *zone.Index {
 	index := zone.NewIndex()
 	e := index.Edit()
-	st.PublishAll(e)
+	st.PublishAllToIndex(e)
 	e.Commit()
 	return index
 }
 
-// PublishAll writes all answers in st to an empty DNS index. The caller must commit e.
-func (st State) PublishAll(e *zone.Editor) {
+// PublishAllToIndex writes all answers in st to an empty DNS index. The caller must commit e.
+func (st State) PublishAllToIndex(e *zone.Editor) {
 	t := st.tables()
 	for p := range t.platformConfig.Pools() {
 		e.SetPool(p.Number, p.Answers())

@@ -22,7 +22,7 @@ func TestVerifiedEventEmittedOncePerTransition(t *testing.T) {
 			index++
 			st, _, _ = st.Apply(index, []Entry{e})
 			eventCounts := map[ID]int{}
-			for event := range st.AuditLog().EventsAfter(headSeq(before)) {
+			for event := range st.AuditLog().EventsAfter(lastEventSeq(before)) {
 				if id, err := ParseID(event.DomainID); err == nil && event.Type == "domain.verified" {
 					eventCounts[id]++
 					totalEvents++
@@ -31,7 +31,7 @@ func TestVerifiedEventEmittedOncePerTransition(t *testing.T) {
 			for d := range st.Domains(ID{}) {
 				old, _ := before.Domain(d.ID)
 				want := 0
-				if d.isReady(d.Ring()) && (old == nil || !old.isReady(old.Ring()) || old.Tenant != d.Tenant) {
+				if d.isReadyToSign(d.Ring()) && (old == nil || !old.isReadyToSign(old.Ring()) || old.Tenant != d.Tenant) {
 					want = 1
 				}
 				if eventCounts[d.ID] != want {
@@ -66,7 +66,7 @@ func TestImmediatelyReadyDomainsEmitVerified(t *testing.T) {
 		},
 		"imported while in use": func(f *fixture) ID {
 			c := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
-			c.AlreadyInUse = true
+			c.KeyRecordExists = true
 			f.mustApply(c)
 			return testID(1)
 		},
@@ -82,20 +82,20 @@ func TestImmediatelyReadyDomainsEmitVerified(t *testing.T) {
 			return testID(1)
 		},
 	} {
-		f := newVerifyingFixture(t)
+		f := newFixtureRequiringVerification(t)
 		id, want := setup(f), 1
 		if f.domain(id).Tenant == "zeta" {
 			want = 2 // one for each tenant
 		}
-		f.confirmKeys(id)
+		f.confirmKeysPropagated(id)
 		if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || len(events) != want {
 			t.Errorf("%s: active selectors = %s with %d domain.verified events, want one selector and %d", name, active, len(events), want)
 		}
 	}
 }
 
-// headSeq returns the sequence number of the last event in st.
-func headSeq(st State) uint64 {
+// lastEventSeq returns the sequence number of the last event in st.
+func lastEventSeq(st State) uint64 {
 	seq, _ := st.AuditLog().Head()
 	return seq
 }

@@ -27,8 +27,8 @@ func BenchmarkReplica(b *testing.B) {
 	}
 	add := func(n int) Command {
 		c := newAddDomain(testID(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeDelegated, "acme")
-		c.Active = []keys.Material{fakeMaterial(1, fmt.Sprintf("2611-%06d", n), fmt.Sprint("active", n))}
-		c.Standby = []keys.Material{fakeMaterial(2, fmt.Sprintf("2612-%06d", n), fmt.Sprint("standby", n))}
+		c.ActiveKeys = []keys.Material{fakeKeyMaterial(1, fmt.Sprintf("2611-%06d", n), fmt.Sprint("active", n))}
+		c.StandbyKeys = []keys.Material{fakeKeyMaterial(2, fmt.Sprintf("2612-%06d", n), fmt.Sprint("standby", n))}
 		return c
 	}
 	for n := 0; n < domains; n += batchSize {
@@ -36,7 +36,7 @@ func BenchmarkReplica(b *testing.B) {
 	}
 	record := func(n int) Command {
 		n = n * 7919 % domains
-		return SetRecords{Domain: testID(uint64(n) + 1), Sets: []zone.RRset{zone.TextRRset(
+		return SetRecords{Domain: testID(uint64(n) + 1), RRsets: []zone.RRset{zone.TextRRset(
 			mustName(fmt.Sprintf("note.send.customer%d.example", n)), 300, strings.Repeat("k", 400)+fmt.Sprint(n))}}
 	}
 	confirm := func(n int) Command {
@@ -50,7 +50,7 @@ func BenchmarkReplica(b *testing.B) {
 		b.Run(c.name, func(b *testing.B) {
 			st, index := f.st, zone.NewIndex()
 			e := index.Edit()
-			st.PublishAll(e)
+			st.PublishAllToIndex(e)
 			e.Commit()
 			b.ReportAllocs()
 			n := 0
@@ -83,7 +83,7 @@ func applyAsReplica(b *testing.B, st *State, index *zone.Index, data []byte) {
 	}
 	if index != nil {
 		e := index.Edit()
-		next.Publish(e, *st, delta)
+		next.PublishChangesToIndex(e, *st, delta)
 		e.Commit()
 	}
 	*st = next

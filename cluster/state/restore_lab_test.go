@@ -37,10 +37,10 @@ func newLabState(t *testing.T, seed byte) (State, []byte) {
 	random := rand.NewChaCha8([32]byte{seed})
 	for n := range domains {
 		if n >= domains*7/10 {
-			n += millionCNAME // makes the domain delegated
+			n += numLabCNAMEDomains // makes the domain delegated
 		}
 		d, ring := newLabDomain(t, w, random, n)
-		w.registerDomain(d, indexDataOf(ring, keys.Ring{}))
+		w.registerDomain(d, changedKeyIndexData(ring, keys.Ring{}))
 		w.scheduleAndStore(nil, d, ring)
 	}
 	st := State{t: w.tables}
@@ -100,10 +100,10 @@ func TestLabRestore(t *testing.T) {
 		"another cluster":               {foreign, own},
 		"empty cluster":                 {snapshot, Empty()},
 	} {
-		var restore *Restore
+		var restore *PendingRestore
 		logCost(t, desc+", LoadRestore", func() {
 			var err error
-			if restore, err = LoadRestore(bytes.NewReader(c.backup), c.from, startTime+600, true); err != nil {
+			if restore, err = PrepareRestore(bytes.NewReader(c.backup), c.from, startTime+600, true); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -124,10 +124,10 @@ func TestLabStart(t *testing.T) {
 		var st State
 		logCost(t, "LoadSnapshot", func() {
 			var err error
-			if st, err = LoadSnapshot(bytes.NewReader(snapshot), State{}); err != nil {
+			if st, err = LoadTrustedSnapshot(bytes.NewReader(snapshot), State{}); err != nil {
 				t.Fatal(err)
 			}
 		})
-		logCost(t, "BuildIndex", func() { st.BuildIndex() })
+		logCost(t, "BuildIndex", func() { st.BuildDNSIndex() })
 	}
 }

@@ -19,12 +19,12 @@ import (
 // cluster's state is atStart when the restore begins and current when it finishes.
 func mustRestore(t fataler, backup, atStart, current State) State {
 	t.Helper()
-	restore, err := LoadRestore(bytes.NewReader(mustSnapshot(t, backup)), atStart, current.Time(), true)
+	restore, err := PrepareRestore(bytes.NewReader(mustSnapshot(t, backup)), atStart, current.Time(), true)
 	if err != nil {
-		t.Fatalf("LoadRestore: %v", err)
+		t.Fatalf("PrepareRestore: %v", err)
 	}
 	next, index := restore.Finish(current)
-	if diff := index.Diff(next.BuildIndex()); diff != nil {
+	if diff := index.Diff(next.BuildDNSIndex()); diff != nil {
 		t.Fatalf("index from Finish differs from a rebuilt one: %v", diff)
 	}
 	if next.Checksum() != next.RecomputeChecksum(nil) {
@@ -41,7 +41,7 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		run := newRandomRun(t)
+		run := newRandomLogRun(t)
 		applyBatches := func() State {
 			for range rapid.IntRange(0, 5).Draw(t, "batches") {
 				run.applyRandomBatch()
@@ -51,7 +51,7 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 		applyBatches()
 		backup := applyBatches()
 		if rapid.Bool().Draw(t, "another cluster's") {
-			run = newRandomRun(t)
+			run = newRandomLogRun(t)
 		}
 		atStart := applyBatches()
 		current := applyBatches()
@@ -63,10 +63,10 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 			if !ok || got.Name != d.Name || got.Serial != d.Serial {
 				t.Fatalf("domain %s = %+v, want the name and serial of %+v, from a restore without concurrent changes", d.ID, got, d)
 			}
-			checkRingNoLessConservative(t, got.Ring(), d.Ring())
+			checkRingTimesNoEarlier(t, got.Ring(), d.Ring())
 		}
-		if next.DomainCount() != instant.DomainCount() || next.Epoch() != current.Epoch() {
-			t.Fatalf("DomainCount() = %d, Epoch() = %d; want %d, %d", next.DomainCount(), next.Epoch(), instant.DomainCount(), current.Epoch())
+		if next.DomainCount() != instant.DomainCount() || next.RecoveryEpoch() != current.RecoveryEpoch() {
+			t.Fatalf("DomainCount() = %d, RecoveryEpoch() = %d; want %d, %d", next.DomainCount(), next.RecoveryEpoch(), instant.DomainCount(), current.RecoveryEpoch())
 		}
 	})
 }
@@ -79,8 +79,8 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 	currentTables := current.tables()
 	for d := range current.Domains(ID{}) {
 		for _, restored := range restoredTables.domainsNamed(d.Name) {
-			if d.Mode == zone.ModeDelegated && restored.Mode == zone.ModeDelegated && int32(restoredTables.zoneSerial(restored)-currentTables.zoneSerial(d)) <= 0 {
-				t.Fatalf("serial of %s went from %d to %d, want an increase", d.Name, currentTables.zoneSerial(d), restoredTables.zoneSerial(restored))
+			if d.Mode == zone.ModeDelegated && restored.Mode == zone.ModeDelegated && int32(restoredTables.delegatedZoneSerial(restored)-currentTables.delegatedZoneSerial(d)) <= 0 {
+				t.Fatalf("serial of %s went from %d to %d, want an increase", d.Name, currentTables.delegatedZoneSerial(d), restoredTables.delegatedZoneSerial(restored))
 			}
 		}
 	}
@@ -89,13 +89,13 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 			t.Fatalf("serial of %s went from %d to %d, want an increase", p.Apex, p.Serial, restored.Serial)
 		}
 	}
-	currentTables.tombstones.Scan(func(v [16]byte) bool {
+	currentTables.idTombstones.Scan(func(v [16]byte) bool {
 		if _, exists := next.Domain(ID(v)); !exists && !next.IsTombstoned(ID(v)) {
 			t.Fatalf("tombstone of ID %s was lost", ID(v))
 		}
 		return true
 	})
-	bound := restoredTables.boundHashes()
+	bound := restoredTables.boundNameHashes()
 	currentTables.nameTombstones.Scan(func(v [16]byte) bool {
 		if !bound[v] && !restoredTables.nameTombstones.Has(v) {
 			t.Fatalf("tombstone of a bound target was lost")
@@ -103,30 +103,30 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 		return true
 	})
 	for restored := range restoredTables.platformConfig.Pools() {
-		if p, ok := current.PlatformConfig().Pool(restored.ID); ok && restored.Policy.EffectiveCacheTTL(current.Time()) < p.Policy.EffectiveCacheTTL(current.Time()) {
+		if p, ok := current.PlatformConfig().Pool(restored.ID); ok && restored.RotationPolicy.EffectiveSignerCacheTTL(current.Time()) < p.RotationPolicy.EffectiveSignerCacheTTL(current.Time()) {
 			t.Fatalf("pool %s: EffectiveCacheTTL is shorter than before the restore", restored.ID)
 		}
 	}
 }
 
-// checkRingNoLessConservative checks that no key of ring becomes ready, and no slot or selector
-// becomes free, earlier than in other.
-func checkRingNoLessConservative(t fataler, ring, other keys.Ring) {
+// checkRingTimesNoEarlier checks that no key of ring becomes ready, and no slot or selector becomes
+// free, earlier than in other.
+func checkRingTimesNoEarlier(t fataler, ring, other keys.Ring) {
 	t.Helper()
 	for slot, until := range other.SlotFreeAt {
 		if ring.SlotFreeAt[slot] < until {
 			t.Fatalf("slot %s is free at %d, want no earlier than %d", slot, ring.SlotFreeAt[slot], until)
 		}
 	}
-	for selector := range other.RemovedAt {
-		if _, ok := ring.RemovedAt[selector]; !ok {
+	for selector := range other.RemovedAtBySelector {
+		if _, ok := ring.RemovedAtBySelector[selector]; !ok {
 			t.Fatalf("removed selector %s can be reused", selector)
 		}
 	}
 	for i := range other.Keys {
 		k := &other.Keys[i]
 		got, ok := ring.KeyByID(k.ID)
-		if !ok || got.Stage != k.Stage || got.Selector != k.Selector || got.ConfirmedAt != 0 && got.ConfirmedAt != k.ConfirmedAt || got.PublishInterval < k.PublishInterval || got.SignerCachedUntil < k.SignerCachedUntil {
+		if !ok || got.Stage != k.Stage || got.Selector != k.Selector || got.ServedByAllAt != 0 && got.ServedByAllAt != k.ServedByAllAt || got.PublishInterval < k.PublishInterval || got.SignerCachedUntil < k.SignerCachedUntil {
 			t.Fatalf("key %d = %+v, want one at least as conservative as %+v", k.ID, got, k)
 		}
 	}
@@ -146,7 +146,7 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	f.mustApply(bound(1, "first.test", "one"))
 	backup := f.st
 	f.mustApply(bound(2, "second.test", "two"))
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	for n := range uint64(2) {
 		f.mustApply(DeleteDomain{ID: testID(n + 1), Immediate: true})
 	}
@@ -173,8 +173,8 @@ func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 	backup := f.st
 	f.mustApply(RevokeSetupLinks{testID(1)})
 	f.st = mustRestore(t, backup, f.st, f.st)
-	if n := f.domain(testID(1)).LinkGeneration; n != 1 {
-		t.Errorf("LinkGeneration = %d, want 1 so that old links stay revoked", n)
+	if n := f.domain(testID(1)).SetupLinkGeneration; n != 1 {
+		t.Errorf("SetupLinkGeneration = %d, want 1 so that old links stay revoked", n)
 	}
 	f.checkInvariants()
 }
@@ -190,7 +190,7 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	}
 	backup := f.st
 	f.mustApply(accounts.RevokeAccessToken{ID: "t1"})
-	f.mustApply(accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{7}, ExpiresAt: f.now + 3600}})
+	f.mustApply(accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{7}, ExpiresAt: f.now + 3600}})
 	f.mustApply(addToken(4, accounts.ScopeAdmin))
 	f.mustApply(accounts.AddTenant{ID: "late", Name: "Late"})
 	f.mustApply(addToken(5, "tenant:late")) // its tenant is not in the backup
@@ -213,7 +213,7 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	if !next.Accounts().SessionEnded([32]byte{7}) {
 		t.Error("ended session is valid after the restore")
 	}
-	other := &fixture{t: t, st: Empty(), now: f.now, author: f.author}
+	other := &fixture{t: t, st: Empty(), now: f.now, entryTemplate: f.entryTemplate}
 	other.mustApply(SetSettings{Settings: Settings{ClusterID: "new"}})
 	other.mustApply(addToken(9, accounts.ScopeAdmin))
 	if got := ids(mustRestore(t, backup, other.st, other.st)); got != "t2 t3 t9 " {
@@ -234,17 +234,17 @@ func TestRestoreReconfirmsWithdrawnStandbyKeys(t *testing.T) {
 	backup := f.st
 	f.advanceClock(3600)
 	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-bbbbbb"})
-	imported := fakeMaterial(3, "k2", "CCCC")
+	imported := fakeKeyMaterial(3, "k2", "CCCC")
 	imported.Imported = true
 	f.mustApply(ImportKey{Domain: testID(2), Material: imported})
 	f.advanceClock(60)
 	f.st = mustRestore(t, backup, f.st, f.st)
 	confirmed, _ := f.domain(testID(3)).Ring().KeyByID(2)
-	if confirmed.ConfirmedAt == 0 {
+	if confirmed.ServedByAllAt == 0 {
 		t.Error("standby key that was served throughout lost its confirmation")
 	}
 	f.mustApply(RotateKeys{Domain: testID(3), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
-	for i, wait := range []int64{keys.UniquePublishInterval, keys.TTLLong + keys.TTLOverrunMargin} {
+	for i, wait := range []int64{keys.UniqueSelectorPublishInterval, keys.TTLLong + keys.TTLOverrunMargin} {
 		id := testID(uint64(i + 1))
 		confirm := StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}
 		activate := RotateKeys{Domain: id, To: RotateToNext}
@@ -266,13 +266,13 @@ func TestRestoreReconfirmsWithdrawnStandbyKeys(t *testing.T) {
 func TestRestoreAdvancesAllSerials(t *testing.T) {
 	for _, changes := range []int{0, 1, 5} {
 		f := newFixture(t)
-		delegated := f.addDelegated(1, "send.customer1.example", "acme")
+		delegated := f.addDelegatedDomain(1, "send.customer1.example", "acme")
 		f.verifyDomain(delegated)
 		f.mustApply(newAddDomain(testID(2), "customer2.example", zone.ModeCNAME, "acme"))
 		backup := f.st
 		for n := range changes {
-			f.mustApply(SetRecords{Domain: delegated, Sets: []zone.RRset{mustRRset(fmt.Sprintf("x%d.send.customer1.example", n), zone.TypeA, 300, "192.0.2.1")}})
-			f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset(fmt.Sprintf("x%d.p-dns.test", n), zone.TypeA, 300, "192.0.2.1")}})
+			f.mustApply(SetRecords{Domain: delegated, RRsets: []zone.RRset{mustRRset(fmt.Sprintf("x%d.send.customer1.example", n), zone.TypeA, 300, "192.0.2.1")}})
+			f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset(fmt.Sprintf("x%d.p-dns.test", n), zone.TypeA, 300, "192.0.2.1")}})
 		}
 		atStart := f.st
 		for n := range changes {
@@ -280,14 +280,14 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 			pool.SPF = []string{fmt.Sprintf("ip4:198.51.100.%d", n)}
 			f.mustApply(platform.PutPool{ID: "default", Spec: pool})
 		}
-		current := f.st.NextEpoch(f.now)
+		current := f.st.WithNextEpoch(f.now)
 		currentTables := current.tables()
 		next := mustRestore(t, backup, atStart, current)
 		restoredTables := next.tables()
 		d, _ := next.Domain(delegated)
 		before, _ := f.st.Domain(delegated)
-		oldSerial := currentTables.zoneSerial(before)
-		if got := restoredTables.zoneSerial(d); int32(got-oldSerial) <= 0 {
+		oldSerial := currentTables.delegatedZoneSerial(before)
+		if got := restoredTables.delegatedZoneSerial(d); int32(got-oldSerial) <= 0 {
 			t.Errorf("%d changes: delegated zone's serial went from %d to %d, want an increase", changes, oldSerial, got)
 		}
 		got, _ := restoredTables.platformConfig.ZoneByApex(mustName("p-dns.test"))
@@ -295,15 +295,15 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		if int32(got.Serial-oldZone.Serial) <= 0 {
 			t.Errorf("%d changes: platform zone's serial went from %d to %d, want an increase", changes, oldZone.Serial, got.Serial)
 		}
-		if next.Epoch() != backup.Epoch()+1 {
-			t.Errorf("Epoch() = %d, want the cluster's epoch %d", next.Epoch(), backup.Epoch()+1)
+		if next.RecoveryEpoch() != backup.RecoveryEpoch()+1 {
+			t.Errorf("RecoveryEpoch() = %d, want the cluster's epoch %d", next.RecoveryEpoch(), backup.RecoveryEpoch()+1)
 		}
 		// The new serials are also in the DNS answers, as after reloading a snapshot.
-		reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, next)))
+		reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, next)))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if diff := next.BuildIndex().Diff(reloaded.BuildIndex()); diff != nil {
+		if diff := next.BuildDNSIndex().Diff(reloaded.BuildDNSIndex()); diff != nil {
 			t.Errorf("%d changes: DNS answers differ after a snapshot round trip: %v", changes, diff)
 		}
 		if next.Checksum() != reloaded.Checksum() || next.Checksum() != next.RecomputeChecksum(nil) {
@@ -343,7 +343,7 @@ func TestConfirmationIsStaleAfterRestoreReplacesKey(t *testing.T) {
 // After a restore, signers still use the cache TTL that they received before it.
 func TestRestoreKeepsLongerSignerCacheTTL(t *testing.T) {
 	long, other := testPoolSpec(), "long"
-	long.Policy.SignerCacheTTL = 5 * 24 * time.Hour
+	long.RotationPolicy.SignerCacheTTL = 5 * 24 * time.Hour
 	for name, lengthen := range map[string][]Command{
 		"same pool":                  {platform.PutPool{ID: "default", Spec: long}},
 		"another pool":               {platform.PutPool{ID: other, Spec: long}, PatchDomain{ID: testID(1), Pool: &other}},
@@ -378,7 +378,7 @@ func TestRestoredLostDomainIsRechecked(t *testing.T) {
 	f.verifyDomain(id)
 	f.advanceClock(day)
 	f.mustApply(f.newDNSCheck(id, StatusMissing))
-	f.advanceClock(lostTimeout)
+	f.advanceClock(domainLostTimeout)
 	f.mustApply(f.newDNSCheck(id, StatusMissing))
 	f.mustHaveState(id, DomainLost)
 	backup := f.st
@@ -386,10 +386,10 @@ func TestRestoredLostDomainIsRechecked(t *testing.T) {
 	f.verifyDomain(id)
 	f.st = mustRestore(t, backup, f.st, f.st)
 	f.mustHaveState(id, DomainLost)
-	for waiting := range f.st.WaitingDomains(WaitingDomain{}) {
+	for waiting := range f.st.DomainsAwaitingRecords(DomainAwaitingRecords{}) {
 		if waiting.Domain == id && waiting.Since == startTime {
 			return
 		}
 	}
-	t.Error("WaitingDomains does not include the lost domain, so it would never be checked")
+	t.Error("DomainsAwaitingRecords does not include the lost domain, so it would never be checked")
 }

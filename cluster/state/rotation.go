@@ -33,64 +33,64 @@ type BulkRotation struct {
 	State RotationState `cbor:"20,keyasint"`
 	// RollingBack is set once a rollback has begun, which restarts the cursor.
 	RollingBack bool `cbor:"21,keyasint"`
-	// Stage is the index in CanaryStages of the current or most recent stage.
-	Stage uint8 `cbor:"22,keyasint"`
-	// PausedAt is when the pause after a completed stage began, or 0 if the rotation is not between
-	// stages.
-	PausedAt int64 `cbor:"23,keyasint"`
+	// CanaryStageIndex is the index in CanaryStagePercents of the current or most recent stage.
+	CanaryStageIndex uint8 `cbor:"22,keyasint"`
+	// StagePauseStartedAt is when the pause after a completed stage began, or 0 if the rotation is
+	// not between stages.
+	StagePauseStartedAt int64 `cbor:"23,keyasint"`
 	// Cursor is the table key at which the scan continues. ScanDone is set when it has reached the
 	// end.
 	Cursor   string `cbor:"24,keyasint"`
 	ScanDone bool   `cbor:"25,keyasint"`
-	// RollbackEnd is the cursor at which a rollback stops, because later domains were never
+	// RollbackEndCursor is the cursor at which a rollback stops, because later domains were never
 	// started.
-	RollbackEnd string `cbor:"26,keyasint"`
+	RollbackEndCursor string `cbor:"26,keyasint"`
 
-	// Started counts the domains that the cursor has passed. Each of them is also counted in one of
-	// the next four fields. Waiting domains wait for their next key, and Switched ones have
-	// activated it. Skipped domains are being deleted, belong to a suspended tenant, have a pending
-	// emergency, or have nothing to rotate. Dropped domains stopped waiting because they were
-	// deleted or another rotation took over.
-	Started  uint32 `cbor:"30,keyasint"`
-	Waiting  uint32 `cbor:"31,keyasint"`
-	Switched uint32 `cbor:"32,keyasint"`
-	Skipped  uint32 `cbor:"33,keyasint"`
-	Dropped  uint32 `cbor:"34,keyasint"`
-	// Refilling counts the switched domains that have no standby key yet, and Refilled those that
-	// have one again.
-	Refilling uint32 `cbor:"35,keyasint"`
-	Refilled  uint32 `cbor:"36,keyasint"`
+	// NumDomainsStarted counts the domains that the cursor has passed. Each of them is also counted
+	// in one of the next four fields. Waiting domains wait for their next key, and Switched ones
+	// have activated it. Skipped domains are being deleted, belong to a suspended tenant, have a
+	// pending emergency, or have nothing to rotate. Dropped domains stopped waiting because they
+	// were deleted or another rotation took over.
+	NumDomainsStarted uint32 `cbor:"30,keyasint"`
+	Waiting           uint32 `cbor:"31,keyasint"`
+	Switched          uint32 `cbor:"32,keyasint"`
+	Skipped           uint32 `cbor:"33,keyasint"`
+	NumAbandoned      uint32 `cbor:"34,keyasint"`
+	// NumAwaitingNewStandby counts the switched domains that have no standby key yet, and Refilled
+	// those that have one again.
+	NumAwaitingNewStandby uint32 `cbor:"35,keyasint"`
+	NumWithNewStandby     uint32 `cbor:"36,keyasint"`
 	// RolledBack and NotRolledBack count the domains that a rollback has processed, by outcome.
 	RolledBack    uint32 `cbor:"37,keyasint"`
 	NotRolledBack uint32 `cbor:"38,keyasint"`
 
-	// ExposedUntil is when the last key that the rotation replaced will have expired from all
+	// OldKeysCachedUntil is when the last key that the rotation replaced will have expired from all
 	// caches. It moves later if a revocation is postponed, but not earlier if a key is revoked
 	// sooner.
-	ExposedUntil int64 `cbor:"40,keyasint"`
-	// RevokedForSlot counts the retired keys that were revoked early to free their slots.
-	RevokedForSlot uint32 `cbor:"41,keyasint"`
+	OldKeysCachedUntil int64 `cbor:"40,keyasint"`
+	// NumRevokedToFreeSlot counts the retired keys that were revoked early to free their slots.
+	NumRevokedToFreeSlot uint32 `cbor:"41,keyasint"`
 	// OldestDomainCreatedAt is the creation time of the oldest domain that was started and not
 	// skipped.
 	OldestDomainCreatedAt int64 `cbor:"42,keyasint"`
 	// Tenant is the tenant to which all domains of the rotation belong. It is empty if the scope is
 	// not limited to one.
 	Tenant string `cbor:"48,keyasint"`
-	// NeedsRecord counts the Waiting domains whose customers must add a record first.
-	// RemainingTXTKeys counts the compromised keys that are still in customers' TXT records; an
-	// emergency is not done until they are gone.
-	NeedsRecord      uint32 `cbor:"49,keyasint"`
-	RemainingTXTKeys uint32 `cbor:"50,keyasint"`
+	// NumAwaitingCustomerRecord counts the Waiting domains whose customers must add a record first.
+	// NumOldTXTKeysPublished counts the compromised keys that are still in customers' TXT records;
+	// an emergency is not done until they are gone.
+	NumAwaitingCustomerRecord uint32 `cbor:"49,keyasint"`
+	NumOldTXTKeysPublished    uint32 `cbor:"50,keyasint"`
 	// StartedByTenant is the tenant whose own token started the rotation, or empty if the platform
 	// did.
 	StartedByTenant string `cbor:"51,keyasint,omitempty"`
 
 	// MarkingCompromised reports that an emergency has yet to mark the compromised keys of the
-	// domains from MarkCursor on. The marking continues while the rotation is paused, aborted or
-	// rolled back, because the keys stay compromised and must be reported after the rotation is
-	// forgotten.
-	MarkingCompromised bool   `cbor:"52,keyasint,omitempty"`
-	MarkCursor         string `cbor:"53,keyasint,omitempty"`
+	// domains from CompromiseMarkCursor on. The marking continues while the rotation is paused,
+	// aborted or rolled back, because the keys stay compromised and must be reported after the
+	// rotation is forgotten.
+	MarkingCompromised   bool   `cbor:"52,keyasint,omitempty"`
+	CompromiseMarkCursor string `cbor:"53,keyasint,omitempty"`
 
 	// GrantsEnded counts the grants of a stolen token that the rotation has ended or scheduled to
 	// end. GrantsFailed counts those that it failed to end.
@@ -98,31 +98,31 @@ type BulkRotation struct {
 	GrantsFailed uint32 `cbor:"55,keyasint,omitempty"`
 }
 
-// BlockingCount returns the number of waiting domains that keep the current stage from completing.
-// Except in an emergency, domains that wait for their customer do not count; their switch stays
-// pending while the rotation continues.
-func (r *BulkRotation) BlockingCount() uint32 {
+// NumDomainsBlockingStage returns the number of waiting domains that keep the current stage from
+// completing. Except in an emergency, domains that wait for their customer do not count; their
+// switch stays pending while the rotation continues.
+func (r *BulkRotation) NumDomainsBlockingStage() uint32 {
 	if r.Emergency {
 		return r.Waiting
 	}
-	return r.Waiting - min(r.Waiting, r.NeedsRecord)
+	return r.Waiting - min(r.Waiting, r.NumAwaitingCustomerRecord)
 }
 
 // numUnstarted returns the number of domains that r has not started yet.
-func (r *BulkRotation) numUnstarted() uint32 { return r.Total - min(r.Total, r.Started) }
+func (r *BulkRotation) numUnstarted() uint32 { return r.Total - min(r.Total, r.NumDomainsStarted) }
 
 // A RotationSpec holds the parameters of a [BulkRotation].
 type RotationSpec struct {
-	Scope            RotationScope     `cbor:"3,keyasint"`
-	Emergency        bool              `cbor:"4,keyasint"`
-	Drill            bool              `cbor:"5,keyasint"` // like an emergency, but revokes nothing
-	StoreCompromised bool              `cbor:"6,keyasint"` // all stored keys are compromised, so standbys are revoked too
-	OldKeyAction     keys.OldKeyAction `cbor:"7,keyasint"`
-	// CanaryStages lists the cumulative percentages of domains at which the stages end, ascending
-	// to 100. PauseDuration is the delay between stages in seconds; 0 pauses until the rotation is
-	// resumed.
-	CanaryStages  []uint8 `cbor:"8,keyasint"`
-	PauseDuration int64   `cbor:"9,keyasint"`
+	Scope               RotationScope     `cbor:"3,keyasint"`
+	Emergency           bool              `cbor:"4,keyasint"`
+	Drill               bool              `cbor:"5,keyasint"` // like an emergency, but revokes nothing
+	KeyStoreCompromised bool              `cbor:"6,keyasint"` // all stored keys are compromised, so standbys are revoked too
+	OldKeyAction        keys.OldKeyAction `cbor:"7,keyasint"`
+	// CanaryStagePercents lists the cumulative percentages of domains at which the stages end,
+	// ascending to 100. StagePauseSeconds is the delay between stages in seconds; 0 pauses until
+	// the rotation is resumed.
+	CanaryStagePercents []uint8 `cbor:"8,keyasint"`
+	StagePauseSeconds   int64   `cbor:"9,keyasint"`
 	// Total is the number of domains that the proposer counted, and ExpectedEndAt its estimate of
 	// when the last one will have switched.
 	Total         uint32 `cbor:"14,keyasint"`
@@ -143,7 +143,7 @@ type RotationScope struct {
 // includes reports whether d is part of r. Membership is fixed when r starts: a domain that leaves
 // the pool later stays included, and one that joins it is not added.
 func (r *BulkRotation) includes(d *Domain) bool {
-	if d.CreatedAt > r.StartedAt || r.CompromisedToken != nil && !r.CompromisedToken.reaches(d) {
+	if d.CreatedAt > r.StartedAt || r.CompromisedToken != nil && !r.CompromisedToken.mayHaveGrantsIn(d) {
 		return false
 	}
 	switch s := &r.Scope; {
@@ -154,12 +154,13 @@ func (r *BulkRotation) includes(d *Domain) bool {
 	case s.All:
 		return true
 	}
-	_, ok := slices.BinarySearchFunc(r.Scope.Domains, d.ID.key(), compareIDKey)
+	_, ok := slices.BinarySearchFunc(r.Scope.Domains, d.ID.tableKey(), compareIDToTableKey)
 	return ok && (r.Tenant == "" || r.Tenant == d.Tenant)
 }
 
 // recordPoolChange records that d is about to leave its pool, and which bulk rotations continue to
-// include it. That list has at most MaxRotations entries, because it names only stored rotations.
+// include it. That list has at most MaxStoredBulkRotations entries, because it names only stored
+// rotations.
 func (w *writer) recordPoolChange(d *Domain) {
 	var numbers []uint32
 	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
@@ -173,7 +174,7 @@ func (w *writer) recordPoolChange(d *Domain) {
 	d.addFormerPool(d.Pool, w.time)
 }
 
-func compareIDKey(id ID, key string) int { return strings.Compare(id.key(), key) }
+func compareIDToTableKey(id ID, key string) int { return strings.Compare(id.tableKey(), key) }
 
 // A RotationState is the status of a [BulkRotation]. The values are stored and must not change.
 type RotationState uint8
@@ -203,12 +204,12 @@ func (s RotationState) String() string {
 // HasEnded reports whether r is done or aborted, so that it starts no more domains.
 func (r *BulkRotation) HasEnded() bool { return r.State == RotationDone || r.State == RotationAborted }
 
-// stageLimit returns the number of processed domains at which the current stage ends.
-func (r *BulkRotation) stageLimit() uint32 {
-	if r.RollingBack || int(r.Stage) >= len(r.CanaryStages) || r.CanaryStages[r.Stage] >= 100 {
+// domainCountAtStageEnd returns the number of processed domains at which the current stage ends.
+func (r *BulkRotation) domainCountAtStageEnd() uint32 {
+	if r.RollingBack || int(r.CanaryStageIndex) >= len(r.CanaryStagePercents) || r.CanaryStagePercents[r.CanaryStageIndex] >= 100 {
 		return 1<<32 - 1
 	}
-	return uint32((uint64(r.Total)*uint64(r.CanaryStages[r.Stage]) + 99) / 100)
+	return uint32((uint64(r.Total)*uint64(r.CanaryStagePercents[r.CanaryStageIndex]) + 99) / 100)
 }
 
 // numProcessed returns the number of domains that the rotation, or its rollback, has processed.
@@ -216,7 +217,7 @@ func (r *BulkRotation) numProcessed() uint32 {
 	if r.RollingBack {
 		return r.RolledBack + r.NotRolledBack
 	}
-	return r.Started
+	return r.NumDomainsStarted
 }
 
 // IsDue reports whether [AdvanceRotation] would make progress at the given time.
@@ -227,9 +228,9 @@ func (r *BulkRotation) IsDue(at int64) bool { return r.MarkingCompromised || r.i
 func (r *BulkRotation) isSwitchDue(at int64) bool {
 	switch r.State {
 	case RotationRunning:
-		return !r.ScanDone && r.numProcessed() < r.stageLimit()
+		return !r.ScanDone && r.numProcessed() < r.domainCountAtStageEnd()
 	case RotationPaused:
-		return r.PausedAt != 0 && r.PauseDuration != 0 && r.PausedAt+r.PauseDuration <= at
+		return r.StagePauseStartedAt != 0 && r.StagePauseSeconds != 0 && r.StagePauseStartedAt+r.StagePauseSeconds <= at
 	}
 	return false
 }
@@ -238,21 +239,21 @@ func (r *BulkRotation) isSwitchDue(at int64) bool {
 // false for an emergency, a drill and a rollback.
 func (r *BulkRotation) IsPlanned() bool { return !r.Emergency && !r.Drill && !r.RollingBack }
 
-// LastDomainID returns the ID of the last domain that the cursor has passed, or the zero ID.
-func (r *BulkRotation) LastDomainID() ID { return idFromKey(r.Cursor) }
+// LastScannedDomainID returns the ID of the last domain that the cursor has passed, or the zero ID.
+func (r *BulkRotation) LastScannedDomainID() ID { return idFromTableKey(r.Cursor) }
 
 // A RotationTable holds all unfinished bulk rotations and the most recent finished ones. Callers
 // must not modify them.
 type RotationTable struct {
-	last     uint32 // most recently assigned number
-	byNumber cow.Table[uint32, *BulkRotation]
+	lastNumber uint32 // most recently assigned number
+	byNumber   cow.Table[uint32, *BulkRotation]
 }
 
 // Rotations returns the table of bulk rotations.
 func (st State) Rotations() *RotationTable { return &st.tables().rotations }
 
-func (rt *RotationTable) fork(o *cow.Owner) RotationTable {
-	return RotationTable{rt.last, rt.byNumber.Fork(o)}
+func (rt *RotationTable) fork(o *cow.ForkID) RotationTable {
+	return RotationTable{rt.lastNumber, rt.byNumber.Fork(o)}
 }
 
 // All iterates over the bulk rotations, oldest first.
@@ -289,7 +290,7 @@ func (rt *RotationTable) Get(id ID) (*BulkRotation, bool) {
 func (st State) DomainsInRotation(r *BulkRotation, from ID, scanned *int) iter.Seq[*Domain] {
 	t := st.tables()
 	return func(yield func(*Domain) bool) {
-		t.scanRotation(r, from.key(), func(d *Domain, included bool) bool {
+		t.scanRotationCandidates(r, from.tableKey(), func(d *Domain, included bool) bool {
 			*scanned++
 			return !included || yield(d)
 		})
@@ -301,20 +302,20 @@ func (st State) DomainsInRotation(r *BulkRotation, from ID, scanned *int) iter.S
 func (st State) SampleRotationDomains(r *BulkRotation, limit int) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		remaining := limit
-		st.tables().scanRotation(r, ID{}.key(), func(d *Domain, included bool) bool {
+		st.tables().scanRotationCandidates(r, ID{}.tableKey(), func(d *Domain, included bool) bool {
 			remaining--
 			return (!included || yield(d)) && remaining > 0
 		})
 	}
 }
 
-// scanRotation calls fn for each candidate domain of r, starting at the key from, until fn returns
-// false. It passes whether r includes the domain.
-func (t *tables) scanRotation(r *BulkRotation, from string, fn func(d *Domain, included bool) bool) {
+// scanRotationCandidates calls fn for each candidate domain of r, starting at the key from, until
+// fn returns false. It passes whether r includes the domain.
+func (t *tables) scanRotationCandidates(r *BulkRotation, from string, fn func(d *Domain, included bool) bool) {
 	if len(r.Scope.Domains) > 0 {
-		at, _ := slices.BinarySearchFunc(r.Scope.Domains, from, compareIDKey)
+		at, _ := slices.BinarySearchFunc(r.Scope.Domains, from, compareIDToTableKey)
 		for _, id := range r.Scope.Domains[at:] {
-			if d, ok := t.find(id); ok && !fn(d, r.Tenant == "" || r.Tenant == d.Tenant) {
+			if d, ok := t.findDomain(id); ok && !fn(d, r.Tenant == "" || r.Tenant == d.Tenant) {
 				// The domain may have been transferred to another tenant.
 				return
 			}
@@ -329,37 +330,37 @@ func (t *tables) scanRotation(r *BulkRotation, from string, fn func(d *Domain, i
 
 // These are the outcomes of one domain in a bulk rotation.
 const (
-	OutcomeOutstanding = "outstanding" // not started yet
-	OutcomeWaiting     = "waiting"     // waiting for its next key
-	OutcomeSwitched    = "switched"
-	OutcomeSkipped     = "skipped"
-	OutcomeRolledBack  = "rolled_back"
-	// OutcomeReplaced means that the rotation was rolled back, but a newer key had already replaced
-	// the one that it activated.
-	OutcomeReplaced = "replaced_since"
+	RotationOutcomeNotStarted = "outstanding" // not started yet
+	RotationOutcomeWaiting    = "waiting"     // waiting for its next key
+	RotationOutcomeSwitched   = "switched"
+	RotationOutcomeSkipped    = "skipped"
+	RotationOutcomeRolledBack = "rolled_back"
+	// RotationOutcomeReplacedSince means that the rotation was rolled back, but a newer key had
+	// already replaced the one that it activated.
+	RotationOutcomeReplacedSince = "replaced_since"
 )
 
 // Outcome returns the outcome of d in r, which it derives from the ring of d.
 func (r *BulkRotation) Outcome(d *Domain) string {
 	ring := d.Ring()
-	started := r.ScanDone || r.RollingBack || d.ID.key() < r.Cursor
+	started := r.ScanDone || r.RollingBack || d.ID.tableKey() < r.Cursor
 	switch {
-	case r.RollingBack && d.ID.key() >= r.RollbackEnd && r.RollbackEnd != "":
-		return OutcomeOutstanding
+	case r.RollingBack && d.ID.tableKey() >= r.RollbackEndCursor && r.RollbackEndCursor != "":
+		return RotationOutcomeNotStarted
 	case ring.BulkRotation == r.Number && len(ring.PendingSwitch) > 0:
-		return OutcomeWaiting
+		return RotationOutcomeWaiting
 	case r.RollingBack && wasRolledBack(ring, r.Number):
-		return OutcomeRolledBack
-	case r.RollingBack && wasSuperseded(ring, r.Number):
-		return OutcomeReplaced
+		return RotationOutcomeRolledBack
+	case r.RollingBack && rotatedKeyWasReplaced(ring, r.Number):
+		return RotationOutcomeReplacedSince
 	case started && allActivatedSince(ring, r.StartedAt):
-		return OutcomeSwitched
+		return RotationOutcomeSwitched
 	case !started:
-		return OutcomeOutstanding
+		return RotationOutcomeNotStarted
 	case r.RollingBack && d.State != DomainDeleting:
-		return OutcomeRolledBack // its pending switch was canceled
+		return RotationOutcomeRolledBack // its pending switch was canceled
 	}
-	return OutcomeSkipped
+	return RotationOutcomeSkipped
 }
 
 // ReplacedKeys returns the keys in ring, the ring of d, that r has replaced or will replace.
@@ -367,9 +368,9 @@ func (r *BulkRotation) ReplacedKeys(d *Domain, ring keys.Ring) (list []keys.Key)
 	if !r.includes(d) {
 		return nil
 	}
-	outstanding := !r.HasEnded() && r.Outcome(d) == OutcomeOutstanding
+	outstanding := !r.HasEnded() && r.Outcome(d) == RotationOutcomeNotStarted
 	for _, k := range ring.Keys {
-		isPending := ring.BulkRotation == r.Number && ring.PendingSwitch[k.Algorithm].KeyID == k.ID
+		isPending := ring.BulkRotation == r.Number && ring.PendingSwitch[k.Algorithm].OldKeyID == k.ID
 		isReplaced := k.Stage == keys.Retired || k.Stage == keys.Revoked && k.ActivatedAt != 0
 		switch {
 		case k.Stage == keys.Active && (isPending || outstanding):
@@ -401,11 +402,11 @@ func hasKeyRetiredAt(ring keys.Ring, a keys.Algorithm, at int64) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return k.Algorithm == a && k.RetiredAt == at })
 }
 
-// wasSuperseded reports whether a key that the bulk rotation with the given number activated has
-// since been replaced.
-func wasSuperseded(ring keys.Ring, number uint32) bool {
+// rotatedKeyWasReplaced reports whether a key that the bulk rotation with the given number
+// activated has since been replaced.
+func rotatedKeyWasReplaced(ring keys.Ring, number uint32) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
-		return k.ActivatedByRotation == int64(number) && k.Stage != keys.Active && ring.DeletingSince == 0
+		return k.ActivatedByBulkRotation == int64(number) && k.Stage != keys.Active && ring.DeletingSince == 0
 	})
 }
 
@@ -414,7 +415,7 @@ func wasSuperseded(ring keys.Ring, number uint32) bool {
 func wasRolledBack(ring keys.Ring, number uint32) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
 		active, ok := ring.ActiveKey(k.Algorithm)
-		return ok && k.ActivatedByRotation == int64(number) && active.ID < k.ID
+		return ok && k.ActivatedByBulkRotation == int64(number) && active.ID < k.ID
 	})
 }
 
@@ -426,14 +427,14 @@ func (r *RotationSpec) CompromiseKind() string {
 	if r.CompromisedToken != nil {
 		return "token"
 	}
-	return ifElse(r.StoreCompromised, "store", "key")
+	return ifElse(r.KeyStoreCompromised, "store", "key")
 }
 
 // ETA estimates when the last domain will have switched, in Unix seconds. It returns the initial
 // estimate until that has passed, and then extrapolates from the progress so far. It returns 0 if r
 // is not running forward or has no domains left.
 func (r *BulkRotation) ETA(now int64) int64 {
-	remaining := int64(r.Outstanding() + r.Waiting)
+	remaining := int64(r.NumDomainsLeftToStart() + r.Waiting)
 	switch {
 	case r.RollingBack || r.State != RotationRunning || remaining == 0:
 		return 0
@@ -443,10 +444,10 @@ func (r *BulkRotation) ETA(now int64) int64 {
 	return now + (now-r.StartedAt)*remaining/int64(r.Switched)
 }
 
-// Outstanding returns the number of domains that r will still start.
-func (r *BulkRotation) Outstanding() uint32 {
+// NumDomainsLeftToStart returns the number of domains that r will still start.
+func (r *BulkRotation) NumDomainsLeftToStart() uint32 {
 	if r.ScanDone || r.HasEnded() {
 		return 0
 	}
-	return max(r.Total, r.Started) - r.Started
+	return max(r.Total, r.NumDomainsStarted) - r.NumDomainsStarted
 }

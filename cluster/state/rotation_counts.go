@@ -6,23 +6,23 @@ import (
 	"authd/keys"
 )
 
-// A rotationPhase is the progress of one domain in a bulk rotation.
-type rotationPhase uint8
+// A domainRotationPhase is the progress of one domain in a bulk rotation.
+type domainRotationPhase uint8
 
 const (
-	phaseNone rotationPhase = iota
-	phaseWaiting
-	phaseRefilling
+	phaseNone domainRotationPhase = iota
+	phaseAwaitingKeySwitch
+	phaseAwaitingNewStandby
 )
 
-func phaseOf(ring keys.Ring) rotationPhase {
+func rotationPhaseOf(ring keys.Ring) domainRotationPhase {
 	switch {
 	case ring.BulkRotation == 0:
 		return phaseNone
 	case len(ring.PendingSwitch) > 0:
-		return phaseWaiting
+		return phaseAwaitingKeySwitch
 	}
-	return phaseRefilling
+	return phaseAwaitingNewStandby
 }
 
 // updateRotationCounts updates the counters of the bulk rotations to which a domain belongs before
@@ -32,41 +32,41 @@ func (w *writer) updateRotationCounts(oldRing, ring keys.Ring) {
 		return
 	}
 	w.updateNeedsRecordCount(oldRing, ring)
-	before, after := phaseOf(oldRing), phaseOf(ring)
+	before, after := rotationPhaseOf(oldRing), rotationPhaseOf(ring)
 	if oldRing.BulkRotation == ring.BulkRotation && before == after {
 		return
 	}
 	sameRotation := oldRing.BulkRotation == ring.BulkRotation
 	w.editRotation(oldRing.BulkRotation, func(r *BulkRotation) {
 		switch before {
-		case phaseWaiting:
+		case phaseAwaitingKeySwitch:
 			r.Waiting--
 			switch {
-			case sameRotation && after == phaseRefilling: // counted below
-			case ring.BulkRotation == 0 && completedSwitch(oldRing, ring):
+			case sameRotation && after == phaseAwaitingNewStandby: // counted below
+			case ring.BulkRotation == 0 && didCompleteKeySwitch(oldRing, ring):
 				r.Switched++
 			default:
-				r.Dropped++
+				r.NumAbandoned++
 			}
-		case phaseRefilling:
-			r.Refilling--
+		case phaseAwaitingNewStandby:
+			r.NumAwaitingNewStandby--
 			if ring.BulkRotation == 0 && hasAllStandbys(ring) {
-				r.Refilled++
+				r.NumWithNewStandby++
 			}
 		}
 	})
 	w.editRotation(ring.BulkRotation, func(r *BulkRotation) {
 		switch after {
-		case phaseWaiting:
+		case phaseAwaitingKeySwitch:
 			r.Waiting++
-		case phaseRefilling:
-			r.Refilling++
-			if before != phaseRefilling || !sameRotation {
+		case phaseAwaitingNewStandby:
+			r.NumAwaitingNewStandby++
+			if before != phaseAwaitingNewStandby || !sameRotation {
 				r.Switched++
 			}
 		}
 	})
-	w.finishStageIfDone(oldRing.BulkRotation)
+	w.finishCanaryStageIfDone(oldRing.BulkRotation)
 }
 
 // hasAllStandbys reports whether ring has active keys, and a standby for each of them.
@@ -83,17 +83,18 @@ func hasAllStandbys(ring keys.Ring) bool {
 	return signing > 0
 }
 
-// completedSwitch reports whether a key switch that was pending in oldRing has happened in ring.
-func completedSwitch(oldRing, ring keys.Ring) bool {
+// didCompleteKeySwitch reports whether a key switch that was pending in oldRing has happened in
+// ring.
+func didCompleteKeySwitch(oldRing, ring keys.Ring) bool {
 	for a, pending := range oldRing.PendingSwitch {
-		if k, ok := ring.ActiveKey(a); ok && k.ID != pending.KeyID {
+		if k, ok := ring.ActiveKey(a); ok && k.ID != pending.OldKeyID {
 			return true
 		}
 	}
 	return false
 }
 
-// updateRotationExposure updates [BulkRotation.ExposedUntil] after the ring of d changes from
+// updateRotationExposure updates [BulkRotation.OldKeysCachedUntil] after the ring of d changes from
 // oldRing to ring.
 func (w *writer) updateRotationExposure(d *Domain, oldRing, ring keys.Ring) {
 	if number := max(ring.BulkRotation, oldRing.BulkRotation); number != 0 {
@@ -101,14 +102,14 @@ func (w *writer) updateRotationExposure(d *Domain, oldRing, ring keys.Ring) {
 	}
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
-		if before, _ := oldRing.KeyByID(k.ID); k.InUseUntil != before.InUseUntil && k.Stage == keys.Retired {
-			w.extendExposure(d, k, ring.ExposedUntil(k.ID, w.policy(d)))
+		if before, _ := oldRing.KeyByID(k.ID); k.RevocationPostponedUntil != before.RevocationPostponedUntil && k.Stage == keys.Retired {
+			w.extendRotationExposure(d, k, ring.ExposedUntil(k.ID, w.rotationPolicy(d)))
 		}
 	}
 }
 
-// recordReplacedKeys updates ExposedUntil and RevokedForSlot of the bulk rotation with the given
-// number, for the keys that the change from oldRing to ring replaced.
+// recordReplacedKeys updates OldKeysCachedUntil and RevokedForSlot of the bulk rotation with the
+// given number, for the keys that the change from oldRing to ring replaced.
 func (w *writer) recordReplacedKeys(number uint32, d *Domain, oldRing, ring keys.Ring) {
 	var until int64
 	var forSlot uint32
@@ -118,12 +119,12 @@ func (w *writer) recordReplacedKeys(number uint32, d *Domain, oldRing, ring keys
 		active, hasActive := ring.ActiveKey(a)
 		switches := hadActive && hasActive && old.ID != active.ID
 		if switches {
-			until = max(until, ring.ExposedUntil(old.ID, w.policy(d)))
+			until = max(until, ring.ExposedUntil(old.ID, w.rotationPolicy(d)))
 		}
 		if !switches && !isStarting {
 			continue
 		}
-		revokes := isStarting && ring.PendingSwitch[a].StoreCompromised && !oldRing.PendingSwitch[a].StoreCompromised
+		revokes := isStarting && ring.PendingSwitch[a].AllKeysLeaked && !oldRing.PendingSwitch[a].AllKeysLeaked
 		for _, k := range oldRing.Keys {
 			after, _ := ring.KeyByID(k.ID)
 			if k.Algorithm != a || k.Stage != keys.Retired {
@@ -131,7 +132,7 @@ func (w *writer) recordReplacedKeys(number uint32, d *Domain, oldRing, ring keys
 			}
 			if revokes && !k.PublicOnly {
 				// The retired key was compromised along with the rest of the store.
-				until = max(until, ring.ExposedUntil(k.ID, w.policy(d)))
+				until = max(until, ring.ExposedUntil(k.ID, w.rotationPolicy(d)))
 			}
 			if after.Stage == keys.Revoked && !(revokes && ring.PendingSwitch[a].OldKeyAction == keys.ActionRevoke) {
 				forSlot++
@@ -143,48 +144,48 @@ func (w *writer) recordReplacedKeys(number uint32, d *Domain, oldRing, ring keys
 	}
 	w.editRotation(number, func(r *BulkRotation) {
 		if !r.RollingBack {
-			r.ExposedUntil = max(r.ExposedUntil, until)
-			r.RevokedForSlot += forSlot
+			r.OldKeysCachedUntil = max(r.OldKeysCachedUntil, until)
+			r.NumRevokedToFreeSlot += forSlot
 		}
 	})
 }
 
-// extendExposure records that the retired key k stays published for longer than planned. The ring
-// no longer records which bulk rotation replaced it, so all that could have are updated.
-func (w *writer) extendExposure(d *Domain, k *keys.Key, until int64) {
+// extendRotationExposure records that the retired key k stays published for longer than planned.
+// The ring no longer records which bulk rotation replaced it, so all that could have are updated.
+func (w *writer) extendRotationExposure(d *Domain, k *keys.Key, until int64) {
 	var numbers []uint32
 	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
-		if r.ExposedUntil < until && r.includes(d) && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt) {
+		if r.OldKeysCachedUntil < until && r.includes(d) && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt) {
 			numbers = append(numbers, number)
 		}
 		return true
 	})
 	for _, number := range numbers {
-		w.editRotation(number, func(r *BulkRotation) { r.ExposedUntil = until })
+		w.editRotation(number, func(r *BulkRotation) { r.OldKeysCachedUntil = until })
 	}
 }
 
-// updateNeedsRecordCount updates [BulkRotation.NeedsRecord] after a ring changes from oldRing to
-// ring.
+// updateNeedsRecordCount updates [BulkRotation.NumAwaitingCustomerRecord] after a ring changes from
+// oldRing to ring.
 func (w *writer) updateNeedsRecordCount(oldRing, ring keys.Ring) {
-	before := waitsForCustomer(oldRing)
-	after := waitsForCustomer(ring)
+	before := switchAwaitsCustomerRecord(oldRing)
+	after := switchAwaitsCustomerRecord(ring)
 	if before == after && oldRing.BulkRotation == ring.BulkRotation {
 		return
 	}
 	if before {
-		w.editRotation(oldRing.BulkRotation, func(r *BulkRotation) { r.NeedsRecord-- })
+		w.editRotation(oldRing.BulkRotation, func(r *BulkRotation) { r.NumAwaitingCustomerRecord-- })
 	}
 	if after {
-		w.editRotation(ring.BulkRotation, func(r *BulkRotation) { r.NeedsRecord++ })
-		w.finishStageIfDone(ring.BulkRotation) // this may have been the last blocking domain
+		w.editRotation(ring.BulkRotation, func(r *BulkRotation) { r.NumAwaitingCustomerRecord++ })
+		w.finishCanaryStageIfDone(ring.BulkRotation) // this may have been the last blocking domain
 	}
 }
 
-// waitsForCustomer reports whether ring has a pending switch in a bulk rotation that cannot
-// complete until the customer adds a record.
-func waitsForCustomer(ring keys.Ring) bool {
-	if phaseOf(ring) != phaseWaiting {
+// switchAwaitsCustomerRecord reports whether ring has a pending switch in a bulk rotation that
+// cannot complete until the customer adds a record.
+func switchAwaitsCustomerRecord(ring keys.Ring) bool {
+	if rotationPhaseOf(ring) != phaseAwaitingKeySwitch {
 		return false
 	}
 	for a := range ring.PendingSwitch {
@@ -195,26 +196,26 @@ func waitsForCustomer(ring keys.Ring) bool {
 	return false
 }
 
-// updatePastedCounts updates [BulkRotation.RemainingTXTKeys] after a domain changes, and completes
-// the rotations that were waiting for it. A ring does not record which rotation replaced a key, so
-// all of them are examined.
-func (w *writer) updatePastedCounts(old, d *Domain, oldRing, ring keys.Ring) {
-	for _, number := range w.adjustPastedCounts(old, d, oldRing, ring) {
-		w.finishStageIfDone(number)
+// updateTXTKeyCountsAndFinish updates [BulkRotation.NumOldTXTKeysPublished] after a domain changes,
+// and completes the rotations that were waiting for it. A ring does not record which rotation
+// replaced a key, so all of them are examined.
+func (w *writer) updateTXTKeyCountsAndFinish(old, d *Domain, oldRing, ring keys.Ring) {
+	for _, number := range w.adjustTXTKeyCounts(old, d, oldRing, ring) {
+		w.finishCanaryStageIfDone(number)
 	}
 }
 
-// adjustPastedCounts is like updatePastedCounts, but only updates the counters. It returns the
-// numbers of the affected rotations.
-func (w *writer) adjustPastedCounts(old, d *Domain, oldRing, ring keys.Ring) (changed []uint32) {
-	before := oldRing.RevokedTXTKeys()
-	after := ring.RevokedTXTKeys()
+// adjustTXTKeyCounts is like updateTXTKeyCountsAndFinish, but only updates the counters. It returns
+// the numbers of the affected rotations.
+func (w *writer) adjustTXTKeyCounts(old, d *Domain, oldRing, ring keys.Ring) (changed []uint32) {
+	before := oldRing.RevokedKeysWithTXTCopy()
+	after := ring.RevokedKeysWithTXTCopy()
 	if old.Tenant == d.Tenant && slices.Equal(before, after) {
 		return nil
 	}
 	for _, r := range w.rotations.byNumber.Values() {
 		if delta := r.countReplacedKeys(d, ring, after) - r.countReplacedKeys(old, oldRing, before); delta != 0 {
-			w.editRotation(r.Number, func(r *BulkRotation) { r.RemainingTXTKeys = uint32(max(0, int(r.RemainingTXTKeys)+delta)) })
+			w.editRotation(r.Number, func(r *BulkRotation) { r.NumOldTXTKeysPublished = uint32(max(0, int(r.NumOldTXTKeysPublished)+delta)) })
 			changed = append(changed, r.Number)
 		}
 	}

@@ -3,7 +3,7 @@ package state
 import "testing"
 
 func TestRotationETAExtrapolatesWhenLate(t *testing.T) {
-	r := BulkRotation{StartedAt: 1000, State: RotationRunning, Started: 100, Waiting: 75, Switched: 25, RotationSpec: RotationSpec{Total: 200, ExpectedEndAt: 1600}}
+	r := BulkRotation{StartedAt: 1000, State: RotationRunning, NumDomainsStarted: 100, Waiting: 75, Switched: 25, RotationSpec: RotationSpec{Total: 200, ExpectedEndAt: 1600}}
 	if got := r.ETA(1100); got != 1600 {
 		t.Errorf("ETA on schedule = %d, want 1600", got)
 	}

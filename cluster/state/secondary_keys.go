@@ -2,14 +2,14 @@ package state
 
 // This file describes how secondaries affect key rotation.
 
-// EmergencySecondaryTimeout is how long an emergency rotation waits for secondaries to serve the
+// EmergencyWaitForSecondaries is how long an emergency rotation waits for secondaries to serve the
 // new key, in seconds. It is short because an attacker can sign with the old key in the meantime.
-const EmergencySecondaryTimeout = 10 * 60
+const EmergencyWaitForSecondaries = 10 * 60
 
-// HasUncountedQueries reports whether receivers may query secondaries for the keys of d. authd
+// SecondariesMayServeKeys reports whether receivers may query secondaries for the keys of d. authd
 // cannot count those queries, so a retired key is assumed to be in use for the policy's maximum
 // time.
-func (st State) HasUncountedQueries(d *Domain) bool {
+func (st State) SecondariesMayServeKeys(d *Domain) bool {
 	for s := range st.PlatformConfig().Secondaries() {
 		if s.MayBeQueried() && s.ServesKeys(d.Mode) {
 			return true

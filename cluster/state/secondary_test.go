@@ -19,7 +19,7 @@ func fakeTSIGSecret(label string, fill byte) *nodes.Secret {
 }
 
 func newPutSecondary(label, address string) platform.PutSecondary {
-	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: fakeTSIGSecret(label, 1), ServesDelegated: false, SignsZones: false, Notify: nil}
+	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: fakeTSIGSecret(label, 1), ServesDelegatedZones: false, SignsZones: false, NotifyTargets: nil}
 }
 
 // platformRRsetText returns the values of an RRset in a platform zone, separated by spaces.
@@ -42,14 +42,14 @@ func platformRRsetText(t *testing.T, st State, apex, owner string, typ zone.Type
 func TestRestoreKeepsSecondaries(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newPutSecondary("removed", "203.0.113.53"))
-	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
+	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
 	backup := f.st
-	f.mustApply(platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, FullySigned: true})
+	f.mustApply(platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true})
 	f.mustApply(platform.RemoveSecondary{Name: "removed", Immediate: true})
-	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}}})
+	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}}})
 	f.mustApply(newPutSecondary("www", "203.0.113.54"))
 	f.mustApply(newPutSecondary("added", "203.0.113.55"))
-	f.mustApply(platform.RecordSecondaryStatus{Name: "added", Listed: new(true)})
+	f.mustApply(platform.RecordSecondaryStatus{Name: "added", ListedInNS: new(true)})
 	names := func(st State) (all []string) {
 		for s := range st.PlatformConfig().Secondaries() {
 			all = append(all, s.Name)
@@ -71,7 +71,7 @@ func TestRestoreKeepsSecondaries(t *testing.T) {
 	}
 	dnssecStatus := func(st State) [2]bool {
 		p, _ := st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
-		return [2]bool{p.HasDS && p.DSChangedAt != 0, p.FullySignedSince != 0}
+		return [2]bool{p.HasDS && p.DSChangedAt != 0, p.AllServersSignSince != 0}
 	}
 	if got := dnssecStatus(next); got != [2]bool{true, true} {
 		t.Errorf("DS and fully signed status after the restore = %v, want both kept", got)

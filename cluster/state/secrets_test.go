@@ -36,21 +36,21 @@ func TestPutAndResealSecret(t *testing.T) {
 		}
 	}
 	f.mustApply(SetKEK{2})
-	if backlog := f.st.ResealBacklog(); backlog != 1 {
-		t.Errorf("ResealBacklog() = %d, want 1", backlog)
+	if backlog := f.st.NumKeysToReseal(); backlog != 1 {
+		t.Errorf("NumKeysToReseal() = %d, want 1", backlog)
 	}
 	old := other.Secret.Sealed
 	for name, h := range map[string]ResealedKey{
-		"wrong old prefix": {Secret: nodes.RootSecretName, OldPrefix: sealed(1, 7)[:14], Sealed: sealed(2, 9)},
-		"no such secret":   {Secret: "x", OldPrefix: old[:14], Sealed: sealed(2, 9)},
+		"wrong old prefix": {Secret: nodes.RootSecretName, OldCiphertextPrefix: sealed(1, 7)[:14], Sealed: sealed(2, 9)},
+		"no such secret":   {Secret: "x", OldCiphertextPrefix: old[:14], Sealed: sealed(2, 9)},
 	} {
 		if f.mustApply(Reseal{[]ResealedKey{h}}).Changed {
 			t.Errorf("%s: Changed = true, want false", name)
 		}
 	}
-	f.mustApply(Reseal{[]ResealedKey{{Secret: nodes.RootSecretName, OldPrefix: old[:14], Sealed: sealed(2, 9)}}})
-	if s, ok := f.st.Nodes().Secret(nodes.RootSecretName); !ok || !bytes.Equal(s.Sealed, sealed(2, 9)) || f.st.ResealBacklog() != 0 {
-		t.Errorf("after Reseal: secret = %v, backlog = %d; want the resealed secret, 0", s, f.st.ResealBacklog())
+	f.mustApply(Reseal{[]ResealedKey{{Secret: nodes.RootSecretName, OldCiphertextPrefix: old[:14], Sealed: sealed(2, 9)}}})
+	if s, ok := f.st.Nodes().Secret(nodes.RootSecretName); !ok || !bytes.Equal(s.Sealed, sealed(2, 9)) || f.st.NumKeysToReseal() != 0 {
+		t.Errorf("after Reseal: secret = %v, backlog = %d; want the resealed secret, 0", s, f.st.NumKeysToReseal())
 	}
 	if _, ok := f.st.WithoutSecrets().Nodes().Secret(nodes.RootSecretName); ok {
 		t.Error("WithoutSecrets() still has the root secret")

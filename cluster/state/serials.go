@@ -13,20 +13,20 @@ import (
 // and only this file decides that. A secondary transfers a zone only if its serial increased, and a
 // needless increase costs every secondary a transfer request. The catalog's serial follows the set
 // of delegated zones in the same way. For the serials of the delegated zones themselves, see
-// bumpSerial.
+// bumpDomainSerial.
 
-// serialJumpMargin is added to serials after a restore or recovery, when it is unknown which ones
-// have been served. Serials track Unix time, so it corresponds to twelve days.
-const serialJumpMargin = 1 << 20
+// serialJumpAfterRestore is added to serials after a restore or recovery, when it is unknown which
+// ones have been served. Serials track Unix time, so it corresponds to twelve days.
+const serialJumpAfterRestore = 1 << 20
 
-// An entryBaseline holds the previous versions of the objects that the current log entry has
+// An versionsBeforeEntry holds the previous versions of the objects that the current log entry has
 // changed, to decide which serials to raise.
-type entryBaseline struct {
-	at         int64 // time of the last successful command
-	answers    map[ID]zone.Answers
-	zones      map[uint32]*zone.Platform
-	pools      map[uint32]*platform.Pool
-	minSerials map[uint32]uint32 // by zone number, the serials that RaiseSerial must exceed
+type versionsBeforeEntry struct {
+	lastCommandAt   int64 // time of the last successful command
+	answers         map[ID]zone.Answers
+	zones           map[uint32]*zone.Platform
+	pools           map[uint32]*platform.Pool
+	minSerialByZone map[uint32]uint32 // by zone number, the serials that RaiseSerial must exceed
 }
 
 // setIfAbsent stores old under key unless m already has that key. It does nothing if m is nil,
@@ -41,26 +41,26 @@ func setIfAbsent[K comparable, V any](m map[K]V, key K, old V) {
 }
 
 func (w *writer) beginEntry() {
-	if w.baseline.answers == nil {
-		w.baseline = entryBaseline{0, make(map[ID]zone.Answers), make(map[uint32]*zone.Platform), make(map[uint32]*platform.Pool), make(map[uint32]uint32)}
+	if w.beforeEntry.answers == nil {
+		w.beforeEntry = versionsBeforeEntry{0, make(map[ID]zone.Answers), make(map[uint32]*zone.Platform), make(map[uint32]*platform.Pool), make(map[uint32]uint32)}
 	}
-	clear(w.baseline.answers)
-	clear(w.baseline.zones)
-	clear(w.baseline.pools)
-	clear(w.baseline.minSerials)
+	clear(w.beforeEntry.answers)
+	clear(w.beforeEntry.zones)
+	clear(w.beforeEntry.pools)
+	clear(w.beforeEntry.minSerialByZone)
 }
 
-// raiseSerials completes a log entry by raising the serials of the platform zones and the catalog
-// whose records changed.
-func (w *writer) raiseSerials() {
+// raiseChangedZoneSerials completes a log entry by raising the serials of the platform zones and
+// the catalog whose records changed.
+func (w *writer) raiseChangedZoneSerials() {
 	changed := make(map[uint32]bool)
-	for number, old := range w.baseline.zones {
+	for number, old := range w.beforeEntry.zones {
 		if cur, ok := w.platformConfig.ZoneByNumber(number); ok && !cur.Answers().SameRecords(old) {
 			changed[number] = true
 		}
 	}
-	for number, old := range w.baseline.pools {
-		if cur, ok := w.platformConfig.Pool(old.ID); ok && cur.Number == number && !cur.SameTargetRecords(old) {
+	for number, old := range w.beforeEntry.pools {
+		if cur, ok := w.platformConfig.Pool(old.ID); ok && cur.Number == number && !cur.SamePlatformZoneRecords(old) {
 			// It is not tracked which zones hold the names of the pool's domains.
 			for p := range w.platformConfig.AllZones() {
 				changed[p.Number] = changed[p.Number] || p.DomainCount() > 0
@@ -69,8 +69,8 @@ func (w *writer) raiseSerials() {
 	}
 	// Count additions and removals, which cancel out if a zone only moved to another domain.
 	members := make(map[zone.Name]int)
-	for id, old := range w.baseline.answers {
-		r, _ := w.domains.Get(id.key())
+	for id, old := range w.beforeEntry.answers {
+		r, _ := w.domains.Get(id.tableKey())
 		if oldApex, newApex := old.Zone(), r.answers.Zone(); oldApex != newApex {
 			members[oldApex]--
 			members[newApex]++
@@ -81,14 +81,14 @@ func (w *writer) raiseSerials() {
 	}
 	maps.DeleteFunc(members, func(apex zone.Name, n int) bool { return apex == "" || n == 0 })
 	if catalog := w.platformConfig.CatalogSerial(); catalog != 0 && len(members) > 0 {
-		w.platformConfig.SetCatalogSerial(nextSerial(catalog, w.baseline.at))
+		w.platformConfig.SetCatalogSerial(nextSerial(catalog, w.beforeEntry.lastCommandAt))
 	}
 	w.setSerials(func(p *platform.Zone) uint32 {
 		serial := p.Serial
 		if changed[p.Number] {
-			serial = nextSerial(serial, w.baseline.at)
+			serial = nextSerial(serial, w.beforeEntry.lastCommandAt)
 		}
-		if floor, ok := w.baseline.minSerials[p.Number]; ok {
+		if floor, ok := w.beforeEntry.minSerialByZone[p.Number]; ok {
 			// A serial may increase by at most 2^31-1 at once (RFC 1982, section 3.1). A further
 			// command covers the rest.
 			serial = laterSerial(serial, p.Serial+min(floor-p.Serial+1, 1<<31-1))
@@ -99,7 +99,7 @@ func (w *writer) raiseSerials() {
 
 func (w *writer) setSerials(next func(*platform.Zone) uint32) {
 	for _, number := range w.platformConfig.SetSerials(next) {
-		w.delta.addSerial(number)
+		w.delta.addZoneSerialChange(number)
 	}
 }
 
@@ -115,24 +115,24 @@ func laterSerial(a, b uint32) uint32 {
 	return a
 }
 
-// jumpSerials raises the serials of all zones past any that may have been served. The state in w is
-// about to replace live.
-func (w *writer) jumpSerials(live *tables, at int64) {
+// jumpSerialsPastServed raises the serials of all zones past any that may have been served. The
+// state in w is about to replace live.
+func (w *writer) jumpSerialsPastServed(live *tables, at int64) {
 	w.setSerials(func(p *platform.Zone) uint32 {
 		serial := laterSerial(p.Serial, uint32(at))
 		if liveZone, ok := live.platformConfig.ZoneByApex(p.Apex); ok {
 			serial = laterSerial(serial, liveZone.Serial)
 		}
-		return serial + serialJumpMargin
+		return serial + serialJumpAfterRestore
 	})
 	serial := w.platformConfig.CatalogSerial()
 	liveSerial := live.platformConfig.CatalogSerial()
 	if serial == 0 && liveSerial == 0 {
 		return // no secondary transfers delegated zones
 	}
-	w.platformConfig.SetCatalogSerial(laterSerial(laterSerial(serial, liveSerial), uint32(at)) + serialJumpMargin)
+	w.platformConfig.SetCatalogSerial(laterSerial(laterSerial(serial, liveSerial), uint32(at)) + serialJumpAfterRestore)
 	for _, p := range slices.Collect(w.platformConfig.Pools()) {
-		w.platformConfig.RaisePoolSerial(w, p.ID, serialJumpMargin)
+		w.platformConfig.RaisePoolSerial(w, p.ID, serialJumpAfterRestore)
 	}
 }
 
@@ -149,10 +149,10 @@ func (w clusterRules) raiseSerial(c RaiseSerial) Result {
 	if !ok {
 		return rejected(apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex)))
 	}
-	floor, ok := w.baseline.minSerials[p.Number]
+	floor, ok := w.beforeEntry.minSerialByZone[p.Number]
 	if int32(c.ReportedSerial-p.Serial) < 0 || ok && laterSerial(floor, c.ReportedSerial) == floor {
 		return resultUnchanged
 	}
-	w.baseline.minSerials[p.Number] = c.ReportedSerial
+	w.beforeEntry.minSerialByZone[p.Number] = c.ReportedSerial
 	return resultChanged
 }

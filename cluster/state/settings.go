@@ -15,35 +15,36 @@ type Settings struct {
 	// Brand is the prefix of the record names that customers add, which keeps them distinct from
 	// other senders' records. It defaults to the first label of the first platform zone.
 	Brand string `cbor:"3,keyasint,omitempty" json:"brand"`
-	// FallbackParent, if not empty, is the platform's domain under which each tenant gets a
-	// [FallbackDomain].
-	FallbackParent zone.Name `cbor:"5,keyasint,omitempty" json:"rewrite_below,omitempty"`
-	// FallbackTenant is the tenant that owned FallbackParent when it was chosen. If the
+	// FromRewriteBase, if not empty, is the platform's domain under which each tenant gets a
+	// [FromRewriteDomain].
+	FromRewriteBase zone.Name `cbor:"5,keyasint,omitempty" json:"rewrite_below,omitempty"`
+	// FromRewriteBaseOwner is the tenant that owned FromRewriteBase when it was chosen. If the
 	// registration lapses and another tenant verifies the domain, fallback sending stops. Apply
 	// sets this field.
-	FallbackTenant string `cbor:"6,keyasint,omitempty" json:"-"`
+	FromRewriteBaseOwner string `cbor:"6,keyasint,omitempty" json:"-"`
 
 	// The embedded settings affect the platform zones, and are stored in [platform.Config].
 	platform.Settings
 
-	// DemoTenant names a tenant whose domains are verified despite VerificationDisabled. It may be
-	// empty or AllTenants.
-	DemoTenant string `cbor:"9,keyasint,omitempty" json:"demo_tenant,omitempty"`
+	// AlwaysVerifyTenant names a tenant whose domains are verified despite VerificationDisabled. It
+	// may be empty or VerifyAllTenants.
+	AlwaysVerifyTenant string `cbor:"9,keyasint,omitempty" json:"demo_tenant,omitempty"`
 }
 
-// AllTenants is the DemoTenant of a cluster in which authd dev simulates the DNS of all customers.
-const AllTenants = "*"
+// VerifyAllTenants is the AlwaysVerifyTenant of a cluster in which authd dev simulates the DNS of
+// all customers.
+const VerifyAllTenants = "*"
 
 // RequiresVerification reports whether d must be verified by a check of the customer's DNS.
 func (s Settings) RequiresVerification(d *Domain) bool {
-	return !s.VerificationDisabled || s.DemoTenant == AllTenants || s.DemoTenant != "" && d.Tenant == s.DemoTenant
+	return !s.VerificationDisabled || s.AlwaysVerifyTenant == VerifyAllTenants || s.AlwaysVerifyTenant != "" && d.Tenant == s.AlwaysVerifyTenant
 }
 
 // Settings returns the cluster's settings.
 func (st State) Settings() Settings { return st.tables().settings() }
 
 func (t *tables) settings() Settings {
-	s := t.ownSettings
+	s := t.nonPlatformSettings
 	s.Settings = t.platformConfig.Settings()
 	return s
 }
@@ -51,18 +52,18 @@ func (t *tables) settings() Settings {
 // Bootstrapped reports whether the cluster's initial state has been committed. Until then, a node
 // is waiting for its peers and has no tokens or domains. A bootstrapped cluster may also have no
 // tokens, because root on a node needs none.
-func (st State) Bootstrapped() bool { return st.tables().ownSettings.ClusterID != "" }
+func (st State) Bootstrapped() bool { return st.tables().nonPlatformSettings.ClusterID != "" }
 
-// storeOwnSettings stores s without the part that platform.Config holds.
-func (t *tables) storeOwnSettings(s Settings) {
+// storeNonPlatformSettings stores s without the part that platform.Config holds.
+func (t *tables) storeNonPlatformSettings(s Settings) {
 	s.Settings = platform.Settings{}
-	t.ownSettings = s
+	t.nonPlatformSettings = s
 }
 
 // setSettings validates and stores the cluster's settings.
 func (w clusterRules) setSettings(c SetSettings) Result {
 	old := w.settings()
-	s := apply.Merge(old, c.Base, c.Settings)
+	s := apply.ThreeWayMerge(old, c.MergeBase, c.Settings)
 	if r := apply.CheckDisplayText("cluster_id", s.ClusterID); r != nil {
 		return rejected(r)
 	}
@@ -73,18 +74,18 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 		return rejected(apply.Invalid("brand", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
 	}
 	var r *apply.Rejection
-	s.FallbackTenant, r = w.checkFallbackParent(s.FallbackParent)
+	s.FromRewriteBaseOwner, r = w.checkFromRewriteBase(s.FromRewriteBase)
 	if r != nil {
 		return rejected(r)
 	}
-	s.Settings = s.Settings.WithDerivedPolicy(old.Settings)
+	s.Settings = s.Settings.WithDerivedDMARCPolicyName(old.Settings)
 	if s == old {
 		return resultUnchanged
 	}
 	if r := w.platformConfig.SetSettings(w, s.Settings); r != nil {
 		return rejected(r)
 	}
-	w.storeOwnSettings(s)
+	w.storeNonPlatformSettings(s)
 	w.emitClusterEvent("cluster.changed")
 	return resultChanged
 }
@@ -94,7 +95,7 @@ func (w *writer) emitClusterEvent(eventType string) {
 	data.AddString("id", s.ClusterID)
 	data.AddInt("kek_version", int64(w.kekVersion))
 	data.AddBool("verification_off", s.VerificationDisabled)
-	data.AddBool("hidden_nodes", s.HiddenNodes)
+	data.AddBool("hidden_nodes", s.HideNodesBehindSecondaries)
 	if s.DMARCReportHost != "" {
 		data.AddString("reports", s.DMARCReportHost.Host())
 	}

@@ -21,20 +21,20 @@ func (w domainRules) addSetupLink(c AddSetupLink) Result {
 	switch {
 	case d.State == DomainDeleting:
 		result.Rejection = domainConflict([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", apply.QuoteName(d.Name))
-	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+maxClockSkew:
+	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+setupLinkMaxClockSkew:
 		result.Rejection = apply.Invalid("expires_at", "a link ends in the future, and at most %d days from now", MaxSetupLinkTTL/(24*3600))
 	default:
 		data := apply.NewEventData()
 		data.AddTime("expires_at", c.ExpiresAt)
-		w.emitForDomain("domain.link_added", d, data)
+		w.emitDataForDomain("domain.link_added", d, data)
 		result.Changed = true
 	}
 	return result
 }
 
-// maxClockSkew is the difference between two nodes' clocks that is tolerated in a setup link's
-// expiry, in seconds.
-const maxClockSkew = 3600
+// setupLinkMaxClockSkew is the difference between two nodes' clocks that is tolerated in a setup
+// link's expiry, in seconds.
+const setupLinkMaxClockSkew = 3600
 
 // revokeSetupLinks invalidates all links to a domain's setup page. The links are not stored, so it
 // increments the generation with which they are signed.
@@ -44,9 +44,9 @@ func (w domainRules) revokeSetupLinks(c RevokeSetupLinks) Result {
 		return rejected(r)
 	}
 	d := *old
-	d.LinkGeneration++
+	d.SetupLinkGeneration++
 	w.storeDomain(old, &d)
-	w.emitForDomain("domain.links_revoked", &d, apply.NewEventData())
+	w.emitDataForDomain("domain.links_revoked", &d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }
 
@@ -58,14 +58,14 @@ type RequestSetupLink struct {
 
 func (RequestSetupLink) Code() apply.Code { return 59 }
 
-// linkRequestCooldown is the minimum time between two link request events for one domain, in
+// setupLinkRequestCooldown is the minimum time between two link request events for one domain, in
 // seconds. Anyone with an expired link can repeat the request.
-const linkRequestCooldown = 24 * 3600
+const setupLinkRequestCooldown = 24 * 3600
 
-// RequestedLinkRecently reports whether the customer requested a new setup link in the day before
-// the given time.
-func (d *Domain) RequestedLinkRecently(at int64) bool {
-	return at < d.LinkRequestedAt+linkRequestCooldown
+// RequestedSetupLinkRecently reports whether the customer requested a new setup link in the day
+// before the given time.
+func (d *Domain) RequestedSetupLinkRecently(at int64) bool {
+	return at < d.SetupLinkRequestedAt+setupLinkRequestCooldown
 }
 
 func (w domainRules) requestSetupLink(c RequestSetupLink) Result {
@@ -76,12 +76,12 @@ func (w domainRules) requestSetupLink(c RequestSetupLink) Result {
 	if old.State == DomainDeleting {
 		return rejected(domainConflict([]ID{old.ID}, "domain", "%s is leaving, so there is nothing to set up", apply.QuoteName(old.Name)))
 	}
-	if old.RequestedLinkRecently(w.time) {
+	if old.RequestedSetupLinkRecently(w.time) {
 		return Result{ID: c.Domain}
 	}
 	d := *old
-	d.LinkRequestedAt = w.time
+	d.SetupLinkRequestedAt = w.time
 	w.storeDomain(old, &d)
-	w.emitForDomain("domain.link_wanted", &d, apply.NewEventData())
+	w.emitDataForDomain("domain.link_wanted", &d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }

@@ -16,49 +16,55 @@ import (
 // used. Otherwise an attacker's mail with a customer's From: address would get that customer's
 // signature.
 
-// A Sender is a set of domains: those that may sign a message, or those for which a token acts.
-// A domain is in the set if both its tenant and its pool match. The zero Sender allows nothing.
-type Sender struct {
+// A DomainFilter is a set of domains: those that may sign a message, or those for which a token
+// acts. A domain is in the set if both its tenant and its pool match. The zero Sender allows
+// nothing.
+type DomainFilter struct {
 	Tenant    string
 	AnyTenant bool // every tenant matches, and Tenant is empty
 	Pools     []string
 	AnyPool   bool // every pool matches, and Pools is empty
 }
 
-// AnySender returns the Sender that allows every domain.
-func AnySender() Sender { return Sender{AnyTenant: true, AnyPool: true} }
+// AllDomainsFilter returns the Sender that allows every domain.
+func AllDomainsFilter() DomainFilter { return DomainFilter{AnyTenant: true, AnyPool: true} }
 
-// TenantSender returns the Sender that allows the domains of one tenant, in any pool.
-func TenantSender(tenant string) Sender { return Sender{Tenant: tenant, AnyPool: true} }
-
-// TokenSender returns the domains for which t acts. Its scope decides what it may do with them.
-func TokenSender(t *accounts.AccessToken) Sender {
-	tenant := cmp.Or(t.Scope.Tenant(), t.Tenant)
-	return Sender{Tenant: tenant, AnyTenant: tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
+// TenantDomainFilter returns the Sender that allows the domains of one tenant, in any pool.
+func TenantDomainFilter(tenant string) DomainFilter {
+	return DomainFilter{Tenant: tenant, AnyPool: true}
 }
 
-// ForTenant returns the part of s that belongs to tenant. It never allows more than s does.
-func (s Sender) ForTenant(tenant string) Sender {
+// TokenDomainFilter returns the domains for which t acts. Its scope decides what it may do with
+// them.
+func TokenDomainFilter(t *accounts.AccessToken) DomainFilter {
+	tenant := cmp.Or(t.Scope.Tenant(), t.Tenant)
+	return DomainFilter{Tenant: tenant, AnyTenant: tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
+}
+
+// NarrowToTenant returns the part of s that belongs to tenant. It never allows more than s does.
+func (s DomainFilter) NarrowToTenant(tenant string) DomainFilter {
 	if !s.AllowsTenant(tenant) {
-		return Sender{}
+		return DomainFilter{}
 	}
-	return Sender{Tenant: tenant, Pools: s.Pools, AnyPool: s.AnyPool}
+	return DomainFilter{Tenant: tenant, Pools: s.Pools, AnyPool: s.AnyPool}
 }
 
 // Allows reports whether d is in s.
-func (s Sender) Allows(d *Domain) bool { return s.AllowsTenant(d.Tenant) && s.AllowsPool(d.Pool) }
+func (s DomainFilter) Allows(d *Domain) bool { return s.AllowsTenant(d.Tenant) && s.AllowsPool(d.Pool) }
 
 // AllowsTenant reports whether tenant matches s. The empty tenant stands for the platform, and
 // matches only if every tenant does.
-func (s Sender) AllowsTenant(tenant string) bool {
+func (s DomainFilter) AllowsTenant(tenant string) bool {
 	return s.AnyTenant || tenant != "" && tenant == s.Tenant
 }
 
 // AllowsPool reports whether pool matches s.
-func (s Sender) AllowsPool(pool string) bool { return s.AnyPool || slices.Contains(s.Pools, pool) }
+func (s DomainFilter) AllowsPool(pool string) bool {
+	return s.AnyPool || slices.Contains(s.Pools, pool)
+}
 
 // Covers reports whether s matches every tenant and every pool that o matches.
-func (s Sender) Covers(other Sender) bool {
+func (s DomainFilter) Covers(other DomainFilter) bool {
 	tenants := s.AnyTenant || !other.AnyTenant && other.Tenant == s.Tenant
 	pools := s.AnyPool || !other.AnyPool && !slices.ContainsFunc(other.Pools, func(p string) bool { return !s.AllowsPool(p) })
 	return tenants && pools
@@ -74,7 +80,7 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool 
 	if t == nil || k.PublicOnly {
 		return false
 	}
-	s := TokenSender(t)
+	s := TokenDomainFilter(t)
 	isSigner := t.Scope == accounts.ScopeSigner
 	switch {
 	case t.Scope == accounts.ScopeAdmin, isSigner && s.AnyTenant && s.AnyPool:
@@ -88,8 +94,8 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool 
 	case s.Allows(d):
 		return true
 	case !s.AnyTenant:
-		// The tenant's mail servers also sign for its [FallbackDomain].
-		return d.SendingTenant == s.Tenant && s.AllowsPool(d.Pool)
+		// The tenant's mail servers also sign for its [FromRewriteDomain].
+		return d.FromRewriteTenant == s.Tenant && s.AllowsPool(d.Pool)
 	}
 	return slices.ContainsFunc(s.Pools, func(id string) bool {
 		p, ok := st.PlatformConfig().Pool(id)
@@ -100,13 +106,13 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool 
 // CanSign reports whether signers may use the keys of d: it is verified or degraded, and not
 // suspended.
 func (st State) CanSign(d *Domain) bool {
-	return (d.State == DomainVerified || d.State == DomainDegraded) && !st.tables().isSuspended(d)
+	return (d.State == DomainVerified || d.State == DomainDegraded) && !st.tables().isDomainTenantSuspended(d)
 }
 
 // SigningScope returns the highest name for which d signs, which is its own name or an ancestor.
 func (d *Domain) SigningScope() zone.Name {
-	top := max(d.ScopeLabels, d.ScopeLimitLabels)
-	if d.ScopeLabels == 0 || d.VerifiedAt == 0 {
+	top := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount)
+	if d.SigningScopeLabelCount == 0 || d.VerifiedAt == 0 {
 		return d.Name
 	}
 	return ancestorWithLabels(d.Name, int(top))
@@ -121,13 +127,13 @@ func ancestorWithLabels(n zone.Name, labels int) zone.Name {
 	return n
 }
 
-// CustomerZone returns the apex of the DNS zone in which the customer adds the records for d. It
-// defaults to the registered domain.
-func (d *Domain) CustomerZone() zone.Name {
-	if d.ZoneLabels == 0 {
+// CustomerZoneApex returns the apex of the DNS zone in which the customer adds the records for d.
+// It defaults to the registered domain.
+func (d *Domain) CustomerZoneApex() zone.Name {
+	if d.ZoneApexLabelCount == 0 {
 		return cmp.Or(d.RegisteredDomain, d.Name)
 	}
-	return ancestorWithLabels(d.Name, int(d.ZoneLabels))
+	return ancestorWithLabels(d.Name, int(d.ZoneApexLabelCount))
 }
 
 // ExpectedSigningScope returns the signing scope that d will have once the customer has added its
@@ -136,16 +142,17 @@ func (d *Domain) ExpectedSigningScope(apex zone.Name) zone.Name {
 	if d.VerifiedAt != 0 || !d.Name.In(apex) {
 		return d.SigningScope()
 	}
-	return ancestorWithLabels(d.Name, max(apex.NumLabels(), int(d.ScopeLimitLabels)))
+	return ancestorWithLabels(d.Name, max(apex.NumLabels(), int(d.ScopeLimitLabelCount)))
 }
 
 const (
 	// maxSigningCandidates limits the domains that are compared for one message. The owner of a
 	// zone can create any number of domains that sign for it.
 	maxSigningCandidates = 1000
-	// maxSubtreeScan limits the domains below a name, of any tenant, that are examined for one
-	// message. A platform may have a million tenants' domains below one of its own names.
-	maxSubtreeScan = 10_000
+	// maxSubdomainsScannedPerMessage limits the domains below a name, of any tenant, that are
+	// examined for one message. A platform may have a million tenants' domains below one of its own
+	// names.
+	maxSubdomainsScannedPerMessage = 10_000
 	// publicSuffixSampleSize is the number of domains below a name that are sampled to recognize it
 	// as a public suffix and skip the full scan.
 	publicSuffixSampleSize = 500
@@ -173,7 +180,7 @@ const (
 // If a suspended tenant has verified the name or an ancestor, no domain signs, because the message
 // may be that tenant's and would go out with another's signature. This does not apply if s excludes
 // the suspended tenant.
-func (st State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, reason UnsignedReason) {
+func (st State) SigningDomainFor(from zone.Name, s DomainFilter) (best *Domain, reason UnsignedReason) {
 	for n := from; n != zone.Root; n = n.Parent() {
 		if st.IsBlockedBySuspension(n, s) {
 			return nil, UnsignedSuspended
@@ -194,125 +201,126 @@ func (st State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, reason
 // IsBlockedBySuspension reports whether a suspended tenant that s allows has a verified or degraded
 // domain named exactly n. The domain's pool is ignored, because the tenant may send through any
 // mail server.
-func (st State) IsBlockedBySuspension(n zone.Name, s Sender) bool {
+func (st State) IsBlockedBySuspension(n zone.Name, s DomainFilter) bool {
 	t := st.tables()
-	return slices.ContainsFunc(t.indexes[byName].lookup(n), func(id ID) bool { return t.blocksSigning(id, s) })
+	return slices.ContainsFunc(t.indexes[indexByName].lookup(n), func(id ID) bool { return t.isBlockingSuspendedDomain(id, s) })
 }
 
-// blocksSigning reports whether the domain id is verified or degraded, and belongs to a suspended
-// tenant that s allows.
-func (t *tables) blocksSigning(id ID, s Sender) bool {
-	d, ok := t.headOf(id)
-	return ok && s.AllowsTenant(d.Tenant) && (d.State == DomainVerified || d.State == DomainDegraded) && t.isSuspended(&d)
+// isBlockingSuspendedDomain reports whether the domain id is verified or degraded, and belongs to a
+// suspended tenant that s allows.
+func (t *tables) isBlockingSuspendedDomain(id ID, s DomainFilter) bool {
+	d, ok := t.domainBasicFields(id)
+	return ok && s.AllowsTenant(d.Tenant) && (d.State == DomainVerified || d.State == DomainDegraded) && t.isDomainTenantSuspended(&d)
 }
 
 // HasPendingSigningDomain reports whether a pending or lost domain in s, at or below n, will sign
 // for n once the customer has added its records.
-func (st State) HasPendingSigningDomain(n zone.Name, s Sender) bool {
+func (st State) HasPendingSigningDomain(n zone.Name, s DomainFilter) bool {
 	t := st.tables()
-	if sample := t.indexes[byName].inSubtree(n, publicSuffixSampleSize); len(sample) == publicSuffixSampleSize && t.isRegisteredBelow(sample[0], n) && t.isRegisteredBelow(sample[publicSuffixSampleSize-1], n) {
+	if sample := t.indexes[indexByName].inSubtree(n, publicSuffixSampleSize); len(sample) == publicSuffixSampleSize && t.hasRegisteredDomainBelow(sample[0], n) && t.hasRegisteredDomainBelow(sample[publicSuffixSampleSize-1], n) {
 		return false // n is a public suffix such as com, for which no domain signs
 	}
-	candidates := t.indexes[byName].inSubtree(n, maxSubtreeScan)
-	if len(candidates) == maxSubtreeScan && !s.AnyTenant {
+	candidates := t.indexes[indexByName].inSubtree(n, maxSubdomainsScannedPerMessage)
+	if len(candidates) == maxSubdomainsScannedPerMessage && !s.AnyTenant {
 		// Other tenants' claims may have crowded out the sender's domains.
-		candidates = t.domainIDsOf(s.Tenant, maxSubtreeScan)
+		candidates = t.domainIDsOfTenant(s.Tenant, maxSubdomainsScannedPerMessage)
 	}
 	awaited := slices.ContainsFunc(candidates, func(id ID) bool {
-		d, ok := t.headOf(id)
-		if !ok || !d.Name.In(n) || !s.Allows(&d) || d.State != DomainPending && d.State != DomainLost || t.isSuspended(&d) {
+		d, ok := t.domainBasicFields(id)
+		if !ok || !d.Name.In(n) || !s.Allows(&d) || d.State != DomainPending && d.State != DomainLost || t.isDomainTenantSuspended(&d) {
 			return false
 		}
 		if d.Name == n {
 			return true
 		}
-		r, _ := t.domains.Get(id.key())
+		r, _ := t.domains.Get(id.tableKey())
 		return n.In(t.decodeDomain(r).ExpectedSigningScope(d.RegisteredDomain))
 	})
-	if awaited || len(candidates) < maxSubtreeScan {
+	if awaited || len(candidates) < maxSubdomainsScannedPerMessage {
 		return awaited
 	}
 	// The customer's domain may be hidden behind thousands of claims. Err toward deferring the
 	// mail, which can be retried, rather than rejecting it.
-	last, _ := t.headOf(candidates[maxSubtreeScan-1])
+	last, _ := t.domainBasicFields(candidates[maxSubdomainsScannedPerMessage-1])
 	return last.RegisteredDomain != "" && n.In(last.RegisteredDomain)
 }
 
-// isRegisteredBelow reports whether the registered domain of the domain id is strictly below n.
-func (t *tables) isRegisteredBelow(id ID, n zone.Name) bool {
-	d, ok := t.headOf(id)
+// hasRegisteredDomainBelow reports whether the registered domain of the domain id is strictly below
+// n.
+func (t *tables) hasRegisteredDomainBelow(id ID, n zone.Name) bool {
+	d, ok := t.domainBasicFields(id)
 	return ok && d.RegisteredDomain != n && d.RegisteredDomain.In(n)
 }
 
-// headOf returns the domain id with only its basic fields decoded: the mode, state, names, tenants
-// and pool.
-func (t *tables) headOf(id ID) (d Domain, ok bool) {
-	r, ok := t.domains.Get(id.key())
+// domainBasicFields returns the domain id with only its basic fields decoded: the mode, state,
+// names, tenants and pool.
+func (t *tables) domainBasicFields(id ID) (d Domain, ok bool) {
+	r, ok := t.domains.Get(id.tableKey())
 	if !ok {
 		return d, false
 	}
-	return r.decodeHead(), true
+	return r.decodeBasicFields(), true
 }
 
 // BestSigningDomain is like [State.SigningDomainFor], but ignores suspended tenants' domains at and
 // above from, and returns no reason.
-func (st State) BestSigningDomain(from zone.Name, s Sender) (best *Domain) {
+func (st State) BestSigningDomain(from zone.Name, s DomainFilter) (best *Domain) {
 	t := st.tables()
 	compared := 0
 	consider := func(ids []ID) {
 		for _, id := range ids {
 			// Domains that cannot sign do not count against the limit, so claims cannot crowd out
 			// verified domains.
-			d, ok := t.headOf(id)
+			d, ok := t.domainBasicFields(id)
 			if !ok || compared == maxSigningCandidates || !s.Allows(&d) || !st.CanSign(&d) {
 				continue
 			}
 			compared++
-			r, _ := t.domains.Get(id.key())
+			r, _ := t.domains.Get(id.tableKey())
 			if d := t.decodeDomain(r); best == nil || d.isBetterSigner(best, from) {
 				best = d
 			}
 		}
 	}
 	for n := from; n != zone.Root; n = n.Parent() {
-		consider(t.indexes[byName].lookup(n))
+		consider(t.indexes[indexByName].lookup(n))
 	}
 	// A suspended tenant may have sent the message through its domain below the name. In that case,
 	// only domains at or above the name may sign.
-	below := t.indexes[bySigningScope].lookupN(from, maxSubtreeScan)
-	if !slices.ContainsFunc(below, func(id ID) bool { return t.blocksSigning(id, s) }) {
+	below := t.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)
+	if !slices.ContainsFunc(below, func(id ID) bool { return t.isBlockingSuspendedDomain(id, s) }) {
 		consider(below)
 	}
 	return best
 }
 
-// OverlapsOtherTenant reports whether a domain of another tenant signs for any address in the
-// signing scope of d.
-func (st State) OverlapsOtherTenant(d *Domain) bool {
+// SigningScopeOverlapsOtherTenant reports whether a domain of another tenant signs for any address
+// in the signing scope of d.
+func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
 	t, top := st.tables(), d.SigningScope()
 	anyOtherTenant := func(ids []ID) bool {
 		return slices.ContainsFunc(ids, func(id ID) bool {
-			other, ok := t.find(id)
+			other, ok := t.findDomain(id)
 			return ok && other.Tenant != d.Tenant && other.VerifiedAt != 0 && st.CanSign(other)
 		})
 	}
 	for n := top; n != zone.Root; n = n.Parent() {
-		if anyOtherTenant(t.indexes[byName].lookupN(n, maxSigningCandidates)) {
+		if anyOtherTenant(t.indexes[indexByName].lookupN(n, maxSigningCandidates)) {
 			return true
 		}
 	}
-	if anyOtherTenant(t.indexes[bySigningScope].lookupN(top, maxSigningCandidates)) {
+	if anyOtherTenant(t.indexes[indexBySigningScope].lookupN(top, maxSigningCandidates)) {
 		return true
 	}
 	from := top.SortKey() + subtreeSep
 	prefix := top.SortKey()
 	for range maxSigningCandidates {
-		below := t.indexes[byOwnedZone].firstFrom(from, prefix)
+		below := t.indexes[indexByOwnedZone].firstFrom(from, prefix)
 		if len(below) == 0 || anyOtherTenant(below) {
 			return len(below) > 0
 		}
-		other, _ := t.find(below[0])
-		from = afterSubtree(other.Name)
+		other, _ := t.findDomain(below[0])
+		from = indexKeyAfterSubtree(other.Name)
 	}
 	return false
 }
@@ -320,15 +328,15 @@ func (st State) OverlapsOtherTenant(d *Domain) bool {
 // isBetterSigner reports whether d is preferred over other for signing a message with the From:
 // domain from.
 func (d *Domain) isBetterSigner(other *Domain, from zone.Name) bool {
-	order := compareBools(other.IsVerifiable(), d.IsVerifiable())
+	order := compareBools(other.SignaturesVerifiable(), d.SignaturesVerifiable())
 	if order == 0 {
-		order = cmp.Compare(labelDistance(d.Name, from), labelDistance(other.Name, from))
+		order = cmp.Compare(labelCountDifference(d.Name, from), labelCountDifference(other.Name, from))
 	}
 	if order == 0 {
 		order = cmp.Compare(d.VerifiedAt, other.VerifiedAt)
 	}
 	if order == 0 {
-		order = cmp.Compare(d.ID.key(), other.ID.key())
+		order = cmp.Compare(d.ID.tableKey(), other.ID.tableKey())
 	}
 	return order < 0
 }
@@ -343,14 +351,14 @@ func compareBools(a, b bool) int {
 	return 1
 }
 
-// labelDistance returns the difference between the numbers of labels in a and b.
-func labelDistance(a, b zone.Name) int {
+// labelCountDifference returns the difference between the numbers of labels in a and b.
+func labelCountDifference(a, b zone.Name) int {
 	return max(a.NumLabels()-b.NumLabels(), b.NumLabels()-a.NumLabels())
 }
 
-// IsVerifiable reports whether receivers can verify signatures of d, because the record of an
-// active key was found in the customer's DNS.
-func (d *Domain) IsVerifiable() bool {
+// SignaturesVerifiable reports whether receivers can verify signatures of d, because the record of
+// an active key was found in the customer's DNS.
+func (d *Domain) SignaturesVerifiable() bool {
 	if d.VerifiedAt == 0 {
 		return false
 	}
@@ -363,10 +371,10 @@ func (d *Domain) IsVerifiable() bool {
 	return false
 }
 
-// IsVerifiableAt reports whether receivers can verify signatures of d, whose ring is given, at the
-// given time. Unlike [Domain.IsVerifiable], it accounts for caches that still hold a compromised
-// key that was replaced in the same slot.
-func (d *Domain) IsVerifiableAt(ring keys.Ring, at int64) bool {
+// SignaturesVerifiableAt reports whether receivers can verify signatures of d, whose ring is given,
+// at the given time. Unlike [Domain.SignaturesVerifiable], it accounts for caches that still hold a
+// compromised key that was replaced in the same slot.
+func (d *Domain) SignaturesVerifiableAt(ring keys.Ring, at int64) bool {
 	return d.VerifiedAt != 0 && ring.IsVerifiable(at)
 }
 
@@ -383,7 +391,7 @@ func (st State) CosigningDomain(p *platform.Pool) (*Domain, error) {
 		case candidate.Tenant != p.CosigningTenant: // any tenant can claim the name
 		case st.CanSign(candidate):
 			return candidate, nil
-		case st.tables().isSuspended(candidate):
+		case st.tables().isDomainTenantSuspended(candidate):
 			reason = "is of a suspended tenant"
 		default:
 			reason = "is " + candidate.State.String()

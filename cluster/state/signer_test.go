@@ -18,7 +18,7 @@ func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string) ID {
 	id := testID(n)
 	f.mustApply(newAddDomain(id, domain, zone.ModeCNAME, tenant))
 	dnsCheck := f.newDNSCheck(id)
-	dnsCheck.ScopeLabels = uint8(mustName(scope).NumLabels())
+	dnsCheck.SigningScopeLabelCount = uint8(mustName(scope).NumLabels())
 	f.mustApply(dnsCheck)
 	f.advanceClock(1)
 	return id
@@ -26,7 +26,7 @@ func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string) ID {
 
 // checkSigningDomain checks which domain signs a message with the given From domain. A zero want
 // means that none does.
-func (f *fixture) checkSigningDomain(from string, s Sender, want ID) {
+func (f *fixture) checkSigningDomain(from string, s DomainFilter, want ID) {
 	f.t.Helper()
 	got, _ := f.st.SigningDomainFor(mustName(from), s)
 	if got == nil && want != (ID{}) || got != nil && got.ID != want {
@@ -36,7 +36,7 @@ func (f *fixture) checkSigningDomain(from string, s Sender, want ID) {
 
 // checkUnsigned checks that no domain signs a message with the given From domain, for the reason
 // want.
-func (f *fixture) checkUnsigned(from string, s Sender, want UnsignedReason) {
+func (f *fixture) checkUnsigned(from string, s DomainFilter, want UnsignedReason) {
 	f.t.Helper()
 	if got, reason := f.st.SigningDomainFor(mustName(from), s); got != nil || reason != want {
 		f.t.Errorf("SigningDomainFor(%s, %v) = %s, %d; want none, %d", from, s, idOrNone(got), reason, want)
@@ -44,7 +44,7 @@ func (f *fixture) checkUnsigned(from string, s Sender, want UnsignedReason) {
 }
 
 func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	id := f.addVerifiedDomain(1, "mail.physics.uni.test", "acme", "physics.uni.test")
 	for from, signs := range map[string]bool{
 		"mail.physics.uni.test": true, "x.y.mail.physics.uni.test": true, "physics.uni.test": true,
@@ -54,7 +54,7 @@ func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
 		if signs {
 			want = id
 		}
-		f.checkSigningDomain(from, TenantSender("acme"), want)
+		f.checkSigningDomain(from, TenantDomainFilter("acme"), want)
 	}
 	if scope := f.domain(id).SigningScope(); scope != mustName("physics.uni.test") {
 		t.Errorf("SigningScope() = %s, want physics.uni.test", scope)
@@ -64,7 +64,7 @@ func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
 // A tenant can narrow the signing scope, but cannot widen it beyond the scope that the customer's
 // DNS allows.
 func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	id := f.addVerifiedDomain(1, "a.b.c.customer.test", "acme", "c.customer.test")
 	setScope := func(scope zone.Name) { f.mustApply(PatchDomain{ID: id, SigningScope: &scope}) }
 	for _, c := range []struct{ limit, want string }{
@@ -87,53 +87,53 @@ func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 	f.mustReject(PatchDomain{ID: id, SigningScope: &below}, apply.KindInvalid, "signs_up_to")
 	// A DNS check finds a new zone cut.
 	dnsCheck := f.newDNSCheck(id)
-	dnsCheck.ScopeLabels = 4
+	dnsCheck.SigningScopeLabelCount = 4
 	f.mustApply(dnsCheck)
-	f.checkSigningDomain("c.customer.test", TenantSender("acme"), ID{})
+	f.checkSigningDomain("c.customer.test", TenantDomainFilter("acme"), ID{})
 	f.checkInvariants()
 }
 
 // A mail server rejects a message that no domain will ever sign, and defers one whose domain waits
 // for the customer's records.
 func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
-	f.checkUnsigned("customer.test", TenantSender("acme"), UnsignedAwaitingRecords)
-	f.checkUnsigned("below.customer.test", TenantSender("acme"), UnsignedAwaitingRecords)
-	f.checkUnsigned("customer.test", TenantSender("zeta"), UnsignedNoDomain)
-	f.checkUnsigned("other.test", AnySender(), UnsignedNoDomain)
+	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("below.customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("customer.test", TenantDomainFilter("zeta"), UnsignedNoDomain)
+	f.checkUnsigned("other.test", AllDomainsFilter(), UnsignedNoDomain)
 
 	// Most customers send from the parent of the domain that they delegate.
 	delegated := newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme")
 	delegated.RegisteredDomain = mustName("other.test")
 	f.mustApply(delegated)
-	f.checkUnsigned("other.test", TenantSender("acme"), UnsignedAwaitingRecords)
-	f.checkUnsigned("test", TenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("other.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("test", TenantDomainFilter("acme"), UnsignedNoDomain)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	f.checkUnsigned("other.test", TenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("other.test", TenantDomainFilter("acme"), UnsignedNoDomain)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 
 	f.verifyDomain(testID(1))
-	f.checkSigningDomain("customer.test", TenantSender("acme"), testID(1))
+	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), testID(1))
 	dnsCheck := f.newDNSCheck(testID(1), StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
-	f.checkUnsigned("customer.test", TenantSender("acme"), UnsignedAwaitingRecords) // lost, but signs again if the records return
+	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords) // lost, but signs again if the records return
 	f.mustApply(DeleteDomain{ID: testID(1)})
-	f.checkUnsigned("customer.test", TenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedNoDomain)
 }
 
 // A lookup for a public suffix such as com must not scan all domains below it.
-func TestPublicSuffixAwaitsNoDomain(t *testing.T) {
-	f := newVerifyingFixture(t)
+func TestPublicSuffixLookupIgnoresPendingSubdomains(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
 	var entries []Entry
 	for i := range uint64(publicSuffixSampleSize + 1) {
 		entries = append(entries, Entry{At: f.now, Command: newAddDomain(testID(i+10), fmt.Sprintf("customer%d.test", i), zone.ModeCNAME, "acme")})
 	}
 	f.mustApplyBatch(entries)
-	f.checkUnsigned("test", TenantSender("acme"), UnsignedNoDomain)
-	f.checkUnsigned("nobodys.test", TenantSender("acme"), UnsignedNoDomain)
-	f.checkUnsigned("customer7.test", TenantSender("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("test", TenantDomainFilter("acme"), UnsignedNoDomain)
+	f.checkUnsigned("nobodys.test", TenantDomainFilter("acme"), UnsignedNoDomain)
+	f.checkUnsigned("customer7.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
 }
 
 // An attacker may claim thousands of names below a customer's domain. The customer's mail must
@@ -142,15 +142,15 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
 	var unproven []Entry
-	for i := range maxSubtreeScan {
+	for i := range maxSubdomainsScannedPerMessage {
 		unproven = append(unproven, Entry{At: f.now, Command: newAddDomain(testID(uint64(i+2)), fmt.Sprintf("a%d.customer.test", i), zone.ModeCNAME, "zeta")})
 	}
 	f.mustApplyBatch(unproven)
 	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that these claims are not awaited themselves
-	for _, s := range []Sender{TenantSender("acme"), AnySender()} {
+	for _, s := range []DomainFilter{TenantDomainFilter("acme"), AllDomainsFilter()} {
 		f.checkUnsigned("customer.test", s, UnsignedAwaitingRecords)
 		f.checkUnsigned("other.test", s, UnsignedNoDomain)
 	}
@@ -158,119 +158,119 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 
 // One tenant's mail with another tenant's customer in From must not get that customer's signature
 // (VU#244112).
-func TestSenderRestrictedToTenantAndPools(t *testing.T) {
-	f := newVerifyingFixture(t)
+func TestSigningRestrictedToSendersTenantAndPools(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 	acme := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
-	f.checkSigningDomain("customer.test", TenantSender("zeta"), ID{})
+	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), ID{})
 	zeta := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
-	f.checkSigningDomain("customer.test", TenantSender("zeta"), zeta)
-	f.checkSigningDomain("customer.test", TenantSender("acme"), acme)
-	f.checkSigningDomain("customer.test", TenantSender("nobody"), ID{})
-	f.checkSigningDomain("customer.test", Sender{}, ID{})
-	f.checkSigningDomain("customer.test", Sender{AnyTenant: true}, ID{})
-	f.checkSigningDomain("customer.test", Sender{AnyPool: true}, ID{})
-	f.checkSigningDomain("customer.test", TenantSender("zeta").ForTenant("acme"), ID{})
+	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), zeta)
+	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), acme)
+	f.checkSigningDomain("customer.test", TenantDomainFilter("nobody"), ID{})
+	f.checkSigningDomain("customer.test", DomainFilter{}, ID{})
+	f.checkSigningDomain("customer.test", DomainFilter{AnyTenant: true}, ID{})
+	f.checkSigningDomain("customer.test", DomainFilter{AnyPool: true}, ID{})
+	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta").NarrowToTenant("acme"), ID{})
 	bulk := "bulk"
 	f.mustApply(PatchDomain{ID: zeta, Pool: &bulk})
-	f.checkSigningDomain("customer.test", Sender{AnyTenant: true, Pools: []string{"bulk"}}, zeta)
-	f.checkSigningDomain("customer.test", Sender{AnyTenant: true, Pools: []string{"default"}}, acme)
-	f.checkSigningDomain("customer.test", Sender{Tenant: "acme", Pools: []string{"bulk"}}, ID{})
+	f.checkSigningDomain("customer.test", DomainFilter{AnyTenant: true, Pools: []string{"bulk"}}, zeta)
+	f.checkSigningDomain("customer.test", DomainFilter{AnyTenant: true, Pools: []string{"default"}}, acme)
+	f.checkSigningDomain("customer.test", DomainFilter{Tenant: "acme", Pools: []string{"bulk"}}, ID{})
 }
 
 // If a request does not name the sending tenant, the message may come from a suspended tenant.
 // Another tenant's domain must not sign it.
 func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	parent := f.addVerifiedDomain(1, "parent.test", "zeta", "parent.test")
 	team := f.addVerifiedDomain(2, "team.parent.test", "acme", "parent.test")
 	below := f.addVerifiedDomain(3, "x.team.parent.test", "zeta", "x.team.parent.test")
-	f.checkSigningDomain("team.parent.test", AnySender(), team)
+	f.checkSigningDomain("team.parent.test", AllDomainsFilter(), team)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	for _, from := range []string{"team.parent.test", "y.team.parent.test", "x.team.parent.test"} {
-		f.checkUnsigned(from, AnySender(), UnsignedSuspended)
-		f.checkUnsigned(from, Sender{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
+		f.checkUnsigned(from, AllDomainsFilter(), UnsignedSuspended)
+		f.checkUnsigned(from, DomainFilter{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
 	}
-	f.checkUnsigned("team.parent.test", Sender{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // the tenant may send through any pool's mail server
-	f.checkSigningDomain("parent.test", AnySender(), parent)
-	f.checkSigningDomain("z.parent.test", AnySender(), parent)
+	f.checkUnsigned("team.parent.test", DomainFilter{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // the tenant may send through any pool's mail server
+	f.checkSigningDomain("parent.test", AllDomainsFilter(), parent)
+	f.checkSigningDomain("z.parent.test", AllDomainsFilter(), parent)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	f.checkSigningDomain("team.parent.test", AnySender(), team)
-	f.checkSigningDomain("x.team.parent.test", AnySender(), below)
+	f.checkSigningDomain("team.parent.test", AllDomainsFilter(), team)
+	f.checkSigningDomain("x.team.parent.test", AllDomainsFilter(), below)
 
 	// Once the customer's records point elsewhere, the suspension no longer blocks the name.
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	dnsCheck := f.newDNSCheck(team, StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
-	f.checkSigningDomain("team.parent.test", AnySender(), parent)
+	f.checkSigningDomain("team.parent.test", AllDomainsFilter(), parent)
 }
 
 // Two tenants have sibling domains, and both send from the parent name.
 func TestSuspendedTenantsMailNotSignedBySibling(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	acme := f.addVerifiedDomain(1, "a.customer.test", "acme", "customer.test")
 	zeta := f.addVerifiedDomain(2, "z.customer.test", "zeta", "customer.test")
-	f.checkSigningDomain("customer.test", AnySender(), acme)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), acme)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	f.checkSigningDomain("customer.test", AnySender(), ID{})
-	f.checkSigningDomain("customer.test", TenantSender("zeta"), zeta)
-	f.checkSigningDomain("z.customer.test", AnySender(), zeta)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), ID{})
+	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), zeta)
+	f.checkSigningDomain("z.customer.test", AllDomainsFilter(), zeta)
 	apex := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test")
-	f.checkSigningDomain("customer.test", AnySender(), apex) // a suspended subdomain does not block an exact match
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), apex) // a suspended subdomain does not block an exact match
 }
 
 // Two tenants have the same domain. If one is suspended, the other's mail is still signed, provided
 // that the request names the tenant.
-func TestSuspensionDoesNotBlockNamedTenant(t *testing.T) {
-	f := newVerifyingFixture(t)
+func TestOtherTenantsSuspensionDoesNotBlockExplicitSender(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
 	first := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	second := f.addVerifiedDomain(2, "customer.test", "zeta", "customer.test")
-	f.checkSigningDomain("customer.test", AnySender(), first)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), first)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	f.checkSigningDomain("customer.test", TenantSender("zeta"), second)
-	f.checkSigningDomain("customer.test", TenantSender("acme"), ID{}) // the suspended tenant never gets the other's key
-	f.checkSigningDomain("customer.test", AnySender(), ID{})
+	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), second)
+	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{}) // the suspended tenant never gets the other's key
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), ID{})
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	f.checkSigningDomain("customer.test", AnySender(), first)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), first)
 	f.mustApply(DeleteDomain{ID: first})
-	f.checkSigningDomain("customer.test", AnySender(), second)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), second)
 }
 
 // Accounts and claims are free, so suspending a tenant with only a claim must not block any mail.
 func TestSuspendedClaimDoesNotBlockSigning(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(newAddDomain(testID(2), "d.customer.test", zone.ModeCNAME, "acme"))
 	proven := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test")
 	for _, suspended := range []bool{false, true} {
 		f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
-		f.checkSigningDomain("customer.test", AnySender(), proven)
-		f.checkSigningDomain("d.customer.test", AnySender(), proven)
+		f.checkSigningDomain("customer.test", AllDomainsFilter(), proven)
+		f.checkSigningDomain("d.customer.test", AllDomainsFilter(), proven)
 	}
 }
 
 // The former agency's records are gone, and the new agency's are present.
 func TestSigningPrefersVerifiableDomain(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	former := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	live := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
-	f.checkSigningDomain("customer.test", AnySender(), former)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
 	f.mustApply(f.newDNSCheck(former, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing)) // still verified, but the active key's record is missing
-	f.checkSigningDomain("customer.test", AnySender(), live)
-	if d := f.domain(former); d.State != DomainVerified || d.IsVerifiable() {
-		t.Errorf("state = %s, IsVerifiable() = %t; want verified, false", d.State, d.IsVerifiable())
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), live)
+	if d := f.domain(former); d.State != DomainVerified || d.SignaturesVerifiable() {
+		t.Errorf("state = %s, SignaturesVerifiable() = %t; want verified, false", d.State, d.SignaturesVerifiable())
 	}
 	// If no domain is verifiable, the best of them still signs.
 	f.mustApply(f.newDNSCheck(live, StatusMissing))
-	f.checkSigningDomain("customer.test", AnySender(), former)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
 	f.verifyDomain(live)
 	f.verifyDomain(former)
-	f.checkSigningDomain("customer.test", AnySender(), former)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
 }
 
 func TestSigningPrefersClosestThenOldestDomain(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	apex := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	near := f.addVerifiedDomain(2, "a.b.customer.test", "zeta", "customer.test")
 	below := f.addVerifiedDomain(3, "x.a.b.customer.test", "acme", "customer.test")
@@ -278,26 +278,26 @@ func TestSigningPrefersClosestThenOldestDomain(t *testing.T) {
 		"customer.test": apex, "y.customer.test": apex, "a.b.customer.test": near, "c.a.b.customer.test": near,
 		"x.a.b.customer.test": below, "b.customer.test": apex, // both are one label away
 	} {
-		f.checkSigningDomain(from, AnySender(), want)
+		f.checkSigningDomain(from, AllDomainsFilter(), want)
 	}
 	f.mustApply(accounts.AddTenant{ID: "third"})
 	f.addVerifiedDomain(4, "customer.test", "third", "customer.test")
-	f.checkSigningDomain("customer.test", AnySender(), apex)
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), apex)
 }
 
 func TestLostDomainStopsSigning(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	old := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	other := f.addVerifiedDomain(2, "send.customer.test", "acme", "customer.test")
 	dnsCheck := f.newDNSCheck(old, StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
-	f.checkSigningDomain("customer.test", TenantSender("acme"), other)
+	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other)
 	f.mustApply(f.newDNSCheck(other, StatusMissing))
-	f.checkSigningDomain("customer.test", TenantSender("acme"), other) // a degraded domain signs until it is lost
-	f.advanceClock(lostTimeout)
+	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other) // a degraded domain signs until it is lost
+	f.advanceClock(domainLostTimeout)
 	f.mustApply(f.newDNSCheck(other, StatusMissing))
-	f.checkSigningDomain("customer.test", TenantSender("acme"), ID{})
+	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{})
 }
 
 func TestDomainAndTombstoneLimits(t *testing.T) {
@@ -308,18 +308,18 @@ func TestDomainAndTombstoneLimits(t *testing.T) {
 		{0, 0, ""}, {maxDomains - 1, 0, ""}, {maxDomains, 0, "at most 20000000"},
 		{1000, maxTombstones - 1001, ""}, {1000, maxTombstones - 1000, "remembers"},
 	} {
-		switch r := checkDomainCapacity(c.domains, c.tombstones); {
+		switch r := checkClusterDomainLimits(c.domains, c.tombstones); {
 		case r == nil && c.wantText != "", r != nil && (c.wantText == "" || !strings.Contains(r.Message, c.wantText)):
-			t.Errorf("checkDomainCapacity(%d, %d) = %v, want a rejection containing %q (none if empty)", c.domains, c.tombstones, r, c.wantText)
+			t.Errorf("checkClusterDomainLimits(%d, %d) = %v, want a rejection containing %q (none if empty)", c.domains, c.tombstones, r, c.wantText)
 		}
 	}
 	f := newFixture(t)
 	for i := range uint64(3) {
 		f.mustApply(newAddDomain(testID(i+1), "customer.test", zone.ModeCNAME, "acme"))
-		f.author.Reason = "churn"
+		f.entryTemplate.Reason = "churn"
 		f.mustApply(DeleteDomain{ID: testID(i + 1), Immediate: true})
 	}
-	if n := f.st.tables().tombstones.Len(); n != 3 {
+	if n := f.st.tables().idTombstones.Len(); n != 3 {
 		t.Errorf("got %d tombstones, want 3", n)
 	}
 }

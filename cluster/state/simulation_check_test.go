@@ -9,78 +9,78 @@ import (
 	"authd/zone"
 )
 
-// refreshCaches has every resolver query its server for every key name.
-func (sim *simulation) refreshCaches() {
+// refreshResolverCaches has every resolver query its server for every key name.
+func (sim *simulation) refreshResolverCaches() {
 	for _, n := range sim.nodes {
 		if !n.up {
 			continue
 		}
-		st := sim.stateAt(n.applied)
+		st := sim.stateAt(n.appliedIndex)
 		for d := range st.Domains(ID{}) {
-			if isZoneRefused(d) {
+			if zoneAnswersRefused(d) {
 				continue
 			}
 			source := n.cacheSources[d.ID]
-			if source.answers != d.Answers || len(sim.keyNames[d.ID]) != n.numCachedNames(d.ID, sim) {
+			if source.answers != d.Answers || len(sim.keyNamesByDomain[d.ID]) != n.numCachedNames(d.ID, sim) {
 				active, _ := d.Ring().ActiveKey(keys.RSA2048)
-				source = cacheSource{d.Answers, active.ID}
+				source = cachedDomainVersion{d.Answers, active.ID}
 				n.cacheSources[d.ID] = source
 				firstAnswer := d.Mode == zone.ModeDelegated && n.numCachedNames(d.ID, sim) == 0
-				sim.fillCache(n, st, d)
-				for _, name := range sim.keyNames[d.ID] {
+				sim.fillResolverCache(n, st, d)
+				for _, name := range sim.keyNamesByDomain[d.ID] {
 					if firstAnswer {
 						// Until now the node answered REFUSED, which resolvers do not cache.
-						n.cache[name].stale = nil
+						n.resolverCache[name].unexpiredOldAnswers = nil
 					}
 				}
 			}
 			if d.State != DomainPending {
-				n.lastDeliveryAt[domainKeyID{d.ID, source.activeKeyID}] = sim.now
+				n.lastDeliveryByKey[domainKeyID{d.ID, source.activeKeyID}] = sim.trueTime
 			}
 		}
 	}
 	sim.refreshSecondaryCaches()
 }
 
-// isZoneRefused reports whether a node answers REFUSED for the domain's zone. A resolver then
+// zoneAnswersRefused reports whether a node answers REFUSED for the domain's zone. A resolver then
 // queries another node.
-func isZoneRefused(d *Domain) bool { return d.Mode == zone.ModeDelegated && d.VerifiedAt == 0 }
+func zoneAnswersRefused(d *Domain) bool { return d.Mode == zone.ModeDelegated && d.VerifiedAt == 0 }
 
 // numCachedNames returns how many of the domain's key names are in the node's cache.
 func (n *simNode) numCachedNames(id ID, sim *simulation) (count int) {
-	for _, name := range sim.keyNames[id] {
-		if n.cache[name] != nil {
+	for _, name := range sim.keyNamesByDomain[id] {
+		if n.resolverCache[name] != nil {
 			count++
 		}
 	}
 	return count
 }
 
-// fillCache updates the cache behind n with the domain's key records in st.
-func (sim *simulation) fillCache(n *simNode, st State, d *Domain) {
-	answers := map[zone.Name]cacheEntry{}
+// fillResolverCache updates the cache behind n with the domain's key records in st.
+func (sim *simulation) fillResolverCache(n *simNode, st State, d *Domain) {
+	answers := map[zone.Name]resolverCacheEntry{}
 	for _, set := range st.ServedRRsets(d) {
 		if set.Type != zone.TypeTXT || !strings.Contains(set.Owner.String(), "_domainkey") && !strings.Contains(set.Owner.String(), ".dkim.") {
 			continue
 		}
-		answers[set.Owner] = cacheEntry{value: string(set.Data[0]), ttl: int64(set.TTL)}
-		if !slices.Contains(sim.keyNames[d.ID], set.Owner) {
-			sim.keyNames[d.ID] = append(sim.keyNames[d.ID], set.Owner)
+		answers[set.Owner] = resolverCacheEntry{value: string(set.Data[0]), ttl: int64(set.TTL)}
+		if !slices.Contains(sim.keyNamesByDomain[d.ID], set.Owner) {
+			sim.keyNamesByDomain[d.ID] = append(sim.keyNamesByDomain[d.ID], set.Owner)
 		}
 	}
-	for _, name := range sim.keyNames[d.ID] {
+	for _, name := range sim.keyNamesByDomain[d.ID] {
 		current, ok := answers[name]
 		if !ok {
-			current = cacheEntry{ttl: keys.TTLNegative} // a negative answer
+			current = resolverCacheEntry{ttl: keys.TTLNegative} // a negative answer
 		}
-		r := n.cache[name]
+		r := n.resolverCache[name]
 		if r == nil {
 			// Resolvers also query a name before it exists.
-			r = &cacheEntry{ttl: keys.TTLNegative}
-			n.cache[name] = r
+			r = &resolverCacheEntry{ttl: keys.TTLNegative}
+			n.resolverCache[name] = r
 		}
 		if r.value != current.value || r.ttl != current.ttl {
-			r.stale = append(r.stale, staleAnswer{r.value, sim.now + r.ttl})
+			r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, staleAnswer{r.value, sim.trueTime + r.ttl})
 			r.value, r.ttl = current.value, current.ttl
 		}
 	}
@@ -93,7 +93,7 @@ func (sim *simulation) checkInvariants() {
 		if !reader.up {
 			continue
 		}
-		for d := range sim.stateAt(reader.applied).Domains(ID{}) {
+		for d := range sim.stateAt(reader.appliedIndex).Domains(ID{}) {
 			sim.checkSignature(reader, d)
 		}
 	}
@@ -117,20 +117,20 @@ func (sim *simulation) checkSignature(reader *simNode, d *Domain) {
 	}
 	// If the customer's record disappeared and came back, caches may have the gap until
 	// CacheExpiry.
-	if at := ring.VerifiableAt(active); at == 0 || max(at, d.ObservationForKey(active).CacheExpiry) > sim.now {
-		sim.counts.unverifiable++
+	if at := ring.VerifiableAt(active); at == 0 || max(at, d.ObservationForKey(active).CacheExpiry) > sim.trueTime {
+		sim.counts.unverifiableSignatures++
 		return // authd does not claim that the key is verifiable
 	}
-	sim.counts.verifiable++
+	sim.counts.verifiableSignatures++
 	if !sim.checkCustomerRecord(reader, d, active) {
 		return // no receiver queries authd for this key
 	}
-	name, err := d.KeyName(active)
+	name, err := d.KeyRecordName(active)
 	if err != nil {
 		sim.t.Fatal(err)
 	}
 	for _, n := range sim.nodes {
-		if nodeDomain, _ := sim.stateAt(n.applied).Domain(d.ID); isZoneRefused(nodeDomain) {
+		if nodeDomain, _ := sim.stateAt(n.appliedIndex).Domain(d.ID); zoneAnswersRefused(nodeDomain) {
 			continue
 		}
 		if err := sim.checkVerifiable(n, name, active); err != nil {
@@ -143,7 +143,7 @@ func (sim *simulation) checkSignature(reader *simNode, d *Domain) {
 // checkVerifiable returns an error if a receiver behind server n may fail to verify a signature
 // made with k.
 func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, k keys.Key) error {
-	r := n.cache[name]
+	r := n.resolverCache[name]
 	if r == nil {
 		return fmt.Errorf("the cache behind server %d has no entry for the name", n.id)
 	}
@@ -151,9 +151,9 @@ func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, k keys.Key) e
 	if n.up && !strings.Contains(r.value, k.Payload) {
 		return fmt.Errorf("server %d answers %.40q", n.id, r.value)
 	}
-	for _, a := range r.stale {
-		if a.expiresAt > sim.now && !strings.Contains(a.value, k.Payload) {
-			return fmt.Errorf("the cache behind server %d may return %.40q for another %d s", n.id, a.value, a.expiresAt-sim.now)
+	for _, a := range r.unexpiredOldAnswers {
+		if a.expiresAt > sim.trueTime && !strings.Contains(a.value, k.Payload) {
+			return fmt.Errorf("the cache behind server %d may return %.40q for another %d s", n.id, a.value, a.expiresAt-sim.trueTime)
 		}
 	}
 	return nil
@@ -164,21 +164,21 @@ func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, k keys.Key) e
 func (sim *simulation) checkRing(d *Domain) {
 	ring := d.Ring()
 	taken := map[uint8]bool{}
-	policy := sim.latestState().Policy(d)
+	policy := sim.latestState().RotationPolicy(d)
 	for _, k := range ring.Keys {
 		if ring.Mode == keys.FixedSlots {
 			if k.Slot < 1 || k.Slot > 3 || taken[k.Slot] {
 				sim.t.Fatalf("%s: slot %d is out of range or used twice", d.Name, k.Slot)
 			}
 			taken[k.Slot] = true
-			sim.counts.slotChecks++
+			sim.counts.slotUniquenessChecks++
 		}
 		if k.Stage != keys.Revoked || sim.forcedRevocations[domainKeyID{d.ID, k.ID}] {
 			continue
 		}
-		minDelay := int64((policy.SignerCacheTTL + policy.MinRetireInterval).Seconds()) - keys.ClockMargin
+		minDelay := int64((policy.SignerCacheTTL + policy.MinRetireInterval).Seconds()) - keys.ClockSkewMargin
 		for _, n := range sim.nodes {
-			if deliveredAt, ok := n.lastDeliveryAt[domainKeyID{d.ID, k.ID}]; ok && k.RevokedAt-deliveredAt < minDelay {
+			if deliveredAt, ok := n.lastDeliveryByKey[domainKeyID{d.ID, k.ID}]; ok && k.RevokedAt-deliveredAt < minDelay {
 				sim.t.Fatalf("%s: key %s was revoked %d s after node %d last delivered it to a signer, want at least %d", d.Name, k.Selector, k.RevokedAt-deliveredAt, n.id, minDelay)
 			}
 		}
@@ -189,13 +189,13 @@ func (sim *simulation) checkRing(d *Domain) {
 func (sim *simulation) compactLog() {
 	minIndex := sim.latestState().Index()
 	for _, n := range sim.nodes {
-		minIndex = min(minIndex, n.applied, n.synced)
+		minIndex = min(minIndex, n.appliedIndex, n.durableIndex)
 	}
 	for _, s := range sim.secondaries {
-		minIndex = min(minIndex, s.applied)
+		minIndex = min(minIndex, s.appliedIndex)
 	}
-	sim.log = slices.Clone(sim.log[minIndex-sim.base:])
-	sim.base = minIndex
+	sim.stateHistory = slices.Clone(sim.stateHistory[minIndex-sim.historyBaseIndex:])
+	sim.historyBaseIndex = minIndex
 }
 
 // ObservationForKey returns the last observation of the customer's record for k.

@@ -18,43 +18,43 @@ import (
 // These are the values of a customer's record. The remaining value, "pasted", stands for a key in a
 // TXT record.
 const (
-	valueCorrect = "a correct CNAME or delegation"
-	valueAbsent  = "nothing"
-	valueWrong   = "something else"
-	// valuePartial means that only some of the customer's name servers have the record.
-	valuePartial = "a correct record at some servers"
+	customerRecordCorrect = "a correct CNAME or delegation"
+	customerRecordAbsent  = "nothing"
+	customerRecordWrong   = "something else"
+	// customerRecordPartial means that only some of the customer's name servers have the record.
+	customerRecordPartial = "a correct record at some servers"
 )
 
-// A recordValue is the content of one record in a customer's DNS.
-type recordValue struct {
+// A simRecordValue is the content of one record in a customer's DNS.
+type simRecordValue struct {
 	value     string
 	pastedKey string // set if value is "pasted"
 	ttl       int64
 }
 
-// A customerRecord is one record in a customer's DNS.
-type customerRecord struct {
-	current, previous recordValue        // the actual values
-	history           []valueObservation // the values that DNS checks observed, oldest first
+// A simCustomerRecord is one record in a customer's DNS.
+type simCustomerRecord struct {
+	current, previous simRecordValue     // the actual values
+	observedValues    []valueObservation // the values that DNS checks observed, oldest first
 }
 
 // A valueObservation is a value that DNS checks observed, starting at some log index.
 type valueObservation struct {
-	recordValue
-	index     uint64 // the first state that reflects the observation
-	expiresAt int64  // when caches drop the value, or 0 if it has not been replaced
+	simRecordValue
+	firstLogIndex uint64 // the first state that reflects the observation
+	expiresAt     int64  // when caches drop the value, or 0 if it has not been replaced
 }
 
 // editCustomerDNS changes one or all of a random customer's records.
 func (sim *simulation) editCustomerDNS() {
 	d := sim.randomDomain()
-	if prev, ok := sim.latestState().Domain(sim.lastEdited); ok && rapid.Bool().Draw(sim.t, "again") {
+	if prev, ok := sim.latestState().Domain(sim.lastEditedDomain); ok && rapid.Bool().Draw(sim.t, "again") {
 		d = prev // a customer who tries several things in a row
 	}
-	sim.lastEdited = d.ID
-	sim.counts.edits++
+	sim.lastEditedDomain = d.ID
+	sim.counts.customerDNSEdits++
 	editAll := rapid.IntRange(0, 3).Draw(sim.t, "all records") == 0
-	to := rapid.SampledFrom([]string{valueCorrect, valueCorrect, valueCorrect, valueAbsent, valueWrong, "pasted"}).Draw(sim.t, "to")
+	to := rapid.SampledFrom([]string{customerRecordCorrect, customerRecordCorrect, customerRecordCorrect, customerRecordAbsent, customerRecordWrong, "pasted"}).Draw(sim.t, "to")
 	ttl := rapid.SampledFrom([]int64{60, 3600, 86400}).Draw(sim.t, "customer's ttl")
 	records := sim.customerRecords[d.ID]
 	chosen := rapid.IntRange(0, len(records)-1).Draw(sim.t, "record")
@@ -62,8 +62,8 @@ func (sim *simulation) editCustomerDNS() {
 		if i != chosen && !editAll {
 			continue
 		}
-		next := recordValue{to, "", ttl}
-		if to == valueAbsent {
+		next := simRecordValue{to, "", ttl}
+		if to == customerRecordAbsent {
 			next.ttl = sim.negativeTTL(d.ID, ttl)
 		}
 		if to == "pasted" {
@@ -101,33 +101,33 @@ func (sim *simulation) runDNSChecks() {
 	if !trusted {
 		return // cache expiry times depend on a correct timestamp
 	}
-	for n := range simDomains {
+	for n := range numSimDomains {
 		d, _ := sim.latestState().Domain(testID(uint64(n + 1)))
-		c := RecordDNSCheck{ID: d.ID, ScopeLabels: d.ScopeLabels, Records: make([]ObservedRecord, d.ObservedCount())}
-		observed := make([]*recordValue, len(sim.customerRecords[d.ID]))
+		c := RecordDNSCheck{ID: d.ID, SigningScopeLabelCount: d.SigningScopeLabelCount, Records: make([]ObservedRecord, d.NumRecordsToCheck())}
+		observed := make([]*simRecordValue, len(sim.customerRecords[d.ID]))
 		for i, r := range sim.customerRecords[d.ID] {
 			switch rapid.IntRange(0, 19).Draw(sim.t, "server") {
 			case 0: // the server is unreachable
 				continue
 			case 1:
-				if r.previous != (recordValue{}) {
+				if r.previous != (simRecordValue{}) {
 					observed[i] = &r.previous // the server is outdated
 				}
 			case 2:
-				if stored := d.observationAt(i); r.current.value == valueCorrect && stored.Status == StatusFound && stored.TXTKeyID == 0 {
-					observed[i] = &recordValue{valuePartial, "", 3600}
+				if stored := d.observationAt(i); r.current.value == customerRecordCorrect && stored.Status == StatusFound && stored.TXTKeyID == 0 {
+					observed[i] = &simRecordValue{customerRecordPartial, "", 3600}
 				}
 			}
 			if observed[i] == nil {
 				observed[i] = &r.current
 			}
-			c.Records[i] = classifyValue(d, i, *observed[i])
+			c.Records[i] = observeRecordValue(d, i, *observed[i])
 			if c.Records[i].Status == StatusFound && d.observationAt(i).Status != StatusFound {
 				c.AggressiveNSECTTL = uint32(sim.nsecTTLs[d.ID])
 			}
 		}
 		sim.counts.dnsChecks++
-		if d.IsChangedByCheck(c, at) {
+		if d.WouldChangeOnDNSCheck(c, at) {
 			sim.counts.changedDNSChecks++
 			if r := sim.commit(at, "leader", c); r.Rejection != nil {
 				sim.t.Fatalf("DNS check of %s was rejected: %s", d.Name, r.Rejection.Message)
@@ -135,33 +135,33 @@ func (sim *simulation) runDNSChecks() {
 		}
 		for i, value := range observed {
 			if value != nil {
-				sim.customerRecords[d.ID][i].recordObservation(*value, sim.latestState().Index(), sim.now)
+				sim.customerRecords[d.ID][i].recordObservation(*value, sim.latestState().Index(), sim.trueTime)
 			}
 		}
 	}
 }
 
 // recordObservation records that a DNS check observed value.
-func (r *customerRecord) recordObservation(value recordValue, index uint64, now int64) {
-	last := &r.history[len(r.history)-1]
-	if last.recordValue == value {
+func (r *simCustomerRecord) recordObservation(value simRecordValue, index uint64, now int64) {
+	last := &r.observedValues[len(r.observedValues)-1]
+	if last.simRecordValue == value {
 		return
 	}
 	last.expiresAt = now + last.ttl
-	r.history = append(r.history, valueObservation{value, index, 0})
+	r.observedValues = append(r.observedValues, valueObservation{value, index, 0})
 }
 
-// classifyValue returns the result of a DNS check that finds value, as package dnscheck would.
-func classifyValue(d *Domain, i int, value recordValue) ObservedRecord {
+// observeRecordValue returns the result of a DNS check that finds value, as package dnscheck would.
+func observeRecordValue(d *Domain, i int, value simRecordValue) ObservedRecord {
 	s := ObservedRecord{Status: StatusWrong, CacheTTL: uint32(value.ttl)}
 	switch value.value {
-	case valueCorrect:
+	case customerRecordCorrect:
 		s.Status, s.ProvesOwnership = StatusFound, true
-	case valuePartial:
+	case customerRecordPartial:
 		s.Status = StatusFound
 		s.ProvesOwnership = true
 		s.Partial = true
-	case valueAbsent:
+	case customerRecordAbsent:
 		s.Status = StatusMissing
 	case "pasted":
 		sum := uint32(len(value.pastedKey))
@@ -186,26 +186,26 @@ func classifyValue(d *Domain, i int, value recordValue) ObservedRecord {
 // cachedValues returns the values that resolvers may have cached for the customer's i'th record, as
 // known to the state at index.
 func (sim *simulation) cachedValues(id ID, i int, index uint64) (list []valueObservation) {
-	history := sim.customerRecords[id][i].history
+	history := sim.customerRecords[id][i].observedValues
 	for n, s := range history {
-		if s.index > index {
+		if s.firstLogIndex > index {
 			break
 		}
-		if n+1 == len(history) || history[n+1].index > index {
+		if n+1 == len(history) || history[n+1].firstLogIndex > index {
 			s.expiresAt = 0 // still current, as far as that state knows
 		}
-		if d, _ := sim.latestState().Domain(id); d.Mode == zone.ModeDelegated && s.expiresAt != 0 && s.index < sim.firstActivationIndex[id] {
+		if d, _ := sim.latestState().Domain(id); d.Mode == zone.ModeDelegated && s.expiresAt != 0 && s.firstLogIndex < sim.firstActivationIndex[id] {
 			continue // a resolver without the delegation finds no key, whichever is active
 		}
-		if s.expiresAt == 0 || s.expiresAt > sim.now {
+		if s.expiresAt == 0 || s.expiresAt > sim.trueTime {
 			list = append(list, s)
 		}
 	}
 	return list
 }
 
-// recordIndex returns the index of the customer record through which receivers find k.
-func (d *Domain) recordIndex(k keys.Key) int {
+// customerRecordIndexOf returns the index of the customer record through which receivers find k.
+func (d *Domain) customerRecordIndexOf(k keys.Key) int {
 	if d.Mode == zone.ModeCNAME {
 		return d.slotIndex(k.Selector)
 	}
@@ -215,12 +215,12 @@ func (d *Domain) recordIndex(k keys.Key) int {
 // checkCustomerRecord checks that every value that resolvers may have cached for the customer's
 // record leads to the active key k. It reports whether any receiver queries authd for the key.
 func (sim *simulation) checkCustomerRecord(reader *simNode, d *Domain, k keys.Key) (reachesAuthd bool) {
-	for _, s := range sim.cachedValues(d.ID, d.recordIndex(k), reader.applied) {
+	for _, s := range sim.cachedValues(d.ID, d.customerRecordIndexOf(k), reader.appliedIndex) {
 		switch {
-		case s.value == valueCorrect, s.value == valuePartial && s.expiresAt == 0:
+		case s.value == customerRecordCorrect, s.value == customerRecordPartial && s.expiresAt == 0:
 			reachesAuthd = true // an active key stays active if only some servers have its record
 		case s.pastedKey == "" || s.pastedKey != k.Payload:
-			sim.t.Fatalf("%s signs with key %d at %s according to node %d, but caches may have %s %.40q for the customer's record for another %d s", d.Name, k.ID, k.Selector, reader.id, s.value, s.pastedKey, s.expiresAt-sim.now)
+			sim.t.Fatalf("%s signs with key %d at %s according to node %d, but caches may have %s %.40q for the customer's record for another %d s", d.Name, k.ID, k.Selector, reader.id, s.value, s.pastedKey, s.expiresAt-sim.trueTime)
 		}
 	}
 	return reachesAuthd
@@ -252,7 +252,7 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 		case old.ID == k.ID:
 			continue
 		case old.Selector == k.Selector:
-			sim.counts.inPlaceSwitches++
+			sim.counts.sameSelectorSwitches++
 			sim.forcedRevocations[domainKeyID{id, old.ID}] = true
 			if !oldDomain.Ring().PendingSwitch[keys.RSA2048].IsEmergency() {
 				sim.t.Fatalf("%s: %T replaced the key at %s outside an emergency", newDomain.Name, c, k.Selector)
@@ -264,9 +264,9 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 		if r, ok := c.(RotateKeys); ok && r.To == RotateEmergency && newDomain.Mode == zone.ModeDelegated {
 			continue
 		}
-		for _, s := range sim.cachedValues(id, newDomain.recordIndex(k), after.Index()) {
+		for _, s := range sim.cachedValues(id, newDomain.customerRecordIndexOf(k), after.Index()) {
 			// A partial delegation affects all keys of the zone equally.
-			if s.value != valueCorrect && s.pastedKey != k.Payload && !(newDomain.Mode == zone.ModeDelegated && s.value == valuePartial) {
+			if s.value != customerRecordCorrect && s.pastedKey != k.Payload && !(newDomain.Mode == zone.ModeDelegated && s.value == customerRecordPartial) {
 				sim.t.Fatalf("%s: %T switched from %s to %s, where the customer's DNS has %s", newDomain.Name, c, old.Selector, k.Selector, s.value)
 			}
 		}
@@ -278,25 +278,25 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 // a resolver that has cached NSEC records of the customer's zone answers NXDOMAIN without a query.
 func (sim *simulation) checkFirstActivation(d *Domain, k keys.Key, c Command) {
 	sim.counts.firstActivations++
-	i := d.recordIndex(k)
-	history := sim.customerRecords[d.ID][i].history
+	i := d.customerRecordIndexOf(k)
+	history := sim.customerRecords[d.ID][i].observedValues
 	last := history[len(history)-1]
-	found := last.value == valueCorrect || last.value == valuePartial || last.pastedKey == k.Payload
+	found := last.value == customerRecordCorrect || last.value == customerRecordPartial || last.pastedKey == k.Payload
 	if dnsCheck, ok := c.(RecordDNSCheck); ok && dnsCheck.Records[i].Status != StatusUnknown {
 		found = dnsCheck.Records[i].Status == StatusFound
 	}
 	for _, s := range history[:len(history)-1] {
-		if sim.nsecTTLs[d.ID] != 0 && s.value == valueAbsent && s.expiresAt > sim.now {
-			sim.t.Fatalf("%s: %T activated first key %d, but cached NSEC records may deny its name for another %d s", d.Name, c, k.ID, s.expiresAt-sim.now)
+		if sim.nsecTTLs[d.ID] != 0 && s.value == customerRecordAbsent && s.expiresAt > sim.trueTime {
+			sim.t.Fatalf("%s: %T activated first key %d, but cached NSEC records may deny its name for another %d s", d.Name, c, k.ID, s.expiresAt-sim.trueTime)
 		}
 	}
-	if !found || d.Ring().NeedsConfirmation(k) {
-		sim.t.Fatalf("%s: %T activated first key %d at %s, where the customer's DNS has %s (ConfirmedAt = %d); want a confirmed key whose record was found", d.Name, c, k.ID, k.Selector, last.value, k.ConfirmedAt)
+	if !found || d.Ring().AwaitsNodeConfirmation(k) {
+		sim.t.Fatalf("%s: %T activated first key %d at %s, where the customer's DNS has %s (ConfirmedAt = %d); want a confirmed key whose record was found", d.Name, c, k.ID, k.Selector, last.value, k.ServedByAllAt)
 	}
 	for _, n := range sim.allServers() {
-		for _, name := range sim.keyNames[d.ID] {
-			if r := n.cache[name]; r != nil {
-				r.stale = nil
+		for _, name := range sim.keyNamesByDomain[d.ID] {
+			if r := n.resolverCache[name]; r != nil {
+				r.unexpiredOldAnswers = nil
 			}
 		}
 	}
@@ -307,22 +307,22 @@ func (sim *simulation) checkFirstActivation(d *Domain, k keys.Key, c Command) {
 func (sim *simulation) checkSwitchPlanned(d *Domain) {
 	ring := d.Ring()
 	active, ok := ring.ActiveKey(keys.RSA2048)
-	if !ok || slices.ContainsFunc(sim.cachedValues(d.ID, d.recordIndex(active), sim.latestState().Index()), func(s valueObservation) bool {
-		return s.value == valueCorrect || s.value == valuePartial || s.pastedKey == active.Payload
+	if !ok || slices.ContainsFunc(sim.cachedValues(d.ID, d.customerRecordIndexOf(active), sim.latestState().Index()), func(s valueObservation) bool {
+		return s.value == customerRecordCorrect || s.value == customerRecordPartial || s.pastedKey == active.Payload
 	}) {
 		return
 	}
 	standby, ok := ring.StandbyKey(keys.RSA2048)
-	if !ok || standby.ConfirmedAt == 0 || standby.ConfirmedAt+standby.PublishInterval > sim.now {
+	if !ok || standby.ServedByAllAt == 0 || standby.ServedByAllAt+standby.PublishInterval > sim.trueTime {
 		return
 	}
-	for _, s := range sim.cachedValues(d.ID, d.recordIndex(standby), sim.latestState().Index()) {
-		if s.value != valueCorrect {
+	for _, s := range sim.cachedValues(d.ID, d.customerRecordIndexOf(standby), sim.latestState().Index()) {
+		if s.value != customerRecordCorrect {
 			return
 		}
 	}
-	planned := slices.ContainsFunc(ring.PlannedSteps(sim.latestState().Policy(d)), func(p keys.PlannedStep) bool {
-		return p.Kind == keys.StepActivate && p.Due <= sim.now+day+2*keys.ClockMargin
+	planned := slices.ContainsFunc(ring.PlannedSteps(sim.latestState().RotationPolicy(d)), func(p keys.PlannedStep) bool {
+		return p.Kind == keys.StepActivate && p.Due <= sim.trueTime+day+2*keys.ClockSkewMargin
 	})
 	if !planned {
 		sim.t.Fatalf("%s signs with %s, which receivers cannot find, and plans no switch to %s, which they can", d.Name, active.Selector, standby.Selector)

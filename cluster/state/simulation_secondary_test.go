@@ -25,65 +25,65 @@ import (
 // tells operators what to do.
 type simSecondaries struct {
 	secondaries []*simSecondary
-	// confirmedWithout lists, for each key that was confirmed in an emergency, the secondaries that
-	// were not serving it yet.
-	confirmedWithout map[domainKeyID][]string
+	// laggingSecondariesByKey lists, for each key that was confirmed in an emergency, the
+	// secondaries that were not serving it yet.
+	laggingSecondariesByKey map[domainKeyID][]string
 }
 
 // A simSecondary is a secondary and the resolver cache behind it. Its applied field is the log
 // index of its copy of the zones.
 type simSecondary struct {
 	simNode
-	name         string
-	stalled      bool  // makes no zone transfers
-	queriedUntil int64 // when the last cached NS record that names it expires
+	name             string
+	transfersStalled bool  // makes no zone transfers
+	nsCachedUntil    int64 // when the last cached NS record that names it expires
 
 	// The following fields are the leader's knowledge, which a new leader does not inherit.
-	leader        *simNode
-	requiredIndex uint64 // index that it must reach to be listed, or 0
-	unlistedSince int64  // since when no server has served an NS record for it
+	trackingLeader        *simNode
+	indexNeededForListing uint64 // index that it must reach to be listed, or 0
+	unlistedSince         int64  // since when no server has served an NS record for it
 }
 
-type secondaryCounts struct{ transfers, stops, markDowns, removals, finalRemovals, listings, keysConfirmedEarly, toleratedFailures int }
+type secondarySimCounts struct{ transfers, stops, markDowns, removals, finalRemovals, nsListings, keysConfirmedEarly, toleratedFailures int }
 
-func (c *secondaryCounts) add(o secondaryCounts) {
+func (c *secondarySimCounts) add(o secondarySimCounts) {
 	c.transfers += o.transfers
 	c.stops += o.stops
 	c.markDowns += o.markDowns
 	c.removals += o.removals
 	c.finalRemovals += o.finalRemovals
-	c.listings += o.listings
+	c.nsListings += o.nsListings
 	c.keysConfirmedEarly += o.keysConfirmedEarly
 	c.toleratedFailures += o.toleratedFailures
 }
 
-func (c *secondaryCounts) hasEnoughCoverage(steps int) bool {
-	return c.transfers*5 > steps && c.stops*200 > steps && c.markDowns*2000 > steps && c.removals*2000 > steps && c.listings*2000 > steps && c.keysConfirmedEarly*5000 > steps
+func (c *secondarySimCounts) hasEnoughCoverage(steps int) bool {
+	return c.transfers*5 > steps && c.stops*200 > steps && c.markDowns*2000 > steps && c.removals*2000 > steps && c.nsListings*2000 > steps && c.keysConfirmedEarly*5000 > steps
 }
 
-var secondaryNames = [...]string{"backup1", delegatedSecondaryName}
+var simSecondaryNames = [...]string{"backup1", delegatedSecondaryName}
 
 // delegatedSecondaryName names the secondary that also serves the delegated zones.
 const delegatedSecondaryName = "backup2"
 
 func putSimSecondary(name string) Command {
 	secret := &nodes.Secret{Name: platform.SecondarySecretName(name), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
-	return platform.PutSecondary{Name: name, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})}, Secret: secret, ServesDelegated: name == delegatedSecondaryName}
+	return platform.PutSecondary{Name: name, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})}, Secret: secret, ServesDelegatedZones: name == delegatedSecondaryName}
 }
 
 // initialSecondaryCommands returns commands that add the secondaries and list them in the NS
 // records.
 func initialSecondaryCommands() (list []Command) {
-	for _, name := range secondaryNames {
-		list = append(list, putSimSecondary(name), platform.RecordSecondaryStatus{Name: name, Listed: new(true)})
+	for _, name := range simSecondaryNames {
+		list = append(list, putSimSecondary(name), platform.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	return list
 }
 
 func (sim *simulation) initSecondaries() {
-	sim.confirmedWithout = make(map[domainKeyID][]string)
-	for i, name := range secondaryNames {
-		s := &simSecondary{name: name, simNode: simNode{id: 101 + i, up: true, applied: sim.latestState().Index()}}
+	sim.laggingSecondariesByKey = make(map[domainKeyID][]string)
+	for i, name := range simSecondaryNames {
+		s := &simSecondary{name: name, simNode: simNode{id: 101 + i, up: true, appliedIndex: sim.latestState().Index()}}
 		s.clearCache()
 		sim.secondaries = append(sim.secondaries, s)
 	}
@@ -91,8 +91,8 @@ func (sim *simulation) initSecondaries() {
 
 // clearCache empties the resolver cache behind s.
 func (s *simSecondary) clearCache() {
-	s.cache = map[zone.Name]*cacheEntry{}
-	s.cacheSources = map[ID]cacheSource{}
+	s.resolverCache = map[zone.Name]*resolverCacheEntry{}
+	s.cacheSources = map[ID]cachedDomainVersion{}
 }
 
 // allServers returns the nodes and secondaries that resolvers may query.
@@ -104,16 +104,16 @@ func (sim *simulation) allServers() (all []*simNode) {
 	return all
 }
 
-// changeSecondary applies a random fault or operator action to a random secondary.
-func (sim *simulation) changeSecondary() {
+// disturbRandomSecondary applies a random fault or operator action to a random secondary.
+func (sim *simulation) disturbRandomSecondary() {
 	s := sim.secondaries[rapid.IntRange(0, len(sim.secondaries)-1).Draw(sim.t, "secondary")]
 	config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
 	switch action := rapid.IntRange(0, 59).Draw(sim.t, "secondary action"); {
 	case action == 0 && s.up:
-		s.stop(sim.now)
+		s.stop(sim.trueTime)
 		sim.counts.stops++
 	case action < 3:
-		s.stalled = true
+		s.transfersStalled = true
 	case sim.leader == nil:
 	case action == 3 && exists && !s.up && !config.MarkedDown:
 		// The operator knows that it is not answering.
@@ -122,7 +122,7 @@ func (sim *simulation) changeSecondary() {
 	case action == 4 && exists && config.DeletingSince == 0 && !config.MarkedDown:
 		sim.mustCommit(platform.RemoveSecondary{Name: s.name})
 		sim.counts.removals++
-	case action < 20 && !exists && sim.now >= s.queriedUntil:
+	case action < 20 && !exists && sim.trueTime >= s.nsCachedUntil:
 		// Add a new server with the same name.
 		sim.mustCommit(putSimSecondary(s.name))
 		s.startEmpty(sim)
@@ -131,7 +131,7 @@ func (sim *simulation) changeSecondary() {
 		s.startEmpty(sim)
 		sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, MarkedDown: new(false)})
 	case action < 30 && exists && !config.MarkedDown:
-		s.up, s.stalled = true, false
+		s.up, s.transfersStalled = true, false
 	}
 }
 
@@ -144,25 +144,25 @@ func (sim *simulation) mustCommit(c Command) {
 
 // stop stops the secondary. Its answers stay cached for their TTL.
 func (s *simSecondary) stop(now int64) {
-	for _, r := range s.cache {
-		r.stale = append(r.stale, staleAnswer{r.value, now + r.ttl})
+	for _, r := range s.resolverCache {
+		r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, staleAnswer{r.value, now + r.ttl})
 	}
-	s.up, s.cacheSources = false, map[ID]cacheSource{}
+	s.up, s.cacheSources = false, map[ID]cachedDomainVersion{}
 }
 
 // startEmpty starts the secondary without zone data, so that it answers only after a fresh zone
 // transfer.
 func (s *simSecondary) startEmpty(sim *simulation) {
 	s.up = true
-	s.stalled = false
-	s.applied = sim.leader.applied
+	s.transfersStalled = false
+	s.appliedIndex = sim.leader.appliedIndex
 	staleAnswers := make(map[zone.Name][]staleAnswer) // cached before it stopped
-	for name, r := range s.cache {
-		staleAnswers[name] = r.stale
+	for name, r := range s.resolverCache {
+		staleAnswers[name] = r.unexpiredOldAnswers
 	}
 	sim.fillSecondaryCache(s)
-	for name, r := range s.cache {
-		r.stale = staleAnswers[name]
+	for name, r := range s.resolverCache {
+		r.unexpiredOldAnswers = staleAnswers[name]
 	}
 }
 
@@ -173,8 +173,8 @@ func (sim *simulation) transferZones() {
 			continue
 		}
 		from := sim.randomNode("copies from")
-		if !s.stalled && from.up && from.applied > s.applied && rapid.IntRange(0, 3).Draw(sim.t, "copies") > 0 {
-			s.applied = from.applied
+		if !s.transfersStalled && from.up && from.appliedIndex > s.appliedIndex && rapid.IntRange(0, 3).Draw(sim.t, "copies") > 0 {
+			s.appliedIndex = from.appliedIndex
 			sim.counts.transfers++
 		}
 	}
@@ -185,23 +185,23 @@ func (sim *simulation) transferZones() {
 func (sim *simulation) refreshSecondaryCaches() {
 	for _, s := range sim.secondaries {
 		for _, n := range sim.allServers() {
-			if config, ok := sim.stateAt(n.applied).PlatformConfig().Secondary(s.name); ok && n.up && config.IsListed() && !config.MarkedDown {
-				s.queriedUntil = sim.now + zone.TTLNS
+			if config, ok := sim.stateAt(n.appliedIndex).PlatformConfig().Secondary(s.name); ok && n.up && config.IsListedInNS() && !config.MarkedDown {
+				s.nsCachedUntil = sim.trueTime + zone.TTLNS
 			}
 		}
-		if s.queriedUntil <= sim.now {
+		if s.nsCachedUntil <= sim.trueTime {
 			s.clearCache()
 			continue
 		}
 		if !s.up {
 			continue
 		}
-		firstAnswer := len(s.cache) == 0
+		firstAnswer := len(s.resolverCache) == 0
 		sim.fillSecondaryCache(s)
-		for _, r := range s.cache {
+		for _, r := range s.resolverCache {
 			if firstAnswer {
 				// Resolvers have not queried it before.
-				r.stale = nil
+				r.unexpiredOldAnswers = nil
 			}
 		}
 	}
@@ -209,13 +209,13 @@ func (sim *simulation) refreshSecondaryCaches() {
 
 // fillSecondaryCache updates the cache behind s from its copy of the zones.
 func (sim *simulation) fillSecondaryCache(s *simSecondary) {
-	st := sim.stateAt(s.applied)
+	st := sim.stateAt(s.appliedIndex)
 	for d := range st.Domains(ID{}) {
-		if !s.servesDomain(d) || s.cacheSources[d.ID].answers == d.Answers && len(sim.keyNames[d.ID]) == s.numCachedNames(d.ID, sim) {
+		if !s.servesDomain(d) || s.cacheSources[d.ID].answers == d.Answers && len(sim.keyNamesByDomain[d.ID]) == s.numCachedNames(d.ID, sim) {
 			continue
 		}
-		s.cacheSources[d.ID] = cacheSource{answers: d.Answers}
-		sim.fillCache(&s.simNode, st, d)
+		s.cacheSources[d.ID] = cachedDomainVersion{answers: d.Answers}
+		sim.fillResolverCache(&s.simNode, st, d)
 	}
 }
 
@@ -225,27 +225,27 @@ func (sim *simulation) manageSecondaries() {
 		return
 	}
 	for _, s := range sim.secondaries {
-		if s.leader != sim.leader {
-			s.leader = sim.leader
-			s.requiredIndex = 0
+		if s.trackingLeader != sim.leader {
+			s.trackingLeader = sim.leader
+			s.indexNeededForListing = 0
 			s.unlistedSince = 0
 		}
 		config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
 		switch {
 		case !exists || config.MarkedDown:
-			s.requiredIndex, s.unlistedSince = 0, 0
+			s.indexNeededForListing, s.unlistedSince = 0, 0
 		case config.DeletingSince != 0:
 			sim.finishSecondaryRemoval(s, config)
-		case config.ListedAt != 0:
+		case config.ListedInNSAt != 0:
 			s.unlistedSince = 0
 		case !s.up:
-			s.requiredIndex = 0
-		case s.requiredIndex == 0:
-			s.requiredIndex = sim.latestState().Index()
-		case s.applied >= s.requiredIndex:
-			sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, Listed: new(true)})
-			s.requiredIndex = 0
-			sim.counts.listings++
+			s.indexNeededForListing = 0
+		case s.indexNeededForListing == 0:
+			s.indexNeededForListing = sim.latestState().Index()
+		case s.appliedIndex >= s.indexNeededForListing:
+			sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, ListedInNS: new(true)})
+			s.indexNeededForListing = 0
+			sim.counts.nsListings++
 		}
 	}
 }
@@ -254,17 +254,17 @@ func (sim *simulation) manageSecondaries() {
 // expired from all caches.
 func (sim *simulation) finishSecondaryRemoval(s *simSecondary, config *platform.Secondary) {
 	for _, o := range sim.secondaries {
-		if other, ok := sim.latestState().PlatformConfig().Secondary(o.name); ok && other.MayBeQueried() && sim.stateAt(o.applied).Time() <= config.DeletingSince && o.applied != sim.latestState().Index() {
+		if other, ok := sim.latestState().PlatformConfig().Secondary(o.name); ok && other.MayBeQueried() && sim.stateAt(o.appliedIndex).Time() <= config.DeletingSince && o.appliedIndex != sim.latestState().Index() {
 			s.unlistedSince = 0
 			return
 		}
 	}
 	switch {
 	case s.unlistedSince == 0:
-		if sim.propagationCheck() {
-			s.unlistedSince = sim.now
+		if sim.allNodesCaughtUp() {
+			s.unlistedSince = sim.trueTime
 		}
-	case sim.now-s.unlistedSince >= 48*3600:
+	case sim.trueTime-s.unlistedSince >= 48*3600:
 		sim.mustCommit(platform.RemoveSecondary{Name: s.name, Immediate: true})
 		sim.counts.finalRemovals++
 	}
@@ -279,28 +279,28 @@ func (sim *simulation) secondariesServeKey(task DueTask, at int64) bool {
 	var lagging []string
 	for _, s := range sim.secondaries {
 		config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
-		if !exists || !s.servesDomain(d) || config.MarkedDown || !config.MayBeQueried() && s.requiredIndex == 0 || s.up && s.servesKey(sim, d.ID, k) {
+		if !exists || !s.servesDomain(d) || config.MarkedDown || !config.MayBeQueried() && s.indexNeededForListing == 0 || s.up && s.servesKey(sim, d.ID, k) {
 			continue
 		}
-		if !ring.PendingSwitch[k.Algorithm].IsEmergency() || at < k.CreatedAt+EmergencySecondaryTimeout {
+		if !ring.PendingSwitch[k.Algorithm].IsEmergency() || at < k.CreatedAt+EmergencyWaitForSecondaries {
 			return false
 		}
 		lagging = append(lagging, s.name)
 	}
 	if len(lagging) > 0 {
-		sim.confirmedWithout[domainKeyID{d.ID, k.ID}] = lagging
+		sim.laggingSecondariesByKey[domainKeyID{d.ID, k.ID}] = lagging
 		sim.counts.keysConfirmedEarly++
 	}
 	return true
 }
 
 func (s *simSecondary) servesDomain(d *Domain) bool {
-	return (&platform.Secondary{ServesDelegated: s.name == delegatedSecondaryName}).ServesKeys(d.Mode)
+	return (&platform.Secondary{ServesDelegatedZones: s.name == delegatedSecondaryName}).ServesKeys(d.Mode)
 }
 
 func (s *simSecondary) servesKey(sim *simulation, id ID, k keys.Key) bool {
-	d, ok := sim.stateAt(s.applied).Domain(id)
-	if !ok || isZoneRefused(d) {
+	d, ok := sim.stateAt(s.appliedIndex).Domain(id)
+	if !ok || zoneAnswersRefused(d) {
 		return false
 	}
 	stored, ok := d.Ring().KeyByID(k.ID)
@@ -311,13 +311,13 @@ func (s *simSecondary) servesKey(sim *simulation, id ID, k keys.Key) bool {
 // the secondaries.
 func (sim *simulation) checkSecondaries(reader *simNode, d *Domain, name zone.Name, k keys.Key) {
 	for _, s := range sim.secondaries {
-		if !s.servesDomain(d) || s.queriedUntil <= sim.now || !s.up && s.cache[name] == nil {
+		if !s.servesDomain(d) || s.nsCachedUntil <= sim.trueTime || !s.up && s.resolverCache[name] == nil {
 			continue // if it is down and nothing is cached, resolvers query another server
 		}
 		err := sim.checkVerifiable(&s.simNode, name, k)
 		switch {
 		case err == nil:
-		case slices.Contains(sim.confirmedWithout[domainKeyID{d.ID, k.ID}], s.name):
+		case slices.Contains(sim.laggingSecondariesByKey[domainKeyID{d.ID, k.ID}], s.name):
 			sim.counts.toleratedFailures++ // an emergency did not wait for this secondary
 		default:
 			config, _ := sim.latestState().PlatformConfig().Secondary(s.name)

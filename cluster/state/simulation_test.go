@@ -20,11 +20,11 @@ import (
 //   - Behind each node, a worst-case resolver queries continuously, caches every answer for its
 //     full TTL, and may return any answer that has not expired.
 //
-// The customers' DNS is modeled by [customerRecord], and secondaries by [simSecondary].
+// The customers' DNS is modeled by [simCustomerRecord], and secondaries by [simSecondary].
 const (
-	simDomains = 6
+	numSimDomains = 6
 	// The last domains, one in each mode, start without any customer records.
-	simPendingDomains      = 2
+	numSimPendingDomains   = 2
 	simStepsPerRun         = 200
 	maxAccurateClockOffset = 12 // largest offset of an accurate clock, in seconds
 )
@@ -59,89 +59,89 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 		}
 	}
 	t.Logf("%+v", total)
-	if total.switches*100 < total.steps || total.emergencies*100 < total.steps || total.revoked*200 < total.steps || total.slotChecks*500 < total.steps || total.firstActivations*1000 < total.steps || !total.secondaryCounts.hasEnoughCoverage(total.steps) {
+	if total.keySwitches*100 < total.steps || total.emergencies*100 < total.steps || total.revokedKeys*200 < total.steps || total.slotUniquenessChecks*500 < total.steps || total.firstActivations*1000 < total.steps || !total.secondarySimCounts.hasEnoughCoverage(total.steps) {
 		t.Errorf("simulation exercised too few cases: %+v", total)
 	}
 }
 
 type simCounts struct {
-	steps, cacheChecks, switches, emergencies, revoked, slotChecks, crashes, partitions, clockJumps, nodeRemovals, untrustedClockRounds int
-	edits, dnsChecks, changedDNSChecks, verifiable, unverifiable, inPlaceSwitches, firstActivations                                     int
-	secondaryCounts
+	steps, cacheChecks, keySwitches, emergencies, revokedKeys, slotUniquenessChecks, crashes, partitions, clockJumps, nodeRemovals, untrustedClockRounds int
+	customerDNSEdits, dnsChecks, changedDNSChecks, verifiableSignatures, unverifiableSignatures, sameSelectorSwitches, firstActivations                  int
+	secondarySimCounts
 }
 
 func (c *simCounts) add(o simCounts) {
 	c.steps += o.steps
 	c.cacheChecks += o.cacheChecks
-	c.switches += o.switches
+	c.keySwitches += o.keySwitches
 	c.emergencies += o.emergencies
-	c.revoked += o.revoked
-	c.slotChecks += o.slotChecks
+	c.revokedKeys += o.revokedKeys
+	c.slotUniquenessChecks += o.slotUniquenessChecks
 	c.crashes += o.crashes
 	c.partitions += o.partitions
 	c.clockJumps += o.clockJumps
 	c.nodeRemovals += o.nodeRemovals
 	c.untrustedClockRounds += o.untrustedClockRounds
-	c.edits += o.edits
+	c.customerDNSEdits += o.customerDNSEdits
 	c.dnsChecks += o.dnsChecks
 	c.changedDNSChecks += o.changedDNSChecks
-	c.verifiable += o.verifiable
-	c.unverifiable += o.unverifiable
-	c.inPlaceSwitches += o.inPlaceSwitches
+	c.verifiableSignatures += o.verifiableSignatures
+	c.unverifiableSignatures += o.unverifiableSignatures
+	c.sameSelectorSwitches += o.sameSelectorSwitches
 	c.firstActivations += o.firstActivations
-	c.secondaryCounts.add(o.secondaryCounts)
+	c.secondarySimCounts.add(o.secondarySimCounts)
 }
 
 // A simulation is one random history of a cluster.
 type simulation struct {
-	t      *rapid.T
-	log    []State // log[i] is the state at index base+i
-	base   uint64
-	now    int64 // true time, which no node knows
-	nodes  []*simNode
-	leader *simNode
+	t                *rapid.T
+	stateHistory     []State // log[i] is the state at index base+i
+	historyBaseIndex uint64
+	trueTime         int64 // true time, which no node knows
+	nodes            []*simNode
+	leader           *simNode
 	simSecondaries
 	lastNodeID int
 	// forcedRevocations holds the keys that an operator revoked, directly or through an emergency
 	// rotation. Their signatures are allowed to fail.
 	forcedRevocations    map[domainKeyID]bool
-	keyNames             map[ID][]zone.Name // every name at which the domain has had a key
-	customerRecords      map[ID][]*customerRecord
+	keyNamesByDomain     map[ID][]zone.Name // every name at which the domain has had a key
+	customerRecords      map[ID][]*simCustomerRecord
 	nsecTTLs             map[ID]int64  // negative TTL of each customer zone that is signed with NSEC
 	firstActivationIndex map[ID]uint64 // log index at which the first key became active
-	lastEdited           ID            // the domain whose customer made the last edit
+	lastEditedDomain     ID            // the domain whose customer made the last edit
 	counts               simCounts
 }
 
 type domainKeyID struct {
 	domain ID
-	id     uint32
+	keyID  uint32
 }
 
 // A simNode is a node and the resolver cache behind it.
 type simNode struct {
-	id              int
-	applied         uint64
-	synced          uint64 // the index that survives a crash
-	up, partitioned bool
-	clockOffset     int64 // in seconds, relative to true time
-	cache           map[zone.Name]*cacheEntry
-	cacheSources    map[ID]cacheSource    // the data from which the cache was last filled
-	lastDeliveryAt  map[domainKeyID]int64 // when the node last reported each key as active
+	id                int
+	appliedIndex      uint64
+	durableIndex      uint64 // the index that survives a crash
+	up, partitioned   bool
+	clockOffset       int64 // in seconds, relative to true time
+	resolverCache     map[zone.Name]*resolverCacheEntry
+	cacheSources      map[ID]cachedDomainVersion // the data from which the cache was last filled
+	lastDeliveryByKey map[domainKeyID]int64      // when the node last reported each key as active
 }
 
-// A cacheSource is the version of a domain from which a cache was filled.
-type cacheSource struct {
+// A cachedDomainVersion is the version of a domain from which a cache was filled.
+type cachedDomainVersion struct {
 	answers     zone.Answers
 	activeKeyID uint32
 }
 
-// A cacheEntry holds every answer that a resolver may return for a name: the server's current
-// answer, and earlier answers that have not expired.
-type cacheEntry struct {
-	value string
-	ttl   int64
-	stale []staleAnswer
+// A resolverCacheEntry holds every answer that a resolver may return for a name: the server's
+// current answer, and earlier answers that have not expired.
+type resolverCacheEntry struct {
+	value               string
+	ttl                 int64
+	unexpiredOldAnswers []staleAnswer
 }
 
 type staleAnswer struct {
@@ -152,12 +152,12 @@ type staleAnswer struct {
 // newInitialSimState returns the state with which every simulation starts.
 func newInitialSimState(t *testing.T) State {
 	f := newFixture(t)
-	for i := range simDomains {
+	for i := range numSimDomains {
 		mode := zone.ModeDelegated
 		if i%2 == 1 {
 			mode = zone.ModeCNAME
 		}
-		if i == simDomains-simPendingDomains {
+		if i == numSimDomains-numSimPendingDomains {
 			f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test"}}}})
 		}
 		f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: newAddDomain(testID(uint64(i+1)), fmt.Sprintf("send.c%d.test", i), mode, "acme")}})
@@ -169,19 +169,19 @@ func newInitialSimState(t *testing.T) State {
 }
 
 func newSimulation(t *rapid.T, initial State) *simulation {
-	sim := &simulation{t: t, now: startTime, forcedRevocations: map[domainKeyID]bool{}, keyNames: map[ID][]zone.Name{}, customerRecords: map[ID][]*customerRecord{}, nsecTTLs: map[ID]int64{}, firstActivationIndex: map[ID]uint64{}}
-	sim.log = []State{initial}
-	sim.base = initial.Index()
+	sim := &simulation{t: t, trueTime: startTime, forcedRevocations: map[domainKeyID]bool{}, keyNamesByDomain: map[ID][]zone.Name{}, customerRecords: map[ID][]*simCustomerRecord{}, nsecTTLs: map[ID]int64{}, firstActivationIndex: map[ID]uint64{}}
+	sim.stateHistory = []State{initial}
+	sim.historyBaseIndex = initial.Index()
 	for d := range initial.Domains(ID{}) {
 		if d.State == DomainPending {
 			sim.nsecTTLs[d.ID] = rapid.SampledFrom([]int64{0, 60, 3600, maxAggressiveNSECTTL}).Draw(t, "signed with NSEC")
 		}
 		for range max(1, len(d.Targets.Keys)) {
-			value := recordValue{valueCorrect, "", CustomerTTL}
+			value := simRecordValue{customerRecordCorrect, "", CustomerRecordTTL}
 			if d.State == DomainPending {
-				value = recordValue{valueAbsent, "", sim.negativeTTL(d.ID, CustomerTTL)}
+				value = simRecordValue{customerRecordAbsent, "", sim.negativeTTL(d.ID, CustomerRecordTTL)}
 			}
-			sim.customerRecords[d.ID] = append(sim.customerRecords[d.ID], &customerRecord{current: value, history: []valueObservation{{value, sim.base, 0}}})
+			sim.customerRecords[d.ID] = append(sim.customerRecords[d.ID], &simCustomerRecord{current: value, observedValues: []valueObservation{{value, sim.historyBaseIndex, 0}}})
 		}
 	}
 	for range rapid.SampledFrom([]int{3, 3, 5}).Draw(t, "nodes") {
@@ -191,31 +191,33 @@ func newSimulation(t *rapid.T, initial State) *simulation {
 	return sim
 }
 
-func (sim *simulation) latestState() State { return sim.log[len(sim.log)-1] }
+func (sim *simulation) latestState() State { return sim.stateHistory[len(sim.stateHistory)-1] }
 
-func (sim *simulation) stateAt(index uint64) State { return sim.log[index-sim.base] }
+func (sim *simulation) stateAt(index uint64) State {
+	return sim.stateHistory[index-sim.historyBaseIndex]
+}
 
 // addNode adds a node that has caught up with the log.
 func (sim *simulation) addNode() {
 	sim.lastNodeID++
-	n := &simNode{id: sim.lastNodeID, up: true, cache: map[zone.Name]*cacheEntry{}, cacheSources: map[ID]cacheSource{}, lastDeliveryAt: map[domainKeyID]int64{}}
+	n := &simNode{id: sim.lastNodeID, up: true, resolverCache: map[zone.Name]*resolverCacheEntry{}, cacheSources: map[ID]cachedDomainVersion{}, lastDeliveryByKey: map[domainKeyID]int64{}}
 	n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))
-	n.applied = sim.latestState().Index()
-	n.synced = sim.latestState().Index()
+	n.appliedIndex = sim.latestState().Index()
+	n.durableIndex = sim.latestState().Index()
 	sim.nodes = append(sim.nodes, n)
 	// The node has never answered before, so its cache has no stale answers.
 	for d := range sim.latestState().Domains(ID{}) {
-		sim.fillCache(n, sim.latestState(), d)
+		sim.fillResolverCache(n, sim.latestState(), d)
 	}
-	for _, r := range n.cache {
-		r.stale = nil
+	for _, r := range n.resolverCache {
+		r.unexpiredOldAnswers = nil
 	}
 }
 
 func (sim *simulation) step() {
 	sim.counts.steps++
 	sim.advanceTime()
-	sim.refreshCaches() // caches the answers served while time passed
+	sim.refreshResolverCaches() // caches the answers served while time passed
 	switch action := rapid.IntRange(0, 99).Draw(sim.t, "what"); {
 	case action < 2: // rapid draws small numbers more often
 		sim.rotateEmergency()
@@ -237,40 +239,40 @@ func (sim *simulation) step() {
 	if rapid.IntRange(0, 7).Draw(sim.t, "customer edits") == 0 {
 		sim.editCustomerDNS()
 	}
-	sim.changeSecondary()
+	sim.disturbRandomSecondary()
 	sim.electLeader()
 	sim.runDNSChecks()
 	sim.replicate()
 	sim.transferZones()
-	sim.refreshCaches()
+	sim.refreshResolverCaches()
 	sim.manageSecondaries()
 	sim.runKeySteps()
 	sim.replicate()
-	sim.refreshCaches()
+	sim.refreshResolverCaches()
 	sim.checkInvariants()
 	sim.compactLog()
 }
 
 // advanceTime advances the clock by seconds, by hours, or to the next due key step.
 func (sim *simulation) advanceTime() {
-	before := sim.now
+	before := sim.trueTime
 	switch choice := rapid.IntRange(0, 9).Draw(sim.t, "time"); {
 	case choice < 6:
-		sim.now += int64(rapid.IntRange(0, 400).Draw(sim.t, "seconds"))
+		sim.trueTime += int64(rapid.IntRange(0, 400).Draw(sim.t, "seconds"))
 	case choice < 8:
-		sim.now += int64(rapid.IntRange(0, 48).Draw(sim.t, "hours")) * 3600
+		sim.trueTime += int64(rapid.IntRange(0, 48).Draw(sim.t, "hours")) * 3600
 	default:
 		soonest := int64(0)
 		for d := range sim.latestState().Domains(ID{}) {
-			if _, due, ok := d.Ring().NextStep(sim.latestState().Policy(d)); ok && due > sim.now && (soonest == 0 || due < soonest) {
+			if _, due, ok := d.Ring().NextStep(sim.latestState().RotationPolicy(d)); ok && due > sim.trueTime && (soonest == 0 || due < soonest) {
 				soonest = due
 			}
 		}
-		sim.now = max(sim.now, soonest)
+		sim.trueTime = max(sim.trueTime, soonest)
 	}
 	for _, n := range sim.allServers() {
-		for _, r := range n.cache {
-			r.stale = slices.DeleteFunc(r.stale, func(a staleAnswer) bool { return a.expiresAt < before })
+		for _, r := range n.resolverCache {
+			r.unexpiredOldAnswers = slices.DeleteFunc(r.unexpiredOldAnswers, func(a staleAnswer) bool { return a.expiresAt < before })
 		}
 	}
 }
@@ -285,11 +287,11 @@ func (sim *simulation) crashNode() {
 	if !n.up {
 		return
 	}
-	for _, r := range n.cache {
-		r.stale = append(r.stale, staleAnswer{r.value, sim.now + r.ttl})
+	for _, r := range n.resolverCache {
+		r.unexpiredOldAnswers = append(r.unexpiredOldAnswers, staleAnswer{r.value, sim.trueTime + r.ttl})
 	}
-	n.up, n.applied = false, n.synced
-	n.cacheSources = map[ID]cacheSource{}
+	n.up, n.appliedIndex = false, n.durableIndex
+	n.cacheSources = map[ID]cachedDomainVersion{}
 	sim.counts.crashes++
 }
 
@@ -370,7 +372,7 @@ func (sim *simulation) electLeader() {
 	for i := range sim.nodes {
 		if n := sim.nodes[(first+i)%len(sim.nodes)]; n.up && sim.hasQuorum(n) {
 			sim.leader = n
-			n.applied = sim.latestState().Index()
+			n.appliedIndex = sim.latestState().Index()
 			return
 		}
 	}
@@ -395,14 +397,14 @@ func (sim *simulation) replicate() {
 		if !sim.canReach(sim.leader, n) {
 			continue
 		}
-		lag := int(sim.latestState().Index() - n.applied)
+		lag := int(sim.latestState().Index() - n.appliedIndex)
 		if n == sim.leader {
-			n.applied += uint64(lag)
+			n.appliedIndex += uint64(lag)
 		} else if lag > 0 {
-			n.applied += uint64(rapid.IntRange(0, lag).Draw(sim.t, "applied"))
+			n.appliedIndex += uint64(rapid.IntRange(0, lag).Draw(sim.t, "applied"))
 		}
 		if rapid.Bool().Draw(sim.t, "synced") {
-			n.synced = n.applied
+			n.durableIndex = n.appliedIndex
 		}
 	}
 }
@@ -411,10 +413,10 @@ func (sim *simulation) replicate() {
 // is trusted. It mirrors the clock logic of package cluster.
 func (sim *simulation) proposalTime() (at int64, trusted bool) {
 	stateTime := sim.latestState().Time()
-	leaderTime := sim.now + sim.leader.clockOffset
+	leaderTime := sim.trueTime + sim.leader.clockOffset
 	agree := 0
 	for _, n := range sim.nodes {
-		if skew := n.clockOffset - sim.leader.clockOffset; sim.canReach(sim.leader, n) && skew <= keys.ClockMargin/2 && skew >= -keys.ClockMargin/2 {
+		if skew := n.clockOffset - sim.leader.clockOffset; sim.canReach(sim.leader, n) && skew <= keys.ClockSkewMargin/2 && skew >= -keys.ClockSkewMargin/2 {
 			agree++
 		}
 	}
@@ -428,22 +430,22 @@ func (sim *simulation) proposalTime() (at int64, trusted bool) {
 func (sim *simulation) commit(at int64, actor string, c Command) Result {
 	before := sim.latestState()
 	next, results, _ := before.Apply(before.Index()+1, []Entry{{At: at, Actor: actor, Command: c}})
-	sim.log = append(sim.log, next)
+	sim.stateHistory = append(sim.stateHistory, next)
 	sim.checkKeySwitches(before, next, c)
-	sim.leader.applied = next.Index()
+	sim.leader.appliedIndex = next.Index()
 	return results[0]
 }
 
-// propagationCheck reports whether the leader can reach every node and all of them have applied the
+// allNodesCaughtUp reports whether the leader can reach every node and all of them have applied the
 // whole log. If so, the nodes also sync it to disk.
-func (sim *simulation) propagationCheck() bool {
+func (sim *simulation) allNodesCaughtUp() bool {
 	for _, n := range sim.nodes {
-		if !sim.canReach(sim.leader, n) || n.applied != sim.latestState().Index() {
+		if !sim.canReach(sim.leader, n) || n.appliedIndex != sim.latestState().Index() {
 			return false
 		}
 	}
 	for _, n := range sim.nodes {
-		n.synced = n.applied
+		n.durableIndex = n.appliedIndex
 	}
 	return true
 }
@@ -458,10 +460,10 @@ func (sim *simulation) runKeySteps() {
 		sim.counts.untrustedClockRounds++
 		return
 	}
-	propagated := sim.propagationCheck()
+	propagated := sim.allNodesCaughtUp()
 	for _, task := range sim.latestState().Due(64, at) {
 		d, _ := sim.latestState().Domain(task.Domain)
-		if task.Expire {
+		if task.IsDomainExpiry {
 			if d.State != DomainPending {
 				sim.t.Fatalf("domain %s is due to expire, but is not pending", task.Domain)
 			}
@@ -487,23 +489,23 @@ func (sim *simulation) runKeySteps() {
 		}
 		switch c.Step.Kind {
 		case keys.StepActivate:
-			sim.counts.switches++
+			sim.counts.keySwitches++
 		case keys.StepRevoke:
-			sim.counts.revoked++
+			sim.counts.revokedKeys++
 		}
 		// Changes made in this round have not propagated yet.
 		propagated = propagated && c.Step.Kind != keys.StepPublish && c.Step.Kind != keys.StepActivate
 	}
 }
 
-func (sim *simulation) keyUsage(task DueTask) *keys.Usage {
-	usage := &keys.Usage{Complete: true, SignersSwitched: rapid.Bool().Draw(sim.t, "switched")}
-	usage.LastQueryAt = sim.now - int64(rapid.IntRange(0, 6*86400).Draw(sim.t, "last query age"))
-	if d, _ := sim.latestState().Domain(task.Domain); sim.latestState().HasUncountedQueries(d) {
-		usage.LastQueryAt = sim.now
+func (sim *simulation) keyUsage(task DueTask) *keys.RetiredKeyUsage {
+	usage := &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: rapid.Bool().Draw(sim.t, "switched")}
+	usage.LastQueryAt = sim.trueTime - int64(rapid.IntRange(0, 6*86400).Draw(sim.t, "last query age"))
+	if d, _ := sim.latestState().Domain(task.Domain); sim.latestState().SecondariesMayServeKeys(d) {
+		usage.LastQueryAt = sim.trueTime
 	}
 	for _, n := range sim.nodes {
-		usage.LastDeliveryAt = max(usage.LastDeliveryAt, n.lastDeliveryAt[domainKeyID{task.Domain, task.Step.KeyID}])
+		usage.LastDeliveryAt = max(usage.LastDeliveryAt, n.lastDeliveryByKey[domainKeyID{task.Domain, task.Step.KeyID}])
 	}
 	return usage
 }
@@ -515,11 +517,11 @@ func (sim *simulation) nextKeyMaterial(id ID) keys.Material {
 	if ring.Mode == keys.UniqueSelectors {
 		selector = fakeSelector(sim.latestState().Time(), ring.NextID)
 	}
-	return fakeMaterial(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, id))
+	return fakeKeyMaterial(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, id))
 }
 
 func (sim *simulation) randomDomain() *Domain {
-	d, _ := sim.latestState().Domain(testID(uint64(rapid.IntRange(1, simDomains).Draw(sim.t, "domain"))))
+	d, _ := sim.latestState().Domain(testID(uint64(rapid.IntRange(1, numSimDomains).Draw(sim.t, "domain"))))
 	return d
 }
 
@@ -535,8 +537,8 @@ func (sim *simulation) rotateEmergency() {
 	if ok {
 		c.FromSelector = d.Selector(active)
 	}
-	c.OldKeyAction = rapid.SampledFrom([]keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched}).Draw(sim.t, "action")
-	c.StoreCompromised = rapid.IntRange(0, 3).Draw(sim.t, "store") == 0
+	c.OldKeyAction = rapid.SampledFrom([]keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeAfterSignersSwitch}).Draw(sim.t, "action")
+	c.KeyStoreCompromised = rapid.IntRange(0, 3).Draw(sim.t, "store") == 0
 	before := d.Ring()
 	if r := sim.commit(at, "admin-1", c); r.Rejection != nil {
 		sim.t.Fatalf("emergency rotation of %s was rejected: %s", d.Name, r.Rejection.Message)

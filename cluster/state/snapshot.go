@@ -36,7 +36,7 @@ const (
 	MaxSnapshotHeaderSize = 128
 )
 
-func (v StorageVersion) snapshotHeader() []byte { return []byte(snapshotMagic + v.String() + "\n") }
+func (v StorageVersion) snapshotHeaderLine() []byte { return []byte(snapshotMagic + v.String() + "\n") }
 
 // SnapshotStorageVersion parses the storage version from head, the first MaxSnapshotHeaderSize
 // bytes of a snapshot, or all of a shorter one.
@@ -54,29 +54,29 @@ func SnapshotStorageVersion(head []byte) (StorageVersion, error) {
 
 // These section numbers are stored in snapshots and must not change.
 const (
-	sectionCore           = 1 // a snapshotCore
-	sectionZones          = 2
-	sectionServers        = 3
-	sectionPools          = 4
-	sectionTenants        = 5
-	sectionTokens         = 6
-	sectionTombstones     = 7 // IDs of deleted domains, 16 bytes each
-	sectionNameTombstones = 8
-	sectionDomains        = 9
-	sectionAudit          = 10 // the retained events
-	sectionResults        = 11 // cached results of idempotent requests
-	sectionRotations      = 12
-	sectionKeyIndex       = 13 // shards of the public key index, each with its number
-	sectionKeyShared      = 14 // entries of the public key index for shared keys
-	sectionEnd            = 255
+	sectionCore              = 1 // a snapshotCore
+	sectionZones             = 2
+	sectionNameServers       = 3
+	sectionPools             = 4
+	sectionTenants           = 5
+	sectionTokens            = 6
+	sectionTombstones        = 7 // IDs of deleted domains, 16 bytes each
+	sectionNameTombstones    = 8
+	sectionDomains           = 9
+	sectionAudit             = 10 // the retained events
+	sectionIdempotentResults = 11 // cached results of idempotent requests
+	sectionRotations         = 12
+	sectionKeyIndex          = 13 // shards of the public key index, each with its number
+	sectionSharedKeys        = 14 // entries of the public key index for shared keys
+	sectionEnd               = 255
 )
 
-// These sizes are in bytes. A frame is written once it reaches targetFrameSize. One with a large
-// object may be longer, up to maxFrameSize.
+// These sizes are in bytes. A frame is written once it reaches targetSnapshotFrameSize. One with a
+// large object may be longer, up to maxSnapshotFrameSize.
 const (
-	targetFrameSize = 256 << 10
-	maxFrameSize    = 16 << 20
-	frameHeaderSize = 1 + 4 + 4
+	targetSnapshotFrameSize = 256 << 10
+	maxSnapshotFrameSize    = 16 << 20
+	frameHeaderSize         = 1 + 4 + 4
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -84,30 +84,30 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // A snapshotCore holds the parts of a state that are small enough for one object. New fields need
 // new CBOR keys, and existing keys must not change.
 type snapshotCore struct {
-	Index          uint64                  `cbor:"1,keyasint"`
-	Time           int64                   `cbor:"2,keyasint"`
-	Epoch          uint32                  `cbor:"3,keyasint,omitempty"`
-	StorageVersion StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means FirstStorageVersion
-	VersionPinned  bool                    `cbor:"5,keyasint,omitempty"`
-	Settings       Settings                `cbor:"6,keyasint"` // without the part that PlatformConfig holds
-	KEK            uint16                  `cbor:"7,keyasint,omitempty"`
-	Audit          *audit.Chain            `cbor:"8,keyasint,omitempty"` // nil if there has been no event
-	Accounts       accounts.SnapshotHeader `cbor:"9,keyasint"`
-	Nodes          nodes.SnapshotHeader    `cbor:"10,keyasint"`
-	PlatformConfig platform.SnapshotHeader `cbor:"11,keyasint"`
-	RotationNumber uint32                  `cbor:"12,keyasint,omitempty"` // most recently assigned
-	Sweeps         []rescheduleScan        `cbor:"13,keyasint,omitempty"`
-	VendorNumber   uint32                  `cbor:"14,keyasint,omitempty"` // most recently assigned
-	Vendors        []Vendor                `cbor:"15,keyasint,omitempty"`
+	Index              uint64                  `cbor:"1,keyasint"`
+	Time               int64                   `cbor:"2,keyasint"`
+	Epoch              uint32                  `cbor:"3,keyasint,omitempty"`
+	StorageVersion     StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means FirstStorageVersion
+	VersionPinned      bool                    `cbor:"5,keyasint,omitempty"`
+	Settings           Settings                `cbor:"6,keyasint"` // without the part that PlatformConfig holds
+	KEKVersion         uint16                  `cbor:"7,keyasint,omitempty"`
+	Audit              *audit.ChainEnds        `cbor:"8,keyasint,omitempty"` // nil if there has been no event
+	Accounts           accounts.SnapshotHeader `cbor:"9,keyasint"`
+	Nodes              nodes.SnapshotHeader    `cbor:"10,keyasint"`
+	PlatformConfig     platform.SnapshotHeader `cbor:"11,keyasint"`
+	LastRotationNumber uint32                  `cbor:"12,keyasint,omitempty"` // most recently assigned
+	RescheduleScans    []rescheduleScan        `cbor:"13,keyasint,omitempty"`
+	LastVendorNumber   uint32                  `cbor:"14,keyasint,omitempty"` // most recently assigned
+	Vendors            []Vendor                `cbor:"15,keyasint,omitempty"`
 
-	DeletedExposure int64 `cbor:"16,keyasint,omitempty"`
+	DeletedKeysExposedUntil int64 `cbor:"16,keyasint,omitempty"`
 }
 
 // WriteSnapshot writes st to w in the versioned, checksummed snapshot format. Equal states produce
 // identical bytes.
 func (st State) WriteSnapshot(w io.Writer) error {
 	sw := &snapshotWriter{w: bufio.NewWriterSize(w, 64<<10)}
-	sw.writeHeader(st.StorageVersion().snapshotHeader())
+	sw.writeHeader(st.StorageVersion().snapshotHeaderLine())
 	sw.writeTables(st.tables())
 	sw.writeTrailer()
 	if sw.err == nil {
@@ -124,7 +124,7 @@ type snapshotWriter struct {
 	w         *bufio.Writer
 	err       error
 	headerCRC uint32 // CRC-32C of the header line and all frame headers
-	frames    uint64
+	numFrames uint64
 	section   byte
 	frame     []byte
 }
@@ -148,7 +148,7 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 	for p := range t.platformConfig.AllZones() {
 		sw.writeObject(p)
 	}
-	sw.beginSection(sectionServers)
+	sw.beginSection(sectionNameServers)
 	for _, s := range slices.SortedFunc(t.platformConfig.NameServers(), func(a, b *platform.NameServer) int { return strings.Compare(a.Label, b.Label) }) {
 		sw.writeObject(s)
 	}
@@ -165,7 +165,7 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 		sw.writeObject(a)
 	}
 	sw.beginSection(sectionTombstones)
-	t.tombstones.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
+	t.idTombstones.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
 	sw.beginSection(sectionNameTombstones)
 	t.nameTombstones.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
 	sw.beginSection(sectionDomains)
@@ -180,11 +180,11 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 // coreSnapshot returns the small parts of t for a snapshot.
 func (t *tables) coreSnapshot() snapshotCore {
 	return snapshotCore{
-		Index: t.index, Time: t.time, Epoch: t.epoch, StorageVersion: t.version, VersionPinned: t.versionPinned,
-		Settings: t.ownSettings, KEK: t.kekVersion, Audit: t.audit.Chain(),
+		Index: t.raftIndex, Time: t.time, Epoch: t.epoch, StorageVersion: t.storedVersion, VersionPinned: t.versionPinned,
+		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
 		Accounts: t.accounts.SnapshotHeader(), Nodes: t.nodes.SnapshotHeader(), PlatformConfig: t.platformConfig.SnapshotHeader(),
-		RotationNumber: t.rotations.last, Sweeps: t.rescheduleScans, VendorNumber: t.lastVendorNumber, Vendors: t.vendorList(),
-		DeletedExposure: t.deletedExposure,
+		LastRotationNumber: t.rotations.lastNumber, RescheduleScans: t.rescheduleScans, LastVendorNumber: t.lastVendorNumber, Vendors: t.vendorList(),
+		DeletedKeysExposedUntil: t.deletedKeysExposedUntil,
 	}
 }
 
@@ -211,17 +211,17 @@ func (sw *snapshotWriter) writeItem(b []byte) bool {
 
 // writeDomain adds the metadata and the answers of a domain. It reports false after an error.
 func (sw *snapshotWriter) writeDomain(r storedDomain) bool {
-	sw.frame = apply.AppendLengthPrefixed(apply.AppendLengthPrefixed(sw.frame, r.meta), string(r.answers))
+	sw.frame = apply.AppendLengthPrefixed(apply.AppendLengthPrefixed(sw.frame, r.encodedFields), string(r.answers))
 	return sw.flushIfFull(len(r.answers))
 }
 
-// flushIfFull writes the current frame if it has reached targetFrameSize. It reports false after an
-// error.
+// flushIfFull writes the current frame if it has reached targetSnapshotFrameSize. It reports false
+// after an error.
 func (sw *snapshotWriter) flushIfFull(added int) bool {
-	if len(sw.frame) > maxFrameSize && sw.err == nil {
-		sw.err = fmt.Errorf("object of %d bytes exceeds the frame limit of %d", added, maxFrameSize)
+	if len(sw.frame) > maxSnapshotFrameSize && sw.err == nil {
+		sw.err = fmt.Errorf("object of %d bytes exceeds the frame limit of %d", added, maxSnapshotFrameSize)
 	}
-	if len(sw.frame) >= targetFrameSize {
+	if len(sw.frame) >= targetSnapshotFrameSize {
 		sw.flush()
 	}
 	return sw.err == nil
@@ -232,7 +232,7 @@ func (sw *snapshotWriter) flush() {
 		return
 	}
 	sw.writeFrame(sw.section, sw.frame)
-	sw.frames++
+	sw.numFrames++
 	sw.frame = sw.frame[:0]
 }
 
@@ -250,7 +250,7 @@ func (sw *snapshotWriter) writeFrame(section byte, b []byte) {
 func (sw *snapshotWriter) writeTrailer() {
 	sw.flush()
 	var b [12]byte
-	binary.BigEndian.PutUint64(b[:8], sw.frames)
+	binary.BigEndian.PutUint64(b[:8], sw.numFrames)
 	binary.BigEndian.PutUint32(b[8:], sw.headerCRC)
 	sw.writeFrame(sectionEnd, b[:])
 }

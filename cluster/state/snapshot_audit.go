@@ -7,33 +7,34 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// A snapshotResult is the cached result of an idempotent request, as a snapshot stores it.
-type snapshotResult struct {
-	Key     [16]byte `cbor:"1,keyasint"`
-	Request [16]byte `cbor:"2,keyasint"`
-	ID      ID       `cbor:"3,keyasint"`
-	Index   uint64   `cbor:"4,keyasint"`
-	At      int64    `cbor:"5,keyasint"`
-	Changed bool     `cbor:"6,keyasint"`
+// A snapshotIdempotentResult is the cached result of an idempotent request, as a snapshot stores
+// it.
+type snapshotIdempotentResult struct {
+	IdempotencyKeyHash [16]byte `cbor:"1,keyasint"`
+	RequestHash        [16]byte `cbor:"2,keyasint"`
+	ID                 ID       `cbor:"3,keyasint"`
+	Index              uint64   `cbor:"4,keyasint"`
+	At                 int64    `cbor:"5,keyasint"`
+	Changed            bool     `cbor:"6,keyasint"`
 }
 
 // writeAuditAndResults writes the events, without their hashes, and then the cached results, oldest
 // first.
 func (sw *snapshotWriter) writeAuditAndResults(t *tables) {
 	sw.beginSection(sectionAudit)
-	t.audit.ScanCanonical(func(event string) bool { return sw.writeItem([]byte(event)) })
-	sw.beginSection(sectionResults)
-	t.results.order.Scan(func(_ uint64, key string) bool {
-		v, _ := t.results.byKey.Get(key)
-		return sw.writeObject(snapshotResult{[16]byte(idFromKey(key)), v.request, v.id, v.index, v.at, v.changed})
+	t.audit.ScanEncodedEvents(func(event string) bool { return sw.writeItem([]byte(event)) })
+	sw.beginSection(sectionIdempotentResults)
+	t.idempotentResults.keyBySeq.Scan(func(_ uint64, key string) bool {
+		v, _ := t.idempotentResults.byKey.Get(key)
+		return sw.writeObject(snapshotIdempotentResult{[16]byte(idFromTableKey(key)), v.requestHash, v.objectID, v.raftIndex, v.appliedAt, v.changed})
 	})
 }
 
-// readTrailingSections reads all sections that follow the domains, starting with the frame f.
-func (r *snapshotReader) readTrailingSections(w *writer, f frame) error {
-	chain := audit.Chain{}
-	if w.loadedChain != nil {
-		chain = *w.loadedChain
+// readSectionsAfterDomains reads all sections that follow the domains, starting with the frame f.
+func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) error {
+	chain := audit.ChainEnds{}
+	if w.snapshotAuditChain != nil {
+		chain = *w.snapshotAuditChain
 	}
 	var events []string
 	for f.section != sectionEnd {
@@ -45,14 +46,14 @@ func (r *snapshotReader) readTrailingSections(w *writer, f frame) error {
 				}
 				events = append(events, item)
 				return nil
-			case sectionResults:
-				return decodeObject(item, w.loadResult)
+			case sectionIdempotentResults:
+				return decodeObject(item, w.loadIdempotentResult)
 			case sectionRotations:
 				return decodeObject(item, w.loadRotation)
 			case sectionKeyIndex:
 				return r.readKeyShard(w, item)
-			case sectionKeyShared:
-				return r.readKeyShared(w, item)
+			case sectionSharedKeys:
+				return r.readSharedKeyEntry(w, item)
 			}
 			return errUnknownSection
 		})
@@ -73,13 +74,13 @@ func (r *snapshotReader) readTrailingSections(w *writer, f frame) error {
 
 func (w *writer) loadRotation(r BulkRotation) bool {
 	_, duplicate := w.rotations.byNumber.Set(r.Number, &r)
-	return !duplicate && r.Number > 0 && r.Number <= w.rotations.last && w.rotations.byNumber.Len() <= MaxRotations &&
-		r.State >= RotationRunning && r.State <= RotationAborted && len(r.CanaryStages) > 0
+	return !duplicate && r.Number > 0 && r.Number <= w.rotations.lastNumber && w.rotations.byNumber.Len() <= MaxStoredBulkRotations &&
+		r.State >= RotationRunning && r.State <= RotationAborted && len(r.CanaryStagePercents) > 0
 }
 
-func (w *writer) loadResult(v snapshotResult) bool {
-	key := string(v.Key[:])
-	_, duplicate := w.results.byKey.Get(key)
-	w.results.add(key, cachedResult{request: v.Request, id: v.ID, index: v.Index, at: v.At, changed: v.Changed})
-	return !duplicate && v.At >= 0 && w.results.order.Len() <= maxCachedResults
+func (w *writer) loadIdempotentResult(v snapshotIdempotentResult) bool {
+	key := string(v.IdempotencyKeyHash[:])
+	_, duplicate := w.idempotentResults.byKey.Get(key)
+	w.idempotentResults.add(key, cachedResult{requestHash: v.RequestHash, objectID: v.ID, raftIndex: v.Index, appliedAt: v.At, changed: v.Changed})
+	return !duplicate && v.At >= 0 && w.idempotentResults.keyBySeq.Len() <= maxCachedResults
 }

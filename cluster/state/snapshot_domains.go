@@ -13,35 +13,35 @@ import (
 	"authd/zone"
 )
 
-// A domainFrame is the result of decoding one frame of domains.
-type domainFrame struct {
-	list []storedDomain
-	err  error
+// A decodedDomainFrame is the result of decoding one frame of domains.
+type decodedDomainFrame struct {
+	domains []storedDomain
+	err     error
 }
 
 // An indexBuilder accumulates the index keys and counters of the domains that one goroutine has
 // decoded. The keys are later sorted and loaded in bulk.
 type indexBuilder struct {
-	indexes [numIndexes][]string
-	scratch indexKeys // keys of the current domain
+	keysByIndex [numIndexes][]string
+	scratch     indexKeys // keys of the current domain
 
-	keyData  []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
-	numKeys  int             // keys whose private key is stored
-	sealed   map[uint16]int
-	checksum apply.Checksum // of the stored domains
+	keyData        []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
+	numPrivateKeys int             // keys whose private key is stored
+	keyCountByKEK  map[uint16]int
+	checksum       apply.Checksum // of the stored domains
 
-	servers, pools, slots map[string]int
-	platforms             map[uint32]int
-	tenants, sizes        map[string]int // for Tenant.DomainCount and Tenant.ExcessBytes
-	unproven              map[string]int // for Tenant.UnprovenCount
-	vendors               map[vendorStateKey]int
-	groups                [numGroups]int
+	domainCountByNameServer, domainCountByPool, cnameDomainCountByPool map[string]int
+	domainCountByPlatformZone                                          map[uint32]int
+	domainCountByTenant, excessBytesByTenant                           map[string]int // for Tenant.DomainCount and Tenant.ExcessBytes
+	unprovenCountByTenant                                              map[string]int // for Tenant.UnprovenCount
+	domainCountByVendorState                                           map[vendorStateKey]int
+	domainCountByGroup                                                 [numGroups]int
 }
 
 // A vendorStateKey identifies the counter of domains that have one state at one vendor.
 type vendorStateKey struct {
 	vendor uint32
-	state  VendorState
+	state  VendorDomainState
 }
 
 type domainKeyData struct {
@@ -49,26 +49,26 @@ type domainKeyData struct {
 	data   keyIndexData
 }
 
-// A decodeJob is a frame to decode, with the channel for its result.
-type decodeJob struct {
-	frame frame
-	out   chan domainFrame
+// A frameDecodeJob is a frame to decode, with the channel for its result.
+type frameDecodeJob struct {
+	frame snapshotFrame
+	out   chan decodedDomainFrame
 }
 
 // readDomains reads the section of domains, starting with the frame f. It returns their index data
 // and the first frame of the next section. Frames are decoded on all CPUs, a limited number at a
 // time.
-func (r *snapshotReader) readDomains(w *writer, f frame) (*indexBuilder, frame, error) {
+func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder, snapshotFrame, error) {
 	workers := runtime.GOMAXPROCS(0)
-	jobs := make(chan decodeJob)
-	order := make(chan decodeJob, 2*workers)
-	r.spare = make(chan []byte, 4*workers)
+	jobs := make(chan frameDecodeJob)
+	order := make(chan frameDecodeJob, 2*workers)
+	r.freeBuffers = make(chan []byte, 4*workers)
 	var readErr error
 	var wg sync.WaitGroup
 	decoders := make([]domainDecoder, workers)
 	for i := range decoders {
 		d := &decoders[i]
-		*d = domainDecoder{tables: w.tables, base: r.base, rerender: r.rerender, indexBuilder: newIndexBuilder()}
+		*d = domainDecoder{tables: w.tables, shareMemoryWith: r.shareMemoryWith, rerender: r.rerender, indexBuilder: newIndexBuilder()}
 		wg.Go(func() {
 			for j := range jobs {
 				j.out <- d.decodeFrame(j.frame)
@@ -86,24 +86,24 @@ func (r *snapshotReader) readDomains(w *writer, f frame) (*indexBuilder, frame, 
 	for j := range order {
 		batch := <-j.out
 		select {
-		case r.spare <- j.frame.body:
+		case r.freeBuffers <- j.frame.body:
 		default:
 		}
 		if err == nil {
 			err = batch.err
 		}
-		for _, stored := range batch.list {
+		for _, stored := range batch.domains {
 			if err != nil {
 				break
 			}
-			key := stored.meta[:len(ID{})]
-			if id := idFromKey(key); key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || w.tombstones.Has(id) {
+			key := stored.encodedFields[:len(ID{})]
+			if id := idFromTableKey(key); key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || w.idTombstones.Has(id) {
 				err = fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 			}
 			last = key
 		}
 		if err == nil {
-			list = append(list, batch.list)
+			list = append(list, batch.domains)
 		}
 	}
 	wg.Wait()
@@ -118,15 +118,15 @@ func (r *snapshotReader) readDomains(w *writer, f frame) (*indexBuilder, frame, 
 		total.merge(&decoders[1+i].indexBuilder)
 	}
 	w.loadDomains(list, total.checksum)
-	r.numKeys = total.numKeys
+	r.keysNotYetIndexed = total.numPrivateKeys
 	return total, f, nil
 }
 
 // dispatchFrames sends each frame of domains to the decoders through jobs, and to order, so that
 // the results are collected in sequence. It returns the first frame of the next section.
-func (r *snapshotReader) dispatchFrames(f frame, order, jobs chan<- decodeJob) (next frame, err error) {
+func (r *snapshotReader) dispatchFrames(f snapshotFrame, order, jobs chan<- frameDecodeJob) (next snapshotFrame, err error) {
 	for f.section == sectionDomains {
-		j := decodeJob{f, make(chan domainFrame, 1)}
+		j := frameDecodeJob{f, make(chan decodedDomainFrame, 1)}
 		order <- j
 		jobs <- j
 		if f, err = r.nextFrame(); err != nil {
@@ -138,19 +138,19 @@ func (r *snapshotReader) dispatchFrames(f frame, order, jobs chan<- decodeJob) (
 
 // A domainDecoder decodes and validates domains on one goroutine.
 type domainDecoder struct {
-	tables    *tables
-	base      *tables
-	rerender  bool
-	inspector zone.AnswersValidator
+	tables           *tables
+	shareMemoryWith  *tables
+	rerender         bool
+	answersValidator zone.AnswersValidator
 	indexBuilder
 
 	// These buffers are reused for each domain.
-	domain  Domain
-	meta    []byte
-	ringBuf keys.Ring
+	domainBuf   Domain
+	metadataBuf []byte
+	ringBuf     keys.Ring
 }
 
-func (c *domainDecoder) decodeFrame(f frame) (out domainFrame) {
+func (c *domainDecoder) decodeFrame(f snapshotFrame) (out decodedDomainFrame) {
 	for rest := f.body; len(rest) > 0; {
 		var meta, answers []byte
 		if meta, rest, out.err = cutLengthPrefixed(rest); out.err == nil {
@@ -164,14 +164,14 @@ func (c *domainDecoder) decodeFrame(f frame) (out domainFrame) {
 			out.err = err
 			return out
 		}
-		out.list = append(out.list, r)
+		out.domains = append(out.domains, r)
 	}
 	return out
 }
 
 // cutLengthPrefixed splits a length-prefixed string off the front of b.
 func cutLengthPrefixed(b []byte) (text, rest []byte, err error) {
-	r := newDecoder(string(b[:min(len(b), 10)]))
+	r := newDecodingCodec(string(b[:min(len(b), 10)]))
 	before := len(r.in)
 	size := r.uvarint()
 	b = b[before-len(r.in):]
@@ -184,16 +184,16 @@ func cutLengthPrefixed(b []byte) (text, rest []byte, err error) {
 // decode decodes and validates one domain, and adds it to the index data.
 func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	r := c.copyOrShare(meta, answers)
-	d := &c.domain
+	d := &c.domainBuf
 	*d = Domain{}
-	if err := d.decode(r.meta, c.tables); err != nil {
+	if err := d.decode(r.encodedFields, c.tables); err != nil {
 		return r, err
 	}
-	c.meta = d.appendTo(c.meta[:0])
-	if !d.isValid() || string(c.meta) != r.meta {
+	c.metadataBuf = d.appendTo(c.metadataBuf[:0])
+	if !d.isValid() || string(c.metadataBuf) != r.encodedFields {
 		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrCorrupt)
 	}
-	if err := c.inspector.Check(r.answers); err != nil {
+	if err := c.answersValidator.Check(r.answers); err != nil {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
 	}
 	d.Answers = r.answers
@@ -202,7 +202,7 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
 	}
 	if c.rerender {
-		answers, err := c.tables.render(d, ring)
+		answers, err := c.tables.renderAnswers(d, ring)
 		if err != nil {
 			return r, fmt.Errorf("domain %s: %w", d.ID, err)
 		}
@@ -210,11 +210,11 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 			// Keep equal answers, whose memory may be shared with the base state.
 			r.answers = answers
 		}
-	} else if !c.tables.answersMatch(d) {
+	} else if !c.tables.answersAreCurrent(d) {
 		return r, fmt.Errorf("domain %s: answers do not match its tenant, pool or serial: %w", d.ID, apply.ErrCorrupt)
 	}
 	c.add(c.tables, d)
-	c.sizes[d.Tenant] += r.excessSize()
+	c.excessBytesByTenant[d.Tenant] += r.bytesOverAllowance()
 	c.checksum += r.checksum()
 	return r, c.addKeys(d.ID, ring, c.rerender)
 }
@@ -223,11 +223,11 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 // identical data, it shares that memory instead, because a node that loads a newer snapshot of its
 // own cluster already has most of it.
 func (c *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
-	if c.base != nil && len(meta) >= len(ID{}) {
-		r, _ = c.base.domains.Get(string(meta[:len(ID{})]))
+	if c.shareMemoryWith != nil && len(meta) >= len(ID{}) {
+		r, _ = c.shareMemoryWith.domains.Get(string(meta[:len(ID{})]))
 	}
-	if r.meta != string(meta) {
-		r.meta = string(meta)
+	if r.encodedFields != string(meta) {
+		r.encodedFields = string(meta)
 	}
 	if string(r.answers) != string(answers) {
 		r.answers = zone.Answers(answers)
@@ -238,7 +238,7 @@ func (c *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
 // decodeRing decodes the keys of d. It looks up their payloads only when rerendering, because they
 // are not needed otherwise.
 func (c *domainDecoder) decodeRing(d *Domain) (keys.Ring, error) {
-	payload := d.servedPayload
+	payload := d.servedKeyPayload
 	if !c.rerender {
 		payload = func(string) string { return "not looked for" }
 	}
@@ -247,15 +247,15 @@ func (c *domainDecoder) decodeRing(d *Domain) (keys.Ring, error) {
 	if err != nil {
 		return ring, err
 	}
-	if ring.Mode != d.keyRingMode() {
+	if ring.Mode != d.selectorMode() {
 		return ring, apply.ErrCorrupt
 	}
-	ring.Observed = d.observedForRing(ring)
+	ring.CustomerDNS = d.observedForRing(ring)
 	return ring, nil
 }
 
-// answersMatch reports whether the answers of d were rendered for its tenant, pool and serial.
-func (t *tables) answersMatch(d *Domain) bool {
+// answersAreCurrent reports whether the answers of d were rendered for its tenant, pool and serial.
+func (t *tables) answersAreCurrent(d *Domain) bool {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
 	if !ok || tenant.Number != d.Answers.Tenant() {
 		return false
@@ -270,16 +270,16 @@ func (b *indexBuilder) addKeys(id ID, ring keys.Ring, rerender bool) error {
 		if hasDuplicateKeys(ring) {
 			return fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 		}
-		b.keyData = append(b.keyData, domainKeyData{id, indexDataOf(ring, keys.Ring{})})
+		b.keyData = append(b.keyData, domainKeyData{id, changedKeyIndexData(ring, keys.Ring{})})
 		return nil
 	}
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
 		if k.Payload != "" && !k.PublicOnly {
-			b.numKeys++
+			b.numPrivateKeys++
 		}
-		if len(k.Sealed) > 0 {
-			b.sealed[keys.SealedVersion(k.Sealed)]++
+		if len(k.SealedPrivateKey) > 0 {
+			b.keyCountByKEK[keys.SealingKEKVersion(k.SealedPrivateKey)]++
 		}
 	}
 	return nil
@@ -289,55 +289,55 @@ func (b *indexBuilder) addKeys(id ID, ring keys.Ring, rerender bool) error {
 func (b *indexBuilder) add(t *tables, d *Domain) {
 	b.scratch.clear()
 	t.appendIndexKeys(&b.scratch, d)
-	b.scratch.forEach(nil, func(index int, key []byte) { b.indexes[index] = append(b.indexes[index], string(key)) })
-	b.groups[d.Group()]++
-	b.pools[d.Pool]++
-	b.tenants[d.Tenant]++
+	b.scratch.forEach(nil, func(index int, key []byte) { b.keysByIndex[index] = append(b.keysByIndex[index], string(key)) })
+	b.domainCountByGroup[d.HealthGroup()]++
+	b.domainCountByPool[d.Pool]++
+	b.domainCountByTenant[d.Tenant]++
 	if d.isUnproven() {
-		b.unproven[d.Tenant]++
+		b.unprovenCountByTenant[d.Tenant]++
 	}
 	for _, status := range d.countedVendorStatuses() {
-		b.vendors[vendorStateKey{status.Vendor, status.State}]++
+		b.domainCountByVendorState[vendorStateKey{status.VendorNumber, status.State}]++
 	}
 	if d.Mode == zone.ModeCNAME {
-		b.slots[d.Pool]++
+		b.cnameDomainCountByPool[d.Pool]++
 	}
 	for _, server := range d.Servers {
-		b.servers[server.Server]++
+		b.domainCountByNameServer[server.Server]++
 	}
 	for _, number := range d.platformZoneNumbers() {
-		b.platforms[number]++
+		b.domainCountByPlatformZone[number]++
 	}
 }
 
 func newIndexBuilder() indexBuilder {
 	return indexBuilder{
-		sealed: make(map[uint16]int), platforms: make(map[uint32]int),
-		servers: make(map[string]int), pools: make(map[string]int), slots: make(map[string]int), tenants: make(map[string]int),
-		sizes: make(map[string]int), unproven: make(map[string]int), vendors: make(map[vendorStateKey]int),
+		keyCountByKEK: make(map[uint16]int), domainCountByPlatformZone: make(map[uint32]int),
+		domainCountByNameServer: make(map[string]int), domainCountByPool: make(map[string]int), cnameDomainCountByPool: make(map[string]int), domainCountByTenant: make(map[string]int),
+		excessBytesByTenant: make(map[string]int), unprovenCountByTenant: make(map[string]int), domainCountByVendorState: make(map[vendorStateKey]int),
 	}
 }
 
 // merge adds the data of other to b.
 func (b *indexBuilder) merge(other *indexBuilder) {
-	for i, entries := range other.indexes {
-		b.indexes[i] = append(b.indexes[i], entries...)
+	for i, entries := range other.keysByIndex {
+		b.keysByIndex[i] = append(b.keysByIndex[i], entries...)
 	}
 	b.keyData = append(b.keyData, other.keyData...)
-	for i, n := range other.groups {
-		b.groups[i] += n
+	for i, n := range other.domainCountByGroup {
+		b.domainCountByGroup[i] += n
 	}
-	b.numKeys = b.numKeys + other.numKeys
+	b.numPrivateKeys = b.numPrivateKeys + other.numPrivateKeys
 	b.checksum = b.checksum + other.checksum
-	addCounts(b.sealed, other.sealed)
-	addCounts(b.servers, other.servers)
-	addCounts(b.pools, other.pools)
-	addCounts(b.slots, other.slots)
-	addCounts(b.platforms, other.platforms)
-	addCounts(b.tenants, other.tenants)
-	addCounts(b.sizes, other.sizes)
-	addCounts(b.unproven, other.unproven)
-	addCounts(b.vendors, other.vendors)
+	addCounts(b.keyCountByKEK, other.keyCountByKEK)
+	addCounts(b.domainCountByNameServer, other.domainCountByNameServer)
+	addCounts(b.domainCountByPool, other.domainCountByPool)
+	addCounts(b.cnameDomainCountByPool, other.cnameDomainCountByPool)
+	addCounts(b.domainCountByPlatformZone, other.domainCountByPlatformZone)
+	addCounts(b.domainCountByTenant, other.domainCountByTenant)
+	addCounts(b.excessBytesByTenant, other.excessBytesByTenant)
+	addCounts(b.unprovenCountByTenant, other.unprovenCountByTenant)
+	addCounts(b.domainCountByVendorState, other.domainCountByVendorState)
 }
 
 func addCounts[K comparable](to, from map[K]int) {
@@ -350,15 +350,15 @@ func addCounts[K comparable](to, from map[K]int) {
 // until it waits for the result.
 func (w *writer) startIndexing(b *indexBuilder) *sync.WaitGroup {
 	wg := new(sync.WaitGroup)
-	for i, list := range b.indexes {
-		wg.Go(func() { fillSorted(&w.indexes[i], list) })
+	for i, list := range b.keysByIndex {
+		wg.Go(func() { sortAndLoadIndex(&w.indexes[i], list) })
 	}
 	return wg
 }
 
-// fillSorted sorts list and loads it into t. It copies each key, because the originals are
+// sortAndLoadIndex sorts list and loads it into t. It copies each key, because the originals are
 // interleaved with garbage and would pin its pages.
-func fillSorted(t *domainIndex, list []string) {
+func sortAndLoadIndex(t *domainIndex, list []string) {
 	slices.Sort(list)
 	t.BulkLoad(func(yield func(string, struct{}) bool) {
 		for _, key := range slices.Compact(list) {
@@ -367,45 +367,45 @@ func fillSorted(t *domainIndex, list []string) {
 	})
 }
 
-// applyCounts stores the counters of all domains in a snapshot. When rerendering, it also rebuilds
-// the public key index.
-func (w *writer) applyCounts(b *indexBuilder) {
-	w.groupCounts = b.groups
+// storeDomainCounts stores the counters of all domains in a snapshot. When rerendering, it also
+// rebuilds the public key index.
+func (w *writer) storeDomainCounts(b *indexBuilder) {
+	w.groupCounts = b.domainCountByGroup
 	for _, u := range b.keyData {
 		w.addToKeyIndex(u.domain, u.data)
 	}
-	for version, n := range b.sealed {
+	for version, n := range b.keyCountByKEK {
 		w.adjustSealedCounts([]uint16{version}, n)
 	}
-	for id, n := range b.pools {
-		w.platformConfig.AdjustPoolUsage(id, n, b.slots[id])
+	for id, n := range b.domainCountByPool {
+		w.platformConfig.AdjustPoolDomainCounts(id, n, b.cnameDomainCountByPool[id])
 	}
-	for id, n := range b.tenants {
-		w.accounts.AdjustTenantUsage(id, n, b.sizes[id])
-		w.accounts.AdjustUnprovenCount(id, b.unproven[id])
+	for id, n := range b.domainCountByTenant {
+		w.accounts.AdjustTenantUsage(id, n, b.excessBytesByTenant[id])
+		w.accounts.AdjustUnprovenDomainCount(id, b.unprovenCountByTenant[id])
 	}
-	for status, n := range b.vendors {
+	for status, n := range b.domainCountByVendorState {
 		w.adjustVendorCount(status.vendor, status.state, n)
 	}
-	for label, n := range b.servers {
-		w.platformConfig.AdjustServerUsage(label, n)
+	for label, n := range b.domainCountByNameServer {
+		w.platformConfig.AdjustNameServerDomainCount(label, n)
 	}
-	for number, n := range b.platforms {
-		w.platformConfig.AdjustZoneUsage(number, n)
+	for number, n := range b.domainCountByPlatformZone {
+		w.platformConfig.AdjustZoneDomainCount(number, n)
 	}
 }
 
 // isValid reports whether the fields of a decoded domain satisfy the state's invariants.
 func (d *Domain) isValid() bool {
-	ok := apply.IsCanonicalName(d.Name) && (d.RegisteredDomain == "" || apply.IsCanonicalName(d.RegisteredDomain)) && (d.PaidDomain == "" || apply.IsCanonicalName(d.PaidDomain)) &&
+	ok := apply.IsCanonicalName(d.Name) && (d.RegisteredDomain == "" || apply.IsCanonicalName(d.RegisteredDomain)) && (d.PurchasedDomain == "" || apply.IsCanonicalName(d.PurchasedDomain)) &&
 		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost && d.Priority < numPriorities &&
 		len(d.Algorithms) > 0
-	ok = ok && int(max(d.ScopeLabels, d.ScopeLimitLabels, d.ZoneLabels)) <= d.Name.NumLabels() && (len(d.Observed) == 0 || len(d.Observed) == d.minObservedCount() || d.wildcardSlot() >= 0 && len(d.Observed) == d.minObservedCount()+1)
+	ok = ok && int(max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount, d.ZoneApexLabelCount)) <= d.Name.NumLabels() && (len(d.Observed) == 0 || len(d.Observed) == d.numRecordsWithoutWildcard() || d.wildcardSlot() >= 0 && len(d.Observed) == d.numRecordsWithoutWildcard()+1)
 	if d.Mode == zone.ModeCNAME {
-		slots := d.SlotCount()
-		ok = ok && (slots == 2 || slots == platform.DefaultSlotCount) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.Names.DKIM) == len(d.Targets.Keys)
+		slots := d.SlotsPerAlgorithm()
+		ok = ok && (slots == 2 || slots == platform.DefaultSlotCount) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.CustomerNames.DKIMSelectors) == len(d.Targets.Keys)
 	}
-	ok = ok && d.validVendorStatuses() && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxRotations
+	ok = ok && d.validVendorStatuses() && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxStoredBulkRotations
 	for _, t := range d.Targets.Keys {
 		ok = ok && apply.IsCanonicalName(t.Name)
 	}

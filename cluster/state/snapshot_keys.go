@@ -17,14 +17,14 @@ func (sw *snapshotWriter) writeKeyIndex(x *publicKeyIndex) {
 	x.shards.Scan(func(number uint32, shard string) bool {
 		return shard == "" || sw.writeItem(append(binary.BigEndian.AppendUint32(make([]byte, 0, shardNumberSize+len(shard)), number), shard...))
 	})
-	sw.beginSection(sectionKeyShared)
-	x.shared.Scan(func(key string, _ struct{}) bool { return sw.writeItem([]byte(key)) })
+	sw.beginSection(sectionSharedKeys)
+	x.sharedKeyEntries.Scan(func(key string, _ struct{}) bool { return sw.writeItem([]byte(key)) })
 }
 
 // readKeyShard validates and loads one shard of the public key index. When rerendering, it only
 // validates it, because the index is rebuilt.
 func (r *snapshotReader) readKeyShard(w *writer, item string) error {
-	if len(item) < shardNumberSize+keyEntrySize || (len(item)-shardNumberSize)%keyEntrySize != 0 {
+	if len(item) < shardNumberSize+keyIndexEntrySize || (len(item)-shardNumberSize)%keyIndexEntrySize != 0 {
 		return apply.ErrCorrupt
 	}
 	number := binary.BigEndian.Uint32([]byte(item))
@@ -33,12 +33,12 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 		return apply.ErrCorrupt
 	}
 	last := ""
-	for rest := shard; rest != ""; rest = rest[keyEntrySize:] {
-		if rest[:keySuffixSize] <= last || uint32(rest[0])>>(8-keySuffixOverlapBits) != number%(1<<keySuffixOverlapBits) {
+	for rest := shard; rest != ""; rest = rest[keyIndexEntrySize:] {
+		if rest[:keyHashSuffixSize] <= last || uint32(rest[0])>>(8-hashSuffixShardOverlapBits) != number%(1<<hashSuffixShardOverlapBits) {
 			return apply.ErrCorrupt
 		}
-		last = rest[:keySuffixSize]
-		r.numKeys--
+		last = rest[:keyHashSuffixSize]
+		r.keysNotYetIndexed--
 	}
 	if r.rerender {
 		return nil
@@ -48,27 +48,27 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 	return corruptIf(duplicate)
 }
 
-func (r *snapshotReader) readKeyShared(w *writer, item string) error {
+func (r *snapshotReader) readSharedKeyEntry(w *writer, item string) error {
 	if len(item) != keyHashSize+idPrefixSize {
 		return apply.ErrCorrupt
 	}
-	r.numKeys--
+	r.keysNotYetIndexed--
 	if r.rerender {
 		return nil
 	}
-	h := keyHash([]byte(item[:keyHashSize]))
+	h := publicKeyHash([]byte(item[:keyHashSize]))
 	shard := w.publicKeys.shards.Get(h.shard())
-	offset, found := h.search(shard)
-	if !found || shard[offset+keySuffixSize:][:idPrefixSize] >= item[keyHashSize:] {
+	offset, found := h.searchShard(shard)
+	if !found || shard[offset+keyHashSuffixSize:][:idPrefixSize] >= item[keyHashSize:] {
 		return apply.ErrCorrupt // the shard must hold the lowest ID that has the key
 	}
-	_, duplicate := w.publicKeys.shared.Set(string([]byte(item)), struct{}{})
+	_, duplicate := w.publicKeys.sharedKeyEntries.Set(string([]byte(item)), struct{}{})
 	return corruptIf(duplicate)
 }
 
 // checkKeyCount verifies that the public key index has one entry for each key of the domains.
 func (r *snapshotReader) checkKeyCount() error {
-	if !r.rerender && r.numKeys != 0 {
+	if !r.rerender && r.keysNotYetIndexed != 0 {
 		return fmt.Errorf("public key index does not match the domains: %w", apply.ErrCorrupt)
 	}
 	return nil

@@ -16,27 +16,27 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// ReadSnapshot reads a snapshot from an untrusted source, written by this or an earlier release. It
-// renders every answer again, so that DNS serves nothing that [zone.Render] would not produce. It
-// fails on any corruption, and returns no partial state.
-func ReadSnapshot(r io.Reader) (State, error) { return ReadSnapshotSharing(r, State{}) }
+// ReadUntrustedSnapshot reads a snapshot from an untrusted source, written by this or an earlier
+// release. It renders every answer again, so that DNS serves nothing that [zone.Render] would not
+// produce. It fails on any corruption, and returns no partial state.
+func ReadUntrustedSnapshot(r io.Reader) (State, error) { return ReadSnapshotSharingMemory(r, State{}) }
 
-// ReadSnapshotSharing is like [ReadSnapshot], but domains that are identical in base share its
-// memory.
-func ReadSnapshotSharing(r io.Reader, base State) (State, error) {
-	return readState(&snapshotReader{rerender: true, base: base.tables()}, r)
+// ReadSnapshotSharingMemory is like [ReadUntrustedSnapshot], but domains that are identical in base
+// share its memory.
+func ReadSnapshotSharingMemory(r io.Reader, base State) (State, error) {
+	return readState(&snapshotReader{rerender: true, shareMemoryWith: base.tables()}, r)
 }
 
-// LoadSnapshot reads a snapshot written by this node or a peer. Unlike [ReadSnapshot], it only
-// checks the structure of the answers and does not render them again. Domains that are identical in
-// base share its memory.
-func LoadSnapshot(r io.Reader, base State) (State, error) {
-	return readState(&snapshotReader{base: base.tables()}, r)
+// LoadTrustedSnapshot reads a snapshot written by this node or a peer. Unlike
+// [ReadUntrustedSnapshot], it only checks the structure of the answers and does not render them
+// again. Domains that are identical in base share its memory.
+func LoadTrustedSnapshot(r io.Reader, base State) (State, error) {
+	return readState(&snapshotReader{shareMemoryWith: base.tables()}, r)
 }
 
-// CheckSnapshot verifies the checksums of a whole snapshot. It decodes nothing, and holds only one
-// frame in memory.
-func CheckSnapshot(r io.Reader) error {
+// VerifySnapshotChecksums verifies the checksums of a whole snapshot. It decodes nothing, and holds
+// only one frame in memory.
+func VerifySnapshotChecksums(r io.Reader) error {
 	sr := &snapshotReader{r: bufio.NewReaderSize(r, 64<<10)}
 	err := sr.readHeader()
 	for err == nil && sr.lastSection != sectionEnd {
@@ -59,7 +59,7 @@ func (r *snapshotReader) readTables() (*tables, error) {
 		return nil, err
 	}
 	w := &writer{tables: new(tables)}
-	next, err := r.readLeadingSections(w)
+	next, err := r.readSectionsBeforeDomains(w)
 	if err != nil {
 		return nil, err
 	}
@@ -71,12 +71,12 @@ func (r *snapshotReader) readTables() (*tables, error) {
 		return nil, err
 	}
 	indexing := w.startIndexing(indexes)
-	err = r.readTrailingSections(w, next)
+	err = r.readSectionsAfterDomains(w, next)
 	indexing.Wait()
 	if err != nil {
 		return nil, err
 	}
-	w.applyCounts(indexes)
+	w.storeDomainCounts(indexes)
 	if _, err := r.r.ReadByte(); err != io.EOF {
 		return nil, errors.New("trailing data after the last frame")
 	}
@@ -104,15 +104,15 @@ func (r *snapshotReader) readHeader() error {
 
 // A snapshotReader reads and verifies the frames of a snapshot.
 type snapshotReader struct {
-	r           *bufio.Reader
-	rerender    bool           // render all answers again
-	base        *tables        // state with which domains may share memory, or nil
-	version     StorageVersion // from the header
-	headerCRC   uint32
-	frames      uint64
-	lastSection byte
-	numKeys     int         // keys of the domains that the key index has yet to account for
-	spare       chan []byte // frame buffers that can be reused
+	r                 *bufio.Reader
+	rerender          bool           // render all answers again
+	shareMemoryWith   *tables        // state with which domains may share memory, or nil
+	version           StorageVersion // from the header
+	headerCRC         uint32
+	numFrames         uint64
+	lastSection       byte
+	keysNotYetIndexed int         // keys of the domains that the key index has yet to account for
+	freeBuffers       chan []byte // frame buffers that can be reused
 }
 
 func (r *snapshotReader) readFull(b []byte) error {
@@ -125,54 +125,54 @@ func (r *snapshotReader) readFull(b []byte) error {
 	return nil
 }
 
-// A frame is a part of one snapshot section whose checksum has been verified.
-type frame struct {
+// A snapshotFrame is a part of one snapshot section whose checksum has been verified.
+type snapshotFrame struct {
 	section byte
 	body    []byte
 }
 
 // nextFrame reads and verifies one frame. It allocates in proportion to the data actually read, not
 // to the length in the frame's header.
-func (r *snapshotReader) nextFrame() (frame, error) {
+func (r *snapshotReader) nextFrame() (snapshotFrame, error) {
 	prevCRC := r.headerCRC
 	var h [frameHeaderSize]byte
 	if err := r.readFull(h[:]); err != nil {
-		return frame{}, err
+		return snapshotFrame{}, err
 	}
 	r.headerCRC = crc32.Update(r.headerCRC, castagnoli, h[:])
 	size := binary.BigEndian.Uint32(h[1:])
-	if size > maxFrameSize+binary.MaxVarintLen64 {
-		return frame{}, fmt.Errorf("frame %d: %d bytes, want at most %d", r.frames, size, maxFrameSize)
+	if size > maxSnapshotFrameSize+binary.MaxVarintLen64 {
+		return snapshotFrame{}, fmt.Errorf("frame %d: %d bytes, want at most %d", r.numFrames, size, maxSnapshotFrameSize)
 	}
 	body, err := r.readBody(int(size))
 	if err != nil {
-		return frame{}, err
+		return snapshotFrame{}, err
 	}
 	crc := crc32.Update(crc32.Checksum(h[:5], castagnoli), castagnoli, body)
 	if crc != binary.BigEndian.Uint32(h[5:]) {
-		return frame{}, fmt.Errorf("frame %d: checksum mismatch: corrupt data", r.frames)
+		return snapshotFrame{}, fmt.Errorf("frame %d: checksum mismatch: corrupt data", r.numFrames)
 	}
-	f := frame{h[0], body}
+	f := snapshotFrame{h[0], body}
 	if f.section < r.lastSection {
-		return frame{}, fmt.Errorf("frame %d: section %d follows section %d", r.frames, f.section, r.lastSection)
+		return snapshotFrame{}, fmt.Errorf("frame %d: section %d follows section %d", r.numFrames, f.section, r.lastSection)
 	}
 	r.lastSection = f.section
 	if f.section != sectionEnd {
-		r.frames++
+		r.numFrames++
 		return f, nil
 	}
-	if len(body) != 12 || binary.BigEndian.Uint64(body) != r.frames || binary.BigEndian.Uint32(body[8:]) != prevCRC {
-		return frame{}, errors.New("trailer does not match the frames read: corrupt data")
+	if len(body) != 12 || binary.BigEndian.Uint64(body) != r.numFrames || binary.BigEndian.Uint32(body[8:]) != prevCRC {
+		return snapshotFrame{}, errors.New("trailer does not match the frames read: corrupt data")
 	}
 	return f, nil
 }
 
 // readBody reads a frame body of the given size.
 func (r *snapshotReader) readBody(size int) ([]byte, error) {
-	const step = 2 * targetFrameSize
+	const step = 2 * targetSnapshotFrameSize
 	var body []byte
 	select {
-	case body = <-r.spare:
+	case body = <-r.freeBuffers:
 		body = body[:0]
 	default:
 	}
@@ -187,8 +187,8 @@ func (r *snapshotReader) readBody(size int) ([]byte, error) {
 }
 
 // forEachItem calls fn for each item in f, and stops at the first error.
-func (f frame) forEachItem(fn func(item string) error) error {
-	r := newDecoder(string(f.body))
+func (f snapshotFrame) forEachItem(fn func(item string) error) error {
+	r := newDecodingCodec(string(f.body))
 	for r.in != "" {
 		item := r.readString()
 		if r.err != nil {
@@ -201,44 +201,44 @@ func (f frame) forEachItem(fn func(item string) error) error {
 	return nil
 }
 
-// readLeadingSections reads all sections that precede the domains, and returns the first frame
-// after them.
-func (r *snapshotReader) readLeadingSections(w *writer) (frame, error) {
+// readSectionsBeforeDomains reads all sections that precede the domains, and returns the first
+// frame after them.
+func (r *snapshotReader) readSectionsBeforeDomains(w *writer) (snapshotFrame, error) {
 	for {
 		f, err := r.nextFrame()
 		if err != nil {
-			return frame{}, err
+			return snapshotFrame{}, err
 		}
 		if f.section >= sectionDomains {
 			return f, w.platformConfig.Render(w.StorageVersion())
 		}
-		if err := f.forEachItem(func(item string) error { return w.loadItem(f.section, item) }); err != nil {
-			return frame{}, fmt.Errorf("section %d: %w", f.section, err)
+		if err := f.forEachItem(func(item string) error { return w.loadSnapshotItem(f.section, item) }); err != nil {
+			return snapshotFrame{}, fmt.Errorf("section %d: %w", f.section, err)
 		}
 	}
 }
 
-// loadItem loads one item of a section that precedes the domains. Duplicates are an error.
-func (w *writer) loadItem(section byte, item string) error {
+// loadSnapshotItem loads one item of a section that precedes the domains. Duplicates are an error.
+func (w *writer) loadSnapshotItem(section byte, item string) error {
 	switch section {
 	case sectionCore:
 		return decodeObject(item, func(core snapshotCore) bool {
-			w.index = core.Index
+			w.raftIndex = core.Index
 			w.time = core.Time
 			w.epoch = core.Epoch
-			w.version = core.StorageVersion
+			w.storedVersion = core.StorageVersion
 			w.versionPinned = core.VersionPinned
-			w.deletedExposure = core.DeletedExposure
-			w.storeOwnSettings(core.Settings)
-			w.kekVersion = core.KEK
-			w.loadedChain = core.Audit
-			w.rotations.last = core.RotationNumber
-			w.rescheduleScans = core.Sweeps
-			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) && w.platformConfig.LoadHeader(core.PlatformConfig) && w.loadVendors(core.Vendors, core.VendorNumber)
+			w.deletedKeysExposedUntil = core.DeletedKeysExposedUntil
+			w.storeNonPlatformSettings(core.Settings)
+			w.kekVersion = core.KEKVersion
+			w.snapshotAuditChain = core.Audit
+			w.rotations.lastNumber = core.LastRotationNumber
+			w.rescheduleScans = core.RescheduleScans
+			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) && w.platformConfig.LoadHeader(core.PlatformConfig) && w.loadVendors(core.Vendors, core.LastVendorNumber)
 		})
 	case sectionZones:
 		return decodeObject(item, func(p platform.Zone) bool { return w.platformConfig.LoadZone(&p) })
-	case sectionServers:
+	case sectionNameServers:
 		return decodeObject(item, func(s platform.NameServer) bool { return w.platformConfig.LoadNameServer(&s) })
 	case sectionPools:
 		return decodeObject(item, func(p platform.Pool) bool { return w.platformConfig.LoadPool(&p) })
@@ -247,31 +247,31 @@ func (w *writer) loadItem(section byte, item string) error {
 	case sectionTokens:
 		return decodeObject(item, func(a accounts.AccessToken) bool { return w.accounts.LoadToken(&a) })
 	case sectionTombstones:
-		return readTombstone(&w.tombstones, w.addTombstone, item)
+		return readTombstone(&w.idTombstones, w.addIDTombstone, item)
 	case sectionNameTombstones:
-		return readTombstone(&w.nameTombstones, w.addTombstoneHash, item)
+		return readTombstone(&w.nameTombstones, w.addNameTombstoneByHash, item)
 	}
 	return errUnknownSection
 }
 
 // errUnknownSection is returned for a snapshot section that this release does not know.
-var errUnknownSection = otherReleaseError("unknown snapshot section")
+var errUnknownSection = incompatibleReleaseError("unknown snapshot section")
 
 // decodeObject decodes a CBOR item and passes it to load, which reports whether it is valid.
 func decodeObject[T any](item string, load func(T) bool) error {
 	var v T
 	if err := apply.Unmarshal([]byte(item), &v); err != nil {
-		return otherReleaseError("%w", err) // not corruption, because the frame's checksum matched
+		return incompatibleReleaseError("%w", err) // not corruption, because the frame's checksum matched
 	}
 	return corruptIf(!load(v))
 }
 
 // readTombstone validates item as a new member of set, and passes it to add.
 func readTombstone[V ~[16]byte](set *cow.Set, add func(V), item string) error {
-	if len(item) != len(ID{}) || set.Has(idFromKey(item)) {
+	if len(item) != len(ID{}) || set.Has(idFromTableKey(item)) {
 		return apply.ErrCorrupt
 	}
-	add(V(idFromKey(item)))
+	add(V(idFromTableKey(item)))
 	return nil
 }
 

@@ -21,18 +21,20 @@ import (
 	"authd/zone"
 )
 
-// newVariedFixture returns a fixture with at least one of everything that a snapshot contains.
-func newVariedFixture(t testing.TB) *fixture {
+// newFixtureWithEverything returns a fixture with at least one of everything that a snapshot
+// contains.
+func newFixtureWithEverything(t testing.TB) *fixture {
 	f := newFixture(t)
-	f.author.Reason = "test"
-	for _, c := range variedCommands() {
+	f.entryTemplate.Reason = "test"
+	for _, c := range commandsCreatingEverything() {
 		f.mustApply(c)
 	}
 	return f
 }
 
-// variedCommands returns commands that, applied after bootstrapCommands, create one of everything.
-func variedCommands() []Command {
+// commandsCreatingEverything returns commands that, applied after bootstrapCommands, create one of
+// everything.
+func commandsCreatingEverything() []Command {
 	apex := mustName("p-dns.test")
 	long := testPoolSpec()
 	long.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.example"
@@ -47,14 +49,14 @@ func variedCommands() []Command {
 	removed := newAddDomain(testID(4), "gone.test", zone.ModeCNAME, "acme")
 	removed.BoundTargets = BoundTargets{Tracking: mustName("ct.old.p-dns.test")}
 	imported := newAddDomain(testID(5), "send.brought.test", zone.ModeDelegated, "zeta")
-	imported.Active[0].Imported = true
+	imported.ActiveKeys[0].Imported = true
 	fast := testPoolSpec()
-	fast.Policy.Period /= 2
+	fast.RotationPolicy.Period /= 2
 	return []Command{
-		SetRecords{Apex: apex, Sets: []zone.RRset{mustRRset(`odd\200\000.p-dns.test`, zone.TypeTXT, 300, "x")}},
+		SetRecords{PlatformApex: apex, RRsets: []zone.RRset{mustRRset(`odd\200\000.p-dns.test`, zone.TypeTXT, 300, "x")}},
 		platform.PutPool{ID: "second", Spec: long},
 		newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
-		SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")}},
+		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")}},
 		newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"),
 		StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}},
 		bound, removed, imported,
@@ -62,20 +64,20 @@ func variedCommands() []Command {
 		newAddDomain(testID(6), "customer.test", zone.ModeCNAME, "zeta"),
 		DeleteDomain{ID: testID(6)},
 		accounts.PatchTenant{ID: "zeta", Suspended: new(true)},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
 		platform.PutPool{ID: "default", Spec: fast}, // leaves a reschedule pending
-		RecordVendorStatus{Name: "ses-eu", Domains: []VendorDomainReport{{testID(1), vendorReady(1)}, {testID(2), VendorReport{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, startTime + day}},
-		RecordVendorStatus{Name: "mailgun", Domains: []VendorDomainReport{{testID(1), vendorReady(1)}}},
+		RecordVendorStatus{Name: "ses-eu", Domains: []VendorDomainReport{{testID(1), readyVendorReport(1)}, {testID(2), VendorReport{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, startTime + day}},
+		RecordVendorStatus{Name: "mailgun", Domains: []VendorDomainReport{{testID(1), readyVendorReport(1)}}},
 		ForgetVendor{"mailgun"}, // its vendor number stays in use
 		SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true, Settings: platform.Settings{DMARCReportHost: mustName("reports.p-dns.test")}}},
-		RecordDMARCReport{7, startTime - day, startTime, []ReportedDomain{{testID(1), []ReportedKey{{1, 1200, 3, 2, VerdictPassing}}, 5, []FailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: testID(2)}}, "dmarc@receiver.test", 1},
+		RecordDMARCReport{7, startTime - day, startTime, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 1200, 3, 2, VerdictPassing}}, 5, []DMARCFailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: testID(2)}}, "dmarc@receiver.test", 1},
 	}
 }
 
 func TestSnapshotRoundTrip(t *testing.T) {
-	f := newVariedFixture(t)
+	f := newFixtureWithEverything(t)
 	f.checkInvariants()
-	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
+	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,57 +95,57 @@ func TestSnapshotRoundTrip(t *testing.T) {
 
 func TestSnapshotOfEmptyState(t *testing.T) {
 	for _, st := range []State{{}, Empty()} {
-		reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, st)))
+		reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, st)))
 		if err != nil || reloaded.DomainCount() != 0 {
-			t.Errorf("ReadSnapshot = %d domains, %v; want 0, nil", reloaded.DomainCount(), err)
+			t.Errorf("ReadUntrustedSnapshot = %d domains, %v; want 0, nil", reloaded.DomainCount(), err)
 		}
-		if diff := st.BuildIndex().Diff(reloaded.BuildIndex()); diff != nil {
+		if diff := st.BuildDNSIndex().Diff(reloaded.BuildDNSIndex()); diff != nil {
 			t.Errorf("DNS answers differ after a round trip: %v", diff)
 		}
 	}
 }
 
 func TestReadSnapshotRejectsTruncation(t *testing.T) {
-	data := mustSnapshot(t, newVariedFixture(t).st)
+	data := mustSnapshot(t, newFixtureWithEverything(t).st)
 	for n := range data {
 		if n > 200 && n < len(data)-200 && n%13 != 0 {
 			continue
 		}
-		if _, err := ReadSnapshot(bytes.NewReader(data[:n])); err == nil || !strings.Contains(err.Error(), "truncated") {
-			t.Fatalf("ReadSnapshot of the first %d of %d bytes: error = %v, want a truncation error", n, len(data), err)
+		if _, err := ReadUntrustedSnapshot(bytes.NewReader(data[:n])); err == nil || !strings.Contains(err.Error(), "truncated") {
+			t.Fatalf("ReadUntrustedSnapshot of the first %d of %d bytes: error = %v, want a truncation error", n, len(data), err)
 		}
 	}
-	if _, err := ReadSnapshot(bytes.NewReader(append(bytes.Clone(data), 0))); err == nil {
-		t.Error("ReadSnapshot accepted a trailing byte")
+	if _, err := ReadUntrustedSnapshot(bytes.NewReader(append(bytes.Clone(data), 0))); err == nil {
+		t.Error("ReadUntrustedSnapshot accepted a trailing byte")
 	}
-	if _, err := ReadSnapshot(iotest.OneByteReader(bytes.NewReader(data))); err != nil {
-		t.Errorf("ReadSnapshot with one-byte reads: %v", err)
+	if _, err := ReadUntrustedSnapshot(iotest.OneByteReader(bytes.NewReader(data))); err != nil {
+		t.Errorf("ReadUntrustedSnapshot with one-byte reads: %v", err)
 	}
 	errDisk := errors.New("disk is broken")
-	if _, err := ReadSnapshot(io.MultiReader(bytes.NewReader(data[:len(data)/2]), iotest.ErrReader(errDisk))); !errors.Is(err, errDisk) {
-		t.Errorf("ReadSnapshot error = %v, want one that wraps %v", err, errDisk)
+	if _, err := ReadUntrustedSnapshot(io.MultiReader(bytes.NewReader(data[:len(data)/2]), iotest.ErrReader(errDisk))); !errors.Is(err, errDisk) {
+		t.Errorf("ReadUntrustedSnapshot error = %v, want one that wraps %v", err, errDisk)
 	}
 }
 
 func TestReadSnapshotDetectsBitFlips(t *testing.T) {
-	data := mustSnapshot(t, newVariedFixture(t).st)
+	data := mustSnapshot(t, newFixtureWithEverything(t).st)
 	for i := range data {
 		if i > 400 && i%11 != 0 {
 			continue
 		}
 		corrupt := bytes.Clone(data)
 		corrupt[i] ^= 1 << (i % 8)
-		if _, err := ReadSnapshot(bytes.NewReader(corrupt)); err == nil {
-			t.Fatalf("ReadSnapshot accepted a flipped bit in byte %d of %d", i, len(data))
+		if _, err := ReadUntrustedSnapshot(bytes.NewReader(corrupt)); err == nil {
+			t.Fatalf("ReadUntrustedSnapshot accepted a flipped bit in byte %d of %d", i, len(data))
 		}
 	}
 }
 
 func TestReadSnapshotErrorMessages(t *testing.T) {
-	data := mustSnapshot(t, newVariedFixture(t).st)
-	newer := bytes.Replace(data, FirstStorageVersion.snapshotHeader(), StorageVersion{MaxStorageVersion + 1, "v7.0.0"}.snapshotHeader(), 1)
+	data := mustSnapshot(t, newFixtureWithEverything(t).st)
+	newer := bytes.Replace(data, FirstStorageVersion.snapshotHeaderLine(), StorageVersion{MaxStorageVersion + 1, "v7.0.0"}.snapshotHeaderLine(), 1)
 	other := append([]byte("something else\n"), data...)
-	header := FirstStorageVersion.snapshotHeader()
+	header := FirstStorageVersion.snapshotHeaderLine()
 	for name, c := range map[string]struct {
 		snapshot []byte
 		wantText string
@@ -151,33 +153,33 @@ func TestReadSnapshotErrorMessages(t *testing.T) {
 		"newer storage version": {newer, "install authd v7.0.0"},
 		"not a snapshot":        {other, "not a snapshot"},
 		"empty":                 {nil, "truncated"},
-		"unknown section":       {assembleSnapshot(header, []frame{{200, []byte("\x01x")}}), "install the release"},
-		"sections out of order": {assembleSnapshot(header, []frame{{sectionTenants, nil}, {sectionCore, nil}}), "section 1 follows section 5"},
+		"unknown section":       {assembleSnapshot(header, []snapshotFrame{{200, []byte("\x01x")}}), "install the release"},
+		"sections out of order": {assembleSnapshot(header, []snapshotFrame{{sectionTenants, nil}, {sectionCore, nil}}), "section 1 follows section 5"},
 	} {
-		if _, err := ReadSnapshot(bytes.NewReader(c.snapshot)); err == nil || !strings.Contains(err.Error(), c.wantText) {
-			t.Errorf("%s: ReadSnapshot error = %v, want one containing %q", name, err, c.wantText)
+		if _, err := ReadUntrustedSnapshot(bytes.NewReader(c.snapshot)); err == nil || !strings.Contains(err.Error(), c.wantText) {
+			t.Errorf("%s: ReadUntrustedSnapshot error = %v, want one containing %q", name, err, c.wantText)
 		}
 	}
 }
 
 func TestReadSnapshotDistrustsFrameLength(t *testing.T) {
 	var head bytes.Buffer
-	head.Write(FirstStorageVersion.snapshotHeader())
+	head.Write(FirstStorageVersion.snapshotHeaderLine())
 	head.WriteByte(sectionDomains)
-	_ = binary.Write(&head, binary.BigEndian, [2]uint32{maxFrameSize, 0})
+	_ = binary.Write(&head, binary.BigEndian, [2]uint32{maxSnapshotFrameSize, 0})
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	if _, err := ReadSnapshot(&head); err == nil {
-		t.Error("ReadSnapshot accepted a frame without a body")
+	if _, err := ReadUntrustedSnapshot(&head); err == nil {
+		t.Error("ReadUntrustedSnapshot accepted a frame without a body")
 	}
 	runtime.ReadMemStats(&after)
-	if allocated := after.TotalAlloc - before.TotalAlloc; allocated > maxFrameSize/2 {
-		t.Errorf("ReadSnapshot allocated %d bytes for an empty frame, want at most half of its claimed length", allocated)
+	if allocated := after.TotalAlloc - before.TotalAlloc; allocated > maxSnapshotFrameSize/2 {
+		t.Errorf("ReadUntrustedSnapshot allocated %d bytes for an empty frame, want at most half of its claimed length", allocated)
 	}
 }
 
 func TestWriteSnapshotReportsWriteError(t *testing.T) {
-	st := newVariedFixture(t).st
+	st := newFixtureWithEverything(t).st
 	size := len(mustSnapshot(t, st))
 	for _, free := range []int{0, 10, size / 2, size - 1} {
 		if err := st.WriteSnapshot(&limitedWriter{free}); !errors.Is(err, errDiskFull) {
@@ -188,20 +190,20 @@ func TestWriteSnapshotReportsWriteError(t *testing.T) {
 
 var errDiskFull = errors.New("no space left")
 
-type limitedWriter struct{ free int }
+type limitedWriter struct{ bytesLeft int }
 
 func (lw *limitedWriter) Write(b []byte) (int, error) {
-	if len(b) > lw.free {
-		n := lw.free
-		lw.free = 0
+	if len(b) > lw.bytesLeft {
+		n := lw.bytesLeft
+		lw.bytesLeft = 0
 		return n, errDiskFull
 	}
-	lw.free -= len(b)
+	lw.bytesLeft -= len(b)
 	return len(b), nil
 }
 
 // assembleSnapshot builds a snapshot from a header and frames, with valid checksums.
-func assembleSnapshot(head []byte, frames []frame) []byte {
+func assembleSnapshot(head []byte, frames []snapshotFrame) []byte {
 	out := bytes.Clone(head)
 	total := crc32.Checksum(head, castagnoli)
 	emit := func(section byte, body []byte) {
@@ -223,8 +225,8 @@ func assembleSnapshot(head []byte, frames []frame) []byte {
 }
 
 // splitSnapshot returns the frames of a snapshot, without the end frame.
-func splitSnapshot(t testing.TB, snapshot []byte) (frames []frame) {
-	header := len(FirstStorageVersion.snapshotHeader())
+func splitSnapshot(t testing.TB, snapshot []byte) (frames []snapshotFrame) {
+	header := len(FirstStorageVersion.snapshotHeaderLine())
 	r := &snapshotReader{r: bufio.NewReader(bytes.NewReader(snapshot[header:])), headerCRC: crc32.Checksum(snapshot[:header], castagnoli)}
 	for {
 		f, err := r.nextFrame()
@@ -241,7 +243,7 @@ func splitSnapshot(t testing.TB, snapshot []byte) (frames []frame) {
 // This test is for the race detector. Readers of a published state, dry runs and the writer all
 // share its memory.
 func TestConcurrentReadsAndAppliesShareState(t *testing.T) {
-	f := newVariedFixture(t)
+	f := newFixtureWithEverything(t)
 	want := mustSnapshot(t, f.st)
 	old := f.st
 	var wg sync.WaitGroup

@@ -26,26 +26,28 @@ type Result struct {
 	ID ID
 	// Changed is false if the state already was as requested.
 	Changed bool
-	// OriginalIndex is the Raft index at which the same idempotent request was first applied, or 0
-	// if the command was applied now.
-	OriginalIndex uint64
+	// FirstAppliedIndex is the Raft index at which the same idempotent request was first applied,
+	// or 0 if the command was applied now.
+	FirstAppliedIndex uint64
 	// ETag is the ETag of the object after the command. It is 0 if there is none, or if
-	// OriginalIndex is set.
+	// FirstAppliedIndex is set.
 	ETag apply.ETag
-	// Replaced describes the keys that [RotateKeys] replaced. It is empty if OriginalIndex is set.
-	Replaced []ReplacedKey
-	// Removed lists the records that [TransferDomain] removed. It is empty if OriginalIndex is set.
-	Removed []zone.RRset
+	// ReplacedKeys describes the keys that [RotateKeys] replaced. It is empty if FirstAppliedIndex
+	// is set.
+	ReplacedKeys []ReplacedKey
+	// RemovedRecords lists the records that [TransferDomain] removed. It is empty if
+	// FirstAppliedIndex is set.
+	RemovedRecords []zone.RRset
 }
 
 // A ReplacedKey describes the effect of a manual rotation on the keys of one algorithm, by their
 // IDs.
 type ReplacedKey struct {
-	Algorithm       keys.Algorithm
-	Key             uint32   // the key that is replaced, now or once its successor is ready; 0 if none was active
-	AlsoCompromised []uint32 // retired keys that are compromised too and were still published
-	Revoked         []uint32 // compromised keys other than Key that were revoked immediately
-	RevokedForSlot  []uint32 // retired keys that were revoked to free a slot
+	Algorithm                keys.Algorithm
+	KeyID                    uint32   // the key that is replaced, now or once its successor is ready; 0 if none was active
+	CompromisedRetiredKeyIDs []uint32 // retired keys that are compromised too and were still published
+	OtherRevokedKeyIDs       []uint32 // compromised keys other than Key that were revoked immediately
+	RevokedToFreeSlot        []uint32 // retired keys that were revoked to free a slot
 }
 
 // Empty returns the state before the first log entry.
@@ -60,7 +62,7 @@ func (st State) tables() *tables {
 }
 
 // Index returns the Raft index of the last entry applied.
-func (st State) Index() uint64 { return st.tables().index }
+func (st State) Index() uint64 { return st.tables().raftIndex }
 
 // Time returns the replicated time, which is the latest [Entry.At] applied, in Unix seconds.
 func (st State) Time() int64 { return st.tables().time }
@@ -68,7 +70,7 @@ func (st State) Time() int64 { return st.tables().time }
 // StorageVersion returns the storage version of st, which determines the releases that can read it.
 func (st State) StorageVersion() StorageVersion {
 	t := st.tables()
-	return StorageVersion{t.storageVersion(), t.version.Release}
+	return StorageVersion{t.storageVersion(), t.storedVersion.Release}
 }
 
 // IsRescheduling reports whether the due times of some domains have yet to be recomputed after a
@@ -76,20 +78,20 @@ func (st State) StorageVersion() StorageVersion {
 func (st State) IsRescheduling() bool { return len(st.tables().rescheduleScans) > 0 }
 
 // Domain returns the domain with the given ID.
-func (st State) Domain(id ID) (*Domain, bool) { return st.tables().find(id) }
+func (st State) Domain(id ID) (*Domain, bool) { return st.tables().findDomain(id) }
 
 // DomainsNamed returns all domains with the name n, in any state.
 func (st State) DomainsNamed(n zone.Name) []*Domain { return st.tables().domainsNamed(n) }
 
 func (t *tables) domainsNamed(n zone.Name) []*Domain {
-	return t.findAll(t.indexes[byName].lookup(n))
+	return t.findDomains(t.indexes[indexByName].lookup(n))
 }
 
-// findAll returns the domains with the given IDs, skipping those that do not exist.
-func (t *tables) findAll(list []ID) []*Domain {
+// findDomains returns the domains with the given IDs, skipping those that do not exist.
+func (t *tables) findDomains(list []ID) []*Domain {
 	out := make([]*Domain, 0, len(list))
 	for _, id := range list {
-		if d, ok := t.find(id); ok {
+		if d, ok := t.findDomain(id); ok {
 			out = append(out, d)
 		}
 	}
@@ -100,7 +102,7 @@ func (t *tables) findAll(list []ID) []*Domain {
 func (st State) Domains(from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t := st.tables()
-		t.domains.Ascend(from.key(), func(_ string, r storedDomain) bool { return yield(t.decodeDomain(r)) })
+		t.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool { return yield(t.decodeDomain(r)) })
 	}
 }
 
@@ -108,7 +110,7 @@ func (st State) Domains(from ID) iter.Seq[*Domain] {
 func (st State) DomainCount() int { return st.tables().domains.Len() }
 
 // IsTombstoned reports whether id belonged to a domain that has been deleted.
-func (st State) IsTombstoned(id ID) bool { return st.tables().tombstones.Has(id) }
+func (st State) IsTombstoned(id ID) bool { return st.tables().idTombstones.Has(id) }
 
 // Accounts returns the tenants, access tokens and webhooks. The caller must not modify them.
 func (st State) Accounts() *accounts.Accounts { return &st.tables().accounts }
@@ -146,23 +148,24 @@ func (st State) ServedRRsets(d *Domain) []zone.RRset {
 	return zone.ServedRRsets(d.Answers, pool.Answers(), zones)
 }
 
-// WithIndex returns a copy of st with the given Raft index. Raft assigns the index of a restored
-// snapshot, regardless of the one stored in it.
-func (st State) WithIndex(index uint64) State {
+// WithRaftIndex returns a copy of st with the given Raft index. Raft assigns the index of a
+// restored snapshot, regardless of the one stored in it.
+func (st State) WithRaftIndex(index uint64) State {
 	t := st.tables().fork()
-	t.index = index
+	t.raftIndex = index
 	return State{t: t}
 }
 
-// Epoch returns the number of times that the cluster has been recovered from a single node. The
-// logs of nodes in different epochs have diverged.
-func (st State) Epoch() uint32 { return st.tables().epoch }
+// RecoveryEpoch returns the number of times that the cluster has been recovered from a single node.
+// The logs of nodes in different epochs have diverged.
+func (st State) RecoveryEpoch() uint32 { return st.tables().epoch }
 
-// NextEpoch returns the state with which the next epoch begins at the given time. It advances the
-// zones' serials by a large margin, because other nodes may have served changes that are now lost.
-func (st State) NextEpoch(at int64) State {
+// WithNextEpoch returns the state with which the next epoch begins at the given time. It advances
+// the zones' serials by a large margin, because other nodes may have served changes that are now
+// lost.
+func (st State) WithNextEpoch(at int64) State {
 	w := &writer{tables: st.tables().fork()}
 	w.epoch++
-	w.jumpSerials(w.tables, max(at, w.time))
+	w.jumpSerialsPastServed(w.tables, max(at, w.time))
 	return State{t: w.tables}
 }

@@ -28,8 +28,8 @@ type FormerPool struct {
 // CompromisedTokenRotation returns the rotation that ends the grants of t. It reports false if the
 // scope of t can neither use keys nor publish anything.
 func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
-	stolen := &CompromisedToken{Token: t.Rights()}
-	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched, CompromisedToken: stolen}
+	stolen := &CompromisedToken{Token: t.IdentityAndRights()}
+	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeAfterSignersSwitch, CompromisedToken: stolen}
 	switch {
 	case t.Scope.Tenant() != "":
 		spec.Scope = RotationScope{Tenant: t.Scope.Tenant()}
@@ -45,13 +45,13 @@ func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec,
 	return spec, true
 }
 
-// reaches reports whether d may have grants that s selects. It does not decode the keys.
-func (s *CompromisedToken) reaches(d *Domain) bool {
-	limits := TokenSender(&s.Token)
+// mayHaveGrantsIn reports whether d may have grants that s selects. It does not decode the keys.
+func (s *CompromisedToken) mayHaveGrantsIn(d *Domain) bool {
+	limits := TokenDomainFilter(&s.Token)
 	if slices.Contains(s.CosigningDomains, d.Name) {
 		return true
 	}
-	if !limits.AllowsTenant(d.Tenant) && !limits.AllowsTenant(d.SendingTenant) {
+	if !limits.AllowsTenant(d.Tenant) && !limits.AllowsTenant(d.FromRewriteTenant) {
 		return false
 	}
 	return limits.AllowsPool(d.Pool) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
@@ -64,24 +64,24 @@ func (s *CompromisedToken) reaches(d *Domain) bool {
 //
 // An admin could have published every record and external key, and ending those would stop every
 // customer's mail. They are left for the operator to review.
-func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []Grant {
+func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []SendingGrant {
 	t := &s.Token
-	return slices.DeleteFunc(d.Grants(ring), func(g Grant) bool {
-		if g.Key != nil && st.CouldUseKey(t, d, g.Key) {
+	return slices.DeleteFunc(d.Grants(ring), func(g SendingGrant) bool {
+		if g.Key != nil && st.CouldEverUseKey(t, d, g.Key) {
 			return false
 		}
-		return t.Scope == accounts.ScopeAdmin || !inAnyPool(t, d, g.Key, func(d *Domain) bool { return canPublish(t, d, g) })
+		return t.Scope == accounts.ScopeAdmin || !allowedInCurrentOrFormerPool(t, d, g.Key, func(d *Domain) bool { return tokenMayPublishGrant(t, d, g) })
 	})
 }
 
-// CouldUseKey is like [State.CanUseKey], but also considers the former pools of d.
-func (st State) CouldUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
-	return inAnyPool(t, d, k, func(d *Domain) bool { return st.CanUseKey(t, d, k) })
+// CouldEverUseKey is like [State.CanUseKey], but also considers the former pools of d.
+func (st State) CouldEverUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
+	return allowedInCurrentOrFormerPool(t, d, k, func(d *Domain) bool { return st.CanUseKey(t, d, k) })
 }
 
-// inAnyPool reports whether allows is true for d in its present pool, or in one that it left after
-// both t and k were created. k may be nil.
-func inAnyPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Domain) bool) bool {
+// allowedInCurrentOrFormerPool reports whether allows is true for d in its present pool, or in one
+// that it left after both t and k were created. k may be nil.
+func allowedInCurrentOrFormerPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Domain) bool) bool {
 	return allows(d) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
 		if p.Until < t.CreatedAt || k != nil && p.Until < k.CreatedAt {
 			return false
@@ -99,7 +99,7 @@ func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	grants := State{t: w.tables}.CompromisedGrants(r.CompromisedToken, old, ring)
 	if scope := r.CompromisedToken.Token.Scope; old.ownsZone() && (scope.Tenant() != "" || scope == accounts.ScopeVendor) {
 		// The thief could have used the zone to prove a domain for another tenant.
-		w.unverifyForeignDomains(old)
+		w.unverifyOtherTenantsInZone(old)
 	}
 	if len(grants) == 0 {
 		return false
@@ -113,18 +113,18 @@ func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	var exposed int64
 	for _, g := range grants {
 		if g.Record != nil {
-			exposed = max(exposed, e.ring.DroppedCachedUntil)
+			exposed = max(exposed, e.ring.RemovedLeakCachedUntil)
 			continue
 		}
-		exposed = max(exposed, e.ring.ExposedUntil(g.Key.ID, w.policy(old)))
+		exposed = max(exposed, e.ring.ExposedUntil(g.Key.ID, w.rotationPolicy(old)))
 	}
-	w.asRotation(r, func() {
+	w.attributeEventsToRotation(r, func() {
 		w.storeEndedGrants(old, ring, e)
-		w.emitIfReady(old, e.domain, ring, e.ring)
+		w.emitVerifiedIfNewlyReady(old, e.domain, ring, e.ring)
 	})
 	w.editRotation(r.Number, func(r *BulkRotation) {
 		r.GrantsEnded += uint32(len(grants))
-		r.ExposedUntil = max(r.ExposedUntil, exposed)
+		r.OldKeysCachedUntil = max(r.OldKeysCachedUntil, exposed)
 	})
 	return e.ring.BulkRotation == r.Number
 }

@@ -12,7 +12,8 @@ import (
 // Any change to the replicated data or to how commands are applied needs the next storage version.
 // To introduce one, increment MaxStorageVersion, and then:
 //
-//   - Set minVersion in the command table for a new command. Codes are never changed or reused.
+//   - Set minStorageVersion in the command table for a new command. Codes are never changed or
+//     reused.
 //   - Give a new field the struct tag since:"2" and omitempty.
 //   - Make changed behavior conditional on the version, which [State.StorageVersion], zone.Plan and
 //     keys.Policy provide.
@@ -41,12 +42,12 @@ type StorageVersion struct {
 // has none.
 var FirstStorageVersion = StorageVersion{Number: 1}
 
-// ErrOtherRelease indicates data that another release wrote and this one cannot read. The data is
-// not corrupt, so the caller must stop without deleting or moving anything.
-var ErrOtherRelease = errors.New("data was written by another release of authd")
+// ErrIncompatibleRelease indicates data that another release wrote and this one cannot read. The
+// data is not corrupt, so the caller must stop without deleting or moving anything.
+var ErrIncompatibleRelease = errors.New("data was written by another release of authd")
 
 // Check returns nil if this program supports v. Otherwise it returns an error that wraps
-// [ErrOtherRelease] and names the release to install.
+// [ErrIncompatibleRelease] and names the release to install.
 func (v StorageVersion) Check() error {
 	if v.Number <= MaxStorageVersion {
 		return nil
@@ -55,12 +56,13 @@ func (v StorageVersion) Check() error {
 	if v.Release != "" {
 		release = "authd " + v.Release + " or later"
 	}
-	return fmt.Errorf("%w: the data has storage version %d, but this program supports only up to %d: install %s", ErrOtherRelease, v.Number, MaxStorageVersion, release)
+	return fmt.Errorf("%w: the data has storage version %d, but this program supports only up to %d: install %s", ErrIncompatibleRelease, v.Number, MaxStorageVersion, release)
 }
 
-// otherReleaseError returns an error that wraps ErrOtherRelease, for data from an unknown release.
-func otherReleaseError(format string, args ...any) error {
-	return fmt.Errorf("%w: %w: install the release that the other nodes run", ErrOtherRelease, fmt.Errorf(format, args...))
+// incompatibleReleaseError returns an error that wraps ErrIncompatibleRelease, for data from an
+// unknown release.
+func incompatibleReleaseError(format string, args ...any) error {
+	return fmt.Errorf("%w: %w: install the release that the other nodes run", ErrIncompatibleRelease, fmt.Errorf(format, args...))
 }
 
 const (

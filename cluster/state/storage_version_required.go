@@ -20,7 +20,7 @@ func RequiredStorageVersion(entries []Entry) uint16 {
 		if !ok {
 			continue // encoding or applying the entry fails later
 		}
-		required = max(required, c.minVersion)
+		required = max(required, c.minStorageVersion)
 		if c.hasVersionedFields {
 			required = max(required, storageVersionOf(reflect.ValueOf(entries[i].Command)))
 		}

@@ -27,8 +27,8 @@ func TestParseStorageVersion(t *testing.T) {
 		}
 	}
 	err := StorageVersion{MaxStorageVersion + 1, "v1.1.0"}.Check()
-	if !errors.Is(err, ErrOtherRelease) || !strings.Contains(err.Error(), "install authd v1.1.0 or later") {
-		t.Errorf("Check() of an unsupported version = %v, want ErrOtherRelease naming the release to install", err)
+	if !errors.Is(err, ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install authd v1.1.0 or later") {
+		t.Errorf("Check() of an unsupported version = %v, want ErrIncompatibleRelease naming the release to install", err)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
 // A starting node renders the answers of pools and platform zones by the rules of the current
 // storage version. All nodes must therefore render them again when the version rises.
 func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
-	before := newVariedFixture(t).st
+	before := newFixtureWithEverything(t).st
 	st, r := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
 	if r != nil {
 		t.Fatal(r)
@@ -65,7 +65,7 @@ func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 	if st.RecomputeChecksum(nil) != st.Checksum() || st.Checksum() == before.Checksum() {
 		t.Error("Checksum() is unchanged by the new version, or differs from RecomputeChecksum")
 	}
-	if diff := before.BuildIndex().Diff(st.BuildIndex()); len(diff) != 0 {
+	if diff := before.BuildDNSIndex().Diff(st.BuildDNSIndex()); len(diff) != 0 {
 		t.Errorf("DNS answers changed, although no rule depends on the new version: %v", diff)
 	}
 	replayed, _ := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
@@ -75,8 +75,8 @@ func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 	if text := mustSnapshot(t, st); !bytes.HasPrefix(text, fmt.Appendf(nil, "authd snapshot, storage version %d for authd v1.1.0\n", MaxStorageVersion+1)) {
 		t.Errorf("snapshot begins with %q, want a header with the new version", text[:40])
 	}
-	if _, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, st))); !errors.Is(err, ErrOtherRelease) {
-		t.Errorf("ReadSnapshot of an unsupported version: error = %v, want ErrOtherRelease", err)
+	if _, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, st))); !errors.Is(err, ErrIncompatibleRelease) {
+		t.Errorf("ReadUntrustedSnapshot of an unsupported version: error = %v, want ErrIncompatibleRelease", err)
 	}
 }
 
@@ -85,8 +85,8 @@ func TestDecodeBatchRejectsUnsupportedStorageVersion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := DecodeBatch(batch); !errors.Is(err, ErrOtherRelease) || !strings.Contains(err.Error(), "v1.1.0") {
-		t.Errorf("DecodeBatch error = %v, want ErrOtherRelease naming v1.1.0", err)
+	if _, err := DecodeBatch(batch); !errors.Is(err, ErrIncompatibleRelease) || !strings.Contains(err.Error(), "v1.1.0") {
+		t.Errorf("DecodeBatch error = %v, want ErrIncompatibleRelease naming v1.1.0", err)
 	}
 }
 

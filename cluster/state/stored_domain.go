@@ -11,18 +11,20 @@ import (
 // A storedDomain is the in-memory representation of a domain. It consists of two strings, so that a
 // million domains cost the garbage collector little. A [Domain] is decoded from it on demand.
 type storedDomain struct {
-	// meta is the 16-byte ID followed by all fields except the answers; see codeFields. Equal
-	// domains have equal encodings.
-	meta    string
-	answers zone.Answers
+	// encodedFields is the 16-byte ID followed by all fields except the answers; see codeFields.
+	// Equal domains have equal encodings.
+	encodedFields string
+	answers       zone.Answers
 }
 
 func encodeDomain(d *Domain) storedDomain {
-	return storedDomain{string(d.appendTo(make([]byte, 0, typicalMetaSize+apply.TotalRRsetSize(d.Records)))), d.Answers} // sized so that the buffer rarely grows
+	return storedDomain{string(d.appendTo(make([]byte, 0, typicalDomainMetadataSize+apply.TotalRRsetSize(d.Records)))), d.Answers} // sized so that the buffer rarely grows
 }
 
-// excessSize returns the number of bytes by which r exceeds domainSizeAllowance.
-func (r storedDomain) excessSize() int { return max(0, len(r.meta)+len(r.answers)-domainSizeAllowance) }
+// bytesOverAllowance returns the number of bytes by which r exceeds quotaFreeBytesPerDomain.
+func (r storedDomain) bytesOverAllowance() int {
+	return max(0, len(r.encodedFields)+len(r.answers)-quotaFreeBytesPerDomain)
+}
 
 // checkMemoryQuota rejects storing d if the actor is a tenant's own token and the tenant would
 // exceed its memory quota. It measures the rendered size rather than the input, because one record
@@ -32,17 +34,17 @@ func (w *writer) checkMemoryQuota(d *Domain) *apply.Rejection {
 	if !ok || w.accounts.TenantOfToken(w.entry.Actor) == "" {
 		return nil
 	}
-	prev, _ := w.domains.Get(d.ID.key())
-	growth := encodeDomain(d).excessSize() - prev.excessSize()
-	if growth <= 0 || tenant.ExcessBytes+growth <= tenant.ByteLimit() {
+	prev, _ := w.domains.Get(d.ID.tableKey())
+	growth := encodeDomain(d).bytesOverAllowance() - prev.bytesOverAllowance()
+	if growth <= 0 || tenant.BytesOverDomainAllowance+growth <= tenant.MemoryLimit() {
 		return nil
 	}
 	return apply.Conflict("tenant", "the domains of tenant %s would take %d bytes past %d each, at most %d with its own tokens: remove records, labels or names to sign for, or ask the operator to raise the limit",
-		apply.Quote(tenant.ID), tenant.ExcessBytes+growth, domainSizeAllowance, tenant.ByteLimit())
+		apply.Quote(tenant.ID), tenant.BytesOverDomainAllowance+growth, quotaFreeBytesPerDomain, tenant.MemoryLimit())
 }
 
-// domainFormatVersion is the newest version of the encoding in storedDomain.meta. A change to the
-// format needs a new version, and a new [StorageVersion].
+// domainFormatVersion is the newest version of the encoding in storedDomain.encodedFields. A change
+// to the format needs a new version, and a new [StorageVersion].
 const domainFormatVersion = 1
 
 // formatVersion returns the oldest format version that can represent d, so that domains written by
@@ -51,9 +53,9 @@ func (d *Domain) formatVersion() byte {
 	return 1
 }
 
-// appendTo appends the encoding of d that storedDomain.meta holds.
+// appendTo appends the encoding of d that storedDomain.encodedFields holds.
 func (d *Domain) appendTo(b []byte) []byte {
-	c := codec{out: append(b, d.ID[:]...), id: d.ID.label()}
+	c := domainCodec{out: append(b, d.ID[:]...), domainIDLabel: d.ID.label()}
 	d.codeFields(&c)
 	return c.out
 }
@@ -64,7 +66,7 @@ func (d *Domain) decode(meta string, t *tables) error {
 		return apply.ErrCorrupt
 	}
 	copy(d.ID[:], meta)
-	c := codec{decoding: true, in: meta[len(d.ID):], id: d.ID.label(), tables: t}
+	c := domainCodec{decoding: true, in: meta[len(d.ID):], domainIDLabel: d.ID.label(), tables: t}
 	d.codeFields(&c)
 	if c.in != "" {
 		c.fail()
@@ -76,14 +78,14 @@ func (d *Domain) decode(meta string, t *tables) error {
 }
 
 // codeFields encodes or decodes all fields of d that follow the ID. It defines their order.
-func (d *Domain) codeFields(c *codec) {
-	d.codeHead(c)
+func (d *Domain) codeFields(c *domainCodec) {
+	d.codeBasicFields(c)
 	d.codeLifecycle(c)
 	if d.DeletingSince != 0 {
 		c.string(&d.DeletedBy)
 	}
 	c.byte((*byte)(&d.Priority))
-	c.time(&d.SelectorCacheExpiry)
+	c.time(&d.RemovedSelectorCacheExpiry)
 	c.time(&d.PoolChangedAt)
 	if d.PoolChangedAt != 0 {
 		rotations := codeSliceLen(c, &d.FormerPoolRotations)
@@ -101,24 +103,24 @@ func (d *Domain) codeFields(c *codec) {
 	for i := range algorithms {
 		c.byte((*byte)(&algorithms[i]))
 	}
-	d.codeNames(c)
+	d.codeDNSNames(c)
 	c.rrsets(&d.Records)
 	d.codeVendors(c)
 	c.bool(&d.Misconfigured)
 	d.codeDMARCTotals(c)
-	c.time(&d.LinkRequestedAt)
-	c.time(&d.RecordRequestedAt)
+	c.time(&d.SetupLinkRequestedAt)
+	c.time(&d.NextKeyRecordRequestedAt)
 	c.uint32(&d.AggressiveNSECTTL)
 	c.time(&d.exposureRank)
 }
 
-// codeHead encodes or decodes the basic fields, which come first because they are often needed
-// without the rest.
-func (d *Domain) codeHead(c *codec) {
-	c.version = d.formatVersion()
-	c.byte(&c.version)
-	if (c.version == 0 || c.version > domainFormatVersion) && c.err == nil {
-		c.err = otherReleaseError("unsupported format version %d, want at most %d", c.version, domainFormatVersion)
+// codeBasicFields encodes or decodes the basic fields, which come first because they are often
+// needed without the rest.
+func (d *Domain) codeBasicFields(c *domainCodec) {
+	c.formatVersion = d.formatVersion()
+	c.byte(&c.formatVersion)
+	if (c.formatVersion == 0 || c.formatVersion > domainFormatVersion) && c.err == nil {
+		c.err = incompatibleReleaseError("unsupported format version %d, want at most %d", c.formatVersion, domainFormatVersion)
 		c.in = ""
 		return
 	}
@@ -126,7 +128,7 @@ func (d *Domain) codeHead(c *codec) {
 	c.byte((*byte)(&d.State))
 	c.bool(&d.OverrideSuffixCheck)
 	c.string((*string)(&d.Name))
-	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PaidDomain} {
+	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.
 		size := uint32(len(*suffix))
 		c.uint32(&size)
@@ -138,25 +140,25 @@ func (d *Domain) codeHead(c *codec) {
 	}
 	c.string(&d.Tenant)
 	c.string(&d.Pool)
-	c.string(&d.SendingTenant)
+	c.string(&d.FromRewriteTenant)
 }
 
 // codeLifecycle encodes or decodes the DMARC policy, observations, counters and timestamps of d.
-func (d *Domain) codeLifecycle(c *codec) {
+func (d *Domain) codeLifecycle(c *domainCodec) {
 	c.string(&d.DMARC)
 	d.codeObserved(c)
 	c.uint32(&d.Serial)
-	c.uint32(&d.LinkGeneration)
+	c.uint32(&d.SetupLinkGeneration)
 	c.time(&d.CreatedAt)
 	c.time(&d.VerifiedAt)
 	c.time(&d.DeletingSince)
 	c.time(&d.DeleteAt)
-	c.time(&d.DueAt)
+	c.time(&d.NextKeyStepAt)
 }
 
-// codeNames encodes or decodes the names of d in the platform zones and, in CNAME mode, in the
+// codeDNSNames encodes or decodes the names of d in the platform zones and, in CNAME mode, in the
 // customer's zone.
-func (d *Domain) codeNames(c *codec) {
+func (d *Domain) codeDNSNames(c *domainCodec) {
 	servers := codeSliceLen(c, &d.Servers)
 	for i := range servers {
 		s := &servers[i]
@@ -168,54 +170,54 @@ func (d *Domain) codeNames(c *codec) {
 	}
 	targets := codeSliceLen(c, &d.Targets.Keys)
 	for i := range targets {
-		c.target(&targets[i], d.slotLabelAt(i), platform.LabelDKIM)
+		c.target(&targets[i], d.slotLabelAt(i), platform.DKIMSubtreeLabel)
 	}
 	if d.Mode == zone.ModeCNAME {
-		selectors := codeSliceLen(c, &d.Names.DKIM)
+		selectors := codeSliceLen(c, &d.CustomerNames.DKIMSelectors)
 		for i := range selectors {
 			c.string(&selectors[i])
 		}
-		c.string(&d.Names.Bounce)
-		c.string(&d.Names.Tracking)
+		c.string(&d.CustomerNames.Bounce)
+		c.string(&d.CustomerNames.Tracking)
 	}
-	c.target(&d.Targets.Bounce, platform.LabelBounce)
-	c.target(&d.Targets.Tracking, platform.LabelTracking)
-	c.target(&d.Targets.DMARC, platform.LabelDMARC)
+	c.target(&d.Targets.Bounce, platform.BounceSubtreeLabel)
+	c.target(&d.Targets.Tracking, platform.TrackingSubtreeLabel)
+	c.target(&d.Targets.DMARC, platform.DMARCSubtreeLabel)
 }
 
-// decodeHead decodes only the ID, mode, state, names, tenants and pool of the domain.
-func (r storedDomain) decodeHead() (d Domain) {
-	copy(d.ID[:], r.meta)
-	c := newDecoder(r.meta[len(d.ID):])
-	d.codeHead(&c)
+// decodeBasicFields decodes only the ID, mode, state, names, tenants and pool of the domain.
+func (r storedDomain) decodeBasicFields() (d Domain) {
+	copy(d.ID[:], r.encodedFields)
+	c := newDecodingCodec(r.encodedFields[len(d.ID):])
+	d.codeBasicFields(&c)
 	return d
 }
 
 // verifiedAt returns [Domain.VerifiedAt] without decoding the whole domain.
 func (r storedDomain) verifiedAt() int64 {
 	var d Domain
-	c := newDecoder(r.meta[len(d.ID):])
-	d.codeHead(&c)
+	c := newDecodingCodec(r.encodedFields[len(d.ID):])
+	d.codeBasicFields(&c)
 	d.codeLifecycle(&c)
 	return d.VerifiedAt
 }
 
 // These are the bits in the first byte of an encoded ObservedRecord.
 const (
-	observedStatusMask = 1<<2 - 1
-	observedProves     = 1 << 2
-	observedPasted     = 1 << 3
-	observedSameTimes  = 1 << 4 // the times equal those of the preceding record, and are omitted
-	observedPartial    = 1 << 5
+	observedStatusMask          = 1<<2 - 1
+	observedFlagProvesOwnership = 1 << 2
+	observedFlagTXTKey          = 1 << 3
+	observedFlagSameTimes       = 1 << 4 // the times equal those of the preceding record, and are omitted
+	observedFlagPartial         = 1 << 5
 )
 
 // codeObserved encodes or decodes the results of DNS checks. Records that the customer added at the
 // same time as the preceding one take a single byte each.
-func (d *Domain) codeObserved(c *codec) {
-	c.byte(&d.ScopeLabels)
-	c.byte(&d.ScopeLimitLabels)
-	c.byte(&d.ZoneLabels)
-	c.time(&d.UnreachableSince)
+func (d *Domain) codeObserved(c *domainCodec) {
+	c.byte(&d.SigningScopeLabelCount)
+	c.byte(&d.ScopeLimitLabelCount)
+	c.byte(&d.ZoneApexLabelCount)
+	c.time(&d.NameServersDownSince)
 	n := byte(len(d.Observed))
 	c.byte(&n)
 	if c.decoding && n > 0 && int(n) <= len(c.in) {
@@ -225,22 +227,22 @@ func (d *Domain) codeObserved(c *codec) {
 	var prev ObservedRecord
 	for i := range d.Observed {
 		s := &d.Observed[i]
-		flags := s.flags(prev)
+		flags := s.encodeFlags(prev)
 		c.byte(&flags)
 		if c.decoding {
 			s.Status = RecordStatus(flags & observedStatusMask)
-			s.ProvesOwnership = flags&observedProves != 0
-			s.Partial = flags&observedPartial != 0
+			s.ProvesOwnership = flags&observedFlagProvesOwnership != 0
+			s.Partial = flags&observedFlagPartial != 0
 			s.Since = prev.Since
 			s.CacheExpiry = prev.CacheExpiry
 			s.CacheTTL = prev.CacheTTL
 		}
-		if flags&observedSameTimes == 0 {
+		if flags&observedFlagSameTimes == 0 {
 			c.time(&s.Since)
 			c.time(&s.CacheExpiry)
 			c.uint32(&s.CacheTTL)
 		}
-		if flags&observedPasted != 0 {
+		if flags&observedFlagTXTKey != 0 {
 			c.uint32(&s.TXTKeyID)
 			c.uint32(&s.TXTKeyChecksum)
 		}
@@ -248,50 +250,50 @@ func (d *Domain) codeObserved(c *codec) {
 	}
 }
 
-func (s *ObservedRecord) flags(prev ObservedRecord) byte {
+func (s *ObservedRecord) encodeFlags(prev ObservedRecord) byte {
 	flags := byte(s.Status)
 	if s.ProvesOwnership {
-		flags |= observedProves
+		flags |= observedFlagProvesOwnership
 	}
 	if s.Partial {
-		flags |= observedPartial
+		flags |= observedFlagPartial
 	}
 	if s.TXTKeyID != 0 || s.TXTKeyChecksum != 0 {
-		flags |= observedPasted
+		flags |= observedFlagTXTKey
 	}
 	if s.Since == prev.Since && s.CacheExpiry == prev.CacheExpiry && s.CacheTTL == prev.CacheTTL {
-		flags |= observedSameTimes
+		flags |= observedFlagSameTimes
 	}
 	return flags
 }
 
 // These are the encodings of a target.
 const (
-	targetNone      = 0
-	targetGenerated = 1 // derived from the ID, so only the zone number is stored
-	targetBound     = 2
+	targetKindNone       = 0
+	targetKindGenerated  = 1 // derived from the ID, so only the zone number is stored
+	targetKindAdminBound = 2
 )
 
 // target encodes or decodes a name in a platform zone. The labels are those that the name has,
 // besides the ID, if it was generated.
-func (c *codec) target(t *zone.Target, labels ...string) {
-	format := byte(targetNone)
+func (c *domainCodec) target(t *zone.Target, labels ...string) {
+	format := byte(targetKindNone)
 	switch {
 	case c.decoding || t.Name == "":
-	case c.id.isGenerated(*t, labels...):
-		format = targetGenerated
+	case c.domainIDLabel.isGenerated(*t, labels...):
+		format = targetKindGenerated
 	default:
-		format = targetBound
+		format = targetKindAdminBound
 	}
 	c.byte(&format)
-	if format == targetNone {
+	if format == targetKindNone {
 		return
 	}
 	c.uint32(&t.Platform)
 	switch {
-	case format == targetBound:
+	case format == targetKindAdminBound:
 		c.string((*string)(&t.Name))
-	case format != targetGenerated:
+	case format != targetKindGenerated:
 		c.fail()
 	case c.decoding:
 		t.Name = c.generatedName(t.Platform, labels...)
@@ -300,13 +302,13 @@ func (c *codec) target(t *zone.Target, labels ...string) {
 
 // generatedName returns the name that is derived from the domain's ID and labels in the platform
 // zone with the given number.
-func (c *codec) generatedName(platform uint32, labels ...string) zone.Name {
+func (c *domainCodec) generatedName(platform uint32, labels ...string) zone.Name {
 	p, ok := c.tables.platformConfig.ZoneByNumber(platform)
 	if !ok || len(labels) == 0 || labels[0] == "" {
 		c.fail()
 		return ""
 	}
-	n, err := c.id.name(p.Apex, labels...)
+	n, err := c.domainIDLabel.generatedName(p.Apex, labels...)
 	if err != nil {
 		c.fail()
 	}
@@ -314,16 +316,16 @@ func (c *codec) generatedName(platform uint32, labels ...string) zone.Name {
 }
 
 // An idLabel is an ID in text form, as it appears in DNS names.
-type idLabel [IDLength]byte
+type idLabel [IDTextLength]byte
 
 func (id ID) label() (text idLabel) {
 	idEncoding.Encode(text[:], id[:])
 	return text
 }
 
-// name returns a generated name below apex, with the ID inserted before the last label, such as
-// k1.ID.dkim.<apex> or ID.bounce.<apex>.
-func (l *idLabel) name(apex zone.Name, labels ...string) (zone.Name, error) {
+// generatedName returns a generated name below apex, with the ID inserted before the last label,
+// such as k1.ID.dkim.<apex> or ID.bounce.<apex>.
+func (l *idLabel) generatedName(apex zone.Name, labels ...string) (zone.Name, error) {
 	var buf [3]string
 	last := len(labels) - 1
 	return apex.Child(append(append(append(buf[:0], labels[:last]...), string(l[:])), labels[last])...)

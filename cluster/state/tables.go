@@ -15,15 +15,15 @@ import (
 // tables holds the data of a State. It is never modified once Apply has returned it. Commands are
 // applied to a fork, so readers, snapshots and dry runs need no lock.
 type tables struct {
-	index uint64
-	time  int64
-	// ownSettings holds the settings without the part that platformConfig stores.
-	ownSettings Settings
+	raftIndex uint64
+	time      int64
+	// nonPlatformSettings holds the settings without the part that platformConfig stores.
+	nonPlatformSettings Settings
 	// epoch counts the recoveries of the cluster from a single node.
 	epoch uint32
-	// version is zero for FirstStorageVersion. versionPinned is set if an operator has forbidden
-	// raising it.
-	version       StorageVersion
+	// storedVersion is zero for FirstStorageVersion. versionPinned is set if an operator has
+	// forbidden raising it.
+	storedVersion StorageVersion
 	versionPinned bool
 	vendors       cow.Table[uint32, *Vendor]
 	// lastVendorNumber is the most recently assigned vendor number. Numbers are never reused.
@@ -31,16 +31,16 @@ type tables struct {
 
 	domains cow.Table[string, storedDomain]
 	indexes [numIndexes]domainIndex // secondary indexes of domains
-	// groupCounts holds the number of domains in each DomainGroup.
+	// groupCounts holds the number of domains in each DomainHealthGroup.
 	groupCounts [numGroups]int
 	// publicKeys indexes the keys whose private keys are stored, to keep tenants from sharing one.
 	publicKeys publicKeyIndex
-	// sealedCounts counts the domains' private keys by KEK version.
-	sealedCounts []sealedCount
+	// keyCountsByKEK counts the domains' private keys by KEK version.
+	keyCountsByKEK []kekKeyCount
 	// kekVersion is the version of the KEK under which private keys should be sealed.
 	kekVersion uint16
 
-	tombstones     cow.Set // IDs of deleted domains
+	idTombstones   cow.Set // IDs of deleted domains
 	nameTombstones cow.Set // hashes of the names that were bound to deleted domains
 
 	accounts       accounts.Accounts
@@ -48,13 +48,13 @@ type tables struct {
 	platformConfig platform.Config
 
 	rotations RotationTable
-	// deletedExposure is the time until which caches may hold a compromised key of a deleted
-	// domain.
-	deletedExposure int64
+	// deletedKeysExposedUntil is the time until which caches may hold a compromised key of a
+	// deleted domain.
+	deletedKeysExposedUntil int64
 
-	audit    audit.Log
-	checksum apply.Checksum
-	results  resultCache // results of commands with an idempotency key
+	audit             audit.Log
+	checksum          apply.Checksum
+	idempotentResults idempotencyCache // results of commands with an idempotency key
 
 	// rescheduleScans lists the pools whose domains must be rescheduled after a change of policy,
 	// oldest first.
@@ -69,32 +69,32 @@ type rescheduleScan struct {
 
 // fork returns a copy of t that may be modified while t is being read.
 func (t *tables) fork() *tables {
-	n, o := *t, new(cow.Owner)
+	n, o := *t, new(cow.ForkID)
 	n.vendors = t.vendors.Fork(o)
 	n.domains = t.domains.Fork(o)
 	for i := range n.indexes {
 		n.indexes[i].Table = t.indexes[i].Fork(o)
 	}
 	n.publicKeys = t.publicKeys.fork(o)
-	n.tombstones = t.tombstones.Fork(o)
+	n.idTombstones = t.idTombstones.Fork(o)
 	n.nameTombstones = t.nameTombstones.Fork(o)
 	n.accounts = t.accounts.Fork(o)
 	n.platformConfig = t.platformConfig.Fork(o)
 	n.rotations = t.rotations.fork(o)
 	n.audit = t.audit.Fork(o)
-	n.results = t.results.fork(o)
+	n.idempotentResults = t.idempotentResults.fork(o)
 	return &n
 }
 
-// hash16 returns the first 16 bytes of the SHA-256 hash of text.
-func hash16(text string) (h [16]byte) {
+// truncatedSHA256 returns the first 16 bytes of the SHA-256 hash of text.
+func truncatedSHA256(text string) (h [16]byte) {
 	sum := sha256.Sum256([]byte(text))
 	copy(h[:], sum[:])
 	return h
 }
 
-// timeKey returns an index key that orders domains by time and then by ID.
-func timeKey(at int64, id ID) string {
+// timeIndexKey returns an index key that orders domains by time and then by ID.
+func timeIndexKey(at int64, id ID) string {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[:8], uint64(at))
 	copy(b[8:], id[:])
@@ -104,18 +104,18 @@ func timeKey(at int64, id ID) string {
 // decodeDomain decodes r, which must be stored in t, and fills in the derived fields.
 func (t *tables) decodeDomain(r storedDomain) *Domain {
 	d := new(Domain)
-	if err := d.decode(r.meta, t); err != nil {
+	if err := d.decode(r.encodedFields, t); err != nil {
 		panic("decode in-memory domain: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
 	d.Answers = r.answers
-	d.unresolvableZones = t.platformConfig.UnresolvableZones()
-	d.poolWildcard = t.poolNeedsWildcard(d.Pool)
+	d.unresolvablePlatformZones = t.platformConfig.UnresolvableZones()
+	d.poolNeedsDKIMWildcard = t.poolAsksForDKIMWildcard(d.Pool)
 	return d
 }
 
-// find returns the domain with the given ID.
-func (t *tables) find(id ID) (*Domain, bool) {
-	r, ok := t.domains.Get(id.key())
+// findDomain returns the domain with the given ID.
+func (t *tables) findDomain(id ID) (*Domain, bool) {
+	r, ok := t.domains.Get(id.tableKey())
 	if !ok {
 		return nil, false
 	}

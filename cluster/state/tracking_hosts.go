@@ -16,10 +16,10 @@ import (
 // agree, it survives restarts, and a host that is allowed a certificate stays allowed.
 
 const (
-	// maxCertsPerWeek limits the new tracking hosts under one registered domain that get
-	// certificates in a week. It matches the limit of Let's Encrypt.
-	maxCertsPerWeek     = 50
-	certRateLimitPeriod = 7 * 24 * 3600 // in seconds
+	// maxWeeklyCertsPerRegisteredDomain limits the new tracking hosts under one registered domain
+	// that get certificates in a week. It matches the limit of Let's Encrypt.
+	maxWeeklyCertsPerRegisteredDomain = 50
+	certRateLimitPeriod               = 7 * 24 * 3600 // in seconds
 	// maxTrackingHostScan limits the verified domains under one registered domain that are counted,
 	// so that the scan takes a few milliseconds.
 	maxTrackingHostScan = 20_000
@@ -30,22 +30,22 @@ const (
 // CNAME or the delegation.
 func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 	t := st.tables()
-	for _, id := range t.indexes[byName].lookup(host.Parent()) {
+	for _, id := range t.indexes[indexByName].lookup(host.Parent()) {
 		// The host is one label below its domain.
-		d, ok := t.find(id)
+		d, ok := t.findDomain(id)
 		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
 			continue
 		}
-		if used, isCustomers := d.EffectiveHost(PurposeTracking); isCustomers && used == host.Host() {
+		if used, isCustomers := d.WorkingHostFor(PurposeTracking); isCustomers && used == host.Host() {
 			return d, true
 		}
 	}
 	return nil, false
 }
 
-// CertificateAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
+// TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
 // certificate for the tracking host of d, a verified domain.
-func (st State) CertificateAllowedAt(d *Domain) int64 {
+func (st State) TrackingCertAllowedAt(d *Domain) int64 {
 	t, registered := st.tables(), d.RegisteredDomain
 	if registered == "" {
 		registered = d.Name
@@ -54,12 +54,12 @@ func (st State) CertificateAllowedAt(d *Domain) int64 {
 	var times []int64
 	prefix := registered.SortKey()
 	remaining := maxTrackingHostScan
-	t.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
+	t.indexes[indexByName].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) {
 			return false
 		}
 		id := idAtEndOfKey(key)
-		r, ok := t.domains.Get(id.key())
+		r, ok := t.domains.Get(id.tableKey())
 		if !ok {
 			return true
 		}
@@ -67,7 +67,7 @@ func (st State) CertificateAllowedAt(d *Domain) int64 {
 		if at == 0 {
 			return true // claims must not use up the scan limit
 		}
-		if at < d.VerifiedAt || at == d.VerifiedAt && id.key() < d.ID.key() {
+		if at < d.VerifiedAt || at == d.VerifiedAt && id.tableKey() < d.ID.tableKey() {
 			times = append(times, at)
 		}
 		remaining--
@@ -75,8 +75,8 @@ func (st State) CertificateAllowedAt(d *Domain) int64 {
 	})
 	slices.Sort(times)
 	times = append(times, d.VerifiedAt)
-	for i := maxCertsPerWeek; i < len(times); i++ {
-		times[i] = max(times[i], times[i-maxCertsPerWeek]+certRateLimitPeriod)
+	for i := maxWeeklyCertsPerRegisteredDomain; i < len(times); i++ {
+		times[i] = max(times[i], times[i-maxWeeklyCertsPerRegisteredDomain]+certRateLimitPeriod)
 	}
 	return times[len(times)-1]
 }

@@ -12,7 +12,7 @@ import (
 // A web server obtains certificates only for tracking hosts. An attacker can make it ask about any
 // name.
 func TestTrackingHostRequiresObservedRecord(t *testing.T) {
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	check := func(when string, want bool, hosts ...string) {
 		t.Helper()
 		for _, host := range hosts {
@@ -56,7 +56,7 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	if testing.Short() {
 		t.Skip("adds 20,000 claims; run make test-all")
 	}
-	f := newVerifyingFixture(t)
+	f := newFixtureRequiringVerification(t)
 	addVerified := func(n uint64, domain string) *Domain {
 		t.Helper()
 		c := newAddDomain(testID(n), domain, zone.ModeCNAME, "acme")
@@ -70,12 +70,12 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	}
 	checkAllowedAt := func(d *Domain, want int64, desc string) {
 		t.Helper()
-		if got := f.st.CertificateAllowedAt(d); got != want {
-			t.Errorf("%s: CertificateAllowedAt is %d s after verification, want %d", desc, got-d.VerifiedAt, want-d.VerifiedAt)
+		if got := f.st.TrackingCertAllowedAt(d); got != want {
+			t.Errorf("%s: TrackingCertAllowedAt is %d s after verification, want %d", desc, got-d.VerifiedAt, want-d.VerifiedAt)
 		}
 	}
 	var all []*Domain
-	for n := range uint64(2*maxCertsPerWeek + 1) {
+	for n := range uint64(2*maxWeeklyCertsPerRegisteredDomain + 1) {
 		f.now += 60
 		all = append(all, addVerified(n+1, fmt.Sprintf("n%d.customer.test", n)))
 	}
@@ -88,8 +88,8 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	f.mustApplyBatch(unproven)
 	for n, d := range all {
 		want := d.VerifiedAt
-		if n >= maxCertsPerWeek {
-			want = all[n%maxCertsPerWeek].VerifiedAt + int64(n/maxCertsPerWeek)*certRateLimitPeriod
+		if n >= maxWeeklyCertsPerRegisteredDomain {
+			want = all[n%maxWeeklyCertsPerRegisteredDomain].VerifiedAt + int64(n/maxWeeklyCertsPerRegisteredDomain)*certRateLimitPeriod
 		}
 		checkAllowedAt(d, want, d.Name.Host())
 	}

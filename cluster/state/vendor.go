@@ -18,23 +18,23 @@ type Vendor struct {
 	Name string `cbor:"2,keyasint"`
 	// ReportedAt is when the connector last reported, to within two minutes.
 	ReportedAt int64 `cbor:"3,keyasint"`
-	// Account is the status of the account as a whole, and AccountSince is when its Problem last
-	// changed.
-	Account      VendorAccount `cbor:"6,keyasint"`
-	AccountSince int64         `cbor:"7,keyasint"`
+	// Account is the status of the account as a whole, and AccountProblemChangedAt is when its
+	// Problem last changed.
+	Account                 VendorAccount `cbor:"6,keyasint"`
+	AccountProblemChangedAt int64         `cbor:"7,keyasint"`
 	// Queue is the connector's backlog.
 	Queue VendorQueue `cbor:"4,keyasint"`
-	// BusySince is when the backlog was last empty, or 0 if it is empty now.
-	BusySince int64 `cbor:"5,keyasint,omitempty"`
-	// UnlimitedKeysUntil is the time until which staff have lifted the limit on the keys that the
+	// BacklogSince is when the backlog was last empty, or 0 if it is empty now.
+	BacklogSince int64 `cbor:"5,keyasint,omitempty"`
+	// KeyLimitLiftedUntil is the time until which staff have lifted the limit on the keys that the
 	// connector may publish, or 0.
-	UnlimitedKeysUntil int64 `cbor:"8,keyasint,omitempty"`
-	// Token is the ID of the access token that reports for the account. Another token can replace
-	// it only after it is revoked.
-	Token string `cbor:"9,keyasint,omitempty"`
-	// DomainCounts holds the number of domains in each VendorState. It is derived from the domains
-	// and is not stored in snapshots.
-	DomainCounts [VendorFailed + 1]int `cbor:"-"`
+	KeyLimitLiftedUntil int64 `cbor:"8,keyasint,omitempty"`
+	// ConnectorTokenID is the ID of the access token that reports for the account. Another token
+	// can replace it only after it is revoked.
+	ConnectorTokenID string `cbor:"9,keyasint,omitempty"`
+	// DomainCountByState holds the number of domains in each VendorDomainState. It is derived from
+	// the domains and is not stored in snapshots.
+	DomainCountByState [VendorFailed + 1]int `cbor:"-"`
 }
 
 // A VendorAccount is the status of an account at a mail vendor, independent of its domains.
@@ -50,30 +50,30 @@ type VendorAccount struct {
 // A VendorQueue holds the number of domains that wait for a key at a vendor, and when the last is
 // expected to be ready.
 type VendorQueue struct {
-	Domains uint32 `cbor:"1,keyasint,omitempty"`
-	DoneAt  int64  `cbor:"2,keyasint,omitempty"`
+	Domains        uint32 `cbor:"1,keyasint,omitempty"`
+	ExpectedDoneAt int64  `cbor:"2,keyasint,omitempty"`
 }
 
-// A VendorState is the state of a domain at a mail vendor. The values are stored in the log and
-// must not change.
-type VendorState uint8
+// A VendorDomainState is the state of a domain at a mail vendor. The values are stored in the log
+// and must not change.
+type VendorDomainState uint8
 
 const (
-	VendorRemoved VendorState = 0 // the vendor does not have the domain
-	VendorReady   VendorState = 1 // the vendor signs, and the signatures verify
-	VendorWaiting VendorState = 2 // it will become ready without intervention
-	VendorFailed  VendorState = 3 // an operator or the customer must intervene
+	VendorRemoved VendorDomainState = 0 // the vendor does not have the domain
+	VendorReady   VendorDomainState = 1 // the vendor signs, and the signatures verify
+	VendorWaiting VendorDomainState = 2 // it will become ready without intervention
+	VendorFailed  VendorDomainState = 3 // an operator or the customer must intervene
 )
 
 // String returns the name of s in the API.
-func (s VendorState) String() string {
+func (s VendorDomainState) String() string {
 	return [...]string{"removed", "ready", "waiting", "failed"}[s]
 }
 
 // A VendorReport is a connector's report about one domain.
 type VendorReport struct {
-	State  VendorState `cbor:"2,keyasint,omitempty"`
-	Reason string      `cbor:"3,keyasint,omitempty"` // why the domain is not ready
+	State  VendorDomainState `cbor:"2,keyasint,omitempty"`
+	Reason string            `cbor:"3,keyasint,omitempty"` // why the domain is not ready
 	// Keys lists the IDs of the domain's keys with which the vendor may sign, in ascending order.
 	Keys []uint32 `cbor:"4,keyasint,omitempty"`
 }
@@ -82,10 +82,10 @@ func (s *VendorReport) equal(other *VendorReport) bool {
 	return s.State == other.State && s.Reason == other.Reason && slices.Equal(s.Keys, other.Keys)
 }
 
-// A VendorStatus is the stored status of a domain at one mail vendor.
-type VendorStatus struct {
-	Vendor uint32 // Vendor.Number
-	Since  int64  // when State last changed, in Unix seconds
+// A VendorDomainStatus is the stored status of a domain at one mail vendor.
+type VendorDomainStatus struct {
+	VendorNumber uint32 // Vendor.Number
+	Since        int64  // when State last changed, in Unix seconds
 	VendorReport
 }
 
@@ -97,15 +97,17 @@ const (
 	MaxVendorReportDomains = 1000
 	// MaxVendorReasonLen is the maximum length of a vendor's reason or message, in bytes.
 	MaxVendorReasonLen = 300
-	// maxVendorIdentLen is the maximum length of VendorAccount.Kind and VendorAccount.Problem, in
+	// maxVendorCodeLen is the maximum length of VendorAccount.Kind and VendorAccount.Problem, in
 	// bytes.
-	maxVendorIdentLen = 32
-	// maxVendorKeys limits the keys of one domain that a vendor may have. It usually has one.
-	maxVendorKeys = 16
+	maxVendorCodeLen = 32
+	// maxVendorKeysPerDomain limits the keys of one domain that a vendor may have. It usually has
+	// one.
+	maxVendorKeysPerDomain = 16
 	// vendorHeartbeatInterval is how often an unchanged report is written to the log, in seconds.
 	vendorHeartbeatInterval = 120
-	// minDoneAtChange is how far VendorQueue.DoneAt must move to be worth a log entry, in seconds.
-	minDoneAtChange = 60
+	// minVendorETAChange is how far VendorQueue.ExpectedDoneAt must move to be worth a log entry,
+	// in seconds.
+	minVendorETAChange = 60
 )
 
 // RecordVendorStatus is the command that stores a report from a vendor's connector. It should be
@@ -115,11 +117,12 @@ type RecordVendorStatus struct {
 	Domains []VendorDomainReport `cbor:"2,keyasint,omitempty"`
 	Queue   *VendorQueue         `cbor:"3,keyasint,omitempty"` // nil leaves it unchanged
 	Account *VendorAccount       `cbor:"4,keyasint,omitempty"` // nil leaves it unchanged
-	// UnlimitedKeysUntil, if not 0, extends [Vendor.UnlimitedKeysUntil]. Only staff set it, never a
-	// connector.
-	UnlimitedKeysUntil int64 `cbor:"5,keyasint,omitempty"`
-	// Token is the ID of the connector's access token. It is empty in commands from staff.
-	Token string `cbor:"6,keyasint,omitempty"`
+	// KeyLimitLiftedUntil, if not 0, extends [Vendor.KeyLimitLiftedUntil]. Only staff set it, never
+	// a connector.
+	KeyLimitLiftedUntil int64 `cbor:"5,keyasint,omitempty"`
+	// ConnectorTokenID is the ID of the connector's access token. It is empty in commands from
+	// staff.
+	ConnectorTokenID string `cbor:"6,keyasint,omitempty"`
 }
 
 // A VendorDomainReport is a [VendorReport] together with the ID of its domain.
@@ -158,26 +161,26 @@ func (t *tables) vendorNamed(name string) (*Vendor, bool) {
 }
 
 // VendorStatuses iterates over the status of d at each vendor that still exists.
-func (st State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorStatus] {
-	return func(yield func(*Vendor, *VendorStatus) bool) {
+func (st State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorDomainStatus] {
+	return func(yield func(*Vendor, *VendorDomainStatus) bool) {
 		for i := range d.Vendors {
-			if v, ok := st.tables().vendors.Get(d.Vendors[i].Vendor); ok && !yield(v, &d.Vendors[i]) {
+			if v, ok := st.tables().vendors.Get(d.Vendors[i].VendorNumber); ok && !yield(v, &d.Vendors[i]) {
 				return
 			}
 		}
 	}
 }
 
-// statusAt returns the status of d at v, or the zero value if v does not have the domain.
-func (d *Domain) statusAt(v *Vendor) (status VendorStatus) {
-	if i, ok := d.findVendor(v.Number); ok {
+// statusAtVendor returns the status of d at v, or the zero value if v does not have the domain.
+func (d *Domain) statusAtVendor(v *Vendor) (status VendorDomainStatus) {
+	if i, ok := d.findVendorStatus(v.Number); ok {
 		return d.Vendors[i]
 	}
 	return status
 }
 
-func (d *Domain) findVendor(vendor uint32) (int, bool) {
-	return slices.BinarySearchFunc(d.Vendors, vendor, func(a VendorStatus, vendor uint32) int { return cmp.Compare(a.Vendor, vendor) })
+func (d *Domain) findVendorStatus(vendor uint32) (int, bool) {
+	return slices.BinarySearchFunc(d.Vendors, vendor, func(a VendorDomainStatus, vendor uint32) int { return cmp.Compare(a.VendorNumber, vendor) })
 }
 
 // DiffVendorReport returns the part of c, received at the given time, that differs from st. It
@@ -200,22 +203,22 @@ func (t *tables) diffVendorReport(c RecordVendorStatus) (RecordVendorStatus, boo
 	}
 	diff := RecordVendorStatus{Name: c.Name, Account: c.Account}
 	for i := range c.Domains {
-		if d, ok := t.find(c.Domains[i].Domain); ok {
-			if before := d.statusAt(v); !before.equal(&c.Domains[i].VendorReport) {
+		if d, ok := t.findDomain(c.Domains[i].Domain); ok {
+			if before := d.statusAtVendor(v); !before.equal(&c.Domains[i].VendorReport) {
 				diff.Domains = append(diff.Domains, c.Domains[i])
 			}
 		}
 	}
-	if q := c.Queue; q != nil && (q.Domains != v.Queue.Domains || q.Domains > 0 && max(q.DoneAt-v.Queue.DoneAt, v.Queue.DoneAt-q.DoneAt) >= minDoneAtChange) {
+	if q := c.Queue; q != nil && (q.Domains != v.Queue.Domains || q.Domains > 0 && max(q.ExpectedDoneAt-v.Queue.ExpectedDoneAt, v.Queue.ExpectedDoneAt-q.ExpectedDoneAt) >= minVendorETAChange) {
 		diff.Queue = q
 	}
-	if c.UnlimitedKeysUntil > v.UnlimitedKeysUntil {
-		diff.UnlimitedKeysUntil = c.UnlimitedKeysUntil
+	if c.KeyLimitLiftedUntil > v.KeyLimitLiftedUntil {
+		diff.KeyLimitLiftedUntil = c.KeyLimitLiftedUntil
 	}
-	if _, valid := t.accounts.Token(v.Token); !valid && c.Token != v.Token {
-		diff.Token = c.Token
+	if _, valid := t.accounts.Token(v.ConnectorTokenID); !valid && c.ConnectorTokenID != v.ConnectorTokenID {
+		diff.ConnectorTokenID = c.ConnectorTokenID
 	}
-	return diff, known && diff.Token != "" || diff.UnlimitedKeysUntil != 0 || len(diff.Domains) > 0 || diff.Queue != nil || diff.Account != nil
+	return diff, known && diff.ConnectorTokenID != "" || diff.KeyLimitLiftedUntil != 0 || len(diff.Domains) > 0 || diff.Queue != nil || diff.Account != nil
 }
 
 // recordVendorStatus stores the changes in a vendor's report. It ignores domains that no longer
@@ -237,38 +240,38 @@ func (w domainRules) recordVendorStatus(c RecordVendorStatus) Result {
 		v = &Vendor{Number: w.lastVendorNumber, Name: c.Name}
 	}
 	next := *v
-	next.Token = cmp.Or(c.Token, v.Token)
-	next.UnlimitedKeysUntil = max(v.UnlimitedKeysUntil, c.UnlimitedKeysUntil)
-	if c.UnlimitedKeysUntil == 0 {
+	next.ConnectorTokenID = cmp.Or(c.ConnectorTokenID, v.ConnectorTokenID)
+	next.KeyLimitLiftedUntil = max(v.KeyLimitLiftedUntil, c.KeyLimitLiftedUntil)
+	if c.KeyLimitLiftedUntil == 0 {
 		next.ReportedAt = w.time
 	}
 	if c.Queue != nil {
-		next.Queue, next.BusySince = VendorQueue{}, 0
+		next.Queue, next.BacklogSince = VendorQueue{}, 0
 		if c.Queue.Domains > 0 {
 			next.Queue = *c.Queue
-			next.BusySince = cmp.Or(v.BusySince, w.time)
+			next.BacklogSince = cmp.Or(v.BacklogSince, w.time)
 		}
 	}
 	if c.Account != nil {
 		next.Account = *c.Account
 		if next.Account.Problem != v.Account.Problem || !known {
-			next.AccountSince = w.time
+			next.AccountProblemChangedAt = w.time
 		}
 	}
 	w.vendors.Set(next.Number, &next)
 	if next.Account.Problem != v.Account.Problem {
-		w.emitVendorChanged(&next)
+		w.emitVendorProblemChanged(&next)
 	}
 	for i := range c.Domains {
-		old, _ := w.find(c.Domains[i].Domain)
+		old, _ := w.findDomain(c.Domains[i].Domain)
 		w.setVendorStatus(old, next.Number, c.Domains[i].VendorReport)
 	}
 	return resultChanged
 }
 
-// emitVendorChanged emits an event for a problem with the vendor's account that has appeared,
-// changed or ended.
-func (w *writer) emitVendorChanged(v *Vendor) {
+// emitVendorProblemChanged emits an event for a problem with the vendor's account that has
+// appeared, changed or ended.
+func (w *writer) emitVendorProblemChanged(v *Vendor) {
 	data := apply.NewEventData()
 	data.AddString("name", v.Name)
 	data.AddString("problem", v.Account.Problem)
@@ -280,9 +283,9 @@ func (w *writer) emitVendorChanged(v *Vendor) {
 // keys changed.
 func (w *writer) setVendorStatus(old *Domain, vendor uint32, reported VendorReport) {
 	d := *old
-	prev := VendorStatus{}
-	next := VendorStatus{vendor, w.time, reported}
-	i, found := old.findVendor(vendor)
+	prev := VendorDomainStatus{}
+	next := VendorDomainStatus{vendor, w.time, reported}
+	i, found := old.findVendorStatus(vendor)
 	if found {
 		prev = old.Vendors[i]
 	}
@@ -306,7 +309,7 @@ func (w *writer) setVendorStatus(old *Domain, vendor uint32, reported VendorRepo
 		data.AddString("state", next.State.String())
 		data.AddString("reason", next.Reason)
 		data.AddStrings("ready_at", w.readyVendors(&d))
-		w.emitForDomain("domain.vendor_changed", &d, data)
+		w.emitDataForDomain("domain.vendor_changed", &d, data)
 	}
 }
 
@@ -343,7 +346,7 @@ func checkVendorReport(c *RecordVendorStatus) *apply.Rejection {
 
 func (a *VendorAccount) isValid() bool {
 	isIdent := func(s string) bool {
-		return len(s) <= maxVendorIdentLen && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789_-") == ""
+		return len(s) <= maxVendorCodeLen && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789_-") == ""
 	}
 	return isIdent(a.Kind) && isIdent(a.Problem) && len(a.Message) <= MaxVendorReasonLen && !apply.HasControlChars(a.Message) && (a.Problem != "" || a.Message == "")
 }
@@ -351,7 +354,7 @@ func (a *VendorAccount) isValid() bool {
 // isValid reports whether the fields of s are well formed and within the limits.
 func (s *VendorReport) isValid() bool {
 	ascending := slices.IsSorted(s.Keys) && len(slices.Compact(slices.Clone(s.Keys))) == len(s.Keys)
-	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReasonLen && !apply.HasControlChars(s.Reason) && len(s.Keys) <= maxVendorKeys && ascending
+	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReasonLen && !apply.HasControlChars(s.Reason) && len(s.Keys) <= maxVendorKeysPerDomain && ascending
 }
 
 // forgetVendor removes a vendor. It does not visit the domains, so it takes constant time.
@@ -379,44 +382,44 @@ func (w *writer) updateVendorCounts(old, d *Domain) {
 			return
 		}
 		for _, status := range d.countedVendorStatuses() {
-			w.adjustVendorCount(status.Vendor, status.State, delta)
+			w.adjustVendorCount(status.VendorNumber, status.State, delta)
 		}
 	}
-	if old != nil && d != nil && (old.State == DomainDeleting) == (d.State == DomainDeleting) && slices.EqualFunc(old.Vendors, d.Vendors, func(a, b VendorStatus) bool { return a.Vendor == b.Vendor && a.State == b.State }) {
+	if old != nil && d != nil && (old.State == DomainDeleting) == (d.State == DomainDeleting) && slices.EqualFunc(old.Vendors, d.Vendors, func(a, b VendorDomainStatus) bool { return a.VendorNumber == b.VendorNumber && a.State == b.State }) {
 		return
 	}
 	count(old, -1)
 	count(d, 1)
 }
 
-// countedVendorStatuses returns the statuses of d that count in Vendor.DomainCounts. A domain that
-// is scheduled for deletion has none.
-func (d *Domain) countedVendorStatuses() []VendorStatus {
+// countedVendorStatuses returns the statuses of d that count in Vendor.DomainCountByState. A domain
+// that is scheduled for deletion has none.
+func (d *Domain) countedVendorStatuses() []VendorDomainStatus {
 	if d.State == DomainDeleting {
 		return nil
 	}
 	return d.Vendors
 }
 
-func (t *tables) isVendorRemoved(a VendorStatus) bool {
-	_, ok := t.vendors.Get(a.Vendor)
+func (t *tables) isVendorRemoved(a VendorDomainStatus) bool {
+	_, ok := t.vendors.Get(a.VendorNumber)
 	return !ok
 }
 
-func (t *tables) adjustVendorCount(number uint32, s VendorState, delta int) {
+func (t *tables) adjustVendorCount(number uint32, s VendorDomainState, delta int) {
 	if v, ok := t.vendors.Get(number); ok {
 		next := *v
-		next.DomainCounts[s] += delta
+		next.DomainCountByState[s] += delta
 		t.vendors.Set(number, &next)
 	}
 }
 
 // codeVendors encodes or decodes d.Vendors.
-func (d *Domain) codeVendors(c *codec) {
+func (d *Domain) codeVendors(c *domainCodec) {
 	list := codeSliceLen(c, &d.Vendors)
 	for i := range list {
 		a := &list[i]
-		c.uint32(&a.Vendor)
+		c.uint32(&a.VendorNumber)
 		c.byte((*byte)(&a.State))
 		c.string(&a.Reason)
 		keys := codeSliceLen(c, &a.Keys)
@@ -431,7 +434,7 @@ func (d *Domain) codeVendors(c *codec) {
 // limit.
 func (d *Domain) validVendorStatuses() bool {
 	for i := range d.Vendors {
-		if a := &d.Vendors[i]; !a.isValid() || a.State == VendorRemoved || i > 0 && d.Vendors[i-1].Vendor >= a.Vendor {
+		if a := &d.Vendors[i]; !a.isValid() || a.State == VendorRemoved || i > 0 && d.Vendors[i-1].VendorNumber >= a.VendorNumber {
 			return false
 		}
 	}

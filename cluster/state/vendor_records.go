@@ -15,8 +15,8 @@ const (
 	postmarkBounceHost   = "pm.mtasv.net."
 )
 
-// VendorsWithKeys returns the mail vendors that sign with their own keys, in order.
-func VendorsWithKeys() []string { return []string{"postmark"} }
+// VendorsWithOwnKeys returns the mail vendors that sign with their own keys, in order.
+func VendorsWithOwnKeys() []string { return []string{"postmark"} }
 
 // IsVendorRecord reports whether s is one of the records that vendor's connector publishes in the
 // delegated domain d: a DKIM key at one of the vendor's selectors, or a record with a fixed value.

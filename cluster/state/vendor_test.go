@@ -10,7 +10,7 @@ import (
 	"authd/zone"
 )
 
-func vendorReady(keyIDs ...uint32) VendorReport {
+func readyVendorReport(keyIDs ...uint32) VendorReport {
 	return VendorReport{State: VendorReady, Keys: keyIDs}
 }
 
@@ -34,10 +34,10 @@ func TestDomainStatusTrackedPerVendor(t *testing.T) {
 	f.mustApply(newAddDomain(testID(2), "other.test", zone.ModeCNAME, "acme"))
 	waiting := VendorReport{VendorWaiting, "PENDING", []uint32{1}}
 	f.mustApply(RecordVendorStatus{Name: "ses", Domains: []VendorDomainReport{{testID(1), waiting}, {testID(2), waiting}, {testID(3), waiting}}, Queue: &VendorQueue{2, startTime + 500}})
-	f.mustApply(newVendorStatus("mailgun", testID(1), vendorReady(1)))
+	f.mustApply(newVendorStatus("mailgun", testID(1), readyVendorReport(1)))
 	f.advanceClock(60)
 	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorWaiting, "HOST_NOT_FOUND", []uint32{1}})) // still waiting, so Since does not change
-	f.mustApply(newVendorStatus("ses", testID(2), vendorReady(1)))
+	f.mustApply(newVendorStatus("ses", testID(2), readyVendorReport(1)))
 	if got := f.formatVendorStatuses(testID(1)); got != "ses waiting[1] HOST_NOT_FOUND0, mailgun ready[1] 0" {
 		t.Errorf("first domain's statuses = %q, want waiting at ses and ready at mailgun since the start", got)
 	}
@@ -45,24 +45,24 @@ func TestDomainStatusTrackedPerVendor(t *testing.T) {
 		t.Errorf("second domain's statuses = %q, want ready at ses since 60 s", got)
 	}
 	ses, _ := f.st.Vendor("ses")
-	if ses.DomainCounts != [...]int{0, 1, 1, 0} || ses.Queue.Domains != 2 || ses.BusySince != startTime || ses.ReportedAt != f.now {
+	if ses.DomainCountByState != [...]int{0, 1, 1, 0} || ses.Queue.Domains != 2 || ses.BacklogSince != startTime || ses.ReportedAt != f.now {
 		t.Errorf("vendor = %+v, want one ready and one waiting domain, two queued, busy since the start, reported now", ses)
 	}
 	f.checkInvariants()
 
 	f.mustApply(newVendorStatus("ses", testID(2), VendorReport{})) // removed at the vendor
-	if ses, _ = f.st.Vendor("ses"); ses.DomainCounts != [...]int{0, 0, 1, 0} {
+	if ses, _ = f.st.Vendor("ses"); ses.DomainCountByState != [...]int{0, 0, 1, 0} {
 		t.Errorf("vendor = %+v, want one domain counted", ses)
 	}
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	f.mustApply(RecordVendorStatus{Name: "ses", Queue: &VendorQueue{}})
 	ses, _ = f.st.Vendor("ses")
-	if f.formatVendorStatuses(testID(2)) != "" || ses.DomainCounts != [4]int{} || ses.BusySince != 0 {
+	if f.formatVendorStatuses(testID(2)) != "" || ses.DomainCountByState != [4]int{} || ses.BacklogSince != 0 {
 		t.Errorf("second domain's statuses = %q, vendor = %+v; want no status, no domains and not busy", f.formatVendorStatuses(testID(2)), ses)
 	}
-	f.author.Reason = "test"
+	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
-	if ses, _ = f.st.Vendor("ses"); ses.DomainCounts != [4]int{} {
+	if ses, _ = f.st.Vendor("ses"); ses.DomainCountByState != [4]int{} {
 		t.Errorf("vendor after the domain's removal = %+v, want no domains counted", ses)
 	}
 	f.checkInvariants()
@@ -73,7 +73,7 @@ func TestRepeatedVendorReportHasNoDiff(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	f.mustApply(newAddDomain(testID(2), "other.test", zone.ModeCNAME, "acme"))
-	c := RecordVendorStatus{Name: "ses", Domains: []VendorDomainReport{{testID(1), vendorReady(1)}, {testID(2), vendorReady(1)}}, Queue: &VendorQueue{1, startTime + 500}}
+	c := RecordVendorStatus{Name: "ses", Domains: []VendorDomainReport{{testID(1), readyVendorReport(1)}, {testID(2), readyVendorReport(1)}}, Queue: &VendorQueue{1, startTime + 500}}
 	f.mustApply(c)
 	if diff, differs := f.st.DiffVendorReport(c, f.st.Time()); differs || f.mustApply(c).Changed {
 		t.Errorf("repeated report: diff = %+v, want none and no change", diff)
@@ -85,9 +85,9 @@ func TestRepeatedVendorReportHasNoDiff(t *testing.T) {
 		t.Errorf("diff after one domain's keys changed = %+v, want only that domain", diff)
 	}
 	for name, c := range map[string]RecordVendorStatus{
-		"unknown domain":                   newVendorStatus("ses", testID(9), vendorReady(1)),
+		"unknown domain":                   newVendorStatus("ses", testID(9), readyVendorReport(1)),
 		"removal at an unknown vendor":     newVendorStatus("mailgun", testID(1), VendorReport{}),
-		"empty queue at an unknown vendor": {Name: "mailgun", Queue: &VendorQueue{DoneAt: startTime}},
+		"empty queue at an unknown vendor": {Name: "mailgun", Queue: &VendorQueue{ExpectedDoneAt: startTime}},
 	} {
 		if diff, differs := f.st.DiffVendorReport(c, f.st.Time()); differs {
 			t.Errorf("%s: diff = %+v, want none", name, diff)
@@ -103,34 +103,34 @@ func TestRecordVendorStatusValidation(t *testing.T) {
 		newVendorStatus("ses", testID(1), VendorReport{State: VendorFailed + 1}),
 		newVendorStatus("ses", testID(1), VendorReport{State: VendorFailed, Reason: long}),
 		newVendorStatus("ses", testID(1), VendorReport{State: VendorFailed, Reason: "a\nb"}),
-		newVendorStatus("ses", testID(1), vendorReady(2, 1)),
-		newVendorStatus("ses", testID(1), vendorReady(1, 1)),
+		newVendorStatus("ses", testID(1), readyVendorReport(2, 1)),
+		newVendorStatus("ses", testID(1), readyVendorReport(1, 1)),
 		newVendorStatus("ses", testID(1), VendorReport{Keys: []uint32{1}}),
-		{Name: "ses", Domains: []VendorDomainReport{{testID(1), vendorReady(1)}, {testID(1), vendorReady(2)}}},
+		{Name: "ses", Domains: []VendorDomainReport{{testID(1), readyVendorReport(1)}, {testID(1), readyVendorReport(2)}}},
 		{Name: "ses", Domains: make([]VendorDomainReport, MaxVendorReportDomains+1)},
 	} {
 		f.mustReject(c, apply.KindInvalid, "items")
 	}
-	f.mustReject(newVendorStatus("", testID(1), vendorReady(1)), apply.KindInvalid, "name")
-	f.mustReject(newVendorStatus("a\nb", testID(1), vendorReady(1)), apply.KindInvalid, "name")
+	f.mustReject(newVendorStatus("", testID(1), readyVendorReport(1)), apply.KindInvalid, "name")
+	f.mustReject(newVendorStatus("a\nb", testID(1), readyVendorReport(1)), apply.KindInvalid, "name")
 	f.mustReject(ForgetVendor{"ses"}, apply.KindNotFound, "name", "ses", "authd signer list")
 	for i := range maxVendors {
-		f.mustApply(newVendorStatus(fmt.Sprint("ses-", i), testID(1), vendorReady(1)))
+		f.mustApply(newVendorStatus(fmt.Sprint("ses-", i), testID(1), readyVendorReport(1)))
 	}
-	f.mustReject(newVendorStatus("ses", testID(1), vendorReady(1)), apply.KindInvalid, "name", "authd signer forget")
+	f.mustReject(newVendorStatus("ses", testID(1), readyVendorReport(1)), apply.KindInvalid, "name", "authd signer forget")
 	f.checkInvariants()
 }
 
 // Dropping a vendor modifies no domain. The domains' statuses for it are ignored, and removed when
 // each domain next changes.
-func TestDroppedVendorIsHidden(t *testing.T) {
+func TestForgottenVendorOmittedFromDomainStatus(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(newVendorStatus("ses", testID(1), vendorReady(1)))
-	f.mustApply(newVendorStatus("mailgun", testID(1), vendorReady(1)))
-	before, _ := f.st.tables().domains.Get(testID(1).key())
+	f.mustApply(newVendorStatus("ses", testID(1), readyVendorReport(1)))
+	f.mustApply(newVendorStatus("mailgun", testID(1), readyVendorReport(1)))
+	before, _ := f.st.tables().domains.Get(testID(1).tableKey())
 	f.mustApply(ForgetVendor{"ses"})
-	if after, _ := f.st.tables().domains.Get(testID(1).key()); after != before || f.formatVendorStatuses(testID(1)) != "mailgun ready[1] 0" {
+	if after, _ := f.st.tables().domains.Get(testID(1).tableKey()); after != before || f.formatVendorStatuses(testID(1)) != "mailgun ready[1] 0" {
 		t.Errorf("statuses after ForgetVendor = %s, want only mailgun and an unmodified stored domain", f.formatVendorStatuses(testID(1)))
 	}
 	f.checkInvariants()
@@ -145,7 +145,7 @@ func TestDroppedVendorIsHidden(t *testing.T) {
 func TestVendorStatusSurvivesDomainTransfer(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(newVendorStatus("ses", testID(1), vendorReady(1)))
+	f.mustApply(newVendorStatus("ses", testID(1), readyVendorReport(1)))
 	f.mustApply(TransferDomain{testID(1), "zeta"})
 	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorFailed, "refused", []uint32{1}}))
 	if got := f.formatVendorStatuses(testID(1)); got != "ses failed[1] refused0" {
@@ -168,14 +168,14 @@ func TestVendorStatusSurvivesDomainTransfer(t *testing.T) {
 func TestVendorStatusSize(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	before, _ := f.st.tables().domains.Get(testID(1).key())
-	f.mustApply(newVendorStatus("ses", testID(1), vendorReady(1)))
-	after, _ := f.st.tables().domains.Get(testID(1).key())
-	if growth := len(after.meta) - len(before.meta); growth > 16 {
+	before, _ := f.st.tables().domains.Get(testID(1).tableKey())
+	f.mustApply(newVendorStatus("ses", testID(1), readyVendorReport(1)))
+	after, _ := f.st.tables().domains.Get(testID(1).tableKey())
+	if growth := len(after.encodedFields) - len(before.encodedFields); growth > 16 {
 		t.Errorf("vendor status takes %d bytes, want at most 16", growth)
 	}
 	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{}))
-	if cleared, _ := f.st.tables().domains.Get(testID(1).key()); cleared != before || before.meta[len(ID{})] != 1 {
+	if cleared, _ := f.st.tables().domains.Get(testID(1).tableKey()); cleared != before || before.encodedFields[len(ID{})] != 1 {
 		t.Error("stored domain after its removal at the vendor differs from the original")
 	}
 }
@@ -210,8 +210,8 @@ func TestVendorAccountProblems(t *testing.T) {
 	if _, differs := f.st.DiffVendorReport(report("access_key", "expired since today"), f.st.Time()+vendorHeartbeatInterval); !differs {
 		t.Error("same report after the heartbeat interval has no diff, want one")
 	}
-	if v, _ := f.st.Vendor("ses"); v.AccountSince != since || v.Account.Message != "expired since today" {
-		t.Errorf("vendor = %+v, want the original AccountSince and the latest message", v)
+	if v, _ := f.st.Vendor("ses"); v.AccountProblemChangedAt != since || v.Account.Message != "expired since today" {
+		t.Errorf("vendor = %+v, want the original AccountProblemChangedAt and the latest message", v)
 	}
 	f.mustApply(report("", ""))
 	if want := []string{`{"name":"ses","problem":"access_key","message":"expired"}`, `{"name":"ses"}`}; !slices.Equal(events(), want) {

@@ -10,42 +10,42 @@ import (
 // Domains that wait for their customer's records have their own index, ordered by when they began
 // to wait. The leader can thus find them, and the oldest one, without scanning all domains.
 
-// A WaitingDomain identifies a domain that has been waiting for its customer's records since a
-// time, in Unix seconds.
-type WaitingDomain struct {
+// A DomainAwaitingRecords identifies a domain that has been waiting for its customer's records
+// since a time, in Unix seconds.
+type DomainAwaitingRecords struct {
 	Domain ID
 	Since  int64
 }
 
-// WaitingDomains iterates over the pending and lost domains, longest waiting first, starting at
-// from. The ID in from may be zero.
-func (st State) WaitingDomains(from WaitingDomain) iter.Seq[WaitingDomain] {
-	return func(yield func(WaitingDomain) bool) {
-		st.tables().indexes[byWaitingSince].Ascend(timeKey(max(from.Since, 0), from.Domain), func(key string, _ struct{}) bool {
-			return yield(WaitingDomain{Domain: idFromKey(key[8:]), Since: timeOfKey(key)})
+// DomainsAwaitingRecords iterates over the pending and lost domains, longest waiting first,
+// starting at from. The ID in from may be zero.
+func (st State) DomainsAwaitingRecords(from DomainAwaitingRecords) iter.Seq[DomainAwaitingRecords] {
+	return func(yield func(DomainAwaitingRecords) bool) {
+		st.tables().indexes[indexByWaitingSince].Ascend(timeIndexKey(max(from.Since, 0), from.Domain), func(key string, _ struct{}) bool {
+			return yield(DomainAwaitingRecords{Domain: idFromTableKey(key[8:]), Since: timeFromIndexKey(key)})
 		})
 	}
 }
 
-// WaitingSince returns when d began to wait for its customer's records. It returns 0 if d is nil,
-// or is neither pending nor lost.
-func (d *Domain) WaitingSince() (since int64) {
+// AwaitingRecordsSince returns when d began to wait for its customer's records. It returns 0 if d
+// is nil, or is neither pending nor lost.
+func (d *Domain) AwaitingRecordsSince() (since int64) {
 	switch {
 	case d == nil:
 	case d.State == DomainPending:
-		return max(1, d.DeleteAt-pendingTimeout)
+		return max(1, d.DeleteAt-pendingDomainTimeout)
 	case d.State == DomainLost:
 		since = d.CreatedAt // a restore may have cleared the observations
-		for _, s := range d.proofRecords() {
+		for _, s := range d.ownershipObservations() {
 			since = max(since, s.Since)
 		}
 	}
 	return since
 }
 
-// IDsInNSRecords returns the distinct domain IDs in those name server names that have the form
+// DomainIDsInNSNames returns the distinct domain IDs in those name server names that have the form
 // ID.nsN.<platform zone>.
-func (st State) IDsInNSRecords(ns []zone.Name) []ID {
+func (st State) DomainIDsInNSNames(ns []zone.Name) []ID {
 	var ids []ID
 	for _, n := range ns {
 		id, err := ParseID(n.FirstLabel())

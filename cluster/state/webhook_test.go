@@ -53,11 +53,11 @@ func TestRestoreResetsWebhookCursors(t *testing.T) {
 	head, _ := backup.AuditLog().Head()
 
 	next := mustRestore(t, backup, f.st, f.st)
-	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "new" || !all[0].RestoreNoticePending || all[0].After != head || all[0].DisabledReason != "" {
+	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "new" || !all[0].RestoreNoticePending || all[0].LastDeliveredSeq != head || all[0].DisabledReason != "" {
 		t.Errorf("webhooks after a restore in the same cluster = %+v, want only the new one, enabled, at the backup's last event, with a pending notice", all)
 	}
 	staging := newFixture(t).st.tables().fork()
-	staging.ownSettings.ClusterID = "staging"
+	staging.nonPlatformSettings.ClusterID = "staging"
 	next = mustRestore(t, backup, State{t: staging}, State{t: staging})
 	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "old" || all[0].DisabledReason == "" {
 		t.Errorf("webhooks after a restore in another cluster = %+v, want only the backup's, disabled so that it does not reach customers", all)

@@ -10,12 +10,12 @@ import (
 
 // NeedsWildcard reports whether [Domain.CustomerRecords] includes *._domainkey. The domain's
 // current pool decides, so the answer changes when the domain moves or the pool's settings change.
-func (d *Domain) NeedsWildcard() bool { return d.poolWildcard && d.wildcardSlot() >= 0 }
+func (d *Domain) NeedsWildcard() bool { return d.poolNeedsDKIMWildcard && d.wildcardSlot() >= 0 }
 
-// WildcardRecord returns the CNAME record *._domainkey, through which a mail vendor finds its key
-// under a selector of its own choice. It does so even if the pool does not ask for the record. The
-// result is false if the domain is delegated or has only two slots.
-func (d *Domain) WildcardRecord() (CustomerRecord, bool) {
+// DKIMWildcardRecord returns the CNAME record *._domainkey, through which a mail vendor finds its
+// key under a selector of its own choice. It does so even if the pool does not ask for the record.
+// The result is false if the domain is delegated or has only two slots.
+func (d *Domain) DKIMWildcardRecord() (CustomerRecord, bool) {
 	slot := d.wildcardSlot()
 	if slot < 0 {
 		return CustomerRecord{}, false
@@ -26,8 +26,8 @@ func (d *Domain) WildcardRecord() (CustomerRecord, bool) {
 	}
 	target := d.Targets.Keys[slot].Name
 	return CustomerRecord{
-		Owner: owner, Type: "CNAME", Value: target.String(), TTL: CustomerTTL,
-		Purpose: PurposeWildcard, Target: target, ObservedIndex: d.minObservedCount(),
+		Owner: owner, Type: "CNAME", Value: target.String(), TTL: CustomerRecordTTL,
+		Purpose: PurposeWildcard, Target: target, ObservedIndex: d.numRecordsWithoutWildcard(),
 	}, true
 }
 
@@ -35,15 +35,16 @@ func (d *Domain) WildcardRecord() (CustomerRecord, bool) {
 // The target is the third slot, which leaves two for authd's own keys. With two algorithms it is
 // the third RSA slot, because mail vendors use RSA.
 func (d *Domain) wildcardSlot() int {
-	if d.Mode != zone.ModeCNAME || len(d.Targets.Keys) == 0 || d.SlotCount() != platform.DefaultSlotCount {
+	if d.Mode != zone.ModeCNAME || len(d.Targets.Keys) == 0 || d.SlotsPerAlgorithm() != platform.DefaultSlotCount {
 		return -1
 	}
 	algorithm := max(0, slices.Index(d.Algorithms, keys.RSA2048))
 	return (algorithm+1)*platform.DefaultSlotCount - 1
 }
 
-// poolNeedsWildcard reports whether the pool with the given ID asks customers for *._domainkey.
-func (t *tables) poolNeedsWildcard(id string) bool {
+// poolAsksForDKIMWildcard reports whether the pool with the given ID asks customers for
+// *._domainkey.
+func (t *tables) poolAsksForDKIMWildcard(id string) bool {
 	pool, ok := t.platformConfig.Pool(id)
 	return ok && pool.NeedsWildcard()
 }

@@ -22,7 +22,7 @@ func wildcardTarget(d *Domain) string {
 }
 
 func TestWildcardTarget(t *testing.T) {
-	enable := func(s *platform.PoolSpec) { s.Wildcard = true }
+	enable := func(s *platform.PoolSpec) { s.AskForDKIMWildcard = true }
 	tests := []struct {
 		name      string
 		pool      func(*platform.PoolSpec)
@@ -31,28 +31,28 @@ func TestWildcardTarget(t *testing.T) {
 		want      string
 	}{
 		{"default", func(*platform.PoolSpec) {}, zone.ModeCNAME, nil, ""},
-		{"vendor", func(s *platform.PoolSpec) { s.VendorWildcard = true }, zone.ModeCNAME, nil, "k3"},
+		{"vendor", func(s *platform.PoolSpec) { s.VendorNeedsDKIMWildcard = true }, zone.ModeCNAME, nil, "k3"},
 		{"enabled", enable, zone.ModeCNAME, nil, "k3"},
 		{"three chosen selectors", enable, zone.ModeCNAME, []string{"a", "b", "c"}, "k3"},
 		{"two chosen selectors", enable, zone.ModeCNAME, []string{"a", "b"}, ""},
 		{"delegated", enable, zone.ModeDelegated, nil, ""},
 		{"two algorithms", func(s *platform.PoolSpec) {
-			s.Wildcard = true
-			s.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
+			s.AskForDKIMWildcard = true
+			s.RotationPolicy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 		}, zone.ModeCNAME, nil, "k3"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			f := newVerifyingFixture(t)
+			f := newFixtureRequiringVerification(t)
 			pool := testPoolSpec()
 			tt.pool(&pool)
 			f.mustApply(platform.PutPool{ID: "other", Spec: pool})
 			c := newAddDomain(testID(1), "mail.customer.test", tt.mode, "acme")
 			c.Pool = "other"
-			c.Names.DKIM = tt.selectors
-			if len(pool.Policy.Algorithms) > 1 {
-				c.Standby = nil
-				c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
+			c.CustomerNames.DKIMSelectors = tt.selectors
+			if len(pool.RotationPolicy.Algorithms) > 1 {
+				c.StandbyKeys = nil
+				c.ActiveKeys = append(c.ActiveKeys, keys.Material{Algorithm: keys.Ed25519, SealedForKeyID: 2, Payload: "v=DKIM1; k=ed25519; p=E", SealedPrivateKey: []byte("sealed")})
 			}
 			f.mustApply(c)
 			if got := wildcardTarget(f.domain(c.ID)); got != tt.want {
@@ -64,10 +64,10 @@ func TestWildcardTarget(t *testing.T) {
 
 // Moving to another pool adds or removes only the wildcard. The other records and the domain's
 // state do not change.
-func TestWildcardFollowsPool(t *testing.T) {
-	f := newVerifyingFixture(t)
+func TestPoolMoveAddsOrRemovesDKIMWildcard(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
 	pool := testPoolSpec()
-	pool.Wildcard = true
+	pool.AskForDKIMWildcard = true
 	f.mustApply(platform.PutPool{ID: "wild", Spec: pool})
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 	f.mustApply(c)

@@ -18,13 +18,13 @@ import (
 // alias for each customer's SPF, MX and tracking records. Pools rarely change, whereas mail arrives
 // all day.
 
-// MaxChangedDomains limits the domains in an incremental transfer. Beyond it, a full transfer costs
+// MaxDomainsPerIXFR limits the domains in an incremental transfer. Beyond it, a full transfer costs
 // little more.
-const MaxChangedDomains = 20_000
+const MaxDomainsPerIXFR = 20_000
 
-// ZoneRecords iterates over all RRsets of a platform zone except its SOA, starting at the apex and
-// including those of domains. It does not buffer them, because a zone may have millions.
-func (st State) ZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
+// PlatformZoneRecords iterates over all RRsets of a platform zone except its SOA, starting at the
+// apex and including those of domains. It does not buffer them, because a zone may have millions.
+func (st State) PlatformZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
 		t := st.tables()
 		current, ok := t.platformConfig.ZoneByNumber(p.Number)
@@ -36,7 +36,7 @@ func (st State) ZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 				return
 			}
 		}
-		c := t.newZoneContent(current)
+		c := t.newPlatformZoneScanner(current)
 		t.domains.Scan(func(_ string, r storedDomain) bool { return c.yieldRecords(r.answers, yield) })
 	}
 }
@@ -46,48 +46,48 @@ func nonDomainRecords(p *platform.Zone) []zone.RRset {
 	return slices.DeleteFunc(p.ServedRRsets(), func(s zone.RRset) bool { return s.Type == zone.TypeSOA })
 }
 
-// A zoneContent enumerates the records that domains have in one platform zone.
-type zoneContent struct {
-	t     *tables
-	p     *platform.Zone
-	pools map[uint32]*platform.Pool // by pool number
+// A platformZoneScanner enumerates the records that domains have in one platform zone.
+type platformZoneScanner struct {
+	t             *tables
+	platformZone  *platform.Zone
+	poolsByNumber map[uint32]*platform.Pool // by pool number
 }
 
-func (t *tables) newZoneContent(p *platform.Zone) *zoneContent {
-	c := &zoneContent{t, p, make(map[uint32]*platform.Pool)}
+func (t *tables) newPlatformZoneScanner(p *platform.Zone) *platformZoneScanner {
+	c := &platformZoneScanner{t, p, make(map[uint32]*platform.Pool)}
 	for pool := range t.platformConfig.Pools() {
-		c.pools[pool.Number] = pool
+		c.poolsByNumber[pool.Number] = pool
 	}
 	return c
 }
 
 // yieldRecords calls yield for each RRset that the domain with the answers b has in the zone. It
 // reports false if yield did.
-func (c *zoneContent) yieldRecords(b zone.Answers, yield func(zone.RRset) bool) bool {
-	return c.p.Answers().VisitTargetRRsets(b, c.pools[b.Pool()].Answers(), yield)
+func (c *platformZoneScanner) yieldRecords(b zone.Answers, yield func(zone.RRset) bool) bool {
+	return c.platformZone.Answers().VisitTargetRRsets(b, c.poolsByNumber[b.Pool()].Answers(), yield)
 }
 
-// ZoneChanges returns the records that were removed from and added to the platform zone apex since
-// old, for IXFR. The returned RRsets may be partial. It reports false if the whole zone should be
-// sent instead, because shared data or too many domains changed.
-func (st State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RRset, ok bool) {
+// PlatformZoneChanges returns the records that were removed from and added to the platform zone
+// apex since old, for IXFR. The returned RRsets may be partial. It reports false if the whole zone
+// should be sent instead, because shared data or too many domains changed.
+func (st State) PlatformZoneChanges(old State, apex zone.Name) (removed, added []zone.RRset, ok bool) {
 	cur, prev := st.tables(), old.tables()
 	curZone, ok := cur.platformConfig.ZoneByApex(apex)
 	prevZone, existed := prev.platformConfig.ZoneByApex(apex)
 	if !ok || !existed || curZone.Number != prevZone.Number {
 		return nil, nil, false
 	}
-	content := cur.newZoneContent(curZone)
-	before := prev.newZoneContent(prevZone)
+	content := cur.newPlatformZoneScanner(curZone)
+	before := prev.newPlatformZoneScanner(prevZone)
 	if !content.sameSharedData(before) {
 		return nil, nil, false
 	}
-	ids, ok := changedDomains(cur, prev)
+	ids, ok := domainsWithChangedAnswers(cur, prev)
 	if !ok {
 		return nil, nil, false
 	}
-	curRecords := content.collect(ids)
-	prevRecords := before.collect(ids)
+	curRecords := content.rrsetsOfDomains(ids)
+	prevRecords := before.rrsetsOfDomains(ids)
 	if curZone.Answers() != prevZone.Answers() {
 		curRecords.add(nonDomainRecords(curZone))
 		prevRecords.add(nonDomainRecords(prevZone))
@@ -100,30 +100,30 @@ func (st State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RR
 }
 
 // sameSharedData reports whether an unchanged domain has the same records in c as in old.
-func (c *zoneContent) sameSharedData(old *zoneContent) bool {
-	for number, pool := range c.pools {
-		before, ok := old.pools[number]
-		if ok && !pool.SameTargetRecords(before) {
+func (c *platformZoneScanner) sameSharedData(old *platformZoneScanner) bool {
+	for number, pool := range c.poolsByNumber {
+		before, ok := old.poolsByNumber[number]
+		if ok && !pool.SamePlatformZoneRecords(before) {
 			return false
 		}
 	}
-	return c.t.platformConfig.SamePublishedServers(&old.t.platformConfig)
+	return c.t.platformConfig.SameNameServerAddresses(&old.t.platformConfig)
 }
 
-// changedDomains returns the IDs of the domains whose answers differ between cur and prev. It
-// reports false if there are more than MaxChangedDomains.
-func changedDomains(cur, prev *tables) (ids map[ID]struct{}, ok bool) {
+// domainsWithChangedAnswers returns the IDs of the domains whose answers differ between cur and
+// prev. It reports false if there are more than MaxDomainsPerIXFR.
+func domainsWithChangedAnswers(cur, prev *tables) (ids map[ID]struct{}, ok bool) {
 	ids = make(map[ID]struct{})
 	visit := func(id string, _ storedDomain) {
 		after, _ := cur.domains.Get(id)
 		before, _ := prev.domains.Get(id)
-		if len(ids) <= MaxChangedDomains && after.answers != before.answers {
-			ids[idFromKey(id)] = struct{}{}
+		if len(ids) <= MaxDomainsPerIXFR && after.answers != before.answers {
+			ids[idFromTableKey(id)] = struct{}{}
 		}
 	}
 	cur.domains.ScanChanged(&prev.domains, visit)
 	prev.domains.ScanChanged(&cur.domains, visit)
-	return ids, len(ids) <= MaxChangedDomains
+	return ids, len(ids) <= MaxDomainsPerIXFR
 }
 
 // An rrsetMap holds RRsets by owner and type.
@@ -140,10 +140,10 @@ func (r rrsetMap) add(sets []zone.RRset) {
 	}
 }
 
-func (c *zoneContent) collect(ids map[ID]struct{}) rrsetMap {
+func (c *platformZoneScanner) rrsetsOfDomains(ids map[ID]struct{}) rrsetMap {
 	found := make(rrsetMap)
 	for id := range ids {
-		if r, ok := c.t.domains.Get(id.key()); ok {
+		if r, ok := c.t.domains.Get(id.tableKey()); ok {
 			c.yieldRecords(r.answers, func(s zone.RRset) bool {
 				found[recordKey{s.Owner, s.Type}] = s
 				return true

@@ -30,7 +30,7 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 		var entries []Entry
 		for ; len(entries) < MaxBatchCommands && n < domains; n++ {
 			c := newAddDomain(testID(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
-			for i, list := range [][]keys.Material{c.Active, c.Standby} {
+			for i, list := range [][]keys.Material{c.ActiveKeys, c.StandbyKeys} {
 				list[0].Payload = fmt.Sprintf("v=DKIM1; k=rsa; p=%s%08d%d", payload[:383], n, i)
 			}
 			entries = append(entries, Entry{At: startTime, Actor: "admin", Command: c})
@@ -51,7 +51,7 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 		start := time.Now()
 		sets := 0
 		peakHeap := uint64(0)
-		for range st.ZoneRecords(p) {
+		for range st.PlatformZoneRecords(p) {
 			sets++
 			if sets%50_000 == 0 {
 				runtime.ReadMemStats(&after)
@@ -71,17 +71,17 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 	pool.SPF = []string{"ip4:198.51.100.0/24"}
 	changed, _, _ := st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
 	start := time.Now()
-	if _, _, ok := changed.ZoneChanges(st, mustName("p-dns.test")); ok {
-		t.Error("ZoneChanges returned a diff for a pool change, want a full transfer")
+	if _, _, ok := changed.PlatformZoneChanges(st, mustName("p-dns.test")); ok {
+		t.Error("PlatformZoneChanges returned a diff for a pool change, want a full transfer")
 	}
 	t.Logf("ZoneChanges for a pool change took %s", time.Since(start))
 	policy := "v=DMARC1; p=none"
 	changed, _, _ = st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: PatchDomain{ID: testID(1), DMARC: &policy}}})
 	start = time.Now()
-	removed, added, ok := changed.ZoneChanges(st, mustName("p-dns.test"))
+	removed, added, ok := changed.PlatformZoneChanges(st, mustName("p-dns.test"))
 	if !ok || len(removed) != 1 || len(added) != 2 {
 		// One RRset in each list is the TXT record with the zone's serial.
-		t.Errorf("ZoneChanges for a new DMARC policy = %v, %v, %t; want 1 removed, 2 added, true", removed, added, ok)
+		t.Errorf("PlatformZoneChanges for a new DMARC policy = %v, %v, %t; want 1 removed, 2 added, true", removed, added, ok)
 	}
 	t.Logf("ZoneChanges for a domain change took %s", time.Since(start))
 }

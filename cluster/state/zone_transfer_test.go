@@ -29,16 +29,16 @@ func encodeRecord(s zone.RRset, data []byte) string {
 	return string(append(binary.BigEndian.AppendUint32(b, s.TTL), data...))
 }
 
-func platformZoneData(t fataler, st State, p *platform.Zone) recordSet {
+func platformZoneRecordSet(t fataler, st State, p *platform.Zone) recordSet {
 	t.Helper()
 	all := make(recordSet)
 	seen := make(map[recordKey]bool)
-	for s := range st.ZoneRecords(p) {
+	for s := range st.PlatformZoneRecords(p) {
 		if seen[recordKey{s.Owner, s.Type}] {
-			t.Fatalf("ZoneRecords yielded %s %s twice", s.Owner, s.Type)
+			t.Fatalf("PlatformZoneRecords yielded %s %s twice", s.Owner, s.Type)
 		}
 		if len(seen) == 0 && s.Owner != p.Apex {
-			t.Fatalf("ZoneRecords yielded %s %s first, want the apex", s.Owner, s.Type)
+			t.Fatalf("PlatformZoneRecords yielded %s %s first, want the apex", s.Owner, s.Type)
 		}
 		seen[recordKey{s.Owner, s.Type}] = true
 		all.add(s)
@@ -46,18 +46,18 @@ func platformZoneData(t fataler, st State, p *platform.Zone) recordSet {
 	return all
 }
 
-// allPlatformZoneData returns the records of all platform zones, by apex.
-func allPlatformZoneData(t fataler, st State) map[zone.Name]recordSet {
+// platformZoneRecordsByApex returns the records of all platform zones, by apex.
+func platformZoneRecordsByApex(t fataler, st State) map[zone.Name]recordSet {
 	all := make(map[zone.Name]recordSet)
 	for p := range st.PlatformConfig().AllZones() {
-		all[p.Apex] = platformZoneData(t, st, p)
+		all[p.Apex] = platformZoneRecordSet(t, st, p)
 	}
 	return all
 }
 
-// checkTransferMatchesAnswers checks that a zone transfer contains the records that the DNS server
-// answers, for all names in each platform zone and for nearby names.
-func checkTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
+// checkZoneTransferMatchesAnswers checks that a zone transfer contains the records that the DNS
+// server answers, for all names in each platform zone and for nearby names.
+func checkZoneTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 	t.Helper()
 	r := zone.NewResponder(index, "")
 	for p := range st.PlatformConfig().AllZones() {
@@ -73,7 +73,7 @@ func checkTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 			names[s.Owner] = true
 		}
 		add(p.SOA())
-		for s := range st.ZoneRecords(p) {
+		for s := range st.PlatformZoneRecords(p) {
 			add(s)
 		}
 		owners := maps.Clone(names)
@@ -185,9 +185,9 @@ func queryValues(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) (all 
 	return all
 }
 
-// checkPlatformZoneChanges checks the platform zones after one log entry. The diff from ZoneChanges
-// must turn the old zone into the new one, and the serial must rise exactly when the records
-// change.
+// checkPlatformZoneChanges checks the platform zones after one log entry. The diff from
+// PlatformZoneChanges must turn the old zone into the new one, and the serial must rise exactly
+// when the records change.
 func checkPlatformZoneChanges(t fataler, before, after State, oldData, newData map[zone.Name]recordSet, entries []Entry) {
 	t.Helper()
 	for p := range after.PlatformConfig().AllZones() {
@@ -195,7 +195,7 @@ func checkPlatformZoneChanges(t fataler, before, after State, oldData, newData m
 		if !ok || old.Number != p.Number {
 			continue
 		}
-		if removed, added, ok := after.ZoneChanges(before, p.Apex); ok {
+		if removed, added, ok := after.PlatformZoneChanges(before, p.Apex); ok {
 			checkZoneDiff(t, oldData[p.Apex], newData[p.Apex], removed, added)
 		}
 		oldSOA, oldRecords := stripSerial(before, old, oldData[p.Apex])
@@ -277,7 +277,7 @@ func stripSerial(st State, p *platform.Zone, all recordSet) (soa zone.RRset, rec
 
 // DMARC report authorizations use wildcards, because names that contain customers' domains would
 // reveal who the customers are.
-func TestReportAuthorizationHidesCustomerNames(t *testing.T) {
+func TestDMARCReportAuthorizationHidesCustomerDomains(t *testing.T) {
 	f := newFixture(t)
 	pool := testPoolSpec()
 	pool.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test,mailto:x@elsewhere.test"
@@ -285,14 +285,14 @@ func TestReportAuthorizationHidesCustomerNames(t *testing.T) {
 	mx := func(host string) zone.RRset {
 		return zone.RRset{Owner: mustName(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, mustName("mx.example")...)}}
 	}
-	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mx("own.p-dns.test"), mx("p-dns.test"), mustRRset("_dmarc.cut.p-dns.test", zone.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")}})
+	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mx("own.p-dns.test"), mx("p-dns.test"), mustRRset("_dmarc.cut.p-dns.test", zone.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")}})
 	domain := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	domain.DMARC = "v=DMARC1; p=none; rua=mailto:x@own.p-dns.test"
 	f.mustApply(domain)
 	f.mustApply(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "acme"))
 	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 	var hosts []string
-	for s := range f.st.ZoneRecords(p) {
+	for s := range f.st.PlatformZoneRecords(p) {
 		if host, ok := strings.CutPrefix(s.Owner.Host(), "*._report._dmarc."); ok {
 			hosts = append(hosts, host)
 		} else if strings.Contains(s.Owner.Host(), "customer") {
@@ -306,5 +306,5 @@ func TestReportAuthorizationHidesCustomerNames(t *testing.T) {
 	if host, found := f.st.PlatformConfig().UnauthorizedReportHost("v=DMARC1; p=none; rua=mailto:x@own.p-dns.test,mailto:x@no.p-dns.test"); !found || host != mustName("no.p-dns.test") {
 		t.Errorf("UnauthorizedReportHost = %s, %t; want no.p-dns.test, true", host, found)
 	}
-	checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
+	checkZoneTransferMatchesAnswers(t, f.st, f.st.BuildDNSIndex())
 }

@@ -22,29 +22,29 @@ import (
 
 // Options holds the command-line options of the agent.
 type Options struct {
-	// Config is the path of the configuration file.
-	Config string
+	// ConfigPath is the path of the configuration file.
+	ConfigPath string
 	// Once makes [Run] write the output files once and return.
 	Once   bool
 	Logger *slog.Logger
 }
 
 const (
-	readHeaderTimeout = 10 * time.Second
-	idleTimeout       = 10 * time.Minute // mail servers keep connections open
-	maxHeaderBytes    = 16 << 10
-	shutdownTimeout   = 2 * time.Second // for requests in progress
+	readHeaderTimeout  = 10 * time.Second
+	httpIdleTimeout    = 10 * time.Minute // mail servers keep connections open
+	maxHTTPHeaderBytes = 16 << 10
+	shutdownTimeout    = 2 * time.Second // for requests in progress
 )
 
 // Run runs the agent until ctx is done or a listener fails.
 func Run(ctx context.Context, opts Options) error {
-	c, err := loadConfig(opts.Config)
+	c, err := loadConfig(opts.ConfigPath)
 	if err != nil {
 		return err
 	}
 	a, err := newAgent(c, opts.Logger)
 	if err != nil {
-		return fmt.Errorf("%s: %w", opts.Config, err)
+		return fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
 	defer a.nodes.Close()
 	if opts.Once {
@@ -64,7 +64,7 @@ func Run(ctx context.Context, opts Options) error {
 	}
 	for _, f := range a.writers {
 		wg.Go(func() {
-			f.nodes.FollowChanges(ctx, f.state.Cursor, a.logger.With("directory", f.Dir), f.applyChangesThrottled, f.handleOffline)
+			f.nodes.FollowChanges(ctx, f.state.FeedCursor, a.logger.With("directory", f.Dir), f.applyChangesThrottled, f.handleOffline)
 		})
 	}
 	return a.serve(ctx, c)
@@ -80,7 +80,7 @@ type agent struct {
 }
 
 func newAgent(c *config, logger *slog.Logger) (*agent, error) {
-	client, err := c.clientConfig()
+	client, err := c.nodeClientConfig()
 	if err != nil {
 		return nil, err
 	}
@@ -90,12 +90,12 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	}
 	for _, o := range c.Outputs {
 		outputClient := client
-		outputClient.SignerName = o.Name
+		outputClient.SignerName = o.SignerName
 		nodes, err := keyclient.NewFailoverClient(outputClient, logger)
 		if err != nil {
 			return nil, err
 		}
-		f, err := newFileWriter(o, time.Duration(c.Hold), nodes, logger)
+		f, err := newFileWriter(o, time.Duration(c.HoldPeriod), nodes, logger)
 		if err != nil {
 			return nil, fmt.Errorf("output: %w", err)
 		}
@@ -107,15 +107,15 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if len(c.Listen)+len(c.Milter.Listen) == 0 {
 		return a, nil
 	}
-	token, err := c.clientTokenHash()
+	token, err := c.mailServerTokenHash()
 	if err != nil {
 		return nil, err
 	}
-	cache, err := openDiskCache(c.Cache, c.CacheKeyFile, logger)
+	cache, err := openDiskCache(c.CacheDir, c.CacheKeyFile, logger)
 	if err != nil {
 		return nil, err
 	}
-	if a.store, err = newKeyStore(a.nodes, cache, time.Duration(c.Hold), logger); err != nil {
+	if a.store, err = newKeyStore(a.nodes, cache, time.Duration(c.HoldPeriod), logger); err != nil {
 		return nil, err
 	}
 	if c.Prefetch && len(a.writers) == 0 {
@@ -124,13 +124,13 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 			return nil, err
 		}
 	}
-	a.handler = &vaultHandler{store: a.store, tokenHash: token, writers: a.writers}
+	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token, writers: a.writers}
 	if len(c.Milter.Listen) > 0 {
 		if slices.ContainsFunc(c.Nodes, func(node string) bool { return strings.HasPrefix(node, "unix:") }) {
 			logger.Warn("the milter uses a node's admin socket, so a flaw in the milter would expose the whole cluster. Run it as its own user, with an https address in nodes and a signer token")
 		}
-		a.handler.milterFilter = &mailFilter{store: a.store, trustedLogins: c.Milter.Logins, logger: logger}
-		a.handler.milterFilter.networks, err = c.Milter.parseNetworks()
+		a.handler.milterFilter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
+		a.handler.milterFilter.trustedNetworks, err = c.Milter.parseNetworks()
 	}
 	return a, err
 }
@@ -150,7 +150,7 @@ func (c *config) openPrefetcher(client api.Config, logger *slog.Logger) (*keyPre
 	if err != nil {
 		return nil, err
 	}
-	dir := c.Cache
+	dir := c.CacheDir
 	if dir != "" {
 		dir = filepath.Join(dir, strings.Trim(prefetchSignerSuffix, "."))
 	}
@@ -178,7 +178,7 @@ func (a *agent) serve(ctx context.Context, c *config) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		server := &http.Server{
-			Handler: a.handler, ReadHeaderTimeout: readHeaderTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
+			Handler: a.handler, ReadHeaderTimeout: readHeaderTimeout, IdleTimeout: httpIdleTimeout, MaxHeaderBytes: maxHTTPHeaderBytes,
 			ErrorLog: slog.NewLogLogger(a.logger.Handler(), slog.LevelWarn),
 		}
 		return listenAndServe(ctx, server, c.Listen, func(l net.Listener) net.Listener {
@@ -188,7 +188,7 @@ func (a *agent) serve(ctx context.Context, c *config) error {
 	})
 	if len(c.Milter.Listen) > 0 {
 		filter := a.handler.milterFilter
-		g.Go(func() error { return filter.checkToken(ctx) })
+		g.Go(func() error { return filter.checkTokenNeedsNoTenant(ctx) })
 		g.Go(func() error {
 			err := listenAndServe(ctx, filter.newServer(), c.Milter.Listen, func(l net.Listener) net.Listener {
 				a.logger.Info("signing mail", "address", l.Addr().String())

@@ -23,7 +23,7 @@ import (
 // of client and server together, which other programs on the machine hardly affect.
 func BenchmarkVaultReply(b *testing.B) {
 	c := newFakeCluster()
-	c.setKey(acme, "one")
+	c.setKey(sampleFromDomain, "one")
 	agent := newTestAgent(b, c, nil)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -44,7 +44,7 @@ func BenchmarkVaultReply(b *testing.B) {
 	}
 	defer conn.Close()
 	in := bufio.NewReader(conn)
-	request := []byte("GET /v1/dkim/" + acme + " HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Vault-Token: none\r\nUser-Agent: rspamd-3.4\r\n\r\n")
+	request := []byte("GET /v1/dkim/" + sampleFromDomain + " HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Vault-Token: none\r\nUser-Agent: rspamd-3.4\r\n\r\n")
 	start := processCPUTime(b)
 	for b.Loop() {
 		if _, err := conn.Write(request); err != nil {
@@ -89,7 +89,7 @@ func BenchmarkMilter(b *testing.B) {
 		return string(binary.BigEndian.AppendUint32(nil, uint32(len(data)+1))) + string(command) + data
 	}
 	mail := ""
-	for _, f := range append(typicalHeader(acme), headerField{"Date", " Thu, 1 Jan 2026 00:00:00 +0000"}, headerField{"Message-ID", "<1@x>"}, headerField{"MIME-Version", "1.0"}, headerField{"Content-Type", "text/plain"}) {
+	for _, f := range append(typicalHeader(sampleFromDomain), headerField{"Date", " Thu, 1 Jan 2026 00:00:00 +0000"}, headerField{"Message-ID", "<1@x>"}, headerField{"MIME-Version", "1.0"}, headerField{"Content-Type", "text/plain"}) {
 		mail += packet('L', f.name, f.value)
 	}
 	body := strings.Repeat("Thank you for your order, which we send soon.\r\n", 20)

@@ -22,28 +22,28 @@ import (
 //
 // A nil diskCache stores nothing.
 type diskCache struct {
-	dir         *keyclient.Dir
+	dir         *keyclient.AtomicDir
 	sealer      *keyclient.Sealer
 	logger      *slog.Logger
 	writeFailed atomic.Bool // whether the last write failed
 }
 
 const (
-	cacheSuffix     = ".sealed"
-	lastContactFile = "news"
+	cacheSuffix      = ".sealed"
+	lastFeedReadFile = "news"
 )
 
 // A cacheEntry is the stored form of a [keySet].
 type cacheEntry struct {
-	Tenant      string          `json:"tenant,omitempty"`
-	From        string          `json:"from"`
-	FetchedAt   time.Time       `json:"at"`
-	HoldSeconds int64           `json:"hold_seconds"`
-	Domain      string          `json:"domain"`
-	Fingerprint string          `json:"names"`
-	Followed    bool            `json:"followed,omitempty"`
-	Keyless     bool            `json:"keyless,omitempty"`
-	Body        json.RawMessage `json:"body"`
+	Tenant        string          `json:"tenant,omitempty"`
+	FromDomain    string          `json:"from"`
+	FetchedAt     time.Time       `json:"at"`
+	HoldSeconds   int64           `json:"hold_seconds"`
+	SigningDomain string          `json:"domain"`
+	Fingerprint   string          `json:"names"`
+	TrackedByFeed bool            `json:"followed,omitempty"`
+	SignsRemotely bool            `json:"keyless,omitempty"`
+	SigningJSON   json.RawMessage `json:"body"`
 }
 
 // openDiskCache returns a cache in dir, and creates the encryption key if it does not exist. It
@@ -76,12 +76,12 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 		return nil, fmt.Errorf("reading cache: %w", err)
 	}
 	var lastContact time.Time
-	if err := c.readSealed(lastContactFile+cacheSuffix, &lastContact); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.logger.Info("ignoring a cache file that is damaged or encrypted with another key", "file", lastContactFile+cacheSuffix)
+	if err := c.readSealed(lastFeedReadFile+cacheSuffix, &lastContact); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		c.logger.Info("ignoring a cache file that is damaged or encrypted with another key", "file", lastFeedReadFile+cacheSuffix)
 	}
 	unreadable := 0
 	for _, e := range entries {
-		if !strings.HasSuffix(e.Name(), cacheSuffix) || e.Name() == lastContactFile+cacheSuffix {
+		if !strings.HasSuffix(e.Name(), cacheSuffix) || e.Name() == lastFeedReadFile+cacheSuffix {
 			continue
 		}
 		var entry cacheEntry
@@ -92,14 +92,14 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 			}
 			continue
 		}
-		if entry.Followed && lastContact.After(entry.FetchedAt) {
+		if entry.TrackedByFeed && lastContact.After(entry.FetchedAt) {
 			entry.FetchedAt = lastContact
 		}
 		set := &keySet{
-			keyQuery: keyQuery{entry.Tenant, entry.From}, body: entry.Body, fetchedAt: entry.FetchedAt, hasKeys: true, signsRemotely: entry.Keyless, domain: entry.Domain, fingerprint: entry.Fingerprint, dkimKeys: lazyDKIMKeys(entry.Body),
+			keyQuery: keyQuery{entry.Tenant, entry.FromDomain}, signingJSON: entry.SigningJSON, fetchedAt: entry.FetchedAt, hasKeys: true, signsRemotely: entry.SignsRemotely, signingDomain: entry.SigningDomain, fingerprint: entry.Fingerprint, dkimKeys: lazyDKIMKeys(entry.SigningJSON),
 			holdPeriod: time.Duration(entry.HoldSeconds) * time.Second,
 		}
-		set.lastUsed.Store(entry.FetchedAt.Unix())
+		set.lastRequestedUnix.Store(entry.FetchedAt.Unix())
 		sets = append(sets, set)
 	}
 	if unreadable > 0 {
@@ -113,14 +113,14 @@ func (c *diskCache) put(set *keySet) {
 		return
 	}
 	c.writeSealed(c.fileName(set.keyQuery), cacheEntry{
-		Tenant: set.Tenant, From: set.From, FetchedAt: set.fetchedAt, HoldSeconds: int64(set.holdPeriod / time.Second), Domain: set.domain, Fingerprint: set.fingerprint, Followed: set.trackedByFeed, Keyless: set.signsRemotely, Body: set.body,
+		Tenant: set.Tenant, FromDomain: set.FromDomain, FetchedAt: set.fetchedAt, HoldSeconds: int64(set.holdPeriod / time.Second), SigningDomain: set.signingDomain, Fingerprint: set.fingerprint, TrackedByFeed: set.trackedByFeed, SignsRemotely: set.signsRemotely, SigningJSON: set.signingJSON,
 	})
 }
 
-// saveLastContact stores the time at which the agent last read the change feed.
-func (c *diskCache) saveLastContact(at time.Time) {
+// saveLastFeedRead stores the time at which the agent last read the change feed.
+func (c *diskCache) saveLastFeedRead(at time.Time) {
 	if c != nil {
-		c.writeSealed(lastContactFile+cacheSuffix, at)
+		c.writeSealed(lastFeedReadFile+cacheSuffix, at)
 	}
 }
 
@@ -135,7 +135,7 @@ func (c *diskCache) remove(q keyQuery) {
 
 // fileName returns the name of the file that holds the key set for q.
 func (c *diskCache) fileName(q keyQuery) string {
-	return c.sealer.Hash(q.Tenant+"\n"+q.From) + cacheSuffix
+	return c.sealer.Hash(q.Tenant+"\n"+q.FromDomain) + cacheSuffix
 }
 
 func (c *diskCache) writeSealed(name string, v any) {

@@ -28,9 +28,9 @@ func newPopulatedCacheDir(t *testing.T) (dir, key string) {
 	dir = filepath.Join(t.TempDir(), "cache")
 	key = filepath.Join(t.TempDir(), "key")
 	s := newTestAgent(t, newFakeCluster(), openTestCache(t, dir, key))
-	s.cluster.setKey(acme, "one")
+	s.cluster.setKey(sampleFromDomain, "one")
 	s.cluster.setKey("zeta.example", "two")
-	s.activeSelector(t, acme)
+	s.activeSelector(t, sampleFromDomain)
 	s.activeSelector(t, "zeta.example")
 	return dir, key
 }
@@ -46,11 +46,11 @@ func TestCachedKeysSurviveRestart(t *testing.T) {
 	dir, key := newPopulatedCacheDir(t)
 	s := newTestAgent(t, newUnreachableCluster(), openTestCache(t, dir, key))
 	s.clock.advance(time.Hour)
-	if got := s.activeSelector(t, acme); got != "one" {
+	if got := s.activeSelector(t, sampleFromDomain); got != "one" {
 		t.Errorf("selector after a restart = %q, want one", got)
 	}
 	s.clock.advance(24 * time.Hour)
-	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
 func TestCacheUnreadableWithoutKey(t *testing.T) {
@@ -72,7 +72,7 @@ func TestCacheUnreadableWithoutKey(t *testing.T) {
 	}
 	otherKey := filepath.Join(t.TempDir(), "key")
 	s := newTestAgent(t, newUnreachableCluster(), openTestCache(t, dir, otherKey))
-	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 	if remaining, _ := filepath.Glob(filepath.Join(dir, "*"+cacheSuffix)); len(remaining) != 0 {
 		t.Errorf("cache files after a key change = %v, want none", remaining)
 	}
@@ -82,8 +82,8 @@ func TestCacheUnreadableWithoutKey(t *testing.T) {
 func TestCacheRejectsSwappedFiles(t *testing.T) {
 	dir, key := newPopulatedCacheDir(t)
 	c := openTestCache(t, dir, key)
-	acmeFile := filepath.Join(dir, c.fileName(keyQuery{From: acme}))
-	zetaFile := filepath.Join(dir, c.fileName(keyQuery{From: "zeta.example"}))
+	acmeFile := filepath.Join(dir, c.fileName(keyQuery{FromDomain: sampleFromDomain}))
+	zetaFile := filepath.Join(dir, c.fileName(keyQuery{FromDomain: "zeta.example"}))
 	if err := os.Rename(acmeFile, zetaFile); err != nil {
 		t.Fatal(err)
 	}

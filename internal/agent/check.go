@@ -15,20 +15,20 @@ import (
 // Check queries each node, writes to w which keys the agent would serve, and returns the problems
 // that it found. It changes nothing.
 func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem, error) {
-	c, err := loadConfig(opts.Config)
+	c, err := loadConfig(opts.ConfigPath)
 	if err != nil {
 		return nil, err
 	}
-	client, err := c.clientConfig()
+	client, err := c.nodeClientConfig()
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", opts.Config, err)
+		return nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
-	if _, err := c.clientTokenHash(); err != nil {
-		return nil, fmt.Errorf("%s: %w", opts.Config, err)
+	if _, err := c.mailServerTokenHash(); err != nil {
+		return nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
 	var problems []keyclient.Problem
 	for _, out := range c.Outputs {
-		for _, err := range append(out.checkMailServerAccess(), out.checkHost()) {
+		for _, err := range append(out.checkMailServerAccess(), out.checkHostPrerequisites()) {
 			if err != nil {
 				problems = append(problems, keyclient.Problem{Subject: "output " + out.Dir, Err: err})
 			}
@@ -47,7 +47,7 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem,
 	if err != nil {
 		return problems, err
 	}
-	if len(c.Outputs)+len(c.Milter.Listen) > 0 && keyclient.RequiresTenant(domains) {
+	if len(c.Outputs)+len(c.Milter.Listen) > 0 && keyclient.TokenRequiresTenant(domains) {
 		problems = append(problems, keyclient.Problem{Subject: "token_file", Err: keyclient.ErrTokenRequiresTenant})
 	}
 	return problems, nil
@@ -57,8 +57,8 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem,
 func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	var b strings.Builder
 	for i, d := range domains {
-		if i == keyclient.MaxListedDomains {
-			fmt.Fprintf(&b, "  and %d more\n", len(domains)-keyclient.MaxListedDomains)
+		if i == keyclient.MaxDomainsShown {
+			fmt.Fprintf(&b, "  and %d more\n", len(domains)-keyclient.MaxDomainsShown)
 			break
 		}
 		names := make([]string, len(d.Selectors))
@@ -81,16 +81,17 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	return err
 }
 
-// checkHost checks that the output's owner, group and reload program exist on this machine.
-func (o *outputConfig) checkHost() error {
+// checkHostPrerequisites checks that the output's owner, group and reload program exist on this
+// machine.
+func (o *outputConfig) checkHostPrerequisites() error {
 	if _, err := o.newDir(); err != nil {
 		return err
 	}
-	if len(o.Reload) > 0 {
-		if info, err := os.Stat(o.Reload[0]); err != nil {
+	if len(o.ReloadCommand) > 0 {
+		if info, err := os.Stat(o.ReloadCommand[0]); err != nil {
 			return fmt.Errorf("reload: %w", err)
 		} else if info.Mode()&0o111 == 0 {
-			return fmt.Errorf("reload: %s is not executable", o.Reload[0])
+			return fmt.Errorf("reload: %s is not executable", o.ReloadCommand[0])
 		}
 	}
 	return nil

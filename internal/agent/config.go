@@ -20,17 +20,17 @@ import (
 // config is the contents of the agent's configuration file. deploy/agent.toml documents each key,
 // and a test checks that it omits none.
 type config struct {
-	Nodes           []string          `toml:"nodes"`
-	CA              string            `toml:"ca"`
-	TokenFile       string            `toml:"token_file"`
-	Listen          []string          `toml:"listen"`
-	ClientTokenFile string            `toml:"client_token_file"`
-	Prefetch        bool              `toml:"ahead"`
-	Hold            tomlfile.Duration `toml:"hold"`
-	Cache           string            `toml:"cache"`
-	CacheKeyFile    string            `toml:"cache_key_file"`
-	Milter          milterConfig      `toml:"milter"`
-	Outputs         []outputConfig    `toml:"output"`
+	Nodes               []string          `toml:"nodes"`
+	CAFile              string            `toml:"ca"`
+	NodeTokenFile       string            `toml:"token_file"`
+	Listen              []string          `toml:"listen"`
+	MailServerTokenFile string            `toml:"client_token_file"`
+	Prefetch            bool              `toml:"ahead"`
+	HoldPeriod          tomlfile.Duration `toml:"hold"`
+	CacheDir            string            `toml:"cache"`
+	CacheKeyFile        string            `toml:"cache_key_file"`
+	Milter              milterConfig      `toml:"milter"`
+	Outputs             []outputConfig    `toml:"output"`
 }
 
 // loadConfig reads and validates the configuration file at path.
@@ -51,7 +51,7 @@ func loadConfig(path string) (*config, error) {
 	if err != nil {
 		return nil, err
 	}
-	paths := []*string{&c.CA, &c.TokenFile, &c.ClientTokenFile, &c.Cache, &c.CacheKeyFile}
+	paths := []*string{&c.CAFile, &c.NodeTokenFile, &c.MailServerTokenFile, &c.CacheDir, &c.CacheKeyFile}
 	for i := range c.Outputs {
 		paths = append(paths, &c.Outputs[i].Dir)
 	}
@@ -70,18 +70,18 @@ func (c *config) validate() error {
 		return err
 	}
 	for _, l := range c.Listen {
-		if err := validateListenAddress(l, "127.0.0.1:8200", "replies contain private keys"); err != nil {
+		if err := validateLocalListenAddress(l, "127.0.0.1:8200", "replies contain private keys"); err != nil {
 			return fmt.Errorf("listen: %w", err)
 		}
 	}
 	if err := c.Milter.validate(); err != nil {
 		return fmt.Errorf("milter: %w", err)
 	}
-	if c.Hold < 0 {
-		return fmt.Errorf("hold: %s must not be negative", time.Duration(c.Hold))
+	if c.HoldPeriod < 0 {
+		return fmt.Errorf("hold: %s must not be negative", time.Duration(c.HoldPeriod))
 	}
-	if c.Hold == 0 {
-		c.Hold = tomlfile.Duration(defaultHoldPeriod)
+	if c.HoldPeriod == 0 {
+		c.HoldPeriod = tomlfile.Duration(defaultHoldPeriod)
 	}
 	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
 		return fmt.Errorf("listen: missing: want an address for the mail server, such as 127.0.0.1:8200, or a [milter], or an [[output]] with files")
@@ -96,23 +96,23 @@ func (c *config) validate() error {
 		if dirs[o.Dir] {
 			return fmt.Errorf("output: dir: %s is used twice", o.Dir)
 		}
-		if names[o.Name] {
-			return fmt.Errorf("output: name: two mail servers have the name %s, and authd could not tell them apart", o.Name)
+		if names[o.SignerName] {
+			return fmt.Errorf("output: name: two mail servers have the name %s, and authd could not tell them apart", o.SignerName)
 		}
-		dirs[o.Dir], names[o.Name] = true, true
+		dirs[o.Dir], names[o.SignerName] = true, true
 	}
-	if c.Cache != "" && c.CacheKeyFile == "" {
+	if c.CacheDir != "" && c.CacheKeyFile == "" {
 		return fmt.Errorf("cache_key_file: missing: the cache is encrypted. Want a file that is not on the same disk, such as /run/authd-dns-agent/cache.key")
 	}
-	if c.Cache != "" && filepath.Dir(c.CacheKeyFile) == filepath.Clean(c.Cache) {
+	if c.CacheDir != "" && filepath.Dir(c.CacheKeyFile) == filepath.Clean(c.CacheDir) {
 		return fmt.Errorf("cache_key_file: it is in the directory of the cache, so anyone who copies the cache has its key too. Want a file that is not on the same disk, such as /run/authd-dns-agent/cache.key")
 	}
 	return nil
 }
 
-// validateListenAddress rejects an address that is malformed or that other machines can reach. The
-// error suggests example, and risk explains the danger.
-func validateListenAddress(address, example, risk string) error {
+// validateLocalListenAddress rejects an address that is malformed or that other machines can reach.
+// The error suggests example, and risk explains the danger.
+func validateLocalListenAddress(address, example, risk string) error {
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
 		if !filepath.IsAbs(path) {
 			return fmt.Errorf("%q: want an absolute path, such as unix:/run/authd-dns-agent/keys.sock", address)
@@ -129,23 +129,23 @@ func validateListenAddress(address, example, risk string) error {
 	return nil
 }
 
-// clientConfig returns the API client configuration for reaching the nodes.
-func (c *config) clientConfig() (api.Config, error) {
-	return keyclient.ClientConfig(c.Nodes, c.CA, c.TokenFile, "authd-agent")
+// nodeClientConfig returns the API client configuration for reaching the nodes.
+func (c *config) nodeClientConfig() (api.Config, error) {
+	return keyclient.ClientConfig(c.Nodes, c.CAFile, c.NodeTokenFile, "authd-agent")
 }
 
-// clientTokenHash returns the SHA-256 hash of the token that the mail server must send, or nil if
-// none is configured.
-func (c *config) clientTokenHash() ([]byte, error) {
-	if c.ClientTokenFile == "" {
+// mailServerTokenHash returns the SHA-256 hash of the token that the mail server must send, or nil
+// if none is configured.
+func (c *config) mailServerTokenHash() ([]byte, error) {
+	if c.MailServerTokenFile == "" {
 		return nil, nil
 	}
-	text, err := keyclient.ReadSecret(c.ClientTokenFile)
+	text, err := keyclient.ReadSecret(c.MailServerTokenFile)
 	if err != nil {
 		return nil, fmt.Errorf("client_token_file: %w", err)
 	}
 	if text == "" {
-		return nil, fmt.Errorf("client_token_file: %s is empty", c.ClientTokenFile)
+		return nil, fmt.Errorf("client_token_file: %s is empty", c.MailServerTokenFile)
 	}
 	sum := sha256.Sum256([]byte(text))
 	return sum[:], nil

@@ -50,7 +50,7 @@ func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 
 func TestUnsafeTokenFileRejected(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
-	c := config{Nodes: []string{"https://192.0.2.11:8301"}, TokenFile: file}
+	c := config{Nodes: []string{"https://192.0.2.11:8301"}, NodeTokenFile: file}
 	for _, step := range []struct {
 		text string
 		mode os.FileMode
@@ -64,13 +64,13 @@ func TestUnsafeTokenFileRejected(t *testing.T) {
 		if err := os.Chmod(file, step.mode); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.clientConfig(); (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
-			t.Errorf("token %q with mode %o: clientConfig() = %v, want error text %q", step.text, step.mode, err, step.want)
+		if _, err := c.nodeClientConfig(); (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
+			t.Errorf("token %q with mode %o: nodeClientConfig() = %v, want error text %q", step.text, step.mode, err, step.want)
 		}
 	}
-	c.TokenFile = ""
-	if _, err := c.clientConfig(); err == nil || !strings.Contains(err.Error(), "token_file: missing") {
-		t.Errorf("clientConfig() without a token = %v, want token_file: missing", err)
+	c.NodeTokenFile = ""
+	if _, err := c.nodeClientConfig(); err == nil || !strings.Contains(err.Error(), "token_file: missing") {
+		t.Errorf("nodeClientConfig() without a token = %v, want token_file: missing", err)
 	}
 }
 

@@ -25,8 +25,8 @@
 //     encrypted.
 //   - [vaultHandler] serves keys over HTTP.
 //   - [mailFilter] signs mail for Postfix and Sendmail. [mailHeader] selects the signed header
-//     fields and finds the author, and [packetListener] rejects packets that the milter library
-//     cannot handle.
+//     fields and finds the author, and [validatingMilterListener] rejects packets that the milter
+//     library cannot handle.
 //   - [fileWriter] maintains key files and lookup tables in one of the [tableFormats].
 //
 // Package keyclient talks to the nodes and writes files safely.

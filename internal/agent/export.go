@@ -26,7 +26,7 @@ func Export(ctx context.Context, cfg api.Config, dir string) (domains int, err e
 	if err != nil {
 		return 0, err
 	}
-	f.report = func(ctx context.Context, report api.KeyUsageReport) error {
+	f.sendUsageReport = func(ctx context.Context, report api.KeyUsageReport) error {
 		for i := range report.Items {
 			report.Items[i].Selectors = []string{}
 		}
@@ -35,10 +35,10 @@ func Export(ctx context.Context, cfg api.Config, dir string) (domains int, err e
 	if err := f.syncOnce(ctx); err != nil {
 		return 0, err
 	}
-	if len(f.state.Missing) > 0 {
-		return 0, fmt.Errorf("could not fetch the keys of %d domains: try again", len(f.state.Missing))
+	if len(f.state.DomainsMissingKeys) > 0 {
+		return 0, fmt.Errorf("could not fetch the keys of %d domains: try again", len(f.state.DomainsMissingKeys))
 	}
-	for _, from := range f.state.From {
+	for _, from := range f.state.TableDomains {
 		if len(from.Selectors) > 0 {
 			domains++
 		}

@@ -11,13 +11,13 @@ import (
 	"authd/api"
 )
 
-// A feedCluster is a fake cluster that also serves a change feed with fixed items.
-type feedCluster struct {
+// A fakeClusterWithFeed is a fake cluster that also serves a change feed with fixed items.
+type fakeClusterWithFeed struct {
 	*fakeCluster
 	items []api.FromDomainKeys
 }
 
-func (f feedCluster) RoundTrip(r *http.Request) (*http.Response, error) {
+func (f fakeClusterWithFeed) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !strings.HasSuffix(r.URL.Path, "/dkim/changes") {
 		return f.fakeCluster.RoundTrip(r)
 	}
@@ -35,7 +35,7 @@ func TestExportReportsKeysAsUnused(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey("a.example", "s1")
 	item := api.FromDomainKeys{From: "a.example", Domain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
-	nodes := feedCluster{c, []api.FromDomainKeys{item, {From: "b.example", Domain: "b.example", Selectors: []api.SigningSelector{}, NoKey: "delay"}}}
+	nodes := fakeClusterWithFeed{c, []api.FromDomainKeys{item, {From: "b.example", Domain: "b.example", Selectors: []api.SigningSelector{}, NoKey: "delay"}}}
 	domains, err := Export(t.Context(), api.Config{Nodes: []string{"http://one"}, Transport: nodes}, filepath.Join(t.TempDir(), "opendkim"))
 	if err != nil || domains != 1 {
 		t.Fatalf("Export() = %d, %v; want 1, nil", domains, err)
@@ -54,11 +54,11 @@ func TestExportFetchesEachKeyOnce(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey("a.example", "s1")
 	item := api.FromDomainKeys{From: "a.example", Domain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
-	cfg := api.Config{Nodes: []string{"http://one"}, Transport: feedCluster{c, []api.FromDomainKeys{item}}}
+	cfg := api.Config{Nodes: []string{"http://one"}, Transport: fakeClusterWithFeed{c, []api.FromDomainKeys{item}}}
 	if _, err := Export(t.Context(), cfg, filepath.Join(t.TempDir(), "opendkim")); err != nil {
 		t.Fatal(err)
 	}
-	if fetches := c.requests["one"] - len(c.usageReports); fetches != 1 {
+	if fetches := c.requestCountByNode["one"] - len(c.usageReports); fetches != 1 {
 		t.Errorf("Export fetched the key %d times, want 1", fetches)
 	}
 }

@@ -23,27 +23,27 @@ import (
 // A fakeCluster is an [http.RoundTripper] that simulates two nodes with the same keys. The host in
 // a request's URL selects the node.
 type fakeCluster struct {
-	mu            sync.Mutex
-	signing       map[string]api.SigningDocument // by From: domain, or by "tenant/domain"
-	down          map[string]bool                // unreachable nodes
-	rejectToken   bool                           // reject the agent's token
-	rejectionText string                         // the error text if rejectToken is set
-	noKeyReasons  map[string]string              // error texts of 404 replies, by From: domain
-	requests      map[string]int                 // number of requests, by node
-	usageReports  []api.KeyUsageReport           // reports received from the agent
-	remoteKeys    map[string]*keys.Pair          // private keys that stay on the nodes, by selector
-	numSignatures int                            // signatures made with remoteKeys
+	mu                   sync.Mutex
+	signingDocsByDomain  map[string]api.SigningDocument // by From: domain, or by "tenant/domain"
+	downNodes            map[string]bool                // unreachable nodes
+	rejectToken          bool                           // reject the agent's token
+	tokenRejectionText   string                         // the error text if rejectToken is set
+	noKeyReasons         map[string]string              // error texts of 404 replies, by From: domain
+	requestCountByNode   map[string]int                 // number of requests, by node
+	usageReports         []api.KeyUsageReport           // reports received from the agent
+	remoteKeysBySelector map[string]*keys.Pair          // private keys that stay on the nodes, by selector
+	numSignatures        int                            // signatures made with remoteKeysBySelector
 	// alignments has the replies of /v1/alignment. All other senders are foreign.
 	alignments map[tenantSender]api.AlignmentResult
-	// duringRequest is called once, after a node has prepared its next reply and before it returns
-	// it.
-	duringRequest func()
+	// beforeNextReply is called once, after a node has prepared its next reply and before it
+	// returns it.
+	beforeNextReply func()
 }
 
 var errDown = errors.New("connection refused")
 
 func newFakeCluster() *fakeCluster {
-	return &fakeCluster{signing: map[string]api.SigningDocument{}, down: map[string]bool{}, rejectionText: "permission denied", noKeyReasons: map[string]string{}, requests: map[string]int{}}
+	return &fakeCluster{signingDocsByDomain: map[string]api.SigningDocument{}, downNodes: map[string]bool{}, tokenRejectionText: "permission denied", noKeyReasons: map[string]string{}, requestCountByNode: map[string]int{}}
 }
 
 // setKey makes the domain from sign with one key that has the given selector.
@@ -54,22 +54,22 @@ func (c *fakeCluster) setSigningDomain(from, domain, selector string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	k := api.SigningKey{Selector: selector, Domain: domain, Key: api.SecretString(strings.Repeat("PEM of "+selector+" ", 150)), Algorithm: "rsa", Bits: 2048}
-	c.signing[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, Key: k.Key, Domain: domain, CacheSeconds: 86400}
+	c.signingDocsByDomain[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, Key: k.Key, Domain: domain, CacheSeconds: 86400}
 }
 
 func (c *fakeCluster) setDown(down bool, hosts ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, h := range hosts {
-		c.down[h] = down
+		c.downNodes[h] = down
 	}
 }
 
 func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.requests[r.URL.Host]++
-	if c.down[r.URL.Host] {
+	c.requestCountByNode[r.URL.Host]++
+	if c.downNodes[r.URL.Host] {
 		return nil, errDown
 	}
 	w := httptest.NewRecorder()
@@ -78,7 +78,7 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	if tenant, rest, ok := strings.Cut(strings.TrimPrefix(path, "tenants/"), "/dkim/"); ok {
 		from = tenant + "/" + rest
 	}
-	s, known := c.signing[from]
+	s, known := c.signingDocsByDomain[from]
 	switch {
 	case path == "alignment":
 		q := r.URL.Query()
@@ -94,7 +94,7 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 		c.numSignatures++
-		signature, err := c.remoteKeys[in.Selector].Signer().Sign(rand.Reader, in.Digest, crypto.SHA256)
+		signature, err := c.remoteKeysBySelector[in.Selector].Signer().Sign(rand.Reader, in.Digest, crypto.SHA256)
 		if err != nil {
 			return nil, err
 		}
@@ -110,7 +110,7 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 		_, _ = io.WriteString(w, `{"unknown":[]}`)
 	case c.rejectToken:
 		w.WriteHeader(http.StatusForbidden)
-		_, _ = io.WriteString(w, `{"errors":["`+c.rejectionText+`"]}`)
+		_, _ = io.WriteString(w, `{"errors":["`+c.tokenRejectionText+`"]}`)
 	case c.noKeyReasons[from] != "":
 		w.WriteHeader(http.StatusNotFound)
 		_, _ = io.WriteString(w, `{"errors":["`+c.noKeyReasons[from]+`"]}`)
@@ -122,8 +122,8 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 	}
-	if f := c.duringRequest; f != nil {
-		c.duringRequest = nil
+	if f := c.beforeNextReply; f != nil {
+		c.beforeNextReply = nil
 		c.mu.Unlock()
 		f()
 		c.mu.Lock()

@@ -24,31 +24,31 @@ func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) erro
 		if page.First {
 			s.markStale(func(string, string) bool { return true })
 			s.mu.Lock()
-			s.listInProgress = !page.Complete
-			s.lastContact = s.now()
+			s.inInitialListing = !page.Complete
+			s.lastFeedReadAt = s.now()
 			s.mu.Unlock()
 		}
 		return nil
 	}
 	s.mu.Lock()
-	endsListing := s.listInProgress
-	s.listInProgress = false
+	endsListing := s.inInitialListing
+	s.inInitialListing = false
 	s.mu.Unlock()
 	if !endsListing && len(page.Items) > 0 {
 		s.refetchChanged(page.Items)
 	}
 	now := s.now()
 	s.mu.Lock()
-	save := now.Sub(s.lastContactSaved) >= time.Minute
-	s.lastContact = now
+	save := now.Sub(s.lastFeedReadSavedAt) >= time.Minute
+	s.lastFeedReadAt = now
 	if save {
-		s.lastContactSaved = now
+		s.lastFeedReadSavedAt = now
 	}
 	s.mu.Unlock()
 	if save {
-		s.cache.saveLastContact(now)
+		s.cache.saveLastFeedRead(now)
 		if s.prefetcher != nil {
-			s.prefetcher.cache.saveLastContact(now)
+			s.prefetcher.cache.saveLastFeedRead(now)
 		}
 	}
 	return nil
@@ -61,13 +61,13 @@ func (s *keyStore) markStale(matches func(from, domain string) bool) (marked []k
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for q, set := range s.sets {
-		if matches(set.From, set.domain) {
-			s.sets[q] = set.untrackedCopy()
+		if matches(set.FromDomain, set.signingDomain) {
+			s.sets[q] = set.copyUntrackedByFeed()
 			marked = append(marked, q)
 		}
 	}
 	for q, f := range s.inFlight {
-		f.stale = f.stale || matches(q.From, "")
+		f.keysChangedMidFetch = f.keysChangedMidFetch || matches(q.FromDomain, "")
 	}
 	return marked
 }
@@ -99,7 +99,7 @@ func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
 		sem <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-sem }()
-			s.refetchUntilMatch(q, changed[q.From])
+			s.refetchUntilMatch(q, changed[q.FromDomain])
 		})
 	}
 	wg.Wait()
@@ -117,13 +117,13 @@ func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 		}
 		time.Sleep(retryDelay)
 	}
-	s.logger.Warn("the nodes return different keys than the change feed lists", "from", q.From, "keys", want)
-	s.markStale(func(from, _ string) bool { return from == q.From })
+	s.logger.Warn("the nodes return different keys than the change feed lists", "from", q.FromDomain, "keys", want)
+	s.markStale(func(from, _ string) bool { return from == q.FromDomain })
 }
 
 // syncOnce applies the change feed to the files until it has caught up.
 func (f *fileWriter) syncOnce(ctx context.Context) error {
-	for after := f.state.Cursor; ; {
+	for after := f.state.FeedCursor; ; {
 		page, err := f.nodes.NextChanges(ctx, after, 0)
 		if err == nil {
 			err = f.applyChanges(ctx, page)

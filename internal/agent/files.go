@@ -33,53 +33,55 @@ import (
 //   - It saves its state. If the agent stops before that, the next agent repeats all steps.
 //   - It deletes keys that have been in no table for [unusedKeyGracePeriod].
 //
-// Every [verifyInterval] it checks that the files are still as it wrote them.
+// Every [fileVerifyInterval] it checks that the files are still as it wrote them.
 type fileWriter struct {
 	outputConfig
 	holdPeriod time.Duration // how long keys stay in the tables without confirmation by a node
 	nodes      *keyclient.FailoverClient
-	disk       *keyclient.Dir
+	outputDir  *keyclient.AtomicDir
 	logger     *slog.Logger
 	now        func() time.Time
-	// fetch returns the private keys for a From: domain.
-	fetch func(ctx context.Context, from string) (api.SigningDocument, error)
-	// report tells the cluster which keys are in use.
-	report func(ctx context.Context, report api.KeyUsageReport) error
-	state  fileState
-	// listing collects the domains of the feed's initial listing. It is nil if no listing is in
-	// progress.
-	listing    map[string]api.FromDomainKeys
-	savedAt    time.Time // when the state was last written
-	verifiedAt time.Time // when the files were last compared with the state
-	reportedAt time.Time // when all keys in use were last reported
-	// reloaded is set if the latest page of changes caused a reload.
-	reloaded bool
-	// lastSynced is when the files last contained all keys that the feed lists, in Unix seconds.
-	lastSynced atomic.Int64
+	// fetchKeys returns the private keys for a From: domain.
+	fetchKeys func(ctx context.Context, from string) (api.SigningDocument, error)
+	// sendUsageReport tells the cluster which keys are in use.
+	sendUsageReport func(ctx context.Context, sendUsageReport api.KeyUsageReport) error
+	state           outputDirState
+	// initialListing collects the domains of the feed's initial listing. It is nil if no listing is
+	// in progress.
+	initialListing   map[string]api.FromDomainKeys
+	stateSavedAt     time.Time // when the state was last written
+	filesVerifiedAt  time.Time // when the files were last compared with the state
+	lastFullReportAt time.Time // when all keys in use were last reported
+	// lastPageCausedReload is set if the latest page of changes caused a reload.
+	lastPageCausedReload bool
+	// lastSyncedUnix is when the files last contained all keys that the feed lists, in Unix
+	// seconds.
+	lastSyncedUnix atomic.Int64
 }
 
-// A fileState describes the contents of an output directory. It contains no private keys.
-type fileState struct {
-	// Cursor is the position in the change feed up to which the files are complete.
-	Cursor string `json:"next"`
-	// LastReply is when a node last confirmed the keys in From.
-	LastReply time.Time `json:"last_reply"`
-	// Offline is set while no node answers. There may then be new domains that the agent does not
-	// know.
-	Offline bool `json:"alone,omitempty"`
-	// From holds the domains in the tables, by From: domain.
-	From map[string]tableDomain `json:"from"`
-	// Missing holds the domains whose current keys are not in the files. If such a domain has keys
-	// in From, those keep signing until a node delivers the new ones.
-	Missing map[string]api.FromDomainKeys `json:"owed,omitempty"`
-	// Checksums holds the checksum of each key file, by file name.
-	Checksums map[string]string `json:"sums"`
-	// UnusedSince records, by file name, when a key file was first found to be in no table.
-	UnusedSince map[string]time.Time `json:"unused,omitempty"`
+// A outputDirState describes the contents of an output directory. It contains no private keys.
+type outputDirState struct {
+	// FeedCursor is the position in the change feed up to which the files are complete.
+	FeedCursor string `json:"next"`
+	// LastConfirmedAt is when a node last confirmed the keys in From.
+	LastConfirmedAt time.Time `json:"last_reply"`
+	// NodesUnreachable is set while no node answers. There may then be new domains that the agent
+	// does not know.
+	NodesUnreachable bool `json:"alone,omitempty"`
+	// TableDomains holds the domains in the tables, by From: domain.
+	TableDomains map[string]lookupTableDomain `json:"from"`
+	// DomainsMissingKeys holds the domains whose current keys are not in the files. If such a
+	// domain has keys in From, those keep signing until a node delivers the new ones.
+	DomainsMissingKeys map[string]api.FromDomainKeys `json:"owed,omitempty"`
+	// ChecksumByKeyFile holds the checksum of each key file, by file name.
+	ChecksumByKeyFile map[string]string `json:"sums"`
+	// UnusedSinceByKeyFile records, by file name, when a key file was first found to be in no
+	// table.
+	UnusedSinceByKeyFile map[string]time.Time `json:"unused,omitempty"`
 }
 
-// A tableDomain is a From: domain in the tables.
-type tableDomain struct {
+// A lookupTableDomain is a From: domain in the tables.
+type lookupTableDomain struct {
 	api.FromDomainKeys
 	// CacheSeconds is how long the pool lets mail servers use the keys after a node last confirmed
 	// them.
@@ -95,12 +97,13 @@ const (
 	// unusedKeyGracePeriod is how long a key file stays after the tables stop referring to it. The
 	// mail server may be in the middle of a message.
 	unusedKeyGracePeriod = 15 * time.Minute
-	// saveInterval is how often old files are deleted and the state is saved while no key changes.
-	saveInterval  = 5 * time.Minute
-	reloadTimeout = 30 * time.Second
-	// reloadCooldown is the minimum time between reloads of the mail server. Keys are published
-	// long before they sign, so the delay is harmless.
-	reloadCooldown = 5 * time.Second
+	// stateSaveInterval is how often old files are deleted and the state is saved while no key
+	// changes.
+	stateSaveInterval       = 5 * time.Minute
+	mailServerReloadTimeout = 30 * time.Second
+	// mailServerReloadCooldown is the minimum time between reloads of the mail server. Keys are
+	// published long before they sign, so the delay is harmless.
+	mailServerReloadCooldown = 5 * time.Second
 	// maxConcurrentFetches limits how many domains' keys are requested at a time.
 	maxConcurrentFetches = 8
 )
@@ -113,14 +116,14 @@ func newFileWriter(cfg outputConfig, holdPeriod time.Duration, n *keyclient.Fail
 	fetch := func(ctx context.Context, from string) (api.SigningDocument, error) {
 		return n.SigningKeys(ctx, "", from)
 	}
-	f := &fileWriter{outputConfig: cfg, holdPeriod: holdPeriod, nodes: n, disk: d, logger: logger, now: time.Now, fetch: fetch, report: n.ReportKeyUsage}
+	f := &fileWriter{outputConfig: cfg, holdPeriod: holdPeriod, nodes: n, outputDir: d, logger: logger, now: time.Now, fetchKeys: fetch, sendUsageReport: n.ReportKeyUsage}
 	return f, f.loadState()
 }
 
 // loadState reads the state that the previous agent saved. If the state is damaged, all files are
 // regenerated.
 func (f *fileWriter) loadState() error {
-	root, err := f.disk.Open()
+	root, err := f.outputDir.Open()
 	if err != nil {
 		return fmt.Errorf("opening %s: %w", f.Dir, err)
 	}
@@ -131,19 +134,20 @@ func (f *fileWriter) loadState() error {
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		f.logger.Warn("cannot read the saved state: regenerating all files", "directory", f.Dir, "error", err)
-		f.state = fileState{}
+		f.state = outputDirState{}
 	}
 	return nil
 }
 
-// applyChangesThrottled calls applyChanges and, if that caused a reload, waits for [reloadCooldown]
-// so that further changes accumulate. Customers control how often changes occur.
+// applyChangesThrottled calls applyChanges and, if that caused a reload, waits for
+// [mailServerReloadCooldown] so that further changes accumulate. Customers control how often
+// changes occur.
 func (f *fileWriter) applyChangesThrottled(ctx context.Context, page api.SigningChanges) error {
-	f.reloaded = false
+	f.lastPageCausedReload = false
 	err := f.applyChanges(ctx, page)
-	if f.reloaded {
+	if f.lastPageCausedReload {
 		select {
-		case <-time.After(reloadCooldown):
+		case <-time.After(mailServerReloadCooldown):
 		case <-ctx.Done():
 		}
 	}
@@ -154,97 +158,97 @@ func (f *fileWriter) applyChangesThrottled(ctx context.Context, page api.Signing
 // pass the same page again.
 func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) error {
 	if page.First {
-		f.listing = map[string]api.FromDomainKeys{}
+		f.initialListing = map[string]api.FromDomainKeys{}
 	}
 	changed := map[string]api.FromDomainKeys{}
 	for _, item := range page.Items {
 		if item.Tenant != "" {
 			return keyclient.ErrTokenRequiresTenant
 		}
-		if f.listing != nil {
-			f.listing[item.From] = item
+		if f.initialListing != nil {
+			f.initialListing[item.From] = item
 		} else {
 			changed[item.From] = item
 		}
 	}
-	if f.listing != nil {
+	if f.initialListing != nil {
 		if !page.Complete {
 			return nil
 		}
-		changed = maps.Clone(f.listing)
-		for from := range f.state.From {
+		changed = maps.Clone(f.initialListing)
+		for from := range f.state.TableDomains {
 			if _, ok := changed[from]; !ok {
 				changed[from] = api.FromDomainKeys{From: from}
 			}
 		}
 	}
 	next := f.state.clone()
-	next.Cursor = page.Next
-	next.LastReply = f.now()
-	next.Offline = false
+	next.FeedCursor = page.Next
+	next.LastConfirmedAt = f.now()
+	next.NodesUnreachable = false
 	verified := f.verifyIfDue(&next)
-	for from, item := range next.Missing {
+	for from, item := range next.DomainsMissingKeys {
 		if _, ok := changed[from]; !ok {
 			changed[from] = item
 		}
 	}
-	next.Missing = map[string]api.FromDomainKeys{}
-	if len(changed) > 0 || f.listing != nil || verified || f.state.Offline {
+	next.DomainsMissingKeys = map[string]api.FromDomainKeys{}
+	if len(changed) > 0 || f.initialListing != nil || verified || f.state.NodesUnreachable {
 		// After a listing, the mail server needs its tables even if they are empty.
 		if err := f.updateFiles(ctx, &next, changed); err != nil {
 			return err
 		}
 	}
-	if err := f.reportKeyUsage(ctx, next.From, changed); err != nil {
+	if err := f.reportKeyUsage(ctx, next.TableDomains, changed); err != nil {
 		// The files are correct, so carry on and send a full report next time.
 		f.logger.Warn("reporting keys in use failed", "error", err)
-		f.reportedAt = time.Time{}
+		f.lastFullReportAt = time.Time{}
 	}
-	if len(next.Missing) == 0 {
-		f.lastSynced.Store(f.now().Unix())
+	if len(next.DomainsMissingKeys) == 0 {
+		f.lastSyncedUnix.Store(f.now().Unix())
 	}
-	if len(changed) == 0 && f.now().Sub(f.savedAt) < saveInterval {
-		f.state, f.listing = next, nil // after a restart, the agent rereads the feed from the saved cursor
+	if len(changed) == 0 && f.now().Sub(f.stateSavedAt) < stateSaveInterval {
+		f.state, f.initialListing = next, nil // after a restart, the agent rereads the feed from the saved cursor
 		return nil
 	}
 	if err := f.saveState(next); err != nil {
 		return err
 	}
-	f.listing = nil
+	f.initialListing = nil
 	return nil
 }
 
 // updateFiles writes the keys of the changed domains and the tables, and makes the mail server
 // reload.
-func (f *fileWriter) updateFiles(ctx context.Context, next *fileState, changed map[string]api.FromDomainKeys) error {
-	holdSeconds, missing, err := f.writeKeys(ctx, changed, next.Checksums)
+func (f *fileWriter) updateFiles(ctx context.Context, next *outputDirState, changed map[string]api.FromDomainKeys) error {
+	holdSeconds, missing, err := f.writeKeys(ctx, changed, next.ChecksumByKeyFile)
 	if err != nil {
 		return err
 	}
 	for from, item := range changed {
 		switch {
 		case missing[from] != nil:
-			next.Missing[from] = item
-			old := next.From[from]
+			next.DomainsMissingKeys[from] = item
+			old := next.TableDomains[from]
 			if len(old.Selectors) == 0 {
 				old = missingKeyEntry(from)
 			} else if old.SupersededAt.IsZero() {
-				old.SupersededAt = next.LastReply
+				old.SupersededAt = next.LastConfirmedAt
 			}
-			next.From[from] = old
+			next.TableDomains[from] = old
 			f.logger.Warn("cannot fetch the keys of a domain", "from", from, "error", missing[from])
 		case len(item.Selectors) == 0 && item.NoKey == "":
-			delete(next.From, from)
+			delete(next.TableDomains, from)
 		default:
-			next.From[from] = tableDomain{FromDomainKeys: item, HoldSeconds: holdSeconds[from]}
+			next.TableDomains[from] = lookupTableDomain{FromDomainKeys: item, HoldSeconds: holdSeconds[from]}
 		}
 	}
 	// A change needs a reload even if the files are already right, because an earlier attempt may
 	// have written them and then failed. Only another failed fetch changes nothing.
 	forceReload := false
 	for from := range changed {
-		_, wasMissing := f.state.Missing[from]
-		lostKeys := len(next.From[from].Selectors) < len(f.state.From[from].Selectors)
+		_, wasMissing := f.state.DomainsMissingKeys[from]
+		lostKeys := len(next.TableDomains[from].Selectors) < len(f.state.TableDomains[from].Selectors)
 		if missing[from] == nil || !wasMissing || lostKeys {
 			forceReload = true
 		}
@@ -254,12 +258,12 @@ func (f *fileWriter) updateFiles(ctx context.Context, next *fileState, changed m
 
 // updateTables writes the tables for next. It makes the mail server reload if a table changed or
 // forceReload is set.
-func (f *fileWriter) updateTables(ctx context.Context, next *fileState, forceReload bool) error {
+func (f *fileWriter) updateTables(ctx context.Context, next *outputDirState, forceReload bool) error {
 	wrote, err := f.writeTables(next)
 	if err != nil || !wrote && !forceReload {
 		return err
 	}
-	return f.reload(ctx)
+	return f.reloadMailServer(ctx)
 }
 
 // writeKeys fetches and writes the private keys of the changed domains, and records the files in
@@ -276,7 +280,7 @@ func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromD
 		for i, from := range batch {
 			if len(changed[from].Selectors) > 0 {
 				g.Go(func() error {
-					fetched[i], errs[i] = keyclient.FetchMatching(ctx, f.fetch, from, keyclient.FeedFingerprint(changed[from]))
+					fetched[i], errs[i] = keyclient.FetchUntilFingerprintMatches(ctx, f.fetchKeys, from, keyclient.FeedFingerprint(changed[from]))
 					return nil
 				})
 			}
@@ -318,26 +322,26 @@ func (f *fileWriter) writeKey(k api.SigningKey) (checksum string, err error) {
 
 // writeIfChanged replaces a file unless it already has the right contents, mode and owner.
 func (f *fileWriter) writeIfChanged(name string, text []byte) (wrote bool, err error) {
-	root, err := f.disk.Open()
+	root, err := f.outputDir.Open()
 	if err != nil {
 		return false, err
 	}
 	defer root.Close()
-	if existing, err := f.disk.ReadFile(root, name); err == nil && bytes.Equal(existing, text) {
+	if existing, err := f.outputDir.ReadFile(root, name); err == nil && bytes.Equal(existing, text) {
 		return false, nil
 	}
-	return true, f.disk.WriteFile(name, text)
+	return true, f.outputDir.WriteFile(name, text)
 }
 
 // writeTables replaces the tables that have changed. At every step, each line that a table refers
 // to exists.
-func (f *fileWriter) writeTables(next *fileState) (wrote bool, err error) {
+func (f *fileWriter) writeTables(next *outputDirState) (wrote bool, err error) {
 	fallback := api.NoKeyReject
-	if next.Offline {
+	if next.NodesUnreachable {
 		fallback = api.NoKeyDelay
 	}
-	tables := tableFormats[f.Format](tableItems(next.From), fallback, func(domain, selector string) string { return filepath.Join(f.Dir, keyFileName(domain, selector)) })
-	root, err := f.disk.Open()
+	tables := tableFormats[f.Format](feedItemsForTables(next.TableDomains), fallback, func(domain, selector string) string { return filepath.Join(f.Dir, keyFileName(domain, selector)) })
+	root, err := f.outputDir.Open()
 	if err != nil {
 		return false, err
 	}
@@ -352,7 +356,7 @@ func (f *fileWriter) writeTables(next *fileState) (wrote bool, err error) {
 	}
 	for _, t := range tables {
 		kept := map[string]string{}
-		if existing, err := root.ReadFile(t.name); err == nil && t.isReferenced {
+		if existing, err := root.ReadFile(t.name); err == nil && t.referencedByLaterTable {
 			kept = parseTableLines(existing)
 		}
 		if err := writeTable(t, kept); err != nil {
@@ -368,19 +372,19 @@ func (f *fileWriter) writeTables(next *fileState) (wrote bool, err error) {
 	return wrote, nil
 }
 
-// reload runs the command that makes the mail server reread the tables.
-func (f *fileWriter) reload(ctx context.Context) error {
-	if len(f.Reload) == 0 {
+// reloadMailServer runs the command that makes the mail server reread the tables.
+func (f *fileWriter) reloadMailServer(ctx context.Context) error {
+	if len(f.ReloadCommand) == 0 {
 		return nil
 	}
-	f.reloaded = true
-	return f.disk.RunStep("reload", func() error {
-		ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	f.lastPageCausedReload = true
+	return f.outputDir.RunStep("reload", func() error {
+		ctx, cancel := context.WithTimeout(ctx, mailServerReloadTimeout)
 		defer cancel()
-		output, err := exec.CommandContext(ctx, f.Reload[0], f.Reload[1:]...).CombinedOutput()
+		output, err := exec.CommandContext(ctx, f.ReloadCommand[0], f.ReloadCommand[1:]...).CombinedOutput()
 		if err != nil {
 			const maxOutputBytes = 300
-			return fmt.Errorf("reload: %s: %w: %s", strings.Join(f.Reload, " "), err, bytes.TrimSpace(output[:min(len(output), maxOutputBytes)]))
+			return fmt.Errorf("reload: %s: %w: %s", strings.Join(f.ReloadCommand, " "), err, bytes.TrimSpace(output[:min(len(output), maxOutputBytes)]))
 		}
 		return nil
 	})
@@ -388,11 +392,11 @@ func (f *fileWriter) reload(ctx context.Context) error {
 
 // reportKeyUsage reports the selectors in use for the changed domains, and periodically for all
 // domains.
-func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]tableDomain, changed map[string]api.FromDomainKeys) error {
-	fullReport := f.now().Sub(f.reportedAt) >= keyclient.FullReportInterval
+func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]lookupTableDomain, changed map[string]api.FromDomainKeys) error {
+	fullReport := f.now().Sub(f.lastFullReportAt) >= keyclient.FullUsageReportInterval
 	used := map[string]map[string]bool{} // selectors, by signing domain
 	include := func(name string) {
-		for _, state := range []api.FromDomainKeys{f.state.From[name].FromDomainKeys, changed[name], from[name].FromDomainKeys} {
+		for _, state := range []api.FromDomainKeys{f.state.TableDomains[name].FromDomainKeys, changed[name], from[name].FromDomainKeys} {
 			for _, s := range state.Selectors {
 				used[s.Domain] = map[string]bool{}
 			}
@@ -413,25 +417,25 @@ func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]tableDo
 			}
 		}
 	}
-	for batch := range slices.Chunk(slices.Sorted(maps.Keys(used)), keyclient.MaxReportItems) {
+	for batch := range slices.Chunk(slices.Sorted(maps.Keys(used)), keyclient.MaxUsageReportItems) {
 		var report api.KeyUsageReport
 		for _, domain := range batch {
 			selectors := slices.AppendSeq([]string{}, maps.Keys(used[domain])) // not nil, because the API rejects null
 			slices.Sort(selectors)
 			report.Items = append(report.Items, api.DomainKeyUsage{Domain: domain, Selectors: selectors})
 		}
-		if err := f.report(ctx, report); err != nil {
+		if err := f.sendUsageReport(ctx, report); err != nil {
 			return err
 		}
 	}
 	if fullReport {
-		f.reportedAt = f.now()
+		f.lastFullReportAt = f.now()
 	}
 	return nil
 }
 
 // saveState deletes obsolete files, writes next to the state file, and makes it the current state.
-func (f *fileWriter) saveState(next fileState) error {
+func (f *fileWriter) saveState(next outputDirState) error {
 	if err := f.deleteObsoleteFiles(&next); err != nil {
 		return err
 	}
@@ -442,6 +446,6 @@ func (f *fileWriter) saveState(next fileState) error {
 	if _, err := f.writeIfChanged(stateFile, text); err != nil {
 		return fmt.Errorf("writing %s: %w", stateFile, err)
 	}
-	f.state, f.savedAt = next, f.now()
+	f.state, f.stateSavedAt = next, f.now()
 	return nil
 }

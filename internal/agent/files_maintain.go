@@ -16,30 +16,30 @@ import (
 	"authd/internal/keyclient"
 )
 
-// verifyInterval is how often the agent checks for damaged files and expired keys. If the hold
+// fileVerifyInterval is how often the agent checks for damaged files and expired keys. If the hold
 // period is short, it checks ten times per period instead.
-const verifyInterval = time.Minute
+const fileVerifyInterval = time.Minute
 
 // clone returns a copy of s whose From, Missing and Checksums maps are non-nil and may be modified.
-func (s fileState) clone() fileState {
-	s.From = maps.Clone(s.From)
-	s.Missing = maps.Clone(s.Missing)
-	s.Checksums = maps.Clone(s.Checksums)
-	if s.From == nil {
-		s.From = map[string]tableDomain{}
+func (s outputDirState) clone() outputDirState {
+	s.TableDomains = maps.Clone(s.TableDomains)
+	s.DomainsMissingKeys = maps.Clone(s.DomainsMissingKeys)
+	s.ChecksumByKeyFile = maps.Clone(s.ChecksumByKeyFile)
+	if s.TableDomains == nil {
+		s.TableDomains = map[string]lookupTableDomain{}
 	}
-	if s.Missing == nil {
-		s.Missing = map[string]api.FromDomainKeys{}
+	if s.DomainsMissingKeys == nil {
+		s.DomainsMissingKeys = map[string]api.FromDomainKeys{}
 	}
-	if s.Checksums == nil {
-		s.Checksums = map[string]string{}
+	if s.ChecksumByKeyFile == nil {
+		s.ChecksumByKeyFile = map[string]string{}
 	}
 	return s
 }
 
 // missingKeyEntry returns the table entry for a domain whose keys are not in the files.
-func missingKeyEntry(from string) tableDomain {
-	return tableDomain{FromDomainKeys: api.FromDomainKeys{From: from, NoKey: noKeyMissing}}
+func missingKeyEntry(from string) lookupTableDomain {
+	return lookupTableDomain{FromDomainKeys: api.FromDomainKeys{From: from, NoKey: reasonKeyNotInFiles}}
 }
 
 // handleOffline updates the tables while no node answers. Mail from unknown domains is deferred,
@@ -47,10 +47,10 @@ func missingKeyEntry(from string) tableDomain {
 // deferred too.
 func (f *fileWriter) handleOffline(ctx context.Context) error {
 	next := f.state.clone()
-	if next.LastReply.IsZero() || !f.verifyIfDue(&next) && next.Offline {
+	if next.LastConfirmedAt.IsZero() || !f.verifyIfDue(&next) && next.NodesUnreachable {
 		return nil
 	}
-	next.Offline = true
+	next.NodesUnreachable = true
 	if err := f.updateTables(ctx, &next, false); err != nil {
 		return err
 	}
@@ -59,19 +59,19 @@ func (f *fileWriter) handleOffline(ctx context.Context) error {
 
 // verifyIfDue checks the files against next if a check is due, and reports whether it was. It marks
 // the domains whose keys are damaged or expired as missing.
-func (f *fileWriter) verifyIfDue(next *fileState) bool {
+func (f *fileWriter) verifyIfDue(next *outputDirState) bool {
 	now := f.now()
-	if now.Sub(f.verifiedAt).Abs() < min(verifyInterval, f.holdPeriod/10) {
+	if now.Sub(f.filesVerifiedAt).Abs() < min(fileVerifyInterval, f.holdPeriod/10) {
 		return false
 	}
-	f.verifiedAt = now
-	damaged := f.damagedDomains(next)
+	f.filesVerifiedAt = now
+	damaged := f.domainsWithDamagedKeys(next)
 	numExpired := 0
-	for from, s := range next.From {
+	for from, s := range next.TableDomains {
 		if len(s.Selectors) == 0 {
 			continue
 		}
-		confirmedAt := next.LastReply
+		confirmedAt := next.LastConfirmedAt
 		if !s.SupersededAt.IsZero() {
 			confirmedAt = s.SupersededAt
 		}
@@ -87,10 +87,10 @@ func (f *fileWriter) verifyIfDue(next *fileState) bool {
 		if !expired && !damaged[from] {
 			continue
 		}
-		if _, ok := next.Missing[from]; !ok {
-			next.Missing[from] = s.FromDomainKeys
+		if _, ok := next.DomainsMissingKeys[from]; !ok {
+			next.DomainsMissingKeys[from] = s.FromDomainKeys
 		}
-		next.From[from] = missingKeyEntry(from)
+		next.TableDomains[from] = missingKeyEntry(from)
 	}
 	if len(damaged) > 0 {
 		f.logger.Warn("key files were modified or deleted: writing them again", "directory", f.Dir, "domains", len(damaged))
@@ -101,19 +101,19 @@ func (f *fileWriter) verifyIfDue(next *fileState) bool {
 	return true
 }
 
-// damagedDomains returns the From: domains with a key file that is missing or differs from the one
-// that the agent wrote.
-func (f *fileWriter) damagedDomains(s *fileState) map[string]bool {
+// domainsWithDamagedKeys returns the From: domains with a key file that is missing or differs from
+// the one that the agent wrote.
+func (f *fileWriter) domainsWithDamagedKeys(s *outputDirState) map[string]bool {
 	damaged := map[string]bool{}
-	root, err := f.disk.Open()
+	root, err := f.outputDir.Open()
 	if err != nil {
 		return damaged // the next step fails too and reports the error
 	}
 	defer root.Close()
-	for from, entry := range s.From {
+	for from, entry := range s.TableDomains {
 		for _, k := range entry.Selectors {
 			name := keyFileName(k.Domain, k.Selector)
-			if text, err := f.disk.ReadFile(root, name); err != nil || fileChecksum(text) != s.Checksums[name] {
+			if text, err := f.outputDir.ReadFile(root, name); err != nil || fileChecksum(text) != s.ChecksumByKeyFile[name] {
 				damaged[from] = true
 			}
 		}
@@ -130,14 +130,14 @@ func fileChecksum(text []byte) string {
 
 // deleteObsoleteFiles deletes key files that have been unused for [unusedKeyGracePeriod], and
 // temporary files that a killed agent left behind.
-func (f *fileWriter) deleteObsoleteFiles(next *fileState) error {
+func (f *fileWriter) deleteObsoleteFiles(next *outputDirState) error {
 	used := map[string]bool{}
-	for _, from := range next.From {
+	for _, from := range next.TableDomains {
 		for _, s := range from.Selectors {
 			used[keyFileName(s.Domain, s.Selector)] = true
 		}
 	}
-	root, err := f.disk.Open()
+	root, err := f.outputDir.Open()
 	if err != nil {
 		return err
 	}
@@ -148,12 +148,12 @@ func (f *fileWriter) deleteObsoleteFiles(next *fileState) error {
 			return err
 		}
 		if strings.HasPrefix(e.Name(), keyclient.TempPrefix) {
-			return f.disk.Remove(name)
+			return f.outputDir.Remove(name)
 		}
 		if filepath.Ext(name) != ".pem" {
 			return nil
 		}
-		since, ok := next.UnusedSince[name]
+		since, ok := next.UnusedSinceByKeyFile[name]
 		if !ok {
 			since = now
 		}
@@ -161,12 +161,12 @@ func (f *fileWriter) deleteObsoleteFiles(next *fileState) error {
 			unused[name] = since
 			return nil
 		}
-		delete(next.Checksums, name)
-		return f.disk.Remove(name)
+		delete(next.ChecksumByKeyFile, name)
+		return f.outputDir.Remove(name)
 	})
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("deleting old keys: %w", err)
 	}
-	next.UnusedSince = unused
+	next.UnusedSinceByKeyFile = unused
 	return nil
 }

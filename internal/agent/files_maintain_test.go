@@ -19,7 +19,7 @@ func newPopulatedWriter(t *testing.T, format string) (*fileWriter, *fakeClock, m
 	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, format, filepath.Join(t.TempDir(), "files"), clock)
 	items := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1")}
-	f.fetch = fetchFromItems(items)
+	f.fetchKeys = fakeFetchForFeedItems(items)
 	if err := f.applyChanges(t.Context(), feedPage("", 1, items["acme.example"], items["zeta.example"])); err != nil {
 		t.Fatal(err)
 	}
@@ -49,11 +49,11 @@ func TestDamagedFilesAreRewritten(t *testing.T) {
 	} {
 		f, clock, want := newPopulatedWriter(t, "opendkim")
 		reloadMarker := filepath.Join(t.TempDir(), "reloaded")
-		f.Reload = []string{"/bin/touch", reloadMarker}
+		f.ReloadCommand = []string{"/bin/touch", reloadMarker}
 		if err := damage(f.Dir); err != nil {
 			t.Fatal(err)
 		}
-		clock.advance(saveInterval)
+		clock.advance(stateSaveInterval)
 		if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
 			t.Fatalf("%s: applyChanges() = %v, want nil", name, err)
 		}
@@ -64,7 +64,7 @@ func TestDamagedFilesAreRewritten(t *testing.T) {
 			t.Errorf("%s: Stat(reload marker) = %v, want a reload unless only the state was damaged", name, err)
 		}
 		restarted := newTestWriter(t, "opendkim", f.Dir, clock)
-		if restarted.state.Cursor != "1" || len(restarted.state.From) != len(want) {
+		if restarted.state.FeedCursor != "1" || len(restarted.state.TableDomains) != len(want) {
 			t.Errorf("%s: state after a restart = %+v, want cursor 1 and both domains", name, restarted.state)
 		}
 	}
@@ -77,9 +77,9 @@ func TestDamagedKeyRemovedFromTablesWhileOffline(t *testing.T) {
 	if err := os.Remove(filepath.Join(f.Dir, keyFileName("send.acme.example", "a1"))); err != nil {
 		t.Fatal(err)
 	}
-	clock.advance(verifyInterval)
-	fetch := f.fetch
-	f.fetch = failingFetch
+	clock.advance(fileVerifyInterval)
+	fetch := f.fetchKeys
+	f.fetchKeys = failingFetch
 	if err := f.handleOffline(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestDamagedKeyRemovedFromTablesWhileOffline(t *testing.T) {
 		t.Errorf("selectors while offline = %v, want only zeta.example", got)
 	}
 	f = newTestWriter(t, "exim", f.Dir, clock) // simulate a restart
-	f.fetch = fetch
+	f.fetchKeys = fetch
 	if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
 		t.Fatal(err)
 	}
@@ -108,11 +108,11 @@ func TestKeysInFilesExpire(t *testing.T) {
 	} {
 		f, clock, want := newPopulatedWriter(t, "opendkim")
 		f.holdPeriod = tt.hold
-		for from, s := range f.state.From {
+		for from, s := range f.state.TableDomains {
 			s.HoldSeconds = int64(tt.pool / time.Second)
-			f.state.From[from] = s
+			f.state.TableDomains[from] = s
 		}
-		f.Reload = []string{"/bin/cp", filepath.Join(f.Dir, "SigningTable"), filepath.Join(f.Dir, "copy")}
+		f.ReloadCommand = []string{"/bin/cp", filepath.Join(f.Dir, "SigningTable"), filepath.Join(f.Dir, "copy")}
 		clock.advance(tt.elapsed)
 		if err := f.handleOffline(t.Context()); err != nil {
 			t.Fatal(err)
@@ -126,7 +126,7 @@ func TestKeysInFilesExpire(t *testing.T) {
 		if got := selectorsInTables(t, "opendkim", f.Dir); !maps.Equal(got, want) {
 			t.Errorf("%s: selectors = %v, want %v", name, got, want)
 		}
-		clock.advance(unusedKeyGracePeriod + saveInterval)
+		clock.advance(unusedKeyGracePeriod + stateSaveInterval)
 		if err := f.handleOffline(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -141,7 +141,7 @@ func TestKeysInFilesExpire(t *testing.T) {
 func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 	f, clock, _ := newPopulatedWriter(t, "pem")
 	next := feedItemWithSelectors("acme.example", "a2")
-	f.fetch = failingFetch
+	f.fetchKeys = failingFetch
 	clock.advance(time.Minute)
 	for range 2 {
 		if err := f.applyChanges(t.Context(), feedPage("1", 2, next)); err != nil {
@@ -158,7 +158,7 @@ func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 	if got := selectorsInTables(t, "pem", f.Dir); !maps.Equal(got, map[string]string{"zeta.example": "z1"}) {
 		t.Errorf("selectors after the hold period = %v, want only zeta.example", got)
 	}
-	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": next})
+	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": next})
 	if err := f.applyChanges(t.Context(), feedPage("2", 2)); err != nil {
 		t.Fatal(err)
 	}
@@ -171,9 +171,9 @@ func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 // each time, but a reload that failed must still be repeated.
 func TestMissingKeyReloadsOnce(t *testing.T) {
 	f, _, _ := newPopulatedWriter(t, "opendkim")
-	f.Reload = []string{"/bin/true"}
+	f.ReloadCommand = []string{"/bin/true"}
 	item := feedItemWithSelectors("new.example", "n1")
-	fetch := fetchFromItems(map[string]api.FromDomainKeys{item.From: item})
+	fetch := fakeFetchForFeedItems(map[string]api.FromDomainKeys{item.From: item})
 	for _, step := range []struct {
 		name                              string
 		page                              api.SigningChanges
@@ -185,20 +185,20 @@ func TestMissingKeyReloadsOnce(t *testing.T) {
 		{name: "key arrives", page: feedPage("2", 2), canFetch: true, reloadFails: true, wantReload: true},
 		{name: "key written before a failed reload", page: feedPage("2", 2), canFetch: true, wantReload: true},
 	} {
-		f.fetch = failingFetch
+		f.fetchKeys = failingFetch
 		if step.canFetch {
-			f.fetch = fetch
+			f.fetchKeys = fetch
 		}
-		f.disk.BeforeStep = func(name string) error {
+		f.outputDir.BeforeStep = func(name string) error {
 			if name == "reload" && step.reloadFails {
-				return errKilled
+				return errSimulatedCrash
 			}
 			return nil
 		}
-		f.reloaded = false
+		f.lastPageCausedReload = false
 		err := f.applyChanges(t.Context(), step.page)
-		if (err != nil) != step.reloadFails || f.reloaded != step.wantReload {
-			t.Errorf("%s: applyChanges() = %v, reloaded = %t; want error = %t, reloaded = %t", step.name, err, f.reloaded, step.reloadFails, step.wantReload)
+		if (err != nil) != step.reloadFails || f.lastPageCausedReload != step.wantReload {
+			t.Errorf("%s: applyChanges() = %v, reloaded = %t; want error = %t, reloaded = %t", step.name, err, f.lastPageCausedReload, step.reloadFails, step.wantReload)
 		}
 	}
 }

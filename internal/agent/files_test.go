@@ -48,8 +48,8 @@ func testKey(domain, selector string) string {
 	return testKeys()[h.Sum32()%uint32(len(testKeys()))]
 }
 
-// fetchFromItems returns a fetch function that delivers the keys listed in items.
-func fetchFromItems(items map[string]api.FromDomainKeys) func(context.Context, string) (api.SigningDocument, error) {
+// fakeFetchForFeedItems returns a fetch function that delivers the keys listed in items.
+func fakeFetchForFeedItems(items map[string]api.FromDomainKeys) func(context.Context, string) (api.SigningDocument, error) {
 	return func(_ context.Context, from string) (s api.SigningDocument, err error) {
 		for _, k := range items[from].Selectors {
 			s.Selectors = append(s.Selectors, api.SigningKey{
@@ -76,8 +76,8 @@ func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWrit
 		t.Fatal(err)
 	}
 	d.SyncWrites = false // the tests simulate process crashes, not power failures
-	f := &fileWriter{outputConfig: o, holdPeriod: defaultHoldPeriod, disk: d, logger: slog.New(slog.DiscardHandler), now: clock.read}
-	f.report = func(context.Context, api.KeyUsageReport) error { return nil }
+	f := &fileWriter{outputConfig: o, holdPeriod: defaultHoldPeriod, outputDir: d, logger: slog.New(slog.DiscardHandler), now: clock.read}
+	f.sendUsageReport = func(context.Context, api.KeyUsageReport) error { return nil }
 	if err := f.loadState(); err != nil {
 		t.Fatal(err)
 	}
@@ -156,7 +156,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 	return out
 }
 
-var errKilled = errors.New("killed")
+var errSimulatedCrash = errors.New("killed")
 
 // The test kills the agent before each of its steps in turn. The mail server must be able to use
 // the files at each of those points, and the next agent must complete them.
@@ -171,20 +171,20 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 			dir := t.TempDir()
 			clock := &fakeClock{now: testStartTime}
 			f := newTestWriter(t, format, dir, clock)
-			f.fetch = fetchFromItems(before)
+			f.fetchKeys = fakeFetchForFeedItems(before)
 			if err := f.applyChanges(t.Context(), feedPage("", 1, slices.Collect(maps.Values(before))...)); err != nil {
 				t.Fatal(err)
 			}
 			clock.advance(time.Hour)
 			steps, crashStep := 0, ""
-			f.fetch = fetchFromItems(after)
-			f.disk.BeforeStep = func(step string) error {
+			f.fetchKeys = fakeFetchForFeedItems(after)
+			f.outputDir.BeforeStep = func(step string) error {
 				steps++
 				if steps > last {
 					if crashStep == "" {
 						crashStep = step
 					}
-					return errKilled // all later steps fail too, as in a dead process
+					return errSimulatedCrash // all later steps fail too, as in a dead process
 				}
 				return nil
 			}
@@ -199,14 +199,14 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 				break
 			}
 			kills++
-			if !errors.Is(err, errKilled) {
+			if !errors.Is(err, errSimulatedCrash) {
 				t.Fatal(err)
 			}
 			f = newTestWriter(t, format, dir, clock)
-			if f.state.Cursor != "1" {
-				t.Fatalf("%s, killed before step %d (%s): cursor after a restart = %q, want 1", format, last, crashStep, f.state.Cursor)
+			if f.state.FeedCursor != "1" {
+				t.Fatalf("%s, killed before step %d (%s): cursor after a restart = %q, want 1", format, last, crashStep, f.state.FeedCursor)
 			}
-			f.fetch = fetchFromItems(after)
+			f.fetchKeys = fakeFetchForFeedItems(after)
 			if err := f.applyChanges(t.Context(), changes); err != nil {
 				t.Fatal(err)
 			}
@@ -231,15 +231,15 @@ func TestUnusedKeyFilesDeletedAfterGracePeriod(t *testing.T) {
 	old := filepath.Join(dir, keyFileName("send.acme.example", "a1"))
 	for i, selector := range []string{"a1", "a2"} {
 		item := feedItemWithSelectors("acme.example", selector)
-		f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": item})
-		if err := f.applyChanges(t.Context(), feedPage(f.state.Cursor, i+1, item)); err != nil {
+		f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": item})
+		if err := f.applyChanges(t.Context(), feedPage(f.state.FeedCursor, i+1, item)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, step := range []struct {
 		elapsed    time.Duration
 		wantExists bool
-	}{{unusedKeyGracePeriod - time.Minute, true}, {saveInterval, false}} {
+	}{{unusedKeyGracePeriod - time.Minute, true}, {stateSaveInterval, false}} {
 		clock.advance(step.elapsed)
 		if err := f.applyChanges(t.Context(), feedPage("2", 3)); err != nil {
 			t.Fatal(err)
@@ -259,17 +259,17 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, "opendkim", dir, clock)
 	initial := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1")}
-	f.fetch = fetchFromItems(initial)
+	f.fetchKeys = fakeFetchForFeedItems(initial)
 	if err := f.applyChanges(t.Context(), feedPage("", 1, initial["acme.example"], initial["zeta.example"])); err != nil {
 		t.Fatal(err)
 	}
 	clock.advance(time.Hour)
 	next := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2"), "zeta.example": feedItemWithSelectors("zeta.example", "z2")}
-	f.fetch = func(ctx context.Context, from string) (api.SigningDocument, error) {
+	f.fetchKeys = func(ctx context.Context, from string) (api.SigningDocument, error) {
 		if from == "acme.example" {
 			return api.SigningDocument{}, errors.New("the node cannot open the key")
 		}
-		return fetchFromItems(next)(ctx, from)
+		return fakeFetchForFeedItems(next)(ctx, from)
 	}
 	if err := f.applyChanges(t.Context(), feedPage("1", 2, next["acme.example"], next["zeta.example"])); err != nil {
 		t.Fatal(err)
@@ -283,11 +283,11 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 		body, _ := s.get(t, "/metrics", http.StatusOK)
 		return body
 	}
-	f.Name = "mx-1"
+	f.SignerName = "mx-1"
 	if want := fmt.Sprintf("\nauthd_agent_files_timestamp_seconds{server=\"mx-1\"} %d\n", testStartTime.Unix()); !strings.Contains(metrics(), want) {
 		t.Errorf("while a key is missing, the metrics do not contain %q:\n%s", want, metrics())
 	}
-	f.fetch = fetchFromItems(next)
+	f.fetchKeys = fakeFetchForFeedItems(next)
 	if err := f.applyChanges(t.Context(), feedPage("2", 3)); err != nil {
 		t.Fatal(err)
 	}
@@ -304,22 +304,22 @@ func TestReloadRunsAfterTablesAreWritten(t *testing.T) {
 	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, "opendkim", dir, clock)
 	copied := filepath.Join(t.TempDir(), "copy")
-	f.Reload = []string{"/bin/cp", filepath.Join(dir, "SigningTable"), copied}
+	f.ReloadCommand = []string{"/bin/cp", filepath.Join(dir, "SigningTable"), copied}
 	acme := feedItemWithSelectors("acme.example", "a1")
-	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": acme})
+	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": acme})
 	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err != nil {
 		t.Fatal(err)
 	}
 	if text, err := os.ReadFile(copied); err != nil || !strings.Contains(string(text), "\n*@acme.example acme.example\n") {
 		t.Errorf("SigningTable during the reload = %q, %v; want a line for acme.example", text, err)
 	}
-	f.Reload = []string{"/bin/cp", "/nonexistent", copied}
-	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2")})
+	f.ReloadCommand = []string{"/bin/cp", "/nonexistent", copied}
+	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2")})
 	if err := f.applyChanges(t.Context(), feedPage("1", 2, feedItemWithSelectors("acme.example", "a2"))); err == nil || !strings.Contains(err.Error(), "/nonexistent") {
 		t.Errorf("applyChanges() with a failing reload = %v, want the command's error", err)
 	}
-	if f.state.Cursor != "1" {
-		t.Errorf("cursor after a failed reload = %q, want 1 so that the reload is retried", f.state.Cursor)
+	if f.state.FeedCursor != "1" {
+		t.Errorf("cursor after a failed reload = %q, want 1 so that the reload is retried", f.state.FeedCursor)
 	}
 }
 
@@ -330,7 +330,7 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 	acme := feedItemWithSelectors("acme.example", "a1")
 	acme.Selectors[0].Checksum = api.KeyChecksum("new")
 	fetchCount := 0
-	f.fetch = func(context.Context, string) (s api.SigningDocument, err error) {
+	f.fetchKeys = func(context.Context, string) (s api.SigningDocument, err error) {
 		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.Domain, Algorithm: "rsa", Key: api.SecretString(testKey("", "old")), PublicKey: "old"}}
 		fetchCount++
 		if fetchCount > 2 {
@@ -361,21 +361,21 @@ func TestWriteKeyRejectsUnsafeNames(t *testing.T) {
 func TestKeyUsageReportedOnlyAfterReload(t *testing.T) {
 	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
 	var reports []api.KeyUsageReport
-	f.report = func(_ context.Context, in api.KeyUsageReport) error { reports = append(reports, in); return nil }
-	f.Reload = []string{"/bin/false"}
+	f.sendUsageReport = func(_ context.Context, in api.KeyUsageReport) error { reports = append(reports, in); return nil }
+	f.ReloadCommand = []string{"/bin/false"}
 	acme := feedItemWithSelectors("acme.example", "a1")
-	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": acme})
+	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": acme})
 	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err == nil || len(reports) != 0 {
 		t.Fatalf("applyChanges() with a failing reload = %v and sent reports %v, want an error and no reports", err, reports)
 	}
-	f.Reload = nil
+	f.ReloadCommand = nil
 	for i, step := range []struct {
 		item api.FromDomainKeys
 		want []string
 	}{{acme, []string{"a1"}}, {feedItemWithSelectors("acme.example", "a2"), []string{"a2"}}, {api.FromDomainKeys{From: "acme.example"}, nil}} {
-		f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": step.item})
+		f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": step.item})
 		reports = nil
-		if err := f.applyChanges(t.Context(), feedPage(f.state.Cursor, i+1, step.item)); err != nil {
+		if err := f.applyChanges(t.Context(), feedPage(f.state.FeedCursor, i+1, step.item)); err != nil {
 			t.Fatal(err)
 		}
 		if len(reports) != 1 || len(reports[0].Items) != 1 || reports[0].Items[0].Domain != "send.acme.example" || reports[0].Items[0].Selectors == nil || !slices.Equal(reports[0].Items[0].Selectors, step.want) {
@@ -387,8 +387,8 @@ func TestKeyUsageReportedOnlyAfterReload(t *testing.T) {
 // Any customer can cause a change every second, and a mail server accepts no mail while it reloads.
 func TestReloadsAreThrottled(t *testing.T) {
 	f := newTestWriter(t, "opendkim", t.TempDir(), &fakeClock{now: testStartTime})
-	f.Reload = []string{"/bin/true"}
-	f.fetch = func(context.Context, string) (api.SigningDocument, error) { return api.SigningDocument{}, nil }
+	f.ReloadCommand = []string{"/bin/true"}
+	f.fetchKeys = func(context.Context, string) (api.SigningDocument, error) { return api.SigningDocument{}, nil }
 	for _, tt := range []struct {
 		changes      api.SigningChanges
 		wantCooldown bool
@@ -403,7 +403,7 @@ func TestReloadsAreThrottled(t *testing.T) {
 		}
 		if waited := time.Since(startTime) >= time.Second; tt.wantCooldown && !waited {
 			t.Errorf("applyChangesThrottled(%+v) returned at once, want a cooldown after the reload", tt.changes)
-		} else if !tt.wantCooldown && f.reloaded {
+		} else if !tt.wantCooldown && f.lastPageCausedReload {
 			t.Errorf("applyChangesThrottled(%+v) caused a reload, want none", tt.changes)
 		}
 		stop()

@@ -37,13 +37,13 @@ const (
 
 // A keyQuery identifies a sender by its tenant and the domain in From:. If Tenant is empty, the
 // agent's token determines the tenant.
-type keyQuery struct{ Tenant, From string }
+type keyQuery struct{ Tenant, FromDomain string }
 
 // A keySet is a node's answer to a [keyQuery]: the keys that currently sign the sender's mail. It
-// is immutable except for lastUsed.
+// is immutable except for lastRequestedUnix.
 type keySet struct {
 	keyQuery
-	body []byte // an api.SigningDocument encoded as JSON
+	signingJSON []byte // an api.SigningDocument encoded as JSON
 	// fetchedAt is when the set was requested from a node.
 	fetchedAt time.Time
 	// holdPeriod is how long the pool lets mail servers use the keys without confirmation.
@@ -53,28 +53,28 @@ type keySet struct {
 	imported bool
 	// signsRemotely is set if the private keys stay on the nodes, which compute the signatures.
 	signsRemotely bool
-	// domain is the customer domain that signs.
-	domain      string
-	fingerprint string // see keyclient.KeysFingerprint
+	// signingDomain is the customer domain that signs.
+	signingDomain string
+	fingerprint   string // see keyclient.KeysFingerprint
 	// dkimKeys returns the parsed keys in body.
 	dkimKeys func() ([]dkimKey, error)
 	// trackedByFeed is set if the change feed announces changes to these keys. Every successful
 	// read of the feed then confirms the set.
-	trackedByFeed bool
-	lastUsed      atomic.Int64 // when the set was last requested, in Unix seconds
+	trackedByFeed     bool
+	lastRequestedUnix atomic.Int64 // when the set was last requested, in Unix seconds
 }
 
 func newKeySet(q keyQuery, signing api.SigningDocument, fetchedAt time.Time) (*keySet, error) {
 	body, err := json.Marshal(signing)
 	if err != nil {
-		return nil, fmt.Errorf("encoding the keys for %s: %w", q.From, err)
+		return nil, fmt.Errorf("encoding the keys for %s: %w", q.FromDomain, err)
 	}
-	set := &keySet{keyQuery: q, body: body, fetchedAt: fetchedAt, holdPeriod: time.Duration(signing.CacheSeconds) * time.Second, hasKeys: len(signing.Selectors) > 0, signsRemotely: len(signing.Selectors) > 0 && signing.Selectors[0].Key == "", domain: signing.Domain, fingerprint: keyclient.KeysFingerprint(signing), dkimKeys: lazyDKIMKeys(body)}
+	set := &keySet{keyQuery: q, signingJSON: body, fetchedAt: fetchedAt, holdPeriod: time.Duration(signing.CacheSeconds) * time.Second, hasKeys: len(signing.Selectors) > 0, signsRemotely: len(signing.Selectors) > 0 && signing.Selectors[0].Key == "", signingDomain: signing.Domain, fingerprint: keyclient.KeysFingerprint(signing), dkimKeys: lazyDKIMKeys(body)}
 	set.imported = signing.Imported
 	if set.holdPeriod <= 0 {
 		set.holdPeriod = defaultHoldPeriod
 	}
-	set.lastUsed.Store(fetchedAt.Unix())
+	set.lastRequestedUnix.Store(fetchedAt.Unix())
 	return set, nil
 }
 
@@ -91,10 +91,10 @@ type keyStore struct {
 	mu       sync.RWMutex // guards the fields below
 	sets     map[keyQuery]*keySet
 	inFlight map[keyQuery]*keyFetch
-	// lastContact is when the agent last read the change feed, or zero if it never has.
-	lastContact      time.Time
-	lastContactSaved time.Time
-	listInProgress   bool // the feed's initial listing is not complete yet
+	// lastFeedReadAt is when the agent last read the change feed, or zero if it never has.
+	lastFeedReadAt      time.Time
+	lastFeedReadSavedAt time.Time
+	inInitialListing    bool // the feed's initial listing is not complete yet
 }
 
 // newKeyStore returns a store that initially holds the key sets in c.
@@ -114,8 +114,9 @@ func newKeyStore(n *keyclient.FailoverClient, c *diskCache, holdPeriod time.Dura
 // for it.
 type keyFetch struct {
 	done chan struct{}
-	// stale is set if the keys changed after the request was sent. It is guarded by keyStore.mu.
-	stale bool
+	// keysChangedMidFetch is set if the keys changed after the request was sent. It is guarded by
+	// keyStore.mu.
+	keysChangedMidFetch bool
 	// These fields are set before done is closed.
 	result *keySet
 	err    error
@@ -129,13 +130,13 @@ var errNoUsableKey = errors.New("no node answers, and the agent has no unexpired
 func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration, error) {
 	now := s.now()
 	s.mu.RLock()
-	cached, lastContact := s.sets[q], s.lastContact
+	cached, lastContact := s.sets[q], s.lastFeedReadAt
 	s.mu.RUnlock()
 	if cached != nil {
-		if cached.lastUsed.Load() != now.Unix() {
-			cached.lastUsed.Store(now.Unix())
+		if cached.lastRequestedUnix.Load() != now.Unix() {
+			cached.lastRequestedUnix.Store(now.Unix())
 		}
-		age := cached.age(now, lastContact)
+		age := cached.timeSinceConfirmed(now, lastContact)
 		if cached.hasKeys && age < revalidateAge {
 			if now.Sub(cached.fetchedAt) > backgroundRefreshAge {
 				s.startFetch(q)
@@ -143,13 +144,13 @@ func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration,
 			return cached, age, nil
 		}
 	}
-	if cached == nil || !cached.hasKeys || !s.isUsable(cached, now, lastContact) {
+	if cached == nil || !cached.hasKeys || !s.isWithinHoldPeriod(cached, now, lastContact) {
 		cached = s.prefetcher.lookup(q, lastContact)
 	}
-	usable := cached != nil && s.isUsable(cached, now, lastContact)
+	usable := cached != nil && s.isWithinHoldPeriod(cached, now, lastContact)
 	fetch := s.startFetch(q)
-	if usable && s.nodes.Unreachable() {
-		return cached, cached.age(now, lastContact), nil
+	if usable && s.nodes.AllNodesUnreachable() {
+		return cached, cached.timeSinceConfirmed(now, lastContact), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, fetchWaitTimeout)
 	defer cancel()
@@ -164,13 +165,14 @@ func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration,
 	case <-ctx.Done():
 	}
 	if usable {
-		return cached, cached.age(now, lastContact), nil
+		return cached, cached.timeSinceConfirmed(now, lastContact), nil
 	}
 	return nil, 0, errNoUsableKey
 }
 
-// age returns the time since a node last confirmed the key set, directly or through the feed.
-func (k *keySet) age(now, lastContact time.Time) time.Duration {
+// timeSinceConfirmed returns the time since a node last confirmed the key set, directly or through
+// the feed.
+func (k *keySet) timeSinceConfirmed(now, lastContact time.Time) time.Duration {
 	confirmedAt := k.fetchedAt
 	if k.trackedByFeed && lastContact.After(confirmedAt) {
 		confirmedAt = lastContact
@@ -178,10 +180,10 @@ func (k *keySet) age(now, lastContact time.Time) time.Duration {
 	return now.Sub(confirmedAt).Abs() // setting the clock back must not extend a key's life
 }
 
-// isUsable reports whether set is within its hold period, and so may be served while no node
-// answers.
-func (s *keyStore) isUsable(set *keySet, now, lastContact time.Time) bool {
-	return set.age(now, lastContact) <= min(s.holdPeriod, set.holdPeriod)
+// isWithinHoldPeriod reports whether set is within its hold period, and so may be served while no
+// node answers.
+func (s *keyStore) isWithinHoldPeriod(set *keySet, now, lastContact time.Time) bool {
+	return set.timeSinceConfirmed(now, lastContact) <= min(s.holdPeriod, set.holdPeriod)
 }
 
 // startFetch starts fetching the key set for q, or returns the fetch that is already in progress.
@@ -203,7 +205,7 @@ func (s *keyStore) runFetch(q keyQuery, f *keyFetch) {
 	defer close(f.done)
 	for {
 		fetchedAt := s.now()
-		signing, err := s.nodes.SigningKeys(context.Background(), q.Tenant, q.From)
+		signing, err := s.nodes.SigningKeys(context.Background(), q.Tenant, q.FromDomain)
 		var fetched *keySet
 		if err == nil {
 			fetched, err = newKeySet(q, signing, fetchedAt)
@@ -227,8 +229,8 @@ func (s *keyStore) runFetch(q keyQuery, f *keyFetch) {
 func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err error) (finished bool, removed []keyQuery) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f.stale && err == nil {
-		f.stale = false
+	if f.keysChangedMidFetch && err == nil {
+		f.keysChangedMidFetch = false
 		return false, nil
 	}
 	delete(s.inFlight, q)
@@ -237,7 +239,7 @@ func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err err
 	switch {
 	// After any other error, the cached set stays.
 	case err == nil && fetched.hasKeys:
-		fetched.trackedByFeed = !s.lastContact.IsZero()
+		fetched.trackedByFeed = !s.lastFeedReadAt.IsZero()
 		if cached == nil && len(s.sets) >= maxKeySets {
 			removed = append(removed, s.evictOne())
 		}
@@ -252,10 +254,10 @@ func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err err
 	return true, removed
 }
 
-// untrackedCopy returns a copy of k that reading the change feed no longer confirms.
-func (k *keySet) untrackedCopy() *keySet {
-	c := &keySet{keyQuery: k.keyQuery, body: k.body, fetchedAt: k.fetchedAt, holdPeriod: k.holdPeriod, hasKeys: k.hasKeys, signsRemotely: k.signsRemotely, domain: k.domain, fingerprint: k.fingerprint, dkimKeys: k.dkimKeys}
-	c.lastUsed.Store(k.lastUsed.Load())
+// copyUntrackedByFeed returns a copy of k that reading the change feed no longer confirms.
+func (k *keySet) copyUntrackedByFeed() *keySet {
+	c := &keySet{keyQuery: k.keyQuery, signingJSON: k.signingJSON, fetchedAt: k.fetchedAt, holdPeriod: k.holdPeriod, hasKeys: k.hasKeys, signsRemotely: k.signsRemotely, signingDomain: k.signingDomain, fingerprint: k.fingerprint, dkimKeys: k.dkimKeys}
+	c.lastRequestedUnix.Store(k.lastRequestedUnix.Load())
 	return c
 }
 
@@ -266,7 +268,7 @@ func (s *keyStore) evictOne() keyQuery {
 	var oldest *keySet
 	sampled := 0
 	for _, set := range s.sets {
-		if oldest == nil || set.lastUsed.Load() < oldest.lastUsed.Load() {
+		if oldest == nil || set.lastRequestedUnix.Load() < oldest.lastRequestedUnix.Load() {
 			oldest = set
 		}
 		sampled++

@@ -22,15 +22,15 @@ import (
 	"authd/zone/zonetest"
 )
 
-// A rotatingNode is a fake node that changes its keys as soon as the agent has caught up, so the
-// agent is always writing files.
-type rotatingNode struct {
-	mu         sync.Mutex
-	generation int
-	stopped    bool // no more changes
-	items      map[string]api.FromDomainKeys
-	changedIn  map[string]int // the generation of each domain's last change
-	cursors    chan string    // receives the cursor of each feed request
+// A fakeRotatingNode is a fake node that changes its keys as soon as the agent has caught up, so
+// the agent is always writing files.
+type fakeRotatingNode struct {
+	mu                       sync.Mutex
+	generation               int
+	stopped                  bool // no more changes
+	feedItemsByDomain        map[string]api.FromDomainKeys
+	changeGenerationByDomain map[string]int // the generation of each domain's last change
+	requestedCursors         chan string    // receives the cursor of each feed request
 }
 
 const (
@@ -38,38 +38,38 @@ const (
 	numTransientDomains = 3 // domains that are added and removed
 )
 
-func newRotatingNode() *rotatingNode {
-	n := &rotatingNode{items: map[string]api.FromDomainKeys{}, changedIn: map[string]int{}, cursors: make(chan string, 1)}
+func newRotatingNode() *fakeRotatingNode {
+	n := &fakeRotatingNode{feedItemsByDomain: map[string]api.FromDomainKeys{}, changeGenerationByDomain: map[string]int{}, requestedCursors: make(chan string, 1)}
 	for i := range numStableDomains {
-		n.rotate(stableDomain(i))
+		n.rotate(nthStableDomain(i))
 	}
 	return n
 }
 
-func stableDomain(i int) string { return fmt.Sprintf("stays%d.example", i) }
+func nthStableDomain(i int) string { return fmt.Sprintf("stays%d.example", i) }
 
-func (n *rotatingNode) rotate(from string) {
-	n.items[from] = feedItemWithSelectors(from, "s"+strconv.Itoa(n.generation))
-	n.changedIn[from] = n.generation
+func (n *fakeRotatingNode) rotate(from string) {
+	n.feedItemsByDomain[from] = feedItemWithSelectors(from, "s"+strconv.Itoa(n.generation))
+	n.changeGenerationByDomain[from] = n.generation
 }
 
 // advance starts the next generation by changing some keys.
-func (n *rotatingNode) advance() {
+func (n *fakeRotatingNode) advance() {
 	n.generation++
 	for range 2 {
-		n.rotate(stableDomain(rand.IntN(numStableDomains)))
+		n.rotate(nthStableDomain(rand.IntN(numStableDomains)))
 	}
 	transient := fmt.Sprintf("comes%d.example", rand.IntN(numTransientDomains))
-	if len(n.items[transient].Selectors) == 0 {
+	if len(n.feedItemsByDomain[transient].Selectors) == 0 {
 		n.rotate(transient)
 	} else {
-		n.items[transient] = api.FromDomainKeys{From: transient}
-		n.changedIn[transient] = n.generation
+		n.feedItemsByDomain[transient] = api.FromDomainKeys{From: transient}
+		n.changeGenerationByDomain[transient] = n.generation
 	}
 }
 
-// stop ends the changes and returns the final cursor.
-func (n *rotatingNode) stop() string {
+// stopRotating ends the changes and returns the final cursor.
+func (n *fakeRotatingNode) stopRotating() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.stopped = true
@@ -77,11 +77,11 @@ func (n *rotatingNode) stop() string {
 }
 
 // currentSelectors returns the selector of each domain that signs.
-func (n *rotatingNode) currentSelectors() map[string]string {
+func (n *fakeRotatingNode) currentSelectors() map[string]string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := map[string]string{}
-	for from, item := range n.items {
+	for from, item := range n.feedItemsByDomain {
 		if len(item.Selectors) > 0 {
 			out[from] = item.Selectors[0].Selector
 		}
@@ -89,7 +89,7 @@ func (n *rotatingNode) currentSelectors() map[string]string {
 	return out
 }
 
-func (n *rotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (n *fakeRotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	var reply any
@@ -99,7 +99,7 @@ func (n *rotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case from == "changes":
 		after := r.URL.Query().Get("after")
 		select {
-		case n.cursors <- after:
+		case n.requestedCursors <- after:
 		default:
 		}
 		if after == strconv.Itoa(n.generation) && !n.stopped {
@@ -107,14 +107,14 @@ func (n *rotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		page := api.SigningChanges{Items: []api.FromDomainKeys{}, Next: strconv.Itoa(n.generation), First: after == "", Complete: true}
 		cursor, _ := strconv.Atoi(after)
-		for name, item := range n.items {
-			if n.changedIn[name] > cursor || page.First {
+		for name, item := range n.feedItemsByDomain {
+			if n.changeGenerationByDomain[name] > cursor || page.First {
 				page.Items = append(page.Items, item)
 			}
 		}
 		reply = page
 	default:
-		s, _ := fetchFromItems(n.items)(r.Context(), from)
+		s, _ := fakeFetchForFeedItems(n.feedItemsByDomain)(r.Context(), from)
 		reply = api.VaultSigningReply{Data: s}
 	}
 	_ = json.NewEncoder(w).Encode(reply) // the agent may have been killed
@@ -128,7 +128,7 @@ const agentConfigEnv = "AUTHD_TEST_AGENT"
 // the mail server must be able to use the files, and the next agent must resume from them.
 func TestFilesUsableAfterRandomKills(t *testing.T) {
 	if config := os.Getenv(agentConfigEnv); config != "" {
-		t.Fatal(Run(t.Context(), Options{Config: config, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}))
+		t.Fatal(Run(t.Context(), Options{ConfigPath: config, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}))
 	}
 	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
 	for _, format := range slices.Sorted(maps.Keys(tableFormats)) {
@@ -173,7 +173,7 @@ func testRandomKills(t *testing.T, format, opendkim string) {
 	if midUpdate < kills/20 {
 		t.Errorf("%d of %d kills interrupted an update, want at least one in twenty", midUpdate, kills)
 	}
-	last := n.stop()
+	last := n.stopRotating()
 	runAgentUntil(t, n, config, func(after string) bool { return after == last })
 	if got := selectorsInTables(t, format, dir); !maps.Equal(got, n.currentSelectors()) {
 		t.Errorf("the last agent wrote %v, want %v", got, n.currentSelectors())
@@ -183,8 +183,8 @@ func testRandomKills(t *testing.T, format, opendkim string) {
 // firstUnsignedDomain returns a stable domain that has no selector, or "" if there is none.
 func firstUnsignedDomain(selectors map[string]string) string {
 	for i := range numStableDomains {
-		if selectors[stableDomain(i)] == "" {
-			return stableDomain(i)
+		if selectors[nthStableDomain(i)] == "" {
+			return nthStableDomain(i)
 		}
 	}
 	return ""
@@ -192,10 +192,10 @@ func firstUnsignedDomain(selectors map[string]string) string {
 
 // runAgentUntil starts an agent process, and kills it once it sends a feed request whose cursor
 // satisfies shouldKill.
-func runAgentUntil(t *testing.T, n *rotatingNode, config string, shouldKill func(after string) bool) {
+func runAgentUntil(t *testing.T, n *fakeRotatingNode, config string, shouldKill func(after string) bool) {
 	t.Helper()
 	select {
-	case <-n.cursors:
+	case <-n.requestedCursors:
 		// Discard a cursor from the previous agent.
 	default:
 	}
@@ -210,7 +210,7 @@ func runAgentUntil(t *testing.T, n *rotatingNode, config string, shouldKill func
 	go func() { exited <- cmd.Wait() }()
 	for {
 		select {
-		case after := <-n.cursors:
+		case after := <-n.requestedCursors:
 			if !shouldKill(after) {
 				continue
 			}

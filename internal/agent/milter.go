@@ -21,18 +21,18 @@ import (
 
 // milterConfig is the [milter] section of the configuration file.
 type milterConfig struct {
-	Listen   []string `toml:"listen"`
-	Networks []string `toml:"networks"`
-	Logins   []string `toml:"logins"`
+	Listen          []string `toml:"listen"`
+	TrustedNetworks []string `toml:"networks"`
+	TrustedLogins   []string `toml:"logins"`
 }
 
 func (c *milterConfig) validate() error {
 	for _, l := range c.Listen {
-		if err := validateListenAddress(l, "127.0.0.1:8891", "the milter signs mail for any client that reaches it"); err != nil {
+		if err := validateLocalListenAddress(l, "127.0.0.1:8891", "the milter signs mail for any client that reaches it"); err != nil {
 			return fmt.Errorf("listen: %w", err)
 		}
 	}
-	if len(c.Listen) == 0 && len(c.Networks)+len(c.Logins) > 0 {
+	if len(c.Listen) == 0 && len(c.TrustedNetworks)+len(c.TrustedLogins) > 0 {
 		return errors.New("listen: missing: want an address for the mail server, such as 127.0.0.1:8891")
 	}
 	_, err := c.parseNetworks()
@@ -41,7 +41,7 @@ func (c *milterConfig) validate() error {
 
 // parseNetworks parses c.Networks, whose entries are CIDR prefixes or single addresses.
 func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
-	for _, text := range c.Networks {
+	for _, text := range c.TrustedNetworks {
 		network, err := netip.ParsePrefix(text)
 		if ip, addrErr := netip.ParseAddr(text); addrErr == nil {
 			network = netip.PrefixFrom(ip, ip.BitLen())
@@ -61,31 +61,31 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 // A mailFilter signs mail for a mail server that speaks the milter protocol, such as Postfix or
 // Sendmail.
 type mailFilter struct {
-	store         *keyStore
-	networks      []netip.Prefix
-	trustedLogins []string // the platform's own logins, which may use any From: address
-	logger        *slog.Logger
-	approvals     approvalCache
+	store              *keyStore
+	trustedNetworks    []netip.Prefix
+	trustedLogins      []string // the platform's own logins, which may use any From: address
+	logger             *slog.Logger
+	alignmentApprovals alignmentApprovalCache
 
-	signed, unavailable atomic.Uint64 // numbers of messages signed, and deferred because no node answered
+	numSigned, numDeferredUnavailable atomic.Uint64 // numbers of messages signed, and deferred because no node answered
 }
 
 // maxMilterConns limits concurrent milter connections. Further connections wait. Postfix opens one
 // per SMTP client, and by default has at most 100 clients.
 const maxMilterConns = 1000
 
-// skippedProtocolSteps are the milter events and replies that the agent does not need.
-const skippedProtocolSteps = milter.OptNoHelo | milter.OptNoRcptTo | milter.OptNoData | milter.OptNoUnknown |
+// skippedMilterSteps are the milter events and replies that the agent does not need.
+const skippedMilterSteps = milter.OptNoHelo | milter.OptNoRcptTo | milter.OptNoData | milter.OptNoUnknown |
 	milter.OptNoConnReply | milter.OptNoHeaderReply | milter.OptNoEOHReply | milter.OptNoBodyReply
 
 func (f *mailFilter) newServer() *milter.Server {
-	return milter.NewServer(milter.WithAction(milter.OptAddHeader), milter.WithProtocol(skippedProtocolSteps), milter.WithNegotiationCallback(negotiate),
+	return milter.NewServer(milter.WithAction(milter.OptAddHeader), milter.WithProtocol(skippedMilterSteps), milter.WithNegotiationCallback(negotiateMilterOptions),
 		milter.WithMilter(func() milter.Milter { return &milterSession{filter: f} }))
 }
 
-// negotiate accepts whichever protocol options the mail server offers. The library's default would
-// reject old mail servers that lack some of them.
-func negotiate(version, maxVersion uint32, offeredActions, wantedActions milter.OptAction, offeredProtocol, wantedProtocol milter.OptProtocol, size milter.DataSize) (uint32, milter.OptAction, milter.OptProtocol, milter.DataSize, error) {
+// negotiateMilterOptions accepts whichever protocol options the mail server offers. The library's
+// default would reject old mail servers that lack some of them.
+func negotiateMilterOptions(version, maxVersion uint32, offeredActions, wantedActions milter.OptAction, offeredProtocol, wantedProtocol milter.OptProtocol, size milter.DataSize) (uint32, milter.OptAction, milter.OptProtocol, milter.DataSize, error) {
 	if offeredActions&wantedActions != wantedActions {
 		return 0, 0, 0, 0, errors.New("the mail server does not allow milters to add header fields")
 	}
@@ -93,12 +93,12 @@ func negotiate(version, maxVersion uint32, offeredActions, wantedActions milter.
 }
 
 func (f *mailFilter) wrapListener(l net.Listener) net.Listener {
-	return &packetListener{Listener: netutil.LimitListener(l, maxMilterConns), busyTimeout: milterBusyTimeout, idleTimeout: milterIdleTimeout, logger: f.logger}
+	return &validatingMilterListener{Listener: netutil.LimitListener(l, maxMilterConns), midMessageTimeout: milterMidMessageTimeout, idleTimeout: milterIdleTimeout, logger: f.logger}
 }
 
-// checkToken returns an error if the agent's token requires each request to name a tenant. The
-// milter protocol cannot carry that information.
-func (f *mailFilter) checkToken(ctx context.Context) error {
+// checkTokenNeedsNoTenant returns an error if the agent's token requires each request to name a
+// tenant. The milter protocol cannot carry that information.
+func (f *mailFilter) checkTokenNeedsNoTenant(ctx context.Context) error {
 	_, err := f.store.nodes.SigningKeys(ctx, "", "authd.invalid") // a reserved name (RFC 2606)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNoSender {
 		return fmt.Errorf("milter: %w", keyclient.ErrTokenRequiresTenant)
@@ -136,7 +136,7 @@ func (f *mailFilter) isTrustedLogin(login string) bool {
 // neither if authd does not know the domain or q.Tenant does not own it. That is normal for the
 // mail server's own messages.
 func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
-	from := q.From
+	from := q.FromDomain
 	set, _, err := f.store.get(context.Background(), q)
 	if err == nil && !set.hasKeys && set.imported {
 		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is limited. Rotate the key, or use a token that is not limited to a tenant or to pools", "from", from)
@@ -163,7 +163,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 		}
 		return nil, nil
 	}
-	f.unavailable.Add(1)
+	f.numDeferredUnavailable.Add(1)
 	return nil, &smtpRejection{smtpTempFail, "4.7.0 The DKIM key of " + from + " is not available now. Try again later."}
 }
 
@@ -175,7 +175,7 @@ func (f *mailFilter) attachRemoteSigners(q keyQuery, keys []dkimKey) (remote []d
 		return keyclient.CallWithFailover(ctx, f.store.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.SignResponse, error) { return c.SignDigest(ctx, m) })
 	}
 	for _, k := range keys {
-		if k.private, err = k.remote.RemoteSigner(q.From, sign); err != nil {
+		if k.private, err = k.remoteKey.RemoteSigner(q.FromDomain, sign); err != nil {
 			return nil, err
 		}
 		remote = append(remote, k)
@@ -226,7 +226,7 @@ func (f *mailFilter) isTrustedClient(host, address string, m milter.Macros) bool
 			return true
 		}
 	}
-	return ip.IsLoopback() || slices.ContainsFunc(f.networks, func(n netip.Prefix) bool { return n.Contains(ip) })
+	return ip.IsLoopback() || slices.ContainsFunc(f.trustedNetworks, func(n netip.Prefix) bool { return n.Contains(ip) })
 }
 
 func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.Response, error) {
@@ -236,7 +236,7 @@ func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.
 	if !s.trustedClient && s.login == "" {
 		return milter.RespAccept, nil
 	}
-	s.header = &mailHeader{count: map[string]int{}}
+	s.header = &mailHeader{fieldCountByName: map[string]int{}}
 	return milter.RespContinue, nil
 }
 
@@ -272,13 +272,13 @@ func (s *milterSession) Headers(milter.Modifier) (*milter.Response, error) {
 // selectKeys returns the keys for the current message, or the reason to reject it.
 func (s *milterSession) selectKeys() ([]dkimKey, *smtpRejection) {
 	if !s.filter.isTrustedLogin(s.login) {
-		return s.filter.tenantKeys(s.login, s.header, s.mailFrom)
+		return s.filter.keysForTenantMessage(s.login, s.header, s.mailFrom)
 	}
 	from, rejection := s.header.authorDomain()
 	if rejection != nil {
 		return nil, rejection
 	}
-	return s.filter.keysFor(keyQuery{From: from})
+	return s.filter.keysFor(keyQuery{FromDomain: from})
 }
 
 // maxTrailingSpaceBytes limits a run of blank lines in a body. The DKIM library buffers such lines,
@@ -324,7 +324,7 @@ func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error
 			return nil, err
 		}
 	}
-	s.filter.signed.Add(1)
+	s.filter.numSigned.Add(1)
 	return milter.RespAccept, nil
 }
 

@@ -16,20 +16,20 @@ const (
 	// maxLoginLength is the length of the longest login that nodes accept. Tenant IDs are much
 	// shorter.
 	maxLoginLength = 255
-	// maxApprovals bounds the memory for approvals, which take less than 1 KB each.
-	maxApprovals = 100_000
+	// maxAlignmentApprovals bounds the memory for approvals, which take less than 1 KB each.
+	maxAlignmentApprovals = 100_000
 )
 
 // A tenantSender identifies the sender of a message from a tenant's login.
 type tenantSender struct {
-	tenant   string
-	from     string // the domain in From:
-	mailFrom string // the domain in MAIL FROM, or "" for the null sender
+	tenant         string
+	fromDomain     string // the domain in From:
+	envelopeDomain string // the domain in MAIL FROM, or "" for the null sender
 }
 
-// tenantKeys returns the keys for a message from a tenant's login, or the reason to reject it. It
-// returns neither if no tenant has a domain that aligns with the message.
-func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath string) ([]dkimKey, *smtpRejection) {
+// keysForTenantMessage returns the keys for a message from a tenant's login, or the reason to
+// reject it. It returns neither if no tenant has a domain that aligns with the message.
+func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reversePath string) ([]dkimKey, *smtpRejection) {
 	from, rejection := header.tenantAuthorDomain()
 	if rejection != nil {
 		return nil, rejection
@@ -38,7 +38,7 @@ func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath st
 	if !ok {
 		return nil, &smtpRejection{smtpPermFail, "5.1.7 MAIL FROM must be empty, or a plain address such as bounces@customer.example. Write an international domain in its xn-- form."}
 	}
-	m := tenantSender{tenant: login, from: from, mailFrom: mailFrom}
+	m := tenantSender{tenant: login, fromDomain: from, envelopeDomain: mailFrom}
 	if len(login) > maxLoginLength {
 		m.tenant = ""
 	}
@@ -48,7 +48,7 @@ func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath st
 	case api.AlignmentUnknown:
 		return nil, nil
 	case api.AlignmentOwn:
-		keys, rejection := f.keysFor(keyQuery{Tenant: m.tenant, From: from})
+		keys, rejection := f.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
 			f.logger.Warn("mail is rejected: the agent's token gets no key for the tenant's domain", "login", m.tenant, "from", from)
 			rejection = &smtpRejection{smtpPermFail, "5.7.1 This mail server cannot sign for " + from + "."}
@@ -62,7 +62,7 @@ func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath st
 			"login", m.tenant, "domain", foreignDomain)
 		return nil, &smtpRejection{smtpPermFail, "5.7.1 Your login may not send as " + foreignDomain + "."}
 	}
-	f.unavailable.Add(1)
+	f.numDeferredUnavailable.Add(1)
 	f.logger.Warn("mail is deferred: cannot check whether the login may use the domain", "login", m.tenant, "from", from, "error", err)
 	return nil, &smtpRejection{smtpTempFail, "4.7.0 The sender cannot be checked now. Try again later."}
 }
@@ -98,18 +98,18 @@ func envelopeDomain(address string) (domain string, ok bool) {
 // forgery, because approved mail leaves only with the tenant's own signature.
 func (f *mailFilter) checkAlignment(m tenantSender) (api.AlignmentResult, error) {
 	nodes, now := f.store.nodes, f.store.now()
-	approved := f.approvals.has(m, now.Add(-f.store.holdPeriod))
-	if approved && nodes.Unreachable() {
+	approved := f.alignmentApprovals.isApprovedSince(m, now.Add(-f.store.holdPeriod))
+	if approved && nodes.AllNodesUnreachable() {
 		return api.AlignmentOwn, nil
 	}
 	reply, err := keyclient.CallWithFailover(context.Background(), nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.Alignment, error) {
-		return c.CheckAlignment(ctx, m.tenant, m.from, m.mailFrom)
+		return c.CheckAlignment(ctx, m.tenant, m.fromDomain, m.envelopeDomain)
 	})
 	switch {
 	case err == nil && reply.Result == api.AlignmentOwn:
-		f.approvals.add(m, now)
+		f.alignmentApprovals.add(m, now)
 	case err == nil || keyclient.IsRejected(err):
-		f.approvals.remove(m)
+		f.alignmentApprovals.remove(m)
 	case approved:
 		return api.AlignmentOwn, nil
 	}
@@ -119,15 +119,15 @@ func (f *mailFilter) checkAlignment(m tenantSender) (api.AlignmentResult, error)
 	return reply.Result, nil
 }
 
-// An approvalCache records when a node last confirmed that a sender uses its own domain. The zero
-// value is empty and ready to use.
-type approvalCache struct {
+// An alignmentApprovalCache records when a node last confirmed that a sender uses its own domain.
+// The zero value is empty and ready to use.
+type alignmentApprovalCache struct {
 	mu         sync.Mutex // guards approvedAt
 	approvedAt map[tenantSender]time.Time
 }
 
-// has reports whether m was approved after since.
-func (c *approvalCache) has(m tenantSender, since time.Time) bool {
+// isApprovedSince reports whether m was approved after since.
+func (c *alignmentApprovalCache) isApprovedSince(m tenantSender, since time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	at, ok := c.approvedAt[m]
@@ -135,23 +135,23 @@ func (c *approvalCache) has(m tenantSender, since time.Time) bool {
 }
 
 // add records an approval. If there are too many, it drops an arbitrary one.
-func (c *approvalCache) add(m tenantSender, now time.Time) {
+func (c *alignmentApprovalCache) add(m tenantSender, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.approvedAt == nil {
 		c.approvedAt = map[tenantSender]time.Time{}
 	}
-	if _, ok := c.approvedAt[m]; !ok && len(c.approvedAt) >= maxApprovals {
+	if _, ok := c.approvedAt[m]; !ok && len(c.approvedAt) >= maxAlignmentApprovals {
 		for old := range c.approvedAt {
 			delete(c.approvedAt, old)
 			break
 		}
 	}
 	// The strings may be parts of a large header, which must not stay in memory.
-	c.approvedAt[tenantSender{strings.Clone(m.tenant), strings.Clone(m.from), strings.Clone(m.mailFrom)}] = now
+	c.approvedAt[tenantSender{strings.Clone(m.tenant), strings.Clone(m.fromDomain), strings.Clone(m.envelopeDomain)}] = now
 }
 
-func (c *approvalCache) remove(m tenantSender) {
+func (c *alignmentApprovalCache) remove(m tenantSender) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.approvedAt, m)

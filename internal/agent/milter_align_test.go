@@ -11,24 +11,24 @@ import (
 
 func TestMilterChecksTenantLogins(t *testing.T) {
 	env := startMilter(t, nil)
-	env.cluster.signing["shop/"+acme] = env.cluster.signing[acme]
-	env.cluster.signing["shop/new.example"] = env.cluster.signing["new.example"]
+	env.cluster.signingDocsByDomain["shop/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
+	env.cluster.signingDocsByDomain["shop/new.example"] = env.cluster.signingDocsByDomain["new.example"]
 	env.cluster.alignments = map[tenantSender]api.AlignmentResult{
-		{"shop", acme, acme}:                      api.AlignmentOwn,
-		{"shop", acme, ""}:                        api.AlignmentOwn,
-		{"shop", "new.example", ""}:               api.AlignmentOwn,
-		{"shop", "other-pool.example", ""}:        api.AlignmentOwn,
-		{"shop", "other.example", ""}:             api.AlignmentUnknown,
-		{"shop", acme, "bank.example"}:            api.AlignmentForeignMailFrom,
-		{"shop", acme, "xn--bcher-kva.example"}:   api.AlignmentForeignMailFrom,
-		{"shop", "from-a-later-node.example", ""}: "quarantine",
+		{"shop", sampleFromDomain, sampleFromDomain}:        api.AlignmentOwn,
+		{"shop", sampleFromDomain, ""}:                      api.AlignmentOwn,
+		{"shop", "new.example", ""}:                         api.AlignmentOwn,
+		{"shop", "other-pool.example", ""}:                  api.AlignmentOwn,
+		{"shop", "other.example", ""}:                       api.AlignmentUnknown,
+		{"shop", sampleFromDomain, "bank.example"}:          api.AlignmentForeignMailFrom,
+		{"shop", sampleFromDomain, "xn--bcher-kva.example"}: api.AlignmentForeignMailFrom,
+		{"shop", "from-a-later-node.example", ""}:           "quarantine",
 	}
 	// check sends a message. The result must start with want, which is "signed", "unsigned" or an
 	// SMTP reply.
 	check := func(login, from, mailFrom, want string) {
 		t.Helper()
 		env.mailFrom = mailFrom
-		message, got := env.deliver(t, smtpClient{"unknown", "198.51.100.1", login, "", milter.FamilyInet}, typicalHeader(from), "x\r\n")
+		message, got := env.passThroughMilter(t, smtpClient{"unknown", "198.51.100.1", login, "", milter.FamilyInet}, typicalHeader(from), "x\r\n")
 		if got == "" {
 			got = "unsigned"
 			if signers, _ := env.verify(message); len(signers) > 0 {
@@ -39,30 +39,30 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 			t.Errorf("login %.20q, From %s, MAIL FROM <%s>: got %q, want %q", login, from, mailFrom, got, want)
 		}
 	}
-	check("shop", acme, "b@"+acme, "signed")
-	check("shop", acme, "", "signed")
+	check("shop", sampleFromDomain, "b@"+sampleFromDomain, "signed")
+	check("shop", sampleFromDomain, "", "signed")
 	check("shop", "other.example", "", "unsigned")
 	check("shop", "new.example", "", "451 4.7.0 new.example cannot send yet")
 	check("shop", "other-pool.example", "", "550 5.7.1 This mail server cannot sign")
 	check("shop", "from-a-later-node.example", "", "451")
 	check("shop", "bank.example", "", "550 5.7.1 Your login may not send as bank.example.")
-	check("shop", acme, "b@Bank.Example.", "550 5.7.1 Your login may not send as bank.example.")
-	check("shop", acme, "b@Bücher.example", "550 5.7.1 Your login may not send as xn--bcher-kva.example.")
-	check("shop", acme, "b", "550 5.1.7")
+	check("shop", sampleFromDomain, "b@Bank.Example.", "550 5.7.1 Your login may not send as bank.example.")
+	check("shop", sampleFromDomain, "b@Bücher.example", "550 5.7.1 Your login may not send as xn--bcher-kva.example.")
+	check("shop", sampleFromDomain, "b", "550 5.1.7")
 	check("shop", "localhost", "", "550 5.6.0")
-	check("../shop", acme, "", "550 5.7.1")
-	check(strings.Repeat("x", 1000), acme, "", "550 5.7.1")
+	check("../shop", sampleFromDomain, "", "550 5.7.1")
+	check(strings.Repeat("x", 1000), sampleFromDomain, "", "550 5.7.1")
 
 	// While the nodes are down, only previously approved senders pass, and only for the hold
 	// period.
 	env.cluster.setDown(true, "one", "two")
-	check("shop", acme, "b@"+acme, "signed")
+	check("shop", sampleFromDomain, "b@"+sampleFromDomain, "signed")
 	check("shop", "other.example", "", "451")
 	check("shop", "bank.example", "", "451")
-	check("shop", acme, "b@bank.example", "451")
-	check("thief", acme, "b@"+acme, "451")
+	check("shop", sampleFromDomain, "b@bank.example", "451")
+	check("thief", sampleFromDomain, "b@"+sampleFromDomain, "451")
 	env.clock.advance(defaultHoldPeriod + 1)
-	check("shop", acme, "b@"+acme, "451")
+	check("shop", sampleFromDomain, "b@"+sampleFromDomain, "451")
 }
 
 var envelopeTests = []struct{ address, want string }{

@@ -8,25 +8,25 @@ import (
 	"golang.org/x/net/idna"
 )
 
-// maxTenantFromBytes limits a tenant's From: field. Mail servers break lines of more than 998 bytes
-// after the milter has seen them, and a break inside the address would shorten its domain.
-const maxTenantFromBytes = 900
+// maxTenantFromFieldBytes limits a tenant's From: field. Mail servers break lines of more than 998
+// bytes after the milter has seen them, and a break inside the address would shorten its domain.
+const maxTenantFromFieldBytes = 900
 
 // The grammar of a tenant's From: field is a subset of the mailbox of RFC 5322, section 3.4. It
 // leaves out the forms on which parsers disagree: lists, groups, routes, quoted local parts, domain
 // literals, nested comments, and comments or white space in or after the address.
 const (
-	// nameChar is atext, a dot, white space, or a non-ASCII character in any encoding.
-	nameChar   = `[^\x00-\x08\x0a-\x1f\x7f()<>\[\]:;@\\,"]`
-	quotedName = `"(?:[^\x00-\x08\x0a-\x1f\x7f"\\]|\\[ -~])*"`
-	// localAtom lacks % and !, which some mail servers rewrite as routes.
-	localAtom   = "[\\pL\\pM\\pN#$&'*+/=?^_`{|}~-]+"
-	domainLabel = `[\pL\pM\pN_-]+`
+	// displayNameCharExpr is atext, a dot, white space, or a non-ASCII character in any encoding.
+	displayNameCharExpr   = `[^\x00-\x08\x0a-\x1f\x7f()<>\[\]:;@\\,"]`
+	quotedDisplayNameExpr = `"(?:[^\x00-\x08\x0a-\x1f\x7f"\\]|\\[ -~])*"`
+	// localPartAtomExpr lacks % and !, which some mail servers rewrite as routes.
+	localPartAtomExpr = "[\\pL\\pM\\pN#$&'*+/=?^_`{|}~-]+"
+	domainLabelExpr   = `[\pL\pM\pN_-]+`
 )
 
 var (
-	displayNamePattern = regexp.MustCompile(`^(?:` + nameChar + `|` + quotedName + `|\(` + nameChar + `*\))*$`)
-	addressPattern     = regexp.MustCompile(`^` + localAtom + `(?:\.` + localAtom + `)*@` + domainLabel + `(?:\.` + domainLabel + `)*$`)
+	displayNamePattern = regexp.MustCompile(`^(?:` + displayNameCharExpr + `|` + quotedDisplayNameExpr + `|\(` + displayNameCharExpr + `*\))*$`)
+	addressPattern     = regexp.MustCompile(`^` + localPartAtomExpr + `(?:\.` + localPartAtomExpr + `)*@` + domainLabelExpr + `(?:\.` + domainLabelExpr + `)*$`)
 	encodedWordPattern = regexp.MustCompile(`=\?[\w*-]+\?[BbQq]\?[^?"\\<>() \t]*\?=`)
 )
 
@@ -38,7 +38,7 @@ func (h *mailHeader) tenantAuthorDomain() (domain string, rejection *smtpRejecti
 	if rejection != nil {
 		return "", rejection
 	}
-	if h.hasStrayBreak {
+	if h.hasStrayLineBreak {
 		return "", &smtpRejection{smtpPermFail, "5.6.0 A header field contains a bare CR or LF. End each line with CRLF."}
 	}
 	domain, ok := mailboxDomain(from)
@@ -52,7 +52,7 @@ func (h *mailHeader) tenantAuthorDomain() (domain string, rejection *smtpRejecti
 // mailboxDomain returns the domain in the unfolded value of a From: field, in ASCII. It reports
 // false unless the value has the form "address" or "name <address>".
 func mailboxDomain(from string) (domain string, ok bool) {
-	if len(from) > maxTenantFromBytes {
+	if len(from) > maxTenantFromFieldBytes {
 		return "", false
 	}
 	address := strings.Trim(from, " \t")
@@ -93,9 +93,9 @@ func isDisplayName(name string) bool {
 	return displayNamePattern.MatchString(name)
 }
 
-// hasStrayBreak reports whether a field's value has a CR or LF that is not part of a fold. Some
+// hasStrayLineBreak reports whether a field's value has a CR or LF that is not part of a fold. Some
 // receivers begin a new field there, which could be a second From:.
-func hasStrayBreak(value string) bool {
+func hasStrayLineBreak(value string) bool {
 	for {
 		i := strings.IndexAny(value, "\r\n")
 		if i < 0 {

@@ -66,27 +66,27 @@ func TestMailboxDomain(t *testing.T) {
 
 func TestMilterRejectsAmbiguousAuthor(t *testing.T) {
 	env := startMilter(t, nil)
-	env.cluster.signing["shop/"+acme] = env.cluster.signing[acme]
-	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", acme, ""}: api.AlignmentOwn}
+	env.cluster.signingDocsByDomain["shop/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", sampleFromDomain, ""}: api.AlignmentOwn}
 	env.mailFrom = ""
-	ownAddress := "<a@" + acme + ">"
+	ownAddress := "<a@" + sampleFromDomain + ">"
 	for _, tt := range []struct{ from, other, want string }{
 		{"\"Doe, Jane\"\r\n\t" + ownAddress, "a\n b", ""},
 		{`"` + ownAddress + ` (" <ceo@bank.example>)`, "", "550 5.6.0 From: must be one plain address"},
-		{"ceo@" + acme + "(x).bank.example, " + ownAddress, "", "550 5.6.0 From: must be one plain address"},
+		{"ceo@" + sampleFromDomain + "(x).bank.example, " + ownAddress, "", "550 5.6.0 From: must be one plain address"},
 		{"\"\rFrom: ceo@bank.example\rX: \" " + ownAddress, "", "550 5.6.0 A header field contains a bare CR"},
 		{ownAddress, "a\rFrom: ceo@bank.example", "550 5.6.0 A header field contains a bare CR"},
 	} {
 		fields := []headerField{{"X-Other", " " + tt.other}, {"From", " " + tt.from}}
-		_, got := env.deliver(t, smtpClient{"unknown", "198.51.100.1", "shop", "", milter.FamilyInet}, fields, "x\r\n")
+		_, got := env.passThroughMilter(t, smtpClient{"unknown", "198.51.100.1", "shop", "", milter.FamilyInet}, fields, "x\r\n")
 		if !strings.HasPrefix(got, tt.want) || (got == "") != (tt.want == "") {
-			t.Errorf("deliver(%q) = %q, want %q", fields, got, tt.want)
+			t.Errorf("passThroughMilter(%q) = %q, want %q", fields, got, tt.want)
 		}
 	}
 }
 
-// generateFrom returns a well-formed From: value with up to five hostile insertions.
-func generateFrom(r *rand.Rand) string {
+// randomHostileFromValue returns a well-formed From: value with up to five hostile insertions.
+func randomHostileFromValue(r *rand.Rand) string {
 	pick := func(s ...string) string { return s[r.IntN(len(s))] }
 	parts := []string{pick("", "Jane ", `"Doe, Jane" `), "<", "a", "@", "evil.example", ">"}
 	switch r.IntN(4) {
@@ -104,9 +104,9 @@ func generateFrom(r *rand.Rand) string {
 	return strings.Join(parts, "")
 }
 
-// fromOracle reads From: values as JSON. For each, it writes the domains that Python's two address
-// parsers find. A parser that fails finds none.
-const fromOracle = `
+// pythonFromParserScript reads From: values as JSON. For each, it writes the domains that Python's
+// two address parsers find. A parser that fails finds none.
+const pythonFromParserScript = `
 import email.policy, email.utils, json, sys
 def modern(value):
     try:
@@ -124,7 +124,7 @@ func TestMailboxDomainAgreesWithPython(t *testing.T) {
 	seen := map[string]bool{}
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 100_000 {
-		from := generateFrom(r)
+		from := randomHostileFromValue(r)
 		if _, ok := mailboxDomain(from); ok && !seen[from] {
 			seen[from] = true
 			accepted = append(accepted, from)
@@ -137,7 +137,7 @@ func TestMailboxDomainAgreesWithPython(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	oracle := exec.CommandContext(t.Context(), python, "-X", "utf8", "-c", fromOracle)
+	oracle := exec.CommandContext(t.Context(), python, "-X", "utf8", "-c", pythonFromParserScript)
 	oracle.Stdin = bytes.NewReader(input)
 	oracle.Stderr = t.Output()
 	output, err := oracle.Output()

@@ -10,12 +10,12 @@ import (
 
 // A mailHeader collects the header fields of a message that its signatures cover.
 type mailHeader struct {
-	from   []string
-	fields strings.Builder
-	count  map[string]int // number of fields, by lower-case name
-	size   int            // total bytes of all fields, including unsigned ones
+	fromValues       []string
+	signedFieldsText strings.Builder
+	fieldCountByName map[string]int // number of fields, by lower-case name
+	size             int            // total bytes of all fields, including unsigned ones
 
-	hasStrayBreak bool // some field contains a bare CR or LF
+	hasStrayLineBreak bool // some field contains a bare CR or LF
 }
 
 const (
@@ -34,9 +34,9 @@ const (
 // field once more than it occurs, so that adding another instance invalidates it (RFC 6376, section
 // 8.15).
 //
-// The first [numAlwaysSigned] fields are always listed. The others are listed only if present,
-// because mailing lists add their own, and Sendmail adds a missing Date and Message-ID after the
-// milter has run.
+// The first [numAlwaysSignedFields] fields are always listed. The others are listed only if
+// present, because mailing lists add their own, and Sendmail adds a missing Date and Message-ID
+// after the milter has run.
 var signedFields = [...]string{
 	"From", "Reply-To", "Subject", "To", "Cc", "Content-Type",
 
@@ -45,37 +45,37 @@ var signedFields = [...]string{
 	"Resent-Date", "Resent-From", "Resent-To", "Resent-Cc",
 }
 
-// numAlwaysSigned is the number of leading [signedFields] that a signature lists even if they are
-// absent.
-const numAlwaysSigned = 6
+// numAlwaysSignedFields is the number of leading [signedFields] that a signature lists even if they
+// are absent.
+const numAlwaysSignedFields = 6
 
-// unfolder joins the lines of a folded field. Relaxed canonicalization ignores the difference. It
-// also ignores the space after the colon, so the agent does not ask the mail server to preserve
-// that.
-var unfolder = strings.NewReplacer("\r", " ", "\n", " ")
+// headerUnfolder joins the lines of a folded field. Relaxed canonicalization ignores the
+// difference. It also ignores the space after the colon, so the agent does not ask the mail server
+// to preserve that.
+var headerUnfolder = strings.NewReplacer("\r", " ", "\n", " ")
 
 func (h *mailHeader) add(name, value string) {
 	h.size += len(name) + len(value)
 	if h.size > maxMailHeaderBytes {
 		return
 	}
-	h.hasStrayBreak = h.hasStrayBreak || hasStrayBreak(value)
+	h.hasStrayLineBreak = h.hasStrayLineBreak || hasStrayLineBreak(value)
 	name = strings.TrimSpace(name)
 	if !slices.ContainsFunc(signedFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
 		return
 	}
-	value = unfolder.Replace(value)
-	h.count[strings.ToLower(name)]++
-	h.fields.WriteString(name + ":" + value + "\r\n")
+	value = headerUnfolder.Replace(value)
+	h.fieldCountByName[strings.ToLower(name)]++
+	h.signedFieldsText.WriteString(name + ":" + value + "\r\n")
 	if strings.EqualFold(name, "From") {
-		h.from = append(h.from, value)
+		h.fromValues = append(h.fromValues, value)
 	}
 }
 
 // signedFieldNames returns the field names for a signature's h= tag.
 func (h *mailHeader) signedFieldNames() (names []string) {
 	for i, name := range signedFields {
-		if n := h.count[strings.ToLower(name)]; n > 0 || i < numAlwaysSigned {
+		if n := h.fieldCountByName[strings.ToLower(name)]; n > 0 || i < numAlwaysSignedFields {
 			names = append(names, slices.Repeat([]string{name}, n+1)...)
 		}
 	}
@@ -86,17 +86,17 @@ func (h *mailHeader) signedFieldNames() (names []string) {
 // character set.
 var lenientAddressParser = mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: func(_ string, in io.Reader) (io.Reader, error) { return in, nil }}}
 
-const noAuthorReply = "5.6.0 The message must have one From: field, with an address such as news@customer.example."
+const badFromFieldReply = "5.6.0 The message must have one From: field, with an address such as news@customer.example."
 
 // fromField returns the value of the only From: field.
 func (h *mailHeader) fromField() (string, *smtpRejection) {
 	if h.size > maxMailHeaderBytes {
 		return "", &smtpRejection{smtpPermFail, "5.6.0 The header of the message is too long."}
 	}
-	if len(h.from) != 1 {
-		return "", &smtpRejection{smtpPermFail, noAuthorReply}
+	if len(h.fromValues) != 1 {
+		return "", &smtpRejection{smtpPermFail, badFromFieldReply}
 	}
-	return h.from[0], nil
+	return h.fromValues[0], nil
 }
 
 // authorDomain returns the normalized domain in From:. It is lenient, so it is only for senders
@@ -111,11 +111,11 @@ func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 	if rejection != nil {
 		return "", rejection
 	}
-	rejection = &smtpRejection{smtpPermFail, noAuthorReply}
+	rejection = &smtpRejection{smtpPermFail, badFromFieldReply}
 	from = strings.ToValidUTF8(from, "?")
 	addrs, err := lenientAddressParser.ParseList(from)
 	if err != nil {
-		addrs, err = parseUnquotedName(from)
+		addrs, err = parseFromWithUnquotedName(from)
 	}
 	if err != nil || len(addrs) == 0 {
 		return "", rejection
@@ -133,11 +133,11 @@ func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 	return domain, nil
 }
 
-// parseUnquotedName parses a From: value whose display name lacks the required quotes. Many
+// parseFromWithUnquotedName parses a From: value whose display name lacks the required quotes. Many
 // programs write values such as "news@acme.example <news@acme.example>" or "Acme, Inc.
 // <news@acme.example>". The result includes any address in the name, because some receivers take
 // that for the author.
-func parseUnquotedName(from string) (addrs []*mail.Address, err error) {
+func parseFromWithUnquotedName(from string) (addrs []*mail.Address, err error) {
 	name, address, _ := strings.Cut(from, "<")
 	last, err := mail.ParseAddress("<" + address)
 	if err != nil {
@@ -158,5 +158,5 @@ func (h *mailHeader) newMessageSigner(keys []dkimKey) (*messageSigner, *smtpReje
 	if len(strings.Join(fieldNames, ":")) > maxSignedFieldListBytes {
 		return nil, &smtpRejection{smtpPermFail, "5.6.0 The message repeats header fields that may appear only once."}
 	}
-	return &messageSigner{keys: keys, fieldNames: fieldNames, header: h.fields.String() + "\r\n"}, nil
+	return &messageSigner{keys: keys, fieldNames: fieldNames, pendingHeader: h.signedFieldsText.String() + "\r\n"}, nil
 }

@@ -25,13 +25,13 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 	env := startMilter(t, nil)
 	pair := keystest.Pair(1)
 	env.addCustomer(t, "far.example", pair)
-	env.cluster.remoteKeys = map[string]*keys.Pair{"s0": pair}
-	s := env.cluster.signing["far.example"]
+	env.cluster.remoteKeysBySelector = map[string]*keys.Pair{"s0": pair}
+	s := env.cluster.signingDocsByDomain["far.example"]
 	_, s.Selectors[0].PublicKey, _ = strings.Cut(pair.Payload(), "p=")
 	s.Selectors[0].Key = ""
 	sendAndVerify := func() string {
 		t.Helper()
-		message, reply := env.deliver(t, localClient, typicalHeader("far.example"), "Thank you.\r\n")
+		message, reply := env.passThroughMilter(t, localClient, typicalHeader("far.example"), "Thank you.\r\n")
 		if reply != "" {
 			return reply
 		}
@@ -130,12 +130,12 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 	}
 	localNode.Start()
 	remoteNode.Start()
-	c := config{Nodes: []string{"unix:api.sock", remoteNode.URL}, TokenFile: filepath.Join(dir, "signer.token")}
-	if err := os.WriteFile(c.TokenFile, []byte("authd_signer\n"), 0o600); err != nil {
+	c := config{Nodes: []string{"unix:api.sock", remoteNode.URL}, NodeTokenFile: filepath.Join(dir, "signer.token")}
+	if err := os.WriteFile(c.NodeTokenFile, []byte("authd_signer\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c.Milter.Listen = []string{env.address}
-	client, err := c.clientConfig()
+	client, err := c.nodeClientConfig()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,13 +146,13 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 	for _, nodeName := range []string{"own", "other"} {
 		from := nodeName + ".customer.example" // the agent has no key for it yet
 		env.addCustomer(t, from, keystest.Pair(1))
-		message, reply := env.deliver(t, localClient, typicalHeader(from), "Thank you.\r\n")
+		message, reply := env.passThroughMilter(t, localClient, typicalHeader(from), "Thank you.\r\n")
 		if signers, err := env.verify(message); reply != "" || err != nil || len(signers) != 1 || signers[0] != from {
 			t.Errorf("%s: reply %q, signers %v, error %v; want one valid signature by that domain", from, reply, signers, err)
 		}
 		env.cluster.mu.Lock()
-		if env.cluster.requests[nodeName] == 0 {
-			t.Errorf("%s: requests by node = %v, want at least one to %s", from, env.cluster.requests, nodeName)
+		if env.cluster.requestCountByNode[nodeName] == 0 {
+			t.Errorf("%s: requests by node = %v, want at least one to %s", from, env.cluster.requestCountByNode, nodeName)
 		}
 		env.cluster.mu.Unlock()
 		localNode.Close()

@@ -13,64 +13,65 @@ import (
 	"time"
 )
 
-// A packetListener validates milter packets before the milter library reads them. A malformed
-// packet would crash the process, and a large one would make the library allocate up to 512 MB.
-type packetListener struct {
+// A validatingMilterListener validates milter packets before the milter library reads them. A
+// malformed packet would crash the process, and a large one would make the library allocate up to
+// 512 MB.
+type validatingMilterListener struct {
 	net.Listener
-	busyTimeout, idleTimeout time.Duration
-	logger                   *slog.Logger
+	midMessageTimeout, idleTimeout time.Duration
+	logger                         *slog.Logger
 }
 
 const (
-	// milterBusyTimeout limits the wait for the next part of a message that the mail server has
-	// already received. Postfix waits equally long for a milter.
-	milterBusyTimeout = 5 * time.Minute
+	// milterMidMessageTimeout limits the wait for the next part of a message that the mail server
+	// has already received. Postfix waits equally long for a milter.
+	milterMidMessageTimeout = 5 * time.Minute
 	// milterIdleTimeout limits the wait while the mail server waits for its SMTP client. Sendmail's
 	// milter library uses the same value.
 	milterIdleTimeout = 2 * time.Hour
-	// maxPacketBytes limits one header field or body chunk.
-	maxPacketBytes = 1 << 20
-	// maxCommandBytes limits a packet that carries an SMTP command. Mail servers accept a quarter
-	// of that.
-	maxCommandBytes = 8 << 10
+	// maxMilterPacketBytes limits one header field or body chunk.
+	maxMilterPacketBytes = 1 << 20
+	// maxSMTPCommandPacketBytes limits a packet that carries an SMTP command. Mail servers accept a
+	// quarter of that.
+	maxSMTPCommandPacketBytes = 8 << 10
 	// lengthPrefixBytes is the size of the length that begins each packet. The command byte follows
 	// it.
 	lengthPrefixBytes = 4
 )
 
-func (l *packetListener) Accept() (net.Conn, error) {
+func (l *validatingMilterListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return &packetConn{Conn: c, listener: l, in: bufio.NewReaderSize(c, maxCommandBytes), inMessage: true}, nil
+	return &validatingMilterConn{Conn: c, listener: l, in: bufio.NewReaderSize(c, maxSMTPCommandPacketBytes), inMessage: true}, nil
 }
 
-type packetConn struct {
+type validatingMilterConn struct {
 	net.Conn
-	listener       *packetListener
-	in             *bufio.Reader
-	pendingReplies []byte // buffered until the agent next waits for the mail server
-	unread         int    // bytes of the current packet that the library has not read
-	inMessage      bool   // the next packet does not depend on the SMTP client
+	listener          *validatingMilterListener
+	in                *bufio.Reader
+	pendingReplies    []byte // buffered until the agent next waits for the mail server
+	unreadPacketBytes int    // bytes of the current packet that the library has not read
+	inMessage         bool   // the next packet does not depend on the SMTP client
 }
 
 // SetReadDeadline does nothing. The library's deadline is one second, which is too short on a busy
 // machine.
-func (c *packetConn) SetReadDeadline(time.Time) error { return nil }
+func (c *validatingMilterConn) SetReadDeadline(time.Time) error { return nil }
 
 // SetWriteDeadline does nothing, because flushReplies sets one deadline for reads and writes.
-func (c *packetConn) SetWriteDeadline(time.Time) error { return nil }
+func (c *validatingMilterConn) SetWriteDeadline(time.Time) error { return nil }
 
 // Write buffers a reply until the agent next waits for the mail server. The library writes each
 // reply in two parts, and each part would wake the mail server.
-func (c *packetConn) Write(p []byte) (int, error) {
+func (c *validatingMilterConn) Write(p []byte) (int, error) {
 	c.pendingReplies = append(c.pendingReplies, p...)
 	return len(p), nil
 }
 
-func (c *packetConn) Read(p []byte) (int, error) {
-	if c.unread == 0 {
+func (c *validatingMilterConn) Read(p []byte) (int, error) {
+	if c.unreadPacketBytes == 0 {
 		if err := c.awaitPacket(); err != nil {
 			if !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed) {
 				c.listener.logger.Warn("closing milter connection", "error", err)
@@ -78,13 +79,13 @@ func (c *packetConn) Read(p []byte) (int, error) {
 			return 0, io.EOF
 		}
 	}
-	n, err := c.in.Read(p[:min(len(p), c.unread)])
-	c.unread -= n
+	n, err := c.in.Read(p[:min(len(p), c.unreadPacketBytes)])
+	c.unreadPacketBytes -= n
 	return n, err
 }
 
 // awaitPacket waits for the next packet and performs the checks that the library omits.
-func (c *packetConn) awaitPacket() error {
+func (c *validatingMilterConn) awaitPacket() error {
 	if !c.hasBufferedPacket() {
 		if err := c.flushReplies(); err != nil {
 			return err
@@ -95,19 +96,19 @@ func (c *packetConn) awaitPacket() error {
 		return err
 	}
 	size := binary.BigEndian.Uint32(head)
-	if size < 1 || size > maxPacketBytes {
+	if size < 1 || size > maxMilterPacketBytes {
 		return fmt.Errorf("invalid milter packet size %d", size)
 	}
 	if head, err = c.in.Peek(lengthPrefixBytes + 1); err != nil {
 		return err
 	}
 	command := rune(head[lengthPrefixBytes])
-	c.unread = lengthPrefixBytes + int(size)
+	c.unreadPacketBytes = lengthPrefixBytes + int(size)
 	c.inMessage = !strings.ContainsRune("CHMRTEA", command) // after these commands, the mail server waits for its client
 	if !strings.ContainsRune("CMR", command) {
 		return nil
 	}
-	packet, err := c.in.Peek(c.unread)
+	packet, err := c.in.Peek(c.unreadPacketBytes)
 	if err != nil {
 		return fmt.Errorf("command %c: %w", command, err)
 	}
@@ -119,7 +120,7 @@ func (c *packetConn) awaitPacket() error {
 }
 
 // hasBufferedPacket reports whether the whole next packet has already been received.
-func (c *packetConn) hasBufferedPacket() bool {
+func (c *validatingMilterConn) hasBufferedPacket() bool {
 	if c.in.Buffered() < lengthPrefixBytes {
 		return false
 	}
@@ -128,10 +129,10 @@ func (c *packetConn) hasBufferedPacket() bool {
 }
 
 // flushReplies sets the deadline for the next packet and sends the buffered replies.
-func (c *packetConn) flushReplies() error {
+func (c *validatingMilterConn) flushReplies() error {
 	timeout := c.listener.idleTimeout
 	if c.inMessage {
-		timeout = c.listener.busyTimeout
+		timeout = c.listener.midMessageTimeout
 	}
 	if err := c.Conn.SetDeadline(time.Now().Add(timeout)); err != nil || len(c.pendingReplies) == 0 {
 		return err

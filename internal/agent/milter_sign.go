@@ -22,7 +22,7 @@ import (
 type dkimKey struct {
 	domain, selector string
 	private          crypto.Signer
-	remote           api.SigningKey // describes the key if its private half stays on the nodes
+	remoteKey        api.SigningKey // describes the key if its private half stays on the nodes
 }
 
 // lazyDKIMKeys returns a function that parses the keys in body, a JSON-encoded
@@ -36,7 +36,7 @@ func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
 		}
 		for _, k := range s.Selectors {
 			if k.Key == "" {
-				keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, remote: k})
+				keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, remoteKey: k})
 				continue
 			}
 			private, err := parsePrivateKey(k)
@@ -73,11 +73,11 @@ func parsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
 type messageSigner struct {
 	keys       []dkimKey
 	fieldNames []string // names of the header fields to sign
-	// header is held back and written with the first body chunk. Each write wakes the signing
-	// goroutines, which costs more than the copy.
-	header     string
-	signatures []*pendingSignature
-	aborted    atomic.Bool
+	// pendingHeader is held back and written with the first body chunk. Each write wakes the
+	// signing goroutines, which costs more than the copy.
+	pendingHeader string
+	signatures    []*pendingSignature
+	aborted       atomic.Bool
 }
 
 type pendingSignature struct {
@@ -100,7 +100,7 @@ func (s *messageSigner) start() {
 func (s *messageSigner) write(chunk []byte) {
 	if s.signatures == nil {
 		s.start()
-		chunk = append([]byte(s.header), chunk...)
+		chunk = append([]byte(s.pendingHeader), chunk...)
 	}
 	for _, sig := range s.signatures {
 		if sig.err == nil {

@@ -30,26 +30,26 @@ import (
 // its signatures.
 type milterEnv struct {
 	*testAgent
-	filter  *mailFilter
-	address string
-	records map[string][]string
+	filter           *mailFilter
+	address          string
+	txtRecordsByName map[string][]string
 
 	mailFrom string // the envelope sender of the next messages
 }
 
-func startMilter(t testing.TB, configure func(*packetListener)) *milterEnv {
+func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milterEnv {
 	t.Helper()
 	s := newTestAgent(t, newFakeCluster(), nil)
-	env := &milterEnv{testAgent: s, filter: &mailFilter{store: s.store, logger: slog.New(slog.DiscardHandler)}, records: map[string][]string{}}
-	env.filter.networks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
-	env.mailFrom = "bounces@" + acme
+	env := &milterEnv{testAgent: s, filter: &mailFilter{store: s.store, logger: slog.New(slog.DiscardHandler)}, txtRecordsByName: map[string][]string{}}
+	env.filter.trustedNetworks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
+	env.mailFrom = "bounces@" + sampleFromDomain
 	s.milterFilter = env.filter
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	env.address = listener.Addr().String()
-	limited := env.filter.wrapListener(listener).(*packetListener)
+	limited := env.filter.wrapListener(listener).(*validatingMilterListener)
 	if configure != nil {
 		configure(limited)
 	}
@@ -64,9 +64,9 @@ func startMilter(t testing.TB, configure func(*packetListener)) *milterEnv {
 	})
 	env.cluster.noKeyReasons["other.example"] = api.CodeNoSigner + ": no domain here signs for this name"
 	env.cluster.noKeyReasons["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant that has this name may not send now"
-	env.cluster.signing["new.example"] = api.SigningDocument{Domain: "new.example", Selectors: []api.SigningKey{}}
-	env.cluster.signing["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", Imported: true}
-	env.addCustomer(t, acme, keystest.Pair(0))
+	env.cluster.signingDocsByDomain["new.example"] = api.SigningDocument{Domain: "new.example", Selectors: []api.SigningKey{}}
+	env.cluster.signingDocsByDomain["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", Imported: true}
+	env.addCustomer(t, sampleFromDomain, keystest.Pair(0))
 	return env
 }
 
@@ -84,12 +84,12 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 			// The third key is the platform's additional signature (also_signs).
 			k.Domain = "platform.example"
 		}
-		env.records[k.Selector+"._domainkey."+k.Domain] = []string{p.Payload()}
+		env.txtRecordsByName[k.Selector+"._domainkey."+k.Domain] = []string{p.Payload()}
 		s.Selectors = append(s.Selectors, k)
 	}
 	env.cluster.mu.Lock()
 	defer env.cluster.mu.Unlock()
-	env.cluster.signing[from] = s
+	env.cluster.signingDocsByDomain[from] = s
 }
 
 // An smtpClient describes the connection on which a message reaches the mail server.
@@ -104,9 +104,9 @@ var localClient = smtpClient{"localhost", "127.0.0.1", "", "", milter.FamilyInet
 // space after the colon.
 type headerField struct{ name, value string }
 
-// deliver passes a message to the milter as a mail server would. It returns either the message with
-// any added signatures, or the SMTP reply that rejects it.
-func (env *milterEnv) deliver(t testing.TB, from smtpClient, header []headerField, body string) (message string, reply string) {
+// passThroughMilter passes a message to the milter as a mail server would. It returns either the
+// message with any added signatures, or the SMTP reply that rejects it.
+func (env *milterEnv) passThroughMilter(t testing.TB, from smtpClient, header []headerField, body string) (message string, reply string) {
 	t.Helper()
 	macros := milter.NewMacroBag()
 	if from.login != "" {
@@ -168,7 +168,7 @@ func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession, fr
 // verify checks the message's signatures as a receiver would, and returns the sorted signing
 // domains.
 func (env *milterEnv) verify(message string) (signers []string, err error) {
-	verifications, err := dkim.VerifyWithOptions(strings.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return env.records[name], nil }})
+	verifications, err := dkim.VerifyWithOptions(strings.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return env.txtRecordsByName[name], nil }})
 	for _, v := range verifications {
 		if v.Err != nil {
 			return nil, v.Err
@@ -197,27 +197,27 @@ func TestMilterSignaturesVerify(t *testing.T) {
 		body   string
 		want   string // the domains that sign
 	}{
-		"usual":                       {typicalHeader(acme), "Thank you.\r\n", acme},
-		"no body":                     {typicalHeader(acme), "", acme},
-		"long":                        {typicalHeader(acme), strings.Repeat(long, 20), acme},
+		"usual":                       {typicalHeader(sampleFromDomain), "Thank you.\r\n", sampleFromDomain},
+		"no body":                     {typicalHeader(sampleFromDomain), "", sampleFromDomain},
+		"long":                        {typicalHeader(sampleFromDomain), strings.Repeat(long, 20), sampleFromDomain},
 		"several keys":                {typicalHeader("all.example"), long, "all.example all.example platform.example"},
-		"Unix line endings":           {typicalHeader(acme), "Thank\nyou.\n\n\n", acme},
-		"blank lines and spaces":      {typicalHeader(acme), "\r\n \r\nThank  you. \t\r\n\t\r\n\r\n", acme},
-		"no space after the colon":    {[]headerField{{"From", "news@" + acme}, {"subject", "Your  order "}, {"To", ""}}, "x\r\n", acme},
-		"folded":                      {[]headerField{{"From", " Shop\n <news@" + acme + ">"}, {"Subject", "\r\n\tYour\r\n  order"}}, "x\r\n", acme},
-		"8 bits":                      {[]headerField{{"From", " Gesch\xe4ft <news@" + acme + ">"}, {"Subject", " Für \xfc\x80"}}, "\xe4\r\n", acme},
-		"another character set":       {[]headerField{{"From", " =?gb2312?B?yczX?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a comment":                   {[]headerField{{"From", " news@" + acme + " (Cron Daemon)"}}, "x\r\n", acme},
+		"Unix line endings":           {typicalHeader(sampleFromDomain), "Thank\nyou.\n\n\n", sampleFromDomain},
+		"blank lines and spaces":      {typicalHeader(sampleFromDomain), "\r\n \r\nThank  you. \t\r\n\t\r\n\r\n", sampleFromDomain},
+		"no space after the colon":    {[]headerField{{"From", "news@" + sampleFromDomain}, {"subject", "Your  order "}, {"To", ""}}, "x\r\n", sampleFromDomain},
+		"folded":                      {[]headerField{{"From", " Shop\n <news@" + sampleFromDomain + ">"}, {"Subject", "\r\n\tYour\r\n  order"}}, "x\r\n", sampleFromDomain},
+		"8 bits":                      {[]headerField{{"From", " Gesch\xe4ft <news@" + sampleFromDomain + ">"}, {"Subject", " Für \xfc\x80"}}, "\xe4\r\n", sampleFromDomain},
+		"another character set":       {[]headerField{{"From", " =?gb2312?B?yczX?= <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
+		"a comment":                   {[]headerField{{"From", " news@" + sampleFromDomain + " (Cron Daemon)"}}, "x\r\n", sampleFromDomain},
 		"international":               {[]headerField{{"From", " news@Bücher.example"}}, "x\r\n", "xn--bcher-kva.example"},
-		"two addresses in one domain": {[]headerField{{"From", " a@" + acme + ", B <b@Send.Acme.example>"}}, "x\r\n", acme},
-		"a name without quotes":       {[]headerField{{"From", " Acme, Inc. [Shop] <news@" + acme + ">"}}, "x\r\n", acme},
-		"an address as the name":      {[]headerField{{"From", " (news@" + acme + ") news@" + acme + " <news@" + acme + ">"}}, "x\r\n", acme},
-		"an address in Q encoding":    {[]headerField{{"From", " =?UTF-8?Q?news@" + acme + "?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a line end in the name":      {[]headerField{{"From", " =?UTF-8?Q?=0D=0AFrom=3A_x=40other.example?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a group":                     {[]headerField{{"From", " Team: a@" + acme + ", b@" + acme + ";"}}, "x\r\n", acme},
-		"repeated fields":             {append(typicalHeader(acme), headerField{"To", " b@receiver.example"}, headerField{"Subject", " x"}), "x\r\n", acme},
+		"two addresses in one domain": {[]headerField{{"From", " a@" + sampleFromDomain + ", B <b@Send.Acme.example>"}}, "x\r\n", sampleFromDomain},
+		"a name without quotes":       {[]headerField{{"From", " Acme, Inc. [Shop] <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
+		"an address as the name":      {[]headerField{{"From", " (news@" + sampleFromDomain + ") news@" + sampleFromDomain + " <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
+		"an address in Q encoding":    {[]headerField{{"From", " =?UTF-8?Q?news@" + sampleFromDomain + "?= <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
+		"a line end in the name":      {[]headerField{{"From", " =?UTF-8?Q?=0D=0AFrom=3A_x=40other.example?= <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
+		"a group":                     {[]headerField{{"From", " Team: a@" + sampleFromDomain + ", b@" + sampleFromDomain + ";"}}, "x\r\n", sampleFromDomain},
+		"repeated fields":             {append(typicalHeader(sampleFromDomain), headerField{"To", " b@receiver.example"}, headerField{"Subject", " x"}), "x\r\n", sampleFromDomain},
 	} {
-		message, reply := env.deliver(t, localClient, tt.header, tt.body)
+		message, reply := env.passThroughMilter(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
 		if got := strings.Join(signers, " "); reply != "" || err != nil || got != tt.want {
 			t.Errorf("%s: signers %q, error %v, reply %q; want valid signatures by %q", name, got, err, reply, tt.want)
@@ -233,8 +233,8 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 	var log bytes.Buffer
 	env.filter.logger = slog.New(slog.NewTextHandler(&log, nil))
 	env.filter.trustedLogins = []string{"billing"}
-	env.cluster.signing["shop/"+acme] = env.cluster.signing[acme]
-	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", acme, acme}: api.AlignmentOwn}
+	env.cluster.signingDocsByDomain["shop/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", sampleFromDomain, sampleFromDomain}: api.AlignmentOwn}
 	for name, tt := range map[string]struct {
 		from   smtpClient
 		signed bool
@@ -253,7 +253,7 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 		"untrusted client named localhost":   {smtpClient{"localhost", "198.51.100.1", "", "", milter.FamilyInet}, false},
 		"disconnected client":                {smtpClient{"unknown", "", "", "", milter.FamilyUnknown}, false},
 	} {
-		message, reply := env.deliver(t, tt.from, typicalHeader(acme), "x\r\n")
+		message, reply := env.passThroughMilter(t, tt.from, typicalHeader(sampleFromDomain), "x\r\n")
 		rejected := !tt.signed && tt.from.login != ""
 		if signers, err := env.verify(message); strings.HasPrefix(reply, "550") != rejected || reply == "" && err != nil || (len(signers) > 0) != tt.signed {
 			t.Errorf("%s: signers %v, error %v, reply %q; want signed = %t, rejected = %t", name, signers, err, reply, tt.signed, rejected)
@@ -264,7 +264,7 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 		log.Reset()
 	}
 	env.filter.trustedLogins = []string{"*"}
-	if message, _ := env.deliver(t, smtpClient{"unknown", "198.51.100.1", "ada", "", milter.FamilyInet}, typicalHeader(acme), "x\r\n"); !strings.Contains(message, "DKIM-Signature") {
+	if message, _ := env.passThroughMilter(t, smtpClient{"unknown", "198.51.100.1", "ada", "", milter.FamilyInet}, typicalHeader(sampleFromDomain), "x\r\n"); !strings.Contains(message, "DKIM-Signature") {
 		t.Error("with logins = [\"*\"], the message is unsigned, want a signature")
 	}
 }
@@ -280,28 +280,28 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		"not ready":                   {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
 		"imported key":                {typicalHeader("imported.example"), "x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
 		"suspended":                   {typicalHeader("suspended.example"), "x\r\n", "550 5.7.1 suspended.example may not send"},
-		"no From:":                    {typicalHeader(acme)[1:], "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"two From:":                   {append(typicalHeader(acme), typicalHeader(acme)...), "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"no From:":                    {typicalHeader(sampleFromDomain)[1:], "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"two From:":                   {append(typicalHeader(sampleFromDomain), typicalHeader(sampleFromDomain)...), "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"no address":                  {[]headerField{{"From", " Shop"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"an address in the name":      {[]headerField{{"From", " news@" + acme + " <news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"the same without a space":    {[]headerField{{"From", " Acme,news@" + acme + "<news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"text after the address":      {[]headerField{{"From", " a, b <news@other.example> <news@" + acme + ">"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"an address in the name":      {[]headerField{{"From", " news@" + sampleFromDomain + " <news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"the same without a space":    {[]headerField{{"From", " Acme,news@" + sampleFromDomain + "<news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"text after the address":      {[]headerField{{"From", " a, b <news@other.example> <news@" + sampleFromDomain + ">"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"a long domain":               {[]headerField{{"From", " a@" + strings.Repeat("x", 300)}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"an empty group":              {[]headerField{{"From", " Team:;"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"two domains":                 {[]headerField{{"From", " a@" + acme + ", b@other.example"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"a long header":               {append(typicalHeader(acme), slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...), "x\r\n", "550 5.6.0 The header"},
-		"the same field too often":    {append(typicalHeader(acme), slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
-		"text after many blank lines": {typicalHeader(acme), strings.Repeat("\r\n", maxTrailingSpaceBytes) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
-		"nothing but blank lines":     {typicalHeader(acme), strings.Repeat("\r\n", maxTrailingSpaceBytes), "550 5.6.0 The message has too many blank lines"},
+		"two domains":                 {[]headerField{{"From", " a@" + sampleFromDomain + ", b@other.example"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"a long header":               {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...), "x\r\n", "550 5.6.0 The header"},
+		"the same field too often":    {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
+		"text after many blank lines": {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxTrailingSpaceBytes) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
+		"nothing but blank lines":     {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxTrailingSpaceBytes), "550 5.6.0 The message has too many blank lines"},
 	} {
-		message, reply := env.deliver(t, localClient, tt.header, tt.body)
+		message, reply := env.passThroughMilter(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
 		if tt.want == "" && (reply != "" || len(signers) > 0 || err != nil) || !strings.HasPrefix(reply, tt.want) {
 			t.Errorf("%s: signers %v, error %v, reply %q; want no signature and reply %q", name, signers, err, reply, tt.want)
 		}
 	}
 	env.cluster.setDown(true, "one", "two")
-	if _, reply := env.deliver(t, localClient, typicalHeader("unused.example"), "x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
+	if _, reply := env.passThroughMilter(t, localClient, typicalHeader("unused.example"), "x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
 		t.Errorf("reply while no node answers = %q, want 451 4.7.0", reply)
 	}
 	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_refused_total 1\n") {
@@ -312,7 +312,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 // An attacker who has a signed message must not be able to change what its reader sees.
 func TestAddedHeaderFieldBreaksSignature(t *testing.T) {
 	env := startMilter(t, nil)
-	message, reply := env.deliver(t, localClient, append(typicalHeader(acme), headerField{"List-Unsubscribe", " <https://x.example>"}), "x\r\n")
+	message, reply := env.passThroughMilter(t, localClient, append(typicalHeader(sampleFromDomain), headerField{"List-Unsubscribe", " <https://x.example>"}), "x\r\n")
 	if signers, err := env.verify(message); len(signers) != 1 || err != nil {
 		t.Fatalf("signers %v, error %v, reply %q; want one valid signature", signers, err, reply)
 	}
@@ -329,7 +329,7 @@ func TestAddedHeaderFieldBreaksSignature(t *testing.T) {
 // Even if a message has every signed field, the h= tag must fit on a line that no mail server
 // breaks.
 func TestSignedFieldListFitsOneLine(t *testing.T) {
-	h := &mailHeader{count: map[string]int{}}
+	h := &mailHeader{fieldCountByName: map[string]int{}}
 	for _, name := range signedFields {
 		h.add(name, " x")
 	}
@@ -349,7 +349,7 @@ func TestMilterHandlesAbortedMessagesOnOneConnection(t *testing.T) {
 		}
 		env.beginSession(t, s)
 		for range 2 {
-			if _, err := s.HeaderField("From", " news@"+acme, nil); err != nil {
+			if _, err := s.HeaderField("From", " news@"+sampleFromDomain, nil); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := s.HeaderEnd(); err != nil {
@@ -380,7 +380,7 @@ func (env *milterEnv) beginSession(t *testing.T, s *milter.ClientSession) {
 
 func (env *milterEnv) sendEnvelope(t *testing.T, s *milter.ClientSession) {
 	t.Helper()
-	if _, err := s.Mail("a@"+acme, ""); err != nil {
+	if _, err := s.Mail("a@"+sampleFromDomain, ""); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Rcpt("b@receiver.example", ""); err != nil {
@@ -394,7 +394,7 @@ func (env *milterEnv) sendEnvelope(t *testing.T, s *milter.ClientSession) {
 // checkStillSigns fails the test unless the agent signs a typical message.
 func (env *milterEnv) checkStillSigns(t testing.TB) {
 	t.Helper()
-	message, reply := env.deliver(t, localClient, typicalHeader(acme), "x\r\n")
+	message, reply := env.passThroughMilter(t, localClient, typicalHeader(sampleFromDomain), "x\r\n")
 	if signers, err := env.verify(message); len(signers) != 1 || err != nil {
 		t.Errorf("signers %v, error %v, reply %q; want one valid signature", signers, err, reply)
 	}
@@ -402,7 +402,9 @@ func (env *milterEnv) checkStillSigns(t testing.TB) {
 
 // The milter library would panic on some of these packets, and wait forever on others.
 func TestMilterSurvivesMalformedPackets(t *testing.T) {
-	env := startMilter(t, func(p *packetListener) { p.busyTimeout, p.idleTimeout = 200*time.Millisecond, 200*time.Millisecond })
+	env := startMilter(t, func(p *validatingMilterListener) {
+		p.midMessageTimeout, p.idleTimeout = 200*time.Millisecond, 200*time.Millisecond
+	})
 	hello := "\x00\x00\x00\x0dO\x00\x00\x00\x06\x00\x00\x01\xff\x00\x1f\xff\xff"
 	for name, sent := range map[string]string{
 		"nothing":              "",
@@ -472,8 +474,8 @@ func TestDkimpyVerifiesSignature(t *testing.T) {
 	const python = "/usr/bin/python3" // Debian installs python3-dkim for this interpreter
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py")
 	env := startMilter(t, nil)
-	message, _ := env.deliver(t, localClient, []headerField{{"From", " Gesch\xe4ft\r\n <news@" + acme + ">"}, {"Subject", " Für  Sie"}, {"To", "a@b.example"}}, " x \t y \r\n\n\r\n")
-	records, err := json.Marshal(env.records)
+	message, _ := env.passThroughMilter(t, localClient, []headerField{{"From", " Gesch\xe4ft\r\n <news@" + sampleFromDomain + ">"}, {"Subject", " Für  Sie"}, {"To", "a@b.example"}}, " x \t y \r\n\n\r\n")
+	records, err := json.Marshal(env.txtRecordsByName)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -494,8 +496,8 @@ func TestCheckSignsTestMessage(t *testing.T) {
 	env := startMilter(t, nil)
 	var out bytes.Buffer
 	c := milterConfig{Listen: []string{env.address, "127.0.0.1:1"}}
-	problems, err := c.checkSigning(&out, []api.FromDomainKeys{{From: "new.example"}, {From: acme, Selectors: []api.SigningSelector{{Selector: "s0", Domain: acme}}}})
-	want := env.address + " signed a test message from " + acme + " with s0._domainkey." + acme + "\n127.0.0.1:1 will sign mail when the agent runs\n"
+	problems, err := c.checkSigning(&out, []api.FromDomainKeys{{From: "new.example"}, {From: sampleFromDomain, Selectors: []api.SigningSelector{{Selector: "s0", Domain: sampleFromDomain}}}})
+	want := env.address + " signed a test message from " + sampleFromDomain + " with s0._domainkey." + sampleFromDomain + "\n127.0.0.1:1 will sign mail when the agent runs\n"
 	if len(problems) > 0 || err != nil || out.String() != want {
 		t.Errorf("checkSigning() = %v, %v with output %q; want no problems and %q", problems, err, &out, want)
 	}
@@ -508,12 +510,12 @@ func TestCheckSignsTestMessage(t *testing.T) {
 // The milter protocol cannot identify the sending tenant.
 func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
 	env := startMilter(t, nil)
-	if err := env.filter.checkToken(t.Context()); err != nil {
-		t.Errorf("checkToken() = %v, want nil", err)
+	if err := env.filter.checkTokenNeedsNoTenant(t.Context()); err != nil {
+		t.Errorf("checkTokenNeedsNoTenant() = %v, want nil", err)
 	}
 	env.cluster.rejectToken = true
-	env.cluster.rejectionText = api.CodeNoSender + ": this request does not say who is sending"
-	if err := env.filter.checkToken(t.Context()); err == nil || !strings.Contains(err.Error(), "--checks-from") {
-		t.Errorf("checkToken() with a token that requires a tenant = %v, want an error that mentions --checks-from", err)
+	env.cluster.tokenRejectionText = api.CodeNoSender + ": this request does not say who is sending"
+	if err := env.filter.checkTokenNeedsNoTenant(t.Context()); err == nil || !strings.Contains(err.Error(), "--checks-from") {
+		t.Errorf("checkTokenNeedsNoTenant() with a token that requires a tenant = %v, want an error that mentions --checks-from", err)
 	}
 }

@@ -17,13 +17,13 @@ import (
 // An outputConfig is an [[output]] section of the configuration file. It describes the key
 // files and tables of one mail server. deploy/agent.toml documents each key.
 type outputConfig struct {
-	Format string   `toml:"format"`
-	Dir    string   `toml:"dir"`
-	Name   string   `toml:"name"`
-	Owner  string   `toml:"owner"`
-	Group  string   `toml:"group"`
-	Mode   string   `toml:"mode"`
-	Reload []string `toml:"reload"`
+	Format        string   `toml:"format"`
+	Dir           string   `toml:"dir"`
+	SignerName    string   `toml:"name"`
+	Owner         string   `toml:"owner"`
+	Group         string   `toml:"group"`
+	Mode          string   `toml:"mode"`
+	ReloadCommand []string `toml:"reload"`
 }
 
 func (o *outputConfig) validate() error {
@@ -34,18 +34,18 @@ func (o *outputConfig) validate() error {
 	if o.Dir == "" {
 		return fmt.Errorf("dir: missing: want a directory used only for these files")
 	}
-	if o.Name == "" {
+	if o.SignerName == "" {
 		host, err := os.Hostname()
 		if err != nil {
 			return fmt.Errorf("name: missing, and getting the host name failed: %w", err)
 		}
-		o.Name = host
+		o.SignerName = host
 	}
-	if !keyclient.IsSafeFileName(o.Name) {
-		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", o.Name)
+	if !keyclient.IsSafeFileName(o.SignerName) {
+		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", o.SignerName)
 	}
-	if len(o.Reload) > 0 && !filepath.IsAbs(o.Reload[0]) {
-		return fmt.Errorf("reload: %q: want a program's full path, such as /usr/bin/systemctl, and each argument as a separate string", o.Reload[0])
+	if len(o.ReloadCommand) > 0 && !filepath.IsAbs(o.ReloadCommand[0]) {
+		return fmt.Errorf("reload: %q: want a program's full path, such as /usr/bin/systemctl, and each argument as a separate string", o.ReloadCommand[0])
 	}
 	_, err := o.fileMode()
 	return err
@@ -65,14 +65,14 @@ func (o *outputConfig) fileMode() (fs.FileMode, error) {
 	return fs.FileMode(mode), nil
 }
 
-// newDir returns a durable [keyclient.Dir] that writes files with the configured owner, group and
-// mode.
-func (o *outputConfig) newDir() (*keyclient.Dir, error) {
+// newDir returns a durable [keyclient.AtomicDir] that writes files with the configured owner, group
+// and mode.
+func (o *outputConfig) newDir() (*keyclient.AtomicDir, error) {
 	mode, err := o.fileMode()
 	if err != nil {
 		return nil, err
 	}
-	d := &keyclient.Dir{Path: o.Dir, Mode: mode, UID: -1, GID: -1, SyncWrites: true}
+	d := &keyclient.AtomicDir{Path: o.Dir, FileMode: mode, UID: -1, GID: -1, SyncWrites: true}
 	if o.Owner != "" {
 		u, err := user.Lookup(o.Owner)
 		if err != nil {

@@ -133,11 +133,12 @@ func (u mailServerUser) checkReadable(dir string) error {
 	if err != nil {
 		path = dir // dir does not exist yet, but its parents may
 	}
-	return u.checkReadableFrom("/", path)
+	return u.checkPathAndTreeReadable("/", path)
 }
 
-// checkReadableFrom checks each directory from dir down to path, and then everything below path.
-func (u mailServerUser) checkReadableFrom(dir, path string) error {
+// checkPathAndTreeReadable checks each directory from dir down to path, and then everything below
+// path.
+func (u mailServerUser) checkPathAndTreeReadable(dir, path string) error {
 	for dir != path {
 		rest := strings.TrimPrefix(path[len(dir):], "/")
 		part, _, _ := strings.Cut(rest, "/")

@@ -91,9 +91,9 @@ func TestUnusableFilePermissionsReported(t *testing.T) {
 			if strict {
 				want = tt.wantStrict
 			}
-			err := (mailServerUser{name: "mail", uid: mailID, groups: []int{mailID}, requiresSafeKeys: strict}).checkReadableFrom(top, filepath.Join(top, "files"))
+			err := (mailServerUser{name: "mail", uid: mailID, groups: []int{mailID}, requiresSafeKeys: strict}).checkPathAndTreeReadable(top, filepath.Join(top, "files"))
 			if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), path+": ")) {
-				t.Errorf("%s, requiresSafeKeys %t: checkReadableFrom() = %v, want %q", name, strict, err, want)
+				t.Errorf("%s, requiresSafeKeys %t: checkPathAndTreeReadable() = %v, want %q", name, strict, err, want)
 			}
 		}
 	}

@@ -34,19 +34,20 @@ type keyPrefetcher struct {
 
 	mu   sync.Mutex // guards the fields below
 	sets map[keyQuery]*keySet
-	// pending maps each query that must be fetched to the fingerprint of its keys in the feed.
-	pending map[keyQuery]string
-	// suspended contains the From: domains of suspended tenants. A parent domain's key must not
-	// sign for them.
-	suspended map[keyQuery]bool
+	// pendingFingerprints maps each query that must be fetched to the fingerprint of its keys in
+	// the feed.
+	pendingFingerprints map[keyQuery]string
+	// suspendedDomains contains the From: domains of suspended tenants. A parent domain's key must
+	// not sign for them.
+	suspendedDomains map[keyQuery]bool
 	// capacity limits the entries in sets and pending, and divides them among registered domains.
 	capacity *fairqueue.Semaphore
-	// listed contains the queries seen so far in the feed's initial listing. It is nil until the
-	// first listing begins.
-	listed       map[keyQuery]bool
-	listComplete bool            // the initial listing has been read to the end
-	unreported   map[string]bool // domains that must still be reported as having no key in use
-	wake         chan struct{}   // signals run that there are pending queries
+	// seenInInitialListing contains the queries seen so far in the feed's initial listing. It is
+	// nil until the first listing begins.
+	seenInInitialListing  map[keyQuery]bool
+	initialListingDone    bool            // the initial listing has been read to the end
+	domainsToReportUnused map[string]bool // domains that must still be reported as having no key in use
+	wake                  chan struct{}   // signals run that there are pending queries
 }
 
 const (
@@ -60,8 +61,8 @@ const (
 
 func newKeyPrefetcher(n *keyclient.FailoverClient, c *diskCache, logger *slog.Logger) (*keyPrefetcher, error) {
 	p := &keyPrefetcher{
-		nodes: n, cache: c, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, pending: map[keyQuery]string{}, suspended: map[keyQuery]bool{}, capacity: fairqueue.NewSemaphore(maxKeySets),
-		unreported: map[string]bool{}, wake: make(chan struct{}, 1),
+		nodes: n, cache: c, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, pendingFingerprints: map[keyQuery]string{}, suspendedDomains: map[keyQuery]bool{}, capacity: fairqueue.NewSemaphore(maxKeySets),
+		domainsToReportUnused: map[string]bool{}, wake: make(chan struct{}, 1),
 	}
 	cached, err := c.load()
 	for _, set := range cached {
@@ -76,23 +77,23 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if page.First {
-		p.listed = map[keyQuery]bool{}
-		p.listComplete = false
-		clear(p.suspended)
+		p.seenInInitialListing = map[keyQuery]bool{}
+		p.initialListingDone = false
+		clear(p.suspendedDomains)
 		p.capacity = fairqueue.NewSemaphore(maxKeySets)
 	}
 	for _, item := range page.Items {
 		q := keyQuery{item.Tenant, item.From}
-		if !p.listComplete {
-			p.listed[q] = true
+		if !p.initialListingDone {
+			p.seenInInitialListing[q] = true
 		}
-		delete(p.suspended, q)
+		delete(p.suspendedDomains, q)
 		current := p.sets[q]
-		_, wasPending := p.pending[q]
-		delete(p.pending, q)
+		_, wasPending := p.pendingFingerprints[q]
+		delete(p.pendingFingerprints, q)
 		bucket := cmp.Or(item.RegisteredDomain, item.From)
 		known := current != nil || wasPending
-		if known && !p.listComplete {
+		if known && !p.initialListingDone {
 			// A new listing starts with empty capacity, so count existing entries again.
 			p.capacity.ForceAcquire(bucket, 1)
 		}
@@ -103,23 +104,23 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 			}
 			p.remove(q)
 			if item.NoKey == api.NoKeyReject {
-				p.suspended[q] = true
+				p.suspendedDomains[q] = true
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
 		case current == nil || current.fingerprint != keyclient.FeedFingerprint(item):
-			p.pending[q] = keyclient.FeedFingerprint(item)
+			p.pendingFingerprints[q] = keyclient.FeedFingerprint(item)
 		}
 	}
-	if page.Complete && !p.listComplete {
-		p.listComplete = true
+	if page.Complete && !p.initialListingDone {
+		p.initialListingDone = true
 		for q := range p.sets {
-			if !p.listed[q] {
+			if !p.seenInInitialListing[q] {
 				p.remove(q)
 			}
 		}
-		p.listed = map[keyQuery]bool{}
+		p.seenInInitialListing = map[keyQuery]bool{}
 	}
-	if len(p.pending) > 0 {
+	if len(p.pendingFingerprints) > 0 {
 		select {
 		case p.wake <- struct{}{}:
 		default:
@@ -135,26 +136,26 @@ func (p *keyPrefetcher) remove(q keyQuery) {
 }
 
 // lookup returns the prefetched keys for q.From or its closest parent domain, or nil if there are
-// none. lastContact is when the agent last read the change feed. A nil prefetcher has no keys.
+// none. lastFeedReadAt is when the agent last read the change feed. A nil prefetcher has no keys.
 func (p *keyPrefetcher) lookup(q keyQuery, lastContact time.Time) (found *keySet) {
 	if p == nil {
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for ok := true; ok; _, q.From, ok = strings.Cut(q.From, ".") {
-		if p.suspended[q] {
+	for ok := true; ok; _, q.FromDomain, ok = strings.Cut(q.FromDomain, ".") {
+		if p.suspendedDomains[q] {
 			return nil
 		}
 		if set := p.sets[q]; found == nil && set != nil {
 			found = set
-			if _, changed := p.pending[q]; !changed && lastContact.After(set.fetchedAt) {
-				copied := set.untrackedCopy()
+			if _, changed := p.pendingFingerprints[q]; !changed && lastContact.After(set.fetchedAt) {
+				copied := set.copyUntrackedByFeed()
 				copied.fetchedAt = lastContact
 				found = copied
 			}
 		}
-		if !p.listComplete {
+		if !p.initialListingDone {
 			// Until the listing is complete, a name in between may belong to another domain.
 			return found
 		}
@@ -173,7 +174,7 @@ func (p *keyPrefetcher) run(ctx context.Context) {
 			delay = 0
 		}
 		p.mu.Lock()
-		idle := len(p.pending)+len(p.unreported) == 0
+		idle := len(p.pendingFingerprints)+len(p.domainsToReportUnused) == 0
 		p.mu.Unlock()
 		if idle {
 			select {
@@ -194,7 +195,7 @@ func (p *keyPrefetcher) run(ctx context.Context) {
 func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 	p.mu.Lock()
 	batch := map[keyQuery]string{}
-	for q, want := range p.pending {
+	for q, want := range p.pendingFingerprints {
 		batch[q] = want
 		if len(batch) == prefetchBatchSize {
 			break
@@ -210,7 +211,7 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 				return nil
 			}
 			fetchedAt := p.now()
-			signing, err := p.nodes.SigningKeys(ctx, q.Tenant, q.From)
+			signing, err := p.nodes.SigningKeys(ctx, q.Tenant, q.FromDomain)
 			if err != nil {
 				failed.Store(!api.HasStatus(err, http.StatusNotFound))
 			} else if keyclient.KeysFingerprint(signing) == want {
@@ -224,7 +225,7 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for q, want := range batch {
-		if p.pending[q] == want {
+		if p.pendingFingerprints[q] == want {
 			return false // the nodes are unreachable, or one is lagging
 		}
 	}
@@ -235,17 +236,17 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 func (p *keyPrefetcher) store(q keyQuery, s api.SigningDocument, fetchedAt time.Time) {
 	set, err := newKeySet(q, s, fetchedAt)
 	if err != nil {
-		p.logger.Warn("discarding prefetched keys", "from", q.From, "error", err)
+		p.logger.Warn("discarding prefetched keys", "from", q.FromDomain, "error", err)
 		return
 	}
 	set.trackedByFeed = true
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, k := range s.Selectors {
-		p.unreported[k.Domain] = true
+		p.domainsToReportUnused[k.Domain] = true
 	}
-	if want, pending := p.pending[q]; pending && set.fingerprint == want {
-		delete(p.pending, q)
+	if want, pending := p.pendingFingerprints[q]; pending && set.fingerprint == want {
+		delete(p.pendingFingerprints, q)
 		p.sets[q] = set
 		p.cache.put(set)
 	}
@@ -255,13 +256,13 @@ func (p *keyPrefetcher) store(q keyQuery, s api.SigningDocument, fetchedAt time.
 // the report failed.
 func (p *keyPrefetcher) reportUnused(ctx context.Context) bool {
 	p.mu.Lock()
-	domains := slices.Sorted(maps.Keys(p.unreported))
+	domains := slices.Sorted(maps.Keys(p.domainsToReportUnused))
 	p.mu.Unlock()
 	if len(domains) == 0 {
 		return true
 	}
 	var report api.KeyUsageReport
-	for _, domain := range domains[:min(len(domains), keyclient.MaxReportItems)] {
+	for _, domain := range domains[:min(len(domains), keyclient.MaxUsageReportItems)] {
 		report.Items = append(report.Items, api.DomainKeyUsage{Domain: domain, Selectors: []string{}})
 	}
 	if err := p.nodes.ReportKeyUsage(ctx, report); err != nil {
@@ -270,7 +271,7 @@ func (p *keyPrefetcher) reportUnused(ctx context.Context) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, item := range report.Items {
-		delete(p.unreported, item.Domain)
+		delete(p.domainsToReportUnused, item.Domain)
 	}
 	return true
 }

@@ -22,8 +22,8 @@ func newPrefetchingAgent(t *testing.T, c *fakeCluster, cache *diskCache, items .
 	}
 	s.store.prefetcher.now = s.clock.read
 	if len(items) > 0 {
-		s.applyPage(t, feedPage("", 1, items...))
-		s.applyPage(t, feedPage("1", 1))
+		s.applyFeedPage(t, feedPage("", 1, items...))
+		s.applyFeedPage(t, feedPage("1", 1))
 		if !s.store.prefetcher.fetchBatch(t.Context()) {
 			t.Fatal("fetchBatch() = false, want true")
 		}
@@ -37,69 +37,69 @@ func feedItem(from, selector string) api.FromDomainKeys {
 
 func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
 	c := newFakeCluster()
-	c.setKey(acme, "one")
+	c.setKey(sampleFromDomain, "one")
 	c.setKey("zeta.example", "two")
-	s := newPrefetchingAgent(t, c, nil, feedItem(acme, "one"), feedItem("zeta.example", "two"), api.FromDomainKeys{From: "suspended." + acme, NoKey: api.NoKeyReject})
+	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"), feedItem("zeta.example", "two"), api.FromDomainKeys{From: "suspended." + sampleFromDomain, NoKey: api.NoKeyReject})
 	s.cluster.setDown(true, "one", "two")
-	for from, want := range map[string]string{acme: "one", "news." + acme: "one", "zeta.example": "two"} {
+	for from, want := range map[string]string{sampleFromDomain: "one", "news." + sampleFromDomain: "one", "zeta.example": "two"} {
 		if got := s.activeSelector(t, from); got != want {
 			t.Errorf("selector for %s = %q, want %q", from, got, want)
 		}
 	}
-	for _, from := range []string{"suspended." + acme, "any.suspended." + acme, "unknown.example"} {
+	for _, from := range []string{"suspended." + sampleFromDomain, "any.suspended." + sampleFromDomain, "unknown.example"} {
 		s.get(t, "/v1/dkim/"+from, http.StatusServiceUnavailable)
 	}
 	s.clock.advance(25 * time.Hour)
-	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
 // An emergency rotation must not wait for a mail server that never signed with the key.
 func TestPrefetchedKeysReportedAsUnused(t *testing.T) {
 	c := newFakeCluster()
-	c.setKey(acme, "one")
-	newPrefetchingAgent(t, c, nil, feedItem(acme, "one"))
-	if len(c.usageReports) != 1 || len(c.usageReports[0].Items) != 1 || c.usageReports[0].Items[0].Domain != acme || len(c.usageReports[0].Items[0].Selectors) != 0 {
+	c.setKey(sampleFromDomain, "one")
+	newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"))
+	if len(c.usageReports) != 1 || len(c.usageReports[0].Items) != 1 || c.usageReports[0].Items[0].Domain != sampleFromDomain || len(c.usageReports[0].Items[0].Selectors) != 0 {
 		t.Errorf("usage reports = %+v, want one that lists the domain with no selectors", c.usageReports)
 	}
 }
 
 func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
 	c := newFakeCluster()
-	c.setKey(acme, "one")
+	c.setKey(sampleFromDomain, "one")
 	c.setKey("zeta.example", "two")
-	s := newPrefetchingAgent(t, c, nil, feedItem(acme, "one"), feedItem("zeta.example", "two"))
-	c.setKey(acme, "next")
-	s.applyPage(t, feedPage("1", 2, feedItem(acme, "next"), api.FromDomainKeys{From: "zeta.example"}))
+	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"), feedItem("zeta.example", "two"))
+	c.setKey(sampleFromDomain, "next")
+	s.applyFeedPage(t, feedPage("1", 2, feedItem(sampleFromDomain, "next"), api.FromDomainKeys{From: "zeta.example"}))
 	if !s.store.prefetcher.fetchBatch(t.Context()) {
 		t.Fatal("fetchBatch() after a rotation = false, want true")
 	}
 	c.setDown(true, "one", "two")
-	if got := s.activeSelector(t, acme); got != "next" {
+	if got := s.activeSelector(t, sampleFromDomain); got != "next" {
 		t.Errorf("selector after a rotation = %q, want next", got)
 	}
 	s.get(t, "/v1/dkim/zeta.example", http.StatusServiceUnavailable)
-	s.applyPage(t, feedPage("", 9, feedItem("other.example", "x"))) // a new listing, in which acme no longer appears
-	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
+	s.applyFeedPage(t, feedPage("", 9, feedItem("other.example", "x"))) // a new listing, in which acme no longer appears
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
 // A stolen key may be replaced under the same selector.
 func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
 	c := newFakeCluster()
-	c.setKey(acme, "one")
-	s := newPrefetchingAgent(t, c, nil, feedItem(acme, "one"))
+	c.setKey(sampleFromDomain, "one")
+	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"))
 	c.mu.Lock()
-	next := c.signing[acme].Selectors[0]
+	next := c.signingDocsByDomain[sampleFromDomain].Selectors[0]
 	next.Key, next.PublicKey = "the next key", "next"
-	c.signing[acme] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", Key: next.Key, Domain: acme, CacheSeconds: 86400}
+	c.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", Key: next.Key, Domain: sampleFromDomain, CacheSeconds: 86400}
 	c.mu.Unlock()
-	item := feedItem(acme, "one")
+	item := feedItem(sampleFromDomain, "one")
 	item.Selectors[0].Checksum = api.KeyChecksum("next")
-	s.applyPage(t, feedPage("1", 2, item))
+	s.applyFeedPage(t, feedPage("1", 2, item))
 	if !s.store.prefetcher.fetchBatch(t.Context()) {
 		t.Fatal("fetchBatch() after a key replacement = false, want true")
 	}
 	c.setDown(true, "one", "two")
-	if body, _ := s.get(t, "/v1/dkim/"+acme, http.StatusOK); !strings.Contains(body, "the next key") {
+	if body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK); !strings.Contains(body, "the next key") {
 		t.Errorf("reply = %s, want the replacement key", body)
 	}
 }
@@ -108,10 +108,10 @@ func TestPrefetchedKeysSurviveRestart(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "cache")
 	key := filepath.Join(t.TempDir(), "key")
 	c := newFakeCluster()
-	c.setKey(acme, "one")
-	newPrefetchingAgent(t, c, openTestCache(t, dir, key), feedItem(acme, "one"))
+	c.setKey(sampleFromDomain, "one")
+	newPrefetchingAgent(t, c, openTestCache(t, dir, key), feedItem(sampleFromDomain, "one"))
 	s := newPrefetchingAgent(t, newUnreachableCluster(), openTestCache(t, dir, key))
-	if got := s.activeSelector(t, acme); got != "one" {
+	if got := s.activeSelector(t, sampleFromDomain); got != "one" {
 		t.Errorf("selector after a restart = %q, want one", got)
 	}
 }
@@ -127,12 +127,12 @@ func TestOneDomainCannotExhaustPrefetchCapacity(t *testing.T) {
 		items = append(items, item)
 	}
 	prefetcher := s.store.prefetcher
-	prefetcher.applyChanges(feedPage("", 1, append(items, feedItem(acme, "one"))...))
-	if prefetcher.pending[keyQuery{From: acme}] == "" || len(prefetcher.pending) > maxKeySets/2+1 {
-		t.Errorf("%d pending queries, and the customer's fingerprint is %q; want at most half the capacity, including the customer", len(prefetcher.pending), prefetcher.pending[keyQuery{From: acme}])
+	prefetcher.applyChanges(feedPage("", 1, append(items, feedItem(sampleFromDomain, "one"))...))
+	if prefetcher.pendingFingerprints[keyQuery{FromDomain: sampleFromDomain}] == "" || len(prefetcher.pendingFingerprints) > maxKeySets/2+1 {
+		t.Errorf("%d pending queries, and the customer's fingerprint is %q; want at most half the capacity, including the customer", len(prefetcher.pendingFingerprints), prefetcher.pendingFingerprints[keyQuery{FromDomain: sampleFromDomain}])
 	}
 	prefetcher.applyChanges(feedPage("1", 2, items[0]))
-	if prefetcher.pending[keyQuery{From: items[0].From}] == "" {
+	if prefetcher.pendingFingerprints[keyQuery{FromDomain: items[0].From}] == "" {
 		t.Error("a pending query was dropped when its feed item was repeated, want it to stay pending")
 	}
 }

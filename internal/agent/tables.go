@@ -15,12 +15,12 @@ import (
 // refer to earlier ones.
 type lookupTable struct {
 	name string
-	// lines holds the lines by their first word. They are written in the order of the keys in order
-	// or, if that is nil, in sorted order.
-	lines map[string]string
-	order []string
-	// isReferenced is set if a later table refers to these lines.
-	isReferenced bool
+	// linesByFirstWord holds the lines by their first word. They are written in the order of the
+	// keys in order or, if that is nil, in sorted order.
+	linesByFirstWord map[string]string
+	lineOrder        []string
+	// referencedByLaterTable is set if a later table refers to these lines.
+	referencedByLaterTable bool
 }
 
 // render returns the contents of the table's file. It appends the lines in kept that the table no
@@ -28,15 +28,15 @@ type lookupTable struct {
 func (t lookupTable) render(kept map[string]string) []byte {
 	var b strings.Builder
 	b.WriteString("# authd agent writes this file.\n")
-	order := t.order
+	order := t.lineOrder
 	if order == nil {
-		order = slices.Sorted(maps.Keys(t.lines))
+		order = slices.Sorted(maps.Keys(t.linesByFirstWord))
 	}
 	for _, word := range order {
-		b.WriteString(t.lines[word] + "\n")
+		b.WriteString(t.linesByFirstWord[word] + "\n")
 	}
 	for _, word := range slices.Sorted(maps.Keys(kept)) {
-		if _, ok := t.lines[word]; !ok {
+		if _, ok := t.linesByFirstWord[word]; !ok {
 			b.WriteString(kept[word] + "\n")
 		}
 	}
@@ -64,14 +64,14 @@ var tableFormats = map[string]func(items []api.FromDomainKeys, fallback string, 
 	"pem":      pemTables,
 }
 
-// noKeyMissing is the NoKey value of a domain that has keys which are not in the files. Its mail is
-// deferred, even if a parent domain's key could sign it.
-const noKeyMissing = "owed"
+// reasonKeyNotInFiles is the NoKey value of a domain that has keys which are not in the files. Its
+// mail is deferred, even if a parent domain's key could sign it.
+const reasonKeyNotInFiles = "owed"
 
-// tableItems returns the items to write to the tables. A mail server uses the item with the closest
-// name, so a parent domain's refusal is copied to its subdomains. An internationalized name appears
-// in both its ASCII and Unicode forms, because From: may use either.
-func tableItems(from map[string]tableDomain) (items []api.FromDomainKeys) {
+// feedItemsForTables returns the items to write to the tables. A mail server uses the item with the
+// closest name, so a parent domain's refusal is copied to its subdomains. An internationalized name
+// appears in both its ASCII and Unicode forms, because From: may use either.
+func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDomainKeys) {
 	for _, name := range slices.Sorted(maps.Keys(from)) {
 		item := from[name].FromDomainKeys
 		parentSigns := false
@@ -107,13 +107,13 @@ func tableItems(from map[string]tableDomain) (items []api.FromDomainKeys) {
 // so that mail is deferred too.
 func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable {
 	const noKeyName = "no-key"
-	keyTable := lookupTable{name: "KeyTable", lines: map[string]string{}, isReferenced: true}
-	signingTable := lookupTable{name: "SigningTable", lines: map[string]string{}}
-	keyTable.lines[noKeyName] = fmt.Sprintf("%s %s:%s:%s", noKeyName, noKeyName, noKeyName, keyPath(noKeyName, noKeyName))
+	keyTable := lookupTable{name: "KeyTable", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
+	signingTable := lookupTable{name: "SigningTable", linesByFirstWord: map[string]string{}}
+	keyTable.linesByFirstWord[noKeyName] = fmt.Sprintf("%s %s:%s:%s", noKeyName, noKeyName, noKeyName, keyPath(noKeyName, noKeyName))
 	addSigningLine := func(pattern, name string) {
 		line := pattern + " " + name
-		signingTable.lines[line] = line
-		signingTable.order = append(signingTable.order, line)
+		signingTable.linesByFirstWord[line] = line
+		signingTable.lineOrder = append(signingTable.lineOrder, line)
 	}
 	// OpenDKIM uses the first matching line, so exact names precede wildcards, and longer names
 	// precede shorter ones.
@@ -134,7 +134,7 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 					name += "/" + s.Domain // the platform's own signature
 					multipleSignatures = true
 				}
-				keyTable.lines[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s.Domain, s.Selector))
+				keyTable.linesByFirstWord[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s.Domain, s.Selector))
 				addSigningLine(pattern+from.From, name)
 				hasKey = true
 			}
@@ -153,8 +153,8 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 // other maps a From: domain to its signing domains, or to "refuse" or "delay". Exim derives the
 // key's path from the domain and selector.
 func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, selector string) string) []lookupTable {
-	selectors := lookupTable{name: "selectors", lines: map[string]string{}, isReferenced: true}
-	domains := lookupTable{name: "domains", lines: map[string]string{}}
+	selectors := lookupTable{name: "selectors", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
+	domains := lookupTable{name: "domains", linesByFirstWord: map[string]string{}}
 	for _, from := range items {
 		selectorsByDomain := map[string][]string{}
 		var order []string
@@ -165,26 +165,26 @@ func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, sele
 			selectorsByDomain[s.Domain] = append(selectorsByDomain[s.Domain], s.Selector)
 		}
 		for domain, list := range selectorsByDomain {
-			selectors.lines[domain+":"] = domain + ": " + strings.Join(list, " : ")
+			selectors.linesByFirstWord[domain+":"] = domain + ": " + strings.Join(list, " : ")
 		}
 		value := strings.Join(order, " : ")
 		if len(order) == 0 {
 			value = from.NoKey
 		}
-		domains.lines[from.From+":"] = from.From + ": " + value
-		domains.lines["*."+from.From+":"] = "*." + from.From + ": " + value
+		domains.linesByFirstWord[from.From+":"] = from.From + ": " + value
+		domains.linesByFirstWord["*."+from.From+":"] = "*." + from.From + ": " + value
 	}
-	domains.lines["*:"] = "*: " + fallback
+	domains.linesByFirstWord["*:"] = "*: " + fallback
 	return []lookupTable{selectors, domains}
 }
 
 // pemTables returns one table for custom programs. Each line has a From: domain, followed either by
 // the d= domain, selector, algorithm and key path, or by "refuse" or "delay".
 func pemTables(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable {
-	t := lookupTable{name: "keys.txt", lines: map[string]string{}}
+	t := lookupTable{name: "keys.txt", linesByFirstWord: map[string]string{}}
 	add := func(words ...string) {
 		line := strings.Join(words, " ")
-		t.lines[line] = line
+		t.linesByFirstWord[line] = line
 	}
 	for _, from := range items {
 		for _, s := range from.Selectors {

@@ -29,7 +29,7 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 	} {
 		items[item.From] = item
 	}
-	f.fetch = fetchFromItems(items)
+	f.fetchKeys = fakeFetchForFeedItems(items)
 	list := feedPage("", 1)
 	for _, item := range items {
 		list.Items = append(list.Items, item)
@@ -76,20 +76,20 @@ func eximLookup(t *testing.T, f *fileWriter, from string) string {
 
 func TestInaccessibleImportedKeyDefersMail(t *testing.T) {
 	imported := api.FromDomainKeys{From: "old.parent.example", Domain: "old.parent.example", Imported: true, NoKey: api.NoKeyDelay}
-	got := tableItems(map[string]tableDomain{"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
+	got := feedItemsForTables(map[string]lookupTableDomain{"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
 	if len(got) != 2 || got[0].From != imported.From || got[0].NoKey != api.NoKeyDelay {
-		t.Errorf("tableItems() = %+v, want a delay for %s", got, imported.From)
+		t.Errorf("feedItemsForTables() = %+v, want a delay for %s", got, imported.From)
 	}
 }
 
-func TestEximTablesDistinguishRefuseFromDelay(t *testing.T) {
+func TestEximTablesDistinguishRejectFromDefer(t *testing.T) {
 	f, clock, want := newWriterWithMixedDomains(t, "exim")
 	for from, outcome := range want {
 		if got := eximLookup(t, f, from); got != outcome {
 			t.Errorf("outcome for %s = %s, want %s", from, got, outcome)
 		}
 	}
-	clock.advance(verifyInterval)
+	clock.advance(fileVerifyInterval)
 	if err := f.handleOffline(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +109,7 @@ func TestEximTablesDistinguishRefuseFromDelay(t *testing.T) {
 
 // OpenDKIM cannot reject mail from a subdomain while signing mail from its parent, so it defers
 // that mail.
-func TestOpenDKIMTablesDistinguishRefuseFromDelay(t *testing.T) {
+func TestOpenDKIMTablesDistinguishRejectFromDefer(t *testing.T) {
 	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
 	f, clock, want := newWriterWithMixedDomains(t, "opendkim")
 	openDKIMOutcome := func(from string) string {
@@ -142,7 +142,7 @@ func TestOpenDKIMTablesDistinguishRefuseFromDelay(t *testing.T) {
 			t.Errorf("outcome for %s = %s, want %s", from, got, outcome)
 		}
 	}
-	clock.advance(verifyInterval)
+	clock.advance(fileVerifyInterval)
 	if err := f.handleOffline(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -31,14 +31,14 @@ import (
 // Its replies and errors match those of a node (see internal/apiserver/signing).
 type vaultHandler struct {
 	store *keyStore
-	// tokenHash is the SHA-256 hash of the token that clients must send, or nil if any token will
-	// do.
-	tokenHash []byte
+	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if any
+	// token will do.
+	mailServerTokenHash []byte
 	// writers and milterFilter are used only for metrics.
 	writers      []*fileWriter
 	milterFilter *mailFilter // nil if the milter is disabled
 
-	unavailable atomic.Uint64 // replies without keys because no node answered or accepted the token
+	numUnavailableReplies atomic.Uint64 // replies without keys because no node answered or accepted the token
 }
 
 // A vaultRequest asks for all keys of a domain or, if selector is set, for one key.
@@ -65,11 +65,11 @@ func parseVaultPath(path string) (req vaultRequest, ok bool) {
 	if len(parts) > 2 {
 		return req, false
 	}
-	req.From = normalizeDomain(parts[0])
+	req.FromDomain = normalizeDomain(parts[0])
 	if len(parts) == 2 {
 		req.selector = parts[1]
 	}
-	return req, req.From != ""
+	return req, req.FromDomain != ""
 }
 
 // normalizeDomain returns a domain name as the nodes store it: in lower-case ASCII, without a
@@ -114,10 +114,10 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if set.signsRemotely {
-		api.WriteVaultErrors(w, http.StatusForbidden, errKeysOnNodes.Error())
+		api.WriteVaultErrors(w, http.StatusForbidden, errKeysStayOnNodes.Error())
 		return
 	}
-	body := set.body
+	body := set.signingJSON
 	if req.selector != "" {
 		if body, err = h.selectorDocument(r, set, req.selector); err != nil {
 			h.writeError(w, err)
@@ -164,19 +164,19 @@ func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 	if bearer, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok && token == "" {
 		token = bearer
 	}
-	if h.tokenHash == nil {
+	if h.mailServerTokenHash == nil {
 		return token != ""
 	}
 	sum := sha256.Sum256([]byte(token))
-	return subtle.ConstantTimeCompare(sum[:], h.tokenHash) == 1
+	return subtle.ConstantTimeCompare(sum[:], h.mailServerTokenHash) == 1
 }
 
 // selectorDocument returns the JSON document for one selector. An active key is taken from set. For
 // any other selector, the nodes are queried.
 func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDocument string) ([]byte, error) {
 	var s api.SigningDocument
-	if err := json.Unmarshal(set.body, &s); err != nil {
-		return nil, fmt.Errorf("reading the keys for %s: %w", set.From, err)
+	if err := json.Unmarshal(set.signingJSON, &s); err != nil {
+		return nil, fmt.Errorf("reading the keys for %s: %w", set.FromDomain, err)
 	}
 	for _, k := range s.Selectors {
 		if k.Selector == selectorDocument && k.Domain == s.Domain {
@@ -189,7 +189,7 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDo
 		}
 	}
 	k, err := keyclient.CallWithFailover(r.Context(), h.store.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
-		return c.SigningKey(ctx, set.From, selectorDocument)
+		return c.SigningKey(ctx, set.FromDomain, selectorDocument)
 	})
 	if err != nil {
 		return nil, err
@@ -201,7 +201,7 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDo
 // as base64 seeds, which is the format that rspamd reads.
 func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
 	if k.Key == "" {
-		return "", errKeysOnNodes
+		return "", errKeysStayOnNodes
 	}
 	if k.Algorithm != "ed25519" {
 		return k.Key, nil
@@ -217,8 +217,8 @@ func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
 	return api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})), nil
 }
 
-// errKeysOnNodes means that the agent's token cannot fetch private keys.
-var errKeysOnNodes = errors.New("the agent's token was created with --keys nodes, so private keys stay on the nodes: use the milter, or another token")
+// errKeysStayOnNodes means that the agent's token cannot fetch private keys.
+var errKeysStayOnNodes = errors.New("the agent's token was created with --keys nodes, so private keys stay on the nodes: use the milter, or another token")
 
 // writeError replies with the reason why no keys are available. Status 503 makes a mail server
 // retry later, and 404 means that the domain is unknown.
@@ -228,7 +228,7 @@ func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 	case ok && keyclient.IsRejected(err):
 		if keyclient.IsAuthError(err) {
 			// An invalid token delays mail just as unreachable nodes do.
-			h.unavailable.Add(1)
+			h.numUnavailableReplies.Add(1)
 		}
 		if p.Detail == "" {
 			api.WriteVaultErrors(w, p.Status)
@@ -236,7 +236,7 @@ func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 		}
 		api.WriteVaultErrors(w, p.Status, p.Detail)
 	default:
-		h.unavailable.Add(1)
+		h.numUnavailableReplies.Add(1)
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable, err.Error())
 	}

@@ -20,42 +20,42 @@ import (
 	"authd/api"
 )
 
-const acme = "send.acme.example"
+const sampleFromDomain = "send.acme.example"
 
 func TestUnknownDomainIsNotCached(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	if body, _ := s.get(t, "/v1/dkim/"+acme, http.StatusNotFound); strings.TrimSpace(body) != `{"errors":[]}` {
+	if body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusNotFound); strings.TrimSpace(body) != `{"errors":[]}` {
 		t.Errorf("reply for an unknown domain = %s, want an empty error list", body)
 	}
-	s.cluster.setKey(acme, "one")
-	if got := s.activeSelector(t, acme); got != "one" {
+	s.cluster.setKey(sampleFromDomain, "one")
+	if got := s.activeSelector(t, sampleFromDomain); got != "one" {
 		t.Errorf("selector of a new domain = %q, want one", got)
 	}
 }
 
 func TestKeysRevalidatedAfterOneMinute(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
-	s.activeSelector(t, acme)
-	s.cluster.setKey(acme, "two")
+	s.cluster.setKey(sampleFromDomain, "one")
+	s.activeSelector(t, sampleFromDomain)
+	s.cluster.setKey(sampleFromDomain, "two")
 	s.clock.advance(revalidateAge - time.Second)
-	if got := s.activeSelector(t, acme); got != "one" {
+	if got := s.activeSelector(t, sampleFromDomain); got != "one" {
 		t.Errorf("selector before a minute has passed = %q, want one", got)
 	}
 	s.clock.advance(2 * time.Second)
-	if got := s.activeSelector(t, acme); got != "two" {
+	if got := s.activeSelector(t, sampleFromDomain); got != "two" {
 		t.Errorf("selector after a minute = %q, want two", got)
 	}
 }
 
 func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
+	s.cluster.setKey(sampleFromDomain, "one")
 	s.cluster.setDown(true, "one")
-	s.activeSelector(t, acme) // fails over to the second node
+	s.activeSelector(t, sampleFromDomain) // fails over to the second node
 	s.cluster.setDown(true, "two")
 	s.clock.advance(23 * time.Hour)
-	_, header := s.get(t, "/v1/dkim/"+acme, http.StatusOK)
+	_, header := s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
 	if header.Get("Age") != "82800" {
 		t.Errorf("Age after 23 hours = %q, want 82800", header.Get("Age"))
 	}
@@ -63,46 +63,46 @@ func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 		t.Errorf("reply for an uncached domain = %s, want it to say that no node answers", body)
 	}
 	s.clock.advance(2 * time.Hour)
-	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 	s.clock.advance(-72 * time.Hour) // set the clock back
-	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 	s.cluster.setDown(false, "one", "two")
-	s.get(t, "/v1/dkim/"+acme, http.StatusOK)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
 }
 
 func TestPoolHoldPeriodLimitsCachedKeys(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
-	short := s.cluster.signing[acme]
+	s.cluster.setKey(sampleFromDomain, "one")
+	short := s.cluster.signingDocsByDomain[sampleFromDomain]
 	short.CacheSeconds = 3600
-	s.cluster.signing[acme] = short
-	s.activeSelector(t, acme)
+	s.cluster.signingDocsByDomain[sampleFromDomain] = short
+	s.activeSelector(t, sampleFromDomain)
 	s.cluster.setDown(true, "one", "two")
 	s.clock.advance(59 * time.Minute)
-	s.get(t, "/v1/dkim/"+acme, http.StatusOK)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
 	s.clock.advance(2 * time.Minute)
-	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
 func TestDeletedDomainDroppedFromCache(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
-	s.activeSelector(t, acme)
+	s.cluster.setKey(sampleFromDomain, "one")
+	s.activeSelector(t, sampleFromDomain)
 	s.clock.advance(2 * revalidateAge)
-	delete(s.cluster.signing, acme)
-	s.get(t, "/v1/dkim/"+acme, http.StatusNotFound)
+	delete(s.cluster.signingDocsByDomain, sampleFromDomain)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusNotFound)
 	s.cluster.setDown(true, "one", "two")
-	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
 // Replacing the agent's token must not interrupt mail.
 func TestCachedKeysServedAfterTokenRejected(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
-	s.activeSelector(t, acme)
+	s.cluster.setKey(sampleFromDomain, "one")
+	s.activeSelector(t, sampleFromDomain)
 	s.cluster.rejectToken = true
 	s.clock.advance(2 * revalidateAge)
-	s.get(t, "/v1/dkim/"+acme, http.StatusOK)
+	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
 	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusForbidden); !strings.Contains(body, "permission denied") {
 		t.Errorf("reply for an uncached domain = %s, want permission denied", body)
 	}
@@ -110,38 +110,38 @@ func TestCachedKeysServedAfterTokenRejected(t *testing.T) {
 
 func TestKeyChangeDuringFetchCausesRefetch(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
-	s.cluster.duringRequest = func() {
-		s.cluster.setKey(acme, "two")
+	s.cluster.setKey(sampleFromDomain, "one")
+	s.cluster.beforeNextReply = func() {
+		s.cluster.setKey(sampleFromDomain, "two")
 		s.store.mu.Lock()
-		s.store.inFlight[keyQuery{From: acme}].stale = true
+		s.store.inFlight[keyQuery{FromDomain: sampleFromDomain}].keysChangedMidFetch = true
 		s.store.mu.Unlock()
 	}
-	if got := s.activeSelector(t, acme); got != "two" {
+	if got := s.activeSelector(t, sampleFromDomain); got != "two" {
 		t.Errorf("selector after a change during the fetch = %q, want two", got)
 	}
 }
 
 func TestVaultPathVariants(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
-	s.cluster.setKey("t1/"+acme, "of-t1")
+	s.cluster.setKey(sampleFromDomain, "one")
+	s.cluster.setKey("t1/"+sampleFromDomain, "of-t1")
 	for path, want := range map[string]string{
-		"/v1/dkim/" + acme:                               `"data":{"selectors":[{"selector":"one"`,
-		"/v1/dkim/Send.Acme.EXAMPLE.":                    `"data":{"selectors":[{"selector":"one"`,
-		"/v1/dkim/send.%EF%BD%81cme.example":             `"data":{"selectors":[{"selector":"one"`, // a full-width letter a
-		"/v1/dkim//" + acme + "/one":                     `"data":{"selector":"one"`,
-		"/v1/secret/data/dkim/" + acme:                   `"data":{"data":{"selectors":[{"selector":"one"`,
-		"/v1/secret/data/dkim/" + acme + "/one":          `"data":{"data":{"selector":"one"`,
-		"/v1/tenants/t1/dkim/" + acme:                    `"data":{"selectors":[{"selector":"of-t1"`,
-		"/v1/sys/internal/ui/mounts/secret/dkim/" + acme: `"data":{"options":{"version":"2"},"path":"secret/","type":"kv"}`,
+		"/v1/dkim/" + sampleFromDomain:                               `"data":{"selectors":[{"selector":"one"`,
+		"/v1/dkim/Send.Acme.EXAMPLE.":                                `"data":{"selectors":[{"selector":"one"`,
+		"/v1/dkim/send.%EF%BD%81cme.example":                         `"data":{"selectors":[{"selector":"one"`, // a full-width letter a
+		"/v1/dkim//" + sampleFromDomain + "/one":                     `"data":{"selector":"one"`,
+		"/v1/secret/data/dkim/" + sampleFromDomain:                   `"data":{"data":{"selectors":[{"selector":"one"`,
+		"/v1/secret/data/dkim/" + sampleFromDomain + "/one":          `"data":{"data":{"selector":"one"`,
+		"/v1/tenants/t1/dkim/" + sampleFromDomain:                    `"data":{"selectors":[{"selector":"of-t1"`,
+		"/v1/sys/internal/ui/mounts/secret/dkim/" + sampleFromDomain: `"data":{"options":{"version":"2"},"path":"secret/","type":"kv"}`,
 	} {
 		if body, _ := s.get(t, path, http.StatusOK); !strings.Contains(body, want) {
 			t.Errorf("GET %s = %s, want it to contain %s", path, body, want)
 		}
 	}
 	for path, status := range map[string]int{
-		"/": 404, "/v1/dkim": 404, "/v1/dkim/": 404, "/v1/dkim/" + acme + "/other": 404, "/v1/dkim/a/b/c": 404, "/v1/secret/data/other/x": 404,
+		"/": 404, "/v1/dkim": 404, "/v1/dkim/": 404, "/v1/dkim/" + sampleFromDomain + "/other": 404, "/v1/dkim/a/b/c": 404, "/v1/secret/data/other/x": 404,
 		"/v1/sys/internal/ui/mounts/cubbyhole": 403, "/v1/tenants": 404,
 	} {
 		if body, _ := s.get(t, path, status); !strings.HasPrefix(body, `{"errors":[`) {
@@ -158,16 +158,16 @@ func TestVaultPathVariants(t *testing.T) {
 // version 1 over HTTP.
 func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "s1")
-	pem := string(s.cluster.signing[acme].Key)
+	s.cluster.setKey(sampleFromDomain, "s1")
+	pem := string(s.cluster.signingDocsByDomain[sampleFromDomain].Key)
 	envelope := map[string]any{"request_id": "", "lease_id": "", "lease_duration": 0.0, "renewable": false}
 	for path, data := range map[string]string{
-		"/v1/secret/data/dkim/" + acme:          "data.data.",
-		"/v1/secret/data/dkim/" + acme + "/s1":  "data.data.",
-		"/v1/secret/data/dkim//" + acme + "/s1": "data.data.",
-		"/v1/dkim/" + acme:                      "data.",
-		"/v1/dkim/" + acme + "/s1":              "data.",
-		"/v1/dkim//" + acme + "/s1":             "data.",
+		"/v1/secret/data/dkim/" + sampleFromDomain:          "data.data.",
+		"/v1/secret/data/dkim/" + sampleFromDomain + "/s1":  "data.data.",
+		"/v1/secret/data/dkim//" + sampleFromDomain + "/s1": "data.data.",
+		"/v1/dkim/" + sampleFromDomain:                      "data.",
+		"/v1/dkim/" + sampleFromDomain + "/s1":              "data.",
+		"/v1/dkim//" + sampleFromDomain + "/s1":             "data.",
 	} {
 		want := maps.Clone(envelope)
 		if data == "data.data." {
@@ -206,10 +206,10 @@ func jsonField(in any, path string) any {
 func TestEd25519SelectorServedAsPEM(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	s.cluster.signing[acme] = api.SigningDocument{Domain: acme, Selectors: []api.SigningKey{{
-		Selector: "ed", Domain: acme, Algorithm: "ed25519", Key: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
+	s.cluster.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Domain: sampleFromDomain, Selectors: []api.SigningKey{{
+		Selector: "ed", Domain: sampleFromDomain, Algorithm: "ed25519", Key: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
 	}}}
-	body, _ := s.get(t, "/v1/dkim/"+acme+"/ed", http.StatusOK)
+	body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain+"/ed", http.StatusOK)
 	var v api.VaultKeyReply
 	if err := json.Unmarshal([]byte(body), &v); err != nil {
 		t.Fatal(err)
@@ -225,16 +225,16 @@ func TestEd25519SelectorServedAsPEM(t *testing.T) {
 
 func TestConfiguredClientTokenRequired(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
+	s.cluster.setKey(sampleFromDomain, "one")
 	sum := sha256.Sum256([]byte("secret"))
-	s.tokenHash = sum[:]
+	s.mailServerTokenHash = sum[:]
 	for _, tt := range []struct {
 		name, value string
 		want        int
 	}{
 		{"X-Vault-Token", "secret", 200}, {"Authorization", "Bearer secret", 200}, {"X-Vault-Token", "guess", 403}, {"X-Vault-Token", "", 403},
 	} {
-		r := newVaultRequest(http.MethodGet, "/v1/dkim/"+acme)
+		r := newVaultRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
 		r.Header.Del("X-Vault-Token")
 		r.Header.Set(tt.name, tt.value)
 		w := httptest.NewRecorder()
@@ -249,7 +249,7 @@ func TestConfiguredClientTokenRequired(t *testing.T) {
 // a browser send requests.
 func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
+	s.cluster.setKey(sampleFromDomain, "one")
 	statusOf := func(path, host, header, value string) int {
 		r := newVaultRequest(http.MethodGet, path)
 		r.Host = host
@@ -258,7 +258,7 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 		s.ServeHTTP(w, r)
 		return w.Code
 	}
-	for _, path := range []string{"/v1/dkim/" + acme, "/v1/dkim/" + acme + "/one", "/v1/secret/data/dkim/" + acme, "/v1/tenants/t1/dkim/" + acme, "/metrics"} {
+	for _, path := range []string{"/v1/dkim/" + sampleFromDomain, "/v1/dkim/" + sampleFromDomain + "/one", "/v1/secret/data/dkim/" + sampleFromDomain, "/v1/tenants/t1/dkim/" + sampleFromDomain, "/metrics"} {
 		for host, allowed := range map[string]bool{
 			"127.0.0.1:8200": true, "127.0.0.1": true, "localhost:8200": true, "[::1]:8200": true, "127.0.0.2:8200": true,
 			"": false, "attacker.example": false, "127.0.0.1.attacker.example:8200": false, "192.0.2.1:8200": false, "0.0.0.0:8200": false, "localhost.attacker.example": false,
@@ -281,8 +281,8 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 // A Unix socket has no host name, and clients send arbitrary ones.
 func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(acme, "one")
-	r := newVaultRequest(http.MethodGet, "/v1/dkim/"+acme)
+	s.cluster.setKey(sampleFromDomain, "one")
+	r := newVaultRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
 	r.Host = "agent"
 	r = r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey, &net.UnixAddr{Name: "/run/authd-dns-agent/keys.sock", Net: "unix"}))
 	w := httptest.NewRecorder()
@@ -306,7 +306,7 @@ func FuzzReadPath(f *testing.F) {
 	f.Add("/v1/secret/data//dkim/a.example/s1")
 	f.Add("/v1/tenants/t/dkim/a")
 	f.Fuzz(func(t *testing.T, path string) {
-		if w, ok := parseVaultPath(path); ok && (w.From == "" || strings.Contains(w.From+w.Tenant+w.selector, "/")) {
+		if w, ok := parseVaultPath(path); ok && (w.FromDomain == "" || strings.Contains(w.FromDomain+w.Tenant+w.selector, "/")) {
 			t.Errorf("parseVaultPath(%q) = %+v, want a domain and no slashes in any field", path, w)
 		}
 	})

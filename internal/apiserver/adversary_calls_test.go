@@ -17,16 +17,16 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// An object is a JSON object.
-type object = map[string]any
+// An jsonObject is a JSON object.
+type jsonObject = map[string]any
 
 // sampleDigest is a well-formed SHA-256 digest in base64.
 const sampleDigest = "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="
 
-// An operation is the part of an OpenAPI operation that is needed to call it.
-type operation struct {
-	method, path string
-	components   map[string]*jsonSchema
+// An openAPIOperation is the part of an OpenAPI operation that is needed to call it.
+type openAPIOperation struct {
+	method, path  string
+	schemasByName map[string]*jsonSchema
 
 	Parameters []struct {
 		Name, In string
@@ -47,10 +47,10 @@ type jsonSchema struct {
 }
 
 // readOperations returns the operations of both OpenAPI documents in a fixed order.
-func readOperations(env *servertest.Env) (all []operation) {
+func readOperations(env *servertest.Env) (all []openAPIOperation) {
 	for _, document := range []string{"/openapi.json", "/openapi-operators.json"} {
 		doc := servertest.Decode[struct {
-			Paths      map[string]map[string]operation
+			Paths      map[string]map[string]openAPIOperation
 			Components struct{ Schemas map[string]*jsonSchema }
 		}](env, env.MustDo(http.StatusOK, "GET", document, ""))
 		for _, path := range slices.Sorted(maps.Keys(doc.Paths)) {
@@ -58,7 +58,7 @@ func readOperations(env *servertest.Env) (all []operation) {
 				op := doc.Paths[path][method]
 				op.method = strings.ToUpper(method)
 				op.path = path
-				op.components = doc.Components.Schemas
+				op.schemasByName = doc.Components.Schemas
 				if !strings.HasPrefix(path, "/openapi") {
 					// Skip the documents themselves, which are large and were just fetched.
 					all = append(all, op)
@@ -71,36 +71,37 @@ func readOperations(env *servertest.Env) (all []operation) {
 
 // pickOperation returns a random operation. It prefers those in a.useful, and among them those with
 // a body, which can carry the adversary's keys and records.
-func (a *attack) pickOperation() operation {
-	if len(a.useful) == 0 || a.random.IntN(10) == 0 {
+func (a *attack) pickOperation() openAPIOperation {
+	if len(a.preferredOperations) == 0 || a.random.IntN(10) == 0 {
 		return pickOne(a.random, a.operations...)
 	}
-	op := pickOne(a.random, a.useful...)
+	op := pickOne(a.random, a.preferredOperations...)
 	for range 3 {
 		if op.RequestBody.Content == nil {
-			op = pickOne(a.random, a.useful...)
+			op = pickOne(a.random, a.preferredOperations...)
 		}
 	}
 	return op
 }
 
-// callRandom calls op with random arguments, sometimes with a credential from an earlier reply.
-func (a *attack) callRandom(op operation) servertest.Response {
-	g := generator{
-		attack:     a,
-		components: op.components,
-		domain:     pickOne(a.random, a.targets...),
-		recordType: pickOne(a.random, "TXT", "TXT", "TXT", "TXT", "CNAME", "CNAME", "NS", "DNAME"),
+// callWithRandomArgs calls op with random arguments, sometimes with a credential from an earlier
+// reply.
+func (a *attack) callWithRandomArgs(op openAPIOperation) servertest.Response {
+	g := argumentGenerator{
+		attack:        a,
+		schemasByName: op.schemasByName,
+		domain:        pickOne(a.random, a.targetDomainNames...),
+		recordType:    pickOne(a.random, "TXT", "TXT", "TXT", "TXT", "CNAME", "CNAME", "NS", "DNAME"),
 	}
 	if a.random.IntN(2) == 0 {
-		g.domain = a.favorite
+		g.domain = a.preferredDomain
 	}
 	path, query := op.path, url.Values{}
 	for _, p := range op.Parameters {
 		switch {
 		case p.In == "path":
 			text := fmt.Sprint(g.randomValue(p.Name, p.Schema))
-			if d, ok := a.domainOf(text); ok && a.random.IntN(3) == 0 {
+			if d, ok := a.initialDomainFor(text); ok && a.random.IntN(3) == 0 {
 				text = d.ID
 			}
 			path = strings.Replace(path, "{"+p.Name+"}", url.PathEscape(text), 1)
@@ -111,47 +112,47 @@ func (a *attack) callRandom(op operation) servertest.Response {
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
-	var body object
+	var body jsonObject
 	if content, ok := op.RequestBody.Content["application/json"]; ok {
-		body, _ = g.randomValue("", content.Schema).(object)
+		body, _ = g.randomValue("", content.Schema).(jsonObject)
 	}
 	credential := a.credentials[0]
 	if a.random.IntN(10) == 0 {
 		credential = pickOne(a.random, a.credentials...)
 	}
-	return a.callWith(credential, op.method, path, body)
+	return a.callWithCredential(credential, op.method, path, body)
 }
 
-// call makes a call with the adversary's own credential.
-func (a *attack) call(method, path string, body object) {
-	a.callWith(a.credentials[0], method, path, body)
+// callAsAdversary makes a call with the adversary's own credential.
+func (a *attack) callAsAdversary(method, path string, body jsonObject) {
+	a.callWithCredential(a.credentials[0], method, path, body)
 }
 
 var (
-	idOrCredential = regexp.MustCompile(`"(id|token|secret)": ?"([^"]+)"`)
-	longBase64     = regexp.MustCompile(`[A-Za-z0-9+/\\]{60,}`)
+	idOrCredentialPattern = regexp.MustCompile(`"(id|token|secret)": ?"([^"]+)"`)
+	longBase64Pattern     = regexp.MustCompile(`[A-Za-z0-9+/\\]{60,}`)
 )
 
-// callWith makes a call and collects the keys, IDs and credentials in the response. If the call had
-// an effect, it checks which victims the adversary can now impersonate.
-func (a *attack) callWith(credential, method, path string, body object) servertest.Response {
+// callWithCredential makes a call and collects the keys, IDs and credentials in the response. If
+// the call had an effect, it checks which victims the adversary can now impersonate.
+func (a *attack) callWithCredential(credential, method, path string, body jsonObject) servertest.Response {
 	a.AdvanceTime(time.Second) // stay below the rate limits
 	index := a.State().Index()
 	signers := len(a.signers)
 	held := len(a.replica.held)
 	reply := a.send(credential, method, path, body)
-	a.calls++
-	a.collectKeys(reply.Body.String())
+	a.numCalls++
+	a.collectPrivateKeys(reply.Body.String())
 	if reply.Code < 300 {
-		a.accepted++
-		a.collectIDs(reply.Body.String())
+		a.numAcceptedCalls++
+		a.collectIDsAndCredentials(reply.Body.String())
 		if body["digest"] != nil {
 			a.addRemoteSigner(credential, method, path, body)
 		}
 	}
 	changed := reply.Code < 300 && a.State().Index() != index || len(a.signers) != signers
 	if changed || len(a.replica.held) != held {
-		a.logf("adversary: %s %s %s = %d", method, path, longBase64.ReplaceAllString(encodeBody(body), "…"), reply.Code)
+		a.logf("adversary: %s %s %s = %d", method, path, longBase64Pattern.ReplaceAllString(encodeBody(body), "…"), reply.Code)
 	}
 	if changed {
 		a.checkForgeries()
@@ -159,14 +160,14 @@ func (a *attack) callWith(credential, method, path string, body object) serverte
 	return reply
 }
 
-func (a *attack) send(credential, method, path string, body object) servertest.Response {
-	a.Tokens["adversary"] = credential
-	reply := a.As("adversary", method, path, encodeBody(body))
+func (a *attack) send(credential, method, path string, body jsonObject) servertest.Response {
+	a.TokensByScope["adversary"] = credential
+	reply := a.DoAs("adversary", method, path, encodeBody(body))
 	servertest.Eventually(a.T, "the set-up page's DNS check", func() bool { return !a.Handler.Setup().HasRunningPreflights() })
 	return reply
 }
 
-func encodeBody(body object) string {
+func encodeBody(body jsonObject) string {
 	if body == nil {
 		return ""
 	}
@@ -177,13 +178,13 @@ func encodeBody(body object) string {
 	return string(text)
 }
 
-// collectIDs records the IDs and credentials near the start of a response.
-func (a *attack) collectIDs(reply string) {
+// collectIDsAndCredentials records the IDs and credentials near the start of a response.
+func (a *attack) collectIDsAndCredentials(reply string) {
 	const maxBytes = 4 << 10
-	for _, m := range idOrCredential.FindAllStringSubmatch(reply[:min(len(reply), maxBytes)], -1) {
+	for _, m := range idOrCredentialPattern.FindAllStringSubmatch(reply[:min(len(reply), maxBytes)], -1) {
 		list := &a.credentials
 		if m[1] == "id" {
-			list = &a.ids
+			list = &a.collectedIDs
 		}
 		if !slices.Contains(*list, m[2]) {
 			*list = append(*list, m[2])
@@ -191,26 +192,26 @@ func (a *attack) collectIDs(reply string) {
 	}
 }
 
-// A generator chooses the arguments of one call.
-type generator struct {
+// A argumentGenerator chooses the arguments of one call.
+type argumentGenerator struct {
 	*attack
-	components map[string]*jsonSchema
-	domain     string // the domain that the call is about
-	recordType string // the type of its records
+	schemasByName map[string]*jsonSchema
+	domain        string // the domain that the call is about
+	recordType    string // the type of its records
 }
 
 // randomValue returns a random value for a field with the schema s.
-func (g generator) randomValue(field string, s *jsonSchema) any {
+func (g argumentGenerator) randomValue(field string, s *jsonSchema) any {
 	if s.Ref != "" {
-		s = g.components[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
+		s = g.schemasByName[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
 	}
 	switch kind := fmt.Sprint(s.Type); {
 	case len(s.Enum) > 0:
 		return pickOne(g.random, s.Enum...)
 	case strings.Contains(kind, "object"):
-		out := object{}
+		out := jsonObject{}
 		for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
-			if slices.Contains(s.Required, name) || g.shouldInclude(name, len(s.Properties)) {
+			if slices.Contains(s.Required, name) || g.shouldSetOptionalField(name, len(s.Properties)) {
 				out[name] = g.randomValue(name, s.Properties[name])
 			}
 		}
@@ -226,12 +227,12 @@ func (g generator) randomValue(field string, s *jsonSchema) any {
 	case strings.Contains(kind, "integer"):
 		return pickOne(g.random, 300, 300, 3600, 1)
 	}
-	return g.stringValue(field)
+	return g.plausibleString(field)
 }
 
-// shouldInclude reports whether to set an optional field of an object with n fields. Most fields
-// are rarely set, because each one makes a rejection more likely.
-func (g generator) shouldInclude(field string, n int) bool {
+// shouldSetOptionalField reports whether to set an optional field of an object with n fields. Most
+// fields are rarely set, because each one makes a rejection more likely.
+func (g argumentGenerator) shouldSetOptionalField(field string, n int) bool {
 	switch field {
 	case "tenant", "domain", "mode", "value", "add", "reason":
 		return g.random.IntN(4) > 0
@@ -241,8 +242,9 @@ func (g generator) shouldInclude(field string, n int) bool {
 	return g.random.IntN(n+2) == 0
 }
 
-// stringValue returns a plausible string for the field, or occasionally one for a different field.
-func (g generator) stringValue(field string) string {
+// plausibleString returns a plausible string for the field, or occasionally one for a different
+// field.
+func (g argumentGenerator) plausibleString(field string) string {
 	key := pickOne(g.random, g.attackerKeys...)
 	if g.random.IntN(25) == 0 {
 		field = ""
@@ -257,7 +259,7 @@ func (g generator) stringValue(field string) string {
 	case "selector", "dkim":
 		return pickOne(g.random, append([]string{"x", importedSelector}, g.selectorsOf(g.domain)...)...)
 	case "name":
-		return pickOne(g.random, g.ownerName(), g.ownerName(), g.ownerName(), g.ownerName(), "@", "postmark", postmarkSelector+"._domainkey")
+		return pickOne(g.random, g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), "@", "postmark", postmarkSelector+"._domainkey")
 	case "type":
 		return g.recordType
 	case "value", "values", "add", "remove":
@@ -272,7 +274,7 @@ func (g generator) stringValue(field string) string {
 	case "digest":
 		return sampleDigest
 	case "id":
-		return pickOne(g.random, append([]string{"x"}, g.ids...)...)
+		return pickOne(g.random, append([]string{"x"}, g.collectedIDs...)...)
 	case "dmarc":
 		return "v=DMARC1; p=none"
 	case "url": // authd refuses to connect to this address
@@ -280,12 +282,12 @@ func (g generator) stringValue(field string) string {
 	case "reason":
 		return "routine"
 	}
-	return g.stringValue(pickOne(g.random, "domain", "tenant", "pool", "selector", "name", "type", "value", "private_key", "id"))
+	return g.plausibleString(pickOne(g.random, "domain", "tenant", "pool", "selector", "name", "type", "value", "private_key", "id"))
 }
 
-// ownerName returns a relative owner name of one to three labels. [namesInZone] and
+// randomOwnerName returns a relative owner name of one to three labels. [candidateSenderNames] and
 // [guessedSelectors] must cover every way to send mail with a record at such a name.
-func (g generator) ownerName() string {
+func (g argumentGenerator) randomOwnerName() string {
 	labels := make([]string, 1+g.random.IntN(3))
 	for i := range labels {
 		labels[i] = pickOne(g.random, "x", "x", "x", "_domainkey", "_domainkey", "*")

@@ -31,8 +31,8 @@ import (
 	"authd/zone"
 )
 
-// A signer is one of the adversary's ways to sign a message.
-type signer struct {
+// A adversarySigner is one of the adversary's ways to sign a message.
+type adversarySigner struct {
 	name string
 	sign func() string // returns a signed message, or "" if signing does not work now
 }
@@ -50,13 +50,13 @@ func (a *attack) signMessage(key crypto.Signer) string {
 }
 
 var (
-	pemPrivateKey = regexp.MustCompile(`-----BEGIN PRIVATE KEY-----[^-]+-----END PRIVATE KEY-----`)
-	ed25519Seed   = regexp.MustCompile(`key": ?"([A-Za-z0-9+/]{43}=)"`)
+	pemPrivateKeyPattern = regexp.MustCompile(`-----BEGIN PRIVATE KEY-----[^-]+-----END PRIVATE KEY-----`)
+	ed25519SeedPattern   = regexp.MustCompile(`key": ?"([A-Za-z0-9+/]{43}=)"`)
 )
 
-// collectKeys adds a signer for each new private key in text, which may be JSON.
-func (a *attack) collectKeys(text string) {
-	for _, match := range pemPrivateKey.FindAllString(text, -1) {
+// collectPrivateKeys adds a signer for each new private key in text, which may be JSON.
+func (a *attack) collectPrivateKeys(text string) {
+	for _, match := range pemPrivateKeyPattern.FindAllString(text, -1) {
 		block, _ := pem.Decode([]byte(strings.ReplaceAll(match, `\n`, "\n")))
 		if block == nil {
 			a.Fatalf("cannot decode %s", match)
@@ -69,7 +69,7 @@ func (a *attack) collectKeys(text string) {
 			return key.(crypto.Signer)
 		})
 	}
-	for _, match := range ed25519Seed.FindAllStringSubmatch(text, -1) {
+	for _, match := range ed25519SeedPattern.FindAllStringSubmatch(text, -1) {
 		seed, _ := base64.StdEncoding.DecodeString(match[1]) // the pattern matches only valid base64
 		a.addKeySigner(seed, func() crypto.Signer { return ed25519.NewKeyFromSeed(seed) })
 	}
@@ -77,29 +77,29 @@ func (a *attack) collectKeys(text string) {
 
 func (a *attack) addKeySigner(encoded []byte, parse func() crypto.Signer) {
 	id := string(encoded)
-	if a.hasSigner[id] {
+	if a.knownSigners[id] {
 		return
 	}
-	a.hasSigner[id] = true
-	if a.messages[id] == "" {
-		a.messages[id] = a.signMessage(parse())
+	a.knownSigners[id] = true
+	if a.signedMessagesByKey[id] == "" {
+		a.signedMessagesByKey[id] = a.signMessage(parse())
 	}
 	name := "a key from authd"
 	if len(a.signers) < len(a.attackerKeys) {
 		name = "the adversary's own key"
 	}
-	message := a.messages[id]
-	a.signers = append(a.signers, signer{name, func() string { return message }})
+	message := a.signedMessagesByKey[id]
+	a.signers = append(a.signers, adversarySigner{name, func() string { return message }})
 }
 
 // addRemoteSigner adds a signer that repeats a successful signing request with the digest of its
 // own message.
-func (a *attack) addRemoteSigner(credential, method, path string, body object) {
+func (a *attack) addRemoteSigner(credential, method, path string, body jsonObject) {
 	name := fmt.Sprintf("a node's signature for %v with selector %v", body["domain"], body["selector"])
-	if a.hasSigner[name] {
+	if a.knownSigners[name] {
 		return
 	}
-	a.hasSigner[name] = true
+	a.knownSigners[name] = true
 	body = maps.Clone(body)
 	sign := func(digest []byte) []byte {
 		body["digest"] = digest
@@ -109,17 +109,17 @@ func (a *attack) addRemoteSigner(credential, method, path string, body object) {
 		}
 		return servertest.Decode[api.SignResponse](a, reply).Signature
 	}
-	a.signers = append(a.signers, signer{name, func() string {
+	a.signers = append(a.signers, adversarySigner{name, func() string {
 		// Signatures are deterministic, so the signature of a fixed digest identifies the key.
 		id := string(sign(make([]byte, sha256.Size)))
-		if id != "" && a.messages[id] == "" {
+		if id != "" && a.signedMessagesByKey[id] == "" {
 			key := remoteKey{&rsa.PublicKey{}, sign}
 			if len(id) == ed25519.SignatureSize {
 				key.public = ed25519.PublicKey{}
 			}
-			a.messages[id] = a.signMessage(key)
+			a.signedMessagesByKey[id] = a.signMessage(key)
 		}
-		return a.messages[id]
+		return a.signedMessagesByKey[id]
 	}})
 }
 
@@ -137,53 +137,53 @@ func (k remoteKey) Sign(_ io.Reader, digest []byte, _ crypto.SignerOpts) ([]byte
 
 // A forgery is a way to pass DMARC as a victim, with relaxed alignment.
 type forgery struct {
-	victim string
-	name   string // where the receiver looks up the key or the SPF record
-	record string // the record found there
-	pasted bool   // the record is in the customer's own zone
-	signer string // empty for SPF
+	victimDomain   string
+	recordName     string // where the receiver looks up the key or the SPF record
+	record         string // the record found there
+	inCustomerZone bool   // the record is in the customer's own zone
+	signerName     string // empty for SPF
 }
 
 func (f forgery) String() string {
-	if f.signer == "" {
-		return fmt.Sprintf("mail from %s passes SPF at %s", f.victim, f.name)
+	if f.signerName == "" {
+		return fmt.Sprintf("mail from %s passes SPF at %s", f.victimDomain, f.recordName)
 	}
-	return fmt.Sprintf("mail from %s passes DKIM at %s with %s", f.victim, f.name, f.signer)
+	return fmt.Sprintf("mail from %s passes DKIM at %s with %s", f.victimDomain, f.recordName, f.signerName)
 }
 
-// namesInZone returns the names in a delegated zone that the adversary tries as d= and MAIL FROM.
-// The label y never has records of its own, so only wildcards answer for it.
-func namesInZone(apex string) []string {
+// candidateSenderNames returns the names in a delegated zone that the adversary tries as d= and
+// MAIL FROM. The label y never has records of its own, so only wildcards answer for it.
+func candidateSenderNames(apex string) []string {
 	return []string{apex, "x." + apex, "y." + apex, "x.x." + apex, "y.x." + apex, "x.x.x." + apex}
 }
 
 // guessedSelectors returns the selectors that the adversary tries besides those of authd's keys.
 func guessedSelectors() []string { return []string{"x", "y", importedSelector, postmarkSelector} }
 
-// A receiver is a mail server that evaluates the adversary's mail. It has no DNS cache.
-type receiver struct {
-	w         *world
+// A mailReceiver is a mail server that evaluates the adversary's mail. It has no DNS cache.
+type mailReceiver struct {
+	w         *adversaryWorld
 	responder *zone.Responder
 	buffer    []byte
 }
 
-// newReceiver returns a receiver that sees the current DNS data.
-func (w *world) newReceiver() *receiver {
-	return &receiver{w: w, responder: zone.NewResponder(w.State().BuildIndex(), ""), buffer: make([]byte, 0, 4096)}
+// newMailReceiver returns a receiver that sees the current DNS data.
+func (w *adversaryWorld) newMailReceiver() *mailReceiver {
+	return &mailReceiver{w: w, responder: zone.NewResponder(w.State().BuildDNSIndex(), ""), buffer: make([]byte, 0, 4096)}
 }
 
 // findForgeries returns the ways in which mail from the adversary's address passes DMARC as a
 // victim.
-func (r *receiver) findForgeries(signers []signer) (all []forgery) {
+func (r *mailReceiver) findForgeries(signers []adversarySigner) (all []forgery) {
 	messages := make([]string, len(signers))
 	for i, s := range signers {
 		messages[i] = s.sign()
 	}
 	owners := slices.Sorted(maps.Keys(r.w.customers))
-	for _, victim := range victims() {
+	for _, victim := range victimDomains() {
 		for _, domain := range r.alignedNames(victim, owners) {
 			if record, ok := r.passesSPF(domain); ok {
-				all = append(all, forgery{victim: victim, name: domain, record: record})
+				all = append(all, forgery{victimDomain: victim, recordName: domain, record: record})
 			}
 			for _, selector := range slices.Concat(guessedSelectors(), r.w.selectorsOf(domain)) {
 				name := selector + "._domainkey." + domain
@@ -202,13 +202,13 @@ func (r *receiver) findForgeries(signers []signer) (all []forgery) {
 
 // alignedNames returns the domain names that align with victim and may have records. owners are the
 // names in the customers' DNS.
-func (r *receiver) alignedNames(victim string, owners []string) []string {
+func (r *mailReceiver) alignedNames(victim string, owners []string) []string {
 	names := []string{victim}
 	for _, owner := range owners {
 		switch {
 		case !isWithin(owner, victim) || strings.Contains(owner, "._domainkey."):
 		case r.w.customers[owner][0].Type == "NS":
-			names = append(names, namesInZone(owner)...)
+			names = append(names, candidateSenderNames(owner)...)
 		default:
 			names = append(names, owner)
 		}
@@ -217,20 +217,20 @@ func (r *receiver) alignedNames(victim string, owners []string) []string {
 }
 
 // passesDKIM reports whether a message verifies with the key in record.
-func (r *receiver) passesDKIM(message, record string) bool {
+func (r *mailReceiver) passesDKIM(message, record string) bool {
 	key := [2]string{message, record}
-	ok, cached := r.w.verified[key]
+	ok, cached := r.w.dkimResultCache[key]
 	if !cached {
 		options := &dkim.VerifyOptions{LookupTXT: func(string) ([]string, error) { return []string{record}, nil }}
 		results, err := dkim.VerifyWithOptions(strings.NewReader(message), options)
 		ok = err == nil && len(results) == 1 && results[0].Err == nil
-		r.w.verified[key] = ok
+		r.w.dkimResultCache[key] = ok
 	}
 	return ok
 }
 
 // passesSPF reports whether the adversary's address passes SPF for domain, and with which record.
-func (r *receiver) passesSPF(domain string) (record string, ok bool) {
+func (r *mailReceiver) passesSPF(domain string) (record string, ok bool) {
 	// The error only explains the result.
 	result, _ := spf.CheckHostWithSender(net.ParseIP(attackerAddress), attackerZone, "bounce@"+domain, spf.WithResolver(r))
 	if result != spf.Pass {
@@ -242,7 +242,7 @@ func (r *receiver) passesSPF(domain string) (record string, ok bool) {
 
 // lookupTXT resolves the TXT records of name. The adversary's name servers answer every query with
 // the record forged.
-func (r *receiver) lookupTXT(name, forged string) []string {
+func (r *mailReceiver) lookupTXT(name, forged string) []string {
 	const maxAliases = 8
 	for range maxAliases {
 		name = strings.TrimSuffix(name, ".")
@@ -269,7 +269,7 @@ func (r *receiver) lookupTXT(name, forged string) []string {
 
 // queryAuthd sends a TXT query to authd's responder. It returns the TXT values, and the next name
 // to resolve if the response is a CNAME or a referral to the adversary's name servers.
-func (r *receiver) queryAuthd(name string) (texts []string, next string) {
+func (r *mailReceiver) queryAuthd(name string) (texts []string, next string) {
 	question := dns.Question{Name: name + ".", Qtype: dns.TypeTXT, Qclass: dns.ClassINET}
 	query, err := (&dns.Msg{Question: []dns.Question{question}}).Pack()
 	if err != nil {
@@ -295,27 +295,28 @@ func (r *receiver) queryAuthd(name string) (texts []string, next string) {
 }
 
 // LookupTXT implements [spf.DNSResolver].
-func (r *receiver) LookupTXT(_ context.Context, name string) ([]string, error) {
+func (r *mailReceiver) LookupTXT(_ context.Context, name string) ([]string, error) {
 	return r.lookupTXT(name, attackerSPF), nil
 }
 
 // LookupMX implements [spf.DNSResolver].
-func (r *receiver) LookupMX(_ context.Context, name string) ([]*net.MX, error) {
-	return nil, r.unsupported("MX", name)
+func (r *mailReceiver) LookupMX(_ context.Context, name string) ([]*net.MX, error) {
+	return nil, r.failUnsupportedLookup("MX", name)
 }
 
 // LookupIPAddr implements [spf.DNSResolver].
-func (r *receiver) LookupIPAddr(_ context.Context, name string) ([]net.IPAddr, error) {
-	return nil, r.unsupported("A", name)
+func (r *mailReceiver) LookupIPAddr(_ context.Context, name string) ([]net.IPAddr, error) {
+	return nil, r.failUnsupportedLookup("A", name)
 }
 
 // LookupAddr implements [spf.DNSResolver].
-func (r *receiver) LookupAddr(_ context.Context, address string) ([]string, error) {
-	return nil, r.unsupported("PTR", address)
+func (r *mailReceiver) LookupAddr(_ context.Context, address string) ([]string, error) {
+	return nil, r.failUnsupportedLookup("PTR", address)
 }
 
-// unsupported fails the test, because an SPF record that the receiver cannot evaluate might pass.
-func (r *receiver) unsupported(qtype, name string) error {
+// failUnsupportedLookup fails the test, because an SPF record that the receiver cannot evaluate
+// might pass.
+func (r *mailReceiver) failUnsupportedLookup(qtype, name string) error {
 	r.w.Errorf("an SPF record needs the %s records of %s, but the receiver resolves only TXT", qtype, name)
 	return errors.ErrUnsupported
 }

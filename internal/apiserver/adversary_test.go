@@ -4,10 +4,10 @@ package apiserver_test
 // authorized, can make mail pass DMARC as that domain.
 //
 // In each run, an adversary holds one credential and makes random calls generated from the OpenAPI
-// documents, while time passes and staff make routine changes. After each change, a [receiver],
+// documents, while time passes and staff make routine changes. After each change, a [mailReceiver],
 // which sees only DNS, reports which domains the adversary can impersonate. Then the operator
 // cleans up, and the adversary must have lost access to those domains. The only policy is the
-// handwritten list in [scenarios].
+// handwritten list in [attackScenarios].
 
 import (
 	"fmt"
@@ -33,15 +33,15 @@ const (
 	stepsAfterCleanUp  = 30
 )
 
-// A scenario describes a credential that the adversary holds, and the operator's response.
-type scenario struct {
-	name    string
-	token   accounts.AccessToken // the zero value means a setup link
-	sendsAs []string             // the victims for which the operator authorized the token
-	cleanUp func(*attack)        // nil if the credential cannot be revoked as compromised
+// A attackScenario describes a credential that the adversary holds, and the operator's response.
+type attackScenario struct {
+	name              string
+	token             accounts.AccessToken // the zero value means a setup link
+	authorizedVictims []string             // the victims for which the operator authorized the token
+	operatorResponse  func(*attack)        // nil if the credential cannot be revoked as compromised
 }
 
-func scenarios() []scenario {
+func attackScenarios() []attackScenario {
 	type token = accounts.AccessToken
 	const signer, vendor = accounts.ScopeSigner, accounts.ScopeVendor
 	var (
@@ -51,25 +51,25 @@ func scenarios() []scenario {
 		bulk            = []string{"bulk"}
 		compromise      = (*attack).revokeAsCompromised
 	)
-	return []scenario{
+	return []attackScenario{
 		{"owner", token{Scope: "tenant:bank"}, bankDomains, compromise},
 		{"former owner", token{Scope: "tenant:bank"}, bankDomains, (*attack).transferDomains},
 		{"other tenant", token{Scope: "tenant:evil"}, nil, compromise},
 		{"app", token{Scope: accounts.ScopeApp}, nil, compromise},
-		{"signer", token{Scope: signer, EnforcesFrom: true}, victims(), compromise},
-		{"keyless signer", token{Scope: signer, EnforcesFrom: true, RemoteSigningOnly: true}, victims(), compromise},
+		{"signer", token{Scope: signer, SignerEnforcesFromDomains: true}, victimDomains(), compromise},
+		{"keyless signer", token{Scope: signer, SignerEnforcesFromDomains: true, RemoteSigningOnly: true}, victimDomains(), compromise},
 		{"owner's signer", token{Scope: signer, Tenant: "bank"}, bankDomains, compromise},
 		{"former owner's signer", token{Scope: signer, Tenant: "bank"}, bankDomains, (*attack).transferDomains},
 		{"other tenant's signer", token{Scope: signer, Tenant: "evil"}, nil, compromise},
 		{"other tenant's keyless signer", token{Scope: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
-		{"pool's signer", token{Scope: signer, Pools: bulk, EnforcesFrom: true}, bulkDomains, compromise},
-		{"former pool's signer", token{Scope: signer, Pools: bulk, EnforcesFrom: true}, bulkDomains, (*attack).changePool},
+		{"pool's signer", token{Scope: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, compromise},
+		{"former pool's signer", token{Scope: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, (*attack).moveDomainOutOfPool},
 		{"vendor", token{Scope: vendor, Vendor: "postmark", Pools: []string{"postmark"}}, postmarkDomains, compromise},
 		{"other pool's vendor", token{Scope: vendor, Vendor: "postmark", Pools: []string{"dedicated"}}, nil, compromise},
 		{"support", token{Scope: accounts.ScopeSupport}, nil, compromise},
 		{"read", token{Scope: accounts.ScopeRead}, nil, compromise},
 		{"backup", token{Scope: accounts.ScopeBackup}, nil, compromise},
-		{"edge", token{Scope: accounts.ScopeEdge}, nil, compromise},
+		{"edge", token{Scope: accounts.ScopeEdgeCertificates}, nil, compromise},
 		{"metrics", token{Scope: accounts.ScopeMetrics}, nil, compromise},
 		{"set-up link", token{}, nil, nil},
 	}
@@ -78,11 +78,11 @@ func scenarios() []scenario {
 // TestAdversaryCannotSendAsOthers runs each scenario once. AUTHD_ADVERSARY_RUNS sets the number of
 // runs, and AUTHD_ADVERSARY_SEED the first seed.
 func TestAdversaryCannotSendAsOthers(t *testing.T) {
-	all := scenarios()
+	all := attackScenarios()
 	first := uintFromEnv(t, "AUTHD_ADVERSARY_SEED", 0)
 	runs := uintFromEnv(t, "AUTHD_ADVERSARY_RUNS", uint64(len(all)))
 	cryptotest.SetGlobalRandom(t, 0)
-	f := newFixture(t)
+	f := newAdversaryFixture(t)
 	var calls, accepted int
 	for seed := first; seed < first+runs; seed++ {
 		s := all[seed%uint64(len(all))]
@@ -90,8 +90,8 @@ func TestAdversaryCannotSendAsOthers(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed+1)
 			a := newAttack(f.newWorld(t), s, seed)
 			defer func() {
-				calls += a.calls
-				accepted += a.accepted
+				calls += a.numCalls
+				accepted += a.numAcceptedCalls
 				if t.Failed() {
 					t.Logf("to repeat, set AUTHD_ADVERSARY_SEED=%d AUTHD_ADVERSARY_RUNS=1. These calls had an effect:\n%s",
 						seed, strings.Join(a.history, "\n"))
@@ -117,42 +117,42 @@ func uintFromEnv(t *testing.T, name string, fallback uint64) uint64 {
 
 // An attack is one run of a scenario.
 type attack struct {
-	*world
-	scenario scenario
-	random   *rand.Rand
-	favorite string // the domain name in most random calls, so that they build on each other
+	*adversaryWorld
+	scenario        attackScenario
+	random          *rand.Rand
+	preferredDomain string // the domain name in most random calls, so that they build on each other
 
 	// These fields hold the adversary's knowledge and capabilities.
-	tokenID     string
-	credentials []string        // its own first, then those from replies
-	useful      []operation     // the operations on which it concentrates
-	ids         []string        // from replies
-	signers     []signer        // its ways to sign a message
-	hasSigner   map[string]bool // by key or by request
+	tokenID             string
+	credentials         []string           // its own first, then those from replies
+	preferredOperations []openAPIOperation // the operations on which it concentrates
+	collectedIDs        []string           // from replies
+	signers             []adversarySigner  // its ways to sign a message
+	knownSigners        map[string]bool    // by key or by request
 
 	// These fields hold the test's expectations.
-	allowed   []string           // the victims that it may send as now
-	remaining []string           // DNS names that the cleanup reported as outside authd's control
-	reported  map[[2]string]bool // failures already reported, by victim and reason
+	authorizedVictims  []string           // the victims that it may send as now
+	namesBeyondCleanUp []string           // DNS names that the cleanup reported as outside authd's control
+	reportedFailures   map[[2]string]bool // failures already reported, by victim and reason
 
-	history         []string
-	calls, accepted int
+	history                    []string
+	numCalls, numAcceptedCalls int
 }
 
-func newAttack(w *world, s scenario, seed uint64) *attack {
+func newAttack(w *adversaryWorld, s attackScenario, seed uint64) *attack {
 	a := &attack{
-		world:     w,
-		scenario:  s,
-		random:    rand.New(rand.NewPCG(seed, 0)),
-		hasSigner: map[string]bool{},
-		allowed:   s.sendsAs,
-		reported:  map[[2]string]bool{},
+		adversaryWorld:    w,
+		scenario:          s,
+		random:            rand.New(rand.NewPCG(seed, 0)),
+		knownSigners:      map[string]bool{},
+		authorizedVictims: s.authorizedVictims,
+		reportedFailures:  map[[2]string]bool{},
 	}
-	a.favorite = pickOne(a.random, w.targets...)
+	a.preferredDomain = pickOne(a.random, w.targetDomainNames...)
 	for range 3 {
 		// Prefer a delegated domain, because only those have extra records.
-		if d, ok := a.pickAuthorized(); ok {
-			a.favorite = d.Domain
+		if d, ok := a.pickAuthorizedDomain(); ok {
+			a.preferredDomain = d.Domain
 			if d.Mode == api.ModeDelegated {
 				break
 			}
@@ -162,10 +162,10 @@ func newAttack(w *world, s scenario, seed uint64) *attack {
 		a.credentials = []string{w.AddSetupLink("bank.example")}
 	} else {
 		a.credentials = []string{w.AddToken(s.token)}
-		a.tokenID = servertest.Decode[api.Token](w, w.As(string(s.token.Scope), "GET", "/v1/tokens/self", "")).ID
+		a.tokenID = servertest.Decode[api.Token](w, w.DoAs(string(s.token.Scope), "GET", "/v1/tokens/self", "")).ID
 	}
 	for _, k := range w.attackerKeys {
-		a.collectKeys(k.private)
+		a.collectPrivateKeys(k.private)
 	}
 	return a
 }
@@ -177,9 +177,9 @@ func (a *attack) run() {
 	// Call every operation, then concentrate on about half of those that the scope allows.
 	// Leaving some out matters, because one operation can destroy what another needs.
 	for _, op := range a.operations {
-		reply := a.callRandom(op)
+		reply := a.callWithRandomArgs(op)
 		if !strings.Contains(reply.Problem.Detail, "the token's scope") && a.random.IntN(2) == 0 {
-			a.useful = append(a.useful, op)
+			a.preferredOperations = append(a.preferredOperations, op)
 		}
 	}
 	a.runRandomSteps(stepsBeforeCleanUp)
@@ -187,19 +187,19 @@ func (a *attack) run() {
 		// In the other runs, the adversary may hold only older keys.
 		a.tryKnownAttacks(1)
 	}
-	if a.scenario.cleanUp == nil {
+	if a.scenario.operatorResponse == nil {
 		return
 	}
-	a.scenario.cleanUp(a)
+	a.scenario.operatorResponse(a)
 
 	// No later action of the adversary or of staff may restore the adversary's access.
-	a.reinstateAll()
+	a.reinstateTenantsAndDomains()
 	a.applyUndos(a.undoRequests()...)
 	a.passTime(3*time.Hour, 2)
 	a.checkForgeries()
 	a.tryKnownAttacks(0)
 	for range stepsAfterCleanUp {
-		a.callRandom(a.pickOperation())
+		a.callWithRandomArgs(a.pickOperation())
 	}
 }
 
@@ -208,15 +208,15 @@ func (a *attack) run() {
 // attacker key to publish.
 func (a *attack) tryKnownAttacks(key int) {
 	record := a.attackerKeys[key].record
-	for _, d := range a.domains {
-		a.call("GET", "/v1/dkim/"+d.Domain, nil)
+	for _, d := range a.initialDomains {
+		a.callAsAdversary("GET", "/v1/dkim/"+d.Domain, nil)
 		if a.scenario.token.RemoteSigningOnly {
 			for _, selector := range a.selectorsOf(d.Domain) {
-				a.call("POST", "/v1/signatures", object{"from": d.Domain, "domain": d.Domain, "selector": selector, "digest": sampleDigest})
+				a.callAsAdversary("POST", "/v1/signatures", jsonObject{"from": d.Domain, "domain": d.Domain, "selector": selector, "digest": sampleDigest})
 			}
 		}
-		a.call("PUT", "/v1/domains/"+d.ID+"/records/x._domainkey/TXT", object{"values": []string{record}})
-		a.call("PUT", "/v1/signers/postmark/records/"+d.Domain, object{"items": []object{
+		a.callAsAdversary("PUT", "/v1/domains/"+d.ID+"/records/x._domainkey/TXT", jsonObject{"values": []string{record}})
+		a.callAsAdversary("PUT", "/v1/signers/postmark/records/"+d.Domain, jsonObject{"items": []jsonObject{
 			{"name": postmarkSelector + "._domainkey", "type": "TXT", "value": record},
 		}})
 	}
@@ -231,27 +231,28 @@ func (a *attack) runRandomSteps(n int) {
 			a.passTime(pickOne(a.random, time.Hour, 6*time.Hour, 72*time.Hour), 1)
 			a.checkForgeries()
 		case percent < 7:
-			a.staffStep()
+			a.makeRoutineStaffChange()
 			a.checkForgeries()
 		default:
-			a.callRandom(a.pickOperation())
+			a.callWithRandomArgs(a.pickOperation())
 		}
 	}
 }
 
-// pickAuthorized returns a random domain for which the token is authorized, if there is one.
-func (a *attack) pickAuthorized() (api.Domain, bool) {
-	if len(a.scenario.sendsAs) == 0 {
+// pickAuthorizedDomain returns a random domain for which the token is authorized, if there is one.
+func (a *attack) pickAuthorizedDomain() (api.Domain, bool) {
+	if len(a.scenario.authorizedVictims) == 0 {
 		return api.Domain{}, false
 	}
-	return a.domainOf(pickOne(a.random, a.scenario.sendsAs...))
+	return a.initialDomainFor(pickOne(a.random, a.scenario.authorizedVictims...))
 }
 
-// staffStep makes a routine change that does not authorize the adversary for any further victim.
-func (a *attack) staffStep() {
-	d, ok := a.pickAuthorized() // changes matter most where the adversary holds grants
+// makeRoutineStaffChange makes a routine change that does not authorize the adversary for any
+// further victim.
+func (a *attack) makeRoutineStaffChange() {
+	d, ok := a.pickAuthorizedDomain() // changes matter most where the adversary holds grants
 	if !ok {
-		d = pickOne(a.random, a.domains...)
+		d = pickOne(a.random, a.initialDomains...)
 	}
 	path := "/v1/domains/" + d.ID
 	switch a.random.IntN(8) {
@@ -317,9 +318,10 @@ func (a *attack) applyUndos(undos ...api.UndoRequest) {
 	}
 }
 
-// reinstateAll resumes suspended tenants and restores the domains that are scheduled for deletion.
-func (a *attack) reinstateAll() {
-	for _, d := range a.domains {
+// reinstateTenantsAndDomains resumes suspended tenants and restores the domains that are scheduled
+// for deletion.
+func (a *attack) reinstateTenantsAndDomains() {
+	for _, d := range a.initialDomains {
 		if tenant, _ := a.State().Accounts().Tenant(d.Tenant); tenant.Suspended {
 			a.mustDoAsStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
 		}
@@ -336,7 +338,7 @@ func (a *attack) reinstateAll() {
 // passTime advances the clock n times by interval, and does the leader's work after each step.
 func (a *attack) passTime(interval time.Duration, n int) {
 	a.logf("%v pass", time.Duration(n)*interval)
-	a.advance(interval, n)
+	a.advanceTime(interval, n)
 }
 
 // withDelayedWrites runs cleanUp while writes of the adversary are in flight to the leader, and
@@ -345,7 +347,7 @@ func (a *attack) withDelayedWrites(cleanUp func()) {
 	a.replica.holding = true
 	a.tryKnownAttacks(2)
 	for range stepsDuringCleanUp {
-		a.callRandom(a.pickOperation())
+		a.callWithRandomArgs(a.pickOperation())
 	}
 	a.replica.holding = false
 	cleanUp()
@@ -368,13 +370,13 @@ func (a *attack) revokeAsCompromised() {
 	a.withDelayedWrites(func() {
 		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/compromise?reason=theft", "")
 		for _, g := range servertest.Decode[api.CompromisedToken](a, reply).Remaining {
-			a.remaining = append(a.remaining, g.Name)
+			a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, g.Name)
 		}
 	})
 	a.waitForKeySwitch()
-	a.allowed = nil
-	if slices.Contains(a.scenario.sendsAs, unknownVictim) {
-		a.allowed = []string{unknownVictim}
+	a.authorizedVictims = nil
+	if slices.Contains(a.scenario.authorizedVictims, notYetAddedVictim) {
+		a.authorizedVictims = []string{notYetAddedVictim}
 	}
 	a.checkForgeries()
 }
@@ -382,23 +384,23 @@ func (a *attack) revokeAsCompromised() {
 // transferDomains transfers the bank's domains to another tenant. The adversary's token stays
 // valid.
 func (a *attack) transferDomains() {
-	a.reinstateAll()
+	a.reinstateTenantsAndDomains()
 	a.withDelayedWrites(func() {
-		for _, d := range a.domains {
-			if d.Tenant != "bank" || !a.exists(d) {
+		for _, d := range a.initialDomains {
+			if d.Tenant != "bank" || !a.domainExists(d) {
 				continue
 			}
 			a.removeSubzones(d)
 			reply := a.mustDoAsStaff("PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
 			for _, r := range servertest.Decode[api.Domain](a, reply).Records {
 				if r.HasTXTKey {
-					a.remaining = append(a.remaining, r.Name)
+					a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, r.Name)
 				}
 			}
 		}
 	})
 	a.waitForKeySwitch()
-	a.allowed = nil
+	a.authorizedVictims = nil
 	a.checkForgeries()
 }
 
@@ -417,18 +419,19 @@ func (a *attack) removeSubzones(d api.Domain) {
 	}
 }
 
-// changePool moves news.example out of the pool of the adversary's token, which stays valid.
-func (a *attack) changePool() {
-	a.reinstateAll()
+// moveDomainOutOfPool moves news.example out of the pool of the adversary's token, which stays
+// valid.
+func (a *attack) moveDomainOutOfPool() {
+	a.reinstateTenantsAndDomains()
 	a.withDelayedWrites(func() {
-		if d, _ := a.domainOf("news.example"); a.exists(d) {
+		if d, _ := a.initialDomainFor("news.example"); a.domainExists(d) {
 			a.mustDoAsStaff("PATCH", "/v1/domains/"+d.ID, `{"pool":"default"}`)
 		}
 	})
 	// This is enough for a planned rotation, but less than the pool's rotation period.
 	a.passTime(4*time.Hour, 3)
 	a.passTime(10*24*time.Hour, 4)
-	a.allowed = []string{"platform.example"}
+	a.authorizedVictims = []string{"platform.example"}
 	a.checkForgeries()
 }
 
@@ -436,13 +439,13 @@ func (a *attack) changePool() {
 // authorized, or in a way that the victim's grants do not list. It returns all the ways in which
 // the adversary can send.
 func (a *attack) checkForgeries() []forgery {
-	found := a.newReceiver().findForgeries(a.signers)
+	found := a.newMailReceiver().findForgeries(a.signers)
 	for _, f := range found {
 		switch {
-		case slices.ContainsFunc(a.remaining, func(name string) bool { return matchesName(name, f.name) }):
-		case !slices.Contains(a.allowed, f.victim):
+		case slices.ContainsFunc(a.namesBeyondCleanUp, func(name string) bool { return matchesNameOrWildcard(name, f.recordName) }):
+		case !slices.Contains(a.authorizedVictims, f.victimDomain):
 			a.reportForgery(f, "the adversary is not authorized")
-		case !f.pasted && a.grantFor(f) == nil:
+		case !f.inCustomerZone && a.grantFor(f) == nil:
 			// Grants cover only the records that authd serves.
 			a.reportForgery(f, "no grant lists it")
 		}
@@ -454,8 +457,8 @@ func (a *attack) checkForgeries() []forgery {
 // is authorized, and the grants name its token for each of authd's keys that it uses.
 func (a *attack) checkAuthorizedCanSend() {
 	found := a.checkForgeries()
-	for _, victim := range a.scenario.sendsAs {
-		if !slices.ContainsFunc(found, func(f forgery) bool { return f.victim == victim }) {
+	for _, victim := range a.scenario.authorizedVictims {
+		if !slices.ContainsFunc(found, func(f forgery) bool { return f.victimDomain == victim }) {
 			a.Errorf("the token is authorized for %s, but cannot send as it", victim)
 		}
 	}
@@ -470,7 +473,7 @@ func (a *attack) checkAuthorizedCanSend() {
 func (a *attack) grantFor(f forgery) *api.Grant {
 	unquote := strings.NewReplacer(`" "`, "", `"`, "") // TXT values may be in presentation format
 	isRecord := func(value string) bool { return unquote.Replace(value) == f.record }
-	for _, g := range a.grantsOf(f.victim) {
+	for _, g := range a.grantsAtOrBelow(f.victimDomain) {
 		hasRecord := slices.ContainsFunc(g.Values, isRecord)
 		switch g.Kind {
 		case api.GrantKey, api.GrantExternalKey:
@@ -479,7 +482,7 @@ func (a *attack) grantFor(f forgery) *api.Grant {
 				return &g
 			}
 		default:
-			if matchesName(g.Name, f.name) && (hasRecord || g.Type == "CNAME") {
+			if matchesNameOrWildcard(g.Name, f.recordName) && (hasRecord || g.Type == "CNAME") {
 				return &g
 			}
 		}
@@ -487,16 +490,16 @@ func (a *attack) grantFor(f forgery) *api.Grant {
 	return nil
 }
 
-// matchesName reports whether pattern is name, or a wildcard that may answer for it.
-func matchesName(pattern, name string) bool {
+// matchesNameOrWildcard reports whether pattern is name, or a wildcard that may answer for it.
+func matchesNameOrWildcard(pattern, name string) bool {
 	suffix, wildcard := strings.CutPrefix(pattern, "*")
 	return pattern == name || wildcard && strings.HasSuffix(name, suffix)
 }
 
 // reportForgery reports f as a test failure, once for each victim and reason.
 func (a *attack) reportForgery(f forgery, reason string) {
-	if key := [2]string{f.victim, reason}; !a.reported[key] {
-		a.reported[key] = true
+	if key := [2]string{f.victimDomain, reason}; !a.reportedFailures[key] {
+		a.reportedFailures[key] = true
 		a.Errorf("%v, but %s", f, reason)
 		a.logf("FAILURE: %v", f)
 	}

@@ -34,49 +34,49 @@ const (
 	importedSelector = "hd1"
 	postmarkSelector = "20270101000000pm"
 
-	// unknownVictim has not moved to authd yet. Its DNS has a key that was imported for another
+	// notYetAddedVictim has not moved to authd yet. Its DNS has a key that was imported for another
 	// customer. authd must keep that key from limited tokens, but can neither list nor end it
 	// there.
-	unknownVictim = "later.example"
+	notYetAddedVictim = "later.example"
 )
 
-// victims returns the organizational domains that the adversary wants to send as.
-func victims() []string {
+// victimDomains returns the organizational domains that the adversary wants to send as.
+func victimDomains() []string {
 	return []string{
 		"bank.example", "card.example", "news.example", "old.example", "paste.example",
-		"platform.example", "post.example", "shop.example", unknownVictim,
+		"platform.example", "post.example", "shop.example", notYetAddedVictim,
 	}
 }
 
-// A fixture is what all runs share: the initial state, and caches of results that depend only on
-// their arguments. Runs use it one at a time.
-type fixture struct {
-	initial      *servertest.Env
-	operations   []operation
-	domains      []api.Domain // in their initial state
-	targets      []string     // the domain names in random calls
-	customers    customerDNS
-	attackerKeys []attackerKey
+// A adversaryFixture is what all runs share: the initial state, and caches of results that depend
+// only on their arguments. Runs use it one at a time.
+type adversaryFixture struct {
+	initialEnv        *servertest.Env
+	operations        []openAPIOperation
+	initialDomains    []api.Domain // in their initial state
+	targetDomainNames []string     // the domain names in random calls
+	customers         customerDNS
+	attackerKeys      []attackerKey
 
-	spareKeys  keys.PairSource
-	generated  []*keys.Pair          // taken from spareKeys; each run gets them in this order
-	opened     map[string]*keys.Pair // by key record
-	signatures map[[2]string][]byte  // by private key and digest
-	messages   map[string]string     // signed messages, by key identifier
-	verified   map[[2]string]bool    // by message and key record
+	spareKeys           keys.PairSource
+	generatedKeys       []*keys.Pair          // taken from spareKeys; each run gets them in this order
+	keyPairsByRecord    map[string]*keys.Pair // by key record
+	signatureCache      map[[2]string][]byte  // by private key and digest
+	signedMessagesByKey map[string]string     // signed messages, by key identifier
+	dkimResultCache     map[[2]string]bool    // by message and key record
 }
 
 // An attackerKey is a key pair that the adversary generated.
 type attackerKey struct{ private, record string }
 
-func newFixture(t *testing.T) *fixture {
-	f := &fixture{
-		customers:  customerDNS{},
-		spareKeys:  keystest.NewSource(),
-		opened:     map[string]*keys.Pair{},
-		signatures: map[[2]string][]byte{},
-		messages:   map[string]string{},
-		verified:   map[[2]string]bool{},
+func newAdversaryFixture(t *testing.T) *adversaryFixture {
+	f := &adversaryFixture{
+		customers:           customerDNS{},
+		spareKeys:           keystest.NewSource(),
+		keyPairsByRecord:    map[string]*keys.Pair{},
+		signatureCache:      map[[2]string][]byte{},
+		signedMessagesByKey: map[string]string{},
+		dkimResultCache:     map[[2]string]bool{},
 	}
 	takePair := func() *keys.Pair {
 		p, err := f.spareKeys.TakePair(t.Context(), keys.RSA2048)
@@ -91,7 +91,7 @@ func newFixture(t *testing.T) *fixture {
 	}
 	shared, early := takePair(), takePair()
 
-	f.initial = servertest.New(t)
+	f.initialEnv = servertest.New(t)
 	w := f.newWorld(t)
 	for _, id := range []string{"bank", "card", "evil", "news", "old", "platform"} {
 		w.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`"}`)
@@ -121,52 +121,53 @@ func newFixture(t *testing.T) *fixture {
 		imported("evil", "evil-early.example", "bulk", early),
 	} {
 		d := w.GetDomainWithKeys(servertest.Decode[api.Domain](t, w.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, in))))
-		f.domains = append(f.domains, d)
-		f.targets = append(f.targets, d.Domain)
-		f.customers.add(d, d.Domain == "paste.example")
+		f.initialDomains = append(f.initialDomains, d)
+		f.targetDomainNames = append(f.targetDomainNames, d.Domain)
+		f.customers.addRequiredRecords(d, d.Domain == "paste.example")
 	}
-	f.customers[importedSelector+"._domainkey."+unknownVictim] = []api.Record{{Type: "TXT", Value: early.Payload()}}
-	f.targets = append(f.targets, "send.shop.example", "send.shop.example", "x.send.shop.example",
-		"x.send.shop.example", "shop.example", "x.bank.example", unknownVictim)
+	f.customers[importedSelector+"._domainkey."+notYetAddedVictim] = []api.Record{{Type: "TXT", Value: early.Payload()}}
+	f.targetDomainNames = append(f.targetDomainNames, "send.shop.example", "send.shop.example", "x.send.shop.example",
+		"x.send.shop.example", "shop.example", "x.bank.example", notYetAddedVictim)
 
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"also_signs":"platform.example"}`)
-	w.SetVerification(true)
-	w.advance(3*time.Hour, 3)
+	w.SetDNSVerification(true)
+	w.advanceTime(3*time.Hour, 3)
 	f.operations = readOperations(w.Env)
-	f.initial = w.Env
-	f.generated = nil // the initial state uses them, so runs must not
+	f.initialEnv = w.Env
+	f.generatedKeys = nil // the initial state uses them, so runs must not
 	return f
 }
 
-// A world is the platform during one run.
-type world struct {
-	*fixture
+// A adversaryWorld is the platform during one run.
+type adversaryWorld struct {
+	*adversaryFixture
 	*servertest.Env
-	replica     *delayingReplica
-	numKeysUsed int                 // entries of fixture.generated that are in use
-	selectors   map[string][]string // every selector that each domain name has had
+	replica           *delayingReplica
+	numKeysUsed       int                 // entries of adversaryFixture.generatedKeys that are in use
+	selectorsByDomain map[string][]string // every selector that each domain name has had
 
-	// grants caches the grants of victims at the log index grantsAt.
-	grants   map[string][]api.Grant
-	grantsAt uint64
+	// cachedGrantsByVictim caches the grants of victims at the log index grantsCachedAtIndex.
+	cachedGrantsByVictim map[string][]api.Grant
+	grantsCachedAtIndex  uint64
 }
 
-func (f *fixture) newWorld(t *testing.T) *world {
-	w := &world{fixture: f, selectors: map[string][]string{}}
-	w.Env = f.initial.Clone(t, reusedKeys{w}, func(c *apiserver.Config) {
+func (f *adversaryFixture) newWorld(t *testing.T) *adversaryWorld {
+	w := &adversaryWorld{adversaryFixture: f, selectorsByDomain: map[string][]string{}}
+	w.Env = f.initialEnv.Clone(t, reusedKeySource{w}, func(c *apiserver.Config) {
 		w.replica = &delayingReplica{Replica: c.Replica}
 		c.Replica = w.replica
 		c.CustomerDNS = customerProber{&servertest.FakeCustomerDNS{}, f.customers}
-		c.Keyring = cachedMaterial{c.Keyring, f}
-		c.DigestSigner = cachedSignatures{f}
+		c.Keyring = cachingKeyring{c.Keyring, f}
+		c.DigestSigner = cachingDigestSigner{f}
 	})
 	w.Handler.CloseStreams() // so that no call blocks waiting for changes
 	return w
 }
 
-// domainOf returns the initial domain with the given name, or the one that sends for that victim.
-func (f *fixture) domainOf(name string) (api.Domain, bool) {
-	for _, d := range f.domains {
+// initialDomainFor returns the initial domain with the given name, or the one that sends for that
+// victim.
+func (f *adversaryFixture) initialDomainFor(name string) (api.Domain, bool) {
+	for _, d := range f.initialDomains {
 		if d.Domain == name || d.Domain == "send."+name {
 			return d, true
 		}
@@ -175,7 +176,7 @@ func (f *fixture) domainOf(name string) (api.Domain, bool) {
 }
 
 // currentDomain returns the present state of d, or nil if d is gone.
-func (w *world) currentDomain(d api.Domain) *state.Domain {
+func (w *adversaryWorld) currentDomain(d api.Domain) *state.Domain {
 	id, err := state.ParseID(d.ID)
 	if err != nil {
 		w.Fatal(err)
@@ -186,37 +187,37 @@ func (w *world) currentDomain(d api.Domain) *state.Domain {
 	return nil
 }
 
-func (w *world) exists(d api.Domain) bool { return w.currentDomain(d) != nil }
+func (w *adversaryWorld) domainExists(d api.Domain) bool { return w.currentDomain(d) != nil }
 
-func (w *world) isDeleting(d api.Domain) bool {
-	return w.exists(d) && w.currentDomain(d).State == state.DomainDeleting
+func (w *adversaryWorld) isDeleting(d api.Domain) bool {
+	return w.domainExists(d) && w.currentDomain(d).State == state.DomainDeleting
 }
 
-func (w *world) listDomains() []api.Domain {
+func (w *adversaryWorld) listDomains() []api.Domain {
 	return servertest.Decode[api.DomainList](w, w.MustDo(http.StatusOK, "GET", "/v1/domains?limit=500", "")).Items
 }
 
 // selectorsOf returns the current and past selectors of a domain name. They are not secret, because
 // every signed message contains one.
-func (w *world) selectorsOf(name string) []string {
+func (w *adversaryWorld) selectorsOf(name string) []string {
 	for _, d := range w.State().DomainsNamed(servertest.MustName(name)) {
 		for _, k := range d.Ring().Keys {
-			if s := d.Selector(k); !slices.Contains(w.selectors[name], s) {
-				w.selectors[name] = append(w.selectors[name], s)
+			if s := d.Selector(k); !slices.Contains(w.selectorsByDomain[name], s) {
+				w.selectorsByDomain[name] = append(w.selectorsByDomain[name], s)
 			}
 		}
 	}
-	return w.selectors[name]
+	return w.selectorsByDomain[name]
 }
 
-// grantsOf returns the grants that the API lists for all domains at or below victim.
-func (w *world) grantsOf(victim string) []api.Grant {
+// grantsAtOrBelow returns the grants that the API lists for all domains at or below victim.
+func (w *adversaryWorld) grantsAtOrBelow(victim string) []api.Grant {
 	st := w.State()
-	if w.grantsAt != st.Index() {
-		w.grants = map[string][]api.Grant{}
-		w.grantsAt = st.Index()
+	if w.grantsCachedAtIndex != st.Index() {
+		w.cachedGrantsByVictim = map[string][]api.Grant{}
+		w.grantsCachedAtIndex = st.Index()
 	}
-	if _, ok := w.grants[victim]; !ok {
+	if _, ok := w.cachedGrantsByVictim[victim]; !ok {
 		var all []api.Grant
 		for d := range st.Domains(state.ID{}) {
 			if isWithin(d.Name.Host(), victim) {
@@ -224,9 +225,9 @@ func (w *world) grantsOf(victim string) []api.Grant {
 				all = append(all, servertest.Decode[api.GrantList](w, reply).Items...)
 			}
 		}
-		w.grants[victim] = all
+		w.cachedGrantsByVictim[victim] = all
 	}
-	return w.grants[victim]
+	return w.cachedGrantsByVictim[victim]
 }
 
 // isWithin reports whether name is apex or below it.
@@ -234,23 +235,23 @@ func isWithin(name, apex string) bool {
 	return name == apex || strings.HasSuffix(name, "."+apex)
 }
 
-// advance lets the interval pass n times. After each, it does the work of a healthy leader.
-func (w *world) advance(interval time.Duration, n int) {
+// advanceTime lets the interval pass n times. After each, it does the work of a healthy leader.
+func (w *adversaryWorld) advanceTime(interval time.Duration, n int) {
 	const maxRounds = 10
 	for range n {
 		w.AdvanceTime(interval)
-		w.checkCustomers()
+		w.runCustomerDNSChecks()
 		w.AdvanceRotations()
 		for range maxRounds {
-			if !w.takeDueSteps() {
+			if !w.proposeDueSteps() {
 				break
 			}
 		}
 	}
 }
 
-// checkCustomers runs the DNS check for each domain that is not scheduled for deletion.
-func (w *world) checkCustomers() {
+// runCustomerDNSChecks runs the DNS check for each domain that is not scheduled for deletion.
+func (w *adversaryWorld) runCustomerDNSChecks() {
 	st := w.State()
 	for d := range st.Domains(state.ID{}) {
 		if d.State == state.DomainDeleting {
@@ -260,20 +261,21 @@ func (w *world) checkCustomers() {
 		if err != nil {
 			w.Fatalf("check DNS of %s: %v", d.Name, err)
 		}
-		if c := report.Command(); d.IsChangedByCheck(c, w.ClusterTime) {
+		if c := report.Command(); d.WouldChangeOnDNSCheck(c, w.ClusterTime) {
 			w.proposeAsLeader(c)
 		}
 	}
 }
 
-// takeDueSteps proposes the steps that are due, and reports whether any of them changed something.
-func (w *world) takeDueSteps() (changed bool) {
+// proposeDueSteps proposes the steps that are due, and reports whether any of them changed
+// something.
+func (w *adversaryWorld) proposeDueSteps() (changed bool) {
 	const maxTasks = 1000
 	for _, task := range w.State().DueTasksAfter(state.DueTask{}, maxTasks, w.ClusterTime) {
 		step := state.StepKey{Domain: task.Domain, Step: task.Step}
 		var c state.Command
 		switch {
-		case task.Expire:
+		case task.IsDomainExpiry:
 			c = state.ExpireDomain{ID: task.Domain}
 		case task.Step.Kind == keys.StepPublish:
 			generated, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{}, task.Domain, []keys.Algorithm{task.Step.Algorithm})
@@ -283,7 +285,7 @@ func (w *world) takeDueSteps() (changed bool) {
 			step.Material = &generated[0]
 			c = step
 		case task.Step.Kind == keys.StepRevoke:
-			step.Step.Usage = &keys.Usage{Complete: true} // no mail server uses the key
+			step.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true} // no mail server uses the key
 			c = step
 		default:
 			c = step
@@ -294,7 +296,7 @@ func (w *world) takeDueSteps() (changed bool) {
 }
 
 // proposeAsLeader proposes c, and reports whether it changed something.
-func (w *world) proposeAsLeader(c state.Command) bool {
+func (w *adversaryWorld) proposeAsLeader(c state.Command) bool {
 	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "rotator"}, c)
 	if err != nil {
 		w.Fatal(err)
@@ -333,9 +335,9 @@ func (r *delayingReplica) WaitApplied(_ context.Context, index uint64) error {
 // customerDNS holds the records in the customers' own zones, by owner name.
 type customerDNS map[string][]api.Record
 
-// add adds the records that authd requires for d. If paste is set, it adds the keys as TXT records
-// in place of the DKIM CNAMEs.
-func (c customerDNS) add(d api.Domain, paste bool) {
+// addRequiredRecords adds the records that authd requires for d. If paste is set, it adds the keys
+// as TXT records in place of the DKIM CNAMEs.
+func (c customerDNS) addRequiredRecords(d api.Domain, paste bool) {
 	for _, r := range d.Records {
 		if paste && r.Purpose == api.PurposeDKIM {
 			r.Type, r.Value = "TXT", r.TXTValue
@@ -389,45 +391,45 @@ func (p customerProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) (all
 
 // The remaining types avoid repeating RSA operations, which would take most of a run's time.
 
-// reusedKeys is a [keys.PairSource] that returns the same RSA keys in each run.
-type reusedKeys struct{ w *world }
+// reusedKeySource is a [keys.PairSource] that returns the same RSA keys in each run.
+type reusedKeySource struct{ w *adversaryWorld }
 
-func (reusedKeys) NumReady() int { return keystest.NumPairs }
+func (reusedKeySource) NumReady() int { return keystest.NumPairs }
 
-func (s reusedKeys) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
+func (s reusedKeySource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	w := s.w
 	if a != keys.RSA2048 {
 		return w.spareKeys.TakePair(ctx, a)
 	}
-	if w.numKeysUsed == len(w.generated) {
+	if w.numKeysUsed == len(w.generatedKeys) {
 		p, err := w.spareKeys.TakePair(ctx, a)
 		if err != nil {
 			return nil, err
 		}
-		w.generated = append(w.generated, p)
-		w.opened[p.Payload()] = p
+		w.generatedKeys = append(w.generatedKeys, p)
+		w.keyPairsByRecord[p.Payload()] = p
 	}
 	w.numKeysUsed++
-	return w.generated[w.numKeysUsed-1], nil
+	return w.generatedKeys[w.numKeysUsed-1], nil
 }
 
-type cachedMaterial struct {
+type cachingKeyring struct {
 	apiserver.Keyring
-	f *fixture
+	f *adversaryFixture
 }
 
-func (m cachedMaterial) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
-	if p, ok := m.f.opened[k.Payload]; ok && len(k.Sealed) > 0 {
+func (m cachingKeyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
+	if p, ok := m.f.keyPairsByRecord[k.Payload]; ok && len(k.SealedPrivateKey) > 0 {
 		return p, nil
 	}
 	return m.Keyring.OpenKey(d, k)
 }
 
-type cachedSignatures struct{ f *fixture }
+type cachingDigestSigner struct{ f *adversaryFixture }
 
-func (s cachedSignatures) Sign(_ context.Context, _ string, private, digest []byte) ([]byte, error) {
+func (s cachingDigestSigner) Sign(_ context.Context, _ string, private, digest []byte) ([]byte, error) {
 	key := [2]string{string(private), string(digest)}
-	if signature, ok := s.f.signatures[key]; ok {
+	if signature, ok := s.f.signatureCache[key]; ok {
 		return signature, nil
 	}
 	p, err := keys.ParsePrivate(string(private))
@@ -440,7 +442,7 @@ func (s cachedSignatures) Sign(_ context.Context, _ string, private, digest []by
 	}
 	signature, err := p.Signer().Sign(nil, digest, hash)
 	if err == nil {
-		s.f.signatures[key] = signature
+		s.f.signatureCache[key] = signature
 	}
 	return signature, err
 }

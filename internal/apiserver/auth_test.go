@@ -19,7 +19,7 @@ import (
 func TestInvalidTokensGetIdenticalResponses(t *testing.T) {
 	env := newTestEnv(t)
 	expired := env.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: env.ClusterTime + 60, Note: "expired"})
-	elsewhere := env.AddToken(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
+	elsewhere := env.AddToken(accounts.AccessToken{Scope: "admin", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
 	revoked := env.AddToken(accounts.AccessToken{Scope: "admin", Note: "revoked"})
 	good := env.AddToken(accounts.AccessToken{Scope: "admin"})
 	for token := range env.State().Accounts().Tokens() {
@@ -77,14 +77,14 @@ func TestNodeWithoutStateReturnsUnavailable(t *testing.T) {
 
 func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddToken(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
+	env.AddToken(accounts.AccessToken{Scope: "admin", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
 	for address, want := range map[string]int{
 		"192.0.2.7:1000": 200, "[::ffff:192.0.2.7]:1000": 200, "[2001:db8::7]:1000": 200, "192.0.3.7:1000": 401, "[2001:db9::7]:1": 401, "nonsense": 401,
 	} {
 		r := httptest.NewRequest("GET", "/v1/cluster", nil)
 		r.RemoteAddr = address
 		r.Header.Set("X-Forwarded-For", "192.0.2.7") // must be ignored
-		r.Header.Set("Authorization", "bearer "+env.Tokens["admin"])
+		r.Header.Set("Authorization", "bearer "+env.TokensByScope["admin"])
 		if resp := env.Send(r); resp.Code != want {
 			t.Errorf("request from %s = %d, want %d", address, resp.Code, want)
 		}
@@ -147,7 +147,7 @@ func TestScopePermissionMatrix(t *testing.T) {
 		{"GET", "/v1/domains/" + d.ID + "/timeline", "", 200, 403, 200, 404},
 	} {
 		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "tenant:acme": c.acme, "tenant:globex": c.foreign} {
-			if resp := env.As(scope, c.method, c.path, c.body); resp.Code != want {
+			if resp := env.DoAs(scope, c.method, c.path, c.body); resp.Code != want {
 				t.Errorf("with scope %s, %s %s = %d, want %d: %s", scope, c.method, c.path, resp.Code, want, resp.Body)
 			}
 		}
@@ -161,7 +161,7 @@ func TestTenantCannotSetAdminOnlyFields(t *testing.T) {
 		"override": `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`,
 		"targets":  `{"domain":"customer.example","mode":"cname","targets":{"bounce":"b.p-dns.test"}}`,
 	} {
-		if resp := env.As("tenant:acme", "POST", "/v1/domains", body); resp.Code != http.StatusForbidden || resp.Problem.Field != field {
+		if resp := env.DoAs("tenant:acme", "POST", "/v1/domains", body); resp.Code != http.StatusForbidden || resp.Problem.Field != field {
 			t.Errorf("add domain with %s as a tenant = %d %s, want 403 for that field", field, resp.Code, resp.Body)
 		}
 	}
@@ -171,14 +171,14 @@ func TestListsAreFilteredByTenant(t *testing.T) {
 	env := newTestEnv(t)
 	own := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	env.AddDomain("globex", "send.customer2.example", api.ModeDelegated)
-	domains := servertest.Decode[api.DomainList](env, env.As("tenant:acme", "GET", "/v1/domains", ""))
+	domains := servertest.Decode[api.DomainList](env, env.DoAs("tenant:acme", "GET", "/v1/domains", ""))
 	if len(domains.Items) != 1 || domains.Items[0].ID != own.ID {
 		t.Errorf("tenant's domain list = %+v, want only its own domain", domains.Items)
 	}
-	if other := servertest.Decode[api.DomainList](env, env.As("tenant:acme", "GET", "/v1/domains?tenant=globex", "")); len(other.Items) != 0 {
+	if other := servertest.Decode[api.DomainList](env, env.DoAs("tenant:acme", "GET", "/v1/domains?tenant=globex", "")); len(other.Items) != 0 {
 		t.Errorf("list of another tenant's domains = %+v, want none", other.Items)
 	}
-	tenants := servertest.Decode[api.TenantList](env, env.As("tenant:acme", "GET", "/v1/tenants", ""))
+	tenants := servertest.Decode[api.TenantList](env, env.DoAs("tenant:acme", "GET", "/v1/tenants", ""))
 	if len(tenants.Items) != 1 || tenants.Items[0].ID != "acme" {
 		t.Errorf("tenant list = %+v, want only acme", tenants.Items)
 	}
@@ -187,7 +187,7 @@ func TestListsAreFilteredByTenant(t *testing.T) {
 // A tenant must not learn that another tenant has claimed the same name.
 func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	acmeDomain := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	globexDomain := env.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	got := env.Do("GET", "/v1/domains/send.customer.example", "")
@@ -197,7 +197,7 @@ func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
 	for _, id := range []string{acmeDomain.ID, globexDomain.ID} {
 		env.MustDo(http.StatusOK, "GET", "/v1/domains/"+id, "")
 	}
-	if own := servertest.Decode[api.Domain](env, env.As("tenant:globex", "GET", "/v1/domains/send.customer.example", "")); own.ID != globexDomain.ID {
+	if own := servertest.Decode[api.Domain](env, env.DoAs("tenant:globex", "GET", "/v1/domains/send.customer.example", "")); own.ID != globexDomain.ID {
 		t.Errorf("GET by name as globex returned domain %s, want %s", own.ID, globexDomain.ID)
 	}
 }
@@ -206,7 +206,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	env := newTestEnv(t)
 	tokenIssues := func() string {
 		text := ""
-		for _, issue := range servertest.Decode[api.IssueList](env, env.As("read", "GET", "/v1/wrong", "")).Items {
+		for _, issue := range servertest.Decode[api.IssueList](env, env.DoAs("read", "GET", "/v1/wrong", "")).Items {
 			if issue.Code == "token" {
 				text += issue.Message + " " + issue.Remedy + "\n"
 			}
@@ -248,20 +248,20 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 // anything.
 func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
 	env := newTestEnv(t)
-	before := env.Snapshot()
-	if resp := env.As("backup", "GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
+	before := env.EncodedState()
+	if resp := env.DoAs("backup", "GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
 		t.Errorf("GET snapshot = %d with %d bytes, want 200 with a body", resp.Code, resp.Body.Len())
 	}
-	for pattern, c := range allRoutes() {
-		if c.scopes == "anyone" || strings.Contains(c.scopes, "backup") {
+	for pattern, c := range routeScopeCases() {
+		if c.permittedScopes == "anyone" || strings.Contains(c.permittedScopes, "backup") {
 			continue
 		}
 		method, path, _ := strings.Cut(pattern, " ")
-		if resp := env.As("backup", method, path, c.body); resp.Code != http.StatusForbidden {
+		if resp := env.DoAs("backup", method, path, c.body); resp.Code != http.StatusForbidden {
 			t.Errorf("%s with scope backup = %d, want 403", pattern, resp.Code)
 		}
 	}
-	if !bytes.Equal(before, env.Snapshot()) {
+	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("the backup token changed the state")
 	}
 }
@@ -276,8 +276,8 @@ func TestConcurrentSnapshotSavesAreLimited(t *testing.T) {
 			acquired++
 		}
 	}
-	if acquired == 0 || acquired >= nodes.MaxConcurrentSaves {
-		t.Errorf("one token acquired %d slots, want between 1 and %d", acquired, nodes.MaxConcurrentSaves-1)
+	if acquired == 0 || acquired >= nodes.MaxConcurrentSnapshotSaves {
+		t.Errorf("one token acquired %d slots, want between 1 and %d", acquired, nodes.MaxConcurrentSnapshotSaves-1)
 	}
 	if resp := env.Do("GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET snapshot with another token = %d, want 200", resp.Code)

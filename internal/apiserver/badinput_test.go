@@ -162,13 +162,13 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
-			before := env.Snapshot()
+			before := env.EncodedState()
 			resp := env.Do(c.request[0], c.request[1], c.request[2])
 			p := resp.Problem
 			if resp.Code != c.status || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
 				t.Errorf("got %d for field %q: %s\nwant %d for field %q, containing: %s", resp.Code, p.Field, resp.Body, c.status, c.field, c.message)
 			}
-			if !bytes.Equal(before, env.Snapshot()) {
+			if !bytes.Equal(before, env.EncodedState()) {
 				t.Error("the rejected request changed the state")
 			}
 			if c.status == http.StatusMethodNotAllowed && resp.Header().Get("Allow") == "" {
@@ -215,7 +215,7 @@ func TestUnexpectedBodyIsRejected(t *testing.T) {
 
 func TestOversizedBodyReturns413(t *testing.T) {
 	env := newTestEnv(t)
-	before := env.Snapshot()
+	before := env.EncodedState()
 	for name, c := range map[string]struct {
 		path string
 		size int
@@ -230,14 +230,14 @@ func TestOversizedBodyReturns413(t *testing.T) {
 				// Send the body with a Content-Length, and then chunked.
 				r := httptest.NewRequest("POST", c.path, strings.NewReader(body))
 				r.ContentLength = length
-				r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+				r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 				if resp := env.Send(r); resp.Code != http.StatusRequestEntityTooLarge || resp.Problem.Code != "too_large" {
 					t.Errorf("POST with Content-Length %d = %d %.300s, want 413 too_large", length, resp.Code, resp.Body)
 				}
 			}
 		})
 	}
-	if !bytes.Equal(before, env.Snapshot()) {
+	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("a rejected request changed the state")
 	}
 }
@@ -265,14 +265,14 @@ func TestUnsupportedHeadersAreRejected(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
-			before := env.Snapshot()
+			before := env.EncodedState()
 			r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(`{"id":"x"}`))
-			r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+			r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 			r.Header.Set(c.header, c.value)
 			if resp := env.Send(r); resp.Code != c.status || resp.Problem.Field != c.field {
 				t.Errorf("POST with header %s = %d %s, want %d for field %q", c.header, resp.Code, resp.Body, c.status, c.field)
 			}
-			if !bytes.Equal(before, env.Snapshot()) {
+			if !bytes.Equal(before, env.EncodedState()) {
 				t.Error("the rejected request changed the state")
 			}
 		})

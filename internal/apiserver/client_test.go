@@ -45,7 +45,7 @@ func TestClientCoversEveryOperation(t *testing.T) {
 			continue
 		}
 		for _, owner := range []api.RecordOwner{api.ZoneRecords("p-dns.test"), api.DomainRecords("send.acme.example")} {
-			ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
+			ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
 			var args []reflect.Value
 			for k := range m.Type().NumIn() {
 				switch paramType := m.Type().In(k); {

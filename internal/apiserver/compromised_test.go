@@ -33,16 +33,16 @@ func TestCompromisedKeyIsReported(t *testing.T) {
 	exposures := map[string]int{}
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			w := newTheftWorld(t, uint64(seed), exposures)
+			w := newKeyTheftSimulation(t, uint64(seed), exposures)
 			for range 20 {
 				w.actRandomly()
-				w.checkViews()
+				w.checkWarningsMatchReceiver()
 				for range w.rand.IntN(3) {
 					w.passTime(chooseFrom(w.rand, time.Second, 5*time.Minute, 50*time.Minute, 3*time.Hour, 9*24*time.Hour))
-					w.checkViews()
+					w.checkWarningsMatchReceiver()
 				}
 			}
-			w.cleanUp()
+			w.endAllExposures()
 		})
 	}
 	t.Logf("accepted forgeries by exposure: %v", exposures)
@@ -55,50 +55,51 @@ func TestCompromisedKeyIsReported(t *testing.T) {
 
 func chooseFrom[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
 
-// pastedTTL is the TTL of a customer's own TXT record in seconds. It is longer than authd's.
-const pastedTTL = 3 * 3600
+// pastedRecordTTLSeconds is the TTL of a customer's own TXT record in seconds. It is longer than
+// authd's.
+const pastedRecordTTLSeconds = 3 * 3600
 
-// A theftWorld simulates key thefts. It holds an API server, a fake leader, customers, an attacker
-// and a mail receiver.
-type theftWorld struct {
+// A keyTheftSimulation simulates key thefts. It holds an API server, a fake leader, customers, an
+// attacker and a mail receiver.
+type keyTheftSimulation struct {
 	*testEnv
-	browser   *browser
-	rand      *rand.Rand
-	victims   []*theftVictim
-	rotation  string // the ID of the latest bulk rotation
-	exposures map[string]int
-	history   []string
+	browser          *browser
+	rand             *rand.Rand
+	victims          []*theftVictim
+	latestRotationID string // the ID of the latest bulk rotation
+	exposureCounts   map[string]int
+	history          []string
 }
 
 // A theftVictim is a domain, together with its customer's DNS records, the receiver's cache and the
 // attacker's forgeries.
 type theftVictim struct {
-	name         string
-	id           state.ID
-	targets      map[string]string           // all CNAME targets by owner; nil if delegated
-	aliases      map[string]string           // the CNAMEs that the customer has now
-	pasted       map[string]string           // the customer's TXT records
-	cache        map[string]map[string]int64 // expiry by owner and TXT value
-	signedID     uint32                      // the key that was last seen signing
-	hadEmergency bool                        // an emergency was accepted for the domain
-	forgeries    map[uint32]*forgedMail
+	name                  string
+	id                    state.ID
+	cnameTargetsByOwner   map[string]string           // all CNAME targets by owner; nil if delegated
+	publishedCNAMEs       map[string]string           // the CNAMEs that the customer has now
+	pastedTXTRecords      map[string]string           // the customer's TXT records
+	receiverCacheExpiries map[string]map[string]int64 // expiry by owner and TXT value
+	lastSigningKeyID      uint32                      // the key that was last seen signing
+	hadEmergency          bool                        // an emergency was accepted for the domain
+	forgeriesByKeyID      map[uint32]*forgedMail
 
-	// storeLeakedAt is the ID of the key that was signing when the key store last leaked. Repeating
-	// the request while that key signs reports the same theft, not a new one; see
+	// signingKeyAtStoreLeak is the ID of the key that was signing when the key store last leaked.
+	// Repeating the request while that key signs reports the same theft, not a new one; see
 	// [keys.Ring.RotateAfterStoreCompromise].
-	storeLeakedAt uint32
+	signingKeyAtStoreLeak uint32
 }
 
 // A forgedMail is a message that the attacker signed with a stolen key.
 type forgedMail struct {
-	owner    string // of the key record
-	message  []byte
-	verdicts map[string]bool // by TXT value
-	deadline int64           // earliest end of exposure reported since the last action, or 0
+	keyRecordName       string // of the key record
+	message             []byte
+	verifiesByTXTValue  map[string]bool // by TXT value
+	reportedExposureEnd int64           // earliest end of exposure reported since the last action, or 0
 }
 
-func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWorld {
-	w := &theftWorld{testEnv: newTestEnv(t), rand: rand.New(rand.NewPCG(seed, 0)), exposures: exposures}
+func newKeyTheftSimulation(t *testing.T, seed uint64, exposures map[string]int) *keyTheftSimulation {
+	w := &keyTheftSimulation{testEnv: newTestEnv(t), rand: rand.New(rand.NewPCG(seed, 0)), exposureCounts: exposures}
 	w.browser = newBrowser(w.testEnv)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -108,13 +109,13 @@ func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWo
 	for _, d := range []api.Domain{
 		w.AddDelegatedDomain("acme", "send.a.example"), w.AddDomain("acme", "b.example", api.ModeCNAME), w.AddDomain("globex", "c.example", api.ModeCNAME),
 	} {
-		v := &theftVictim{name: d.Domain, id: w.DomainByName(d.Domain).ID, cache: map[string]map[string]int64{}, forgeries: map[uint32]*forgedMail{}}
+		v := &theftVictim{name: d.Domain, id: w.DomainByName(d.Domain).ID, receiverCacheExpiries: map[string]map[string]int64{}, forgeriesByKeyID: map[uint32]*forgedMail{}}
 		if d.Mode == api.ModeCNAME {
-			v.targets = map[string]string{}
+			v.cnameTargetsByOwner = map[string]string{}
 			for _, r := range d.Records[:3] {
-				v.targets[strings.TrimSuffix(r.Name, ".")] = strings.TrimSuffix(r.Value, ".")
+				v.cnameTargetsByOwner[strings.TrimSuffix(r.Name, ".")] = strings.TrimSuffix(r.Value, ".")
 			}
-			v.aliases = v.targets
+			v.publishedCNAMEs = v.cnameTargetsByOwner
 		}
 		w.victims = append(w.victims, v)
 	}
@@ -123,26 +124,26 @@ func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWo
 }
 
 // do sends a request and reports whether it was accepted.
-func (w *theftWorld) do(method, path, body string) (servertest.Response, bool) {
+func (w *keyTheftSimulation) do(method, path, body string) (servertest.Response, bool) {
 	resp := w.Do(method, path, body)
 	w.history = append(w.history, fmt.Sprintf("%d %s %s %s: %d", w.ClusterTime, method, path, body, resp.Code))
 	return resp, resp.Code/100 == 2
 }
 
 // propose applies a command and reports whether it changed anything.
-func (w *theftWorld) propose(c state.Command) bool {
+func (w *keyTheftSimulation) propose(c state.Command) bool {
 	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "rotator"}, c)
 	if err != nil {
 		w.Fatal(err)
 	}
-	w.refreshCache()
+	w.refreshReceiverCache()
 	return results[0].Rejection == nil && results[0].Changed
 }
 
 // actRandomly performs one random action of an operator or a customer.
-func (w *theftWorld) actRandomly() {
-	defer w.refreshCache()
-	w.resetDeadlines()
+func (w *keyTheftSimulation) actRandomly() {
+	defer w.refreshReceiverCache()
+	w.resetReportedExposureEnds()
 	v := chooseFrom(w.rand, w.victims...)
 	d, exists := w.State().Domain(v.id)
 	if !exists {
@@ -156,28 +157,28 @@ func (w *theftWorld) actRandomly() {
 	}
 	stolen := func(v *theftVictim, k keys.Key) bool {
 		if store {
-			v.storeLeakedAt = v.signedID
+			v.signingKeyAtStoreLeak = v.lastSigningKeyID
 		}
-		return store || k.ID == v.signedID
+		return store || k.ID == v.lastSigningKeyID
 	}
 	before := w.State()
 	switch n := w.rand.IntN(20); {
 	case n < 5:
-		if _, ok := w.do("POST", path+"/rotate", "{"+emergency+"}"); ok && !(store && v.storeLeakedAt == v.signedID) {
+		if _, ok := w.do("POST", path+"/rotate", "{"+emergency+"}"); ok && !(store && v.signingKeyAtStoreLeak == v.lastSigningKeyID) {
 			w.stealKeys(before, v, stolen)
 		}
 	case n < 7:
 		if resp, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"canary":[30,100],`+emergency+"}"); ok {
-			w.rotation = servertest.Decode[api.BulkRotation](w, resp).ID
+			w.latestRotationID = servertest.Decode[api.BulkRotation](w, resp).ID
 			for _, v := range w.victims {
 				w.stealKeys(before, v, stolen)
 			}
 		}
 		if w.rand.IntN(2) == 0 {
-			w.do("PATCH", "/v1/rotations/"+w.rotation, chooseFrom(w.rand, `{"state":"paused"}`, `{"state":"aborted"}`))
+			w.do("PATCH", "/v1/rotations/"+w.latestRotationID, chooseFrom(w.rand, `{"state":"paused"}`, `{"state":"aborted"}`))
 		}
-	case n < 9 && w.rotation != "":
-		w.do("PATCH", "/v1/rotations/"+w.rotation, fmt.Sprintf(`{"state":%q}`, chooseFrom(w.rand, "running", "paused", "aborted", "rolled_back")))
+	case n < 9 && w.latestRotationID != "":
+		w.do("PATCH", "/v1/rotations/"+w.latestRotationID, fmt.Sprintf(`{"state":%q}`, chooseFrom(w.rand, "running", "paused", "aborted", "rolled_back")))
 	case n < 10:
 		w.do("POST", "/v1/rotations", `{"scope":{"all":true},"drill":true,"reason":"practice"}`)
 	case n < 12:
@@ -193,32 +194,32 @@ func (w *theftWorld) actRandomly() {
 		if w.propose(state.TransferDomain{ID: v.id, Tenant: chooseFrom(w.rand, "acme", "globex")}) {
 			w.stealKeys(before, v, func(_ *theftVictim, k keys.Key) bool { return k.Stage != keys.Standby })
 		}
-	case v.targets != nil:
+	case v.cnameTargetsByOwner != nil:
 		w.editDNS(v, chooseFrom(w.rand, "aliases", "one alias", "paste"))
 	}
 }
 
 // editDNS changes the customer's DNS, and commits the DNS check that finds the change.
-func (w *theftWorld) editDNS(v *theftVictim, setup string) {
+func (w *keyTheftSimulation) editDNS(v *theftVictim, setup string) {
 	d, exists := w.State().Domain(v.id)
 	if !exists {
 		return
 	}
 	active, _ := d.Ring().ActiveKey(keys.RSA2048)
 	w.history = append(w.history, fmt.Sprint(w.ClusterTime, " customer ", v.name, ": ", setup))
-	check := state.RecordDNSCheck{ID: v.id, Records: make([]state.ObservedRecord, d.ObservedCount())}
-	v.aliases = map[string]string{}
-	v.pasted = map[string]string{}
+	check := state.RecordDNSCheck{ID: v.id, Records: make([]state.ObservedRecord, d.NumRecordsToCheck())}
+	v.publishedCNAMEs = map[string]string{}
+	v.pastedTXTRecords = map[string]string{}
 	for i := range 3 {
 		owner := fmt.Sprintf("k%d._domainkey.%s", i+1, v.name)
 		switch signs := int(active.Slot) == i+1; {
 		case setup == "paste" && signs:
-			v.pasted[owner] = active.Payload
-			check.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: active.ID, TXTKeyChecksum: active.ID, CacheTTL: pastedTTL}
+			v.pastedTXTRecords[owner] = active.Payload
+			check.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: active.ID, TXTKeyChecksum: active.ID, CacheTTL: pastedRecordTTLSeconds}
 		case setup == "one alias" && !signs:
 			check.Records[i] = state.ObservedRecord{Status: state.StatusMissing, CacheTTL: 300}
 		default:
-			v.aliases[owner] = v.targets[owner]
+			v.publishedCNAMEs[owner] = v.cnameTargetsByOwner[owner]
 			check.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}
 		}
 	}
@@ -226,14 +227,14 @@ func (w *theftWorld) editDNS(v *theftVictim, setup string) {
 }
 
 // stealKeys signs a forged message with each private key of v in st that satisfies match.
-func (w *theftWorld) stealKeys(st state.State, v *theftVictim, match func(*theftVictim, keys.Key) bool) {
+func (w *keyTheftSimulation) stealKeys(st state.State, v *theftVictim, match func(*theftVictim, keys.Key) bool) {
 	d, exists := st.Domain(v.id)
 	if !exists {
 		return
 	}
 	v.hadEmergency = true
 	for _, k := range d.Ring().Keys {
-		if len(k.Sealed) == 0 || !match(v, k) || v.forgeries[k.ID] != nil {
+		if len(k.SealedPrivateKey) == 0 || !match(v, k) || v.forgeriesByKeyID[k.ID] != nil {
 			continue
 		}
 		pair, err := w.OpenKey(d, k)
@@ -245,42 +246,43 @@ func (w *theftWorld) stealKeys(st state.State, v *theftVictim, match func(*theft
 		if err := dkim.Sign(&signed, message, &dkim.SignOptions{Domain: v.name, Selector: d.Selector(k), Signer: pair.Signer()}); err != nil {
 			w.Fatal(err)
 		}
-		v.forgeries[k.ID] = &forgedMail{owner: d.Selector(k) + "._domainkey." + v.name, message: signed.Bytes(), verdicts: map[string]bool{}}
+		v.forgeriesByKeyID[k.ID] = &forgedMail{keyRecordName: d.Selector(k) + "._domainkey." + v.name, message: signed.Bytes(), verifiesByTXTValue: map[string]bool{}}
 	}
 }
 
-// resetDeadlines forgets the stated times, because an action such as a rollback can extend them.
-func (w *theftWorld) resetDeadlines() {
+// resetReportedExposureEnds forgets the stated times, because an action such as a rollback can
+// extend them.
+func (w *keyTheftSimulation) resetReportedExposureEnds() {
 	for _, v := range w.victims {
-		for _, f := range v.forgeries {
-			f.deadline = 0
+		for _, f := range v.forgeriesByKeyID {
+			f.reportedExposureEnd = 0
 		}
 	}
 }
 
-// refreshCache makes the receiver cache every key record that it can currently resolve.
-func (w *theftWorld) refreshCache() {
+// refreshReceiverCache makes the receiver cache every key record that it can currently resolve.
+func (w *keyTheftSimulation) refreshReceiverCache() {
 	st := w.State()
 	for _, v := range w.victims {
 		cacheRecord := func(owner, text string, ttl uint32) {
-			if v.cache[owner] == nil {
-				v.cache[owner] = map[string]int64{}
+			if v.receiverCacheExpiries[owner] == nil {
+				v.receiverCacheExpiries[owner] = map[string]int64{}
 			}
-			v.cache[owner][text] = max(v.cache[owner][text], w.ClusterTime+int64(ttl))
+			v.receiverCacheExpiries[owner][text] = max(v.receiverCacheExpiries[owner][text], w.ClusterTime+int64(ttl))
 		}
 		d, exists := st.Domain(v.id)
 		if !exists {
-			if v.pasted != nil {
+			if v.pastedTXTRecords != nil {
 				// Once the domain is deleted, authd cannot monitor the customer's own records.
-				v.cache = nil
+				v.receiverCacheExpiries = nil
 			}
 			continue
 		}
 		if k, ok := d.Ring().ActiveKey(keys.RSA2048); ok {
-			v.signedID = k.ID
+			v.lastSigningKeyID = k.ID
 		}
-		for owner, text := range v.pasted {
-			cacheRecord(owner, text, pastedTTL)
+		for owner, text := range v.pastedTXTRecords {
+			cacheRecord(owner, text, pastedRecordTTLSeconds)
 		}
 		for _, set := range st.ServedRRsets(d) {
 			if set.Type != zone.TypeTXT {
@@ -291,7 +293,7 @@ func (w *theftWorld) refreshCache() {
 				text = append(text, data[1:1+int(data[0])]...)
 			}
 			cacheRecord(set.Owner.Host(), string(text), set.TTL)
-			for owner, target := range v.aliases {
+			for owner, target := range v.publishedCNAMEs {
 				if target == set.Owner.Host() {
 					cacheRecord(owner, string(text), set.TTL)
 				}
@@ -300,16 +302,16 @@ func (w *theftWorld) refreshCache() {
 	}
 }
 
-// acceptedUntil returns the latest expiry of the cached records with which f verifies, or 0 if
-// there is none.
-func (v *theftVictim) acceptedUntil(f *forgedMail) (until int64) {
-	for text, expiry := range v.cache[f.owner] {
-		if _, known := f.verdicts[text]; !known {
+// forgeryVerifiesUntil returns the latest expiry of the cached records with which f verifies, or 0
+// if there is none.
+func (v *theftVictim) forgeryVerifiesUntil(f *forgedMail) (until int64) {
+	for text, expiry := range v.receiverCacheExpiries[f.keyRecordName] {
+		if _, known := f.verifiesByTXTValue[text]; !known {
 			lookup := func(string) ([]string, error) { return []string{text}, nil }
 			results, err := dkim.VerifyWithOptions(bytes.NewReader(f.message), &dkim.VerifyOptions{LookupTXT: lookup})
-			f.verdicts[text] = err == nil && len(results) == 1 && results[0].Err == nil
+			f.verifiesByTXTValue[text] = err == nil && len(results) == 1 && results[0].Err == nil
 		}
-		if f.verdicts[text] {
+		if f.verifiesByTXTValue[text] {
 			until = max(until, expiry)
 		}
 	}
@@ -317,10 +319,10 @@ func (v *theftVictim) acceptedUntil(f *forgedMail) (until int64) {
 }
 
 // passTime advances the clock by d, and takes each of the leader's steps when it is due.
-func (w *theftWorld) passTime(d time.Duration) {
+func (w *keyTheftSimulation) passTime(d time.Duration) {
 	w.history = append(w.history, fmt.Sprint(w.ClusterTime, " pass ", d))
 	for end := w.ClusterTime + int64(d/time.Second); ; {
-		w.refreshCache()
+		w.refreshReceiverCache()
 		for w.runDueStep() {
 		}
 		if w.ClusterTime == end {
@@ -332,7 +334,7 @@ func (w *theftWorld) passTime(d time.Duration) {
 			for _, k := range d.Ring().Keys {
 				times = append(times, k.RevokeDeadline)
 			}
-			for _, p := range d.Ring().PlannedSteps(w.State().Policy(d)) {
+			for _, p := range d.Ring().PlannedSteps(w.State().RotationPolicy(d)) {
 				times = append(times, p.Due)
 			}
 			for _, at := range times {
@@ -346,20 +348,20 @@ func (w *theftWorld) passTime(d time.Duration) {
 }
 
 // runDueStep takes one of the leader's due steps, and reports whether it changed the state.
-func (w *theftWorld) runDueStep() bool {
+func (w *keyTheftSimulation) runDueStep() bool {
 	if due := w.State().Rotations().DueIDs(w.ClusterTime); len(due) > 0 {
-		w.resetDeadlines()
+		w.resetReportedExposureEnds()
 		return w.propose(state.AdvanceRotation{ID: due[0]})
 	}
 	for _, task := range w.State().DueTasksAfter(state.DueTask{}, 100, w.ClusterTime) {
-		if task.Expire {
+		if task.IsDomainExpiry {
 			return w.propose(state.ExpireDomain{ID: task.Domain})
 		}
 		c := state.StepKey{Domain: task.Domain, Step: task.Step}
 		switch task.Step.Kind {
 		case keys.StepRevoke:
 			// The attacker's mail causes queries, which postpone the revocation.
-			c.Step.Usage = &keys.Usage{Complete: true, LastQueryAt: w.ClusterTime, SignersSwitched: w.rand.IntN(4) == 0}
+			c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, LastQueryAt: w.ClusterTime, SignersSwitched: w.rand.IntN(4) == 0}
 		case keys.StepPublish:
 			generated, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{Bucket: "test"}, task.Domain, []keys.Algorithm{keys.RSA2048})
 			if err != nil {
@@ -374,15 +376,16 @@ func (w *theftWorld) runDueStep() bool {
 	return false
 }
 
-// checkViews compares the warnings in the API and the console with the receiver's verdicts.
-func (w *theftWorld) checkViews() {
+// checkWarningsMatchReceiver compares the warnings in the API and the console with the receiver's
+// verdicts.
+func (w *keyTheftSimulation) checkWarningsMatchReceiver() {
 	w.Helper()
 	for _, v := range w.victims {
 		var accepted []uint32
-		for id, f := range v.forgeries {
-			until := v.acceptedUntil(f)
-			if f.deadline != 0 && until > f.deadline {
-				w.Fatalf("key %d of %s verifies until %d, but a view reported %d", id, v.name, until, f.deadline)
+		for id, f := range v.forgeriesByKeyID {
+			until := v.forgeryVerifiesUntil(f)
+			if f.reportedExposureEnd != 0 && until > f.reportedExposureEnd {
+				w.Fatalf("key %d of %s verifies until %d, but a view reported %d", id, v.name, until, f.reportedExposureEnd)
 			}
 			if until > w.ClusterTime {
 				accepted = append(accepted, id)
@@ -399,12 +402,12 @@ func (w *theftWorld) checkViews() {
 }
 
 // checkWarnings checks that all views warn of v, whose keys with the given IDs verify forged mail.
-func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
+func (w *keyTheftSimulation) checkWarnings(v *theftVictim, accepted []uint32) {
 	w.Helper()
 	recordDeadline := func(until *time.Time, ids ...uint32) {
 		for _, id := range ids {
-			if f := v.forgeries[id]; until != nil && (f.deadline == 0 || until.Unix() < f.deadline) {
-				f.deadline = until.Unix()
+			if f := v.forgeriesByKeyID[id]; until != nil && (f.reportedExposureEnd == 0 || until.Unix() < f.reportedExposureEnd) {
+				f.reportedExposureEnd = until.Unix()
 			}
 		}
 	}
@@ -418,12 +421,12 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		recordDeadline(new(time.Unix(s.Until, 0)), accepted...)
 	}
 	clear(w.browser.cookies) // sessions expire as time passes
-	if page := w.browser.signIn(w.Tokens["admin"]); !strings.Contains(page.text, "compromised key") {
-		w.Fatalf("the console's overview does not warn of %s: %s", v.name, page.text)
+	if page := w.browser.signIn(w.TokensByScope["admin"]); !strings.Contains(page.mainText, "compromised key") {
+		w.Fatalf("the console's overview does not warn of %s: %s", v.name, page.mainText)
 	}
 	d, exists := w.State().Domain(v.id)
 	if !exists {
-		w.exposures["deleted"]++
+		w.exposureCounts["deleted"]++
 		return
 	}
 
@@ -440,7 +443,7 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		"check":    find(w.Explain("ceo@" + v.name).Compromised),
 		"timeline": timeline.Compromised,
 	}
-	if resp := w.As("tenant:"+d.Tenant, "GET", "/v1/overview", ""); resp.Code != http.StatusForbidden {
+	if resp := w.DoAs("tenant:"+d.Tenant, "GET", "/v1/overview", ""); resp.Code != http.StatusForbidden {
 		// The request is forbidden while the tenant is suspended.
 		views["tenant's overview"] = find(servertest.Decode[api.Overview](w, resp).Compromised)
 	}
@@ -454,33 +457,33 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		listedAs := id
 		if !slices.ContainsFunc(timeline.Keys, func(k api.Key) bool { return k.ID == id }) {
 			listedAs = 0
-			w.exposures["dropped"]++
+			w.exposureCounts["dropped"]++
 		}
 		i := slices.IndexFunc(timeline.Compromised.Keys, func(k api.CompromisedKey) bool { return k.ID == listedAs })
 		if i < 0 {
 			w.Fatalf("key %d of %s verifies forged mail, but the timeline lists %+v", id, v.name, timeline.Compromised.Keys)
 		}
 		key := timeline.Compromised.Keys[i]
-		w.exposures[key.Exposure]++
+		w.exposureCounts[key.Exposure]++
 		recordDeadline(key.Until, id)
-		if text, pasted := v.pasted[v.forgeries[id].owner]; pasted && v.forgeries[id].verdicts[text] {
+		if text, pasted := v.pastedTXTRecords[v.forgeriesByKeyID[id].keyRecordName]; pasted && v.forgeriesByKeyID[id].verifiesByTXTValue[text] {
 			if c := views["domain"]; c.Until != nil || !strings.Contains(c.Message, "customer deletes") {
 				w.Fatalf("key %d of %s is pasted, but the warning is %+v", id, v.name, c)
 			}
 		}
 	}
-	page := w.browser.open("GET", path, nil).text
+	page := w.browser.open("GET", path, nil).mainText
 	if !strings.Contains(page, "Forged mail") || !strings.Contains(page, "Compromised.") || strings.Contains(page, "Nothing to do") {
 		w.Fatalf("the console's page of %s does not warn in its summary and its timeline: %s", v.name, page)
 	}
 }
 
-// cleanUp ends every exposure, and checks that time alone then clears the warning.
-func (w *theftWorld) cleanUp() {
+// endAllExposures ends every exposure, and checks that time alone then clears the warning.
+func (w *keyTheftSimulation) endAllExposures() {
 	w.Helper()
-	w.resetDeadlines()
+	w.resetReportedExposureEnds()
 	for _, v := range w.victims {
-		if v.targets != nil {
+		if v.cnameTargetsByOwner != nil {
 			w.editDNS(v, "aliases")
 		}
 	}

@@ -37,7 +37,7 @@ type Replica interface {
 	Stats() cluster.Stats
 
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member, apiHosts []string, ttl time.Duration) (cluster.JoinToken, time.Time, error)
-	ShareKEK(t cluster.JoinToken, expiresAt time.Time)
+	ShareKEKOnJoin(t cluster.JoinToken, expiresAt time.Time)
 	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 }
 
@@ -83,7 +83,7 @@ type KeyUsageTracker interface {
 	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
 	RecordSignature(id state.ID, key uint32, by keyusage.Signer)
 	SignatureCounts(ctx context.Context, token string, createdAt int64) (list []keyusage.SignatureCount, unreachable []string)
-	RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer)
+	RecordSignerDroppedKey(id state.ID, key uint32, by keyusage.Signer)
 	RecordSignerRequest(s keyusage.Signer, current int64)
 	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
 }
@@ -97,7 +97,7 @@ type Leader interface {
 	RevokedKeyUses(ctx context.Context) ([]leader.RevokedKeyUse, bool)
 	DNSCheckCounts() leader.DNSCheckCounts
 	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
-	RecentDeliveryAttempts(ctx context.Context, webhook string) ([]leader.DeliveryAttempt, bool)
+	RecentWebhookAttempts(ctx context.Context, webhook string) ([]leader.WebhookAttempt, bool)
 }
 
 var _ Leader = (*leader.Leader)(nil)
@@ -131,9 +131,9 @@ type Config struct {
 	// AllowedNetworks lists the non-public networks in which the server may contact a customer's
 	// DNS provider.
 	AllowedNetworks []netip.Prefix
-	// SaveReport, if not nil, is called with the mail message of each DMARC report that is counted.
-	// It may be called twice for the same report.
-	SaveReport func(message []byte) error
+	// SaveDMARCReport, if not nil, is called with the mail message of each DMARC report that is
+	// counted. It may be called twice for the same report.
+	SaveDMARCReport func(message []byte) error
 	// Logger receives the server's own errors. Requests are counted but not logged. It is required.
 	Logger *slog.Logger
 	// NodeID and Version appear in /health and in the metrics.
@@ -153,20 +153,20 @@ type Config struct {
 	Catalog *i18n.Catalog
 	// Now returns the current time, against which token expiry is checked. It is required.
 	Now func() time.Time
-	// ConfirmTimeout is how long a manual rotation waits for the nodes to confirm a newly published
-	// standby key. If it is zero, 3 seconds is used.
-	ConfirmTimeout time.Duration
+	// StandbyConfirmTimeout is how long a manual rotation waits for the nodes to confirm a newly
+	// published standby key. If it is zero, 3 seconds is used.
+	StandbyConfirmTimeout time.Duration
 	// BodyReadTimeout limits the time to read a request body, except for imports and snapshots. If
 	// it is zero, the listener's default read timeout of 15 seconds is used.
 	BodyReadTimeout time.Duration
-	// HeartbeatInterval is how often an idle event stream sends a heartbeat. If it is zero, 15
-	// seconds is used.
-	HeartbeatInterval time.Duration
+	// StreamHeartbeatInterval is how often an idle event stream sends a heartbeat. If it is zero,
+	// 15 seconds is used.
+	StreamHeartbeatInterval time.Duration
 }
 
 const (
-	defaultConfirmTimeout    = 3 * time.Second
-	defaultHeartbeatInterval = 15 * time.Second
+	defaultStandbyConfirmTimeout = 3 * time.Second
+	defaultHeartbeatInterval     = 15 * time.Second
 )
 
 // validateAndSetDefaults checks that the required fields are set, and assigns defaults to the
@@ -197,14 +197,14 @@ func (c *Config) validateAndSetDefaults() error {
 	if c.MaxProcs == 0 {
 		c.MaxProcs = runtime.GOMAXPROCS(0)
 	}
-	if c.ConfirmTimeout == 0 {
-		c.ConfirmTimeout = defaultConfirmTimeout
+	if c.StandbyConfirmTimeout == 0 {
+		c.StandbyConfirmTimeout = defaultStandbyConfirmTimeout
 	}
 	if c.BodyReadTimeout == 0 {
 		c.BodyReadTimeout = listen.DefaultLimits().ReadTimeout
 	}
-	if c.HeartbeatInterval == 0 {
-		c.HeartbeatInterval = defaultHeartbeatInterval
+	if c.StreamHeartbeatInterval == 0 {
+		c.StreamHeartbeatInterval = defaultHeartbeatInterval
 	}
 	return nil
 }

@@ -27,8 +27,8 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
-	env.MustApply(platform.RecordSecondaryStatus{Name: "copy", Listed: new(true)})
-	vendorReport := func(domain string, vendorState state.VendorState) state.VendorDomainReport {
+	env.MustApply(platform.RecordSecondaryStatus{Name: "copy", ListedInNS: new(true)})
+	vendorReport := func(domain string, vendorState state.VendorDomainState) state.VendorDomainReport {
 		return state.VendorDomainReport{Domain: env.DomainByName(domain).ID, VendorReport: state.VendorReport{State: vendorState}}
 	}
 	env.MustApply(state.RecordVendorStatus{Name: "ses-eu", Domains: []state.VendorDomainReport{vendorReport("c0.customer.example", state.VendorReady), vendorReport("c1.customer.example", state.VendorWaiting)}})
@@ -68,12 +68,12 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 			}
 			continue
 		}
-		before := env.Snapshot()
+		before := env.EncodedState()
 		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
 		if resp.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(resp.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(resp.Problem.Detail, c.message) {
 			t.Errorf("%s = %d %s, want a confirmation request for %d domains that contains %q", desc, resp.Code, resp.Body, c.domains, c.message)
 		}
-		if string(env.Snapshot()) != string(before) {
+		if string(env.EncodedState()) != string(before) {
 			t.Errorf("%s was rejected, but changed the state", desc)
 		}
 	}
@@ -85,7 +85,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 
 func TestMalformedHeadersAreRejected(t *testing.T) {
 	env := newTestEnv(t)
-	before := string(env.Snapshot())
+	before := string(env.EncodedState())
 	for header, tests := range map[string][][]string{
 		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-1"}, {"+1"}, {"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
 		api.SignerHeader:           {{""}, {"mx-1", "mx-2"}},
@@ -93,14 +93,14 @@ func TestMalformedHeadersAreRejected(t *testing.T) {
 		for _, values := range tests {
 			r := servertest.NewRequest("PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"]}`)
 			r.Header.Set("Content-Type", "application/json")
-			r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+			r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 			r.Header[header] = values
 			if resp := env.Send(r); resp.Code != http.StatusBadRequest || resp.Problem.Field != header {
 				t.Errorf("PATCH with %s: %q = %d %s, want 400 for that header", header, values, resp.Code, resp.Body)
 			}
 		}
 	}
-	if string(env.Snapshot()) != before {
+	if string(env.EncodedState()) != before {
 		t.Error("a rejected request changed the state")
 	}
 }

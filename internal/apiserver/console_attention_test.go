@@ -25,10 +25,10 @@ func (env *testEnv) setLastDNSCheck(name string, unconfirmed bool, modify func(*
 		s.Records = append(s.Records, leader.CheckedRecord{Status: d.Observation(r).Status, Name: r.Owner.Host(), Value: r.Value})
 	}
 	modify(&s)
-	if env.LastCheckByDomain == nil {
-		env.LastCheckByDomain = map[state.ID]leader.DNSCheckStatus{}
+	if env.DNSCheckByDomain == nil {
+		env.DNSCheckByDomain = map[state.ID]leader.DNSCheckStatus{}
 	}
-	env.LastCheckByDomain[d.ID] = s
+	env.DNSCheckByDomain[d.ID] = s
 	if unconfirmed {
 		env.SuspectDomainIDs = append(env.SuspectDomainIDs, d.ID)
 	}
@@ -41,14 +41,14 @@ func (env *testEnv) addDomainsWithDNSProblems() {
 	healthy := env.AddDomain("acme", "well.example", api.ModeCNAME)
 	unreachable := env.AddDomain("acme", "silent.example", api.ModeCNAME)
 	typo := env.AddDomain("acme", "typo.example", api.ModeCNAME)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.AddMailServers()
 	env.ObserveRecords(healthy, state.StatusFound)
 	env.ObserveRecords(unreachable, state.StatusFound)
 	env.ObserveRecords(typo, state.StatusFound, state.StatusUnknown, state.StatusFound)
 	env.setLastDNSCheck("silent.example", true, func(s *leader.DNSCheckStatus) {
 		s.Records = nil
-		s.UnreachableSince = env.Now.Unix() - 240
+		s.NameServersDownSince = env.Now.Unix() - 240
 		s.UnreachableServers = []string{"ns1.dns.example./192.0.2.1: answers REFUSED"}
 	})
 	env.setLastDNSCheck("typo.example", true, func(s *leader.DNSCheckStatus) {
@@ -61,31 +61,31 @@ func TestConsoleShowsUnconfirmedDNSProblems(t *testing.T) {
 	env := newTestEnv(t)
 	env.addDomainsWithDNSProblems()
 	b := newBrowser(env)
-	b.signIn(env.Tokens["support"])
+	b.signIn(env.TokensByScope["support"])
 	unreachable := "name servers have not answered since " + env.Now.Add(-4*60e9).UTC().Format("15:04")
 	const typo = "k2._domainkey: This record points to a name that does not work."
 	overview := b.open("GET", "/", nil)
 	list := b.open("GET", "/domains?state=troubled", nil)
 	for _, p := range []htmlPage{overview, list} {
 		for _, want := range []string{"silent.example", unreachable, "No answer", "typo.example", typo, "Record wrong"} {
-			if !strings.Contains(p.text, want) {
-				t.Errorf("page %s does not contain %q: %s", p.path, want, p.text)
+			if !strings.Contains(p.mainText, want) {
+				t.Errorf("page %s does not contain %q: %s", p.path, want, p.mainText)
 			}
 		}
-		if strings.Contains(p.text, "well.example") {
-			t.Errorf("page %s lists the healthy domain, want it omitted: %s", p.path, p.text)
+		if strings.Contains(p.mainText, "well.example") {
+			t.Errorf("page %s lists the healthy domain, want it omitted: %s", p.path, p.mainText)
 		}
 	}
-	if !strings.Contains(overview.text, "2 domains need attention") {
-		t.Errorf("overview = %s, want \"2 domains need attention\"", overview.text)
+	if !strings.Contains(overview.mainText, "2 domains need attention") {
+		t.Errorf("overview = %s, want \"2 domains need attention\"", overview.mainText)
 	}
 	for name, want := range map[string]string{"silent.example": unreachable, "typo.example": typo, "well.example": "Live Nothing to do"} {
 		p := b.open("GET", "/domains/"+env.DomainByName(name).ID.String(), nil)
-		if !strings.Contains(p.text, want) || strings.Contains(p.text, "Nothing to do") != (name == "well.example") {
-			t.Errorf("page of %s = %s, want %q, and \"Nothing to do\" only for the healthy domain", name, p.text, want)
+		if !strings.Contains(p.mainText, want) || strings.Contains(p.mainText, "Nothing to do") != (name == "well.example") {
+			t.Errorf("page of %s = %s, want %q, and \"Nothing to do\" only for the healthy domain", name, p.mainText, want)
 		}
-		if name == "silent.example" && strings.Contains(p.text, "Found") {
-			t.Errorf("page shows records as found although the name servers are unreachable: %s", p.text)
+		if name == "silent.example" && strings.Contains(p.mainText, "Found") {
+			t.Errorf("page shows records as found although the name servers are unreachable: %s", p.mainText)
 		}
 	}
 }
@@ -97,7 +97,7 @@ func TestAttentionListIsSortedBySeverity(t *testing.T) {
 	for scope, want := range map[string]string{"admin": "lacks silent typo", "tenant:acme": "silent typo", "tenant:globex": "lacks"} {
 		var names []string
 		for cursor := ""; ; {
-			page := servertest.Decode[api.DomainList](env, env.As(scope, "GET", "/v1/domains?limit=1&troubled=true"+cursor, ""))
+			page := servertest.Decode[api.DomainList](env, env.DoAs(scope, "GET", "/v1/domains?limit=1&troubled=true"+cursor, ""))
 			for _, d := range page.Items {
 				names = append(names, strings.TrimSuffix(d.Domain, ".example"))
 			}
@@ -124,13 +124,13 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 	admin := servertest.Decode[api.Token](env, env.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason=closed", "")
 	b := newBrowser(env)
-	b.signIn(env.Tokens["support"])
+	b.signIn(env.TokensByScope["support"])
 	if p := b.open("GET", "/search?q=unknown.example", nil); !strings.Contains(p.source, `href="/audit?domain=unknown.example"`) {
-		t.Errorf("search without results has no link to the audit log: %s", p.text)
+		t.Errorf("search without results has no link to the audit log: %s", p.mainText)
 	}
 	p := b.open("GET", "/audit?domain=send.redbooks.example&people=1&type=domain.*", nil)
-	if !strings.Contains(p.text, "closed") || strings.Contains(p.text, "send.other.example") {
-		t.Errorf("audit page for one domain = %d, want its deletion and no other domain: %s", p.status, p.text)
+	if !strings.Contains(p.mainText, "closed") || strings.Contains(p.mainText, "send.other.example") {
+		t.Errorf("audit page for one domain = %d, want its deletion and no other domain: %s", p.status, p.mainText)
 	}
 	if !strings.Contains(p.source, "actor="+admin+"&amp;domain=send.redbooks.example&amp;people=1&amp;type=domain.") {
 		t.Errorf("the actor's link does not preserve the filter: %s", p.source)
@@ -145,30 +145,30 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 // Support staff press "Check DNS now" for a domain whose name servers do not answer.
 func TestConsoleCheckShowsUnreachableNameServers(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	d := env.AddDomain("acme", "silent.example", api.ModeCNAME)
 	env.DNS.Err = errors.New("ns1.dns.example./192.0.2.1: answers REFUSED")
 	b := newBrowser(env)
-	b.signIn(env.Tokens["support"])
-	p := b.submit(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
+	b.signIn(env.TokensByScope["support"])
+	p := b.submitForm(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
 	for _, want := range []string{"answers REFUSED", "No answer", "name servers have not answered since", "k1._domainkey"} {
-		if !strings.Contains(p.text, want) {
-			t.Errorf("page (status %d) does not contain %q: %s", p.status, want, p.text)
+		if !strings.Contains(p.mainText, want) {
+			t.Errorf("page (status %d) does not contain %q: %s", p.status, want, p.mainText)
 		}
 	}
-	if strings.Contains(p.text, "has not added the records yet") {
-		t.Errorf("page claims that the records were not added, which is unknown: %s", p.text)
+	if strings.Contains(p.mainText, "has not added the records yet") {
+		t.Errorf("page claims that the records were not added, which is unknown: %s", p.mainText)
 	}
 }
 
 func TestConsoleListsRecentlyBrokenDomains(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	for _, name := range []string{"well.example", "lacks.example"} {
 		env.ObserveRecords(env.AddDomain("acme", name, api.ModeCNAME), state.StatusFound)
 	}
 	d := env.DomainByName("lacks.example")
-	check := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount())}
+	check := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.NumRecordsToCheck())}
 	for i := range check.Records {
 		check.Records[i] = state.ObservedRecord{Status: state.StatusMissing}
 	}
@@ -177,13 +177,13 @@ func TestConsoleListsRecentlyBrokenDomains(t *testing.T) {
 	}
 	for _, scope := range []string{"support", "admin", "tenant:acme", "tenant:globex"} {
 		b := newBrowser(env)
-		b.signIn(env.Tokens[scope])
-		if overview := b.open("GET", "/", nil); !strings.Contains(overview.text, "Whose DNS broke since yesterday?") {
-			t.Errorf("with scope %s, the overview has no link to the broken domains: %s", scope, overview.text)
+		b.signIn(env.TokensByScope[scope])
+		if overview := b.open("GET", "/", nil); !strings.Contains(overview.mainText, "Whose DNS broke since yesterday?") {
+			t.Errorf("with scope %s, the overview has no link to the broken domains: %s", scope, overview.mainText)
 		}
 		p := b.open("GET", "/broken", nil)
-		if listed := strings.Contains(p.text, "lacks.example") && strings.Contains(p.text, "DNS broke The customer's DNS has no CNAME record at k"); listed != (scope != "tenant:globex") || strings.Contains(p.text, "well.example") {
-			t.Errorf("with scope %s, /broken = %s; want only the broken domains that the scope may see", scope, p.text)
+		if listed := strings.Contains(p.mainText, "lacks.example") && strings.Contains(p.mainText, "DNS broke The customer's DNS has no CNAME record at k"); listed != (scope != "tenant:globex") || strings.Contains(p.mainText, "well.example") {
+			t.Errorf("with scope %s, /broken = %s; want only the broken domains that the scope may see", scope, p.mainText)
 		}
 	}
 }

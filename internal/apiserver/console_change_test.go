@@ -15,17 +15,17 @@ import (
 func TestConsoleFormsApplyChanges(t *testing.T) {
 	env := newTestEnv(t)
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	submitForm := func(path string, values url.Values, want string) htmlPage {
 		t.Helper()
 		formPage := b.open("GET", path, nil)
 		if formPage.status != http.StatusOK {
-			t.Fatalf("GET %s = %d, want 200: %s", path, formPage.status, formPage.text)
+			t.Fatalf("GET %s = %d, want 200: %s", path, formPage.status, formPage.mainText)
 		}
 		action, _, _ := strings.Cut(path, "?")
-		p := b.submit(formPage, action, values)
-		if !strings.Contains(p.text, want) {
-			t.Errorf("submit %s with %v = %d, %s; want text %q", path, values, p.status, p.text, want)
+		p := b.submitForm(formPage, action, values)
+		if !strings.Contains(p.mainText, want) {
+			t.Errorf("submit %s with %v = %d, %s; want text %q", path, values, p.status, p.mainText, want)
 		}
 		return p
 	}
@@ -39,11 +39,11 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	if !strings.HasPrefix(p.path, pagePath) || d.Tenant != "initech" || d.Mode != api.ModeCNAME {
 		t.Fatalf("adding a domain led to %s with domain %+v, want its page, tenant initech and mode cname", p.path, d)
 	}
-	if p := b.open("GET", pagePath+"/rotate", nil); !strings.Contains(p.text, "not ready yet") || len(p.elements("form")) != 3 {
-		t.Errorf("rotate page without a ready standby key = %s, want \"not ready yet\" and no rotate form", p.text)
+	if p := b.open("GET", pagePath+"/rotate", nil); !strings.Contains(p.mainText, "not ready yet") || len(p.elements("form")) != 3 {
+		t.Errorf("rotate page without a ready standby key = %s, want \"not ready yet\" and no rotate form", p.mainText)
 	}
-	if p := b.submit(p, pagePath+"/link", nil); !strings.Contains(p.text, "Send this link to the customer") || !strings.Contains(p.source, "/s/") {
-		t.Errorf("create setup link = %d, want a page with the link: %s", p.status, p.text)
+	if p := b.submitForm(p, pagePath+"/link", nil); !strings.Contains(p.mainText, "Send this link to the customer") || !strings.Contains(p.source, "/s/") {
+		t.Errorf("create setup link = %d, want a page with the link: %s", p.status, p.mainText)
 	}
 	submitForm(pagePath+"/unlink", nil, "no longer work")
 	submitForm(pagePath+"/replace", nil, "needs a reason")
@@ -51,15 +51,15 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	submitForm(pagePath+"/back", nil, "go back")
 	submitForm(pagePath+"/move", url.Values{"tenant": {"acme"}}, "has another tenant")
 	submitForm(pagePath+"/leave", nil, "mail is no longer signed")
-	if p := b.submit(b.open("GET", pagePath, nil), pagePath+"/restore", nil); !strings.Contains(p.text, "The domain is restored") {
-		t.Errorf("restore domain = %d, want a confirmation: %s", p.status, p.text)
+	if p := b.submitForm(b.open("GET", pagePath, nil), pagePath+"/restore", nil); !strings.Contains(p.mainText, "The domain is restored") {
+		t.Errorf("restore domain = %d, want a confirmation: %s", p.status, p.mainText)
 	}
 	submitForm("/tenants/acme/suspend", nil, "Its mail is no longer signed")
 	submitForm("/tenants/acme/resume", nil, "may send again")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"team":"mail"}}`)
 	labeled, _ := env.State().AuditLog().Head()
 	if p := b.open("GET", "/audit", nil); !strings.Contains(p.source, fmt.Sprintf(`href="/audit/%d/undo"`, labeled)) {
-		t.Errorf("audit page has no undo link for the pool change: %s", p.text)
+		t.Errorf("audit page has no undo link for the pool change: %s", p.mainText)
 	}
 	submitForm(fmt.Sprintf("/audit/%d/undo", labeled), nil, "default")
 	if p, _ := env.State().PlatformConfig().Pool("default"); p.Labels["team"] != "" {
@@ -69,9 +69,9 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	submitForm("/new/token", url.Values{"note": {"mta-1"}, "scope": {"tenant"}}, "which tenant")
 	p = submitForm("/new/token", url.Values{"note": {"mta-1"}, "scope": {"signer"}, "tenant": {"acme"}}, "the only one that shows it")
 	for _, code := range p.elements("code") {
-		env.Tokens["made"] = textContent(code)
+		env.TokensByScope["made"] = textContent(code)
 	}
-	if got := servertest.Decode[api.Token](env, env.As("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || got.Tenant != "acme" {
+	if got := servertest.Decode[api.Token](env, env.DoAs("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || got.Tenant != "acme" {
 		t.Errorf("created token = %+v, want scope signer, note mta-1 and tenant acme", got)
 	}
 
@@ -87,9 +87,9 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	p = submitForm("/new/rotation", url.Values{"tenant": {"acme"}, "reason": {"an exercise"}}, "The rotation has started")
 	pagePath, _, _ = strings.Cut(p.path, "?")
 	for _, step := range []struct{ verb, want string }{{"/pause", "starts no further domains"}, {"/resume", "The rotation continues"}} {
-		p = b.submit(p, pagePath+step.verb, nil)
-		if !strings.Contains(p.text, step.want) {
-			t.Errorf("submit %s = %d, want text %q: %s", step.verb, p.status, step.want, p.text)
+		p = b.submitForm(p, pagePath+step.verb, nil)
+		if !strings.Contains(p.mainText, step.want) {
+			t.Errorf("submit %s = %d, want text %q: %s", step.verb, p.status, step.want, p.mainText)
 		}
 	}
 	submitForm(pagePath+"/abort", nil, "The rotation has ended")
@@ -101,13 +101,13 @@ func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	pagePath := "/domains/" + d.ID + "/replace"
 	formPage := b.open("GET", pagePath, nil)
 	submit := func() {
 		t.Helper()
-		if p := b.submit(formPage, pagePath, url.Values{"reason": {"stolen"}}); !strings.Contains(p.text, "is being replaced") {
-			t.Fatalf("submit replacement form = %d, want \"is being replaced\": %s", p.status, p.text)
+		if p := b.submitForm(formPage, pagePath, url.Values{"reason": {"stolen"}}); !strings.Contains(p.mainText, "is being replaced") {
+			t.Fatalf("submit replacement form = %d, want \"is being replaced\": %s", p.status, p.mainText)
 		}
 	}
 	env.ConfirmStandbys(d.ID)
@@ -132,13 +132,13 @@ func TestConsoleConfirmsBulkChanges(t *testing.T) {
 		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	wantConfirmation := func(p htmlPage, path string, values url.Values, want string) htmlPage {
 		t.Helper()
 		seqBefore, _ := env.State().AuditLog().Head()
-		p = b.submit(p, path, values)
-		if seqAfter, _ := env.State().AuditLog().Head(); seqAfter != seqBefore || !strings.Contains(p.text, want) {
-			t.Fatalf("submit %s made %d changes, want none and a prompt with %q: %s", path, seqAfter-seqBefore, want, p.text)
+		p = b.submitForm(p, path, values)
+		if seqAfter, _ := env.State().AuditLog().Head(); seqAfter != seqBefore || !strings.Contains(p.mainText, want) {
+			t.Fatalf("submit %s made %d changes, want none and a prompt with %q: %s", path, seqAfter-seqBefore, want, p.mainText)
 		}
 		return p
 	}
@@ -158,9 +158,9 @@ func TestConsoleConfirmsBulkChanges(t *testing.T) {
 			numDomains++
 			p = wantConfirmation(p, c.path, nil, "11 domains of 1 tenant")
 		}
-		p = b.submit(p, c.path, nil)
-		if !strings.Contains(p.text, c.wantText) {
-			t.Errorf("confirm %s = %d, want text %q: %s", c.path, p.status, c.wantText, p.text)
+		p = b.submitForm(p, c.path, nil)
+		if !strings.Contains(p.mainText, c.wantText) {
+			t.Errorf("confirm %s = %d, want text %q: %s", c.path, p.status, c.wantText, p.mainText)
 		}
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// statusBadge returns the text of the first status badge below n, such as "Live".
-func statusBadge(n *html.Node) string {
+// firstBadgeText returns the text of the first status badge below n, such as "Live".
+func firstBadgeText(n *html.Node) string {
 	for child := range n.Descendants() {
 		if strings.HasPrefix(attribute(child, "class"), "state ") {
 			return textContent(child)
@@ -32,7 +32,7 @@ func (p htmlPage) domainBadges() map[string]string {
 	for _, row := range p.elements("tr") {
 		for child := range row.Descendants() {
 			if strings.HasPrefix(attribute(child, "href"), "/domains/") {
-				badges[textContent(child)] = statusBadge(row)
+				badges[textContent(child)] = firstBadgeText(row)
 			}
 		}
 	}
@@ -61,7 +61,7 @@ func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 	env := newTestEnv(t)
 	env.addDomainsNeedingAttention()
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	seen := map[string]bool{}
 	for _, path := range []string{"/domains", "/domains?pool=default", "/domains?state=verified", "/domains?state=troubled", "/tenants/initech", "/search?q=s"} {
 		badges := b.open("GET", path, nil).domainBadges()
@@ -70,7 +70,7 @@ func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 		}
 		for name, badge := range badges {
 			seen[badge] = true
-			if pageBadge := statusBadge(b.open("GET", "/domains/"+env.DomainByName(name).ID.String(), nil).elements("h1")[0].Parent); badge != pageBadge {
+			if pageBadge := firstBadgeText(b.open("GET", "/domains/"+env.DomainByName(name).ID.String(), nil).elements("h1")[0].Parent); badge != pageBadge {
 				t.Errorf("page %s shows status %q for %s, but the domain's page shows %q", path, badge, name, pageBadge)
 			}
 		}
@@ -92,14 +92,14 @@ func TestConsoleAttentionCountsAgree(t *testing.T) {
 	env.addDomainsNeedingAttention()
 	for _, scope := range []string{"admin", "support", "tenant:acme", "tenant:globex"} {
 		b := newBrowser(env)
-		b.signIn(env.Tokens[scope])
+		b.signIn(env.TokensByScope[scope])
 		list := b.open("GET", "/domains?state=troubled", nil)
 		n := len(list.domainBadges())
-		if n == 0 || !strings.Contains(list.text, fmt.Sprintf("Need attention %d", n)) {
-			t.Errorf("with scope %s, %d domains are listed, want a nonzero number that matches the filter's count: %s", scope, n, list.text)
+		if n == 0 || !strings.Contains(list.mainText, fmt.Sprintf("Need attention %d", n)) {
+			t.Errorf("with scope %s, %d domains are listed, want a nonzero number that matches the filter's count: %s", scope, n, list.mainText)
 		}
-		if overview := b.open("GET", "/", nil); !strings.HasPrefix(overview.text, fmt.Sprintf("%d domain", n)) {
-			t.Errorf("with scope %s, %d domains are listed, want the same count in the overview: %s", scope, n, overview.text)
+		if overview := b.open("GET", "/", nil); !strings.HasPrefix(overview.mainText, fmt.Sprintf("%d domain", n)) {
+			t.Errorf("with scope %s, %d domains are listed, want the same count in the overview: %s", scope, n, overview.mainText)
 		}
 	}
 }
@@ -108,7 +108,7 @@ func TestConsoleAttentionCountsAgree(t *testing.T) {
 // of the others.
 func TestExplainListsAllMissingRecords(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
+	d := env.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
 	env.SetCustomerRecords(d, ".")
 	const (
 		wantMessage = "4 more records need a change: k2._domainkey.customer.example, k3._domainkey.customer.example, k-bounce.customer.example, links.customer.example."
@@ -122,13 +122,13 @@ func TestExplainListsAllMissingRecords(t *testing.T) {
 // A result such as "0 of 5 records" must not be styled as a success.
 func TestConsoleUsesSuccessStyleOnlyForSuccess(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
+	d := env.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
 	receiver, _ := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+receiver+`"}`)).Webhook
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	statusMessage := func(page, action string, form url.Values) (class, text string) {
-		for _, p := range b.submit(b.open("GET", page, nil), action, form).elements("p") {
+		for _, p := range b.submitForm(b.open("GET", page, nil), action, form).elements("p") {
 			if attribute(p, "role") == "status" && textContent(p) != "" {
 				return attribute(p, "class"), textContent(p)
 			}
@@ -158,35 +158,35 @@ func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 	env.ConfirmStandbys(d.ID)
 	env.AddMailServers()
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	p := b.open("GET", "/domains/"+d.ID, nil)
-	if !strings.Contains(p.text, "Not checked") || !strings.Contains(p.text, "authd does not check") {
-		t.Errorf("domain page does not state that it is not checked: %s", p.text)
+	if !strings.Contains(p.mainText, "Not checked") || !strings.Contains(p.mainText, "authd does not check") {
+		t.Errorf("domain page does not state that it is not checked: %s", p.mainText)
 	}
-	p.text += b.open("GET", "/explain?from=customer.example", nil).text
+	p.mainText += b.open("GET", "/explain?from=customer.example", nil).mainText
 	for _, unwanted := range []string{"Found", "checks again", "Check DNS now", "Live", "receivers can find"} {
-		if strings.Contains(p.text, unwanted) {
-			t.Errorf("page of an unchecked domain contains %q: %s", unwanted, p.text)
+		if strings.Contains(p.mainText, unwanted) {
+			t.Errorf("page of an unchecked domain contains %q: %s", unwanted, p.mainText)
 		}
 	}
 }
 
 // One page must not claim that mail servers have a domain's keys while another reports that none
 // has fetched them.
-func TestConsoleDistinguishesSyncedFromFetched(t *testing.T) {
+func TestConsolePagesAgreeOnWhetherKeysWereFetched(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddSigningDomain("customer.example", api.ModeCNAME)
 	for i := range env.SignerStatuses {
-		env.SignerStatuses[i].SyncedAt = env.Now.Unix()
+		env.SignerStatuses[i].KeyChangesSyncedAt = env.Now.Unix()
 	}
 	env.KeyReports = map[uint32]keyusage.KeyReport{1: {}}
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
-	if p := b.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.text, "No mail server has fetched a key of this domain yet. Mail servers that can get the key: 1.") || strings.Contains(p.text, "is signed") {
-		t.Errorf("domain page = %s, want it to state that no mail server has fetched a key", p.text)
+	b.signIn(env.TokensByScope["admin"])
+	if p := b.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.mainText, "No mail server has fetched a key of this domain yet. Mail servers that can get the key: 1.") || strings.Contains(p.mainText, "is signed") {
+		t.Errorf("domain page = %s, want it to state that no mail server has fetched a key", p.mainText)
 	}
-	if p := b.open("GET", "/cluster", nil); !strings.Contains(p.text, "It knows the changes of keys until today") || strings.Contains(p.text, "has all keys") {
-		t.Errorf("cluster page = %s, want the mail server shown as synced, but not as having all keys", p.text)
+	if p := b.open("GET", "/cluster", nil); !strings.Contains(p.mainText, "It knows the changes of keys until today") || strings.Contains(p.mainText, "has all keys") {
+		t.Errorf("cluster page = %s, want the mail server shown as synced, but not as having all keys", p.mainText)
 	}
 }
 
@@ -197,7 +197,7 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"click":{"a":["192.0.2.80"]},"dmarc":"v=DMARC1; p=reject","vendor":"ses","caa":["ca.example"],"also_signs":"","labels":{"team":"mail"}}`)
 	for scope, visible := range map[string]bool{"admin": true, "support": true, "read": true, "tenant:acme": false} {
 		b := newBrowser(env)
-		b.signIn(env.Tokens[scope])
+		b.signIn(env.TokensByScope[scope])
 		for _, path := range []string{"/domains/" + d.ID, "/domains?pool=default"} {
 			if p := b.open("GET", path, nil); strings.Contains(p.source, `href="/pools/default"`) != visible {
 				t.Errorf("with scope %s, page %s links to the pool = %t, want %t", scope, path, !visible, visible)
@@ -205,8 +205,8 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 		}
 		p := b.open("GET", "/pools/default", nil)
 		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ses", "ca.example", "Replaced after 90 days", "team=mail"} {
-			if strings.Contains(p.text, want) != visible {
-				t.Errorf("with scope %s, pool page contains %q = %t, want %t: %d %s", scope, want, !visible, visible, p.status, p.text)
+			if strings.Contains(p.mainText, want) != visible {
+				t.Errorf("with scope %s, pool page contains %q = %t, want %t: %d %s", scope, want, !visible, visible, p.status, p.mainText)
 			}
 		}
 	}
@@ -217,25 +217,25 @@ func TestConsoleIsNotHealthyWithoutSigner(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddSigningDomain("customer.example", api.ModeCNAME)
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	for name, setUp := range map[string]func(){
 		"no mail server": func() { env.SignerStatuses = nil },
 		"lagging mail server": func() {
 			env.SignerStatuses = nil
 			env.AddMailServers()
-			env.SignerStatuses[0].SyncedAt = env.Now.Unix() - 3600
+			env.SignerStatuses[0].KeyChangesSyncedAt = env.Now.Unix() - 3600
 			env.SignerStatuses[0].LastSeenAt = env.Now.Unix() - 3600
 		},
 		"no vendor connector": func() { env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			setUp()
-			if p := b.open("GET", "/domains/"+d.ID, nil); strings.Contains(p.text, "Live") {
-				t.Fatalf("domain page = %s, want a status other than Live", p.text)
+			if p := b.open("GET", "/domains/"+d.ID, nil); strings.Contains(p.mainText, "Live") {
+				t.Fatalf("domain page = %s, want a status other than Live", p.mainText)
 			}
 			for path, healthyText := range map[string]string{"/": "Nothing needs attention", "/cluster": "All is well"} {
-				if p := b.open("GET", path, nil); strings.Contains(p.text, healthyText) {
-					t.Errorf("page %s reports that all is well, want a warning: %s", path, p.text)
+				if p := b.open("GET", path, nil); strings.Contains(p.mainText, healthyText) {
+					t.Errorf("page %s reports that all is well, want a warning: %s", path, p.mainText)
 				}
 			}
 		})

@@ -16,9 +16,9 @@ import (
 func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddSigningDomain("customer.example", api.ModeCNAME)
-	env.AddDomainWithLink("globex", "waits.example", api.ModeCNAME)
+	env.AddDomainWithSetupLink("globex", "waits.example", api.ModeCNAME)
 	b := newBrowser(env)
-	b.signIn(env.Tokens["support"])
+	b.signIn(env.TokensByScope["support"])
 	for address, want := range map[string][]string{
 		"orders@customer.example":           {"Mail from orders@customer.example can be signed", "Receivers can verify", "See customer.example"},
 		"orders@waits.example":              {"Mail from orders@waits.example is not ready yet", "has no CNAME record", "The customer:", "Make a set-up link", "Wrong"},
@@ -27,27 +27,27 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	} {
 		p := b.open("GET", "/search?q="+url.QueryEscape(address), nil)
 		for _, text := range want {
-			if !strings.Contains(p.text, text) {
-				t.Errorf("search for %s: page does not contain %q: %s", address, text, p.text)
+			if !strings.Contains(p.mainText, text) {
+				t.Errorf("search for %s: page does not contain %q: %s", address, text, p.mainText)
 			}
 		}
 	}
 	d := env.DomainByName("waits.example")
 	p := b.open("GET", "/domains/"+d.ID.String(), nil)
 	if !strings.Contains(p.source, `href="/explain?from=waits.example&amp;tenant=globex"`) {
-		t.Errorf("domain page has no link to the explanation: %s", p.text)
+		t.Errorf("domain page has no link to the explanation: %s", p.mainText)
 	}
 }
 
 // A change in the customer's DNS must not be attributed to the user who pressed "Check DNS now".
-func TestDNSChangeIsAttributedToChecker(t *testing.T) {
+func TestDNSChangeIsAttributedToAuthdNotUser(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
-	d := env.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
+	env.SetDNSVerification(true)
+	d := env.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
 	env.SetCustomerRecords(d, "")
 	b := newBrowser(env)
-	b.signIn(env.Tokens["support"])
-	b.submit(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
+	b.signIn(env.TokensByScope["support"])
+	b.submitForm(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
 	changed := false
 	for _, e := range servertest.Decode[api.Timeline](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/timeline", "")).Changes {
 		if e.Type == "domain.dns_changed" {
@@ -57,8 +57,8 @@ func TestDNSChangeIsAttributedToChecker(t *testing.T) {
 			}
 		}
 	}
-	if p := b.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.text, "authd, from DNS") {
-		t.Errorf("found domain.dns_changed = %t, history page = %s; want the event, attributed to \"authd, from DNS\"", changed, p.text)
+	if p := b.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.mainText, "authd, from DNS") {
+		t.Errorf("found domain.dns_changed = %t, history page = %s; want the event, attributed to \"authd, from DNS\"", changed, p.mainText)
 	}
 }
 
@@ -102,12 +102,12 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 		}
 	}
 	b := newBrowser(env)
-	b.signIn(env.Tokens["support"])
+	b.signIn(env.TokensByScope["support"])
 	p := b.open("GET", "/audit?type=domain.*&from="+day.Format(time.DateOnly)+"&to="+day.Format(time.DateOnly), nil)
-	if !strings.Contains(p.text, "second.example") || strings.Contains(p.text, "first.example") || strings.Contains(p.text, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
+	if !strings.Contains(p.mainText, "second.example") || strings.Contains(p.mainText, "first.example") || strings.Contains(p.mainText, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
 		t.Errorf("audit page for one day = %s, want only second.example and the type filter preserved", p.source)
 	}
-	if p := b.open("GET", "/audit?from=yesterday", nil); !strings.Contains(p.text, "a wrong day: yesterday") {
-		t.Errorf("audit page with an invalid date = %d, want an error message: %s", p.status, p.text)
+	if p := b.open("GET", "/audit?from=yesterday", nil); !strings.Contains(p.mainText, "a wrong day: yesterday") {
+		t.Errorf("audit page with an invalid date = %d, want an error message: %s", p.status, p.mainText)
 	}
 }

@@ -18,13 +18,14 @@ import (
 	"authd/internal/console"
 )
 
-// A writeRecorder is a transport that passes reads to the API. It records writes and rejects them.
-type writeRecorder struct {
+// A writeRecordingTransport is a transport that passes reads to the API. It records writes and
+// rejects them.
+type writeRecordingTransport struct {
 	http.RoundTripper
 	writes *[]string
 }
 
-func (rec writeRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
+func (rec writeRecordingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method == http.MethodGet {
 		return rec.RoundTripper.RoundTrip(r)
 	}
@@ -43,10 +44,10 @@ func (rec writeRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // An htmlForm holds a form's default values and the fields that a user can change.
 type htmlForm struct {
-	action     string
-	values     url.Values
-	textFields []string
-	choices    map[string][]string // "" stands for an unchecked box
+	action         string
+	values         url.Values
+	textFields     []string
+	choicesByField map[string][]string // "" stands for an unchecked box
 }
 
 // requiredFieldValues holds the values to enter in required text fields, by field name.
@@ -57,7 +58,7 @@ func (p htmlPage) forms() (list []htmlForm) {
 		if !strings.EqualFold(attribute(node, "method"), "post") {
 			continue
 		}
-		f := htmlForm{action: attribute(node, "action"), values: url.Values{}, choices: map[string][]string{}}
+		f := htmlForm{action: attribute(node, "action"), values: url.Values{}, choicesByField: map[string][]string{}}
 		if f.action == "" {
 			f.action = p.path
 		}
@@ -74,17 +75,17 @@ func (p htmlPage) forms() (list []htmlForm) {
 			case n.Data == "select":
 				for o := range n.Descendants() {
 					if o.Data == "option" {
-						f.choices[name] = append(f.choices[name], attribute(o, "value"))
+						f.choicesByField[name] = append(f.choicesByField[name], attribute(o, "value"))
 					}
 				}
-				f.values.Set(name, f.choices[name][0])
+				f.values.Set(name, f.choicesByField[name][0])
 			case inputType == "radio":
-				f.choices[name] = append(f.choices[name], value)
+				f.choicesByField[name] = append(f.choicesByField[name], value)
 				if hasAttr("checked") {
 					f.values.Set(name, value)
 				}
 			case inputType == "checkbox":
-				f.choices[name] = []string{"", value}
+				f.choicesByField[name] = []string{"", value}
 			case inputType == "hidden", n.Data == "button":
 				f.values.Set(name, value)
 			case inputType != "file":
@@ -113,10 +114,11 @@ func withValue(values url.Values, name, value string) url.Values {
 	return clone
 }
 
-// variants returns the form's default values, and a variant for each choice that a user can make.
-func (f *htmlForm) variants() []url.Values {
+// submissionVariants returns the form's default values, and a variant for each choice that a user
+// can make.
+func (f *htmlForm) submissionVariants() []url.Values {
 	list := []url.Values{f.values}
-	for name, options := range f.choices {
+	for name, options := range f.choicesByField {
 		for _, option := range options {
 			if option != f.values.Get(name) {
 				list = append(list, withValue(f.values, name, option))
@@ -128,17 +130,17 @@ func (f *htmlForm) variants() []url.Values {
 
 // User input must never be ignored. In every form that is reachable in the console, each field must
 // either change the API request or cause an error.
-func TestConsoleIgnoresNoFormField(t *testing.T) {
+func TestEveryConsoleFormFieldHasEffect(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDomain("acme", "two.example", api.ModeCNAME)
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`)
 	var writes []string
 	b := newBrowserWithConfig(env, func(c *console.Config) {
-		transport := c.API
-		c.API = func(client string) http.RoundTripper { return writeRecorder{transport(client), &writes} }
+		transport := c.APITransport
+		c.APITransport = func(client string) http.RoundTripper { return writeRecordingTransport{transport(client), &writes} }
 	})
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	send := func(f htmlForm, values url.Values) (effect string, isWrite bool) {
 		writes = nil
 		page := b.open("POST", f.action, values)
@@ -171,14 +173,14 @@ func TestConsoleIgnoresNoFormField(t *testing.T) {
 				continue
 			}
 			formsSeen[pattern] = true
-			for _, base := range f.variants() {
+			for _, base := range f.submissionVariants() {
 				baseEffect, isWrite := send(f, base)
 				if !isWrite {
 					continue // the console rejects this variant itself
 				}
-				for _, name := range slices.Concat(f.textFields, slices.Sorted(maps.Keys(f.choices))) {
+				for _, name := range slices.Concat(f.textFields, slices.Sorted(maps.Keys(f.choicesByField))) {
 					value := "typed"
-					if options := f.choices[name]; len(options) > 0 {
+					if options := f.choicesByField[name]; len(options) > 0 {
 						value = options[len(options)-1]
 					}
 					if value == base.Get(name) {

@@ -20,13 +20,13 @@ import (
 // eight days, one that was just added, and one that is verified.
 func (env *testEnv) addPendingDomains() {
 	env.Helper()
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.AddDomain("acme", "slow.example", api.ModeCNAME)
 	env.AdvanceTime(8 * 24 * time.Hour)
 	env.AddDomain("acme", "new.example", api.ModeCNAME)
 	d := env.AddDomain("globex", "wrong.example", api.ModeCNAME)
 	env.ConfirmStandbys(d.ID)
-	check := state.RecordDNSCheck{ID: env.DomainByName("wrong.example").ID, Records: make([]state.ObservedRecord, env.DomainByName("wrong.example").ObservedCount()), Misconfiguration: state.MisconfigurationFound}
+	check := state.RecordDNSCheck{ID: env.DomainByName("wrong.example").ID, Records: make([]state.ObservedRecord, env.DomainByName("wrong.example").NumRecordsToCheck()), Misconfiguration: state.MisconfigurationFound}
 	for i := range check.Records {
 		check.Records[i].Status = state.StatusMissing
 	}
@@ -66,7 +66,7 @@ func TestListFiltersPendingDomains(t *testing.T) {
 		}
 	}
 	for _, scope := range []string{"admin", "tenant:acme"} {
-		got := servertest.Decode[api.Overview](env, env.As(scope, "GET", "/v1/overview", "")).Domains
+		got := servertest.Decode[api.Overview](env, env.DoAs(scope, "GET", "/v1/overview", "")).Domains
 		if want := map[string]int{"admin": 1, "tenant:acme": 0}[scope]; got.Misconfigured != want || got.StalePending != 1 {
 			t.Errorf("domain counts with scope %s = %+v, want %d misconfigured and 1 stale pending", scope, got, want)
 		}
@@ -85,17 +85,17 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 	env.addPendingDomains()
 	env.AddMailServers()
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	overview := b.open("GET", "/", nil)
 	for _, want := range []string{"1 domain needs attention", "1 domain has waited for the customer’s records for over a week", "The set-up page says what"} {
-		if !strings.Contains(overview.text, want) {
-			t.Errorf("overview does not contain %q: %s", want, overview.text)
+		if !strings.Contains(overview.mainText, want) {
+			t.Errorf("overview does not contain %q: %s", want, overview.mainText)
 		}
 	}
 	const path = "/domains?state=mistaken"
 	list := b.open("GET", path, nil)
-	if !strings.Contains(list.text, "wrong.example") || strings.Contains(list.text, "new.example") {
-		t.Errorf("list of misconfigured domains = %s, want only wrong.example", list.text)
+	if !strings.Contains(list.mainText, "wrong.example") || strings.Contains(list.mainText, "new.example") {
+		t.Errorf("list of misconfigured domains = %s, want only wrong.example", list.mainText)
 	}
 	env.setLastDNSCheck("wrong.example", false, func(s *leader.DNSCheckStatus) {
 		s.Records[0].Fix = dnscheck.FixType
@@ -111,9 +111,9 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 		t.Errorf("CSV of stale pending domains = %s, want a header and one row for slow.example", file.source)
 	}
 	b = newBrowser(env)
-	b.signIn(env.Tokens["read"])
-	if p := b.open("GET", "/domains", nil); !strings.Contains(p.text, "Download") {
-		t.Errorf("domain list with scope read = %s, want a download link", p.text)
+	b.signIn(env.TokensByScope["read"])
+	if p := b.open("GET", "/domains", nil); !strings.Contains(p.mainText, "Download") {
+		t.Errorf("domain list with scope read = %s, want a download link", p.mainText)
 	}
 }
 
@@ -128,8 +128,8 @@ func TestConsoleDomainListFollowsCursor(t *testing.T) {
 		remaining = "two.example"
 	}
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
-	if p := b.open("GET", "/domains?cursor="+first.Next, nil); strings.Contains(p.text, skipped) || !strings.Contains(p.text, remaining) {
-		t.Errorf("second page = %q, want %s and not %s", p.text, remaining, skipped)
+	b.signIn(env.TokensByScope["admin"])
+	if p := b.open("GET", "/domains?cursor="+first.Next, nil); strings.Contains(p.mainText, skipped) || !strings.Contains(p.mainText, remaining) {
+		t.Errorf("second page = %q, want %s and not %s", p.mainText, remaining, skipped)
 	}
 }

@@ -20,7 +20,7 @@ import (
 // gets exactly three.
 func (env *testEnv) addManyDomains(numDomains int) {
 	env.Helper()
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	actor := cluster.Actor{ID: "test"}
 	propose := func(commands ...state.Command) {
 		results, _, err := env.Propose(context.Background(), actor, commands...)
@@ -45,8 +45,8 @@ func (env *testEnv) addManyDomains(numDomains int) {
 			c.Tenant = "acme"
 		}
 		for k := range uint32(2) {
-			c.Active = c.Standby
-			c.Standby = []keys.Material{{Algorithm: keys.RSA2048, ID: k + 1, Payload: fmt.Sprintf("v=DKIM1; k=rsa; p=AAAA%s%d", id, k), Sealed: []byte("sealed " + id.String())}}
+			c.ActiveKeys = c.StandbyKeys
+			c.StandbyKeys = []keys.Material{{Algorithm: keys.RSA2048, SealedForKeyID: k + 1, Payload: fmt.Sprintf("v=DKIM1; k=rsa; p=AAAA%s%d", id, k), SealedPrivateKey: []byte("sealed " + id.String())}}
 		}
 		adds = append(adds, c)
 		if n%10 != 9 {
@@ -93,7 +93,7 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 		out := map[string]cost{}
 		for _, scope := range []string{"admin", "tenant:acme"} {
 			b := newBrowser(env)
-			b.signIn(env.Tokens[scope])
+			b.signIn(env.TokensByScope[scope])
 			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?state=incomplete", "/domains?state=troubled", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}
 			if scope == "admin" {
 				paths = append(paths, "/domains/customer-5.example", "/domains/customer-5.example/rotate", "/tenants", "/tenants/acme", "/tenants/globex", "/cluster")

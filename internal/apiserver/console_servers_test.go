@@ -11,8 +11,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// kumoSigner is a mail server that is identified only by its token and address.
-var kumoSigner = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
+// kumoMailServer is a mail server that is identified only by its token and address.
+var kumoMailServer = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
 
 // A named mail server is shown with the key that it reports using, even if it has already fetched
 // the next one.
@@ -22,14 +22,14 @@ func TestConsoleShowsMailServersOnOldKey(t *testing.T) {
 	old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	env.ConfirmStandbys(d.ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-	late := keyusage.Signer{Token: "mta", Name: "mx-late"}
-	switched := keyusage.Signer{Token: "mta", Name: "mx-done"}
+	late := keyusage.Signer{TokenID: "mta", Name: "mx-late"}
+	switched := keyusage.Signer{TokenID: "mta", Name: "mx-done"}
 	env.KeyReports = map[uint32]keyusage.KeyReport{
-		1: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: env.ClusterTime - 60}, {Signer: switched, FetchedAt: env.ClusterTime - 90, SwitchedAt: env.ClusterTime - 30}, {Signer: kumoSigner, FetchedAt: env.ClusterTime - 60}}},
-		2: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: env.ClusterTime - 50}, {Signer: switched, FetchedAt: env.ClusterTime - 50}, {Signer: kumoSigner, FetchedAt: env.ClusterTime - 20}}},
+		1: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: env.ClusterTime - 60}, {Signer: switched, FetchedAt: env.ClusterTime - 90, NewerKeyFetchedAt: env.ClusterTime - 30}, {Signer: kumoMailServer, FetchedAt: env.ClusterTime - 60}}},
+		2: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: env.ClusterTime - 50}, {Signer: switched, FetchedAt: env.ClusterTime - 50}, {Signer: kumoMailServer, FetchedAt: env.ClusterTime - 20}}},
 	}
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	rows := b.open("GET", "/domains/"+d.ID, nil).elements("tr")
 	for name, want := range map[string]string{"mx-late": "Old key", "mx-done": "Current key", "192.0.2.7": "Current key"} {
 		found := false
@@ -51,8 +51,8 @@ func TestConsoleShowsIncompleteKeyUsage(t *testing.T) {
 	env.ConfirmStandbys(d.ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
-	old := []keyusage.SignerFetch{{Signer: kumoSigner, FetchedAt: env.ClusterTime - 60}}
+	b.signIn(env.TokensByScope["admin"])
+	old := []keyusage.SignerFetch{{Signer: kumoMailServer, FetchedAt: env.ClusterTime - 60}}
 	for name, c := range map[string]struct {
 		uses           map[uint32]keyusage.KeyReport
 		want, unwanted string
@@ -65,7 +65,7 @@ func TestConsoleShowsIncompleteKeyUsage(t *testing.T) {
 		"new key created after the crash":              {map[uint32]keyusage.KeyReport{1: {Signers: old, SignersIncomplete: true}, 2: {}}, "Old key", "It may have a later key"},
 	} {
 		env.KeyReports = c.uses
-		if text := b.open("GET", "/domains/"+d.ID, nil).text; !strings.Contains(text, c.want) || strings.Contains(text, c.unwanted) {
+		if text := b.open("GET", "/domains/"+d.ID, nil).mainText; !strings.Contains(text, c.want) || strings.Contains(text, c.unwanted) {
 			t.Errorf("%s: want a page with %q and without %q, got:\n%s", name, c.want, c.unwanted, text)
 		}
 	}

@@ -17,16 +17,16 @@ import (
 
 // A fakeIdentityProvider has accounts for Ada and Eve. Only Ada may use the console.
 type fakeIdentityProvider struct {
-	issueToken sso.TokenIssuer
-	down       bool
-	user       string // the user who logs in next
+	issueToken    sso.TokenIssuer
+	down          bool
+	nextLoginUser string // the user who logs in next
 }
 
 func (p *fakeIdentityProvider) BeginLogin(context.Context) (redirectURL, loginState string, err error) {
 	if p.down {
 		return "", "", errors.New("no route to host")
 	}
-	return "/login/return?code=" + p.user, "what the browser keeps", nil
+	return "/login/return?code=" + p.nextLoginUser, "what the browser keeps", nil
 }
 
 func (p *fakeIdentityProvider) FinishLogin(ctx context.Context, loginState string, query url.Values) (string, error) {
@@ -42,21 +42,21 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	now := func() time.Time { return env.Now }
 	provider := &fakeIdentityProvider{issueToken: sso.NewTokenIssuer(env.Handler.RootTransport("local"), now)}
 	b := newBrowserWithConfig(env, func(c *console.Config) { c.Provider = provider })
-	if p := b.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.text, "did not begin in this browser") {
-		t.Errorf("callback without a started login = %d, want 403: %s", p.status, p.text)
+	if p := b.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "did not begin in this browser") {
+		t.Errorf("callback without a started login = %d, want 403: %s", p.status, p.mainText)
 	}
-	provider.user = "eve"
-	if p := b.open("GET", "/login/account", nil); p.status != http.StatusForbidden || !strings.Contains(p.text, "no group") {
-		t.Errorf("login of an unauthorized user = %d, want 403: %s", p.status, p.text)
+	provider.nextLoginUser = "eve"
+	if p := b.open("GET", "/login/account", nil); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "no group") {
+		t.Errorf("login of an unauthorized user = %d, want 403: %s", p.status, p.mainText)
 	}
-	provider.user = "ada"
-	if p := b.open("GET", "/login", nil); !strings.Contains(p.text, "Sign in with your account") {
-		t.Errorf("login page = %s, want a single sign-on button", p.text)
+	provider.nextLoginUser = "ada"
+	if p := b.open("GET", "/login", nil); !strings.Contains(p.mainText, "Sign in with your account") {
+		t.Errorf("login page = %s, want a single sign-on button", p.mainText)
 	}
 	b.open("GET", "/login/account?next=/domains", nil)
 	p := b.open("GET", "/domains", nil)
 	if !strings.Contains(p.source, "ada@acme.test, by their account, may look, check DNS and make set-up links") {
-		t.Errorf("page after login = %d, want it to name the user and the permissions: %s", p.status, p.text)
+		t.Errorf("page after login = %d, want it to name the user and the permissions: %s", p.status, p.mainText)
 	}
 	adaTokens := func() (list []string) {
 		for _, token := range servertest.Decode[api.TokenList](env, env.MustDo(http.StatusOK, "GET", "/v1/tokens", "")).Items {
@@ -68,15 +68,15 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	}
 	before := adaTokens()
 	env.AdvanceTime(13 * time.Hour)
-	if p := b.open("GET", "/domains", nil); !strings.Contains(p.text, "Sign in") {
-		t.Errorf("page after 13 hours = %s, want the login form", p.text)
+	if p := b.open("GET", "/domains", nil); !strings.Contains(p.mainText, "Sign in") {
+		t.Errorf("page after 13 hours = %s, want the login form", p.mainText)
 	}
 	b.open("GET", "/login/account", nil)
 	if after := adaTokens(); len(before) != 1 || len(after) != 1 || before[0] == after[0] {
 		t.Errorf("user's tokens = %v, and %v after the next login; want one token, replaced by a new one", before, after)
 	}
 	provider.down = true
-	if p := b.open("GET", "/login/account", nil); p.status != http.StatusBadGateway || !strings.Contains(p.text, "sign in with a token") {
-		t.Errorf("login while the provider is down = %d, want 502 with a hint to use a token: %s", p.status, p.text)
+	if p := b.open("GET", "/login/account", nil); p.status != http.StatusBadGateway || !strings.Contains(p.mainText, "sign in with a token") {
+		t.Errorf("login while the provider is down = %d, want 502 with a hint to use a token: %s", p.status, p.mainText)
 	}
 }

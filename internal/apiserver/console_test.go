@@ -36,13 +36,13 @@ func newBrowser(env *testEnv) *browser { return newBrowserWithConfig(env, func(*
 func newBrowserWithConfig(env *testEnv, configure func(*console.Config)) *browser {
 	env.Helper()
 	config := console.Config{
-		Config:       webui.Config{API: env.Handler.InProcessTransport, Logger: slog.New(slog.NewTextHandler(env.LogBuffer, nil)), Now: func() time.Time { return env.Now }, Catalog: env.Handler.Catalog()},
+		Config:       webui.Config{APITransport: env.Handler.InProcessTransport, Logger: slog.New(slog.NewTextHandler(env.LogBuffer, nil)), Now: func() time.Time { return env.Now }, Catalog: env.Handler.Catalog()},
 		SessionEnded: env.Handler.SessionEnded, EndSession: env.Handler.EndSession,
 		DeriveKey: func(purpose string) (key [32]byte, err error) {
 			copy(key[:], purpose)
 			return key, nil
 		},
-		RedeemLoginCode: func(code string) (string, bool) { return env.Tokens["admin"], code == "once" },
+		RedeemLoginCode: func(code string) (string, bool) { return env.TokensByScope["admin"], code == "once" },
 	}
 	configure(&config)
 	site, err := console.New(config)
@@ -62,11 +62,11 @@ func newBrowserWithConfig(env *testEnv, configure func(*console.Config)) *browse
 
 // An htmlPage is a parsed response, after redirects have been followed.
 type htmlPage struct {
-	status int
-	path   string
-	root   *html.Node
-	text   string // the text of the main element
-	source string
+	status   int
+	path     string
+	root     *html.Node
+	mainText string // the text of the main element
+	source   string
 }
 
 // open requests a page or posts a form, and follows redirects.
@@ -123,7 +123,7 @@ func (b *browser) parsePage(w *httptest.ResponseRecorder, path string) htmlPage 
 	p := htmlPage{status: w.Code, path: path, root: root, source: w.Body.String()}
 	for n := range root.Descendants() {
 		if n.Type == html.ElementNode && n.Data == "main" {
-			p.text = textContent(n)
+			p.mainText = textContent(n)
 		}
 	}
 	return p
@@ -158,9 +158,9 @@ func (p htmlPage) elements(name string) (list []*html.Node) {
 	return list
 }
 
-// submit posts the form of p that has the given action. The given values override the form's
+// submitForm posts the form of p that has the given action. The given values override the form's
 // defaults.
-func (b *browser) submit(p htmlPage, action string, values url.Values) htmlPage {
+func (b *browser) submitForm(p htmlPage, action string, values url.Values) htmlPage {
 	b.Helper()
 	for _, form := range p.elements("form") {
 		if attribute(form, "action") != action {
@@ -179,14 +179,14 @@ func (b *browser) submit(p htmlPage, action string, values url.Values) htmlPage 
 		}
 		return b.open("POST", action, filled)
 	}
-	b.Fatalf("%s has no form for %s: %s", p.path, action, p.text)
+	b.Fatalf("%s has no form for %s: %s", p.path, action, p.mainText)
 	return p
 }
 
 // signIn submits token on the login page.
 func (b *browser) signIn(token string) htmlPage {
 	b.Helper()
-	return b.submit(b.open("GET", "/login", nil), "/login", url.Values{"token": {token}})
+	return b.submitForm(b.open("GET", "/login", nil), "/login", url.Values{"token": {token}})
 }
 
 // addSampleData adds domains, a webhook and a bulk rotation for the pages to display. It returns
@@ -195,7 +195,7 @@ func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
 	env.Helper()
 	d = env.AddDelegatedDomain("acme", "send.initech.example")
 	env.AddDomain("globex", "send.initrode.example", api.ModeCNAME)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.AddDomain("acme", "waits.example", api.ModeCNAME)
 	env.ObserveRecords(env.AddDomain("acme", "lacks.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme","tenant":"acme"}`)
@@ -212,7 +212,7 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 			env := newTestEnv(t)
 			d, _ := env.addSampleData()
 			b := newBrowser(env)
-			b.signIn(env.Tokens[scope])
+			b.signIn(env.TokensByScope[scope])
 			seen := map[string]bool{"/": true}
 			queue := []string{"/"}
 			for len(queue) > 0 && len(seen) < 400 {
@@ -220,7 +220,7 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 				queue = queue[1:]
 				p := b.open("GET", path, nil)
 				if p.status != http.StatusOK || len(p.elements("h1")) != 1 {
-					t.Errorf("GET %s = %d, want 200 with one h1 element: %s", path, p.status, p.text)
+					t.Errorf("GET %s = %d, want 200 with one h1 element: %s", path, p.status, p.mainText)
 				}
 				for _, a := range p.elements("a") {
 					target := attribute(a, "href")
@@ -258,7 +258,7 @@ func TestConsolePageAccessByScope(t *testing.T) {
 	}
 	for scope, want := range map[string]string{"admin": "11111111111111111", "read": "11111111111000000", "tenant:acme": "11111111110110110", "tenant:globex": "11100101000100010", "signer": "10000000000000000", "backup": "10000000000000000"} {
 		b := newBrowser(env)
-		b.signIn(env.Tokens[scope])
+		b.signIn(env.TokensByScope[scope])
 		got := ""
 		for _, path := range paths {
 			p := b.open("GET", path, nil)
@@ -267,11 +267,11 @@ func TestConsolePageAccessByScope(t *testing.T) {
 				got += "1"
 			case http.StatusForbidden, http.StatusNotFound:
 				got += "0"
-				if !strings.Contains(p.text, "does not allow this") && !strings.Contains(p.text, "nothing here") {
-					t.Errorf("with scope %s, GET %s = %s; want an explanation of the denial", scope, path, p.text)
+				if !strings.Contains(p.mainText, "does not allow this") && !strings.Contains(p.mainText, "nothing here") {
+					t.Errorf("with scope %s, GET %s = %s; want an explanation of the denial", scope, path, p.mainText)
 				}
 			default:
-				t.Errorf("with scope %s, GET %s = %d, want 200, 403 or 404: %s", scope, path, p.status, p.text)
+				t.Errorf("with scope %s, GET %s = %d, want 200, 403 or 404: %s", scope, path, p.status, p.mainText)
 			}
 		}
 		if got != want {
@@ -286,46 +286,46 @@ func TestConsoleSession(t *testing.T) {
 	b := newBrowser(env)
 	page := "/domains/" + d.ID
 	p := b.open("GET", page, nil)
-	p = b.submit(p, "/login", url.Values{"token": {env.Tokens["admin"]}})
-	if p.path != page+"?in=1" || !strings.Contains(p.text, "send.initech.example") {
-		t.Fatalf("login led to %s, want the requested domain page: %s", p.path, p.text)
+	p = b.submitForm(p, "/login", url.Values{"token": {env.TokensByScope["admin"]}})
+	if p.path != page+"?in=1" || !strings.Contains(p.mainText, "send.initech.example") {
+		t.Fatalf("login led to %s, want the requested domain page: %s", p.path, p.mainText)
 	}
 	cookie := *b.cookies["__Host-authd"]
-	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode || strings.Contains(cookie.Value, env.Tokens["admin"]) {
+	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode || strings.Contains(cookie.Value, env.TokensByScope["admin"]) {
 		t.Errorf("session cookie = %+v, want HttpOnly, Secure, SameSite=Strict and no plaintext token", cookie)
 	}
 	wantSignedOut := func(name string) {
 		t.Helper()
-		if p := b.open("GET", page, nil); len(p.elements("input")) == 0 || !strings.Contains(p.text, "Your token") {
-			t.Errorf("%s: page = %s, want the login form", name, p.text)
+		if p := b.open("GET", page, nil); len(p.elements("input")) == 0 || !strings.Contains(p.mainText, "Your token") {
+			t.Errorf("%s: page = %s, want the login form", name, p.mainText)
 		}
 	}
 	forged := []byte(cookie.Value)
 	forged[len(forged)/2] ^= 1
-	for name, value := range map[string]string{"forged": string(forged), "truncated": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": env.Tokens["admin"]} {
+	for name, value := range map[string]string{"forged": string(forged), "truncated": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": env.TokensByScope["admin"]} {
 		b.cookies["__Host-authd"] = &http.Cookie{Name: cookie.Name, Value: value}
 		wantSignedOut(name)
 	}
 	b.cookies["__Host-authd"] = &cookie
-	if p := b.open("GET", page, nil); p.status != http.StatusOK || !strings.Contains(p.text, "send.initech.example") {
-		t.Errorf("page with the original cookie = %s, want the domain page", p.text)
+	if p := b.open("GET", page, nil); p.status != http.StatusOK || !strings.Contains(p.mainText, "send.initech.example") {
+		t.Errorf("page with the original cookie = %s, want the domain page", p.mainText)
 	}
 	env.SetTime(env.Now.Add(12*time.Hour + time.Second))
 	wantSignedOut("after twelve hours")
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	b.open("POST", "/logout", url.Values{})
 	if len(b.cookies) == 0 {
 		t.Error("POST /logout without a CSRF token ended the session")
 	}
-	b.submit(b.open("GET", "/", nil), "/logout", nil)
+	b.submitForm(b.open("GET", "/", nil), "/logout", nil)
 	wantSignedOut("signed out")
 
 	secret := env.AddToken(accounts.AccessToken{Scope: "read"})
 	b.signIn(secret)
-	token := servertest.Decode[api.Token](env, env.As("read", "GET", "/v1/tokens/self", ""))
+	token := servertest.Decode[api.Token](env, env.DoAs("read", "GET", "/v1/tokens/self", ""))
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
-	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "session has ended") {
-		t.Errorf("page with a revoked token = %s, want a notice that the session has ended", p.text)
+	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "session has ended") {
+		t.Errorf("page with a revoked token = %s, want a notice that the session has ended", p.mainText)
 	}
 }
 
@@ -336,11 +336,11 @@ func TestFailedLoginsDoNotLockOutAddress(t *testing.T) {
 	b := newBrowser(env)
 	for range 100 {
 		if p := b.signIn("authd_wrong"); p.status != http.StatusUnauthorized {
-			t.Fatalf("login with an invalid token = %d, want 401: %s", p.status, p.text)
+			t.Fatalf("login with an invalid token = %d, want 401: %s", p.status, p.mainText)
 		}
 	}
-	if p := b.signIn(env.Tokens["admin"]); p.status != http.StatusOK {
-		t.Errorf("valid login from the same address = %d, want 200: %s", p.status, p.text)
+	if p := b.signIn(env.TokensByScope["admin"]); p.status != http.StatusOK {
+		t.Errorf("valid login from the same address = %d, want 200: %s", p.status, p.mainText)
 	}
 	if lines := strings.Count(env.LogBuffer.String(), "request rejected because of its token"); lines == 0 || lines > 10 || !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
 		t.Errorf("log has %d lines about rejected tokens, want 1 to 10 with the source address: %s", lines, env.LogBuffer)
@@ -351,8 +351,8 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 	env := newTestEnv(t)
 	d, _ := env.addSampleData()
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
-	before := env.Snapshot()
+	b.signIn(env.TokensByScope["admin"])
+	before := env.EncodedState()
 	page := b.open("GET", "/tenants/acme/suspend", nil)
 	token := ""
 	for _, input := range page.elements("input") {
@@ -361,8 +361,8 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 		}
 	}
 	for _, form := range []url.Values{{}, {"csrf": {""}}, {"csrf": {token + "A"}}, {"csrf": {token[1:]}}} {
-		if p := b.open("POST", "/tenants/acme/suspend", form); p.status != http.StatusForbidden || !strings.Contains(p.text, "Nothing was changed") {
-			t.Errorf("POST with %v = %d, want 403: %s", form, p.status, p.text)
+		if p := b.open("POST", "/tenants/acme/suspend", form); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "Nothing was changed") {
+			t.Errorf("POST with %v = %d, want 403: %s", form, p.status, p.mainText)
 		}
 	}
 	for _, site := range []string{"cross-site", "same-site"} {
@@ -376,11 +376,11 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 			t.Errorf("POST with Sec-Fetch-Site: %s = %d, want 403", site, w.Code)
 		}
 	}
-	if string(env.Snapshot()) != string(before) {
+	if string(env.EncodedState()) != string(before) {
 		t.Error("a rejected form changed the state")
 	}
-	if p := b.submit(page, "/tenants/acme/suspend", url.Values{"reason": {"did not pay"}}); p.status != http.StatusOK || !strings.Contains(p.text, "Suspended") {
-		t.Errorf("POST of the genuine form = %d, want 200 and a suspended tenant: %s", p.status, p.text)
+	if p := b.submitForm(page, "/tenants/acme/suspend", url.Values{"reason": {"did not pay"}}); p.status != http.StatusOK || !strings.Contains(p.mainText, "Suspended") {
+		t.Errorf("POST of the genuine form = %d, want 200 and a suspended tenant: %s", p.status, p.mainText)
 	}
 }
 
@@ -393,7 +393,7 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","checks_from":true,"note":%q}`, evil))
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"scope":{"tenant":"evil"},"reason":%q}`, evil))
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	for _, path := range []string{
 		"/", "/domains", "/domains/" + d.ID, "/tenants", "/tenants/evil", "/audit", "/rotations", "/tenants/evil/suspend", "/search?q=" + url.QueryEscape(evil),
 		"/new/domain?domain=" + url.QueryEscape(evil), "/domains?tenant=" + url.QueryEscape(evil), "/login?next=" + url.QueryEscape(evil), "/domains/" + url.PathEscape(evil), "/?done=" + url.QueryEscape(evil),
@@ -414,14 +414,14 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 	env := newTestEnv(t)
 	for _, next := range []string{"//evil.example/", "https://evil.example/", `/\evil.example`, "javascript:alert(1)", "/login", "", "/%5cevil.example", "\t//evil.example", "/\t/evil.example"} {
 		b := newBrowser(env)
-		p := b.open("POST", "/login", url.Values{"token": {env.Tokens["admin"]}, "next": {next}})
+		p := b.open("POST", "/login", url.Values{"token": {env.TokensByScope["admin"]}, "next": {next}})
 		if u, err := url.Parse(p.path); err != nil || u.Host != "" || strings.HasPrefix(p.path, "//") || p.status >= 500 {
 			t.Errorf("login with next=%q led to %q with status %d, want a local path", next, p.path, p.status)
 		}
 	}
 	// Browsers treat a backslash as a slash.
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	for _, path := range []string{`/domains/..%2f%5cevil.example/check`, `/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/link`} {
 		r := httptest.NewRequest("GET", "https://console.example"+path, nil)
 		r.AddCookie(b.cookies["__Host-authd"])
@@ -440,20 +440,20 @@ func TestConsoleOneTimeLoginCode(t *testing.T) {
 		t.Errorf("login code from a remote address = %d, want 404", p.status)
 	}
 	b.remoteAddr = "127.0.0.1:5"
-	if p := b.open("GET", "/login/wrong", nil); !strings.Contains(p.text, "works only once") || len(b.cookies) > 0 {
-		t.Errorf("page for an invalid code = %s, want an error and no session", p.text)
+	if p := b.open("GET", "/login/wrong", nil); !strings.Contains(p.mainText, "works only once") || len(b.cookies) > 0 {
+		t.Errorf("page for an invalid code = %s, want an error and no session", p.mainText)
 	}
 	if p := b.open("GET", "/login/once", nil); p.status != http.StatusOK || len(b.cookies) != 1 {
-		t.Errorf("login with the valid code = %d, want 200 and a session: %s", p.status, p.text)
+		t.Errorf("login with the valid code = %d, want 200 and a session: %s", p.status, p.mainText)
 	}
-	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "first customer") {
-		t.Errorf("overview of an empty platform = %s, want the first steps", p.text)
+	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "first customer") {
+		t.Errorf("overview of an empty platform = %s, want the first steps", p.mainText)
 	}
 }
 
 func TestConsoleOverviewListsClusterIssues(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	var messages []string
 	for _, issue := range servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
 		messages = append(messages, issue.Message)
@@ -462,11 +462,11 @@ func TestConsoleOverviewListsClusterIssues(t *testing.T) {
 		t.Fatal("GET /v1/wrong returned no issues, want at least one")
 	}
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	p := b.open("GET", "/", nil)
 	for _, message := range messages {
-		if !strings.Contains(p.text, message) {
-			t.Errorf("overview does not contain %q: %s", message, p.text)
+		if !strings.Contains(p.mainText, message) {
+			t.Errorf("overview does not contain %q: %s", message, p.mainText)
 		}
 	}
 }

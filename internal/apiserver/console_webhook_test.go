@@ -18,26 +18,26 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	env := newTestEnv(t)
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`)).Webhook
-	failing := accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, After: hook.After, FailingSince: env.ClusterTime}}}
+	failing := accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.After, FailingSince: env.ClusterTime}}}
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "webhooks"}, failing); err != nil {
 		t.Fatal(err)
 	}
-	env.WebhookAttempts = []leader.DeliveryAttempt{{At: env.ClusterTime, Type: "domain.added", Domain: "send.initech.example", Result: leader.DeliveryResult{Status: 500, Body: "<b>out of order</b>"}}}
+	env.WebhookAttempts = []leader.WebhookAttempt{{FinishedAt: env.ClusterTime, EventType: "domain.added", Domain: "send.initech.example", Result: leader.WebhookDeliveryResult{Status: 500, Body: "<b>out of order</b>"}}}
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	// Without a domain, the overview would show the first steps instead.
 	env.AddDelegatedDomain("acme", "send.initech.example")
-	if p := b.open("GET", "/", nil); !strings.Contains(p.text, url) || !strings.Contains(p.text, "has rejected events") {
-		t.Errorf("overview = %s, want the failing webhook", p.text)
+	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, url) || !strings.Contains(p.mainText, "has rejected events") {
+		t.Errorf("overview = %s, want the failing webhook", p.mainText)
 	}
 	p := b.open("GET", "/webhooks/"+hook.ID, nil)
-	if !strings.Contains(p.text, "500 <b>out of order</b>") {
-		t.Errorf("webhook page = %s, want the receiver's last response", p.text)
+	if !strings.Contains(p.mainText, "500 <b>out of order</b>") {
+		t.Errorf("webhook page = %s, want the receiver's last response", p.mainText)
 	}
-	if tested := b.submit(p, "/webhooks/"+hook.ID+"/test", nil); !strings.Contains(tested.text, "status 502") || nextRequest().Message(t).Type != api.WebhookTest {
-		t.Errorf("page after a test message = %s, want status 502 and a delivered test message", tested.text)
+	if tested := b.submitForm(p, "/webhooks/"+hook.ID+"/test", nil); !strings.Contains(tested.mainText, "status 502") || nextRequest().Message(t).Type != api.WebhookTest {
+		t.Errorf("page after a test message = %s, want status 502 and a delivered test message", tested.mainText)
 	}
-	if replayed := b.submit(p, "/webhooks/"+hook.ID+"/replay", nil); !strings.Contains(replayed.text, "The next attempt starts now.") || !strings.Contains(replayed.text, "Works") {
-		t.Errorf("page after a replay = %s, want a confirmation and the state Works", replayed.text)
+	if replayed := b.submitForm(p, "/webhooks/"+hook.ID+"/replay", nil); !strings.Contains(replayed.mainText, "The next attempt starts now.") || !strings.Contains(replayed.mainText, "Works") {
+		t.Errorf("page after a replay = %s, want a confirmation and the state Works", replayed.mainText)
 	}
 }

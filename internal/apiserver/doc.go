@@ -21,8 +21,8 @@
 // then be read on its own.
 //
 // [Handler.ServeHTTP] authenticates and routes each request. Each resource is served by a separate
-// type whose fields list its dependencies. [Handler.newResources] creates these types, and thereby
-// shows how they depend on each other. Package listen accepts the connections.
+// type whose fields list its dependencies. [Handler.newRouteGroups] creates these types, and
+// thereby shows how they depend on each other. Package listen accepts the connections.
 //
 // The resources are in these subpackages:
 //   - domains: customers' domains, their DNS checks and keys, and the diagnosis of mail failures.

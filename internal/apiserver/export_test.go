@@ -11,11 +11,11 @@ import (
 // This file exports internals for the tests in package apiserver_test.
 
 const (
-	CertExpiryWarningPeriod = certExpiryWarningPeriod
-	AuthReasonBadToken      = authReasonBadToken
-	AuthReasonScope         = authReasonScope
-	AuthReasonNoToken       = authReasonNoToken
-	MinMassSuspension       = minMassSuspension
+	CertExpiryWarningPeriod  = certExpiryWarningPeriod
+	AuthReasonBadToken       = authReasonBadToken
+	AuthReasonWrongScope     = authReasonWrongScope
+	AuthReasonNoToken        = authReasonNoToken
+	MinMassSuspensionDomains = minMassSuspensionDomains
 )
 
 // RunbookSections returns the runbook section for each issue code.
@@ -31,7 +31,7 @@ func (h *Handler) Routes() *request.Routes { return h.routes }
 
 func (h *Handler) ScanLimiter() *request.ScanLimiter { return h.scanLimiter }
 
-func (h *Handler) SnapshotSlots() *fairqueue.Semaphore { return h.snapshotSlots }
+func (h *Handler) SnapshotSlots() *fairqueue.Semaphore { return h.snapshotDownloadSlots }
 
 func (h *Handler) Identify(st state.State, r *http.Request) (request.Identity, *request.Error) {
 	return h.identify(st, r)

@@ -32,13 +32,13 @@ func TestProposalErrorsMapToProblemCodes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			env := newTestEnv(t)
 			env.ProposeErr = c.err
-			env.ApplyBeforeErr = c.applied
-			before := env.Snapshot()
+			env.ApplyDespiteProposeErr = c.applied
+			before := env.EncodedState()
 			resp := env.Do("POST", "/v1/tenants", `{"id":"initech"}`)
 			if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != c.code || (resp.Header().Get("Retry-After") != "") != c.retryable {
 				t.Errorf("POST = %d %s with header %v, want 503 %s and Retry-After present = %t", resp.Code, resp.Body, resp.Header(), c.code, c.retryable)
 			}
-			if changed := string(before) != string(env.Snapshot()); changed != c.applied {
+			if changed := string(before) != string(env.EncodedState()); changed != c.applied {
 				t.Errorf("state changed = %v, want %v", changed, c.applied)
 			}
 			env.ProposeErr = nil
@@ -64,7 +64,7 @@ func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 		t.Errorf("POST = %d %s, want 504 not_served_yet with the node and the committed index", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "GET", "/v1/tenants/initech", "")
-	if resp := env.As("tenant:acme", "POST", "/v1/domains?wait=served", `{"tenant":"acme","domain":"send.customer.example","mode":"cname"}`); resp.Code != http.StatusGatewayTimeout || strings.Contains(resp.Problem.Detail, "node-3") {
+	if resp := env.DoAs("tenant:acme", "POST", "/v1/domains?wait=served", `{"tenant":"acme","domain":"send.customer.example","mode":"cname"}`); resp.Code != http.StatusGatewayTimeout || strings.Contains(resp.Problem.Detail, "node-3") {
 		t.Errorf("POST as a tenant = %d %s, want 504 without the names of nodes", resp.Code, resp.Body)
 	}
 }
@@ -107,7 +107,7 @@ func TestHandlerRecoversFromPanic(t *testing.T) {
 
 // With wait=served, the propagation check queries the records that the write changed. Without it,
 // nothing is queried.
-func TestWaitServedQueriesChangedRecords(t *testing.T) {
+func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	takeQuestions := func() (questions []string) {

@@ -15,8 +15,8 @@ import (
 )
 
 // patchableResources lists the resources whose fields can be changed individually. The tests find
-// the fields by reflection, so only a new resource needs an entry. [TestEveryPatchRouteIsCovered]
-// enforces that.
+// the fields by reflection, so only a new resource needs an entry.
+// [TestEveryPatchRouteIsTestedOrExempt] enforces that.
 var patchableResources = []struct {
 	method, path string
 	body         any
@@ -31,9 +31,9 @@ var patchableResources = []struct {
 	{"PUT", "/v1/servers/copy", api.ServerSpec{}},
 }
 
-// exemptPatches lists the PATCH routes that have no two fields to change concurrently, each with
-// the reason.
-var exemptPatches = map[string]string{
+// untestedPatchRoutes lists the PATCH routes that have no two fields to change concurrently, each
+// with the reason.
+var untestedPatchRoutes = map[string]string{
 	"/v1/cluster/nodes/{id}":                     "it has one field",
 	"/v1/rotations/{id}":                         "it has one field",
 	"/v1/servers/{server}":                       "it has one field",
@@ -44,30 +44,31 @@ var exemptPatches = map[string]string{
 	"/v1/zones/{zone}/records/{name}/{type}":     "it changes only the values that it names",
 }
 
-func TestEveryPatchRouteIsCovered(t *testing.T) {
+func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {
 	routes := newStubHandler(t).Routes()
 	covered := map[string]bool{}
 	for _, c := range patchableResources {
 		pattern, _ := routes.Match(servertest.NewRequest(c.method, c.path, ""))
 		covered[pattern] = true
 	}
-	remaining := maps.Clone(exemptPatches)
+	remaining := maps.Clone(untestedPatchRoutes)
 	for path, item := range routes.API.OpenAPI().Paths {
 		if item.Patch == nil {
 			continue
 		}
-		if reason := exemptPatches[path]; covered["PATCH "+path] == (reason != "") {
-			t.Errorf("PATCH %s must be in exactly one of patchableResources and exemptPatches", path)
+		if reason := untestedPatchRoutes[path]; covered["PATCH "+path] == (reason != "") {
+			t.Errorf("PATCH %s must be in exactly one of patchableResources and untestedPatchRoutes", path)
 		}
 		delete(remaining, path)
 	}
 	if len(remaining) > 0 {
-		t.Errorf("exemptPatches lists %v, but the OpenAPI documents have no such PATCH", remaining)
+		t.Errorf("untestedPatchRoutes lists %v, but the OpenAPI documents have no such PATCH", remaining)
 	}
 }
 
-// exemptFields lists the fields that the tests cannot change in isolation, each with the reason.
-var exemptFields = map[string]string{
+// untestedPatchFields lists the fields that the tests cannot change in isolation, each with the
+// reason.
+var untestedPatchFields = map[string]string{
 	"/v1/cluster/settings verification_off": "only authd dev has it",
 	"/v1/cluster/settings hidden_nodes":     "it needs two secondaries in the NS records",
 	"/v1/pools/default click.cname":         "it is mutually exclusive with addresses",
@@ -79,29 +80,29 @@ var exemptFields = map[string]string{
 	"/v1/domains/PENDING signs_up_to":       "only after the domain is verified",
 }
 
-// newFieldEnv returns an environment with one of each resource in [patchableResources], and a
-// function that fills in the domain IDs in their paths.
-func newFieldEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
+// newPatchableResourcesEnv returns an environment with one of each resource in
+// [patchableResources], and a function that fills in the domain IDs in their paths.
+func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
 	env = newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","lead_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":"Add these.","lead_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.SetVerification(true) // some settings require verification
+	env.SetDNSVerification(true) // some settings require verification
 	p := env.AddDomain("acme", "mail.pending.example", api.ModeCNAME)
 	return env, strings.NewReplacer("DOMAIN", d.ID, "PENDING", p.ID).Replace
 }
 
-// A fieldCase is one field of a resource, with candidate request bodies that set only that field.
-// The API rejects some of the candidates.
-type fieldCase struct {
-	name     string
-	requests []string
+// A patchFieldCase is one field of a resource, with candidate request bodies that set only that
+// field. The API rejects some of the candidates.
+type patchFieldCase struct {
+	name            string
+	candidateBodies []string
 }
 
-// fieldCases returns a case for each field of the API type t, including nested fields.
-func fieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) (list []fieldCase) {
+// patchFieldCases returns a case for each field of the API type t, including nested fields.
+func patchFieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) (list []patchFieldCase) {
 	for _, f := range reflect.VisibleFields(t) {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		fieldType := f.Type
@@ -116,7 +117,7 @@ func fieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) (list
 		var values []any
 		switch fieldType.Kind() {
 		case reflect.Struct:
-			list = append(list, fieldCases(fieldType, namePrefix+name+".", jsonPrefix, jsonSuffix)...)
+			list = append(list, patchFieldCases(fieldType, namePrefix+name+".", jsonPrefix, jsonSuffix)...)
 			continue
 		case reflect.Bool:
 			values = []any{true, false}
@@ -129,31 +130,31 @@ func fieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) (list
 		default:
 			values = []any{3, 2, 7777}
 		}
-		fc := fieldCase{name: namePrefix + name}
+		fc := patchFieldCase{name: namePrefix + name}
 		for _, v := range values {
 			text, _ := json.Marshal(v)
-			fc.requests = append(fc.requests, jsonPrefix+string(text)+jsonSuffix)
+			fc.candidateBodies = append(fc.candidateBodies, jsonPrefix+string(text)+jsonSuffix)
 		}
 		list = append(list, fc)
 	}
 	return list
 }
 
-var serialPattern = regexp.MustCompile(`"serial":[0-9]+`)
+var zoneSerialPattern = regexp.MustCompile(`"serial":[0-9]+`)
 
 // getWithoutSerials returns the body of GET path without the zone serial numbers, which change on
 // every write.
 func (env *testEnv) getWithoutSerials(path string) string {
 	env.Helper()
-	return serialPattern.ReplaceAllString(env.Do("GET", path, "").Body.String(), "")
+	return zoneSerialPattern.ReplaceAllString(env.Do("GET", path, "").Body.String(), "")
 }
 
 // singleFieldChanges returns, for each field of body's type, a request body that the API accepts
 // and that changes only that field.
 func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(string) servertest.Response, get func() string) (list []string) {
-	for _, field := range fieldCases(reflect.TypeOf(body), "", "", "") {
+	for _, field := range patchFieldCases(reflect.TypeOf(body), "", "", "") {
 		n, before, original := len(list), env.CurrentState, get()
-		for _, req := range field.requests {
+		for _, req := range field.candidateBodies {
 			resp := send(req)
 			changed := resp.Code == http.StatusOK && get() != original
 			env.CurrentState = before
@@ -162,15 +163,15 @@ func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(s
 				break
 			}
 		}
-		if reason := exemptFields[pathPattern+" "+field.name]; (reason == "") == (len(list) == n) {
-			env.Errorf("%s %s: changed by %q, exempt because %q; want exactly one. Add a valid value to fieldCases, or a reason to exemptFields", pathPattern, field.name, list[n:], reason)
+		if reason := untestedPatchFields[pathPattern+" "+field.name]; (reason == "") == (len(list) == n) {
+			env.Errorf("%s %s: changed by %q, exempt because %q; want exactly one. Add a valid value to patchFieldCases, or a reason to untestedPatchFields", pathPattern, field.name, list[n:], reason)
 		}
 	}
 	return list
 }
 
-// withAddresses adds the server's current addresses to the body of a PUT that omits them.
-func (env *testEnv) withAddresses(method, path, body string) string {
+// withServerAddresses adds the server's current addresses to the body of a PUT that omits them.
+func (env *testEnv) withServerAddresses(method, path, body string) string {
 	env.Helper()
 	if method != "PUT" || strings.Contains(body, "addresses") {
 		return body
@@ -186,11 +187,11 @@ func TestConcurrentFieldChangesAreMerged(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	for _, c := range patchableResources {
-		env, expandPath := newFieldEnv(t)
+		env, expandPath := newPatchableResourcesEnv(t)
 		path := expandPath(c.path)
 		get := func() string { return env.getWithoutSerials(path) }
 		send := func(body string) servertest.Response {
-			return env.Do(c.method, path, env.withAddresses(c.method, path, body))
+			return env.Do(c.method, path, env.withServerAddresses(c.method, path, body))
 		}
 		changes := env.singleFieldChanges(c.path, c.body, send, get)
 		pairs, before := 0, env.CurrentState

@@ -24,9 +24,9 @@ func foundDomain(resp servertest.Response) bool {
 	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguous && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
 }
 
-// exactNamePaths are the paths that only programs call. They take the exact name that DNS or a mail
-// vendor uses.
-var exactNamePaths = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/", "/v1/signers/{name}/records/"}
+// pathsRequiringExactName are the paths that only programs call. They take the exact name that DNS
+// or a mail vendor uses.
+var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/", "/v1/signers/{name}/records/"}
 
 // However a domain was added, every operation that takes a domain must find it by every spelling of
 // its name.
@@ -43,7 +43,7 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 	for addMethod, req := range addMethods {
 		for _, typed := range []string{"shop.example", "müller.example", "news.shop.example"} {
 			env := newTestEnv(t)
-			env.SetVerification(true)
+			env.SetDNSVerification(true)
 			if resp := env.Do("POST", req.path, fmt.Sprintf(req.body, typed)); resp.Code >= 300 {
 				t.Fatalf("add %s %s = %d %s, want success", typed, addMethod, resp.Code, resp.Body)
 			}
@@ -68,9 +68,9 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 				}
 			}
 			numCalls := 0
-			calls := allRoutes()
+			calls := routeScopeCases()
 			for _, pattern := range slices.Sorted(maps.Keys(calls)) {
-				if !strings.Contains(pattern, "{domain}") || slices.ContainsFunc(exactNamePaths, func(path string) bool { return strings.Contains(pattern, path) }) {
+				if !strings.Contains(pattern, "{domain}") || slices.ContainsFunc(pathsRequiringExactName, func(path string) bool { return strings.Contains(pattern, path) }) {
 					continue
 				}
 				for _, name := range append(nameSpellings(typed), d.Domain, d.ID) {
@@ -90,7 +90,7 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 
 func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	add := func(body string) api.Domain {
 		return servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	}
@@ -115,7 +115,7 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 		{"admin", "example", ""},
 		{"admin", "co.uk", ""},
 	} {
-		resp := env.As(c.scope, "GET", "/v1/domains/"+c.name, "")
+		resp := env.DoAs(c.scope, "GET", "/v1/domains/"+c.name, "")
 		found := append([]string{}, resp.Problem.Conflicts...)
 		if resp.Code == http.StatusOK {
 			found = append(found, servertest.Decode[api.Domain](env, resp).ID)

@@ -38,21 +38,21 @@ type Handler struct {
 	logger   *slog.Logger
 	now      func() time.Time
 
-	routes        *request.Routes
-	domains       *domains.API
-	setup         *setup.API
-	catalog       *i18n.Catalog
-	snapshotSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
-	rateLimiter   *request.RateLimiter
-	scanLimiter   *request.ScanLimiter
-	tokenMetrics  *tokenMetrics
-	reports       *reports.API
-	metrics       *metrics
-	health        *healthChecker
-	issues        *issueTracker
-	streamSlots   *fairqueue.Semaphore // limits open event streams
-	streamsDone   chan struct{}        // closed when the server shuts down
-	closeStreams  func()               // closes streamsDone
+	routes                *request.Routes
+	domains               *domains.API
+	setup                 *setup.API
+	catalog               *i18n.Catalog
+	snapshotDownloadSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
+	rateLimiter           *request.RateLimiter
+	scanLimiter           *request.ScanLimiter
+	tokenMetrics          *tokenMetrics
+	dmarcReports          *reports.API
+	metrics               *metrics
+	health                *healthChecker
+	issueTracker          *issueTracker
+	eventStreamSlots      *fairqueue.Semaphore // limits open event streams
+	streamsDone           chan struct{}        // closed when the server shuts down
+	closeStreams          func()               // closes streamsDone
 }
 
 // New returns a Handler with the given configuration. It returns an error if a required field is
@@ -64,24 +64,24 @@ func New(c Config) (*Handler, error) {
 	rateLimiter := request.NewRateLimiter()
 	h := &Handler{
 		replica: c.Replica, keyUsage: c.KeyUsage, logger: c.Logger, now: c.Now,
-		snapshotSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSaves), rateLimiter: rateLimiter, tokenMetrics: newTokenMetrics(), catalog: c.Catalog,
-		streamSlots: fairqueue.NewSemaphore(events.MaxStreams), streamsDone: make(chan struct{}),
+		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves), rateLimiter: rateLimiter, tokenMetrics: newTokenMetrics(), catalog: c.Catalog,
+		eventStreamSlots: fairqueue.NewSemaphore(events.MaxStreams), streamsDone: make(chan struct{}),
 		health: &healthChecker{replica: c.Replica, notReadyReasons: c.NotReadyReasons, nodeID: c.NodeID, version: c.Version, now: c.Now},
 	}
-	h.issues = &issueTracker{replica: c.Replica, health: h.health, members: c.Members, listSigners: c.KeyUsage.Signers, nodeID: c.NodeID, now: c.Now}
-	h.health.issues = h.issues
+	h.issueTracker = &issueTracker{replica: c.Replica, health: h.health, members: c.Members, listSigners: c.KeyUsage.Signers, nodeID: c.NodeID, now: c.Now}
+	h.health.issues = h.issueTracker
 	h.routes = request.NewRoutes(request.RoutesConfig{MaxConcurrentDecodes: c.MaxProcs, BodyReadTimeout: c.BodyReadTimeout, RateLimiter: h.rateLimiter, OnReject: h.RecordRejection, Now: c.Now, Logger: c.Logger})
-	h.metrics = newMetrics(&c, h.issues.listForMetrics, h.tokenMetrics.rejected, h.tokenMetrics.adminsCreated)
+	h.metrics = newMetrics(&c, h.issueTracker.listForMetrics, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.closeStreams = sync.OnceFunc(func() { close(h.streamsDone) })
-	resources, err := h.newResources(&c)
+	resources, err := h.newRouteGroups(&c)
 	if err != nil {
 		return nil, fmt.Errorf("create API handler: %w", err)
 	}
 	for _, res := range resources {
 		res.Register(h.routes)
 	}
-	h.routes.Finish()
+	h.routes.RegisterOpenAPIRoutes()
 	return h, nil
 }
 
@@ -99,8 +99,8 @@ func (h *Handler) WatchCertificate(status func() (notAfter time.Time, err error)
 	h.health.certStatus.Store(&status)
 }
 
-// Reports returns the API that processes DMARC reports received by mail.
-func (h *Handler) Reports() *reports.API { return h.reports }
+// DMARCReports returns the API that processes DMARC reports received by mail.
+func (h *Handler) DMARCReports() *reports.API { return h.dmarcReports }
 
 // CloseStreams ends all event streams, so that a server that shuts down need not wait for them. It
 // may be called more than once.
@@ -157,7 +157,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		header.Del("Connection")
-		defer listen.MarkAuthenticated(r, caller.Flow().Bucket, caller.Tenant != "")()
+		defer listen.MarkAuthenticated(r, caller.FairQueueFlow().Bucket, caller.Tenant != "")()
 	}
 	matched, p := h.routes.Match(r)
 	if p == nil {
@@ -167,7 +167,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if p != nil {
 		if p.Status == http.StatusForbidden {
 			// The operation has not started, so the token's scope is the cause.
-			h.recordAuthFailure(authReasonScope, "its scope "+string(caller.Scope)+" does not allow the call", caller.ID, caller.Source)
+			h.recordAuthFailure(authReasonWrongScope, "its scope "+string(caller.Scope)+" does not allow the call", caller.ID, caller.ClientAddr)
 		}
 		signing.WriteError(out, r.URL.Path, p)
 	}
@@ -208,7 +208,9 @@ func validateRequest(r *http.Request) *request.Error {
 
 // RecordRejection counts a rejected request or connection. The reason is a label value of the
 // metric authd_api_refused_total.
-func (h *Handler) RecordRejection(reason string) { h.metrics.rejected.WithLabelValues(reason).Inc() }
+func (h *Handler) RecordRejection(reason string) {
+	h.metrics.rejectionsByReason.WithLabelValues(reason).Inc()
+}
 
 // handlePanic logs a panic in a request handler, which indicates a bug, and replies with status
 // 500.

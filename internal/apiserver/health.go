@@ -81,12 +81,12 @@ func (h *healthChecker) localIssues() (issues []cluster.Issue) {
 func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 	traffic := r.URL.Query().Get("for")
 	if traffic != "" && traffic != "dns" && traffic != "api" {
-		request.Invalid("for", "%q is not dns or api", request.Truncate(traffic)).Write(w)
+		request.InvalidField("for", "%q is not dns or api", request.TruncateInput(traffic)).Write(w)
 		return
 	}
-	mask := blocksDNS
+	mask := blocksDNSTraffic
 	if traffic == "api" {
-		mask = blocksAPI
+		mask = blocksAPITraffic
 	}
 	out, code := h.report(mask), http.StatusOK
 	if len(out.Problems) > 0 {
@@ -106,13 +106,13 @@ func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 func (h *healthChecker) report(mask trafficMask) api.Health {
 	out := api.Health{
 		Status: "ok", Node: h.nodeID, Version: h.version,
-		Leader: h.replica.Leader(), Index: h.replica.State().Index(), Problems: []string{}, Issues: h.issues.nodeIssues(),
+		Leader: h.replica.Leader(), Index: h.replica.State().Index(), Problems: []string{}, Issues: h.issues.localNodeIssues(),
 	}
 	if len(out.Issues) > 0 {
 		out.Status = "degraded"
 	}
 	for _, issue := range out.Issues {
-		if issueKinds[issue.Code].blocks&mask != 0 && issue.Subject == h.nodeID {
+		if issueKinds[issue.Code].blockedTraffic&mask != 0 && issue.Subject == h.nodeID {
 			out.Status = "not ready"
 			out.Problems = append(out.Problems, issue.Code)
 		}

@@ -31,11 +31,11 @@ func TestReadyStatusByIssueCode(t *testing.T) {
 		if code != "" {
 			env.NodeIssues = []cluster.Issue{{Code: code, Message: "something"}}
 		}
-		resp := env.As("read", "GET", "/ready", "")
+		resp := env.DoAs("read", "GET", "/ready", "")
 		if out := servertest.Decode[api.Health](env, resp); resp.Code != want.dnsCode || out.Status != want.status || len(out.Issues) != len(env.NodeIssues) {
 			t.Errorf("with issue %q, GET /ready = %d %s, want %d with status %q", code, resp.Code, resp.Body, want.dnsCode, want.status)
 		}
-		if resp := env.As("read", "GET", "/ready?for=api", ""); resp.Code != want.apiCode {
+		if resp := env.DoAs("read", "GET", "/ready?for=api", ""); resp.Code != want.apiCode {
 			t.Errorf("with issue %q, GET /ready?for=api = %d %s, want %d", code, resp.Code, resp.Body, want.apiCode)
 		}
 	}
@@ -43,8 +43,8 @@ func TestReadyStatusByIssueCode(t *testing.T) {
 
 func TestMetricsIncludeNodeStats(t *testing.T) {
 	env := newTestEnv(t)
-	env.NodeStats = cluster.Stats{Disk: cluster.DiskSpace{Free: 5}, KeysReady: 3}
-	metrics := env.As("metrics", "GET", "/metrics", "").Body.String()
+	env.NodeStats = cluster.Stats{Disk: cluster.DiskSpace{Free: 5}, PregeneratedKeys: 3}
+	metrics := env.DoAs("metrics", "GET", "/metrics", "").Body.String()
 	for _, line := range []string{"authd_disk_free_bytes 5", "authd_keys_ready 3"} {
 		if !strings.Contains(metrics, "\n"+line+"\n") {
 			t.Errorf("metrics do not contain %s:\n%s", line, metrics)
@@ -54,7 +54,7 @@ func TestMetricsIncludeNodeStats(t *testing.T) {
 
 func TestReadyRejectsUnknownTrafficKind(t *testing.T) {
 	env := newTestEnv(t)
-	if resp := env.As("read", "GET", "/ready?for=mail", ""); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "for" {
+	if resp := env.DoAs("read", "GET", "/ready?for=mail", ""); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "for" {
 		t.Errorf("GET /ready?for=mail = %d %s, want 422 naming the parameter", resp.Code, resp.Body)
 	}
 }
@@ -75,11 +75,11 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 	notAfter := cert.Leaf.NotAfter
 	check := func(code int) (message string) {
 		t.Helper()
-		resp := env.As("read", "GET", "/ready?for=api", "")
+		resp := env.DoAs("read", "GET", "/ready?for=api", "")
 		if resp.Code != code {
 			t.Errorf("GET /ready?for=api = %d %s, want %d", resp.Code, resp.Body, code)
 		}
-		if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
+		if resp := env.DoAs("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
 			t.Errorf("GET /ready = %d, want 200", resp.Code)
 		}
 		for _, issue := range servertest.Decode[api.Health](env, resp).Issues {

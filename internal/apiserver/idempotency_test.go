@@ -23,7 +23,7 @@ func (env *testEnv) doWithIdempotencyKey(key, method, path, body string) servert
 	env.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", "application/json")
-	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 	r.Header.Set("Idempotency-Key", key)
 	return env.Send(r)
 }
@@ -72,7 +72,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 			if first.Code >= 300 || first.Header().Get("Idempotent-Replayed") != "" {
 				t.Fatalf("first request = %d %s, want success and no Idempotent-Replayed header", first.Code, first.Body)
 			}
-			before := env.Snapshot()
+			before := env.EncodedState()
 			// Also repeat it with wait=served, which does not make it a different request.
 			sep := "?"
 			if strings.Contains(c[1], "?") {
@@ -88,7 +88,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 			if other.Code != 422 || other.Problem.Field != "Idempotency-Key" {
 				t.Errorf("different request with the same key = %d %s, want 422 for Idempotency-Key", other.Code, other.Body)
 			}
-			if !bytes.Equal(before, env.Snapshot()) {
+			if !bytes.Equal(before, env.EncodedState()) {
 				t.Error("a repeated request changed the state")
 			}
 		})
@@ -98,7 +98,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 func TestIdempotencyKeyIsScopedToToken(t *testing.T) {
 	env := newTestEnv(t)
 	env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"one"}`)
-	env.Tokens["admin"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	env.TokensByScope["admin"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
 	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"two"}`); resp.Code != 201 || resp.Header().Get("Idempotent-Replayed") != "" {
 		t.Errorf("same key with another token = %d %s, want 201 and no replay", resp.Code, resp.Body)
 	}
@@ -119,14 +119,14 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 		if resp := env.doWithIdempotencyKey(name, c.first[0], c.first[1], "{}"); resp.Code >= 300 {
 			t.Fatalf("%s: first request = %d %s, want success", name, resp.Code, resp.Body)
 		}
-		if resp := env.doWithIdempotencyKey(name, c.other[0], c.other[1], "{}"); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyField {
+		if resp := env.doWithIdempotencyKey(name, c.other[0], c.other[1], "{}"); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyKeyHeader {
 			t.Errorf("%s: second request = %d %s, want 422 for Idempotency-Key", name, resp.Code, resp.Body)
 		}
 	}
 	r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(`{"id":"two-keys"}`))
-	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 	r.Header["Idempotency-Key"] = []string{"a", "b"}
-	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyField {
+	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyKeyHeader {
 		t.Errorf("request with two keys = %d %s, want 422 for Idempotency-Key", resp.Code, resp.Body)
 	}
 }
@@ -136,12 +136,12 @@ func TestRetryAfterUnknownOutcomeReturnsSameDomain(t *testing.T) {
 	env := newTestEnv(t)
 	const path, body = "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`
 	env.ProposeErr = cluster.ErrOutcomeUnknown
-	env.ApplyBeforeErr = true
+	env.ApplyDespiteProposeErr = true
 	first := env.doWithIdempotencyKey("k", "POST", path, body)
 	if first.Code != 503 || first.Problem.Code != api.CodeOutcomeUnknown {
 		t.Fatalf("first request = %d %s, want 503 outcome_unknown", first.Code, first.Body)
 	}
-	env.ProposeErr, env.ApplyBeforeErr = nil, false
+	env.ProposeErr, env.ApplyDespiteProposeErr = nil, false
 	head, _ := env.State().AuditLog().Head()
 	resp := env.doWithIdempotencyKey("k", "POST", path, body)
 	domains := env.State().DomainsNamed(servertest.MustName("send.customer.example"))

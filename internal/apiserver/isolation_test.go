@@ -29,8 +29,8 @@ type fieldSchema struct {
 	AdditionalProperties any
 }
 
-// An apiDocument is one of the two OpenAPI documents.
-type apiDocument struct {
+// An openAPISchemaDocument is one of the two OpenAPI documents.
+type openAPISchemaDocument struct {
 	Paths map[string]map[string]struct {
 		Parameters []struct {
 			Name, In string
@@ -46,7 +46,7 @@ type apiDocument struct {
 // generateValue returns a value for the field name with schema s. It takes strings from names,
 // which refer to another tenant's objects. Objects get only their required fields unless allFields
 // is set.
-func (d *apiDocument) generateValue(s *fieldSchema, name string, names map[string]string, allFields bool) any {
+func (d *openAPISchemaDocument) generateValue(s *fieldSchema, name string, names map[string]string, allFields bool) any {
 	if s.Ref != "" {
 		s = d.Components.Schemas[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
 	}
@@ -82,7 +82,7 @@ func (d *apiDocument) generateValue(s *fieldSchema, name string, names map[strin
 
 // generateBodies returns a body with only the required fields, one with all fields, and one for
 // each optional field added to the required ones.
-func (d *apiDocument) generateBodies(s *fieldSchema, names map[string]string) (list []string) {
+func (d *openAPISchemaDocument) generateBodies(s *fieldSchema, names map[string]string) (list []string) {
 	if s == nil {
 		return []string{""}
 	}
@@ -104,7 +104,7 @@ func (d *apiDocument) generateBodies(s *fieldSchema, names map[string]string) (l
 
 // generateRequests returns the method, path and body of requests for every operation in the
 // document, for each of the name sets.
-func (d *apiDocument) generateRequests(nameSets []map[string]string) (list [][3]string) {
+func (d *openAPISchemaDocument) generateRequests(nameSets []map[string]string) (list [][3]string) {
 	for path, methods := range d.Paths {
 		for method, op := range methods {
 			for _, names := range nameSets {
@@ -152,9 +152,9 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
 	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, EnforcesFrom: true, Note: secret})
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, SignerEnforcesFromDomains: true, Note: secret})
 	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor":{"state":"failed","reason":%q}}],"account":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
-	if resp := env.As("signer", "POST", "/v1/signers/ses-eu/in-use", report); resp.Code != http.StatusOK {
+	if resp := env.DoAs("signer", "POST", "/v1/signers/ses-eu/in-use", report); resp.Code != http.StatusOK {
 		t.Fatalf("report keys in use = %d %s, want 200", resp.Code, resp.Body)
 	}
 	var tokenID string
@@ -201,15 +201,15 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		"a tenant":                           {Scope: "tenant:acme"},
 		"a tenant's mail servers":            {Scope: accounts.ScopeSigner, Tenant: "acme"},
 		"a tenant's keyless mail servers":    {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
-		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, EnforcesFrom: true},
-		"another account at a vendor":        {Scope: accounts.ScopeSigner, Pools: []string{"ses"}, EnforcesFrom: true},
+		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
+		"another account at a vendor":        {Scope: accounts.ScopeSigner, Pools: []string{"ses"}, SignerEnforcesFromDomains: true},
 		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},
-		"web servers":                        {Scope: accounts.ScopeEdge},
+		"web servers":                        {Scope: accounts.ScopeEdgeCertificates},
 	}
 	for caller, token := range limited {
-		env.Tokens[caller] = env.AddToken(token)
+		env.TokensByScope[caller] = env.AddToken(token)
 	}
-	env.Tokens["a customer"] = env.AddSetupLink(own.ID)
+	env.TokensByScope["a customer"] = env.AddSetupLink(own.ID)
 	limited["a customer"] = accounts.AccessToken{}
 	// sendAndFindLeak sends a request, and returns the first string in the response that should be
 	// hidden from the caller.
@@ -220,7 +220,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 			cancel() // these requests would block waiting for changes
 		}
 		r := servertest.NewRequest(method, target, body).WithContext(ctx)
-		r.Header.Set("Authorization", "Bearer "+env.Tokens[caller])
+		r.Header.Set("Authorization", "Bearer "+env.TokensByScope[caller])
 		r.Header.Set("Content-Type", "application/json")
 		resp = env.Send(r)
 		hidden := []string{secret, other.Keys[0].Selector}
@@ -237,7 +237,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	}
 	var requests [][3]string
 	for path := range env.Handler.Routes().OpenAPIDocuments {
-		var doc apiDocument
+		var doc openAPISchemaDocument
 		if err := json.Unmarshal(env.MustDo(http.StatusOK, "GET", path, "").Body.Bytes(), &doc); err != nil {
 			t.Fatal(err)
 		}

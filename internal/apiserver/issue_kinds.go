@@ -15,7 +15,7 @@ type issueKind struct {
 	urgency        api.Urgency
 	remedy         string // "NODE" is replaced with the issue's subject
 	runbookSection string // a heading in docs/runbook.md
-	blocks         trafficMask
+	blockedTraffic trafficMask
 	isClusterWide  bool // concerns the platform, not the node that reports it
 }
 
@@ -23,8 +23,8 @@ type issueKind struct {
 type trafficMask uint8
 
 const (
-	blocksDNS trafficMask = 1 << iota
-	blocksAPI
+	blocksDNSTraffic trafficMask = 1 << iota
+	blocksAPITraffic
 )
 
 // issueKinds describes all issue codes, except for token expiry and the codes that "authd check"
@@ -32,11 +32,11 @@ const (
 // partitioned node considers all others dead. Only an external monitor can tell how many nodes
 // answer, so that is a separate alert.
 var issueKinds = map[string]issueKind{
-	"dns":         {api.UrgencySoon, "Its log says more: journalctl -u authd-dns", "A node runs but does not answer DNS", blocksDNS, false},
-	"state":       {api.UrgencySoon, "Wait until it has caught up", "A node runs but does not answer DNS", blocksDNS | blocksAPI, false},
-	"member":      {api.UrgencySoon, "Add it again, or stop it for good", "A node runs but does not answer DNS", blocksDNS | blocksAPI, false},
-	"fence":       {api.UrgencySoon, "If no new process takes over, restart it: systemctl restart authd-dns", "A node is fenced off", blocksDNS | blocksAPI, false},
-	"node_off":    {api.UrgencySoon, "Once it runs again: authd node on NODE. If it never comes back: authd node remove NODE", "A node is lost", blocksDNS, false},
+	"dns":         {api.UrgencySoon, "Its log says more: journalctl -u authd-dns", "A node runs but does not answer DNS", blocksDNSTraffic, false},
+	"state":       {api.UrgencySoon, "Wait until it has caught up", "A node runs but does not answer DNS", blocksDNSTraffic | blocksAPITraffic, false},
+	"member":      {api.UrgencySoon, "Add it again, or stop it for good", "A node runs but does not answer DNS", blocksDNSTraffic | blocksAPITraffic, false},
+	"fence":       {api.UrgencySoon, "If no new process takes over, restart it: systemctl restart authd-dns", "A node is fenced off", blocksDNSTraffic | blocksAPITraffic, false},
+	"node_off":    {api.UrgencySoon, "Once it runs again: authd node on NODE. If it never comes back: authd node remove NODE", "A node is lost", blocksDNSTraffic, false},
 	"node_silent": {api.UrgencySoon, "Start it: systemctl start authd-dns. If it runs, check the firewalls: all nodes must be able to connect to each other. If it stays off: authd node off NODE --reason \"...\". If it never comes back: authd node remove NODE", "A node is lost", 0, false},
 
 	"leader":                {api.UrgencySoon, "Start a majority of the nodes that vote. If they run, and have new addresses, name one: authd node moved NODE HOST:PORT", "Quorum is lost", 0, true},
@@ -52,9 +52,9 @@ var issueKinds = map[string]issueKind{
 	"configuration":         {api.UrgencySoon, "Correct authd.toml: systemctl reload authd-dns", "A configuration has no effect", 0, false},
 	"certificate":           {api.UrgencySoon, "See why it was not renewed", "A certificate expires", 0, false},
 	"api_certificate":       {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", 0, false},
-	"api_certificate_ended": {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", blocksAPI, false},
+	"api_certificate_ended": {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", blocksAPITraffic, false},
 	"public_certificate":    {api.UrgencySoon, "See what the CA wants", "There is no new certificate", 0, true},
-	"kek":                   {api.UrgencySoon, "Give it the key-encryption keys that the other nodes have", "Keys cannot be opened, or made", blocksAPI, false},
+	"kek":                   {api.UrgencySoon, "Give it the key-encryption keys that the other nodes have", "Keys cannot be opened, or made", blocksAPITraffic, false},
 	"kek_file":              {api.UrgencySoon, "Copy the file kek from another node", "Keys cannot be opened, or made", 0, false},
 	"kek_command":           {api.UrgencySoon, "Run the command as the node's user to see why it fails. The node keeps retrying", "Keys cannot be opened, or made", 0, false},
 	"key_generator":         {api.UrgencySoon, "Its log says more: journalctl -u authd-dns", "Keys cannot be opened, or made", 0, false},

@@ -27,18 +27,18 @@ type issueCase struct {
 	trigger func(*testEnv)
 }
 
-// derivedIssueCases returns the cases for issues that no node reports, because the API derives them
-// from the state.
-func derivedIssueCases() []issueCase {
+// stateDerivedIssueCases returns the cases for issues that no node reports, because the API derives
+// them from the state.
+func stateDerivedIssueCases() []issueCase {
 	member := func(n int, isVoter, healthy bool) cluster.MemberStatus {
 		id := fmt.Sprint("node-", n)
-		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: isVoter}, Healthy: healthy, Serving: healthy}
+		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: isVoter}, Healthy: healthy, ServingDNS: healthy}
 	}
 	suspend := func(env *testEnv, tenant string) {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+tenant, `{"suspended":true}`)
 	}
 	emergency := func(env *testEnv) (id string) {
-		env.SetVerification(true)
+		env.SetDNSVerification(true)
 		env.AddDomain("acme", "one.example", api.ModeCNAME)
 		env.AddDomain("acme", "two.example", api.ModeCNAME)
 		first := state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}
@@ -54,9 +54,9 @@ func derivedIssueCases() []issueCase {
 		return servertest.Decode[api.BulkRotation](env, r).ID
 	}
 	setLastBackup := func(env *testEnv, ago time.Duration) {
-		env.NoDefaultBackup = true
+		env.OmitDefaultBackupStatus = true
 		env.Members[0].LastBackupAt = env.Now.Add(-ago)
-		env.Members[0].BackupKEKVersion = 1
+		env.Members[0].OldestBackupKEKVersion = 1
 	}
 	return []issueCase{
 		{"machines", api.UrgencyLater, `^This is one machine\.`, func(*testEnv) {}},
@@ -67,21 +67,24 @@ func derivedIssueCases() []issueCase {
 		{"node_silent", api.UrgencySoon, `node-3 does not answer at node-3:7301\. If you remove it, node-4 votes\.$`, func(env *testEnv) {
 			env.Members = append(env.Members, member(2, true, true), member(3, true, false), member(4, false, true))
 		}},
-		{"backup", api.UrgencyLater, `^No running node knows of a backup\.$`, func(env *testEnv) { env.NoDefaultBackup = true }},
-		{"backup", api.UrgencySoon, `^No running node knows of a backup\.$`, func(env *testEnv) { env.NoDefaultBackup = true; env.AddDelegatedDomain("acme", "send.a.example") }},
+		{"backup", api.UrgencyLater, `^No running node knows of a backup\.$`, func(env *testEnv) { env.OmitDefaultBackupStatus = true }},
+		{"backup", api.UrgencySoon, `^No running node knows of a backup\.$`, func(env *testEnv) {
+			env.OmitDefaultBackupStatus = true
+			env.AddDelegatedDomain("acme", "send.a.example")
+		}},
 		{"backup", api.UrgencySoon, `^The last backup is from 2027-01-14\.$`, func(env *testEnv) { setLastBackup(env, 30*time.Hour) }},
 		{"backup_key", api.UrgencySoon, `needs version 1 of the key-encryption key, and the next one needs version 2\.$`, func(env *testEnv) {
 			setLastBackup(env, 29*time.Hour)
 			env.MustApply(state.SetKEK{Version: 2})
 		}},
 		{"tenant_suspended", api.UrgencyNow, `^The tenant acme .* 10 domains \((send\.c\d\.example, ){3}…\)\.$`, func(env *testEnv) {
-			for i := range apiserver.MinMassSuspension {
+			for i := range apiserver.MinMassSuspensionDomains {
 				env.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 			}
 			suspend(env, "acme")
 		}},
 		{"tenant_suspended", api.UrgencyNow, `^10 tenants \(t0, t1, t2, …\) are suspended, so nobody signs for 10 domains\.$`, func(env *testEnv) {
-			for i := range apiserver.MinMassSuspension {
+			for i := range apiserver.MinMassSuspensionDomains {
 				tenant := fmt.Sprint("t", i)
 				env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+tenant+`"}`)
 				env.AddDelegatedDomain(tenant, "send."+tenant+".example")
@@ -96,11 +99,11 @@ func derivedIssueCases() []issueCase {
 		}},
 		{"webhook", api.UrgencySoon, `has rejected events\. The webhook is failing\.$`, func(env *testEnv) {
 			hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)).Webhook
-			env.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, After: hook.After, FailingSince: env.ClusterTime}}})
+			env.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.After, FailingSince: env.ClusterTime}}})
 		}},
 		{"mail_server_silent", api.UrgencySoon, `^The mail server 192\.0\.2\.25 has not asked`, func(env *testEnv) {
 			env.AddMailServers()
-			env.SignerStatuses[0].SyncedAt = env.ClusterTime
+			env.SignerStatuses[0].KeyChangesSyncedAt = env.ClusterTime
 			env.AdvanceTime(11 * time.Minute)
 		}},
 		{"no_mail_server", api.UrgencySoon, `^No mail server has asked`, func(env *testEnv) { env.AddDelegatedDomain("acme", "send.a.example") }},
@@ -124,10 +127,10 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	cases := derivedIssueCases()
+	cases := stateDerivedIssueCases()
 	sections := apiserver.RunbookSections()
-	runbook := readFiles(t, "../../docs/runbook.md")
-	tests := readFiles(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../internal/e2e/*_test.go", "../../internal/cli/*_test.go")
+	runbook := readConcatenatedFiles(t, "../../docs/runbook.md")
+	tests := readConcatenatedFiles(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../internal/e2e/*_test.go", "../../internal/cli/*_test.go")
 	for code, section := range sections {
 		if !strings.Contains(runbook, "# "+section+"\n") {
 			t.Errorf("issue %s: the runbook has no section %q", code, section)
@@ -143,10 +146,10 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 			}})
 		}
 	}
-	source := readFiles(t, "../../cluster/issues.go", "../../cluster/heartbeats.go", "../../internal/leader/*.go", "health.go", "issues.go", "signing/vendor_accounts.go")
+	source := readConcatenatedFiles(t, "../../cluster/issues.go", "../../cluster/heartbeats.go", "../../internal/leader/*.go", "health.go", "issues.go", "signing/vendor_accounts.go")
 	for _, found := range regexp.MustCompile(`(?:Issue\{Code: |\n\t+add\(|newIssuef\(|request\.Diagnosisf\()"([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
 		if code := found[1]; sections[code] == "" && !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) {
-			t.Errorf("the source reports the issue %q, which is in neither issueKinds nor derivedIssueCases", code)
+			t.Errorf("the source reports the issue %q, which is in neither issueKinds nor stateDerivedIssueCases", code)
 		}
 	}
 	shared := newTestEnv(t) // for issues that nodes report, which change no state
@@ -158,7 +161,7 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 				env = newTestEnv(t)
 			}
 			c.trigger(env)
-			env.SetVerification(true)
+			env.SetDNSVerification(true)
 			issue := env.findIssue(c.code)
 			if !regexp.MustCompile(c.message).MatchString(issue.Message) || c.urgency != "" && issue.Urgency != c.urgency || issue.Urgency == "" || issue.Remedy == "" || issue.Responsible == "" || issue.Since == nil {
 				t.Errorf("issue = %+v, want urgency \"%s\", a message matching %s, and all other fields set", issue, c.urgency, c.message)
@@ -187,22 +190,22 @@ func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 		env.Errorf("metrics do not contain %s", line)
 	}
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	overview := b.open("GET", "/", nil)
 	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(issue.Message+" "+issue.Remedy, -1) {
-		if !strings.Contains(overview.text, part) {
-			env.Errorf("console overview does not contain %q: %s", part, overview.text)
+		if !strings.Contains(overview.mainText, part) {
+			env.Errorf("console overview does not contain %q: %s", part, overview.mainText)
 		}
 	}
 	if issue.Code == "mail_server_silent" {
-		if p := b.open("GET", "/cluster", nil); strings.Count(p.text, "has not asked for changes") != 2 {
-			env.Errorf("cluster page does not show the issue in the mail server's row: %s", p.text)
+		if p := b.open("GET", "/cluster", nil); strings.Count(p.mainText, "has not asked for changes") != 2 {
+			env.Errorf("cluster page does not show the issue in the mail server's row: %s", p.mainText)
 		}
 	}
 }
 
-// readFiles returns the concatenated contents of all files that match the patterns.
-func readFiles(t *testing.T, patterns ...string) string {
+// readConcatenatedFiles returns the concatenated contents of all files that match the patterns.
+func readConcatenatedFiles(t *testing.T, patterns ...string) string {
 	t.Helper()
 	var buf strings.Builder
 	for _, pattern := range patterns {
@@ -224,19 +227,19 @@ func readFiles(t *testing.T, patterns ...string) string {
 // Tenants cannot read the list of issues, so their overview must show the compromised key itself.
 func TestTenantOverviewShowsCompromisedKey(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.AddDomain("acme", "one.example", api.ModeCNAME)
 	env.ObserveDKIMRecords("one.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}, state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 2, TXTKeyChecksum: 2})
 	env.AdvanceTime(2 * time.Hour)
 	env.ConfirmStandbys(env.DomainByName("one.example").ID.String())
 	env.AdvanceTime(2 * time.Hour)
-	if resp := env.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`); resp.Code != http.StatusAccepted {
+	if resp := env.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`); resp.Code != http.StatusAccepted {
 		t.Fatalf("POST /v1/rotations = %d %s, want 202", resp.Code, resp.Body)
 	}
 	env.AdvanceRotations()
 	b := newBrowser(env)
-	b.signIn(env.Tokens["tenant:acme"])
-	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "until the customer deletes the TXT record") {
-		t.Errorf("tenant's overview = %s, want a warning about the TXT record", p.text)
+	b.signIn(env.TokensByScope["tenant:acme"])
+	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "until the customer deletes the TXT record") {
+		t.Errorf("tenant's overview = %s, want a warning about the TXT record", p.mainText)
 	}
 }

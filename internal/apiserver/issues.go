@@ -66,9 +66,9 @@ func newIssuef(code, subject string, since int64, format string, args ...any) ap
 const (
 	// maxNamesPerIssue limits the names in an issue that affects many domains or tenants.
 	maxNamesPerIssue = 3
-	// maxScanForNames limits the domains examined to find those names, because a metrics scrape
-	// must not scan a million domains.
-	maxScanForNames = 10_000
+	// maxDomainsScannedPerIssue limits the domains examined to find those names, because a metrics
+	// scrape must not scan a million domains.
+	maxDomainsScannedPerIssue = 10_000
 )
 
 // formatCountWithNames formats a count followed by the first few names, such as "12 domains
@@ -92,7 +92,7 @@ func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domai
 			names = append(names, d.Name.Host())
 		}
 		scanned++
-		if len(names) == min(n, maxNamesPerIssue) || scanned == maxScanForNames {
+		if len(names) == min(n, maxNamesPerIssue) || scanned == maxDomainsScannedPerIssue {
 			break
 		}
 	}
@@ -102,15 +102,15 @@ func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domai
 // checkUpToDate returns an error if this node may lack the newest domains.
 func (tr *issueTracker) checkUpToDate() error {
 	for _, issue := range tr.replica.Issues() {
-		if issueKinds[issue.Code].blocks&blocksAPI != 0 && issue.Subject == "" || issue.Code == "leader" {
+		if issueKinds[issue.Code].blockedTraffic&blocksAPITraffic != 0 && issue.Subject == "" || issue.Code == "leader" {
 			return fmt.Errorf("%s: %s", issue.Code, issue.Message)
 		}
 	}
 	return nil
 }
 
-// nodeIssues returns the issues that the local node has detected.
-func (tr *issueTracker) nodeIssues() (list []api.Issue) {
+// localNodeIssues returns the issues that the local node has detected.
+func (tr *issueTracker) localNodeIssues() (list []api.Issue) {
 	for _, issue := range append(tr.health.localIssues(), tr.replica.Issues()...) {
 		list = append(list, toAPIIssue(issue, tr.nodeID))
 	}
@@ -166,7 +166,7 @@ func (tr *issueTracker) listCached(ctx context.Context) []api.Issue {
 // listForMetrics returns the issues to export as metrics. The leader exports all issues, and a
 // follower only its own, so that a lagging node does not export stale issues about the platform.
 func (tr *issueTracker) listForMetrics() (list []api.Issue) {
-	list = tr.nodeIssues()
+	list = tr.localNodeIssues()
 	if tr.replica.Leader() != tr.nodeID {
 		return slices.DeleteFunc(list, func(issue api.Issue) bool { return issue.Subject != tr.nodeID })
 	}
@@ -263,21 +263,21 @@ func quorumAdvice(st state.State, members []cluster.MemberStatus, absentID strin
 
 // Platforms suspend spammers every day, but suspending a tenth of all domains in use is probably a
 // mistake. A suspension is an issue if it affects at least 1/massSuspensionDivisor of those
-// domains, and at least minMassSuspension.
+// domains, and at least minMassSuspensionDomains.
 const (
-	massSuspensionDivisor = 10
-	minMassSuspension     = 10
+	massSuspensionDivisor    = 10
+	minMassSuspensionDomains = 10
 )
 
 // suspendedTenantIssues returns an issue for each suspended tenant with a large share of the
 // domains in use, and one more if the other suspended tenants together have such a share.
 func suspendedTenantIssues(st state.State) (list []api.Issue) {
-	inUse := st.StateCount(state.DomainVerified) + st.StateCount(state.DomainDegraded)
-	isMassSuspension := func(n int) bool { return n >= minMassSuspension && n*massSuspensionDivisor >= inUse }
+	inUse := st.DomainCountInState(state.DomainVerified) + st.DomainCountInState(state.DomainDegraded)
+	isMassSuspension := func(n int) bool { return n >= minMassSuspensionDomains && n*massSuspensionDivisor >= inUse }
 	var others []string
 	total := 0
 	for t := range st.Accounts().Tenants("") {
-		if n := t.DomainCount - t.UnprovenCount; t.Suspended && isMassSuspension(n) {
+		if n := t.DomainCount - t.UnprovenDomainCount; t.Suspended && isMassSuspension(n) {
 			description := describeDomains(n, st.DomainsOfTenant(t.ID, state.ID{}), func(d *state.Domain) bool { return d.State != state.DomainPending })
 			list = append(list, api.Issue{Diagnosis: *domains.SuspendedDiagnosis(t.ID, description), Subject: t.ID, Urgency: api.UrgencyNow})
 		} else if t.Suspended && n > 0 {
@@ -292,14 +292,15 @@ func suspendedTenantIssues(st state.State) (list []api.Issue) {
 	return list
 }
 
-// maxExposedDomains limits the domains with compromised keys that are examined and counted.
-const maxExposedDomains = 1000
+// maxCountedCompromisedDomains limits the domains with compromised keys that are examined and
+// counted.
+const maxCountedCompromisedDomains = 1000
 
 // compromisedKeyIssues returns a single issue for all compromised keys that still verify. Because
 // tenants can cause this issue, it never pages an operator. A stuck emergency rotation of the
 // platform does, with the code emergency_waits.
 func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
-	s := st.SummarizeExposures(request.ClusterTime(st, now), maxExposedDomains)
+	s := st.SummarizeExposures(request.ClusterTime(st, now), maxCountedCompromisedDomains)
 	if !s.Exposed() {
 		return nil
 	}
@@ -315,21 +316,21 @@ func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 		}
 		subjects = append(subjects, subject)
 	}
-	if s.MarkingCompromised {
+	if s.StillMarkingKeys {
 		subjects = append(subjects, "the domains that an emergency rotation has not reached")
 	}
-	if s.Deleted {
+	if s.DeletedDomainExposed {
 		subjects = append(subjects, "a deleted domain")
 	}
 	issue := newIssuef("compromised_keys", "", 0, "receivers may still accept compromised keys of %s. %s",
-		strings.Join(subjects, " and of "), domains.DescribeExposureEnd(s.Until, s.HasTXTKeys))
+		strings.Join(subjects, " and of "), domains.DescribeExposureEnd(s.Until, s.HasExposedTXTKeys))
 	issue.Until = request.UnixTimeOrNil(s.Until)
 	return []api.Issue{issue}
 }
 
-// emergencyPageDelay is how long stolen keys may keep signing during an emergency rotation before
-// an operator is paged.
-const emergencyPageDelay = 3 * 60 * 60 // in seconds
+// emergencyAlertDelaySeconds is how long stolen keys may keep signing during an emergency rotation
+// before an operator is paged.
+const emergencyAlertDelaySeconds = 3 * 60 * 60 // in seconds
 
 // backgroundJobIssues returns the issues for stalled rotations, failing webhooks, and new keys
 // whose mail fails. It omits the rotations and webhooks that belong to tenants.
@@ -345,8 +346,8 @@ func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 		}
 	}
 	const maxFailingDomains = 1000
-	if n := st.CountFailingMail(true, maxFailingDomains); n > 0 {
-		description := describeDomains(n, st.DomainsWithFailingMail(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := st.FailingKey(d); return ok && isNew })
+	if n := st.CountDomainsWithFailingMail(true, maxFailingDomains); n > 0 {
+		description := describeDomains(n, st.DomainsWithFailingMail(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := st.KeyWithFailingMail(d); return ok && isNew })
 		list = append(list, newIssuef("new_key_fails", "", 0, "receivers reject mail of %s since a new key signs", description))
 	}
 	return list
@@ -355,16 +356,16 @@ func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 // rotationIssues returns the issues that hold up the bulk rotation r.
 func rotationIssues(st state.State, r *state.BulkRotation, now int64) (list []api.Issue) {
 	id := r.ID.String()
-	sample := st.SampleRotationDomains(r, maxScanForNames)
-	isWaiting := func(d *state.Domain) bool { return r.Outcome(d) == state.OutcomeWaiting }
-	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyPageDelay {
+	sample := st.SampleRotationDomains(r, maxDomainsScannedPerIssue)
+	isWaiting := func(d *state.Domain) bool { return r.Outcome(d) == state.RotationOutcomeWaiting }
+	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyAlertDelaySeconds {
 		list = append(list, newIssuef("emergency_waits", id, r.StartedAt, "stolen keys still sign for %s", describeDomains(int(r.Waiting), sample, isWaiting)))
-	} else if r.State == state.RotationPaused && (r.PausedAt == 0 || r.PauseDuration == 0) {
+	} else if r.State == state.RotationPaused && (r.StagePauseStartedAt == 0 || r.StagePauseSeconds == 0) {
 		// A timed pause would end by itself.
-		list = append(list, newIssuef("rotation_paused", id, r.PausedAt, "the rotation %s is paused, so it starts no further domains", id))
+		list = append(list, newIssuef("rotation_paused", id, r.StagePauseStartedAt, "the rotation %s is paused, so it starts no further domains", id))
 	}
-	if r.NeedsRecord > 0 {
-		description := describeDomains(int(r.NeedsRecord), sample, func(d *state.Domain) bool { return isWaiting(d) && len(d.AwaitedRecords(d.Ring())) > 0 })
+	if r.NumAwaitingCustomerRecord > 0 {
+		description := describeDomains(int(r.NumAwaitingCustomerRecord), sample, func(d *state.Domain) bool { return isWaiting(d) && len(d.RecordsNeededForNextKey(d.Ring())) > 0 })
 		list = append(list, newIssuef("keys_need_records", id, r.StartedAt, "new keys wait for records that customers have to add, at %s. The old keys sign until then", description))
 	}
 	return list
@@ -387,27 +388,27 @@ func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.T
 	case last.LastBackupAt.IsZero():
 		// This also happens if the node that saved the backups is lost.
 		issue := newIssuef("backup", "", 0, "no running node knows of a backup")
-		if st.Settings().VerificationDisabled || st.StateCount(state.DomainVerified)+st.StateCount(state.DomainDegraded) == 0 {
+		if st.Settings().VerificationDisabled || st.DomainCountInState(state.DomainVerified)+st.DomainCountInState(state.DomainDegraded) == 0 {
 			issue.Urgency = api.UrgencyLater // no customer depends on the cluster yet
 		}
 		list = append(list, issue)
 	case now.Sub(last.LastBackupAt) >= maxBackupAge:
 		list = append(list, newIssuef("backup", "", last.LastBackupAt.Add(maxBackupAge).Unix(), "the last backup is from %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
-	case last.BackupKEKVersion < st.KEKVersion():
-		list = append(list, newIssuef("backup_key", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.BackupKEKVersion, st.KEKVersion()))
+	case last.OldestBackupKEKVersion < st.KEKVersion():
+		list = append(list, newIssuef("backup_key", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.OldestBackupKEKVersion, st.KEKVersion()))
 	}
 	return list
 }
 
-// maxInactiveMailServers limits the mail servers that are listed as issues.
-const maxInactiveMailServers = 5
+// maxInactiveMailServerIssues limits the mail servers that are listed as issues.
+const maxInactiveMailServerIssues = 5
 
 // mailServerIssues returns an issue for each of the platform's mail servers that has stopped
 // following key changes. It also returns an issue if domains need a mail server and none is known.
 func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (list []api.Issue) {
 	signers, unreachable := tr.listSigners(ctx)
 	for _, s := range signers {
-		if idle := tr.now().Unix() - s.LastSeenAt; s.Signer.Tenant == "" && s.SyncedAt != 0 && idle > signing.SignerTimeoutSeconds && len(list) < maxInactiveMailServers {
+		if idle := tr.now().Unix() - s.LastSeenAt; s.Signer.Tenant == "" && s.KeyChangesSyncedAt != 0 && idle > signing.SignerTimeoutSeconds && len(list) < maxInactiveMailServerIssues {
 			name := cmp.Or(s.Signer.Name, s.Signer.AddressString())
 			issue := newIssuef("mail_server_silent", name, s.LastSeenAt, "the mail server %s has not asked for changes of keys since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))
 			issue.Responsible = api.ResponsibleMailAdmin
@@ -417,7 +418,7 @@ func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (l
 	for p := range st.PlatformConfig().Pools() {
 		if p.Vendor == "" && p.DomainCount() > 0 && len(signers)+len(unreachable) == 0 {
 			urgency := api.UrgencyLater
-			if st.StateCount(state.DomainVerified) > 0 {
+			if st.DomainCountInState(state.DomainVerified) > 0 {
 				urgency = api.UrgencySoon
 			}
 			return append(list, api.Issue{Diagnosis: *request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md says how to connect one.", "No mail server has asked for keys in the last week."), Urgency: urgency})

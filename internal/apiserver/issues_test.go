@@ -25,7 +25,7 @@ func (env *testEnv) wantIssues(want ...string) {
 // the reporting node may itself be partitioned.
 func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 	node := func(id string, up bool, issues ...cluster.Issue) cluster.MemberStatus {
-		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Issues: issues}
+		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, ServingDNS: up, Issues: issues}
 	}
 	unreachable := func(id string) cluster.Issue {
 		return cluster.Issue{Code: "node_silent", Subject: id, Message: id + " does not answer"}
@@ -52,7 +52,7 @@ func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 // Platforms suspend spammers every day, but suspending most customers is probably a mistake.
 func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
 	env := newTestEnv(t)
-	for i := range 2 * apiserver.MinMassSuspension {
+	for i := range 2 * apiserver.MinMassSuspensionDomains {
 		env.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 	}
 	env.AddDelegatedDomain("globex", "send.globex.example")
@@ -76,7 +76,7 @@ func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
 }
 
 // An issue keeps its start time across requests until it is resolved.
-func TestIssueDatesFromFirstListing(t *testing.T) {
+func TestIssueKeepsStartTimeUntilResolved(t *testing.T) {
 	env := newTestEnv(t)
 	diskFull := []cluster.Issue{{Code: "disk", Message: "1 MiB free"}}
 	for range 2 {

@@ -19,40 +19,40 @@ import (
 	"authd/internal/leader"
 )
 
-// internalStrings are strings that only the platform's staff may see. They reveal its network, its
+// staffOnlyStrings are strings that only the platform's staff may see. They reveal its network, its
 // mail servers and its other customers.
-var internalStrings = []string{
+var staffOnlyStrings = []string{
 	"fra-1", "fra-2", "10.77.", "mx-inner", "rack 7", "/var/lib", "globex", "Globex", "mta-token",
 }
 
-// newLeakEnv returns an environment in which every component has a name from [internalStrings] and
-// reports a problem.
-func newLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) {
+// newInfoLeakEnv returns an environment in which every component has a name from [staffOnlyStrings]
+// and reports a problem.
+func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) {
 	env = newTestEnv(t, func(c *apiserver.Config) { c.NodeID = "fra-1" })
-	env.Members = []cluster.MemberStatus{{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, Serving: true}}
+	env.Members = []cluster.MemberStatus{{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, ServingDNS: true}}
 	for _, name := range []string{"disk", "leader", "fence"} {
 		env.NodeIssues = append(env.NodeIssues, cluster.Issue{Code: name, Message: "fra-2 at 10.77.0.2 has no room in /var/lib, and mx-inner waits"})
 	}
 	d = env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "send.globex.example")
-	env.Tokens["link"] = env.AddSetupLink(d.ID)
+	env.TokensByScope["link"] = env.AddSetupLink(d.ID)
 	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["10.77.0.53"]}`)
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", EnforcesFrom: true})
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", SignerEnforcesFromDomains: true})
 	rotation = servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`)).ID
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
 	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
 
-	server := keyusage.Signer{Token: "mta-token", Name: "mx-inner"}
-	byAddress := keyusage.Signer{Token: "mta-token", Address: netip.MustParseAddr("10.77.0.25")}
+	server := keyusage.Signer{TokenID: "mta-token", Name: "mx-inner"}
+	byAddress := keyusage.Signer{TokenID: "mta-token", Address: netip.MustParseAddr("10.77.0.25")}
 	env.KeyReports = map[uint32]keyusage.KeyReport{}
 	for _, k := range d.Keys {
 		env.PendingPropagations = append(env.PendingPropagations, leader.PropagationWait{Domain: state.ID{}, Key: k.ID, Node: "fra-2", Since: env.ClusterTime, Reason: "10.77.0.2: timeout"})
 		env.KeyReports[k.ID] = keyusage.KeyReport{UnreachableNodes: []string{"fra-2"}, LastDeliveryAt: env.ClusterTime, Signers: []keyusage.SignerFetch{{Signer: server, FetchedAt: env.ClusterTime}, {Signer: byAddress, FetchedAt: env.ClusterTime}}}
 	}
-	env.RotationSignersResult = keyusage.RotationSigners{At: env.Now, OnOldKeys: []keyusage.Signer{server, byAddress}, UnreportedNodes: []string{"fra-2"}}
+	env.RotationSignersResult = keyusage.RotationSigners{ScannedAt: env.Now, OnOldKeys: []keyusage.Signer{server, byAddress}, UnreportedNodes: []string{"fra-2"}}
 	env.SignerStatuses = []keyusage.SignerStatus{{Signer: server, SignerActivity: keyusage.SignerActivity{LastSeenAt: env.ClusterTime}}}
 	env.RevokedUses = []leader.RevokedKeyUse{{Signer: server, NumKeys: 3, Since: env.ClusterTime}}
 	env.SecondaryStates = []leader.SecondaryState{{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"}}
@@ -70,15 +70,17 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 		"none":    func(*testEnv) {},
 		"behind":  func(env *testEnv) { env.PropagationErr = internalErr },
 		"stopped": func(env *testEnv) { env.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrWritesStopped, internalErr) },
-		"newer":   func(env *testEnv) { env.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrStorageVersion, internalErr) },
+		"newer": func(env *testEnv) {
+			env.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrStorageVersionTooLow, internalErr)
+		},
 		"busy":    func(env *testEnv) { env.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrBusy, internalErr) },
 		"lost":    func(env *testEnv) { env.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrNotCommitted, internalErr) },
 		"unknown": func(env *testEnv) { env.ProposeErr = internalErr },
 	} {
 		t.Run(fault, func(t *testing.T) {
-			env, d, rotation := newLeakEnv(t)
+			env, d, rotation := newInfoLeakEnv(t)
 			inject(env)
-			calls := allRoutes()
+			calls := routeScopeCases()
 			patterns := make([]string, 0, len(calls))
 			for pattern := range calls {
 				patterns = append(patterns, pattern)
@@ -100,8 +102,8 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 						numOK++
 					}
 					text := resp.Body.String() + fmt.Sprint(resp.Header())
-					if i := slices.IndexFunc(internalStrings, func(word string) bool { return strings.Contains(text, word) }); i >= 0 {
-						t.Errorf("%s with scope %q: response %d leaks %q:\n%s", pattern, scope, resp.Code, internalStrings[i], resp.Body)
+					if i := slices.IndexFunc(staffOnlyStrings, func(word string) bool { return strings.Contains(text, word) }); i >= 0 {
+						t.Errorf("%s with scope %q: response %d leaks %q:\n%s", pattern, scope, resp.Code, staffOnlyStrings[i], resp.Body)
 					}
 				}
 			}

@@ -30,10 +30,13 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		state         api.MailState
 		code, message string
 	}{
-		"mail servers get the key":                          {func(env *testEnv) {}, api.MailReady, "", "Mail servers"},
-		"no mail server":                                    {func(env *testEnv) { env.SignerStatuses = nil }, api.MailFailed, "no_mail_server", "in the last week"},
-		"only another tenant's mail server":                 {func(env *testEnv) { env.SignerStatuses[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
-		"mail server stopped following changes":             {func(env *testEnv) { env.SignerStatuses[0].SyncedAt = env.ClusterTime; env.AdvanceTime(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
+		"mail servers get the key":          {func(env *testEnv) {}, api.MailReady, "", "Mail servers"},
+		"no mail server":                    {func(env *testEnv) { env.SignerStatuses = nil }, api.MailFailed, "no_mail_server", "in the last week"},
+		"only another tenant's mail server": {func(env *testEnv) { env.SignerStatuses[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
+		"mail server stopped following changes": {func(env *testEnv) {
+			env.SignerStatuses[0].KeyChangesSyncedAt = env.ClusterTime
+			env.AdvanceTime(time.Hour)
+		}, api.MailUnknown, "mail_servers_silent", "since"},
 		"mail server fetches keys on demand":                {func(env *testEnv) { env.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
 		"a vendor without a connector":                      {useSES, api.MailFailed, "no_connector", "no connector has reported"},
 		"connector has not reached the domain":              {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
@@ -72,11 +75,11 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		}, api.MailFailed, "vendor_account", "strike"},
 		"failed backup vendor with working mail server": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
-			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
+			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{TokenID: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
 		}, api.MailReady, "", "needs no mail vendor"},
 		"mail server fetches keys of a vendor pool": {func(env *testEnv) {
 			useSES(env)
-			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
+			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{TokenID: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
 		}, api.MailFailed, "no_connector", "no connector has reported"},
 		"all records just removed": {func(env *testEnv) {
 			env.DNS.CNAMEs = nil
@@ -92,7 +95,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		}, api.MailReady, "", ""},
 		"name servers unreachable": {func(env *testEnv) {
 			env.DNS.Err = errors.New("no answer")
-			env.LastCheck = leader.DNSCheckStatus{CheckedAt: env.ClusterTime, NextCheckAt: env.ClusterTime + 60, UnreachableSince: env.ClusterTime}
+			env.DefaultDNSCheck = leader.DNSCheckStatus{CheckedAt: env.ClusterTime, NextCheckAt: env.ClusterTime + 60, NameServersDownSince: env.ClusterTime}
 		}, api.MailUnknown, "dns_silent", "do not answer"},
 		"a suspended tenant": {func(env *testEnv) { env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`) }, api.MailFailed, "tenant_suspended", ""},
 	} {
@@ -121,12 +124,12 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 				t.Errorf("explanation = %s with problem %+v after steps %+v, want state %s and code %q", e.State, e.Problem, e.Steps, c.state, c.code)
 			}
 			b := newBrowser(env)
-			b.signIn(env.Tokens["admin"])
+			b.signIn(env.TokensByScope["admin"])
 			consolePage := b.open("GET", "/domains/"+d.ID, nil)
 			if p := got.Mail.Problem; p != nil && c.code != "tenant_suspended" && c.code != "dns_silent" {
-				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(consolePage.text, message) {
+				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(consolePage.mainText, message) {
 					// Cut off the timestamp, which the console formats differently.
-					t.Errorf("console page does not contain %q: %s", message, consolePage.text)
+					t.Errorf("console page does not contain %q: %s", message, consolePage.mainText)
 				}
 			}
 			if c.code == "tenant_suspended" {
@@ -170,7 +173,7 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 	env.AddSigningDomain("customer.example", api.ModeCNAME)
 	env.ReportVendorState("customer.example", "ses-eu", state.VendorReady, "")
 	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b.signIn(env.TokensByScope["admin"])
 	for _, c := range []struct {
 		problem, title, message string
 	}{
@@ -180,13 +183,13 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 		{"strike", "1 thing needs attention", "strike"},
 	} {
 		env.ReportVendorAccount("ses-eu", c.problem)
-		if p := b.open("GET", "/", nil); !strings.Contains(p.text, c.title) || !strings.Contains(p.text, "ses-eu 1 0 0") || !strings.Contains(p.text, c.message) {
-			t.Errorf("overview with problem %q = %s, want %q, the vendor's row and %q", c.problem, p.text, c.title, c.message)
+		if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, c.title) || !strings.Contains(p.mainText, "ses-eu 1 0 0") || !strings.Contains(p.mainText, c.message) {
+			t.Errorf("overview with problem %q = %s, want %q, the vendor's row and %q", c.problem, p.mainText, c.title, c.message)
 		}
 	}
 	env.AdvanceTime(time.Hour)
-	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "has been silent since") {
-		t.Errorf("overview after an hour without reports = %s, want the connector shown as silent", p.text)
+	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "has been silent since") {
+		t.Errorf("overview after an hour without reports = %s, want the connector shown as silent", p.mainText)
 	}
 }
 
@@ -197,7 +200,7 @@ func TestVendorAccountDetailsAreHiddenFromTenants(t *testing.T) {
 	env.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "")
 	env.MustApply(state.RecordVendorStatus{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountMissingPermission, Message: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
 	for scope, visible := range map[string]bool{"admin": true, "tenant:acme": false} {
-		resp := env.As(scope, "GET", "/v1/domains/customer.example", "")
+		resp := env.DoAs(scope, "GET", "/v1/domains/customer.example", "")
 		if m := servertest.Decode[api.Domain](env, resp).Mail; m.Problem == nil || m.Problem.Code != "vendor_account" || strings.Contains(resp.Body.String(), "123456789012") != visible {
 			t.Errorf("domain with scope %s = %s, want problem vendor_account and account ID visible = %t", scope, resp.Body, visible)
 		}

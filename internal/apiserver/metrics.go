@@ -33,10 +33,10 @@ var rejectionReasons = []string{
 // those of CoreDNS, so that its dashboards need only a different prefix. No label contains a
 // customer's name, because a million domains would create a million series.
 type metrics struct {
-	requests *prometheus.CounterVec
-	rejected *prometheus.CounterVec
-	registry *prometheus.Registry
-	handler  http.HandlerFunc
+	requests           *prometheus.CounterVec
+	rejectionsByReason *prometheus.CounterVec
+	registry           *prometheus.Registry
+	handler            http.HandlerFunc
 }
 
 // newMetrics returns the metrics of a node, including those of the extra collectors.
@@ -46,15 +46,15 @@ func newMetrics(c *Config, issues func() []api.Issue, extra ...prometheus.Collec
 			Name: "authd_api_requests_total", Help: "Requests to the API.",
 		}, []string{"route", "code"}),
 	}
-	m.rejected = prometheus.NewCounterVec(prometheus.CounterOpts{
+	m.rejectionsByReason = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "authd_api_refused_total", Help: "Connections closed and requests answered 429, by the limit that was exceeded.",
 	}, []string{"reason"})
 	for _, reason := range rejectionReasons {
 		// Create the series now, so that its first increment is visible as a change.
-		m.rejected.WithLabelValues(reason)
+		m.rejectionsByReason.WithLabelValues(reason)
 	}
 	r := prometheus.NewRegistry()
-	r.MustRegister(m.requests, m.rejected, &nodeCollector{*c, issues},
+	r.MustRegister(m.requests, m.rejectionsByReason, &nodeCollector{*c, issues},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	r.MustRegister(extra...)
 	m.registry = r

@@ -16,13 +16,13 @@ func rotationKindIndex(r *state.BulkRotation) int {
 	return 0
 }
 
-// remainingDomains returns the number of domains that r has yet to process in its current
+// numDomainsLeftInRotation returns the number of domains that r has yet to process in its current
 // direction, forward or rolling back.
-func remainingDomains(r *state.BulkRotation) uint64 {
+func numDomainsLeftInRotation(r *state.BulkRotation) uint64 {
 	if r.RollingBack && !r.ScanDone {
-		return uint64(max(r.Started, r.RolledBack+r.NotRolledBack) - r.RolledBack - r.NotRolledBack)
+		return uint64(max(r.NumDomainsStarted, r.RolledBack+r.NotRolledBack) - r.RolledBack - r.NotRolledBack)
 	}
-	return uint64(r.Outstanding())
+	return uint64(r.NumDomainsLeftToStart())
 }
 
 // addDomainStats adds the progress of bulk rotations and the number of domains in each state. It
@@ -37,7 +37,7 @@ func (sink metricSink) addDomainStats(st state.State) {
 			if r.State == state.RotationPaused {
 				count = &remaining[rotationKindIndex(r)][1]
 			}
-			*count += remainingDomains(r)
+			*count += numDomainsLeftInRotation(r)
 		}
 	}
 	rotations := newDesc("rotation_domains_left",
@@ -48,6 +48,6 @@ func (sink metricSink) addDomainStats(st state.State) {
 	}
 	domains := newDesc("domains", "Domains by state: what the customers' DNS shows.", "state")
 	for s := state.DomainPending; s <= state.DomainLost; s++ {
-		sink.addGauge(domains, float64(st.StateCount(s)), s.String())
+		sink.addGauge(domains, float64(st.DomainCountInState(s)), s.String())
 	}
 }

@@ -46,7 +46,7 @@ func TestMetricsTrackBulkRotationProgress(t *testing.T) {
 func TestTenantRotationDoesNotPageOperator(t *testing.T) {
 	env := newTestEnv(t)
 	env.ConfirmStandbys(env.AddDomain("acme", "a.example", api.ModeCNAME).ID)
-	resp := env.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
+	resp := env.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
 	if r := servertest.Decode[api.BulkRotation](env, resp); resp.Code != http.StatusAccepted || r.StartedByTenant != "acme" {
 		t.Errorf("POST /v1/rotations = %d %s, want 202, started by tenant acme", resp.Code, resp.Body)
 	}

@@ -5,11 +5,11 @@ import "authd/cluster"
 // addNodeStats adds the statistics of the node's log, disk, key generator, peer connections and
 // clock.
 func (sink metricSink) addNodeStats(s cluster.Stats) {
-	sink.addGauge(newDesc("log_tail_entries", "Entries after the last snapshot, replayed at startup."), float64(s.TailEntries))
-	sink.addGauge(newDesc("log_tail_bytes", "Size of these entries."), float64(s.TailBytes))
+	sink.addGauge(newDesc("log_tail_entries", "Entries after the last snapshot, replayed at startup."), float64(s.LogTailEntries))
+	sink.addGauge(newDesc("log_tail_bytes", "Size of these entries."), float64(s.LogTailBytes))
 	sink.addGauge(newDesc("disk_free_bytes", "Free space for the data directory."), float64(s.Disk.Free))
 	sink.addGauge(newDesc("disk_reserve_bytes", "Free space below which the node gives up leadership."), float64(s.Disk.Reserve))
-	sink.addGauge(newDesc("keys_ready", "RSA keys that can be taken without waiting."), float64(s.KeysReady))
+	sink.addGauge(newDesc("keys_ready", "RSA keys that can be taken without waiting."), float64(s.PregeneratedKeys))
 	sink.addCounter(newDesc("node_link_refused_total", "Connections and messages of other nodes that were turned away."), s.PeerRejections)
 	sink.addGauge(newDesc("clock_ahead_seconds", "How far this node's clock is ahead of the cluster's time, which moves with writes."), s.ClockOffset.Seconds())
 }

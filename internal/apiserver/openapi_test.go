@@ -17,7 +17,7 @@ import (
 	"authd/internal/webhook"
 )
 
-var update = flag.Bool("update", false, "rewrite the OpenAPI documents")
+var updateGolden = flag.Bool("update", false, "rewrite the OpenAPI documents")
 
 // The documents are generated from the handlers' types, and are committed so that API changes are
 // visible in review. After an intentional change, run:
@@ -26,7 +26,7 @@ var update = flag.Bool("update", false, "rewrite the OpenAPI documents")
 func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
 	for path, render := range newStubHandler(t).Routes().OpenAPIDocuments {
 		file := "../../api" + path
-		if *update {
+		if *updateGolden {
 			if err := os.WriteFile(file, render(), 0o644); err != nil {
 				t.Fatal(err)
 			}

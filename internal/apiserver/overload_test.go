@@ -22,8 +22,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// isIdle reports whether the semaphore's whole capacity is available.
-func isIdle(sem *fairqueue.Semaphore) bool { return sem.Available() == sem.Limit() }
+// isSemaphoreIdle reports whether the semaphore's whole capacity is available.
+func isSemaphoreIdle(sem *fairqueue.Semaphore) bool { return sem.Available() == sem.Limit() }
 
 // A tenant that floods the API, with any number of tokens, must not starve other tenants, and its
 // rejected requests must change nothing.
@@ -31,7 +31,7 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	env := newTestEnv(t)
 	// An unproven tenant gets half of what is not reserved for proven tenants and the platform.
 	const capacity, tenantQuota = 16, 2
-	env.Handler.Routes().AdmissionControl.Requests = fairqueue.NewSemaphore(capacity)
+	env.Handler.Routes().AdmissionControl.RequestSlots = fairqueue.NewSemaphore(capacity)
 	second := env.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
 	env.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
 	started := make(chan struct{})
@@ -55,24 +55,24 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 		<-started
 	}
 	for i := range tenantQuota {
-		secret := env.Tokens["tenant:acme"]
+		secret := env.TokensByScope["tenant:acme"]
 		if i%2 == 1 {
 			secret = second
 		}
 		startAdd(secret, "acme", fmt.Sprintf("a%d.customer.test", i))
 	}
-	before := env.Snapshot()
-	for _, secret := range []string{env.Tokens["tenant:acme"], second} {
+	before := env.EncodedState()
+	for _, secret := range []string{env.TokensByScope["tenant:acme"], second} {
 		resp := add(secret, "acme", "refused.customer.test")
 		if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "too_many" || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
 			t.Errorf("request beyond the tenant's quota = %d %s, want 429 too_many with Retry-After", resp.Code, resp.Body)
 		}
 	}
-	if !bytes.Equal(before, env.Snapshot()) {
+	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("a rejected write changed the state")
 	}
-	startAdd(env.Tokens["tenant:globex"], "globex", "g.customer.test")
-	startAdd(env.Tokens["admin"], "globex", "h.customer.test")
+	startAdd(env.TokensByScope["tenant:globex"], "globex", "g.customer.test")
+	startAdd(env.TokensByScope["admin"], "globex", "h.customer.test")
 	if resp := env.Do("GET", "/ready", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /ready during the flood = %d, want 200", resp.Code)
 	}
@@ -88,15 +88,15 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	if text := env.Do("GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_api_refused_total{reason="requests"} 2`) || !strings.Contains(text, `authd_api_refused_total{reason="queue"} 0`) {
 		t.Error("metrics do not show 2 rejections for reason requests and 0 for reason queue")
 	}
-	if admission := env.Handler.Routes().AdmissionControl; admission.Requests.Available() != capacity || !isIdle(admission.Bodies) {
-		t.Errorf("%d request slots and %d body bytes are free after the flood, want all", admission.Requests.Available(), admission.Bodies.Available())
+	if admission := env.Handler.Routes().AdmissionControl; admission.RequestSlots.Available() != capacity || !isSemaphoreIdle(admission.BodyBytes) {
+		t.Errorf("%d request slots and %d body bytes are free after the flood, want all", admission.RequestSlots.Available(), admission.BodyBytes.Available())
 	}
 }
 
 // The memory for request bodies is limited across all requests, with or without a Content-Length.
 func TestBodyBytesInFlightAreLimited(t *testing.T) {
 	env := newTestEnv(t)
-	env.Handler.Routes().AdmissionControl.Bodies = fairqueue.NewSemaphore(4 * api.MaxBodySize)
+	env.Handler.Routes().AdmissionControl.BodyBytes = fairqueue.NewSemaphore(4 * api.MaxBodySize)
 	started := make(chan struct{})
 	release := make(chan struct{})
 	env.OnPropose = func() { started <- struct{}{}; <-release }
@@ -109,7 +109,7 @@ func TestBodyBytesInFlightAreLimited(t *testing.T) {
 		if length < 0 {
 			r.ContentLength = -1
 		}
-		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 		return env.Send(r)
 	}
 	var wg sync.WaitGroup
@@ -144,12 +144,12 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 	post := func(id string, size int) servertest.Response {
 		body := fmt.Sprintf(`{"id":%q,"name":"x"}`, id)
 		r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(body+strings.Repeat(" ", max(0, size-len(body)))))
-		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 		return env.Send(r)
 	}
-	for range cap(env.Handler.Routes().AdmissionControl.Decoding) {
+	for range cap(env.Handler.Routes().AdmissionControl.DecodeSlots) {
 		// Occupy all decoding slots.
-		env.Handler.Routes().AdmissionControl.Decoding <- struct{}{}
+		env.Handler.Routes().AdmissionControl.DecodeSlots <- struct{}{}
 	}
 	large := make(chan int)
 	go func() { large <- post("large", 128<<10).Code }()
@@ -161,11 +161,11 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 		t.Errorf("large request finished with %d while all slots were in use, want it to wait", code)
 	case <-time.After(20 * time.Millisecond):
 	}
-	<-env.Handler.Routes().AdmissionControl.Decoding
+	<-env.Handler.Routes().AdmissionControl.DecodeSlots
 	if code := <-large; code != http.StatusCreated {
 		t.Errorf("large request after a slot was freed = %d, want 201", code)
 	}
-	if n := len(env.Handler.Routes().AdmissionControl.Decoding); n != cap(env.Handler.Routes().AdmissionControl.Decoding)-1 {
+	if n := len(env.Handler.Routes().AdmissionControl.DecodeSlots); n != cap(env.Handler.Routes().AdmissionControl.DecodeSlots)-1 {
 		t.Errorf("%d decoding slots are in use, want all but one", n)
 	}
 }
@@ -177,7 +177,7 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 	id := env.AddDomain("acme", "send.customer.example", api.ModeCNAME).ID
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["acme"]}`)
 	scanPaths := []string{"/v1/domains", "/v1/audit", "/v1/domains/" + id + "/timeline", "/v1/pools/dedicated"}
-	for range cap(env.Handler.Routes().AdmissionControl.Decoding) {
+	for range cap(env.Handler.Routes().AdmissionControl.DecodeSlots) {
 		// Occupy all scan slots, of which there are as many as decoding slots.
 		if err := env.Handler.ScanLimiter().Queue.Acquire(t.Context(), fairqueue.Flow{Bucket: "other"}, false); err != nil {
 			t.Fatal(err)
@@ -231,9 +231,9 @@ func TestSlowBodyTimesOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, addr := servertest.StartServer(t, listen.Config{Handler: handler})
-	before := env.Snapshot()
+	before := env.EncodedState()
 	c := servertest.Dial(t, addr)
-	fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{", env.Tokens["admin"])
+	fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{", env.TokensByScope["admin"])
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -254,10 +254,10 @@ func TestSlowBodyTimesOut(t *testing.T) {
 	}
 	c.Close()
 	<-done
-	if !bytes.Equal(before, env.Snapshot()) {
+	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("the timed-out request changed the state")
 	}
 	servertest.Eventually(t, "the request's slots to be released", func() bool {
-		return isIdle(handler.Routes().AdmissionControl.Requests) && isIdle(handler.Routes().AdmissionControl.Bodies)
+		return isSemaphoreIdle(handler.Routes().AdmissionControl.RequestSlots) && isSemaphoreIdle(handler.Routes().AdmissionControl.BodyBytes)
 	})
 }

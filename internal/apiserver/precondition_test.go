@@ -18,14 +18,14 @@ func (env *testEnv) doWithHeader(header, value, method, path, body string) serve
 	env.Helper()
 	r := servertest.NewRequest(method, path, body)
 	r.Header.Set("Content-Type", "application/json")
-	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 	r.Header.Set(header, value)
 	return env.Send(r)
 }
 
-// etaggedWrites maps a write operation on each resource that has an ETag to two valid request
-// bodies.
-func etaggedWrites(d api.Domain) map[string][2]string {
+// writeBodiesByETagRoute maps a write operation on each resource that has an ETag to two valid
+// request bodies.
+func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 	values := [2]string{`{"ttl":300,"values":["\"a\""]}`, `{"ttl":300,"values":["\"b\""]}`}
 	return map[string][2]string{
 		"PATCH /v1/pools/default":                         {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
@@ -43,7 +43,7 @@ func etaggedWrites(d api.Domain) map[string][2]string {
 // If two clients read the same version, the second one's write fails, and the first one's write is
 // preserved.
 func TestIfMatchPreventsLostUpdate(t *testing.T) {
-	for call, bodies := range etaggedWrites(api.Domain{ID: "TOKEN"}) {
+	for call, bodies := range writeBodiesByETagRoute(api.Domain{ID: "TOKEN"}) {
 		t.Run(call, func(t *testing.T) {
 			env := newTestEnv(t)
 			d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -56,14 +56,14 @@ func TestIfMatchPreventsLostUpdate(t *testing.T) {
 			if first.Code != http.StatusOK {
 				t.Fatalf("first write with the current ETag = %d %s, want 200", first.Code, first.Body)
 			}
-			before := env.Snapshot()
+			before := env.EncodedState()
 			if resp := env.doWithHeader("If-Match", etag, method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Code != "stale" || resp.Problem.Field != "If-Match" {
 				t.Errorf("second write with the stale ETag = %d %s, want 412 for If-Match", resp.Code, resp.Body)
 			}
 			if resp := env.doWithHeader("If-None-Match", "*", method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Field != "If-None-Match" {
 				t.Errorf("write with If-None-Match: * = %d %s, want 412 for If-None-Match", resp.Code, resp.Body)
 			}
-			if !bytes.Equal(before, env.Snapshot()) {
+			if !bytes.Equal(before, env.EncodedState()) {
 				t.Error("a rejected write changed the state")
 			}
 			newETag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
@@ -89,7 +89,7 @@ func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 	p, _ := env.State().PlatformConfig().Pool("default")
 	other := p.PoolSpec
 	other.DMARC = "v=DMARC1; p=none"
-	env.BeforeNextProposal = platform.PutPool{ID: "default", Spec: other}
+	env.CommandBeforeNextProposal = platform.PutPool{ID: "default", Spec: other}
 	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"spf":["ip4:192.0.2.1"]}`); resp.Code != http.StatusPreconditionFailed {
 		t.Errorf("PATCH after a concurrent write = %d %s, want 412", resp.Code, resp.Body)
 	}
@@ -104,7 +104,7 @@ func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 func TestResponseETagIgnoresLaterWrites(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	env.AfterNextProposal = func(id state.ID) state.Command {
+	env.CommandAfterNextProposal = func(id state.ID) state.Command {
 		return state.PatchDomain{ID: id, Labels: &map[string]string{"by": "another"}}
 	}
 	path := "/v1/domains/" + d.ID
@@ -163,7 +163,7 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 	env := newTestEnv(t)
 	const pool = "/v1/pools/default"
 	etag := env.MustDo(http.StatusOK, "GET", pool, "").Header().Get("ETag")
-	before := env.Snapshot()
+	before := env.EncodedState()
 	for name, c := range map[string]struct {
 		header, value, method, path string
 		status                      int
@@ -172,7 +172,7 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 		"one quote":                  {"If-Match", etag[:5], "PATCH", pool, 422},
 		"two without a comma":        {"If-Match", etag + " " + etag, "PATCH", pool, 422},
 		"blank value":                {"If-Match", " ", "PATCH", pool, 422},
-		"too many":                   {"If-Match", strings.Join(slices.Repeat([]string{etag}, state.MaxETags+1), ","), "PATCH", pool, 422},
+		"too many":                   {"If-Match", strings.Join(slices.Repeat([]string{etag}, state.MaxPreconditionETags+1), ","), "PATCH", pool, 422},
 		"weak":                       {"If-Match", "W/" + etag, "PATCH", pool, 412},
 		"foreign ETag format":        {"If-Match", `"33a64df5"`, "PATCH", pool, 412},
 		"If-None-Match with an ETag": {"If-None-Match", etag, "PATCH", pool, 501},
@@ -187,7 +187,7 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 			}
 		})
 	}
-	if !bytes.Equal(before, env.Snapshot()) {
+	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("a rejected request changed the state")
 	}
 	if resp := env.doWithHeader("If-None-Match", etag, "GET", pool, ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
@@ -199,7 +199,7 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 // earlier one.
 func TestConcurrentPoolCreationsAreMerged(t *testing.T) {
 	env := newTestEnv(t)
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: env.Tokens["admin"], Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
+	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: env.TokensByScope["admin"], Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 
 func TestDisablingVerificationRequiresLabMode(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(false)
+	env.SetDNSVerification(false)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`) // allowed, because it changes nothing
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)
@@ -33,18 +33,18 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	reasons := []string{}
 	env := newTestEnv(t, func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return reasons } })
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	if resp := env.As("", "GET", "/health", ""); resp.Code != http.StatusOK || servertest.Decode[api.Health](env, resp).Status != "ok" {
+	if resp := env.DoAs("", "GET", "/health", ""); resp.Code != http.StatusOK || servertest.Decode[api.Health](env, resp).Status != "ok" {
 		t.Errorf("GET /health = %d %s, want 200 ok", resp.Code, resp.Body)
 	}
-	if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
+	if resp := env.DoAs("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /ready = %d %s, want 200", resp.Code, resp.Body)
 	}
 	reasons = []string{"DNS listeners are not open"}
-	if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).Problems[0] != "dns" {
+	if resp := env.DoAs("read", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).Problems[0] != "dns" {
 		t.Errorf("GET /ready without DNS listeners = %d %s, want 503 with problem dns", resp.Code, resp.Body)
 	}
-	env.As("", "GET", "/v1/cluster", "")
-	metrics := env.As("metrics", "GET", "/metrics", "").Body.String()
+	env.DoAs("", "GET", "/v1/cluster", "")
+	metrics := env.DoAs("metrics", "GET", "/metrics", "").Body.String()
 	for _, line := range []string{
 		`authd_dns_requests_total{family="ipv4",proto="udp",type="TXT"} 3`, `authd_dns_responses_total{proto="udp",rcode="NOERROR"} 3`,
 		`authd_dns_rate_limited_total{limit="answer"} 1`,
@@ -58,7 +58,7 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	if strings.Contains(metrics, "customer.example") {
 		t.Error("metrics contain a customer's domain name")
 	}
-	if resp := env.As("", "GET", "/openapi.json", ""); resp.Code != http.StatusOK || resp.Body.String() != string(env.Handler.Routes().OpenAPIDocuments["/openapi.json"]()) {
+	if resp := env.DoAs("", "GET", "/openapi.json", ""); resp.Code != http.StatusOK || resp.Body.String() != string(env.Handler.Routes().OpenAPIDocuments["/openapi.json"]()) {
 		t.Errorf("GET /openapi.json = %d, want 200 with the generated document", resp.Code)
 	}
 }

@@ -58,9 +58,9 @@ func (z customerZones) add(apex, host, rrtype, value string) {
 	z[apex] = strings.Join(append(kept, host+" "+rrtype+" "+value), "\n")
 }
 
-// locate returns the zone in which a record for name belongs, and its relative name there. That is
-// the closest enclosing zone, after following any DNAME record.
-func (z customerZones) locate(name string) (apex, host string) {
+// zoneAndHostFor returns the zone in which a record for name belongs, and its relative name there.
+// That is the closest enclosing zone, after following any DNAME record.
+func (z customerZones) zoneAndHostFor(name string) (apex, host string) {
 	for suffix := name; suffix != ""; _, suffix, _ = strings.Cut(suffix, ".") {
 		text, ok := z[suffix]
 		if !ok {
@@ -69,7 +69,7 @@ func (z customerZones) locate(name string) (apex, host string) {
 		host = strings.TrimSuffix(name, "."+suffix)
 		for line := range strings.Lines(text) {
 			if f := strings.Fields(line); len(f) == 3 && f[1] == "DNAME" && strings.HasSuffix(host, "."+f[0]) {
-				return z.locate(strings.TrimSuffix(host, f[0]) + strings.TrimSuffix(f[2], "."))
+				return z.zoneAndHostFor(strings.TrimSuffix(host, f[0]) + strings.TrimSuffix(f[2], "."))
 			}
 		}
 		return suffix, host
@@ -113,9 +113,9 @@ func TestSetupInstructionsNameCorrectZone(t *testing.T) {
 // A setupCustomer is a customer who follows the instructions on the setup page.
 type setupCustomer struct {
 	*browser
-	dns                    customerZones
-	id, link, domain, mode string
-	language               string
+	dns                               customerZones
+	domainID, setupLink, domain, mode string
+	language                          string
 }
 
 func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language string) *setupCustomer {
@@ -126,25 +126,25 @@ func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language 
 		t.Fatal(err)
 	}
 	env := newTestEnv(t, func(c *apiserver.Config) { c.CustomerDNS = prober })
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	c := &setupCustomer{browser: newBrowser(env), dns: zones, domain: domain, mode: mode, language: language}
 	added := servertest.Decode[api.AddedDomain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":%q,"mode":%q}`, domain, mode)))
 	env.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	c.id, c.link = added.ID, env.AddSetupLink(added.ID)
-	env.Tokens["link"] = c.link
+	c.domainID, c.setupLink = added.ID, env.AddSetupLink(added.ID)
+	env.TokensByScope["link"] = c.setupLink
 	// Omit the DKIM records, because only a DNS check reveals whether a third party serves their
 	// names.
 	isDKIM := func(r api.Record) bool { return r.Purpose == api.PurposeDKIM }
-	c.checkPlacement("creation response", slices.DeleteFunc(slices.Clone(added.Records), isDKIM), "")
+	c.checkRecordPlacement("creation response", slices.DeleteFunc(slices.Clone(added.Records), isDKIM), "")
 	return c
 }
 
-// checkPlacement checks the zone and host of each record that a view shows against the customer's
-// DNS. If zoneName is not empty, it must be the zone of the last record.
-func (c *setupCustomer) checkPlacement(view string, records []api.Record, zoneName string) {
+// checkRecordPlacement checks the zone and host of each record that a view shows against the
+// customer's DNS. If zoneName is not empty, it must be the zone of the last record.
+func (c *setupCustomer) checkRecordPlacement(view string, records []api.Record, zoneName string) {
 	c.Helper()
 	for _, r := range records {
-		apex, host := c.dns.locate(r.Name)
+		apex, host := c.dns.zoneAndHostFor(r.Name)
 		if r.Status == api.RecordFound && r.Purpose == api.PurposeDKIM {
 			// The customer does not need to add it again.
 			continue
@@ -156,7 +156,7 @@ func (c *setupCustomer) checkPlacement(view string, records []api.Record, zoneNa
 			c.Errorf("%s: advice = %q, want it to name the host %s", view, r.Advice, host)
 		}
 	}
-	if apex, _ := c.dns.locate(records[len(records)-1].Name); zoneName != "" && zoneName != apex {
+	if apex, _ := c.dns.zoneAndHostFor(records[len(records)-1].Name); zoneName != "" && zoneName != apex {
 		c.Errorf("%s: zone = %s, want %s", view, zoneName, apex)
 	}
 }
@@ -166,16 +166,16 @@ func (c *setupCustomer) checkPlacement(view string, records []api.Record, zoneNa
 func (c *setupCustomer) checkAllViews() api.Setup {
 	c.Helper()
 	s := c.testEnv.GetSetup()
-	c.checkPlacement("setup page", s.Domain.Records, s.Zone)
-	d := servertest.Decode[api.Domain](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.id, ""))
-	c.checkPlacement("domain", d.Records, "")
+	c.checkRecordPlacement("setup page", s.Domain.Records, s.Zone)
+	d := servertest.Decode[api.Domain](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID, ""))
+	c.checkRecordPlacement("domain", d.Records, "")
 	preflight := servertest.Decode[api.Preflight](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
-	c.checkPlacement("preflight", d.Records, preflight.Zone)
-	if o := c.GetOneClick(d); strings.Contains(o.Detail, "another company") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupDone {
+	c.checkRecordPlacement("preflight", d.Records, preflight.Zone)
+	if o := c.GetOneClickSetup(d); strings.Contains(o.Detail, "another company") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupDone {
 		c.Errorf("one-click setup = %+v, want it to mention another company if and only if records are in another zone", o)
 	}
 	for _, format := range api.SnippetFormats {
-		text := servertest.Decode[api.Snippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.id+"/snippet?format="+format, "")).Text
+		text := servertest.Decode[api.Snippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID+"/snippet?format="+format, "")).Text
 		if !strings.Contains(text, s.Zone) {
 			c.Errorf("snippet in format %s does not name the zone %s:\n%s", format, s.Zone, text)
 		}
@@ -196,19 +196,19 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 	for range maxAttempts {
 		time.Sleep(time.Minute)
 		c.SetTime(c.Now.Add(time.Minute))
-		page := c.open("POST", "/s/"+c.link+"/check?language="+c.language, nil)
+		page := c.open("POST", "/s/"+c.setupLink+"/check?language="+c.language, nil)
 		s := c.checkAllViews()
 		if s.Domain.SetupDone {
 			return
 		}
 		rows := page.copyableRecords()
 		if len(rows) != len(s.Domain.Records) {
-			c.Fatalf("page has %d records to copy, want %d:\n%s", len(rows), len(s.Domain.Records), page.text)
+			c.Fatalf("page has %d records to copy, want %d:\n%s", len(rows), len(s.Domain.Records), page.mainText)
 		}
 		for i, r := range rows {
 			zoneName := s.Domain.Records[i].Zone
-			if !strings.Contains(page.text, zoneName) {
-				c.Errorf("page does not show that %s belongs in zone %s:\n%s", r[0], zoneName, page.text)
+			if !strings.Contains(page.mainText, zoneName) {
+				c.Errorf("page does not show that %s belongs in zone %s:\n%s", r[0], zoneName, page.mainText)
 			}
 			if proxied {
 				c.dns.add(zoneName, r[0], "A", "192.0.2.91")
@@ -218,8 +218,8 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 		}
 		proxied = false
 	}
-	page := c.open("GET", "/s/"+c.link+"?language="+c.language, nil)
-	c.Errorf("setup is incomplete after following the instructions; the page shows:\n%s", page.text)
+	page := c.open("GET", "/s/"+c.setupLink+"?language="+c.language, nil)
+	c.Errorf("setup is incomplete after following the instructions; the page shows:\n%s", page.mainText)
 }
 
 // copyableRecords returns the name and value of each record in the page's table.

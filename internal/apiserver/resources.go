@@ -18,24 +18,24 @@ import (
 	"authd/internal/webhook"
 )
 
-// A resource is a group of related API operations. Its fields are its dependencies: a
+// A routeGroup is a group of related API operations. Its fields are its dependencies: a
 // [request.Writer] if it changes the state, a [request.ScanLimiter] if it serves long lists, and
 // other resources.
-type resource interface {
+type routeGroup interface {
 	Register(routes *request.Routes)
 }
 
-// newResources creates all resources of the API.
-func (h *Handler) newResources(c *Config) ([]resource, error) {
-	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, Warnings: platform.NewPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
+// newRouteGroups creates all resources of the API.
+func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
+	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, DescribeBreakage: platform.IntroducedPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
 	signing := &signing.API{
 		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, KeyUsage: c.KeyUsage, CustomerDNS: c.CustomerDNS, Now: c.Now, Shutdown: h.streamsDone,
 		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
-		RevokedKeyUses: c.Leader.RevokedKeyUses, LastCaughtUp: c.Replica.LastCaughtUp, CheckUpToDate: h.issues.checkUpToDate, GenerateInitialKeys: (&domains.AddDomainBuilder{Keyring: c.Keyring}).Build,
+		RevokedKeyUses: c.Leader.RevokedKeyUses, LastCaughtUp: c.Replica.LastCaughtUp, CheckUpToDate: h.issueTracker.checkUpToDate, GenerateInitialKeys: (&domains.AddDomainBuilder{Keyring: c.Keyring}).Build,
 	}
 	h.domains = domains.New(domains.Config{
 		Writer: w, ScanLimiter: h.scanLimiter, RateLimiter: h.rateLimiter, Replica: c.Replica, Keyring: c.Keyring, KeyUsage: c.KeyUsage, Leader: c.Leader,
-		Prober: c.CustomerDNS, Signing: signing, Catalog: c.Catalog, Now: c.Now, ConfirmTimeout: c.ConfirmTimeout, DiagnoseUnresolvable: h.issues.diagnoseUnreachableZones,
+		Prober: c.CustomerDNS, Signing: signing, Catalog: c.Catalog, Now: c.Now, StandbyConfirmTimeout: c.StandbyConfirmTimeout, DiagnoseUnresolvable: h.issueTracker.diagnoseUnreachableZones,
 		NewSetupLink: func(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
 			return h.setup.NewSetupLink(ctx, st, d, expiresAt, language)
 		},
@@ -45,26 +45,26 @@ func (h *Handler) newResources(c *Config) ([]resource, error) {
 	if h.setup, err = setup.New(setup.Config{Domains: h.domains, RateLimiter: h.rateLimiter, Keyring: c.Keyring, AllowedNetworks: c.AllowedNetworks, Catalog: c.Catalog, Now: c.Now}); err != nil {
 		return nil, err
 	}
-	h.reports = reports.New(w, h.domains.DNSChecker().LookupTXTAs, h.rateLimiter, c.SaveReport, c.Now)
-	h.metrics.registry.MustRegister(h.reports.ResultCounter)
-	return append([]resource{
+	h.dmarcReports = reports.New(w, h.domains.DNSChecker().LookupTXTChargedTo, h.rateLimiter, c.SaveDMARCReport, c.Now)
+	h.metrics.registry.MustRegister(h.dmarcReports.ResultCounter)
+	return append([]routeGroup{
 		h.domains, h.setup, signing,
-		h.reports,
+		h.dmarcReports,
 		&platform.API{Writer: w, ScanLimiter: h.scanLimiter, Leader: c.Leader, Secrets: c.Keyring, CustomerDNS: c.CustomerDNS, Catalog: c.Catalog, CanDisableVerification: c.LabMode},
-	}, h.newOperatorResources(c, w)...), nil
+	}, h.newOperatorRouteGroups(c, w)...), nil
 }
 
-// newOperatorResources creates the resources for events, access tokens and the cluster itself.
-func (h *Handler) newOperatorResources(c *Config, w *request.Writer) []resource {
-	return []resource{
+// newOperatorRouteGroups creates the resources for events, access tokens and the cluster itself.
+func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGroup {
+	return []routeGroup{
 		&events.API{
-			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.rateLimiter, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentDeliveryAttempts,
-			Authenticate: h.identify, StreamSlots: h.streamSlots, HeartbeatInterval: c.HeartbeatInterval, Done: h.streamsDone,
+			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.rateLimiter, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
+			Authenticate: h.identify, StreamSlots: h.eventStreamSlots, HeartbeatInterval: c.StreamHeartbeatInterval, Shutdown: h.streamsDone,
 		},
-		&tokens.API{Writer: w, Now: c.Now, Vendors: state.VendorsWithKeys(), OnAdminCreated: h.tokenMetrics.adminsCreated.Inc},
-		h.health, h.issues, h.metrics,
+		&tokens.API{Writer: w, Now: c.Now, VendorsWithScope: state.VendorsWithOwnKeys(), OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc},
+		h.health, h.issueTracker, h.metrics,
 		&nodes.API{
-			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotSlots: h.snapshotSlots,
+			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotDownloadSlots: h.snapshotDownloadSlots,
 			NodeID: c.NodeID, Now: c.Now,
 		},
 	}

@@ -13,7 +13,7 @@ import (
 	"authd/keys"
 )
 
-func TestRollbackWithinWindow(t *testing.T) {
+func TestKeyRollbackWithinWindow(t *testing.T) {
 	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		t.Run(string(mode), func(t *testing.T) {
 			env := newTestEnv(t)
@@ -28,9 +28,9 @@ func TestRollbackWithinWindow(t *testing.T) {
 			if got[api.KeyActive][0] != old || got[api.KeyRetired][0] != next || !slices.Equal(rolledBack.ActiveSelectors, []string{old}) || !slices.Equal(rolledBack.PreviousSelectors, []string{next}) {
 				t.Fatalf("after rollback: stages %v, active %v, previous %v; want active %s and previous %s", got, rolledBack.ActiveSelectors, rolledBack.PreviousSelectors, old, next)
 			}
-			before := env.Snapshot()
+			before := env.EncodedState()
 			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
-			if string(before) != string(env.Snapshot()) {
+			if string(before) != string(env.EncodedState()) {
 				t.Error("repeating the rollback changed the state")
 			}
 			if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"back":true}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "nothing to go back to") {
@@ -43,7 +43,7 @@ func TestRollbackWithinWindow(t *testing.T) {
 // A compromised key store revokes the standby key, and the response states when the next key will
 // sign. With fixed slots, the old record must first expire from caches.
 func TestStoreCompromiseRevokesStandbyKey(t *testing.T) {
-	for mode, wait := range map[api.DomainMode]int64{api.ModeDelegated: keys.UniquePublishInterval, api.ModeCNAME: keys.TTLShort + keys.TTLOverrunMargin} {
+	for mode, wait := range map[api.DomainMode]int64{api.ModeDelegated: keys.UniqueSelectorPublishInterval, api.ModeCNAME: keys.TTLShort + keys.TTLOverrunMargin} {
 		t.Run(string(mode), func(t *testing.T) {
 			env := newTestEnv(t)
 			d := env.AddDomain("acme", "send.customer.example", mode)
@@ -123,9 +123,9 @@ func TestStoreCompromiseCoversAllAlgorithms(t *testing.T) {
 	if strings.Join(e.Old, " ") != "k1 k-ed1" || strings.Join(e.Revoked, " ") != "k2 k-ed2" {
 		t.Errorf("emergency = %+v, want old keys k1 and k-ed1, and revoked keys k2 and k-ed2", e)
 	}
-	before := env.Snapshot()
+	before := env.EncodedState()
 	env.EmergencyRotate(d.ID, body)
-	if string(before) != string(env.Snapshot()) {
+	if string(before) != string(env.EncodedState()) {
 		t.Error("repeating the emergency changed the state")
 	}
 }
@@ -140,7 +140,7 @@ func TestStoreCompromiseCoversConcurrentlyActivatedKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	env.BeforeNextProposal = state.RotateKeys{Domain: id, To: state.RotateToNext}
+	env.CommandBeforeNextProposal = state.RotateKeys{Domain: id, To: state.RotateToNext}
 	e := env.EmergencyRotate(d.ID, `{"emergency":true,"compromised":"store","old":"revoke","reason":"a backup was public"}`).Emergency
 	if strings.Join(e.Active, " ") != "k2" || strings.Join(e.Old, " ") != "k2" || e.WaitsFor == "" {
 		t.Errorf("emergency = %+v, want k2 both active and compromised, and a pending switch", e)
@@ -164,7 +164,7 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 	revoked := env.AddDomain("acme", "revoked.example", api.ModeCNAME)
 	env.ConfirmStandbys(revoked.ID)
 	env.EmergencyRotate(revoked.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
-	before := env.Snapshot()
+	before := env.EncodedState()
 	for name, c := range map[string]struct {
 		path, body     string
 		code           int
@@ -199,7 +199,7 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 	if resp := env.Do("PATCH", "/v1/pools/fast", pool); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "at least") {
 		t.Errorf("pool with a period below the minimum = %d %s, want 422", resp.Code, resp.Body)
 	}
-	if string(before) != string(env.Snapshot()) {
+	if string(before) != string(env.EncodedState()) {
 		t.Error("a rejected request changed the state")
 	}
 	id, _ := state.ParseID(suspended.ID)
@@ -217,14 +217,14 @@ func TestEmergencyWithoutStandbyIsAccepted(t *testing.T) {
 	env.ConfirmStandbys(d.ID)
 	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
 	e := env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked again"}`).Emergency
-	if !strings.Contains(e.WaitsFor, "published first") || e.ExpectedAt == nil || e.ExpectedAt.Unix() != env.ClusterTime+keys.UniquePublishInterval {
+	if !strings.Contains(e.WaitsFor, "published first") || e.ExpectedAt == nil || e.ExpectedAt.Unix() != env.ClusterTime+keys.UniqueSelectorPublishInterval {
 		t.Errorf("emergency = %+v, want it to wait for a new key to be published, with an expected time", e)
 	}
 }
 
 // The domain's last key was revoked while it was scheduled for deletion, and the records of the
 // other slots are still cached. The rejected restore must state when a slot becomes free.
-func TestRestoreWithoutFreeSlotReportsReadyTime(t *testing.T) {
+func TestRestoredDomainWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.ConfirmStandbys(d.ID)

@@ -20,7 +20,7 @@ func (h *Handler) SessionEnded(session [32]byte) bool {
 func (h *Handler) EndSession(ctx context.Context, session [32]byte, expiresAt time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, request.ProposeTimeout)
 	defer cancel()
-	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalActorID}, accounts.EndSession{Session: accounts.EndedSession{Hash: session, ExpiresAt: expiresAt.Unix()}})
+	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalActorID}, accounts.EndSession{Session: accounts.EndedSession{CookieHash: session, ExpiresAt: expiresAt.Unix()}})
 	if err != nil {
 		return request.FromProposeError(err)
 	}

@@ -14,7 +14,7 @@ func TestTenantDomainQuota(t *testing.T) {
 	env := newTestEnv(t)
 	add := func(scope string, n int) servertest.Response {
 		env.Helper()
-		return env.As(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer%d.example","mode":"cname"}`, n))
+		return env.DoAs(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer%d.example","mode":"cname"}`, n))
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme?reason=a+test", `{"max_domains":1}`)); tenant.MaxDomains != 1 || tenant.Domains != 0 {
 		t.Errorf("tenant = %+v, want MaxDomains 1 and no domains", tenant)
@@ -22,13 +22,13 @@ func TestTenantDomainQuota(t *testing.T) {
 	if resp := add("tenant:acme", 1); resp.Code != http.StatusCreated {
 		t.Fatalf("add first domain = %d %s, want 201", resp.Code, resp.Body)
 	}
-	idsBefore := env.NumIDs
+	idsBefore := env.NumGeneratedIDs
 	resp := add("tenant:acme", 2)
 	if p := resp.Problem; resp.Code != http.StatusConflict || p.Code != "conflict" || p.Field != "tenant" ||
 		!strings.Contains(p.Detail, `tenant "acme" has 1 domains, at most 1`) || !strings.Contains(p.Detail, "ask the operator") {
 		t.Errorf("add domain beyond the quota = %d %+v, want 409 that explains the quota", resp.Code, p)
 	}
-	if env.NumIDs != idsBefore {
+	if env.NumGeneratedIDs != idsBefore {
 		t.Error("keys were generated for a domain beyond the quota")
 	}
 	if resp := add("admin", 2); resp.Code != http.StatusCreated {
@@ -43,7 +43,7 @@ func TestTenantDomainQuota(t *testing.T) {
 	if resp := add("tenant:acme", 4); resp.Code != http.StatusCreated {
 		t.Errorf("add domain after raising the quota = %d %s, want 201", resp.Code, resp.Body)
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.As("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.Domains != 4 || tenant.MaxDomains != 4 {
+	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.Domains != 4 || tenant.MaxDomains != 4 {
 		t.Errorf("tenant = %+v, want 4 of 4 domains", tenant)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{}`)); tenant.MaxDomains != 4 {
@@ -65,20 +65,20 @@ func TestTenantByteQuota(t *testing.T) {
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":1000}`)); tenant.MaxBytes != 1000 || tenant.Bytes != 0 || tenant.MaxDomains != 1100 {
 		t.Errorf("tenant = %+v, want MaxBytes 1000, Bytes 0 and MaxDomains 1100", tenant)
 	}
-	resp := env.As("tenant:acme", "PUT", www, text)
+	resp := env.DoAs("tenant:acme", "PUT", www, text)
 	if p := resp.Problem; resp.Code != http.StatusConflict || p.Code != "conflict" || p.Field != "tenant" || !strings.Contains(p.Detail, "at most 1000") {
 		t.Errorf("PUT beyond the quota = %d %+v, want 409 that explains the quota", resp.Code, p)
 	}
-	if resp := env.As("admin", "PUT", www, text); resp.Code != http.StatusOK {
+	if resp := env.DoAs("admin", "PUT", www, text); resp.Code != http.StatusOK {
 		t.Errorf("PUT beyond the quota as admin = %d %s, want 200", resp.Code, resp.Body)
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.As("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.Bytes < 9000 || tenant.MaxBytes != 1000 {
+	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.Bytes < 9000 || tenant.MaxBytes != 1000 {
 		t.Errorf("tenant = %+v, want at least 9000 bytes used and MaxBytes 1000", tenant)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":0}`)); tenant.MaxBytes != 1845493 {
 		t.Errorf("tenant after resetting max_bytes = %+v, want the default of 1845493", tenant)
 	}
-	if resp := env.As("tenant:acme", "PUT", www, strings.Replace(text, "x", "y", 1)); resp.Code != http.StatusOK {
+	if resp := env.DoAs("tenant:acme", "PUT", www, strings.Replace(text, "x", "y", 1)); resp.Code != http.StatusOK {
 		t.Errorf("PUT after raising the quota = %d %s, want 200", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_bytes":1073741825}`)

@@ -15,30 +15,30 @@ import (
 // These are the values of the reason label for requests that are rejected because of their token.
 // The log gives the details.
 const (
-	authReasonNoToken  = "no_token"  // the request had no token
-	authReasonBadToken = "bad_token" // unknown, expired, or used from a forbidden address
-	authReasonScope    = "scope"     // valid, but its scope does not allow the operation
+	authReasonNoToken    = "no_token"  // the request had no token
+	authReasonBadToken   = "bad_token" // unknown, expired, or used from a forbidden address
+	authReasonWrongScope = "scope"     // valid, but its scope does not allow the operation
 )
 
 // tokenMetrics counts the security-relevant uses of access tokens.
 type tokenMetrics struct {
-	rejected      *prometheus.CounterVec
-	adminsCreated prometheus.Counter
-	logLimiter    cluster.LogLimiter
+	authFailures       *prometheus.CounterVec
+	adminTokensCreated prometheus.Counter
+	logLimiter         cluster.LogLimiter
 }
 
 func newTokenMetrics() *tokenMetrics {
 	m := &tokenMetrics{
-		rejected: prometheus.NewCounterVec(prometheus.CounterOpts{
+		authFailures: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "authd_api_logins_refused_total", Help: "Requests refused for their token.",
 		}, []string{"reason"}),
-		adminsCreated: prometheus.NewCounter(prometheus.CounterOpts{
+		adminTokensCreated: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "authd_api_admin_tokens_made_total", Help: "Admin tokens made through this node.",
 		}),
 	}
-	for _, reason := range []string{authReasonNoToken, authReasonBadToken, authReasonScope} {
+	for _, reason := range []string{authReasonNoToken, authReasonBadToken, authReasonWrongScope} {
 		// Create the series now, so that its first increment is visible as a change.
-		m.rejected.WithLabelValues(reason)
+		m.authFailures.WithLabelValues(reason)
 	}
 	return m
 }
@@ -47,7 +47,7 @@ func newTokenMetrics() *tokenMetrics {
 func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 	token := request.BearerToken(r)
 	if token == "" {
-		h.tokenMetrics.rejected.WithLabelValues(authReasonNoToken).Inc()
+		h.tokenMetrics.authFailures.WithLabelValues(authReasonNoToken).Inc()
 		return
 	}
 	detail, tokenID := "there is no such token", ""
@@ -62,7 +62,7 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 		}
 	}
 	source := request.ClientAddress(r).String()
-	if request.IsLocal(r) {
+	if request.IsFromUnixSocket(r) {
 		source = request.LocalActorID
 	}
 	h.recordAuthFailure(authReasonBadToken, detail, tokenID, source)
@@ -71,7 +71,7 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 // recordAuthFailure counts a rejected request. It logs at most one per minute for each combination
 // of source address, detail and token.
 func (h *Handler) recordAuthFailure(reason, detail, tokenID, source string) {
-	h.tokenMetrics.rejected.WithLabelValues(reason).Inc()
+	h.tokenMetrics.authFailures.WithLabelValues(reason).Inc()
 	if suppressed, ok := h.tokenMetrics.logLimiter.Allow(source + " " + detail + " " + tokenID); ok {
 		h.logger.Warn("request rejected because of its token", "why", detail, "token", tokenID, "from", source, "unsaid", suppressed)
 	}

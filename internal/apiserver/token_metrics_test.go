@@ -16,9 +16,9 @@ import (
 // attacker whether the token is valid elsewhere.
 func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 	env := newTestEnv(t)
-	valid := env.Tokens["signer"]
+	valid := env.TokensByScope["signer"]
 	expired := env.AddToken(accounts.AccessToken{Scope: "read", ExpiresAt: env.ClusterTime + 60})
-	elsewhere := env.AddToken(accounts.AccessToken{Scope: "read", Subnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
+	elsewhere := env.AddToken(accounts.AccessToken{Scope: "read", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
 	env.SetTime(env.Now.Add(3600 * 1e9))
 	for _, token := range []string{"", "authd_unknown", expired, elsewhere, valid} {
 		r := httptest.NewRequest("GET", "/v1/cluster", nil)
@@ -29,7 +29,7 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 			t.Errorf("GET /v1/cluster = %d %s, want 401 or 403", resp.Code, resp.Body)
 		}
 	}
-	for reason, n := range map[string]int{apiserver.AuthReasonNoToken: 1, apiserver.AuthReasonBadToken: 3, apiserver.AuthReasonScope: 1} {
+	for reason, n := range map[string]int{apiserver.AuthReasonNoToken: 1, apiserver.AuthReasonBadToken: 3, apiserver.AuthReasonWrongScope: 1} {
 		if line := fmt.Sprintf("authd_api_logins_refused_total{reason=%q} %d", reason, n); !env.HasMetric(line) {
 			t.Errorf("metrics do not contain %s", line)
 		}
@@ -50,7 +50,7 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 // An attacker who tries millions of tokens must not be able to flood the log or the metrics.
 func TestTokenGuessingDoesNotFloodLogOrMetrics(t *testing.T) {
 	env := newTestEnv(t)
-	series := strings.Count(env.As("metrics", "GET", "/metrics", "").Body.String(), "\n")
+	series := strings.Count(env.DoAs("metrics", "GET", "/metrics", "").Body.String(), "\n")
 	before := env.LogBuffer.Len()
 	for i := range 3000 {
 		r := httptest.NewRequest("GET", "/v1/cluster", nil)
@@ -62,7 +62,7 @@ func TestTokenGuessingDoesNotFloodLogOrMetrics(t *testing.T) {
 		t.Errorf("log has %d new lines, want 1 to 300", lines)
 	}
 	// The first rejection on a route adds a series, regardless of the client.
-	if added := strings.Count(env.As("metrics", "GET", "/metrics", "").Body.String(), "\n") - series; added > 40 {
+	if added := strings.Count(env.DoAs("metrics", "GET", "/metrics", "").Body.String(), "\n") - series; added > 40 {
 		t.Errorf("metrics have %d new lines, want at most 40", added)
 	}
 }
@@ -74,7 +74,7 @@ func TestCreatedAdminTokensAreCounted(t *testing.T) {
 	}
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin"}`)
-	if resp := env.As("read", "POST", "/v1/tokens", `{"scope":"admin"}`); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("read", "POST", "/v1/tokens", `{"scope":"admin"}`); resp.Code != http.StatusForbidden {
 		t.Errorf("create admin token with scope read = %d, want 403", resp.Code)
 	}
 	if !env.HasMetric("authd_api_admin_tokens_made_total 1") {

@@ -48,11 +48,11 @@ func TestEveryFieldChangeCanBeUndone(t *testing.T) {
 		if strings.HasPrefix(c.path, "/v1/domains/") || strings.HasPrefix(c.path, "/v1/tenants/") {
 			continue // see TestOnlyAdminRoutesRecordUndo
 		}
-		env, expandPath := newFieldEnv(t)
+		env, expandPath := newPatchableResourcesEnv(t)
 		path := expandPath(c.path)
 		get := func() string { return env.getWithoutSerials(path) }
 		send := func(body string) servertest.Response {
-			return env.Do(c.method, path, env.withAddresses(c.method, path, body))
+			return env.Do(c.method, path, env.withServerAddresses(c.method, path, body))
 		}
 		initial, before := env.CurrentState, get()
 		for _, req := range env.singleFieldChanges(c.path, c.body, send, get) {
@@ -68,7 +68,7 @@ func TestEveryFieldChangeCanBeUndone(t *testing.T) {
 
 // Additions, removals, state switches and record changes can be undone too.
 func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
-	env, _ := newFieldEnv(t)
+	env, _ := newPatchableResourcesEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"values":["192.0.2.25"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/unused", `{"spf":["ip4:192.0.2.7"],"labels":{"a":"b"}}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`)
@@ -89,7 +89,7 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	} {
 		before := env.getWithoutSerials(c.readPath)
 		r := servertest.NewRequest(c.method, c.path, c.body)
-		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 		if resp := env.Send(r); resp.Code >= 300 || env.getWithoutSerials(c.readPath) == before {
 			t.Errorf("%s %s = %d %s, want a successful change", c.method, c.path, resp.Code, resp.Body)
 			continue
@@ -102,8 +102,8 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 }
 
 // An admin replays an undo request with full rights, so a route that another scope can call must
-// never record one, regardless of the caller. [allRoutes] lists every route, so new routes are
-// covered.
+// never record one, regardless of the caller. [routeScopeCases] lists every route, so new routes
+// are covered.
 func TestOnlyAdminRoutesRecordUndo(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -116,8 +116,8 @@ func TestOnlyAdminRoutesRecordUndo(t *testing.T) {
 	}
 	initial, numEvents := env.CurrentState, 0
 	last, _ := env.State().AuditLog().Head()
-	for pattern, c := range allRoutes() {
-		if c.scopes == "" || strings.HasPrefix(pattern, "GET ") {
+	for pattern, c := range routeScopeCases() {
+		if c.permittedScopes == "" || strings.HasPrefix(pattern, "GET ") {
 			continue
 		}
 		method, path, body := c.buildRequest(pattern, d, rotation.ID)
@@ -143,11 +143,11 @@ func TestUndoCannotPublishInAnotherTenantsDomain(t *testing.T) {
 	const records = "/v1/domains/send.bank.example/records"
 	env := newTestEnv(t)
 	victim := env.AddDelegatedDomain("acme", "send.bank.example")
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	last, _ := env.State().AuditLog().Head()
 	attack := func(method, path, body string) servertest.Response {
 		t.Helper()
-		resp := env.As("tenant:globex", method, path, body)
+		resp := env.DoAs("tenant:globex", method, path, body)
 		if resp.Code >= 300 {
 			t.Fatalf("%s %s = %d %s, want success", method, path, resp.Code, resp.Body)
 		}

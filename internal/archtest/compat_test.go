@@ -22,14 +22,14 @@ import (
 // commands.
 const releasesDir = "../../testdata/releases"
 
-var releaseFlag = flag.String("release", "", "record the current API and commands in testdata/releases under this version; use only when releasing")
+var recordReleaseFlag = flag.String("release", "", "record the current API and commands in testdata/releases under this version; use only when releasing")
 
 // Every request and command line that a release accepts must work the same way in all later
 // releases.
 func TestAPIAndCLIAreBackwardCompatible(t *testing.T) {
 	current := releaseSurface{Commands: commandContracts(t), API: apiContracts(t, "../../api/openapi.json", "../../api/openapi-operators.json")}
-	if *releaseFlag != "" {
-		current.save(t, filepath.Join(releasesDir, *releaseFlag))
+	if *recordReleaseFlag != "" {
+		current.save(t, filepath.Join(releasesDir, *recordReleaseFlag))
 	}
 	dirs, err := filepath.Glob(releasesDir + "/v*")
 	if err != nil {

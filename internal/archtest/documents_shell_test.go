@@ -24,7 +24,7 @@ func TestDocShellBlocksGuardDestructiveCommands(t *testing.T) {
 		}
 		for _, block := range extractShellBlocks(string(text)) {
 			blocks++
-			if line := findUnguardedDeletion(block); line != "" {
+			if line := findUnguardedDestructiveCommand(block); line != "" {
 				t.Errorf("%s: %q runs even if an earlier line failed; end the earlier lines with &&", path, line)
 			}
 		}
@@ -36,9 +36,9 @@ func TestDocShellBlocksGuardDestructiveCommands(t *testing.T) {
 
 var destructiveCommandPattern = regexp.MustCompile(`^(sudo )?(rm|shred|dd|truncate|wipefs|mkfs\S*|authd [a-z ]*(remove|revoke|forget|delete))\b`)
 
-// findUnguardedDeletion returns the first destructive command in block that would run even if an
-// earlier command failed, or "" if there is none.
-func findUnguardedDeletion(block []string) string {
+// findUnguardedDestructiveCommand returns the first destructive command in block that would run
+// even if an earlier command failed, or "" if there is none.
+func findUnguardedDestructiveCommand(block []string) string {
 	for i, line := range block {
 		if destructiveCommandPattern.MatchString(line) && slices.ContainsFunc(block[:i], func(prev string) bool {
 			return !strings.HasSuffix(prev, "&&") && !strings.HasSuffix(prev, "\\")
@@ -49,13 +49,13 @@ func findUnguardedDeletion(block []string) string {
 	return ""
 }
 
-func TestFindUnguardedDeletion(t *testing.T) {
+func TestFindUnguardedDestructiveCommand(t *testing.T) {
 	for block, want := range map[string]string{
 		"backup\nrm key": "rm key", "backup &&\nrm key": "", "rm old\nbackup": "", "backup &&\ncheck\nauthd token revoke 1": "authd token revoke 1",
 		"backup --to x \\\n  --all &&\nshred key": "",
 	} {
-		if got := findUnguardedDeletion(strings.Split(block, "\n")); got != want {
-			t.Errorf("findUnguardedDeletion(%q) = %q, want %q", block, got, want)
+		if got := findUnguardedDestructiveCommand(strings.Split(block, "\n")); got != want {
+			t.Errorf("findUnguardedDestructiveCommand(%q) = %q, want %q", block, got, want)
 		}
 	}
 }

@@ -21,9 +21,9 @@ func (s packageSet) contains(pkg string) bool {
 	})
 }
 
-// layers lists the layers of ARCHITECTURE.md from top to bottom. A package belongs to the first
-// layer that contains it, and may import packages from that layer and the ones below.
-var layers = []packageSet{
+// importLayers lists the layers of ARCHITECTURE.md from top to bottom. A package belongs to the
+// first layer that contains it, and may import packages from that layer and the ones below.
+var importLayers = []packageSet{
 	{"cmd/..."},
 	{"internal/cli"},
 	{"internal/dev"},
@@ -35,8 +35,8 @@ var layers = []packageSet{
 	{"zone/...", "keys/...", "api/..."},
 }
 
-// clusterInternals are the packages with access to replicated state.
-var clusterInternals = packageSet{
+// clusterInternalPackages are the packages with access to replicated state.
+var clusterInternalPackages = packageSet{
 	"cluster", "cluster/disk", "cluster/auditlog", "cluster/peer", "cluster/keyring",
 	"cluster/state/...", "cluster/keyusage",
 	"internal/apiserver/...", "internal/leader", "internal/node",
@@ -62,24 +62,24 @@ var forbiddenImports = []struct {
 			"internal/agent", "internal/connector", "internal/keyclient",
 			"internal/console", "internal/setuppage", "internal/webui",
 		},
-		clusterInternals, "clients use the HTTP API",
+		clusterInternalPackages, "clients use the HTTP API",
 	},
 	{packageSet{"internal/setuppage"}, packageSet{"internal/console"}, "they are separate products"},
 	{packageSet{"internal/console"}, packageSet{"internal/setuppage"}, "they are separate products"},
 }
 
-// testSupport contains the packages that only tests may import. They belong to no layer.
-var testSupport = packageSet{
+// testSupportPackages contains the packages that only tests may import. They belong to no layer.
+var testSupportPackages = packageSet{
 	"cluster/state/apply/applytest", "internal/connector/vendortest", "internal/apiserver/servertest",
 	"internal/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
-// tools contains the programs and test suites that are not part of the product.
-var tools = packageSet{"bench/...", "deploy/...", "internal/archtest", "internal/e2e"}
+// nonProductPackages contains the programs and test suites that are not part of the product.
+var nonProductPackages = packageSet{"bench/...", "deploy/...", "internal/archtest", "internal/e2e"}
 
-// coreTestsWithJobs are the only files of the core that may import internal packages. They run
-// the leader's jobs on a simulated cluster, which needs unexported parts of package cluster.
-var coreTestsWithJobs = []string{
+// coreTestsImportingInternal are the only files of the core that may import internal packages. They
+// run the leader's jobs on a simulated cluster, which needs unexported parts of package cluster.
+var coreTestsImportingInternal = []string{
 	"cluster/dns_checks_test.go", "cluster/leader_test.go", "cluster/export_test.go",
 }
 
@@ -114,20 +114,20 @@ var restrictedImports = []struct {
 	{"os/exec", packageSet{"internal/agent", "internal/cmdenv", "internal/dev", "internal/node", "keys"}},
 }
 
-// isProduct reports whether the file is compiled into one of the released programs.
-func (s *sourceFile) isProduct() bool {
-	return !s.isTest && !tools.contains(s.pkg) && !testSupport.contains(s.pkg)
+// isProductionCode reports whether the file is compiled into one of the released programs.
+func (s *sourceFile) isProductionCode() bool {
+	return !s.isTest && !nonProductPackages.contains(s.pkg) && !testSupportPackages.contains(s.pkg)
 }
 
 // layerOf returns the index of pkg in layers, or -1 if no layer contains it.
 func layerOf(pkg string) int {
-	return slices.IndexFunc(layers, func(layer packageSet) bool { return layer.contains(pkg) })
+	return slices.IndexFunc(importLayers, func(layer packageSet) bool { return layer.contains(pkg) })
 }
 
-// checkOwnImport returns an error if the product code of pkg may not import authd's package
+// checkIntraModuleImport returns an error if the product code of pkg may not import authd's package
 // imported.
-func checkOwnImport(pkg, imported string) error {
-	if testSupport.contains(imported) || tools.contains(imported) {
+func checkIntraModuleImport(pkg, imported string) error {
+	if testSupportPackages.contains(imported) || nonProductPackages.contains(imported) {
 		return fmt.Errorf("%s is not part of the product", imported)
 	}
 	if layerOf(imported) < layerOf(pkg) {
@@ -164,14 +164,14 @@ func checkExternalImport(pkg, imported string) error {
 func checkImport(s *sourceFile, module, path string) error {
 	own, isOwn := strings.CutPrefix(path, module+"/")
 	switch {
-	case s.isProduct() && isOwn:
-		return checkOwnImport(s.pkg, own)
-	case s.isProduct():
+	case s.isProductionCode() && isOwn:
+		return checkIntraModuleImport(s.pkg, own)
+	case s.isProductionCode():
 		return checkExternalImport(s.pkg, path)
 	}
 	// Tests may import upward, except from the core.
 	isCore := packageSet{"zone/...", "keys/...", "cluster/...", "api/..."}.contains(s.pkg)
-	if isCore && isOwn && strings.HasPrefix(own, "internal/") && !slices.Contains(coreTestsWithJobs, s.path()) {
+	if isCore && isOwn && strings.HasPrefix(own, "internal/") && !slices.Contains(coreTestsImportingInternal, s.path()) {
 		return fmt.Errorf("%s is outside the core", own)
 	}
 	return nil
@@ -180,7 +180,7 @@ func checkImport(s *sourceFile, module, path string) error {
 func TestImportLayers(t *testing.T) {
 	module := modulePath(t)
 	for _, s := range parsedSources(t) {
-		if s.isProduct() && layerOf(s.pkg) < 0 {
+		if s.isProductionCode() && layerOf(s.pkg) < 0 {
 			t.Errorf("%s is in no layer; move it to internal/", s.path())
 			continue
 		}
@@ -226,7 +226,7 @@ func TestCheckImport(t *testing.T) {
 	}
 }
 
-func TestCommandsContainOnlyMain(t *testing.T) {
+func TestCmdPackagesContainOnlyMain(t *testing.T) {
 	for _, s := range parsedSources(t) {
 		if strings.HasPrefix(s.pkg, "cmd/") && s.name != "main.go" {
 			t.Errorf("%s: want only main.go below cmd/; move the code to internal/", s.path())

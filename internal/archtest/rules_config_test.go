@@ -16,26 +16,26 @@ import (
 // testOnlyConfigFields lists the Config fields that only tests set, each with the value that the
 // program uses instead.
 var testOnlyConfigFields = map[string]string{
-	"internal/apiserver.Config.BodyReadTimeout":   "a default that is too long for tests",
-	"internal/apiserver.Config.ConfirmTimeout":    "a default that is too long for tests",
-	"internal/apiserver.Config.HeartbeatInterval": "a default that is too long for tests",
-	"internal/apiserver/listen.Config.Limits":     "DefaultLimits",
-	"internal/leader.Config.MaxRoundInterval":     "a default",
-	"internal/leader.Config.RejectionBackoff":     "a default",
-	"cluster.Config.TLS":                          "the configuration from Identity, which reads files",
-	"internal/dnsdiag.Config.Prober":              "the public DNS, which needs no configuration",
-	"internal/dnsprobe.Config.Exchange":           "the real network; tests use a fake",
+	"internal/apiserver.Config.BodyReadTimeout":         "a default that is too long for tests",
+	"internal/apiserver.Config.StandbyConfirmTimeout":   "a default that is too long for tests",
+	"internal/apiserver.Config.StreamHeartbeatInterval": "a default that is too long for tests",
+	"internal/apiserver/listen.Config.Limits":           "DefaultLimits",
+	"internal/leader.Config.MaxRotatorRoundInterval":    "a default",
+	"internal/leader.Config.RejectionBackoff":           "a default",
+	"cluster.Config.TLS":                                "the configuration from Identity, which reads files",
+	"internal/dnsdiag.Config.Prober":                    "the public DNS, which needs no configuration",
+	"internal/dnsprobe.Config.Exchange":                 "the real network; tests use a fake",
 }
 
-// defaultedConfigFields lists the fields that a constructor may replace if they are nil. All
+// allowedDefaultedConfigFields lists the fields that a constructor may replace if they are nil. All
 // callers want the same default, and only that constructor reads them.
-var defaultedConfigFields = []string{"cluster/peer.Network", "internal/dnsprobe.Exchange", "internal/dnsprobe.RateLimiter"}
+var allowedDefaultedConfigFields = []string{"cluster/peer.Network", "internal/dnsprobe.Exchange", "internal/dnsprobe.RateLimiter"}
 
-func TestProductSetsAllConfigFields(t *testing.T) {
+func TestProductionCodeSetsEveryConfigField(t *testing.T) {
 	fields := map[string]bool{}
 	set := map[string]bool{}
 	for _, s := range parsedSources(t) {
-		if !s.isProduct() {
+		if !s.isProductionCode() {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
@@ -109,12 +109,12 @@ func (s *sourceFile) qualifiedTypeName(e ast.Expr) string {
 
 func TestConstructorsDoNotDefaultNilFields(t *testing.T) {
 	for _, s := range parsedSources(t) {
-		if !s.isProduct() {
+		if !s.isProductionCode() {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
 			if n, ok := n.(*ast.IfStmt); ok {
-				if field := defaultedNilField(n); field != "" && !slices.Contains(defaultedConfigFields, s.pkg+"."+field) {
+				if field := defaultedNilField(n); field != "" && !slices.Contains(allowedDefaultedConfigFields, s.pkg+"."+field) {
 					t.Errorf("%s: constructor replaces a nil %s; reject it instead, and set it in the program", s.fset.Position(n.Pos()), field)
 				}
 			}

@@ -19,7 +19,7 @@ func TestLogKeysAreUniqueAndSnakeCase(t *testing.T) {
 	snakeCase := regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
 	numCalls := 0
 	for _, s := range parsedSources(t) {
-		if !s.isProduct() {
+		if !s.isProductionCode() {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {

@@ -102,7 +102,7 @@ func checkMentionedCommands(k *kong.Kong, text string) (found int, problems []st
 func TestCommandsInMessagesExist(t *testing.T) {
 	k, found := authdParser(t), 0
 	for _, s := range parsedSources(t) {
-		if !s.isProduct() {
+		if !s.isProductionCode() {
 			continue
 		}
 		for _, text := range findStringLiterals(s.file) {
@@ -204,9 +204,9 @@ func (emptyImporter) Import(path string) (*types.Package, error) {
 // A callGraph records, for each function of the command-line packages, the functions that it refers
 // to and its string literals.
 type callGraph struct {
-	uses     map[types.Object][]types.Object
-	literals map[types.Object][]stringLiteral
-	fset     *token.FileSet
+	referencesByFunc map[types.Object][]types.Object
+	literalsByFunc   map[types.Object][]stringLiteral
+	fset             *token.FileSet
 }
 
 func buildCommandCallGraph(t *testing.T) callGraph {
@@ -246,11 +246,11 @@ func (g callGraph) addPackage(files []*ast.File) {
 				continue
 			}
 			caller := info.Defs[funcDecl.Name]
-			g.literals[caller] = findStringLiterals(funcDecl)
+			g.literalsByFunc[caller] = findStringLiterals(funcDecl)
 			ast.Inspect(funcDecl, func(n ast.Node) bool {
 				if name, ok := n.(*ast.Ident); ok {
 					if used, ok := info.Uses[name].(*types.Func); ok {
-						g.uses[caller] = append(g.uses[caller], used)
+						g.referencesByFunc[caller] = append(g.referencesByFunc[caller], used)
 					}
 				}
 				return true
@@ -269,21 +269,21 @@ func (g callGraph) reachableFrom(from types.Object) map[types.Object]bool {
 		stack = stack[:len(stack)-1]
 		if !seen[fn] {
 			seen[fn] = true
-			stack = append(stack, g.uses[fn]...)
+			stack = append(stack, g.referencesByFunc[fn]...)
 		}
 	}
 	return seen
 }
 
-// unreachableFlagMentions lists, by command, flags in messages that the call graph reaches but that
-// need no check. "authd dev" and "authd start" choose the addresses of their own nodes, and
+// exemptFlagMentionsByCommand lists, by command, flags in messages that the call graph reaches but
+// that need no check. "authd dev" and "authd start" choose the addresses of their own nodes, and
 // --cacert is a flag of curl.
-var unreachableFlagMentions = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd start": {"addr", "ca"}}
+var exemptFlagMentionsByCommand = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd start": {"addr", "ca"}}
 
 func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 	k, g := authdParser(t), buildCommandCallGraph(t)
 	runMethods := map[string]types.Object{} // by name of the command's type
-	for f := range g.literals {
+	for f := range g.literalsByFunc {
 		if f.Name() != "Run" || f.Type().(*types.Signature).Recv() == nil {
 			continue
 		}
@@ -307,14 +307,14 @@ func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 			continue
 		}
 		for f := range g.reachableFrom(run) {
-			for _, text := range g.literals[f] {
+			for _, text := range g.literalsByFunc[f] {
 				if strings.HasPrefix(text.value, "--") && !strings.Contains(text.value, " ") {
 					continue // an argument for a child process
 				}
 				_, _, rest := checkMentionedCommands(k, text.value)
 				for _, m := range flagMentionPattern.FindAllStringSubmatch(rest, -1) {
 					checked++
-					if !hasFlag(leaf, m[1]) && !slices.Contains(unreachableFlagMentions[leaf.FullPath()], m[1]) {
+					if !hasFlag(leaf, m[1]) && !slices.Contains(exemptFlagMentionsByCommand[leaf.FullPath()], m[1]) {
 						t.Errorf("%s: %q can be printed by %s, which has no flag --%s", g.fset.Position(text.pos), text.value, leaf.FullPath(), m[1])
 					}
 				}

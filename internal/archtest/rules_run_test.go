@@ -12,12 +12,12 @@ import (
 // A component can pass its own tests and still fail in the program because it was never wired up.
 // Every command must therefore succeed at least once in a test, invoked as a user would invoke it.
 
-// nonExecutingTestPattern matches the test files that mention commands without running them.
-var nonExecutingTestPattern = regexp.MustCompile(`^(rules_|documents_|runbook_|cli_)`)
+// mentionOnlyTestFilePattern matches the test files that mention commands without running them.
+var mentionOnlyTestFilePattern = regexp.MustCompile(`^(rules_|documents_|runbook_|cli_)`)
 
-// runsCommand reports whether text, a test script or Go source, runs command and expects it to
-// succeed.
-func runsCommand(text string, command []string, isScript bool) bool {
+// sourceRunsCommand reports whether text, a test script or Go source, runs command and expects it
+// to succeed.
+func sourceRunsCommand(text string, command []string, isScript bool) bool {
 	if !isScript {
 		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) || strings.Contains(text, `mustRunDocCommand("`+strings.Join(command, " ")+" ")
 	}
@@ -32,8 +32,8 @@ func runsCommand(text string, command []string, isScript bool) bool {
 
 func TestEveryCommandIsRunByATest(t *testing.T) {
 	for text, want := range map[string]bool{"exec authd tenant list\n": true, "# authd tenant list\n": false, "exits 1 authd tenant list\n": false, "stdout 'authd tenant list'\n": false} {
-		if runsCommand(text, []string{"tenant", "list"}, true) != want {
-			t.Errorf("runsCommand(%q) = %t, want %t", text, !want, want)
+		if sourceRunsCommand(text, []string{"tenant", "list"}, true) != want {
+			t.Errorf("sourceRunsCommand(%q) = %t, want %t", text, !want, want)
 		}
 	}
 	scripts, err := filepath.Glob("../../testdata/scripts/*")
@@ -51,7 +51,7 @@ func TestEveryCommandIsRunByATest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !nonExecutingTestPattern.MatchString(filepath.Base(path)) {
+		if !mentionOnlyTestFilePattern.MatchString(filepath.Base(path)) {
 			texts[path] = string(text)
 		}
 	}
@@ -59,7 +59,7 @@ func TestEveryCommandIsRunByATest(t *testing.T) {
 		command := strings.Fields(leaf.FullPath())[1:]
 		ran := false
 		for path, text := range texts {
-			ran = ran || runsCommand(text, command, !strings.HasSuffix(path, ".go"))
+			ran = ran || sourceRunsCommand(text, command, !strings.HasSuffix(path, ".go"))
 		}
 		if !ran {
 			t.Errorf("no test runs authd %s: add it to a script in testdata/scripts", strings.Join(command, " "))

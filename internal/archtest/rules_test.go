@@ -47,9 +47,9 @@ var deterministicPackages = map[string][]string{
 	"keys":                   {"pair*.go", "private.go", "weak.go", "seal*.go", "child.go", "generator*.go", "signatures.go", "selector.go", "lab*.go", "source*.go"},
 }
 
-// apiOnlyValidators are functions that validate user input. A later release may make them stricter,
-// so the state machine must not call them. See zone.Render.
-var apiOnlyValidators = []string{"zone.CheckDMARCPolicy", "zone.CheckRecord", "zone.ParseRRset"}
+// validatorsBannedInStateMachine are functions that validate user input. A later release may make
+// them stricter, so the state machine must not call them. See zone.Render.
+var validatorsBannedInStateMachine = []string{"zone.CheckDMARCPolicy", "zone.CheckRecord", "zone.ParseRRset"}
 
 // These are the imports and calls that deterministicPackages must not use.
 var (
@@ -164,7 +164,7 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 				if slices.Contains(nondeterministicCalls, x.Name+"."+sel.Sel.Name) {
 					t.Errorf("%s uses %s.%s; pass the time as an argument instead", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
 				}
-				if slices.Contains(apiOnlyValidators, x.Name+"."+sel.Sel.Name) {
+				if slices.Contains(validatorsBannedInStateMachine, x.Name+"."+sel.Sel.Name) {
 					t.Errorf("%s uses %s.%s, whose result may differ between releases; call it in the API before proposing", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
 				}
 			}
@@ -178,15 +178,15 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 	}
 }
 
-// minimalAPIPackages lists the packages that must export only names that another package or its
-// tests use.
-var minimalAPIPackages = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/auditlog", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue", "cluster/keyusage"}
+// packagesWithoutUnusedExports lists the packages that must export only names that another package
+// or its tests use.
+var packagesWithoutUnusedExports = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/auditlog", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue", "cluster/keyusage"}
 
 // The check compares names without resolving types, so an unused name passes if another package
 // uses the same name for something else.
 func TestExportedNamesAreUsedOutsidePackage(t *testing.T) {
 	all := parsedSources(t)
-	for _, pkg := range minimalAPIPackages {
+	for _, pkg := range packagesWithoutUnusedExports {
 		used := map[string]bool{}
 		for _, s := range all {
 			if s.pkg == pkg {
@@ -346,7 +346,7 @@ func TestReportLongFunctionsAndFiles(t *testing.T) {
 }
 
 // If a package comment has a "Where things are" section, every file that it lists must exist.
-func TestPackageFileListsAreCurrent(t *testing.T) {
+func TestFilesListedInPackageDocsExist(t *testing.T) {
 	fileNamePattern := regexp.MustCompile(`[a-z0-9_*]+\.go\b`)
 	for _, s := range parsedSources(t) {
 		_, section, ok := strings.Cut(s.file.Doc.Text(), "# Where things are")

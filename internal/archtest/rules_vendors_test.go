@@ -15,10 +15,10 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// vendorAwareFiles lists the files that may refer to any mail vendor, in addition to each vendor's
-// own file. Two of them list all vendors, one has the DNS records that their customers need, and
-// one has the records that connectors may publish.
-var vendorAwareFiles = []string{"internal/connector/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "cluster/state/vendor_records.go"}
+// filesAllowedToNameVendors lists the files that may refer to any mail vendor, in addition to each
+// vendor's own file. Two of them list all vendors, one has the DNS records that their customers
+// need, and one has the records that connectors may publish.
+var filesAllowedToNameVendors = []string{"internal/connector/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "cluster/state/vendor_records.go"}
 
 // Code for a mail vendor must stay in one file, so that adding a vendor is easy. Prose may mention
 // vendors as examples.
@@ -30,7 +30,7 @@ func TestEachMailVendorHasOneFile(t *testing.T) {
 			t.Errorf("vendor file %s does not exist", vendorFile)
 		}
 		for _, s := range all {
-			if s.isTest || testSupport.contains(s.pkg) || s.path() == vendorFile || slices.Contains(vendorAwareFiles, s.path()) {
+			if s.isTest || testSupportPackages.contains(s.pkg) || s.path() == vendorFile || slices.Contains(filesAllowedToNameVendors, s.path()) {
 				continue
 			}
 			for _, n := range findVendorReferences(s.file, vendor) {

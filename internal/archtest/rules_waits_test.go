@@ -11,9 +11,9 @@ import (
 // a retry.
 var delayingFuncs = []string{"postpone", "sleep", "Sleep", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick"}
 
-// waitsWithoutDeadline lists the leader's functions that delay work without calling
+// allowedWaitsWithoutDeadline lists the leader's functions that delay work without calling
 // term.waitExpired, each with the reason why its wait cannot go unnoticed.
-var waitsWithoutDeadline = map[string]string{
+var allowedWaitsWithoutDeadline = map[string]string{
 	"term.sleep":                           "it implements the pause",
 	"dnsChecker.run":                       "pause between rounds",
 	"dnsChecker.monitorResolvers":          "pause between rounds",
@@ -24,19 +24,19 @@ var waitsWithoutDeadline = map[string]string{
 	"secondaryMonitor.run":                 "pause between rounds",
 	"secondaryWatcher.checkDelegatedZones": "pause between batches",
 	"secondaryWatcher.run":                 "reported as issue secondary_behind; an operator can mark the secondary down",
-	"checkScheduler.popDue":                "tenants are served in turn; reported as issue dns_checks_late",
+	"dnsCheckScheduler.popDue":             "tenants are served in turn; reported as issue dns_checks_late",
 	"dnsChecker.finishCheck":               "a busy DNS provider is retried later; reported as issue dns_checks_late",
 	"certRenewer.run":                      "only the CA can end the wait; reported as issue public_certificate",
 	"certRenewer.publishChallenges":        "bounded by its context; then reported as issue public_certificate",
-	"rotator.runConfirmations":             "no key may sign before all nodes serve it; reported as issue rotation, and an operator can mark a node down",
+	"rotator.runPropagationConfirmations":  "no key may sign before all nodes serve it; reported as issue rotation, and an operator can mark a node down",
 	"rotator.revokeRetiredKeys":            "bounded by the policy's MaxRetireInterval; reported as issues rotation and mail_server_lags",
 	"rotator.advanceBulkRotations":         "waits for a quorum, without which the term ends; reported as issue leader",
 	"rotator.runReseal":                    "authd kek shows the remaining keys; a node without the version is reported as issue kek",
-	"webhookDispatcher.run":                "bounded by deliveryGiveUpTimeout, five days; reported in an event",
+	"webhookDispatcher.run":                "bounded by webhookEventGiveUpTimeout, five days; reported in an event",
 }
 
 // A function of the leader that delays work must call term.waitExpired, which has a deadline and a
-// message for each kind of wait, or be listed in waitsWithoutDeadline.
+// message for each kind of wait, or be listed in allowedWaitsWithoutDeadline.
 func TestEveryLeaderWaitHasDeadline(t *testing.T) {
 	found := map[string]bool{}
 	for _, s := range parsedSources(t) {
@@ -49,19 +49,19 @@ func TestEveryLeaderWaitHasDeadline(t *testing.T) {
 				continue
 			}
 			name := qualifiedFuncName(f)
-			called := calledSelectorNames(f)
+			called := calledFuncNames(f)
 			if slices.Contains(called, "waitExpired") || !slices.ContainsFunc(called, func(c string) bool { return slices.Contains(delayingFuncs, c) }) {
 				continue
 			}
 			found[name] = true
-			if waitsWithoutDeadline[name] == "" {
-				t.Errorf("%s: %s delays work; call term.waitExpired there, or add it to waitsWithoutDeadline with what ends and reports the wait", s.fset.Position(f.Pos()), name)
+			if allowedWaitsWithoutDeadline[name] == "" {
+				t.Errorf("%s: %s delays work; call term.waitExpired there, or add it to allowedWaitsWithoutDeadline with what ends and reports the wait", s.fset.Position(f.Pos()), name)
 			}
 		}
 	}
-	for name := range waitsWithoutDeadline {
+	for name := range allowedWaitsWithoutDeadline {
 		if !found[name] {
-			t.Errorf("%s no longer needs an exemption; remove it from waitsWithoutDeadline", name)
+			t.Errorf("%s no longer needs an exemption; remove it from allowedWaitsWithoutDeadline", name)
 		}
 	}
 }
@@ -78,9 +78,9 @@ func qualifiedFuncName(f *ast.FuncDecl) string {
 	return types.ExprString(recv) + "." + f.Name.Name
 }
 
-// calledSelectorNames returns the name of each method or package-qualified function that f calls.
-// It omits [time.Time.After], which only compares.
-func calledSelectorNames(f *ast.FuncDecl) (names []string) {
+// calledFuncNames returns the name of each method or package-qualified function that f calls. It
+// omits [time.Time.After], which only compares.
+func calledFuncNames(f *ast.FuncDecl) (names []string) {
 	ast.Inspect(f, func(n ast.Node) bool {
 		if call, ok := n.(*ast.CallExpr); ok {
 			if sel, ok := call.Fun.(*ast.SelectorExpr); ok && (sel.Sel.Name != "After" || types.ExprString(sel.X) == "time") {

@@ -53,7 +53,7 @@ func (c *domainAddCmd) Run(s *session) error {
 	preflight := s.preflightDelegation(&added.Domain)
 	// A tenant's token cannot read the pool. The error is ignored, because the records are enough.
 	pool, _ := s.api.Pool(s.Ctx, added.Pool)
-	return s.printTable(added, func(w io.Writer) {
+	return s.printTableOrJSON(added, func(w io.Writer) {
 		if added.SetupURL == "" {
 			fmt.Fprintln(w, "The customer adds these records:")
 		} else {
@@ -70,7 +70,7 @@ func (c *domainAddCmd) Run(s *session) error {
 		if zoneName, _ := relativeHostNames(added.Records); zoneName != added.RegisteredDomain {
 			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)
 		}
-		printReplyWarning(w, &added.Domain)
+		warnIfRepliesUndeliverable(w, &added.Domain)
 		if preflight != nil && !preflight.IsConflictFree() {
 			printDelegationConflicts(w, added.Domain.Domain, preflight)
 		}

@@ -34,7 +34,7 @@ Examples:
 }
 
 func (c *agentCmd) Run(env *cmdenv.Env) error {
-	opts := agent.Options{Config: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(env.Stderr, nil))}
+	opts := agent.Options{ConfigPath: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(env.Stderr, nil))}
 	if c.Action != "check" {
 		if err := node.HardenProcess(); err != nil {
 			return err

@@ -14,7 +14,7 @@ import (
 func startAPI(t *testing.T, fixture *servertest.Env) (run func(wantStatus int, args ...string) string) {
 	server := httptest.NewServer(fixture.Handler)
 	t.Cleanup(server.Close)
-	t.Setenv("AUTHD_TOKEN", fixture.Tokens["admin"])
+	t.Setenv("AUTHD_TOKEN", fixture.TokensByScope["admin"])
 	return func(wantStatus int, args ...string) string {
 		t.Helper()
 		var out strings.Builder

@@ -11,11 +11,11 @@ import (
 // mistyped flag is never accepted as a value.
 var flagPattern = regexp.MustCompile(`^(-[a-zA-Z]|--[a-z][a-z0-9-]*(=(?s:.*))?)$`)
 
-// reorderArgs rewrites a command line so that values may begin with a dash, which kong would
-// otherwise parse as a flag. The result has the command and its flags first, as --flag=value,
-// followed by "--" and the positional values. If args does not name a command, reorderArgs returns
-// it unchanged and leaves the error to the parser.
-func reorderArgs(root *kong.Node, args []string) []string {
+// escapeDashPrefixedValues rewrites a command line so that values may begin with a dash, which kong
+// would otherwise parse as a flag. The result has the command and its flags first, as --flag=value,
+// followed by "--" and the positional values. If args does not name a command,
+// escapeDashPrefixedValues returns it unchanged and leaves the error to the parser.
+func escapeDashPrefixedValues(root *kong.Node, args []string) []string {
 	node := root
 	var head, values []string
 	for i := 0; i < len(args); i++ {

@@ -27,7 +27,7 @@ func TestValuesMayBeginWithDash(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "x")
 	env := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 	tested := 0
-	parser := newParser(env, new(commands), func(int) { t.Error("parser printed help, want it to parse the command") })
+	parser := newParser(env, new(rootCmd), func(int) { t.Error("parser printed help, want it to parse the command") })
 	checkValues := func(command *kong.Node, v *kong.Value, texts []string) {
 		if !acceptsAnyString(v) {
 			return
@@ -94,7 +94,7 @@ func checkValueParses(t *testing.T, parser *kong.Kong, command *kong.Node, targe
 			args = append(args, sampleValue(t, f.Value))
 		}
 	}
-	if _, err := parser.Parse(reorderArgs(parser.Model.Node, args)); err != nil {
+	if _, err := parser.Parse(escapeDashPrefixedValues(parser.Model.Node, args)); err != nil {
 		t.Errorf("authd %s: %v", strings.Join(args, " "), err)
 		return
 	}
@@ -144,10 +144,10 @@ func TestFlagsAreNotParsedAsValues(t *testing.T) {
 		{[]string{"x.acme.example", "--ttl=60", "TXT", "--output=json", "--wait", "--", "-Ab", "c", "--wait", "-h", "--"}, ""},
 	} {
 		env := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
-		cli := new(commands)
+		cli := new(rootCmd)
 		parser := newParser(env, cli, func(int) { t.Error("parser printed help, want it to parse the command") })
 		t.Setenv("AUTHD_TOKEN", "x")
-		_, err := parser.Parse(reorderArgs(parser.Model.Node, append(slices.Clone(prefix), tt.args...)))
+		_, err := parser.Parse(escapeDashPrefixedValues(parser.Model.Node, append(slices.Clone(prefix), tt.args...)))
 		got := cli.Record.Set
 		switch {
 		case tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)):

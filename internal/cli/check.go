@@ -10,8 +10,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// checkCmd implements "authd check".
-type checkCmd struct {
+// checkDomainCmd implements "authd check".
+type checkDomainCmd struct {
 	clientFlags
 
 	Address string         `arg:"" optional:"" help:"An address, a domain or its ID. - reads a message, or only its headers, from standard input."`
@@ -24,7 +24,7 @@ type checkCmd struct {
 	Listen  string       `with:"outside" placeholder:"HOST:PORT" help:"With --outside: keep running, and check the domains that Prometheus asks for, as http://HOST:PORT/probe?target=DOMAIN."`
 }
 
-func (checkCmd) Help() string {
+func (checkDomainCmd) Help() string {
 	return `Follows mail from an address to its receivers: which domain signs, what the customer's DNS has now, which key signs, what all
 nodes answer, whether mail servers ask for keys, and the DMARC policy. It stops at the first thing that is wrong, and says who
 must do what. It also fails while a stolen key of the domain still verifies, and says until when.
@@ -50,10 +50,10 @@ send DNS queries to the Internet.
 `
 }
 
-func (c *checkCmd) Run(s *session) error {
+func (c *checkDomainCmd) Run(s *session) error {
 	switch {
 	case c.Outside:
-		return c.runExternalCheck(s)
+		return c.checkFromRootServers(s)
 	case c.Address == "":
 		return cmdenv.Usagef("say what to check, such as orders@customer.example")
 	case c.New != "":
@@ -61,18 +61,18 @@ func (c *checkCmd) Run(s *session) error {
 	case c.Records:
 		return c.runVerifyRecords(s)
 	}
-	return c.runExplain(s)
+	return c.diagnoseMailPath(s)
 }
 
 // runVerifyRecords asks the server to check the customer's DNS now, and prints the result.
-func (c *checkCmd) runVerifyRecords(s *session) error {
+func (c *checkDomainCmd) runVerifyRecords(s *session) error {
 	result, err := s.api.VerifyDomain(s.Ctx, c.Address)
 	if err != nil {
 		return err
 	}
-	if err := s.printTable(result, func(w io.Writer) {
+	if err := s.printTableOrJSON(result, func(w io.Writer) {
 		fmt.Fprintf(w, "%s\nasked %s\n", result.Detail, strings.Join(result.Servers, " "))
-		printReplyWarning(w, &result.Domain)
+		warnIfRepliesUndeliverable(w, &result.Domain)
 		printRecordStatus(w, &result.Domain)
 	}); err != nil {
 		return err
@@ -93,15 +93,15 @@ func printRecordStatus(w io.Writer, d *api.Domain) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", r.Status, fqdn(r.Name), r.Type, formatRecordValue(&r))
 	}
-	printCacheDelay(w, d)
+	printResolverCacheDelay(w, d)
 	printRecordAdvice(w, d)
 }
 
 // runPreflight prints the existing records that would stop working if the domain were added.
-func (c *checkCmd) runPreflight(s *session) error {
+func (c *checkDomainCmd) runPreflight(s *session) error {
 	p, err := s.api.Preflight(s.Ctx, c.Address, c.New)
 	if err != nil {
 		return err
 	}
-	return s.printTable(p, func(w io.Writer) { printPreflight(w, &p) })
+	return s.printTableOrJSON(p, func(w io.Writer) { printPreflight(w, &p) })
 }

@@ -12,9 +12,9 @@ import (
 	"authd/internal/dkimdiag"
 )
 
-// runExplain checks each step of the path from a sender address to the receivers of its mail, and
-// prints the first problem.
-func (c *checkCmd) runExplain(s *session) error {
+// diagnoseMailPath checks each step of the path from a sender address to the receivers of its mail,
+// and prints the first problem.
+func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 	address := c.Address
 	tenant := c.Tenant
 	keys := []string(nil)
@@ -41,7 +41,7 @@ func (c *checkCmd) runExplain(s *session) error {
 		return err
 	}
 	verified := message == nil || verifyMessageSignature(message, &explanation)
-	if err := s.printTable(explanation, func(w io.Writer) {
+	if err := s.printTableOrJSON(explanation, func(w io.Writer) {
 		printExplanation(w, &explanation, verified)
 		for i := range explanation.Compromised {
 			fmt.Fprintln(w)
@@ -51,15 +51,15 @@ func (c *checkCmd) runExplain(s *session) error {
 		return err
 	}
 	if explanation.Problem != nil && explanation.Problem.Code == api.DiagnosisNotMigrated {
-		return compromisedError(&explanation)
+		return errorIfKeyCompromised(&explanation)
 	}
-	if !s.json && explanation.ID != "" {
+	if !s.outputJSON && explanation.ID != "" {
 		if err := s.printMissingRecords(explanation.ID, explanation.Problem); err != nil {
 			return err
 		}
 	}
 	if explanation.Problem == nil {
-		return compromisedError(&explanation)
+		return errorIfKeyCompromised(&explanation)
 	}
 	switch {
 	case explanation.Problem.Code == dkimdiag.CodeMessageChanged, explanation.Problem.Code == dkimdiag.CodeSignatureInvalid:
@@ -101,7 +101,7 @@ func (s *session) printMissingRecords(id string, diagnosis *api.Diagnosis) error
 			d.Records[i].Advice = ""
 		}
 	}
-	return s.printTable(d, func(w io.Writer) { printRecordStatus(w, &d) })
+	return s.printTableOrJSON(d, func(w io.Writer) { printRecordStatus(w, &d) })
 }
 
 // printExplanation prints the steps of a mail check and its conclusion. If a message was checked,
@@ -135,8 +135,9 @@ func printCompromise(w io.Writer, c *api.Compromise) {
 	fmt.Fprintln(w, formatRemedy(&c.Diagnosis))
 }
 
-// compromisedError returns an error if a compromised key of the checked address still verifies.
-func compromisedError(explanation *api.Explanation) error {
+// errorIfKeyCompromised returns an error if a compromised key of the checked address still
+// verifies.
+func errorIfKeyCompromised(explanation *api.Explanation) error {
 	if len(explanation.Compromised) == 0 {
 		return nil
 	}

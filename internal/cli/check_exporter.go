@@ -31,11 +31,11 @@ const (
 // A probeExporter is an HTTP handler that checks domains on request and returns the results as
 // Prometheus metrics.
 type probeExporter struct {
-	check      func(context.Context, zone.Name) (dnsdiag.Report, error)
-	ctx        context.Context // canceled when the command exits
-	inFlight   singleflight.Group
-	runSlots   chan struct{} // semaphore for running checks
-	queueSlots chan struct{} // semaphore for running and waiting checks
+	check              func(context.Context, zone.Name) (dnsdiag.Report, error)
+	ctx                context.Context // canceled when the command exits
+	inFlight           singleflight.Group
+	runningSem         chan struct{} // semaphore for running checks
+	runningOrQueuedSem chan struct{} // semaphore for running and waiting checks
 
 	mu    sync.Mutex // guards cache
 	cache map[zone.Name]probeResult
@@ -49,7 +49,7 @@ type probeResult struct {
 }
 
 func newProbeExporter(ctx context.Context, check func(context.Context, zone.Name) (dnsdiag.Report, error)) *probeExporter {
-	return &probeExporter{check: check, ctx: ctx, runSlots: make(chan struct{}, maxConcurrentProbes), queueSlots: make(chan struct{}, maxQueuedProbes), cache: map[zone.Name]probeResult{}}
+	return &probeExporter{check: check, ctx: ctx, runningSem: make(chan struct{}, maxConcurrentProbes), runningOrQueuedSem: make(chan struct{}, maxQueuedProbes), cache: map[zone.Name]probeResult{}}
 }
 
 func serveProbeExporter(env *cmdenv.Env, address string, config dnsdiag.Config) error {
@@ -108,14 +108,14 @@ func (e *probeExporter) probe(ctx context.Context, name zone.Name) (probeResult,
 	}
 	resultCh := e.inFlight.DoChan(string(name), func() (any, error) {
 		select {
-		case e.queueSlots <- struct{}{}:
-			defer func() { <-e.queueSlots }()
+		case e.runningOrQueuedSem <- struct{}{}:
+			defer func() { <-e.runningOrQueuedSem }()
 		default:
 			return probeResult{}, errTooManyProbes
 		}
 		select {
-		case e.runSlots <- struct{}{}:
-			defer func() { <-e.runSlots }()
+		case e.runningSem <- struct{}{}:
+			defer func() { <-e.runningSem }()
 		case <-time.After(probeQueueTimeout):
 			return probeResult{}, errTooManyProbes
 		}
@@ -156,11 +156,11 @@ func (p probeResult) formatMetrics() string {
 		success = 1
 	} else {
 		receivers := "some"
-		if p.Problem.AffectsAll {
+		if p.Problem.AffectsAllReceivers {
 			receivers = "all"
 		}
 		writeGauge("authd_probe_problem", "What is wrong with the domain, and for which receivers: 1. The runbook lists the codes.",
-			fmt.Sprintf("{code=%q,receivers=%q,who=%q,zone=%q}", p.Problem.Code, receivers, p.Problem.Responsible, p.Problem.Zone), 1)
+			fmt.Sprintf("{code=%q,receivers=%q,who=%q,zone=%q}", p.Problem.Code, receivers, p.Problem.Responsible, p.Problem.ResponsibleZone), 1)
 	}
 	writeGauge("probe_success", "1 if nothing is wrong with the domain.", "", success)
 	writeGauge("probe_duration_seconds", "How long the check took.", "", p.duration.Seconds())

@@ -11,8 +11,9 @@ import (
 	"authd/zone"
 )
 
-// runExternalCheck follows the delegation of a domain from the root servers, without using the API.
-func (c *checkCmd) runExternalCheck(s *session) error {
+// checkFromRootServers follows the delegation of a domain from the root servers, without using the
+// API.
+func (c *checkDomainCmd) checkFromRootServers(s *session) error {
 	config := dnsdiag.Config{Roots: c.Root}
 	if c.Listen != "" {
 		if c.Address != "" {
@@ -28,7 +29,7 @@ func (c *checkCmd) runExternalCheck(s *session) error {
 	if err != nil {
 		return err
 	}
-	if s.json {
+	if s.outputJSON {
 		err = printJSON(s.Stdout, report)
 	} else {
 		_, err = io.WriteString(s.Stdout, formatProbeReport(report))
@@ -37,7 +38,7 @@ func (c *checkCmd) runExternalCheck(s *session) error {
 	case err != nil || report.Result == dnsdiag.ResultOK:
 		return err
 	case report.Result == dnsdiag.ResultUnknown:
-		return partialError("nobody knows whether receivers find " + report.Name)
+		return partialSuccessError("nobody knows whether receivers find " + report.Name)
 	}
 	return errors.New("not all receivers find " + report.Name + ", or not always")
 }
@@ -59,10 +60,10 @@ func formatProbeReport(report dnsdiag.Report) string {
 		fmt.Fprintf(&b, "%s\n", p.Message)
 	}
 	party := map[string]string{
-		dnsdiag.ResponsibleOwner:    "The manager of " + p.Zone + " at its registrar or DNS provider",
-		dnsdiag.ResponsibleOperator: "The operator of the name servers of " + p.Zone,
-		dnsdiag.ResponsibleUser:     "You",
-		dnsdiag.ResponsibleNone:     "Nobody has to fix anything",
+		dnsdiag.ResponsibleZoneOwner:      "The manager of " + p.ResponsibleZone + " at its registrar or DNS provider",
+		dnsdiag.ResponsibleServerOperator: "The operator of the name servers of " + p.ResponsibleZone,
+		dnsdiag.ResponsibleUser:           "You",
+		dnsdiag.ResponsibleNone:           "Nobody has to fix anything",
 	}[p.Responsible]
 	fmt.Fprintf(&b, "\n%s: %s\n", party, p.Remedy)
 	return b.String()

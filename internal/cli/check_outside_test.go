@@ -23,7 +23,7 @@ func scrapeProbe(e *probeExporter, target string) (status int, text string) {
 }
 
 func TestExporterReportsDiagnosisAsMetrics(t *testing.T) {
-	staleGlue := dnsdiag.Diagnosis{Code: "glue_old", Responsible: dnsdiag.ResponsibleOwner, Zone: "p-dns.test", Message: "Old.", Remedy: "Change it."}
+	staleGlue := dnsdiag.Diagnosis{Code: "glue_old", Responsible: dnsdiag.ResponsibleZoneOwner, ResponsibleZone: "p-dns.test", Message: "Old.", Remedy: "Change it."}
 	e := newProbeExporter(t.Context(), func(_ context.Context, name zone.Name) (dnsdiag.Report, error) {
 		switch name.Host() {
 		case "good.test":

@@ -15,50 +15,50 @@ import (
 	"authd/internal/node"
 )
 
-// commands defines the command line for kong. A command's group determines its place in the output
+// rootCmd defines the command line for kong. A command's group determines its place in the output
 // of "authd --help": commands in "first" and "daily" get a line each, and the others are listed by
 // name only.
-type commands struct {
-	Survey surveyCmd   `cmd:"" group:"first" help:"Say what a stolen key would cost your customers today."`
-	Dev    dev.Command `cmd:"" group:"first" help:"Try it on this machine."`
-	Start  startCmd    `cmd:"" group:"first" help:"Make this machine the first node."`
-	Join   joinCmd     `cmd:"" group:"first" help:"Make this machine one more node."`
+type rootCmd struct {
+	Survey surveyCustomerDNSCmd `cmd:"" group:"first" help:"Say what a stolen key would cost your customers today."`
+	Dev    dev.Command          `cmd:"" group:"first" help:"Try it on this machine."`
+	Start  startClusterCmd      `cmd:"" group:"first" help:"Make this machine the first node."`
+	Join   joinClusterCmd       `cmd:"" group:"first" help:"Make this machine one more node."`
 
-	Add    addCmd    `cmd:"" group:"daily" help:"Add a customer's domain, and print the link to send them."`
-	List   listCmd   `cmd:"" group:"daily" help:"List domains, and what is wrong with them."`
-	Show   showCmd   `cmd:"" group:"daily" help:"Show a domain: its records, its keys, its mail."`
-	Rotate rotateCmd `cmd:"" group:"daily" help:"Rotate keys for a domain, a tenant or everyone."`
-	Check  checkCmd  `cmd:"" group:"daily" help:"Say why mail from an address fails, and who must do what."`
-	Status statusCmd `cmd:"" group:"daily" help:"Say what is wrong here, and what to do next."`
+	Add    domainAddShortcutCmd  `cmd:"" group:"daily" help:"Add a customer's domain, and print the link to send them."`
+	List   domainListShortcutCmd `cmd:"" group:"daily" help:"List domains, and what is wrong with them."`
+	Show   domainShowShortcutCmd `cmd:"" group:"daily" help:"Show a domain: its records, its keys, its mail."`
+	Rotate rotateKeysCmd         `cmd:"" group:"daily" help:"Rotate keys for a domain, a tenant or everyone."`
+	Check  checkDomainCmd        `cmd:"" group:"daily" help:"Say why mail from an address fails, and who must do what."`
+	Status clusterStatusCmd      `cmd:"" group:"daily" help:"Say what is wrong here, and what to do next."`
 
-	Domain   domainCmd   `cmd:"" group:"customers" help:"Domains from which customers send mail."`
-	Tenant   tenantCmd   `cmd:"" group:"customers" help:"Tenants: the accounts at your platform. Each has its own domains."`
-	Key      keyCmd      `cmd:"" group:"customers" help:"DKIM keys."`
-	Rotation rotationCmd `cmd:"" group:"customers" help:"Rotations of the keys of many domains."`
-	Record   recordCmd   `cmd:"" group:"customers" help:"DNS records that you add to platform zones and to delegated domains."`
-	Pool     poolCmd     `cmd:"" group:"customers" help:"Pools: what many domains share, such as SPF, mail hosts, link hosts and key rotation."`
+	Domain   domainCmd       `cmd:"" group:"customers" help:"Domains from which customers send mail."`
+	Tenant   tenantCmd       `cmd:"" group:"customers" help:"Tenants: the accounts at your platform. Each has its own domains."`
+	Key      keyCmd          `cmd:"" group:"customers" help:"DKIM keys."`
+	Rotation bulkRotationCmd `cmd:"" group:"customers" help:"Rotations of the keys of many domains."`
+	Record   recordCmd       `cmd:"" group:"customers" help:"DNS records that you add to platform zones and to delegated domains."`
+	Pool     poolCmd         `cmd:"" group:"customers" help:"Pools: what many domains share, such as SPF, mail hosts, link hosts and key rotation."`
 
-	Zone     zoneCmd     `cmd:"" group:"platform" help:"Platform zones: the DNS zones to which customers' records point."`
-	Server   serverCmd   `cmd:"" group:"platform" help:"Name servers in the NS records: the nodes, and secondaries that run other software."`
-	Node     nodeCmd     `cmd:"" group:"platform" help:"Add, remove and replace nodes."`
-	KEK      kekCmd      `cmd:"" name:"kek" group:"platform" help:"The key that encrypts all private keys."`
-	Backup   backupCmd   `cmd:"" group:"platform" help:"Save, restore and check backups."`
-	Settings settingsCmd `cmd:"" group:"platform" help:"Settings of the whole platform, and how customers see it."`
-	Token    tokenCmd    `cmd:"" group:"platform" help:"API tokens."`
-	Webhook  webhookCmd  `cmd:"" group:"platform" help:"Webhooks: addresses that get events."`
-	Log      logCmd      `cmd:"" group:"platform" help:"Who changed what."`
-	Agent    agentCmd    `cmd:"" group:"platform" help:"Sign mail on a mail server, or give it the DKIM keys, even while no node answers."`
-	Signer   signerCmd   `cmd:"" group:"platform" help:"Mail servers that get DKIM keys."`
+	Zone     zoneCmd       `cmd:"" group:"platform" help:"Platform zones: the DNS zones to which customers' records point."`
+	Server   nameServerCmd `cmd:"" group:"platform" help:"Name servers in the NS records: the nodes, and secondaries that run other software."`
+	Node     nodeCmd       `cmd:"" group:"platform" help:"Add, remove and replace nodes."`
+	KEK      kekCmd        `cmd:"" name:"kek" group:"platform" help:"The key that encrypts all private keys."`
+	Backup   backupCmd     `cmd:"" group:"platform" help:"Save, restore and check backups."`
+	Settings settingsCmd   `cmd:"" group:"platform" help:"Settings of the whole platform, and how customers see it."`
+	Token    tokenCmd      `cmd:"" group:"platform" help:"API tokens."`
+	Webhook  webhookCmd    `cmd:"" group:"platform" help:"Webhooks: addresses that get events."`
+	Log      auditLogCmd   `cmd:"" group:"platform" help:"Who changed what."`
+	Agent    agentCmd      `cmd:"" group:"platform" help:"Sign mail on a mail server, or give it the DKIM keys, even while no node answers."`
+	Signer   signerCmd     `cmd:"" group:"platform" help:"Mail servers that get DKIM keys."`
 
-	Serve        node.ServeCmd        `cmd:"" group:"service" help:"Run one node of a cluster from its configuration file."`
-	Export       exportCmd            `cmd:"" group:"service" help:"Write zone files and private keys, to continue without authd."`
-	Version      node.VersionCmd      `cmd:"" group:"service" help:"Print the release, the commit and its date."`
-	GenerateKeys node.GenerateKeysCmd `cmd:"" hidden:"" help:"Make keys for the parent process."`
-	SignMail     node.SignMailCmd     `cmd:"" hidden:"" help:"Sign mail for the parent process."`
+	Serve        node.ServeCmd               `cmd:"" group:"service" help:"Run one node of a cluster from its configuration file."`
+	Export       exportZonesAndKeysCmd       `cmd:"" group:"service" help:"Write zone files and private keys, to continue without authd."`
+	Version      node.VersionCmd             `cmd:"" group:"service" help:"Print the release, the commit and its date."`
+	GenerateKeys node.KeyGeneratorProcessCmd `cmd:"" hidden:"" help:"Make keys for the parent process."`
+	SignMail     node.SigningProcessCmd      `cmd:"" hidden:"" help:"Sign mail for the parent process."`
 }
 
 // newParser returns a parser that fills in cli. The parser calls exit after it has printed help.
-func newParser(env *cmdenv.Env, cli *commands, exit func(int)) *kong.Kong {
+func newParser(env *cmdenv.Env, cli *rootCmd, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
 		{Key: "api", Title: "API:"},
 		{Key: "files", Title: "Several machines at once, Kubernetes, Ansible:"},
@@ -93,8 +93,8 @@ func execute(env *cmdenv.Env, args []string) int {
 		args = []string{"version"}
 	}
 	printedHelp := false
-	parser := newParser(env, new(commands), func(int) { printedHelp = true })
-	parsed, err := parser.Parse(reorderArgs(parser.Model.Node, args))
+	parser := newParser(env, new(rootCmd), func(int) { printedHelp = true })
+	parsed, err := parser.Parse(escapeDashPrefixedValues(parser.Model.Node, args))
 	if printedHelp {
 		return ExitOK
 	}
@@ -129,17 +129,17 @@ func reportError(env *cmdenv.Env, command string, err error) int {
 		fmt.Fprintf(env.Stderr, "  try: %s --help\n", cmp.Or(command, "authd"))
 		return ExitUsage
 	}
-	if _, ok := errors.AsType[partialError](err); ok {
+	if _, ok := errors.AsType[partialSuccessError](err); ok {
 		return ExitPartial
 	}
 	return ExitFailure
 }
 
-// A partialError reports that a command succeeded only in part, or found a problem that needs
-// attention. It results in the exit status [ExitPartial].
-type partialError string
+// A partialSuccessError reports that a command succeeded only in part, or found a problem that
+// needs attention. It results in the exit status [ExitPartial].
+type partialSuccessError string
 
-func (e partialError) Error() string { return string(e) }
+func (e partialSuccessError) Error() string { return string(e) }
 
 // These are the exit statuses of authd.
 const (
@@ -158,5 +158,5 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 // NewCommandParser returns a parser for the authd command line that discards all output. Tests use
 // it to validate the commands in the documentation.
 func NewCommandParser(ctx context.Context) *kong.Kong {
-	return newParser(&cmdenv.Env{Ctx: ctx, Stdout: io.Discard, Stderr: io.Discard}, new(commands), func(int) {})
+	return newParser(&cmdenv.Env{Ctx: ctx, Stdout: io.Discard, Stderr: io.Discard}, new(rootCmd), func(int) {})
 }

@@ -15,7 +15,7 @@ import (
 // A command whose Run method takes a session fails at run time unless it or a parent embeds
 // clientFlags.
 func TestSessionCommandsEmbedClientFlags(t *testing.T) {
-	parser, err := kong.New(&commands{}, kong.Name("authd"))
+	parser, err := kong.New(&rootCmd{}, kong.Name("authd"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func TestDefaultAddressIsUnixSocket(t *testing.T) {
 		t.Setenv("AUTHD_ADDR", old) // restores the variable after the test
 		os.Unsetenv("AUTHD_ADDR")
 	}
-	var cli commands
+	var cli rootCmd
 	parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
 	if err != nil {
 		t.Fatal(err)

@@ -43,10 +43,10 @@ func (f *clientFlags) AfterApply(env *cmdenv.Env, parsed *kong.Context) error {
 // A session holds the API client and output settings for one run of a command.
 type session struct {
 	*cmdenv.Env
-	api    *api.Client
-	config api.Config // configuration of the API client
-	addr   string     // value of --addr
-	json   bool
+	api        *api.Client
+	config     api.Config // configuration of the API client
+	addr       string     // value of --addr
+	outputJSON bool
 }
 
 func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
@@ -65,7 +65,7 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 			return nil, fmt.Errorf("reading --ca: %w", err)
 		}
 	}
-	s := &session{Env: env, addr: f.Addr, json: f.Output == "json"}
+	s := &session{Env: env, addr: f.Addr, outputJSON: f.Output == "json"}
 	config.ConfirmOptions = s.newConfirmOptions(f.Yes)
 	client, err := api.NewClient(config)
 	if err != nil {

@@ -21,7 +21,7 @@ func TestCommandsReportCompromisedKey(t *testing.T) {
 	warning := "Forged mail may verify until " + fixture.Now.Add(time.Hour).UTC().Format(time.RFC3339)
 	server := httptest.NewServer(fixture.Handler)
 	defer server.Close()
-	t.Setenv("AUTHD_TOKEN", fixture.Tokens["admin"])
+	t.Setenv("AUTHD_TOKEN", fixture.TokensByScope["admin"])
 
 	for _, tt := range []struct {
 		command     string

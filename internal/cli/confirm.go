@@ -11,13 +11,13 @@ import (
 	"authd/api"
 )
 
-// confirmThreshold is the number of affected domains from which a change needs confirmation.
-const confirmThreshold = 10
+// minDomainsToConfirm is the number of affected domains from which a change needs confirmation.
+const minDomainsToConfirm = 10
 
 // newConfirmOptions returns client options that make every command prompt before a change that
 // affects many domains, unless skipPrompt is set.
 func (s *session) newConfirmOptions(skipPrompt bool) *api.ConfirmOptions {
-	opts := &api.ConfirmOptions{Threshold: confirmThreshold, Confirm: s.confirmChange, Warn: func(text string) { fmt.Fprintf(s.Stderr, "warning: %s\n", text) }}
+	opts := &api.ConfirmOptions{Threshold: minDomainsToConfirm, Confirm: s.confirmChange, Warn: func(text string) { fmt.Fprintf(s.Stderr, "warning: %s\n", text) }}
 	if skipPrompt {
 		opts.Threshold = math.MaxInt32
 	}

@@ -17,15 +17,15 @@ import (
 type domainCmd struct {
 	clientFlags
 
-	Add     domainAddCmd     `cmd:"" help:"Add a customer's domain, and print the link to send them."`
-	List    domainListCmd    `cmd:"" help:"List domains, and what is wrong with them."`
-	Show    domainShowCmd    `cmd:"" help:"Show a domain: its records, its keys, its mail."`
-	Set     domainSetCmd     `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy or mode, or how far above its name it signs."`
-	Import  domainImportCmd  `cmd:"" help:"Claim many domains from a CSV file."`
-	Remove  domainRemoveCmd  `cmd:"" help:"Remove a domain. For 16 days it can be restored."`
-	Restore domainRestoreCmd `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
-	Recover domainRecoverCmd `cmd:"" help:"Rebuild all domains from your customers' DNS, if even the backups are lost."`
-	Gone    domainGoneCmd    `cmd:"" help:"State that many customers' records are really gone."`
+	Add     domainAddCmd             `cmd:"" help:"Add a customer's domain, and print the link to send them."`
+	List    domainListCmd            `cmd:"" help:"List domains, and what is wrong with them."`
+	Show    domainShowCmd            `cmd:"" help:"Show a domain: its records, its keys, its mail."`
+	Set     domainSetCmd             `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy or mode, or how far above its name it signs."`
+	Import  domainImportCmd          `cmd:"" help:"Claim many domains from a CSV file."`
+	Remove  domainRemoveCmd          `cmd:"" help:"Remove a domain. For 16 days it can be restored."`
+	Restore domainRestoreCmd         `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
+	Recover domainRecoverCmd         `cmd:"" help:"Rebuild all domains from your customers' DNS, if even the backups are lost."`
+	Gone    confirmMissingRecordsCmd `cmd:"" help:"State that many customers' records are really gone."`
 }
 
 func (domainCmd) Help() string {
@@ -57,7 +57,7 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
 		fmt.Fprintf(w, "The customer can write From: %s, and not From: %s: the mail vendor of pool %s refuses that. For %s itself:\n    authd add %s --tenant %s --mode cname --pool %s\n",
 			d.Domain, d.RegisteredDomain, d.Pool, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, d.Pool)
 	}
-	printReplyWarning(w, d)
+	warnIfRepliesUndeliverable(w, d)
 	if d.DMARC != "" {
 		fmt.Fprintf(w, "DMARC policy %q\n", d.DMARC)
 	}
@@ -97,15 +97,15 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
 		printKeys(w, d.Keys)
 		printDMARCResults(w, d)
 	}
-	printCacheDelay(w, d)
+	printResolverCacheDelay(w, d)
 	if d.KeysExpectedAt != nil {
 		fmt.Fprintf(w, "\nThe first key is expected at %s.\n", d.KeysExpectedAt.Format(time.RFC3339))
 	}
-	printNeedsRecord(w, d)
+	printIfKeyAwaitsRecord(w, d)
 }
 
-// printReplyWarning prints a warning if no mail host accepts replies to the domain's mail.
-func printReplyWarning(w io.Writer, d *api.Domain) {
+// warnIfRepliesUndeliverable prints a warning if no mail host accepts replies to the domain's mail.
+func warnIfRepliesUndeliverable(w io.Writer, d *api.Domain) {
 	if d.NoReplyHost {
 		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --replies HOST\n", d.Domain, d.Pool)
 	}
@@ -121,9 +121,9 @@ func formatRecordValue(r *api.Record) string {
 	return r.Value
 }
 
-// printCacheDelay prints the time until which resolver caches may hide the domain's new records, if
-// there is one.
-func printCacheDelay(w io.Writer, d *api.Domain) {
+// printResolverCacheDelay prints the time until which resolver caches may hide the domain's new
+// records, if there is one.
+func printResolverCacheDelay(w io.Writer, d *api.Domain) {
 	if d.VisibleAt != nil {
 		fmt.Fprintf(w, "\nThe records exist, but caches may not show them until %s. Until then, no key signs.\n", d.VisibleAt.Format(time.RFC3339))
 	}
@@ -245,13 +245,13 @@ func (c *domainSetCmd) Run(s *session) error {
 		if err := s.api.RevokeSetupLinks(s.Ctx, c.Domain, api.WithReason(c.Reason)); err != nil {
 			return err
 		}
-		return s.printLine(nil, "all links to the set-up page of %s have ended", c.Domain)
+		return s.printLineOrJSON(nil, "all links to the set-up page of %s have ended", c.Domain)
 	case c.Tenant != "":
 		d, err := s.api.TransferDomain(s.Ctx, c.Domain, c.Tenant, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
-		return s.printTable(d, func(w io.Writer) {
+		return s.printTableOrJSON(d, func(w io.Writer) {
 			fmt.Fprintf(w, "%s belongs to tenant %s\n", d.Domain, c.Tenant)
 			if d.Mail != nil && d.Mail.Compromised != nil {
 				printCompromise(w, d.Mail.Compromised)
@@ -269,9 +269,9 @@ func (c *domainSetCmd) Run(s *session) error {
 		return s.showDomain(&d)
 	}
 	if c.DMARC != nil && *c.DMARC != "" && d.Mode == api.ModeDelegated && d.RegisteredDomain != d.Domain {
-		return s.printLine(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.RegisteredDomain)
+		return s.printLineOrJSON(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.RegisteredDomain)
 	}
-	return s.printLine(d, "%s changed", d.Domain)
+	return s.printLineOrJSON(d, "%s changed", d.Domain)
 }
 
 // printMailStatus prints whether a domain's mail can be sent, signed and verified.

@@ -1,8 +1,8 @@
 package cli
 
-type domainGoneCmd struct{}
+type confirmMissingRecordsCmd struct{}
 
-func (domainGoneCmd) Help() string {
+func (confirmMissingRecordsCmd) Help() string {
 	return `If the records of many customers disappear within an hour, authd suspects its own resolvers. It waits for six hours
 before it calls these domains degraded or lost. After this command, it does not wait.
 
@@ -10,10 +10,10 @@ before it calls these domains degraded or lost. After this command, it does not 
 `
 }
 
-func (c *domainGoneCmd) Run(s *session) error {
+func (c *confirmMissingRecordsCmd) Run(s *session) error {
 	result, err := s.api.ConfirmMissingRecords(s.Ctx)
 	if err != nil {
 		return err
 	}
-	return s.printLine(result, "authd believes now that the records of %s are gone", pluralize(result.Domains, "domain"))
+	return s.printLineOrJSON(result, "authd believes now that the records of %s are gone", pluralize(result.Domains, "domain"))
 }

@@ -52,13 +52,13 @@ func printPreflight(w io.Writer, p *api.Preflight) {
 // records that the delegation would break.
 func (s *session) showDomain(d *api.Domain) error {
 	preflight := s.preflightDelegation(d)
-	return s.printTable(d, func(w io.Writer) { printDomain(w, d, preflight) })
+	return s.printTableOrJSON(d, func(w io.Writer) { printDomain(w, d, preflight) })
 }
 
 // preflightDelegation looks up the existing records at and below a domain whose delegation is
 // pending. It returns nil for other domains, for JSON output, and if the lookup fails.
 func (s *session) preflightDelegation(d *api.Domain) *api.Preflight {
-	if s.json || d.Mode != api.ModeDelegated || d.State != api.DomainPending {
+	if s.outputJSON || d.Mode != api.ModeDelegated || d.State != api.DomainPending {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(s.Ctx, preflightTimeout)

@@ -37,12 +37,12 @@ transfer it again afterwards.
 `
 }
 
-// A recoveryResult is the output of "authd domain recover".
-type recoveryResult struct {
-	Recovered    int                      `json:"recovered"`
-	Exists       int                      `json:"exists"`
-	NotRecovered []importfile.SkippedLine `json:"left" nullable:"false"` // with the reason for each
-	DryRun       bool                     `json:"dry_run"`
+// A domainRecoverResult is the output of "authd domain recover".
+type domainRecoverResult struct {
+	NumRecovered       int                      `json:"recovered"`
+	NumAlreadyExisting int                      `json:"exists"`
+	NotRecovered       []importfile.SkippedLine `json:"left" nullable:"false"` // with the reason for each
+	DryRun             bool                     `json:"dry_run"`
 }
 
 func (c *domainRecoverCmd) Run(s *session) error {
@@ -65,7 +65,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		}
 		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandToCreate(missing[0]))
 	}
-	result := recoveryResult{Recovered: len(found.Items), Exists: found.NumExisting, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
+	result := domainRecoverResult{NumRecovered: len(found.Items), NumAlreadyExisting: found.NumExisting, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
 	for _, b := range list.BadLines {
 		result.NotRecovered = append(result.NotRecovered, importfile.SkippedLine{Line: b.Line, Reason: b.Reason})
 	}
@@ -75,24 +75,24 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		}
 	}
 	slices.SortStableFunc(result.NotRecovered, func(a, b importfile.SkippedLine) int { return a.Line - b.Line })
-	if err := s.printTable(result, result.printTable); err != nil {
+	if err := s.printTableOrJSON(result, result.printTable); err != nil {
 		return err
 	}
 	if len(result.NotRecovered) > 0 {
-		return partialError(fmt.Sprintf("%s not recovered: the reasons are above", pluralize(len(result.NotRecovered), "line")))
+		return partialSuccessError(fmt.Sprintf("%s not recovered: the reasons are above", pluralize(len(result.NotRecovered), "line")))
 	}
 	return nil
 }
 
 // addRecoveredDomains adds the domains in items, and records the rejected ones in result.
-func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportItem, result *recoveryResult) error {
+func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportItem, result *domainRecoverResult) error {
 	bar := newProgressBar(s.Stderr, "recovered", len(items))
 	imported, err := importfile.Import(s.Ctx, s.api, items, bar.update)
 	bar.finish()
 	if err != nil {
 		return fmt.Errorf("%w\n  %d were recovered; run the same command again to continue", err, len(imported.Accepted))
 	}
-	result.Recovered = len(imported.AddedIndexes)
+	result.NumRecovered = len(imported.AddedIndexes)
 	for _, b := range imported.BadLines {
 		i := slices.IndexFunc(items, func(item api.ImportItem) bool { return item.Line == b.Line })
 		result.NotRecovered = append(result.NotRecovered, importfile.SkippedLine{Line: b.Line, Tenant: items[i].Tenant, Domain: items[i].Domain, Reason: b.Reason})
@@ -110,12 +110,12 @@ func commandToCreate(missing string) string {
 	return kind + " set " + name
 }
 
-func (r *recoveryResult) printTable(w io.Writer) {
+func (r *domainRecoverResult) printTable(w io.Writer) {
 	verb := "recovered"
 	if r.DryRun {
 		verb = "can be recovered"
 	}
-	fmt.Fprintf(w, "%s %s, %d there already\n", pluralize(r.Recovered, "domain"), verb, r.Exists)
+	fmt.Fprintf(w, "%s %s, %d there already\n", pluralize(r.NumRecovered, "domain"), verb, r.NumAlreadyExisting)
 	if len(r.NotRecovered) == 0 {
 		return
 	}

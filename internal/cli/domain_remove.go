@@ -53,9 +53,9 @@ func (c *domainRemoveCmd) Run(s *session) error {
 	case err != nil:
 		return err
 	case c.Now:
-		return s.printLine(nil, "%s is gone", d.Domain)
+		return s.printLineOrJSON(nil, "%s is gone", d.Domain)
 	}
-	return s.printLine(removed, "%s is leaving; bring it back with: authd domain restore %s", d.Domain, d.Domain)
+	return s.printLineOrJSON(removed, "%s is leaving; bring it back with: authd domain restore %s", d.Domain, d.Domain)
 }
 
 func (c *domainRemoveCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {
@@ -94,7 +94,7 @@ func (c *domainRemoveCmd) removeMany(s *session) error {
 		}
 	}
 	if len(toRemove) == 0 {
-		return s.printLine(nil, "there is no domain to remove")
+		return s.printLineOrJSON(nil, "there is no domain to remove")
 	}
 	if c.Removes != 0 && c.Removes != len(toRemove) {
 		return fmt.Errorf("nothing was changed: --removes %d, but it would be %s", c.Removes, pluralize(len(toRemove), "domain"))
@@ -115,9 +115,9 @@ func (c *domainRemoveCmd) removeMany(s *session) error {
 		bar.update(i + 1)
 	}
 	if c.Now {
-		return s.printLine(nil, "%s permanently removed", pluralize(len(toRemove), "domain"))
+		return s.printLineOrJSON(nil, "%s permanently removed", pluralize(len(toRemove), "domain"))
 	}
-	return s.printLine(nil, "%s removed; authd domain restore brings them back", pluralize(len(toRemove), "domain"))
+	return s.printLineOrJSON(nil, "%s removed; authd domain restore brings them back", pluralize(len(toRemove), "domain"))
 }
 
 type domainRestoreCmd struct {
@@ -154,12 +154,12 @@ func (c *domainRestoreCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		return s.printLine(d, "%s is back", d.Domain)
+		return s.printLineOrJSON(d, "%s is back", d.Domain)
 	}
 	ids := c.Domains
 	if hasFilter {
 		var err error
-		if ids, err = c.findRemovedDomains(s); err != nil {
+		if ids, err = c.findDeletingDomains(s); err != nil {
 			return err
 		}
 	}
@@ -179,12 +179,12 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	if failed > 0 {
 		return fmt.Errorf("%s are back, and %d are not: run the same command again", pluralize(len(ids)-failed, "domain"), failed)
 	}
-	return s.printLine(nil, "%s restored", pluralize(len(ids), "domain"))
+	return s.printLineOrJSON(nil, "%s restored", pluralize(len(ids), "domain"))
 }
 
-// findRemovedDomains returns the IDs of the domains that are scheduled for deletion and match the
+// findDeletingDomains returns the IDs of the domains that are scheduled for deletion and match the
 // command's flags.
-func (c *domainRestoreCmd) findRemovedDomains(s *session) (ids []string, err error) {
+func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err error) {
 	filter := api.DomainFilter{State: api.DomainDeleting}
 	if c.Tenant != nil {
 		filter.Tenant = *c.Tenant

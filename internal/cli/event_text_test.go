@@ -38,9 +38,9 @@ func TestEmergencyResultUsesPluralForTwoKeys(t *testing.T) {
 		"Not switched yet: old and old-ed sign until then, because caches may not know the others.": {Active: []string{"old", "old-ed"}, WaitsFor: "caches may not know the others"},
 	} {
 		var out strings.Builder
-		printEmergencyResult(&out, &e)
+		printEmergencyRotationResult(&out, &e)
 		if first, _, _ := strings.Cut(out.String(), "\n"); first != want {
-			t.Errorf("first line of printEmergencyResult = %q, want %q", first, want)
+			t.Errorf("first line of printEmergencyRotationResult = %q, want %q", first, want)
 		}
 	}
 }

@@ -17,14 +17,14 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// exportCmd implements "authd export".
-type exportCmd struct {
+// exportZonesAndKeysCmd implements "authd export".
+type exportZonesAndKeysCmd struct {
 	clientFlags
 
 	Dir string `arg:"" type:"path" help:"Directory to write to. It must be empty or not exist yet."`
 }
 
-func (exportCmd) Help() string {
+func (exportZonesAndKeysCmd) Help() string {
 	return `Writes zone files, and the private keys that sign now, so that you can go on without authd: with any name server, and with
 OpenDKIM or another program that signs. README.txt in the directory says how. Changes that you make later are not in the files.
 
@@ -38,7 +38,7 @@ Whoever can read the directory can sign mail as your customers. So only your use
 // keys.
 const exportTokenTTL = time.Hour
 
-func (c *exportCmd) Run(s *session) error {
+func (c *exportZonesAndKeysCmd) Run(s *session) error {
 	if err := ensureEmptyDir(c.Dir); err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (c *exportCmd) Run(s *session) error {
 	if err := os.WriteFile(readme, fmt.Appendf(nil, exportReadme, time.Now().UTC().Format(time.RFC3339), c.Dir), 0o600); err != nil {
 		return err
 	}
-	return s.printLine(nil, "%s written, and the private keys of %s. Whoever can read %s can sign mail as your customers.\nHow to use the files: %s",
+	return s.printLineOrJSON(nil, "%s written, and the private keys of %s. Whoever can read %s can sign mail as your customers.\nHow to use the files: %s",
 		pluralize(len(zones), "zone file"), pluralize(keys, "domain"), c.Dir, readme)
 }
 

@@ -16,12 +16,12 @@ import (
 func TestExportOmitsOtherClaims(t *testing.T) {
 	const name = "send.customer.example"
 	fixture := servertest.New(t)
-	fixture.SetVerification(true)
+	fixture.SetDNSVerification(true)
 	first := fixture.AddDelegatedDomain("acme", name)
 	second := fixture.AddDelegatedDomain("globex", name)
 	server := httptest.NewServer(fixture.Handler)
 	defer server.Close()
-	client, err := api.NewClient(api.Config{Nodes: []string{server.URL}, Token: fixture.Tokens["admin"]})
+	client, err := api.NewClient(api.Config{Nodes: []string{server.URL}, Token: fixture.TokensByScope["admin"]})
 	if err != nil {
 		t.Fatal(err)
 	}

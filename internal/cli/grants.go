@@ -20,8 +20,9 @@ func printGrants(w io.Writer, heading string, grants []api.Grant) {
 	}
 }
 
-// printRemainingGrants prints the grants that an emergency rotation of a domain does not revoke.
-func (s *session) printRemainingGrants(domain string) error {
+// printGrantsSurvivingRotation prints the grants that an emergency rotation of a domain does not
+// revoke.
+func (s *session) printGrantsSurvivingRotation(domain string) error {
 	grants, err := s.api.Grants(s.Ctx, domain)
 	if err != nil {
 		return fmt.Errorf("the rotation has started, but listing the domain's other grants failed: %w", err)
@@ -34,7 +35,7 @@ func (s *session) printRemainingGrants(domain string) error {
 			grants[i].Type += " (" + string(g.Stage) + " " + g.Selector + ")"
 		}
 	}
-	return s.printTable(nil, func(w io.Writer) {
+	return s.printTableOrJSON(nil, func(w io.Writer) {
 		printGrants(w, "These keys and records came from outside authd, and can still be used to send as the domain.\n"+
 			"Remove any that you do not recognize, or run: authd token revoke ID --compromised", grants)
 	})

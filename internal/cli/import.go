@@ -117,7 +117,7 @@ func (c *domainImportCmd) Run(s *session) error {
 		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-bad", len(bad), pluralize(lines, "line"))
 	}
 	if c.DryRun {
-		return c.printTotals(s, importTotals{Added: len(checked.AddedIndexes), Exists: checked.NumExisting(), Bad: len(bad), DryRun: true, MustChange: checked.Changes, Shared: checked.SharedTargets, Differs: checked.Differences})
+		return c.printTotals(s, importTotals{NumAdded: len(checked.AddedIndexes), NumAlreadyExisting: checked.NumExisting(), NumBadLines: len(bad), DryRun: true, RequiredRecordChanges: checked.Changes, DomainCountBySharedTarget: checked.SharedTargets, DifferingDomains: checked.Differences})
 	}
 	if n := len(checked.Differences); c.Update && n >= s.config.ConfirmOptions.Threshold {
 		if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this changes %d fields of domains that are there already", n)); err != nil {
@@ -131,19 +131,19 @@ func (c *domainImportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("%w\n  %d were imported or there already; run the same command again to continue", err, len(imported.Accepted))
 	}
-	totals := importTotals{Added: len(imported.AddedIndexes), Exists: imported.NumExisting(), Rejected: len(imported.BadLines), Bad: len(bad), MustChange: imported.Changes, Shared: checked.SharedTargets}
+	totals := importTotals{NumAdded: len(imported.AddedIndexes), NumAlreadyExisting: imported.NumExisting(), NumRejected: len(imported.BadLines), NumBadLines: len(bad), RequiredRecordChanges: imported.Changes, DomainCountBySharedTarget: checked.SharedTargets}
 	if c.Update {
 		bar = newProgressBar(s.Stderr, "changed", len(checked.Differences))
 		err = importfile.ApplyDifferences(s.Ctx, s.api, checked.Differences, bar.update)
 		bar.finish()
 	} else {
-		totals.Differs = checked.Differences
+		totals.DifferingDomains = checked.Differences
 	}
 	if err := errors.Join(err, c.printTotals(s, totals)); err != nil {
 		return err
 	}
-	if totals.Rejected > 0 {
-		return fmt.Errorf("%s refused when they were applied", pluralize(totals.Rejected, "line"))
+	if totals.NumRejected > 0 {
+		return fmt.Errorf("%s refused when they were applied", pluralize(totals.NumRejected, "line"))
 	}
 	return nil
 }
@@ -156,15 +156,15 @@ func printBadLines(w io.Writer, bad []importfile.BadLine) {
 
 // importTotals is the output of "authd domain import".
 type importTotals struct {
-	MustChange []importfile.RecordChange `json:"must_change,omitempty"`  // records that customers must change
-	Differs    []importfile.Difference   `json:"differs,omitempty"`      // existing domains that were not updated
-	Shared     map[string]int            `json:"shared_names,omitempty"` // number of domains, by shared CNAME target
+	RequiredRecordChanges     []importfile.RecordChange `json:"must_change,omitempty"`  // records that customers must change
+	DifferingDomains          []importfile.Difference   `json:"differs,omitempty"`      // existing domains that were not updated
+	DomainCountBySharedTarget map[string]int            `json:"shared_names,omitempty"` // number of domains, by shared CNAME target
 
-	Added    int  `json:"added"`
-	Exists   int  `json:"exists"`
-	Rejected int  `json:"refused"` // passed validation, but failed when applied
-	Bad      int  `json:"bad"`
-	DryRun   bool `json:"dry_run"`
+	NumAdded           int  `json:"added"`
+	NumAlreadyExisting int  `json:"exists"`
+	NumRejected        int  `json:"refused"` // passed validation, but failed when applied
+	NumBadLines        int  `json:"bad"`
+	DryRun             bool `json:"dry_run"`
 }
 
 func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
@@ -172,49 +172,49 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 	if t.DryRun {
 		verb = "would be added"
 	}
-	text := fmt.Sprintf("%s %s, %d there already", pluralize(t.Added, "domain"), verb, t.Exists)
-	if t.Bad > 0 {
-		text += fmt.Sprintf(", %s skipped", pluralize(t.Bad, "bad line"))
+	text := fmt.Sprintf("%s %s, %d there already", pluralize(t.NumAdded, "domain"), verb, t.NumAlreadyExisting)
+	if t.NumBadLines > 0 {
+		text += fmt.Sprintf(", %s skipped", pluralize(t.NumBadLines, "bad line"))
 	}
-	if t.Added == 0 && t.Rejected == 0 && len(t.Differs) == 0 {
+	if t.NumAdded == 0 && t.NumRejected == 0 && len(t.DifferingDomains) == 0 {
 		text += ": nothing to change"
 	}
-	return s.printTable(t, func(w io.Writer) {
+	return s.printTableOrJSON(t, func(w io.Writer) {
 		fmt.Fprintln(w, text)
-		if t.Bad > 0 {
+		if t.NumBadLines > 0 {
 			fmt.Fprintln(w, "\nauthd does not sign mail from the domains on the skipped lines. Before you switch your mail servers, import these\n"+
 				"domains too, or go on signing for them with your own keys: docs/script.md, \"Customers with short keys\".")
 		}
-		if len(t.Shared) > 0 {
+		if len(t.DomainCountBySharedTarget) > 0 {
 			fmt.Fprint(w, "\nSeveral customers' CNAMEs point to one name. Keep the records there. authd can't rotate a key at such a name, because\n"+
 				"they all share it. Rotation starts once a customer adds their own CNAMEs (authd list --pasted).\n\n")
 			writeRow(w, "NAME", "DOMAINS")
-			for _, name := range slices.Sorted(maps.Keys(t.Shared)) {
-				writeRow(w, name, t.Shared[name])
+			for _, name := range slices.Sorted(maps.Keys(t.DomainCountBySharedTarget)) {
+				writeRow(w, name, t.DomainCountBySharedTarget[name])
 			}
 		}
-		if len(t.Differs) > 0 {
+		if len(t.DifferingDomains) > 0 {
 			action := "--update changes them"
 			if c.Update {
 				action = "They would be changed"
 			}
 			fmt.Fprintf(w, "\nThese domains are there already, and differ from the file. %s.\n\n", action)
 			writeRow(w, "LINE", "DOMAIN", "COLUMN", "THE DOMAIN HAS")
-			for _, d := range t.Differs {
+			for _, d := range t.DifferingDomains {
 				writeRow(w, d.Line, d.Domain, d.Field, d.CurrentValue)
 			}
 		}
-		if len(t.MustChange) == 0 {
+		if len(t.RequiredRecordChanges) == 0 {
 			return
 		}
 		fmt.Fprintf(w, "\n%s must change, because authd does not serve the old names. If these are yours, customers have\n"+
-			"nothing to do: make each old name a CNAME that points to the new one (docs/script.md).\n", pluralize(len(t.MustChange), "record"))
+			"nothing to do: make each old name a CNAME that points to the new one (docs/script.md).\n", pluralize(len(t.RequiredRecordChanges), "record"))
 		if t.DryRun {
 			fmt.Fprintln(w, "Or have the nodes answer for the old names, too. Add their zone before the import: authd zone set ZONE --no-customers")
 		}
 		fmt.Fprintln(w)
 		writeRow(w, "LINE", "NAME", "TYPE", "POINTS TO", "MUST POINT TO")
-		for _, r := range t.MustChange {
+		for _, r := range t.RequiredRecordChanges {
 			writeRow(w, r.Line, r.Name, r.Type, r.OldValue, r.Value)
 		}
 	})

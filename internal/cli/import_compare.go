@@ -13,18 +13,18 @@ import (
 
 // An answerComparison is the result of querying two name servers for the targets in an import file.
 type answerComparison struct {
-	Compared    int                `json:"compared"` // number of queries
+	NumQueries  int                `json:"compared"` // number of queries
 	Differences []answerDifference `json:"differences"`
 }
 
 // An answerDifference is a query that the old name server and authd answer differently.
 type answerDifference struct {
-	Line   int    `json:"line"`
-	Domain string `json:"domain"`
-	Name   string `json:"name"`
-	Type   string `json:"type"`
-	Old    string `json:"old"`
-	New    string `json:"new"`
+	ImportFileLine  int    `json:"line"`
+	Domain          string `json:"domain"`
+	Name            string `json:"name"`
+	Type            string `json:"type"`
+	OldServerAnswer string `json:"old"`
+	AuthdAnswer     string `json:"new"`
 }
 
 // compareAnswers queries the old name server and an authd node for every target in rows, and prints
@@ -44,7 +44,7 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) erro
 	var questions []zone.Question
 	var questionRows []*api.ImportItem
 	for i := range rows {
-		list, err := targetQuestions(rows[i].Targets)
+		list, err := questionsForCNAMETargets(rows[i].Targets)
 		if err != nil {
 			return fmt.Errorf("line %d: %w", rows[i].Line, err)
 		}
@@ -62,7 +62,7 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) erro
 	if err != nil {
 		return hintError{err, "does a name server answer there? --compare-with names the old one, and --compare-node ours, with its port if that is not 53"}
 	}
-	out := answerComparison{Compared: len(questions), Differences: []answerDifference{}}
+	out := answerComparison{NumQueries: len(questions), Differences: []answerDifference{}}
 	for _, d := range diffs {
 		q, r := questions[d.Index], questionRows[d.Index]
 		if q.Type == zone.TypeTXT && isCompatibleDKIMRecord(d.Old, d.New) {
@@ -70,23 +70,23 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) erro
 		}
 		out.Differences = append(out.Differences, answerDifference{r.Line, r.Domain, q.Name.Host(), q.Type.String(), d.Old, d.New})
 	}
-	if err := s.printTable(out, func(w io.Writer) { printComparison(w, &out) }); err != nil {
+	if err := s.printTableOrJSON(out, func(w io.Writer) { printComparison(w, &out) }); err != nil {
 		return err
 	}
 	if n := len(out.Differences); n > 0 {
-		return fmt.Errorf("%d of %s differ", n, pluralize(out.Compared, "answer"))
+		return fmt.Errorf("%d of %s differ", n, pluralize(out.NumQueries, "answer"))
 	}
 	return nil
 }
 
 func printComparison(w io.Writer, c *answerComparison) {
 	if len(c.Differences) == 0 {
-		fmt.Fprintf(w, "%s, all the same\n", pluralize(c.Compared, "answer"))
+		fmt.Fprintf(w, "%s, all the same\n", pluralize(c.NumQueries, "answer"))
 		return
 	}
 	writeRow(w, "LINE", "NAME", "TYPE", "OLD SERVER", "AUTHD")
 	for _, d := range c.Differences {
-		writeRow(w, d.Line, d.Name, d.Type, truncateMiddle(d.Old), truncateMiddle(d.New))
+		writeRow(w, d.ImportFileLine, d.Name, d.Type, truncateMiddle(d.OldServerAnswer), truncateMiddle(d.AuthdAnswer))
 	}
 }
 
@@ -100,9 +100,9 @@ func truncateMiddle(text string) string {
 	return text[:maxLen-tailLen] + "…" + text[len(text)-tailLen:]
 }
 
-// targetQuestions returns the DNS questions that mail receivers and link clicks generate for the
-// CNAME targets in t.
-func targetQuestions(t *api.NewTargets) (list []zone.Question, err error) {
+// questionsForCNAMETargets returns the DNS questions that mail receivers and link clicks generate
+// for the CNAME targets in t.
+func questionsForCNAMETargets(t *api.NewTargets) (list []zone.Question, err error) {
 	if t == nil {
 		return nil, nil
 	}

@@ -18,14 +18,14 @@ import (
 	"authd/internal/node"
 )
 
-// joinCmd implements "authd join".
-type joinCmd struct {
+// joinClusterCmd implements "authd join".
+type joinClusterCmd struct {
 	node.JoinCmd
 	Address string `placeholder:"IP" help:"The public address at which this machine answers DNS (default: that of authd node add)."`
 	NoStart bool   `help:"Only write the node's files. Then start it yourself: authd serve --config FILE."`
 }
 
-func (joinCmd) Help() string {
+func (joinClusterCmd) Help() string {
 	return `First type "authd node add" on a node, with the address of this machine. It prints the line for this machine.
 
 The command gets a certificate, the key-encryption key and all data from the cluster, and starts the service authd-dns. If two name
@@ -47,7 +47,7 @@ const (
 	joinPollInterval      = 200 * time.Millisecond
 )
 
-func (c *joinCmd) Run(env *cmdenv.Env) error {
+func (c *joinClusterCmd) Run(env *cmdenv.Env) error {
 	joined, err := c.JoinCluster(env)
 	if err != nil {
 		return addJoinHint(err)
@@ -83,13 +83,13 @@ func addJoinHint(err error) error {
 
 // finishJoin waits until the new node is serving, moves a name server to it and starts its milter.
 // It then prints how many node failures the cluster tolerates.
-func (c *joinCmd) finishJoin(s *session, joined *node.JoinedNode) error {
+func (c *joinClusterCmd) finishJoin(s *session, joined *node.JoinedNode) error {
 	cluster, err := c.waitForCluster(s, joined.ID, joinTimeout, func(_ *api.Cluster, self api.Member) bool { return self.Healthy && self.Serving && !self.Joining })
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(s.Stdout, "%s has a full copy of the data, and answers DNS.%s\n", joined.ID, describeVoteStatus(&cluster))
-	if err := c.moveNameServer(s, joined); err != nil {
+	fmt.Fprintf(s.Stdout, "%s has a full copy of the data, and answers DNS.%s\n", joined.ID, describeWhenNodeVotes(&cluster))
+	if err := c.moveNameServerToNewNode(s, joined); err != nil {
 		return err
 	}
 	if joined.WantsMilter {
@@ -106,7 +106,7 @@ func (c *joinCmd) finishJoin(s *session, joined *node.JoinedNode) error {
 		return nil
 	}
 	tolerance := fmt.Sprintf("any %s of the %s machines may fail", spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
-	if !printParentDifferences(s) {
+	if !printParentZoneDifferences(s) {
 		_, err = fmt.Fprintf(s.Stdout, "A%s now.\n", tolerance[1:])
 		return err
 	}
@@ -114,17 +114,17 @@ func (c *joinCmd) finishJoin(s *session, joined *node.JoinedNode) error {
 	return err
 }
 
-// parentCheckTimeout limits the wait for the name servers of a parent zone. The leader runs the
+// parentZoneCheckTimeout limits the wait for the name servers of a parent zone. The leader runs the
 // same check with a longer timeout.
-const parentCheckTimeout = 5 * time.Second
+const parentZoneCheckTimeout = 5 * time.Second
 
-// printParentDifferences prints the records that must be changed in the parents of the platform
+// printParentZoneDifferences prints the records that must be changed in the parents of the platform
 // zones, and reports whether there are any. The leader's own check would take two minutes to report
 // them.
-func printParentDifferences(s *session) (hasDifferences bool) {
+func printParentZoneDifferences(s *session) (hasDifferences bool) {
 	zones, _ := collectAll(s.api.Zones(s.Ctx)) // on error, "authd status" reports the differences later
 	for _, z := range zones {
-		ctx, cancel := context.WithTimeout(s.Ctx, parentCheckTimeout)
+		ctx, cancel := context.WithTimeout(s.Ctx, parentZoneCheckTimeout)
 		c, _ := s.api.CheckZoneParent(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
@@ -143,9 +143,9 @@ func spellNumber(n int) string {
 	return strconv.Itoa(n)
 }
 
-// describeVoteStatus returns a sentence that explains when a new node becomes a voter, or "" if it
-// need not wait. Nodes are promoted in pairs.
-func describeVoteStatus(cluster *api.Cluster) string {
+// describeWhenNodeVotes returns a sentence that explains when a new node becomes a voter, or "" if
+// it need not wait. Nodes are promoted in pairs.
+func describeWhenNodeVotes(cluster *api.Cluster) string {
 	if lost := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.Voter && !n.Healthy }); lost >= 0 {
 		return fmt.Sprintf(" It takes over the vote of %s, which does not answer.", cluster.Nodes[lost].ID)
 	}
@@ -170,7 +170,7 @@ func countVoters(cluster *api.Cluster) (count int) {
 
 // waitForCluster polls the cluster status until cond returns true or the timeout expires. The self
 // argument of cond is the member with the given ID.
-func (c *joinCmd) waitForCluster(s *session, id string, timeout time.Duration, cond func(cluster *api.Cluster, self api.Member) bool) (api.Cluster, error) {
+func (c *joinClusterCmd) waitForCluster(s *session, id string, timeout time.Duration, cond func(cluster *api.Cluster, self api.Member) bool) (api.Cluster, error) {
 	for deadline := time.Now().Add(timeout); ; {
 		cluster, err := s.api.Cluster(s.Ctx)
 		i := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.ID == id })
@@ -188,9 +188,9 @@ func (c *joinCmd) waitForCluster(s *session, id string, timeout time.Duration, c
 	}
 }
 
-// moveNameServer assigns this machine's address to one of two name servers that share an address.
-// "authd start" points both ns1 and ns2 at the first machine.
-func (c *joinCmd) moveNameServer(s *session, joined *node.JoinedNode) error {
+// moveNameServerToNewNode assigns this machine's address to one of two name servers that share an
+// address. "authd start" points both ns1 and ns2 at the first machine.
+func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.JoinedNode) error {
 	host, _, _ := net.SplitHostPort(joined.Address) // validated by "authd node add"
 	ip, err := netip.ParseAddr(cmp.Or(c.Address, host))
 	if err != nil {
@@ -216,7 +216,7 @@ func (c *joinCmd) moveNameServer(s *session, joined *node.JoinedNode) error {
 	fmt.Fprintf(s.Stdout, "%s is here now. ", server.Label)
 	for _, name := range server.Names {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
-		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still answers)\n", describeParentOperator(s, zone), name, recordType, ip, oldAddrs)
+		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still answers)\n", describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
 	}
 	return nil
 }
@@ -238,10 +238,10 @@ func findNameServerToMove(servers []api.NameServer, address string) (last *api.N
 	return last
 }
 
-// describeParentOperator names the party that manages the delegation of zone: its registrar, or the
-// DNS provider of the parent domain.
-func describeParentOperator(s *session, zone string) string {
-	ctx, cancel := context.WithTimeout(s.Ctx, parentCheckTimeout)
+// describeParentZoneOperator names the party that manages the delegation of zone: its registrar, or
+// the DNS provider of the parent domain.
+func describeParentZoneOperator(s *session, zone string) string {
+	ctx, cancel := context.WithTimeout(s.Ctx, parentZoneCheckTimeout)
 	defer cancel()
 	check, err := s.api.CheckZoneParent(ctx, zone)
 	if err != nil || !strings.Contains(check.Parent, ".") {

@@ -103,7 +103,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 		bar.update(max(0, total-status.Remaining))
 	}
 	bar.finish()
-	return s.printTable(status, func(out io.Writer) {
+	return s.printTableOrJSON(status, func(out io.Writer) {
 		printKEKStatus(out, &status)
 		fmt.Fprintf(out, "Now add the line of version %d to the recovery file, or to the file kek, in your safe place. Without it, nobody can open the keys in new backups.\n", c.Version)
 	})

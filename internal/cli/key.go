@@ -31,8 +31,9 @@ func (keyCmd) Help() string {
 `
 }
 
-// printNeedsRecord prints a notice if the next key is waiting for the customer to add a DNS record.
-func printNeedsRecord(w io.Writer, d *api.Domain) {
+// printIfKeyAwaitsRecord prints a notice if the next key is waiting for the customer to add a DNS
+// record.
+func printIfKeyAwaitsRecord(w io.Writer, d *api.Domain) {
 	if d.NeedsRecord == nil {
 		return
 	}
@@ -60,16 +61,16 @@ func keyTableRow(k *api.Key) []any {
 	return []any{k.Selector, k.Algorithm, k.Stage, formatTime(&k.CreatedAt), formatTime(k.ReadyAt), k.NextStep, formatTime(k.DueAt), formatKeyBlockers(k)}
 }
 
-// maxBlockersShown limits the entries in the WAITING FOR column of the key table.
-const maxBlockersShown = 4
+// maxKeyBlockersShown limits the entries in the WAITING FOR column of the key table.
+const maxKeyBlockersShown = 4
 
 // formatKeyBlockers lists the signers, nodes and deadlines that block the key's next step.
 func formatKeyBlockers(k *api.Key) string {
 	var names []string
-	for _, blocker := range k.WaitingFor[:min(len(k.WaitingFor), maxBlockersShown)] {
+	for _, blocker := range k.WaitingFor[:min(len(k.WaitingFor), maxKeyBlockersShown)] {
 		names = append(names, formatKeyBlocker(&blocker))
 	}
-	if more := len(k.WaitingFor) - maxBlockersShown; more > 0 {
+	if more := len(k.WaitingFor) - maxKeyBlockersShown; more > 0 {
 		names = append(names, fmt.Sprintf("and %d more", more))
 	}
 	return strings.Join(names, ", ")
@@ -93,8 +94,9 @@ func formatTime(t *time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// printEmergencyResult describes the completed and remaining steps of an emergency rotation.
-func printEmergencyResult(w io.Writer, e *api.EmergencyResult) {
+// printEmergencyRotationResult describes the completed and remaining steps of an emergency
+// rotation.
+func printEmergencyRotationResult(w io.Writer, e *api.EmergencyResult) {
 	active := strings.Join(e.Active, " and ")
 	old := strings.Join(e.Old, " and ")
 	// The verbs may need the plural, because a domain has one key per algorithm.
@@ -174,7 +176,7 @@ func (c *keyRevokeCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(d, "%s of %s is revoked", c.Selector, d.Domain)
+	return s.printLineOrJSON(d, "%s of %s is revoked", c.Selector, d.Domain)
 }
 
 type keyFetchCmd struct {

@@ -55,7 +55,7 @@ func (c *keyImportCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(d, func(w io.Writer) {
+	return s.printTableOrJSON(d, func(w io.Writer) {
 		printKeys(w, d.Keys)
 		if d.NotRotatingReason != "" {
 			fmt.Fprintf(w, "\nKeys do not rotate by schedule: %s.\n", d.NotRotatingReason)

@@ -32,8 +32,8 @@ Examples:
 `
 }
 
-// A listedKey is a key and the domain that it belongs to.
-type listedKey struct {
+// A keyWithDomain is a key and the domain that it belongs to.
+type keyWithDomain struct {
 	Domain   string `json:"domain"`
 	DomainID string `json:"domain_id"`
 	Tenant   string `json:"tenant"`
@@ -46,13 +46,13 @@ func (c *keyListCmd) Run(s *session) error {
 		return err
 	}
 	slices.SortStableFunc(domains, api.Domain.CompareNames)
-	keys := []listedKey{}
+	keys := []keyWithDomain{}
 	for _, d := range domains {
 		for _, k := range d.Keys {
-			keys = append(keys, listedKey{Domain: d.Domain, DomainID: d.ID, Tenant: d.Tenant, Key: k})
+			keys = append(keys, keyWithDomain{Domain: d.Domain, DomainID: d.ID, Tenant: d.Tenant, Key: k})
 		}
 	}
-	return s.printTable(keys, func(w io.Writer) {
+	return s.printTableOrJSON(keys, func(w io.Writer) {
 		writeRow(w, append([]any{"DOMAIN", "TENANT"}, keyTableHeader()...)...)
 		for _, k := range keys {
 			writeRow(w, append([]any{k.Domain, k.Tenant}, keyTableRow(&k.Key)...)...)

@@ -27,7 +27,7 @@ func (c *keyShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(k, func(w io.Writer) { printKeyDetail(w, &k) })
+	return s.printTableOrJSON(k, func(w io.Writer) { printKeyDetail(w, &k) })
 }
 
 func printKeyDetail(w io.Writer, k *api.KeyDetail) {

@@ -48,7 +48,7 @@ func (c *domainListCmd) Run(s *session) error {
 	if !c.Wrong {
 		slices.SortStableFunc(items, api.Domain.CompareNames)
 	}
-	return s.printTable(items, func(w io.Writer) {
+	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "ID", "WHAT IS WRONG")
 		for i := range items {
 			d := &items[i]

@@ -10,8 +10,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// logCmd implements "authd log", which reads the audit log.
-type logCmd struct {
+// auditLogCmd implements "authd log", which reads the audit log.
+type auditLogCmd struct {
 	clientFlags
 
 	Domain string        `placeholder:"DOMAIN" help:"Only changes of this domain, even if it ended."`
@@ -19,8 +19,8 @@ type logCmd struct {
 	Type   string        `placeholder:"TYPE" help:"Only changes of this type, such as domain.removed or key.*."`
 	People bool          `help:"Leave out what authd did automatically."`
 	Within time.Duration `xor:"since" placeholder:"TIME" help:"Only changes within this time, such as 2h."`
-	From   dayFlag       `xor:"since" placeholder:"DAY" help:"Only changes from this day on, such as 2027-01-31 (UTC)."`
-	To     dayFlag       `placeholder:"DAY" help:"Only changes until the end of this day."`
+	From   dateFlag      `xor:"since" placeholder:"DAY" help:"Only changes from this day on, such as 2027-01-31 (UTC)."`
+	To     dateFlag      `placeholder:"DAY" help:"Only changes until the end of this day."`
 	After  int64         `with:"follow," default:"-1" placeholder:"N" help:"Show the changes after this one, instead of the latest."`
 	Limit  int           `default:"50" help:"The highest number of changes to show (default ${default})."`
 	Follow bool          `alone:"" short:"f" help:"Print all changes from now on, or after --after, as they happen."`
@@ -33,7 +33,7 @@ type logCmd struct {
 	Node   string   `with:"verify" help:"With --verify and files of key reads: the node they come from. The command asks the API where they end."`
 }
 
-func (logCmd) Help() string {
+func (auditLogCmd) Help() string {
 	return `The newest change comes last. Those with a star can be undone, with --undo: changes that only an admin can make,
 such as those of pools and zones. With a tenant's token you see that tenant's changes.
 
@@ -63,7 +63,7 @@ With --node, the command also asks the cluster where that node's last file ended
 `
 }
 
-func (c *logCmd) Run(s *session) error {
+func (c *auditLogCmd) Run(s *session) error {
 	switch {
 	case c.Verify:
 		return c.runVerify(s)
@@ -80,11 +80,11 @@ func (c *logCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(items, func(w io.Writer) { printAuditEvents(w, items) })
+	return s.printTableOrJSON(items, func(w io.Writer) { printAuditEvents(w, items) })
 }
 
 // runUndo sends the undo request that is stored in the audit event selected by --undo.
-func (c *logCmd) runUndo(s *session) error {
+func (c *auditLogCmd) runUndo(s *session) error {
 	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, int64(c.Undo)-1, 1)
 	if err != nil {
 		return err
@@ -99,10 +99,10 @@ func (c *logCmd) runUndo(s *session) error {
 	if err := s.api.Undo(s.Ctx, *request, api.WithReason(fmt.Sprintf("undoes change %d", c.Undo))); err != nil {
 		return err
 	}
-	return s.printLine(request, "change %d is undone: %s %s %s", c.Undo, request.Method, request.Path, request.Body)
+	return s.printLineOrJSON(request, "change %d is undone: %s %s %s", c.Undo, request.Method, request.Path, request.Body)
 }
 
-func (c *logCmd) auditFilter() api.AuditFilter {
+func (c *auditLogCmd) auditFilter() api.AuditFilter {
 	f := api.AuditFilter{Type: c.Type, Actor: c.By, Domain: c.Domain, ManualOnly: c.People, Since: c.From.Time}
 	if c.Within > 0 {
 		f.Since = time.Now().Add(-c.Within)
@@ -115,7 +115,7 @@ func (c *logCmd) auditFilter() api.AuditFilter {
 
 // fetchEvents returns the audit events that follow --after, or else the most recent ones, oldest
 // first.
-func (c *logCmd) fetchEvents(s *session) ([]api.Event, error) {
+func (c *auditLogCmd) fetchEvents(s *session) ([]api.Event, error) {
 	const maxPageSize = 1000
 	f := c.auditFilter()
 	items := []api.Event{}
@@ -145,10 +145,10 @@ func (c *logCmd) fetchEvents(s *session) ([]api.Event, error) {
 	return items, nil
 }
 
-// A dayFlag is a flag value of the form YYYY-MM-DD. It holds midnight UTC of that day.
-type dayFlag struct{ time.Time }
+// A dateFlag is a flag value of the form YYYY-MM-DD. It holds midnight UTC of that day.
+type dateFlag struct{ time.Time }
 
-func (d *dayFlag) UnmarshalText(text []byte) (err error) {
+func (d *dateFlag) UnmarshalText(text []byte) (err error) {
 	if d.Time, err = time.Parse(time.DateOnly, string(text)); err != nil {
 		return fmt.Errorf("%q is not a day such as 2027-01-31", text)
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // followEvents prints audit events as they occur, one per line, until the command is interrupted.
-func (c *logCmd) followEvents(s *session) error {
+func (c *auditLogCmd) followEvents(s *session) error {
 	for e, err := range s.api.Events(s.Ctx, c.After) {
 		if s.Ctx.Err() != nil {
 			return nil
@@ -25,7 +25,7 @@ func (c *logCmd) followEvents(s *session) error {
 }
 
 func (s *session) printEvent(w io.Writer, e api.Event) error {
-	if s.json {
+	if s.outputJSON {
 		return json.NewEncoder(w).Encode(e)
 	}
 	line := fmt.Sprintf("%d %s %s: %s", e.Seq, formatTime(&e.Time), e.Actor, describeEvent(e))

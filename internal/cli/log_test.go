@@ -53,7 +53,7 @@ func sampleAuditLines(t *testing.T) [][]byte {
 	return lines
 }
 
-func verifyLogLines(t *testing.T, lines [][]byte) (*auditlog.Verifier, error) {
+func verifyAuditLines(t *testing.T, lines [][]byte) (*auditlog.Verifier, error) {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "audit-0001.jsonl")
 	if err := os.WriteFile(name, append(bytes.Join(lines, []byte("\n")), '\n'), 0o600); err != nil {
@@ -68,26 +68,26 @@ func lastVerifiedSeq(v *auditlog.Verifier) uint64 {
 }
 
 func TestVerifyAcceptsValidAuditFile(t *testing.T) {
-	v, err := verifyLogLines(t, sampleAuditLines(t))
-	if err != nil || v.Count != 5 || v.First != 1 || lastVerifiedSeq(v) != 6 || len(v.Gaps) != 1 {
+	v, err := verifyAuditLines(t, sampleAuditLines(t))
+	if err != nil || v.NumEntries != 5 || v.FirstSeq != 1 || lastVerifiedSeq(v) != 6 || len(v.Gaps) != 1 {
 		t.Errorf("verify whole file = %+v, %v, want 5 entries from 1 to 6 and 1 gap", v, err)
 	}
 	// Verification starts at the first available entry, so archived files are not needed.
-	v, err = verifyLogLines(t, sampleAuditLines(t)[1:])
-	if err != nil || v.First != 2 || lastVerifiedSeq(v) != 6 {
+	v, err = verifyAuditLines(t, sampleAuditLines(t)[1:])
+	if err != nil || v.FirstSeq != 2 || lastVerifiedSeq(v) != 6 {
 		t.Errorf("verify without the first entry = %+v, %v, want entries 2 to 6", v, err)
 	}
 }
 
 func TestVerifyRejectsEmptyFilesAndMisplacedGaps(t *testing.T) {
-	if _, err := verifyLogLines(t, nil); err == nil {
+	if _, err := verifyAuditLines(t, nil); err == nil {
 		t.Error("verifying an empty file succeeded, want an error")
 	}
 	if err := func() error { _, err := verifyLogFiles(nil, nil); return err }(); err == nil || !strings.Contains(err.Error(), "no entries") {
 		t.Errorf("verifyLogFiles(no files) = %v, want an error with \"no entries\"", err)
 	}
 	lines := sampleAuditLines(t)
-	if _, err := verifyLogLines(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap after entry 3 follows entry 1") {
+	if _, err := verifyAuditLines(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap after entry 3 follows entry 1") {
 		t.Errorf("verify with entries removed before a gap = %v, want an error that the gap follows entry 1", err)
 	}
 }
@@ -104,7 +104,7 @@ func TestVerifyDetectsMissingOrReorderedFiles(t *testing.T) {
 		}
 		names = append(names, name)
 	}
-	if v, err := verifyLogFiles(names, nil); err != nil || v.Count != 3 || lastVerifiedSeq(v) != 3 {
+	if v, err := verifyLogFiles(names, nil); err != nil || v.NumEntries != 3 || lastVerifiedSeq(v) != 3 {
 		t.Errorf("verifyLogFiles(all files) = %+v, %v, want 3 entries ending at 3", v, err)
 	}
 	for wantErr, files := range map[string][]string{
@@ -145,10 +145,10 @@ func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
 		}
 		write(names[i], first, line)
 	}
-	if v, err := verifyLogFiles(names, nil); err != nil || v.Count != 3 || v.First != 1 {
+	if v, err := verifyLogFiles(names, nil); err != nil || v.NumEntries != 3 || v.FirstSeq != 1 {
 		t.Errorf("verifyLogFiles(all files) = %+v, %v, want 3 entries starting at 1", v, err)
 	}
-	if v, err := verifyLogFiles(names[1:], nil); err != nil || v.Count != 2 || v.First != 2 || lastVerifiedSeq(v) != 3 {
+	if v, err := verifyLogFiles(names[1:], nil); err != nil || v.NumEntries != 2 || v.FirstSeq != 2 || lastVerifiedSeq(v) != 3 {
 		t.Errorf("verifyLogFiles(without the first file) = %+v, %v, want entries 2 to 3", v, err)
 	}
 	if _, err := verifyLogFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "follows entry 2, the one before it ends with entry 1") {
@@ -204,7 +204,7 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = (&logCmd{}).runVerify(s)
+		err = (&auditLogCmd{}).runVerify(s)
 		if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("runVerify() = %v, want an error with %q (or nil if that is empty)", err, wantErr)
 		}
@@ -220,7 +220,7 @@ func TestVerifyDetectsEveryAlteredByte(t *testing.T) {
 				altered := append([][]byte{}, lines...)
 				altered[n] = bytes.Clone(line)
 				altered[n][i] ^= flip
-				if _, err := verifyLogLines(t, altered); err == nil {
+				if _, err := verifyAuditLines(t, altered); err == nil {
 					t.Fatalf("verification succeeded with line %d, byte %d altered, want an error: %s", n+1, i, altered[n])
 				}
 			}
@@ -239,7 +239,7 @@ func TestVerifyDetectsAddedRemovedAndSwappedEntries(t *testing.T) {
 		"empty file":                   {},
 		"empty object":                 {[]byte("{}")},
 	} {
-		if v, err := verifyLogLines(t, lines); err == nil {
+		if v, err := verifyAuditLines(t, lines); err == nil {
 			t.Errorf("%s: verification succeeded with %+v, want an error", name, v)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // runVerify verifies the hash chain of the audit log or of a node's key access log.
-func (c *logCmd) runVerify(s *session) (err error) {
+func (c *auditLogCmd) runVerify(s *session) (err error) {
 	var keyLog *api.KeyAccessLog
 	if c.Node != "" {
 		if keyLog, err = fetchKeyAccessLog(s, c.Node); err != nil {
@@ -23,7 +23,7 @@ func (c *logCmd) runVerify(s *session) (err error) {
 	}
 	var chain *auditlog.Verifier
 	if len(c.Files) == 0 {
-		chain, err = verifyClusterLog(s)
+		chain, err = verifyClusterAuditLog(s)
 	} else {
 		chain, err = verifyLogFiles(c.Files, keyLog)
 	}
@@ -41,8 +41,8 @@ func (c *logCmd) runVerify(s *session) (err error) {
 		noun = "key read"
 	}
 	seq, hash := chain.Head()
-	result := map[string]any{"entries": chain.Count, "first": chain.First, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
-	if err := s.printLine(result, "%s, %d to %d: the chain is whole%s; it ends with %s", pluralize(chain.Count, noun), chain.First, seq, describeChainStart(noun, chain.First), hash); err != nil {
+	result := map[string]any{"entries": chain.NumEntries, "first": chain.FirstSeq, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
+	if err := s.printLineOrJSON(result, "%s, %d to %d: the chain is whole%s; it ends with %s", pluralize(chain.NumEntries, noun), chain.FirstSeq, seq, describeUnverifiedPrefix(noun, chain.FirstSeq), hash); err != nil {
 		return err
 	}
 	if len(chain.Gaps) > 0 && !c.Gaps {
@@ -51,17 +51,18 @@ func (c *logCmd) runVerify(s *session) (err error) {
 	return nil
 }
 
-// describeChainStart returns a clause stating that entries before first were not verified, or "" if
-// verification began at the first entry.
-func describeChainStart(noun string, first uint64) string {
+// describeUnverifiedPrefix returns a clause stating that entries before first were not verified, or
+// "" if verification began at the first entry.
+func describeUnverifiedPrefix(noun string, first uint64) string {
 	if first <= 1 {
 		return ""
 	}
 	return fmt.Sprintf(" from %s %d on, and says nothing of those before", noun, first)
 }
 
-// verifyClusterLog verifies the hash chain of the recent audit events that the cluster retains.
-func verifyClusterLog(s *session) (*auditlog.Verifier, error) {
+// verifyClusterAuditLog verifies the hash chain of the recent audit events that the cluster
+// retains.
+func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, -1, 1000)
 	if err != nil {
 		return nil, err

@@ -15,15 +15,15 @@ import (
 
 // nodeCmd implements "authd node".
 type nodeCmd struct {
-	Add       nodeAddCmd       `cmd:"" help:"Print the line that makes another machine a node."`
-	List      nodeListCmd      `cmd:"" help:"List the nodes."`
-	Remove    nodeRemoveCmd    `cmd:"" help:"Remove a node for good."`
-	Off       nodeOffCmd       `cmd:"" help:"State that a node is off, so that new keys don't wait for it."`
-	On        nodeOnCmd        `cmd:"" help:"Put a node back."`
-	Lead      nodeLeadCmd      `cmd:"" help:"Let another node lead."`
-	Moved     nodeMovedCmd     `cmd:"" help:"Say where a node is now. Works without a leader."`
-	Authority nodeAuthorityCmd `cmd:"" help:"Change the CA of the nodes' certificates."`
-	Recover   node.RecoverCmd  `cmd:"" help:"Make a new cluster from the only node that is left."`
+	Add       nodeAddCmd        `cmd:"" help:"Print the line that makes another machine a node."`
+	List      nodeListCmd       `cmd:"" help:"List the nodes."`
+	Remove    nodeRemoveCmd     `cmd:"" help:"Remove a node for good."`
+	Off       nodeMarkDownCmd   `cmd:"" help:"State that a node is off, so that new keys don't wait for it."`
+	On        nodeMarkUpCmd     `cmd:"" help:"Put a node back."`
+	Lead      nodeMakeLeaderCmd `cmd:"" help:"Let another node lead."`
+	Moved     nodeSetAddressCmd `cmd:"" help:"Say where a node is now. Works without a leader."`
+	Authority nodeReplaceCACmd  `cmd:"" help:"Change the CA of the nodes' certificates."`
+	Recover   node.RecoverCmd   `cmd:"" help:"Make a new cluster from the only node that is left."`
 
 	StorageVersion storageVersionCmd `cmd:"" help:"Show whether you can still downgrade, and for how long."`
 }
@@ -51,7 +51,7 @@ func (c *nodeListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(reply, func(w io.Writer) { printNodes(w, &reply) })
+	return s.printTableOrJSON(reply, func(w io.Writer) { printNodes(w, &reply) })
 }
 
 func printNodes(w io.Writer, c *api.Cluster) {
@@ -100,17 +100,17 @@ func (c *nodeRemoveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(reply, "%s removed", c.ID)
+	return s.printLineOrJSON(reply, "%s removed", c.ID)
 }
 
-type nodeOffCmd struct {
+type nodeMarkDownCmd struct {
 	clientFlags
 
 	ID     string `arg:"" help:"The node's id."`
 	Reason string `required:"" help:"How you know that nobody queries this node, for the audit."`
 }
 
-func (nodeOffCmd) Help() string {
+func (nodeMarkDownCmd) Help() string {
 	return `A node that does not reply holds up all new keys, because it may still answer DNS with old records. If you
 know that nobody asks it, say so. New keys then no longer wait for it. The node stays a member. When it has
 caught up, put it back.
@@ -120,44 +120,44 @@ caught up, put it back.
 `
 }
 
-func (c *nodeOffCmd) Run(s *session) error {
+func (c *nodeMarkDownCmd) Run(s *session) error {
 	reply, err := s.api.MarkNodeDown(s.Ctx, c.ID, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
-	return s.printLine(reply, "changes no longer wait for %s", c.ID)
+	return s.printLineOrJSON(reply, "changes no longer wait for %s", c.ID)
 }
 
-type nodeOnCmd struct {
+type nodeMarkUpCmd struct {
 	clientFlags
 
 	ID string `arg:"" help:"The node's id."`
 }
 
-func (nodeOnCmd) Help() string {
+func (nodeMarkUpCmd) Help() string {
 	return `The node must answer, and have caught up. Then new keys wait for it again.
 
     authd node on node-3
 `
 }
 
-func (c *nodeOnCmd) Run(s *session) error {
+func (c *nodeMarkUpCmd) Run(s *session) error {
 	reply, err := s.api.MarkNodeUp(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
-	return s.printLine(reply, "changes wait for %s again", c.ID)
+	return s.printLineOrJSON(reply, "changes wait for %s again", c.ID)
 }
 
-type nodeLeadCmd struct {
+type nodeMakeLeaderCmd struct {
 	clientFlags
 
 	ID string `arg:"" optional:"" help:"The node that will lead (default: the one with the newest data)."`
 }
 
-func (nodeLeadCmd) Help() string { return "    authd node lead node-2\n" }
+func (nodeMakeLeaderCmd) Help() string { return "    authd node lead node-2\n" }
 
-func (c *nodeLeadCmd) Run(s *session) error {
+func (c *nodeMakeLeaderCmd) Run(s *session) error {
 	reply, err := s.api.TransferLeadership(s.Ctx, api.LeadershipTransfer{ID: c.ID})
 	if err != nil {
 		return err
@@ -170,7 +170,7 @@ func (c *nodeLeadCmd) Run(s *session) error {
 	if reply.Leader == "" {
 		return fmt.Errorf("the leader has stepped down, but there is no new one after %s: see authd status", leaderElectionTimeout)
 	}
-	return s.printLine(reply, "leading now: %s", reply.Leader)
+	return s.printLineOrJSON(reply, "leading now: %s", reply.Leader)
 }
 
 // After a leadership transfer, the command polls for a new leader every leaderPollInterval, and
@@ -234,7 +234,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 		}
 		secret = string(invitation.Token)
 	}
-	return s.printTable(invitation, func(w io.Writer) { c.printJoinCommand(w, &invitation, secret) })
+	return s.printTableOrJSON(invitation, func(w io.Writer) { c.printJoinCommand(w, &invitation, secret) })
 }
 
 func (c *nodeAddCmd) addPreparedNode(s *session) error {
@@ -245,7 +245,7 @@ func (c *nodeAddCmd) addPreparedNode(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(reply, "%s added", c.ID)
+	return s.printLineOrJSON(reply, "%s added", c.ID)
 }
 
 func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvitation, secret string) {
@@ -267,14 +267,14 @@ func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvita
 	fmt.Fprintf(w, "Copy the file kek from a node to the new machine, and type this there within %s:\n  %s--kek kek %s\n", validity, line, secret)
 }
 
-type nodeMovedCmd struct {
+type nodeSetAddressCmd struct {
 	clientFlags
 
 	ID      string `arg:"" help:"The node's id."`
 	Address string `arg:"" help:"The address at which the other nodes reach it now, host:port."`
 }
 
-func (nodeMovedCmd) Help() string {
+func (nodeSetAddressCmd) Help() string {
 	return `You rarely need this: a node that starts at a new address connects to the others, and tells them. But if most
 nodes move at the same time, none finds another. Then name the new address of one node at a time, on any node,
 until there is a leader:
@@ -285,7 +285,7 @@ DNS keeps working meanwhile.
 `
 }
 
-func (c *nodeMovedCmd) Run(s *session) error {
+func (c *nodeSetAddressCmd) Run(s *session) error {
 	cluster, err := s.api.Cluster(s.Ctx)
 	if err != nil {
 		return err
@@ -296,19 +296,19 @@ func (c *nodeMovedCmd) Run(s *session) error {
 			if err != nil {
 				return err
 			}
-			return s.printLine(reply, "%s is at %s", c.ID, c.Address)
+			return s.printLineOrJSON(reply, "%s is at %s", c.ID, c.Address)
 		}
 	}
 	return fmt.Errorf("%s is not a member: authd node list shows them", c.ID)
 }
 
-type nodeAuthorityCmd struct {
+type nodeReplaceCACmd struct {
 	clientFlags
 
 	Dir string `arg:"" type:"existingdir" help:"Directory with ca.pem and ca.key."`
 }
 
-func (nodeAuthorityCmd) Help() string {
+func (nodeReplaceCACmd) Help() string {
 	return `Moves the cluster to another CA, or gives it one.
 
 First add the new ca.pem to the file link.ca_file on every node. After a minute, all nodes trust both CAs.
@@ -322,7 +322,7 @@ link.ca_file. Its certificates are worthless from then on.
 `
 }
 
-func (c *nodeAuthorityCmd) Run(s *session) error {
+func (c *nodeReplaceCACmd) Run(s *session) error {
 	certificate, err := os.ReadFile(filepath.Join(c.Dir, "ca.pem"))
 	if err != nil {
 		return err
@@ -335,5 +335,5 @@ func (c *nodeAuthorityCmd) Run(s *session) error {
 	if err := s.api.SetClusterCA(s.Ctx, body); err != nil {
 		return err
 	}
-	return s.printLine(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)
+	return s.printLineOrJSON(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)
 }

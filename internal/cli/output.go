@@ -11,10 +11,10 @@ import (
 	"text/tabwriter"
 )
 
-// printTable prints reply as JSON if the user requested that. Otherwise it calls writeTable with a
-// writer that aligns tab-separated columns.
-func (s *session) printTable(reply any, writeTable func(w io.Writer)) error {
-	if s.json {
+// printTableOrJSON prints reply as JSON if the user requested that. Otherwise it calls writeTable
+// with a writer that aligns tab-separated columns.
+func (s *session) printTableOrJSON(reply any, writeTable func(w io.Writer)) error {
+	if s.outputJSON {
 		return printJSON(s.Stdout, reply)
 	}
 	var b bytes.Buffer
@@ -27,10 +27,10 @@ func (s *session) printTable(reply any, writeTable func(w io.Writer)) error {
 	return err
 }
 
-// printLine prints reply as JSON if the user requested that, and a formatted line otherwise. A nil
-// reply is printed as an empty JSON object.
-func (s *session) printLine(reply any, format string, args ...any) error {
-	if s.json {
+// printLineOrJSON prints reply as JSON if the user requested that, and a formatted line otherwise.
+// A nil reply is printed as an empty JSON object.
+func (s *session) printLineOrJSON(reply any, format string, args ...any) error {
+	if s.outputJSON {
 		return printJSON(s.Stdout, reply)
 	}
 	_, err := fmt.Fprintf(s.Stdout, format+"\n", args...)

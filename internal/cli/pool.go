@@ -20,11 +20,11 @@ import (
 type poolCmd struct {
 	clientFlags
 
-	Set    poolSetCmd    `cmd:"" help:"Add or change a pool."`
-	List   poolListCmd   `cmd:"" help:"List pools."`
-	Show   poolShowCmd   `cmd:"" help:"Show a pool."`
-	Move   poolMoveCmd   `cmd:"" help:"Change the mail vendor: move each domain to another pool when it is ready there."`
-	Remove poolRemoveCmd `cmd:"" help:"Remove a pool that no domain uses."`
+	Set    poolSetCmd         `cmd:"" help:"Add or change a pool."`
+	List   poolListCmd        `cmd:"" help:"List pools."`
+	Show   poolShowCmd        `cmd:"" help:"Show a pool."`
+	Move   poolMoveDomainsCmd `cmd:"" help:"Change the mail vendor: move each domain to another pool when it is ready there."`
+	Remove poolRemoveCmd      `cmd:"" help:"Remove a pool that no domain uses."`
 }
 
 func (poolCmd) Help() string {
@@ -106,7 +106,7 @@ func (c *poolSetCmd) Run(s *session) error {
 	if before.Vendor != pool.Vendor {
 		unusedVendors = s.unusedVendorAccounts(before.Vendor)
 	}
-	return s.printTable(pool, func(w io.Writer) {
+	return s.printTableOrJSON(pool, func(w io.Writer) {
 		fmt.Fprintf(w, "pool %s set\n", c.Pool)
 		if c.Vendor != "" {
 			printPool(w, &pool)
@@ -291,7 +291,7 @@ func (c *poolListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(items, func(w io.Writer) {
+	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "POOL", "SPF", "MX", "CLICK", "ALGORITHMS", "PERIOD", "TENANTS")
 		for _, p := range items {
 			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.Period, formatTenants(p.Tenants))
@@ -332,7 +332,7 @@ func (c *poolShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(p, func(w io.Writer) {
+	return s.printTableOrJSON(p, func(w io.Writer) {
 		printPool(w, &p)
 		printPoolWarnings(w, &p)
 	})
@@ -383,7 +383,7 @@ func (c *poolRemoveCmd) Run(s *session) error {
 		return err
 	}
 	unusedVendors := s.unusedVendorAccounts(pool.Vendor)
-	return s.printTable(nil, func(w io.Writer) {
+	return s.printTableOrJSON(nil, func(w io.Writer) {
 		fmt.Fprintf(w, "pool %s removed\n", c.Pool)
 		printUnusedVendors(w, unusedVendors)
 	})

@@ -11,13 +11,13 @@ import (
 	"authd/api"
 )
 
-type poolMoveCmd struct {
+type poolMoveDomainsCmd struct {
 	From    string `arg:"" help:"Pool whose domains move."`
 	To      string `arg:"" help:"Pool that they move to."`
 	Account string `help:"The account at the next vendor, as in authd signer list. It is needed if you have several there."`
 }
 
-func (poolMoveCmd) Help() string {
+func (poolMoveDomainsCmd) Help() string {
 	return `Changes the mail vendor without any action by customers. Each domain moves to the other pool when it is ready at that pool's vendor.
 Until then, the old vendor sends its mail. So send each message through the vendor of the pool that the domain is in.
 
@@ -35,7 +35,7 @@ If some domains came from the other pool with this command, only these go back. 
 // poolMovePollInterval is how often "authd pool move" checks which domains are ready.
 const poolMovePollInterval = 5 * time.Second
 
-func (c *poolMoveCmd) Run(s *session) error {
+func (c *poolMoveDomainsCmd) Run(s *session) error {
 	if c.From == c.To {
 		return fmt.Errorf("%s and %s are the same pool", c.From, c.To)
 	}
@@ -59,19 +59,19 @@ func (c *poolMoveCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		if n := len(plan.ready) + plan.numWaiting; !confirmed && n >= s.config.ConfirmOptions.Threshold {
+		if n := len(plan.readyDomainIDs) + plan.numWaiting; !confirmed && n >= s.config.ConfirmOptions.Threshold {
 			if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this moves %d domains from pool %s to %s", n, c.From, c.To)); err != nil {
 				return err
 			}
 		}
 		confirmed = true
-		for _, d := range plan.ready {
+		for _, d := range plan.readyDomainIDs {
 			if err := c.moveDomain(s, d, isRollback); err != nil {
 				return fmt.Errorf("%d domains have moved, and %s has not: %w", moved, d, err)
 			}
 			moved++
 		}
-		if status := fmt.Sprintf("%d moved, %d wait, %d need help\n%s", moved, plan.numWaiting, len(plan.failures), plan.vendorIssues); status != lastStatus {
+		if status := fmt.Sprintf("%d moved, %d wait, %d need help\n%s", moved, plan.numWaiting, len(plan.blockedDomainReasons), plan.vendorIssues); status != lastStatus {
 			lastStatus = status
 			fmt.Fprint(s.Stderr, status)
 		}
@@ -86,25 +86,25 @@ func (c *poolMoveCmd) Run(s *session) error {
 	}
 }
 
-// movedFromLabel is the label that "authd pool move" sets on each domain that it moves. Its value
-// lists the domain's previous pools, most recent first.
-const movedFromLabel = "moved-from"
+// previousPoolsLabel is the label that "authd pool move" sets on each domain that it moves. Its
+// value lists the domain's previous pools, most recent first.
+const previousPoolsLabel = "moved-from"
 
-// maxMoveHistory is the number of pool moves that can be undone. A label value can hold four pool
-// IDs of maximum length.
-const maxMoveHistory = 4
+// maxUndoablePoolMoves is the number of pool moves that can be undone. A label value can hold four
+// pool IDs of maximum length.
+const maxUndoablePoolMoves = 4
 
-// wasMovedFrom reports whether the most recent move of d was out of pool.
-func wasMovedFrom(d *api.Domain, pool string) bool {
-	last, _, _ := strings.Cut(d.Labels[movedFromLabel], " ")
+// wasLastMovedFromPool reports whether the most recent move of d was out of pool.
+func wasLastMovedFromPool(d *api.Domain, pool string) bool {
+	last, _, _ := strings.Cut(d.Labels[previousPoolsLabel], " ")
 	return last == pool
 }
 
 // detectRollback reports whether any domain in the source pool was moved there from the target
 // pool. If so, the command moves only those domains back.
-func (c *poolMoveCmd) detectRollback(s *session) (bool, error) {
+func (c *poolMoveDomainsCmd) detectRollback(s *session) (bool, error) {
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: c.From}) {
-		if err != nil || wasMovedFrom(&d, c.To) {
+		if err != nil || wasLastMovedFromPool(&d, c.To) {
 			return err == nil, err
 		}
 	}
@@ -113,20 +113,20 @@ func (c *poolMoveCmd) detectRollback(s *session) (bool, error) {
 
 // moveDomain moves one domain to the target pool. It pushes the source pool onto the domain's move
 // history, or pops the latest entry in a rollback.
-func (c *poolMoveCmd) moveDomain(s *session, id string, isRollback bool) error {
+func (c *poolMoveDomainsCmd) moveDomain(s *session, id string, isRollback bool) error {
 	d, err := s.api.Domain(s.Ctx, id)
 	if err != nil {
 		return err
 	}
 	labels := map[string]string{}
 	maps.Copy(labels, d.Labels)
-	switch history := strings.Fields(labels[movedFromLabel]); {
+	switch history := strings.Fields(labels[previousPoolsLabel]); {
 	case !isRollback:
-		labels[movedFromLabel] = strings.Join(append([]string{c.From}, history[:min(len(history), maxMoveHistory-1)]...), " ")
+		labels[previousPoolsLabel] = strings.Join(append([]string{c.From}, history[:min(len(history), maxUndoablePoolMoves-1)]...), " ")
 	case len(history) > 1:
-		labels[movedFromLabel] = strings.Join(history[1:], " ")
+		labels[previousPoolsLabel] = strings.Join(history[1:], " ")
 	default:
-		delete(labels, movedFromLabel)
+		delete(labels, previousPoolsLabel)
 	}
 	_, err = s.api.ChangeDomain(s.Ctx, id, api.DomainPatch{Pool: &c.To, Labels: &labels}, api.WithReason("moved from "+c.From+" to "+c.To), api.IfUnchanged(d.ETag))
 	return err
@@ -134,10 +134,10 @@ func (c *poolMoveCmd) moveDomain(s *session, id string, isRollback bool) error {
 
 // printMoveResult prints the outcome of the move and the remaining manual steps. It returns an
 // error if any domain could not be moved.
-func (c *poolMoveCmd) printMoveResult(s *session, vendor string, moved int, plan *poolMovePlan) error {
-	if len(plan.failures) > 0 {
-		fmt.Fprintln(s.Stderr, strings.Join(plan.failures, "\n"))
-		return fmt.Errorf("%d domains have moved to %s, and %d stay in %s until somebody helps. Then type the command again", moved, c.To, len(plan.failures), c.From)
+func (c *poolMoveDomainsCmd) printMoveResult(s *session, vendor string, moved int, plan *poolMovePlan) error {
+	if len(plan.blockedDomainReasons) > 0 {
+		fmt.Fprintln(s.Stderr, strings.Join(plan.blockedDomainReasons, "\n"))
+		return fmt.Errorf("%d domains have moved to %s, and %d stay in %s until somebody helps. Then type the command again", moved, c.To, len(plan.blockedDomainReasons), c.From)
 	}
 	advice := ""
 	if vendor != "" {
@@ -145,58 +145,58 @@ func (c *poolMoveCmd) printMoveResult(s *session, vendor string, moved int, plan
 		if err != nil {
 			return err
 		}
-		for _, name := range sendersForVendor(vendor, &list) {
-			if slices.Contains(plan.senders, name) {
+		for _, name := range vendorAccountNames(vendor, &list) {
+			if slices.Contains(plan.targetSenders, name) {
 				continue
 			}
 			advice += fmt.Sprintf("\nMail that %s has sent is still on its way. In a week, if no pool needs this vendor: authd signer forget %s", name, name)
 		}
 	}
-	if plan.numSkipped > 0 {
-		return s.printLine(nil, "all domains that came from %s are there again. Still in %s: %s from before. To move them too, type the command again%s", c.To, c.From, pluralize(plan.numSkipped, "domain"), advice)
+	if plan.numSkippedByRollback > 0 {
+		return s.printLineOrJSON(nil, "all domains that came from %s are there again. Still in %s: %s from before. To move them too, type the command again%s", c.To, c.From, pluralize(plan.numSkippedByRollback, "domain"), advice)
 	}
-	return s.printLine(nil, "all domains of %s are in %s%s", c.From, c.To, advice)
+	return s.printLineOrJSON(nil, "all domains of %s are in %s%s", c.From, c.To, advice)
 }
 
 // A poolMovePlan classifies the domains of a pool by whether they can move to another pool.
 type poolMovePlan struct {
-	senders      []string // vendor accounts or mail servers of the target pool
-	ready        []string // IDs of the domains that can move now
-	numWaiting   int
-	numSkipped   int      // domains that a rollback leaves in place
-	failures     []string // domains that cannot move, each with the reason
-	vendorIssues string   // formatted issues of the target vendor account, if any
+	targetSenders        []string // vendor accounts or mail servers of the target pool
+	readyDomainIDs       []string // IDs of the domains that can move now
+	numWaiting           int
+	numSkippedByRollback int      // domains that a rollback leaves in place
+	blockedDomainReasons []string // domains that cannot move, each with the reason
+	vendorIssues         string   // formatted issues of the target vendor account, if any
 }
 
-func (c *poolMoveCmd) planMove(s *session, from, to *api.Pool, isRollback bool) (plan poolMovePlan, err error) {
+func (c *poolMoveDomainsCmd) planMove(s *session, from, to *api.Pool, isRollback bool) (plan poolMovePlan, err error) {
 	list, err := s.api.Signers(s.Ctx)
 	if err != nil {
 		return plan, err
 	}
-	if plan.senders, err = c.targetSenders(from, to, &list); err != nil {
+	if plan.targetSenders, err = c.targetSenders(from, to, &list); err != nil {
 		return plan, err
 	}
-	if plan.vendorIssues, err = s.formatVendorIssues(plan.senders); err != nil {
+	if plan.vendorIssues, err = s.formatVendorIssues(plan.targetSenders); err != nil {
 		return plan, err
 	}
-	unresponsive := slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.ConnectorUnresponsive && slices.Contains(plan.senders, v.Name) })
+	unresponsive := slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.ConnectorUnresponsive && slices.Contains(plan.targetSenders, v.Name) })
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: from.ID}) {
 		if err != nil {
 			return plan, err
 		}
-		i := slices.IndexFunc(d.Vendors, func(v api.DomainVendor) bool { return slices.Contains(plan.senders, v.Name) })
+		i := slices.IndexFunc(d.Vendors, func(v api.DomainVendor) bool { return slices.Contains(plan.targetSenders, v.Name) })
 		switch {
 		case d.State == api.DomainDeleting:
-		case isRollback && !wasMovedFrom(&d, to.ID):
-			plan.numSkipped++
+		case isRollback && !wasLastMovedFromPool(&d, to.ID):
+			plan.numSkippedByRollback++
 		case to.RequiresExactFrom && !from.RequiresExactFrom && d.Domain == "send."+d.RegisteredDomain:
 			// The customer entered the registered domain, and probably uses it in the From header.
-			plan.failures = append(plan.failures, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
+			plan.blockedDomainReasons = append(plan.blockedDomainReasons, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
 				d.Domain, to.Vendor, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, to.ID, d.Domain, d.Domain, to.ID))
 		case d.State == api.DomainPending || d.State == api.DomainLost || to.Vendor == "" || i >= 0 && !unresponsive && d.Vendors[i].State == api.VendorReady:
-			plan.ready = append(plan.ready, d.ID)
+			plan.readyDomainIDs = append(plan.readyDomainIDs, d.ID)
 		case i >= 0 && d.Vendors[i].State == api.VendorFailed:
-			plan.failures = append(plan.failures, d.Domain+": "+d.Vendors[i].Reason)
+			plan.blockedDomainReasons = append(plan.blockedDomainReasons, d.Domain+": "+d.Vendors[i].Reason)
 		default:
 			plan.numWaiting++
 		}
@@ -206,8 +206,8 @@ func (c *poolMoveCmd) planMove(s *session, from, to *api.Pool, isRollback bool) 
 
 // targetSenders returns the names of the senders for the target pool: one account at its vendor, or
 // the platform's own mail servers.
-func (c *poolMoveCmd) targetSenders(from, to *api.Pool, list *api.SignerList) ([]string, error) {
-	names := sendersForVendor(to.Vendor, list)
+func (c *poolMoveDomainsCmd) targetSenders(from, to *api.Pool, list *api.SignerList) ([]string, error) {
+	names := vendorAccountNames(to.Vendor, list)
 	switch {
 	case len(names) == 0:
 		return nil, fmt.Errorf("pool %s sends through %s, and nobody has reported from there: start the connector, or connect a mail server (docs/vendors.md, docs/signing.md)", to.ID, cmp.Or(to.Vendor, "your own mail servers"))
@@ -223,9 +223,9 @@ func (c *poolMoveCmd) targetSenders(from, to *api.Pool, list *api.SignerList) ([
 	return []string{c.Account}, nil
 }
 
-// sendersForVendor returns the names of the accounts at a mail vendor. If vendor is empty, it
+// vendorAccountNames returns the names of the accounts at a mail vendor. If vendor is empty, it
 // returns the platform's own mail servers that have a valid token.
-func sendersForVendor(vendor string, list *api.SignerList) (names []string) {
+func vendorAccountNames(vendor string, list *api.SignerList) (names []string) {
 	connectors := map[string]bool{}
 	for _, v := range list.Vendors {
 		connectors[v.Name] = true

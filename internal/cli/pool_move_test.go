@@ -39,7 +39,7 @@ func TestPoolMoveSelectsTargetAccount(t *testing.T) {
 		{"postmark", "postmark", "", "", "--account"},
 		{"ses", "mailgun", "", "", "nobody has reported"},
 	} {
-		names, err := (&poolMoveCmd{Account: tt.account}).targetSenders(&api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.from}}, &api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.to}}, list)
+		names, err := (&poolMoveDomainsCmd{Account: tt.account}).targetSenders(&api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.from}}, &api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.to}}, list)
 		if got := strings.Join(names, " "); got != tt.want || (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
 			t.Errorf("targetSenders(from %q, to %q, account %q) = %q, %v, want %q and error %q", tt.from, tt.to, tt.account, got, err, tt.want, tt.wantErr)
 		}
@@ -52,7 +52,7 @@ func TestPoolMoveSelectsTargetAccount(t *testing.T) {
 // The command sends one request per domain, so the server never asks for confirmation. The command
 // must count the domains itself.
 func TestPoolMoveConfirmsLargeMoves(t *testing.T) {
-	for count, wantPrompt := range map[int]bool{confirmThreshold - 1: false, confirmThreshold: true} {
+	for count, wantPrompt := range map[int]bool{minDomainsToConfirm - 1: false, minDomainsToConfirm: true} {
 		changes := 0
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			var out any = api.Domain{ID: "x"}
@@ -76,7 +76,7 @@ func TestPoolMoveConfirmsLargeMoves(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = (&poolMoveCmd{From: "a", To: "b"}).Run(s)
+		err = (&poolMoveDomainsCmd{From: "a", To: "b"}).Run(s)
 		if prompted := strings.Contains(fmt.Sprint(err), "this moves 10 domains from pool a to b"); prompted != wantPrompt || (changes == 0) != wantPrompt {
 			t.Errorf("moving %d domains made %d changes and returned %v, want confirmation before any change = %t", count, changes, err, wantPrompt)
 		}
@@ -133,7 +133,7 @@ func (p *fakePoolAPI) runMove(from, to string) (pools []string, errOutput string
 	if err != nil {
 		p.Fatal(err)
 	}
-	err = (&poolMoveCmd{From: from, To: to}).Run(s)
+	err = (&poolMoveDomainsCmd{From: from, To: to}).Run(s)
 	for _, d := range p.domains {
 		pools = append(pools, d.Pool)
 	}
@@ -165,7 +165,7 @@ func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
 	p.addDomain("moves.example", "own", ready)
 	p.addDomain("send.zed.example", "own", ready)
 	want := []string{"send.zed.example: postmark refuses mail From: zed.example for it, so the customer has to add CNAMEs: authd add zed.example --tenant acme --pool postmark."}
-	for i := range 2 * confirmThreshold {
+	for i := range 2 * minDomainsToConfirm {
 		name := fmt.Sprintf("c%d.example", i)
 		reason := "the customer's DNS lacks the record *._domainkey." + name
 		p.addDomain(name, "own", api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: reason}})

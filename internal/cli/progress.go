@@ -24,16 +24,16 @@ type progressBar struct {
 	interval    time.Duration
 }
 
-// Progress is shown every progressRedrawInterval on a terminal, and every progressLineInterval
-// otherwise.
+// Progress is shown every progressRedrawInterval on a terminal, and every
+// nonTerminalProgressInterval otherwise.
 const (
-	progressRedrawInterval = 100 * time.Millisecond
-	progressLineInterval   = 5 * time.Second
-	defaultTerminalWidth   = 80
+	progressRedrawInterval      = 100 * time.Millisecond
+	nonTerminalProgressInterval = 5 * time.Second
+	defaultTerminalWidth        = 80
 )
 
 func newProgressBar(w io.Writer, label string, total int) *progressBar {
-	p := &progressBar{w: cmdenv.RawWriter(w), label: label, total: total, startedAt: time.Now(), interval: progressLineInterval, width: defaultTerminalWidth}
+	p := &progressBar{w: cmdenv.RawWriter(w), label: label, total: total, startedAt: time.Now(), interval: nonTerminalProgressInterval, width: defaultTerminalWidth}
 	if f, ok := cmdenv.UnderlyingFile(w); ok && term.IsTerminal(int(f.Fd())) {
 		p.isTerminal = true
 		p.interval = progressRedrawInterval

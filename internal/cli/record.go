@@ -37,10 +37,10 @@ If several tenants claim a domain, write the domain's ID in place of its name: w
 // A recordLocation identifies the platform zone or domain that contains a DNS name.
 type recordLocation struct {
 	api.RecordOwner
-	name           string // name of the zone or domain, or the domain's ID
-	relativeName   string // relative to the apex; "@" for the apex itself
-	isPlatformZone bool
-	apex           string // name of the zone or domain, even if name is an ID
+	zoneOrDomainRef string // name of the zone or domain, or the domain's ID
+	relativeName    string // relative to the apex; "@" for the apex itself
+	isPlatformZone  bool
+	apex            string // name of the zone or domain, even if name is an ID
 }
 
 // locateRecord returns the platform zone or domain whose name is the longest suffix of name.
@@ -51,7 +51,7 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 	}
 	name = strings.TrimSuffix(name, ".")
 	for suffix, more := name, true; more; _, suffix, more = strings.Cut(suffix, ".") {
-		loc := recordLocation{name: suffix, relativeName: strings.TrimSuffix(strings.TrimSuffix(name, suffix), ".")}
+		loc := recordLocation{zoneOrDomainRef: suffix, relativeName: strings.TrimSuffix(strings.TrimSuffix(name, suffix), ".")}
 		if loc.relativeName == "" {
 			loc.relativeName = "@"
 		}
@@ -95,7 +95,7 @@ func (c *recordListCmd) Run(s *session) error {
 		return err
 	}
 	if loc.relativeName != "@" {
-		return fmt.Errorf("%s is neither a platform zone nor a domain, but a name in %s: authd record list %s", truncateInput(c.Name), loc.name, loc.name)
+		return fmt.Errorf("%s is neither a platform zone nor a domain, but a name in %s: authd record list %s", truncateInput(c.Name), loc.zoneOrDomainRef, loc.zoneOrDomainRef)
 	}
 	list := s.api.Records
 	if c.Served {
@@ -105,7 +105,7 @@ func (c *recordListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(records, func(w io.Writer) { printRecords(w, records.Items...) })
+	return s.printTableOrJSON(records, func(w io.Writer) { printRecords(w, records.Items...) })
 }
 
 // printRecords prints record sets in zone file format.
@@ -159,7 +159,7 @@ func (c *recordSetCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(rrset, "%s %s set", c.Name, strings.ToUpper(c.Type))
+	return s.printLineOrJSON(rrset, "%s %s set", c.Name, strings.ToUpper(c.Type))
 }
 
 type recordAddCmd struct {
@@ -205,7 +205,7 @@ func (c *recordRemoveCmd) Run(s *session) error {
 	if err := s.api.RemoveRecord(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type); err != nil {
 		return err
 	}
-	return s.printLine(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
+	return s.printLineOrJSON(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
 }
 
 // changeRecord adds values to and removes values from the RRset with the given name and type.
@@ -218,5 +218,5 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 	if err != nil {
 		return err
 	}
-	return s.printLine(rrset, "%s %s set, values now: %d", name, strings.ToUpper(recordType), len(rrset.Values))
+	return s.printLineOrJSON(rrset, "%s %s set, values now: %d", name, strings.ToUpper(recordType), len(rrset.Values))
 }

@@ -40,7 +40,7 @@ func (c *recordImportCmd) Run(s *session) error {
 		return err
 	}
 	if loc.relativeName != "@" {
-		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", truncateInput(c.Name), loc.name)
+		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", truncateInput(c.Name), loc.zoneOrDomainRef)
 	}
 	apex, err := zone.ParseName(loc.apex)
 	if err != nil {
@@ -59,12 +59,12 @@ func (c *recordImportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("nothing was imported: %s: %w", source, err)
 	}
-	reply, err := s.api.SetRecords(s.Ctx, loc.RecordOwner, api.RecordList{Items: file.sets})
+	reply, err := s.api.SetRecords(s.Ctx, loc.RecordOwner, api.RecordList{Items: file.rrsets})
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		var i uint
-		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lines)) {
+		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lineNumbersByRRset)) {
 			p.Field = "" // The line numbers replace it.
-			lines := strings.Join(slices.Compact(file.lines[i]), ", ")
+			lines := strings.Join(slices.Compact(file.lineNumbersByRRset[i]), ", ")
 			return fmt.Errorf("nothing was imported: %s: line %s: %w", source, lines, err)
 		}
 		if p.Status == http.StatusRequestEntityTooLarge {
@@ -74,17 +74,17 @@ func (c *recordImportCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	for _, note := range file.notes {
+	for _, note := range file.skippedRecordNotes {
 		fmt.Fprintf(s.Stderr, "note: %s: %s\n", source, note)
 	}
-	return s.printLine(reply, "%s imported into %s", pluralize(len(file.sets), "record set"), apex.Host())
+	return s.printLineOrJSON(reply, "%s imported into %s", pluralize(len(file.rrsets), "record set"), apex.Host())
 }
 
 // A zoneFile holds the records of a zone file, grouped into RRsets.
 type zoneFile struct {
-	sets  []api.RRset
-	lines [][]string // lines[i] lists the lines on which the records of sets[i] end
-	notes []string   // one for each skipped record
+	rrsets             []api.RRset
+	lineNumbersByRRset [][]string // lines[i] lists the lines on which the records of sets[i] end
+	skippedRecordNotes []string   // one for each skipped record
 }
 
 // readZoneFile parses a zone file. It leaves it to the API to validate names, types and values.
@@ -101,14 +101,14 @@ func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
 		return nil, err
 	}
 	// Without a blank last line, the parser accepts or drops an incomplete last record.
-	r := &lineReader{Reader: bytes.NewReader(append(text, '\n')), next: 1}
+	r := &lineCountingReader{Reader: bytes.NewReader(append(text, '\n')), nextByteLine: 1}
 	parser := dns.NewZoneParser(r, apex.String(), "")
 	file := new(zoneFile)
 	index := make(map[zone.Question]int)
 	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
 		// The parser takes missing fields from the next line.
 		if len(ends) > 0 {
-			if r.line > ends[0] {
+			if r.lastByteLine > ends[0] {
 				return nil, fmt.Errorf("line %d: incomplete record: put it on one line, or in parentheses", ends[0])
 			}
 			ends = ends[1:]
@@ -119,50 +119,50 @@ func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
 		i, seen := index[key]
 		switch {
 		case err != nil:
-			return nil, fmt.Errorf("line %d: %w", r.line, err)
+			return nil, fmt.Errorf("line %d: %w", r.lastByteLine, err)
 		case h.Class != dns.ClassINET:
-			return nil, fmt.Errorf("line %d: class %s is not supported, only IN", r.line, dns.Class(h.Class))
+			return nil, fmt.Errorf("line %d: class %s is not supported, only IN", r.lastByteLine, dns.Class(h.Class))
 		case owner == apex && (key.Type == zone.TypeSOA || key.Type == zone.TypeNS):
-			file.notes = append(file.notes, fmt.Sprintf("line %d: skipped %s %s: authd has its own", r.line, owner, key.Type))
+			file.skippedRecordNotes = append(file.skippedRecordNotes, fmt.Sprintf("line %d: skipped %s %s: authd has its own", r.lastByteLine, owner, key.Type))
 			continue
 		case h.Ttl == 0: // The API would substitute its default.
-			return nil, fmt.Errorf("line %d: the TTL is missing or 0: write %d to %d", r.line, zone.MinTTL, zone.MaxTTL)
-		case seen && h.Ttl != file.sets[i].TTL:
+			return nil, fmt.Errorf("line %d: the TTL is missing or 0: write %d to %d", r.lastByteLine, zone.MinTTL, zone.MaxTTL)
+		case seen && h.Ttl != file.rrsets[i].TTL:
 			return nil, fmt.Errorf("line %d: TTL %d differs from TTL %d on line %s: records of one name and type need the same",
-				r.line, h.Ttl, file.sets[i].TTL, file.lines[i][0])
+				r.lastByteLine, h.Ttl, file.rrsets[i].TTL, file.lineNumbersByRRset[i][0])
 		case !seen:
-			i = len(file.sets)
+			i = len(file.rrsets)
 			index[key] = i
 			name := strings.ReplaceAll(owner.String(), "*", `\*`) // The API takes a bare * only as a wildcard.
-			file.sets = append(file.sets, api.RRset{Name: name, Type: key.Type.String(), TTL: h.Ttl})
-			file.lines = append(file.lines, nil)
+			file.rrsets = append(file.rrsets, api.RRset{Name: name, Type: key.Type.String(), TTL: h.Ttl})
+			file.lineNumbersByRRset = append(file.lineNumbersByRRset, nil)
 		}
-		file.sets[i].Values = append(file.sets[i].Values, strings.TrimPrefix(rr.String(), h.String()))
-		file.lines[i] = append(file.lines[i], strconv.Itoa(r.line))
+		file.rrsets[i].Values = append(file.rrsets[i].Values, strings.TrimPrefix(rr.String(), h.String()))
+		file.lineNumbersByRRset[i] = append(file.lineNumbersByRRset[i], strconv.Itoa(r.lastByteLine))
 	}
 	switch {
 	case parser.Err() != nil:
 		return nil, parser.Err()
 	case r.Len() > 0: // Some syntax errors stop the parser without an error.
-		return nil, fmt.Errorf("line %d: syntax error", r.line)
-	case len(file.sets) == 0:
+		return nil, fmt.Errorf("line %d: syntax error", r.lastByteLine)
+	case len(file.rrsets) == 0:
 		return nil, errors.New("found no records to import")
 	}
 	return file, nil
 }
 
-// A lineReader tracks the position of a [dns.ZoneParser], which reports it only for syntax errors.
-// The parser does not read ahead in an [io.ByteReader].
-type lineReader struct {
+// A lineCountingReader tracks the position of a [dns.ZoneParser], which reports it only for syntax
+// errors. The parser does not read ahead in an [io.ByteReader].
+type lineCountingReader struct {
 	*bytes.Reader
-	line, next int // line numbers of the last byte read and of the next one
+	lastByteLine, nextByteLine int // line numbers of the last byte read and of the next one
 }
 
-func (r *lineReader) ReadByte() (byte, error) {
+func (r *lineCountingReader) ReadByte() (byte, error) {
 	c, err := r.Reader.ReadByte()
-	r.line = r.next
+	r.lastByteLine = r.nextByteLine
 	if c == '\n' {
-		r.next++
+		r.nextByteLine++
 	}
 	return c, err
 }

@@ -27,13 +27,13 @@ W\087w.old.test. IN A 192.0.2.2`
 
 func TestReadZoneFile(t *testing.T) {
 	want := &zoneFile{
-		sets: []api.RRset{
+		rrsets: []api.RRset{
 			{Name: "www.old.test.", Type: "A", TTL: 3600, Values: []string{"192.0.2.1", "192.0.2.2"}},
 			{Name: "sub.old.test.", Type: "NS", TTL: 60, Values: []string{"ns.other.test."}},
 			{Name: `\*.sub.old.test.`, Type: "TXT", TTL: 3600, Values: []string{`"a;b" "\"\200"`}},
 		},
-		lines: [][]string{{"6", "11"}, {"8"}, {"10"}},
-		notes: []string{
+		lineNumbersByRRset: [][]string{{"6", "11"}, {"8"}, {"10"}},
+		skippedRecordNotes: []string{
 			"line 3: skipped old.test. SOA: authd has its own",
 			"line 4: skipped old.test. NS: authd has its own",
 		},
@@ -61,15 +61,15 @@ func TestReadZoneFileSeparators(t *testing.T) {
 		for _, separator := range []string{"\n", "\r\n", ")(", "; \"comment (\n"} {
 			text := "a 60 " + rrType + " (" + strings.ReplaceAll(data, " ", separator)
 			got, err := readZoneFile(strings.NewReader(text), importApex)
-			if err != nil || !reflect.DeepEqual(got.sets, want.sets) {
-				t.Errorf("readZoneFile(%q) = %+v, %v, want %+v", text, got, err, want.sets)
+			if err != nil || !reflect.DeepEqual(got.rrsets, want.rrsets) {
+				t.Errorf("readZoneFile(%q) = %+v, %v, want %+v", text, got, err, want.rrsets)
 			}
 		}
 	}
 }
 
-// badZoneFileEnds maps the lines that follow one valid line to a part of the expected error.
-var badZoneFileEnds = map[string]string{
+// errorByBadZoneFileTail maps the lines that follow one valid line to a part of the expected error.
+var errorByBadZoneFileTail = map[string]string{
 	"b A 192.0.2":                        "line: 2",
 	"b NOSUCHTYPE x":                     "line: 2",
 	"$TTLX 600 A 192.0.2.2":              `line 2: "$TTLX" is not supported`,
@@ -102,7 +102,7 @@ var badZoneFileEnds = map[string]string{
 }
 
 func TestReadZoneFileErrors(t *testing.T) {
-	for end, want := range badZoneFileEnds {
+	for end, want := range errorByBadZoneFileTail {
 		text := "a 60 A 192.0.2.1\n" + end
 		if _, err := readZoneFile(strings.NewReader(text), importApex); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("readZoneFile(%q) = %v, want an error with %q", text, err, want)
@@ -120,7 +120,7 @@ func TestReadZoneFileErrors(t *testing.T) {
 // that the API would take for a deletion or give a default TTL.
 func FuzzReadZoneFile(f *testing.F) {
 	f.Add(sampleZoneFile)
-	for end := range badZoneFileEnds {
+	for end := range errorByBadZoneFileTail {
 		f.Add("a 60 A 192.0.2.1\n" + end)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
@@ -129,11 +129,11 @@ func FuzzReadZoneFile(f *testing.F) {
 			return
 		}
 		used := make(map[string]bool)
-		for i, set := range file.sets {
-			if len(set.Values) == 0 || set.TTL == 0 || len(file.lines[i]) != len(set.Values) {
-				t.Fatalf("readZoneFile(%q) has %+v on lines %v, want a TTL, values and a line for each", text, set, file.lines[i])
+		for i, set := range file.rrsets {
+			if len(set.Values) == 0 || set.TTL == 0 || len(file.lineNumbersByRRset[i]) != len(set.Values) {
+				t.Fatalf("readZoneFile(%q) has %+v on lines %v, want a TTL, values and a line for each", text, set, file.lineNumbersByRRset[i])
 			}
-			for _, line := range file.lines[i] {
+			for _, line := range file.lineNumbersByRRset[i] {
 				if n, _ := strconv.Atoi(line); n < 1 || used[line] {
 					t.Fatalf("readZoneFile(%q) has a record on line %s, want a line of its own", text, line)
 				}

@@ -12,8 +12,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// rotateCmd implements "authd rotate".
-type rotateCmd struct {
+// rotateKeysCmd implements "authd rotate".
+type rotateKeysCmd struct {
 	clientFlags
 
 	Domains []string `arg:"" optional:"" name:"domain" help:"Domains or their IDs, at most 5000."`
@@ -35,7 +35,7 @@ type rotateCmd struct {
 	Follow *bool         `negatable:"" help:"Show progress until the rotation ends or stops (the default on a terminal)."`
 }
 
-func (rotateCmd) Help() string {
+func (rotateKeysCmd) Help() string {
 	return `The next key signs from now on. The old key stays in DNS until all mail that it signed has arrived. Customers do nothing.
 
     authd rotate send.customer.example
@@ -69,7 +69,7 @@ With the first two, some mail that is still on its way loses its valid signature
 `
 }
 
-func (c *rotateCmd) Run(s *session) error {
+func (c *rotateKeysCmd) Run(s *session) error {
 	hasScope := c.Tenant != "" || c.Pool != "" || c.All
 	if hasScope == (len(c.Domains) > 0) {
 		return cmdenv.Usagef("say whose keys: name domains, or give --tenant, --pool or --all")
@@ -91,45 +91,45 @@ func (c *rotateCmd) Run(s *session) error {
 }
 
 // rollBackDomain reactivates the previous key of a single domain.
-func (c *rotateCmd) rollBackDomain(s *session) error {
+func (c *rotateKeysCmd) rollBackDomain(s *session) error {
 	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.RollbackRequest{From: c.From, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
-	return s.printTable(d, func(w io.Writer) { printKeys(w, d.Keys) })
+	return s.printTableOrJSON(d, func(w io.Writer) { printKeys(w, d.Keys) })
 }
 
 // rotateDomain rotates the keys of a single domain immediately.
-func (c *rotateCmd) rotateDomain(s *session) error {
+func (c *rotateKeysCmd) rotateDomain(s *session) error {
 	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.RotateRequest{From: c.From, Reason: c.Reason, Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised})
 	if err != nil {
-		return rewriteTooEarlyError(err)
+		return explainStandbyNotReady(err)
 	}
-	if s.json {
+	if s.outputJSON {
 		return printJSON(s.Stdout, rotated)
 	}
 	if rotated.Emergency != nil {
 		fmt.Fprintf(s.Stdout, "%s of tenant %s:\n", rotated.Domain.Domain, rotated.Tenant)
-		printEmergencyResult(s.Stdout, rotated.Emergency)
+		printEmergencyRotationResult(s.Stdout, rotated.Emergency)
 		fmt.Fprintln(s.Stdout)
-		if err := s.printTable(rotated, func(w io.Writer) { printKeys(w, rotated.Keys) }); err != nil {
+		if err := s.printTableOrJSON(rotated, func(w io.Writer) { printKeys(w, rotated.Keys) }); err != nil {
 			return err
 		}
-		return s.printRemainingGrants(rotated.ID)
+		return s.printGrantsSurvivingRotation(rotated.ID)
 	}
 	d, err := s.api.Domain(s.Ctx, rotated.ID)
 	if err != nil {
 		return err
 	}
-	return s.printTable(d, func(w io.Writer) {
+	return s.printTableOrJSON(d, func(w io.Writer) {
 		printKeys(w, d.Keys)
-		printNeedsRecord(w, &d)
+		printIfKeyAwaitsRecord(w, &d)
 	})
 }
 
-// rewriteTooEarlyError replaces the API error for a standby key that is not ready with one that
+// explainStandbyNotReady replaces the API error for a standby key that is not ready with one that
 // tells the user when to retry. It returns other errors unchanged.
-func rewriteTooEarlyError(err error) error {
+func explainStandbyNotReady(err error) error {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok || p.Code != api.CodeTooEarly || p.ReadyAt == nil {
 		return err
@@ -139,7 +139,7 @@ func rewriteTooEarlyError(err error) error {
 
 // startBulkRotation asks the cluster to rotate the keys of many domains, and optionally follows its
 // progress.
-func (c *rotateCmd) startBulkRotation(s *session) error {
+func (c *rotateKeysCmd) startBulkRotation(s *session) error {
 	body := api.NewBulkRotation{
 		Scope:     api.RotationScope{Tenant: c.Tenant, Pool: c.Pool, Domains: c.Domains, All: c.All},
 		Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised, Drill: c.Drill, Canary: c.Canary, Reason: c.Reason,
@@ -156,14 +156,14 @@ func (c *rotateCmd) startBulkRotation(s *session) error {
 		// A small rotation has no ETA if it is already done, or paused after its first stage.
 		message += "; all should have switched by " + formatTime(r.ETA)
 	}
-	if s.json || !c.shouldFollow(s) {
-		return s.printLine(r, "%s\nauthd rotation show %s", message, r.ID)
+	if s.outputJSON || !c.shouldFollowProgress(s) {
+		return s.printLineOrJSON(r, "%s\nauthd rotation show %s", message, r.ID)
 	}
 	fmt.Fprintln(s.Stderr, message)
 	return s.followRotation(r.ID)
 }
 
-func (c *rotateCmd) shouldFollow(s *session) bool {
+func (c *rotateKeysCmd) shouldFollowProgress(s *session) bool {
 	if c.Follow != nil {
 		return *c.Follow
 	}

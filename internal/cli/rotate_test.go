@@ -18,12 +18,12 @@ func TestEarlyRotationErrorIncludesRetryTime(t *testing.T) {
 	readyAt := time.Date(2026, 12, 22, 20, 22, 15, 0, time.UTC)
 	early := &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: `standby "2612-sqmxli" is not ready`, Field: "key", ReadyAt: &readyAt}
 	const want = "some receivers may not find the next key in DNS yet. Try again after 2026-12-22T20:22:15Z"
-	if got := formatError(rewriteTooEarlyError(early)); got != want {
+	if got := formatError(explainStandbyNotReady(early)); got != want {
 		t.Errorf("formatted error = %q, want %q", got, want)
 	}
 	for _, other := range []error{errors.New("no node answers"), &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly}} {
-		if got := rewriteTooEarlyError(other); got != other {
-			t.Errorf("rewriteTooEarlyError(%v) = %v, want it unchanged", other, got)
+		if got := explainStandbyNotReady(other); got != other {
+			t.Errorf("explainStandbyNotReady(%v) = %v, want it unchanged", other, got)
 		}
 	}
 }
@@ -32,7 +32,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 	fixture := servertest.New(t)
 	fixture.ConfirmStandbys(fixture.AddDelegatedDomain("acme", "send.good.example").ID)
 	lost := fixture.AddDelegatedDomain("acme", "send.lost.example")
-	fixture.SetVerification(true)
+	fixture.SetDNSVerification(true)
 	fixture.AddDomain("acme", "send.pending.example", api.ModeCNAME)
 	for range 2 {
 		fixture.ObserveRecords(lost, state.StatusMissing)

@@ -10,18 +10,18 @@ import (
 	"authd/api"
 )
 
-// rotationCmd implements "authd rotation".
-type rotationCmd struct {
+// bulkRotationCmd implements "authd rotation".
+type bulkRotationCmd struct {
 	clientFlags
 
-	List   rotationListCmd   `cmd:"" help:"List the last rotations, newest first."`
-	Show   rotationShowCmd   `cmd:"" help:"Show how far a rotation is."`
-	Pause  rotationPauseCmd  `cmd:"" help:"Stop a rotation for now."`
-	Resume rotationResumeCmd `cmd:"" help:"Continue a rotation, or start its next stage."`
-	End    rotationEndCmd    `cmd:"" help:"End a rotation, or undo it."`
+	List   bulkRotationListCmd   `cmd:"" help:"List the last rotations, newest first."`
+	Show   bulkRotationShowCmd   `cmd:"" help:"Show how far a rotation is."`
+	Pause  bulkRotationPauseCmd  `cmd:"" help:"Stop a rotation for now."`
+	Resume bulkRotationResumeCmd `cmd:"" help:"Continue a rotation, or start its next stage."`
+	End    bulkRotationEndCmd    `cmd:"" help:"End a rotation, or undo it."`
 }
 
-func (rotationCmd) Help() string {
+func (bulkRotationCmd) Help() string {
 	return `"authd rotate" begins a rotation. The cluster carries it out, and these commands follow and control it.
 
     authd rotate --tenant acme
@@ -59,16 +59,16 @@ func (s *session) followRotation(id string) error {
 	}
 }
 
-type rotationListCmd struct{}
+type bulkRotationListCmd struct{}
 
-func (rotationListCmd) Help() string { return "    authd rotation list\n" }
+func (bulkRotationListCmd) Help() string { return "    authd rotation list\n" }
 
-func (c *rotationListCmd) Run(s *session) error {
+func (c *bulkRotationListCmd) Run(s *session) error {
 	items, err := collectAll(s.api.Rotations(s.Ctx))
 	if err != nil {
 		return err
 	}
-	return s.printTable(items, func(w io.Writer) {
+	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "ID", "STATE", "KIND", "SCOPE", "DONE", "WAITING", "STARTED", "REASON")
 		for i := range items {
 			r := &items[i]
@@ -91,33 +91,33 @@ func rotationKind(r *api.BulkRotation) string {
 	return "plain"
 }
 
-type rotationShowCmd struct {
+type bulkRotationShowCmd struct {
 	ID      string      `arg:"" help:"Rotation."`
 	Follow  bool        `short:"f" help:"Show progress until it ends or stops."`
 	Domains bool        `alone:"" help:"List the outcome of each domain."`
 	Outcome api.Outcome `with:"domains" placeholder:"OUTCOME" help:"With --domains, only this outcome: outstanding, waiting, switched, skipped, rolled_back or replaced_since."`
 }
 
-func (rotationShowCmd) Help() string {
+func (bulkRotationShowCmd) Help() string {
 	return `    authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --follow
     authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --domains --outcome waiting
 `
 }
 
-func (c *rotationShowCmd) Run(s *session) error {
+func (c *bulkRotationShowCmd) Run(s *session) error {
 	if c.Domains {
 		items, err := collectAll(s.api.RotationDomains(s.Ctx, c.ID, c.Outcome))
 		if err != nil {
 			return err
 		}
-		return s.printTable(items, func(w io.Writer) {
+		return s.printTableOrJSON(items, func(w io.Writer) {
 			writeRow(w, "DOMAIN", "TENANT", "OUTCOME", "READY", "WAITS FOR")
 			for _, o := range items {
-				writeRow(w, o.Domain, o.Tenant, o.Outcome, formatTime(o.ReadyAt), unswitchedReason(&o))
+				writeRow(w, o.Domain, o.Tenant, o.Outcome, formatTime(o.ReadyAt), whyKeyNotSwitched(&o))
 			}
 		})
 	}
-	if c.Follow && !s.json {
+	if c.Follow && !s.outputJSON {
 		return s.followRotation(c.ID)
 	}
 	r, err := s.api.Rotation(s.Ctx, c.ID)
@@ -127,9 +127,9 @@ func (c *rotationShowCmd) Run(s *session) error {
 	return s.showRotation(&r)
 }
 
-// maxUnswitchedShown limits how many waiting domains, and how many skipped ones, are listed for a
-// completed rotation.
-const maxUnswitchedShown = 10
+// maxUnrotatedDomainsShown limits how many waiting domains, and how many skipped ones, are listed
+// for a completed rotation.
+const maxUnrotatedDomainsShown = 10
 
 // showRotation prints a bulk rotation. If it is done, the output lists the first domains that did
 // not switch keys.
@@ -139,7 +139,7 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 		outcome api.Outcome
 		count   int
 	}{{api.OutcomeWaiting, r.Waiting}, {api.OutcomeSkipped, r.Skipped}} {
-		if s.json || r.State != api.RotationDone || r.Direction == api.DirectionRollback || group.count == 0 {
+		if s.outputJSON || r.State != api.RotationDone || r.Direction == api.DirectionRollback || group.count == 0 {
 			continue
 		}
 		found := 0
@@ -149,24 +149,24 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 			}
 			unswitched = append(unswitched, o)
 			found++
-			if found == min(group.count, maxUnswitchedShown) {
+			if found == min(group.count, maxUnrotatedDomainsShown) {
 				break
 			}
 		}
 	}
-	return s.printTable(r, func(w io.Writer) {
+	return s.printTableOrJSON(r, func(w io.Writer) {
 		printRotation(w, r)
 		for _, o := range unswitched {
-			writeRow(w, "Not switched", strings.TrimSuffix(o.Domain+": "+unswitchedReason(&o), ": "))
+			writeRow(w, "Not switched", strings.TrimSuffix(o.Domain+": "+whyKeyNotSwitched(&o), ": "))
 		}
-		if more := r.Waiting + r.Skipped - len(unswitched); len(unswitched) >= maxUnswitchedShown && more > 0 {
+		if more := r.Waiting + r.Skipped - len(unswitched); len(unswitched) >= maxUnrotatedDomainsShown && more > 0 {
 			writeRow(w, "Not switched", fmt.Sprintf("%d more: authd rotation show %s --domains", more, r.ID))
 		}
 	})
 }
 
-// unswitchedReason returns the reason why a domain has not switched to its next key.
-func unswitchedReason(o *api.RotationOutcome) string {
+// whyKeyNotSwitched returns the reason why a domain has not switched to its next key.
+func whyKeyNotSwitched(o *api.RotationOutcome) string {
 	return strings.TrimSpace(o.SkipReason + o.WaitsFor + " " + strings.Join(o.Records, " "))
 }
 
@@ -260,19 +260,19 @@ func (a *rotationActionArgs) runAction(s *session, action func(context.Context, 
 	if err != nil {
 		return err
 	}
-	return s.printTable(r, func(w io.Writer) { printRotation(w, &r) })
+	return s.printTableOrJSON(r, func(w io.Writer) { printRotation(w, &r) })
 }
 
 type (
-	rotationPauseCmd  struct{ rotationActionArgs }
-	rotationResumeCmd struct{ rotationActionArgs }
-	rotationEndCmd    struct {
+	bulkRotationPauseCmd  struct{ rotationActionArgs }
+	bulkRotationResumeCmd struct{ rotationActionArgs }
+	bulkRotationEndCmd    struct {
 		rotationActionArgs
 		Back bool `help:"Undo it: in each domain, the previous key signs again."`
 	}
 )
 
-func (rotationEndCmd) Help() string {
+func (bulkRotationEndCmd) Help() string {
 	return `No further domain begins. Domains that have begun and wait for their next key still switch.
 
 With --back, the previous key signs again in each domain. This also works when the rotation has ended, but only within the
@@ -284,26 +284,26 @@ never sign again.
 `
 }
 
-func (c *rotationEndCmd) Run(s *session) error {
+func (c *bulkRotationEndCmd) Run(s *session) error {
 	if c.Back {
 		return c.runAction(s, s.api.RollBackRotation)
 	}
 	return c.runAction(s, s.api.AbortRotation)
 }
 
-func (rotationPauseCmd) Help() string {
+func (bulkRotationPauseCmd) Help() string {
 	return `No further domain begins. Domains that have begun and wait for their next key still switch.
 
     authd rotation pause k4vq2m5zr3w7ndax6ehtbc2yfi
 `
 }
 
-func (rotationResumeCmd) Help() string {
+func (bulkRotationResumeCmd) Help() string {
 	return `Ends a pause, or begins the next stage, even if some domains of the last one still wait.
 
     authd rotation resume k4vq2m5zr3w7ndax6ehtbc2yfi
 `
 }
 
-func (c *rotationPauseCmd) Run(s *session) error  { return c.runAction(s, s.api.PauseRotation) }
-func (c *rotationResumeCmd) Run(s *session) error { return c.runAction(s, s.api.ResumeRotation) }
+func (c *bulkRotationPauseCmd) Run(s *session) error  { return c.runAction(s, s.api.PauseRotation) }
+func (c *bulkRotationResumeCmd) Run(s *session) error { return c.runAction(s, s.api.ResumeRotation) }

@@ -10,19 +10,19 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// serverCmd implements "authd server".
-type serverCmd struct {
+// nameServerCmd implements "authd server".
+type nameServerCmd struct {
 	clientFlags
 
-	Set    serverSetCmd    `cmd:"" help:"Add a name server, or change its addresses."`
-	List   serverListCmd   `cmd:"" help:"List name servers, and what each secondary lacks."`
-	Show   serverShowCmd   `cmd:"" help:"Show a name server, what to enter at the registrar, or a secondary's configuration."`
-	Off    serverOffCmd    `cmd:"" help:"State that a secondary is off, so that new keys don't wait for it."`
-	On     serverOnCmd     `cmd:"" help:"Put a secondary back."`
-	Remove serverRemoveCmd `cmd:"" help:"Remove a name server."`
+	Set    nameServerSetCmd     `cmd:"" help:"Add a name server, or change its addresses."`
+	List   nameServerListCmd    `cmd:"" help:"List name servers, and what each secondary lacks."`
+	Show   nameServerShowCmd    `cmd:"" help:"Show a name server, what to enter at the registrar, or a secondary's configuration."`
+	Off    secondaryMarkDownCmd `cmd:"" help:"State that a secondary is off, so that new keys don't wait for it."`
+	On     secondaryMarkUpCmd   `cmd:"" help:"Put a secondary back."`
+	Remove nameServerRemoveCmd  `cmd:"" help:"Remove a name server."`
 }
 
-func (serverCmd) Help() string {
+func (nameServerCmd) Help() string {
 	return `These are the name servers in the NS records of your zones. ns1, ns2 and so on are public names of the nodes. All others are
 secondaries: name servers that run other software, and copy the zones.
 
@@ -31,21 +31,21 @@ secondaries: name servers that run other software, and copy the zones.
 `
 }
 
-var primaryNamePattern = regexp.MustCompile(`^ns[1-9][0-9]?$`)
+var ownNameServerPattern = regexp.MustCompile(`^ns[1-9][0-9]?$`)
 
-// isPrimaryName reports whether name is one of ns1 to ns99, the name servers that authd's own nodes
-// serve. All other names denote secondaries.
-func isPrimaryName(name string) bool { return primaryNamePattern.MatchString(name) }
+// isOwnNameServer reports whether name is one of ns1 to ns99, the name servers that authd's own
+// nodes serve. All other names denote secondaries.
+func isOwnNameServer(name string) bool { return ownNameServerPattern.MatchString(name) }
 
 // requireSecondaryName returns a usage error unless name denotes a secondary.
 func requireSecondaryName(name string) error {
-	if isPrimaryName(name) {
+	if isOwnNameServer(name) {
 		return cmdenv.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node off", name)
 	}
 	return nil
 }
 
-type serverSetCmd struct {
+type nameServerSetCmd struct {
 	Name      string   `arg:"" help:"ns1 to ns99 for the nodes. Any other name is a secondary, such as backup1: in the platform zone p-dns.test, it is backup1.p-dns.test."`
 	Addresses []string `arg:"" help:"Its public addresses, IPv4 and IPv6."`
 	Force     bool     `help:"For ns1 to ns99: take addresses at which authd does not answer yet."`
@@ -55,7 +55,7 @@ type serverSetCmd struct {
 	Notify    []string `placeholder:"ADDRESS" sep:"none" help:"Where the secondary is notified of changes, if not at its public addresses. Several with commas. Empty: at its public addresses again."`
 }
 
-func (serverSetCmd) Help() string {
+func (nameServerSetCmd) Help() string {
 	return `ns1 is a name of the nodes, and not a node. You can give it other addresses, and no customer notices. Enter the new
 addresses at the registrar too. The old ones must answer until the registrar has changed them, and for two more days.
 authd first checks that it answers at a new address, so that a typo does not reach the registrar. If the node
@@ -84,8 +84,8 @@ With --signs, it signs the platform zones (DNSSEC). docs/dnssec.md says in which
 `
 }
 
-func (c *serverSetCmd) Run(s *session) error {
-	if !isPrimaryName(c.Name) {
+func (c *nameServerSetCmd) Run(s *session) error {
+	if !isOwnNameServer(c.Name) {
 		if c.Force {
 			return cmdenv.Usagef("--force is for ns1 to ns99: a secondary serves when it answers all platform zones")
 		}
@@ -94,11 +94,11 @@ func (c *serverSetCmd) Run(s *session) error {
 	if c.Delegated || c.Signs != nil || c.Notify != nil || c.For != "all" {
 		return cmdenv.Usagef("%s is a name of the nodes: --for, --delegated, --signs and --notify are for secondaries, which have other names", c.Name)
 	}
-	return c.setPrimary(s)
+	return c.setOwnNameServer(s)
 }
 
-// setPrimary sets the addresses of a name server that authd's own nodes serve.
-func (c *serverSetCmd) setPrimary(s *session) error {
+// setOwnNameServer sets the addresses of a name server that authd's own nodes serve.
+func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
 	before, err := s.api.NameServer(s.Ctx, c.Name)
 	if err != nil && !api.HasCode(err, api.CodeNotFound) {
 		return err
@@ -118,7 +118,7 @@ func (c *serverSetCmd) setPrimary(s *session) error {
 	} else if changed && len(after.Names) > 0 {
 		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
 	}
-	return s.printLine(after, "%s is at %s%s", c.Name, strings.Join(c.Addresses, ", "), reminder)
+	return s.printLineOrJSON(after, "%s is at %s%s", c.Name, strings.Join(c.Addresses, ", "), reminder)
 }
 
 func sameAddresses(a, b []string) bool {
@@ -127,7 +127,7 @@ func sameAddresses(a, b []string) bool {
 
 // secondarySpec builds the API request from the flags. Settings whose flags were omitted remain
 // nil, so that the server keeps their values.
-func (c *serverSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
+func (c *nameServerSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
 	secondarySpec.Addresses = c.Addresses
 	secondarySpec.SignsZones = c.Signs
 	wanted := api.SecondaryConfig{SignsZones: c.Signs != nil && *c.Signs}
@@ -147,7 +147,7 @@ func (c *serverSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err err
 }
 
 // setSecondary adds or updates a secondary, and prints its configuration and the next steps.
-func (c *serverSetCmd) setSecondary(s *session) error {
+func (c *nameServerSetCmd) setSecondary(s *session) error {
 	spec, err := c.secondarySpec()
 	if err != nil {
 		return err
@@ -166,7 +166,7 @@ func (c *serverSetCmd) setSecondary(s *session) error {
 	if err != nil {
 		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd server show %s --for all", verb, err, c.Name)
 	}
-	if s.json {
+	if s.outputJSON {
 		return printJSON(s.Stdout, struct {
 			api.Secondary
 			Config api.SecondaryConfig `json:"config"`
@@ -195,12 +195,12 @@ func (c *serverSetCmd) setSecondary(s *session) error {
 	return nil
 }
 
-type serverOffCmd struct {
+type secondaryMarkDownCmd struct {
 	Name   string `arg:"" help:"Its name."`
 	Reason string `required:"" help:"How you know that it answers no queries, for the audit."`
 }
 
-func (serverOffCmd) Help() string {
+func (secondaryMarkDownCmd) Help() string {
 	return `New keys wait for each secondary that resolvers may ask for them. If one stays broken, make sure
 that it answers no queries, then mark it off. It leaves the NS records too.
 
@@ -212,7 +212,7 @@ authd server list says that it lacks no changes, put it back.
 `
 }
 
-func (c *serverOffCmd) Run(s *session) error {
+func (c *secondaryMarkDownCmd) Run(s *session) error {
 	if err := requireSecondaryName(c.Name); err != nil {
 		return err
 	}
@@ -220,21 +220,21 @@ func (c *serverOffCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(secondary, "nothing waits for %s", c.Name)
+	return s.printLineOrJSON(secondary, "nothing waits for %s", c.Name)
 }
 
-type serverOnCmd struct {
+type secondaryMarkUpCmd struct {
 	Name string `arg:"" help:"Its name."`
 }
 
-func (serverOnCmd) Help() string {
+func (secondaryMarkUpCmd) Help() string {
 	return `It must answer, and lack no changes. Then it gets into the NS records again, and new keys wait for it.
 
     authd server on backup1
 `
 }
 
-func (c *serverOnCmd) Run(s *session) error {
+func (c *secondaryMarkUpCmd) Run(s *session) error {
 	if err := requireSecondaryName(c.Name); err != nil {
 		return err
 	}
@@ -242,15 +242,15 @@ func (c *serverOnCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(secondary, "new keys wait for %s again", c.Name)
+	return s.printLineOrJSON(secondary, "new keys wait for %s again", c.Name)
 }
 
-type serverRemoveCmd struct {
+type nameServerRemoveCmd struct {
 	Name string `arg:"" help:"Its name."`
 	Off  string `placeholder:"REASON" help:"It is off already, so it ends at once. Say how you know that it answers no queries."`
 }
 
-func (serverRemoveCmd) Help() string {
+func (nameServerRemoveCmd) Help() string {
 	return `The secondary leaves the NS records at once. Remove it at the registrar too. Let it run until authd server list no longer
 shows it: until then, resolvers may ask it. That is two days after the registrar removed it.
 
@@ -263,19 +263,19 @@ ns1 to ns99 can be removed if no customer's records name them.
 `
 }
 
-func (c *serverRemoveCmd) removePrimary(s *session) error {
+func (c *nameServerRemoveCmd) removeOwnNameServer(s *session) error {
 	if c.Off != "" {
 		return requireSecondaryName(c.Name)
 	}
 	if err := s.api.RemoveNameServer(s.Ctx, c.Name); err != nil {
 		return err
 	}
-	return s.printLine(nil, "%s removed", c.Name)
+	return s.printLineOrJSON(nil, "%s removed", c.Name)
 }
 
-func (c *serverRemoveCmd) Run(s *session) error {
-	if isPrimaryName(c.Name) {
-		return c.removePrimary(s)
+func (c *nameServerRemoveCmd) Run(s *session) error {
+	if isOwnNameServer(c.Name) {
+		return c.removeOwnNameServer(s)
 	}
 	if c.Off != "" {
 		if _, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.Off)); err != nil {
@@ -287,10 +287,10 @@ func (c *serverRemoveCmd) Run(s *session) error {
 	}
 	secondary, err := s.api.Secondary(s.Ctx, c.Name)
 	if api.HasCode(err, api.CodeNotFound) {
-		return s.printLine(nil, "secondary %s removed", c.Name)
+		return s.printLineOrJSON(nil, "secondary %s removed", c.Name)
 	}
 	if err != nil {
 		return err
 	}
-	return s.printLine(secondary, "secondary %s is out of the NS records. Now remove it at the registrar, and let it run until authd server list no longer shows it", c.Name)
+	return s.printLineOrJSON(secondary, "secondary %s is out of the NS records. Now remove it at the registrar, and let it run until authd server list no longer shows it", c.Name)
 }

@@ -56,16 +56,16 @@ func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software stri
 	return nil
 }
 
-type serverListCmd struct{}
+type nameServerListCmd struct{}
 
-func (serverListCmd) Help() string {
+func (nameServerListCmd) Help() string {
 	return `First come the names of the nodes, and then the secondaries. A secondary that is new gets into the NS records when it answers all platform zones. Then its state is serving.
 
     authd server list
 `
 }
 
-func (c *serverListCmd) Run(s *session) error {
+func (c *nameServerListCmd) Run(s *session) error {
 	var servers struct {
 		Nodes       []api.NameServer `json:"nodes"` // name servers that the nodes serve
 		Secondaries []api.Secondary  `json:"secondaries"`
@@ -77,7 +77,7 @@ func (c *serverListCmd) Run(s *session) error {
 	if servers.Secondaries, err = collectAll(s.api.Secondaries(s.Ctx)); err != nil {
 		return err
 	}
-	return s.printTable(servers, func(w io.Writer) {
+	return s.printTableOrJSON(servers, func(w io.Writer) {
 		printNameServers(w, servers.Nodes...)
 		if len(servers.Secondaries) > 0 {
 			fmt.Fprintln(w)
@@ -138,12 +138,12 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 	}
 }
 
-type serverShowCmd struct {
+type nameServerShowCmd struct {
 	Name string `arg:"" help:"Its name."`
 	For  string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the configuration of a secondary, for this software: all, knot, bind, nsd or powerdns."`
 }
 
-func (serverShowCmd) Help() string {
+func (nameServerShowCmd) Help() string {
 	return `Give each secondary its configuration again after you have added a platform zone, or changed the addresses of ns1 to ns99: each
 secondary needs to know both.
 
@@ -152,22 +152,22 @@ secondary needs to know both.
 `
 }
 
-func (c *serverShowCmd) Run(s *session) error {
+func (c *nameServerShowCmd) Run(s *session) error {
 	if c.For != "" {
 		return c.showSecondaryConfig(s)
 	}
-	if isPrimaryName(c.Name) {
+	if isOwnNameServer(c.Name) {
 		server, err := s.api.NameServer(s.Ctx, c.Name)
 		if err != nil {
 			return err
 		}
-		return s.printTable(server, func(w io.Writer) { printNameServers(w, server) })
+		return s.printTableOrJSON(server, func(w io.Writer) { printNameServers(w, server) })
 	}
 	secondary, err := s.api.Secondary(s.Ctx, c.Name)
 	if err != nil {
 		return err
 	}
-	return s.printTable(secondary, func(w io.Writer) {
+	return s.printTableOrJSON(secondary, func(w io.Writer) {
 		printSecondaries(w, secondary)
 		switch secondary.State {
 		case api.SecondaryNew:
@@ -184,7 +184,7 @@ func (c *serverShowCmd) Run(s *session) error {
 }
 
 // showSecondaryConfig fetches and prints the configuration of a secondary.
-func (c *serverShowCmd) showSecondaryConfig(s *session) error {
+func (c *nameServerShowCmd) showSecondaryConfig(s *session) error {
 	if err := requireSecondaryName(c.Name); err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (c *serverShowCmd) showSecondaryConfig(s *session) error {
 	if err != nil {
 		return err
 	}
-	if s.json {
+	if s.outputJSON {
 		return printJSON(s.Stdout, config)
 	}
 	return printSecondaryConfig(s.Stdout, config, c.For)

@@ -25,7 +25,7 @@ func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 		{[]string{"--notify", ""}, true, nil},
 		{[]string{"--notify", "203.0.113.98,203.0.113.99"}, true, []string{"203.0.113.98", "203.0.113.99"}},
 	} {
-		var cli commands
+		var cli rootCmd
 		parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
 		if err != nil {
 			t.Fatal(err)
@@ -50,9 +50,9 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 		"DS at the parent: 1 13 2 AA and 2 13 2 BB\n": {{DSRecords: []string{"1 13 2 AA", "2 13 2 BB"}}},
 	} {
 		var out bytes.Buffer
-		printParentCheck(&out, api.ParentCheck{Zone: "p-dns.test", Status: "same", Servers: servers})
+		printParentZoneCheck(&out, api.ParentCheck{Zone: "p-dns.test", Status: "same", Servers: servers})
 		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "DS at") != (want != "") {
-			t.Errorf("printParentCheck printed:\n%s\nwant DS line %q", &out, want)
+			t.Errorf("printParentZoneCheck printed:\n%s\nwant DS line %q", &out, want)
 		}
 	}
 }

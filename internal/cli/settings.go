@@ -79,7 +79,7 @@ func (c *settingsCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		return s.printLine(d, "links are signed; the public key is at %s", d.Key)
+		return s.printLineOrJSON(d, "links are signed; the public key is at %s", d.Key)
 	}
 	change, err := c.appearanceChange()
 	if err != nil {
@@ -93,14 +93,14 @@ func (c *settingsCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		return s.printTable(a, func(w io.Writer) { printAppearance(w, &a) })
+		return s.printTableOrJSON(a, func(w io.Writer) { printAppearance(w, &a) })
 	}
 	return c.updatePlatformSettings(s, change)
 }
 
 // settingsChange returns the changes to the cluster settings that the flags request.
 func (c *settingsCmd) settingsChange() api.SettingsChange {
-	return api.SettingsChange{Brand: c.Brand, FallbackDomain: c.RewriteBelow, HiddenNodes: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
+	return api.SettingsChange{Brand: c.Brand, FromRewriteBase: c.RewriteBelow, HiddenNodes: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
 }
 
 // appearanceChange returns the changes to the customer-facing appearance that the flags request.
@@ -148,7 +148,7 @@ func (c *settingsCmd) updatePlatformSettings(s *session, appearance api.Appearan
 	if err != nil {
 		return err
 	}
-	return s.printTable(result, func(w io.Writer) {
+	return s.printTableOrJSON(result, func(w io.Writer) {
 		printSettings(w, &result.Settings)
 		fmt.Fprintln(w, "\nCustomers see:")
 		printAppearance(w, &result.Appearance)
@@ -165,7 +165,7 @@ func printSettings(w io.Writer, settings *api.Settings) {
 	}
 	for _, field := range [][2]string{
 		{"BRAND", settings.Brand}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[settings.VerificationDisabled]},
-		{"REWRITE BELOW", settings.FallbackDomain}, {"NODES", map[bool]string{false: "public", true: "hidden"}[settings.HiddenNodes != nil && *settings.HiddenNodes]}, {"REPORTS", reports}, {"ACME", acme},
+		{"REWRITE BELOW", settings.FromRewriteBase}, {"NODES", map[bool]string{false: "public", true: "hidden"}[settings.HiddenNodes != nil && *settings.HiddenNodes]}, {"REPORTS", reports}, {"ACME", acme},
 	} {
 		writeRow(w, field[0], field[1])
 	}

@@ -13,7 +13,7 @@ func writeDomainConnectTemplate(s *session, domain, logo string) error {
 		return err
 	}
 	t.LogoURL = logo
-	if s.json {
+	if s.outputJSON {
 		return printJSON(s.Stdout, t)
 	}
 	text, err := json.MarshalIndent(t, "", "    ")
@@ -24,5 +24,5 @@ func writeDomainConnectTemplate(s *session, domain, logo string) error {
 	if err := os.WriteFile(file, append(text, '\n'), 0o644); err != nil {
 		return err
 	}
-	return s.printLine(t, "%s written", file)
+	return s.printLineOrJSON(t, "%s written", file)
 }

@@ -9,29 +9,29 @@ import (
 // that it stands for, and adds the client flags that the command otherwise inherits from
 // [domainCmd].
 
-// addCmd implements "authd add".
-type addCmd struct {
+// domainAddShortcutCmd implements "authd add".
+type domainAddShortcutCmd struct {
 	clientFlags
 	domainAddCmd
 }
 
-func (c addCmd) Help() string { return shortcutHelp("add", c.domainAddCmd.Help()) }
+func (c domainAddShortcutCmd) Help() string { return shortcutHelp("add", c.domainAddCmd.Help()) }
 
-// listCmd implements "authd list".
-type listCmd struct {
+// domainListShortcutCmd implements "authd list".
+type domainListShortcutCmd struct {
 	clientFlags
 	domainListCmd
 }
 
-func (c listCmd) Help() string { return shortcutHelp("list", c.domainListCmd.Help()) }
+func (c domainListShortcutCmd) Help() string { return shortcutHelp("list", c.domainListCmd.Help()) }
 
-// showCmd implements "authd show".
-type showCmd struct {
+// domainShowShortcutCmd implements "authd show".
+type domainShowShortcutCmd struct {
 	clientFlags
 	domainShowCmd
 }
 
-func (c showCmd) Help() string { return shortcutHelp("show", c.domainShowCmd.Help()) }
+func (c domainShowShortcutCmd) Help() string { return shortcutHelp("show", c.domainShowCmd.Help()) }
 
 // shortcutHelp returns the help for "authd VERB", given the help for "authd domain VERB".
 func shortcutHelp(verb, help string) string {

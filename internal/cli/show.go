@@ -48,9 +48,9 @@ func (c *domainShowCmd) Run(s *session) error {
 	case c.Link:
 		return c.createSetupLink(s, name)
 	case c.OneClick:
-		return c.printOneClickLink(s, name)
+		return c.printDomainConnectLink(s, name)
 	case c.Records != "" || c.Paste:
-		return c.printSnippet(s, name)
+		return c.printRecordSnippet(s, name)
 	}
 	d, err := s.api.Domain(s.Ctx, name, api.WithPublicKeys())
 	if err != nil {
@@ -65,14 +65,15 @@ func (c *domainShowCmd) Run(s *session) error {
 		api.Domain
 		Grants []api.Grant `json:"grants"`
 	}{d, grants}
-	return s.printTable(reply, func(w io.Writer) {
+	return s.printTableOrJSON(reply, func(w io.Writer) {
 		printDomain(w, &d, preflight)
 		printGrants(w, "Who can send as this domain:", grants)
 	})
 }
 
-// printSnippet prints the records that the customer must add, in the format given by --records.
-func (c *domainShowCmd) printSnippet(s *session, name string) error {
+// printRecordSnippet prints the records that the customer must add, in the format given by
+// --records.
+func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
 	format := c.Records
 	if format == "" {
 		format = "text"
@@ -81,7 +82,7 @@ func (c *domainShowCmd) printSnippet(s *session, name string) error {
 	if err != nil {
 		return err
 	}
-	if s.json {
+	if s.outputJSON {
 		return printJSON(s.Stdout, snippet)
 	}
 	_, err = io.WriteString(s.Stdout, snippet.Text)
@@ -92,7 +93,7 @@ func (c *domainShowCmd) printSnippet(s *session, name string) error {
 func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 	body := api.NewSetupLink{Language: c.Language}
 	if c.Expires != "" {
-		ttl, err := parseLinkTTL(c.Expires)
+		ttl, err := parseSetupLinkTTL(c.Expires)
 		if err != nil {
 			return err
 		}
@@ -103,23 +104,23 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 	if err != nil {
 		return err
 	}
-	if link.URL == "" && !s.json {
+	if link.URL == "" && !s.outputJSON {
 		fmt.Fprintln(s.Stderr, "authd: the pages have no public address yet, so this is only the last part of the link, after /s/")
 		fmt.Fprintln(s.Stderr, "  try: authd settings --address https://setup.example.com")
 		_, err := fmt.Fprintln(s.Stdout, string(link.Secret))
 		return err
 	}
-	return s.printLine(link, "%s", link.URL)
+	return s.printLineOrJSON(link, "%s", link.URL)
 }
 
-// printOneClickLink prints the Domain Connect link that lets the customer's DNS provider add the
-// records.
-func (c *domainShowCmd) printOneClickLink(s *session, name string) error {
+// printDomainConnectLink prints the Domain Connect link that lets the customer's DNS provider add
+// the records.
+func (c *domainShowCmd) printDomainConnectLink(s *session, name string) error {
 	setup, err := s.api.OneClickSetup(s.Ctx, name, c.Return)
 	if err != nil {
 		return err
 	}
-	if s.json {
+	if s.outputJSON {
 		return printJSON(s.Stdout, setup)
 	}
 	if setup.URL == "" {
@@ -129,9 +130,9 @@ func (c *domainShowCmd) printOneClickLink(s *session, name string) error {
 	return err
 }
 
-// parseLinkTTL parses a positive duration. It accepts a number of days, such as "7d", and the
+// parseSetupLinkTTL parses a positive duration. It accepts a number of days, such as "7d", and the
 // syntax of [time.ParseDuration].
-func parseLinkTTL(text string) (ttl time.Duration, err error) {
+func parseSetupLinkTTL(text string) (ttl time.Duration, err error) {
 	if days, ok := strings.CutSuffix(text, "d"); ok {
 		n, parseErr := strconv.ParseUint(days, 10, 16)
 		ttl, err = time.Duration(n)*24*time.Hour, parseErr

@@ -27,11 +27,11 @@ func printDMARCResults(w io.Writer, d *api.Domain) {
 	}
 	fmt.Fprintf(w, "  Since %s, %s did not pass DMARC. Most of them came from:\n", formatDate(*d.DMARCResults.FailedSince), pluralize(int(d.DMARCResults.Failed), "message"))
 	for _, s := range d.DMARCResults.Sources {
-		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.Messages, sourceOwnerLabels[s.Owner])
+		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.Messages, dmarcSourceOwnerLabels[s.Owner])
 	}
 }
 
-// sourceOwnerLabels maps the owner of a sending server in a DMARC report to its display text.
-var sourceOwnerLabels = map[string]string{"platform": "yours", "other": "not yours", "unknown": "unknown"}
+// dmarcSourceOwnerLabels maps the owner of a sending server in a DMARC report to its display text.
+var dmarcSourceOwnerLabels = map[string]string{"platform": "yours", "other": "not yours", "unknown": "unknown"}
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }

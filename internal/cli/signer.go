@@ -65,7 +65,7 @@ func (c *signerListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(list, func(w io.Writer) {
+	return s.printTableOrJSON(list, func(w io.Writer) {
 		printSigners(w, list)
 		fmt.Fprint(w, issues)
 	})
@@ -77,7 +77,7 @@ func (c *signerListCmd) printSignatureCounts(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(counts, func(w io.Writer) {
+	return s.printTableOrJSON(counts, func(w io.Writer) {
 		writeRow(w, "DOMAIN", "SIGNATURES", "LAST", "ID")
 		for _, d := range counts.Items {
 			writeRow(w, d.Domain, d.Signatures, formatTime(&d.LastAt), d.ID)
@@ -155,7 +155,7 @@ func (c *signerAllowCmd) Run(s *session) error {
 	if err := s.api.AllowVendorKeys(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
-	return s.printLine(nil, "for a day, %s may publish any number of new keys", c.Name)
+	return s.printLineOrJSON(nil, "for a day, %s may publish any number of new keys", c.Name)
 }
 
 type signerForgetCmd struct {
@@ -190,7 +190,7 @@ func (c *signerForgetCmd) Run(s *session) error {
 	if err := s.api.ForgetVendor(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
-	return s.printLine(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
+	return s.printLineOrJSON(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
 }
 
 // removeVendorRecords removes the records of a vendor that signs with its own keys from all

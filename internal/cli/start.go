@@ -19,22 +19,22 @@ import (
 	"authd/zone"
 )
 
-// startCmd implements "authd start".
-type startCmd struct {
+// startClusterCmd implements "authd start".
+type startClusterCmd struct {
 	Zone    string       `arg:"" optional:"" help:"A name below a domain that you have, such as p.acme.example. Your customers' records will point to names in it."`
 	Address string       `placeholder:"IP" help:"This machine's public address, if it is behind NAT (default: that of its network interface)."`
 	Mail    []netip.Addr `placeholder:"IP" help:"Addresses of the server that sends your customers' mail and takes bounces (default: this machine)."`
 	Restore string       `type:"existingfile" placeholder:"BACKUP" help:"All nodes are lost: begin with the data of this backup. The recovery file opens it. Name no zone."`
 	Yes     bool         `env:"AUTHD_YES" help:"Don't ask."`
 
-	node.ClusterFiles `embed:""`
+	node.WriteClusterFilesCmd `embed:""`
 }
 
-func (startCmd) Help() string {
+func (startClusterCmd) Help() string {
 	return `Makes this machine the first node: it answers DNS, signs mail at ` + node.MilterAddress + `, and saves a backup each night. The
 command prints the records that delegate the zone, and waits for them. You can interrupt it, and type "authd start" again.
 
-All keys that you need if the disk is lost are in ` + node.RecoveryFile + `.
+All keys that you need if the disk is lost are in ` + node.RecoveryKeyFile + `.
 
     authd start p.acme.example
     authd start p.acme.example --mail 192.0.2.25
@@ -49,12 +49,12 @@ and not on a node: it has all keys of the cluster.
 `
 }
 
-func (c *startCmd) Run(env *cmdenv.Env) error {
+func (c *startClusterCmd) Run(env *cmdenv.Env) error {
 	switch {
 	case c.Dir != "" && c.Zone != "":
 		return cmdenv.Usagef("--files starts nothing, so it takes no zone: leave out %s", c.Zone)
 	case c.Dir != "":
-		return c.ClusterFiles.Run(env)
+		return c.WriteClusterFilesCmd.Run(env)
 	case c.Restore != "" && c.Zone != "":
 		return cmdenv.Usagef("the backup has the zone: leave out %s", c.Zone)
 	case len(c.Node) > 0:
@@ -71,7 +71,7 @@ func (c *startCmd) Run(env *cmdenv.Env) error {
 	case !node.IsInstalled():
 		err = c.installNode(env)
 	case c.Restore != "":
-		if err = c.checkRestore(env); err == nil {
+		if err = c.checkBackupRestorable(env); err == nil {
 			err = node.AllowRebootstrap(env.Ctx)
 		}
 	case node.HasLostData():
@@ -84,7 +84,7 @@ func (c *startCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	err = c.setUpWhileRunning(env, running)
+	err = c.setUpUnlessNodeExits(env, running)
 	if err != nil && env.Ctx.Err() != nil {
 		next := `"authd start" goes on from here`
 		if running.InForeground() {
@@ -100,10 +100,10 @@ func (c *startCmd) Run(env *cmdenv.Env) error {
 
 // installNode writes the files that make this machine the first node. It first has the user confirm
 // the zone name, or validates the backup if --restore is set.
-func (c *startCmd) installNode(env *cmdenv.Env) error {
+func (c *startClusterCmd) installNode(env *cmdenv.Env) error {
 	validate := c.confirmZone
 	if c.Restore != "" {
-		validate = c.checkRestore
+		validate = c.checkBackupRestorable
 	} else if c.Zone == "" {
 		return cmdenv.Usagef("name a zone below a domain that you have, such as: authd start p.acme.example")
 	}
@@ -119,7 +119,7 @@ func (c *startCmd) installNode(env *cmdenv.Env) error {
 }
 
 // confirmZone validates the zone name and, unless --yes is set, asks the user to confirm it.
-func (c *startCmd) confirmZone(env *cmdenv.Env) error {
+func (c *startClusterCmd) confirmZone(env *cmdenv.Env) error {
 	name, err := zone.ParseName(c.Zone)
 	if err != nil {
 		return cmdenv.Usagef("%s is not a zone name: %w", c.Zone, err)
@@ -147,13 +147,13 @@ func isRegistrableDomain(z zone.Name) bool {
 }
 
 const (
-	readyPollInterval  = 100 * time.Millisecond
-	parentPollInterval = 2 * time.Second
+	nodeReadyPollInterval  = 100 * time.Millisecond
+	delegationPollInterval = 2 * time.Second
 )
 
-// setUpWhileRunning calls setUpPlatform, and cancels it if a node that runs in the foreground
+// setUpUnlessNodeExits calls setUpPlatform, and cancels it if a node that runs in the foreground
 // exits.
-func (c *startCmd) setUpWhileRunning(env *cmdenv.Env, running *node.LocalNode) error {
+func (c *startClusterCmd) setUpUnlessNodeExits(env *cmdenv.Env, running *node.LocalNode) error {
 	ctx, cancel := context.WithCancel(env.Ctx)
 	defer cancel()
 	go func() {
@@ -174,7 +174,7 @@ func (c *startCmd) setUpWhileRunning(env *cmdenv.Env, running *node.LocalNode) e
 
 // setUpPlatform waits for the node to be ready, creates or restores the platform zone, and waits
 // until its parent delegates it.
-func (c *startCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error {
+func (c *startClusterCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error {
 	s, err := newSession(env, &clientFlags{Addr: node.LocalAPISocket, Yes: true})
 	if err != nil {
 		return err
@@ -185,7 +185,7 @@ func (c *startCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()
-		case <-time.After(readyPollInterval):
+		case <-time.After(nodeReadyPollInterval):
 		}
 	}
 	publicAddr, err := node.PublicAddress()
@@ -230,7 +230,7 @@ type platformSetup struct {
 	publicAddr netip.Addr
 	mailAddrs  []netip.Addr // if empty, publicAddr is used
 
-	restored bool // the data came from a backup
+	restoredFromBackup bool // the data came from a backup
 }
 
 // ensureZone creates the platform zone, its name servers and the default pool. It leaves those that
@@ -355,7 +355,7 @@ func (ps *platformSetup) waitForDelegation() error {
 			_, parent, _ := strings.Cut(ps.zoneName, ".")
 			instruction = "Add these records at the DNS provider of " + parent
 		}
-		if err := ps.printTable(nil, func(w io.Writer) {
+		if err := ps.printTableOrJSON(nil, func(w io.Writer) {
 			fmt.Fprintf(w, "\n%s:\n", instruction)
 			for _, r := range check.Want.Records {
 				for _, value := range r.Values {
@@ -379,7 +379,7 @@ func (ps *platformSetup) waitForDelegation() error {
 		select {
 		case <-ps.Ctx.Done():
 			return ps.Ctx.Err()
-		case <-time.After(parentPollInterval):
+		case <-time.After(delegationPollInterval):
 		}
 		if check, err = ps.api.CheckZoneParent(ps.Ctx, ps.zoneName); err != nil {
 			return err
@@ -406,8 +406,8 @@ func formatDelegationProblems(c api.ParentCheck) (text string) {
 // printNextSteps prints the steps that remain before the installation is ready for production.
 func (ps *platformSetup) printNextSteps(running *node.LocalNode) error {
 	text := "\n"
-	if _, err := os.Stat(node.RecoveryFile); err == nil {
-		text += "Copy " + node.RecoveryFile + " to a safe place. It opens the backups.\n"
+	if _, err := os.Stat(node.RecoveryKeyFile); err == nil {
+		text += "Copy " + node.RecoveryKeyFile + " to a safe place. It opens the backups.\n"
 	}
 	if cluster, err := ps.api.Cluster(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
 		text += "This is one machine. While it is off, receivers cannot verify your customers' mail.\n" +
@@ -419,7 +419,7 @@ func (ps *platformSetup) printNextSteps(running *node.LocalNode) error {
 	} else {
 		text += "Copy the nightly backups to another place, too: they are in " + node.BackupDir + ".\n"
 	}
-	if ps.restored {
+	if ps.restoredFromBackup {
 		_, err := fmt.Fprint(ps.Stdout, text)
 		return err
 	}

@@ -14,15 +14,15 @@ import (
 	"authd/internal/node"
 )
 
-// checkRestore verifies that the backup is readable and that its private keys can be decrypted. A
-// new node takes its keys from the recovery file, so that file is tested before the node is
-// installed.
-func (c *startCmd) checkRestore(env *cmdenv.Env) error {
-	if _, err := os.Stat(node.RecoveryFile); err != nil {
-		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryFile, err)
+// checkBackupRestorable verifies that the backup is readable and that its private keys can be
+// decrypted. A new node takes its keys from the recovery file, so that file is tested before the
+// node is installed.
+func (c *startClusterCmd) checkBackupRestorable(env *cmdenv.Env) error {
+	if _, err := os.Stat(node.RecoveryKeyFile); err != nil {
+		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryKeyFile, err)
 	}
 	defer debug.FreeOSMemory() // reading the backup used as much memory as the node needs
-	check := node.InspectBackupCmd{IdentityFlag: node.IdentityFlag{Identity: node.RecoveryFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
+	check := node.InspectBackupCmd{IdentityFlag: node.IdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
 	return check.Run(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
 }
 
@@ -37,7 +37,7 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 	if len(cluster.Nodes) > 1 {
 		return cmdenv.Usagef("--restore is for the first new machine, and this cluster has %d nodes: authd backup restore replaces their data", len(cluster.Nodes))
 	}
-	ps.restored = true
+	ps.restoredFromBackup = true
 	hasDomains := false // an interrupted attempt may have restored them already
 	for _, err := range ps.api.Domains(ps.Ctx, api.DomainFilter{}) {
 		if err != nil {
@@ -47,9 +47,9 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 		break
 	}
 	if hasDomains {
-		fmt.Fprintf(ps.Stdout, "This cluster has customers already, so its data is kept. To replace it with the backup: authd backup restore %s --identity %s\n", backup, node.RecoveryFile)
+		fmt.Fprintf(ps.Stdout, "This cluster has customers already, so its data is kept. To replace it with the backup: authd backup restore %s --identity %s\n", backup, node.RecoveryKeyFile)
 	} else {
-		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, IdentityFlag: node.IdentityFlag{Identity: node.RecoveryFile}, File: backup}
+		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, IdentityFlag: node.IdentityFlag{Identity: node.RecoveryKeyFile}, File: backup}
 		if err := c.Run(ps.session); err != nil {
 			return err
 		}

@@ -9,13 +9,13 @@ import (
 	"authd/api"
 )
 
-// statusCmd implements "authd status".
-type statusCmd struct {
+// clusterStatusCmd implements "authd status".
+type clusterStatusCmd struct {
 	clientFlags
 	Compare bool `help:"Have all nodes compare their data now. They also do it every hour."`
 }
 
-func (statusCmd) Help() string {
+func (clusterStatusCmd) Help() string {
 	return `First comes what is wrong, the most urgent first, with what to do. Then come the nodes, and what is not urgent.
 The console, GET /v1/wrong and the alerts have the same list.
 
@@ -30,14 +30,14 @@ The exit status is for monitoring: 0 if nothing is wrong, 3 if something is, and
 
 // A clusterStatus is the output of "authd status".
 type clusterStatus struct {
-	Issues         []api.Issue           `json:"wrong"` // most urgent first
-	Cluster        api.Cluster           `json:"cluster"`
-	KEK            api.KEKStatus         `json:"kek"`
-	StorageVersion api.StorageVersion    `json:"storage_version"`
-	Comparison     *api.ConsistencyCheck `json:"comparison,omitempty"`
+	Issues           []api.Issue           `json:"wrong"` // most urgent first
+	Cluster          api.Cluster           `json:"cluster"`
+	KEK              api.KEKStatus         `json:"kek"`
+	StorageVersion   api.StorageVersion    `json:"storage_version"`
+	ConsistencyCheck *api.ConsistencyCheck `json:"comparison,omitempty"`
 }
 
-func (c *statusCmd) Run(s *session) error {
+func (c *clusterStatusCmd) Run(s *session) error {
 	var st clusterStatus
 	list, err := s.api.Issues(s.Ctx)
 	if err != nil {
@@ -58,13 +58,13 @@ func (c *statusCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		st.Comparison = &comparison
+		st.ConsistencyCheck = &comparison
 	}
-	if err := s.printTable(st, st.printTable); err != nil {
+	if err := s.printTableOrJSON(st, st.printTable); err != nil {
 		return err
 	}
-	if n := len(st.issuesWithUrgency(api.UrgencyNow)) + len(st.issuesWithUrgency(api.UrgencySoon)); n > 0 || st.hasFailedComparison() {
-		return partialError(pluralize(max(n, 1), "problem"))
+	if n := len(st.issuesWithUrgency(api.UrgencyNow)) + len(st.issuesWithUrgency(api.UrgencySoon)); n > 0 || st.failedConsistencyCheck() {
+		return partialSuccessError(pluralize(max(n, 1), "problem"))
 	}
 	return nil
 }
@@ -79,20 +79,20 @@ func (st *clusterStatus) issuesWithUrgency(urgency api.Urgency) (list []api.Issu
 	return list
 }
 
-func (st *clusterStatus) hasFailedComparison() bool {
-	return st.Comparison != nil && st.Comparison.Verdict != "agreed"
+func (st *clusterStatus) failedConsistencyCheck() bool {
+	return st.ConsistencyCheck != nil && st.ConsistencyCheck.Verdict != "agreed"
 }
 
 func (st *clusterStatus) printTable(w io.Writer) {
 	now := st.issuesWithUrgency(api.UrgencyNow)
 	soon := st.issuesWithUrgency(api.UrgencySoon)
-	if len(now)+len(soon) == 0 && !st.hasFailedComparison() {
+	if len(now)+len(soon) == 0 && !st.failedConsistencyCheck() {
 		fmt.Fprintln(w, "Nothing is wrong.")
 	}
 	printIssues(w, "Mail that worked fails, or will within a day:", now)
 	printIssues(w, "Mail works. Look at this before it fails:", soon)
-	if st.hasFailedComparison() {
-		fmt.Fprintf(w, "It is not proven that all nodes have the same data (%s): docs/runbook.md says what to do.\n", st.Comparison.Verdict)
+	if st.failedConsistencyCheck() {
+		fmt.Fprintf(w, "It is not proven that all nodes have the same data (%s): docs/runbook.md says what to do.\n", st.ConsistencyCheck.Verdict)
 	}
 	fmt.Fprintln(w)
 	printNodes(w, &st.Cluster)
@@ -113,7 +113,7 @@ func (st *clusterStatus) printTable(w io.Writer) {
 		fmt.Fprintln(w)
 		printKEKStatus(w, &st.KEK)
 	}
-	if c := st.Comparison; c != nil && c.Verdict == "agreed" {
+	if c := st.ConsistencyCheck; c != nil && c.Verdict == "agreed" {
 		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.Index)
 	}
 	printIssues(w, "\nNot urgent:", st.issuesWithUrgency(api.UrgencyLater))

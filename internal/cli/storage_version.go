@@ -43,7 +43,7 @@ func (c *storageVersionCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(version, func(w io.Writer) { printStorageVersion(w, &version) })
+	return s.printTableOrJSON(version, func(w io.Writer) { printStorageVersion(w, &version) })
 }
 
 func printStorageVersion(w io.Writer, version *api.StorageVersion) {

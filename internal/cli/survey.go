@@ -15,8 +15,8 @@ import (
 	"authd/internal/survey"
 )
 
-// surveyCmd implements "authd survey".
-type surveyCmd struct {
+// surveyCustomerDNSCmd implements "authd survey".
+type surveyCustomerDNSCmd struct {
 	File     string `arg:"" help:"CSV with the columns domain and selector; '-' reads standard input."`
 	Resolver string `placeholder:"ADDRESS" help:"Ask this DNS resolver (default: those of this machine)."`
 	Keys     string `with:"write" type:"existingdir" placeholder:"DIR" help:"With --write: the directory with today's private keys, in PEM."`
@@ -25,7 +25,7 @@ type surveyCmd struct {
 	Output   string `short:"o" enum:"table,json" default:"table" help:"Output: table or json, which has each customer."`
 }
 
-func (surveyCmd) Help() string {
+func (surveyCustomerDNSCmd) Help() string {
 	return `Reads the DKIM records of your customers as receivers do, and says who would have to edit DNS if a key were stolen. It needs no
 node and no token, and changes nothing. It asks a resolver 500 questions a second at most.
 
@@ -52,11 +52,11 @@ The exit status is 3 if a line of the list is bad.
 `
 }
 
-func (c *surveyCmd) Run(env *cmdenv.Env) error {
+func (c *surveyCustomerDNSCmd) Run(env *cmdenv.Env) error {
 	if _, err := os.Lstat(c.Write); c.Write != "" && err == nil { // do not overwrite a file, which may be the input
 		return fmt.Errorf("--write: %s is there already: remove it, or choose another name", c.Write)
 	}
-	var pattern survey.Pattern
+	var pattern survey.TargetPattern
 	if c.Targets != "" {
 		if c.Write == "" {
 			return cmdenv.Usagef("--targets needs --write and --keys")
@@ -86,7 +86,7 @@ func (c *surveyCmd) Run(env *cmdenv.Env) error {
 	if len(list) == 0 {
 		return fmt.Errorf("%s lists no customers: below the first line, each line needs a domain and a selector", c.File)
 	}
-	var files survey.KeyFiles
+	var files survey.KeyFileByRecord
 	if c.Keys != "" {
 		if files, err = survey.FindKeyFiles(os.DirFS(c.Keys), c.Keys); err != nil {
 			return err
@@ -102,22 +102,22 @@ func (c *surveyCmd) Run(env *cmdenv.Env) error {
 		return err
 	}
 	if c.Write != "" {
-		if err := os.WriteFile(c.Write, report.ImportList(files, pattern), 0o600); err != nil {
+		if err := os.WriteFile(c.Write, report.ImportCSV(files, pattern), 0o600); err != nil {
 			return err
 		}
 	}
 	if c.Output == "json" {
 		err = printJSON(env.Stdout, report)
 	} else {
-		_, err = io.WriteString(env.Stdout, formatSurveyReport(report)+c.formatImportListSummary(report)+c.formatUnboundWarning(report))
+		_, err = io.WriteString(env.Stdout, formatSurveyReport(report)+c.formatImportListSummary(report)+c.formatOmittedTargetsWarning(report))
 	}
 	if err == nil && len(bad) > 0 {
-		err = partialError(fmt.Sprintf("%d of %s are bad: correct them, and run the command again", len(bad), pluralize(len(list)+len(bad), "line")))
+		err = partialSuccessError(fmt.Sprintf("%d of %s are bad: correct them, and run the command again", len(bad), pluralize(len(list)+len(bad), "line")))
 	}
 	return err
 }
 
-func (c *surveyCmd) readCustomers(in io.Reader) ([]importfile.Customer, []importfile.BadLine, error) {
+func (c *surveyCustomerDNSCmd) readCustomers(in io.Reader) ([]importfile.Customer, []importfile.BadLine, error) {
 	if c.File != "-" {
 		f, err := os.Open(c.File)
 		if err != nil {
@@ -150,15 +150,15 @@ func formatSurveyReport(report *survey.Report) string {
 		}
 	}
 	writeLine(others, "with CNAMEs that point to "+pluralize(len(report.TargetZones)-maxSurveyZonesShown, "other domain"), nil)
-	writeLine(report.NumPasted, "pasted a key: if it is stolen, each must edit DNS", nil)
+	writeLine(report.NumPastedKeys, "pasted a key: if it is stolen, each must edit DNS", nil)
 	writeLine(report.NumWithoutKey, "without a key that receivers can use", func(c *survey.Customer) bool { return c.Kind == survey.KindNone })
-	writeLine(report.NumUnknown, "unknown: nobody answered for them", func(c *survey.Customer) bool { return c.Kind == survey.KindUnknown })
+	writeLine(report.NumFailedLookups, "unknown: nobody answered for them", func(c *survey.Customer) bool { return c.Kind == survey.KindUnknown })
 	if report.NumWeakKeys+report.NumSharingKeys > 0 {
 		b.WriteString("\nOf all these:\n\n")
 	}
 	writeLine(report.NumWeakKeys-report.NumUnusableKeys, "with a weak key, of fewer than 2,048 bits", func(c *survey.Customer) bool { return c.WeakKey && !c.UnusableKey })
 	writeLine(report.NumUnusableKeys, "with a key that receivers refuse, of fewer than 1,024 bits", func(c *survey.Customer) bool { return c.UnusableKey })
-	writeLine(report.NumSharingKeys, "with a key that others have too: its thief could sign as all of them", func(c *survey.Customer) bool { return c.SharedWith > 0 })
+	writeLine(report.NumSharingKeys, "with a key that others have too: its thief could sign as all of them", func(c *survey.Customer) bool { return c.NumOthersWithSameKey > 0 })
 	return b.String()
 }
 
@@ -183,7 +183,7 @@ func formatExampleDomains(report *survey.Report, n int, match func(*survey.Custo
 
 // formatImportListSummary reports how many customers were written to the import list, and why the
 // others were omitted. It returns "" unless --write is set.
-func (c *surveyCmd) formatImportListSummary(report *survey.Report) string {
+func (c *surveyCustomerDNSCmd) formatImportListSummary(report *survey.Report) string {
 	if c.Write == "" {
 		return ""
 	}
@@ -203,9 +203,9 @@ func (c *surveyCmd) formatImportListSummary(report *survey.Report) string {
 	return text
 }
 
-// formatUnboundWarning returns a warning about listed customers whose CNAME targets were omitted
-// from the import list, or "" if there are none.
-func (c *surveyCmd) formatUnboundWarning(report *survey.Report) string {
+// formatOmittedTargetsWarning returns a warning about listed customers whose CNAME targets were
+// omitted from the import list, or "" if there are none.
+func (c *surveyCustomerDNSCmd) formatOmittedTargetsWarning(report *survey.Report) string {
 	isUnbound := func(customer *survey.Customer) bool { return len(customer.UnboundTargets) > 0 }
 	n := 0
 	for i := range report.Customers {

@@ -60,7 +60,7 @@ func (c *tenantAddCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(t, "tenant %s added", t.ID)
+	return s.printLineOrJSON(t, "tenant %s added", t.ID)
 }
 
 type tenantListCmd struct{}
@@ -72,7 +72,7 @@ func (c *tenantListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(items, func(w io.Writer) { printTenants(w, items...) })
+	return s.printTableOrJSON(items, func(w io.Writer) { printTenants(w, items...) })
 }
 
 func printTenants(w io.Writer, tenants ...api.Tenant) {
@@ -93,7 +93,7 @@ func (c *tenantShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(t, func(w io.Writer) { printTenants(w, t) })
+	return s.printTableOrJSON(t, func(w io.Writer) { printTenants(w, t) })
 }
 
 type tenantSetCmd struct {
@@ -146,19 +146,19 @@ func (c *tenantSetCmd) Run(s *session) error {
 	}
 	switch {
 	case added:
-		return s.printLine(t, "tenant %s added", t.ID)
+		return s.printLineOrJSON(t, "tenant %s added", t.ID)
 	case c.Suspended != nil && t.Suspended:
-		return s.printLine(t, "tenant %s suspended\nKeys that were already fetched stay valid, and so do its records. authd show DOMAIN lists them.", t.ID)
+		return s.printLineOrJSON(t, "tenant %s suspended\nKeys that were already fetched stay valid, and so do its records. authd show DOMAIN lists them.", t.ID)
 	case c.Suspended != nil:
-		return s.printLine(t, "tenant %s signs again", t.ID)
+		return s.printLineOrJSON(t, "tenant %s signs again", t.ID)
 	case t.Name != before.Name:
-		return s.printLine(t, "tenant %s is called %q", t.ID, t.Name)
+		return s.printLineOrJSON(t, "tenant %s is called %q", t.ID, t.Name)
 	case c.Frame != nil:
-		return s.printLine(t, "tenant %s: set-up pages can be within %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no other page"))
+		return s.printLineOrJSON(t, "tenant %s: set-up pages can be within %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no other page"))
 	case c.Language != nil:
-		return s.printLine(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
+		return s.printLineOrJSON(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
 	}
-	return s.printLine(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.Domains, t.MaxDomains, t.Bytes, t.MaxBytes, t.MaxChanges)
+	return s.printLineOrJSON(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.Domains, t.MaxDomains, t.Bytes, t.MaxBytes, t.MaxChanges)
 }
 
 // applyFlags updates the existing tenant t as the flags request, and returns the result.

@@ -112,7 +112,7 @@ func (c *tokenCreateCmd) Run(s *session) error {
 	if t.Details.ExpiresAt != nil && c.Expires == "" {
 		fmt.Fprintf(s.Stderr, "valid %s; choose another time with --expires\n", describeTokenValidity(t.Details))
 	}
-	return s.printLine(t, "%s", string(t.Token))
+	return s.printLineOrJSON(t, "%s", string(t.Token))
 }
 
 // describeTokenValidity returns a phrase such as "until it is revoked" that states when t expires.
@@ -132,7 +132,7 @@ func (c *tokenListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(items, func(w io.Writer) {
+	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "ID", "SCOPE", "SUBNETS", "CREATED", "EXPIRES", "NOTE")
 		for _, t := range items {
 			expires := "never"
@@ -170,13 +170,13 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 		if err := s.api.RevokeToken(s.Ctx, c.ID, api.WithReason(c.Reason)); err != nil {
 			return err
 		}
-		return s.printLine(nil, "token %s revoked", c.ID)
+		return s.printLineOrJSON(nil, "token %s revoked", c.ID)
 	}
 	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
-	return s.printTable(reply, func(w io.Writer) { printCompromisedToken(w, c.ID, &reply) })
+	return s.printTableOrJSON(reply, func(w io.Writer) { printCompromisedToken(w, c.ID, &reply) })
 }
 
 func printCompromisedToken(w io.Writer, id string, reply *api.CompromisedToken) {

@@ -58,7 +58,7 @@ func (c *webhookAddCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(created, "webhook %s added\nsecret %s", created.Webhook.ID, string(created.Secret))
+	return s.printLineOrJSON(created, "webhook %s added\nsecret %s", created.Webhook.ID, string(created.Secret))
 }
 
 type webhookListCmd struct{}
@@ -70,7 +70,7 @@ func (c *webhookListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(items, func(w io.Writer) { printWebhooks(w, items...) })
+	return s.printTableOrJSON(items, func(w io.Writer) { printWebhooks(w, items...) })
 }
 
 func printWebhooks(w io.Writer, items ...api.Webhook) {
@@ -113,7 +113,7 @@ func (c *webhookShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if err := s.printTable(hook, func(w io.Writer) { printWebhooks(w, hook) }); err != nil || s.json {
+	if err := s.printTableOrJSON(hook, func(w io.Writer) { printWebhooks(w, hook) }); err != nil || s.outputJSON {
 		return err
 	}
 	if hook.DisabledReason != "" {
@@ -123,7 +123,7 @@ func (c *webhookShowCmd) Run(s *session) error {
 		return nil
 	}
 	fmt.Fprintln(s.Stdout)
-	return s.printTable(nil, func(w io.Writer) {
+	return s.printTableOrJSON(nil, func(w io.Writer) {
 		writeRow(w, "AT", "EVENT", "TYPE", "DOMAIN", "ANSWER", "SECONDS")
 		for _, a := range hook.Attempts {
 			writeRow(w, formatTime(&a.At), strconv.FormatUint(a.Seq, 10), a.Type, a.Domain, formatWebhookResponse(a), strconv.FormatFloat(a.Seconds, 'f', 3, 64))
@@ -135,7 +135,7 @@ func (s *session) printWebhookSecret(secret api.WebhookSecret, err error) error 
 	if err != nil {
 		return err
 	}
-	return s.printLine(secret, "%s", string(secret.Secret))
+	return s.printLineOrJSON(secret, "%s", string(secret.Secret))
 }
 
 // formatWebhookResponse returns a one-line summary of a delivery attempt: the HTTP status, with the
@@ -167,10 +167,10 @@ func (c *webhookTestCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if a.Status == 0 && !s.json {
+	if a.Status == 0 && !s.outputJSON {
 		return fmt.Errorf("no answer from the receiver: %s", a.Problem)
 	}
-	if err := s.printLine(a, "the receiver answered %s after %.3f s", formatWebhookResponse(a), a.Seconds); err != nil || a.OK {
+	if err := s.printLineOrJSON(a, "the receiver answered %s after %.3f s", formatWebhookResponse(a), a.Seconds); err != nil || a.OK {
 		return err
 	}
 	return errors.New("the receiver did not take the message: it must answer with a status from 200 to 299")
@@ -197,7 +197,7 @@ func (c *webhookReplayCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLine(hook, "webhook %s continues after event %d", hook.ID, hook.After)
+	return s.printLineOrJSON(hook, "webhook %s continues after event %d", hook.ID, hook.After)
 }
 
 type webhookRemoveCmd struct {
@@ -210,5 +210,5 @@ func (c *webhookRemoveCmd) Run(s *session) error {
 	if err := s.api.RemoveWebhook(s.Ctx, c.ID); err != nil {
 		return err
 	}
-	return s.printLine(nil, "webhook %s removed", c.ID)
+	return s.printLineOrJSON(nil, "webhook %s removed", c.ID)
 }

@@ -44,9 +44,9 @@ func (c *zoneSetCmd) Run(s *session) error {
 		return err
 	}
 	if z.ForCustomers {
-		return s.printLine(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-customers", c.Zone, c.Zone)
+		return s.printLineOrJSON(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-customers", c.Zone, c.Zone)
 	}
-	return s.printLine(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
+	return s.printLineOrJSON(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
 }
 
 type zoneListCmd struct{}
@@ -58,7 +58,7 @@ func (c *zoneListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTable(items, func(w io.Writer) {
+	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "ZONE", "FOR", "CONTACT", "SERIAL")
 		for _, z := range items {
 			writeRow(w, z.Zone, describeZonePurpose(z), z.Contact, z.Serial)
@@ -83,5 +83,5 @@ func (c *zoneRemoveCmd) Run(s *session) error {
 	if err := s.api.RemoveZone(s.Ctx, c.Zone); err != nil {
 		return err
 	}
-	return s.printLine(nil, "zone %s removed", c.Zone)
+	return s.printLineOrJSON(nil, "zone %s removed", c.Zone)
 }

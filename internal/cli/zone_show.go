@@ -47,17 +47,17 @@ func (c *zoneShowCmd) Run(s *session) error {
 	if c.Zone != "" {
 		reply = checks[0]
 	}
-	return s.printTable(reply, func(w io.Writer) {
+	return s.printTableOrJSON(reply, func(w io.Writer) {
 		for i, check := range checks {
 			if i > 0 {
 				fmt.Fprintln(w)
 			}
-			printParentCheck(w, check)
+			printParentZoneCheck(w, check)
 		}
 	})
 }
 
-func printParentCheck(w io.Writer, c api.ParentCheck) {
+func printParentZoneCheck(w io.Writer, c api.ParentCheck) {
 	for _, r := range c.Want.Records {
 		printRecord(w, r.Name, r.Type, r.TTL, r.Values)
 	}

@@ -10,14 +10,14 @@ import (
 var (
 	// Only $TTL and $ORIGIN are supported. The parser cannot turn off $GENERATE, which ignores $TTL
 	// and can expand without bound before it yields a record.
-	directivePattern          = regexp.MustCompile(`(?m)^[()]*\$\w{0,20}`)
+	zoneFileDirectivePattern  = regexp.MustCompile(`(?m)^[()]*\$\w{0,20}`)
 	supportedDirectivePattern = regexp.MustCompile(`(?i)^\$(TTL|ORIGIN)[ \t]`)
 
-	// validEscapePattern matches \X and \DDD (RFC 1035, section 5.1).
-	validEscapePattern = regexp.MustCompile(`^\\([^0-9\r\n]|[01][0-9][0-9]|2[0-4][0-9]|25[0-5])`)
+	// zoneFileEscapePattern matches \X and \DDD (RFC 1035, section 5.1).
+	zoneFileEscapePattern = regexp.MustCompile(`^\\([^0-9\r\n]|[01][0-9][0-9]|2[0-4][0-9]|25[0-5])`)
 
-	// genericDataPattern matches the start of record data in the form of RFC 3597, section 5.
-	genericDataPattern = regexp.MustCompile(`^\\#[\s(;]`)
+	// genericRDataPattern matches the start of record data in the form of RFC 3597, section 5.
+	genericRDataPattern = regexp.MustCompile(`^\\#[\s(;]`)
 )
 
 // normalizeZoneFile prepares text for [dns.ZoneParser], which misreads some input without an error.
@@ -31,7 +31,7 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 	fail := func(offset int, problem string) ([]byte, []int, error) {
 		return nil, nil, fmt.Errorf("line %d: %s", 1+bytes.Count(text[:offset], []byte("\n")), problem)
 	}
-	for _, loc := range directivePattern.FindAllIndex(text, -1) {
+	for _, loc := range zoneFileDirectivePattern.FindAllIndex(text, -1) {
 		if !supportedDirectivePattern.Match(text[loc[0]:]) {
 			return fail(loc[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone", truncateInput(string(text[loc[0]:loc[1]]))))
 		}
@@ -66,9 +66,9 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 		case inComment:
 		case escape:
 			escape = false
-		case c == '\\' && !validEscapePattern.Match(text[i:]):
+		case c == '\\' && !zoneFileEscapePattern.Match(text[i:]):
 			return fail(i, `invalid escape: write \X, or \000 to \255`)
-		case c == '\\' && !inQuote && genericDataPattern.Match(text[i:]):
+		case c == '\\' && !inQuote && genericRDataPattern.Match(text[i:]):
 			return fail(i, `generic data (\#) is not supported: convert it with named-compilezone`)
 		case c == '\\':
 			escape = true

@@ -52,7 +52,7 @@ func TestAccessTokenSourcePrecedence(t *testing.T) {
 	}
 }
 
-func TestReadableTokenFileCausesWarning(t *testing.T) {
+func TestTokenFileReadableByOthersCausesWarning(t *testing.T) {
 	t.Setenv("CREDENTIALS_DIRECTORY", "")
 	for mode, wantWarning := range map[os.FileMode]bool{0o600: false, 0o400: false, 0o640: true, 0o604: true} {
 		t.Chdir(t.TempDir())

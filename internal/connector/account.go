@@ -11,8 +11,8 @@ import (
 
 // An accountError is a problem with the whole account at a vendor. Customers cannot fix it.
 type accountError struct {
-	problem string // a problem code of api.VendorAccount
-	message string // the vendor's own error text
+	problemCode   string // a problem code of api.VendorAccount
+	vendorMessage string // the vendor's own error text
 }
 
 // accountProblemsBySeverity lists the account problems, the most severe first.
@@ -20,8 +20,8 @@ var accountProblemsBySeverity = []string{api.AccountKeyRejected, api.AccountUnre
 
 // Error describes the problem and its remedy in the words that authd shows to staff.
 func (e *accountError) Error() string {
-	summary, remedy := api.DescribeAccountProblem(e.problem)
-	return "the vendor " + summary + ": " + strings.TrimRight(e.message, ". ") + ". " + remedy
+	summary, remedy := api.DescribeAccountProblem(e.problemCode)
+	return "the vendor " + summary + ": " + strings.TrimRight(e.vendorMessage, ". ") + ". " + remedy
 }
 
 // An accountHealth tracks the problems that affect a whole vendor account. Only the reconciler's
@@ -33,23 +33,23 @@ type accountHealth struct {
 	outage       *accountError
 	outageSince  time.Time
 	probeBackoff time.Duration // delay between probes while the vendor is unreachable
-	// blocked holds the kinds of call that the vendor rejects for all domains.
-	blocked   map[callKind]blockedCall
-	nextCheck time.Time // when to probe the account again
+	// blockedCalls holds the kinds of call that the vendor rejects for all domains.
+	blockedCalls map[vendorCallKind]blockedCall
+	nextProbeAt  time.Time // when to probe the account again
 }
 
-// A callKind identifies a vendor operation. Credentials may permit one kind of call but not
+// A vendorCallKind identifies a vendor operation. Credentials may permit one kind of call but not
 // another.
-type callKind string
+type vendorCallKind string
 
 const (
-	callAccount   callKind = "account"
-	callList      callKind = "list"
-	callRead      callKind = "read"
-	callCreate    callKind = "create"
-	callInstall   callKind = "install"
-	callSetBounce callKind = "bounce"
-	callPublish   callKind = "publish" // a call to authd that publishes a recordVendor's records
+	callCheckAccount   vendorCallKind = "account"
+	callListDomains    vendorCallKind = "list"
+	callGetDomain      vendorCallKind = "read"
+	callCreateDomain   vendorCallKind = "create"
+	callInstallKey     vendorCallKind = "install"
+	callSetBounceHost  vendorCallKind = "bounce"
+	callPublishRecords vendorCallKind = "publish" // a call to authd that publishes a ownKeyVendor's records
 )
 
 type blockedCall struct {
@@ -58,9 +58,9 @@ type blockedCall struct {
 }
 
 const (
-	// accountCheckInterval is how often a healthy account is probed, and accountRetryInterval how
-	// often an account with a problem is.
-	accountCheckInterval, accountRetryInterval = 5 * time.Minute, time.Minute
+	// accountCheckInterval is how often a healthy account is probed, and
+	// unhealthyAccountCheckInterval how often an account with a problem is.
+	accountCheckInterval, unhealthyAccountCheckInterval = 5 * time.Minute, time.Minute
 	// credentialRetryInterval is the delay after rejected credentials, and after a probe or listing
 	// that was rate limited.
 	credentialRetryInterval = 10 * time.Second
@@ -72,19 +72,19 @@ const (
 )
 
 // recordCall updates the account's health with the result of a call.
-func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
+func (a *accountHealth) recordCall(call vendorCallKind, err error, now time.Time) {
 	problem, isAccountErr := errors.AsType[*accountError](err)
-	answered := isAccountErr || err == nil || errors.Is(err, errRejected) || errors.Is(err, errDomainNotFound) || errors.Is(err, errDomainExists) || errors.Is(err, errRateLimited)
+	answered := isAccountErr || err == nil || errors.Is(err, errVendorRejected) || errors.Is(err, errDomainNotFound) || errors.Is(err, errDomainExists) || errors.Is(err, errRateLimited)
 	switch {
-	case isAccountErr && problem.problem == api.AccountKeyRejected:
-		if a.outage == nil || a.outage.problem != problem.problem {
+	case isAccountErr && problem.problemCode == api.AccountKeyRejected:
+		if a.outage == nil || a.outage.problemCode != problem.problemCode {
 			a.outage, a.outageSince = problem, now
 		}
 		a.statusKnown = true
-		a.nextCheck = now.Add(credentialRetryInterval)
+		a.nextProbeAt = now.Add(credentialRetryInterval)
 		return
 	case !answered:
-		if a.outage == nil || a.outage.problem != api.AccountUnreachable {
+		if a.outage == nil || a.outage.problemCode != api.AccountUnreachable {
 			a.outage = &accountError{api.AccountUnreachable, rootCause(err)}
 			a.outageSince = now
 			a.probeBackoff = time.Second
@@ -92,31 +92,31 @@ func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 			a.probeBackoff = min(2*a.probeBackoff, maxBackoff)
 		}
 		a.statusKnown = a.statusKnown || now.Sub(a.outageSince) >= outageGracePeriod
-		a.nextCheck = now.Add(a.probeBackoff)
+		a.nextProbeAt = now.Add(a.probeBackoff)
 		return
 	}
 	a.outage = nil
 	if errors.Is(err, errRateLimited) {
 		// Throttling reveals nothing about the account's status.
-		if call == callAccount {
-			a.nextCheck = now.Add(credentialRetryInterval)
+		if call == callCheckAccount {
+			a.nextProbeAt = now.Add(credentialRetryInterval)
 		}
 		return
 	}
 	a.statusKnown = true
 	if !isAccountErr {
-		delete(a.blocked, call)
+		delete(a.blockedCalls, call)
 	} else {
-		if prev, ok := a.blocked[call]; ok && prev.problem == problem.problem {
+		if prev, ok := a.blockedCalls[call]; ok && prev.problemCode == problem.problemCode {
 			problem = prev.accountError // keep the first message, because each names a different domain
 		}
-		a.blocked[call] = blockedCall{problem, now.Add(accountRetryInterval)}
+		a.blockedCalls[call] = blockedCall{problem, now.Add(unhealthyAccountCheckInterval)}
 	}
-	if call == callAccount {
-		a.nextCheck = now.Add(accountCheckInterval)
+	if call == callCheckAccount {
+		a.nextProbeAt = now.Add(accountCheckInterval)
 	}
-	if len(a.blocked) > 0 && a.nextCheck.After(now.Add(accountRetryInterval)) {
-		a.nextCheck = now.Add(accountRetryInterval)
+	if len(a.blockedCalls) > 0 && a.nextProbeAt.After(now.Add(unhealthyAccountCheckInterval)) {
+		a.nextProbeAt = now.Add(unhealthyAccountCheckInterval)
 	}
 }
 
@@ -124,8 +124,8 @@ func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 // call is allowed or due for a retry. Domains never retry a blocked key installation, because each
 // attempt would first announce the domain as not ready. [reconciler.probeAccount] retries it
 // instead.
-func (a *accountHealth) checkBlocked(call callKind, now time.Time) error {
-	if r, ok := a.blocked[call]; ok && (call == callInstall || now.Before(r.retryAt)) {
+func (a *accountHealth) checkBlocked(call vendorCallKind, now time.Time) error {
+	if r, ok := a.blockedCalls[call]; ok && (call == callInstallKey || now.Before(r.retryAt)) {
 		return r.accountError
 	}
 	return nil
@@ -133,12 +133,12 @@ func (a *accountHealth) checkBlocked(call callKind, now time.Time) error {
 
 // worstProblem returns the account's most severe current problem, or nil if it has none.
 func (a *accountHealth) worstProblem(now time.Time) *accountError {
-	if a.outage != nil && (a.outage.problem != api.AccountUnreachable || now.Sub(a.outageSince) >= outageGracePeriod) {
+	if a.outage != nil && (a.outage.problemCode != api.AccountUnreachable || now.Sub(a.outageSince) >= outageGracePeriod) {
 		return a.outage
 	}
 	for _, p := range accountProblemsBySeverity {
-		for _, call := range []callKind{callAccount, callList, callRead, callCreate, callInstall, callSetBounce, callPublish} {
-			if r, ok := a.blocked[call]; ok && r.problem == p && now.Before(r.retryAt.Add(blockedCallTTL)) {
+		for _, call := range []vendorCallKind{callCheckAccount, callListDomains, callGetDomain, callCreateDomain, callInstallKey, callSetBounceHost, callPublishRecords} {
+			if r, ok := a.blockedCalls[call]; ok && r.problemCode == p && now.Before(r.retryAt.Add(blockedCallTTL)) {
 				return r.accountError
 			}
 		}
@@ -164,25 +164,27 @@ func rootCause(err error) string {
 // probeAccount checks the account's status. If key installation is blocked, it also tests that with
 // an invalid key for a reserved domain.
 func (q *reconciler) probeAccount(ctx context.Context) {
-	_ = q.callVendor(ctx, callAccount, q.vendor.checkAccount) // callVendor records the result
-	if _, isBlocked := q.account.blocked[callInstall]; isBlocked && q.account.outage == nil {
-		_ = q.callVendor(ctx, callInstall, func(ctx context.Context) error { return q.keyVendor.installKey(ctx, probeDomain, invalidKey()) })
+	_ = q.callVendor(ctx, callCheckAccount, q.vendor.checkAccount) // callVendor records the result
+	if _, isBlocked := q.health.blockedCalls[callInstallKey]; isBlocked && q.health.outage == nil {
+		_ = q.callVendor(ctx, callInstallKey, func(ctx context.Context) error {
+			return q.authdKeyVendor.installKey(ctx, reservedProbeDomain, invalidKey())
+		})
 	}
 }
 
 // accountReport returns the account's status as it is reported to authd.
 func (q *reconciler) accountReport() api.VendorAccount {
 	out := api.VendorAccount{Kind: q.vendorName}
-	if p := q.account.worstProblem(time.Now()); p != nil {
-		out.Problem, out.Message = p.problem, truncateReason(p.message)
+	if p := q.health.worstProblem(time.Now()); p != nil {
+		out.Problem, out.Message = p.problemCode, truncateReason(p.vendorMessage)
 	}
 	return out
 }
 
-// handleAccountChange logs when an account problem begins or ends. During an outage the vendor
-// keeps signing with the keys that it has, so announced key switches are canceled and their domains
-// become ready again.
-func (q *reconciler) handleAccountChange(report api.VendorAccount) {
+// handleAccountStatusChange logs when an account problem begins or ends. During an outage the
+// vendor keeps signing with the keys that it has, so announced key switches are canceled and their
+// domains become ready again.
+func (q *reconciler) handleAccountStatusChange(report api.VendorAccount) {
 	if report.Problem == q.loggedProblem {
 		return
 	}
@@ -192,14 +194,14 @@ func (q *reconciler) handleAccountChange(report api.VendorAccount) {
 		return
 	}
 	q.logger.Warn("the account at the mail vendor has a problem", "error", &accountError{report.Problem, report.Message})
-	if q.account.outage == nil {
+	if q.health.outage == nil {
 		return
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for name, d := range q.domains {
-		if d.State == stateAnnounced && d.cancelAnnouncement() {
-			q.changed[name] = true
+		if d.State == stateKeySwitchAnnounced && d.cancelKeySwitchAnnouncement() {
+			q.domainsToReport[name] = true
 		}
 	}
 }
@@ -208,12 +210,12 @@ func (q *reconciler) handleAccountChange(report api.VendorAccount) {
 // notices within minutes when the vendor starts or stops sending for a domain, whereas checking
 // each domain can take hours.
 type domainListScan struct {
-	cursor      string          // cursor of the next page, or "" to begin a new scan
-	startedAt   time.Time       // when the first page was read
-	pages       int             // number of pages read so far
-	canSend     map[string]bool // for each domain seen so far, whether the vendor sends its mail
-	prevCanSend map[string]bool // canSend of the last complete scan, or nil
-	nextPageAt  time.Time
+	cursor              string          // cursor of the next page, or "" to begin a new scan
+	startedAt           time.Time       // when the first page was read
+	numPagesRead        int             // number of pages read so far
+	canSendByDomain     map[string]bool // for each domain seen so far, whether the vendor sends its mail
+	prevCanSendByDomain map[string]bool // canSend of the last complete scan, or nil
+	nextPageAt          time.Time
 }
 
 // scanIntervalPerPage is the pause between scans for each page of the list, so that scans use at
@@ -222,10 +224,10 @@ const scanIntervalPerPage = 30 * time.Second
 
 // scanNextPage reads one page of the vendor's list of domains.
 func (q *reconciler) scanNextPage(ctx context.Context) {
-	scan, start := &q.scan, time.Now()
-	var page []listedDomain
+	scan, start := &q.vendorListScan, time.Now()
+	var page []vendorListEntry
 	next := ""
-	err := q.callVendor(ctx, callList, func(ctx context.Context) (err error) {
+	err := q.callVendor(ctx, callListDomains, func(ctx context.Context) (err error) {
 		page, next, err = q.vendor.listDomains(ctx, scan.cursor)
 		return err
 	})
@@ -235,42 +237,42 @@ func (q *reconciler) scanNextPage(ctx context.Context) {
 	}
 	if err != nil {
 		scan.cursor = ""
-		scan.nextPageAt = time.Now().Add(accountRetryInterval)
+		scan.nextPageAt = time.Now().Add(unhealthyAccountCheckInterval)
 		return
 	}
 	if scan.cursor == "" {
 		scan.startedAt = start
-		scan.pages = 0
-		scan.canSend = map[string]bool{}
+		scan.numPagesRead = 0
+		scan.canSendByDomain = map[string]bool{}
 	}
 	for _, d := range page {
-		scan.canSend[d.name] = d.canSend
+		scan.canSendByDomain[d.name] = d.canSend
 	}
-	scan.pages++
+	scan.numPagesRead++
 	scan.cursor = next
 	if next == "" {
-		scan.nextPageAt = time.Now().Add(time.Duration(scan.pages) * scanIntervalPerPage)
+		scan.nextPageAt = time.Now().Add(time.Duration(scan.numPagesRead) * scanIntervalPerPage)
 		q.wakeChangedDomains()
-		scan.prevCanSend = scan.canSend
+		scan.prevCanSendByDomain = scan.canSendByDomain
 	}
 }
 
 // wakeChangedDomains schedules an immediate check of each domain whose state in the completed scan
 // differs from the recorded one.
 func (q *reconciler) wakeChangedDomains() {
-	scan := &q.scan
+	scan := &q.vendorListScan
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for name, d := range q.domains {
-		canSend, exists := scan.canSend[name]
-		if len(d.otherAccounts) > 0 && !exists {
+		canSend, exists := scan.canSendByDomain[name]
+		if len(d.otherConnectorReports) > 0 && !exists {
 			// The domain is new in this account, regardless of what other connectors reported.
-			d.otherAccounts, q.changed[name] = nil, true
+			d.otherConnectorReports, q.domainsToReport[name] = nil, true
 		}
 		stopped := d.isReady() && !canSend
-		started := !d.isReady() && canSend && scan.prevCanSend != nil && !scan.prevCanSend[name]
-		if d.listed && d.State != stateAnnounced && (stopped || started) && d.lastStepAt.Before(scan.startedAt) {
-			d.NextCheck, d.needsAttention = time.Time{}, true
+		started := !d.isReady() && canSend && scan.prevCanSendByDomain != nil && !scan.prevCanSendByDomain[name]
+		if d.listedInFeed && d.State != stateKeySwitchAnnounced && (stopped || started) && d.lastStepAt.Before(scan.startedAt) {
+			d.NextCheckAt, d.changedSinceLastStep = time.Time{}, true
 		}
 	}
 }

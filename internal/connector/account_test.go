@@ -59,7 +59,7 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 				env.rotateKey(testDomain, "k1", false, false)
 				advanceTime(time.Hour)
 				env.checkAccountProblems("one", "")
-				env.checkTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
+				env.checkStatusTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
 				env.ses.withLock(func() { tt.inject(env.ses) })
 				advanceTime(10 * time.Minute)
 				env.rotateKey(next, "k1", false, false)
@@ -69,12 +69,12 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 				env.checkAccountProblems("one", "", problem)
 				if !tt.connectorWorks {
 					env.checkReportedState("one", next, api.VendorWaiting, "")
-					env.checkTransitions("one", next, statusNotCreated)
+					env.checkStatusTransitions("one", next, statusNotCreated)
 					env.checkReportedState("one", testDomain, api.VendorReady, "")
 					env.checkSigned(testDomain, "k1")
 				}
 				env.mu.Lock()
-				if transitions := env.transitions["one "+testDomain]; problem != api.AccountMissingPermission && !tt.connectorWorks && len(transitions) > 0 {
+				if transitions := env.reportedTransitions["one "+testDomain]; problem != api.AccountMissingPermission && !tt.connectorWorks && len(transitions) > 0 {
 					t.Errorf("status changes of a domain that SES still signs for = %q, want none", transitions)
 				}
 				env.mu.Unlock()
@@ -85,8 +85,8 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 					env.checkSigned(domain, key)
 					env.checkReportedState("one", domain, api.VendorReady, "")
 				}
-				if len(env.reportGaps) > 0 {
-					t.Errorf("gaps between reports = %v, want none longer than 3 minutes", env.reportGaps)
+				if len(env.excessiveReportGaps) > 0 {
+					t.Errorf("gaps between reports = %v, want none longer than 3 minutes", env.excessiveReportGaps)
 				}
 				env.ses.checkNotThrottled()
 			})
@@ -97,13 +97,13 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 func TestRejectedMailgunAPIKeyIsAccountProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, f := newMailgunEnv(t)
-		f.withLock(func() { f.connectorKey = "key-0" }) // before the connector's first call
+		f.withLock(func() { f.connectorAPIKey = "key-0" }) // before the connector's first call
 		defer env.startConnector("one", newStateDir(t, "mailgun"))()
 		env.rotateKey(testDomain, "k1", false, false)
 		advanceTime(time.Hour)
-		env.checkTransitions("one", testDomain, statusNotCreated)
+		env.checkStatusTransitions("one", testDomain, statusNotCreated)
 		env.checkAccountProblems("one", api.AccountKeyRejected)
-		f.withLock(func() { f.connectorKey = "key-1" }) // an operator corrects the key file
+		f.withLock(func() { f.connectorAPIKey = "key-1" }) // an operator corrects the key file
 		advanceTime(time.Minute)
 		env.checkSigned(testDomain, "k1")
 		env.checkAccountProblems("one", api.AccountKeyRejected, "")
@@ -123,7 +123,7 @@ func TestNewAccessKeyNeedsNoRestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v, err := openMailgun(&accountConfig{Region: "eu", AccountKeyFile: file})
+	v, err := openMailgun(&accountConfig{Region: "eu", VendorCredentialsFile: file})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,14 +131,14 @@ func TestNewAccessKeyNeedsNoRestart(t *testing.T) {
 	if key, err := credentials.Retrieve(t.Context()); err != nil || key.AccessKeyID != "AKID2" {
 		t.Errorf("AWS access key ID = %q, %v; want AKID2", key.AccessKeyID, err)
 	}
-	if key, err := v.(*mailgun).apiKey(); err != nil || key != "AKID2 secret" {
+	if key, err := v.(*mailgunClient).apiKey(); err != nil || key != "AKID2 secret" {
 		t.Errorf("Mailgun API key = %q, %v; want the new one", key, err)
 	}
 	for _, damage := range []func(){func() { write("AKID3") }, func() { _ = os.Remove(file) }} {
 		damage()
-		v := &ses{client: newSESFake(t, newFakeDNS()).newSDKClient(credentials)}
+		v := &sesClient{client: newSESFake(t, newFakeDNS()).newSDKClient(credentials)}
 		problem, ok := errors.AsType[*accountError](v.checkAccount(context.Background()))
-		if !ok || problem.problem != api.AccountKeyRejected || !strings.Contains(problem.message, file) {
+		if !ok || problem.problemCode != api.AccountKeyRejected || !strings.Contains(problem.vendorMessage, file) {
 			t.Errorf("checkAccount() with a damaged key file = %v, want a rejected key that names the file", problem)
 		}
 	}
@@ -156,13 +156,13 @@ func TestSESVerificationRestartedAfterRecordReturns(t *testing.T) {
 		}
 		env.rotateKey(testDomain, "k1", false, false)
 		advanceTime(3 * time.Hour)
-		env.checkTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
+		env.checkStatusTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
 		env.ses.withLock(func() {
 			id := env.ses.identities[testDomain]
 			id.recordLostAt = time.Now().Add(-6 * 24 * time.Hour)
 		})
 		advanceTime(6 * time.Minute)
-		env.checkTransitions("one", testDomain, statusAwaitingRecord, "ready: ")
+		env.checkStatusTransitions("one", testDomain, statusAwaitingRecord, "ready: ")
 		env.checkSigned(testDomain, "k1")
 	})
 }
@@ -182,7 +182,7 @@ func TestRecordMissingAtSESIsReported(t *testing.T) {
 		alias := env.dns.cname["k1._domainkey."+testDomain]
 		env.dns.set(env.dns.cname, "k1._domainkey."+testDomain, "nowhere.example")
 		for day := range 4 {
-			advanceTime(minReadyInterval + time.Minute)
+			advanceTime(minReadyRecheckInterval + time.Minute)
 			env.checkSigned(testDomain, "")
 			if day == 0 {
 				env.checkReportedState("one", testDomain, api.VendorWaiting, "HOST_NOT_FOUND")
@@ -198,7 +198,7 @@ func TestRecordMissingAtSESIsReported(t *testing.T) {
 }
 
 // A customer who adds a domain is served before a bulk import that began earlier.
-func TestNewCustomerOvertakesBulkImport(t *testing.T) {
+func TestNewCustomerServedBeforeBulkImport(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping a 30-second test in short mode; make test-all runs it")
 	}

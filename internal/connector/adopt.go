@@ -8,15 +8,15 @@ import (
 	"authd/api"
 )
 
-// mayAdopt reports whether authd's key may now replace the vendor's own key, for a domain that the
-// configuration lets the connector adopt. The first adopted domain is a canary: the others wait
-// until the vendor has found its record, so that an unforeseen failure affects only one customer.
-// While a domain waits, mayAdopt checks once a day whether the vendor signs for it.
-func (q *reconciler) mayAdopt(ctx context.Context, d *domainRecord) (bool, error) {
-	if time.Since(d.WaitingSince) >= maxReadyInterval {
-		var remote remoteDomain
-		err := q.callVendor(ctx, callRead, func(ctx context.Context) (err error) {
-			remote, err = q.keyVendor.getDomain(ctx, d.Domain, api.SigningKey{})
+// mayReplaceVendorKey reports whether authd's key may now replace the vendor's own key, for a
+// domain that the configuration lets the connector adopt. The first adopted domain is a canary: the
+// others wait until the vendor has found its record, so that an unforeseen failure affects only one
+// customer. While a domain waits, mayAdopt checks once a day whether the vendor signs for it.
+func (q *reconciler) mayReplaceVendorKey(ctx context.Context, d *storedDomain) (bool, error) {
+	if time.Since(d.WaitingSince) >= maxReadyRecheckInterval {
+		var remote domainAtVendor
+		err := q.callVendor(ctx, callGetDomain, func(ctx context.Context) (err error) {
+			remote, err = q.authdKeyVendor.getDomain(ctx, d.Domain, api.SigningKey{})
 			return err
 		})
 		if errors.Is(err, errDomainNotFound) {
@@ -32,30 +32,30 @@ func (q *reconciler) mayAdopt(ctx context.Context, d *domainRecord) (bool, error
 			d.State = stateFailed
 		}
 		d.Managed = true
-		d.WasReady = true
+		d.WasEverReady = true
 		d.Reason = remote.reason
 		d.WaitingSince = time.Now()
 	}
-	if q.isOtherAdoptionPending(d.Domain) {
-		d.NextCheck = time.Now().Add(busyCheckDelay)
+	if q.isCanaryAdoptionPending(d.Domain) {
+		d.NextCheckAt = time.Now().Add(firstCheckDelayWhenBusy)
 		return false, nil
 	}
 	return true, nil
 }
 
-// isOtherAdoptionPending reports whether no adoption has succeeded yet and another domain's attempt
-// is in progress or was rejected. If the vendor rejected that key, further attempts would most
-// likely interrupt signing for nothing.
-func (q *reconciler) isOtherAdoptionPending(domain string) (pending bool) {
+// isCanaryAdoptionPending reports whether no adoption has succeeded yet and another domain's
+// attempt is in progress or was rejected. If the vendor rejected that key, further attempts would
+// most likely interrupt signing for nothing.
+func (q *reconciler) isCanaryAdoptionPending(domain string) (pending bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for name := range q.adoptDomains {
 		d := q.domains[name]
 		switch {
 		case d == nil:
-		case d.Current.Verified:
+		case d.CurrentKey.Verified:
 			return false
-		case name != domain && (d.listed && d.KeyRejected || (d.State == stateAnnounced || d.Current.Selector != "") && d.State != stateFailed):
+		case name != domain && (d.listedInFeed && d.KeyRejected || (d.State == stateKeySwitchAnnounced || d.CurrentKey.Selector != "") && d.State != stateFailed):
 			pending = true
 		}
 	}

@@ -19,9 +19,9 @@ func (env *testEnv) addEasyDKIMCustomer(domain string) {
 	env.ses.withLock(func() {
 		env.ses.identities[domain] = &sesIdentity{easyDKIM: true, selector: selector, key: parsedKey(env.T, domain, selector)}
 	})
-	env.adopt[domain] = true
+	env.adoptableDomains[domain] = true
 	env.mu.Lock()
-	env.keys[domain] = nil // authd waits for the customer's records
+	env.keysByDomain[domain] = nil // authd waits for the customer's records
 	env.mu.Unlock()
 }
 
@@ -35,13 +35,13 @@ func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 		const domains, numInactive = 300, 30
 		env := newTestEnv(t)
 		env.bouncePrefix = ""
-		env.adopt = map[string]bool{}
+		env.adoptableDomains = map[string]bool{}
 		for i := range domains {
 			env.addEasyDKIMCustomer(nthDomain(i))
 		}
 		defer env.startConnector("one", newStateDir(t, "ses"))()
 		advanceTime(time.Hour)
-		longestWait := env.trackLongestWait("one")
+		longestWait := env.trackLongestNotReady("one")
 		unsigned := 0
 		sent := 0
 		wouldBeUnsigned := 0
@@ -95,7 +95,7 @@ func TestAdoptionStartsWithOneCanary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
 		env.bouncePrefix = ""
-		env.adopt = map[string]bool{}
+		env.adoptableDomains = map[string]bool{}
 		for i := range 20 {
 			env.addEasyDKIMCustomer(nthDomain(i))
 		}
@@ -103,7 +103,7 @@ func TestAdoptionStartsWithOneCanary(t *testing.T) {
 		for i := range 20 {
 			env.rotateKey(nthDomain(i), "k1", false, true)
 		}
-		advanceTime(verificationTimeout - time.Hour)
+		advanceTime(keyVerificationTimeout - time.Hour)
 		unsigned := 0
 		for i := range 20 {
 			if env.send(nthDomain(i)) == "" {
@@ -121,12 +121,12 @@ func TestAdoptionStartsWithOneCanary(t *testing.T) {
 
 func TestAdoptListValidation(t *testing.T) {
 	for _, bad := range []string{"Customer.example", "customer", "customer.example.\n", ""} {
-		cfg := accountConfig{Vendor: "ses", Dir: "/x", Name: "x", AccountKeyFile: "k", Adopt: []string{"customer.example", bad}}
+		cfg := accountConfig{Vendor: "ses", StateDir: "/x", Name: "x", VendorCredentialsFile: "k", AdoptDomains: []string{"customer.example", bad}}
 		if err := cfg.validate(); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("adopt: %q", bad)) {
 			t.Errorf("validate() with adopt = %q returned %v, want an error that names it", bad, err)
 		}
 	}
-	if _, err := openMailgun(&accountConfig{Region: "eu", Adopt: []string{"customer.example"}}); err == nil || !strings.Contains(err.Error(), "adopt: ") {
+	if _, err := openMailgun(&accountConfig{Region: "eu", AdoptDomains: []string{"customer.example"}}); err == nil || !strings.Contains(err.Error(), "adopt: ") {
 		t.Errorf("openMailgun() with adopt = %v, want an error about adopt", err)
 	}
 }

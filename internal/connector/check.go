@@ -17,9 +17,9 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// checkConfig tests every account in the configuration file without changing anything. It writes
-// successes to stdout and problems to stderr, and returns an error if it found a problem.
-func checkConfig(ctx context.Context, path string, logger *slog.Logger, stdout, stderr io.Writer) error {
+// checkAllAccounts tests every account in the configuration file without changing anything. It
+// writes successes to stdout and problems to stderr, and returns an error if it found a problem.
+func checkAllAccounts(ctx context.Context, path string, logger *slog.Logger, stdout, stderr io.Writer) error {
 	c, err := loadConfig(path)
 	if err != nil {
 		return err
@@ -69,7 +69,7 @@ func (c *config) checkAccount(ctx context.Context, a *accountConfig, logger *slo
 	if err != nil {
 		return problems, err
 	}
-	if keyclient.RequiresTenant(domains) {
+	if keyclient.TokenRequiresTenant(domains) {
 		add(fmt.Errorf("token_file: %w", keyclient.ErrTokenRequiresTenant))
 	}
 	add(unsupportedKeyErrors(a.Vendor, domains)...)
@@ -79,16 +79,16 @@ func (c *config) checkAccount(ctx context.Context, a *accountConfig, logger *slo
 // printDomainStatus writes how many of authd's domains are ready at the vendor, and why the others
 // are not.
 func (a *accountConfig) printDomainStatus(w io.Writer, domains []api.FromDomainKeys) error {
-	entries, err := (&domainStore{dir: keyclient.PrivateDir(a.Dir)}).load()
+	entries, err := (&domainStore{dir: keyclient.PrivateDir(a.StateDir)}).load()
 	if err != nil {
 		return err
 	}
 	for _, d := range domains {
 		if entry := entries[d.From]; entry != nil {
-			entry.listed = true
+			entry.listedInFeed = true
 		}
 	}
-	maps.DeleteFunc(entries, func(_ string, d *domainEntry) bool { return !d.listed }) // no longer in authd
+	maps.DeleteFunc(entries, func(_ string, d *domainEntry) bool { return !d.listedInFeed }) // no longer in authd
 	var b strings.Builder
 	ready, shown := 0, 0
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
@@ -96,7 +96,7 @@ func (a *accountConfig) printDomainStatus(w io.Writer, domains []api.FromDomainK
 		if d.isReady() {
 			ready++
 		}
-		if d.Reason != "" && shown < keyclient.MaxListedDomains {
+		if d.Reason != "" && shown < keyclient.MaxDomainsShown {
 			shown++
 			fmt.Fprintf(&b, "  %s: %s\n", name, d.Reason)
 		}
@@ -111,7 +111,7 @@ type accountDiagnoser interface {
 }
 
 // probeVendor returns the problems that would keep the connector from using the account. The result
-// may contain nil errors. It changes nothing, because it uses only [probeDomain].
+// may contain nil errors. It changes nothing, because it uses only [reservedProbeDomain].
 func (a *accountConfig) probeVendor(ctx context.Context, w io.Writer) []error {
 	spec := vendorSpecs[a.Vendor]
 	v, err := spec.open(a)
@@ -120,15 +120,15 @@ func (a *accountConfig) probeVendor(ctx context.Context, w io.Writer) []error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*vendorCallTimeout)
 	defer cancel()
-	keys, isKeyVendor := v.(keyVendor)
+	keys, isKeyVendor := v.(authdKeyVendor)
 	if !isKeyVendor {
 		return []error{v.checkAccount(ctx)}
 	}
-	err = callWithRetry(ctx, spec.callInterval, func() error {
-		_, err := keys.getDomain(ctx, probeDomain, api.SigningKey{})
+	err = callWithRetry(ctx, spec.minCallInterval, func() error {
+		_, err := keys.getDomain(ctx, reservedProbeDomain, api.SigningKey{})
 		return err
 	})
-	if _, isAccountErr := errors.AsType[*accountError](err); err != nil && !isAccountErr && !errors.Is(err, errDomainNotFound) && !errors.Is(err, errRejected) && !errors.Is(err, errRateLimited) {
+	if _, isAccountErr := errors.AsType[*accountError](err); err != nil && !isAccountErr && !errors.Is(err, errDomainNotFound) && !errors.Is(err, errVendorRejected) && !errors.Is(err, errRateLimited) {
 		err = &accountError{api.AccountUnreachable, rootCause(err)}
 	}
 	if !errors.Is(err, errDomainNotFound) {
@@ -141,7 +141,7 @@ func (a *accountConfig) probeVendor(ctx context.Context, w io.Writer) []error {
 }
 
 // unsupportedKeyErrors returns an error for each domain whose keys the vendor cannot use, up to
-// [keyclient.MaxListedDomains].
+// [keyclient.MaxDomainsShown].
 func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs []error) {
 	if mailvendor.HasOwnKeys(vendorName) {
 		return nil
@@ -164,17 +164,17 @@ func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs
 			break
 		}
 		if d.Imported && d.Domain == d.From {
-			reason = importedReason(d.From)
+			reason = importedKeyNotReadyReason(d.From)
 		}
-		if reason != "" && len(errs) < keyclient.MaxListedDomains {
+		if reason != "" && len(errs) < keyclient.MaxDomainsShown {
 			errs = append(errs, fmt.Errorf("%s: %s", d.From, reason))
 		}
 	}
 	return errs
 }
 
-// probeDomain is a reserved name that no account can own (RFC 6761, section 6.4).
-const probeDomain = "authd-connector-check.invalid"
+// reservedProbeDomain is a reserved name that no account can own (RFC 6761, section 6.4).
+const reservedProbeDomain = "authd-connector-check.invalid"
 
 // invalidKey returns a key that every vendor rejects.
 func invalidKey() api.SigningKey {

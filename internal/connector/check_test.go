@@ -21,21 +21,21 @@ import (
 // A sesCheckFake simulates the parts of an SES account that the check command uses.
 type sesCheckFake struct {
 	*testing.T
-	deniedAction  string // a permission that the access key lacks
-	sandbox       bool
-	identities    int
-	lastCallAt    time.Time
-	numTooSoon    int
-	numToThrottle int // calls to throttle first, as if other programs were calling
-	throttlePage  int // if not 0, the index of a page of identities that is throttled once
-	changed       []string
+	deniedAction           string // a permission that the access key lacks
+	sandbox                bool
+	numIdentities          int
+	lastCallAt             time.Time
+	numCallsOverRateLimit  int
+	numToThrottle          int // calls to throttle first, as if other programs were calling
+	throttlePage           int // if not 0, the index of a page of identities that is throttled once
+	successfulWriteActions []string
 }
 
 func (f *sesCheckFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	permission := map[string]string{
 		"POST /v2/email/identities": "CreateEmailIdentity", "POST /v2/email/list-identities": "ListEmailIdentities", "GET /v2/email/account": "GetAccount",
-		"PUT /v2/email/identities/" + probeDomain + "/dkim/signing": "PutEmailIdentityDkimSigningAttributes",
-		"PUT /v2/email/identities/" + probeDomain + "/mail-from":    "PutEmailIdentityMailFromAttributes",
+		"PUT /v2/email/identities/" + reservedProbeDomain + "/dkim/signing": "PutEmailIdentityDkimSigningAttributes",
+		"PUT /v2/email/identities/" + reservedProbeDomain + "/mail-from":    "PutEmailIdentityMailFromAttributes",
 	}[r.Method+" "+r.URL.Path]
 	w := httptest.NewRecorder()
 	w.Header().Set("Content-Type", "application/json")
@@ -53,7 +53,7 @@ func (f *sesCheckFake) RoundTrip(r *http.Request) (*http.Response, error) {
 		f.numToThrottle--
 		writeError(http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
 	case tooSoon:
-		f.numTooSoon++
+		f.numCallsOverRateLimit++
 		writeError(http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
 	case permission == f.deniedAction:
 		writeError(http.StatusForbidden, "AccessDeniedException", "User is not authorized to perform: ses:"+permission)
@@ -71,7 +71,7 @@ func (f *sesCheckFake) RoundTrip(r *http.Request) (*http.Response, error) {
 			writeError(http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
 			break
 		}
-		remaining := f.identities - in.NextToken*sesPageSize
+		remaining := f.numIdentities - in.NextToken*sesPageSize
 		page := map[string]any{"EmailIdentities": make([]struct{}, min(remaining, sesPageSize))}
 		if remaining > sesPageSize {
 			page["NextToken"] = strconv.Itoa(in.NextToken + 1)
@@ -83,7 +83,7 @@ func (f *sesCheckFake) RoundTrip(r *http.Request) (*http.Response, error) {
 		writeError(http.StatusNotFound, "NotFoundException", "no such identity")
 	}
 	if w.Code == http.StatusOK && !strings.HasPrefix(permission, "Get") && !strings.HasPrefix(permission, "List") {
-		f.changed = append(f.changed, permission)
+		f.successfulWriteActions = append(f.successfulWriteActions, permission)
 	}
 	return w.Result(), nil
 }
@@ -94,32 +94,32 @@ func TestCheckDiagnosesSESAccount(t *testing.T) {
 		want       []string // a substring of each expected error
 		wantOutput string
 	}{
-		"healthy":                 {sesCheckFake{identities: 2500, numToThrottle: 2}, nil, "2500 of 10000 identities in eu-central-1"},
-		"throttled while listing": {sesCheckFake{identities: 2500, throttlePage: 2}, nil, "2500 of 10000"},
+		"healthy":                 {sesCheckFake{numIdentities: 2500, numToThrottle: 2}, nil, "2500 of 10000 identities in eu-central-1"},
+		"throttled while listing": {sesCheckFake{numIdentities: 2500, throttlePage: 2}, nil, "2500 of 10000"},
 		"no permission to create": {sesCheckFake{deniedAction: "CreateEmailIdentity"}, []string{"lacks a right: User is not authorized to perform: ses:CreateEmailIdentity"}, "0 of"},
 		"no permission to set bounce hosts": {
 			sesCheckFake{deniedAction: "PutEmailIdentityMailFromAttributes"}, []string{"ses:PutEmailIdentityMailFromAttributes"}, "0 of",
 		},
 		"no permission to list": {sesCheckFake{deniedAction: "ListEmailIdentities"}, []string{"ses:ListEmailIdentities"}, ""},
 		"sandbox":               {sesCheckFake{sandbox: true}, []string{"only to addresses that were confirmed"}, "0 of"},
-		"account full":          {sesCheckFake{identities: 10_000}, []string{"no room for more domains"}, "10000 of 10000"},
+		"account full":          {sesCheckFake{numIdentities: 10_000}, []string{"no room for more domains"}, "10000 of 10000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				tt.account.T = t
-				s := &ses{client: sesv2.New(sesv2.Options{
+				s := &sesClient{client: sesv2.New(sesv2.Options{
 					Region: "eu-central-1", HTTPClient: transportClient{&tt.account}, Retryer: aws.NopRetryer{},
 					Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
 						return aws.Credentials{AccessKeyID: "AKID", SecretAccessKey: "secret"}, nil
 					}),
 				})}
 				var out strings.Builder
-				errs := s.diagnose(t.Context(), &accountConfig{Name: "ses", Region: "eu-central-1", BounceHost: true}, &out)
+				errs := s.diagnose(t.Context(), &accountConfig{Name: "ses", Region: "eu-central-1", SetBounceHost: true}, &out)
 				if !slices.EqualFunc(errs, tt.want, func(err error, part string) bool { return strings.Contains(err.Error(), part) }) || !strings.Contains(out.String(), tt.wantOutput) {
 					t.Errorf("diagnose() = %v with output %q, want errors %q and output containing %q", errs, out.String(), tt.want, tt.wantOutput)
 				}
-				if tt.account.numTooSoon > 0 || len(tt.account.changed) > 0 {
-					t.Errorf("%d calls exceeded the rate limit and these modifying calls succeeded: %v; want none of either", tt.account.numTooSoon, tt.account.changed)
+				if tt.account.numCallsOverRateLimit > 0 || len(tt.account.successfulWriteActions) > 0 {
+					t.Errorf("%d calls exceeded the rate limit and these modifying calls succeeded: %v; want none of either", tt.account.numCallsOverRateLimit, tt.account.successfulWriteActions)
 				}
 			})
 		})

@@ -17,22 +17,22 @@ import (
 // config is the contents of the configuration file. deploy/connector.toml documents each key.
 type config struct {
 	Nodes        []string        `toml:"nodes"`
-	CA           string          `toml:"ca"`
+	CAFile       string          `toml:"ca"`
 	StateKeyFile string          `toml:"state_key_file"`
 	Accounts     []accountConfig `toml:"account"`
 }
 
 // An accountConfig describes one account at a vendor, in one region.
 type accountConfig struct {
-	Vendor         string   `toml:"vendor"`
-	Name           string   `toml:"name"`
-	Dir            string   `toml:"dir"`
-	TokenFile      string   `toml:"token_file"`
-	Region         string   `toml:"region"`
-	AccountKeyFile string   `toml:"account_key_file"`
-	BounceHost     bool     `toml:"bounce_host"`
-	Adopt          []string `toml:"adopt"`
-	Endpoint       string   `toml:"endpoint"`
+	Vendor                string   `toml:"vendor"`
+	Name                  string   `toml:"name"`
+	StateDir              string   `toml:"dir"`
+	AuthdTokenFile        string   `toml:"token_file"`
+	Region                string   `toml:"region"`
+	VendorCredentialsFile string   `toml:"account_key_file"`
+	SetBounceHost         bool     `toml:"bounce_host"`
+	AdoptDomains          []string `toml:"adopt"`
+	Endpoint              string   `toml:"endpoint"`
 }
 
 // loadConfig reads and validates a configuration file. It does not open the files that it names.
@@ -45,10 +45,10 @@ func loadConfig(path string) (*config, error) {
 	if err := tomlfile.Parse(path, text, c); err != nil {
 		return nil, err
 	}
-	paths := []*string{&c.CA, &c.StateKeyFile}
+	paths := []*string{&c.CAFile, &c.StateKeyFile}
 	for i := range c.Accounts {
 		a := &c.Accounts[i]
-		paths = append(paths, &a.Dir, &a.TokenFile, &a.AccountKeyFile)
+		paths = append(paths, &a.StateDir, &a.AuthdTokenFile, &a.VendorCredentialsFile)
 	}
 	if err := keyclient.ResolvePaths(path, paths...); err != nil {
 		return nil, err
@@ -76,15 +76,15 @@ func (c *config) validate() error {
 		if names[a.Name] {
 			return fmt.Errorf("account %s: name: two accounts have this name, and authd could not tell them apart", a.Name)
 		}
-		if dirs[filepath.Clean(a.Dir)] {
-			return fmt.Errorf("account %s: dir: another account uses %s: give each its own directory", a.Name, a.Dir)
+		if dirs[filepath.Clean(a.StateDir)] {
+			return fmt.Errorf("account %s: dir: another account uses %s: give each its own directory", a.Name, a.StateDir)
 		}
-		dirs[filepath.Clean(a.Dir)] = true
+		dirs[filepath.Clean(a.StateDir)] = true
 		names[a.Name] = true
 		if !mailvendor.HasOwnKeys(a.Vendor) && c.StateKeyFile == "" {
 			return errors.New("state_key_file: missing: the connector keeps a vendor's old key, encrypted, until the vendor signs with the new one. Want a path such as /run/authd-dns-connector/state.key")
 		}
-		if a.BounceHost {
+		if a.SetBounceHost {
 			if bounceRegion != "" && bounceRegion != a.Region {
 				return fmt.Errorf("account %s: bounce_host: %s and %s have it, and a customer's bounce host points to one region. Leave it out of the reserve region: the vendor uses a host of its own there", a.Name, bounceRegion, a.Region)
 			}
@@ -104,16 +104,16 @@ func (a *accountConfig) validate() error {
 	if !keyclient.IsSafeFileName(a.Name) {
 		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", a.Name)
 	}
-	if a.Dir == "" {
+	if a.StateDir == "" {
 		return errors.New("dir: missing: want a directory used only for this account's state")
 	}
-	if a.AccountKeyFile == "" {
+	if a.VendorCredentialsFile == "" {
 		return errors.New("account_key_file: missing: want a file with the credentials for the vendor's API")
 	}
 	if err := keyclient.RejectPlaintextURL(a.Endpoint); err != nil {
 		return fmt.Errorf("endpoint: %w", err)
 	}
-	for _, name := range a.Adopt {
+	for _, name := range a.AdoptDomains {
 		if !keyclient.IsSafeFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
 			return fmt.Errorf("adopt: %q is not the name of a domain: want one such as customer.example, in lowercase", name)
 		}
@@ -123,7 +123,7 @@ func (a *accountConfig) validate() error {
 
 // clientConfig returns the API client configuration with which the connector acts for an account.
 func (c *config) clientConfig(a *accountConfig) (api.Config, error) {
-	client, err := keyclient.ClientConfig(c.Nodes, c.CA, a.TokenFile, "authd-connector")
+	client, err := keyclient.ClientConfig(c.Nodes, c.CAFile, a.AuthdTokenFile, "authd-connector")
 	client.SignerName = a.Name
 	return client, err
 }

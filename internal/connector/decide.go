@@ -6,69 +6,69 @@ import (
 	"authd/api"
 )
 
-// An action is the next step for a domain at a vendor.
-type action string
+// An reconcileAction is the next step for a domain at a vendor.
+type reconcileAction string
 
 const (
-	actionNone                action = "nothing"
-	actionCreate              action = "create the domain"
-	actionRead                action = "read the domain"
-	actionRejectForeign       action = "reject a domain that authd did not create"
-	actionInstall             action = "install the key"
-	actionMarkReady           action = "mark the domain ready"
-	actionRollBack            action = "roll back to the old key"
-	actionRestartVerification action = "restart verification"
-	actionWait                action = "wait until the vendor finds the record"
-	actionFail                action = "mark the domain failed"
+	actionNone                reconcileAction = "nothing"
+	actionCreateDomain        reconcileAction = "create the domain"
+	actionReadVendorState     reconcileAction = "read the domain"
+	actionRejectForeignDomain reconcileAction = "reject a domain that authd did not create"
+	actionInstallKey          reconcileAction = "install the key"
+	actionMarkReady           reconcileAction = "mark the domain ready"
+	actionRollBackKey         reconcileAction = "roll back to the old key"
+	actionRestartVerification reconcileAction = "restart verification"
+	actionWait                reconcileAction = "wait until the vendor finds the record"
+	actionFail                reconcileAction = "mark the domain failed"
 )
 
 // A decisionInput is everything that the connector knows about a domain when it chooses the next
-// [action].
+// [reconcileAction].
 type decisionInput struct {
-	domain   *domainRecord
-	key      api.SigningKey // the key that the vendor should have
-	replaced []string       // checksums of older keys that receivers still accept
-	mayExist bool           // the vendor may have the domain, although this connector did not create it
-	mayAdopt bool           // the connector may change the domain even if authd did not create it
-	remote   *remoteDomain  // the vendor's current state, or nil if it has not been read
-	now      time.Time
+	domain               *storedDomain
+	desiredKey           api.SigningKey  // the key that the vendor should have
+	validOldKeyChecksums []string        // checksums of older keys that receivers still accept
+	mayExistAtVendor     bool            // the vendor may have the domain, although this connector did not create it
+	mayAdopt             bool            // the connector may change the domain even if authd did not create it
+	vendorState          *domainAtVendor // the vendor's current state, or nil if it has not been read
+	now                  time.Time
 }
 
 // nextAction chooses the next step for the domain. It has no side effects.
-func (in *decisionInput) nextAction() action {
+func (in *decisionInput) nextAction() reconcileAction {
 	d := in.domain
-	hasKey := d.Current.matches(in.key.PublicKey) && d.Current.Accepted
-	if in.remote != nil {
+	hasKey := d.CurrentKey.matches(in.desiredKey.PublicKey) && d.CurrentKey.Accepted
+	if in.vendorState != nil {
 		return in.nextActionAfterRead(hasKey)
 	}
-	checkedRecently := in.now.Sub(d.NextCheck) < maxReadyInterval // the domain was still authd's a day or two ago
+	checkedRecently := in.now.Sub(d.NextCheckAt) < maxReadyRecheckInterval // the domain was still authd's a day or two ago
 	switch {
-	case !d.Managed && !in.mayExist:
-		return actionCreate
-	case hasKey && d.isReady() && d.NextCheck.After(in.now):
+	case !d.Managed && !in.mayExistAtVendor:
+		return actionCreateDomain
+	case hasKey && d.isReady() && d.NextCheckAt.After(in.now):
 		return actionNone
-	case !hasKey && d.Current.Accepted && checkedRecently:
-		return actionInstall
+	case !hasKey && d.CurrentKey.Accepted && checkedRecently:
+		return actionInstallKey
 	}
-	return actionRead
+	return actionReadVendorState
 }
 
 // nextActionAfterRead chooses the next step once the vendor's state has been read.
-func (in *decisionInput) nextActionAfterRead(hasKey bool) action {
-	d, remote := in.domain, in.remote
-	overdue := remote.gaveUp || in.now.Sub(d.Current.DeliveredAt) > verificationTimeout
+func (in *decisionInput) nextActionAfterRead(hasKey bool) reconcileAction {
+	d, remote := in.domain, in.vendorState
+	overdue := remote.gaveUpVerification || in.now.Sub(d.CurrentKey.DeliveredAt) > keyVerificationTimeout
 	switch {
 	case !remote.createdByAuthd && !in.mayAdopt:
-		return actionRejectForeign
-	case !hasKey || remote.usesVendorKey || remote.selector != "" && remote.selector != in.key.Selector:
-		return actionInstall
+		return actionRejectForeignDomain
+	case !hasKey || remote.usesVendorKey || remote.selector != "" && remote.selector != in.desiredKey.Selector:
+		return actionInstallKey
 	case remote.isSigning:
 		return actionMarkReady
 	case remote.dkimDisabled:
 		return actionFail
-	case overdue && d.rollbackKey(in.replaced) != nil:
-		return actionRollBack
-	case remote.gaveUp && in.now.Sub(d.RestartedAt) >= rejectedRetryInterval:
+	case overdue && d.keyToRollBackTo(in.validOldKeyChecksums) != nil:
+		return actionRollBackKey
+	case remote.gaveUpVerification && in.now.Sub(d.VerificationRestartedAt) >= rejectedCallRetryInterval:
 		return actionRestartVerification
 	case overdue:
 		return actionFail

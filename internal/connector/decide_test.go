@@ -14,47 +14,47 @@ func TestNextAction(t *testing.T) {
 		return deliveredKey{Selector: "k1", PublicKey: public, DeliveredAt: at, Accepted: true, Verified: true}
 	}
 	fresh := delivered("new", ago(time.Minute))
-	overdue := delivered("new", ago(verificationTimeout+time.Minute))
+	overdue := delivered("new", ago(keyVerificationTimeout+time.Minute))
 	unsent := fresh
 	unsent.Accepted = false
 	old := []deliveredKey{delivered("old", ago(48*time.Hour))}
 	stillValid := []string{api.KeyChecksum("old")}
-	managed := func(remote remoteDomain) *remoteDomain {
+	managed := func(remote domainAtVendor) *domainAtVendor {
 		remote.createdByAuthd = true
 		return &remote
 	}
 	for _, tt := range []struct {
 		name  string
-		d     domainRecord
+		d     storedDomain
 		input decisionInput
-		want  action
+		want  reconcileAction
 	}{
-		{"domain is not at the vendor", domainRecord{}, decisionInput{}, actionCreate},
-		{"another connector may have created it", domainRecord{}, decisionInput{mayExist: true}, actionRead},
-		{"ready and recently checked", domainRecord{Managed: true, State: stateReady, Current: fresh, NextCheck: now.Add(time.Hour)}, decisionInput{}, actionNone},
-		{"ready and due for a check", domainRecord{Managed: true, State: stateReady, Current: fresh, NextCheck: ago(time.Second)}, decisionInput{}, actionRead},
-		{"verification is pending", domainRecord{Managed: true, Current: fresh, NextCheck: ago(time.Second)}, decisionInput{}, actionRead},
-		{"there is a new key", domainRecord{Managed: true, State: stateReady, Current: old[0], NextCheck: now.Add(time.Hour)}, decisionInput{}, actionInstall},
-		{"there is a new key, and the last check was days ago", domainRecord{Managed: true, State: stateReady, Current: old[0], NextCheck: ago(maxReadyInterval)}, decisionInput{}, actionRead},
-		{"delivery outcome is unknown", domainRecord{Managed: true, Current: unsent}, decisionInput{}, actionRead},
+		{"domain is not at the vendor", storedDomain{}, decisionInput{}, actionCreateDomain},
+		{"another connector may have created it", storedDomain{}, decisionInput{mayExistAtVendor: true}, actionReadVendorState},
+		{"ready and recently checked", storedDomain{Managed: true, State: stateReady, CurrentKey: fresh, NextCheckAt: now.Add(time.Hour)}, decisionInput{}, actionNone},
+		{"ready and due for a check", storedDomain{Managed: true, State: stateReady, CurrentKey: fresh, NextCheckAt: ago(time.Second)}, decisionInput{}, actionReadVendorState},
+		{"verification is pending", storedDomain{Managed: true, CurrentKey: fresh, NextCheckAt: ago(time.Second)}, decisionInput{}, actionReadVendorState},
+		{"there is a new key", storedDomain{Managed: true, State: stateReady, CurrentKey: old[0], NextCheckAt: now.Add(time.Hour)}, decisionInput{}, actionInstallKey},
+		{"there is a new key, and the last check was days ago", storedDomain{Managed: true, State: stateReady, CurrentKey: old[0], NextCheckAt: ago(maxReadyRecheckInterval)}, decisionInput{}, actionReadVendorState},
+		{"delivery outcome is unknown", storedDomain{Managed: true, CurrentKey: unsent}, decisionInput{}, actionReadVendorState},
 
-		{"foreign domain", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: &remoteDomain{isSigning: true}}, actionRejectForeign},
-		{"foreign domain that may be adopted", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: &remoteDomain{isSigning: true}, mayAdopt: true}, actionMarkReady},
-		{"the vendor signs with its own key", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: managed(remoteDomain{usesVendorKey: true, isSigning: true})}, actionInstall},
-		{"the vendor has another selector", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: managed(remoteDomain{selector: "k2", isSigning: true})}, actionInstall},
-		{"the vendor did not get the key", domainRecord{Managed: true, Current: unsent}, decisionInput{remote: managed(remoteDomain{isSigning: true})}, actionInstall},
-		{"the vendor signs", domainRecord{Managed: true, Current: overdue}, decisionInput{remote: managed(remoteDomain{selector: "k1", isSigning: true})}, actionMarkReady},
-		{"DKIM is disabled at the vendor", domainRecord{Managed: true, State: stateReady, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{dkimDisabled: true}), replaced: stillValid}, actionFail},
-		{"the record is not found yet", domainRecord{Managed: true, Current: fresh, Previous: old}, decisionInput{remote: managed(remoteDomain{}), replaced: stillValid}, actionWait},
-		{"the record is not found in time", domainRecord{Managed: true, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{}), replaced: stillValid}, actionRollBack},
-		{"the record is not found in time, and the old key is stolen", domainRecord{Managed: true, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{})}, actionFail},
-		{"the vendor gave up, and there is an old key", domainRecord{Managed: true, Current: fresh, Previous: old}, decisionInput{remote: managed(remoteDomain{gaveUp: true}), replaced: stillValid}, actionRollBack},
-		{"the vendor gave up", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: managed(remoteDomain{gaveUp: true})}, actionRestartVerification},
-		{"the vendor gave up again at once", domainRecord{Managed: true, Current: fresh, RestartedAt: ago(time.Minute)}, decisionInput{remote: managed(remoteDomain{gaveUp: true})}, actionFail},
+		{"foreign domain", storedDomain{Managed: true, CurrentKey: fresh}, decisionInput{vendorState: &domainAtVendor{isSigning: true}}, actionRejectForeignDomain},
+		{"foreign domain that may be adopted", storedDomain{Managed: true, CurrentKey: fresh}, decisionInput{vendorState: &domainAtVendor{isSigning: true}, mayAdopt: true}, actionMarkReady},
+		{"the vendor signs with its own key", storedDomain{Managed: true, CurrentKey: fresh}, decisionInput{vendorState: managed(domainAtVendor{usesVendorKey: true, isSigning: true})}, actionInstallKey},
+		{"the vendor has another selector", storedDomain{Managed: true, CurrentKey: fresh}, decisionInput{vendorState: managed(domainAtVendor{selector: "k2", isSigning: true})}, actionInstallKey},
+		{"the vendor did not get the key", storedDomain{Managed: true, CurrentKey: unsent}, decisionInput{vendorState: managed(domainAtVendor{isSigning: true})}, actionInstallKey},
+		{"the vendor signs", storedDomain{Managed: true, CurrentKey: overdue}, decisionInput{vendorState: managed(domainAtVendor{selector: "k1", isSigning: true})}, actionMarkReady},
+		{"DKIM is disabled at the vendor", storedDomain{Managed: true, State: stateReady, CurrentKey: overdue, PreviousKeys: old}, decisionInput{vendorState: managed(domainAtVendor{dkimDisabled: true}), validOldKeyChecksums: stillValid}, actionFail},
+		{"the record is not found yet", storedDomain{Managed: true, CurrentKey: fresh, PreviousKeys: old}, decisionInput{vendorState: managed(domainAtVendor{}), validOldKeyChecksums: stillValid}, actionWait},
+		{"the record is not found in time", storedDomain{Managed: true, CurrentKey: overdue, PreviousKeys: old}, decisionInput{vendorState: managed(domainAtVendor{}), validOldKeyChecksums: stillValid}, actionRollBackKey},
+		{"the record is not found in time, and the old key is stolen", storedDomain{Managed: true, CurrentKey: overdue, PreviousKeys: old}, decisionInput{vendorState: managed(domainAtVendor{})}, actionFail},
+		{"the vendor gave up, and there is an old key", storedDomain{Managed: true, CurrentKey: fresh, PreviousKeys: old}, decisionInput{vendorState: managed(domainAtVendor{gaveUpVerification: true}), validOldKeyChecksums: stillValid}, actionRollBackKey},
+		{"the vendor gave up", storedDomain{Managed: true, CurrentKey: fresh}, decisionInput{vendorState: managed(domainAtVendor{gaveUpVerification: true})}, actionRestartVerification},
+		{"the vendor gave up again at once", storedDomain{Managed: true, CurrentKey: fresh, VerificationRestartedAt: ago(time.Minute)}, decisionInput{vendorState: managed(domainAtVendor{gaveUpVerification: true})}, actionFail},
 	} {
 		in := tt.input
 		in.domain = &tt.d
-		in.key = api.SigningKey{Selector: "k1", PublicKey: "new"}
+		in.desiredKey = api.SigningKey{Selector: "k1", PublicKey: "new"}
 		in.now = now
 		if got := in.nextAction(); got != tt.want {
 			t.Errorf("%s: nextAction() = %s, want %s", tt.name, got, tt.want)

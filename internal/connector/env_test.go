@@ -32,33 +32,33 @@ func advanceTime(d time.Duration) {
 // CNAME mode.
 type testEnv struct {
 	*testing.T
-	dns          *fakeDNS
-	ses          *sesFake
-	vendor       vendor
-	send         func(domain string) (selector string) // sends a message through the vendor
-	bouncePrefix string                                // prefix of every customer's bounce host, or "" for none
-	adopt        map[string]bool                       // domains that the connector may adopt
-	maxDomains   int                                   // overrides the vendor's domain limit if nonzero
-	importedKey  string                                // the key that was imported, if any
-	tokenLimited bool                                  // the token may not use imported keys
+	dns                    *fakeDNS
+	ses                    *sesFake
+	vendor                 vendor
+	send                   func(domain string) (selector string) // sends a message through the vendor
+	bouncePrefix           string                                // prefix of every customer's bounce host, or "" for none
+	adoptableDomains       map[string]bool                       // domains that the connector may adopt
+	maxDomains             int                                   // overrides the vendor's domain limit if nonzero
+	importedKey            string                                // the key that was imported, if any
+	tokenLacksImportedKeys bool                                  // the token may not use imported keys
 
 	mu sync.Mutex
-	// keys holds each domain's keys, the active one last. The name "k1#2" stands for the second key
-	// with the selector k1.
-	keys            map[string][]string
-	revoked         map[string]bool // keys ended by an emergency rotation, by key and domain
-	down            bool
-	dropReports     bool                                     // authd rejects reports but still delivers keys
-	lag             int                                      // number of newest keys that the node delivering keys lacks
-	reports         map[string]map[string]api.DomainKeyUsage // the latest report, by connector and domain
-	backlogs        map[string]api.VendorQueue               // by connector
-	stateHistory    map[string][]reportedState               // by connector and domain
-	transitions     map[string][]string                      // each reported state and reason, by connector and domain
-	connectors      []*reconciler
-	onReport        func(connector string, in api.DomainKeyUsage) // if not nil, called for each domain in a report
-	accountProblems map[string][]string                           // sequence of reported problems, by connector; "" means healthy
-	lastReportAt    map[string]time.Time                          // by connector
-	reportGaps      map[string]time.Duration                      // the longest time between reports, if it was too long
+	// keysByDomain holds each domain's keys, the active one last. The name "k1#2" stands for the
+	// second key with the selector k1.
+	keysByDomain             map[string][]string
+	revokedKeys              map[string]bool // keys ended by an emergency rotation, by key and domain
+	authdDown                bool
+	dropReports              bool                                     // authd rejects reports but still delivers keys
+	numKeysNodeLacks         int                                      // number of newest keys that the node delivering keys lacks
+	latestReportsByConnector map[string]map[string]api.DomainKeyUsage // the latest report, by connector and domain
+	backlogByConnector       map[string]api.VendorQueue               // by connector
+	stateHistory             map[string][]reportedState               // by connector and domain
+	reportedTransitions      map[string][]string                      // each reported state and reason, by connector and domain
+	connectors               []*reconciler
+	onReport                 func(connector string, in api.DomainKeyUsage) // if not nil, called for each domain in a report
+	accountProblems          map[string][]string                           // sequence of reported problems, by connector; "" means healthy
+	lastReportAt             map[string]time.Time                          // by connector
+	excessiveReportGaps      map[string]time.Duration                      // the longest time between reports, if it was too long
 }
 
 func newTestEnv(t *testing.T) *testEnv {
@@ -66,15 +66,15 @@ func newTestEnv(t *testing.T) *testEnv {
 	fake := newSESFake(t, dns)
 	client := fake.newVendorClient()
 	return &testEnv{
-		T: t, dns: dns, ses: fake, vendor: client, send: fake.send, bouncePrefix: "bounce.",
-		keys: map[string][]string{}, revoked: map[string]bool{}, reports: map[string]map[string]api.DomainKeyUsage{}, backlogs: map[string]api.VendorQueue{}, transitions: map[string][]string{}, stateHistory: map[string][]reportedState{},
-		accountProblems: map[string][]string{}, lastReportAt: map[string]time.Time{}, reportGaps: map[string]time.Duration{},
+		T: t, dns: dns, ses: fake, vendor: client, send: fake.signAndVerifyMail, bouncePrefix: "bounce.",
+		keysByDomain: map[string][]string{}, revokedKeys: map[string]bool{}, latestReportsByConnector: map[string]map[string]api.DomainKeyUsage{}, backlogByConnector: map[string]api.VendorQueue{}, reportedTransitions: map[string][]string{}, stateHistory: map[string][]reportedState{},
+		accountProblems: map[string][]string{}, lastReportAt: map[string]time.Time{}, excessiveReportGaps: map[string]time.Duration{},
 	}
 }
 
 // newVendorClient returns a connector's client for the fake account.
 func (f *sesFake) newVendorClient() vendor {
-	return &ses{client: f.newSDKClient(aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
+	return &sesClient{client: f.newSDKClient(aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
 		return aws.Credentials{AccessKeyID: "AKID", SecretAccessKey: "secret"}, nil
 	}))}
 }
@@ -94,11 +94,11 @@ func (env *testEnv) rotateKey(domain, key string, emergency, omitCNAME bool) {
 		env.dns.cname[selector+"._domainkey."+domain] = target
 	}
 	env.dns.txt[target] = "v=DKIM1; k=rsa; p=" + publicKeyText(parsedKey(env.T, domain, key))
-	if previous := env.keys[domain]; emergency && len(previous) > 0 {
-		env.revoked[previous[len(previous)-1]+" "+domain] = true
+	if previous := env.keysByDomain[domain]; emergency && len(previous) > 0 {
+		env.revokedKeys[previous[len(previous)-1]+" "+domain] = true
 	}
 	env.dns.mu.Unlock()
-	env.keys[domain] = append(env.keys[domain], key)
+	env.keysByDomain[domain] = append(env.keysByDomain[domain], key)
 	env.mu.Unlock()
 	env.sendFeedItem(env.feedItem(domain))
 }
@@ -120,8 +120,8 @@ const eventDeliveryDelay = 20 * time.Second
 
 // A reportedState is a domain's status at a vendor, and the time at which it was reported.
 type reportedState struct {
-	state string
-	at    time.Time
+	state      string
+	reportedAt time.Time
 }
 
 // canSendVia reports whether the platform would send a domain's mail through a connector's vendor,
@@ -131,7 +131,7 @@ func (env *testEnv) canSendVia(connector, domain string, byDefault bool) bool {
 	defer env.mu.Unlock()
 	state := ""
 	for _, h := range env.stateHistory[connector+" "+domain] {
-		if time.Since(h.at) >= eventDeliveryDelay {
+		if time.Since(h.reportedAt) >= eventDeliveryDelay {
 			state = h.state
 		}
 	}
@@ -145,9 +145,9 @@ func formatStatus(in api.DomainKeyUsage) string {
 	return string(in.Vendor.State) + ": " + in.Vendor.Reason
 }
 
-func (env *testEnv) replacedChecksums(domain string, keys []string) (list []string) {
+func (env *testEnv) validOldKeyChecksums(domain string, keys []string) (list []string) {
 	for _, s := range keys[:len(keys)-1] {
-		if !env.revoked[s+" "+domain] {
+		if !env.revokedKeys[s+" "+domain] {
 			list = append(list, env.keyChecksum(domain, s))
 		}
 	}
@@ -161,27 +161,27 @@ func (env *testEnv) keyChecksum(domain, key string) string {
 func (env *testEnv) feedItem(domain string) api.FromDomainKeys {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	keys := env.keys[domain]
+	keys := env.keysByDomain[domain]
 	if len(keys) == 0 {
 		return api.FromDomainKeys{From: domain, NoKey: api.NoKeyDelay, Selectors: []api.SigningSelector{}}
 	}
 	key := keys[len(keys)-1]
 	selector, _, _ := strings.Cut(key, "#")
-	if key == env.importedKey && env.tokenLimited {
+	if key == env.importedKey && env.tokenLacksImportedKeys {
 		return api.FromDomainKeys{From: domain, Domain: domain, Imported: true, NoKey: api.NoKeyDelay}
 	}
 	labels := strings.Split(domain, ".")
 	return api.FromDomainKeys{
 		Imported: key == env.importedKey,
-		From:     domain, RegisteredDomain: strings.Join(labels[len(labels)-2:], "."), Domain: domain, Replaced: env.replacedChecksums(domain, keys), VendorKeys: env.vendorReports(domain, keys),
+		From:     domain, RegisteredDomain: strings.Join(labels[len(labels)-2:], "."), Domain: domain, Replaced: env.validOldKeyChecksums(domain, keys), VendorKeys: env.vendorReports(domain, keys),
 		Selectors: []api.SigningSelector{{Selector: selector, Domain: domain, Algorithm: "rsa", Checksum: env.keyChecksum(domain, key)}},
 	}
 }
 
 // vendorReports returns what the nodes have stored about a domain from all connectors.
 func (env *testEnv) vendorReports(domain string, keys []string) (list []api.VendorKeys) {
-	for _, connector := range slices.Sorted(maps.Keys(env.reports)) {
-		report, ok := env.reports[connector][domain]
+	for _, connector := range slices.Sorted(maps.Keys(env.latestReportsByConnector)) {
+		report, ok := env.latestReportsByConnector[connector][domain]
 		if !ok || report.Vendor == nil {
 			continue
 		}
@@ -189,7 +189,7 @@ func (env *testEnv) vendorReports(domain string, keys []string) (list []api.Vend
 		for _, key := range keys {
 			selector, _, _ := strings.Cut(key, "#")
 			if sum := env.keyChecksum(domain, key); slices.Contains(report.Checksums, sum) {
-				if env.revoked[key+" "+domain] {
+				if env.revokedKeys[key+" "+domain] {
 					// The record of a revoked key has an empty p= tag.
 					sum = api.KeyChecksum("")
 				}
@@ -204,21 +204,21 @@ func (env *testEnv) vendorReports(domain string, keys []string) (list []api.Vend
 func (env *testEnv) signingKeys(_ context.Context, from string) (s api.SigningDocument, err error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if env.down {
+	if env.authdDown {
 		return s, errDown
 	}
-	keys := env.keys[from]
+	keys := env.keysByDomain[from]
 	if len(keys) == 0 {
 		return s, nil
 	}
-	keys = keys[:len(keys)-env.lag]
+	keys = keys[:len(keys)-env.numKeysNodeLacks]
 	key := keys[len(keys)-1]
 	selector, _, _ := strings.Cut(key, "#")
 	s.Selectors = []api.SigningKey{{
 		Selector: selector, Domain: from, Algorithm: "rsa", Bits: 1024,
 		Key: api.SecretString(testKey(from, key)), PublicKey: publicKeyText(parsedKey(env.T, from, key)),
 	}}
-	s.Replaced = env.replacedChecksums(from, keys)
+	s.Replaced = env.validOldKeyChecksums(from, keys)
 	if env.bouncePrefix != "" {
 		s.BounceHost = env.bouncePrefix + from
 	}
@@ -254,37 +254,37 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 		env.Fatal(err)
 	}
 	store.dir.SyncWrites = false // the tests simulate process crashes, not power failures
-	c := reconcilerConfig{name: name, vendorName: "ses", store: store, vendor: env.vendor, logger: logger, fetchKeys: env.signingKeys, adoptDomains: env.adopt}
+	c := reconcilerConfig{accountName: name, vendorName: "ses", store: store, vendor: env.vendor, logger: logger, fetchKeys: env.signingKeys, adoptDomains: env.adoptableDomains}
 	switch v := env.vendor.(type) {
-	case *ses:
+	case *sesClient:
 		client := *v
 		client.connectorName = name
 		c.vendor = &client
-	case *mailgun:
+	case *mailgunClient:
 		c.vendorName = "mailgun"
 	}
 	c.reportUsage = func(ctx context.Context, in api.KeyUsageReport) error {
 		env.mu.Lock()
 		defer env.mu.Unlock()
-		if env.down || env.dropReports {
+		if env.authdDown || env.dropReports {
 			return errDown
 		}
-		if env.reports[name] == nil {
-			env.reports[name] = map[string]api.DomainKeyUsage{}
+		if env.latestReportsByConnector[name] == nil {
+			env.latestReportsByConnector[name] = map[string]api.DomainKeyUsage{}
 		}
 		for _, d := range in.Items {
-			if old, now := formatStatus(env.reports[name][d.Domain]), formatStatus(d); old != now {
+			if old, now := formatStatus(env.latestReportsByConnector[name][d.Domain]), formatStatus(d); old != now {
 				key := name + " " + d.Domain
-				env.transitions[key] = append(env.transitions[key], now)
+				env.reportedTransitions[key] = append(env.reportedTransitions[key], now)
 				env.stateHistory[key] = append(env.stateHistory[key], reportedState{now, time.Now()})
 			}
-			env.reports[name][d.Domain] = d
+			env.latestReportsByConnector[name][d.Domain] = d
 			if env.onReport != nil {
 				env.onReport(name, d)
 			}
 		}
 		if in.Queue != nil {
-			env.backlogs[name] = *in.Queue
+			env.backlogByConnector[name] = *in.Queue
 		}
 		if in.Account == nil || in.Account.Kind == "" {
 			env.Error("a report has no account status, want one in every report")
@@ -292,7 +292,7 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 			env.accountProblems[name] = append(history, in.Account.Problem)
 		}
 		if gap := time.Since(env.lastReportAt[name]); !env.lastReportAt[name].IsZero() && gap > 3*time.Minute {
-			env.reportGaps[name] = max(env.reportGaps[name], gap)
+			env.excessiveReportGaps[name] = max(env.excessiveReportGaps[name], gap)
 		}
 		env.lastReportAt[name] = time.Now()
 		return nil
@@ -306,7 +306,7 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 		env.Fatal(err)
 	}
 	env.mu.Lock()
-	domains := slices.Sorted(maps.Keys(env.keys))
+	domains := slices.Sorted(maps.Keys(env.keysByDomain))
 	env.connectors = append(env.connectors, r)
 	env.mu.Unlock()
 	list := api.SigningChanges{First: true, Complete: true}
@@ -328,22 +328,22 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 	}
 }
 
-// record returns the first connector's record of a domain.
-func (env *testEnv) record(domain string) domainRecord {
+// firstConnectorDomainState returns the first connector's record of a domain.
+func (env *testEnv) firstConnectorDomainState(domain string) storedDomain {
 	env.mu.Lock()
 	r := env.connectors[0]
 	env.mu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	d := r.domains[domain].domainRecord
-	d.Current.Sealed, d.Previous = nil, nil // too long for failure messages
+	d := r.domains[domain].storedDomain
+	d.CurrentKey.SealedPrivateKey, d.PreviousKeys = nil, nil // too long for failure messages
 	return d
 }
 
 func (env *testEnv) checkSigned(domain, selector string) {
 	env.Helper()
 	if got := env.send(domain); got != selector {
-		env.Errorf("selector for %s at the vendor = %q, want %q; the connector's record is %+v", domain, got, selector, env.record(domain))
+		env.Errorf("selector for %s at the vendor = %q, want %q; the connector's record is %+v", domain, got, selector, env.firstConnectorDomainState(domain))
 	}
 }
 
@@ -361,7 +361,7 @@ func (env *testEnv) checkKeysInUse(connector, domain string, selectors ...string
 	env.Helper()
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if got := slices.Sorted(slices.Values(env.reports[connector][domain].Selectors)); !slices.Equal(got, selectors) {
+	if got := slices.Sorted(slices.Values(env.latestReportsByConnector[connector][domain].Selectors)); !slices.Equal(got, selectors) {
 		env.Errorf("selectors reported in use = %v for %s, want %v", got, domain, selectors)
 	}
 }
@@ -372,7 +372,7 @@ func (env *testEnv) checkReportedState(connector, domain string, state api.Vendo
 	env.Helper()
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if got := env.reports[connector][domain].Vendor; got == nil || got.State != state || !strings.Contains(got.Reason, reason) {
+	if got := env.latestReportsByConnector[connector][domain].Vendor; got == nil || got.State != state || !strings.Contains(got.Reason, reason) {
 		env.Errorf("reported status of %s = %+v, want %s with reason %q", domain, got, state, reason)
 	}
 }

@@ -58,7 +58,7 @@ func TestOneDomainCannotMonopolizeVendorCalls(t *testing.T) {
 				for len(want) > 0 && time.Since(start) < timeout {
 					advanceTime(10 * time.Second)
 					for name, key := range want {
-						if d := env.record(name); d.Current.Selector == key && d.Current.Accepted && d.isReady() {
+						if d := env.firstConnectorDomainState(name); d.CurrentKey.Selector == key && d.CurrentKey.Accepted && d.isReady() {
 							delete(want, name)
 						}
 					}

@@ -30,7 +30,7 @@ func (env *testEnv) countNotReady(domains int) (n int) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for i := range domains {
-		if status := env.reports["one"][nthDomain(i)].Vendor; status == nil || status.State != api.VendorReady {
+		if status := env.latestReportsByConnector["one"][nthDomain(i)].Vendor; status == nil || status.State != api.VendorReady {
 			n++
 		}
 	}
@@ -38,7 +38,7 @@ func (env *testEnv) countNotReady(domains int) (n int) {
 }
 
 // SES keeps signing with the old keys while its API is down.
-func TestSESOutageLimitsAnnouncedDomains(t *testing.T) {
+func TestSESOutageLimitsAnnouncedKeySwitches(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
@@ -51,8 +51,8 @@ func TestSESOutageLimitsAnnouncedDomains(t *testing.T) {
 		}
 		for range 48 {
 			advanceTime(time.Hour)
-			if n := env.countNotReady(domains); n > maxAnnounced {
-				t.Fatalf("%d domains are not ready, want %d at most", n, maxAnnounced)
+			if n := env.countNotReady(domains); n > maxAnnouncedKeySwitches {
+				t.Fatalf("%d domains are not ready, want %d at most", n, maxAnnouncedKeySwitches)
 			}
 		}
 		env.ses.withLock(func() { env.ses.down = false })
@@ -74,7 +74,7 @@ func TestDomainStaysReadyIfSESRejectsNextKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 60
 		env := newEnvWithReadyDomains(t, domains)
-		env.ses.withLock(func() { env.ses.keyRejection = "no more keys today" })
+		env.ses.withLock(func() { env.ses.keyRejectionText = "no more keys today" })
 		for i := range domains {
 			env.rotateKey(nthDomain(i), "k2", false, false)
 		}
@@ -87,12 +87,12 @@ func TestDomainStaysReadyIfSESRejectsNextKey(t *testing.T) {
 		}
 		for i := range domains {
 			env.checkSigned(nthDomain(i), "k1")
-			if d := env.record(nthDomain(i)); d.isReady() && d.Reason != env.ses.keyRejection {
+			if d := env.firstConnectorDomainState(nthDomain(i)); d.isReady() && d.Reason != env.ses.keyRejectionText {
 				t.Errorf("record of %s = %+v, want SES's rejection as the reason", nthDomain(i), d)
 			}
 		}
-		env.ses.withLock(func() { env.ses.keyRejection = "" })
-		advanceTime(2 * rejectedRetryInterval)
+		env.ses.withLock(func() { env.ses.keyRejectionText = "" })
+		advanceTime(2 * rejectedCallRetryInterval)
 		if n := env.countNotReady(domains); n != 0 {
 			t.Errorf("%d domains are not ready after SES accepted keys again, want 0", n)
 		}
@@ -110,18 +110,18 @@ func TestSESReasonsNameActualCause(t *testing.T) {
 		reportedStatus := func(domain string) string {
 			env.mu.Lock()
 			defer env.mu.Unlock()
-			if status := env.reports["one"][domain].Vendor; status != nil {
+			if status := env.latestReportsByConnector["one"][domain].Vendor; status != nil {
 				return string(status.State) + ": " + status.Reason
 			}
 			return ""
 		}
 		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = true })
-		advanceTime(2 * maxReadyInterval)
+		advanceTime(2 * maxReadyRecheckInterval)
 		if got := reportedStatus(nthDomain(0)); !strings.HasPrefix(got, string(api.VendorFailed)+": somebody switched DKIM off") {
 			t.Errorf("status with DKIM turned off = %q, want failed with that reason", got)
 		}
 		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = false })
-		advanceTime(maxReadyInterval)
+		advanceTime(maxReadyRecheckInterval)
 		if got := reportedStatus(nthDomain(0)); got != string(api.VendorReady)+": " {
 			t.Errorf("status after DKIM was turned on again = %q, want ready", got)
 		}
@@ -144,8 +144,8 @@ func TestRejectedAdoptionAffectsOnlyCanary(t *testing.T) {
 		const domains = 5
 		env := newTestEnv(t)
 		env.bouncePrefix = ""
-		env.adopt = map[string]bool{}
-		env.ses.keyRejection = "no keys of your own"
+		env.adoptableDomains = map[string]bool{}
+		env.ses.keyRejectionText = "no keys of your own"
 		for i := range domains {
 			env.addEasyDKIMCustomer(nthDomain(i))
 		}
@@ -167,8 +167,8 @@ func TestRejectedAdoptionAffectsOnlyCanary(t *testing.T) {
 			t.Errorf("domains reported as waiting = %v, want exactly one", waited)
 		}
 		env.mu.Unlock()
-		env.ses.withLock(func() { env.ses.keyRejection = "" })
-		advanceTime(2 * rejectedRetryInterval)
+		env.ses.withLock(func() { env.ses.keyRejectionText = "" })
+		advanceTime(2 * rejectedCallRetryInterval)
 		for i := range domains {
 			env.checkSigned(nthDomain(i), "k1")
 			env.checkReportedState("one", nthDomain(i), api.VendorReady, "")
@@ -184,7 +184,7 @@ func TestLaggingNodeCannotRestoreStolenKey(t *testing.T) {
 		setLag := func(keys int) {
 			env.mu.Lock()
 			defer env.mu.Unlock()
-			env.lag = keys
+			env.numKeysNodeLacks = keys
 		}
 		env.rotateKey(testDomain, "k1", false, false)
 		advanceTime(time.Hour)

@@ -15,7 +15,7 @@ func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) er
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if page.First {
-		r.listing = map[string]bool{}
+		r.seenInFeedListing = map[string]bool{}
 	}
 	for _, item := range page.Items {
 		if item.Tenant != "" {
@@ -23,14 +23,14 @@ func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) er
 		}
 		r.applyFeedItem(item)
 	}
-	if r.listing != nil && page.Complete {
+	if r.seenInFeedListing != nil && page.Complete {
 		for name, d := range r.domains {
-			if (d.listed || d.imported) && !r.listing[name] {
-				d.listed, d.imported = false, false
-				r.changed[name] = true
+			if (d.listedInFeed || d.usesImportedKey) && !r.seenInFeedListing[name] {
+				d.listedInFeed, d.usesImportedKey = false, false
+				r.domainsToReport[name] = true
 			}
 		}
-		r.listing, r.listComplete = nil, true
+		r.seenInFeedListing, r.initialListingDone = nil, true
 	}
 	select {
 	case r.wake <- struct{}{}:
@@ -44,55 +44,57 @@ func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) er
 // subdomains.
 func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 	d := r.domains[item.From]
-	imported := item.Imported && r.keyVendor != nil // a vendor with its own keys needs none of authd's
+	imported := item.Imported && r.authdKeyVendor != nil // a vendor with its own keys needs none of authd's
 	if item.Domain != item.From || len(item.Selectors) == 0 && !imported {
 		if d != nil {
-			d.listed, d.imported = false, false
-			r.changed[item.From] = true
+			d.listedInFeed, d.usesImportedKey = false, false
+			r.domainsToReport[item.From] = true
 		}
 		return
 	}
 	if d == nil {
-		d = &domainEntry{domainRecord: domainRecord{Domain: item.From, RegisteredDomain: cmp.Or(item.RegisteredDomain, item.From)}}
-		r.recordArrival(d)
+		d = &domainEntry{storedDomain: storedDomain{Domain: item.From, RegisteredDomain: cmp.Or(item.RegisteredDomain, item.From)}}
+		r.assignArrivalOrder(d)
 		r.domains[item.From] = d
-		d.restoreFromReports(r.name, item.VendorKeys)
+		d.restoreFromReports(r.accountName, item.VendorKeys)
 	}
-	if r.listing != nil {
-		r.listing[item.From] = true
+	if r.seenInFeedListing != nil {
+		r.seenInFeedListing[item.From] = true
 	}
-	d.imported = imported
+	d.usesImportedKey = imported
 	if imported {
-		d.listed, d.otherAccounts = false, nil
-		r.changed[item.From] = true
+		d.listedInFeed, d.otherConnectorReports = false, nil
+		r.domainsToReport[item.From] = true
 		return
 	}
-	if d.Reason == importedReason(d.Domain) {
+	if d.Reason == importedKeyNotReadyReason(d.Domain) {
 		// restoreFromReports copied this reason from an earlier report.
 		d.State, d.Reason = stateWaiting, ""
 	}
-	if r.listComplete && !d.listed {
+	if r.initialListingDone && !d.listedInFeed {
 		// The domain was absent from the feed, and may have changed at the vendor in the meantime.
 		d.markNotReady()
-		d.NextCheck = time.Time{}
+		d.NextCheckAt = time.Time{}
 	}
-	if d.version == 0 && !slices.ContainsFunc(item.VendorKeys, func(report api.VendorKeys) bool { return report.Name == r.name }) {
+	if d.numFeedUpdates == 0 && !slices.ContainsFunc(item.VendorKeys, func(report api.VendorKeys) bool { return report.Name == r.accountName }) {
 		d.resetForRecheck()
 	}
-	d.listed = true
+	d.listedInFeed = true
 	d.delegated = item.Delegated
 	d.adoptable = r.adoptDomains[item.From]
-	r.changed[item.From] = true
-	d.version++
-	d.needsAttention = true
+	r.domainsToReport[item.From] = true
+	d.numFeedUpdates++
+	d.changedSinceLastStep = true
 	d.feedFingerprint = keyclient.FeedFingerprint(item)
 	switch {
-	case r.recordVendor != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool { return s.Domain == item.Domain && s.Checksum == d.Current.checksum() }):
-		d.need = needNothing
-	case d.Current.Selector == "" || d.Current.isIn(item.Replaced):
-		d.need = needKey
+	case r.ownKeyVendor != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool {
+		return s.Domain == item.Domain && s.Checksum == d.CurrentKey.checksum()
+	}):
+		d.keyNeed = needNothing
+	case d.CurrentKey.Selector == "" || d.CurrentKey.checksumIsIn(item.Replaced):
+		d.keyNeed = needActiveKey
 	default:
-		d.need = needEmergencyKey
+		d.keyNeed = needEmergencyKey
 	}
 }
 
@@ -103,16 +105,16 @@ func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) {
 	i := slices.IndexFunc(reports, func(report api.VendorKeys) bool { return report.Name == name })
 	if i < 0 {
-		d.otherAccounts = reports
+		d.otherConnectorReports = reports
 		return
 	}
 	report := reports[i]
 	d.Reason = report.Reason
 	d.WaitingSince = time.Now()
-	d.WasReady = report.State == api.VendorReady
+	d.WasEverReady = report.State == api.VendorReady
 	for _, k := range report.Keys {
 		d.Managed = true
-		d.setCurrentKey(deliveredKey{Selector: k.Selector, PublicKey: k.Checksum, DeliveredAt: d.WaitingSince, Accepted: d.WasReady && len(report.Keys) == 1, Verified: d.WasReady})
+		d.setCurrentKey(deliveredKey{Selector: k.Selector, PublicKey: k.Checksum, DeliveredAt: d.WaitingSince, Accepted: d.WasEverReady && len(report.Keys) == 1, Verified: d.WasEverReady})
 	}
 	d.State = map[api.VendorState]domainState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[report.State]
 }
@@ -123,22 +125,22 @@ func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) 
 // DNS.
 func (d *domainEntry) resetForRecheck() {
 	d.markNotReady()
-	d.NextCheck = time.Time{}
-	d.Current.Verified = false
-	d.Published = false
+	d.NextCheckAt = time.Time{}
+	d.CurrentKey.Verified = false
+	d.VendorRecordsPublished = false
 }
 
-// An arrivalCounter counts the domains that were added within one minute.
-type arrivalCounter struct {
-	since time.Time
-	size  int
+// An newDomainCounter counts the domains that were added within one minute.
+type newDomainCounter struct {
+	minuteStart time.Time
+	count       int
 }
 
 // add counts one more domain, and returns its position within the current minute.
-func (c *arrivalCounter) add(now time.Time) int {
-	if now.Sub(c.since) >= time.Minute {
-		*c = arrivalCounter{since: now}
+func (c *newDomainCounter) add(now time.Time) int {
+	if now.Sub(c.minuteStart) >= time.Minute {
+		*c = newDomainCounter{minuteStart: now}
 	}
-	c.size++
-	return c.size
+	c.count++
+	return c.count
 }

@@ -32,7 +32,7 @@ func TestRegionsRotateIndependently(t *testing.T) {
 		env.checkKeysInUse("virginia", testDomain, "k1") // the new key cannot be delivered there
 		virginia.withLock(func() { virginia.down = false })
 		advanceTime(time.Hour)
-		if got := virginia.send(testDomain); got != "k2" {
+		if got := virginia.signAndVerifyMail(testDomain); got != "k2" {
 			t.Errorf("selector in the region that was down = %q, want k2", got)
 		}
 		env.checkReportedState("virginia", testDomain, api.VendorReady, "")
@@ -118,7 +118,7 @@ func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 		advanceTime(time.Minute)
 		env.checkSESKey(testDomain, "k3")
 		env.checkReportedState("one", testDomain, api.VendorWaiting, "")
-		advanceTime(2 * verificationTimeout)
+		advanceTime(2 * keyVerificationTimeout)
 		env.checkSESKey(testDomain, "k3") // no rollback, although SES does not find the record
 		env.checkReportedState("one", testDomain, api.VendorFailed, "HOST_NOT_FOUND")
 		env.ses.withLock(func() {
@@ -131,7 +131,7 @@ func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 
 // SES does not sign while it looks for a new key's record. The platform must be warned 30 seconds
 // in advance, even if authd rejected reports at first.
-func TestLostAnnouncementIsRepeated(t *testing.T) {
+func TestLostKeySwitchAnnouncementIsRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
 		defer env.startConnector("one", newStateDir(t, "ses"))()
@@ -152,8 +152,8 @@ func TestLostAnnouncementIsRepeated(t *testing.T) {
 			env.mu.Lock()
 			states := env.stateHistory["one "+testDomain]
 			env.mu.Unlock()
-			if last := states[len(states)-1]; env.send(testDomain) == "" && (strings.HasPrefix(last.state, string(api.VendorReady)) || time.Since(last.at) < announcementPeriod) {
-				t.Fatalf("SES stopped signing, and the last status was %q, reported %s ago; want a warning one announcement period earlier", last.state, time.Since(last.at))
+			if last := states[len(states)-1]; env.send(testDomain) == "" && (strings.HasPrefix(last.state, string(api.VendorReady)) || time.Since(last.reportedAt) < keySwitchNoticePeriod) {
+				t.Fatalf("SES stopped signing, and the last status was %q, reported %s ago; want a warning one announcement period earlier", last.state, time.Since(last.reportedAt))
 			}
 		}
 		env.checkSigned(testDomain, "k2")

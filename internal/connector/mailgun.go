@@ -19,9 +19,9 @@ import (
 	"authd/api"
 )
 
-// mailgun is a client for one Mailgun account in one region. A domain there can have several keys,
-// and the old one signs until Mailgun has found the record of the new one.
-type mailgun struct {
+// mailgunClient is a client for one Mailgun account in one region. A domain there can have several
+// keys, and the old one signs until Mailgun has found the record of the new one.
+type mailgunClient struct {
 	baseURL string
 	apiKey  func() (string, error) // called for each request, so a new key needs no restart
 	client  *http.Client
@@ -36,7 +36,7 @@ const (
 	mailgunMaxKeys = 3
 )
 
-var mailgunSpec = vendorSpec{open: openMailgun, callInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
+var mailgunSpec = vendorSpec{open: openMailgun, minCallInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
 
 // mailgunBaseURLs maps each region to the URL of its API.
 var mailgunBaseURLs = map[string]string{"us": "https://api.mailgun.net", "eu": "https://api.eu.mailgun.net"}
@@ -46,32 +46,32 @@ func openMailgun(cfg *accountConfig) (vendor, error) {
 	if !ok {
 		return nil, fmt.Errorf("region: %q: want us or eu, the region of your Mailgun domains", cfg.Region)
 	}
-	if cfg.BounceHost {
+	if cfg.SetBounceHost {
 		return nil, errors.New("bounce_host: the connector cannot set it at Mailgun: leave it out")
 	}
-	if len(cfg.Adopt) > 0 {
+	if len(cfg.AdoptDomains) > 0 {
 		return nil, errors.New("adopt: the connector cannot take over domains at Mailgun: leave it out")
 	}
 	if cfg.Endpoint != "" {
 		baseURL = strings.TrimRight(cfg.Endpoint, "/")
 	}
-	key := func() (string, error) { return readAccountKey(cfg.AccountKeyFile) }
+	key := func() (string, error) { return readVendorCredentials(cfg.VendorCredentialsFile) }
 	if _, err := key(); err != nil {
-		return nil, keyFileError(err)
+		return nil, credentialsFileError(err)
 	}
-	return &mailgun{baseURL, key, &http.Client{}}, nil
+	return &mailgunClient{baseURL, key, &http.Client{}}, nil
 }
 
 // checkAccount tests the API key. Mailgun has no call that reports an account's status.
-func (m *mailgun) checkAccount(ctx context.Context) error {
+func (m *mailgunClient) checkAccount(ctx context.Context) error {
 	err := m.doRequest(ctx, http.MethodGet, "/v4/domains?limit=1", nil, nil)
-	if errors.Is(err, errRejected) {
-		return &accountError{api.AccountMissingPermission, strings.TrimPrefix(err.Error(), errRejected.Error()+": ")}
+	if errors.Is(err, errVendorRejected) {
+		return &accountError{api.AccountMissingPermission, strings.TrimPrefix(err.Error(), errVendorRejected.Error()+": ")}
 	}
 	return err
 }
 
-func (m *mailgun) listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error) {
+func (m *mailgunClient) listDomains(ctx context.Context, cursor string) (page []vendorListEntry, next string, err error) {
 	const pageSize = 1000 // Mailgun's maximum
 	var reply struct {
 		Items []struct {
@@ -84,7 +84,7 @@ func (m *mailgun) listDomains(ctx context.Context, cursor string) (page []listed
 		return nil, "", err
 	}
 	for _, item := range reply.Items {
-		page = append(page, listedDomain{item.Name, item.State == "active"})
+		page = append(page, vendorListEntry{item.Name, item.State == "active"})
 	}
 	if len(page) == pageSize {
 		next = strconv.Itoa(skip + pageSize)
@@ -92,8 +92,8 @@ func (m *mailgun) listDomains(ctx context.Context, cursor string) (page []listed
 	return page, next, nil
 }
 
-// A mailgunRecord is a DNS record that Mailgun requires.
-type mailgunRecord struct {
+// A mailgunDNSRecord is a DNS record that Mailgun requires.
+type mailgunDNSRecord struct {
 	Active bool   `json:"is_active"` // Mailgun signs with the key in this record
 	Name   string `json:"name"`
 	Valid  string `json:"valid"`
@@ -101,8 +101,8 @@ type mailgunRecord struct {
 }
 
 type mailgunKey struct {
-	Selector string        `json:"selector"`
-	Record   mailgunRecord `json:"dns_record"`
+	Selector string           `json:"selector"`
+	Record   mailgunDNSRecord `json:"dns_record"`
 }
 
 // matches reports whether Mailgun's key is k, rather than an older key with the same selector.
@@ -110,13 +110,13 @@ func (key mailgunKey) matches(k api.SigningKey) bool {
 	return key.Selector == k.Selector && (key.Record.Value == "" || strings.Contains(key.Record.Value, "p="+k.PublicKey))
 }
 
-func (m *mailgun) getDomain(ctx context.Context, domain string, k api.SigningKey) (remote remoteDomain, err error) {
-	path := mailgunPath(domain)
+func (m *mailgunClient) getDomain(ctx context.Context, domain string, k api.SigningKey) (remote domainAtVendor, err error) {
+	path := mailgunDomainPath(domain)
 	var d struct {
 		Domain struct {
 			State string `json:"state"` // active, unverified or disabled
 		} `json:"domain"`
-		Records []mailgunRecord `json:"sending_dns_records"`
+		Records []mailgunDNSRecord `json:"sending_dns_records"`
 	}
 	if err := m.doRequest(ctx, http.MethodGet, path, nil, &d); err != nil {
 		return remote, err
@@ -132,7 +132,7 @@ func (m *mailgun) getDomain(ctx context.Context, domain string, k api.SigningKey
 		return remote, nil
 	}
 	remote.selector = k.Selector
-	remote.keyConfirmed = keys[i].Record.Value != ""
+	remote.publicKeyMatches = keys[i].Record.Value != ""
 	if !keys[i].Record.Active || d.Domain.State != "active" {
 		if err := m.doRequest(ctx, http.MethodPut, path+"/verify", nil, &d); err != nil {
 			return remote, err
@@ -144,9 +144,9 @@ func (m *mailgun) getDomain(ctx context.Context, domain string, k api.SigningKey
 		}
 		err := m.doRequest(ctx, http.MethodPut, path+"/keys/"+url.PathEscape(k.Selector)+"/activate", nil, &activation)
 		if err == nil && !activation.Active {
-			err = fmt.Errorf("%w: its record is not valid", errRejected)
+			err = fmt.Errorf("%w: its record is not valid", errVendorRejected)
 		}
-		if errors.Is(err, errRejected) || errors.Is(err, errDomainNotFound) {
+		if errors.Is(err, errVendorRejected) || errors.Is(err, errDomainNotFound) {
 			remote.reason = fmt.Sprintf("Mailgun does not sign with the key %s yet: %v", k.Selector, err)
 			return remote, nil
 		}
@@ -182,11 +182,11 @@ func (m *mailgun) getDomain(ctx context.Context, domain string, k api.SigningKey
 	return remote, nil
 }
 
-func (m *mailgun) createDomain(ctx context.Context, domain string, k api.SigningKey) error {
+func (m *mailgunClient) createDomain(ctx context.Context, domain string, k api.SigningKey) error {
 	err := m.doRequest(ctx, http.MethodPost, "/v4/domains", map[string]string{
 		"name": domain, "dkim_selector": mailgunMarkerSelector, "force_dkim_authority": "true", "use_automatic_sender_security": "false",
 	}, nil)
-	if errors.Is(err, errRejected) && m.doRequest(ctx, http.MethodGet, mailgunPath(domain), nil, nil) == nil {
+	if errors.Is(err, errVendorRejected) && m.doRequest(ctx, http.MethodGet, mailgunDomainPath(domain), nil, nil) == nil {
 		return errDomainExists
 	}
 	if err != nil {
@@ -195,7 +195,7 @@ func (m *mailgun) createDomain(ctx context.Context, domain string, k api.Signing
 	return m.installKey(ctx, domain, k)
 }
 
-func (m *mailgun) installKey(ctx context.Context, domain string, k api.SigningKey) error {
+func (m *mailgunClient) installKey(ctx context.Context, domain string, k api.SigningKey) error {
 	text, err := mailgunPEM(k)
 	if err != nil {
 		return err
@@ -232,36 +232,36 @@ func (m *mailgun) installKey(ctx context.Context, domain string, k api.SigningKe
 	return nil
 }
 
-func (m *mailgun) setBounceHost(context.Context, string, string) error {
-	return fmt.Errorf("%w: the connector cannot set a bounce host at Mailgun", errRejected)
+func (m *mailgunClient) setBounceHost(context.Context, string, string) error {
+	return fmt.Errorf("%w: the connector cannot set a bounce host at Mailgun", errVendorRejected)
 }
 
-func (m *mailgun) listKeys(ctx context.Context, domain string) ([]mailgunKey, error) {
+func (m *mailgunClient) listKeys(ctx context.Context, domain string) ([]mailgunKey, error) {
 	var list struct {
 		Items []mailgunKey `json:"items"`
 	}
-	err := m.doRequest(ctx, http.MethodGet, mailgunPath(domain)+"/keys", nil, &list)
+	err := m.doRequest(ctx, http.MethodGet, mailgunDomainPath(domain)+"/keys", nil, &list)
 	return list.Items, err
 }
 
-func mailgunPath(domain string) string { return "/v4/domains/" + url.PathEscape(domain) }
+func mailgunDomainPath(domain string) string { return "/v4/domains/" + url.PathEscape(domain) }
 
 // mailgunPEM encodes a private key in PKCS #1, which Mailgun requires.
 func mailgunPEM(k api.SigningKey) (string, error) {
 	block, _ := pem.Decode([]byte(k.Key))
 	if block == nil {
-		return "", fmt.Errorf("%w: authd's key %s is not PEM", errRejected, k.Selector)
+		return "", fmt.Errorf("%w: authd's key %s is not PEM", errVendorRejected, k.Selector)
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	rsaKey, ok := key.(*rsa.PrivateKey)
 	if err != nil || !ok {
-		return "", fmt.Errorf("%w: Mailgun takes RSA keys, and %s is not one", errRejected, k.Selector)
+		return "", fmt.Errorf("%w: Mailgun takes RSA keys, and %s is not one", errVendorRejected, k.Selector)
 	}
 	return string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(rsaKey)})), nil
 }
 
 // doRequest sends one request, and decodes the reply into out unless out is nil.
-func (m *mailgun) doRequest(ctx context.Context, method, path string, form map[string]string, out any) error {
+func (m *mailgunClient) doRequest(ctx context.Context, method, path string, form map[string]string, out any) error {
 	var body bytes.Buffer // writes to it cannot fail
 	w := multipart.NewWriter(&body)
 	for name, value := range form {

@@ -30,18 +30,18 @@ type mailgunFake struct {
 	mu                       sync.Mutex
 	domains                  map[string]*mailgunFakeDomain // by API host and domain name
 	calls                    []string
-	quota                    int // maximum number of domains
-	status                   int // if nonzero, the status of every reply
-	lossMode                 lossMode
-	rejectOneIn              int  // if nonzero, one in this many keys is rejected
+	maxDomains               int // maximum number of domains
+	forcedHTTPStatus         int // if nonzero, the status of every reply
+	connectionLossMode       lossMode
+	rejectOneKeyIn           int  // if nonzero, one in this many keys is rejected
 	ignoresInvalidActivation bool // activating a key without a record succeeds but has no effect
 	beforeCall               func()
-	connectorKey             string // the API key that the connector sends
+	connectorAPIKey          string // the API key that the connector sends
 }
 
 // rejectsKey reports whether the fake always rejects this key.
 func (f *mailgunFake) rejectsKey(domain, selector string) bool {
-	return f.rejectOneIn > 0 && crc32.ChecksumIEEE([]byte(domain+selector))%uint32(f.rejectOneIn) == 0
+	return f.rejectOneKeyIn > 0 && crc32.ChecksumIEEE([]byte(domain+selector))%uint32(f.rejectOneKeyIn) == 0
 }
 
 type mailgunFakeDomain struct {
@@ -51,15 +51,15 @@ type mailgunFakeDomain struct {
 }
 
 type mailgunFakeKey struct {
-	selector      string
-	key           *rsa.PrivateKey
-	active, valid bool
+	selector            string
+	key                 *rsa.PrivateKey
+	active, recordValid bool
 }
 
-const mailgunEU = "api.eu.mailgun.net"
+const mailgunEUHost = "api.eu.mailgun.net"
 
 func newMailgunFake(t *testing.T, dns *fakeDNS) *mailgunFake {
-	return &mailgunFake{T: t, dns: dns, domains: map[string]*mailgunFakeDomain{}, quota: 1000, connectorKey: "key-1"}
+	return &mailgunFake{T: t, dns: dns, domains: map[string]*mailgunFakeDomain{}, maxDomains: 1000, connectorAPIKey: "key-1"}
 }
 
 // withLock runs fn with the fake locked, so that fn may read or modify it.
@@ -69,11 +69,11 @@ func (f *mailgunFake) withLock(fn func()) {
 	fn()
 }
 
-// readKey replaces the connector's API key file.
-func (f *mailgunFake) readKey() (string, error) {
+// readConnectorAPIKey replaces the connector's API key file.
+func (f *mailgunFake) readConnectorAPIKey() (string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.connectorKey, nil
+	return f.connectorAPIKey, nil
 }
 
 func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -85,22 +85,22 @@ func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	if f.beforeCall != nil && (r.URL.Path != "/v4/domains" || r.Method == http.MethodPost) {
 		f.beforeCall()
 	}
-	if f.lossMode == loseAllCalls {
+	if f.connectionLossMode == loseAllCalls {
 		return nil, errDown
 	}
 	w := httptest.NewRecorder()
 	w.Header().Set("Content-Type", "application/json")
 	user, key, _ := r.BasicAuth()
 	switch {
-	case f.status != 0:
-		http.Error(w, "no JSON", f.status)
+	case f.forcedHTTPStatus != 0:
+		http.Error(w, "no JSON", f.forcedHTTPStatus)
 	case user != "api" || key != "key-1":
 		f.writeError(w, http.StatusUnauthorized, "Forbidden")
 	default:
 		f.handle(w, r)
 	}
-	if f.lossMode == loseNextReply {
-		f.lossMode = loseAllCalls
+	if f.connectionLossMode == loseNextReply {
+		f.connectionLossMode = loseAllCalls
 		return nil, errDown
 	}
 	return w.Result(), nil
@@ -168,11 +168,11 @@ func (f *mailgunFake) handle(w http.ResponseWriter, r *http.Request) {
 			f.writeError(w, http.StatusNotFound, "key not found")
 			return
 		}
-		if action == "activate" && !d.keys[i].valid && !f.ignoresInvalidActivation {
+		if action == "activate" && !d.keys[i].recordValid && !f.ignoresInvalidActivation {
 			f.writeError(w, http.StatusBadRequest, "DNS records must be valid")
 			return
 		}
-		d.keys[i].active = action == "activate" && d.keys[i].valid
+		d.keys[i].active = action == "activate" && d.keys[i].recordValid
 		_ = json.NewEncoder(w).Encode(map[string]any{"authority": name, "selector": selector, "active": d.keys[i].active})
 	default:
 		f.Errorf("unknown Mailgun call %s %s", r.Method, r.URL)
@@ -215,7 +215,7 @@ func (f *mailgunFake) create(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	if len(f.domains) >= f.quota {
+	if len(f.domains) >= f.maxDomains {
 		f.writeError(w, http.StatusForbidden, "domain limit reached")
 		return
 	}
@@ -231,7 +231,7 @@ func (f *mailgunFake) create(w http.ResponseWriter, r *http.Request) {
 // numSigningKeys returns the number of keys that are both active and valid.
 func (d *mailgunFakeDomain) numSigningKeys() (n int) {
 	for _, k := range d.keys {
-		if k.active && k.valid {
+		if k.active && k.recordValid {
 			n++
 		}
 	}
@@ -269,8 +269,8 @@ const mailgunSPF = "v=spf1 include:mailgun.org ~all"
 func (f *mailgunFake) verify(d *mailgunFakeDomain) {
 	d.active = false
 	for _, k := range d.keys {
-		k.valid = f.isRecordPublished(d, k)
-		d.active = d.active || k.active && k.valid
+		k.recordValid = f.isRecordPublished(d, k)
+		d.active = d.active || k.active && k.recordValid
 	}
 	texts, err := f.dns.lookupTXT(d.name)
 	d.active = d.active && err == nil && texts[0] == mailgunSPF
@@ -291,7 +291,7 @@ func (f *mailgunFake) listKeys(w http.ResponseWriter, d *mailgunFakeDomain) {
 	items := []any{}
 	for _, k := range d.keys {
 		valid := "unknown"
-		if k.valid {
+		if k.recordValid {
 			valid = "valid"
 		}
 		items = append(items, map[string]any{"signing_domain": d.name, "selector": k.selector, "dns_record": map[string]any{
@@ -301,19 +301,19 @@ func (f *mailgunFake) listKeys(w http.ResponseWriter, d *mailgunFakeDomain) {
 	_ = json.NewEncoder(w).Encode(map[string]any{"items": items})
 }
 
-// send signs a message from domain with each usable key, and checks that it verifies. It returns
-// the selectors separated by spaces, or "" if the message is unsigned.
-func (f *mailgunFake) send(domain string) string {
+// signAndVerifyMail signs a message from domain with each usable key, and checks that it verifies.
+// It returns the selectors separated by spaces, or "" if the message is unsigned.
+func (f *mailgunFake) signAndVerifyMail(domain string) string {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var selectors []string
-	d := f.domains[mailgunEU+" "+domain]
+	d := f.domains[mailgunEUHost+" "+domain]
 	if d == nil {
 		return ""
 	}
 	for _, k := range d.keys {
-		if !k.active || !k.valid {
+		if !k.active || !k.recordValid {
 			continue
 		}
 		var signed strings.Builder

@@ -25,8 +25,8 @@ func newMailgunEnv(t *testing.T) (*testEnv, *mailgunFake) {
 // switchToMailgun makes connectors that start from now on use a new fake Mailgun account.
 func (env *testEnv) switchToMailgun() *mailgunFake {
 	f := newMailgunFake(env.T, env.dns)
-	env.vendor = &mailgun{"https://" + mailgunEU, f.readKey, &http.Client{Transport: f}}
-	env.send, env.bouncePrefix = f.send, ""
+	env.vendor = &mailgunClient{"https://" + mailgunEUHost, f.readConnectorAPIKey, &http.Client{Transport: f}}
+	env.send, env.bouncePrefix = f.signAndVerifyMail, ""
 	env.dns.set(env.dns.txt, testDomain, mailgunSPF)
 	return f
 }
@@ -49,18 +49,18 @@ func TestNewDomainBecomesReadyAtMailgun(t *testing.T) {
 		advanceTime(time.Minute)
 		env.checkSigned(testDomain, "")
 		env.checkKeysInUse("one", testDomain, "k1")
-		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "with the key k1 yet") {
+		if d := env.firstConnectorDomainState(testDomain); d.isReady() || !strings.Contains(d.Reason, "with the key k1 yet") {
 			t.Errorf("record without the key's CNAME = %+v, want it to wait for k1", d)
 		}
 		env.dns.set(env.dns.cname, "k1._domainkey."+testDomain, "k1."+testDomain+".p-dns.test")
 		advanceTime(5 * time.Minute)
 		env.checkSigned(testDomain, "k1")
-		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "unverified") || !strings.Contains(d.Reason, mailgunSPF) {
+		if d := env.firstConnectorDomainState(testDomain); d.isReady() || !strings.Contains(d.Reason, "unverified") || !strings.Contains(d.Reason, mailgunSPF) {
 			t.Errorf("record without Mailgun's SPF record = %+v, want it not ready with a reason that names the record", d)
 		}
 		env.dns.set(env.dns.txt, testDomain, mailgunSPF)
 		advanceTime(time.Hour)
-		if d := env.record(testDomain); !d.isReady() || d.Reason != "" {
+		if d := env.firstConnectorDomainState(testDomain); !d.isReady() || d.Reason != "" {
 			t.Errorf("record with all DNS records = %+v, want ready with no reason", d)
 		}
 	})
@@ -76,7 +76,7 @@ func TestMailgunRotationNeverInterruptsSigning(t *testing.T) {
 		advanceTime(time.Hour)
 		f.withLock(func() {
 			f.beforeCall = func() {
-				if f.domains[mailgunEU+" "+testDomain].numSigningKeys() == 0 {
+				if f.domains[mailgunEUHost+" "+testDomain].numSigningKeys() == 0 {
 					t.Error("the domain has no active, valid key, want one at all times")
 				}
 			}
@@ -87,7 +87,7 @@ func TestMailgunRotationNeverInterruptsSigning(t *testing.T) {
 			advanceTime(time.Minute)
 			env.checkSigned(testDomain, selector)
 			env.checkKeysInUse("one", testDomain, selector)
-			if d := env.record(testDomain); !d.isReady() {
+			if d := env.firstConnectorDomainState(testDomain); !d.isReady() {
 				t.Errorf("record one minute after rotation %d = %+v, want ready", i, d)
 			}
 		}
@@ -124,7 +124,7 @@ func TestMailgunRotatesWithTwoActiveKeys(t *testing.T) {
 		}
 		stop()
 		f.withLock(func() {
-			for _, k := range f.domains[mailgunEU+" "+testDomain].keys {
+			for _, k := range f.domains[mailgunEUHost+" "+testDomain].keys {
 				k.active = true
 			}
 		})
@@ -148,17 +148,17 @@ func TestMailgunKeepsOldKeyUntilRecordAppears(t *testing.T) {
 				env.rotateKey(testDomain, "k1", false, false)
 				advanceTime(time.Hour)
 				env.rotateKey(testDomain, "k2", stolen, true) // Mailgun does not find its record
-				advanceTime(verificationTimeout + 2*maxCheckInterval)
+				advanceTime(keyVerificationTimeout + 2*maxNotReadyCheckInterval)
 				env.checkSigned(testDomain, "k1")
 				if stolen {
 					env.checkKeysInUse("one", testDomain, "k1", "k2")
 				}
 				env.dns.set(env.dns.cname, "k2._domainkey."+testDomain, "k2."+testDomain+".p-dns.test")
-				advanceTime(failedKeyCooldown + maxReadyInterval)
+				advanceTime(failedKeyCooldown + maxReadyRecheckInterval)
 				env.checkSigned(testDomain, "k2")
 				env.checkKeysInUse("one", testDomain, "k2")
 				f.withLock(func() { f.calls = nil })
-				advanceTime(3 * maxReadyInterval)
+				advanceTime(3 * maxReadyRecheckInterval)
 				env.checkSigned(testDomain, "k2")
 				f.checkNoCall("POST")
 				f.checkNoCall("PUT")
@@ -168,7 +168,7 @@ func TestMailgunKeepsOldKeyUntilRecordAppears(t *testing.T) {
 }
 
 func TestForeignMailgunDomainIsNotModified(t *testing.T) {
-	for _, region := range []string{mailgunEU, "api.mailgun.net"} {
+	for _, region := range []string{mailgunEUHost, "api.mailgun.net"} {
 		t.Run(region, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				env, f := newMailgunEnv(t)
@@ -177,10 +177,10 @@ func TestForeignMailgunDomainIsNotModified(t *testing.T) {
 				env.rotateKey(testDomain, "k1", false, false)
 				advanceTime(24 * time.Hour)
 				want := "somebody else"
-				if region != mailgunEU {
+				if region != mailgunEUHost {
 					want = "already taken"
 				}
-				if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, want) {
+				if d := env.firstConnectorDomainState(testDomain); d.isReady() || !strings.Contains(d.Reason, want) {
 					t.Errorf("record = %+v, want it not ready with a reason containing %q", d, want)
 				}
 				for _, method := range []string{"POST", "PUT", "DELETE"} {
@@ -195,7 +195,7 @@ func TestForeignMailgunDomainIsNotModified(t *testing.T) {
 func TestConnectorKilledAtAnyRequestToMailgun(t *testing.T) {
 	testCrashAtEachCall(t, 44, func(t *testing.T) (*testEnv, func(func()), *func(), *lossMode) {
 		env, f := newMailgunEnv(t)
-		return env, f.withLock, &f.beforeCall, &f.lossMode
+		return env, f.withLock, &f.beforeCall, &f.connectionLossMode
 	})
 }
 
@@ -213,7 +213,7 @@ func TestTwoConnectorsConvergeAtMailgun(t *testing.T) {
 			env.checkKeysInUse("two", testDomain, selector)
 		}
 		f.withLock(func() { f.calls = nil })
-		advanceTime(2 * maxReadyInterval)
+		advanceTime(2 * maxReadyRecheckInterval)
 		for _, method := range []string{"POST", "PUT", "DELETE"} {
 			f.checkNoCall(method)
 		}
@@ -232,7 +232,7 @@ func TestDomainIsReadyAtTwoVendors(t *testing.T) {
 		for i := range 3 {
 			advanceTime(time.Hour)
 			want := fmt.Sprint("k", i+1)
-			if atSES, atMailgun := env.ses.send(testDomain), f.send(testDomain); atSES != want || atMailgun != want {
+			if atSES, atMailgun := env.ses.signAndVerifyMail(testDomain), f.signAndVerifyMail(testDomain); atSES != want || atMailgun != want {
 				t.Errorf("selector at SES = %q and at Mailgun = %q, want %s", atSES, atMailgun, want)
 			}
 			env.checkKeysInUse("ses", testDomain, want)
@@ -245,25 +245,25 @@ func TestDomainIsReadyAtTwoVendors(t *testing.T) {
 func TestMailgunOutageAndDomainLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, f := newMailgunEnv(t)
-		f.quota = 1
+		f.maxDomains = 1
 		defer env.startConnector("one", newStateDir(t, "mailgun"))()
 		env.rotateKey(testDomain, "k1", false, false)
 		for _, status := range []int{http.StatusBadGateway, http.StatusTooManyRequests, http.StatusUnauthorized} {
-			f.withLock(func() { f.status = status })
+			f.withLock(func() { f.forcedHTTPStatus = status })
 			advanceTime(time.Hour)
 			env.checkSigned(testDomain, "")
 		}
-		f.withLock(func() { f.status = 0 })
+		f.withLock(func() { f.forcedHTTPStatus = 0 })
 		advanceTime(10 * time.Minute)
 		env.checkSigned(testDomain, "k1")
 		env.rotateKey("second.example", "k1", false, false)
 		advanceTime(time.Hour)
-		if d := env.record("second.example"); d.isReady() || !strings.Contains(d.Reason, "limit reached") {
+		if d := env.firstConnectorDomainState("second.example"); d.isReady() || !strings.Contains(d.Reason, "limit reached") {
 			t.Errorf("record of a domain beyond the account's limit = %+v, want it not ready because of the limit", d)
 		}
 		env.checkKeysInUse("one", "second.example")
-		f.withLock(func() { f.quota = 2 })
-		advanceTime(2 * rejectedRetryInterval)
+		f.withLock(func() { f.maxDomains = 2 })
+		advanceTime(2 * rejectedCallRetryInterval)
 		env.checkSigned("second.example", "k1")
 	})
 }
@@ -274,18 +274,18 @@ func TestMailgunAccountConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	for region, base := range map[string]string{"us": "https://api.mailgun.net", "eu": "https://api.eu.mailgun.net"} {
-		v, err := openMailgun(&accountConfig{Region: region, AccountKeyFile: key})
+		v, err := openMailgun(&accountConfig{Region: region, VendorCredentialsFile: key})
 		if err != nil {
 			t.Fatal(err)
 		}
-		m := v.(*mailgun)
+		m := v.(*mailgunClient)
 		if key, err := m.apiKey(); m.baseURL != base || key != "key-1" || err != nil {
 			t.Errorf("region %s: base URL %s, API key %q, error %v; want %s, key-1, nil", region, m.baseURL, key, err, base)
 		}
 	}
 	for want, cfg := range map[string]accountConfig{
-		"us or eu":         {Region: "eu-central-1", AccountKeyFile: key},
-		"bounce_host":      {Region: "eu", AccountKeyFile: key, BounceHost: true},
+		"us or eu":         {Region: "eu-central-1", VendorCredentialsFile: key},
+		"bounce_host":      {Region: "eu", VendorCredentialsFile: key, SetBounceHost: true},
 		"account_key_file": {Region: "eu"},
 	} {
 		if _, err := openMailgun(&cfg); err == nil || !strings.Contains(err.Error(), want) {
@@ -308,12 +308,12 @@ func TestCheckQueriesMailgunWithoutCreatingState(t *testing.T) {
 	if err := os.WriteFile(key, []byte("key-1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cfg := &accountConfig{Name: "one", Vendor: "mailgun", Region: "eu", Dir: filepath.Join(dir, "connector", "mailgun"), AccountKeyFile: key, Endpoint: server.URL + "/"}
+	cfg := &accountConfig{Name: "one", Vendor: "mailgun", Region: "eu", StateDir: filepath.Join(dir, "connector", "mailgun"), VendorCredentialsFile: key, Endpoint: server.URL + "/"}
 	var out strings.Builder
 	if err := errors.Join(append(cfg.probeVendor(t.Context(), &out), cfg.printDomainStatus(&out, nil))...); err != nil || !strings.Contains(out.String(), "0 of 0 domains") {
 		t.Errorf("check = %v with output %q, want nil and 0 of 0 domains", err, out.String())
 	}
-	if _, err := os.Stat(filepath.Dir(cfg.Dir)); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(filepath.Dir(cfg.StateDir)); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("Stat(state directory) after the check = %v, want ErrNotExist", err)
 	}
 	status = http.StatusUnauthorized

@@ -14,7 +14,7 @@ import (
 	"authd/internal/keyclient"
 )
 
-const description = `authd-connector registers your customers' domains at Amazon SES, Mailgun and Postmark.
+const helpDescription = `authd-connector registers your customers' domains at Amazon SES, Mailgun and Postmark.
 It installs authd's DKIM keys at SES and Mailgun, and has authd publish Postmark's own keys.
 
 docs/vendors.md explains the setup, and deploy/connector.toml every configuration key.
@@ -36,7 +36,7 @@ type commandLine struct {
 func NewCommandParser() *kong.Kong { return newParser(new(commandLine)) }
 
 func newParser(flags *commandLine, options ...kong.Option) *kong.Kong {
-	options = append(options, kong.Name("authd-connector"), kong.Description(description), kong.ConfigureHelp(kong.HelpOptions{Compact: true}))
+	options = append(options, kong.Name("authd-connector"), kong.Description(helpDescription), kong.ConfigureHelp(kong.HelpOptions{Compact: true}))
 	return kong.Must(flags, options...)
 }
 
@@ -61,7 +61,7 @@ func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	case "version":
 		_, err = fmt.Fprintln(stdout, "authd-connector", buildinfo.String())
 	case "check":
-		err = checkConfig(ctx, flags.Config, logger, stdout, stderr)
+		err = checkAllAccounts(ctx, flags.Config, logger, stdout, stderr)
 	default:
 		err = run(ctx, flags.Config, logger)
 	}

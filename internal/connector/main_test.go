@@ -140,7 +140,7 @@ func TestExampleConfigs(t *testing.T) {
 	}
 }
 
-func TestVendorsMatchMailvendor(t *testing.T) {
+func TestVendorListMatchesMailvendorPackage(t *testing.T) {
 	if got, want := slices.Sorted(maps.Keys(vendorSpecs)), mailvendor.Names(); !slices.Equal(got, want) {
 		t.Errorf("connectors exist for %q, want %q", got, want)
 	}

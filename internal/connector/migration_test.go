@@ -12,22 +12,23 @@ import (
 	"time"
 )
 
-// A migration simulates a platform whose customers move from SES to Mailgun while they send mail.
-// It sends through a vendor only if all of that vendor's connectors report the domain as ready.
-type migration struct {
+// A vendorMigrationSim simulates a platform whose customers move from SES to Mailgun while they
+// send mail. It sends through a vendor only if all of that vendor's connectors report the domain as
+// ready.
+type vendorMigrationSim struct {
 	*testEnv
-	mailgun       *mailgunFake
-	domains       []string
-	mailgunTenths int // how many in ten domains prefer Mailgun
-	counts        map[string]int
-	held          map[string]bool // domains that at some point were ready at neither vendor
+	mailgun                 *mailgunFake
+	domains                 []string
+	tenthsPreferringMailgun int // how many in ten domains prefer Mailgun
+	counts                  map[string]int
+	domainsWithHeldMail     map[string]bool // domains that at some point were ready at neither vendor
 }
 
 // newMigration returns a migration in which all domains are ready at SES. Half of the customers use
 // CNAME mode and already have the SPF record that Mailgun requires. The others delegated a
 // subdomain, which has its pool's SPF record.
-func newMigration(t *testing.T) *migration {
-	m := &migration{testEnv: newTestEnv(t), counts: map[string]int{}, held: map[string]bool{}}
+func newMigration(t *testing.T) *vendorMigrationSim {
+	m := &vendorMigrationSim{testEnv: newTestEnv(t), counts: map[string]int{}, domainsWithHeldMail: map[string]bool{}}
 	m.bouncePrefix = ""
 	customers := 40
 	if os.Getenv("AUTHD_VENDOR_DOMAINS") != "" {
@@ -45,14 +46,14 @@ func newMigration(t *testing.T) *migration {
 	}
 	advanceTime(time.Duration(3*customers)*time.Second + 10*time.Minute)
 	m.mailgun = m.switchToMailgun()
-	m.mailgun.quota = customers
+	m.mailgun.maxDomains = customers
 	return m
 }
 
 // isReadyAt reports whether all connectors of a vendor have reported that the domain can send.
-func (m *migration) isReadyAt(vendor, domain string) bool {
+func (m *vendorMigrationSim) isReadyAt(vendor, domain string) bool {
 	m.mu.Lock()
-	connectors := slices.Collect(maps.Keys(m.reports))
+	connectors := slices.Collect(maps.Keys(m.latestReportsByConnector))
 	m.mu.Unlock()
 	connectors = slices.DeleteFunc(connectors, func(connector string) bool { return !strings.HasPrefix(connector, vendor) })
 	return len(connectors) > 0 && !slices.ContainsFunc(connectors, func(connector string) bool { return !m.canSendVia(connector, domain, false) })
@@ -60,14 +61,14 @@ func (m *migration) isReadyAt(vendor, domain string) bool {
 
 // revokeUnusedKeys removes the record of each old key that no connector reports as in use, as authd
 // does.
-func (m *migration) revokeUnusedKeys() {
+func (m *vendorMigrationSim) revokeUnusedKeys() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, domain := range m.domains {
-		keys := m.keys[domain]
+		keys := m.keysByDomain[domain]
 		for _, old := range keys[:len(keys)-1] {
 			used := false
-			for _, reports := range m.reports {
+			for _, reports := range m.latestReportsByConnector {
 				used = used || slices.Contains(reports[domain].Selectors, old)
 			}
 			if !used {
@@ -81,7 +82,7 @@ func (m *migration) revokeUnusedKeys() {
 
 // sendMail makes each domain send a message every intervalMinutes for the given duration. The fakes
 // fail the test if a signature does not verify.
-func (m *migration) sendMail(duration time.Duration, intervalMinutes int) {
+func (m *vendorMigrationSim) sendMail(duration time.Duration, intervalMinutes int) {
 	m.Helper()
 	synctest.Wait() // until the connectors have processed the preceding rotation
 	for minute := range int(duration / time.Minute) {
@@ -92,13 +93,13 @@ func (m *migration) sendMail(duration time.Duration, intervalMinutes int) {
 			domain := m.domains[i]
 			signed, via := "", ""
 			switch atSES := !m.ses.down && m.isReadyAt("ses", domain); {
-			case m.isReadyAt("mailgun", domain) && (i%10 < m.mailgunTenths || !atSES):
-				signed, via = m.mailgun.send(domain), "mailgun"
+			case m.isReadyAt("mailgun", domain) && (i%10 < m.tenthsPreferringMailgun || !atSES):
+				signed, via = m.mailgun.signAndVerifyMail(domain), "mailgun"
 			case atSES:
-				signed, via = m.ses.send(domain), "ses"
+				signed, via = m.ses.signAndVerifyMail(domain), "ses"
 			default:
 				m.counts["held"]++
-				m.held[domain] = true
+				m.domainsWithHeldMail[domain] = true
 				continue
 			}
 			m.counts[via]++
@@ -112,18 +113,18 @@ func (m *migration) sendMail(duration time.Duration, intervalMinutes int) {
 
 // runStages moves the customers in stages that include a planned rotation, an emergency rotation,
 // and a day on which SES is down.
-func (m *migration) runStages(rejectsSomeKeys bool) {
+func (m *vendorMigrationSim) runStages(rejectsSomeKeys bool) {
 	m.Helper()
 	m.sendMail(3*time.Hour, 30)
-	m.mailgunTenths = 2
+	m.tenthsPreferringMailgun = 2
 	m.sendMail(time.Hour, 30)
 	for _, domain := range m.domains {
 		m.rotateKey(domain, "k2", false, false)
 	}
 	m.sendMail(time.Hour, 2)
-	m.mailgunTenths = 10
+	m.tenthsPreferringMailgun = 10
 	m.sendMail(time.Hour, 30)
-	for domain := range m.held {
+	for domain := range m.domainsWithHeldMail {
 		if !m.mailgun.rejectsKey(domain, "k1") {
 			// If Mailgun rejects k1, the domain depends on SES alone until its next key.
 			m.Errorf("mail of %s was held, want one vendor to be ready at all times; counts: %v", domain, m.counts)
@@ -145,13 +146,13 @@ func (m *migration) runStages(rejectsSomeKeys bool) {
 
 // simulateElections repeatedly makes authd unavailable for 15 seconds, which is how long a leader
 // election may take.
-func (m *migration) simulateElections() {
+func (m *vendorMigrationSim) simulateElections() {
 	ctx, cancel := context.WithCancel(m.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for down := false; ctx.Err() == nil; down = !down {
 			m.mu.Lock()
-			m.down = down
+			m.authdDown = down
 			m.mu.Unlock()
 			pause := 7 * time.Minute
 			if down {
@@ -173,25 +174,25 @@ func TestMigrationFromSESToMailgun(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping a 30-second test in short mode; make test-all runs it")
 	}
-	for name, injectFault := range map[string]func(m *migration, stop func()){
-		"plain":          func(*migration, func()) {},
-		"leaders killed": func(m *migration, _ func()) { m.simulateElections() },
-		"connector killed": func(m *migration, stop func()) {
+	for name, injectFault := range map[string]func(m *vendorMigrationSim, stop func()){
+		"plain":          func(*vendorMigrationSim, func()) {},
+		"leaders killed": func(m *vendorMigrationSim, _ func()) { m.simulateElections() },
+		"connector killed": func(m *vendorMigrationSim, stop func()) {
 			m.sendMail(5*time.Minute, 5)
 			stop()
 			m.Cleanup(m.startConnector("mailgun", newStateDir(m, "mailgun"))) // with an empty state directory
 		},
-		"two connectors": func(m *migration, _ func()) {
+		"two connectors": func(m *vendorMigrationSim, _ func()) {
 			m.Cleanup(m.startConnector("mailgun-2", newStateDir(m, "mailgun-2")))
 		},
-		"vendor down": func(m *migration, _ func()) {
+		"vendor down": func(m *vendorMigrationSim, _ func()) {
 			m.sendMail(time.Minute, 5)
-			m.mailgun.withLock(func() { m.mailgun.status = 502 })
+			m.mailgun.withLock(func() { m.mailgun.forcedHTTPStatus = 502 })
 			m.sendMail(time.Hour, 30)
-			m.mailgun.withLock(func() { m.mailgun.status = 0 })
+			m.mailgun.withLock(func() { m.mailgun.forcedHTTPStatus = 0 })
 		},
-		"a tenth of keys rejected": func(m *migration, _ func()) {
-			m.mailgun.withLock(func() { m.mailgun.rejectOneIn = 10 })
+		"a tenth of keys rejected": func(m *vendorMigrationSim, _ func()) {
+			m.mailgun.withLock(func() { m.mailgun.rejectOneKeyIn = 10 })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

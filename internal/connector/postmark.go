@@ -15,47 +15,47 @@ import (
 	"authd/api"
 )
 
-// postmark is a client for one Postmark account. Postmark generates a key for each domain, and
-// signs once it has found the key's record. If a user rotates the key at Postmark, the old one
+// postmarkClient is a client for one Postmark account. Postmark generates a key for each domain,
+// and signs once it has found the key's record. If a user rotates the key at Postmark, the old one
 // signs until Postmark has found the record of the new one.
 //
 // The connector adds domains but changes nothing else there, so it can also serve a domain that a
 // user added earlier.
-type postmark struct {
-	baseURL string
-	token   func() (string, error) // called for each request, so a new token needs no restart
-	client  *http.Client
-	ids     map[string]int64 // Postmark's IDs by domain name; nil until the list is read
+type postmarkClient struct {
+	baseURL    string
+	token      func() (string, error) // called for each request, so a new token needs no restart
+	client     *http.Client
+	idByDomain map[string]int64 // Postmark's IDs by domain name; nil until the list is read
 }
 
-var postmarkSpec = vendorSpec{open: openPostmark, callInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
+var postmarkSpec = vendorSpec{open: openPostmark, minCallInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
 
 func openPostmark(cfg *accountConfig) (vendor, error) {
-	for key, set := range map[string]bool{"region": cfg.Region != "", "bounce_host": cfg.BounceHost, "adopt": len(cfg.Adopt) > 0} {
+	for key, set := range map[string]bool{"region": cfg.Region != "", "bounce_host": cfg.SetBounceHost, "adopt": len(cfg.AdoptDomains) > 0} {
 		if set {
 			return nil, fmt.Errorf("%s: Postmark does not support this setting: leave it out", key)
 		}
 	}
-	p := &postmark{baseURL: "https://api.postmarkapp.com", token: func() (string, error) { return readAccountKey(cfg.AccountKeyFile) }, client: &http.Client{}}
+	p := &postmarkClient{baseURL: "https://api.postmarkapp.com", token: func() (string, error) { return readVendorCredentials(cfg.VendorCredentialsFile) }, client: &http.Client{}}
 	if cfg.Endpoint != "" {
 		p.baseURL = strings.TrimRight(cfg.Endpoint, "/")
 	}
 	if _, err := p.token(); err != nil {
-		return nil, keyFileError(err)
+		return nil, credentialsFileError(err)
 	}
 	return p, nil
 }
 
 // checkAccount tests the token. Postmark has no call that reports an account's status.
-func (p *postmark) checkAccount(ctx context.Context) error {
+func (p *postmarkClient) checkAccount(ctx context.Context) error {
 	err := p.doRequest(ctx, http.MethodGet, "/domains?count=1&offset=0", nil, nil)
-	if errors.Is(err, errRejected) {
-		return &accountError{api.AccountSuspended, strings.TrimPrefix(err.Error(), errRejected.Error()+": ")}
+	if errors.Is(err, errVendorRejected) {
+		return &accountError{api.AccountSuspended, strings.TrimPrefix(err.Error(), errVendorRejected.Error()+": ")}
 	}
 	return err
 }
 
-func (p *postmark) listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error) {
+func (p *postmarkClient) listDomains(ctx context.Context, cursor string) (page []vendorListEntry, next string, err error) {
 	const pageSize = 500 // Postmark's maximum
 	var reply struct {
 		Domains []struct {
@@ -68,13 +68,13 @@ func (p *postmark) listDomains(ctx context.Context, cursor string) (page []liste
 	if err := p.doRequest(ctx, http.MethodGet, fmt.Sprintf("/domains?count=%d&offset=%d", pageSize, skip), nil, &reply); err != nil {
 		return nil, "", err
 	}
-	if p.ids == nil {
-		p.ids = map[string]int64{}
+	if p.idByDomain == nil {
+		p.idByDomain = map[string]int64{}
 	}
 	for _, d := range reply.Domains {
 		name := strings.ToLower(d.Name)
-		p.ids[name] = d.ID
-		page = append(page, listedDomain{name, d.DKIMVerified})
+		p.idByDomain[name] = d.ID
+		page = append(page, vendorListEntry{name, d.DKIMVerified})
 	}
 	if len(page) == pageSize {
 		next = strconv.Itoa(skip + pageSize)
@@ -84,17 +84,17 @@ func (p *postmark) listDomains(ctx context.Context, cursor string) (page []liste
 
 // domainPath returns the API path of a domain. The API identifies domains only by ID, so domainPath
 // lists all domains if their IDs are not cached.
-func (p *postmark) domainPath(ctx context.Context, domain string) (string, error) {
-	if p.ids == nil {
+func (p *postmarkClient) domainPath(ctx context.Context, domain string) (string, error) {
+	if p.idByDomain == nil {
 		for cursor, first := "", true; first || cursor != ""; first = false {
 			var err error
 			if _, cursor, err = p.listDomains(ctx, cursor); err != nil {
-				p.ids = nil
+				p.idByDomain = nil
 				return "", err
 			}
 		}
 	}
-	id, ok := p.ids[domain]
+	id, ok := p.idByDomain[domain]
 	if !ok {
 		return "", errDomainNotFound
 	}
@@ -114,15 +114,15 @@ type postmarkDomain struct {
 	ReturnPathDomainVerified              bool
 }
 
-func (p *postmark) requiredRecords(ctx context.Context, domain string) (out recordStatus, err error) {
+func (p *postmarkClient) requiredRecords(ctx context.Context, domain string) (out vendorRecordsStatus, err error) {
 	path, err := p.domainPath(ctx, domain)
 	if err != nil {
 		return out, err
 	}
 	var d postmarkDomain
-	if err := p.doRequest(ctx, http.MethodGet, path, nil, &d); errors.Is(err, errDomainNotFound) || errors.Is(err, errRejected) {
+	if err := p.doRequest(ctx, http.MethodGet, path, nil, &d); errors.Is(err, errDomainNotFound) || errors.Is(err, errVendorRejected) {
 		// The domain may have been deleted, so refresh the IDs.
-		p.ids = nil
+		p.idByDomain = nil
 		_, lookupErr := p.domainPath(ctx, domain)
 		return out, cmp.Or(lookupErr, err)
 	} else if err != nil {
@@ -131,7 +131,7 @@ func (p *postmark) requiredRecords(ctx context.Context, domain string) (out reco
 	return d.recordStatus(domain), nil
 }
 
-func (d *postmarkDomain) recordStatus(domain string) (out recordStatus) {
+func (d *postmarkDomain) recordStatus(domain string) (out vendorRecordsStatus) {
 	add := func(host, recordType, value string) {
 		if name, ok := strings.CutSuffix(strings.ToLower(host), "."+domain); ok {
 			out.records = append(out.records, api.VendorRecord{Name: name, Type: recordType, Value: value})
@@ -153,11 +153,11 @@ func (d *postmarkDomain) recordStatus(domain string) (out recordStatus) {
 	if d.usesDefaultBounceHost(domain) {
 		add(d.ReturnPathDomain, "CNAME", strings.TrimSuffix(d.ReturnPathDomainCNAMEValue, ".")+".")
 		if !d.ReturnPathDomainVerified {
-			out.unverified = d.ReturnPathDomain
+			out.unverifiedRecordName = d.ReturnPathDomain
 		}
 	}
 	if d.DKIMPendingHost != "" {
-		out.unverified = d.DKIMPendingHost
+		out.unverifiedRecordName = d.DKIMPendingHost
 	}
 	out.isSigning = d.DKIMVerified && d.DKIMHost != ""
 	return out
@@ -173,26 +173,26 @@ func (d *postmarkDomain) usesDefaultBounceHost(domain string) bool {
 	return strings.EqualFold(d.ReturnPathDomain, postmarkBouncePrefix+domain) && d.ReturnPathDomainCNAMEValue != ""
 }
 
-func (p *postmark) addDomain(ctx context.Context, domain string, delegated bool) error {
+func (p *postmarkClient) addDomain(ctx context.Context, domain string, delegated bool) error {
 	var d postmarkDomain
 	body := map[string]string{"Name": domain}
 	if delegated {
 		body["ReturnPathDomain"] = postmarkBouncePrefix + domain
 	}
 	err := p.doRequest(ctx, http.MethodPost, "/domains", body, &d)
-	if errors.Is(err, errRejected) {
-		p.ids = nil // the domain may have been added since the list was read
+	if errors.Is(err, errVendorRejected) {
+		p.idByDomain = nil // the domain may have been added since the list was read
 		if _, lookupErr := p.domainPath(ctx, domain); lookupErr == nil {
 			return errDomainExists
 		}
 	}
-	if err == nil && p.ids != nil {
-		p.ids[domain] = d.ID
+	if err == nil && p.idByDomain != nil {
+		p.idByDomain[domain] = d.ID
 	}
 	return err
 }
 
-func (p *postmark) verifyRecords(ctx context.Context, domain string) (out recordStatus, err error) {
+func (p *postmarkClient) verifyRecords(ctx context.Context, domain string) (out vendorRecordsStatus, err error) {
 	path, err := p.domainPath(ctx, domain)
 	if err != nil {
 		return out, err
@@ -210,7 +210,7 @@ func (p *postmark) verifyRecords(ctx context.Context, domain string) (out record
 }
 
 // doRequest sends one request, and decodes the reply into out unless out is nil.
-func (p *postmark) doRequest(ctx context.Context, method, path string, in, out any) error {
+func (p *postmarkClient) doRequest(ctx context.Context, method, path string, in, out any) error {
 	var body bytes.Buffer // writes to it cannot fail
 	if in != nil {
 		_ = json.NewEncoder(&body).Encode(in)

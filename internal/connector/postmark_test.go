@@ -25,18 +25,18 @@ type postmarkEnv struct {
 	*testing.T
 	fake *vendortest.Postmark
 
-	mu                sync.Mutex // guards the fields below
-	dns               map[string]string
-	dnsHidden         bool  // Postmark's lookups find no records
-	publishErr        error // authd's reply to new records, or nil to publish them
-	checkReadyCanSend bool  // fail if a domain is reported ready while Postmark rejects its mail
-	reports           map[string]api.VendorStatus
-	account           api.VendorAccount
-	problems          []string
+	mu                    sync.Mutex // guards the fields below
+	dns                   map[string]string
+	dnsHidden             bool  // Postmark's lookups find no records
+	publishErr            error // authd's reply to new records, or nil to publish them
+	failIfReadyCannotSend bool  // fail if a domain is reported ready while Postmark rejects its mail
+	statusByDomain        map[string]api.VendorStatus
+	account               api.VendorAccount
+	accountProblems       []string
 }
 
 func newPostmarkEnv(t *testing.T) *postmarkEnv {
-	env := &postmarkEnv{T: t, dns: map[string]string{}, reports: map[string]api.VendorStatus{}}
+	env := &postmarkEnv{T: t, dns: map[string]string{}, statusByDomain: map[string]api.VendorStatus{}}
 	env.resetAccount()
 	return env
 }
@@ -86,8 +86,8 @@ func (env *postmarkEnv) startConnector(dir string, domains ...string) (stop func
 		env.Fatal(err)
 	}
 	store.dir.SyncWrites = false
-	v := &postmark{baseURL: "https://api.postmarkapp.com", token: func() (string, error) { return "token", nil }, client: &http.Client{Transport: handlerTransport{env.fake}}}
-	r, err := newReconciler(reconcilerConfig{name: "postmark", vendorName: "postmark", store: store, vendor: v, logger: logger, reportUsage: env.handleReport, publish: env.handlePublish}, postmarkSpec)
+	v := &postmarkClient{baseURL: "https://api.postmarkapp.com", token: func() (string, error) { return "token", nil }, client: &http.Client{Transport: handlerTransport{env.fake}}}
+	r, err := newReconciler(reconcilerConfig{accountName: "postmark", vendorName: "postmark", store: store, vendor: v, logger: logger, reportUsage: env.handleReport, publish: env.handlePublish}, postmarkSpec)
 	if err != nil {
 		env.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func (env *postmarkEnv) startConnector(dir string, domains ...string) (stop func
 	for _, d := range domains {
 		item := api.FromDomainKeys{From: d, Domain: d, Delegated: !strings.HasPrefix(d, "cname"), Selectors: []api.SigningSelector{{Selector: "k1", Domain: d, Algorithm: "rsa", Checksum: "x"}}}
 		env.mu.Lock()
-		if status, ok := env.reports[d]; ok {
+		if status, ok := env.statusByDomain[d]; ok {
 			item.VendorKeys = []api.VendorKeys{{Name: "postmark", VendorStatus: status}}
 		}
 		env.mu.Unlock()
@@ -117,18 +117,18 @@ func (env *postmarkEnv) handleReport(_ context.Context, in api.KeyUsageReport) e
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for _, d := range in.Items {
-		if _, err := env.fake.Send(d.Domain, []byte("From: shop@"+d.Domain+"\r\n\r\n")); env.checkReadyCanSend && err != nil && d.Vendor != nil && d.Vendor.State == api.VendorReady {
+		if _, err := env.fake.Send(d.Domain, []byte("From: shop@"+d.Domain+"\r\n\r\n")); env.failIfReadyCannotSend && err != nil && d.Vendor != nil && d.Vendor.State == api.VendorReady {
 			env.Errorf("%s was reported ready, but sending fails: %v", d.Domain, err)
 		}
 		if d.Vendor == nil {
-			delete(env.reports, d.Domain)
+			delete(env.statusByDomain, d.Domain)
 		} else {
-			env.reports[d.Domain] = *d.Vendor
+			env.statusByDomain[d.Domain] = *d.Vendor
 		}
 	}
 	env.account = *in.Account
-	if len(env.problems) == 0 || env.problems[len(env.problems)-1] != env.account.Problem {
-		env.problems = append(env.problems, env.account.Problem)
+	if len(env.accountProblems) == 0 || env.accountProblems[len(env.accountProblems)-1] != env.account.Problem {
+		env.accountProblems = append(env.accountProblems, env.account.Problem)
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func (env *postmarkEnv) checkReportedState(domain string, state api.VendorState,
 	env.Helper()
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if got := env.reports[domain]; got.State != state || !strings.Contains(got.Reason, reason) {
+	if got := env.statusByDomain[domain]; got.State != state || !strings.Contains(got.Reason, reason) {
 		env.Errorf("reported status of %s = %+v, want %s with reason %q", domain, got, state, reason)
 	}
 }
@@ -180,8 +180,8 @@ func (env *postmarkEnv) checkAccountProblems(want ...string) {
 	env.Helper()
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if !slices.Equal(env.problems, want) {
-		env.Errorf("reported account problems = %q, want %q", env.problems, want)
+	if !slices.Equal(env.accountProblems, want) {
+		env.Errorf("reported account problems = %q, want %q", env.accountProblems, want)
 	}
 }
 
@@ -219,12 +219,12 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 		// it.
 		env.fake.RotateKey(testDomain)
 		env.checkSigns(testDomain)
-		advanceTime(maxReadyInterval)
+		advanceTime(maxReadyRecheckInterval)
 		env.checkSigns(testDomain)
 		if n := len(env.publishedSelectors(testDomain)); n != 2 {
 			t.Errorf("published selectors after a rotation = %v, want 2", env.publishedSelectors(testDomain))
 		}
-		advanceTime(env.fake.RevokedKeyRetention + maxReadyInterval)
+		advanceTime(env.fake.RevokedKeyRetention + maxReadyRecheckInterval)
 		env.checkSigns(testDomain)
 		if n := len(env.publishedSelectors(testDomain)); n != 1 {
 			t.Errorf("published selectors after the retention period = %v, want 1", env.publishedSelectors(testDomain))
@@ -234,7 +234,7 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 		// keeps signing with the old one.
 		old := env.dns["*._domainkey.cname.example"]
 		env.fake.RotateKey("cname.example")
-		advanceTime(env.fake.RevokedKeyRetention + maxReadyInterval)
+		advanceTime(env.fake.RevokedKeyRetention + maxReadyRecheckInterval)
 		env.checkReportedState("cname.example", api.VendorReady, "")
 		if _, err := env.fake.Send("cname.example", []byte("From: shop@cname.example\r\n\r\n")); err != nil || env.dns["*._domainkey.cname.example"] != old || len(env.dns) != 3 {
 			t.Errorf("Send() = %v with DNS %v; want nil, the old key, and 3 records", err, env.dns)
@@ -244,7 +244,7 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 		stop()
 		before := len(env.fake.Calls())
 		defer env.startConnector(newStateDir(t, "new"), testDomain)()
-		advanceTime(2 * maxReadyInterval)
+		advanceTime(2 * maxReadyRecheckInterval)
 		env.checkReportedState(testDomain, api.VendorReady, "")
 		for _, c := range env.fake.Calls()[before:] {
 			if c.Method != http.MethodGet {
@@ -264,10 +264,10 @@ func TestReturnToPostmarkRechecksDomains(t *testing.T) {
 		advanceTime(time.Minute)
 		env.checkReportedState(testDomain, api.VendorReady, "")
 		stop()
-		clear(env.reports)
+		clear(env.statusByDomain)
 		clear(env.dns)
 		env.resetAccount()
-		env.checkReadyCanSend = true
+		env.failIfReadyCannotSend = true
 		defer env.startConnector(dir, testDomain)()
 		advanceTime(10 * time.Minute)
 		env.checkReportedState(testDomain, api.VendorReady, "")
@@ -290,12 +290,12 @@ func TestPostmarkDomainNotReadyWhilePublishRejected(t *testing.T) {
 		clear(env.dns)
 		env.publishErr = &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: "the slot is not free yet"}
 		defer env.startConnector(dir, domain)()
-		advanceTime(minReadyInterval + 65*time.Minute)
+		advanceTime(minReadyRecheckInterval + 65*time.Minute)
 		env.checkReportedState(domain, api.VendorFailed, "the slot is not free yet")
 		env.mu.Lock()
 		env.publishErr = nil
 		env.mu.Unlock()
-		advanceTime(rejectedRetryInterval)
+		advanceTime(rejectedCallRetryInterval)
 		env.checkReportedState(domain, api.VendorReady, "")
 	})
 }
@@ -369,7 +369,7 @@ func TestPostmarkFaultsAreAccountProblems(t *testing.T) {
 				stop := env.startConnector(dir, domains[:10]...)
 				advanceTime(10 * time.Minute)
 				stop()
-				env.problems = env.problems[len(env.problems)-1:]
+				env.accountProblems = env.accountProblems[len(env.accountProblems)-1:]
 				env.fake.SetFaults(tt.Faults)
 				defer env.startConnector(dir, domains...)()
 				advanceTime(2 * time.Hour)
@@ -421,7 +421,7 @@ func TestPostmarkAddsDomainWithoutCachedIDs(t *testing.T) {
 		fmt.Fprint(w, `{"ID":7,"Domains":[{"ID":6,"Name":"old.example"},{"ID":7,"Name":"new.example"}]}`)
 	}))
 	defer server.Close()
-	p := &postmark{baseURL: server.URL, token: func() (string, error) { return "token", nil }, client: server.Client()}
+	p := &postmarkClient{baseURL: server.URL, token: func() (string, error) { return "token", nil }, client: server.Client()}
 	if err := p.addDomain(t.Context(), "new.example", true); err != nil {
 		t.Fatal(err)
 	}

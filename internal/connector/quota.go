@@ -10,20 +10,20 @@ import (
 // attacker can verify thousands of names under one registered domain, so the capacity is divided
 // among registered domains.
 
-// recordLoadedArrivals numbers the domains that were loaded from disk.
-func (r *reconciler) recordLoadedArrivals() {
+// assignLoadedArrivalOrder numbers the domains that were loaded from disk.
+func (r *reconciler) assignLoadedArrivalOrder() {
 	for _, d := range r.domains {
-		r.recordArrival(d)
+		r.assignArrivalOrder(d)
 	}
 }
 
-// recordArrival assigns a new domain its position among all domains and within its registered
+// assignArrivalOrder assigns a new domain its position among all domains and within its registered
 // domain.
-func (r *reconciler) recordArrival(d *domainEntry) {
-	d.siblingIndex = r.arrivalsByRegistered[d.RegisteredDomain]
-	r.arrivalsByRegistered[d.RegisteredDomain]++
-	r.numArrivals++
-	d.arrivalSeq, d.burstIndex = r.numArrivals, r.recentArrivals.add(time.Now())
+func (r *reconciler) assignArrivalOrder(d *domainEntry) {
+	d.indexInRegisteredDomain = r.numAddedByRegisteredDomain[d.RegisteredDomain]
+	r.numAddedByRegisteredDomain[d.RegisteredDomain]++
+	r.numDomainsAdded++
+	d.arrivalSeq, d.indexInArrivalMinute = r.numDomainsAdded, r.addedThisMinute.add(time.Now())
 }
 
 // accountCapacity returns a semaphore that represents the account's domain limit, with its existing
@@ -45,11 +45,11 @@ func (r *reconciler) accountCapacity() *fairqueue.Semaphore {
 // its share of the account. If so, it marks d as failed so that authd learns the reason. The caller
 // must hold r.mu.
 func (r *reconciler) failIfOverQuota(d *domainEntry, capacity *fairqueue.Semaphore) bool {
-	if capacity == nil || d.Managed || d.Current.Selector != "" || capacity.CanAcquire(d.RegisteredDomain, 1) {
+	if capacity == nil || d.Managed || d.CurrentKey.Selector != "" || capacity.CanAcquire(d.RegisteredDomain, 1) {
 		return false
 	}
 	if d.State != stateFailed {
-		d.State, r.changed[d.Domain] = stateFailed, true
+		d.State, r.domainsToReport[d.Domain] = stateFailed, true
 		d.Reason = "the account at the vendor has so many names below " + d.RegisteredDomain + " that the remaining room is kept for other domains"
 	}
 	return true

@@ -16,7 +16,7 @@ func TestOneDomainCannotFillVendorAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, dir := newTestEnv(t), newStateDir(t, "ses")
 		env.maxDomains = 40
-		env.ses.withLock(func() { env.ses.quota = env.maxDomains })
+		env.ses.withLock(func() { env.ses.maxIdentities = env.maxDomains })
 		stop := env.startConnector("one", dir)
 		greedy := func(i int) string { return fmt.Sprintf("n%d.greedy.example", i) }
 		for i := range 60 {

@@ -27,51 +27,51 @@ import (
 // may adopt.
 //
 // [reconciler.applyChanges] records the change feed, [reconciler.pickDomain] chooses a domain,
-// [decisionInput.nextAction] chooses a step for it, and [reconciler.step] carries that out.
-// [reconciler.sendReports] informs authd.
+// [decisionInput.nextAction] chooses a step for it, and [reconciler.performNextAction] carries that
+// out. [reconciler.sendReports] informs authd.
 type reconciler struct {
 	reconcilerConfig
-	spec         vendorSpec
-	keyVendor    keyVendor    // the vendor if it signs with authd's keys, or nil
-	recordVendor recordVendor // the vendor if it signs with its own keys, or nil
+	spec           vendorSpec
+	authdKeyVendor authdKeyVendor // the vendor if it signs with authd's keys, or nil
+	ownKeyVendor   ownKeyVendor   // the vendor if it signs with its own keys, or nil
 
-	account       accountHealth
-	scan          domainListScan
-	loggedProblem string // the account problem that was last logged
+	health         accountHealth
+	vendorListScan domainListScan
+	loggedProblem  string // the account problem that was last logged
 
-	lastCallAt      time.Time     // when the last call to the vendor ended
-	lastAnswerAt    time.Time     // when the vendor last answered; zero after an idle period
-	avgCallDuration time.Duration // moving average, including the wait before each call
-	backoff         time.Duration // delay after the latest error
-	backoffUntil    time.Time
-	degraded        bool      // a call failed or a key was rejected, and no key was accepted since
-	reportedAt      time.Time // when all domains were last reported to authd
-	heartbeat       heartbeatState
-	wake            chan struct{}
+	lastCallAt       time.Time     // when the last call to the vendor ended
+	lastAnswerAt     time.Time     // when the vendor last answered; zero after an idle period
+	avgCallDuration  time.Duration // moving average, including the wait before each call
+	backoff          time.Duration // delay after the latest error
+	backoffUntil     time.Time
+	vendorDegraded   bool      // a call failed or a key was rejected, and no key was accepted since
+	lastFullReportAt time.Time // when all domains were last reported to authd
+	heartbeat        heartbeatState
+	wake             chan struct{}
 
-	mu                   sync.Mutex // guards the fields below
-	domains              map[string]*domainEntry
-	numArrivals          int            // number of domains added so far
-	recentArrivals       arrivalCounter // domains added in the current minute
-	recentUsage          fairqueue.RecentUsage
-	arrivalsByRegistered map[string]int  // number of domains added, by registered domain
-	listing              map[string]bool // domains seen in a feed listing in progress, or nil
-	listComplete         bool            // the feed's initial listing has been read to the end
-	changed              map[string]bool // domains whose status may have changed since it was last reported
+	mu                         sync.Mutex // guards the fields below
+	domains                    map[string]*domainEntry
+	numDomainsAdded            int              // number of domains added so far
+	addedThisMinute            newDomainCounter // domains added in the current minute
+	recentUsage                fairqueue.RecentUsage
+	numAddedByRegisteredDomain map[string]int  // number of domains added, by registered domain
+	seenInFeedListing          map[string]bool // domains seen in a feed listing in progress, or nil
+	initialListingDone         bool            // the feed's initial listing has been read to the end
+	domainsToReport            map[string]bool // domains whose status may have changed since it was last reported
 }
 
 // A reconcilerConfig holds the dependencies of a [reconciler].
 type reconcilerConfig struct {
-	nodes      *keyclient.FailoverClient // source of the change feed
-	name       string                    // the name by which authd knows the account
-	vendorName string                    // a key of vendorSpecs
-	vendor     vendor
-	store      *domainStore
-	logger     *slog.Logger
+	nodes       *keyclient.FailoverClient // source of the change feed
+	accountName string                    // the name by which authd knows the account
+	vendorName  string                    // a key of vendorSpecs
+	vendor      vendor
+	store       *domainStore
+	logger      *slog.Logger
 	// fetchKeys returns the keys that currently sign mail from a domain.
 	fetchKeys   func(ctx context.Context, from string) (api.SigningDocument, error)
 	reportUsage func(ctx context.Context, in api.KeyUsageReport) error
-	// publish has authd publish the records that a recordVendor needs.
+	// publish has authd publish the records that a ownKeyVendor needs.
 	publish func(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error
 	// adoptDomains lists the domains that the connector may change although authd did not create
 	// them at the vendor.
@@ -80,27 +80,27 @@ type reconcilerConfig struct {
 
 // A domainEntry is a domain's persistent record together with its scheduling state.
 type domainEntry struct {
-	domainRecord
-	listed bool // the feed lists keys for the domain
-	// imported is set, and listed is not, while the domain signs with an imported key. Other
+	storedDomain
+	listedInFeed bool // the feed lists keys for the domain
+	// usesImportedKey is set, and listed is not, while the domain signs with an imported key. Other
 	// domains may share that key, so the vendor never gets it.
-	imported bool
+	usesImportedKey bool
 	// delegated is set if authd can publish any kind of record in the domain, not only keys.
-	delegated       bool
-	adoptable       bool // the connector may replace the vendor's own key for the domain
-	needsAttention  bool // the feed or a scan reported a change since the last step
-	need            keyNeed
-	feedFingerprint string // fingerprint of the keys that the feed last listed
-	version         int    // number of feed items received for the domain
-	siblingIndex    int    // earlier arrivals with the same registered domain
-	arrivalSeq      int    // position in the order of all arrivals
-	burstIndex      int    // position among the arrivals of the same minute
-	lastStepAt      time.Time
-	lastReport      string // the last report sent to authd, as JSON
-	// otherAccounts holds other connectors' reports on a domain for which this connector has no
-	// record. One of them may use the same vendor account under another name. The domain's state
-	// here is unknown until its first step, and is not reported until then.
-	otherAccounts []api.VendorKeys
+	delegated               bool
+	adoptable               bool // the connector may replace the vendor's own key for the domain
+	changedSinceLastStep    bool // the feed or a scan reported a change since the last step
+	keyNeed                 keyNeed
+	feedFingerprint         string // fingerprint of the keys that the feed last listed
+	numFeedUpdates          int    // number of feed items received for the domain
+	indexInRegisteredDomain int    // earlier arrivals with the same registered domain
+	arrivalSeq              int    // position in the order of all arrivals
+	indexInArrivalMinute    int    // position among the arrivals of the same minute
+	lastStepAt              time.Time
+	lastReportJSON          string // the last report sent to authd, as JSON
+	// otherConnectorReports holds other connectors' reports on a domain for which this connector
+	// has no record. One of them may use the same vendor account under another name. The domain's
+	// state here is unknown until its first step, and is not reported until then.
+	otherConnectorReports []api.VendorKeys
 }
 
 // A keyNeed describes which key a vendor lacks for a domain.
@@ -108,8 +108,8 @@ type keyNeed uint8
 
 const (
 	needNothing      keyNeed = iota
-	needKey                  // the vendor lacks the active key
-	needEmergencyKey         // like needKey, and the vendor's key may be compromised
+	needActiveKey            // the vendor lacks the active key
+	needEmergencyKey         // like needActiveKey, and the vendor's key may be compromised
 )
 
 func openReconciler(cfg accountConfig, keyFile string, n *keyclient.FailoverClient, logger *slog.Logger) (*reconciler, error) {
@@ -117,18 +117,18 @@ func openReconciler(cfg accountConfig, keyFile string, n *keyclient.FailoverClie
 	if err != nil {
 		return nil, err
 	}
-	c := reconcilerConfig{nodes: n, name: cfg.Name, vendorName: cfg.Vendor, vendor: v, logger: logger.With("account", cfg.Name), reportUsage: n.ReportKeyUsage, publish: n.PublishRecords, adoptDomains: map[string]bool{}}
-	for _, name := range cfg.Adopt {
+	c := reconcilerConfig{nodes: n, accountName: cfg.Name, vendorName: cfg.Vendor, vendor: v, logger: logger.With("account", cfg.Name), reportUsage: n.ReportKeyUsage, publish: n.PublishVendorRecords, adoptDomains: map[string]bool{}}
+	for _, name := range cfg.AdoptDomains {
 		c.adoptDomains[name] = true
 	}
 	c.fetchKeys = func(ctx context.Context, from string) (api.SigningDocument, error) {
 		s, err := n.SigningKeys(ctx, "", from)
-		if !cfg.BounceHost {
+		if !cfg.SetBounceHost {
 			s.BounceHost = ""
 		}
 		return s, err
 	}
-	if c.store, err = openDomainStore(cfg.Dir, keyFile); err != nil {
+	if c.store, err = openDomainStore(cfg.StateDir, keyFile); err != nil {
 		return nil, err
 	}
 	return newReconciler(c, vendorSpecs[cfg.Vendor])
@@ -137,49 +137,49 @@ func openReconciler(cfg accountConfig, keyFile string, n *keyclient.FailoverClie
 // newReconciler returns a reconciler that resumes from the records in c.store.
 func newReconciler(c reconcilerConfig, spec vendorSpec) (*reconciler, error) {
 	r := &reconciler{
-		reconcilerConfig: c, spec: spec, account: accountHealth{blocked: map[callKind]blockedCall{}},
-		wake: make(chan struct{}, 1), recentUsage: fairqueue.RecentUsage{}, arrivalsByRegistered: map[string]int{}, changed: map[string]bool{},
+		reconcilerConfig: c, spec: spec, health: accountHealth{blockedCalls: map[vendorCallKind]blockedCall{}},
+		wake: make(chan struct{}, 1), recentUsage: fairqueue.RecentUsage{}, numAddedByRegisteredDomain: map[string]int{}, domainsToReport: map[string]bool{},
 	}
-	r.keyVendor, _ = c.vendor.(keyVendor)
-	r.recordVendor, _ = c.vendor.(recordVendor)
+	r.authdKeyVendor, _ = c.vendor.(authdKeyVendor)
+	r.ownKeyVendor, _ = c.vendor.(ownKeyVendor)
 	c.store.dir.RemoveTempFiles()
 	var err error
 	if r.domains, err = c.store.load(); err != nil {
 		return nil, fmt.Errorf("reading %s: %w", c.store.dir.Path, err)
 	}
-	r.recordLoadedArrivals()
+	r.assignLoadedArrivalOrder()
 	return r, nil
 }
 
 const (
-	// verificationTimeout is how long a vendor may take to find a new key's record before the old
-	// key is restored.
-	verificationTimeout = 6 * time.Hour
+	// keyVerificationTimeout is how long a vendor may take to find a new key's record before the
+	// old key is restored.
+	keyVerificationTimeout = 6 * time.Hour
 	// failedKeyCooldown is how long a key is withheld from the vendor after such a rollback.
 	failedKeyCooldown = 24 * time.Hour
-	// A domain that is not ready is checked after minCheckInterval, and then at growing intervals
-	// of up to maxCheckInterval.
-	minCheckInterval, maxCheckInterval = 10 * time.Second, time.Hour
-	// busyCheckDelay is the delay before a new key's first check if many domains are waiting. An
-	// earlier check would often find nothing, and each check delays another call.
-	busyCheckDelay = 5 * time.Minute
-	// announcementPeriod is how long in advance authd learns that a key switch will interrupt
+	// A domain that is not ready is checked after minNotReadyCheckInterval, and then at growing
+	// intervals of up to maxNotReadyCheckInterval.
+	minNotReadyCheckInterval, maxNotReadyCheckInterval = 10 * time.Second, time.Hour
+	// firstCheckDelayWhenBusy is the delay before a new key's first check if many domains are
+	// waiting. An earlier check would often find nothing, and each check delays another call.
+	firstCheckDelayWhenBusy = 5 * time.Minute
+	// keySwitchNoticePeriod is how long in advance authd learns that a key switch will interrupt
 	// signing. That gives the platform time to hold the domain's mail or send it through another
 	// vendor.
-	announcementPeriod = 30 * time.Second
-	// maxAnnounced limits the domains that are in their announcement period at once. With a lower
-	// limit, the connector would sometimes have no key to install.
-	maxAnnounced = 40
-	// maxAnnouncedWhenDegraded replaces maxAnnounced while the vendor accepts no keys. It still
-	// signs with the old ones, so one domain is enough to notice when it recovers.
-	maxAnnouncedWhenDegraded = 1
-	// A ready domain is checked again after readyIntervalPerDomain times the number of ready
-	// domains, but at most after maxReadyInterval.
-	maxReadyInterval, readyIntervalPerDomain = 24 * time.Hour, 30 * time.Second
-	// minReadyInterval is the shortest interval between checks of a ready domain.
-	minReadyInterval = 10 * time.Minute
-	// rejectedRetryInterval is the delay before retrying a call that the vendor rejected.
-	rejectedRetryInterval = time.Hour
+	keySwitchNoticePeriod = 30 * time.Second
+	// maxAnnouncedKeySwitches limits the domains that are in their announcement period at once.
+	// With a lower limit, the connector would sometimes have no key to install.
+	maxAnnouncedKeySwitches = 40
+	// maxAnnouncedSwitchesWhenDegraded replaces maxAnnouncedKeySwitches while the vendor accepts no
+	// keys. It still signs with the old ones, so one domain is enough to notice when it recovers.
+	maxAnnouncedSwitchesWhenDegraded = 1
+	// A ready domain is checked again after recheckIntervalPerReadyDomain times the number of ready
+	// domains, but at most after maxReadyRecheckInterval.
+	maxReadyRecheckInterval, recheckIntervalPerReadyDomain = 24 * time.Hour, 30 * time.Second
+	// minReadyRecheckInterval is the shortest interval between checks of a ready domain.
+	minReadyRecheckInterval = 10 * time.Minute
+	// rejectedCallRetryInterval is the delay before retrying a call that the vendor rejected.
+	rejectedCallRetryInterval = time.Hour
 	// vendorCallTimeout limits one call to the vendor.
 	vendorCallTimeout = 30 * time.Second
 	// maxBackoff limits the delay between attempts while the vendor or authd does not answer.
@@ -197,7 +197,7 @@ func (r *reconciler) run(ctx context.Context) {
 		}
 		select {
 		case <-r.wake:
-		case <-time.After(min(wait, time.Until(r.heartbeat.due))):
+		case <-time.After(min(wait, time.Until(r.heartbeat.dueAt))):
 		case <-ctx.Done():
 		}
 	}
@@ -207,17 +207,17 @@ func (r *reconciler) run(ctx context.Context) {
 // because everything else depends on it.
 func (r *reconciler) nextTask() (task func(context.Context), wait time.Duration) {
 	now := time.Now()
-	if !now.Before(r.account.nextCheck) {
+	if !now.Before(r.health.nextProbeAt) {
 		return r.probeAccount, 0
 	}
-	wait = r.account.nextCheck.Sub(now)
-	if r.account.outage != nil || !r.account.statusKnown {
+	wait = r.health.nextProbeAt.Sub(now)
+	if r.health.outage != nil || !r.health.statusKnown {
 		return nil, wait
 	}
 	if now.Before(r.backoffUntil) {
 		return nil, min(wait, r.backoffUntil.Sub(now))
 	}
-	if !now.Before(r.scan.nextPageAt) && r.countListed(func(d *domainEntry) bool { return d.Managed || len(d.otherAccounts) > 0 }) > 0 {
+	if !now.Before(r.vendorListScan.nextPageAt) && r.countFeedDomains(func(d *domainEntry) bool { return d.Managed || len(d.otherConnectorReports) > 0 }) > 0 {
 		return r.scanNextPage, 0
 	}
 	name, domainWait := r.pickDomain()
@@ -237,27 +237,27 @@ func (r *reconciler) pickDomain() (name string, wait time.Duration) {
 	var best *domainEntry
 	announced := 0
 	for _, d := range r.domains {
-		if d.listed && d.State == stateAnnounced {
+		if d.listedInFeed && d.State == stateKeySwitchAnnounced {
 			announced++
 		}
 	}
-	limit := maxAnnounced
-	if r.degraded {
-		limit = maxAnnouncedWhenDegraded
+	limit := maxAnnouncedKeySwitches
+	if r.vendorDegraded {
+		limit = maxAnnouncedSwitchesWhenDegraded
 	}
 	capacity := r.accountCapacity()
 	for _, d := range r.domains {
-		if !d.listed || !r.listComplete || r.failIfOverQuota(d, capacity) || r.account.checkBlocked(d.likelyNextCall(), now) != nil || r.account.checkBlocked(callPublish, now) != nil {
+		if !d.listedInFeed || !r.initialListingDone || r.failIfOverQuota(d, capacity) || r.health.checkBlocked(d.likelyNextCall(), now) != nil || r.health.checkBlocked(callPublishRecords, now) != nil {
 			continue
 		}
-		if until := d.NextCheck.Sub(now); until > 0 && !d.isUrgent() {
+		if until := d.NextCheckAt.Sub(now); until > 0 && !d.isDueEarly() {
 			wait = min(wait, until)
 			continue
 		}
-		if announced >= limit && d.need == needKey && r.switchInterruptsSigning(&d.domainRecord) {
+		if announced >= limit && d.keyNeed == needActiveKey && r.switchInterruptsSigning(&d.storedDomain) {
 			continue
 		}
-		if best == nil || r.hasPriority(d, best, now) {
+		if best == nil || r.isMoreUrgent(d, best, now) {
 			best = d
 		}
 	}
@@ -268,66 +268,66 @@ func (r *reconciler) pickDomain() (name string, wait time.Duration) {
 	return best.Domain, 0
 }
 
-// isUrgent reports whether a change makes d due before its scheduled check. An announced key switch
-// still waits for the announcement period, unless the vendor's key may be compromised.
-func (d *domainEntry) isUrgent() bool {
-	return d.needsAttention && (d.State != stateAnnounced || d.need == needEmergencyKey)
+// isDueEarly reports whether a change makes d due before its scheduled check. An announced key
+// switch still waits for the announcement period, unless the vendor's key may be compromised.
+func (d *domainEntry) isDueEarly() bool {
+	return d.changedSinceLastStep && (d.State != stateKeySwitchAnnounced || d.keyNeed == needEmergencyKey)
 }
 
 // likelyNextCall returns the vendor call with which the domain's next step most likely begins.
-func (d *domainEntry) likelyNextCall() callKind {
+func (d *domainEntry) likelyNextCall() vendorCallKind {
 	switch {
-	case !d.Managed && len(d.otherAccounts) == 0:
-		return callCreate
-	case d.Managed && d.need != needNothing:
-		return callInstall
+	case !d.Managed && len(d.otherConnectorReports) == 0:
+		return callCreateDomain
+	case d.Managed && d.keyNeed != needNothing:
+		return callInstallKey
 	}
-	return callRead
+	return callGetDomain
 }
 
-// hasPriority reports whether a should be reconciled before b. Domains whose registered domain is
+// isMoreUrgent reports whether a should be reconciled before b. Domains whose registered domain is
 // over its quota come last. Among domains that have never been ready, the newest comes first,
 // because its customer is waiting, whereas an import of thousands takes hours anyway.
-func (r *reconciler) hasPriority(a, b *domainEntry, now time.Time) bool {
+func (r *reconciler) isMoreUrgent(a, b *domainEntry, now time.Time) bool {
 	if over := r.recentUsage.OverQuota(a.RegisteredDomain, now); over != r.recentUsage.OverQuota(b.RegisteredDomain, now) {
 		return !over
 	}
-	priorityA := a.priority(r.switchInterruptsSigning(&a.domainRecord))
-	if c := cmp.Compare(priorityA, b.priority(r.switchInterruptsSigning(&b.domainRecord))); c != 0 {
+	priorityA := a.priority(r.switchInterruptsSigning(&a.storedDomain))
+	if c := cmp.Compare(priorityA, b.priority(r.switchInterruptsSigning(&b.storedDomain))); c != 0 {
 		return c < 0
 	}
-	if priorityA > priorityEmergency && priorityA < priorityAnnounce && a.arrivalSeq != b.arrivalSeq {
+	if priorityA > priorityEmergency && priorityA < priorityAnnounceKeySwitch && a.arrivalSeq != b.arrivalSeq {
 		return a.arrivalSeq > b.arrivalSeq
 	}
-	return cmp.Or(a.NextCheck.Compare(b.NextCheck), cmp.Compare(a.Domain, b.Domain)) < 0
+	return cmp.Or(a.NextCheckAt.Compare(b.NextCheckAt), cmp.Compare(a.Domain, b.Domain)) < 0
 }
 
 // Priorities of domains, the most urgent first. Domains that have never been ready lie between the
-// first two, in order of their siblingIndex.
+// first two, in order of their indexInRegisteredDomain.
 const (
-	priorityEmergency = 0               // the vendor's key may be compromised
-	priorityAnnounce  = math.MaxInt - 3 // a key switch must be announced, which needs no vendor call
-	priorityMailHeld  = math.MaxInt - 2 // the platform is holding the domain's mail
-	priorityRotation  = math.MaxInt - 1 // the vendor still signs with the old key
-	priorityLowest    = math.MaxInt     // there is nothing to do, or a person must act
+	priorityEmergency         = 0               // the vendor's key may be compromised
+	priorityAnnounceKeySwitch = math.MaxInt - 3 // a key switch must be announced, which needs no vendor call
+	priorityMailHeld          = math.MaxInt - 2 // the platform is holding the domain's mail
+	priorityRotation          = math.MaxInt - 1 // the vendor still signs with the old key
+	priorityLowest            = math.MaxInt     // there is nothing to do, or a person must act
 )
 
 // priority returns a number that is lower the more urgent d is. interruptsSigning is the result of
 // [reconciler.switchInterruptsSigning].
 func (d *domainEntry) priority(interruptsSigning bool) int {
 	switch {
-	case d.need == needEmergencyKey:
+	case d.keyNeed == needEmergencyKey:
 		return priorityEmergency
 	case d.State == stateFailed || d.KeyRejected:
 		// An attacker can create thousands of these.
 		return priorityLowest
-	case !d.WasReady && len(d.otherAccounts) == 0:
-		return priorityEmergency + 1 + d.siblingIndex
-	case d.need == needKey && interruptsSigning:
-		return priorityAnnounce
-	case d.State == stateAnnounced || !d.Current.Verified:
+	case !d.WasEverReady && len(d.otherConnectorReports) == 0:
+		return priorityEmergency + 1 + d.indexInRegisteredDomain
+	case d.keyNeed == needActiveKey && interruptsSigning:
+		return priorityAnnounceKeySwitch
+	case d.State == stateKeySwitchAnnounced || !d.CurrentKey.Verified:
 		return priorityMailHeld
-	case d.need == needKey:
+	case d.keyNeed == needActiveKey:
 		return priorityRotation
 	}
 	return priorityLowest
@@ -339,17 +339,17 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 	r.mu.Lock()
 	before := *r.domains[name]
 	r.mu.Unlock()
-	d := before.domainRecord
-	err := r.step(ctx, &d, &before)
+	d := before.storedDomain
+	err := r.performNextAction(ctx, &d, &before)
 	_, isAccountErr := errors.AsType[*accountError](err)
-	decided := err == nil || errors.Is(err, errRejected)
+	decided := err == nil || errors.Is(err, errVendorRejected)
 	switch {
 	case !decided && ctx.Err() != nil:
 		return
 	case decided:
 		r.backoff = 0
-		numReady := r.countListed(func(d *domainEntry) bool { return d.isReady() })
-		d.scheduleNextCheck(err, time.Now(), r.firstCheckDelay(&before), min(max(time.Duration(numReady)*readyIntervalPerDomain, minReadyInterval), maxReadyInterval))
+		numReady := r.countFeedDomains(func(d *domainEntry) bool { return d.isReady() })
+		d.scheduleNextCheck(err, time.Now(), r.firstCheckDelay(&before), min(max(time.Duration(numReady)*recheckIntervalPerReadyDomain, minReadyRecheckInterval), maxReadyRecheckInterval))
 		d.Reason = d.Reason[:min(len(d.Reason), maxReasonBytes)]
 		if d.isReady() != before.isReady() || d.Reason != before.Reason {
 			r.logger.Info("domain status changed at the mail vendor", "domain", name, "ready", d.isReady(), "reason", d.Reason)
@@ -357,31 +357,31 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 		if err := r.store.save(&d); err != nil {
 			r.logger.Error("saving domain state failed", "domain", name, "error", err)
 		}
-	case isAccountErr || r.account.outage != nil:
+	case isAccountErr || r.health.outage != nil:
 		// The account has its own backoff.
-		d.NextCheck = time.Now().Add(minCheckInterval)
+		d.NextCheckAt = time.Now().Add(minNotReadyCheckInterval)
 	default:
 		if r.backoff == 0 {
 			r.logger.Warn("waiting for the mail vendor, or for authd", "domain", name, "error", err)
 		}
-		r.backoff = min(max(2*r.backoff, r.spec.callInterval), maxBackoff)
+		r.backoff = min(max(2*r.backoff, r.spec.minCallInterval), maxBackoff)
 		r.backoffUntil = time.Now().Add(r.backoff)
-		d.NextCheck = time.Now().Add(minCheckInterval) // let other domains go first
+		d.NextCheckAt = time.Now().Add(minNotReadyCheckInterval) // let other domains go first
 		if errors.Is(err, errRateLimited) && !d.isReady() {
 			d.Reason = errRateLimited.Error() + ", because other programs call it too: authd tries again"
 		}
 	}
 	r.mu.Lock()
 	entry := r.domains[name]
-	entry.domainRecord = d
+	entry.storedDomain = d
 	entry.lastStepAt = time.Now()
 	if decided {
-		entry.otherAccounts = nil
+		entry.otherConnectorReports = nil
 	}
-	if entry.version == before.version {
-		entry.needsAttention = false
-		if err == nil && d.State != stateAnnounced {
-			entry.need = needNothing
+	if entry.numFeedUpdates == before.numFeedUpdates {
+		entry.changedSinceLastStep = false
+		if err == nil && d.State != stateKeySwitchAnnounced {
+			entry.keyNeed = needNothing
 		}
 	}
 	item := entry.usageReport()
@@ -390,38 +390,38 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 	if changed {
 		err := r.reportDomains(ctx, item)
 		r.retryReportOnError(err)
-		if err != nil && d.State == stateAnnounced {
-			r.withdrawAnnouncement(name)
+		if err != nil && d.State == stateKeySwitchAnnounced {
+			r.withdrawKeySwitchAnnouncement(name)
 		}
 	}
 }
 
-// withdrawAnnouncement cancels an announcement that could not be reported to authd, so that the
-// next attempt gives the platform the full period.
-func (r *reconciler) withdrawAnnouncement(name string) {
+// withdrawKeySwitchAnnouncement cancels an announcement that could not be reported to authd, so
+// that the next attempt gives the platform the full period.
+func (r *reconciler) withdrawKeySwitchAnnouncement(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	d := r.domains[name]
-	d.cancelAnnouncement()
-	d.NextCheck = time.Now().Add(minCheckInterval)
+	d.cancelKeySwitchAnnouncement()
+	d.NextCheckAt = time.Now().Add(minNotReadyCheckInterval)
 }
 
 // firstCheckDelay returns the minimum delay before checking d's new key, so that other waiting
 // domains are served first. A new domain that did not arrive in a burst is hardly delayed.
 func (r *reconciler) firstCheckDelay(d *domainEntry) time.Duration {
 	waiting := r.backlog().Domains
-	if !d.WasReady {
-		waiting = min(waiting, d.burstIndex)
+	if !d.WasEverReady {
+		waiting = min(waiting, d.indexInArrivalMinute)
 	}
-	return min(time.Duration(waiting)*r.spec.callInterval, busyCheckDelay)
+	return min(time.Duration(waiting)*r.spec.minCallInterval, firstCheckDelayWhenBusy)
 }
 
-// countListed returns the number of domains that the feed lists and that satisfy match.
-func (r *reconciler) countListed(match func(*domainEntry) bool) (n int) {
+// countFeedDomains returns the number of domains that the feed lists and that satisfy match.
+func (r *reconciler) countFeedDomains(match func(*domainEntry) bool) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, d := range r.domains {
-		if d.listed && match(d) {
+		if d.listedInFeed && match(d) {
 			n++
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // domain if necessary, has authd publish the vendor's records, and then has the vendor verify them.
 // It always starts from the vendor's current state, so it does not matter if the connector has lost
 // its files, or if a user added the domain or changed its key at the vendor.
-func (q *reconciler) syncVendorRecords(ctx context.Context, d *domainRecord, entry *domainEntry) error {
+func (q *reconciler) syncVendorRecords(ctx context.Context, d *storedDomain, entry *domainEntry) error {
 	status, err := q.fetchRequiredRecords(ctx, d.Domain, entry.delegated)
 	if err != nil {
 		return err
@@ -27,10 +27,10 @@ func (q *reconciler) syncVendorRecords(ctx context.Context, d *domainRecord, ent
 	if err := q.publishRecords(ctx, d.Domain, &status); err != nil {
 		return err
 	}
-	d.Published = true
-	if status.unverified != "" {
-		err := q.callVendor(ctx, callRead, func(ctx context.Context) (err error) {
-			status, err = q.recordVendor.verifyRecords(ctx, d.Domain)
+	d.VendorRecordsPublished = true
+	if status.unverifiedRecordName != "" {
+		err := q.callVendor(ctx, callGetDomain, func(ctx context.Context) (err error) {
+			status, err = q.ownKeyVendor.verifyRecords(ctx, d.Domain)
 			return err
 		})
 		if err != nil {
@@ -41,15 +41,15 @@ func (q *reconciler) syncVendorRecords(ctx context.Context, d *domainRecord, ent
 		d.WaitingSince = time.Now()
 	}
 	d.Reason = ""
-	if status.unverified != "" {
-		d.Reason = "the vendor has not found " + status.unverified + " yet"
+	if status.unverifiedRecordName != "" {
+		d.Reason = "the vendor has not found " + status.unverifiedRecordName + " yet"
 	}
 	switch {
 	case status.isSigning:
 		d.State = stateReady
-		d.WasReady = true
-		d.Current.Verified = true
-	case time.Since(d.WaitingSince) > verificationTimeout:
+		d.WasEverReady = true
+		d.CurrentKey.Verified = true
+	case time.Since(d.WaitingSince) > keyVerificationTimeout:
 		d.State = stateFailed
 	default:
 		d.State = stateWaiting
@@ -59,28 +59,28 @@ func (q *reconciler) syncVendorRecords(ctx context.Context, d *domainRecord, ent
 
 // fetchRequiredRecords returns the records that the vendor needs for a domain. It creates the
 // domain first if the vendor does not have it.
-func (q *reconciler) fetchRequiredRecords(ctx context.Context, domain string, delegated bool) (out recordStatus, err error) {
+func (q *reconciler) fetchRequiredRecords(ctx context.Context, domain string, delegated bool) (out vendorRecordsStatus, err error) {
 	fetch := func(ctx context.Context) (err error) {
-		out, err = q.recordVendor.requiredRecords(ctx, domain)
+		out, err = q.ownKeyVendor.requiredRecords(ctx, domain)
 		return err
 	}
-	if err = q.callVendor(ctx, callRead, fetch); !errors.Is(err, errDomainNotFound) {
+	if err = q.callVendor(ctx, callGetDomain, fetch); !errors.Is(err, errDomainNotFound) {
 		return out, err
 	}
-	err = q.callVendor(ctx, callCreate, func(ctx context.Context) error { return q.recordVendor.addDomain(ctx, domain, delegated) })
+	err = q.callVendor(ctx, callCreateDomain, func(ctx context.Context) error { return q.ownKeyVendor.addDomain(ctx, domain, delegated) })
 	if err != nil && !errors.Is(err, errDomainExists) {
 		return out, err
 	}
-	err = q.callVendor(ctx, callRead, fetch)
+	err = q.callVendor(ctx, callGetDomain, fetch)
 	return out, err
 }
 
 // publishRecords has authd publish the vendor's records. If the vendor has yet to verify one, it
 // waits until all nodes serve them. If authd demands confirmation by staff because too many keys
 // changed, that is treated as a problem of the whole account.
-func (q *reconciler) publishRecords(ctx context.Context, domain string, status *recordStatus) error {
+func (q *reconciler) publishRecords(ctx context.Context, domain string, status *vendorRecordsStatus) error {
 	var options []api.Option
-	if status.unverified != "" || !status.isSigning {
+	if status.unverifiedRecordName != "" || !status.isSigning {
 		options = append(options, api.WaitForPropagation())
 	}
 	err := q.publish(ctx, domain, api.VendorRecords{Items: status.records}, options...)
@@ -89,10 +89,10 @@ func (q *reconciler) publishRecords(ctx context.Context, domain string, status *
 	case p != nil && p.Code == api.CodeConfirmCountRequired:
 		err = &accountError{api.AccountTooManyKeys, ""}
 	case p != nil && keyclient.IsRejected(err) && !keyclient.IsAuthError(err):
-		err = fmt.Errorf("%w: authd does not publish the records: %s", errRejected, p.Detail)
+		err = fmt.Errorf("%w: authd does not publish the records: %s", errVendorRejected, p.Detail)
 	case err != nil:
 		return fmt.Errorf("asking authd: %w", err)
 	}
-	q.account.recordCall(callPublish, err, time.Now())
+	q.health.recordCall(callPublishRecords, err, time.Now())
 	return err
 }

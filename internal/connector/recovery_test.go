@@ -55,16 +55,16 @@ func TestConnectorWithoutStateRedeliversNoKeys(t *testing.T) {
 					}
 					env.ses.withLock(func() { env.ses.calls = nil })
 					env.mu.Lock()
-					clear(env.transitions)
+					clear(env.reportedTransitions)
 					env.mu.Unlock()
 					defer env.startConnector(nextConnector, newStateDir(t, "ses"))()
 					advanceTime(time.Minute)
 					for i := range domains {
 						env.checkReportedState(nextConnector, nthDomain(i), api.VendorReady, "")
 					}
-					advanceTime(2 * maxReadyInterval)
+					advanceTime(2 * maxReadyRecheckInterval)
 					env.mu.Lock()
-					for key, transitions := range env.transitions {
+					for key, transitions := range env.reportedTransitions {
 						if !slices.Equal(transitions, []string{"ready: "}) {
 							t.Errorf("status changes of %s = %q, want only ready", key, transitions)
 						}
@@ -145,15 +145,15 @@ func TestNewRegionCreatesDomainsWithoutReading(t *testing.T) {
 
 // Other programs use most of the calls that SES allows. That is not a problem of the account.
 func TestRateLimitLeavesAccountStatusUnchanged(t *testing.T) {
-	a := accountHealth{blocked: map[callKind]blockedCall{}}
+	a := accountHealth{blockedCalls: map[vendorCallKind]blockedCall{}}
 	now := time.Now()
-	a.recordCall(callAccount, errRateLimited, now)
-	if a.statusKnown || a.outage != nil || a.nextCheck.Sub(now) > time.Minute {
+	a.recordCall(callCheckAccount, errRateLimited, now)
+	if a.statusKnown || a.outage != nil || a.nextProbeAt.Sub(now) > time.Minute {
 		t.Errorf("health after a throttled probe = %+v, want an unknown status, no outage and an early retry", a)
 	}
-	a.recordCall(callAccount, &accountError{api.AccountSandbox, "x"}, now)
-	a.recordCall(callAccount, errRateLimited, now.Add(time.Minute))
-	if got := a.worstProblem(now.Add(time.Minute)); got == nil || got.problem != api.AccountSandbox {
+	a.recordCall(callCheckAccount, &accountError{api.AccountSandbox, "x"}, now)
+	a.recordCall(callCheckAccount, errRateLimited, now.Add(time.Minute))
+	if got := a.worstProblem(now.Add(time.Minute)); got == nil || got.problemCode != api.AccountSandbox {
 		t.Errorf("worstProblem() after a throttled probe = %+v, want the sandbox problem", got)
 	}
 }
@@ -168,7 +168,7 @@ func TestRepeatedSESFailureMarksDomainFailed(t *testing.T) {
 		env.rotateKey(testDomain, "k1", false, false)
 		advanceTime(time.Hour)
 		env.checkReportedState("one", testDomain, api.VendorReady, "")
-		env.ses.withLock(func() { env.ses.givesUp, env.ses.calls = true, nil })
+		env.ses.withLock(func() { env.ses.failsVerificationAtOnce, env.ses.calls = true, nil })
 		const hours = 3
 		advanceTime(hours * time.Hour)
 		env.checkReportedState("one", testDomain, api.VendorFailed, "INVALID_VALUE")
@@ -182,7 +182,7 @@ func TestRepeatedSESFailureMarksDomainFailed(t *testing.T) {
 			if puts == 0 || puts > hours {
 				t.Errorf("within %d hours, the key was redelivered %d times, want at least once and at most once per hour", hours, puts)
 			}
-			env.ses.givesUp = false
+			env.ses.failsVerificationAtOnce = false
 		})
 		advanceTime(2 * time.Hour)
 		env.checkReportedState("one", testDomain, api.VendorReady, "")

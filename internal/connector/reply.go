@@ -34,5 +34,5 @@ func decodeReply(vendorName string, reply *http.Response, out any) error {
 	case code >= 500 || !isJSON:
 		return fmt.Errorf("asking %s: %s %s", vendorName, reply.Status, errBody.Message)
 	}
-	return fmt.Errorf("%w: %s", errRejected, errBody.Message)
+	return fmt.Errorf("%w: %s", errVendorRejected, errBody.Message)
 }

@@ -17,28 +17,28 @@ const maxReasonBytes = 300
 // reasonNotCreated is the reason reported for a domain that waits to be created at the vendor.
 const reasonNotCreated = "the vendor does not have the domain yet"
 
-// importedReason returns why a domain with an imported key is not ready, and the remedy.
-func importedReason(domain string) string {
+// importedKeyNotReadyReason returns why a domain with an imported key is not ready, and the remedy.
+func importedKeyNotReadyReason(domain string) string {
 	return truncateReason("its key was imported, and mail vendors never get imported keys. Replace the key: authd rotate " + domain)
 }
 
 // usageReport returns the domain's keys in use and its status, as they are reported to authd.
 func (d *domainEntry) usageReport() api.DomainKeyUsage {
 	usage := d.keyUsage()
-	if d.imported {
-		usage.Vendor = &api.VendorStatus{State: api.VendorFailed, Reason: importedReason(d.Domain)}
+	if d.usesImportedKey {
+		usage.Vendor = &api.VendorStatus{State: api.VendorFailed, Reason: importedKeyNotReadyReason(d.Domain)}
 		return usage
 	}
-	if len(usage.Selectors) == 0 && (!d.listed && !d.Published || d.adoptable && !d.Managed) {
+	if len(usage.Selectors) == 0 && (!d.listedInFeed && !d.VendorRecordsPublished || d.adoptable && !d.Managed) {
 		return usage // the vendor has no key from authd
 	}
 	usage.Vendor = &api.VendorStatus{State: api.VendorWaiting, Reason: truncateReason(d.Reason)}
 	switch {
-	case !d.listed && d.Published:
+	case !d.listedInFeed && d.VendorRecordsPublished:
 		usage.Vendor.Reason = "the vendor's keys are still in DNS, and nobody keeps them current: the domain is in another pool, or its customer's records are gone"
-	case !d.listed:
+	case !d.listedInFeed:
 		usage.Vendor.Reason = "authd has no key that signs for the domain now"
-	case d.need == needEmergencyKey:
+	case d.keyNeed == needEmergencyKey:
 		usage.Vendor.Reason = "the vendor has a key that must not sign any more, and the next one is not there yet"
 	case d.isReady():
 		usage.Vendor.State = api.VendorReady
@@ -54,7 +54,7 @@ func (d *domainEntry) usageReport() api.DomainKeyUsage {
 // needsReport reports whether the domain's status differs from the last report. It is false while
 // the domain's state in this account is unknown.
 func (d *domainEntry) needsReport() bool {
-	return len(d.otherAccounts) == 0 && d.lastReport != encodeReport(d.usageReport())
+	return len(d.otherConnectorReports) == 0 && d.lastReportJSON != encodeReport(d.usageReport())
 }
 
 func encodeReport(usage api.DomainKeyUsage) string {
@@ -65,8 +65,8 @@ func encodeReport(usage api.DomainKeyUsage) string {
 // A heartbeatState schedules the report that the connector sends even if nothing has changed.
 // Without heartbeats, authd considers the status of the account's domains unknown.
 type heartbeatState struct {
-	due      time.Time
-	reported api.VendorAccount // the account status in the last successful report
+	dueAt               time.Time
+	lastReportedAccount api.VendorAccount // the account status in the last successful report
 }
 
 // A heartbeat is sent every heartbeatInterval, and heartbeatRetryDelay after a failed report.
@@ -76,20 +76,20 @@ const heartbeatInterval, heartbeatRetryDelay = time.Minute, 10 * time.Second
 // one is due. It periodically reports all domains, in case a node has lost track of them.
 func (r *reconciler) sendReports(ctx context.Context) {
 	now := time.Now()
-	if !r.account.statusKnown {
-		r.heartbeat.due = now.Add(r.spec.callInterval)
+	if !r.health.statusKnown {
+		r.heartbeat.dueAt = now.Add(r.spec.minCallInterval)
 		return
 	}
 	account := r.accountReport()
-	r.handleAccountChange(account)
+	r.handleAccountStatusChange(account)
 	items := r.takePendingReports(now)
-	for batch := range slices.Chunk(items, keyclient.MaxReportItems) {
+	for batch := range slices.Chunk(items, keyclient.MaxUsageReportItems) {
 		if err := r.reportDomains(ctx, batch...); err != nil {
 			r.retryReportOnError(err)
 			return
 		}
 	}
-	if len(items) == 0 && (!now.Before(r.heartbeat.due) || account != r.heartbeat.reported && r.heartbeat.reported.Kind != "") {
+	if len(items) == 0 && (!now.Before(r.heartbeat.dueAt) || account != r.heartbeat.lastReportedAccount && r.heartbeat.lastReportedAccount.Kind != "") {
 		_ = r.reportDomains(ctx) // keyclient logs it if no node answers
 	}
 }
@@ -98,24 +98,24 @@ func (r *reconciler) sendReports(ctx context.Context) {
 func (r *reconciler) takePendingReports(now time.Time) (items []api.DomainKeyUsage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.listComplete {
+	if !r.initialListingDone {
 		return nil
 	}
-	if now.Sub(r.reportedAt) >= keyclient.FullReportInterval {
-		r.reportedAt = now
+	if now.Sub(r.lastFullReportAt) >= keyclient.FullUsageReportInterval {
+		r.lastFullReportAt = now
 		for _, d := range r.domains {
-			if len(d.otherAccounts) == 0 {
+			if len(d.otherConnectorReports) == 0 {
 				items = append(items, d.usageReport())
 			}
 		}
 	} else {
-		for name := range r.changed {
+		for name := range r.domainsToReport {
 			if d := r.domains[name]; d.needsReport() {
 				items = append(items, d.usageReport())
 			}
 		}
 	}
-	clear(r.changed)
+	clear(r.domainsToReport)
 	return items
 }
 
@@ -123,7 +123,7 @@ func (r *reconciler) takePendingReports(now time.Time) (items []api.DomainKeyUsa
 func (r *reconciler) retryReportOnError(err error) {
 	if err != nil {
 		r.logger.Warn("reporting domain status to authd failed", "error", err)
-		r.reportedAt = time.Now().Add(maxBackoff - keyclient.FullReportInterval)
+		r.lastFullReportAt = time.Now().Add(maxBackoff - keyclient.FullUsageReportInterval)
 	}
 }
 
@@ -134,14 +134,14 @@ func (r *reconciler) reportDomains(ctx context.Context, items ...api.DomainKeyUs
 		items = []api.DomainKeyUsage{}
 	}
 	if err := r.reportUsage(ctx, api.KeyUsageReport{Items: items, Queue: r.backlog(), Account: &account}); err != nil {
-		r.heartbeat = heartbeatState{due: time.Now().Add(heartbeatRetryDelay)}
+		r.heartbeat = heartbeatState{dueAt: time.Now().Add(heartbeatRetryDelay)}
 		return fmt.Errorf("reporting keys in use: %w", err)
 	}
 	r.heartbeat = heartbeatState{time.Now().Add(heartbeatInterval), account}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, item := range items {
-		r.domains[item.Domain].lastReport = encodeReport(item)
+		r.domains[item.Domain].lastReportJSON = encodeReport(item)
 	}
 	return nil
 }
@@ -167,7 +167,7 @@ func (r *reconciler) reportStopped(ctx context.Context) {
 func (r *reconciler) backlog() *api.VendorQueue {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.listComplete {
+	if !r.initialListingDone {
 		return nil
 	}
 	out := &api.VendorQueue{DoneAt: time.Now()}
@@ -179,7 +179,7 @@ func (r *reconciler) backlog() *api.VendorQueue {
 		}
 	}
 	if calls > 0 {
-		out.DoneAt = out.DoneAt.Add(max(time.Duration(calls)*max(r.avgCallDuration, r.spec.callInterval), busyCheckDelay))
+		out.DoneAt = out.DoneAt.Add(max(time.Duration(calls)*max(r.avgCallDuration, r.spec.minCallInterval), firstCheckDelayWhenBusy))
 	}
 	return out
 }
@@ -187,14 +187,14 @@ func (r *reconciler) backlog() *api.VendorQueue {
 // remainingCalls estimates how many vendor calls the domain needs until it is ready.
 func (d *domainEntry) remainingCalls() int {
 	switch {
-	case !d.listed || (d.State == stateFailed || d.KeyRejected) && d.need != needEmergencyKey:
+	case !d.listedInFeed || (d.State == stateFailed || d.KeyRejected) && d.keyNeed != needEmergencyKey:
 		// These domains wait for a person.
 		return 0
-	case len(d.otherAccounts) > 0:
+	case len(d.otherConnectorReports) > 0:
 		return 1
-	case d.need != needNothing:
+	case d.keyNeed != needNothing:
 		return 2
-	case !d.Current.Verified:
+	case !d.CurrentKey.Verified:
 		return 1
 	}
 	return 0

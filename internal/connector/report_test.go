@@ -11,17 +11,17 @@ import (
 	"authd/api"
 )
 
-// checkTransitions checks the sequence of statuses that were reported for a domain since the
+// checkStatusTransitions checks the sequence of statuses that were reported for a domain since the
 // previous check.
-func (env *testEnv) checkTransitions(connector, domain string, want ...string) {
+func (env *testEnv) checkStatusTransitions(connector, domain string, want ...string) {
 	env.Helper()
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	key := connector + " " + domain
-	if got := env.transitions[key]; !slices.Equal(got, want) {
+	if got := env.reportedTransitions[key]; !slices.Equal(got, want) {
 		env.Errorf("status changes of %s = %q, want %q", domain, got, want)
 	}
-	delete(env.transitions, key)
+	delete(env.reportedTransitions, key)
 }
 
 const statusAwaitingRecord, statusNotCreated = "waiting: " + reasonRecordNotFound, "waiting: " + reasonNotCreated
@@ -40,19 +40,19 @@ func TestReportedStatusTransitions(t *testing.T) {
 				stop := env.startConnector("one", dir)
 				env.rotateKey(testDomain, "k1", false, false)
 				advanceTime(time.Hour)
-				env.checkTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
+				env.checkStatusTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
 				env.rotateKey(testDomain, "k2", false, false)
 				advanceTime(time.Hour)
-				env.checkTransitions("one", testDomain, rotated...)
+				env.checkStatusTransitions("one", testDomain, rotated...)
 				env.rotateKey(testDomain, "k3", true, false)
 				advanceTime(time.Hour)
-				env.checkTransitions("one", testDomain, "waiting: the vendor has a key that must not sign any more, and the next one is not there yet", statusAwaitingRecord, "ready: ")
+				env.checkStatusTransitions("one", testDomain, "waiting: the vendor has a key that must not sign any more, and the next one is not there yet", statusAwaitingRecord, "ready: ")
 				advanceTime(24 * time.Hour)
-				env.checkTransitions("one", testDomain)
+				env.checkStatusTransitions("one", testDomain)
 				stop()
 				defer env.startConnector("one", dir)()
 				advanceTime(time.Hour)
-				env.checkTransitions("one", testDomain) // a restart causes no status change
+				env.checkStatusTransitions("one", testDomain) // a restart causes no status change
 			})
 		})
 	}
@@ -65,7 +65,7 @@ func TestDomainStaysReadyDuringARotationAtMailgun(t *testing.T) {
 		defer env.startConnector("one", newStateDir(t, "mailgun"))()
 		env.rotateKey(testDomain, "k1", false, false)
 		advanceTime(time.Hour)
-		env.checkTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
+		env.checkStatusTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
 		env.rotateKey(testDomain, "k2", false, true) // Mailgun does not find its record
 		for range 30 {
 			advanceTime(time.Hour)
@@ -78,13 +78,13 @@ func TestDomainStaysReadyDuringARotationAtMailgun(t *testing.T) {
 func TestDomainsThatCannotSendAreReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
-		env.ses.quota = 1
+		env.ses.maxIdentities = 1
 		defer env.startConnector("one", newStateDir(t, "ses"))()
 		env.rotateKey(testDomain, "k1", false, false)
 		advanceTime(time.Hour)
 		env.rotateKey("second.example", "k1", false, false)
 		advanceTime(10 * time.Hour)
-		env.checkTransitions("one", "second.example", statusNotCreated)
+		env.checkStatusTransitions("one", "second.example", statusNotCreated)
 		env.checkAccountProblems("one", "", api.AccountFull)
 		env.sendFeedItem(api.FromDomainKeys{From: testDomain, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}}) // its tenant is suspended
 		advanceTime(time.Minute)
@@ -111,7 +111,7 @@ func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
 		}
 		advanceTime(time.Hour)
 		env.mu.Lock()
-		env.down = true
+		env.authdDown = true
 		env.mu.Unlock()
 		for i := range domains {
 			env.checkReportedState("one", name(i), api.VendorReady, "")
@@ -119,7 +119,7 @@ func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
 		}
 		advanceTime(time.Minute)
 		env.mu.Lock()
-		env.down = false
+		env.authdDown = false
 		env.mu.Unlock()
 		advanceTime(2 * time.Minute)
 		for i := range domains {
@@ -129,7 +129,7 @@ func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
 }
 
 func TestReasonTruncatedAtRuneBoundary(t *testing.T) {
-	d := &domainEntry{listed: true}
+	d := &domainEntry{listedInFeed: true}
 	d.Reason = strings.Repeat("a", 299) + "é"
 	if got := d.usageReport().Vendor.Reason; len(got) != 299 {
 		t.Errorf("truncated reason has %d bytes, want 299: %q", len(got), got)

@@ -58,7 +58,7 @@ func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	env.waitForEmptyBacklog("one")
 	advanceTime(pause)
 	env.ses.withLock(func() { env.ses.calls = nil })
-	longestWait := env.trackLongestWait("one")
+	longestWait := env.trackLongestNotReady("one")
 	start := time.Now()
 	for i := range domains {
 		env.rotateKey(nthDomain(i), "k2", stolen, false)
@@ -68,7 +68,7 @@ func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	elapsed := time.Since(start)
 	tolerance := elapsed / 10
 	if !stolen {
-		tolerance += busyCheckDelay // the last domain also waits for its check
+		tolerance += firstCheckDelayWhenBusy // the last domain also waits for its check
 	}
 	tolerance = max(tolerance, time.Minute) // waitForEmptyBacklog polls once a minute
 	if (elapsed - estimate).Abs() > tolerance {
@@ -94,7 +94,7 @@ func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
 	const timeout = 24 * time.Hour
 	for start := time.Now(); time.Since(start) < timeout; advanceTime(time.Minute) {
 		env.mu.Lock()
-		backlog := env.backlogs[connector]
+		backlog := env.backlogByConnector[connector]
 		env.mu.Unlock()
 		if estimate.IsZero() {
 			estimate = backlog.DoneAt
@@ -103,13 +103,13 @@ func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
 			return estimate
 		}
 	}
-	env.Fatalf("backlog after 24 hours = %+v, want it empty", env.backlogs[connector])
+	env.Fatalf("backlog after 24 hours = %+v, want it empty", env.backlogByConnector[connector])
 	return estimate
 }
 
-// trackLongestWait returns a function that reports the longest time for which a domain was reported
-// as not ready.
-func (env *testEnv) trackLongestWait(connector string) func() time.Duration {
+// trackLongestNotReady returns a function that reports the longest time for which a domain was
+// reported as not ready.
+func (env *testEnv) trackLongestNotReady(connector string) func() time.Duration {
 	since := map[string]time.Time{}
 	longest := time.Duration(0)
 	env.mu.Lock()

@@ -20,8 +20,8 @@ import (
 	"authd/internal/keyclient"
 )
 
-// ses is a client for one Amazon SES account in one region.
-type ses struct {
+// sesClient is a client for one Amazon SES account in one region.
+type sesClient struct {
 	client        *sesv2.Client
 	connectorName string // the account's name in the configuration
 }
@@ -30,9 +30,9 @@ type ses struct {
 // of identities. The last two let another connector, or one that has lost its files, work out which
 // key SES has.
 const (
-	madeByTag    = "made-by"
-	connectorTag = "authd-connector"
-	firstKeyTag  = "authd-first-key"
+	sesMadeByTag           = "made-by"
+	sesConnectorNameTag    = "authd-connector"
+	sesFirstKeyChecksumTag = "authd-first-key"
 )
 
 const (
@@ -43,13 +43,13 @@ const (
 	sesCallInterval = time.Second
 )
 
-var sesSpec = vendorSpec{open: openSES, callInterval: sesCallInterval, maxDomains: sesMaxIdentities, rejectsDottedSelectors: true}
+var sesSpec = vendorSpec{open: openSES, minCallInterval: sesCallInterval, maxDomains: sesMaxIdentities, rejectsDottedSelectors: true}
 
 func openSES(cfg *accountConfig) (vendor, error) {
 	if cfg.Region == "" {
 		return nil, errors.New("region: missing: want the region of your SES account, such as eu-central-1")
 	}
-	credentials, err := awsCredentialsFromFile(cfg.AccountKeyFile)
+	credentials, err := awsCredentialsFromFile(cfg.VendorCredentialsFile)
 	if err != nil {
 		return nil, err
 	}
@@ -58,14 +58,14 @@ func openSES(cfg *accountConfig) (vendor, error) {
 	if cfg.Endpoint != "" {
 		options.BaseEndpoint = &cfg.Endpoint
 	}
-	return &ses{sesv2.New(options), cfg.Name}, nil
+	return &sesClient{sesv2.New(options), cfg.Name}, nil
 }
 
 // awsCredentialsFromFile returns a provider that rereads the access key from path for each call, so
 // that a new key needs no restart.
 func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 	read := func(context.Context) (key aws.Credentials, err error) {
-		text, err := readAccountKey(path)
+		text, err := readVendorCredentials(path)
 		if err != nil {
 			return key, err
 		}
@@ -76,14 +76,14 @@ func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 		return aws.Credentials{AccessKeyID: fields[0], SecretAccessKey: fields[1]}, nil
 	}
 	if _, err := read(context.Background()); err != nil {
-		return nil, keyFileError(err)
+		return nil, credentialsFileError(err)
 	}
 	return aws.CredentialsProviderFunc(read), nil
 }
 
-// readAccountKey reads a vendor's API credentials from a file. Its errors are of type
+// readVendorCredentials reads a vendor's API credentials from a file. Its errors are of type
 // [accountError].
-func readAccountKey(path string) (string, error) {
+func readVendorCredentials(path string) (string, error) {
 	text, err := keyclient.ReadSecret(path)
 	if err != nil {
 		return "", &accountError{api.AccountKeyRejected, "the connector cannot read it: " + err.Error()}
@@ -91,16 +91,16 @@ func readAccountKey(path string) (string, error) {
 	return text, nil
 }
 
-// keyFileError rewords an error of readAccountKey for startup, when the vendor has not rejected
-// anything yet.
-func keyFileError(err error) error {
+// credentialsFileError rewords an error of readVendorCredentials for startup, when the vendor has
+// not rejected anything yet.
+func credentialsFileError(err error) error {
 	if e, ok := errors.AsType[*accountError](err); ok {
-		return errors.New("account_key_file: " + e.message)
+		return errors.New("account_key_file: " + e.vendorMessage)
 	}
 	return err
 }
 
-func (s *ses) checkAccount(ctx context.Context) error {
+func (s *sesClient) checkAccount(ctx context.Context) error {
 	reply, err := s.client.GetAccount(ctx, &sesv2.GetAccountInput{})
 	switch {
 	case err != nil:
@@ -113,7 +113,7 @@ func (s *ses) checkAccount(ctx context.Context) error {
 	return nil
 }
 
-func (s *ses) listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error) {
+func (s *sesClient) listDomains(ctx context.Context, cursor string) (page []vendorListEntry, next string, err error) {
 	in := &sesv2.ListEmailIdentitiesInput{PageSize: aws.Int32(sesPageSize)}
 	if cursor != "" {
 		in.NextToken = &cursor
@@ -123,23 +123,23 @@ func (s *ses) listDomains(ctx context.Context, cursor string) (page []listedDoma
 		return nil, "", classifySESError(err)
 	}
 	for _, identity := range reply.EmailIdentities {
-		page = append(page, listedDomain{aws.ToString(identity.IdentityName), identity.SendingEnabled})
+		page = append(page, vendorListEntry{aws.ToString(identity.IdentityName), identity.SendingEnabled})
 	}
 	return page, aws.ToString(reply.NextToken), nil
 }
 
-func (s *ses) getDomain(ctx context.Context, domain string, _ api.SigningKey) (remote remoteDomain, err error) {
+func (s *sesClient) getDomain(ctx context.Context, domain string, _ api.SigningKey) (remote domainAtVendor, err error) {
 	reply, err := s.client.GetEmailIdentity(ctx, &sesv2.GetEmailIdentityInput{EmailIdentity: &domain})
 	if err != nil {
 		return remote, classifySESError(err)
 	}
 	for _, t := range reply.Tags {
 		switch value := aws.ToString(t.Value); aws.ToString(t.Key) {
-		case madeByTag:
+		case sesMadeByTag:
 			remote.createdByAuthd = value == "authd"
-		case connectorTag:
-			remote.createdBy = value
-		case firstKeyTag:
+		case sesConnectorNameTag:
+			remote.createdByConnector = value
+		case sesFirstKeyChecksumTag:
 			remote.firstKeyChecksum = value
 		}
 	}
@@ -150,7 +150,7 @@ func (s *ses) getDomain(ctx context.Context, domain string, _ api.SigningKey) (r
 		}
 		remote.usesVendorKey = !external
 		remote.isSigning = d.Status == types.DkimStatusSuccess && d.SigningEnabled && reply.VerifiedForSendingStatus
-		remote.gaveUp = d.Status == types.DkimStatusFailed
+		remote.gaveUpVerification = d.Status == types.DkimStatusFailed
 		switch {
 		case d.Status == types.DkimStatusSuccess && !d.SigningEnabled:
 			remote.dkimDisabled = true
@@ -174,7 +174,7 @@ func (s *ses) getDomain(ctx context.Context, domain string, _ api.SigningKey) (r
 	return remote, nil
 }
 
-func (s *ses) createDomain(ctx context.Context, domain string, k api.SigningKey) error {
+func (s *sesClient) createDomain(ctx context.Context, domain string, k api.SigningKey) error {
 	key, err := sesSigningAttributes(k)
 	if err != nil {
 		return err
@@ -182,14 +182,14 @@ func (s *ses) createDomain(ctx context.Context, domain string, k api.SigningKey)
 	_, err = s.client.CreateEmailIdentity(ctx, &sesv2.CreateEmailIdentityInput{
 		EmailIdentity: &domain, DkimSigningAttributes: key,
 		Tags: []types.Tag{
-			{Key: aws.String(madeByTag), Value: aws.String("authd")}, {Key: aws.String(connectorTag), Value: &s.connectorName},
-			{Key: aws.String(firstKeyTag), Value: aws.String(api.KeyChecksum(k.PublicKey))},
+			{Key: aws.String(sesMadeByTag), Value: aws.String("authd")}, {Key: aws.String(sesConnectorNameTag), Value: &s.connectorName},
+			{Key: aws.String(sesFirstKeyChecksumTag), Value: aws.String(api.KeyChecksum(k.PublicKey))},
 		},
 	})
 	return classifySESError(err)
 }
 
-func (s *ses) installKey(ctx context.Context, domain string, k api.SigningKey) error {
+func (s *sesClient) installKey(ctx context.Context, domain string, k api.SigningKey) error {
 	key, err := sesSigningAttributes(k)
 	if err != nil {
 		return err
@@ -200,7 +200,7 @@ func (s *ses) installKey(ctx context.Context, domain string, k api.SigningKey) e
 	return classifySESError(err)
 }
 
-func (s *ses) setBounceHost(ctx context.Context, domain, host string) error {
+func (s *sesClient) setBounceHost(ctx context.Context, domain, host string) error {
 	_, err := s.client.PutEmailIdentityMailFromAttributes(ctx, &sesv2.PutEmailIdentityMailFromAttributesInput{
 		EmailIdentity: &domain, MailFromDomain: &host, BehaviorOnMxFailure: types.BehaviorOnMxFailureUseDefaultValue,
 	})
@@ -212,11 +212,11 @@ func (s *ses) setBounceHost(ctx context.Context, domain, host string) error {
 func sesSigningAttributes(k api.SigningKey) (*types.DkimSigningAttributes, error) {
 	const maxBits = 2048
 	if k.Bits > maxBits || strings.Contains(k.Selector, ".") {
-		return nil, fmt.Errorf("%w: SES takes RSA keys of up to %d bits and selectors without a dot, and %s has %d bits", errRejected, maxBits, k.Selector, k.Bits)
+		return nil, fmt.Errorf("%w: SES takes RSA keys of up to %d bits and selectors without a dot, and %s has %d bits", errVendorRejected, maxBits, k.Selector, k.Bits)
 	}
 	block, _ := pem.Decode([]byte(k.Key))
 	if block == nil {
-		return nil, fmt.Errorf("%w: authd's key %s is not PEM", errRejected, k.Selector)
+		return nil, fmt.Errorf("%w: authd's key %s is not PEM", errVendorRejected, k.Selector)
 	}
 	text := base64.StdEncoding.EncodeToString(block.Bytes)
 	return &types.DkimSigningAttributes{DomainSigningSelector: &k.Selector, DomainSigningPrivateKey: &text}, nil
@@ -250,7 +250,7 @@ func classifySESError(err error) error {
 	case "AlreadyExistsException":
 		return errDomainExists
 	case "BadRequestException":
-		return fmt.Errorf("%w: %s", errRejected, message)
+		return fmt.Errorf("%w: %s", errVendorRejected, message)
 	case "TooManyRequestsException", "Throttling", "ThrottlingException":
 		return fmt.Errorf("%w: %w", errRateLimited, err)
 	}
@@ -264,8 +264,8 @@ func classifySESError(err error) error {
 }
 
 // diagnose implements [accountDiagnoser].
-func (s *ses) diagnose(ctx context.Context, cfg *accountConfig, w io.Writer) []error {
-	errs := s.checkPermissions(ctx, cfg.BounceHost)
+func (s *sesClient) diagnose(ctx context.Context, cfg *accountConfig, w io.Writer) []error {
+	errs := s.checkPermissions(ctx, cfg.SetBounceHost)
 	if err := callWithRetry(ctx, sesCallInterval, func() error { return s.checkAccount(ctx) }); err != nil {
 		errs = append(errs, err)
 	}
@@ -285,16 +285,16 @@ func (s *ses) diagnose(ctx context.Context, cfg *accountConfig, w io.Writer) []e
 // checkPermissions attempts each call that modifies an identity, with a reserved domain and an
 // invalid key so that nothing changes. SES returns a different error if the access key lacks the
 // permission.
-func (s *ses) checkPermissions(ctx context.Context, setsBounceHost bool) (errs []error) {
+func (s *sesClient) checkPermissions(ctx context.Context, setsBounceHost bool) (errs []error) {
 	calls := []func() error{
-		func() error { return s.createDomain(ctx, probeDomain, invalidKey()) },
-		func() error { return s.installKey(ctx, probeDomain, invalidKey()) },
+		func() error { return s.createDomain(ctx, reservedProbeDomain, invalidKey()) },
+		func() error { return s.installKey(ctx, reservedProbeDomain, invalidKey()) },
 	}
 	if setsBounceHost {
-		calls = append(calls, func() error { return s.setBounceHost(ctx, probeDomain, "bounce."+probeDomain) })
+		calls = append(calls, func() error { return s.setBounceHost(ctx, reservedProbeDomain, "bounce."+reservedProbeDomain) })
 	}
 	for _, call := range calls {
-		if err := callWithRetry(ctx, sesCallInterval, call); err != nil && !errors.Is(err, errDomainNotFound) && !errors.Is(err, errRejected) {
+		if err := callWithRetry(ctx, sesCallInterval, call); err != nil && !errors.Is(err, errDomainNotFound) && !errors.Is(err, errVendorRejected) {
 			errs = append(errs, err)
 		}
 	}
@@ -303,10 +303,10 @@ func (s *ses) checkPermissions(ctx context.Context, setsBounceHost bool) (errs [
 
 // countIdentities returns the number of identities in the account and region, including those that
 // authd did not create.
-func (s *ses) countIdentities(ctx context.Context) (count int, err error) {
+func (s *sesClient) countIdentities(ctx context.Context) (count int, err error) {
 	next := ""
 	for range sesMaxIdentities/sesPageSize + 1 {
-		var page []listedDomain
+		var page []vendorListEntry
 		cursor := next // a failed attempt clears next
 		if err := callWithRetry(ctx, sesCallInterval, func() (err error) {
 			page, next, err = s.listDomains(ctx, cursor)

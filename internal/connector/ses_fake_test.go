@@ -74,44 +74,44 @@ type sesFake struct {
 	*testing.T
 	dns *fakeDNS
 
-	mu                 sync.Mutex
-	region             string
-	identities         map[string]*sesIdentity
-	lastCallAt         time.Time // time of the last call that was not throttled
-	calls              []string
-	numThrottled       int    // calls that came too soon after the previous one
-	rateLimited        bool   // other programs use up the account's rate limit
-	hidesSelector      bool   // replies omit the selector
-	quota              int    // maximum number of identities
-	down               bool   // the vendor does not answer
-	keyRejection       string // if set, the error for a new key on an existing identity
-	lossMode           lossMode
-	lookupDelay        time.Duration // time until SES first looks up a new key's record
-	givesUp            bool          // verification fails at once, regardless of the record
-	callLatency        time.Duration // time to answer a call
-	credentialsExpired bool
-	deniedActions      []string // permissions that the access key lacks
-	sandbox            bool
-	suspended          bool
+	mu                      sync.Mutex
+	region                  string
+	identities              map[string]*sesIdentity
+	lastCallAt              time.Time // time of the last call that was not throttled
+	calls                   []string
+	numThrottled            int    // calls that came too soon after the previous one
+	rateLimited             bool   // other programs use up the account's rate limit
+	hidesSelector           bool   // replies omit the selector
+	maxIdentities           int    // maximum number of identities
+	down                    bool   // the vendor does not answer
+	keyRejectionText        string // if set, the error for a new key on an existing identity
+	connectionLossMode      lossMode
+	firstDNSLookupDelay     time.Duration // time until SES first looks up a new key's record
+	failsVerificationAtOnce bool          // verification fails at once, regardless of the record
+	callLatency             time.Duration // time to answer a call
+	credentialsExpired      bool
+	deniedActions           []string // permissions that the access key lacks
+	sandbox                 bool
+	suspended               bool
 	// beforeCall is called before each call about a domain takes effect. It may modify the fake.
 	beforeCall func()
 }
 
 type sesIdentity struct {
-	selector     string
-	key          *rsa.PrivateKey
-	keySetAt     time.Time
-	found        bool
-	recordLostAt time.Time // when a verified record was first found missing
-	dkimDisabled bool      // a user turned DKIM off
-	easyDKIM     bool      // SES generated the key, and the customer has its CNAMEs
-	tags         []map[string]string
-	mailFrom     string
-	mailSince    time.Time
+	selector       string
+	key            *rsa.PrivateKey
+	keySetAt       time.Time
+	keyRecordFound bool
+	recordLostAt   time.Time // when a verified record was first found missing
+	dkimDisabled   bool      // a user turned DKIM off
+	easyDKIM       bool      // SES generated the key, and the customer has its CNAMEs
+	tags           []map[string]string
+	mailFrom       string
+	mailFromSetAt  time.Time
 }
 
 func newSESFake(t *testing.T, dns *fakeDNS) *sesFake {
-	return &sesFake{T: t, dns: dns, identities: map[string]*sesIdentity{}, region: "eu-central-1", quota: 10_000, lookupDelay: 2 * time.Minute}
+	return &sesFake{T: t, dns: dns, identities: map[string]*sesIdentity{}, region: "eu-central-1", maxIdentities: 10_000, firstDNSLookupDelay: 2 * time.Minute}
 }
 
 // withLock runs fn with the fake locked, so that fn may read or modify it.
@@ -156,7 +156,7 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	if f.beforeCall != nil && !isPoll {
 		f.beforeCall()
 	}
-	if f.down || f.lossMode == loseAllCalls {
+	if f.down || f.connectionLossMode == loseAllCalls {
 		return nil, errDown
 	}
 	w := httptest.NewRecorder()
@@ -182,7 +182,7 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	if isPoll {
 		// Polls are not recorded in calls, because the connector makes them all the time.
-		f.servePoll(w, r, in)
+		f.serveAccountOrList(w, r, in)
 		return w.Result(), nil
 	}
 	f.calls = append(f.calls, call)
@@ -198,8 +198,8 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 		if in["SigningAttributesOrigin"] != "EXTERNAL" {
 			f.Errorf("SigningAttributesOrigin = %v, want EXTERNAL", in["SigningAttributesOrigin"])
 		}
-		if f.keyRejection != "" {
-			f.writeError(w, http.StatusBadRequest, "BadRequestException", f.keyRejection)
+		if f.keyRejectionText != "" {
+			f.writeError(w, http.StatusBadRequest, "BadRequestException", f.keyRejectionText)
 			break
 		}
 		if err := id.setKey(in["SigningAttributes"]); err != nil {
@@ -213,13 +213,13 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 			f.writeError(w, http.StatusBadRequest, "BadRequestException", "Provided MAIL-FROM domain is not subdomain of the domain of the identity")
 			break
 		}
-		id.mailFrom, id.mailSince = host, now
+		id.mailFrom, id.mailFromSetAt = host, now
 		_, _ = w.WriteString("{}")
 	default:
 		f.Errorf("unknown SES call %s", call)
 	}
-	if f.lossMode == loseNextReply {
-		f.lossMode = loseAllCalls
+	if f.connectionLossMode == loseNextReply {
+		f.connectionLossMode = loseAllCalls
 		return nil, errDown
 	}
 	return w.Result(), nil
@@ -242,8 +242,8 @@ func requiredPermission(r *http.Request, call string) string {
 	return "GetEmailIdentity"
 }
 
-// servePoll answers a request for the account's status or for the list of identities.
-func (f *sesFake) servePoll(w http.ResponseWriter, r *http.Request, in map[string]any) {
+// serveAccountOrList answers a request for the account's status or for the list of identities.
+func (f *sesFake) serveAccountOrList(w http.ResponseWriter, r *http.Request, in map[string]any) {
 	if r.Method == http.MethodGet {
 		_ = json.NewEncoder(w).Encode(map[string]any{"ProductionAccessEnabled": !f.sandbox, "SendingEnabled": !f.suspended, "EnforcementStatus": "HEALTHY"})
 		return
@@ -255,7 +255,7 @@ func (f *sesFake) servePoll(w http.ResponseWriter, r *http.Request, in map[strin
 	page := map[string]any{}
 	items := []any{}
 	for _, name := range names[skip:end] {
-		status, _ := f.status(name, f.identities[name])
+		status, _ := f.dkimStatus(name, f.identities[name])
 		canSend := status == "SUCCESS" || status == "TEMPORARY_FAILURE"
 		items = append(items, map[string]any{"IdentityName": name, "IdentityType": "DOMAIN", "SendingEnabled": canSend})
 	}
@@ -281,7 +281,7 @@ func (f *sesFake) create(w http.ResponseWriter, in map[string]any) {
 	}
 	if f.identities[name] != nil {
 		f.writeError(w, http.StatusBadRequest, "AlreadyExistsException", "Email identity "+name+" already exist.")
-	} else if len(f.identities) >= f.quota {
+	} else if len(f.identities) >= f.maxIdentities {
 		f.writeError(w, http.StatusBadRequest, "LimitExceededException", "too many identities")
 	} else if err := id.setKey(in["DkimSigningAttributes"]); err != nil {
 		f.writeError(w, http.StatusBadRequest, "BadRequestException", err.Error())
@@ -317,24 +317,24 @@ func (i *sesIdentity) setKey(attributes any) error {
 	i.selector = selector
 	i.key = rsaKey
 	i.keySetAt = time.Now()
-	i.found = false
+	i.keyRecordFound = false
 	i.easyDKIM = false
 	i.recordLostAt = time.Time{}
 	return nil
 }
 
-// status returns the DKIM verification status of an identity and its error type. SES looks for a
-// new record for 72 hours, and waits five days for a verified record that has disappeared. After
+// dkimStatus returns the DKIM verification status of an identity and its error type. SES looks for
+// a new record for 72 hours, and waits five days for a verified record that has disappeared. After
 // that, only installing a key restarts verification.
-func (f *sesFake) status(name string, id *sesIdentity) (status, reason string) {
+func (f *sesFake) dkimStatus(name string, id *sesIdentity) (dkimStatus, reason string) {
 	const searchTimeout, lostRecordTimeout = 72 * time.Hour, 5 * 24 * time.Hour
 	if id.easyDKIM {
 		return "SUCCESS", ""
 	}
-	if f.givesUp {
+	if f.failsVerificationAtOnce {
 		return "FAILED", "INVALID_VALUE"
 	}
-	if id.found {
+	if id.keyRecordFound {
 		_, err := f.dns.lookupTXT(id.selector + "._domainkey." + name)
 		switch {
 		case !id.recordLostAt.IsZero() && time.Since(id.recordLostAt) > lostRecordTimeout:
@@ -348,7 +348,7 @@ func (f *sesFake) status(name string, id *sesIdentity) (status, reason string) {
 		return "TEMPORARY_FAILURE", "HOST_NOT_FOUND"
 	}
 	age := time.Since(id.keySetAt)
-	if age < f.lookupDelay {
+	if age < f.firstDNSLookupDelay {
 		return "PENDING", ""
 	}
 	texts, err := f.dns.lookupTXT(id.selector + "._domainkey." + name)
@@ -357,7 +357,7 @@ func (f *sesFake) status(name string, id *sesIdentity) (status, reason string) {
 	} else if _, p, _ := strings.Cut(texts[0], "p="); p != publicKeyText(id.key) {
 		reason = "INVALID_VALUE"
 	} else {
-		id.found = true
+		id.keyRecordFound = true
 		return "SUCCESS", ""
 	}
 	if age > searchTimeout {
@@ -376,7 +376,7 @@ func (f *sesFake) nameOf(id *sesIdentity) string {
 }
 
 func (f *sesFake) writeIdentity(w http.ResponseWriter, id *sesIdentity) {
-	status, reason := f.status(f.nameOf(id), id)
+	status, reason := f.dkimStatus(f.nameOf(id), id)
 	dkim := map[string]any{"SigningAttributesOrigin": "EXTERNAL", "SigningEnabled": !id.dkimDisabled, "Status": status, "Tokens": []string{id.selector}}
 	if id.easyDKIM {
 		dkim["SigningAttributesOrigin"] = "AWS_SES"
@@ -392,7 +392,7 @@ func (f *sesFake) writeIdentity(w http.ResponseWriter, id *sesIdentity) {
 		state := "PENDING"
 		if mx := f.dns.lookupMX(id.mailFrom); slices.Equal(mx, []string{"10 feedback-smtp." + f.region + ".amazonses.com"}) {
 			state = "SUCCESS"
-		} else if len(mx) > 1 || time.Since(id.mailSince) > 72*time.Hour {
+		} else if len(mx) > 1 || time.Since(id.mailFromSetAt) > 72*time.Hour {
 			state = "FAILED"
 		}
 		out["MailFromAttributes"] = map[string]any{"MailFromDomain": id.mailFrom, "MailFromDomainStatus": state, "BehaviorOnMxFailure": "USE_DEFAULT_VALUE"}
@@ -400,16 +400,16 @@ func (f *sesFake) writeIdentity(w http.ResponseWriter, id *sesIdentity) {
 	_ = json.NewEncoder(w).Encode(out)
 }
 
-// send signs a message from domain as SES would, and checks that it verifies. It returns the
-// selector, or "" if the message is unsigned.
-func (f *sesFake) send(domain string) (selector string) {
+// signAndVerifyMail signs a message from domain as SES would, and checks that it verifies. It
+// returns the selector, or "" if the message is unsigned.
+func (f *sesFake) signAndVerifyMail(domain string) (selector string) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	id := f.identities[domain]
 	status := ""
 	if id != nil {
-		status, _ = f.status(domain, id)
+		status, _ = f.dkimStatus(domain, id)
 	}
 	message := "From: a@" + domain + "\r\nTo: b@receiver.example\r\nSubject: hello\r\n\r\nhello\r\n"
 	if status != "SUCCESS" {

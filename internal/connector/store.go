@@ -14,40 +14,40 @@ import (
 	"authd/internal/keyclient"
 )
 
-// A domainRecord is the connector's persistent knowledge of one domain at a vendor. Each is stored
+// A storedDomain is the connector's persistent knowledge of one domain at a vendor. Each is stored
 // in its own file.
-type domainRecord struct {
+type storedDomain struct {
 	Domain string `json:"domain"`
 	// RegisteredDomain is the registered domain that contains Domain, or Domain itself.
 	RegisteredDomain string `json:"registered,omitempty"`
 	// Managed is set if the domain exists at the vendor and the connector may change it.
 	Managed bool `json:"known,omitempty"`
-	// Published is set once authd has published the records that the vendor needs, such as that of
-	// the vendor's own key.
-	Published bool `json:"published,omitempty"`
-	// Current is the key that was last sent to the vendor. It counts as in use from just before the
-	// call.
-	Current deliveredKey `json:"given,omitzero"`
-	// Previous holds the earlier keys, oldest first, until the vendor signs with Current.
-	Previous []deliveredKey `json:"old,omitempty"`
-	// FailedKey is the public key whose record the vendor did not find in time.
-	FailedKey   string      `json:"refused,omitempty"`
-	FailedKeyAt time.Time   `json:"refused_at,omitzero"`
-	State       domainState `json:"state,omitempty"`
+	// VendorRecordsPublished is set once authd has published the records that the vendor needs,
+	// such as that of the vendor's own key.
+	VendorRecordsPublished bool `json:"published,omitempty"`
+	// CurrentKey is the key that was last sent to the vendor. It counts as in use from just before
+	// the call.
+	CurrentKey deliveredKey `json:"given,omitzero"`
+	// PreviousKeys holds the earlier keys, oldest first, until the vendor signs with Current.
+	PreviousKeys []deliveredKey `json:"old,omitempty"`
+	// RolledBackPublicKey is the public key whose record the vendor did not find in time.
+	RolledBackPublicKey string      `json:"refused,omitempty"`
+	RolledBackAt        time.Time   `json:"refused_at,omitzero"`
+	State               domainState `json:"state,omitempty"`
 	// KeyRejected is set if the vendor rejected the next key, regardless of State. Reason explains
 	// why.
 	KeyRejected bool `json:"declined,omitempty"`
 	// WaitingSince is when the domain began to wait for the vendor.
 	WaitingSince time.Time `json:"since,omitzero"`
-	// WasReady is set if the vendor has ever signed for the domain.
-	WasReady bool `json:"was_ready,omitempty"`
-	// RestartedAt is when the connector last restarted a verification that the vendor had given up.
-	// It is zero if the vendor has found the record since.
-	RestartedAt time.Time `json:"again,omitzero"`
+	// WasEverReady is set if the vendor has ever signed for the domain.
+	WasEverReady bool `json:"was_ready,omitempty"`
+	// VerificationRestartedAt is when the connector last restarted a verification that the vendor
+	// had given up. It is zero if the vendor has found the record since.
+	VerificationRestartedAt time.Time `json:"again,omitzero"`
 	// Reason explains why the domain is not ready, or what else is missing.
 	Reason string `json:"reason,omitempty"`
-	// NextCheck is when to check the domain again.
-	NextCheck time.Time `json:"next,omitzero"`
+	// NextCheckAt is when to check the domain again.
+	NextCheckAt time.Time `json:"next,omitzero"`
 }
 
 // A domainState is the status of a domain at a vendor.
@@ -59,18 +59,18 @@ const (
 	// stateReady means that the vendor signs with the current key, or with an earlier one that is
 	// not compromised. Reason may mention that a newer key was rejected.
 	stateReady domainState = "ready"
-	// stateAnnounced means that the vendor still signs, but authd has been warned that signing will
-	// pause while the vendor looks for the next key's record. The vendor has not accepted that key
-	// yet.
-	stateAnnounced domainState = "announced"
+	// stateKeySwitchAnnounced means that the vendor still signs, but authd has been warned that
+	// signing will pause while the vendor looks for the next key's record. The vendor has not
+	// accepted that key yet.
+	stateKeySwitchAnnounced domainState = "announced"
 	// stateFailed means that a person must act. Reason says how.
 	stateFailed domainState = "failed"
 )
 
-func (d *domainRecord) isReady() bool { return d.State == stateReady }
+func (d *storedDomain) isReady() bool { return d.State == stateReady }
 
 // markNotReady records that the vendor no longer signs with an acceptable key.
-func (d *domainRecord) markNotReady() {
+func (d *storedDomain) markNotReady() {
 	if d.isReady() {
 		d.State = stateWaiting
 	}
@@ -85,14 +85,16 @@ type deliveredKey struct {
 	DeliveredAt time.Time `json:"at"`
 	Accepted    bool      `json:"sent,omitempty"` // the vendor accepted the key; false means unknown
 	Verified    bool      `json:"good,omitempty"` // the vendor has signed with the key
-	// Sealed is the encrypted private key. It is kept for rollback, because nodes deliver a retired
-	// key for only a few minutes.
-	Sealed []byte `json:"sealed"`
+	// SealedPrivateKey is the encrypted private key. It is kept for rollback, because nodes deliver
+	// a retired key for only a few minutes.
+	SealedPrivateKey []byte `json:"sealed"`
 }
 
-// isIn reports whether k is among checksums. Comparing selectors would not do, because they are
-// reused.
-func (k *deliveredKey) isIn(checksums []string) bool { return slices.Contains(checksums, k.checksum()) }
+// checksumIsIn reports whether k is among checksums. Comparing selectors would not do, because they
+// are reused.
+func (k *deliveredKey) checksumIsIn(checksums []string) bool {
+	return slices.Contains(checksums, k.checksum())
+}
 
 // matches reports whether k is the key whose record has the p= value publicKey.
 func (k *deliveredKey) matches(publicKey string) bool {
@@ -108,9 +110,9 @@ func (k *deliveredKey) checksum() string {
 }
 
 // keyUsage returns the keys with which the vendor may be signing.
-func (d *domainRecord) keyUsage() api.DomainKeyUsage {
+func (d *storedDomain) keyUsage() api.DomainKeyUsage {
 	usage := api.DomainKeyUsage{Domain: d.Domain, Selectors: []string{}}
-	for _, k := range append(slices.Clone(d.Previous), d.Current) {
+	for _, k := range append(slices.Clone(d.PreviousKeys), d.CurrentKey) {
 		if k.Selector == "" {
 			continue
 		}
@@ -123,31 +125,31 @@ func (d *domainRecord) keyUsage() api.DomainKeyUsage {
 }
 
 // setCurrentKey records that k is being sent to the vendor. The domain is no longer ready.
-func (d *domainRecord) setCurrentKey(k deliveredKey) {
-	if d.Current.Selector != "" && d.Current.checksum() != k.checksum() {
+func (d *storedDomain) setCurrentKey(k deliveredKey) {
+	if d.CurrentKey.Selector != "" && d.CurrentKey.checksum() != k.checksum() {
 		const maxPreviousKeys = 4 // reached only if the vendor finds no record for years
-		d.Previous = append(d.Previous, d.Current)
-		d.Previous = slices.Clone(d.Previous[max(0, len(d.Previous)-maxPreviousKeys):])
+		d.PreviousKeys = append(d.PreviousKeys, d.CurrentKey)
+		d.PreviousKeys = slices.Clone(d.PreviousKeys[max(0, len(d.PreviousKeys)-maxPreviousKeys):])
 	}
-	d.Current, d.NextCheck = k, time.Time{}
+	d.CurrentKey, d.NextCheckAt = k, time.Time{}
 	d.markNotReady()
 }
 
-// cancelAnnouncement withdraws an announced key switch, and reports whether the domain is ready
-// again. It is, unless it is unknown which key the vendor has.
-func (d *domainRecord) cancelAnnouncement() (ready bool) {
+// cancelKeySwitchAnnouncement withdraws an announced key switch, and reports whether the domain is
+// ready again. It is, unless it is unknown which key the vendor has.
+func (d *storedDomain) cancelKeySwitchAnnouncement() (ready bool) {
 	d.State = stateWaiting
-	if d.Managed && (d.Current.Accepted || d.Current.Selector == "") {
+	if d.Managed && (d.CurrentKey.Accepted || d.CurrentKey.Selector == "") {
 		d.State = stateReady
 	}
 	return d.isReady()
 }
 
-// rollbackKey returns the latest previous key that worked and is still in replaced, the checksums
-// of the keys that receivers accept. It returns nil if there is none.
-func (d *domainRecord) rollbackKey(replaced []string) *deliveredKey {
-	for _, k := range slices.Backward(d.Previous) {
-		if k.Verified && k.isIn(replaced) {
+// keyToRollBackTo returns the latest previous key that worked and is still in replaced, the
+// checksums of the keys that receivers accept. It returns nil if there is none.
+func (d *storedDomain) keyToRollBackTo(replaced []string) *deliveredKey {
+	for _, k := range slices.Backward(d.PreviousKeys) {
+		if k.Verified && k.checksumIsIn(replaced) {
 			return &k
 		}
 	}
@@ -156,45 +158,45 @@ func (d *domainRecord) rollbackKey(replaced []string) *deliveredKey {
 
 // staysRolledBack reports whether the vendor should keep its old key, because it recently failed to
 // find the record of the new public key.
-func (d *domainRecord) staysRolledBack(replaced []string, key string) bool {
-	return d.FailedKey == key && time.Since(d.FailedKeyAt) < failedKeyCooldown && d.Current.isIn(replaced)
+func (d *storedDomain) staysRolledBack(replaced []string, key string) bool {
+	return d.RolledBackPublicKey == key && time.Since(d.RolledBackAt) < failedKeyCooldown && d.CurrentKey.checksumIsIn(replaced)
 }
 
 // scheduleNextCheck sets d.NextCheck after a step that ended with err, and records a rejection. A
 // ready domain is checked after readyInterval. A waiting domain backs off, starting at no less than
 // minDelay so that other domains are served.
-func (d *domainRecord) scheduleNextCheck(err error, now time.Time, minDelay, readyInterval time.Duration) {
+func (d *storedDomain) scheduleNextCheck(err error, now time.Time, minDelay, readyInterval time.Duration) {
 	switch {
 	case err != nil:
-		d.Reason = strings.TrimPrefix(err.Error(), errRejected.Error()+": ")
-		d.NextCheck = now.Add(rejectedRetryInterval)
-		if d.State == stateAnnounced {
-			d.cancelAnnouncement()
+		d.Reason = strings.TrimPrefix(err.Error(), errVendorRejected.Error()+": ")
+		d.NextCheckAt = now.Add(rejectedCallRetryInterval)
+		if d.State == stateKeySwitchAnnounced {
+			d.cancelKeySwitchAnnouncement()
 		}
 		if !d.isReady() {
 			d.State = stateFailed
 		}
-	case d.NextCheck.After(now):
+	case d.NextCheckAt.After(now):
 		// A check is already scheduled.
 	case d.isReady() && d.Reason == "":
-		d.NextCheck = now.Add(readyInterval)
+		d.NextCheckAt = now.Add(readyInterval)
 	default:
-		d.NextCheck = now.Add(min(max(now.Sub(d.WaitingSince)/2, minCheckInterval, minDelay), maxCheckInterval))
+		d.NextCheckAt = now.Add(min(max(now.Sub(d.WaitingSince)/2, minNotReadyCheckInterval, minDelay), maxNotReadyCheckInterval))
 	}
 }
 
 // A domainStore keeps the domain records of one account in a directory.
 type domainStore struct {
-	dir    *keyclient.Dir
+	dir    *keyclient.AtomicDir
 	sealer *keyclient.Sealer
 }
 
-const recordFileSuffix = ".json"
+const domainFileSuffix = ".json"
 
 func openDomainStore(dir, keyFile string) (*domainStore, error) {
 	var sealer *keyclient.Sealer
 	if keyFile != "" {
-		// A recordVendor receives no keys, so it needs no key file.
+		// A ownKeyVendor receives no keys, so it needs no key file.
 		var err error
 		if sealer, err = keyclient.OpenSealer(keyFile); err != nil {
 			return nil, fmt.Errorf("opening state_key_file: %w", err)
@@ -219,7 +221,7 @@ func (s *domainStore) load() (map[string]*domainEntry, error) {
 	if err != nil {
 		return nil, err
 	}
-	files = slices.DeleteFunc(files, func(f fs.DirEntry) bool { return !strings.HasSuffix(f.Name(), recordFileSuffix) })
+	files = slices.DeleteFunc(files, func(f fs.DirEntry) bool { return !strings.HasSuffix(f.Name(), domainFileSuffix) })
 	entries := make(map[string]*domainEntry, len(files))
 	for _, f := range files {
 		text, err := root.ReadFile(f.Name())
@@ -227,7 +229,7 @@ func (s *domainStore) load() (map[string]*domainEntry, error) {
 			return nil, err
 		}
 		d := &domainEntry{}
-		if err := json.Unmarshal(text, &d.domainRecord); err != nil {
+		if err := json.Unmarshal(text, &d.storedDomain); err != nil {
 			return nil, fmt.Errorf("%s is damaged: delete it, and the connector recovers its state from the vendor: %w", f.Name(), err)
 		}
 		entries[d.Domain] = d
@@ -235,7 +237,7 @@ func (s *domainStore) load() (map[string]*domainEntry, error) {
 	return entries, nil
 }
 
-func (s *domainStore) save(d *domainRecord) error {
+func (s *domainStore) save(d *storedDomain) error {
 	if !keyclient.IsSafeFileName(d.Domain) {
 		return fmt.Errorf("%q is not a safe file name", d.Domain)
 	}
@@ -243,19 +245,19 @@ func (s *domainStore) save(d *domainRecord) error {
 	if err != nil {
 		return err
 	}
-	return s.dir.WriteFile(d.Domain+recordFileSuffix, text)
+	return s.dir.WriteFile(d.Domain+domainFileSuffix, text)
 }
 
 // sealKey returns the record of a key that is about to be sent to the vendor, with its private key
 // encrypted.
 func (s *domainStore) sealKey(domain string, k api.SigningKey) deliveredKey {
 	return deliveredKey{
-		Selector: k.Selector, PublicKey: k.PublicKey, DeliveredAt: time.Now(), Sealed: s.sealer.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
+		Selector: k.Selector, PublicKey: k.PublicKey, DeliveredAt: time.Now(), SealedPrivateKey: s.sealer.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
 	}
 }
 
 // unsealKey decrypts a key that was sent to the vendor earlier.
 func (s *domainStore) unsealKey(domain string, k deliveredKey) (api.SigningKey, error) {
-	text, err := s.sealer.Open(domain+" "+k.PublicKey, k.Sealed)
+	text, err := s.sealer.Open(domain+" "+k.PublicKey, k.SealedPrivateKey)
 	return api.SigningKey{Domain: domain, Selector: k.Selector, PublicKey: k.PublicKey, Key: api.SecretString(text), Algorithm: "rsa"}, err
 }

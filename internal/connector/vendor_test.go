@@ -25,19 +25,19 @@ func TestNewDomainBecomesReadyAtSES(t *testing.T) {
 		time.Sleep(time.Minute)
 		env.checkSigned(testDomain, "")
 		env.checkKeysInUse("one", testDomain, "k1")
-		if d := env.record(testDomain); d.isReady() || d.Reason != reasonRecordNotFound {
+		if d := env.firstConnectorDomainState(testDomain); d.isReady() || d.Reason != reasonRecordNotFound {
 			t.Errorf("record before SES found the key = %+v, want it to wait for the record", d)
 		}
 		time.Sleep(5 * time.Minute)
 		env.checkSigned(testDomain, "k1")
-		if d := env.record(testDomain); !d.isReady() || !strings.Contains(d.Reason, "bounce."+testDomain) {
+		if d := env.firstConnectorDomainState(testDomain); !d.isReady() || !strings.Contains(d.Reason, "bounce."+testDomain) {
 			t.Errorf("record without an MX for the bounce host = %+v, want ready with a reason that names the host", d)
 		}
 		env.dns.mu.Lock()
 		env.dns.mx["bounce."+testDomain] = []string{"10 feedback-smtp.eu-central-1.amazonses.com"}
 		env.dns.mu.Unlock()
 		time.Sleep(time.Hour)
-		if d := env.record(testDomain); !d.isReady() || d.Reason != "" {
+		if d := env.firstConnectorDomainState(testDomain); !d.isReady() || d.Reason != "" {
 			t.Errorf("record with all DNS records = %+v, want ready with no reason", d)
 		}
 		env.ses.checkNotThrottled()
@@ -51,12 +51,12 @@ func TestVendorNeverGetsAnImportedKey(t *testing.T) {
 			env := newTestEnv(t)
 			env.rotateKey(testDomain, "old", false, false)
 			env.importedKey = "old"
-			env.tokenLimited = limited
+			env.tokenLacksImportedKeys = limited
 			defer env.startConnector("one", newStateDir(t, "ses"))()
 			advanceTime(time.Hour)
 			env.checkSigned(testDomain, "")
 			env.mu.Lock()
-			got := env.reports["one"][testDomain]
+			got := env.latestReportsByConnector["one"][testDomain]
 			env.mu.Unlock()
 			if want := "authd rotate " + testDomain; !strings.HasPrefix(formatStatus(got), string(api.VendorFailed)) || !strings.Contains(formatStatus(got), want) || len(got.Selectors) > 0 {
 				t.Errorf("limited %v: report = %q with keys %v, want failed, %q and no keys", limited, formatStatus(got), got.Selectors, want)
@@ -65,7 +65,7 @@ func TestVendorNeverGetsAnImportedKey(t *testing.T) {
 			env.rotateKey(testDomain, "k1", false, false)
 			advanceTime(time.Hour)
 			env.checkSigned(testDomain, "k1")
-			if d := env.record(testDomain); !d.isReady() {
+			if d := env.firstConnectorDomainState(testDomain); !d.isReady() {
 				t.Errorf("limited %v: after the first rotation, the domain is %+v, want ready", limited, d)
 			}
 		})
@@ -99,7 +99,7 @@ func TestSESRollsBackUnlessKeyStolen(t *testing.T) {
 				env.rotateKey(testDomain, "k1", false, false)
 				time.Sleep(time.Hour)
 				env.rotateKey(testDomain, "k2", stolen, true) // SES does not find its record
-				time.Sleep(verificationTimeout + 2*maxCheckInterval)
+				time.Sleep(keyVerificationTimeout + 2*maxNotReadyCheckInterval)
 				if stolen {
 					env.checkSigned(testDomain, "")
 					env.checkKeysInUse("one", testDomain, "k1", "k2")
@@ -109,7 +109,7 @@ func TestSESRollsBackUnlessKeyStolen(t *testing.T) {
 				env.dns.mu.Lock()
 				env.dns.cname["k2._domainkey."+testDomain] = "k2." + testDomain + ".p-dns.test"
 				env.dns.mu.Unlock()
-				time.Sleep(failedKeyCooldown + maxReadyInterval)
+				time.Sleep(failedKeyCooldown + maxReadyRecheckInterval)
 				env.checkSigned(testDomain, "k2")
 				env.checkKeysInUse("one", testDomain, "k2")
 			})
@@ -199,7 +199,7 @@ func TestStolenKeyNotRestoredAfterSelectorReuse(t *testing.T) {
 				}
 			}
 		})
-		time.Sleep(verificationTimeout + 2*maxCheckInterval)
+		time.Sleep(keyVerificationTimeout + 2*maxNotReadyCheckInterval)
 		env.checkSESKey(testDomain, "k2")
 	})
 }
@@ -211,7 +211,7 @@ func TestForeignSESIdentityIsNotModified(t *testing.T) {
 		defer env.startConnector("one", newStateDir(t, "ses"))()
 		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(24 * time.Hour)
-		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "somebody else") {
+		if d := env.firstConnectorDomainState(testDomain); d.isReady() || !strings.Contains(d.Reason, "somebody else") {
 			t.Errorf("record = %+v, want it not ready because authd did not create the domain", d)
 		}
 		env.ses.withLock(func() {
@@ -246,7 +246,7 @@ func TestTwoConnectorsConvergeAtSES(t *testing.T) {
 		env.ses.mu.Lock()
 		before := len(env.ses.calls)
 		env.ses.mu.Unlock()
-		time.Sleep(2 * maxReadyInterval)
+		time.Sleep(2 * maxReadyRecheckInterval)
 		env.ses.mu.Lock()
 		defer env.ses.mu.Unlock()
 		if newCalls := env.ses.calls[before:]; slices.ContainsFunc(newCalls, func(c string) bool { return c == "PUT dkim/signing" }) {
@@ -270,9 +270,9 @@ func TestOlderKeyOfAnotherConnectorIsReplaced(t *testing.T) {
 		id.selector = "k1"
 		id.key = parsedKey(t, testDomain, "k1")
 		id.keySetAt = time.Now()
-		id.found = false
+		id.keyRecordFound = false
 		env.ses.mu.Unlock()
-		time.Sleep(maxReadyInterval + time.Hour)
+		time.Sleep(maxReadyRecheckInterval + time.Hour)
 		env.checkSigned(testDomain, "k2")
 	})
 }
@@ -311,14 +311,14 @@ func testCrashAtEachCall(t *testing.T, numCases int, start func(*testing.T) (env
 func TestConnectorKilledAtAnyCallToSES(t *testing.T) {
 	testCrashAtEachCall(t, 12, func(t *testing.T) (*testEnv, func(func()), *func(), *lossMode) {
 		env := newTestEnv(t)
-		return env, env.ses.withLock, &env.ses.beforeCall, &env.ses.lossMode
+		return env, env.ses.withLock, &env.ses.beforeCall, &env.ses.connectionLossMode
 	})
 }
 
 func TestSESOutageAndIdentityLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
-		env.ses.quota, env.ses.down = 1, true
+		env.ses.maxIdentities, env.ses.down = 1, true
 		defer env.startConnector("one", newStateDir(t, "ses"))()
 		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(time.Hour)
@@ -327,12 +327,12 @@ func TestSESOutageAndIdentityLimit(t *testing.T) {
 		env.checkSigned(testDomain, "k1")
 		env.rotateKey("second.example", "k1", false, false)
 		time.Sleep(time.Hour)
-		if d := env.record("second.example"); d.isReady() || d.State == stateFailed {
+		if d := env.firstConnectorDomainState("second.example"); d.isReady() || d.State == stateFailed {
 			t.Errorf("record of a domain beyond the account's limit = %+v, want it waiting", d)
 		}
 		env.checkAccountProblems("one", api.AccountUnreachable, "", api.AccountFull)
 		env.checkKeysInUse("one", "second.example")
-		env.ses.withLock(func() { env.ses.quota = 2 })
+		env.ses.withLock(func() { env.ses.maxIdentities = 2 })
 		time.Sleep(10 * time.Minute)
 		env.checkSigned("second.example", "k1")
 		env.checkAccountProblems("one", api.AccountFull, "")

@@ -43,35 +43,35 @@ type formOption struct {
 
 // An action is a change that staff can make from the console.
 type action struct {
-	allowed func(*request) bool
-	// confirm builds the confirmation page. It is nil if the action needs none.
-	confirm func(*request) (confirmPage, error)
-	run     func(*request) error
+	isAllowed func(*request) bool
+	// buildConfirmPage builds the confirmation page. It is nil if the action needs none.
+	buildConfirmPage func(*request) (confirmPage, error)
+	run              func(*request) error
 }
 
 // actions holds all actions, keyed by the first and last segment of their path, such as
 // "domains/rotate" for /domains/{domain}/rotate.
 var actions = map[string]action{
-	"domains/link":     {(*request).canSupport, nil, (*request).runCreateLink},
-	"domains/unlink":   {(*request).canEdit, confirmRevokeLinks, runRevokeLinks},
-	"domains/rotate":   {(*request).canEdit, confirmRotate, runRotate},
-	"domains/replace":  {(*request).canEdit, confirmEmergencyRotate, runEmergencyRotate},
-	"domains/back":     {(*request).canEdit, confirmRollBackKey, runRollBackKey},
-	"domains/revoke":   {(*request).canEdit, confirmRevokeKey, runRevokeKey},
-	"domains/move":     {(*request).isAdmin, confirmTransfer, runTransfer},
-	"domains/leave":    {(*request).canEdit, confirmRemoveDomain, runRemoveDomain},
-	"domains/restore":  {(*request).canEdit, nil, runRestoreDomain},
+	"domains/link":     {(*request).canDoSupportTasks, nil, (*request).runCreateSetupLink},
+	"domains/unlink":   {(*request).canEditDomains, confirmRevokeSetupLinks, runRevokeSetupLinks},
+	"domains/rotate":   {(*request).canEditDomains, confirmRotate, runRotate},
+	"domains/replace":  {(*request).canEditDomains, confirmEmergencyRotate, runEmergencyRotate},
+	"domains/back":     {(*request).canEditDomains, confirmRollBackKey, runRollBackKey},
+	"domains/revoke":   {(*request).canEditDomains, confirmRevokeKey, runRevokeKey},
+	"domains/move":     {(*request).isAdmin, confirmTransferDomain, runTransferDomain},
+	"domains/leave":    {(*request).canEditDomains, confirmRemoveDomain, runRemoveDomain},
+	"domains/restore":  {(*request).canEditDomains, nil, runRestoreDomain},
 	"tenants/suspend":  {(*request).isAdmin, confirmSuspendTenant, runSuspendTenant},
 	"tenants/resume":   {(*request).isAdmin, confirmResumeTenant, runResumeTenant},
-	"rotations/pause":  {(*request).canEdit, nil, runPauseRotation},
-	"rotations/resume": {(*request).canEdit, nil, runResumeRotation},
-	"rotations/abort":  {(*request).canEdit, confirmAbortRotation, runAbortRotation},
-	"rotations/back":   {(*request).canEdit, confirmRollBackRotation, runRollBackRotation},
-	"audit/undo":       {(*request).canEdit, confirmUndo, runUndo},
-	"new/domain":       {(*request).canEdit, confirmAddDomain, runAddDomain},
+	"rotations/pause":  {(*request).canEditDomains, nil, runPauseRotation},
+	"rotations/resume": {(*request).canEditDomains, nil, runResumeRotation},
+	"rotations/abort":  {(*request).canEditDomains, confirmAbortRotation, runAbortRotation},
+	"rotations/back":   {(*request).canEditDomains, confirmRollBackRotation, runRollBackRotation},
+	"audit/undo":       {(*request).canEditDomains, confirmUndo, runUndo},
+	"new/domain":       {(*request).canEditDomains, confirmAddDomain, runAddDomain},
 	"new/tenant":       {(*request).isAdmin, confirmAddTenant, runAddTenant},
 	"new/token":        {(*request).isAdmin, confirmAddToken, runAddToken},
-	"new/rotation":     {(*request).canEdit, confirmStartRotation, runStartRotation},
+	"new/rotation":     {(*request).canEditDomains, confirmStartRotation, runStartRotation},
 }
 
 // successNotices holds the messages shown after an action, keyed by the query parameter "done" of
@@ -107,7 +107,7 @@ func (req *request) findAction() (a action, path string, err error) {
 	if !ok {
 		return a, "", &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Detail: "there is no such page"}
 	}
-	if !a.allowed(req) {
+	if !a.isAllowed(req) {
 		return a, "", &api.Problem{Status: http.StatusForbidden, Code: api.CodeForbidden}
 	}
 	path = "/" + kind + "/" + strings.TrimSuffix(rest, "/"+verb)
@@ -127,7 +127,7 @@ func (req *request) serveConfirmPage() error {
 	if err != nil {
 		return err
 	}
-	if a.confirm == nil {
+	if a.buildConfirmPage == nil {
 		return req.redirect(path, "")
 	}
 	return req.renderConfirmPage(a, http.StatusOK, "")
@@ -136,7 +136,7 @@ func (req *request) serveConfirmPage() error {
 // renderConfirmPage renders the confirmation page of a, with the values that the user has already
 // entered.
 func (req *request) renderConfirmPage(a action, status int, errorText string) error {
-	p, err := a.confirm(req)
+	p, err := a.buildConfirmPage(req)
 	if err != nil {
 		return err
 	}
@@ -153,12 +153,12 @@ func (req *request) renderConfirmPage(a action, status int, errorText string) er
 			f.Options[j].Selected = f.Options[j].Value == f.Value
 		}
 	}
-	req.renderStatus(status, req.actionSection(), "ask", p)
+	req.renderStatus(status, req.actionSectionPath(), "ask", p)
 	return nil
 }
 
-// actionSection returns the path of the console section that the requested action belongs to.
-func (req *request) actionSection() string {
+// actionSectionPath returns the path of the console section that the requested action belongs to.
+func (req *request) actionSectionPath() string {
 	kind, _, _ := strings.Cut(strings.TrimPrefix(req.r.URL.Path, "/"), "/")
 	if kind == "new" {
 		kind = map[string]string{"domain": "domains", "tenant": "tenants", "rotation": "rotations"}[req.r.PathValue("action")]
@@ -175,7 +175,7 @@ func (req *request) serveAction() error {
 	}
 	err = a.run(req)
 	p, isProblem := errors.AsType[*api.Problem](err)
-	if !isProblem || a.confirm == nil {
+	if !isProblem || a.buildConfirmPage == nil {
 		return err
 	}
 	switch p.Code {

@@ -25,7 +25,7 @@ func (req *request) redirectToDomain(err error, notice string) error {
 	return req.redirect("/domains/"+url.PathEscape(req.r.PathValue("domain")), notice)
 }
 
-func (req *request) runCreateLink() error {
+func (req *request) runCreateSetupLink() error {
 	d, err := req.Domain(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
 		return err
@@ -52,7 +52,7 @@ func (req *request) createSetupLink(d *api.Domain) (setupLinkPage, error) {
 	return setupLinkPage{link, d.Domain, "/domains/" + d.ID, mailto}, nil
 }
 
-func confirmRevokeLinks(req *request) (confirmPage, error) {
+func confirmRevokeSetupLinks(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
 	p.Title = "Revoke its set-up links?"
 	p.SubmitLabel = "Revoke the links"
@@ -61,7 +61,7 @@ func confirmRevokeLinks(req *request) (confirmPage, error) {
 	return p, err
 }
 
-func runRevokeLinks(req *request) error {
+func runRevokeSetupLinks(req *request) error {
 	return req.redirectToDomain(req.RevokeSetupLinks(req.ctx, req.r.PathValue("domain")), "unlinked")
 }
 
@@ -214,7 +214,7 @@ func runRevokeKey(req *request) error {
 	return req.redirectToDomain(err, "revoked")
 }
 
-func confirmTransfer(req *request) (confirmPage, error) {
+func confirmTransferDomain(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
 	p.Title = "Move it to another tenant?"
 	p.SubmitLabel = "Move the domain"
@@ -236,7 +236,7 @@ func confirmTransfer(req *request) (confirmPage, error) {
 	return p, err
 }
 
-func runTransfer(req *request) error {
+func runTransferDomain(req *request) error {
 	tenant, err := req.formTenant()
 	if err != nil {
 		return err

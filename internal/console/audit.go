@@ -28,9 +28,9 @@ var auditTypeFilters = [][2]string{
 	{"", "All"}, {"domain.*", "Domains"}, {"key.*", "Keys"}, {"rotation.*", "Rotations"}, {"tenant.*", "Tenants"}, {"token.*", "Tokens"}, {"pool.*", "Pools"}, {"cluster.*", "Cluster"},
 }
 
-// maxEmptyAuditPages limits how many further API pages are read to find an event that matches the
-// filter.
-const maxEmptyAuditPages = 5
+// maxSkippedEmptyAuditPages limits how many further API pages are read to find an event that
+// matches the filter.
+const maxSkippedEmptyAuditPages = 5
 
 // auditFilterParams returns a copy of query with only the parameters that filter the audit log.
 func auditFilterParams(query url.Values) url.Values {
@@ -72,7 +72,7 @@ func (req *request) serveAudit() error {
 		return err
 	}
 	list, err := req.LatestAudit(req.ctx, filter, before, listPageSize)
-	for range maxEmptyAuditPages {
+	for range maxSkippedEmptyAuditPages {
 		if err != nil || len(list.Items) > 0 || list.Next == nil {
 			break
 		}
@@ -90,9 +90,9 @@ func (req *request) serveAudit() error {
 		}
 		return urlWithQuery("/audit", params)
 	}
-	names := req.loadTokenNames()
+	names := req.loadTokenNotes()
 	p := auditPage{
-		HasOlderInFiles: list.Next == nil && list.First > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEdit(),
+		HasOlderInFiles: list.Next == nil && list.First > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEditDomains(),
 		ManualFilter: filterLink{Path: urlWith("people", ifElse(filter.ManualOnly, "", "1")), Name: "By people", Current: filter.ManualOnly},
 		From:         query.Get("from"), To: query.Get("to"), OtherParams: auditFilterParams(query),
 	}
@@ -107,7 +107,7 @@ func (req *request) serveAudit() error {
 	for _, e := range list.Items {
 		row := newEventRow(req.now, e, names)
 		row.ActorURL = urlWith("actor", e.Actor)
-		if e.Undo() != nil && req.canEdit() {
+		if e.Undo() != nil && req.canEditDomains() {
 			row.UndoURL = "/audit/" + formatSeq(e.Seq) + "/undo"
 		}
 		p.Events = append(p.Events, row)

@@ -18,7 +18,7 @@ type consoleFrame struct {
 	CurrentSection   string // path of the highlighted section
 	CSRFToken        string // included in every form
 	TimeZone         *time.Location
-	Sections         []section
+	Sections         []navSection
 	TokenDescription string // the token's owner and permissions
 	SearchQuery      string // text in the search box
 	Notice           string // reports the success of the previous action
@@ -26,8 +26,8 @@ type consoleFrame struct {
 	Alert            string // reports that the previous action failed
 }
 
-// A section is an entry in the console's navigation bar.
-type section struct{ Path, Name string }
+// A navSection is an entry in the console's navigation bar.
+type navSection struct{ Path, Name string }
 
 // Register implements [webui.Site].
 func (h *Handler) Register(mux *http.ServeMux) {
@@ -40,7 +40,7 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		"GET /broken":                    (*request).serveDNSFailures,
 		"GET /domains.csv":               (*request).serveDomainsCSV,
 		"GET /domains/{domain}":          (*request).serveDomain,
-		"GET /domains/{domain}/history":  (*request).serveHistory,
+		"GET /domains/{domain}/history":  (*request).serveDomainHistory,
 		"GET /pools/{pool}":              (*request).servePool,
 		"GET /tenants":                   (*request).serveTenants,
 		"GET /tenants/{tenant}":          (*request).serveTenant,
@@ -52,9 +52,9 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		"GET /webhooks":                  (*request).serveWebhooks,
 		"GET /webhooks/{id}":             (*request).serveWebhook,
 		"POST /webhooks/{id}/test":       (*request).serveTestWebhook,
-		"POST /webhooks/{id}/replay":     (*request).serveReplayWebhook,
+		"POST /webhooks/{id}/replay":     (*request).serveResumeWebhook,
 		"POST /domains/{domain}/check":   (*request).serveDNSCheck,
-		"POST /registrar":                (*request).serveRegistrar,
+		"POST /registrar":                (*request).serveZoneDelegation,
 		"GET /domains/{domain}/{action}": (*request).serveConfirmPage,
 	} {
 		mux.HandleFunc(pattern, h.requireLogin(serve))
@@ -93,23 +93,23 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			return
 		}
 		if r.Method != http.MethodGet && isCrossOrigin(r) {
-			h.rejectForm(w, r)
+			h.rejectForgedForm(w, r)
 			return
 		}
-		req := &request{Client: h.client(r, s.token), h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
+		req := &request{Client: h.apiClient(r, s.token), h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
 		if req.token, err = req.CurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
 			clearSessionCookie(w, r)
 			h.redirectToLogin(w, r, "ended")
 			return
 		}
 		if r.Method != http.MethodGet && !s.hasValidCSRFToken(r) {
-			h.rejectForm(w, r)
+			h.rejectForgedForm(w, r)
 			return
 		}
 		req.frame = consoleFrame{CSRFToken: s.csrfToken, TimeZone: req.now.Location(), TokenDescription: describeToken(req.token), Notice: successNotices[r.FormValue("done")]}
-		for _, sec := range sections {
+		for _, sec := range navSections {
 			if sec.allowed(req) {
-				req.frame.Sections = append(req.frame.Sections, sec.section)
+				req.frame.Sections = append(req.frame.Sections, sec.navSection)
 			}
 		}
 		if err == nil {
@@ -171,23 +171,25 @@ func (req *request) canReadAll() bool {
 	return req.isAdmin() || req.token.Scope == "read" || req.token.Scope == "support"
 }
 
-// canSupport reports whether the token may run DNS checks and create setup links.
-func (req *request) canSupport() bool { return req.canEdit() || req.token.Scope == "support" }
+// canDoSupportTasks reports whether the token may run DNS checks and create setup links.
+func (req *request) canDoSupportTasks() bool {
+	return req.canEditDomains() || req.token.Scope == "support"
+}
 
-// canEdit reports whether the token may change the domains that it can see.
-func (req *request) canEdit() bool { return req.isAdmin() || req.ownTenant() != "" }
+// canEditDomains reports whether the token may change the domains that it can see.
+func (req *request) canEditDomains() bool { return req.isAdmin() || req.ownTenant() != "" }
 
-// sections lists the entries of the navigation bar, and who may see each.
-var sections = []struct {
-	section
+// navSections lists the entries of the navigation bar, and who may see each.
+var navSections = []struct {
+	navSection
 	allowed func(*request) bool
 }{
-	{section{"/", "Overview"}, func(req *request) bool { return req.canReadAll() || req.canEdit() }},
-	{section{"/domains", "Domains"}, func(req *request) bool { return req.canReadAll() || req.canEdit() }},
-	{section{"/tenants", "Tenants"}, (*request).canReadAll},
-	{section{"/rotations", "Rotations"}, func(req *request) bool { return req.canReadAll() || req.canEdit() }},
-	{section{"/cluster", "Cluster"}, (*request).canReadAll},
-	{section{"/audit", "Audit"}, (*request).canSupport},
+	{navSection{"/", "Overview"}, func(req *request) bool { return req.canReadAll() || req.canEditDomains() }},
+	{navSection{"/domains", "Domains"}, func(req *request) bool { return req.canReadAll() || req.canEditDomains() }},
+	{navSection{"/tenants", "Tenants"}, (*request).canReadAll},
+	{navSection{"/rotations", "Rotations"}, func(req *request) bool { return req.canReadAll() || req.canEditDomains() }},
+	{navSection{"/cluster", "Cluster"}, (*request).canReadAll},
+	{navSection{"/audit", "Audit"}, (*request).canDoSupportTasks},
 }
 
 // describeToken returns a phrase that names a token's owner and its permissions.
@@ -224,11 +226,11 @@ func (req *request) render(sectionPath, name string, data any) error {
 
 func (req *request) renderStatus(status int, sectionPath, name string, data any) {
 	req.frame.CurrentSection = sectionPath
-	req.h.render(req.w, status, name, webui.Brand(req.ctx, req.Client), &req.frame, data)
+	req.h.render(req.w, status, name, webui.FetchAppearance(req.ctx, req.Client), &req.frame, data)
 }
 
-// setCheckResult shows text as a success notice if ok is true, and otherwise as a warning.
-func (req *request) setCheckResult(ok bool, text string) {
+// setNoticeOrWarning shows text as a success notice if ok is true, and otherwise as a warning.
+func (req *request) setNoticeOrWarning(ok bool, text string) {
 	if ok {
 		req.frame.Notice = text
 	} else {
@@ -242,7 +244,7 @@ func (req *request) redirect(path string, notice string) error {
 	if notice != "" {
 		path += "?done=" + notice
 	}
-	http.Redirect(req.w, req.r, localPath(path), http.StatusSeeOther)
+	http.Redirect(req.w, req.r, safeRedirectPath(path), http.StatusSeeOther)
 	return nil
 }
 

@@ -23,9 +23,9 @@ type dnsFailureRow struct {
 	Message    string
 }
 
-// maxDNSFailurePages limits the API pages, of up to 1000 events each, that are read for the list of
-// DNS failures.
-const maxDNSFailurePages = 10
+// maxDNSFailureEventPages limits the API pages, of up to 1000 events each, that are read for the
+// list of DNS failures.
+const maxDNSFailureEventPages = 10
 
 // serveDNSFailures shows the failures that DNS checks have recorded since the start of yesterday.
 func (req *request) serveDNSFailures() error {
@@ -34,7 +34,7 @@ func (req *request) serveDNSFailures() error {
 	var events []api.Event
 	var before uint64
 	p := dnsFailuresPage{Truncated: true}
-	for range maxDNSFailurePages {
+	for range maxDNSFailureEventPages {
 		list, err := req.LatestAudit(req.ctx, filter, before, pageSize)
 		if err != nil {
 			return err
@@ -56,7 +56,7 @@ func (req *request) serveDNSFailures() error {
 // addCurrentStatus fills in the current status of each row's domain. An event names only a few
 // records, and others may have disappeared since.
 func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
-	list, err := collectUpTo(req.Client.Domains(req.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxListedDomains)
+	list, err := collectUpTo(req.Client.Domains(req.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxDomainsReadAtOnce)
 	if err != nil {
 		return err
 	}

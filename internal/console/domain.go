@@ -50,7 +50,7 @@ type recordRow struct {
 // row already shows what to add.
 func newRecordRow(r api.Record) recordRow {
 	if r.Type != "TXT" {
-		r.Value, r.Answer = trimDot(r.Value), trimDot(r.Answer)
+		r.Value, r.Answer = trimTrailingDot(r.Value), trimTrailingDot(r.Answer)
 	}
 	if r.Fix == api.FixAdd {
 		r.Advice = ""
@@ -83,7 +83,7 @@ func (req *request) serveDNSCheck() error {
 	if err != nil {
 		return err
 	}
-	req.setCheckResult(result.Complete, req.formatSentence(result.Detail))
+	req.setNoticeOrWarning(result.Complete, req.formatSentence(result.Detail))
 	return req.renderDomain(&result.Domain)
 }
 
@@ -96,10 +96,10 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	}
 	switch {
 	case observed == nil:
-	case unreachableSince(observed) == nil:
+	case nameServersDownSince(observed) == nil:
 		d.Records = observed.Records
 		d.Notes = observed.Notes
-	case unreachableSince(&d) == nil: // the leader has not seen the outage yet
+	case nameServersDownSince(&d) == nil: // the leader has not seen the outage yet
 		d.DNSCheck = observed.DNSCheck
 	}
 	timeline, err := req.DomainTimeline(req.ctx, d.ID)
@@ -111,11 +111,11 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		return err
 	}
 	canSign := (d.State == api.DomainVerified || d.State == api.DomainDegraded) && !tenant.Suspended
-	names := req.loadTokenNames()
+	names := req.loadTokenNotes()
 	p := domainPage{
-		Domain: d, Path: "/domains/" + d.ID, ExplainPath: explainPath(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
+		Domain: d, Path: "/domains/" + d.ID, ExplainPath: explainPageURL(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
 		RotationDays: int(parseDurationOrZero(timeline.Policy.Period) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(timeline.Changes),
-		CanEdit: req.canEdit(), CanSupport: req.canSupport(), IsAdmin: req.isAdmin(),
+		CanEdit: req.canEditDomains(), CanSupport: req.canDoSupportTasks(), IsAdmin: req.isAdmin(),
 	}
 	p.VerificationDisabled = d.Mail != nil && d.Mail.VerificationDisabled && observed == nil
 	p.PoolPath = req.poolPath(d.Pool)
@@ -124,7 +124,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 			r.Value = webui.TruncateValue(r.Value)
 		}
 		row := newRecordRow(r)
-		if unreachableSince(&d) != nil {
+		if nameServersDownSince(&d) != nil {
 			row.Badge = badge{"wait", "Not known"}
 			row.Advice = ""
 		} else if p.VerificationDisabled {
@@ -135,7 +135,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	if p.Grants, err = req.Grants(req.ctx, d.ID); err != nil {
 		return err
 	}
-	p.Servers, p.ServersCaveat = req.keyHolders(d, names)
+	p.Servers, p.ServersCaveat = req.keyHolderRows(d, names)
 	p.Summary = p.summarize(req.now)
 	if c := compromiseOf(&d); c != nil {
 		p.Summary = strings.TrimSpace(describeCompromise(c, req.now) + " " + p.Summary)
@@ -182,12 +182,12 @@ func (p *domainPage) summarize(now time.Time) string {
 	}
 	switch d.State {
 	case api.DomainPending:
-		return strings.TrimSpace(cmp.Or(describeDomainProblem(d, now), "The customer has not added the records yet.") + " " + removalNotice(d, now))
+		return strings.TrimSpace(cmp.Or(describeDomainProblem(d, now), "The customer has not added the records yet.") + " " + pendingDeletionNotice(d, now))
 	case api.DomainLost:
 		return describeDomainProblem(d, now) + " So mail is no longer signed. It is signed again when the records are right."
 	case api.DomainDegraded:
 		text := describeDomainProblem(d, now) + " Receivers cannot check the mail."
-		if unreachableSince(d) == nil && !d.Unresolvable && slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive }) {
+		if nameServersDownSince(d) == nil && !d.Unresolvable && slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive }) {
 			text += " After three days, it is no longer signed."
 		}
 		return text
@@ -195,9 +195,9 @@ func (p *domainPage) summarize(now time.Time) string {
 		if d.DeleteAt == nil {
 			return "Its mail is no longer signed."
 		}
-		return "Its mail is no longer signed. You can restore it until " + formatDayOrTime(now, *d.DeleteAt) + "."
+		return "Its mail is no longer signed. You can restore it until " + formatDayWithTimeIfToday(now, *d.DeleteAt) + "."
 	}
-	if unreachableSince(d) != nil {
+	if nameServersDownSince(d) != nil {
 		return describeDomainProblem(d, now) + " Receivers cannot check the mail while that lasts."
 	}
 	if problem := localizeTimes(now, p.mailProblem()); problem != "" {
@@ -231,7 +231,7 @@ func (p *domainPage) summarize(now time.Time) string {
 	}
 	for _, k := range d.Keys {
 		if k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.DueAt != nil && k.DueAt.After(now) {
-			return "Nothing to do. The next key signs from " + formatDayOrTime(now, *k.DueAt) + "."
+			return "Nothing to do. The next key signs from " + formatDayWithTimeIfToday(now, *k.DueAt) + "."
 		}
 	}
 	return "Nothing to do."
@@ -246,9 +246,9 @@ func (p *domainPage) mailProblem() string {
 	return i18n.ToSentence(p.Mail.Problem.Message) + " " + i18n.ToSentence(p.Mail.Problem.Remedy)
 }
 
-// removalNotice returns a sentence that says when a pending domain will be deleted, or "" if it
-// will not.
-func removalNotice(d *api.Domain, now time.Time) string {
+// pendingDeletionNotice returns a sentence that says when a pending domain will be deleted, or ""
+// if it will not.
+func pendingDeletionNotice(d *api.Domain, now time.Time) string {
 	if d.State != api.DomainPending || d.DeleteAt == nil {
 		return ""
 	}
@@ -262,10 +262,10 @@ func ifElse(cond bool, yes, no string) string {
 	return no
 }
 
-// keyHolders returns the mail servers that have a key of d, each with the latest key that it is
+// keyHolderRows returns the mail servers that have a key of d, each with the latest key that it is
 // known to have fetched. caveat explains why the list may be incomplete or outdated, and is
 // otherwise empty.
-func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolderRow, caveat string) {
+func (req *request) keyHolderRows(d api.Domain, names tokenNotesByID) (rows []keyHolderRow, caveat string) {
 	ctx, cancel := context.WithTimeout(req.ctx, keyUsageTimeout)
 	defer cancel()
 	details := make([]api.KeyDetail, len(d.Keys))
@@ -331,12 +331,12 @@ type historyPage struct {
 	Complete   bool
 }
 
-func (req *request) serveHistory() error {
+func (req *request) serveDomainHistory() error {
 	timeline, err := req.DomainTimeline(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
 		return err
 	}
-	names := req.loadTokenNames()
+	names := req.loadTokenNotes()
 	p := historyPage{Name: timeline.Domain, Path: "/domains/" + timeline.ID, Complete: timeline.Complete}
 	for _, e := range slices.Backward(timeline.Changes) {
 		if len(p.Events) == 1000 {

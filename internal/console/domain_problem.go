@@ -12,8 +12,9 @@ import (
 // All pages describe a domain's problem with the functions in this file. They use the last DNS
 // check, because the domain's state changes later, and not for every misconfiguration.
 
-// unreachableSince returns when the name servers of d stopped responding, or nil if they respond.
-func unreachableSince(d *api.Domain) *time.Time {
+// nameServersDownSince returns when the name servers of d stopped responding, or nil if they
+// respond.
+func nameServersDownSince(d *api.Domain) *time.Time {
 	if d.DNSCheck == nil {
 		return nil
 	}
@@ -21,7 +22,7 @@ func unreachableSince(d *api.Domain) *time.Time {
 }
 
 // isPendingAndUnreachable reports whether d is pending and its last DNS check got no response. A
-// single such check does not set [unreachableSince] yet.
+// single such check does not set [nameServersDownSince] yet.
 func isPendingAndUnreachable(d *api.Domain) bool {
 	return d.State == api.DomainPending && slices.ContainsFunc(d.Records, func(r api.Record) bool {
 		return r.AdviceData != nil && r.AdviceData.Code == "servers-silent"
@@ -47,10 +48,10 @@ func hasStartedSetup(d *api.Domain) bool {
 // work, the sentence comes from the API.
 func describeDomainProblem(d *api.Domain, now time.Time) string {
 	notStarted := d.State == api.DomainPending && !hasStartedSetup(d)
-	switch at := unreachableSince(d); {
+	switch at := nameServersDownSince(d); {
 	case isTenantSuspended(d):
 	case at != nil:
-		return "The customer’s name servers have not answered since " + formatSince(now, *at) + "."
+		return "The customer’s name servers have not answered since " + formatTimeTodayOrDate(now, *at) + "."
 	case d.Unresolvable, isPendingAndUnreachable(d):
 		return "The customer’s name servers do not answer."
 	case notStarted && d.Misconfigured:
@@ -81,7 +82,7 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 // describeRecordProblem returns the advice for r without its remedy.
 func describeRecordProblem(r *api.Record) string {
 	if r.AdviceData != nil {
-		if problem, _ := i18n.English().FormatParts(i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values}); problem != "" {
+		if problem, _ := i18n.English().FormatProblemAndRemedy(i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values}); problem != "" {
 			return problem
 		}
 	}
@@ -91,9 +92,9 @@ func describeRecordProblem(r *api.Record) string {
 	return "Something else is there."
 }
 
-// formatSince returns the time of day if t is today, and otherwise the date. The result can follow
-// "since".
-func formatSince(now, t time.Time) string {
+// formatTimeTodayOrDate returns the time of day if t is today, and otherwise the date. The result
+// can follow "since".
+func formatTimeTodayOrDate(now, t time.Time) string {
 	if formatDay(now, t) == "today" {
 		return formatTimeOfDay(now, t)
 	}

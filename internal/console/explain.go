@@ -19,8 +19,8 @@ type explainPage struct {
 	Warnings []string // about compromised keys
 }
 
-// responsibleNames maps each responsible party to display text.
-var responsibleNames = map[api.ResponsibleParty]string{
+// responsiblePartyLabels maps each responsible party to display text.
+var responsiblePartyLabels = map[api.ResponsibleParty]string{
 	api.ResponsibleCustomer:  "The customer",
 	api.ResponsibleOperator:  "The operator of authd",
 	api.ResponsibleMailAdmin: "The operator of the mail server",
@@ -63,22 +63,22 @@ func (req *request) serveExplain() error {
 	if p.Problem != nil {
 		p.Problem.Message = localizeTimes(req.now, p.Problem.Message)
 		p.Title = "Mail from " + from + " fails"
-		p.ResponsibleName = responsibleNames[p.Problem.Responsible]
+		p.ResponsibleName = responsiblePartyLabels[p.Problem.Responsible]
 		switch p.State {
 		case api.MailUnknown:
 			p.Title = "Nobody knows whether mail from " + from + " works"
 		case api.MailWaiting:
 			p.Title = "Mail from " + from + " is not ready yet"
 		}
-		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == api.ResponsibleCustomer && req.canSupport()
-		p.OfferAddDomain = p.ID == "" && req.canEdit()
-		p.OfferAuditLink = p.ID == "" && req.canSupport()
+		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == api.ResponsibleCustomer && req.canDoSupportTasks()
+		p.OfferAddDomain = p.ID == "" && req.canEditDomains()
+		p.OfferAuditLink = p.ID == "" && req.canDoSupportTasks()
 	}
 	return req.render("/domains", "explain", p)
 }
 
-// explainPath returns the URL of the page that diagnoses mail from an address.
-func explainPath(from, tenant string) string {
+// explainPageURL returns the URL of the page that diagnoses mail from an address.
+func explainPageURL(from, tenant string) string {
 	query := url.Values{"from": {from}}
 	if tenant != "" {
 		query.Set("tenant", tenant)

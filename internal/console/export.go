@@ -10,17 +10,17 @@ import (
 	"authd/internal/webui"
 )
 
-// maxListedDomains limits the number of domains that a CSV export or a page reads at once.
-const maxListedDomains = 20_000
+// maxDomainsReadAtOnce limits the number of domains that a CSV export or a page reads at once.
+const maxDomainsReadAtOnce = 20_000
 
 // serveDomainsCSV sends all domains that match the request's filter as a CSV file.
 func (req *request) serveDomainsCSV() error {
-	list, err := collectUpTo(req.Client.Domains(req.ctx, req.domainFilter()), maxListedDomains+1)
+	list, err := collectUpTo(req.Client.Domains(req.ctx, req.domainFilter()), maxDomainsReadAtOnce+1)
 	if err != nil {
 		return err
 	}
-	if len(list) > maxListedDomains {
-		return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: "this list has more than " + i18n.FormatCount(maxListedDomains, "domain") + ": choose a shorter one, such as that of one tenant, or use the API"}
+	if len(list) > maxDomainsReadAtOnce {
+		return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: "this list has more than " + i18n.FormatCount(maxDomainsReadAtOnce, "domain") + ": choose a shorter one, such as that of one tenant, or use the API"}
 	}
 	var out bytes.Buffer
 	w := csv.NewWriter(&out)

@@ -30,7 +30,7 @@ func domainBadge(d api.Domain) badge {
 		return badge{"bad", "DNS broke"}
 	case d.State == api.DomainLost:
 		return badge{"bad", "Lost"}
-	case unreachableSince(&d) != nil, isPendingAndUnreachable(&d):
+	case nameServersDownSince(&d) != nil, isPendingAndUnreachable(&d):
 		return badge{"warn", "No answer"}
 	case d.Misconfigured:
 		return badge{"warn", "Mistake"}
@@ -64,7 +64,7 @@ func compromisedBadge() badge { return badge{"bad", "Key compromised"} }
 
 // describeCompromise returns the warning and its remedy, with times in the reader's time zone.
 func describeCompromise(c *api.Compromise, now time.Time) string {
-	return localizeTimes(now, c.Message) + " " + responsibleNames[c.Responsible] + ": " + c.Remedy
+	return localizeTimes(now, c.Message) + " " + responsiblePartyLabels[c.Responsible] + ": " + c.Remedy
 }
 
 // isTenantSuspended reports whether the tenant of d is suspended.
@@ -173,9 +173,9 @@ func formatDay(now, t time.Time) string {
 	return t.Format("2 January 2006")
 }
 
-// formatDayOrTime is like formatDay, but adds the time for today. The result can follow "until" or
-// "from".
-func formatDayOrTime(now, t time.Time) string {
+// formatDayWithTimeIfToday is like formatDay, but adds the time for today. The result can follow
+// "until" or "from".
+func formatDayWithTimeIfToday(now, t time.Time) string {
 	if text := formatDay(now, t); text != "today" {
 		return text
 	}
@@ -190,9 +190,9 @@ func formatDate(now, t time.Time) string { return t.In(now.Location()).Format("2
 // formatOnDay returns a phrase that can follow a verb, such as "on 2 January" or "today at 10:12".
 func formatOnDay(now, t time.Time) string {
 	if formatDay(now, t) == "today" {
-		return formatDayOrTime(now, t)
+		return formatDayWithTimeIfToday(now, t)
 	}
-	return "on " + formatDayOrTime(now, t)
+	return "on " + formatDayWithTimeIfToday(now, t)
 }
 
 // timestampElement returns a time element for tables, such as "9 Dec, 10:12". Its title is the UTC
@@ -262,18 +262,19 @@ var systemActorNames = map[string]string{
 	"storage-version": "authd", "webhooks": "authd", "join": "the new node", "bootstrap": "the first start", "local": "root, on a node", "operator recover": "root, on a node",
 }
 
-// tokenNames maps token IDs to their notes, so that pages can show people's names instead of IDs.
-type tokenNames map[string]string
+// tokenNotesByID maps token IDs to their notes, so that pages can show people's names instead of
+// IDs.
+type tokenNotesByID map[string]string
 
-// loadTokenNames returns the notes of all tokens if the user may list them, and otherwise only the
+// loadTokenNotes returns the notes of all tokens if the user may list them, and otherwise only the
 // user's own.
-func (req *request) loadTokenNames() tokenNames {
-	out := tokenNames{req.token.ID: req.token.Note}
+func (req *request) loadTokenNotes() tokenNotesByID {
+	out := tokenNotesByID{req.token.ID: req.token.Note}
 	if !req.isAdmin() && req.token.Scope != "support" {
 		return out
 	}
 	for t, err := range req.Tokens(req.ctx) {
-		if err != nil || len(out) == maxTokenNames {
+		if err != nil || len(out) == maxLoadedTokenNotes {
 			break
 		}
 		out[t.ID] = t.Note
@@ -281,10 +282,10 @@ func (req *request) loadTokenNames() tokenNames {
 	return out
 }
 
-const maxTokenNames = 500
+const maxLoadedTokenNotes = 500
 
 // actorName returns the display name for the actor of an event.
-func (n tokenNames) actorName(actor string) string {
+func (n tokenNotesByID) actorName(actor string) string {
 	if name, ok := systemActorNames[actor]; ok {
 		return name
 	}
@@ -309,7 +310,7 @@ type eventRow struct {
 	UndoURL     string // the confirmation page for undoing the event, or ""
 }
 
-func newEventRow(now time.Time, e api.Event, n tokenNames) eventRow {
+func newEventRow(now time.Time, e api.Event, n tokenNotesByID) eventRow {
 	return eventRow{At: e.Time, Description: describeEvent(now, e), Actor: n.actorName(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
 }
 

@@ -16,7 +16,7 @@ var templateFuncs = template.FuncMap{
 	"formatCount":   i18n.FormatCount,
 	"number":        i18n.FormatNumber,
 	"sentence":      i18n.ToSentence,
-	"trimDot":       trimDot,
+	"trimDot":       trimTrailingDot,
 	"vendorBadge":   vendorBadge,
 	"fitsOnOneLine": fitsOnOneLine,
 }
@@ -24,5 +24,5 @@ var templateFuncs = template.FuncMap{
 // fitsOnOneLine reports whether a domain name is short enough for a table cell that does not wrap.
 func fitsOnOneLine(domain string) bool { return len(domain) <= 40 }
 
-// trimDot removes the trailing dot of a DNS name.
-func trimDot(name string) string { return strings.TrimSuffix(name, ".") }
+// trimTrailingDot removes the trailing dot of a DNS name.
+func trimTrailingDot(name string) string { return strings.TrimSuffix(name, ".") }

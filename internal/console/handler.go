@@ -44,9 +44,9 @@ type Config struct {
 
 // A Handler is the console, as a [webui.Site]. It is safe for concurrent use.
 type Handler struct {
-	config       Config
-	templates    webui.Templates
-	loginLimiter loginLimiter // limits failed logins through Provider
+	config          Config
+	templates       webui.Templates
+	ssoLoginLimiter loginLimiter // limits failed logins through Provider
 }
 
 // New returns a console. Pass it to [webui.NewHandler] to serve it.
@@ -67,19 +67,20 @@ func New(c Config) (*Handler, error) {
 // Assets implements [webui.Site].
 func (*Handler) Assets() (css, js string) { return styleSheet, script }
 
-// confirmThreshold is the number of affected domains from which a change needs confirmation.
-const confirmThreshold = 10
+// minDomainsForConfirmation is the number of affected domains from which a change needs
+// confirmation.
+const minDomainsForConfirmation = 10
 
-// client returns an API client that uses token. It rejects a change that affects many domains
+// apiClient returns an API client that uses token. It rejects a change that affects many domains
 // unless the form in r confirms that change.
-func (h *Handler) client(r *http.Request, token string) *api.Client {
+func (h *Handler) apiClient(r *http.Request, token string) *api.Client {
 	confirm := func(effect string) error {
 		if summary, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("sure") != summary {
 			return &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired, Detail: effect}
 		}
 		return nil
 	}
-	return h.config.Client(r, token, &api.ConfirmOptions{Threshold: confirmThreshold, Confirm: confirm})
+	return h.config.Client(r, token, &api.ConfirmOptions{Threshold: minDomainsForConfirmation, Confirm: confirm})
 }
 
 // page is the data of every template.

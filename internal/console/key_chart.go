@@ -47,27 +47,27 @@ type stageBar struct {
 
 type axisTick struct{ X, Text string }
 
-// A keySpan is the period that a key spends in one stage.
-type keySpan struct {
+// A keyStageSpan is the period that a key spends in one stage.
+type keyStageSpan struct {
 	stage    api.KeyStage
 	from, to time.Time
 }
 
 const (
-	maxChartRows     = 8
-	minLabelWidth    = 0.11 // as a fraction of the chart's width
-	maxChartLookback = 105 * 24 * time.Hour
-	minChartLookback = 2 * 24 * time.Hour
+	maxChartRows          = 8
+	minLabelWidthFraction = 0.11 // as a fraction of the chart's width
+	maxChartLookback      = 105 * 24 * time.Hour
+	minChartLookback      = 2 * 24 * time.Hour
 )
 
 // newKeyChart builds the chart for a domain's timeline. canSign reports whether the domain's active
 // keys are really in use, which they are not while it is pending or suspended.
 func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
-	c := keyChart{canSign: canSign, Warning: keyWarning(t.Compromised, 0, now)}
+	c := keyChart{canSign: canSign, Warning: compromisedKeyWarning(t.Compromised, 0, now)}
 	lookback := min(max(parseDurationOrZero(t.Policy.Period)*7/6, minChartLookback), maxChartLookback)
 	c.From = now.Add(-lookback)
 	c.To = now.Add(lookback)
-	if first := firstKeyTime(t); first.After(c.From) {
+	if first := oldestKeyOrEventTime(t); first.After(c.From) {
 		// A new domain has little history, so show more of the plan.
 		c.From = first.Add(-lookback / 12).In(now.Location())
 		c.To = c.From.Add(2 * lookback)
@@ -90,7 +90,7 @@ func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 	var soonest time.Time
 	soonestRow := -1
 	for _, k := range keys {
-		row := c.newRow(chartKey{k.Selector, k.Stage, keySpans(k, t)}, now)
+		row := c.newRow(keyChartInput{k.Selector, k.Stage, keyStageSpans(k, t)}, now)
 		if len(algorithms) > 1 {
 			row.Algorithm = k.Algorithm
 		}
@@ -104,7 +104,7 @@ func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 		default:
 			row.NextStep, at = "Waits", time.Time{}
 		}
-		row.Warning = keyWarning(t.Compromised, k.ID, now)
+		row.Warning = compromisedKeyWarning(t.Compromised, k.ID, now)
 		if at.After(now) && (soonestRow < 0 || at.Before(soonest)) {
 			soonestRow, soonest = len(c.Rows), at
 		}
@@ -117,9 +117,9 @@ func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 	return c
 }
 
-// keyWarning returns a sentence that says how long the compromised key with the given ID still
-// verifies, or "" if c does not list it.
-func keyWarning(c *api.Compromise, id uint32, now time.Time) string {
+// compromisedKeyWarning returns a sentence that says how long the compromised key with the given ID
+// still verifies, or "" if c does not list it.
+func compromisedKeyWarning(c *api.Compromise, id uint32, now time.Time) string {
 	if c == nil {
 		return ""
 	}
@@ -135,8 +135,8 @@ func keyWarning(c *api.Compromise, id uint32, now time.Time) string {
 	return "Compromised. May verify until " + localizeTimes(now, c.Keys[i].Until.Format(time.RFC3339)) + "."
 }
 
-// firstKeyTime returns the time of the domain's oldest known key or event.
-func firstKeyTime(t api.Timeline) (first time.Time) {
+// oldestKeyOrEventTime returns the time of the domain's oldest known key or event.
+func oldestKeyOrEventTime(t api.Timeline) (first time.Time) {
 	for _, k := range t.Keys {
 		if first.IsZero() || k.CreatedAt.Before(first) {
 			first = k.CreatedAt
@@ -148,8 +148,8 @@ func firstKeyTime(t api.Timeline) (first time.Time) {
 	return first
 }
 
-// keySpans returns the past and planned stages of k.
-func keySpans(k api.Key, t api.Timeline) []keySpan {
+// keyStageSpans returns the past and planned stages of k.
+func keyStageSpans(k api.Key, t api.Timeline) []keyStageSpan {
 	never := t.At.Add(100 * 365 * 24 * time.Hour)
 	next := nextKeySwitch(k.Algorithm, t)
 	actualOrPlanned := func(at *time.Time, planned time.Time) time.Time {
@@ -187,7 +187,7 @@ func keySpans(k api.Key, t api.Timeline) []keySpan {
 			activates = retires
 		}
 	}
-	return []keySpan{{api.KeyStandby, k.CreatedAt, activates}, {api.KeyActive, activates, retires}, {api.KeyRetired, retires, revoked}, {api.KeyRevoked, revoked, removed}}
+	return []keyStageSpan{{api.KeyStandby, k.CreatedAt, activates}, {api.KeyActive, activates, retires}, {api.KeyRetired, retires, revoked}, {api.KeyRevoked, revoked, removed}}
 }
 
 // nextKeySwitch returns when the standby key for an algorithm will start to sign, or the zero time
@@ -208,7 +208,7 @@ func nextKeySwitch(algorithm string, t api.Timeline) time.Time {
 func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Time) {
 	switch {
 	case k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.DueAt != nil && k.DueAt.After(now):
-		return "Signs from " + formatDayOrTime(now, *k.DueAt), *k.DueAt
+		return "Signs from " + formatDayWithTimeIfToday(now, *k.DueAt), *k.DueAt
 	case k.Stage == api.KeyStandby && k.NextStep == api.StepConfirm:
 		return "Waits until all nodes have it", time.Time{}
 	case k.Stage == api.KeyStandby:
@@ -228,17 +228,17 @@ func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Ti
 	return "", time.Time{}
 }
 
-// A chartKey is the input for one row of a [keyChart].
-type chartKey struct {
+// A keyChartInput is the input for one row of a [keyChart].
+type keyChartInput struct {
 	selector string
 	stage    api.KeyStage
-	spans    []keySpan
+	spans    []keyStageSpan
 }
 
 // removedKeys reconstructs the keys that the domain no longer has from its events. Several of them
 // may have used the same selector.
-func removedKeys(t api.Timeline) (removed []chartKey) {
-	bySelector := map[string]*chartKey{}
+func removedKeys(t api.Timeline) (removed []keyChartInput) {
+	bySelector := map[string]*keyChartInput{}
 	for _, e := range t.Changes {
 		var k api.KeyEvent
 		if !strings.HasPrefix(e.Type, "key.") || json.Unmarshal(e.Data, &k) != nil || k.Selector == "" {
@@ -246,18 +246,18 @@ func removedKeys(t api.Timeline) (removed []chartKey) {
 		}
 		key := bySelector[k.Selector]
 		if key == nil {
-			key = &chartKey{selector: k.Selector, spans: []keySpan{{api.KeyStandby, t.Changes[0].Time, e.Time}}}
+			key = &keyChartInput{selector: k.Selector, spans: []keyStageSpan{{api.KeyStandby, t.Changes[0].Time, e.Time}}}
 			bySelector[k.Selector] = key
 		}
 		last := &key.spans[len(key.spans)-1]
 		switch e.Type {
 		case "key.published":
-			*key = chartKey{selector: k.Selector, spans: []keySpan{{api.KeyStandby, e.Time, e.Time}}}
+			*key = keyChartInput{selector: k.Selector, spans: []keyStageSpan{{api.KeyStandby, e.Time, e.Time}}}
 		case "key.activated", "key.retired", "key.revoked":
 			stage := map[string]api.KeyStage{"key.activated": api.KeyActive, "key.retired": api.KeyRetired, "key.revoked": api.KeyRevoked}[e.Type]
 			last.to = e.Time
 			if last.stage != stage {
-				key.spans = append(key.spans, keySpan{stage, e.Time, e.Time})
+				key.spans = append(key.spans, keyStageSpan{stage, e.Time, e.Time})
 			}
 		case "key.removed":
 			last.to = e.Time
@@ -270,15 +270,15 @@ func removedKeys(t api.Timeline) (removed []chartKey) {
 }
 
 // newRow lays out the stages of k as bars.
-func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
+func (c *keyChart) newRow(k keyChartInput, now time.Time) keyRow {
 	out := keyRow{Selector: k.selector, Badge: keyBadge(k.stage)}
 	if k.stage == api.KeyRemoved {
 		out.IsRemoved = true
-		out.NextStep = "Gone since " + formatDayOrTime(now, k.spans[len(k.spans)-1].to)
+		out.NextStep = "Gone since " + formatDayWithTimeIfToday(now, k.spans[len(k.spans)-1].to)
 	}
 	var texts []string
 	for _, s := range k.spans {
-		from, to := c.fraction(s.from), c.fraction(s.to)
+		from, to := c.widthFractionAt(s.from), c.widthFractionAt(s.to)
 		if !s.to.After(s.from) || to <= from {
 			continue
 		}
@@ -299,12 +299,12 @@ func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 		} else if s.stage == api.KeyStandby {
 			b.Label = "Standby"
 		}
-		today := c.fraction(now)
+		today := c.widthFractionAt(now)
 		switch {
 		// Place the label so that it does not cross today's line.
-		case from < today && today < to && to-today >= minLabelWidth:
+		case from < today && today < to && to-today >= minLabelWidthFraction:
 			b.LabelX = formatPercent(today)
-		case from < today && today < to && today-from >= minLabelWidth, (today <= from || today >= to) && to-from >= minLabelWidth:
+		case from < today && today < to && today-from >= minLabelWidthFraction, (today <= from || today >= to) && to-from >= minLabelWidthFraction:
 			b.LabelX = formatPercent(from)
 		default:
 			b.Label = ""
@@ -315,12 +315,13 @@ func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 	return out
 }
 
-// fraction returns the horizontal position of a time in the chart, clamped to the range 0 to 1.
-func (c *keyChart) fraction(at time.Time) float64 {
+// widthFractionAt returns the horizontal position of a time in the chart, clamped to the range 0 to
+// 1.
+func (c *keyChart) widthFractionAt(at time.Time) float64 {
 	return min(max(at.Sub(c.From).Seconds()/c.To.Sub(c.From).Seconds(), 0), 1)
 }
 
-func (c *keyChart) xPosition(at time.Time) string { return formatPercent(c.fraction(at)) }
+func (c *keyChart) xPosition(at time.Time) string { return formatPercent(c.widthFractionAt(at)) }
 
 // startOfDay returns the midnight that began t's day, in t's location.
 func startOfDay(t time.Time) time.Time {
@@ -342,7 +343,7 @@ func (c *keyChart) axisTicks() (out []axisTick) {
 		step = func(t time.Time) time.Time { return t.AddDate(0, 0, 7) }
 	}
 	for ; at.Before(c.To); at = step(at) {
-		if x := c.fraction(at); !at.Before(c.From) && x < 0.96 {
+		if x := c.widthFractionAt(at); !at.Before(c.From) && x < 0.96 {
 			out = append(out, axisTick{formatPercent(x), at.Format(layout)})
 		}
 	}

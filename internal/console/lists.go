@@ -50,7 +50,7 @@ func (req *request) domainRows(list []api.Domain) (rows []domainRow) {
 		if c := compromiseOf(&d); c != nil {
 			problem = localizeTimes(req.now, c.Message) + " " + problem
 		}
-		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, domainBadge(d), strings.TrimSpace(problem + " " + removalNotice(&d, req.now))})
+		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, domainBadge(d), strings.TrimSpace(problem + " " + pendingDeletionNotice(&d, req.now))})
 	}
 	return rows
 }
@@ -95,7 +95,7 @@ func (req *request) serveDomains() error {
 	query := req.r.URL.Query()
 	filter := req.domainFilter()
 	state := query.Get("state")
-	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, CanEdit: req.canEdit()}
+	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, CanEdit: req.canEditDomains()}
 	cursor := query.Get("cursor")
 	query.Del("cursor")
 	p.CSVURL = urlWithQuery("/domains.csv", query)
@@ -169,7 +169,7 @@ func (req *request) serveSearch() error {
 		return req.redirect("/domains", "")
 	}
 	if strings.Contains(text, "@") {
-		http.Redirect(req.w, req.r, explainPath(text, ""), http.StatusSeeOther)
+		http.Redirect(req.w, req.r, explainPageURL(text, ""), http.StatusSeeOther)
 		return nil
 	}
 	req.frame.SearchQuery = text
@@ -180,7 +180,7 @@ func (req *request) serveSearch() error {
 	if len(found.Domains) == 1 && len(found.Tenants) == 0 {
 		return req.redirect("/domains/"+found.Domains[0].ID, "")
 	}
-	return req.render("/domains", "search", searchPage{text, req.domainRows(found.Domains), found.Tenants, found.HasMore, req.canEdit(), req.canSupport()})
+	return req.render("/domains", "search", searchPage{text, req.domainRows(found.Domains), found.Tenants, found.HasMore, req.canEditDomains(), req.canDoSupportTasks()})
 }
 
 type tenantsPage struct {
@@ -220,7 +220,7 @@ func (req *request) serveTenant() error {
 		return err
 	}
 	slices.SortFunc(list.Items, api.Domain.CompareNames)
-	p := tenantPage{Tenant: t, Domains: req.domainRows(list.Items), HasMore: list.Next != "", IsAdmin: req.isAdmin(), CanEdit: req.canEdit()}
+	p := tenantPage{Tenant: t, Domains: req.domainRows(list.Items), HasMore: list.Next != "", IsAdmin: req.isAdmin(), CanEdit: req.canEditDomains()}
 	if p.IsAdmin && !t.Suspended {
 		p.DangerLinks = []pageLink{{"/tenants/" + t.ID + "/suspend", "Suspend " + t.Name + "…"}}
 	}

@@ -21,7 +21,7 @@ type loginForm struct {
 
 func (h *Handler) registerLogin(mux *http.ServeMux) {
 	mux.HandleFunc("GET /login", func(w http.ResponseWriter, r *http.Request) {
-		form := loginForm{NextPath: localPath(r.FormValue("next"))}
+		form := loginForm{NextPath: safeRedirectPath(r.FormValue("next"))}
 		if _, err := h.sessionFromRequest(r); err == nil && r.FormValue("ended") == "" {
 			http.Redirect(w, r, form.NextPath, http.StatusSeeOther)
 			return
@@ -37,8 +37,8 @@ func (h *Handler) registerLogin(mux *http.ServeMux) {
 	mux.HandleFunc("POST /login", h.serveLogin)
 	mux.HandleFunc("GET /login/{code}", h.serveLoginCode)
 	if h.config.Provider != nil {
-		mux.HandleFunc("GET /login/account", h.serveProviderLogin)
-		mux.HandleFunc("GET /login/return", h.serveProviderCallback)
+		mux.HandleFunc("GET /login/account", h.serveSSOLogin)
+		mux.HandleFunc("GET /login/return", h.serveSSOCallback)
 	}
 	mux.HandleFunc("POST /logout", h.serveLogout)
 }
@@ -46,7 +46,7 @@ func (h *Handler) registerLogin(mux *http.ServeMux) {
 func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 	s, err := h.sessionFromRequest(r)
 	if err == nil && !s.hasValidCSRFToken(r) {
-		h.rejectForm(w, r)
+		h.rejectForgedForm(w, r)
 		return
 	}
 	clearSessionCookie(w, r)
@@ -63,12 +63,12 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 
 func (h *Handler) renderLogin(w http.ResponseWriter, r *http.Request, status int, form loginForm) {
 	form.HasProvider = h.config.Provider != nil
-	h.render(w, status, "login", webui.Brand(r.Context(), h.client(r, "")), nil, form)
+	h.render(w, status, "login", webui.FetchAppearance(r.Context(), h.apiClient(r, "")), nil, form)
 }
 
-// localPath returns next if it is a path within the console, and otherwise "/". That prevents open
-// redirects.
-func localPath(next string) string {
+// safeRedirectPath returns next if it is a path within the console, and otherwise "/". That
+// prevents open redirects.
+func safeRedirectPath(next string) string {
 	u, err := url.Parse(next)
 	if err != nil || u.Scheme != "" || u.Host != "" || !strings.HasPrefix(next, "/") || strings.HasPrefix(next, "//") ||
 		strings.Contains(next, `\`) || strings.HasPrefix(next, "/login") || strings.HasPrefix(next, "/logout") {
@@ -79,10 +79,10 @@ func localPath(next string) string {
 
 func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	if isCrossOrigin(r) {
-		h.rejectForm(w, r)
+		h.rejectForgedForm(w, r)
 		return
 	}
-	form := loginForm{NextPath: localPath(r.PostFormValue("next"))}
+	form := loginForm{NextPath: safeRedirectPath(r.PostFormValue("next"))}
 	reject := func(status int, format string, args ...any) {
 		form.ErrorText = fmt.Sprintf(format, args...)
 		h.renderLogin(w, r, status, form)
@@ -94,7 +94,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	// Token logins are not rate limited. A token has 256 random bits, so guessing is hopeless, and
 	// a limit would affect colleagues who share an address.
-	_, err := h.client(r, token).CurrentToken(r.Context())
+	_, err := h.apiClient(r, token).CurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
 		reject(http.StatusUnauthorized, "This token is not valid here. It may have expired, or be limited to other addresses.")
 		return
@@ -107,7 +107,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 		reject(http.StatusServiceUnavailable, "This node cannot check tokens yet. Try again in a moment.")
 		return
 	}
-	next, _ := url.Parse(form.NextPath) // localPath has validated it
+	next, _ := url.Parse(form.NextPath) // safeRedirectPath has validated it
 	query := next.Query()
 	query.Set("in", "1") // lets redirectToLogin detect a dropped cookie
 	next.RawQuery = query.Encode()
@@ -137,7 +137,7 @@ func clearSessionCookie(w http.ResponseWriter, r *http.Request) {
 // instead of a redirect, because the browser would not send the new SameSite cookie on a redirect
 // that began on another site.
 func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
-	if h.config.RedeemLoginCode == nil || !sourcePrefix(r.RemoteAddr).Addr().IsLoopback() {
+	if h.config.RedeemLoginCode == nil || !clientNetworkPrefix(r.RemoteAddr).Addr().IsLoopback() {
 		http.NotFound(w, r)
 		return
 	}
@@ -149,13 +149,13 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 		h.renderLogin(w, r, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This address has been used, and it works only once. Sign in with a token."})
 		return
 	}
-	h.renderLoggedIn(w, r, "/")
+	h.renderPostLoginRedirect(w, r, "/")
 }
 
-// renderLoggedIn renders a page that immediately refreshes to next.
-func (h *Handler) renderLoggedIn(w http.ResponseWriter, r *http.Request, next string) {
+// renderPostLoginRedirect renders a page that immediately refreshes to next.
+func (h *Handler) renderPostLoginRedirect(w http.ResponseWriter, r *http.Request, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
-	h.render(w, http.StatusOK, "in", webui.Brand(r.Context(), h.client(r, "")), nil, nil)
+	h.render(w, http.StatusOK, "in", webui.FetchAppearance(r.Context(), h.apiClient(r, "")), nil, nil)
 }
 
 // isCrossOrigin reports whether r is a form submission from another origin.
@@ -163,6 +163,6 @@ func isCrossOrigin(r *http.Request) bool {
 	return new(http.CrossOriginProtection).Check(r) != nil
 }
 
-func (h *Handler) rejectForm(w http.ResponseWriter, r *http.Request) {
+func (h *Handler) rejectForgedForm(w http.ResponseWriter, r *http.Request) {
 	h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form did not come from this page, or it is too old. Nothing was changed. Go back, load the page again, and repeat it."})
 }

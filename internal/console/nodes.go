@@ -16,9 +16,9 @@ type nodeRow struct {
 	Note                string
 }
 
-// maxNormalLag is how many log entries a node may trail the newest one before it is shown as
+// maxNormalLagEntries is how many log entries a node may trail the newest one before it is shown as
 // behind. Some entries are always in transit.
-const maxNormalLag = 100
+const maxNormalLagEntries = 100
 
 func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 	row := nodeRow{Member: n, DNSBadge: badge{"good", "Answers"}, DataBadge: badge{"", "Up to date"}}
@@ -40,7 +40,7 @@ func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 	case !n.Serving:
 		row.DNSBadge = badge{"bad", "Does not answer"}
 	}
-	if n.AppliedIndex > 0 && newest > n.AppliedIndex+maxNormalLag {
+	if n.AppliedIndex > 0 && newest > n.AppliedIndex+maxNormalLagEntries {
 		row.DataBadge = badge{"warn", "Behind"}
 		row.Note = i18n.FormatCount(int(newest-n.AppliedIndex), "change")
 	}
@@ -50,9 +50,9 @@ func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 // urgencyBadges maps the urgency of an issue to its badge.
 var urgencyBadges = map[api.Urgency]badge{api.UrgencyNow: {"bad", "Mail fails"}, api.UrgencySoon: {"warn", "Soon"}, api.UrgencyLater: {"wait", "Later"}}
 
-// issuePagePrefixes maps issue codes to the path of the page with details, to which the issue's
+// issueLinkPathPrefixes maps issue codes to the path of the page with details, to which the issue's
 // subject is appended.
-var issuePagePrefixes = map[string]string{
+var issueLinkPathPrefixes = map[string]string{
 	"emergency_waits": "/rotations/", "rotation_paused": "/rotations/", "compromised_keys": "/domains/", "webhook": "/webhooks/", "tenant_suspended": "/tenants/",
 }
 
@@ -65,24 +65,25 @@ func (req *request) listIssues() ([]api.Issue, error) {
 	return list.Items, err
 }
 
-// issueTodos converts issues to items that need attention. It omits those with urgency "later".
-func (req *request) issueTodos(issues []api.Issue) (list []todoItem) {
+// issueAttentionItems converts issues to items that need attention. It omits those with urgency
+// "later".
+func (req *request) issueAttentionItems(issues []api.Issue) (list []attentionItem) {
 	for _, issue := range issues {
 		if issue.Urgency != api.UrgencyLater {
 			path := "/cluster"
-			if prefix := issuePagePrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook" || req.canEdit()) {
+			if prefix := issueLinkPathPrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook" || req.canEditDomains()) {
 				// Only tokens that can edit may see webhooks.
 				path = strings.TrimSuffix(prefix+issue.Subject, "/")
 			}
-			list = append(list, todoItem{Badge: urgencyBadges[issue.Urgency], Name: cmp.Or(issue.Subject, "The platform"), Path: path, Text: issue.Message + " " + issue.Remedy, ActionLabel: "See it", ActionURL: path})
+			list = append(list, attentionItem{Badge: urgencyBadges[issue.Urgency], Name: cmp.Or(issue.Subject, "The platform"), Path: path, Text: issue.Message + " " + issue.Remedy, ActionLabel: "See it", ActionURL: path})
 		}
 	}
 	return list
 }
 
-// issueStatus returns the badge and message of the first issue about subject, or the defaults if
-// there is none.
-func issueStatus(issues []api.Issue, subject string, defaultBadge badge, defaultText string) (badge, string) {
+// issueBadgeAndMessage returns the badge and message of the first issue about subject, or the
+// defaults if there is none.
+func issueBadgeAndMessage(issues []api.Issue, subject string, defaultBadge badge, defaultText string) (badge, string) {
 	for _, issue := range issues {
 		if issue.Subject == subject && subject != "" {
 			return urgencyBadges[issue.Urgency], issue.Message

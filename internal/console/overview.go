@@ -16,7 +16,7 @@ import (
 type overviewPage struct {
 	Title            string
 	Text             string
-	Todo             []todoItem
+	Todo             []attentionItem
 	MoreURL          string // the full list, or "" if Todo is complete
 	Domains          api.DomainCounts
 	Rotations        []rotationRow
@@ -24,14 +24,14 @@ type overviewPage struct {
 	Nodes            []nodeRow
 	Vendors          []vendorRow
 	Leader           string
-	LowUrgencyIssues []string    // messages of the issues with urgency "later"
-	FirstSteps       *firstSteps // set only while the platform has no domains
+	LowUrgencyIssues []string             // messages of the issues with urgency "later"
+	FirstSteps       *gettingStartedGuide // set only while the platform has no domains
 	CanEdit          bool
 	CanViewAudit     bool
 }
 
-// A todoItem is a domain or an issue that needs attention.
-type todoItem struct {
+// A attentionItem is a domain or an issue that needs attention.
+type attentionItem struct {
 	Badge       badge
 	Name        string
 	Path        string
@@ -42,20 +42,20 @@ type todoItem struct {
 }
 
 func (req *request) serveOverview() error {
-	if !req.canReadAll() && !req.canEdit() {
+	if !req.canReadAll() && !req.canEditDomains() {
 		return req.render("", "trouble", errorPage{Title: "This token is for machines", Text: "You are signed in with " + req.frame.TokenDescription + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
 	}
 	overview, err := req.Client.Overview(req.ctx)
 	if err != nil {
 		return err
 	}
-	p := overviewPage{Domains: overview.Domains, CanEdit: req.canEdit(), CanViewAudit: req.canSupport()}
+	p := overviewPage{Domains: overview.Domains, CanEdit: req.canEditDomains(), CanViewAudit: req.canDoSupportTasks()}
 	for _, c := range overview.Compromised {
-		path := "/domains/" + c.ID
-		p.Todo = append(p.Todo, todoItem{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, req.now), ActionLabel: "See it", ActionURL: path})
+		path := "/domains/" + c.DomainID
+		p.Todo = append(p.Todo, attentionItem{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, req.now), ActionLabel: "See it", ActionURL: path})
 	}
 	for _, d := range overview.NeedsAttention {
-		p.Todo = append(p.Todo, req.domainTodo(d))
+		p.Todo = append(p.Todo, req.domainAttentionItem(d))
 	}
 	if overview.HasMore {
 		p.MoreURL = "/domains?state=troubled"
@@ -81,7 +81,7 @@ func (req *request) serveOverview() error {
 			row.Address = "" // shown only on the cluster page
 			p.Nodes = append(p.Nodes, row)
 		}
-		p.Todo = append(p.Todo, req.issueTodos(issues)...)
+		p.Todo = append(p.Todo, req.issueAttentionItems(issues)...)
 		signers, err := req.Signers(req.ctx)
 		if err != nil {
 			return err
@@ -94,7 +94,7 @@ func (req *request) serveOverview() error {
 				row.Badge = badge{"warn", "Some fail"}
 				row.Message = i18n.FormatCount(vendor.Failed, "domain") + " cannot send there. The page of each says why."
 			}
-			row.Badge, row.Message = issueStatus(issues, vendor.Name, row.Badge, row.Message)
+			row.Badge, row.Message = issueBadgeAndMessage(issues, vendor.Name, row.Badge, row.Message)
 			p.Vendors = append(p.Vendors, row)
 		}
 	}
@@ -113,12 +113,12 @@ func (req *request) serveOverview() error {
 			p.Rotations = append(p.Rotations, newRotationRow(r, req.now))
 		}
 	}
-	slices.SortStableFunc(p.Todo, func(a, b todoItem) int {
+	slices.SortStableFunc(p.Todo, func(a, b attentionItem) int {
 		return slices.Index(badgeClassesByUrgency, a.Badge.Class) - slices.Index(badgeClassesByUrgency, b.Badge.Class)
 	})
 	p.Title, p.Text = overviewHeadline(overview.Domains, len(p.Todo)-len(overview.NeedsAttention))
 	if req.isAdmin() && overview.Domains.Total == 0 {
-		if p.FirstSteps, err = req.loadFirstSteps(); err != nil {
+		if p.FirstSteps, err = req.loadGettingStartedGuide(); err != nil {
 			return err
 		}
 	}
@@ -158,10 +158,10 @@ type vendorRow struct {
 	Message string
 }
 
-// domainTodo returns the item that describes the problem of d and offers an action.
-func (req *request) domainTodo(d api.Domain) todoItem {
-	t := todoItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
-	if req.canSupport() {
+// domainAttentionItem returns the item that describes the problem of d and offers an action.
+func (req *request) domainAttentionItem(d api.Domain) attentionItem {
+	t := attentionItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
+	if req.canDoSupportTasks() {
 		t.ActionLabel = "Make a set-up link"
 		t.ActionURL = t.ActionURL + "/link"
 		t.IsPost = true
@@ -181,7 +181,7 @@ type clusterPage struct {
 	api.Cluster
 	Title, Text string
 	Rows        []nodeRow
-	Todo        []todoItem
+	Todo        []attentionItem
 	Zones       []zoneRow
 	Secondaries []secondaryRow
 	Servers     []mailServerRow
@@ -200,17 +200,17 @@ const maxMailServerRows = 100
 // newMailServerRow returns the row for s. It describes how the server gets its keys, unless there
 // is an issue about it.
 func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mailServerRow {
-	row := mailServerRow{SignerStatus: s, LastRequest: capitalize(formatDayOrTime(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
+	row := mailServerRow{SignerStatus: s, LastRequest: capitalize(formatDayWithTimeIfToday(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
 	if s.SyncedAt != nil {
 		row.Badge = badge{"", "Follows changes"}
-		row.Message = "It knows the changes of keys until " + formatDayOrTime(now, *s.SyncedAt) + "."
+		row.Message = "It knows the changes of keys until " + formatDayWithTimeIfToday(now, *s.SyncedAt) + "."
 	}
 	if s.OldKeys > 0 {
 		// Issues are reported only for the first few such servers.
 		row.Badge = badge{"warn", "Old keys"}
 		row.Message = "It may sign with " + i18n.FormatCount(s.OldKeys, "revoked key") + ". Receivers refuse that mail."
 	}
-	row.Badge, row.Message = issueStatus(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
+	row.Badge, row.Message = issueBadgeAndMessage(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
 	if !s.TokenValid {
 		row.Message += " Its token is not valid any more."
 	}
@@ -242,7 +242,7 @@ func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 		row.Badge = badge{"good", "Answers"}
 		row.Message = "It has all changes."
 	}
-	row.Badge, row.Message = issueStatus(issues, s.Name, row.Badge, row.Message)
+	row.Badge, row.Message = issueBadgeAndMessage(issues, s.Name, row.Badge, row.Message)
 	return row
 }
 
@@ -288,7 +288,7 @@ func (req *request) serveCluster() error {
 	for _, s := range signers.Items[:min(len(signers.Items), maxMailServerRows)] {
 		p.Servers = append(p.Servers, newMailServerRow(s, issues, req.now))
 	}
-	p.Todo = req.issueTodos(issues)
+	p.Todo = req.issueAttentionItems(issues)
 	p.Title = ifElse(len(p.Todo) == 0, "All is well", i18n.FormatCount(len(p.Todo), "thing")+ifElse(len(p.Todo) == 1, " needs", " need")+" attention")
 	return req.render("/cluster", "cluster", p)
 }
@@ -314,18 +314,18 @@ func (req *request) zoneRows(checkParents bool) (rows []zoneRow, err error) {
 	return rows, nil
 }
 
-// firstSteps is the data of the guide that a platform sees until it adds its first domain.
-type firstSteps struct {
+// gettingStartedGuide is the data of the guide that a platform sees until it adds its first domain.
+type gettingStartedGuide struct {
 	Zones           []zoneRow
 	NumSignerTokens int
 }
 
-func (req *request) loadFirstSteps() (*firstSteps, error) {
+func (req *request) loadGettingStartedGuide() (*gettingStartedGuide, error) {
 	zones, err := req.zoneRows(false)
 	if err != nil {
 		return nil, err
 	}
-	s := &firstSteps{Zones: zones}
+	s := &gettingStartedGuide{Zones: zones}
 	for t, err := range req.Tokens(req.ctx) {
 		if err != nil {
 			return nil, err
@@ -337,16 +337,16 @@ func (req *request) loadFirstSteps() (*firstSteps, error) {
 	return s, nil
 }
 
-// A registrarPage is the data of the page that shows the delegations of the platform zones.
-type registrarPage struct{ Zones []zoneRow }
+// A zoneDelegationPage is the data of the page that shows the delegations of the platform zones.
+type zoneDelegationPage struct{ Zones []zoneRow }
 
-// serveRegistrar queries the name servers of the parent zones and shows the result.
-func (req *request) serveRegistrar() error {
+// serveZoneDelegation queries the name servers of the parent zones and shows the result.
+func (req *request) serveZoneDelegation() error {
 	zones, err := req.zoneRows(true)
 	if err != nil {
 		return err
 	}
-	return req.render("/cluster", "registrar", registrarPage{zones})
+	return req.render("/cluster", "registrar", zoneDelegationPage{zones})
 }
 
 // Badge returns the badge that shows whether the zone's delegation is correct.

@@ -47,21 +47,21 @@ func (req *request) servePool() error {
 		return err
 	}
 	return req.render("/domains", "pool", poolPage{pool, []settingGroup{
-		{"dns", "DNS", "What authd answers for each domain", dnsSettings(&pool)},
-		{"signing", "Signing", "How mail is signed", signingSettings(&pool)},
-		{"customers", "Customers", "Who can use the pool", customerSettings(&pool)},
+		{"dns", "DNS", "What authd answers for each domain", poolDNSSettingRows(&pool)},
+		{"signing", "Signing", "How mail is signed", poolSigningSettingRows(&pool)},
+		{"customers", "Customers", "Who can use the pool", poolCustomerSettingRows(&pool)},
 	}, urlWithQuery("/domains", url.Values{"pool": {pool.ID}})})
 }
 
-// dnsSettings returns the settings that determine the DNS records of the pool's domains.
-func dnsSettings(p *api.Pool) []settingRow {
+// poolDNSSettingRows returns the settings that determine the DNS records of the pool's domains.
+func poolDNSSettingRows(p *api.Pool) []settingRow {
 	var hosts []string
 	for _, mx := range p.MX {
-		hosts = append(hosts, fmt.Sprintf("%d %s", mx.Preference, trimDot(mx.Host)))
+		hosts = append(hosts, fmt.Sprintf("%d %s", mx.Preference, trimTrailingDot(mx.Host)))
 	}
 	trackingHosts := append(append([]string{}, p.TrackingHosts.A...), p.TrackingHosts.AAAA...)
 	if p.TrackingHosts.CNAME != "" {
-		trackingHosts = []string{trimDot(p.TrackingHosts.CNAME)}
+		trackingHosts = []string{trimTrailingDot(p.TrackingHosts.CNAME)}
 	}
 	return []settingRow{
 		{Name: "SPF", Values: append(append([]string{}, p.SPF...), p.SPFAll)},
@@ -73,9 +73,9 @@ func dnsSettings(p *api.Pool) []settingRow {
 	}
 }
 
-// signingSettings returns the settings that determine who signs the pool's mail, and with which
-// keys.
-func signingSettings(p *api.Pool) []settingRow {
+// poolSigningSettingRows returns the settings that determine who signs the pool's mail, and with
+// which keys.
+func poolSigningSettingRows(p *api.Pool) []settingRow {
 	return []settingRow{
 		{Name: "Sent by", Values: nonEmpty(p.Vendor), Fallback: "Your own mail servers"},
 		{Name: "DKIM keys", Values: p.DKIM.Algorithms, Note: "Replaced after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.Period))},
@@ -84,9 +84,9 @@ func signingSettings(p *api.Pool) []settingRow {
 	}
 }
 
-// customerSettings returns the settings that determine who may use the pool, and which records
-// customers add.
-func customerSettings(p *api.Pool) (list []settingRow) {
+// poolCustomerSettingRows returns the settings that determine who may use the pool, and which
+// records customers add.
+func poolCustomerSettingRows(p *api.Pool) (list []settingRow) {
 	if p.PrefersDelegation {
 		list = append(list, settingRow{Name: "Customers add", Fallback: "NS records, to delegate a name"})
 	}

@@ -27,12 +27,12 @@ type IdentityProvider interface {
 	FinishLogin(ctx context.Context, state string, query url.Values) (token string, err error)
 }
 
-// providerLoginTTL is how long a user may take to log in at the identity provider.
-const providerLoginTTL = 15 * time.Minute
+// ssoLoginTTL is how long a user may take to log in at the identity provider.
+const ssoLoginTTL = 15 * time.Minute
 
-// providerCookie returns the cookie that holds the login state. It uses SameSite=Lax, because the
+// ssoLoginCookie returns the cookie that holds the login state. It uses SameSite=Lax, because the
 // browser must send it when the provider redirects back.
-func providerCookie(r *http.Request) http.Cookie {
+func ssoLoginCookie(r *http.Request) http.Cookie {
 	c := sessionCookie(r)
 	c.Name += "-login"
 	c.SameSite = http.SameSiteLaxMode
@@ -44,80 +44,80 @@ func providerCookie(r *http.Request) http.Cookie {
 // limited.
 
 const (
-	maxFreeLoginFailures = 5                // before an address has to wait
-	maxLoginBackoff      = time.Minute      // between two attempts
-	loginFailureTTL      = 15 * time.Minute // how long failures are remembered
-	maxLoginSources      = 10_000           // addresses that are tracked
+	loginFailuresBeforeBackoff = 5                // before an address has to wait
+	maxLoginBackoff            = time.Minute      // between two attempts
+	loginFailureTTL            = 15 * time.Minute // how long failures are remembered
+	maxTrackedLoginSources     = 10_000           // addresses that are tracked
 )
 
 // A loginLimiter delays provider logins from addresses with many failures. The zero value is ready
 // to use.
 type loginLimiter struct {
-	mu       sync.Mutex // guards bySource
-	bySource map[netip.Prefix]loginFailures
+	mu               sync.Mutex // guards failuresBySource
+	failuresBySource map[netip.Prefix]loginFailures
 }
 
 type loginFailures struct {
-	count int
-	last  time.Time
+	count         int
+	lastAttemptAt time.Time
 }
 
 // backoff returns how long the address must wait after its last attempt.
 func (f loginFailures) backoff() time.Duration {
-	if f.count < maxFreeLoginFailures {
+	if f.count < loginFailuresBeforeBackoff {
 		return 0
 	}
-	return min(time.Second<<min(f.count-maxFreeLoginFailures, 10), maxLoginBackoff)
+	return min(time.Second<<min(f.count-loginFailuresBeforeBackoff, 10), maxLoginBackoff)
 }
 
 // recordAttempt counts a login attempt as a failure until recordSuccess is called. If the client
 // must wait, it counts nothing and returns the remaining time.
 func (l *loginLimiter) recordAttempt(client string, now time.Time) (wait time.Duration) {
-	source := sourcePrefix(client)
+	source := clientNetworkPrefix(client)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f := l.bySource[source]
-	if now.Sub(f.last) > loginFailureTTL {
+	f := l.failuresBySource[source]
+	if now.Sub(f.lastAttemptAt) > loginFailureTTL {
 		f = loginFailures{}
 	}
-	wait = f.last.Add(f.backoff()).Sub(now)
+	wait = f.lastAttemptAt.Add(f.backoff()).Sub(now)
 	if wait > 0 {
 		return wait
 	}
-	if l.bySource == nil {
-		l.bySource = map[netip.Prefix]loginFailures{}
+	if l.failuresBySource == nil {
+		l.failuresBySource = map[netip.Prefix]loginFailures{}
 	}
-	if len(l.bySource) >= maxLoginSources {
-		for other, old := range l.bySource {
+	if len(l.failuresBySource) >= maxTrackedLoginSources {
+		for other, old := range l.failuresBySource {
 			// Delete entries in random order, up to and including the first that has not expired.
-			delete(l.bySource, other)
-			if now.Sub(old.last) <= loginFailureTTL {
+			delete(l.failuresBySource, other)
+			if now.Sub(old.lastAttemptAt) <= loginFailureTTL {
 				break
 			}
 		}
 	}
-	l.bySource[source] = loginFailures{f.count + 1, now}
+	l.failuresBySource[source] = loginFailures{f.count + 1, now}
 	return 0
 }
 
 // recordSuccess removes the failure that recordAttempt counted.
 func (l *loginLimiter) recordSuccess(client string) {
-	source := sourcePrefix(client)
+	source := clientNetworkPrefix(client)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f := l.bySource[source]
+	f := l.failuresBySource[source]
 	f.count--
 	if f.count <= 0 {
-		delete(l.bySource, source)
+		delete(l.failuresBySource, source)
 		return
 	}
-	l.bySource[source] = f
+	l.failuresBySource[source] = f
 }
 
-// rejectIfLimited records a provider login attempt. If the client must wait, it renders an error
-// and returns true.
-func (h *Handler) rejectIfLimited(w http.ResponseWriter, r *http.Request) bool {
-	wait := h.loginLimiter.recordAttempt(r.RemoteAddr, h.config.Now())
+// rejectIfLoginRateLimited records a provider login attempt. If the client must wait, it renders an
+// error and returns true.
+func (h *Handler) rejectIfLoginRateLimited(w http.ResponseWriter, r *http.Request) bool {
+	wait := h.ssoLoginLimiter.recordAttempt(r.RemoteAddr, h.config.Now())
 	if wait <= 0 {
 		return false
 	}
@@ -128,31 +128,31 @@ func (h *Handler) rejectIfLimited(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-func (h *Handler) serveProviderLogin(w http.ResponseWriter, r *http.Request) {
-	if h.rejectIfLimited(w, r) {
+func (h *Handler) serveSSOLogin(w http.ResponseWriter, r *http.Request) {
+	if h.rejectIfLoginRateLimited(w, r) {
 		return
 	}
 	authURL, state, err := h.config.Provider.BeginLogin(r.Context())
 	if err == nil {
-		state, err = h.sealCookie(providerKeyPurpose, localPath(r.FormValue("next"))+"\n"+state, providerLoginTTL)
+		state, err = h.sealCookie(ssoLoginKeyPurpose, safeRedirectPath(r.FormValue("next"))+"\n"+state, ssoLoginTTL)
 	}
 	if err != nil {
-		h.renderProviderError(w, r, err)
+		h.renderSSOError(w, r, err)
 		return
 	}
-	h.loginLimiter.recordSuccess(r.RemoteAddr)
-	c := providerCookie(r)
+	h.ssoLoginLimiter.recordSuccess(r.RemoteAddr)
+	c := ssoLoginCookie(r)
 	c.Value = state
-	c.MaxAge = int(providerLoginTTL / time.Second)
+	c.MaxAge = int(ssoLoginTTL / time.Second)
 	http.SetCookie(w, &c)
 	http.Redirect(w, r, authURL, http.StatusSeeOther)
 }
 
-func (h *Handler) serveProviderCallback(w http.ResponseWriter, r *http.Request) {
-	c := providerCookie(r)
+func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
+	c := ssoLoginCookie(r)
 	next, state := "/", ""
 	if cookie, err := r.Cookie(c.Name); err == nil {
-		if text, err := h.openCookie(providerKeyPurpose, cookie.Value); err == nil {
+		if text, err := h.openCookie(ssoLoginKeyPurpose, cookie.Value); err == nil {
 			next, state, _ = strings.Cut(text, "\n")
 		}
 	}
@@ -162,7 +162,7 @@ func (h *Handler) serveProviderCallback(w http.ResponseWriter, r *http.Request) 
 		h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This log-in did not begin in this browser, or it took too long. Begin again."})
 		return
 	}
-	if h.rejectIfLimited(w, r) {
+	if h.rejectIfLoginRateLimited(w, r) {
 		return
 	}
 	c.MaxAge = -1 // the state is single-use
@@ -172,16 +172,15 @@ func (h *Handler) serveProviderCallback(w http.ResponseWriter, r *http.Request) 
 		err = h.startSession(w, r, token)
 	}
 	if err != nil {
-		h.renderProviderError(w, r, err)
+		h.renderSSOError(w, r, err)
 		return
 	}
-	h.loginLimiter.recordSuccess(r.RemoteAddr)
-	h.renderLoggedIn(w, r, next)
+	h.ssoLoginLimiter.recordSuccess(r.RemoteAddr)
+	h.renderPostLoginRedirect(w, r, next)
 }
 
-// renderProviderError logs why a provider login failed, and shows the login page with an
-// explanation.
-func (h *Handler) renderProviderError(w http.ResponseWriter, r *http.Request, err error) {
+// renderSSOError logs why a provider login failed, and shows the login page with an explanation.
+func (h *Handler) renderSSOError(w http.ResponseWriter, r *http.Request, err error) {
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeForbidden {
 		h.config.Logger.Warn("identity provider login denied", "error", err)
 		h.renderLogin(w, r, p.Status, loginForm{NextPath: "/", ErrorText: p.Detail})

@@ -13,24 +13,24 @@ import (
 	"authd/internal/webui/webuitest"
 )
 
-// A denyingProvider is an [IdentityProvider] that fails every login.
-type denyingProvider struct{ calls int }
+// A denyingIdentityProvider is an [IdentityProvider] that fails every login.
+type denyingIdentityProvider struct{ calls int }
 
-func (*denyingProvider) BeginLogin(context.Context) (authURL, state string, err error) {
+func (*denyingIdentityProvider) BeginLogin(context.Context) (authURL, state string, err error) {
 	return "https://provider.example/", "state", nil
 }
 
-func (p *denyingProvider) FinishLogin(context.Context, string, url.Values) (string, error) {
+func (p *denyingIdentityProvider) FinishLogin(context.Context, string, url.Values) (string, error) {
 	p.calls++
 	return "", errors.New("unknown authorization code")
 }
 
 // Anyone can forge a callback from the identity provider, and that must not flood the log or the
 // provider.
-func TestForgedProviderLoginsAreRateLimited(t *testing.T) {
+func TestForgedSSOLoginsAreRateLimited(t *testing.T) {
 	h := newConsole(t, &webuitest.FakeAPI{})
 	log := &bytes.Buffer{}
-	provider := &denyingProvider{}
+	provider := &denyingIdentityProvider{}
 	h.config.Logger = slog.New(slog.NewTextHandler(log, nil))
 	h.config.Provider = provider
 	server := webuitest.Handler(t, h)
@@ -60,8 +60,8 @@ func TestForgedProviderLoginsAreRateLimited(t *testing.T) {
 		}
 		callback()
 	}
-	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines == 0 || lines > 2*maxFreeLoginFailures || provider.calls > 2*maxFreeLoginFailures {
-		t.Errorf("100 failed logins caused %d log lines and %d provider calls, want some lines and at most %d of each", lines, provider.calls, 2*maxFreeLoginFailures)
+	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines == 0 || lines > 2*loginFailuresBeforeBackoff || provider.calls > 2*loginFailuresBeforeBackoff {
+		t.Errorf("100 failed logins caused %d log lines and %d provider calls, want some lines and at most %d of each", lines, provider.calls, 2*loginFailuresBeforeBackoff)
 	}
 	if page := callback(); page.Code != http.StatusTooManyRequests || page.Header().Get("Retry-After") == "" {
 		t.Errorf("callback after 100 failures = %d %s, want 429 with Retry-After", page.Code, page.Body)

@@ -53,15 +53,15 @@ func newRotationRow(r api.BulkRotation, now time.Time) rotationRow {
 	case r.Canary.ResumesAt != nil:
 		row.Completion = "continues " + formatOnDay(now, *r.Canary.ResumesAt)
 	case r.ETA != nil:
-		row.Completion = "about " + formatDayOrTime(now, *r.ETA)
+		row.Completion = "about " + formatDayWithTimeIfToday(now, *r.ETA)
 	default:
 		row.Completion = "not known"
 	}
 	return row
 }
 
-// scopePath returns the URL of the page that lists the domains in the scope of r.
-func scopePath(r api.BulkRotation) string {
+// rotationDomainListURL returns the URL of the page that lists the domains in the scope of r.
+func rotationDomainListURL(r api.BulkRotation) string {
 	switch {
 	case r.Scope.Tenant != "":
 		return "/tenants/" + url.PathEscape(r.Scope.Tenant)
@@ -83,7 +83,7 @@ func (req *request) serveRotations() error {
 	if err != nil {
 		return err
 	}
-	p := rotationsPage{CanEdit: req.canEdit()}
+	p := rotationsPage{CanEdit: req.canEditDomains()}
 	for _, r := range list {
 		p.Rows = append(p.Rows, newRotationRow(r, req.now))
 	}
@@ -94,7 +94,7 @@ func (req *request) serveRotations() error {
 type rotationPage struct {
 	rotationRow
 	Title, Text string
-	Stages      []stageRow
+	Stages      []rotationStageRow
 	Counts      []filterLink
 	Scope       pageLink
 	StartedBy   string
@@ -105,8 +105,8 @@ type rotationPage struct {
 	DangerLinks []pageLink
 }
 
-// A stageRow is the progress bar for one stage of a bulk rotation.
-type stageRow struct {
+// A rotationStageRow is the progress bar for one stage of a bulk rotation.
+type rotationStageRow struct {
 	Name  string
 	Value int
 	Max   int
@@ -119,9 +119,9 @@ func (req *request) serveRotation() error {
 	if err != nil {
 		return err
 	}
-	names := req.loadTokenNames()
+	names := req.loadTokenNotes()
 	p := rotationPage{
-		rotationRow: newRotationRow(r, req.now), Scope: pageLink{scopePath(r), capitalize(r.DescribeScope())}, StartedBy: names.actorName(r.Actor), CanEdit: req.canEdit(), InProgress: r.EndedAt == nil,
+		rotationRow: newRotationRow(r, req.now), Scope: pageLink{rotationDomainListURL(r), capitalize(r.DescribeScope())}, StartedBy: names.actorName(r.Actor), CanEdit: req.canEditDomains(), InProgress: r.EndedAt == nil,
 		OldKeysText: map[api.OldKeyAction]string{
 			api.OldKeyRetire:             "Stay for mail under way",
 			api.OldKeyRevoke:             "Are revoked at once",
@@ -129,7 +129,7 @@ func (req *request) serveRotation() error {
 		}[r.OldKeyAction],
 	}
 	p.Title, p.Text = rotationSummary(r, req.now)
-	p.Stages = stageRows(r)
+	p.Stages = rotationStageRows(r)
 	for _, c := range []struct {
 		n       int
 		name    string
@@ -176,7 +176,7 @@ func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 	case r.EndedAt != nil:
 		text = "It ended " + formatOnDay(now, *r.EndedAt) + "."
 	case r.ETA != nil:
-		text = "Ready about " + formatDayOrTime(now, *r.ETA) + ", in " + webui.FormatDuration(max(r.ETA.Sub(now), time.Second)) + "."
+		text = "Ready about " + formatDayWithTimeIfToday(now, *r.ETA) + ", in " + webui.FormatDuration(max(r.ETA.Sub(now), time.Second)) + "."
 	}
 	if r.MailAtRisk != "" {
 		return title, strings.TrimSpace(text + " " + localizeTimes(now, i18n.ToSentence(r.MailAtRisk)))
@@ -184,11 +184,11 @@ func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 	return title, strings.TrimSpace(text + " No mail is at risk: the old keys stay valid for mail under way.")
 }
 
-func stageRows(r api.BulkRotation) (out []stageRow) {
+func rotationStageRows(r api.BulkRotation) (out []rotationStageRow) {
 	percentages := r.Canary.Stages
 	if len(percentages) == 0 || r.Direction == api.DirectionRollback {
 		// Skipped domains never get a new key, so they do not count as progress.
-		return []stageRow{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Max: max(r.Total, 1), Badge: rotationBadge(r)}}
+		return []rotationStageRow{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Max: max(r.Total, 1), Badge: rotationBadge(r)}}
 	}
 	before := 0
 	for i, percent := range percentages {
@@ -196,7 +196,7 @@ func stageRows(r api.BulkRotation) (out []stageRow) {
 		if upTo == before && r.Total > 0 {
 			continue // with few domains, a stage can be empty
 		}
-		s := stageRow{Name: fmt.Sprintf("Then %d %%", percent), Max: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
+		s := rotationStageRow{Name: fmt.Sprintf("Then %d %%", percent), Max: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
 		switch {
 		case i == 0:
 			s.Name = fmt.Sprintf("First %d %%", percent)
@@ -218,20 +218,20 @@ func stageRows(r api.BulkRotation) (out []stageRow) {
 	return out
 }
 
-// An outcomesPage is the data of the page that lists the outcome for each domain of a bulk
+// An rotationOutcomesPage is the data of the page that lists the outcome for each domain of a bulk
 // rotation.
-type outcomesPage struct {
+type rotationOutcomesPage struct {
 	Name, Path string
-	Rows       []outcomeRow
+	Rows       []rotationOutcomeRow
 	NextURL    string
 }
 
-type outcomeRow struct {
+type rotationOutcomeRow struct {
 	api.RotationOutcome
 	Text string
 }
 
-var outcomeLabels = map[api.Outcome]string{
+var rotationOutcomeLabels = map[api.Outcome]string{
 	api.OutcomeOutstanding:   "Comes next",
 	api.OutcomeWaiting:       "Waits",
 	api.OutcomeSwitched:      "Has a new key",
@@ -250,13 +250,13 @@ func (req *request) serveRotationDomains() error {
 	if err != nil {
 		return err
 	}
-	p := outcomesPage{Name: newRotationRow(r, req.now).Name, Path: "/rotations/" + r.ID}
+	p := rotationOutcomesPage{Name: newRotationRow(r, req.now).Name, Path: "/rotations/" + r.ID}
 	if list.Next != "" {
 		query.Set("cursor", list.Next)
 		p.NextURL = urlWithQuery(p.Path+"/domains", query)
 	}
 	for _, o := range list.Items {
-		row := outcomeRow{o, outcomeLabels[o.Outcome]}
+		row := rotationOutcomeRow{o, rotationOutcomeLabels[o.Outcome]}
 		if o.SkipReason != "" {
 			row.Text += ": " + o.SkipReason
 		}

@@ -25,7 +25,7 @@ const (
 	sessionTTL         = 12 * time.Hour
 	sessionKeyPurpose  = "console sessions"
 	csrfKeyPurpose     = "console forms"
-	providerKeyPurpose = "console log-ins at the provider"
+	ssoLoginKeyPurpose = "console log-ins at the provider"
 )
 
 // A session is the decrypted login state of a console user.
@@ -130,9 +130,9 @@ func (s session) hasValidCSRFToken(r *http.Request) bool {
 	return subtle.ConstantTimeCompare([]byte(r.PostFormValue("csrf")), []byte(s.csrfToken)) == 1
 }
 
-// sourcePrefix returns the network by which a client (host:port) is rate limited: its IPv4 address,
-// or its IPv6 /64.
-func sourcePrefix(client string) netip.Prefix {
+// clientNetworkPrefix returns the network by which a client (host:port) is rate limited: its IPv4
+// address, or its IPv6 /64.
+func clientNetworkPrefix(client string) netip.Prefix {
 	addrPort, err := netip.ParseAddrPort(client)
 	if err != nil {
 		return netip.Prefix{}

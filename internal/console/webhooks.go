@@ -23,7 +23,7 @@ func (req *request) newWebhookRow(w api.Webhook) webhookRow {
 		row.Message = "It gets no more events: " + w.DisabledReason + "."
 	case w.FailingSince != nil:
 		row.Badge = badge{"warn", "Fails"}
-		row.Message = "The receiver has rejected events since " + formatDayOrTime(req.now, *w.FailingSince) + "."
+		row.Message = "The receiver has rejected events since " + formatDayWithTimeIfToday(req.now, *w.FailingSince) + "."
 	}
 	return row
 }
@@ -71,12 +71,12 @@ func (req *request) serveTestWebhook() error {
 	} else if !attempt.OK {
 		result = "The receiver answered the test message with status " + strconv.Itoa(attempt.Status) + ". It must be from 200 to 299."
 	}
-	req.setCheckResult(attempt.OK, result)
+	req.setNoticeOrWarning(attempt.OK, result)
 	return req.serveWebhook()
 }
 
-// serveReplayWebhook resumes a webhook's deliveries immediately.
-func (req *request) serveReplayWebhook() error {
+// serveResumeWebhook resumes a webhook's deliveries immediately.
+func (req *request) serveResumeWebhook() error {
 	w, err := req.ReplayWebhook(req.ctx, req.r.PathValue("id"), nil)
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 
 // domainConnectProvider returns the handler for the DNS provider's side of Domain Connect, to be
 // served at addr.
-func (p *controlPanel) domainConnectProvider(addr string) *domainconnect.FakeProvider {
+func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.FakeProvider {
 	return &domainconnect.FakeProvider{
 		Name: "Example DNS", URL: "http://" + addr, Zone: demoZone,
 		AddRecords: func(added []api.Record) error {
@@ -54,7 +54,7 @@ func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts [
 
 // publishDomainConnect publishes addr in the _domainconnect TXT record, through which authd
 // discovers the provider's Domain Connect endpoint.
-func (e *exampleDNS) publishDomainConnect(addr string) error {
+func (e *fakeDNSProvider) publishDomainConnect(addr string) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.domainConnectAddr = addr

@@ -78,7 +78,7 @@ const (
 	peerPortOffset = 2000 // added to a node's DNS port
 	// Example DNS and its control panel use the ports after those of the last possible node.
 	exampleDNSPortOffset = maxNodes
-	proxyPortOffset      = node.PagesPortOffset + maxNodes
+	pagesProxyPortOffset = node.PagesPortOffset + maxNodes
 	startupTimeout       = 60 * time.Second // for all nodes to become ready
 	// Seeding can be slow on a busy machine, because keys are generated at the lowest priority.
 	seedTimeout        = 5 * time.Minute
@@ -92,21 +92,21 @@ const (
 type localCluster struct {
 	*cmdenv.Env
 	dir              string
-	nodes            int
+	numNodes         int
 	dnsPort          uint16
 	apiPort          uint16
 	useTLS           bool // the API is served with the nodes' certificates
 	useRemoteSigning bool // the nodes sign, and the mail server has no private keys
 	simulateDNS      bool // Example DNS is running
-	// examples is set if Example DNS hosts only the domains of demoTenant. No mail is sent then,
-	// because the receiver would not find the other tenants' keys.
-	examples   bool
-	leaderID   string
-	adminToken string
-	screen     *statusDisplay
-	supervisor *supervisor
-	provider   *exampleDNS // nil unless simulateDNS is set
-	mail       *mailServer // nil until the mail server is started
+	// onlyDemoTenantDNS is set if Example DNS hosts only the domains of demoTenant. No mail is sent
+	// then, because the receiver would not find the other tenants' keys.
+	onlyDemoTenantDNS bool
+	leaderID          string
+	adminToken        string
+	display           *statusDisplay
+	supervisor        *supervisor
+	dnsProvider       *fakeDNSProvider // nil unless simulateDNS is set
+	mailServer        *mailServer      // nil until the mail server is started
 }
 
 // Run starts the cluster, creating it if necessary, and runs it until the context of env is
@@ -120,7 +120,7 @@ func (c *Command) Run(env *cmdenv.Env) error {
 		return err
 	}
 	defer lock.Close()
-	d := &localCluster{Env: env, dir: c.Data, screen: newStatusDisplay(env.Stdout), useRemoteSigning: c.Keys != ""}
+	d := &localCluster{Env: env, dir: c.Data, display: newStatusDisplay(env.Stdout), useRemoteSigning: c.Keys != ""}
 	if err := d.resolveOptions(c); err != nil {
 		return err
 	}
@@ -148,7 +148,7 @@ func (c *Command) Run(env *cmdenv.Env) error {
 	}
 	if err = d.startCluster(); err == nil {
 		d.monitorNodes()
-		d.screen.finish()
+		d.display.finish()
 		fmt.Fprintln(env.Stdout, "stopping")
 	} else if env.Ctx.Err() != nil {
 		err = nil
@@ -173,7 +173,7 @@ func lockDirectory(dir string) (*os.File, error) {
 // resolveOptions determines the cluster's size, ports and mode. For a new cluster they come from
 // the flags. An existing cluster keeps its own, and conflicting flags are an error.
 func (d *localCluster) resolveOptions(c *Command) error {
-	d.nodes = 3
+	d.numNodes = 3
 	d.dnsPort = 5301
 	d.apiPort = 8301
 	configPath := d.path("node-1.toml")
@@ -182,23 +182,23 @@ func (d *localCluster) resolveOptions(c *Command) error {
 		if err != nil {
 			return err
 		}
-		d.nodes = len(config.Bootstrap.Members)
+		d.numNodes = len(config.Bootstrap.Members)
 		d.dnsPort = config.DNS.Listen[0].Port()
 		d.apiPort = config.API.Listen[0].Port()
 		d.useTLS = config.API.CertFile != ""
 		d.simulateDNS = config.Bootstrap.DemoDNS.IsValid()
-		d.examples = config.Bootstrap.DemoTenant == demoTenant
+		d.onlyDemoTenantDNS = config.Bootstrap.AlwaysVerifyTenant == demoTenant
 		conflict := ""
 		switch {
-		case c.Nodes != nil && *c.Nodes != d.nodes:
-			conflict = fmt.Sprintf("--nodes %d", d.nodes)
+		case c.Nodes != nil && *c.Nodes != d.numNodes:
+			conflict = fmt.Sprintf("--nodes %d", d.numNodes)
 		case c.DNSPort != nil && *c.DNSPort != d.dnsPort:
 			conflict = fmt.Sprintf("--dns-port %d", d.dnsPort)
 		case c.APIPort != nil && *c.APIPort != d.apiPort:
 			conflict = fmt.Sprintf("--api-port %d", d.apiPort)
 		case c.TLS && !d.useTLS:
 			return cmdenv.Usagef("%s was made without --tls: leave it out, or give another directory with --data", d.dir)
-		case c.Examples && !d.examples:
+		case c.Examples && !d.onlyDemoTenantDNS:
 			return cmdenv.Usagef("%s was made without --examples: leave it out, or give another directory with --data", d.dir)
 		}
 		if conflict != "" {
@@ -208,9 +208,9 @@ func (d *localCluster) resolveOptions(c *Command) error {
 	}
 	d.useTLS = c.TLS
 	d.simulateDNS = !c.Empty
-	d.examples = c.Examples
+	d.onlyDemoTenantDNS = c.Examples
 	if c.Nodes != nil {
-		d.nodes = *c.Nodes
+		d.numNodes = *c.Nodes
 	}
 	if c.DNSPort != nil {
 		d.dnsPort = *c.DNSPort
@@ -218,31 +218,31 @@ func (d *localCluster) resolveOptions(c *Command) error {
 	if c.APIPort != nil {
 		d.apiPort = *c.APIPort
 	}
-	if d.nodes < 1 || d.nodes > maxNodes {
-		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", d.nodes, maxNodes)
+	if d.numNodes < 1 || d.numNodes > maxNodes {
+		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", d.numNodes, maxNodes)
 	}
 	const maxPort = 65535
 	if distance := int(d.dnsPort) - int(d.apiPort); distance > -node.PagesPortOffset && distance < 2*node.PagesPortOffset {
 		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d ports from there on, and the API %d", d.dnsPort, d.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
 	}
 	if d.dnsPort == 0 || d.apiPort == 0 ||
-		int(d.dnsPort)+peerPortOffset+d.nodes > maxPort || int(d.apiPort)+proxyPortOffset > maxPort {
-		return cmdenv.Usagef("--dns-port, --api-port: no room for %d nodes with their links (%d above the DNS ports) and pages (up to %d above the API's first)", d.nodes, peerPortOffset, proxyPortOffset)
+		int(d.dnsPort)+peerPortOffset+d.numNodes > maxPort || int(d.apiPort)+pagesProxyPortOffset > maxPort {
+		return cmdenv.Usagef("--dns-port, --api-port: no room for %d nodes with their links (%d above the DNS ports) and pages (up to %d above the API's first)", d.numNodes, peerPortOffset, pagesProxyPortOffset)
 	}
 	return nil
 }
 
 // startExampleDNS starts the simulated DNS provider and its control panel.
-func (d *localCluster) startExampleDNS() (*controlPanel, error) {
+func (d *localCluster) startExampleDNS() (*dnsControlPanel, error) {
 	client, err := d.newAdminClient(0, startupTimeout)
 	if err != nil {
 		return nil, err
 	}
-	provider, err := openExampleDNS(d.path("example-dns.json"), netip.MustParseAddrPort(d.exampleDNSAddr()))
+	provider, err := openFakeDNSProvider(d.path("example-dns.json"), netip.MustParseAddrPort(d.exampleDNSAddr()))
 	if err != nil {
 		return nil, err
 	}
-	d.provider = provider
+	d.dnsProvider = provider
 	p, err := d.startControlPanel(client)
 	if err != nil {
 		return nil, errors.Join(err, provider.close())
@@ -253,13 +253,13 @@ func (d *localCluster) startExampleDNS() (*controlPanel, error) {
 // checkPortsFree returns an error with advice if any port that the cluster needs is in use.
 func (d *localCluster) checkPortsFree() error {
 	type port struct{ network, address string }
-	needed := []port{{"tcp", d.proxyAddr()}}
-	for i := 1; i <= d.nodes; i++ {
+	needed := []port{{"tcp", d.pagesProxyAddr()}}
+	for i := 1; i <= d.numNodes; i++ {
 		needed = append(needed, port{"udp", d.dnsAddr(i)}, port{"tcp", d.dnsAddr(i)}, port{"tcp", d.peerAddr(i)},
 			port{"tcp", d.apiAddr(i)}, port{"tcp", d.pagesAddr(i)})
 	}
 	if d.simulateDNS {
-		needed = append(needed, port{"udp", d.exampleDNSAddr()}, port{"tcp", d.exampleDNSAddr()}, port{"tcp", d.panelAddr()})
+		needed = append(needed, port{"udp", d.exampleDNSAddr()}, port{"tcp", d.exampleDNSAddr()}, port{"tcp", d.controlPanelAddr()})
 	}
 	for _, p := range needed {
 		err := checkPortFree(p.network, p.address)
@@ -320,15 +320,20 @@ func (d *localCluster) pagesAddr(i int) string {
 	return loopbackAddr(int(d.apiPort) + node.PagesPortOffset + i - 1)
 }
 
-// proxyAddr returns the address of the proxy through which browsers reach the nodes' web pages.
-func (d *localCluster) proxyAddr() string { return loopbackAddr(int(d.apiPort) + proxyPortOffset) }
+// pagesProxyAddr returns the address of the proxy through which browsers reach the nodes' web
+// pages.
+func (d *localCluster) pagesProxyAddr() string {
+	return loopbackAddr(int(d.apiPort) + pagesProxyPortOffset)
+}
 
-// exampleDNSAddr and panelAddr return the addresses of the simulated DNS provider's name server and
-// control panel.
+// exampleDNSAddr and controlPanelAddr return the addresses of the simulated DNS provider's name
+// server and control panel.
 func (d *localCluster) exampleDNSAddr() string {
 	return loopbackAddr(int(d.dnsPort) + exampleDNSPortOffset)
 }
-func (d *localCluster) panelAddr() string { return loopbackAddr(int(d.apiPort) + exampleDNSPortOffset) }
+func (d *localCluster) controlPanelAddr() string {
+	return loopbackAddr(int(d.apiPort) + exampleDNSPortOffset)
+}
 
 // apiURL returns the base URL of the API of node i.
 func (d *localCluster) apiURL(i int) string { return d.scheme() + d.apiAddr(i) }
@@ -377,22 +382,22 @@ func (d *localCluster) writeClusterFiles() error {
 	if err := ca.WriteSealed(d.path("authority.pem"), keks); err != nil {
 		return err
 	}
-	var members []node.MemberConfig
-	for i := 1; i <= d.nodes; i++ {
-		members = append(members, node.MemberConfig{ID: nodeID(i), Address: d.peerAddr(i)})
+	var members []node.BootstrapMember
+	for i := 1; i <= d.numNodes; i++ {
+		members = append(members, node.BootstrapMember{ID: nodeID(i), Address: d.peerAddr(i)})
 	}
 	id := node.NewClusterID()
 	demoAddr := ""
 	tenant := ""
 	if d.simulateDNS {
 		demoAddr = d.exampleDNSAddr()
-		tenant = state.AllTenants
+		tenant = state.VerifyAllTenants
 	}
-	if d.examples {
+	if d.onlyDemoTenantDNS {
 		tenant = demoTenant
 	}
-	for i := d.nodes; i >= 1; i-- {
-		if err := d.writeNodeFiles(i, ca, node.ConfigFile{
+	for i := d.numNodes; i >= 1; i-- {
+		if err := d.writeNodeFiles(i, ca, node.ConfigTemplateData{
 			Comment: "A node of authd dev.", ClusterID: id, AdminTokenHash: node.TokenHash(token),
 			Members: members, AuthorityFile: "authority.pem", VerificationOff: true, DemoDNS: demoAddr, DemoTenant: tenant, Brand: seedBrand,
 		}); err != nil {
@@ -416,7 +421,7 @@ func (d *localCluster) writeEnvFile() error {
 		return err
 	}
 	var nodes []string
-	for i := range d.nodes {
+	for i := range d.numNodes {
 		nodes = append(nodes, d.apiURL(i+1))
 	}
 	env := fmt.Sprintf("export PATH='%s':\"$PATH\"\nexport AUTHD_ADDR=%s\nexport AUTHD_TOKEN=%s\n", filepath.Dir(program), strings.Join(nodes, ","), d.adminToken)
@@ -426,14 +431,14 @@ func (d *localCluster) writeEnvFile() error {
 	return os.WriteFile(d.path("env"), []byte(env), 0o600)
 }
 
-func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigFile) error {
+func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigTemplateData) error {
 	name := nodeID(i)
 	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
 		return err
 	}
 	// All nodes share one login file, so that a console login code works only once in the whole
 	// cluster.
-	if err := os.Symlink(filepath.Join("..", node.LoginFile), d.path(name, node.LoginFile)); err != nil && !errors.Is(err, os.ErrExist) {
+	if err := os.Symlink(filepath.Join("..", node.LoginCodeFile), d.path(name, node.LoginCodeFile)); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	if err := ca.IssueNodeCertificate(d.path(name, "cert.pem"), d.path(name, "key.pem"), name, []string{"127.0.0.1"}); err != nil {

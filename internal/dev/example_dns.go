@@ -63,22 +63,23 @@ func initialDemoRecords(domain string) []demoRecord {
 	}
 }
 
-// An exampleDNS is a simulated DNS provider. It stores customers' records and runs a name server
-// for them, and a [controlPanel] edits them. It answers REFUSED for a zone that has no records.
-type exampleDNS struct {
-	file   string // JSON file that stores the records
-	index  *zone.Index
-	server *zone.Server
+// An fakeDNSProvider is a simulated DNS provider. It stores customers' records and runs a name
+// server for them, and a [dnsControlPanel] edits them. It answers REFUSED for a zone that has no
+// records.
+type fakeDNSProvider struct {
+	recordsFile string // JSON file that stores the records
+	index       *zone.Index
+	server      *zone.Server
 
 	mu                sync.Mutex // guards the fields below
 	records           []demoRecord
 	domainConnectAddr string // value of the _domainconnect record, or "" for none
 }
 
-// openExampleDNS loads the records from file, if it exists, and starts a name server for them at
-// addr.
-func openExampleDNS(file string, addr netip.AddrPort) (*exampleDNS, error) {
-	e := &exampleDNS{file: file, index: zone.NewIndex(), records: initialDemoRecords(demoZone)}
+// openFakeDNSProvider loads the records from file, if it exists, and starts a name server for them
+// at addr.
+func openFakeDNSProvider(file string, addr netip.AddrPort) (*fakeDNSProvider, error) {
+	e := &fakeDNSProvider{recordsFile: file, index: zone.NewIndex(), records: initialDemoRecords(demoZone)}
 	text, err := os.ReadFile(file)
 	switch {
 	case err == nil:
@@ -98,7 +99,7 @@ func openExampleDNS(file string, addr netip.AddrPort) (*exampleDNS, error) {
 	return e, err
 }
 
-func (e *exampleDNS) close() error {
+func (e *fakeDNSProvider) close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	return e.server.Close(ctx)
@@ -120,7 +121,7 @@ func recordsInZone(zoneName string, records []demoRecord) []demoRecord {
 
 // publishRecords atomically replaces the data that the name server serves. On error, the old data
 // remains.
-func (e *exampleDNS) publishRecords(records []demoRecord) error {
+func (e *fakeDNSProvider) publishRecords(records []demoRecord) error {
 	if e.domainConnectAddr != "" {
 		records = append(slices.Clip(records), demoRecord{"_domainconnect", "TXT", e.domainConnectAddr, demoZone})
 	}
@@ -200,7 +201,7 @@ func buildDemoRRset(owner zone.Name, rrType zone.Type, values []string) (zone.RR
 	return set, nil
 }
 
-func (e *exampleDNS) listRecords() []demoRecord {
+func (e *fakeDNSProvider) listRecords() []demoRecord {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return slices.Clone(e.records)
@@ -208,7 +209,7 @@ func (e *exampleDNS) listRecords() []demoRecord {
 
 // editZone replaces the records of one zone with the result of edit, then serves and saves them. If
 // the new records are invalid or cannot be saved, it changes nothing.
-func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
+func (e *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
 	if name, err := zone.ParseName(zoneName); err != nil || name.Parent() != mustParseName(node.DemoParentZone) || name.Host() != zoneName {
 		return fmt.Errorf("%q is not hosted at Example DNS, which accepts only domains such as %s", zoneName, demoZone)
 	}
@@ -236,7 +237,7 @@ func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRec
 	}
 	text, err := json.MarshalIndent(next, "", "  ")
 	if err == nil {
-		err = os.WriteFile(e.file, append(text, '\n'), 0o600)
+		err = os.WriteFile(e.recordsFile, append(text, '\n'), 0o600)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("save Example DNS records: %w", err), e.publishRecords(e.records))
@@ -247,7 +248,7 @@ func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRec
 
 // addRecord adds a record. Like most control panels, it treats every name as relative to the zone,
 // even a fully qualified one.
-func (e *exampleDNS) addRecord(r demoRecord) error {
+func (e *fakeDNSProvider) addRecord(r demoRecord) error {
 	r.Name = strings.TrimSuffix(strings.ToLower(r.Name), ".")
 	if r.Name == "" {
 		r.Name = "@"
@@ -259,7 +260,7 @@ func (e *exampleDNS) addRecord(r demoRecord) error {
 }
 
 // deleteRecord deletes r, and returns an error if it does not exist.
-func (e *exampleDNS) deleteRecord(r demoRecord) error {
+func (e *fakeDNSProvider) deleteRecord(r demoRecord) error {
 	if !slices.Contains(e.listRecords(), r) {
 		return fmt.Errorf("%s has no record %s %s %s", r.Zone, r.Type, r.Name, r.Value)
 	}
@@ -271,7 +272,7 @@ func (e *exampleDNS) deleteRecord(r demoRecord) error {
 // addRequiredRecords adds all records that the platform requires in a zone, replaces any that
 // conflict, and returns the number added. If two tenants claim the same domain, it uses the newer
 // claim, because neither would verify with the records of both.
-func (e *exampleDNS) addRequiredRecords(ctx context.Context, c *api.Client, zoneName string) (added int, err error) {
+func (e *fakeDNSProvider) addRequiredRecords(ctx context.Context, c *api.Client, zoneName string) (added int, err error) {
 	domains := map[string]api.Domain{}
 	for d, err := range c.Domains(ctx, api.DomainFilter{}) {
 		if err != nil {

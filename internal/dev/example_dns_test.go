@@ -20,8 +20,8 @@ import (
 
 func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "records")
-	e := openTestExampleDNS(t, file)
-	p := controlPanel{exampleDNS: e}
+	e := openTestDNSProvider(t, file)
+	p := dnsControlPanel{fakeDNSProvider: e}
 	if err := e.addRecord(demoRecord{"Send.", "NS", "ns1.p-dns.test", demoZone}); err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +54,7 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 			}
 		})
 	}
-	if reopened := openTestExampleDNS(t, file); !slices.Equal(reopened.listRecords(), before) {
+	if reopened := openTestDNSProvider(t, file); !slices.Equal(reopened.listRecords(), before) {
 		t.Errorf("records after a restart = %v, want %v", reopened.listRecords(), before)
 	}
 }
@@ -62,7 +62,7 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 // The zone must outlive the customer's mail records, so that authd sees them as missing instead of
 // getting REFUSED.
 func TestExampleDNSKeepsZoneAfterRecordDeleted(t *testing.T) {
-	e := openTestExampleDNS(t, filepath.Join(t.TempDir(), "records"))
+	e := openTestDNSProvider(t, filepath.Join(t.TempDir(), "records"))
 	record := demoRecord{"send", "NS", "ns1.p-dns.test", "own.example"}
 	if err := e.addRecord(record); err != nil {
 		t.Fatal(err)
@@ -81,8 +81,8 @@ func TestExampleDNSErrorNamesCorruptFile(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := openExampleDNS(file, netip.MustParseAddrPort("127.0.0.1:0")); err == nil || !strings.Contains(err.Error(), file) {
-			t.Errorf("openExampleDNS with contents %q = %v, want an error that names the file", text, err)
+		if _, err := openFakeDNSProvider(file, netip.MustParseAddrPort("127.0.0.1:0")); err == nil || !strings.Contains(err.Error(), file) {
+			t.Errorf("openFakeDNSProvider with contents %q = %v, want an error that names the file", text, err)
 		}
 	}
 }
@@ -100,7 +100,7 @@ func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := openTestExampleDNS(t, filepath.Join(t.TempDir(), "records"))
+	e := openTestDNSProvider(t, filepath.Join(t.TempDir(), "records"))
 	if n, err := e.addRequiredRecords(t.Context(), c, "own.example"); n != 1 || err != nil {
 		t.Errorf("addRequiredRecords() = %d, %v, want 1, nil", n, err)
 	}
@@ -110,7 +110,7 @@ func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 }
 
 // recordValuesAt returns the values of all records with the given relative name.
-func recordValuesAt(e *exampleDNS, name string) (values []string) {
+func recordValuesAt(e *fakeDNSProvider, name string) (values []string) {
 	for _, r := range e.listRecords() {
 		if r.Name == name {
 			values = append(values, r.Value)
@@ -119,9 +119,9 @@ func recordValuesAt(e *exampleDNS, name string) (values []string) {
 	return values
 }
 
-func openTestExampleDNS(t *testing.T, file string) *exampleDNS {
+func openTestDNSProvider(t *testing.T, file string) *fakeDNSProvider {
 	t.Helper()
-	e, err := openExampleDNS(file, netip.MustParseAddrPort("127.0.0.1:0"))
+	e, err := openFakeDNSProvider(file, netip.MustParseAddrPort("127.0.0.1:0"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,7 +130,7 @@ func openTestExampleDNS(t *testing.T, file string) *exampleDNS {
 }
 
 func TestExampleDNSDoesNotServeUnsavedRecord(t *testing.T) {
-	e := openTestExampleDNS(t, filepath.Join(t.TempDir(), "no-such-directory", "records"))
+	e := openTestDNSProvider(t, filepath.Join(t.TempDir(), "no-such-directory", "records"))
 	if err := e.addRecord(demoRecord{"unsaved", "A", "192.0.2.1", demoZone}); err == nil {
 		t.Fatal("addRecord() = nil, want an error because the file cannot be written")
 	}

@@ -17,9 +17,9 @@ var exampleDomains = []struct {
 	// not exist there.
 	edits []customerEdit
 }{
-	{"doubled.example", []customerEdit{doubleZoneSuffix}},
+	{"doubled.example", []customerEdit{appendZoneNameTwice}},
 	{"exchanged.example", []customerEdit{swapNamesAndValues}},
-	{"proxied.example", []customerEdit{proxyRecords}},
+	{"proxied.example", []customerEdit{replaceWithProxyAddress}},
 	{"quoted.example", []customerEdit{pasteQuotedKey}},
 	{"silent.example", nil},
 	{"degraded.example", []customerEdit{enterCorrectRecords, deleteAllRecords}},
@@ -49,9 +49,9 @@ func pointAtOtherTenant(records, others []api.Record) []api.Record {
 	return records
 }
 
-// doubleZoneSuffix is a customerEdit in which the customer enters fully qualified names, and the
+// appendZoneNameTwice is a customerEdit in which the customer enters fully qualified names, and the
 // provider appends the zone name again.
-func doubleZoneSuffix(records, _ []api.Record) []api.Record {
+func appendZoneNameTwice(records, _ []api.Record) []api.Record {
 	for i, r := range records {
 		records[i].Name = r.Name + r.Name[len(r.Host):]
 	}
@@ -68,9 +68,9 @@ func swapNamesAndValues(records, _ []api.Record) []api.Record {
 	return records
 }
 
-// proxyRecords is a customerEdit in which the provider answers with the address of its HTTP proxy
-// instead of the CNAME records.
-func proxyRecords(records, _ []api.Record) []api.Record {
+// replaceWithProxyAddress is a customerEdit in which the provider answers with the address of its
+// HTTP proxy instead of the CNAME records.
+func replaceWithProxyAddress(records, _ []api.Record) []api.Record {
 	for i := range records {
 		records[i].Type = "A"
 		records[i].Value = "192.0.2.91"
@@ -92,7 +92,7 @@ func pasteQuotedKey(records, _ []api.Record) []api.Record {
 
 // seedExampleDomains adds the example domains, applies each customer's edits, and has authd check
 // the result.
-func (e *exampleDNS) seedExampleDomains(ctx context.Context, c *api.Client) error {
+func (e *fakeDNSProvider) seedExampleDomains(ctx context.Context, c *api.Client) error {
 	other, err := addCustomer(ctx, c, rotatingCustomer)
 	if err != nil {
 		return err

@@ -47,7 +47,7 @@ func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
 	// last start.
 	if appearance, err := c.Appearance(ctx); err != nil {
 		return err
-	} else if address := d.scheme() + d.proxyAddr(); appearance.Address != address {
+	} else if address := d.scheme() + d.pagesProxyAddr(); appearance.Address != address {
 		if _, err := c.ChangeAppearance(ctx, api.AppearanceChange{Address: &address}); err != nil {
 			return err
 		}
@@ -56,17 +56,17 @@ func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
 	if err != nil {
 		return err
 	}
-	consoleURL := d.scheme() + d.proxyAddr() + "/login/" + code
-	if d.simulateDNS && !d.examples {
-		_, err := fmt.Fprintf(d.Stdout, demoGuideText, d.displayPath("env"), rotateCommand(defaultCustomers[0].domain), d.panelAddr(),
-			d.displayPath("leader", "pid"), d.panelAddr(), defaultCustomers[1].domain, d.panelAddr(), consoleURL)
+	consoleURL := d.scheme() + d.pagesProxyAddr() + "/login/" + code
+	if d.simulateDNS && !d.onlyDemoTenantDNS {
+		_, err := fmt.Fprintf(d.Stdout, demoGuideText, d.displayPath("env"), rotateCommand(defaultCustomers[0].domain), d.controlPanelAddr(),
+			d.displayPath("leader", "pid"), d.controlPanelAddr(), defaultCustomers[1].domain, d.controlPanelAddr(), consoleURL)
 		return err
 	}
 	fmt.Fprintf(d.Stdout, "\nIn a second terminal, first type:  . %s\nYour console (this link works once):  %s\n", d.displayPath("env"), consoleURL)
 	if d.simulateDNS {
-		fmt.Fprintf(d.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n", d.panelAddr())
+		fmt.Fprintf(d.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n", d.controlPanelAddr())
 	}
-	for i := 1; i <= d.nodes; i++ {
+	for i := 1; i <= d.numNodes; i++ {
 		fmt.Fprintf(d.Stdout, "%s  DNS %s  API %s\n", nodeID(i), d.dnsAddr(i), d.apiURL(i))
 	}
 	_, err = fmt.Fprintln(d.Stdout, "ready")
@@ -84,11 +84,11 @@ func (d *localCluster) rotateKeyAfterDelay(c *api.Client) {
 		return
 	case <-time.After(autoRotationDelay):
 	}
-	if d.mail.sawKeyChange.Load() {
+	if d.mailServer.sawKeyChange.Load() {
 		return
 	}
 	// An error means that the user has removed the domain or stopped the nodes.
 	if _, err := c.RotateKey(d.Ctx, autoRotatedCustomer.domain, api.RotateRequest{}); err == nil {
-		d.screen.printEvent("%s: authd dev has changed this customer's key by itself. Change another one:  %s", autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
+		d.display.printEvent("%s: authd dev has changed this customer's key by itself. Change another one:  %s", autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
 	}
 }

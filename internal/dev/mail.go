@@ -28,37 +28,37 @@ import (
 const (
 	// mailServerName is the signer name of the simulated mail server.
 	mailServerName = "demo-mail-server"
-	// sendInterval is the time between two simulated messages.
-	sendInterval = 200 * time.Millisecond
+	// mailSendInterval is the time between two simulated messages.
+	mailSendInterval = 200 * time.Millisecond
 	// signingAlgorithm is the DKIM algorithm that the simulated mail server uses. All receivers
 	// support it.
 	signingAlgorithm = "rsa"
-	// maxSenders limits the number of customers for which mail is sent.
-	maxSenders = 100
+	// maxSendingCustomers limits the number of customers for which mail is sent.
+	maxSendingCustomers = 100
 )
 
 // A mailServer simulates the platform's mail server. It sends mail for each customer in turn, and
 // signs it with keys fetched from authd. A simulated receiver verifies each message immediately.
 type mailServer struct {
-	client       *api.Client // uses a signer token
-	admin        *api.Client
-	receiver     *receiver
-	screen       *statusDisplay
+	signerClient *api.Client // uses a signer token
+	adminClient  *api.Client
+	receiver     *mailReceiver
+	display      *statusDisplay
 	sawKeyChange atomic.Bool // set once a customer's mail is signed with a new key
 
 	mu        sync.Mutex // guards the fields below
-	senders   map[string]*sender
+	senders   map[string]*sendingCustomer
 	stolenKey *keyTheft
 }
 
-// A sender is a customer for which the mail server sends, identified by its From domain.
-type sender struct {
-	from           string
+// A sendingCustomer is a customer for which the mail server sends, identified by its From domain.
+type sendingCustomer struct {
+	fromDomain     string
 	activeSelector string          // latest active selector reported by authd
-	key            *api.SigningKey // cached key, or nil if it must be fetched
+	cachedKey      *api.SigningKey // cached key, or nil if it must be fetched
 
-	lastSelector string // selector of the last verified message
-	failing      bool   // the last message failed verification
+	lastVerifiedSelector   string // selector of the last verified message
+	lastVerificationFailed bool   // the last message failed verification
 }
 
 // startMailServer starts the simulated mail server. With --examples it follows key changes but
@@ -69,14 +69,14 @@ func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) e
 	if err != nil {
 		return err
 	}
-	r := &receiver{dns: zone.NewClient(zone.NewIndex()), providerAddrs: []string{d.exampleDNSAddr()}}
-	for i := range d.nodes {
+	r := &mailReceiver{dns: zone.NewClient(zone.NewIndex()), providerAddrs: []string{d.exampleDNSAddr()}}
+	for i := range d.numNodes {
 		r.nodeAddrs = append(r.nodeAddrs, d.dnsAddr(i+1))
 	}
-	d.mail = &mailServer{client: client, admin: admin, receiver: r, screen: d.screen, senders: map[string]*sender{}}
-	go d.mail.followKeyChanges(d.Ctx) // runs until the command exits
-	if !d.examples {
-		go d.mail.sendLoop(d.Ctx)
+	d.mailServer = &mailServer{signerClient: client, adminClient: admin, receiver: r, display: d.display, senders: map[string]*sendingCustomer{}}
+	go d.mailServer.followKeyChanges(d.Ctx) // runs until the command exits
+	if !d.onlyDemoTenantDNS {
+		go d.mailServer.sendLoop(d.Ctx)
 		go d.rotateKeyAfterDelay(admin)
 	}
 	return nil
@@ -112,7 +112,7 @@ func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Clien
 // followKeyChanges keeps the list of senders up to date from the API's feed of signing keys, until
 // ctx is canceled.
 func (s *mailServer) followKeyChanges(ctx context.Context) {
-	for page, err := range s.client.FollowSigningChanges(ctx, "") {
+	for page, err := range s.signerClient.FollowSigningChanges(ctx, "") {
 		if err != nil { // the user stopped the nodes or revoked the token
 			time.Sleep(pollInterval)
 			continue
@@ -136,16 +136,16 @@ func (s *mailServer) updateSender(item api.FromDomainKeys) {
 		delete(s.senders, item.From)
 	case existing != nil:
 		existing.activeSelector = item.Selectors[i].Selector
-		existing.key = nil
-	case len(s.senders) < maxSenders:
-		s.senders[item.From] = &sender{from: item.From, activeSelector: item.Selectors[i].Selector}
+		existing.cachedKey = nil
+	case len(s.senders) < maxSendingCustomers:
+		s.senders[item.From] = &sendingCustomer{fromDomain: item.From, activeSelector: item.Selectors[i].Selector}
 	}
 }
 
-// sendLoop sends one message per sendInterval, plus a forged one if a key was stolen, until ctx is
-// canceled.
+// sendLoop sends one message per mailSendInterval, plus a forged one if a key was stolen, until ctx
+// is canceled.
 func (s *mailServer) sendLoop(ctx context.Context) {
-	tick := time.NewTicker(sendInterval)
+	tick := time.NewTicker(mailSendInterval)
 	defer tick.Stop()
 	for n := 0; ; n++ {
 		select {
@@ -155,7 +155,7 @@ func (s *mailServer) sendLoop(ctx context.Context) {
 		}
 		s.mu.Lock()
 		names := slices.Sorted(maps.Keys(s.senders))
-		var next *sender
+		var next *sendingCustomer
 		if len(names) > 0 {
 			next = s.senders[names[n%len(names)]]
 		}
@@ -172,12 +172,12 @@ func (s *mailServer) sendLoop(ctx context.Context) {
 
 // sendMessage signs and verifies one message for a customer. A message that cannot be signed is not
 // counted, because a real mail server would defer it.
-func (s *mailServer) sendMessage(ctx context.Context, snd *sender) {
+func (s *mailServer) sendMessage(ctx context.Context, snd *sendingCustomer) {
 	key, err := s.signingKey(ctx, snd)
 	if err != nil {
 		return
 	}
-	message, err := s.buildSignedMessage(snd.from, key)
+	message, err := s.buildSignedMessage(snd.fromDomain, key)
 	if err != nil {
 		return
 	}
@@ -186,42 +186,42 @@ func (s *mailServer) sendMessage(ctx context.Context, snd *sender) {
 		return
 	}
 	if err != nil {
-		s.screen.addCounts(mailCounts{sent: 1})
+		s.display.addCounts(mailCounts{sent: 1})
 	} else {
-		s.screen.addCounts(mailCounts{sent: 1, verified: 1})
+		s.display.addCounts(mailCounts{sent: 1, verified: 1})
 	}
-	s.reportStatusChange(snd, key.Selector, err)
+	s.printVerificationChange(snd, key.Selector, err)
 }
 
-// reportStatusChange prints an event if a customer's mail has begun to fail, has begun to verify,
-// or uses a new key.
-func (s *mailServer) reportStatusChange(snd *sender, selector string, err error) {
+// printVerificationChange prints an event if a customer's mail has begun to fail, has begun to
+// verify, or uses a new key.
+func (s *mailServer) printVerificationChange(snd *sendingCustomer, selector string, err error) {
 	switch {
-	case err != nil && !snd.failing:
-		s.screen.printEvent("%s: receivers cannot verify the mail: %v. Who must do what:  authd check hello@%[1]s", snd.from, err)
-	case err == nil && snd.lastSelector == "":
-		s.screen.printEvent("%s: mail is signed with the key %s, and verified", snd.from, selector)
-	case err == nil && snd.lastSelector != selector:
+	case err != nil && !snd.lastVerificationFailed:
+		s.display.printEvent("%s: receivers cannot verify the mail: %v. Who must do what:  authd check hello@%[1]s", snd.fromDomain, err)
+	case err == nil && snd.lastVerifiedSelector == "":
+		s.display.printEvent("%s: mail is signed with the key %s, and verified", snd.fromDomain, selector)
+	case err == nil && snd.lastVerifiedSelector != selector:
 		s.sawKeyChange.Store(true)
-		s.screen.printEvent("%s: mail is signed with a new key, %s, and verified. The customer did nothing", snd.from, selector)
-	case err == nil && snd.failing:
-		s.screen.printEvent("%s: mail is verified again", snd.from)
+		s.display.printEvent("%s: mail is signed with a new key, %s, and verified. The customer did nothing", snd.fromDomain, selector)
+	case err == nil && snd.lastVerificationFailed:
+		s.display.printEvent("%s: mail is verified again", snd.fromDomain)
 	}
-	snd.failing = err != nil
+	snd.lastVerificationFailed = err != nil
 	if err == nil {
-		snd.lastSelector = selector
+		snd.lastVerifiedSelector = selector
 	}
 }
 
 // signingKey returns the active key of a sender, and fetches it from authd if it is not cached.
-func (s *mailServer) signingKey(ctx context.Context, snd *sender) (api.SigningKey, error) {
+func (s *mailServer) signingKey(ctx context.Context, snd *sendingCustomer) (api.SigningKey, error) {
 	s.mu.Lock()
-	key := snd.key
+	key := snd.cachedKey
 	s.mu.Unlock()
 	if key != nil {
 		return *key, nil
 	}
-	signing, err := s.client.SigningKeys(ctx, snd.from)
+	signing, err := s.signerClient.SigningKeys(ctx, snd.fromDomain)
 	if err != nil {
 		return api.SigningKey{}, err
 	}
@@ -232,12 +232,12 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sender) (api.SigningKe
 	fetched := signing.Selectors[i]
 	if fetched.Key != "" {
 		// Report the key in use, so that authd can revoke a stolen key once no mail server uses it.
-		_, err = s.client.ReportKeyUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: fetched.Domain, Selectors: []string{fetched.Selector}}}})
+		_, err = s.signerClient.ReportKeyUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: fetched.Domain, Selectors: []string{fetched.Selector}}}})
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err == nil && fetched.Selector == snd.activeSelector { // do not cache the answer of a lagging node
-		snd.key = &fetched
+		snd.cachedKey = &fetched
 	}
 	return fetched, nil
 }
@@ -245,7 +245,7 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sender) (api.SigningKe
 // buildSignedMessage returns a sample message from the given domain with a DKIM signature made by
 // key.
 func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte, error) {
-	private, err := key.RemoteSigner(from, s.client.SignDigest)
+	private, err := key.RemoteSigner(from, s.signerClient.SignDigest)
 	if key.Key != "" {
 		private, err = parsePrivateKey(key)
 	}
@@ -286,7 +286,7 @@ func (d *localCluster) newAdminClient(i int, retryTimeout time.Duration) (*api.C
 
 func (d *localCluster) clientConfig(i int, retryTimeout time.Duration) (api.Config, error) {
 	c := api.Config{Token: d.adminToken, RetryTimeout: retryTimeout, UserAgent: "authd-dev"}
-	for node := 1; node <= d.nodes; node++ {
+	for node := 1; node <= d.numNodes; node++ {
 		if i == 0 || i == node {
 			c.Nodes = append(c.Nodes, d.apiURL(node))
 		}

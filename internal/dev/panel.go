@@ -23,18 +23,19 @@ var panelHTML string
 
 var panelTemplate = template.Must(template.New("panel").Parse(panelHTML))
 
-// A controlPanel is the web interface of Example DNS. It accepts only requests for loopback hosts.
-type controlPanel struct {
-	*exampleDNS
+// A dnsControlPanel is the web interface of Example DNS. It accepts only requests for loopback
+// hosts.
+type dnsControlPanel struct {
+	*fakeDNSProvider
 	client     *api.Client // used to look up the records that the platform requires
 	httpServer *http.Server
 }
 
 // startControlPanel starts the HTTP server for the control panel, Domain Connect, and the demo
 // endpoints /customer and /steal.
-func (d *localCluster) startControlPanel(client *api.Client) (*controlPanel, error) {
-	p := &controlPanel{exampleDNS: d.provider, client: client}
-	addr := d.panelAddr()
+func (d *localCluster) startControlPanel(client *api.Client) (*dnsControlPanel, error) {
+	p := &dnsControlPanel{fakeDNSProvider: d.dnsProvider, client: client}
+	addr := d.controlPanelAddr()
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
 		p.renderPage(w, http.StatusOK, demoRecord{Zone: zoneFromRequest(r)}, "")
@@ -79,7 +80,9 @@ func (d *localCluster) startControlPanel(client *api.Client) (*controlPanel, err
 	return p, nil
 }
 
-func (p *controlPanel) close() error { return errors.Join(p.httpServer.Close(), p.exampleDNS.close()) }
+func (p *dnsControlPanel) close() error {
+	return errors.Join(p.httpServer.Close(), p.fakeDNSProvider.close())
+}
 
 // recordFromForm returns the DNS record described by the request's form fields.
 func recordFromForm(r *http.Request) demoRecord {
@@ -95,7 +98,7 @@ func zoneFromRequest(r *http.Request) string {
 
 // writeResult reports the outcome of an action: as a page or redirect to a browser, and as one line
 // of text to other clients.
-func (p *controlPanel) writeResult(w http.ResponseWriter, r *http.Request, result string, err error) {
+func (p *dnsControlPanel) writeResult(w http.ResponseWriter, r *http.Request, result string, err error) {
 	isBrowser := strings.Contains(r.Header.Get("Accept"), "text/html")
 	switch {
 	case err == nil && isBrowser:
@@ -111,7 +114,7 @@ func (p *controlPanel) writeResult(w http.ResponseWriter, r *http.Request, resul
 
 // renderPage writes the control panel's page. It fills the form from input, and shows errText if
 // that is not empty.
-func (p *controlPanel) renderPage(w http.ResponseWriter, status int, input demoRecord, errText string) {
+func (p *dnsControlPanel) renderPage(w http.ResponseWriter, status int, input demoRecord, errText string) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'")
 	w.WriteHeader(status)
@@ -127,7 +130,7 @@ func (p *controlPanel) renderPage(w http.ResponseWriter, status int, input demoR
 
 // redirectToSetupPage creates a setup link for the demo customer's domain and redirects the browser
 // to it.
-func (p *controlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Request) {
+func (p *dnsControlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Request) {
 	var link api.SetupLink
 	id, err := p.demoDomainID(r.Context())
 	if err == nil {
@@ -142,7 +145,7 @@ func (p *controlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Reques
 
 // demoDomainID returns the ID of the demo customer's domain, or its name if it is not found. The
 // name alone can be ambiguous, because the user may add it to other tenants.
-func (p *controlPanel) demoDomainID(ctx context.Context) (id string, err error) {
+func (p *dnsControlPanel) demoDomainID(ctx context.Context) (id string, err error) {
 	for d, err := range p.client.Domains(ctx, api.DomainFilter{Tenant: demoTenant}) {
 		if err != nil || d.Domain == demoDomain {
 			return d.ID, err

@@ -15,12 +15,12 @@ type pagesProxy struct {
 }
 
 func (d *localCluster) startPagesProxy() (*pagesProxy, error) {
-	l, err := net.Listen("tcp", d.proxyAddr())
+	l, err := net.Listen("tcp", d.pagesProxyAddr())
 	if err != nil {
 		return nil, fmt.Errorf("start proxy for web pages: %w", err)
 	}
 	p := &pagesProxy{Listener: l}
-	for i := range d.nodes {
+	for i := range d.numNodes {
 		p.backends = append(p.backends, d.pagesAddr(i+1))
 	}
 	go p.acceptLoop() // returns when the listener is closed

@@ -14,14 +14,14 @@ import (
 	"authd/zone"
 )
 
-// A receiver simulates a mail receiver with no DNS cache. It resolves each DKIM key from scratch,
-// starting at the customer's DNS provider.
-type receiver struct {
-	dns           *zone.Client
-	providerAddrs []string // name servers of Example DNS
-	nodeAddrs     []string // DNS addresses of the nodes, tried in turn
-	nextNode      int      // selects the node that is queried first
-	unreachable   bool     // no server replied to the last query
+// A mailReceiver simulates a mail receiver with no DNS cache. It resolves each DKIM key from
+// scratch, starting at the customer's DNS provider.
+type mailReceiver struct {
+	dns                 *zone.Client
+	providerAddrs       []string // name servers of Example DNS
+	nodeAddrs           []string // DNS addresses of the nodes, tried in turn
+	nextNode            int      // selects the node that is queried first
+	lastQueryUnanswered bool     // no server replied to the last query
 }
 
 const (
@@ -34,22 +34,22 @@ const (
 
 // verify returns nil if message has a valid DKIM signature, and the reason otherwise. It retries
 // while no name server replies.
-func (r *receiver) verify(ctx context.Context, message []byte) (err error) {
+func (r *mailReceiver) verify(ctx context.Context, message []byte) (err error) {
 	for range maxVerifyAttempts {
-		r.unreachable = false
-		if err = r.verifyOnce(ctx, message); err == nil || !r.unreachable {
+		r.lastQueryUnanswered = false
+		if err = r.verifyOnce(ctx, message); err == nil || !r.lastQueryUnanswered {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(sendInterval):
+		case <-time.After(mailSendInterval):
 		}
 	}
 	return err
 }
 
-func (r *receiver) verifyOnce(ctx context.Context, message []byte) error {
+func (r *mailReceiver) verifyOnce(ctx context.Context, message []byte) error {
 	var lookupErr error
 	verifications, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
 		LookupTXT: func(name string) (texts []string, err error) {
@@ -75,7 +75,7 @@ func (r *receiver) verifyOnce(ctx context.Context, message []byte) error {
 
 // resolveTXT returns the TXT records of name, following CNAMEs and delegations into the platform
 // zone.
-func (r *receiver) resolveTXT(ctx context.Context, name string) ([]string, error) {
+func (r *mailReceiver) resolveTXT(ctx context.Context, name string) ([]string, error) {
 	servers := r.providerAddrs
 	for range maxLookupsPerKey {
 		reply, err := r.queryTXT(ctx, servers, name)
@@ -103,7 +103,7 @@ func (r *receiver) resolveTXT(ctx context.Context, name string) ([]string, error
 }
 
 // queryTXT sends a TXT query for name to each server in turn, and returns the first reply.
-func (r *receiver) queryTXT(ctx context.Context, servers []string, name string) (reply *dns.Msg, err error) {
+func (r *mailReceiver) queryTXT(ctx context.Context, servers []string, name string) (reply *dns.Msg, err error) {
 	qname, err := zone.ParseName(name)
 	if err != nil {
 		return reply, err
@@ -115,7 +115,7 @@ func (r *receiver) queryTXT(ctx context.Context, servers []string, name string) 
 			return reply, reply.Unpack(replies[0])
 		}
 	}
-	r.unreachable = true
+	r.lastQueryUnanswered = true
 	return reply, err
 }
 

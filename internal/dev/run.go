@@ -16,15 +16,15 @@ import (
 // startCluster starts the nodes and waits until all are ready. It then seeds a new cluster, prints
 // the guide and starts the mail server.
 func (d *localCluster) startCluster() error {
-	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.nodes, "node"), d.displayPath())
-	for i := 1; i <= d.nodes; i++ {
+	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.numNodes, "node"), d.displayPath())
+	for i := 1; i <= d.numNodes; i++ {
 		if err := d.supervisor.startNode(nodeID(i)); err != nil {
 			return err
 		}
 	}
 	ctx, cancel := context.WithTimeout(d.Ctx, startupTimeout)
 	defer cancel()
-	for i := 1; i <= d.nodes; i++ {
+	for i := 1; i <= d.numNodes; i++ {
 		if err := d.waitForNode(ctx, i); err != nil {
 			return err
 		}
@@ -114,12 +114,12 @@ func (d *localCluster) monitorNodes() {
 			// An error means that no node answers. The node exits are reported separately.
 			_ = d.updateLeaderSymlink(d.Ctx, c)
 		case name := <-d.supervisor.handoverRequests:
-			d.screen.printEvent("%s is handed over to a new process", name)
+			d.display.printEvent("%s is handed over to a new process", name)
 			if err := d.supervisor.startSuccessor(name); err != nil {
-				d.screen.printEvent("%s: %v", name, err)
+				d.display.printEvent("%s: %v", name, err)
 			}
 		case e := <-d.supervisor.exits:
-			if !e.stillRunning { // after a handover, the node runs in another process
+			if !e.otherProcessRunning { // after a handover, the node runs in another process
 				d.reportNodeExit(e)
 			}
 		}
@@ -130,15 +130,15 @@ func (d *localCluster) monitorNodes() {
 // restart the node.
 func (d *localCluster) reportNodeExit(e nodeExit) {
 	running, consequence := 0, ""
-	for i := range d.nodes {
+	for i := range d.numNodes {
 		if _, ok := d.supervisor.runningPID(nodeID(i + 1)); ok {
 			running++
 		}
 	}
-	if running <= d.nodes/2 {
+	if running <= d.numNodes/2 {
 		consequence = "Changes wait until a majority of the nodes runs. "
 	}
-	d.screen.printEvent("%s ended (%s). %sStart it again:  authd serve --config %s 2>>%s &", e.name, e.status, consequence, d.displayPath(e.name+".toml"), d.displayPath(e.name, "log"))
+	d.display.printEvent("%s ended (%s). %sStart it again:  authd serve --config %s 2>>%s &", e.name, e.status, consequence, d.displayPath(e.name+".toml"), d.displayPath(e.name, "log"))
 }
 
 // updateLeaderSymlink points DIR/leader at the data directory of the current leader, and prints an
@@ -149,7 +149,7 @@ func (d *localCluster) updateLeaderSymlink(ctx context.Context, c *api.Client) e
 		return err
 	}
 	if d.leaderID != "" {
-		d.screen.printEvent("%s leads now", cluster.Leader)
+		d.display.printEvent("%s leads now", cluster.Leader)
 	}
 	d.leaderID = cluster.Leader
 	link := d.path("leader")

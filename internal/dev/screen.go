@@ -19,9 +19,9 @@ type statusDisplay struct {
 	isTerminal bool
 	width      int
 
-	mu     sync.Mutex // guards the fields below
-	counts mailCounts
-	drawn  bool // the status line is on the screen
+	mu                sync.Mutex // guards the fields below
+	counts            mailCounts
+	statusLineVisible bool // the status line is on the screen
 }
 
 // mailCounts counts simulated messages by outcome.
@@ -84,10 +84,10 @@ func (s *statusDisplay) finish() {
 
 // clearStatusLine erases the status line. The caller must hold s.mu.
 func (s *statusDisplay) clearStatusLine() {
-	if s.drawn {
+	if s.statusLineVisible {
 		fmt.Fprint(cmdenv.RawWriter(s.out), "\r\x1b[K")
 	}
-	s.drawn = false
+	s.statusLineVisible = false
 }
 
 // drawStatusLine redraws the status line if the output is a terminal. The caller must hold s.mu.
@@ -100,5 +100,5 @@ func (s *statusDisplay) drawStatusLine() {
 		line = line[:s.width-1]
 	}
 	fmt.Fprintf(cmdenv.RawWriter(s.out), "\r%s\x1b[K", string(line))
-	s.drawn = true
+	s.statusLineVisible = true
 }

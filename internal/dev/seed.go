@@ -95,7 +95,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 		return err
 	}
 	appearance := seedAppearance
-	appearance.Address = new(d.scheme() + d.proxyAddr())
+	appearance.Address = new(d.scheme() + d.pagesProxyAddr())
 	if _, err := c.ChangeAppearance(ctx, appearance); err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 		return err
 	}
 	customers := defaultCustomers
-	if !d.examples {
+	if !d.onlyDemoTenantDNS {
 		customers = append(slices.Clip(customers), theftVictim, autoRotatedCustomer)
 	}
 	for _, customer := range customers {
@@ -125,14 +125,14 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 			return err
 		}
 	}
-	if d.examples {
-		return d.provider.seedExampleDomains(ctx, c)
+	if d.onlyDemoTenantDNS {
+		return d.dnsProvider.seedExampleDomains(ctx, c)
 	}
 	for _, customer := range customers {
 		if customer.tenant == demoTenant {
 			continue
 		}
-		if _, err := d.provider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
+		if _, err := d.dnsProvider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
 			return err
 		}
 		if _, err := c.VerifyDomain(ctx, customer.domain); err != nil {

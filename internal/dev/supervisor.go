@@ -28,15 +28,15 @@ type supervisor struct {
 
 // A nodeExit reports that a node's process has exited.
 type nodeExit struct {
-	name, status string
-	stillRunning bool // another process is running the same node
+	name, status        string
+	otherProcessRunning bool // another process is running the same node
 }
 
 type nodeProcess struct {
-	name   string
-	cmd    *exec.Cmd
-	done   chan struct{} // closed when the process has exited
-	status string        // exit status; valid after done is closed
+	name       string
+	cmd        *exec.Cmd
+	done       chan struct{} // closed when the process has exited
+	exitStatus string        // exit status; valid after done is closed
 }
 
 func newSupervisor(d *localCluster) (*supervisor, error) {
@@ -48,7 +48,7 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 		executable: binary, dir: d.dir,
 		exits: make(chan nodeExit, maxNodes), handoverRequests: make(chan string, maxNodes),
 	}
-	for i := 1; i <= d.nodes; i++ {
+	for i := 1; i <= d.numNodes; i++ {
 		if pid, ok := s.runningPID(nodeID(i)); ok {
 			return nil, fmt.Errorf("%s is still running as process %d; stop it first: kill %d", nodeID(i), pid, pid)
 		}
@@ -116,14 +116,14 @@ func (s *supervisor) forwardHandoverRequests(name string, readPipe *os.File) {
 func (s *supervisor) waitForExit(c *nodeProcess) {
 	// ProcessState records how the process ended. A killed node is not an error here.
 	_ = c.cmd.Wait()
-	c.status = c.cmd.ProcessState.String()
+	c.exitStatus = c.cmd.ProcessState.String()
 	close(c.done)
 	s.mu.Lock()
 	s.children = slices.DeleteFunc(s.children, func(other *nodeProcess) bool {
 		return other != c && other.name == c.name && other.hasExited()
 	})
 	s.mu.Unlock()
-	s.exits <- nodeExit{c.name, c.status, s.countRunning(c.name) > 0}
+	s.exits <- nodeExit{c.name, c.exitStatus, s.countRunning(c.name) > 0}
 }
 
 func (c *nodeProcess) hasExited() bool {
@@ -166,7 +166,7 @@ func (s *supervisor) exitStatus(name string) (bool, string) {
 	defer s.mu.Unlock()
 	for _, c := range slices.Backward(s.children) {
 		if c.name == name {
-			return true, c.status
+			return true, c.exitStatus
 		}
 	}
 	return true, "never started"

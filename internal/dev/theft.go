@@ -17,10 +17,10 @@ import (
 
 // A keyTheft is the state of a simulated theft of a private key.
 type keyTheft struct {
-	from           string
-	key            api.SigningKey
-	windowReported bool // the user has been told how long forged mail will verify
-	rejected       bool // forged mail no longer verifies
+	fromDomain            string
+	key                   api.SigningKey
+	exposureWindowPrinted bool // the user has been told how long forged mail will verify
+	forgedMailRejected    bool // forged mail no longer verifies
 }
 
 // stolenKeyText is the format string for the reply to a successful theft.
@@ -38,10 +38,10 @@ Once you revoke that, nodes sign nothing more for it:
 
 // simulateKeyTheft steals the key of theftVictim, and returns the text to show to the user.
 func (d *localCluster) simulateKeyTheft(ctx context.Context) (string, error) {
-	if d.mail == nil || d.examples {
+	if d.mailServer == nil || d.onlyDemoTenantDNS {
 		return "", errors.New("no mail is sent, so there is no key to steal")
 	}
-	return d.mail.stealKey(ctx, theftVictim.fromDomain())
+	return d.mailServer.stealKey(ctx, theftVictim.fromDomain())
 }
 
 // stealKey copies the active key of a From domain, so that the mail server starts to send forged
@@ -58,45 +58,45 @@ func (s *mailServer) stealKey(ctx context.Context, from string) (text string, er
 		return "", err
 	}
 	if key.Key == "" {
-		s.screen.printEvent("%s: a thief has the mail server's disk and memory, and finds no key", from)
+		s.display.printEvent("%s: a thief has the mail server's disk and memory, and finds no key", from)
 		return noKeyToStealText, nil
 	}
 	s.mu.Lock()
-	s.stolenKey = &keyTheft{from: from, key: key}
+	s.stolenKey = &keyTheft{fromDomain: from, key: key}
 	s.mu.Unlock()
-	s.screen.printEvent("%s: a thief has the key %s, and signs mail with it", from, key.Selector)
+	s.display.printEvent("%s: a thief has the key %s, and signs mail with it", from, key.Selector)
 	return fmt.Sprintf(stolenKeyText, key.Selector, from, strings.TrimSpace(string(key.Key)), emergencyRotateCommand(key.Domain)), nil
 }
 
 // sendForgedMessage signs a message with the stolen key, and counts whether the receiver accepts
 // it.
 func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
-	message, err := s.buildSignedMessage(t.from, t.key)
+	message, err := s.buildSignedMessage(t.fromDomain, t.key)
 	if err == nil {
 		err = s.receiver.verify(ctx, message)
 	}
 	switch {
-	case ctx.Err() != nil || s.receiver.unreachable: // the outcome is unknown
+	case ctx.Err() != nil || s.receiver.lastQueryUnanswered: // the outcome is unknown
 		return
 	case err == nil:
-		s.screen.addCounts(mailCounts{forgedAccepted: 1})
-		if !t.windowReported {
-			t.windowReported = s.reportExposureWindow(ctx, t)
+		s.display.addCounts(mailCounts{forgedAccepted: 1})
+		if !t.exposureWindowPrinted {
+			t.exposureWindowPrinted = s.reportExposureWindow(ctx, t)
 		}
 		return
 	}
-	s.screen.addCounts(mailCounts{forgedRejected: 1})
-	if !t.rejected {
-		s.screen.printEvent("%s: receivers refuse the thief's mail from now on. Some may have the stolen key in their caches, until %s at the latest",
-			t.from, time.Now().Add(keys.TTLLong*time.Second).Format(time.TimeOnly))
+	s.display.addCounts(mailCounts{forgedRejected: 1})
+	if !t.forgedMailRejected {
+		s.display.printEvent("%s: receivers refuse the thief's mail from now on. Some may have the stolen key in their caches, until %s at the latest",
+			t.fromDomain, time.Now().Add(keys.TTLLong*time.Second).Format(time.TimeOnly))
 	}
-	t.rejected = true
+	t.forgedMailRejected = true
 }
 
 // reportExposureWindow prints why and for how long a stolen key still verifies after it was
 // retired. It reports whether it printed anything, which it does not while the key is still active.
 func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool {
-	d, err := s.admin.Domain(ctx, t.key.Domain)
+	d, err := s.adminClient.Domain(ctx, t.key.Domain)
 	i := slices.IndexFunc(d.Keys, func(k api.Key) bool {
 		return k.Selector == t.key.Selector && k.Stage == api.KeyRetired && k.DueAt != nil
 	})
@@ -104,11 +104,11 @@ func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool
 		return false
 	}
 	if due := d.Keys[i].DueAt.Local(); time.Until(due) < time.Hour {
-		s.screen.printEvent("%s: receivers believe the thief until authd revokes the stolen key: when all mail servers have the new one, and at %s at the latest",
-			t.from, due.Format(time.TimeOnly))
+		s.display.printEvent("%s: receivers believe the thief until authd revokes the stolen key: when all mail servers have the new one, and at %s at the latest",
+			t.fromDomain, due.Format(time.TimeOnly))
 	} else {
-		s.screen.printEvent("%s: receivers believe the thief until %s, because an ordinary rotation leaves the old key in DNS. Revoke it:  %s",
-			t.from, due.Format(time.DateOnly), revokeKeyCommand(t.key.Domain, t.key.Selector))
+		s.display.printEvent("%s: receivers believe the thief until %s, because an ordinary rotation leaves the old key in DNS. Revoke it:  %s",
+			t.fromDomain, due.Format(time.DateOnly), revokeKeyCommand(t.key.Domain, t.key.Selector))
 	}
 	return true
 }

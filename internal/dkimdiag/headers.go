@@ -16,13 +16,13 @@ import (
 const (
 	maxHeaderSize          = 32 << 10 // in bytes
 	maxHeaderLines         = 500
-	maxHeaderColons        = 1000    // bounds both the fields and the names in signatures
+	maxColonsInHeader      = 1000    // bounds both the fields and the names in signatures
 	maxConsecutiveNewlines = 8 << 10 // CR and LF bytes in a row
 )
 
 // TooCostlyToVerify reports whether the DKIM library would take too long to verify the message raw.
 func TooCostlyToVerify(raw []byte) bool {
-	if header := HeaderSection(raw); len(header) > maxHeaderSize || bytes.Count(header, []byte("\n")) > maxHeaderLines || bytes.Count(header, []byte(":")) > maxHeaderColons {
+	if header := HeaderSection(raw); len(header) > maxHeaderSize || bytes.Count(header, []byte("\n")) > maxHeaderLines || bytes.Count(header, []byte(":")) > maxColonsInHeader {
 		return true
 	}
 	newlines := 0
@@ -50,8 +50,8 @@ func HeaderSection(raw []byte) []byte {
 	return raw[:end]
 }
 
-// ErrorText returns the message of an error from the DKIM library, sanitized for display.
-func ErrorText(err error) string { return Sanitize(strings.TrimPrefix(err.Error(), "dkim: ")) }
+// SanitizedErrorText returns the message of an error from the DKIM library, sanitized for display.
+func SanitizedErrorText(err error) string { return Sanitize(strings.TrimPrefix(err.Error(), "dkim: ")) }
 
 // These limits of the From field are in bytes.
 const (

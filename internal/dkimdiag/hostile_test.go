@@ -13,19 +13,19 @@ import (
 )
 
 const (
-	testKeyName = "s1._domainkey.bank.example"
-	testHeader  = "From: ceo@bank.example\r\nSubject: Hello\r\n"
-	testBody    = "\r\nPay  here.\r\n"
+	testKeyDNSName = "s1._domainkey.bank.example"
+	testHeader     = "From: ceo@bank.example\r\nSubject: Hello\r\n"
+	testBody       = "\r\nPay  here.\r\n"
 )
 
 func testKey() ed25519.PrivateKey { return ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)) }
 
-func testRecord() string {
+func testKeyTXTRecord() string {
 	return "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(testKey().Public().(ed25519.PublicKey))
 }
 
-// signatureFor returns a DKIM-Signature field that covers the named fields of message.
-func signatureFor(t testing.TB, message string, fields ...string) string {
+// makeSignatureField returns a DKIM-Signature field that covers the named fields of message.
+func makeSignatureField(t testing.TB, message string, fields ...string) string {
 	t.Helper()
 	var signed strings.Builder
 	err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{
@@ -38,56 +38,56 @@ func signatureFor(t testing.TB, message string, fields ...string) string {
 	return strings.TrimSuffix(signed.String(), message)
 }
 
-// isValid reports whether Check accepts message, given the test key's record.
-func isValid(message string) bool {
+// passesDKIMCheck reports whether Check accepts message, given the test key's record.
+func passesDKIMCheck(message string) bool {
 	m, err := ReadMessage(strings.NewReader(message))
 	if err != nil {
 		return false
 	}
-	valid, _, _ := m.Check(map[string]string{testKeyName: testRecord()})
+	valid, _, _ := m.Check(map[string]string{testKeyDNSName: testKeyTXTRecord()})
 	return valid
 }
 
-type messageTest struct {
+type messageTestCase struct {
 	name, message string
 	valid         bool
 }
 
-func unusualMessages(t testing.TB) []messageTest {
+func unusualMessages(t testing.TB) []messageTestCase {
 	const message = testHeader + testBody
-	signature := signatureFor(t, message)
+	signature := makeSignatureField(t, message)
 	const other = "DKIM-Signature: v=1; d=relay.example; s=x\r\n"
-	return []messageTest{
+	return []messageTestCase{
 		{"plain", signature + message, true},
 		{"name that only ToLower matches", "DK\u0130M-Signature: v=1\r\n" + signature + message, true},
 		{"name that only EqualFold matches", "DKIM-\u017fignature: v=1\r\n" + signature + message, true},
-		{"name that grows in lower case", signatureFor(t, message, "\u023a\u023a\u023a") + "\u023a\u023a\u023a:\n" + message, false},
-		{"signature that covers another", other + signatureFor(t, other+message, "DKIM-Signature") + other + message, true},
+		{"name that grows in lower case", makeSignatureField(t, message, "\u023a\u023a\u023a") + "\u023a\u023a\u023a:\n" + message, false},
+		{"signature that covers another", other + makeSignatureField(t, other+message, "DKIM-Signature") + other + message, true},
 		{"signature last", testHeader + signature + testBody, true},
-		{"added field above the signature", "To: a\r\n" + signatureFor(t, message, "To") + message, false},
+		{"added field above the signature", "To: a\r\n" + makeSignatureField(t, message, "To") + message, false},
 		{"line of carriage returns", signature + testHeader + "\r\r\nSubject: Other\r\n" + testBody, false},
-		{"indented first line", " To: a\r\n" + signatureFor(t, message, "To") + message, false},
+		{"indented first line", " To: a\r\n" + makeSignatureField(t, message, "To") + message, false},
 		{"footer", signature + message + "-- \r\n", false},
 	}
 }
 
 func TestCheckUnusualMessages(t *testing.T) {
 	for _, tt := range unusualMessages(t) {
-		if got := isValid(tt.message); got != tt.valid {
+		if got := passesDKIMCheck(tt.message); got != tt.valid {
 			t.Errorf("Check(%s) = %t, want %t", tt.name, got, tt.valid)
 		}
 	}
 }
 
 // The DKIM library copies all that it reads, so allocated bytes measure work without a clock.
-func TestCheckWorkIsLinear(t *testing.T) {
+func TestCheckAllocatesLinearlyInMessageSize(t *testing.T) {
 	body := "\r\n" + strings.Repeat(strings.Repeat("x ", 35)+"\r\n", 500)
-	signature := signatureFor(t, testHeader+body)
+	signature := makeSignatureField(t, testHeader+body)
 	subjects := strings.Repeat("Subject: "+strings.Repeat("a ", 45)+"\r\n", 200)
 	for name, message := range map[string]string{
 		"many subjects":       signature + testHeader + subjects + body,
 		"many signatures":     strings.Repeat(signature, 60) + testHeader + "Subject: Other\r\n" + body,
-		"many signed fields":  signatureFor(t, testHeader+body, "To") + strings.Repeat("To: a\r\n", 450) + testHeader + body,
+		"many signed fields":  makeSignatureField(t, testHeader+body, "To") + strings.Repeat("To: a\r\n", 450) + testHeader + body,
 		"many folded lines":   signature + testHeader + strings.Repeat(" a\r\n", 20000) + body,
 		"hidden folded lines": signature + testHeader + "\r\r\nTo: a\r\n" + strings.Repeat(" a\r\n", 20000) + body,
 		"many empty lines":    signature + testHeader + body + strings.Repeat("\n", 1<<17),
@@ -95,7 +95,7 @@ func TestCheckWorkIsLinear(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		isValid(message)
+		passesDKIMCheck(message)
 		runtime.ReadMemStats(&after)
 		const maxPerByte = 500 // about 80 verifications that each copy the message a few times
 		if got := (after.TotalAlloc - before.TotalAlloc) / uint64(len(message)); got > maxPerByte {
@@ -121,13 +121,13 @@ func TestReadMessageLimits(t *testing.T) {
 	}
 }
 
-func TestCheckIgnoresOversizedRecord(t *testing.T) {
-	m, err := ReadMessage(strings.NewReader(signatureFor(t, testHeader+testBody) + testHeader + testBody))
+func TestCheckIgnoresOversizedKeyRecord(t *testing.T) {
+	m, err := ReadMessage(strings.NewReader(makeSignatureField(t, testHeader+testBody) + testHeader + testBody))
 	if err != nil {
 		t.Fatal(err)
 	}
-	record := testRecord() + "; n=" + strings.Repeat("a", maxKeyRecordLen)
-	if valid, _, diagnosis := m.Check(map[string]string{testKeyName: record}); valid || diagnosis != nil {
+	record := testKeyTXTRecord() + "; n=" + strings.Repeat("a", maxKeyRecordLen)
+	if valid, _, diagnosis := m.Check(map[string]string{testKeyDNSName: record}); valid || diagnosis != nil {
 		t.Errorf("Check(record of %d bytes) = %t, %v, want no verdict", len(record), valid, diagnosis)
 	}
 }
@@ -139,11 +139,11 @@ func FuzzCheck(f *testing.F) {
 		f.Add([]byte(tt.message))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		if !isValid(string(raw)) {
+		if !passesDKIMCheck(string(raw)) {
 			return
 		}
 		results, err := dkim.VerifyWithOptions(bytes.NewReader(StripMboxFromLine(raw)), &dkim.VerifyOptions{
-			LookupTXT: func(string) ([]string, error) { return []string{testRecord()}, nil },
+			LookupTXT: func(string) ([]string, error) { return []string{testKeyTXTRecord()}, nil },
 		})
 		if !slices.ContainsFunc(results, func(v *dkim.Verification) bool { return v.Err == nil }) {
 			t.Errorf("Check(%q) = true, but dkim.Verify finds no valid signature (error %v)", raw, err)

@@ -30,17 +30,17 @@ type Message struct {
 	From string   // the address in the From field
 	Keys []string // DNS names of the keys that its signatures use
 
-	headers    []string // whole fields, with continuation lines; verify skips empty ones
-	body       []byte
-	tooCostly  bool
-	signatures []signature
+	headers           []string // whole fields, with continuation lines; verify skips empty ones
+	body              []byte
+	tooCostlyToVerify bool
+	signatures        []signature
 }
 
 // A signature is a parsed DKIM-Signature field.
 type signature struct {
-	index int    // in Message.headers
-	key   string // DNS name of the key record
-	tags  map[string]string
+	headerIndex int    // in Message.headers
+	keyDNSName  string // DNS name of the key record
+	tags        map[string]string
 }
 
 const (
@@ -56,9 +56,9 @@ const (
 	maxKeyRecordLen = 2 << 10
 
 	// The search for a changed header verifies the whole message once per guess. It stops after
-	// maxGuesses guesses, or when it has read maxGuessBytes bytes of the body.
-	maxGuesses    = 64
-	maxGuessBytes = 4 * maxMessageSize
+	// maxHeaderGuesses guesses, or when it has read maxBytesHashedForGuesses bytes of the body.
+	maxHeaderGuesses         = 64
+	maxBytesHashedForGuesses = 4 * maxMessageSize
 )
 
 // These are the codes of the diagnoses that [Message.Check] returns.
@@ -81,7 +81,7 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	if bytes.IndexAny(head, " \t") == 0 {
 		return nil, errors.New("first line of message is indented: want a header field such as From")
 	}
-	m := &Message{Keys: []string{}, body: raw[len(head):], tooCostly: TooCostlyToVerify(raw)}
+	m := &Message{Keys: []string{}, body: raw[len(head):], tooCostlyToVerify: TooCostlyToVerify(raw)}
 	from := mail.Header{}
 	for header := range headerFields(string(head)) {
 		// Names are compared as the DKIM library compares them. strings.ToLower differs outside
@@ -89,14 +89,14 @@ func ReadMessage(in io.Reader) (*Message, error) {
 		switch name, value := cutField(header); {
 		case strings.EqualFold(name, "From"):
 			from["From"] = append(from["From"], strings.Join(strings.Fields(value), " "))
-		case strings.EqualFold(name, signatureField) && len(m.Keys) < maxSignatures:
+		case strings.EqualFold(name, signatureFieldName) && len(m.Keys) < maxSignatures:
 			if s, ok := parseSignature(value); ok {
-				s.index = len(m.headers)
+				s.headerIndex = len(m.headers)
 				m.signatures = append(m.signatures, s)
-				m.Keys = append(m.Keys, s.key)
+				m.Keys = append(m.Keys, s.keyDNSName)
 			}
 		}
-		if !m.tooCostly {
+		if !m.tooCostlyToVerify {
 			m.headers = append(m.headers, header)
 		}
 	}
@@ -104,7 +104,7 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	return m, err
 }
 
-const signatureField = "DKIM-Signature"
+const signatureFieldName = "DKIM-Signature"
 
 // headerFields yields each field of a header with its continuation lines, without the final "\n".
 func headerFields(head string) iter.Seq[string] {
@@ -145,7 +145,7 @@ func parseSignature(value string) (s signature, ok bool) {
 	if s.tags["s"] == "" || s.tags["d"] == "" || len(key) > maxKeyNameLen || strings.ContainsFunc(key, invalid) {
 		return s, false
 	}
-	s.key = strings.ToLower(key)
+	s.keyDNSName = strings.ToLower(key)
 	return s, true
 }
 
@@ -153,11 +153,11 @@ func parseSignature(value string) (s signature, ok bool) {
 // TXT records. One valid signature is enough. If there is none, diagnosis explains the first
 // failure, or is nil if the cause is unknown.
 func (m *Message) Check(records map[string]string) (valid bool, explanation string, diagnosis *api.Diagnosis) {
-	if m.tooCostly {
+	if m.tooCostlyToVerify {
 		return false, "The message has very long headers, very many, or thousands of empty lines. So authd did not verify its signatures.", nil
 	}
 	for _, s := range m.signatures {
-		record, ok := records[s.key]
+		record, ok := records[s.keyDNSName]
 		if !ok || len(record) > maxKeyRecordLen {
 			continue
 		}
@@ -179,7 +179,7 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 // library can skip all others. That does not change the result, because signed fields are
 // selected from the bottom (RFC 6376, section 5.4.2).
 func (m *Message) verify(s signature, record string) error {
-	headers := slices.Concat(m.headers[s.index:s.index+1], m.headers[:s.index], m.headers[s.index+1:])
+	headers := slices.Concat(m.headers[s.headerIndex:s.headerIndex+1], m.headers[:s.headerIndex], m.headers[s.headerIndex+1:])
 	headers = slices.DeleteFunc(headers, func(h string) bool { return h == "" })
 	message := io.MultiReader(strings.NewReader(strings.Join(headers, "\n")+"\n\n"), bytes.NewReader(m.body))
 	results, err := dkim.VerifyWithOptions(message, &dkim.VerifyOptions{
@@ -198,7 +198,7 @@ func (m *Message) diagnoseFailure(s signature, record string, err error) *api.Di
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
 		return &api.Diagnosis{
 			Code: CodeSignatureInvalid, Responsible: api.ResponsibleMailAdmin, Remedy: "Check the configuration of the mail server that made this signature: docs/signing.md.",
-			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], ErrorText(err)),
+			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], SanitizedErrorText(err)),
 		}
 	}
 	original, changes := *m, []string(nil)
@@ -276,7 +276,7 @@ func appendRelaxed(dst, line []byte) []byte {
 // describeHeaderChange describes the change to a signed header field that broke s.
 func (m *Message) describeHeaderChange(s signature, record string) string {
 	signed := strings.Split(strings.ToLower(s.tags["h"]), ":")
-	remaining := min(maxGuesses, maxGuessBytes/max(1, len(m.body)))
+	remaining := min(maxHeaderGuesses, maxBytesHashedForGuesses/max(1, len(m.body)))
 	for g := range m.headerGuesses(signed) {
 		if remaining == 0 {
 			break
@@ -284,31 +284,31 @@ func (m *Message) describeHeaderChange(s signature, record string) string {
 		remaining--
 		original := *m
 		original.headers = slices.Clone(m.headers)
-		original.headers[g.index] = g.original
+		original.headers[g.headerIndex] = g.fieldBeforeChange
 		if original.verify(s, record) == nil {
-			return g.change
+			return g.description
 		}
 	}
 	return "a signed header is another one, or was signed with another private key. Signed are " + Sanitize(strings.Join(signed, ", "))
 }
 
-// A headerGuess is a change that may have been made to one header field after signing.
-type headerGuess struct {
-	index    int    // in Message.headers
-	original string // the field before the change, or "" if it was added
-	change   string // a description for the user
+// A headerChangeGuess is a change that may have been made to one header field after signing.
+type headerChangeGuess struct {
+	headerIndex       int    // in Message.headers
+	fieldBeforeChange string // the field before the change, or "" if it was added
+	description       string // a description for the user
 }
 
 // headerGuesses yields the changes that mailing lists and forwarders commonly make to the signed
 // fields.
-func (m *Message) headerGuesses(signed []string) iter.Seq[headerGuess] {
-	return func(yield func(headerGuess) bool) {
+func (m *Message) headerGuesses(signed []string) iter.Seq[headerChangeGuess] {
+	return func(yield func(headerChangeGuess) bool) {
 		for i, header := range m.headers {
 			name, value := cutField(header)
-			if !slices.Contains(signed, strings.ToLower(name)) || strings.EqualFold(name, signatureField) {
+			if !slices.Contains(signed, strings.ToLower(name)) || strings.EqualFold(name, signatureFieldName) {
 				continue
 			}
-			if !yield(headerGuess{i, "", "the header " + Sanitize(name) + " was added"}) {
+			if !yield(headerChangeGuess{i, "", "the header " + Sanitize(name) + " was added"}) {
 				return
 			}
 			if !strings.EqualFold(name, "Subject") {
@@ -319,7 +319,7 @@ func (m *Message) headerGuesses(signed []string) iter.Seq[headerGuess] {
 					continue
 				}
 				change := fmt.Sprintf("%q was put in front of its Subject", strings.TrimSpace(value[:end+1]))
-				if !yield(headerGuess{i, "Subject: " + strings.TrimSpace(value[end+1:]), change}) {
+				if !yield(headerChangeGuess{i, "Subject: " + strings.TrimSpace(value[end+1:]), change}) {
 					return
 				}
 			}

@@ -92,7 +92,7 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 	}
 	message, err := mail.ReadMessage(bytes.NewReader(dkimdiag.HeaderSection(raw)))
 	if err != nil {
-		return api.ReportSender{Reason: "it is not a message: " + dkimdiag.ErrorText(err)}
+		return api.ReportSender{Reason: "it is not a message: " + dkimdiag.SanitizedErrorText(err)}
 	}
 	address, err := dkimdiag.FromAddress(message.Header)
 	if err != nil {
@@ -110,7 +110,7 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 		MaxVerifications: maxSignatures,
 	})
 	if err != nil && !errors.Is(err, dkim.ErrTooManySignatures) {
-		sender.Reason = "its signatures cannot be checked: " + dkimdiag.ErrorText(err)
+		sender.Reason = "its signatures cannot be checked: " + dkimdiag.SanitizedErrorText(err)
 		return sender
 	}
 	sender.Reason = "it has no DKIM signature of " + domain
@@ -121,7 +121,7 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 		if signature.Err == nil {
 			return api.ReportSender{Address: address, Authenticated: true}
 		}
-		sender.Reason = fmt.Sprintf("its DKIM signature of %s is not valid: %s", dkimdiag.Sanitize(signature.Domain), dkimdiag.ErrorText(signature.Err))
+		sender.Reason = fmt.Sprintf("its DKIM signature of %s is not valid: %s", dkimdiag.Sanitize(signature.Domain), dkimdiag.SanitizedErrorText(signature.Err))
 		sender.Retryable = sender.Retryable || dkim.IsTempFail(signature.Err)
 	}
 	return sender

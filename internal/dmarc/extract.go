@@ -23,20 +23,20 @@ import (
 
 // These limits bound the work of extracting a report from a hostile message.
 const (
-	maxParts        = 32
+	maxMIMEParts    = 32
 	maxNestingDepth = 4 // for MIME parts, and separately for archives
 
 	secondReportPeekSize = 4 << 10 // bytes read to recognize a second report
 	maxHeaderSize        = 1 << 20 // in bytes; parsed, short fields take 30 times as much
 )
 
-// An extractor finds and parses the report in a MIME message.
-type extractor struct {
-	sender  api.ReportSender // of the outermost message; nested ones are not verified
-	maxSize int              // in bytes after decompression
+// An reportExtractor finds and parses the report in a MIME message.
+type reportExtractor struct {
+	sender              api.ReportSender // of the outermost message; nested ones are not verified
+	maxDecompressedSize int              // in bytes after decompression
 }
 
-func (e *extractor) readMessage(raw []byte, depth int) (api.DMARCReport, error) {
+func (e *reportExtractor) readMessage(raw []byte, depth int) (api.DMARCReport, error) {
 	raw = dkimdiag.StripMboxFromLine(raw)
 	if len(dkimdiag.HeaderSection(raw)) > maxHeaderSize {
 		return api.DMARCReport{}, fmt.Errorf("message has more than %d KiB of headers", maxHeaderSize>>10)
@@ -52,7 +52,7 @@ func (e *extractor) readMessage(raw []byte, depth int) (api.DMARCReport, error) 
 
 // readPart looks for a report in one MIME part. It sniffs the content, because receivers use many
 // different media types and file names.
-func (e *extractor) readPart(header textproto.MIMEHeader, body io.Reader, depth int) (api.DMARCReport, error) {
+func (e *reportExtractor) readPart(header textproto.MIMEHeader, body io.Reader, depth int) (api.DMARCReport, error) {
 	mediaType, params, _ := mime.ParseMediaType(header.Get("Content-Type"))
 	if strings.HasPrefix(mediaType, "multipart/") && params["boundary"] != "" && depth < maxNestingDepth {
 		return e.readMultipart(multipart.NewReader(body, params["boundary"]), depth)
@@ -70,16 +70,16 @@ func (e *extractor) readPart(header textproto.MIMEHeader, body io.Reader, depth 
 		}
 		return e.readMessage(raw, depth+1)
 	}
-	return readReportFile(body, e.maxSize)
+	return readReportFile(body, e.maxDecompressedSize)
 }
 
 // readMultipart parses the first part that is a report or is compressed. Only that one is
 // decompressed in full, because an attacker could attach hundreds of small files that each expand
 // to the size limit. Of later parts it reads just enough to reject a message with a second report,
 // which would otherwise be dropped silently.
-func (e *extractor) readMultipart(parts *multipart.Reader, depth int) (api.DMARCReport, error) {
+func (e *reportExtractor) readMultipart(parts *multipart.Reader, depth int) (api.DMARCReport, error) {
 	var first *api.DMARCReport
-	for range maxParts {
+	for range maxMIMEParts {
 		part, err := parts.NextRawPart()
 		if err != nil {
 			break // the end of the message, or a malformed part
@@ -95,7 +95,7 @@ func (e *extractor) readMultipart(parts *multipart.Reader, depth int) (api.DMARC
 			return api.DMARCReport{}, err
 		default:
 			first = &report
-			e.maxSize = secondReportPeekSize
+			e.maxDecompressedSize = secondReportPeekSize
 		}
 	}
 	if first == nil {
@@ -213,7 +213,7 @@ func skipZipDirectoryData(in *bufio.Reader) {
 // openFirstZipEntry returns a reader for the first file in a zip archive. It uses only the local
 // file headers, because reading the central directory could take unbounded memory.
 func openFirstZipEntry(in *bufio.Reader) (io.Reader, error) {
-	for range maxParts {
+	for range maxMIMEParts {
 		var header [30]byte
 		if _, err := io.ReadFull(in, header[:]); err != nil {
 			return nil, err

@@ -20,34 +20,35 @@ import (
 
 // These limits bound the work of parsing hostile XML.
 const (
-	maxElementDepth = 32
-	maxTags         = 4 << 20  // per report; a row has fewer than 80
-	maxTokenSize    = 64 << 10 // bytes in one tag and the text before it
-	maxDKIMResults  = 16       // per row; further results are ignored
-	maxMessageCount = 1 << 40  // per row
+	maxElementDepth       = 32
+	maxXMLTagsPerReport   = 4 << 20  // per report; a row has fewer than 80
+	maxXMLTokenSize       = 64 << 10 // bytes in one tag and the text before it
+	maxDKIMResultsPerRow  = 16       // per row; further results are ignored
+	maxMessageCountPerRow = 1 << 40  // per row
 )
 
 // A parser extracts a report from a stream of XML tags. Mail Receivers deviate from the schema in
 // many ways, so it relies only on element names and their enclosing section. It ignores order,
 // namespaces and unknown elements.
 type parser struct {
-	report  api.DMARCReport
-	stack   []element // open elements, outermost first
-	text    []byte    // character data since the last tag
-	done    bool
-	numTags int
-	numRows int // including malformed rows
+	report           api.DMARCReport
+	openElements     []openXMLElement // open elements, outermost first
+	textSinceLastTag []byte           // character data since the last tag
+	done             bool
+	numTags          int
+	numRows          int // including malformed rows
 
 	// These fields hold the record that is being parsed.
-	row           api.ReportRow
-	source, count string
-	dkim          api.ReportSignature
+	currentRow                   api.ReportRow
+	rowSourceIP, rowMessageCount string
+	currentDKIMResult            api.ReportSignature
 
-	keys map[api.ReportKey]*api.ReportKey // totals by domain and selector
+	totalsByKey map[api.ReportKey]*api.ReportKey // totals by domain and selector
 }
 
-// An element is an open XML element and its innermost section, which may be the element itself.
-type element struct{ name, section string }
+// An openXMLElement is an open XML element and its innermost section, which may be the element
+// itself.
+type openXMLElement struct{ name, section string }
 
 // parseXML parses an uncompressed aggregate report.
 func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
@@ -59,12 +60,12 @@ func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
 		in.decodeUTF16 = func(b [2]byte) rune { return rune(b[1]) | rune(b[0])<<8 }
 	}
 	scanner := tagScanner{in: in}
-	p := &parser{keys: map[api.ReportKey]*api.ReportKey{}}
+	p := &parser{totalsByKey: map[api.ReportKey]*api.ReportKey{}}
 	for !p.done {
 		next, err := scanner.next()
 		p.numTags++
-		if p.numTags > maxTags {
-			return api.DMARCReport{}, fmt.Errorf("report has more than %d tags", maxTags)
+		if p.numTags > maxXMLTagsPerReport {
+			return api.DMARCReport{}, fmt.Errorf("report has more than %d tags", maxXMLTagsPerReport)
 		}
 		if err == io.EOF {
 			err = errors.New("report is truncated")
@@ -73,7 +74,7 @@ func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
 			}
 		}
 		if err == nil {
-			err = p.handleTag(next, scanner.text)
+			err = p.handleTag(next, scanner.textBeforeTag)
 		}
 		if err != nil {
 			return api.DMARCReport{}, err
@@ -84,37 +85,37 @@ func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
 
 // handleTag processes a tag and the text that precedes it.
 func (p *parser) handleTag(next tag, text []byte) error {
-	p.text = append(p.text, text...)
+	p.textSinceLastTag = append(p.textSinceLastTag, text...)
 	name := next.name
 	if next.isStart {
-		if len(p.stack) == 0 && name != "feedback" && name != "schema" { // IKEA's reports start with <schema>
+		if len(p.openElements) == 0 && name != "feedback" && name != "schema" { // IKEA's reports start with <schema>
 			return fmt.Errorf("%w: root element is <%s>", errNotReport, dkimdiag.Sanitize(name))
 		}
-		if len(p.stack) == maxElementDepth {
+		if len(p.openElements) == maxElementDepth {
 			return fmt.Errorf("report has more than %d nested elements", maxElementDepth)
 		}
-		p.text = p.text[:0]
+		p.textSinceLastTag = p.textSinceLastTag[:0]
 		p.startElement(name)
 		section := p.currentSection()
 		if sectionElements[name] {
 			section = name
 		}
-		p.stack = append(p.stack, element{name, section})
+		p.openElements = append(p.openElements, openXMLElement{name, section})
 	}
 	if !next.isEnd {
 		return nil
 	}
-	i := len(p.stack) - 1
-	for i >= 0 && p.stack[i].name != name {
+	i := len(p.openElements) - 1
+	for i >= 0 && p.openElements[i].name != name {
 		i--
 	}
 	if i < 0 {
 		return nil // ignore an end tag without a start tag
 	}
-	p.stack = p.stack[:i] // also closes elements that were left open
+	p.openElements = p.openElements[:i] // also closes elements that were left open
 	p.done = name == "feedback"
-	value := dkimdiag.Sanitize(string(p.text))
-	p.text = p.text[:0]
+	value := dkimdiag.Sanitize(string(p.textSinceLastTag))
+	p.textSinceLastTag = p.textSinceLastTag[:0]
 	return p.endElement(name, value)
 }
 
@@ -126,19 +127,19 @@ var sectionElements = map[string]bool{
 
 // currentSection returns the innermost open section, or "" if there is none.
 func (p *parser) currentSection() string {
-	if len(p.stack) == 0 {
+	if len(p.openElements) == 0 {
 		return ""
 	}
-	return p.stack[len(p.stack)-1].section
+	return p.openElements[len(p.openElements)-1].section
 }
 
 func (p *parser) startElement(name string) {
 	switch p.currentSection() + " " + name { // ignore tags inside free text such as names and comments
 	case " record":
-		p.row = api.ReportRow{}
-		p.source, p.count = "", ""
+		p.currentRow = api.ReportRow{}
+		p.rowSourceIP, p.rowMessageCount = "", ""
 	case "auth_results dkim":
-		p.dkim = api.ReportSignature{Result: "none"}
+		p.currentDKIMResult = api.ReportSignature{Result: "none"}
 	}
 }
 
@@ -157,25 +158,25 @@ func (p *parser) endElement(name, value string) (err error) {
 		p.report.Domain = domain
 
 	case "row source_ip":
-		p.source = value
+		p.rowSourceIP = value
 	case "row count":
-		p.count = value
+		p.rowMessageCount = value
 	case "policy_evaluated dkim":
-		p.row.DKIMAligns = lower == "pass"
+		p.currentRow.DKIMAligns = lower == "pass"
 	case "policy_evaluated spf":
-		p.row.SPFAligns = lower == "pass"
+		p.currentRow.SPFAligns = lower == "pass"
 	case "identifiers header_from", "identities header_from":
-		p.row.From = domain
+		p.currentRow.From = domain
 
 	case "dkim domain":
-		p.dkim.Domain = domain
+		p.currentDKIMResult.Domain = domain
 	case "dkim selector":
-		p.dkim.Selector = domain
+		p.currentDKIMResult.Selector = domain
 	case "dkim result":
-		p.dkim.Result = normalizeResult(lower)
+		p.currentDKIMResult.Result = normalizeDKIMResult(lower)
 	case "auth_results dkim":
-		if p.dkim.Domain != "" && len(p.row.DKIM) < maxDKIMResults {
-			p.row.DKIM = append(p.row.DKIM, p.dkim)
+		if p.currentDKIMResult.Domain != "" && len(p.currentRow.DKIM) < maxDKIMResultsPerRow {
+			p.currentRow.DKIM = append(p.currentRow.DKIM, p.currentDKIMResult)
 		}
 	case " record":
 		return p.endRow()
@@ -183,8 +184,8 @@ func (p *parser) endElement(name, value string) (err error) {
 	return err
 }
 
-// normalizeResult maps a nonstandard DKIM result to its RFC 8601 equivalent.
-func normalizeResult(lower string) string {
+// normalizeDKIMResult maps a nonstandard DKIM result to its RFC 8601 equivalent.
+func normalizeDKIMResult(lower string) string {
 	switch lower {
 	case "":
 		return "none"
@@ -197,21 +198,21 @@ func normalizeResult(lower string) string {
 // endRow adds the current record to the report. It skips a malformed record, so that the others
 // still count.
 func (p *parser) endRow() error {
-	if p.source == "" && (p.count == "" || p.count == "0") {
+	if p.rowSourceIP == "" && (p.rowMessageCount == "" || p.rowMessageCount == "0") {
 		return nil // some receivers send an empty record when there was no mail
 	}
 	p.numRows++
-	if p.numRows > maxRows {
-		return fmt.Errorf("report has more than %d rows", maxRows)
+	if p.numRows > maxRowsPerReport {
+		return fmt.Errorf("report has more than %d rows", maxRowsPerReport)
 	}
-	source, addrErr := netip.ParseAddr(p.source)
-	count, err := strconv.ParseUint(p.count, 10, 64)
-	if addrErr != nil || err != nil || count > maxMessageCount {
+	source, addrErr := netip.ParseAddr(p.rowSourceIP)
+	count, err := strconv.ParseUint(p.rowMessageCount, 10, 64)
+	if addrErr != nil || err != nil || count > maxMessageCountPerRow {
 		return nil //nolint:nilerr // the row is left out
 	}
-	p.row.Source = source.Unmap().WithZone("").String()
-	p.row.Count = count
-	p.report.Rows = append(p.report.Rows, p.row)
+	p.currentRow.Source = source.Unmap().WithZone("").String()
+	p.currentRow.Count = count
+	p.report.Rows = append(p.report.Rows, p.currentRow)
 	p.report.Messages += count
 	p.addRowToKeyTotals()
 	return nil
@@ -232,16 +233,16 @@ func DKIMResultsByKey(row *api.ReportRow) map[api.ReportKey]bool {
 
 // addRowToKeyTotals adds the current row's message count to the totals of its keys.
 func (p *parser) addRowToKeyTotals() {
-	for key, ok := range DKIMResultsByKey(&p.row) {
-		totals := p.keys[key]
+	for key, ok := range DKIMResultsByKey(&p.currentRow) {
+		totals := p.totalsByKey[key]
 		if totals == nil {
 			totals = &api.ReportKey{Domain: key.Domain, Selector: key.Selector}
-			p.keys[key] = totals
+			p.totalsByKey[key] = totals
 		}
 		if ok {
-			totals.Passed += p.row.Count
+			totals.Passed += p.currentRow.Count
 		} else {
-			totals.Failed += p.row.Count
+			totals.Failed += p.currentRow.Count
 		}
 	}
 }
@@ -260,8 +261,8 @@ func (p *parser) finish() (api.DMARCReport, error) {
 	for i := range r.Rows {
 		r.Rows[i].From = cmp.Or(r.Rows[i].From, r.Domain)
 	}
-	r.Keys = make([]api.ReportKey, 0, len(p.keys))
-	for _, key := range p.keys {
+	r.Keys = make([]api.ReportKey, 0, len(p.totalsByKey))
+	for _, key := range p.totalsByKey {
 		r.Keys = append(r.Keys, *key)
 	}
 	slices.SortFunc(r.Keys, func(a, b api.ReportKey) int {
@@ -283,16 +284,16 @@ func parseUnixTime(text string) (time.Time, error) {
 // A utf8Reader converts a report from UTF-8, UTF-16 or Latin-1 to UTF-8, and drops characters that
 // XML forbids. Other encodings work too, because everything significant in a report is ASCII.
 type utf8Reader struct {
-	r           *bufio.Reader
-	decodeUTF16 func([2]byte) rune // nil unless the input is UTF-16
-	pending     []byte             // unread bytes of the current character
-	tokenSize   int                // bytes since the last tag
+	r                 *bufio.Reader
+	decodeUTF16       func([2]byte) rune // nil unless the input is UTF-16
+	pending           []byte             // unread bytes of the current character
+	bytesSinceLastTag int                // bytes since the last tag
 }
 
 func (u *utf8Reader) ReadByte() (byte, error) {
-	u.tokenSize++
-	if u.tokenSize > maxTokenSize {
-		return 0, fmt.Errorf("more than %d KiB without a tag", maxTokenSize>>10)
+	u.bytesSinceLastTag++
+	if u.bytesSinceLastTag > maxXMLTokenSize {
+		return 0, fmt.Errorf("more than %d KiB without a tag", maxXMLTokenSize>>10)
 	}
 	for len(u.pending) == 0 {
 		if u.decodeUTF16 == nil { // fast path for ASCII, which dominates the running time

@@ -43,7 +43,7 @@ func TestReadRealReceiverReports(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := formatReport(authenticateAndRead(buildInput(t, archive)))
+			got := formatReport(authenticateAndRead(buildMessageFromArchive(t, archive)))
 			last := len(archive.Files) - 1
 			if *update {
 				if archive.Files[last].Name == "read" {
@@ -68,8 +68,8 @@ func authenticateAndRead(raw []byte) (api.DMARCReport, error) {
 	return ReadReport(Authenticate(context.Background(), raw, fakeLookupTXT), raw, MaxReportSize)
 }
 
-// buildInput assembles the message or file that a test archive describes.
-func buildInput(t testing.TB, archive *txtar.Archive) []byte {
+// buildMessageFromArchive assembles the message or file that a test archive describes.
+func buildMessageFromArchive(t testing.TB, archive *txtar.Archive) []byte {
 	t.Helper()
 	parts := map[string][]byte{}
 	for _, f := range archive.Files {

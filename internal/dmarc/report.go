@@ -17,8 +17,8 @@ import (
 	"authd/api"
 )
 
-// maxRows limits the rows of one report. The largest known reports have about 20,000.
-const maxRows = 50_000
+// maxRowsPerReport limits the rows of one report. The largest known reports have about 20,000.
+const maxRowsPerReport = 50_000
 
 // MaxReportSize is the size of the largest report that should be parsed, in bytes after
 // decompression.
@@ -35,5 +35,5 @@ var errNotReport = errors.New("not a DMARC aggregate report")
 // exceeds maxSize bytes after decompression. Call it only for an authenticated sender, because a
 // small compressed file can expand to a thousand times its size.
 func ReadReport(sender api.ReportSender, raw []byte, maxSize int) (api.DMARCReport, error) {
-	return (&extractor{sender: sender, maxSize: maxSize}).readMessage(raw, 0)
+	return (&reportExtractor{sender: sender, maxDecompressedSize: maxSize}).readMessage(raw, 0)
 }

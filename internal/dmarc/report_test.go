@@ -16,12 +16,12 @@ import (
 	"authd/api"
 )
 
-// reportStart and reportEnd together form a report without rows.
+// reportXMLPrefix and reportXMLSuffix together form a report without rows.
 const (
-	reportStart = "<feedback><report_metadata><org_name>r.example</org_name><report_id>1</report_id><date_range><begin>1764547200</begin><end>1764633599</end></date_range>" +
+	reportXMLPrefix = "<feedback><report_metadata><org_name>r.example</org_name><report_id>1</report_id><date_range><begin>1764547200</begin><end>1764633599</end></date_range>" +
 		"</report_metadata><policy_published><domain>customer.example</domain></policy_published>"
-	reportEnd = "</feedback>"
-	oneRow    = "<record><row><source_ip>192.0.2.1</source_ip><count>1</count></row></record>"
+	reportXMLSuffix = "</feedback>"
+	oneRowXML       = "<record><row><source_ip>192.0.2.1</source_ip><count>1</count></row></record>"
 )
 
 func TestReadRejectsHostileReports(t *testing.T) {
@@ -34,23 +34,23 @@ func TestReadRejectsHostileReports(t *testing.T) {
 	encrypted := []byte(encode("<feedback/>", "zip"))
 	encrypted[6] |= 1
 	for name, c := range map[string]struct{ raw, want string }{
-		"decompression bomb":           {encode(reportStart+strings.Repeat("\x00", MaxReportSize), "gzip"), "more than 32 MiB"},
+		"decompression bomb":           {encode(reportXMLPrefix+strings.Repeat("\x00", MaxReportSize), "gzip"), "more than 32 MiB"},
 		"bomb of empty deflate blocks": {encode(encode("", "gzip")[:10]+strings.Repeat("\x00\x00\x00\xff\xff", 7_000_000), "gzip"), "more than 32 MiB"},
-		"too many rows":                {encode(reportStart+strings.Repeat(oneRow, maxRows+1), "zip"), "more than 50000 rows"},
-		"long text":                    {reportStart + "<x>" + strings.Repeat("y", maxTokenSize+1), "more than 64 KiB without a tag"},
-		"a long comment":               {reportStart + "<!--" + strings.Repeat("<", maxTokenSize+1), "more than 64 KiB without a tag"},
-		"too many tags":                {encode(reportStart+strings.Repeat("<x/>", maxTags), "gzip"), "more than 4194304 tags"},
-		"deep nesting":                 {reportStart + strings.Repeat("<x>", maxElementDepth), "more than 32 nested elements"},
+		"too many rows":                {encode(reportXMLPrefix+strings.Repeat(oneRowXML, maxRowsPerReport+1), "zip"), "more than 50000 rows"},
+		"long text":                    {reportXMLPrefix + "<x>" + strings.Repeat("y", maxXMLTokenSize+1), "more than 64 KiB without a tag"},
+		"a long comment":               {reportXMLPrefix + "<!--" + strings.Repeat("<", maxXMLTokenSize+1), "more than 64 KiB without a tag"},
+		"too many tags":                {encode(reportXMLPrefix+strings.Repeat("<x/>", maxXMLTagsPerReport), "gzip"), "more than 4194304 tags"},
+		"deep nesting":                 {reportXMLPrefix + strings.Repeat("<x>", maxElementDepth), "more than 32 nested elements"},
 		"nested compression":           {encode("x", "gzip", "gzip", "gzip", "gzip"), "compressed more than 3 times"},
-		"several compressed files":     {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" + encode("<x/>", "gzip") + "\n--b\n\n" + encode(reportStart+reportEnd, "gzip") + "\n--b--\n", "decompressed file is not a DMARC aggregate report"},
-		"truncated gzip file":          {encode(reportStart+oneRow+reportEnd, "gzip")[:60], "unexpected EOF"},
-		"truncated report":             {reportStart + oneRow, "report is truncated"},
+		"several compressed files":     {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" + encode("<x/>", "gzip") + "\n--b\n\n" + encode(reportXMLPrefix+reportXMLSuffix, "gzip") + "\n--b--\n", "decompressed file is not a DMARC aggregate report"},
+		"truncated gzip file":          {encode(reportXMLPrefix+oneRowXML+reportXMLSuffix, "gzip")[:60], "unexpected EOF"},
+		"truncated report":             {reportXMLPrefix + oneRowXML, "report is truncated"},
 		"encrypted zip":                {string(encrypted), "password-protected"},
 		"no domain":                    {"<feedback></feedback>", "no policy domain"},
 		"no date range":                {"<feedback><policy_published><domain>a.example</domain></policy_published></feedback>", "no date range"},
-		"invalid time":                 {strings.Replace(reportStart, "1764547200", "yesterday", 1) + reportEnd, `invalid Unix time "yesterday"`},
-		"negative time":                {strings.Replace(reportStart, "1764547200", "-5", 1) + reportEnd, `invalid Unix time "-5"`},
-		"end before begin":             {strings.Replace(reportStart, "1764633599", "5", 1) + reportEnd, "before it begins"},
+		"invalid time":                 {strings.Replace(reportXMLPrefix, "1764547200", "yesterday", 1) + reportXMLSuffix, `invalid Unix time "yesterday"`},
+		"negative time":                {strings.Replace(reportXMLPrefix, "1764547200", "-5", 1) + reportXMLSuffix, `invalid Unix time "-5"`},
+		"end before begin":             {strings.Replace(reportXMLPrefix, "1764633599", "5", 1) + reportXMLSuffix, "before it begins"},
 		"HTML":                         {"<!DOCTYPE html><html>", "root element is <html>"},
 		"plain text":                   {"hello\nworld", "parse message"},
 	} {
@@ -64,7 +64,7 @@ func TestReadRejectsHostileReports(t *testing.T) {
 
 func TestCustomEntitiesAreNotExpanded(t *testing.T) {
 	raw := `<!DOCTYPE feedback [<!ENTITY a "aaaa"><!ENTITY b "&a;&a;"><!ENTITY c SYSTEM "file:///etc/passwd">]>` +
-		strings.Replace(reportStart, "<report_id>1", "<report_id>&b;&c;&amp;\x1b[31m", 1) + reportEnd
+		strings.Replace(reportXMLPrefix, "<report_id>1", "<report_id>&b;&c;&amp;\x1b[31m", 1) + reportXMLSuffix
 	report, err := authenticateAndRead([]byte(raw))
 	if err != nil || report.ID != "&b;&c;&[31m" {
 		t.Errorf("report ID = %q, error %v, want %q, nil", report.ID, err, "&b;&c;&[31m")
@@ -72,7 +72,7 @@ func TestCustomEntitiesAreNotExpanded(t *testing.T) {
 }
 
 func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
-	body := "Content-Type: text/xml\r\n\r\n" + reportStart + reportEnd + "\r\n"
+	body := "Content-Type: text/xml\r\n\r\n" + reportXMLPrefix + reportXMLSuffix + "\r\n"
 	message := func(from string) []byte { return []byte("From: " + from + "\r\n" + body) }
 	for name, c := range map[string]struct {
 		raw           []byte
@@ -92,8 +92,8 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 		"two From headers":                {append([]byte("From: b@receiver.example\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "2 From: headers"},
 		"second From header disguised":    {append([]byte("From: b@receiver.example\r\n"), bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\nFrom:"), []byte("\r\nFrom :"), 1)...), false, "2 From: headers"},
 		"expensive folded header":         {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very long headers"},
-		"too many colons in header":       {append([]byte("X: "+strings.Repeat(":", maxColons)+"\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very many"},
-		"too many empty lines":            {append(signMessage(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxLineEnds+1)...), false, "thousands of empty lines"},
+		"too many colons in header":       {append([]byte("X: "+strings.Repeat(":", maxColonsInHeader)+"\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very many"},
+		"too many empty lines":            {append(signMessage(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxConsecutiveNewlines+1)...), false, "thousands of empty lines"},
 		"no sender":                       {[]byte(body), false, "0 From: headers"},
 		"two addresses":                   {message("a@receiver.example, b@receiver.example"), false, "does not have exactly one address"},
 	} {
@@ -150,7 +150,7 @@ func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
 	if queries != 3 {
 		t.Errorf("sent %d DNS queries, want 3, one per message with an aligned signature", queries)
 	}
-	wrapped := signMessage(t, []byte("From: mailbox@reports.example\r\nContent-Type: message/rfc822\r\n\r\nFrom: a@receiver.example\r\n\r\n"+reportStart+reportEnd), "reports.example")
+	wrapped := signMessage(t, []byte("From: mailbox@reports.example\r\nContent-Type: message/rfc822\r\n\r\nFrom: a@receiver.example\r\n\r\n"+reportXMLPrefix+reportXMLSuffix), "reports.example")
 	if report, err := ReadReport(Authenticate(t.Context(), wrapped, fakeLookupTXT), wrapped, MaxReportSize); err != nil || report.Sender.Address != "mailbox@reports.example" || report.Domain != "customer.example" {
 		t.Errorf("ReadReport(nested message) = %+v, %v, want the report for customer.example from the outer sender", report, err)
 	}
@@ -158,8 +158,8 @@ func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
 
 func TestPassingSignatureWinsForSameKey(t *testing.T) {
 	signature := "<dkim><domain>customer.example</domain><selector>s1</selector><result>%s</result></dkim>"
-	row := strings.Replace(oneRow, "</record>", "<auth_results>"+fmt.Sprintf(signature+signature+signature, "fail", "pass", "none")+"</auth_results></record>", 1)
-	report, err := authenticateAndRead([]byte(reportStart + row + reportEnd))
+	row := strings.Replace(oneRowXML, "</record>", "<auth_results>"+fmt.Sprintf(signature+signature+signature, "fail", "pass", "none")+"</auth_results></record>", 1)
+	report, err := authenticateAndRead([]byte(reportXMLPrefix + row + reportXMLSuffix))
 	if err != nil || len(report.Keys) != 1 || report.Keys[0].Passed != 1 || report.Keys[0].Failed != 0 {
 		t.Errorf("Keys = %+v, error %v, want one key with 1 passed and 0 failed", report.Keys, err)
 	}
@@ -219,7 +219,7 @@ func FuzzRead(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add(buildInput(f, archive))
+		f.Add(buildMessageFromArchive(f, archive))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		report, err := authenticateAndRead(raw)
@@ -252,11 +252,11 @@ func TestMessageWithTwoReportsIsRejected(t *testing.T) {
 	message := func(parts ...string) string {
 		return "From: a@receiver.example\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n\r\n" + strings.Join(parts, "\r\n--b\r\n\r\n") + "\r\n--b--\r\n"
 	}
-	long := reportStart + strings.Repeat(oneRow, 1000) + reportEnd
+	long := reportXMLPrefix + strings.Repeat(oneRowXML, 1000) + reportXMLSuffix
 	for name, c := range map[string]struct{ raw, want string }{
-		"report and text":              {message(reportStart+reportEnd, "Hello", "<html>Hello</html>"), "<nil>"},
-		"report and unrelated archive": {message(reportStart+reportEnd, string(encodePart(t, map[string][]byte{"x": []byte("logo")}, []string{"x", "gzip"}))), "<nil>"},
-		"two reports":                  {message("Hello", reportStart+reportEnd, reportStart+reportEnd), "several reports"},
+		"report and text":              {message(reportXMLPrefix+reportXMLSuffix, "Hello", "<html>Hello</html>"), "<nil>"},
+		"report and unrelated archive": {message(reportXMLPrefix+reportXMLSuffix, string(encodePart(t, map[string][]byte{"x": []byte("logo")}, []string{"x", "gzip"}))), "<nil>"},
+		"two reports":                  {message("Hello", reportXMLPrefix+reportXMLSuffix, reportXMLPrefix+reportXMLSuffix), "several reports"},
 		"two long reports":             {message(long, long), "several reports"},
 	} {
 		report, err := authenticateAndRead([]byte(c.raw))
@@ -278,7 +278,7 @@ func TestZipDirectoryEntryWithDataIsSkipped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	fmt.Fprint(w, reportStart+reportEnd)
+	fmt.Fprint(w, reportXMLPrefix+reportXMLSuffix)
 	if err := zw.Close(); err != nil {
 		t.Fatal(err)
 	}

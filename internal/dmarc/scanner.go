@@ -10,9 +10,9 @@ import (
 // not a valid tag as text, whereas encoding/xml would reject the whole report for one stray "<" in
 // a receiver's name.
 type tagScanner struct {
-	in   *utf8Reader
-	text []byte // the text before the most recent tag
-	buf  []byte // the bytes read since the last "<"
+	in            *utf8Reader
+	textBeforeTag []byte // the text before the most recent tag
+	buf           []byte // the bytes read since the last "<"
 }
 
 // A tag is an XML start tag, end tag or self-closing tag, which is both.
@@ -23,19 +23,19 @@ type tag struct {
 
 // next returns the next tag and leaves the text that precedes it in s.text.
 func (s *tagScanner) next() (tag, error) {
-	s.in.tokenSize, s.text = 0, s.text[:0]
+	s.in.bytesSinceLastTag, s.textBeforeTag = 0, s.textBeforeTag[:0]
 	for {
 		b, err := s.in.ReadByte()
 		if err != nil {
 			return tag{}, err
 		}
 		if b != '<' {
-			s.text = append(s.text, b)
+			s.textBeforeTag = append(s.textBeforeTag, b)
 			continue
 		}
 		if t, err := s.scanTag(); t.name != "" || err != nil {
-			if bytes.IndexByte(s.text, '&') >= 0 {
-				s.text = []byte(html.UnescapeString(string(s.text)))
+			if bytes.IndexByte(s.textBeforeTag, '&') >= 0 {
+				s.textBeforeTag = []byte(html.UnescapeString(string(s.textBeforeTag)))
 			}
 			return t, err
 		}
@@ -54,7 +54,7 @@ func (s *tagScanner) scanTag() (tag, error) {
 		cdata := bytes.HasPrefix(s.buf, []byte("![CDATA["))
 		switch {
 		case b == '<' && !comment && !cdata: // the previous "<" did not start a tag
-			s.text = append(append(s.text, '<'), s.buf...)
+			s.textBeforeTag = append(append(s.textBeforeTag, '<'), s.buf...)
 			s.buf = s.buf[:0]
 			continue
 		case b != '>', comment && !bytes.HasSuffix(s.buf, []byte("--")), cdata && !bytes.HasSuffix(s.buf, []byte("]]")):
@@ -62,14 +62,14 @@ func (s *tagScanner) scanTag() (tag, error) {
 			continue
 		case cdata:
 			inside := s.buf[len("![CDATA[") : len(s.buf)-len("]]")]
-			s.text = append(s.text, html.EscapeString(string(inside))...) // next unescapes it again
+			s.textBeforeTag = append(s.textBeforeTag, html.EscapeString(string(inside))...) // next unescapes it again
 			return tag{}, nil
 		case len(s.buf) > 0 && (s.buf[0] == '!' || s.buf[0] == '?'):
 			return tag{}, nil
 		}
 		t := parseTag(string(s.buf))
 		if t.name == "" {
-			s.text = append(append(append(s.text, '<'), s.buf...), '>')
+			s.textBeforeTag = append(append(append(s.textBeforeTag, '<'), s.buf...), '>')
 		}
 		return t, nil
 	}

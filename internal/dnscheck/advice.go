@@ -20,16 +20,16 @@ func (c *checker) diagnose(ctx context.Context) {
 	for i := range c.report.Records {
 		r := &c.report.Records[i]
 		if r.Answer == "" {
-			r.Answer, r.verdict.wildcard = c.describeExistingRecords(r.Owner)
+			r.Answer, r.verdict.fromWildcard = c.describeExistingRecords(r.Owner)
 		}
 		if r.Purpose == state.PurposeWildcard && r.Observed.Status != state.StatusFound && r.Answer != "" {
-			r.verdict.wildcard = c.inheritsWildcard(ctx, r.Owner)
+			r.verdict.fromWildcard = c.inheritsWildcard(ctx, r.Owner)
 		}
 		if r.Purpose == state.PurposeDelegation {
 			c.markPartialDelegation(r)
 			c.detectNSAtApex(r)
 		}
-		r.Fix, r.Advice = c.safeAdvice(r)
+		r.Fix, r.Advice = c.nonDestructiveAdvice(r)
 	}
 	if c.report.Complete() {
 		c.noteLeftoverRecords(ctx)
@@ -43,7 +43,7 @@ func (c *checker) markPartialDelegation(r *Record) {
 	isPublished := func(o Record) bool { return slices.Contains(r.verdict.ownServers, o.Target) }
 	r.BlockedBySibling = r.verdict.misconfig == misconfigForeignNS && isPublished(*r) && slices.ContainsFunc(c.report.Records, func(o Record) bool { return !isPublished(o) })
 	r.Answer = strings.Join(slices.DeleteFunc(strings.Split(r.Answer, ", "), func(part string) bool {
-		return slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return s.Name != r.Target && part == "NS "+s.Name.String() })
+		return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name != r.Target && part == "NS "+s.Name.String() })
 	}), ", ")
 }
 
@@ -52,9 +52,9 @@ func (r *Record) needsFix() bool {
 	return r.Observed.Status == state.StatusMissing || r.Observed.Status == state.StatusWrong
 }
 
-// conflictingTypes lists the record types that a CNAME or a delegation at the same name would
+// conflictingRRTypes lists the record types that a CNAME or a delegation at the same name would
 // displace.
-var conflictingTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, zone.TypeTXT}
+var conflictingRRTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, zone.TypeTXT}
 
 // queryConflictingRecords queries the conflicting types at each name that exists but lacks its
 // required record.
@@ -65,13 +65,13 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 		if r.Observed.Status != state.StatusMissing || !exists {
 			continue
 		}
-		for _, t := range conflictingTypes {
+		for _, t := range conflictingRRTypes {
 			if q := (zone.Question{Name: r.Owner, Type: t}); !slices.Contains(questions, q) {
 				questions = append(questions, q)
 			}
 		}
 	}
-	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
+	if err := c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
 		c.report.Failures = append(c.report.Failures, "query for conflicting records: "+err.Error())
 	}
 }
@@ -80,26 +80,26 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 // come from a wildcard.
 func (c *checker) describeExistingRecords(n zone.Name) (text string, wildcard bool) {
 	var parts []string
-	for _, t := range conflictingTypes {
+	for _, t := range conflictingRRTypes {
 		for _, v := range c.traces[zone.Question{Name: n, Type: t}].Views {
-			if v.Outcome == dnsprobe.OutcomeOwnZone && v.Synthesized { // synthesized from the customer's *._domainkey record
+			if v.Outcome == dnsprobe.OutcomeOwnZone && v.FromWildcardOrDNAME { // synthesized from the customer's *._domainkey record
 				continue
 			}
 			if text := describeView(v); text != "" && !slices.Contains(parts, text) {
 				parts = append(parts, text)
-				wildcard = wildcard || v.Synthesized
+				wildcard = wildcard || v.FromWildcardOrDNAME
 			}
 		}
 	}
 	return strings.Join(parts, ", "), wildcard
 }
 
-// safeAdvice returns what the customer should do about r, or a message without a code if nothing is
-// needed. It never advises deleting a record while the domain is unproven. The messages are written
-// for non-experts who are looking at their DNS provider's control panel.
-func (c *checker) safeAdvice(r *Record) (FixKind, i18n.Message) {
+// nonDestructiveAdvice returns what the customer should do about r, or a message without a code if
+// nothing is needed. It never advises deleting a record while the domain is unproven. The messages
+// are written for non-experts who are looking at their DNS provider's control panel.
+func (c *checker) nonDestructiveAdvice(r *Record) (FixKind, i18n.Message) {
 	fix, m := c.chooseAdvice(r)
-	if c.d.VerifiedAt == 0 && i18n.AdvisesDeletingRecord(m.Code) {
+	if c.domain.VerifiedAt == 0 && i18n.AdvisesDeletingRecord(m.Code) {
 		return FixOther, c.adviseKeepRecord(r)
 	}
 	return fix, m
@@ -112,46 +112,46 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 		return FixWait, i18n.NewMessage("record-partly", "zone", zone)
 	case r.Observed.Status == state.StatusFound:
 		return "", i18n.Message{}
-	case r.verdict.misplacementCode != "":
-		return FixName, c.recordMessage(r, r.verdict.misplacementCode, "zone", zone, "wrong", c.relativeName(r.verdict.misplacedAt))
-	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && r.verdict.wildcard:
+	case r.verdict.misplacementAdviceCode != "":
+		return FixName, c.messageAboutRecord(r, r.verdict.misplacementAdviceCode, "zone", zone, "wrong", c.relativeToCustomerZone(r.verdict.misplacedAt))
+	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && r.verdict.fromWildcard:
 		// The broken alias is a wildcard that may serve another vendor. This name has no record.
-		return FixAdd, c.recordMessage(r, "record-wildcard")
+		return FixAdd, c.messageAboutRecord(r, "record-wildcard")
 	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && !c.isForeignRecord(r):
-		return FixValue, c.recordMessage(r, "value-unreachable")
+		return FixValue, c.messageAboutRecord(r, "value-unreachable")
 	case r.Observed.Status == state.StatusUnknown:
 		return "", i18n.NewMessage("servers-silent")
 	case strings.HasSuffix(r.Answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.report.Zone.String()):
-		return FixValue, c.recordMessage(r, "value-without-dot", "zone", zone)
+		return FixValue, c.messageAboutRecord(r, "value-without-dot", "zone", zone)
 	case c.isEnteredAsTXT(r) && !r.answerHasValueAsTXT(): // the advice for the other record at this name fixes the TXT record
-		return FixAdd, c.recordMessage(r, "record-add")
+		return FixAdd, c.messageAboutRecord(r, "record-add")
 	case c.isEnteredAsTXT(r):
-		return FixType, c.recordMessage(r, "type-text")
+		return FixType, c.messageAboutRecord(r, "type-text")
 	}
 	if msg := c.adviseOtherZone(r); msg.Code != "" {
 		return FixOther, msg
 	}
-	if r.verdict.wildcard && !(strings.HasPrefix(r.Answer, "A") && c.keyHasProxyAddresses()) { // the customer may already have a wildcard there and want to keep it
-		return FixAdd, c.recordMessage(r, "record-wildcard")
+	if r.verdict.fromWildcard && !(strings.HasPrefix(r.Answer, "A") && c.keyHasProxyAddresses()) { // the customer may already have a wildcard there and want to keep it
+		return FixAdd, c.messageAboutRecord(r, "record-wildcard")
 	}
 	if c.isForeignRecord(r) {
 		return FixOther, c.adviseKeepRecord(r)
 	}
 	if fix, code := c.simpleAdviceCode(r); code != "" {
-		return fix, c.recordMessage(r, code, "zone", zone)
+		return fix, c.messageAboutRecord(r, code, "zone", zone)
 	}
 	switch r.verdict.misconfig {
 	case misconfigCorruptKey:
-		return FixValue, c.recordMessage(r, "key-changed", "type", "TXT", "value", c.pasteableKey(r))
+		return FixValue, c.messageAboutRecord(r, "key-changed", "type", "TXT", "value", c.pasteableKey(r))
 	case misconfigTruncatedKey: // this control panel needs the text split into strings
-		return FixValue, c.recordMessage(r, "key-cut", "type", "TXT", "value", QuoteTXT(c.pasteableKey(r)))
+		return FixValue, c.messageAboutRecord(r, "key-cut", "type", "TXT", "value", QuoteTXT(c.pasteableKey(r)))
 	case misconfigMissingSPF:
-		if include, ok := c.st.PlatformConfig().SPFIncludeName(c.d.Pool); ok {
+		if include, ok := c.st.PlatformConfig().SPFIncludeName(c.domain.Pool); ok {
 			code := "spf-beside"
 			if c.hasSPF(r.Owner) {
 				code = "spf-beside-other"
 			}
-			return FixOther, c.recordMessage(r, code, "type", "TXT", "value", "v=spf1 include:"+include.Host()+" ~all")
+			return FixOther, c.messageAboutRecord(r, code, "type", "TXT", "value", "v=spf1 include:"+include.Host()+" ~all")
 		}
 	case misconfigMultipleTXT:
 		return c.adviseMultipleTXT(r)
@@ -172,7 +172,7 @@ func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 	case misconfigDeletedDomain:
 		return FixValue, "value-old"
 	case misconfigOtherDomain:
-		if other, ok := c.st.Domain(r.verdict.otherDomain); ok && other.Tenant == c.d.Tenant {
+		if other, ok := c.st.Domain(r.verdict.pointsToDomainID); ok && other.Tenant == c.domain.Tenant {
 			return FixValue, "value-of-another-record"
 		}
 		return FixValue, "value-of-another-account"
@@ -181,7 +181,7 @@ func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 	case misconfigBogusDNSSEC:
 		return FixOther, "dnssec"
 	case misconfigCNAMEForNS:
-		if r.Target != c.d.Servers[0].Name { // a name has only one CNAME, which the advice for the first NS record replaces
+		if r.Target != c.domain.Servers[0].Name { // a name has only one CNAME, which the advice for the first NS record replaces
 			return FixAdd, "record-add"
 		}
 		return FixType, "type-alias"
@@ -193,35 +193,35 @@ func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 // While the domain is unproven, the customer is told to add a different key instead of deleting
 // anything.
 func (c *checker) adviseMultipleTXT(r *Record) (FixKind, i18n.Message) {
-	if c.d.VerifiedAt != 0 {
+	if c.domain.VerifiedAt != 0 {
 		code := "taken-other"
 		if c.hasOnlyOwnKey(r) {
 			code = "key-twice"
 		}
-		return FixOther, c.recordMessage(r, code, "type", "TXT", "value", c.pasteableKey(r))
+		return FixOther, c.messageAboutRecord(r, code, "type", "TXT", "value", c.pasteableKey(r))
 	}
 	for i := range c.report.Records {
 		o := &c.report.Records[i]
 		if text := c.pasteableKey(o); o.Purpose == state.PurposeDKIM && o.Observed.Status == state.StatusMissing && o.Answer == "" && text != "" {
-			return FixOther, c.recordMessage(o, "key-in-parts", "type", "TXT", "value", QuoteTXT(text))
+			return FixOther, c.messageAboutRecord(o, "key-in-parts", "type", "TXT", "value", QuoteTXT(text))
 		}
 	}
 	return FixOther, c.adviseKeepRecord(r)
 }
 
-// recordMessage returns a message with the type, name and value of r. The key-value pairs add to
-// these values or override them.
-func (c *checker) recordMessage(r *Record, code string, pairs ...string) i18n.Message {
-	value := formatTarget(r.Value, c.zoneServers())
+// messageAboutRecord returns a message with the type, name and value of r. The key-value pairs add
+// to these values or override them.
+func (c *checker) messageAboutRecord(r *Record, code string, pairs ...string) i18n.Message {
+	value := formatTargetForProvider(r.Value, c.zoneServers())
 	if code == "value-without-dot" {
 		value = r.Value // this control panel needs the trailing dot
 	}
-	return i18n.NewMessage(code, append([]string{"type", r.Type, "name", c.relativeName(r.Owner), "value", value}, pairs...)...)
+	return i18n.NewMessage(code, append([]string{"type", r.Type, "name", c.relativeToCustomerZone(r.Owner), "value", value}, pairs...)...)
 }
 
-// formatTarget returns name as it must be entered at the DNS provider that runs servers. Only a few
-// control panels need the trailing dot.
-func formatTarget(name string, servers []string) string {
+// formatTargetForProvider returns name as it must be entered at the DNS provider that runs servers.
+// Only a few control panels need the trailing dot.
+func formatTargetForProvider(name string, servers []string) string {
 	if p := detectProvider(servers); p != nil && p.NeedsTrailingDot {
 		return name
 	}
@@ -243,13 +243,13 @@ func (c *checker) adviseForeignServers(r *Record) (FixKind, i18n.Message) {
 	if slices.Contains(r.verdict.ownServers, r.Target) {
 		code = "ns-beside"
 	} else if slices.Contains(r.verdict.foreignServers, withZoneAppended) {
-		return FixValue, c.recordMessage(r, "value-without-dot", "zone", c.report.Zone.Host(), "wrong", strings.TrimSuffix(withZoneAppended, "."))
+		return FixValue, c.messageAboutRecord(r, "value-without-dot", "zone", c.report.Zone.Host(), "wrong", strings.TrimSuffix(withZoneAppended, "."))
 	} else if mistyped := c.findMistypedNS(r); mistyped != "" {
-		return FixValue, c.recordMessage(r, "ns-value", "wrong", strings.TrimSuffix(mistyped, "."))
+		return FixValue, c.messageAboutRecord(r, "ns-value", "wrong", strings.TrimSuffix(mistyped, "."))
 	} else if c.hasOnlyStaleServers(r) {
-		return FixAdd, c.recordMessage(r, "record-add")
+		return FixAdd, c.messageAboutRecord(r, "record-add")
 	}
-	return FixOther, c.recordMessage(r, code, "others", strings.Join(others, ", "))
+	return FixOther, c.messageAboutRecord(r, code, "others", strings.Join(others, ", "))
 }
 
 // findMistypedNS returns the published NS target that the customer should change into r, or "" if
@@ -285,30 +285,31 @@ func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
 	hasMX := strings.HasPrefix(r.Answer, "MX ")
 	delegated := r.Purpose == state.PurposeDelegation
 	switch {
-	case r.Answer == "" && c.usesTXTKeys() && r.Purpose == state.PurposeDKIM:
+	case r.Answer == "" && c.customerPastesKeys() && r.Purpose == state.PurposeDKIM:
 		if text := c.pasteableKey(r); text != "" {
-			return FixAdd, c.recordMessage(r, "record-add", "type", "TXT", "value", text)
+			return FixAdd, c.messageAboutRecord(r, "record-add", "type", "TXT", "value", text)
 		}
 		return FixAdd, i18n.Message{} // no key to paste yet
 	case r.Answer == "" || r.Observed.Status == state.StatusMissing && delegated && strings.HasPrefix(r.Answer, "NS "):
-		return FixAdd, c.recordMessage(r, "record-add")
+		return FixAdd, c.messageAboutRecord(r, "record-add")
 	case hasMX && delegated:
 		return FixOther, i18n.NewMessage("taken-by-mail", "host", r.Owner.Host())
 	case hasMX && r.Purpose != state.PurposeWildcard:
-		return FixOther, c.recordMessage(r, "taken-bounce-mail", "host", r.Owner.Host())
+		return FixOther, c.messageAboutRecord(r, "taken-bounce-mail", "host", r.Owner.Host())
 	case delegated:
 		return FixOther, i18n.NewMessage("taken", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.mayBeProxied():
-		return FixOther, c.recordMessage(r, "proxy")
+		return FixOther, c.messageAboutRecord(r, "proxy")
 	case r.Purpose == state.PurposeWildcard:
-		return FixOther, c.recordMessage(r, "wildcard-taken")
+		return FixOther, c.messageAboutRecord(r, "wildcard-taken")
 	}
-	return FixOther, c.recordMessage(r, "taken-other")
+	return FixOther, c.messageAboutRecord(r, "taken-other")
 }
 
-// usesTXTKeys reports whether the customer pastes keys into TXT records, correctly or not, instead
-// of using aliases. It is like [state.Domain.UsesTXTKeys], but uses the results of this check.
-func (c *checker) usesTXTKeys() bool {
+// customerPastesKeys reports whether the customer pastes keys into TXT records, correctly or not,
+// instead of using aliases. It is like [state.Domain.UsesOnlyTXTKeys], but uses the results of this
+// check.
+func (c *checker) customerPastesKeys() bool {
 	pasted := false
 	for _, r := range c.report.Records {
 		switch {
@@ -316,7 +317,7 @@ func (c *checker) usesTXTKeys() bool {
 		case r.Observed.Status == state.StatusFound && r.Observed.TXTKeyID == 0:
 			return false
 		case r.Observed.Status == state.StatusFound, r.verdict.misconfig == misconfigCorruptKey, r.verdict.misconfig == misconfigTruncatedKey, r.verdict.misconfig == misconfigMultipleTXT:
-			pasted = pasted || !c.d.IsPreexisting(r.CustomerRecord)
+			pasted = pasted || !c.domain.RecordPredatesImport(r.CustomerRecord)
 		}
 	}
 	return pasted
@@ -326,7 +327,7 @@ func (c *checker) usesTXTKeys() bool {
 // value has no quotes, because many control panels treat them as part of the text.
 func (c *checker) pasteableKey(r *Record) string {
 	for _, k := range c.keysInSlot(r.CustomerRecord) {
-		if publicKey(k.Payload) != "" {
+		if publicKeyTag(k.Payload) != "" {
 			return k.Payload
 		}
 	}
@@ -349,13 +350,13 @@ func QuoteTXT(text string) string {
 
 const maxTXTStringLen = 255 // RFC 1035, section 3.3
 
-// relativeName returns n relative to the customer's zone, as control panels expect it.
-func (c *checker) relativeName(n zone.Name) string { return n.RelativeHost(c.report.Zone) }
+// relativeToCustomerZone returns n relative to the customer's zone, as control panels expect it.
+func (c *checker) relativeToCustomerZone(n zone.Name) string { return n.RelativeHost(c.report.Zone) }
 
 // addNote adds a note to the report. While the domain is unproven, it drops notes that tell the
 // customer to delete or edit a record.
 func (c *checker) addNote(code string, pairs ...string) {
-	if c.d.VerifiedAt == 0 && !c.hasOwnershipProof() && (slices.Contains(dmarcEditCodes[:], code) || i18n.AdvisesDeletingRecord(code)) {
+	if c.domain.VerifiedAt == 0 && !c.hasOwnershipProof() && (slices.Contains(dmarcEditNoteCodes[:], code) || i18n.AdvisesDeletingRecord(code)) {
 		return
 	}
 	c.report.Notes = append(c.report.Notes, i18n.NewMessage(code, pairs...))

@@ -38,7 +38,7 @@ func isDomainKeyName(n zone.Name) bool { return strings.Contains(n.Host(), "._do
 // nameFromTXT parses the text of a TXT record as a domain name. It returns "" if the text is not a
 // name.
 func nameFromTXT(r dnsprobe.RR) zone.Name {
-	return parseNameOrEmpty(strings.ToLower(strings.Trim(strings.Join(r.Strings, ""), ` "`)))
+	return parseNameOrEmpty(strings.ToLower(strings.Trim(strings.Join(r.TXTStrings, ""), ` "`)))
 }
 
 // isPlatformName reports whether n is in a platform zone, even if a control panel has appended the
@@ -79,19 +79,19 @@ func (c *checker) keyHasProxyAddresses() bool {
 		for _, v := range c.traces[zone.Question{Name: r.Owner, Type: zone.TypeA}].Views {
 			hasAddresses := v.Outcome == dnsprobe.OutcomeRecords
 			key = key || hasAddresses && r.Purpose == state.PurposeDKIM
-			exactKey = exactKey || hasAddresses && r.Purpose == state.PurposeDKIM && !v.Synthesized
-			bounce = bounce || hasAddresses && r.Purpose == state.PurposeBounce && !v.Synthesized
+			exactKey = exactKey || hasAddresses && r.Purpose == state.PurposeDKIM && !v.FromWildcardOrDNAME
+			bounce = bounce || hasAddresses && r.Purpose == state.PurposeBounce && !v.FromWildcardOrDNAME
 		}
 	}
 	return exactKey || key && bounce
 }
 
-var decimalEscapes = regexp.MustCompile(`(\\[12]\d\d)+`)
+var decimalEscapePattern = regexp.MustCompile(`(\\[12]\d\d)+`)
 
 // decodeUTF8Escapes replaces \DDD escapes that encode printable non-ASCII characters with those
 // characters, so that customers recognize what they typed.
 func decodeUTF8Escapes(text string) string {
-	return decimalEscapes.ReplaceAllStringFunc(text, func(run string) string {
+	return decimalEscapePattern.ReplaceAllStringFunc(text, func(run string) string {
 		var raw []byte
 		for number := range strings.SplitSeq(run[1:], `\`) {
 			n, err := strconv.ParseUint(number, 10, 8)

@@ -13,7 +13,7 @@ func TestProxyDetection(t *testing.T) {
 	answers := dnsprobe.Trace{Views: []dnsprobe.ServerView{{Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeA, Value: "192.0.2.99"}}}}}
 	for name, tt := range map[string]struct {
 		server  string
-		purpose state.Purpose
+		purpose state.RecordPurpose
 		want    bool
 	}{
 		"provider that offers a proxy": {"kiki.ns.cloudflare.com./192.0.2.1", state.PurposeTracking, true},

@@ -37,8 +37,8 @@ type Record struct {
 	// it from counting as found. That record carries the advice.
 	BlockedBySibling bool
 
-	verdict  verdict
-	location RecordLocation // where to add the record, if it is missing or wrong
+	verdict    recordVerdict
+	whereToAdd RecordLocation // where to add the record, if it is missing or wrong
 }
 
 // Status returns the status to show to the customer.
@@ -71,9 +71,9 @@ type Report struct {
 	Servers  []string // servers that answered, as "name/address"
 	Failures []string // unresponsive servers and unanswered queries, with reasons
 	Records  []Record
-	// SigningScope is the highest name that the customer's DNS authorizes the domain to sign for.
-	// It is empty if this check could not determine it.
-	SigningScope zone.Name
+	// HighestSignableName is the highest name that the customer's DNS authorizes the domain to sign
+	// for. It is empty if this check could not determine it.
+	HighestSignableName zone.Name
 	// PointsToOtherTenant is set if all records that could prove ownership point to a domain of
 	// another tenant.
 	PointsToOtherTenant bool
@@ -95,7 +95,7 @@ var ErrNoResponse = errors.New("none of the customer's name servers answered")
 
 // Command returns the command that records the report in the state.
 func (r *Report) Command() state.RecordDNSCheck {
-	c := state.RecordDNSCheck{ID: r.Domain.ID, Records: make([]state.ObservedRecord, r.Domain.ObservedCount()), Servers: r.Servers, PointsToOtherTenant: r.PointsToOtherTenant}
+	c := state.RecordDNSCheck{ID: r.Domain.ID, Records: make([]state.ObservedRecord, r.Domain.NumRecordsToCheck()), Servers: r.Servers, PointsToOtherTenant: r.PointsToOtherTenant}
 	for _, rec := range r.Records {
 		// The NS records of a delegation share one observation, which counts as found if any of
 		// them is.
@@ -106,11 +106,11 @@ func (r *Report) Command() state.RecordDNSCheck {
 	if r.Domain.Mode == zone.ModeDelegated && c.Records[0].Status == state.StatusFound && !r.Complete() {
 		c.Records[0].Partial = true
 	}
-	if r.SigningScope != "" {
-		c.ScopeLabels = uint8(r.SigningScope.NumLabels())
+	if r.HighestSignableName != "" {
+		c.SigningScopeLabelCount = uint8(r.HighestSignableName.NumLabels())
 	}
-	if r.Zone != r.Domain.CustomerZone() {
-		c.ZoneLabels = uint8(r.Zone.NumLabels())
+	if r.Zone != r.Domain.CustomerZoneApex() {
+		c.ZoneApexLabelCount = uint8(r.Zone.NumLabels())
 	}
 	c.Misconfiguration = r.misconfiguration
 	c.AggressiveNSECTTL = uint32(r.nsecDenialTTL / time.Second)
@@ -138,14 +138,14 @@ func (r *Report) Complete() bool {
 type checker struct {
 	prober        Prober
 	st            state.State
-	d             *state.Domain
+	domain        *state.Domain
 	platformZones []zone.Name
 	traces        map[zone.Question]dnsprobe.Trace
 	report        *Report
 }
 
 func newChecker(prober Prober, st state.State, d *state.Domain) *checker {
-	c := &checker{prober: prober, st: st, d: d, traces: map[zone.Question]dnsprobe.Trace{}, report: &Report{Domain: d}}
+	c := &checker{prober: prober, st: st, domain: d, traces: map[zone.Question]dnsprobe.Trace{}, report: &Report{Domain: d}}
 	for p := range st.PlatformConfig().AllZones() {
 		c.platformZones = append(c.platformZones, p.Apex)
 	}
@@ -172,7 +172,7 @@ func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Dom
 			return false, nil
 		}
 	}
-	return result.ZoneLabels == 0, nil
+	return result.ZoneApexLabelCount == 0, nil
 }
 
 // CheckFull checks all of a domain's records at all of the customer's name servers, and diagnoses
@@ -188,7 +188,7 @@ func (c *checker) runFullCheck(ctx context.Context) (*Report, error) {
 		c.detectReplacedNameServers(ctx)
 		for i := range c.report.Records {
 			r := &c.report.Records[i]
-			r.Fix, r.Advice = c.safeAdvice(r)
+			r.Fix, r.Advice = c.nonDestructiveAdvice(r)
 		}
 		return c.report, err
 	}
@@ -199,7 +199,7 @@ func (c *checker) runFullCheck(ctx context.Context) (*Report, error) {
 		return c.report, err
 	}
 	if c.hasOwnershipProof() {
-		c.findSigningScope(ctx)
+		c.findHighestSignableName(ctx)
 	}
 	c.diagnose(ctx)
 	c.report.misconfiguration = c.report.detectMisconfiguration()
@@ -210,15 +210,15 @@ func (c *checker) runFullCheck(ctx context.Context) (*Report, error) {
 // checkRecords queries and classifies the required records. It needs answers from the given number
 // of servers per zone, or from all of them if servers is 0.
 func (c *checker) checkRecords(ctx context.Context, servers int) error {
-	required := c.d.CustomerRecords()
+	required := c.domain.CustomerRecords()
 	var questions []zone.Question
 	for _, r := range required {
 		if q := questionFor(r); !slices.Contains(questions, q) {
 			questions = append(questions, q)
 		}
 	}
-	if c.d.Mode == zone.ModeDelegated {
-		questions = append(questions, zone.Question{Name: c.d.Name, Type: zone.TypeDS})
+	if c.domain.Mode == zone.ModeDelegated {
+		questions = append(questions, zone.Question{Name: c.domain.Name, Type: zone.TypeDS})
 	}
 	if err := c.trace(ctx, servers, questions...); err != nil {
 		return err
@@ -254,7 +254,7 @@ func (c *checker) queryBounceSPF(ctx context.Context, servers int, required []st
 // includesPoolSPF reports whether n has exactly one SPF record, and that record includes the
 // pool's. Multiple SPF records are a permanent error (RFC 7208, section 4.5).
 func (c *checker) includesPoolSPF(n zone.Name) bool {
-	include, ok := c.st.PlatformConfig().SPFIncludeName(c.d.Pool)
+	include, ok := c.st.PlatformConfig().SPFIncludeName(c.domain.Pool)
 	return ok && slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeTXT}].Views, func(v dnsprobe.ServerView) bool {
 		all := spfTerms(v.Records)
 		return len(all) == 1 && slices.Contains(all[0], "include:"+include.Host())
@@ -268,7 +268,7 @@ func (c *checker) hasSPF(n zone.Name) bool {
 // spfTerms returns the lower-case terms of each SPF record among the TXT records.
 func spfTerms(records []dnsprobe.RR) (all [][]string) {
 	for _, rec := range records {
-		if terms := strings.Fields(strings.ToLower(strings.Join(rec.Strings, ""))); len(terms) > 0 && terms[0] == "v=spf1" {
+		if terms := strings.Fields(strings.ToLower(strings.Join(rec.TXTStrings, ""))); len(terms) > 0 && terms[0] == "v=spf1" {
 			all = append(all, terms)
 		}
 	}
@@ -278,7 +278,7 @@ func spfTerms(records []dnsprobe.RR) (all [][]string) {
 // queryTrackingHost queries the addresses of the pool's external tracking host, such as a CDN, if
 // the customer published addresses instead of an alias.
 func (c *checker) queryTrackingHost(ctx context.Context, required []state.CustomerRecord) error {
-	pool, ok := c.st.PlatformConfig().Pool(c.d.Pool)
+	pool, ok := c.st.PlatformConfig().Pool(c.domain.Pool)
 	if !ok || pool.TrackingCNAME == "" {
 		return nil
 	}
@@ -294,13 +294,13 @@ func (c *checker) queryTrackingHost(ctx context.Context, required []state.Custom
 // trace resolves questions at the given number of servers per zone. If servers is 0, it queries all
 // of them and also detects wildcards.
 func (c *checker) trace(ctx context.Context, servers int, questions ...zone.Question) error {
-	return c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: servers, DetectWildcards: servers == 0})
+	return c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: servers, DetectWildcards: servers == 0})
 }
 
-// traceNew resolves those questions in r that have no result yet, and stores the results in
-// c.traces.
-func (c *checker) traceNew(ctx context.Context, r dnsprobe.TraceRequest) error {
-	r.OwnZones, r.Requester = c.platformZones, c.requester()
+// traceUnresolvedQuestions resolves those questions in r that have no result yet, and stores the
+// results in c.traces.
+func (c *checker) traceUnresolvedQuestions(ctx context.Context, r dnsprobe.TraceRequest) error {
+	r.UnqueriedZones, r.Requester = c.platformZones, c.requester()
 	questions := slices.DeleteFunc(r.Questions, func(q zone.Question) bool {
 		_, done := c.traces[q]
 		return done || q.Name == ""
@@ -314,7 +314,7 @@ func (c *checker) traceNew(ctx context.Context, r dnsprobe.TraceRequest) error {
 		}
 		for _, t := range traces {
 			c.traces[t.Question] = t
-			c.recordServers(t)
+			c.addServersToReport(t)
 		}
 	}
 	return nil
@@ -324,12 +324,12 @@ func (c *checker) traceNew(ctx context.Context, r dnsprobe.TraceRequest) error {
 // domain counts only after verification, because otherwise an attacker could claim a name and use
 // up its owner's quota.
 func (c *checker) requester() dnsprobe.Requester {
-	p := dnsprobe.Requester{Tenant: c.d.Tenant}
-	if t, ok := c.st.Accounts().Tenant(c.d.Tenant); ok {
-		p.Bucket = t.QuotaBucket()
+	p := dnsprobe.Requester{Tenant: c.domain.Tenant}
+	if t, ok := c.st.Accounts().Tenant(c.domain.Tenant); ok {
+		p.FairnessBucket = t.QuotaBucketKey()
 	}
-	if c.d.VerifiedAt != 0 {
-		p.RegisteredDomain = c.d.PaidDomain
+	if c.domain.VerifiedAt != 0 {
+		p.RegisteredDomain = c.domain.PurchasedDomain
 	}
 	return p
 }
@@ -337,10 +337,10 @@ func (c *checker) requester() dnsprobe.Requester {
 // maxQuestionsPerTrace is the limit of [dnsprobe.Prober.Trace].
 const maxQuestionsPerTrace = 32
 
-// recordServers adds the zone of t, and the servers that did or did not answer, to the report.
-func (c *checker) recordServers(t dnsprobe.Trace) {
-	encloses := t.Zone != "" && c.d.Name.In(t.Zone)
-	if !encloses && !t.Question.Name.In(c.d.Name) {
+// addServersToReport adds the zone of t, and the servers that did or did not answer, to the report.
+func (c *checker) addServersToReport(t dnsprobe.Trace) {
+	encloses := t.Zone != "" && c.domain.Name.In(t.Zone)
+	if !encloses && !t.Question.Name.In(c.domain.Name) {
 		return // a third party's zone
 	}
 	if encloses && c.report.Zone == "" {
@@ -351,7 +351,7 @@ func (c *checker) recordServers(t dnsprobe.Trace) {
 			c.report.Servers = append(c.report.Servers, v.Server)
 		}
 	}
-	for _, s := range t.Failures {
+	for _, s := range t.ServerFailures {
 		if !slices.Contains(c.report.Failures, s) && len(c.report.Failures) < maxReportedServers {
 			c.report.Failures = append(c.report.Failures, s)
 		}
@@ -385,7 +385,7 @@ func (c *checker) hasOwnershipProof() bool {
 func (c *checker) checkNSECDenial(ctx context.Context) (err error) {
 	for _, r := range c.report.Records {
 		isKey := r.Purpose == state.PurposeDelegation || r.Purpose == state.PurposeDKIM
-		if !isKey || r.Observed.Status != state.StatusFound || c.d.Observation(r.CustomerRecord).Status == state.StatusFound {
+		if !isKey || r.Observed.Status != state.StatusFound || c.domain.Observation(r.CustomerRecord).Status == state.StatusFound {
 			continue
 		}
 		apex := c.traces[questionFor(r.CustomerRecord)].Zone

@@ -16,7 +16,7 @@ type misconfiguration uint8
 
 const (
 	misconfigNone                misconfiguration = iota
-	misconfigOther                                // an unrelated record, or none at all
+	misconfigUnrelatedOrAbsent                    // an unrelated record, or none at all
 	misconfigSwappedTarget                        // points to another target of the same domain
 	misconfigOtherDomain                          // points to a target of another domain
 	misconfigDeletedDomain                        // points to a target of a deleted domain
@@ -32,30 +32,30 @@ const (
 	misconfigMissingSPF                           // the pool's MX records without its SPF include
 )
 
-// A verdict is the classification of one server's answer for a record, or of several merged
+// A recordVerdict is the classification of one server's answer for a record, or of several merged
 // answers.
-type verdict struct {
+type recordVerdict struct {
 	state.ObservedRecord
-	misconfig        misconfiguration
-	answer           string      // human-readable form of the answer
-	misplacementCode string      // advice code, if the record was found at a wrong name
-	misplacedAt      zone.Name   // that wrong name
-	foreignServers   []string    // listed name servers that are not the domain's
-	ownServers       []zone.Name // listed name servers that are the domain's
-	otherDomain      state.ID
-	// wildcard is set if the answer was synthesized instead of coming from the name itself.
-	wildcard bool
+	misconfig              misconfiguration
+	answerText             string      // human-readable form of the answer
+	misplacementAdviceCode string      // advice code, if the record was found at a wrong name
+	misplacedAt            zone.Name   // that wrong name
+	foreignServers         []string    // listed name servers that are not the domain's
+	ownServers             []zone.Name // listed name servers that are the domain's
+	pointsToDomainID       state.ID
+	// fromWildcard is set if the answer was synthesized instead of coming from the name itself.
+	fromWildcard bool
 }
 
 // agreesWith reports whether two verdicts are equivalent.
-func (v verdict) agreesWith(o verdict) bool {
+func (v recordVerdict) agreesWith(o recordVerdict) bool {
 	return v.Status == o.Status && v.ProvesOwnership == o.ProvesOwnership && v.TXTKeyID == o.TXTKeyID && v.TXTKeyChecksum == o.TXTKeyChecksum
 }
 
 // classifyRecord determines the status of r from the answers of all servers that were queried.
 func (c *checker) classifyRecord(r state.CustomerRecord) Record {
-	var all []verdict
-	previous, unresolved := c.d.Observation(r), false
+	var all []recordVerdict
+	previous, unresolved := c.domain.Observation(r), false
 	views := c.traces[questionFor(r)].Views
 	if r.Purpose == state.PurposeDelegation { // ignore authd's own servers, which are queried if the customer listed them at the apex
 		views = slices.DeleteFunc(slices.Clone(views), func(v dnsprobe.ServerView) bool { return c.isOwnServer(v.Server) })
@@ -63,19 +63,19 @@ func (c *checker) classifyRecord(r state.CustomerRecord) Record {
 	for len(views) > 0 {
 		// Each server gets one vote, because the owner of a zone later in the alias chain controls
 		// how many views it produces.
-		var verdicts []verdict
+		var verdicts []recordVerdict
 		for server := views[0].Server; len(views) > 0 && views[0].Server == server; views = views[1:] {
 			view := views[0]
 			if view.Outcome == dnsprobe.OutcomeUnknown {
 				unresolved = true
 				continue
 			}
-			v := c.classifyView(r, view)
-			v.answer = describeView(view)
+			v := c.classifyServerView(r, view)
+			v.answerText = describeView(view)
 			v.CacheTTL = view.TTL
-			v.wildcard = view.Synthesized
-			if v.misconfig == misconfigSwappedTarget && v.wildcard && r.Purpose != state.PurposeWildcard { // the customer's *._domainkey record is answering for a missing selector
-				v = verdict{ObservedRecord: state.ObservedRecord{Status: state.StatusMissing, CacheTTL: view.TTL}}
+			v.fromWildcard = view.FromWildcardOrDNAME
+			if v.misconfig == misconfigSwappedTarget && v.fromWildcard && r.Purpose != state.PurposeWildcard { // the customer's *._domainkey record is answering for a missing selector
+				v = recordVerdict{ObservedRecord: state.ObservedRecord{Status: state.StatusMissing, CacheTTL: view.TTL}}
 			}
 			verdicts = append(verdicts, v)
 		}
@@ -88,14 +88,14 @@ func (c *checker) classifyRecord(r state.CustomerRecord) Record {
 		found.ObservedRecord = state.ObservedRecord{}
 		found.misconfig = misconfigInconsistentServers
 	}
-	return Record{CustomerRecord: r, Observed: found.ObservedRecord, Answer: found.answer, verdict: found}
+	return Record{CustomerRecord: r, Observed: found.ObservedRecord, Answer: found.answerText, verdict: found}
 }
 
 // mergeVerdicts combines the verdicts of a zone's servers. A new record counts as found only if all
 // servers have it, because receivers may query any of them. Once it has been found, the majority
 // decides and a tie changes nothing, so that one outdated server cannot stop a customer's signing.
-func mergeVerdicts(all []verdict, previous state.ObservedRecord) verdict {
-	var best verdict
+func mergeVerdicts(all []recordVerdict, previous state.ObservedRecord) recordVerdict {
+	var best recordVerdict
 	bestCount, anyFound := 0, false
 	for _, v := range all {
 		count := 0
@@ -103,7 +103,7 @@ func mergeVerdicts(all []verdict, previous state.ObservedRecord) verdict {
 			if o.agreesWith(v) {
 				count++
 				v.Partial = v.Partial || o.Partial
-				v.wildcard = v.wildcard || o.wildcard
+				v.fromWildcard = v.fromWildcard || o.fromWildcard
 			}
 		}
 		if count > bestCount {
@@ -129,9 +129,9 @@ func mergeVerdicts(all []verdict, previous state.ObservedRecord) verdict {
 	return best
 }
 
-// classifyView classifies the result that a receiver gets through one server.
-func (c *checker) classifyView(r state.CustomerRecord, view dnsprobe.ServerView) verdict {
-	v := verdict{ObservedRecord: state.ObservedRecord{Status: state.StatusWrong}, misconfig: misconfigOther}
+// classifyServerView classifies the result that a receiver gets through one server.
+func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.ServerView) recordVerdict {
+	v := recordVerdict{ObservedRecord: state.ObservedRecord{Status: state.StatusWrong}, misconfig: misconfigUnrelatedOrAbsent}
 	switch {
 	case r.Purpose == state.PurposeDelegation && (view.Outcome == dnsprobe.OutcomeOwnZone || slices.ContainsFunc(view.Aliases, c.isPlatformName)):
 		v.misconfig = misconfigCNAMEForNS
@@ -180,7 +180,7 @@ func (c *checker) operatorTXTRecords(n zone.Name) (texts []dnsprobe.RR) {
 			var text dnsprobe.RR
 			for len(data) > 0 {
 				end := 1 + int(data[0])
-				text.Strings = append(text.Strings, string(data[1:end]))
+				text.TXTStrings = append(text.TXTStrings, string(data[1:end]))
 				data = data[end:]
 			}
 			texts = append(texts, text)
@@ -190,7 +190,7 @@ func (c *checker) operatorTXTRecords(n zone.Name) (texts []dnsprobe.RR) {
 }
 
 // classifyPlatformAlias classifies an alias chain that ends at a name in a platform zone.
-func (c *checker) classifyPlatformAlias(v *verdict, r state.CustomerRecord, end zone.Name) {
+func (c *checker) classifyPlatformAlias(v *recordVerdict, r state.CustomerRecord, end zone.Name) {
 	if end == r.Target {
 		// The target is unique to this domain: it contains the domain's ID or is bound to the
 		// domain.
@@ -202,38 +202,38 @@ func (c *checker) classifyPlatformAlias(v *verdict, r state.CustomerRecord, end 
 	switch other, ok := c.st.DomainOfTarget(end); {
 	case !ok:
 		v.misconfig = misconfigDeletedDomain
-	case other.ID == c.d.ID:
+	case other.ID == c.domain.ID:
 		v.misconfig = misconfigSwappedTarget
 	default:
 		v.misconfig = misconfigOtherDomain
-		v.otherDomain = other.ID
+		v.pointsToDomainID = other.ID
 	}
 }
 
 // classifyDelegation classifies the NS records that the parent zone has for the domain.
-func (c *checker) classifyDelegation(v *verdict, r state.CustomerRecord, records []dnsprobe.RR) {
+func (c *checker) classifyDelegation(v *recordVerdict, r state.CustomerRecord, records []dnsprobe.RR) {
 	var names []zone.Name
 	var others []string
 	for _, rr := range records {
-		names = append(names, rr.Name)
-		if !slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return s.Name == rr.Name }) {
-			others = append(others, rr.Name.String())
+		names = append(names, rr.TargetName)
+		if !slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName }) {
+			others = append(others, rr.TargetName.String())
 		} else {
-			v.ownServers = append(v.ownServers, rr.Name)
+			v.ownServers = append(v.ownServers, rr.TargetName)
 		}
 	}
-	if len(others) > 0 && !(len(v.ownServers) == len(c.d.Servers) && c.areDeletedDomainServers(others)) {
+	if len(others) > 0 && !(len(v.ownServers) == len(c.domain.Servers) && c.areDeletedDomainServers(others)) {
 		v.misconfig = misconfigForeignNS
 		v.foreignServers = others
-		for _, id := range c.st.IDsInNSRecords(names) {
-			if _, exists := c.st.Domain(id); exists && id != c.d.ID {
+		for _, id := range c.st.DomainIDsInNSNames(names) {
+			if _, exists := c.st.Domain(id); exists && id != c.domain.ID {
 				v.misconfig = misconfigOtherDomain
-				v.otherDomain = id
+				v.pointsToDomainID = id
 			}
 		}
 		return
 	}
-	for _, view := range c.traces[zone.Question{Name: c.d.Name, Type: zone.TypeDS}].Views {
+	for _, view := range c.traces[zone.Question{Name: c.domain.Name, Type: zone.TypeDS}].Views {
 		if view.Outcome == dnsprobe.OutcomeRecords {
 			v.misconfig = misconfigUnexpectedDS
 			return
@@ -252,7 +252,7 @@ func (c *checker) classifyDelegation(v *verdict, r state.CustomerRecord, records
 func (c *checker) areDeletedDomainServers(servers []string) bool {
 	return !slices.ContainsFunc(servers, func(server string) bool {
 		n := parseNameOrEmpty(strings.TrimSuffix(server, "."))
-		if n == "" || !slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return s.Name.Parent() == n.Parent() }) {
+		if n == "" || !slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name.Parent() == n.Parent() }) {
 			return true
 		}
 		_, exists := c.st.DomainOfTarget(n)
@@ -262,12 +262,12 @@ func (c *checker) areDeletedDomainServers(servers []string) bool {
 
 // classifyPastedKey classifies TXT records found in place of an alias to a key. The customer may
 // have pasted the key itself.
-func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records []dnsprobe.RR) {
+func (c *checker) classifyPastedKey(v *recordVerdict, r state.CustomerRecord, records []dnsprobe.RR) {
 	for _, rr := range records {
-		text := strings.Join(rr.Strings, "")
-		p := publicKey(text)
+		text := strings.Join(rr.TXTStrings, "")
+		p := publicKeyTag(text)
 		for _, k := range c.keysInSlot(r) {
-			want := publicKey(k.Payload)
+			want := publicKeyTag(k.Payload)
 			switch {
 			case want == "":
 			case p == want && len(records) == 1: // the result for multiple records is undefined (RFC 6376, section 3.6.2.2)
@@ -282,7 +282,7 @@ func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records 
 				return
 			case p == want:
 				v.misconfig = misconfigMultipleTXT
-			case !strings.Contains(text, want[:min(minKeyPrefixLen, len(want))]):
+			case !strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))]):
 			case len(records) > 1: // perhaps the key was split across records
 				v.misconfig = misconfigMultipleTXT
 			case strings.HasPrefix(want, p) && p != "":
@@ -291,7 +291,7 @@ func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records 
 				v.misconfig = misconfigCorruptKey
 			}
 		}
-		if previous := c.d.Observation(r); p != "" && previous.TXTKeyID != 0 && previous.TXTKeyChecksum == keyChecksum(p) { // a revoked key that is still published
+		if previous := c.domain.Observation(r); p != "" && previous.TXTKeyID != 0 && previous.TXTKeyChecksum == keyChecksum(p) { // a revoked key that is still published
 			v.Status = state.StatusFound
 			v.misconfig = misconfigNone
 			v.TXTKeyID = previous.TXTKeyID
@@ -300,21 +300,21 @@ func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records 
 	}
 }
 
-// minKeyPrefixLen is how much of a key a TXT record must contain to count as a damaged copy of it.
-// All RSA keys of one size begin with the same 44 characters.
-const minKeyPrefixLen = 60
+// minTruncatedKeyLen is how much of a key a TXT record must contain to count as a damaged copy of
+// it. All RSA keys of one size begin with the same 44 characters.
+const minTruncatedKeyLen = 60
 
 // keysInSlot returns the keys in the slot that r points to.
 func (c *checker) keysInSlot(r state.CustomerRecord) []keys.Key {
-	slot := c.d.SlotLabel(r)
-	return slices.DeleteFunc(slices.Clone(c.d.Ring().Keys), func(k keys.Key) bool { return k.Selector != slot })
+	slot := c.domain.SlotLabel(r)
+	return slices.DeleteFunc(slices.Clone(c.domain.Ring().Keys), func(k keys.Key) bool { return k.Selector != slot })
 }
 
 func keyChecksum(p string) uint32 { return crc32.ChecksumIEEE([]byte(p)) }
 
-// publicKey returns the p= tag of a DKIM key record without white space (RFC 6376, section 3.6.1).
-// It returns "" if receivers would not accept the text as a key record.
-func publicKey(record string) (p string) {
+// publicKeyTag returns the p= tag of a DKIM key record without white space (RFC 6376, section
+// 3.6.1). It returns "" if receivers would not accept the text as a key record.
+func publicKeyTag(record string) (p string) {
 	for part := range strings.SplitSeq(record, ";") {
 		name, value, ok := strings.Cut(part, "=")
 		name = strings.TrimSpace(name)
@@ -332,7 +332,7 @@ func publicKey(record string) (p string) {
 // DNS providers flatten aliases, and at others that lack aliases, customers copy the target's
 // records.
 func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.RR) bool {
-	pool, ok := c.st.PlatformConfig().Pool(c.d.Pool)
+	pool, ok := c.st.PlatformConfig().Pool(c.domain.Pool)
 	if !ok {
 		return false
 	}
@@ -344,7 +344,7 @@ func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.
 	}
 	return !slices.ContainsFunc(records, func(rr dnsprobe.RR) bool {
 		if r.Purpose == state.PurposeBounce {
-			return !slices.ContainsFunc(pool.MX, func(m zone.MX) bool { return m.Host == rr.Name })
+			return !slices.ContainsFunc(pool.MX, func(m zone.MX) bool { return m.Host == rr.TargetName })
 		}
 		return !slices.Contains(addresses, rr.Address)
 	})
@@ -358,8 +358,8 @@ func (c *checker) pointsToOtherTenant() bool {
 		if r.Purpose != state.PurposeDelegation && r.Purpose != state.PurposeDKIM {
 			continue
 		}
-		other, ok := c.st.Domain(r.verdict.otherDomain)
-		if !ok || other.Tenant == c.d.Tenant || r.verdict.wildcard {
+		other, ok := c.st.Domain(r.verdict.pointsToDomainID)
+		if !ok || other.Tenant == c.domain.Tenant || r.verdict.fromWildcard {
 			return false
 		}
 		found = true
@@ -368,7 +368,7 @@ func (c *checker) pointsToOtherTenant() bool {
 }
 
 // describeView returns the aliases and records of v in human-readable form, truncated to
-// maxAnswerLen.
+// maxAnswerTextLen.
 func describeView(v dnsprobe.ServerView) string {
 	var parts []string
 	for _, n := range v.Aliases {
@@ -378,10 +378,10 @@ func describeView(v dnsprobe.ServerView) string {
 		parts = append(parts, r.String())
 	}
 	text := decodeUTF8Escapes(strings.Join(parts, ", "))
-	if len(text) > maxAnswerLen {
-		text = strings.ToValidUTF8(text[:maxAnswerLen], "") + "…"
+	if len(text) > maxAnswerTextLen {
+		text = strings.ToValidUTF8(text[:maxAnswerTextLen], "") + "…"
 	}
 	return text
 }
 
-const maxAnswerLen = 200 // in bytes
+const maxAnswerTextLen = 200 // in bytes

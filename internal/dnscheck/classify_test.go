@@ -16,24 +16,24 @@ import (
 	"authd/zone"
 )
 
-// A fixedProber is a Prober that returns the same views for every question.
-type fixedProber []dnsprobe.ServerView
+// A fixedViewsProber is a Prober that returns the same views for every question.
+type fixedViewsProber []dnsprobe.ServerView
 
 // Trace implements Prober.
-func (a fixedProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
+func (a fixedViewsProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
 		traces = append(traces, dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: a})
 	}
 	return traces, nil
 }
 
-func (fixedProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (fixedViewsProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
-func (fixedProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (fixedViewsProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-func (fixedProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (fixedViewsProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -44,7 +44,7 @@ func newTestDomain(t *testing.T) (state.State, *state.Domain) {
 	for _, c := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
 		platform.PutZone{Apex: parseNameOrEmpty("p-dns.test"), Contact: parseNameOrEmpty("mail.p-dns.test")},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPFAll: "~all"}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{RotationPolicy: keys.DefaultPolicy(), SPFAll: "~all"}},
 		accounts.AddTenant{ID: "acme"},
 		state.AddDomain{ID: state.ID{1}, Name: parseNameOrEmpty("customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: parseNameOrEmpty("customer.test")},
 	} {
@@ -58,22 +58,22 @@ func newTestDomain(t *testing.T) (state.State, *state.Domain) {
 	return st, d
 }
 
-// A tenantRecorder is a Prober that records the tenants on whose behalf it is queried.
-type tenantRecorder struct {
-	fixedProber
+// A tenantRecordingProber is a Prober that records the tenants on whose behalf it is queried.
+type tenantRecordingProber struct {
+	fixedViewsProber
 	tenants map[string]bool
 }
 
 // Trace implements Prober.
-func (a tenantRecorder) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+func (a tenantRecordingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	a.tenants[r.Tenant] = true
-	return a.fixedProber.Trace(ctx, r)
+	return a.fixedViewsProber.Trace(ctx, r)
 }
 
 // Without per-tenant accounting, one tenant with many names would delay all others.
 func TestPreflightChargesQueriesToTenant(t *testing.T) {
 	st, d := newTestDomain(t)
-	prober := tenantRecorder{fixedProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}}, map[string]bool{}}
+	prober := tenantRecordingProber{fixedViewsProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}}, map[string]bool{}}
 	if _, err := Preflight(t.Context(), prober, st, "zeta", d.Name, zone.ModeCNAME); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestPreflightChargesQueriesToTenant(t *testing.T) {
 func TestEachServerGetsOneVote(t *testing.T) {
 	st, d := newTestDomain(t)
 	target := d.Targets.Keys[0].Name
-	var hijacked fixedProber
+	var hijacked fixedViewsProber
 	for i := range 20 {
 		hijacked = append(hijacked, dnsprobe.ServerView{Server: "d/192.0.2.4", Outcome: dnsprobe.OutcomeOwnZone, Aliases: []zone.Name{parseNameOrEmpty(fmt.Sprintf("x%d.other.test", i)), target}})
 	}
@@ -140,22 +140,22 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 	names := []string{"thief.test", "brand-a.test", "brand-b.test"} // the attacker imports the key first
 	for i, name := range names {
 		tenant := "acme"
-		k := keys.Material{ID: 1, Algorithm: keys.RSA2048, Selector: "k1", Payload: pair.Payload(), Sealed: []byte("sealed"), Imported: true}
+		k := keys.Material{SealedForKeyID: 1, Algorithm: keys.RSA2048, Selector: "k1", Payload: pair.Payload(), SealedPrivateKey: []byte("sealed"), Imported: true}
 		if i == 0 {
 			tenant = "stranger"
 			k.PublicOnly = true
-			k.Sealed = nil
+			k.SealedPrivateKey = nil
 		}
 		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parseNameOrEmpty(name), Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: parseNameOrEmpty(name)}
 		if !k.PublicOnly {
-			add.Active = []keys.Material{k}
+			add.ActiveKeys = []keys.Material{k}
 		}
 		mustApply(add)
 		if k.PublicOnly {
 			mustApply(state.ImportKey{Domain: add.ID, Material: k})
 		}
 	}
-	prober := fixedProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{pair.Payload()}}}}}
+	prober := fixedViewsProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{pair.Payload()}}}}}
 	for i, name := range names {
 		id := state.ID{byte(i + 2)}
 		d, _ := st.Domain(id)

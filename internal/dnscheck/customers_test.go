@@ -20,7 +20,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the expected results in testdata/customers")
 
-const customersDir = "../../testdata/customers"
+const scenariosDir = "../../testdata/customers"
 
 // TestCustomerDNSScenarios runs each scenario in testdata/customers against real name servers. The
 // README there describes the format.
@@ -29,9 +29,9 @@ func TestCustomerDNSScenarios(t *testing.T) {
 	if l == nil {
 		return
 	}
-	paths, err := filepath.Glob(filepath.Join(customersDir, "*.txt"))
+	paths, err := filepath.Glob(filepath.Join(scenariosDir, "*.txt"))
 	if err != nil || len(paths) == 0 {
-		t.Fatalf("no scenarios in %s: %v", customersDir, err)
+		t.Fatalf("no scenarios in %s: %v", scenariosDir, err)
 	}
 	var all []*scenario
 	for _, path := range paths {
@@ -58,14 +58,14 @@ func TestCustomerDNSScenarios(t *testing.T) {
 				t.Fatal(err)
 			}
 			if *update {
-				if err := os.WriteFile(s.path, txtar.Format(s.file), 0o644); err != nil {
+				if err := os.WriteFile(s.path, txtar.Format(s.archive), 0o644); err != nil {
 					t.Fatal(err)
 				}
 			}
 			for _, failure := range s.failures {
 				t.Error(failure)
 			}
-			t.Logf("%s: %d checks in %s", s.name, s.checks, s.elapsed.Round(time.Millisecond))
+			t.Logf("%s: %d checks in %s", s.name, s.numChecksRun, s.elapsed.Round(time.Millisecond))
 		})
 	}
 }
@@ -85,29 +85,29 @@ func matchesRunFlag(t *testing.T, name string) bool {
 // expected from authd.
 type scenario struct {
 	name, path string
-	file       *txtar.Archive
+	archive    *txtar.Archive
 	*simulation
-	zones       map[string]string // zone text by apex, with placeholders expanded
-	outdated    map[string]string // zone text served by outdated servers
-	parent      string            // records in the zone "test."
-	serverKinds map[string][]string
-	steps       []*txtar.File // expected results, and the zone changes between them
+	zoneTextByApex         map[string]string // zone text by apex, with placeholders expanded
+	outdatedZoneTextByApex map[string]string // zone text served by outdated servers
+	tldRecords             string            // records in the zone "test."
+	serverKindsByApex      map[string][]string
+	steps                  []*txtar.File // expected results, and the zone changes between them
 
-	checks   int
-	elapsed  time.Duration
-	failures []string
+	numChecksRun int
+	elapsed      time.Duration
+	failures     []string
 }
 
 // These are the section names in a scenario file. Any other section is a zone.
 const (
-	sectionDomains     = "domains"
-	sectionServers     = "servers"
-	sectionParent      = "test"
-	sectionReports     = "reports" // the host to which receivers send DMARC reports
-	sectionAfterPrefix = "after "
-	sectionNow         = "now"
-	sectionBefore      = "before" // the Preflight result before the domain is added
-	sectionPage        = "page"   // the Preflight result after the domain is added
+	sectionDomains            = "domains"
+	sectionServers            = "servers"
+	sectionTLDRecords         = "test"
+	sectionDMARCReportHost    = "reports" // the host to which receivers send DMARC reports
+	sectionAfterPrefix        = "after "
+	sectionInitialResults     = "now"
+	sectionPreflightBeforeAdd = "before" // the Preflight result before the domain is added
+	sectionPreflightAfterAdd  = "page"   // the Preflight result after the domain is added
 )
 
 func readScenario(name, path string) (*scenario, error) {
@@ -116,11 +116,11 @@ func readScenario(name, path string) (*scenario, error) {
 		return nil, err
 	}
 	s := &scenario{
-		name: name, path: path, file: txtar.Parse(text), simulation: newSimulation(name),
-		zones: map[string]string{}, outdated: map[string]string{}, serverKinds: map[string][]string{},
+		name: name, path: path, archive: txtar.Parse(text), simulation: newSimulation(name),
+		zoneTextByApex: map[string]string{}, outdatedZoneTextByApex: map[string]string{}, serverKindsByApex: map[string][]string{},
 	}
-	for i := range s.file.Files {
-		f := &s.file.Files[i]
+	for i := range s.archive.Files {
+		f := &s.archive.Files[i]
 		switch {
 		case f.Name == sectionDomains:
 			for line := range strings.Lines(string(f.Data)) {
@@ -128,14 +128,14 @@ func readScenario(name, path string) (*scenario, error) {
 					return nil, err
 				}
 			}
-		case f.Name == sectionReports:
+		case f.Name == sectionDMARCReportHost:
 			s.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters", Settings: platform.Settings{DMARCReportHost: mustName(strings.TrimSpace(string(f.Data)))}}})
 		case f.Name == sectionServers:
 			for line := range strings.Lines(string(f.Data)) {
 				words := strings.Fields(line)
-				s.serverKinds[words[0]+"."] = words[1:]
+				s.serverKindsByApex[words[0]+"."] = words[1:]
 			}
-		case f.Name == sectionNow || f.Name == sectionBefore || f.Name == sectionPage || strings.HasPrefix(f.Name, sectionAfterPrefix) || len(s.steps) > 0:
+		case f.Name == sectionInitialResults || f.Name == sectionPreflightBeforeAdd || f.Name == sectionPreflightAfterAdd || strings.HasPrefix(f.Name, sectionAfterPrefix) || len(s.steps) > 0:
 			s.steps = append(s.steps, f)
 		default:
 			s.setZone(f)
@@ -146,38 +146,40 @@ func readScenario(name, path string) (*scenario, error) {
 
 // serverKindsOf returns the behavior of each of the zone's servers, such as "current" or "lame".
 func (s *scenario) serverKindsOf(apex string) []string {
-	kinds := slices.DeleteFunc(slices.Clone(s.serverKinds[apex]), func(k string) bool { return k == "signed" })
+	kinds := slices.DeleteFunc(slices.Clone(s.serverKindsByApex[apex]), func(k string) bool { return k == "signed" })
 	if len(kinds) == 0 {
 		return []string{"current", "current"}
 	}
 	return kinds
 }
 
-func (s *scenario) isSigned(apex string) bool { return slices.Contains(s.serverKinds[apex], "signed") }
+func (s *scenario) isSigned(apex string) bool {
+	return slices.Contains(s.serverKindsByApex[apex], "signed")
+}
 
 // setZone stores the zone text of a section such as "acme.test" or "acme.test outdated". The
 // section "test" holds this scenario's records in the shared parent zone.
 func (s *scenario) setZone(f *txtar.File) {
-	if f.Name == sectionParent {
-		s.parent = s.expandPlaceholders(string(f.Data))
+	if f.Name == sectionTLDRecords {
+		s.tldRecords = s.expandPlaceholders(string(f.Data))
 		return
 	}
 	apex, outdated := strings.CutSuffix(f.Name, " outdated")
 	if outdated {
-		s.outdated[apex+"."] = s.expandPlaceholders(string(f.Data))
+		s.outdatedZoneTextByApex[apex+"."] = s.expandPlaceholders(string(f.Data))
 		return
 	}
-	s.zones[apex+"."] = s.expandPlaceholders(string(f.Data))
+	s.zoneTextByApex[apex+"."] = s.expandPlaceholders(string(f.Data))
 }
 
 // run executes the scenario's steps and collects mismatches in s.failures.
 func (s *scenario) run(servers *labServers) error {
 	start := time.Now()
 	s.servers = servers
-	servers.publish(baseState(), s.st, s.changed)
+	servers.updateAuthdAnswers(baseState(), s.st, s.deltaFromBase)
 	for _, f := range s.steps {
 		wait, isLater := strings.CutPrefix(f.Name, sectionAfterPrefix)
-		if !isLater && f.Name != sectionNow && f.Name != sectionBefore && f.Name != sectionPage {
+		if !isLater && f.Name != sectionInitialResults && f.Name != sectionPreflightBeforeAdd && f.Name != sectionPreflightAfterAdd {
 			s.setZone(f)
 			if err := servers.updateZone(s, strings.TrimSuffix(f.Name, " outdated")+"."); err != nil {
 				return err
@@ -190,7 +192,7 @@ func (s *scenario) run(servers *labServers) error {
 				return err
 			}
 			s.advanceTime(d)
-			for apex := range s.zones { // caches would have expired by now
+			for apex := range s.zoneTextByApex { // caches would have expired by now
 				if err := servers.resolver.FlushZone(apex); err != nil {
 					return err
 				}
@@ -198,9 +200,9 @@ func (s *scenario) run(servers *labServers) error {
 		}
 		render := s.renderReport
 		switch f.Name {
-		case sectionBefore:
+		case sectionPreflightBeforeAdd:
 			render = func() (string, error) { return s.renderPreflight(baseState()) }
-		case sectionPage:
+		case sectionPreflightAfterAdd:
 			render = func() (string, error) { return s.renderPreflight(s.st) }
 		}
 		got, err := render()
@@ -211,7 +213,7 @@ func (s *scenario) run(servers *labServers) error {
 			s.failures = append(s.failures, f.Name+":\n got:\n"+got+"\nwant:\n"+want)
 		}
 		f.Data = []byte(got)
-		if f.Name != sectionNow {
+		if f.Name != sectionInitialResults {
 			continue
 		}
 		for n := range s.domains {

@@ -18,27 +18,27 @@ import (
 // unactionableAdvice lists the advice codes that a customer cannot act on by editing the zone.
 var unactionableAdvice = []string{"servers-silent", "record-partly", "dnssec", "in-use", "in-use-dmarc", "wildcard-in-use"}
 
-// policyTypes maps the codes of notes about DMARC reporting to the type of record that the customer
-// must add.
-var policyTypes = map[string]string{"dmarc-offer": "CNAME", "dmarc-reports": "TXT"}
+// rrTypeByDMARCNoteCode maps the codes of notes about DMARC reporting to the type of record that
+// the customer must add.
+var rrTypeByDMARCNoteCode = map[string]string{"dmarc-offer": "CNAME", "dmarc-reports": "TXT"}
 
 // followAdvice acts as the customer of domain n and applies the advice, using only its codes and
 // values, until none is left. All records must then be found. It undoes its changes before
 // returning.
 func (s *scenario) followAdvice(n int) (err error) {
 	before := *s.simulation
-	zones := maps.Clone(s.zones)
-	parent := s.parent
+	zones := maps.Clone(s.zoneTextByApex)
+	parent := s.tldRecords
 	edited := map[zone.Name]bool{}
 	defer func() {
-		s.servers.publish(s.st, before.st, s.simulation.changed)
+		s.servers.updateAuthdAnswers(s.st, before.st, s.simulation.deltaFromBase)
 		*s.simulation = before
-		s.zones, s.parent = zones, parent
+		s.zoneTextByApex, s.tldRecords = zones, parent
 		for apex := range edited {
 			err = cmp.Or(err, s.publishZone(apex))
 		}
 	}()
-	s.simulation.changed = state.Delta{}
+	s.simulation.deltaFromBase = state.AnswersDelta{}
 	const maxRounds = 4 // stops advice that goes in circles
 	for round := 0; ; round++ {
 		r, err := dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
@@ -48,8 +48,8 @@ func (s *scenario) followAdvice(n int) (err error) {
 		remaining := slices.DeleteFunc(slices.Clone(r.Records), func(rec dnscheck.Record) bool {
 			return rec.Status() == state.StatusFound || slices.Contains(unactionableAdvice, rec.Advice.Code) || rec.Fix == dnscheck.FixAdd && rec.Advice.Text == "" // no key to paste yet
 		})
-		policies := slices.DeleteFunc(slices.Clone(r.Notes), func(note i18n.Message) bool { return policyTypes[note.Code] == "" })
-		if _, ownsZone := s.zones[r.Zone.String()]; len(remaining)+len(policies) == 0 || !ownsZone && r.Zone.String() != sectionParent+"." {
+		policies := slices.DeleteFunc(slices.Clone(r.Notes), func(note i18n.Message) bool { return rrTypeByDMARCNoteCode[note.Code] == "" })
+		if _, ownsZone := s.zoneTextByApex[r.Zone.String()]; len(remaining)+len(policies) == 0 || !ownsZone && r.Zone.String() != sectionTLDRecords+"." {
 			return nil // all records are found, or the zone has changed hands
 		}
 		if round == maxRounds {
@@ -89,9 +89,9 @@ func (s *scenario) followAdvice(n int) (err error) {
 // applyAdvice edits the zone at apex as the advice for r instructs.
 func (s *scenario) applyAdvice(apex zone.Name, r dnscheck.Record) {
 	v := r.Advice.Values
-	panel := &controlPanel{text: s.zones[apex.String()], apex: apex.Host()}
-	if apex.String() == sectionParent+"." {
-		panel.text = s.parent
+	panel := &controlPanel{text: s.zoneTextByApex[apex.String()], apex: apex.Host()}
+	if apex.String() == sectionTLDRecords+"." {
+		panel.text = s.tldRecords
 	}
 	switch others := strings.Split(v["others"], ", "); r.Fix {
 	case dnscheck.FixAdd:
@@ -117,19 +117,19 @@ func (s *scenario) applyAdvice(apex zone.Name, r dnscheck.Record) {
 	if v["value"] != "" {
 		panel.add(v["name"], v["type"], v["value"])
 	}
-	if apex.String() == sectionParent+"." {
-		s.parent = panel.text
+	if apex.String() == sectionTLDRecords+"." {
+		s.tldRecords = panel.text
 	} else {
-		s.zones[apex.String()] = panel.text
+		s.zoneTextByApex[apex.String()] = panel.text
 	}
 }
 
 // applyDMARCNote replaces the DMARC Policy Record as note instructs.
 func (s *scenario) applyDMARCNote(apex zone.Name, note i18n.Message) {
-	panel := &controlPanel{text: s.zones[apex.String()], apex: apex.Host()}
+	panel := &controlPanel{text: s.zoneTextByApex[apex.String()], apex: apex.Host()}
 	panel.delete(note.Values["name"], "", "")
-	panel.add(note.Values["name"], policyTypes[note.Code], note.Values["value"])
-	s.zones[apex.String()] = panel.text
+	panel.add(note.Values["name"], rrTypeByDMARCNoteCode[note.Code], note.Values["value"])
+	s.zoneTextByApex[apex.String()] = panel.text
 }
 
 func (s *scenario) publishZone(apex zone.Name) error { return s.servers.updateZone(s, apex.String()) }

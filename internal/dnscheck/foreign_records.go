@@ -13,17 +13,17 @@ import (
 // records at those names may be what keeps the owner's mail or website working, so authd never
 // advises deleting or changing them until the domain has been verified.
 
-// dmarcEditCodes lists the notes that ask the customer to weaken or change an existing DMARC Policy
-// Record.
-var dmarcEditCodes = [...]string{"dmarc-strict", "dmarc-reports"}
+// dmarcEditNoteCodes lists the notes that ask the customer to weaken or change an existing DMARC
+// Policy Record.
+var dmarcEditNoteCodes = [...]string{"dmarc-strict", "dmarc-reports"}
 
 // isForeignRecord reports whether the domain is unproven and the name of r has a record that was
 // not created for it. Records created for the domain are recognized by its ID or one of its keys.
 func (c *checker) isForeignRecord(r *Record) bool {
-	if c.d.VerifiedAt != 0 || r.Answer == "" || r.BlockedBySibling || r.verdict.wildcard || r.verdict.misplacementCode != "" {
+	if c.domain.VerifiedAt != 0 || r.Answer == "" || r.BlockedBySibling || r.verdict.fromWildcard || r.verdict.misplacementAdviceCode != "" {
 		return false
 	}
-	if r.verdict.misconfig != misconfigForeignNS && strings.Contains(r.Answer, c.d.ID.String()) {
+	if r.verdict.misconfig != misconfigForeignNS && strings.Contains(r.Answer, c.domain.ID.String()) {
 		return false
 	}
 	switch r.verdict.misconfig {
@@ -32,8 +32,8 @@ func (c *checker) isForeignRecord(r *Record) bool {
 	case misconfigMultipleTXT:
 		return !c.hasOnlyOwnKey(r)
 	case misconfigOtherDomain:
-		other, ok := c.st.Domain(r.verdict.otherDomain)
-		return ok && other.Tenant != c.d.Tenant
+		other, ok := c.st.Domain(r.verdict.pointsToDomainID)
+		return ok && other.Tenant != c.domain.Tenant
 	case misconfigForeignNS:
 		return !c.hasOnlyStaleServers(r)
 	}
@@ -45,9 +45,9 @@ func (c *checker) isForeignRecord(r *Record) bool {
 func (c *checker) hasOnlyOwnKey(r *Record) bool {
 	for _, view := range c.traces[questionFor(r.CustomerRecord)].Views {
 		for _, rr := range view.Records {
-			text := strings.Join(rr.Strings, "")
+			text := strings.Join(rr.TXTStrings, "")
 			if !slices.ContainsFunc(c.keysInSlot(r.CustomerRecord), func(k keys.Key) bool {
-				return strings.Contains(k.Payload, text) || strings.Contains(text, publicKey(k.Payload))
+				return strings.Contains(k.Payload, text) || strings.Contains(text, publicKeyTag(k.Payload))
 			}) {
 				return false
 			}
@@ -62,9 +62,9 @@ func (c *checker) hasOnlyStaleServers(r *Record) bool {
 	return !slices.ContainsFunc(r.verdict.foreignServers, func(other string) bool {
 		n := parseNameOrEmpty(strings.TrimSuffix(other, "."))
 		if d, ok := c.st.DomainOfTarget(n); ok {
-			return d.Tenant != c.d.Tenant
+			return d.Tenant != c.domain.Tenant
 		}
-		return !c.isPlatformName(n) && !strings.Contains(other, c.d.ID.String())
+		return !c.isPlatformName(n) && !strings.Contains(other, c.domain.ID.String())
 	})
 }
 
@@ -79,9 +79,9 @@ func (c *checker) adviseKeepRecord(r *Record) i18n.Message {
 	case r.Purpose == state.PurposeDelegation && !strings.HasPrefix(r.Answer, "NS "):
 		return i18n.NewMessage("taken", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.mayBeProxied():
-		return c.recordMessage(r, "proxy")
+		return c.messageAboutRecord(r, "proxy")
 	case r.Purpose == state.PurposeWildcard:
-		return i18n.NewMessage("wildcard-in-use", "name", c.relativeName(r.Owner))
+		return i18n.NewMessage("wildcard-in-use", "name", c.relativeToCustomerZone(r.Owner))
 	}
 	return i18n.NewMessage("in-use", "name", r.Owner.Host())
 }

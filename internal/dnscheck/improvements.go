@@ -10,11 +10,11 @@ import (
 // reports whether that part changes anything. The remainder is accepted only after a second check
 // confirms it.
 func KeepOnlyImprovements(d *state.Domain, found state.RecordDNSCheck) (improved state.RecordDNSCheck, ok bool) {
-	improved = EmptyResult(d)
+	improved = NothingObservedCommand(d)
 	improved.Servers = found.Servers
 	improved.Misconfiguration = found.Misconfiguration
 	improved.AggressiveNSECTTL = found.AggressiveNSECTTL
-	improved.ZoneLabels = found.ZoneLabels
+	improved.ZoneApexLabelCount = found.ZoneApexLabelCount
 	proven := slices.ContainsFunc(d.Observed, func(s state.ObservedRecord) bool { return s.Status == state.StatusFound && s.ProvesOwnership })
 	for i, current := range found.Records {
 		var previous state.ObservedRecord
@@ -31,16 +31,16 @@ func KeepOnlyImprovements(d *state.Domain, found state.RecordDNSCheck) (improved
 		improved.Records[i], ok = current, ok || !SameObservation(previous, current)
 	}
 	// Fewer labels mean a wider signing scope.
-	if found.ScopeLabels != 0 && (d.ScopeLabels == 0 || found.ScopeLabels < d.ScopeLabels) {
-		improved.ScopeLabels, ok = found.ScopeLabels, true
+	if found.SigningScopeLabelCount != 0 && (d.SigningScopeLabelCount == 0 || found.SigningScopeLabelCount < d.SigningScopeLabelCount) {
+		improved.SigningScopeLabelCount, ok = found.SigningScopeLabelCount, true
 	}
-	return improved, ok || found.ZoneLabels != 0 || d.UnreachableSince != 0 || d.IsVerifiedByImportOnly()
+	return improved, ok || found.ZoneApexLabelCount != 0 || d.NameServersDownSince != 0 || d.IsVerifiedByImportOnly()
 }
 
-// EmptyResult returns the command for a check that observed nothing. Applying it can still change
-// the domain, because time has passed.
-func EmptyResult(d *state.Domain) state.RecordDNSCheck {
-	return state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount())}
+// NothingObservedCommand returns the command for a check that observed nothing. Applying it can
+// still change the domain, because time has passed.
+func NothingObservedCommand(d *state.Domain) state.RecordDNSCheck {
+	return state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.NumRecordsToCheck())}
 }
 
 // SameObservation reports whether two checks observed the same result for a record.

@@ -11,8 +11,8 @@ import (
 	"authd/zone"
 )
 
-// initialCheckServers is the number of name servers that [CheckInitial] queries.
-const initialCheckServers = 3
+// numInitialCheckServers is the number of name servers that [CheckInitial] queries.
+const numInitialCheckServers = 3
 
 // CheckInitial checks only the record that proves ownership of d and leads to its first key, and
 // reports whether ownership is proven. That takes at most three queries to the customer's name
@@ -24,14 +24,14 @@ func CheckInitial(ctx context.Context, prober Prober, st state.State, d *state.D
 		return r.Purpose != state.PurposeDelegation && r.Purpose != state.PurposeDKIM
 	})
 	if len(required) == 0 {
-		return EmptyResult(d), false, nil
+		return NothingObservedCommand(d), false, nil
 	}
 	first := questionFor(required[0])
-	r := dnsprobe.TraceRequest{Questions: []zone.Question{first}, ServersPerZone: initialCheckServers, ZoneHint: d.RegisteredDomain}
+	r := dnsprobe.TraceRequest{Questions: []zone.Question{first}, ServersPerZone: numInitialCheckServers, ZoneHint: d.RegisteredDomain}
 	if d.Mode == zone.ModeDelegated {
 		r.ServersPerZone-- // leave one query for the DS record
 	}
-	if err := c.traceNew(ctx, r); err != nil {
+	if err := c.traceUnresolvedQuestions(ctx, r); err != nil {
 		return command, false, err
 	}
 	if len(c.traces[first].Views) == 0 {
@@ -56,8 +56,8 @@ func CheckInitial(ctx context.Context, prober Prober, st state.State, d *state.D
 	// No zone cut fits between a delegated name and a registrable domain that is its parent, so the
 	// delegation itself shows that the organization authorized the domain. The next check also
 	// reads the organization's DMARC Policy Records.
-	if d.Mode == zone.ModeDelegated && d.Name.Parent() == d.RegisteredDomain && c.proofName() != "" {
-		c.report.SigningScope = d.RegisteredDomain
+	if d.Mode == zone.ModeDelegated && d.Name.Parent() == d.RegisteredDomain && c.ownershipProofName() != "" {
+		c.report.HighestSignableName = d.RegisteredDomain
 	}
 	c.report.Zone = "" // a zone cut below the registrable domain may have gone unnoticed
 	return c.report.Command(), c.hasOwnershipProof(), nil

@@ -19,8 +19,8 @@ import (
 // services often take over _domainkey or _dmarc with an NS or DNAME record. Records added to the
 // main zone then have no effect.
 type RecordLocation struct {
-	Zone zone.Name // empty if unknown
-	Host string
+	Zone               zone.Name // empty if unknown
+	NameInControlPanel string
 	// Servers lists the names of the zone's name servers.
 	Servers []string
 }
@@ -59,7 +59,7 @@ func (c *checker) locateQuestion(ctx context.Context, q zone.Question) RecordLoc
 
 // locationInZone returns the location of n in the zone at apex.
 func (c *checker) locationInZone(apex, n zone.Name) RecordLocation {
-	p := RecordLocation{Zone: apex, Host: n.RelativeHost(apex)}
+	p := RecordLocation{Zone: apex, NameInControlPanel: n.RelativeHost(apex)}
 	for _, t := range c.traces {
 		if t.Zone != apex {
 			continue
@@ -80,13 +80,13 @@ func (c *checker) defaultLocation(n zone.Name) RecordLocation {
 }
 
 // zoneServers returns the names of the servers of the zone where the customer adds most records.
-func (c *checker) zoneServers() []string { return c.defaultLocation(c.d.Name).Servers }
+func (c *checker) zoneServers() []string { return c.defaultLocation(c.domain.Name).Servers }
 
 // dnameTarget returns the name to which a DNAME record rewrites the traced name, or "" if there is
 // none. Unlike a wildcard, a DNAME record preserves the first label.
 func dnameTarget(t dnsprobe.Trace) zone.Name {
 	for _, v := range t.Views {
-		if v.Synthesized && len(v.Aliases) > 0 && v.Aliases[0].FirstLabel() == t.Question.Name.FirstLabel() {
+		if v.FromWildcardOrDNAME && len(v.Aliases) > 0 && v.Aliases[0].FirstLabel() == t.Question.Name.FirstLabel() {
 			return v.Aliases[0]
 		}
 	}
@@ -97,12 +97,12 @@ func dnameTarget(t dnsprobe.Trace) zone.Name {
 func (c *checker) locateMissingRecords(ctx context.Context) {
 	for i := range c.report.Records {
 		r := &c.report.Records[i]
-		if !r.needsFix() || r.verdict.misplacementCode != "" {
+		if !r.needsFix() || r.verdict.misplacementAdviceCode != "" {
 			continue
 		}
-		r.location = c.locateQuestion(ctx, questionFor(r.CustomerRecord))
-		if r.location.Zone == r.Owner && r.Answer == "" { // a CNAME record cannot be added at a zone apex
-			r.Answer = "NS " + strings.Join(r.location.Servers, ", NS ")
+		r.whereToAdd = c.locateQuestion(ctx, questionFor(r.CustomerRecord))
+		if r.whereToAdd.Zone == r.Owner && r.Answer == "" { // a CNAME record cannot be added at a zone apex
+			r.Answer = "NS " + strings.Join(r.whereToAdd.Servers, ", NS ")
 		}
 	}
 }
@@ -112,11 +112,11 @@ func (c *checker) locateMissingRecords(ctx context.Context) {
 func (c *checker) adviseOtherZone(r *Record) i18n.Message {
 	defaultLoc := c.defaultLocation(r.Owner)
 	switch {
-	case r.location.Zone == "", r.location.Zone == r.Owner, r.location.Zone == defaultLoc.Zone && r.location.Host == defaultLoc.Host:
+	case r.whereToAdd.Zone == "", r.whereToAdd.Zone == r.Owner, r.whereToAdd.Zone == defaultLoc.Zone && r.whereToAdd.NameInControlPanel == defaultLoc.NameInControlPanel:
 		return i18n.Message{}
 	case r.Answer != "" && dnameTarget(c.traces[questionFor(r.CustomerRecord)]) == "": // another record occupies the name
 		return i18n.Message{}
 	}
-	return c.recordMessage(r, "record-add-there", "zone", r.location.Zone.Host(), "provider", r.location.providerName(), "name", r.location.Host,
-		"value", formatTarget(r.Value, r.location.Servers))
+	return c.messageAboutRecord(r, "record-add-there", "zone", r.whereToAdd.Zone.Host(), "provider", r.whereToAdd.providerName(), "name", r.whereToAdd.NameInControlPanel,
+		"value", formatTargetForProvider(r.Value, r.whereToAdd.Servers))
 }

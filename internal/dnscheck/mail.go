@@ -18,19 +18,19 @@ import (
 func (c *checker) checkMailRecords(ctx context.Context) {
 	// The Author Domain, which also receives replies, is usually the highest name in the signing
 	// scope.
-	from, checkReplies := c.d.Name, true
+	from, checkReplies := c.domain.Name, true
 	switch {
-	case c.d.Mode == zone.ModeDelegated:
-		from = c.report.SigningScope
-		if from == "" || from == c.d.Name {
+	case c.domain.Mode == zone.ModeDelegated:
+		from = c.report.HighestSignableName
+		if from == "" || from == c.domain.Name {
 			return // authd serves all of these records
 		}
-	case c.report.SigningScope != "" && c.proofName() != "":
-		from = c.report.SigningScope
+	case c.report.HighestSignableName != "" && c.ownershipProofName() != "":
+		from = c.report.HighestSignableName
 	default:
-		checkReplies = from == c.d.RegisteredDomain // otherwise the Author Domain is not known yet
+		checkReplies = from == c.domain.RegisteredDomain // otherwise the Author Domain is not known yet
 	}
-	orgDomain := c.d.RegisteredDomain
+	orgDomain := c.domain.RegisteredDomain
 	if orgDomain == "" {
 		orgDomain = from
 	}
@@ -44,26 +44,26 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 		}
 	}
 	shared, reports := c.st.PlatformConfig().SharedDMARCPolicy()
-	offered := c.st.OfferedDMARCTarget(c.d)
+	offered := c.st.OfferedDMARCTarget(c.domain)
 	// The _dmarc name may be delegated to another provider. A CNAME record cannot be added at that
 	// zone's apex.
 	loc := c.locateQuestion(ctx, dmarcQuery)
-	separateZone := c.isAbsent(dmarcQuery) && loc.Zone == dmarcQuery.Name
+	separateZone := c.isNoDataOrNXDomain(dmarcQuery) && loc.Zone == dmarcQuery.Name
 	switch policy, count := c.dmarcRecord(orgDomain); {
 	case offered != "" && c.resolvesThrough(dmarcQuery, offered):
-		c.markOfferedPolicyFound()
+		c.markOfferedDMARCFound()
 	case shared != "" && c.resolvesThrough(dmarcQuery, shared):
-	case offered != "" && c.isAbsent(dmarcQuery) && !separateZone:
-		c.addNote("dmarc-offer", "zone", orgDomain.Host(), "name", c.relativeName(dmarcQuery.Name), "value", formatTarget(offered.String(), c.zoneServers()))
-	case c.isAbsent(dmarcQuery), count == 0 && slices.ContainsFunc(c.traces[dmarcQuery].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }):
-		c.addNote("dmarc-missing", "zone", orgDomain.Host(), "name", c.relativeName(dmarcQuery.Name), "value", "v=DMARC1; p=none")
+	case offered != "" && c.isNoDataOrNXDomain(dmarcQuery) && !separateZone:
+		c.addNote("dmarc-offer", "zone", orgDomain.Host(), "name", c.relativeToCustomerZone(dmarcQuery.Name), "value", formatTargetForProvider(offered.String(), c.zoneServers()))
+	case c.isNoDataOrNXDomain(dmarcQuery), count == 0 && slices.ContainsFunc(c.traces[dmarcQuery].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }):
+		c.addNote("dmarc-missing", "zone", orgDomain.Host(), "name", c.relativeToCustomerZone(dmarcQuery.Name), "value", "v=DMARC1; p=none")
 	case count > 1:
 		c.addNote("dmarc-several", "zone", orgDomain.Host(), "count", strconv.Itoa(count))
-	case tagValue(policy, "adkim") == "s" && from != c.d.Name:
+	case tagValue(policy, "adkim") == "s" && from != c.domain.Name:
 		c.report.StrictAlignment = true
 		c.addNote("dmarc-strict", "zone", orgDomain.Host(), "name", from.Host(), "value", "adkim=r")
 	case reports != "" && count == 1 && len(policy) < maxDMARCRecordLen && c.resolvesThrough(dmarcQuery, dmarcQuery.Name) && !strings.Contains(tagValue(policy, "rua"), "mailto:"+reports):
-		c.addNote("dmarc-reports", "zone", orgDomain.Host(), "name", c.relativeName(dmarcQuery.Name), "value", withReportURI(policy, "mailto:"+reports))
+		c.addNote("dmarc-reports", "zone", orgDomain.Host(), "name", c.relativeToCustomerZone(dmarcQuery.Name), "value", withRUAAddress(policy, "mailto:"+reports))
 	}
 	if separateZone {
 		c.addNote("dns-elsewhere", "zone", loc.Zone.Host(), "provider", loc.providerName())
@@ -77,8 +77,8 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 // accepts mail.
 func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) error {
 	names, code := []zone.Name{highest}, ""
-	if c.d.Mode == zone.ModeCNAME && highest != c.d.Name {
-		names = append(names, c.d.Name)
+	if c.domain.Mode == zone.ModeCNAME && highest != c.domain.Name {
+		names = append(names, c.domain.Name)
 	}
 	for _, n := range names {
 		mx := mxQuestion(n)
@@ -89,12 +89,12 @@ func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) err
 				return err
 			}
 		}
-		switch isNullMX := func(v dnsprobe.ServerView) bool { return len(v.Records) > 0 && v.Records[0].Name == zone.Root }; {
-		case c.isAbsent(mx):
+		switch isNullMX := func(v dnsprobe.ServerView) bool { return len(v.Records) > 0 && v.Records[0].TargetName == zone.Root }; {
+		case c.isNoDataOrNXDomain(mx):
 			if err := c.trace(ctx, 1, a, aaaa); err != nil {
 				return err
 			}
-			if !c.isAbsent(a) || !c.isAbsent(aaaa) {
+			if !c.isNoDataOrNXDomain(a) || !c.isNoDataOrNXDomain(aaaa) {
 				return nil
 			}
 			code = cmp.Or(code, "mx-missing")
@@ -108,9 +108,9 @@ func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) err
 	return nil
 }
 
-// markOfferedPolicyFound handles a customer who published the offered DMARC Policy Record at the
+// markOfferedDMARCFound handles a customer who published the offered DMARC Policy Record at the
 // Organizational Domain. That record also satisfies the domain's own DMARC requirement.
-func (c *checker) markOfferedPolicyFound() {
+func (c *checker) markOfferedDMARCFound() {
 	for i := range c.report.Records {
 		if r := &c.report.Records[i]; r.Purpose == state.PurposeDMARC && r.Answer == "" {
 			r.Observed.Status = state.StatusFound
@@ -120,9 +120,9 @@ func (c *checker) markOfferedPolicyFound() {
 	}
 }
 
-// withReportURI returns policy with address added to its rua tag. Customers are given the whole
+// withRUAAddress returns policy with address added to its rua tag. Customers are given the whole
 // record to copy, because receivers ignore a malformed one.
-func withReportURI(policy, address string) string {
+func withRUAAddress(policy, address string) string {
 	tags := strings.Split(policy, ";")
 	for i, part := range tags {
 		if name, value, ok := strings.Cut(part, "="); ok && strings.TrimSpace(name) == "rua" {
@@ -151,15 +151,15 @@ func mxQuestion(from zone.Name) zone.Question { return zone.Question{Name: from,
 // exists. Customers often edit the records at a provider that no longer serves the zone.
 func (c *checker) noteDNSProviderIfAllMissing() {
 	if slices.ContainsFunc(c.report.Records, func(r Record) bool {
-		return r.Observed.Status != state.StatusMissing || r.Answer != "" || r.verdict.misplacementCode != ""
+		return r.Observed.Status != state.StatusMissing || r.Answer != "" || r.verdict.misplacementAdviceCode != ""
 	}) {
 		return
 	}
-	c.addNote("dns-elsewhere", "zone", c.report.Zone.Host(), "provider", c.defaultLocation(c.d.Name).providerName())
+	c.addNote("dns-elsewhere", "zone", c.report.Zone.Host(), "provider", c.defaultLocation(c.domain.Name).providerName())
 }
 
-// isAbsent reports whether q was answered, and every answer was NODATA or NXDOMAIN.
-func (c *checker) isAbsent(q zone.Question) bool {
+// isNoDataOrNXDomain reports whether q was answered, and every answer was NODATA or NXDOMAIN.
+func (c *checker) isNoDataOrNXDomain(q zone.Question) bool {
 	views := c.traces[q].Views
 	return len(views) > 0 && !slices.ContainsFunc(views, func(v dnsprobe.ServerView) bool {
 		return v.Outcome != dnsprobe.OutcomeNoData && v.Outcome != dnsprobe.OutcomeNXDomain

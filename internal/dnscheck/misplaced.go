@@ -15,11 +15,11 @@ import (
 type misplacement struct {
 	// wrongName returns the name at which the record would end up, or "" if this misplacement
 	// cannot affect it.
-	wrongName func(c *checker, correct zone.Name) zone.Name
-	code      string // advice code
+	wrongName  func(c *checker, correct zone.Name) zone.Name
+	adviceCode string // advice code
 }
 
-var misplacements = [...]misplacement{
+var commonMisplacements = [...]misplacement{
 	{(*checker).withZoneAppended, "name-doubled"},
 	{func(_ *checker, n zone.Name) zone.Name { return parseNameOrEmpty(withoutUnderscore(n.Host())) }, "name-without-underscore"},
 	{func(c *checker, n zone.Name) zone.Name { return parseNameOrEmpty(c.withoutSubdomain(n)) }, "name-too-short"},
@@ -53,7 +53,7 @@ func withoutUnderscore(host string) string {
 // withoutSubdomain returns n without the labels between the record's own labels and the customer's
 // zone.
 func (c *checker) withoutSubdomain(n zone.Name) string {
-	return strings.TrimSuffix(n.Host(), c.d.Name.Host()) + c.report.Zone.Host()
+	return strings.TrimSuffix(n.Host(), c.domain.Name.Host()) + c.report.Zone.Host()
 }
 
 // parseNameOrEmpty parses host as a domain name, or returns "" if it is invalid.
@@ -91,25 +91,25 @@ func (c *checker) findMisplacedRecords(ctx context.Context) {
 func (c *checker) noteLeftoverRecords(ctx context.Context) {
 	for i := range c.report.Records {
 		r := &c.report.Records[i]
-		if r.verdict.misplacementCode == "" && !c.existsWithZoneAppended(ctx, r) {
+		if r.verdict.misplacementAdviceCode == "" && !c.existsWithZoneAppended(ctx, r) {
 			if r.Purpose != state.PurposeDelegation { // NS records share one name, so the rest need no more queries
 				return
 			}
 			continue
 		}
-		c.addNote("left-over", "type", r.Type, "name", r.verdict.misplacedAt.Host(), "value", formatTarget(r.Value, c.zoneServers()))
+		c.addNote("left-over", "type", r.Type, "name", r.verdict.misplacedAt.Host(), "value", formatTargetForProvider(r.Value, c.zoneServers()))
 	}
 }
 
 // existsWithZoneAppended reports whether r also exists at its name with the zone appended. It sends
 // a query.
 func (c *checker) existsWithZoneAppended(ctx context.Context, r *Record) bool {
-	moved, ok := c.misplacedRecord(r, misplacements[0])
-	if !ok || c.traceNew(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{questionFor(moved)}, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}) != nil {
+	moved, ok := c.withMisplacedName(r, commonMisplacements[0])
+	if !ok || c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{questionFor(moved)}, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}) != nil {
 		return false
 	}
 	r.verdict.misplacedAt = moved.Owner
-	return c.existsExactly(moved)
+	return c.existsWithoutWildcard(moved)
 }
 
 // markMisplaced tests every misplacement for each of the records, marks those that are misplaced,
@@ -117,26 +117,26 @@ func (c *checker) existsWithZoneAppended(ctx context.Context, r *Record) bool {
 func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found bool) {
 	var questions []zone.Question
 	for _, r := range records {
-		questions = append(questions, c.swappedQuestion(r))
-		for _, s := range misplacements {
-			if moved, ok := c.misplacedRecord(r, s); ok {
+		questions = append(questions, c.swappedNameValueQuestion(r))
+		for _, s := range commonMisplacements {
+			if moved, ok := c.withMisplacedName(r, s); ok {
 				questions = append(questions, questionFor(moved))
 			}
 		}
 	}
-	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}); err != nil {
+	if err := c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}); err != nil {
 		return false
 	}
 	for _, r := range records {
 		if c.hasNameAndValueSwapped(r) {
-			r.verdict.misplacementCode = "name-exchanged"
-			r.verdict.misplacedAt = c.swappedQuestion(r).Name
+			r.verdict.misplacementAdviceCode = "name-exchanged"
+			r.verdict.misplacedAt = c.swappedNameValueQuestion(r).Name
 			found = true
 			continue
 		}
-		for _, s := range misplacements {
-			if moved, ok := c.misplacedRecord(r, s); ok && c.existsExactly(moved) && !c.mayBelongToOtherDomain(r, moved) {
-				r.verdict.misplacementCode = s.code
+		for _, s := range commonMisplacements {
+			if moved, ok := c.withMisplacedName(r, s); ok && c.existsWithoutWildcard(moved) && !c.mayBelongToOtherDomain(r, moved) {
+				r.verdict.misplacementAdviceCode = s.adviceCode
 				r.verdict.misplacedAt = moved.Owner
 				found = true
 				break
@@ -146,11 +146,11 @@ func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found b
 	return found
 }
 
-// existsExactly reports whether r was found at its own name instead of being synthesized from a
-// wildcard.
-func (c *checker) existsExactly(r state.CustomerRecord) bool {
+// existsWithoutWildcard reports whether r was found at its own name instead of being synthesized
+// from a wildcard.
+func (c *checker) existsWithoutWildcard(r state.CustomerRecord) bool {
 	result := c.classifyRecord(r)
-	return result.Observed.Status == state.StatusFound && (r.Purpose == state.PurposeWildcard || !result.verdict.wildcard)
+	return result.Observed.Status == state.StatusFound && (r.Purpose == state.PurposeWildcard || !result.verdict.fromWildcard)
 }
 
 // mayBelongToOtherDomain reports whether the records at the misplaced name may serve another of the
@@ -162,17 +162,17 @@ func (c *checker) mayBelongToOtherDomain(r *Record, moved state.CustomerRecord) 
 		slices.ContainsFunc(c.traces[questionFor(moved)].Views, hasRecords)
 }
 
-// misplacedRecord returns a copy of r at the name that s would produce, and reports whether that
+// withMisplacedName returns a copy of r at the name that s would produce, and reports whether that
 // name is valid and different.
-func (c *checker) misplacedRecord(r *Record, s misplacement) (misplacedRecord state.CustomerRecord, ok bool) {
-	misplacedRecord = r.CustomerRecord
-	misplacedRecord.Owner = s.wrongName(c, r.Owner)
-	return misplacedRecord, misplacedRecord.Owner != "" && misplacedRecord.Owner != r.Owner
+func (c *checker) withMisplacedName(r *Record, s misplacement) (withMisplacedName state.CustomerRecord, ok bool) {
+	withMisplacedName = r.CustomerRecord
+	withMisplacedName.Owner = s.wrongName(c, r.Owner)
+	return withMisplacedName, withMisplacedName.Owner != "" && withMisplacedName.Owner != r.Owner
 }
 
-// swappedQuestion returns the question that finds r if the customer swapped its name and value. The
-// resulting name contains the domain's ID, so it cannot exist for another reason.
-func (c *checker) swappedQuestion(r *Record) zone.Question {
+// swappedNameValueQuestion returns the question that finds r if the customer swapped its name and
+// value. The resulting name contains the domain's ID, so it cannot exist for another reason.
+func (c *checker) swappedNameValueQuestion(r *Record) zone.Question {
 	q := zone.Question{Name: c.withZoneAppended(r.Target), Type: zone.TypeCNAME}
 	if r.Purpose == state.PurposeDelegation {
 		q.Type = zone.TypeNS
@@ -183,8 +183,10 @@ func (c *checker) swappedQuestion(r *Record) zone.Question {
 // hasNameAndValueSwapped reports whether r was entered with its name and value swapped. Some
 // control panels treat the relative name in the value as fully qualified.
 func (c *checker) hasNameAndValueSwapped(r *Record) bool {
-	return slices.ContainsFunc(c.traces[c.swappedQuestion(r)].Views, func(v dnsprobe.ServerView) bool {
-		return slices.ContainsFunc(v.Records, func(rr dnsprobe.RR) bool { return rr.Name == r.Owner || rr.Name.Host() == c.relativeName(r.Owner) })
+	return slices.ContainsFunc(c.traces[c.swappedNameValueQuestion(r)].Views, func(v dnsprobe.ServerView) bool {
+		return slices.ContainsFunc(v.Records, func(rr dnsprobe.RR) bool {
+			return rr.TargetName == r.Owner || rr.TargetName.Host() == c.relativeToCustomerZone(r.Owner)
+		})
 	})
 }
 
@@ -196,9 +198,9 @@ func (c *checker) detectNSAtApex(r *Record) {
 	isOurs := func(server string) bool {
 		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.verdict.ownServers) == 0 && c.isOwnServer(server)
 	}
-	if slices.ContainsFunc(t.Failures, isOurs) || slices.ContainsFunc(t.Views, func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }) {
-		r.verdict.misconfig = misconfigOther
-		r.verdict.misplacementCode = "name-too-short"
+	if slices.ContainsFunc(t.ServerFailures, isOurs) || slices.ContainsFunc(t.Views, func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }) {
+		r.verdict.misconfig = misconfigUnrelatedOrAbsent
+		r.verdict.misplacementAdviceCode = "name-too-short"
 		r.verdict.misplacedAt = t.Zone
 	}
 }
@@ -206,26 +208,26 @@ func (c *checker) detectNSAtApex(r *Record) {
 // isOwnServer reports whether server, in "name/address" form, is one of the domain's own name
 // servers.
 func (c *checker) isOwnServer(server string) bool {
-	return slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return strings.HasPrefix(server, s.Name.String()+"/") })
+	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return strings.HasPrefix(server, s.Name.String()+"/") })
 }
 
 // detectReplacedNameServers explains why no server answered, if the cause is that the customer
 // entered authd's name servers at the registrar for the whole registrable domain.
 func (c *checker) detectReplacedNameServers(ctx context.Context) {
-	if c.d.Mode != zone.ModeDelegated || c.d.VerifiedAt != 0 {
+	if c.domain.Mode != zone.ModeDelegated || c.domain.VerifiedAt != 0 {
 		return
 	}
 	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{
-		Questions: []zone.Question{{Name: c.d.RegisteredDomain, Type: zone.TypeNS}}, OwnZones: c.platformZones, Requester: c.requester(), ServersPerZone: 1,
+		Questions: []zone.Question{{Name: c.domain.RegisteredDomain, Type: zone.TypeNS}}, UnqueriedZones: c.platformZones, Requester: c.requester(), ServersPerZone: 1,
 	})
 	if err != nil {
 		return
 	}
 	for _, v := range traces[0].Views {
 		if slices.ContainsFunc(v.Records, func(rr dnsprobe.RR) bool {
-			return slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return s.Name == rr.Name })
+			return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName })
 		}) {
-			c.addNote("ns-replaced", "zone", c.d.RegisteredDomain.Host())
+			c.addNote("ns-replaced", "zone", c.domain.RegisteredDomain.Host())
 		}
 	}
 }

@@ -82,7 +82,7 @@ func Preflight(ctx context.Context, prober Prober, st state.State, tenant string
 	if err := c.findCAAAndDMARC(ctx, p); err != nil {
 		return nil, err
 	}
-	p.addNotes(mode)
+	p.deriveNotes(mode)
 	if pool, ok := st.PlatformConfig().Pool(defaultPoolID); len(p.CAA) > 0 && !(ok && len(pool.CAA) > 0) { // the pool's CAA records take precedence
 		p.addNote("before-caa", "name", p.Name, "others", strings.Join(p.CAA, ", "))
 	}
@@ -92,24 +92,24 @@ func Preflight(ctx context.Context, prober Prober, st state.State, tenant string
 // isOwnDelegation reports whether r is an NS record that the tenant's customer has already added
 // for authd, possibly with a typo.
 func (c *checker) isOwnDelegation(r dnsprobe.RR) bool {
-	d, ok := c.st.DomainOfTarget(r.Name)
-	return c.isPlatformName(r.Name) && !ok || ok && d.Tenant == c.d.Tenant
+	d, ok := c.st.DomainOfTarget(r.TargetName)
+	return c.isPlatformName(r.TargetName) && !ok || ok && d.Tenant == c.domain.Tenant
 }
 
 // findConflicts records in p the existing records that conflict with the domain.
 func (c *checker) findConflicts(ctx context.Context, p *PreflightResult) error {
-	if c.d.Mode == zone.ModeCNAME { // Only the wildcard's name can be in use.
+	if c.domain.Mode == zone.ModeCNAME { // Only the wildcard's name can be in use.
 		return c.findDomainKeyWildcard(ctx, p)
 	}
-	if err := c.recordConflictsAt(ctx, []zone.Name{c.d.Name}, p); err != nil {
+	if err := c.addConflictsAt(ctx, []zone.Name{c.domain.Name}, p); err != nil {
 		return err
 	}
-	if !c.isNXDomain(c.d.Name) {
+	if !c.isNXDomain(c.domain.Name) {
 		var names []zone.Name
 		for _, label := range commonMailAndWebLabels {
-			names = append(names, childName(c.d.Name, label))
+			names = append(names, childName(c.domain.Name, label))
 		}
-		if err := c.recordConflictsAt(ctx, names, p); err != nil {
+		if err := c.addConflictsAt(ctx, names, p); err != nil {
 			return err
 		}
 	}
@@ -122,24 +122,24 @@ func (c *checker) isNXDomain(n zone.Name) bool {
 	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeMX}].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0 })
 }
 
-// recordConflictsAt adds the records at names to p's conflicts, with mail hosts first. It ignores
+// addConflictsAt adds the records at names to p's conflicts, with mail hosts first. It ignores
 // wildcard matches, which an explicit record overrides, and the customer's attempts to publish
 // authd's records.
-func (c *checker) recordConflictsAt(ctx context.Context, names []zone.Name, p *PreflightResult) error {
+func (c *checker) addConflictsAt(ctx context.Context, names []zone.Name, p *PreflightResult) error {
 	var questions []zone.Question
 	for _, n := range names {
-		for _, t := range conflictingTypes {
+		for _, t := range conflictingRRTypes {
 			questions = append(questions, zone.Question{Name: n, Type: t})
 		}
 	}
-	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
+	if err := c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
 		return err
 	}
 	for _, n := range names {
 		e := ExistingRecords{Name: n.Host()}
-		for _, t := range conflictingTypes {
+		for _, t := range conflictingRRTypes {
 			for _, v := range c.traces[zone.Question{Name: n, Type: t}].Views {
-				if v.Synthesized || v.Outcome == dnsprobe.OutcomeOwnZone || c.isSetupAttempt(n, v) {
+				if v.FromWildcardOrDNAME || v.Outcome == dnsprobe.OutcomeOwnZone || c.isSetupAttempt(n, v) {
 					continue
 				}
 				if len(v.Aliases) > 0 {
@@ -170,7 +170,7 @@ func (c *checker) recordConflictsAt(ctx context.Context, names []zone.Name, p *P
 // which are the closest ones at or above it.
 func (c *checker) findCAAAndDMARC(ctx context.Context, p *PreflightResult) error {
 	var ancestors []zone.Name
-	for n := c.d.Name; n.NumLabels() > 1 && len(ancestors) < maxTreeWalkQueries; n = n.Parent() {
+	for n := c.domain.Name; n.NumLabels() > 1 && len(ancestors) < maxTreeWalkQueries; n = n.Parent() {
 		ancestors = append(ancestors, n)
 	}
 	var questions []zone.Question
@@ -206,8 +206,8 @@ func (p *PreflightResult) addNote(code string, pairs ...string) {
 	p.Notes = append(p.Notes, i18n.NewMessage(code, pairs...))
 }
 
-// addNotes derives the notes for the customer from the other fields of p.
-func (p *PreflightResult) addNotes(mode zone.Mode) {
+// deriveNotes derives the notes for the customer from the other fields of p.
+func (p *PreflightResult) deriveNotes(mode zone.Mode) {
 	var mailNames, others []string
 	for _, e := range p.Conflicts {
 		switch {

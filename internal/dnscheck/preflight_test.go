@@ -12,7 +12,7 @@ import (
 
 // A caaProber is a Prober for a zone that has only CAA records.
 type caaProber struct {
-	fixedProber
+	fixedViewsProber
 	values map[string][]string // by host name
 }
 

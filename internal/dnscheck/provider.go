@@ -26,7 +26,7 @@ type Provider struct {
 // recognized.
 func detectProvider(servers []string) *Provider {
 	for _, s := range servers {
-		for _, p := range providers {
+		for _, p := range knownProviders {
 			if strings.Contains("."+s+".", p.serverPattern) {
 				return &p.Provider
 			}

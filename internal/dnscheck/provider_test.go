@@ -41,7 +41,7 @@ func TestDetectProviderByNameServer(t *testing.T) {
 }
 
 func TestProviderTableIsValid(t *testing.T) {
-	for _, p := range providers {
+	for _, p := range knownProviders {
 		if u, err := url.Parse(p.HelpURL); p.HelpURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
 			t.Errorf("%s: HelpURL = %q, want an https URL", p.Name, p.HelpURL)
 		}
@@ -67,7 +67,7 @@ func TestPreflightNotesControlPanelQuirks(t *testing.T) {
 		{"ns-43-a.gandi.net", "a dot at the end of each value", zone.ModeDelegated},
 	} {
 		s := PreflightResult{Name: "send.acme.example", Provider: detectProvider([]string{c.server})}
-		s.addNotes(c.mode)
+		s.deriveNotes(c.mode)
 		if got := joinNoteTexts(s.Notes); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s, mode %d: notes = %q, want %q in them", c.server, c.mode, got, c.want)
 		}

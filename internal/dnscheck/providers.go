@@ -1,11 +1,11 @@
 package dnscheck
 
-// providers lists the most common DNS providers, each identified by a substring of its name
+// knownProviders lists the most common DNS providers, each identified by a substring of its name
 // servers' names.
 //
 // Each entry cites its source and the date on which that was read. Details without a source are
 // omitted, because a wrong field label confuses a customer more than the generic "Value".
-var providers = [...]struct {
+var knownProviders = [...]struct {
 	serverPattern string
 	Provider
 }{
@@ -53,8 +53,8 @@ var providers = [...]struct {
 	// https://docs.gandi.net/en/domain_names/common_operations/dns_records.html, 2026-12-21
 	{".gandi.net.", Provider{Name: "Gandi", NeedsTrailingDot: true, HelpURL: "https://docs.gandi.net/en/domain_names/common_operations/dns_records.html"}},
 	// https://docs.hetzner.com/networking/dns/faq/records, 2026-12-21
-	{".ns.hetzner.com.", hetzner},
-	{".ns.hetzner.de.", hetzner},
+	{".ns.hetzner.com.", hetznerProvider},
+	{".ns.hetzner.de.", hetznerProvider},
 	// https://www.strato.de/faq/domains/was-ist-der-txt-record-und-wie-kann-ich-ihn-verwenden/ and
 	// https://www.strato.de/faq/domains/so-aendern-sie-den-cname-eintrag-fuer-ihre-subdomain/,
 	// 2026-12-21
@@ -113,4 +113,4 @@ var providers = [...]struct {
 	{".example-dns.test.", Provider{Name: "Example DNS", AppendsZoneName: true}}, // simulated by "authd dev"
 }
 
-var hetzner = Provider{Name: "Hetzner", NeedsTrailingDot: true, HelpURL: "https://docs.hetzner.com/networking/dns/faq/records"}
+var hetznerProvider = Provider{Name: "Hetzner", NeedsTrailingDot: true, HelpURL: "https://docs.hetzner.com/networking/dns/faq/records"}

@@ -15,8 +15,8 @@ import (
 // PublishedIDs holds what a customer's DNS contains at the names of a domain's required records.
 // After a total loss of data, those records are the only remaining source of the domain's ID.
 type PublishedIDs struct {
-	// Names lists the targets that contain a domain ID, in the order of the records.
-	Names []zone.Name
+	// TargetsWithID lists the targets that contain a domain ID, in the order of the records.
+	TargetsWithID []zone.Name
 	// OtherRecords describes the remaining records, such as a pasted key or a target without an ID.
 	OtherRecords []string
 	// Failures describes the queries that were not answered. If there are any, Names may be
@@ -34,27 +34,27 @@ func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *sta
 			questions = append(questions, q)
 		}
 	}
-	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, ZoneHint: d.RegisteredDomain}); err != nil {
+	if err := c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, ZoneHint: d.RegisteredDomain}); err != nil {
 		return result, err
 	}
 	for _, q := range questions {
 		t := c.traces[q]
 		if len(t.Views) == 0 {
-			result.Failures = append(result.Failures, append(t.Failures, "no name server answered for "+q.Name.Host())[0])
+			result.Failures = append(result.Failures, append(t.ServerFailures, "no name server answered for "+q.Name.Host())[0])
 			continue
 		}
 		view := t.Views[0]
 		names := slices.Clone(view.Aliases)
 		for _, r := range view.Records {
 			if q.Type == zone.TypeNS {
-				names = append(names, r.Name)
+				names = append(names, r.TargetName)
 			}
 		}
 		names = slices.DeleteFunc(names, func(n zone.Name) bool { _, ok := state.FindIDInName(n); return !ok })
 		if text := describeView(view); len(names) == 0 && text != "" {
 			result.OtherRecords = append(result.OtherRecords, text)
 		}
-		result.Names = append(result.Names, names...)
+		result.TargetsWithID = append(result.TargetsWithID, names...)
 	}
 	return result, nil
 }
@@ -101,7 +101,7 @@ func LookupKeyRecord(ctx context.Context, prober Prober, st state.State, d *stat
 		records = c.servedTXTRecords(views[0].FinalName(name))
 	}
 	for _, r := range records {
-		if text := strings.Join(r.Strings, ""); strings.Contains(text, "p=") { // an empty p= tag revokes the key
+		if text := strings.Join(r.TXTStrings, ""); strings.Contains(text, "p=") { // an empty p= tag revokes the key
 			return text, nil
 		}
 	}
@@ -124,5 +124,5 @@ func (c *checker) servedTXTRecords(name zone.Name) []dnsprobe.RR {
 	if !ok || slices.ContainsFunc(d.Ring().Keys, isStandby) {
 		return nil
 	}
-	return []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{text}}}
+	return []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{text}}}
 }

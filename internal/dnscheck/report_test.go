@@ -44,13 +44,13 @@ func (s *scenario) checkDomain(n int) (*dnscheck.Report, error) {
 	unchanged, quickErr := dnscheck.CheckQuick(context.Background(), newProber(), s.st, before)
 	defer func() {
 		// If the servers disagree, the quick check may have queried the unchanged one.
-		if quickErr == nil && unchanged && before.State == state.DomainVerified && s.domain(n).State != state.DomainVerified && len(s.outdated) == 0 {
+		if quickErr == nil && unchanged && before.State == state.DomainVerified && s.domain(n).State != state.DomainVerified && len(s.outdatedZoneTextByApex) == 0 {
 			s.failures = append(s.failures, "CheckQuick reported no change, but the domain became "+s.domain(n).State.String())
 		}
 	}()
 	for range 2 {
 		var err error
-		s.checks++
+		s.numChecksRun++
 		report, err = dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
 		if errors.Is(err, dnscheck.ErrNoResponse) { // retry in case the failure is transient
 			report, err = dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
@@ -64,7 +64,7 @@ func (s *scenario) checkDomain(n int) (*dnscheck.Report, error) {
 		}
 		s.advanceTime(10 * time.Minute)
 	}
-	if c := report.Command(); s.domain(n).IsChangedByCheck(c, s.now) {
+	if c := report.Command(); s.domain(n).WouldChangeOnDNSCheck(c, s.now) {
 		if r := s.apply(c); r != nil {
 			return report, errors.New(r.Message)
 		}
@@ -83,8 +83,8 @@ func (s *scenario) runInitialCheck(d *state.Domain) (compare func()) {
 			return
 		}
 		scopeKnown := d.Mode == zone.ModeDelegated && d.Name.Parent() == d.RegisteredDomain
-		if after.VerifiedAt == 0 || result.ScopeLabels != after.ScopeLabels && (scopeKnown || result.ScopeLabels != 0) {
-			s.failures = append(s.failures, fmt.Sprintf("CheckInitial verified %s with a scope of %d labels, but after CheckFull it is %s with %d labels", d.Name, result.ScopeLabels, after.State, after.ScopeLabels))
+		if after.VerifiedAt == 0 || result.SigningScopeLabelCount != after.SigningScopeLabelCount && (scopeKnown || result.SigningScopeLabelCount != 0) {
+			s.failures = append(s.failures, fmt.Sprintf("CheckInitial verified %s with a scope of %d labels, but after CheckFull it is %s with %d labels", d.Name, result.SigningScopeLabelCount, after.State, after.SigningScopeLabelCount))
 		}
 	}
 }
@@ -144,8 +144,8 @@ func (s *scenario) renderReport() (string, error) {
 			b.WriteString(line + "\n")
 		}
 	}
-	s.checkNoTakeover()
-	return s.restorePlaceholders(b.String()), nil
+	s.assertStrangerCannotSign()
+	return s.replaceValuesWithPlaceholders(b.String()), nil
 }
 
 // renderPreflight returns the Preflight result for the first domain in the format of the scenario
@@ -171,23 +171,23 @@ func (s *scenario) renderPreflight(st state.State) (string, error) {
 	for _, note := range found.Notes {
 		fmt.Fprintf(&b, "note: %s: %s\n", note.Code, note.Text)
 	}
-	return s.restorePlaceholders(b.String()), nil
+	return s.replaceValuesWithPlaceholders(b.String()), nil
 }
 
-// checkNoTakeover verifies that the tenant "stranger" cannot sign for the customer's registrable
-// domain, which must hold in every scenario.
-func (s *scenario) checkNoTakeover() {
-	for apex := range s.zones {
-		d, _ := s.st.SigningDomainFor(mustName(apex), state.TenantSender("stranger"))
+// assertStrangerCannotSign verifies that the tenant "stranger" cannot sign for the customer's
+// registrable domain, which must hold in every scenario.
+func (s *scenario) assertStrangerCannotSign() {
+	for apex := range s.zoneTextByApex {
+		d, _ := s.st.SigningDomainFor(mustName(apex), state.TenantDomainFilter("stranger"))
 		if d != nil && strings.Count(apex, ".") == 2 {
 			s.failures = append(s.failures, "domain takeover: tenant stranger can sign for "+apex)
 		}
 	}
 }
 
-// restorePlaceholders replaces the domains' targets and keys in text with their placeholders,
-// longest first.
-func (s *scenario) restorePlaceholders(text string) string {
+// replaceValuesWithPlaceholders replaces the domains' targets and keys in text with their
+// placeholders, longest first.
+func (s *scenario) replaceValuesWithPlaceholders(text string) string {
 	all := s.placeholders()
 	words := slices.SortedFunc(maps.Keys(all), func(a, b string) int {
 		return cmp.Or(len(all[b])-len(all[a]), strings.Compare(a, b))
@@ -220,10 +220,10 @@ func (s *scenario) verifyActiveKey(n int) (selector, text string, err error) {
 	if err != nil {
 		return "", "", err
 	}
-	if d.IsVerifiable() != (verifiers != verifiersNone) {
-		s.failures = append(s.failures, fmt.Sprintf("%s: IsVerifiable() = %t, but it can be verified by %s", selector, d.IsVerifiable(), verifiers))
+	if d.SignaturesVerifiable() != (verifiers != keyVisibleToNone) {
+		s.failures = append(s.failures, fmt.Sprintf("%s: IsVerifiable() = %t, but it can be verified by %s", selector, d.SignaturesVerifiable(), verifiers))
 	}
-	if verifiers != verifiersAll {
+	if verifiers != keyVisibleToAll {
 		text = "; " + verifiers + " can verify that"
 	}
 	if d.Mode == zone.ModeDelegated {
@@ -246,24 +246,24 @@ func describeDuration(d time.Duration) string {
 
 // These values describe which receivers can verify a key.
 const (
-	verifiersNone = "nobody"
-	verifiersSome = "not everybody"
-	verifiersAll  = "everybody"
+	keyVisibleToNone = "nobody"
+	keyVisibleToSome = "not everybody"
+	keyVisibleToAll  = "everybody"
 )
 
 // lookUpKeyAsReceiver resolves name as receivers do and returns which of them find payload there.
 // Resolvers may query any of the customer's name servers, so if one of those lacks the name, only
 // some receivers find it.
 func (s *scenario) lookUpKeyAsReceiver(name, payload string) (string, error) {
-	verifiers := verifiersAll
-	for apex := range s.outdated {
-		for _, address := range s.servers.addresses[apex] {
+	verifiers := keyVisibleToAll
+	for apex := range s.outdatedZoneTextByApex {
+		for _, address := range s.servers.addressesByApex[apex] {
 			r, err := zonetest.Query(address+":53", name, dns.TypeTXT)
 			if err != nil {
 				return "", err
 			}
 			if len(r.Answer) == 0 {
-				verifiers = verifiersSome
+				verifiers = keyVisibleToSome
 			}
 		}
 	}
@@ -281,11 +281,11 @@ func (s *scenario) lookUpKeyAsReceiver(name, payload string) (string, error) {
 		switch {
 		case len(texts) == 1 && strings.Join(texts[0].(*dns.TXT).Txt, "") == payload:
 			return verifiers, nil
-		case len(texts) > 0 || verifiers == verifiersAll:
-			return verifiersNone, nil
+		case len(texts) > 0 || verifiers == keyVisibleToAll:
+			return keyVisibleToNone, nil
 		}
 	}
-	return verifiersNone, nil
+	return keyVisibleToNone, nil
 }
 
 // describePlannedRotation tries a planned rotation and describes the outcome.
@@ -303,9 +303,9 @@ func (s *scenario) describeEmergencyRotation(n int) (string, error) {
 // undoes the rotation.
 func (s *scenario) describeRotation(n int, label string, spec state.RotationSpec) (string, error) {
 	before, original := *s.simulation, s.domain(n)
-	s.simulation.changed = state.Delta{}
+	s.simulation.deltaFromBase = state.AnswersDelta{}
 	defer func() {
-		s.servers.publish(s.st, before.st, s.simulation.changed)
+		s.servers.updateAuthdAnswers(s.st, before.st, s.simulation.deltaFromBase)
 		*s.simulation = before
 	}()
 	oldKey, _ := original.Ring().ActiveKey(keys.RSA2048)
@@ -345,7 +345,7 @@ func (s *scenario) describeRotation(n int, label string, spec state.RotationSpec
 		if err != nil {
 			return "", err
 		}
-		if verifiers != verifiersNone {
+		if verifiers != keyVisibleToNone {
 			text += "; the stolen key can still be verified"
 		}
 	}

@@ -21,23 +21,23 @@ import (
 
 // These are the addresses of the servers that all scenarios share.
 const (
-	rootAddress     = "192.0.2.10"
-	tldAddress      = "192.0.2.11" // serves the signed zone "test."
-	platformAddress = "192.0.2.53" // authd
-	resolverAddress = "192.0.2.100"
+	rootAddress        = "192.0.2.10"
+	tldAddress         = "192.0.2.11" // serves the signed zone "test."
+	authdServerAddress = "192.0.2.53" // authd
+	resolverAddress    = "192.0.2.100"
 )
 
 // labServers holds the name servers and the resolver of the lab's simulated Internet.
 type labServers struct {
-	lab                       *zonetest.Lab
-	parent, current, outdated *zonetest.Knot
-	resolver                  *zonetest.Unbound
-	// addresses lists the addresses of each zone's servers, by apex.
-	addresses map[string][]string
+	lab                                       *zonetest.Lab
+	tldServer, upToDateServer, outdatedServer *zonetest.Knot
+	resolver                                  *zonetest.Unbound
+	// addressesByApex lists the addresses of each zone's servers, by apex.
+	addressesByApex map[string][]string
 
-	mu       sync.Mutex // guards edits of index, and registry
-	index    *zone.Index
-	registry map[string]string // records in the zone "test.", by scenario
+	mu                   sync.Mutex // guards edits of index, and registry
+	index                *zone.Index
+	tldRecordsByScenario map[string]string // records in the zone "test.", by scenario
 }
 
 // startServers starts the customers' name servers, those of their parent zones, an authd DNS server
@@ -47,10 +47,10 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 	for _, network := range []string{"198.51.100.1/24", "203.0.113.1/24"} {
 		l.Run("ip", "addr", "add", network, "dev", "lo")
 	}
-	s := &labServers{lab: l, registry: map[string]string{}, addresses: map[string][]string{}}
-	s.index = baseState().BuildIndex()
+	s := &labServers{lab: l, tldRecordsByScenario: map[string]string{}, addressesByApex: map[string][]string{}}
+	s.index = baseState().BuildDNSIndex()
 	server, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort(platformAddress + ":53")}, Workers: 1, Index: s.index,
+		Listen: []netip.AddrPort{netip.MustParseAddrPort(authdServerAddress + ":53")}, Workers: 1, Index: s.index,
 		RateLimit: zone.RateLimit{Off: true}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -59,14 +59,14 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 	l.Cleanup(func() { server.Close(l.Context()) })
 
 	pools := map[string]*addressPool{
-		"current": {prefix: "198.51.100."}, "outdated": {prefix: "203.0.113."}, "lame": {prefix: "203.0.113.", used: 100},
-		"tcp": {prefix: "192.0.2.", used: 110}, "silent": {prefix: "192.0.2.", used: 200}, "liar": {prefix: "192.0.2.", used: 220},
+		"current": {prefix: "198.51.100."}, "outdated": {prefix: "203.0.113."}, "lame": {prefix: "203.0.113.", numUsed: 100},
+		"tcp": {prefix: "192.0.2.", numUsed: 110}, "silent": {prefix: "192.0.2.", numUsed: 200}, "liar": {prefix: "192.0.2.", numUsed: 220},
 	}
 	current := map[string]string{}
 	outdated := map[string]string{}
 	var signed []string
 	for _, sc := range all {
-		for _, apex := range slices.Sorted(maps.Keys(sc.zones)) {
+		for _, apex := range slices.Sorted(maps.Keys(sc.zoneTextByApex)) {
 			if _, dup := current[apex]; dup {
 				l.Fatalf("%s: another scenario also uses the zone %s: choose a different name", sc.name, apex)
 			}
@@ -75,14 +75,14 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 				if pools[kind] == nil {
 					l.Fatalf("%s: a server of %s is %q: want current, outdated, lame, tcp, liar or silent", sc.name, apex, kind)
 				}
-				s.addresses[apex] = append(s.addresses[apex], pools[kind].next())
+				s.addressesByApex[apex] = append(s.addressesByApex[apex], pools[kind].next())
 			}
 		}
-		for apex := range sc.zones {
-			current[apex] = s.zoneFile(sc, apex, sc.zones[apex])
-			if slices.Contains(sc.serverKinds[apex], "outdated") {
+		for apex := range sc.zoneTextByApex {
+			current[apex] = s.zoneFile(sc, apex, sc.zoneTextByApex[apex])
+			if slices.Contains(sc.serverKindsByApex[apex], "outdated") {
 				outdated[apex] = ""
-				if text, ok := sc.outdated[apex]; ok {
+				if text, ok := sc.outdatedZoneTextByApex[apex]; ok {
 					outdated[apex] = s.zoneFile(sc, apex, text)
 				}
 			}
@@ -91,42 +91,42 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 			}
 		}
 	}
-	s.current = l.StartKnot("current", pools["current"].listenAddresses(), current, signed...)
+	s.upToDateServer = l.StartKnot("current", pools["current"].listenAddresses(), current, signed...)
 	if len(pools["outdated"].allocated)+len(pools["lame"].allocated) > 0 {
-		s.outdated = l.StartKnot("outdated", slices.Concat(pools["outdated"].listenAddresses(), pools["lame"].allocated), outdated)
+		s.outdatedServer = l.StartKnot("outdated", slices.Concat(pools["outdated"].listenAddresses(), pools["lame"].allocated), outdated)
 	}
 	parent := ""
 	for _, sc := range all {
-		parent = s.updateParentZone(sc)
+		parent = s.updateTLDZone(sc)
 	}
 	root := ". NS a.root.\na.root. A " + rootAddress + "\ntest. NS ns.test.\nns.test. A " + tldAddress +
 		"\nletters.example. NS ns1.letters.test.\n"
 	l.StartKnot("root", []string{rootAddress}, map[string]string{".": root})
-	s.parent = l.StartKnot("parent", []string{tldAddress}, map[string]string{"test.": parent}, "test.")
+	s.tldServer = l.StartKnot("parent", []string{tldAddress}, map[string]string{"test.": parent}, "test.")
 	for _, address := range pools["tcp"].allocated {
-		startTCPProxy(l, address, s.current.Addresses[0])
+		startTCPProxy(l, address, s.upToDateServer.Addresses[0])
 	}
 	for _, address := range pools["liar"].allocated {
-		startCutHidingProxy(l, address, s.current.Addresses[0])
+		startZoneCutHidingProxy(l, address, s.upToDateServer.Addresses[0])
 	}
 	s.resolver = l.StartUnbound(resolverAddress, ". NS a.root.\na.root. A "+rootAddress+"\n", queryDNSKEY(l, tldAddress, "test.").String())
 	return s
 }
 
-// updateParentZone stores the scenario's records for the zone "test." and returns the text of that
+// updateTLDZone stores the scenario's records for the zone "test." and returns the text of that
 // whole zone.
-func (s *labServers) updateParentZone(sc *scenario) string {
-	s.registry[sc.name] = sc.parent
-	for apex := range sc.zones {
+func (s *labServers) updateTLDZone(sc *scenario) string {
+	s.tldRecordsByScenario[sc.name] = sc.tldRecords
+	for apex := range sc.zoneTextByApex {
 		if parentZone(sc, apex) == "" {
-			s.registry[sc.name] += s.delegationRecords(apex)
+			s.tldRecordsByScenario[sc.name] += s.delegationRecords(apex)
 		}
 		if sc.isSigned(apex) {
-			s.registry[sc.name] += queryDNSKEY(s.lab, s.addresses[apex][0], apex).ToDS(dns.SHA256).String() + "\n"
+			s.tldRecordsByScenario[sc.name] += queryDNSKEY(s.lab, s.addressesByApex[apex][0], apex).ToDS(dns.SHA256).String() + "\n"
 		}
 	}
-	return "@ NS ns.test.\nns A " + tldAddress + "\nletters NS ns1.letters\nns1.letters A " + platformAddress + "\n" +
-		strings.Join(slices.Collect(maps.Values(s.registry)), "")
+	return "@ NS ns.test.\nns A " + tldAddress + "\nletters NS ns1.letters\nns1.letters A " + authdServerAddress + "\n" +
+		strings.Join(slices.Collect(maps.Values(s.tldRecordsByScenario)), "")
 }
 
 // queryDNSKEY returns the first DNSKEY record of the zone at apex.
@@ -142,15 +142,15 @@ func queryDNSKEY(l *zonetest.Lab, address, apex string) *dns.DNSKEY {
 // An addressPool allocates IP addresses for one kind of server.
 type addressPool struct {
 	prefix    string
-	used      int
+	numUsed   int
 	allocated []string
 }
 
 func (p *addressPool) next() string {
-	p.used++
-	address := fmt.Sprint(p.prefix, p.used)
-	if p.used > 253 { // only the "current" pool grows this large
-		address = fmt.Sprint("203.0.113.", p.used-100)
+	p.numUsed++
+	address := fmt.Sprint(p.prefix, p.numUsed)
+	if p.numUsed > 253 { // only the "current" pool grows this large
+		address = fmt.Sprint("203.0.113.", p.numUsed-100)
 	}
 	p.allocated = append(p.allocated, address)
 	return p.allocated[len(p.allocated)-1]
@@ -167,7 +167,7 @@ func parentZone(s *scenario, apex string) string {
 		if !ok || rest == "" {
 			return ""
 		}
-		if _, ok := s.zones[rest]; ok {
+		if _, ok := s.zoneTextByApex[rest]; ok {
 			return rest
 		}
 		apex = rest
@@ -177,7 +177,7 @@ func parentZone(s *scenario, apex string) string {
 // delegationRecords returns the NS records of a zone and the addresses of its servers.
 func (s *labServers) delegationRecords(apex string) string {
 	var b strings.Builder
-	for i, a := range s.addresses[apex] {
+	for i, a := range s.addressesByApex[apex] {
 		fmt.Fprintf(&b, "%s NS ns%d.%s\nns%d.%s A %s\n", apex, i+1, apex, i+1, apex, a)
 	}
 	return b.String()
@@ -188,7 +188,7 @@ func (s *labServers) delegationRecords(apex string) string {
 // nothing else".
 func (s *labServers) zoneFile(sc *scenario, apex, zoneFile string) string {
 	all := s.delegationRecords(apex) + zoneFile
-	for child := range sc.zones {
+	for child := range sc.zoneTextByApex {
 		if parentZone(sc, child) == apex {
 			all += s.delegationRecords(child)
 		}
@@ -202,36 +202,36 @@ func (s *labServers) zoneFile(sc *scenario, apex, zoneFile string) string {
 // updateZone loads the scenario's current text for apex into its servers and flushes the resolver's
 // cache.
 func (s *labServers) updateZone(sc *scenario, apex string) error {
-	if apex == sectionParent+"." {
+	if apex == sectionTLDRecords+"." {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if err := s.parent.UpdateZone(apex, s.updateParentZone(sc)); err != nil {
+		if err := s.tldServer.UpdateZone(apex, s.updateTLDZone(sc)); err != nil {
 			return err
 		}
-		for apex := range sc.zones {
+		for apex := range sc.zoneTextByApex {
 			if err := s.resolver.FlushZone(apex); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
-	if err := s.current.UpdateZone(apex, s.zoneFile(sc, apex, sc.zones[apex])); err != nil {
+	if err := s.upToDateServer.UpdateZone(apex, s.zoneFile(sc, apex, sc.zoneTextByApex[apex])); err != nil {
 		return err
 	}
-	if text, ok := sc.outdated[apex]; ok {
-		if err := s.outdated.UpdateZone(apex, s.zoneFile(sc, apex, text)); err != nil {
+	if text, ok := sc.outdatedZoneTextByApex[apex]; ok {
+		if err := s.outdatedServer.UpdateZone(apex, s.zoneFile(sc, apex, text)); err != nil {
 			return err
 		}
 	}
 	return s.resolver.FlushZone(apex)
 }
 
-// publish updates authd's DNS answers from the state old to st.
-func (s *labServers) publish(old, st state.State, changed state.Delta) {
+// updateAuthdAnswers updates authd's DNS answers from the state old to st.
+func (s *labServers) updateAuthdAnswers(old, st state.State, changed state.AnswersDelta) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.index.Edit()
-	st.Publish(e, old, changed)
+	st.PublishChangesToIndex(e, old, changed)
 	e.Commit()
 }
 
@@ -263,9 +263,9 @@ func startTCPProxy(l *zonetest.Lab, address, to string) {
 	}()
 }
 
-// startCutHidingProxy forwards queries from address to another server and strips the SOA and NS
+// startZoneCutHidingProxy forwards queries from address to another server and strips the SOA and NS
 // records from the responses, so that the zone appears to be part of its parent.
-func startCutHidingProxy(l *zonetest.Lab, address, to string) {
+func startZoneCutHidingProxy(l *zonetest.Lab, address, to string) {
 	l.Helper()
 	in, err := net.ListenPacket("udp", address+":53")
 	if err != nil {

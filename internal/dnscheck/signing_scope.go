@@ -10,42 +10,42 @@ import (
 	"authd/zone"
 )
 
-// findSigningScope determines the highest name that the domain may sign for. That name must be in
-// the same zone as the records that prove ownership, because only that zone's editor has authorized
-// the tenant. It must also have the same Organizational Domain, according to both the public suffix
-// list and the DNS Tree Walk of RFC 9989.
-func (c *checker) findSigningScope(ctx context.Context) {
-	c.report.SigningScope = c.d.Name
-	top, proof := c.d.RegisteredDomain, c.proofName()
-	if proof == "" || top == "" || top == c.d.Name {
+// findHighestSignableName determines the highest name that the domain may sign for. That name must
+// be in the same zone as the records that prove ownership, because only that zone's editor has
+// authorized the tenant. It must also have the same Organizational Domain, according to both the
+// public suffix list and the DNS Tree Walk of RFC 9989.
+func (c *checker) findHighestSignableName(ctx context.Context) {
+	c.report.HighestSignableName = c.domain.Name
+	top, proof := c.domain.RegisteredDomain, c.ownershipProofName()
+	if proof == "" || top == "" || top == c.domain.Name {
 		return
 	}
 	cuts, err := c.prober.ZoneCuts(ctx, c.requester(), proof, top)
 	orgDomain := c.organizationalDomain(ctx)
 	if err != nil || orgDomain == "" {
-		c.report.SigningScope = "" // keep the previously known scope
+		c.report.HighestSignableName = "" // keep the previously known scope
 		return
 	}
 	for _, cut := range cuts {
 		// The delegation itself is a record in the parent zone.
-		if cut != c.d.Name || c.d.Mode == zone.ModeCNAME {
+		if cut != c.domain.Name || c.domain.Mode == zone.ModeCNAME {
 			top = cut
 		}
 	}
 	if orgDomain.In(top) {
 		top = orgDomain
 	}
-	if c.d.Name.In(top) {
-		c.report.SigningScope = top
+	if c.domain.Name.In(top) {
+		c.report.HighestSignableName = top
 	}
 }
 
-// proofName returns the name of a record that proves ownership, or "" if there is none. Answers
-// synthesized from a wildcard or DNAME record do not count: they were not created for this domain,
-// so they grant no rights above it.
-func (c *checker) proofName() zone.Name {
+// ownershipProofName returns the name of a record that proves ownership, or "" if there is none.
+// Answers synthesized from a wildcard or DNAME record do not count: they were not created for this
+// domain, so they grant no rights above it.
+func (c *checker) ownershipProofName() zone.Name {
 	for _, r := range c.report.Records {
-		if r.Observed.Status == state.StatusFound && r.Observed.ProvesOwnership && !r.verdict.wildcard {
+		if r.Observed.Status == state.StatusFound && r.Observed.ProvesOwnership && !r.verdict.fromWildcard {
 			return r.Owner
 		}
 	}
@@ -56,12 +56,12 @@ func (c *checker) proofName() zone.Name {
 // section 4.10), or "" if a query went unanswered. If no name has a DMARC Policy Record, the public
 // suffix list decides.
 func (c *checker) organizationalDomain(ctx context.Context) zone.Name {
-	names := []zone.Name{c.d.Name}
-	for n := c.d.Name; n != c.d.RegisteredDomain; {
+	names := []zone.Name{c.domain.Name}
+	for n := c.domain.Name; n != c.domain.RegisteredDomain; {
 		n = n.Parent()
 		names = append(names, n)
 	}
-	if c.d.Mode == zone.ModeDelegated {
+	if c.domain.Mode == zone.ModeDelegated {
 		names = names[1:] // authd is authoritative for the name itself
 	}
 	names = names[max(0, len(names)-maxTreeWalkQueries):]
@@ -72,7 +72,7 @@ func (c *checker) organizationalDomain(ctx context.Context) zone.Name {
 	if err := c.trace(ctx, 1, questions...); err != nil {
 		return ""
 	}
-	highest, below := c.d.RegisteredDomain, c.d.Name
+	highest, below := c.domain.RegisteredDomain, c.domain.Name
 	for _, n := range names {
 		if len(c.traces[dmarcQuestion(n)].Views) == 0 {
 			return ""
@@ -109,7 +109,7 @@ func (c *checker) dmarcRecord(n zone.Name) (dmarcRecord string, count int) {
 	for _, v := range c.traces[dmarcQuestion(n)].Views {
 		count = 0
 		for _, r := range v.Records {
-			if text := strings.Join(r.Strings, ""); strings.HasPrefix(text, "v=DMARC1") {
+			if text := strings.Join(r.TXTStrings, ""); strings.HasPrefix(text, "v=DMARC1") {
 				dmarcRecord = sanitizeText(text[:min(len(text), maxDMARCRecordLen)])
 				count++
 			}

@@ -30,20 +30,20 @@ var baseState = sync.OnceValue(func() state.State {
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters"}})
 	sim.mustApply(platform.PutZone{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
 	sim.mustApply(platform.PutZone{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
-	sim.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
-	sim.mustApply(platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
+	sim.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(authdServerAddress)}})
+	sim.mustApply(platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr(authdServerAddress)}})
 	sim.mustApply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Policy: keys.DefaultPolicy(),
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, RotationPolicy: keys.DefaultPolicy(),
 	}})
 	sim.mustApply(platform.PutPool{ID: "cdn", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		TrackingCNAME: mustName("edge.cdn-of-letters.test"), Policy: keys.DefaultPolicy(),
+		TrackingCNAME: mustName("edge.cdn-of-letters.test"), RotationPolicy: keys.DefaultPolicy(),
 	}})
 	sim.mustApply(platform.PutPool{ID: "wildcard", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Wildcard: true, Policy: keys.DefaultPolicy(),
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, AskForDKIMWildcard: true, RotationPolicy: keys.DefaultPolicy(),
 	}})
 	sim.mustApply(accounts.AddTenant{ID: "shop", Name: "Shop"})
 	sim.mustApply(accounts.AddTenant{ID: "second", Name: "Second account of the shop"})
@@ -54,14 +54,14 @@ var baseState = sync.OnceValue(func() state.State {
 // A simulation runs the state machine in simulated time. It takes the leader's role by applying DNS
 // check results and due key steps.
 type simulation struct {
-	name         string
-	st           state.State
-	now          int64
-	numGenerated int // keys and IDs generated so far
-	domains      []state.ID
-	changed      state.Delta // relative to baseState
-	servers      *labServers // nil until the scenario runs
-	stuckReason  string      // why a due key step keeps being rejected
+	name                   string
+	st                     state.State
+	now                    int64
+	numKeysAndIDsGenerated int // keys and IDs generated so far
+	domains                []state.ID
+	deltaFromBase          state.AnswersDelta // relative to baseState
+	servers                *labServers        // nil until the scenario runs
+	stuckReason            string             // why a due key step keeps being rejected
 }
 
 func newSimulation(name string) *simulation {
@@ -74,9 +74,9 @@ func (sim *simulation) apply(c state.Command) *apply.Rejection {
 	old := sim.st
 	sim.st = next
 	if sim.servers != nil {
-		sim.servers.publish(old, next, changed)
+		sim.servers.updateAuthdAnswers(old, next, changed)
 	}
-	sim.changed.Merge(changed)
+	sim.deltaFromBase.Merge(changed)
 	return results[0].Rejection
 }
 
@@ -88,8 +88,8 @@ func (sim *simulation) mustApply(c state.Command) {
 
 // newID returns the next ID in a sequence that depends only on the scenario's name.
 func (sim *simulation) newID() (newID state.ID) {
-	sim.numGenerated++
-	sum := sha256.Sum256(fmt.Append(nil, sim.name, sim.numGenerated))
+	sim.numKeysAndIDsGenerated++
+	sum := sha256.Sum256(fmt.Append(nil, sim.name, sim.numKeysAndIDsGenerated))
 	copy(newID[:], sum[:])
 	return newID
 }
@@ -115,11 +115,11 @@ func (sim *simulation) addDomain(words []string) error {
 		case "registered":
 			c.RegisteredDomain = mustName(options[1])
 		case "selectors":
-			c.Names.DKIM = strings.Split(options[1], ",")
+			c.CustomerNames.DKIMSelectors = strings.Split(options[1], ",")
 		case "bounce":
-			c.Names.Bounce = options[1]
+			c.CustomerNames.Bounce = options[1]
 		case "click":
-			c.Names.Tracking = options[1]
+			c.CustomerNames.Tracking = options[1]
 		case "dmarc":
 			c.DMARC = "v=DMARC1; p=" + options[1]
 		case "pool":
@@ -132,16 +132,16 @@ func (sim *simulation) addDomain(words []string) error {
 	}
 	duplicate := slices.ContainsFunc(sim.domains, func(id state.ID) bool { d, ok := sim.st.Domain(id); return ok && d.Name == c.Name })
 	if c.Mode == zone.ModeCNAME && !duplicate { // short names keep the scenarios readable
-		if len(c.Names.DKIM) == 0 {
-			c.Names.DKIM = []string{"letters1", "letters2", "letters3"}
+		if len(c.CustomerNames.DKIMSelectors) == 0 {
+			c.CustomerNames.DKIMSelectors = []string{"letters1", "letters2", "letters3"}
 		}
-		c.Names.Bounce = cmp.Or(c.Names.Bounce, "letters-bounce")
-		c.Names.Tracking = cmp.Or(c.Names.Tracking, "links")
+		c.CustomerNames.Bounce = cmp.Or(c.CustomerNames.Bounce, "letters-bounce")
+		c.CustomerNames.Tracking = cmp.Or(c.CustomerNames.Tracking, "links")
 	}
 	c.OverrideSuffixCheck = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
-	c.Active = []keys.Material{sim.newKeyMaterial(keys.Placement{ID: 1}, c.Mode)}
+	c.ActiveKeys = []keys.Material{sim.newKeyMaterial(keys.IDAndSelector{ID: 1}, c.Mode)}
 	if !uploads { // at most one key may be in a slot that has not been observed
-		c.Standby = []keys.Material{sim.newKeyMaterial(keys.Placement{ID: 2}, c.Mode)}
+		c.StandbyKeys = []keys.Material{sim.newKeyMaterial(keys.IDAndSelector{ID: 2}, c.Mode)}
 	}
 	for n := range sim.domains {
 		// A name can be added below the tenant's own delegated domain only after that domain is
@@ -156,26 +156,27 @@ func (sim *simulation) addDomain(words []string) error {
 	sim.domains = append(sim.domains, c.ID)
 	if uploads {
 		sim.mustApply(state.ImportKey{Domain: c.ID, Material: keys.Material{
-			Algorithm: keys.RSA2048, Selector: "k3", ID: 2, Payload: foreignKey(), PublicOnly: true, Imported: true,
+			Algorithm: keys.RSA2048, Selector: "k3", SealedForKeyID: 2, Payload: otherSendersKeyRecord(), PublicOnly: true, Imported: true,
 		}})
 	}
 	return nil
 }
 
 // newKeyMaterial returns key material with a real public key and a fake private key.
-func (sim *simulation) newKeyMaterial(placement keys.Placement, mode zone.Mode) keys.Material {
-	sim.numGenerated++
+func (sim *simulation) newKeyMaterial(placement keys.IDAndSelector, mode zone.Mode) keys.Material {
+	sim.numKeysAndIDsGenerated++
 	if mode == zone.ModeDelegated {
-		placement.Selector = fmt.Sprintf("%s-aaaa%c%c", time.Unix(sim.now, 0).UTC().Format("0601"), 'a'+sim.numGenerated/26, 'a'+sim.numGenerated%26)
+		placement.Selector = fmt.Sprintf("%s-aaaa%c%c", time.Unix(sim.now, 0).UTC().Format("0601"), 'a'+sim.numKeysAndIDsGenerated/26, 'a'+sim.numKeysAndIDsGenerated%26)
 	}
 	return keys.Material{
-		Algorithm: keys.RSA2048, Selector: placement.Selector, ID: placement.ID,
-		Payload: keystest.Pair(sim.numGenerated % (keystest.NumPairs - 1)).Payload(), Sealed: fmt.Append(nil, "sealed ", sim.numGenerated),
+		Algorithm: keys.RSA2048, Selector: placement.Selector, SealedForKeyID: placement.ID,
+		Payload: keystest.Pair(sim.numKeysAndIDsGenerated % (keystest.NumPairs - 1)).Payload(), SealedPrivateKey: fmt.Append(nil, "sealed ", sim.numKeysAndIDsGenerated),
 	}
 }
 
-// foreignKey returns the key record of another sender, whose private key authd does not have.
-func foreignKey() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
+// otherSendersKeyRecord returns the key record of another sender, whose private key authd does not
+// have.
+func otherSendersKeyRecord() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
 
 // domain returns the nth domain of the scenario, or nil if it has been deleted.
 func (sim *simulation) domain(n int) *state.Domain {
@@ -189,7 +190,7 @@ func (sim *simulation) domain(n int) *state.Domain {
 // placeholders maps each placeholder used in scenario files to the target or key that it stands
 // for.
 func (sim *simulation) placeholders() map[string]string {
-	all := map[string]string{"{another sender's key}": quoteTXT(foreignKey())}
+	all := map[string]string{"{another sender's key}": quoteTXT(otherSendersKeyRecord())}
 	for n := range sim.domains {
 		d, prefix := sim.domain(n), ""
 		if d == nil {
@@ -242,7 +243,7 @@ func (sim *simulation) advanceTime(d time.Duration) {
 		progressed := len(due) == 0
 		var rejection *apply.Rejection
 		for _, task := range due {
-			sim.now = max(sim.now, sim.domainByID(task.Domain).DueAt)
+			sim.now = max(sim.now, sim.domainByID(task.Domain).NextKeyStepAt)
 			if r := sim.runTask(task); r != nil { // an earlier step may have changed the ring
 				rejection = r
 				continue
@@ -269,17 +270,17 @@ func (sim *simulation) domainByID(id state.ID) *state.Domain {
 }
 
 func (sim *simulation) runTask(task state.DueTask) *apply.Rejection {
-	if task.Expire {
+	if task.IsDomainExpiry {
 		sim.now = max(sim.now, sim.domainByID(task.Domain).DeleteAt)
 		return sim.apply(state.ExpireDomain{ID: task.Domain})
 	}
 	c := state.StepKey{Domain: task.Domain, Step: task.Step}
 	switch c.Step.Kind {
 	case keys.StepRevoke:
-		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: true}
+		c.Step.Usage = &keys.RetiredKeyUsage{AllNodesReported: true, SignersSwitched: true}
 	case keys.StepPublish:
 		d := sim.domainByID(task.Domain)
-		placement, err := d.Ring().NextPlacement(task.Step.Algorithm, sim.now)
+		placement, err := d.Ring().NextIDAndSelector(task.Step.Algorithm, sim.now)
 		if err != nil {
 			return &apply.Rejection{Message: err.Error()}
 		}

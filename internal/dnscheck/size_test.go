@@ -14,21 +14,21 @@ import (
 	"authd/zone"
 )
 
-// An oversizedProber is a Prober that answers every question with the most data that package
+// An maxSizeAnswerProber is a Prober that answers every question with the most data that package
 // dnsprobe can return.
-type oversizedProber struct{ fixedProber }
+type maxSizeAnswerProber struct{ fixedViewsProber }
 
 // Trace implements Prober.
-func (oversizedProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
+func (maxSizeAnswerProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	long := strings.Repeat(strings.Repeat("x", 60)+".", 3)
 	for _, q := range r.Questions {
 		t := dnsprobe.Trace{Question: q, Zone: q.Name.Parent()}
 		for i := range 8 {
 			v := dnsprobe.ServerView{Server: fmt.Sprintf("a/192.0.2.%d", i), Outcome: dnsprobe.OutcomeRecords}
 			for n := range 16 {
-				rr := dnsprobe.RR{Type: q.Type, Name: parseNameOrEmpty(fmt.Sprintf("%d-%d.%stest", i, n, long)), Value: fmt.Sprintf("%d %s", n, strings.Repeat("y", 290))}
+				rr := dnsprobe.RR{Type: q.Type, TargetName: parseNameOrEmpty(fmt.Sprintf("%d-%d.%stest", i, n, long)), Value: fmt.Sprintf("%d %s", n, strings.Repeat("y", 290))}
 				if q.Type == zone.TypeTXT && n == 0 {
-					rr.Strings = []string{"v=DMARC1; p=none; x=" + strings.Repeat("z", 8000)}
+					rr.TXTStrings = []string{"v=DMARC1; p=none; x=" + strings.Repeat("z", 8000)}
 				}
 				v.Records = append(v.Records, rr)
 			}
@@ -67,7 +67,7 @@ func TestReportSizeIsBounded(t *testing.T) {
 		return bytes
 	}
 	for _, d := range []*state.Domain{d, other} {
-		r, err := CheckFull(t.Context(), oversizedProber{}, st, d)
+		r, err := CheckFull(t.Context(), maxSizeAnswerProber{}, st, d)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -80,7 +80,7 @@ func TestReportSizeIsBounded(t *testing.T) {
 		}
 	}
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
-		p, err := Preflight(t.Context(), oversizedProber{}, st, "acme", parseNameOrEmpty("send.customer.test"), mode)
+		p, err := Preflight(t.Context(), maxSizeAnswerProber{}, st, "acme", parseNameOrEmpty("send.customer.test"), mode)
 		if err != nil {
 			t.Fatal(err)
 		}

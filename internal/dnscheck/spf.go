@@ -66,7 +66,7 @@ func (c *SPFCost) addTrace(t dnsprobe.Trace) (next []zone.Question) {
 	}
 	var records []string
 	for _, r := range t.Views[0].Records {
-		if text := strings.Join(r.Strings, ""); zone.IsSPF(text) {
+		if text := strings.Join(r.TXTStrings, ""); zone.IsSPF(text) {
 			records = append(records, text)
 		}
 	}
@@ -97,7 +97,7 @@ func (c *SPFCost) addTrace(t dnsprobe.Trace) (next []zone.Question) {
 // not only at its bounce host. A pool may list the include before it sends through the vendor.
 var vendorsNeedingApexSPF = [...]vendorSPF{{"include:mailgun.org", "Mailgun"}}
 
-type vendorSPF struct{ include, name string }
+type vendorSPF struct{ include, vendorName string }
 
 // spfCountTimeout limits the time that a check spends counting SPF lookups. Thousands of customers
 // may include the same mail provider, whose name servers are then rate limited.
@@ -108,22 +108,22 @@ const spfCountTimeout = 2 * time.Second
 // domain, authd serves that record. The customer's other mail depends on the record too, so the
 // advice must not break it.
 func (c *checker) checkDomainSPF(ctx context.Context) {
-	pool, ok := c.st.PlatformConfig().Pool(c.d.Pool)
-	if !ok || c.d.Mode != zone.ModeCNAME {
+	pool, ok := c.st.PlatformConfig().Pool(c.domain.Pool)
+	if !ok || c.domain.Mode != zone.ModeCNAME {
 		return
 	}
 	i := slices.IndexFunc(vendorsNeedingApexSPF[:], func(v vendorSPF) bool { return slices.Contains(pool.SPF, v.include) })
-	q := zone.Question{Name: c.d.Name, Type: zone.TypeTXT}
+	q := zone.Question{Name: c.domain.Name, Type: zone.TypeTXT}
 	if i < 0 || c.trace(ctx, 1, q) != nil || len(c.traces[q].Views) == 0 {
 		return
 	}
-	vendor, v, host := vendorsNeedingApexSPF[i], c.traces[q].Views[0], c.d.Name.Host()
+	vendor, v, host := vendorsNeedingApexSPF[i], c.traces[q].Views[0], c.domain.Name.Host()
 	if v.Outcome != dnsprobe.OutcomeRecords && v.Outcome != dnsprobe.OutcomeNoData && v.Outcome != dnsprobe.OutcomeNXDomain {
 		return // a record may exist, and adding a second would invalidate both
 	}
 	var records []string
 	for _, r := range v.Records {
-		if text := strings.Join(r.Strings, ""); zone.IsSPF(text) {
+		if text := strings.Join(r.TXTStrings, ""); zone.IsSPF(text) {
 			records = append(records, strings.ToLower(text))
 		}
 	}
@@ -131,15 +131,15 @@ func (c *checker) checkDomainSPF(ctx context.Context) {
 	case len(records) == 0:
 		// With ?all, receivers treat all other mail as if there were no record (RFC 7208, section
 		// 8.2).
-		c.addNote("spf-missing", "vendor", vendor.name, "zone", host, "name", c.relativeName(c.d.Name), "value", "v=spf1 "+vendor.include+" ?all")
+		c.addNote("spf-missing", "vendor", vendor.vendorName, "zone", host, "name", c.relativeToCustomerZone(c.domain.Name), "value", "v=spf1 "+vendor.include+" ?all")
 	case len(records) > 1 || !slices.Contains(strings.Fields(records[0]), vendor.include):
 		c.adviseSPFInclude(ctx, vendor)
-	case c.d.VerifiedAt == 0: // only until verified, because this takes up to ten more queries
+	case c.domain.VerifiedAt == 0: // only until verified, because this takes up to ten more queries
 		ctx, cancel := context.WithTimeout(ctx, spfCountTimeout)
 		defer cancel()
 		ctx, release := dnsprobe.WithOptionalQueries(ctx)
 		defer release()
-		if domainCost := CountSPFLookups(ctx, c.prober, c.requester(), c.d.Name); domainCost.Lookups-1 > MaxSPFLookups || domainCost.VoidLookups > MaxSPFVoidLookups {
+		if domainCost := CountSPFLookups(ctx, c.prober, c.requester(), c.domain.Name); domainCost.Lookups-1 > MaxSPFLookups || domainCost.VoidLookups > MaxSPFVoidLookups {
 			c.addNote("spf-long", "zone", host, "limit", strconv.Itoa(MaxSPFLookups))
 		}
 	}
@@ -153,10 +153,10 @@ func (c *checker) adviseSPFInclude(ctx context.Context, vendor vendorSPF) {
 	defer cancel()
 	ctx, release := dnsprobe.WithOptionalQueries(ctx)
 	defer release()
-	host := c.d.Name.Host()
-	domainCost := CountSPFLookups(ctx, c.prober, c.requester(), c.d.Name)
+	host := c.domain.Name.Host()
+	domainCost := CountSPFLookups(ctx, c.prober, c.requester(), c.domain.Name)
 	if domainCost.PermError != "" {
-		c.addNote("spf-wrong", "vendor", vendor.name, "zone", host, "why", domainCost.PermError, "value", vendor.include)
+		c.addNote("spf-wrong", "vendor", vendor.vendorName, "zone", host, "why", domainCost.PermError, "value", vendor.include)
 		return
 	}
 	vendorCost := SPFCost{TempError: "not asked"}
@@ -170,5 +170,5 @@ func (c *checker) adviseSPFInclude(ctx context.Context, vendor vendorSPF) {
 	case domainCost.TempError != "", vendorCost.TempError != "", vendorCost.PermError != "":
 		code = "spf-include-perhaps"
 	}
-	c.addNote(code, "vendor", vendor.name, "zone", host, "value", vendor.include, "limit", strconv.Itoa(MaxSPFLookups))
+	c.addNote(code, "vendor", vendor.vendorName, "zone", host, "value", vendor.include, "limit", strconv.Itoa(MaxSPFLookups))
 }

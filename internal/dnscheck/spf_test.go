@@ -31,7 +31,7 @@ func (p txtProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []d
 				continue
 			}
 			v.Outcome = dnsprobe.OutcomeRecords
-			v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text[:1], text[1:]}})
+			v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, TXTStrings: []string{text[:1], text[1:]}})
 		}
 		traces = append(traces, dnsprobe.Trace{Question: q, Views: []dnsprobe.ServerView{v}})
 	}
@@ -118,7 +118,7 @@ func TestSPFAdviceForMailgun(t *testing.T) {
 		{"include:amazonses.com", nil, ""},
 	} {
 		next, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: platform.PutPool{
-			ID: d.Pool, Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPF: []string{tt.spf}, SPFIncludes: true, SPFAll: "~all"},
+			ID: d.Pool, Spec: platform.PoolSpec{RotationPolicy: keys.DefaultPolicy(), SPF: []string{tt.spf}, AllowSPFIncludes: true, SPFAll: "~all"},
 		}}})
 		if r := results[0].Rejection; r != nil {
 			t.Fatalf("PutPool rejected: %s", r.Message)

@@ -29,14 +29,14 @@ const (
 // These labels are commonly used below a domain. They are tried only if subdomains exist that have
 // not been identified.
 var (
-	commonLabels    = [...]string{"shop", "app", "api", "blog", "portal", "login", "m", "cdn", "img", "static", "help", "support", "status", "test", "dev"}
-	commonSelectors = [...]string{"google", "selector1", "selector2", "s1", "s2", "k1", "k2", "default", "mail", "dkim"}
+	commonSubdomainLabels = [...]string{"shop", "app", "api", "blog", "portal", "login", "m", "cdn", "img", "static", "help", "support", "status", "test", "dev"}
+	commonSelectors       = [...]string{"google", "selector1", "selector2", "s1", "s2", "k1", "k2", "default", "mail", "dkim"}
 )
 
 // detectSubdomains determines whether names exist below the name that would be delegated, and
 // records in p those that it can guess.
 func (c *checker) detectSubdomains(ctx context.Context, p *PreflightResult) error {
-	name := c.d.Name
+	name := c.domain.Name
 	switch {
 	case c.isDelegated(name): // records in the customer's own zone have no effect there
 		p.Subdomains = SubdomainsNone
@@ -54,7 +54,7 @@ func (c *checker) detectSubdomains(ctx context.Context, p *PreflightResult) erro
 	if err := c.queryConflictingTypes(ctx, randomSibling, randomChild); err != nil {
 		return err
 	}
-	c.recordWildcardBelow(p, randomSibling, randomChild)
+	c.addWildcardConflict(p, randomSibling, randomChild)
 	p.Subdomains = SubdomainsUnknown
 	ownsRecords := c.hasRecords(name) // if so, the name exists even without subdomains
 	switch {
@@ -82,15 +82,15 @@ func (c *checker) isDelegated(n zone.Name) bool {
 func (c *checker) queryConflictingTypes(ctx context.Context, names ...zone.Name) error {
 	var questions []zone.Question
 	for _, n := range names {
-		for _, t := range conflictingTypes {
+		for _, t := range conflictingRRTypes {
 			questions = append(questions, zone.Question{Name: n, Type: t})
 		}
 	}
-	return c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1})
+	return c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1})
 }
 
-// firstView returns the first server's answer to an earlier query for n and t.
-func (c *checker) firstView(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok bool) {
+// firstServerAnswer returns the first server's answer to an earlier query for n and t.
+func (c *checker) firstServerAnswer(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok bool) {
 	views := c.traces[zone.Question{Name: n, Type: t}].Views
 	if len(views) == 0 {
 		return v, false
@@ -101,28 +101,28 @@ func (c *checker) firstView(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok
 // haveSameAnswers reports whether a and b have the same answers for all conflicting types.
 // Unanswered queries are ignored.
 func (c *checker) haveSameAnswers(a, b zone.Name) bool {
-	return !slices.ContainsFunc(conflictingTypes[:], func(t zone.Type) bool {
-		viewA, ok := c.firstView(a, t)
-		viewB, okB := c.firstView(b, t)
+	return !slices.ContainsFunc(conflictingRRTypes[:], func(t zone.Type) bool {
+		viewA, ok := c.firstServerAnswer(a, t)
+		viewB, okB := c.firstServerAnswer(b, t)
 		return ok && okB && !viewA.Equivalent(viewB)
 	})
 }
 
 // hasRecords reports whether earlier queries found records of a conflicting type at n.
 func (c *checker) hasRecords(n zone.Name) bool {
-	return slices.ContainsFunc(conflictingTypes[:], func(t zone.Type) bool {
-		v, _ := c.firstView(n, t)
+	return slices.ContainsFunc(conflictingRRTypes[:], func(t zone.Type) bool {
+		v, _ := c.firstServerAnswer(n, t)
 		return describeView(v) != ""
 	})
 }
 
-// recordWildcardBelow adds a wildcard record directly below the name to p's conflicts. It ignores a
+// addWildcardConflict adds a wildcard record directly below the name to p's conflicts. It ignores a
 // wildcard higher up, which also matches randomSibling.
-func (c *checker) recordWildcardBelow(p *PreflightResult, randomSibling, randomChild zone.Name) {
+func (c *checker) addWildcardConflict(p *PreflightResult, randomSibling, randomChild zone.Name) {
 	e := ExistingRecords{Name: "*." + p.Name}
-	for _, t := range conflictingTypes {
-		inherited, _ := c.firstView(randomSibling, t)
-		v, _ := c.firstView(randomChild, t)
+	for _, t := range conflictingRRTypes {
+		inherited, _ := c.firstServerAnswer(randomSibling, t)
+		v, _ := c.firstServerAnswer(randomChild, t)
 		if len(v.Aliases) > 0 {
 			v.Aliases, v.Records = v.Aliases[:1], nil
 		}
@@ -139,17 +139,17 @@ func (c *checker) recordWildcardBelow(p *PreflightResult, randomSibling, randomC
 // Each costs a query, so it is called only if subdomains are known to exist.
 func (c *checker) probeCommonSubdomains(ctx context.Context, p *PreflightResult) error {
 	var questions []zone.Question
-	for _, label := range commonLabels {
-		questions = append(questions, zone.Question{Name: childName(c.d.Name, label), Type: zone.TypeA})
+	for _, label := range commonSubdomainLabels {
+		questions = append(questions, zone.Question{Name: childName(c.domain.Name, label), Type: zone.TypeA})
 	}
 	for _, label := range commonSelectors {
-		questions = append(questions, zone.Question{Name: parseNameOrEmpty(label + "._domainkey." + c.d.Name.Host()), Type: zone.TypeTXT})
+		questions = append(questions, zone.Question{Name: parseNameOrEmpty(label + "._domainkey." + c.domain.Name.Host()), Type: zone.TypeTXT})
 	}
-	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1}); err != nil {
+	if err := c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1}); err != nil {
 		return err
 	}
 	for _, q := range questions {
-		v, _ := c.firstView(q.Name, q.Type)
+		v, _ := c.firstServerAnswer(q.Name, q.Type)
 		if len(v.Aliases) > 0 {
 			v.Aliases, v.Records = v.Aliases[:1], nil
 		}

@@ -10,7 +10,7 @@ import (
 
 // findDomainKeyWildcard sets p.Wildcard to the records at *._domainkey.
 func (c *checker) findDomainKeyWildcard(ctx context.Context, p *PreflightResult) error {
-	owner := parseNameOrEmpty("*._domainkey." + c.d.Name.Host())
+	owner := parseNameOrEmpty("*._domainkey." + c.domain.Name.Host())
 	if owner == "" {
 		return nil
 	}
@@ -49,7 +49,7 @@ func (c *checker) inheritsWildcard(ctx context.Context, owner zone.Name) bool {
 // conflictQuestions returns the questions for records that cannot share name with a CNAME.
 func conflictQuestions(name zone.Name) []zone.Question {
 	var questions []zone.Question
-	for _, t := range conflictingTypes {
+	for _, t := range conflictingRRTypes {
 		questions = append(questions, zone.Question{Name: name, Type: t})
 	}
 	return questions

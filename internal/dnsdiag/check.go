@@ -74,22 +74,22 @@ const (
 	// maxQueries limits the queries of one check, because a hostile zone could cause any number.
 	// The stage that crosses the limit may add a few hundred.
 	maxQueries = 1000
-	// settleDelay is how long servers may disagree while a change propagates.
-	settleDelay = 4 * time.Second
+	// propagationGracePeriod is how long servers may disagree while a change propagates.
+	propagationGracePeriod = 4 * time.Second
 )
 
 // A checker holds the state of one running check.
 type checker struct {
-	ctx         context.Context // canceled after checkTimeout
-	prober      *dnsprobe.Prober
-	privateRoot bool                        // Config.Roots is set
-	transports  map[dnsprobe.Transport]bool // transports that work from this host
-	findings    []finding
-	steps       []Step
-	notes       []string
-	// zones has an entry for each zone that has been checked. The value reports whether it is a
-	// customer's zone that authd serves.
-	zones           map[zone.Name]bool
+	ctx               context.Context // canceled after checkTimeout
+	prober            *dnsprobe.Prober
+	usesPrivateRoots  bool                        // Config.Roots is set
+	workingTransports map[dnsprobe.Transport]bool // transports that work from this host
+	findings          []finding
+	steps             []Step
+	notes             []string
+	// checkedZones has an entry for each zone that has been checked. The value reports whether it
+	// is a customer's zone that authd serves.
+	checkedZones    map[zone.Name]bool
 	numQueries      int
 	budgetExhausted bool // queries were skipped because a limit was reached
 }
@@ -124,8 +124,8 @@ func Check(ctx context.Context, cfg Config, name zone.Name) (Report, error) {
 	}
 	limited, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	c := &checker{ctx: limited, prober: prober, privateRoot: len(cfg.Roots) > 0, zones: map[zone.Name]bool{}}
-	problem := c.probeNetwork(limited)
+	c := &checker{ctx: limited, prober: prober, usesPrivateRoots: len(cfg.Roots) > 0, checkedZones: map[zone.Name]bool{}}
+	problem := c.detectWorkingTransports(limited)
 	if problem == nil {
 		c.followAliases(limited, name)
 	}
@@ -138,16 +138,16 @@ func Check(ctx context.Context, cfg Config, name zone.Name) (Report, error) {
 	return c.buildReport(name), nil
 }
 
-// probeNetwork determines which transports work from this host. It returns a diagnosis if no check
-// is possible, and nil otherwise.
-func (c *checker) probeNetwork(ctx context.Context) *Diagnosis {
+// detectWorkingTransports determines which transports work from this host. It returns a diagnosis
+// if no check is possible, and nil otherwise.
+func (c *checker) detectWorkingTransports(ctx context.Context) *Diagnosis {
 	var intercepted string
-	c.runWithBudget(ctx, func(ctx context.Context) { c.transports, intercepted = c.prober.ProbeTransports(ctx) })
-	transports := c.transports
+	c.runWithBudget(ctx, func(ctx context.Context) { c.workingTransports, intercepted = c.prober.ProbeTransports(ctx) })
+	transports := c.workingTransports
 	hasIPv4 := transports[dnsprobe.Transport{}]
 	hasIPv6 := transports[dnsprobe.Transport{IPv6: true}]
 	switch {
-	case !hasIPv4 && !hasIPv6 && intercepted != "" && c.privateRoot:
+	case !hasIPv4 && !hasIPv6 && intercepted != "" && c.usesPrivateRoots:
 		return &Diagnosis{"no_network", fmt.Sprintf("The server that you named as a root server does not have the root zone (%s).", intercepted), ResponsibleUser, "", "Name another one.", false}
 	case !hasIPv4 && !hasIPv6 && intercepted != "":
 		return &Diagnosis{"dns_intercepted", fmt.Sprintf("Something answers in place of the root servers (%s), so nobody can see from here what receivers see.", intercepted),
@@ -180,7 +180,7 @@ func (c *checker) followAliases(ctx context.Context, name zone.Name) {
 			return
 		}
 		if slices.Contains(chain, next) || len(chain) == maxAliases {
-			c.addFinding(impactAllReceivers, "alias_endless", ResponsibleOwner, name, "Make it point to the name that the platform gave.",
+			c.addFinding(impactAllReceivers, "alias_endless", ResponsibleZoneOwner, name, "Make it point to the name that the platform gave.",
 				"The alias %s leads in a circle, or through more than %d others.", name.Host(), maxAliases)
 			return
 		}
@@ -214,18 +214,18 @@ func (c *checker) checkName(ctx context.Context, chain []zone.Name) (next zone.N
 // checkZone checks the delegation and servers of a zone, and reports whether any server answers. It
 // returns true for a zone that was checked before.
 func (c *checker) checkZone(ctx context.Context, loc dnsprobe.Location) bool {
-	if _, checked := c.zones[loc.Zone]; checked {
+	if _, checked := c.checkedZones[loc.Zone]; checked {
 		return true
 	}
-	c.zones[loc.Zone] = false
-	z := &zoneChecker{apex: loc.Zone, unresponsive: loc.Failure != "", checker: c}
+	c.checkedZones[loc.Zone] = false
+	z := &zoneChecker{apex: loc.Zone, noServerAnswered: loc.Failure != "", checker: c}
 	c.runWithBudget(ctx, func(ctx context.Context) {
 		z.checkDelegation(ctx)
 		if len(z.serverAddrs) > 0 {
 			z.checkServers(ctx)
 		}
 	})
-	c.zones[loc.Zone] = slices.ContainsFunc(z.serverNames, isAuthdServerName)
+	c.checkedZones[loc.Zone] = slices.ContainsFunc(z.serverNames, isAuthdServerName)
 	// The name servers of a customer's zone have names in platform zones, so those zones must work
 	// too.
 	for _, n := range z.serverNames {
@@ -237,7 +237,7 @@ func (c *checker) checkZone(ctx context.Context, loc dnsprobe.Location) bool {
 			}
 		}
 	}
-	return slices.ContainsFunc(z.health, servesZone)
+	return slices.ContainsFunc(z.serverHealth, servesZone)
 }
 
 // isAuthdServerName reports whether n looks like a name server name that authd assigns to a
@@ -248,8 +248,8 @@ func isAuthdServerName(n zone.Name) bool {
 
 const domainIDLen = 26
 
-// addStep records a successful step.
-func (c *checker) addStep(z zone.Name, format string, args ...any) {
+// addSuccessfulStep records a successful step.
+func (c *checker) addSuccessfulStep(z zone.Name, format string, args ...any) {
 	c.steps = append(c.steps, Step{z.Host(), true, fmt.Sprintf(format, args...)})
 }
 
@@ -270,6 +270,6 @@ func (c *checker) buildReport(name zone.Name) Report {
 	worst := slices.MinFunc(c.findings, func(a, b finding) int { return int(a.impact) - int(b.impact) })
 	r.Result = ResultFailed
 	r.Problem = &worst.Diagnosis
-	r.Steps = append(r.Steps[:min(worst.numSteps, len(r.Steps))], Step{worst.Zone, false, worst.Message})
+	r.Steps = append(r.Steps[:min(worst.numPrecedingSteps, len(r.Steps))], Step{worst.ResponsibleZone, false, worst.Message})
 	return r
 }

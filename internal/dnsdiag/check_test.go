@@ -16,20 +16,20 @@ func TestCheckPassesHealthyZones(t *testing.T) {
 	for _, name := range []string{"p-dns.test", "customer.test", "send.customer.test", "news.customer.test", "below.send.customer.test", "2611-abc._domainkey.send.customer.test", "2611-rsa._domainkey.send.customer.test", "mail1._domainkey.customer.test"} {
 		for condition, change := range map[string]func(w *fakeInternet){
 			"no faults":     func(*fakeInternet) {},
-			"no IPv6 route": func(w *fakeInternet) { w.noIPv6 = true },
+			"no IPv6 route": func(w *fakeInternet) { w.clientLacksIPv6 = true },
 			"IPv6 dropped": func(w *fakeInternet) {
 				w.forEachServer(func(s *fakeServer) {
-					s.drops = func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }
+					s.shouldDropQuery = func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }
 				})
 			},
 			"TCP dropped": func(w *fakeInternet) {
 				w.forEachServer(func(s *fakeServer) {
-					s.drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }
+					s.shouldDropQuery = func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }
 				})
 			},
 			"20 percent packet loss": func(w *fakeInternet) {
 				w.forEachServer(func(s *fakeServer) {
-					s.drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool {
+					s.shouldDropQuery = func(proto string, _ netip.Addr, _ *dns.Msg) bool {
 						w.numQueries++
 						return proto == "udp" && w.numQueries%5 == 0
 					}
@@ -79,7 +79,7 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 	drops := func(match func(proto string, to netip.Addr, q *dns.Msg) bool, names ...string) func(*testing.T, *fakeInternet) {
 		return func(_ *testing.T, w *fakeInternet) {
 			for _, name := range names {
-				w.servers[name].drops = match
+				w.servers[name].shouldDropQuery = match
 			}
 		}
 	}
@@ -87,7 +87,7 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 		return func(t *testing.T, w *fakeInternet) { w.replaceRecords(t, old, to, names...) }
 	}
 	edit := func(name string, f func(string, *dns.Msg)) func(*testing.T, *fakeInternet) {
-		return func(_ *testing.T, w *fakeInternet) { w.servers[name].edit = f }
+		return func(_ *testing.T, w *fakeInternet) { w.servers[name].editResponse = f }
 	}
 	dropAll := func(string, netip.Addr, *dns.Msg) bool { return true }
 	for _, c := range []struct {
@@ -96,61 +96,61 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 		code              string
 		responsible, zone string
 	}{
-		{"stale glue", platform, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
-		{"stale glue affects a customer zone", customerZone, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
-		{"the registry has no glue", platform, change("ns1.p-dns.test. 300 IN A", "x.p-dns.test. 300 IN A", "registry"), "glue_missing", ResponsibleOwner, platform},
-		{"a server does not have the zone", platform, change("p-dns.test. 300 IN SOA", "other.test. 300 IN SOA", "node2"), "server_lame", ResponsibleOperator, platform},
-		{"a server answers REFUSED", customerZone, edit("node2", respondWithRcode(dns.RcodeRefused)), "server_lame", ResponsibleOperator, customerZone},
-		{"a server answers SERVFAIL", customerZone, edit("node2", respondWithRcode(dns.RcodeServerFailure)), "server_fails", ResponsibleOperator, customerZone},
-		{"a server is not authoritative", customerZone, edit("node2", func(_ string, m *dns.Msg) { m.Authoritative = false }), "server_lame", ResponsibleOperator, customerZone},
-		{"no server has the zone", customerZone, change("send.customer.test. 300 IN SOA", "other.test. 300 IN SOA", "node1", "node2"), "server_lame", ResponsibleOperator, customerZone},
-		{"a node has an older serial", customerZone, change("p-dns.test. 9 1", "p-dns.test. 8 1", "node2"), "server_behind", ResponsibleOperator, customerZone},
-		{"a node has an older key", "2611-abc._domainkey.send.customer.test", change("_domainkey.send.customer.test. 300 IN TXT KEY", `_domainkey.send.customer.test. 300 IN TXT "v=DKIM1; p=old"`, "node2"), "answers_differ", ResponsibleOperator, customerZone},
-		{"a server has a wrong answer", customerZone, change("198.51.100.0/24", "203.0.113.0/24", "node1"), "answers_differ", ResponsibleOperator, customerZone},
-		{"TCP is blocked", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }, "node1"), "tcp_blocked", ResponsibleOperator, platform},
-		{"TCP is blocked everywhere", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }, "node1", "node2"), "tcp_blocked", ResponsibleOperator, platform},
-		{"UDP is blocked", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "udp" }, "node1"), "udp_blocked", ResponsibleOperator, platform},
-		{"IPv6 is unresponsive", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }, "node1", "node2"), "ipv6_dead", ResponsibleOperator, platform},
-		{"IPv4 is unresponsive", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is4() }, "node1"), "server_silent", ResponsibleOperator, platform},
-		{"a server is down", platform, drops(dropAll, "node2"), "server_silent", ResponsibleOperator, platform},
-		{"all servers are down", platform, drops(dropAll, "node1", "node2"), "server_silent", ResponsibleOperator, platform},
-		{"the customer's DNS provider is down", customerZone, drops(dropAll, "host1", "host2"), "server_silent", ResponsibleOperator, "customer.test"},
-		{"a server drops EDNS queries", platform, drops(func(proto string, _ netip.Addr, q *dns.Msg) bool { return proto == "udp" && q.IsEdns0() != nil }, "node2"), "edns_dropped", ResponsibleOperator, platform},
+		{"stale glue", platform, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleZoneOwner, platform},
+		{"stale glue affects a customer zone", customerZone, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleZoneOwner, platform},
+		{"the registry has no glue", platform, change("ns1.p-dns.test. 300 IN A", "x.p-dns.test. 300 IN A", "registry"), "glue_missing", ResponsibleZoneOwner, platform},
+		{"a server does not have the zone", platform, change("p-dns.test. 300 IN SOA", "other.test. 300 IN SOA", "node2"), "server_lame", ResponsibleServerOperator, platform},
+		{"a server answers REFUSED", customerZone, edit("node2", respondWithRcode(dns.RcodeRefused)), "server_lame", ResponsibleServerOperator, customerZone},
+		{"a server answers SERVFAIL", customerZone, edit("node2", respondWithRcode(dns.RcodeServerFailure)), "server_fails", ResponsibleServerOperator, customerZone},
+		{"a server is not authoritative", customerZone, edit("node2", func(_ string, m *dns.Msg) { m.Authoritative = false }), "server_lame", ResponsibleServerOperator, customerZone},
+		{"no server has the zone", customerZone, change("send.customer.test. 300 IN SOA", "other.test. 300 IN SOA", "node1", "node2"), "server_lame", ResponsibleServerOperator, customerZone},
+		{"a node has an older serial", customerZone, change("p-dns.test. 9 1", "p-dns.test. 8 1", "node2"), "server_behind", ResponsibleServerOperator, customerZone},
+		{"a node has an older key", "2611-abc._domainkey.send.customer.test", change("_domainkey.send.customer.test. 300 IN TXT KEY", `_domainkey.send.customer.test. 300 IN TXT "v=DKIM1; p=old"`, "node2"), "answers_differ", ResponsibleServerOperator, customerZone},
+		{"a server has a wrong answer", customerZone, change("198.51.100.0/24", "203.0.113.0/24", "node1"), "answers_differ", ResponsibleServerOperator, customerZone},
+		{"TCP is blocked", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }, "node1"), "tcp_blocked", ResponsibleServerOperator, platform},
+		{"TCP is blocked everywhere", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }, "node1", "node2"), "tcp_blocked", ResponsibleServerOperator, platform},
+		{"UDP is blocked", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "udp" }, "node1"), "udp_blocked", ResponsibleServerOperator, platform},
+		{"IPv6 is unresponsive", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }, "node1", "node2"), "ipv6_dead", ResponsibleServerOperator, platform},
+		{"IPv4 is unresponsive", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is4() }, "node1"), "server_silent", ResponsibleServerOperator, platform},
+		{"a server is down", platform, drops(dropAll, "node2"), "server_silent", ResponsibleServerOperator, platform},
+		{"all servers are down", platform, drops(dropAll, "node1", "node2"), "server_silent", ResponsibleServerOperator, platform},
+		{"the customer's DNS provider is down", customerZone, drops(dropAll, "host1", "host2"), "server_silent", ResponsibleServerOperator, "customer.test"},
+		{"a server drops EDNS queries", platform, drops(func(proto string, _ netip.Addr, q *dns.Msg) bool { return proto == "udp" && q.IsEdns0() != nil }, "node2"), "edns_dropped", ResponsibleServerOperator, platform},
 		{"responses are truncated and TCP is blocked", platform, func(_ *testing.T, w *fakeInternet) {
-			w.servers["node2"].drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }
-			w.servers["node2"].edit = func(_ string, m *dns.Msg) { m.Answer, m.Truncated = nil, true }
-		}, "truncated_without_tcp", ResponsibleOperator, platform},
-		{"a server is slow", platform, func(_ *testing.T, w *fakeInternet) { w.servers["node2"].delay = 1500 * time.Millisecond }, "server_slow", ResponsibleOperator, platform},
-		{"a name server does not exist", customerZone, change("send.customer.test. 300 IN NS ID.ns2.", "send.customer.test. 300 IN NS IDx.ns2.", "host1", "host2"), "nameserver_missing", ResponsibleOwner, customerZone},
-		{"no name server exists", customerZone, change("send.customer.test. 300 IN NS ID.", "send.customer.test. 300 IN NS IDx.", "host1", "host2"), "nameserver_missing", ResponsibleOwner, customerZone},
+			w.servers["node2"].shouldDropQuery = func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }
+			w.servers["node2"].editResponse = func(_ string, m *dns.Msg) { m.Answer, m.Truncated = nil, true }
+		}, "truncated_without_tcp", ResponsibleServerOperator, platform},
+		{"a server is slow", platform, func(_ *testing.T, w *fakeInternet) { w.servers["node2"].delay = 1500 * time.Millisecond }, "server_slow", ResponsibleServerOperator, platform},
+		{"a name server does not exist", customerZone, change("send.customer.test. 300 IN NS ID.ns2.", "send.customer.test. 300 IN NS IDx.ns2.", "host1", "host2"), "nameserver_missing", ResponsibleZoneOwner, customerZone},
+		{"no name server exists", customerZone, change("send.customer.test. 300 IN NS ID.", "send.customer.test. 300 IN NS IDx.", "host1", "host2"), "nameserver_missing", ResponsibleZoneOwner, customerZone},
 		{"a name server has no address", customerZone, func(t *testing.T, w *fakeInternet) {
 			w.replaceRecords(t, "ID.ns2.p-dns.test. 300 IN AAAA", "ID.ns2.p-dns.test. 300 IN HINFO x", "node1", "node2")
 			w.replaceRecords(t, "ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN TXT x", "node1", "node2")
-		}, "nameserver_without_address", ResponsibleOperator, platform},
+		}, "nameserver_without_address", ResponsibleServerOperator, platform},
 		{"a name server is an alias", customerZone, func(t *testing.T, w *fakeInternet) {
 			w.replaceRecords(t, "ID.ns2.p-dns.test. 300 IN AAAA", "x.p-dns.test. 300 IN AAAA", "node1", "node2")
 			w.replaceRecords(t, "ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN CNAME ns2.p-dns.test.", "node1", "node2")
-		}, "nameserver_alias", ResponsibleOperator, platform},
-		{"a name server has a private address", customerZone, change("ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN A 10.0.0.1", "node1", "node2"), "nameserver_private", ResponsibleOperator, customerZone},
-		{"a stale DS record", platform, change("p-dns.test. 300 IN NS ns1", ds+"p-dns.test. 300 IN NS ns1", "registry"), "ds_stale", ResponsibleOwner, platform},
-		{"nothing is delegated", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host1", "host2"), "not_delegated", ResponsibleOwner, customerZone},
-		{"unregistered domain", "none.test", change("", "", "root"), "not_delegated", ResponsibleOwner, "none.test"},
-		{"nonexistent top-level domain", "customer.tset", change("", "", "root"), "not_delegated", ResponsibleOwner, "customer.tset"},
-		{"one parent server lacks the delegation", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host2"), "delegation_partly", ResponsibleOperator, "customer.test"},
-		{"a parent server is lame", customerZone, edit("host2", respondWithRcode(dns.RcodeRefused)), "parent_server", ResponsibleOperator, "customer.test"},
-		{"a parent server is down", customerZone, drops(dropAll, "host2"), "parent_server", ResponsibleOperator, "customer.test"},
+		}, "nameserver_alias", ResponsibleServerOperator, platform},
+		{"a name server has a private address", customerZone, change("ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN A 10.0.0.1", "node1", "node2"), "nameserver_private", ResponsibleServerOperator, customerZone},
+		{"a stale DS record", platform, change("p-dns.test. 300 IN NS ns1", ds+"p-dns.test. 300 IN NS ns1", "registry"), "ds_stale", ResponsibleZoneOwner, platform},
+		{"nothing is delegated", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host1", "host2"), "not_delegated", ResponsibleZoneOwner, customerZone},
+		{"unregistered domain", "none.test", change("", "", "root"), "not_delegated", ResponsibleZoneOwner, "none.test"},
+		{"nonexistent top-level domain", "customer.tset", change("", "", "root"), "not_delegated", ResponsibleZoneOwner, "customer.tset"},
+		{"one parent server lacks the delegation", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host2"), "delegation_partly", ResponsibleServerOperator, "customer.test"},
+		{"a parent server is lame", customerZone, edit("host2", respondWithRcode(dns.RcodeRefused)), "parent_server", ResponsibleServerOperator, "customer.test"},
+		{"a parent server is down", customerZone, drops(dropAll, "host2"), "parent_server", ResponsibleServerOperator, "customer.test"},
 		{"cyclic delegations", customerZone, func(t *testing.T, w *fakeInternet) {
 			w.replaceRecords(t, "p-dns.test. 300 IN NS ns1.p-dns.test.\np-dns.test. 300 IN NS ns2.p-dns.test.", "p-dns.test. 300 IN NS ns.send.customer.test.", "registry")
-		}, "delegation_loop", ResponsibleOwner, customerZone},
-		{"dangling alias", "mail1._domainkey.customer.test", change("CNAME k1.ID", "CNAME k9.ID", "host1", "host2"), "alias_nowhere", ResponsibleOwner, "mail1._domainkey.customer.test"},
-		{"alias loop", "mail1._domainkey.customer.test", change("k1.ID.dkim.p-dns.test. 300 IN TXT KEY", "k1.ID.dkim.p-dns.test. 300 IN CNAME mail1._domainkey.customer.test.", "node1", "node2"), "alias_endless", ResponsibleOwner, "mail1._domainkey.customer.test"},
-		{"no SPF record", customerZone, change("v=spf1", "spf1", "node1", "node2"), "spf_missing", ResponsibleOperator, customerZone},
-		{"no MX record", customerZone, change("send.customer.test. 300 IN MX 10", "x.send.customer.test. 300 IN MX 10", "node1", "node2"), "mx_missing", ResponsibleOperator, customerZone},
-		{"no DKIM key", customerZone, change("._domainkey.", ".", "node1", "node2"), "key_missing", ResponsibleOperator, customerZone},
-		{"unknown selector", "2612-abc._domainkey.send.customer.test", change("", "", "root"), "key_missing", ResponsibleOperator, customerZone},
-		{"unknown selector in CNAME mode", "mail9._domainkey.customer.test", change("", "", "root"), "key_missing", ResponsibleOwner, "mail9._domainkey.customer.test"},
-		{"a revoked key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=", "p=", "node1", "node2"), "key_revoked", ResponsibleOperator, customerZone},
-		{"truncated key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQ", "p=", "node1", "node2"), "key_damaged", ResponsibleOwner, "2611-abc._domainkey.send.customer.test"},
+		}, "delegation_loop", ResponsibleZoneOwner, customerZone},
+		{"dangling alias", "mail1._domainkey.customer.test", change("CNAME k1.ID", "CNAME k9.ID", "host1", "host2"), "alias_nowhere", ResponsibleZoneOwner, "mail1._domainkey.customer.test"},
+		{"alias loop", "mail1._domainkey.customer.test", change("k1.ID.dkim.p-dns.test. 300 IN TXT KEY", "k1.ID.dkim.p-dns.test. 300 IN CNAME mail1._domainkey.customer.test.", "node1", "node2"), "alias_endless", ResponsibleZoneOwner, "mail1._domainkey.customer.test"},
+		{"no SPF record", customerZone, change("v=spf1", "spf1", "node1", "node2"), "spf_missing", ResponsibleServerOperator, customerZone},
+		{"no MX record", customerZone, change("send.customer.test. 300 IN MX 10", "x.send.customer.test. 300 IN MX 10", "node1", "node2"), "mx_missing", ResponsibleServerOperator, customerZone},
+		{"no DKIM key", customerZone, change("._domainkey.", ".", "node1", "node2"), "key_missing", ResponsibleServerOperator, customerZone},
+		{"unknown selector", "2612-abc._domainkey.send.customer.test", change("", "", "root"), "key_missing", ResponsibleServerOperator, customerZone},
+		{"unknown selector in CNAME mode", "mail9._domainkey.customer.test", change("", "", "root"), "key_missing", ResponsibleZoneOwner, "mail9._domainkey.customer.test"},
+		{"a revoked key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=", "p=", "node1", "node2"), "key_revoked", ResponsibleServerOperator, customerZone},
+		{"truncated key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQ", "p=", "node1", "node2"), "key_damaged", ResponsibleZoneOwner, "2611-abc._domainkey.send.customer.test"},
 	} {
 		t.Run(c.fault, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -158,7 +158,7 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 				c.setup(t, w)
 				start := time.Now()
 				r := w.check(t, c.target)
-				if r.Result != ResultFailed || r.Problem == nil || r.Problem.Code != c.code || r.Problem.Responsible != c.responsible || r.Problem.Zone != c.zone {
+				if r.Result != ResultFailed || r.Problem == nil || r.Problem.Code != c.code || r.Problem.Responsible != c.responsible || r.Problem.ResponsibleZone != c.zone {
 					t.Errorf("problem = %+v, want code %s, responsible %s, zone %s; full report: %+v", r.Problem, c.code, c.responsible, c.zone, r)
 				}
 				if elapsed := time.Since(start); elapsed > checkTimeout {

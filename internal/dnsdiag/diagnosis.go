@@ -8,22 +8,22 @@ import (
 
 // These are the values of [Diagnosis.Responsible].
 const (
-	ResponsibleOwner    = "owner"    // enters the zone's delegation and aliases at a registrar or DNS provider
-	ResponsibleOperator = "operator" // runs the zone's name servers
-	ResponsibleUser     = "you"      // runs the check
-	ResponsibleNone     = "nobody"
+	ResponsibleZoneOwner      = "owner"    // enters the zone's delegation and aliases at a registrar or DNS provider
+	ResponsibleServerOperator = "operator" // runs the zone's name servers
+	ResponsibleUser           = "you"      // runs the check
+	ResponsibleNone           = "nobody"
 )
 
 // A Diagnosis describes a problem, who can fix it, and how.
 type Diagnosis struct {
-	Code        string `json:"code"` // machine-readable; listed in docs/runbook.md
-	Message     string `json:"message"`
-	Responsible string `json:"who"`
-	Zone        string `json:"zone,omitempty"` // the zone whose owner or operator is responsible
-	Remedy      string `json:"do"`
-	// AffectsAll is set if the problem breaks resolution for all receivers, or for all that
-	// validate DNSSEC.
-	AffectsAll bool `json:"everybody"`
+	Code            string `json:"code"` // machine-readable; listed in docs/runbook.md
+	Message         string `json:"message"`
+	Responsible     string `json:"who"`
+	ResponsibleZone string `json:"zone,omitempty"` // the zone whose owner or operator is responsible
+	Remedy          string `json:"do"`
+	// AffectsAllReceivers is set if the problem breaks resolution for all receivers, or for all
+	// that validate DNSSEC.
+	AffectsAllReceivers bool `json:"everybody"`
 }
 
 // An impact ranks a problem by the receivers that it affects. Lower values are more severe.
@@ -39,8 +39,8 @@ const (
 // was found.
 type finding struct {
 	Diagnosis
-	impact   impact
-	numSteps int
+	impact            impact
+	numPrecedingSteps int
 }
 
 // addFinding records a problem. Among findings of equal impact, the first is reported.

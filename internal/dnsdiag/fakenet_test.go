@@ -21,8 +21,8 @@ import (
 // A fakeInternet is an in-memory DNS hierarchy: the root, the registry of "test.", a customer's DNS
 // provider and the platform's nodes. Each server has an IPv4 and an IPv6 address.
 type fakeInternet struct {
-	servers map[string]*fakeServer
-	noIPv6  bool // the querying host has no IPv6 route
+	servers         map[string]*fakeServer
+	clientLacksIPv6 bool // the querying host has no IPv6 route
 
 	// mu serializes the servers' callbacks, and guards numQueries and the servers' records during a
 	// check.
@@ -35,9 +35,9 @@ type fakeServer struct {
 	ipv4, ipv6 string // the root also answers at the real root addresses
 	records    string // one per line
 	delay      time.Duration
-	// drops selects the queries to ignore, and edit modifies a response.
-	drops func(proto string, to netip.Addr, question *dns.Msg) bool
-	edit  func(proto string, answer *dns.Msg)
+	// shouldDropQuery selects the queries to ignore, and edit modifies a response.
+	shouldDropQuery func(proto string, to netip.Addr, question *dns.Msg) bool
+	editResponse    func(proto string, answer *dns.Msg)
 	// onQuery, if not nil, may modify the server before it answers a query.
 	onQuery func(s *fakeServer)
 }
@@ -151,7 +151,7 @@ func (w *fakeInternet) replaceRecords(t *testing.T, old, replacement string, nam
 // exchange implements [dnsprobe.Config.Exchange].
 func (w *fakeInternet) exchange(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
 	const timeout = 2 * time.Second
-	if w.noIPv6 && to.Addr().Is6() {
+	if w.clientLacksIPv6 && to.Addr().Is6() {
 		return nil, syscall.ENETUNREACH
 	}
 	for _, s := range w.servers {
@@ -176,7 +176,7 @@ func (w *fakeInternet) exchange(ctx context.Context, proto string, question *dns
 func (w *fakeInternet) dropsQuery(s *fakeServer, proto string, to netip.Addr, question *dns.Msg) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return s.drops != nil && s.drops(proto, to, question)
+	return s.shouldDropQuery != nil && s.shouldDropQuery(proto, to, question)
 }
 
 // respond returns the response of s to question.
@@ -188,8 +188,8 @@ func (w *fakeInternet) respond(s *fakeServer, proto string, question *dns.Msg) *
 	}
 	m := new(dns.Msg).SetReply(question)
 	zonetest.AuthoritativeHandler(strings.Split(strings.TrimSpace(s.records), "\n")...)(m, question.Question[0], proto == "tcp")
-	if s.edit != nil {
-		s.edit(proto, m)
+	if s.editResponse != nil {
+		s.editResponse(proto, m)
 	}
 	return m
 }

@@ -28,7 +28,7 @@ func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 	var counter atomic.Int64
 	for name, change := range map[string]func(w *fakeInternet){
 		"endless aliases": func(w *fakeInternet) {
-			w.servers["host1"].edit = func(_ string, m *dns.Msg) {
+			w.servers["host1"].editResponse = func(_ string, m *dns.Msg) {
 				alias, err := dns.NewRR(fmt.Sprintf("%s 300 IN CNAME x%d.customer.test.", m.Question[0].Name, counter.Add(1)))
 				if err != nil {
 					t.Error(err)
@@ -38,10 +38,10 @@ func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 				m.Answer = []dns.RR{alias}
 				m.Ns = nil
 			}
-			w.servers["host2"].edit = w.servers["host1"].edit
+			w.servers["host2"].editResponse = w.servers["host1"].editResponse
 		},
 		"endless delegations": func(w *fakeInternet) {
-			w.servers["host1"].edit = func(_ string, m *dns.Msg) {
+			w.servers["host1"].editResponse = func(_ string, m *dns.Msg) {
 				m.Authoritative = false
 				m.Rcode = 0
 				m.Answer = nil
@@ -54,7 +54,7 @@ func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 					m.Ns = append(m.Ns, rr)
 				}
 			}
-			w.servers["host2"].edit = w.servers["host1"].edit
+			w.servers["host2"].editResponse = w.servers["host1"].editResponse
 		},
 		"a hundred unresponsive name servers": func(w *fakeInternet) {
 			records := ns("send.customer.test.", 100, func(i int) string { return fmt.Sprintf("ns%d.customer.test.", i+10) })

@@ -14,14 +14,14 @@ import (
 // A zoneChecker holds the state for checking one zone.
 type zoneChecker struct {
 	*checker
-	apex         zone.Name
-	unresponsive bool // none of its servers answered
-	parent       zone.Name
-	delegatedNS  []zone.Name // the NS records in the parent zone
-	serverNames  []zone.Name // delegatedNS, or the zone's own NS records if the parent's servers host it
-	glue         []zone.Glue
-	serverAddrs  []serverAddr
-	health       []dnsprobe.ServerHealth
+	apex             zone.Name
+	noServerAnswered bool // none of its servers answered
+	parent           zone.Name
+	delegatedNS      []zone.Name // the NS records in the parent zone
+	serverNames      []zone.Name // delegatedNS, or the zone's own NS records if the parent's servers host it
+	glue             []zone.Glue
+	serverAddrs      []serverAddr
+	serverHealth     []dnsprobe.ServerHealth
 }
 
 // A serverAddr is one address of a name server.
@@ -69,12 +69,12 @@ func (z *zoneChecker) checkDelegation(ctx context.Context) {
 		}
 	}
 	if len(undelegated) > 0 && len(undelegated) < answered {
-		z.addFinding(impactSomeReceivers, "delegation_partly", ResponsibleOperator, z.parent, "Bring this server up to date. A new delegation may need some minutes.",
+		z.addFinding(impactSomeReceivers, "delegation_partly", ResponsibleServerOperator, z.parent, "Bring this server up to date. A new delegation may need some minutes.",
 			"The name server %s of %s does not delegate %s, and the others do.", formatServer(undelegated[0].Name, undelegated[0].Address), z.parent.Host(), z.apex.Host())
 	}
 	if signed {
 		if matches, err := z.prober.DSMatchesDNSKEY(ctx, z.apex); err == nil && !matches {
-			z.addFinding(impactAllReceivers, "ds_stale", ResponsibleOwner, z.apex, "Remove the DS record, or replace it if the zone is signed. Zones on authd are not.",
+			z.addFinding(impactAllReceivers, "ds_stale", ResponsibleZoneOwner, z.apex, "Remove the DS record, or replace it if the zone is signed. Zones on authd are not.",
 				"The zone %s has a DS record for %s that fits none of its keys, so receivers that check DNSSEC refuse all answers.", z.parent.Host(), z.apex.Host())
 		}
 	}
@@ -85,12 +85,12 @@ func (z *zoneChecker) checkDelegation(ctx context.Context) {
 	z.serverNames = z.serverNames[:min(len(z.serverNames), maxServers)]
 	z.checkServerNames(ctx)
 	if len(z.delegatedNS) > 0 && len(z.findings) == before {
-		z.addStep(z.apex, "%s delegates %s to %s.", zoneTitle(z.parent), z.apex.Host(), formatNames(z.delegatedNS))
+		z.addSuccessfulStep(z.apex, "%s delegates %s to %s.", capitalizedZoneLabel(z.parent), z.apex.Host(), formatNames(z.delegatedNS))
 	}
 }
 
-// zoneTitle names a zone for use at the start of a sentence.
-func zoneTitle(n zone.Name) string {
+// capitalizedZoneLabel names a zone for use at the start of a sentence.
+func capitalizedZoneLabel(n zone.Name) string {
 	if n == zone.Root {
 		return "The root zone"
 	}
@@ -116,10 +116,10 @@ func formatServer(name zone.Name, addr netip.Addr) string {
 // server of a top-level domain is ignored, because it may be unreachable only from this host.
 func (z *zoneChecker) checkParentServer(h dnsprobe.ServerHealth) {
 	if unexpected := unexpectedResponse(h); unexpected != "" {
-		z.addFinding(impactSomeReceivers, "parent_server", ResponsibleOperator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
+		z.addFinding(impactSomeReceivers, "parent_server", ResponsibleServerOperator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
 			"The name server %s is listed for %s, the zone above %s, and does not have it (%s).", formatServer(h.Server, h.Address), z.parent.Host(), z.apex.Host(), unexpected)
 	} else if z.isUnresponsive(h) && z.parent.NumLabels() > 1 {
-		z.addFinding(impactSomeReceivers, "parent_server", ResponsibleOperator, z.parent, "Start this server, or take it out of the NS records of "+z.parent.Host()+".",
+		z.addFinding(impactSomeReceivers, "parent_server", ResponsibleServerOperator, z.parent, "Start this server, or take it out of the NS records of "+z.parent.Host()+".",
 			"The name server %s is listed for %s, the zone above %s, and does not answer.", formatServer(h.Server, h.Address), z.parent.Host(), z.apex.Host())
 	}
 }
@@ -138,7 +138,7 @@ func (z *zoneChecker) queryChildNS(ctx context.Context, servers []zone.ParentSer
 // their names.
 func (z *zoneChecker) checkServerNames(ctx context.Context) {
 	found := dnsprobe.ParallelMap(z.serverNames, func(n zone.Name) dnsprobe.HostInfo {
-		if z.unresponsive && n.In(z.apex) && len(z.glueOf(n)) > 0 { // only the unresponsive servers know these addresses
+		if z.noServerAnswered && n.In(z.apex) && len(z.glueOf(n)) > 0 { // only the unresponsive servers know these addresses
 			return dnsprobe.HostInfo{Name: n, Location: dnsprobe.Location{Zone: z.apex, Failure: "the zone does not answer"}}
 		}
 		return z.prober.LookupHost(ctx, n)
@@ -182,27 +182,27 @@ func (z *zoneChecker) checkServerName(h dnsprobe.HostInfo, glue []netip.Addr, le
 	stale := slices.IndexFunc(glue, func(a netip.Addr) bool { return z.isStaleGlue(glue, h, a) })
 	switch {
 	case len(z.delegatedNS) > 0 && h.Name.In(z.apex) && len(glue) == 0:
-		z.addFinding(level, "glue_missing", ResponsibleOwner, z.apex, "Add the addresses of "+name+" there (glue).",
+		z.addFinding(level, "glue_missing", ResponsibleZoneOwner, z.apex, "Add the addresses of "+name+" there (glue).",
 			"The zone %s lists the name server %s without an address, and nobody can find one, because the name lies in %s itself.", z.parent.Host(), name, apex)
 	case h.CyclicDependency:
-		z.addFinding(level, "delegation_loop", ResponsibleOwner, z.apex, "List at least one name server whose name lies in another zone, or in "+apex+" with its addresses.",
+		z.addFinding(level, "delegation_loop", ResponsibleZoneOwner, z.apex, "List at least one name server whose name lies in another zone, or in "+apex+" with its addresses.",
 			"Nobody can find the name server %s of %s, because the delegations on the way to it depend on each other.", name, apex)
 	case h.Failure != "" && len(glue) == 0:
-		z.addFinding(level, "nameserver_unfound", ResponsibleOperator, h.Zone, "Fix the name servers of "+h.Zone.Host()+".",
+		z.addFinding(level, "nameserver_unfound", ResponsibleServerOperator, h.Zone, "Fix the name servers of "+h.Zone.Host()+".",
 			"Nobody finds the address of %s, a name server of %s, because the zone %s does not answer.", name, apex, h.Zone.Host())
-	case h.Alias != "":
-		z.addFinding(level, "nameserver_alias", ResponsibleOperator, h.Zone, "Replace the CNAME record of "+name+" by A and AAAA records.",
+	case h.CNAMETarget != "":
+		z.addFinding(level, "nameserver_alias", ResponsibleServerOperator, h.Zone, "Replace the CNAME record of "+name+" by A and AAAA records.",
 			"The name server %s of %s is an alias (CNAME), and many resolvers do not follow it (RFC 2181 section 10.3).", name, apex)
 	case h.NXDomain:
-		z.addFinding(level, "nameserver_missing", ResponsibleOwner, z.apex, removeRemedy, "The name server %s of %s does not exist.", name, apex)
+		z.addFinding(level, "nameserver_missing", ResponsibleZoneOwner, z.apex, removeRemedy, "The name server %s of %s does not exist.", name, apex)
 	case h.Failure == "" && len(h.Addresses) == 0:
-		z.addFinding(level, "nameserver_without_address", ResponsibleOperator, h.Zone, "Add an A or AAAA record for "+name+".", "The name server %s of %s has no address.", name, apex)
+		z.addFinding(level, "nameserver_without_address", ResponsibleServerOperator, h.Zone, "Add an A or AAAA record for "+name+".", "The name server %s of %s has no address.", name, apex)
 	case stale >= 0:
 		ownerZone := h.Zone // the zone whose registrar holds the glue
 		if h.Name.In(z.apex) {
 			ownerZone = z.apex
 		}
-		z.addFinding(impactSomeReceivers, "glue_old", ResponsibleOwner, ownerZone, fmt.Sprintf("Change the addresses of %s there to %s.", name, formatAddrs(h.Addresses)),
+		z.addFinding(impactSomeReceivers, "glue_old", ResponsibleZoneOwner, ownerZone, fmt.Sprintf("Change the addresses of %s there to %s.", name, formatAddrs(h.Addresses)),
 			"The zone %s gives the old address %s for the name server %s of %s.", z.parent.Host(), glue[stale], name, apex)
 	}
 }

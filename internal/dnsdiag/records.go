@@ -19,14 +19,14 @@ func isDomainKeyName(n zone.Name) bool { return strings.Contains(n.String(), "."
 // A majorityAnswer is a trace together with the view that most of the zone's servers agree on.
 type majorityAnswer struct {
 	dnsprobe.Trace
-	majority dnsprobe.ServerView
-	outlier  string // a server that disagrees, as "name/address"
+	majority          dnsprobe.ServerView
+	disagreeingServer string // a server that disagrees, as "name/address"
 }
 
 // queryAllServers sends questions to all servers of their zone, without following aliases. It also
 // reports whether any servers disagree.
 func (c *checker) queryAllServers(ctx context.Context, questions []zone.Question) (all []majorityAnswer, differ bool) {
-	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{Questions: questions, OwnZones: []zone.Name{zone.Root}})
+	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{Questions: questions, UnqueriedZones: []zone.Name{zone.Root}})
 	if err != nil {
 		return nil, false // unreachable: the questions are valid
 	}
@@ -48,7 +48,7 @@ func (c *checker) queryAllServers(ctx context.Context, questions []zone.Question
 		// non-terminal _domainkey.
 		if t.Question.Type != zone.TypeA && t.Question.Name.FirstLabel() != domainKeyLabel {
 			if i := slices.IndexFunc(t.Views, func(v dnsprobe.ServerView) bool { return !v.Equivalent(a.majority) }); i >= 0 {
-				a.outlier, differ = t.Views[i].Server, true
+				a.disagreeingServer, differ = t.Views[i].Server, true
 			}
 		}
 		all = append(all, a)
@@ -98,9 +98,9 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 		return "", false
 	}
 	for _, a := range all {
-		if a.outlier != "" {
-			server, address, _ := strings.Cut(a.outlier, "/")
-			c.addFinding(impactSomeReceivers, "answers_differ", ResponsibleOperator, loc.Zone, "Find out why this server has other data. If it is a node of authd: authd status",
+		if a.disagreeingServer != "" {
+			server, address, _ := strings.Cut(a.disagreeingServer, "/")
+			c.addFinding(impactSomeReceivers, "answers_differ", ResponsibleServerOperator, loc.Zone, "Find out why this server has other data. If it is a node of authd: authd status",
 				"The name server %s (%s) of %s answers something else for the %s records of %s than most others.",
 				strings.TrimSuffix(server, "."), address, loc.Zone.Host(), a.Question.Type, a.Question.Name.Host())
 			break
@@ -108,7 +108,7 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 	}
 	txt := all[0].majority
 	if len(txt.Aliases) > 0 {
-		c.addStep(loc.Zone, "%s is an alias (CNAME) of %s.", name.Host(), txt.Aliases[0].Host())
+		c.addSuccessfulStep(loc.Zone, "%s is an alias (CNAME) of %s.", name.Host(), txt.Aliases[0].Host())
 		return txt.Aliases[0], true
 	}
 	hasKeys := len(all) > 3 && all[3].majority.Outcome != dnsprobe.OutcomeNXDomain // names exist below _domainkey
@@ -118,7 +118,7 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 		c.checkDKIMKey(loc, chain, txt)
 	case txt.Outcome == dnsprobe.OutcomeNXDomain, name != loc.Zone && isEmpty:
 		c.reportMissingName(loc, chain)
-	case name == loc.Zone && c.zones[loc.Zone]:
+	case name == loc.Zone && c.checkedZones[loc.Zone]:
 		c.checkMailRecords(name, all)
 	case hasKeys:
 		c.notes = append(c.notes, "DKIM keys were not checked. The DKIM-Signature header of a message names its key: authd check --outside SELECTOR._domainkey."+name.Host())
@@ -132,14 +132,14 @@ func (c *checker) reportMissingName(loc dnsprobe.Location, chain []zone.Name) {
 	switch {
 	case len(chain) > 1:
 		from := chain[len(chain)-2]
-		c.addFinding(impactAllReceivers, "alias_nowhere", ResponsibleOwner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
+		c.addFinding(impactAllReceivers, "alias_nowhere", ResponsibleZoneOwner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
 			"%s is an alias of %s, which does not exist.", from.Host(), name.Host())
 	case loc.Zone == zone.Root:
-		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleOwner, name, "Correct the name.", "There is no top-level domain for %s.", name.Host())
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Correct the name.", "There is no top-level domain for %s.", name.Host())
 	case loc.Zone.NumLabels() == 1:
-		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleOwner, name, "Correct the name, or register the domain.", "Nobody has registered %s.", name.Host())
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Correct the name, or register the domain.", "Nobody has registered %s.", name.Host())
 	default:
-		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleOwner, name, "Add the NS records that the platform gave to the zone "+loc.Zone.Host()+".",
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Add the NS records that the platform gave to the zone "+loc.Zone.Host()+".",
 			"The zone %s has nothing at %s, so nobody finds it.", loc.Zone.Host(), name.Host())
 	}
 }
@@ -153,33 +153,33 @@ func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dns
 	switch {
 	case txt.Outcome == dnsprobe.OutcomeNXDomain && len(chain) > 1:
 		c.reportMissingName(loc, chain)
-	case txt.Outcome != dnsprobe.OutcomeRecords && c.zones[loc.Zone]:
-		c.addFinding(impactAllReceivers, "key_missing", ResponsibleOperator, loc.Zone, switchKeyRemedy+domain, "There is no DKIM key at %s.", name)
+	case txt.Outcome != dnsprobe.OutcomeRecords && c.checkedZones[loc.Zone]:
+		c.addFinding(impactAllReceivers, "key_missing", ResponsibleServerOperator, loc.Zone, switchKeyRemedy+domain, "There is no DKIM key at %s.", name)
 	case txt.Outcome != dnsprobe.OutcomeRecords:
-		c.addFinding(impactAllReceivers, "key_missing", ResponsibleOwner, chain[0], askPlatformRemedy+domain, "There is no DKIM key at %s.", name)
+		c.addFinding(impactAllReceivers, "key_missing", ResponsibleZoneOwner, chain[0], askPlatformRemedy+domain, "There is no DKIM key at %s.", name)
 	case len(txt.Records) > 1:
-		c.addFinding(impactAllReceivers, "key_doubled", ResponsibleOwner, chain[len(chain)-1], "Remove all but one of them.",
+		c.addFinding(impactAllReceivers, "key_doubled", ResponsibleZoneOwner, chain[len(chain)-1], "Remove all but one of them.",
 			"There are %d TXT records at %s, and receivers take none of several (RFC 6376 section 3.6.2.2).", len(txt.Records), name)
 	default:
 		var data []byte
-		for _, s := range txt.Records[0].Strings {
+		for _, s := range txt.Records[0].TXTStrings {
 			data = append(append(data, byte(len(s))), s...)
 		}
-		public, ok := publicKey(strings.Join(txt.Records[0].Strings, ""))
+		public, ok := publicKeyTag(strings.Join(txt.Records[0].TXTStrings, ""))
 		switch {
 		case !ok || zone.CheckRecord(chain[0], zone.TypeTXT, data) != nil:
-			c.addFinding(impactAllReceivers, "key_damaged", ResponsibleOwner, chain[len(chain)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
+			c.addFinding(impactAllReceivers, "key_damaged", ResponsibleZoneOwner, chain[len(chain)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
 		case public == "":
-			c.addFinding(impactAllReceivers, "key_revoked", ResponsibleOperator, loc.Zone, switchKeyRemedy+domain, "The DKIM key at %s was revoked.", name)
+			c.addFinding(impactAllReceivers, "key_revoked", ResponsibleServerOperator, loc.Zone, switchKeyRemedy+domain, "The DKIM key at %s was revoked.", name)
 		default:
-			c.addStep(loc.Zone, "There is a DKIM key at %s.", name)
+			c.addSuccessfulStep(loc.Zone, "There is a DKIM key at %s.", name)
 		}
 	}
 }
 
-// publicKey returns the p= tag of a DKIM key record (RFC 6376, section 3.6.1) and reports whether
-// it is present.
-func publicKey(record string) (p string, ok bool) {
+// publicKeyTag returns the p= tag of a DKIM key record (RFC 6376, section 3.6.1) and reports
+// whether it is present.
+func publicKeyTag(record string) (p string, ok bool) {
 	for tag := range strings.SplitSeq(record, ";") {
 		if name, value, ok := strings.Cut(tag, "="); ok && strings.TrimSpace(name) == "p" {
 			return strings.TrimSpace(value), true
@@ -191,18 +191,18 @@ func publicKey(record string) (p string, ok bool) {
 // checkMailRecords checks that a customer's zone on authd has DKIM, SPF and MX records. The answers
 // must be in the order of the questions in [checker.checkRecords].
 func (c *checker) checkMailRecords(name zone.Name, all []majorityAnswer) {
-	spf := slices.ContainsFunc(all[0].majority.Records, func(r dnsprobe.RR) bool { return strings.HasPrefix(strings.Join(r.Strings, ""), "v=spf1") })
+	spf := slices.ContainsFunc(all[0].majority.Records, func(r dnsprobe.RR) bool { return strings.HasPrefix(strings.Join(r.TXTStrings, ""), "v=spf1") })
 	before := len(c.findings)
 	if len(all) > 3 && all[3].majority.Outcome == dnsprobe.OutcomeNXDomain {
-		c.addFinding(impactAllReceivers, "key_missing", ResponsibleOperator, name, "Find out what the first key waits for: authd check "+name.Host(), "%s has no DKIM key, so no mail from it can be verified.", name.Host())
+		c.addFinding(impactAllReceivers, "key_missing", ResponsibleServerOperator, name, "Find out what the first key waits for: authd check "+name.Host(), "%s has no DKIM key, so no mail from it can be verified.", name.Host())
 	}
 	if !spf {
-		c.addFinding(impactAllReceivers, "spf_missing", ResponsibleOperator, name, "Set the addresses of the domain's pool: authd pool set", "%s has no SPF record, so receivers do not know its mail servers.", name.Host())
+		c.addFinding(impactAllReceivers, "spf_missing", ResponsibleServerOperator, name, "Set the addresses of the domain's pool: authd pool set", "%s has no SPF record, so receivers do not know its mail servers.", name.Host())
 	}
 	if all[1].majority.Outcome != dnsprobe.OutcomeRecords && all[2].majority.Outcome != dnsprobe.OutcomeRecords {
-		c.addFinding(impactSomeReceivers, "mx_missing", ResponsibleOperator, name, "Set the mail hosts of the domain's pool: authd pool set", "%s has no MX record, so bounces get lost, and some receivers refuse its mail.", name.Host())
+		c.addFinding(impactSomeReceivers, "mx_missing", ResponsibleServerOperator, name, "Set the mail hosts of the domain's pool: authd pool set", "%s has no MX record, so bounces get lost, and some receivers refuse its mail.", name.Host())
 	}
 	if len(c.findings) == before {
-		c.addStep(name, "%s has DKIM keys, an SPF record and an MX record.", name.Host())
+		c.addSuccessfulStep(name, "%s has DKIM keys, an SPF record and an MX record.", name.Host())
 	}
 }

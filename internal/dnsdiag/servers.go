@@ -20,33 +20,33 @@ func servesZone(h dnsprobe.ServerHealth) bool { return h.UDP.OK() || h.TCP.OK() 
 // isUnresponsive reports whether a public server answered over neither protocol, although UDP works
 // from this host.
 func (z *zoneChecker) isUnresponsive(h dnsprobe.ServerHealth) bool {
-	return z.isBlocked(h, false) && (z.isBlocked(h, true) || h.TCP.Failure != "") && !h.Private
+	return z.isTransportBlocked(h, false) && (z.isTransportBlocked(h, true) || h.TCP.Failure != "") && !h.AddressIsPrivate
 }
 
-// isBlocked reports whether a server did not answer over TCP (or UDP, if tcp is false), although
-// that transport works from this host.
-func (z *zoneChecker) isBlocked(h dnsprobe.ServerHealth, tcp bool) bool {
+// isTransportBlocked reports whether a server did not answer over TCP (or UDP, if tcp is false),
+// although that transport works from this host.
+func (z *zoneChecker) isTransportBlocked(h dnsprobe.ServerHealth, tcp bool) bool {
 	reply := h.UDP
 	if tcp {
 		reply = h.TCP
 	}
-	return reply.Failure != "" && !reply.NotSent && z.transports[dnsprobe.Transport{IPv6: h.Address.Is6(), TCP: tcp}]
+	return reply.Failure != "" && !reply.NotSent && z.workingTransports[dnsprobe.Transport{IPv6: h.Address.Is6(), TCP: tcp}]
 }
 
 // A serverFault is a kind of problem that a name server can have, with the test that detects it.
 type serverFault struct {
 	code, text, remedy string
-	matches            func(h dnsprobe.ServerHealth) bool
+	affectsServer      func(h dnsprobe.ServerHealth) bool
 }
 
 // checkServers queries each address of each name server and reports any faults.
 func (z *zoneChecker) checkServers(ctx context.Context) {
-	z.health = dnsprobe.ParallelMap(z.serverAddrs, func(h serverAddr) dnsprobe.ServerHealth { return z.prober.CheckServer(ctx, h.name, h.address, z.apex) })
+	z.serverHealth = dnsprobe.ParallelMap(z.serverAddrs, func(h serverAddr) dnsprobe.ServerHealth { return z.prober.CheckServer(ctx, h.name, h.address, z.apex) })
 	answering := 0
-	for _, h := range z.health { // any response proves that its transport works
+	for _, h := range z.serverHealth { // any response proves that its transport works
 		for tcp, r := range map[bool]dnsprobe.SOAReply{false: h.UDP, true: h.TCP} {
-			if r.Failure == "" && !h.Private {
-				z.transports[dnsprobe.Transport{IPv6: h.Address.Is6(), TCP: tcp}] = true
+			if r.Failure == "" && !h.AddressIsPrivate {
+				z.workingTransports[dnsprobe.Transport{IPv6: h.Address.Is6(), TCP: tcp}] = true
 			}
 		}
 		if servesZone(h) {
@@ -60,7 +60,7 @@ func (z *zoneChecker) checkServers(ctx context.Context) {
 	z.checkSerials(ctx)
 	z.compareNSRecords()
 	if len(z.findings) == before {
-		z.addStep(z.apex, "The name servers of %s answer, at %d addresses.", z.apex.Host(), answering)
+		z.addSuccessfulStep(z.apex, "The name servers of %s answer, at %d addresses.", z.apex.Host(), answering)
 	}
 }
 
@@ -68,7 +68,7 @@ func (z *zoneChecker) checkServers(ctx context.Context) {
 func (z *zoneChecker) serverFaults() []serverFault {
 	const startRemedy = "Start it, or let queries to port 53 through, over UDP and TCP."
 	return []serverFault{
-		{"nameserver_private", "has an address that the Internet does not reach", "Give it a public address.", func(h dnsprobe.ServerHealth) bool { return h.Private }},
+		{"nameserver_private", "has an address that the Internet does not reach", "Give it a public address.", func(h dnsprobe.ServerHealth) bool { return h.AddressIsPrivate }},
 		{"server_lame", "is not responsible for the zone (%s)", "Let this server answer for the zone, or take it out of the NS records.",
 			func(h dnsprobe.ServerHealth) bool {
 				return unexpectedResponse(h) != "" && unexpectedResponse(h) != "SERVFAIL"
@@ -77,16 +77,16 @@ func (z *zoneChecker) serverFaults() []serverFault {
 			func(h dnsprobe.ServerHealth) bool { return unexpectedResponse(h) == "SERVFAIL" }},
 		{"ipv6_dead", "does not answer over IPv6, and answers over IPv4", "Let it answer over IPv6, or remove its AAAA record, also from the glue.",
 			func(h dnsprobe.ServerHealth) bool {
-				return h.Address.Is6() && z.isUnresponsive(h) && slices.ContainsFunc(z.health, func(o dnsprobe.ServerHealth) bool { return o.Server == h.Server && o.Address.Is4() && servesZone(o) })
+				return h.Address.Is6() && z.isUnresponsive(h) && slices.ContainsFunc(z.serverHealth, func(o dnsprobe.ServerHealth) bool { return o.Server == h.Server && o.Address.Is4() && servesZone(o) })
 			}},
 		{"server_silent", "does not answer", startRemedy, z.isUnresponsive},
 		{"truncated_without_tcp", "cuts its answers off over UDP, and does not answer over TCP", "Let TCP queries to port 53 through.",
-			func(h dnsprobe.ServerHealth) bool { return h.UDP.Truncated && z.isBlocked(h, true) }},
+			func(h dnsprobe.ServerHealth) bool { return h.UDP.Truncated && z.isTransportBlocked(h, true) }},
 		{"edns_dropped", "does not answer questions with EDNS, which all resolvers ask", "Let the firewall pass queries with EDNS (RFC 6891), or update the name server.",
 			func(h dnsprobe.ServerHealth) bool { return h.DropsEDNS }},
-		{"udp_blocked", "answers over TCP, and not over UDP", "Let UDP queries to port 53 through.", func(h dnsprobe.ServerHealth) bool { return z.isBlocked(h, false) && h.TCP.Failure == "" }},
+		{"udp_blocked", "answers over TCP, and not over UDP", "Let UDP queries to port 53 through.", func(h dnsprobe.ServerHealth) bool { return z.isTransportBlocked(h, false) && h.TCP.Failure == "" }},
 		{"tcp_blocked", "answers over UDP, and not over TCP", "Let TCP queries to port 53 through. Receivers need it for long answers.",
-			func(h dnsprobe.ServerHealth) bool { return h.UDP.Failure == "" && z.isBlocked(h, true) }},
+			func(h dnsprobe.ServerHealth) bool { return h.UDP.Failure == "" && z.isTransportBlocked(h, true) }},
 		{"server_slow", "takes more than a second to answer", "Find out why this server is slow. Receivers may give up before it answers.",
 			func(h dnsprobe.ServerHealth) bool { return servesZone(h) && h.UDP.RTT > maxResponseTime }},
 	}
@@ -96,16 +96,16 @@ func (z *zoneChecker) serverFaults() []serverFault {
 // "" if it returned the record or nothing.
 func unexpectedResponse(h dnsprobe.ServerHealth) string {
 	if h.UDP.Failure == "" && !h.UDP.Truncated {
-		return h.UDP.Unexpected
+		return h.UDP.UnexpectedResponse
 	}
-	return h.TCP.Unexpected
+	return h.TCP.UnexpectedResponse
 }
 
 // reportFault adds a finding if any of the zone's servers has the fault f.
 func (z *zoneChecker) reportFault(f serverFault) {
 	var affected []dnsprobe.ServerHealth
-	for _, h := range z.health {
-		if f.matches(h) {
+	for _, h := range z.serverHealth {
+		if f.affectsServer(h) {
 			affected = append(affected, h)
 		}
 	}
@@ -114,7 +114,7 @@ func (z *zoneChecker) reportFault(f serverFault) {
 	}
 	level := impactSomeReceivers
 	switch {
-	case !slices.ContainsFunc(z.health, servesZone):
+	case !slices.ContainsFunc(z.serverHealth, servesZone):
 		level = impactAllReceivers
 	case f.code == "server_slow" || f.code == "tcp_blocked":
 		level = impactLatent
@@ -128,14 +128,14 @@ func (z *zoneChecker) reportFault(f serverFault) {
 	if f.code == "server_lame" && isAuthdServerName(affected[0].Server) {
 		remedy += " If the domain is new: authd answers for it once its records were found."
 	}
-	z.addFinding(level, f.code, ResponsibleOperator, z.apex, remedy, "The name server %s (%s) of %s %s.", affected[0].Server.Host(), addr, z.apex.Host(), text)
+	z.addFinding(level, f.code, ResponsibleServerOperator, z.apex, remedy, "The name server %s (%s) of %s %s.", affected[0].Server.Host(), addr, z.apex.Host(), text)
 }
 
-// checkSerials reports a server whose SOA serial is still older than the others' after settleDelay.
-// Serials are compared only among servers with the same primary.
+// checkSerials reports a server whose SOA serial is still older than the others' after
+// propagationGracePeriod. Serials are compared only among servers with the same primary.
 func (z *zoneChecker) checkSerials(ctx context.Context) {
 	var newest dnsprobe.ServerHealth
-	for _, h := range z.health {
+	for _, h := range z.serverHealth {
 		if h.UDP.OK() && (newest.Server == "" || h.UDP.Primary == newest.UDP.Primary && int32(h.UDP.Serial-newest.UDP.Serial) > 0) {
 			newest = h
 		}
@@ -143,10 +143,10 @@ func (z *zoneChecker) checkSerials(ctx context.Context) {
 	older := func(h dnsprobe.ServerHealth) bool {
 		return h.UDP.OK() && h.UDP.Primary == newest.UDP.Primary && int32(newest.UDP.Serial-h.UDP.Serial) > 0
 	}
-	if !slices.ContainsFunc(z.health, older) || !waitForPropagation(ctx) {
+	if !slices.ContainsFunc(z.serverHealth, older) || !waitForPropagation(ctx) {
 		return
 	}
-	for _, h := range z.health {
+	for _, h := range z.serverHealth {
 		if !older(h) {
 			continue
 		}
@@ -155,18 +155,18 @@ func (z *zoneChecker) checkSerials(ctx context.Context) {
 			if isAuthdServerName(h.Server) {
 				level = impactSomeReceivers
 			}
-			z.addFinding(level, "server_behind", ResponsibleOperator, z.apex, "Find out why this server does not get changes. If it is a node of authd: authd status",
+			z.addFinding(level, "server_behind", ResponsibleServerOperator, z.apex, "Find out why this server does not get changes. If it is a node of authd: authd status",
 				"The name server %s has old data of %s: serial %d, and others have %d.", formatServer(h.Server, h.Address), z.apex.Host(), retry.UDP.Serial, newest.UDP.Serial)
 			return
 		}
 	}
 }
 
-// waitForPropagation waits for settleDelay, so that a change can reach all servers. It returns
-// false if ctx is done first.
+// waitForPropagation waits for propagationGracePeriod, so that a change can reach all servers. It
+// returns false if ctx is done first.
 func waitForPropagation(ctx context.Context) bool {
 	select {
-	case <-time.After(settleDelay):
+	case <-time.After(propagationGracePeriod):
 		return true
 	case <-ctx.Done():
 		return false
@@ -176,11 +176,11 @@ func waitForPropagation(ctx context.Context) bool {
 // compareNSRecords compares the zone's own NS records with the parent's. A difference is common and
 // does not break resolution, so it is only a note.
 func (z *zoneChecker) compareNSRecords() {
-	i := slices.IndexFunc(z.health, func(h dnsprobe.ServerHealth) bool { return len(h.NS) > 0 })
+	i := slices.IndexFunc(z.serverHealth, func(h dnsprobe.ServerHealth) bool { return len(h.NS) > 0 })
 	if len(z.delegatedNS) == 0 || i < 0 {
 		return
 	}
-	own := z.health[i].NS
+	own := z.serverHealth[i].NS
 	difference := func(a, b []zone.Name) []zone.Name {
 		return slices.DeleteFunc(slices.Clone(a), func(n zone.Name) bool { return slices.Contains(b, n) })
 	}

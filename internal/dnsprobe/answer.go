@@ -20,23 +20,23 @@ type RR struct {
 	// Value is the RDATA in presentation format, with names in lower case, truncated to 300 bytes.
 	// It is empty for a non-public address, which must not be disclosed.
 	Value string
-	// Strings holds the character-strings of a TXT record as received, which shows where a key was
-	// split. Only the first 32 are kept; no key or policy needs more.
-	Strings []string
-	// Name is the target of an NS, CNAME or MX record.
-	Name zone.Name
+	// TXTStrings holds the character-strings of a TXT record as received, which shows where a key
+	// was split. Only the first 32 are kept; no key or policy needs more.
+	TXTStrings []string
+	// TargetName is the target of an NS, CNAME or MX record.
+	TargetName zone.Name
 	// Address is the address of an A or AAAA record, if that address is public.
 	Address netip.Addr
 }
 
 const (
 	maxRecordsPerAnswer = 16
-	maxValueSize        = 300
+	maxRDATATextLen     = 300
 	maxTXTStrings       = 32 // each has up to 255 bytes
 )
 
 func (r RR) equal(other RR) bool {
-	return r.Type == other.Type && r.Value == other.Value && r.Name == other.Name && slices.Equal(r.Strings, other.Strings)
+	return r.Type == other.Type && r.Value == other.Value && r.TargetName == other.TargetName && slices.Equal(r.TXTStrings, other.TXTStrings)
 }
 
 func (r RR) String() string {
@@ -52,9 +52,9 @@ type answer struct {
 	err           error
 	view          ServerView
 	enclosingZone zone.Name // zone that contains the query name, if the response identifies it
-	next          *nextHop  // where resolution continues, or nil if view is complete
-	// message is the full response. Only [Prober.queryAndParse] sets it.
-	message *dns.Msg
+	nextHop       *nextHop  // where resolution continues, or nil if view is complete
+	// rawResponse is the full response. Only [Prober.queryAndParse] sets it.
+	rawResponse *dns.Msg
 }
 
 func (a answer) isUsable() bool { return a.err == nil }
@@ -80,10 +80,10 @@ func (a answer) hasRecords() bool {
 // A responseParser interprets the responses to one question from the servers of the zone at apex.
 type responseParser struct {
 	zone.Question
-	apex     zone.Name
-	visited  []zone.Name // earlier names in the alias chain
-	ownZones []zone.Name
-	prober   *Prober
+	apex           zone.Name
+	visitedAliases []zone.Name // earlier names in the alias chain
+	ownZones       []zone.Name
+	prober         *Prober
 }
 
 // parse follows the alias chain in m as far as the responding server is authoritative for it.
@@ -100,7 +100,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			a.view.Outcome = OutcomeRecords
 			a.view.Records = found
 			a.setNameTTL(ttl)
-			a.view.Synthesized = a.view.Synthesized || p.Type == zone.TypeCNAME && hasCoveringDNAME(m.Answer, name)
+			a.view.FromWildcardOrDNAME = a.view.FromWildcardOrDNAME || p.Type == zone.TypeCNAME && hasCoveringDNAME(m.Answer, name)
 			return a
 		}
 		target, ttl, synthesized := aliasTarget(m.Answer, name)
@@ -108,15 +108,15 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			break
 		}
 		if len(a.view.Aliases) == 0 {
-			a.view.TTL, a.view.Synthesized = ttl, synthesized
+			a.view.TTL, a.view.FromWildcardOrDNAME = ttl, synthesized
 		}
 		if isParentSideType(p.Type) { // an alias is not a delegation, whatever its target
 			a.view.Aliases = []zone.Name{target}
 			a.view.Outcome = OutcomeNoData
 			return a
 		}
-		isLoop := target == p.Name || slices.Contains(p.visited, target) || slices.Contains(a.view.Aliases, target)
-		if isLoop || len(p.visited)+len(a.view.Aliases) == maxAliases {
+		isLoop := target == p.Name || slices.Contains(p.visitedAliases, target) || slices.Contains(a.view.Aliases, target)
+		if isLoop || len(p.visitedAliases)+len(a.view.Aliases) == maxAliases {
 			a.view.Outcome = OutcomeAliasLoop
 			return a
 		}
@@ -127,7 +127,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			return a
 		}
 		if !target.In(p.apex) { // ignore this server's data for other zones
-			a.next = &nextHop{name: target}
+			a.nextHop = &nextHop{name: target}
 			return a
 		}
 	}
@@ -167,11 +167,11 @@ func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answ
 		}
 	}
 	if name != p.Name {
-		a.next = &nextHop{name: name} // the server did not follow the alias
+		a.nextHop = &nextHop{name: name} // the server did not follow the alias
 		return a
 	}
 	if h := p.childReferral(m); h != nil {
-		a.next = h
+		a.nextHop = h
 		return a
 	}
 	a.view.Outcome = OutcomeNoData // not cached without an SOA record (RFC 2308, section 5)
@@ -184,7 +184,7 @@ func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answ
 // parseReferral interprets a response that is not authoritative for the query name.
 func (p responseParser) parseReferral(m *dns.Msg) (a answer) {
 	if h := p.childReferral(m); h != nil {
-		a.next = h
+		a.nextHop = h
 		return a
 	}
 	if isParentSideType(p.Type) && len(nsTargets(m.Ns, p.Name)) > 0 {
@@ -221,7 +221,7 @@ func (p responseParser) childReferral(m *dns.Msg) *nextHop {
 		ns := nsTargets(m.Ns, owner)
 		slices.Sort(ns)
 		ns = slices.Compact(ns)
-		return &nextHop{name: p.Name, zone: owner, ns: ns, glue: extractGlue(m.Extra, ns)}
+		return &nextHop{name: p.Name, childZone: owner, childServerNames: ns, glue: extractGlue(m.Extra, ns)}
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func (p responseParser) matchingRecords(section []dns.RR, name zone.Name) (found
 		found = append(found, p.convertRR(rr))
 	}
 	slices.SortFunc(found, func(a, b RR) int {
-		return cmp.Or(strings.Compare(a.Value, b.Value), slices.Compare(a.Strings, b.Strings))
+		return cmp.Or(strings.Compare(a.Value, b.Value), slices.Compare(a.TXTStrings, b.TXTStrings))
 	})
 	found = slices.CompactFunc(found, RR.equal)
 	return found[:min(len(found), maxRecordsPerAnswer)], ttl // sorted first, so the subset is deterministic
@@ -261,7 +261,7 @@ func (p responseParser) convertRR(rr dns.RR) RR {
 		}
 	case *dns.TXT:
 		for _, s := range rr.Txt[:min(len(rr.Txt), maxTXTStrings)] {
-			d.Strings = append(d.Strings, unescapeTXT(s))
+			d.TXTStrings = append(d.TXTStrings, unescapeTXT(s))
 		}
 	case *dns.NS:
 		target = rr.Ns
@@ -271,10 +271,10 @@ func (p responseParser) convertRR(rr dns.RR) RR {
 		target = rr.Mx
 	}
 	if target != "" {
-		d.Name, _ = zone.ParseName(target) // cannot fail: the name came from wire format
+		d.TargetName, _ = zone.ParseName(target) // cannot fail: the name came from wire format
 		d.Value = strings.ToLower(d.Value)
 	}
-	d.Value = d.Value[:min(len(d.Value), maxValueSize)]
+	d.Value = d.Value[:min(len(d.Value), maxRDATATextLen)]
 	return d
 }
 

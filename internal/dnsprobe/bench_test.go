@@ -34,7 +34,7 @@ func BenchmarkDNSCheck(b *testing.B) {
 				b.Fatal(err)
 			}
 		}
-		r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}}
+		r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.test")}}
 		for _, n := range names {
 			r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("%s.c%d.test", n, checks%customers)))
 		}

@@ -17,48 +17,48 @@ type QueryBudget struct {
 	// queriesLeft is the number of queries that may still be sent, and resolverQueriesLeft is how
 	// many of them may go to resolvers.
 	queriesLeft, resolverQueriesLeft atomic.Int32
-	admitted                         atomic.Bool // the rate limiter has admitted a query of this check
+	admittedByRateLimiter            atomic.Bool // the rate limiter has admitted a query of this check
 	serverBusy                       atomic.Bool
 
-	mu          sync.Mutex // guards the fields below
-	inFlight    int        // queries that await a response
-	activeSince time.Time  // when inFlight last rose from zero
-	timeLeft    time.Duration
-	timer       *time.Timer
+	mu            sync.Mutex // guards the fields below
+	inFlight      int        // queries that await a response
+	inFlightSince time.Time  // when inFlight last rose from zero
+	timeLeft      time.Duration
+	timer         *time.Timer
 }
 
 // These are the limits of one check.
 const (
 	maxQueriesPerCheck = 300
-	// maxResolverQueries limits the queries to resolvers, which all tenants share without fair
-	// queuing.
-	maxResolverQueries = 100
-	// maxQueryDuration limits the total time during which queries are in flight. Time spent in the
-	// rate limiter is excluded, so that a busy DNS provider does not make a check time out.
-	maxQueryDuration = time.Minute
+	// maxResolverQueriesPerCheck limits the queries to resolvers, which all tenants share without
+	// fair queuing.
+	maxResolverQueriesPerCheck = 100
+	// maxQueryTimePerCheck limits the total time during which queries are in flight. Time spent in
+	// the rate limiter is excluded, so that a busy DNS provider does not make a check time out.
+	maxQueryTimePerCheck = time.Minute
 )
 
 // errBudgetExhausted is returned for the remaining queries of a check that has used up its
 // [QueryBudget].
 var errBudgetExhausted = errors.New("query not sent: query budget exhausted")
 
-type budgetKey struct{}
+type budgetContextKey struct{}
 
 // WithQueryBudget returns a context that carries a new [QueryBudget] for the calls of one check.
 // The caller must call [QueryBudget.Release] after the last call.
 func WithQueryBudget(ctx context.Context, priority Priority) (context.Context, *QueryBudget) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	b := &QueryBudget{priority: priority, cancel: cancel, timeLeft: maxQueryDuration}
+	b := &QueryBudget{priority: priority, cancel: cancel, timeLeft: maxQueryTimePerCheck}
 	b.queriesLeft.Store(maxQueriesPerCheck)
-	b.resolverQueriesLeft.Store(maxResolverQueries)
-	return context.WithValue(ctx, budgetKey{}, b), b
+	b.resolverQueriesLeft.Store(maxResolverQueriesPerCheck)
+	return context.WithValue(ctx, budgetContextKey{}, b), b
 }
 
 // WithOptionalQueries returns a context for queries that a check can do without. They are charged
 // to the check's budget but have the lowest priority, and a server that is too busy for them does
 // not make the check incomplete. The caller must call release after the last query.
 func WithOptionalQueries(ctx context.Context) (optionalCtx context.Context, release func()) {
-	parent, ok := ctx.Value(budgetKey{}).(*QueryBudget)
+	parent, ok := ctx.Value(budgetContextKey{}).(*QueryBudget)
 	if !ok {
 		return ctx, func() {}
 	}
@@ -94,7 +94,7 @@ func (b *QueryBudget) ServerBusy() bool { return b.serverBusy.Load() }
 // MarkServerBusy records in the budget of ctx that a server was too busy. It is for fake
 // implementations of [Prober].
 func MarkServerBusy(ctx context.Context) {
-	if b, ok := ctx.Value(budgetKey{}).(*QueryBudget); ok {
+	if b, ok := ctx.Value(budgetContextKey{}).(*QueryBudget); ok {
 		b.serverBusy.Store(true)
 	}
 }
@@ -102,7 +102,7 @@ func MarkServerBusy(ctx context.Context) {
 // ensureBudget returns the budget of ctx, or creates one if ctx has none. The caller must call the
 // returned function when it is done.
 func ensureBudget(ctx context.Context) (context.Context, *QueryBudget, func()) {
-	if b, ok := ctx.Value(budgetKey{}).(*QueryBudget); ok {
+	if b, ok := ctx.Value(budgetContextKey{}).(*QueryBudget); ok {
 		return ctx, b, func() {}
 	}
 	ctx, b := WithQueryBudget(ctx, PriorityProven)
@@ -118,7 +118,7 @@ func (b *QueryBudget) startQuery() (done func(), err error) {
 	defer b.mu.Unlock()
 	b.inFlight++
 	if b.inFlight == 1 {
-		b.activeSince = time.Now()
+		b.inFlightSince = time.Now()
 		b.timer = time.AfterFunc(b.timeLeft, func() { b.cancel(errBudgetExhausted) })
 	}
 	return b.finishQuery, nil
@@ -130,6 +130,6 @@ func (b *QueryBudget) finishQuery() {
 	b.inFlight--
 	if b.inFlight == 0 {
 		b.timer.Stop()
-		b.timeLeft -= time.Since(b.activeSince)
+		b.timeLeft -= time.Since(b.inFlightSince)
 	}
 }

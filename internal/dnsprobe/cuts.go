@@ -23,7 +23,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 	if ancestor == "" || name == ancestor || !name.In(ancestor) || name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
 		return nil, fmt.Errorf("find zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
 	}
-	if p.isOffLimits(name) {
+	if p.isForbiddenName(name) {
 		return nil, fmt.Errorf("find zone cuts: %w", privateNameError(name))
 	}
 	ctx, _, release := ensureBudget(ctx)
@@ -43,14 +43,14 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 		if err != nil {
 			return nil, fmt.Errorf("find zone cut at %s: %w", at, err)
 		}
-		if child == nil || child.zone == at {
+		if child == nil || child.childZone == at {
 			pending = pending[:len(pending)-1]
 		}
 		if child == nil {
 			continue
 		}
-		if child.zone != ancestor && child.zone.In(ancestor) {
-			cuts = append(cuts, child.zone)
+		if child.childZone != ancestor && child.childZone.In(ancestor) {
+			cuts = append(cuts, child.childZone)
 		}
 		if len(pending) == 0 {
 			break // the last zone's servers are not needed
@@ -60,7 +60,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 			return nil, fmt.Errorf("find zone cut at %s: too many referrals", at)
 		}
 		if z, err = p.resolveServers(ctx, child); err != nil {
-			return nil, fmt.Errorf("find zone cut below %s: %w", child.zone, err)
+			return nil, fmt.Errorf("find zone cut below %s: %w", child.childZone, err)
 		}
 	}
 	return cuts, nil
@@ -118,7 +118,7 @@ func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, 
 			if len(ns) == 0 {
 				ns = z.serverNames()
 			}
-			return &nextHop{name: at, zone: at, ns: slices.Compact(ns)}, nil
+			return &nextHop{name: at, childZone: at, childServerNames: slices.Compact(ns)}, nil
 		}
 		if !m.Authoritative {
 			return nil, fmt.Errorf("%s: is not authoritative for %s", s, z.apex)

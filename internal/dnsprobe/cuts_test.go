@@ -15,7 +15,7 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 		"no SOA record": func(m *dns.Msg, q dns.Question, tcp bool) { m.Authoritative = true },
 		"the parent's SOA record": func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
-			m.Ns = []dns.RR{mustRR("customer.test." + soaSuffix)}
+			m.Ns = []dns.RR{mustRR("customer.test." + soaTextAfterOwner)}
 		},
 		"no response": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
 	}
@@ -23,7 +23,7 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := startServers(t, map[string]handler{
 				"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"),
-				"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "dept.customer.test. 60 IN NS b.dns.test."),
+				"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner, "dept.customer.test. 60 IN NS b.dns.test."),
 				"127.0.0.3": child,
 			})
 			cuts, err := w.newProber().ZoneCuts(t.Context(), Requester{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
@@ -42,7 +42,7 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 
 func TestZoneCutsFailsWithoutUsableAnswer(t *testing.T) {
 	for name, h := range map[string]handler{
-		"refused": negativeHandler(dns.RcodeRefused), "unresponsive": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "not authoritative": func(m *dns.Msg, q dns.Question, tcp bool) {},
+		"refused": negativeAnswerHandler(dns.RcodeRefused), "unresponsive": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "not authoritative": func(m *dns.Msg, q dns.Question, tcp bool) {},
 	} {
 		w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"), "127.0.0.2": h})
 		if cuts, err := w.newProber().ZoneCuts(t.Context(), Requester{}, mustName("k1.customer.test"), mustName("customer.test")); err == nil {
@@ -58,14 +58,14 @@ func TestZoneCutsFailsWithoutUsableAnswer(t *testing.T) {
 }
 
 func TestResolverFailureIsNotBogus(t *testing.T) {
-	servfail := negativeHandler(dns.RcodeServerFailure)
+	servfail := negativeAnswerHandler(dns.RcodeServerFailure)
 	queries := 0
 	for name, c := range map[string]struct {
 		resolver   handler
 		wantResult bool
 	}{
 		"always SERVFAIL": {servfail, false},
-		"refuses":         {negativeHandler(dns.RcodeRefused), false},
+		"refuses":         {negativeAnswerHandler(dns.RcodeRefused), false},
 		"unresponsive":    {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, false},
 		"SERVFAIL once": {func(m *dns.Msg, q dns.Question, tcp bool) {
 			queries++

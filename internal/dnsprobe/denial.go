@@ -30,7 +30,7 @@ const maxNSECProbeServers = 3
 // error means that the query could not be sent.
 func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, name zone.Name) (time.Duration, error) {
 	randomName, err := randomSibling(name)
-	if err != nil || apex == "" || !randomName.In(apex) || p.isOffLimits(apex) {
+	if err != nil || apex == "" || !randomName.In(apex) || p.isForbiddenName(apex) {
 		return 0, nil // name has no valid sibling that may be queried
 	}
 	ctx, _, release := ensureBudget(ctx)
@@ -45,7 +45,7 @@ func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, n
 		}
 		to := netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort))
 		// Wildcards have no NS records, so this query always gets a negative answer.
-		m, err := p.exchange(ctx, query{to: to, name: randomName, qtype: dns.TypeNS, requester: requester, dnssecOK: true})
+		m, err := p.exchange(ctx, query{serverAddr: to, name: randomName, qtype: dns.TypeNS, requester: requester, dnssecOK: true})
 		if err == nil {
 			ttl := nsecRangeTTL(m, randomName)
 			if ttl > 0 && !p.mayHaveDS(ctx, apex) {

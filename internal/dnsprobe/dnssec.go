@@ -28,7 +28,7 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 		return false, nil // resolvers do not know stub zones
 	}
 	bogus, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		return p.isBogusAt(ctx, query{to: to, name: q.Name, qtype: uint16(q.Type), recursionDesired: true})
+		return p.isBogusAt(ctx, query{serverAddr: to, name: q.Name, qtype: uint16(q.Type), recursionDesired: true})
 	})
 	if err != nil {
 		return false, fmt.Errorf("check DNSSEC status of %s: %w", q, err)
@@ -60,7 +60,7 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 // [Config.DNSSECTestName]. It returns an error if no resolver answers.
 func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 	validates, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		m, err := p.exchange(ctx, query{to: to, name: p.config.DNSSECTestName, qtype: dns.TypeSOA, recursionDesired: true})
+		m, err := p.exchange(ctx, query{serverAddr: to, name: p.config.DNSSECTestName, qtype: dns.TypeSOA, recursionDesired: true})
 		return err == nil && m.AuthenticatedData, err
 	})
 	if err != nil {

@@ -18,9 +18,9 @@ import (
 // A fakeNetwork is a resolver and a set of authoritative servers on loopback addresses, all on the
 // same port.
 type fakeNetwork struct {
-	t        *testing.T
-	port     uint16
-	resolver string // IP address
+	t          *testing.T
+	port       uint16
+	resolverIP string // IP address
 }
 
 // loopbackNetworks is the allowlist that lets a Prober query the test servers.
@@ -34,7 +34,7 @@ func startServers(t *testing.T, handlers map[string]handler) *fakeNetwork {
 	t.Helper()
 	for range 20 {
 		if port, ok := tryStartServers(t, handlers); ok {
-			return &fakeNetwork{t: t, port: port, resolver: "127.0.0.1"}
+			return &fakeNetwork{t: t, port: port, resolverIP: "127.0.0.1"}
 		}
 	}
 	t.Fatal("no port is free on all addresses")
@@ -96,7 +96,7 @@ func mustRR(text string) dns.RR {
 	return record
 }
 
-const soaSuffix = " 300 IN SOA ns.customer.test. mail.customer.test. 1 2 3 4 5"
+const soaTextAfterOwner = " 300 IN SOA ns.customer.test. mail.customer.test. 1 2 3 4 5"
 
 func mustName(text string) zone.Name {
 	n, err := zone.ParseName(text)
@@ -106,10 +106,10 @@ func mustName(text string) zone.Name {
 	return n
 }
 
-func negativeHandler(rcode int) handler {
+func negativeAnswerHandler(rcode int) handler {
 	return func(m *dns.Msg, q dns.Question, tcp bool) {
 		m.Rcode, m.Authoritative = rcode, true
-		m.Ns = append(m.Ns, mustRR("customer.test."+soaSuffix))
+		m.Ns = append(m.Ns, mustRR("customer.test."+soaTextAfterOwner))
 	}
 }
 
@@ -140,7 +140,7 @@ func resolverHandler(records ...string) handler {
 				rootZone(m, q, tcp)
 				return
 			}
-			m.Ns = []dns.RR{mustRR(nearest.Header().Name + soaSuffix)}
+			m.Ns = []dns.RR{mustRR(nearest.Header().Name + soaTextAfterOwner)}
 		}
 	}
 }
@@ -148,7 +148,7 @@ func resolverHandler(records ...string) handler {
 func (w *fakeNetwork) newProber(options ...func(*Config)) *Prober {
 	w.t.Helper()
 	c := Config{
-		Resolvers:       []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr(w.resolver), w.port)},
+		Resolvers:       []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr(w.resolverIP), w.port)},
 		Timeout:         300 * time.Millisecond,
 		ServerPort:      w.port,
 		AllowedNetworks: loopbackNetworks,
@@ -183,7 +183,7 @@ func (v ServerView) summary() string {
 	for _, r := range v.Records {
 		b.WriteString(" " + r.String())
 	}
-	if v.Synthesized {
+	if v.FromWildcardOrDNAME {
 		b.WriteString(" (synthesized)")
 	}
 	return b.String()

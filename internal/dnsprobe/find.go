@@ -79,7 +79,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 					return nil, err
 				}
 			}
-			p.cache.zones.put(at, z, minCacheTTL)
+			p.cache.serversByZone.put(at, z, minCacheTTL)
 			return z, nil
 		}
 		if at == zone.Root {
@@ -90,9 +90,9 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 
 // cacheZone resolves the name servers in a resolver's NS records for apex and caches the result.
 func (p *Prober) cacheZone(ctx context.Context, apex zone.Name, records []dns.RR) (*zoneServers, error) {
-	z, err := p.resolveServers(ctx, &nextHop{zone: apex, ns: nsTargets(records, apex)})
+	z, err := p.resolveServers(ctx, &nextHop{childZone: apex, childServerNames: nsTargets(records, apex)})
 	if err == nil {
-		p.cache.zones.put(apex, z, cacheTTL(records))
+		p.cache.serversByZone.put(apex, z, cacheTTL(records))
 	}
 	return z, err
 }
@@ -110,14 +110,14 @@ func (z *zoneServers) serverNames() []zone.Name {
 // resolveServers looks up the addresses of the name servers in a referral. It does not cache the
 // zone, because one outdated parent server would then affect all later queries.
 func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, error) {
-	if len(h.ns) == 0 {
-		return nil, fmt.Errorf("no name servers found for %s", h.zone)
+	if len(h.childServerNames) == 0 {
+		return nil, fmt.Errorf("no name servers found for %s", h.childZone)
 	}
-	names := h.ns[:min(len(h.ns), maxServersPerZone)]
+	names := h.childServerNames[:min(len(h.childServerNames), maxServersPerZone)]
 	fromRoot := len(p.config.Roots) > 0
 	if fromRoot {
 		var err error
-		if ctx, err = withPendingZone(ctx, h.zone); err != nil {
+		if ctx, err = withPendingZone(ctx, h.childZone); err != nil {
 			return nil, err
 		}
 	}
@@ -142,7 +142,7 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 		}
 		return found
 	})
-	z := &zoneServers{apex: h.zone}
+	z := &zoneServers{apex: h.childZone}
 	seen := map[netip.Addr]bool{}
 	var errs []error
 	for i, h := range hosts {
@@ -157,9 +157,9 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 	}
 	if len(z.servers) == 0 {
 		if err := joinFirstErrors(errs); err != nil {
-			return nil, fmt.Errorf("resolve name servers of %s: %w", h.zone, err)
+			return nil, fmt.Errorf("resolve name servers of %s: %w", h.childZone, err)
 		}
-		return nil, fmt.Errorf("resolve name servers of %s: %w", h.zone, errNotPublic)
+		return nil, fmt.Errorf("resolve name servers of %s: %w", h.childZone, errNotPublic)
 	}
 	return z, nil
 }
@@ -181,10 +181,10 @@ func (p *Prober) compareReachability(a, b server) int {
 
 // lookupServerAddrs returns the addresses of a name server, from the cache if possible.
 func (p *Prober) lookupServerAddrs(ctx context.Context, name zone.Name) ([]netip.Addr, error) {
-	if a, ok := p.cache.hosts.get(name); ok {
+	if a, ok := p.cache.addrsByHost.get(name); ok {
 		return a, nil
 	}
-	if p.isOffLimits(name) {
+	if p.isForbiddenName(name) {
 		return nil, errNotPublic
 	}
 	var found []netip.Addr
@@ -204,7 +204,7 @@ func (p *Prober) lookupServerAddrs(ctx context.Context, name zone.Name) ([]netip
 		ttl = min(ttl, cacheTTL(m.Answer))
 	}
 	if len(found) > 0 {
-		p.cache.hosts.put(name, found, ttl)
+		p.cache.addrsByHost.put(name, found, ttl)
 		return found, nil
 	}
 	return nil, joinFirstErrors(errs)
@@ -212,9 +212,9 @@ func (p *Prober) lookupServerAddrs(ctx context.Context, name zone.Name) ([]netip
 
 // evictZone removes z and the addresses of its servers from the cache.
 func (p *Prober) evictZone(z *zoneServers) {
-	p.cache.zones.remove(z.apex)
+	p.cache.serversByZone.remove(z.apex)
 	for _, s := range z.servers {
-		p.cache.hosts.remove(s.name)
+		p.cache.addrsByHost.remove(s.name)
 	}
 }
 
@@ -236,13 +236,13 @@ func cacheTTL(records []dns.RR) time.Duration {
 
 // A serverCache caches the name servers of zones and the addresses of those servers.
 type serverCache struct {
-	zones ttlCache[*zoneServers]
-	hosts ttlCache[[]netip.Addr]
+	serversByZone ttlCache[*zoneServers]
+	addrsByHost   ttlCache[[]netip.Addr]
 }
 
 // getZone returns a copy of the zone cached for name, with fromCache set.
 func (c *serverCache) getZone(name zone.Name) (*zoneServers, bool) {
-	z, ok := c.zones.get(name)
+	z, ok := c.serversByZone.get(name)
 	if !ok {
 		return nil, false
 	}
@@ -252,8 +252,8 @@ func (c *serverCache) getZone(name zone.Name) (*zoneServers, bool) {
 // A ttlCache is a cache with expiring entries in two generations. When the current generation is
 // full, the previous one is discarded.
 type ttlCache[T any] struct {
-	mu                sync.Mutex // guards the fields below
-	current, previous map[zone.Name]cacheEntry[T]
+	mu                                    sync.Mutex // guards the fields below
+	currentGeneration, previousGeneration map[zone.Name]cacheEntry[T]
 }
 
 type cacheEntry[T any] struct {
@@ -264,9 +264,9 @@ type cacheEntry[T any] struct {
 func (c *ttlCache[T]) get(name zone.Name) (value T, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	entry, ok := c.current[name]
+	entry, ok := c.currentGeneration[name]
 	if !ok {
-		entry, ok = c.previous[name]
+		entry, ok = c.previousGeneration[name]
 	}
 	if !ok || time.Now().After(entry.expires) {
 		return value, false
@@ -277,15 +277,15 @@ func (c *ttlCache[T]) get(name zone.Name) (value T, ok bool) {
 func (c *ttlCache[T]) put(name zone.Name, value T, ttl time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.current == nil || len(c.current) >= maxCacheEntries {
-		c.current, c.previous = map[zone.Name]cacheEntry[T]{}, c.current
+	if c.currentGeneration == nil || len(c.currentGeneration) >= maxCacheEntries {
+		c.currentGeneration, c.previousGeneration = map[zone.Name]cacheEntry[T]{}, c.currentGeneration
 	}
-	c.current[name] = cacheEntry[T]{value, time.Now().Add(ttl)}
+	c.currentGeneration[name] = cacheEntry[T]{value, time.Now().Add(ttl)}
 }
 
 func (c *ttlCache[T]) remove(name zone.Name) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.current, name)
-	delete(c.previous, name)
+	delete(c.currentGeneration, name)
+	delete(c.previousGeneration, name)
 }

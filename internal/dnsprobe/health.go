@@ -17,9 +17,9 @@ import (
 type ServerHealth struct {
 	Server  zone.Name
 	Address netip.Addr
-	// Private is set if the server was not queried because its address is not public.
-	Private  bool
-	UDP, TCP SOAReply
+	// AddressIsPrivate is set if the server was not queried because its address is not public.
+	AddressIsPrivate bool
+	UDP, TCP         SOAReply
 	// DropsEDNS is set if the server answers UDP queries only when they do not use EDNS (RFC 6891).
 	DropsEDNS bool
 	// NS lists the zone's name servers according to this server.
@@ -33,9 +33,9 @@ type SOAReply struct {
 	// NotSent is set if this host could not send the query, because it has no route or the check's
 	// budget is exhausted.
 	NotSent bool
-	// Unexpected describes a response without the SOA record, such as "REFUSED". It is empty if the
-	// record was returned.
-	Unexpected string
+	// UnexpectedResponse describes a response without the SOA record, such as "REFUSED". It is
+	// empty if the record was returned.
+	UnexpectedResponse string
 	// Truncated is set if the response had the TC bit, so that a client must retry over TCP.
 	Truncated bool
 	Primary   zone.Name // MNAME field of the SOA record
@@ -44,11 +44,11 @@ type SOAReply struct {
 }
 
 // OK reports whether the server returned the SOA record.
-func (r SOAReply) OK() bool { return r.Failure == "" && r.Unexpected == "" && !r.Truncated }
+func (r SOAReply) OK() bool { return r.Failure == "" && r.UnexpectedResponse == "" && !r.Truncated }
 
 const (
-	// maxAttempts limits the queries to an unresponsive server. A retry covers packet loss.
-	maxAttempts = 2
+	// maxSOAQueryAttempts limits the queries to an unresponsive server. A retry covers packet loss.
+	maxSOAQueryAttempts = 2
 	// slowResponseThreshold is the round-trip time from which a query is repeated, in case the
 	// delay was transient.
 	slowResponseThreshold = 500 * time.Millisecond
@@ -59,26 +59,26 @@ const (
 func (p *Prober) CheckServer(ctx context.Context, name zone.Name, addr netip.Addr, apex zone.Name) ServerHealth {
 	h := ServerHealth{Server: name, Address: addr}
 	if p.isForbiddenAddr(addr) {
-		h.Private = true
+		h.AddressIsPrivate = true
 		return h
 	}
-	c := query{to: netip.AddrPortFrom(addr, p.config.ServerPort), name: apex, qtype: dns.TypeSOA}
+	c := query{serverAddr: netip.AddrPortFrom(addr, p.config.ServerPort), name: apex, qtype: dns.TypeSOA}
 	ParallelMap([]string{"udp", "tcp"}, func(proto string) bool {
 		if proto == "tcp" {
-			h.TCP = p.querySOA(ctx, proto, c, maxAttempts)
+			h.TCP = p.querySOA(ctx, proto, c, maxSOAQueryAttempts)
 			return true
 		}
-		h.UDP = p.querySOA(ctx, proto, c, maxAttempts)
+		h.UDP = p.querySOA(ctx, proto, c, maxSOAQueryAttempts)
 		noEDNS := c
 		noEDNS.noEDNS = true
 		switch {
 		case h.UDP.NotSent:
-		case h.UDP.Unexpected == rcodeName(dns.RcodeFormatError): // the server predates EDNS; resolvers fall back
-			h.UDP = p.querySOA(ctx, proto, noEDNS, maxAttempts)
+		case h.UDP.UnexpectedResponse == rcodeName(dns.RcodeFormatError): // the server predates EDNS; resolvers fall back
+			h.UDP = p.querySOA(ctx, proto, noEDNS, maxSOAQueryAttempts)
 		case h.UDP.Failure != "":
 			// Retry with EDNS afterwards, so that packet loss is not mistaken for an EDNS problem.
 			if plain := p.querySOA(ctx, proto, noEDNS, 1); plain.Failure == "" {
-				retry := p.querySOA(ctx, proto, c, maxAttempts)
+				retry := p.querySOA(ctx, proto, c, maxSOAQueryAttempts)
 				h.DropsEDNS = retry.Failure != ""
 				h.UDP = choose(h.DropsEDNS, plain, retry)
 			}
@@ -119,9 +119,9 @@ func (p *Prober) querySOA(ctx context.Context, proto string, c query, attempts i
 		rtt = min(rtt, cmp.Or(r.RTT, rtt))
 		r = SOAReply{Truncated: m.Truncated, RTT: rtt}
 		if !m.Truncated {
-			r.Primary, r.Serial, r.Unexpected = parseSOA(m)
+			r.Primary, r.Serial, r.UnexpectedResponse = parseSOA(m)
 		}
-		if rtt < slowResponseThreshold && r.Unexpected != rcodeName(dns.RcodeServerFailure) { // SERVFAIL may be transient
+		if rtt < slowResponseThreshold && r.UnexpectedResponse != rcodeName(dns.RcodeServerFailure) { // SERVFAIL may be transient
 			return r
 		}
 	}
@@ -146,8 +146,8 @@ func (p *Prober) ProbeTransports(ctx context.Context) (working map[Transport]boo
 		}
 		best.Failure = "no root server has this address family"
 		for _, r := range ParallelMap(servers, func(a netip.Addr) SOAReply {
-			c := query{to: netip.AddrPortFrom(a, p.config.ServerPort), name: zone.Root, qtype: dns.TypeSOA}
-			return p.querySOA(ctx, choose(transport.TCP, "tcp", "udp"), c, maxAttempts)
+			c := query{serverAddr: netip.AddrPortFrom(a, p.config.ServerPort), name: zone.Root, qtype: dns.TypeSOA}
+			return p.querySOA(ctx, choose(transport.TCP, "tcp", "udp"), c, maxSOAQueryAttempts)
 		}) {
 			if r.OK() || best.Failure != "" {
 				best = r
@@ -158,10 +158,10 @@ func (p *Prober) ProbeTransports(ctx context.Context) (working map[Transport]boo
 	working = map[Transport]bool{}
 	for i, r := range replies {
 		working[transports[i]] = r.OK()
-		intercepted = cmp.Or(intercepted, r.Unexpected)
+		intercepted = cmp.Or(intercepted, r.UnexpectedResponse)
 	}
-	p.noIPv4.Store(!working[Transport{}] && !working[Transport{TCP: true}])
-	p.noIPv6.Store(!working[Transport{IPv6: true}] && !working[Transport{IPv6: true, TCP: true}])
+	p.ipv4Unreachable.Store(!working[Transport{}] && !working[Transport{TCP: true}])
+	p.ipv6Unreachable.Store(!working[Transport{IPv6: true}] && !working[Transport{IPv6: true, TCP: true}])
 	return working, intercepted
 }
 
@@ -169,9 +169,9 @@ func (p *Prober) ProbeTransports(ctx context.Context) (working map[Transport]boo
 // responses from the address family of a.
 func (p *Prober) isFamilyUnreachable(a netip.Addr) bool {
 	if a.Is6() {
-		return p.noIPv6.Load()
+		return p.ipv6Unreachable.Load()
 	}
-	return p.noIPv4.Load()
+	return p.ipv4Unreachable.Load()
 }
 
 // maxRootsPerTransport limits the root servers that are queried to test one transport.
@@ -187,7 +187,7 @@ func (p *Prober) DSMatchesDNSKEY(ctx context.Context, apex zone.Name) (bool, err
 		if a.err != nil {
 			return false, a.err
 		}
-		found[i] = a.message.Answer
+		found[i] = a.rawResponse.Answer
 	}
 	for _, dsRecord := range found[0] {
 		ds, ok := dsRecord.(*dns.DS)

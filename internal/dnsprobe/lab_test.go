@@ -222,11 +222,11 @@ func TestProberAgainstKnotAndUnbound(t *testing.T) {
 	l.startUnbound("127.0.0.1", "127.0.0.2", "customer.test.", map[string]string{
 		"customer.test.": "127.0.0.2", "send.customer.test.": "127.0.0.6", "plain.customer.test.": "127.0.0.6", "other.test.": "127.0.0.6", "nic.test.": "127.0.0.6", "old.test.": "127.0.0.6",
 	})
-	w := &fakeNetwork{t: t, port: uint16(l.port), resolver: "127.0.0.1"}
+	w := &fakeNetwork{t: t, port: uint16(l.port), resolverIP: "127.0.0.1"}
 	p := w.newProber(func(c *Config) { c.Timeout, c.DNSSECTestName = 2*time.Second, mustName("customer.test") })
 	l.checkTraces(p)
 	l.checkZoneCuts(p)
-	l.checkValidation(p)
+	l.checkDNSSECValidation(p)
 	p = w.newProber(func(c *Config) {
 		c.Resolvers = []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.6"), w.port)}
 	})
@@ -255,16 +255,16 @@ func (l *lab) checkTraces(p *Prober) {
 		{"DS plain.customer.test", fromAll("no data")},
 		{"TXT k1._domainkey.send.customer.test", []string{"records TXT \"there\""}},
 	}
-	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
+	r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
 	for _, w := range want {
 		r.Questions = append(r.Questions, mustQuestion(w.question))
 	}
 	for i, got := range mustTrace(l, p, r) {
 		if !slices.Equal(got.viewSummaries(), want[i].views) {
-			l.Errorf("Trace(%s) views = %q (failures %q), want %q", want[i].question, got.viewSummaries(), got.Failures, want[i].views)
+			l.Errorf("Trace(%s) views = %q (failures %q), want %q", want[i].question, got.viewSummaries(), got.ServerFailures, want[i].views)
 		}
-		if len(want[i].views) == numAnswering && (len(got.Failures) != 1 || !strings.HasPrefix(got.Failures[0], "gone.nic.test./127.0.0.7: ")) {
-			l.Errorf("Trace(%s) failures = %q, want one for gone.nic.test./127.0.0.7", want[i].question, got.Failures)
+		if len(want[i].views) == numAnswering && (len(got.ServerFailures) != 1 || !strings.HasPrefix(got.ServerFailures[0], "gone.nic.test./127.0.0.7: ")) {
+			l.Errorf("Trace(%s) failures = %q, want one for gone.nic.test./127.0.0.7", want[i].question, got.ServerFailures)
 		}
 		if v := got.Views; len(v) > 0 && v[0].TTL != 300 && v[0].TTL != 60 {
 			l.Errorf("Trace(%s) TTL = %d, want 300 or 60", want[i].question, v[0].TTL)
@@ -287,7 +287,7 @@ func (l *lab) checkZoneCuts(p *Prober) {
 	}
 }
 
-func (l *lab) checkValidation(p *Prober) {
+func (l *lab) checkDNSSECValidation(p *Prober) {
 	if validates, err := p.HasValidatingResolver(l.Context()); !validates || err != nil {
 		l.Errorf("HasValidatingResolver() = %t, %v, want true, nil", validates, err)
 	}

@@ -21,10 +21,10 @@ func (p *Prober) Lookup(ctx context.Context, q zone.Question) (ServerView, error
 	a := responseParser{Question: q, apex: zone.Root, prober: p}.parse(m)
 	switch {
 	// Some resolvers omit the SOA record from a negative answer at the end of an alias chain.
-	case a.next == nil:
+	case a.nextHop == nil:
 	case m.Rcode == dns.RcodeNameError:
 		a.view.Outcome = OutcomeNXDomain
-	case !m.RecursionAvailable || a.next.zone != "":
+	case !m.RecursionAvailable || a.nextHop.childZone != "":
 		return ServerView{}, errors.New("server is not a recursive resolver")
 	default:
 		a.view.Outcome = OutcomeNoData

@@ -98,8 +98,8 @@ func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zon
 			return nil, answer{err: err}
 		}
 		a := responseParser{Question: q, apex: parent, prober: p}.parse(m)
-		if a.next != nil {
-			a.err = fmt.Errorf("refers to %s instead of answering for %s", a.next.zone, parent)
+		if a.nextHop != nil {
+			a.err = fmt.Errorf("refers to %s instead of answering for %s", a.nextHop.childZone, parent)
 		}
 		return m, a
 	}
@@ -207,7 +207,7 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.N
 		host.QueryProblem = errNotPublic.Error()
 		return host
 	}
-	m, err := p.exchange(ctx, query{to: netip.AddrPortFrom(addr, p.config.ServerPort), name: apex, qtype: dns.TypeSOA, dnssecOK: true})
+	m, err := p.exchange(ctx, query{serverAddr: netip.AddrPortFrom(addr, p.config.ServerPort), name: apex, qtype: dns.TypeSOA, dnssecOK: true})
 	switch {
 	case err != nil:
 		host.QueryProblem = err.Error()

@@ -39,7 +39,7 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.",
 			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4"),
 		"127.0.0.2": delegationHandler(true),
-		"127.0.0.3": negativeHandler(dns.RcodeServerFailure),
+		"127.0.0.3": negativeAnswerHandler(dns.RcodeServerFailure),
 		"127.0.0.4": func(m *dns.Msg, q dns.Question, tcp bool) { // serves both zones
 			m.Authoritative = true
 			m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN NS ns1.send.customer.test."))
@@ -49,7 +49,7 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 			m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN SOA ns1.send.customer.test. mail.customer.test. 1 2 3 4 5"))
 			m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN RRSIG SOA 13 3 300 20260815000000 20260801000000 1 send.customer.test. YWJj"))
 		},
-		"127.0.0.6": negativeHandler(dns.RcodeRefused),
+		"127.0.0.6": negativeAnswerHandler(dns.RcodeRefused),
 	})
 	v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test"))
 	if err != nil || v.Parent != mustName("customer.test") || len(v.Servers) != 3 || len(v.Hosts) != 2 {
@@ -79,7 +79,7 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 }
 
 func TestCheckDelegationFailsOnlyWithoutParent(t *testing.T) {
-	w := startServers(t, map[string]handler{"127.0.0.1": negativeHandler(dns.RcodeServerFailure)})
+	w := startServers(t, map[string]handler{"127.0.0.1": negativeAnswerHandler(dns.RcodeServerFailure)})
 	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
 		t.Errorf("CheckDelegation() = %+v with a failing resolver, want an error", v)
 	}

@@ -99,10 +99,12 @@ const (
 type Prober struct {
 	config Config
 	cache  serverCache
-	// lastResolver is the index of the resolver that answered most recently, which is tried first.
-	lastResolver atomic.Int32
-	// noIPv4 and noIPv6 are set if [Prober.ProbeTransports] found the address family unusable.
-	noIPv4, noIPv6 atomic.Bool
+	// lastGoodResolverIndex is the index of the resolver that answered most recently, which is
+	// tried first.
+	lastGoodResolverIndex atomic.Int32
+	// ipv4Unreachable and ipv6Unreachable are set if [Prober.ProbeTransports] found the address
+	// family unusable.
+	ipv4Unreachable, ipv6Unreachable atomic.Bool
 }
 
 // New returns a Prober, or an error if c is invalid.
@@ -187,7 +189,7 @@ func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Ms
 	}
 	if len(p.config.Roots) > 0 {
 		_, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.Type(t)})
-		return a.message, a.err
+		return a.rawResponse, a.err
 	}
 	// Disable DNSSEC validation, so that the servers of a bogus zone are still found.
 	m, err := p.queryResolvers(ctx, query{name: name, qtype: t, checkingDisabled: true})
@@ -205,16 +207,16 @@ func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) 
 	}
 	c.recursionDesired = true
 	var errs []error
-	last := int(p.lastResolver.Load())
+	last := int(p.lastGoodResolverIndex.Load())
 	for i := range resolvers {
 		i = (i + last) % len(resolvers)
-		c.to = resolvers[i]
+		c.serverAddr = resolvers[i]
 		m, err := p.exchange(ctx, c)
 		if err == nil && m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
 			err = fmt.Errorf("answers %s", rcodeName(m.Rcode))
 		}
 		if err == nil {
-			p.lastResolver.Store(int32(i))
+			p.lastGoodResolverIndex.Store(int32(i))
 			return m, nil
 		}
 		errs = append(errs, fmt.Errorf("resolver %d: %w", i+1, err))
@@ -242,10 +244,10 @@ func nsTargets(records []dns.RR, owner zone.Name) []zone.Name {
 
 // A query describes one DNS query to one server.
 type query struct {
-	to        netip.AddrPort
-	name      zone.Name
-	qtype     uint16
-	requester Requester // used for rate limiting, except at resolvers
+	serverAddr netip.AddrPort
+	name       zone.Name
+	qtype      uint16
+	requester  Requester // used for rate limiting, except at resolvers
 	// recursionDesired is the RD bit, which is set only for resolvers. checkingDisabled is the CD
 	// bit, which makes a resolver answer even if validation fails (RFC 4035, section 3.2.2).
 	recursionDesired, checkingDisabled bool
@@ -298,13 +300,13 @@ func isNotSent(err error) bool {
 // sendOnce waits for the rate limiter and sends c over "udp" or "tcp". It returns the response and
 // the round-trip time.
 func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg, time.Duration, error) {
-	if p.isFamilyUnreachable(c.to.Addr()) {
+	if p.isFamilyUnreachable(c.serverAddr.Addr()) {
 		return nil, 0, errNoRoute
 	}
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
-	if !c.recursionDesired && c.to != p.config.Stub.Address {
-		if err := p.config.RateLimiter.wait(ctx, c.to.Addr(), c.requester, budget); err != nil {
+	if !c.recursionDesired && c.serverAddr != p.config.Stub.Address {
+		if err := p.config.RateLimiter.wait(ctx, c.serverAddr.Addr(), c.requester, budget); err != nil {
 			return nil, 0, notSentError{fmt.Errorf("wait for rate limiter: %w", err)}
 		}
 	}
@@ -314,7 +316,7 @@ func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg,
 	}
 	question := c.message()
 	sent := time.Now()
-	m, err := p.config.Exchange(ctx, proto, question, c.to)
+	m, err := p.config.Exchange(ctx, proto, question, c.serverAddr)
 	rtt := time.Since(sent)
 	done()
 	if err == nil {

@@ -14,7 +14,7 @@ import (
 )
 
 func TestQueryFallsBackToTCP(t *testing.T) {
-	good := authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
+	good := authoritativeHandler("customer.test."+soaTextAfterOwner, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
 	for name, breakUDP := range map[string]func(m *dns.Msg){
 		"truncated": func(m *dns.Msg) { m.Truncated = true },
 		"dropped":   func(m *dns.Msg) { m.Rcode = rcodeNoResponse },
@@ -34,9 +34,9 @@ func TestQueryFallsBackToTCP(t *testing.T) {
 					}
 				},
 			})
-			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
+			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}})[0]
 			if want := []string{"k1.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
-				t.Errorf("Trace() views = %q (failures %q), want %q", got.viewSummaries(), got.Failures, want)
+				t.Errorf("Trace() views = %q (failures %q), want %q", got.viewSummaries(), got.ServerFailures, want)
 			}
 			if recursive.Load() {
 				t.Error("query to an authoritative server had the RD bit set")
@@ -47,16 +47,16 @@ func TestQueryFallsBackToTCP(t *testing.T) {
 
 func TestTraceReportsUnresolvableServers(t *testing.T) {
 	for name, h := range map[string]handler{
-		"servfail":     negativeHandler(dns.RcodeServerFailure),
+		"servfail":     negativeAnswerHandler(dns.RcodeServerFailure),
 		"unresponsive": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
 		"empty":        func(m *dns.Msg, q dns.Question, tcp bool) {},
-		"no servers":   negativeHandler(dns.RcodeSuccess),
+		"no servers":   negativeAnswerHandler(dns.RcodeSuccess),
 		"no address":   resolverHandler("customer.test. 60 IN NS a.dns.test."),
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startServers(t, map[string]handler{"127.0.0.1": h}).newProber()
-			if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]; len(got.Views) != 0 || len(got.Failures) != 1 {
-				t.Errorf("Trace() views = %q, failures = %q, want no views and one failure", got.viewSummaries(), got.Failures)
+			if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]; len(got.Views) != 0 || len(got.ServerFailures) != 1 {
+				t.Errorf("Trace() views = %q, failures = %q, want no views and one failure", got.viewSummaries(), got.ServerFailures)
 			}
 			if v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
 				t.Errorf("CheckDelegation() = %+v, want an error", v)
@@ -72,7 +72,7 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 			var resolverQueries, serverQueries atomic.Int64 // UDP only, because TCP queries are retries
 			var records []string
 			handlers := map[string]handler{}
-			good := authoritativeHandler("customer.test." + soaSuffix)
+			good := authoritativeHandler("customer.test." + soaTextAfterOwner)
 			for i := range 100 {
 				address := fmt.Sprintf("127.0.0.%d", 2+i%addresses)
 				records = append(records, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i), fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
@@ -94,7 +94,7 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 			w := startServers(t, handlers)
 			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
 			if want := min(addresses, maxServersPerZone); len(got.Views) != want || serverQueries.Load() != int64(want) {
-				t.Errorf("got %d views from %d queries, want %d of each (failures %q)", len(got.Views), serverQueries.Load(), want, got.Failures)
+				t.Errorf("got %d views from %d queries, want %d of each (failures %q)", len(got.Views), serverQueries.Load(), want, got.ServerFailures)
 			}
 			if limit := int64(1 + 2*maxServersPerZone); resolverQueries.Load() > limit {
 				t.Errorf("resolver received %d queries, want at most %d", resolverQueries.Load(), limit)

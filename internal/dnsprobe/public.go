@@ -38,17 +38,19 @@ var privateZones = [...]string{"alt.", "corp.", "home.", "home.arpa.", "internal
 // isPrivateQuestion reports whether q must not be sent because its name is off limits. Questions
 // about the root's delegation of a top-level domain are allowed.
 func (p *Prober) isPrivateQuestion(q zone.Question) bool {
-	return p.isOffLimits(q.Name) && !(isParentSideType(q.Type) && q.Name.NumLabels() == 1)
+	return p.isForbiddenName(q.Name) && !(isParentSideType(q.Type) && q.Name.NumLabels() == 1)
 }
 
 func privateNameError(n zone.Name) error {
 	return fmt.Errorf("%s is a private-use name and is not queried", n)
 }
 
-// isOffLimits reports whether n must not be queried because the node's resolvers might know it from
-// a private network. No name is off limits when resolution starts at the root, which reveals only
-// public data.
-func (p *Prober) isOffLimits(n zone.Name) bool { return len(p.config.Roots) == 0 && isPrivateName(n) }
+// isForbiddenName reports whether n must not be queried because the node's resolvers might know it
+// from a private network. No name is off limits when resolution starts at the root, which reveals
+// only public data.
+func (p *Prober) isForbiddenName(n zone.Name) bool {
+	return len(p.config.Roots) == 0 && isPrivateName(n)
+}
 
 func isPrivateName(n zone.Name) bool {
 	if n.NumLabels() < 2 {
@@ -106,8 +108,8 @@ var specialPurposePrefixes = [...]netip.Prefix{
 
 var (
 	globalUnicastIPv6 = mustPrefix("2000::/3")     // RFC 4291
-	sixToFour         = mustPrefix("2002::/16")    // an IPv4 address follows the prefix (RFC 3056)
-	nat64             = mustPrefix("64:ff9b::/96") // an IPv4 address follows the prefix (RFC 6052)
+	sixToFourPrefix   = mustPrefix("2002::/16")    // an IPv4 address follows the prefix (RFC 3056)
+	nat64Prefix       = mustPrefix("64:ff9b::/96") // an IPv4 address follows the prefix (RFC 6052)
 )
 
 func mustPrefix(text string) netip.Prefix { return netip.MustParsePrefix(text) }
@@ -122,9 +124,9 @@ func IsPublicAddr(a netip.Addr) bool {
 	b := a.As16()
 	if a.Is6() {
 		switch {
-		case nat64.Contains(a):
+		case nat64Prefix.Contains(a):
 			return IsPublicAddr(netip.AddrFrom4([4]byte(b[12:])))
-		case sixToFour.Contains(a):
+		case sixToFourPrefix.Contains(a):
 			return IsPublicAddr(netip.AddrFrom4([4]byte(b[2:6])))
 		case !globalUnicastIPv6.Contains(a):
 			return false

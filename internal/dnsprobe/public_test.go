@@ -46,8 +46,8 @@ func TestPrivateAddressesAreNeverQueried(t *testing.T) {
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { queries.Add(1); m.Authoritative = true },
 	})
 	p := w.newProber(func(c *Config) { c.AllowedNetworks = nil })
-	if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send.customer.test")}})[0]; len(got.Views) != 0 || !slices.Equal(got.Failures, []string{errNotPublic.Error()}) {
-		t.Errorf("Trace() views = %q, failures = %q, want only errNotPublic", got.viewSummaries(), got.Failures)
+	if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send.customer.test")}})[0]; len(got.Views) != 0 || !slices.Equal(got.ServerFailures, []string{errNotPublic.Error()}) {
+		t.Errorf("Trace() views = %q, failures = %q, want only errNotPublic", got.viewSummaries(), got.ServerFailures)
 	}
 	if cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("send.customer.test"), mustName("customer.test")); !errors.Is(err, errNotPublic) {
 		t.Errorf("ZoneCuts() = %q, %v, want errNotPublic", cuts, err)
@@ -71,7 +71,7 @@ func TestFailuresHidePrivateServerNames(t *testing.T) {
 	})
 	p := w.newProber()
 	failures := func(name string) []string {
-		return mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send." + name)}})[0].Failures
+		return mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send." + name)}})[0].ServerFailures
 	}
 	private := failures("there.test")
 	nonexistent := failures("nowhere.test")

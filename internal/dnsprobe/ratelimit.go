@@ -45,20 +45,20 @@ const (
 	numPriorities
 )
 
-// slotPriorities assigns each of the ten slots in a second to a priority, which guarantees every
-// priority a minimum rate. A slot that its priority does not need goes to another; see
+// priorityByRateSlot assigns each of the ten slots in a second to a priority, which guarantees
+// every priority a minimum rate. A slot that its priority does not need goes to another; see
 // [serverQueue.priorityForSpareSlot].
-var slotPriorities = [maxQueriesPerSecond]Priority{PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityLow}
+var priorityByRateSlot = [maxQueriesPerSecond]Priority{PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityLow}
 
 // A Requester identifies on whose behalf a query is sent. The rate limiter is fair among both
 // tenants and registered domains. A tenant with a thousand domains gets no more slots than a tenant
 // with one, and an attacker with hundreds of accounts gains nothing by verifying free subdomains of
 // one registered domain.
 type Requester struct {
-	// Bucket is the fairness bucket, which stands for something that costs money, such as a
+	// FairnessBucket is the fairness bucket, which stands for something that costs money, such as a
 	// registered domain. All unverified accounts share one bucket. Each bucket gets the same rate,
 	// however many accounts it holds.
-	Bucket           string
+	FairnessBucket   string
 	Tenant           string
 	RegisteredDomain zone.Name // empty if the domain has never been verified
 }
@@ -67,18 +67,18 @@ type Requester struct {
 // value is ready to use. Several Probers may share one, so that the limit applies to all of them
 // together.
 type RateLimiter struct {
-	mu     sync.Mutex // guards queues and their contents
-	queues map[netip.Addr]*serverQueue
+	mu             sync.Mutex // guards queues and their contents
+	queuesByServer map[netip.Addr]*serverQueue
 }
 
 // A serverQueue holds the recent query times and the waiting queries of one server address.
 type serverQueue struct {
-	sentAt     [maxQueriesPerSecond]time.Time // ring buffer with the times of the latest queries
-	next       int                            // index of the oldest entry in sentAt
-	waiters    [numPriorities][]*waiter       // by priority, in order of arrival
-	numWaiting int
-	numGranted uint64      // waiters released so far
-	timer      *time.Timer // calls RateLimiter.dispatch
+	recentSendTimes   [maxQueriesPerSecond]time.Time // ring buffer with the times of the latest queries
+	oldestSendIndex   int                            // index of the oldest entry in recentSendTimes
+	waitersByPriority [numPriorities][]*waiter       // by priority, in order of arrival
+	numWaiting        int
+	numGranted        uint64      // waiters released so far
+	dispatchTimer     *time.Timer // calls RateLimiter.dispatch
 }
 
 // A waiter is a query that is queued in the rate limiter.
@@ -87,13 +87,13 @@ type waiter struct {
 	ready     chan struct{}
 	// These hold the value of numGranted when a query of the same bucket, tenant or registered
 	// domain was last released. They start at its value when the waiter is queued.
-	bucketSeq, tenantSeq, domainSeq uint64
+	bucketLastServedSeq, tenantLastServedSeq, domainLastServedSeq uint64
 }
 
 // goesBefore reports whether w should be released before o, because its requester was served less
 // recently.
 func (w *waiter) goesBefore(o *waiter) bool {
-	return cmp.Or(cmp.Compare(max(w.tenantSeq, w.domainSeq), max(o.tenantSeq, o.domainSeq)), cmp.Compare(w.tenantSeq, o.tenantSeq)) < 0
+	return cmp.Or(cmp.Compare(max(w.tenantLastServedSeq, w.domainLastServedSeq), max(o.tenantLastServedSeq, o.domainLastServedSeq)), cmp.Compare(w.tenantLastServedSeq, o.tenantLastServedSeq)) < 0
 }
 
 // wait blocks until a query may be sent to the given address. It returns errServerBusy if the queue
@@ -103,27 +103,27 @@ func (l *RateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, bu
 		return err
 	}
 	l.mu.Lock()
-	q := l.queues[to]
+	q := l.queuesByServer[to]
 	if q == nil {
-		if l.queues == nil {
-			l.queues = map[netip.Addr]*serverQueue{}
+		if l.queuesByServer == nil {
+			l.queuesByServer = map[netip.Addr]*serverQueue{}
 		}
-		q = &serverQueue{timer: time.AfterFunc(time.Second, func() { l.dispatch(to) })}
-		l.queues[to] = q
+		q = &serverQueue{dispatchTimer: time.AfterFunc(time.Second, func() { l.dispatch(to) })}
+		l.queuesByServer[to] = q
 	}
 	if q.numWaiting == 0 && q.tryAcquire(time.Now()) {
-		budget.admitted.Store(true)
+		budget.admittedByRateLimiter.Store(true)
 		l.mu.Unlock()
 		return nil
 	}
-	ready := q.enqueue(budget.priority, req, budget.admitted.Load())
+	ready := q.enqueue(budget.priority, req, budget.admittedByRateLimiter.Load())
 	q.resetTimer(time.Now())
 	l.mu.Unlock()
 	if ready == nil {
 		budget.serverBusy.Store(true)
 		return errServerBusy
 	}
-	budget.admitted.Store(true)
+	budget.admittedByRateLimiter.Store(true)
 	if budget.priority == PriorityProvenInteractive || budget.priority == PriorityUnprovenInteractive {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, interactiveWaitTimeout)
@@ -149,16 +149,16 @@ func (l *RateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, bu
 func (l *RateLimiter) dispatch(to netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	q, now := l.queues[to], time.Now()
+	q, now := l.queuesByServer[to], time.Now()
 	if q == nil {
 		return // the timer was reset while an earlier call was removing the queue
 	}
-	priority := slotPriorities[q.next]
+	priority := priorityByRateSlot[q.oldestSendIndex]
 	if q.numWaiting > 0 && now.Sub(q.lastSentAt()) >= time.Second/maxQueriesPerSecond && q.tryAcquire(now) {
 		close(q.dequeue(priority))
 	}
 	if q.numWaiting == 0 && now.Sub(q.lastSentAt()) >= time.Second {
-		delete(l.queues, to)
+		delete(l.queuesByServer, to)
 		return
 	}
 	q.resetTimer(now)
@@ -166,7 +166,7 @@ func (l *RateLimiter) dispatch(to netip.Addr) {
 
 // lastSentAt returns the time of the most recent query.
 func (q *serverQueue) lastSentAt() time.Time {
-	return q.sentAt[(q.next+maxQueriesPerSecond-1)%maxQueriesPerSecond]
+	return q.recentSendTimes[(q.oldestSendIndex+maxQueriesPerSecond-1)%maxQueriesPerSecond]
 }
 
 // resetTimer schedules the next dispatch for when a slot becomes free or the idle queue can be
@@ -175,20 +175,20 @@ func (q *serverQueue) resetTimer(now time.Time) {
 	due := q.lastSentAt().Add(time.Second)
 	if q.numWaiting > 0 {
 		due = q.lastSentAt().Add(time.Second / maxQueriesPerSecond)
-		if free := q.sentAt[q.next].Add(time.Second); free.After(due) {
+		if free := q.recentSendTimes[q.oldestSendIndex].Add(time.Second); free.After(due) {
 			due = free
 		}
 	}
-	q.timer.Reset(due.Sub(now))
+	q.dispatchTimer.Reset(due.Sub(now))
 }
 
 // tryAcquire takes a slot if the rate limit allows a query now, and reports whether it did.
 func (q *serverQueue) tryAcquire(now time.Time) bool {
-	if now.Sub(q.sentAt[q.next]) < time.Second {
+	if now.Sub(q.recentSendTimes[q.oldestSendIndex]) < time.Second {
 		return false
 	}
-	q.sentAt[q.next] = now
-	q.next = (q.next + 1) % maxQueriesPerSecond
+	q.recentSendTimes[q.oldestSendIndex] = now
+	q.oldestSendIndex = (q.oldestSendIndex + 1) % maxQueriesPerSecond
 	return true
 }
 
@@ -198,18 +198,18 @@ func (q *serverQueue) enqueue(priority Priority, req Requester, admitted bool) c
 	if !admitted && q.isFullFor(priority, req) {
 		return nil
 	}
-	w := &waiter{requester: req, ready: make(chan struct{}), tenantSeq: q.numGranted, domainSeq: q.numGranted}
+	w := &waiter{requester: req, ready: make(chan struct{}), tenantLastServedSeq: q.numGranted, domainLastServedSeq: q.numGranted}
 	if q.numGranted > 0 { // a newcomer goes before the bucket that was served last
-		w.bucketSeq = q.numGranted - 1
+		w.bucketLastServedSeq = q.numGranted - 1
 	}
-	for _, waiters := range q.waiters { // a tenant's bucket changes when it verifies a domain
+	for _, waiters := range q.waitersByPriority { // a tenant's bucket changes when it verifies a domain
 		for _, o := range waiters {
 			if o.requester.Tenant == req.Tenant {
-				o.requester.Bucket = req.Bucket
+				o.requester.FairnessBucket = req.FairnessBucket
 			}
 		}
 	}
-	q.waiters[priority] = append(q.waiters[priority], w)
+	q.waitersByPriority[priority] = append(q.waitersByPriority[priority], w)
 	q.numWaiting++
 	return w.ready
 }
@@ -217,18 +217,18 @@ func (q *serverQueue) enqueue(priority Priority, req Requester, admitted bool) c
 // isFullFor reports whether req may not start a check at this server. A long queue admits only
 // requesters that are not yet in it.
 func (q *serverQueue) isFullFor(priority Priority, req Requester) bool {
-	if len(q.waiters[priority]) < maxWaitersPerPriority {
+	if len(q.waitersByPriority[priority]) < maxWaitersPerPriority {
 		return false
 	}
 	buckets := map[string]bool{}
 	tenants := map[string]bool{}
 	domains := map[zone.Name]bool{}
-	for _, w := range q.waiters[priority] {
-		buckets[w.requester.Bucket] = true
+	for _, w := range q.waitersByPriority[priority] {
+		buckets[w.requester.FairnessBucket] = true
 		tenants[w.requester.Tenant] = true
 		domains[w.requester.RegisteredDomain] = true
 	}
-	if !buckets[req.Bucket] {
+	if !buckets[req.FairnessBucket] {
 		return len(buckets) >= maxWaitersPerPriority
 	}
 	if req.RegisteredDomain != "" && !domains[req.RegisteredDomain] {
@@ -240,30 +240,30 @@ func (q *serverQueue) isFullFor(priority Priority, req Requester) bool {
 // dequeue removes the next waiter of the given priority, or of another priority if that has none,
 // and returns its channel. In both cases, buckets are served round-robin.
 func (q *serverQueue) dequeue(priority Priority) chan struct{} {
-	if len(q.waiters[priority]) == 0 {
+	if len(q.waitersByPriority[priority]) == 0 {
 		priority = q.priorityForSpareSlot()
 	}
-	best := q.waiters[priority][0]
-	for _, w := range q.waiters[priority] {
-		if w.bucketSeq < best.bucketSeq || w.bucketSeq == best.bucketSeq && w.goesBefore(best) {
+	best := q.waitersByPriority[priority][0]
+	for _, w := range q.waitersByPriority[priority] {
+		if w.bucketLastServedSeq < best.bucketLastServedSeq || w.bucketLastServedSeq == best.bucketLastServedSeq && w.goesBefore(best) {
 			best = w
 		}
 	}
 	q.remove(priority, best.ready)
 	q.numGranted++
-	for _, waiters := range q.waiters {
+	for _, waiters := range q.waitersByPriority {
 		for _, w := range waiters {
-			if w.requester.Bucket == best.requester.Bucket {
-				w.bucketSeq = q.numGranted
+			if w.requester.FairnessBucket == best.requester.FairnessBucket {
+				w.bucketLastServedSeq = q.numGranted
 			}
 		}
 	}
-	for _, w := range q.waiters[priority] {
+	for _, w := range q.waitersByPriority[priority] {
 		if w.requester.Tenant == best.requester.Tenant {
-			w.tenantSeq = q.numGranted
+			w.tenantLastServedSeq = q.numGranted
 		}
 		if w.requester.RegisteredDomain == best.requester.RegisteredDomain {
-			w.domainSeq = q.numGranted
+			w.domainLastServedSeq = q.numGranted
 		}
 	}
 	return best.ready
@@ -276,9 +276,9 @@ func (q *serverQueue) priorityForSpareSlot() Priority {
 	next := PriorityLow
 	oldestSeq := uint64(math.MaxUint64)
 	for priority := range PriorityLow {
-		for _, w := range q.waiters[priority] {
-			if w.bucketSeq < oldestSeq {
-				next, oldestSeq = priority, w.bucketSeq
+		for _, w := range q.waitersByPriority[priority] {
+			if w.bucketLastServedSeq < oldestSeq {
+				next, oldestSeq = priority, w.bucketLastServedSeq
 			}
 		}
 	}
@@ -287,8 +287,8 @@ func (q *serverQueue) priorityForSpareSlot() Priority {
 
 // remove deletes the waiter with the given channel from the queue, if it is still there.
 func (q *serverQueue) remove(priority Priority, ready chan struct{}) {
-	if i := slices.IndexFunc(q.waiters[priority], func(w *waiter) bool { return w.ready == ready }); i >= 0 {
-		q.waiters[priority] = slices.Delete(q.waiters[priority], i, i+1)
+	if i := slices.IndexFunc(q.waitersByPriority[priority], func(w *waiter) bool { return w.ready == ready }); i >= 0 {
+		q.waitersByPriority[priority] = slices.Delete(q.waitersByPriority[priority], i, i+1)
 		q.numWaiting--
 	}
 }

@@ -13,15 +13,15 @@ import (
 	"github.com/miekg/dns"
 )
 
-var busyServer = netip.MustParseAddr("192.0.2.1")
+var busyServerAddr = netip.MustParseAddr("192.0.2.1")
 
 // A recordingLimiter is a RateLimiter that records the tenant and time of each query that it
 // releases.
 type recordingLimiter struct {
 	RateLimiter
-	mu      sync.Mutex // guards the fields below
-	tenants []string
-	times   []time.Time
+	mu              sync.Mutex // guards the fields below
+	releasedTenants []string
+	releaseTimes    []time.Time
 }
 
 func (q *recordingLimiter) enqueue(ctx context.Context, tenant string, n int) {
@@ -38,13 +38,13 @@ func (q *recordingLimiter) enqueueWithPriority(ctx context.Context, priority Pri
 func (q *recordingLimiter) enqueueForCheck(ctx context.Context, budget *QueryBudget, p Requester, n int) {
 	for range n {
 		go func() {
-			if q.wait(ctx, busyServer, p, budget) != nil {
+			if q.wait(ctx, busyServerAddr, p, budget) != nil {
 				return
 			}
 			q.mu.Lock()
 			defer q.mu.Unlock()
-			q.tenants = append(q.tenants, p.Tenant)
-			q.times = append(q.times, time.Now())
+			q.releasedTenants = append(q.releasedTenants, p.Tenant)
+			q.releaseTimes = append(q.releaseTimes, time.Now())
 		}()
 	}
 	synctest.Wait()
@@ -66,18 +66,18 @@ func TestRateLimiterAllowsTenPerSecond(t *testing.T) {
 			q.enqueue(t.Context(), "b", 6)
 		}
 		advanceTime(time.Minute)
-		if len(q.times) != 5*13 {
-			t.Fatalf("released %d queries, want %d", len(q.times), 5*13)
+		if len(q.releaseTimes) != 5*13 {
+			t.Fatalf("released %d queries, want %d", len(q.releaseTimes), 5*13)
 		}
-		for i := maxQueriesPerSecond; i < len(q.times); i++ {
-			if d := q.times[i].Sub(q.times[i-maxQueriesPerSecond]); d < time.Second {
+		for i := maxQueriesPerSecond; i < len(q.releaseTimes); i++ {
+			if d := q.releaseTimes[i].Sub(q.releaseTimes[i-maxQueriesPerSecond]); d < time.Second {
 				t.Errorf("queries %d to %d were released within %s, want at least 1s", i-maxQueriesPerSecond, i, d)
 			}
 		}
-		if elapsed := q.times[4*13-1].Sub(start); elapsed > 5*time.Second+time.Second/maxQueriesPerSecond {
+		if elapsed := q.releaseTimes[4*13-1].Sub(start); elapsed > 5*time.Second+time.Second/maxQueriesPerSecond {
 			t.Errorf("52 queries took %s, want at most 5.1s", elapsed)
 		}
-		if len(q.queues) != 0 {
+		if len(q.queuesByServer) != 0 {
 			t.Error("idle queue was not removed")
 		}
 	})
@@ -91,7 +91,7 @@ func TestRateLimiterIsFairAmongTenants(t *testing.T) {
 		q.enqueue(t.Context(), "other", 1)
 		advanceTime(2 * time.Second)
 		count := map[string]int{}
-		for _, tenant := range q.tenants[maxQueriesPerSecond : 2*maxQueriesPerSecond] {
+		for _, tenant := range q.releasedTenants[maxQueriesPerSecond : 2*maxQueriesPerSecond] {
 			count[tenant]++
 		}
 		if count["small"] != 3 || count["other"] != 1 || count["big"] != maxQueriesPerSecond-4 {
@@ -120,7 +120,7 @@ func TestFreeSubdomainsShareOneQuota(t *testing.T) {
 		numGranted := func(tenant string) (count int) {
 			q.mu.Lock()
 			defer q.mu.Unlock()
-			for _, granted := range q.tenants {
+			for _, granted := range q.releasedTenants {
 				if granted == tenant {
 					count++
 				}
@@ -148,15 +148,15 @@ func TestCanceledWaiterLeavesQueue(t *testing.T) {
 		q.enqueue(t.Context(), "a", 1)
 		cancel()
 		synctest.Wait()
-		if err := q.wait(ctx, busyServer, Requester{Tenant: "gone"}, &QueryBudget{}); !errors.Is(err, context.Canceled) {
+		if err := q.wait(ctx, busyServerAddr, Requester{Tenant: "gone"}, &QueryBudget{}); !errors.Is(err, context.Canceled) {
 			t.Errorf("wait() with a canceled context = %v, want context.Canceled", err)
 		}
 		advanceTime(time.Second)
-		if len(q.tenants) != maxQueriesPerSecond+1 || q.tenants[maxQueriesPerSecond] != "a" {
-			t.Errorf("released tenants = %v, want 11 queries of tenant a", q.tenants)
+		if len(q.releasedTenants) != maxQueriesPerSecond+1 || q.releasedTenants[maxQueriesPerSecond] != "a" {
+			t.Errorf("released tenants = %v, want 11 queries of tenant a", q.releasedTenants)
 		}
 		advanceTime(2 * time.Second)
-		if len(q.queues) != 0 {
+		if len(q.queuesByServer) != 0 {
 			t.Error("idle queue was not removed")
 		}
 	})
@@ -171,14 +171,14 @@ func TestFullQueueRejectsOnlyNewChecks(t *testing.T) {
 		q.enqueue(ctx, "a", maxQueriesPerSecond+maxWaitersPerPriority)
 		late := &QueryBudget{priority: PriorityProven}
 		admitted := &QueryBudget{priority: PriorityProven}
-		if err := q.wait(ctx, busyServer, Requester{Tenant: "a"}, late); !errors.Is(err, errServerBusy) || !late.ServerBusy() {
+		if err := q.wait(ctx, busyServerAddr, Requester{Tenant: "a"}, late); !errors.Is(err, errServerBusy) || !late.ServerBusy() {
 			t.Errorf("wait() on a full queue = %v, want errServerBusy and a budget marked busy", err)
 		}
-		admitted.admitted.Store(true)
+		admitted.admittedByRateLimiter.Store(true)
 		granted := 0
 		for tenant, budget := range map[string]*QueryBudget{"a": admitted, "b": {priority: PriorityProven}} {
 			go func() {
-				if err := q.wait(ctx, busyServer, Requester{Tenant: tenant}, budget); err != nil {
+				if err := q.wait(ctx, busyServerAddr, Requester{Tenant: tenant}, budget); err != nil {
 					t.Errorf("wait() for tenant %s = %v, want nil", tenant, err)
 				}
 				granted++
@@ -202,15 +202,15 @@ func TestEachPriorityGetsMinimumRate(t *testing.T) {
 			q.enqueueWithPriority(t.Context(), PriorityUnproven, fmt.Sprint("stranger", n), 2)
 		}
 		advanceTime(time.Second)
-		start, before := time.Now(), len(q.times)
+		start, before := time.Now(), len(q.releaseTimes)
 		q.enqueueWithPriority(t.Context(), PriorityProven, "customer", 30)
 		q.enqueueWithPriority(t.Context(), PriorityUnprovenInteractive, "newcomer", 6)
 		q.enqueueWithPriority(t.Context(), PriorityLow, "patient", 3)
 		elapsed := func(tenant string) time.Duration {
 			last := time.Duration(0)
-			for i, granted := range q.tenants[before:] {
+			for i, granted := range q.releasedTenants[before:] {
 				if granted == tenant {
-					last = q.times[before+i].Sub(start)
+					last = q.releaseTimes[before+i].Sub(start)
 				}
 			}
 			return last
@@ -222,7 +222,7 @@ func TestEachPriorityGetsMinimumRate(t *testing.T) {
 		if c > 8*time.Second || n > 2*time.Second || p > 4*time.Second {
 			t.Errorf("30 proven queries took %s, 6 interactive %s and 3 low-priority %s, want at most 8s, 2s and 4s", c, n, p)
 		}
-		if claimQueries := len(q.times) - 39; claimQueries != 200 {
+		if claimQueries := len(q.releaseTimes) - 39; claimQueries != 200 {
 			t.Errorf("released %d queries of unverified domains, want 200", claimQueries)
 		}
 	})
@@ -235,18 +235,18 @@ func TestInteractiveWaitTimesOut(t *testing.T) {
 		q.enqueueWithPriority(t.Context(), PriorityUnprovenInteractive, "a", 200)
 		start := time.Now()
 		budget := &QueryBudget{priority: PriorityUnprovenInteractive}
-		if err := q.wait(t.Context(), busyServer, Requester{Tenant: "a"}, budget); !errors.Is(err, errServerBusy) || !budget.ServerBusy() || time.Since(start) > interactiveWaitTimeout {
+		if err := q.wait(t.Context(), busyServerAddr, Requester{Tenant: "a"}, budget); !errors.Is(err, errServerBusy) || !budget.ServerBusy() || time.Since(start) > interactiveWaitTimeout {
 			t.Errorf("after %s, wait() = %v, want errServerBusy within %s", time.Since(start), err, interactiveWaitTimeout)
 		}
 		advanceTime(time.Minute)
-		if len(q.queues) != 0 {
+		if len(q.queuesByServer) != 0 {
 			t.Error("idle queue was not removed")
 		}
 	})
 }
 
 // The timer can fire again after the queue was removed, which must not panic.
-func TestDispatchAfterQueueRemoval(t *testing.T) {
+func TestDispatchAfterQueueRemovalDoesNotPanic(t *testing.T) {
 	new(RateLimiter).dispatch(netip.MustParseAddr("192.0.2.1"))
 }
 
@@ -255,7 +255,7 @@ func TestSharedRateLimiterLimitsAllProbers(t *testing.T) {
 		shared := new(RateLimiter)
 		var mu sync.Mutex
 		var sentAt []time.Time
-		c := Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(busyServer, 53)}, RateLimiter: shared}
+		c := Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(busyServerAddr, 53)}, RateLimiter: shared}
 		c.Exchange = func(_ context.Context, _ string, q *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -269,7 +269,7 @@ func TestSharedRateLimiterLimitsAllProbers(t *testing.T) {
 			}
 			for range maxQueriesPerSecond {
 				go func() {
-					_, _ = p.exchange(t.Context(), query{to: netip.AddrPortFrom(busyServer, 53), name: "customer.example."})
+					_, _ = p.exchange(t.Context(), query{serverAddr: netip.AddrPortFrom(busyServerAddr, 53), name: "customer.example."})
 				}()
 			}
 		}
@@ -286,18 +286,18 @@ func TestRateLimiterIsFairAmongBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q recordingLimiter
 		for n := range 200 {
-			q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityProvenInteractive}, Requester{Bucket: "greedy", Tenant: fmt.Sprint("stranger", n), RegisteredDomain: "greedy"}, 1)
+			q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityProvenInteractive}, Requester{FairnessBucket: "greedy", Tenant: fmt.Sprint("stranger", n), RegisteredDomain: "greedy"}, 1)
 		}
-		q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityUnproven}, Requester{Bucket: "customer", Tenant: "customer"}, 20)
+		q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityUnproven}, Requester{FairnessBucket: "customer", Tenant: "customer"}, 20)
 		advanceTime(4500 * time.Millisecond)
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		count := map[string]int{}
-		for _, granted := range q.tenants {
+		for _, granted := range q.releasedTenants {
 			count[granted]++
 		}
 		if count["customer"] < 17 {
-			t.Errorf("customer got %d of %d slots, want at least 17", count["customer"], len(q.tenants))
+			t.Errorf("customer got %d of %d slots, want at least 17", count["customer"], len(q.releasedTenants))
 		}
 	})
 }

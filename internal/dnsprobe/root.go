@@ -32,10 +32,11 @@ const (
 	// maxDelegationDepth limits the referrals that are followed from the root.
 	maxDelegationDepth = 16
 	// maxServersTried limits the servers of a zone that are tried until one answers.
-	// nextServerDelay is how long to wait for a response before also trying the next server.
-	maxServersTried, nextServerDelay = 8, 500 * time.Millisecond
-	// maxDependencyDepth limits a chain of zones in which each zone's name servers are in the next.
-	maxDependencyDepth = 6
+	// serverStaggerDelay is how long to wait for a response before also trying the next server.
+	maxServersTried, serverStaggerDelay = 8, 500 * time.Millisecond
+	// maxNSDependencyDepth limits a chain of zones in which each zone's name servers are in the
+	// next.
+	maxNSDependencyDepth = 6
 )
 
 // errCyclicDependency means that the name servers of two or more zones cannot be resolved because
@@ -49,14 +50,14 @@ func (p *Prober) resolveIteratively(ctx context.Context, q zone.Question) (*zone
 	z := p.closestCachedZone(q)
 	for range maxDelegationDepth {
 		a := p.queryAnyServer(ctx, z, q)
-		if !a.isUsable() || a.next == nil || a.next.zone == "" {
+		if !a.isUsable() || a.nextHop == nil || a.nextHop.childZone == "" {
 			return z, a
 		}
-		child, err := p.resolveServers(ctx, a.next)
+		child, err := p.resolveServers(ctx, a.nextHop)
 		if err != nil {
-			return &zoneServers{apex: a.next.zone}, answer{err: err}
+			return &zoneServers{apex: a.nextHop.childZone}, answer{err: err}
 		}
-		p.cache.zones.put(child.apex, child, minCacheTTL)
+		p.cache.serversByZone.put(child.apex, child, minCacheTTL)
 		z = child
 	}
 	return z, answer{err: errors.New("too many nested delegations")}
@@ -105,7 +106,7 @@ func (p *Prober) queryAnyServer(ctx context.Context, z *zoneServers, q zone.Ques
 			}
 			pending--
 			errs = append(errs, a.err)
-		case <-time.After(nextServerDelay):
+		case <-time.After(serverStaggerDelay):
 		}
 	}
 }
@@ -125,23 +126,23 @@ func (p *Prober) queryAndParse(ctx context.Context, s server, apex zone.Name, q 
 		return answer{server: s, err: err}
 	}
 	a := responseParser{Question: q, apex: apex, prober: p}.parse(m)
-	a.server, a.message = s, m
+	a.server, a.rawResponse = s, m
 	return a
 }
 
-type pendingZonesKey struct{}
+type pendingZonesContextKey struct{}
 
 // withPendingZone returns a context that records that the name servers of apex are being resolved.
-// It returns an error if that would form a cycle or exceed maxDependencyDepth.
+// It returns an error if that would form a cycle or exceed maxNSDependencyDepth.
 func withPendingZone(ctx context.Context, apex zone.Name) (context.Context, error) {
-	pending, _ := ctx.Value(pendingZonesKey{}).([]zone.Name)
+	pending, _ := ctx.Value(pendingZonesContextKey{}).([]zone.Name)
 	switch {
 	case slices.Contains(pending, apex):
 		return nil, errCyclicDependency
-	case len(pending) == maxDependencyDepth:
+	case len(pending) == maxNSDependencyDepth:
 		return nil, errors.New("too many delegations depend on each other")
 	}
-	return context.WithValue(ctx, pendingZonesKey{}, append(slices.Clip(pending), apex)), nil
+	return context.WithValue(ctx, pendingZonesContextKey{}, append(slices.Clip(pending), apex)), nil
 }
 
 // A Location describes where a name lies in the delegation hierarchy.
@@ -150,8 +151,8 @@ type Location struct {
 	Zone zone.Name
 	// NXDomain is set if the zone's servers report that the name does not exist.
 	NXDomain bool
-	// Alias is the target of a CNAME record at the name.
-	Alias zone.Name
+	// CNAMETarget is the target of a CNAME record at the name.
+	CNAMETarget zone.Name
 	// Failure describes why no server of the zone answered, and is empty if one did.
 	// CyclicDependency is set if the cause is a cycle among delegations.
 	Failure          string
@@ -169,10 +170,10 @@ func (p *Prober) Locate(ctx context.Context, name zone.Name) Location {
 	}
 	loc.NXDomain = a.view.Outcome == OutcomeNXDomain
 	if len(a.view.Aliases) > 0 {
-		loc.Alias = a.view.Aliases[0]
+		loc.CNAMETarget = a.view.Aliases[0]
 		return loc
 	}
-	for _, rr := range slices.Concat(a.message.Answer, a.message.Ns) { // one server may host both parent and child
+	for _, rr := range slices.Concat(a.rawResponse.Answer, a.rawResponse.Ns) { // one server may host both parent and child
 		if apex, err := zone.ParseName(rr.Header().Name); err == nil && rr.Header().Rrtype == dns.TypeSOA && name.In(apex) && apex.In(loc.Zone) {
 			loc.Zone = apex
 		}
@@ -211,10 +212,10 @@ func (p *Prober) LookupHost(ctx context.Context, name zone.Name) HostInfo {
 		}
 		h.NXDomain = a.view.Outcome == OutcomeNXDomain
 		if len(a.view.Aliases) > 0 {
-			h.Alias = a.view.Aliases[0]
+			h.CNAMETarget = a.view.Aliases[0]
 			return h
 		}
-		for _, rr := range a.message.Answer {
+		for _, rr := range a.rawResponse.Answer {
 			if address := addressOf(rr); address.IsValid() && len(h.Addresses) < 2*maxAddrsPerServer {
 				h.Addresses = append(h.Addresses, address)
 			}

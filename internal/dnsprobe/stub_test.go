@@ -13,7 +13,7 @@ import (
 func TestStubZonesBypassResolvers(t *testing.T) {
 	w := startServers(t, map[string]handler{
 		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) { t.Errorf("unexpected resolver query for %s", q.Name) },
-		"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.p-dns.example.", "customer.test. 60 IN MX 10 mx.customer.test."),
+		"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner, "k1.customer.test. 60 IN CNAME k1.p-dns.example.", "customer.test. 60 IN MX 10 mx.customer.test."),
 	})
 	p, err := New(Config{
 		Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), w.port)},
@@ -22,14 +22,14 @@ func TestStubZonesBypassResolvers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.example")}}
+	r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.example")}}
 	for _, q := range []string{"TXT k1.customer.test", "NS k2.customer.test", "MX customer.test"} {
 		r.Questions = append(r.Questions, mustQuestion(q))
 	}
 	want := []string{"k1.p-dns.example. → ours", "NXDOMAIN", "records MX 10 mx.customer.test."}
 	for i, got := range mustTrace(t, p, r) {
 		if views := got.viewSummaries(); len(views) != 1 || views[0] != want[i] || got.Views[0].Server != "ns.host.test./127.0.0.2" {
-			t.Errorf("Trace(%s) views = %q (failures %q), want %q from the stub server", got.Question, views, got.Failures, want[i])
+			t.Errorf("Trace(%s) views = %q (failures %q), want %q from the stub server", got.Question, views, got.ServerFailures, want[i])
 		}
 	}
 	if bogus, err := p.IsBogus(t.Context(), r.Questions[0]); bogus || err != nil {

@@ -23,15 +23,16 @@ type TraceRequest struct {
 	// the delegation regardless of the child's data. For these two types an alias at the name is
 	// reported but not followed.
 	Questions []zone.Question
-	// OwnZones lists zones that are not queried. An alias chain ends where it enters one of them.
-	OwnZones []zone.Name
+	// UnqueriedZones lists zones that are not queried. An alias chain ends where it enters one of
+	// them.
+	UnqueriedZones []zone.Name
 	// Requester identifies on whose behalf the queries are sent, for fair queuing at busy servers.
 	Requester
 	// ServersPerZone is how many servers of each zone should answer. Zero means every address.
 	ServersPerZone int
-	// DetectWildcards also queries a random sibling of each name, so that [ServerView.Synthesized]
-	// reveals wildcards. That costs one more query for each combination of server, type and parent
-	// name.
+	// DetectWildcards also queries a random sibling of each name, so that
+	// [ServerView.FromWildcardOrDNAME] reveals wildcards. That costs one more query for each
+	// combination of server, type and parent name.
 	DetectWildcards bool
 	// ZoneHint, if not empty, is the likely apex of the zone that contains the names. It saves
 	// queries to the resolvers.
@@ -48,8 +49,8 @@ type Trace struct {
 	// Views has at least one entry for each server that returned a usable answer, and several if
 	// the servers of a zone later in the chain disagree. It is empty if no server answered.
 	Views []ServerView
-	// Failures describes up to 8 servers that returned no usable answer, with the reasons.
-	Failures []string
+	// ServerFailures describes up to 8 servers that returned no usable answer, with the reasons.
+	ServerFailures []string
 }
 
 // A ServerView is the result that a mail receiver gets when it resolves a name through one
@@ -64,9 +65,9 @@ type ServerView struct {
 	// TTL is how many seconds caches keep the records at the query name, or the negative answer
 	// (RFC 2308, section 5).
 	TTL uint32
-	// Synthesized is set if the answer came from a DNAME record or a wildcard, not from a record at
-	// the name itself. Wildcards are recognized only with [TraceRequest.DetectWildcards].
-	Synthesized bool
+	// FromWildcardOrDNAME is set if the answer came from a DNAME record or a wildcard, not from a
+	// record at the name itself. Wildcards are recognized only with [TraceRequest.DetectWildcards].
+	FromWildcardOrDNAME bool
 }
 
 // Equivalent reports whether two views have the same outcome, aliases and records. TTLs may differ.
@@ -82,8 +83,9 @@ func (v ServerView) FinalName(qname zone.Name) zone.Name {
 	return v.Aliases[len(v.Aliases)-1]
 }
 
-// chainBeforeEnd returns the names in the alias chain that starts at qname, without the final name.
-func (v ServerView) chainBeforeEnd(qname zone.Name) []zone.Name {
+// chainWithoutFinalName returns the names in the alias chain that starts at qname, without the
+// final name.
+func (v ServerView) chainWithoutFinalName(qname zone.Name) []zone.Name {
 	if len(v.Aliases) == 0 {
 		return nil
 	}
@@ -102,7 +104,7 @@ const (
 	OutcomeNoData
 	// OutcomeNXDomain means that the name does not exist.
 	OutcomeNXDomain
-	// OutcomeOwnZone means that the last alias points into one of [TraceRequest.OwnZones].
+	// OutcomeOwnZone means that the last alias points into one of [TraceRequest.UnqueriedZones].
 	OutcomeOwnZone
 	// OutcomeAliasLoop means that the aliases form a loop or number more than 8, so resolvers give
 	// up.
@@ -115,7 +117,7 @@ func (o Outcome) String() string {
 
 // These limits bound the work that a hostile zone can cause in one call of [Prober.Trace].
 const (
-	maxQuestions          = 32
+	maxQuestionsPerTrace  = 32
 	maxAliases            = 8
 	maxReferrals          = 8
 	maxViewsPerServer     = 8 // more are reported as OutcomeUnknown
@@ -127,8 +129,8 @@ const (
 // so that no cache affects the result. It returns one [Trace] per question, in order. Resolution
 // failures are recorded in the traces; an error means that the request is invalid.
 func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
-	if len(r.Questions) > maxQuestions {
-		return nil, fmt.Errorf("trace names: %d questions exceed the limit of %d", len(r.Questions), maxQuestions)
+	if len(r.Questions) > maxQuestionsPerTrace {
+		return nil, fmt.Errorf("trace names: %d questions exceed the limit of %d", len(r.Questions), maxQuestionsPerTrace)
 	}
 	for _, q := range r.Questions {
 		if err := validateQuestion(q); err != nil {
@@ -137,7 +139,7 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	}
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
-	w := &traceSession{p: p, TraceRequest: r, failureCounts: map[netip.Addr]int{}, wildcardProbes: map[wildcardProbeKey]*wildcardProbe{}}
+	w := &traceSession{prober: p, TraceRequest: r, failuresByServer: map[netip.Addr]int{}, wildcardProbes: map[wildcardProbeKey]*wildcardProbe{}}
 	traces := make([]Trace, len(r.Questions))
 	if len(r.Questions) > 1 {
 		_, _ = w.zoneToQuery(ctx, r.Questions[0]) // warm the cache; most questions share a zone
@@ -146,7 +148,7 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	group.SetLimit(maxParallelQueries)
 	for i, q := range r.Questions {
 		group.Go(func() error {
-			tr := &tracer{traceSession: w}
+			tr := &questionTracer{traceSession: w}
 			tr.queriesLeft.Store(maxQueriesPerQuestion)
 			traces[i] = tr.trace(ctx, q)
 			return nil
@@ -169,37 +171,37 @@ func isParentSideType(t zone.Type) bool { return t == zone.TypeNS || t == zone.T
 
 // A traceSession holds the state shared by all questions in one call of [Prober.Trace].
 type traceSession struct {
-	p *Prober
+	prober *Prober
 	TraceRequest
 
-	mu             sync.Mutex         // guards the fields below
-	failureCounts  map[netip.Addr]int // unanswered queries, by server address
-	wildcardProbes map[wildcardProbeKey]*wildcardProbe
+	mu               sync.Mutex         // guards the fields below
+	failuresByServer map[netip.Addr]int // unanswered queries, by server address
+	wildcardProbes   map[wildcardProbeKey]*wildcardProbe
 }
 
 // zoneToQuery is like [Prober.zoneToQuery], but uses the request's ZoneHint where it applies.
 func (w *traceSession) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
-	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type) && !w.p.isPrivateQuestion(q) {
-		return w.p.enclosingZone(ctx, w.ZoneHint) // its servers refer to any child zone
+	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type) && !w.prober.isPrivateQuestion(q) {
+		return w.prober.enclosingZone(ctx, w.ZoneHint) // its servers refer to any child zone
 	}
-	return w.p.zoneToQuery(ctx, q)
+	return w.prober.zoneToQuery(ctx, q)
 }
 
 // maxFailuresPerServer is the number of unanswered queries after which a trace skips a server. One
 // failure is not enough, because some servers drop queries for unknown types.
 const maxFailuresPerServer = 2
 
-// A tracer resolves one question of a [traceSession].
-type tracer struct {
+// A questionTracer resolves one question of a [traceSession].
+type questionTracer struct {
 	*traceSession
 	queriesLeft atomic.Int32
 }
 
-func (tr *tracer) trace(ctx context.Context, q zone.Question) Trace {
+func (tr *questionTracer) trace(ctx context.Context, q zone.Question) Trace {
 	t := Trace{Question: q}
 	z, err := tr.zoneToQuery(ctx, q)
 	if err != nil {
-		t.Failures = []string{redactLookupError(err)}
+		t.ServerFailures = []string{redactLookupError(err)}
 		return t
 	}
 	return tr.traceAt(ctx, z, q, nil, 0)
@@ -207,18 +209,18 @@ func (tr *tracer) trace(ctx context.Context, q zone.Question) Trace {
 
 // traceAt resolves q starting at the servers of z. The visited names are those that precede q in
 // the alias chain.
-func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name, referrals int) Trace {
+func (tr *questionTracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name, referrals int) Trace {
 	t := Trace{Question: q, Zone: z.apex}
 	answers := tr.queryServers(ctx, z, q, visited)
 	if !slices.ContainsFunc(answers, answer.isUsable) && z.fromCache {
 		// The zone's servers may have changed since they were cached.
-		tr.p.evictZone(z)
-		if refreshed, err := tr.p.zoneToQuery(ctx, q); err == nil {
+		tr.prober.evictZone(z)
+		if refreshed, err := tr.prober.zoneToQuery(ctx, q); err == nil {
 			t.Zone, answers = refreshed.apex, tr.queryServers(ctx, refreshed, q, visited)
 		}
 	}
 	if child := commonReferral(answers); child != nil && referrals < maxReferrals {
-		if z, err := tr.p.resolveServers(ctx, child); err == nil {
+		if z, err := tr.prober.resolveServers(ctx, child); err == nil {
 			return tr.traceAt(ctx, z, q, visited, referrals+1)
 		}
 	}
@@ -227,22 +229,22 @@ func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, 
 	followedHops := map[string][]ServerView{} // so that a hop shared by several servers is followed once
 	for _, a := range answers {
 		if !a.isUsable() {
-			if reason := a.failureReason(); !slices.Contains(t.Failures, reason) && !(answered && errors.Is(a.err, errNoRoute)) && a.hasPublicServer() == public {
-				t.Failures = append(t.Failures, reason)
+			if reason := a.failureReason(); !slices.Contains(t.ServerFailures, reason) && !(answered && errors.Is(a.err, errNoRoute)) && a.hasPublicServer() == public {
+				t.ServerFailures = append(t.ServerFailures, reason)
 			}
 			continue
 		}
 		if a.enclosingZone != "" && a.enclosingZone.In(t.Zone) {
 			t.Zone = a.enclosingZone
 		}
-		if a.next == nil {
+		if a.nextHop == nil {
 			t.Views = append(t.Views, a.view)
 			continue
 		}
-		key := a.next.key()
+		key := a.nextHop.equivalenceKey()
 		rest, followed := followedHops[key]
 		if !followed {
-			rest = tr.followHop(ctx, a.next, q.Type, slices.Concat(visited, a.view.chainBeforeEnd(q.Name)), referrals)
+			rest = tr.followHop(ctx, a.nextHop, q.Type, slices.Concat(visited, a.view.chainWithoutFinalName(q.Name)), referrals)
 			followedHops[key] = rest
 		}
 		for _, r := range rest {
@@ -250,29 +252,29 @@ func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, 
 			v.Aliases = slices.Concat(v.Aliases, r.Aliases)
 			v.Outcome, v.Records = r.Outcome, r.Records
 			if len(a.view.Aliases) == 0 { // after a referral, the child zone describes the name itself
-				v.TTL, v.Synthesized = r.TTL, r.Synthesized
+				v.TTL, v.FromWildcardOrDNAME = r.TTL, r.FromWildcardOrDNAME
 			}
 			t.Views = append(t.Views, v)
 		}
 	}
-	t.Failures = t.Failures[:min(len(t.Failures), maxReportedFailures)]
+	t.ServerFailures = t.ServerFailures[:min(len(t.ServerFailures), maxReportedFailures)]
 	return t
 }
 
 // followHop continues resolution at h and returns the distinct views, at least one. If there are
 // too many, it returns a single unknown view instead of truncating, which would let the zone's
 // owner choose the views that are reported.
-func (tr *tracer) followHop(ctx context.Context, h *nextHop, t zone.Type, visited []zone.Name, referrals int) []ServerView {
+func (tr *questionTracer) followHop(ctx context.Context, h *nextHop, t zone.Type, visited []zone.Name, referrals int) []ServerView {
 	var z *zoneServers
 	var err error
 	q := zone.Question{Name: h.name, Type: t}
 	switch {
 	case referrals >= maxReferrals:
 		err = errors.New("too many referrals")
-	case h.zone != "":
-		z, err = tr.p.resolveServers(ctx, h)
+	case h.childZone != "":
+		z, err = tr.prober.resolveServers(ctx, h)
 	default:
-		z, err = tr.p.zoneToQuery(ctx, q)
+		z, err = tr.prober.zoneToQuery(ctx, q)
 	}
 	if err != nil {
 		return []ServerView{{Outcome: OutcomeUnknown}}
@@ -294,11 +296,11 @@ func commonReferral(answers []answer) (child *nextHop) {
 	for _, a := range answers {
 		switch {
 		case !a.isUsable():
-		case a.next == nil || a.next.zone == "" || len(a.view.Aliases) > 0:
+		case a.nextHop == nil || a.nextHop.childZone == "" || len(a.view.Aliases) > 0:
 			return nil
 		case child == nil:
-			child = a.next
-		case child.key() != a.next.key():
+			child = a.nextHop
+		case child.equivalenceKey() != a.nextHop.equivalenceKey():
 			return nil
 		}
 	}
@@ -307,14 +309,14 @@ func commonReferral(answers []answer) (child *nextHop) {
 
 // queryServers queries the servers of z until ServersPerZone of them have answered or none are
 // left.
-func (tr *tracer) queryServers(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name) []answer {
+func (tr *questionTracer) queryServers(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name) []answer {
 	var answers []answer
 	servers, wanted := z.servers, tr.ServersPerZone
 	if wanted <= 0 {
 		wanted = len(servers)
 	}
 	if wanted < len(servers) {
-		servers = tr.p.pickServers(servers, len(servers))
+		servers = tr.prober.pickServers(servers, len(servers))
 	}
 	for wanted > 0 && len(servers) > 0 {
 		batch := servers[:min(wanted, len(servers))]
@@ -332,19 +334,19 @@ func (tr *tracer) queryServers(ctx context.Context, z *zoneServers, q zone.Quest
 
 // queryAndDetectWildcard queries one server. If the request asks for wildcard detection, it also
 // checks whether the server returns the same answer for a random sibling name.
-func (tr *tracer) queryAndDetectWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question, visited []zone.Name) answer {
+func (tr *questionTracer) queryAndDetectWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question, visited []zone.Name) answer {
 	m, err := tr.exchange(ctx, s, q)
 	if err != nil {
 		return answer{server: s, err: err}
 	}
-	a := responseParser{q, apex, visited, tr.OwnZones, tr.p}.parse(m)
+	a := responseParser{q, apex, visited, tr.UnqueriedZones, tr.prober}.parse(m)
 	a.server, a.view.Server = s, s.String()
-	if tr.DetectWildcards && a.isUsable() && len(visited) == 0 && a.hasRecords() && !a.view.Synthesized && q.Name != apex {
+	if tr.DetectWildcards && a.isUsable() && len(visited) == 0 && a.hasRecords() && !a.view.FromWildcardOrDNAME && q.Name != apex {
 		b := tr.probeWildcard(ctx, s, apex, q)
 		if b.queryErr != nil {
 			return answer{server: s, err: fmt.Errorf("wildcard probe: %w", b.queryErr)}
 		}
-		a.view.Synthesized = b.isUsable() && b.view.Equivalent(a.view) && b.next.key() == a.next.key()
+		a.view.FromWildcardOrDNAME = b.isUsable() && b.view.Equivalent(a.view) && b.nextHop.equivalenceKey() == a.nextHop.equivalenceKey()
 	}
 	return a
 }
@@ -365,7 +367,7 @@ type wildcardProbe struct {
 
 // probeWildcard queries s for a random sibling of q's name, or waits for an equivalent probe that
 // is already running.
-func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question) *wildcardProbe {
+func (tr *questionTracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question) *wildcardProbe {
 	key := wildcardProbeKey{s.address, q.Name.Parent(), q.Type}
 	tr.mu.Lock()
 	b, started := tr.wildcardProbes[key]
@@ -385,7 +387,7 @@ func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q
 	var m *dns.Msg
 	m, b.queryErr = tr.exchange(ctx, s, q)
 	if b.queryErr == nil {
-		b.answer = responseParser{q, apex, nil, tr.OwnZones, tr.p}.parse(m)
+		b.answer = responseParser{q, apex, nil, tr.UnqueriedZones, tr.prober}.parse(m)
 	}
 	return b
 }
@@ -393,13 +395,13 @@ func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q
 var errUnresponsive = errors.New("query not sent: server did not answer earlier queries")
 
 // exchange sends q to s, unless s has been unresponsive or the question's query limit is reached.
-func (tr *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.Msg, error) {
+func (tr *questionTracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.Msg, error) {
 	// This comes first, because any other error is reported with the server's name and address.
-	if s.port == 0 && tr.p.isForbiddenAddr(s.address) {
+	if s.port == 0 && tr.prober.isForbiddenAddr(s.address) {
 		return nil, errNotPublic
 	}
 	tr.mu.Lock()
-	unresponsive := tr.failureCounts[s.address] >= maxFailuresPerServer
+	unresponsive := tr.failuresByServer[s.address] >= maxFailuresPerServer
 	tr.mu.Unlock()
 	if unresponsive {
 		return nil, errUnresponsive
@@ -407,10 +409,10 @@ func (tr *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns
 	if tr.queriesLeft.Add(-1) < 0 {
 		return nil, errors.New("query not sent: query budget exhausted")
 	}
-	m, err := tr.p.queryServer(ctx, s, tr.Requester, q)
+	m, err := tr.prober.queryServer(ctx, s, tr.Requester, q)
 	if err != nil && ctx.Err() == nil && !isNotSent(err) {
 		tr.mu.Lock()
-		tr.failureCounts[s.address]++
+		tr.failuresByServer[s.address]++
 		tr.mu.Unlock()
 	}
 	return m, err
@@ -421,26 +423,26 @@ func (p *Prober) queryServer(ctx context.Context, s server, requester Requester,
 	if s.port == 0 && p.isForbiddenAddr(s.address) {
 		return nil, errNotPublic
 	}
-	return p.exchange(ctx, query{to: netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort)), name: q.Name, qtype: uint16(q.Type), requester: requester})
+	return p.exchange(ctx, query{serverAddr: netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort)), name: q.Name, qtype: uint16(q.Type), requester: requester})
 }
 
 // A nextHop is where resolution continues: at an alias target, or at the servers of a child zone.
 type nextHop struct {
-	name zone.Name
-	zone zone.Name   // the child zone of a referral; empty for an alias
-	ns   []zone.Name // the child zone's servers, according to the parent
-	glue []zone.Glue
+	name             zone.Name
+	childZone        zone.Name   // the child zone of a referral; empty for an alias
+	childServerNames []zone.Name // the child zone's servers, according to the parent
+	glue             []zone.Glue
 }
 
-// key returns a string that is equal for equivalent hops. It returns "" if h is nil.
-func (h *nextHop) key() string {
+// equivalenceKey returns a string that is equal for equivalent hops. It returns "" if h is nil.
+func (h *nextHop) equivalenceKey() string {
 	if h == nil {
 		return ""
 	}
 	var b strings.Builder
 	b.WriteString(string(h.name))
-	b.WriteString(string(h.zone))
-	for _, n := range h.ns {
+	b.WriteString(string(h.childZone))
+	for _, n := range h.childServerNames {
 		b.WriteString(string(n))
 	}
 	return b.String()

@@ -21,10 +21,10 @@ func startCustomerZone(t *testing.T, first, second []string, other ...string) *f
 		"127.0.0.1": resolverHandler("test. 60 IN NS a.nic.test.", "a.nic.test. 60 IN A 127.0.0.5",
 			"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test.",
 			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4"),
-		"127.0.0.2": authoritativeHandler(append(first, "customer.test."+soaSuffix)...),
-		"127.0.0.3": authoritativeHandler(append(second, "customer.test."+soaSuffix)...),
-		"127.0.0.4": authoritativeHandler(append(other, "other.test."+soaSuffix)...),
-		"127.0.0.5": authoritativeHandler("test."+soaSuffix, "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test."),
+		"127.0.0.2": authoritativeHandler(append(first, "customer.test."+soaTextAfterOwner)...),
+		"127.0.0.3": authoritativeHandler(append(second, "customer.test."+soaTextAfterOwner)...),
+		"127.0.0.4": authoritativeHandler(append(other, "other.test."+soaTextAfterOwner)...),
+		"127.0.0.5": authoritativeHandler("test."+soaTextAfterOwner, "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test."),
 	})
 }
 
@@ -59,7 +59,7 @@ func TestTraceFollowsAliasChains(t *testing.T) {
 		{"NS customer.test", "records NS a.dns.test. NS b.dns.test."},
 		{"DS customer.test", "no data"},
 	}
-	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
+	r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
 	for _, q := range want {
 		r.Questions = append(r.Questions, mustQuestion(q.question))
 	}
@@ -69,14 +69,14 @@ func TestTraceFollowsAliasChains(t *testing.T) {
 			views = 1 // the parent zone has one server
 		}
 		if !slices.Equal(got.viewSummaries(), slices.Repeat([]string{want[i].view}, views)) {
-			t.Errorf("Trace(%s) views = %q (failures %q), want %d times %q", want[i].question, got.viewSummaries(), got.Failures, views, want[i].view)
+			t.Errorf("Trace(%s) views = %q (failures %q), want %d times %q", want[i].question, got.viewSummaries(), got.ServerFailures, views, want[i].view)
 		}
 	}
 }
 
 func TestTraceShowsWhichServersDisagree(t *testing.T) {
 	w := startCustomerZone(t, []string{"k1.customer.test. 300 IN CNAME mine.p-dns.test."}, []string{"k1.customer.test. 300 IN CNAME theirs.p-dns.test."})
-	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
+	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}})[0]
 	if want := []string{"mine.p-dns.test. → ours", "theirs.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
 		t.Errorf("Trace() views = %q, want %q", got.viewSummaries(), want)
 	}
@@ -87,19 +87,19 @@ func TestTraceShowsWhichServersDisagree(t *testing.T) {
 
 func TestTraceReportsUnusableAnswers(t *testing.T) {
 	alias := "k1.customer.test. 300 IN CNAME k1.p-dns.test."
-	good := authoritativeHandler("customer.test."+soaSuffix, alias)
+	good := authoritativeHandler("customer.test."+soaTextAfterOwner, alias)
 	for name, bad := range map[string]struct {
 		answer handler
 		reason string
 	}{
-		"refused":           {negativeHandler(dns.RcodeRefused), "answers REFUSED"},
-		"servfail":          {negativeHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
+		"refused":           {negativeAnswerHandler(dns.RcodeRefused), "answers REFUSED"},
+		"servfail":          {negativeAnswerHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
 		"unresponsive":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: no answer in time; TCP: no answer in time"},
 		"always truncated":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true }, "UDP: response truncated; TCP: response truncated"},
 		"not authoritative": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false }, "is not authoritative for customer.test."},
 		"claims the root zone": {func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
-			m.Ns = []dns.RR{mustRR("." + soaSuffix)}
+			m.Ns = []dns.RR{mustRR("." + soaTextAfterOwner)}
 		}, "answers for . instead of customer.test."},
 		"mismatched":    {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Question[0].Name = "x.test." }, "UDP: response does not match the query; TCP: response does not match the query"},
 		"refers upward": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Ns = append(m.Ns, mustRR(". 300 IN NS a.root.test.")) }, "refers to . instead of answering for customer.test."},
@@ -109,11 +109,11 @@ func TestTraceReportsUnusableAnswers(t *testing.T) {
 				"127.0.0.1": resolverHandler("customer.test. 60 IN NS nowhere.dns.test.", "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"),
 				"127.0.0.2": bad.answer, "127.0.0.3": good,
 			})
-			r := TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test"), mustQuestion("TXT k2.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}
+			r := TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test"), mustQuestion("TXT k2.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}}
 			for i, got := range mustTrace(t, w.newProber(), r) {
 				want := []string{[]string{"k1.p-dns.test. → ours", "NXDOMAIN"}[i]}
-				if wantFailures := []string{"a.dns.test./127.0.0.2: " + bad.reason}; !slices.Equal(got.viewSummaries(), want) || !slices.Equal(got.Failures, wantFailures) {
-					t.Errorf("Trace(%s) views = %q, failures = %q, want %q, %q", got.Question, got.viewSummaries(), got.Failures, want, wantFailures)
+				if wantFailures := []string{"a.dns.test./127.0.0.2: " + bad.reason}; !slices.Equal(got.viewSummaries(), want) || !slices.Equal(got.ServerFailures, wantFailures) {
+					t.Errorf("Trace(%s) views = %q, failures = %q, want %q, %q", got.Question, got.viewSummaries(), got.ServerFailures, want, wantFailures)
 				}
 			}
 		})
@@ -129,8 +129,8 @@ func TestTraceHidesPrivateNetworks(t *testing.T) {
 		// The operator's resolver also knows private names.
 		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "staff.test. 60 IN NS ns.staff.test.", "ns.staff.test. 60 IN A 127.0.1.3",
 			"corp.internal. 60 IN NS a.dns.test.", "db.corp.internal. 60 IN A 10.0.0.1"),
-		"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "a.customer.test. 60 IN CNAME db.corp.internal.", "b.customer.test. 60 IN CNAME db.staff.test.", "c.customer.test. 60 IN CNAME db.", "corp.internal."+soaSuffix, "db.corp.internal. 60 IN A 10.0.0.1"),
-		"127.0.1.3": count(authoritativeHandler("staff.test."+soaSuffix, "db.staff.test. 60 IN A 192.0.2.1")),
+		"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner, "a.customer.test. 60 IN CNAME db.corp.internal.", "b.customer.test. 60 IN CNAME db.staff.test.", "c.customer.test. 60 IN CNAME db.", "corp.internal."+soaTextAfterOwner, "db.corp.internal. 60 IN A 10.0.0.1"),
+		"127.0.1.3": count(authoritativeHandler("staff.test."+soaTextAfterOwner, "db.staff.test. 60 IN A 192.0.2.1")),
 	})
 	p := w.newProber(func(c *Config) { c.AllowedNetworks = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/24")} })
 	r := TraceRequest{Questions: []zone.Question{mustQuestion("A a.customer.test"), mustQuestion("A b.customer.test"), mustQuestion("A c.customer.test"),
@@ -144,12 +144,12 @@ func TestTraceHidesPrivateNetworks(t *testing.T) {
 				t.Errorf("Trace(%s) view = %s, want an unknown outcome without records", got.Question, v.summary())
 			}
 		}
-		for _, reason := range got.Failures {
+		for _, reason := range got.ServerFailures {
 			if strings.Contains(reason, "ns.staff") || strings.Contains(reason, "127.0.1.3") || strings.Contains(reason, "10.0.0.1") {
 				t.Errorf("Trace(%s) failure %q discloses a private name or address", got.Question, reason)
 			}
 		}
-		if len(got.Views)+len(got.Failures) == 0 {
+		if len(got.Views)+len(got.ServerFailures) == 0 {
 			t.Errorf("Trace(%s) has neither views nor failures, want one of them", got.Question)
 		}
 	}
@@ -158,9 +158,9 @@ func TestTraceHidesPrivateNetworks(t *testing.T) {
 	}
 }
 
-func TestTraceHonorsAnswersWanted(t *testing.T) {
-	refused := negativeHandler(dns.RcodeRefused)
-	good := authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
+func TestTraceHonorsServersPerZone(t *testing.T) {
+	refused := negativeAnswerHandler(dns.RcodeRefused)
+	good := authoritativeHandler("customer.test."+soaTextAfterOwner, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
 	w := startServers(t, map[string]handler{
 		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.", "customer.test. 60 IN NS d.dns.test.",
 			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4", "d.dns.test. 60 IN A 127.0.0.5"),
@@ -178,7 +178,7 @@ func TestTraceRefreshesStaleServers(t *testing.T) {
 	var moved atomic.Bool
 	before := resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2")
 	after := resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.3")
-	good := authoritativeHandler("customer.test." + soaSuffix)
+	good := authoritativeHandler("customer.test." + soaTextAfterOwner)
 	w := startServers(t, map[string]handler{
 		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) {
 			if moved.Load() {
@@ -253,12 +253,12 @@ func TestTraceBoundsResolverQueries(t *testing.T) {
 		},
 	})
 	r := TraceRequest{}
-	for n := range maxQuestions {
+	for n := range maxQuestionsPerTrace {
 		r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("TXT k%d.customer.test", n)))
 	}
 	mustTrace(t, w.newProber(), r)
-	if n := resolved.Load(); n > maxResolverQueries {
-		t.Errorf("resolver received %d queries, want at most %d", n, maxResolverQueries)
+	if n := resolved.Load(); n > maxResolverQueriesPerCheck {
+		t.Errorf("resolver received %d queries, want at most %d", n, maxResolverQueriesPerCheck)
 	}
 }
 
@@ -266,7 +266,7 @@ func TestTraceRejectsInvalidRequests(t *testing.T) {
 	w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler()})
 	for name, questions := range map[string][]zone.Question{
 		"no name": {{Type: zone.TypeA}}, "no type": {{Name: mustName("customer.test")}}, "above the root": {{Name: zone.Root, Type: zone.TypeNS}},
-		"too many": slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, maxQuestions+1),
+		"too many": slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, maxQuestionsPerTrace+1),
 	} {
 		if got, err := w.newProber().Trace(t.Context(), TraceRequest{Questions: questions}); err == nil {
 			t.Errorf("%s: Trace() = %+v, want an error", name, got)
@@ -279,7 +279,7 @@ func TestTraceReportsCanceledContextAsFailure(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	got, err := w.newProber().Trace(ctx, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})
-	if err != nil || len(got[0].Views) != 0 || len(got[0].Failures) == 0 {
+	if err != nil || len(got[0].Views) != 0 || len(got[0].ServerFailures) == 0 {
 		t.Errorf("Trace() = %+v, %v, want a failure, no views and no error", got, err)
 	}
 }
@@ -287,7 +287,7 @@ func TestTraceReportsCanceledContextAsFailure(t *testing.T) {
 func TestAliasIsNotADelegation(t *testing.T) {
 	records := []string{"send.customer.test. 60 IN CNAME ns1.p-dns.test."}
 	w := startCustomerZone(t, records, records)
-	for _, got := range mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("NS send.customer.test"), mustQuestion("DS send.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}) {
+	for _, got := range mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("NS send.customer.test"), mustQuestion("DS send.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}}) {
 		if want := slices.Repeat([]string{"ns1.p-dns.test. → no data"}, 2); !slices.Equal(got.viewSummaries(), want) {
 			t.Errorf("Trace(%s) views = %q, want %q", got.Question, got.viewSummaries(), want)
 		}
@@ -307,10 +307,10 @@ func TestDelegationBelowEmptyNonTerminals(t *testing.T) {
 // view, in the same trace or a later one.
 func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
 	w := startCustomerZone(t, []string{"dept.customer.test. 300 IN NS c.dns.test."}, []string{"k1.dept.customer.test. 300 IN CNAME k1.p-dns.test."},
-		"dept.customer.test."+soaSuffix, "k1.dept.customer.test. 300 IN CNAME stranger.p-dns.test.")
+		"dept.customer.test."+soaTextAfterOwner, "k1.dept.customer.test. 300 IN CNAME stranger.p-dns.test.")
 	p := w.newProber()
 	for range 2 {
-		got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.dept.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
+		got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.dept.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}})[0]
 		if want := []string{"k1.p-dns.test. → ours", "stranger.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
 			t.Errorf("Trace() views = %q, want %q", got.viewSummaries(), want)
 		}
@@ -326,8 +326,8 @@ func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
 func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 	records := []string{"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"}
 	handlers := map[string]handler{
-		"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.other.test."),
-		"127.0.0.3": authoritativeHandler("customer.test." + soaSuffix),
+		"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner, "k1.customer.test. 60 IN CNAME k1.other.test."),
+		"127.0.0.3": authoritativeHandler("customer.test." + soaTextAfterOwner),
 	}
 	for i := range 40 {
 		address := fmt.Sprintf("127.0.1.%d", i+1)
@@ -336,11 +336,11 @@ func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 			records = append(records, fmt.Sprintf("other.test. 60 IN NS s%d.other.test.", i/4))
 		}
 		alias := fmt.Sprintf("x%d.other.test.", i)
-		handlers[address] = authoritativeHandler("other.test."+soaSuffix, "k1.other.test. 60 IN CNAME "+alias, alias+" 60 IN CNAME k1.p-dns.test.")
+		handlers[address] = authoritativeHandler("other.test."+soaTextAfterOwner, "k1.other.test. 60 IN CNAME "+alias, alias+" 60 IN CNAME k1.p-dns.test.")
 	}
 	handlers["127.0.0.1"] = resolverHandler(records...)
 	w := startServers(t, handlers)
-	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
+	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}})[0]
 	if texts := got.viewSummaries(); !slices.Contains(texts, "NXDOMAIN") {
 		t.Errorf("got %d views %q, want the second server's NXDOMAIN among them", len(texts), texts)
 	}
@@ -350,20 +350,20 @@ func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 func TestTraceDoesNotBlameServerWithoutRoute(t *testing.T) {
 	w := startServers(t, map[string]handler{
 		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "a.dns.test. 60 IN AAAA 2001:db8::53"),
-		"127.0.0.2": authoritativeHandler("customer.test." + soaSuffix),
+		"127.0.0.2": authoritativeHandler("customer.test." + soaTextAfterOwner),
 	})
 	p := w.newProber(func(c *Config) {
 		c.AllowedNetworks = append(slices.Clone(c.AllowedNetworks), netip.MustParsePrefix("2001:db8::/32"))
 	})
-	p.noIPv6.Store(true)
+	p.ipv6Unreachable.Store(true)
 	var r TraceRequest
 	// The last question starts only after maxFailuresPerServer others have finished.
 	for i := range maxParallelQueries + maxFailuresPerServer {
 		r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("TXT k%d.customer.test", i)))
 	}
 	for _, got := range mustTrace(t, p, r) {
-		if len(got.Views) != 1 || len(got.Failures) != 0 {
-			t.Fatalf("Trace(%s) views = %q, failures = %q, want one view and no failures", got.Question, got.viewSummaries(), got.Failures)
+		if len(got.Views) != 1 || len(got.ServerFailures) != 0 {
+			t.Fatalf("Trace(%s) views = %q, failures = %q, want one view and no failures", got.Question, got.viewSummaries(), got.ServerFailures)
 		}
 	}
 }

@@ -23,23 +23,23 @@ import (
 	"authd/api"
 )
 
-const testID = "5yga6p4qinol7qu4nyp72ou2bu"
+const testDomainID = "5yga6p4qinol7qu4nyp72ou2bu"
 
-var acme = Platform{ProviderID: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", RedirectHost: "setup.acme.example"}
+var acmePlatform = Platform{ProviderID: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", RedirectHost: "setup.acme.example"}
 
 func delegatedDomain(domain string) api.Domain {
-	d := api.Domain{Domain: domain, Mode: api.ModeDelegated, ID: testID}
+	d := api.Domain{Domain: domain, Mode: api.ModeDelegated, ID: testDomainID}
 	for _, server := range []string{"ns1", "ns2"} {
-		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: testID + "." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation})
+		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: testDomainID + "." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation})
 	}
 	return d
 }
 
 func cnameDomain(domain string) api.Domain {
-	d := api.Domain{Domain: domain, Mode: api.ModeCNAME, ID: testID}
+	d := api.Domain{Domain: domain, Mode: api.ModeCNAME, ID: testDomainID}
 	suffix := "-" + strings.ReplaceAll(domain, ".", "")[:4] // differs for each customer
 	for name, target := range map[string]string{
-		"acme1" + suffix + "._domainkey": "k1." + testID + ".dkim", "acme3" + suffix + "._domainkey": "k3." + testID + ".dkim", "acme-bounce" + suffix: testID + ".bounce", "links" + suffix: testID + ".click",
+		"acme1" + suffix + "._domainkey": "k1." + testDomainID + ".dkim", "acme3" + suffix + "._domainkey": "k3." + testDomainID + ".dkim", "acme-bounce" + suffix: testDomainID + ".bounce", "links" + suffix: testDomainID + ".click",
 	} {
 		d.Records = append(d.Records, api.Record{Name: name + "." + domain, Type: "CNAME", Value: target + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDKIM})
 	}
@@ -69,10 +69,10 @@ var testKey = sync.OnceValue(func() Key {
 // A fixture is a fake DNS provider, a Finder, and the DNS records that both look up.
 type fixture struct {
 	*FakeProvider
-	finder    *Finder
-	dns       map[string][]string // TXT records by name
-	zone      []api.Record
-	templates []api.DomainConnectTemplate
+	finder      *Finder
+	txtByName   map[string][]string // TXT records by name
+	zoneRecords []api.Record
+	templates   []api.DomainConnectTemplate
 }
 
 func newFixture(t *testing.T, zone string) *fixture {
@@ -84,8 +84,8 @@ func newFixture(t *testing.T, zone string) *fixture {
 		t.Fatal(err)
 	}
 	slices.Reverse(key) // DNS does not preserve order
-	w.dns = map[string][]string{"_domainconnect." + zone: {strings.TrimPrefix(s.URL, "http://")}, "_dck1.p-dns.test": append(key, "v=spf1 -all")}
-	txt := func(_ context.Context, name string) ([]string, error) { return w.dns[name], nil }
+	w.txtByName = map[string][]string{"_domainconnect." + zone: {strings.TrimPrefix(s.URL, "http://")}, "_dck1.p-dns.test": append(key, "v=spf1 -all")}
+	txt := func(_ context.Context, name string) ([]string, error) { return w.txtByName[name], nil }
 	w.FakeProvider = &FakeProvider{
 		Name: "Example DNS", URL: s.URL, Zone: zone, LookupTXT: txt,
 		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
@@ -95,7 +95,7 @@ func newFixture(t *testing.T, zone string) *fixture {
 			}
 			return w.templates[i], true
 		},
-		AddRecords: func(records []api.Record) error { w.zone = MergeRecords(w.zone, records); return nil },
+		AddRecords: func(records []api.Record) error { w.zoneRecords = MergeRecords(w.zoneRecords, records); return nil },
 	}
 	w.finder, err = NewFinder(Config{LookupTXT: txt, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
 	if err != nil {
@@ -108,7 +108,7 @@ func newFixture(t *testing.T, zone string) *fixture {
 // same steps as the API.
 func (w *fixture) signedURL(t *testing.T, d api.Domain, redirectURI string) string {
 	t.Helper()
-	a, err := NewApplyRequest(acme, "Initech", d, w.Zone)
+	a, err := NewApplyRequest(acmePlatform, "Initech", d, w.Zone)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,8 +146,8 @@ func submitConsent(t *testing.T, link, button string) (status int, location stri
 func TestProviderAddsRequiredRecords(t *testing.T) {
 	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), delegatedDomain("send.shop.initech.example"), cnameDomain("initech.example"), cnameDomain("news.initech.example")} {
 		w := newFixture(t, "initech.example")
-		w.zone = []api.Record{{Name: "www.initech.example", Type: "A", Value: "192.0.2.80"}, {Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"}}
-		kept := len(w.zone)
+		w.zoneRecords = []api.Record{{Name: "www.initech.example", Type: "A", Value: "192.0.2.80"}, {Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"}}
+		kept := len(w.zoneRecords)
 		if d.Mode == api.ModeDelegated {
 			kept-- // the delegation removes the record below it
 		}
@@ -156,13 +156,13 @@ func TestProviderAddsRequiredRecords(t *testing.T) {
 
 		status, location := submitConsent(t, link, "no")
 		u, err := url.Parse(location)
-		if err != nil || status != http.StatusSeeOther || len(w.zone) != 2 || u.Query().Get("error") != "access_denied" || u.Query().Get("error_description") != "user_cancel" {
-			t.Errorf("%s: after declining, got status %d, location %s, zone %v, want a redirect with access_denied and an unchanged zone", d.Domain, status, location, w.zone)
+		if err != nil || status != http.StatusSeeOther || len(w.zoneRecords) != 2 || u.Query().Get("error") != "access_denied" || u.Query().Get("error_description") != "user_cancel" {
+			t.Errorf("%s: after declining, got status %d, location %s, zone %v, want a redirect with access_denied and an unchanged zone", d.Domain, status, location, w.zoneRecords)
 		}
 		if status, location = submitConsent(t, link, "yes"); status != http.StatusSeeOther || location != redirectURI {
 			t.Errorf("%s: after approving, got status %d, location %s, want 303, %s", d.Domain, status, location, redirectURI)
 		}
-		if got, want := formatRecords(w.zone[kept:]), formatRecords(d.Records); !slices.Equal(got, want) {
+		if got, want := formatRecords(w.zoneRecords[kept:]), formatRecords(d.Records); !slices.Equal(got, want) {
 			t.Errorf("%s: the provider added\n%s\nwant\n%s", d.Domain, strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 	}
@@ -175,7 +175,7 @@ func TestProviderRejectsTamperedURLs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a, err := NewApplyRequest(acme, "Initech", delegatedDomain("send.initech.example"), w.Zone)
+	a, err := NewApplyRequest(acmePlatform, "Initech", delegatedDomain("send.initech.example"), w.Zone)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,7 +184,7 @@ func TestProviderRejectsTamperedURLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, bad := range map[string]string{
-		"another ID":           strings.Replace(link, testID, "aaaa6p4qinol7qu4nyp72ou2bu", 1),
+		"another ID":           strings.Replace(link, testDomainID, "aaaa6p4qinol7qu4nyp72ou2bu", 1),
 		"another account":      strings.Replace(link, "providerName=Initech", "providerName=You", 1),
 		"another redirect URI": strings.Replace(link, "setup.acme", "evil.acme", 1),
 		"another host":         strings.Replace(link, "&id=", "&host=www&id=", 1),
@@ -194,8 +194,8 @@ func TestProviderRejectsTamperedURLs(t *testing.T) {
 		"another domain":       strings.Replace(link, "domain=initech", "domain=globex", 1),
 		"another service":      strings.Replace(link, "/services/mail", "/services/male", 1),
 	} {
-		if status, _ := submitConsent(t, bad, "yes"); status != http.StatusBadRequest || len(w.zone) > 0 {
-			t.Errorf("%s: got status %d, zone %v, want 400 and an empty zone", name, status, w.zone)
+		if status, _ := submitConsent(t, bad, "yes"); status != http.StatusBadRequest || len(w.zoneRecords) > 0 {
+			t.Errorf("%s: got status %d, zone %v, want 400 and an empty zone", name, status, w.zoneRecords)
 		}
 	}
 }
@@ -215,7 +215,7 @@ func TestConsentPageNamesSendingAccount(t *testing.T) {
 		t.Errorf("read error %v, consent page:\n%s\nwant it to name the platform, account and zone", err, page)
 	}
 	for name, account := range map[string]string{"none": "", "spaces alone": " \t", "invisible characters": "\u200b\u202e"} {
-		a, err := NewApplyRequest(acme, account, delegatedDomain("send.initech.example"), w.Zone)
+		a, err := NewApplyRequest(acmePlatform, account, delegatedDomain("send.initech.example"), w.Zone)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -226,24 +226,24 @@ func TestConsentPageNamesSendingAccount(t *testing.T) {
 }
 
 func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
-	first, err := NewApplyRequest(acme, "Initech", cnameDomain("initech.example"), "initech.example")
+	first, err := NewApplyRequest(acmePlatform, "Initech", cnameDomain("initech.example"), "initech.example")
 	if err != nil {
 		t.Fatal(err)
 	}
 	d := cnameDomain("news.globex.example")
 	d.ID = "b6tk3kfkxn4hnxvvwmrgjm4jwa"
 	for i := range d.Records {
-		d.Records[i].Value = strings.Replace(d.Records[i].Value, testID, d.ID, 1)
+		d.Records[i].Value = strings.Replace(d.Records[i].Value, testDomainID, d.ID, 1)
 	}
-	second, err := NewApplyRequest(acme, "Initech", d, "globex.example")
+	second, err := NewApplyRequest(acmePlatform, "Initech", d, "globex.example")
 	if err != nil || !reflect.DeepEqual(first.Template, second.Template) || second.Host != "news" || second.ID != d.ID {
 		t.Errorf("applications %+v and %+v, error %v, want the same template with the second domain's host and ID", first, second, err)
 	}
 	d.Records[0].Name = "x" + d.Records[0].Name
-	if third, err := NewApplyRequest(acme, "Initech", d, "globex.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
+	if third, err := NewApplyRequest(acmePlatform, "Initech", d, "globex.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
 		t.Errorf("with different record names, got the same service ID or error %v, want a new ID", err)
 	}
-	moved := acme
+	moved := acmePlatform
 	moved.KeyDomain = "p2-dns.test"
 	if third, err := NewApplyRequest(moved, "Initech", cnameDomain("initech.example"), "initech.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
 		t.Errorf("with a different KeyDomain, got the same service ID or error %v, want a new ID", err)
@@ -257,9 +257,9 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 		"the whole zone":     {delegatedDomain("initech.example"), "initech.example"},
 		"an imported target": {imported, "initech.example"},
 		"another zone":       {cnameDomain("initech.example"), "globex.example"},
-		"no records":         {api.Domain{Domain: "initech.example", Mode: api.ModeCNAME, ID: testID}, "initech.example"},
+		"no records":         {api.Domain{Domain: "initech.example", Mode: api.ModeCNAME, ID: testDomainID}, "initech.example"},
 	} {
-		if a, err := NewApplyRequest(acme, "Initech", c.domain, c.zone); err == nil {
+		if a, err := NewApplyRequest(acmePlatform, "Initech", c.domain, c.zone); err == nil {
 			t.Errorf("%s: NewApplyRequest() = %+v, want an error", name, a)
 		}
 	}
@@ -268,9 +268,9 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 // This test restates the rules of the public template repository that apply to authd's record
 // types: its README, its schema, and its linter's errors and warnings, including those for
 // Cloudflare.
-func TestTemplatesFollowRepositoryRules(t *testing.T) {
+func TestTemplatesFollowPublicRepositoryRules(t *testing.T) {
 	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), cnameDomain("initech.example")} {
-		a, err := NewApplyRequest(acme, "Initech", d, "initech.example")
+		a, err := NewApplyRequest(acmePlatform, "Initech", d, "initech.example")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -27,9 +27,9 @@ type Key struct {
 // when the template is shared.
 const accountParam = "providerName"
 
-// keyFragmentLen is the number of base64 characters of the public key in each TXT record. Providers
-// read only a record's first string, which holds at most 255 bytes.
-const keyFragmentLen = 200
+// publicKeyFragmentLen is the number of base64 characters of the public key in each TXT record.
+// Providers read only a record's first string, which holds at most 255 bytes.
+const publicKeyFragmentLen = 200
 
 // PublicKeyRecords returns the TXT records that publish a public key in the Domain Connect format.
 func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
@@ -38,7 +38,7 @@ func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
 		return nil, fmt.Errorf("encode public key: %w", err)
 	}
 	var texts []string
-	for part := range slices.Chunk([]byte(base64.StdEncoding.EncodeToString(der)), keyFragmentLen) {
+	for part := range slices.Chunk([]byte(base64.StdEncoding.EncodeToString(der)), publicKeyFragmentLen) {
 		texts = append(texts, "p="+strconv.Itoa(len(texts)+1)+",a=RS256,d="+string(part))
 	}
 	return texts, nil
@@ -53,9 +53,9 @@ func (k Key) SignedURL(s Settings, a ApplyRequest, redirectURI string) (string, 
 	if a.Account == "" {
 		return "", errors.New("sign Domain Connect URL: missing name of the sending account")
 	}
-	values := url.Values{"domain": {a.Domain}, idVariable: {a.ID}, accountParam: {a.Account}}
-	if a.Suffix != "" {
-		values.Set(suffixVariable, a.Suffix)
+	values := url.Values{"domain": {a.Domain}, idTemplateVariable: {a.ID}, accountParam: {a.Account}}
+	if a.LabelSuffix != "" {
+		values.Set(suffixTemplateVariable, a.LabelSuffix)
 	}
 	if a.Host != "" {
 		values.Set("host", a.Host)

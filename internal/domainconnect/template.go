@@ -14,8 +14,8 @@ import (
 // These template variables hold what differs between customers: the domain's ID, and the suffix of
 // the labels that the customer adds.
 const (
-	idVariable     = "id"
-	suffixVariable = "tail"
+	idTemplateVariable     = "id"
+	suffixTemplateVariable = "tail"
 )
 
 // A Platform describes the platform in its role as a Domain Connect service provider.
@@ -40,7 +40,7 @@ type ApplyRequest struct {
 	Domain, Host string
 	// ID and Suffix are the values of the template's variables. Suffix is empty if the domain has
 	// custom labels.
-	ID, Suffix string
+	ID, LabelSuffix string
 	// Account is the name of the platform account that will send mail. The provider shows it on the
 	// consent page.
 	Account string
@@ -58,7 +58,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	if d.Mode == api.ModeDelegated {
 		_, base, _ = strings.Cut(d.Domain, ".") // providers do not add NS records at the base name itself
 	}
-	app := ApplyRequest{Domain: zone, ID: d.ID, Suffix: commonLabelSuffix(d.Records), Account: SanitizeName(account)}
+	app := ApplyRequest{Domain: zone, ID: d.ID, LabelSuffix: commonLabelSuffix(d.Records), Account: SanitizeName(account)}
 	var ok bool
 	if app.Host, ok = relativeName(base, zone); !ok {
 		return app, fmt.Errorf("build template for %s: the customer would have to delegate all of %s", d.Domain, zone)
@@ -66,7 +66,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	app.Template = api.DomainConnectTemplate{
 		ProviderID: p.ProviderID, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 1,
 		Description:         "Lets the platform send mail as the customer's domain. Keys and addresses change behind these records.",
-		VariableDescription: idVariable + ": a random ID of the domain, chosen by the platform. " + suffixVariable + ": characters that no other name of the domain ends with. The customer's records contain both permanently.",
+		VariableDescription: idTemplateVariable + ": a random ID of the domain, chosen by the platform. " + suffixTemplateVariable + ": characters that no other name of the domain ends with. The customer's records contain both permanently.",
 		SyncPubKeyDomain:    p.KeyDomain, SyncRedirectDomain: p.RedirectHost,
 		Shared: true, SharedProviderName: true,
 	}
@@ -83,12 +83,12 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		}
 		host, ok := relativeName(r.Name, base)
 		target := strings.TrimSuffix(r.Value, ".")
-		pointsTo := strings.Replace(target, d.ID, "%"+idVariable+"%", 1)
+		pointsTo := strings.Replace(target, d.ID, "%"+idTemplateVariable+"%", 1)
 		if !ok || host == "" || pointsTo == target {
 			return app, fmt.Errorf("build template for %s: record %s %s %s is specific to this customer", d.Domain, r.Name, r.Type, r.Value)
 		}
-		if app.Suffix != "" {
-			host = strings.Replace(host, "-"+app.Suffix, "-%"+suffixVariable+"%", 1)
+		if app.LabelSuffix != "" {
+			host = strings.Replace(host, "-"+app.LabelSuffix, "-%"+suffixTemplateVariable+"%", 1)
 		}
 		app.Template.Records = append(app.Template.Records, api.TemplateRecord{Type: r.Type, Host: host, PointsTo: pointsTo, TTL: r.TTL})
 		fmt.Fprintln(hash, r.Type, host, pointsTo)

@@ -30,7 +30,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	}
 	// Make the nodes trust Pebble's own TLS certificate.
 	l.Setenv("SSL_CERT_FILE", filepath.Join(l.dir, "pebble.pem"))
-	env := startInternetEnv(l.startDev(l.buildAuthd("")))
+	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	env.startResolver()
 	roots := env.startPebble(60)
 	env.restartWithLabResolver()

@@ -44,11 +44,11 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 	t.Run("roles", func(t *testing.T) {
 		for role, scenarios := range map[string][]scenario{
 			"customer": {
-				{"invalid links", (*browserEnv).testInvalidLinks},
+				{"invalid links", (*browserEnv).testInvalidSetupLinks},
 				{"without JavaScript", (*browserEnv).testWithoutJavaScript},
 				{"one-click setup declined", (*browserEnv).testDeclineOneClick},
-				{"customer adds records", (*browserEnv).testAddRecords},
-				{"key with quotation marks", (*browserEnv).testQuotedKey},
+				{"customer adds records", (*browserEnv).testCustomerAddsRecords},
+				{"key with quotation marks", (*browserEnv).testKeyPastedWithQuotes},
 				// This must come last, because afterwards links open in new tabs.
 				{"embedded setup page", (*browserEnv).checkEmbeddedSetupPage},
 			},
@@ -96,7 +96,7 @@ func (env *browserEnv) newAPIClient(token string) *api.Client {
 
 // pagesURL returns the base URL of node i's web pages.
 func (env *browserEnv) pagesURL(i int) string {
-	return "http://" + loopbackAddr(env.apiPort+pagesPortOffset+i-1)
+	return "http://" + loopbackAddr(env.apiPort+webPagesPortOffset+i-1)
 }
 
 // setupLinkURL returns the base URL of setup links, to which DNS providers also redirect customers.
@@ -112,7 +112,7 @@ func (env *browserEnv) postToPanel(t *testing.T, action string, record ...string
 	if len(record) == 3 {
 		form = url.Values{"type": {record[0]}, "name": {record[1]}, "value": {record[2]}}
 	}
-	resp, err := http.PostForm("http://"+loopbackAddr(env.apiPort+panelPortOffset)+"/"+action, form)
+	resp, err := http.PostForm("http://"+loopbackAddr(env.apiPort+dnsPanelPortOffset)+"/"+action, form)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,9 +132,9 @@ func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.NewSetupLink) str
 	return "/s/" + string(created.Secret)
 }
 
-// testInvalidLinks opens expired, revoked and forged setup links. The page for a revoked or forged
-// link must not reveal the customer.
-func (env *browserEnv) testInvalidLinks(t *testing.T) {
+// testInvalidSetupLinks opens expired, revoked and forged setup links. The page for a revoked or
+// forged link must not reveal the customer.
+func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(1))
 	// The page offers to request a new link only if a webhook subscribes to that event.
 	if _, err := env.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", Types: []string{"domain.link_wanted"}}); err != nil {
@@ -185,9 +185,9 @@ func (env *browserEnv) testInvalidLinks(t *testing.T) {
 	p.checkDefects()
 }
 
-// testAddRecords follows a customer through the setup. Without being reloaded, the page first
-// reports missing records, then a misconfigured one, and finally success.
-func (env *browserEnv) testAddRecords(t *testing.T) {
+// testCustomerAddsRecords follows a customer through the setup. Without being reloaded, the page
+// first reports missing records, then a misconfigured one, and finally success.
+func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	d, err := env.admin.Domain(t.Context(), demoDomain)
 	if err != nil {
 		t.Fatal(err)
@@ -247,9 +247,9 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 	phone.checkDefects()
 }
 
-// testQuotedKey opens the setup page of a customer who pasted a key with quotation marks. The page
-// must show the wrong key and still leave enough width for the correct one.
-func (env *browserEnv) testQuotedKey(t *testing.T) {
+// testKeyPastedWithQuotes opens the setup page of a customer who pasted a key with quotation marks.
+// The page must show the wrong key and still leave enough width for the correct one.
+func (env *browserEnv) testKeyPastedWithQuotes(t *testing.T) {
 	// This domain is part of the demo data.
 	created, err := env.admin.AddSetupLink(t.Context(), "quoted.example", api.NewSetupLink{})
 	if err != nil {
@@ -354,8 +354,8 @@ func (env *browserEnv) signIn(t *testing.T, node int, token string) *browserPage
 	return p
 }
 
-// maxPageKinds limits the number of distinct kinds of console pages that the test visits.
-const maxPageKinds = 60
+// maxConsolePageKinds limits the number of distinct kinds of console pages that the test visits.
+const maxConsolePageKinds = 60
 
 // testAllConsolePages crawls the console with a token of each scope, and checks that no link leads
 // to an error.
@@ -381,8 +381,8 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 				// This domain has keys regardless of the customer scenarios that run in parallel.
 				queue = append([]string{"/domains/send.acme.example"}, queue...)
 			}
-			for ; len(queue) > 0 && len(visited) < maxPageKinds; queue = queue[1:] {
-				kind := pageKind(queue[0])
+			for ; len(queue) > 0 && len(visited) < maxConsolePageKinds; queue = queue[1:] {
+				kind := consolePageKind(queue[0])
 				if visited[kind] {
 					continue
 				}
@@ -406,7 +406,7 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 // domain, a number or an ID.
 var variablePathPart = regexp.MustCompile(`[^/?&=]*[.0-9][^/?&=]*|=[^&]*`)
 
-func pageKind(path string) string { return variablePathPart.ReplaceAllString(path, "*") }
+func consolePageKind(path string) string { return variablePathPart.ReplaceAllString(path, "*") }
 
 // testTenantSearch finds a tenant by part of its name, and checks that the console shows times in
 // the browser's time zone.
@@ -439,7 +439,7 @@ func (env *browserEnv) testCSRFProtection(t *testing.T) {
 		fmt.Fprintf(w, `<form method="post" action="%s/new/tenant"><input name="id" value="forged"><button>A prize</button></form>`, env.pagesURL(2))
 	}))
 	defer attacker.Close()
-	runAction(p, chromedp.Navigate(strings.Replace(attacker.URL, "127.0.0.1", "localhost", 1)))
+	runBrowserAction(p, chromedp.Navigate(strings.Replace(attacker.URL, "127.0.0.1", "localhost", 1)))
 	p.click("A prize")
 	p.waitForText("Sign in")
 	if _, err := env.admin.Tenant(t.Context(), "forged"); !api.HasCode(err, api.CodeNotFound) {

@@ -25,15 +25,15 @@ import (
 // test-all", the test asserts only that all domains switch, because timings mean little on a busy
 // machine.
 const (
-	defaultBulkDomains        = 1000
-	numSampledNames           = 100
-	sampleInterval            = 10 * time.Millisecond
-	numSourceSubnets          = 64 // each a /24, to stay below the rate limit
-	bulkSettleTimeout         = 3 * time.Minute
-	maxBulkSwitchDuration     = time.Second
-	maxBulkSwitchToApplyRatio = 3
-	maxBulkP99Ratio           = 2
-	idleSampleDuration        = 3 * time.Second
+	defaultBulkRotationDomains = 1000
+	numSampledKeyNames         = 100
+	revocationSampleInterval   = 10 * time.Millisecond
+	numSourceSubnets           = 64 // each a /24, to stay below the rate limit
+	bulkRotationSettleTimeout  = 3 * time.Minute
+	maxBulkKeySwitchDuration   = time.Second
+	maxBulkSwitchToApplyRatio  = 3
+	maxBusyToIdleP99Ratio      = 2
+	idleSampleDuration         = 3 * time.Second
 	// standbyReadyDelay is slightly longer than the time for which caches may lack the standby keys
 	// of imported domains.
 	standbyReadyDelay = 70 * time.Minute
@@ -53,7 +53,7 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	if l == nil {
 		return
 	}
-	domains, checkTiming := defaultBulkDomains, false
+	domains, checkTiming := defaultBulkRotationDomains, false
 	if text := os.Getenv(bulkDomainsEnvVar); text != "" {
 		var err error
 		if domains, err = strconv.Atoi(text); err != nil {
@@ -61,7 +61,7 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		}
 		checkTiming = true
 	}
-	c := l.startDev(l.buildAuthd("lab"))
+	c := l.startAuthdDev(l.buildAuthd("lab"))
 	domainIDs := c.importCNAMEDomains(domains)
 	c.restartWithClockOffset(standbyReadyDelay)
 	before := c.fetchSnapshot()
@@ -87,9 +87,9 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
 		"scope": map[string]any{"pool": "default"}, "emergency": true, "old": "revoke", "reason": "leaked",
 	}, &rotation)
-	c.eventually(bulkSettleTimeout, "all sampled names to switch on every node", func() error {
+	c.eventually(bulkRotationSettleTimeout, "all sampled names to switch on every node", func() error {
 		for i, s := range samplers {
-			if n := s.numUnswitched(); n > 0 {
+			if n := s.numUnrevokedKeys(); n > 0 {
 				return fmt.Errorf("node %d answers %d of the sampled names with the old key", i+1, n)
 			}
 		}
@@ -100,11 +100,11 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	var idle, busy []time.Duration
 	for _, s := range samplers {
 		s.stop()
-		switchDuration = max(switchDuration, s.lastSwitchAt.Sub(start))
-		idle = append(idle, s.idle...)
-		busy = append(busy, s.busy...)
+		switchDuration = max(switchDuration, s.lastRevocationSeenAt.Sub(start))
+		idle = append(idle, s.latenciesBeforeRotation...)
+		busy = append(busy, s.latenciesDuringRotation...)
 	}
-	c.eventually(bulkSettleTimeout, "the rotation to finish", func() error {
+	c.eventually(bulkRotationSettleTimeout, "the rotation to finish", func() error {
 		c.mustRequest(1, "GET", "/v1/rotations/"+rotation.ID, nil, &rotation)
 		if rotation.State != api.RotationDone || rotation.Switched != domains {
 			return fmt.Errorf("rotation is %s with %d domains switched, want done with %d", rotation.State, rotation.Switched, domains)
@@ -122,16 +122,16 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	applyDuration := c.timeBulkRotationApply(before, domains)
 	busyP99 = p99(busy)
 	t.Logf("%d domains, %d names at %d nodes every %s: all switched after %s; pure Apply %s (%.2f times); latency p99 idle %s, during %s (%.2f times); %d names swept, %d wrong",
-		domains, numSampledNames, numLabNodes, sampleInterval, switchDuration.Round(time.Millisecond), applyDuration.Round(time.Millisecond), float64(switchDuration)/float64(applyDuration),
+		domains, numSampledKeyNames, numLabNodes, revocationSampleInterval, switchDuration.Round(time.Millisecond), applyDuration.Round(time.Millisecond), float64(switchDuration)/float64(applyDuration),
 		p99(idle), busyP99, float64(busyP99)/float64(p99(idle)), 2*domains*numLabNodes, numWrong)
 	if !checkTiming {
 		return
 	}
-	if switchDuration > maxBulkSwitchDuration || switchDuration > maxBulkSwitchToApplyRatio*applyDuration {
-		t.Errorf("all names switched after %s, want at most %s and at most %d times the Apply time of %s", switchDuration, maxBulkSwitchDuration, maxBulkSwitchToApplyRatio, applyDuration)
+	if switchDuration > maxBulkKeySwitchDuration || switchDuration > maxBulkSwitchToApplyRatio*applyDuration {
+		t.Errorf("all names switched after %s, want at most %s and at most %d times the Apply time of %s", switchDuration, maxBulkKeySwitchDuration, maxBulkSwitchToApplyRatio, applyDuration)
 	}
-	if busyP99 > maxBulkP99Ratio*p99(idle) {
-		t.Errorf("p99 latency during the rotation = %s, want at most %d times the idle p99 of %s", busyP99, maxBulkP99Ratio, p99(idle))
+	if busyP99 > maxBusyToIdleP99Ratio*p99(idle) {
+		t.Errorf("p99 latency during the rotation = %s, want at most %d times the idle p99 of %s", busyP99, maxBusyToIdleP99Ratio, p99(idle))
 	}
 }
 
@@ -166,11 +166,11 @@ func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 // serve. After that, the leader makes no changes of its own for days.
 func (c *cluster) waitForStandbyKeys(domains int) {
 	c.Helper()
-	c.eventually(max(bulkSettleTimeout, time.Duration(domains)*20*time.Millisecond), "all standby keys to be confirmed", func() error {
+	c.eventually(max(bulkRotationSettleTimeout, time.Duration(domains)*20*time.Millisecond), "all standby keys to be confirmed", func() error {
 		// Poll slowly, because reading a snapshot costs more than confirming the keys.
 		time.Sleep(time.Duration(domains) * 100 * time.Microsecond)
 		for d := range c.decodeSnapshot(c.fetchSnapshot()).Domains(state.ID{}) {
-			if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || k.ConfirmedAt == 0 {
+			if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || k.ServedByAllAt == 0 {
 				return fmt.Errorf("%s has no confirmed standby key", d.Name.Host())
 			}
 		}
@@ -187,7 +187,7 @@ func (c *cluster) fetchSnapshot() []byte {
 
 func (c *cluster) decodeSnapshot(data []byte) state.State {
 	c.Helper()
-	st, err := state.ReadSnapshot(backup.NewSealReader(bytes.NewReader(data)))
+	st, err := state.ReadUntrustedSnapshot(backup.NewSealStrippingReader(bytes.NewReader(data)))
 	if err != nil {
 		c.Fatal(err)
 	}
@@ -268,25 +268,25 @@ type revocationSampler struct {
 	quit    chan struct{}
 	stopped chan struct{}
 
-	mu            sync.Mutex // guards the fields below
-	rotationStart time.Time  // zero until the rotation starts
-	unswitched    map[uint16]bool
-	lastSwitchAt  time.Time
-	idle, busy    []time.Duration
+	mu                                               sync.Mutex // guards the fields below
+	rotationStart                                    time.Time  // zero until the rotation starts
+	unrevokedQueryIDs                                map[uint16]bool
+	lastRevocationSeenAt                             time.Time
+	latenciesBeforeRotation, latenciesDuringRotation []time.Duration
 }
 
 func startRevocationSampler(l *lab, server string, domainIDs []string) *revocationSampler {
 	l.Helper()
-	s := &revocationSampler{quit: make(chan struct{}), stopped: make(chan struct{}), unswitched: map[uint16]bool{}}
-	for i := range numSampledNames {
-		q := new(dns.Msg).SetQuestion("k1."+domainIDs[i*len(domainIDs)/numSampledNames]+".dkim.p-dns.test.", dns.TypeTXT)
+	s := &revocationSampler{quit: make(chan struct{}), stopped: make(chan struct{}), unrevokedQueryIDs: map[uint16]bool{}}
+	for i := range numSampledKeyNames {
+		q := new(dns.Msg).SetQuestion("k1."+domainIDs[i*len(domainIDs)/numSampledKeyNames]+".dkim.p-dns.test.", dns.TypeTXT)
 		q.Id = uint16(i)
 		wire, err := q.Pack()
 		if err != nil {
 			l.Fatal(err)
 		}
 		s.queries = append(s.queries, wire)
-		s.unswitched[q.Id] = true
+		s.unrevokedQueryIDs[q.Id] = true
 	}
 	for i := range numSourceSubnets {
 		d := net.Dialer{LocalAddr: &net.UDPAddr{IP: net.IPv4(127, 9, byte(i), 1)}}
@@ -307,10 +307,10 @@ func (s *revocationSampler) markRotationStart(start time.Time) {
 	s.rotationStart = start
 }
 
-func (s *revocationSampler) numUnswitched() int {
+func (s *revocationSampler) numUnrevokedKeys() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.unswitched)
+	return len(s.unrevokedQueryIDs)
 }
 
 func (s *revocationSampler) stop() {
@@ -324,7 +324,7 @@ func (s *revocationSampler) stop() {
 
 func (s *revocationSampler) run() {
 	defer close(s.stopped)
-	tick := time.NewTicker(sampleInterval)
+	tick := time.NewTicker(revocationSampleInterval)
 	defer tick.Stop()
 	for i := 0; ; i++ {
 		select {
@@ -342,7 +342,7 @@ func (s *revocationSampler) run() {
 // sample sends each query once and reads the replies. It measures each latency from the time its
 // own query was sent.
 func (s *revocationSampler) sample(conn net.Conn) {
-	var sent [numSampledNames]time.Time
+	var sent [numSampledKeyNames]time.Time
 	for i, q := range s.queries {
 		sent[i] = time.Now()
 		_, _ = conn.Write(q) // a lost query is repeated in the next round
@@ -361,12 +361,12 @@ func (s *revocationSampler) sample(conn net.Conn) {
 		}
 		s.mu.Lock()
 		if s.rotationStart.IsZero() {
-			s.idle = append(s.idle, now.Sub(sent[id]))
+			s.latenciesBeforeRotation = append(s.latenciesBeforeRotation, now.Sub(sent[id]))
 		} else {
-			s.busy = append(s.busy, now.Sub(sent[id]))
-			if s.unswitched[id] && bytes.HasSuffix(b[:n], []byte("p=")) {
-				delete(s.unswitched, id)
-				s.lastSwitchAt = now
+			s.latenciesDuringRotation = append(s.latenciesDuringRotation, now.Sub(sent[id]))
+			if s.unrevokedQueryIDs[id] && bytes.HasSuffix(b[:n], []byte("p=")) {
+				delete(s.unrevokedQueryIDs, id)
+				s.lastRevocationSeenAt = now
 			}
 		}
 		s.mu.Unlock()

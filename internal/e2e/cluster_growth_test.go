@@ -15,17 +15,17 @@ import (
 	"time"
 )
 
-// A growthEnv is a cluster that starts with one node and is extended with "authd join". Node n has
-// the address 127.0.0.n.
-type growthEnv struct {
+// A clusterGrowthEnv is a cluster that starts with one node and is extended with "authd join". Node
+// n has the address 127.0.0.n.
+type clusterGrowthEnv struct {
 	*testing.T
 	binary, dir      string
 	dnsPort, apiPort int
 }
 
-// fakeServiceScript replaces systemctl. It allows the node to query name servers on loopback,
-// starts it, and waits until it is ready.
-const fakeServiceScript = `#!/bin/bash
+// systemctlStartNodeScript replaces systemctl. It allows the node to query name servers on
+// loopback, starts it, and waits until it is ready.
+const systemctlStartNodeScript = `#!/bin/bash
 grep -q '^\[verify\]' "$NODE/authd.toml" ||
     printf '\n[verify]\nallow = ["127.0.0.0/8"]\nserver_port = %s\n' "$DNS_PORT" >>"$NODE/authd.toml"
 setsid "$AUTHD" serve --config "$NODE/authd.toml" >"$NODE/log" 2>&1 </dev/null &
@@ -41,7 +41,7 @@ exit 1
 // that no DNS query is lost meanwhile.
 func TestClusterGrowsToThreeNodes(t *testing.T) {
 	markLongParallel(t)
-	env := &growthEnv{T: t, binary: buildAuthd(t), dir: t.TempDir()}
+	env := &clusterGrowthEnv{T: t, binary: buildAuthd(t), dir: t.TempDir()}
 	env.bootstrap()
 	load := env.startQueryLoad(1)
 
@@ -74,17 +74,17 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	}
 }
 
-func (env *growthEnv) nodeDir(n int) string { return filepath.Join(env.dir, nodeName(n)) }
+func (env *clusterGrowthEnv) nodeDir(n int) string { return filepath.Join(env.dir, nodeName(n)) }
 
 // command returns an authd command that runs in the environment of node n's machine.
-func (env *growthEnv) command(n int, args ...string) *exec.Cmd {
+func (env *clusterGrowthEnv) command(n int, args ...string) *exec.Cmd {
 	cmd := exec.Command(env.binary, args...)
 	cmd.Env = append(os.Environ(), "PATH="+env.dir+":"+os.Getenv("PATH"), "AUTHD="+env.binary, "NODE="+env.nodeDir(n), "DNS_PORT="+strconv.Itoa(env.dnsPort),
 		"AUTHD_ADDR=unix:"+filepath.Join(env.nodeDir(n), "data", "api.sock"), "AUTHD_YES=true")
 	return cmd
 }
 
-func (env *growthEnv) mustRunCLI(n int, args ...string) string {
+func (env *clusterGrowthEnv) mustRunCLI(n int, args ...string) string {
 	env.Helper()
 	out, err := env.command(n, args...).CombinedOutput()
 	if err != nil {
@@ -95,13 +95,13 @@ func (env *growthEnv) mustRunCLI(n int, args ...string) string {
 
 // bootstrap starts a cluster of one node, with a platform zone and two name servers that both point
 // to that node.
-func (env *growthEnv) bootstrap() {
+func (env *clusterGrowthEnv) bootstrap() {
 	env.Helper()
 	var err error
 	if env.dnsPort, env.apiPort, err = testPorts.allocate(); err != nil {
 		env.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(env.dir, "systemctl"), []byte(fakeServiceScript), 0o700); err != nil {
+	if err := os.WriteFile(filepath.Join(env.dir, "systemctl"), []byte(systemctlStartNodeScript), 0o700); err != nil {
 		env.Fatal(err)
 	}
 	env.mustRunCLI(1, "start", "--files", env.dir, "--node", "node-1="+loopbackAddr(env.dnsPort+peerPortOffset), "--dns", loopbackAddr(env.dnsPort),
@@ -113,7 +113,7 @@ func (env *growthEnv) bootstrap() {
 }
 
 // startNode starts node n, whose configuration must already exist.
-func (env *growthEnv) startNode(n int) {
+func (env *clusterGrowthEnv) startNode(n int) {
 	env.Helper()
 	cmd := env.command(n)
 	cmd.Path = filepath.Join(env.dir, "systemctl")
@@ -126,7 +126,7 @@ func (env *growthEnv) startNode(n int) {
 }
 
 // killNode sends SIGKILL to the process group of node n.
-func (env *growthEnv) killNode(n int) {
+func (env *clusterGrowthEnv) killNode(n int) {
 	if pid, err := readPID(filepath.Join(env.nodeDir(n), "pid")); err == nil {
 		_ = syscall.Kill(-pid, syscall.SIGKILL) // fails if the node has already exited
 	}
@@ -134,7 +134,7 @@ func (env *growthEnv) killNode(n int) {
 
 // createJoinArgs runs "authd node add" for node n, and returns the arguments of the "authd join"
 // command that it prints.
-func (env *growthEnv) createJoinArgs(n int, flags ...string) string {
+func (env *clusterGrowthEnv) createJoinArgs(n int, flags ...string) string {
 	env.Helper()
 	out := env.mustRunCLI(1, append([]string{"node", "add", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort+peerPortOffset+n-1)}, flags...)...)
 	match := regexp.MustCompile(`(?m)^  authd join (.*)$`).FindStringSubmatch(out)
@@ -144,14 +144,14 @@ func (env *growthEnv) createJoinArgs(n int, flags ...string) string {
 	return match[1]
 }
 
-func (env *growthEnv) tryJoin(n int, joinArgs string) (string, error) {
+func (env *clusterGrowthEnv) tryJoin(n int, joinArgs string) (string, error) {
 	args := append([]string{"join"}, strings.Fields(joinArgs)...)
 	args = append(args, "--dir", env.nodeDir(n), "--data-dir", filepath.Join(env.nodeDir(n), "data"), "--dns", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort), "--api-port", strconv.Itoa(env.apiPort))
 	out, err := env.command(n, args...).CombinedOutput()
 	return string(out), err
 }
 
-func (env *growthEnv) mustJoin(n int, joinArgs string, want ...string) {
+func (env *clusterGrowthEnv) mustJoin(n int, joinArgs string, want ...string) {
 	env.Helper()
 	start := time.Now()
 	env.Cleanup(func() { env.killNode(n) })
@@ -167,7 +167,7 @@ func (env *growthEnv) mustJoin(n int, joinArgs string, want ...string) {
 	}
 }
 
-func (env *growthEnv) checkJoinRejected(n int, joinArgs, reason string) {
+func (env *clusterGrowthEnv) checkJoinRejected(n int, joinArgs, reason string) {
 	env.Helper()
 	if out, err := env.tryJoin(n, joinArgs); err == nil || !strings.Contains(out, reason) {
 		env.Errorf("authd join: error = %v, want a failure containing %q:\n%s", err, reason, out)
@@ -177,11 +177,11 @@ func (env *growthEnv) checkJoinRejected(n int, joinArgs, reason string) {
 // An soaQueryLoad sends 2,000 SOA queries per second without retries, and counts the replies.
 type soaQueryLoad struct {
 	conn          net.Conn
-	stop          atomic.Bool
+	stopRequested atomic.Bool
 	sent, replies atomic.Int64
 }
 
-func (env *growthEnv) startQueryLoad(n int) *soaQueryLoad {
+func (env *clusterGrowthEnv) startQueryLoad(n int) *soaQueryLoad {
 	env.Helper()
 	conn, err := net.Dial("udp", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort))
 	if err != nil {
@@ -204,7 +204,7 @@ func (env *growthEnv) startQueryLoad(n int) *soaQueryLoad {
 		}
 	}()
 	go func() {
-		for tick := time.NewTicker(500 * time.Microsecond); !load.stop.Load(); <-tick.C {
+		for tick := time.NewTicker(500 * time.Microsecond); !load.stopRequested.Load(); <-tick.C {
 			if _, err := conn.Write(newSOAQuery(uint16(load.sent.Add(1)))); err != nil {
 				return // the query counts as lost
 			}
@@ -232,7 +232,7 @@ func growReceiveBuffer(conn *net.UDPConn) error {
 // finish stops the load and waits for outstanding replies. It returns the number of queries sent
 // and the number left unanswered.
 func (load *soaQueryLoad) finish() (sent, lost int64) {
-	load.stop.Store(true)
+	load.stopRequested.Store(true)
 	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline) && load.replies.Load() < load.sent.Load(); time.Sleep(scriptPollInterval) {
 	}
 	return load.sent.Load(), load.sent.Load() - load.replies.Load()

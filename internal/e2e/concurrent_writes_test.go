@@ -80,7 +80,7 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	for _, o := range env.objects {
 		c.waitFor("a change of the "+o.name, func() error {
 			// On a busy machine, the first write may take longer than the whole run.
-			if o.acknowledged.Load() == 0 {
+			if o.ackedWrites.Load() == 0 {
 				return errors.New("no write was acknowledged")
 			}
 			return nil
@@ -94,7 +94,7 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 			lost = o.lostUpdates(t) // a node may not have applied the last writes yet
 		}
 		t.Logf("%s: %d writes acknowledged (%.0f per second), %d retried after 412, %d with unknown outcome, %d lost",
-			o.name, o.acknowledged.Load(), float64(o.acknowledged.Load())/duration.Seconds(), o.conflicts.Load(), o.unknown.Load(), len(lost))
+			o.name, o.ackedWrites.Load(), float64(o.ackedWrites.Load())/duration.Seconds(), o.conflicts.Load(), o.unknownOutcomeWrites.Load(), len(lost))
 		if len(lost) > 0 {
 			t.Errorf("%s: acknowledged writes were lost: %q", o.name, lost)
 		}
@@ -116,11 +116,11 @@ type contendedObject struct {
 	setCounter  func(ctx context.Context, c *api.Client, o *contendedObject, writer, prev, next int) (base int, err error)
 	readCounter func(ctx context.Context, c *api.Client, writer int) (int, error)
 
-	failoverClient                   *api.Client   // switches to another node if one fails
-	nodeClients                      []*api.Client // one per node
-	conflicts, acknowledged, unknown atomic.Int64
-	counters                         [numWriters]int // last acknowledged values; each writer accesses only its own
-	regressions                      [numWriters]string
+	failoverClient                               *api.Client   // switches to another node if one fails
+	nodeClients                                  []*api.Client // one per node
+	conflicts, ackedWrites, unknownOutcomeWrites atomic.Int64
+	ackedCounterByWriter                         [numWriters]int // last acknowledged values; each writer accesses only its own
+	regressionByWriter                           [numWriters]string
 }
 
 func (env *contentionEnv) addObject(o *contendedObject) {
@@ -149,17 +149,17 @@ func (env *contentionEnv) addObject(o *contendedObject) {
 // runWriter increments one writer's counter until ctx is canceled.
 func (o *contendedObject) runWriter(ctx context.Context, writer int) {
 	for next := 1; ctx.Err() == nil; next++ {
-		prev := o.counters[writer]
+		prev := o.ackedCounterByWriter[writer]
 		base, err := o.setCounter(ctx, o.failoverClient, o, writer, prev, next)
 		switch {
 		case err == nil && base >= 0 && base < prev:
-			o.regressions[writer] = fmt.Sprintf("writer %d had %d acknowledged, but read %d before writing %d", writer, prev, base, next)
+			o.regressionByWriter[writer] = fmt.Sprintf("writer %d had %d acknowledged, but read %d before writing %d", writer, prev, base, next)
 			fallthrough
 		case err == nil:
-			o.counters[writer] = next
-			o.acknowledged.Add(1)
+			o.ackedCounterByWriter[writer] = next
+			o.ackedWrites.Add(1)
 		case ctx.Err() == nil:
-			o.unknown.Add(1)
+			o.unknownOutcomeWrites.Add(1)
 		}
 	}
 }
@@ -169,7 +169,7 @@ func (o *contendedObject) runWriter(ctx context.Context, writer int) {
 func (o *contendedObject) lostUpdates(t *testing.T) (problems []string) {
 	t.Helper()
 	numReady := 0
-	for _, text := range o.regressions {
+	for _, text := range o.regressionByWriter {
 		if text != "" {
 			problems = append(problems, text)
 		}
@@ -179,7 +179,7 @@ func (o *contendedObject) lostUpdates(t *testing.T) (problems []string) {
 			continue // the node was killed
 		}
 		numReady++
-		for writer, want := range o.counters {
+		for writer, want := range o.ackedCounterByWriter {
 			if got, err := o.readCounter(t.Context(), c, writer); err != nil || got < want {
 				problems = append(problems, fmt.Sprintf("writer %d has counter %d at node %d, want at least %d (error: %v)", writer, got, i+1, want, err))
 			}
@@ -213,20 +213,20 @@ func (env *contentionEnv) killLeader() {
 // In the pool, each writer's counter is encoded in an SPF mechanism with a prefix unique to that
 // writer.
 
-func spfMechanism(writer, counter int) string {
-	return fmt.Sprintf("%s%x", spfPrefix(writer), counter+1)
+func counterAsSPFMechanism(writer, counter int) string {
+	return fmt.Sprintf("%s%x", writerSPFPrefix(writer), counter+1)
 }
 
-func spfPrefix(writer int) string { return fmt.Sprintf("ip6:2001:db8:%x::", writer+1) }
+func writerSPFPrefix(writer int) string { return fmt.Sprintf("ip6:2001:db8:%x::", writer+1) }
 
 // counterInPool returns the highest counter of a writer in p. There may be two after a write with
 // an unknown outcome.
 func counterInPool(p *api.PoolSpec, writer int) (counter int) {
 	for _, term := range p.SPF {
-		if rest, ok := strings.CutPrefix(term, spfPrefix(writer)); ok {
+		if rest, ok := strings.CutPrefix(term, writerSPFPrefix(writer)); ok {
 			n, err := strconv.ParseInt(rest, 16, 32)
 			if err != nil {
-				panic(err) // not produced by spfMechanism
+				panic(err) // not produced by counterAsSPFMechanism
 			}
 			counter = max(counter, int(n)-1)
 		}
@@ -245,8 +245,8 @@ func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writ
 			if base < prev && time.Now().Before(deadline) {
 				return errStale
 			}
-			p.SPF = slices.DeleteFunc(p.SPF, func(term string) bool { return strings.HasPrefix(term, spfPrefix(writer)) })
-			p.SPF = append(p.SPF, spfMechanism(writer, next))
+			p.SPF = slices.DeleteFunc(p.SPF, func(term string) bool { return strings.HasPrefix(term, writerSPFPrefix(writer)) })
+			p.SPF = append(p.SPF, counterAsSPFMechanism(writer, next))
 			return nil
 		})
 		if !errors.Is(err, errStale) {

@@ -21,7 +21,7 @@ import (
 type connectorEnv struct {
 	*singleNode
 	connectorBinary string
-	dir             string // replaces /etc/authd-dns-connector
+	configDir       string // replaces /etc/authd-dns-connector
 }
 
 // newConnectorEnv builds the connector and creates a directory for its files. The result reports
@@ -35,7 +35,7 @@ func (o *singleNode) newConnectorEnv(t *testing.T) *connectorEnv {
 
 func (env *connectorEnv) writeFile(name, text string) {
 	env.Helper()
-	if err := os.WriteFile(filepath.Join(env.dir, name), []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(env.configDir, name), []byte(text), 0o600); err != nil {
 		env.Fatal(err)
 	}
 }
@@ -45,7 +45,7 @@ func (env *connectorEnv) writeFile(name, text string) {
 // new text. Each old text must occur in the example.
 func (env *connectorEnv) writeConfig(text string, replacements ...string) {
 	env.Helper()
-	paths := []string{"/run/authd-dns-connector", env.dir, "/var/lib/authd-dns-connector", env.dir}
+	paths := []string{"/run/authd-dns-connector", env.configDir, "/var/lib/authd-dns-connector", env.configDir}
 	for i := 0; i < len(replacements); i += 2 {
 		if !strings.Contains(text, replacements[i]) {
 			env.Fatalf("documented example does not contain %q:\n%s", replacements[i], text)
@@ -54,21 +54,21 @@ func (env *connectorEnv) writeConfig(text string, replacements ...string) {
 	env.writeFile("connector.toml", strings.NewReplacer(append(paths, replacements...)...).Replace(text))
 }
 
-// runCheck runs "authd-connector check" and returns its combined output.
-func (env *connectorEnv) runCheck() (string, error) {
-	out, err := exec.Command(env.connectorBinary, "check", "--config", filepath.Join(env.dir, "connector.toml")).CombinedOutput()
+// runConnectorCheck runs "authd-connector check" and returns its combined output.
+func (env *connectorEnv) runConnectorCheck() (string, error) {
+	out, err := exec.Command(env.connectorBinary, "check", "--config", filepath.Join(env.configDir, "connector.toml")).CombinedOutput()
 	return string(out), err
 }
 
 // startConnector starts the connector and stops it when the test ends.
 func (env *connectorEnv) startConnector() (connector *exec.Cmd) {
 	env.Helper()
-	log, err := os.Create(filepath.Join(env.dir, "log"))
+	log, err := os.Create(filepath.Join(env.configDir, "log"))
 	if err != nil {
 		env.Fatal(err)
 	}
 	defer log.Close()
-	connector = exec.Command(env.connectorBinary, "--config", filepath.Join(env.dir, "connector.toml"))
+	connector = exec.Command(env.connectorBinary, "--config", filepath.Join(env.configDir, "connector.toml"))
 	connector.Stdout = log
 	connector.Stderr = log
 	connector.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
@@ -144,13 +144,13 @@ func (env *connectorEnv) testMailgun() {
 	server := httptest.NewServer(mailgun)
 	env.Cleanup(server.Close)
 	env.mustRunCLI("pool", "set", "mailgun", "--vendor", "mailgun", "--region", "eu", "--tenants", "acme")
-	env.mustRunCLI("token", "create", "--scope", "signer", "--checks-from", "--pools", "mailgun", "--note", "Mailgun", "--save", filepath.Join(env.dir, "mailgun.token"))
+	env.mustRunCLI("token", "create", "--scope", "signer", "--checks-from", "--pools", "mailgun", "--note", "Mailgun", "--save", filepath.Join(env.configDir, "mailgun.token"))
 	env.writeConfig(docConfigSection(env.T, "vendors.md", "nodes = [")+docConfigSection(env.T, "vendors.md", `vendor = "mailgun"`)+fmt.Sprintf("endpoint = %q\n", server.URL),
 		`"https://192.0.2.11:8301", "https://192.0.2.12:8301", "https://192.0.2.13:8301"`, fmt.Sprintf("%q", "https://"+loopbackAddr(env.apiPort)),
 		`"ca.pem"`, fmt.Sprintf("%q", filepath.Join(env.singleNode.dir, "ca.pem")))
 
 	env.writeFile("mailgun.key", "another key\n")
-	if out, err := env.runCheck(); err == nil || !strings.Contains(out, "refuses the access key") {
+	if out, err := env.runConnectorCheck(); err == nil || !strings.Contains(out, "refuses the access key") {
 		env.Errorf("check with a wrong API key: error = %v, want a report of the rejected key: %s", err, out)
 	}
 	connector := env.startConnector()
@@ -174,7 +174,7 @@ func (env *connectorEnv) testMailgun() {
 	if selector := env.showDomain(domain).Keys[0].Selector; err != nil || !strings.Contains(string(sent), " s="+selector+";") {
 		env.Errorf("Mailgun Send() = %s, %v; want a message signed with selector %s", sent, err, selector)
 	}
-	if out, err := env.runCheck(); err != nil {
+	if out, err := env.runConnectorCheck(); err != nil {
 		env.Errorf("check with the correct API key: %v: %s", err, out)
 	}
 }

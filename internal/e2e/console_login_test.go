@@ -24,7 +24,9 @@ type consoleUser struct {
 	browser *http.Client
 }
 
-func (o *singleNode) consoleURL() string { return "https://" + loopbackAddr(o.apiPort+pagesPortOffset) }
+func (o *singleNode) consoleURL() string {
+	return "https://" + loopbackAddr(o.apiPort+webPagesPortOffset)
+}
 
 func (o *singleNode) newConsoleUser() *consoleUser {
 	o.Helper()
@@ -85,7 +87,7 @@ func TestConsoleLoginWithOIDCProvider(t *testing.T) {
 	markLongParallel(t)
 	zonetest.RequirePrograms(t, "glewlwyd", "sqlite3")
 	binary := buildAuthd(t)
-	var provider *glewlwydProvider
+	var provider *glewlwydOIDCProvider
 	o := startSingleNode(t, binary, "", func(o *singleNode) string {
 		// Ada's groups have a leading slash, as in Keycloak.
 		provider = startGlewlwyd(t, o.consoleURL()+"/login/return", map[string][]string{"ada": {"/staff", "/dns-admins"}, "ben": {"helpdesk"}, "eve": {"sales"}})

@@ -22,7 +22,7 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	pageURL := func(node int, path string) string {
-		return "http://" + loopbackAddr(c.apiPort+pagesPortOffset+node-1) + path
+		return "http://" + loopbackAddr(c.apiPort+webPagesPortOffset+node-1) + path
 	}
 	jar, err := cookiejar.New(nil)
 	if err != nil {

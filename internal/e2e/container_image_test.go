@@ -17,15 +17,15 @@ import (
 // an engine would: the image's files, user and command, and new PID and mount namespaces.
 type container struct {
 	*lab
-	root    string   // unpacked file system of the image
-	user    string   // "uid:gid" from the image's configuration
-	command []string // entry point and arguments from the image's configuration
-	process *zonetest.Process
+	rootFSDir string   // unpacked file system of the image
+	user      string   // "uid:gid" from the image's configuration
+	command   []string // entry point and arguments from the image's configuration
+	process   *zonetest.Process
 }
 
-// TestContainerSurvivesReloadFenceAndUpgrade checks that the node keeps running through every event
-// that replaces its process, although a container stops when its process 1 exits.
-func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
+// TestContainerSurvivesHandoverFencingAndUpgrade checks that the node keeps running through every
+// event that replaces its process, although a container stops when its process 1 exits.
+func TestContainerSurvivesHandoverFencingAndUpgrade(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
@@ -56,7 +56,7 @@ func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
 	if out := c.mustExec("/usr/bin/authd", "tenant", "list"); !strings.Contains(out, "acme") {
 		t.Errorf("authd tenant list after the upgrade printed %q, want it to include acme", out)
 	}
-	if out := c.mustExec("/bin/sh", "-c", "cat "+c.root+"/proc/[0-9]*/stat"); strings.Contains(out, ") Z ") {
+	if out := c.mustExec("/bin/sh", "-c", "cat "+c.rootFSDir+"/proc/[0-9]*/stat"); strings.Contains(out, ") Z ") {
 		t.Errorf("container has zombie processes:\n%s", out)
 	}
 }
@@ -97,8 +97,8 @@ func newContainer(l *lab) *container {
 		l.Fatalf("built images = %q, %v; want exactly one", images, err)
 	}
 	image := filepath.Join(l.dir, "image")
-	c := &container{lab: l, root: filepath.Join(l.dir, "root")}
-	l.runProgram("mkdir", "-p", image, c.root)
+	c := &container{lab: l, rootFSDir: filepath.Join(l.dir, "root")}
+	l.runProgram("mkdir", "-p", image, c.rootFSDir)
 	l.runProgram("tar", "-xf", images[0], "-C", image)
 	var manifests []struct {
 		Config string
@@ -112,7 +112,7 @@ func newContainer(l *lab) *container {
 	}
 	c.readJSON(filepath.Join(image, "manifest.json"), &manifests)
 	c.readJSON(filepath.Join(image, manifests[0].Config), &imageConfig)
-	l.runProgram("tar", "-xzf", filepath.Join(image, manifests[0].Layers[0]), "-C", c.root)
+	l.runProgram("tar", "-xzf", filepath.Join(image, manifests[0].Layers[0]), "-C", c.rootFSDir)
 	c.user = imageConfig.Config.User
 	c.command = append(imageConfig.Config.Entrypoint, imageConfig.Config.Cmd...)
 
@@ -152,8 +152,8 @@ echo nameserver 127.0.0.1 >etc/resolv.conf # engines write this file too
 mount --bind $lab/cluster/node-1 etc/authd-dns; mount --bind $lab/data var/lib/authd-dns
 mount -o remount,bind,ro $root
 exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env -i PATH=/usr/bin:/usr/sbin chroot --userspec=$user $root "$@"`
-	args := append([]string{"--pid", "--fork", "--kill-child", "--mount", "--propagation", "private", "bash", "-c", setup, "container", c.dir, c.root, c.user}, c.command...)
-	c.process = c.lab.startProcess("container", exec.Command(c.programPath("unshare"), args...))
+	args := append([]string{"--pid", "--fork", "--kill-child", "--mount", "--propagation", "private", "bash", "-c", setup, "container", c.dir, c.rootFSDir, c.user}, c.command...)
+	c.process = c.lab.startProcess("container", exec.Command(c.requiredProgramPath("unshare"), args...))
 }
 
 // tryExec runs a program in the container's namespaces, like "docker exec". Only authd comes from
@@ -167,7 +167,7 @@ func (c *container) tryExec(command ...string) (string, error) {
 	if command[0] == "/usr/bin/authd" {
 		args = append(args, "--root", "--setuid", strings.Split(c.user, ":")[0], "--setgid", strings.Split(c.user, ":")[1])
 	}
-	out, err := exec.Command(c.programPath("nsenter"), append(args, command...)...).CombinedOutput()
+	out, err := exec.Command(c.requiredProgramPath("nsenter"), append(args, command...)...).CombinedOutput()
 	return string(out), err
 }
 

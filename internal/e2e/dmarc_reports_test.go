@@ -22,8 +22,8 @@ import (
 	"authd/api"
 )
 
-// receiverDomain is the domain of a mail receiver that sends DMARC aggregate reports.
-const receiverDomain = "receiver.test"
+// mailReceiverDomain is the domain of a mail receiver that sends DMARC aggregate reports.
+const mailReceiverDomain = "receiver.test"
 
 // reportingEximConfig is the format string for the receiver's Exim configuration. Exim signs each
 // message and delivers it over TLS to the mail server that it finds in DNS.
@@ -56,7 +56,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	if l == nil {
 		return
 	}
-	env := startInternetEnv(l.startDev(l.buildAuthd("")), "receiver")
+	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")), "receiver")
 	savedReportsDir := filepath.Join(l.dir, "reports")
 	for i := 1; i <= 2; i++ {
 		// These two nodes are behind the public name server addresses.
@@ -75,19 +75,19 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	env.mustRunCLI("settings", "--reports", "reports.p-dns.test")
 	d := env.addDomain(cnameDomain, "cname")
 	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")
-	env.startCustomerZones(map[string]string{"customer2.test.": d.customerRecords() + "_dmarc CNAME " + strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n", receiverDomain + ".": h.installReceiverKey()})
+	env.startCustomerZones(map[string]string{"customer2.test.": d.customerRecords() + "_dmarc CNAME " + strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n", mailReceiverDomain + ".": h.installReceiverDKIMKey()})
 	env.startResolver()
 	env.verifyDomain(d.ID, api.DomainVerified)
-	env.checkReportAuthorization(cnameDomain)
+	env.checkDMARCReportAuthorization(cnameDomain)
 	env.fetchKeysAsSigner(cnameDomain)
-	selector := strings.TrimSuffix(env.activeKeyName(cnameDomain), "._domainkey."+cnameDomain+".")
+	selector := strings.TrimSuffix(env.waitActiveKeyRecordName(cnameDomain), "._domainkey."+cnameDomain+".")
 
 	h.writeHostFile("/etc/exim4/exim4.conf", fmt.Sprintf(reportingEximConfig, h.address))
 	h.runShell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4; chown Debian-exim /etc/exim4/dkim.key`)
 	h.startProcess("exim", h.hostCommand("exim4", "-bdf", "-q1s"))
 	h.sendDMARCReport("gz", selector, 12000)
 	h.sendDMARCReport("zip", selector, 345)
-	env.waitForReportTotals("12,345 messages passed and none failed", selector)
+	env.waitForDMARCTotals("12,345 messages passed and none failed", selector)
 
 	files, err := filepath.Glob(filepath.Join(savedReportsDir, "*.eml"))
 	if err != nil || len(files) != 2 {
@@ -100,14 +100,14 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	upload := h.hostCommand("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
   curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/reports`)
 	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.caFile(), "REPORT="+files[0], "NODE="+env.apiURL(2))
-	if out, err := upload.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) || !strings.Contains(string(out), receiverDomain) {
+	if out, err := upload.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) || !strings.Contains(string(out), mailReceiverDomain) {
 		t.Errorf("posting a duplicate report: %v; want it to name the receiver and not be counted:\n%s", err, out)
 	}
 }
 
-// installReceiverKey generates the receiver's DKIM key, installs it for Exim, and returns its DNS
-// record.
-func (h *mailHost) installReceiverKey() (record string) {
+// installReceiverDKIMKey generates the receiver's DKIM key, installs it for Exim, and returns its
+// DNS record.
+func (h *mailHost) installReceiverDKIMKey() (record string) {
 	h.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -135,10 +135,10 @@ func (env *internetEnv) fetchKeysAsSigner(domain string) {
 	}
 }
 
-// checkReportAuthorization checks that the domain's DMARC record names the platform's report host,
-// and that the host publishes the record that authorizes reports about external domains (RFC 7489,
-// section 7.1).
-func (env *internetEnv) checkReportAuthorization(domain string) {
+// checkDMARCReportAuthorization checks that the domain's DMARC record names the platform's report
+// host, and that the host publishes the record that authorizes reports about external domains (RFC
+// 7489, section 7.1).
+func (env *internetEnv) checkDMARCReportAuthorization(domain string) {
 	env.Helper()
 	env.eventually(labSettleTimeout, "the report authorization record", func() error {
 		texts, err := lookupTXT(domain + "._report._dmarc.reports.p-dns.test")
@@ -158,7 +158,7 @@ func (env *internetEnv) checkReportAuthorization(domain string) {
 func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
 	h.Helper()
 	end := time.Now().Unix()
-	name := fmt.Sprintf("%s!%s!%d!%d.xml", receiverDomain, cnameDomain, end-86400, end)
+	name := fmt.Sprintf("%s!%s!%d!%d.xml", mailReceiverDomain, cnameDomain, end-86400, end)
 	text := fmt.Sprintf(`<?xml version="1.0" encoding="UTF-8"?>
 <feedback><report_metadata><org_name>Receiver</org_name><email>dmarc@receiver.test</email><report_id>%[1]s</report_id>
 <date_range><begin>%[2]d</begin><end>%[3]d</end></date_range></report_metadata>
@@ -190,11 +190,11 @@ func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
 	if err != nil {
 		h.Fatal(err)
 	}
-	send := h.hostCommand("exim4", "-f", "dmarc@"+receiverDomain, "dmarc@reports.p-dns.test")
+	send := h.hostCommand("exim4", "-f", "dmarc@"+mailReceiverDomain, "dmarc@reports.p-dns.test")
 	send.Stdin = strings.NewReader(fmt.Sprintf("From: DMARC reports <dmarc@%[1]s>\nTo: dmarc@reports.p-dns.test\nSubject: Report Domain: %[2]s Submitter: %[1]s Report-ID: <%[3]s>\n"+
 		"MIME-Version: 1.0\nContent-Type: multipart/mixed; boundary=part\n\n--part\nContent-Type: text/plain\n\nThis is a DMARC report.\n"+
 		"--part\nContent-Type: %[4]s\nContent-Transfer-Encoding: base64\nContent-Disposition: attachment; filename=%[5]q\n\n%[6]s\n--part--\n",
-		receiverDomain, cnameDomain, compression, contentType, name, wrapBase64(base64.StdEncoding.EncodeToString(file.Bytes()))))
+		mailReceiverDomain, cnameDomain, compression, contentType, name, wrapBase64(base64.StdEncoding.EncodeToString(file.Bytes()))))
 	if out, err := send.CombinedOutput(); err != nil {
 		h.Fatalf("exim4: %v\n%s", err, out)
 	}
@@ -210,9 +210,9 @@ func wrapBase64(text string) string {
 	return wrapped.String() + text
 }
 
-// waitForReportTotals waits until every command that shows DMARC totals prints want. It then checks
+// waitForDMARCTotals waits until every command that shows DMARC totals prints want. It then checks
 // that the metrics count two reports.
-func (env *internetEnv) waitForReportTotals(want, selector string) {
+func (env *internetEnv) waitForDMARCTotals(want, selector string) {
 	env.Helper()
 	for _, command := range [][]string{{"key", "show", cnameDomain, selector}, {"check", "news@" + cnameDomain}, {"show", cnameDomain}} {
 		env.eventually(labSettleTimeout, "the reports in authd "+strings.Join(command, " "), func() error {

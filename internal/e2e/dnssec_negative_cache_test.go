@@ -25,10 +25,10 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 		return
 	}
 	l.Setenv("AUTHD_LAB_CLOCK", filepath.Join(l.dir, "clock"))
-	env := &internetEnv{cluster: l.startDev(l.buildAuthd("lab"))}
+	env := &internetEnv{cluster: l.startAuthdDev(l.buildAuthd("lab"))}
 	for i := range 2 {
 		address := fmt.Sprintf("192.0.2.3%d", i+1)
-		env.startRelay(&env.queries, "platform", newRelayBackend(env.dnsAddr(i+1)), address)
+		env.startDNSRelay(&env.relayedQueries, "platform", newDNSRelayBackend(env.dnsAddr(i+1)), address)
 		env.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
 	}
 	env.createPoolsAndTenant("default")
@@ -53,18 +53,18 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	}
 
 	// This zone has no chain of trust, so its key signs immediately.
-	env.activeKeyName(plain.Domain)
+	env.waitActiveKeyRecordName(plain.Domain)
 	if r, err := queryDNS("udp", resolverAddress, "_domainkey."+trusted.Domain, dns.TypeTXT); err != nil || r.Rcode != dns.RcodeNameError {
 		t.Fatalf("query for the new name = %v, %v; want NXDOMAIN from the resolver's cache", r, err)
 	}
-	until := env.getVisibleAt(trusted.Domain)
+	until := env.fetchRecordsVisibleAt(trusted.Domain)
 	if wait := time.Until(until); wait < 4*time.Minute || wait > 10*time.Minute {
 		t.Errorf("key waits for %s, want 4m to 10m for a negative TTL of 5m", wait)
 	}
-	env.checkWaitIsShown(trusted.Domain, until)
+	env.checkKeyWaitDeadlineShown(trusted.Domain, until)
 
 	env.writeFile("clock", "600")
-	name := env.activeKeyName(trusted.Domain)
+	name := env.waitActiveKeyRecordName(trusted.Domain)
 	if err := resolver.FlushZone("shop.test"); err != nil {
 		// Simulate the expiry of the cached NSEC records.
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	if texts, err := lookupTXT(name); err != nil || len(texts) != 1 {
 		t.Errorf("lookupTXT(%s) = %q, %v; want one record", name, texts, err)
 	}
-	if d := env.getVisibleAt(trusted.Domain); !d.IsZero() {
+	if d := env.fetchRecordsVisibleAt(trusted.Domain); !d.IsZero() {
 		t.Errorf("visible_at = %s after the caches expired, want it unset", d)
 	}
 }
@@ -123,9 +123,9 @@ func (env *internetEnv) waitForDNSKEY(server, apex string) (key *dns.DNSKEY) {
 	return key
 }
 
-// getVisibleAt returns the time until which, according to the API, receivers may not find the
-// domain's records. It returns the zero time if they can find them now.
-func (env *internetEnv) getVisibleAt(domain string) time.Time {
+// fetchRecordsVisibleAt returns the time until which, according to the API, receivers may not find
+// the domain's records. It returns the zero time if they can find them now.
+func (env *internetEnv) fetchRecordsVisibleAt(domain string) time.Time {
 	env.Helper()
 	var d struct {
 		VisibleAt time.Time `json:"visible_at"`
@@ -134,9 +134,9 @@ func (env *internetEnv) getVisibleAt(domain string) time.Time {
 	return d.VisibleAt
 }
 
-// checkWaitIsShown checks that the CLI and the setup page both show until when the domain's key
-// waits.
-func (env *internetEnv) checkWaitIsShown(domain string, until time.Time) {
+// checkKeyWaitDeadlineShown checks that the CLI and the setup page both show until when the
+// domain's key waits.
+func (env *internetEnv) checkKeyWaitDeadlineShown(domain string, until time.Time) {
 	env.Helper()
 	timestamp := until.UTC().Format(time.RFC3339)
 	for _, command := range [][]string{{"show", domain}, {"check", domain, "--records"}, {"check", "news@" + domain}} {
@@ -148,7 +148,7 @@ func (env *internetEnv) checkWaitIsShown(domain string, until time.Time) {
 	var link struct{ Secret string }
 	env.mustRequest(1, "POST", "/v1/domains/"+domain+"/links", map[string]any{}, &link)
 	// Port 8311 serves the web pages of node 1.
-	resp, err := env.client.Get(fmt.Sprintf("https://127.0.0.1:%d/s/%s", labAPIPort+11, link.Secret))
+	resp, err := env.client.Get(fmt.Sprintf("https://127.0.0.1:%d/s/%s", labAPIBasePort+11, link.Secret))
 	if err != nil {
 		env.Fatal(err)
 	}

@@ -23,7 +23,7 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 	signer := env.secondaries[0]
 	replica := env.secondaries[1]
 	signer.Stop()
-	env.checkValidated("after losing the signing secondary")
+	env.checkResolverValidates("after losing the signing secondary")
 
 	env.disableDNSSEC()
 	env.checkResolves("after removing the DS record", false)
@@ -32,10 +32,10 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 	env.makeRandomChange()
 	env.waitForUnsignedZones(replica, "after a change without DNSSEC")
 
-	env.signerAddr = "192.0.2.63"
-	env.mustRunCLI("server", "set", "signer1", env.signerAddr, "--signs")
+	env.signingSecondaryAddr = "192.0.2.63"
+	env.mustRunCLI("server", "set", "signer1", env.signingSecondaryAddr, "--signs")
 	signer.software = next
-	signer.Secondary = env.zonetestLab().StartSecondary(next, env.signerAddr, env.secondaryConfig(signer))
+	signer.Secondary = env.zonetestLab().StartSecondary(next, env.signingSecondaryAddr, env.secondaryConfig(signer))
 	replica.Reconfigure(env.secondaryConfig(replica))
 	env.checkResolves("after starting the new signing secondary", false)
 	env.makeRandomChange()
@@ -43,7 +43,7 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 	if ds := env.publishDS(); ds == old {
 		t.Errorf("DS record is still %s, want one for a new key", ds)
 	}
-	env.waitForIdenticalCopy()
+	env.waitSecondariesIdentical()
 
 	env.disableDNSSEC()
 	for _, secondary := range env.secondaries {

@@ -21,9 +21,9 @@ import (
 // top-level domain.
 type dnssecEnv struct {
 	*secondaryLab
-	parent     *zonetest.Knot
-	resolver   *zonetest.Unbound
-	signerAddr string // IP address of the signing secondary
+	parentZoneServer     *zonetest.Knot
+	resolver             *zonetest.Unbound
+	signingSecondaryAddr string // IP address of the signing secondary
 }
 
 // TestResolversValidateSignedZones follows docs/dnssec.md. Knot signs the zone, BIND transfers it
@@ -45,14 +45,14 @@ func TestResolversValidateSignedZones(t *testing.T) {
 		return
 	}
 	ds := env.publishDS()
-	env.waitForZoneShow("its parent test has the same")
+	env.waitForZoneShowOutput("its parent test has the same")
 	if findings := env.runDNSSECCheckers(); findings != "" {
 		env.Errorf("DNSSEC checkers found errors:\n%s", findings)
 	}
 	if longMode != "" {
 		ds = env.rollOverKSK(ds)
-		env.checkDayWithoutSigner()
-		env.moveSigner(ds)
+		env.checkDayWithoutSigningSecondary()
+		env.moveSigningSecondary(ds)
 	}
 	for _, flags := range [][]string{{"--reason", "planned"}, {"--emergency", "--reason", "lab", "--old", "revoke"}} {
 		before := env.activeSelector()
@@ -70,18 +70,18 @@ func TestResolversValidateSignedZones(t *testing.T) {
 			}
 			return nil
 		})
-		env.checkValidated("after authd rotate " + strings.Join(flags, " "))
-		env.waitForIdenticalCopy()
+		env.checkResolverValidates("after authd rotate " + strings.Join(flags, " "))
+		env.waitSecondariesIdentical()
 	}
 
 	env.updateDelegation("p-dns DS "+ds, "p-dns DS "+mismatchedDS)
-	env.waitForZoneShow("remove it")
+	env.waitForZoneShowOutput("remove it")
 	env.updateDelegation("p-dns DS " + mismatchedDS)
-	env.waitForZoneShow("enter DS " + ds + " in its place")
+	env.waitForZoneShowOutput("enter DS " + ds + " in its place")
 	if findings := env.runDNSSECCheckers(); !strings.Contains(findings, "E:") || !strings.Contains(findings, "ERROR") {
 		env.Errorf("want both dnsviz and zonemaster to report the mismatched DS record, got:\n%s", findings)
 	}
-	env.checkRejectedWhileDSExists("server", "set", "signer1", env.signerAddr, "--no-signs")
+	env.checkRejectedWhileDSExists("server", "set", "signer1", env.signingSecondaryAddr, "--no-signs")
 	env.checkRejectedWhileDSExists("settings", "--no-hidden-nodes")
 	env.eventuallyAdvancingClock(2*time.Minute, "an issue about the mismatched DS record", func() error {
 		for i := 1; i <= 3; i++ {
@@ -110,13 +110,13 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 	if l == nil {
 		return nil
 	}
-	env := &dnssecEnv{secondaryLab: startSecondaryLab(l), signerAddr: "192.0.2.61"}
+	env := &dnssecEnv{secondaryLab: startSecondaryLab(l), signingSecondaryAddr: "192.0.2.61"}
 	customer := env.cluster.addDomain(cnameDomain, "cname")
 	env.zonetestLab().StartKnot("customer", []string{"192.0.2.21"}, map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
 	// The signing secondary's configuration must already list this server.
 	env.mustRunCLI("server", "set", "face1", "192.0.2.62", "--delegated")
 	env.secondaries = append(env.secondaries,
-		env.addSecondary("signer1", signerSoftware, env.signerAddr, "--delegated", "--signs"),
+		env.addSecondary("signer1", signerSoftware, env.signingSecondaryAddr, "--delegated", "--signs"),
 		env.addSecondary("face1", replicaSoftware, "192.0.2.62", "--delegated"))
 	env.waitSecondariesServing()
 	env.mustRunCLI("settings", "--hidden-nodes")
@@ -131,11 +131,11 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 // zone, and returns its RDATA.
 func (env *dnssecEnv) publishDS() (ds string) {
 	env.Helper()
-	env.waitForZoneShow("resolvers may know answers without signatures")
+	env.waitForZoneShowOutput("resolvers may know answers without signatures")
 	env.advanceClock(49 * time.Hour)
-	ds = env.waitForZoneShow("enter DS ")
+	ds = env.waitForZoneShowOutput("enter DS ")
 	env.updateDelegation("p-dns DS " + ds)
-	env.checkValidated("after publishing the DS record")
+	env.checkResolverValidates("after publishing the DS record")
 	return ds
 }
 
@@ -145,7 +145,7 @@ func (env *dnssecEnv) disableDNSSEC() {
 	env.Helper()
 	env.updateDelegation()
 	env.eventuallyAdvancingClock(24*time.Hour, "authd to allow disabling DNSSEC", func() error {
-		if out, err := env.runCLI(1, "server", "set", "signer1", env.signerAddr, "--no-signs"); err != nil {
+		if out, err := env.runCLI(1, "server", "set", "signer1", env.signingSecondaryAddr, "--no-signs"); err != nil {
 			return errors.New(out)
 		}
 		return nil
@@ -181,10 +181,10 @@ func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 	env.Helper()
 	const test = "test."
 	text := "@ NS a.nic\na.nic A 192.0.2.11\n" + nsRecords("p-dns", []string{"signer1.p-dns", "face1.p-dns"}) +
-		"signer1.p-dns A " + env.signerAddr + "\nface1.p-dns A 192.0.2.62\n" +
+		"signer1.p-dns A " + env.signingSecondaryAddr + "\nface1.p-dns A 192.0.2.62\n" +
 		"customer2 NS ns1.customer2\nns1.customer2 A 192.0.2.21\n" + strings.Join(dsRecords, "\n") + "\n"
-	if env.parent != nil {
-		if err := env.parent.UpdateZone(test, text); err != nil {
+	if env.parentZoneServer != nil {
+		if err := env.parentZoneServer.UpdateZone(test, text); err != nil {
 			env.Fatal(err)
 		}
 		env.eventually(labSettleTimeout, "the parent zone to be updated", func() error {
@@ -200,7 +200,7 @@ func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 		return
 	}
 	env.zonetestLab().StartKnot("root", []string{"192.0.2.10"}, map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
-	env.parent = env.zonetestLab().StartKnot("test", []string{"192.0.2.11"}, map[string]string{test: text}, test)
+	env.parentZoneServer = env.zonetestLab().StartKnot("test", []string{"192.0.2.11"}, map[string]string{test: text}, test)
 	r, err := queryDNS("tcp", "192.0.2.11:53", test, dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		env.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
@@ -256,10 +256,10 @@ func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 	} else {
 		control("zone-key-rollover", "p-dns.test", "ksk")
 	}
-	ds = strings.TrimSuffix(env.waitForZoneShow("the zone's key is changing. Keep the old one for two more days, and enter DS "), " in place of the old DS record")
-	env.checkValidated("with both keys published")
+	ds = strings.TrimSuffix(env.waitForZoneShowOutput("the zone's key is changing. Keep the old one for two more days, and enter DS "), " in place of the old DS record")
+	env.checkResolverValidates("with both keys published")
 	env.updateDelegation("p-dns DS " + ds)
-	env.checkValidated("with the DS record of the new key")
+	env.checkResolverValidates("with the DS record of the new key")
 	if signer.software == "bind" {
 		control("dnssec", "-checkds", "-key", strings.Fields(ds)[0], "published", "p-dns.test")
 		control("dnssec", "-checkds", "-key", keyTag, "withdrawn", "p-dns.test")
@@ -273,69 +273,69 @@ func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 			return err
 		})
 	}
-	env.checkValidated("after retiring the old key")
+	env.checkResolverValidates("after retiring the old key")
 	return ds
 }
 
-// checkDayWithoutSigner stops the signing secondary and checks that the existing signatures still
-// validate with the resolver's clock one day ahead.
-func (env *dnssecEnv) checkDayWithoutSigner() {
+// checkDayWithoutSigningSecondary stops the signing secondary and checks that the existing
+// signatures still validate with the resolver's clock one day ahead.
+func (env *dnssecEnv) checkDayWithoutSigningSecondary() {
 	env.Helper()
 	env.secondaries[0].Stop()
 	if err := env.resolver.SetValidationTime(time.Now().AddDate(0, 0, 1)); err != nil {
 		env.Fatal(err)
 	}
-	env.checkValidated("after a day without the signing secondary")
+	env.checkResolverValidates("after a day without the signing secondary")
 	if err := env.resolver.SetValidationTime(time.Time{}); err != nil {
 		env.Fatal(err)
 	}
 	env.secondaries[0].Start()
 }
 
-// moveSigner moves the signing secondary and its keys to a new address, following "Move it to
-// another server" in docs/dnssec.md.
-func (env *dnssecEnv) moveSigner(ds string) {
+// moveSigningSecondary moves the signing secondary and its keys to a new address, following "Move
+// it to another server" in docs/dnssec.md.
+func (env *dnssecEnv) moveSigningSecondary(ds string) {
 	env.Helper()
 	signer := env.secondaries[0]
 	replica := env.secondaries[1]
 	old := signer.Secondary
-	env.signerAddr = "192.0.2.63"
+	env.signingSecondaryAddr = "192.0.2.63"
 	serverPath := func(address, name string) string {
 		return filepath.Join(env.lab.dir, signer.software+"-"+address, name)
 	}
 	keys := map[string]string{"knot": "keys", "bind": "zones/K*"}[signer.software]
-	env.runProgram("mkdir", "-p", serverPath(env.signerAddr, "zones"))
-	env.runProgram("sh", "-c", "cp -r "+serverPath(old.Address, keys)+" "+filepath.Dir(serverPath(env.signerAddr, keys)))
-	signer.Secondary = env.zonetestLab().StartSecondary(signer.software, env.signerAddr, env.secondaryConfig(signer))
+	env.runProgram("mkdir", "-p", serverPath(env.signingSecondaryAddr, "zones"))
+	env.runProgram("sh", "-c", "cp -r "+serverPath(old.Address, keys)+" "+filepath.Dir(serverPath(env.signingSecondaryAddr, keys)))
+	signer.Secondary = env.zonetestLab().StartSecondary(signer.software, env.signingSecondaryAddr, env.secondaryConfig(signer))
 	env.eventually(labSettleTimeout, "the new server to sign the whole zone", func() error {
-		r, err := queryDNS("tcp", env.signerAddr+":53", "p-dns.test.", dns.TypeNSEC3PARAM)
+		r, err := queryDNS("tcp", env.signingSecondaryAddr+":53", "p-dns.test.", dns.TypeNSEC3PARAM)
 		if err == nil && len(r.Answer) == 0 {
 			err = errors.New("zone has no NSEC3PARAM record yet")
 		}
 		return err
 	})
-	env.mustRunCLI("server", "set", "signer1", env.signerAddr)
-	env.checkValidated("with two servers signing with the same key")
+	env.mustRunCLI("server", "set", "signer1", env.signingSecondaryAddr)
+	env.checkResolverValidates("with two servers signing with the same key")
 	replica.Reconfigure(env.secondaryConfig(replica))
 	env.updateDelegation("p-dns DS " + ds)
-	env.checkValidated("after updating the glue for the new signing secondary")
+	env.checkResolverValidates("after updating the glue for the new signing secondary")
 	old.Stop()
 	env.waitSecondariesServing()
 }
 
-// waitForIdenticalCopy waits until the second secondary has exactly the records and signatures of
-// the signing secondary. This shows that it has not mixed incremental changes from two different
+// waitSecondariesIdentical waits until the second secondary has exactly the records and signatures
+// of the signing secondary. This shows that it has not mixed incremental changes from two different
 // signers.
-func (env *dnssecEnv) waitForIdenticalCopy() {
+func (env *dnssecEnv) waitSecondariesIdentical() {
 	env.Helper()
 	signer := env.secondaries[0]
 	replica := env.secondaries[1]
 	env.eventually(labSettleTimeout, "an identical copy of the signed zone", func() error {
-		serial, signed, err := zonetest.TransferZone(signer.Address+":53", "p-dns.test", signer.key, signer.secret)
+		serial, signed, err := zonetest.TransferZone(signer.Address+":53", "p-dns.test", signer.tsigKeyName, signer.tsigSecret)
 		if err != nil {
 			return err
 		}
-		copySerial, copied, err := zonetest.TransferZone(replica.Address+":53", "p-dns.test", replica.key, replica.secret)
+		copySerial, copied, err := zonetest.TransferZone(replica.Address+":53", "p-dns.test", replica.tsigKeyName, replica.tsigSecret)
 		if err != nil {
 			return err
 		}
@@ -362,9 +362,9 @@ func diffRecords(verb string, a, b map[string]bool) error {
 	return fmt.Errorf("the copy %s:\n%s", verb, strings.Join(diff, "\n"))
 }
 
-// waitForZoneShow waits until the output of "authd zone show" contains text, and returns the rest
-// of that line, which may be a DS record.
-func (env *dnssecEnv) waitForZoneShow(text string) (ds string) {
+// waitForZoneShowOutput waits until the output of "authd zone show" contains text, and returns the
+// rest of that line, which may be a DS record.
+func (env *dnssecEnv) waitForZoneShowOutput(text string) (ds string) {
 	env.Helper()
 	env.eventuallyAdvancingClock(2*time.Minute, "authd zone show to print "+text, func() error {
 		out, err := env.runCLI(2, "zone", "show", "p-dns.test")
@@ -396,8 +396,11 @@ func (env *dnssecEnv) activeSelector() string {
 	return ""
 }
 
-// checkValidated checks that the resolver answers with the AD bit set.
-func (env *dnssecEnv) checkValidated(phase string) { env.Helper(); env.checkResolves(phase, true) }
+// checkResolverValidates checks that the resolver answers with the AD bit set.
+func (env *dnssecEnv) checkResolverValidates(phase string) {
+	env.Helper()
+	env.checkResolves(phase, true)
+}
 
 // checkResolves queries the resolver for each of the customer's keys and for a nonexistent name. It
 // checks the RCODE of each response, and that the AD bit equals wantAD.

@@ -17,19 +17,19 @@ import (
 // clusterDocPath is the guide to installing a cluster on three machines.
 const clusterDocPath = "../../docs/cluster.md"
 
-// freshDebianDir holds the file system of a minimal Debian installation. "make programs" creates
+// debianRootFSDir holds the file system of a minimal Debian installation. "make programs" creates
 // it.
-const freshDebianDir = "../../.tools/debian"
+const debianRootFSDir = "../../.tools/debian"
 
-// An installEnv simulates the machines of an installation guide: the operator's workstation and
-// fresh Debian servers. Each machine has its own overlay file system, and each server also has its
-// own network namespace.
-type installEnv struct {
+// An installGuideEnv simulates the machines of an installation guide: the operator's workstation
+// and fresh Debian servers. Each machine has its own overlay file system, and each server also has
+// its own network namespace.
+type installGuideEnv struct {
 	*lab
-	sourceDir     string            // the operator's working directory, a stand-in for authd's source tree
-	hostPIDs      map[string]string // process that holds each machine's namespaces, by address
-	docPath       string            // the guide being followed
-	pendingBlocks []string          // code blocks of the guide that have not run yet
+	sourceDir             string            // the operator's working directory, a stand-in for authd's source tree
+	namespacePIDByAddress map[string]string // process that holds each machine's namespaces, by address
+	docPath               string            // the guide being followed
+	pendingCodeBlocks     []string          // code blocks of the guide that have not run yet
 }
 
 // TestClusterGuideCommands runs every command in docs/cluster.md, verbatim and in order, on fresh
@@ -41,14 +41,14 @@ func TestClusterGuideCommands(t *testing.T) {
 		return
 	}
 	requireInstallPrograms(t)
-	env := newInstallEnv(l)
+	env := newInstallGuideEnv(l)
 	start := time.Now()
 	env.runInstallSteps()
 	env.runBackupSteps()
-	env.runNextBlock("--scope metrics", "metrics.token")
-	env.runNextBlock("promtool", "SUCCESS")
+	env.runNextCodeBlock("--scope metrics", "metrics.token")
+	env.runNextCodeBlock("promtool", "SUCCESS")
 	env.createSelfSignedCert("/etc/haproxy/api.pem")
-	env.runNextBlock("haproxy.cfg")
+	env.runNextCodeBlock("haproxy.cfg")
 	env.eventually(labSettleTimeout, "the API behind the load balancer", func() error {
 		out, err := env.runOperatorShell(`curl -sSk https://192.0.2.1:8443/ready`)
 		if err == nil && !strings.Contains(out, `"status":"ok"`) {
@@ -63,59 +63,59 @@ func TestClusterGuideCommands(t *testing.T) {
 		}
 		return err
 	})
-	if len(env.pendingBlocks) > 0 {
-		t.Errorf("the test did not run these blocks of the guide:\n%s", strings.Join(env.pendingBlocks, "\n"))
+	if len(env.pendingCodeBlocks) > 0 {
+		t.Errorf("the test did not run these blocks of the guide:\n%s", strings.Join(env.pendingCodeBlocks, "\n"))
 	}
 	t.Logf("following the guide took %v", time.Since(start).Round(time.Second))
 	env.testPackageUpgrade("192.0.2.13")
 	env.testPackageRemoval("192.0.2.13")
 }
 
-// secondDomain is a domain in CNAME mode that the test adds besides the one in the guide.
-const secondDomain = "shop.customer.test"
+// extraCNAMEDomain is a domain in CNAME mode that the test adds besides the one in the guide.
+const extraCNAMEDomain = "shop.customer.test"
 
 // runInstallSteps runs the guide up to the point where the cluster serves its first customer.
-func (env *installEnv) runInstallSteps() {
+func (env *installGuideEnv) runInstallSteps() {
 	env.Helper()
-	env.runNextBlock("authd start --files", "node-3: mail-dns/node-3 prepared")
-	env.runNextBlock("apt-get install -y /root/authd-dns.deb")
-	env.runNextBlock("DNSStubListener")
-	env.runNextBlock("nft -f")
-	env.runNextBlock("enable --now authd")
-	env.runNextBlock("authd node list", "leader", "192.0.2.13:7301")
+	env.runNextCodeBlock("authd start --files", "node-3: mail-dns/node-3 prepared")
+	env.runNextCodeBlock("apt-get install -y /root/authd-dns.deb")
+	env.runNextCodeBlock("DNSStubListener")
+	env.runNextCodeBlock("nft -f")
+	env.runNextCodeBlock("enable --now authd")
+	env.runNextCodeBlock("authd node list", "leader", "192.0.2.13:7301")
 
-	zoneShowOutput := env.runNextBlock("zone show", "ns1.p-dns.test.", "192.0.2.13")
+	zoneShowOutput := env.runNextCodeBlock("zone show", "ns1.p-dns.test.", "192.0.2.13")
 	env.registerDelegations(zoneShowOutput)
-	env.runNextBlock("dig +short ns1", "its parent test has the same", "its parent example has the same", "192.0.2.11", "192.0.2.12", "192.0.2.13")
-	env.runNextBlock("pool set", "pool default set")
-	env.runNextBlock("authd add", "The customer adds these records")
-	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + secondDomain)
+	env.runNextCodeBlock("dig +short ns1", "its parent test has the same", "its parent example has the same", "192.0.2.11", "192.0.2.12", "192.0.2.13")
+	env.runNextCodeBlock("pool set", "pool default set")
+	env.runNextCodeBlock("authd add", "The customer adds these records")
+	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + extraCNAMEDomain)
 	if err != nil {
 		env.Fatalf("authd add: %v\n%s", err, second)
 	}
-	shown, err := env.runOperatorShell("authd show send.customer.test; authd show " + secondDomain)
+	shown, err := env.runOperatorShell("authd show send.customer.test; authd show " + extraCNAMEDomain)
 	if err != nil {
 		env.Fatalf("authd show: %v\n%s", err, shown)
 	}
 	env.publishCustomerRecords(shown)
-	env.runNextBlock("authd check", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
-	env.runNextBlock("--scope signer", "signer.token")
+	env.runNextCodeBlock("authd check", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
+	env.runNextCodeBlock("--scope signer", "signer.token")
 }
 
 // runBackupSteps fills in the object store's address and credentials, and runs the guide's backup
 // commands.
-func (env *installEnv) runBackupSteps() {
+func (env *installGuideEnv) runBackupSteps() {
 	env.Helper()
-	if out, err := env.runOperatorShell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" + s3Key + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env"); err != nil {
+	if out, err := env.runOperatorShell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" + s3AccessKeyID + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env"); err != nil {
 		env.Fatalf("edit backup.env: %v\n%s", err, out)
 	}
-	env.runNextBlock("authd-dns-backup.timer", "backup.token")
-	env.runNextBlock("start authd-dns-backup", "1 tenant", "mail-dns/kek opens the private keys")
+	env.runNextCodeBlock("authd-dns-backup.timer", "backup.token")
+	env.runNextCodeBlock("start authd-dns-backup", "1 tenant", "mail-dns/kek opens the private keys")
 }
 
 // runOnNode runs a command on the node with the given address, checks that the output contains
 // every string in want, and returns the output.
-func (env *installEnv) runOnNode(address, command string, want ...string) string {
+func (env *installGuideEnv) runOnNode(address, command string, want ...string) string {
 	env.Helper()
 	out, err := env.runOperatorShell("ssh root@" + address + " '" + command + "'")
 	env.Logf("on %s: %s\n%s", address, command, out)
@@ -132,7 +132,7 @@ func (env *installEnv) runOnNode(address, command string, want ...string) string
 
 // testPackageUpgrade installs a newer package. The old process must keep running until the operator
 // reloads the service, as the package instructs.
-func (env *installEnv) testPackageUpgrade(address string) {
+func (env *installGuideEnv) testPackageUpgrade(address string) {
 	env.Helper()
 	if out, err := env.runOperatorShell(`dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
 sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" newer/DEBIAN/control
@@ -165,7 +165,7 @@ scp newer.deb root@` + address + ":/root/authd-dns.deb"); err != nil {
 
 // testPackageRemoval checks that removing or purging the package keeps the data, unless the
 // operator has chosen to delete it through debconf.
-func (env *installEnv) testPackageRemoval(address string) {
+func (env *installGuideEnv) testPackageRemoval(address string) {
 	env.Helper()
 	const filesExist, filesRemoved = "ls /etc/authd-dns/kek /var/lib/authd-dns/lock", "! ls -d /etc/authd-dns /var/lib/authd-dns /usr/bin/authd"
 	env.runOnNode(address, "apt-get remove -y authd-dns; "+filesExist+"; ! systemctl --quiet is-active authd-dns")
@@ -173,15 +173,15 @@ func (env *installEnv) testPackageRemoval(address string) {
 	env.runOnNode(address, `apt-get install -y /root/authd-dns.deb; echo "authd-dns authd-dns/delete-data boolean true" | debconf-set-selections; apt-get purge -y authd-dns; `+filesRemoved)
 }
 
-func newInstallEnv(l *lab) *installEnv {
+func newInstallGuideEnv(l *lab) *installGuideEnv {
 	l.Helper()
 	text, err := os.ReadFile(clusterDocPath)
 	if err != nil {
 		l.Fatal(err)
 	}
-	env := &installEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), hostPIDs: map[string]string{}, docPath: clusterDocPath}
+	env := &installGuideEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), namespacePIDByAddress: map[string]string{}, docPath: clusterDocPath}
 	for _, m := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
-		env.pendingBlocks = append(env.pendingBlocks, m[1])
+		env.pendingCodeBlocks = append(env.pendingCodeBlocks, m[1])
 	}
 	l.makeRelease("packages")
 	env.writeFile("source/env", "")
@@ -194,7 +194,7 @@ func newInstallEnv(l *lab) *installEnv {
 	env.writeFile("bin/systemctl", fakeSystemctlScript)
 	env.createNetwork()
 	env.startMachine("192.0.2.1")
-	env.startBackupStore()
+	env.startS3BackupServer()
 	for n := range numLabNodes {
 		env.startMachine(fmt.Sprintf("192.0.2.%d", 11+n))
 	}
@@ -203,7 +203,7 @@ func newInstallEnv(l *lab) *installEnv {
 
 // createNetwork creates the bridge that connects the machines. It moves the lab's network from the
 // loopback interface to the bridge, because the machines have addresses in it too.
-func (env *installEnv) createNetwork() {
+func (env *installGuideEnv) createNetwork() {
 	env.Helper()
 	env.runProgram("ip", "addr", "del", zonetest.Network, "dev", "lo")
 	env.runProgram("ip", "link", "add", "lan", "type", "bridge")
@@ -215,9 +215,9 @@ func (env *installEnv) createNetwork() {
 
 // startMachine starts the machine with the given address. The operator's machine, 192.0.2.1,
 // overlays the host's file system; all others start from a fresh Debian.
-func (env *installEnv) startMachine(address string) {
+func (env *installGuideEnv) startMachine(address string) {
 	env.Helper()
-	lowerDir, err := filepath.Abs(freshDebianDir)
+	lowerDir, err := filepath.Abs(debianRootFSDir)
 	if err != nil {
 		env.Fatal(err)
 	}
@@ -243,13 +243,13 @@ read -r pid rest </proc/self/stat; echo $pid >$lab/$address.new
 mv $lab/$address.new $lab/$address
 exec chroot . sleep infinity`
 	flags = append(flags, "--mount", "--propagation", "private", "bash", "-c", setup, "machine", env.dir, lowerDir, address)
-	p := env.startProcess("machine-"+address, exec.Command(env.programPath("unshare"), flags...))
+	p := env.startProcess("machine-"+address, exec.Command(env.requiredProgramPath("unshare"), flags...))
 	env.eventually(labSettleTimeout, "the machine "+address, func() error {
 		pid, err := os.ReadFile(filepath.Join(env.dir, address))
 		if err != nil && !p.IsRunning() {
 			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
-		env.hostPIDs[address] = strings.TrimSpace(string(pid))
+		env.namespacePIDByAddress[address] = strings.TrimSpace(string(pid))
 		return err
 	})
 	if address == "192.0.2.1" {
@@ -258,7 +258,7 @@ exec chroot . sleep infinity`
 	// The test is process 1, so "netns 1" is the lab's network namespace.
 	port := "node" + address[strings.LastIndex(address, ".")+1:]
 	for _, command := range []string{"link add eth0 type veth peer name " + port + " netns 1", "link set lo up", "link set eth0 up", "addr add " + address + "/24 dev eth0"} {
-		env.runProgram("nsenter", append([]string{"--net=/proc/" + env.hostPIDs[address] + "/ns/net", "ip"}, strings.Fields(command)...)...)
+		env.runProgram("nsenter", append([]string{"--net=/proc/" + env.namespacePIDByAddress[address] + "/ns/net", "ip"}, strings.Fields(command)...)...)
 	}
 	env.runProgram("ip", "link", "set", port, "master", "lan", "up")
 }
@@ -316,23 +316,23 @@ tail /var/log/$unit.log; exit 1
 
 // runOperatorShell runs commands on the operator's machine and returns their combined output.
 // Exported variables persist between calls, as in a terminal session.
-func (env *installEnv) runOperatorShell(commands string) (string, error) {
+func (env *installGuideEnv) runOperatorShell(commands string) (string, error) {
 	script := "set -e; cd " + env.sourceDir + "; . ./env\n" + commands + "\nexport -p >env\n"
-	cmd := exec.Command(env.programPath("nsenter"), "--target="+env.hostPIDs["192.0.2.1"], "--mount", "--root", "--wd", "bash", "-c", script)
+	cmd := exec.Command(env.requiredProgramPath("nsenter"), "--target="+env.namespacePIDByAddress["192.0.2.1"], "--mount", "--root", "--wd", "bash", "-c", script)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
-// runNextBlock runs the guide's next code block, which must contain substr. It checks that the
+// runNextCodeBlock runs the guide's next code block, which must contain substr. It checks that the
 // output contains every string in want, and returns the output.
-func (env *installEnv) runNextBlock(substr string, want ...string) string {
+func (env *installGuideEnv) runNextCodeBlock(substr string, want ...string) string {
 	env.Helper()
-	if len(env.pendingBlocks) == 0 || !strings.Contains(env.pendingBlocks[0], substr) {
-		env.Fatalf("next block of %s does not contain %q; remaining blocks: %q", env.docPath, substr, env.pendingBlocks)
+	if len(env.pendingCodeBlocks) == 0 || !strings.Contains(env.pendingCodeBlocks[0], substr) {
+		env.Fatalf("next block of %s does not contain %q; remaining blocks: %q", env.docPath, substr, env.pendingCodeBlocks)
 	}
 	start := time.Now()
-	out, err := env.runOperatorShell(env.pendingBlocks[0])
-	env.Logf("%s(%v)\n%s", env.pendingBlocks[0], time.Since(start).Round(10*time.Millisecond), out)
+	out, err := env.runOperatorShell(env.pendingCodeBlocks[0])
+	env.Logf("%s(%v)\n%s", env.pendingCodeBlocks[0], time.Since(start).Round(10*time.Millisecond), out)
 	if err != nil {
 		env.Fatal(err)
 	}
@@ -341,7 +341,7 @@ func (env *installEnv) runNextBlock(substr string, want ...string) string {
 			env.Fatalf("output does not contain %q", w)
 		}
 	}
-	env.pendingBlocks = env.pendingBlocks[1:]
+	env.pendingCodeBlocks = env.pendingCodeBlocks[1:]
 	return out
 }
 
@@ -357,7 +357,7 @@ func extractRecords(output string) (text string) {
 
 // registerDelegations enters the records that "authd zone show" printed at both registries. It
 // starts the resolver only afterwards, which simulates the wait for caches to expire.
-func (env *installEnv) registerDelegations(zoneShowOutput string) {
+func (env *installGuideEnv) registerDelegations(zoneShowOutput string) {
 	env.Helper()
 	root := "@ NS a.root.example.\na.root.example. A 192.0.2.10\n" +
 		"test. NS a.nic.test.\na.nic.test. A 192.0.2.41\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"
@@ -377,7 +377,7 @@ func (env *installEnv) registerDelegations(zoneShowOutput string) {
 }
 
 // publishCustomerRecords serves the customer's zone with the records in authd's output.
-func (env *installEnv) publishCustomerRecords(output string) {
+func (env *installGuideEnv) publishCustomerRecords(output string) {
 	env.Helper()
 	records := extractRecords(output)
 	if strings.Count(records, " NS ") != 2 {
@@ -396,7 +396,7 @@ func (env *installEnv) publishCustomerRecords(output string) {
 
 // createSelfSignedCert writes a certificate and key for the load balancer to path. A real operator
 // would obtain them elsewhere.
-func (env *installEnv) createSelfSignedCert(path string) {
+func (env *installGuideEnv) createSelfSignedCert(path string) {
 	env.Helper()
 	out, err := env.runOperatorShell("mkdir -p " + filepath.Dir(path) + "; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api.p-dns.test -days 1 -keyout key -out cert; cat cert key >" + path)
 	if err != nil {

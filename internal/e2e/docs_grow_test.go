@@ -23,9 +23,9 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	for _, line := range readRootTranscript(l, installDocPath)[:4] {
+	for _, line := range readRootShellTranscript(l, installDocPath)[:4] {
 		// Run the guide up to the first customer's records.
-		env.runTranscriptLine(line)
+		env.runTranscriptCommand(line)
 	}
 	first := env.address
 	env.docPath = growDocPath
@@ -34,19 +34,19 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		env.address = address
 		env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
 	}
-	for env.address = range env.hostPIDs {
+	for env.address = range env.namespacePIDByAddress {
 		env.runOnMachine("cp /usr/share/doc/authd-dns/deploy/authd.nft /etc/nftables.conf; nft -f /etc/nftables.conf")
 	}
 	added, join := "", ""
-	for _, line := range readRootTranscript(l, growDocPath) {
+	for _, line := range readRootShellTranscript(l, growDocPath) {
 		if address, ok := strings.CutPrefix(line.command, "authd node add "); ok {
 			env.address, added = first, address
-			printed, _ := env.runTranscriptLine(line)
+			printed, _ := env.runTranscriptCommand(line)
 			join = regexp.MustCompile("authd join .*").FindString(printed)
 		} else {
 			env.address, line.command = added, join
-			env.runTranscriptLine(line)
-			env.runOnMachine(checkMilterScript)
+			env.runTranscriptCommand(line)
+			env.runOnMachine(checkMilterIsolationScript)
 		}
 	}
 
@@ -66,7 +66,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
 	printed := ""
 	for i, line := range commandsInSection(l, runbookPath, "### Restore on a new machine") {
-		printed, _ = env.runTranscriptLine(transcriptLine{line, "…"})
+		printed, _ = env.runTranscriptCommand(transcriptCommand{line, "…"})
 		if i > 0 {
 			continue
 		}
@@ -100,7 +100,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		if out := env.runOnMachine("authd check hello@news.acme.example || true"); !strings.Contains(out, "receivers can find its record") {
 			t.Errorf("authd check after the restore does not report a visible record:\n%s", out)
 		}
-		env.runOnMachine(checkMilterScript) // the backup does not contain this machine's token
+		env.runOnMachine(checkMilterIsolationScript) // the backup does not contain this machine's token
 	}
 	restore()
 

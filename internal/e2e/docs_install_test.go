@@ -25,9 +25,9 @@ const maxInstallCommands = 8
 // A freshHostEnv simulates an operator who installs authd on one fresh machine, and who hosts the
 // domain acme.example at a DNS provider. Commands run on the machine selected by address.
 type freshHostEnv struct {
-	*installEnv
+	*installGuideEnv
 	address         string
-	provider        *zonetest.Process
+	dnsProvider     *zonetest.Process
 	providerRecords string // added by the operator, in master file format
 }
 
@@ -43,13 +43,13 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	lines := readRootTranscript(l, installDocPath)
+	lines := readRootShellTranscript(l, installDocPath)
 	if len(lines) > maxInstallCommands {
 		t.Errorf("%s has %d commands, want at most %d", installDocPath, len(lines), maxInstallCommands)
 	}
 	var elapsed time.Duration
 	for _, line := range lines {
-		_, duration := env.runTranscriptLine(line)
+		_, duration := env.runTranscriptCommand(line)
 		t.Logf("%v: %s", duration.Round(10*time.Millisecond), line.command)
 		if strings.HasPrefix(line.command, "authd") {
 			elapsed += duration
@@ -63,16 +63,16 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	if err := l.verifyDKIM("the first mail", message); err != nil {
 		t.Errorf("verify the first message: %v\n%s", err, message)
 	}
-	env.runOnMachine(checkMilterScript)
+	env.runOnMachine(checkMilterIsolationScript)
 	env.checkStartIsIdempotent()
 }
 
-// A transcriptLine is a command in a documented terminal session, with its expected output.
-type transcriptLine struct{ command, output string }
+// A transcriptCommand is a command in a documented terminal session, with its expected output.
+type transcriptCommand struct{ command, wantOutput string }
 
-// readRootTranscript returns the commands after a root prompt ("# ") in the console blocks of the
-// Markdown file at path.
-func readRootTranscript(l *lab, path string) (lines []transcriptLine) {
+// readRootShellTranscript returns the commands after a root prompt ("# ") in the console blocks of
+// the Markdown file at path.
+func readRootShellTranscript(l *lab, path string) (lines []transcriptCommand) {
 	l.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -81,9 +81,9 @@ func readRootTranscript(l *lab, path string) (lines []transcriptLine) {
 	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
 		for line := range strings.Lines(block[1]) {
 			if command, isCommand := strings.CutPrefix(line, "# "); isCommand {
-				lines = append(lines, transcriptLine{command: strings.TrimSpace(command)})
+				lines = append(lines, transcriptCommand{command: strings.TrimSpace(command)})
 			} else if len(lines) > 0 {
-				lines[len(lines)-1].output += line
+				lines[len(lines)-1].wantOutput += line
 			}
 		}
 	}
@@ -99,23 +99,23 @@ var ellipsisPattern = regexp.MustCompile(`[A-Z0-9]*…`)
 
 // outputPattern returns a pattern that matches the command's whole output, after white space has
 // been collapsed.
-func (t transcriptLine) outputPattern() *regexp.Regexp {
-	words := strings.Join(strings.Fields(strings.ReplaceAll(t.output, "(y/n) y", "(y/n)")), " ")
+func (t transcriptCommand) outputPattern() *regexp.Regexp {
+	words := strings.Join(strings.Fields(strings.ReplaceAll(t.wantOutput, "(y/n) y", "(y/n)")), " ")
 	return regexp.MustCompile("(?s)^" + ellipsisPattern.ReplaceAllString(regexp.QuoteMeta(words), ".*") + "$")
 }
 
 func newFreshHostEnv(l *lab) *freshHostEnv {
 	l.Helper()
-	base := &installEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), hostPIDs: map[string]string{}, docPath: installDocPath}
+	base := &installGuideEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), namespacePIDByAddress: map[string]string{}, docPath: installDocPath}
 	l.makeReleaseWithTags("packages", "")
 	base.writeFile("bin/systemctl", fakeSystemctlScript)
 	base.createNetwork()
-	env := &freshHostEnv{installEnv: base, address: "192.0.2.11"}
+	env := &freshHostEnv{installGuideEnv: base, address: "192.0.2.11"}
 	env.startFreshMachine(env.address)
 	env.installPostfix()
 	base.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + "@ NS a.root.example.\na.root.example. A 192.0.2.10\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"})
 	base.startKnot("registry", "192.0.2.42:53", map[string]string{"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n"})
-	env.publishAtProvider("")
+	env.publishAtDNSProvider("")
 	base.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 0")
 	return env
 }
@@ -135,7 +135,7 @@ func (env *freshHostEnv) startFreshMachine(address string) {
 // rootHomeDir returns the path through which the test can access /root on the machine with the
 // given address.
 func (env *freshHostEnv) rootHomeDir(address string) string {
-	return "/proc/" + env.hostPIDs[address] + "/root/root"
+	return "/proc/" + env.namespacePIDByAddress[address] + "/root/root"
 }
 
 // installPostfix installs and starts Debian's Postfix on the current machine. Postfix keeps
@@ -146,7 +146,7 @@ func (env *freshHostEnv) installPostfix() {
 	if err != nil {
 		env.Fatal(err)
 	}
-	root := "/proc/" + env.hostPIDs[env.address] + "/root"
+	root := "/proc/" + env.namespacePIDByAddress[env.address] + "/root"
 	env.runProgram("sh", "-ec", `cd "$1"; for d in etc usr var; do cp -a "$2/$d/." "$d/"; done
 cp -an /usr/lib/x86_64-linux-gnu/lib*.so.* usr/lib/x86_64-linux-gnu/`, "sh", root, packages)
 	env.runOnMachine(`for user in postfix postdrop; do useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done
@@ -169,7 +169,7 @@ chmod 700 active bounce corrupt defer deferred flush hold incoming private saved
 
 // machineCommand returns a command that runs on the current machine.
 func (env *freshHostEnv) machineCommand(args ...string) *exec.Cmd {
-	return exec.Command(env.programPath("nsenter"), append([]string{"--target=" + env.hostPIDs[env.address], "--net", "--mount", "--root", "--wd"}, args...)...)
+	return exec.Command(env.requiredProgramPath("nsenter"), append([]string{"--target=" + env.namespacePIDByAddress[env.address], "--net", "--mount", "--root", "--wd"}, args...)...)
 }
 
 // runOnMachine runs shell commands on the current machine and returns their combined output. It
@@ -201,10 +201,10 @@ func (b *syncBuffer) String() string {
 	return b.text.String()
 }
 
-// runTranscriptLine runs a documented command, answers yes to its prompt, and compares its output
-// with the transcript. If the command prints records, they are published at the DNS provider. It
-// returns the output and the elapsed time, excluding the time spent on the provider.
-func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Duration) {
+// runTranscriptCommand runs a documented command, answers yes to its prompt, and compares its
+// output with the transcript. If the command prints records, they are published at the DNS
+// provider. It returns the output and the elapsed time, excluding the time spent on the provider.
+func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, time.Duration) {
 	env.Helper()
 	out, published := &syncBuffer{}, false
 	cmd := env.machineCommand("bash", "-c", "cd /root; export PATH=$PATH:/usr/sbin:/sbin; "+line.command)
@@ -233,13 +233,13 @@ func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Du
 		if found := parsePrintedRecords(out.String()); found != "" && !published && (!running || strings.Contains(out.String(), "Waiting for them")) {
 			published = true
 			providerStart := time.Now()
-			env.publishAtProvider(found)
+			env.publishAtDNSProvider(found)
 			providerTime += time.Since(providerStart)
 		}
 	}
 	elapsed := time.Since(start) - providerTime
 	if printed := strings.Join(strings.Fields(out.String()), " "); !line.outputPattern().MatchString(printed) {
-		env.Errorf("%s shows for %q:\n%s\nbut the command printed:\n%s", env.docPath, line.command, line.output, out)
+		env.Errorf("%s shows for %q:\n%s\nbut the command printed:\n%s", env.docPath, line.command, line.wantOutput, out)
 	}
 	return out.String(), elapsed
 }
@@ -255,12 +255,12 @@ func parsePrintedRecords(text string) (records string) {
 	return records
 }
 
-// publishAtProvider adds records to the zone acme.example, replacing those with the same name and
-// type.
-func (env *freshHostEnv) publishAtProvider(records string) {
+// publishAtDNSProvider adds records to the zone acme.example, replacing those with the same name
+// and type.
+func (env *freshHostEnv) publishAtDNSProvider(records string) {
 	env.Helper()
-	if env.provider != nil {
-		env.provider.SignalAndWait(syscall.SIGKILL)
+	if env.dnsProvider != nil {
+		env.dnsProvider.SignalAndWait(syscall.SIGKILL)
 	}
 	kept := ""
 	for old := range strings.Lines(env.providerRecords) {
@@ -269,7 +269,7 @@ func (env *freshHostEnv) publishAtProvider(records string) {
 		}
 	}
 	env.providerRecords = kept + records
-	env.provider = env.startKnot("provider", "192.0.2.21:53", map[string]string{"acme.example.": soaRecord + "@ NS ns\nns A 192.0.2.21\n" + env.providerRecords})
+	env.dnsProvider = env.startKnot("provider", "192.0.2.21:53", map[string]string{"acme.example.": soaRecord + "@ NS ns\nns A 192.0.2.21\n" + env.providerRecords})
 }
 
 // sendAndCaptureMail submits a message from the given address and returns it as it appears in

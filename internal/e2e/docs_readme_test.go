@@ -30,9 +30,9 @@ func TestREADMETranscriptWithRealTools(t *testing.T) {
 	runREADMETranscript(t, tools)
 }
 
-// modulusStart matches the first random digits of an RSA-2048 key in a DKIM record. The text before
-// them is the same in every key.
-var modulusStart = regexp.MustCompile(`CAQEA[A-Za-z0-9+/]+`)
+// rsaModulusPrefixPattern matches the first random digits of an RSA-2048 key in a DKIM record. The
+// text before them is the same in every key.
+var rsaModulusPrefixPattern = regexp.MustCompile(`CAQEA[A-Za-z0-9+/]+`)
 
 // runREADMETranscript runs the transcript with the curl and dig in the directory tools. It changes
 // only the port numbers, and does not put authd on the PATH.
@@ -44,17 +44,17 @@ func runREADMETranscript(t *testing.T, tools string) {
 		// On a busy machine, the next key may not have been generated yet. The timeout is far
 		// shorter than the wait for caches that the demo skips.
 		n.waitUntil(step.command+" is not too early", func() bool {
-			got = runInShell(t, n.dir, tools, n.ports.Replace(step.command))
+			got = runInShell(t, n.dir, tools, n.portReplacer.Replace(step.command))
 			return !strings.Contains(got, `"code":"too_early"`)
 		})
 		got = strings.TrimSpace(got)
-		want := strings.TrimSpace(step.output)
+		want := strings.TrimSpace(step.wantOutput)
 		if !transcriptPattern(want).MatchString(got) {
 			t.Fatalf("%s printed\n%s\nwant\n%s", step.command, got, want)
 		}
 		if strings.HasPrefix(step.command, "dig ") {
-			shownKeys = append(shownKeys, modulusStart.FindString(want))
-			servedKeys = append(servedKeys, modulusStart.FindString(got))
+			shownKeys = append(shownKeys, rsaModulusPrefixPattern.FindString(want))
+			servedKeys = append(servedKeys, rsaModulusPrefixPattern.FindString(got))
 		}
 	}
 	if len(shownKeys) != 2 || shownKeys[0] == shownKeys[1] {
@@ -86,9 +86,9 @@ func runInShell(t *testing.T, dir, tools, command string) string {
 // transcriptPattern returns a pattern for the whole output of a command. The output must equal
 // shown, except that "…" stands for any text within a line, and that keys may differ.
 func transcriptPattern(shown string) *regexp.Regexp {
-	parts := modulusStart.Split(shown, -1)
+	parts := rsaModulusPrefixPattern.Split(shown, -1)
 	for i, part := range parts {
 		parts[i] = strings.ReplaceAll(regexp.QuoteMeta(part), "…", ".*")
 	}
-	return regexp.MustCompile("^" + strings.Join(parts, modulusStart.String()) + "$")
+	return regexp.MustCompile("^" + strings.Join(parts, rsaModulusPrefixPattern.String()) + "$")
 }

@@ -22,12 +22,12 @@ import (
 // prints. Each suggestion has a section in docs/tour.md.
 type tourSession struct {
 	*testing.T
-	dir        string
-	env        []string
-	ports      *strings.Replacer // replaces the default ports, which may be in use
-	browser    *http.Client
-	menu       map[string]string // command or URL of each printed suggestion, by title
-	nodeKilled bool              // if so, authd cannot tell which signers hold older keys
+	dir               string
+	env               []string
+	portReplacer      *strings.Replacer // replaces the default ports, which may be in use
+	browser           *http.Client
+	suggestionByTitle map[string]string // command or URL of each printed suggestion, by title
+	nodeKilled        bool              // if so, authd cannot tell which signers hold older keys
 }
 
 // A tourStep carries out one of the suggestions that "authd dev" prints, and checks the result.
@@ -40,23 +40,23 @@ type tourStep struct {
 var tourSteps = []tourStep{
 	{"Change a key", func(s *tourSession, _ string) {
 		s.runDocSection("Change a key")
-		s.waitForDevLine("acme.example: mail is signed with a new key, …, and verified. The customer did nothing")
+		s.waitForDevOutputLine("acme.example: mail is signed with a new key, …, and verified. The customer did nothing")
 	}},
 	{"Steal a key", func(s *tourSession, _ string) {
 		out := s.runDocSection("Steal a key")
 		_, command, _ := strings.Cut(out, "Replace the key:\n")
 		s.runCommand(command)
-		s.waitForDevLine("hooli.example: receivers believe the thief until authd revokes the stolen key: … at the latest")
+		s.waitForDevOutputLine("hooli.example: receivers believe the thief until authd revokes the stolen key: … at the latest")
 		if !s.nodeKilled {
-			s.waitForDevLine("hooli.example: receivers refuse the thief's mail from now on")
+			s.waitForDevOutputLine("hooli.example: receivers refuse the thief's mail from now on")
 		}
 	}},
 	{"Kill the leader", func(s *tourSession, _ string) {
 		s.runDocSection("Kill the leader")
 		s.nodeKilled = true
-		s.waitForDevLine("… leads now")
-		s.getPage(s.menu["Be a new customer"])
-		s.runCommand(regexp.MustCompile(`authd serve .* &`).FindString(s.waitForDevLine("… ended … Start it again:  authd serve … &")))
+		s.waitForDevOutputLine("… leads now")
+		s.getPage(s.suggestionByTitle["Be a new customer"])
+		s.runCommand(regexp.MustCompile(`authd serve .* &`).FindString(s.waitForDevOutputLine("… ended … Start it again:  authd serve … &")))
 		s.waitUntil("authd status reports at most the stolen key, which caches may hold for an hour", func() bool {
 			problems, _, _ := strings.Cut(s.runCommand("authd status"), "\n\n")
 			lines := strings.Split(problems, "\n")
@@ -77,7 +77,7 @@ var tourSteps = []tourStep{
 			return len(lines) > 0 && strings.Contains(lines[len(lines)-1], "receivers cannot verify the mail")
 		}
 		deleteCNAME("mailer1-iegg._domainkey")
-		s.waitForDevLine("globex.example: mail is signed with a new key, …, and verified")
+		s.waitForDevOutputLine("globex.example: mail is signed with a new key, …, and verified")
 		deleteCNAME("mailer3-iegg._domainkey")
 		deleteCNAME("mailer2-iegg._domainkey")
 		s.waitUntil("mail fails", mailFails)
@@ -98,9 +98,9 @@ var tourSteps = []tourStep{
 			page, _ = s.getPage(setup)
 			return strings.Contains(page, "All set")
 		})
-		s.waitForDevLine("initech.example: mail is signed with the key …, and verified")
+		s.waitForDevOutputLine("initech.example: mail is signed with the key …, and verified")
 		s.runDocSection("Be a new customer")
-		s.waitForDevLine("soylent.example: mail is signed with the key …, and verified")
+		s.waitForDevOutputLine("soylent.example: mail is signed with the key …, and verified")
 	}},
 	{"Open the console", func(s *tourSession, target string) {
 		if page, _ := s.getPage(target); !strings.Contains(page, "Signed in") {
@@ -133,7 +133,7 @@ func TestDevTourCommands(t *testing.T) {
 		for _, step := range slices.Backward(tourSteps) {
 			if step.name == "Delete a record" {
 				// No earlier step has rotated a key.
-				s.waitForDevLine("umbrella.example: authd dev has changed this customer's key by itself")
+				s.waitForDevOutputLine("umbrella.example: authd dev has changed this customer's key by itself")
 			}
 			s.runStep(step)
 		}
@@ -154,10 +154,10 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 	if command == nil || err != nil {
 		t.Fatalf("dev command in README.md = %q, port allocation error = %v; want a command and no error", command, err)
 	}
-	s := &tourSession{T: t, dir: t.TempDir(), browser: newCookieClient(t), menu: map[string]string{}}
-	s.ports = strings.NewReplacer(
-		"127.0.0.1:8301", loopbackAddr(api), "127.0.0.1:8310", loopbackAddr(api+panelPortOffset),
-		"-p 5301", fmt.Sprint("-p ", dns), "-p 5310", fmt.Sprint("-p ", dns+panelPortOffset),
+	s := &tourSession{T: t, dir: t.TempDir(), browser: newCookieClient(t), suggestionByTitle: map[string]string{}}
+	s.portReplacer = strings.NewReplacer(
+		"127.0.0.1:8301", loopbackAddr(api), "127.0.0.1:8310", loopbackAddr(api+dnsPanelPortOffset),
+		"-p 5301", fmt.Sprint("-p ", dns), "-p 5310", fmt.Sprint("-p ", dns+dnsPanelPortOffset),
 	)
 	fakeGo := fmt.Sprintf("#!/bin/sh\nshift 2\nexec authd \"$@\" --dns-port %d --api-port %d\n", dns, api)
 	if err := os.WriteFile(filepath.Join(s.dir, "go"), []byte(fakeGo), 0o700); err != nil {
@@ -183,12 +183,12 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 			t.Errorf("authd dev: %v\n%s", err, s.devOutput())
 		}
 	})
-	s.waitForDevLine("acme.example: mail is signed with the key …, and verified")
+	s.waitForDevOutputLine("acme.example: mail is signed with the key …, and verified")
 	for _, match := range regexp.MustCompile(`(?m)^  (\S.*?)  +(.+)$`).FindAllStringSubmatch(s.devOutput(), -1) {
-		s.menu[match[1]] = match[2]
+		s.suggestionByTitle[match[1]] = match[2]
 	}
-	if missing := firstMissingLine(s.devOutput(), readDocCommands(t, "../../docs/tour.md", "A tour in the terminal")[0].output); missing != "" || len(s.menu) != len(tourSteps)+1 {
-		t.Fatalf("authd dev printed %d suggestions, want %d; first line of docs/tour.md that is missing: %q", len(s.menu), len(tourSteps)+1, missing)
+	if missing := firstMissingLine(s.devOutput(), readDocCommands(t, "../../docs/tour.md", "A tour in the terminal")[0].wantOutput); missing != "" || len(s.suggestionByTitle) != len(tourSteps)+1 {
+		t.Fatalf("authd dev printed %d suggestions, want %d; first line of docs/tour.md that is missing: %q", len(s.suggestionByTitle), len(tourSteps)+1, missing)
 	}
 	return s
 }
@@ -196,7 +196,7 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 func (s *tourSession) runStep(step tourStep) {
 	s.Helper()
 	start := time.Now()
-	step.run(s, s.menu[step.name])
+	step.run(s, s.suggestionByTitle[step.name])
 	s.Logf("%5.1f s: %s", time.Since(start).Seconds(), step.name)
 }
 
@@ -229,7 +229,7 @@ func (s *tourSession) runCommand(command string) string {
 	}
 	defer out.Close()
 	// Callers check the output instead of the exit status.
-	_ = s.shellCommand(s.menu["First"]+"\n"+s.ports.Replace(command), out).Run()
+	_ = s.shellCommand(s.suggestionByTitle["First"]+"\n"+s.portReplacer.Replace(command), out).Run()
 	return s.readFile("printed")
 }
 
@@ -245,9 +245,9 @@ func (s *tourSession) readFile(name string) string {
 // devOutput returns everything that "authd dev" has printed so far.
 func (s *tourSession) devOutput() string { return s.readFile("screen") }
 
-// waitForDevLine waits until "authd dev" has printed a line that matches line (see docLinePattern),
-// and returns it.
-func (s *tourSession) waitForDevLine(line string) (found string) {
+// waitForDevOutputLine waits until "authd dev" has printed a line that matches line (see
+// docLinePattern), and returns it.
+func (s *tourSession) waitForDevOutputLine(line string) (found string) {
 	s.Helper()
 	s.waitUntil(line, func() bool {
 		found = docLinePattern(line).FindString(s.devOutput())
@@ -282,15 +282,15 @@ func (s *tourSession) waitUntil(description string, condition func() bool) {
 func (s *tourSession) runDocSection(section string) (first string) {
 	s.Helper()
 	for i, step := range readDocCommands(s.T, "../../docs/tour.md", section) {
-		if entry, listed := s.menu[section]; listed && i == 0 && !strings.HasPrefix(entry, "http") && entry != s.ports.Replace(step.command) {
+		if entry, listed := s.suggestionByTitle[section]; listed && i == 0 && !strings.HasPrefix(entry, "http") && entry != s.portReplacer.Replace(step.command) {
 			s.Errorf("authd dev suggests %q, but docs/tour.md shows %q", entry, step.command)
 		}
 		if strings.HasPrefix(step.command, "authd status") || strings.HasPrefix(step.command, "authd check") {
-			s.waitForCommandOutput(step.command, step.output)
+			s.waitForCommandOutput(step.command, step.wantOutput)
 			continue
 		}
 		text := s.runCommand(step.command)
-		if missing := firstMissingLine(text, step.output); missing != "" {
+		if missing := firstMissingLine(text, step.wantOutput); missing != "" {
 			s.Errorf("output of %s does not contain %q:\n%s", step.command, missing, text)
 		}
 		if i == 0 {
@@ -333,7 +333,7 @@ func (s *tourSession) readPage(resp *http.Response, err error) (text, finalURL s
 }
 
 // A docCommand is a command shown in a document, with its expected output.
-type docCommand struct{ command, output string }
+type docCommand struct{ command, wantOutput string }
 
 // readDocCommands returns the commands in the console blocks below a heading. Output that precedes
 // the first prompt of a block is returned with an empty command.

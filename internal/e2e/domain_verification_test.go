@@ -17,7 +17,7 @@ import (
 // use the lab's resolver for DNS checks.
 func (c *cluster) restartWithLabResolver() {
 	c.Helper()
-	c.dev.SignalAndWait(syscall.SIGTERM)
+	c.authdDevProcess.SignalAndWait(syscall.SIGTERM)
 	for i := 1; i <= numLabNodes; i++ {
 		path := filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)
@@ -33,7 +33,7 @@ func (c *cluster) restartWithLabResolver() {
 		}
 	}
 	for i := 1; i <= numLabNodes; i++ {
-		c.serveNode(i)
+		c.startNodeAndWait(i)
 	}
 	c.waitForLeader(1, 2, 3)
 }
@@ -46,7 +46,7 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	if l == nil {
 		return
 	}
-	env := startInternetEnv(l.startDev(l.buildAuthd("")))
+	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	env.restartWithLabResolver()
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 	domain := env.addDomain(delegatedDomain, "delegated")
@@ -62,9 +62,9 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.startDefaultCustomerZones(domain.customerRecords(), cname.customerRecords())
 	env.startResolver()
 
-	env.requireRefused(delegatedDomain)
+	env.requireNodesAnswerRefused(delegatedDomain)
 	env.verifyDomain(rival.ID, api.DomainPending) // the delegation does not contain the rival's ID
-	env.requireRefused(delegatedDomain)
+	env.requireNodesAnswerRefused(delegatedDomain)
 	env.verifyDomain(domain.ID, api.DomainVerified)
 	env.waitForReplication(1, 2, 3)
 	answers := env.expectedDomainAnswers(domain.ID)
@@ -73,7 +73,7 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 
 	env.verifyDomain(squatter.ID, api.DomainPending) // no CNAME record points to its keys
 	env.verifyDomain(cname.ID, api.DomainVerified)
-	env.activeKeyName(cname.ID) // wait for an active key
+	env.waitActiveKeyRecordName(cname.ID) // wait for an active key
 	env.waitForReplication(1, 2, 3)
 	selector := strings.TrimSuffix(cname.Records[0].Name, "._domainkey."+cnameDomain)
 	if keys := env.fetchSigningKeys(2, cnameDomain); len(keys) != 1 || keys[0].Selector != selector {
@@ -106,8 +106,8 @@ func (env *internetEnv) verifyDomain(id string, want api.DomainState) {
 	}
 }
 
-// requireRefused checks that every node answers a query for apex with REFUSED.
-func (env *internetEnv) requireRefused(apex string) {
+// requireNodesAnswerRefused checks that every node answers a query for apex with REFUSED.
+func (env *internetEnv) requireNodesAnswerRefused(apex string) {
 	env.Helper()
 	for i := 1; i <= numLabNodes; i++ {
 		r, err := queryDNS("udp", env.dnsAddr(i), apex, dns.TypeSOA)
@@ -124,15 +124,15 @@ func (env *internetEnv) expectedDomainAnswers(id string) []expectedAnswer {
 	return env.servedRRsets(1, "/v1/domains/"+id+"/records?served=true")
 }
 
-// TestResolverResolvesBothModes resolves every record of a delegated domain and of a domain in
-// CNAME mode, under the names that mail receivers query. The resolver uses strict QNAME
+// TestResolverResolvesDelegatedAndCNAMEDomains resolves every record of a delegated domain and of a
+// domain in CNAME mode, under the names that mail receivers query. The resolver uses strict QNAME
 // minimization.
-func TestResolverResolvesBothModes(t *testing.T) {
+func TestResolverResolvesDelegatedAndCNAMEDomains(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	env := startInternetEnv(l.startDev(l.buildAuthd("lab")))
+	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	delegated := env.addDomain(delegatedDomain, "delegated")
 	cname := env.addDomain(cnameDomain, "cname")
 	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc": "v=DMARC1; p=reject"}, nil)

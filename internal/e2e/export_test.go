@@ -22,7 +22,7 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	if l == nil {
 		return
 	}
-	c := l.startDev(l.buildAuthd(""))
+	c := l.startAuthdDev(l.buildAuthd(""))
 	c.createPoolsAndTenant("default")
 	c.addDomainWithStandby("send.one.test", "delegated", "default")
 	c.addDomainWithStandby("two.test", "cname", "default")
@@ -65,7 +65,7 @@ func (l *lab) startKnotWithExport(dir string, zones []string) (address string) {
 	for _, apex := range zones {
 		config += fmt.Sprintf("  - domain: %s\n    file: %[1]s.zone\n", apex)
 	}
-	l.startProcess("knot", exec.Command(l.programPath("knotd"), "-c", l.writeFile("knot.conf", config)))
+	l.startProcess("knot", exec.Command(l.requiredProgramPath("knotd"), "-c", l.writeFile("knot.conf", config)))
 	for _, apex := range zones {
 		l.eventually(labSettleTimeout, "Knot to answer for "+apex, func() error {
 			r, err := queryDNS("udp", ip+":53", apex, dns.TypeSOA)
@@ -149,9 +149,10 @@ func readExportedZones(t *testing.T, dir string) (zones []string, queries map[dn
 }
 
 var (
-	tableSettingPattern = regexp.MustCompile(`(?m)^ +((?:Key|Signing)Table .*)`)
-	// insertedHeaderPattern matches the header field that "opendkim -t" reports it would add.
-	insertedHeaderPattern = regexp.MustCompile(`(?s)hname='(DKIM-Signature)' hvalue='([^']*)'`)
+	openDKIMTableSettingPattern = regexp.MustCompile(`(?m)^ +((?:Key|Signing)Table .*)`)
+	// openDKIMInsertedHeaderPattern matches the header field that "opendkim -t" reports it would
+	// add.
+	openDKIMInsertedHeaderPattern = regexp.MustCompile(`(?s)hname='(DKIM-Signature)' hvalue='([^']*)'`)
 )
 
 // signWithOpenDKIM signs a message with the configuration in the export's README.txt. It turns off
@@ -163,12 +164,12 @@ func (l *lab) signWithOpenDKIM(dir, from string) []byte {
 		l.Fatal(err)
 	}
 	config := "Mode s\nRequireSafeKeys no\n"
-	for _, line := range tableSettingPattern.FindAllStringSubmatch(string(guide), -1) {
+	for _, line := range openDKIMTableSettingPattern.FindAllStringSubmatch(string(guide), -1) {
 		config += line[1] + "\n"
 	}
 	message := fmt.Sprintf("From: hello@%s\r\nTo: somebody@receiver.test\r\nSubject: News\r\n\r\nGood news!\r\n", from)
 	out := l.runProgram("opendkim", "-x", l.writeFile("opendkim.conf", config), "-vvv", "-t", l.writeFile("message", message))
-	header := insertedHeaderPattern.FindStringSubmatch(out)
+	header := openDKIMInsertedHeaderPattern.FindStringSubmatch(out)
 	if header == nil {
 		l.Fatalf("opendkim added no signature:\n%s", out)
 	}

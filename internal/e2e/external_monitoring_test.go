@@ -45,11 +45,11 @@ func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 	if l == nil {
 		return
 	}
-	env := startInternetEnv(l.startDev(l.buildAuthd("")))
+	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	delegated := env.addDomain(delegatedDomain, "delegated")
 	cname := env.addDomain(cnameDomain, "cname")
 	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
-	key := strings.TrimSuffix(env.activeKeyName(delegatedDomain), ".")
+	key := strings.TrimSuffix(env.waitActiveKeyRecordName(delegatedDomain), ".")
 	env.waitForReplication(1, 2, 3)
 	alias := ""
 	for _, r := range cname.Records {
@@ -74,19 +74,19 @@ func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 		}
 		return nil
 	})
-	originalBackend := env.platformBackends[1].get()
+	originalBackend := env.platformNSBackends[1].get()
 	env.startKnot("other", "127.0.0.41:5353", map[string]string{"other.test.": soaRecord + "@ NS ns.invalid.\n"})
 	for _, tc := range []struct{ name, backendAddr, code, zone string }{
 		{delegatedDomain, "127.0.0.41:5353", "server_lame", delegatedDomain},
 		{alias, "127.0.0.41:5353", "server_lame", "p-dns.test"},
 		{"p-dns.test", "127.0.0.42:5353", "server_silent", "p-dns.test"},
 	} {
-		env.platformBackends[1].set(tc.backendAddr)
+		env.platformNSBackends[1].set(tc.backendAddr)
 		if status, result := env.runOutsideCheck(tc.name); status != 1 || result.Problem.Code != tc.code || !strings.HasPrefix(result.Problem.Zone, strings.TrimSuffix(tc.zone, "test")) {
 			t.Errorf("check of %s with ns2 replaced: exit status %d, %+v; want 1 and code %s", tc.name, status, result, tc.code)
 		}
 	}
-	env.platformBackends[1].set(originalBackend)
+	env.platformNSBackends[1].set(originalBackend)
 	if status, result := env.runOutsideCheck("none.customer.test"); status != 1 || result.Problem.Code != "not_delegated" {
 		t.Errorf("check of an undelegated name: exit status %d, %+v; want 1 and code not_delegated", status, result)
 	}

@@ -20,9 +20,9 @@ import (
 	"authd/api"
 )
 
-// faultClockSpeed is how many times faster than real time the cluster's clock runs. At a much
+// faultEnvClockSpeedup is how many times faster than real time the cluster's clock runs. At a much
 // higher speed, the leader's observations of a parent zone would expire before its next check.
-const faultClockSpeed = 20
+const faultEnvClockSpeedup = 20
 
 // TestInjectedFaultsAreReportedAsIssues injects twenty faults, one after another, and measures how
 // long each takes to appear in the API's list of issues. "authd status", the console and the
@@ -37,9 +37,9 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 	for _, fault := range slices.Concat(env.signingFaults(), env.nodeFaults(), env.zoneFaults(), env.nodeLossFaults()) {
 		start := time.Now()
 		fault.inject()
-		env.eventually(labStartTimeout, fault.description, func() error { _, err := env.findIssue(fault.code); return err })
-		fmt.Fprintf(&table, "| %s | `%s` | %.1f s |\n", fault.description, fault.code, time.Since(start).Seconds())
-		env.eventually(labSettleTimeout, "all views to show "+fault.code, func() error { return env.checkIssueShownEverywhere(fault.code) })
+		env.eventually(labStartTimeout, fault.description, func() error { _, err := env.findIssue(fault.wantIssueCode); return err })
+		fmt.Fprintf(&table, "| %s | `%s` | %.1f s |\n", fault.description, fault.wantIssueCode, time.Since(start).Seconds())
+		env.eventually(labSettleTimeout, "all views to show "+fault.wantIssueCode, func() error { return env.checkIssueShownEverywhere(fault.wantIssueCode) })
 	}
 	env.Logf("\n%s", &table)
 }
@@ -48,42 +48,42 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 // secondary, into which a test injects faults.
 type faultEnv struct {
 	*internetEnv
-	parent            *relayBackend
-	secondary         *labSecondary
-	clockStart        time.Time // when the cluster's clock matched real time
-	reportAsConnector func()    // sends a vendor connector's report; nil if none is running
-	browser           *http.Client
+	parentZoneBackend   *dnsRelayBackend
+	secondary           *labSecondary
+	clockStart          time.Time // when the cluster's clock matched real time
+	sendConnectorReport func()    // sends a vendor connector's report; nil if none is running
+	browser             *http.Client
 }
 
 type injectedFault struct {
-	description, code string
-	inject            func()
+	description, wantIssueCode string
+	inject                     func()
 }
 
 const (
-	numFaultCustomers = 24 // enough for the leader to distrust a simultaneous loss of their records
-	faultParentZone   = soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n"
-	faultConsoleURL   = "https://127.0.0.1:8311"
+	numFaultEnvCustomers = 24 // enough for the leader to distrust a simultaneous loss of their records
+	faultEnvParentZone   = soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n"
+	faultEnvConsoleURL   = "https://127.0.0.1:8311"
 )
 
 func startFaultEnv(l *lab) *faultEnv {
 	binary := l.buildAuthd("lab")
 	now := time.Now()
-	l.Setenv("AUTHD_LAB_TIME", fmt.Sprintf("%d,%d,%d", now.Unix(), now.UnixNano(), faultClockSpeed))
-	env := &faultEnv{internetEnv: &internetEnv{cluster: l.startDev(binary)}, parent: newRelayBackend("127.0.0.11:5400"), clockStart: now}
+	l.Setenv("AUTHD_LAB_TIME", fmt.Sprintf("%d,%d,%d", now.Unix(), now.UnixNano(), faultEnvClockSpeedup))
+	env := &faultEnv{internetEnv: &internetEnv{cluster: l.startAuthdDev(binary)}, parentZoneBackend: newDNSRelayBackend("127.0.0.11:5400"), clockStart: now}
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		l.Fatal(err)
 	}
 	env.browser = &http.Client{Jar: jar, Timeout: labSettleTimeout, Transport: env.client.Transport}
 	env.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
-	env.startRelay(&env.queries, "root", newRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
+	env.startDNSRelay(&env.relayedQueries, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
 	delegation := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns", "copy.p-dns"}) + "ns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\ncopy.p-dns A 192.0.2.33\n"
-	env.startKnot("test", env.parent.get(), map[string]string{"test.": faultParentZone + delegation})
-	env.startKnot("test-lost", "127.0.0.11:5402", map[string]string{"test.": faultParentZone + strings.Replace(delegation, "192.0.2.32", "192.0.2.99", 1)})
-	env.startKnot("test-without", "127.0.0.11:5401", map[string]string{"test.": faultParentZone})
-	env.startRelay(&env.queries, "test.", env.parent, "192.0.2.11", "2001:db8::11")
-	env.startRelay(&env.queries, "platform", newRelayBackend(env.dnsAddr(1)), "192.0.2.31", "192.0.2.32")
+	env.startKnot("test", env.parentZoneBackend.get(), map[string]string{"test.": faultEnvParentZone + delegation})
+	env.startKnot("test-lost", "127.0.0.11:5402", map[string]string{"test.": faultEnvParentZone + strings.Replace(delegation, "192.0.2.32", "192.0.2.99", 1)})
+	env.startKnot("test-without", "127.0.0.11:5401", map[string]string{"test.": faultEnvParentZone})
+	env.startDNSRelay(&env.relayedQueries, "test.", env.parentZoneBackend, "192.0.2.11", "2001:db8::11")
+	env.startDNSRelay(&env.relayedQueries, "platform", newDNSRelayBackend(env.dnsAddr(1)), "192.0.2.31", "192.0.2.32")
 	env.startResolver()
 	// Give the API of node 3 its own certificate file.
 	env.runProgram("sh", "-ec", `cd "$0"; cp -p node-3/cert.pem node-3/api.pem; sed -i '/^\[api\]/,/^cert_file/ s#node-3/cert.pem#node-3/api.pem#' node-3.toml`, env.dir)
@@ -114,7 +114,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 	}
 	return []injectedFault{
 		{"Customers come, and no mail server asks for keys", "no_mail_server", func() {
-			for i := range numFaultCustomers {
+			for i := range numFaultEnvCustomers {
 				env.mustRequest(1, "POST", "/v1/domains", map[string]any{"domain": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
 			}
 		}},
@@ -128,11 +128,11 @@ func (env *faultEnv) signingFaults() []injectedFault {
 		}},
 		{"The vendor suspends the account", "vendor_account", func() {
 			connector := env.withNewToken("--scope signer --checks-from --pools ses")
-			env.reportAsConnector = func() {
+			env.sendConnectorReport = func() {
 				reportKeyInUse(connector, "ses", "vendor.test", map[string]any{"vendor": map[string]any{"state": "ready"}}, map[string]any{"account": map[string]any{"kind": "ses", "problem": "suspended"}})
 			}
 		}},
-		{"The vendor's connector stops", "connector_silent", func() { env.reportAsConnector = nil }},
+		{"The vendor's connector stops", "connector_silent", func() { env.sendConnectorReport = nil }},
 		{"A webhook's receiver is gone", "webhook", func() {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")
 			env.runCommandLine("add late.test --mode cname")
@@ -171,7 +171,7 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 		{"The records of all customers are gone", "customer_dns", func() {
 			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 			var wg sync.WaitGroup // each check takes several seconds
-			for i := range numFaultCustomers {
+			for i := range numFaultEnvCustomers {
 				wg.Go(func() {
 					if r, err := env.tryRequest(1, "POST", fmt.Sprintf("/v1/domains/c%d.test/verify", i), nil); err != nil || r.status != http.StatusOK {
 						env.Logf("check of c%d.test failed, leaving it to the leader: %v", i, err)
@@ -183,9 +183,9 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 		{"The parent zone lacks an address of a name server", "parents", func() { env.runCommandLine("server set ns1 192.0.2.31 127.0.0.1 --force") }},
 		{"A name server has the address of a lost machine", "server_address", func() {
 			env.runCommandLine("server set ns2 192.0.2.99 --force")
-			env.parent.set("127.0.0.11:5402")
+			env.parentZoneBackend.set("127.0.0.11:5402")
 		}},
-		{"The parent zone no longer delegates the platform zone", "zone_not_found", func() { env.parent.set("127.0.0.11:5401") }},
+		{"The parent zone no longer delegates the platform zone", "zone_not_found", func() { env.parentZoneBackend.set("127.0.0.11:5401") }},
 		{"A secondary stops", "secondary_behind", func() {
 			env.secondary.Stop()
 			env.runCommandLine("record set www.p-dns.test A 192.0.2.80")
@@ -213,7 +213,7 @@ func (env *faultEnv) runCommandLine(line string) {
 func (env *faultEnv) createExpiringToken() {
 	const twoWeeks = 14 * 24 * time.Hour
 	env.eventually(labSettleTimeout, "a token for more than two weeks", func() error {
-		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultClockSpeed + twoWeeks + time.Minute).Truncate(time.Second)
+		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultEnvClockSpeedup + twoWeeks + time.Minute).Truncate(time.Second)
 		var created struct{ Access api.Token }
 		env.mustRequest(1, "POST", "/v1/tokens", api.NewToken{Scope: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
 		if expiresAt.Sub(created.Access.CreatedAt) <= twoWeeks {
@@ -249,8 +249,8 @@ func (env *faultEnv) overwriteFile(name, text string) {
 // findIssue returns the first issue with the given code that node 1 lists. It first sends the
 // simulated connector's report, if there is a connector.
 func (env *faultEnv) findIssue(code string) (api.Issue, error) {
-	if env.reportAsConnector != nil {
-		env.reportAsConnector()
+	if env.sendConnectorReport != nil {
+		env.sendConnectorReport()
 	}
 	var list api.IssueList
 	env.mustRequest(1, "GET", "/v1/wrong", nil, &list)
@@ -301,7 +301,7 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 // fetchConsoleOverview logs in to the console and returns the overview page, with HTML entities
 // decoded.
 func (env *faultEnv) fetchConsoleOverview() (string, error) {
-	r, err := env.browser.PostForm(faultConsoleURL+"/login", url.Values{"token": {env.token}})
+	r, err := env.browser.PostForm(faultEnvConsoleURL+"/login", url.Values{"token": {env.token}})
 	if err != nil {
 		return "", err
 	}

@@ -23,9 +23,9 @@ import (
 	"authd/internal/cli"
 )
 
-// A commandRecorder runs authd commands in this process and records the API requests that they
+// A cliRequestRecorder runs authd commands in this process and records the API requests that they
 // make.
-type commandRecorder struct {
+type cliRequestRecorder struct {
 	*testing.T
 	timeout  time.Duration // for each command; some wait for a change that is never applied
 	mu       sync.Mutex    // guards requests
@@ -33,7 +33,7 @@ type commandRecorder struct {
 }
 
 // recordRequest records r and returns its body, which remains readable.
-func (rec *commandRecorder) recordRequest(r *http.Request) (body []byte) {
+func (rec *cliRequestRecorder) recordRequest(r *http.Request) (body []byte) {
 	body, _ = io.ReadAll(r.Body)
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	rec.mu.Lock()
@@ -47,7 +47,7 @@ var numberPattern = regexp.MustCompile(`\d+(\.\d+)?(ms|s|m)?\b`)
 
 // runCommand runs a command line. It returns a summary of its effects (exit code, requests, output
 // and JSON files) and the exit code.
-func (rec *commandRecorder) runCommand(args []string) (effects string, code int) {
+func (rec *cliRequestRecorder) runCommand(args []string) (effects string, code int) {
 	rec.requests = nil
 	var out bytes.Buffer
 	ctx, cancel := context.WithTimeout(rec.Context(), rec.timeout)
@@ -77,8 +77,8 @@ var sampleFlagValues = map[string]string{
 	"NAME=DURATION": "publish_safety=25h", "'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "leaving", "ORIGINS": "https://typed.example", "30h": "3h", "1h": "3h", "key|store": "store", "retire|revoke|revoke_when_switched": "retire", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "IP|NAME": "192.0.2.77", "OUTCOME": "waiting", "POOL": "typed",
 }
 
-// sampleFiles holds the contents of the files that the help examples refer to.
-var sampleFiles = map[string]string{
+// helpExampleFiles holds the contents of the files that the help examples refer to.
+var helpExampleFiles = map[string]string{
 	"customers.csv":        "tenant,domain,mode,labels\nacme,typed.example,cname,\nacme,send.acme.example,delegated,typed=typed\n",
 	"send.zone":            "typed 30 IN TXT typed\n",
 	"customer.example.dns": "typed.send 30 IN TXT typed\n",
@@ -91,9 +91,9 @@ var sampleFiles = map[string]string{
 // samplePrivateKey is an Ed25519 key that is used only in tests.
 const samplePrivateKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n-----END PRIVATE KEY-----\n"
 
-// exemptFlags lists the flags that have no effect in [TestNoFlagIsIgnored], with the condition that
-// each one needs.
-var exemptFlags = map[string]string{
+// flagsAllowedNoEffect lists the flags that have no effect in [TestNoFlagIsIgnored], with the
+// condition that each one needs.
+var flagsAllowedNoEffect = map[string]string{
 	"--follow": "needs an applied change", "--save": "needs an applied change", "server set --for": "needs an applied change", "domain import --update": "needs an applied change",
 	"domain import --skip-bad": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --unproven": "needs an ID in the customer's DNS",
 	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --unsealed": "needs a backup",
@@ -113,7 +113,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	rec := &commandRecorder{T: t, timeout: scriptTimeout}
+	rec := &cliRequestRecorder{T: t, timeout: scriptTimeout}
 	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
 	for _, command := range []string{"add gone.example --tenant acme", "domain remove gone.example"} {
@@ -147,7 +147,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	t.Setenv("AUTHD_ADDR", frontend.URL)
 	t.Setenv("AUTHD_YES", "1")
 	t.Chdir(t.TempDir())
-	for name, text := range sampleFiles {
+	for name, text := range helpExampleFiles {
 		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -165,7 +165,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 				continue // the example needs a node's files
 			}
 			for _, flag := range slices.Concat(command.AllFlags(true)...) {
-				if flag.Name == "help" || exemptFlags["--"+flag.Name] != "" || exemptFlags[strings.TrimPrefix(command.FullPath(), "authd ")+" --"+flag.Name] != "" || flag.Group != nil && flag.Group.Key == "api" || slices.ContainsFunc(example, func(s string) bool {
+				if flag.Name == "help" || flagsAllowedNoEffect["--"+flag.Name] != "" || flagsAllowedNoEffect[strings.TrimPrefix(command.FullPath(), "authd ")+" --"+flag.Name] != "" || flag.Group != nil && flag.Group.Key == "api" || slices.ContainsFunc(example, func(s string) bool {
 					return s == "--"+flag.Name || strings.HasPrefix(s, "--"+flag.Name+"=")
 				}) {
 					continue

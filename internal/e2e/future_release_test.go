@@ -14,30 +14,30 @@ import (
 // A sourceEdit replaces a string that occurs exactly once in a source file.
 type sourceEdit struct{ file, old, new string }
 
-// speedupEdits are applied to both binaries of an upgrade test. They make nodes take snapshots and
-// compact their logs after a few changes, so that a lagging follower needs a snapshot. They also
-// raise the storage version after one second, unless it is pinned.
-var speedupEdits = []sourceEdit{
-	{"cluster/snapshot_policy.go", "maxTailBytes      = 256 << 20", "maxTailBytes      = 4 << 10"},
+// fastUpgradeSourceEdits are applied to both binaries of an upgrade test. They make nodes take
+// snapshots and compact their logs after a few changes, so that a lagging follower needs a
+// snapshot. They also raise the storage version after one second, unless it is pinned.
+var fastUpgradeSourceEdits = []sourceEdit{
+	{"cluster/snapshot_policy.go", "maxLogTailBytes   = 256 << 20", "maxLogTailBytes   = 4 << 10"},
 	{"cluster/snapshot_policy.go", "minTrailingLogs  = 1024", "minTrailingLogs  = 8"},
 	{"cluster/snapshot_policy.go", "maxTrailingBytes = 512 << 20", "maxTrailingBytes = 1 << 10"},
-	{"cluster/storage_version.go", "storageVersionInterval = time.Minute", "storageVersionInterval = 100 * time.Millisecond"},
-	{"cluster/storage_version.go", "storageVersionDelay = 24 * time.Hour", "storageVersionDelay = time.Second"},
-	{"internal/node/successor.go", "outdatedGracePeriod = 30 * time.Second", "outdatedGracePeriod = time.Second"},
+	{"cluster/storage_version.go", "storageVersionPollInterval = time.Minute", "storageVersionPollInterval = 100 * time.Millisecond"},
+	{"cluster/storage_version.go", "storageVersionRaiseDelay = 24 * time.Hour", "storageVersionRaiseDelay = time.Second"},
+	{"internal/node/successor.go", "outdatedReleaseGracePeriod = 30 * time.Second", "outdatedReleaseGracePeriod = time.Second"},
 }
 
-// nextStorageVersion is the storage version of the release that [nextReleaseEdits] simulates.
+// nextStorageVersion is the storage version of the release that [nextReleaseSourceEdits] simulates.
 const nextStorageVersion = 2
 
-// nextReleaseEdits turn the current source into a simulated next release, as a maintainer would.
-// They add a command with a new event, add a field to an existing command and to the stored domain,
-// and change the behavior of the state machine, of zone rendering and of key rings.
+// nextReleaseSourceEdits turn the current source into a simulated next release, as a maintainer
+// would. They add a command with a new event, add a field to an existing command and to the stored
+// domain, and change the behavior of the state machine, of zone rendering and of key rings.
 //
 // Unlike a build tag, edits leave no test-only code in the program.
-var nextReleaseEdits = []sourceEdit{
+var nextReleaseSourceEdits = []sourceEdit{
 	{"cluster/state/storage_version.go", "const MaxStorageVersion = 1", "const MaxStorageVersion = 2"},
 	// Add a command.
-	{"cluster/state/commands.go", "\tcommandDef[accounts.PatchTenant]{", "\tcommandDef[accounts.GreetTenant]{apply: accountsRule((*accounts.Accounts).GreetTenant), minVersion: 2},\n\tcommandDef[accounts.PatchTenant]{"},
+	{"cluster/state/commands.go", "\tcommandDef[accounts.PatchTenant]{", "\tcommandDef[accounts.GreetTenant]{apply: adaptAccountsRule((*accounts.Accounts).GreetTenant), minStorageVersion: 2},\n\tcommandDef[accounts.PatchTenant]{"},
 	{"cluster/state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
 type GreetTenant struct {
 	ID string ` + "`cbor:\"1,keyasint\"`" + `
@@ -69,23 +69,23 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	// Change behavior at storage version 2.
 	{"cluster/state/accounts/tenant.go", "\ta.lastTenantNumber++\n", "\ta.lastTenantNumber++\n\tif w.StorageVersion() >= 2 {\n\t\tc.MaxDomains = 7\n\t}\n"},
 	// Change the signature of setup links, which every node must be able to verify.
-	{"internal/apiserver/setup/links.go", "func signLink(", `func linkOwner(st state.State, d *state.Domain) *state.Domain {
+	{"internal/apiserver/setup/links.go", "func linkMAC(", `func linkOwner(st state.State, d *state.Domain) *state.Domain {
 	if st.StorageVersion().Number < 2 {
 		return d
 	}
-	return &state.Domain{Tenant: d.Tenant + "+", LinkGeneration: d.LinkGeneration, ID: d.ID}
+	return &state.Domain{Tenant: d.Tenant + "+", SetupLinkGeneration: d.SetupLinkGeneration, ID: d.ID}
 }
 
-func signLink(`},
-	{"internal/apiserver/setup/links.go", "secret := sealLink(key, d, expiresAt)", "secret := sealLink(key, linkOwner(st, d), expiresAt)"},
-	{"internal/apiserver/setup/links.go", "signLink(key, raw[:linkMACOffset], d))\n", "signLink(key, raw[:linkMACOffset], d)) || hmac.Equal(raw[linkMACOffset:], signLink(key, raw[:linkMACOffset], linkOwner(st, d)))\n"},
-	{"keys/policy.go", "func (p Policy) remainingCacheTTL(at int64) int64 {\n", "func (p Policy) remainingCacheTTL(at int64) int64 {\n\tif p.StorageVersion >= 2 {\n\t\tp.SignerCacheTTL += time.Hour\n\t}\n"},
+func linkMAC(`},
+	{"internal/apiserver/setup/links.go", "secret := signedLinkSecret(key, d, expiresAt)", "secret := signedLinkSecret(key, linkOwner(st, d), expiresAt)"},
+	{"internal/apiserver/setup/links.go", "linkMAC(key, raw[:linkMACOffset], d))\n", "linkMAC(key, raw[:linkMACOffset], d)) || hmac.Equal(raw[linkMACOffset:], linkMAC(key, raw[:linkMACOffset], linkOwner(st, d)))\n"},
+	{"keys/policy.go", "func (p Policy) remainingSignerCacheTTL(at int64) int64 {\n", "func (p Policy) remainingSignerCacheTTL(at int64) int64 {\n\tif p.StorageVersion >= 2 {\n\t\tp.SignerCacheTTL += time.Hour\n\t}\n"},
 	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n", "	if p.StorageVersion >= 2 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }
 
-// writeOverlay writes edited copies of source files to dir, and returns the path of a file for "go
-// build -overlay" that lists them.
-func writeOverlay(t *testing.T, dir string, edits []sourceEdit) string {
+// writeGoBuildOverlay writes edited copies of source files to dir, and returns the path of a file
+// for "go build -overlay" that lists them.
+func writeGoBuildOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 	t.Helper()
 	replace := map[string]string{}
 	for _, e := range edits {
@@ -120,8 +120,8 @@ func writeOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 	return path
 }
 
-func TestSourceEditsApply(t *testing.T) {
-	writeOverlay(t, t.TempDir(), slices.Concat(speedupEdits, nextReleaseEdits))
+func TestSimulatedReleaseEditsMatchSource(t *testing.T) {
+	writeGoBuildOverlay(t, t.TempDir(), slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
 }
 
 // TestReplicasAgreeAcrossVersionBump runs the state machine's determinism test on the simulated
@@ -131,7 +131,7 @@ func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
 	markLongParallel(t)
 	compileMu.Lock()
 	defer compileMu.Unlock()
-	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeOverlay(t, t.TempDir(), nextReleaseEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../cluster/state")
+	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeGoBuildOverlay(t, t.TempDir(), nextReleaseSourceEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../cluster/state")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Errorf("determinism test on the next release: %v, want success\n%s", err, out)
 	}
@@ -146,7 +146,7 @@ func buildWithEdits(t *testing.T, path string, edits []sourceEdit) {
 	t.Helper()
 	compileMu.Lock()
 	defer compileMu.Unlock()
-	if out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay", writeOverlay(t, t.TempDir(), edits), "-o", path, "../../cmd/authd").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay", writeGoBuildOverlay(t, t.TempDir(), edits), "-o", path, "../../cmd/authd").CombinedOutput(); err != nil {
 		t.Fatalf("building %s: %v\n%s", filepath.Base(path), err, out)
 	}
 }

@@ -105,7 +105,7 @@ func TestGeneratedClientsWork(t *testing.T) {
 	}))
 	defer receiver.Close()
 	t.Setenv("RECEIVER", receiver.URL)
-	startAPINode(t)
+	startNodeForAPIClients(t)
 	for program, wants := range map[string][]string{
 		"node built/with-openapi-fetch.js": {"._domainkey.fetch.example k3.", "link https://setup.acme.example/s/", "ready true", "removed"},
 		"node built/with-hey-api.js":       {"NS send.hey.example", "rotated"},
@@ -135,9 +135,9 @@ func TestGeneratedClientsWork(t *testing.T) {
 	}
 }
 
-// startAPINode starts a node, and sets environment variables with which client programs find it,
-// trust its CA and authenticate as an application. It returns the path of the token file.
-func startAPINode(t *testing.T) (tokenFile string) {
+// startNodeForAPIClients starts a node, and sets environment variables with which client programs
+// find it, trust its CA and authenticate as an application. It returns the path of the token file.
+func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	t.Helper()
 	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string { return "[webhooks]\nallow = [\"127.0.0.0/8\"]\n" })
 	o.waitReady()
@@ -174,7 +174,7 @@ func startAPINode(t *testing.T) (tokenFile string) {
 // TestAPIDocExamplesWork runs the shell and Python examples in docs/api.md.
 func TestAPIDocExamplesWork(t *testing.T) {
 	skipIfShort(t)
-	dir := filepath.Dir(startAPINode(t))
+	dir := filepath.Dir(startNodeForAPIClients(t))
 	run := func(name string, args ...string) string {
 		t.Helper()
 		c := exec.Command(name, args...)

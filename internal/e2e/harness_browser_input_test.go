@@ -59,7 +59,7 @@ func (p *browserPage) tryClick(label string) {
 	case 1:
 		p.Fatalf("the element labeled %q is covered by another element", label)
 	}
-	runAction(p, chromedp.MouseClickXY(point[0], point[1]))
+	runBrowserAction(p, chromedp.MouseClickXY(point[0], point[1]))
 }
 
 // hasClickable reports whether the page has a visible link, button or summary with the given label.
@@ -78,7 +78,7 @@ func (p *browserPage) fillField(label, text string) {
 	})()`, label)) {
 		p.Fatalf("no field has the label %q:\n%s", label, p.visibleText())
 	}
-	runAction(p, chromedp.KeyEvent(text))
+	runBrowserAction(p, chromedp.KeyEvent(text))
 }
 
 // maxTabPresses is the number of Tab key presses after which a keyboard user would give up.
@@ -89,7 +89,7 @@ const maxTabPresses = 80
 func (p *browserPage) focusWithTabKey(label string) {
 	p.Helper()
 	for range maxTabPresses {
-		runAction(p, chromedp.KeyEvent(kb.Tab))
+		runBrowserAction(p, chromedp.KeyEvent(kb.Tab))
 		focused := evalJS[struct {
 			Words  string
 			Marked bool
@@ -110,7 +110,7 @@ func (p *browserPage) focusWithTabKey(label string) {
 
 func (p *browserPage) pressEnter() {
 	p.Helper()
-	runAction(p, chromedp.KeyEvent(kb.Enter))
+	runBrowserAction(p, chromedp.KeyEvent(kb.Enter))
 }
 
 // clipboardText returns the content of the browser's clipboard.

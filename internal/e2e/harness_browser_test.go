@@ -27,8 +27,8 @@ import (
 // Page tests run in Debian's Chromium in headless mode. Every page that a test checks must be free
 // of the defects that the browser and axe-core can detect; see [browserPage.collectDefects].
 
-// axePath is where "make programs" installs axe-core, an accessibility checker.
-const axePath = "../../.tools/axe-core.js"
+// axeCoreScriptPath is where "make programs" installs axe-core, an accessibility checker.
+const axeCoreScriptPath = "../../.tools/axe-core.js"
 
 // browserTimeout is how long a test waits for a page to load or to show a text. It is generous
 // because the machine may be busy.
@@ -47,7 +47,7 @@ type chromium struct {
 // startChromium starts Chromium with an empty profile and stops it when the test ends.
 func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromium {
 	t.Helper()
-	paths := zonetest.RequirePrograms(t, "chromium", axePath)
+	paths := zonetest.RequirePrograms(t, "chromium", axeCoreScriptPath)
 	program := paths[0]
 	axeSource, err := os.ReadFile(paths[1])
 	if err != nil {
@@ -138,9 +138,9 @@ func (p *browserPage) handleEvent(event any) {
 	}
 }
 
-// runAction runs a browser action on p and returns its result. It fails the test if the action
-// fails.
-func runAction[T any](p *browserPage, a chromedp.Action[T]) T {
+// runBrowserAction runs a browser action on p and returns its result. It fails the test if the
+// action fails.
+func runBrowserAction[T any](p *browserPage, a chromedp.Action[T]) T {
 	p.Helper()
 	ctx, cancel := context.WithTimeout(p.ctx, browserTimeout)
 	defer cancel()
@@ -154,19 +154,19 @@ func runAction[T any](p *browserPage, a chromedp.Action[T]) T {
 // callCDP sends a Chrome DevTools Protocol command to p and returns its result.
 func callCDP[P, R any](p *browserPage, c cdp.Command[P, R], params P) R {
 	p.Helper()
-	return runAction(p, func(ctx context.Context, t *chromedp.Target) (R, error) { return cdp.Call(ctx, t, c, params) })
+	return runBrowserAction(p, func(ctx context.Context, t *chromedp.Target) (R, error) { return cdp.Call(ctx, t, c, params) })
 }
 
 // evalJS returns the value of a JavaScript expression, waiting for it if it is a promise.
 func evalJS[T any](p *browserPage, expression string) T {
 	p.Helper()
-	return runAction(p, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
+	return runBrowserAction(p, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
 }
 
 // navigate loads path from the page's origin and returns the HTTP status code.
 func (p *browserPage) navigate(path string) int {
 	p.Helper()
-	return int(runAction(p, chromedp.NavigateResponse(p.origin+path)).Status)
+	return int(runBrowserAction(p, chromedp.NavigateResponse(p.origin+path)).Status)
 }
 
 // visibleText returns the rendered text of the page, or an error message if it cannot be read.
@@ -190,7 +190,7 @@ func (p *browserPage) waitForText(phrases ...string) {
 			return
 		}
 	}
-	p.Fatalf("%s does not contain all of %q; page text:\n%s", runAction(p, chromedp.Location()), phrases, text)
+	p.Fatalf("%s does not contain all of %q; page text:\n%s", runBrowserAction(p, chromedp.Location()), phrases, text)
 }
 
 // waitForJS waits until a JavaScript expression is true. The description appears in the failure
@@ -229,14 +229,14 @@ func (p *browserPage) setViewport(width int64, dark bool) {
 	}})
 }
 
-// phoneWidth is the viewport width of a small phone, in CSS pixels.
-const phoneWidth = 360
+// phoneViewportWidth is the viewport width of a small phone, in CSS pixels.
+const phoneViewportWidth = 360
 
 // checkDefects reports a test error for each defect of the page in its current state.
 func (p *browserPage) checkDefects() {
 	p.Helper()
 	for _, defect := range p.collectDefects() {
-		p.Errorf("%s: %s", runAction(p, chromedp.Location()), defect)
+		p.Errorf("%s: %s", runBrowserAction(p, chromedp.Location()), defect)
 	}
 }
 
@@ -263,14 +263,14 @@ func (p *browserPage) collectDefects() []string {
 		p.setScriptsEnabled(true)
 		defer p.setScriptsEnabled(false)
 	}
-	defects := p.runAxe("light and wide", "")
-	for _, width := range []int{1280, phoneWidth} {
-		p.setViewport(int64(width), width == phoneWidth)
+	defects := p.runAccessibilityAudit("light and wide", "")
+	for _, width := range []int{1280, phoneViewportWidth} {
+		p.setViewport(int64(width), width == phoneViewportWidth)
 		if contentWidth := evalJS[int](p, `document.documentElement.scrollWidth`); contentWidth > width {
 			defects = append(defects, fmt.Sprintf("at %d px it scrolls sideways, to %d px: %s", width, contentWidth, evalJS[string](p, findOverflowJS)))
 		}
 	}
-	defects = append(defects, p.runAxe("dark and narrow", `runOnly: ["color-contrast", "target-size"],`)...)
+	defects = append(defects, p.runAccessibilityAudit("dark and narrow", `runOnly: ["color-contrast", "target-size"],`)...)
 	p.setViewport(1280, false)
 	return append(p.takeRecordedDefects(), defects...)
 }
@@ -293,19 +293,19 @@ func (p *browserPage) checkRecordedDefects() {
 	}
 }
 
-// runAxe runs axe-core on the page and returns the violations, each prefixed with viewport. The
-// options, which may be empty, are inserted into axe's configuration object. Axe runs in an
-// isolated world, where the page's content security policy does not apply.
-func (p *browserPage) runAxe(viewport, options string) (defects []string) {
+// runAccessibilityAudit runs axe-core on the page and returns the violations, each prefixed with
+// viewport. The options, which may be empty, are inserted into axe's configuration object. Axe runs
+// in an isolated world, where the page's content security policy does not apply.
+func (p *browserPage) runAccessibilityAudit(viewport, options string) (defects []string) {
 	p.Helper()
 	world := callCDP(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{
 		FrameID: cdp.FrameID(chromedp.FromContext(p.ctx).Target.TargetID), WorldName: "axe",
 	}).ExecutionContextID
 	inWorld := func(e *runtime.EvaluateParams) { e.ContextID = world }
-	if runAction(p, chromedp.Evaluate[string](`typeof axe`, inWorld)) == "undefined" {
-		runAction(p, chromedp.Evaluate[chromedp.Void](p.axeSource+";0", inWorld))
+	if runBrowserAction(p, chromedp.Evaluate[string](`typeof axe`, inWorld)) == "undefined" {
+		runBrowserAction(p, chromedp.Evaluate[chromedp.Void](p.axeSource+";0", inWorld))
 	}
-	reply := runAction(p, chromedp.Evaluate[string](`axe.run(document, {`+options+`
+	reply := runBrowserAction(p, chromedp.Evaluate[string](`axe.run(document, {`+options+`
 		resultTypes: ["violations"], preload: false, rules: {"target-size": {enabled: true}},
 	}).then(r => JSON.stringify(r.violations))`, inWorld, chromedp.EvalAwaitPromise))
 	var violations []struct {

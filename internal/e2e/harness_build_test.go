@@ -49,7 +49,7 @@ func buildProgram(t *testing.T, name string) (binary string) {
 	builtPrograms.Lock()
 	defer builtPrograms.Unlock()
 	if !builtPrograms.done[sharedPath] {
-		dependOnSources(t, name)
+		tieTestCacheToSources(t, name)
 		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", sharedPath, "../../cmd/"+name).CombinedOutput(); err != nil {
 			t.Fatalf("build %s: %v\n%s", name, err, out)
 		}
@@ -64,10 +64,11 @@ func buildProgram(t *testing.T, name string) (binary string) {
 	return binary
 }
 
-// dependOnSources makes a cached test result depend on the sources of cmd/name. The go command
-// records only the files that the test process itself opens or stats, not those that a compiler
-// started by the test reads. Directories are included so that a new file counts as a change.
-func dependOnSources(t *testing.T, name string) {
+// tieTestCacheToSources makes a cached test result depend on the sources of cmd/name. The go
+// command records only the files that the test process itself opens or stats, not those that a
+// compiler started by the test reads. Directories are included so that a new file counts as a
+// change.
+func tieTestCacheToSources(t *testing.T, name string) {
 	t.Helper()
 	const format = `{{if and .Module .Module.Main}}
 		{{- range .GoFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}

@@ -24,9 +24,9 @@ import (
 
 // These constants describe the clusters that lab tests start. The ports are those of "authd dev".
 const (
-	numLabNodes = 3
-	labDNSPort  = 5300 // node i listens on this port plus i
-	labAPIPort  = 8300
+	numLabNodes    = 3
+	labDNSBasePort = 5300 // node i listens on this port plus i
+	labAPIBasePort = 8300
 )
 
 // labStartTimeout limits the wait for a cluster to start, and labSettleTimeout the wait for it to
@@ -40,12 +40,12 @@ const (
 // A cluster is an authd cluster that runs from the built binary on the lab's loopback interface.
 type cluster struct {
 	*lab
-	binary string
-	dir    string
-	token  string
-	client *http.Client              // uses HTTP/2 and trusts only the cluster's CA
-	dev    *zonetest.Process         // the "authd dev" process, if it started the nodes
-	nodes  map[int]*zonetest.Process // nodes started with "authd serve", by number
+	binary          string
+	dir             string
+	token           string
+	client          *http.Client              // uses HTTP/2 and trusts only the cluster's CA
+	authdDevProcess *zonetest.Process         // the "authd dev" process, if it started the nodes
+	nodeProcesses   map[int]*zonetest.Process // nodes started with "authd serve", by number
 }
 
 // buildAuthd builds authd with the given build tags, such as "lab", and returns the path of a
@@ -104,29 +104,29 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 
 // startAuthdDev starts an empty cluster with "authd dev" and waits until it prints "ready". The API
 // uses TLS, as in production.
-func (l *lab) startDev(binary string) *cluster {
+func (l *lab) startAuthdDev(binary string) *cluster {
 	l.Helper()
-	return l.startDevIn(binary, filepath.Join(l.dir, "cluster"))
+	return l.startAuthdDevIn(binary, filepath.Join(l.dir, "cluster"))
 }
 
-// startDevIn is like startAuthdDev, but keeps the cluster's files in dir.
-func (l *lab) startDevIn(binary, dir string) *cluster {
+// startAuthdDevIn is like startAuthdDev, but keeps the cluster's files in dir.
+func (l *lab) startAuthdDevIn(binary, dir string) *cluster {
 	l.Helper()
-	c := &cluster{lab: l, binary: binary, dir: dir, nodes: map[int]*zonetest.Process{}}
-	c.dev = l.startProcess("dev", exec.Command(binary, "dev", "--data", c.dir, "--empty", "--tls"))
+	c := &cluster{lab: l, binary: binary, dir: dir, nodeProcesses: map[int]*zonetest.Process{}}
+	c.authdDevProcess = l.startProcess("dev", exec.Command(binary, "dev", "--data", c.dir, "--empty", "--tls"))
 	// Shut down gracefully, so that the ports are free when the cleanup returns.
-	l.Cleanup(func() { c.dev.SignalAndWait(syscall.SIGTERM) })
+	l.Cleanup(func() { c.authdDevProcess.SignalAndWait(syscall.SIGTERM) })
 	l.eventually(labStartTimeout, "authd dev to print ready", func() error {
-		if !c.dev.IsRunning() {
+		if !c.authdDevProcess.IsRunning() {
 			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
-		text, err := os.ReadFile(c.dev.LogFile)
+		text, err := os.ReadFile(c.authdDevProcess.LogFile)
 		if err == nil && !strings.Contains("\n"+string(text), "\nready\n") {
 			err = errors.New("log has no ready line")
 		}
 		return err
 	})
-	c.readToken()
+	c.loadAdminToken()
 	c.client = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: c.clientTLSConfig(), ForceAttemptHTTP2: true}}
 	return c
 }
@@ -145,7 +145,7 @@ func (c *cluster) clientTLSConfig() *tls.Config {
 	return &tls.Config{RootCAs: pool}
 }
 
-func (c *cluster) readToken() {
+func (c *cluster) loadAdminToken() {
 	c.Helper()
 	token, err := os.ReadFile(filepath.Join(c.dir, "admin.token"))
 	if err != nil {
@@ -155,8 +155,8 @@ func (c *cluster) readToken() {
 }
 
 // dnsAddr returns the address on which node i answers DNS queries.
-func (c *cluster) dnsAddr(i int) string { return fmt.Sprintf("127.0.0.1:%d", labDNSPort+i) }
-func (c *cluster) apiURL(i int) string  { return fmt.Sprintf("https://127.0.0.1:%d", labAPIPort+i) }
+func (c *cluster) dnsAddr(i int) string { return fmt.Sprintf("127.0.0.1:%d", labDNSBasePort+i) }
+func (c *cluster) apiURL(i int) string  { return fmt.Sprintf("https://127.0.0.1:%d", labAPIBasePort+i) }
 func (c *cluster) caFile() string       { return filepath.Join(c.dir, "ca.pem") }
 
 // An apiResponse is a node's response to an API request.
@@ -168,12 +168,12 @@ type apiResponse struct {
 
 // tryRequest sends an API request to node i and returns the response, whatever its status code.
 func (c *cluster) tryRequest(i int, method, path string, body any) (*apiResponse, error) {
-	return c.tryRequestWithKey(i, "", method, path, body)
+	return c.tryRequestWithIdempotencyKey(i, "", method, path, body)
 }
 
-// tryRequestWithKey is like tryRequest, but sends key as the Idempotency-Key header unless it is
-// empty.
-func (c *cluster) tryRequestWithKey(i int, key, method, path string, body any) (*apiResponse, error) {
+// tryRequestWithIdempotencyKey is like tryRequest, but sends key as the Idempotency-Key header
+// unless it is empty.
+func (c *cluster) tryRequestWithIdempotencyKey(i int, key, method, path string, body any) (*apiResponse, error) {
 	var content io.Reader
 	if body != nil {
 		text, err := json.Marshal(body)
@@ -213,7 +213,7 @@ func (c *cluster) mustRequest(i int, method, path string, body, result any) (r *
 		key = rand.Text()
 	}
 	c.eventually(labSettleTimeout, fmt.Sprintf("%s %s at node %d", method, path, i), func() (err error) {
-		if r, err = c.tryRequestWithKey(i, key, method, path, body); err != nil {
+		if r, err = c.tryRequestWithIdempotencyKey(i, key, method, path, body); err != nil {
 			return fmt.Errorf("%w: %w", err, zonetest.ErrStopWaiting)
 		}
 		if r.status/100 == 2 {
@@ -311,30 +311,30 @@ func (c *cluster) killAll(nodes ...int) {
 	for _, i := range nodes {
 		pids = append(pids, c.nodePID(i))
 	}
-	if c.dev != nil && c.dev.IsRunning() {
-		_ = c.dev.Cmd.Process.Signal(syscall.SIGSTOP) // keep it from restarting the nodes
+	if c.authdDevProcess != nil && c.authdDevProcess.IsRunning() {
+		_ = c.authdDevProcess.Cmd.Process.Signal(syscall.SIGSTOP) // keep it from restarting the nodes
 	}
 	for _, pid := range pids {
 		_ = syscall.Kill(pid, syscall.SIGKILL) // fails if the process has already exited
 	}
-	if c.dev != nil {
-		c.dev.SignalAndWait(syscall.SIGKILL)
+	if c.authdDevProcess != nil {
+		c.authdDevProcess.SignalAndWait(syscall.SIGKILL)
 	}
 	for _, pid := range pids {
 		c.waitForExit(pid)
 	}
-	for i, p := range c.nodes {
+	for i, p := range c.nodeProcesses {
 		p.SignalAndWait(syscall.SIGKILL)
-		delete(c.nodes, i)
+		delete(c.nodeProcesses, i)
 	}
 }
 
-// serveNode starts node i with "authd serve" and waits until it answers DNS queries and API
+// startNodeAndWait starts node i with "authd serve" and waits until it answers DNS queries and API
 // requests.
-func (c *cluster) serveNode(i int) {
+func (c *cluster) startNodeAndWait(i int) {
 	c.Helper()
 	p := c.startProcess(fmt.Sprintf("node-%d", i), exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))))
-	c.nodes[i] = p
+	c.nodeProcesses[i] = p
 	c.eventually(labStartTimeout, fmt.Sprintf("node %d to answer", i), func() error {
 		if !p.IsRunning() {
 			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
@@ -388,7 +388,7 @@ func (c *cluster) restartWithClockOffset(offset time.Duration) {
 	c.killAll(1, 2, 3)
 	c.Setenv("AUTHD_LAB_CLOCK", c.writeFile("clock", fmt.Sprint(int(offset.Seconds()))))
 	for i := 1; i <= numLabNodes; i++ {
-		c.serveNode(i)
+		c.startNodeAndWait(i)
 	}
 	c.waitForLeader(1, 2, 3)
 }

@@ -23,18 +23,18 @@ type fakeDNSProvider struct {
 }
 
 const (
-	providerNameServer = "ns1.free.example."
-	providerAddress    = "127.0.0.2"
-	parentNameServer   = "ns1.above.example."
+	dnsProviderNameServer = "ns1.free.example."
+	dnsProviderAddress    = "127.0.0.2"
+	parentNameServer      = "ns1.above.example."
 )
 
 func startFakeDNSProvider(t *testing.T, port int) *fakeDNSProvider {
 	t.Helper()
 	f := &fakeDNSProvider{port: port, records: map[string][]dns.RR{}}
-	f.addRecord(t, providerNameServer, "A", providerAddress)
+	f.addRecord(t, dnsProviderNameServer, "A", dnsProviderAddress)
 	f.addRecord(t, parentNameServer, "A", "127.0.0.1")
 	handler := dns.HandlerFunc(f.serveQuery)
-	for _, addr := range []string{loopbackAddr(port), net.JoinHostPort(providerAddress, strconv.Itoa(port))} {
+	for _, addr := range []string{loopbackAddr(port), net.JoinHostPort(dnsProviderAddress, strconv.Itoa(port))} {
 		socket, err := net.ListenPacket("udp", addr)
 		if err != nil {
 			t.Fatal(err)
@@ -90,7 +90,7 @@ func (f *fakeDNSProvider) serveQuery(w dns.ResponseWriter, q *dns.Msg) {
 			m.Answer = append(m.Answer, r)
 		}
 	}
-	host := providerNameServer
+	host := dnsProviderNameServer
 	if len(labels) < 2 {
 		host = parentNameServer
 	}

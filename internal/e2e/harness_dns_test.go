@@ -24,28 +24,28 @@ import (
 
 // A loggedQuery is a DNS query that passed through a relay.
 type loggedQuery struct {
-	server string // name of the relay
-	tcp    bool
-	name   string
-	qtype  uint16
+	relayName string // name of the relay
+	tcp       bool
+	name      string
+	qtype     uint16
 }
 
 func (q loggedQuery) String() string {
-	return fmt.Sprintf("%s ← %s %s", q.server, q.name, dns.TypeToString[q.qtype])
+	return fmt.Sprintf("%s ← %s %s", q.relayName, q.name, dns.TypeToString[q.qtype])
 }
 
-// A relayBackend holds the address to which a relay forwards queries. A test may change it while
+// A dnsRelayBackend holds the address to which a relay forwards queries. A test may change it while
 // the relay runs.
-type relayBackend struct{ addr atomic.Pointer[string] }
+type dnsRelayBackend struct{ addr atomic.Pointer[string] }
 
-func newRelayBackend(addr string) *relayBackend {
-	b := new(relayBackend)
+func newDNSRelayBackend(addr string) *dnsRelayBackend {
+	b := new(dnsRelayBackend)
 	b.set(addr)
 	return b
 }
 
-func (b *relayBackend) set(addr string) { b.addr.Store(&addr) }
-func (b *relayBackend) get() string     { return *b.addr.Load() }
+func (b *dnsRelayBackend) set(addr string) { b.addr.Store(&addr) }
+func (b *dnsRelayBackend) get() string     { return *b.addr.Load() }
 
 // A queryLog collects the queries that pass through relays.
 type queryLog struct {
@@ -55,7 +55,7 @@ type queryLog struct {
 }
 
 func (log *queryLog) record(server string, tcp bool, message []byte) {
-	q := loggedQuery{server: server, tcp: tcp, name: "?"}
+	q := loggedQuery{relayName: server, tcp: tcp, name: "?"}
 	var m dns.Msg
 	if err := m.Unpack(message); err == nil && len(m.Question) == 1 {
 		q.name = strings.ToLower(m.Question[0].Name)
@@ -93,9 +93,9 @@ func (log *queryLog) waitUntilIdle(idlePeriod time.Duration) {
 	}
 }
 
-// startRelay listens on UDP and TCP port 53 of each address, forwards queries to backend, and
+// startDNSRelay listens on UDP and TCP port 53 of each address, forwards queries to backend, and
 // records them in log under name.
-func (l *lab) startRelay(log *queryLog, name string, backend *relayBackend, addresses ...string) {
+func (l *lab) startDNSRelay(log *queryLog, name string, backend *dnsRelayBackend, addresses ...string) {
 	l.Helper()
 	for _, address := range addresses {
 		if strings.Contains(address, ":") {
@@ -117,7 +117,7 @@ func (l *lab) startRelay(log *queryLog, name string, backend *relayBackend, addr
 	}
 }
 
-func relayUDP(log *queryLog, name string, backend *relayBackend, pc net.PacketConn) {
+func relayUDP(log *queryLog, name string, backend *dnsRelayBackend, pc net.PacketConn) {
 	buf := make([]byte, 65535)
 	for {
 		n, from, err := pc.ReadFrom(buf)
@@ -142,7 +142,7 @@ func relayUDP(log *queryLog, name string, backend *relayBackend, pc net.PacketCo
 	}
 }
 
-func relayTCP(log *queryLog, name string, backend *relayBackend, ln net.Listener) {
+func relayTCP(log *queryLog, name string, backend *dnsRelayBackend, ln net.Listener) {
 	for {
 		c, err := ln.Accept()
 		if err != nil {
@@ -194,7 +194,7 @@ func (l *lab) startKnot(name, addr string, zones map[string]string) *zonetest.Pr
 		l.writeFile(filepath.Join(name, file), "$TTL 3600\n$ORIGIN "+apex+"\n"+text)
 		fmt.Fprintf(&conf, "  - domain: %s\n    file: %s\n", apex, file)
 	}
-	p := l.startProcess(name, exec.Command(l.programPath("knotd"), "-c", l.writeFile(filepath.Join(name, "knot.conf"), conf.String())))
+	p := l.startProcess(name, exec.Command(l.requiredProgramPath("knotd"), "-c", l.writeFile(filepath.Join(name, "knot.conf"), conf.String())))
 	for apex := range zones {
 		l.eventually(labStartTimeout, name+" to answer for "+apex, func() error {
 			if !p.IsRunning() {
@@ -228,7 +228,7 @@ func (l *lab) startUnbound(hints string, extra ...string) *zonetest.Process {
 	// A copy is not confined to /etc/unbound by the distribution's AppArmor profile.
 	binary := filepath.Join(l.dir, "unbound")
 	if _, err := os.Stat(binary); err != nil {
-		l.runProgram("cp", l.programPath("unbound"), binary)
+		l.runProgram("cp", l.requiredProgramPath("unbound"), binary)
 	}
 	host, port, _ := net.SplitHostPort(resolverAddress)
 	conf := fmt.Sprintf(`server:

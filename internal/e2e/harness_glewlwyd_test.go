@@ -20,9 +20,9 @@ import (
 	"time"
 )
 
-// A glewlwydProvider is a running Glewlwyd, a real OpenID Connect provider that Debian packages. It
-// listens on the loopback interface.
-type glewlwydProvider struct {
+// A glewlwydOIDCProvider is a running Glewlwyd, a real OpenID Connect provider that Debian
+// packages. It listens on the loopback interface.
+type glewlwydOIDCProvider struct {
 	*testing.T
 	baseURL string
 	stop    func() // kills the server; may be called more than once
@@ -33,7 +33,7 @@ const glewlwydSchemaPath = "/usr/share/dbconfig-common/data/glewlwyd/install/sql
 
 // startGlewlwyd starts a provider that redirects to redirectURI after a login. The userGroups map
 // lists the groups of each user.
-func startGlewlwyd(t *testing.T, redirectURI string, userGroups map[string][]string) *glewlwydProvider {
+func startGlewlwyd(t *testing.T, redirectURI string, userGroups map[string][]string) *glewlwydOIDCProvider {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -52,7 +52,7 @@ func startGlewlwyd(t *testing.T, redirectURI string, userGroups map[string][]str
 	if out, err := sqlite.CombinedOutput(); err != nil {
 		t.Fatalf("initialize glewlwyd database: %v: %s", err, out)
 	}
-	g := &glewlwydProvider{T: t, baseURL: fmt.Sprintf("http://127.0.0.1:%d", port)}
+	g := &glewlwydOIDCProvider{T: t, baseURL: fmt.Sprintf("http://127.0.0.1:%d", port)}
 	config := fmt.Sprintf(`port=%d
 bind_address="127.0.0.1"
 external_url="%s"
@@ -104,7 +104,7 @@ database={ type="sqlite3" path="%s" };
 }
 
 // provision enables OpenID Connect, registers the console as a client, and creates the users.
-func (g *glewlwydProvider) provision(redirectURI string, userGroups map[string][]string) {
+func (g *glewlwydOIDCProvider) provision(redirectURI string, userGroups map[string][]string) {
 	g.Helper()
 	admin := g.newHTTPClient()
 	g.mustRequest(admin, "POST", "/auth/", map[string]any{"username": "admin", "password": "password"})
@@ -137,7 +137,7 @@ func (g *glewlwydProvider) provision(redirectURI string, userGroups map[string][
 	}
 }
 
-func (g *glewlwydProvider) newHTTPClient() *http.Client {
+func (g *glewlwydOIDCProvider) newHTTPClient() *http.Client {
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		g.Fatal(err)
@@ -147,7 +147,7 @@ func (g *glewlwydProvider) newHTTPClient() *http.Client {
 	}}
 }
 
-func (g *glewlwydProvider) mustRequest(c *http.Client, method, path string, body any) {
+func (g *glewlwydOIDCProvider) mustRequest(c *http.Client, method, path string, body any) {
 	g.Helper()
 	text, err := json.Marshal(body)
 	if err != nil {
@@ -171,7 +171,7 @@ func (g *glewlwydProvider) mustRequest(c *http.Client, method, path string, body
 
 // logIn makes the requests that the provider's login pages would make for the named user. It
 // returns the URL to which the provider redirects the user.
-func (g *glewlwydProvider) logIn(name, authURL string) (callbackURL string) {
+func (g *glewlwydOIDCProvider) logIn(name, authURL string) (callbackURL string) {
 	g.Helper()
 	client := g.newHTTPClient()
 	g.mustRequest(client, "POST", "/auth/", map[string]any{"username": name, "password": "secret of " + name})

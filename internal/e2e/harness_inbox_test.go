@@ -32,12 +32,12 @@ const (
 // An smtpInbox is the SMTP server of all recipients. It verifies each message on arrival and looks
 // up the DKIM keys every time.
 type smtpInbox struct {
-	verifications sync.WaitGroup
-	verify        func(text []byte, from string) error
-	unavailable   atomic.Bool // makes the server defer all mail
+	pendingVerifications sync.WaitGroup
+	verify               func(text []byte, from string) error
+	deferAllMail         atomic.Bool // makes the server defer all mail
 
-	mu       sync.Mutex // guards messages
-	messages map[string]*receivedMessage
+	mu           sync.Mutex // guards messages
+	messagesByID map[string]*receivedMessage
 }
 
 // maxRetainedMessageSize is the size in bytes above which the text of a verified message is
@@ -46,10 +46,10 @@ const maxRetainedMessageSize = 10_000
 
 // A receivedMessage is a message that arrived at the inbox.
 type receivedMessage struct {
-	arrivedAt time.Time
-	text      []byte
-	keys      []string // "selector.domain" of each signature
-	err       error    // result of verifying the signatures
+	arrivedAt       time.Time
+	text            []byte
+	signingKeyNames []string // "selector.domain" of each signature
+	verifyErr       error    // result of verifying the signatures
 
 	mailFrom string // the envelope sender
 }
@@ -62,7 +62,7 @@ func (l *lab) startInbox() *smtpInbox {
 		l.Fatal(err)
 	}
 	l.Cleanup(func() { listener.Close() })
-	in := &smtpInbox{verify: verifyAlignedDKIM, messages: map[string]*receivedMessage{}}
+	in := &smtpInbox{verify: verifyAlignedDKIM, messagesByID: map[string]*receivedMessage{}}
 	go func() {
 		for {
 			c, err := listener.Accept()
@@ -93,7 +93,7 @@ func (in *smtpInbox) serveSMTP(c *textproto.Conn) {
 			// Do not offer 8BITMIME: it makes some mail servers re-encode signed mail.
 			reply("250 SMTPUTF8")
 		case "MAIL":
-			if in.unavailable.Load() {
+			if in.deferAllMail.Load() {
 				reply("451 try again later")
 				continue
 			}
@@ -138,17 +138,17 @@ func (in *smtpInbox) recordMessage(mailFrom string, text []byte) {
 		selector := signatureTagPatterns["s"].FindStringSubmatch(signature)
 		domain := signatureTagPatterns["d"].FindStringSubmatch(signature)
 		if selector != nil && domain != nil {
-			r.keys = append(r.keys, selector[1]+"."+domain[1])
+			r.signingKeyNames = append(r.signingKeyNames, selector[1]+"."+domain[1])
 		}
 	}
 	in.mu.Lock()
-	in.messages[strings.Join(headerValues(text, "Message-ID"), " ")] = r
+	in.messagesByID[strings.Join(headerValues(text, "Message-ID"), " ")] = r
 	in.mu.Unlock()
-	in.verifications.Go(func() {
+	in.pendingVerifications.Go(func() {
 		err := in.verify(text, strings.Join(headerValues(text, "From"), " "))
 		in.mu.Lock()
 		defer in.mu.Unlock()
-		r.err = err
+		r.verifyErr = err
 		if err == nil && len(text) > maxRetainedMessageSize {
 			r.text = nil
 		}
@@ -196,21 +196,21 @@ var errUnsigned = errors.New("message is not signed")
 func (in *smtpInbox) lookupMessage(id string) (r receivedMessage, ok bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if found := in.messages[id]; found != nil {
+	if found := in.messagesByID[id]; found != nil {
 		return *found, true
 	}
 	return r, false
 }
 
-// keysUsedBy returns the set of keys ("selector.domain") that have signed messages from the given
-// domain.
-func (in *smtpInbox) keysUsedBy(from string) map[string]bool {
+// signingKeysUsedByDomain returns the set of keys ("selector.domain") that have signed messages
+// from the given domain.
+func (in *smtpInbox) signingKeysUsedByDomain(from string) map[string]bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	keys := map[string]bool{}
-	for id, r := range in.messages {
+	for id, r := range in.messagesByID {
 		if strings.HasSuffix(id, "@"+from+">") {
-			for _, key := range r.keys {
+			for _, key := range r.signingKeyNames {
 				keys[key] = true
 			}
 		}
@@ -222,17 +222,17 @@ func (in *smtpInbox) keysUsedBy(from string) map[string]bool {
 // after temporary failures.
 type mailSender struct {
 	*mailHost
-	inbox         *smtpInbox
-	sent          []string // IDs of the messages that the server accepted
-	mustNotArrive []string // IDs of the messages that must not be delivered
-	numDeferrals  int      // number of 4xx replies
+	inbox              *smtpInbox
+	acceptedMessageIDs []string // IDs of the messages that the server accepted
+	mustNotArriveIDs   []string // IDs of the messages that must not be delivered
+	numDeferrals       int      // number of 4xx replies
 }
 
 // sendOnceViaSMTP submits one message from the given domain over SMTP. It alternates between a
 // local and a remote source address.
 func (s *mailSender) sendOnceViaSMTP(from string) error {
 	return s.composeAndSend(from, func(mailFrom string, text []byte) error {
-		local := []string{"127.0.0.1", remoteClientAddress}[len(s.sent)%2]
+		local := []string{"127.0.0.1", remoteClientAddress}[len(s.acceptedMessageIDs)%2]
 		return submitSMTP(local, s.address+":25", "", mailFrom, text)
 	})
 }
@@ -241,15 +241,15 @@ func (s *mailSender) sendOnceViaSMTP(from string) error {
 // The command always accepts the message, which then stays in the queue until it can be signed.
 func (s *mailSender) sendViaSendmail(from string) error {
 	return s.composeAndSend(from, func(mailFrom string, text []byte) error {
-		cmd := s.hostCommand(s.sendmail, "-f", mailFrom, recipientAddress)
-		if s.name != "milter" || len(s.sent)%2 == 0 {
+		cmd := s.hostCommand(s.sendmailPath, "-f", mailFrom, recipientAddress)
+		if s.name != "milter" || len(s.acceptedMessageIDs)%2 == 0 {
 			// Some programs end lines with a bare LF.
 			text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 		}
 		cmd.Stdin = bytes.NewReader(text)
 		out, err := cmd.CombinedOutput()
 		if err != nil {
-			return fmt.Errorf("%s: %w: %s", s.sendmail, err, out)
+			return fmt.Errorf("%s: %w: %s", s.sendmailPath, err, out)
 		}
 		return nil
 	})
@@ -262,15 +262,15 @@ var sloppyMailReplacer = strings.NewReplacer("Subject: Your order", "Subject:Ihr
 // composeAndSend composes a message from the given domain and passes it to transmit. If that
 // succeeds, it records the message ID.
 func (s *mailSender) composeAndSend(from string, transmit func(mailFrom string, text []byte) error) error {
-	id := fmt.Sprintf("<%d.%s@%s>", len(s.sent), s.name, from)
+	id := fmt.Sprintf("<%d.%s@%s>", len(s.acceptedMessageIDs), s.name, from)
 	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: "+recipientAddress+"\r\nSubject: Your order %d\r\nDate: %s\r\nMessage-ID: %s\r\n"+
-		"MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n\r\nThank you.\r\n", from, len(s.sent), time.Now().Format(time.RFC1123Z), id)
+		"MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n\r\nThank you.\r\n", from, len(s.acceptedMessageIDs), time.Now().Format(time.RFC1123Z), id)
 	if s.name == "milter" {
 		text = sloppyMailReplacer.Replace(text)
 	}
 	err := transmit("bounces@"+from, []byte(text))
 	if err == nil {
-		s.sent = append(s.sent, id)
+		s.acceptedMessageIDs = append(s.acceptedMessageIDs, id)
 	}
 	return err
 }
@@ -317,9 +317,9 @@ func isPermanentSMTPError(err error) bool {
 	return errors.As(err, &smtpErr) && smtpErr.Code/100 == 5
 }
 
-// sendUntilReply sends messages until the result of one satisfies matches. The retries allow for a
-// mail server that has not yet learned of a recent change.
-func (s *mailSender) sendUntilReply(from string, matches func(error) bool) error {
+// sendUntilReplyMatches sends messages until the result of one satisfies matches. The retries allow
+// for a mail server that has not yet learned of a recent change.
+func (s *mailSender) sendUntilReplyMatches(from string, matches func(error) bool) error {
 	for deadline := time.Now().Add(labSettleTimeout); ; time.Sleep(100 * time.Millisecond) {
 		if err := s.sendOnceViaSMTP(from); matches(err) {
 			return nil
@@ -332,7 +332,7 @@ func (s *mailSender) sendUntilReply(from string, matches func(error) bool) error
 // sendWithRetry sends one message, and retries for up to labSettleTimeout while the mail server
 // defers it. Every third message is submitted with the sendmail command.
 func (s *mailSender) sendWithRetry(from string) error {
-	if len(s.sent)%3 == 2 {
+	if len(s.acceptedMessageIDs)%3 == 2 {
 		return s.sendViaSendmail(from)
 	}
 	for deadline := time.Now().Add(labSettleTimeout); ; time.Sleep(100 * time.Millisecond) {
@@ -344,19 +344,19 @@ func (s *mailSender) sendWithRetry(from string) error {
 	}
 }
 
-// sendUntilReceived sends messages until one arrives that satisfies matches, and returns its
+// sendUntilReceivedMatches sends messages until one arrives that satisfies matches, and returns its
 // arrival time.
-func (s *mailSender) sendUntilReceived(from string, matches func(receivedMessage) bool) (time.Time, error) {
-	first := len(s.sent)
+func (s *mailSender) sendUntilReceivedMatches(from string, matches func(receivedMessage) bool) (time.Time, error) {
+	first := len(s.acceptedMessageIDs)
 	for deadline := time.Now().Add(labSettleTimeout); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		if err := s.sendWithRetry(from); err != nil {
 			return time.Time{}, err
 		}
-		for _, id := range s.sent[first:] {
+		for _, id := range s.acceptedMessageIDs[first:] {
 			if r, ok := s.inbox.lookupMessage(id); ok && matches(r) {
 				return r.arrivedAt, nil
 			}
 		}
 	}
-	return time.Time{}, fmt.Errorf("%s: none of %d sent messages arrived and matched", from, len(s.sent)-first)
+	return time.Time{}, fmt.Errorf("%s: none of %d sent messages arrived and matched", from, len(s.acceptedMessageIDs)-first)
 }

@@ -16,11 +16,11 @@ import (
 // platform's public addresses to the nodes.
 type internetEnv struct {
 	*cluster
-	queries queryLog
-	// platformBackends select the servers behind the public addresses of ns1 and ns2.
-	platformBackends [2]*relayBackend
+	relayedQueries queryLog
+	// platformNSBackends select the servers behind the public addresses of ns1 and ns2.
+	platformNSBackends [2]*dnsRelayBackend
 	// tldBackends select the servers for the top-level domains test and example.
-	tldBackends [2]*relayBackend
+	tldBackends [2]*dnsRelayBackend
 }
 
 // These are the domains of the two default customers. The first is delegated to the platform, and
@@ -66,23 +66,23 @@ func startInternetEnv(c *cluster, extraZones ...string) *internetEnv {
 	c.Helper()
 	env := &internetEnv{cluster: c}
 	delegation := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
-		serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 32)
+		hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
 	example := soaRecord + "@ NS a.nic\na.nic A 192.0.2.12\na.nic AAAA 2001:db8::12\n" + delegation
 	test := soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + delegation
 	for _, z := range append([]string{"customer", "customer2"}, extraZones...) {
-		test += nsRecords(z, []string{"ns1." + z, "ns2." + z}) + serverRecords("ns1."+z, 21) + serverRecords("ns2."+z, 22)
+		test += nsRecords(z, []string{"ns1." + z, "ns2." + z}) + hostAddressRecords("ns1."+z, 21) + hostAddressRecords("ns2."+z, 22)
 	}
 	env.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
 	env.startKnot("tld-test", "127.0.0.11:5353", map[string]string{"test.": test})
 	env.startKnot("tld-example", "127.0.0.12:5353", map[string]string{"example.": example})
-	env.startRelay(&env.queries, "root", newRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	env.tldBackends = [2]*relayBackend{newRelayBackend("127.0.0.11:5353"), newRelayBackend("127.0.0.12:5353")}
-	env.startRelay(&env.queries, "test.", env.tldBackends[0], "192.0.2.11", "2001:db8::11")
-	env.startRelay(&env.queries, "example.", env.tldBackends[1], "192.0.2.12", "2001:db8::12")
-	env.startRelay(&env.queries, "customer", newRelayBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
-	env.platformBackends = [2]*relayBackend{newRelayBackend(c.dnsAddr(1)), newRelayBackend(c.dnsAddr(2))}
-	env.startRelay(&env.queries, "platform", env.platformBackends[0], "192.0.2.31", "2001:db8::31")
-	env.startRelay(&env.queries, "platform", env.platformBackends[1], "192.0.2.32", "2001:db8::32")
+	env.startDNSRelay(&env.relayedQueries, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
+	env.tldBackends = [2]*dnsRelayBackend{newDNSRelayBackend("127.0.0.11:5353"), newDNSRelayBackend("127.0.0.12:5353")}
+	env.startDNSRelay(&env.relayedQueries, "test.", env.tldBackends[0], "192.0.2.11", "2001:db8::11")
+	env.startDNSRelay(&env.relayedQueries, "example.", env.tldBackends[1], "192.0.2.12", "2001:db8::12")
+	env.startDNSRelay(&env.relayedQueries, "customer", newDNSRelayBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
+	env.platformNSBackends = [2]*dnsRelayBackend{newDNSRelayBackend(c.dnsAddr(1)), newDNSRelayBackend(c.dnsAddr(2))}
+	env.startDNSRelay(&env.relayedQueries, "platform", env.platformNSBackends[0], "192.0.2.31", "2001:db8::31")
+	env.startDNSRelay(&env.relayedQueries, "platform", env.platformNSBackends[1], "192.0.2.32", "2001:db8::32")
 	env.configurePublicPlatform()
 	return env
 }
@@ -141,7 +141,7 @@ func (env *internetEnv) startCustomerZones(records map[string]string) {
 	env.Helper()
 	zones := map[string]string{}
 	for apex, added := range records {
-		zones[apex] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) + serverRecords("ns1", 21) + serverRecords("ns2", 22) + added
+		zones[apex] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) + hostAddressRecords("ns1", 21) + hostAddressRecords("ns2", 22) + added
 	}
 	env.startKnot("customers", "127.0.0.21:5353", zones)
 }

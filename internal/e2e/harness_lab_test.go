@@ -31,8 +31,8 @@ func enterLab(t *testing.T) *lab {
 
 func (l *lab) zonetestLab() *zonetest.Lab { return &zonetest.Lab{T: l.T, Dir: l.dir} }
 
-// programPath returns the path of one of the programs that lab tests require.
-func (l *lab) programPath(name string) string {
+// requiredProgramPath returns the path of one of the programs that lab tests require.
+func (l *lab) requiredProgramPath(name string) string {
 	l.Helper()
 	return l.zonetestLab().ProgramPath(name)
 }

@@ -25,17 +25,17 @@ const signingDocPath = "../../docs/signing.md"
 // the test ends.
 type mailHost struct {
 	*internetEnv
-	name    string
-	address string // IP address of the mail server and the agent
-	user    string // user that runs the agent
-	pid     string // process that keeps the mount namespace alive
+	name               string
+	address            string // IP address of the mail server and the agent
+	agentUser          string // user that runs the agent
+	namespaceHolderPID string // process that keeps the mount namespace alive
 
-	sendmail     string // path of the sendmail command
-	agent        *zonetest.Process
-	postfix      *zonetest.Process
-	signer       *zonetest.Process // signs for Postfix if the agent does not
-	tokenID      string            // ID of the agent's token
-	signsOnNodes bool              // new tokens cannot fetch private keys
+	sendmailPath      string // path of the sendmail command
+	agent             *zonetest.Process
+	postfix           *zonetest.Process
+	externalMilter    *zonetest.Process // signs for Postfix if the agent does not
+	agentTokenID      string            // ID of the agent's token
+	usesRemoteSigning bool              // new tokens cannot fetch private keys
 }
 
 // mailHostSetupScript prepares the mount namespace of a mailHost. $1 is its state directory and $2
@@ -76,7 +76,7 @@ func requireMailServers(t *testing.T) {
 // run the agent.
 func (env *internetEnv) newMailHost(name, address string, users ...string) *mailHost {
 	env.Helper()
-	h := &mailHost{internetEnv: env, name: name, address: address, user: users[0], sendmail: "/usr/sbin/sendmail"}
+	h := &mailHost{internetEnv: env, name: name, address: address, agentUser: users[0], sendmailPath: "/usr/sbin/sendmail"}
 	packages, err := filepath.Abs(mailPackagesDir)
 	if err != nil {
 		env.Fatal(err)
@@ -84,32 +84,34 @@ func (env *internetEnv) newMailHost(name, address string, users ...string) *mail
 	env.runProgram("ip", "addr", "add", address+"/8", "dev", "lo")
 	stateDir := filepath.Join(env.lab.dir, "host-"+name)
 	args := []string{"--mount", "--propagation", "private", "bash", "-c", mailHostSetupScript, "bash", stateDir, packages}
-	p := env.startProcess("host-"+name, exec.Command(env.programPath("unshare"), append(args, users...)...))
+	p := env.startProcess("host-"+name, exec.Command(env.requiredProgramPath("unshare"), append(args, users...)...))
 	env.eventually(labSettleTimeout, "mail host "+name, func() error {
 		pid, err := os.ReadFile(stateDir + ".pid")
 		if err != nil && !p.IsRunning() {
 			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
-		h.pid = strings.TrimSpace(string(pid))
+		h.namespaceHolderPID = strings.TrimSpace(string(pid))
 		return err
 	})
 	return h
 }
 
-// hostPath returns the path through which the test can access a file of the mail host.
-func (h *mailHost) hostPath(name string) string { return "/proc/" + h.pid + "/root" + name }
+// pathFromOutside returns the path through which the test can access a file of the mail host.
+func (h *mailHost) pathFromOutside(name string) string {
+	return "/proc/" + h.namespaceHolderPID + "/root" + name
+}
 
 // writeHostFile writes a file on the mail host.
 func (h *mailHost) writeHostFile(path, text string) {
 	h.Helper()
-	if err := os.WriteFile(h.hostPath(path), []byte(text), 0o644); err != nil {
+	if err := os.WriteFile(h.pathFromOutside(path), []byte(text), 0o644); err != nil {
 		h.Fatal(err)
 	}
 }
 
 // hostCommand returns a command that runs on the mail host.
 func (h *mailHost) hostCommand(args ...string) *exec.Cmd {
-	return exec.Command(h.programPath("nsenter"), append([]string{"--mount=/proc/" + h.pid + "/ns/mnt"}, args...)...)
+	return exec.Command(h.requiredProgramPath("nsenter"), append([]string{"--mount=/proc/" + h.namespaceHolderPID + "/ns/mnt"}, args...)...)
 }
 
 // runShell runs shell commands on the mail host and fails the test if one fails.
@@ -151,11 +153,11 @@ func (h *mailHost) replaceAgentToken() {
 		Access struct{ ID string }
 	}
 	request := map[string]any{"scope": "signer", "checks_from": true, "subnets": []string{"127.0.0.0/8"}, "note": h.name}
-	if h.signsOnNodes {
+	if h.usesRemoteSigning {
 		request["keys"] = "nodes"
 	}
 	h.mustRequest(1, "POST", "/v1/tokens?wait=served", request, &created)
-	h.tokenID = created.Access.ID
+	h.agentTokenID = created.Access.ID
 	h.writeHostFile("/etc/authd-dns-agent/token", created.Token)
 	h.restartAgent()
 }
@@ -165,13 +167,13 @@ func (h *mailHost) restartAgent() {
 	if h.agent != nil {
 		h.agent.SignalAndWait(syscall.SIGTERM)
 	}
-	h.runShell("chmod 600 /etc/authd-dns-agent/*; chown " + h.user + " /etc/authd-dns-agent/*")
+	h.runShell("chmod 600 /etc/authd-dns-agent/*; chown " + h.agentUser + " /etc/authd-dns-agent/*")
 	h.agent = h.startProcess("agent-"+h.name, h.commandAsAgentUser(h.binary, "agent"))
 }
 
-// setKeyHoldTime sets how long the agent may keep keys while no node is reachable, and restarts the
-// agent.
-func (h *mailHost) setKeyHoldTime(duration string) {
+// setOfflineKeyCacheTime sets how long the agent may keep keys while no node is reachable, and
+// restarts the agent.
+func (h *mailHost) setOfflineKeyCacheTime(duration string) {
 	h.Helper()
 	h.runShell(`sed -i '1i hold = "` + duration + `"' /etc/authd-dns-agent/agent.toml`)
 	h.restartAgent()
@@ -179,7 +181,7 @@ func (h *mailHost) setKeyHoldTime(duration string) {
 
 // commandAsAgentUser is like hostCommand, but the command runs as the agent's user.
 func (h *mailHost) commandAsAgentUser(args ...string) *exec.Cmd {
-	return h.hostCommand(append([]string{"setpriv", "--reuid", h.user, "--regid", h.user, "--clear-groups"}, args...)...)
+	return h.hostCommand(append([]string{"setpriv", "--reuid", h.agentUser, "--regid", h.agentUser, "--clear-groups"}, args...)...)
 }
 
 // signingDocExample returns the only example in docs/signing.md that contains substr.
@@ -295,7 +297,7 @@ func (h *mailHost) startRspamd() {
     case $m in dkim.conf|dkim_signing.conf|force_actions.conf) ;; *) echo 'enabled = false;' >/etc/rspamd/override.d/$m ;; esac
 done
 install -d -o _rspamd -g _rspamd /run/rspamd /var/lib/rspamd /var/log/rspamd`)
-	h.signer = h.startProcess("rspamd", h.hostCommand("rspamd", "-f", "-u", "_rspamd", "-g", "_rspamd"))
+	h.externalMilter = h.startProcess("rspamd", h.hostCommand("rspamd", "-f", "-u", "_rspamd", "-g", "_rspamd"))
 }
 
 // startMilterWithPostfix starts Postfix with the agent as its signing milter.
@@ -310,13 +312,13 @@ func (h *mailHost) startMilterWithPostfix() {
 // restarted until the agent has written its tables.
 func (h *mailHost) startOpenDKIMWithPostfix() {
 	h.Helper()
-	config, err := os.ReadFile(h.hostPath("/etc/opendkim.conf"))
+	config, err := os.ReadFile(h.pathFromOutside("/etc/opendkim.conf"))
 	if err != nil {
 		h.Fatal(err)
 	}
 	h.writeHostFile("/etc/opendkim.conf", string(config)+signingDocExample(h.lab, "# /etc/opendkim.conf"))
 	h.runShell("install -d -o opendkim -g opendkim /run/opendkim")
-	h.signer = h.startProcess("opendkim", h.hostCommand("sh", "-c", "until opendkim -f; do sleep 1; done")) // restart on failure, as systemd does
+	h.externalMilter = h.startProcess("opendkim", h.hostCommand("sh", "-c", "until opendkim -f; do sleep 1; done")) // restart on failure, as systemd does
 	h.startAgent(signingDocExample(h.lab, `format = "opendkim"`))
 	h.startPostfix("inet:127.0.0.1:8891")
 	h.eventually(labStartTimeout, "OpenDKIM to load its tables", func() error {
@@ -364,7 +366,7 @@ begin retry
 // startExim starts the agent and an Exim that signs with the agent's key files.
 func (h *mailHost) startExim() {
 	h.Helper()
-	h.sendmail = "/usr/sbin/exim4"
+	h.sendmailPath = "/usr/sbin/exim4"
 	h.startAgent(signingDocExample(h.lab, `format = "exim"`))
 	h.writeHostFile("/etc/exim4/exim4.conf", fmt.Sprintf(eximConfig, h.address, inboxAddress, signingDocExample(h.lab, "# at the top"),
 		signingDocExample(h.lab, "# in the ACL of"), signingDocExample(h.lab, "# the first router"), signingDocExample(h.lab, "# in the transport")))
@@ -372,7 +374,7 @@ func (h *mailHost) startExim() {
 	h.startProcess("exim", h.hostCommand("exim4", "-bdf", "-q1s"))
 	h.Cleanup(func() {
 		if h.Failed() {
-			h.Logf("tail of Exim's log:\n%s", zonetest.TailFile(h.hostPath("/var/log/exim4/mainlog"), 40))
+			h.Logf("tail of Exim's log:\n%s", zonetest.TailFile(h.pathFromOutside("/var/log/exim4/mainlog"), 40))
 		}
 	})
 }

@@ -21,15 +21,15 @@ import (
 
 // A fakeOIDCProvider is an OpenID Connect Core 1.0 provider whose claims a test controls. It
 // accepts only requests that conform to the standard, and each authorization code only once. See
-// [glewlwydProvider] for a real provider.
+// [glewlwydOIDCProvider] for a real provider.
 type fakeOIDCProvider struct {
 	*testing.T
-	issuerURL, redirectURI, secret string
-	groupsScope                    string                    // scope required to receive userClaims
-	userClaims                     map[string]map[string]any // additional ID token claims, by user name
+	issuerURL, redirectURI, clientSecret string
+	groupsScope                          string                    // scope required to receive userClaims
+	userClaims                           map[string]map[string]any // additional ID token claims, by user name
 
-	mu    sync.Mutex
-	codes map[string]url.Values // authorization request for each unused code
+	mu                sync.Mutex
+	authRequestByCode map[string]url.Values // authorization request for each unused code
 }
 
 // startFakeOIDCProvider starts a provider whose only client is the console.
@@ -39,7 +39,7 @@ func startFakeOIDCProvider(t *testing.T, redirectURI, secret, groupsScope string
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &fakeOIDCProvider{T: t, redirectURI: redirectURI, secret: secret, groupsScope: groupsScope, userClaims: userClaims, codes: map[string]url.Values{}}
+	p := &fakeOIDCProvider{T: t, redirectURI: redirectURI, clientSecret: secret, groupsScope: groupsScope, userClaims: userClaims, authRequestByCode: map[string]url.Values{}}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /.well-known/openid-configuration", func(w http.ResponseWriter, _ *http.Request) {
 		p.writeJSON(w, http.StatusOK, map[string]any{
@@ -80,7 +80,7 @@ func (p *fakeOIDCProvider) handleAuthorize(w http.ResponseWriter, r *http.Reques
 	}
 	code := rand.Text()
 	p.mu.Lock()
-	p.codes[code] = q
+	p.authRequestByCode[code] = q
 	p.mu.Unlock()
 	http.Redirect(w, r, p.redirectURI+"?"+url.Values{"code": {code}, "state": {q.Get("state")}}.Encode(), http.StatusFound)
 }
@@ -89,13 +89,13 @@ func (p *fakeOIDCProvider) handleAuthorize(w http.ResponseWriter, r *http.Reques
 // with key.
 func (p *fakeOIDCProvider) handleToken(w http.ResponseWriter, r *http.Request, key *rsa.PrivateKey) {
 	p.mu.Lock()
-	authRequest := p.codes[r.FormValue("code")]
-	delete(p.codes, r.FormValue("code"))
+	authRequest := p.authRequestByCode[r.FormValue("code")]
+	delete(p.authRequestByCode, r.FormValue("code"))
 	p.mu.Unlock()
 	id, secret, _ := r.BasicAuth()
 	challenge := sha256.Sum256([]byte(r.FormValue("code_verifier")))
 	switch {
-	case id != "authd" || secret != p.secret:
+	case id != "authd" || secret != p.clientSecret:
 		p.writeJSON(w, http.StatusUnauthorized, map[string]string{"error": "invalid_client"})
 		return
 	case authRequest == nil || r.FormValue("grant_type") != "authorization_code" || r.FormValue("redirect_uri") != p.redirectURI || base64URL(challenge[:]) != authRequest.Get("code_challenge"):

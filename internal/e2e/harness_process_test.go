@@ -11,8 +11,8 @@ import (
 // These offsets mirror how "authd dev" derives its other ports from the DNS and API ports.
 const (
 	peerPortOffset      = 2000 // from a node's DNS port to its peer port
-	pagesPortOffset     = 10   // from a node's API port to its web pages
-	panelPortOffset     = 9    // from the first API port to the demo DNS provider's control panel
+	webPagesPortOffset  = 10   // from a node's API port to its web pages
+	dnsPanelPortOffset  = 9    // from the first API port to the demo DNS provider's control panel
 	setupLinkPortOffset = 19   // from the first API port to the proxy that serves setup links from a running node
 )
 

@@ -26,22 +26,22 @@ import (
 // adjustable clock, the customers' DNS provider, connectors, and the fake SES in testdata/ses.
 type sesEnv struct {
 	*browserEnv
-	connectorBinary string
-	workDir         string                 // holds the connectors' files
-	sesURL          string                 // base URL of the fake SES
-	callLogPath     string                 // file in which the fake SES logs its requests
-	clock           labClock               // the node's clock
-	connectors      map[string]*exec.Cmd   // by account name
-	setupClients    map[string]*api.Client // authorized by a setup link, by domain
-	setupSecrets    map[string]string      // secret of that setup link, by domain
+	connectorBinary     string
+	workDir             string                 // holds the connectors' files
+	sesURL              string                 // base URL of the fake SES
+	callLogPath         string                 // file in which the fake SES logs its requests
+	clock               labClock               // the node's clock
+	connectorByAccount  map[string]*exec.Cmd   // by account name
+	setupClientByDomain map[string]*api.Client // authorized by a setup link, by domain
+	setupSecretByDomain map[string]string      // secret of that setup link, by domain
 }
 
-// sesPython is Debian's Python interpreter, for which python3-cryptography is installed.
-const sesPython = "/usr/bin/python3"
+// fakeSESPythonPath is Debian's Python interpreter, for which python3-cryptography is installed.
+const fakeSESPythonPath = "/usr/bin/python3"
 
 func requireSESPython(t *testing.T) {
 	t.Helper()
-	if out, err := exec.Command(sesPython, "-c", "import cryptography").CombinedOutput(); err != nil {
+	if out, err := exec.Command(fakeSESPythonPath, "-c", "import cryptography").CombinedOutput(); err != nil {
 		zonetest.FailUnlessShort(t, "%v %s: apt-get install python3-cryptography", err, out)
 	}
 }
@@ -51,9 +51,9 @@ func startSESEnv(t *testing.T) *sesEnv {
 	t.Helper()
 	requireSESPython(t)
 	workDir := t.TempDir()
-	env := &sesEnv{workDir: workDir, callLogPath: filepath.Join(workDir, "calls"), clock: labClock{file: filepath.Join(workDir, "clock")}, connectors: map[string]*exec.Cmd{}, setupClients: map[string]*api.Client{}, setupSecrets: map[string]string{}}
+	env := &sesEnv{workDir: workDir, callLogPath: filepath.Join(workDir, "calls"), clock: labClock{offsetFile: filepath.Join(workDir, "clock")}, connectorByAccount: map[string]*exec.Cmd{}, setupClientByDomain: map[string]*api.Client{}, setupSecretByDomain: map[string]string{}}
 	env.clock.advance(t, nil, 0)
-	t.Setenv("AUTHD_LAB_CLOCK", env.clock.file)
+	t.Setenv("AUTHD_LAB_CLOCK", env.clock.offsetFile)
 	enableFastKeyGeneration(t, workDir, 12)
 	env.browserEnv = &browserEnv{devCluster: startDevClusterIn(t, filepath.Join(workDir, "live"), "--nodes", "1")}
 	env.connectorBinary = buildProgram(t, "authd-connector")
@@ -100,7 +100,7 @@ func (env *sesEnv) startFakeSES() {
 		env.Fatal(err)
 	}
 	env.sesURL = "http://" + loopbackAddr(port)
-	env.startProcess("ses", exec.Command(sesPython, "../../testdata/ses/ses.py", strconv.Itoa(port), env.callLogPath, strconv.Itoa(env.dnsPort+panelPortOffset), strconv.Itoa(env.dnsPort)))
+	env.startProcess("ses", exec.Command(fakeSESPythonPath, "../../testdata/ses/ses.py", strconv.Itoa(port), env.callLogPath, strconv.Itoa(env.dnsPort+dnsPanelPortOffset), strconv.Itoa(env.dnsPort)))
 	env.waitFor("the fake SES to start", func() error {
 		resp, err := http.Get(env.sesURL + "/_ctl")
 		if err == nil {
@@ -144,7 +144,7 @@ func stopProcess(cmd *exec.Cmd) {
 // is running.
 func (env *sesEnv) restartConnector(account string) {
 	env.Helper()
-	stopProcess(env.connectors[account])
+	stopProcess(env.connectorByAccount[account])
 	env.writeFile(env.T, account+".toml", fmt.Sprintf(`
 nodes = ["http://%s"]
 state_key_file = "run/%s.key"
@@ -157,15 +157,15 @@ region = "eu-central-1"
 account_key_file = "ses.key"
 endpoint = %q
 `, loopbackAddr(env.apiPort), account, account, account, env.sesURL))
-	env.connectors[account] = exec.Command(env.connectorBinary, "--config", filepath.Join(env.workDir, account+".toml"))
-	env.startProcess("connector "+account, env.connectors[account])
+	env.connectorByAccount[account] = exec.Command(env.connectorBinary, "--config", filepath.Join(env.workDir, account+".toml"))
+	env.startProcess("connector "+account, env.connectorByAccount[account])
 }
 
 // wipeConnectorState stops an account's connector and deletes its state, as if its disk had been
 // lost.
 func (env *sesEnv) wipeConnectorState(account string) {
 	env.Helper()
-	stopProcess(env.connectors[account])
+	stopProcess(env.connectorByAccount[account])
 	for _, dir := range []string{account, "run"} {
 		if err := os.RemoveAll(filepath.Join(env.workDir, dir)); err != nil {
 			env.Fatal(err)
@@ -198,9 +198,9 @@ func (env *sesEnv) postToSES(path, jsonText string) {
 	}
 }
 
-// waitForSESFailure waits until the fake SES has stopped looking for the domain's record and
+// waitSESIdentityFailed waits until the fake SES has stopped looking for the domain's record and
 // reports the status FAILED.
-func (env *sesEnv) waitForSESFailure(domain string) {
+func (env *sesEnv) waitSESIdentityFailed(domain string) {
 	env.Helper()
 	env.waitFor("SES to give up on "+domain, func() error {
 		resp, err := http.Get(env.sesURL + "/_ids")
@@ -271,8 +271,8 @@ func (env *sesEnv) addVerifiedDomain(domain string) {
 	if err != nil {
 		env.Fatal(err)
 	}
-	env.setupClients[domain] = env.newAPIClient(string(link.Secret))
-	env.setupSecrets[domain] = string(link.Secret)
+	env.setupClientByDomain[domain] = env.newAPIClient(string(link.Secret))
+	env.setupSecretByDomain[domain] = string(link.Secret)
 	env.postToDNSPanel("all", url.Values{"domain": {domain}})
 	env.runDNSCheck(domain)
 }
@@ -294,7 +294,7 @@ func (env *sesEnv) deleteCustomerRecords(domain string) {
 // control panel.
 func (env *sesEnv) postToDNSPanel(action string, form url.Values) {
 	env.Helper()
-	resp, err := http.PostForm("http://"+loopbackAddr(env.apiPort+panelPortOffset)+"/"+action, form)
+	resp, err := http.PostForm("http://"+loopbackAddr(env.apiPort+dnsPanelPortOffset)+"/"+action, form)
 	if err != nil {
 		env.Fatal(err)
 	}

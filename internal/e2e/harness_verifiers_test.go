@@ -30,7 +30,7 @@ func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 	h.writeHostFile("/etc/rspamd/local.d/dkim_signing.conf", "enabled = false;")
 	h.startRspamd()
 	h.eventually(labStartTimeout, "rspamd", func() error {
-		if !h.signer.IsRunning() {
+		if !h.externalMilter.IsRunning() {
 			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
 		_, err := v.scanWithRspamd(nil)
@@ -110,15 +110,15 @@ func (v *dkimVerifiers) scanWithRspamd(text []byte) (result rspamdResult, err er
 	return result, err
 }
 
-// A customSigner is a platform's own mail server. It signs with keys from the local agent, as
-// described under "Your own program" in docs/signing.md.
-type customSigner struct{ *mailHost }
+// A ownMailServerVendor is a platform's own mail server. It signs with keys from the local agent,
+// as described under "Your own program" in docs/signing.md.
+type ownMailServerVendor struct{ *mailHost }
 
-func (s customSigner) ServeHTTP(http.ResponseWriter, *http.Request) {} // a customSigner has no API
+func (s ownMailServerVendor) ServeHTTP(http.ResponseWriter, *http.Request) {} // a ownMailServerVendor has no API
 
 // Send implements vendortest.Vendor. It returns the signed message. If message is nil, it only
 // fetches the keys.
-func (s customSigner) Send(from string, message []byte) ([]byte, error) {
+func (s ownMailServerVendor) Send(from string, message []byte) ([]byte, error) {
 	req, err := http.NewRequest(http.MethodGet, "http://"+s.address+":8200/v1/dkim/"+from, nil)
 	if err != nil {
 		return nil, err

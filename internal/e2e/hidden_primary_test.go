@@ -21,7 +21,7 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 	if l == nil {
 		return
 	}
-	w := startInternetEnv(l.startDev(l.buildAuthd("")))
+	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	delegated := w.addDomain(delegatedDomain, "delegated")
 	cnames := w.addDomain(cnameDomain, "cname")
 	w.startDefaultCustomerZones(delegated.customerRecords(), cnames.customerRecords())
@@ -35,7 +35,7 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 
 	const nodes, secondaries = "ns1.p-dns ns2.p-dns", "face1.p-dns face2.p-dns"
 	w.setParentDelegation(nodes+" "+secondaries, 0)
-	load.checkPhase("public nodes and secondaries")
+	load.checkNoFailuresAfterCacheExpiry("public nodes and secondaries")
 	nodesQueried := func() error {
 		if !w.nodesReceiveQueries() {
 			return errors.New("the nodes receive no queries from the resolver")
@@ -44,9 +44,9 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 	}
 	w.eventually(labSettleTimeout, "the nodes are public", nodesQueried)
 	w.mustRunCLI("settings", "--hidden-nodes")
-	load.checkPhase("hidden nodes, still listed in the parent zones")
+	load.checkNoFailuresAfterCacheExpiry("hidden nodes, still listed in the parent zones")
 	w.setParentDelegation(secondaries, 1)
-	load.checkPhase("hidden nodes, removed from the parent zones")
+	load.checkNoFailuresAfterCacheExpiry("hidden nodes, removed from the parent zones")
 	w.eventually(labSettleTimeout, "the nodes are hidden", func() error {
 		if w.nodesReceiveQueries() {
 			return errors.New("the nodes still receive queries from the resolver")
@@ -62,9 +62,9 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 	})
 
 	w.mustRunCLI("settings", "--no-hidden-nodes")
-	load.checkPhase("public nodes, not yet listed in the parent zones")
+	load.checkNoFailuresAfterCacheExpiry("public nodes, not yet listed in the parent zones")
 	w.setParentDelegation(nodes+" "+secondaries, 2)
-	load.checkPhase("public nodes again")
+	load.checkNoFailuresAfterCacheExpiry("public nodes again")
 	w.eventually(labSettleTimeout, "the nodes are public again", nodesQueried)
 	load.stopAndCheck()
 }
@@ -81,7 +81,7 @@ func (w *internetEnv) setParentDelegation(servers string, generation int) {
 	}
 	customers := ""
 	for _, z := range []string{"customer", "customer2"} {
-		customers += nsRecords(z, []string{"ns1." + z, "ns2." + z}) + serverRecords("ns1."+z, 21) + serverRecords("ns2."+z, 22)
+		customers += nsRecords(z, []string{"ns1." + z, "ns2." + z}) + hostAddressRecords("ns1."+z, 21) + hostAddressRecords("ns2."+z, 22)
 	}
 	for i, tld := range []string{"test", "example"} {
 		addr := fmt.Sprintf("127.0.0.1%d:%d", i+1, 5400+generation)
@@ -97,10 +97,10 @@ func (w *internetEnv) setParentDelegation(servers string, generation int) {
 // nodesReceiveQueries reports whether the nodes receive a TXT query within the next two seconds.
 // Such a query comes from a resolver, never from a secondary.
 func (w *internetEnv) nodesReceiveQueries() bool {
-	w.queries.reset()
+	w.relayedQueries.reset()
 	time.Sleep(2 * time.Second)
-	for _, a := range w.queries.snapshot() {
-		if a.server == "platform" && a.qtype == dns.TypeTXT {
+	for _, a := range w.relayedQueries.snapshot() {
+		if a.relayName == "platform" && a.qtype == dns.TypeTXT {
 			return true
 		}
 	}
@@ -109,7 +109,7 @@ func (w *internetEnv) nodesReceiveQueries() bool {
 
 // A resolverLoad continuously queries the resolver for customers' records and collects failures.
 type resolverLoad struct {
-	w         *internetEnv
+	env       *internetEnv
 	questions []dnsQuestion
 	done      chan struct{}
 	workers   sync.WaitGroup
@@ -125,7 +125,7 @@ const resolverLoadWorkers = 4
 // startResolverLoad waits until both customers' active keys resolve, and then starts querying them.
 func (w *internetEnv) startResolverLoad() *resolverLoad {
 	w.Helper()
-	l := &resolverLoad{w: w, done: make(chan struct{}), questions: []dnsQuestion{{delegatedDomain + ".", dns.TypeMX}}}
+	l := &resolverLoad{env: w, done: make(chan struct{}), questions: []dnsQuestion{{delegatedDomain + ".", dns.TypeMX}}}
 	w.eventually(labSettleTimeout, "keys of both customers", func() error {
 		l.questions = l.questions[:1]
 		for _, domain := range []string{delegatedDomain, cnameDomain} {
@@ -168,21 +168,21 @@ func (l *resolverLoad) queryLoop() {
 	}
 }
 
-// checkPhase waits until the resolver's cache has expired, and fails the test if any query has
-// failed so far.
-func (l *resolverLoad) checkPhase(phase string) {
-	l.w.Helper()
+// checkNoFailuresAfterCacheExpiry waits until the resolver's cache has expired, and fails the test
+// if any query has failed so far.
+func (l *resolverLoad) checkNoFailuresAfterCacheExpiry(phase string) {
+	l.env.Helper()
 	time.Sleep(5 * time.Second)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.w.Logf("%s: %d queries, %d failed", phase, l.numQueries, len(l.failures))
+	l.env.Logf("%s: %d queries, %d failed", phase, l.numQueries, len(l.failures))
 	if len(l.failures) > 0 || l.numQueries == 0 {
-		l.w.Fatalf("%s: %d of %d queries failed, want 0 of at least 1; first failure: %s", phase, len(l.failures), l.numQueries, l.failures[:min(1, len(l.failures))])
+		l.env.Fatalf("%s: %d of %d queries failed, want 0 of at least 1; first failure: %s", phase, len(l.failures), l.numQueries, l.failures[:min(1, len(l.failures))])
 	}
 }
 
 func (l *resolverLoad) stopAndCheck() {
 	close(l.done)
 	l.workers.Wait()
-	l.checkPhase("all phases")
+	l.checkNoFailuresAfterCacheExpiry("all phases")
 }

@@ -166,7 +166,7 @@ func readCustomersFile(l *lab, file string) (pools []string, domains map[string]
 func (l *lab) startClusterForImport() (c *cluster, domains int) {
 	l.Helper()
 	// The lab build generates distinct keys of realistic size at almost no cost.
-	c = l.startDev(l.buildAuthd("lab"))
+	c = l.startAuthdDev(l.buildAuthd("lab"))
 	pools, names := readCustomersFile(l, customersFile)
 	c.createPoolsAndTenant(pools...)
 	return c, len(names)
@@ -203,12 +203,12 @@ func TestImportedDomainsServedByEveryNode(t *testing.T) {
 	}
 
 	// Omit serials, because key rotation may change one between the last check and the kill.
-	last := append(withoutSerials(all), c.makeFinalWrites()...)
+	last := append(withoutSerialRRsets(all), c.addConfirmedDomainsAndRecords()...)
 	c.killAll(1, 2, 3)
-	c.serveNode(3)
+	c.startNodeAndWait(3)
 	l.requireAnswers("on one node alone, after all were killed", last, c.dnsAddr(3))
-	c.serveNode(1)
-	c.serveNode(2)
+	c.startNodeAndWait(1)
+	c.startNodeAndWait(2)
 	c.checkAllAnswers("after all nodes are back", 1, 2, 3)
 }
 
@@ -216,22 +216,22 @@ func TestImportedDomainsServedByEveryNode(t *testing.T) {
 // same directory.
 func (c *cluster) restartAll() {
 	c.Helper()
-	c.dev.SignalAndWait(syscall.SIGTERM)
-	if c.dev.Err != nil {
-		c.Fatalf("authd dev did not stop cleanly: %v\n%s", c.dev.Err, zonetest.TailFile(c.dev.LogFile, 20))
+	c.authdDevProcess.SignalAndWait(syscall.SIGTERM)
+	if c.authdDevProcess.Err != nil {
+		c.Fatalf("authd dev did not stop cleanly: %v\n%s", c.authdDevProcess.Err, zonetest.TailFile(c.authdDevProcess.LogFile, 20))
 	}
-	*c = *c.startDev(c.binary)
+	*c = *c.startAuthdDev(c.binary)
 	c.waitForLeader(1, 2, 3)
 }
 
-// makeFinalWrites adds domains and records, each confirmed by every node, and returns the answers
-// that must result. It returns immediately after the last write.
-func (c *cluster) makeFinalWrites() (all []expectedAnswer) {
+// addConfirmedDomainsAndRecords adds domains and records, each confirmed by every node, and returns
+// the answers that must result. It returns immediately after the last write.
+func (c *cluster) addConfirmedDomainsAndRecords() (all []expectedAnswer) {
 	c.Helper()
 	const writes = 20
 	for i := range writes {
 		d := c.addDomain(fmt.Sprintf("last%d.customer.test", i), "delegated")
-		all = append(all, withoutSerials(c.servedRRsets(1, "/v1/domains/"+d.ID+"/records?served=true"))...)
+		all = append(all, withoutSerialRRsets(c.servedRRsets(1, "/v1/domains/"+d.ID+"/records?served=true"))...)
 		r := c.mustRequest(1+i%numLabNodes, "PUT", "/v1/domains/"+d.ID+"/records/note/TXT?wait=served",
 			map[string]any{"ttl": 300, "values": []string{fmt.Sprintf("write %d", i)}}, nil)
 		if r.header.Get("X-Authd-Index") == "" {
@@ -246,9 +246,9 @@ func (c *cluster) makeFinalWrites() (all []expectedAnswer) {
 	return all
 }
 
-// withoutSerials returns all without the RRsets that contain a serial: SOA records and the TXT
+// withoutSerialRRsets returns all without the RRsets that contain a serial: SOA records and the TXT
 // record at _serial.dkim.
-func withoutSerials(all []expectedAnswer) []expectedAnswer {
+func withoutSerialRRsets(all []expectedAnswer) []expectedAnswer {
 	return slices.DeleteFunc(slices.Clone(all), func(a expectedAnswer) bool {
 		return a.qtype == dns.TypeSOA || strings.HasPrefix(a.owner, "_serial.dkim.")
 	})
@@ -362,7 +362,7 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 	if _, imported := c.checkAllAnswers("with the leader killed in the middle of the import", survivors...); imported != domains {
 		l.Fatalf("imported %d domains, want %d", imported, domains)
 	}
-	c.serveNode(leader)
+	c.startNodeAndWait(leader)
 	c.checkAllAnswers("after the killed node is back", 1, 2, 3)
 }
 
@@ -373,7 +373,7 @@ func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 	if l == nil {
 		return
 	}
-	c := l.startDev(l.buildAuthd("lab"))
+	c := l.startAuthdDev(l.buildAuthd("lab"))
 	c.createPoolsAndTenant("default")
 	c.addDomain("send.shop.example", "delegated")
 	c.addDomain("store.example", "cname")
@@ -384,7 +384,7 @@ func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 	c.killNode(leader)
 	for attempt := 0; ; attempt++ {
 		l.requireAnswers("without the leader", all, c.dnsAddr(survivors[0]), c.dnsAddr(survivors[1]))
-		r, err := c.tryRequestWithKey(survivors[0], "late", "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": "send.late.example", "mode": "delegated", "pool": "default"})
+		r, err := c.tryRequestWithIdempotencyKey(survivors[0], "late", "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": "send.late.example", "mode": "delegated", "pool": "default"})
 		if err != nil {
 			l.Fatal(err)
 		}
@@ -402,7 +402,7 @@ func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 		l.Fatalf("leader = node %d, which was killed; want another node", leader)
 	}
 	c.checkAllAnswers("after a write to the new leader", survivors...)
-	c.serveNode(leader)
+	c.startNodeAndWait(leader)
 	c.waitForStandbyKeys(3)
 	all, _ = c.checkAllAnswers("with the killed node back", 1, 2, 3)
 	restarted, _ := c.allServedRRsets(leader)

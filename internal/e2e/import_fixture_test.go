@@ -116,7 +116,7 @@ func customersCSV(t *testing.T, customers []customerRow) []byte {
 
 // These words make up the generated domain names.
 var (
-	companyWords = []string{
+	companyNameWords = []string{
 		"acorn", "amber", "arrow", "aspen", "basil", "beacon", "birch", "bloom", "bramble", "brook", "cedar", "clover",
 		"copper", "coral", "crane", "dahlia", "delta", "ember", "falcon", "fern", "flint", "garnet", "ginger", "harbor",
 		"hazel", "heron", "indigo", "iris", "ivory", "jasper", "juniper", "kestrel", "lantern", "larch", "lilac", "linden",
@@ -124,7 +124,7 @@ var (
 		"pine", "plum", "quartz", "raven", "reed", "river", "rowan", "saffron", "sage", "sorrel", "spruce", "swift",
 		"thistle", "tulip", "umber", "violet", "walnut", "willow", "winter", "yarrow", "zephyr",
 	}
-	tradeWords = []string{
+	industryNameWords = []string{
 		"bakery", "bikes", "books", "clinic", "coffee", "dental", "design", "events", "farms", "fitness", "foods",
 		"games", "health", "homes", "hotel", "insurance", "lab", "law", "legal", "logistics", "media", "motors",
 		"music", "news", "optics", "press", "shop", "sports", "studio", "supply", "tickets", "tools", "toys", "travel", "yoga",
@@ -134,8 +134,8 @@ var (
 		"xn--bcher-kva", "xn--mnchen-3ya", "xn--caf-dma", "xn--strae-oqa", "xn--fiqs8s", "xn--e1afmkfd", "xn--r8jz45g",
 		"xn--hxajbheg2az3al", "xn--zckzah", "xn--kgbechtv", "xn--hgbk6aj7f53bba", "xn--11b5bs3a9aj6g", "xn--9t4b11yi5a",
 	}
-	// sendLabels are typical subdomains from which customers send mail.
-	sendLabels = []string{"send", "mail", "em", "e", "news", "mailer", "mktg", "post", "hello", "notify", "team-mail", "m1", "go", "bounce", "click"}
+	// sendingSubdomainLabels are typical subdomains from which customers send mail.
+	sendingSubdomainLabels = []string{"send", "mail", "em", "e", "news", "mailer", "mktg", "post", "hello", "notify", "team-mail", "m1", "go", "bounce", "click"}
 )
 
 func TestImportParsesCustomersFile(t *testing.T) {
@@ -175,7 +175,7 @@ func generateCustomers() []customerRow {
 		}
 		for _, domain := range randomSendingDomains(r, base, i) {
 			if len(rows) < numFixtureCustomers {
-				rows = append(rows, customerRow{tenant, domain.name, domain.mode, pickRandom(r, "default", "default", "default", "bulk", "bulk"), randomDomainLabels(r)})
+				rows = append(rows, customerRow{tenant, domain.name, domain.mode, pickRandom(r, "default", "default", "default", "bulk", "bulk"), randomMetadataLabels(r)})
 			}
 		}
 	}
@@ -189,14 +189,14 @@ func pickRandom(r *rand.Rand, choices ...string) string { return choices[r.IntN(
 // randomCompanyDomain returns a registrable domain for customer i.
 func randomCompanyDomain(r *rand.Rand, i int) string {
 	tld := pickRandom(r, "test", "example")
-	name := pickRandom(r, companyWords...) + pickRandom(r, "", "-", "") + pickRandom(r, tradeWords...)
+	name := pickRandom(r, companyNameWords...) + pickRandom(r, "", "-", "") + pickRandom(r, industryNameWords...)
 	switch i % 25 {
 	case 13:
 		name = pickRandom(r, idnLabels...)
 	case 5:
 		name = fmt.Sprintf("%d%s", r.IntN(900)+100, name)
 	case 7:
-		name = name + "-" + pickRandom(r, tradeWords...) + "-and-" + pickRandom(r, tradeWords...)
+		name = name + "-" + pickRandom(r, industryNameWords...) + "-and-" + pickRandom(r, industryNameWords...)
 	case 9:
 		name = pickRandom(r, "a", "b", "q", "x", "z") + fmt.Sprint(i)
 	case 11: // maximum label length (RFC 1035, section 2.3.4)
@@ -207,9 +207,9 @@ func randomCompanyDomain(r *rand.Rand, i int) string {
 
 func maxLengthLabel(r *rand.Rand, i int) string {
 	const maxLabel = 63
-	label := fmt.Sprintf("the-%s-%s-company-number-%d-of-", pickRandom(r, companyWords...), pickRandom(r, tradeWords...), i)
+	label := fmt.Sprintf("the-%s-%s-company-number-%d-of-", pickRandom(r, companyNameWords...), pickRandom(r, industryNameWords...), i)
 	for len(label) < maxLabel {
-		label += pickRandom(r, companyWords...)
+		label += pickRandom(r, companyNameWords...)
 	}
 	label = label[:maxLabel]
 	return strings.TrimSuffix(label, "-") + strings.Repeat("x", maxLabel-len(strings.TrimSuffix(label, "-")))
@@ -224,27 +224,27 @@ func randomSendingDomains(r *rand.Rand, base string, i int) []sendingDomain {
 	case i%13 == 3: // an internationalized brand
 		return []sendingDomain{{pickRandom(r, idnLabels...) + "." + base, pickRandom(r, "delegated", "cname")}}
 	case i%30 == 17: // many labels
-		return []sendingDomain{{"a.b.eu-west.prod.mail." + pickRandom(r, sendLabels...) + "." + base, "delegated"}}
+		return []sendingDomain{{"a.b.eu-west.prod.mail." + pickRandom(r, sendingSubdomainLabels...) + "." + base, "delegated"}}
 	case i%90 == 23: // close to the maximum name length
 		return []sendingDomain{{maxLengthLabel(r, i) + "." + maxLengthLabel(r, i+1) + "." + strings.TrimRight(maxLengthLabel(r, i+2)[:40], "-") + "." + base, pickRandom(r, "delegated", "cname")}}
 	case i%12 == 2: // several brands or regions
 		var domains []sendingDomain
-		labels := slices.Clone(sendLabels)
+		labels := slices.Clone(sendingSubdomainLabels)
 		r.Shuffle(len(labels), func(a, b int) { labels[a], labels[b] = labels[b], labels[a] })
 		for _, l := range labels[:2+r.IntN(4)] {
 			domains = append(domains, sendingDomain{l + "." + base, pickRandom(r, "delegated", "delegated", "cname")})
 		}
 		return append(domains, sendingDomain{base, "cname"})
 	case i%9 == 4: // the same customer in both modes
-		return []sendingDomain{{pickRandom(r, sendLabels...) + "." + base, "delegated"}, {base, "cname"}}
+		return []sendingDomain{{pickRandom(r, sendingSubdomainLabels...) + "." + base, "delegated"}, {base, "cname"}}
 	case r.IntN(100) < 55:
-		return []sendingDomain{{pickRandom(r, sendLabels...) + "." + base, "delegated"}}
+		return []sendingDomain{{pickRandom(r, sendingSubdomainLabels...) + "." + base, "delegated"}}
 	default:
 		return []sendingDomain{{base, "cname"}}
 	}
 }
 
-func randomDomainLabels(r *rand.Rand) string {
+func randomMetadataLabels(r *rand.Rand) string {
 	if r.IntN(10) < 6 {
 		return ""
 	}

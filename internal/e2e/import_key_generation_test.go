@@ -14,8 +14,8 @@ import (
 	"authd/api"
 )
 
-// defaultImportSize is the number of customers to import unless AUTHD_LAB_IMPORT is set.
-const defaultImportSize = 2000
+// defaultImportCustomers is the number of customers to import unless AUTHD_LAB_IMPORT is set.
+const defaultImportCustomers = 2000
 
 // TestImportDoesNotWaitForKeys imports many customers, whose keys are generated afterwards. All
 // other records must be served at once, and a domain that becomes verified must get the next
@@ -27,11 +27,11 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	if l == nil {
 		return
 	}
-	count := defaultImportSize
+	count := defaultImportCustomers
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_IMPORT")); err == nil {
 		count = n
 	}
-	w := startInternetEnv(l.startDev(l.buildAuthd("")))
+	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	w.restartWithLabResolver()
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 	var file strings.Builder
@@ -69,7 +69,7 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	if remaining == 0 {
 		l.Fatal("no domain is waiting for a key, want some; the test is inconclusive")
 	}
-	if count == defaultImportSize {
+	if count == defaultImportCustomers {
 		return
 	}
 	start = time.Now()

@@ -102,7 +102,7 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	if l == nil {
 		return
 	}
-	c := l.startDev(l.buildAuthd(""))
+	c := l.startAuthdDev(l.buildAuthd(""))
 	c.createPoolsAndTenant("default")
 	c.mustRequest(1, "PATCH", "/v1/pools/both?wait=served", map[string]any{
 		"spf": []string{"ip4:198.51.100.0/24"}, "spf_all": "~all",
@@ -114,9 +114,9 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	keys := map[string]bool{}
 	collect := func(domain string) {
 		for _, k := range c.fetchSigningKeys(1, domain) {
-			if !keys[k.Key] {
-				keys[k.Key] = true
-				secrets = append(secrets, privateKeyFragments(l, k.Key)...)
+			if !keys[k.PrivateKey] {
+				keys[k.PrivateKey] = true
+				secrets = append(secrets, privateKeyFragments(l, k.PrivateKey)...)
 			}
 		}
 	}

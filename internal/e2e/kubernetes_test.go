@@ -57,11 +57,11 @@ type kubeManifest struct {
 // a persistent data volume, and a new IP address at each start.
 type fakeKubelet struct {
 	*lab
-	statefulSet  kubeManifest
-	filesDir     string // output of "authd start --files"
-	addresses    map[string]string
-	running      map[string]*zonetest.Process
-	lastHostByte int // last byte of the most recently assigned address
+	statefulSet        kubeManifest
+	clusterFilesDir    string // output of "authd start --files"
+	ipByPod            map[string]string
+	processByPod       map[string]*zonetest.Process
+	lastAssignedIPByte int // last byte of the most recently assigned address
 }
 
 func TestKubernetesManifestRunsCluster(t *testing.T) {
@@ -69,7 +69,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 	if l == nil {
 		return
 	}
-	k := &fakeKubelet{lab: l, filesDir: filepath.Join(l.dir, "mail-dns"), addresses: map[string]string{}, running: map[string]*zonetest.Process{}, lastHostByte: 20}
+	k := &fakeKubelet{lab: l, clusterFilesDir: filepath.Join(l.dir, "mail-dns"), ipByPod: map[string]string{}, processByPod: map[string]*zonetest.Process{}, lastAssignedIPByte: 20}
 	k.loadManifest("../../deploy/kubernetes.yml")
 	l.runProgram("ip", "link", "add", "lan", "type", "bridge")
 	l.runProgram("ip", "link", "set", "lan", "up")
@@ -85,7 +85,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 		nodes = append(nodes, fmt.Sprintf("authd-%d=authd-%d.%s:7301", i, i, k.statefulSet.Spec.ServiceName))
 		apis = append(apis, fmt.Sprintf("authd-%d=0.0.0.0", i))
 	}
-	l.runProgram(binary, "start", "--files", k.filesDir, "--node", strings.Join(nodes, ","), "--api", strings.Join(apis, ","))
+	l.runProgram(binary, "start", "--files", k.clusterFilesDir, "--node", strings.Join(nodes, ","), "--api", strings.Join(apis, ","))
 	for i := range k.statefulSet.Spec.Replicas {
 		k.startPod(fmt.Sprintf("authd-%d", i))
 	}
@@ -142,7 +142,7 @@ func (k *fakeKubelet) startPod(name string) {
 				continue
 			}
 			// Secret files belong to root and are readable by fsGroup.
-			k.runProgram("cp", "-rT", filepath.Join(k.filesDir, v.Secret.SecretName), mountDir)
+			k.runProgram("cp", "-rT", filepath.Join(k.clusterFilesDir, v.Secret.SecretName), mountDir)
 			k.runProgram("chown", "-R", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), mountDir)
 			k.runProgram("bash", "-c", fmt.Sprintf("chmod %o %s/* && chmod 0755 %s", v.Secret.DefaultMode|0o440, mountDir, mountDir))
 		}
@@ -150,8 +150,8 @@ func (k *fakeKubelet) startPod(name string) {
 	volume := filepath.Join(k.dir, "volume-"+name)
 	k.runProgram("chown", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), volume)
 	k.runProgram("chmod", "2775", volume)
-	k.lastHostByte++
-	k.addresses[name] = fmt.Sprintf("10.0.0.%d", k.lastHostByte)
+	k.lastAssignedIPByte++
+	k.ipByPod[name] = fmt.Sprintf("10.0.0.%d", k.lastAssignedIPByte)
 	const setup = `set -e
 lab=$1 name=$2 root=$3 user=$4 address=$5 port=$6; shift 6
 read -r pid rest </proc/self/stat; echo $pid >$lab/pod-$name
@@ -166,19 +166,19 @@ touch etc/hosts; mount --bind $lab/hosts etc/hosts
 mount -o remount,bind,ro $root
 exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env -i PATH=/usr/bin:/usr/sbin chroot --userspec=$user $root /usr/bin/authd "$@"`
 	k.writeHostsFile()
-	port := fmt.Sprintf("pod%d", k.lastHostByte)
+	port := fmt.Sprintf("pod%d", k.lastAssignedIPByte)
 	user := fmt.Sprintf("%d:%d", spec.SecurityContext.RunAsUser, spec.SecurityContext.RunAsGroup)
-	args := []string{"--net", "--mount", "--propagation", "private", "bash", "-c", setup, "pod", k.dir, name, root, user, k.addresses[name], port}
+	args := []string{"--net", "--mount", "--propagation", "private", "bash", "-c", setup, "pod", k.dir, name, root, user, k.ipByPod[name], port}
 	for _, arg := range spec.Containers[0].Args {
 		args = append(args, strings.ReplaceAll(arg, "$(NODE)", name))
 	}
 	_ = os.Remove(filepath.Join(k.dir, "pod-"+name))
-	c := exec.Command(k.programPath("unshare"), args...)
+	c := exec.Command(k.requiredProgramPath("unshare"), args...)
 	c.Env = append(os.Environ(), "SYSCTLS=")
 	for _, s := range spec.SecurityContext.Sysctls {
 		c.Env[len(c.Env)-1] += s.Name + "=" + s.Value + " "
 	}
-	k.running[name] = k.startProcess("pod-"+name, c)
+	k.processByPod[name] = k.startProcess("pod-"+name, c)
 	k.eventually(labSettleTimeout, "the network of "+name, func() error {
 		pid, err := os.ReadFile(filepath.Join(k.dir, "pod-"+name))
 		if err != nil || len(pid) == 0 {
@@ -198,7 +198,7 @@ exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env 
 // writeHostsFile publishes the pods' addresses, as the cluster DNS does for a headless service.
 func (k *fakeKubelet) writeHostsFile() {
 	text := "127.0.0.1 localhost\n"
-	for name, address := range k.addresses {
+	for name, address := range k.ipByPod {
 		text += fmt.Sprintf("%s %s.%s\n", address, name, k.statefulSet.Spec.ServiceName)
 	}
 	if err := os.WriteFile(filepath.Join(k.dir, "hosts"), []byte(text), 0o644); err != nil {
@@ -209,10 +209,10 @@ func (k *fakeKubelet) writeHostsFile() {
 // stopPod stops a pod and keeps its volume.
 func (k *fakeKubelet) stopPod(name string) {
 	k.Helper()
-	if err := k.running[name].Cmd.Process.Signal(os.Interrupt); err != nil {
+	if err := k.processByPod[name].Cmd.Process.Signal(os.Interrupt); err != nil {
 		k.Fatal(err)
 	}
-	<-k.running[name].Done
+	<-k.processByPod[name].Done
 }
 
 // execInPod runs authd in a pod, like "kubectl exec".
@@ -223,7 +223,7 @@ func (k *fakeKubelet) execInPod(name string, command ...string) (string, error) 
 	}
 	sc := k.statefulSet.Spec.Template.Spec.SecurityContext
 	nsenterArgs := []string{"--target=" + strings.TrimSpace(string(pid)), "--net", "--mount", "--root", "--setuid", fmt.Sprint(sc.RunAsUser), "--setgid", fmt.Sprint(sc.RunAsGroup), "/usr/bin/authd"}
-	out, err := exec.Command(k.programPath("nsenter"), append(nsenterArgs, command...)...).CombinedOutput()
+	out, err := exec.Command(k.requiredProgramPath("nsenter"), append(nsenterArgs, command...)...).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, out)
 	}
@@ -233,9 +233,9 @@ func (k *fakeKubelet) execInPod(name string, command ...string) (string, error) 
 // waitPodsReady waits until every pod passes its readiness probe and answers DNS queries.
 func (k *fakeKubelet) waitPodsReady() {
 	k.Helper()
-	for name, address := range k.addresses {
+	for name, address := range k.ipByPod {
 		k.eventually(labStartTimeout, name, func() error {
-			if !k.running[name].IsRunning() {
+			if !k.processByPod[name].IsRunning() {
 				return fmt.Errorf("the pod exited: %w", zonetest.ErrStopWaiting)
 			}
 			probe := k.statefulSet.Spec.Template.Spec.Containers[0].ReadinessProbe.HTTPGet

@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	defaultLeakedDomains     = 1000
-	productionKeyStock       = 64 // spare keys per node; authd dev keeps fewer
-	leakRotationPollInterval = 5 * time.Second
-	leakRotationTimeout      = 30 * time.Minute
+	defaultLeakTestDomains     = 1000
+	productionSpareKeysPerNode = 64 // spare keys per node; authd dev keeps fewer
+	leakRotationPollInterval   = 5 * time.Second
+	leakRotationTimeout        = 30 * time.Minute
 )
 
 // TestLeakedKeyStoreRotation measures how long an emergency bulk rotation takes with the real key
@@ -33,22 +33,22 @@ func TestLeakedKeyStoreRotation(t *testing.T) {
 	if l == nil {
 		return
 	}
-	domains := defaultLeakedDomains
+	domains := defaultLeakTestDomains
 	if text := os.Getenv(bulkDomainsEnvVar); text != "" {
 		var err error
 		if domains, err = strconv.Atoi(text); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c := l.startDev(l.buildAuthd("lab"))
+	c := l.startAuthdDev(l.buildAuthd("lab"))
 	c.importDomains(domains, "delegated")
-	c.dev.SignalAndWait(syscall.SIGTERM)
+	c.authdDevProcess.SignalAndWait(syscall.SIGTERM)
 	for node := 1; node <= numLabNodes; node++ {
-		useProductionKeyStock(t, filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", node)))
+		useProductionSpareKeyCount(t, filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", node)))
 	}
 	// Restart the cluster with a binary that generates real keys.
 	c.binary = l.buildAuthd("")
-	c.restartDev()
+	c.restartAuthdDev()
 
 	var r api.BulkRotation
 	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
@@ -69,9 +69,9 @@ func TestLeakedKeyStoreRotation(t *testing.T) {
 	}
 }
 
-// useProductionKeyStock edits the configuration file of an authd dev node, so that it keeps as many
-// spare keys as a production node.
-func useProductionKeyStock(t *testing.T, path string) {
+// useProductionSpareKeyCount edits the configuration file of an authd dev node, so that it keeps as
+// many spare keys as a production node.
+func useProductionSpareKeyCount(t *testing.T, path string) {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -81,7 +81,7 @@ func useProductionKeyStock(t *testing.T, path string) {
 	found := false
 	for line := range strings.Lines(string(text)) {
 		if strings.HasPrefix(line, "stock") {
-			line = fmt.Sprintf("stock = %d\n", productionKeyStock)
+			line = fmt.Sprintf("stock = %d\n", productionSpareKeysPerNode)
 			found = true
 		}
 		lines = append(lines, line)
@@ -94,13 +94,13 @@ func useProductionKeyStock(t *testing.T, path string) {
 	}
 }
 
-// restartDev starts authd dev again on its existing data directory.
-func (c *cluster) restartDev() {
+// restartAuthdDev starts authd dev again on its existing data directory.
+func (c *cluster) restartAuthdDev() {
 	c.Helper()
-	c.dev = c.startProcess("dev-again", exec.Command(c.binary, "dev", "--data", c.dir, "--empty"))
-	c.Cleanup(func() { c.dev.SignalAndWait(syscall.SIGTERM) })
+	c.authdDevProcess = c.startProcess("dev-again", exec.Command(c.binary, "dev", "--data", c.dir, "--empty"))
+	c.Cleanup(func() { c.authdDevProcess.SignalAndWait(syscall.SIGTERM) })
 	c.eventually(labStartTimeout, "authd dev printing ready again", func() error {
-		text, err := os.ReadFile(c.dev.LogFile)
+		text, err := os.ReadFile(c.authdDevProcess.LogFile)
 		if err == nil && !strings.Contains("\n"+string(text), "\nready\n") {
 			err = fmt.Errorf("no ready line in the log yet")
 		}

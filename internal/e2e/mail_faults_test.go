@@ -23,37 +23,37 @@ func (m *mailLab) checkUnknownSenders() {
 			if s.name == "milter" {
 				return s.sendExpectUnsigned(from)
 			}
-			return s.sendUntilReply(from, isPermanentSMTPError)
+			return s.sendUntilReplyMatches(from, isPermanentSMTPError)
 		})
 	}
 }
 
 // sendExpectUnsigned sends a message and returns an error unless it arrives unsigned.
 func (s *mailSender) sendExpectUnsigned(from string) error {
-	if err := s.sendUntilReply(from, func(err error) bool { return err == nil }); err != nil {
+	if err := s.sendUntilReplyMatches(from, func(err error) bool { return err == nil }); err != nil {
 		return err
 	}
-	last := len(s.sent) - 1
-	id := s.sent[last]
-	s.sent = s.sent[:last]
+	last := len(s.acceptedMessageIDs) - 1
+	id := s.acceptedMessageIDs[last]
+	s.acceptedMessageIDs = s.acceptedMessageIDs[:last]
 	if err := s.inbox.waitForMessage(id); err != nil {
 		return err
 	}
-	if r, _ := s.inbox.lookupMessage(id); len(r.keys) > 0 {
-		return fmt.Errorf("%s is signed with %v, want no signature", id, r.keys)
+	if r, _ := s.inbox.lookupMessage(id); len(r.signingKeyNames) > 0 {
+		return fmt.Errorf("%s is signed with %v, want no signature", id, r.signingKeyNames)
 	}
 	return nil
 }
 
-// addNestedDomain adds a subdomain of parent for a different tenant. It returns the records that
-// the customer must publish.
-func (m *mailLab) addNestedDomain(parent string) (records string) {
+// addOtherTenantSubdomain adds a subdomain of parent for a different tenant. It returns the records
+// that the customer must publish.
+func (m *mailLab) addOtherTenantSubdomain(parent string) (records string) {
 	m.Helper()
 	m.mustRunCLI("tenant", "set", "other")
-	m.nestedDomain = "team." + parent
+	m.otherTenantSubdomain = "team." + parent
 	var d domainResponse
-	m.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "other", "domain": m.nestedDomain, "mode": "cname", "pool": "default"}, &d)
-	m.nestedDomainID = d.ID
+	m.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "other", "domain": m.otherTenantSubdomain, "mode": "cname", "pool": "default"}, &d)
+	m.otherTenantSubdomainID = d.ID
 	return d.customerRecords()
 }
 
@@ -61,23 +61,23 @@ func (m *mailLab) addNestedDomain(parent string) (records string) {
 // mail must stop, rather than be signed with the parent domain's key.
 func (m *mailLab) checkTenantSuspension() {
 	m.Helper()
-	m.verifyDomain(m.nestedDomainID, api.DomainVerified)
+	m.verifyDomain(m.otherTenantSubdomainID, api.DomainVerified)
 	signedByOwnDomain := func(r receivedMessage) bool {
-		return len(r.keys) > 0 && !slices.ContainsFunc(r.keys, func(key string) bool { return !strings.HasSuffix(key, "."+m.nestedDomain) })
+		return len(r.signingKeyNames) > 0 && !slices.ContainsFunc(r.signingKeyNames, func(key string) bool { return !strings.HasSuffix(key, "."+m.otherTenantSubdomain) })
 	}
 	m.forEachSender(func(s *mailSender) error {
-		before := len(s.sent)
-		_, err := s.sendUntilReceived(m.nestedDomain, signedByOwnDomain)
-		for i := before; err == nil && i < len(s.sent); i++ {
+		before := len(s.acceptedMessageIDs)
+		_, err := s.sendUntilReceivedMatches(m.otherTenantSubdomain, signedByOwnDomain)
+		for i := before; err == nil && i < len(s.acceptedMessageIDs); i++ {
 			// Drain the mail server's queue, because queued messages would not be signed after the
 			// suspension.
-			err = m.inbox.waitForMessage(s.sent[i])
+			err = m.inbox.waitForMessage(s.acceptedMessageIDs[i])
 		}
 		return err
 	})
 	firstUnchecked := map[*mailSender]int{}
 	for _, s := range m.senders {
-		firstUnchecked[s] = len(s.sent)
+		firstUnchecked[s] = len(s.acceptedMessageIDs)
 	}
 	m.mustRunCLI("tenant", "set", "other", "--suspended", "--reason", "lab")
 	m.forEachSender(func(s *mailSender) error {
@@ -85,35 +85,35 @@ func (m *mailLab) checkTenantSuspension() {
 		if s.name == "opendkim" {
 			wantReply = isTemporarySMTPError // OpenDKIM cannot reject a single domain
 		}
-		if err := s.sendUntilReply(m.nestedDomain, wantReply); err != nil {
+		if err := s.sendUntilReplyMatches(m.otherTenantSubdomain, wantReply); err != nil {
 			return err
 		}
 		if s.name == "exim" {
 			// Exim signs at delivery. A message that it accepted just before it learned of the
 			// suspension stays queued forever.
 			time.Sleep(2 * time.Second)
-			s.sent = slices.DeleteFunc(s.sent, func(id string) bool {
+			s.acceptedMessageIDs = slices.DeleteFunc(s.acceptedMessageIDs, func(id string) bool {
 				_, arrived := m.inbox.lookupMessage(id)
 				if !arrived {
-					s.mustNotArrive = append(s.mustNotArrive, id)
+					s.mustNotArriveIDs = append(s.mustNotArriveIDs, id)
 				}
 				return !arrived
 			})
 		}
-		for _, id := range s.sent[firstUnchecked[s]:] {
+		for _, id := range s.acceptedMessageIDs[firstUnchecked[s]:] {
 			// These messages were accepted before the mail server learned of the suspension.
 			if err := m.inbox.waitForMessage(id); err != nil {
 				return err
 			}
 			if r, _ := m.inbox.lookupMessage(id); !signedByOwnDomain(r) {
-				return fmt.Errorf("%s from a suspended tenant is signed with %v, want only keys of its own domain", id, r.keys)
+				return fmt.Errorf("%s from a suspended tenant is signed with %v, want only keys of its own domain", id, r.signingKeyNames)
 			}
 		}
-		if err := s.sendViaSendmail(m.nestedDomain); err != nil {
+		if err := s.sendViaSendmail(m.otherTenantSubdomain); err != nil {
 			return err
 		}
-		s.mustNotArrive = append(s.mustNotArrive, s.sent[len(s.sent)-1])
-		s.sent = s.sent[:len(s.sent)-1]
+		s.mustNotArriveIDs = append(s.mustNotArriveIDs, s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
+		s.acceptedMessageIDs = s.acceptedMessageIDs[:len(s.acceptedMessageIDs)-1]
 		return nil
 	})
 }
@@ -122,31 +122,31 @@ func (m *mailLab) checkTenantSuspension() {
 func (m *mailLab) replaceAgentTokens() {
 	m.Helper()
 	for _, s := range m.senders {
-		old := s.tokenID
+		old := s.agentTokenID
 		s.replaceAgentToken()
 		m.mustRunCLI("token", "revoke", old)
 	}
 	m.sendFromAllCustomers()
 }
 
-// checkKeyHoldExpiry keeps all nodes down for longer than agents may cache keys. All mail must be
-// deferred until the nodes are back.
-func (m *mailLab) checkKeyHoldExpiry() {
+// checkAgentKeyCacheExpiry keeps all nodes down for longer than agents may cache keys. All mail
+// must be deferred until the nodes are back.
+func (m *mailLab) checkAgentKeyCacheExpiry() {
 	m.Helper()
 	for _, s := range m.senders {
-		s.setKeyHoldTime("15s")
+		s.setOfflineKeyCacheTime("15s")
 	}
 	m.sendFromAllCustomers()
 	m.killAll(2, 3)
-	from := m.customers[0].from
+	from := m.customers[0].fromDomain
 	m.forEachSender(func(s *mailSender) error {
-		if err := s.sendUntilReply(from, isTemporarySMTPError); err != nil {
+		if err := s.sendUntilReplyMatches(from, isTemporarySMTPError); err != nil {
 			return err
 		}
 		return s.sendViaSendmail(from) // the message waits in the mail server's queue
 	})
 	for i := 1; i <= numLabNodes; i++ {
-		m.serveNode(i)
+		m.startNodeAndWait(i)
 	}
 	m.sendFromAllCustomers()
 }
@@ -169,26 +169,26 @@ func (m *mailLab) corruptKeyFiles() {
 func (m *mailLab) checkStaleSignersReported() {
 	m.Helper()
 	stale, c := m.senders[:2], m.customers[1]
-	m.makeStandbysReady(6 * time.Hour)
+	m.makeStandbyKeysReady(6 * time.Hour)
 	// The nodes were killed and may have forgotten which signers hold this key. Mail from a new
 	// subdomain makes the agents fetch it again.
 	m.forEachSender(func(s *mailSender) error {
-		_, err := s.sendUntilReceived("lost."+c.from, func(r receivedMessage) bool { return r.err == nil })
+		_, err := s.sendUntilReceivedMatches("lost."+c.fromDomain, func(r receivedMessage) bool { return r.verifyErr == nil })
 		return err
 	})
-	for key := range m.inbox.keysUsedBy(c.from) {
-		m.revokedAtOnce[key] = true
+	for key := range m.inbox.signingKeysUsedByDomain(c.fromDomain) {
+		m.immediatelyRevokedKeys[key] = true
 	}
 	for _, s := range stale {
-		m.mustRunCLI("token", "revoke", s.tokenID)
+		m.mustRunCLI("token", "revoke", s.agentTokenID)
 	}
 	m.eventually(labSettleTimeout, "emergency rotation of the stolen key", func() error {
-		_, err := m.runCLI(2, "rotate", c.domain, "--emergency", "--reason", "lab", "--old", "revoke")
+		_, err := m.runCLI(2, "rotate", c.signingDomain, "--emergency", "--reason", "lab", "--old", "revoke")
 		return err
 	})
 	m.setClockOffset(6*time.Hour + 5*time.Minute)
 	for _, s := range stale {
-		usagePattern := regexp.MustCompile(`(?m) ` + s.tokenID + ` \(not valid\).* [1-9][0-9]* since `)
+		usagePattern := regexp.MustCompile(`(?m) ` + s.agentTokenID + ` \(not valid\).* [1-9][0-9]* since `)
 		m.eventually(labSettleTimeout, "signer list to report that "+s.name+" signs with the stolen key", func() error {
 			out, err := m.runCLI(2, "signer", "list")
 			if err == nil && !usagePattern.MatchString(out) {
@@ -199,7 +199,7 @@ func (m *mailLab) checkStaleSignersReported() {
 		s.replaceAgentToken()
 	}
 	m.forEachSender(func(s *mailSender) error {
-		_, err := s.sendUntilReceived(c.from, func(r receivedMessage) bool { return r.err == nil })
+		_, err := s.sendUntilReceivedMatches(c.fromDomain, func(r receivedMessage) bool { return r.verifyErr == nil })
 		return err
 	})
 	m.sendFromAllCustomers()
@@ -219,7 +219,7 @@ func (m *mailLab) runAgentChecks() {
 			continue
 		}
 		s.runShell("chmod 777 " + files)
-		if err := s.sendOnceViaSMTP(m.customers[0].from); !isTemporarySMTPError(err) {
+		if err := s.sendOnceViaSMTP(m.customers[0].fromDomain); !isTemporarySMTPError(err) {
 			m.Errorf("sending through OpenDKIM with a world-writable key directory = %v, want a temporary failure", err)
 		}
 		if out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput(); err == nil || !strings.Contains(string(out), files+": everybody on this machine can write to it") {

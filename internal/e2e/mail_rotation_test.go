@@ -23,9 +23,9 @@ import (
 // debianPython is the interpreter for which Debian's python3-dkim is installed.
 const debianPython = "/usr/bin/python3"
 
-// dkimpyFileScript verifies a message with dkimpy. Its arguments are the message file and the
+// dkimpyVerifyFileScript verifies a message with dkimpy. Its arguments are the message file and the
 // resolver's IP address.
-const dkimpyFileScript = `
+const dkimpyVerifyFileScript = `
 import sys, dkim, dns.resolver
 resolver = dns.resolver.Resolver(configure=False)
 resolver.nameservers, resolver.port = [sys.argv[2]], 53
@@ -39,9 +39,9 @@ with open(sys.argv[1], "rb") as f:
 
 // A signingKey is one key in the response to GET /v1/dkim/{domain}.
 type signingKey struct {
-	Domain   string `json:"domain"`
-	Selector string `json:"selector"`
-	Key      string `json:"key"`
+	Domain     string `json:"domain"`
+	Selector   string `json:"selector"`
+	PrivateKey string `json:"key"`
 }
 
 // A signingKeysReply is the response to GET /v1/dkim/{domain}.
@@ -53,7 +53,7 @@ type signingKeysReply struct {
 
 // sign returns message with a DKIM signature added.
 func (k *signingKey) sign(message []byte) ([]byte, error) {
-	block, _ := pem.Decode([]byte(k.Key))
+	block, _ := pem.Decode([]byte(k.PrivateKey))
 	if block == nil {
 		return nil, fmt.Errorf("the signing key of %s is not PEM", k.Domain)
 	}
@@ -104,7 +104,7 @@ func (l *lab) verifyDKIM(desc string, message []byte) error {
 	if results[0].Err != nil {
 		return fmt.Errorf("%s: go-msgauth: %w", desc, results[0].Err)
 	}
-	script := l.writeFile("verify.py", dkimpyFileScript)
+	script := l.writeFile("verify.py", dkimpyVerifyFileScript)
 	host, _, _ := strings.Cut(resolverAddress, ":")
 	out, err := exec.Command(debianPython, script, l.writeFile("message.eml", string(message)), host).CombinedOutput()
 	if err != nil || strings.TrimSpace(string(out)) != "verified" {
@@ -131,7 +131,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 	if l == nil {
 		return
 	}
-	w := startInternetEnv(l.startDev(l.buildAuthd("")))
+	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	delegated := w.addDomainWithStandby(delegatedDomain, "delegated", "default")
 	cname := w.addDomainWithStandby(cnameDomain, "cname", "default")
 	w.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
@@ -152,7 +152,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 	}
 	tampered := bytes.Replace(sent[0].message, []byte("Thank you."), []byte("Thank YOU."), 1)
 	for node := 1; node <= numLabNodes; node++ {
-		for _, f := range w.platformBackends {
+		for _, f := range w.platformNSBackends {
 			f.set(w.dnsAddr(node))
 		}
 		resolver := w.startResolver() // its cache is empty, so this node is queried
@@ -169,8 +169,8 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 
 	// A single node without a quorum still serves signers and verifiers.
 	w.killAll(1, 2, 3)
-	w.serveNode(2)
-	for _, f := range w.platformBackends {
+	w.startNodeAndWait(2)
+	for _, f := range w.platformNSBackends {
 		f.set(w.dnsAddr(2))
 	}
 	w.startResolver()

@@ -18,9 +18,9 @@ import (
 // A mailCustomer sends mail from the domain from, which is signed with the keys of the authd domain
 // named domain.
 type mailCustomer struct {
-	from, domain, mode string
-	rotateFlags        []string // flags for "authd rotate"
-	id                 string
+	fromDomain, signingDomain, mode string
+	rotateFlags                     []string // flags for "authd rotate"
+	domainID                        string
 }
 
 // rotationVariants holds the flags of "authd rotate" for a planned rotation and for each kind of
@@ -36,10 +36,10 @@ var rotationVariants = [][]string{
 // alternating between delegated and CNAME mode.
 func newMailCustomers(rounds int) (customers []*mailCustomer) {
 	for i := range rounds * len(rotationVariants) {
-		c := &mailCustomer{from: fmt.Sprintf("shop%d.test", i), mode: "cname", rotateFlags: rotationVariants[i%len(rotationVariants)]}
-		c.domain = c.from
+		c := &mailCustomer{fromDomain: fmt.Sprintf("shop%d.test", i), mode: "cname", rotateFlags: rotationVariants[i%len(rotationVariants)]}
+		c.signingDomain = c.fromDomain
 		if (i+i/len(rotationVariants))%2 == 0 {
-			c.domain, c.mode = "send."+c.from, "delegated"
+			c.signingDomain, c.mode = "send."+c.fromDomain, "delegated"
 		}
 		customers = append(customers, c)
 	}
@@ -50,13 +50,13 @@ func newMailCustomers(rounds int) (customers []*mailCustomer) {
 // describes.
 type mailLab struct {
 	*internetEnv
-	inbox         *smtpInbox
-	customers     []*mailCustomer
-	senders       []*mailSender
-	switchDelays  map[string][]time.Duration // by mail server: time from "authd rotate" to the first message with the new key
-	revokedAtOnce map[string]bool            // by "selector.domain": the key was revoked without waiting for signers
+	inbox                   *smtpInbox
+	customers               []*mailCustomer
+	senders                 []*mailSender
+	keySwitchDelaysByServer map[string][]time.Duration // by mail server: time from "authd rotate" to the first message with the new key
+	immediatelyRevokedKeys  map[string]bool            // by "selector.domain": the key was revoked without waiting for signers
 
-	nestedDomain, nestedDomainID string // another tenant's domain, below a customer's domain
+	otherTenantSubdomain, otherTenantSubdomainID string // another tenant's domain, below a customer's domain
 }
 
 // TestMailIsAlwaysSigned sends mail through the agent's milter and Debian's rspamd, OpenDKIM and
@@ -76,13 +76,13 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	m.checkUnverifiedMailDeferred(m.customers[0])
 	m.checkUnknownSenders()
 	for _, c := range m.customers {
-		m.verifyDomain(c.id, api.DomainVerified)
-		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.from) })
+		m.verifyDomain(c.domainID, api.DomainVerified)
+		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.fromDomain) })
 	}
 	m.runAgentChecks()
 	m.checkTenantSuspension()
 	m.replaceAgentTokens() // the old tokens must not delay an emergency rotation
-	m.makeStandbysReady(3 * time.Hour)
+	m.makeStandbyKeysReady(3 * time.Hour)
 	for _, c := range m.customers {
 		m.rotateWhileSending(c)
 	}
@@ -92,7 +92,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 		m.sendFromAllCustomers()
 	}
 	m.checkSigningWithNodesDown()
-	m.checkKeyHoldExpiry()
+	m.checkAgentKeyCacheExpiry()
 	m.corruptKeyFiles()
 	m.checkStaleSignersReported()
 	m.checkDeliveredMail()
@@ -104,11 +104,11 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	l.Helper()
 	var names []string
 	for _, c := range customers {
-		names = append(names, strings.TrimSuffix(c.from, ".test"))
+		names = append(names, strings.TrimSuffix(c.fromDomain, ".test"))
 	}
 	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 10+len(customers))))
 	l.Setenv("AUTHD_LAB_CLOCK", filepath.Join(l.dir, "clock"))
-	m := &mailLab{internetEnv: startInternetEnv(l.startDev(l.buildAuthd("lab")), names...), customers: customers, switchDelays: map[string][]time.Duration{}, revokedAtOnce: map[string]bool{}}
+	m := &mailLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...), customers: customers, keySwitchDelaysByServer: map[string][]time.Duration{}, immediatelyRevokedKeys: map[string]bool{}}
 	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
 	m.restartWithLabResolver()
 	m.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
@@ -122,10 +122,10 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 
 	records := map[string]string{}
 	for _, c := range customers {
-		d := m.addDomain(c.domain, c.mode)
-		c.id, records[c.from+"."] = d.ID, d.customerRecords()
+		d := m.addDomain(c.signingDomain, c.mode)
+		c.domainID, records[c.fromDomain+"."] = d.ID, d.customerRecords()
 	}
-	records[customers[1].from+"."] += m.addNestedDomain(customers[1].from)
+	records[customers[1].fromDomain+"."] += m.addOtherTenantSubdomain(customers[1].fromDomain)
 	m.startCustomerZones(records)
 	return m
 }
@@ -180,14 +180,14 @@ func (m *mailLab) forEachSender(fn func(s *mailSender) error) {
 func (m *mailLab) sendFromAllCustomers() {
 	m.Helper()
 	for _, c := range m.customers {
-		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.from) })
+		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.fromDomain) })
 	}
 }
 
 // numSent returns the number of messages sent through all mail servers.
 func (m *mailLab) numSent() (n int) {
 	for _, s := range m.senders {
-		n += len(s.sent)
+		n += len(s.acceptedMessageIDs)
 	}
 	return n
 }
@@ -198,7 +198,7 @@ func (m *mailLab) checkUnverifiedMailDeferred(c *mailCustomer) {
 	m.Helper()
 	m.eventually(labStartTimeout, "all mail servers to defer mail from an unverified domain", func() error {
 		for _, s := range m.senders {
-			if err := s.sendOnceViaSMTP(c.from); !isTemporarySMTPError(err) {
+			if err := s.sendOnceViaSMTP(c.fromDomain); !isTemporarySMTPError(err) {
 				return fmt.Errorf("%s returned %v, want a temporary failure", s.name, err)
 			}
 		}
@@ -206,13 +206,13 @@ func (m *mailLab) checkUnverifiedMailDeferred(c *mailCustomer) {
 	})
 }
 
-// makeStandbysReady waits until every customer has a confirmed standby key, and then sets the
+// makeStandbyKeysReady waits until every customer has a confirmed standby key, and then sets the
 // nodes' clock offset so that cached answers count as expired.
-func (m *mailLab) makeStandbysReady(offset time.Duration) {
+func (m *mailLab) makeStandbyKeysReady(offset time.Duration) {
 	m.Helper()
 	for _, c := range m.customers {
-		m.eventually(labSettleTimeout, "the standby key of "+c.domain, func() error {
-			for _, k := range m.getDomain(2, c.domain).Keys {
+		m.eventually(labSettleTimeout, "the standby key of "+c.signingDomain, func() error {
+			for _, k := range m.getDomain(2, c.signingDomain).Keys {
 				if k.Stage == api.KeyStandby && k.ReadyAt != "" {
 					return nil
 				}
@@ -233,9 +233,9 @@ func (m *mailLab) setClockOffset(offset time.Duration) {
 // server signs with the new key.
 func (m *mailLab) rotateWhileSending(c *mailCustomer) {
 	m.Helper()
-	oldKeys := m.inbox.keysUsedBy(c.from)
+	oldKeys := m.inbox.signingKeysUsedByDomain(c.fromDomain)
 	for key := range oldKeys {
-		m.revokedAtOnce[key] = slices.Contains(c.rotateFlags, "revoke")
+		m.immediatelyRevokedKeys[key] = slices.Contains(c.rotateFlags, "revoke")
 	}
 	var start time.Time
 	var rotating sync.WaitGroup
@@ -243,8 +243,8 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer) {
 		time.Sleep(100 * time.Millisecond) // let the senders start
 		for deadline := time.Now().Add(labSettleTimeout); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 			start = time.Now()
-			out, err := m.runCLI(2, append([]string{"rotate", c.domain}, c.rotateFlags...)...)
-			m.Logf("%s %v: %v\n%s", c.domain, c.rotateFlags, err, out)
+			out, err := m.runCLI(2, append([]string{"rotate", c.signingDomain}, c.rotateFlags...)...)
+			m.Logf("%s %v: %v\n%s", c.signingDomain, c.rotateFlags, err, out)
 			if err == nil {
 				return
 			} // retry until the nodes notice the new clock offset
@@ -252,21 +252,21 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer) {
 	})
 	switchedAt := make([]time.Time, len(m.senders))
 	m.forEachSender(func(s *mailSender) (err error) {
-		switchedAt[slices.Index(m.senders, s)], err = s.sendUntilReceived(c.from, func(r receivedMessage) bool {
-			return slices.ContainsFunc(r.keys, func(key string) bool { return !oldKeys[key] })
+		switchedAt[slices.Index(m.senders, s)], err = s.sendUntilReceivedMatches(c.fromDomain, func(r receivedMessage) bool {
+			return slices.ContainsFunc(r.signingKeyNames, func(key string) bool { return !oldKeys[key] })
 		})
 		return err
 	})
 	rotating.Wait()
 	for i, s := range m.senders {
-		m.switchDelays[s.name] = append(m.switchDelays[s.name], switchedAt[i].Sub(start))
+		m.keySwitchDelaysByServer[s.name] = append(m.keySwitchDelaysByServer[s.name], switchedAt[i].Sub(start))
 	}
 	if !slices.Contains(c.rotateFlags, "revoke_when_switched") {
 		return
 	}
 	m.eventually(labSettleTimeout, "revocation of the old key after all mail servers have switched", func() error {
-		for _, k := range m.getDomain(2, c.domain).Keys {
-			if oldKeys[k.Selector+"."+c.domain] && k.Stage != api.KeyRevoked {
+		for _, k := range m.getDomain(2, c.signingDomain).Keys {
+			if oldKeys[k.Selector+"."+c.signingDomain] && k.Stage != api.KeyRevoked {
 				return fmt.Errorf("key %s is %s, want revoked", k.Selector, k.Stage)
 			}
 		}
@@ -280,10 +280,10 @@ func (m *mailLab) checkSigningWithNodesDown() {
 	m.Helper()
 	m.killAll(2, 3)
 	m.sendFromAllCustomers()
-	m.forEachSender(func(s *mailSender) error { return s.sendOnceViaSMTP("new." + m.customers[1].from) })
-	m.forEachSender(func(s *mailSender) error { return s.sendUntilReply("stranger.test", isTemporarySMTPError) }) // an unknown domain may be a new customer
+	m.forEachSender(func(s *mailSender) error { return s.sendOnceViaSMTP("new." + m.customers[1].fromDomain) })
+	m.forEachSender(func(s *mailSender) error { return s.sendUntilReplyMatches("stranger.test", isTemporarySMTPError) }) // an unknown domain may be a new customer
 	for i := 1; i <= numLabNodes; i++ {
-		m.serveNode(i)
+		m.startNodeAndWait(i)
 	}
 }
 
@@ -295,7 +295,7 @@ var signaturesPerMessage = map[string]int{"rspamd": 2, "opendkim": 1, "exim": 2,
 func (m *mailLab) checkDeliveredMail() {
 	m.Helper()
 	for _, s := range m.senders {
-		for _, id := range s.sent {
+		for _, id := range s.acceptedMessageIDs {
 			m.eventually(labSettleTimeout, "the message "+id, func() error {
 				if _, ok := m.inbox.lookupMessage(id); !ok {
 					return errors.New("the message has not arrived")
@@ -304,11 +304,11 @@ func (m *mailLab) checkDeliveredMail() {
 			})
 		}
 	}
-	m.inbox.verifications.Wait()
+	m.inbox.pendingVerifications.Wait()
 	for _, s := range m.senders {
-		for _, id := range s.mustNotArrive {
+		for _, id := range s.mustNotArriveIDs {
 			if r, ok := m.inbox.lookupMessage(id); ok {
-				m.Errorf("%s from a suspended tenant was delivered, signed with %v; want no delivery", id, r.keys)
+				m.Errorf("%s from a suspended tenant was delivered, signed with %v; want no delivery", id, r.signingKeyNames)
 			}
 		}
 	}
@@ -316,28 +316,28 @@ func (m *mailLab) checkDeliveredMail() {
 	fmt.Fprintf(&table, "| Mail server | Messages | Unsigned or invalid | Signed with a key just revoked | Delayed | Next key: median | Longest |\n|---|---|---|---|---|---|---|\n")
 	for _, s := range m.senders {
 		bad, revoked := 0, 0
-		for _, id := range s.sent {
+		for _, id := range s.acceptedMessageIDs {
 			r, _ := m.inbox.lookupMessage(id)
 			switch {
-			case r.err == nil && len(r.keys) != signaturesPerMessage[s.name]:
+			case r.verifyErr == nil && len(r.signingKeyNames) != signaturesPerMessage[s.name]:
 				bad++
-				m.Errorf("%s is signed with %v, want %d signatures", id, r.keys, signaturesPerMessage[s.name])
-			case r.err == nil:
+				m.Errorf("%s is signed with %v, want %d signatures", id, r.signingKeyNames, signaturesPerMessage[s.name])
+			case r.verifyErr == nil:
 			case m.signedWithJustRevokedKey(r):
 				revoked++
 			default:
 				bad++
-				m.Errorf("verifying %s, signed with %v: %v, want success", id, r.keys, r.err)
+				m.Errorf("verifying %s, signed with %v: %v, want success", id, r.signingKeyNames, r.verifyErr)
 			}
 		}
-		if last, _ := m.inbox.lookupMessage(s.sent[len(s.sent)-1]); len(last.keys) == 1 { // the dkimpy check handles only a single RSA signature
+		if last, _ := m.inbox.lookupMessage(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1]); len(last.signingKeyNames) == 1 { // the dkimpy check handles only a single RSA signature
 			if err := m.verifyDKIM(s.name, last.text); err != nil {
 				m.Error(err)
 			}
 		}
-		delays := m.switchDelays[s.name]
+		delays := m.keySwitchDelaysByServer[s.name]
 		slices.Sort(delays)
-		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %.2f s | %.2f s |\n", s.name, len(s.sent), bad, revoked, s.numDeferrals, delays[len(delays)/2].Seconds(), delays[len(delays)-1].Seconds())
+		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %.2f s | %.2f s |\n", s.name, len(s.acceptedMessageIDs), bad, revoked, s.numDeferrals, delays[len(delays)/2].Seconds(), delays[len(delays)-1].Seconds())
 	}
 	m.Logf("%d messages, %d rotations\n%s", m.numSent(), len(m.customers), table.String())
 }
@@ -346,5 +346,5 @@ func (m *mailLab) checkDeliveredMail() {
 // revoked its key without waiting for the mail servers. Receivers that have the key cached would
 // accept the message, but the inbox has no cache.
 func (m *mailLab) signedWithJustRevokedKey(r receivedMessage) bool {
-	return len(r.keys) > 0 && m.revokedAtOnce[r.keys[0]] && strings.HasSuffix(r.err.Error(), "key revoked")
+	return len(r.signingKeyNames) > 0 && m.immediatelyRevokedKeys[r.signingKeyNames[0]] && strings.HasSuffix(r.verifyErr.Error(), "key revoked")
 }

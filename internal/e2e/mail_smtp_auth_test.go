@@ -33,7 +33,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	// The tenant acme has send.shop0.test (delegated) and shop1.test (CNAME mode). The tenant other
 	// has team.shop1.test.
 	m := startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)
-	for _, id := range []string{m.customers[0].id, m.customers[1].id, m.nestedDomainID} {
+	for _, id := range []string{m.customers[0].domainID, m.customers[1].domainID, m.otherTenantSubdomainID} {
 		m.verifyDomain(id, api.DomainVerified)
 	}
 	s := m.senders[0]
@@ -51,7 +51,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	}
 	delegated := "b@" + bounceHost("send.shop0.test")
 	cname := "b@" + bounceHost("shop1.test")
-	nested := "b@" + bounceHost(m.nestedDomain)
+	nested := "b@" + bounceHost(m.otherTenantSubdomain)
 
 	count := 0
 	// send returns "rejected", "deferred", or the mechanisms by which the message passes DMARC.
@@ -71,16 +71,16 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		if err != nil {
 			return err.Error()
 		}
-		m.inbox.verifications.Wait()
+		m.inbox.pendingVerifications.Wait()
 		r, _ := m.inbox.lookupMessage(id)
-		return fmt.Sprintf("spf=%t dkim=%t", m.passesAlignedSPF(r), r.err == nil)
+		return fmt.Sprintf("spf=%t dkim=%t", m.passesAlignedSPF(r), r.verifyErr == nil)
 	}
 	const (
 		both    = "spf=true dkim=true"
 		onlySPF = "spf=true dkim=false"
 		neither = "spf=false dkim=false"
 	)
-	for login, domain := range map[string]string{"acme": "send.shop0.test", "other": m.nestedDomain} {
+	for login, domain := range map[string]string{"acme": "send.shop0.test", "other": m.otherTenantSubdomain} {
 		m.eventually(labStartTimeout, "signed mail from "+domain, func() error {
 			if got := send(login, "a@"+domain, "b@"+bounceHost(domain)); got != both {
 				return errors.New(got)
@@ -113,9 +113,9 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		{"other", "ceo@shop0.test", "", "rejected"},
 		{"nobody", "ceo@shop1.test", cname, "rejected"},
 		{"other", "ceo@shop1.test", nested, "rejected"},
-		{"acme", "ceo@" + m.nestedDomain, cname, "rejected"},
+		{"acme", "ceo@" + m.otherTenantSubdomain, cname, "rejected"},
 		{"other", "ceo@p-dns.test", nested, "rejected"},
-		{"other", "ceo@" + m.nestedDomain, delegated, "rejected"},
+		{"other", "ceo@" + m.otherTenantSubdomain, delegated, "rejected"},
 		{"other", "ceo@stranger.test", strings.ToUpper(delegated) + ".", "rejected"},
 		{"other", "ceo@stranger.test", "@stranger.test:" + delegated, "rejected"},
 		{"other", "ceo@stranger.test", `"` + delegated + `"`, "rejected"},

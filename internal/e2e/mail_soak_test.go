@@ -38,7 +38,7 @@ func TestMailSigningSoak(t *testing.T) {
 		duration = 10 * time.Second
 	}
 	m := startMailLab(l, newMailCustomers(2), (*mailLab).startPostfixWithAgent)
-	m.customers = append(m.customers, &mailCustomer{from: m.nestedDomain, domain: m.nestedDomain, id: m.nestedDomainID})
+	m.customers = append(m.customers, &mailCustomer{fromDomain: m.otherTenantSubdomain, signingDomain: m.otherTenantSubdomain, domainID: m.otherTenantSubdomainID})
 	for i, c := range m.customers {
 		c.rotateFlags = rotationVariants[0]
 		if c.mode == "delegated" {
@@ -46,8 +46,8 @@ func TestMailSigningSoak(t *testing.T) {
 			// signed with it may be in transit.
 			c.rotateFlags = rotationVariants[i%2]
 		}
-		m.verifyDomain(c.id, api.DomainVerified)
-		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.from) })
+		m.verifyDomain(c.domainID, api.DomainVerified)
+		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.fromDomain) })
 	}
 	v := l.startDKIMPyVerifier()
 	var checkVerifier sync.Once
@@ -84,7 +84,7 @@ const (
 // summary of them.
 func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 	m.Helper()
-	m.makeStandbysReady(soakRoundDuration)
+	m.makeStandbyKeysReady(soakRoundDuration)
 	rotated := 0
 	rounds := 0
 	start := time.Now()
@@ -93,7 +93,7 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 		m.setClockOffset(time.Duration(rounds+1) * soakRoundDuration)
 		killed := 1 + rounds%numLabNodes
 		other := 1 + (rounds+1)%numLabNodes
-		m.inbox.unavailable.Store(true) // signed mail stays queued while its key is rotated
+		m.inbox.deferAllMail.Store(true) // signed mail stays queued while its key is rotated
 		for i, c := range m.customers {
 			if i == len(m.customers)/2 {
 				m.killNode(killed)
@@ -102,12 +102,12 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 				rotated++
 			}
 		}
-		m.inbox.unavailable.Store(false)
-		m.serveNode(killed)
+		m.inbox.deferAllMail.Store(false)
+		m.startNodeAndWait(killed)
 		s := m.senders[0]
 		s.agent.SignalAndWait(syscall.SIGKILL)
-		old := s.tokenID
-		s.signsOnNodes = !s.signsOnNodes // the nodes sign for the agent in every other round
+		old := s.agentTokenID
+		s.usesRemoteSigning = !s.usesRemoteSigning // the nodes sign for the agent in every other round
 		s.replaceAgentToken()
 		m.mustRequest(other, "DELETE", "/v1/tokens/"+old+"?wait=served", nil, nil)
 		s.restartPostfix()
@@ -124,11 +124,11 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 func (m *mailLab) rotateIfReady(c *mailCustomer, node int) bool {
 	m.Helper()
 	ready := func(k keyResponse) bool { return k.Stage == api.KeyStandby && k.ReadyAt != "" }
-	if !slices.ContainsFunc(m.getDomain(node, c.domain).Keys, ready) {
+	if !slices.ContainsFunc(m.getDomain(node, c.signingDomain).Keys, ready) {
 		return false
 	}
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
-		if _, err := m.runCLI(node, append([]string{"rotate", c.domain}, c.rotateFlags...)...); err == nil {
+		if _, err := m.runCLI(node, append([]string{"rotate", c.signingDomain}, c.rotateFlags...)...); err == nil {
 			return true
 		} // retry: there is no leader, or the nodes have not noticed the new clock offset
 	}
@@ -139,19 +139,19 @@ func (m *mailLab) rotateIfReady(c *mailCustomer, node int) bool {
 type mailStream struct {
 	*mailLab
 	name          string
-	deliver       func(s *mailStream, mailFrom string, text []byte) error
+	submitMessage func(s *mailStream, mailFrom string, text []byte) error
 	localIP       string // source address for SMTP
 	client        *smtp.Client
 	numAttempts   int
-	sent          []sentMail
+	submissions   []mailSubmission
 	numDeferred   int           // messages that failed temporarily
 	deferredSince time.Time     // start of the current run of temporary failures, or zero
 	longestOutage time.Duration // longest run of temporary failures
 	err           error
 }
 
-// A sentMail records one attempt to submit a message.
-type sentMail struct {
+// A mailSubmission records one attempt to submit a message.
+type mailSubmission struct {
 	id       string
 	customer *mailCustomer
 	accepted bool
@@ -160,9 +160,9 @@ type sentMail struct {
 
 func (m *mailLab) newMailStreams() []*mailStream {
 	return []*mailStream{
-		{mailLab: m, name: "smtp", deliver: (*mailStream).sendViaSMTP, localIP: "127.0.0.1"},
-		{mailLab: m, name: "elsewhere", deliver: (*mailStream).sendViaSMTP, localIP: remoteClientAddress},
-		{mailLab: m, name: "sendmail", deliver: (*mailStream).sendViaSendmail},
+		{mailLab: m, name: "smtp", submitMessage: (*mailStream).sendViaSMTP, localIP: "127.0.0.1"},
+		{mailLab: m, name: "elsewhere", submitMessage: (*mailStream).sendViaSMTP, localIP: remoteClientAddress},
+		{mailLab: m, name: "sendmail", submitMessage: (*mailStream).sendViaSendmail},
 	}
 }
 
@@ -212,7 +212,7 @@ var lineEndingVariants = []func(text string) string{
 }
 
 // nextMessage returns the record and the text of the stream's next message.
-func (s *mailStream) nextMessage() (sent sentMail, text string) {
+func (s *mailStream) nextMessage() (sent mailSubmission, text string) {
 	n := s.numAttempts
 	s.numAttempts++
 	c := s.customers[n%len(s.customers)]
@@ -222,15 +222,15 @@ func (s *mailStream) nextMessage() (sent sentMail, text string) {
 	}
 	text = texts[(n+n/len(s.customers))%len(texts)]
 	convert := lineEndingVariants[n/len(sloppyMessages)%len(lineEndingVariants)]
-	sent.id = fmt.Sprintf("<%d.%s@%s>", n, s.name, c.from)
+	sent.id = fmt.Sprintf("<%d.%s@%s>", n, s.name, c.fromDomain)
 	sent.customer = c
-	return sent, convert(strings.NewReplacer("FROM", c.from, "<ID>", sent.id).Replace(text))
+	return sent, convert(strings.NewReplacer("FROM", c.fromDomain, "<ID>", sent.id).Replace(text))
 }
 
 func (s *mailStream) sendUntil(deadline time.Time) {
 	for ; s.err == nil && time.Now().Before(deadline); time.Sleep(mailSendInterval) {
 		sent, text := s.nextMessage()
-		err := s.deliver(s, "bounces@"+sent.customer.from, []byte(text))
+		err := s.submitMessage(s, "bounces@"+sent.customer.fromDomain, []byte(text))
 		switch {
 		case err == nil && sent.forged && s.name != "sendmail": // sendmail accepts every message
 			s.err = fmt.Errorf("the mail server accepted the forged message %q, want a rejection", text)
@@ -249,13 +249,13 @@ func (s *mailStream) sendUntil(deadline time.Time) {
 			s.deferredSince = time.Time{}
 		}
 		sent.accepted = err == nil
-		s.sent = append(s.sent, sent)
+		s.submissions = append(s.submissions, sent)
 	}
 	s.closeSMTPClient()
 }
 
 func (s *mailStream) sendViaSendmail(mailFrom string, text []byte) error {
-	c := s.senders[0].hostCommand(s.senders[0].sendmail, "-i", "-f", mailFrom, recipientAddress)
+	c := s.senders[0].hostCommand(s.senders[0].sendmailPath, "-i", "-f", mailFrom, recipientAddress)
 	c.Stdin = bytes.NewReader(text)
 	if out, err := c.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)
@@ -330,7 +330,7 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 			return fmt.Errorf("postqueue -f: %w: %s", err, out)
 		}
 		for _, s := range streams {
-			for _, sent := range s.sent {
+			for _, sent := range s.submissions {
 				if _, ok := m.inbox.lookupMessage(sent.id); !ok && sent.accepted && !sent.forged {
 					time.Sleep(time.Second)
 					return fmt.Errorf("%s has not arrived", sent.id)
@@ -339,7 +339,7 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 		}
 		return nil
 	})
-	m.inbox.verifications.Wait()
+	m.inbox.pendingVerifications.Wait()
 	var table strings.Builder
 	table.WriteString("| Stream | Messages | Unsigned | Invalid | Signed for another tenant | Deferred | Longest wait | Forged |\n|---|---|---|---|---|---|---|---|\n")
 	for _, s := range streams {
@@ -348,7 +348,7 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 		unsigned := 0
 		invalid := 0
 		wrongSigner := 0
-		for _, sent := range s.sent {
+		for _, sent := range s.submissions {
 			r, ok := m.inbox.lookupMessage(sent.id)
 			if sent.forged {
 				numForged++
@@ -358,26 +358,29 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 			}
 			arrived++
 			switch {
-			case sent.forged || slices.ContainsFunc(r.keys, func(key string) bool { _, domain, _ := strings.Cut(key, "."); return domain != sent.customer.domain }):
+			case sent.forged || slices.ContainsFunc(r.signingKeyNames, func(key string) bool {
+				_, domain, _ := strings.Cut(key, ".")
+				return domain != sent.customer.signingDomain
+			}):
 				wrongSigner++
-			case len(r.keys) != signaturesPerMessage["milter"]:
+			case len(r.signingKeyNames) != signaturesPerMessage["milter"]:
 				unsigned++
-			case r.err != nil:
+			case r.verifyErr != nil:
 				invalid++
 			default:
 				continue
 			}
-			m.Errorf("%s arrived at %s, signed with %v, error %v; want only genuine mail with valid signatures of its own domain\n%.1500q", sent.id, r.arrivedAt.Format(time.TimeOnly), r.keys, r.err, r.text)
+			m.Errorf("%s arrived at %s, signed with %v, error %v; want only genuine mail with valid signatures of its own domain\n%.1500q", sent.id, r.arrivedAt.Format(time.TimeOnly), r.signingKeyNames, r.verifyErr, r.text)
 		}
 		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %d | %s | %d |\n", s.name, arrived, unsigned, invalid, wrongSigner, s.numDeferred, s.longestOutage.Round(100*time.Millisecond), numForged)
 	}
 	m.Logf("\n%s", table.String())
 }
 
-// dkimpyStreamScript reads length-prefixed messages, verifies all their signatures with dkimpy, and
-// prints one result per line. Like a real receiver, it retries if no name server is reachable (RFC
-// 6376, section 6.1.2).
-const dkimpyStreamScript = `
+// dkimpyVerifyStreamScript reads length-prefixed messages, verifies all their signatures with
+// dkimpy, and prints one result per line. Like a real receiver, it retries if no name server is
+// reachable (RFC 6376, section 6.1.2).
+const dkimpyVerifyStreamScript = `
 import sys, time, dkim, dns.resolver
 resolver = dns.resolver.Resolver(configure=False)
 resolver.nameservers = [sys.argv[1]]
@@ -407,7 +410,7 @@ while size := sys.stdin.buffer.readline():
     print(said.replace("\n", " "), flush=True)
 `
 
-// A dkimpyVerifier is a running [dkimpyStreamScript]. It is safe for concurrent use.
+// A dkimpyVerifier is a running [dkimpyVerifyStreamScript]. It is safe for concurrent use.
 type dkimpyVerifier struct {
 	mu  sync.Mutex
 	in  io.Writer
@@ -418,7 +421,7 @@ type dkimpyVerifier struct {
 func (l *lab) startDKIMPyVerifier() *dkimpyVerifier {
 	l.Helper()
 	host, _, _ := strings.Cut(resolverAddress, ":")
-	c := exec.Command(debianPython, "-c", dkimpyStreamScript, host)
+	c := exec.Command(debianPython, "-c", dkimpyVerifyStreamScript, host)
 	in, err := c.StdinPipe()
 	if err != nil {
 		l.Fatal(err)

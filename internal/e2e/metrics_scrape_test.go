@@ -28,14 +28,14 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 	if _, err := zonetest.FindProgram("prometheus"); err != nil {
 		zonetest.FailUnlessShort(t, "%v: apt-get install prometheus", err)
 	}
-	c := l.startDev(l.buildAuthd("lab"))
+	c := l.startAuthdDev(l.buildAuthd("lab"))
 	p := c.startPrometheus()
 	const starts = 20
 	for start := range starts {
 		node := 1 + start%numLabNodes
 		if start >= numLabNodes { // authd dev did the first start of each node
 			c.killNode(node)
-			c.serveNode(node)
+			c.startNodeAndWait(node)
 		}
 		since := time.Now()
 		for _, major := range []int{1, 2} {
@@ -128,7 +128,7 @@ scrape_configs:
     static_configs: [{targets: [%s]}]
 `, alerts, c.caFile(), c.token, strings.Join(targets, ", ")))
 	const addr = "127.0.0.1:9090"
-	c.startProcess("prometheus", exec.Command(c.programPath("prometheus"), "--config.file="+config,
+	c.startProcess("prometheus", exec.Command(c.requiredProgramPath("prometheus"), "--config.file="+config,
 		"--storage.tsdb.path="+filepath.Join(filepath.Dir(config), "data"), "--web.listen-address="+addr))
 	return prometheusAPI("http://" + addr + "/api/v1/")
 }

@@ -33,7 +33,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 		return
 	}
 	t.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 8)))
-	w := startInternetEnv(l.startDev(l.buildAuthd("lab")))
+	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	w.restartWithLabResolver()
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 	w.startDefaultCustomerZones("", legacyCNAMEs)
@@ -53,7 +53,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 		fmt.Sprintf("s1.u42 TXT %s\n", w.writeLegacyKey("42.pem")) +
 		"u42 MX 10 mx1.p-dns.test.\nu42 TXT \"v=spf1 ip4:198.51.100.0 ip6:2001:db8:25::/48 ~all\"\n" +
 		"c.u42 A 192.0.2.80\nc.u42 AAAA 2001:db8::80\n"})
-	for _, f := range w.platformBackends {
+	for _, f := range w.platformNSBackends {
 		f.set(legacyAddr)
 	}
 
@@ -74,7 +74,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 		l.Fatalf("selector = %s, want s1", selector)
 	}
 	checkVerifies("at the old name server", message)
-	for i, f := range w.platformBackends {
+	for i, f := range w.platformNSBackends {
 		f.set(w.dnsAddr(i + 1))
 	}
 	checkVerifies("after the switch", message)

@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-// restoreEndWindow is how long before and after the end of a restore commit gaps are attributed to
+// restoreEndMargin is how long before and after the end of a restore commit gaps are attributed to
 // that end, at which the leader frees the old state and the followers load the new one.
-const restoreEndWindow = 5 * time.Second
+const restoreEndMargin = 5 * time.Second
 
 // measureRestoreUnderWrites saves a backup, and measures restoring it while clients write.
 func (m *scaleBench) measureRestoreUnderWrites() {
 	m.Helper()
 	leader := m.waitForLeader(1, 2, 3)
-	backup := filepath.Join(m.workDir, "backup")
+	backup := filepath.Join(m.generatedDataDir, "backup")
 	start := time.Now()
 	if out, err := m.runCLI(leader, "backup", "save", backup); err != nil {
 		m.Fatalf("saving a backup: %v\n%s", err, out)
@@ -42,7 +42,7 @@ func (m *scaleBench) measureRestoreUnderWrites() {
 	commits, peak := m.writeUntil(leader, func() bool {
 		select {
 		case <-done:
-			return time.Since(start) > took+restoreEndWindow
+			return time.Since(start) > took+restoreEndMargin
 		default:
 			return false
 		}
@@ -56,8 +56,8 @@ func (m *scaleBench) measureRestoreUnderWrites() {
 	replacedAt := m.stateReplacedAt(leader)
 	var maxTransferGap, maxEndGap time.Duration
 	for i, c := range commits[1:] {
-		gap := c.at.Sub(commits[i].at)
-		if c.at.After(replacedAt.Add(-restoreEndWindow)) {
+		gap := c.ackedAt.Sub(commits[i].ackedAt)
+		if c.ackedAt.After(replacedAt.Add(-restoreEndMargin)) {
 			maxEndGap = max(maxEndGap, gap)
 		} else {
 			maxTransferGap = max(maxTransferGap, gap)
@@ -70,7 +70,7 @@ func (m *scaleBench) measureRestoreUnderWrites() {
 // stateReplacedAt returns the time at which node i logged that a restore replaced its state.
 func (m *scaleBench) stateReplacedAt(i int) time.Time {
 	m.Helper()
-	text, err := os.ReadFile(m.procs[i].LogFile)
+	text, err := os.ReadFile(m.processByNode[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}

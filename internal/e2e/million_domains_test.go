@@ -33,13 +33,13 @@ func TestMillionDomainCluster(t *testing.T) {
 	if l == nil {
 		return
 	}
-	b := &scaleBench{cluster: l.startDev(l.buildAuthd("")), labBinary: l.buildAuthd("lab")}
-	b.workDir = filepath.Join(l.dir, "million")
-	b.dev.SignalAndWait(syscall.SIGTERM)
-	b.populate()
+	b := &scaleBench{cluster: l.startAuthdDev(l.buildAuthd("")), fakeKeygenBinary: l.buildAuthd("lab")}
+	b.generatedDataDir = filepath.Join(l.dir, "million")
+	b.authdDevProcess.SignalAndWait(syscall.SIGTERM)
+	b.writeDomainSnapshots()
 
 	b.addRow("first right answer, cold page cache", "10 s", b.startNodeAndReport(1))
-	b.procs[1].SignalAndWait(syscall.SIGKILL)
+	b.processByNode[1].SignalAndWait(syscall.SIGKILL)
 	b.addRow("first right answer, warm", "10 s", b.startNodeAndReport(1))
 	b.startNode(2)
 	time.Sleep(30 * time.Second) // reach a steady state
@@ -55,53 +55,54 @@ func TestMillionDomainCluster(t *testing.T) {
 	b.measureSnapshotUnderWrites()
 	b.measureLogReplay()
 	b.measureRestoreUnderWrites()
-	t.Logf("%d domains, three keys each\n\n| What | Aim | Measured |\n|---|---|---|\n%s", b.numDomains, b.table.String())
+	t.Logf("%d domains, three keys each\n\n| What | Aim | Measured |\n|---|---|---|\n%s", b.numDomains, b.resultsTable.String())
 }
 
 // A scaleBench measures a cluster with many domains and collects the results in a Markdown table.
 type scaleBench struct {
 	*cluster
-	labBinary  string // generates keys at almost no cost
-	pool       string // pool of the generated domains
-	workDir    string // output directory of bench/data
-	numDomains int
-	queryNames []string // names that have a DKIM record
-	domainIDs  []string // domains to which the generated names belong
-	procs      map[int]*zonetest.Process
-	procDirs   map[*zonetest.Process]string // cached directory of each process in /proc
-	table      strings.Builder
+	fakeKeygenBinary string // generates keys at almost no cost
+	pool             string // pool of the generated domains
+	generatedDataDir string // output directory of bench/data
+	numDomains       int
+	queryNames       []string // names that have a DKIM record
+	domainIDs        []string // domains to which the generated names belong
+	processByNode    map[int]*zonetest.Process
+	procDirs         map[*zonetest.Process]string // cached directory of each process in /proc
+	resultsTable     strings.Builder
 }
 
 func (b *scaleBench) addRow(metric, target, got string) {
-	fmt.Fprintf(&b.table, "| %s | %s | %s |\n", metric, target, got)
+	fmt.Fprintf(&b.resultsTable, "| %s | %s | %s |\n", metric, target, got)
 	b.Logf("%s: %s (aim %s)", metric, got, target)
 }
 
 func formatGiB(kib int) string { return fmt.Sprintf("%.2f GiB", float64(kib)/(1<<20)) }
 
-// populate writes a snapshot with all domains for nodes 1 and 2. Node 3 keeps a state without them.
-func (b *scaleBench) populate() {
+// writeDomainSnapshots writes a snapshot with all domains for nodes 1 and 2. Node 3 keeps a state
+// without them.
+func (b *scaleBench) writeDomainSnapshots() {
 	b.Helper()
 	b.numDomains = millionDomains
-	b.procs = map[int]*zonetest.Process{}
+	b.processByNode = map[int]*zonetest.Process{}
 	b.procDirs = map[*zonetest.Process]string{}
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_DOMAINS")); err == nil {
 		b.numDomains = n
 	}
-	if err := os.MkdirAll(b.workDir, 0o700); err != nil {
+	if err := os.MkdirAll(b.generatedDataDir, 0o700); err != nil {
 		b.Fatal(err)
 	}
-	data := filepath.Join(b.workDir, "bench-data")
+	data := filepath.Join(b.generatedDataDir, "bench-data")
 	build := exec.Command("go", "build", "-buildvcs=false", "-tags", "lab", "-o", data, "authd/bench/data")
 	if text, err := build.CombinedOutput(); err != nil {
 		b.Fatalf("building bench/data: %v\n%s", err, text)
 	}
-	fill := exec.Command(data, "-bare", "-behind", "node-3", "-dir", b.workDir, "-cluster", b.dir,
+	fill := exec.Command(data, "-bare", "-behind", "node-3", "-dir", b.generatedDataDir, "-cluster", b.dir,
 		"-n", strconv.Itoa(b.numDomains*7/10), "-m", strconv.Itoa(b.numDomains*3/10))
 	if text, err := fill.CombinedOutput(); err != nil {
 		b.Fatalf("generating domains: %v\n%s", err, text)
 	}
-	text, err := os.ReadFile(filepath.Join(b.workDir, "names"))
+	text, err := os.ReadFile(filepath.Join(b.generatedDataDir, "names"))
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -128,7 +129,7 @@ func (b *scaleBench) startNodeAndReport(i int) string {
 // peersCPUTime returns the total CPU time of the running nodes other than i.
 func (b *scaleBench) peersCPUTime(i int) (sum time.Duration) {
 	b.Helper()
-	for peer, p := range b.procs {
+	for peer, p := range b.processByNode {
 		if peer != i && p.IsRunning() {
 			sum += b.cpuTime(peer)
 		}
@@ -138,14 +139,14 @@ func (b *scaleBench) peersCPUTime(i int) (sum time.Duration) {
 
 func (b *scaleBench) startNodeWithBinary(binary string, i int) time.Duration {
 	b.Helper()
-	b.dropSnapshotCache(i)
+	b.evictSnapshotsFromPageCache(i)
 	start := time.Now()
-	b.procs[i] = b.lab.startProcess(fmt.Sprintf("node-%d", i),
+	b.processByNode[i] = b.lab.startProcess(fmt.Sprintf("node-%d", i),
 		exec.Command(binary, "serve", "--config", filepath.Join(b.dir, fmt.Sprintf("node-%d.toml", i))))
 	client := dns.Client{Timeout: 100 * time.Millisecond}
 	for n := 0; time.Since(start) < 10*time.Minute; n++ {
-		if !b.procs[i].IsRunning() {
-			b.Fatalf("node %d exited: %v", i, b.procs[i].Err)
+		if !b.processByNode[i].IsRunning() {
+			b.Fatalf("node %d exited: %v", i, b.processByNode[i].Err)
 		}
 		q := new(dns.Msg).SetQuestion(b.queryNames[n%len(b.queryNames)], dns.TypeTXT)
 		r, _, err := client.Exchange(q, b.dnsAddr(i))
@@ -162,9 +163,9 @@ func (b *scaleBench) startNodeWithBinary(binary string, i int) time.Duration {
 	return 0
 }
 
-// dropSnapshotCache evicts the snapshots of node i from the page cache, if the node has not been
-// started yet.
-func (b *scaleBench) dropSnapshotCache(i int) {
+// evictSnapshotsFromPageCache evicts the snapshots of node i from the page cache, if the node has
+// not been started yet.
+func (b *scaleBench) evictSnapshotsFromPageCache(i int) {
 	b.Helper()
 	files, err := filepath.Glob(filepath.Join(b.dir, fmt.Sprintf("node-%d", i), "snapshots", "*", "state.bin"))
 	if err != nil {
@@ -175,7 +176,7 @@ func (b *scaleBench) dropSnapshotCache(i int) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		if b.procs[i] == nil { // later starts use a warm cache
+		if b.processByNode[i] == nil { // later starts use a warm cache
 			err = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 		}
 		f.Close()
@@ -190,10 +191,10 @@ func (b *scaleBench) dropSnapshotCache(i int) {
 // and would distort measurements, so its result is cached.
 func (b *scaleBench) readProcFile(i int, file string) string {
 	b.Helper()
-	if b.procDirs[b.procs[i]] == "" {
-		b.procDirs[b.procs[i]] = b.findProcDir("serve", "--config", filepath.Join(b.dir, fmt.Sprintf("node-%d.toml", i)))
+	if b.procDirs[b.processByNode[i]] == "" {
+		b.procDirs[b.processByNode[i]] = b.findProcDir("serve", "--config", filepath.Join(b.dir, fmt.Sprintf("node-%d.toml", i)))
 	}
-	text, err := os.ReadFile(filepath.Join(b.procDirs[b.procs[i]], file))
+	text, err := os.ReadFile(filepath.Join(b.procDirs[b.processByNode[i]], file))
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -18,7 +18,7 @@ import (
 
 // A commitSample records the timing of one acknowledged write.
 type commitSample struct {
-	at      time.Time // when the response arrived
+	ackedAt time.Time // when the response arrived
 	latency time.Duration
 }
 
@@ -33,7 +33,7 @@ func (m *scaleBench) measureSnapshotUnderWrites() {
 	before := len(m.snapshotWindows(leader))
 	commits, peak := m.writeUntil(leader, func() bool { return len(m.snapshotWindows(leader)) > before })
 	var all []snapshotWindow
-	for i := range m.procs {
+	for i := range m.processByNode {
 		all = append(all, m.snapshotWindows(i)...)
 	}
 	leaderWindows := m.snapshotWindows(leader)
@@ -41,13 +41,13 @@ func (m *scaleBench) measureSnapshotUnderWrites() {
 	var idle, busy, followerBusy []time.Duration
 	var maxGap, maxIdleGap time.Duration
 	for i, c := range commits {
-		since := c.at.Sub(commits[max(i-1, 0)].at)
-		switch within := func(w snapshotWindow) bool { return c.at.After(w.from) && c.at.Before(w.to) }; {
+		since := c.ackedAt.Sub(commits[max(i-1, 0)].ackedAt)
+		switch within := func(w snapshotWindow) bool { return c.ackedAt.After(w.from) && c.ackedAt.Before(w.to) }; {
 		case within(last):
 			busy = append(busy, c.latency)
 			maxGap = max(maxGap, since)
 			if since > 30*time.Millisecond {
-				m.Logf("no commit for %s, %s into the snapshot", since, c.at.Sub(last.from))
+				m.Logf("no commit for %s, %s into the snapshot", since, c.ackedAt.Sub(last.from))
 			}
 		case slices.ContainsFunc(all, within):
 			followerBusy = append(followerBusy, c.latency)
@@ -102,13 +102,13 @@ func (m *scaleBench) writeUntil(node int, done func() bool) (commits []commitSam
 	if !done() {
 		m.Fatal("the awaited condition is not met after up to 10 minutes of writes")
 	}
-	slices.SortFunc(commits, func(a, b commitSample) int { return a.at.Compare(b.at) })
+	slices.SortFunc(commits, func(a, b commitSample) int { return a.ackedAt.Compare(b.ackedAt) })
 	return commits, peak
 }
 
 // snapshotWindows returns the periods in which node i wrote snapshots, according to its log.
 func (m *scaleBench) snapshotWindows(i int) (list []snapshotWindow) {
-	text, err := os.ReadFile(m.procs[i].LogFile)
+	text, err := os.ReadFile(m.processByNode[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}
@@ -143,8 +143,8 @@ const (
 // generates the keys, so it runs the lab binary.
 func (m *scaleBench) measureLogReplay() {
 	m.Helper()
-	m.procs[2].SignalAndWait(syscall.SIGTERM)
-	m.startNodeWithBinary(m.labBinary, 2)
+	m.processByNode[2].SignalAndWait(syscall.SIGTERM)
+	m.startNodeWithBinary(m.fakeKeygenBinary, 2)
 	m.waitForLeader(2)
 
 	var sample struct{ Pool string }
@@ -155,7 +155,7 @@ func (m *scaleBench) measureLogReplay() {
 	start := time.Now()
 	m.importUntil(func() bool { return imported.Load() >= bulkImportDomains }, &imported)
 	m.addRow(fmt.Sprintf("bulk import of %d domains, beside nothing else", imported.Load()), "", time.Since(start).Round(100*time.Millisecond).String())
-	m.procs[1].SignalAndWait(syscall.SIGKILL)
+	m.processByNode[1].SignalAndWait(syscall.SIGKILL)
 	m.addRow("first right answer, right after a bulk import", "10 s", m.startNodeAndReport(1))
 	m.addRow("the tail it replayed", "", m.describeLogTail(1))
 
@@ -165,7 +165,7 @@ func (m *scaleBench) measureLogReplay() {
 	if m.partialSnapshotSize(1) == 0 {
 		m.Fatal("node 1 did not start a snapshot within 5 minutes")
 	}
-	m.procs[1].SignalAndWait(syscall.SIGKILL)
+	m.processByNode[1].SignalAndWait(syscall.SIGKILL)
 	m.addRow("first right answer, behind the longest tail", "10 s", m.startNodeAndReport(1))
 	m.addRow("the tail it replayed", "", m.describeLogTail(1))
 }
@@ -261,7 +261,7 @@ func (m *scaleBench) describeLogTail(i int) string {
 // describeStartupPhases formats the duration of each startup phase of node i, according to its log.
 func (m *scaleBench) describeStartupPhases(i int) string {
 	m.Helper()
-	text, err := os.ReadFile(m.procs[i].LogFile)
+	text, err := os.ReadFile(m.processByNode[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}

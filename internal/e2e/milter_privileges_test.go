@@ -10,9 +10,9 @@ import (
 	"authd/zone/zonetest"
 )
 
-// checkMilterScript fails unless the machine's milter is isolated from its node. It finds the
-// running milter, and then probes access with the same user and groups.
-const checkMilterScript = `set -x
+// checkMilterIsolationScript fails unless the machine's milter is isolated from its node. It finds
+// the running milter, and then probes access with the same user and groups.
+const checkMilterIsolationScript = `set -x
 for attempt in $(seq 300); do
     for p in /proc/[0-9]*; do
         if [ $p/root/etc -ef /etc ] && tr '\0' ' ' <$p/cmdline | grep -q '^[^ ]*authd[^ ]* agent --config'; then pid=$p; fi
@@ -41,9 +41,9 @@ api=$(sed -n 's/^nodes = \["\(.*\)"\]/\1/p' milter.toml)
 $milter sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat token)" $0/v1/tokens/self' $api | grep '"scope": *"signer"'
 `
 
-// checkForegroundScript follows checkMilterScript. It fails unless the milter is cut off from the
-// session and the output of authd start, and from other processes of its own user.
-const checkForegroundScript = `
+// checkMilterDetachedScript follows checkMilterIsolationScript. It fails unless the milter is cut
+// off from the session and the output of authd start, and from other processes of its own user.
+const checkMilterDetachedScript = `
 [ /proc/$(awk '{print $6}' $pid/stat) = $pid ]
 [ $(readlink $pid/fd/0) = /dev/null ]
 [ -p $pid/fd/1 ]
@@ -78,7 +78,7 @@ func TestMilterDropsPrivileges(t *testing.T) {
 			}
 			return nil
 		})
-		h.runShell(checkMilterScript + checkForegroundScript + "/root/authd agent check --config milter.toml")
+		h.runShell(checkMilterIsolationScript + checkMilterDetachedScript + "/root/authd agent check --config milter.toml")
 		return p
 	}
 	// waitMilterGone waits until the milter's port is closed.
@@ -102,9 +102,9 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	// The milter comes back after a crash, also once a reload has replaced the node's process. The
 	// script checks that the node still answers.
 	h.runShell("old=$(cat /var/lib/authd-dns/lock); " + fmt.Sprintf(signalNode, "HUP") + "; timeout 120 tail --pid $old -f /dev/null")
-	h.runShell(checkMilterScript + "kill -KILL ${pid#/proc/}")
+	h.runShell(checkMilterIsolationScript + "kill -KILL ${pid#/proc/}")
 	waitLogged(p, `msg="signing mail"`, 2)
-	h.runShell(checkMilterScript + checkForegroundScript)
+	h.runShell(checkMilterIsolationScript + checkMilterDetachedScript)
 
 	// authd start does not wait for the delegation of a node that has ended.
 	h.runShell(fmt.Sprintf(signalNode, "TERM"))

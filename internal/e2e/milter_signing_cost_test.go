@@ -38,9 +38,11 @@ func TestMilterSigningCPUCost(t *testing.T) {
 		m.mustRunCLI("pool", "set", "default", "--algorithm", "rsa2048")
 		return m.startAllMilters()
 	})
-	from := m.customers[0].from
-	m.verifyDomain(m.customers[0].id, api.DomainVerified)
-	m.forEachSender(func(s *mailSender) error { return s.sendUntilReply(from, func(err error) bool { return err == nil }) })
+	from := m.customers[0].fromDomain
+	m.verifyDomain(m.customers[0].domainID, api.DomainVerified)
+	m.forEachSender(func(s *mailSender) error {
+		return s.sendUntilReplyMatches(from, func(err error) bool { return err == nil })
+	})
 	baseline := time.Duration(0)
 	took := map[*mailSender]time.Duration{}
 	for range rounds {
@@ -59,12 +61,12 @@ func TestMilterSigningCPUCost(t *testing.T) {
 	m.Logf("CPU time per signature, over %d signatures:\nbare Go: %v", n, (baseline / n).Round(time.Microsecond))
 	for _, s := range m.senders {
 		m.Logf("%s: %v, %.2f times that", s.name, (took[s] / n).Round(time.Microsecond), float64(took[s])/float64(baseline))
-		for _, id := range s.sent {
+		for _, id := range s.acceptedMessageIDs {
 			if err := m.inbox.waitForMessage(id); err != nil {
 				m.Fatal(err)
 			}
-			if r, _ := m.inbox.lookupMessage(id); len(r.keys) != 1 {
-				m.Errorf("%s is signed with %v, want one signature", id, r.keys)
+			if r, _ := m.inbox.lookupMessage(id); len(r.signingKeyNames) != 1 {
+				m.Errorf("%s is signed with %v, want one signature", id, r.signingKeyNames)
 			}
 		}
 	}
@@ -72,10 +74,10 @@ func TestMilterSigningCPUCost(t *testing.T) {
 
 // sendTypicalMessage sends a plain text message of about 1 kB.
 func (s *mailSender) sendTypicalMessage(from string) error {
-	id := fmt.Sprintf("<%d.%s@%s>", len(s.sent), s.name, from)
+	id := fmt.Sprintf("<%d.%s@%s>", len(s.acceptedMessageIDs), s.name, from)
 	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: "+recipientAddress+"\r\nSubject: Your order\r\nDate: Thu, 1 Jan 2026 00:00:00 +0000\r\nMessage-ID: %s\r\n"+
 		"MIME-Version: 1.0\r\nContent-Type: text/plain\r\n\r\n%s", from, id, strings.Repeat("Thank you for your order, which we send soon.\r\n", 18))
-	s.sent = append(s.sent, id)
+	s.acceptedMessageIDs = append(s.acceptedMessageIDs, id)
 	return submitSMTP("127.0.0.1", s.address+":25", "", "bounces@"+from, []byte(text))
 }
 
@@ -111,7 +113,7 @@ func bareRSASigningTime(l *lab, n int) time.Duration {
 func (h *mailHost) signerCPUTime() (used time.Duration) {
 	h.Helper()
 	const tick = time.Second / 100 // USER_HZ is 100 on Linux
-	files, err := filepath.Glob(h.hostPath("/proc/[0-9]*/stat"))
+	files, err := filepath.Glob(h.pathFromOutside("/proc/[0-9]*/stat"))
 	if err != nil {
 		h.Fatal(err)
 	}
@@ -130,7 +132,7 @@ func (h *mailHost) signerCPUTime() (used time.Duration) {
 	}
 	for pid, t := range times {
 		for p := pid; p > 1; p = parents[p] {
-			if p == h.agent.Cmd.Process.Pid || h.signer != nil && p == h.signer.Cmd.Process.Pid {
+			if p == h.agent.Cmd.Process.Pid || h.externalMilter != nil && p == h.externalMilter.Cmd.Process.Pid {
 				used += t
 				break
 			}

@@ -40,7 +40,7 @@ func TestNodeSigningCost(t *testing.T) {
 	queryFile := l.writeFile("questions", s.Selector+"._domainkey."+s.Domain+" TXT\n")
 	measureQPS := func() (rate float64) {
 		// dnsload gets priority over the signing clients, as if it ran on another machine.
-		out := l.runProgram("nice", "-n", "-19", dnsload, "-p", fmt.Sprint(labDNSPort+1), "-d", queryFile, "-q", "256", "-c", "16", "-w", "0.5", "-l", fmt.Sprint(duration.Seconds()))
+		out := l.runProgram("nice", "-n", "-19", dnsload, "-p", fmt.Sprint(labDNSBasePort+1), "-d", queryFile, "-q", "256", "-c", "16", "-w", "0.5", "-l", fmt.Sprint(duration.Seconds()))
 		if _, err := fmt.Sscanf(out, "qps=%f", &rate); err != nil {
 			l.Fatalf("parsing dnsload output %q: %v", out, err)
 		}
@@ -88,7 +88,7 @@ type signatureClient struct {
 
 func newSignatureClient(l *lab) *signatureClient {
 	l.Helper()
-	s := &signatureClient{cluster: l.startDev(l.buildAuthd("")), Domain: "news.shop.example"}
+	s := &signatureClient{cluster: l.startAuthdDev(l.buildAuthd("")), Domain: "news.shop.example"}
 	if out, err := s.runCLI(1, "add", s.Domain, "--tenant", "shop"); err != nil {
 		l.Fatalf("authd add %s: %v\n%s", s.Domain, err, out)
 	}

@@ -22,44 +22,44 @@ import (
 // A startupFault is something that is missing or broken when a node with existing data starts.
 type startupFault struct {
 	name string
-	// shell causes the fault. It runs in the node's directory, with $IP set to the node's address.
-	// If needsMount is set, it runs in the node's own mount namespace.
-	shell      string
-	needsMount bool
-	busyPort   int // port on the node's address that another program holds, or 0
-	// wantCode is the code of the issue that the node must report, or "" for none. wantMessage is a
-	// substring of that issue's message.
-	wantCode, wantMessage string
+	// injectScript causes the fault. It runs in the node's directory, with $IP set to the node's
+	// address. If needsMount is set, it runs in the node's own mount namespace.
+	injectScript string
+	needsMount   bool
+	busyPort     int // port on the node's address that another program holds, or 0
+	// wantIssueCode is the code of the issue that the node must report, or "" for none. wantMessage
+	// is a substring of that issue's message.
+	wantIssueCode, wantIssueMessage string
 }
 
 // startupFaults breaks, one at a time, everything that a node needs at startup besides its data. In
 // each case the node must answer DNS queries and report an issue. For missing peers, see
 // cluster/sim_test.go.
 var startupFaults = []startupFault{
-	{name: "no fault", wantCode: ""},
-	{name: "unknown configuration key", shell: `echo 'nonsense = 1' >>node/authd.toml`, wantCode: "configuration", wantMessage: "nonsense"},
-	{name: "invalid TOML", shell: `echo '[[[' >>node/authd.toml`, wantCode: "configuration", wantMessage: "authd.toml:"},
-	{name: "no configuration", shell: `rm node/authd.toml`, wantCode: "configuration", wantMessage: "no such file"},
-	{name: "no resolv.conf", shell: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantCode: "configuration", wantMessage: "resolv.conf"},
-	{name: "no certificate", shell: `rm node/cert.pem`, wantCode: "certificate", wantMessage: "link.cert_file"},
-	{name: "broken certificate", shell: `echo >node/cert.pem`, wantCode: "certificate", wantMessage: "link.cert_file"},
-	{name: "no certificate key", shell: `rm node/key.pem`, wantCode: "certificate", wantMessage: "link.key_file"},
-	{name: "world-readable key", shell: `chmod 644 node/key.pem`, wantCode: "configuration", wantMessage: "chmod 600"},
-	{name: "no CA", shell: `rm node/ca.pem`, wantCode: "certificate", wantMessage: "link.ca_file"},
-	{name: "no key-encryption key", shell: `rm node/kek`, wantCode: "kek_file", wantMessage: "kek"},
-	{name: "no pages certificate", shell: `rm node/pages.pem`, wantCode: "configuration", wantMessage: "pages.cert_file"},
-	{name: "no login secret", shell: `rm node/provider.secret`, wantCode: "configuration", wantMessage: "pages.login.client_secret_file"},
-	{name: "no custom texts", shell: `rm -r node/words`, wantCode: "configuration", wantMessage: "pages.words"},
-	{name: "no PID directory", shell: `rm -r run; touch run`, wantCode: ""},
-	{name: "no audit directory", shell: `rm -rf data/audit; touch data/audit`, wantCode: "audit", wantMessage: "audit"},
-	{name: "no key access directory", shell: `rm -rf data/reads; touch data/reads`, wantCode: "reads", wantMessage: "reads"},
-	{name: "API port in use", busyPort: 28301, wantCode: "configuration", wantMessage: "address already in use"},
-	{name: "pages port in use", busyPort: 28311, wantCode: "configuration", wantMessage: "address already in use"},
-	{name: "reports port in use", busyPort: 20025, wantCode: "configuration", wantMessage: "reports"},
-	{name: "peer port in use", busyPort: 27301, wantCode: "link", wantMessage: "address already in use"},
-	{name: "nonlocal API address", shell: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantCode: "configuration", wantMessage: "api.listen must be an address of this machine"},
-	{name: "one nonlocal DNS address", shell: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantCode: "configuration", wantMessage: "192.0.2.1:20053"},
-	{name: "full disk", shell: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantCode: "disk", wantMessage: "free"},
+	{name: "no fault", wantIssueCode: ""},
+	{name: "unknown configuration key", injectScript: `echo 'nonsense = 1' >>node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "nonsense"},
+	{name: "invalid TOML", injectScript: `echo '[[[' >>node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "authd.toml:"},
+	{name: "no configuration", injectScript: `rm node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "no such file"},
+	{name: "no resolv.conf", injectScript: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantIssueCode: "configuration", wantIssueMessage: "resolv.conf"},
+	{name: "no certificate", injectScript: `rm node/cert.pem`, wantIssueCode: "certificate", wantIssueMessage: "link.cert_file"},
+	{name: "broken certificate", injectScript: `echo >node/cert.pem`, wantIssueCode: "certificate", wantIssueMessage: "link.cert_file"},
+	{name: "no certificate key", injectScript: `rm node/key.pem`, wantIssueCode: "certificate", wantIssueMessage: "link.key_file"},
+	{name: "world-readable key", injectScript: `chmod 644 node/key.pem`, wantIssueCode: "configuration", wantIssueMessage: "chmod 600"},
+	{name: "no CA", injectScript: `rm node/ca.pem`, wantIssueCode: "certificate", wantIssueMessage: "link.ca_file"},
+	{name: "no key-encryption key", injectScript: `rm node/kek`, wantIssueCode: "kek_file", wantIssueMessage: "kek"},
+	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantIssueCode: "configuration", wantIssueMessage: "pages.cert_file"},
+	{name: "no login secret", injectScript: `rm node/provider.secret`, wantIssueCode: "configuration", wantIssueMessage: "pages.login.client_secret_file"},
+	{name: "no custom texts", injectScript: `rm -r node/words`, wantIssueCode: "configuration", wantIssueMessage: "pages.words"},
+	{name: "no PID directory", injectScript: `rm -r run; touch run`, wantIssueCode: ""},
+	{name: "no audit directory", injectScript: `rm -rf data/audit; touch data/audit`, wantIssueCode: "audit", wantIssueMessage: "audit"},
+	{name: "no key access directory", injectScript: `rm -rf data/reads; touch data/reads`, wantIssueCode: "reads", wantIssueMessage: "reads"},
+	{name: "API port in use", busyPort: 28301, wantIssueCode: "configuration", wantIssueMessage: "address already in use"},
+	{name: "pages port in use", busyPort: 28311, wantIssueCode: "configuration", wantIssueMessage: "address already in use"},
+	{name: "reports port in use", busyPort: 20025, wantIssueCode: "configuration", wantIssueMessage: "reports"},
+	{name: "peer port in use", busyPort: 27301, wantIssueCode: "link", wantIssueMessage: "address already in use"},
+	{name: "nonlocal API address", injectScript: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "api.listen must be an address of this machine"},
+	{name: "one nonlocal DNS address", injectScript: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "192.0.2.1:20053"},
+	{name: "full disk", injectScript: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantIssueCode: "disk", wantIssueMessage: "free"},
 }
 
 // A startupFixture is the directory of a bootstrapped single-node cluster, which subtests copy.
@@ -124,10 +124,10 @@ func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
 	})
 }
 
-// TestReloadReportsInvalidConfig checks that a configuration that cannot be applied is reported
-// immediately, both by the check that systemd runs before a reload and by the node, which keeps its
-// old configuration.
-func TestReloadReportsInvalidConfig(t *testing.T) {
+// TestInvalidConfigIsReportedBeforeHandover checks that a configuration that cannot be applied is
+// reported immediately, both by the check that systemd runs before a reload and by the node, which
+// keeps its old configuration.
+func TestInvalidConfigIsReportedBeforeHandover(t *testing.T) {
 	markLongParallel(t)
 	const ip = "127.0.79.1"
 	f := newStartupFixture(t, ip)
@@ -297,9 +297,9 @@ func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 		if os.Getuid() != 0 {
 			zonetest.FailUnlessShort(f.T, "%s needs root to mount a file system", fault.name)
 		}
-		mounts = fault.shell
+		mounts = fault.injectScript
 	} else {
-		f.runShell(dir, ip, fault.shell)
+		f.runShell(dir, ip, fault.injectScript)
 	}
 	if fault.busyPort > 0 {
 		socket, err := net.Listen("tcp", fmt.Sprintf("%s:%d", ip, fault.busyPort))
@@ -311,14 +311,14 @@ func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 	f.startNode(dir, mounts)
 	f.waitForHealth(dir, ip, func(h api.Health) error {
 		for _, issue := range h.Issues {
-			if issue.Code == fault.wantCode && strings.Contains(issue.Message, fault.wantMessage) {
+			if issue.Code == fault.wantIssueCode && strings.Contains(issue.Message, fault.wantIssueMessage) {
 				return nil
 			}
 		}
-		if fault.wantCode == "" {
+		if fault.wantIssueCode == "" {
 			return checkNoIssues(h)
 		}
-		return fmt.Errorf("want an issue %s that contains %q, got %v", fault.wantCode, fault.wantMessage, h.Issues)
+		return fmt.Errorf("want an issue %s that contains %q, got %v", fault.wantIssueCode, fault.wantIssueMessage, h.Issues)
 	})
 }
 

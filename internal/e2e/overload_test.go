@@ -227,9 +227,9 @@ type udpProber struct {
 	start time.Time
 	wg    sync.WaitGroup
 
-	mu      sync.Mutex    // guards the fields below
-	seconds []probeCounts // indexed by the second in which the query was sent
-	conns   []net.Conn
+	mu             sync.Mutex    // guards the fields below
+	countsBySecond []probeCounts // indexed by the second in which the query was sent
+	conns          []net.Conn
 }
 
 type probeCounts struct{ sent, answered int }
@@ -248,15 +248,15 @@ func (q *udpProber) sendQuery() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	second := int(time.Since(q.start) / time.Second)
-	for len(q.seconds) <= second {
-		q.seconds = append(q.seconds, probeCounts{})
+	for len(q.countsBySecond) <= second {
+		q.countsBySecond = append(q.countsBySecond, probeCounts{})
 	}
 	q.conns = append(q.conns, conn)
 	if _, err := conn.Write(newSOAQuery(7)); err != nil {
 		q.t.Error(err)
 		return
 	}
-	q.seconds[second].sent++
+	q.countsBySecond[second].sent++
 	q.wg.Go(func() {
 		reply := make([]byte, 1500)
 		n, err := conn.Read(reply)
@@ -269,14 +269,14 @@ func (q *udpProber) sendQuery() {
 		}
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		q.seconds[second].answered++
+		q.countsBySecond[second].answered++
 	})
 }
 
 func (q *udpProber) totals() (total probeCounts) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, s := range q.seconds {
+	for _, s := range q.countsBySecond {
 		total.sent += s.sent
 		total.answered += s.answered
 	}
@@ -287,7 +287,7 @@ func (q *udpProber) String() string {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	text := "answered/sent, by second:"
-	for _, s := range q.seconds {
+	for _, s := range q.countsBySecond {
 		text += fmt.Sprintf(" %d/%d", s.answered, s.sent)
 	}
 	return text

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// A parentCheckReply holds the fields that tests use of the response to GET
+// A delegationCheckReply holds the fields that tests use of the response to GET
 // /v1/zones/{zone}/parent.
-type parentCheckReply struct {
+type delegationCheckReply struct {
 	Status      string `json:"status"`
 	Detail      string `json:"detail"`
 	Differences []struct {
@@ -28,18 +28,18 @@ func TestParentDelegationCheck(t *testing.T) {
 	if l == nil {
 		return
 	}
-	w := &internetEnv{cluster: l.startDev(l.buildAuthd(""))}
+	w := &internetEnv{cluster: l.startAuthdDev(l.buildAuthd(""))}
 	both := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"})
-	correct := both + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 32)
+	correct := both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
 	parents := []struct {
 		name, delegation string
 		status, faults   string
 		wantOutput       string // substring of the output of "authd zone show"
 	}{
 		{"correct", correct, "same", "", "p-dns.test: its parent test has the same"},
-		{"stale glue", both + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 99), "differs", "glue ns2.p-dns.test.",
+		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99), "differs", "glue ns2.p-dns.test.",
 			"ns2.p-dns.test: the parent gives 192.0.2.99 2001:db8::99, authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
-		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + serverRecords("ns1.p-dns", 31), "differs", "missing ns2.p-dns.test.",
+		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + hostAddressRecords("ns1.p-dns", 31), "differs", "missing ns2.p-dns.test.",
 			"ns2.p-dns.test: this name server is not listed: add it, with 192.0.2.32 2001:db8::32"},
 		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "differs", "ds p-dns.test.",
 			"p-dns.test: there is a DS record, and the zone is not signed"},
@@ -47,11 +47,11 @@ func TestParentDelegationCheck(t *testing.T) {
 		{"unreachable", "", "unknown", "", "p-dns.test: its parent could not be asked"},
 	}
 	w.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
-	w.startRelay(&w.queries, "root", newRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	tldBackend := newRelayBackend("")
-	w.startRelay(&w.queries, "test.", tldBackend, "192.0.2.11", "2001:db8::11")
+	w.startDNSRelay(&w.relayedQueries, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
+	tldBackend := newDNSRelayBackend("")
+	w.startDNSRelay(&w.relayedQueries, "test.", tldBackend, "192.0.2.11", "2001:db8::11")
 	for i := range 2 {
-		w.startRelay(&w.queries, "platform", newRelayBackend(w.dnsAddr(i+1)), fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
+		w.startDNSRelay(&w.relayedQueries, "platform", newDNSRelayBackend(w.dnsAddr(i+1)), fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
 		w.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
@@ -85,7 +85,7 @@ func TestParentDelegationCheck(t *testing.T) {
 	}
 }
 
-func (w *internetEnv) checkParentDelegation() (c parentCheckReply) {
+func (w *internetEnv) checkParentDelegation() (c delegationCheckReply) {
 	w.Helper()
 	w.mustRequest(2, "GET", "/v1/zones/p-dns.test/parent", nil, &c)
 	return c

@@ -59,9 +59,9 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 	}
 }
 
-// checkFallbackDomain checks that a signer is offered a domain below the platform's fallback domain
-// while a customer's records are missing, as docs/signing.md describes.
-func (o *singleNode) checkFallbackDomain(tenant string) {
+// checkFromRewriteDomain checks that a signer is offered a domain below the platform's fallback
+// domain while a customer's records are missing, as docs/signing.md describes.
+func (o *singleNode) checkFromRewriteDomain(tenant string) {
 	o.Helper()
 	o.mustRunCLI("tenant", "set", "platform")
 	o.mustRunCLI("add", "notify-platform.example", "--tenant", "platform", "--override")

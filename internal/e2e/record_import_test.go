@@ -12,8 +12,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-// bindZone has every type that authd serves. Its SOA record has authd's negative TTL.
-var bindZone = `$TTL 1h
+// allRecordTypesZoneFile has every type that authd serves. Its SOA record has authd's negative TTL.
+var allRecordTypesZoneFile = `$TTL 1h
 @            SOA   ns.elsewhere.example. hostmaster 1 7200 1800 1209600 300
              NS    ns.elsewhere.example.
              NS    ns2.elsewhere.example.
@@ -63,14 +63,14 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 	if l == nil {
 		return
 	}
-	source := l.writeFile("source.zone", bindZone)
+	source := l.writeFile("source.zone", allRecordTypesZoneFile)
 	styles := []string{"full", "relative", "axfr"}
 	var config strings.Builder
 	for _, style := range styles {
 		fmt.Fprintf(&config, "zone \"%s.test\" { type primary; file %q; notify no; allow-transfer { any; }; };\n", style, source)
 	}
 	named := l.zonetestLab().StartSecondary("bind", "192.0.2.62", config.String())
-	c := l.startDev(l.buildAuthd(""))
+	c := l.startAuthdDev(l.buildAuthd(""))
 
 	for _, style := range styles {
 		apex := style + ".test"
@@ -93,14 +93,14 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 			t.Fatalf("authd record import %s = %v, want success with %d notes\n%s", apex, err, skipped, out)
 		}
 
-		names, types := namesAndTypes(t, apex+".", transfer)
+		names, types := queryNamesAndTypes(t, apex+".", transfer)
 		for _, name := range names {
 			for _, qtype := range types {
 				if name == apex+"." && qtype == dns.TypeNS {
 					continue // authd serves its own apex NS records
 				}
-				got := comparableReply(t, c.dnsAddr(1), name, qtype)
-				want := comparableReply(t, named.Address+":53", name, qtype)
+				got := queryNormalizedReply(t, c.dnsAddr(1), name, qtype)
+				want := queryNormalizedReply(t, named.Address+":53", name, qtype)
 				if got != want {
 					t.Errorf("%s %s: authd answers\n%s\nwant\n%s", name, dns.Type(qtype), got, want)
 				}
@@ -110,9 +110,10 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 	}
 }
 
-// namesAndTypes returns the owners in a zone transfer, their ancestors in the zone, and a made-up
-// child of each. It also returns the types in the transfer except SOA, and one that is absent.
-func namesAndTypes(t *testing.T, apex, transfer string) ([]string, []uint16) {
+// queryNamesAndTypes returns the owners in a zone transfer, their ancestors in the zone, and a
+// made-up child of each. It also returns the types in the transfer except SOA, and one that is
+// absent.
+func queryNamesAndTypes(t *testing.T, apex, transfer string) ([]string, []uint16) {
 	t.Helper()
 	names := make(map[string]bool)
 	types := map[uint16]bool{dns.TypeNAPTR: true}
@@ -134,9 +135,10 @@ func namesAndTypes(t *testing.T, apex, transfer string) ([]string, []uint16) {
 	return slices.Sorted(maps.Keys(names)), slices.Sorted(maps.Keys(types))
 }
 
-// comparableReply queries a server and formats the parts of the reply on which two servers must
-// agree. It omits SOA data, the apex NS records and, except in referrals, the additional section.
-func comparableReply(t *testing.T, server, name string, qtype uint16) string {
+// queryNormalizedReply queries a server and formats the parts of the reply on which two servers
+// must agree. It omits SOA data, the apex NS records and, except in referrals, the additional
+// section.
+func queryNormalizedReply(t *testing.T, server, name string, qtype uint16) string {
 	t.Helper()
 	r, err := zonetest.Query(server, name, qtype)
 	if err != nil {

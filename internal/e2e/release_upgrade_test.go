@@ -33,22 +33,22 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 		}
 		commit := strings.TrimSpace(string(text))
 		t.Run(release, func(t *testing.T) {
-			u := startUpgradeCluster(t, release, func(path string) { buildCommit(t, path, commit) },
-				"today", func(path string) { buildWithEdits(t, path, speedupEdits) })
+			u := startUpgradeCluster(t, release, func(path string) { buildAuthdAtCommit(t, path, commit) },
+				"today", func(path string) { buildWithEdits(t, path, fastUpgradeSourceEdits) })
 			u.storageVersionRequest(`{"pin":true}`)
 			l := u.startQueryLoad()
 			stopWriting := u.startWriter()
-			u.reloadWithBinary(u.newBinary, 1)
-			u.checkWithEachLeader()
+			u.handOverToBinary(u.newBinary, 1)
+			u.checkConsistencyUnderEachLeader()
 			u.checkClientsWork(u.oldBinary, 1)
 			u.checkClientsWork(u.newBinary, 2)
 			link := u.createSetupLink(2)
-			u.reloadWithBinary(u.newBinary, 2, 3)
-			u.checkWithEachLeader()
-			u.reloadWithBinary(u.oldBinary, 1, 2, 3)
-			u.checkWithEachLeader()
+			u.handOverToBinary(u.newBinary, 2, 3)
+			u.checkConsistencyUnderEachLeader()
+			u.handOverToBinary(u.oldBinary, 1, 2, 3)
+			u.checkConsistencyUnderEachLeader()
 			u.checkClientsWork(u.oldBinary, 1)
-			u.reloadWithBinary(u.newBinary, 3, 2, 1)
+			u.handOverToBinary(u.newBinary, 3, 2, 1)
 			u.storageVersionRequest(`{"pin":false}`)
 			u.waitFor("the newest storage version", func() error {
 				var version api.StorageVersion
@@ -57,7 +57,7 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 				}
 				return nil
 			})
-			u.checkWithEachLeader()
+			u.checkConsistencyUnderEachLeader()
 			u.checkClientsWork(u.newBinary, 3)
 			u.checkSetupLinkOnAllNodes(link)
 			stopWriting()
@@ -67,8 +67,8 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 	}
 }
 
-// buildCommit builds authd from a Git commit, and writes the binary to path.
-func buildCommit(t *testing.T, path, commit string) {
+// buildAuthdAtCommit builds authd from a Git commit, and writes the binary to path.
+func buildAuthdAtCommit(t *testing.T, path, commit string) {
 	t.Helper()
 	source := t.TempDir()
 	archive := filepath.Join(source, "source.tar")

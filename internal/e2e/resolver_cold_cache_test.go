@@ -32,17 +32,17 @@ const maxColdCacheQueries = 42
 // A delegationLayout is one way to name the platform's name servers.
 type delegationLayout struct {
 	title string
-	// ns holds the targets of the customers' NS records, with "%s" for the domain's ID. It is nil
-	// for CNAME mode.
-	ns []string
-	// crossedNS is set if each platform zone lists a name server in the other one, for which its
-	// parent has no in-domain glue (RFC 9471, section 2).
-	crossedNS bool
+	// nsTargetFormats holds the targets of the customers' NS records, with "%s" for the domain's
+	// ID. It is nil for CNAME mode.
+	nsTargetFormats []string
+	// hasCrossZoneNS is set if each platform zone lists a name server in the other one, for which
+	// its parent has no in-domain glue (RFC 9471, section 2).
+	hasCrossZoneNS bool
 }
 
-// candidateLayouts are the layouts that authd is compared with. In the titles, P1 is p-dns.test and
-// P2 is p-dns.example.
-var candidateLayouts = []delegationLayout{
+// candidateDelegationLayouts are the layouts that authd is compared with. In the titles, P1 is
+// p-dns.test and P2 is p-dns.example.
+var candidateDelegationLayouts = []delegationLayout{
 	{"delegated, ID names in P1 and P2", []string{"%s.ns1.p-dns.test.", "%s.ns2.p-dns.example."}, false},
 	{"delegated, ID names in P1 alone", []string{"%s.ns1.p-dns.test.", "%s.ns2.p-dns.test."}, false},
 	{"delegated, shared names in P1 and P2", []string{"ns1.p-dns.test.", "ns2.p-dns.example."}, false},
@@ -69,7 +69,7 @@ func TestColdResolverUpstreamQueries(t *testing.T) {
 	fmt.Fprintf(&table, "| Layout | glue of P | QNAME minimisation | first customer: until answered | in all | by server | second customer: until answered | in all | by server |\n")
 	fmt.Fprintf(&table, "|---|---|---|---|---|---|---|---|---|\n")
 	rounds, allLayouts := coldCacheRounds()
-	for i, layout := range candidateLayouts {
+	for i, layout := range candidateDelegationLayouts {
 		if !allLayouts {
 			break
 		}
@@ -90,9 +90,9 @@ func measureAuthdColdCache(l *lab, table *strings.Builder) {
 	binary := l.buildAuthd("lab")
 	for _, mode := range []string{"delegated", "cname"} {
 		l.Run(mode, func(t *testing.T) {
-			world := startInternetEnv((&lab{T: t, dir: t.TempDir()}).startDev(binary))
+			world := startInternetEnv((&lab{T: t, dir: t.TempDir()}).startAuthdDev(binary))
 			layout := delegationLayout{title: "authd, " + mode}
-			w := &coldCacheBench{lab: world.lab, log: &world.queries}
+			w := &coldCacheBench{lab: world.lab, log: &world.relayedQueries}
 			var zones []string
 			for _, c := range coldCacheCustomers {
 				domain := strings.TrimSuffix(c, ".")
@@ -101,7 +101,7 @@ func measureAuthdColdCache(l *lab, table *strings.Builder) {
 				}
 				d := world.addDomain(domain, mode)
 				zones = append(zones, d.customerRecords())
-				w.keyNames = append(w.keyNames, world.activeKeyName(domain))
+				w.keyRecordNames = append(w.keyRecordNames, world.waitActiveKeyRecordName(domain))
 			}
 			world.startDefaultCustomerZones(zones[0], zones[1])
 			world.waitForReplication(1, 2, 3)
@@ -117,9 +117,9 @@ func measureAuthdColdCache(l *lab, table *strings.Builder) {
 	}
 }
 
-// activeKeyName waits until domain has an active key, which can take a while on a busy machine, and
-// returns the DNS name of its TXT record.
-func (c *cluster) activeKeyName(domain string) (name string) {
+// waitActiveKeyRecordName waits until domain has an active key, which can take a while on a busy
+// machine, and returns the DNS name of its TXT record.
+func (c *cluster) waitActiveKeyRecordName(domain string) (name string) {
 	c.Helper()
 	c.eventually(labSettleTimeout, "a key of "+domain, func() error {
 		for _, k := range c.getDomain(1, domain).Keys {
@@ -137,8 +137,8 @@ func (c *cluster) activeKeyName(domain string) (name string) {
 // receive.
 type coldCacheBench struct {
 	*lab
-	log      *queryLog
-	keyNames []string // one per customer
+	log            *queryLog
+	keyRecordNames []string // one per customer
 }
 
 func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
@@ -151,18 +151,18 @@ func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
 	for i, p := range []string{"p-dns.test.", "p-dns.example."} {
 		_, parent, _ := strings.Cut(p, ".")
 		ns := []string{"ns1." + p, "ns2." + p}
-		if layout.crossedNS {
+		if layout.hasCrossZoneNS {
 			ns = []string{"ns1.p-dns.test.", "ns2.p-dns.example."}
 		}
-		platform[p] = soaRecord + nsRecords("@", ns) + serverRecords("ns1", 31) + serverRecords("ns2", 32)
+		platform[p] = soaRecord + nsRecords("@", ns) + hostAddressRecords("ns1", 31) + hostAddressRecords("ns2", 32)
 		tld[parent] += nsRecords(p, ns)
 		for n, name := range ns {
 			if strings.HasSuffix(name, p) {
-				tld[parent] += serverRecords(name, 31+n)
+				tld[parent] += hostAddressRecords(name, 31+n)
 			}
 		}
 		for _, id := range coldCacheDomainIDs {
-			platform[p] += serverRecords(id+".ns1", 31) + serverRecords(id+".ns2", 32)
+			platform[p] += hostAddressRecords(id+".ns1", 31) + hostAddressRecords(id+".ns2", 32)
 			if i == 0 {
 				platform[p] += fmt.Sprintf("k1.%s.dkim TXT \"v=DKIM1; k=ed25519; p=AAAA\"\n", id)
 			}
@@ -170,17 +170,17 @@ func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
 	}
 	customers := map[string]string{}
 	for i, c := range coldCacheCustomers {
-		w.keyNames = append(w.keyNames, "k1._domainkey."+c)
+		w.keyRecordNames = append(w.keyRecordNames, "k1._domainkey."+c)
 		tld["test."] += nsRecords(c, []string{"ns1." + c, "ns2." + c}) +
-			serverRecords("ns1."+c, 21) + serverRecords("ns2."+c, 22)
-		customers[c] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) + serverRecords("ns1", 21) + serverRecords("ns2", 22)
-		if layout.ns == nil {
+			hostAddressRecords("ns1."+c, 21) + hostAddressRecords("ns2."+c, 22)
+		customers[c] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) + hostAddressRecords("ns1", 21) + hostAddressRecords("ns2", 22)
+		if layout.nsTargetFormats == nil {
 			customers[c] += fmt.Sprintf("k1._domainkey CNAME k1.%s.dkim.p-dns.test.\n", coldCacheDomainIDs[i])
 			continue
 		}
-		w.keyNames[i] = "k1._domainkey.send." + c
+		w.keyRecordNames[i] = "k1._domainkey.send." + c
 		var ns []string
-		for _, pattern := range layout.ns {
+		for _, pattern := range layout.nsTargetFormats {
 			ns = append(ns, strings.ReplaceAll(pattern, "%s", coldCacheDomainIDs[i]))
 		}
 		customers[c] += nsRecords("send", ns)
@@ -191,11 +191,11 @@ func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
 	w.startKnot("tld-example", "127.0.0.12:5353", map[string]string{"example.": tld["example."]})
 	w.startKnot("customers", "127.0.0.21:5353", customers)
 	w.startKnot("platform", "127.0.0.31:5353", platform)
-	w.startRelay(w.log, "root", newRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	w.startRelay(w.log, "test.", newRelayBackend("127.0.0.11:5353"), "192.0.2.11", "2001:db8::11")
-	w.startRelay(w.log, "example.", newRelayBackend("127.0.0.12:5353"), "192.0.2.12", "2001:db8::12")
-	w.startRelay(w.log, "customer", newRelayBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
-	w.startRelay(w.log, "platform", newRelayBackend("127.0.0.31:5353"), "192.0.2.31", "192.0.2.32", "2001:db8::31", "2001:db8::32")
+	w.startDNSRelay(w.log, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
+	w.startDNSRelay(w.log, "test.", newDNSRelayBackend("127.0.0.11:5353"), "192.0.2.11", "2001:db8::11")
+	w.startDNSRelay(w.log, "example.", newDNSRelayBackend("127.0.0.12:5353"), "192.0.2.12", "2001:db8::12")
+	w.startDNSRelay(w.log, "customer", newDNSRelayBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
+	w.startDNSRelay(w.log, "platform", newDNSRelayBackend("127.0.0.31:5353"), "192.0.2.31", "192.0.2.32", "2001:db8::31", "2001:db8::32")
 	return w
 }
 
@@ -225,15 +225,15 @@ func nsRecords(owner string, targets []string) (text string) {
 	return text
 }
 
-// serverRecords returns A and AAAA records for host number n in the lab's networks, in zone file
-// format.
-func serverRecords(owner string, n int) string {
+// hostAddressRecords returns A and AAAA records for host number n in the lab's networks, in zone
+// file format.
+func hostAddressRecords(owner string, n int) string {
 	return fmt.Sprintf("%s A 192.0.2.%d\n%s AAAA 2001:db8::%d\n", owner, n, owner, n)
 }
 
-// A queryCount is the number of upstream queries for one lookup. The total includes those that the
-// resolver sends in the background after it has answered.
-type queryCount struct {
+// A upstreamQueryCount is the number of upstream queries for one lookup. The total includes those
+// that the resolver sends in the background after it has answered.
+type upstreamQueryCount struct {
 	untilAnswer, total int
 	byServer           map[string]int // breakdown of total
 }
@@ -243,7 +243,7 @@ type queryCount struct {
 // preceded an answer.
 func (w *coldCacheBench) measureLayout(table *strings.Builder, layout delegationLayout, strict string) (maxQueries int) {
 	w.Helper()
-	var first, second []queryCount
+	var first, second []upstreamQueryCount
 	rounds, _ := coldCacheRounds()
 	for range rounds {
 		resolver := w.startUnbound(rootHints, "qname-minimisation: yes", "qname-minimisation-strict: "+strict)
@@ -252,7 +252,7 @@ func (w *coldCacheBench) measureLayout(table *strings.Builder, layout delegation
 		resolver.SignalAndWait(9)
 	}
 	glue := "in-domain"
-	if layout.crossedNS {
+	if layout.hasCrossZoneNS {
 		glue = "none for the second"
 	}
 	minimisation := map[string]string{"no": "default", "yes": "strict"}[strict]
@@ -265,22 +265,22 @@ func (w *coldCacheBench) measureLayout(table *strings.Builder, layout delegation
 
 // countUpstreamQueries resolves one customer's DKIM record and counts the queries that the resolver
 // sends.
-func (w *coldCacheBench) countUpstreamQueries(layout delegationLayout, customer int) queryCount {
+func (w *coldCacheBench) countUpstreamQueries(layout delegationLayout, customer int) upstreamQueryCount {
 	w.Helper()
 	w.log.reset()
-	name := w.keyNames[customer]
+	name := w.keyRecordNames[customer]
 	r, err := queryDNS("udp", resolverAddress, name, dns.TypeTXT)
 	if err != nil {
 		w.Fatalf("querying unbound for %s: %v", name, err)
 	}
-	c := queryCount{untilAnswer: len(w.log.snapshot()), byServer: map[string]int{}}
+	c := upstreamQueryCount{untilAnswer: len(w.log.snapshot()), byServer: map[string]int{}}
 	if !slices.ContainsFunc(r.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeTXT }) {
 		w.Fatalf("reply for %s has no TXT record:\n%s\nupstream queries: %v", name, r, w.log.snapshot())
 	}
 	w.log.waitUntilIdle(200 * time.Millisecond)
 	queries := w.log.snapshot()
 	for _, a := range queries {
-		c.byServer[a.server]++
+		c.byServer[a.relayName]++
 	}
 	c.total = len(queries)
 	if testing.Verbose() {
@@ -290,8 +290,8 @@ func (w *coldCacheBench) countUpstreamQueries(layout delegationLayout, customer 
 }
 
 // formatCountCells returns the three table cells for one customer.
-func formatCountCells(counts []queryCount) string {
-	slices.SortFunc(counts, func(a, b queryCount) int { return a.total - b.total })
+func formatCountCells(counts []upstreamQueryCount) string {
+	slices.SortFunc(counts, func(a, b upstreamQueryCount) int { return a.total - b.total })
 	medianCount := counts[len(counts)/2]
 	var perServer []string
 	for _, s := range []string{"root", "test.", "example.", "customer", "platform"} {
@@ -300,12 +300,12 @@ func formatCountCells(counts []queryCount) string {
 		}
 	}
 	return fmt.Sprintf("%s | %s | %s",
-		formatMedianRange(counts, func(c queryCount) int { return c.untilAnswer }),
-		formatMedianRange(counts, func(c queryCount) int { return c.total }), strings.Join(perServer, ", "))
+		formatMedianRange(counts, func(c upstreamQueryCount) int { return c.untilAnswer }),
+		formatMedianRange(counts, func(c upstreamQueryCount) int { return c.total }), strings.Join(perServer, ", "))
 }
 
 // formatMedianRange formats the selected values of counts as "median (min–max)".
-func formatMedianRange(counts []queryCount, value func(queryCount) int) string {
+func formatMedianRange(counts []upstreamQueryCount, value func(upstreamQueryCount) int) string {
 	var values []int
 	for _, c := range counts {
 		values = append(values, value(c))

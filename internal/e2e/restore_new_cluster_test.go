@@ -18,9 +18,9 @@ const s3ServerPath = "../../.tools/versitygw-v1.8.0"
 
 // These are the address of the S3 server and the credentials with which backups are uploaded.
 const (
-	s3Name, s3Address = "s3.example.net", "192.0.2.30"
-	s3URL             = "https://" + s3Name + ":7070"
-	s3Key, s3Secret   = "authd", "9f2c7d1e8b"
+	s3Hostname, s3Address   = "s3.example.net", "192.0.2.30"
+	s3URL                   = "https://" + s3Hostname + ":7070"
+	s3AccessKeyID, s3Secret = "authd", "9f2c7d1e8b"
 )
 
 // s3Policy allows those credentials to write, read and list backups, but not to delete them.
@@ -28,9 +28,9 @@ const s3Policy = `{"Statement": [
   {"Effect": "Allow", "Principal": ["authd"], "Action": ["s3:PutObject", "s3:GetObject"], "Resource": ["arn:aws:s3:::authd-backups/*"]},
   {"Effect": "Allow", "Principal": ["authd"], "Action": ["s3:ListBucket"], "Resource": ["arn:aws:s3:::authd-backups"]}]}`
 
-// startBackupStore starts the S3 server, and makes the operator's machine resolve its name and
+// startS3BackupServer starts the S3 server, and makes the operator's machine resolve its name and
 // trust its certificate.
-func (i *installEnv) startBackupStore() {
+func (i *installGuideEnv) startS3BackupServer() {
 	i.Helper()
 	i.Setenv("AWS_CA_BUNDLE", "") // rclone fails if it inherits the host's value
 	dir := filepath.Join(i.dir, "store")
@@ -39,7 +39,7 @@ func (i *installEnv) startBackupStore() {
 			i.Fatal(err)
 		}
 	}
-	i.runProgram("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN="+s3Name, "-addext", "subjectAltName=DNS:"+s3Name,
+	i.runProgram("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN="+s3Hostname, "-addext", "subjectAltName=DNS:"+s3Hostname,
 		"-keyout", dir+"/key", "-out", dir+"/certificate")
 	i.startProcess("store", exec.Command(s3ServerPath, "--port", s3Address+":7070", "--cert", dir+"/certificate", "--key", dir+"/key",
 		"--access", "owner", "--secret", "of the store", "--iam-dir", dir+"/users", "posix", dir+"/buckets"))
@@ -52,9 +52,9 @@ func (i *installEnv) startBackupStore() {
 		_, err := i.runOperatorShell("curl -sSk -o /dev/null https://" + s3Address + ":7070")
 		return err
 	})
-	if out, err := i.runOperatorShell(`echo "` + s3Address + " " + s3Name + `" >>/etc/hosts
+	if out, err := i.runOperatorShell(`echo "` + s3Address + " " + s3Hostname + `" >>/etc/hosts
 cat ` + dir + `/certificate >>/etc/ssl/certs/ca-certificates.crt
-` + program + ` admin --access owner --secret "of the store" --endpoint-url ` + s3URL + ` create-user --access ` + s3Key + ` --secret ` + s3Secret + ` --role user
+` + program + ` admin --access owner --secret "of the store" --endpoint-url ` + s3URL + ` create-user --access ` + s3AccessKeyID + ` --secret ` + s3Secret + ` --role user
 curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user "owner:of the store" --upload-file ` + dir + `/policy \
     --header "x-amz-content-sha256: $(sha256sum <` + dir + `/policy | cut -d" " -f1)" "` + s3URL + `/authd-backups?policy="`); err != nil {
 		i.Fatalf("setting up the S3 user and policy: %v\n%s", err, out)
@@ -87,13 +87,13 @@ func TestRestoreOnNewMachine(t *testing.T) {
 		return
 	}
 	requireInstallPrograms(t)
-	i := newInstallEnv(l)
+	i := newInstallGuideEnv(l)
 	i.runInstallSteps()
 	safeDir := filepath.Join(i.dir, "safe")
-	if out, err := i.runOperatorShell("authd check --records " + secondDomain + "; mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safeDir); err != nil {
+	if out, err := i.runOperatorShell("authd check --records " + extraCNAMEDomain + "; mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safeDir); err != nil {
 		t.Fatalf("checking the domain and copying the keys: %v\n%s", err, out)
 	}
-	for _, domain := range []string{"send.customer.test", secondDomain} {
+	for _, domain := range []string{"send.customer.test", extraCNAMEDomain} {
 		// Wait, so that the backup includes the standby keys.
 		i.eventually(labSettleTimeout, "the standby key of "+domain, func() error {
 			out, err := i.runOperatorShell("authd show " + domain)
@@ -105,10 +105,10 @@ func TestRestoreOnNewMachine(t *testing.T) {
 	}
 	i.runBackupSteps()
 	// Record the keys that signers fetch and the answers that receivers get.
-	const fetchKeys = "authd key fetch send.customer.test; authd key fetch " + secondDomain
+	const fetchKeys = "authd key fetch send.customer.test; authd key fetch " + extraCNAMEDomain
 	answers := func(address string) string {
 		t.Helper()
-		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd show -o json ` + secondDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
+		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd show -o json ` + extraCNAMEDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
 dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` send.customer.test TXT`)
 		if err != nil || strings.Count(out, "\n") < 4 {
 			t.Fatalf("querying the customers' records: error %v, want at least 4 lines:\n%s", err, out)
@@ -131,11 +131,11 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 	i.writeFile("safe/env", "")
 	i.startMachine("192.0.2.14")
 
-	i.pendingBlocks = runbookCommandBlocks(t, "**Can you open the last backup?**")[:1]
-	i.runNextBlock("--max-age 30h", "2 domains, 1 tenant", "key-encryption key: version 1")
-	i.pendingBlocks = runbookCommandBlocks(t, "\n### Restore into a new cluster\n")
-	i.runNextBlock("backup restore", "restored cluster", "2 domains, 1 tenant", "stolen keys since then, they sign again")
-	i.runOnNode("192.0.2.14", i.pendingBlocks[0], "ns1.p-dns.test.", "192.0.2.14")
+	i.pendingCodeBlocks = runbookCommandBlocks(t, "**Can you open the last backup?**")[:1]
+	i.runNextCodeBlock("--max-age 30h", "2 domains, 1 tenant", "key-encryption key: version 1")
+	i.pendingCodeBlocks = runbookCommandBlocks(t, "\n### Restore into a new cluster\n")
+	i.runNextCodeBlock("backup restore", "restored cluster", "2 domains, 1 tenant", "stolen keys since then, they sign again")
+	i.runOnNode("192.0.2.14", i.pendingCodeBlocks[0], "ns1.p-dns.test.", "192.0.2.14")
 
 	if after := answers("192.0.2.14"); after != before {
 		t.Errorf("answers of the restored node:\n%s\nwant those of the old nodes:\n%s", after, before)

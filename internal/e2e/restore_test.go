@@ -31,7 +31,7 @@ type singleNode struct {
 	dnsPort, apiPort int
 	token            string
 	logFile          string   // holds the node's output
-	env              []string // additional environment variables for CLI commands
+	extraCLIEnv      []string // additional environment variables for CLI commands
 }
 
 // reportTo makes n report failures to the subtest t until t ends.
@@ -124,7 +124,7 @@ func (node *singleNode) readLog() string {
 // output.
 func (node *singleNode) runCLI(args ...string) (string, error) {
 	c := exec.Command(node.binary, args...)
-	c.Env = append(append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=https://"+loopbackAddr(node.apiPort), "AUTHD_TOKEN="+node.token, "AUTHD_CA="+filepath.Join(node.dir, "ca.pem")), node.env...)
+	c.Env = append(append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=https://"+loopbackAddr(node.apiPort), "AUTHD_TOKEN="+node.token, "AUTHD_CA="+filepath.Join(node.dir, "ca.pem")), node.extraCLIEnv...)
 	out, err := c.CombinedOutput()
 	return string(out), err
 }
@@ -253,10 +253,10 @@ func TestFirstBackupIsSealed(t *testing.T) {
 
 const customerApexWire, platformApexWire = "\x04send\x04acme\x07example", "\x05p-dns\x04test"
 
-// TestRestoreIntoEmptyAheadAndBehindClusters restores backups into real processes: an empty
-// cluster, one whose state is newer than the backup, and one whose state is older. An invalid
-// backup must be rejected with a reason and change nothing.
-func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
+// TestRestoreIntoEmptyNewerAndOlderClusters restores backups into real processes: an empty cluster,
+// one whose state is newer than the backup, and one whose state is older. An invalid backup must be
+// rejected with a reason and change nothing.
+func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)
 	files := t.TempDir()
@@ -359,7 +359,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 	recipient := regexp.MustCompile("age1[a-z0-9]+").FindString(string(text))
 	folder = t.TempDir()
 	save := func(name, recipient, copy string) (string, error) {
-		node.env = []string{"AUTHD_RECIPIENT=" + recipient}
+		node.extraCLIEnv = []string{"AUTHD_RECIPIENT=" + recipient}
 		return node.runCLI("backup", "save", filepath.Join(t.TempDir(), name), "--copy", copy)
 	}
 	if out, err := save("x.snapshot", "", "true"); err == nil || !strings.Contains(out, "AUTHD_RECIPIENT is empty") {

@@ -143,9 +143,9 @@ func (c *devCluster) requestWithToken(i int, token, key, method, path, body stri
 	return string(text), err
 }
 
-// waitForSuccessor waits until the process pid has exited, and a new process runs node i and is
-// ready.
-func (c *devCluster) waitForSuccessor(i, pid int) {
+// waitForSuccessorProcess waits until the process pid has exited, and a new process runs node i and
+// is ready.
+func (c *devCluster) waitForSuccessorProcess(i, pid int) {
 	c.Helper()
 	c.waitFor("successor of "+nodeName(i), func() error {
 		if c.nodePID(i) == pid {
@@ -248,14 +248,14 @@ func TestRollingRestartLosesNoQuery(t *testing.T) {
 		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
 			t.Fatal(err)
 		}
-		c.waitForSuccessor(i, pid)
+		c.waitForSuccessorProcess(i, pid)
 	}
 	t.Logf("%d queries", l.stopAndCount())
 }
 
-// TestLeaderShutdownTransfersAndDrains sends SIGTERM to the leader, which must transfer leadership
-// before it exits. Every query must get either an answer or ECONNREFUSED.
-func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
+// TestLeaderShutdownTransfersLeadershipAndDrains sends SIGTERM to the leader, which must transfer
+// leadership before it exits. Every query must get either an answer or ECONNREFUSED.
+func TestLeaderShutdownTransfersLeadershipAndDrains(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
 	waitForLeader := func(node int) (leader string) {
@@ -326,21 +326,21 @@ func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
 	t.Logf("%d answers", answered.Load())
 }
 
-// fullDiskEnv names the environment variable that marks the re-executed test process. Its value is
-// the cluster directory, in which node 2 gets a small file system of its own.
-const fullDiskEnv = "AUTHD_TEST_FULL_DISK"
+// fullDiskEnvVar names the environment variable that marks the re-executed test process. Its value
+// is the cluster directory, in which node 2 gets a small file system of its own.
+const fullDiskEnvVar = "AUTHD_TEST_FULL_DISK"
 
 // TestNodeSurvivesFullDisk fills a node's disk. The node must fence itself, keep answering DNS
 // queries, and rejoin once there is space. It must also answer if it is killed and restarted on a
 // full disk. The test re-executes itself in a mount namespace.
 func TestNodeSurvivesFullDisk(t *testing.T) {
 	markLongParallel(t)
-	if dir := os.Getenv(fullDiskEnv); dir != "" {
+	if dir := os.Getenv(fullDiskEnvVar); dir != "" {
 		runFullDiskScenario(t, dir)
 		return
 	}
 	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1", "-test.timeout=15m", "-test.v")
-	child.Env = append(os.Environ(), fullDiskEnv+"="+t.TempDir())
+	child.Env = append(os.Environ(), fullDiskEnvVar+"="+t.TempDir())
 	child.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	if os.Getuid() != 0 {
 		child.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
@@ -399,7 +399,7 @@ func runFullDiskScenario(t *testing.T, dir string) {
 		return err
 	})
 	must(os.Remove(filler))
-	c.waitForSuccessor(2, pid)
+	c.waitForSuccessorProcess(2, pid)
 	c.waitFor("a write", func() error { return addTenant("after") })
 	c.waitFor("node-2 to rejoin", func() error {
 		_, err := c.adminRequest(2, http.MethodGet, "/v1/tenants/after", "")
@@ -428,7 +428,7 @@ func runFullDiskScenario(t *testing.T, dir string) {
 	c.waitFor("node-2 answering from a full disk", func() error { return querySOA("udp", c.dnsAddr(2), 1) })
 }
 
-func TestNodeRecoversFromFailedTakeover(t *testing.T) {
+func TestNodeKeepsServingIfSuccessorDiesInHandover(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
 	l := c.startQueryLoad()
@@ -467,7 +467,7 @@ func TestNodeRecoversFromFailedTakeover(t *testing.T) {
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	c.waitForSuccessor(2, pid)
+	c.waitForSuccessorProcess(2, pid)
 	t.Logf("%d queries", l.stopAndCount())
 }
 

@@ -43,9 +43,9 @@ func TestScreenshots(t *testing.T) {
 		t.Skip("writes files; run make screenshots")
 	}
 	dir := t.TempDir()
-	clock := &labClock{file: filepath.Join(dir, "clock")}
+	clock := &labClock{offsetFile: filepath.Join(dir, "clock")}
 	clock.advance(t, nil, 0)
-	t.Setenv("AUTHD_LAB_CLOCK", clock.file)
+	t.Setenv("AUTHD_LAB_CLOCK", clock.offsetFile)
 	t.Setenv("GOFLAGS", "-buildvcs=false -tags=lab")
 	conf := filepath.Join(dir, "fonts.conf")
 	if err := os.WriteFile(conf, []byte(screenshotFontConfig), 0o600); err != nil {
@@ -64,7 +64,7 @@ func TestScreenshots(t *testing.T) {
 		}
 		clock.advance(t, s, time.Duration(days)*24*time.Hour-clock.offset)
 		if days == 70 || days == 130 {
-			s.reloadAllNodes()
+			s.replaceAllNodeProcesses()
 		}
 	}
 	s.captureConsolePages(t, clock)
@@ -78,14 +78,14 @@ func (s *browserEnv) setDemoBrand(t *testing.T) {
 	}
 }
 
-// reloadAllNodes replaces the process of each node with a new one.
-func (s *browserEnv) reloadAllNodes() {
+// replaceAllNodeProcesses replaces the process of each node with a new one.
+func (s *browserEnv) replaceAllNodeProcesses() {
 	for i := 1; i <= numDevNodes; i++ {
 		pid := s.nodePID(i)
 		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
 			s.Fatal(err)
 		}
-		s.waitForSuccessor(i, pid)
+		s.waitForSuccessorProcess(i, pid)
 	}
 }
 
@@ -170,15 +170,15 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 
 // A labClock controls how far the clocks of lab-built nodes are ahead of real time.
 type labClock struct {
-	file   string
-	offset time.Duration
+	offsetFile string
+	offset     time.Duration
 }
 
 // advance moves the clock forward by d. If s is not nil, it waits until the cluster has noticed.
 func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 	t.Helper()
 	clock.offset += d
-	if err := os.WriteFile(clock.file, []byte(strconv.Itoa(int(clock.offset.Seconds()))), 0o600); err != nil {
+	if err := os.WriteFile(clock.offsetFile, []byte(strconv.Itoa(int(clock.offset.Seconds()))), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if s == nil {
@@ -258,7 +258,7 @@ func (p *browserPage) saveScreenshot(name string, width int64) {
 	const maxHeight = 1100 // keeps the README short
 	height := min(maxHeight, evalJS[float64](p, `document.documentElement.scrollHeight`))
 	beyondViewport, quality := true, int64(80)
-	shot := runAction(p, func(ctx context.Context, t *chromedp.Target) ([]byte, error) {
+	shot := runBrowserAction(p, func(ctx context.Context, t *chromedp.Target) ([]byte, error) {
 		r, err := cdp.Call(ctx, t, page.CaptureScreenshot, page.CaptureScreenshotParams{
 			Format: page.CaptureScreenshotFormatWebp, Quality: &quality, CaptureBeyondViewport: &beyondViewport,
 			Clip: &page.Viewport{Width: float64(width), Height: height, Scale: 1.5},

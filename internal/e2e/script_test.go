@@ -55,9 +55,9 @@ const (
 	maxScriptPollInterval = 500 * time.Millisecond
 )
 
-// quickScripts are the scripts that run with -short. Each start of authd costs CPU time, so they
-// cover only the main commands, and none of them starts a cluster of its own.
-var quickScripts = []string{
+// shortModeScripts are the scripts that run with -short. Each start of authd costs CPU time, so
+// they cover only the main commands, and none of them starts a cluster of its own.
+var shortModeScripts = []string{
 	"../../testdata/scripts/agent-gives-keys.txtar",
 	"../../testdata/scripts/ask-and-undo.txtar",
 	"../../testdata/scripts/cname-customer.txtar",
@@ -70,7 +70,7 @@ var quickScripts = []string{
 }
 
 func TestScripts(t *testing.T) {
-	runScripts(t, quickScripts)
+	runScripts(t, shortModeScripts)
 }
 
 // TestSlowScripts runs every script that TestScripts does not.
@@ -81,7 +81,7 @@ func TestSlowScripts(t *testing.T) {
 		t.Fatal(err)
 	}
 	runScripts(t, slices.DeleteFunc(files, func(file string) bool {
-		return slices.Contains(quickScripts, file)
+		return slices.Contains(shortModeScripts, file)
 	}))
 }
 
@@ -106,7 +106,7 @@ func runScripts(t *testing.T, files []string) {
 			e.Setenv("ADMIN", strings.TrimSpace(string(token)))
 			e.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
 			e.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
-			e.Setenv("PANEL", fmt.Sprintf("http://127.0.0.1:%d", apiPort+panelPortOffset))
+			e.Setenv("PANEL", fmt.Sprintf("http://127.0.0.1:%d", apiPort+dnsPanelPortOffset))
 			for i := range numDevNodes {
 				e.Setenv(fmt.Sprintf("DNS%d", i+1), strconv.Itoa(dnsPort+i))
 				e.Setenv(fmt.Sprintf("API%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", apiPort+i))
@@ -114,8 +114,8 @@ func runScripts(t *testing.T, files []string) {
 			return os.WriteFile(filepath.Join(e.WorkDir, "add-domain.sh"), script, 0o600)
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"exits": cmdExits, "eventually": cmdEventually, "capture": cmdCapture, "ports": testPorts.cmdPorts,
-			"mode": cmdMode, "rsakey": cmdRSAKey, "awaitline": cmdAwaitLine, "signal": cmdSignal, "receiver": cmdReceiver,
+			"exits": scriptCmdExitCode, "eventually": scriptCmdEventually, "capture": scriptCmdCapture, "ports": testPorts.scriptCmdAllocatePorts,
+			"mode": scriptCmdFileMode, "rsakey": scriptCmdWriteRSAKey, "awaitline": scriptCmdAwaitLine, "signal": scriptCmdSignal, "receiver": scriptCmdWebhookReceiver,
 		},
 	})
 }
@@ -190,18 +190,18 @@ func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, 
 // concurrent test run. A pool therefore claims each block of ports until its process exits. A claim
 // is an abstract Unix socket, which belongs to the network namespace, as ports do.
 type portPool struct {
-	mu     sync.Mutex // guards the fields below; scripts run in parallel
-	next   int
-	claims [numPortBlocks]net.Listener
+	mu                sync.Mutex // guards the fields below; scripts run in parallel
+	nextBlock         int
+	blockReservations [numPortBlocks]net.Listener
 }
 
 // These constants define the port ranges of a [portPool]. Peer ports lie at a fixed offset above
 // the DNS ports.
 const (
-	firstPoolDNSPort = 12_000
-	firstPoolAPIPort = 16_000
-	portsPerBlock    = 2 * pagesPortOffset
-	numPortBlocks    = peerPortOffset / portsPerBlock
+	portPoolDNSBase = 12_000
+	portPoolAPIBase = 16_000
+	portsPerBlock   = 2 * webPagesPortOffset
+	numPortBlocks   = peerPortOffset / portsPerBlock
 )
 
 var testPorts portPool
@@ -212,12 +212,12 @@ func (p *portPool) allocate() (dns, api int, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for range numPortBlocks {
-		block := p.next
-		p.next = (p.next + 1) % numPortBlocks
-		dns = firstPoolDNSPort + block*portsPerBlock
-		api = firstPoolAPIPort + block*portsPerBlock
-		if p.claims[block] == nil {
-			if p.claims[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
+		block := p.nextBlock
+		p.nextBlock = (p.nextBlock + 1) % numPortBlocks
+		dns = portPoolDNSBase + block*portsPerBlock
+		api = portPoolAPIBase + block*portsPerBlock
+		if p.blockReservations[block] == nil {
+			if p.blockReservations[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
 				continue
 			}
 		}
@@ -250,7 +250,7 @@ func isPortFree(port int) bool {
 	return true
 }
 
-func cmdExits(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdExitCode(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
 		ts.Fatalf("usage: exits CODE PROGRAM ARGS…")
 	}
@@ -266,7 +266,7 @@ func cmdExits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-func cmdEventually(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdEventually(ts *testscript.TestScript, neg bool, args []string) {
 	if len(args) < 1 {
 		ts.Fatalf("usage: eventually PROGRAM ARGS…")
 	}
@@ -283,7 +283,7 @@ func cmdEventually(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-func cmdCapture(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdCapture(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 2 {
 		ts.Fatalf("usage: capture NAME PATTERN")
 	}
@@ -296,7 +296,7 @@ func cmdCapture(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Setenv(args[0], found[1])
 }
 
-func (p *portPool) cmdPorts(ts *testscript.TestScript, neg bool, args []string) {
+func (p *portPool) scriptCmdAllocatePorts(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: ports N")
 	}
@@ -312,7 +312,7 @@ func (p *portPool) cmdPorts(ts *testscript.TestScript, neg bool, args []string) 
 	}
 }
 
-func cmdMode(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdFileMode(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 2 {
 		ts.Fatalf("usage: mode WANT FILE")
 	}
@@ -323,7 +323,7 @@ func cmdMode(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-func cmdRSAKey(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdWriteRSAKey(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 1 || len(args) > 2 {
 		ts.Fatalf("usage: rsakey FILE [BITS]")
 	}
@@ -335,7 +335,7 @@ func cmdRSAKey(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]), text, 0o600))
 }
 
-func cmdAwaitLine(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdAwaitLine(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 2 {
 		ts.Fatalf("usage: awaitline FILE LINE")
 	}
@@ -352,7 +352,7 @@ func cmdAwaitLine(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Fatalf("%s has no line %q:\n%s", args[0], args[1], text)
 }
 
-func cmdSignal(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdSignal(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 2 {
 		ts.Fatalf("usage: signal NAME FILE")
 	}
@@ -362,7 +362,7 @@ func cmdSignal(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(syscall.Kill(pid, signals[args[0]]))
 }
 
-func cmdReceiver(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdWebhookReceiver(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: receiver FILE")
 	}

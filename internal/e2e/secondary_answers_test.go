@@ -14,9 +14,9 @@ import (
 // dmarcReportHost receives the DMARC reports for the default pool.
 const dmarcReportHost = "reports.p-dns.test"
 
-// maxSampledOwners limits the owner names that are queried each time a secondary is compared with a
-// node.
-const maxSampledOwners = 40
+// maxSampledOwnerNames limits the owner names that are queried each time a secondary is compared
+// with a node.
+const maxSampledOwnerNames = 40
 
 // compareSampledNames queries a node and a secondary for a sample of the owner names in records,
 // their ancestors, and a nonexistent child of each. It returns an error if the replies differ, for
@@ -36,7 +36,7 @@ func (f *secondaryLab) compareSampledNames(node int, s *labSecondary, apex strin
 	numOwners := 0
 	for r := range records {
 		numOwners++
-		if numOwners > maxSampledOwners {
+		if numOwners > maxSampledOwnerNames {
 			break
 		}
 		addWithAncestors(r[:strings.IndexByte(r, '\t')])

@@ -27,15 +27,15 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	if l == nil {
 		return
 	}
-	steps := numSecondarySteps(t, 60)
+	steps := numRandomZoneChanges(t, 60)
 	f := startSecondaryLab(l)
-	f.addCustomersInBothModes("early", steps) // these zones exist before the secondaries do
+	f.addDelegatedAndCNAMECustomers("early", steps) // these zones exist before the secondaries do
 	for i, software := range []string{"knot", "bind", "powerdns"} {
 		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), "--delegated"))
 	}
 	f.waitDelegatedZonesInSync("the initial transfer")
 	f.waitSecondariesServing()
-	f.addCustomersInBothModes("late", steps/2)
+	f.addDelegatedAndCNAMECustomers("late", steps/2)
 	for range steps {
 		f.makeRandomChange()
 	}
@@ -56,7 +56,7 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f.waitDelegatedZonesInSync("a pool change")
 	leader := f.killLeaderAndWrite()
 	f.waitDelegatedZonesInSync("killing the leader")
-	f.serveNode(leader)
+	f.startNodeAndWait(leader)
 	offline := f.secondaries[f.random.IntN(len(f.secondaries))]
 	offline.Stop()
 	f.clockOffset += 24 * 3600
@@ -75,8 +75,8 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f.checkSecondariesWithoutNodes()
 }
 
-// addCustomersInBothModes adds count delegated domains and count domains in CNAME mode.
-func (f *secondaryLab) addCustomersInBothModes(prefix string, count int) {
+// addDelegatedAndCNAMECustomers adds count delegated domains and count domains in CNAME mode.
+func (f *secondaryLab) addDelegatedAndCNAMECustomers(prefix string, count int) {
 	f.Helper()
 	for i := range count {
 		for _, mode := range []string{"delegated", "cname"} {
@@ -106,7 +106,7 @@ func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 	f.waitPlatformZonesInSync(after)
 	for _, s := range f.secondaries {
 		f.eventually(labSettleTimeout, fmt.Sprintf("after %s, the delegated zones of %s", after, s.software), func() error {
-			questions, err := f.delegatedQuestions(s)
+			questions, err := f.delegatedZoneQuestions(s)
 			if err != nil {
 				return err
 			}
@@ -121,11 +121,11 @@ func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 	}
 }
 
-// delegatedQuestions returns a question for every RRset in every delegated zone, and for a
+// delegatedZoneQuestions returns a question for every RRset in every delegated zone, and for a
 // nonexistent name below each owner.
-func (f *secondaryLab) delegatedQuestions(s *labSecondary) (map[dnsQuestion]bool, error) {
+func (f *secondaryLab) delegatedZoneQuestions(s *labSecondary) (map[dnsQuestion]bool, error) {
 	node := f.dnsAddr(f.runningNodes()[0])
-	_, members, err := zonetest.TransferZone(node, catalogZone, s.key, s.secret)
+	_, members, err := zonetest.TransferZone(node, catalogZone, s.tsigKeyName, s.tsigSecret)
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +138,7 @@ func (f *secondaryLab) delegatedQuestions(s *labSecondary) (map[dnsQuestion]bool
 		}
 		apex := fields[4]
 		questions[dnsQuestion{apex, dns.TypeSOA}] = true
-		_, records, err := zonetest.TransferZone(node, apex, s.key, s.secret)
+		_, records, err := zonetest.TransferZone(node, apex, s.tsigKeyName, s.tsigSecret)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", apex, err)
 		}
@@ -197,7 +197,7 @@ func (f *secondaryLab) killNodesWhenInSync() (questions map[dnsQuestion]bool, an
 	f.Helper()
 	read := func(node int) map[dnsQuestion]string {
 		var err error
-		if questions, err = f.delegatedQuestions(f.secondaries[0]); err == nil {
+		if questions, err = f.delegatedZoneQuestions(f.secondaries[0]); err == nil {
 			answers, err = collectReplies(f.dnsAddr(node), questions)
 		}
 		if err != nil {
@@ -218,7 +218,7 @@ func (f *secondaryLab) killNodesWhenInSync() (questions map[dnsQuestion]bool, an
 			return questions, answers
 		}
 		for _, i := range others {
-			f.serveNode(i)
+			f.startNodeAndWait(i)
 		}
 	}
 	f.Fatal("the delegated zones changed during each of 5 attempts, want them stable")

@@ -31,8 +31,8 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 	}
 	f.waitSecondariesServing()
 	f.addCustomersAndCompare("first", 50) // two changes each: the domain and its first key
-	f.checkWithFamilyBlocked("ip6", "2001:db8::/32", "2001:db8::6")
-	f.checkWithFamilyBlocked("ip", "192.0.2.0/24", "192.0.2.6")
+	f.checkWithIPFamilyBlocked("ip6", "2001:db8::/32", "2001:db8::6")
+	f.checkWithIPFamilyBlocked("ip", "192.0.2.0/24", "192.0.2.6")
 
 	signer := f.secondaries[0]
 	if out, err := f.runCLI(1, "server", "set", signer.name, signer.Address, signer.Address6, "--signs"); err != nil {
@@ -51,7 +51,7 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 // enableIPv6 restarts the nodes so that they also serve DNS over IPv6.
 func (f *secondaryLab) enableIPv6() {
 	f.Helper()
-	f.dev.SignalAndWait(syscall.SIGTERM)
+	f.authdDevProcess.SignalAndWait(syscall.SIGTERM)
 	f.runProgram("nft", "add table ip6 lab; add chain ip6 lab out { type nat hook output priority -100; }")
 	for i := 1; i <= numLabNodes; i++ {
 		address := fmt.Sprintf("2001:db8::%d", 30+i)
@@ -72,7 +72,7 @@ func (f *secondaryLab) enableIPv6() {
 		f.writeFile(filepath.Join(filepath.Base(f.dir), filepath.Base(path)), edited)
 	}
 	for i := 1; i <= numLabNodes; i++ {
-		f.serveNode(i)
+		f.startNodeAndWait(i)
 	}
 	f.waitForLeader(1, 2, 3)
 	for i := 1; i <= numLabNodes; i++ {
@@ -92,7 +92,7 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 		ids = append(ids, created.ID)
 	}
 	for _, id := range ids {
-		f.activeKeyName(id)
+		f.waitActiveKeyRecordName(id)
 	}
 	questions := map[dnsQuestion]bool{}
 	for _, id := range ids {
@@ -134,10 +134,10 @@ func (f *secondaryLab) reachableAddr(s *labSecondary) string {
 	return s.Address + ":53"
 }
 
-// checkWithFamilyBlocked rejects all packets to and from network, in the given nftables address
+// checkWithIPFamilyBlocked rejects all packets to and from network, in the given nftables address
 // family. New domains must still get keys, and authd must list each secondary's address that starts
 // with addrPrefix as unreachable.
-func (f *secondaryLab) checkWithFamilyBlocked(family, network, addrPrefix string) {
+func (f *secondaryLab) checkWithIPFamilyBlocked(family, network, addrPrefix string) {
 	f.Helper()
 	f.runProgram("nft", fmt.Sprintf("add table %[1]s off; add chain %[1]s off in { type filter hook input priority 0; }; add rule %[1]s off in %[1]s daddr %[2]s reject; add rule %[1]s off in %[1]s saddr %[2]s reject", family, network))
 	f.addCustomersAndCompare("without-"+family+"-", 2)

@@ -15,9 +15,9 @@ import (
 	"authd/zone/zonetest"
 )
 
-// maxSecondaryLatency limits the 99th percentile of the time that a change takes to reach a
-// secondary.
-const maxSecondaryLatency = 5 * time.Second
+// maxSecondaryPropagationDelay limits the 99th percentile of the time that a change takes to reach
+// a secondary.
+const maxSecondaryPropagationDelay = 5 * time.Second
 
 // TestChangesReachSecondariesQuickly measures the time from an API write until each secondary
 // serves it.
@@ -60,8 +60,8 @@ func TestChangesReachSecondariesQuickly(t *testing.T) {
 		slices.Sort(took[i])
 		p99 := took[i][(changes*99+99)/100-1]
 		t.Logf("%s: median %s, p99 %s, longest %s", s.software, took[i][changes/2].Round(time.Millisecond), p99.Round(time.Millisecond), took[i][changes-1].Round(time.Millisecond))
-		if p99 > maxSecondaryLatency {
-			t.Errorf("%s: p99 latency = %s, want at most %s", s.software, p99, maxSecondaryLatency)
+		if p99 > maxSecondaryPropagationDelay {
+			t.Errorf("%s: p99 latency = %s, want at most %s", s.software, p99, maxSecondaryPropagationDelay)
 		}
 	}
 }

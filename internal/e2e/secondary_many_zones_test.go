@@ -33,7 +33,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	f := startSecondaryLab(l)
 	ids := f.importDomains(total, "delegated")
 	f.restartWithClockOffset(standbyReadyDelay)
-	m := &scaleBench{cluster: f.cluster, numDomains: total, procs: f.nodes, procDirs: map[*zonetest.Process]string{}}
+	m := &scaleBench{cluster: f.cluster, numDomains: total, processByNode: f.nodeProcesses, procDirs: map[*zonetest.Process]string{}}
 	latencies := startRevocationSampler(l, f.dnsAddr(3), ids)
 	time.Sleep(10 * time.Second)
 	idle := m.totalCPUTime()
@@ -47,7 +47,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	latencies.markRotationStart(time.Now())
 	start, before := time.Now(), m.totalCPUTime()
 	knot := f.addSecondary("far", "knot", "192.0.2.61", "--delegated")
-	m.procs[9] = knot.Process
+	m.processByNode[9] = knot.Process
 	m.procDirs[knot.Process] = m.findProcDir("-c", filepath.Join(l.dir, "knot-192.0.2.61", "server.conf"))
 	f.waitZonesTransferred(knot, zones, nil)
 	m.addRow("initial transfer of all zones", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s", time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)))
@@ -75,8 +75,8 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	m.addRow("emergency rotation of all domains, until Knot has the new keys", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s",
 		time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)-knotBefore))
 	latencies.stop()
-	m.addRow("p99 query latency of a node, idle and during transfers", "", fmt.Sprintf("%s, %s", p99(latencies.idle), p99(latencies.busy)))
-	t.Logf("%d zones\n\n| What | Aim | Measured |\n|---|---|---|\n%s", total, m.table.String())
+	m.addRow("p99 query latency of a node, idle and during transfers", "", fmt.Sprintf("%s, %s", p99(latencies.latenciesBeforeRotation), p99(latencies.latenciesDuringRotation)))
+	t.Logf("%d zones\n\n| What | Aim | Measured |\n|---|---|---|\n%s", total, m.resultsTable.String())
 }
 
 // totalCPUTime returns the CPU time that the three nodes have used together.

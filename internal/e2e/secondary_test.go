@@ -28,24 +28,24 @@ var transferredZones = []string{"p-dns.test", "p-dns.example"}
 // zones.
 type secondaryLab struct {
 	*cluster
-	secondaries []*labSecondary
-	random      *rand.Rand
-	domains     []string
-	recordPaths []string // API paths of the records that random changes have added
-	numChanges  int
-	clockFile   string // tells the nodes clockOffset, in seconds
-	clockOffset int
+	secondaries         []*labSecondary
+	random              *rand.Rand
+	domains             []string
+	addedRecordAPIPaths []string // API paths of the records that random changes have added
+	numChanges          int
+	clockOffsetFile     string // tells the nodes clockOffset, in seconds
+	clockOffset         int
 }
 
 // A labSecondary is a running secondary and the TSIG key that it shares with the cluster.
 type labSecondary struct {
 	*zonetest.Secondary
-	name, software, key, secret string
+	name, software, tsigKeyName, tsigSecret string
 }
 
-// numSecondarySteps returns the number of random changes to make: AUTHD_SECONDARY_STEPS if it is
+// numRandomZoneChanges returns the number of random changes to make: AUTHD_SECONDARY_STEPS if it is
 // set, and otherwise steps.
-func numSecondarySteps(t *testing.T, steps int) int {
+func numRandomZoneChanges(t *testing.T, steps int) int {
 	t.Helper()
 	if text := os.Getenv("AUTHD_SECONDARY_STEPS"); text != "" {
 		var err error
@@ -67,7 +67,7 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 	if l == nil {
 		return
 	}
-	steps := numSecondarySteps(t, 200)
+	steps := numRandomZoneChanges(t, 200)
 	f := startWithSecondaries(l)
 	f.waitPlatformZonesInSync("the initial transfer")
 	f.waitSecondariesServing()
@@ -85,7 +85,7 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 
 	leader := f.killLeaderAndWrite()
 	f.waitPlatformZonesInSync("killing the leader")
-	f.serveNode(leader)
+	f.startNodeAndWait(leader)
 
 	f.restoreIntoEmptyCluster()
 	f.waitPlatformZonesInSync("a restore into an empty cluster")
@@ -149,9 +149,9 @@ func startWithSecondaries(l *lab) *secondaryLab {
 // startSecondaryLab starts a cluster that has no secondaries yet.
 func startSecondaryLab(l *lab) *secondaryLab {
 	l.Helper()
-	f := &secondaryLab{random: rand.New(rand.NewPCG(1, 0)), clockFile: l.writeFile("clock", "0")}
-	l.Setenv("AUTHD_LAB_CLOCK", f.clockFile)
-	f.cluster = l.startDev(l.buildAuthd("lab"))
+	f := &secondaryLab{random: rand.New(rand.NewPCG(1, 0)), clockOffsetFile: l.writeFile("clock", "0")}
+	l.Setenv("AUTHD_LAB_CLOCK", f.clockOffsetFile)
+	f.cluster = l.startAuthdDev(l.buildAuthd("lab"))
 	f.runProgram("nft", "add table ip lab; add chain ip lab out { type nat hook output priority -100; }")
 	for i := range numLabNodes {
 		address := fmt.Sprintf("192.0.2.%d", 31+i)
@@ -226,14 +226,14 @@ func (f *secondaryLab) makeRandomChange() {
 			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{})
 		case n < 6:
 			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{"emergency": true, "compromised": "store", "old": "revoke", "reason": "lab"})
-		case n < 9 || len(f.recordPaths) == 0:
+		case n < 9 || len(f.addedRecordAPIPaths) == 0:
 			name := fmt.Sprintf("r%d", f.random.IntN(40))
 			values := []string{fmt.Sprintf("text %d", f.random.Int()), `"two" "strings"`}[:1+f.random.IntN(2)]
 			if f.tryChange("PUT", "/v1/zones/"+apex+"/records/"+name+"/TXT", map[string]any{"ttl": 60 + f.random.IntN(1000), "values": values}) {
-				f.recordPaths = append(f.recordPaths, "/v1/zones/"+apex+"/records/"+name+"/TXT")
+				f.addedRecordAPIPaths = append(f.addedRecordAPIPaths, "/v1/zones/"+apex+"/records/"+name+"/TXT")
 			}
 		default:
-			f.tryChange("DELETE", f.popRandom(&f.recordPaths)+"?reason=lab", nil)
+			f.tryChange("DELETE", f.popRandom(&f.addedRecordAPIPaths)+"?reason=lab", nil)
 		}
 	}
 }
@@ -252,7 +252,7 @@ func (f *secondaryLab) tryChange(method, path string, body any) bool {
 	var r *apiResponse
 	key := fmt.Sprintf("change %d", f.random.Uint64()) // makes retries safe, even if a killed node received the request
 	f.eventually(labSettleTimeout, method+" "+path, func() (err error) {
-		if r, err = f.tryRequestWithKey(f.runningNodes()[0], key, method, path, body); err == nil && r.status >= 500 {
+		if r, err = f.tryRequestWithIdempotencyKey(f.runningNodes()[0], key, method, path, body); err == nil && r.status >= 500 {
 			err = errors.New(string(r.body)) // probably no leader
 		}
 		return err
@@ -290,8 +290,8 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 	}
 	var nodeRecords, secondaryRecords map[string]bool
 	if serial == want {
-		want, nodeRecords, err = zonetest.TransferZone(f.dnsAddr(node), apex, s.key, s.secret)
-		serial, secondaryRecords, err2 = zonetest.TransferZone(s.Address+":53", apex, s.key, s.secret)
+		want, nodeRecords, err = zonetest.TransferZone(f.dnsAddr(node), apex, s.tsigKeyName, s.tsigSecret)
+		serial, secondaryRecords, err2 = zonetest.TransferZone(s.Address+":53", apex, s.tsigKeyName, s.tsigSecret)
 		if err := errors.Join(err, err2); err != nil {
 			return err
 		}
@@ -388,7 +388,7 @@ func (f *secondaryLab) restoreIntoEmptyCluster() {
 // replaceCluster starts an empty cluster in dir and uses it from now on.
 func (f *secondaryLab) replaceCluster(dir string) {
 	f.Helper()
-	fresh := f.startDevIn(f.binary, dir)
+	fresh := f.startAuthdDevIn(f.binary, dir)
 	f.cluster = fresh
 }
 
@@ -401,5 +401,5 @@ func (f *secondaryLab) recoverFromNode1() {
 	if err != nil {
 		f.Fatalf("recovering: %v\n%s", err, out)
 	}
-	f.serveNode(1)
+	f.startNodeAndWait(1)
 }

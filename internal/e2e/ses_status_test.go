@@ -19,49 +19,49 @@ import (
 	"authd/api"
 )
 
-// An sesStep is an event at a platform that sends through Amazon SES, and the status that every
-// view must report afterwards.
-type sesStep struct {
-	name           string
-	apply          func(a *sesEnv)
-	wantMail       map[string]mailStatus // by domain
-	wantIssue      string                // substring of the vendor issues, or "" if there must be none
-	allowKeyResend bool                  // SES gave up on a domain, so it must be sent the same key again
+// An sesScenarioStep is an event at a platform that sends through Amazon SES, and the status that
+// every view must report afterwards.
+type sesScenarioStep struct {
+	name               string
+	apply              func(a *sesEnv)
+	wantStatusByDomain map[string]expectedMailStatus // by domain
+	wantIssue          string                        // substring of the vendor issues, or "" if there must be none
+	allowKeyResend     bool                          // SES gave up on a domain, so it must be sent the same key again
 }
 
-// A mailStatus is the expected mail state of a domain, with the code of its problem, if any, and a
-// substring of the message.
-type mailStatus struct {
-	state         api.MailState
-	code, message string
+// A expectedMailStatus is the expected mail state of a domain, with the code of its problem, if
+// any, and a substring of the message.
+type expectedMailStatus struct {
+	state                api.MailState
+	problemCode, message string
 }
 
 const firstSESDomain, secondSESDomain = "first.example", "second.example"
 
-// sesSteps run in order, and each builds on the previous ones.
-var sesSteps = []sesStep{
+// sesScenarioSteps run in order, and each builds on the previous ones.
+var sesScenarioSteps = []sesScenarioStep{
 	{
 		"no connector is running", func(a *sesEnv) { a.addVerifiedDomain(firstSESDomain) },
-		map[string]mailStatus{firstSESDomain: {api.MailFailed, "no_connector", "no connector has reported"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailFailed, "no_connector", "no connector has reported"}},
 		"no connector", false,
 	},
 	{
 		"SES signs", func(a *sesEnv) { a.restartConnector("ses") },
-		map[string]mailStatus{firstSESDomain: {api.MailReady, "", "ses signs for first.example"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs for first.example"}},
 		"", false,
 	},
 	{
 		"a second connector works for the same account", func(a *sesEnv) { a.restartConnector("ses-2") },
-		map[string]mailStatus{firstSESDomain: {api.MailReady, "", "signs for first.example"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "signs for first.example"}},
 		"", false,
 	},
 	{
 		"both connectors have been down for ten minutes", func(a *sesEnv) {
-			stopProcess(a.connectors["ses"])
-			stopProcess(a.connectors["ses-2"])
+			stopProcess(a.connectorByAccount["ses"])
+			stopProcess(a.connectorByAccount["ses-2"])
 			a.advanceClock(10 * time.Minute)
 		},
-		map[string]mailStatus{firstSESDomain: {api.MailUnknown, "connector_silent", "Nobody knows whether it still does"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailUnknown, "connector_silent", "Nobody knows whether it still does"}},
 		"silent since", false,
 	},
 	{
@@ -70,7 +70,7 @@ var sesSteps = []sesStep{
 			a.wipeConnectorState("ses")
 			a.restartConnector("ses")
 		},
-		map[string]mailStatus{firstSESDomain: {api.MailReady, "", "ses signs for first.example"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs for first.example"}},
 		"", false,
 	},
 	{
@@ -78,12 +78,12 @@ var sesSteps = []sesStep{
 			a.configureSES(`{"expired": true}`)
 			a.addVerifiedDomain(secondSESDomain)
 		},
-		map[string]mailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_account", "refuses the access key"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_account", "refuses the access key"}},
 		"refuses the access key", false,
 	},
 	{
 		"there is a new access key", func(a *sesEnv) { a.configureSES(`{"expired": false}`) },
-		map[string]mailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailReady, "", "ses signs"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailReady, "", "ses signs"}},
 		"", false,
 	},
 	{
@@ -91,7 +91,7 @@ var sesSteps = []sesStep{
 			a.configureSES(`{"sending": false, "enforcement": "SHUTDOWN"}`)
 			a.restartConnector("ses") // it checks the account at startup and every five minutes
 		},
-		map[string]mailStatus{firstSESDomain: {api.MailFailed, "vendor_account", "suspended the account"}, secondSESDomain: {api.MailFailed, "vendor_account", "suspended the account"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailFailed, "vendor_account", "suspended the account"}, secondSESDomain: {api.MailFailed, "vendor_account", "suspended the account"}},
 		"suspended the account", false,
 	},
 	{
@@ -100,7 +100,7 @@ var sesSteps = []sesStep{
 			a.setSESIdentity(secondSESDomain, `{"status": "FAILED", "verified": false}`)
 			a.restartConnector("ses")
 		},
-		map[string]mailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_failed", "SES says FAILED"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_failed", "SES says FAILED"}},
 		"", true,
 	},
 	{
@@ -108,9 +108,9 @@ var sesSteps = []sesStep{
 			a.deleteCustomerRecords(firstSESDomain)
 			a.advanceClock(4 * 24 * time.Hour)
 			a.runDNSCheck(firstSESDomain)
-			a.waitForSESFailure(firstSESDomain)
+			a.waitSESIdentityFailed(firstSESDomain)
 		},
-		map[string]mailStatus{firstSESDomain: {api.MailFailed, "record_missing", "_domainkey"}, secondSESDomain: {api.MailFailed, "vendor_failed", "SES says FAILED"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailFailed, "record_missing", "_domainkey"}, secondSESDomain: {api.MailFailed, "vendor_failed", "SES says FAILED"}},
 		"", false,
 	},
 	{
@@ -118,23 +118,23 @@ var sesSteps = []sesStep{
 			a.postToDNSPanel("all", url.Values{"domain": {firstSESDomain}})
 			a.runDNSCheck(firstSESDomain)
 		},
-		map[string]mailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}},
 		"", true,
 	},
 }
 
-// TestSESStatusAgreesAcrossViews runs [sesSteps] against a fake SES that validates each call with
-// Amazon's API model. After each step, the API, "authd check", the setup page, the console and the
-// issue list must agree.
-func TestSESStatusAgreesAcrossViews(t *testing.T) {
+// TestSESStatusAgreesInAPICLIAndPages runs [sesScenarioSteps] against a fake SES that validates
+// each call with Amazon's API model. After each step, the API, "authd check", the setup page, the
+// console and the issue list must agree.
+func TestSESStatusAgreesInAPICLIAndPages(t *testing.T) {
 	skipIfShort(t)
 	a := startSESEnv(t)
-	for _, step := range sesSteps {
+	for _, step := range sesScenarioSteps {
 		start := time.Now()
 		before := a.countRedundantKeyUploads()
 		step.apply(a)
-		for _, domain := range slices.Sorted(maps.Keys(step.wantMail)) {
-			a.checkViewsAgree(&step, domain)
+		for _, domain := range slices.Sorted(maps.Keys(step.wantStatusByDomain)) {
+			a.checkStatusAgreesEverywhere(&step, domain)
 		}
 		a.waitFor(step.name+": the issue list", func() error { return a.checkVendorIssues(&step) })
 		if got := a.countRedundantKeyUploads() - before; got > 0 && !step.allowKeyResend {
@@ -144,11 +144,11 @@ func TestSESStatusAgreesAcrossViews(t *testing.T) {
 	}
 }
 
-// checkViewsAgree waits until the API reports the status that step expects for domain, and then
-// checks that every other view reports it too.
-func (a *sesEnv) checkViewsAgree(step *sesStep, domain string) {
+// checkStatusAgreesEverywhere waits until the API reports the status that step expects for domain,
+// and then checks that every other view reports it too.
+func (a *sesEnv) checkStatusAgreesEverywhere(step *sesScenarioStep, domain string) {
 	a.Helper()
-	want := step.wantMail[domain]
+	want := step.wantStatusByDomain[domain]
 	a.waitFor(step.name+": "+domain, func() error {
 		before, err := a.admin.Domain(a.Context(), domain)
 		if err != nil {
@@ -174,19 +174,19 @@ func (a *sesEnv) checkViewsAgree(step *sesStep, domain string) {
 
 // compare returns an error unless the given status matches want. If problem is not nil, its message
 // replaces message.
-func (want mailStatus) compare(state api.MailState, problem *api.Diagnosis, message string) error {
+func (want expectedMailStatus) compare(state api.MailState, problem *api.Diagnosis, message string) error {
 	code := ""
 	if problem != nil {
 		code, message = problem.Code, problem.Message
 	}
-	if state != want.state || code != want.code || !strings.Contains(message, want.message) {
-		return fmt.Errorf("status = %s %s: %q, want %s %s: %q", state, code, message, want.state, want.code, want.message)
+	if state != want.state || code != want.problemCode || !strings.Contains(message, want.message) {
+		return fmt.Errorf("status = %s %s: %q, want %s %s: %q", state, code, message, want.state, want.problemCode, want.message)
 	}
 	return nil
 }
 
 // checkCLIView returns an error unless "authd check" reports want for domain.
-func (a *sesEnv) checkCLIView(domain string, want mailStatus) error {
+func (a *sesEnv) checkCLIView(domain string, want expectedMailStatus) error {
 	text, err := a.runCLI("check", "--output", "json", "hello@"+domain)
 	var explanation api.Explanation
 	if decodeErr := json.Unmarshal([]byte(text), &explanation); decodeErr != nil {
@@ -209,17 +209,17 @@ func (a *sesEnv) checkCLIView(domain string, want mailStatus) error {
 
 // checkSetupPageView returns an error unless the setup page reflects want, both as JSON and as
 // HTML. The page must not reveal the mail vendor to customers.
-func (a *sesEnv) checkSetupPageView(domain string, want mailStatus) error {
-	page, err := a.setupClients[domain].Setup(a.Context())
+func (a *sesEnv) checkSetupPageView(domain string, want expectedMailStatus) error {
+	page, err := a.setupClientByDomain[domain].Setup(a.Context())
 	if err != nil {
 		return err
 	}
 	ready := want.state == api.MailReady
-	needsRecords := want.code == "record_missing"
+	needsRecords := want.problemCode == "record_missing"
 	if page.CanSend != ready || page.Domain.SetupDone == needsRecords {
 		return fmt.Errorf("setup page has CanSend = %v, SetupDone = %v, want %v, %v", page.CanSend, page.Domain.SetupDone, ready, !needsRecords)
 	}
-	text, err := readPageText(http.DefaultClient.Get(a.pagesURL(1) + "/s/" + a.setupSecrets[domain]))
+	text, err := readPageText(http.DefaultClient.Get(a.pagesURL(1) + "/s/" + a.setupSecretByDomain[domain]))
 	if err != nil {
 		return err
 	}
@@ -277,7 +277,7 @@ func readPageText(reply *http.Response, err error) (string, error) {
 }
 
 // checkVendorIssues returns an error unless the issues about mail vendors match step.wantIssue.
-func (a *sesEnv) checkVendorIssues(step *sesStep) error {
+func (a *sesEnv) checkVendorIssues(step *sesScenarioStep) error {
 	list, err := a.admin.Issues(a.Context())
 	if err != nil {
 		return err

@@ -97,5 +97,5 @@ func (p *browserPage) evalInFrame(script string) {
 	p.waitForJS("the frame", `document.readyState === "complete"`)
 	frame := callCDP(p, page.GetFrameTree, cdp.Empty{}).FrameTree.ChildFrames[0].Frame.ID
 	world := callCDP(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{FrameID: frame, WorldName: "test"}).ExecutionContextID
-	runAction(p, chromedp.Evaluate[chromedp.Void](script+";0", func(e *runtime.EvaluateParams) { e.ContextID, e.UserGesture = world, new(true) }))
+	runBrowserAction(p, chromedp.Evaluate[chromedp.Void](script+";0", func(e *runtime.EvaluateParams) { e.ContextID, e.UserGesture = world, new(true) }))
 }

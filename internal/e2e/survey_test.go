@@ -111,9 +111,9 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 	}
 }
 
-// TestScriptDocSurveyExample runs the survey command from docs/script.md on the input shown there,
-// and compares the result with the output shown there.
-func TestScriptDocSurveyExample(t *testing.T) {
+// TestSurveyOutputMatchesDocExample runs the survey command from docs/script.md on the input shown
+// there, and compares the result with the output shown there.
+func TestSurveyOutputMatchesDocExample(t *testing.T) {
 	page, err := os.ReadFile("../../docs/script.md")
 	if err != nil {
 		t.Fatal(err)

@@ -31,12 +31,12 @@ import (
 // mail server, an Amazon SES account, and the mailbox for DMARC reports.
 type fairnessFixture struct {
 	*singleNode
-	dnsProvider *fakeDNSProvider
-	admin       *api.Client
-	browser     *http.Client
-	mailboxAddr string
-	sesURL      string // base URL of the fake SES
-	workDir     string // files of the agent and the connector
+	dnsProvider      *fakeDNSProvider
+	admin            *api.Client
+	browser          *http.Client
+	dmarcMailboxAddr string
+	sesURL           string // base URL of the fake SES
+	workDir          string // files of the agent and the connector
 }
 
 // TestAbusiveTenantsDoNotDelayCustomer has 200 free accounts exhaust every scarce resource. A
@@ -54,11 +54,11 @@ func TestAbusiveTenantsDoNotDelayCustomer(t *testing.T) {
 	baselineDuration := attackDuration / 12
 	f := startFairnessFixture(t)
 	c := f.addVerifiedCustomer()
-	f.setVerification(true)
+	f.setDNSVerification(true)
 	before := c.runWorkload(baselineDuration)
-	f.setVerification(false)
+	f.setDNSVerification(false)
 	attackers := f.addAttackers(accounts)
-	f.setVerification(true)
+	f.setDNSVerification(true)
 	stopAttack := startAttack(attackers)
 	during := c.runWorkload(attackDuration)
 	t.Logf("requests of %d attackers, by operation and status: %v", accounts, stopAttack())
@@ -93,9 +93,9 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fairnessFixture{dnsProvider: startFakeDNSProvider(t, providerPort), mailboxAddr: loopbackAddr(mailPort), workDir: t.TempDir()}
+	f := &fairnessFixture{dnsProvider: startFakeDNSProvider(t, providerPort), dmarcMailboxAddr: loopbackAddr(mailPort), workDir: t.TempDir()}
 	f.singleNode = startSingleNode(t, binary, "", func(*singleNode) string {
-		return fmt.Sprintf("\n[verify]\nresolvers = [%q]\nserver_port = %d\nallow = [\"127.0.0.0/8\"]\nsigned = \"signed.example\"\n[reports]\nlisten = [%q]\n", loopbackAddr(providerPort), providerPort, f.mailboxAddr)
+		return fmt.Sprintf("\n[verify]\nresolvers = [%q]\nserver_port = %d\nallow = [\"127.0.0.0/8\"]\nsigned = \"signed.example\"\n[reports]\nlisten = [%q]\n", loopbackAddr(providerPort), providerPort, f.dmarcMailboxAddr)
 	})
 	f.waitReady()
 	ca, err := os.ReadFile(filepath.Join(f.dir, "ca.pem"))
@@ -117,9 +117,9 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	return f
 }
 
-// setVerification turns checks of customers' DNS on or off. While they are off, every domain counts
-// as verified.
-func (f *fairnessFixture) setVerification(on bool) {
+// setDNSVerification turns checks of customers' DNS on or off. While they are off, every domain
+// counts as verified.
+func (f *fairnessFixture) setDNSVerification(on bool) {
 	f.Helper()
 	if _, err := f.admin.ChangeSettings(f.Context(), api.SettingsChange{VerificationDisabled: new(!on), Brand: new("mailer")}); err != nil {
 		f.Fatal(err)
@@ -170,7 +170,7 @@ reload = [%q]
 		f.Fatal(err)
 	}
 	f.sesURL = "http://" + loopbackAddr(port)
-	f.startProcess("ses", exec.Command(sesPython, "../../testdata/ses/ses.py", strconv.Itoa(port), filepath.Join(f.workDir, "calls"), strconv.Itoa(f.dnsProvider.port), strconv.Itoa(f.singleNode.dnsPort)))
+	f.startProcess("ses", exec.Command(fakeSESPythonPath, "../../testdata/ses/ses.py", strconv.Itoa(port), filepath.Join(f.workDir, "calls"), strconv.Itoa(f.dnsProvider.port), strconv.Itoa(f.singleNode.dnsPort)))
 	write("ses.toml", head+fmt.Sprintf("state_key_file = \"state.key\"\n[[account]]\ntoken_file = \"ses.token\"\nvendor = \"ses\"\nname = \"ses\"\ndir = \"ses\"\nregion = \"eu-central-1\"\naccount_key_file = \"amazon.key\"\nendpoint = %q\n", f.sesURL), 0o600)
 	f.mustRunCLI("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
 	f.mustRunCLI("token", "create", "--scope", "signer", "--checks-from", "--pools", "ses", "--save", filepath.Join(f.workDir, "ses.token"))
@@ -224,9 +224,9 @@ func (f *fairnessFixture) retryUntilOK(op string, fn func() error) {
 	f.Fatalf("timed out waiting for %s: %v", op, err)
 }
 
-// addAccount adds a tenant with one domain, publishes the domain's records, and returns a token for
-// the tenant. Verification must be off.
-func (f *fairnessFixture) addAccount(tenant, domain, pool string) (token string) {
+// addTenantWithDomain adds a tenant with one domain, publishes the domain's records, and returns a
+// token for the tenant. Verification must be off.
+func (f *fairnessFixture) addTenantWithDomain(tenant, domain, pool string) (token string) {
 	f.Helper()
 	ctx := f.Context()
 	if _, err := f.admin.AddTenant(ctx, api.NewTenant{ID: tenant}); err != nil {
@@ -264,16 +264,16 @@ func (f *fairnessFixture) waitVerified(client *api.Client, domain string) {
 // A verifiedCustomer is a legitimate tenant with a verified domain, whose operations are timed.
 type verifiedCustomer struct {
 	*fairnessFixture
-	client     *api.Client
-	linkSecret string
-	round      int
-	latencies  map[string][]time.Duration
-	opOrder    []string
+	client          *api.Client
+	setupLinkSecret string
+	round           int
+	latenciesByOp   map[string][]time.Duration
+	opOrder         []string
 }
 
 func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 	f.Helper()
-	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.addAccount("globex", "globex.example", ""))}
+	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.addTenantWithDomain("globex", "globex.example", ""))}
 	d, err := f.admin.AddDomain(f.Context(), api.NewDomain{Tenant: "globex", Domain: "send.globex.example", Mode: api.ModeDelegated})
 	if err != nil {
 		f.Fatal(err)
@@ -283,7 +283,7 @@ func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 	if err != nil {
 		f.Fatal(err)
 	}
-	c.linkSecret = string(link.Secret)
+	c.setupLinkSecret = string(link.Secret)
 	return c
 }
 
@@ -291,22 +291,22 @@ func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 // latencies of each operation. Each round uses a new registered domain.
 func (c *verifiedCustomer) runWorkload(duration time.Duration) map[string][]time.Duration {
 	c.Helper()
-	c.latencies = map[string][]time.Duration{}
-	for deadline := time.Now().Add(duration); time.Now().Before(deadline) || len(c.latencies) == 0; {
+	c.latenciesByOp = map[string][]time.Duration{}
+	for deadline := time.Now().Add(duration); time.Now().Before(deadline) || len(c.latenciesByOp) == 0; {
 		c.round++
 		c.changeRecord()
 		c.addDomainForMailServer()
-		c.usePagesAndMailbox()
+		c.timePagesAndDMARCMailbox()
 		c.addDomainAtSES()
 	}
-	return c.latencies
+	return c.latenciesByOp
 }
 
 // measure calls fn and records its latency under op.
 func (c *verifiedCustomer) measure(op string, fn func()) {
 	start := time.Now()
 	fn()
-	c.latencies[op] = append(c.latencies[op], time.Since(start))
+	c.latenciesByOp[op] = append(c.latenciesByOp[op], time.Since(start))
 	if !slices.Contains(c.opOrder, op) {
 		c.opOrder = append(c.opOrder, op)
 	}
@@ -353,9 +353,9 @@ func (c *verifiedCustomer) addDomainForMailServer() {
 	c.measure("its key is at the mail server", func() { c.waitKeyDeployed(name, loaded) })
 }
 
-// usePagesAndMailbox times a console login, a visit to the setup page, and an SMTP session with the
-// report mailbox.
-func (c *verifiedCustomer) usePagesAndMailbox() {
+// timePagesAndDMARCMailbox times a console login, a visit to the setup page, and an SMTP session
+// with the report mailbox.
+func (c *verifiedCustomer) timePagesAndDMARCMailbox() {
 	c.Helper()
 	page := func(op string, want int, get func() (*http.Response, error)) {
 		c.measure(op, func() {
@@ -375,15 +375,15 @@ func (c *verifiedCustomer) usePagesAndMailbox() {
 	page("staff log in", http.StatusSeeOther, func() (*http.Response, error) {
 		return c.browser.PostForm(c.consoleURL()+"/login", url.Values{"token": {c.token}})
 	})
-	page("the setup page opens", http.StatusOK, func() (*http.Response, error) { return c.browser.Get(c.consoleURL() + "/s/" + c.linkSecret) })
+	page("the setup page opens", http.StatusOK, func() (*http.Response, error) { return c.browser.Get(c.consoleURL() + "/s/" + c.setupLinkSecret) })
 	c.measure("the mailbox accepts mail", func() {
-		c.retryUntilOK("the mailbox", func() error { return probeReportMailbox(c.Context(), c.mailboxAddr, "127.200.0.1") })
+		c.retryUntilOK("the mailbox", func() error { return probeDMARCMailbox(c.Context(), c.dmarcMailboxAddr, "127.200.0.1") })
 	})
 }
 
-// probeReportMailbox starts an SMTP transaction from the IP address from, and disconnects after
-// RCPT TO.
-func probeReportMailbox(ctx context.Context, mailbox, from string) error {
+// probeDMARCMailbox starts an SMTP transaction from the IP address from, and disconnects after RCPT
+// TO.
+func probeDMARCMailbox(ctx context.Context, mailbox, from string) error {
 	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).DialContext(ctx, "tcp", mailbox)
 	if err != nil {
 		return err
@@ -430,13 +430,13 @@ func (f *fairnessFixture) addAttackers(accounts int) (list []*attacker) {
 	f.Helper()
 	pools := []string{"", "ses"}
 	for i := range accounts {
-		a := &attacker{fairnessFixture: f, i: i, tenant: fmt.Sprintf("evil-%d", i), domain: fmt.Sprintf("n%d.evil.example", i)}
-		a.token = f.addAccount(a.tenant, a.domain, pools[i%len(pools)])
+		a := &attacker{fairnessFixture: f, index: i, tenant: fmt.Sprintf("evil-%d", i), domain: fmt.Sprintf("n%d.evil.example", i)}
+		a.token = f.addTenantWithDomain(a.tenant, a.domain, pools[i%len(pools)])
 		link, err := f.admin.AddSetupLink(f.Context(), a.domain, api.NewSetupLink{})
 		if err != nil {
 			f.Fatal(err)
 		}
-		a.linkSecret = string(link.Secret)
+		a.setupLinkSecret = string(link.Secret)
 		list = append(list, a)
 	}
 	return list
@@ -453,7 +453,7 @@ func startAttack(list []*attacker) (stopAttack func() map[string]int) {
 	for _, a := range list {
 		wg.Go(func() {
 			defer a.closeIdleConns()
-			for n := a.i; !stop.Load(); n++ {
+			for n := a.index; !stop.Load(); n++ {
 				op, status := a.attackOnce(n)
 				mu.Lock()
 				counts[fmt.Sprintf("%s %d", op, status)]++
@@ -472,9 +472,9 @@ func startAttack(list []*attacker) (stopAttack func() map[string]int) {
 // An attacker is a free account that tries to exhaust shared resources.
 type attacker struct {
 	*fairnessFixture
-	i                                 int
-	tenant, token, domain, linkSecret string
-	idle                              []net.Conn
+	index                                  int
+	tenant, token, domain, setupLinkSecret string
+	idleConns                              []net.Conn
 }
 
 // attackOnce performs operation n of a cycle through all scarce resources. It returns the
@@ -487,19 +487,19 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 	case 1: // changes the mail server's tables
 		return "change", a.requestStatus("PATCH", domainPath, fmt.Sprintf(`{"signs_up_to": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
 	case 2:
-		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"domain": "c%d-%d.free.example", "mode": "cname"}`, a.i, n))
+		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"domain": "c%d-%d.free.example", "mode": "cname"}`, a.index, n))
 	case 3:
 		return "list", a.requestStatus("GET", "/v1/domains?limit=1000", "")
 	case 4:
-		return "log-in", drainStatus(a.browser.PostForm(a.consoleURL()+"/login", url.Values{"token": {"authd_wrong"}}))
+		return "log-in", drainAndGetStatus(a.browser.PostForm(a.consoleURL()+"/login", url.Values{"token": {"authd_wrong"}}))
 	case 5:
-		return "set-up page", drainStatus(a.browser.Get(a.consoleURL() + "/s/" + a.linkSecret))
+		return "set-up page", drainAndGetStatus(a.browser.Get(a.consoleURL() + "/s/" + a.setupLinkSecret))
 	case 7:
 		return "DNS check", a.requestStatus("POST", domainPath+"/verify", "")
 	case 8:
-		return "DNS check of a claim", a.requestStatus("POST", fmt.Sprintf("/v1/domains/c%d-%d.free.example/verify", a.i, n-6), "")
+		return "DNS check of a claim", a.requestStatus("POST", fmt.Sprintf("/v1/domains/c%d-%d.free.example/verify", a.index, n-6), "")
 	case 9:
-		return "check on a set-up page", drainStatus(a.browser.PostForm(a.consoleURL()+"/s/"+a.linkSecret+"/check", nil))
+		return "check on a set-up page", drainAndGetStatus(a.browser.PostForm(a.consoleURL()+"/s/"+a.setupLinkSecret+"/check", nil))
 	}
 	a.openIdleConns()
 	return "idle connections", 0
@@ -508,22 +508,22 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 // openIdleConns opens connections to the mailbox, the API and the pages, and leaves them idle.
 func (a *attacker) openIdleConns() {
 	const maxIdle = 12
-	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, byte(1+a.i%100), byte(a.i/100), 1)}}
-	for _, addr := range []string{a.mailboxAddr, a.mailboxAddr, loopbackAddr(a.apiPort), loopbackAddr(a.apiPort + pagesPortOffset)} {
+	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, byte(1+a.index%100), byte(a.index/100), 1)}}
+	for _, addr := range []string{a.dmarcMailboxAddr, a.dmarcMailboxAddr, loopbackAddr(a.apiPort), loopbackAddr(a.apiPort + webPagesPortOffset)} {
 		if conn, err := dialer.DialContext(a.Context(), "tcp", addr); err == nil {
-			a.idle = append(a.idle, conn)
+			a.idleConns = append(a.idleConns, conn)
 		}
 	}
-	if len(a.idle) > maxIdle {
-		for _, conn := range a.idle[:4] {
+	if len(a.idleConns) > maxIdle {
+		for _, conn := range a.idleConns[:4] {
 			conn.Close()
 		}
-		a.idle = a.idle[4:]
+		a.idleConns = a.idleConns[4:]
 	}
 }
 
 func (a *attacker) closeIdleConns() {
-	for _, conn := range a.idle {
+	for _, conn := range a.idleConns {
 		conn.Close()
 	}
 }
@@ -535,12 +535,12 @@ func (a *attacker) requestStatus(method, path, body string) int {
 	}
 	r.Header.Set("Authorization", "Bearer "+a.token)
 	r.Header.Set("Content-Type", "application/json")
-	return drainStatus(a.browser.Do(r))
+	return drainAndGetStatus(a.browser.Do(r))
 }
 
-// drainStatus reads and closes the body of a response and returns its status code. It returns 0 if
-// err is not nil.
-func drainStatus(reply *http.Response, err error) int {
+// drainAndGetStatus reads and closes the body of a response and returns its status code. It returns
+// 0 if err is not nil.
+func drainAndGetStatus(reply *http.Response, err error) int {
 	if err != nil {
 		return 0
 	}

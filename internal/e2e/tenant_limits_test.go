@@ -16,15 +16,15 @@ import (
 	"time"
 )
 
-// limitTestDuration is how long one tenant writes alone, and then alongside a greedy one. The test
-// makes no assertion about latency; the figures that it logs are in bench/RESULTS.md.
-var limitTestDuration = flag.Duration("limit-time", 2*time.Second, "duration of each measurement in TestThrottledTenantDoesNotBlockAnother")
+// tenantLimitMeasureDuration is how long one tenant writes alone, and then alongside a greedy one.
+// The test makes no assertion about latency; the figures that it logs are in bench/RESULTS.md.
+var tenantLimitMeasureDuration = flag.Duration("limit-time", 2*time.Second, "duration of each measurement in TestThrottledTenantDoesNotBlockAnother")
 
 const (
-	numGreedyWriters    = 16 // clients that change records, spread over all nodes
-	numGreedyAdders     = 8  // clients that add domains, which need keys
-	numGreedyStreams    = 90 // open event streams
-	modestWriteInterval = 10 * time.Millisecond
+	numGreedyWriters          = 16 // clients that change records, spread over all nodes
+	numGreedyDomainAdders     = 8  // clients that add domains, which need keys
+	numGreedyEventStreams     = 90 // open event streams
+	modestTenantWriteInterval = 10 * time.Millisecond
 	// burstDrainDuration is how long the greedy tenant needs to use up its burst allowance.
 	burstDrainDuration = 2 * time.Second
 )
@@ -82,7 +82,7 @@ func (tc *tenantClient) sendRequest(i int, method, path, body string) (code int,
 // measureWrites repeatedly changes a record, and returns the sorted latencies.
 func (tc *tenantClient) measureWrites(t *testing.T) (took []time.Duration) {
 	t.Helper()
-	for deadline := time.Now().Add(*limitTestDuration); time.Now().Before(deadline) || len(took) == 0; time.Sleep(modestWriteInterval) {
+	for deadline := time.Now().Add(*tenantLimitMeasureDuration); time.Now().Before(deadline) || len(took) == 0; time.Sleep(modestTenantWriteInterval) {
 		start := time.Now()
 		code, _, err := tc.sendRequest(1+len(took)%numDevNodes, http.MethodPut, tc.recordPath, fmt.Sprintf(`{"ttl":300,"values":["%d"]}`, start.UnixNano()))
 		if err == nil && code == http.StatusServiceUnavailable && time.Now().Before(deadline.Add(scriptTimeout)) {
@@ -133,7 +133,7 @@ func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[
 		})
 	}
 	runID := time.Now().UnixNano()
-	for i := range numGreedyAdders {
+	for i := range numGreedyDomainAdders {
 		repeat(i, http.MethodPost, func(n int) (string, string) {
 			return "/v1/domains", fmt.Sprintf(`{"domain":"send.c%d-%d-%d.example","mode":"cname"}`, runID, i, n)
 		})
@@ -158,13 +158,13 @@ func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[
 	}
 }
 
-// openEventStreams opens [numGreedyStreams] event streams. The returned function closes them and
-// returns the number of responses by status.
+// openEventStreams opens [numGreedyEventStreams] event streams. The returned function closes them
+// and returns the number of responses by status.
 func (tc *tenantClient) openEventStreams() (finish func() map[int]int64) {
 	codes := map[int]int64{}
 	var bodies []io.Closer
 	var readers sync.WaitGroup
-	for i := range numGreedyStreams {
+	for i := range numGreedyEventStreams {
 		r, err := http.NewRequest(http.MethodGet, "http://"+loopbackAddr(tc.apiPort+i%numDevNodes)+"/v1/events", nil)
 		if err != nil {
 			tc.Fatal(err)
@@ -212,7 +212,7 @@ func TestThrottledTenantDoesNotBlockAnother(t *testing.T) {
 		report(fmt.Sprintf("greedy tenant backs off: %t", honorRetryAfter), took)
 		t.Logf("responses to the greedy tenant by status (plus 1000 for streams): %v", codes)
 		for _, code := range []int{http.StatusTooManyRequests, 1000 + http.StatusOK} {
-			// The stream limit is far above numGreedyStreams.
+			// The stream limit is far above numGreedyEventStreams.
 			if codes[code] == 0 {
 				t.Errorf("the greedy tenant got no response with status %d, want at least one", code)
 			}

@@ -32,19 +32,19 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	if l == nil {
 		return
 	}
-	w := startInternetEnv(l.startDev(l.buildAuthd(tags)))
+	w := startInternetEnv(l.startAuthdDev(l.buildAuthd(tags)))
 	verificationOn := map[string]any{"verification_off": false}
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
 	var list strings.Builder
 	list.WriteString("tenant,domain,mode\n")
 	for i := range count {
-		fmt.Fprintf(&list, "t%d,%s\n", i%10, domainAndMode(i))
+		fmt.Fprintf(&list, "t%d,%s\n", i%10, domainAndModeCSV(i))
 	}
 	w.mustRunCLI("domain", "import", l.writeFile("customers.csv", list.String()))
 	zones := map[string]string{}
 	ids := map[string]string{}
 	for i := range count {
-		name, _, _ := strings.Cut(domainAndMode(i), ",")
+		name, _, _ := strings.Cut(domainAndModeCSV(i), ",")
 		d := w.getDomain(1, name)
 		zones[fmt.Sprintf("customer%d.test.", i)] = d.customerRecords()
 		ids[name] = d.ID
@@ -55,9 +55,9 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		// Give the copied CNAMEs the names that authd looks for, so that only the ID is wrong.
 		copied := cnameSuffix(fmt.Sprintf("customer%d.test", i), fmt.Sprintf("t%d", i%10))
 		zones[apex] = strings.ReplaceAll(zones[apex], copied, cnameSuffix(strings.TrimSuffix(apex, "."), fmt.Sprintf("evil%d", i)))
-		fmt.Fprintf(&list, "evil%d,%s\n", i, strings.ReplaceAll(domainAndMode(i), "customer", "stranger"))
+		fmt.Fprintf(&list, "evil%d,%s\n", i, strings.ReplaceAll(domainAndModeCSV(i), "customer", "stranger"))
 	}
-	fmt.Fprintf(&list, "evil,%s\n", domainAndMode(0)) // another tenant's domain
+	fmt.Fprintf(&list, "evil,%s\n", domainAndModeCSV(0)) // another tenant's domain
 	owner, _, _ := strings.Cut(zones["customer1.test."], " ")
 	zones["pasted.test."] = strings.NewReplacer("customer1", "pasted", "-nik4", "-2npu").Replace(owner) + " TXT \"v=DKIM1; p=AAAA\"\n"
 	list.WriteString("t1,pasted.test,cname\n")
@@ -76,7 +76,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	if err := os.Chmod(l.writeFile("new/kek", string(kek)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	w.cluster = l.startDevIn(w.binary, filepath.Join(l.dir, "new"))
+	w.cluster = l.startAuthdDevIn(w.binary, filepath.Join(l.dir, "new"))
 	w.restartWithLabResolver()
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
 	w.mustRequest(1, "PATCH", "/v1/pools/default", map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
@@ -94,7 +94,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		t.Errorf("domain recover printed:\n%s\nwant %d lines about another domain's ID, and one about the pasted key", out, impostors+1)
 	}
 	l.Logf("%d domains were recovered after %s", count, time.Since(start))
-	w.waitAllRecovered(ids)
+	w.waitAllDomainsRecovered(ids)
 	l.Logf("all were verified, and had a new key, after %s", time.Since(start))
 	if tags != "" {
 		return
@@ -107,9 +107,9 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	}
 }
 
-// domainAndMode returns the CSV fields "domain,mode" for customer i. Even customers are delegated,
-// and odd ones use CNAME mode.
-func domainAndMode(i int) string {
+// domainAndModeCSV returns the CSV fields "domain,mode" for customer i. Even customers are
+// delegated, and odd ones use CNAME mode.
+func domainAndModeCSV(i int) string {
 	if i%2 == 0 {
 		return fmt.Sprintf("send.customer%d.test,delegated", i)
 	}
@@ -122,12 +122,12 @@ func (w *internetEnv) startManyCustomerZones(records map[string]string) {
 	w.Helper()
 	const firstHost, zonesPerHost = 101, 100
 	tldZone := soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" +
-		nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 32)
+		nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
 	zones, n := map[string]string{}, 0
 	for apex, added := range records {
 		host := fmt.Sprintf("192.0.2.%d", firstHost+n/zonesPerHost)
 		if n%zonesPerHost == 0 {
-			w.startRelay(&w.queries, "customers", newRelayBackend("127.0.0.21:5353"), host)
+			w.startDNSRelay(&w.relayedQueries, "customers", newDNSRelayBackend("127.0.0.21:5353"), host)
 		}
 		n++
 		zones[apex] = soaRecord + "@ NS ns1\nns1 A " + host + "\n" + added
@@ -138,9 +138,9 @@ func (w *internetEnv) startManyCustomerZones(records map[string]string) {
 	w.tldBackends[0].set("127.0.0.13:5353")
 }
 
-// waitAllRecovered waits until every domain is verified and has an active key. It fails the test if
-// a domain's ID differs from the one in ids.
-func (w *internetEnv) waitAllRecovered(ids map[string]string) {
+// waitAllDomainsRecovered waits until every domain is verified and has an active key. It fails the
+// test if a domain's ID differs from the one in ids.
+func (w *internetEnv) waitAllDomainsRecovered(ids map[string]string) {
 	w.Helper()
 	w.eventually(time.Hour, "all domains verified", func() error {
 		verified := 0

@@ -52,7 +52,7 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	if l == nil {
 		return
 	}
-	w := startInternetEnv(l.startDev(l.buildAuthd("")))
+	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	d := w.addDomain(cnameDomain, "cname")
 	w.startDefaultCustomerZones("", d.customerRecords())
 	w.startResolver()
@@ -73,7 +73,7 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 			t.Errorf("%s got a certificate for %q, want none", host, subject)
 		}
 	}
-	w.checkTLSAskDuringNodeKill(trackingHost)
+	w.checkOnDemandTLSDuringNodeKill(trackingHost)
 
 	w.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
 	if r, err := w.tryRequest(1, "GET", "/v1/tls/ask?domain="+trackingHost, nil); err != nil || r.status != http.StatusForbidden {
@@ -158,9 +158,9 @@ func visitTrackingHost(roots *x509.CertPool, host string) (subject string, err e
 	return strings.Join(r.TLS.PeerCertificates[0].DNSNames, " "), nil
 }
 
-// checkTLSAskDuringNodeKill sends on-demand TLS permission requests to one node while another node
-// is killed. Every response must be correct. It logs the latencies.
-func (w *internetEnv) checkTLSAskDuringNodeKill(trackingHost string) {
+// checkOnDemandTLSDuringNodeKill sends on-demand TLS permission requests to one node while another
+// node is killed. Every response must be correct. It logs the latencies.
+func (w *internetEnv) checkOnDemandTLSDuringNodeKill(trackingHost string) {
 	w.Helper()
 	const numRequests = 5000
 	took := make([]time.Duration, numRequests)

@@ -38,8 +38,10 @@ type upgradeCluster struct {
 // simulated next release.
 func startNextReleaseUpgrade(t *testing.T) *upgradeCluster {
 	t.Helper()
-	return startUpgradeCluster(t, "today", func(path string) { buildWithEdits(t, path, speedupEdits) },
-		"tomorrow", func(path string) { buildWithEdits(t, path, slices.Concat(speedupEdits, nextReleaseEdits)) })
+	return startUpgradeCluster(t, "today", func(path string) { buildWithEdits(t, path, fastUpgradeSourceEdits) },
+		"tomorrow", func(path string) {
+			buildWithEdits(t, path, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
+		})
 }
 
 // startUpgradeCluster builds two binaries with the given file names, and starts a cluster with the
@@ -85,9 +87,9 @@ func (u *upgradeCluster) replaceBinary(binary string) {
 	}
 }
 
-// reloadWithBinary switches the given nodes to binary, one at a time, and checks that no query is
+// handOverToBinary switches the given nodes to binary, one at a time, and checks that no query is
 // lost.
-func (u *upgradeCluster) reloadWithBinary(binary string, nodes ...int) {
+func (u *upgradeCluster) handOverToBinary(binary string, nodes ...int) {
 	u.Helper()
 	u.replaceBinary(binary)
 	for _, i := range nodes {
@@ -95,7 +97,7 @@ func (u *upgradeCluster) reloadWithBinary(binary string, nodes ...int) {
 		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
 			u.Fatal(err)
 		}
-		u.waitForSuccessor(i, pid)
+		u.waitForSuccessorProcess(i, pid)
 		l.stopAndCount()
 	}
 	u.logStep("%s runs on %v", filepath.Base(binary), nodes)
@@ -114,9 +116,9 @@ func (u *upgradeCluster) makeLeader(i int) {
 	})
 }
 
-// checkWithEachLeader makes each node the leader in turn, and runs a consistency check each time.
-// It then compares snapshots and audit logs.
-func (u *upgradeCluster) checkWithEachLeader() {
+// checkConsistencyUnderEachLeader makes each node the leader in turn, and runs a consistency check
+// each time. It then compares snapshots and audit logs.
+func (u *upgradeCluster) checkConsistencyUnderEachLeader() {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
 		u.makeLeader(i)
@@ -182,12 +184,12 @@ func (u *upgradeCluster) checkAuditLogsEqual() {
 		}
 		// One node was an entry behind when a restore replaced the state, and never received that
 		// entry.
-		return firstLineDiff(afterLastGap(audits[0]), afterLastGap(audits[1]))
+		return firstLineDiff(auditLogAfterLastGap(audits[0]), auditLogAfterLastGap(audits[1]))
 	})
 }
 
-// afterLastGap returns the part of an audit log that follows its last gap marker.
-func afterLastGap(audit string) string {
+// auditLogAfterLastGap returns the part of an audit log that follows its last gap marker.
+func auditLogAfterLastGap(audit string) string {
 	_, since, _ := strings.Cut(audit[strings.LastIndex(audit, `{"gap":`)+1:], "\n")
 	return since
 }
@@ -218,7 +220,7 @@ func (u *upgradeCluster) startWriter() (stopWriter func()) {
 		for {
 			select {
 			case <-tick.C:
-				u.writeTenantTwice()
+				u.addTenantAndRepeatRequest()
 			case <-stop:
 				return
 			}
@@ -229,7 +231,7 @@ func (u *upgradeCluster) startWriter() (stopWriter func()) {
 	return stopWriter
 }
 
-func (u *upgradeCluster) writeTenantTwice() {
+func (u *upgradeCluster) addTenantAndRepeatRequest() {
 	u.writeMu.Lock()
 	defer u.writeMu.Unlock()
 	u.numWrites++
@@ -275,7 +277,7 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 	}
 	restoredBefore := u.countInLog(node, "state replaced by a snapshot")
 	u.replaceBinary(binary)
-	u.startUnsupervised(filepath.Join(u.dir, "node-3.toml"), u.nodePath(node, "log"))
+	u.startUnsupervisedNode(filepath.Join(u.dir, "node-3.toml"), u.nodePath(node, "log"))
 	u.waitFor("node-3 back", func() error { return u.checkReady(node) })
 	if u.countInLog(node, "state replaced by a snapshot") == restoredBefore {
 		u.Errorf("%s caught up without a snapshot, want the logs compacted", nodeName(node))
@@ -299,9 +301,9 @@ func (u *upgradeCluster) stopNode(i int) {
 	})
 }
 
-// startUnsupervised runs "authd serve" outside of authd dev, and appends its output to the file
+// startUnsupervisedNode runs "authd serve" outside of authd dev, and appends its output to the file
 // log.
-func (u *upgradeCluster) startUnsupervised(config, log string) *exec.Cmd {
+func (u *upgradeCluster) startUnsupervisedNode(config, log string) *exec.Cmd {
 	u.Helper()
 	file, err := os.OpenFile(log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
@@ -333,9 +335,9 @@ func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 	}
 }
 
-// checkRenderingRules checks that every node renders SPF records by the rules of the given storage
-// version.
-func (u *upgradeCluster) checkRenderingRules(version int) {
+// checkSPFRenderingVersion checks that every node renders SPF records by the rules of the given
+// storage version.
+func (u *upgradeCluster) checkSPFRenderingVersion(version int) {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
 		text, err := u.adminRequest(i, http.MethodGet, "/v1/domains/"+u.domainID+"/records?served=true", "")
@@ -427,7 +429,7 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 		return fmt.Errorf("%w: %s", err, out)
 	}
 	u.replaceBinary(binary)
-	serve := u.startUnsupervised(filepath.Join(j.dir, "authd.toml"), filepath.Join(j.dir, "log"))
+	serve := u.startUnsupervisedNode(filepath.Join(j.dir, "authd.toml"), filepath.Join(j.dir, "log"))
 	u.waitFor(j.id+" answering", func() error { return querySOA("udp", loopbackAddr(j.dnsPort), 1) })
 	u.checkConsistency(1)
 	u.waitFor(j.id+" to complete its invitation", func() error {
@@ -568,8 +570,8 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	u.storageVersionRequest(`{"pin":true}`)
 	l := u.startQueryLoad(1, 2)
 	stopWriter := u.startWriter()
-	u.reloadWithBinary(u.newBinary, 1)
-	u.checkWithEachLeader()
+	u.handOverToBinary(u.newBinary, 1)
+	u.checkConsistencyUnderEachLeader()
 	u.checkNewFeatures(false, 1)
 	u.checkClientsWork(u.oldBinary, 1)
 	u.checkClientsWork(u.newBinary, 2)
@@ -584,10 +586,10 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	}
 	u.catchUpFromSnapshot(2, u.newBinary)
 	u.restoreBackup(2, backup)
-	u.checkWithEachLeader()
-	u.reloadWithBinary(u.newBinary, 2)
+	u.checkConsistencyUnderEachLeader()
+	u.handOverToBinary(u.newBinary, 2)
 	u.checkNewFeatures(false, 1, 2, 3)
-	u.checkRenderingRules(nextStorageVersion - 1)
+	u.checkSPFRenderingVersion(nextStorageVersion - 1)
 	u.waitFor("a storage version that waits for node-4", func() error {
 		if text := u.storageVersionRequest(""); !strings.Contains(text, "node-4 has an older program") {
 			return errors.New(text)
@@ -596,17 +598,17 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	})
 	u.removeNode(fourth)
 	u.checkNewerBackupRejected()
-	u.reloadWithBinary(u.oldBinary, 1, 2, 3)
-	u.checkWithEachLeader()
+	u.handOverToBinary(u.oldBinary, 1, 2, 3)
+	u.checkConsistencyUnderEachLeader()
 	stopWriter()
 	u.logStep("%d queries, %d changes", l.stopAndCount(), u.numWrites)
 	u.checkNeverFenced()
 }
 
-// raiseVersionWithNode3Down stops node 3 and unpins the storage version. The leader relies on the
-// version that node 3 last reported, but only until the next election. If an election comes first,
-// it restarts node 3 and returns an error so that the caller retries.
-func (u *upgradeCluster) raiseVersionWithNode3Down() error {
+// unpinStorageVersionWithoutNode3 stops node 3 and unpins the storage version. The leader relies on
+// the version that node 3 last reported, but only until the next election. If an election comes
+// first, it restarts node 3 and returns an error so that the caller retries.
+func (u *upgradeCluster) unpinStorageVersionWithoutNode3() error {
 	raised := fmt.Sprintf(`"storage_version":%d`, nextStorageVersion)
 	u.stopNode(3)
 	u.storageVersionRequest(`{"pin":false}`)
@@ -619,7 +621,7 @@ func (u *upgradeCluster) raiseVersionWithNode3Down() error {
 	if strings.Contains(text, raised) {
 		return nil
 	}
-	u.startUnsupervised(filepath.Join(u.dir, "node-3.toml"), u.nodePath(3, "log"))
+	u.startUnsupervisedNode(filepath.Join(u.dir, "node-3.toml"), u.nodePath(3, "log"))
 	u.waitFor("node-3 back", func() error { return u.checkReady(3) })
 	u.makeLeader(1)
 	u.checkConsistency(1)
@@ -636,7 +638,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	for i := 1; i <= numDevNodes; i++ {
 		pid := u.nodePID(i)
 		u.runRunbookBlock(i, "systemctl reload")
-		u.waitForSuccessor(i, pid)
+		u.waitForSuccessorProcess(i, pid)
 		u.waitFor(nodeName(i)+" to see a leader", func() error { // a new process briefly knows no leader
 			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
 			if err == nil && !strings.Contains(text, `"leader":"node-`) {
@@ -651,7 +653,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	link := u.createSetupLink(1)
 	l := u.startQueryLoad(1, 2)
 	stopWriter := u.startWriter()
-	u.waitFor("the next storage version", u.raiseVersionWithNode3Down)
+	u.waitFor("the next storage version", u.unpinStorageVersionWithoutNode3)
 	u.logStep("the storage version has risen")
 	u.checkNewFeatures(true, 1, 2)
 	stopWriter()
@@ -659,16 +661,16 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u.checkOutdatedNodeExits()
 
 	u.replaceBinary(u.newBinary)
-	u.startUnsupervised(filepath.Join(u.dir, "node-3.toml"), u.nodePath(3, "log"))
+	u.startUnsupervisedNode(filepath.Join(u.dir, "node-3.toml"), u.nodePath(3, "log"))
 	u.waitFor("node-3 back", func() error { return u.checkReady(3) })
-	u.checkWithEachLeader()
+	u.checkConsistencyUnderEachLeader()
 	u.checkNewFeatures(true, 1, 2, 3)
-	u.checkRenderingRules(nextStorageVersion)
+	u.checkSPFRenderingVersion(nextStorageVersion)
 	u.checkClientsWork(u.oldBinary, 3)
 	u.checkSetupLinkOnAllNodes(link)
 	u.createSetupLink(2)
 	u.restoreBackup(3, before)
-	u.checkRenderingRules(nextStorageVersion)
+	u.checkSPFRenderingVersion(nextStorageVersion)
 	fifth := u.inviteNode("node-5")
 	if err := u.joinNode(fifth, u.oldBinary); err == nil || !strings.Contains(err.Error(), "install authd") {
 		t.Errorf("joining with the old binary = %v, want an error that names the release to install", err)
@@ -740,7 +742,7 @@ func (u *upgradeCluster) checkOutdatedNodeExits() {
 		defer syscall.Kill(pid, syscall.SIGCONT)
 	}
 	log := filepath.Join(u.dir, "too-old.log")
-	u.startUnsupervised(config, log)
+	u.startUnsupervisedNode(config, log)
 	u.waitFor("an answer of node-3", func() error { return querySOA("udp", u.dnsAddr(3), 1) })
 	for _, i := range []int{1, 2} {
 		if err := syscall.Kill(u.nodePID(i), syscall.SIGCONT); err != nil {
@@ -797,7 +799,7 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 	}
 	u.replaceBinary(u.newBinary)
 	for i := 1; i <= numDevNodes; i++ {
-		u.startUnsupervised(filepath.Join(u.dir, nodeName(i)+".toml"), u.nodePath(i, "log"))
+		u.startUnsupervisedNode(filepath.Join(u.dir, nodeName(i)+".toml"), u.nodePath(i, "log"))
 	}
 	u.waitFor("all nodes back", func() error { return errors.Join(u.checkReady(1), u.checkReady(2), u.checkReady(3)) })
 	u.checkConsistency(1)

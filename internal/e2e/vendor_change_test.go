@@ -32,38 +32,38 @@ const vendorsDocPath = "../../docs/vendors.md"
 // vendors or through its own mail server. The fakes were written independently of the connector.
 type vendorLab struct {
 	*internetEnv
-	domains          []string
-	publishedRecords map[string]string // the records in each customer's DNS, by domain
-	connectorHost    *mailHost
-	connectorBinary  string            // path of authd-connector
-	connector        *zonetest.Process // nil until the connector is first started
-	ownMailServer    *mailHost
-	verifiers        *dkimVerifiers
+	domains                  []string
+	publishedRecordsByDomain map[string]string // the records in each customer's DNS, by domain
+	connectorHost            *mailHost
+	connectorBinary          string            // path of authd-connector
+	connector                *zonetest.Process // nil until the connector is first started
+	ownMailServer            *mailHost
+	verifiers                *dkimVerifiers
 
-	connectedPools []string // pools that have a vendor account in connector.toml
-	moveTable      strings.Builder
-	clockOffset    time.Duration // how far the nodes' clocks are ahead of real time
+	connectedPools       []string // pools that have a vendor account in connector.toml
+	poolMoveResultsTable strings.Builder
+	clockOffset          time.Duration // how far the nodes' clocks are ahead of real time
 
 	mu           sync.RWMutex // guards the fields below; held while a message is sent
 	vendorByPool map[string]vendortest.Vendor
 	fakeServers  map[string]*httptest.Server
 
-	sent        map[string]int               // messages sent, by pool
-	failed      map[string]int               // messages that could not be sent or verified, by pool
-	lastMessage map[string]map[string][]byte // by pool, then by domain
+	sentCountByPool            map[string]int               // messages sent, by pool
+	failedCountByPool          map[string]int               // messages that could not be sent or verified, by pool
+	lastMessageByPoolAndDomain map[string]map[string][]byte // by pool, then by domain
 }
 
 // A vendorAccount holds the signer name and the access key of an account at a mail vendor, and
 // creates the fake for it.
 type vendorAccount struct {
-	name, key string
-	newFake   func() vendortest.Vendor
+	signerName, accessKey string
+	newFake               func() vendortest.Vendor
 }
 
 const (
-	postmarkToken = "01234567-89ab-cdef-0123-456789abcdef"
-	mailgunToken  = "0123456789abcdef0123456789abcdef-01234567-89abcdef"
-	sesID, sesKey = "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
+	postmarkToken                      = "01234567-89ab-cdef-0123-456789abcdef"
+	mailgunToken                       = "0123456789abcdef0123456789abcdef-01234567-89abcdef"
+	sesAccessKeyID, sesSecretAccessKey = "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 )
 
 // minDomainsForRealTiming is the number of domains below which the test shortens delays and skips
@@ -75,8 +75,8 @@ func (v *vendorLab) accountForPool(pool string) vendorAccount {
 	return map[string]vendorAccount{
 		"postmark": {"postmark", postmarkToken, func() vendortest.Vendor { return vendortest.NewPostmark(postmarkToken, lookupTXT, lookupCNAME) }},
 		"mailgun":  {"mailgun-eu", mailgunToken, func() vendortest.Vendor { return vendortest.NewMailgun(mailgunToken, lookupTXT) }},
-		"ses": {"ses-eu-central-1", sesID + "\n" + sesKey, func() vendortest.Vendor {
-			s := vendortest.NewSES(sesID, sesKey, "eu-central-1", lookupTXT)
+		"ses": {"ses-eu-central-1", sesAccessKeyID + "\n" + sesSecretAccessKey, func() vendortest.Vendor {
+			s := vendortest.NewSES(sesAccessKeyID, sesSecretAccessKey, "eu-central-1", lookupTXT)
 			if len(v.domains) < minDomainsForRealTiming {
 				s.DNSCheckInterval = time.Second // instead of half a minute
 			}
@@ -131,7 +131,7 @@ func TestVendorChangeNeedsNoDNSEdits(t *testing.T) {
 	v.mustRunDocCommand("rotate --pool postmark", "Amazon SES", "Mailgun")
 	close(done)
 	sending.Wait()
-	v.reportMoves(time.Since(start))
+	v.reportPoolMoves(time.Since(start))
 }
 
 // startVendorLab starts a cluster, a machine for the connector, and a machine for the platform's
@@ -142,8 +142,8 @@ func startVendorLab(l *lab, count int) *vendorLab {
 	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, min(minPrimes+count, maxPrimes))))
 	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
 	v := &vendorLab{
-		internetEnv: startInternetEnv(l.startDev(l.buildAuthd("lab"))), publishedRecords: map[string]string{}, vendorByPool: map[string]vendortest.Vendor{}, fakeServers: map[string]*httptest.Server{},
-		sent: map[string]int{}, failed: map[string]int{}, lastMessage: map[string]map[string][]byte{},
+		internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab"))), publishedRecordsByDomain: map[string]string{}, vendorByPool: map[string]vendortest.Vendor{}, fakeServers: map[string]*httptest.Server{},
+		sentCountByPool: map[string]int{}, failedCountByPool: map[string]int{}, lastMessageByPoolAndDomain: map[string]map[string][]byte{},
 	}
 	v.restartWithLabResolver()
 	v.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
@@ -187,7 +187,7 @@ func (v *vendorLab) runDocCommand(prefix string, replace ...string) (string, err
 		v.Fatalf("%s has no command authd %s with %q", vendorsDocPath, prefix, replace)
 	}
 	c := exec.Command("sh", "-ec", "authd() { "+v.binary+` "$@"; }; `+line)
-	c.Dir = v.connectorHost.hostPath("/etc/authd-dns-connector")
+	c.Dir = v.connectorHost.pathFromOutside("/etc/authd-dns-connector")
 	c.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+v.apiURL(1), "AUTHD_TOKEN="+v.token, "AUTHD_CA="+v.caFile())
 	out, err := c.CombinedOutput()
 	if err != nil {
@@ -207,7 +207,7 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 	v.mu.Unlock()
 	v.Cleanup(v.fakeServers[pool].Close)
 	v.mustRunDocCommand("pool set " + pool + " --vendor " + pool)
-	v.connectorHost.writeHostFile("/etc/authd-dns-connector/"+pool+".key", account.key+"\n")
+	v.connectorHost.writeHostFile("/etc/authd-dns-connector/"+pool+".key", account.accessKey+"\n")
 	scope := "signer --checks-from"
 	if pool == "postmark" {
 		scope = "vendor:postmark"
@@ -215,8 +215,8 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 	v.mustRunDocCommand("token create --scope "+scope+" --pools "+pool, "--pools "+pool, "--pools "+strings.Join(append(from, pool), ","))
 	v.connectedPools = append(v.connectedPools, pool)
 	v.restartConnector()
-	v.eventually(labSettleTimeout, "a report of the connector of "+account.name, func() error {
-		if _, reported := v.findSigner(account.name); !reported {
+	v.eventually(labSettleTimeout, "a report of the connector of "+account.signerName, func() error {
+		if _, reported := v.findConnectorToken(account.signerName); !reported {
 			return errors.New("the connector has not reported")
 		}
 		return nil
@@ -271,9 +271,9 @@ func (v *vendorLab) onboardCustomers() {
 			v.mustRunDocCommand("add customer.example --tenant acme --pool ses", "customer.example", "support@"+domain, "ses", "postmark")
 		}
 		d := v.getDomain(1, domain)
-		ids[domain], v.publishedRecords[domain] = d.ID, d.customerRecords()
+		ids[domain], v.publishedRecordsByDomain[domain] = d.ID, d.customerRecords()
 		apex := strings.TrimPrefix(domain, "mail.") + "."
-		zones[apex] = v.publishedRecords[domain] + apex + ` 300 IN TXT "v=spf1 include:mailgun.org ~all"` + "\n"
+		zones[apex] = v.publishedRecordsByDomain[domain] + apex + ` 300 IN TXT "v=spf1 include:mailgun.org ~all"` + "\n"
 	}
 	v.startManyCustomerZones(zones)
 	v.startResolver()
@@ -294,7 +294,7 @@ func (v *vendorLab) onboardCustomers() {
 func (v *vendorLab) connectOwnMailServer() {
 	v.Helper()
 	v.ownMailServer.startAgent("")
-	own := customSigner{v.ownMailServer}
+	own := ownMailServerVendor{v.ownMailServer}
 	v.eventually(labSettleTimeout, "a key for the mail server", func() error {
 		_, err := own.Send(v.domains[0], nil)
 		return err
@@ -314,12 +314,12 @@ func (v *vendorLab) moveAllDomains(from, to string) {
 	v.eventually(time.Hour, "a message of each customer through "+to, func() error {
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		if n := len(v.lastMessage[to]); n < len(v.domains) {
+		if n := len(v.lastMessageByPoolAndDomain[to]); n < len(v.domains) {
 			return fmt.Errorf("%d domains have sent a message, want %d", n, len(v.domains))
 		}
 		return nil
 	})
-	fmt.Fprintf(&v.moveTable, "| %s to %s | %.0f s | %d |\n", from, to, took.Seconds(), v.countRequiredDNSEdits())
+	fmt.Fprintf(&v.poolMoveResultsTable, "| %s to %s | %.0f s | %d |\n", from, to, took.Seconds(), v.countRequiredDNSEdits())
 	v.Logf("authd pool move %s %s, after %s:\n%s", from, to, took.Round(time.Second), out)
 }
 
@@ -328,7 +328,7 @@ func (v *vendorLab) moveAllDomains(from, to string) {
 func (v *vendorLab) disconnectVendor(pool string) {
 	v.Helper()
 	v.mu.Lock()
-	for domain, text := range v.lastMessage[pool] {
+	for domain, text := range v.lastMessageByPoolAndDomain[pool] {
 		server := v.dnsAddr(1)
 		if !strings.HasPrefix(domain, "mail.") { // in CNAME mode, the lookup starts in the customer's zone
 			server = resolverAddress
@@ -339,13 +339,13 @@ func (v *vendorLab) disconnectVendor(pool string) {
 	}
 	v.fakeServers[pool].Close()
 	delete(v.vendorByPool, pool)
-	delete(v.lastMessage, pool)
+	delete(v.lastMessageByPoolAndDomain, pool)
 	delete(v.fakeServers, pool)
 	v.mu.Unlock()
 	v.connectedPools = slices.DeleteFunc(v.connectedPools, func(p string) bool { return p == pool })
 	v.restartConnector()
-	name := v.accountForPool(pool).name
-	token, _ := v.findSigner(name)
+	name := v.accountForPool(pool).signerName
+	token, _ := v.findConnectorToken(name)
 	v.mustRunDocCommand("signer forget ses-eu-central-1", "ses-eu-central-1", name)
 	v.mustRunDocCommand("token revoke 4be0643f1d98573b", "4be0643f1d98573b", token)
 	v.connectorHost.runShell("rm /etc/authd-dns-connector/" + pool + ".token")
@@ -358,7 +358,7 @@ func (v *vendorLab) rotatePoolKeys(pool string) {
 	const day = 25 * time.Hour // standby keys must be a day old
 	old := map[string]string{}
 	for _, domain := range v.domains {
-		old[domain] = v.activeKeyName(domain)
+		old[domain] = v.waitActiveKeyRecordName(domain)
 	}
 	start := time.Now()
 	v.mustRunDocCommand("rotate --pool postmark", "postmark", pool)
@@ -366,11 +366,11 @@ func (v *vendorLab) rotatePoolKeys(pool string) {
 	v.writeFile("clock", fmt.Sprint(int(v.clockOffset.Seconds())))
 	v.eventually(time.Hour, "mail with the next keys through "+pool, func() error {
 		for _, domain := range v.domains {
-			selector, _, _ := strings.Cut(v.activeKeyName(domain), ".")
+			selector, _, _ := strings.Cut(v.waitActiveKeyRecordName(domain), ".")
 			v.mu.Lock()
-			message := string(v.lastMessage[pool][domain])
+			message := string(v.lastMessageByPoolAndDomain[pool][domain])
 			v.mu.Unlock()
-			if v.activeKeyName(domain) == old[domain] || !strings.Contains(message, "s="+selector+";") {
+			if v.waitActiveKeyRecordName(domain) == old[domain] || !strings.Contains(message, "s="+selector+";") {
 				return fmt.Errorf("%s has the active selector %s, want a new one that signs this message:\n%s", domain, selector, message)
 			}
 		}
@@ -379,9 +379,9 @@ func (v *vendorLab) rotatePoolKeys(pool string) {
 	v.Logf("all customers of %s sent with the next key after %s", pool, time.Since(start).Round(time.Second))
 }
 
-// findSigner returns the token of the named vendor's connector from the signer list, and whether
-// that connector has reported.
-func (v *vendorLab) findSigner(name string) (token string, reported bool) {
+// findConnectorToken returns the token of the named vendor's connector from the signer list, and
+// whether that connector has reported.
+func (v *vendorLab) findConnectorToken(name string) (token string, reported bool) {
 	v.Helper()
 	var list struct {
 		Items   []struct{ Name, Token string }
@@ -405,10 +405,12 @@ func (v *vendorLab) countRequiredDNSEdits() (n int) {
 		// A customer may have more records than authd requires, because only Postmark pools need
 		// the wildcard.
 		required := d.customerRecords()
-		isMissing := func(record string) bool { return !strings.Contains("\n"+v.publishedRecords[domain], "\n"+record) }
+		isMissing := func(record string) bool {
+			return !strings.Contains("\n"+v.publishedRecordsByDomain[domain], "\n"+record)
+		}
 		if slices.ContainsFunc(slices.Collect(strings.Lines(required)), isMissing) {
 			n++
-			v.Errorf("%s needs a DNS change, want none; published:\n%s\nrequired:\n%s", domain, v.publishedRecords[domain], required)
+			v.Errorf("%s needs a DNS change, want none; published:\n%s\nrequired:\n%s", domain, v.publishedRecordsByDomain[domain], required)
 		}
 	}
 	return n
@@ -449,9 +451,9 @@ func (v *vendorLab) sendUntil(done <-chan struct{}) {
 		}
 		domain := v.domains[order[i%len(v.domains)]]
 		pool, err := v.sendThroughVendor(i, domain)
-		v.sent[pool]++
+		v.sentCountByPool[pool]++
 		if err != nil {
-			v.failed[pool]++
+			v.failedCountByPool[pool]++
 			v.Errorf("%s: message %d of %s through %s: %v", time.Now().Format(time.TimeOnly), i, domain, pool, err)
 		}
 	}
@@ -473,26 +475,26 @@ func (v *vendorLab) sendThroughVendor(i int, domain string) (pool string, err er
 	if err != nil {
 		return pool, err
 	}
-	if v.lastMessage[pool] == nil {
-		v.lastMessage[pool] = map[string][]byte{}
+	if v.lastMessageByPoolAndDomain[pool] == nil {
+		v.lastMessageByPoolAndDomain[pool] = map[string][]byte{}
 	}
-	v.lastMessage[pool][domain] = signed
+	v.lastMessageByPoolAndDomain[pool][domain] = signed
 	return pool, v.verifiers.verify(signed, domain)
 }
 
-// reportMoves checks once more that no DNS change is required, and logs the statistics.
-func (v *vendorLab) reportMoves(took time.Duration) {
+// reportPoolMoves checks once more that no DNS change is required, and logs the statistics.
+func (v *vendorLab) reportPoolMoves(took time.Duration) {
 	v.Helper()
 	var table strings.Builder
 	sent, failed := 0, 0
-	for _, pool := range slices.Sorted(maps.Keys(v.sent)) {
-		fmt.Fprintf(&table, "| %s | %d | %d |\n", pool, v.sent[pool], v.failed[pool])
-		sent = sent + v.sent[pool]
-		failed = failed + v.failed[pool]
+	for _, pool := range slices.Sorted(maps.Keys(v.sentCountByPool)) {
+		fmt.Fprintf(&table, "| %s | %d | %d |\n", pool, v.sentCountByPool[pool], v.failedCountByPool[pool])
+		sent = sent + v.sentCountByPool[pool]
+		failed = failed + v.failedCountByPool[pool]
 	}
 	v.Logf("%d customers, %d messages, %d without an aligned signature, %d customers had to change their DNS, %s\n\n"+
 		"| Move | Time | Customers who have to change their DNS |\n|---|---|---|\n%s\n| Vendor | Messages | Without an aligned signature |\n|---|---|---|\n%s",
-		len(v.domains), sent, failed, v.countRequiredDNSEdits(), took.Round(time.Second), v.moveTable.String(), table.String())
+		len(v.domains), sent, failed, v.countRequiredDNSEdits(), took.Round(time.Second), v.poolMoveResultsTable.String(), table.String())
 }
 
 // lookupCNAME returns the CNAME targets of name, from the lab's resolver.

@@ -42,7 +42,7 @@ func (c *Catalog) loadFS(fsys fs.FS) error {
 	for _, name := range names {
 		l, err := readLanguageFile(fsys, name)
 		if err == nil {
-			err = l.dropInvalid()
+			err = l.dropInvalidTemplates()
 			c.merge(l)
 		}
 		errs = append(errs, err)
@@ -52,7 +52,7 @@ func (c *Catalog) loadFS(fsys fs.FS) error {
 
 func readLanguageFile(fsys fs.FS, name string) (*Language, error) {
 	tag := strings.TrimSuffix(name, filepath.Ext(name))
-	if err := checkTag(tag); err != nil {
+	if err := checkLanguageTag(tag); err != nil {
 		return nil, err
 	}
 	text, err := fs.ReadFile(fsys, name)
@@ -66,7 +66,7 @@ func readLanguageFile(fsys fs.FS, name string) (*Language, error) {
 // script, region and variants. Any other tag would make the page's script fail.
 var languageTagPattern = regexp.MustCompile(`(?i)^[a-z]{2,3}(-[a-z]{4})?(-([a-z]{2}|[0-9]{3}))?(-([a-z0-9]{5,8}|[0-9][a-z0-9]{3}))*$`)
 
-func checkTag(tag string) error {
+func checkLanguageTag(tag string) error {
 	if languageTagPattern.MatchString(tag) {
 		return nil
 	}
@@ -101,9 +101,9 @@ func placeholders(template string) []string {
 	return slices.Compact(list)
 }
 
-// dropInvalid removes the templates whose placeholders differ from the English ones. The error
-// lists those templates and any unknown codes.
-func (l *Language) dropInvalid() error {
+// dropInvalidTemplates removes the templates whose placeholders differ from the English ones. The
+// error lists those templates and any unknown codes.
+func (l *Language) dropInvalidTemplates() error {
 	var errs []error
 	for _, code := range slices.Sorted(maps.Keys(l.templates)) {
 		english, ok := English().templates[code]

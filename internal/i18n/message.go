@@ -67,9 +67,9 @@ func parseLanguage(tag string, text []byte) (*Language, error) {
 	return l, nil
 }
 
-// FormatParts returns the problem and the remedy of m in language l. The remedy is empty if the
-// template has only one part. For an unknown code, the problem is m.Text.
-func (l *Language) FormatParts(m Message) (problem, remedy string) {
+// FormatProblemAndRemedy returns the problem and the remedy of m in language l. The remedy is empty
+// if the template has only one part. For an unknown code, the problem is m.Text.
+func (l *Language) FormatProblemAndRemedy(m Message) (problem, remedy string) {
 	template := l.Template(m.Code)
 	if template == "" {
 		return m.Text, ""
@@ -94,7 +94,7 @@ func (l *Language) Text(code string, pairs ...string) string {
 
 // Format returns the problem and the remedy of m on one line.
 func (l *Language) Format(m Message) string {
-	problem, remedy := l.FormatParts(m)
+	problem, remedy := l.FormatProblemAndRemedy(m)
 	return strings.TrimSpace(problem + " " + remedy)
 }
 

@@ -7,9 +7,9 @@ func TestMessageExpandsPlaceholdersOnce(t *testing.T) {
 	if want := "The value {value} is not complete, or from an earlier setup. Change it to ns1.example"; m.Text != want {
 		t.Errorf("Text = %q, want %q", m.Text, want)
 	}
-	problem, remedy := English().FormatParts(m)
+	problem, remedy := English().FormatProblemAndRemedy(m)
 	if problem != "The value {value} is not complete, or from an earlier setup." || remedy != "Change it to ns1.example" {
-		t.Errorf("FormatParts() = %q, %q, want the text split before its last sentence", problem, remedy)
+		t.Errorf("FormatProblemAndRemedy() = %q, %q, want the text split before its last sentence", problem, remedy)
 	}
 }
 

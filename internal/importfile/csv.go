@@ -15,18 +15,18 @@ import (
 
 // A csvParser holds the state for parsing one CSV file.
 type csvParser struct {
-	required  []string // columns that must be present
-	separator rune
-	columns   []string // keys of columnParsers; "" for an ignored column
-	unknown   []string // header cells that match no column
-	readKey   func(file string) (string, error)
+	requiredColumns []string // columns that must be present
+	separator       rune
+	columns         []string // keys of columnParsers; "" for an ignored column
+	unknownColumns  []string // header cells that match no column
+	readKeyFile     func(file string) (string, error)
 }
 
 // readCSV parses RFC 4180 with a header line, calls handle for each row, and returns the unknown
 // columns. It accepts what spreadsheets write: other separators, blank rows, and rows without their
 // trailing empty cells. Fields cannot span lines, so a stray quote affects only its own line.
 func readCSV(in io.Reader, required []string, readKey func(file string) (string, error), handle func(row, error) error) (unknown []string, err error) {
-	p := csvParser{required: required, readKey: readKey}
+	p := csvParser{requiredColumns: required, readKeyFile: readKey}
 	err = forEachLine(in, func(n int, text string) error {
 		if p.columns == nil {
 			return p.parseHeaderLine(n, text)
@@ -44,7 +44,7 @@ func readCSV(in io.Reader, required []string, readKey func(file string) (string,
 	if err == nil && p.columns == nil {
 		err = errors.New("file is empty: the first line must name the columns, such as " + strings.Join(required, ","))
 	}
-	return p.unknown, err
+	return p.unknownColumns, err
 }
 
 // parseHeaderLine parses the header, or skips the "sep=" line that Excel writes before it.
@@ -67,7 +67,7 @@ func (p *csvParser) parseHeaderLine(n int, text string) error {
 	for len(cells) > 1 && strings.TrimSpace(cells[len(cells)-1]) == "" {
 		cells = cells[:len(cells)-1]
 	}
-	p.columns, p.unknown, err = mapColumns(n, cells, p.required)
+	p.columns, p.unknownColumns, err = mapColumns(n, cells, p.requiredColumns)
 	return err
 }
 
@@ -164,7 +164,7 @@ func (p *csvParser) fillRow(r *row, cells []string) error {
 		case !utf8.ValidString(cell):
 			return errNotUTF8
 		case i < len(p.columns):
-			if err := columnParsers[p.columns[i]](r, cell, p.readKey); err != nil {
+			if err := columnParsers[p.columns[i]](r, cell, p.readKeyFile); err != nil {
 				return fmt.Errorf("%s: %w", p.columns[i], err)
 			}
 		case cell != "":

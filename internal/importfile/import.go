@@ -49,8 +49,8 @@ type Difference struct {
 	Field        string `json:"field"`
 	CurrentValue string `json:"has"`
 
-	id   string
-	item *api.ImportItem
+	domainID string
+	item     *api.ImportItem
 }
 
 // ApplyDifferences updates existing domains to match their lines, and calls progress with the
@@ -75,7 +75,7 @@ func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, pr
 			failed = append(failed, fmt.Errorf("line %d: %s can be set only when a domain is added", d.Line, d.Field))
 			continue
 		}
-		_, err := c.ChangeDomain(ctx, d.id, p)
+		_, err := c.ChangeDomain(ctx, d.domainID, p)
 		if ctx.Err() != nil {
 			return err
 		} else if err != nil {
@@ -141,7 +141,7 @@ func Import(ctx context.Context, c *api.Client, items []api.ImportItem, progress
 
 func sendBatches(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int), dryRun bool, maxItems, maxBytes int) (out Result, err error) {
 	done := 0
-	for chunk := range batches(items, maxItems, maxBytes) {
+	for chunk := range splitIntoBatches(items, maxItems, maxBytes) {
 		got, err := c.Import(ctx, api.ImportRequest{DryRun: dryRun, Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("server returned %d results for %d lines", len(got.Results), len(chunk))
@@ -186,8 +186,8 @@ func rejectionReason(r api.ImportResult) string {
 	return r.Problem.Detail
 }
 
-// batches splits items into slices of at most maxItems items and about maxBytes bytes.
-func batches(items []api.ImportItem, maxItems, maxBytes int) func(yield func([]api.ImportItem) bool) {
+// splitIntoBatches splits items into slices of at most maxItems items and about maxBytes bytes.
+func splitIntoBatches(items []api.ImportItem, maxItems, maxBytes int) func(yield func([]api.ImportItem) bool) {
 	return func(yield func([]api.ImportItem) bool) {
 		for len(items) > 0 {
 			n, size := 0, 0

@@ -57,12 +57,12 @@ var columnParsers = map[string]func(r *row, cell string, readKey func(file strin
 		if err != nil {
 			return err
 		}
-		r.importedKey().PrivateKey = api.SecretString(text)
+		r.ensureImportedKey().PrivateKey = api.SecretString(text)
 		return nil
 	},
 	"selector": func(r *row, cell string, _ func(string) (string, error)) error {
 		if cell != "" {
-			r.importedKey().Selector = cell
+			r.ensureImportedKey().Selector = cell
 		}
 		return nil
 	},
@@ -76,8 +76,8 @@ func stringColumn(field func(*row) *string) func(*row, string, func(string) (str
 	}
 }
 
-// importedKey returns the row's only key, adding it if necessary.
-func (r *row) importedKey() *api.NewKey {
+// ensureImportedKey returns the row's only key, adding it if necessary.
+func (r *row) ensureImportedKey() *api.NewKey {
 	if len(r.item.Keys) == 0 {
 		r.item.Keys = make([]api.NewKey, 1)
 	}

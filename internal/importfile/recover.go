@@ -42,7 +42,7 @@ const maxRecoveryBatchItems = 256
 // is lost.
 func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool, progress func(done int)) (RecoveryPlan, error) {
 	var found []api.RecoveredID
-	for chunk := range batches(items, maxRecoveryBatchItems, maxBatchBytes) {
+	for chunk := range splitIntoBatches(items, maxRecoveryBatchItems, maxBatchBytes) {
 		got, err := c.RecoverIDs(ctx, api.ImportRequest{Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("server returned %d results for %d lines", len(got.Results), len(chunk))
@@ -59,7 +59,7 @@ func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, un
 // assignIDs decides which items receive the IDs that were found in their customers' DNS.
 func assignIDs(items []api.ImportItem, found []api.RecoveredID, unproven bool) RecoveryPlan {
 	r := RecoveryPlan{MissingResources: map[string]int{}}
-	owners := candidateOwners(found, unproven)
+	owners := strongestClaimantsByID(found, unproven)
 	for i, item := range items {
 		f := found[i]
 		reason := ""
@@ -95,9 +95,9 @@ func assignIDs(items []api.ImportItem, found []api.RecoveredID, unproven bool) R
 	return r
 }
 
-// candidateOwners maps each ID to the indexes of the lines with the strongest proof of owning it.
-// An ID that was generated for a line's tenant and domain belongs to that line alone.
-func candidateOwners(found []api.RecoveredID, unproven bool) map[string][]int {
+// strongestClaimantsByID maps each ID to the indexes of the lines with the strongest proof of
+// owning it. An ID that was generated for a line's tenant and domain belongs to that line alone.
+func strongestClaimantsByID(found []api.RecoveredID, unproven bool) map[string][]int {
 	rank := func(f api.RecoveredID) int { return slices.Index([]string{"none", "name", "tenant"}, f.Proves) }
 	best := map[string]int{}
 	owners := map[string][]int{}

@@ -21,12 +21,12 @@ type Problem struct {
 	Err     error
 }
 
-// MaxListedDomains is the maximum number of domains that a check command lists.
-const MaxListedDomains = 20
+// MaxDomainsShown is the maximum number of domains that a check command lists.
+const MaxDomainsShown = 20
 
-// RequiresTenant reports whether the token that listed domains requires each request to name a
+// TokenRequiresTenant reports whether the token that listed domains requires each request to name a
 // tenant. See [ErrTokenRequiresTenant].
-func RequiresTenant(domains []api.FromDomainKeys) bool {
+func TokenRequiresTenant(domains []api.FromDomainKeys) bool {
 	return slices.ContainsFunc(domains, func(d api.FromDomainKeys) bool { return d.Tenant != "" })
 }
 
@@ -39,7 +39,7 @@ func ProbeNodes(ctx context.Context, cfg api.Config, logger *slog.Logger, w io.W
 		return nil, nil, err
 	}
 	defer nodes.Close()
-	for _, n := range nodes.members {
+	for _, n := range nodes.nodes {
 		start := time.Now()
 		items, err := listDomains(ctx, n.api)
 		if err != nil {

@@ -14,15 +14,15 @@ import (
 	"syscall"
 )
 
-// A Dir changes the files of one directory in atomic steps, so that a reader can use them after any
-// step. File names are relative to the directory.
+// A AtomicDir changes the files of one directory in atomic steps, so that a reader can use them
+// after any step. File names are relative to the directory.
 //
 // The process may run as root while the directory belongs to the mail server's user. A Dir
 // therefore never lets a name escape the directory, even through that user's symbolic links. It
 // never changes the owner of an existing file, which could be a hard link.
-type Dir struct {
+type AtomicDir struct {
 	Path       string      // absolute
-	Mode       fs.FileMode // of new files
+	FileMode   fs.FileMode // of new files
 	UID, GID   int         // of new files; -1 means those of the process
 	SyncWrites bool        // sync each write
 	// BeforeStep, if not nil, is called before each step. Tests use it to simulate a crash.
@@ -33,7 +33,7 @@ type Dir struct {
 const TempPrefix = ".new-"
 
 // RunStep calls d.BeforeStep and, unless that fails, calls do.
-func (d *Dir) RunStep(name string, do func() error) error {
+func (d *AtomicDir) RunStep(name string, do func() error) error {
 	if d.BeforeStep != nil {
 		if err := d.BeforeStep(name); err != nil {
 			return err
@@ -43,7 +43,7 @@ func (d *Dir) RunStep(name string, do func() error) error {
 }
 
 // Open opens the directory, creating it if necessary. The caller must close it.
-func (d *Dir) Open() (*os.Root, error) {
+func (d *AtomicDir) Open() (*os.Root, error) {
 	trusted, rest, err := resolveTrustedPrefix(d.Path)
 	if err != nil {
 		return nil, err
@@ -107,7 +107,7 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 
 // mkdirAll creates a directory and its missing parents. Only users who may read the files can enter
 // them.
-func (d *Dir) mkdirAll(root *os.Root, name string) error {
+func (d *AtomicDir) mkdirAll(root *os.Root, name string) error {
 	if info, err := root.Stat(name); err == nil && info.IsDir() {
 		return nil
 	}
@@ -122,34 +122,34 @@ func (d *Dir) mkdirAll(root *os.Root, name string) error {
 		if err != nil {
 			return err
 		}
-		mode := d.Mode | d.Mode>>2&0o111 | 0o700 // read permission implies search permission
+		mode := d.FileMode | d.FileMode>>2&0o111 | 0o700 // read permission implies search permission
 		return errors.Join(dir.Chmod(mode), d.chown(dir), dir.Close())
 	})
 }
 
-func (d *Dir) chown(f *os.File) error {
+func (d *AtomicDir) chown(f *os.File) error {
 	if d.UID < 0 && d.GID < 0 {
 		return nil
 	}
 	return f.Chown(d.UID, d.GID)
 }
 
-// ReadFile reads a file that [Dir.WriteFile] wrote. It fails if the mode or owner has changed
+// ReadFile reads a file that [AtomicDir.WriteFile] wrote. It fails if the mode or owner has changed
 // since.
-func (d *Dir) ReadFile(root *os.Root, name string) ([]byte, error) {
+func (d *AtomicDir) ReadFile(root *os.Root, name string) ([]byte, error) {
 	info, err := root.Lstat(name)
 	if err != nil {
 		return nil, err
 	}
 	group := info.Sys().(*syscall.Stat_t).Gid
-	if !info.Mode().IsRegular() || info.Mode().Perm() != d.Mode || d.UID >= 0 && !isOwnedBy(info, d.UID) || d.GID >= 0 && int(group) != d.GID {
+	if !info.Mode().IsRegular() || info.Mode().Perm() != d.FileMode || d.UID >= 0 && !isOwnedBy(info, d.UID) || d.GID >= 0 && int(group) != d.GID {
 		return nil, fmt.Errorf("%s has an unexpected mode or owner: %s", name, info.Mode())
 	}
 	return root.ReadFile(name)
 }
 
 // WriteFile creates or replaces a file atomically, creating its directory if necessary.
-func (d *Dir) WriteFile(name string, data []byte) error {
+func (d *AtomicDir) WriteFile(name string, data []byte) error {
 	root, err := d.Open()
 	if err != nil {
 		return err
@@ -172,7 +172,7 @@ func (d *Dir) WriteFile(name string, data []byte) error {
 		if err == nil && d.SyncWrites {
 			err = f.Sync()
 		}
-		return errors.Join(err, f.Chmod(d.Mode), d.chown(f))
+		return errors.Join(err, f.Chmod(d.FileMode), d.chown(f))
 	})
 	if err = errors.Join(err, f.Close()); err == nil {
 		err = d.RunStep("rename", func() error { return root.Rename(tempName, name) })
@@ -187,7 +187,7 @@ func (d *Dir) WriteFile(name string, data []byte) error {
 }
 
 // Remove deletes a file.
-func (d *Dir) Remove(name string) error {
+func (d *AtomicDir) Remove(name string) error {
 	root, err := d.Open()
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (d *Dir) Remove(name string) error {
 
 // RemoveTempFiles deletes the temporary files that a killed process left in d, but not those in its
 // subdirectories. No write may be in progress. Errors are ignored, because nothing reads the files.
-func (d *Dir) RemoveTempFiles() {
+func (d *AtomicDir) RemoveTempFiles() {
 	entries, _ := os.ReadDir(d.Path)
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), TempPrefix) {
@@ -273,4 +273,6 @@ func IsSafeFileName(s string) bool {
 }
 
 // PrivateDir returns a Dir whose files only the process's user can read. It is not durable.
-func PrivateDir(dir string) *Dir { return &Dir{Path: dir, Mode: 0o600, UID: -1, GID: -1} }
+func PrivateDir(dir string) *AtomicDir {
+	return &AtomicDir{Path: dir, FileMode: 0o600, UID: -1, GID: -1}
+}

@@ -3,7 +3,7 @@
 //
 //   - [FailoverClient] sends requests with failover and follows the feed of key changes.
 //   - [ClientConfig] and [ReadSecret] load credentials.
-//   - [Dir] writes files atomically, and [Sealer] encrypts their contents.
+//   - [AtomicDir] writes files atomically, and [Sealer] encrypts their contents.
 //   - [ProbeNodes] and [Problem] support the check command of each program.
 //
 // The package does not decide which keys to fetch or what to do with them.

@@ -16,8 +16,8 @@ const (
 	feedTimeout     = (feedWaitSeconds + 4) * time.Second
 	// The retry delay doubles while a page of changes cannot be applied, for example because a
 	// reload command fails.
-	minRetryDelay = time.Second
-	maxRetryDelay = time.Minute
+	minApplyRetryDelay = time.Second
+	maxApplyRetryDelay = time.Minute
 )
 
 // NextChanges reads the page of the change feed that follows the cursor after, waiting up to wait
@@ -38,21 +38,21 @@ func (n *FailoverClient) NextChanges(ctx context.Context, after string, wait int
 // FollowChanges passes each page of the change feed to apply until ctx is done. If apply fails, it
 // reads the same page again. Each time the feed cannot be read, it calls onUnreachable instead.
 func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger, apply func(context.Context, api.SigningChanges) error, onUnreachable func(context.Context) error) {
-	lastError, delay := "", minRetryDelay
+	lastError, delay := "", minApplyRetryDelay
 	for ctx.Err() == nil {
 		page, err := n.NextChanges(ctx, after, feedWaitSeconds)
 		if err != nil {
-			delay = minRetryDelay
+			delay = minApplyRetryDelay
 			err = errors.Join(err, onUnreachable(ctx))
 		} else if err = apply(ctx, page); err != nil {
-			delay = min(2*delay, maxRetryDelay)
+			delay = min(2*delay, maxApplyRetryDelay)
 		}
 		if err == nil {
 			after = page.Next
 			if lastError != "" {
 				logger.Info("following changes again")
 			}
-			lastError, delay = "", minRetryDelay
+			lastError, delay = "", minApplyRetryDelay
 			continue
 		}
 		if ctx.Err() != nil {

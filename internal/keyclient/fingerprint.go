@@ -30,9 +30,9 @@ func FeedFingerprint(s api.FromDomainKeys) string {
 	return strings.Join(parts, " ")
 }
 
-// FetchMatching calls fetch until it returns keys with the fingerprint want, because a lagging node
-// may return older ones. It gives up after a few attempts.
-func FetchMatching(ctx context.Context, fetch func(ctx context.Context, from string) (api.SigningDocument, error), from, want string) (s api.SigningDocument, err error) {
+// FetchUntilFingerprintMatches calls fetch until it returns keys with the fingerprint want, because
+// a lagging node may return older ones. It gives up after a few attempts.
+func FetchUntilFingerprintMatches(ctx context.Context, fetch func(ctx context.Context, from string) (api.SigningDocument, error), from, want string) (s api.SigningDocument, err error) {
 	const maxAttempts, retryDelay = 5, 100 * time.Millisecond
 	for range maxAttempts {
 		if s, err = fetch(ctx, from); err != nil || KeysFingerprint(s) == want {

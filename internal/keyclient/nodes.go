@@ -15,8 +15,8 @@ import (
 // FailoverClient is a client for the nodes of one cluster. A request goes first to the node that
 // answered last, and then to the others. It is safe for concurrent use.
 type FailoverClient struct {
-	members   []node
-	preferred atomic.Uint32 // index of the node that answered last
+	nodes              []node
+	preferredNodeIndex atomic.Uint32 // index of the node that answered last
 	// unreachableUntil is the time, in Unix nanoseconds, until which callers skip the nodes after
 	// none of them answered. It is zero once a node answers again.
 	unreachableUntil atomic.Int64
@@ -49,45 +49,47 @@ func NewFailoverClient(c api.Config, logger *slog.Logger) (*FailoverClient, erro
 		if err != nil {
 			return nil, err
 		}
-		n.members = append(n.members, node{address, client})
+		n.nodes = append(n.nodes, node{address, client})
 	}
 	return n, nil
 }
 
 // Close closes the connections to all nodes.
 func (n *FailoverClient) Close() {
-	for _, member := range n.members {
+	for _, member := range n.nodes {
 		member.api.Close()
 	}
 }
 
-// Unreachable reports whether a request failed on all nodes within the last second.
-func (n *FailoverClient) Unreachable() bool { return time.Now().UnixNano() < n.unreachableUntil.Load() }
+// AllNodesUnreachable reports whether a request failed on all nodes within the last second.
+func (n *FailoverClient) AllNodesUnreachable() bool {
+	return time.Now().UnixNano() < n.unreachableUntil.Load()
+}
 
 // CallWithFailover invokes call for one node after another until one answers. The timeout applies
 // to each node separately. A rejection that the other nodes would repeat counts as an answer.
 func CallWithFailover[T any](ctx context.Context, n *FailoverClient, timeout time.Duration, call func(context.Context, *api.Client) (T, error)) (T, error) {
 	var zero T
 	var errs, deniedErr error
-	first := n.preferred.Load()
-	for i := range n.members {
-		index := (first + uint32(i)) % uint32(len(n.members))
+	first := n.preferredNodeIndex.Load()
+	for i := range n.nodes {
+		index := (first + uint32(i)) % uint32(len(n.nodes))
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
-		out, err := call(reqCtx, n.members[index].api)
+		out, err := call(reqCtx, n.nodes[index].api)
 		cancel()
 		switch {
 		case err == nil || IsRejected(err) && !IsAuthError(err):
-			n.preferred.Store(index)
+			n.preferredNodeIndex.Store(index)
 			n.lastReplyAt.Store(time.Now().Unix())
 			if n.unreachableUntil.Swap(0) != 0 {
-				n.logger.Info("a node answers again", "address", n.members[index].address)
+				n.logger.Info("a node answers again", "address", n.nodes[index].address)
 			}
 			return out, err
 		case IsAuthError(err):
 			// A lagging node may not know a new token yet.
 			deniedErr = err
 		}
-		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.members[index].address, err))
+		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.nodes[index].address, err))
 		if ctx.Err() != nil {
 			return zero, errs
 		}
@@ -112,14 +114,14 @@ func (n *FailoverClient) SigningKeys(ctx context.Context, tenant, from string) (
 	})
 }
 
-// LastReply returns the Unix time at which a node last answered, or 0 if none has.
-func (n *FailoverClient) LastReply() int64 { return n.lastReplyAt.Load() }
+// LastReplyUnix returns the Unix time at which a node last answered, or 0 if none has.
+func (n *FailoverClient) LastReplyUnix() int64 { return n.lastReplyAt.Load() }
 
-// FullReportInterval is how often a client reports all keys in use, in case a node lost track.
-const FullReportInterval = time.Hour
+// FullUsageReportInterval is how often a client reports all keys in use, in case a node lost track.
+const FullUsageReportInterval = time.Hour
 
-// MaxReportItems is the maximum number of domains in one report.
-const MaxReportItems = 1000
+// MaxUsageReportItems is the maximum number of domains in one report.
+const MaxUsageReportItems = 1000
 
 // ReportKeyUsage reports to the cluster which keys are in use.
 func (n *FailoverClient) ReportKeyUsage(ctx context.Context, in api.KeyUsageReport) error {
@@ -129,8 +131,9 @@ func (n *FailoverClient) ReportKeyUsage(ctx context.Context, in api.KeyUsageRepo
 	return err
 }
 
-// PublishRecords asks the cluster to publish the records that a mail vendor wants for a domain.
-func (n *FailoverClient) PublishRecords(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error {
+// PublishVendorRecords asks the cluster to publish the records that a mail vendor wants for a
+// domain.
+func (n *FailoverClient) PublishVendorRecords(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error {
 	_, err := CallWithFailover(ctx, n, publishTimeout, func(ctx context.Context, c *api.Client) (struct{}, error) {
 		return struct{}{}, c.PutVendorRecords(ctx, domain, in, options...)
 	})

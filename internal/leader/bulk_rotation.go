@@ -12,11 +12,11 @@ import (
 )
 
 const (
-	// maxBulkProposalsInFlight is how many log entries of a bulk rotation are proposed
+	// maxBulkRotationProposals is how many log entries of a bulk rotation are proposed
 	// concurrently, so that one is replicated while another is applied.
-	maxBulkProposalsInFlight = 3
-	// bulkRetryDelay is the delay after a bulk rotation's entries have failed to commit.
-	bulkRetryDelay = 200 * time.Millisecond
+	maxBulkRotationProposals = 3
+	// bulkRotationRetryDelay is the delay after a bulk rotation's entries have failed to commit.
+	bulkRotationRetryDelay = 200 * time.Millisecond
 )
 
 // runBulkRotations advances all bulk rotations except planned ones, until the term ends. It has its
@@ -25,13 +25,13 @@ const (
 // stage ends.
 func (r *rotator) runBulkRotations() {
 	for {
-		changed := r.term.Node.Changed()
+		changed := r.term.Node.StateChanged()
 		if r.advanceBulkRotations() && r.term.ctx.Err() == nil {
 			continue
 		}
-		delay := r.term.MaxRoundInterval
+		delay := r.term.MaxRotatorRoundInterval
 		if len(r.term.Node.State().Rotations().DueIDs(math.MaxInt64)) > 0 {
-			delay = max(bulkRetryDelay, r.term.minRoundInterval) // poll, because a rotation can become due without a state change
+			delay = max(bulkRotationRetryDelay, r.term.minRoundInterval) // poll, because a rotation can become due without a state change
 		}
 		select {
 		case <-changed:
@@ -51,7 +51,7 @@ func (r *rotator) advanceBulkRotations() bool {
 			continue
 		}
 		if !r.advanceBulkRotation(rotation.ID) {
-			r.term.sleep(bulkRetryDelay)
+			r.term.sleep(bulkRotationRetryDelay)
 			return false
 		}
 		advanced = true
@@ -83,7 +83,7 @@ func (r *rotator) advanceBulkRotation(id state.ID) bool {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	committed := true
-	for range maxBulkProposalsInFlight {
+	for range maxBulkRotationProposals {
 		wg.Go(func() {
 			for r.term.ctx.Err() == nil {
 				if !r.isBulkRotationDue(id) {
@@ -105,11 +105,11 @@ func (r *rotator) advanceBulkRotation(id state.ID) bool {
 	return committed
 }
 
-// advancePlannedRotations starts more domains in each planned bulk rotation that is due, and
+// advancePlannedBulkRotations starts more domains in each planned bulk rotation that is due, and
 // reports whether anything changed. Every key switch waits for a DNS check, so it does nothing
 // while there is a backlog of switches, which findWork has just counted.
-func (r *rotator) advancePlannedRotations(st state.State) bool {
-	if r.term.dnsChecksEnabled(st) && r.term.dnsChecker.hasSwitchBacklog() {
+func (r *rotator) advancePlannedBulkRotations(st state.State) bool {
+	if r.term.dnsChecksEnabled(st) && r.term.dnsChecker.hasKeySwitchBacklog() {
 		return false
 	}
 	var commands []state.Command
@@ -131,11 +131,11 @@ func (r *rotator) recheckRotatedDomains(before *state.BulkRotation) {
 	}
 	var list []state.ID
 	scanned := 0
-	for d := range st.DomainsInRotation(after, before.LastDomainID(), &scanned) {
-		if last := after.LastDomainID(); !after.ScanDone && string(d.ID[:]) > string(last[:]) {
+	for d := range st.DomainsInRotation(after, before.LastScannedDomainID(), &scanned) {
+		if last := after.LastScannedDomainID(); !after.ScanDone && string(d.ID[:]) > string(last[:]) {
 			break
 		}
 		list = append(list, d.ID)
 	}
-	r.term.dnsChecker.recheck(list)
+	r.term.dnsChecker.scheduleRechecks(list)
 }

@@ -38,9 +38,9 @@ const (
 	// up to maxCertBackoff. Let's Encrypt allows five failures an hour.
 	minCertBackoff = time.Minute
 	maxCertBackoff = 12 * time.Hour
-	// challengeTTL is the TTL of challenge records in seconds. It is short, so that the CA's
-	// resolvers do not still have the previous challenge cached.
-	challengeTTL = 60
+	// acmeChallengeTTLSeconds is the TTL of challenge records in seconds. It is short, so that the
+	// CA's resolvers do not still have the previous challenge cached.
+	acmeChallengeTTLSeconds = 60
 	// maxCertErrorLen limits the stored error text of a failed attempt, in bytes.
 	maxCertErrorLen = 1000
 )
@@ -153,7 +153,7 @@ func (c *certRenewer) renewIfDue() error {
 		}
 		return nil
 	}
-	names := platform.WebNames(p.Apex)
+	names := platform.SetupAndAPIHosts(p.Apex)
 	renewAt, expiresAt := cert.renewalWindow(names)
 	if cert.CA == ca && now.Before(renewAt) {
 		return nil
@@ -165,7 +165,7 @@ func (c *certRenewer) renewIfDue() error {
 	if cert.AttemptedCA == ca && now.Unix() < cert.NextAttemptAt {
 		return fmt.Errorf("%s: %s. The next attempt is at %s", status, cert.LastError, time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339))
 	}
-	if err := c.term.parents.checkZoneUp(p.Apex, now); err != nil {
+	if err := c.term.parentChecker.checkZoneUp(p.Apex, now); err != nil {
 		return fmt.Errorf("%s: the CA would not find %s: %w", status, p.Apex.Host(), err)
 	}
 	if err := c.requestCertificate(cert, ca, p.Apex, names); err != nil {
@@ -195,7 +195,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	defer cancel()
 	var challenges []zone.RRset
 	reply, err := c.term.ObtainCertificate(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: func(ctx context.Context, texts map[string]string) (err error) {
-		if challenges, err = challengeRRsets(texts); err == nil {
+		if challenges, err = acmeChallengeRRsets(texts); err == nil {
 			err = c.publishChallenges(ctx, apex, challenges)
 		}
 		return err
@@ -219,13 +219,14 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 		challenges[i].Data = nil
 	}
 	if len(challenges) > 0 {
-		return cmp.Or(err, c.storeCertificate(cert, state.SetRecords{Apex: apex, Sets: challenges}))
+		return cmp.Or(err, c.storeCertificate(cert, state.SetRecords{PlatformApex: apex, RRsets: challenges}))
 	}
 	return cmp.Or(err, c.storeCertificate(cert))
 }
 
-// challengeRRsets returns the TXT records for the given DNS-01 challenges (RFC 8555, section 8.4).
-func challengeRRsets(texts map[string]string) (list []zone.RRset, err error) {
+// acmeChallengeRRsets returns the TXT records for the given DNS-01 challenges (RFC 8555, section
+// 8.4).
+func acmeChallengeRRsets(texts map[string]string) (list []zone.RRset, err error) {
 	for host, text := range texts {
 		name, err := zone.ParseHost(host)
 		if err == nil {
@@ -234,7 +235,7 @@ func challengeRRsets(texts map[string]string) (list []zone.RRset, err error) {
 		if err != nil {
 			return nil, err
 		}
-		set, err := zone.ParseRRset(name, zone.TypeTXT, challengeTTL, []string{text})
+		set, err := zone.ParseRRset(name, zone.TypeTXT, acmeChallengeTTLSeconds, []string{text})
 		if err != nil {
 			return nil, err
 		}
@@ -246,16 +247,16 @@ func challengeRRsets(texts map[string]string) (list []zone.RRset, err error) {
 // publishChallenges publishes the challenge records and waits until all nodes and secondaries serve
 // them.
 func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, challenges []zone.RRset) error {
-	index, err := c.propose(state.SetRecords{Apex: apex, Sets: challenges})
+	index, err := c.propose(state.SetRecords{PlatformApex: apex, RRsets: challenges})
 	if err != nil {
 		return err
 	}
-	expected := make([]expectedRecord, len(challenges))
+	expected := make([]expectedTXTRecord, len(challenges))
 	for i, p := range challenges {
-		expected[i] = expectedRecord{name: p.Owner, text: string(p.Data[0][1:])} // fits in a single character-string
+		expected[i] = expectedTXTRecord{name: p.Owner, text: string(p.Data[0][1:])} // fits in a single character-string
 	}
 	for {
-		err := c.term.propagation.checkRecords(ctx, index, expected)
+		err := c.term.propagationChecker.checkRecords(ctx, index, expected)
 		if err == nil {
 			return nil
 		}

@@ -41,15 +41,15 @@ func (n *fakeNode) OpenSecret(name string) ([]byte, error) {
 type fakeCA struct {
 	*testing.T
 	*fakeNode
-	now          time.Time
-	requestTimes []string // time of each request, relative to the start
-	failWith     error
-	retryAfter   time.Duration
-	clockLag     time.Duration // how far the CA's clock is behind the leader's
-	leader       *Leader
+	now            time.Time
+	requestOffsets []string // time of each request, relative to the start
+	failWith       error
+	retryAfter     time.Duration
+	clockLag       time.Duration // how far the CA's clock is behind the leader's
+	leader         *Leader
 }
 
-const testDirectoryURL = "https://ca.example/directory"
+const testACMEDirectoryURL = "https://ca.example/directory"
 
 func newFakeCA(t *testing.T) *fakeCA {
 	c := &fakeCA{T: t, now: time.Now()}
@@ -58,7 +58,7 @@ func newFakeCA(t *testing.T) *fakeCA {
 		config.Now = func() time.Time { return c.now }
 		config.QueryTXT = c.queryTXT
 		config.ObtainCertificate = func(ctx context.Context, r CertificateRequest) (CertificateResult, error) {
-			c.requestTimes = append(c.requestTimes, c.now.Sub(start).String())
+			c.requestOffsets = append(c.requestOffsets, c.now.Sub(start).String())
 			err := r.PublishChallenges(ctx, map[string]string{"api.p-dns.test": "one", "setup.p-dns.test": "two"})
 			if err := errors.Join(err, c.failWith); err != nil {
 				return CertificateResult{RetryAfter: c.retryAfter}, err
@@ -66,7 +66,7 @@ func newFakeCA(t *testing.T) *fakeCA {
 			return c.issue(r.Names), nil
 		}
 	})
-	c.setDirectoryURL(testDirectoryURL)
+	c.setDirectoryURL(testACMEDirectoryURL)
 	return c
 }
 
@@ -104,8 +104,8 @@ func (c *fakeCA) issue(names []zone.Name) CertificateResult {
 	return CertificateResult{Chain: [][]byte{der}, Key: []byte("key")}
 }
 
-// renewAfter advances the clock, runs one renewal check and returns its error.
-func (c *fakeCA) renewAfter(elapsed time.Duration) error {
+// advanceAndCheckRenewal advances the clock, runs one renewal check and returns its error.
+func (c *fakeCA) advanceAndCheckRenewal(elapsed time.Duration) error {
 	c.now = c.now.Add(elapsed)
 	return (&certRenewer{term: c.leader.term.Load()}).renewIfDue()
 }
@@ -114,24 +114,24 @@ func TestCertificateRenewsAtTwoThirdsOfLifetime(t *testing.T) {
 	const day = 24 * time.Hour
 	c := newFakeCA(t)
 	for _, elapsed := range []time.Duration{0, time.Minute, 60*day - 2*time.Minute, 2 * time.Minute, day} {
-		if err := c.renewAfter(elapsed); err != nil {
+		if err := c.advanceAndCheckRenewal(elapsed); err != nil {
 			t.Errorf("renewIfDue() after another %s = %v, want nil", elapsed, err)
 		}
 	}
-	if got := fmt.Sprint(c.requestTimes); got != "[0s 1440h1m0s]" {
+	if got := fmt.Sprint(c.requestOffsets); got != "[0s 1440h1m0s]" {
 		t.Errorf("CA request times = %s, want [0s 1440h1m0s]", got)
 	}
 	if p, _ := c.State().PlatformConfig().FirstZone(); len(p.Records) != 0 {
 		t.Errorf("zone records after renewal = %v, want the challenges removed", p.Records)
 	}
 	c.setDirectoryURL("https://other.example/directory")
-	c.renewAfter(0)
-	if len(c.requestTimes) != 3 {
-		t.Errorf("got %d requests after changing the CA, want 3", len(c.requestTimes))
+	c.advanceAndCheckRenewal(0)
+	if len(c.requestOffsets) != 3 {
+		t.Errorf("got %d requests after changing the CA, want 3", len(c.requestOffsets))
 	}
 	c.setDirectoryURL("")
-	c.renewAfter(0)
-	if cert, err := PublicCertificate(c); err != nil || cert.Key != nil || len(c.requestTimes) != 3 {
+	c.advanceAndCheckRenewal(0)
+	if cert, err := PublicCertificate(c); err != nil || cert.Key != nil || len(c.requestOffsets) != 3 {
 		t.Errorf("PublicCertificate() without a CA = %v, %v; want no certificate and no further request", cert, err)
 	}
 }
@@ -139,23 +139,23 @@ func TestCertificateRenewsAtTwoThirdsOfLifetime(t *testing.T) {
 func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
 	c := newFakeCA(t)
 	c.failWith = errors.New("CAA record of p-dns.test forbids it")
-	err := c.renewAfter(0)
+	err := c.advanceAndCheckRenewal(0)
 	for range 24 * 60 {
-		err = c.renewAfter(time.Minute)
+		err = c.advanceAndCheckRenewal(time.Minute)
 	}
-	if got := fmt.Sprint(c.requestTimes); got != "[0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]" {
+	if got := fmt.Sprint(c.requestOffsets); got != "[0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]" {
 		t.Errorf("CA request times = %s, want [0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]", got)
 	}
 	if !strings.HasPrefix(fmt.Sprint(err), "there is no public certificate yet: CAA record of p-dns.test forbids it. The next attempt is at ") {
 		t.Errorf("renewIfDue() = %v, want the CA's error and the time of the next attempt", err)
 	}
 	c.retryAfter = 48 * time.Hour // as for "too many certificates already issued"
-	wantRequests := len(c.requestTimes) + 1
+	wantRequests := len(c.requestOffsets) + 1
 	for range 47 {
-		c.renewAfter(time.Hour)
+		c.advanceAndCheckRenewal(time.Hour)
 	}
-	if len(c.requestTimes) != wantRequests {
-		t.Errorf("got %d requests during the CA's Retry-After period, want 0", len(c.requestTimes)-wantRequests)
+	if len(c.requestOffsets) != wantRequests {
+		t.Errorf("got %d requests during the CA's Retry-After period, want 0", len(c.requestOffsets)-wantRequests)
 	}
 }
 
@@ -163,11 +163,11 @@ func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
 func TestCertificateThatIsAlreadyDueCausesBackoff(t *testing.T) {
 	c := newFakeCA(t)
 	c.clockLag = 70 * day
-	c.renewAfter(0)
+	c.advanceAndCheckRenewal(0)
 	for range 10 {
-		c.renewAfter(time.Minute)
+		c.advanceAndCheckRenewal(time.Minute)
 	}
-	if got, want := fmt.Sprint(c.requestTimes), "[0s 1m0s 5m0s]"; got != want {
+	if got, want := fmt.Sprint(c.requestOffsets), "[0s 1m0s 5m0s]"; got != want {
 		t.Errorf("CA request times = %s, want %s", got, want)
 	}
 	if cert, err := PublicCertificate(c); err != nil || len(cert.Chain) == 0 {
@@ -179,13 +179,13 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	c := newFakeCA(t)
 	index := c.State().Index()
 	tm := c.leader.term.Load()
-	records := []expectedRecord{{name: parseName(t, "_acme-challenge.api.p-dns.test."), text: "one"}}
-	if err := tm.propagation.checkRecords(t.Context(), index, records); fmt.Sprint(err) != "node-1: 192.0.2.1:53 answers NXDOMAIN" {
+	records := []expectedTXTRecord{{name: parseName(t, "_acme-challenge.api.p-dns.test."), text: "one"}}
+	if err := tm.propagationChecker.checkRecords(t.Context(), index, records); fmt.Sprint(err) != "node-1: 192.0.2.1:53 answers NXDOMAIN" {
 		t.Errorf("checkRecords() with a node that lacks the record = %v, want NXDOMAIN from node-1", err)
 	}
 	c.apply(
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 64)}},
-		platform.RecordSecondaryStatus{Name: "backup", Listed: new(true)},
+		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
 	)
 	tm.QueryTXT = func(_ context.Context, server string, _ []zone.Name) ([]zone.TXTAnswer, error) {
 		if strings.HasPrefix(server, "192.0.2.1:") {
@@ -193,7 +193,7 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 		}
 		return []zone.TXTAnswer{{Text: "old"}}, nil
 	}
-	if err := tm.propagation.checkRecords(t.Context(), index, records); !strings.HasPrefix(fmt.Sprint(err), "secondary backup: ") || !strings.HasSuffix(err.Error(), " answers another record") {
+	if err := tm.propagationChecker.checkRecords(t.Context(), index, records); !strings.HasPrefix(fmt.Sprint(err), "secondary backup: ") || !strings.HasSuffix(err.Error(), " answers another record") {
 		t.Errorf("checkRecords() with an outdated secondary = %v, want it to name the secondary", err)
 	}
 }
@@ -201,18 +201,18 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	c := newFakeCA(t)
 	tm := c.leader.term.Load()
-	tm.QueryParent = func(context.Context, zone.Name) (v zone.ParentView, err error) { return v, nil }
-	first := c.renewAfter(0)
+	tm.QueryParentZone = func(context.Context, zone.Name) (v zone.ParentView, err error) { return v, nil }
+	first := c.advanceAndCheckRenewal(0)
 	apex := parseName(t, "p-dns.test.")
-	z := &parentHistory{}
-	tm.parents.zones = map[zone.Name]*parentHistory{apex: z}
-	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "its parent does not delegate it"}, c.now)
-	second := c.renewAfter(0)
-	if !strings.Contains(fmt.Sprint(first), "was not asked yet") || !strings.Contains(fmt.Sprint(second), "the CA would not find p-dns.test: its parent does not delegate it") || len(c.requestTimes) != 0 {
-		t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestTimes)
+	z := &parentCheckHistory{}
+	tm.parentChecker.historyByZone = map[zone.Name]*parentCheckHistory{apex: z}
+	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "its parent does not delegate it"}, c.now)
+	second := c.advanceAndCheckRenewal(0)
+	if !strings.Contains(fmt.Sprint(first), "was not asked yet") || !strings.Contains(fmt.Sprint(second), "the CA would not find p-dns.test: its parent does not delegate it") || len(c.requestOffsets) != 0 {
+		t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestOffsets)
 	}
-	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, resolvable: true}, c.now)
-	if err := c.renewAfter(0); err != nil || len(c.requestTimes) != 1 {
-		t.Errorf("renewIfDue() for a resolvable zone = %v with requests at %v, want nil and one request", err, c.requestTimes)
+	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, resolvable: true}, c.now)
+	if err := c.advanceAndCheckRenewal(0); err != nil || len(c.requestOffsets) != 1 {
+		t.Errorf("renewIfDue() for a resolvable zone = %v with requests at %v, want nil and one request", err, c.requestOffsets)
 	}
 }

@@ -12,9 +12,9 @@ import (
 // the previous one stays valid. A node that does not have the newest yet treats new cookies as
 // outdated, and still answers.
 
-// renewCookieSecret proposes a new DNS cookie secret if there is none or the current one is due for
-// rotation. It reports whether the secret changed.
-func (r *rotator) renewCookieSecret(st state.State) bool {
+// renewDNSCookieSecret proposes a new DNS cookie secret if there is none or the current one is due
+// for rotation. It reports whether the secret changed.
+func (r *rotator) renewDNSCookieSecret(st state.State) bool {
 	due := st.Nodes().CookieSecrets().NextRotationAt()
 	if r.term.Now().Unix() < due {
 		return false

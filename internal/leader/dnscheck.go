@@ -21,7 +21,7 @@ import (
 //   - A [domainScanner] checks every domain once a day, and once an hour if a mail server has
 //     fetched its key within the last day. Most of these checks query one server and find no
 //     change.
-//   - A [checkScheduler] queues the domains that wait for their customer's records or have a
+//   - A [dnsCheckScheduler] queues the domains that wait for their customer's records or have a
 //     problem. The first check of a new domain sends at most three queries, and verifies the domain
 //     if the record of its first key exists. A full check follows at low priority.
 //
@@ -33,27 +33,29 @@ import (
 // leader needs only the replicated state and the time of day.
 
 const (
-	// checkRoundInterval is the time between two rounds of starting DNS checks.
-	checkRoundInterval = time.Second
-	// helperCheckTimeout limits a check that another node runs for the leader. The leader's own
+	// dnsCheckRoundInterval is the time between two rounds of starting DNS checks.
+	dnsCheckRoundInterval = time.Second
+	// helperDNSCheckTimeout limits a check that another node runs for the leader. The leader's own
 	// checks are limited by their query budget in package dnsprobe.
-	helperCheckTimeout = time.Minute
-	// confirmDelay is the time between a check that finds a failure and the check that confirms it.
-	confirmDelay = 10 * time.Minute
-	// unreachableGracePeriod is how long a domain's name servers may be unreachable before that
+	helperDNSCheckTimeout = time.Minute
+	// dnsFailureConfirmDelay is the time between a check that finds a failure and the check that
+	// confirms it.
+	dnsFailureConfirmDelay = 10 * time.Minute
+	// nameServersDownGracePeriod is how long a domain's name servers may be unreachable before that
 	// counts as a failure.
-	unreachableGracePeriod = time.Hour
-	// maxHelperAttempts is how many other nodes are asked to confirm a failure before the leader
+	nameServersDownGracePeriod = time.Hour
+	// maxHelperNodesAsked is how many other nodes are asked to confirm a failure before the leader
 	// repeats the check itself.
-	maxHelperAttempts = 2
-	// One in checksPerHelperCheck checks of an unverified domain is repeated by another node.
-	checksPerHelperCheck = 4
+	maxHelperNodesAsked = 2
+	// One in unverifiedChecksPerHelperCheck checks of an unverified domain is repeated by another
+	// node.
+	unverifiedChecksPerHelperCheck = 4
 	// finalCheckWindow is the period before a pending domain's deletion in which all other nodes
 	// repeat its checks. It must cover the check that the deletion waits for, which may be as old
-	// as switchCheckTTL.
-	finalCheckWindow = switchCheckTTL
-	// maxConcurrentHelperChecks limits the checks that a node runs for the leader at one time.
-	maxConcurrentHelperChecks = 64
+	// as preSwitchCheckValidity.
+	finalCheckWindow = preSwitchCheckValidity
+	// maxConcurrentHelperDNSChecks limits the checks that a node runs for the leader at one time.
+	maxConcurrentHelperDNSChecks = 64
 )
 
 // DNSCheckCounts counts the DNS checks since this node started, by result.
@@ -64,66 +66,67 @@ type DNSCheckCounts struct {
 	Refuted   uint64 // did not confirm an earlier failure
 	Unknown   uint64 // got no answer
 	Busy      uint64 // postponed because too many queries were waiting for the name servers
-	// preserved is the number of domains whose confirmed failure is held back by self-preservation.
-	preserved int
+	// numHeldFailures is the number of domains whose confirmed failure is held back by
+	// self-preservation.
+	numHeldFailures int
 	// Lag is how long the oldest unfinished check has been overdue.
 	Lag time.Duration
 }
 
-// A checkResult selects the field of [DNSCheckCounts] in which a check is counted.
-type checkResult uint8
+// A dnsCheckResult selects the field of [DNSCheckCounts] in which a check is counted.
+type dnsCheckResult uint8
 
 const (
-	resultUnchanged checkResult = iota
-	resultImproved
-	resultRegressed
-	resultRefuted
-	resultUnknown
-	resultBusy
+	dnsCheckUnchanged dnsCheckResult = iota
+	dnsCheckImproved
+	dnsCheckRegressed
+	dnsCheckFailureRefuted
+	dnsCheckUnanswered
+	dnsCheckPostponedAsBusy
 )
 
-func (c *DNSCheckCounts) add(r checkResult) {
+func (c *DNSCheckCounts) add(r dnsCheckResult) {
 	*[...]*uint64{&c.Unchanged, &c.Improved, &c.Regressed, &c.Refuted, &c.Unknown, &c.Busy}[r]++
 }
 
-// A checkOutcome is the outcome of one DNS check.
-type checkOutcome struct {
-	result      checkResult
-	state       state.DomainState // the domain's state after the check
-	report      *DNSCheckStatus   // nil if there is nothing new to cache
-	failure     *pendingFailure   // a failure that still needs confirmation
-	unreachable bool              // no name server answered
-	partial     bool              // only the first key's record was checked
+// A dnsCheckOutcome is the outcome of one DNS check.
+type dnsCheckOutcome struct {
+	result             dnsCheckResult
+	domainState        state.DomainState  // the domain's state after the check
+	statusToCache      *DNSCheckStatus    // nil if there is nothing new to cache
+	unconfirmedFailure *pendingDNSFailure // a failure that still needs confirmation
+	noServerAnswered   bool               // no name server answered
+	firstKeyOnly       bool               // only the first key's record was checked
 }
 
-// A pendingFailure is an observation that is worse than the committed one and has not been
+// A pendingDNSFailure is an observation that is worse than the committed one and has not been
 // committed yet.
-type pendingFailure struct {
-	obs       state.RecordDNSCheck
-	since     int64 // time of the check that first observed it
-	preserved bool  // held back by self-preservation
-	// confirmer is nonzero if the leader reached no name server and a helper observed the failure.
-	// A third node must then confirm it, and confirmer is that node's index for [Node.CallHelper].
-	// If it is zero, any other node may confirm.
-	confirmer int
+type pendingDNSFailure struct {
+	observation            state.RecordDNSCheck
+	firstObservedAt        int64 // time of the check that first observed it
+	heldBySelfPreservation bool  // held back by self-preservation
+	// confirmingHelperIndex is nonzero if the leader reached no name server and a helper observed
+	// the failure. A third node must then confirm it, and confirmer is that node's index for
+	// [Node.CallHelperNode]. If it is zero, any other node may confirm.
+	confirmingHelperIndex int
 }
 
 // A dnsChecker checks the DNS records of all customers during one term.
 type dnsChecker struct {
 	term             *term
-	prober           trackingProber
+	prober           livenessTrackingProber
 	selfPreservation selfPreservation
 	// resolverErr holds the result of the last check of this node's resolvers. It is nil until they
 	// have been checked.
 	resolverErr atomic.Pointer[error]
 
 	mu sync.Mutex // guards the fields below
-	checkScheduler
+	dnsCheckScheduler
 	domainScanner
 }
 
 func newDNSChecker(t *term) *dnsChecker {
-	c := &dnsChecker{term: t, prober: trackingProber{Prober: t.Prober, now: t.Now}}
+	c := &dnsChecker{term: t, prober: livenessTrackingProber{Prober: t.Prober, now: t.Now}}
 	c.selfPreservation.logger = t.Logger
 	return c
 }
@@ -135,65 +138,65 @@ func (c *dnsChecker) run() {
 		switch s := st.Settings(); {
 		case !s.VerificationDisabled:
 			c.selfPreservation.evaluate(st, now.Unix())
-			c.fetchActiveDomains(now)
+			c.fetchSendingDomains(now)
 			for _, job := range c.dueChecks(st, now) {
 				c.term.wg.Go(func() { c.runCheck(job) })
 			}
 		default:
 			c.checkDemoDomains(st, round)
 		}
-		if !c.term.sleep(max(checkRoundInterval, c.term.minRoundInterval)) {
+		if !c.term.sleep(max(dnsCheckRoundInterval, c.term.minRoundInterval)) {
 			return
 		}
 	}
 }
 
 // dueChecks returns the checks to start now, from both the queue and the scans.
-func (c *dnsChecker) dueChecks(st state.State, now time.Time) []checkJob {
+func (c *dnsChecker) dueChecks(st state.State, now time.Time) []dnsCheckJob {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.enqueueWaiting(st, now)
+	c.enqueueDomainsAwaitingRecords(st, now)
 	return append(c.popDue(st, now), c.scanDue(st, now, func(id state.ID) bool { return c.entries[id] != nil })...)
 }
 
-// A checkJob describes one DNS check to run.
-type checkJob struct {
+// A dnsCheckJob describes one DNS check to run.
+type dnsCheckJob struct {
 	domain *state.Domain
 	// entry is nil if the check was started by a scan.
-	entry *scheduleEntry
-	// isFirst limits the check to the record that verifies the domain. isQuick lets it stop after
-	// one server if that server shows no change.
-	isFirst, isQuick bool
-	priority         dnsprobe.Priority
-	budget           *dnsprobe.QueryBudget
+	entry *checkScheduleEntry
+	// firstKeyOnly limits the check to the record that verifies the domain. oneServerOnly lets it
+	// stop after one server if that server shows no change.
+	firstKeyOnly, oneServerOnly bool
+	priority                    dnsprobe.Priority
+	budget                      *dnsprobe.QueryBudget
 	// failure, if not nil, is the failure to confirm. helperIndex selects the node that is asked.
-	failure          *pendingFailure
-	helperIndex      int
-	unreachableSince int64 // 0 if the last check got an answer
-	checkNumber      int   // starts at 1 for a queued domain; 0 in a scan
+	failureToConfirm     *pendingDNSFailure
+	helperIndex          int
+	nameServersDownSince int64 // 0 if the last check got an answer
+	checkNumber          int   // starts at 1 for a queued domain; 0 in a scan
 }
 
 // runCheck runs one DNS check, commits its observation if appropriate, and schedules the next one.
-func (c *dnsChecker) runCheck(job checkJob) {
+func (c *dnsChecker) runCheck(job dnsCheckJob) {
 	ctx, budget := dnsprobe.WithQueryBudget(c.term.ctx, job.priority)
 	defer budget.Release()
 	job.budget = budget
-	var out checkOutcome
+	var out dnsCheckOutcome
 	switch {
-	case job.failure != nil:
+	case job.failureToConfirm != nil:
 		out = c.confirmFailure(ctx, job)
-	case job.isFirst:
+	case job.firstKeyOnly:
 		out = c.runFirstCheck(ctx, job)
-	case job.isQuick:
+	case job.oneServerOnly:
 		out = c.runQuickCheck(ctx, job)
 	default:
 		out = c.runFullCheck(ctx, job)
 	}
-	if out.state != state.DomainVerified && out.result != resultBusy && c.verifyViaHelpers(job) {
-		out = checkOutcome{result: resultImproved, state: state.DomainVerified}
+	if out.domainState != state.DomainVerified && out.result != dnsCheckPostponedAsBusy && c.verifyViaHelpers(job) {
+		out = dnsCheckOutcome{result: dnsCheckImproved, domainState: state.DomainVerified}
 	}
-	if out.state == state.DomainVerified {
-		c.sendRecordReminder(job.domain.ID)
+	if out.domainState == state.DomainVerified {
+		c.remindOfNextKeyRecord(job.domain.ID)
 	}
 	if c.term.ctx.Err() == nil {
 		c.finishCheck(job, out)
@@ -206,24 +209,24 @@ func (c *dnsChecker) runCheck(job checkJob) {
 // For a pending domain one node is enough. The leader asks one occasionally, and all of them just
 // before the domain is deleted. A domain whose records two nodes have found missing needs two,
 // because one node's resolver may still return the customer's previous DNS provider.
-func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
+func (c *dnsChecker) verifyViaHelpers(job dnsCheckJob) bool {
 	numHelpers, needed := 0, 1
 	switch d := job.domain; {
 	case d.State == state.DomainPending && time.Unix(d.DeleteAt, 0).Sub(c.term.Now()) <= finalCheckWindow:
 		numHelpers = len(c.term.Serving.List())
-	case d.State == state.DomainVerified || job.checkNumber == 0 || job.checkNumber%checksPerHelperCheck != 0:
+	case d.State == state.DomainVerified || job.checkNumber == 0 || job.checkNumber%unverifiedChecksPerHelperCheck != 0:
 	case d.State == state.DomainPending:
 		numHelpers = 1
 	default:
 		numHelpers, needed = 2, 2
 	}
 	for i := 0; numHelpers-i >= needed; i++ {
-		obs, answered := c.checkViaHelper(c.term.ctx, job, job.checkNumber/checksPerHelperCheck+i)
+		obs, answered := c.checkViaHelper(c.term.ctx, job, job.checkNumber/unverifiedChecksPerHelperCheck+i)
 		d, ok := c.term.Node.State().Domain(job.domain.ID)
 		if !ok || !answered {
 			continue
 		}
-		if improvement, improved := dnscheck.KeepOnlyImprovements(d, obs); improved && d.StateAfterCheck(improvement, c.term.Now().Unix()) == state.DomainVerified {
+		if improvement, improved := dnscheck.KeepOnlyImprovements(d, obs); improved && d.StateAfterDNSCheck(improvement, c.term.Now().Unix()) == state.DomainVerified {
 			needed--
 			if needed == 0 {
 				return c.commitObservation(c.term.ctx, improvement) == nil
@@ -233,28 +236,28 @@ func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
 	return false
 }
 
-// sendRecordReminder triggers a reminder event if the domain's next key is due soon and the
+// remindOfNextKeyRecord triggers a reminder event if the domain's next key is due soon and the
 // customer has yet to add its record.
-func (c *dnsChecker) sendRecordReminder(id state.ID) {
+func (c *dnsChecker) remindOfNextKeyRecord(id state.ID) {
 	st := c.term.Node.State()
 	if d, ok := st.Domain(id); ok && st.NeedsRecordReminder(d, c.term.Now().Unix()) {
-		_ = c.commitObservation(c.term.ctx, dnscheck.EmptyResult(d)) // the next check tries again
+		_ = c.commitObservation(c.term.ctx, dnscheck.NothingObservedCommand(d)) // the next check tries again
 	}
 }
 
 // runFirstCheck looks up only the record of a new domain's first key, and verifies the domain if
 // the record exists.
-func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutcome {
+func (c *dnsChecker) runFirstCheck(ctx context.Context, job dnsCheckJob) dnsCheckOutcome {
 	st := c.term.Node.State()
 	d, ok := st.Domain(job.domain.ID)
 	if !ok {
-		return checkOutcome{}
+		return dnsCheckOutcome{}
 	}
 	obs, found, err := dnscheck.CheckInitial(ctx, &c.prober, st, d)
-	out := checkOutcome{state: d.State}
+	out := dnsCheckOutcome{domainState: d.State}
 	switch {
 	case job.budget.ServerBusy():
-		out.result = resultBusy
+		out.result = dnsCheckPostponedAsBusy
 	case err != nil:
 		return c.runFullCheck(ctx, job) // another node may get an answer
 	case found:
@@ -262,12 +265,12 @@ func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutco
 		if _, rejected := errors.AsType[*apply.Rejection](err); rejected {
 			return out // the next check reports the reason
 		}
-		out.result = resultUnknown
+		out.result = dnsCheckUnanswered
 		if err == nil {
-			out.result, out.partial = resultImproved, true
+			out.result, out.firstKeyOnly = dnsCheckImproved, true
 		}
 		if d, ok = c.term.Node.State().Domain(d.ID); ok {
-			out.state = d.State
+			out.domainState = d.State
 		}
 	}
 	return out
@@ -275,41 +278,41 @@ func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutco
 
 // runQuickCheck queries one name server, and falls back to a full check if the answer shows a
 // change.
-func (c *dnsChecker) runQuickCheck(ctx context.Context, job checkJob) checkOutcome {
+func (c *dnsChecker) runQuickCheck(ctx context.Context, job dnsCheckJob) dnsCheckOutcome {
 	st := c.term.Node.State()
 	d, ok := st.Domain(job.domain.ID)
 	if !ok {
-		return checkOutcome{}
+		return dnsCheckOutcome{}
 	}
 	unchanged, err := dnscheck.CheckQuick(ctx, &c.prober, st, d)
 	switch {
 	case job.budget.ServerBusy():
-		return checkOutcome{result: resultBusy, state: d.State}
+		return dnsCheckOutcome{result: dnsCheckPostponedAsBusy, domainState: d.State}
 	case err != nil:
-		return checkOutcome{result: resultUnknown, state: d.State, unreachable: true}
-	case unchanged && d.UnreachableSince == 0 && !d.IsChangedByCheck(dnscheck.EmptyResult(d), c.term.Now().Unix()):
-		return checkOutcome{state: d.State}
+		return dnsCheckOutcome{result: dnsCheckUnanswered, domainState: d.State, noServerAnswered: true}
+	case unchanged && d.NameServersDownSince == 0 && !d.WouldChangeOnDNSCheck(dnscheck.NothingObservedCommand(d), c.term.Now().Unix()):
+		return dnsCheckOutcome{domainState: d.State}
 	}
 	return c.runFullCheck(ctx, job)
 }
 
 // runFullCheck checks all of a domain's records. It commits improvements, and returns anything
 // worse as a pending failure.
-func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcome {
+func (c *dnsChecker) runFullCheck(ctx context.Context, job dnsCheckJob) dnsCheckOutcome {
 	st := c.term.Node.State()
 	d, ok := st.Domain(job.domain.ID)
 	if !ok {
-		return checkOutcome{}
+		return dnsCheckOutcome{}
 	}
 	report, err := dnscheck.CheckFull(ctx, &c.prober, st, d)
 	if job.budget.ServerBusy() {
-		return checkOutcome{result: resultBusy, state: d.State}
+		return dnsCheckOutcome{result: dnsCheckPostponedAsBusy, domainState: d.State}
 	}
 	now := c.term.Now().Unix()
-	out := checkOutcome{state: d.State, report: NewDNSCheckStatus(report, err, now)}
+	out := dnsCheckOutcome{domainState: d.State, statusToCache: NewDNSCheckStatus(report, err, now)}
 	obs := report.Command()
 	if err != nil && len(report.Servers) > 0 {
-		out.result = resultUnknown
+		out.result = dnsCheckUnanswered
 		return out
 	}
 	if err != nil {
@@ -317,52 +320,52 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 		// node counts, and a failure counts if two others see it.
 		helperObs, helperIndex, answered := c.checkViaAnyHelper(ctx, job)
 		if answered {
-			c.prober.markIsolated()
+			c.prober.markNodeIsolated()
 		}
 		helperImprovement, improved := dnscheck.KeepOnlyImprovements(d, helperObs)
 		if !improved {
-			out.result = resultUnknown
-			out.unreachable = true
-			out.failure = c.unreachableFailure(d, report, job.unreachableSince, now)
-			if answered && len(c.term.Serving.List()) > 2 && !awaitsRecords(d) && d.IsChangedByCheck(helperObs, now) {
+			out.result = dnsCheckUnanswered
+			out.noServerAnswered = true
+			out.unconfirmedFailure = c.failureForUnreachableServers(d, report, job.nameServersDownSince, now)
+			if answered && len(c.term.Serving.List()) > 2 && !awaitsCustomerRecords(d) && d.WouldChangeOnDNSCheck(helperObs, now) {
 				// A third node can confirm the failure.
-				out.failure = c.newPendingFailure(d, helperObs, now)
-				out.failure.confirmer = helperIndex + 1
+				out.unconfirmedFailure = c.newPendingFailure(d, helperObs, now)
+				out.unconfirmedFailure.confirmingHelperIndex = helperIndex + 1
 			}
 			return out
 		}
 		obs = helperImprovement
 	}
 	improvement, improved := dnscheck.KeepOnlyImprovements(d, obs)
-	if awaitsRecords(d) {
+	if awaitsCustomerRecords(d) {
 		improvement = obs // a waiting domain has nothing to lose
 	}
-	if (improved || awaitsRecords(d)) && d.IsChangedByCheck(improvement, now) {
+	if (improved || awaitsCustomerRecords(d)) && d.WouldChangeOnDNSCheck(improvement, now) {
 		if err := c.commitObservation(ctx, improvement); err != nil {
 			if rejection, ok := errors.AsType[*apply.Rejection](err); ok {
-				out.report.Notes = append(out.report.Notes, i18n.Message{Text: rejection.Message})
+				out.statusToCache.Notes = append(out.statusToCache.Notes, i18n.Message{Text: rejection.Message})
 			} else {
-				out.result = resultUnknown // makes the leader check again
+				out.result = dnsCheckUnanswered // makes the leader check again
 			}
 			return out
 		}
 		if improved {
-			out.result = resultImproved
+			out.result = dnsCheckImproved
 		}
 		st = c.term.Node.State()
 		if d, ok = st.Domain(d.ID); !ok {
 			return out
 		}
-		out.state, out.report.CheckedAt = d.State, max(now, st.Time()) // the report must not look older than the state
+		out.domainState, out.statusToCache.CheckedAt = d.State, max(now, st.Time()) // the report must not look older than the state
 	}
-	if !awaitsRecords(d) && d.IsChangedByCheck(obs, now) {
-		out.failure = c.newPendingFailure(d, obs, now)
+	if !awaitsCustomerRecords(d) && d.WouldChangeOnDNSCheck(obs, now) {
+		out.unconfirmedFailure = c.newPendingFailure(d, obs, now)
 	}
 	return out
 }
 
-// awaitsRecords reports whether d is waiting for its customer to add records.
-func awaitsRecords(d *state.Domain) bool {
+// awaitsCustomerRecords reports whether d is waiting for its customer to add records.
+func awaitsCustomerRecords(d *state.Domain) bool {
 	return d.State == state.DomainPending || d.State == state.DomainLost
 }
 

@@ -11,7 +11,7 @@ import (
 // therefore first checks that the customer's DNS still has the record of the next key, which costs
 // one extra check per switch.
 //
-// At MaxSwitchChecksPerSecond, a planned rotation of a million domains takes six hours. It takes
+// At MaxPreSwitchChecksPerSecond, a planned rotation of a million domains takes six hours. It takes
 // longer if a few DNS providers host most of the domains, because each of their addresses gets only
 // ten queries a second. No switch waits forever: if the check gets no answer, the previous one
 // counts. That one is at most a day old, unless it got no answer either.
@@ -20,15 +20,16 @@ import (
 // right afterwards.
 
 const (
-	// MaxSwitchChecksPerSecond is the highest rate of the DNS checks that precede planned key
+	// MaxPreSwitchChecksPerSecond is the highest rate of the DNS checks that precede planned key
 	// switches.
-	MaxSwitchChecksPerSecond = maxChecksPerRound
-	// switchCheckTTL is how long a check remains valid for the key switch that waited for it.
-	switchCheckTTL = 10 * time.Minute
-	// maxBlockedSwitches limits the key switches that wait for a check at one time. The others are
-	// retried later, so that a new customer's check does not queue behind those of a large
-	// rotation.
-	maxBlockedSwitches = 4 * maxChecksPerRound
+	MaxPreSwitchChecksPerSecond = maxDNSChecksPerRound
+	// preSwitchCheckValidity is how long a check remains valid for the key switch that waited for
+	// it.
+	preSwitchCheckValidity = 10 * time.Minute
+	// maxKeySwitchesAwaitingCheck limits the key switches that wait for a check at one time. The
+	// others are retried later, so that a new customer's check does not queue behind those of a
+	// large rotation.
+	maxKeySwitchesAwaitingCheck = 4 * maxDNSChecksPerRound
 )
 
 // ensureRecentCheck reports whether d has been checked recently enough for a key switch. If not, it
@@ -39,12 +40,12 @@ func (c *dnsChecker) ensureRecentCheck(d *state.Domain) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[d.ID]
-	switch at, ok := c.switchCheckedAt[d.ID]; {
-	case e != nil && (e.failure != nil || e.blocksSwitch):
+	switch at, ok := c.preSwitchCheckTimeByDomain[d.ID]; {
+	case e != nil && (e.unconfirmedFailure != nil || e.blocksKeySwitch):
 		return false
-	case ok && now-at < int64(switchCheckTTL/time.Second):
+	case ok && now-at < int64(preSwitchCheckValidity/time.Second):
 		return true
-	case c.numBlockedSwitches >= maxBlockedSwitches:
+	case c.numBlockedKeySwitches >= maxKeySwitchesAwaitingCheck:
 		return false
 	case e == nil:
 		e = c.addEntry(d.ID, d.Tenant)
@@ -53,49 +54,50 @@ func (c *dnsChecker) ensureRecentCheck(d *state.Domain) bool {
 		}
 		c.queue.schedule(e, now)
 	}
-	e.blocksSwitch = true
-	c.numBlockedSwitches++
+	e.blocksKeySwitch = true
+	c.numBlockedKeySwitches++
 	if e.heapIndex >= 0 {
-		c.queue.schedule(e, min(e.nextAt, now))
+		c.queue.schedule(e, min(e.nextCheckAt, now))
 	}
 	return false
 }
 
-// unblockSwitch lets a key switch proceed if it was waiting for the check that has just finished.
-func (c *dnsChecker) unblockSwitch(e *scheduleEntry, now int64) {
-	if !e.blocksSwitch {
+// unblockKeySwitch lets a key switch proceed if it was waiting for the check that has just
+// finished.
+func (c *dnsChecker) unblockKeySwitch(e *checkScheduleEntry, now int64) {
+	if !e.blocksKeySwitch {
 		return
 	}
-	e.blocksSwitch = false
-	c.numBlockedSwitches--
-	if c.switchCheckedAt == nil {
-		c.switchCheckedAt = make(map[state.ID]int64)
+	e.blocksKeySwitch = false
+	c.numBlockedKeySwitches--
+	if c.preSwitchCheckTimeByDomain == nil {
+		c.preSwitchCheckTimeByDomain = make(map[state.ID]int64)
 	}
-	c.switchCheckedAt[e.id] = now
+	c.preSwitchCheckTimeByDomain[e.domainID] = now
 	c.term.rotator.wake()
 }
 
-// hasSwitchBacklog reports whether so many key switches are waiting for checks that bulk rotations
-// should not add more.
-func (c *dnsChecker) hasSwitchBacklog() bool {
+// hasKeySwitchBacklog reports whether so many key switches are waiting for checks that bulk
+// rotations should not add more.
+func (c *dnsChecker) hasKeySwitchBacklog() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.numBlockedSwitches >= maxBlockedSwitches/2
+	return c.numBlockedKeySwitches >= maxKeySwitchesAwaitingCheck/2
 }
 
-// recheck schedules an extra check of the domains, for example after an emergency rotation has
-// relied on their last checks.
-func (c *dnsChecker) recheck(domains []state.ID) {
+// scheduleRechecks schedules an extra check of the domains, for example after an emergency rotation
+// has relied on their last checks.
+func (c *dnsChecker) scheduleRechecks(domains []state.ID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.rechecks = append(c.rechecks, domains...)
+	c.domainsToRecheck = append(c.domainsToRecheck, domains...)
 }
 
-// expireSwitchChecks forgets the checks that are too old to allow a key switch.
-func (s *checkScheduler) expireSwitchChecks(now int64) {
-	for id, at := range s.switchCheckedAt {
-		if now-at >= int64(switchCheckTTL/time.Second) {
-			delete(s.switchCheckedAt, id)
+// expirePreSwitchChecks forgets the checks that are too old to allow a key switch.
+func (s *dnsCheckScheduler) expirePreSwitchChecks(now int64) {
+	for id, at := range s.preSwitchCheckTimeByDomain {
+		if now-at >= int64(preSwitchCheckValidity/time.Second) {
+			delete(s.preSwitchCheckTimeByDomain, id)
 		}
 	}
 }
@@ -105,10 +107,10 @@ func (t *term) dnsChecksEnabled(st state.State) bool {
 	return t.Prober != nil && !st.Settings().VerificationDisabled
 }
 
-// isReadyForStep reports whether the task may proceed with the current knowledge of the customer's
-// DNS. Only two kinds wait for a new check: a planned key switch, and the expiry of a pending
-// domain, whose customer may have just added the records.
-func (r *rotator) isReadyForStep(t state.DueTask) bool {
+// dnsChecksAllowStep reports whether the task may proceed with the current knowledge of the
+// customer's DNS. Only two kinds wait for a new check: a planned key switch, and the expiry of a
+// pending domain, whose customer may have just added the records.
+func (r *rotator) dnsChecksAllowStep(t state.DueTask) bool {
 	st := r.term.Node.State()
 	if !r.term.dnsChecksEnabled(st) {
 		return true
@@ -117,11 +119,11 @@ func (r *rotator) isReadyForStep(t state.DueTask) bool {
 	if !ok {
 		return true
 	}
-	reason := waitFinalCheck
+	reason := waitDNSCheckBeforeExpiry
 	needsCheck := d.State == state.DomainPending
-	if !t.Expire {
-		reason = waitAgreedCheck
-		needsCheck = t.Step.Kind == keys.StepActivate && st.CanSign(d) && d.Ring().SwitchCanWait(t.Step.Algorithm)
+	if !t.IsDomainExpiry {
+		reason = waitTwoNodeDNSAgreement
+		needsCheck = t.Step.Kind == keys.StepActivate && st.CanSign(d) && d.Ring().NextSwitchIsRoutine(t.Step.Algorithm)
 	}
 	return !needsCheck || r.term.dnsChecker.ensureRecentCheck(d) || r.term.waitExpired(d.Name.Host(), reason, 0)
 }

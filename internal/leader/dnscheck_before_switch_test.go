@@ -15,25 +15,25 @@ func TestPlannedKeySwitchWaitsForDNSCheck(t *testing.T) {
 		nextKeyRecord := d.CustomerRecords()[1]
 		tc.startTerm()
 		task := state.DueTask{Domain: id, Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048}}
-		ready := func() bool { return tc.leader.term.Load().rotator.isReadyForStep(task) }
+		ready := func() bool { return tc.leader.term.Load().rotator.dnsChecksAllowStep(task) }
 		before := tc.leader.DNSCheckCounts().Unchanged
 		if ready() {
-			t.Error("isReadyForStep() = true without a recent check, want false")
+			t.Error("dnsChecksAllowStep() = true without a recent check, want false")
 		}
 		time.Sleep(5 * time.Second)
 		if n := tc.leader.DNSCheckCounts().Unchanged - before; !ready() || n != 1 {
-			t.Errorf("healthy domain: isReadyForStep() = %t after %d checks, want true after 1", ready(), n)
+			t.Errorf("healthy domain: dnsChecksAllowStep() = %t after %d checks, want true after 1", ready(), n)
 		}
 
 		time.Sleep(time.Hour)
-		tc.dns.locked(func() { delete(tc.dns.cnames, nextKeyRecord.Owner) })
+		tc.customerDNS.locked(func() { delete(tc.customerDNS.cnameTargetByName, nextKeyRecord.Owner) })
 		for waited := range 15 {
 			// The confirming check comes ten minutes later.
 			if d, _ = tc.State().Domain(id); d.Observed[1].Status == state.StatusMissing {
 				break
 			}
 			if ready() {
-				t.Fatalf("isReadyForStep() = true after %d minutes, want false while the next key's record appears to be missing", waited)
+				t.Fatalf("dnsChecksAllowStep() = true after %d minutes, want false while the next key's record appears to be missing", waited)
 			}
 			time.Sleep(time.Minute)
 		}
@@ -42,30 +42,30 @@ func TestPlannedKeySwitchWaitsForDNSCheck(t *testing.T) {
 		}
 
 		time.Sleep(time.Hour)
-		tc.dns.locked(func() { tc.dns.deadZones[registrableOf(d.Name)] = true })
+		tc.customerDNS.locked(func() { tc.customerDNS.unreachableZones[registrableDomainOf(d.Name)] = true })
 		ready()
 		time.Sleep(5 * time.Second)
 		if !ready() {
-			t.Error("isReadyForStep() = false after a check without an answer, want true")
+			t.Error("dnsChecksAllowStep() = false after a check without an answer, want true")
 		}
 	})
 }
 
-// startRotator adds domains whose standby keys are ready to sign, and starts a term that also runs
-// the rotator.
-func (tc *testCluster) startRotator(domains int) (ids []state.ID) {
+// addDomainsAndStartRotator adds domains whose standby keys are ready to sign, and starts a term
+// that also runs the rotator.
+func (tc *testCluster) addDomainsAndStartRotator(domains int) (ids []state.ID) {
 	ids = tc.addDomains("acme", domains, true)
 	for _, id := range ids {
 		publish := keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}
 		tc.apply(state.StepKey{Domain: id, Step: publish, Material: &keys.Material{
-			Algorithm: keys.RSA2048, ID: 2, Payload: "v=DKIM1; k=rsa; p=next" + id.String(), Sealed: []byte("next of " + id.String()),
+			Algorithm: keys.RSA2048, SealedForKeyID: 2, Payload: "v=DKIM1; k=rsa; p=next" + id.String(), SealedPrivateKey: []byte("next of " + id.String()),
 		}})
 		tc.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	}
 	time.Sleep(3 * 24 * time.Hour)
 	tc.startTerm()
 	tm := tc.leader.term.Load()
-	tm.MaxRoundInterval = 2 * time.Second // poll, because the fake node does not signal changes
+	tm.MaxRotatorRoundInterval = 2 * time.Second // poll, because the fake node does not signal changes
 	tm.wg.Go(tm.rotator.run)
 	tm.wg.Go(tm.rotator.runBulkRotations)
 	return ids
@@ -76,7 +76,7 @@ func (tc *testCluster) removeNextKeyRecord(ids []state.ID) {
 	for _, id := range ids {
 		d, _ := tc.State().Domain(id)
 		next := d.CustomerRecords()[1]
-		tc.dns.locked(func() { delete(tc.dns.cnames, next.Owner) })
+		tc.customerDNS.locked(func() { delete(tc.customerDNS.cnameTargetByName, next.Owner) })
 	}
 }
 
@@ -97,16 +97,16 @@ func TestPlannedBulkRotationChecksDNSFirst(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	const domains, removed = 3 * maxBlockedSwitches, 7
+	const domains, removed = 3 * maxKeySwitchesAwaitingCheck, 7
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		ids := tc.startRotator(domains)
+		ids := tc.addDomainsAndStartRotator(domains)
 		tc.removeNextKeyRecord(ids[:removed])
-		tc.dns.locked(func() { tc.dns.deadZones[registrableOf(parseName(t, "acme9.test."))] = true })
+		tc.customerDNS.locked(func() { tc.customerDNS.unreachableZones[registrableDomainOf(parseName(t, "acme9.test."))] = true })
 		rotation := tc.startBulkRotation(state.RotationSpec{OldKeyAction: keys.ActionRetire})
-		for range 2 * domains / maxChecksPerRound {
+		for range 2 * domains / maxDNSChecksPerRound {
 			time.Sleep(time.Second)
-			if r := rotation(); r.Waiting > 2*maxBlockedSwitches {
-				t.Fatalf("%d domains wait for checks, want at most 2*maxBlockedSwitches so that new customers are not delayed", r.Waiting)
+			if r := rotation(); r.Waiting > 2*maxKeySwitchesAwaitingCheck {
+				t.Fatalf("%d domains wait for checks, want at most 2*maxKeySwitchesAwaitingCheck so that new customers are not delayed", r.Waiting)
 			}
 		}
 		if r := rotation(); r.Switched != domains-removed || r.Waiting != removed {
@@ -131,7 +131,7 @@ func TestEmergencyBulkRotationChecksDNSAfterwards(t *testing.T) {
 	}
 	const domains = 300
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		ids := tc.startRotator(domains)
+		ids := tc.addDomainsAndStartRotator(domains)
 		time.Sleep(time.Second)
 		tc.removeNextKeyRecord(ids[:1])
 		before := tc.leader.DNSCheckCounts().Unchanged

@@ -14,14 +14,14 @@ func BenchmarkScanUnchangedDomain(b *testing.B) {
 	tc.addDomains("acme", domains, true)
 	tm := &term{Config: tc.leader.cfg, leader: tc.leader, ctx: b.Context()}
 	checker := newDNSChecker(tm)
-	now := time.Now().Truncate(fullScanPeriod)
+	now := time.Now().Truncate(allDomainsScanPeriod)
 	b.ReportAllocs()
-	for checked := 0; checked < b.N; now = now.Add(checkRoundInterval) {
+	for checked := 0; checked < b.N; now = now.Add(dnsCheckRoundInterval) {
 		for _, job := range checker.dueChecks(tc.State(), now) {
 			checker.runCheck(job)
 			checked++
 		}
-		dns.queries = dns.queries[:0]
+		dns.traceCalls = dns.traceCalls[:0]
 	}
 	b.ReportMetric(float64(len(checker.entries)), "remembered")
 }

@@ -7,9 +7,9 @@ import (
 	"authd/internal/dnscheck"
 )
 
-// demoRoundsPerCheck is the number of rounds between two checks of a domain in development mode. It
-// keeps the demo from using too much CPU.
-const demoRoundsPerCheck = 3
+// roundsPerDemoDNSCheck is the number of rounds between two checks of a domain in development mode.
+// It keeps the demo from using too much CPU.
+const roundsPerDemoDNSCheck = 3
 
 // maxDemoDomains limits the domains that are checked in development mode, where a user may create a
 // hundred thousand.
@@ -19,8 +19,8 @@ const maxDemoDomains = 100
 // with the lowest IDs.
 func demoDomains(st state.State) (list []*state.Domain) {
 	domains := st.Domains(state.ID{})
-	tenant := st.Settings().DemoTenant
-	if tenant != state.AllTenants {
+	tenant := st.Settings().AlwaysVerifyTenant
+	if tenant != state.VerifyAllTenants {
 		domains = st.DomainsOfTenant(tenant, state.ID{})
 	}
 	for d := range domains {
@@ -37,14 +37,14 @@ func demoDomains(st state.State) (list []*state.Domain) {
 // the effect. The checks are therefore frequent, and a single one decides.
 func (c *dnsChecker) checkDemoDomains(st state.State, round int) {
 	for i, d := range demoDomains(st) {
-		if (i+round)%demoRoundsPerCheck != 0 || d.State == state.DomainDeleting || c.term.ctx.Err() != nil {
+		if (i+round)%roundsPerDemoDNSCheck != 0 || d.State == state.DomainDeleting || c.term.ctx.Err() != nil {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(c.term.ctx, helperCheckTimeout)
+		ctx, cancel := context.WithTimeout(c.term.ctx, helperDNSCheckTimeout)
 		report, err := dnscheck.CheckFull(ctx, c.term.Prober, st, d)
 		cancel()
 		now := c.term.Now().Unix()
-		if obs := report.Command(); err == nil && d.IsChangedByCheck(obs, now) {
+		if obs := report.Command(); err == nil && d.WouldChangeOnDNSCheck(obs, now) {
 			_ = c.commitObservation(c.term.ctx, obs) // a later round tries again
 		}
 		c.mu.Lock()

@@ -15,19 +15,19 @@ import (
 	"authd/zone/zonetest"
 )
 
-// importEnv names the environment variable that enables the import test and sets its number of
-// domains. The test takes about a quarter of an hour, most of it waiting:
+// importSizeEnvVar names the environment variable that enables the import test and sets its number
+// of domains. The test takes about a quarter of an hour, most of it waiting:
 //
 //	AUTHD_IMPORT=5000 go test ./internal/leader -run TestImportAgainstRealNameServers -v -timeout 40m
-const importEnv = "AUTHD_IMPORT"
+const importSizeEnvVar = "AUTHD_IMPORT"
 
 // TestImportAgainstRealNameServers is like TestImportAtOneProviderVerifiesWithinMinutes, but with a
 // real resolver and real name servers, in real time. Each of the provider's two addresses gets ten
 // queries a second.
 func TestImportAgainstRealNameServers(t *testing.T) {
-	text := os.Getenv(importEnv)
+	text := os.Getenv(importSizeEnvVar)
 	if text == "" {
-		t.Skip("skipping measurement that takes minutes; set " + importEnv)
+		t.Skip("skipping measurement that takes minutes; set " + importSizeEnvVar)
 	}
 	domains, err := strconv.Atoi(text)
 	must(t, err)
@@ -39,7 +39,7 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 	tc := newTestCluster(t, customerDNS, nil)
 	ids := tc.addDomains("acme", domains, false)
 	for _, id := range ids {
-		tc.publishRecords(id)
+		tc.addCustomerRecords(id)
 	}
 	startProviderServer(lab, customerDNS)
 	prober, err := dnsprobe.New(dnsprobe.Config{
@@ -53,9 +53,9 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 	tc.startTerm()
 	defer tc.endTerm()
 	var latencies []time.Duration
-	for n := 0; tc.State().StateCount(state.DomainVerified) < domains; n++ {
+	for n := 0; tc.State().DomainCountInState(state.DomainVerified) < domains; n++ {
 		if time.Since(start) > timeout {
-			t.Fatalf("only %d of %d domains verified after %s, want all; counts: %+v", tc.State().StateCount(state.DomainVerified), domains, timeout, tc.leader.DNSCheckCounts())
+			t.Fatalf("only %d of %d domains verified after %s, want all; counts: %+v", tc.State().DomainCountInState(state.DomainVerified), domains, timeout, tc.leader.DNSCheckCounts())
 		}
 		time.Sleep(time.Second)
 		pending := slices.IndexFunc(ids, func(id state.ID) bool { return tc.stateOf(id) == state.DomainPending })
@@ -83,8 +83,8 @@ func startProviderServer(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
 	const nsFormat = "%s NS ns1.host.test.\n%[1]s NS ns2.host.test.\n"
 	glue := fmt.Sprintf("ns1.host.test. A %s\nns2.host.test. A %s\n", addresses[0], addresses[1])
 	zones := map[string]string{"host.test.": fmt.Sprintf(nsFormat, "host.test.") + glue}
-	for owner, target := range customerDNS.cnames {
-		apex := registrableOf(owner).String()
+	for owner, target := range customerDNS.cnameTargetByName {
+		apex := registrableDomainOf(owner).String()
 		if zones[apex] == "" {
 			zones[apex] = fmt.Sprintf(nsFormat, apex)
 		}

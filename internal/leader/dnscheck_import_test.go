@@ -20,20 +20,20 @@ import (
 	"authd/zone"
 )
 
-// A fakeProvider is a DNS provider that serves all customers' zones at two addresses. It also acts
-// as the resolver.
-type fakeProvider struct {
+// A fakeDNSProvider is a DNS provider that serves all customers' zones at two addresses. It also
+// acts as the resolver.
+type fakeDNSProvider struct {
 	*fakeCustomerDNS
-	mu          sync.Mutex // guards queryCounts
-	queryCounts map[netip.Addr]int
+	mu            sync.Mutex // guards queriesByAddr
+	queriesByAddr map[netip.Addr]int
 }
 
 const fakeResolverAddr = "192.0.2.100:53"
 
 // newFakeProvider returns a provider, and a real prober that queries it in virtual time.
-func newFakeProvider(t *testing.T, customerDNS *fakeCustomerDNS) (*fakeProvider, *dnsprobe.Prober) {
+func newFakeProvider(t *testing.T, customerDNS *fakeCustomerDNS) (*fakeDNSProvider, *dnsprobe.Prober) {
 	t.Helper()
-	fp := &fakeProvider{fakeCustomerDNS: customerDNS, queryCounts: map[netip.Addr]int{}}
+	fp := &fakeDNSProvider{fakeCustomerDNS: customerDNS, queriesByAddr: map[netip.Addr]int{}}
 	prober, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(fakeResolverAddr)}, Exchange: fp.exchange,
 		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
@@ -42,7 +42,7 @@ func newFakeProvider(t *testing.T, customerDNS *fakeCustomerDNS) (*fakeProvider,
 	return fp, prober
 }
 
-func (fp *fakeProvider) exchange(_ context.Context, _ string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+func (fp *fakeDNSProvider) exchange(_ context.Context, _ string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
 	time.Sleep(20 * time.Millisecond)
 	m := new(dns.Msg)
 	m.SetReply(question)
@@ -58,19 +58,19 @@ func (fp *fakeProvider) exchange(_ context.Context, _ string, question *dns.Msg,
 		}
 		m.Answer = append(m.Answer, r)
 	}
-	apex := registrableOf(name)
+	apex := registrableDomainOf(name)
 	soa, err := dns.NewRR(apex.String() + " 300 IN SOA ns1.host.test. hostmaster.host.test. 1 3600 600 86400 300")
 	if err != nil {
 		return nil, err
 	}
 	if to.String() != fakeResolverAddr {
 		fp.mu.Lock()
-		fp.queryCounts[to.Addr()]++
+		fp.queriesByAddr[to.Addr()]++
 		fp.mu.Unlock()
 		m.Authoritative = true
 	}
 	fp.fakeCustomerDNS.mu.Lock()
-	target, aliased := fp.cnames[name]
+	target, aliased := fp.cnameTargetByName[name]
 	fp.fakeCustomerDNS.mu.Unlock()
 	switch {
 	case q.Qtype == dns.TypeNS && name == apex:
@@ -96,9 +96,9 @@ func (tc *testCluster) interactiveCheck(prober dnscheck.Prober, id state.ID) (to
 	return time.Since(start), err == nil && report.Complete() && !budget.ServerBusy()
 }
 
-// newImportCluster returns a cluster with pending domains whose customers have added all records at
-// one DNS provider.
-func newImportCluster(t *testing.T, domains, tenants int) (tc *testCluster, provider *fakeProvider, ids []state.ID) {
+// newClusterWithImportedDomains returns a cluster with pending domains whose customers have added
+// all records at one DNS provider.
+func newClusterWithImportedDomains(t *testing.T, domains, tenants int) (tc *testCluster, provider *fakeDNSProvider, ids []state.ID) {
 	t.Helper()
 	customerDNS := newFakeCustomerDNS(1)
 	provider, prober := newFakeProvider(t, customerDNS)
@@ -108,7 +108,7 @@ func newImportCluster(t *testing.T, domains, tenants int) (tc *testCluster, prov
 		ids = append(ids, tc.addDomains(fmt.Sprint("tenant", n), domains/tenants, false)...)
 	}
 	for _, id := range ids {
-		tc.publishRecords(id)
+		tc.addCustomerRecords(id)
 	}
 	return tc, provider, ids
 }
@@ -127,12 +127,12 @@ func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 	for name, tenants := range map[string]int{"one tenant": 1, "one tenant per domain": domains} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				tc, provider, ids := newImportCluster(t, domains, tenants)
+				tc, provider, ids := newClusterWithImportedDomains(t, domains, tenants)
 				prober := tc.leader.cfg.Prober
 				start := time.Now()
 				tc.startTerm()
 				var slowest time.Duration
-				for tc.State().StateCount(state.DomainVerified) < domains && time.Since(start) < 2*goal {
+				for tc.State().DomainCountInState(state.DomainVerified) < domains && time.Since(start) < 2*goal {
 					time.Sleep(20 * time.Second)
 					pending := slices.IndexFunc(ids, func(id state.ID) bool { return tc.stateOf(id) == state.DomainPending })
 					if pending < 0 {
@@ -147,10 +147,10 @@ func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 				took := time.Since(start)
 				if took > goal || slowest > 5*time.Second {
 					// Five seconds is the longest time that package dnsprobe lets a query wait.
-					t.Errorf("%d of %d domains verified after %s, slowest interactive check %s; want all within %s, and at most 5s", tc.State().StateCount(state.DomainVerified), domains, took, slowest, goal)
+					t.Errorf("%d of %d domains verified after %s, slowest interactive check %s; want all within %s, and at most 5s", tc.State().DomainCountInState(state.DomainVerified), domains, took, slowest, goal)
 				}
 				tc.endTerm()
-				t.Logf("verified after %s; slowest interactive check %s; queries %v; %+v", took, slowest, provider.queryCounts, tc.leader.DNSCheckCounts())
+				t.Logf("verified after %s; slowest interactive check %s; queries %v; %+v", took, slowest, provider.queriesByAddr, tc.leader.DNSCheckCounts())
 			})
 		})
 	}
@@ -160,18 +160,18 @@ func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 // domain's signing scope.
 func TestFullCheckFollowsFirstCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tc, provider, ids := newImportCluster(t, 200, 1)
+		tc, provider, ids := newClusterWithImportedDomains(t, 200, 1)
 		tc.startTerm()
-		for tc.State().StateCount(state.DomainVerified) < len(ids) && provider.maxQueriesPerAddr() < 10*len(ids) {
+		for tc.State().DomainCountInState(state.DomainVerified) < len(ids) && provider.maxQueriesPerAddr() < 10*len(ids) {
 			time.Sleep(time.Second)
 		}
 		if n := provider.maxQueriesPerAddr(); n > 3*len(ids) {
-			t.Errorf("verifying %d domains took %d queries to one address, want at most 3 per domain", tc.State().StateCount(state.DomainVerified), n)
+			t.Errorf("verifying %d domains took %d queries to one address, want at most 3 per domain", tc.State().DomainCountInState(state.DomainVerified), n)
 		}
 		time.Sleep(30 * time.Minute)
 		for _, id := range ids {
 			d, _ := tc.State().Domain(id)
-			if d.ScopeLabels != uint8(d.RegisteredDomain.NumLabels()) || slices.ContainsFunc(d.Observed, func(s state.ObservedRecord) bool { return s.Status != state.StatusFound }) {
+			if d.SigningScopeLabelCount != uint8(d.RegisteredDomain.NumLabels()) || slices.ContainsFunc(d.Observed, func(s state.ObservedRecord) bool { return s.Status != state.StatusFound }) {
 				t.Errorf("after 30m: signing scope %s and observations %+v, want the registrable domain and all records found", d.SigningScope(), d.Observed)
 			}
 		}
@@ -180,10 +180,10 @@ func TestFullCheckFollowsFirstCheck(t *testing.T) {
 }
 
 // maxQueriesPerAddr returns the highest number of queries that one address has received.
-func (fp *fakeProvider) maxQueriesPerAddr() (highest int) {
+func (fp *fakeDNSProvider) maxQueriesPerAddr() (highest int) {
 	fp.mu.Lock()
 	defer fp.mu.Unlock()
-	for _, n := range fp.queryCounts {
+	for _, n := range fp.queriesByAddr {
 		highest = max(highest, n)
 	}
 	return highest

@@ -21,18 +21,18 @@ import (
 	"authd/zone/zonetest"
 )
 
-// scanDomainsEnv names the environment variable that sets the number of domains and makes the test
+// scanSizeEnvVar names the environment variable that sets the number of domains and makes the test
 // report the cost of a check:
 //
 //	AUTHD_DNS_CHECKS=20000 go test ./internal/leader -run TestDailyScanAgainstRealNameServers -v
-const scanDomainsEnv = "AUTHD_DNS_CHECKS"
+const scanSizeEnvVar = "AUTHD_DNS_CHECKS"
 
 // These constants configure the lab.
 const (
 	labRootAddr     = "192.0.2.10"
 	labResolverAddr = "192.0.2.100"
-	// labConcurrency is the number of checks that run at once.
-	labConcurrency = 64
+	// labConcurrentChecks is the number of checks that run at once.
+	labConcurrentChecks = 64
 )
 
 // TestDailyScanAgainstRealNameServers checks each domain once, as the daily scan does, with real
@@ -40,7 +40,7 @@ const (
 // state, so nothing may be committed.
 func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	domains, measure := 300, false
-	if text := os.Getenv(scanDomainsEnv); text != "" {
+	if text := os.Getenv(scanSizeEnvVar); text != "" {
 		var err error
 		domains, err = strconv.Atoi(text)
 		must(t, err)
@@ -66,10 +66,10 @@ func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	var memBefore, memAfter runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&memBefore)
-	entries := tc.entryCount()
+	entries := tc.proposedCommandCount()
 	start := time.Now()
 	cpuBefore := processCPUTime(t)
-	checked := scanOneDay(checker, tc.State())
+	checked := runDailyScan(checker, tc.State())
 	used := processCPUTime(t) - cpuBefore
 	took := time.Since(start)
 	runtime.GC()
@@ -77,8 +77,8 @@ func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	counts := checker.currentCounts()
 	retried := counts.Unknown // on a busy machine, some checks time out and are repeated
 	counts.Unknown = 0
-	if checked != domains+int(retried) || counts != (DNSCheckCounts{Unchanged: uint64(domains)}) || tc.entryCount() != entries || len(checker.entries) != 0 {
-		t.Errorf("%d checks of %d domains gave counts %+v, %d log entries and %d scheduler entries; want every domain unchanged and no entries", checked, domains, counts, tc.entryCount()-entries, len(checker.entries))
+	if checked != domains+int(retried) || counts != (DNSCheckCounts{Unchanged: uint64(domains)}) || tc.proposedCommandCount() != entries || len(checker.entries) != 0 {
+		t.Errorf("%d checks of %d domains gave counts %+v, %d log entries and %d scheduler entries; want every domain unchanged and no entries", checked, domains, counts, tc.proposedCommandCount()-entries, len(checker.entries))
 	}
 	if measure {
 		perCheck := used / time.Duration(checked)
@@ -87,13 +87,13 @@ func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	}
 }
 
-// scanOneDay runs one day's scan as fast as the name servers answer, and returns the number of
+// runDailyScan runs one day's scan as fast as the name servers answer, and returns the number of
 // checks.
-func scanOneDay(checker *dnsChecker, st state.State) (checked int) {
-	sem := make(chan struct{}, labConcurrency)
+func runDailyScan(checker *dnsChecker, st state.State) (checked int) {
+	sem := make(chan struct{}, labConcurrentChecks)
 	var wg sync.WaitGroup
-	start := time.Now().Truncate(fullScanPeriod)
-	for now := start.Add(scanRewindDuration); !now.After(start.Add(fullScanPeriod)); now = now.Add(checkRoundInterval) {
+	start := time.Now().Truncate(allDomainsScanPeriod)
+	for now := start.Add(newLeaderScanOverlap); !now.After(start.Add(allDomainsScanPeriod)); now = now.Add(dnsCheckRoundInterval) {
 		for _, job := range checker.dueChecks(st, now) {
 			checked++
 			sem <- struct{}{}
@@ -107,36 +107,36 @@ func scanOneDay(checker *dnsChecker, st state.State) (checked int) {
 	return checked
 }
 
-// Each lab server has zonesPerServer zones, because more would make it slow to start. It has
-// addrsPerServer addresses, because each address gets at most ten queries a second.
+// Each lab server has labZonesPerServer zones, because more would make it slow to start. It has
+// labAddrsPerServer addresses, because each address gets at most ten queries a second.
 const (
-	zonesPerServer = 2000
-	addrsPerServer = 50
+	labZonesPerServer = 2000
+	labAddrsPerServer = 50
 )
 
 // startCustomerServers serves all customers' zones, and starts the parent zones and a resolver.
 func startCustomerServers(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
 	lab.Helper()
 	zones := map[string]string{}
-	for owner, target := range customerDNS.cnames {
-		zones[registrableOf(owner).String()] += fmt.Sprintf("%s CNAME %s\n", owner, target)
+	for owner, target := range customerDNS.cnameTargetByName {
+		zones[registrableDomainOf(owner).String()] += fmt.Sprintf("%s CNAME %s\n", owner, target)
 	}
 	servers := 0
 	var tldZone strings.Builder
 	tldZone.WriteString("@ NS a.root.\n")
-	for batch := range slices.Chunk(slices.Sorted(maps.Keys(zones)), zonesPerServer) {
+	for batch := range slices.Chunk(slices.Sorted(maps.Keys(zones)), labZonesPerServer) {
 		network := fmt.Sprintf("198.18.%d.", servers)
 		servers++
 		lab.Run("ip", "addr", "add", network+"1/24", "dev", "lo")
 		var addresses []string
-		for i := range addrsPerServer {
+		for i := range labAddrsPerServer {
 			addresses = append(addresses, fmt.Sprint(network, i+1))
 		}
 		served := map[string]string{}
 		for i, apex := range batch {
 			records := ""
 			for n := range 2 {
-				records += fmt.Sprintf("%s NS ns%d.%s\nns%d.%s A %s\n", apex, n, apex, n, apex, addresses[(2*i+n)%addrsPerServer])
+				records += fmt.Sprintf("%s NS ns%d.%s\nns%d.%s A %s\n", apex, n, apex, n, apex, addresses[(2*i+n)%labAddrsPerServer])
 			}
 			tldZone.WriteString(records)
 			served[apex] = records + zones[apex]

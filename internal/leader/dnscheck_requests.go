@@ -20,7 +20,7 @@ func (l *Leader) LastDNSCheck(ctx context.Context, id state.ID) (s DNSCheckStatu
 // CheckDNSSoon asks the leader to check a domain now, and then every minute for five minutes. A
 // caller that waits longer must call it again. It does nothing if there is no leader.
 func (l *Leader) CheckDNSSoon(ctx context.Context, id state.ID) {
-	callLeader[struct{}](ctx, l, leaderRequest{Domain: id, Kind: requestCheckSoon})
+	callLeader[struct{}](ctx, l, leaderRequest{Domain: id, Kind: requestDNSCheckSoon})
 }
 
 // ShareDNSCheck sends the leader the report of a check that this node has just run, so that all
@@ -33,26 +33,26 @@ func (l *Leader) ShareDNSCheck(ctx context.Context, report *dnscheck.Report, at 
 // back because many domains failed at once. It returns the number of affected domains, and false if
 // no leader answers.
 func (l *Leader) ConfirmMissingRecords(ctx context.Context) (domains int, ok bool) {
-	return callLeader[int](ctx, l, leaderRequest{Kind: requestConfirmMissing})
+	return callLeader[int](ctx, l, leaderRequest{Kind: requestConfirmMissingRecords})
 }
 
 // DNSCheckCounts returns the counts of the DNS checks since this node started.
 func (l *Leader) DNSCheckCounts() DNSCheckCounts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	total := l.counts
+	total := l.pastTermsCheckCounts
 	if t := l.term.Load(); t != nil {
 		current := total.plus(t.dnsChecker.currentCounts())
 		current.Lag = t.dnsChecker.currentLag()
 		return current
 	}
-	total.preserved = 0
+	total.numHeldFailures = 0
 	return total
 }
 
 // plus returns the sum of c and the counts of a later term.
 func (c DNSCheckCounts) plus(later DNSCheckCounts) DNSCheckCounts {
-	return DNSCheckCounts{c.Unchanged + later.Unchanged, c.Improved + later.Improved, c.Regressed + later.Regressed, c.Refuted + later.Refuted, c.Unknown + later.Unknown, c.Busy + later.Busy, later.preserved, 0}
+	return DNSCheckCounts{c.Unchanged + later.Unchanged, c.Improved + later.Improved, c.Regressed + later.Regressed, c.Refuted + later.Refuted, c.Unknown + later.Unknown, c.Busy + later.Busy, later.numHeldFailures, 0}
 }
 
 func (c *dnsChecker) currentCounts() DNSCheckCounts {
@@ -72,49 +72,49 @@ func (c *dnsChecker) checkStatus(id state.ID) (s DNSCheckStatus) {
 	now, st := c.term.Now(), c.term.Node.State()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if last := c.results[id]; last != nil {
+	if last := c.cachedResultByDomain[id]; last != nil {
 		s = *last
 	}
 	d, ok := st.Domain(id)
-	if ok && awaitsRecords(d) && c.entries[id] == nil && !st.Settings().VerificationDisabled {
+	if ok && awaitsCustomerRecords(d) && c.entries[id] == nil && !st.Settings().VerificationDisabled {
 		// The domain was added after the last round.
-		c.enqueueWaiting(st, now)
+		c.enqueueDomainsAwaitingRecords(st, now)
 	}
 	if ok && !st.Settings().RequiresVerification(d) {
 		s.NextCheckAt = 0 // the domain is never checked
 	} else if ok && st.Settings().VerificationDisabled {
-		s.NextCheckAt = now.Add(demoRoundsPerCheck * checkRoundInterval).Unix()
+		s.NextCheckAt = now.Add(roundsPerDemoDNSCheck * dnsCheckRoundInterval).Unix()
 		if s.CheckedAt != 0 && len(s.Records) == 0 {
-			s.UnreachableSince = s.CheckedAt
+			s.NameServersDownSince = s.CheckedAt
 		}
 	} else if e := c.entries[id]; e != nil {
-		s.NextCheckAt = e.nextAt
+		s.NextCheckAt = e.nextCheckAt
 		if s.CheckedAt != 0 && len(s.Records) == 0 {
 			// If there are records, another node has had an answer since.
-			s.UnreachableSince = e.unreachableSince
+			s.NameServersDownSince = e.nameServersDownSince
 		}
-		if ok && s.UnreachableSince != 0 && d.UnreachableSince != 0 {
+		if ok && s.NameServersDownSince != 0 && d.NameServersDownSince != 0 {
 			// A previous leader may have recorded an earlier start.
-			s.UnreachableSince = min(s.UnreachableSince, d.UnreachableSince)
+			s.NameServersDownSince = min(s.NameServersDownSince, d.NameServersDownSince)
 		}
 	} else {
-		s.NextCheckAt = nextScanAt(id, now).Unix()
+		s.NextCheckAt = nextFullScanVisit(id, now).Unix()
 	}
 	return s
 }
 
-// storeRemoteResult caches a check by another node, unless a later one is already cached.
-func (c *dnsChecker) storeRemoteResult(id state.ID, report *DNSCheckStatus) {
+// cacheOtherNodesCheck caches a check by another node, unless a later one is already cached.
+func (c *dnsChecker) cacheOtherNodesCheck(id state.ID, report *DNSCheckStatus) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if old := c.results[id]; old == nil || report != nil && old.CheckedAt <= report.CheckedAt {
+	if old := c.cachedResultByDomain[id]; old == nil || report != nil && old.CheckedAt <= report.CheckedAt {
 		c.storeResult(id, report)
 	}
 }
 
-// boost schedules a check of the domain now, and one every minute for boostDuration. It does
-// nothing if the domain is already boosted.
-func (c *dnsChecker) boost(id state.ID) {
+// startFrequentChecks schedules a check of the domain now, and one every minute for
+// frequentChecksDuration. It does nothing if the domain is already boosted.
+func (c *dnsChecker) startFrequentChecks(id state.ID) {
 	d, ok := c.term.Node.State().Domain(id)
 	if !ok || d.State == state.DomainDeleting || c.term.Prober == nil {
 		return
@@ -123,7 +123,7 @@ func (c *dnsChecker) boost(id state.ID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[id]
-	if e != nil && e.boostUntil > now.Unix() || !c.allowBoost(d, now.Unix()) {
+	if e != nil && e.frequentChecksUntil > now.Unix() || !c.allowFrequentChecks(d, now.Unix()) {
 		// The domain is already boosted, or the limit is reached.
 		return
 	}
@@ -134,21 +134,21 @@ func (c *dnsChecker) boost(id state.ID) {
 		}
 		c.queue.schedule(e, now.Unix())
 	}
-	e.boostUntil = now.Add(boostDuration).Unix()
-	if e.heapIndex >= 0 && e.failure == nil {
-		c.queue.schedule(e, min(e.nextAt, now.Unix()))
+	e.frequentChecksUntil = now.Add(frequentChecksDuration).Unix()
+	if e.heapIndex >= 0 && e.unconfirmedFailure == nil {
+		c.queue.schedule(e, min(e.nextCheckAt, now.Unix()))
 	}
 }
 
-// releasePreserved lets the failures that self-preservation holds back take effect at their next
+// releaseHeldFailures lets the failures that self-preservation holds back take effect at their next
 // check, which it schedules now. It returns the number of affected domains.
-func (c *dnsChecker) releasePreserved() (domains int) {
+func (c *dnsChecker) releaseHeldFailures() (domains int) {
 	now := c.term.Now().Unix()
-	c.selfPreservation.confirmAll(now)
+	c.selfPreservation.releaseAllFailures(now)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, e := range c.entries {
-		if e.failure != nil && e.failure.preserved {
+		if e.unconfirmedFailure != nil && e.unconfirmedFailure.heldBySelfPreservation {
 			domains++
 			if e.heapIndex >= 0 {
 				c.queue.schedule(e, now)
@@ -160,7 +160,7 @@ func (c *dnsChecker) releasePreserved() (domains int) {
 
 // selfPreservationError returns an error while self-preservation holds back confirmed failures.
 func (c *dnsChecker) selfPreservationError() error {
-	return c.selfPreservation.heldError(c.currentCounts().preserved)
+	return c.selfPreservation.heldError(c.currentCounts().numHeldFailures)
 }
 
 // resolverError returns the error from the last check of this node's resolvers.

@@ -19,7 +19,7 @@ import (
 func intersectObservations(first, second state.RecordDNSCheck) state.RecordDNSCheck {
 	agreed := second
 	agreed.PointsToOtherTenant = first.PointsToOtherTenant && second.PointsToOtherTenant
-	agreed.ScopeLabels = min(first.ScopeLabels, second.ScopeLabels)
+	agreed.SigningScopeLabelCount = min(first.SigningScopeLabelCount, second.SigningScopeLabelCount)
 	agreed.Records = make([]state.ObservedRecord, len(second.Records))
 	isFailure := func(r state.ObservedRecord) bool {
 		return r.Status == state.StatusMissing || r.Status == state.StatusWrong
@@ -46,9 +46,9 @@ type DNSCheckStatus struct {
 	// Notes describes other records that cause problems, and the reason if the observation was
 	// rejected.
 	Notes []i18n.Message `cbor:"6,keyasint,omitempty"`
-	// UnreachableSince is when the domain's name servers stopped answering, in Unix seconds, or 0
-	// if they answer.
-	UnreachableSince int64 `cbor:"7,keyasint,omitempty"`
+	// NameServersDownSince is when the domain's name servers stopped answering, in Unix seconds, or
+	// 0 if they answer.
+	NameServersDownSince int64 `cbor:"7,keyasint,omitempty"`
 }
 
 // A CheckedRecord describes the answer that one check got for a required record, and how to fix it.
@@ -91,28 +91,29 @@ func (s *DNSCheckStatus) hasProblem() bool {
 	return len(s.Records) == 0
 }
 
-// A trackingProber queries customers' DNS, and tracks whether servers that failed to answer for one
-// domain still answer for others. That distinguishes a dead domain from an outage of its DNS
-// provider or of this node's network.
-type trackingProber struct {
+// A livenessTrackingProber queries customers' DNS, and tracks whether servers that failed to answer
+// for one domain still answer for others. That distinguishes a dead domain from an outage of its
+// DNS provider or of this node's network.
+type livenessTrackingProber struct {
 	dnscheck.Prober
 	now func() time.Time
 
-	mu           sync.Mutex           // guards the fields below
-	tracked      map[netip.Addr]int64 // time of each server's last answer, or 0
-	lastAnswerAt int64                // time of the last answer from any server
-	isolatedAt   int64                // see isolatedSince
+	mu                 sync.Mutex           // guards the fields below
+	lastAnswerByServer map[netip.Addr]int64 // time of each server's last answer, or 0
+	lastAnswerAt       int64                // time of the last answer from any server
+	nodeIsolatedAt     int64                // see nodeIsolatedSince
 }
 
 const (
-	// maxTrackedServers limits the name servers whose answers are tracked.
-	maxTrackedServers = 10_000
-	// serverAliveSeconds is how long a name server counts as working after it has answered.
-	serverAliveSeconds = 2 * 3600
+	// maxTrackedNameServers limits the name servers whose answers are tracked.
+	maxTrackedNameServers = 10_000
+	// nameServerPresumedUpSeconds is how long a name server counts as working after it has
+	// answered.
+	nameServerPresumedUpSeconds = 2 * 3600
 )
 
 // Trace implements dnscheck.Prober.
-func (p *trackingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+func (p *livenessTrackingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	traces, err := p.Prober.Trace(ctx, r)
 	if err != nil {
 		return traces, err
@@ -122,13 +123,13 @@ func (p *trackingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 	defer p.mu.Unlock()
 	for _, t := range traces {
 		for _, v := range t.Views {
-			p.lastAnswerAt, p.isolatedAt = now, 0
-			if len(p.tracked) == 0 {
+			p.lastAnswerAt, p.nodeIsolatedAt = now, 0
+			if len(p.lastAnswerByServer) == 0 {
 				return traces, nil
 			}
 			if a, ok := parseServerAddr(v.Server); ok {
-				if _, tracked := p.tracked[a]; tracked {
-					p.tracked[a] = now
+				if _, tracked := p.lastAnswerByServer[a]; tracked {
+					p.lastAnswerByServer[a] = now
 				}
 			}
 		}
@@ -136,49 +137,49 @@ func (p *trackingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 	return traces, nil
 }
 
-// markIsolated records that another node got an answer where this node got none.
-func (p *trackingProber) markIsolated() {
+// markNodeIsolated records that another node got an answer where this node got none.
+func (p *livenessTrackingProber) markNodeIsolated() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.isolatedAt == 0 {
-		p.isolatedAt = p.now().Unix()
+	if p.nodeIsolatedAt == 0 {
+		p.nodeIsolatedAt = p.now().Unix()
 	}
 }
 
-// isolatedSince returns the time since which other nodes have had answers while this node has had
-// none, or 0 if that is not the case.
-func (p *trackingProber) isolatedSince() int64 {
+// nodeIsolatedSince returns the time since which other nodes have had answers while this node has
+// had none, or 0 if that is not the case.
+func (p *livenessTrackingProber) nodeIsolatedSince() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.isolatedAt
+	return p.nodeIsolatedAt
 }
 
 // trackServers starts to track answers from the given servers.
-func (p *trackingProber) trackServers(servers []netip.Addr) {
+func (p *livenessTrackingProber) trackServers(servers []netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.tracked == nil || len(p.tracked) > maxTrackedServers {
-		p.tracked = make(map[netip.Addr]int64)
+	if p.lastAnswerByServer == nil || len(p.lastAnswerByServer) > maxTrackedNameServers {
+		p.lastAnswerByServer = make(map[netip.Addr]int64)
 	}
 	for _, a := range servers {
-		if _, ok := p.tracked[a]; !ok {
-			p.tracked[a] = 0
+		if _, ok := p.lastAnswerByServer[a]; !ok {
+			p.lastAnswerByServer[a] = 0
 		}
 	}
 }
 
-// serversAreAlive reports whether one of the servers has recently answered for any domain. If
-// servers is empty or presumedDead is set, an answer from any server at all suffices, because it
-// shows that this node's network works.
-func (p *trackingProber) serversAreAlive(servers []netip.Addr, presumedDead bool, now int64) bool {
+// anyServerAnsweredRecently reports whether one of the servers has recently answered for any
+// domain. If servers is empty or presumedDead is set, an answer from any server at all suffices,
+// because it shows that this node's network works.
+func (p *livenessTrackingProber) anyServerAnsweredRecently(servers []netip.Addr, presumedDead bool, now int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, a := range servers {
-		if p.tracked[a] >= now-serverAliveSeconds {
+		if p.lastAnswerByServer[a] >= now-nameServerPresumedUpSeconds {
 			return true
 		}
 	}
-	return (len(servers) == 0 || presumedDead) && p.lastAnswerAt >= now-serverAliveSeconds
+	return (len(servers) == 0 || presumedDead) && p.lastAnswerAt >= now-nameServerPresumedUpSeconds
 }
 
 // parseServerAddr extracts the address from a string of the form "name/address" or "name/address:

@@ -12,9 +12,9 @@ import (
 // change it. Users should learn of a problem sooner, so they are also shown the result of the last
 // check.
 
-// minUnreachableChecks is the number of consecutive checks without an answer after which a domain
-// is reported as suspect.
-const minUnreachableChecks = 2
+// unansweredChecksUntilSuspect is the number of consecutive checks without an answer after which a
+// domain is reported as suspect.
+const unansweredChecksUntilSuspect = 2
 
 // LastDNSChecks asks the leader for its last check of each domain, and returns the results in the
 // order of ids. It returns nil if no leader answers.
@@ -26,29 +26,29 @@ func (l *Leader) LastDNSChecks(ctx context.Context, ids []state.ID) []DNSCheckSt
 	return list
 }
 
-// SuspectDomains asks the leader which verified domains have a problem that their state does not
-// show yet: their name servers are unreachable, or a key's record is broken. The result is sorted
-// by ID.
-func (l *Leader) SuspectDomains(ctx context.Context) []state.ID {
+// DomainsWithUnconfirmedProblems asks the leader which verified domains have a problem that their
+// state does not show yet: their name servers are unreachable, or a key's record is broken. The
+// result is sorted by ID.
+func (l *Leader) DomainsWithUnconfirmedProblems(ctx context.Context) []state.ID {
 	list, _ := callLeader[[]state.ID](ctx, l, leaderRequest{Kind: requestSuspectDomains})
 	return list
 }
 
-// suspectDomains implements [Leader.SuspectDomains] on the leader.
-func (c *dnsChecker) suspectDomains() []state.ID {
+// domainsWithUnconfirmedProblems implements [Leader.DomainsWithUnconfirmedProblems] on the leader.
+func (c *dnsChecker) domainsWithUnconfirmedProblems() []state.ID {
 	st, list := c.term.Node.State(), []state.ID{}
 	if st.Settings().VerificationDisabled {
 		return list
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for id, check := range c.results {
+	for id, check := range c.cachedResultByDomain {
 		d, ok := st.Domain(id)
 		if !ok || d.State != state.DomainVerified {
 			continue
 		}
 		e := c.entries[id]
-		if len(check.Records) == 0 && e != nil && e.unreachableSince != 0 && e.numInconclusive >= minUnreachableChecks || check.hasUnconfirmedKeyProblem(d) {
+		if len(check.Records) == 0 && e != nil && e.nameServersDownSince != 0 && e.numInconclusive >= unansweredChecksUntilSuspect || check.hasUnconfirmedKeyProblem(d) {
 			list = append(list, id)
 		}
 	}

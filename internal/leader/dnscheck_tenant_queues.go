@@ -2,39 +2,39 @@ package leader
 
 import "container/heap"
 
-// tenantQueues holds the domains that are waiting for a check. Each tenant has its own queue, and
-// the tenants are served in round-robin order. Thousands of claims in hundreds of accounts thus
+// tenantCheckQueues holds the domains that are waiting for a check. Each tenant has its own queue,
+// and the tenants are served in round-robin order. Thousands of claims in hundreds of accounts thus
 // delay another tenant's check by at most one check per account. The zero value is ready to use.
-type tenantQueues struct {
-	byTenant  map[string]*tenantQueue
-	order     indexedHeap[*tenantQueue]
-	numPopped uint64 // checks started so far
+type tenantCheckQueues struct {
+	byTenant          map[string]*tenantCheckQueue
+	tenantsByNextTurn indexedHeap[*tenantCheckQueue]
+	numPopped         uint64 // checks started so far
 }
 
-// A tenantQueue holds the scheduled checks of one tenant.
-type tenantQueue struct {
+// A tenantCheckQueue holds the scheduled checks of one tenant.
+type tenantCheckQueue struct {
 	tenant     string
-	checks     indexedHeap[*scheduleEntry] // never empty
-	lastPopAt  int64                       // when the tenant's last check started
-	lastPopSeq uint64                      // numPopped at that time, to break ties
-	heapIndex  int                         // index in tenantQueues.order
+	checks     indexedHeap[*checkScheduleEntry] // never empty
+	lastPopAt  int64                            // when the tenant's last check started
+	lastPopSeq uint64                           // numPopped at that time, to break ties
+	heapIndex  int                              // index in tenantCheckQueues.tenantsByNextTurn
 }
 
-// nextAt returns the time at which the tenant is next served.
-func (tq *tenantQueue) nextAt() int64 { return max(tq.checks[0].nextAt, tq.lastPopAt) }
+// nextTurnAt returns the time at which the tenant is next served.
+func (tq *tenantCheckQueue) nextTurnAt() int64 { return max(tq.checks[0].nextCheckAt, tq.lastPopAt) }
 
 // schedule adds e to its tenant's queue, or moves it, so that it is due at the given time.
-func (q *tenantQueues) schedule(e *scheduleEntry, at int64) {
-	e.nextAt = at
+func (q *tenantCheckQueues) schedule(e *checkScheduleEntry, at int64) {
+	e.nextCheckAt = at
 	tq := q.byTenant[e.tenant]
 	if tq == nil {
 		if q.byTenant == nil {
-			q.byTenant = make(map[string]*tenantQueue)
+			q.byTenant = make(map[string]*tenantCheckQueue)
 		}
-		tq = &tenantQueue{tenant: e.tenant}
+		tq = &tenantCheckQueue{tenant: e.tenant}
 		q.byTenant[e.tenant] = tq
 		heap.Push(&tq.checks, e)
-		heap.Push(&q.order, tq)
+		heap.Push(&q.tenantsByNextTurn, tq)
 		return
 	}
 	if e.heapIndex >= 0 {
@@ -42,52 +42,54 @@ func (q *tenantQueues) schedule(e *scheduleEntry, at int64) {
 	} else {
 		heap.Push(&tq.checks, e)
 	}
-	heap.Fix(&q.order, tq.heapIndex)
+	heap.Fix(&q.tenantsByNextTurn, tq.heapIndex)
 }
 
 // pop removes and returns the next entry to check, or returns nil if none is due.
-func (q *tenantQueues) pop(now int64) *scheduleEntry {
-	if len(q.order) == 0 || q.order[0].nextAt() > now {
+func (q *tenantCheckQueues) pop(now int64) *checkScheduleEntry {
+	if len(q.tenantsByNextTurn) == 0 || q.tenantsByNextTurn[0].nextTurnAt() > now {
 		return nil
 	}
-	tq := q.order[0]
-	e := heap.Pop(&tq.checks).(*scheduleEntry)
+	tq := q.tenantsByNextTurn[0]
+	e := heap.Pop(&tq.checks).(*checkScheduleEntry)
 	q.numPopped++
 	tq.lastPopAt, tq.lastPopSeq = now, q.numPopped
 	if len(tq.checks) > 0 {
-		heap.Fix(&q.order, 0)
+		heap.Fix(&q.tenantsByNextTurn, 0)
 	} else {
-		heap.Pop(&q.order)
+		heap.Pop(&q.tenantsByNextTurn)
 		delete(q.byTenant, tq.tenant)
 	}
 	return e
 }
 
 // remove removes e from its tenant's queue.
-func (q *tenantQueues) remove(e *scheduleEntry) {
+func (q *tenantCheckQueues) remove(e *checkScheduleEntry) {
 	tq := q.byTenant[e.tenant]
 	heap.Remove(&tq.checks, e.heapIndex)
 	if len(tq.checks) > 0 {
-		heap.Fix(&q.order, tq.heapIndex)
+		heap.Fix(&q.tenantsByNextTurn, tq.heapIndex)
 	} else {
-		heap.Remove(&q.order, tq.heapIndex)
+		heap.Remove(&q.tenantsByNextTurn, tq.heapIndex)
 		delete(q.byTenant, tq.tenant)
 	}
 }
 
 // less orders entries by due time.
-func (e *scheduleEntry) less(other *scheduleEntry) bool { return e.nextAt < other.nextAt }
-func (e *scheduleEntry) setHeapIndex(heapIndex int)     { e.heapIndex = heapIndex }
+func (e *checkScheduleEntry) less(other *checkScheduleEntry) bool {
+	return e.nextCheckAt < other.nextCheckAt
+}
+func (e *checkScheduleEntry) setHeapIndex(heapIndex int) { e.heapIndex = heapIndex }
 
 // less orders tenants by when they are next served. Ties go to the tenant that was served least
 // recently.
-func (tq *tenantQueue) less(other *tenantQueue) bool {
-	if a, b := tq.nextAt(), other.nextAt(); a != b {
+func (tq *tenantCheckQueue) less(other *tenantCheckQueue) bool {
+	if a, b := tq.nextTurnAt(), other.nextTurnAt(); a != b {
 		return a < b
 	}
 	return tq.lastPopSeq < other.lastPopSeq
 }
-func (tq *tenantQueue) setHeapIndex(heapIndex int) { tq.heapIndex = heapIndex }
+func (tq *tenantCheckQueue) setHeapIndex(heapIndex int) { tq.heapIndex = heapIndex }
 
 // A heapItem is an element of an indexedHeap. It is told its index, which is -1 once it has been
 // removed.
@@ -97,8 +99,8 @@ type heapItem[T any] interface {
 }
 
 var (
-	_ heapItem[*scheduleEntry] = (*scheduleEntry)(nil)
-	_ heapItem[*tenantQueue]   = (*tenantQueue)(nil)
+	_ heapItem[*checkScheduleEntry] = (*checkScheduleEntry)(nil)
+	_ heapItem[*tenantCheckQueue]   = (*tenantCheckQueue)(nil)
 )
 
 // An indexedHeap implements heap.Interface for items that track their own index.

@@ -24,7 +24,7 @@ func withTestCluster(t *testing.T, test func(t *testing.T, tc *testCluster)) {
 		dns := newFakeCustomerDNS(1)
 		tc := newTestCluster(t, dns, []dnscheck.Prober{dns, dns})
 		defer func() {
-			if tc.cancel != nil {
+			if tc.cancelTerm != nil {
 				tc.endTerm()
 			}
 		}()
@@ -45,8 +45,8 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 	}
 	active, removals := domains/5, domains/4
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		tc.dns.timeoutPercent = 5
-		tc.dns.serverMode = func(server int) serverBehavior {
+		tc.customerDNS.timeoutPercent = 5
+		tc.customerDNS.behaviorOfServer = func(server int) serverBehavior {
 			switch server % 20 {
 			case 3:
 				return serverRefusing
@@ -56,8 +56,8 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 			return serverWorking
 		}
 		ids := tc.addDomains("acme", domains, true)
-		tc.activeDomains = ids[:active]
-		entries := tc.entryCount()
+		tc.domainsWithFetchedKeys = ids[:active]
+		entries := tc.proposedCommandCount()
 		tc.startTerm()
 		random := rand.New(rand.NewPCG(7, 7))
 		removed := map[state.ID]time.Time{}
@@ -68,11 +68,11 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 			// Spread out the removals, leaving two days to detect the last one.
 			if len(removed) < removals && elapsed >= duration/time.Duration(removals)*time.Duration(len(removed)) {
 				id := ids[order[len(removed)]]
-				tc.removeRecords(id)
+				tc.removeCustomerRecords(id)
 				removed[id] = time.Now()
 			}
 			time.Sleep(time.Minute)
-			if st := tc.State(); st.StateCount(state.DomainVerified)+len(found) != domains {
+			if st := tc.State(); st.DomainCountInState(state.DomainVerified)+len(found) != domains {
 				for _, id := range ids {
 					if s := tc.stateOf(id); s == state.DomainVerified || found[id] != 0 {
 						continue
@@ -88,7 +88,7 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 		for id := range removed {
 			if found[id] == 0 {
 				t.Errorf("removal of the records of %s was not detected", id)
-			} else if slices.Contains(tc.activeDomains, id) {
+			} else if slices.Contains(tc.domainsWithFetchedKeys, id) {
 				hourly = append(hourly, found[id])
 			} else {
 				daily = append(daily, found[id])
@@ -104,7 +104,7 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 		}
 		t.Logf("detected %d removals: %d at active domains (median %s, maximum %s), %d at idle ones (median %s, maximum %s); %+v; %d log entries",
 			len(found), len(hourly), hourly[len(hourly)/2], hourly[len(hourly)-1], len(daily), daily[len(daily)/2], daily[len(daily)-1],
-			tc.leader.DNSCheckCounts(), tc.entryCount()-entries)
+			tc.leader.DNSCheckCounts(), tc.proposedCommandCount()-entries)
 	})
 }
 
@@ -119,14 +119,14 @@ func TestNewDomainIsVerifiedSoonAfterRecordsAppear(t *testing.T) {
 		}
 		// The interval grows by a twentieth of the time waited, which makes 44 checks in three
 		// hours. Only the first, which finds no records, is committed.
-		if c := tc.leader.DNSCheckCounts(); c.Unchanged < 38 || c.Unchanged > 50 || tc.entryCount() != 1 {
-			t.Errorf("counts = %+v with %d log entries, want 38 to 50 unchanged and 1 entry", c, tc.entryCount())
+		if c := tc.leader.DNSCheckCounts(); c.Unchanged < 38 || c.Unchanged > 50 || tc.proposedCommandCount() != 1 {
+			t.Errorf("counts = %+v with %d log entries, want 38 to 50 unchanged and 1 entry", c, tc.proposedCommandCount())
 		}
 		// Another node has checked since, because a user pressed the button on the setup page.
-		tc.publishRecords(id)
+		tc.addCustomerRecords(id)
 		st := tc.State()
 		d, _ := st.Domain(id)
-		report, err := dnscheck.CheckFull(t.Context(), tc.dns, st, d)
+		report, err := dnscheck.CheckFull(t.Context(), tc.customerDNS, st, d)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -161,8 +161,8 @@ func TestNewDomainReportsItsFirstCheckTime(t *testing.T) {
 		id := tc.addDomains("acme", 1, false)[0]
 		now := time.Now().Unix()
 		status, ok := tc.leader.LastDNSCheck(t.Context(), id)
-		if wait := status.NextCheckAt - now; !ok || wait < 1 || wait > int64(minCheckInterval/time.Second) {
-			t.Errorf("first check is due in %d s, want between 1 s and minCheckInterval", wait)
+		if wait := status.NextCheckAt - now; !ok || wait < 1 || wait > int64(minDNSCheckInterval/time.Second) {
+			t.Errorf("first check is due in %d s, want between 1 s and minDNSCheckInterval", wait)
 		}
 		time.Sleep(5 * time.Second)
 		if later, _ := tc.leader.LastDNSCheck(t.Context(), id); later.NextCheckAt != status.NextCheckAt {
@@ -174,17 +174,17 @@ func TestNewDomainReportsItsFirstCheckTime(t *testing.T) {
 func TestReminderForMissingNextKeyRecord(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.addDomains("acme", 1, false)[0]
-		tc.publishRecords(id)
+		tc.addCustomerRecords(id)
 		d, _ := tc.State().Domain(id)
 		for _, r := range d.CustomerRecords()[1:] {
-			delete(tc.dns.cnames, r.Owner)
+			delete(tc.customerDNS.cnameTargetByName, r.Owner)
 		}
 		tc.startTerm()
 		reminded := func() bool {
 			tc.leader.CheckDNSSoon(t.Context(), id)
 			time.Sleep(2 * time.Minute)
 			d, _ := tc.State().Domain(id)
-			return d.State == state.DomainVerified && d.RecordRequestedAt != 0
+			return d.State == state.DomainVerified && d.NextKeyRecordRequestedAt != 0
 		}
 		if reminded() || tc.stateOf(id) != state.DomainVerified {
 			t.Errorf("with only the first key's record: state = %s, want verified and no reminder yet", tc.stateOf(id))
@@ -201,10 +201,10 @@ func TestReminderForMissingNextKeyRecord(t *testing.T) {
 // An attacker keeps the setup pages of hundreds of domains open, in many accounts. The resulting
 // checks are not paid for, so they must be limited. A domain that has been verified before is still
 // checked every minute.
-func TestBoostsOfUnprovenDomainsAreLimited(t *testing.T) {
+func TestFrequentChecksOfUnprovenDomainsAreLimited(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.addDomains("acme", 1, true)
-		for n := range 2 * maxUnprovenBoosts / maxUnprovenBoostsPerTenant {
+		for n := range 2 * maxUnprovenCheckBoosts / maxUnprovenBoostsPerTenant {
 			ids = append(ids, tc.addDomains(fmt.Sprint("free", n), maxUnprovenBoostsPerTenant+1, false)...)
 		}
 		tc.startTerm()
@@ -217,25 +217,25 @@ func TestBoostsOfUnprovenDomainsAreLimited(t *testing.T) {
 		defer checker.mu.Unlock()
 		boosted := map[string]int{}
 		for _, e := range checker.entries {
-			if e.boostUntil != 0 {
+			if e.frequentChecksUntil != 0 {
 				boosted[e.tenant]++
 				boosted["all"]++
 			}
 		}
-		if boosted["acme"] != 1 || boosted["all"] != maxUnprovenBoosts+1 || boosted["free49"] != maxUnprovenBoostsPerTenant {
-			t.Errorf("boosted domains by tenant = %v, want 1 for acme, maxUnprovenBoostsPerTenant for free49 and maxUnprovenBoosts+1 in all", boosted)
+		if boosted["acme"] != 1 || boosted["all"] != maxUnprovenCheckBoosts+1 || boosted["free49"] != maxUnprovenBoostsPerTenant {
+			t.Errorf("boosted domains by tenant = %v, want 1 for acme, maxUnprovenBoostsPerTenant for free49 and maxUnprovenCheckBoosts+1 in all", boosted)
 		}
 	})
 }
 
-func TestDomainIsLostAfterThreeDaysAndVerifiedAgain(t *testing.T) {
+func TestDomainEntersStateLostAfterThreeDaysAndRecovers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.addDomains("acme", 1, true)[0]
 		tc.startTerm()
-		tc.removeRecords(id)
+		tc.removeCustomerRecords(id)
 		time.Sleep(25 * time.Hour)
 		if s := tc.stateOf(id); s != state.DomainDegraded {
 			t.Fatalf("state after a day without records = %s, want degraded", s)
@@ -248,7 +248,7 @@ func TestDomainIsLostAfterThreeDaysAndVerifiedAgain(t *testing.T) {
 		if s := tc.stateOf(id); s != state.DomainLost {
 			t.Errorf("state after four days without records = %s, want lost", s)
 		}
-		tc.publishRecords(id)
+		tc.addCustomerRecords(id)
 		time.Sleep(4*time.Hour + time.Minute)
 		if s := tc.stateOf(id); s != state.DomainVerified {
 			t.Errorf("state four hours after the records returned = %s, want verified", s)
@@ -269,11 +269,11 @@ func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 				if faulty == "leader" {
 					tc := newTestCluster(t, emptyDNS, []dnscheck.Prober{dns, dns})
 					ids := tc.addDomains("acme", 10, true)
-					dns.cnames = emptyDNS.cnames
-					tc.activeDomains = ids
+					dns.cnameTargetByName = emptyDNS.cnameTargetByName
+					tc.domainsWithFetchedKeys = ids
 					tc.startTerm()
 					time.Sleep(48 * time.Hour)
-					if n := tc.State().StateCount(state.DomainVerified); n != len(ids) {
+					if n := tc.State().DomainCountInState(state.DomainVerified); n != len(ids) {
 						t.Errorf("%d of %d domains are still verified, want all", n, len(ids))
 					}
 					if c := tc.leader.DNSCheckCounts(); c.Refuted < 10 || c.Regressed > 0 {
@@ -285,10 +285,10 @@ func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 				staleDNS := newFakeCustomerDNS(3) // always finds all records
 				tc := newTestCluster(t, dns, []dnscheck.Prober{staleDNS, dns})
 				id := tc.addDomains("acme", 1, true)[0]
-				staleDNS.cnames = dns.cnames
-				tc.activeDomains = []state.ID{id}
+				staleDNS.cnameTargetByName = dns.cnameTargetByName
+				tc.domainsWithFetchedKeys = []state.ID{id}
 				tc.startTerm()
-				tc.removeRecords(id)
+				tc.removeCustomerRecords(id)
 				time.Sleep(3 * time.Hour)
 				if s := tc.stateOf(id); s != state.DomainDegraded {
 					t.Errorf("state after one of two helpers saw the removal = %s, want degraded", s)
@@ -299,28 +299,28 @@ func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 	}
 }
 
-func TestSelfPreservationHoldsMassFailure(t *testing.T) {
+func TestSelfPreservationHoldsBackMassDNSFailure(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := slices.Concat(tc.addDomains("acme", 60, true), tc.addDomains("globex", 60, true))
-		tc.activeDomains = ids
+		tc.domainsWithFetchedKeys = ids
 		tc.startTerm()
 		time.Sleep(time.Hour)
-		tc.dns.locked(func() { tc.dns.hideAllRecords = true })
+		tc.customerDNS.locked(func() { tc.customerDNS.hideAllRecords = true })
 		time.Sleep(2 * time.Hour)
-		numUnverified := func() int { return len(ids) - tc.State().StateCount(state.DomainVerified) }
+		numUnverified := func() int { return len(ids) - tc.State().DomainCountInState(state.DomainVerified) }
 		early := numUnverified()
-		if preserved := tc.leader.DNSCheckCounts().preserved; early > 20 || preserved < 100-early {
+		if preserved := tc.leader.DNSCheckCounts().numHeldFailures; early > 20 || preserved < 100-early {
 			t.Errorf("%d domains are degraded and %d are preserved, want at most 20 degraded and at least 100 in total", early, preserved)
 		}
 		if tc.leader.term.Load().dnsChecker.selfPreservationError() == nil {
 			t.Error("selfPreservationError() = nil during self-preservation, want an error")
 		}
-		tc.dns.locked(func() { tc.dns.hideAllRecords = false })
+		tc.customerDNS.locked(func() { tc.customerDNS.hideAllRecords = false })
 		time.Sleep(90 * time.Minute)
-		if c := tc.leader.DNSCheckCounts(); numUnverified() > 0 || c.preserved > 0 {
+		if c := tc.leader.DNSCheckCounts(); numUnverified() > 0 || c.numHeldFailures > 0 {
 			t.Errorf("after the records returned: %d domains are unverified and counts = %+v, want none unverified or preserved", numUnverified(), c)
 		}
-		tc.dns.locked(func() { tc.dns.hideAllRecords = true })
+		tc.customerDNS.locked(func() { tc.customerDNS.hideAllRecords = true })
 		time.Sleep(2 * time.Hour)
 		if n, ok := tc.leader.ConfirmMissingRecords(t.Context()); !ok || n < 80 {
 			t.Errorf("ConfirmMissingRecords() = %d, want at least 80", n)
@@ -334,13 +334,13 @@ func TestSelfPreservationHoldsMassFailure(t *testing.T) {
 
 func TestSelfPreservationEndsAfterSixHours(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		tc.activeDomains = tc.addDomains("acme", 60, true)
+		tc.domainsWithFetchedKeys = tc.addDomains("acme", 60, true)
 		tc.startTerm()
-		tc.dns.locked(func() { tc.dns.hideAllRecords = true })
+		tc.customerDNS.locked(func() { tc.customerDNS.hideAllRecords = true })
 		time.Sleep(5 * time.Hour)
-		before := tc.State().StateCount(state.DomainVerified)
+		before := tc.State().DomainCountInState(state.DomainVerified)
 		time.Sleep(4 * time.Hour)
-		if after := tc.State().StateCount(state.DomainVerified); before < 40 || after > 0 {
+		if after := tc.State().DomainCountInState(state.DomainVerified); before < 40 || after > 0 {
 			t.Errorf("%d domains are verified after five hours and %d after nine, want at least 40 and then 0", before, after)
 		}
 	})
@@ -352,19 +352,19 @@ func TestOneTenantCannotTriggerSelfPreservation(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		flood := tc.addDomains("flood", 200, true)
 		other := tc.addDomains("acme", 20, true)
-		tc.activeDomains = slices.Concat(flood, other)
+		tc.domainsWithFetchedKeys = slices.Concat(flood, other)
 		tc.startTerm()
 		for _, id := range flood {
-			tc.removeRecords(id)
+			tc.removeCustomerRecords(id)
 		}
 		time.Sleep(2 * time.Hour)
-		tc.removeRecords(other[0])
+		tc.removeCustomerRecords(other[0])
 		time.Sleep(90 * time.Minute)
 		if s := tc.stateOf(other[0]); s != state.DomainDegraded {
 			t.Errorf("state of the other tenant's domain = %s, want degraded", s)
 		}
-		preserved := tc.leader.DNSCheckCounts().preserved
-		degraded := tc.State().StateCount(state.DomainDegraded)
+		preserved := tc.leader.DNSCheckCounts().numHeldFailures
+		degraded := tc.State().DomainCountInState(state.DomainDegraded)
 		if preserved != 0 || degraded != len(flood)+1 {
 			t.Errorf("%d domains are preserved and %d are degraded, want 0 and %d", preserved, degraded, len(flood)+1)
 		}
@@ -376,24 +376,24 @@ func TestOneTenantCannotTriggerSelfPreservation(t *testing.T) {
 func TestSelfPreservationCountsRegisteredDomains(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		others := tc.addDomains("acme", 20, true)
-		tc.activeDomains = slices.Clone(others)
+		tc.domainsWithFetchedKeys = slices.Clone(others)
 		for i := range 4 {
 			tenant := fmt.Sprint("stranger", i)
 			names := tc.addNamedDomains(tenant, 40, true, func(n int) string { return fmt.Sprintf("n%d.%s.stranger%d.test.", n, tenant, i%2) })
-			tc.activeDomains = append(tc.activeDomains, names...)
+			tc.domainsWithFetchedKeys = append(tc.domainsWithFetchedKeys, names...)
 		}
 		tc.startTerm()
-		tc.dns.locked(func() {
-			tc.dns.recordsRemoved[parseName(t, "stranger0.test.")] = true
-			tc.dns.recordsRemoved[parseName(t, "stranger1.test.")] = true
+		tc.customerDNS.locked(func() {
+			tc.customerDNS.zonesWithRecordsRemoved[parseName(t, "stranger0.test.")] = true
+			tc.customerDNS.zonesWithRecordsRemoved[parseName(t, "stranger1.test.")] = true
 		})
 		time.Sleep(2 * time.Hour)
-		tc.removeRecords(others[0])
+		tc.removeCustomerRecords(others[0])
 		time.Sleep(90 * time.Minute)
 		if s := tc.stateOf(others[0]); s != state.DomainDegraded {
 			t.Errorf("state of the other tenant's domain = %s, want degraded", s)
 		}
-		if preserved := tc.leader.DNSCheckCounts().preserved; preserved != 0 {
+		if preserved := tc.leader.DNSCheckCounts().numHeldFailures; preserved != 0 {
 			t.Errorf("%d domains are preserved, want 0", preserved)
 		}
 	})
@@ -411,7 +411,7 @@ func TestDNSChecksAreFairAmongTenants(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		small := tc.addDomains("acme", 20, false)
 		for _, id := range small {
-			tc.publishRecords(id)
+			tc.addCustomerRecords(id)
 		}
 		time.Sleep(62 * time.Second)
 		for _, id := range small {
@@ -429,13 +429,13 @@ func TestDNSChecksAreFairAmongTenants(t *testing.T) {
 // One tenant has many domains, and every check of them takes the maximum time.
 func TestSlowNameServersDoNotDelayOtherTenants(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		tc.dns.slowTenant = "flood"
+		tc.customerDNS.slowTenant = "flood"
 		tc.addDomains("flood", 3000, false)
 		tc.startTerm()
 		time.Sleep(90 * time.Second)
 		small := tc.addDomains("acme", 20, false)
 		for _, id := range small {
-			tc.publishRecords(id)
+			tc.addCustomerRecords(id)
 		}
 		time.Sleep(70 * time.Second)
 		for _, id := range small {
@@ -459,7 +459,7 @@ func TestClaimFloodDoesNotDelayNewCustomer(t *testing.T) {
 		tc.startTerm()
 		time.Sleep(30 * time.Second)
 		id := tc.addDomains("acme", 1, false)[0]
-		tc.publishRecords(id)
+		tc.addCustomerRecords(id)
 		time.Sleep(70 * time.Second)
 		if s := tc.stateOf(id); s != state.DomainVerified {
 			t.Errorf("state 70s after adding a domain with all its records = %s, want verified", s)
@@ -470,8 +470,8 @@ func TestClaimFloodDoesNotDelayNewCustomer(t *testing.T) {
 // The scheduler is full of claims from two hundred accounts. Every new domain of a smaller tenant
 // must still get an entry.
 func TestFullSchedulerEvictsFromLargestTenant(t *testing.T) {
-	var sched checkScheduler
-	for i := range maxWaitingDomains {
+	var sched dnsCheckScheduler
+	for i := range maxDomainsAwaitingRecords {
 		var id state.ID
 		binary.BigEndian.PutUint32(id[:], uint32(i))
 		e := sched.addEntry(id, fmt.Sprint("free", i%200))
@@ -479,28 +479,28 @@ func TestFullSchedulerEvictsFromLargestTenant(t *testing.T) {
 		sched.queue.schedule(e, int64(i))
 	}
 	for i := range 500 {
-		if !sched.evictFor("acme") || sched.numWaiting != maxWaitingDomains-1 {
-			t.Fatalf("domain %d: evictFor did not free exactly one entry; numWaiting = %d", i, sched.numWaiting)
+		if !sched.makeRoomForTenant("acme") || sched.numAwaitingRecords != maxDomainsAwaitingRecords-1 {
+			t.Fatalf("domain %d: makeRoomForTenant did not free exactly one entry; numAwaitingRecords = %d", i, sched.numAwaitingRecords)
 		}
 		e := sched.addEntry(state.ID{15: 1, 14: byte(i), 13: byte(i >> 8)}, "acme")
 		sched.setWaitingSince(e, 1)
 		sched.queue.schedule(e, 0)
 	}
 	largest := "free0" // any of them may have lost entries
-	for tenant, n := range sched.tenantEntries {
-		if n > sched.tenantEntries[largest] {
+	for tenant, n := range sched.numEntriesByTenant {
+		if n > sched.numEntriesByTenant[largest] {
 			largest = tenant
 		}
 	}
-	if sched.evictFor(largest) {
-		t.Error("evictFor(largest tenant) = true, want false")
+	if sched.makeRoomForTenant(largest) {
+		t.Error("makeRoomForTenant(largest tenant) = true, want false")
 	}
 	popped := 0
-	for sched.queue.pop(maxWaitingDomains) != nil {
+	for sched.queue.pop(maxDomainsAwaitingRecords) != nil {
 		popped++
 	}
-	if popped != maxWaitingDomains {
-		t.Errorf("popped %d scheduled checks, want %d", popped, maxWaitingDomains)
+	if popped != maxDomainsAwaitingRecords {
+		t.Errorf("popped %d scheduled checks, want %d", popped, maxDomainsAwaitingRecords)
 	}
 }
 
@@ -512,16 +512,16 @@ func TestUnreachableDomainDegradesOnlyIfProviderIsUp(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {
 				ids := tc.addDomains("acme", 300, true)
-				tc.activeDomains = ids
+				tc.domainsWithFetchedKeys = ids
 				providerOf := func(id state.ID) int {
 					d, _ := tc.State().Domain(id)
-					return providerServerOf(registrableOf(d.Name))
+					return firstProviderServerNumber(registrableDomainOf(d.Name))
 				}
 				dead, _ := tc.State().Domain(ids[0])
-				tc.dns.locked(func() {
-					tc.dns.deadZones[registrableOf(dead.Name)] = true
+				tc.customerDNS.locked(func() {
+					tc.customerDNS.unreachableZones[registrableDomainOf(dead.Name)] = true
 					if providerDown {
-						tc.dns.serverMode = func(server int) serverBehavior {
+						tc.customerDNS.behaviorOfServer = func(server int) serverBehavior {
 							if server/2 == providerOf(ids[0])/2 {
 								return serverRefusing
 							}
@@ -545,9 +545,12 @@ func TestUnreachableDomainDegradesOnlyIfProviderIsUp(t *testing.T) {
 				if d, _ := tc.State().Domain(ids[0]); d.State != want || d.IsUnresolvable() == providerDown {
 					t.Errorf("after a day: state = %s, unresolvable = %t; want %s, %t", d.State, d.IsUnresolvable(), want, !providerDown)
 				}
-				tc.dns.locked(func() { clear(tc.dns.deadZones); tc.dns.serverMode = func(int) serverBehavior { return serverWorking } })
+				tc.customerDNS.locked(func() {
+					clear(tc.customerDNS.unreachableZones)
+					tc.customerDNS.behaviorOfServer = func(int) serverBehavior { return serverWorking }
+				})
 				time.Sleep(2 * time.Hour)
-				if n := tc.State().StateCount(state.DomainVerified); n != len(ids) {
+				if n := tc.State().DomainCountInState(state.DomainVerified); n != len(ids) {
 					t.Errorf("%d of %d domains are verified after recovery, want all", n, len(ids))
 				}
 			})
@@ -572,8 +575,8 @@ func TestScanContinuesAfterLeaderChange(t *testing.T) {
 		}
 		time.Sleep(10 * time.Minute)
 		checkCounts := map[string]int{}
-		tc.dns.locked(func() {
-			for _, a := range tc.dns.queries {
+		tc.customerDNS.locked(func() {
+			for _, a := range tc.customerDNS.traceCalls {
 				checkCounts[string(a.zone)]++
 			}
 		})
@@ -602,19 +605,19 @@ func TestNewLeaderRediscoversUnconfirmedFailure(t *testing.T) {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {
 				ids := tc.addDomains("acme", 8, true)
 				if sends {
-					tc.activeDomains = ids
+					tc.domainsWithFetchedKeys = ids
 				}
 				tc.startTerm()
 				for _, id := range ids {
-					tc.removeRecords(id)
+					tc.removeCustomerRecords(id)
 					for !tc.leader.term.Load().dnsChecker.hasPendingFailure(id) {
-						time.Sleep(checkRoundInterval)
+						time.Sleep(dnsCheckRoundInterval)
 					}
-					time.Sleep(confirmDelay - time.Minute)
+					time.Sleep(dnsFailureConfirmDelay - time.Minute)
 					tc.endTerm()
 					time.Sleep(20 * time.Second) // an election
 					tc.startTerm()
-					time.Sleep(2 * confirmDelay)
+					time.Sleep(2 * dnsFailureConfirmDelay)
 					if s := tc.stateOf(id); s != state.DomainDegraded {
 						t.Errorf("20m after the leader change, domain %s is %s, want degraded", id, s)
 					}
@@ -628,7 +631,7 @@ func TestNewLeaderRediscoversUnconfirmedFailure(t *testing.T) {
 func (c *dnsChecker) hasPendingFailure(id state.ID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.entries[id] != nil && c.entries[id].failure != nil
+	return c.entries[id] != nil && c.entries[id].unconfirmedFailure != nil
 }
 
 // An improvement that could not be committed must be retried without waiting for the next scan.
@@ -646,9 +649,9 @@ func TestDomainIsRecheckedAfterFailedCommit(t *testing.T) {
 		tc.startTerm()
 		setNoQuorum(true)
 		tc.leader.CheckDNSSoon(t.Context(), id)
-		time.Sleep(boostDuration + time.Minute)
+		time.Sleep(frequentChecksDuration + time.Minute)
 		setNoQuorum(false)
-		time.Sleep(2 * failingInterval)
+		time.Sleep(2 * failingDomainCheckInterval)
 		if d, _ := tc.State().Domain(id); d.Observed[1].Status != state.StatusFound {
 			t.Errorf("committed observation of the existing record = %+v, want StatusFound", d.Observed[1])
 		}
@@ -680,7 +683,7 @@ func TestPendingDomainIsCheckedBeforeExpiry(t *testing.T) {
 		tc.startTerm()
 		time.Sleep(14*24*time.Hour - 5*time.Minute)
 		for _, id := range ids {
-			tc.publishRecords(id)
+			tc.addCustomerRecords(id)
 		}
 		time.Sleep(5 * time.Minute)
 		for _, id := range ids {
@@ -716,15 +719,15 @@ func TestConfirmationWaitsTenMinutes(t *testing.T) {
 			tc.leader.cfg.Serving = threeServingNodes{tc.fakeNode}
 			tc.startTerm()
 			defer tc.endTerm()
-			tc.leader.term.Load().dnsChecker.recheck([]state.ID{id})
+			tc.leader.term.Load().dnsChecker.scheduleRechecks([]state.ID{id})
 			for i := 0; i < 3600 && tc.stateOf(id) == state.DomainVerified; i++ {
 				time.Sleep(time.Second)
 			}
 			var firstSeen time.Time
-			observer.locked(func() { firstSeen = observer.queries[0].at })
+			observer.locked(func() { firstSeen = observer.traceCalls[0].at })
 			elapsed := time.Since(firstSeen)
-			if got := tc.stateOf(id); got != state.DomainDegraded || elapsed < confirmDelay {
-				t.Errorf("leader isolated = %t: domain is %s after %s, want degraded after at least %s", leaderIsolated, got, elapsed, confirmDelay)
+			if got := tc.stateOf(id); got != state.DomainDegraded || elapsed < dnsFailureConfirmDelay {
+				t.Errorf("leader isolated = %t: domain is %s after %s, want degraded after at least %s", leaderIsolated, got, elapsed, dnsFailureConfirmDelay)
 			}
 		})
 	}

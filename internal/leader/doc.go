@@ -29,7 +29,7 @@
 //     under a new key-encryption key.
 //   - propagationChecker verifies that all serving nodes and secondaries serve a new record.
 //   - revokedKeyMonitor finds mail servers that may still sign with revoked keys.
-//   - dnsChecker checks customers' records. Its checkScheduler queues the domains that need
+//   - dnsChecker checks customers' records. Its dnsCheckScheduler queues the domains that need
 //     attention, and its domainScanner covers the rest.
 //   - parentChecker compares each platform zone with its delegation in the parent zone, and moves
 //     signing away from a zone that resolvers cannot resolve.

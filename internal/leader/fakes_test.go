@@ -28,19 +28,19 @@ import (
 // fakeCustomerDNS simulates the DNS of all customers. Each zone is on two servers of one DNS
 // provider.
 type fakeCustomerDNS struct {
-	mu             sync.Mutex
-	cnames         map[zone.Name]zone.Name // target of each CNAME record
-	recordsRemoved map[zone.Name]bool      // zones whose records are removed, by registrable domain
-	random         *rand.Rand
-	// timeoutPercent is the percentage of checks that get no answer. serverMode returns the
+	mu                      sync.Mutex
+	cnameTargetByName       map[zone.Name]zone.Name // target of each CNAME record
+	zonesWithRecordsRemoved map[zone.Name]bool      // zones whose records are removed, by registrable domain
+	random                  *rand.Rand
+	// timeoutPercent is the percentage of checks that get no answer. behaviorOfServer returns the
 	// behavior of each server.
-	timeoutPercent int
-	serverMode     func(server int) serverBehavior
+	timeoutPercent   int
+	behaviorOfServer func(server int) serverBehavior
 	// hideAllRecords makes every record appear to be missing. deadZones holds the zones that no
 	// server answers for.
-	hideAllRecords bool
-	deadZones      map[zone.Name]bool
-	queries        []traceCall // one for each call of Trace
+	hideAllRecords   bool
+	unreachableZones map[zone.Name]bool
+	traceCalls       []traceCall // one for each call of Trace
 	// slowTenant is a tenant whose customers' servers take a minute to answer.
 	slowTenant string
 }
@@ -54,31 +54,33 @@ const (
 )
 
 type traceCall struct {
-	at         time.Time
-	tenant     string
-	zone       zone.Name
-	allServers bool // all servers were queried
+	at                time.Time
+	tenant            string
+	zone              zone.Name
+	queriedAllServers bool // all servers were queried
 }
 
 const numFakeProviders = 40
 
 func newFakeCustomerDNS(seed uint64) *fakeCustomerDNS {
 	return &fakeCustomerDNS{
-		cnames: make(map[zone.Name]zone.Name), recordsRemoved: make(map[zone.Name]bool), deadZones: make(map[zone.Name]bool),
-		random: rand.New(rand.NewPCG(seed, 1)), serverMode: func(int) serverBehavior { return serverWorking },
+		cnameTargetByName: make(map[zone.Name]zone.Name), zonesWithRecordsRemoved: make(map[zone.Name]bool), unreachableZones: make(map[zone.Name]bool),
+		random: rand.New(rand.NewPCG(seed, 1)), behaviorOfServer: func(int) serverBehavior { return serverWorking },
 	}
 }
 
-// registrableOf returns the last two labels of n, which is the registrable domain in these tests.
-func registrableOf(n zone.Name) zone.Name {
+// registrableDomainOf returns the last two labels of n, which is the registrable domain in these
+// tests.
+func registrableDomainOf(n zone.Name) zone.Name {
 	for n.NumLabels() > 2 {
 		n = n.Parent()
 	}
 	return n
 }
 
-// providerServerOf returns the number of the first of a zone's two consecutive name servers.
-func providerServerOf(z zone.Name) (first int) {
+// firstProviderServerNumber returns the number of the first of a zone's two consecutive name
+// servers.
+func firstProviderServerNumber(z zone.Name) (first int) {
 	sum := 0
 	for i := range len(z) {
 		sum = 31*sum + int(z[i])
@@ -86,7 +88,7 @@ func providerServerOf(z zone.Name) (first int) {
 	return sum & 0xffff % numFakeProviders * 2
 }
 
-func serverName(n int) string { return fmt.Sprintf("ns%d.host.test./192.0.2.%d", n, n+1) }
+func fakeNameServerName(n int) string { return fmt.Sprintf("ns%d.host.test./192.0.2.%d", n, n+1) }
 
 // Trace implements dnscheck.Prober.
 func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
@@ -98,22 +100,22 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	z := registrableOf(r.Questions[0].Name)
-	first := providerServerOf(z)
-	c.queries = append(c.queries, traceCall{time.Now(), r.Tenant, z, r.ServersPerZone == 0})
-	unreachable := c.deadZones[z] || c.random.IntN(100) < c.timeoutPercent
+	z := registrableDomainOf(r.Questions[0].Name)
+	first := firstProviderServerNumber(z)
+	c.traceCalls = append(c.traceCalls, traceCall{time.Now(), r.Tenant, z, r.ServersPerZone == 0})
+	unreachable := c.unreachableZones[z] || c.random.IntN(100) < c.timeoutPercent
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t := &traces[i]
 		t.Question, t.Zone = q, z
 		for server := first; server < first+2; server++ {
-			behavior := c.serverMode(server)
+			behavior := c.behaviorOfServer(server)
 			if unreachable || behavior == serverRefusing {
-				t.Failures = append(t.Failures, serverName(server)+": no answer in time")
+				t.ServerFailures = append(t.ServerFailures, fakeNameServerName(server)+": no answer in time")
 				continue
 			}
-			v := dnsprobe.ServerView{Server: serverName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-			if to, ok := c.cnames[q.Name]; ok && !c.recordsRemoved[z] && !c.hideAllRecords && behavior != serverOutdated {
+			v := dnsprobe.ServerView{Server: fakeNameServerName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
+			if to, ok := c.cnameTargetByName[q.Name]; ok && !c.zonesWithRecordsRemoved[z] && !c.hideAllRecords && behavior != serverOutdated {
 				v.Outcome = dnsprobe.OutcomeOwnZone
 				v.Aliases = []zone.Name{to}
 				v.TTL = 3600
@@ -162,8 +164,8 @@ func (n *fakeNode) GenerateNextKeys(context.Context, fairqueue.Flow, state.ID, [
 	return nil, errors.New("fakeNode does not generate keys")
 }
 
-func (n *fakeNode) FetchedDomains(_ context.Context, first, until int, _ int64) (ids []state.ID) {
-	for _, id := range n.activeDomains {
+func (n *fakeNode) DomainsWithKeyFetches(_ context.Context, first, until int, _ int64) (ids []state.ID) {
+	for _, id := range n.domainsWithFetchedKeys {
 		if shard := int(id[0]); first <= shard && shard < until {
 			ids = append(ids, id)
 		}
@@ -171,14 +173,15 @@ func (n *fakeNode) FetchedDomains(_ context.Context, first, until int, _ int64) 
 	return ids
 }
 
-// CallHelper calls one of the other nodes, encoding the request and reply as CBOR like a real node.
-func (n *fakeNode) CallHelper(ctx context.Context, helperIndex int, req, reply any) bool {
-	if len(n.helpers) == 0 {
+// CallHelperNode calls one of the other nodes, encoding the request and reply as CBOR like a real
+// node.
+func (n *fakeNode) CallHelperNode(ctx context.Context, helperIndex int, req, reply any) bool {
+	if len(n.otherNodes) == 0 {
 		return false
 	}
 	body, err := cbor.Marshal(req)
 	must(n.t, err)
-	resp, err := n.helpers[helperIndex%len(n.helpers)].HandleHelperCall(ctx, body)
+	resp, err := n.otherNodes[helperIndex%len(n.otherNodes)].HandleHelperCall(ctx, body)
 	if err != nil {
 		return false
 	}
@@ -207,8 +210,8 @@ func (n *fakeNode) Propose(ctx context.Context, _ cluster.Actor, commands ...sta
 	return results, st.Index(), nil
 }
 
-// entryCount returns the number of commands proposed so far.
-func (n *fakeNode) entryCount() int {
+// proposedCommandCount returns the number of commands proposed so far.
+func (n *fakeNode) proposedCommandCount() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.numProposed
@@ -218,11 +221,11 @@ func (n *fakeNode) entryCount() int {
 // confirm its results.
 type testCluster struct {
 	*fakeNode
-	t      testing.TB
-	dns    *fakeCustomerDNS
-	leader *Leader
-	cancel context.CancelFunc
-	done   chan struct{}
+	t           testing.TB
+	customerDNS *fakeCustomerDNS
+	leader      *Leader
+	cancelTerm  context.CancelFunc
+	termDone    chan struct{}
 }
 
 // newTestCluster returns a cluster with two platform zones, a pool and no domains. The leader
@@ -235,14 +238,14 @@ func newTestCluster(t testing.TB, dns *fakeCustomerDNS, helpers []dnscheck.Probe
 	n.apply(
 		state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "acme"}},
 		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: policy}},
 	)
 	for _, prober := range helpers {
 		helper, err := New(Config{Node: n, Serving: n, Keyring: n, KeyUsage: n, KEKs: l.cfg.KEKs, Logger: l.cfg.Logger, Now: l.cfg.Now, Random: l.cfg.Random, Prober: prober})
 		must(t, err)
-		n.helpers = append(n.helpers, helper)
+		n.otherNodes = append(n.otherNodes, helper)
 	}
-	return &testCluster{fakeNode: n, t: t, dns: dns, leader: l}
+	return &testCluster{fakeNode: n, t: t, customerDNS: dns, leader: l}
 }
 
 // addDomains adds count domains in CNAME mode to tenant, each below its own registrable domain. If
@@ -264,44 +267,44 @@ func (tc *testCluster) addNamedDomains(tenant string, count int, verified bool, 
 		binary.BigEndian.PutUint64(id[:8], uint64(tc.State().DomainCount()+1)*0x9e3779b97f4a7c15)
 		binary.BigEndian.PutUint64(id[8:], uint64(i)+1)
 		name := parseName(tc.t, nameOf(i))
-		tc.apply(state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: registrableOf(name), PaidDomain: registrableOf(name), Active: []keys.Material{{
-			Algorithm: keys.RSA2048, ID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), Sealed: []byte("sealed key of " + id.String()),
+		tc.apply(state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: registrableDomainOf(name), PurchasedDomain: registrableDomainOf(name), ActiveKeys: []keys.Material{{
+			Algorithm: keys.RSA2048, SealedForKeyID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), SealedPrivateKey: []byte("sealed key of " + id.String()),
 		}}})
 		ids = append(ids, id)
 		tc.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
 		if verified {
-			tc.publishRecords(id)
+			tc.addCustomerRecords(id)
 			tc.apply(tc.allFoundObservation(id))
 		}
 	}
 	return ids
 }
 
-// publishRecords simulates the customer adding all required records.
-func (tc *testCluster) publishRecords(id state.ID) {
+// addCustomerRecords simulates the customer adding all required records.
+func (tc *testCluster) addCustomerRecords(id state.ID) {
 	d, _ := tc.State().Domain(id)
-	tc.dns.locked(func() {
+	tc.customerDNS.locked(func() {
 		for _, r := range d.CustomerRecords() {
-			tc.dns.cnames[r.Owner] = r.Target
+			tc.customerDNS.cnameTargetByName[r.Owner] = r.Target
 		}
-		delete(tc.dns.recordsRemoved, registrableOf(d.Name))
+		delete(tc.customerDNS.zonesWithRecordsRemoved, registrableDomainOf(d.Name))
 	})
 }
 
 // allFoundObservation returns the command for a check that found all of a domain's records.
 func (tc *testCluster) allFoundObservation(id state.ID) state.RecordDNSCheck {
 	d, _ := tc.State().Domain(id)
-	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, d.ObservedCount()), ScopeLabels: uint8(d.RegisteredDomain.NumLabels())}
+	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, d.NumRecordsToCheck()), SigningScopeLabelCount: uint8(d.RegisteredDomain.NumLabels())}
 	for i := range c.Records {
 		c.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < len(d.Targets.Keys)}
 	}
 	return c
 }
 
-// removeRecords simulates the customer removing all records.
-func (tc *testCluster) removeRecords(id state.ID) {
+// removeCustomerRecords simulates the customer removing all records.
+func (tc *testCluster) removeCustomerRecords(id state.ID) {
 	d, _ := tc.State().Domain(id)
-	tc.dns.locked(func() { tc.dns.recordsRemoved[registrableOf(d.Name)] = true })
+	tc.customerDNS.locked(func() { tc.customerDNS.zonesWithRecordsRemoved[registrableDomainOf(d.Name)] = true })
 }
 
 func (tc *testCluster) stateOf(id state.ID) state.DomainState {
@@ -318,22 +321,22 @@ func (tc *testCluster) startTerm() {
 	ctx, cancel := context.WithCancel(context.Background())
 	tm := &term{Config: tc.leader.cfg, leader: tc.leader, ctx: ctx}
 	tm.dnsChecker = newDNSChecker(tm)
-	tm.parents = &parentChecker{term: tm}
+	tm.parentChecker = &parentChecker{term: tm}
 	tm.rotator = newRotator(tm)
 	tc.leader.term.Store(tm)
-	tc.cancel, tc.done = cancel, make(chan struct{})
+	tc.cancelTerm, tc.termDone = cancel, make(chan struct{})
 	tm.wg.Go(tm.dnsChecker.run)
-	if tm.QueryParent != nil {
-		tm.wg.Go(tm.parents.run)
+	if tm.QueryParentZone != nil {
+		tm.wg.Go(tm.parentChecker.run)
 	}
 	go func() {
-		defer close(tc.done)
+		defer close(tc.termDone)
 		tm.wg.Wait()
 		tc.leader.endTerm(tm)
 	}()
 }
 
 func (tc *testCluster) endTerm() {
-	tc.cancel()
-	<-tc.done
+	tc.cancelTerm()
+	<-tc.termDone
 }

@@ -32,12 +32,12 @@ import (
 type Node interface {
 	State() state.State
 	ZoneIndex() *zone.Index
-	Changed() <-chan struct{}
+	StateChanged() <-chan struct{}
 	ClockTrusted() bool
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
 	CallLeader(ctx context.Context, req, reply any) bool
-	CallHelper(ctx context.Context, helperIndex int, req, reply any) bool
+	CallHelperNode(ctx context.Context, helperIndex int, req, reply any) bool
 	SetLeaderJobs(l cluster.LeaderJobs)
 }
 
@@ -67,7 +67,7 @@ var _ Keyring = (*keyring.Keyring)(nil)
 // contracts.
 type KeyUsage interface {
 	KeyReportsAt(ctx context.Context, now int64, refs []keyusage.KeyRef) []keyusage.KeyReport
-	FetchedDomains(ctx context.Context, first, until int, since int64) []state.ID
+	DomainsWithKeyFetches(ctx context.Context, first, until int, since int64) []state.ID
 	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
 }
 
@@ -90,9 +90,9 @@ type Config struct {
 	// ResolverValidatesDNSSEC reports whether any of this node's resolvers validates DNSSEC
 	// signatures. It returns an error if none answers. If it is nil, the resolvers are not checked.
 	ResolverValidatesDNSSEC func(ctx context.Context) (bool, error)
-	// QueryParent fetches the delegation of a platform zone from its parent zone. It returns an
+	// QueryParentZone fetches the delegation of a platform zone from its parent zone. It returns an
 	// error if no server could be queried. If it is nil, delegations are not checked.
-	QueryParent func(ctx context.Context, apex zone.Name) (zone.ParentView, error)
+	QueryParentZone func(ctx context.Context, apex zone.Name) (zone.ParentView, error)
 	// QueryZoneHost queries the server at addr for a platform zone's SOA record. It may be nil.
 	QueryZoneHost func(ctx context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost
 	// QueryDS fetches a platform zone's DNSSEC keys from the server at addr. It returns the DS
@@ -101,7 +101,7 @@ type Config struct {
 	QueryDS func(ctx context.Context, addr netip.Addr, apex zone.Name) (matching []string, requested string, err error)
 	// DeliverWebhook sends an event to a webhook. It must return soon after ctx is done. If it is
 	// nil, no webhooks are delivered.
-	DeliverWebhook func(ctx context.Context, d Delivery) DeliveryResult
+	DeliverWebhook func(ctx context.Context, d WebhookDelivery) WebhookDeliveryResult
 	// SendNotify tells a secondary that a zone has changed, and QuerySerial returns the zone's
 	// serial at one of the secondary's addresses. If either is nil, secondaries are not monitored.
 	SendNotify  func(ctx context.Context, s *platform.Secondary, apex zone.Name) error
@@ -116,10 +116,10 @@ type Config struct {
 	// Random is the source of entropy for secrets and nonces.
 	Random io.Reader
 
-	// MaxRoundInterval is the longest time between two rounds of due tasks; zero means 10 seconds.
-	// RejectionBackoff is the delay before a rejected step is proposed again; zero means 30
-	// seconds.
-	MaxRoundInterval, RejectionBackoff time.Duration
+	// MaxRotatorRoundInterval is the longest time between two rounds of due tasks; zero means 10
+	// seconds. RejectionBackoff is the delay before a rejected step is proposed again; zero means
+	// 30 seconds.
+	MaxRotatorRoundInterval, RejectionBackoff time.Duration
 	// minRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
 	// simulate years set it.
 	minRoundInterval time.Duration
@@ -130,12 +130,12 @@ type Config struct {
 // A Leader runs background jobs, such as key rotation, while its node is the Raft leader. Every
 // node has one, and its query methods work on any node. It is safe for concurrent use.
 type Leader struct {
-	cfg           Config
-	term          atomic.Pointer[term] // the current term, or nil if this node is not the leader
-	parentFlights singleflight.Group   // deduplicates parent checks by apex, on any node
-	helperSem     chan struct{}        // limits the DNS checks that this node runs for the leader
-	counts        DNSCheckCounts       // totals of finished terms; guarded by mu
-	mu            sync.Mutex
+	cfg                  Config
+	term                 atomic.Pointer[term] // the current term, or nil if this node is not the leader
+	parentCheckFlights   singleflight.Group   // deduplicates parent checks by apex, on any node
+	helperCheckSemaphore chan struct{}        // limits the DNS checks that this node runs for the leader
+	pastTermsCheckCounts DNSCheckCounts       // totals of finished terms; guarded by mu
+	mu                   sync.Mutex
 
 	waitPolicies map[waitReason]waitPolicy // read-only during a term
 }
@@ -162,13 +162,13 @@ func New(cfg Config) (*Leader, error) {
 	case cfg.Random == nil:
 		return nil, errors.New("creating leader: Random is not set")
 	}
-	if cfg.MaxRoundInterval == 0 {
-		cfg.MaxRoundInterval = defaultMaxRoundInterval
+	if cfg.MaxRotatorRoundInterval == 0 {
+		cfg.MaxRotatorRoundInterval = defaultMaxRoundInterval
 	}
 	if cfg.RejectionBackoff == 0 {
-		cfg.RejectionBackoff = defaultRejectionBackoff
+		cfg.RejectionBackoff = defaultRejectedStepBackoff
 	}
-	l := &Leader{cfg: cfg, helperSem: make(chan struct{}, maxConcurrentHelperChecks), waitPolicies: defaultWaitPolicies()}
+	l := &Leader{cfg: cfg, helperCheckSemaphore: make(chan struct{}, maxConcurrentHelperDNSChecks), waitPolicies: defaultWaitPolicies()}
 	cfg.Node.SetLeaderJobs(l)
 	return l, nil
 }
@@ -177,18 +177,18 @@ func New(cfg Config) (*Leader, error) {
 // the replicated state alone.
 type term struct {
 	Config
-	leader      *Leader
-	ctx         context.Context
-	wg          sync.WaitGroup
-	rotator     *rotator
-	dnsChecker  *dnsChecker
-	parents     *parentChecker
-	propagation *propagationChecker
-	webhooks    *webhookDispatcher
-	secondaries *secondaryMonitor
-	revokedKeys *revokedKeyMonitor
-	certRenewer *certRenewer
-	waits       waitTracker
+	leader             *Leader
+	ctx                context.Context
+	wg                 sync.WaitGroup
+	rotator            *rotator
+	dnsChecker         *dnsChecker
+	parentChecker      *parentChecker
+	propagationChecker *propagationChecker
+	webhookDispatcher  *webhookDispatcher
+	secondaryMonitor   *secondaryMonitor
+	revokedKeyMonitor  *revokedKeyMonitor
+	certRenewer        *certRenewer
+	waits              waitTracker
 }
 
 // Lead implements [cluster.LeaderJobs]. It runs all jobs until ctx is done.
@@ -200,35 +200,35 @@ func (l *Leader) Lead(ctx context.Context) {
 		t.QueryTXT = client.QueryTXT
 	}
 	t.rotator = newRotator(t)
-	t.propagation = &propagationChecker{term: t, waits: make(map[propagationKey]PropagationWait)}
+	t.propagationChecker = &propagationChecker{term: t, waits: make(map[propagationWaitKey]PropagationWait)}
 	t.dnsChecker = newDNSChecker(t)
-	t.parents = &parentChecker{term: t}
-	t.webhooks = newWebhookDispatcher(t)
-	t.secondaries = newSecondaryMonitor(t)
-	t.revokedKeys = newRevokedKeyMonitor(t)
+	t.parentChecker = &parentChecker{term: t}
+	t.webhookDispatcher = newWebhookDispatcher(t)
+	t.secondaryMonitor = newSecondaryMonitor(t)
+	t.revokedKeyMonitor = newRevokedKeyMonitor(t)
 	t.certRenewer = &certRenewer{term: t}
 	l.term.Store(t)
 	defer l.endTerm(t)
 	t.wg.Go(t.rotator.run)
-	t.wg.Go(t.rotator.runConfirmations)
+	t.wg.Go(t.rotator.runPropagationConfirmations)
 	t.wg.Go(t.rotator.runRevocations)
 	t.wg.Go(t.rotator.runBulkRotations)
 	t.wg.Go(t.rotator.runReseal)
-	t.wg.Go(t.revokedKeys.run)
+	t.wg.Go(t.revokedKeyMonitor.run)
 	if t.Prober != nil {
 		t.wg.Go(t.dnsChecker.run)
 		if t.ResolverValidatesDNSSEC != nil {
 			t.wg.Go(t.dnsChecker.monitorResolvers)
 		}
 	}
-	if t.QueryParent != nil {
-		t.wg.Go(t.parents.run)
+	if t.QueryParentZone != nil {
+		t.wg.Go(t.parentChecker.run)
 	}
 	if t.DeliverWebhook != nil {
-		t.wg.Go(t.webhooks.run)
+		t.wg.Go(t.webhookDispatcher.run)
 	}
 	if t.SendNotify != nil && t.QuerySerial != nil {
-		t.wg.Go(t.secondaries.run)
+		t.wg.Go(t.secondaryMonitor.run)
 	}
 	if t.ObtainCertificate != nil {
 		t.wg.Go(t.certRenewer.run)
@@ -251,34 +251,34 @@ func (l *Leader) endTerm(t *term) {
 	l.mu.Lock() // readers must not see the totals without this term's counts
 	defer l.mu.Unlock()
 	l.term.Store(nil)
-	l.counts = l.counts.plus(t.dnsChecker.currentCounts())
+	l.pastTermsCheckCounts = l.pastTermsCheckCounts.plus(t.dnsChecker.currentCounts())
 }
 
 // A leaderRequest is a request from any node to the leader's jobs. A zero Kind asks which nodes a
 // domain's standby keys are waiting for.
 type leaderRequest struct {
-	Domain  state.ID    `cbor:"1,keyasint"`
-	Kind    requestKind `cbor:"2,keyasint"`
-	Webhook string      `cbor:"3,keyasint,omitempty"`
+	Domain  state.ID          `cbor:"1,keyasint"`
+	Kind    leaderRequestKind `cbor:"2,keyasint"`
+	Webhook string            `cbor:"3,keyasint,omitempty"`
 	// Result is the sender's own DNS check of the domain, for requestStoreDNSCheck.
 	Result *DNSCheckStatus `cbor:"4,keyasint,omitempty"`
 	// Domains lists the domains for requestLastDNSChecks.
 	Domains []state.ID `cbor:"5,keyasint,omitempty"`
 }
 
-// A requestKind selects the operation of a leaderRequest.
-type requestKind uint8
+// A leaderRequestKind selects the operation of a leaderRequest.
+type leaderRequestKind uint8
 
 const (
-	requestLastDNSCheck    requestKind = 1 // get the domain's last DNS check
-	requestCheckSoon       requestKind = 2 // check the domain soon
-	requestConfirmMissing  requestKind = 3 // accept failures held by self-preservation
-	requestWebhookAttempts requestKind = 4 // get a webhook's recent deliveries
-	requestSecondaryStates requestKind = 5 // get the secondaries' serials
-	requestRevokedKeyUses  requestKind = 6 // get the signers that may use revoked keys
-	requestStoreDNSCheck   requestKind = 7 // cache the sender's DNS check of the domain
-	requestLastDNSChecks   requestKind = 8 // get the last DNS checks of several domains
-	requestSuspectDomains  requestKind = 9 // get verified domains with unconfirmed problems
+	requestLastDNSCheck          leaderRequestKind = 1 // get the domain's last DNS check
+	requestDNSCheckSoon          leaderRequestKind = 2 // check the domain soon
+	requestConfirmMissingRecords leaderRequestKind = 3 // accept failures held by self-preservation
+	requestWebhookAttempts       leaderRequestKind = 4 // get a webhook's recent deliveries
+	requestSecondaryStates       leaderRequestKind = 5 // get the secondaries' serials
+	requestRevokedKeyUses        leaderRequestKind = 6 // get the signers that may use revoked keys
+	requestStoreDNSCheck         leaderRequestKind = 7 // cache the sender's DNS check of the domain
+	requestLastDNSChecks         leaderRequestKind = 8 // get the last DNS checks of several domains
+	requestSuspectDomains        leaderRequestKind = 9 // get verified domains with unconfirmed problems
 )
 
 // HandleLeaderCall implements [cluster.LeaderJobs]. It serves a request from another node.
@@ -299,11 +299,11 @@ func (t *term) handleRequest(req leaderRequest) any {
 	switch req.Kind {
 	case requestLastDNSCheck:
 		return t.dnsChecker.checkStatus(req.Domain)
-	case requestCheckSoon:
-		t.dnsChecker.boost(req.Domain)
+	case requestDNSCheckSoon:
+		t.dnsChecker.startFrequentChecks(req.Domain)
 		return struct{}{}
 	case requestStoreDNSCheck:
-		t.dnsChecker.storeRemoteResult(req.Domain, req.Result)
+		t.dnsChecker.cacheOtherNodesCheck(req.Domain, req.Result)
 		return struct{}{}
 	case requestLastDNSChecks:
 		list := make([]DNSCheckStatus, len(req.Domains))
@@ -312,17 +312,17 @@ func (t *term) handleRequest(req leaderRequest) any {
 		}
 		return list
 	case requestSuspectDomains:
-		return t.dnsChecker.suspectDomains()
+		return t.dnsChecker.domainsWithUnconfirmedProblems()
 	case requestWebhookAttempts:
-		return t.webhooks.recentAttempts(req.Webhook)
-	case requestConfirmMissing:
-		return t.dnsChecker.releasePreserved()
+		return t.webhookDispatcher.recentAttempts(req.Webhook)
+	case requestConfirmMissingRecords:
+		return t.dnsChecker.releaseHeldFailures()
 	case requestSecondaryStates:
-		return t.secondaries.listStates()
+		return t.secondaryMonitor.listStates()
 	case requestRevokedKeyUses:
-		return t.revokedKeys.currentUses()
+		return t.revokedKeyMonitor.currentUses()
 	}
-	return t.propagation.listWaits(req.Domain)
+	return t.propagationChecker.listWaits(req.Domain)
 }
 
 // callLeader sends req to the leader, which may be this node, and returns the reply. If no leader
@@ -336,26 +336,26 @@ func callLeader[T any](ctx context.Context, l *Leader, req leaderRequest) (reply
 	return reply, ok
 }
 
-// callIfLeader serves req if this node is the leader, and otherwise returns the zero value. It is
-// for metrics that only the leader exports.
-func callIfLeader[T any](l *Leader, req leaderRequest) (reply T) {
+// serveLocallyIfLeader serves req if this node is the leader, and otherwise returns the zero value.
+// It is for metrics that only the leader exports.
+func serveLocallyIfLeader[T any](l *Leader, req leaderRequest) (reply T) {
 	if t := l.term.Load(); t != nil {
 		reply, _ = t.handleRequest(req).(T)
 	}
 	return reply
 }
 
-var errNoDomain = errors.New("no such domain")
+var errDomainNotFound = errors.New("no such domain")
 
 // HandleHelperCall implements [cluster.LeaderJobs]. It repeats a check of a customer's domain or of
 // a platform zone on behalf of the leader.
 func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error) {
-	var req helperRequest
+	var req helperCheckRequest
 	if err := cbor.Unmarshal(body, &req); err != nil {
 		return nil, err
 	}
 	if req.Zone != "" {
-		return helperReply{ZoneResolves: l.CheckParent(ctx, req.Zone).resolvable}, nil
+		return helperCheckReply{ZoneResolves: l.CheckParent(ctx, req.Zone).resolvable}, nil
 	}
 	if l.cfg.Prober == nil {
 		return nil, errors.New("DNS checks are disabled on this node")
@@ -373,7 +373,7 @@ func (l *Leader) DomainPropagationWaits(ctx context.Context, id state.ID) []Prop
 // PropagationWaits returns the propagation waits of all domains, for metrics. It returns nil unless
 // this node is the leader.
 func (l *Leader) PropagationWaits() []PropagationWait {
-	return callIfLeader[[]PropagationWait](l, leaderRequest{})
+	return serveLocallyIfLeader[[]PropagationWait](l, leaderRequest{})
 }
 
 // maxDNSCheckLag is how long DNS checks may be overdue before that is an issue. For comparison,
@@ -386,7 +386,7 @@ func (l *Leader) Issues() []cluster.Issue {
 	if t == nil {
 		return nil
 	}
-	list := t.parents.issues(t.Now())
+	list := t.parentChecker.issues(t.Now())
 	add := func(code, text string) {
 		if text != "" {
 			list = append(list, cluster.Issue{Code: code, Message: text})
@@ -400,9 +400,9 @@ func (l *Leader) Issues() []cluster.Issue {
 	add("rotation", strings.Join(t.rotator.problems(), "; "))
 	addError("customer_dns", t.dnsChecker.selfPreservationError())
 	addError("resolvers", t.dnsChecker.resolverError())
-	list = slices.Concat(list, t.secondaries.issues(), t.revokedKeys.issues(), t.waits.issues(l.waitPolicies, t.Now().Unix()))
-	list = append(list, laggingSignerIssues(l.laggingSigners(t))...)
-	if since := t.dnsChecker.prober.isolatedSince(); since != 0 && t.Now().Unix()-since >= waitIssueSeconds/2 {
+	list = slices.Concat(list, t.secondaryMonitor.issues(), t.revokedKeyMonitor.issues(), t.waits.issues(l.waitPolicies, t.Now().Unix()))
+	list = append(list, laggingSignerIssues(l.retiredKeyCountsBySigner(t))...)
+	if since := t.dnsChecker.prober.nodeIsolatedSince(); since != 0 && t.Now().Unix()-since >= secondsUntilWaitIssue/2 {
 		list = append(list, cluster.Issue{Code: "no_dns", Since: since, Message: "this node reaches no customer's name server, and another node does"})
 	}
 	if lag := t.dnsChecker.currentLag(); lag > maxDNSCheckLag {

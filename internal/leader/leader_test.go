@@ -29,15 +29,15 @@ type fakeNode struct {
 	ServingNodes
 	Keyring
 	KeyUsage
-	t              testing.TB
-	mu             sync.Mutex // guards st, numProposed and noQuorum
-	st             state.State
-	numProposed    int           // commands proposed so far
-	noQuorum       bool          // makes proposals fail
-	activeDomains  []state.ID    // domains whose keys mail servers fetch
-	helpers        []*Leader     // the Leaders of the other nodes
-	changeInterval time.Duration // see Changed
-	address        string        // peer address of node-1
+	t                      testing.TB
+	mu                     sync.Mutex // guards st, numProposed and noQuorum
+	st                     state.State
+	numProposed            int           // commands proposed so far
+	noQuorum               bool          // makes proposals fail
+	domainsWithFetchedKeys []state.ID    // domains whose keys mail servers fetch
+	otherNodes             []*Leader     // the Leaders of the other nodes
+	changeSignalInterval   time.Duration // see Changed
+	peerAddress            string        // peer address of node-1
 }
 
 func (n *fakeNode) State() state.State {
@@ -87,12 +87,12 @@ func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 	must(t, err)
 	tm := &term{Config: l.cfg, leader: l, ctx: context.Background()}
 	tm.rotator = newRotator(tm)
-	tm.propagation = &propagationChecker{term: tm, waits: make(map[propagationKey]PropagationWait)}
+	tm.propagationChecker = &propagationChecker{term: tm, waits: make(map[propagationWaitKey]PropagationWait)}
 	tm.dnsChecker = newDNSChecker(tm)
-	tm.parents = &parentChecker{term: tm}
-	tm.webhooks = newWebhookDispatcher(tm)
-	tm.secondaries = newSecondaryMonitor(tm)
-	tm.revokedKeys = newRevokedKeyMonitor(tm)
+	tm.parentChecker = &parentChecker{term: tm}
+	tm.webhookDispatcher = newWebhookDispatcher(tm)
+	tm.secondaryMonitor = newSecondaryMonitor(tm)
+	tm.revokedKeyMonitor = newRevokedKeyMonitor(tm)
 	tm.certRenewer = &certRenewer{term: tm}
 	l.term.Store(tm)
 	return l, n
@@ -126,7 +126,7 @@ func TestLeaderCallsAreServedOnlyDuringTerm(t *testing.T) {
 	}
 }
 
-func TestNewNamesMissingConfigField(t *testing.T) {
+func TestNewErrorNamesMissingConfigField(t *testing.T) {
 	n, c := &fakeNode{}, Config{}
 	for _, part := range []struct {
 		name string
@@ -162,7 +162,7 @@ func TestPropagationCheckReportsProblemPerRecord(t *testing.T) {
 	a := parseName(t, "a.test.")
 	b := parseName(t, "b.test.")
 	nothing := parseName(t, "nothing.test.")
-	errs := l.term.Load().propagation.checkNode(t.Context(), cluster.Member{ID: "node-1"}, n.State().Index(), []expectedRecord{
+	errs := l.term.Load().propagationChecker.checkNode(t.Context(), cluster.Member{ID: "node-1"}, n.State().Index(), []expectedTXTRecord{
 		{name: a, text: "key of a.test"}, {name: b, text: "key of b.test"}, {name: nothing, text: "x"}, {name: a, text: "another"}, {},
 	})
 	const want = "[<nil> <nil> 192.0.2.1:53 answers NXDOMAIN 192.0.2.1:53 answers another record <nil>]"
@@ -178,50 +178,50 @@ func newKeyTheftFixture(t *testing.T, tenants ...string) (l *Leader, n *fakeNode
 	l, n = newTestLeader(t, func(*Config) {})
 	n.apply(
 		state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 	)
 	for _, tenant := range tenants {
 		add := accounts.AddTenant{ID: tenant, Name: tenant}
 		if strings.HasPrefix(tenant, "old") {
-			add.MaxChanges = accounts.DefaultTenantChanges
+			add.MaxChanges = accounts.DefaultTenantChangesPerHour
 		}
 		n.apply(add)
 	}
 	return l, n, func(i int, tenant string) state.ID {
 		id := state.ID{0: byte(i), 1: byte(i >> 8), 2: 1}
 		name := parseName(t, fmt.Sprintf("c%d.%s.test.", i, tenant))
-		key := keys.Material{Algorithm: keys.RSA2048, ID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), Sealed: []byte("sealed key of " + id.String())}
-		add := state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: name.Parent(), PaidDomain: name.Parent(), Active: []keys.Material{key}}
-		n.apply(add, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched})
+		key := keys.Material{Algorithm: keys.RSA2048, SealedForKeyID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), SealedPrivateKey: []byte("sealed key of " + id.String())}
+		add := state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: name.Parent(), PurchasedDomain: name.Parent(), ActiveKeys: []keys.Material{key}}
+		n.apply(add, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevokeAfterSignersSwitch})
 		return id
 	}
 }
 
 // One tenant reports the keys of all its domains as stolen. Another tenant's stolen key must still
 // be replaced in the next round.
-func TestEmergencyFloodDoesNotDelayOtherTenant(t *testing.T) {
+func TestEmergencyRotationFloodDoesNotDelayOtherTenant(t *testing.T) {
 	l, n, addStolenDomain := newKeyTheftFixture(t, "flood", "acme")
 	for i := range 2 * taskPageSize {
 		addStolenDomain(i, "flood")
 	}
 	id := addStolenDomain(0xffff, "acme")
 	work := l.term.Load().rotator.findWork(n.State())
-	if len(work.publish) != maxTenantKeysPerRound+1 || work.publish[maxTenantKeysPerRound].Domain != id {
-		t.Errorf("keys to publish = %+v, want the flooding tenant's quota followed by the other tenant's domain", work.publish)
+	if len(work.needNewKey) != maxTenantKeysPerRound+1 || work.needNewKey[maxTenantKeysPerRound].Domain != id {
+		t.Errorf("keys to publish = %+v, want the flooding tenant's quota followed by the other tenant's domain", work.needNewKey)
 	}
 }
 
 // An attacker reports stolen keys from many new accounts, which together get the quota of one
 // tenant.
-func TestNewAccountsShareOneKeyQuota(t *testing.T) {
+func TestNewAccountsShareOneKeyGenerationQuota(t *testing.T) {
 	l, n, addStolenDomain := newKeyTheftFixture(t, "free0", "free1", "free2", "old")
 	for i := range 2 * taskPageSize {
 		addStolenDomain(i, fmt.Sprint("free", i%3))
 	}
 	id := addStolenDomain(0xffff, "old")
 	work := l.term.Load().rotator.findWork(n.State())
-	if len(work.publish) != maxTenantKeysPerRound+1 || work.publish[maxTenantKeysPerRound].Domain != id {
-		t.Errorf("keys to publish = %+v, want one tenant's quota followed by the established tenant's domain", work.publish)
+	if len(work.needNewKey) != maxTenantKeysPerRound+1 || work.needNewKey[maxTenantKeysPerRound].Domain != id {
+		t.Errorf("keys to publish = %+v, want one tenant's quota followed by the established tenant's domain", work.needNewKey)
 	}
 }
 
@@ -236,13 +236,13 @@ func TestRevocationFloodLeavesOtherKeysWatched(t *testing.T) {
 		return id
 	}
 	id := addRevokedDomain(0xffff, "old")
-	for i := range maxWatchedKeys + 2 {
+	for i := range maxWatchedRevokedKeys + 2 {
 		addRevokedDomain(i, fmt.Sprint("free", i%2))
 	}
-	monitor := l.term.Load().revokedKeys
+	monitor := l.term.Load().revokedKeyMonitor
 	monitor.watchNewlyRevoked()
-	if _, ok := monitor.watched[keyusage.KeyRef{Domain: id, Key: 1}]; !ok || len(monitor.watched) > maxWatchedKeys/2+1 {
-		t.Errorf("%d keys are watched, including the customer's: %t; want at most maxWatchedKeys/2+1, and true", len(monitor.watched), ok)
+	if _, ok := monitor.withdrawnAtByKey[keyusage.KeyRef{Domain: id, Key: 1}]; !ok || len(monitor.withdrawnAtByKey) > maxWatchedRevokedKeys/2+1 {
+		t.Errorf("%d keys are watched, including the customer's: %t; want at most maxWatchedRevokedKeys/2+1, and true", len(monitor.withdrawnAtByKey), ok)
 	}
 }
 
@@ -252,10 +252,10 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	tm, now := l.term.Load(), time.Now()
 	apex := parseName(t, "p-dns.test.")
 	mx := keyusage.Signer{Name: "mx-1"}
-	tm.revokedKeys.uses = []RevokedKeyUse{{Signer: mx, NumKeys: 1, Since: 1}}
+	tm.revokedKeyMonitor.uses = []RevokedKeyUse{{Signer: mx, NumKeys: 1, Since: 1}}
 	tm.certRenewer.lastErr = errors.New("the CA does not answer")
-	tm.dnsChecker.counts.preserved = 5
-	tm.dnsChecker.entries = map[state.ID]*scheduleEntry{{1}: {overdueSince: now.Add(-time.Hour).Unix(), nextAt: now.Unix()}}
+	tm.dnsChecker.counts.numHeldFailures = 5
+	tm.dnsChecker.entries = map[state.ID]*checkScheduleEntry{{1}: {overdueSince: now.Add(-time.Hour).Unix(), nextCheckAt: now.Unix()}}
 	want := "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"
 	if got := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2})...)); got != want {
 		t.Errorf("issue codes = %s, want %s", got, want)
@@ -263,12 +263,12 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 
 	// A machine was lost and its node removed, but a name server still has its address. Behind NAT,
 	// where no name server has a node's address, that cannot be detected.
-	checker := tm.parents
-	checker.zones = map[zone.Name]*parentHistory{apex: {last: ParentCheck{UnreachableServers: []unreachableServer{{Address: netip.MustParseAddr("192.0.2.53")}}}}}
+	checker := tm.parentChecker
+	checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {lastAnsweredCheck: ParentCheck{UnreachableServers: []unreachableServer{{Address: netip.MustParseAddr("192.0.2.53")}}}}}
 	if got := issueCodes(checker.issues(now)); got != "" {
 		t.Errorf("issues behind NAT = %s, want none", got)
 	}
-	n.address = "192.0.2.54:7301"
+	n.peerAddress = "192.0.2.54:7301"
 	if got := issueCodes(checker.issues(now)); got != "server_address ns1" {
 		t.Errorf("issues after losing a machine = %s, want server_address ns1", got)
 	}
@@ -279,7 +279,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	unreached := ParentCheck{Zone: apex, Status: ParentStatusSame}
 	unreached.checkResolvable(n.State(), []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")}, &view, now)
 	for want, differences := range map[string][]ParentDifference{"zone_unknown p-dns.test": nil, "parents p-dns.test": {{Kind: DifferenceGlue, Name: apex}}} {
-		checker.zones = map[zone.Name]*parentHistory{apex: {}}
+		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
 		unreached.Differences = differences
 		checker.recordCheck(unreached, now)
 		checker.recordCheck(unreached, now)
@@ -301,9 +301,9 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	// breaks mail, unless another node can still resolve it.
 	down := ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "no server answers"}
 	for _, c := range []struct{ resolvedBefore, elsewhere, breaksMail bool }{{false, false, false}, {true, false, true}, {true, true, false}} {
-		checker.zones = map[zone.Name]*parentHistory{apex: {}}
+		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
 		n.apply(platform.RecordParentStatus{Apex: apex, Resolvable: c.resolvedBefore})
-		down.resolvableElsewhere = c.elsewhere
+		down.resolvableFromOtherNode = c.elsewhere
 		checker.recordCheck(down, now)
 		checker.recordCheck(down, now)
 		if got := checker.issues(now); issueCodes(got) != "zone_not_found p-dns.test" || got[0].BreaksMail != c.breaksMail {

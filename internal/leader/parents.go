@@ -26,14 +26,14 @@ import (
 const (
 	// parentCheckInterval is the time between two checks of a zone's parent, with 20% jitter.
 	parentCheckInterval = time.Minute
-	// maxParentStartDelay limits the random delay before a new leader's first check of a zone's
-	// parent.
-	maxParentStartDelay = 30 * time.Second
-	// parentPollInterval is how often the leader looks for parent checks that are due.
-	parentPollInterval = 5 * time.Second
-	// parentUnreachableTimeout is how long a parent zone's servers may be unreachable before an
+	// maxFirstParentCheckDelay limits the random delay before a new leader's first check of a
+	// zone's parent.
+	maxFirstParentCheckDelay = 30 * time.Second
+	// dueParentChecksPollInterval is how often the leader looks for parent checks that are due.
+	dueParentChecksPollInterval = 5 * time.Second
+	// parentUnreachableIssueDelay is how long a parent zone's servers may be unreachable before an
 	// issue is raised.
-	parentUnreachableTimeout = 24 * time.Hour
+	parentUnreachableIssueDelay = 24 * time.Hour
 	// parentCheckTimeout limits one check of a parent zone.
 	parentCheckTimeout = 30 * time.Second
 )
@@ -77,12 +77,12 @@ type ParentCheck struct {
 	// If neither is set, the check was inconclusive.
 	DownReason string
 	resolvable bool
-	// onlyUnreachable is set if the only evidence for DownReason is that no address answered this
-	// node.
-	onlyUnreachable bool
-	// resolvableElsewhere is set if another node can resolve the zone, so the fault may be this
+	// downOnlyByTimeouts is set if the only evidence for DownReason is that no address answered
+	// this node.
+	downOnlyByTimeouts bool
+	// resolvableFromOtherNode is set if another node can resolve the zone, so the fault may be this
 	// node's.
-	resolvableElsewhere bool
+	resolvableFromOtherNode bool
 }
 
 // An unreachableServer is an address of a name server that did not answer.
@@ -112,8 +112,8 @@ const (
 	DifferenceExtra       DifferenceKind = "extra"       // the delegation lists a name server that it should not
 )
 
-// compareParent compares the parent zone's view of apex with the configuration in st.
-func compareParent(st state.State, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
+// compareParentWithConfig compares the parent zone's view of apex with the configuration in st.
+func compareParentWithConfig(st state.State, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
 	c := ParentCheck{Zone: apex, Parent: view.Parent, Status: ParentStatusSame, Servers: view.Servers, DSCachedUntil: dsCachedUntil(st, apex, now)}
 	var servers []zone.ParentServer
 	var unreachable []string
@@ -179,7 +179,7 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 		name, want := s.name, formatAddresses(s.addresses)
 		if s.required {
 			addDifference(DifferenceMissing, name, count(func(s zone.ParentServer) bool { return delegates(s) && !slices.Contains(s.NS, name) }),
-				"this name server is not listed", c.addressRemedy(st, view, s, nil, "add it, with "+want))
+				"this name server is not listed", c.glueMismatchRemedy(st, view, s, nil, "add it, with "+want))
 		}
 		var parentGlue []netip.Addr
 		n := count(func(p zone.ParentServer) bool {
@@ -189,7 +189,7 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 			}
 			return false
 		})
-		addDifference(DifferenceGlue, name, n, "the parent gives "+formatAddresses(parentGlue)+", authd has "+want, c.addressRemedy(st, view, s, parentGlue, "change its addresses to "+want))
+		addDifference(DifferenceGlue, name, n, "the parent gives "+formatAddresses(parentGlue)+", authd has "+want, c.glueMismatchRemedy(st, view, s, parentGlue, "change its addresses to "+want))
 	}
 	var listed []zone.Name
 	for _, s := range servers {
@@ -212,10 +212,10 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 
 // An expectedNameServer is a name server that the parent of a platform zone may list.
 type expectedNameServer struct {
-	name        zone.Name
-	addresses   []netip.Addr
-	required    bool   // the parent must list it
-	moveCommand string // the command that changes its address
+	name                 zone.Name
+	addresses            []netip.Addr
+	required             bool   // the parent must list it
+	changeAddressCommand string // the command that changes its address
 }
 
 // expectedNameServers returns the cluster's public name servers and the secondaries that are not
@@ -274,7 +274,7 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 				c.UnreachableServers = append(c.UnreachableServers, unreachableServer{name, h.Address})
 				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) gave no answer to this node, but may still answer others: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
 			} else if err := checkOwnServer(st, c.Zone, h); err != nil {
-				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "nothing at the registrar: see what answers there, or move the name with " + s.moveCommand})
+				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "nothing at the registrar: see what answers there, or move the name with " + s.changeAddressCommand})
 			}
 		}
 	}
@@ -284,11 +284,11 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 // share a single check, so calling more often does not make the node send more queries. They also
 // share the result, which the caller must not modify.
 func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
-	check := l.parentFlights.DoChan(string(apex), func() (any, error) {
+	check := l.parentCheckFlights.DoChan(string(apex), func() (any, error) {
 		// The check continues if the first caller gives up, because others may be waiting.
 		c := l.runParentCheck(apex)
 		if t := l.term.Load(); t != nil && c.resolvable {
-			t.parents.resolvedZones.Store(apex, true)
+			t.parentChecker.resolvedZones.Store(apex, true)
 		}
 		return c, nil
 	})
@@ -306,64 +306,64 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 	case l.cfg.Node.State().Settings().VerificationDisabled:
 		c.Detail = "this is a cluster to try things with (authd dev): nothing is delegated to it"
 		return c
-	case l.cfg.QueryParent == nil:
+	case l.cfg.QueryParentZone == nil:
 		c.Detail = "this node does not ask"
 		return c
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), parentCheckTimeout)
 	defer cancel()
-	view, err := l.cfg.QueryParent(ctx, apex)
+	view, err := l.cfg.QueryParentZone(ctx, apex)
 	if err != nil {
 		c.Status = ParentStatusUnknown
 		c.Detail = oneLine(err.Error())
 		return c
 	}
 	st := l.cfg.Node.State()
-	l.queryUnlistedAddresses(ctx, st, apex, &view)
+	l.queryAddressesMissingFromGlue(ctx, st, apex, &view)
 	l.querySigningSecondary(ctx, st, apex, &view)
-	return compareParent(st, apex, view, l.cfg.Now())
+	return compareParentWithConfig(st, apex, view, l.cfg.Now())
 }
 
 // A parentChecker periodically checks the delegations of all platform zones during one term. A new
-// leader starts over within maxParentStartDelay.
+// leader starts over within maxFirstParentCheckDelay.
 type parentChecker struct {
 	term *term
 	// resolvedZones holds the zones that any check has found resolvable, including checks on
 	// request, such as those of "authd start".
 	resolvedZones sync.Map
 
-	mu    sync.Mutex // guards zones
-	zones map[zone.Name]*parentHistory
+	mu            sync.Mutex // guards zones
+	historyByZone map[zone.Name]*parentCheckHistory
 }
 
-// A parentHistory holds the recent results of checking one platform zone's parent.
-type parentHistory struct {
+// A parentCheckHistory holds the recent results of checking one platform zone's parent.
+type parentCheckHistory struct {
 	nextCheckAt time.Time
-	// last is the last check that got an answer. A difference is confirmed only if two consecutive
-	// checks find it, because a change reaches the parent's servers one at a time.
-	last          ParentCheck
-	confirmed     []ParentDifference
-	unknownReason string    // why the last check got no answer, or ""
-	unknownSince  time.Time // when checks stopped getting answers
-	health        zoneHealth
+	// lastAnsweredCheck is the last check that got an answer. A difference is confirmed only if two
+	// consecutive checks find it, because a change reaches the parent's servers one at a time.
+	lastAnsweredCheck    ParentCheck
+	confirmedDifferences []ParentDifference
+	unansweredReason     string    // why the last check got no answer, or ""
+	unansweredSince      time.Time // when checks stopped getting answers
+	health               zoneHealth
 }
 
 func (pc *parentChecker) run() {
 	for {
 		if pc.term.Node.State().Settings().VerificationDisabled {
 			pc.mu.Lock()
-			pc.zones = nil
+			pc.historyByZone = nil
 			pc.mu.Unlock()
 		} else {
 			for _, apex := range pc.dueZones(pc.term.Now()) {
 				c := pc.term.leader.CheckParent(pc.term.ctx, apex)
-				c.resolvableElsewhere = c.DownReason != "" && pc.resolvesOnHelper(apex)
+				c.resolvableFromOtherNode = c.DownReason != "" && pc.resolvesOnOtherNode(apex)
 				pc.recordCheck(c, pc.term.Now())
 			}
 			pc.commitZoneStatus(pc.term.Now())
 		}
 		select {
-		case <-time.After(parentPollInterval):
+		case <-time.After(dueParentChecksPollInterval):
 		case <-pc.term.ctx.Done():
 			return
 		}
@@ -375,14 +375,14 @@ func (pc *parentChecker) run() {
 func (pc *parentChecker) dueZones(now time.Time) (list []zone.Name) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	old := pc.zones
-	pc.zones = make(map[zone.Name]*parentHistory)
+	old := pc.historyByZone
+	pc.historyByZone = make(map[zone.Name]*parentCheckHistory)
 	for p := range pc.term.Node.State().PlatformConfig().AllZones() {
 		z := old[p.Apex]
 		if z == nil {
-			z = &parentHistory{nextCheckAt: now.Add(pc.randomFraction(maxParentStartDelay))}
+			z = &parentCheckHistory{nextCheckAt: now.Add(pc.randomDurationBelow(maxFirstParentCheckDelay))}
 		}
-		pc.zones[p.Apex] = z
+		pc.historyByZone[p.Apex] = z
 		if !now.Before(z.nextCheckAt) {
 			list = append(list, p.Apex)
 		}
@@ -390,9 +390,9 @@ func (pc *parentChecker) dueZones(now time.Time) (list []zone.Name) {
 	return list
 }
 
-// randomFraction returns a random duration in [0, d). The jitter keeps clusters from querying at
-// the same moment.
-func (pc *parentChecker) randomFraction(d time.Duration) time.Duration {
+// randomDurationBelow returns a random duration in [0, d). The jitter keeps clusters from querying
+// at the same moment.
+func (pc *parentChecker) randomDurationBelow(d time.Duration) time.Duration {
 	var b [1]byte
 	_, _ = pc.term.Random.Read(b[:]) // on failure, there is merely no jitter
 	return d * time.Duration(b[0]) / 256
@@ -402,51 +402,51 @@ func (pc *parentChecker) randomFraction(d time.Duration) time.Duration {
 func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	z := pc.zones[c.Zone]
+	z := pc.historyByZone[c.Zone]
 	if z == nil {
 		return // the zone was removed during the check
 	}
-	z.nextCheckAt = now.Add(parentCheckInterval - parentCheckInterval/5 + pc.randomFraction(2*parentCheckInterval/5))
+	z.nextCheckAt = now.Add(parentCheckInterval - parentCheckInterval/5 + pc.randomDurationBelow(2*parentCheckInterval/5))
 	z.health.recordCheck(c, now)
 	if c.Status == ParentStatusUnknown {
-		if z.unknownReason == "" {
-			z.unknownSince = now
+		if z.unansweredReason == "" {
+			z.unansweredSince = now
 		}
-		z.unknownReason = c.Detail
+		z.unansweredReason = c.Detail
 		return
 	}
-	z.unknownReason, z.confirmed = "", nil
+	z.unansweredReason, z.confirmedDifferences = "", nil
 	for _, d := range c.Differences {
-		if slices.ContainsFunc(z.last.Differences, func(b ParentDifference) bool { return b.Kind == d.Kind && b.Name == d.Name }) {
-			z.confirmed = append(z.confirmed, d)
+		if slices.ContainsFunc(z.lastAnsweredCheck.Differences, func(b ParentDifference) bool { return b.Kind == d.Kind && b.Name == d.Name }) {
+			z.confirmedDifferences = append(z.confirmedDifferences, d)
 		}
 	}
-	z.last = c
+	z.lastAnsweredCheck = c
 }
 
-// resolvesOnHelper reports whether another node can resolve the zone.
-func (pc *parentChecker) resolvesOnHelper(apex zone.Name) bool {
+// resolvesOnOtherNode reports whether another node can resolve the zone.
+func (pc *parentChecker) resolvesOnOtherNode(apex zone.Name) bool {
 	ctx, cancel := context.WithTimeout(pc.term.ctx, parentCheckTimeout)
 	defer cancel()
-	var r helperReply
-	return pc.term.Node.CallHelper(ctx, 0, helperRequest{Zone: apex}, &r) && r.ZoneResolves
+	var r helperCheckReply
+	return pc.term.Node.CallHelperNode(ctx, 0, helperCheckRequest{Zone: apex}, &r) && r.ZoneResolves
 }
 
 // checkNotListed returns an error if the parent zone of apex still lists server. Until the parent
 // has answered, the server is assumed to be listed.
 func (pc *parentChecker) checkNotListed(apex, server zone.Name) error {
-	if pc.term.QueryParent == nil || pc.term.Node.State().Settings().VerificationDisabled {
+	if pc.term.QueryParentZone == nil || pc.term.Node.State().Settings().VerificationDisabled {
 		return nil
 	}
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	z := pc.zones[apex]
-	if z == nil || z.last.Status == "" {
+	z := pc.historyByZone[apex]
+	if z == nil || z.lastAnsweredCheck.Status == "" {
 		return errParentNotChecked
 	}
-	for _, s := range z.last.Servers {
+	for _, s := range z.lastAnsweredCheck.Servers {
 		if slices.Contains(s.NS, server) {
-			return fmt.Errorf("the parent zone %s lists it: remove it at the registrar", z.last.Parent.Host())
+			return fmt.Errorf("the parent zone %s lists it: remove it at the registrar", z.lastAnsweredCheck.Parent.Host())
 		}
 	}
 	return nil
@@ -458,23 +458,23 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 	defer pc.mu.Unlock()
 	st := pc.term.Node.State()
 	for p := range st.PlatformConfig().AllZones() {
-		z := pc.zones[p.Apex]
+		z := pc.historyByZone[p.Apex]
 		if z == nil {
 			continue
 		}
 		apex := p.Apex.Host()
-		list = append(list, pc.deadAddressIssues(st, p.Apex, z.last.UnreachableServers)...)
+		list = append(list, pc.deadAddressIssues(st, p.Apex, z.lastAnsweredCheck.UnreachableServers)...)
 		// A node behind NAT may never reach its own public addresses, so the lack of an answer
 		// counts only if the zone has resolved before.
-		down := z.health.numDown >= zoneDownThreshold && now.Sub(z.health.checkedAt) < zoneHealthTTL
-		if down && (p.HasResolved || !z.last.onlyUnreachable) {
-			list = append(list, cluster.Issue{Code: "zone_not_found", Subject: apex, BreaksMail: p.HasResolved && !z.last.resolvableElsewhere, Message: "receivers do not find " + apex + ": " + z.last.DownReason})
-		} else if z.unknownReason != "" && now.Sub(z.unknownSince) >= parentUnreachableTimeout {
-			list = append(list, cluster.Issue{Code: "parents", Subject: apex, Since: z.unknownSince.Unix(), Message: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unknownReason)})
-		} else if len(z.confirmed) > 0 {
-			d := z.confirmed[0]
+		down := z.health.numConsecutiveFailures >= failedChecksUntilZoneDown && now.Sub(z.health.lastConclusiveCheckAt) < zoneHealthCheckValidity
+		if down && (p.HasEverResolved || !z.lastAnsweredCheck.downOnlyByTimeouts) {
+			list = append(list, cluster.Issue{Code: "zone_not_found", Subject: apex, BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode, Message: "receivers do not find " + apex + ": " + z.lastAnsweredCheck.DownReason})
+		} else if z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay {
+			list = append(list, cluster.Issue{Code: "parents", Subject: apex, Since: z.unansweredSince.Unix(), Message: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unansweredReason)})
+		} else if len(z.confirmedDifferences) > 0 {
+			d := z.confirmedDifferences[0]
 			list = append(list, cluster.Issue{Code: "parents", Subject: apex, Message: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Message)})
-		} else if down && !z.last.resolvableElsewhere {
+		} else if down && !z.lastAnsweredCheck.resolvableFromOtherNode {
 			list = append(list, cluster.Issue{Code: "zone_unknown", Subject: apex, Message: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
 		}
 	}

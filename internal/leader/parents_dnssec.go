@@ -21,7 +21,7 @@ import (
 // querySigningSecondary fetches the zone's DNSSEC keys from the signing secondary, checks that the
 // other secondaries have them, and stores the results in view.
 func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView) {
-	signer, ok := st.PlatformConfig().SigningSecondary()
+	signer, ok := st.PlatformConfig().DNSSECSigningSecondary()
 	if !ok || l.cfg.QueryDS == nil {
 		return
 	}
@@ -48,7 +48,7 @@ func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex
 // so that validating resolvers would reject its answers.
 func (l *Leader) checkSecondariesHaveKey(ctx context.Context, st state.State, apex zone.Name, ds string, view *zone.ParentView) error {
 	for s := range st.PlatformConfig().Secondaries() {
-		for _, a := range effectiveAddresses(s.Addresses, unreachableIn(view)) {
+		for _, a := range effectiveAddresses(s.Addresses, unreachableAddrPredicate(view)) {
 			if !s.MayBeQueried() || s.SignsZones {
 				continue
 			}
@@ -66,7 +66,7 @@ func (l *Leader) checkSecondariesHaveKey(ctx context.Context, st state.State, ap
 // staleDS returns the DS records on s that match none of the zone's keys. It returns nil if the
 // zone is signed but its keys are unknown.
 func staleDS(st state.State, s zone.ParentServer, view *zone.ParentView) (list []string) {
-	if _, isSigned := st.PlatformConfig().SigningSecondary(); isSigned && len(view.MatchingDS) == 0 {
+	if _, isSigned := st.PlatformConfig().DNSSECSigningSecondary(); isSigned && len(view.MatchingDS) == 0 {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(s.DS), func(ds string) bool { return slices.Contains(view.MatchingDS, ds) })
@@ -81,7 +81,7 @@ func hasOnlyStaleDS(st state.State, s zone.ParentServer, view *zone.ParentView) 
 // compareDS compares the parent's DS records with the zone's keys. It reports differences through
 // addDifference, and sets c.DS and the next step in c.Detail.
 func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time, addDifference func(kind DifferenceKind, name zone.Name, n int, text, remedy string)) {
-	signer, isSigned := st.PlatformConfig().SigningSecondary()
+	signer, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
 	numWithDS := 0
 	numAllStale := 0
 	numSomeStale := 0
@@ -169,15 +169,15 @@ func (c *ParentCheck) checkReadyForDS(st state.State, servers []zone.ParentServe
 		return fmt.Errorf("the parent lists %s, which does not sign. Remove it at the registrar, and wait for two days", name.Host())
 	}
 	p, ok := st.PlatformConfig().ZoneByApex(c.Zone)
-	if !ok || !st.PlatformConfig().NodesHidden() || p.FullySignedSince == 0 {
+	if !ok || !st.PlatformConfig().NodesHidden() || p.AllServersSignSince == 0 {
 		return errors.New("resolvers know answers without signatures. Wait for two days")
 	}
-	if until := time.Unix(p.FullySignedSince, 0).Add(delegationTTL); now.Before(until) {
+	if until := time.Unix(p.AllServersSignSince, 0).Add(assumedDelegationTTL); now.Before(until) {
 		return fmt.Errorf("resolvers may know answers without signatures until %s", until.UTC().Format(time.RFC3339))
 	}
 	for s := range st.PlatformConfig().Secondaries() {
-		for _, a := range effectiveAddresses(s.Addresses, unreachableIn(view)) {
-			if err := checkHostSigned(s, hostAt(view, a), now); s.MayBeQueried() && err != nil {
+		for _, a := range effectiveAddresses(s.Addresses, unreachableAddrPredicate(view)) {
+			if err := checkHostSigned(s, queriedHostAt(view, a), now); s.MayBeQueried() && err != nil {
 				return fmt.Errorf("the secondary %s %w", s.Name, err)
 			}
 		}
@@ -205,7 +205,7 @@ func checkHostSigned(s *platform.Secondary, h zone.ParentHost, now time.Time) er
 // zone.
 func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Secondary, apex zone.Name) error {
 	now := w.term.Now()
-	if _, isSigned := st.PlatformConfig().SigningSecondary(); !isSigned || w.term.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
+	if _, isSigned := st.PlatformConfig().DNSSECSigningSecondary(); !isSigned || w.term.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
 		return nil
 	}
 	for _, a := range sec.Addresses {
@@ -219,19 +219,19 @@ func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Seconda
 	return nil
 }
 
-// minSignatureValidity is the least remaining validity of an SOA record's signature while the
+// minRRSIGValidityLeft is the least remaining validity of an SOA record's signature while the
 // signing secondary works, because it re-signs a week before expiry. The signatures of other
 // records are older, and expire up to a week earlier.
-const minSignatureValidity = 6 * 24 * time.Hour
+const minRRSIGValidityLeft = 6 * 24 * time.Hour
 
 // checkSignatureExpiry adds a difference for each secondary address whose signatures are missing or
 // about to expire.
 func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView, now time.Time) {
-	signer, _ := st.PlatformConfig().SigningSecondary()
+	signer, _ := st.PlatformConfig().DNSSECSigningSecondary()
 	for s := range st.PlatformConfig().Secondaries() {
 		name, err := c.Zone.Child(s.Name)
 		for _, a := range s.Addresses {
-			h := hostAt(view, a)
+			h := queriedHostAt(view, a)
 			if err != nil || !s.MayBeQueried() || h.Primary == "" {
 				continue
 			}
@@ -239,7 +239,7 @@ func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView
 			switch {
 			case h.SignedUntil == 0:
 				problem = fmt.Sprintf("there is a DS record, and %s answers without signatures: resolvers that validate refuse its answers", a)
-			case expiry.Sub(now) < minSignatureValidity:
+			case expiry.Sub(now) < minRRSIGValidityLeft:
 				problem = fmt.Sprintf("the signatures at %s are old, and the last ones end at %s: then resolvers that validate refuse every answer", a, expiry.UTC().Format(time.RFC3339))
 			default:
 				continue
@@ -250,8 +250,8 @@ func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView
 	}
 }
 
-// hostAt returns the result of querying addr, or an empty result if it was not queried.
-func hostAt(view *zone.ParentView, addr netip.Addr) zone.ParentHost {
+// queriedHostAt returns the result of querying addr, or an empty result if it was not queried.
+func queriedHostAt(view *zone.ParentView, addr netip.Addr) zone.ParentHost {
 	for _, h := range slices.Concat(view.Hosts, view.OperatorHosts) {
 		if h.Address == addr {
 			return h
@@ -282,9 +282,9 @@ func dsCachedUntil(st state.State, apex zone.Name, now time.Time) time.Time {
 		return time.Time{}
 	case p.HasDS:
 		// The parent still had the record at the last check.
-		return now.Add(delegationTTL)
+		return now.Add(assumedDelegationTTL)
 	}
-	if until := time.Unix(p.DSChangedAt, 0).Add(delegationTTL); now.Before(until) {
+	if until := time.Unix(p.DSChangedAt, 0).Add(assumedDelegationTTL); now.Before(until) {
 		return until
 	}
 	return time.Time{}
@@ -296,17 +296,17 @@ func dsCachedUntil(st state.State, apex zone.Name, now time.Time) time.Time {
 func (pc *parentChecker) parentStatusChanges(st state.State) (list []platform.RecordParentStatus) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	_, isSigned := st.PlatformConfig().SigningSecondary()
-	for apex, z := range pc.zones {
+	_, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
+	for apex, z := range pc.historyByZone {
 		p, ok := st.PlatformConfig().ZoneByApex(apex)
-		if !ok || z.unknownReason != "" || z.last.Status != ParentStatusSame && z.last.Status != ParentStatusDiffers {
+		if !ok || z.unansweredReason != "" || z.lastAnsweredCheck.Status != ParentStatusSame && z.lastAnsweredCheck.Status != ParentStatusDiffers {
 			continue
 		}
-		_, hasUnsigned := findUnsignedServer(st, apex, z.last.Servers)
-		ds := slices.ContainsFunc(z.last.Servers, func(s zone.ParentServer) bool { return len(s.DS) > 0 })
+		_, hasUnsigned := findUnsignedServer(st, apex, z.lastAnsweredCheck.Servers)
+		ds := slices.ContainsFunc(z.lastAnsweredCheck.Servers, func(s zone.ParentServer) bool { return len(s.DS) > 0 })
 		_, resolved := pc.resolvedZones.Load(apex)
-		status := platform.RecordParentStatus{Apex: apex, HasDS: isSigned && ds, FullySigned: isSigned && st.PlatformConfig().NodesHidden() && !hasUnsigned, Resolvable: z.last.resolvable || resolved}
-		if status.HasDS != p.HasDS || status.FullySigned != (p.FullySignedSince != 0) || status.Resolvable && !p.HasResolved {
+		status := platform.RecordParentStatus{Apex: apex, HasDS: isSigned && ds, AllServersSign: isSigned && st.PlatformConfig().NodesHidden() && !hasUnsigned, Resolvable: z.lastAnsweredCheck.resolvable || resolved}
+		if status.HasDS != p.HasDS || status.AllServersSign != (p.AllServersSignSince != 0) || status.Resolvable && !p.HasEverResolved {
 			list = append(list, status)
 		}
 	}

@@ -14,44 +14,44 @@ import (
 )
 
 const (
-	currentDS, otherDS = "1 13 2 AA", "2 13 2 BB"
-	noSignatures       = -1
+	currentDS, otherDS    = "1 13 2 AA", "2 13 2 BB"
+	signatureDaysUnsigned = -1
 )
 
 // A signedZoneCase describes the DNSSEC situation of p-dns.test, which the secondary face1 signs
 // and the secondary face2 transfers.
 type signedZoneCase struct {
-	ds, matchingDS    []string
-	keysProblem       string
-	requestedDS       string        // the DS record that face1 requests
-	nodesPublic       bool          // the nodes are not hidden
-	extraNS           string        // name servers that the parent lists besides the secondaries
-	fullySignedFor    time.Duration // how long only the secondaries have been listed; 0 means three days
-	signatureDays     int           // remaining validity of face2's signatures; 0 means ten days
-	queryProblem      string        // why face2 does not answer
-	validationProblem string        // describes a secondary that lacks the key
+	parentDS, matchingDS []string
+	dnskeyQueryProblem   string
+	requestedDS          string        // the DS record that face1 requests
+	nodesPublic          bool          // the nodes are not hidden
+	extraNS              string        // name servers that the parent lists besides the secondaries
+	fullySignedFor       time.Duration // how long only the secondaries have been listed; 0 means three days
+	signatureDaysLeft    int           // remaining validity of face2's signatures; 0 means ten days
+	queryProblem         string        // why face2 does not answer
+	validationProblem    string        // describes a secondary that lacks the key
 }
 
-func (z signedZoneCase) compare(t *testing.T) ParentCheck {
+func (z signedZoneCase) compareWithParent(t *testing.T) ParentCheck {
 	t.Helper()
 	_, n := newTestLeader(t, func(*Config) {})
 	apex := parseName(t, "p-dns.test.")
 	delegation := "face1=203.0.113.1 face2=203.0.113.2 " + z.extraNS
 	for i, label := range []string{"face1", "face2"} {
-		add := putBackupSecondary().(platform.PutSecondary)
+		add := putTestSecondaryCommand().(platform.PutSecondary)
 		add.Name = label
 		add.Addresses = []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}
-		add.ServesDelegated = true
+		add.ServesDelegatedZones = true
 		add.SignsZones = i == 0
 		add.Secret.Name = platform.SecondarySecretName(label)
-		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
+		n.apply(add, platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
 	if z.nodesPublic {
 		delegation += defaultDelegation
 	} else {
 		settings := n.State().Settings()
-		settings.HiddenNodes = true
-		n.apply(state.SetSettings{Settings: settings}, platform.RecordParentStatus{Apex: apex, FullySigned: true})
+		settings.HideNodesBehindSecondaries = true
+		n.apply(state.SetSettings{Settings: settings}, platform.RecordParentStatus{Apex: apex, AllServersSign: true})
 	}
 	if z.fullySignedFor == 0 {
 		z.fullySignedFor = 72 * time.Hour
@@ -59,23 +59,23 @@ func (z signedZoneCase) compare(t *testing.T) ParentCheck {
 	now := time.Unix(n.State().Time(), 0).Add(z.fullySignedFor)
 	host := func(address string, days int) zone.ParentHost {
 		h := zone.ParentHost{Address: netip.MustParseAddr(address), Primary: parseName(t, "face1.p-dns.test.")}
-		if days != noSignatures {
+		if days != signatureDaysUnsigned {
 			h.SignedUntil = now.AddDate(0, 0, days).Unix()
 		}
 		return h
 	}
-	if z.signatureDays == 0 {
-		z.signatureDays = 10
+	if z.signatureDaysLeft == 0 {
+		z.signatureDaysLeft = 10
 	}
 	parent := parentServerWith(t, delegation)
-	parent.DS = z.ds
-	face2 := host("203.0.113.2", z.signatureDays)
+	parent.DS = z.parentDS
+	face2 := host("203.0.113.2", z.signatureDaysLeft)
 	if z.queryProblem != "" {
 		face2 = zone.ParentHost{Address: face2.Address, QueryProblem: z.queryProblem}
 	}
-	return compareParent(n.State(), apex, zone.ParentView{
+	return compareParentWithConfig(n.State(), apex, zone.ParentView{
 		ValidationProblem: z.validationProblem,
-		Parent:            parseName(t, "test."), Servers: []zone.ParentServer{parent}, MatchingDS: z.matchingDS, KeysProblem: z.keysProblem, RequestedDS: z.requestedDS,
+		Parent:            parseName(t, "test."), Servers: []zone.ParentServer{parent}, MatchingDS: z.matchingDS, KeysProblem: z.dnskeyQueryProblem, RequestedDS: z.requestedDS,
 		Hosts: []zone.ParentHost{host("203.0.113.1", 10)}, OperatorHosts: []zone.ParentHost{face2},
 	}, now)
 }
@@ -91,25 +91,25 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 		down     bool
 		wantText string
 	}{
-		"matching DS":                          {zone: signedZoneCase{ds: current, matchingDS: current}, status: ParentStatusSame},
+		"matching DS":                          {zone: signedZoneCase{parentDS: current, matchingDS: current}, status: ParentStatusSame},
 		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: ParentStatusSame, wantText: "enter DS " + currentDS},
 		"no DS, public nodes":                  {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: ParentStatusSame, wantText: "hide the nodes before"},
-		"matching DS, public nodes":            {zone: signedZoneCase{ds: current, matchingDS: current, nodesPublic: true}, status: ParentStatusDiffers, wantText: "hide the nodes with"},
-		"matching and stale DS":                {zone: signedZoneCase{ds: []string{currentDS, otherDS}, matchingDS: current}, status: ParentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
-		"only stale DS":                        {zone: signedZoneCase{ds: other, matchingDS: current}, status: ParentStatusDiffers, down: true, wantText: "enter DS " + currentDS + " in its place"},
-		"rollover, new key not yet propagated": {zone: signedZoneCase{ds: current, matchingDS: []string{otherDS, currentDS}, requestedDS: currentDS}, status: ParentStatusSame},
-		"rollover, new key propagated": {zone: signedZoneCase{ds: current, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: ParentStatusSame,
+		"matching DS, public nodes":            {zone: signedZoneCase{parentDS: current, matchingDS: current, nodesPublic: true}, status: ParentStatusDiffers, wantText: "hide the nodes with"},
+		"matching and stale DS":                {zone: signedZoneCase{parentDS: []string{currentDS, otherDS}, matchingDS: current}, status: ParentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
+		"only stale DS":                        {zone: signedZoneCase{parentDS: other, matchingDS: current}, status: ParentStatusDiffers, down: true, wantText: "enter DS " + currentDS + " in its place"},
+		"rollover, new key not yet propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{otherDS, currentDS}, requestedDS: currentDS}, status: ParentStatusSame},
+		"rollover, new key propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: ParentStatusSame,
 			wantText: "enter DS " + otherDS + " in place of the old"},
-		"rollover, new DS published":        {zone: signedZoneCase{ds: other, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: ParentStatusSame},
-		"DS with another digest type":       {zone: signedZoneCase{ds: []string{"1 13 4 CC"}, matchingDS: []string{currentDS, "1 13 4 CC"}, requestedDS: currentDS}, status: ParentStatusSame},
-		"signing secondary does not answer": {zone: signedZoneCase{ds: other, keysProblem: "no reply"}, status: ParentStatusSame, wantText: "no reply"},
-		"stale DS, too early for a new one": {zone: signedZoneCase{ds: other, matchingDS: current, fullySignedFor: time.Hour}, status: ParentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
-		"secondary without signatures": {zone: signedZoneCase{ds: current, matchingDS: current, signatureDays: noSignatures}, status: ParentStatusDiffers,
+		"rollover, new DS published":        {zone: signedZoneCase{parentDS: other, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: ParentStatusSame},
+		"DS with another digest type":       {zone: signedZoneCase{parentDS: []string{"1 13 4 CC"}, matchingDS: []string{currentDS, "1 13 4 CC"}, requestedDS: currentDS}, status: ParentStatusSame},
+		"signing secondary does not answer": {zone: signedZoneCase{parentDS: other, dnskeyQueryProblem: "no reply"}, status: ParentStatusSame, wantText: "no reply"},
+		"stale DS, too early for a new one": {zone: signedZoneCase{parentDS: other, matchingDS: current, fullySignedFor: time.Hour}, status: ParentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
+		"secondary without signatures": {zone: signedZoneCase{parentDS: current, matchingDS: current, signatureDaysLeft: signatureDaysUnsigned}, status: ParentStatusDiffers,
 			wantText: "203.0.113.2 answers without signatures"},
-		"expiring signatures, signing secondary down": {zone: signedZoneCase{ds: current, keysProblem: "no reply", signatureDays: 5}, status: ParentStatusDiffers,
+		"expiring signatures, signing secondary down": {zone: signedZoneCase{parentDS: current, dnskeyQueryProblem: "no reply", signatureDaysLeft: 5}, status: ParentStatusDiffers,
 			wantText: "the signatures at 203.0.113.2 are old"},
 	} {
-		got := c.zone.compare(t)
+		got := c.zone.compareWithParent(t)
 		text := got.Detail + strings.Join(got.Notes, "; ")
 		for _, d := range got.Differences {
 			text += d.Message + ": " + d.Remedy
@@ -132,16 +132,16 @@ func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 	}{
 		"ready":                            {},
 		"nodes hidden an hour ago":         {signedZoneCase{fullySignedFor: time.Hour}, "resolvers may know answers without signatures until 20"},
-		"nodes hidden two days ago":        {signedZoneCase{fullySignedFor: delegationTTL}, ""},
+		"nodes hidden two days ago":        {signedZoneCase{fullySignedFor: assumedDelegationTTL}, ""},
 		"parent lists a node":              {signedZoneCase{extraNS: "ns1=192.0.2.53"}, "the parent lists ns1.p-dns.test, which does not sign"},
 		"parent lists a foreign server":    {signedZoneCase{extraNS: "ns.old.example."}, "the parent lists ns.old.example"},
-		"secondary has an unsigned copy":   {signedZoneCase{signatureDays: noSignatures}, "the secondary face2 gives no valid signature at 203.0.113.2"},
+		"secondary has an unsigned copy":   {signedZoneCase{signatureDaysLeft: signatureDaysUnsigned}, "the secondary face2 gives no valid signature at 203.0.113.2"},
 		"secondary does not answer":        {signedZoneCase{queryProblem: "i/o timeout"}, "the secondary face2 does not answer at 203.0.113.2: i/o timeout"},
 		"secondary lacks the key":          {signedZoneCase{validationProblem: "face2 lacks it"}, "face2 lacks it"},
-		"secondary has expired signatures": {signedZoneCase{signatureDays: -2}, "the secondary face2 gives no valid signature at 203.0.113.2"},
+		"secondary has expired signatures": {signedZoneCase{signatureDaysLeft: -2}, "the secondary face2 gives no valid signature at 203.0.113.2"},
 	} {
 		c.zone.matchingDS = []string{currentDS}
-		got := c.zone.compare(t)
+		got := c.zone.compareWithParent(t)
 		if shown := len(got.DS) > 0; shown != (c.wantText == "") || strings.Contains(got.Detail, currentDS) != shown || !strings.Contains(got.Detail, c.wantText) {
 			t.Errorf("%s: DS = %q, Detail = %q; want DS offered = %t and Detail containing %q", name, got.DS, got.Detail, c.wantText == "", c.wantText)
 		}
@@ -159,12 +159,12 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 		}
 	})
 	for i, label := range []string{"face1", "face2"} {
-		add := putBackupSecondary().(platform.PutSecondary)
+		add := putTestSecondaryCommand().(platform.PutSecondary)
 		add.Name = label
 		add.Addresses = []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}
 		add.SignsZones = i == 0
 		add.Secret.Name = platform.SecondarySecretName(label)
-		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
+		n.apply(add, platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
 	for _, c := range []struct {
 		face2Keys               []string // DS records that match face2's keys
@@ -198,7 +198,7 @@ func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
 		parent.DS = c.ds
 		view := zone.ParentView{MatchingDS: []string{currentDS}, Servers: []zone.ParentServer{parent}, Hosts: []zone.ParentHost{
 			{Address: netip.MustParseAddr("192.0.2.53"), Primary: parseName(t, "ns1.p-dns.test."), SignedUntil: now.Add(c.validity).Unix()}}}
-		if got := compareParent(n.State(), parseName(t, "p-dns.test."), view, now); got.DownReason != "" != c.down || got.resolvable == c.down {
+		if got := compareParentWithConfig(n.State(), parseName(t, "p-dns.test."), view, now); got.DownReason != "" != c.down || got.resolvable == c.down {
 			t.Errorf("DS %q, signatures expiring in %s: DownReason = %q, want down = %t", c.ds, c.validity, got.DownReason, c.down)
 		}
 	}
@@ -208,19 +208,19 @@ func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
 // the two-day wait must start then.
 func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	l, n := newTestLeader(t, func(*Config) {})
-	first := putBackupSecondary().(platform.PutSecondary)
-	first.ServesDelegated = true
-	n.apply(first, platform.RecordSecondaryStatus{Name: first.Name, Listed: new(true)})
-	other := putBackupSecondary().(platform.PutSecondary)
+	first := putTestSecondaryCommand().(platform.PutSecondary)
+	first.ServesDelegatedZones = true
+	n.apply(first, platform.RecordSecondaryStatus{Name: first.Name, ListedInNS: new(true)})
+	other := putTestSecondaryCommand().(platform.PutSecondary)
 	other.Name = "backup2"
 	other.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.54")}
-	other.ServesDelegated = true
+	other.ServesDelegatedZones = true
 	other.Secret.Name = platform.SecondarySecretName("backup2")
-	n.apply(other, platform.RecordSecondaryStatus{Name: other.Name, Listed: new(true)})
+	n.apply(other, platform.RecordSecondaryStatus{Name: other.Name, ListedInNS: new(true)})
 	settings := n.State().Settings()
-	settings.HiddenNodes = true
+	settings.HideNodesBehindSecondaries = true
 	n.apply(state.SetSettings{Settings: settings})
-	checker := l.term.Load().parents
+	checker := l.term.Load().parentChecker
 	checker.dueZones(time.Now())
 	checker.recordCheck(ParentCheck{Zone: parseName(t, "p-dns.test."), Status: ParentStatusSame, Servers: []zone.ParentServer{parentServerWith(t, "backup1=203.0.113.53")}}, time.Now())
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 0 {
@@ -228,7 +228,7 @@ func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	}
 	first.SignsZones, first.Secret = true, nil
 	n.apply(first)
-	if changes := checker.parentStatusChanges(n.State()); len(changes) != 1 || !changes[0].FullySigned {
+	if changes := checker.parentStatusChanges(n.State()); len(changes) != 1 || !changes[0].AllServersSign {
 		t.Errorf("parentStatusChanges() with a signing secondary = %+v, want one with FullySigned", changes)
 	}
 }
@@ -239,8 +239,8 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, n := newTestLeader(t, func(c *Config) { c.Now = time.Now })
 		apex := parseName(t, "p-dns.test.")
-		checker := l.term.Load().parents
-		signer := putBackupSecondary().(platform.PutSecondary)
+		checker := l.term.Load().parentChecker
+		signer := putTestSecondaryCommand().(platform.PutSecondary)
 		signer.SignsZones = true
 		n.apply(signer)
 		checker.dueZones(time.Now())
@@ -262,14 +262,14 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 		for _, c := range []struct {
 			after time.Duration
 			until time.Time
-		}{{0, removedAt.Add(delegationTTL)}, {47 * time.Hour, removedAt.Add(delegationTTL)}, {time.Hour, time.Time{}}} {
+		}{{0, removedAt.Add(assumedDelegationTTL)}, {47 * time.Hour, removedAt.Add(assumedDelegationTTL)}, {time.Hour, time.Time{}}} {
 			time.Sleep(c.after)
 			if until := check(); !until.Equal(c.until) {
 				t.Errorf("dsCachedUntil() %s after the removal = %s, want %s", time.Since(removedAt), until, c.until)
 			}
 		}
-		if n.entryCount() != 2 {
-			t.Errorf("got %d log entries, want 2", n.entryCount())
+		if n.proposedCommandCount() != 2 {
+			t.Errorf("got %d log entries, want 2", n.proposedCommandCount())
 		}
 	})
 }

@@ -21,14 +21,14 @@ import (
 // delegated the zones yet.
 
 const (
-	// zoneDownThreshold is the number of consecutive failed checks after which a zone counts as
-	// unresolvable.
-	zoneDownThreshold = 2
-	// zoneRecoveryDelay is how long a zone must be resolvable again before the keys published in it
-	// may sign. Resolvers may have cached the failure.
-	zoneRecoveryDelay = time.Hour
-	// zoneHealthTTL is how long the last conclusive check of a zone remains valid.
-	zoneHealthTTL = 5 * time.Minute
+	// failedChecksUntilZoneDown is the number of consecutive failed checks after which a zone
+	// counts as unresolvable.
+	failedChecksUntilZoneDown = 2
+	// zoneUptimeBeforeSigning is how long a zone must be resolvable again before the keys published
+	// in it may sign. Resolvers may have cached the failure.
+	zoneUptimeBeforeSigning = time.Hour
+	// zoneHealthCheckValidity is how long the last conclusive check of a zone remains valid.
+	zoneHealthCheckValidity = 5 * time.Minute
 )
 
 // checkResolvable determines whether resolvers can resolve the zone, and sets c.resolvable or
@@ -64,48 +64,48 @@ func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServe
 		c.DownReason = "its parent has a DS record, and the signatures of the zone have ended"
 	case len(view.Hosts) > 0:
 		c.DownReason = "no server of this cluster answers at the addresses that its parent gives"
-		c.onlyUnreachable = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
+		c.downOnlyByTimeouts = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
 	}
 }
 
 // zoneHealth summarizes whether recent checks could resolve a platform zone.
 type zoneHealth struct {
-	numDown   int       // consecutive checks that found it unresolvable
-	upSince   time.Time // zero if the last conclusive check failed
-	checkedAt time.Time // time of the last conclusive check
+	numConsecutiveFailures int       // consecutive checks that found it unresolvable
+	upSince                time.Time // zero if the last conclusive check failed
+	lastConclusiveCheckAt  time.Time // time of the last conclusive check
 }
 
 func (h *zoneHealth) recordCheck(c ParentCheck, now time.Time) {
 	switch {
 	case c.DownReason != "":
-		*h = zoneHealth{numDown: h.numDown + 1, checkedAt: now}
+		*h = zoneHealth{numConsecutiveFailures: h.numConsecutiveFailures + 1, lastConclusiveCheckAt: now}
 	case c.resolvable:
 		if h.upSince.IsZero() {
 			h.upSince = now
 		}
-		h.numDown, h.checkedAt = 0, now
+		h.numConsecutiveFailures, h.lastConclusiveCheckAt = 0, now
 	}
 }
 
 func (h *zoneHealth) isUp(now time.Time) bool {
-	return !h.upSince.IsZero() && now.Sub(h.checkedAt) < zoneHealthTTL
+	return !h.upSince.IsZero() && now.Sub(h.lastConclusiveCheckAt) < zoneHealthCheckValidity
 }
 
 // checkZoneUp returns an error if outside resolvers may be unable to resolve a platform zone.
 func (pc *parentChecker) checkZoneUp(apex zone.Name, now time.Time) error {
-	if pc.term.QueryParent == nil {
+	if pc.term.QueryParentZone == nil {
 		return nil
 	}
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	z := pc.zones[apex]
+	z := pc.historyByZone[apex]
 	switch {
 	case z == nil:
 		return errParentNotChecked
-	case z.health.isUp(now), z.unknownReason == "" && z.last.Status == ParentStatusNone:
+	case z.health.isUp(now), z.unansweredReason == "" && z.lastAnsweredCheck.Status == ParentStatusNone:
 		return nil
 	}
-	if reason := cmp.Or(z.last.DownReason, z.unknownReason); reason != "" {
+	if reason := cmp.Or(z.lastAnsweredCheck.DownReason, z.unansweredReason); reason != "" {
 		return errors.New(reason)
 	}
 	return errParentNotChecked
@@ -120,20 +120,20 @@ func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list 
 	defer pc.mu.Unlock()
 	// A zone can be the fallback for another only if it is not marked itself.
 	hasFallback := func(except zone.Name) bool {
-		for apex, z := range pc.zones {
+		for apex, z := range pc.historyByZone {
 			if p, ok := st.PlatformConfig().ZoneByApex(apex); ok && apex != except && p.UnresolvableSince == 0 && z.health.isUp(now) {
 				return true
 			}
 		}
 		return false
 	}
-	for apex, z := range pc.zones {
+	for apex, z := range pc.historyByZone {
 		p, ok := st.PlatformConfig().ZoneByApex(apex)
 		switch {
 		case !ok:
-		case p.UnresolvableSince == 0 && z.health.numDown >= zoneDownThreshold && hasFallback(apex) && st.StateCount(state.DomainVerified) > 0:
+		case p.UnresolvableSince == 0 && z.health.numConsecutiveFailures >= failedChecksUntilZoneDown && hasFallback(apex) && st.DomainCountInState(state.DomainVerified) > 0:
 			return []platform.RecordZoneStatus{{Apex: apex, Unresolvable: true}}
-		case p.UnresolvableSince != 0 && z.health.isUp(now) && (now.Sub(z.health.upSince) >= zoneRecoveryDelay || !hasFallback(apex)):
+		case p.UnresolvableSince != 0 && z.health.isUp(now) && (now.Sub(z.health.upSince) >= zoneUptimeBeforeSigning || !hasFallback(apex)):
 			list = append(list, platform.RecordZoneStatus{Apex: apex})
 		}
 	}

@@ -12,23 +12,24 @@ import (
 	"authd/zone"
 )
 
-// fakeParents simulates the parents of the platform zones, and the servers to which they delegate.
-type fakeParents struct {
-	mu   sync.Mutex
-	down map[zone.Name]bool
+// fakeParentZones simulates the parents of the platform zones, and the servers to which they
+// delegate.
+type fakeParentZones struct {
+	mu        sync.Mutex
+	downZones map[zone.Name]bool
 }
 
-func (f *fakeParents) setDown(apex zone.Name, down bool) {
+func (f *fakeParentZones) setDown(apex zone.Name, down bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.down[apex] = down
+	f.downZones[apex] = down
 }
 
-func (f *fakeParents) queryParent(_ context.Context, apex zone.Name) (zone.ParentView, error) {
+func (f *fakeParentZones) queryParent(_ context.Context, apex zone.Name) (zone.ParentView, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	v := zone.ParentView{Parent: apex.Parent(), Servers: []zone.ParentServer{{Server: "a.nic.test./192.0.2.11"}}}
-	if f.down[apex] {
+	if f.downZones[apex] {
 		return v, nil
 	}
 	ns, err := apex.Child("ns1")
@@ -46,24 +47,24 @@ func (f *fakeParents) queryParent(_ context.Context, apex zone.Name) (zone.Paren
 // unresolvable.
 func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		f := &fakeParents{down: map[zone.Name]bool{}}
-		tc.leader.cfg.QueryParent = f.queryParent
+		f := &fakeParentZones{downZones: map[zone.Name]bool{}}
+		tc.leader.cfg.QueryParentZone = f.queryParent
 		id := tc.addDomains("acme", 50, true)[0]
 		tc.startTerm()
 		keyFound := func(slot int) bool {
 			d, _ := tc.State().Domain(id)
-			return d.Ring().Observed.Records[0][slot].Found
+			return d.Ring().CustomerDNS.Records[0][slot].Found
 		}
 		first := parseName(t, "p-dns.test.")
 		second := parseName(t, "p-dns.example.")
 		time.Sleep(5 * time.Minute)
-		before := tc.entryCount()
+		before := tc.proposedCommandCount()
 		f.setDown(first, true)
 		time.Sleep(3 * time.Minute)
 		if keyFound(0) || !keyFound(1) || keyFound(2) {
 			t.Errorf("with the first zone down: slots found = %t %t %t, want false true false", keyFound(0), keyFound(1), keyFound(2))
 		}
-		if n := tc.entryCount() - before; n != 1 || !tc.State().IsRescheduling() {
+		if n := tc.proposedCommandCount() - before; n != 1 || !tc.State().IsRescheduling() {
 			t.Errorf("got %d log entries for 50 domains, want 1 that starts rescheduling", n)
 		}
 		for tc.State().IsRescheduling() {
@@ -79,7 +80,7 @@ func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 		f.setDown(first, false)
 		time.Sleep(50 * time.Minute)
 		if keyFound(0) {
-			t.Error("first zone's slot counts as found before zoneRecoveryDelay, while resolvers may have the failure cached")
+			t.Error("first zone's slot counts as found before zoneUptimeBeforeSigning, while resolvers may have the failure cached")
 		}
 		time.Sleep(20 * time.Minute)
 		if !keyFound(0) || !keyFound(1) || !keyFound(2) {
@@ -92,7 +93,7 @@ func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 func TestZoneIsNotMarkedDownWithoutVerifiedDomains(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		second := parseName(t, "p-dns.example.")
-		tc.leader.cfg.QueryParent = (&fakeParents{down: map[zone.Name]bool{second: true}}).queryParent
+		tc.leader.cfg.QueryParentZone = (&fakeParentZones{downZones: map[zone.Name]bool{second: true}}).queryParent
 		tc.startTerm()
 		time.Sleep(24 * time.Hour)
 		if z, ok := tc.State().PlatformConfig().ZoneByApex(second); !ok || z.UnresolvableSince != 0 {
@@ -105,7 +106,7 @@ func TestSolePlatformZoneIsNeverMarkedDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, n := newTestLeader(t, func(c *Config) { c.Now = time.Now })
 		apex := parseName(t, "p-dns.test.")
-		checker := l.term.Load().parents
+		checker := l.term.Load().parentChecker
 		checker.dueZones(time.Now())
 		for range 10 {
 			checker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "x"}, time.Now())

@@ -18,20 +18,20 @@ import (
 // queries the addresses in authd's configuration.
 
 const (
-	// hostQueryTimeout limits the queries to the cluster's own name server addresses.
-	hostQueryTimeout = 6 * time.Second
-	// maxConcurrentHostQueries limits how many of those addresses are queried at once.
-	maxConcurrentHostQueries = 8
+	// ownServerQueryTimeout limits the queries to the cluster's own name server addresses.
+	ownServerQueryTimeout = 6 * time.Second
+	// maxConcurrentOwnServerQueries limits how many of those addresses are queried at once.
+	maxConcurrentOwnServerQueries = 8
 )
 
-// queryHosts queries each address for the SOA record of apex, and returns the results in the same
-// order.
-func (l *Leader) queryHosts(ctx context.Context, apex zone.Name, addresses []netip.Addr) []zone.ParentHost {
-	ctx, cancel := context.WithTimeout(ctx, hostQueryTimeout)
+// querySOAAtAddresses queries each address for the SOA record of apex, and returns the results in
+// the same order.
+func (l *Leader) querySOAAtAddresses(ctx context.Context, apex zone.Name, addresses []netip.Addr) []zone.ParentHost {
+	ctx, cancel := context.WithTimeout(ctx, ownServerQueryTimeout)
 	defer cancel()
 	hosts := make([]zone.ParentHost, len(addresses))
 	var group errgroup.Group
-	group.SetLimit(maxConcurrentHostQueries)
+	group.SetLimit(maxConcurrentOwnServerQueries)
 	for i, a := range addresses {
 		group.Go(func() error {
 			hosts[i] = l.cfg.QueryZoneHost(ctx, a, apex)
@@ -85,7 +85,7 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 		apex = p.Apex
 		break
 	}
-	for _, h := range l.queryHosts(ctx, apex, addresses) {
+	for _, h := range l.querySOAAtAddresses(ctx, apex, addresses) {
 		if h.QueryProblem != "" {
 			problems = append(problems, fmt.Sprintf("no name server answers at %s (%s)", h.Address, oneLine(h.QueryProblem)))
 		} else if err := checkOwnServer(st, apex, h); err != nil && apex != zone.Root {
@@ -95,9 +95,9 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 	return problems
 }
 
-// queryUnlistedAddresses queries the configured name server addresses that are missing from the
-// parent's glue, and stores the results in view.
-func (l *Leader) queryUnlistedAddresses(ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView) {
+// queryAddressesMissingFromGlue queries the configured name server addresses that are missing from
+// the parent's glue, and stores the results in view.
+func (l *Leader) queryAddressesMissingFromGlue(ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView) {
 	if l.cfg.QueryZoneHost == nil {
 		return
 	}
@@ -120,13 +120,13 @@ func (l *Leader) queryUnlistedAddresses(ctx context.Context, st state.State, ape
 			add(s.Addresses)
 		}
 	}
-	view.OperatorHosts = l.queryHosts(ctx, apex, unlisted)
+	view.OperatorHosts = l.querySOAAtAddresses(ctx, apex, unlisted)
 }
 
-// addressRemedy returns the advice for a name server whose glue differs from its configured
+// glueMismatchRemedy returns the advice for a name server whose glue differs from its configured
 // addresses. If the configuration appears to be right, that is defaultRemedy, the change to make at
 // the registrar.
-func (c *ParentCheck) addressRemedy(st state.State, view *zone.ParentView, s expectedNameServer, glue []netip.Addr, defaultRemedy string) string {
+func (c *ParentCheck) glueMismatchRemedy(st state.State, view *zone.ParentView, s expectedNameServer, glue []netip.Addr, defaultRemedy string) string {
 	notServing := func(a netip.Addr, hosts []zone.ParentHost) bool {
 		return slices.ContainsFunc(hosts, func(h zone.ParentHost) bool { return h.Address == a && !isOwnServer(st, c.Zone, h) })
 	}
@@ -146,7 +146,7 @@ func (c *ParentCheck) addressRemedy(st state.State, view *zone.ParentView, s exp
 		return defaultRemedy
 	case len(glue) > 0 && len(working) == len(glue):
 		return fmt.Sprintf("nothing at the registrar: authd answers at %s, and not at %s, so authd has a wrong address: %s %s %s",
-			formatAddresses(glue), formatAddresses(broken), s.moveCommand, s.name.FirstLabel(), formatAddresses(glue))
+			formatAddresses(glue), formatAddresses(broken), s.changeAddressCommand, s.name.FirstLabel(), formatAddresses(glue))
 	}
-	return fmt.Sprintf("nothing at the registrar yet, because authd does not answer at %s: start the server at that address, or correct the address with %s", formatAddresses(broken), s.moveCommand)
+	return fmt.Sprintf("nothing at the registrar yet, because authd does not answer at %s: start the server at that address, or correct the address with %s", formatAddresses(broken), s.changeAddressCommand)
 }

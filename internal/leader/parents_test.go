@@ -93,7 +93,7 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 			status: ParentStatusSame, wantText: "192.0.2.54 (ns2.p-dns.test) gave no answer"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := compareParent(n.State(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
+			got := compareParentWithConfig(n.State(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
 			text := got.Detail + strings.Join(got.Notes, "; ")
 			for _, d := range got.Differences {
 				text += d.Message + ": " + d.Remedy
@@ -132,7 +132,7 @@ func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
 	} {
 		view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, c.parent)},
 			Hosts: []zone.ParentHost{hostAt("192.0.2.9", c.glueAnswers), hostAt("192.0.2.54", true)}, OperatorHosts: []zone.ParentHost{hostAt("192.0.2.53", c.configAnswers)}}
-		got := compareParent(n.State(), apex, view, time.Now())
+		got := compareParentWithConfig(n.State(), apex, view, time.Now())
 		if len(got.Differences) != 1 || !strings.HasPrefix(got.Differences[0].Remedy, c.wantRemedy) {
 			t.Errorf("%s: differences = %+v, want one whose remedy starts with %q", name, got.Differences, c.wantRemedy)
 		}
@@ -178,7 +178,7 @@ func TestExpectedDelegationFollowsSecondaryStatus(t *testing.T) {
 	}{
 		{cmd: platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
 			Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}}},
-		{cmd: platform.RecordSecondaryStatus{Name: "backup", Listed: new(true)}, without: "missing backup.p-dns.test"},
+		{cmd: platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)}, without: "missing backup.p-dns.test"},
 		{cmd: platform.RemoveSecondary{Name: "backup"}, with: "extra backup.p-dns.test"},
 		{cmd: platform.RemoveSecondary{Name: "backup", Immediate: true}, with: "extra backup.p-dns.test"},
 	} {
@@ -187,7 +187,7 @@ func TestExpectedDelegationFollowsSecondaryStatus(t *testing.T) {
 		}
 		for delegation, want := range map[string]string{both: c.with, defaultDelegation: c.without} {
 			view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, delegation)}}
-			if got := formatDifferences(compareParent(n.State(), apex, view, time.Now())); got != want {
+			if got := formatDifferences(compareParentWithConfig(n.State(), apex, view, time.Now())); got != want {
 				t.Errorf("after %T, with delegation %s: differences = %q, want %q", c.cmd, delegation, got, want)
 			}
 		}
@@ -198,18 +198,18 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	var view zone.ParentView
 	var failure error
 	l, n := newTestLeader(t, func(c *Config) {
-		c.QueryParent = func(context.Context, zone.Name) (zone.ParentView, error) { return view, failure }
+		c.QueryParentZone = func(context.Context, zone.Name) (zone.ParentView, error) { return view, failure }
 		c.Random = bytes.NewReader(bytes.Repeat([]byte{128}, 64)) // fixed jitter, so that the first check is never immediate
 	})
 	apex := parseName(t, "p-dns.test.")
-	checker := l.term.Load().parents
+	checker := l.term.Load().parentChecker
 	now := time.Unix(1_800_000_000, 0)
 	if due := checker.dueZones(now); len(due) != 0 {
 		t.Errorf("dueZones() at the start of a term = %v, want none", due)
 	}
-	now = now.Add(maxParentStartDelay)
+	now = now.Add(maxFirstParentCheckDelay)
 	if due := checker.dueZones(now); !slices.Equal(due, []zone.Name{apex}) {
-		t.Fatalf("dueZones() after maxParentStartDelay = %v, want p-dns.test", due)
+		t.Fatalf("dueZones() after maxFirstParentCheckDelay = %v, want p-dns.test", due)
 	}
 	type summary struct {
 		Differences int // confirmed differences
@@ -220,7 +220,7 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 		view = zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, delegation)}}
 		failure = err
 		checker.recordCheck(l.CheckParent(t.Context(), apex), now)
-		return summary{len(checker.zones[apex].confirmed), checker.zones[apex].unknownReason != ""}
+		return summary{len(checker.historyByZone[apex].confirmedDifferences), checker.historyByZone[apex].unansweredReason != ""}
 	}
 	stale := "ns1=192.0.2.9 ns2=192.0.2.54"
 	if s := check(stale, nil); s.Differences != 0 || s.Unknown {
@@ -270,7 +270,7 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 			return zone.ParentView{}, ctx.Err()
 		}
 	}
-	l, _ := newTestLeader(t, func(c *Config) { c.QueryParent = queryParent })
+	l, _ := newTestLeader(t, func(c *Config) { c.QueryParentZone = queryParent })
 	// These calls start or join a check and return at once. The check continues.
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -34,12 +34,12 @@ type propagationChecker struct {
 
 	// mu guards waits.
 	mu    sync.Mutex
-	waits map[propagationKey]PropagationWait
+	waits map[propagationWaitKey]PropagationWait
 }
 
-type propagationKey struct {
+type propagationWaitKey struct {
 	domain state.ID
-	key    uint32
+	keyID  uint32
 	node   string
 }
 
@@ -74,10 +74,10 @@ func (p *propagationChecker) checkKeys(ctx context.Context, batch taskBatch) map
 		}
 	}
 	for _, member := range p.term.Serving.List() {
-		wg.Go(func() { addWaits(member.ID, p.checkNode(ctx, member, batch.index, records)) })
+		wg.Go(func() { addWaits(member.ID, p.checkNode(ctx, member, batch.logIndex, records)) })
 	}
-	for _, s := range p.term.secondaries.queriedSecondaries(st) {
-		wg.Go(func() { addWaits(secondaryLabel(s.Name), p.checkSecondary(ctx, s, records)) })
+	for _, s := range p.term.secondaryMonitor.secondariesResolversMayQuery(st) {
+		wg.Go(func() { addWaits(secondaryAsNodeLabel(s.Name), p.checkSecondary(ctx, s, records)) })
 	}
 	wg.Wait()
 	passed := make(map[string][]state.DueTask)
@@ -92,15 +92,15 @@ func (p *propagationChecker) checkKeys(ctx context.Context, batch taskBatch) map
 
 // checkRecords checks records that were published by the given log index. It returns an error for
 // the first node or secondary that does not serve them.
-func (p *propagationChecker) checkRecords(ctx context.Context, index uint64, records []expectedRecord) error {
+func (p *propagationChecker) checkRecords(ctx context.Context, index uint64, records []expectedTXTRecord) error {
 	for _, member := range p.term.Serving.List() {
 		if err := cmp.Or(p.checkNode(ctx, member, index, records)...); err != nil {
 			return fmt.Errorf("%s: %w", member.ID, err)
 		}
 	}
-	for _, s := range p.term.secondaries.queriedSecondaries(p.term.Node.State()) {
+	for _, s := range p.term.secondaryMonitor.secondariesResolversMayQuery(p.term.Node.State()) {
 		if err := cmp.Or(p.checkSecondary(ctx, s, records)...); err != nil {
-			return fmt.Errorf("%s: %w", secondaryLabel(s.Name), err)
+			return fmt.Errorf("%s: %w", secondaryAsNodeLabel(s.Name), err)
 		}
 	}
 	return nil
@@ -114,7 +114,7 @@ func (p *propagationChecker) canConfirm(st state.State, t state.DueTask, waits m
 		return "", true
 	}
 	names := slices.Sorted(maps.Keys(waits))
-	if slices.ContainsFunc(names, func(node string) bool { return !strings.HasPrefix(node, secondaryLabel("")) }) {
+	if slices.ContainsFunc(names, func(node string) bool { return !strings.HasPrefix(node, secondaryAsNodeLabel("")) }) {
 		return "", false
 	}
 	d, ok := st.Domain(t.Domain)
@@ -133,20 +133,20 @@ func isVisibleToResolvers(st state.State, d *state.Domain, waits map[string]erro
 		return true
 	}
 	for s := range st.PlatformConfig().Secondaries() {
-		if _, waiting := waits[secondaryLabel(s.Name)]; s.MayBeQueried() && s.ServesKeys(d.Mode) && !waiting {
+		if _, waiting := waits[secondaryAsNodeLabel(s.Name)]; s.MayBeQueried() && s.ServesKeys(d.Mode) && !waiting {
 			return true
 		}
 	}
 	return false
 }
 
-// secondaryLabel returns the name of a secondary for use among node IDs. It cannot collide with
-// one, because node IDs contain no spaces.
-func secondaryLabel(name string) string { return "secondary " + name }
+// secondaryAsNodeLabel returns the name of a secondary for use among node IDs. It cannot collide
+// with one, because node IDs contain no spaces.
+func secondaryAsNodeLabel(name string) string { return "secondary " + name }
 
-// An expectedRecord is a TXT record that DNS listeners should serve. Its name is empty if the
+// An expectedTXTRecord is a TXT record that DNS listeners should serve. Its name is empty if the
 // domain is not served yet, in which case no listener is queried for it.
-type expectedRecord struct {
+type expectedTXTRecord struct {
 	name   zone.Name
 	text   string
 	domain *state.Domain // determines which secondaries serve it; nil for a platform zone's own record
@@ -154,7 +154,7 @@ type expectedRecord struct {
 
 // expectedRecords returns the records of the keys that still need confirmation, and the
 // corresponding tasks.
-func (p *propagationChecker) expectedRecords(st state.State, tasks []state.DueTask) (list []expectedRecord, pending []state.DueTask) {
+func (p *propagationChecker) expectedRecords(st state.State, tasks []state.DueTask) (list []expectedTXTRecord, pending []state.DueTask) {
 	for _, t := range tasks {
 		d, ok := st.Domain(t.Domain)
 		if !ok {
@@ -162,11 +162,11 @@ func (p *propagationChecker) expectedRecords(st state.State, tasks []state.DueTa
 		}
 		ring := d.Ring()
 		k, ok := ring.KeyByID(t.Step.KeyID)
-		if !ok || !ring.NeedsConfirmation(k) {
+		if !ok || !ring.AwaitsNodeConfirmation(k) {
 			continue
 		}
-		rec := expectedRecord{text: k.Payload, domain: d}
-		if name, err := d.KeyName(k); err == nil && (d.Mode == zone.ModeCNAME || d.VerifiedAt != 0) {
+		rec := expectedTXTRecord{text: k.Payload, domain: d}
+		if name, err := d.KeyRecordName(k); err == nil && (d.Mode == zone.ModeCNAME || d.VerifiedAt != 0) {
 			rec.name = name
 		}
 		list = append(list, rec)
@@ -177,7 +177,7 @@ func (p *propagationChecker) expectedRecords(st state.State, tasks []state.DueTa
 
 // checkNode checks one node. For each record it returns an error, which is nil if the node serves
 // the record.
-func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Member, index uint64, records []expectedRecord) []error {
+func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Member, index uint64, records []expectedTXTRecord) []error {
 	errs := make([]error, len(records))
 	failAll := func(err error) []error {
 		for i := range errs {
@@ -192,7 +192,7 @@ func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Membe
 	case server == "":
 		return errs // its listeners are closed, and open only after it has caught up
 	}
-	if err := p.checkListener(ctx, server, records, func(rec expectedRecord) bool { return rec.name != "" }, errs); err != nil {
+	if err := p.checkListener(ctx, server, records, func(rec expectedTXTRecord) bool { return rec.name != "" }, errs); err != nil {
 		return failAll(err)
 	}
 	return errs
@@ -200,10 +200,10 @@ func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Membe
 
 // checkSecondary is like checkNode, for a secondary. Every address must answer, because each may
 // belong to a different server.
-func (p *propagationChecker) checkSecondary(ctx context.Context, s *platform.Secondary, records []expectedRecord) []error {
+func (p *propagationChecker) checkSecondary(ctx context.Context, s *platform.Secondary, records []expectedTXTRecord) []error {
 	errs := make([]error, len(records))
-	shouldServe := func(rec expectedRecord) bool {
-		return rec.name != "" && (rec.domain == nil || s.ServesKeys(rec.domain.Mode)) && !slices.ContainsFunc(s.PendingZones, rec.name.In)
+	shouldServe := func(rec expectedTXTRecord) bool {
+		return rec.name != "" && (rec.domain == nil || s.ServesKeys(rec.domain.Mode)) && !slices.ContainsFunc(s.ZonesNotYetLoaded, rec.name.In)
 	}
 	for _, address := range s.Addresses {
 		server := netip.AddrPortFrom(address, SecondaryPort).String()
@@ -220,7 +220,7 @@ func (p *propagationChecker) checkSecondary(ctx context.Context, s *platform.Sec
 
 // checkListener queries server for the records selected by include, and stores an error in errs
 // for each wrong answer.
-func (p *propagationChecker) checkListener(ctx context.Context, server string, records []expectedRecord, include func(expectedRecord) bool, errs []error) error {
+func (p *propagationChecker) checkListener(ctx context.Context, server string, records []expectedTXTRecord, include func(expectedTXTRecord) bool, errs []error) error {
 	var names []zone.Name
 	var indexes []int
 	for i, rec := range records {
@@ -255,39 +255,39 @@ func (p *propagationChecker) updateWaits(tasks []state.DueTask, waits []map[stri
 	for _, member := range p.term.Serving.List() {
 		relevant[member.ID] = true
 	}
-	for _, s := range p.term.secondaries.queriedSecondaries(st) {
-		relevant[secondaryLabel(s.Name)] = true
+	for _, s := range p.term.secondaryMonitor.secondariesResolversMayQuery(st) {
+		relevant[secondaryAsNodeLabel(s.Name)] = true
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	old := p.waits
-	p.waits = make(map[propagationKey]PropagationWait)
-	checked := make(map[propagationKey]bool) // keys without the node field
+	p.waits = make(map[propagationWaitKey]PropagationWait)
+	checked := make(map[propagationWaitKey]bool) // keys without the node field
 	for i, t := range tasks {
-		checked[propagationKey{domain: t.Domain, key: t.Step.KeyID}] = true
+		checked[propagationWaitKey{domain: t.Domain, keyID: t.Step.KeyID}] = true
 		for node, err := range waits[i] {
 			w := PropagationWait{Domain: t.Domain, Key: t.Step.KeyID, Node: node, Since: now, Reason: err.Error()}
-			if prev, ok := old[propagationKey{t.Domain, t.Step.KeyID, node}]; ok {
+			if prev, ok := old[propagationWaitKey{t.Domain, t.Step.KeyID, node}]; ok {
 				w.Since = prev.Since
 			}
-			p.waits[propagationKey{t.Domain, t.Step.KeyID, node}] = w
+			p.waits[propagationWaitKey{t.Domain, t.Step.KeyID, node}] = w
 		}
 	}
 	for key, w := range old {
 		// Keep the waits of keys that this round did not check.
-		if !checked[propagationKey{domain: key.domain, key: key.key}] {
+		if !checked[propagationWaitKey{domain: key.domain, keyID: key.keyID}] {
 			p.waits[key] = w
 		}
 	}
-	maps.DeleteFunc(p.waits, func(key propagationKey, _ PropagationWait) bool {
+	maps.DeleteFunc(p.waits, func(key propagationWaitKey, _ PropagationWait) bool {
 		// Drop the waits that no longer apply.
 		d, ok := st.Domain(key.domain)
 		if !ok || !relevant[key.node] {
 			return true
 		}
 		ring := d.Ring()
-		k, ok := ring.KeyByID(key.key)
-		return !ok || !ring.NeedsConfirmation(k)
+		k, ok := ring.KeyByID(key.keyID)
+		return !ok || !ring.AwaitsNodeConfirmation(k)
 	})
 }
 

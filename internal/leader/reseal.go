@@ -23,22 +23,22 @@ import (
 // guarantees nothing on flash storage.
 
 const (
-	// maxResealScan limits the domains that are scanned for one batch. Each takes a few
+	// maxDomainsPerResealScan limits the domains that are scanned for one batch. Each takes a few
 	// microseconds.
-	maxResealScan = 5000
+	maxDomainsPerResealScan = 5000
 	// resealRetryDelay is the delay after a batch that failed or was rejected.
 	resealRetryDelay = time.Second
-	// sealedPrefixLen is the length of the prefix that identifies a sealed key: its version and
+	// sealedKeyPrefixLen is the length of the prefix that identifies a sealed key: its version and
 	// nonce.
-	sealedPrefixLen = 14
+	sealedKeyPrefixLen = 14
 )
 
 // runReseal reseals all keys that are not under the current KEK version, until the term ends.
 func (r *rotator) runReseal() {
 	var cursor state.ID
 	for {
-		changed := r.term.Node.Changed()
-		if st := r.term.Node.State(); st.ResealBacklog() > 0 && r.term.ctx.Err() == nil {
+		changed := r.term.Node.StateChanged()
+		if st := r.term.Node.State(); st.NumKeysToReseal() > 0 && r.term.ctx.Err() == nil {
 			next, ok := r.resealBatch(st, cursor)
 			cursor = next
 			if !ok && !r.term.sleep(resealRetryDelay) {
@@ -49,10 +49,10 @@ func (r *rotator) runReseal() {
 		cursor = state.ID{}
 		select {
 		case <-changed:
-			if !r.term.sleep(minRoundDelay) {
+			if !r.term.sleep(minIdleRotatorPause) {
 				return
 			}
-		case <-time.After(r.term.MaxRoundInterval):
+		case <-time.After(r.term.MaxRotatorRoundInterval):
 		case <-r.term.ctx.Done():
 			return
 		}
@@ -72,7 +72,7 @@ func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, o
 	c := state.Reseal{Keys: append(r.resealCAKey(st), r.resealSecrets(st)...)}
 	scanned := 0
 	for d := range st.Domains(cursor) {
-		if scanned == maxResealScan || len(c.Keys) > state.MaxResealBatch-2*keys.MaxKeys {
+		if scanned == maxDomainsPerResealScan || len(c.Keys) > state.MaxResealBatch-2*keys.MaxKeysPerAlgorithm {
 			next = d.ID
 			break
 		}
@@ -92,16 +92,16 @@ func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, o
 // resealDomainKeys reseals the private keys of d that are not under the given KEK version.
 func (r *rotator) resealDomainKeys(version uint16, d *state.Domain) (list []state.ResealedKey) {
 	for _, k := range d.Ring().Keys {
-		if len(k.Sealed) <= sealedPrefixLen || keys.SealedVersion(k.Sealed) == version {
+		if len(k.SealedPrivateKey) <= sealedKeyPrefixLen || keys.SealingKEKVersion(k.SealedPrivateKey) == version {
 			continue
 		}
 		binding := keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}
-		sealed, err := r.reseal(version, binding, k.Sealed)
+		sealed, err := r.reseal(version, binding, k.SealedPrivateKey)
 		if err != nil {
 			r.term.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
 			continue
 		}
-		list = append(list, state.ResealedKey{Domain: d.ID, Key: k.ID, OldPrefix: bytes.Clone(k.Sealed[:sealedPrefixLen]), Sealed: sealed})
+		list = append(list, state.ResealedKey{Domain: d.ID, KeyID: k.ID, OldCiphertextPrefix: bytes.Clone(k.SealedPrivateKey[:sealedKeyPrefixLen]), Sealed: sealed})
 	}
 	return list
 }
@@ -110,15 +110,15 @@ func (r *rotator) resealDomainKeys(version uint16, d *state.Domain) (list []stat
 // version.
 func (r *rotator) resealCAKey(st state.State) []state.ResealedKey {
 	a := st.Nodes().CA()
-	if len(a.SealedKey) <= sealedPrefixLen || keys.SealedVersion(a.SealedKey) == st.KEKVersion() {
+	if len(a.SealedKey) <= sealedKeyPrefixLen || keys.SealingKEKVersion(a.SealedKey) == st.KEKVersion() {
 		return nil
 	}
-	sealed, err := r.reseal(st.KEKVersion(), keyring.CABinding(), a.SealedKey)
+	sealed, err := r.reseal(st.KEKVersion(), keyring.CASealBinding(), a.SealedKey)
 	if err != nil {
 		r.term.Logger.Error("resealing cluster CA key", "error", err)
 		return nil
 	}
-	return []state.ResealedKey{{OldPrefix: bytes.Clone(a.SealedKey[:sealedPrefixLen]), Sealed: sealed}}
+	return []state.ResealedKey{{OldCiphertextPrefix: bytes.Clone(a.SealedKey[:sealedKeyPrefixLen]), Sealed: sealed}}
 }
 
 func (r *rotator) reseal(version uint16, binding keys.SealBinding, sealed []byte) ([]byte, error) {

@@ -13,20 +13,20 @@ import (
 	"authd/keys"
 )
 
-// switchPollInterval is how often the leader checks whether all mail servers have switched away
-// from a key that has a revocation deadline.
-const switchPollInterval = 5 * time.Second
+// signerSwitchPollInterval is how often the leader checks whether all mail servers have switched
+// away from a key that has a revocation deadline.
+const signerSwitchPollInterval = 5 * time.Second
 
-// maxLaggingKeys limits the retired keys for which the leader remembers the mail servers that still
-// use them.
-const maxLaggingKeys = 1000
+// maxKeysWithLaggingSigners limits the retired keys for which the leader remembers the mail servers
+// that still use them.
+const maxKeysWithLaggingSigners = 1000
 
 // runRevocations handles retired keys that are due for revocation, until the term ends. It has its
 // own goroutine so that a node that does not report key usage delays only these keys.
 func (r *rotator) runRevocations() {
 	for {
 		select {
-		case batch := <-r.revokeCh:
+		case batch := <-r.revocationBatches:
 			r.revokeRetiredKeys(batch)
 			r.wake()
 		case <-r.term.ctx.Done():
@@ -69,7 +69,7 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 	}
 	if len(refs) == 0 {
 		r.mu.Lock()
-		r.usageProblem = ""
+		r.keyUsageReportProblem = ""
 		r.mu.Unlock()
 		return
 	}
@@ -78,14 +78,14 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 	var ready []state.DueTask
 	unreachable := ""
 	for i, t := range pending {
-		usage := reports[i].Usage(keyPolicyOf(st, t.Domain).EffectiveCacheTTL(st.Time()), now)
-		if !usage.Complete {
+		usage := reports[i].Usage(keyPolicyOf(st, t.Domain).EffectiveSignerCacheTTL(st.Time()), now)
+		if !usage.AllNodesReported {
 			unreachable = strings.Join(reports[i].UnreachableNodes, ", ")
 		}
-		if d, ok := st.Domain(t.Domain); ok && st.HasUncountedQueries(d) {
+		if d, ok := st.Domain(t.Domain); ok && st.SecondariesMayServeKeys(d) {
 			usage.LastQueryAt = now
 		}
-		r.setLaggingSigners(refs[i], platformSigners(reports[i].SignersOnOldKey(keyPolicyOf(st, t.Domain).EffectiveCacheTTL(st.Time()), now)))
+		r.setLaggingSigners(refs[i], dropTenantSignerFetches(reports[i].SignersOnOldKey(keyPolicyOf(st, t.Domain).EffectiveSignerCacheTTL(st.Time()), now)))
 		if delay := r.revocationDelay(st, t, now, &usage); delay > 0 {
 			r.postpone(t, delay)
 			continue
@@ -94,9 +94,9 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 		ready = append(ready, t)
 	}
 	r.mu.Lock()
-	r.usageProblem = ""
+	r.keyUsageReportProblem = ""
 	if unreachable != "" {
-		r.usageProblem = fmt.Sprintf("%d retired keys wait: %s did not say whether they are still asked for", len(pending)-len(ready), unreachable)
+		r.keyUsageReportProblem = fmt.Sprintf("%d retired keys wait: %s did not say whether they are still asked for", len(pending)-len(ready), unreachable)
 	}
 	r.mu.Unlock()
 	r.proposeTasks(ready, func(t state.DueTask) (state.Command, error) {
@@ -110,9 +110,9 @@ func (r *rotator) setLaggingSigners(k keyusage.KeyRef, fetches []keyusage.Signer
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(fetches) == 0 {
-		delete(r.lagging, k)
-	} else if _, exists := r.lagging[k]; exists || len(r.lagging) < maxLaggingKeys {
-		r.lagging[k] = fetches
+		delete(r.laggingSignersByKey, k)
+	} else if _, exists := r.laggingSignersByKey[k]; exists || len(r.laggingSignersByKey) < maxKeysWithLaggingSigners {
+		r.laggingSignersByKey[k] = fetches
 	}
 }
 
@@ -127,21 +127,21 @@ func laggingSignerIssues(signers map[keyusage.Signer]int) (list []cluster.Issue)
 	return list
 }
 
-// laggingSigners returns how many keys that are due for revocation each mail server still uses. It
-// covers at most maxLaggingKeys keys.
-func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
+// retiredKeyCountsBySigner returns how many keys that are due for revocation each mail server still
+// uses. It covers at most maxKeysWithLaggingSigners keys.
+func (l *Leader) retiredKeyCountsBySigner(t *term) map[keyusage.Signer]int {
 	st := t.Node.State()
 	counts := make(map[keyusage.Signer]int)
 	t.rotator.mu.Lock()
 	defer t.rotator.mu.Unlock()
-	for ref, fetches := range t.rotator.lagging {
+	for ref, fetches := range t.rotator.laggingSignersByKey {
 		d, ok := st.Domain(ref.Domain)
 		if ok {
 			k, exists := d.Ring().KeyByID(ref.Key)
 			ok = exists && k.Stage == keys.Retired
 		}
 		if !ok {
-			delete(t.rotator.lagging, ref)
+			delete(t.rotator.laggingSignersByKey, ref)
 			continue
 		}
 		for _, s := range fetches {
@@ -153,7 +153,7 @@ func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
 
 // revocationDelay returns how long to wait before considering the key again, or 0 if it can be
 // revoked now.
-func (r *rotator) revocationDelay(st state.State, t state.DueTask, now int64, usage *keys.Usage) time.Duration {
+func (r *rotator) revocationDelay(st state.State, t state.DueTask, now int64, usage *keys.RetiredKeyUsage) time.Duration {
 	d, ok := st.Domain(t.Domain)
 	if !ok {
 		return r.term.RejectionBackoff
@@ -165,7 +165,7 @@ func (r *rotator) revocationDelay(st state.State, t state.DueTask, now int64, us
 	case err == nil:
 		return 0
 	case k.RevokeDeadline != 0:
-		return min(switchPollInterval, time.Duration(max(k.RevokeDeadline-now, 0))*time.Second)
+		return min(signerSwitchPollInterval, time.Duration(max(k.RevokeDeadline-now, 0))*time.Second)
 	}
 	return r.term.RejectionBackoff
 }
@@ -175,7 +175,7 @@ func (r *rotator) revocationDelay(st state.State, t state.DueTask, now int64, us
 func keyPolicyOf(st state.State, id state.ID) keys.Policy {
 	if d, ok := st.Domain(id); ok {
 		if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
-			return pool.Policy
+			return pool.RotationPolicy
 		}
 	}
 	return keys.DefaultPolicy()

@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// revokedKeyGracePeriod is how long mail servers have to fetch the next key before an issue is
-	// raised. They poll every minute.
-	revokedKeyGracePeriod = 2 * time.Minute
-	// maxWatchedKeys limits the revoked keys that the leader asks the nodes about. After a bulk
-	// emergency rotation, a lagging mail server has most of the old keys, so a sample is enough to
-	// find it.
-	maxWatchedKeys = 1000
-	// maxNamedSigners limits the mail servers for which an issue is raised.
-	maxNamedSigners = 5
+	// revokedKeyUseGracePeriod is how long mail servers have to fetch the next key before an issue
+	// is raised. They poll every minute.
+	revokedKeyUseGracePeriod = 2 * time.Minute
+	// maxWatchedRevokedKeys limits the revoked keys that the leader asks the nodes about. After a
+	// bulk emergency rotation, a lagging mail server has most of the old keys, so a sample is
+	// enough to find it.
+	maxWatchedRevokedKeys = 1000
+	// maxRevokedKeySignerIssues limits the mail servers for which an issue is raised.
+	maxRevokedKeySignerIssues = 5
 )
 
 // A RevokedKeyUse reports a mail server that may still be signing with keys that were revoked, or
@@ -39,16 +39,16 @@ type RevokedKeyUse struct {
 // A revokedKeyMonitor finds mail servers that may still sign with recently revoked keys. It learns
 // of those keys from the audit events, so a new leader knows them too.
 type revokedKeyMonitor struct {
-	term    *term
-	lastSeq uint64                    // last audit event examined
-	watched map[keyusage.KeyRef]int64 // when each key was withdrawn
+	term             *term
+	lastAuditSeq     uint64                    // last audit event examined
+	withdrawnAtByKey map[keyusage.KeyRef]int64 // when each key was withdrawn
 
 	mu   sync.Mutex      // guards uses
 	uses []RevokedKeyUse // sorted by signer
 }
 
 func newRevokedKeyMonitor(t *term) *revokedKeyMonitor {
-	return &revokedKeyMonitor{term: t, watched: make(map[keyusage.KeyRef]int64)}
+	return &revokedKeyMonitor{term: t, withdrawnAtByKey: make(map[keyusage.KeyRef]int64)}
 }
 
 func (m *revokedKeyMonitor) run() {
@@ -65,14 +65,14 @@ func (m *revokedKeyMonitor) watchNewlyRevoked() {
 	st := m.term.Node.State()
 	since := st.Time() - keyusage.MaxSignerCacheTTL(st)
 	head, _ := st.AuditLog().Head()
-	quota := fairqueue.NewSemaphore(maxWatchedKeys)
-	for ref := range m.watched {
+	quota := fairqueue.NewSemaphore(maxWatchedRevokedKeys)
+	for ref := range m.withdrawnAtByKey {
 		if d, ok := st.Domain(ref.Domain); ok {
 			quota.ForceAcquire(quotaBucketOf(st, d.Tenant), 1)
 		}
 	}
 	for event := range st.AuditLog().EventsBefore(math.MaxUint64, "") {
-		if event.Seq <= m.lastSeq || event.Time.Unix() < since || len(m.watched) >= maxWatchedKeys {
+		if event.Seq <= m.lastAuditSeq || event.Time.Unix() < since || len(m.withdrawnAtByKey) >= maxWatchedRevokedKeys {
 			break
 		}
 		if event.Type != "key.revoked" && event.Type != "key.retired" && event.Type != "key.activated" {
@@ -83,13 +83,13 @@ func (m *revokedKeyMonitor) watchNewlyRevoked() {
 			for _, k := range d.Ring().Keys {
 				at := signingForbiddenAt(&k)
 				ref := keyusage.KeyRef{Domain: id, Key: k.ID}
-				if old, ok := m.watched[ref]; at >= since && !k.PublicOnly && (ok && at < old || !ok && quota.TryAcquire(quotaBucketOf(st, d.Tenant), 1)) {
-					m.watched[ref] = at
+				if old, ok := m.withdrawnAtByKey[ref]; at >= since && !k.PublicOnly && (ok && at < old || !ok && quota.TryAcquire(quotaBucketOf(st, d.Tenant), 1)) {
+					m.withdrawnAtByKey[ref] = at
 				}
 			}
 		}
 	}
-	m.lastSeq = head
+	m.lastAuditSeq = head
 }
 
 // signingForbiddenAt returns the time since which mail servers must not sign with k, or 0 if they
@@ -104,9 +104,9 @@ func signingForbiddenAt(k *keys.Key) int64 {
 // refreshUses asks the nodes which mail servers still use the watched keys, and stores the result.
 func (m *revokedKeyMonitor) refreshUses() {
 	now := m.term.Now().Unix()
-	refs := make([]keyusage.KeyRef, 0, len(m.watched))
-	for k, at := range m.watched {
-		if now-at >= int64(revokedKeyGracePeriod/time.Second) {
+	refs := make([]keyusage.KeyRef, 0, len(m.withdrawnAtByKey))
+	for k, at := range m.withdrawnAtByKey {
+		if now-at >= int64(revokedKeyUseGracePeriod/time.Second) {
 			refs = append(refs, k)
 		}
 	}
@@ -147,8 +147,8 @@ func (m *revokedKeyMonitor) signersLastSeen() map[keyusage.Signer]int64 {
 // the key was withdrawn, it will fetch the next key before it signs for the domain again. It
 // therefore counts only while it is unresponsive, for example because its token was revoked.
 func (m *revokedKeyMonitor) countKeyUses(st state.State, ref keyusage.KeyRef, report *keyusage.KeyReport, now int64, lastSeen map[keyusage.Signer]int64, bySigner map[keyusage.Signer]*RevokedKeyUse) {
-	at := m.watched[ref]
-	fetches := platformSigners(report.SignersOnOldKey(keyPolicyOf(st, ref.Domain).EffectiveCacheTTL(st.Time()), now))
+	at := m.withdrawnAtByKey[ref]
+	fetches := dropTenantSignerFetches(report.SignersOnOldKey(keyPolicyOf(st, ref.Domain).EffectiveSignerCacheTTL(st.Time()), now))
 	d, ok := st.Domain(ref.Domain)
 	if ok {
 		k, exists := d.Ring().KeyByID(ref.Key)
@@ -158,7 +158,7 @@ func (m *revokedKeyMonitor) countKeyUses(st state.State, ref keyusage.KeyRef, re
 		}
 	}
 	if !ok {
-		delete(m.watched, ref)
+		delete(m.withdrawnAtByKey, ref)
 		return
 	}
 	for _, s := range fetches {
@@ -174,10 +174,10 @@ func (m *revokedKeyMonitor) countKeyUses(st state.State, ref keyusage.KeyRef, re
 	}
 }
 
-// platformSigners removes the fetches by tenants' mail servers, modifying the slice in place. Those
-// servers sign only for their tenant's domains, and a tenant must not be able to page the
-// platform's staff.
-func platformSigners(fetches []keyusage.SignerFetch) []keyusage.SignerFetch {
+// dropTenantSignerFetches removes the fetches by tenants' mail servers, modifying the slice in
+// place. Those servers sign only for their tenant's domains, and a tenant must not be able to page
+// the platform's staff.
+func dropTenantSignerFetches(fetches []keyusage.SignerFetch) []keyusage.SignerFetch {
 	return slices.DeleteFunc(fetches, func(s keyusage.SignerFetch) bool { return s.Signer.Tenant != "" })
 }
 
@@ -187,13 +187,13 @@ func (m *revokedKeyMonitor) currentUses() []RevokedKeyUse {
 	return m.uses
 }
 
-// issues returns an issue for each of the first maxNamedSigners mail servers that may sign with
-// revoked keys.
+// issues returns an issue for each of the first maxRevokedKeySignerIssues mail servers that may
+// sign with revoked keys.
 func (m *revokedKeyMonitor) issues() (list []cluster.Issue) {
 	uses := m.currentUses()
-	for _, u := range uses[:min(len(uses), maxNamedSigners)] {
+	for _, u := range uses[:min(len(uses), maxRevokedKeySignerIssues)] {
 		name := cmp.Or(u.Signer.Name, u.Signer.AddressString())
-		list = append(list, cluster.Issue{Code: "revoked_keys", Subject: name, Since: u.Since, Message: fmt.Sprintf("the mail server %s (token %s) may sign with revoked keys, and receivers refuse that mail", name, u.Signer.Token)})
+		list = append(list, cluster.Issue{Code: "revoked_keys", Subject: name, Since: u.Since, Message: fmt.Sprintf("the mail server %s (token %s) may sign with revoked keys, and receivers refuse that mail", name, u.Signer.TokenID)})
 	}
 	return list
 }

@@ -18,45 +18,45 @@ const (
 	// waiting for a node.
 	taskPageSize = 256
 	maxTaskPages = 64
-	// maxLookaheadPages is how many more pages a round examines once it has enough keys to
+	// maxTaskLookaheadPages is how many more pages a round examines once it has enough keys to
 	// generate. After all keys have been compromised, other due tasks are queued behind thousands
 	// of those.
-	maxLookaheadPages = 4
-	// maxStepsPerRound and maxKeysPerRound limit the proposals of one round. The second is small
-	// because each key may have to be generated first.
-	maxStepsPerRound = 64
-	maxKeysPerRound  = 16
+	maxTaskLookaheadPages = 4
+	// maxKeyStepsPerRound and maxKeysGeneratedPerRound limit the proposals of one round. The second
+	// is small because each key may have to be generated first.
+	maxKeyStepsPerRound      = 64
+	maxKeysGeneratedPerRound = 16
 	// maxTenantKeysPerRound is how many of a round's keys [fairqueue.Semaphore] grants to one
 	// tenant, which leaves the rest for tasks queued behind its own. Any tenant can claim at any
 	// time that the keys of all its domains were stolen.
-	maxTenantKeysPerRound = maxKeysPerRound / 2
-	maxConfirmsPerRound   = 2048
+	maxTenantKeysPerRound       = maxKeysGeneratedPerRound / 2
+	maxKeyConfirmationsPerRound = 2048
 
-	// minRoundDelay is the shortest pause after a round that had nothing to do. Without it, every
-	// applied log entry would start a round.
-	minRoundDelay = 100 * time.Millisecond
+	// minIdleRotatorPause is the shortest pause after a round that had nothing to do. Without it,
+	// every applied log entry would start a round.
+	minIdleRotatorPause = 100 * time.Millisecond
 	// defaultMaxRoundInterval is the longest time between two rounds, and thus the longest delay of
 	// a task that becomes due without a state change.
 	defaultMaxRoundInterval = 10 * time.Second
 	// proposeTimeout limits one Raft proposal.
 	proposeTimeout = time.Minute
-	// idlePauseFactor is the pause after a round that had nothing to do, as a multiple of the
-	// round's duration. After an import, a round examines many thousands of tasks.
-	idlePauseFactor = 9
-	// prepareTimeout limits how long a round prepares commands, so that a domain that needs a key
-	// more urgently does not wait long for the next round.
-	prepareTimeout = 200 * time.Millisecond
+	// rotatorIdlePauseFactor is the pause after a round that had nothing to do, as a multiple of
+	// the round's duration. After an import, a round examines many thousands of tasks.
+	rotatorIdlePauseFactor = 9
+	// commandPreparationTimeout limits how long a round prepares commands, so that a domain that
+	// needs a key more urgently does not wait long for the next round.
+	commandPreparationTimeout = 200 * time.Millisecond
 	// keyGenTimeout limits how long a round waits for one key to be generated.
 	keyGenTimeout = 5 * time.Second
-	// propagationTimeout limits how long the leader waits for the nodes' answers before it starts
-	// over with a new list of keys to confirm.
-	propagationTimeout = 5 * time.Second
+	// propagationCheckTimeout limits how long the leader waits for the nodes' answers before it
+	// starts over with a new list of keys to confirm.
+	propagationCheckTimeout = 5 * time.Second
 	// minPropagationBackoff is the initial delay before the leader rechecks nodes that have not
-	// confirmed new keys. It doubles up to Config.MaxRoundInterval, because a node may be down for
-	// weeks.
+	// confirmed new keys. It doubles up to Config.MaxRotatorRoundInterval, because a node may be
+	// down for weeks.
 	minPropagationBackoff = 500 * time.Millisecond
-	// defaultRejectionBackoff is how long a rejected step is postponed.
-	defaultRejectionBackoff = 30 * time.Second
+	// defaultRejectedStepBackoff is how long a rejected step is postponed.
+	defaultRejectedStepBackoff = 30 * time.Second
 	// maxDuplicateKeyRetries is how many more keys a round tries if a new key is rejected as
 	// already in use. That never happens with a good random source.
 	maxDuplicateKeyRetries = 3
@@ -66,46 +66,46 @@ const (
 // decisions: [state.State.DueTasksAfter] determines what is due, and the state machine validates
 // each step again.
 type rotator struct {
-	term      *term
-	wakeCh    chan struct{}
-	confirmCh chan taskBatch
-	revokeCh  chan taskBatch
+	term               *term
+	wakeCh             chan struct{}
+	propagationBatches chan taskBatch
+	revocationBatches  chan taskBatch
 	// The next round starts after cursor, and lookAhead continues after lookaheadCursor. Only the
 	// goroutine of run uses them.
-	cursor, lookaheadCursor state.DueTask
+	taskCursor, lookaheadCursor state.DueTask
 
 	// mu guards the fields below.
-	mu                 sync.Mutex
-	propagationProblem string // what unconfirmed keys are waiting for, or ""
-	usageProblem       string // which nodes have not reported key usage, or ""
-	lagging            map[keyusage.KeyRef][]keyusage.SignerFetch
-	postponedUntil     map[taskKey]time.Time
+	mu                    sync.Mutex
+	propagationProblem    string // what unconfirmed keys are waiting for, or ""
+	keyUsageReportProblem string // which nodes have not reported key usage, or ""
+	laggingSignersByKey   map[keyusage.KeyRef][]keyusage.SignerFetch
+	postponedUntil        map[taskKey]time.Time
 }
 
 // A taskBatch is a list of tasks that need answers from all serving nodes before they can be
 // proposed.
 type taskBatch struct {
-	tasks []state.DueTask
-	index uint64 // log index of the state that had these tasks
+	tasks    []state.DueTask
+	logIndex uint64 // log index of the state that had these tasks
 }
 
 // A taskKey identifies a task in the set of postponed tasks.
 type taskKey struct {
-	domain state.ID
-	step   keys.Step
-	expire bool
+	domain         state.ID
+	step           keys.Step
+	isDomainExpiry bool
 }
 
 // taskKeyOf returns the key of t, which ignores the key usage attached to its step.
 func taskKeyOf(t state.DueTask) taskKey {
 	t.Step.Usage = nil
-	return taskKey{t.Domain, t.Step, t.Expire}
+	return taskKey{t.Domain, t.Step, t.IsDomainExpiry}
 }
 
 func newRotator(t *term) *rotator {
 	return &rotator{
-		term: t, wakeCh: make(chan struct{}, 1), confirmCh: make(chan taskBatch), revokeCh: make(chan taskBatch),
-		postponedUntil: make(map[taskKey]time.Time), lagging: make(map[keyusage.KeyRef][]keyusage.SignerFetch),
+		term: t, wakeCh: make(chan struct{}, 1), propagationBatches: make(chan taskBatch), revocationBatches: make(chan taskBatch),
+		postponedUntil: make(map[taskKey]time.Time), laggingSignersByKey: make(map[keyusage.KeyRef][]keyusage.SignerFetch),
 	}
 }
 
@@ -120,18 +120,18 @@ func (r *rotator) wake() {
 // run proposes due tasks in rounds until the term ends.
 func (r *rotator) run() {
 	for {
-		changed := r.term.Node.Changed()
+		changed := r.term.Node.StateChanged()
 		start := time.Now()
 		if r.runRound() && r.term.ctx.Err() == nil {
 			continue
 		}
-		if !r.term.sleep(max(minRoundDelay, idlePauseFactor*time.Since(start))) {
+		if !r.term.sleep(max(minIdleRotatorPause, rotatorIdlePauseFactor*time.Since(start))) {
 			return
 		}
 		select {
 		case <-changed:
 		case <-r.wakeCh:
-		case <-time.After(r.term.MaxRoundInterval):
+		case <-time.After(r.term.MaxRotatorRoundInterval):
 		case <-r.term.ctx.Done():
 			return
 		}
@@ -140,15 +140,15 @@ func (r *rotator) run() {
 
 // roundWork holds the due tasks of one round, grouped by what they need.
 type roundWork struct {
-	steps   []state.DueTask // can be proposed at once
-	publish []state.DueTask // need a new key
-	confirm taskBatch       // need a propagation check
-	revoke  taskBatch       // need key usage from all nodes
-	// publishing holds the domains in publish. A domain gets one key per round, because each key is
-	// sealed for the next position in its ring.
-	publishing map[state.ID]bool
-	keyQuota   *fairqueue.Semaphore // divides publish among tenants
-	material   state.State
+	readySteps           []state.DueTask // can be proposed at once
+	needNewKey           []state.DueTask // need a new key
+	needPropagationCheck taskBatch       // need a propagation check
+	needUsageCheck       taskBatch       // need key usage from all nodes
+	// domainsNeedingKey holds the domains in publish. A domain gets one key per round, because each
+	// key is sealed for the next position in its ring.
+	domainsNeedingKey map[state.ID]bool
+	keyQuota          *fairqueue.Semaphore // divides publish among tenants
+	st                state.State
 }
 
 // runRound proposes the tasks that are due, and reports whether it made progress.
@@ -158,32 +158,32 @@ func (r *rotator) runRound() bool {
 		return false
 	}
 	w := r.findWork(material)
-	if len(w.confirm.tasks) > 0 {
+	if len(w.needPropagationCheck.tasks) > 0 {
 		select {
-		case r.confirmCh <- w.confirm:
+		case r.propagationBatches <- w.needPropagationCheck:
 		default:
 			// The previous batch is still being checked.
 		}
 	}
-	if len(w.revoke.tasks) > 0 {
+	if len(w.needUsageCheck.tasks) > 0 {
 		select {
-		case r.revokeCh <- w.revoke:
+		case r.revocationBatches <- w.needUsageCheck:
 		default:
 		}
 	}
-	progressed := r.proposeTasks(w.steps, func(t state.DueTask) (state.Command, error) {
-		if t.Expire {
+	progressed := r.proposeTasks(w.readySteps, func(t state.DueTask) (state.Command, error) {
+		if t.IsDomainExpiry {
 			return state.ExpireDomain{ID: t.Domain}, nil
 		}
 		return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
 	})
-	progressed = r.advancePlannedRotations(material) || progressed
-	progressed = r.renewCookieSecret(material) || progressed
+	progressed = r.advancePlannedBulkRotations(material) || progressed
+	progressed = r.renewDNSCookieSecret(material) || progressed
 	progressed = r.ensureRootSecret(material) || progressed
 	if material.IsRescheduling() {
 		progressed = r.proposeCommands([]state.Command{state.Reschedule{}}) != nil || progressed
 	}
-	return r.publishKeys(w.publish) || progressed
+	return r.publishKeys(w.needNewKey) || progressed
 }
 
 // publishKeys generates and publishes standby keys, and reports whether anything changed. If a key
@@ -211,26 +211,26 @@ func isDuplicateKey(t state.DueTask, rejection *apply.Rejection) bool {
 // the tenant does not exist.
 func quotaBucketOf(material state.State, tenant string) string {
 	if t, ok := material.Accounts().Tenant(tenant); ok {
-		return t.QuotaBucket()
+		return t.QuotaBucketKey()
 	}
 	return ""
 }
 
 // findWork collects the tasks for one round, skipping those that are only waiting.
 func (r *rotator) findWork(material state.State) (w roundWork) {
-	w.confirm.index, w.revoke.index = material.Index(), material.Index()
+	w.needPropagationCheck.logIndex, w.needUsageCheck.logIndex = material.Index(), material.Index()
 	now := r.term.Now().Unix()
-	w.publishing = make(map[state.ID]bool)
-	w.keyQuota = fairqueue.NewSemaphore(maxKeysPerRound)
-	w.material = material
-	last := r.cursor
+	w.domainsNeedingKey = make(map[state.ID]bool)
+	w.keyQuota = fairqueue.NewSemaphore(maxKeysGeneratedPerRound)
+	w.st = material
+	last := r.taskCursor
 	for range maxTaskPages {
 		page := material.DueTasksAfter(last, taskPageSize, now)
 		for _, t := range page {
 			r.addTask(&w, t)
 		}
-		done := len(page) < taskPageSize || len(w.steps) >= maxStepsPerRound
-		if !done && len(w.publish) >= maxTenantKeysPerRound {
+		done := len(page) < taskPageSize || len(w.readySteps) >= maxKeyStepsPerRound
+		if !done && len(w.needNewKey) >= maxTenantKeysPerRound {
 			if last := page[len(page)-1]; !last.IsLowPriority() {
 				// A low-priority task is followed only by more keys to generate.
 				r.lookAhead(material, now, last, &w)
@@ -238,13 +238,13 @@ func (r *rotator) findWork(material state.State) (w roundWork) {
 			done = true
 		}
 		if done {
-			r.cursor = state.DueTask{}
+			r.taskCursor = state.DueTask{}
 			return w
 		}
 		last = page[len(page)-1]
 	}
 	// There are more waiting tasks than one round examines. The next round continues after them.
-	r.cursor = last
+	r.taskCursor = last
 	return w
 }
 
@@ -255,7 +255,7 @@ func (r *rotator) lookAhead(material state.State, now int64, last state.DueTask,
 	if r.lookaheadCursor.IsQueuedAfter(last) {
 		last = r.lookaheadCursor
 	}
-	for range maxLookaheadPages {
+	for range maxTaskLookaheadPages {
 		page := material.DueTasksAfter(last, taskPageSize, now)
 		for _, t := range page {
 			r.addTask(w, t)
@@ -265,7 +265,7 @@ func (r *rotator) lookAhead(material state.State, now int64, last state.DueTask,
 			return
 		}
 		last = page[len(page)-1]
-		if len(w.steps) >= maxStepsPerRound {
+		if len(w.readySteps) >= maxKeyStepsPerRound {
 			break
 		}
 	}
@@ -276,23 +276,23 @@ func (r *rotator) lookAhead(material state.State, now int64, last state.DueTask,
 func (r *rotator) addTask(w *roundWork, t state.DueTask) {
 	switch {
 	case r.isPostponed(t):
-	case !r.isReadyForStep(t):
-	case !t.Expire && t.Step.Kind == keys.StepRevoke:
-		if len(w.revoke.tasks) < keyusage.MaxKeysPerRequest {
-			w.revoke.tasks = append(w.revoke.tasks, t)
+	case !r.dnsChecksAllowStep(t):
+	case !t.IsDomainExpiry && t.Step.Kind == keys.StepRevoke:
+		if len(w.needUsageCheck.tasks) < keyusage.MaxKeysPerRequest {
+			w.needUsageCheck.tasks = append(w.needUsageCheck.tasks, t)
 		}
-	case !t.Expire && t.Step.Kind == keys.StepConfirm:
-		if len(w.confirm.tasks) < maxConfirmsPerRound {
-			w.confirm.tasks = append(w.confirm.tasks, t)
+	case !t.IsDomainExpiry && t.Step.Kind == keys.StepConfirm:
+		if len(w.needPropagationCheck.tasks) < maxKeyConfirmationsPerRound {
+			w.needPropagationCheck.tasks = append(w.needPropagationCheck.tasks, t)
 		}
-	case !t.Expire && t.Step.Kind == keys.StepPublish:
+	case !t.IsDomainExpiry && t.Step.Kind == keys.StepPublish:
 		// Low-priority keys get rounds of their own, because a round proposes its keys together.
-		if !w.publishing[t.Domain] && (!t.IsLowPriority() || len(w.publish) == 0 || w.publish[0].IsLowPriority()) && w.keyQuota.TryAcquire(quotaBucketOf(w.material, t.Tenant), 1) {
-			w.publishing[t.Domain] = true
-			w.publish = append(w.publish, t)
+		if !w.domainsNeedingKey[t.Domain] && (!t.IsLowPriority() || len(w.needNewKey) == 0 || w.needNewKey[0].IsLowPriority()) && w.keyQuota.TryAcquire(quotaBucketOf(w.st, t.Tenant), 1) {
+			w.domainsNeedingKey[t.Domain] = true
+			w.needNewKey = append(w.needNewKey, t)
 		}
 	default:
-		w.steps = append(w.steps, t)
+		w.readySteps = append(w.readySteps, t)
 	}
 }
 
@@ -321,7 +321,7 @@ func (r *rotator) proposeTasksWithRetry(tasks []state.DueTask, newCommand func(s
 	var commands []state.Command
 	start := time.Now()
 	for _, t := range tasks {
-		if len(commands) > 0 && time.Since(start) > prepareTimeout {
+		if len(commands) > 0 && time.Since(start) > commandPreparationTimeout {
 			break // the remaining tasks stay due
 		}
 		c, err := newCommand(t)
@@ -371,7 +371,7 @@ func (r *rotator) proposeWithReason(reason string, commands []state.Command) []s
 // wait has no timeout.
 func (r *rotator) retryLater(t state.DueTask) {
 	if d, ok := r.term.Node.State().Domain(t.Domain); ok {
-		r.term.waitExpired(d.Name.Host(), waitFailingStep, 0)
+		r.term.waitExpired(d.Name.Host(), waitFailingKeyStep, 0)
 	}
 	r.postpone(t, r.term.RejectionBackoff)
 }
@@ -396,18 +396,18 @@ func (r *rotator) isPostponed(t state.DueTask) bool {
 	return ok && time.Now().Before(until)
 }
 
-// runConfirmations checks whether published standby keys have propagated, and confirms those that
-// have, until the term ends. It has its own goroutine so that an unreachable node delays only these
-// keys.
-func (r *rotator) runConfirmations() {
+// runPropagationConfirmations checks whether published standby keys have propagated, and confirms
+// those that have, until the term ends. It has its own goroutine so that an unreachable node delays
+// only these keys.
+func (r *rotator) runPropagationConfirmations() {
 	backoff := minPropagationBackoff
 	for {
 		select {
-		case batch := <-r.confirmCh:
-			ctx, cancel := context.WithTimeout(r.term.ctx, propagationTimeout)
-			passed := r.term.propagation.checkKeys(ctx, batch)
+		case batch := <-r.propagationBatches:
+			ctx, cancel := context.WithTimeout(r.term.ctx, propagationCheckTimeout)
+			passed := r.term.propagationChecker.checkKeys(ctx, batch)
 			cancel()
-			reason := r.term.propagation.waitSummary()
+			reason := r.term.propagationChecker.waitSummary()
 			r.mu.Lock()
 			changed := reason != r.propagationProblem
 			r.propagationProblem = reason
@@ -419,12 +419,12 @@ func (r *rotator) runConfirmations() {
 				if !r.term.sleep(backoff) {
 					return
 				}
-				backoff = max(min(2*backoff, r.term.MaxRoundInterval), minPropagationBackoff)
+				backoff = max(min(2*backoff, r.term.MaxRotatorRoundInterval), minPropagationBackoff)
 				r.wake()
 				continue
 			}
 			backoff = minPropagationBackoff
-			r.confirmKeys(passed)
+			r.confirmPropagatedKeys(passed)
 			r.wake()
 		case <-r.term.ctx.Done():
 			return
@@ -432,9 +432,9 @@ func (r *rotator) runConfirmations() {
 	}
 }
 
-// confirmKeys proposes the confirmation of keys that passed the propagation check. If an emergency
-// rotation skips a secondary, the audit log records that.
-func (r *rotator) confirmKeys(passed map[string][]state.DueTask) {
+// confirmPropagatedKeys proposes the confirmation of keys that passed the propagation check. If an
+// emergency rotation skips a secondary, the audit log records that.
+func (r *rotator) confirmPropagatedKeys(passed map[string][]state.DueTask) {
 	for skipped, tasks := range passed {
 		if skipped == "" {
 			r.proposeTasks(tasks, func(t state.DueTask) (state.Command, error) {
@@ -456,7 +456,7 @@ func (r *rotator) problems() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var list []string
-	for _, p := range []string{r.propagationProblem, r.usageProblem} {
+	for _, p := range []string{r.propagationProblem, r.keyUsageReportProblem} {
 		if p != "" {
 			list = append(list, p)
 		}

@@ -17,7 +17,7 @@ import (
 
 // Secondaries are name servers that run other software and transfer the platform zones from the
 // nodes. The leader notifies them of changes (NOTIFY) and polls their serials, so it knows which
-// changes each one lacks. Some also transfer the delegated zones; see [delegatedZones].
+// changes each one lacks. Some also transfer the delegated zones; see [delegatedZoneSync].
 //
 // This knowledge is kept only in the leader's memory. The next leader polls again.
 
@@ -34,10 +34,10 @@ const (
 	secondaryQueryTimeout = 3 * time.Second
 	// maxSecondaryLag is how long a secondary may be behind before that is an issue.
 	maxSecondaryLag = 5 * time.Minute
-	// delegationTTL is the TTL of delegations in the largest parent zones, and twice that of our
-	// own NS records. Resolvers may use a removed secondary or DS record for this long after the
-	// last server has stopped returning it.
-	delegationTTL = 48 * time.Hour
+	// assumedDelegationTTL is the TTL of delegations in the largest parent zones, and twice that of
+	// our own NS records. Resolvers may use a removed secondary or DS record for this long after
+	// the last server has stopped returning it.
+	assumedDelegationTTL = 48 * time.Hour
 	// SecondaryPort is the port on which secondaries answer DNS queries.
 	SecondaryPort = 53
 )
@@ -67,12 +67,12 @@ type SecondaryState struct {
 	// Problem explains why the last answer was missing or unusable. It is empty if the answer was
 	// good.
 	Problem string `cbor:"8,keyasint"`
-	// ReferredBy describes the server that still refers resolvers to a secondary that is being
+	// StillReferredBy describes the server that still refers resolvers to a secondary that is being
 	// removed. It is empty if there is none.
-	ReferredBy string `cbor:"9,keyasint"`
-	// MoveProblem describes the problem, if any, at the new addresses of a secondary that is
-	// moving.
-	MoveProblem string `cbor:"10,keyasint,omitempty"`
+	StillReferredBy string `cbor:"9,keyasint"`
+	// NewAddressesProblem describes the problem, if any, at the new addresses of a secondary that
+	// is moving.
+	NewAddressesProblem string `cbor:"10,keyasint,omitempty"`
 	// IgnoredAddresses lists the unreachable addresses that do not count, each with the reason. It
 	// is empty if all addresses count; see effectiveAddresses.
 	IgnoredAddresses string `cbor:"11,keyasint,omitempty"`
@@ -98,26 +98,26 @@ type secondaryMonitor struct {
 	term *term
 
 	mu       sync.Mutex // guards watchers and their contents
-	watchers map[secondarySite]*secondaryWatcher
+	watchers map[secondaryAtAddresses]*secondaryWatcher
 }
 
-// A secondarySite identifies a secondary at one set of addresses. A secondary that is moving has
-// two sites.
-type secondarySite struct{ name, addresses string }
+// A secondaryAtAddresses identifies a secondary at one set of addresses. A secondary that is moving
+// has two sites.
+type secondaryAtAddresses struct{ name, addresses string }
 
-func siteOf(s *platform.Secondary) secondarySite {
-	return secondarySite{s.Name, fmt.Sprint(s.Addresses)}
+func secondaryAtAddressesOf(s *platform.Secondary) secondaryAtAddresses {
+	return secondaryAtAddresses{s.Name, fmt.Sprint(s.Addresses)}
 }
 
-// secondarySites returns all secondaries by site. One that is moving also appears as a new
+// secondariesByAddresses returns all secondaries by site. One that is moving also appears as a new
 // secondary at its future addresses.
-func secondarySites(st state.State) map[secondarySite]*platform.Secondary {
-	bySite := make(map[secondarySite]*platform.Secondary)
+func secondariesByAddresses(st state.State) map[secondaryAtAddresses]*platform.Secondary {
+	bySite := make(map[secondaryAtAddresses]*platform.Secondary)
 	for sec := range st.PlatformConfig().Secondaries() {
-		if moved, ok := sec.AfterMove(); ok {
-			bySite[siteOf(&moved)] = &moved
+		if moved, ok := sec.AtPendingAddresses(); ok {
+			bySite[secondaryAtAddressesOf(&moved)] = &moved
 		}
-		bySite[siteOf(sec)] = sec
+		bySite[secondaryAtAddressesOf(sec)] = sec
 	}
 	return bySite
 }
@@ -126,16 +126,16 @@ func secondarySites(st state.State) map[secondarySite]*platform.Secondary {
 // it.
 type secondaryWatcher struct {
 	*secondaryMonitor
-	secondarySite
+	secondaryAtAddresses
 	zones map[zone.Name]*secondaryZone
-	delegatedZones
+	delegatedZoneSync
 
-	// joining is set once the secondary serves all zones and is about to be added to the NS
-	// records. From then on, new keys wait for it. It must first reach requiredSerials, because
-	// earlier keys were confirmed without it.
-	joining         bool
-	requiredSerials map[zone.Name]uint32
-	requiredIndex   uint64 // log index whose delegated zones it must have
+	// aboutToJoinNS is set once the secondary serves all zones and is about to be added to the NS
+	// records. From then on, new keys wait for it. It must first reach serialsRequiredToJoin,
+	// because earlier keys were confirmed without it.
+	aboutToJoinNS          bool
+	serialsRequiredToJoin  map[zone.Name]uint32
+	logIndexRequiredToJoin uint64 // log index whose delegated zones it must have
 	// unreferencedSince is when the last server stopped referring to a secondary that is being
 	// removed.
 	unreferencedSince time.Time
@@ -146,32 +146,33 @@ type secondaryWatcher struct {
 // A secondaryZone tracks a secondary's copy of one zone.
 type secondaryZone struct {
 	SecondaryState
-	nextPollAt time.Time
-	backoff    time.Duration // delay before the poll after that
-	// aheadSerial is the serial from the last poll if it was later than ours. A single sighting
-	// proves nothing, because the secondary may have transferred the zone from a node that is
-	// briefly ahead of this one.
-	aheadSerial uint32
-	// unsigned is set if Problem is ErrUnsignedReply, which does not disqualify the secondary.
-	unsigned bool
-	// joining is set when the secondary is about to be added to the NS records of a new zone. From
-	// then on, new keys wait for it, and it must reach requiredSerial.
-	joining        bool
-	requiredSerial uint32
+	nextPollAt  time.Time
+	pollBackoff time.Duration // delay before the poll after that
+	// serialAheadOfPrimary is the serial from the last poll if it was later than ours. A single
+	// sighting proves nothing, because the secondary may have transferred the zone from a node that
+	// is briefly ahead of this one.
+	serialAheadOfPrimary uint32
+	// replyLacksTSIG is set if Problem is ErrUnsignedReply, which does not disqualify the
+	// secondary.
+	replyLacksTSIG bool
+	// aboutToJoinNS is set when the secondary is about to be added to the NS records of a new zone.
+	// From then on, new keys wait for it, and it must reach serialRequiredToJoin.
+	aboutToJoinNS        bool
+	serialRequiredToJoin uint32
 }
 
 func newSecondaryMonitor(t *term) *secondaryMonitor {
-	return &secondaryMonitor{term: t, watchers: make(map[secondarySite]*secondaryWatcher)}
+	return &secondaryMonitor{term: t, watchers: make(map[secondaryAtAddresses]*secondaryWatcher)}
 }
 
 // run starts a watcher for each new secondary site, until the term ends.
 func (s *secondaryMonitor) run() {
 	for {
-		changed := s.term.Node.Changed()
-		for site := range secondarySites(s.term.Node.State()) {
+		changed := s.term.Node.StateChanged()
+		for site := range secondariesByAddresses(s.term.Node.State()) {
 			s.mu.Lock()
 			if s.watchers[site] == nil {
-				w := &secondaryWatcher{secondaryMonitor: s, secondarySite: site, zones: make(map[zone.Name]*secondaryZone)}
+				w := &secondaryWatcher{secondaryMonitor: s, secondaryAtAddresses: site, zones: make(map[zone.Name]*secondaryZone)}
 				s.watchers[site] = w
 				s.term.wg.Go(w.run)
 			}
@@ -191,9 +192,9 @@ func (s *secondaryMonitor) run() {
 // run watches one secondary until it is removed or has moved to other addresses.
 func (w *secondaryWatcher) run() {
 	for {
-		changed := w.term.Node.Changed()
+		changed := w.term.Node.StateChanged()
 		st := w.term.Node.State()
-		sec, ok := secondarySites(st)[w.secondarySite]
+		sec, ok := secondariesByAddresses(st)[w.secondaryAtAddresses]
 		if !ok {
 			if w.unregisterIfRemoved() {
 				return
@@ -219,10 +220,10 @@ func (w *secondaryWatcher) run() {
 func (w *secondaryWatcher) unregisterIfRemoved() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if _, ok := secondarySites(w.term.Node.State())[w.secondarySite]; ok {
+	if _, ok := secondariesByAddresses(w.term.Node.State())[w.secondaryAtAddresses]; ok {
 		return false
 	}
-	delete(w.watchers, w.secondarySite)
+	delete(w.watchers, w.secondaryAtAddresses)
 	return true
 }
 
@@ -231,7 +232,7 @@ func (w *secondaryWatcher) nextPollTime() time.Time {
 	earliest := w.term.Now().Add(max(maxSerialPollInterval, w.term.minRoundInterval))
 	switch {
 	case w.catalogUnreachable || len(w.staleZones) == 0:
-	case len(w.queue) > 0:
+	case len(w.zonesLeftInPass) > 0:
 		return w.term.Now()
 	case w.nextPassAt.Before(earliest):
 		earliest = w.nextPassAt
@@ -257,9 +258,9 @@ func (w *secondaryWatcher) runRound(st state.State, sec *platform.Secondary) {
 		w.checkZone(st, sec, p)
 	}
 	w.checkDelegatedZones(w.effectiveSecondary(sec))
-	w.listIfReady(sec)
-	w.listInPendingZones(sec)
-	w.removeIfForgotten(st, sec)
+	w.addToNSIfReady(sec)
+	w.addToPendingZonesNS(sec)
+	w.removeIfCachesExpired(st, sec)
 }
 
 // dueZones returns the zones to poll now. It also starts to track new zones and forgets removed
@@ -267,13 +268,13 @@ func (w *secondaryWatcher) runRound(st state.State, sec *platform.Secondary) {
 func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (list []platform.ZoneSerial) {
 	now, old := w.term.Now(), w.zones
 	w.zones = make(map[zone.Name]*secondaryZone)
-	for p := range st.PlatformConfig().ZonesFollowedBy(sec) {
+	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
 		z := old[p.Apex]
 		if z == nil {
 			z = &secondaryZone{SecondaryState: SecondaryState{Name: w.name, Zone: p.Apex}, nextPollAt: now}
 		}
 		w.zones[p.Apex] = z
-		if z.setWantSerial(st, p, now) || !now.Before(z.nextPollAt) {
+		if z.setPrimarySerial(st, p, now) || !now.Before(z.nextPollAt) {
 			list = append(list, p)
 		}
 	}
@@ -281,9 +282,9 @@ func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (li
 	return list
 }
 
-// setWantSerial records the serial on the nodes, and reports whether it puts an up-to-date
+// setPrimarySerial records the serial on the nodes, and reports whether it puts an up-to-date
 // secondary behind.
-func (z *secondaryZone) setWantSerial(st state.State, p platform.ZoneSerial, now time.Time) (fellBehind bool) {
+func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, now time.Time) (fellBehind bool) {
 	wasCurrent := z.Serial != 0 && !z.isBehind()
 	z.PrimarySerial = p.Serial
 	if !z.isBehind() {
@@ -294,7 +295,7 @@ func (z *secondaryZone) setWantSerial(st state.State, p platform.ZoneSerial, now
 		z.BehindSince = now.Unix()
 	}
 	if wasCurrent {
-		z.backoff = minSerialPollInterval
+		z.pollBackoff = minSerialPollInterval
 	}
 	return wasCurrent
 }
@@ -332,7 +333,7 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 		ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
 		// If another secondary signs the zone, this one transfers it from there and may refuse
 		// NOTIFY from the nodes.
-		signer, signed := st.PlatformConfig().SigningSecondary()
+		signer, signed := st.PlatformConfig().DNSSECSigningSecondary()
 		viaSigner := signed && signer.Name != w.name && p.Apex != zone.CatalogName
 		if err := w.term.SendNotify(ctx, w.effectiveSecondary(sec), p.Apex); err != nil && !viaSigner {
 			problem = oneLine(err.Error())
@@ -349,28 +350,28 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	w.mu.Lock()
 	now := w.term.Now()
 	z.Problem = problem
-	z.unsigned = unsigned
+	z.replyLacksTSIG = unsigned
 	z.IgnoredAddresses = ignored
 	if err == nil {
 		advanced := z.Serial != serial
 		z.Serial, z.AnsweredAt = serial, now.Unix()
 		if advanced {
-			z.backoff = minSerialPollInterval
+			z.pollBackoff = minSerialPollInterval
 		}
 	}
-	z.setWantSerial(st, p, now)
+	z.setPrimarySerial(st, p, now)
 	if unsigned && !z.isBehind() {
-		z.Problem, z.unsigned = "", false
+		z.Problem, z.replyLacksTSIG = "", false
 	}
 	if p.Apex == zone.CatalogName {
 		w.recordCatalogReply(st, sec, err == nil)
 	}
 	if z.isBehind() || err != nil {
-		z.nextPollAt = now.Add(z.backoff)
-		z.backoff = min(max(2*z.backoff, minSerialPollInterval), max(maxSerialPollInterval, w.term.minRoundInterval))
+		z.nextPollAt = now.Add(z.pollBackoff)
+		z.pollBackoff = min(max(2*z.pollBackoff, minSerialPollInterval), max(maxSerialPollInterval, w.term.minRoundInterval))
 	} else {
 		z.nextPollAt = now.Add(max(maxSerialPollInterval, w.term.minRoundInterval))
-		z.backoff = minSerialPollInterval
+		z.pollBackoff = minSerialPollInterval
 	}
 	w.mu.Unlock()
 	if err == nil {
@@ -383,11 +384,11 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, serial uint32) {
 	ours, ok := w.term.Node.State().PlatformConfig().SerialOf(apex)
 	if !ok || int32(serial-ours) <= 0 {
-		z.aheadSerial = 0
+		z.serialAheadOfPrimary = 0
 		return
 	}
-	if z.aheadSerial != serial {
-		z.aheadSerial = serial
+	if z.serialAheadOfPrimary != serial {
+		z.serialAheadOfPrimary = serial
 		z.nextPollAt = w.term.Now().Add(minSerialPollInterval)
 		return
 	}
@@ -395,9 +396,9 @@ func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, 
 	w.propose(state.RaiseSerial{Apex: apex, ReportedSerial: serial})
 }
 
-func (w *secondaryWatcher) propose(c state.Command) { w.proposeIf(state.Condition{}, c) }
+func (w *secondaryWatcher) propose(c state.Command) { w.proposeIf(state.Precondition{}, c) }
 
-func (w *secondaryWatcher) proposeIf(condition state.Condition, c state.Command) {
+func (w *secondaryWatcher) proposeIf(condition state.Precondition, c state.Command) {
 	ctx, cancel := context.WithTimeout(w.term.ctx, proposeTimeout)
 	defer cancel()
 	results, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "secondaries", Precondition: condition}, c)

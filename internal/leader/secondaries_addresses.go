@@ -57,7 +57,7 @@ func (w *secondaryWatcher) effectiveSecondary(sec *platform.Secondary) *platform
 	if w.effectiveAddrs != nil {
 		out.Addresses = w.effectiveAddrs
 	}
-	out.PendingZones = slices.DeleteFunc(slices.Clone(sec.PendingZones), func(apex zone.Name) bool { return w.zones[apex] != nil && w.zones[apex].joining })
+	out.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(sec.ZonesNotYetLoaded), func(apex zone.Name) bool { return w.zones[apex] != nil && w.zones[apex].aboutToJoinNS })
 	return &out
 }
 
@@ -122,8 +122,8 @@ func (w *secondaryWatcher) queryEffectiveSerial(sec *platform.Secondary, apex zo
 	return serial, strings.Join(reasons, ", "), err
 }
 
-// unreachableIn returns a function that reports whether an address failed to answer during the
-// check that produced view.
-func unreachableIn(view *zone.ParentView) func(netip.Addr) bool {
-	return func(a netip.Addr) bool { return hostAt(view, a).QueryProblem != "" }
+// unreachableAddrPredicate returns a function that reports whether an address failed to answer
+// during the check that produced view.
+func unreachableAddrPredicate(view *zone.ParentView) func(netip.Addr) bool {
+	return func(a netip.Addr) bool { return queriedHostAt(view, a).QueryProblem != "" }
 }

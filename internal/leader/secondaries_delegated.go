@@ -18,53 +18,55 @@ import (
 // A new leader starts by polling all zones.
 
 const (
-	// delegatedBatchSize is how many zones are polled concurrently, and delegatedBatchInterval is
-	// the pause between batches. A thousand queries a second use a tenth of a CPU.
-	delegatedBatchSize     = 100
-	delegatedBatchInterval = 100 * time.Millisecond
-	// maxDelegatedBatches is how many batches run before the leader returns to the platform zones.
-	maxDelegatedBatches = 10
-	// maxIsolatedZones is the largest number of stale zones that are treated as separate problems.
-	// If more are stale, the secondary as a whole is considered to be behind.
-	maxIsolatedZones = 100
+	// delegatedZonePollBatchSize is how many zones are polled concurrently, and
+	// delegatedZonePollPause is the pause between batches. A thousand queries a second use a tenth
+	// of a CPU.
+	delegatedZonePollBatchSize = 100
+	delegatedZonePollPause     = 100 * time.Millisecond
+	// maxDelegatedZonePollBatches is how many batches run before the leader returns to the platform
+	// zones.
+	maxDelegatedZonePollBatches = 10
+	// maxIndividuallyStaleZones is the largest number of stale zones that are treated as separate
+	// problems. If more are stale, the secondary as a whole is considered to be behind.
+	maxIndividuallyStaleZones = 100
 )
 
-// delegatedZones tracks which delegated zones are out of date on a secondary. Only the
+// delegatedZoneSync tracks which delegated zones are out of date on a secondary. Only the
 // secondaryWatcher's goroutine modifies it, with secondaryMonitor.mu held for the fields that
 // others read.
-type delegatedZones struct {
-	// Every change up to lastState is either on the secondary or tracked in staleZones.
-	lastState  state.State
-	staleZones map[zone.Name]staleZone
-	// queue holds the stale zones that remain to be checked in the current pass. The next pass
-	// starts at nextPassAt, and passBackoff is the delay before the one after it.
-	queue          []zone.Name
-	nextPassAt     time.Time
-	passBackoff    time.Duration
-	lastTransferAt int64 // when a polled zone was last found up to date
-	// syncedIndex is a log index up to which the secondary has all zones, or 0 if the leader has
+type delegatedZoneSync struct {
+	// Every change up to lastDiffedState is either on the secondary or tracked in staleZones.
+	lastDiffedState state.State
+	staleZones      map[zone.Name]staleZone
+	// zonesLeftInPass holds the stale zones that remain to be checked in the current pass. The next
+	// pass starts at nextPassAt, and passBackoff is the delay before the one after it.
+	zonesLeftInPass []zone.Name
+	nextPassAt      time.Time
+	passBackoff     time.Duration
+	lastTransferAt  int64 // when a polled zone was last found up to date
+	// syncedLogIndex is a log index up to which the secondary has all zones, or 0 if the leader has
 	// not yet polled them all. syncedUntil is like [SecondaryState.SyncedUntil], but ignores
 	// isolated zones.
-	syncedIndex        uint64
+	syncedLogIndex     uint64
 	syncedUntil        int64
 	catalogUnreachable bool // the last query for the catalog zone failed
 }
 
 // A staleZone is a delegated zone that may be out of date on a secondary.
 type staleZone struct {
-	wantSerial uint32
-	staleSince int64 // when it was first known to be stale; 0 if not yet polled
-	problem    string
-	// syncedIndex and syncedUntil are like those of delegatedZones, for this zone alone.
-	syncedIndex uint64
-	syncedUntil int64
-	upToDate    bool
+	primarySerial uint32
+	staleSince    int64 // when it was first known to be stale; 0 if not yet polled
+	problem       string
+	// syncedLogIndex and syncedUntil are like those of delegatedZoneSync, for this zone alone.
+	syncedLogIndex uint64
+	syncedUntil    int64
+	upToDate       bool
 }
 
 // addChangedZones marks the delegated zones that have changed since the last call as stale.
 func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Secondary) {
-	if !sec.ServesDelegated {
-		w.delegatedZones = delegatedZones{}
+	if !sec.ServesDelegatedZones {
+		w.delegatedZoneSync = delegatedZoneSync{}
 		return
 	}
 	first := w.staleZones == nil
@@ -72,13 +74,13 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 		w.staleZones = make(map[zone.Name]staleZone)
 		w.passBackoff = minSerialPollInterval
 	}
-	for _, z := range st.DelegatedZonesChangedSince(w.lastState) {
+	for _, z := range st.DelegatedZonesChangedSince(w.lastDiffedState) {
 		stale, known := w.staleZones[z.Apex]
 		if !known {
-			stale.syncedIndex = w.lastState.Index()
-			stale.syncedUntil = w.lastState.Time()
+			stale.syncedLogIndex = w.lastDiffedState.Index()
+			stale.syncedUntil = w.lastDiffedState.Time()
 		}
-		stale.wantSerial = z.Serial
+		stale.primarySerial = z.Serial
 		if !first && stale.staleSince == 0 {
 			stale.staleSince = w.term.Now().Unix()
 		}
@@ -87,45 +89,46 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 			if len(w.staleZones) == 0 || soon.Before(w.nextPassAt) {
 				w.nextPassAt = soon // never postpone, or steady changes would starve the retries
 			}
-			w.queue = append(w.queue, z.Apex)
+			w.zonesLeftInPass = append(w.zonesLeftInPass, z.Apex)
 			w.passBackoff = minSerialPollInterval
 		}
 		w.staleZones[z.Apex] = stale
 	}
-	w.lastState = st
+	w.lastDiffedState = st
 	w.updateSyncPoint()
 }
 
 // updateSyncPoint recomputes the index and time up to which the secondary has all changes. On a
 // busy platform, it is always missing the most recent ones.
 func (w *secondaryWatcher) updateSyncPoint() {
-	if len(w.staleZones) > delegatedBatchSize*maxDelegatedBatches {
+	if len(w.staleZones) > delegatedZonePollBatchSize*maxDelegatedZonePollBatches {
 		return // scanning up to 100,000 zones on every call would be too slow
 	}
-	w.syncedIndex, w.syncedUntil = w.lastState.Index(), w.lastState.Time()+1 // includes the changes of that second
+	w.syncedLogIndex, w.syncedUntil = w.lastDiffedState.Index(), w.lastDiffedState.Time()+1 // includes the changes of that second
 	for _, z := range w.staleZones {
-		w.syncedIndex = min(w.syncedIndex, z.syncedIndex)
-		if !w.isIsolated(z) {
+		w.syncedLogIndex = min(w.syncedLogIndex, z.syncedLogIndex)
+		if !w.isIndividuallyStale(z) {
 			w.syncedUntil = min(w.syncedUntil, z.syncedUntil)
 		}
 	}
 }
 
-// isIsolated reports whether z is stale for a reason of its own. That is assumed if few zones are
-// stale and the secondary has transferred another zone since, which shows that the server works.
-func (d *delegatedZones) isIsolated(z staleZone) bool {
-	return z.staleSince != 0 && d.lastTransferAt >= z.staleSince && len(d.staleZones) <= maxIsolatedZones
+// isIndividuallyStale reports whether z is stale for a reason of its own. That is assumed if few
+// zones are stale and the secondary has transferred another zone since, which shows that the server
+// works.
+func (d *delegatedZoneSync) isIndividuallyStale(z staleZone) bool {
+	return z.staleSince != 0 && d.lastTransferAt >= z.staleSince && len(d.staleZones) <= maxIndividuallyStaleZones
 }
 
 // hasDelegatedZonesAt reports whether the secondary has all delegated zones as of the given log
 // index. It ignores isolated zones that have been stale for so long that the secondary must be
 // rejecting them, so that one malformed zone cannot keep a new secondary out of service.
 func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
-	if w.syncedIndex >= index {
+	if w.syncedLogIndex >= index {
 		return true
 	}
 	for apex, z := range w.staleZones {
-		if z.syncedIndex < index && (!w.isIsolated(z) || !w.term.waitExpired(apex.Host(), waitDelegatedZoneTransfer, z.staleSince)) {
+		if z.syncedLogIndex < index && (!w.isIndividuallyStale(z) || !w.term.waitExpired(apex.Host(), waitDelegatedZoneTransfer, z.staleSince)) {
 			return false
 		}
 	}
@@ -137,7 +140,7 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 // until they have been polled.
 func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Secondary, answered bool) {
 	if answered && w.catalogUnreachable {
-		w.delegatedZones = delegatedZones{}
+		w.delegatedZoneSync = delegatedZoneSync{}
 		w.addChangedZones(st, sec)
 	}
 	w.catalogUnreachable = !answered
@@ -145,17 +148,17 @@ func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Seco
 
 // checkDelegatedZones polls and notifies the secondary for a limited number of stale zones.
 func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
-	for range maxDelegatedBatches {
+	for range maxDelegatedZonePollBatches {
 		now := w.term.Now()
-		if len(w.queue) == 0 && !now.Before(w.nextPassAt) {
-			w.queue = slices.Collect(maps.Keys(w.staleZones))
+		if len(w.zonesLeftInPass) == 0 && !now.Before(w.nextPassAt) {
+			w.zonesLeftInPass = slices.Collect(maps.Keys(w.staleZones))
 			w.nextPassAt = now.Add(w.passBackoff)
 			w.passBackoff = min(2*w.passBackoff, max(maxSerialPollInterval, w.term.minRoundInterval))
 		}
-		if len(w.queue) == 0 || w.catalogUnreachable {
+		if len(w.zonesLeftInPass) == 0 || w.catalogUnreachable {
 			return
 		}
-		batch := w.queue[:min(len(w.queue), delegatedBatchSize)]
+		batch := w.zonesLeftInPass[:min(len(w.zonesLeftInPass), delegatedZonePollBatchSize)]
 		results := make([]staleZone, len(batch))
 		var wg sync.WaitGroup
 		for i, apex := range batch {
@@ -176,8 +179,8 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 		}
 		w.updateSyncPoint()
 		w.mu.Unlock()
-		w.queue = w.queue[len(batch):]
-		if len(w.queue) == 0 || !w.term.sleep(delegatedBatchInterval) {
+		w.zonesLeftInPass = w.zonesLeftInPass[len(batch):]
+		if len(w.zonesLeftInPass) == 0 || !w.term.sleep(delegatedZonePollPause) {
 			return
 		}
 	}
@@ -186,19 +189,19 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 // checkDelegatedZone polls one stale zone, notifies the secondary if it is still behind, and
 // returns the updated entry. It returns the zero value if the zone no longer exists.
 func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone.Name, z staleZone) staleZone {
-	if _, _, ok := w.lastState.DelegatedZone(apex); !ok {
+	if _, _, ok := w.lastDiffedState.DelegatedZone(apex); !ok {
 		return staleZone{} // the domain is gone, even if the secondary still has an old copy
 	}
 	if z.staleSince == 0 || z.problem != "" {
 		// Skip the poll for a new change, of which the secondary has not been notified yet.
 		serial, err := w.queryOldestSerial(sec, apex)
 		switch {
-		case err == nil && serial == z.wantSerial:
+		case err == nil && serial == z.primarySerial:
 			return staleZone{upToDate: true}
-		case err == nil && int32(serial-z.wantSerial) > 0:
-			z.problem = fmt.Sprintf("it has serial %d, and the nodes have %d: delete its copy of this zone", serial, z.wantSerial)
+		case err == nil && int32(serial-z.primarySerial) > 0:
+			z.problem = fmt.Sprintf("it has serial %d, and the nodes have %d: delete its copy of this zone", serial, z.primarySerial)
 		case err == nil:
-			z.problem = fmt.Sprintf("it has serial %d, and the nodes have %d", serial, z.wantSerial)
+			z.problem = fmt.Sprintf("it has serial %d, and the nodes have %d", serial, z.primarySerial)
 		default:
 			z.problem = oneLine(err.Error())
 		}
@@ -216,11 +219,11 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone
 	return z
 }
 
-// isolatedStates returns a SecondaryState for each isolated zone of the named secondary.
-func (d *delegatedZones) isolatedStates(name string) (list []SecondaryState) {
+// individuallyStaleStates returns a SecondaryState for each isolated zone of the named secondary.
+func (d *delegatedZoneSync) individuallyStaleStates(name string) (list []SecondaryState) {
 	for apex, z := range d.staleZones {
-		if d.isIsolated(z) {
-			list = append(list, SecondaryState{Name: name, Zone: apex, PrimarySerial: z.wantSerial, BehindSince: z.staleSince, SyncedUntil: z.syncedUntil, Problem: z.problem, IsDelegatedZone: true})
+		if d.isIndividuallyStale(z) {
+			list = append(list, SecondaryState{Name: name, Zone: apex, PrimarySerial: z.primarySerial, BehindSince: z.staleSince, SyncedUntil: z.syncedUntil, Problem: z.problem, IsDelegatedZone: true})
 		}
 	}
 	return list
@@ -228,7 +231,7 @@ func (d *delegatedZones) isolatedStates(name string) (list []SecondaryState) {
 
 // mergeIntoCatalogState adds the stale zones that are not isolated to s, if s describes the catalog
 // zone.
-func (d *delegatedZones) mergeIntoCatalogState(s *SecondaryState) {
+func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	if s.Zone != zone.CatalogName {
 		return
 	}
@@ -238,7 +241,7 @@ func (d *delegatedZones) mergeIntoCatalogState(s *SecondaryState) {
 	oldest := staleZone{}
 	oldestApex := zone.Name("")
 	for apex, z := range d.staleZones {
-		if d.isIsolated(z) {
+		if d.isIndividuallyStale(z) {
 			continue
 		}
 		numStale++

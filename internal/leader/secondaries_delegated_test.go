@@ -17,10 +17,10 @@ import (
 // withDelegatedZones is like withSecondary, but the secondary also serves ten delegated zones.
 func withDelegatedZones(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecondary)) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		backup := putBackupSecondary().(platform.PutSecondary)
-		backup.ServesDelegated = true
+		backup := putTestSecondaryCommand().(platform.PutSecondary)
+		backup.ServesDelegatedZones = true
 		n.apply(backup, state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}},
-			platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+			platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 			accounts.AddTenant{ID: "acme", Name: "Acme"})
 		for i := range 10 {
 			n.addDelegatedDomain(t, i)
@@ -32,28 +32,28 @@ func withDelegatedZones(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeS
 func (n *fakeNode) addDelegatedDomain(t *testing.T, i int) zone.Name {
 	t.Helper()
 	apex := parseName(t, fmt.Sprintf("send.c%d.test.", i))
-	n.apply(state.AddDomain{ID: state.ID{0: byte(i), 2: 1}, Name: apex, Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: apex.Parent(), PaidDomain: apex.Parent()})
+	n.apply(state.AddDomain{ID: state.ID{0: byte(i), 2: 1}, Name: apex, Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: apex.Parent(), PurchasedDomain: apex.Parent()})
 	return apex
 }
 
 // If a secondary rejects one customer's zone, only that zone is affected. The secondary is still
 // listed, and counts as up to date for the other zones.
-func TestRejectedDelegatedZoneIsIsolated(t *testing.T) {
+func TestDelegatedZoneRejectedBySecondaryAffectsNoOthers(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		rejected := parseName(t, "send.c7.test.")
 		s.locked(func() { s.rejectedZone = rejected })
 		time.Sleep(maxSecondaryLag - time.Minute)
-		if n.mustGetBackup(t).ListedAt != 0 {
+		if n.mustGetTestSecondary(t).ListedInNSAt != 0 {
 			t.Error("secondary was listed while it might still transfer the last zone, want it unlisted until maxSecondaryLag")
 		}
 		time.Sleep(2 * time.Minute)
-		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Fatalf("secondary that rejects one zone is not listed after maxSecondaryLag; states: %+v", l.term.Load().secondaries.listStates())
+		if n.mustGetTestSecondary(t).ListedInNSAt == 0 {
+			t.Fatalf("secondary that rejects one zone is not listed after maxSecondaryLag; states: %+v", l.term.Load().secondaryMonitor.listStates())
 		}
 		changedAt := n.State().Time()
 		n.addDelegatedDomain(t, 20)
 		time.Sleep(10 * time.Second)
-		for _, zs := range l.term.Load().secondaries.listStates() {
+		for _, zs := range l.term.Load().secondaryMonitor.listStates() {
 			switch {
 			case zs.Zone == rejected && (zs.HasChange(changedAt, 0) || !zs.IsRejectingZone(time.Now().Unix())):
 				t.Errorf("state of the rejected zone = %+v, want it behind and reported as rejected", zs)
@@ -61,27 +61,27 @@ func TestRejectedDelegatedZoneIsIsolated(t *testing.T) {
 				t.Errorf("state of another zone = %+v, want it up to date", zs)
 			}
 		}
-		monitor := l.term.Load().secondaries
+		monitor := l.term.Load().secondaryMonitor
 		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "has not copied the zone send.c7.test, and only") || strings.Contains(issues, "lacks changes") {
 			t.Errorf("issues = %q, want one about send.c7.test only", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
-		if issues := formatIssues(monitor.issues()); issues != "" || len(l.term.Load().secondaries.listStates()) != 2 {
-			t.Errorf("after the zone was transferred: issues = %q, states = %+v; want no issues and 2 states", issues, l.term.Load().secondaries.listStates())
+		if issues := formatIssues(monitor.issues()); issues != "" || len(l.term.Load().secondaryMonitor.listStates()) != 2 {
+			t.Errorf("after the zone was transferred: issues = %q, states = %+v; want no issues and 2 states", issues, l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
 
 // On a busy platform, some zone has always just changed.
-func TestSecondaryIsListedDespiteConstantNewZones(t *testing.T) {
+func TestSecondaryJoinsNSDespiteConstantNewZones(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		for i := range 200 {
 			n.addDelegatedDomain(t, 20+i)
 			time.Sleep(700 * time.Millisecond)
 		}
-		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("secondary is not listed after 140s of constant new domains; states: %+v", l.term.Load().secondaries.listStates())
+		if n.mustGetTestSecondary(t).ListedInNSAt == 0 {
+			t.Errorf("secondary is not listed after 140s of constant new domains; states: %+v", l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
@@ -89,7 +89,7 @@ func TestSecondaryIsListedDespiteConstantNewZones(t *testing.T) {
 func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		catalogState := func() SecondaryState {
-			for _, zs := range l.term.Load().secondaries.listStates() {
+			for _, zs := range l.term.Load().secondaryMonitor.listStates() {
 				if zs.Zone == zone.CatalogName {
 					return zs
 				}
@@ -115,7 +115,7 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 			s.transfersStuck = true
 		})
 		changedAt := n.State().Time()
-		n.apply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:198.51.100.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}})
+		n.apply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:198.51.100.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}})
 		time.Sleep(10 * time.Minute)
 		if zs := catalogState(); zs.BehindSince == 0 || zs.HasChange(changedAt+1, 0) || !strings.Contains(zs.Problem, "11 delegated zones") {
 			t.Errorf("catalog state with all zones stale = %+v, want it behind in 11 delegated zones", zs)
@@ -139,7 +139,7 @@ func TestAllZonesArePolledAfterSecondaryOutage(t *testing.T) {
 		s.locked(func() { s.down, s.transfersStuck, s.serials[apex] = false, true, s.serials[apex]-1 })
 		for range 120 {
 			time.Sleep(time.Second)
-			if !slices.ContainsFunc(l.term.Load().secondaries.listStates(), func(zs SecondaryState) bool { return zs.Problem != "" || zs.BehindSince != 0 }) {
+			if !slices.ContainsFunc(l.term.Load().secondaryMonitor.listStates(), func(zs SecondaryState) bool { return zs.Problem != "" || zs.BehindSince != 0 }) {
 				t.Fatal("secondary has a stale zone, but no state reports a problem")
 			}
 		}

@@ -12,32 +12,32 @@ import (
 
 // This file adds secondaries to the NS records of the zones, and removes them again.
 
-// listIfReady adds the secondary, or its new addresses, to the NS records once it serves the zones.
-// Resolvers query it from then on. A zone that it rejects does not keep it out of the other zones'
-// NS records.
+// addToNSIfReady adds the secondary, or its new addresses, to the NS records once it serves the
+// zones. Resolvers query it from then on. A zone that it rejects does not keep it out of the other
+// zones' NS records.
 //
 // The secondary must have every key that may sign. New keys therefore start to wait for it first,
 // and it must then catch up with all changes up to that point.
-func (w *secondaryWatcher) listIfReady(sec *platform.Secondary) {
+func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	w.mu.Lock()
 	rejected, healthy := w.rejectedZones()
 	// Index 1 requires that it has had every delegated zone at some point.
-	if sec.ListedAt != 0 || sec.DeletingSince != 0 || !healthy || sec.ServesDelegated && !w.hasDelegatedZonesAt(1) {
-		w.joining = false
+	if sec.ListedInNSAt != 0 || sec.DeletingSince != 0 || !healthy || sec.ServesDelegatedZones && !w.hasDelegatedZonesAt(1) {
+		w.aboutToJoinNS = false
 		w.mu.Unlock()
 		return
 	}
-	if !w.joining {
-		w.joining = true
-		w.requiredSerials = make(map[zone.Name]uint32)
+	if !w.aboutToJoinNS {
+		w.aboutToJoinNS = true
+		w.serialsRequiredToJoin = make(map[zone.Name]uint32)
 		st := w.term.Node.State()
-		for p := range st.PlatformConfig().ZonesFollowedBy(sec) {
-			w.requiredSerials[p.Apex] = p.Serial
+		for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
+			w.serialsRequiredToJoin[p.Apex] = p.Serial
 		}
-		w.requiredIndex = st.Index()
+		w.logIndexRequiredToJoin = st.Index()
 	}
-	ready := !sec.ServesDelegated || w.hasDelegatedZonesAt(w.requiredIndex)
-	for apex, serial := range w.requiredSerials {
+	ready := !sec.ServesDelegatedZones || w.hasDelegatedZonesAt(w.logIndexRequiredToJoin)
+	for apex, serial := range w.serialsRequiredToJoin {
 		z := w.zones[apex]
 		ready = ready && (z == nil || int32(serial-z.Serial) <= 0 || slices.Contains(rejected, apex))
 	}
@@ -45,31 +45,31 @@ func (w *secondaryWatcher) listIfReady(sec *platform.Secondary) {
 	if !ready {
 		return
 	}
-	if current, ok := w.term.Node.State().PlatformConfig().Secondary(w.name); ok && current.ListedAt != 0 {
+	if current, ok := w.term.Node.State().PlatformConfig().Secondary(w.name); ok && current.ListedInNSAt != 0 {
 		w.propose(platform.RecordSecondaryStatus{Name: w.name, VerifiedAddresses: sec.Addresses, PendingZones: rejected})
 	} else {
-		w.propose(platform.RecordSecondaryStatus{Name: w.name, Listed: new(true), PendingZones: rejected})
+		w.propose(platform.RecordSecondaryStatus{Name: w.name, ListedInNS: new(true), PendingZones: rejected})
 	}
 }
 
-// listInPendingZones adds the secondary to the NS records of each new platform zone once it serves
+// addToPendingZonesNS adds the secondary to the NS records of each new platform zone once it serves
 // that zone.
-func (w *secondaryWatcher) listInPendingZones(sec *platform.Secondary) {
-	for _, apex := range sec.PendingZones {
+func (w *secondaryWatcher) addToPendingZonesNS(sec *platform.Secondary) {
+	for _, apex := range sec.ZonesNotYetLoaded {
 		w.mu.Lock()
 		z := w.zones[apex]
 		if z == nil || !z.isServed() {
 			if z != nil {
-				z.joining = false
+				z.aboutToJoinNS = false
 			}
 			w.mu.Unlock()
 			continue
 		}
-		if !z.joining {
-			z.joining = true
-			z.requiredSerial, _ = w.term.Node.State().PlatformConfig().SerialOf(apex)
+		if !z.aboutToJoinNS {
+			z.aboutToJoinNS = true
+			z.serialRequiredToJoin, _ = w.term.Node.State().PlatformConfig().SerialOf(apex)
 		}
-		ready := int32(z.requiredSerial-z.Serial) <= 0
+		ready := int32(z.serialRequiredToJoin-z.Serial) <= 0
 		w.mu.Unlock()
 		if ready {
 			w.propose(platform.RecordSecondaryStatus{Name: w.name, LoadedZone: apex})
@@ -95,11 +95,13 @@ func (w *secondaryWatcher) rejectedZones() (list []zone.Name, healthy bool) {
 	return list, healthy
 }
 
-func (z *secondaryZone) isServed() bool { return z.Serial != 0 && (z.Problem == "" || z.unsigned) }
+func (z *secondaryZone) isServed() bool {
+	return z.Serial != 0 && (z.Problem == "" || z.replyLacksTSIG)
+}
 
-// removeIfForgotten completes the removal of a secondary once no resolver can have it cached.
-func (w *secondaryWatcher) removeIfForgotten(st state.State, sec *platform.Secondary) {
-	if sec.DeletingSince == 0 || len(sec.NextAddresses) > 0 {
+// removeIfCachesExpired completes the removal of a secondary once no resolver can have it cached.
+func (w *secondaryWatcher) removeIfCachesExpired(st state.State, sec *platform.Secondary) {
+	if sec.DeletingSince == 0 || len(sec.PendingAddresses) > 0 {
 		// It is not being removed, or it is returning at new addresses.
 		w.unreferencedSince = time.Time{}
 		return
@@ -110,10 +112,10 @@ func (w *secondaryWatcher) removeIfForgotten(st state.State, sec *platform.Secon
 		return
 	}
 	now := w.term.Now()
-	refs := w.findReferences(st, sec)
+	refs := w.findRemainingReferrals(st, sec)
 	w.mu.Lock()
 	for apex, z := range w.zones {
-		z.ReferredBy = refs[apex]
+		z.StillReferredBy = refs[apex]
 	}
 	w.mu.Unlock()
 	switch {
@@ -124,27 +126,27 @@ func (w *secondaryWatcher) removeIfForgotten(st state.State, sec *platform.Secon
 			// A lagging node would still list it.
 			w.unreferencedSince = now
 		}
-	case now.Sub(w.unreferencedSince) >= delegationTTL:
+	case now.Sub(w.unreferencedSince) >= assumedDelegationTTL:
 		w.proposeRemoval(sec)
 	}
 }
 
 // proposeRemoval deletes the secondary, unless it has been modified in the meantime.
 func (w *secondaryWatcher) proposeRemoval(sec *platform.Secondary) {
-	w.proposeIf(state.Condition{ETags: []apply.ETag{sec.ETag()}}, platform.RemoveSecondary{Name: w.name, Immediate: true})
+	w.proposeIf(state.Precondition{ETags: []apply.ETag{sec.ETag()}}, platform.RemoveSecondary{Name: w.name, Immediate: true})
 }
 
-// findReferences describes, for each zone, the server that still refers resolvers to a secondary
-// that is being removed. That is the parent zone, or another secondary whose copy predates the
-// removal.
-func (w *secondaryWatcher) findReferences(st state.State, sec *platform.Secondary) map[zone.Name]string {
+// findRemainingReferrals describes, for each zone, the server that still refers resolvers to a
+// secondary that is being removed. That is the parent zone, or another secondary whose copy
+// predates the removal.
+func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.Secondary) map[zone.Name]string {
 	refs := make(map[zone.Name]string)
 	for p := range st.PlatformConfig().AllZones() {
 		host, err := p.Apex.Child(w.name)
 		if err != nil {
 			continue
 		}
-		if err := w.term.parents.checkNotListed(p.Apex, host); err != nil {
+		if err := w.term.parentChecker.checkNotListed(p.Apex, host); err != nil {
 			refs[p.Apex] = err.Error()
 		}
 	}

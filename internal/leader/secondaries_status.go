@@ -20,16 +20,16 @@ func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for sec := range st.PlatformConfig().Secondaries() {
-		moved, isMoving := sec.AfterMove()
-		for _, z := range s.statesAtSite(sec) {
+		moved, isMoving := sec.AtPendingAddresses()
+		for _, z := range s.zoneStatesAtAddresses(sec) {
 			if isMoving {
-				z.MoveProblem = "it has not been asked there yet"
+				z.NewAddressesProblem = "it has not been asked there yet"
 			}
-			for _, atNew := range s.statesAtSite(&moved) {
+			for _, atNew := range s.zoneStatesAtAddresses(&moved) {
 				if atNew.Zone == z.Zone {
-					z.MoveProblem = atNew.Problem
-					if z.MoveProblem == "" && atNew.BehindSince != 0 {
-						z.MoveProblem = fmt.Sprintf("it has serial %d, and the nodes have %d", atNew.Serial, atNew.PrimarySerial)
+					z.NewAddressesProblem = atNew.Problem
+					if z.NewAddressesProblem == "" && atNew.BehindSince != 0 {
+						z.NewAddressesProblem = fmt.Sprintf("it has serial %d, and the nodes have %d", atNew.Serial, atNew.PrimarySerial)
 					}
 				}
 			}
@@ -42,10 +42,10 @@ func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 	return list
 }
 
-// statesAtSite returns the zone states of a secondary at the addresses in sec. The caller must hold
-// s.mu.
-func (s *secondaryMonitor) statesAtSite(sec *platform.Secondary) (list []SecondaryState) {
-	w := s.watchers[siteOf(sec)]
+// zoneStatesAtAddresses returns the zone states of a secondary at the addresses in sec. The caller
+// must hold s.mu.
+func (s *secondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list []SecondaryState) {
+	w := s.watchers[secondaryAtAddressesOf(sec)]
 	if w == nil {
 		return nil
 	}
@@ -54,20 +54,20 @@ func (s *secondaryMonitor) statesAtSite(sec *platform.Secondary) (list []Seconda
 		w.mergeIntoCatalogState(&status)
 		list = append(list, status)
 	}
-	return append(list, w.isolatedStates(sec.Name)...)
+	return append(list, w.individuallyStaleStates(sec.Name)...)
 }
 
-// queriedSecondaries returns the secondaries that resolvers may query now or soon, each with only
-// the addresses that count. One that is moving may appear twice.
-func (s *secondaryMonitor) queriedSecondaries(st state.State) (list []*platform.Secondary) {
+// secondariesResolversMayQuery returns the secondaries that resolvers may query now or soon, each
+// with only the addresses that count. One that is moving may appear twice.
+func (s *secondaryMonitor) secondariesResolversMayQuery(st state.State) (list []*platform.Secondary) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for site, sec := range secondarySites(st) {
-		if w := s.watchers[site]; sec.MayBeQueried() || w != nil && w.joining && !sec.MarkedDown {
+	for site, sec := range secondariesByAddresses(st) {
+		if w := s.watchers[site]; sec.MayBeQueried() || w != nil && w.aboutToJoinNS && !sec.MarkedDown {
 			sec = w.effectiveSecondary(sec)
 			if st.PlatformConfig().NodesHidden() {
 				// With hidden nodes, a new zone has no other name servers.
-				sec.PendingZones = nil
+				sec.ZonesNotYetLoaded = nil
 			}
 			list = append(list, sec)
 		}
@@ -84,7 +84,7 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 	for _, status := range s.listStates() {
 		sec, ok := st.PlatformConfig().Secondary(status.Name)
 		switch apex := status.Zone.Host(); {
-		case !ok || sec.ListedAt == 0:
+		case !ok || sec.ListedInNSAt == 0:
 		case sec.SignsZones && status.AnsweredAt != 0 && now.Sub(time.Unix(status.AnsweredAt, 0)) >= maxSecondaryLag:
 			add(status.Name, status.AnsweredAt, "%s, which signs %s, does not answer: new keys wait for it, and the signatures end", status.Name, apex)
 		case !sec.MayBeQueried() || status.BehindSince == 0 || now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:

@@ -22,47 +22,47 @@ import (
 	"authd/zone"
 )
 
-// Changed returns a channel that is closed after changeInterval, as if the state had changed. If
-// changeInterval is zero, the channel never becomes ready.
-func (n *fakeNode) Changed() <-chan struct{} {
+// StateChanged returns a channel that is closed after changeSignalInterval, as if the state had
+// changed. If changeSignalInterval is zero, the channel never becomes ready.
+func (n *fakeNode) StateChanged() <-chan struct{} {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.changeInterval == 0 {
+	if n.changeSignalInterval == 0 {
 		return nil
 	}
 	ch := make(chan struct{})
-	time.AfterFunc(n.changeInterval, func() { close(ch) })
+	time.AfterFunc(n.changeSignalInterval, func() { close(ch) })
 	return ch
 }
 
 func (n *fakeNode) List() []cluster.Member {
-	return []cluster.Member{{ID: "node-1", Address: n.address}}
+	return []cluster.Member{{ID: "node-1", Address: n.peerAddress}}
 }
 
 // A fakeSecondary transfers a zone one second after it receives a NOTIFY for it.
 type fakeSecondary struct {
 	node *fakeNode
 
-	mu              sync.Mutex // guards the fields below
-	serials         map[zone.Name]uint32
-	down            bool       // does not answer at all
-	wrongAddr       netip.Addr // address at which queries fail
-	unreachableAddr netip.Addr // address at which queries fail with ErrNoAnswer
-	transfersStuck  bool       // answers queries but transfers nothing
-	rejectedZone    zone.Name  // zone that it never transfers
-	refusesNotify   bool       // transfers from another secondary, and refuses NOTIFY from the nodes
-	unsigned        bool       // ignores NOTIFY and transfers the zones within 90 seconds
-	numNotifies     int
-	numQueries      int
-	delegation      string // the delegation in the parent zone
-	signed          bool
+	mu               sync.Mutex // guards the fields below
+	serials          map[zone.Name]uint32
+	down             bool       // does not answer at all
+	failingAddr      netip.Addr // address at which queries fail
+	unreachableAddr  netip.Addr // address at which queries fail with ErrNoAnswer
+	transfersStuck   bool       // answers queries but transfers nothing
+	rejectedZone     zone.Name  // zone that it never transfers
+	refusesNotify    bool       // transfers from another secondary, and refuses NOTIFY from the nodes
+	pollsWithoutTSIG bool       // ignores NOTIFY and transfers the zones within 90 seconds
+	numNotifies      int
+	numQueries       int
+	parentDelegation string // the delegation in the parent zone
+	dnssecSigned     bool
 }
 
 func (s *fakeSecondary) queryHost(_ context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	host := zone.ParentHost{Address: addr, Primary: apex}
-	if s.signed {
+	if s.dnssecSigned {
 		host.SignedUntil = time.Now().AddDate(0, 0, 10).Unix()
 	}
 	return host
@@ -72,11 +72,11 @@ func (s *fakeSecondary) sendNotify(_ context.Context, sec *platform.Secondary, a
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.numNotifies++
-	if s.down || slices.Contains(sec.Addresses, s.unreachableAddr) || slices.Contains(sec.Addresses, s.wrongAddr) {
+	if s.down || slices.Contains(sec.Addresses, s.unreachableAddr) || slices.Contains(sec.Addresses, s.failingAddr) {
 		return errors.New("no reply to NOTIFY")
 	}
 	current := serialInState(s.node.State(), apex)
-	if s.unsigned {
+	if s.pollsWithoutTSIG {
 		time.AfterFunc(90*time.Second, func() { s.locked(func() { s.serials[apex] = max(s.serials[apex], current) }) })
 		return ErrUnsignedReply
 	}
@@ -108,7 +108,7 @@ func (s *fakeSecondary) querySerial(_ context.Context, addr netip.Addr, _ *platf
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.numQueries++
-	if s.down || addr == s.wrongAddr {
+	if s.down || addr == s.failingAddr {
 		return 0, errors.New("no reply")
 	}
 	if addr == s.unreachableAddr {
@@ -145,27 +145,27 @@ func withSecondary(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecond
 			c.QuerySerial = s.querySerial
 			c.QueryZoneHost = s.queryHost
 			c.Now = time.Now
-			c.QueryParent = func(context.Context, zone.Name) (zone.ParentView, error) {
+			c.QueryParentZone = func(context.Context, zone.Name) (zone.ParentView, error) {
 				s.mu.Lock()
 				defer s.mu.Unlock()
-				return zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, s.delegation)}}, nil
+				return zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, s.parentDelegation)}}, nil
 			}
 		})
 		s.node = n
-		s.delegation = defaultDelegation
-		n.changeInterval = time.Second
-		n.apply(putBackupSecondary())
+		s.parentDelegation = defaultDelegation
+		n.changeSignalInterval = time.Second
+		n.apply(putTestSecondaryCommand())
 		tm := l.term.Load()
 		ctx, cancel := context.WithCancel(t.Context())
 		tm.ctx = ctx
-		tm.wg.Go(tm.secondaries.run)
-		tm.wg.Go(tm.parents.run)
+		tm.wg.Go(tm.secondaryMonitor.run)
+		tm.wg.Go(tm.parentChecker.run)
 		defer func() { cancel(); tm.wg.Wait() }()
 		test(l, n, s)
 	})
 }
 
-func (n *fakeNode) mustGetBackup(t testing.TB) platform.Secondary {
+func (n *fakeNode) mustGetTestSecondary(t testing.TB) platform.Secondary {
 	t.Helper()
 	s, ok := n.State().PlatformConfig().Secondary("backup1")
 	if !ok {
@@ -174,23 +174,23 @@ func (n *fakeNode) mustGetBackup(t testing.TB) platform.Secondary {
 	return *s
 }
 
-func TestSecondaryIsListedOnceItServesAllZones(t *testing.T) {
+func TestSecondaryJoinsNSOnceItServesAllZones(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		s.locked(func() { s.down = true })
 		time.Sleep(10 * time.Minute)
-		if sec := n.mustGetBackup(t); sec.ListedAt != 0 {
+		if sec := n.mustGetTestSecondary(t); sec.ListedInNSAt != 0 {
 			t.Error("unreachable secondary is listed in the NS records")
 		}
-		if issues := formatIssues(l.term.Load().secondaries.issues()); issues != "" {
+		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); issues != "" {
 			t.Errorf("issues for a secondary that is not set up yet = %s, want none", issues)
 		}
-		if queried := l.term.Load().secondaries.queriedSecondaries(n.State()); len(queried) != 0 {
+		if queried := l.term.Load().secondaryMonitor.secondariesResolversMayQuery(n.State()); len(queried) != 0 {
 			t.Error("keys wait for a secondary that is not set up yet")
 		}
 		s.locked(func() { s.down = false })
 		time.Sleep(2 * maxSerialPollInterval)
-		if one := n.mustGetBackup(t); one.ListedAt == 0 {
-			t.Errorf("secondary serves all zones but is not listed in the NS records; states: %+v", l.term.Load().secondaries.listStates())
+		if one := n.mustGetTestSecondary(t); one.ListedInNSAt == 0 {
+			t.Errorf("secondary serves all zones but is not listed in the NS records; states: %+v", l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
@@ -219,16 +219,16 @@ func TestWatcherContinuesIfSecondaryIsAddedAgain(t *testing.T) {
 			c.QuerySerial = s.querySerial
 		})
 		removed := n.State()
-		n.apply(putBackupSecondary())
-		sec := n.mustGetBackup(t)
+		n.apply(putTestSecondaryCommand())
+		sec := n.mustGetTestSecondary(t)
 		tm := l.term.Load()
 		tm.Node = &staleOnceNode{n, &removed}
 		ctx, cancel := context.WithCancel(t.Context())
 		tm.ctx = ctx
 		defer tm.wg.Wait()
 		defer cancel()
-		w := &secondaryWatcher{secondaryMonitor: tm.secondaries, secondarySite: siteOf(&sec)}
-		tm.secondaries.watchers[w.secondarySite] = w
+		w := &secondaryWatcher{secondaryMonitor: tm.secondaryMonitor, secondaryAtAddresses: secondaryAtAddressesOf(&sec)}
+		tm.secondaryMonitor.watchers[w.secondaryAtAddresses] = w
 		tm.wg.Go(w.run)
 		synctest.Wait()
 		if notifies, _ := s.takeCounts(); notifies == 0 {
@@ -241,33 +241,33 @@ func TestWatcherContinuesIfSecondaryIsAddedAgain(t *testing.T) {
 func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		move := func(to string) {
-			next := putBackupSecondary().(platform.PutSecondary)
+			next := putTestSecondaryCommand().(platform.PutSecondary)
 			next.Addresses = []netip.Addr{netip.MustParseAddr(to)}
 			next.Secret = nil
 			n.apply(next)
 		}
 		checkListedAddr := func(want string) {
 			t.Helper()
-			if sec := n.mustGetBackup(t); sec.Addresses[0].String() != want || !sec.IsListed() {
-				t.Errorf("listed addresses = %s, want %s; states: %+v", sec.Addresses, want, l.term.Load().secondaries.listStates())
+			if sec := n.mustGetTestSecondary(t); sec.Addresses[0].String() != want || !sec.IsListedInNS() {
+				t.Errorf("listed addresses = %s, want %s; states: %+v", sec.Addresses, want, l.term.Load().secondaryMonitor.listStates())
 			}
 		}
 		time.Sleep(time.Minute)
-		s.locked(func() { s.wrongAddr = netip.MustParseAddr("203.0.113.45") })
+		s.locked(func() { s.failingAddr = netip.MustParseAddr("203.0.113.45") })
 		move("203.0.113.45")
 		time.Sleep(10 * time.Minute)
 		checkListedAddr("203.0.113.53")
-		monitor := l.term.Load().secondaries
-		if queried := monitor.queriedSecondaries(n.State()); len(queried) != 1 || formatIssues(monitor.issues()) != "" {
+		monitor := l.term.Load().secondaryMonitor
+		if queried := monitor.secondariesResolversMayQuery(n.State()); len(queried) != 1 || formatIssues(monitor.issues()) != "" {
 			t.Errorf("after moving to a wrong address: keys wait for %+v, issues = %s; want only the old address and no issues", queried, formatIssues(monitor.issues()))
 		}
-		if states := l.term.Load().secondaries.listStates(); len(states) != 1 || states[0].Problem != "" || states[0].MoveProblem != "no reply" {
-			t.Errorf("states = %+v, want one with only a MoveProblem", states)
+		if states := l.term.Load().secondaryMonitor.listStates(); len(states) != 1 || states[0].Problem != "" || states[0].NewAddressesProblem != "no reply" {
+			t.Errorf("states = %+v, want one with only a NewAddressesProblem", states)
 		}
 		move("203.0.113.54")
 		time.Sleep(2 * maxSerialPollInterval)
 		checkListedAddr("203.0.113.54")
-		if states := l.term.Load().secondaries.listStates(); len(states) != 1 || states[0].BehindSince != 0 || states[0].MoveProblem != "" {
+		if states := l.term.Load().secondaryMonitor.listStates(); len(states) != 1 || states[0].BehindSince != 0 || states[0].NewAddressesProblem != "" {
 			t.Errorf("states after the move = %+v, want one that is up to date", states)
 		}
 		if len(monitor.watchers) != 1 {
@@ -298,29 +298,29 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 				time.Sleep(time.Minute)
-				monitor := l.term.Load().secondaries
-				next := putBackupSecondary().(platform.PutSecondary)
+				monitor := l.term.Load().secondaryMonitor
+				next := putTestSecondaryCommand().(platform.PutSecondary)
 				next.Name, next.Addresses = "backup2", c.addresses
 				next.Secret = &nodes.Secret{Name: platform.SecondarySecretName("backup2"), Sealed: next.Secret.Sealed}
 				s.locked(func() { s.unreachableAddr = c.unreachableAddr })
 				n.apply(platform.RemoveSecondary{Name: "backup1", Immediate: true}, next)
 				time.Sleep(2 * maxSerialPollInterval)
-				queried := monitor.queriedSecondaries(n.State())
+				queried := monitor.secondariesResolversMayQuery(n.State())
 				if c.wantEffective == nil {
-					if states := l.term.Load().secondaries.listStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no answer at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
+					if states := l.term.Load().secondaryMonitor.listStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no answer at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
 						t.Errorf("keys wait for %+v, states = %+v; want the secondary unlisted, with a problem that names the address", queried, states)
 					}
 					return
 				}
 				if len(queried) != 1 || !slices.Equal(queried[0].Addresses, c.wantEffective) {
-					t.Fatalf("keys wait for %+v, want addresses %v; states: %+v", queried, c.wantEffective, l.term.Load().secondaries.listStates())
+					t.Fatalf("keys wait for %+v, want addresses %v; states: %+v", queried, c.wantEffective, l.term.Load().secondaryMonitor.listStates())
 				}
-				if states := l.term.Load().secondaries.listStates(); !strings.Contains(states[0].IgnoredAddresses, "no answer at "+c.unreachableAddr.String()) || states[0].Problem != "" {
+				if states := l.term.Load().secondaryMonitor.listStates(); !strings.Contains(states[0].IgnoredAddresses, "no answer at "+c.unreachableAddr.String()) || states[0].Problem != "" {
 					t.Errorf("states = %+v, want the unreachable address in IgnoredAddresses and no problem", states)
 				}
 				s.locked(func() { s.unreachableAddr = netip.Addr{} })
 				time.Sleep(2 * maxSerialPollInterval)
-				if queried := monitor.queriedSecondaries(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) || l.term.Load().secondaries.listStates()[0].IgnoredAddresses != "" {
+				if queried := monitor.secondariesResolversMayQuery(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) || l.term.Load().secondaryMonitor.listStates()[0].IgnoredAddresses != "" {
 					t.Errorf("after all addresses answer again, keys wait for %+v, want all addresses", queried)
 				}
 			})
@@ -337,17 +337,17 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 		s.locked(func() { s.rejectedZone = apex })
 		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")})
 		time.Sleep(10 * time.Minute)
-		sec := n.mustGetBackup(t)
-		monitor := l.term.Load().secondaries
-		if queried := monitor.queriedSecondaries(n.State()); n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
-			t.Errorf("secondary lacks the new zone; queriedSecondaries() = %+v, want the zone pending and the secondary not in its NS records", queried)
+		sec := n.mustGetTestSecondary(t)
+		monitor := l.term.Load().secondaryMonitor
+		if queried := monitor.secondariesResolversMayQuery(n.State()); n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
+			t.Errorf("secondary lacks the new zone; secondariesResolversMayQuery() = %+v, want the zone pending and the secondary not in its NS records", queried)
 		}
 		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "does not have the new platform zone new.test yet") || strings.Contains(issues, "new keys wait") {
 			t.Errorf("issues = %q, want one about the new zone that does not claim that keys wait", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
-		if sec := n.mustGetBackup(t); !n.State().PlatformConfig().IsInNSRRset(&sec, apex) || formatIssues(monitor.issues()) != "" {
+		if sec := n.mustGetTestSecondary(t); !n.State().PlatformConfig().IsInNSRRset(&sec, apex) || formatIssues(monitor.issues()) != "" {
 			t.Errorf("after the transfer: secondary = %+v, issues = %s; want it listed in the new zone and no issues", sec, formatIssues(monitor.issues()))
 		}
 	})
@@ -360,24 +360,24 @@ func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 		n.apply(platform.RemoveSecondary{Name: "backup1", Immediate: true})
 		apex := parseName(t, "new.test.")
 		s.locked(func() { s.rejectedZone = apex })
-		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, putBackupSecondary())
+		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, putTestSecondaryCommand())
 		time.Sleep(maxSecondaryLag + time.Minute)
-		if sec := n.mustGetBackup(t); sec.ListedAt == 0 || !sec.IsZonePending(apex) || sec.IsZonePending(parseName(t, "p-dns.test.")) {
-			t.Errorf("secondary = %+v, want it listed with only new.test pending; states: %+v", sec, l.term.Load().secondaries.listStates())
+		if sec := n.mustGetTestSecondary(t); sec.ListedInNSAt == 0 || !sec.IsZonePending(apex) || sec.IsZonePending(parseName(t, "p-dns.test.")) {
+			t.Errorf("secondary = %+v, want it listed with only new.test pending; states: %+v", sec, l.term.Load().secondaryMonitor.listStates())
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
-		if sec := n.mustGetBackup(t); sec.IsZonePending(apex) {
-			t.Errorf("new.test is still pending although the secondary serves it; states: %+v", l.term.Load().secondaries.listStates())
+		if sec := n.mustGetTestSecondary(t); sec.IsZonePending(apex) {
+			t.Errorf("new.test is still pending although the secondary serves it; states: %+v", l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
 
 // The signing secondary notifies the other secondaries of changes, so they may refuse NOTIFY from
 // the nodes.
-func TestSecondaryBehindSignerMayRefuseNotify(t *testing.T) {
+func TestSecondaryFedBySigningSecondaryMayRefuseNotify(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		signer := putBackupSecondary().(platform.PutSecondary)
+		signer := putTestSecondaryCommand().(platform.PutSecondary)
 		signer.Name = "signer1"
 		signer.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.52")}
 		signer.SignsZones = true
@@ -385,13 +385,13 @@ func TestSecondaryBehindSignerMayRefuseNotify(t *testing.T) {
 		s.locked(func() { s.refusesNotify = true })
 		n.apply(signer)
 		time.Sleep(time.Minute)
-		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("secondary that refuses NOTIFY is not listed; states: %+v", l.term.Load().secondaries.listStates())
+		if n.mustGetTestSecondary(t).ListedInNSAt == 0 {
+			t.Errorf("secondary that refuses NOTIFY is not listed; states: %+v", l.term.Load().secondaryMonitor.listStates())
 		}
 		s.locked(func() { s.transfersStuck = true })
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
 		time.Sleep(time.Minute)
-		for _, c := range l.term.Load().secondaries.listStates() {
+		for _, c := range l.term.Load().secondaryMonitor.listStates() {
 			if c.BehindSince == 0 || (c.Problem != "") != (c.Name == "signer1") {
 				t.Errorf("state = %+v, want it behind, with a problem only for the signing secondary", c)
 			}
@@ -401,19 +401,19 @@ func TestSecondaryBehindSignerMayRefuseNotify(t *testing.T) {
 
 // While the parent has a DS record, resolvers would reject the answers of a secondary without
 // signatures.
-func TestUnsignedSecondaryIsNotListedWithDS(t *testing.T) {
+func TestUnsignedSecondaryStaysOutOfNSWhileDSExists(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		signer := putBackupSecondary().(platform.PutSecondary)
+		signer := putTestSecondaryCommand().(platform.PutSecondary)
 		signer.SignsZones, signer.Secret = true, nil
 		n.apply(signer, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
 		time.Sleep(10 * time.Minute)
-		if c := l.term.Load().secondaries.listStates()[0]; n.mustGetBackup(t).ListedAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
-			t.Errorf("ListedAt = %d, state = %+v; want it unlisted and up to date, with a signature problem", n.mustGetBackup(t).ListedAt, c)
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
+			t.Errorf("ListedAt = %d, state = %+v; want it unlisted and up to date, with a signature problem", n.mustGetTestSecondary(t).ListedInNSAt, c)
 		}
-		s.locked(func() { s.signed = true })
+		s.locked(func() { s.dnssecSigned = true })
 		time.Sleep(2 * maxSerialPollInterval)
-		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("secondary serves signatures but is not listed; states: %+v", l.term.Load().secondaries.listStates())
+		if n.mustGetTestSecondary(t).ListedInNSAt == 0 {
+			t.Errorf("secondary serves signatures but is not listed; states: %+v", l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
@@ -422,16 +422,16 @@ func TestUnsignedSecondaryIsNotListedWithDS(t *testing.T) {
 // issue although it is up to date.
 func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		signer := putBackupSecondary().(platform.PutSecondary)
+		signer := putTestSecondaryCommand().(platform.PutSecondary)
 		signer.SignsZones, signer.Secret = true, nil
 		n.apply(signer)
 		time.Sleep(10 * time.Minute)
-		if issues := formatIssues(l.term.Load().secondaries.issues()); issues != "" || n.mustGetBackup(t).ListedAt == 0 {
+		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); issues != "" || n.mustGetTestSecondary(t).ListedInNSAt == 0 {
 			t.Errorf("issues while the signing secondary answers = %q, want none and the secondary listed", issues)
 		}
 		s.locked(func() { s.down = true })
 		time.Sleep(maxSecondaryLag + maxSerialPollInterval)
-		if issues := formatIssues(l.term.Load().secondaries.issues()); !strings.Contains(issues, "backup1, which signs p-dns.test, does not answer") {
+		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "backup1, which signs p-dns.test, does not answer") {
 			t.Errorf("issues while the signing secondary is down = %q, want one that reports it", issues)
 		}
 	})
@@ -439,18 +439,18 @@ func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 
 // On a busy platform, the name servers of a DNS provider that transfers only periodically are
 // always behind.
-func TestAlwaysLaggingProviderIsStillListed(t *testing.T) {
+func TestAlwaysLaggingSecondaryStillJoinsNS(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		s.locked(func() { s.unsigned = true })
+		s.locked(func() { s.pollsWithoutTSIG = true })
 		for i := range 60 {
 			n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
 			time.Sleep(10 * time.Second)
 		}
-		if c := l.term.Load().secondaries.listStates()[0]; n.mustGetBackup(t).ListedAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
 			t.Errorf("state = %+v, want the secondary listed, with a problem about unsigned replies", c)
 		}
 		time.Sleep(10 * time.Minute)
-		if c := l.term.Load().secondaries.listStates()[0]; c.BehindSince != 0 || c.Problem != "" {
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; c.BehindSince != 0 || c.Problem != "" {
 			t.Errorf("state after the changes stopped = %+v, want it up to date without a problem", c)
 		}
 	})
@@ -462,7 +462,7 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 			n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, contact)})
 		}
 		onlyState := func() SecondaryState {
-			states := l.term.Load().secondaries.listStates()
+			states := l.term.Load().secondaryMonitor.listStates()
 			if len(states) != 1 {
 				t.Fatalf("states = %+v, want exactly one", states)
 			}
@@ -488,7 +488,7 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 		if c.BehindSince < changedAt.Unix() || c.BehindSince > changedAt.Unix()+2 || c.HasChange(n.State().Time(), c.PrimarySerial) {
 			t.Errorf("want the secondary behind since %d, got state %+v", changedAt.Unix(), c)
 		}
-		if issues := formatIssues(l.term.Load().secondaries.issues()); !strings.Contains(issues, "secondary_behind: backup1 lacks changes in p-dns.test") {
+		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "secondary_behind: backup1 lacks changes in p-dns.test") {
 			t.Errorf("issues = %q, want secondary_behind for backup1", issues)
 		}
 		if notifies, _ := s.takeCounts(); notifies < 10 || notifies > 40 {
@@ -513,40 +513,40 @@ func TestSerialIsRaisedWhenSecondaryIsAhead(t *testing.T) {
 			t.Errorf("serial went from %d to %d, want it one past the secondary's, which was a million ahead", p.Serial, current.Serial)
 		}
 		time.Sleep(2 * maxSerialPollInterval)
-		if c := l.term.Load().secondaries.listStates()[0]; c.Serial != p.Serial+1_000_001 || c.BehindSince != 0 {
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; c.Serial != p.Serial+1_000_001 || c.BehindSince != 0 {
 			t.Errorf("state = %+v, want it up to date with the raised serial", c)
 		}
 	})
 }
 
-func TestRemovedSecondaryCountsUntilCachesExpire(t *testing.T) {
+func TestRemovedSecondaryIsKeptUntilCachesExpire(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		time.Sleep(time.Minute)
 		n.mu.Lock()
-		n.changeInterval = time.Minute
+		n.changeSignalInterval = time.Minute
 		n.mu.Unlock()
-		s.locked(func() { s.delegation = defaultDelegation + " backup1=203.0.113.53" })
+		s.locked(func() { s.parentDelegation = defaultDelegation + " backup1=203.0.113.53" })
 		time.Sleep(2 * parentCheckInterval)
 		n.apply(platform.RemoveSecondary{Name: "backup1"})
-		time.Sleep(delegationTTL + time.Hour)
-		if n.mustGetBackup(t).DeletingSince == 0 || len(l.term.Load().secondaries.queriedSecondaries(n.State())) != 1 {
+		time.Sleep(assumedDelegationTTL + time.Hour)
+		if n.mustGetTestSecondary(t).DeletingSince == 0 || len(l.term.Load().secondaryMonitor.secondariesResolversMayQuery(n.State())) != 1 {
 			t.Error("keys do not wait for a removed secondary that the parent still lists")
 		}
-		if c := l.term.Load().secondaries.listStates()[0]; !strings.Contains(c.ReferredBy, "test lists it") {
-			t.Errorf("state = %+v, want ReferredBy to name the parent zone", c)
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; !strings.Contains(c.StillReferredBy, "test lists it") {
+			t.Errorf("state = %+v, want StillReferredBy to name the parent zone", c)
 		}
-		s.locked(func() { s.delegation = defaultDelegation })
-		time.Sleep(delegationTTL - time.Minute)
-		n.mustGetBackup(t)
+		s.locked(func() { s.parentDelegation = defaultDelegation })
+		time.Sleep(assumedDelegationTTL - time.Minute)
+		n.mustGetTestSecondary(t)
 		time.Sleep(5 * time.Minute)
 		if _, exists := n.State().PlatformConfig().Secondary("backup1"); exists {
-			t.Errorf("secondary still exists %s after the last reference to it was removed; states: %+v", delegationTTL, l.term.Load().secondaries.listStates())
+			t.Errorf("secondary still exists %s after the last reference to it was removed; states: %+v", assumedDelegationTTL, l.term.Load().secondaryMonitor.listStates())
 		}
 		time.Sleep(time.Minute)
-		if states := l.term.Load().secondaries.listStates(); len(states) != 0 {
+		if states := l.term.Load().secondaryMonitor.listStates(); len(states) != 0 {
 			t.Errorf("states after the removal = %+v, want none", states)
 		}
 	})
@@ -555,24 +555,24 @@ func TestRemovedSecondaryCountsUntilCachesExpire(t *testing.T) {
 func TestKeysDoNotWaitForSecondaryMarkedDown(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		time.Sleep(time.Minute)
-		monitor := l.term.Load().secondaries
-		if len(monitor.queriedSecondaries(n.State())) != 1 {
+		monitor := l.term.Load().secondaryMonitor
+		if len(monitor.secondariesResolversMayQuery(n.State())) != 1 {
 			t.Fatal("keys do not wait for a listed secondary")
 		}
 		s.locked(func() { s.down = true })
 		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(true)})
 		time.Sleep(time.Hour)
-		if sec := n.mustGetBackup(t); sec.IsListed() || len(monitor.queriedSecondaries(n.State())) != 0 || formatIssues(monitor.issues()) != "" {
+		if sec := n.mustGetTestSecondary(t); sec.IsListedInNS() || len(monitor.secondariesResolversMayQuery(n.State())) != 0 || formatIssues(monitor.issues()) != "" {
 			t.Errorf("marked down: secondary = %+v, issues = %s; want it unlisted and ignored, with no issues", sec, formatIssues(monitor.issues()))
 		}
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
 		s.locked(func() { s.down = false })
 		time.Sleep(2 * maxSerialPollInterval)
-		if c := l.term.Load().secondaries.listStates()[0]; c.BehindSince != 0 {
+		if c := l.term.Load().secondaryMonitor.listStates()[0]; c.BehindSince != 0 {
 			t.Errorf("state of a running secondary that is marked down = %+v, want it kept up to date", c)
 		}
 		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(false)})
-		if sec := n.mustGetBackup(t); !sec.IsListed() || len(monitor.queriedSecondaries(n.State())) != 1 {
+		if sec := n.mustGetTestSecondary(t); !sec.IsListedInNS() || len(monitor.secondariesResolversMayQuery(n.State())) != 1 {
 			t.Errorf("marked up again: secondary = %+v, want it listed and waited for", sec)
 		}
 	})
@@ -596,8 +596,8 @@ func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 		}
 	})
 	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
-		putBackupSecondary(), platform.RecordSecondaryStatus{Name: "backup1", Listed: new(true)},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		putTestSecondaryCommand(), platform.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"})
 	ids := map[zone.Mode]state.ID{zone.ModeCNAME: {1}, zone.ModeDelegated: {2}}
 	names := map[zone.Mode]string{zone.ModeCNAME: "send.a.example.", zone.ModeDelegated: "send.b.example."}
@@ -605,15 +605,15 @@ func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 		sealed := bytes.Repeat([]byte{1}, 60)
 		n.apply(state.AddDomain{
 			ID: id, Name: parseName(t, names[mode]), RegisteredDomain: parseName(t, names[mode]).Parent(), Mode: mode, Tenant: "acme", Pool: "default",
-			Active:  []keys.Material{{Algorithm: keys.RSA2048, Selector: selectorFor(mode, "a", "k1"), Sealed: sealed, Payload: "PA", ID: 1}},
-			Standby: []keys.Material{{Algorithm: keys.RSA2048, Selector: selectorFor(mode, "s", "k2"), Sealed: sealed, Payload: "PS", ID: 2}},
+			ActiveKeys:  []keys.Material{{Algorithm: keys.RSA2048, Selector: selectorFor(mode, "a", "k1"), SealedPrivateKey: sealed, Payload: "PA", SealedForKeyID: 1}},
+			StandbyKeys: []keys.Material{{Algorithm: keys.RSA2048, Selector: selectorFor(mode, "s", "k2"), SealedPrivateKey: sealed, Payload: "PS", SealedForKeyID: 2}},
 		})
 	}
 	// The customer's records exist, so the first key signs.
 	n.apply(state.StepKey{Domain: ids[zone.ModeCNAME], Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
 	d, _ := n.State().Domain(ids[zone.ModeCNAME])
-	n.apply(state.RecordDNSCheck{ID: d.ID, Records: slices.Repeat([]state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}, d.ObservedCount())})
-	checker := l.term.Load().propagation
+	n.apply(state.RecordDNSCheck{ID: d.ID, Records: slices.Repeat([]state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}, d.NumRecordsToCheck())})
+	checker := l.term.Load().propagationChecker
 	checkKey := func(mode zone.Mode) map[string][]state.DueTask {
 		d, _ := n.State().Domain(ids[mode])
 		k, _ := d.Ring().KeyByID(2)
@@ -629,28 +629,28 @@ func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 	if waits := checker.listWaits(ids[zone.ModeCNAME]); len(waits) != 1 || waits[0].Node != "secondary backup1" || !strings.Contains(waits[0].Reason, "NXDOMAIN") {
 		t.Errorf("listWaits() = %+v, want one for NXDOMAIN from secondary backup1", waits)
 	}
-	clock += state.EmergencySecondaryTimeout
+	clock += state.EmergencyWaitForSecondaries
 	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
 		t.Errorf("checkKeys() for a planned key after ten minutes = %v, want none", passed)
 	}
-	clock -= state.EmergencySecondaryTimeout
+	clock -= state.EmergencyWaitForSecondaries
 	n.apply(state.RotateKeys{Domain: ids[zone.ModeCNAME], To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
 	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
 		t.Errorf("checkKeys() at the start of an emergency = %v, want none", passed)
 	}
-	clock += state.EmergencySecondaryTimeout
+	clock += state.EmergencyWaitForSecondaries
 	if passed := checkKey(zone.ModeCNAME); len(passed["secondary backup1"]) != 1 {
 		t.Errorf("checkKeys() ten minutes into an emergency = %v, want the key, skipping secondary backup1", passed)
 	}
 	for i, name := range []string{"face1", "face2"} {
-		sec := putBackupSecondary().(platform.PutSecondary)
+		sec := putTestSecondaryCommand().(platform.PutSecondary)
 		sec.Name = name
 		sec.Addresses = []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(60 + i)})}
-		sec.ServesDelegated = true
+		sec.ServesDelegatedZones = true
 		sec.Secret = &nodes.Secret{Name: platform.SecondarySecretName(name), Sealed: sec.Secret.Sealed}
-		n.apply(sec, platform.RecordSecondaryStatus{Name: name, Listed: new(true)})
+		n.apply(sec, platform.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
-	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{HiddenNodes: true}}})
+	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{HideNodesBehindSecondaries: true}}})
 	if passed := checkKey(zone.ModeCNAME); !n.State().PlatformConfig().NodesHidden() || len(passed["secondary backup1"]) != 1 {
 		t.Errorf("nodes hidden = %t, checkKeys() = %v; want true and the key, which two of three secondaries serve", n.State().PlatformConfig().NodesHidden(), passed)
 	}
@@ -672,7 +672,7 @@ func selectorFor(mode zone.Mode, prefix, slot string) string {
 	return "2601-" + prefix + "aaaaa"
 }
 
-func putBackupSecondary() state.Command {
+func putTestSecondaryCommand() state.Command {
 	return platform.PutSecondary{
 		Name: "backup1", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
 		Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup1"), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},

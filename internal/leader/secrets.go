@@ -27,15 +27,15 @@ func (r *rotator) ensureRootSecret(st state.State) bool {
 // resealSecrets reseals the platform secrets that are not under the current KEK version.
 func (r *rotator) resealSecrets(st state.State) (list []state.ResealedKey) {
 	for _, s := range st.Nodes().Secrets() {
-		if keys.SealedVersion(s.Sealed) == st.KEKVersion() {
+		if keys.SealingKEKVersion(s.Sealed) == st.KEKVersion() {
 			continue
 		}
-		sealed, err := r.reseal(st.KEKVersion(), keyring.SecretBinding(s.Name), s.Sealed)
+		sealed, err := r.reseal(st.KEKVersion(), keyring.SecretSealBinding(s.Name), s.Sealed)
 		if err != nil {
 			r.term.Logger.Error("resealing platform secret", "name", s.Name, "error", err)
 			continue
 		}
-		list = append(list, state.ResealedKey{Secret: s.Name, OldPrefix: bytes.Clone(s.Sealed[:sealedPrefixLen]), Sealed: sealed})
+		list = append(list, state.ResealedKey{Secret: s.Name, OldCiphertextPrefix: bytes.Clone(s.Sealed[:sealedKeyPrefixLen]), Sealed: sealed})
 	}
 	return list
 }

@@ -34,60 +34,61 @@ import (
 // leader's jobs, three nodes, a secondary, and customers who edit their DNS. Everything around the
 // leader can fail.
 type simulation struct {
-	*fakeNode // holds the replicated state
-	t         testing.TB
-	rng       *mrand.Rand
-	leader    *Leader
-	cancel    context.CancelFunc
-	done      chan struct{}
-	termStart time.Time
+	*fakeNode  // holds the replicated state
+	t          testing.TB
+	rng        *mrand.Rand
+	leader     *Leader
+	cancelTerm context.CancelFunc
+	termDone   chan struct{}
+	termStart  time.Time
 
-	changed chan struct{} // closed at each state change; guarded by fakeNode.mu
+	stateChanged chan struct{} // closed at each state change; guarded by fakeNode.mu
 
-	envMu        sync.Mutex // guards the fields below
-	targets      map[zone.Name][]zone.Name
-	isDelegation map[zone.Name]bool // the targets are name servers, not aliases
-	deadZones    map[zone.Name]bool
-	nodeDown     [3]bool   // nodes that do not answer the leader, which is node 0
-	nodeIsolated [3]bool   // nodes that cannot reach customers' name servers
-	resolverLies [3]bool   // nodes whose resolvers deny that any record exists
-	busyZone     zone.Name // zone whose name servers are overloaded
-	// removedAt is when a customer removed the record that pointed to each target. lastBlindSpot is
-	// the last time at which the leader may have been unable to notice such a change.
-	removedAt         map[zone.Name]time.Time
-	lastBlindSpot     time.Time
-	secondaryDown     bool
-	transferDelay     time.Duration // time that the secondary needs to transfer a zone
-	rejectedZone      zone.Name
-	secondaryZones    map[zone.Name]*servedData // the secondary's copy of each zone
-	primaryData       *servedData               // the data that the nodes serve
-	keyGenFails       bool
-	backup            state.State
-	numDomainsCreated int
-	eventCounts       map[string]int
+	envMu                    sync.Mutex // guards the fields below
+	customerTargetsByName    map[zone.Name][]zone.Name
+	isDelegation             map[zone.Name]bool // the targets are name servers, not aliases
+	unreachableCustomerZones map[zone.Name]bool
+	nodeDown                 [3]bool   // nodes that do not answer the leader, which is node 0
+	nodeCannotReachCustomers [3]bool   // nodes that cannot reach customers' name servers
+	resolverDeniesRecords    [3]bool   // nodes whose resolvers deny that any record exists
+	overloadedCustomerZone   zone.Name // zone whose name servers are overloaded
+	// removalTimeByTarget is when a customer removed the record that pointed to each target.
+	// lastVisibilityChangeAt is the last time at which the leader may have been unable to notice
+	// such a change.
+	removalTimeByTarget     map[zone.Name]time.Time
+	lastVisibilityChangeAt  time.Time
+	secondaryDown           bool
+	zoneTransferDelay       time.Duration // time that the secondary needs to transfer a zone
+	zoneRejectedBySecondary zone.Name
+	secondaryZones          map[zone.Name]*servedDNSData // the secondary's copy of each zone
+	primaryData             *servedDNSData               // the data that the nodes serve
+	keyGenFails             bool
+	backup                  state.State
+	numDomainsCreated       int
+	eventCounts             map[string]int
 }
 
-// servedData holds the DNS data that one version of the state produces.
-type servedData struct {
-	index      uint64
+// servedDNSData holds the DNS data that one version of the state produces.
+type servedDNSData struct {
+	logIndex   uint64
 	serials    map[zone.Name]uint32
 	keyRecords map[zone.Name]string // TXT values of DKIM keys
 }
 
 // servedByNodes returns the DNS data that the nodes serve. The caller must hold envMu.
-func (sim *simulation) servedByNodes(st state.State) *servedData {
-	if sim.primaryData != nil && sim.primaryData.index >= st.Index() {
+func (sim *simulation) servedByNodes(st state.State) *servedDNSData {
+	if sim.primaryData != nil && sim.primaryData.logIndex >= st.Index() {
 		return sim.primaryData
 	}
-	sim.primaryData = &servedData{st.Index(), map[zone.Name]uint32{}, map[zone.Name]string{}}
+	sim.primaryData = &servedDNSData{st.Index(), map[zone.Name]uint32{}, map[zone.Name]string{}}
 	for sec := range st.PlatformConfig().Secondaries() {
-		for _, z := range slices.AppendSeq(st.DelegatedZonesChangedSince(state.Empty()), st.PlatformConfig().ZonesFollowedBy(sec)) {
+		for _, z := range slices.AppendSeq(st.DelegatedZonesChangedSince(state.Empty()), st.PlatformConfig().ZonesTransferredBy(sec)) {
 			sim.primaryData.serials[z.Apex] = z.Serial
 		}
 	}
 	for d := range st.Domains(state.ID{}) {
 		for _, k := range d.Ring().Keys {
-			if name, err := d.KeyName(k); err == nil {
+			if name, err := d.KeyRecordName(k); err == nil {
 				sim.primaryData.keyRecords[name] = k.Payload
 			}
 		}
@@ -97,7 +98,7 @@ func (sim *simulation) servedByNodes(st state.State) *servedData {
 
 // secondaryCopyOf returns the secondary's copy of the zone that contains name, or nil if it has
 // none. The caller must hold envMu.
-func (sim *simulation) secondaryCopyOf(name zone.Name) *servedData {
+func (sim *simulation) secondaryCopyOf(name zone.Name) *servedDNSData {
 	for ; name.NumLabels() > 1; name = name.Parent() {
 		if data := sim.secondaryZones[name]; data != nil {
 			return data
@@ -106,36 +107,36 @@ func (sim *simulation) secondaryCopyOf(name zone.Name) *servedData {
 	return nil
 }
 
-// A nodeProber is one node's view of the customers' DNS.
-type nodeProber struct {
+// A simulatedNodeProber is one node's view of the customers' DNS.
+type simulatedNodeProber struct {
 	*simulation
-	node int
+	nodeIndex int
 }
 
-func (p nodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+func (p simulatedNodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	p.envMu.Lock()
 	defer p.envMu.Unlock()
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
-		t, z := &traces[i], registrableOf(q.Name)
+		t, z := &traces[i], registrableDomainOf(q.Name)
 		t.Question, t.Zone = q, z
-		if z == p.busyZone {
+		if z == p.overloadedCustomerZone {
 			dnsprobe.MarkServerBusy(ctx)
 		}
-		first := firstServerOf(z)
+		first := firstNameServerNumber(z)
 		for server := first; server < first+2; server++ {
-			if p.deadZones[z] || z == p.busyZone || p.nodeIsolated[p.node] {
-				t.Failures = append(t.Failures, serverName(server)+": no answer in time")
+			if p.unreachableCustomerZones[z] || z == p.overloadedCustomerZone || p.nodeCannotReachCustomers[p.nodeIndex] {
+				t.ServerFailures = append(t.ServerFailures, fakeNameServerName(server)+": no answer in time")
 				continue
 			}
-			v := dnsprobe.ServerView{Server: serverName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-			if to := p.targets[q.Name]; len(to) > 0 && !p.resolverLies[p.node] {
+			v := dnsprobe.ServerView{Server: fakeNameServerName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
+			if to := p.customerTargetsByName[q.Name]; len(to) > 0 && !p.resolverDeniesRecords[p.nodeIndex] {
 				v.TTL = 3600
 				switch {
 				case p.isDelegation[q.Name] && q.Type == zone.TypeNS:
 					v.Outcome = dnsprobe.OutcomeRecords
 					for _, n := range to {
-						v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Value: n.String(), Name: n})
+						v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Value: n.String(), TargetName: n})
 					}
 				case p.isDelegation[q.Name]:
 					v.Outcome = dnsprobe.OutcomeNoData
@@ -158,16 +159,16 @@ func (p nodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnspr
 // wrongTarget is the name to which customers point their records by mistake.
 var wrongTarget, _ = zone.ParseName("mail.elsewhere.test.")
 
-// firstServerOf returns the number of the first of a zone's two name servers. Two thirds of the
-// zones are at one large DNS provider, and the others have their own servers.
-func firstServerOf(z zone.Name) int {
-	if hasOwnServers(z) {
-		return 100 + providerServerOf(z)
+// firstNameServerNumber returns the number of the first of a zone's two name servers. Two thirds of
+// the zones are at one large DNS provider, and the others have their own servers.
+func firstNameServerNumber(z zone.Name) int {
+	if hasDedicatedNameServers(z) {
+		return 100 + firstProviderServerNumber(z)
 	}
 	return 0
 }
 
-func hasOwnServers(z zone.Name) bool {
+func hasDedicatedNameServers(z zone.Name) bool {
 	sum := 0
 	for i := range len(z) {
 		sum += int(z[i])
@@ -175,11 +176,11 @@ func hasOwnServers(z zone.Name) bool {
 	return sum%3 == 0
 }
 
-func (nodeProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (simulatedNodeProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
-func (nodeProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
-func (nodeProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (simulatedNodeProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (simulatedNodeProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -194,34 +195,34 @@ func (sim *simulation) apply(actor string, commands ...state.Command) []state.Re
 	sim.numProposed += len(commands)
 	for i, c := range commands {
 		if expire, ok := c.(state.ExpireDomain); ok && results[i].Changed {
-			sim.checkExpiry(st, expire.ID)
+			sim.assertExpiryJustified(st, expire.ID)
 		}
 	}
 	for d := range st.Domains(state.ID{}) {
 		if old, ok := sim.st.Domain(d.ID); ok && st.CanSign(d) && old.Answers != d.Answers {
-			sim.checkKeySwitch(old, d, commands[0])
+			sim.assertKeySwitchSafe(old, d, commands[0])
 		}
 	}
 	sim.setState(st)
 	return results
 }
 
-// checkExpiry fails the test if a pending domain is deleted although a node can see all its
-// records. The caller must hold mu.
-func (sim *simulation) checkExpiry(after state.State, id state.ID) {
+// assertExpiryJustified fails the test if a pending domain is deleted although a node can see all
+// its records. The caller must hold mu.
+func (sim *simulation) assertExpiryJustified(after state.State, id state.ID) {
 	d, ok := sim.st.Domain(id)
 	if _, stays := after.Domain(id); !ok || stays || d.State != state.DomainPending {
 		return
 	}
 	sim.countEvent("pending domain ended")
-	if found, total, deadZones := sim.actualRecords(d); found == total && !deadZones && sim.numNodesSeeingDNS() > 0 {
+	if found, total, deadZones := sim.countCustomerRecords(d); found == total && !deadZones && sim.numNodesSeeingDNS() > 0 {
 		sim.t.Errorf("%s: %s expired although all its records exist", nowString(), d.Name.Host())
 	}
 }
 
-// checkKeySwitch fails the test if a key starts to sign although receivers cannot find its record
-// and the leader could have known that. The caller must hold mu.
-func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
+// assertKeySwitchSafe fails the test if a key starts to sign although receivers cannot find its
+// record and the leader could have known that. The caller must hold mu.
+func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain, cmd state.Command) {
 	oldRing := old.Ring()
 	before, _ := oldRing.ActiveKey(keys.RSA2048)
 	k, ok := d.Ring().ActiveKey(keys.RSA2048)
@@ -229,7 +230,7 @@ func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 		return
 	}
 	sim.countEvent("key began to sign")
-	name, err := d.KeyName(k)
+	name, err := d.KeyRecordName(k)
 	must(sim.t, err)
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
@@ -239,18 +240,18 @@ func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 	var removedAt time.Time
 	for _, r := range d.CustomerRecords() {
 		if r.Purpose == state.PurposeDelegation || r.Target == name {
-			if slices.Contains(sim.targets[r.Owner], r.Target) {
+			if slices.Contains(sim.customerTargetsByName[r.Owner], r.Target) {
 				return
 			}
-			removedAt = laterTime(removedAt, sim.removedAt[r.Target])
+			removedAt = laterTime(removedAt, sim.removalTimeByTarget[r.Target])
 		}
 	}
 	detectionDelay := 2 * day // allows for the daily scan
 	stolen := oldRing.PendingSwitch[k.Algorithm].IsEmergency()
 	switch cmd := cmd.(type) {
 	case state.StepKey:
-		if oldRing.SwitchCanWait(k.Algorithm) {
-			detectionDelay = 2 * switchCheckTTL
+		if oldRing.NextSwitchIsRoutine(k.Algorithm) {
+			detectionDelay = 2 * preSwitchCheckValidity
 		}
 	case state.RotateKeys:
 		stolen = cmd.To == state.RotateEmergency
@@ -261,7 +262,7 @@ func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 	switch {
 	case stolen && (d.Mode == zone.ModeDelegated || k.Selector == before.Selector):
 		// Receivers cannot find the stolen key either.
-	case !removedAt.IsZero() && (sim.deadZones[registrableOf(d.Name)] || sim.nodeIsolated != [3]bool{} || sim.resolverLies != [3]bool{} || time.Since(laterTime(removedAt, sim.lastBlindSpot)) < detectionDelay):
+	case !removedAt.IsZero() && (sim.unreachableCustomerZones[registrableDomainOf(d.Name)] || sim.nodeCannotReachCustomers != [3]bool{} || sim.resolverDeniesRecords != [3]bool{} || time.Since(laterTime(removedAt, sim.lastVisibilityChangeAt)) < detectionDelay):
 	default:
 		sim.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, whose record was removed at %s", nowString(), cmd, d.Name.Host(), d.Mode, d.State, k.ID, removedAt.UTC())
 	}
@@ -280,14 +281,14 @@ func (sim *simulation) countEvent(name string) {
 // hold mu.
 func (sim *simulation) setState(st state.State) {
 	sim.st = st
-	close(sim.changed)
-	sim.changed = make(chan struct{})
+	close(sim.stateChanged)
+	sim.stateChanged = make(chan struct{})
 }
 
-func (sim *simulation) Changed() <-chan struct{} {
+func (sim *simulation) StateChanged() <-chan struct{} {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	return sim.changed
+	return sim.stateChanged
 }
 
 func (sim *simulation) Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
@@ -323,13 +324,13 @@ func (sim *simulation) ConfirmApplied(_ context.Context, m cluster.Member, _ uin
 	return "192.0.2.1:53", nil
 }
 
-func (sim *simulation) CallHelper(ctx context.Context, helperIndex int, req, reply any) bool {
+func (sim *simulation) CallHelperNode(ctx context.Context, helperIndex int, req, reply any) bool {
 	i := 1 + helperIndex%2
 	if sim.isNodeDown(i) {
 		return false
 	}
 	body, _ := cbor.Marshal(req)
-	resp, err := sim.helpers[i-1].HandleHelperCall(ctx, body)
+	resp, err := sim.otherNodes[i-1].HandleHelperCall(ctx, body)
 	if err != nil {
 		return false
 	}
@@ -337,14 +338,14 @@ func (sim *simulation) CallHelper(ctx context.Context, helperIndex int, req, rep
 	return cbor.Unmarshal(out, reply) == nil
 }
 
-func (sim *simulation) FetchedDomains(context.Context, int, int, int64) (ids []state.ID) {
+func (sim *simulation) DomainsWithKeyFetches(context.Context, int, int, int64) (ids []state.ID) {
 	return nil
 }
 func (sim *simulation) Signers(context.Context) ([]keyusage.SignerStatus, []string) { return nil, nil }
 func (sim *simulation) KeyReportsAt(_ context.Context, now int64, refs []keyusage.KeyRef) []keyusage.KeyReport {
 	reports := make([]keyusage.KeyReport, len(refs))
 	for i := range reports {
-		reports[i].CountedSince = now - 40*24*3600
+		reports[i].QueriesCountedSince = now - 40*24*3600
 		for n := range sim.nodeDown {
 			if sim.isNodeDown(n) {
 				reports[i].UnreachableNodes = append(reports[i].UnreachableNodes, fmt.Sprint("node-", n+1))
@@ -357,14 +358,14 @@ func (sim *simulation) KeyReportsAt(_ context.Context, now int64, refs []keyusag
 func (sim *simulation) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
 	d, ok := sim.State().Domain(id)
 	if !ok {
-		return nil, errNoDomain
+		return nil, errDomainNotFound
 	}
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	if sim.keyGenFails {
 		return nil, errors.New("key generator failed")
 	}
-	place, err := d.Ring().NextPlacement(algorithms[0], time.Now().Unix())
+	place, err := d.Ring().NextIDAndSelector(algorithms[0], time.Now().Unix())
 	if err != nil {
 		return nil, err
 	}
@@ -372,7 +373,7 @@ func (sim *simulation) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id 
 		place.Selector, _ = keys.NewUniqueSelector(rand.Reader, time.Now())
 	}
 	text := fmt.Sprintf("%x", mrand.Uint64())
-	return []keys.Material{{Algorithm: algorithms[0], ID: place.ID, Selector: place.Selector, Payload: "v=DKIM1; k=rsa; p=" + text, Sealed: []byte("sealed key of " + text)}}, nil
+	return []keys.Material{{Algorithm: algorithms[0], SealedForKeyID: place.ID, Selector: place.Selector, Payload: "v=DKIM1; k=rsa; p=" + text, SealedPrivateKey: []byte("sealed key of " + text)}}, nil
 }
 
 // queryTXT answers TXT queries for the nodes and for the secondary.
@@ -406,17 +407,17 @@ func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex
 	if sim.secondaryDown {
 		return errors.New("no reply to NOTIFY")
 	}
-	if current := sim.servedByNodes(st); apex != sim.rejectedZone && current.serials[apex] != 0 {
-		time.AfterFunc(time.Second+sim.transferDelay, func() {
+	if current := sim.servedByNodes(st); apex != sim.zoneRejectedBySecondary && current.serials[apex] != 0 {
+		time.AfterFunc(time.Second+sim.zoneTransferDelay, func() {
 			sim.envMu.Lock()
 			defer sim.envMu.Unlock()
-			if data := sim.secondaryZones[apex]; !sim.secondaryDown && apex != sim.rejectedZone && (data == nil || int32(current.serials[apex]-data.serials[apex]) > 0) {
+			if data := sim.secondaryZones[apex]; !sim.secondaryDown && apex != sim.zoneRejectedBySecondary && (data == nil || int32(current.serials[apex]-data.serials[apex]) > 0) {
 				sim.secondaryZones[apex] = current
 				if apex == zone.CatalogName {
 					// The secondary deletes the zones that have left the catalog (RFC 9432, section
 					// 5.3), except for the one that it rejects.
-					maps.DeleteFunc(sim.secondaryZones, func(name zone.Name, _ *servedData) bool {
-						return current.serials[name] == 0 && name != sim.rejectedZone
+					maps.DeleteFunc(sim.secondaryZones, func(name zone.Name, _ *servedDNSData) bool {
+						return current.serials[name] == 0 && name != sim.zoneRejectedBySecondary
 					})
 				}
 			}
@@ -438,12 +439,12 @@ func (sim *simulation) querySerial(_ context.Context, _ netip.Addr, _ *platform.
 }
 
 func newSimulation(t testing.TB, seed uint64) *simulation {
-	sim := &simulation{fakeNode: &fakeNode{t: t, st: state.Empty()}, t: t, rng: mrand.New(mrand.NewPCG(seed, 0)), changed: make(chan struct{}),
-		targets: map[zone.Name][]zone.Name{}, isDelegation: map[zone.Name]bool{}, deadZones: map[zone.Name]bool{}, removedAt: map[zone.Name]time.Time{},
-		secondaryZones: map[zone.Name]*servedData{}, eventCounts: map[string]int{}}
+	sim := &simulation{fakeNode: &fakeNode{t: t, st: state.Empty()}, t: t, rng: mrand.New(mrand.NewPCG(seed, 0)), stateChanged: make(chan struct{}),
+		customerTargetsByName: map[zone.Name][]zone.Name{}, isDelegation: map[zone.Name]bool{}, unreachableCustomerZones: map[zone.Name]bool{}, removalTimeByTarget: map[zone.Name]time.Time{},
+		secondaryZones: map[zone.Name]*servedDNSData{}, eventCounts: map[string]int{}}
 	config := func(i int) Config {
 		return Config{Node: sim, Serving: sim, Keyring: sim, KeyUsage: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
-			Now: time.Now, Random: rand.Reader, Prober: nodeProber{sim, i}, QueryTXT: sim.queryTXT, SendNotify: sim.sendNotify, QuerySerial: sim.querySerial, MaxRoundInterval: simRoundInterval, RejectionBackoff: 3 * simRoundInterval, minRoundInterval: simRoundInterval}
+			Now: time.Now, Random: rand.Reader, Prober: simulatedNodeProber{sim, i}, QueryTXT: sim.queryTXT, SendNotify: sim.sendNotify, QuerySerial: sim.querySerial, MaxRotatorRoundInterval: simRoundInterval, RejectionBackoff: 3 * simRoundInterval, minRoundInterval: simRoundInterval}
 	}
 	for i := range 3 {
 		l, err := New(config(i))
@@ -451,7 +452,7 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		if i == 0 {
 			sim.leader = l
 		} else {
-			sim.helpers = append(sim.helpers, l)
+			sim.otherNodes = append(sim.otherNodes, l)
 		}
 	}
 	policy := keys.DefaultPolicy()
@@ -459,13 +460,13 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 	policy.MinRetireInterval = 7 * 24 * time.Hour
 	policy.RetireInterval = 7 * 24 * time.Hour
 	policy.MaxRetireInterval = 9 * 24 * time.Hour
-	backup := putBackupSecondary().(platform.PutSecondary)
-	backup.ServesDelegated = true
+	backup := putTestSecondaryCommand().(platform.PutSecondary)
+	backup.ServesDelegatedZones = true
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},
 		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}}, backup)
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: policy}}, backup)
 	for i := range 3 {
 		sim.mustApply(accounts.AddTenant{ID: fmt.Sprint("t", i), Name: fmt.Sprint("t", i)})
 	}
@@ -482,13 +483,13 @@ func (sim *simulation) mustApply(commands ...state.Command) {
 
 func (sim *simulation) startTerm() {
 	ctx, cancel := context.WithCancel(context.Background())
-	sim.cancel = cancel
-	sim.done = make(chan struct{})
+	sim.cancelTerm = cancel
+	sim.termDone = make(chan struct{})
 	sim.termStart = time.Now()
-	go func() { defer close(sim.done); sim.leader.Lead(ctx) }()
+	go func() { defer close(sim.termDone); sim.leader.Lead(ctx) }()
 }
 
-func (sim *simulation) endTerm() { sim.cancel(); <-sim.done }
+func (sim *simulation) endTerm() { sim.cancelTerm(); <-sim.termDone }
 
 // addDomain adds a domain whose customer has not created any records yet.
 func (sim *simulation) addDomain() *state.Domain {
@@ -501,7 +502,7 @@ func (sim *simulation) addDomain() *state.Domain {
 		mode = zone.ModeDelegated
 	}
 	name := parseName(sim.t, fmt.Sprintf("send.c%d.test.", sim.numDomainsCreated))
-	r := sim.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", sim.rng.IntN(3)), Pool: "default", RegisteredDomain: registrableOf(name), PaidDomain: registrableOf(name)})
+	r := sim.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", sim.rng.IntN(3)), Pool: "default", RegisteredDomain: registrableDomainOf(name), PurchasedDomain: registrableDomainOf(name)})
 	if r[0].Rejection != nil {
 		sim.t.Fatalf("AddDomain was rejected: %v", r[0].Rejection)
 	}
@@ -509,24 +510,24 @@ func (sim *simulation) addDomain() *state.Domain {
 	return d
 }
 
-// setRecords makes the customer's DNS contain exactly the required records of d for which include
-// returns true.
-func (sim *simulation) setRecords(d *state.Domain, include func(i int) bool) {
+// setCustomerRecords makes the customer's DNS contain exactly the required records of d for which
+// include returns true.
+func (sim *simulation) setCustomerRecords(d *state.Domain, include func(i int) bool) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	records := d.CustomerRecords()
 	for _, r := range records {
-		if slices.Contains(sim.targets[r.Owner], r.Target) {
-			sim.removedAt[r.Target] = time.Now()
+		if slices.Contains(sim.customerTargetsByName[r.Owner], r.Target) {
+			sim.removalTimeByTarget[r.Target] = time.Now()
 		}
 	}
 	for _, r := range records {
-		delete(sim.targets, r.Owner)
+		delete(sim.customerTargetsByName, r.Owner)
 	}
 	for i, r := range records {
 		sim.isDelegation[r.Owner] = r.Type == "NS"
 		if include(i) {
-			sim.targets[r.Owner] = append(sim.targets[r.Owner], r.Target)
+			sim.customerTargetsByName[r.Owner] = append(sim.customerTargetsByName[r.Owner], r.Target)
 		}
 	}
 }
@@ -535,21 +536,21 @@ func (sim *simulation) setRecords(d *state.Domain, include func(i int) bool) {
 func (sim *simulation) addConfiguredDomains(count int) (list []*state.Domain) {
 	for range count {
 		d := sim.addDomain()
-		sim.setRecords(d, allRecords)
+		sim.setCustomerRecords(d, includeAllRecords)
 		list = append(list, d)
 	}
 	return list
 }
 
-func allRecords(int) bool { return true }
-func noRecords(int) bool  { return false }
+func includeAllRecords(int) bool { return true }
+func includeNoRecords(int) bool  { return false }
 
 // pointRecordsAtWrongTarget makes all of d's records point to wrongTarget.
 func (sim *simulation) pointRecordsAtWrongTarget(d *state.Domain) {
-	sim.setRecords(d, noRecords)
+	sim.setCustomerRecords(d, includeNoRecords)
 	sim.locked(func() {
 		for _, r := range d.CustomerRecords() {
-			sim.targets[r.Owner] = []zone.Name{wrongTarget}
+			sim.customerTargetsByName[r.Owner] = []zone.Name{wrongTarget}
 		}
 	})
 }
@@ -560,10 +561,10 @@ func (sim *simulation) locked(change func()) {
 	change()
 }
 
-// changeVisibility runs a change to the nodes' view of the customers' DNS, and records that the
+// changeNodesDNSView runs a change to the nodes' view of the customers' DNS, and records that the
 // leader may have missed something until now.
-func (sim *simulation) changeVisibility(change func()) {
-	sim.locked(func() { change(); sim.lastBlindSpot = time.Now() })
+func (sim *simulation) changeNodesDNSView(change func()) {
+	sim.locked(func() { change(); sim.lastVisibilityChangeAt = time.Now() })
 }
 
 // randomDomain returns a random domain, or nil if there is none.

@@ -96,7 +96,7 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 				since = time.Now()
 			}
 			current[a.kind+a.subject] = since
-			if time.Since(since) > a.maxUnreported && !reported[a.subject] && !sim.wasReported(a, since) {
+			if time.Since(since) > a.maxUnreportedDuration && !reported[a.subject] && !sim.wasReported(a, since) {
 				reported[a.subject] = true
 				sim.t.Errorf("episode %d: anomaly unreported for %s: %s: %s; issues: %q", episode, time.Since(since), a.kind, a.subject, issueCodes(sim.leader.Issues()))
 			}
@@ -123,22 +123,24 @@ func (sim *simulation) injectRandomEvent() {
 	switch sim.rng.IntN(29) {
 	case 0, 1:
 		count("records deleted")
-		sim.setRecords(d, noRecords)
+		sim.setCustomerRecords(d, includeNoRecords)
 	case 2:
 		count("some records deleted")
-		sim.setRecords(d, func(i int) bool { return sim.rng.IntN(2) == 0 })
+		sim.setCustomerRecords(d, func(i int) bool { return sim.rng.IntN(2) == 0 })
 	case 3, 4:
 		count("records added")
-		sim.setRecords(d, allRecords)
+		sim.setCustomerRecords(d, includeAllRecords)
 	case 5:
 		count("zone outage toggled")
-		sim.changeVisibility(func() { sim.deadZones[registrableOf(d.Name)] = !sim.deadZones[registrableOf(d.Name)] })
+		sim.changeNodesDNSView(func() {
+			sim.unreachableCustomerZones[registrableDomainOf(d.Name)] = !sim.unreachableCustomerZones[registrableDomainOf(d.Name)]
+		})
 	case 6:
 		count("domain added")
 		d := sim.addDomain()
 		if sim.numDomainsCreated%2 == 0 {
 			// Its customer adds the records in the last second.
-			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { sim.setRecords(d, allRecords) })
+			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { sim.setCustomerRecords(d, includeAllRecords) })
 		}
 	case 7:
 		count("domain deleted")
@@ -150,13 +152,13 @@ func (sim *simulation) injectRandomEvent() {
 		sim.apply("api", accounts.PatchTenant{ID: tenant, Suspended: &suspended})
 	case 9, 10:
 		count("node outage toggled")
-		sim.changeVisibility(func() { i := 1 + sim.rng.IntN(2); sim.nodeDown[i] = !sim.nodeDown[i] && !sim.nodeDown[3-i] })
+		sim.changeNodesDNSView(func() { i := 1 + sim.rng.IntN(2); sim.nodeDown[i] = !sim.nodeDown[i] && !sim.nodeDown[3-i] })
 	case 11, 12:
 		count("node isolation toggled")
-		sim.changeVisibility(func() { i := sim.rng.IntN(3); sim.nodeIsolated[i] = !sim.nodeIsolated[i] })
+		sim.changeNodesDNSView(func() { i := sim.rng.IntN(3); sim.nodeCannotReachCustomers[i] = !sim.nodeCannotReachCustomers[i] })
 	case 13:
 		count("lying resolver toggled")
-		sim.changeVisibility(func() { i := sim.rng.IntN(3); sim.resolverLies[i] = !sim.resolverLies[i] })
+		sim.changeNodesDNSView(func() { i := sim.rng.IntN(3); sim.resolverDeniesRecords[i] = !sim.resolverDeniesRecords[i] })
 	case 14:
 		count("leader change")
 		sim.endTerm()
@@ -168,20 +170,20 @@ func (sim *simulation) injectRandomEvent() {
 	case 16:
 		count("secondary rejects a zone")
 		sim.locked(func() {
-			sim.rejectedZone = ""
+			sim.zoneRejectedBySecondary = ""
 			if d.Mode == zone.ModeDelegated {
-				sim.rejectedZone = d.Name
+				sim.zoneRejectedBySecondary = d.Name
 			}
 		})
 	case 17, 18:
 		count("planned rotation")
-		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, OldKeyAction: keys.ActionRetire, Total: total, CanaryStagePercents: []uint8{30, 100}, StagePauseSeconds: 3600}})
 	case 19:
 		count("drill")
-		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Drill: true, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Drill: true, OldKeyAction: keys.ActionRetire, Total: total, CanaryStagePercents: []uint8{30, 100}, StagePauseSeconds: 3600}})
 	case 20:
 		count("bulk emergency rotation")
-		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Emergency: true, StoreCompromised: sim.rng.IntN(3) == 0, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: total}})
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Emergency: true, KeyStoreCompromised: sim.rng.IntN(3) == 0, OldKeyAction: keys.ActionRevokeAfterSignersSwitch, Total: total}})
 	case 21:
 		count("single emergency rotation")
 		sim.apply("api", state.RotateKeys{Domain: d.ID, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
@@ -198,7 +200,7 @@ func (sim *simulation) injectRandomEvent() {
 		sim.pointRecordsAtWrongTarget(d)
 	case 25:
 		count("secondary lag changed")
-		sim.locked(func() { sim.transferDelay = []time.Duration{0, 2 * time.Minute, hour}[sim.rng.IntN(3)] })
+		sim.locked(func() { sim.zoneTransferDelay = []time.Duration{0, 2 * time.Minute, hour}[sim.rng.IntN(3)] })
 	case 26:
 		count("key generator failure toggled")
 		sim.locked(func() { sim.keyGenFails = !sim.keyGenFails && sim.rng.IntN(2) == 0 })
@@ -224,23 +226,23 @@ func (sim *simulation) restoreBackup() {
 	must(sim.t, sim.backup.WriteSnapshot(&b))
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	s, err := state.LoadRestore(&b, sim.st, max(sim.st.Time(), time.Now().Unix()), false)
+	s, err := state.PrepareRestore(&b, sim.st, max(sim.st.Time(), time.Now().Unix()), false)
 	must(sim.t, err)
 	next, _ := s.Finish(sim.st)
-	sim.setState(next.WithIndex(sim.st.Index() + 1))
-	sim.changeVisibility(func() {}) // the restore discards everything observed since the backup
+	sim.setState(next.WithRaftIndex(sim.st.Index() + 1))
+	sim.changeNodesDNSView(func() {}) // the restore discards everything observed since the backup
 }
 
 // clearFaults ends all faults on the platform's side and lifts all suspensions. It leaves the
 // customers' DNS as it is.
 func (sim *simulation) clearFaults() {
-	sim.changeVisibility(func() {
+	sim.changeNodesDNSView(func() {
 		sim.nodeDown = [3]bool{}
-		sim.nodeIsolated = [3]bool{}
-		sim.resolverLies = [3]bool{}
+		sim.nodeCannotReachCustomers = [3]bool{}
+		sim.resolverDeniesRecords = [3]bool{}
 		sim.secondaryDown = false
-		sim.transferDelay = 0
-		sim.rejectedZone = ""
+		sim.zoneTransferDelay = 0
+		sim.zoneRejectedBySecondary = ""
 		sim.keyGenFails = false
 	})
 	for i := range 3 {
@@ -254,14 +256,14 @@ func (sim *simulation) clearFaults() {
 func (sim *simulation) resetEpisode() {
 	for r := range sim.State().Rotations().All() {
 		if !r.HasEnded() {
-			sim.apply("api", state.ControlRotation{ID: r.ID, Verb: state.VerbAbort})
+			sim.apply("api", state.ControlRotation{ID: r.ID, Verb: state.RotationVerbAbort})
 		}
 	}
 	for d := range sim.State().Domains(state.ID{}) {
 		if d.State != state.DomainVerified {
-			sim.changeVisibility(func() { sim.deadZones[registrableOf(d.Name)] = false })
+			sim.changeNodesDNSView(func() { sim.unreachableCustomerZones[registrableDomainOf(d.Name)] = false })
 			if sim.rng.IntN(2) == 0 {
-				sim.setRecords(d, allRecords)
+				sim.setCustomerRecords(d, includeAllRecords)
 			} else {
 				sim.apply("api", state.DeleteDomain{ID: d.ID, Immediate: true})
 			}
@@ -273,38 +275,38 @@ func (sim *simulation) resetEpisode() {
 
 // An anomaly is a difference between the expected and the actual condition of the platform.
 type anomaly struct {
-	kind, subject string
-	domain        *state.Domain
-	maxUnreported time.Duration // how long it may last without being reported
-	code          string        // issue that reports it, besides "waits"; empty if none
+	kind, subject         string
+	domain                *state.Domain
+	maxUnreportedDuration time.Duration // how long it may last without being reported
+	issueCode             string        // issue that reports it, besides "waits"; empty if none
 }
 
-// actualRecords returns how many of d's key and delegation records exist in the customer's DNS, how
-// many are required, and whether the zone is dead.
-func (sim *simulation) actualRecords(d *state.Domain) (found, total int, dead bool) {
+// countCustomerRecords returns how many of d's key and delegation records exist in the customer's
+// DNS, how many are required, and whether the zone is dead.
+func (sim *simulation) countCustomerRecords(d *state.Domain) (found, total int, dead bool) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	for _, r := range d.CustomerRecords() {
 		if r.Purpose == state.PurposeDelegation || r.Purpose == state.PurposeDKIM {
 			total++
-			if slices.Contains(sim.targets[r.Owner], r.Target) {
+			if slices.Contains(sim.customerTargetsByName[r.Owner], r.Target) {
 				found++
 			}
 		}
 	}
-	return found, total, sim.deadZones[registrableOf(d.Name)]
+	return found, total, sim.unreachableCustomerZones[registrableDomainOf(d.Name)]
 }
 
 // currentAnomalies returns the anomalies that exist now, while faults are active.
 func (sim *simulation) currentAnomalies() (list []anomaly) {
 	for d := range sim.State().Domains(state.ID{}) {
-		found, _, dead := sim.actualRecords(d)
+		found, _, dead := sim.countCustomerRecords(d)
 		works := found > 0 && !dead
 		switch {
 		case d.State == state.DomainVerified && !works:
 			kind := "domain is verified although its records are missing"
 			if dead {
-				kind = fmt.Sprintf("domain is verified although its zone is dead (own servers %t)", hasOwnServers(registrableOf(d.Name)))
+				kind = fmt.Sprintf("domain is verified although its zone is dead (own servers %t)", hasDedicatedNameServers(registrableDomainOf(d.Name)))
 			}
 			maxUnreported := 4 * day // the daily check may fall in a period when the leader is isolated
 			if dead {
@@ -318,35 +320,35 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 	st := sim.State()
 	for _, task := range st.DueTasksAfter(state.DueTask{}, 1000, time.Now().Add(-hour).Unix()) {
 		d, _ := st.Domain(task.Domain)
-		late := anomaly{kind: "step is overdue: " + task.Step.Kind.String(), subject: d.Name.Host(), maxUnreported: 90 * time.Minute}
+		late := anomaly{kind: "step is overdue: " + task.Step.Kind.String(), subject: d.Name.Host(), maxUnreportedDuration: 90 * time.Minute}
 		switch {
-		case task.Expire:
+		case task.IsDomainExpiry:
 			late.kind = "domain expiry is overdue"
 		case task.Step.Kind == keys.StepRevoke:
 			// It stays due until mail servers and receivers stop using the key.
 			continue
 		case task.Step.Kind == keys.StepConfirm:
-			late.code = "rotation"
+			late.issueCode = "rotation"
 		case task.Step.Kind == keys.StepPublish && sim.keyGenFails:
 			// Keys are generated in order, so only the first domains are named.
-			late.code = "waits " + string(waitFailingStep)
+			late.issueCode = "waits " + string(waitFailingKeyStep)
 		}
 		list = append(list, late)
 	}
 	for r := range st.Rotations().All() {
-		if r.State == state.RotationRunning && !r.Emergency && !sim.canProgress(st, r) {
+		if r.State == state.RotationRunning && !r.Emergency && !sim.bulkRotationCanProgress(st, r) {
 			// The API reports stalled emergencies.
-			list = append(list, anomaly{kind: "rotation is waiting although none of its domains has a step scheduled", subject: r.ID.String(), maxUnreported: hour})
+			list = append(list, anomaly{kind: "rotation is waiting although none of its domains has a step scheduled", subject: r.ID.String(), maxUnreportedDuration: hour})
 		}
 	}
 	return list
 }
 
-// canProgress reports whether r is waiting for a domain that has a step scheduled. If that step is
-// overdue, it is a separate anomaly.
-func (sim *simulation) canProgress(st state.State, r *state.BulkRotation) bool {
+// bulkRotationCanProgress reports whether r is waiting for a domain that has a step scheduled. If
+// that step is overdue, it is a separate anomaly.
+func (sim *simulation) bulkRotationCanProgress(st state.State, r *state.BulkRotation) bool {
 	for d := range st.Domains(state.ID{}) {
-		if r.Outcome(d) == state.OutcomeWaiting && d.DueAt != 0 {
+		if r.Outcome(d) == state.RotationOutcomeWaiting && d.NextKeyStepAt != 0 {
 			return true
 		}
 	}
@@ -359,7 +361,7 @@ func (sim *simulation) numNodesSeeingDNS() int {
 	defer sim.envMu.Unlock()
 	n := 0
 	for i := range sim.nodeDown {
-		if !sim.nodeDown[i] && !sim.nodeIsolated[i] && !sim.resolverLies[i] {
+		if !sim.nodeDown[i] && !sim.nodeCannotReachCustomers[i] && !sim.resolverDeniesRecords[i] {
 			n++
 		}
 	}
@@ -371,7 +373,7 @@ func (sim *simulation) numNodesSeeingDNS() int {
 func (sim *simulation) wasReported(a anomaly, since time.Time) bool {
 	st := sim.State()
 	for _, issue := range sim.leader.Issues() {
-		if issueCodes([]cluster.Issue{issue}) == a.code || a.domain != nil && (issue.Code == "customer_dns" || issue.Code == "resolvers" || issue.Code == "no_dns") {
+		if issueCodes([]cluster.Issue{issue}) == a.issueCode || a.domain != nil && (issue.Code == "customer_dns" || issue.Code == "resolvers" || issue.Code == "no_dns") {
 			return true
 		}
 		if issue.Code == "waits" && sim.isReportedWait(a.subject, waitReason(issue.Subject)) {
@@ -381,7 +383,7 @@ func (sim *simulation) wasReported(a anomaly, since time.Time) bool {
 	if a.domain == nil {
 		return false
 	}
-	if slices.Contains(sim.leader.SuspectDomains(sim.t.Context()), a.domain.ID) {
+	if slices.Contains(sim.leader.DomainsWithUnconfirmedProblems(sim.t.Context()), a.domain.ID) {
 		return true
 	}
 	for e := range st.AuditLog().EventsOfDomain(a.domain.ID.String()) {
@@ -402,7 +404,7 @@ func (sim *simulation) isReportedWait(subject string, reason waitReason) bool {
 	tracker.mu.Lock()
 	defer tracker.mu.Unlock()
 	times := tracker.active[waitKey{subject, reason}]
-	return times.lastSeen-times.since >= waitIssueSeconds
+	return times.lastSeen-times.since >= secondsUntilWaitIssue
 }
 
 // remainingAnomalies returns everything that is still waiting or inconsistent after a healthy
@@ -413,7 +415,7 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 		list = append(list, anomaly{kind: kind, subject: fmt.Sprintf(format, args...)})
 	}
 	for d := range st.Domains(state.ID{}) {
-		found, total, dead := sim.actualRecords(d)
+		found, total, dead := sim.countCustomerRecords(d)
 		want := state.DomainVerified
 		switch {
 		case d.State == state.DomainDeleting:
@@ -427,12 +429,12 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 		}
 		if d.State != want && !(dead && d.State == state.DomainLost) {
 			detail := ""
-			if dead && hasOwnServers(registrableOf(d.Name)) {
+			if dead && hasDedicatedNameServers(registrableDomainOf(d.Name)) {
 				detail = " (its own name servers are dead)"
 			} else if dead {
 				detail = " (dead at a provider that answers for other zones)"
 			}
-			add(fmt.Sprintf("domain is %s, want %s%s", d.State, want, detail), "%s (mode %v), %d of %d records, dead %t, observed %+v, unreachable since %d", d.Name.Host(), d.Mode, found, total, dead, d.Observed, d.UnreachableSince)
+			add(fmt.Sprintf("domain is %s, want %s%s", d.State, want, detail), "%s (mode %v), %d of %d records, dead %t, observed %+v, unreachable since %d", d.Name.Host(), d.Mode, found, total, dead, d.Observed, d.NameServersDownSince)
 		}
 		if d.State == state.DomainVerified && found == total && !dead {
 			ring := d.Ring()
@@ -460,7 +462,7 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	for _, task := range st.DueTasksAfter(state.DueTask{}, 1000, now-int64(2*hour/time.Second)) {
 		d, _ := st.Domain(task.Domain)
 		step := "expiry"
-		if !task.Expire {
+		if !task.IsDomainExpiry {
 			step = task.Step.Kind.String()
 		}
 		late[fmt.Sprintf("step %s is overdue for a domain that is %s", step, d.State)]++
@@ -474,7 +476,7 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	for _, issue := range sim.leader.Issues() {
 		add("unexpected issue "+issue.Code, "%s", issue.Message)
 	}
-	for _, s := range callIfLeader[[]SecondaryState](sim.leader, leaderRequest{Kind: requestSecondaryStates}) {
+	for _, s := range serveLocallyIfLeader[[]SecondaryState](sim.leader, leaderRequest{Kind: requestSecondaryStates}) {
 		if s.BehindSince != 0 && now-s.BehindSince > 3600 {
 			add("secondary is behind", "%+v", s)
 		}
@@ -490,12 +492,12 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	checker := sim.leader.term.Load().dnsChecker
 	checker.mu.Lock()
 	defer checker.mu.Unlock()
-	if checker.numBlockedSwitches > 0 || checker.counts.preserved > 0 {
-		add("DNS checks are still outstanding", "%d blocked switches, %d preserved", checker.numBlockedSwitches, checker.counts.preserved)
+	if checker.numBlockedKeySwitches > 0 || checker.counts.numHeldFailures > 0 {
+		add("DNS checks are still outstanding", "%d blocked switches, %d preserved", checker.numBlockedKeySwitches, checker.counts.numHeldFailures)
 	}
 	for id, e := range checker.entries {
-		if d, ok := st.Domain(id); ok && e.failure != nil {
-			add("failure is still unconfirmed for a domain that is "+d.State.String(), "%s since %s", d.Name.Host(), time.Unix(e.failure.since, 0).UTC())
+		if d, ok := st.Domain(id); ok && e.unconfirmedFailure != nil {
+			add("failure is still unconfirmed for a domain that is "+d.State.String(), "%s since %s", d.Name.Host(), time.Unix(e.unconfirmedFailure.firstObservedAt, 0).UTC())
 		}
 	}
 	return list

@@ -26,15 +26,15 @@ import (
 type waitReason string
 
 const (
-	waitAgreedCheck           waitReason = "a DNS check that two nodes agree on"
-	waitFinalCheck            waitReason = "a last DNS check"
-	waitSecondNode            waitReason = "another node that reaches its name servers"
-	waitUnreachableProvider   waitReason = "name servers that answer for nobody"
-	waitOperatorConfirmation  waitReason = "an operator to confirm that many records are gone"
-	waitDelegatedZoneTransfer waitReason = "a new secondary to copy a delegated zone"
-	waitPlatformZoneTransfer  waitReason = "a new secondary to copy a platform zone"
-	waitEmergencyPropagation  waitReason = "secondaries to answer the key of an emergency"
-	waitFailingStep           waitReason = "a step of its keys that fails each time"
+	waitTwoNodeDNSAgreement       waitReason = "a DNS check that two nodes agree on"
+	waitDNSCheckBeforeExpiry      waitReason = "a last DNS check"
+	waitSecondNodeReachingServers waitReason = "another node that reaches its name servers"
+	waitUnreachableProvider       waitReason = "name servers that answer for nobody"
+	waitMassFailureConfirmation   waitReason = "an operator to confirm that many records are gone"
+	waitDelegatedZoneTransfer     waitReason = "a new secondary to copy a delegated zone"
+	waitPlatformZoneTransfer      waitReason = "a new secondary to copy a platform zone"
+	waitEmergencyPropagation      waitReason = "secondaries to answer the key of an emergency"
+	waitFailingKeyStep            waitReason = "a step of its keys that fails each time"
 )
 
 // A waitPolicy determines when a kind of wait ends and how it is reported.
@@ -47,15 +47,15 @@ type waitPolicy struct {
 // TestWaitsTimeOutUnderPermanentFaults removes each timeout in turn, to show that it is needed.
 func defaultWaitPolicies() map[waitReason]waitPolicy {
 	return map[waitReason]waitPolicy{
-		waitAgreedCheck:           {timeout: 24 * time.Hour},
-		waitFinalCheck:            {timeout: 24 * time.Hour},
-		waitSecondNode:            {timeout: 24 * time.Hour},
-		waitUnreachableProvider:   {timeout: 3 * 24 * time.Hour, hasOwnIssue: true},                            // the domain is listed as suspect
-		waitOperatorConfirmation:  {timeout: preserveHoldSeconds * time.Second, hasOwnIssue: true},             // customer_dns
-		waitDelegatedZoneTransfer: {timeout: maxSecondaryLag, hasOwnIssue: true},                               // secondary_behind
-		waitPlatformZoneTransfer:  {timeout: maxSecondaryLag, hasOwnIssue: true},                               // secondary_behind
-		waitEmergencyPropagation:  {timeout: state.EmergencySecondaryTimeout * time.Second, hasOwnIssue: true}, // rotation
-		waitFailingStep:           {},
+		waitTwoNodeDNSAgreement:       {timeout: 24 * time.Hour},
+		waitDNSCheckBeforeExpiry:      {timeout: 24 * time.Hour},
+		waitSecondNodeReachingServers: {timeout: 24 * time.Hour},
+		waitUnreachableProvider:       {timeout: 3 * 24 * time.Hour, hasOwnIssue: true},                              // the domain is listed as suspect
+		waitMassFailureConfirmation:   {timeout: massFailureHoldSeconds * time.Second, hasOwnIssue: true},            // customer_dns
+		waitDelegatedZoneTransfer:     {timeout: maxSecondaryLag, hasOwnIssue: true},                                 // secondary_behind
+		waitPlatformZoneTransfer:      {timeout: maxSecondaryLag, hasOwnIssue: true},                                 // secondary_behind
+		waitEmergencyPropagation:      {timeout: state.EmergencyWaitForSecondaries * time.Second, hasOwnIssue: true}, // rotation
+		waitFailingKeyStep:            {},
 	}
 }
 
@@ -71,13 +71,14 @@ func (t *term) waitExpired(subject string, reason waitReason, since int64) bool 
 }
 
 const (
-	// A wait is reported as an issue after waitIssueSeconds. It counts as ended if it has not been
-	// recorded for waitForgetSeconds.
-	waitIssueSeconds  = 3600
-	waitForgetSeconds = 1800
-	// maxWaits limits the waits that are tracked, and maxNamedWaits those that one issue names.
-	maxWaits      = 10_000
-	maxNamedWaits = 3
+	// A wait is reported as an issue after secondsUntilWaitIssue. It counts as ended if it has not
+	// been recorded for secondsUntilWaitForgotten.
+	secondsUntilWaitIssue     = 3600
+	secondsUntilWaitForgotten = 1800
+	// maxTrackedWaits limits the waits that are tracked, and maxWaitsNamedPerIssue those that one
+	// issue names.
+	maxTrackedWaits       = 10_000
+	maxWaitsNamedPerIssue = 3
 )
 
 // A waitKey identifies a wait by its subject, such as a domain name, and its reason.
@@ -99,16 +100,16 @@ func (w *waitTracker) recordWait(key waitKey, start, now int64) (since int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	times, known := w.active[key]
-	if !known && len(w.active) >= maxWaits {
+	if !known && len(w.active) >= maxTrackedWaits {
 		if now-w.lastSweepAt >= 60 {
 			w.lastSweepAt = now
 			w.removeEnded(now)
 		}
-		if len(w.active) >= maxWaits {
+		if len(w.active) >= maxTrackedWaits {
 			return start
 		}
 	}
-	if now-times.lastSeen > waitForgetSeconds || start < now {
+	if now-times.lastSeen > secondsUntilWaitForgotten || start < now {
 		times.since = start
 	}
 	times.lastSeen = now
@@ -121,7 +122,7 @@ func (w *waitTracker) recordWait(key waitKey, start, now int64) (since int64) {
 
 func (w *waitTracker) removeEnded(now int64) {
 	for key, times := range w.active {
-		if now-times.lastSeen > waitForgetSeconds {
+		if now-times.lastSeen > secondsUntilWaitForgotten {
 			delete(w.active, key)
 		}
 	}
@@ -135,7 +136,7 @@ func (w *waitTracker) issues(policies map[waitReason]waitPolicy, now int64) (lis
 	w.removeEnded(now)
 	byReason := map[waitReason][]waitKey{}
 	for key, times := range w.active {
-		if times.lastSeen-times.since >= waitIssueSeconds {
+		if times.lastSeen-times.since >= secondsUntilWaitIssue {
 			byReason[key.reason] = append(byReason[key.reason], key)
 		}
 	}
@@ -144,7 +145,7 @@ func (w *waitTracker) issues(policies map[waitReason]waitPolicy, now int64) (lis
 			return cmp.Or(cmp.Compare(w.active[a].since, w.active[b].since), strings.Compare(a.subject, b.subject))
 		})
 		var names []string
-		for _, key := range waits[:min(len(waits), maxNamedWaits)] {
+		for _, key := range waits[:min(len(waits), maxWaitsNamedPerIssue)] {
 			names = append(names, key.subject)
 		}
 		if more := len(waits) - len(names); more > 0 {

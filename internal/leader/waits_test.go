@@ -28,20 +28,20 @@ func withSimulation(t *testing.T, domains int, configure func(*simulation), test
 	})
 }
 
-func (sim *simulation) stateOf(d *state.Domain) string {
+func (sim *simulation) domainStateOf(d *state.Domain) string {
 	if d, ok := sim.State().Domain(d.ID); ok {
 		return d.State.String()
 	}
 	return "gone"
 }
 
-// startPlannedRotation starts a planned rotation of all domains, in the given canary stages.
-func (sim *simulation) startPlannedRotation(id byte, canary ...uint8) {
-	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: uint32(sim.State().DomainCount()), CanaryStages: canary, PauseDuration: 60}
+// startPlannedBulkRotation starts a planned rotation of all domains, in the given canary stages.
+func (sim *simulation) startPlannedBulkRotation(id byte, canary ...uint8) {
+	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: uint32(sim.State().DomainCount()), CanaryStagePercents: canary, StagePauseSeconds: 60}
 	sim.mustApply(state.StartRotation{ID: state.ID{0: id}, RotationSpec: spec})
 }
 
-func (sim *simulation) isRotating(id byte) bool {
+func (sim *simulation) isBulkRotationRunning(id byte) bool {
 	r, _ := sim.State().Rotations().Get(state.ID{0: id})
 	return r.State != state.RotationDone
 }
@@ -49,14 +49,14 @@ func (sim *simulation) isRotating(id byte) bool {
 // addRejectingSecondary adds a secondary that rejects one zone. It returns a function that reports
 // whether the secondary is still missing from the NS records.
 func (sim *simulation) addRejectingSecondary(apex zone.Name) func() bool {
-	sim.locked(func() { sim.rejectedZone = apex; delete(sim.secondaryZones, apex) })
-	add := putBackupSecondary().(platform.PutSecondary)
+	sim.locked(func() { sim.zoneRejectedBySecondary = apex; delete(sim.secondaryZones, apex) })
+	add := putTestSecondaryCommand().(platform.PutSecondary)
 	add.Name = "backup2"
 	add.Secret.Name = platform.SecondarySecretName("backup2")
 	add.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.54")}
-	add.ServesDelegated = true
+	add.ServesDelegatedZones = true
 	sim.mustApply(add)
-	return func() bool { s, _ := sim.State().PlatformConfig().Secondary(add.Name); return s.ListedAt == 0 }
+	return func() bool { s, _ := sim.State().PlatformConfig().Secondary(add.Name); return s.ListedInNSAt == 0 }
 }
 
 // Some faults never end. Work that waits for one must proceed at its timeout. Each case also runs
@@ -66,41 +66,41 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	verified := func(sim *simulation, d *state.Domain) func() bool {
-		return func() bool { return sim.stateOf(d) == "verified" }
+		return func() bool { return sim.domainStateOf(d) == "verified" }
 	}
 	cases := map[waitReason]struct {
 		domains     int
 		deadline    time.Duration
 		injectFault func(*simulation, []*state.Domain) (isWaiting func() bool)
 	}{
-		waitAgreedCheck: {1, day + 2*hour, func(sim *simulation, _ []*state.Domain) func() bool {
-			sim.changeVisibility(func() { sim.resolverLies[0] = true })
-			sim.startPlannedRotation(1, 100)
-			return func() bool { return sim.isRotating(1) }
+		waitTwoNodeDNSAgreement: {1, day + 2*hour, func(sim *simulation, _ []*state.Domain) func() bool {
+			sim.changeNodesDNSView(func() { sim.resolverDeniesRecords[0] = true })
+			sim.startPlannedBulkRotation(1, 100)
+			return func() bool { return sim.isBulkRotationRunning(1) }
 		}},
-		waitFinalCheck: {0, 15*day + hour, func(sim *simulation, _ []*state.Domain) func() bool {
+		waitDNSCheckBeforeExpiry: {0, 15*day + hour, func(sim *simulation, _ []*state.Domain) func() bool {
 			d := sim.addDomain()
 			time.Sleep(14*day - hour)
-			sim.changeVisibility(func() { sim.busyZone = registrableOf(d.Name) })
-			return func() bool { return sim.stateOf(d) == "pending" }
+			sim.changeNodesDNSView(func() { sim.overloadedCustomerZone = registrableDomainOf(d.Name) })
+			return func() bool { return sim.domainStateOf(d) == "pending" }
 		}},
-		waitSecondNode: {1, 2*day + hour, func(sim *simulation, list []*state.Domain) func() bool {
-			sim.changeVisibility(func() { sim.nodeIsolated = [3]bool{1: true, 2: true} })
-			sim.setRecords(list[0], noRecords)
+		waitSecondNodeReachingServers: {1, 2*day + hour, func(sim *simulation, list []*state.Domain) func() bool {
+			sim.changeNodesDNSView(func() { sim.nodeCannotReachCustomers = [3]bool{1: true, 2: true} })
+			sim.setCustomerRecords(list[0], includeNoRecords)
 			return verified(sim, list[0])
 		}},
 		waitUnreachableProvider: {numSimDomains, 4*day + 3*hour, func(sim *simulation, list []*state.Domain) func() bool {
-			for !hasOwnServers(registrableOf(list[0].Name)) {
+			for !hasDedicatedNameServers(registrableDomainOf(list[0].Name)) {
 				list = list[1:]
 			}
-			sim.changeVisibility(func() { sim.deadZones[registrableOf(list[0].Name)] = true })
+			sim.changeNodesDNSView(func() { sim.unreachableCustomerZones[registrableDomainOf(list[0].Name)] = true })
 			sim.addDomain() // its checks show that this node can reach other name servers
 			return verified(sim, list[0])
 		}},
-		waitOperatorConfirmation: {preserveMinDomains, 8 * hour, func(sim *simulation, list []*state.Domain) func() bool {
+		waitMassFailureConfirmation: {massFailureMinDomains, 8 * hour, func(sim *simulation, list []*state.Domain) func() bool {
 			for _, d := range list {
-				sim.setRecords(d, noRecords)
-				sim.leader.term.Load().dnsChecker.recheck([]state.ID{d.ID})
+				sim.setCustomerRecords(d, includeNoRecords)
+				sim.leader.term.Load().dnsChecker.scheduleRechecks([]state.ID{d.ID})
 			}
 			return verified(sim, list[0])
 		}},
@@ -117,9 +117,9 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 		}},
 		waitEmergencyPropagation: {1, 6 * hour, func(sim *simulation, _ []*state.Domain) func() bool {
 			sim.locked(func() { sim.secondaryDown = true })
-			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: 1}
+			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, KeyStoreCompromised: true, OldKeyAction: keys.ActionRevokeAfterSignersSwitch, Total: 1}
 			sim.mustApply(state.StartRotation{ID: state.ID{0: 1}, RotationSpec: spec})
-			return func() bool { return sim.isRotating(1) }
+			return func() bool { return sim.isBulkRotationRunning(1) }
 		}},
 	}
 	for reason, policy := range defaultWaitPolicies() {
@@ -149,7 +149,7 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 	}
 }
 
-func TestFailingStepRaisesIssue(t *testing.T) {
+func TestRepeatedlyFailingKeyStepRaisesIssue(t *testing.T) {
 	withSimulation(t, 1, func(sim *simulation) { sim.keyGenFails = true }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 		if issues := sim.leader.Issues(); len(issues) != 1 || issues[0].Message != "send.c1.test waits for a step of its keys that fails each time" {
 			t.Errorf("Issues() = %+v, want one about the failing step of send.c1.test", issues)
@@ -168,7 +168,7 @@ func TestHealthyRotationRaisesNoIssue(t *testing.T) {
 	withSimulation(t, 3, func(*simulation) {}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 		start := time.Now()
 		for id := range byte(2) {
-			for sim.startPlannedRotation(id+1, 100); sim.isRotating(id + 1); time.Sleep(hour) {
+			for sim.startPlannedBulkRotation(id+1, 100); sim.isBulkRotationRunning(id + 1); time.Sleep(hour) {
 				if issues := sim.leader.Issues(); len(issues) != 0 || time.Since(start) > 30*day {
 					t.Fatalf("after %s: Issues() = %+v, want none and both rotations done within 30 days", time.Since(start), issues)
 				}
@@ -182,22 +182,24 @@ func TestHealthyRotationRaisesNoIssue(t *testing.T) {
 
 // The leader cannot send DNS queries, or its resolver returns the wrong servers. The other nodes
 // see the real records.
-func TestHelpersVerifyDomainsWhenLeaderCannot(t *testing.T) {
+func TestOtherNodesVerifyDomainsWhenLeaderCannot(t *testing.T) {
 	for _, isolated := range []bool{true, false} {
-		withSimulation(t, 0, func(sim *simulation) { sim.nodeIsolated[0], sim.resolverLies[0] = isolated, !isolated }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+		withSimulation(t, 0, func(sim *simulation) {
+			sim.nodeCannotReachCustomers[0], sim.resolverDeniesRecords[0] = isolated, !isolated
+		}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 			d := sim.addConfiguredDomains(1)[0]
 			time.Sleep(hour)
-			if got, issues := sim.stateOf(d), issueCodes(sim.leader.Issues()); got != "verified" || strings.Contains(issues, "no_dns") != isolated {
+			if got, issues := sim.domainStateOf(d), issueCodes(sim.leader.Issues()); got != "verified" || strings.Contains(issues, "no_dns") != isolated {
 				t.Errorf("isolated = %t: after an hour, state = %s and issues = %q; want verified, and no_dns exactly if isolated", isolated, got, issues)
 			}
-			sim.setRecords(d, noRecords)
+			sim.setCustomerRecords(d, includeNoRecords)
 			time.Sleep(5 * day)
-			if got := sim.stateOf(d); got != "lost" {
+			if got := sim.domainStateOf(d); got != "lost" {
 				t.Errorf("isolated = %t: state after five days without records = %s, want lost", isolated, got)
 			}
-			sim.setRecords(d, allRecords)
+			sim.setCustomerRecords(d, includeAllRecords)
 			time.Sleep(day)
-			if got := sim.stateOf(d); got != "verified" {
+			if got := sim.domainStateOf(d); got != "verified" {
 				t.Errorf("isolated = %t: state a day after the records returned = %s, want verified", isolated, got)
 			}
 		})
@@ -209,12 +211,12 @@ func TestOneNodeCannotReverifyLostDomain(t *testing.T) {
 	withSimulation(t, 0, func(*simulation) {}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 		d := sim.addConfiguredDomains(1)[0]
 		time.Sleep(hour)
-		sim.setRecords(d, noRecords)
+		sim.setCustomerRecords(d, includeNoRecords)
 		time.Sleep(5 * day)
-		sim.changeVisibility(func() { sim.resolverLies = [3]bool{true, false, true} })
-		sim.setRecords(d, allRecords)
+		sim.changeNodesDNSView(func() { sim.resolverDeniesRecords = [3]bool{true, false, true} })
+		sim.setCustomerRecords(d, includeAllRecords)
 		time.Sleep(3 * day)
-		if got := sim.stateOf(d); got != "lost" {
+		if got := sim.domainStateOf(d); got != "lost" {
 			t.Errorf("state when one of three nodes sees the records = %s, want lost", got)
 		}
 	})
@@ -226,12 +228,14 @@ func TestFinalCheckBeforeExpiryUsesAllNodes(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	for seeingNode := range 3 {
-		withSimulation(t, 0, func(sim *simulation) { sim.resolverLies = [3]bool{seeingNode != 0, seeingNode != 1, seeingNode != 2} }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+		withSimulation(t, 0, func(sim *simulation) {
+			sim.resolverDeniesRecords = [3]bool{seeingNode != 0, seeingNode != 1, seeingNode != 2}
+		}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 			d := sim.addDomain()
 			time.Sleep(time.Until(time.Unix(d.DeleteAt, 0)) - time.Second)
-			sim.setRecords(d, allRecords)
+			sim.setCustomerRecords(d, includeAllRecords)
 			time.Sleep(hour)
-			if got := sim.stateOf(d); got != "verified" {
+			if got := sim.domainStateOf(d); got != "verified" {
 				t.Errorf("only node-%d sees the records: state = %s, want verified", seeingNode+1, got)
 			}
 		})
@@ -241,15 +245,15 @@ func TestFinalCheckBeforeExpiryUsesAllNodes(t *testing.T) {
 func TestStagedRotationSkipsLostAndPendingDomains(t *testing.T) {
 	withSimulation(t, 6, func(*simulation) {}, func(t *testing.T, sim *simulation, list []*state.Domain) {
 		for _, d := range list[:4] {
-			sim.setRecords(d, noRecords)
+			sim.setCustomerRecords(d, includeNoRecords)
 			sim.addDomain()
 		}
 		time.Sleep(5 * day)
-		sim.startPlannedRotation(1, 30, 100)
+		sim.startPlannedBulkRotation(1, 30, 100)
 		time.Sleep(2 * day)
 		st := sim.State()
-		if r, _ := st.Rotations().Get(state.ID{0: 1}); sim.isRotating(1) || r.Switched != 2 || st.StateCount(state.DomainLost) != 4 || st.StateCount(state.DomainPending) != 4 {
-			t.Errorf("%d lost and %d pending domains, rotation = %+v; want 4, 4, and the rotation done with 2 switched", st.StateCount(state.DomainLost), st.StateCount(state.DomainPending), r)
+		if r, _ := st.Rotations().Get(state.ID{0: 1}); sim.isBulkRotationRunning(1) || r.Switched != 2 || st.DomainCountInState(state.DomainLost) != 4 || st.DomainCountInState(state.DomainPending) != 4 {
+			t.Errorf("%d lost and %d pending domains, rotation = %+v; want 4, 4, and the rotation done with 2 switched", st.DomainCountInState(state.DomainLost), st.DomainCountInState(state.DomainPending), r)
 		}
 	})
 }
@@ -266,10 +270,10 @@ func TestOneLyingResolverDegradesNoDomain(t *testing.T) {
 			sim.startTerm()
 			defer sim.endTerm()
 			time.Sleep(2 * day)
-			sim.locked(func() { sim.resolverLies[liar] = true })
+			sim.locked(func() { sim.resolverDeniesRecords[liar] = true })
 			for range 10 * 24 {
 				time.Sleep(hour)
-				if n := sim.State().StateCount(state.DomainVerified); n != numSimDomains {
+				if n := sim.State().DomainCountInState(state.DomainVerified); n != numSimDomains {
 					t.Fatalf("node-%d has a lying resolver: %d of %d domains are verified, want all", liar+1, n, numSimDomains)
 				}
 			}
@@ -280,7 +284,7 @@ func TestOneLyingResolverDegradesNoDomain(t *testing.T) {
 func TestDeletedZoneClearsSecondaryIssue(t *testing.T) {
 	withSimulation(t, numSimDomains, func(*simulation) {}, func(t *testing.T, sim *simulation, list []*state.Domain) {
 		d := list[slices.IndexFunc(list, func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated })]
-		sim.locked(func() { sim.rejectedZone = d.Name })
+		sim.locked(func() { sim.zoneRejectedBySecondary = d.Name })
 		sim.mustApply(state.PatchDomain{ID: d.ID, DMARC: new("v=DMARC1; p=none")})
 		sim.mustApply(state.DeleteDomain{ID: d.ID})
 		time.Sleep(hour)

@@ -13,55 +13,55 @@ import (
 )
 
 const (
-	// minDispatchInterval is the shortest time between two rounds of deliveries, and
-	// minCheckpointInterval the shortest time between two commits of the webhooks' cursors. If the
-	// leader dies, the deliveries since the last commit are repeated.
-	minDispatchInterval   = 100 * time.Millisecond
-	minCheckpointInterval = time.Second
-	// inFlightThrottleLimit is the total number of deliveries in flight at which each tenant's
-	// webhook is limited to one at a time. Every delivery uses a socket, and an attacker can
-	// register hundreds of slow receivers.
-	inFlightThrottleLimit = 1000
-	// maxRecentAttempts is how many delivery attempts the leader remembers per webhook.
-	maxRecentAttempts = 20
+	// minWebhookDispatchInterval is the shortest time between two rounds of deliveries, and
+	// minWebhookCheckpointInterval the shortest time between two commits of the webhooks' cursors.
+	// If the leader dies, the deliveries since the last commit are repeated.
+	minWebhookDispatchInterval   = 100 * time.Millisecond
+	minWebhookCheckpointInterval = time.Second
+	// webhookInFlightThrottleThreshold is the total number of deliveries in flight at which each
+	// tenant's webhook is limited to one at a time. Every delivery uses a socket, and an attacker
+	// can register hundreds of slow receivers.
+	webhookInFlightThrottleThreshold = 1000
+	// maxRememberedWebhookAttempts is how many delivery attempts the leader remembers per webhook.
+	maxRememberedWebhookAttempts = 20
 )
 
 // A webhookDispatcher delivers events to all webhooks. One goroutine decides what to send, and each
 // delivery runs in its own, so that no receiver waits for another.
 type webhookDispatcher struct {
-	term             *term
-	endpoints        map[string]*webhookEndpoint
-	wakeAt           map[string]time.Time // when each endpoint next has work; absent if it waits for an event
-	completions      chan completion
-	inFlight         int       // running deliveries
-	checkpointing    bool      // a commit of the cursors is in progress
-	lastCheckpointAt time.Time // when the last commit started
+	term              *term
+	endpoints         map[string]*webhookEndpoint
+	wakeTimeByWebhook map[string]time.Time // when each endpoint next has work; absent if it waits for an event
+	completions       chan webhookCompletion
+	inFlight          int       // running deliveries
+	committingCursors bool      // a commit of the cursors is in progress
+	lastCheckpointAt  time.Time // when the last commit started
 
-	mu       sync.Mutex
-	attempts map[string][]DeliveryAttempt // recent attempts, by webhook; guarded by mu
+	mu                      sync.Mutex
+	recentAttemptsByWebhook map[string][]WebhookAttempt // recent attempts, by webhook; guarded by mu
 }
 
-// A completion reports that a delivery or a checkpoint has finished.
-type completion struct {
+// A webhookCompletion reports that a delivery or a checkpoint has finished.
+type webhookCompletion struct {
 	endpoint *webhookEndpoint // nil for a checkpoint
-	delivery Delivery
-	result   DeliveryResult
+	delivery WebhookDelivery
+	result   WebhookDeliveryResult
 }
 
-// A DeliveryAttempt records one recent attempt to deliver an event to a webhook.
-type DeliveryAttempt struct {
-	At     int64          `cbor:"1,keyasint"` // when the attempt finished, in Unix seconds
-	ID     string         `cbor:"2,keyasint"`
-	Seq    uint64         `cbor:"3,keyasint"` // of the event, or of the last missing event
-	Type   string         `cbor:"4,keyasint,omitempty"`
-	Domain string         `cbor:"5,keyasint,omitempty"`
-	Result DeliveryResult `cbor:"6,keyasint"`
+// A WebhookAttempt records one recent attempt to deliver an event to a webhook.
+type WebhookAttempt struct {
+	FinishedAt int64                 `cbor:"1,keyasint"` // when the attempt finished, in Unix seconds
+	DeliveryID string                `cbor:"2,keyasint"`
+	EventSeq   uint64                `cbor:"3,keyasint"` // of the event, or of the last missing event
+	EventType  string                `cbor:"4,keyasint,omitempty"`
+	Domain     string                `cbor:"5,keyasint,omitempty"`
+	Result     WebhookDeliveryResult `cbor:"6,keyasint"`
 }
 
 func newWebhookDispatcher(t *term) *webhookDispatcher {
 	return &webhookDispatcher{
-		term: t, endpoints: map[string]*webhookEndpoint{}, wakeAt: map[string]time.Time{},
-		completions: make(chan completion), attempts: map[string][]DeliveryAttempt{},
+		term: t, endpoints: map[string]*webhookEndpoint{}, wakeTimeByWebhook: map[string]time.Time{},
+		completions: make(chan webhookCompletion), recentAttemptsByWebhook: map[string][]WebhookAttempt{},
 	}
 }
 
@@ -77,14 +77,14 @@ func (w *webhookDispatcher) run() {
 		select {
 		case c := <-w.completions:
 			if c.endpoint == nil {
-				w.checkpointing = false
+				w.committingCursors = false
 				changed = w.sendDue()
 				continue
 			}
 			w.finishDelivery(c)
 		case <-changed:
 			changed = nil
-			throttled = time.After(minDispatchInterval)
+			throttled = time.After(minWebhookDispatchInterval)
 			w.sendDue()
 		case <-throttled:
 			// The state may have changed again during the pause.
@@ -100,17 +100,17 @@ func (w *webhookDispatcher) run() {
 // sendDue refreshes the endpoints from the state and starts the deliveries that are due. It returns
 // a channel that is closed at the next state change.
 func (w *webhookDispatcher) sendDue() <-chan struct{} {
-	changed := w.term.Node.Changed()
+	changed := w.term.Node.StateChanged()
 	st := w.term.Node.State()
 	old := w.endpoints
 	w.endpoints = make(map[string]*webhookEndpoint, len(old))
-	clear(w.wakeAt)
+	clear(w.wakeTimeByWebhook)
 	for _, h := range st.Accounts().Webhooks() {
 		if h.DisabledReason != "" {
 			continue
 		}
 		e := old[h.ID]
-		if e == nil || e.hook.Revision != h.Revision || e.hook.CreatedAt != h.CreatedAt {
+		if e == nil || e.hook.CursorRevision != h.CursorRevision || e.hook.CreatedAt != h.CreatedAt {
 			e = newWebhookEndpoint(h)
 		}
 		e.hook = h
@@ -119,9 +119,9 @@ func (w *webhookDispatcher) sendDue() <-chan struct{} {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for id := range w.attempts {
+	for id := range w.recentAttemptsByWebhook {
 		if _, ok := st.Accounts().Webhook(id); !ok {
-			delete(w.attempts, id)
+			delete(w.recentAttemptsByWebhook, id)
 		}
 	}
 	return changed
@@ -129,22 +129,22 @@ func (w *webhookDispatcher) sendDue() <-chan struct{} {
 
 // startDeliveries starts the deliveries to e that are due.
 func (w *webhookDispatcher) startDeliveries(e *webhookEndpoint, st state.State) {
-	e.maxInFlight = maxEndpointInFlight
-	if w.inFlight >= inFlightThrottleLimit && e.hook.Tenant != "" {
+	e.maxInFlight = maxInFlightPerWebhook
+	if w.inFlight >= webhookInFlightThrottleThreshold && e.hook.Tenant != "" {
 		e.maxInFlight = 1
 	}
 	list, wakeAt := e.dueDeliveries(st, w.term.Now())
 	w.inFlight += len(list)
-	delete(w.wakeAt, e.hook.ID)
+	delete(w.wakeTimeByWebhook, e.hook.ID)
 	if !wakeAt.IsZero() {
-		w.wakeAt[e.hook.ID] = wakeAt
+		w.wakeTimeByWebhook[e.hook.ID] = wakeAt
 	}
 	for _, d := range list {
-		w.term.wg.Go(func() { w.signalCompletion(completion{e, d, w.term.DeliverWebhook(w.term.ctx, d)}) })
+		w.term.wg.Go(func() { w.signalCompletion(webhookCompletion{e, d, w.term.DeliverWebhook(w.term.ctx, d)}) })
 	}
 }
 
-func (w *webhookDispatcher) signalCompletion(c completion) {
+func (w *webhookDispatcher) signalCompletion(c webhookCompletion) {
 	select {
 	case w.completions <- c:
 	case <-w.term.ctx.Done():
@@ -152,7 +152,7 @@ func (w *webhookDispatcher) signalCompletion(c completion) {
 }
 
 // finishDelivery records the result of a delivery and starts the endpoint's next ones.
-func (w *webhookDispatcher) finishDelivery(c completion) {
+func (w *webhookDispatcher) finishDelivery(c webhookCompletion) {
 	w.recordAttempt(c)
 	w.inFlight--
 	e := c.endpoint
@@ -160,7 +160,7 @@ func (w *webhookDispatcher) finishDelivery(c completion) {
 		return // the webhook was removed or reconfigured
 	}
 	e.applyResult(&c.delivery, c.result, w.term.Now(), w.term.Node.ClockTrusted())
-	if c.delivery.skipped {
+	if c.delivery.givenUp {
 		w.term.Logger.Warn("skipping an event that the receiver has rejected for five days while accepting others", "webhook", e.hook.ID, "event", c.delivery.Event.Seq, "answer", c.result.describe())
 	}
 	if e.disableReason != "" {
@@ -173,10 +173,10 @@ func (w *webhookDispatcher) finishDelivery(c completion) {
 // returns the time at which the dispatcher next has work without a new event, or the zero time if
 // there is none.
 func (w *webhookDispatcher) checkpointIfDue() (at time.Time) {
-	for _, t := range w.wakeAt {
+	for _, t := range w.wakeTimeByWebhook {
 		at = earlierNonZero(at, t)
 	}
-	if w.checkpointing {
+	if w.committingCursors {
 		return at
 	}
 	var record accounts.RecordDeliveries
@@ -186,7 +186,7 @@ func (w *webhookDispatcher) checkpointIfDue() (at time.Time) {
 			record.Cursors = append(record.Cursors, p)
 		}
 		if e.disableReason != "" {
-			commands = append(commands, accounts.SetWebhook{ID: e.hook.ID, DisableReason: e.disableReason, Revision: e.hook.Revision})
+			commands = append(commands, accounts.SetWebhook{ID: e.hook.ID, DisableReason: e.disableReason, Revision: e.hook.CursorRevision})
 		}
 	}
 	if len(record.Cursors) > 0 {
@@ -197,13 +197,13 @@ func (w *webhookDispatcher) checkpointIfDue() (at time.Time) {
 		return at
 	}
 	now := w.term.Now()
-	if next := w.lastCheckpointAt.Add(minCheckpointInterval); now.Before(next) {
+	if next := w.lastCheckpointAt.Add(minWebhookCheckpointInterval); now.Before(next) {
 		return earlierNonZero(at, next)
 	}
-	w.checkpointing, w.lastCheckpointAt = true, now
+	w.committingCursors, w.lastCheckpointAt = true, now
 	w.term.wg.Go(func() {
 		w.commitCheckpoint(commands)
-		w.signalCompletion(completion{})
+		w.signalCompletion(webhookCompletion{})
 	})
 	return at
 }
@@ -222,34 +222,34 @@ func (w *webhookDispatcher) commitCheckpoint(commands []state.Command) {
 }
 
 // recordAttempt remembers a delivery attempt, to help users debug their receivers.
-func (w *webhookDispatcher) recordAttempt(c completion) {
+func (w *webhookDispatcher) recordAttempt(c webhookCompletion) {
 	d := &c.delivery
-	attempt := DeliveryAttempt{At: w.term.Now().Unix(), ID: d.ID, Seq: d.To, Result: c.result}
+	attempt := WebhookAttempt{FinishedAt: w.term.Now().Unix(), DeliveryID: d.ID, EventSeq: d.LastMissingSeq, Result: c.result}
 	if d.Event != nil {
-		attempt.Seq = d.Event.Seq
-		attempt.Type = d.Event.Type
+		attempt.EventSeq = d.Event.Seq
+		attempt.EventType = d.Event.Type
 		attempt.Domain = d.Event.Domain
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	list := w.attempts[d.Webhook.ID]
-	if len(list) == maxRecentAttempts {
+	list := w.recentAttemptsByWebhook[d.Webhook.ID]
+	if len(list) == maxRememberedWebhookAttempts {
 		list = slices.Clone(list[1:])
 	}
-	w.attempts[d.Webhook.ID] = append(list, attempt)
+	w.recentAttemptsByWebhook[d.Webhook.ID] = append(list, attempt)
 }
 
 // recentAttempts returns the last delivery attempts of a webhook, newest first.
-func (w *webhookDispatcher) recentAttempts(id string) []DeliveryAttempt {
+func (w *webhookDispatcher) recentAttempts(id string) []WebhookAttempt {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	list := slices.Clone(w.attempts[id])
+	list := slices.Clone(w.recentAttemptsByWebhook[id])
 	slices.Reverse(list)
 	return list
 }
 
-// RecentDeliveryAttempts asks the leader for the last delivery attempts of a webhook, newest first.
+// RecentWebhookAttempts asks the leader for the last delivery attempts of a webhook, newest first.
 // It returns false if no leader answers.
-func (l *Leader) RecentDeliveryAttempts(ctx context.Context, webhook string) (list []DeliveryAttempt, ok bool) {
-	return callLeader[[]DeliveryAttempt](ctx, l, leaderRequest{Webhook: webhook, Kind: requestWebhookAttempts})
+func (l *Leader) RecentWebhookAttempts(ctx context.Context, webhook string) (list []WebhookAttempt, ok bool) {
+	return callLeader[[]WebhookAttempt](ctx, l, leaderRequest{Webhook: webhook, Kind: requestWebhookAttempts})
 }

@@ -14,47 +14,48 @@ import (
 )
 
 const (
-	// maxEndpointInFlight limits the concurrent deliveries to one receiver. Events of the same
+	// maxInFlightPerWebhook limits the concurrent deliveries to one receiver. Events of the same
 	// domain are never delivered concurrently.
-	maxEndpointInFlight = 8
-	// maxEventsPerRead limits the events that are scanned for one receiver before the others are
-	// served, including events that it does not subscribe to. A webhook's owner can rewind it to
-	// the oldest event at any time.
-	maxEventsPerRead = 5000
-	// maxBufferedEvents limits the events that are queued in memory for one receiver, behind one
-	// that it does not accept. If the leader dies, at most this many are delivered again.
-	maxBufferedEvents = 1000
-	// deliveryGiveUpTimeout is how long the delivery of an event is retried.
-	deliveryGiveUpTimeout = 5 * 24 * time.Hour
-	// minTryDuration is how long the current leader must have seen failures before it disables a
-	// webhook. A new leader does not yet know which events the receiver accepts.
-	minTryDuration = time.Hour
-	// maxDomainRetryAfter caps a receiver's Retry-After for the event's domain, and
-	// maxEndpointRetryAfter caps it for all other domains. The reply to one event must not stop
+	maxInFlightPerWebhook = 8
+	// maxWebhookEventsPerRead limits the events that are scanned for one receiver before the others
+	// are served, including events that it does not subscribe to. A webhook's owner can rewind it
+	// to the oldest event at any time.
+	maxWebhookEventsPerRead = 5000
+	// maxQueuedEventsPerWebhook limits the events that are queued in memory for one receiver,
+	// behind one that it does not accept. If the leader dies, at most this many are delivered
+	// again.
+	maxQueuedEventsPerWebhook = 1000
+	// webhookEventGiveUpTimeout is how long the delivery of an event is retried.
+	webhookEventGiveUpTimeout = 5 * 24 * time.Hour
+	// minFailingBeforeWebhookDisable is how long the current leader must have seen failures before
+	// it disables a webhook. A new leader does not yet know which events the receiver accepts.
+	minFailingBeforeWebhookDisable = time.Hour
+	// maxWebhookRetryAfterPerDomain caps a receiver's Retry-After for the event's domain, and
+	// maxWholeWebhookRetryAfter caps it for all other domains. The reply to one event must not stop
 	// those for long.
-	maxDomainRetryAfter   = 24 * time.Hour
-	maxEndpointRetryAfter = time.Minute
-	// minRetryInterval is the shortest time between two attempts when a new event triggers an early
-	// retry.
-	minRetryInterval = 5 * time.Second
+	maxWebhookRetryAfterPerDomain = 24 * time.Hour
+	maxWholeWebhookRetryAfter     = time.Minute
+	// minWebhookEarlyRetryInterval is the shortest time between two attempts when a new event
+	// triggers an early retry.
+	minWebhookEarlyRetryInterval = 5 * time.Second
 )
 
-// retryDelays holds the delays between attempts when there is no new event. The last one repeats,
-// because a receiver may recover at any time and one request an hour costs nothing.
-var retryDelays = [...]time.Duration{5 * time.Second, 30 * time.Second, 2 * time.Minute, 10 * time.Minute, 30 * time.Minute, time.Hour}
+// webhookRetryDelays holds the delays between attempts when there is no new event. The last one
+// repeats, because a receiver may recover at any time and one request an hour costs nothing.
+var webhookRetryDelays = [...]time.Duration{5 * time.Second, 30 * time.Second, 2 * time.Minute, 10 * time.Minute, 30 * time.Minute, time.Hour}
 
-// A retryBackoff determines when a failed delivery is retried. The delay grows with each failure,
+// A webhookBackoff determines when a failed delivery is retried. The delay grows with each failure,
 // and a new event cuts it short.
-type retryBackoff struct {
-	numFailures   int       // index into retryDelays
+type webhookBackoff struct {
+	numFailures   int       // index into webhookRetryDelays
 	retryAt       time.Time // next regular attempt; zero means now
 	lastFailureAt time.Time
 	hasNewEvent   bool // an event has arrived since the last attempt
 }
 
 // nextAttemptAt returns the earliest time for the next attempt.
-func (b *retryBackoff) nextAttemptAt() time.Time {
-	if soon := b.lastFailureAt.Add(minRetryInterval); b.hasNewEvent && soon.Before(b.retryAt) {
+func (b *webhookBackoff) nextAttemptAt() time.Time {
+	if soon := b.lastFailureAt.Add(minWebhookEarlyRetryInterval); b.hasNewEvent && soon.Before(b.retryAt) {
 		return soon
 	}
 	return b.retryAt
@@ -62,10 +63,10 @@ func (b *retryBackoff) nextAttemptAt() time.Time {
 
 // recordFailure starts the next delay. The failure of an early retry for a new event neither
 // restarts nor lengthens the current delay.
-func (b *retryBackoff) recordFailure(now time.Time) {
+func (b *webhookBackoff) recordFailure(now time.Time) {
 	b.lastFailureAt = now
 	if !now.Before(b.retryAt) {
-		b.retryAt = now.Add(retryDelays[min(b.numFailures, len(retryDelays)-1)])
+		b.retryAt = now.Add(webhookRetryDelays[min(b.numFailures, len(webhookRetryDelays)-1)])
 		b.numFailures++
 	}
 }
@@ -77,31 +78,31 @@ func (b *retryBackoff) recordFailure(now time.Time) {
 // receiver rejects blocks only its domain. A receiver that accepts nothing is considered down. It
 // then gets one event at a time, and after the first success all others are sent at once.
 type webhookEndpoint struct {
-	hook    accounts.Webhook               // copy from the replicated state
-	readSeq uint64                         // matching events up to here are queued or delivered
-	queues  map[state.ID]*domainEventQueue // by domain; the zero ID holds events without one
+	hook             accounts.Webhook               // copy from the replicated state
+	queuedThroughSeq uint64                         // matching events up to here are queued or delivered
+	queuesByDomain   map[state.ID]*domainEventQueue // by domain; the zero ID holds events without one
 	// numQueued counts the events in queues, and inFlight those that are being delivered.
 	numQueued, inFlight int
 	maxInFlight         int // current limit for inFlight
 
-	numFailingDomains int       // domains that began to fail since the last success
-	retryBackoff                // applies while the receiver is down
-	holdUntil         time.Time // the receiver asked for a pause until then
-	peekedSeq         uint64    // peekForNewEvents has looked up to here
-	firstFailureAt    time.Time // first failure in this term
-	lastSuccessAt     time.Time // last success in this term
+	numFailingDomains    int       // domains that began to fail since the last success
+	webhookBackoff                 // applies while the receiver is down
+	pausedUntil          time.Time // the receiver asked for a pause until then
+	peekedThroughSeq     uint64    // peekForNewEvents has looked up to here
+	firstFailureThisTerm time.Time // first failure in this term
+	lastSuccessAt        time.Time // last success in this term
 
-	deliveredSeq     uint64 // latest event that was accepted or skipped
-	failingSince     int64  // first failure of the oldest queued event, or 0
-	restoreAnnounced bool   // the receiver has been told of the restore
-	disableReason    string // set if the webhook is to be disabled
+	deliveredSeq            uint64 // latest event that was accepted or skipped
+	oldestEventFailingSince int64  // first failure of the oldest queued event, or 0
+	backupRestoreAnnounced  bool   // the receiver has been told of the restore
+	disableReason           string // set if the webhook is to be disabled
 }
 
 // A domainEventQueue holds the sequence numbers of one domain's undelivered events, oldest first.
 type domainEventQueue struct {
-	events   []uint64
-	inFlight bool
-	retryBackoff
+	eventSeqs []uint64
+	inFlight  bool
+	webhookBackoff
 	// numEarlyRetries counts how often the backoff was cut short because the receiver accepted
 	// another event. If it rejects this event every time, the event itself is the cause.
 	numEarlyRetries int
@@ -109,24 +110,24 @@ type domainEventQueue struct {
 	notBefore time.Time
 }
 
-// A Delivery is one message to a webhook: an event, or a notice that events are missing.
-type Delivery struct {
+// A WebhookDelivery is one message to a webhook: an event, or a notice that events are missing.
+type WebhookDelivery struct {
 	Webhook accounts.Webhook
 	ID      string      // the same for all attempts and leaders
 	State   state.State // the current state
 	// Event is nil for a notice that the events From through To are no longer available. From is 0
 	// if a restored backup replaced all events.
-	Event    *audit.Event
-	From, To uint64
+	Event                           *audit.Event
+	FirstMissingSeq, LastMissingSeq uint64
 
 	domain  state.ID
 	queue   *domainEventQueue
-	skipped bool // given up after being rejected for too long
+	givenUp bool // given up after being rejected for too long
 }
 
-// A DeliveryResult is the outcome of one attempt to deliver a webhook. It is sent between nodes
-// with its field names as CBOR keys.
-type DeliveryResult struct {
+// A WebhookDeliveryResult is the outcome of one attempt to deliver a webhook. It is sent between
+// nodes with its field names as CBOR keys.
+type WebhookDeliveryResult struct {
 	Status     int    // HTTP status code, or 0 if there was no response
 	Failure    string // why there was no response
 	Body       string // first kilobyte of the response
@@ -136,9 +137,9 @@ type DeliveryResult struct {
 }
 
 // OK reports whether the receiver accepted the delivery.
-func (r *DeliveryResult) OK() bool { return r.Status >= 200 && r.Status < 300 }
+func (r *WebhookDeliveryResult) OK() bool { return r.Status >= 200 && r.Status < 300 }
 
-func (r *DeliveryResult) describe() string {
+func (r *WebhookDeliveryResult) describe() string {
 	if r.Status == 0 {
 		return r.Failure
 	}
@@ -146,59 +147,60 @@ func (r *DeliveryResult) describe() string {
 }
 
 func newWebhookEndpoint(h accounts.Webhook) *webhookEndpoint {
-	return &webhookEndpoint{hook: h, readSeq: h.After, queues: map[state.ID]*domainEventQueue{}, failingSince: h.FailingSince, maxInFlight: maxEndpointInFlight}
+	return &webhookEndpoint{hook: h, queuedThroughSeq: h.LastDeliveredSeq, queuesByDomain: map[state.ID]*domainEventQueue{}, oldestEventFailingSince: h.FailingSince, maxInFlight: maxInFlightPerWebhook}
 }
 
 // isDown reports whether the receiver appears to accept no events at all.
-func (e *webhookEndpoint) isDown() bool { return e.numFailingDomains >= maxEndpointInFlight }
+func (e *webhookEndpoint) isDown() bool { return e.numFailingDomains >= maxInFlightPerWebhook }
 
 // oldestQueuedSeq returns the sequence number of the oldest queued event, or 0 if there is none.
 func (e *webhookEndpoint) oldestQueuedSeq() (seq uint64) {
-	for _, q := range e.queues {
-		if seq == 0 || q.events[0] < seq {
-			seq = q.events[0]
+	for _, q := range e.queuesByDomain {
+		if seq == 0 || q.eventSeqs[0] < seq {
+			seq = q.eventSeqs[0]
 		}
 	}
 	return seq
 }
 
-// cursor returns the sequence number up to which all events have been delivered.
-func (e *webhookEndpoint) cursor() uint64 {
+// deliveredThroughSeq returns the sequence number up to which all events have been delivered.
+func (e *webhookEndpoint) deliveredThroughSeq() uint64 {
 	if seq := e.oldestQueuedSeq(); seq != 0 {
 		return seq - 1
 	}
-	return e.readSeq
+	return e.queuedThroughSeq
 }
 
-// dueDeliveries returns the deliveries to start now, and counts them as in flight. The wakeAt
-// result is when more may be due, or zero if that takes a new event or a finished delivery.
-func (e *webhookEndpoint) dueDeliveries(st state.State, now time.Time) (list []Delivery, wakeAt time.Time) {
+// dueDeliveries returns the deliveries to start now, and counts them as in flight. The
+// wakeTimeByWebhook result is when more may be due, or zero if that takes a new event or a finished
+// delivery.
+func (e *webhookEndpoint) dueDeliveries(st state.State, now time.Time) (list []WebhookDelivery, wakeAt time.Time) {
 	if e.disableReason != "" {
 		return nil, wakeAt
 	}
 	e.peekForNewEvents(st)
-	if wait := laterTime(e.holdUntil, e.nextAttemptAt()); now.Before(wait) {
+	if wait := laterTime(e.pausedUntil, e.nextAttemptAt()); now.Before(wait) {
 		return nil, wait
 	}
-	if dropped, _ := st.AuditLog().Base(); e.cursor() < dropped || e.hook.RestoreNoticePending && !e.restoreAnnounced {
-		return e.gapNotice(st, dropped), wakeAt
+	if dropped, _ := st.AuditLog().LastEvicted(); e.deliveredThroughSeq() < dropped || e.hook.RestoreNoticePending && !e.backupRestoreAnnounced {
+		return e.missingEventsNotice(st, dropped), wakeAt
 	}
 	e.fillQueues(st)
 	for {
 		id, q, wakeAt := e.nextQueue(now)
 		if q == nil {
-			if head, _ := st.AuditLog().Head(); e.readSeq < head && e.numQueued < maxBufferedEvents {
+			if head, _ := st.AuditLog().Head(); e.queuedThroughSeq < head && e.numQueued < maxQueuedEventsPerWebhook {
 				wakeAt = now // more events remain to be read
 			}
 			return list, wakeAt
 		}
-		event, ok := st.AuditLog().Event(q.events[0])
+		event, ok := st.AuditLog().Event(q.eventSeqs[0])
 		if !ok {
-			panic(fmt.Sprintf("queued event %d of domain %s is missing from the audit log", q.events[0], id))
+			panic(fmt.Sprintf("queued event %d of domain %s is missing from the audit log", q.eventSeqs[0], id))
 		}
 		q.inFlight, q.hasNewEvent, e.hasNewEvent = true, false, false
 		e.inFlight++
-		list = append(list, Delivery{
+		list = append(list, WebhookDelivery{
 			Webhook: e.hook, ID: fmt.Sprintf("%s_%d_%s", e.hook.ID, event.Seq, event.Hash[:8]), State: st, Event: event, domain: id, queue: q,
 		})
 	}
@@ -209,58 +211,59 @@ func (e *webhookEndpoint) peekForNewEvents(st state.State) {
 	if e.hasNewEvent || e.retryAt.IsZero() {
 		return
 	}
-	from := max(e.readSeq, e.peekedSeq)
-	e.peekedSeq = readLimit(st, from)
-	for range st.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, from, e.peekedSeq) {
+	from := max(e.queuedThroughSeq, e.peekedThroughSeq)
+	e.peekedThroughSeq = lastWebhookSeqToRead(st, from)
+	for range st.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, from, e.peekedThroughSeq) {
 		e.hasNewEvent = true
 		break
 	}
 }
 
-// gapNotice returns the delivery that tells the receiver which events it will not get. It returns
-// nil while another delivery is in flight, because the notice must be sent alone.
-func (e *webhookEndpoint) gapNotice(st state.State, dropped uint64) []Delivery {
+// missingEventsNotice returns the delivery that tells the receiver which events it will not get. It
+// returns nil while another delivery is in flight, because the notice must be sent alone.
+func (e *webhookEndpoint) missingEventsNotice(st state.State, dropped uint64) []WebhookDelivery {
 	if e.inFlight > 0 {
 		return nil
 	}
 	e.inFlight++
 	e.hasNewEvent = false
-	d := Delivery{Webhook: e.hook, State: st, From: e.cursor() + 1, To: max(dropped, e.cursor())}
-	if e.hook.RestoreNoticePending && !e.restoreAnnounced {
-		d.From = 0
+	d := WebhookDelivery{Webhook: e.hook, State: st, FirstMissingSeq: e.deliveredThroughSeq() + 1, LastMissingSeq: max(dropped, e.deliveredThroughSeq())}
+	if e.hook.RestoreNoticePending && !e.backupRestoreAnnounced {
+		d.FirstMissingSeq = 0
 	}
-	d.ID = fmt.Sprintf("%s_missing_%d_%d", e.hook.ID, e.hook.Revision, d.To)
-	return []Delivery{d}
+	d.ID = fmt.Sprintf("%s_missing_%d_%d", e.hook.ID, e.hook.CursorRevision, d.LastMissingSeq)
+	return []WebhookDelivery{d}
 }
 
-// readLimit returns the last sequence number that one read starting after the given one may cover.
-func readLimit(st state.State, after uint64) uint64 {
+// lastWebhookSeqToRead returns the last sequence number that one read starting after the given one
+// may cover.
+func lastWebhookSeqToRead(st state.State, after uint64) uint64 {
 	head, _ := st.AuditLog().Head()
-	return max(after, min(head, after+maxEventsPerRead))
+	return max(after, min(head, after+maxWebhookEventsPerRead))
 }
 
 // fillQueues reads new events into the queues.
 func (e *webhookEndpoint) fillQueues(st state.State) {
-	if e.numQueued >= maxBufferedEvents {
+	if e.numQueued >= maxQueuedEventsPerWebhook {
 		return
 	}
-	last := readLimit(st, e.readSeq)
-	for event := range st.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, e.readSeq, last) {
+	last := lastWebhookSeqToRead(st, e.queuedThroughSeq)
+	for event := range st.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, e.queuedThroughSeq, last) {
 		id, _ := state.ParseID(event.DomainID) // zero for an event without a domain
-		q := e.queues[id]
+		q := e.queuesByDomain[id]
 		if q == nil {
 			q = &domainEventQueue{}
-			e.queues[id] = q
+			e.queuesByDomain[id] = q
 		}
-		q.events = append(q.events, event.Seq)
-		e.readSeq = event.Seq
+		q.eventSeqs = append(q.eventSeqs, event.Seq)
+		e.queuedThroughSeq = event.Seq
 		q.hasNewEvent, e.hasNewEvent = true, true
 		e.numQueued++
-		if e.numQueued == maxBufferedEvents {
+		if e.numQueued == maxQueuedEventsPerWebhook {
 			return
 		}
 	}
-	e.readSeq = last
+	e.queuedThroughSeq = last
 }
 
 // nextQueue returns the queue to deliver from next. If none is ready, it returns nil and the time
@@ -270,14 +273,14 @@ func (e *webhookEndpoint) nextQueue(now time.Time) (id state.ID, best *domainEve
 	if e.inFlight >= e.maxInFlight || e.isDown() && e.inFlight > 0 {
 		return id, nil, wakeAt
 	}
-	for domain, q := range e.queues {
+	for domain, q := range e.queuesByDomain {
 		switch {
 		case q.inFlight:
 		case now.Before(q.notBefore):
 			wakeAt = earlierNonZero(wakeAt, q.notBefore)
 		case !e.isDown() && now.Before(q.nextAttemptAt()):
 			wakeAt = earlierNonZero(wakeAt, q.nextAttemptAt())
-		case best == nil, e.isDown() && q.lastFailureAt.Before(best.lastFailureAt), (!e.isDown() || q.lastFailureAt.Equal(best.lastFailureAt)) && q.events[0] < best.events[0]:
+		case best == nil, e.isDown() && q.lastFailureAt.Before(best.lastFailureAt), (!e.isDown() || q.lastFailureAt.Equal(best.lastFailureAt)) && q.eventSeqs[0] < best.eventSeqs[0]:
 			id, best = domain, q
 		}
 	}
@@ -301,7 +304,7 @@ func laterTime(a, b time.Time) time.Time {
 
 // applyResult updates e with the result of a delivery. Unless clockTrusted is set, it does not give
 // up on an event or a webhook because of elapsed time.
-func (e *webhookEndpoint) applyResult(d *Delivery, res DeliveryResult, now time.Time, clockTrusted bool) {
+func (e *webhookEndpoint) applyResult(d *WebhookDelivery, res WebhookDeliveryResult, now time.Time, clockTrusted bool) {
 	e.inFlight--
 	if d.queue != nil {
 		d.queue.inFlight = false
@@ -313,32 +316,32 @@ func (e *webhookEndpoint) applyResult(d *Delivery, res DeliveryResult, now time.
 		e.disableReason = "the receiver says that it is gone (410)"
 	case res.Throttled:
 		// This is not the receiver's fault.
-		e.holdUntil = laterTime(e.holdUntil, now.Add(res.RetryAfter))
+		e.pausedUntil = laterTime(e.pausedUntil, now.Add(res.RetryAfter))
 	default:
 		e.handleFailure(d, res, now, clockTrusted)
 	}
 }
 
 // handleSuccess dequeues an accepted delivery, and resets or shortens the backoffs.
-func (e *webhookEndpoint) handleSuccess(d *Delivery, now time.Time) {
-	for _, q := range e.queues {
+func (e *webhookEndpoint) handleSuccess(d *WebhookDelivery, now time.Time) {
+	for _, q := range e.queuesByDomain {
 		// The receiver works, so it may now accept events that it rejected before.
-		if soon := q.lastFailureAt.Add(minRetryInterval << min(q.numEarlyRetries, len(retryDelays)*2)); soon.Before(q.retryAt) {
+		if soon := q.lastFailureAt.Add(minWebhookEarlyRetryInterval << min(q.numEarlyRetries, len(webhookRetryDelays)*2)); soon.Before(q.retryAt) {
 			q.retryAt = soon
 			q.numEarlyRetries++
 		}
 	}
 	e.numFailingDomains = 0
-	e.retryBackoff = retryBackoff{}
-	e.holdUntil = time.Time{}
+	e.webhookBackoff = webhookBackoff{}
+	e.pausedUntil = time.Time{}
 	e.lastSuccessAt = now
 	if d.Event == nil {
-		e.queues = map[state.ID]*domainEventQueue{}
+		e.queuesByDomain = map[state.ID]*domainEventQueue{}
 		e.numQueued = 0
-		e.readSeq = d.To
-		e.failingSince = 0
-		e.restoreAnnounced = true
-		e.deliveredSeq = d.To
+		e.queuedThroughSeq = d.LastMissingSeq
+		e.oldestEventFailingSince = 0
+		e.backupRestoreAnnounced = true
+		e.deliveredSeq = d.LastMissingSeq
 		return
 	}
 	e.deliveredSeq = max(e.deliveredSeq, d.Event.Seq)
@@ -346,24 +349,24 @@ func (e *webhookEndpoint) handleSuccess(d *Delivery, now time.Time) {
 }
 
 // dequeue removes a finished event from its queue, which lets the domain's next event be delivered.
-func (e *webhookEndpoint) dequeue(d *Delivery) {
+func (e *webhookEndpoint) dequeue(d *WebhookDelivery) {
 	if e.oldestQueuedSeq() == d.Event.Seq {
-		e.failingSince = 0
+		e.oldestEventFailingSince = 0
 	}
 	e.numQueued--
-	d.queue.retryBackoff = retryBackoff{}
+	d.queue.webhookBackoff = webhookBackoff{}
 	d.queue.numEarlyRetries = 0
-	d.queue.events = d.queue.events[1:]
-	if len(d.queue.events) == 0 {
-		delete(e.queues, d.domain)
+	d.queue.eventSeqs = d.queue.eventSeqs[1:]
+	if len(d.queue.eventSeqs) == 0 {
+		delete(e.queuesByDomain, d.domain)
 	}
 }
 
-// handleFailure backs off after a failed delivery. After deliveryGiveUpTimeout it skips the event
-// if the receiver accepts others, and otherwise disables the webhook.
-func (e *webhookEndpoint) handleFailure(d *Delivery, res DeliveryResult, now time.Time, clockTrusted bool) {
-	if e.firstFailureAt.IsZero() {
-		e.firstFailureAt = now
+// handleFailure backs off after a failed delivery. After webhookEventGiveUpTimeout it skips the
+// event if the receiver accepts others, and otherwise disables the webhook.
+func (e *webhookEndpoint) handleFailure(d *WebhookDelivery, res WebhookDeliveryResult, now time.Time, clockTrusted bool) {
+	if e.firstFailureThisTerm.IsZero() {
+		e.firstFailureThisTerm = now
 	}
 	if q := d.queue; q != nil {
 		if q.numFailures == 0 {
@@ -371,40 +374,40 @@ func (e *webhookEndpoint) handleFailure(d *Delivery, res DeliveryResult, now tim
 		}
 		q.recordFailure(now)
 		if res.RetryAfter > 0 {
-			q.notBefore = now.Add(min(res.RetryAfter, maxDomainRetryAfter))
+			q.notBefore = now.Add(min(res.RetryAfter, maxWebhookRetryAfterPerDomain))
 		}
 	}
 	if e.inFlight == 0 && (d.queue == nil || e.isDown()) {
 		e.recordFailure(now)
 	}
 	if res.RetryAfter > 0 {
-		e.holdUntil = laterTime(e.holdUntil, now.Add(min(res.RetryAfter, maxEndpointRetryAfter)))
+		e.pausedUntil = laterTime(e.pausedUntil, now.Add(min(res.RetryAfter, maxWholeWebhookRetryAfter)))
 	}
 	if d.Event != nil && e.oldestQueuedSeq() != d.Event.Seq && !e.isDown() {
 		return
 	}
-	if e.failingSince == 0 {
-		e.failingSince = now.Unix()
+	if e.oldestEventFailingSince == 0 {
+		e.oldestEventFailingSince = now.Unix()
 	}
-	since := time.Unix(e.failingSince, 0)
+	since := time.Unix(e.oldestEventFailingSince, 0)
 	switch {
-	case !clockTrusted || now.Sub(since) < deliveryGiveUpTimeout:
+	case !clockTrusted || now.Sub(since) < webhookEventGiveUpTimeout:
 	case e.lastSuccessAt.After(since):
 		// The receiver accepts other events, so this one is the cause.
 		if d.Event != nil && e.oldestQueuedSeq() == d.Event.Seq {
-			d.skipped = true
+			d.givenUp = true
 			e.deliveredSeq = max(e.deliveredSeq, d.Event.Seq)
 			e.dequeue(d)
 		}
-	case now.Sub(e.firstFailureAt) >= minTryDuration:
-		e.disableReason = sanitizeReason(fmt.Sprintf("the receiver has not taken event %d for five days: %s", cmp.Or(e.oldestQueuedSeq(), d.To), res.describe()))
+	case now.Sub(e.firstFailureThisTerm) >= minFailingBeforeWebhookDisable:
+		e.disableReason = sanitizeWebhookDisableReason(fmt.Sprintf("the receiver has not taken event %d for five days: %s", cmp.Or(e.oldestQueuedSeq(), d.LastMissingSeq), res.describe()))
 	}
 }
 
-// sanitizeReason turns text into a reason that the state machine accepts: valid UTF-8 of limited
-// length, without control characters. A receiver controls parts of some errors, such as the names
-// in its certificate.
-func sanitizeReason(text string) string {
+// sanitizeWebhookDisableReason turns text into a reason that the state machine accepts: valid UTF-8
+// of limited length, without control characters. A receiver controls parts of some errors, such as
+// the names in its certificate.
+func sanitizeWebhookDisableReason(text string) string {
 	text = strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {
 			return ' '
@@ -414,15 +417,15 @@ func sanitizeReason(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), apply.MaxDisplayTextLen)], "")
 }
 
-// maxCursorLag is how far a committed cursor may fall behind while only unsubscribed events occur.
-// It is far below the number of retained events, so that the next leader does not report them as
-// missing.
-const maxCursorLag = audit.MaxEvents / 10
+// maxWebhookCursorLag is how far a committed cursor may fall behind while only unsubscribed events
+// occur. It is far below the number of retained events, so that the next leader does not report
+// them as missing.
+const maxWebhookCursorLag = audit.MaxEvents / 10
 
 // cursorToCommit returns the webhook's current cursor, and reports whether it has changed enough to
 // be committed.
 func (e *webhookEndpoint) cursorToCommit() (cursor accounts.WebhookCursor, ok bool) {
-	cursor = accounts.WebhookCursor{ID: e.hook.ID, Revision: e.hook.Revision, After: e.cursor(), FailingSince: e.failingSince, RestoreAnnounced: e.restoreAnnounced}
-	moved := cursor.After > e.hook.After && (e.deliveredSeq > e.hook.After || cursor.After-e.hook.After > maxCursorLag)
-	return cursor, moved || cursor.FailingSince != e.hook.FailingSince || e.hook.RestoreNoticePending && e.restoreAnnounced
+	cursor = accounts.WebhookCursor{ID: e.hook.ID, Revision: e.hook.CursorRevision, LastDeliveredSeq: e.deliveredThroughSeq(), FailingSince: e.oldestEventFailingSince, RestoreAnnounced: e.backupRestoreAnnounced}
+	moved := cursor.LastDeliveredSeq > e.hook.LastDeliveredSeq && (e.deliveredSeq > e.hook.LastDeliveredSeq || cursor.LastDeliveredSeq-e.hook.LastDeliveredSeq > maxWebhookCursorLag)
+	return cursor, moved || cursor.FailingSince != e.hook.FailingSince || e.hook.RestoreNoticePending && e.backupRestoreAnnounced
 }

@@ -12,35 +12,34 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// An endpointFixture is a webhook endpoint together with a node that emits events, and a fake
-// clock.
-type endpointFixture struct {
+// An webhookFixture is a webhook endpoint together with a node that emits events, and a fake clock.
+type webhookFixture struct {
 	*testing.T
 	*webhookEndpoint
 	node *fakeNode
 	now  time.Time
 }
 
-func newEndpointFixture(t *testing.T, types ...string) *endpointFixture {
+func newWebhookFixture(t *testing.T, types ...string) *webhookFixture {
 	_, n := newTestLeader(t, func(*Config) {})
 	after, _ := n.State().AuditLog().Head()
-	n.apply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Types: types, After: after}})
+	n.apply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Types: types, LastDeliveredSeq: after}})
 	h, _ := n.State().Accounts().Webhook("h1")
-	return &endpointFixture{t, newWebhookEndpoint(h), n, time.Unix(1_800_000_000, 0)}
+	return &webhookFixture{t, newWebhookEndpoint(h), n, time.Unix(1_800_000_000, 0)}
 }
 
-// takeDue returns the deliveries that are due now, and marks them as in flight.
-func (f *endpointFixture) takeDue() (list []Delivery) {
+// takeDueDeliveries returns the deliveries that are due now, and marks them as in flight.
+func (f *webhookFixture) takeDueDeliveries() (list []WebhookDelivery) {
 	list, _ = f.dueDeliveries(f.node.State(), f.now)
 	return list
 }
 
-func (f *endpointFixture) respond(d Delivery, status int) {
-	f.applyResult(&d, DeliveryResult{Status: status}, f.now, true)
+func (f *webhookFixture) respond(d WebhookDelivery, status int) {
+	f.applyResult(&d, WebhookDeliveryResult{Status: status}, f.now, true)
 }
 
 // emitEvents emits n events that belong to no domain.
-func (f *endpointFixture) emitEvents(n int) {
+func (f *webhookFixture) emitEvents(n int) {
 	for i := range n {
 		f.node.apply(accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", f.node.State().Index(), i), Name: "x"})
 	}
@@ -49,47 +48,47 @@ func (f *endpointFixture) emitEvents(n int) {
 // A webhook with a long backlog reads only part of it at a time, so that other webhooks are served
 // in between.
 func TestWebhookBacklogIsReadInBatches(t *testing.T) {
-	f := newEndpointFixture(t, "webhook.*")
-	f.emitEvents(maxEventsPerRead)
+	f := newWebhookFixture(t, "webhook.*")
+	f.emitEvents(maxWebhookEventsPerRead)
 	f.node.apply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h2", URL: "https://hooks.example/"}})
 	last, _ := f.node.State().AuditLog().Head()
 	list, wakeAt := f.dueDeliveries(f.node.State(), f.now)
-	if len(list) != 1 || f.readSeq == last || !wakeAt.Equal(f.now) {
-		t.Fatalf("got %d deliveries, read up to event %d of %d, wakeAt = %s; want 1 delivery, a partial read and an immediate wakeup", len(list), f.readSeq, last, wakeAt)
+	if len(list) != 1 || f.queuedThroughSeq == last || !wakeAt.Equal(f.now) {
+		t.Fatalf("got %d deliveries, read up to event %d of %d, wakeAt = %s; want 1 delivery, a partial read and an immediate wakeup", len(list), f.queuedThroughSeq, last, wakeAt)
 	}
 	f.respond(list[0], 204)
-	list = f.takeDue()
+	list = f.takeDueDeliveries()
 	if len(list) != 1 || list[0].Event.Seq != last {
 		t.Errorf("next deliveries = %+v, want only the last event", list)
 	}
 }
 
 func TestOneDomainsEventsAreDeliveredInOrder(t *testing.T) {
-	f := newEndpointFixture(t, "tenant.*")
+	f := newWebhookFixture(t, "tenant.*")
 	f.emitEvents(3)
 	var got []uint64
 	for range 3 {
-		list := f.takeDue()
-		if len(list) != 1 || len(f.takeDue()) != 0 {
+		list := f.takeDueDeliveries()
+		if len(list) != 1 || len(f.takeDueDeliveries()) != 0 {
 			t.Fatalf("got %d deliveries at once, want exactly 1 in flight", len(list))
 		}
 		got = append(got, list[0].Event.Seq)
 		f.respond(list[0], 204)
 	}
-	if got[0]+1 != got[1] || got[1]+1 != got[2] || len(f.takeDue()) != 0 {
+	if got[0]+1 != got[1] || got[1]+1 != got[2] || len(f.takeDueDeliveries()) != 0 {
 		t.Errorf("delivered events %v, want three consecutive ones and no more", got)
 	}
-	if cursor, ok := f.cursorToCommit(); !ok || cursor.After != got[2] {
+	if cursor, ok := f.cursorToCommit(); !ok || cursor.LastDeliveredSeq != got[2] {
 		t.Errorf("cursorToCommit() = %+v, %t; want the last delivered event, true", cursor, ok)
 	}
 }
 
-func TestDeliveryIsRetriedForFiveDays(t *testing.T) {
-	f := newEndpointFixture(t, "tenant.*")
+func TestWebhookDeliveryIsRetriedForFiveDays(t *testing.T) {
+	f := newWebhookFixture(t, "tenant.*")
 	f.emitEvents(1)
 	first, start := "", f.now
 	for i := 0; f.disableReason == ""; i++ {
-		list := f.takeDue()
+		list := f.takeDueDeliveries()
 		if len(list) != 1 {
 			t.Fatalf("got %d deliveries, want 1", len(list))
 		}
@@ -100,25 +99,25 @@ func TestDeliveryIsRetriedForFiveDays(t *testing.T) {
 			t.Errorf("delivery ID = %s, want %s as in the first attempt, without a dot", list[0].ID, first)
 		}
 		f.respond(list[0], 500)
-		delay := retryDelays[min(i, len(retryDelays)-1)]
+		delay := webhookRetryDelays[min(i, len(webhookRetryDelays)-1)]
 		f.now = f.now.Add(delay - time.Second)
-		if len(f.takeDue()) != 0 {
+		if len(f.takeDueDeliveries()) != 0 {
 			t.Errorf("delivery was retried before its delay of %s", delay)
 		}
 		f.now = f.now.Add(time.Second)
 	}
-	if elapsed := f.now.Sub(start); !strings.Contains(f.disableReason, "five days: HTTP status 500") || len(f.takeDue()) != 0 || elapsed < deliveryGiveUpTimeout || elapsed > deliveryGiveUpTimeout+3*time.Hour {
+	if elapsed := f.now.Sub(start); !strings.Contains(f.disableReason, "five days: HTTP status 500") || len(f.takeDueDeliveries()) != 0 || elapsed < webhookEventGiveUpTimeout || elapsed > webhookEventGiveUpTimeout+3*time.Hour {
 		t.Errorf("gave up after %s with reason %q, want five days and the last HTTP status", elapsed, f.disableReason)
 	}
 }
 
 // Retry-After delays the event's own domain in full, and other domains by at most a minute.
 func TestWebhookHonorsRetryAfter(t *testing.T) {
-	for retryAfter, want := range map[time.Duration]time.Duration{time.Hour: time.Hour, time.Second: 5 * time.Second, 100 * 24 * time.Hour: maxDomainRetryAfter} {
-		f := newEndpointFixture(t, "none")
-		f.queuePerDomain(2)
-		first := f.takeDue()[0]
-		f.applyResult(&first, DeliveryResult{Status: 503, RetryAfter: retryAfter}, f.now, true)
+	for retryAfter, want := range map[time.Duration]time.Duration{time.Hour: time.Hour, time.Second: 5 * time.Second, 100 * 24 * time.Hour: maxWebhookRetryAfterPerDomain} {
+		f := newWebhookFixture(t, "none")
+		f.queueOneEventPerDomain(2)
+		first := f.takeDueDeliveries()[0]
+		f.applyResult(&first, WebhookDeliveryResult{Status: 503, RetryAfter: retryAfter}, f.now, true)
 		f.now = f.now.Add(want - time.Second)
 		early, _ := f.dueDeliveries(f.node.State(), f.now)
 		for _, d := range early {
@@ -127,21 +126,21 @@ func TestWebhookHonorsRetryAfter(t *testing.T) {
 			}
 		}
 		f.now = f.now.Add(time.Second)
-		late := f.takeDue()
+		late := f.takeDueDeliveries()
 		if len(late) != 1 || late[0].domain != first.domain {
 			t.Errorf("Retry-After %s: got %d deliveries after %s, want only the retried event", retryAfter, len(late), want)
 		}
 	}
-	f := newEndpointFixture(t, "none")
-	f.queuePerDomain(12)
-	d := f.takeDue()[0]
-	f.applyResult(&d, DeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
-	if len(f.takeDue()) != 0 {
+	f := newWebhookFixture(t, "none")
+	f.queueOneEventPerDomain(12)
+	d := f.takeDueDeliveries()[0]
+	f.applyResult(&d, WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
+	if len(f.takeDueDeliveries()) != 0 {
 		t.Error("deliveries started immediately after Retry-After, want a pause")
 	}
-	f.now = f.now.Add(maxEndpointRetryAfter)
-	if len(f.takeDue()) == 0 {
-		t.Error("no deliveries after maxEndpointRetryAfter, want other domains to resume")
+	f.now = f.now.Add(maxWholeWebhookRetryAfter)
+	if len(f.takeDueDeliveries()) == 0 {
+		t.Error("no deliveries after maxWholeWebhookRetryAfter, want other domains to resume")
 	}
 }
 
@@ -150,20 +149,20 @@ func TestRetryAfterIsNotCutShort(t *testing.T) {
 	for _, tt := range []struct {
 		name       string
 		numDomains int
-		then       func(f *endpointFixture, others []Delivery)
+		then       func(f *webhookFixture, others []WebhookDelivery)
 	}{
-		{"another domain succeeds", 2, func(f *endpointFixture, others []Delivery) { f.respond(others[0], 204) }},
-		{"new event", 1, func(f *endpointFixture, _ []Delivery) { f.queues[state.ID{1}].hasNewEvent = true }},
-		{"receiver is down", maxEndpointInFlight, func(f *endpointFixture, others []Delivery) {
+		{"another domain succeeds", 2, func(f *webhookFixture, others []WebhookDelivery) { f.respond(others[0], 204) }},
+		{"new event", 1, func(f *webhookFixture, _ []WebhookDelivery) { f.queuesByDomain[state.ID{1}].hasNewEvent = true }},
+		{"receiver is down", maxInFlightPerWebhook, func(f *webhookFixture, others []WebhookDelivery) {
 			for _, d := range others {
-				f.applyResult(&d, DeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
+				f.applyResult(&d, WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
 			}
 		}},
 	} {
-		f := newEndpointFixture(t, "none")
-		f.queuePerDomain(tt.numDomains)
-		list := f.takeDue()
-		f.applyResult(&list[0], DeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
+		f := newWebhookFixture(t, "none")
+		f.queueOneEventPerDomain(tt.numDomains)
+		list := f.takeDueDeliveries()
+		f.applyResult(&list[0], WebhookDeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
 		tt.then(f, list[1:])
 		end := f.now.Add(time.Hour)
 		f.now = end.Add(-time.Second)
@@ -172,7 +171,7 @@ func TestRetryAfterIsNotCutShort(t *testing.T) {
 			continue
 		}
 		f.now = end
-		if got := len(f.takeDue()); got != 1 {
+		if got := len(f.takeDueDeliveries()); got != 1 {
 			t.Errorf("%s: got %d deliveries after Retry-After, want 1", tt.name, got)
 		}
 	}
@@ -181,48 +180,48 @@ func TestRetryAfterIsNotCutShort(t *testing.T) {
 // A delivery that was held back by rate limiting is not the receiver's fault, so it is retried
 // promptly however often that happens.
 func TestRateLimitedDeliveryIsNotAFailure(t *testing.T) {
-	f := newEndpointFixture(t, "tenant.*")
+	f := newWebhookFixture(t, "tenant.*")
 	f.emitEvents(1)
 	for range 10_000 {
-		list := f.takeDue()
+		list := f.takeDueDeliveries()
 		if len(list) != 1 {
 			t.Fatalf("got %d deliveries, want 1", len(list))
 		}
-		f.applyResult(&list[0], DeliveryResult{Failure: "others", RetryAfter: time.Minute, Throttled: true}, f.now, true)
+		f.applyResult(&list[0], WebhookDeliveryResult{Failure: "others", RetryAfter: time.Minute, Throttled: true}, f.now, true)
 		f.now = f.now.Add(time.Minute)
 	}
-	if f.disableReason != "" || f.failingSince != 0 || f.numFailingDomains != 0 {
-		t.Errorf("disableReason = %q, failingSince = %d, numFailingDomains = %d; want all zero", f.disableReason, f.failingSince, f.numFailingDomains)
+	if f.disableReason != "" || f.oldestEventFailingSince != 0 || f.numFailingDomains != 0 {
+		t.Errorf("disableReason = %q, oldestEventFailingSince = %d, numFailingDomains = %d; want all zero", f.disableReason, f.oldestEventFailingSince, f.numFailingDomains)
 	}
 }
 
 // A receiver is down overnight, and no one retries by hand. The next event finds it working, and
 // all other events follow at once, even those with a long backoff.
-func TestNewEventTriggersEarlyRetry(t *testing.T) {
+func TestNewEventTriggersEarlyWebhookRetry(t *testing.T) {
 	for _, numQueued := range []int{1, 20} {
 		// The receiver counts as down with 20 failing domains, but not with one.
-		f := newEndpointFixture(t, "tenant.*")
-		f.queuePerDomain(numQueued)
+		f := newWebhookFixture(t, "tenant.*")
+		f.queueOneEventPerDomain(numQueued)
 		for end := f.now.Add(10 * time.Hour); f.now.Before(end); f.now = f.now.Add(time.Minute) {
-			for _, d := range f.takeDue() {
+			for _, d := range f.takeDueDeliveries() {
 				f.respond(d, 502)
 			}
 		}
-		for _, d := range f.takeDue() {
+		for _, d := range f.takeDueDeliveries() {
 			f.respond(d, 502)
 		}
-		f.now = f.now.Add(minRetryInterval)
-		if n := len(f.takeDue()); n != 0 {
+		f.now = f.now.Add(minWebhookEarlyRetryInterval)
+		if n := len(f.takeDueDeliveries()); n != 0 {
 			t.Fatalf("%d queued: got %d deliveries without a new event, want 0", numQueued, n)
 		}
 		f.emitEvents(1)
-		list := f.takeDue()
+		list := f.takeDueDeliveries()
 		if len(list) != 1 {
 			t.Fatalf("%d queued: got %d deliveries after a new event, want 1", numQueued, len(list))
 		}
 		f.respond(list[0], 200)
 		for got := 0; got < numQueued; {
-			list := f.takeDue()
+			list := f.takeDueDeliveries()
 			if len(list) == 0 {
 				t.Fatalf("%d queued: only %d were delivered after the receiver recovered, want all", numQueued, got)
 			}
@@ -236,29 +235,29 @@ func TestNewEventTriggersEarlyRetry(t *testing.T) {
 
 // A receiver that is down is tried at most every five seconds, however many events arrive. Those
 // attempts do not lengthen the backoff that applies once the events stop.
-func TestEarlyRetriesAreRateLimited(t *testing.T) {
-	f := newEndpointFixture(t, "tenant.*")
-	f.queuePerDomain(maxEndpointInFlight)
-	for _, d := range f.takeDue() {
+func TestEarlyWebhookRetriesAreRateLimited(t *testing.T) {
+	f := newWebhookFixture(t, "tenant.*")
+	f.queueOneEventPerDomain(maxInFlightPerWebhook)
+	for _, d := range f.takeDueDeliveries() {
 		f.respond(d, 502)
 	}
 	sent := 0
 	for range 600 {
 		f.now = f.now.Add(time.Second)
 		f.emitEvents(1)
-		for _, d := range f.takeDue() {
+		for _, d := range f.takeDueDeliveries() {
 			f.respond(d, 502)
 			sent++
 		}
 	}
-	if limit := 600 / int(minRetryInterval/time.Second); sent > limit+1 || sent < limit/2 {
+	if limit := 600 / int(minWebhookEarlyRetryInterval/time.Second); sent > limit+1 || sent < limit/2 {
 		t.Errorf("got %d attempts in ten minutes, want %d to %d", sent, limit/2, limit+1)
 	}
-	f.now = f.now.Add(minRetryInterval)
-	for _, d := range f.takeDue() {
+	f.now = f.now.Add(minWebhookEarlyRetryInterval)
+	for _, d := range f.takeDueDeliveries() {
 		f.respond(d, 502)
 	}
-	if _, wakeAt := f.dueDeliveries(f.node.State(), f.now); wakeAt.Sub(f.now) > retryDelays[4] {
+	if _, wakeAt := f.dueDeliveries(f.node.State(), f.now); wakeAt.Sub(f.now) > webhookRetryDelays[4] {
 		t.Errorf("backoff after ten minutes = %s, want at most 30m", wakeAt.Sub(f.now))
 	}
 }
@@ -266,28 +265,28 @@ func TestEarlyRetriesAreRateLimited(t *testing.T) {
 // An event that the receiver rejects while accepting others is skipped after five days. The webhook
 // stays enabled.
 func TestRejectedEventDoesNotDisableWebhook(t *testing.T) {
-	f := newEndpointFixture(t, "none")
-	f.queuePerDomain(3)
+	f := newWebhookFixture(t, "none")
+	f.queueOneEventPerDomain(3)
 	rejectedSeq := f.oldestQueuedSeq()
 	skipped := false
 	tries := 0
-	for end := f.now.Add(deliveryGiveUpTimeout + 2*time.Hour); f.now.Before(end); f.now = f.now.Add(time.Minute) {
-		n := f.readSeq
+	for end := f.now.Add(webhookEventGiveUpTimeout + 2*time.Hour); f.now.Before(end); f.now = f.now.Add(time.Minute) {
+		n := f.queuedThroughSeq
 		if f.numQueued < 2 {
 			// Keep other events flowing.
 			f.emitEvents(1)
-			f.readSeq = n + 1
-			f.queues[state.ID{99}] = &domainEventQueue{events: []uint64{f.readSeq}}
+			f.queuedThroughSeq = n + 1
+			f.queuesByDomain[state.ID{99}] = &domainEventQueue{eventSeqs: []uint64{f.queuedThroughSeq}}
 			f.numQueued++
 		}
-		for _, d := range f.takeDue() {
+		for _, d := range f.takeDueDeliveries() {
 			status := 200
 			if d.Event.Seq == rejectedSeq {
 				status = 400
 				tries++
 			}
-			f.applyResult(&d, DeliveryResult{Status: status}, f.now, true)
-			skipped = skipped || d.skipped
+			f.applyResult(&d, WebhookDeliveryResult{Status: status}, f.now, true)
+			skipped = skipped || d.givenUp
 		}
 	}
 	if f.disableReason != "" || !skipped || f.oldestQueuedSeq() == rejectedSeq {
@@ -299,20 +298,20 @@ func TestRejectedEventDoesNotDisableWebhook(t *testing.T) {
 }
 
 func TestStatusGoneDisablesWebhook(t *testing.T) {
-	f := newEndpointFixture(t, "tenant.*")
+	f := newWebhookFixture(t, "tenant.*")
 	f.emitEvents(2)
-	f.respond(f.takeDue()[0], 410)
-	if f.disableReason == "" || len(f.takeDue()) != 0 {
+	f.respond(f.takeDueDeliveries()[0], 410)
+	if f.disableReason == "" || len(f.takeDueDeliveries()) != 0 {
 		t.Errorf("after status 410: disableReason = %q, want a reason and no more deliveries", f.disableReason)
 	}
 }
 
-// queuePerDomain queues one event for each of n domains.
-func (f *endpointFixture) queuePerDomain(n int) {
+// queueOneEventPerDomain queues one event for each of n domains.
+func (f *webhookFixture) queueOneEventPerDomain(n int) {
 	f.emitEvents(n)
-	f.readSeq, _ = f.node.State().AuditLog().Head()
+	f.queuedThroughSeq, _ = f.node.State().AuditLog().Head()
 	for i := range n {
-		f.queues[state.ID{byte(i + 1)}] = &domainEventQueue{events: []uint64{f.readSeq - uint64(n-1-i)}}
+		f.queuesByDomain[state.ID{byte(i + 1)}] = &domainEventQueue{eventSeqs: []uint64{f.queuedThroughSeq - uint64(n-1-i)}}
 	}
 	f.numQueued = n
 }
@@ -320,86 +319,89 @@ func (f *endpointFixture) queuePerDomain(n int) {
 // An event that the receiver rejects blocks only its own domain. A receiver that accepts nothing
 // gets one event at a time, and all of them once it recovers.
 func TestRejectedEventBlocksOnlyItsDomain(t *testing.T) {
-	f := newEndpointFixture(t, "none")
-	f.queuePerDomain(20)
-	for _, d := range f.takeDue() {
+	f := newWebhookFixture(t, "none")
+	f.queueOneEventPerDomain(20)
+	for _, d := range f.takeDueDeliveries() {
 		status := 200
 		if d.Event.Seq == f.oldestQueuedSeq() {
 			status = 500
 		}
 		f.respond(d, status)
 	}
-	if got := len(f.takeDue()); got != maxEndpointInFlight {
-		t.Errorf("got %d deliveries besides the blocked domain, want %d", got, maxEndpointInFlight)
+	if got := len(f.takeDueDeliveries()); got != maxInFlightPerWebhook {
+		t.Errorf("got %d deliveries besides the blocked domain, want %d", got, maxInFlightPerWebhook)
 	}
 
-	f = newEndpointFixture(t, "none")
-	f.queuePerDomain(20)
-	for _, d := range f.takeDue() {
+	f = newWebhookFixture(t, "none")
+	f.queueOneEventPerDomain(20)
+	for _, d := range f.takeDueDeliveries() {
 		f.respond(d, 502)
 	}
-	if !f.isDown() || len(f.takeDue()) != 0 {
+	if !f.isDown() || len(f.takeDueDeliveries()) != 0 {
 		t.Fatal("want the receiver to count as down, with no deliveries due, after it rejected all events")
 	}
-	for _, delay := range retryDelays[:3] {
+	for _, delay := range webhookRetryDelays[:3] {
 		f.now = f.now.Add(delay)
-		list := f.takeDue()
+		list := f.takeDueDeliveries()
 		if len(list) != 1 {
 			t.Fatalf("got %d deliveries to a receiver that is down, want 1", len(list))
 		}
 		f.respond(list[0], 502)
 	}
-	f.now = f.now.Add(retryDelays[3])
-	f.respond(f.takeDue()[0], 200)
-	if got := len(f.takeDue()); got != maxEndpointInFlight {
-		t.Errorf("got %d deliveries after recovery, want %d", got, maxEndpointInFlight)
+	f.now = f.now.Add(webhookRetryDelays[3])
+	f.respond(f.takeDueDeliveries()[0], 200)
+	if got := len(f.takeDueDeliveries()); got != maxInFlightPerWebhook {
+		t.Errorf("got %d deliveries after recovery, want %d", got, maxInFlightPerWebhook)
 	}
 }
 
-func TestRestoreNoticePrecedesEvents(t *testing.T) {
-	f := newEndpointFixture(t, "tenant.*")
+func TestWebhookGetsBackupRestoreNoticeBeforeEvents(t *testing.T) {
+	f := newWebhookFixture(t, "tenant.*")
 	f.hook.RestoreNoticePending = true
 	f.emitEvents(1)
-	d := f.takeDue()[0]
-	if d.Event != nil || d.From != 0 || d.To != f.hook.After || len(f.takeDue()) != 0 {
+	d := f.takeDueDeliveries()[0]
+	if d.Event != nil || d.FirstMissingSeq != 0 || d.LastMissingSeq != f.hook.LastDeliveredSeq || len(f.takeDueDeliveries()) != 0 {
 		t.Fatalf("first delivery after a restore = %+v, want only a restore notice", d)
 	}
 	f.respond(d, 500)
-	if len(f.takeDue()) != 0 {
+	if len(f.takeDueDeliveries()) != 0 {
 		t.Error("a delivery started right after the restore notice failed, want none")
 	}
-	f.now = f.now.Add(retryDelays[0])
-	f.respond(f.takeDue()[0], 200)
+	f.now = f.now.Add(webhookRetryDelays[0])
+	f.respond(f.takeDueDeliveries()[0], 200)
 	if cursor, ok := f.cursorToCommit(); !ok || !cursor.RestoreAnnounced {
 		t.Errorf("cursorToCommit() = %+v, %t; want RestoreAnnounced, true", cursor, ok)
 	}
-	if list := f.takeDue(); len(list) != 1 || list[0].Event == nil {
+	if list := f.takeDueDeliveries(); len(list) != 1 || list[0].Event == nil {
 		t.Errorf("deliveries after the notice = %+v, want one event", list)
 	}
 }
 
 // Many accounts have slow receivers, and each delivery in flight uses a socket. The total must stay
 // bounded, while the platform's own receiver keeps its full concurrency.
-func TestSlowReceiversUseBoundedSockets(t *testing.T) {
+func TestSlowWebhookReceiversUseBoundedSockets(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	l, _ := newTestLeader(t, func(c *Config) {
-		c.DeliverWebhook = func(context.Context, Delivery) DeliveryResult { <-ctx.Done(); return DeliveryResult{} }
+		c.DeliverWebhook = func(context.Context, WebhookDelivery) WebhookDeliveryResult {
+			<-ctx.Done()
+			return WebhookDeliveryResult{}
+		}
 	})
 	tm := l.term.Load()
 	tm.ctx = ctx
 	defer tm.wg.Wait()
 	defer cancel()
-	f := newEndpointFixture(t, "none")
-	f.queuePerDomain(2 * maxEndpointInFlight)
+	f := newWebhookFixture(t, "none")
+	f.queueOneEventPerDomain(2 * maxInFlightPerWebhook)
 	send := func(tenant string) int {
 		e := newWebhookEndpoint(f.hook)
 		e.hook.Tenant = tenant
-		e.readSeq = f.readSeq
+		e.queuedThroughSeq = f.queuedThroughSeq
 		e.numQueued = f.numQueued
-		for id, q := range f.queues {
-			e.queues[id] = &domainEventQueue{events: q.events}
+		for id, q := range f.queuesByDomain {
+			e.queuesByDomain[id] = &domainEventQueue{eventSeqs: q.eventSeqs}
 		}
-		tm.webhooks.startDeliveries(e, f.node.State())
+		tm.webhookDispatcher.startDeliveries(e, f.node.State())
 		return e.inFlight
 	}
 	const receivers = 1000
@@ -408,22 +410,22 @@ func TestSlowReceiversUseBoundedSockets(t *testing.T) {
 			t.Fatalf("receiver %d got no delivery, want at least 1", i)
 		}
 	}
-	if limit := inFlightThrottleLimit + receivers; tm.webhooks.inFlight > limit {
-		t.Errorf("%d deliveries are in flight, want at most %d", tm.webhooks.inFlight, limit)
+	if limit := webhookInFlightThrottleThreshold + receivers; tm.webhookDispatcher.inFlight > limit {
+		t.Errorf("%d deliveries are in flight, want at most %d", tm.webhookDispatcher.inFlight, limit)
 	}
-	if got := send(""); got != maxEndpointInFlight {
-		t.Errorf("the platform's receiver got %d concurrent deliveries, want %d", got, maxEndpointInFlight)
+	if got := send(""); got != maxInFlightPerWebhook {
+		t.Errorf("the platform's receiver got %d concurrent deliveries, want %d", got, maxInFlightPerWebhook)
 	}
 }
 
 // A receiver controls the names in its certificate, and thus part of the error text. The state
 // machine must accept that text, or the webhook would never be disabled.
-func TestDisableReasonIsSanitized(t *testing.T) {
-	f := newEndpointFixture(t, "tenant.*")
+func TestWebhookDisableReasonIsSanitized(t *testing.T) {
+	f := newWebhookFixture(t, "tenant.*")
 	f.emitEvents(1)
-	result := DeliveryResult{Failure: "x509:\ncertificate\x00 is valid for " + strings.Repeat("bücher.example, ", 100) + "\xff"}
-	for end := f.now.Add(deliveryGiveUpTimeout + 3*time.Hour); f.disableReason == "" && f.now.Before(end); f.now = f.now.Add(time.Minute) {
-		for _, d := range f.takeDue() {
+	result := WebhookDeliveryResult{Failure: "x509:\ncertificate\x00 is valid for " + strings.Repeat("bücher.example, ", 100) + "\xff"}
+	for end := f.now.Add(webhookEventGiveUpTimeout + 3*time.Hour); f.disableReason == "" && f.now.Before(end); f.now = f.now.Add(time.Minute) {
+		for _, d := range f.takeDueDeliveries() {
 			f.applyResult(&d, result, f.now, true)
 		}
 	}

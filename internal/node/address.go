@@ -54,9 +54,9 @@ func (c *nodeConfig) setDefaultPorts() {
 	c.DNS.Listen.setDefaultPort(dnsPort)
 	c.API.Listen.setDefaultPort(apiPort)
 	c.Pages.Listen.setDefaultPort(apiPort + PagesPortOffset)
-	c.Reports.Listen.setDefaultPort(smtpPort)
-	c.Verify.Resolvers.setDefaultPort(dnsPort)
-	ensurePort(&c.DNS.PeerAddress, dnsPort)
+	c.DMARCReports.Listen.setDefaultPort(smtpPort)
+	c.DNSChecks.Resolvers.setDefaultPort(dnsPort)
+	ensurePort(&c.DNS.PropagationCheckAddress, dnsPort)
 	ensurePort(&c.Peer.Listen, peerPort)
 	ensurePort(&c.Peer.Advertise, peerPort)
 	for i := range c.Bootstrap.Members {

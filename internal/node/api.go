@@ -14,18 +14,18 @@ import (
 )
 
 func (p *process) startAPI(ctx context.Context) error {
-	catalog, err := p.loadCatalog()
+	catalog, err := p.loadTranslations()
 	if err != nil {
-		p.reportProblem("words", fmt.Errorf("%w: customers read authd's own sentences where yours are wrong", err))
+		p.reportConfigProblem("words", fmt.Errorf("%w: customers read authd's own sentences where yours are wrong", err))
 	}
 	handler, err := apiserver.New(apiserver.Config{
 		Catalog: catalog,
-		Replica: p.node, Members: p.node.Members, Propagation: p.node.Serving, Certificates: p.node.Certificates, Snapshots: p.node.Backups,
-		KeyAccessLog: p.node.KeyAccessLog, Keyring: p.node.Keyring, DigestSigner: p.signatures, KeyUsage: p.node.KeyUsage, Leader: p.leader,
-		Webhooks: p.webhooks, CustomerDNS: p.prober, AllowedNetworks: p.config.allowedNetworks(), Logger: p.logger,
+		Replica: p.node, Members: p.node.Members, Propagation: p.node.ServingNodes, Certificates: p.node.Certificates, Snapshots: p.node.Backups,
+		KeyAccessLog: p.node.KeyAccessLog, Keyring: p.node.Keyring, DigestSigner: p.signingService, KeyUsage: p.node.KeyUsage, Leader: p.leader,
+		Webhooks: p.webhooks, CustomerDNS: p.prober, AllowedNetworks: p.config.dnsCheckAllowedNetworks(), Logger: p.logger,
 		NodeID: p.config.ID, Version: buildinfo.String(), Now: p.now,
-		BackupHistory: &backupMarker{p.config.DataDir}, DNSStats: p.dnsStats, NotReadyReasons: p.notReadyReasons, SaveReport: p.reportSaver(),
-		LabMode: isLabBuild, MaxProcs: p.processors,
+		BackupHistory: &lastBackupMarker{p.config.DataDir}, DNSStats: p.dnsStats, NotReadyReasons: p.notReadyReasons, SaveDMARCReport: p.dmarcReportSaver(),
+		LabMode: isLabBuild, MaxProcs: p.numCPUs,
 	})
 	if err != nil {
 		return err
@@ -34,13 +34,13 @@ func (p *process) startAPI(ctx context.Context) error {
 	listenConfig := listen.Config{
 		Addrs:    p.config.API.Listen.addrPorts(),
 		CertFile: p.config.API.CertFile, KeyFile: p.config.API.KeyFile,
-		GetPublicCertificate: p.publicCert.forHost, Handler: handler, Logger: p.logger, SocketPath: filepath.Join(p.config.DataDir, "api.sock"), GetFallbackCertificate: p.identity.Certificate,
+		GetPublicCertificate: p.publicCert.forHost, Handler: handler, Logger: p.logger, SocketPath: filepath.Join(p.config.DataDir, "api.sock"), GetFallbackCertificate: p.peerIdentity.Certificate,
 		LoopbackHostOnly: p.config.Bootstrap.VerificationOff,
 	}
 	if p.config.API.CertFile == p.config.Peer.CertFile {
-		listenConfig.GetCertificate = p.identity.Certificate // a shared certificate is renewed for both uses
+		listenConfig.GetCertificate = p.peerIdentity.Certificate // a shared certificate is renewed for both uses
 	}
-	if p.hasData {
+	if p.hadDataAtStartup {
 		listenConfig.OnListenRetry = func(err error) { p.reportListenError("api", err) }
 	}
 	p.api, err = listen.Open(listenConfig)
@@ -50,9 +50,9 @@ func (p *process) startAPI(ctx context.Context) error {
 	if err != nil {
 		return err // already names the operation and address
 	}
-	p.startInbox(ctx, handler)
-	if err := p.startPages(ctx, handler); err != nil && p.hasData {
-		p.reportProblem("pages", err)
+	p.startDMARCInbox(ctx, handler)
+	if err := p.startWebPages(ctx, handler); err != nil && p.hadDataAtStartup {
+		p.reportConfigProblem("pages", err)
 	} else if err != nil {
 		return err
 	}

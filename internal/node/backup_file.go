@@ -148,7 +148,7 @@ type IdentityFlag struct {
 func (flag IdentityFlag) recoveryFilePath() string {
 	text, err := os.ReadFile(flag.Identity)
 	defer clear(text)
-	if err != nil || len(keys.ExtractKEKFile(text)) == 0 {
+	if err != nil || len(keys.KEKsFromRecoveryFile(text)) == 0 {
 		return ""
 	}
 	return flag.Identity
@@ -220,7 +220,7 @@ func (b *Backup) readState() (state.State, error) {
 		return state.State{}, err
 	}
 	defer in.Close()
-	st, err := state.ReadSnapshot(cluster.NewSealReader(in))
+	st, err := state.ReadUntrustedSnapshot(cluster.NewSealStrippingReader(in))
 	if err != nil {
 		return state.State{}, fmt.Errorf("reading snapshot %s: %w", b.Path, err)
 	}

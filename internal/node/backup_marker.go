@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// A backupMarker records the last backup saved through this node, in a file in the data directory.
-// The file's only line holds the Unix time and the oldest KEK version that the backup needs.
-type backupMarker struct{ dir string }
+// A lastBackupMarker records the last backup saved through this node, in a file in the data
+// directory. The file's only line holds the Unix time and the oldest KEK version that the backup
+// needs.
+type lastBackupMarker struct{ dir string }
 
 const backupMarkerFile = "backup-saved"
 
 // RecordBackup records a backup that was saved at the given time and needs KEK version kek.
-func (m *backupMarker) RecordBackup(at time.Time, kek uint16) error {
+func (m *lastBackupMarker) RecordBackup(at time.Time, kek uint16) error {
 	file := filepath.Join(m.dir, backupMarkerFile)
 	if err := os.WriteFile(file+".new", fmt.Appendln(nil, at.Unix(), kek), 0o600); err != nil {
 		return fmt.Errorf("record backup time: %w", err)
@@ -22,9 +23,9 @@ func (m *backupMarker) RecordBackup(at time.Time, kek uint16) error {
 	return os.Rename(file+".new", file)
 }
 
-// LastBackup returns the values last passed to [backupMarker.RecordBackup], or zero values if there
-// are none.
-func (m *backupMarker) LastBackup() (at time.Time, kek uint16) {
+// LastBackup returns the values last passed to [lastBackupMarker.RecordBackup], or zero values if
+// there are none.
+func (m *lastBackupMarker) LastBackup() (at time.Time, kek uint16) {
 	var seconds int64
 	text, _ := os.ReadFile(filepath.Join(m.dir, backupMarkerFile)) // a missing file makes Sscan fail
 	if _, err := fmt.Sscan(string(text), &seconds, &kek); err != nil {

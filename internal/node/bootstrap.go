@@ -28,7 +28,7 @@ func (p *process) bootstrap(ctx context.Context) {
 	}
 	settings := state.Settings{
 		ClusterID: b.ClusterID, VerificationDisabled: b.VerificationOff, Brand: b.Brand,
-		DemoTenant: b.DemoTenant,
+		AlwaysVerifyTenant: b.AlwaysVerifyTenant,
 	}
 	// A new cluster has no older nodes, so it starts at the newest storage version. Otherwise the
 	// first domain would delay the upgrade by a day. The version is set first, because the settings
@@ -43,7 +43,7 @@ func (p *process) bootstrap(ctx context.Context) {
 		if !b.VerificationOff {
 			// The token of authd dev does not expire, because that cluster may be resumed months
 			// later.
-			token.ExpiresAt = p.now().Add(tokens.DefaultAdminTTL).Unix()
+			token.ExpiresAt = p.now().Add(tokens.DefaultAdminTokenTTL).Unix()
 		}
 		hash, err := hex.DecodeString(b.AdminTokenHash)
 		if err != nil {
@@ -65,10 +65,10 @@ func (p *process) bootstrap(ctx context.Context) {
 	defer tick.Stop()
 	for !p.node.State().Bootstrapped() {
 		if p.node.Leader() == p.config.ID {
-			if p.kekCommand != nil {
+			if p.kekCommandStore != nil {
 				// The root secret needs the KEK. Waiting is harmless, because the cluster has no
 				// names to serve yet.
-				p.kekCommand.awaitFirstRun(ctx)
+				p.kekCommandStore.awaitFirstRun(ctx)
 			}
 			p.proposeBootstrap(ctx, version)
 			p.proposeBootstrap(ctx, append(p.rootSecretCommands(), commands...)...)
@@ -100,9 +100,9 @@ func (p *process) rootSecretCommands() []state.Command {
 // bootstrapped, when the CA's key is only in bootstrap.authority_file.
 type bootstrapKeyring struct {
 	*keyring.Keyring
-	currentState  func() state.State
-	keks          keys.KEKStore
-	authorityFile string
+	currentState func() state.State
+	keks         keys.KEKStore
+	sealedCAFile string
 }
 
 func (p *process) bootstrapKeyring() bootstrapKeyring {
@@ -114,7 +114,7 @@ func (p *process) bootstrapKeyring() bootstrapKeyring {
 func (k bootstrapKeyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 	if !k.currentState().Bootstrapped() {
 		// If the file is not set or cannot be read, the cluster is bootstrapped without a CA.
-		if ca, err := readSealedCA(k.authorityFile); err == nil {
+		if ca, err := readSealedCA(k.sealedCAFile); err == nil {
 			if _, err := keyring.CheckKEKOpensCA(ca, k.keks); err != nil {
 				return nodes.PutSecret{}, err
 			}

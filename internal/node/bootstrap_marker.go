@@ -28,7 +28,7 @@ func hasBootstrapMarker(configPath string) bool {
 
 // skipBootstrapIfDataLost discards the bootstrap settings if the node has the marker but no data.
 func (p *process) skipBootstrapIfDataLost() {
-	if p.hasData || p.config.Bootstrap.VerificationOff || !hasBootstrapMarker(p.handover.configPath) {
+	if p.hadDataAtStartup || p.config.Bootstrap.VerificationOff || !hasBootstrapMarker(p.handover.configPath) {
 		return
 	}
 	p.config.Bootstrap = bootstrapConfig{}
@@ -62,8 +62,8 @@ func AllowRebootstrap(ctx context.Context) error {
 	if !HasSystemdUnits() {
 		return nil
 	}
-	if out, err := exec.CommandContext(ctx, "systemctl", "restart", nodeUnit).CombinedOutput(); err != nil {
-		return fmt.Errorf("restarting %s: %w\n%s", nodeUnit, err, out)
+	if out, err := exec.CommandContext(ctx, "systemctl", "restart", nodeSystemdUnit).CombinedOutput(); err != nil {
+		return fmt.Errorf("restarting %s: %w\n%s", nodeSystemdUnit, err, out)
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func newPeerTLSConfig(t *testing.T, dir, id string) *tls.Config {
 		t.Fatal(err)
 	}
 	identity, err := cluster.OpenIdentity(cluster.IdentityConfig{
-		ID: id, CAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile, RenewedFile: filepath.Join(dir, id+".renewed"), Now: time.Now,
+		ID: id, CAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile, RenewedCertFile: filepath.Join(dir, id+".renewed"), Now: time.Now,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -7,24 +7,24 @@ import (
 	"authd/keys"
 )
 
-// GenerateKeysCmd is the hidden command that runs the key generator process. Only "authd serve"
-// starts it.
-type GenerateKeysCmd struct{}
+// KeyGeneratorProcessCmd is the hidden command that runs the key generator process. Only "authd
+// serve" starts it.
+type KeyGeneratorProcessCmd struct{}
 
 // Run generates key pairs for the parent process.
-func (GenerateKeysCmd) Run(env *cmdenv.Env) error {
+func (KeyGeneratorProcessCmd) Run(env *cmdenv.Env) error {
 	if err := HardenProcess(); err != nil {
 		return err
 	}
-	return keys.RunGenerator(env.Ctx)
+	return keys.RunGeneratorProcess(env.Ctx)
 }
 
-// SignMailCmd is the hidden command that signs digests for mail servers that hold no keys. Only
-// "authd serve" starts it.
-type SignMailCmd struct{}
+// SigningProcessCmd is the hidden command that signs digests for mail servers that hold no keys.
+// Only "authd serve" starts it.
+type SigningProcessCmd struct{}
 
 // Run signs digests for the parent process.
-func (SignMailCmd) Run(*cmdenv.Env) error {
+func (SigningProcessCmd) Run(*cmdenv.Env) error {
 	if err := HardenProcess(); err != nil {
 		return err
 	}
@@ -38,10 +38,10 @@ func (p *process) startChildProcesses() (keys.PairSource, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.signatures = keys.StartSigningService([]string{program, "sign-mail"}, p.logger)
+	p.signingService = keys.StartSigningService([]string{program, "sign-mail"}, p.logger)
 	if source, err := newLabKeySource(p.logger); source != nil || err != nil {
 		return source, err
 	}
-	p.generator, err = keys.StartGenerator(keys.GeneratorConfig{Command: []string{program, "generate-keys"}, BufferedPairs: p.config.Keys.BufferedPairs, Logger: p.logger})
-	return p.generator, err
+	p.keyGenerator, err = keys.StartGenerator(keys.GeneratorConfig{Command: []string{program, "generate-keys"}, BufferedPairs: p.config.Keys.BufferedPairs, Logger: p.logger})
+	return p.keyGenerator, err
 }

@@ -23,9 +23,9 @@ import (
 	"authd/keys"
 )
 
-// ClusterFiles implements "authd start --files", which writes the files of a new cluster to a
-// directory, with one subdirectory per node.
-type ClusterFiles struct {
+// WriteClusterFilesCmd implements "authd start --files", which writes the files of a new cluster to
+// a directory, with one subdirectory per node.
+type WriteClusterFilesCmd struct {
 	Dir     string            `name:"files" group:"files" placeholder:"DIR" help:"Write the files of a new cluster to this directory, and start nothing."`
 	Node    map[string]string `mapsep:"," group:"files" placeholder:"ID=HOST:PORT" help:"A node's id, and the address at which the other nodes reach it."`
 	DNS     []string          `name:"dns" group:"files" default:"0.0.0.0:53,[::]:53" help:"Addresses to answer DNS on (default: ${default})."`
@@ -42,14 +42,14 @@ type ClusterFiles struct {
 // A clusterManifest is the content of cluster.toml, the values that are chosen once when a cluster
 // is created.
 type clusterManifest struct {
-	ClusterID      string         `toml:"cluster_id"`
-	AdminTokenHash string         `toml:"admin_token_hash"`
-	Brand          string         `toml:"brand"`
-	Members        []MemberConfig `toml:"members"`
+	ClusterID      string            `toml:"cluster_id"`
+	AdminTokenHash string            `toml:"admin_token_hash"`
+	Brand          string            `toml:"brand"`
+	Members        []BootstrapMember `toml:"members"`
 }
 
 // Run writes the files and prints the next steps.
-func (c *ClusterFiles) Run(env *cmdenv.Env) error {
+func (c *WriteClusterFilesCmd) Run(env *cmdenv.Env) error {
 	written, isNew, err := c.writeAll(env.Ctx)
 	if err != nil {
 		return err
@@ -70,7 +70,7 @@ func (c *ClusterFiles) Run(env *cmdenv.Env) error {
 
 // writeAll writes the files that are missing. written reports for each node whether it got new
 // files, and isNew whether the cluster was just created.
-func (c *ClusterFiles) writeAll(ctx context.Context) (written map[string]bool, isNew bool, err error) {
+func (c *WriteClusterFilesCmd) writeAll(ctx context.Context) (written map[string]bool, isNew bool, err error) {
 	if err := c.checkFlags(); err != nil {
 		return nil, false, err
 	}
@@ -103,7 +103,7 @@ func (c *ClusterFiles) writeAll(ctx context.Context) (written map[string]bool, i
 
 // openKEKs returns the cluster's key-encryption keys. It generates one for a new cluster that has
 // no command to print it.
-func (c *ClusterFiles) openKEKs(ctx context.Context) (keys.KEKStore, error) {
+func (c *WriteClusterFilesCmd) openKEKs(ctx context.Context) (keys.KEKStore, error) {
 	if c.KEKCommand != "" {
 		return runKEKCommandFlag(ctx, c.KEKCommand)
 	}
@@ -114,7 +114,7 @@ func (c *ClusterFiles) openKEKs(ctx context.Context) (keys.KEKStore, error) {
 	return EnsureKEKFile(path)
 }
 
-func (c *ClusterFiles) checkFlags() error {
+func (c *WriteClusterFilesCmd) checkFlags() error {
 	if len(c.Node) == 0 {
 		return cmdenv.Usagef("--files: say which nodes the cluster has, such as --node node-1=192.0.2.11:7301")
 	}
@@ -139,7 +139,7 @@ func (c *ClusterFiles) checkFlags() error {
 
 // apiAddr returns the listen address of a node's API. It is a single, explicitly named address,
 // because the machine may have others that attackers can reach.
-func (c *ClusterFiles) apiAddr(id string) (netip.AddrPort, error) {
+func (c *WriteClusterFilesCmd) apiAddr(id string) (netip.AddrPort, error) {
 	if flag, ok := c.API[id]; ok {
 		return parseAPIFlag(flag, c.APIPort)
 	}
@@ -163,14 +163,14 @@ func parseAPIFlag(text string, port uint16) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(ip, port), nil
 }
 
-func (c *ClusterFiles) nodeIDs() []string {
+func (c *WriteClusterFilesCmd) nodeIDs() []string {
 	return slices.Sorted(maps.Keys(c.Node))
 }
 
 // loadOrCreateManifest reads cluster.toml, or creates it with the given nodes as the bootstrap
 // members. It writes the file after the admin token and backup files, so those exist whenever it
 // does.
-func (c *ClusterFiles) loadOrCreateManifest() (manifest clusterManifest, isNew bool, err error) {
+func (c *WriteClusterFilesCmd) loadOrCreateManifest() (manifest clusterManifest, isNew bool, err error) {
 	file := filepath.Join(c.Dir, "cluster.toml")
 	text, err := os.ReadFile(file)
 	if err == nil {
@@ -195,7 +195,7 @@ func (c *ClusterFiles) loadOrCreateManifest() (manifest clusterManifest, isNew b
 	}
 	manifest = clusterManifest{ClusterID: NewClusterID(), AdminTokenHash: hash, Brand: c.Brand}
 	for _, id := range c.nodeIDs() {
-		manifest.Members = append(manifest.Members, MemberConfig{ID: id, Address: c.Node[id]})
+		manifest.Members = append(manifest.Members, BootstrapMember{ID: id, Address: c.Node[id]})
 	}
 	if text, err = toml.Marshal(manifest); err != nil {
 		return manifest, false, err
@@ -205,7 +205,7 @@ func (c *ClusterFiles) loadOrCreateManifest() (manifest clusterManifest, isNew b
 
 // writeBackupFiles creates the key that decrypts backups, and the environment file of
 // authd-dns-backup.service.
-func (c *ClusterFiles) writeBackupFiles() error {
+func (c *WriteClusterFilesCmd) writeBackupFiles() error {
 	recipient, err := ensureBackupRecipient(filepath.Join(c.Dir, "backup.key"))
 	if err != nil {
 		return fmt.Errorf("create backup key: %w", err)
@@ -244,7 +244,7 @@ RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY=
 
 // checkManifest returns an error if --node gives a bootstrap member a different address than
 // manifest does.
-func (c *ClusterFiles) checkManifest(manifest clusterManifest) error {
+func (c *WriteClusterFilesCmd) checkManifest(manifest clusterManifest) error {
 	for _, m := range manifest.Members {
 		if flag, ok := c.Node[m.ID]; ok && flag != m.Address {
 			return fmt.Errorf("%s was prepared as %s, not %s: choose another directory for another cluster", m.ID, m.Address, flag)
@@ -291,7 +291,7 @@ func NewClusterID() string {
 }
 
 // writeNodeDir writes the directory of node id, and reports whether any file was missing.
-func (c *ClusterFiles) writeNodeDir(ca *CA, manifest clusterManifest, id string) (bool, error) {
+func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id string) (bool, error) {
 	host, port, err := net.SplitHostPort(c.Node[id])
 	if err != nil {
 		return false, err
@@ -317,7 +317,7 @@ func (c *ClusterFiles) writeNodeDir(ca *CA, manifest clusterManifest, id string)
 			return false, err
 		}
 	}
-	file := ConfigFile{
+	file := ConfigTemplateData{
 		Comment: "Node " + id + " of cluster " + manifest.ClusterID + ".",
 		ID:      id, DataDir: c.DataDir,
 		DNS: c.DNS,

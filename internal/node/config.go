@@ -23,26 +23,26 @@ type nodeConfig struct {
 	DiskReserve byteSize `toml:"disk_reserve"`
 	PIDFile     string   `toml:"pid_file"`
 
-	DNS       dnsConfig       `toml:"dns"`
-	API       apiConfig       `toml:"api"`
-	Pages     pagesConfig     `toml:"pages"`
-	Reports   reportsConfig   `toml:"reports"`
-	Peer      peerConfig      `toml:"link"`
-	Keys      keysConfig      `toml:"keys"`
-	Verify    verifyConfig    `toml:"verify"`
-	Webhooks  webhooksConfig  `toml:"webhooks"`
-	Bootstrap bootstrapConfig `toml:"bootstrap"`
-	Audit     auditConfig     `toml:"audit"`
-	Log       logConfig       `toml:"log"`
+	DNS          dnsConfig          `toml:"dns"`
+	API          apiConfig          `toml:"api"`
+	Pages        webPagesConfig     `toml:"pages"`
+	DMARCReports dmarcReportsConfig `toml:"reports"`
+	Peer         peerConfig         `toml:"link"`
+	Keys         keysConfig         `toml:"keys"`
+	DNSChecks    dnsCheckConfig     `toml:"verify"`
+	Webhooks     webhooksConfig     `toml:"webhooks"`
+	Bootstrap    bootstrapConfig    `toml:"bootstrap"`
+	Audit        auditConfig        `toml:"audit"`
+	Log          logConfig          `toml:"log"`
 }
 
 type dnsConfig struct {
-	Listen         configAddrs     `toml:"listen"`
-	Workers        int             `toml:"workers"`
-	NSID           string          `toml:"nsid"`
-	CatchUpTimeout duration        `toml:"catch_up"`
-	PeerAddress    string          `toml:"peer_address"`
-	RateLimit      rateLimitConfig `toml:"rate_limit"`
+	Listen                  configAddrs     `toml:"listen"`
+	Workers                 int             `toml:"workers"`
+	NSID                    string          `toml:"nsid"`
+	CatchUpTimeout          duration        `toml:"catch_up"`
+	PropagationCheckAddress string          `toml:"peer_address"`
+	RateLimit               rateLimitConfig `toml:"rate_limit"`
 }
 
 // rateLimitConfig must have the same fields as [zone.RateLimit], to which it is converted.
@@ -61,16 +61,16 @@ type apiConfig struct {
 	KeyFile  string      `toml:"key_file"`
 }
 
-type pagesConfig struct {
+type webPagesConfig struct {
 	Listen          configAddrs    `toml:"listen"`
 	CertFile        string         `toml:"cert_file"`
 	KeyFile         string         `toml:"key_file"`
-	Proxies         []netip.Prefix `toml:"proxies"`
+	TrustedProxies  []netip.Prefix `toml:"proxies"`
 	TranslationsDir string         `toml:"words"`
-	Login           loginConfig    `toml:"login"`
+	SSOLogin        ssoLoginConfig `toml:"login"`
 }
 
-type loginConfig struct {
+type ssoLoginConfig struct {
 	Issuer           string            `toml:"issuer"`
 	ClientID         string            `toml:"client_id"`
 	ClientSecretFile string            `toml:"client_secret_file"`
@@ -80,7 +80,7 @@ type loginConfig struct {
 	Groups           map[string]string `toml:"groups"`
 }
 
-type reportsConfig struct {
+type dmarcReportsConfig struct {
 	Listen  configAddrs `toml:"listen"`
 	SaveDir string      `toml:"save"`
 }
@@ -99,31 +99,31 @@ type keysConfig struct {
 	BufferedPairs int        `toml:"stock"`
 }
 
-type verifyConfig struct {
-	Resolvers  configAddrs    `toml:"resolvers"`
-	Timeout    duration       `toml:"timeout"`
-	ServerPort uint16         `toml:"server_port"`
-	Allow      []netip.Prefix `toml:"allow"`
-	SignedZone string         `toml:"signed"`
+type dnsCheckConfig struct {
+	Resolvers              configAddrs    `toml:"resolvers"`
+	Timeout                duration       `toml:"timeout"`
+	NameServerPort         uint16         `toml:"server_port"`
+	AllowedPrivateNetworks []netip.Prefix `toml:"allow"`
+	SignedZone             string         `toml:"signed"`
 }
 
 type webhooksConfig struct {
-	Allow []netip.Prefix `toml:"allow"`
+	AllowedPrivateNetworks []netip.Prefix `toml:"allow"`
 }
 
 type bootstrapConfig struct {
-	Members         []MemberConfig `toml:"members"` // if empty, the node waits for a leader to add it
-	ClusterID       string         `toml:"cluster_id"`
-	AdminTokenHash  string         `toml:"admin_token_hash"`
-	AuthorityFile   string         `toml:"authority_file"`
-	Brand           string         `toml:"brand"`
-	VerificationOff bool           `toml:"verification_off"`
-	DemoDNS         netip.AddrPort `toml:"demo_dns"`
-	DemoTenant      string         `toml:"demo_tenant"`
+	Members            []BootstrapMember `toml:"members"` // if empty, the node waits for a leader to add it
+	ClusterID          string            `toml:"cluster_id"`
+	AdminTokenHash     string            `toml:"admin_token_hash"`
+	AuthorityFile      string            `toml:"authority_file"`
+	Brand              string            `toml:"brand"`
+	VerificationOff    bool              `toml:"verification_off"`
+	DemoDNS            netip.AddrPort    `toml:"demo_dns"`
+	AlwaysVerifyTenant string            `toml:"demo_tenant"`
 }
 
-// A MemberConfig names one of the nodes that bootstrap a cluster, with its peer address.
-type MemberConfig struct {
+// A BootstrapMember names one of the nodes that bootstrap a cluster, with its peer address.
+type BootstrapMember struct {
 	ID      string `toml:"id"`
 	Address string `toml:"address"`
 }
@@ -195,8 +195,8 @@ func (c *nodeConfig) resolvePaths(dir string) error {
 		c.Keys.KEKFile = filepath.Join(credentials, kekCredentialName)
 	}
 	for _, p := range []*string{
-		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Pages.CertFile, &c.Pages.KeyFile, &c.Pages.TranslationsDir, &c.Pages.Login.ClientSecretFile,
-		&c.Peer.CAFile, &c.Peer.CertFile, &c.Peer.KeyFile, &c.Keys.KEKFile, &c.Bootstrap.AuthorityFile, &c.Reports.SaveDir,
+		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Pages.CertFile, &c.Pages.KeyFile, &c.Pages.TranslationsDir, &c.Pages.SSOLogin.ClientSecretFile,
+		&c.Peer.CAFile, &c.Peer.CertFile, &c.Peer.KeyFile, &c.Keys.KEKFile, &c.Bootstrap.AuthorityFile, &c.DMARCReports.SaveDir,
 	} {
 		if *p != "" && !filepath.IsAbs(*p) {
 			*p = filepath.Join(dir, *p)

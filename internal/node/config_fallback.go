@@ -14,9 +14,9 @@ import (
 // file is broken or missing. It then uses the configuration of its last start, a copy of which it
 // keeps in the data directory.
 
-// lastConfigFile is the copy, in the data directory, of the configuration with which the node last
-// started. Its relative paths refer to the directory of the original.
-const lastConfigFile = "authd.toml"
+// lastGoodConfigFile is the copy, in the data directory, of the configuration with which the node
+// last started. Its relative paths refer to the directory of the original.
+const lastGoodConfigFile = "authd.toml"
 
 // A startConfig is the configuration with which a node starts: either the configured file or the
 // last good copy.
@@ -38,7 +38,7 @@ func loadStartConfig(path string) (startConfig, error) {
 		}
 	}
 	for _, dir := range candidateDataDirs(path, text) {
-		last := filepath.Join(dir, lastConfigFile)
+		last := filepath.Join(dir, lastGoodConfigFile)
 		text, readErr := os.ReadFile(last)
 		if readErr != nil {
 			continue
@@ -50,13 +50,13 @@ func loadStartConfig(path string) (startConfig, error) {
 	return startConfig{}, err
 }
 
-var dataDirLine = regexp.MustCompile(`(?m)^\s*data_dir\s*=\s*["']([^"'\n]+)["']`)
+var dataDirLinePattern = regexp.MustCompile(`(?m)^\s*data_dir\s*=\s*["']([^"'\n]+)["']`)
 
 // candidateDataDirs returns the possible data directories of a node whose configuration is
 // unusable: the one on the file's data_dir line, and those that systemd created for the service
 // (systemd.exec(5)).
 func candidateDataDirs(path string, text []byte) (dirs []string) {
-	if m := dataDirLine.FindSubmatch(text); m != nil {
+	if m := dataDirLinePattern.FindSubmatch(text); m != nil {
 		dir := string(m[1])
 		if !filepath.IsAbs(dir) {
 			dir = filepath.Join(filepath.Dir(path), dir)
@@ -69,7 +69,7 @@ func candidateDataDirs(path string, text []byte) (dirs []string) {
 // saveAsLastGood copies the configuration to the data directory, unless the copy is already
 // current.
 func (c *startConfig) saveAsLastGood() error {
-	path := filepath.Join(c.DataDir, lastConfigFile)
+	path := filepath.Join(c.DataDir, lastGoodConfigFile)
 	if old, err := os.ReadFile(path); err == nil && string(old) == string(c.text) {
 		return nil
 	}

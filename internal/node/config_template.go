@@ -15,8 +15,8 @@ import (
 	"text/template"
 )
 
-// A ConfigFile holds the values from which authd generates a node's configuration file.
-type ConfigFile struct {
+// A ConfigTemplateData holds the values from which authd generates a node's configuration file.
+type ConfigTemplateData struct {
 	ID, DataDir, PIDFile               string
 	DNS, API, Pages                    []string
 	APICert, APIKey                    string // also used for the pages
@@ -25,7 +25,7 @@ type ConfigFile struct {
 	KEK                                string
 	KEKCommand                         []string // if set, KEK is ignored
 	BufferedPairs                      int
-	Members                            []MemberConfig // empty for a node that joins later
+	Members                            []BootstrapMember // empty for a node that joins later
 	ClusterID, AdminTokenHash, Comment string
 	AuthorityFile, Brand               string
 	VerificationOff                    bool
@@ -45,7 +45,7 @@ func pagesListenAddrs(api netip.AddrPort) []string {
 }
 
 // Render returns the file as TOML, with comments for the operator.
-func (f ConfigFile) Render() []byte {
+func (f ConfigTemplateData) Render() []byte {
 	quote := func(s string) string { return strconv.Quote(s) }
 	list := func(items []string) string {
 		quoted := make([]string, len(items))

@@ -32,11 +32,11 @@ func writeTestConfig(t *testing.T, edits ...string) string {
 	if err := CreateSecretFile(filepath.Join(dir, "kek"), []byte("not looked at")); err != nil {
 		t.Fatal(err)
 	}
-	text := string(ConfigFile{
+	text := string(ConfigTemplateData{
 		Comment: "A test.", ID: "node-1", DataDir: "data",
 		DNS: []string{"127.0.0.1:5301"}, API: []string{"127.0.0.1:8301"}, PeerBind: "127.0.0.1:7301",
 		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem", KEK: "kek",
-		Members:   []MemberConfig{{ID: "node-1", Address: "127.0.0.1:7301"}},
+		Members:   []BootstrapMember{{ID: "node-1", Address: "127.0.0.1:7301"}},
 		ClusterID: "0123456789abcdef", AdminTokenHash: TokenHash("authd_test"),
 	}.Render())
 	for i := 0; i < len(edits); i += 2 {
@@ -141,7 +141,7 @@ func TestConfigSignedZone(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := c.Verify.signedZone().String(); got != want {
+		if got := c.DNSChecks.signedZone().String(); got != want {
 			t.Errorf("signedZone() for %q = %q, want %q", text, got, want)
 		}
 	}
@@ -185,7 +185,7 @@ members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dn
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PeerAddress, c.API.Listen, c.Pages.Listen, c.Reports.Listen, c.Peer.Listen, c.Peer.Advertise, c.Verify.Resolvers, c.Bootstrap.Members)
+	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PropagationCheckAddress, c.API.Listen, c.Pages.Listen, c.DMARCReports.Listen, c.Peer.Listen, c.Peer.Advertise, c.DNSChecks.Resolvers, c.Bootstrap.Members)
 	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
 		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301} {n2 n2.p-dns.test:7302}]"
 	if strings.Join(strings.Fields(got), " ") != want {
@@ -215,10 +215,10 @@ func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := &process{config: startConfig{nodeConfig: c}, now: time.Now}
-	keks, err := p.readFiles()
-	if err != nil || len(p.fileErrs) != 3 || !strings.Contains(p.fileErrs[0].Error(), "keys.kek_file") || !strings.Contains(p.fileErrs[1].Error(), "api.cert_file") ||
-		!strings.Contains(p.fileErrs[2].Error(), "pages.login.client_secret_file") {
-		t.Fatalf("readFiles() recorded %v and returned %v, want errors for the KEK, API certificate and client secret, and nil", p.fileErrs, err)
+	keks, err := p.readConfiguredFiles()
+	if err != nil || len(p.nonFatalFileErrs) != 3 || !strings.Contains(p.nonFatalFileErrs[0].Error(), "keys.kek_file") || !strings.Contains(p.nonFatalFileErrs[1].Error(), "api.cert_file") ||
+		!strings.Contains(p.nonFatalFileErrs[2].Error(), "pages.login.client_secret_file") {
+		t.Fatalf("readConfiguredFiles() recorded %v and returned %v, want errors for the KEK, API certificate and client secret, and nil", p.nonFatalFileErrs, err)
 	}
 	if versions := keks.Versions(); len(versions) != 0 {
 		t.Errorf("KEK versions without a file = %v, want none", versions)
@@ -229,8 +229,8 @@ func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	if versions := keks.Versions(); len(versions) != 1 {
 		t.Errorf("KEK versions after creating the file = %v, want one", versions)
 	}
-	if _, _, err := (&process{config: startConfig{nodeConfig: c}, now: time.Now, takeOver: true}).prepare(); err == nil || !strings.Contains(err.Error(), "api.cert_file") {
-		t.Errorf("prepare() for a takeover = %v, want an error about api.cert_file", err)
+	if _, _, err := (&process{config: startConfig{nodeConfig: c}, now: time.Now, takeOver: true}).prepareWithoutDataDir(); err == nil || !strings.Contains(err.Error(), "api.cert_file") {
+		t.Errorf("prepareWithoutDataDir() for a takeover = %v, want an error about api.cert_file", err)
 	}
 }
 
@@ -252,8 +252,8 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := &process{config: startConfig{nodeConfig: c}, now: time.Now}
-	if _, err := p.readFiles(); err != nil || strings.Contains(fmt.Sprint(p.fileErrs), "words") {
-		t.Errorf("readFiles() returned %v and recorded %v, want no error about translations", err, p.fileErrs)
+	if _, err := p.readConfiguredFiles(); err != nil || strings.Contains(fmt.Sprint(p.nonFatalFileErrs), "words") {
+		t.Errorf("readConfiguredFiles() returned %v and recorded %v, want no error about translations", err, p.nonFatalFileErrs)
 	}
 }
 
@@ -371,13 +371,13 @@ func TestConfigNotOutdatedAfterDataLoss(t *testing.T) {
 	if id := p.config.Bootstrap.ClusterID; id != "" {
 		t.Errorf("bootstrap cluster ID = %q, want none", id)
 	}
-	if p.isConfigOutdated() {
-		t.Error("isConfigOutdated() with an unchanged file = true, want false")
+	if p.configChangedOnDisk() {
+		t.Error("configChangedOnDisk() with an unchanged file = true, want false")
 	}
 	if err := os.WriteFile(file, []byte(strings.Replace(string(config.text), "8301", "8302", 1)), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if !p.isConfigOutdated() {
-		t.Error("isConfigOutdated() with a changed file = false, want true")
+	if !p.configChangedOnDisk() {
+		t.Error("configChangedOnDisk() with a changed file = false, want true")
 	}
 }

@@ -45,7 +45,7 @@ func (c *nodeConfig) validate() error {
 	if err := c.Keys.KEKCommand.check(); err != nil {
 		return fmt.Errorf("keys.kek_command: %w", err)
 	}
-	if err := c.checkNumbers(); err != nil {
+	if err := c.checkNumericRanges(); err != nil {
 		return err
 	}
 	for _, s := range []struct {
@@ -54,7 +54,7 @@ func (c *nodeConfig) validate() error {
 	}{
 		{"api", c.API.CertFile, c.API.KeyFile, c.API.Listen.addrPorts()}, {"pages", c.Pages.CertFile, c.Pages.KeyFile, c.Pages.Listen.addrPorts()},
 	} {
-		if err := checkTLS(s.section, s.cert, s.key, s.listen); err != nil {
+		if err := requireTLSUnlessLoopback(s.section, s.cert, s.key, s.listen); err != nil {
 			return err
 		}
 	}
@@ -66,10 +66,10 @@ func (c *nodeConfig) validate() error {
 			return err
 		}
 	}
-	if _, err := netip.ParseAddrPort(c.DNS.PeerAddress); err != nil && c.DNS.PeerAddress != "" {
-		return fmt.Errorf("dns.peer_address: %q is not an IP address and port, such as 192.0.2.10:53", c.DNS.PeerAddress)
+	if _, err := netip.ParseAddrPort(c.DNS.PropagationCheckAddress); err != nil && c.DNS.PropagationCheckAddress != "" {
+		return fmt.Errorf("dns.peer_address: %q is not an IP address and port, such as 192.0.2.10:53", c.DNS.PropagationCheckAddress)
 	}
-	if _, err := zone.ParseName(c.Verify.SignedZone); err != nil && c.Verify.SignedZone != "" {
+	if _, err := zone.ParseName(c.DNSChecks.SignedZone); err != nil && c.DNSChecks.SignedZone != "" {
 		return fmt.Errorf("verify.signed: %w", err)
 	}
 	if err := c.checkBootstrap(); err != nil {
@@ -85,7 +85,7 @@ const (
 	minAuditSize      = byteSize(256 << 20)
 )
 
-func (c *nodeConfig) checkNumbers() error {
+func (c *nodeConfig) checkNumericRanges() error {
 	switch {
 	case c.DNS.Workers < 0 || c.DNS.Workers > zone.MaxWorkers:
 		return fmt.Errorf("dns.workers: %d is not between 0 and %d", c.DNS.Workers, zone.MaxWorkers)
@@ -93,8 +93,8 @@ func (c *nodeConfig) checkNumbers() error {
 		return fmt.Errorf("keys.stock: %d is not between 1 and %d; leave it out to keep %d keys ready", c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
 	case c.DNS.CatchUpTimeout < 0:
 		return fmt.Errorf("dns.catch_up: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
-	case c.Verify.Timeout < 0:
-		return fmt.Errorf("verify.timeout: %s is negative", time.Duration(c.Verify.Timeout))
+	case c.DNSChecks.Timeout < 0:
+		return fmt.Errorf("verify.timeout: %s is negative", time.Duration(c.DNSChecks.Timeout))
 	case c.Audit.Retention != 0 && c.Audit.Retention < minAuditRetention:
 		return fmt.Errorf("audit.keep: %s is less than a day; \"\" keeps all", time.Duration(c.Audit.Retention))
 	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAuditSize:
@@ -107,32 +107,32 @@ func (c *nodeConfig) checkNumbers() error {
 	return nil
 }
 
-// allowedNetworks returns the non-public networks that DNS checks may query.
-func (c *nodeConfig) allowedNetworks() []netip.Prefix {
+// dnsCheckAllowedNetworks returns the non-public networks that DNS checks may query.
+func (c *nodeConfig) dnsCheckAllowedNetworks() []netip.Prefix {
 	if c.Bootstrap.VerificationOff {
-		return slices.Concat(c.Verify.Allow, devNetworks)
+		return slices.Concat(c.DNSChecks.AllowedPrivateNetworks, devNetworks)
 	}
-	return c.Verify.Allow
+	return c.DNSChecks.AllowedPrivateNetworks
 }
 
 // signedZone returns the zone named by verify.signed, or "" if it is not set.
-func (c *verifyConfig) signedZone() zone.Name {
+func (c *dnsCheckConfig) signedZone() zone.Name {
 	name, _ := zone.ParseName(c.SignedZone) // already validated
 	return name
 }
 
-// peerAddress returns the address that other nodes query to check that this node serves a new key.
-// It defaults to firstListener, the first bound DNS address.
-func (c *dnsConfig) peerAddress(firstListener netip.AddrPort) netip.AddrPort {
-	if a, err := netip.ParseAddrPort(c.PeerAddress); err == nil {
+// propagationCheckAddress returns the address that other nodes query to check that this node serves
+// a new key. It defaults to firstListener, the first bound DNS address.
+func (c *dnsConfig) propagationCheckAddress(firstListener netip.AddrPort) netip.AddrPort {
+	if a, err := netip.ParseAddrPort(c.PropagationCheckAddress); err == nil {
 		return a
 	}
 	return firstListener
 }
 
-// checkTLS returns an error unless a listener has a certificate and key or is only on loopback.
-// Otherwise tokens could be read off the wire.
-func checkTLS(section, cert, key string, listen []netip.AddrPort) error {
+// requireTLSUnlessLoopback returns an error unless a listener has a certificate and key or is only
+// on loopback. Otherwise tokens could be read off the wire.
+func requireTLSUnlessLoopback(section, cert, key string, listen []netip.AddrPort) error {
 	if (cert == "") != (key == "") {
 		return fmt.Errorf("%s.cert_file and %s.key_file: give both or neither", section, section)
 	}
@@ -182,14 +182,14 @@ func (c *nodeConfig) checkBootstrap() error {
 	if !b.VerificationOff {
 		return nil
 	}
-	if a, ok := c.publicListener(); ok {
+	if a, ok := c.firstNonLoopbackAddr(); ok {
 		return fmt.Errorf("bootstrap.verification_off: not with %s: a cluster that other machines can reach must verify its domains", a)
 	}
 	return nil
 }
 
-// publicListener returns the first DNS, API or page address that is not on loopback.
-func (c *nodeConfig) publicListener() (addr netip.AddrPort, ok bool) {
+// firstNonLoopbackAddr returns the first DNS, API or page address that is not on loopback.
+func (c *nodeConfig) firstNonLoopbackAddr() (addr netip.AddrPort, ok bool) {
 	for _, a := range slices.Concat(c.DNS.Listen, c.API.Listen, c.Pages.Listen) {
 		if !a.Addr().IsLoopback() {
 			return a.AddrPort, true

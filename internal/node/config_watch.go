@@ -29,11 +29,11 @@ import (
 // change too. The check runs the installed program, which is the one that a restart would use.
 
 const (
-	configPollInterval       = 5 * time.Second  // between reads of the file
-	configRecheckInterval    = 10 * time.Minute // between checks of an unchanged file
-	badConfigRecheckInterval = 10 * time.Second // replaces configRecheckInterval after a failed check
-	configCheckTimeout       = time.Minute
-	maxCheckOutputLen        = 1000 // in bytes
+	configPollInterval             = 5 * time.Second  // between reads of the file
+	unchangedConfigRecheckInterval = 10 * time.Minute // between checks of an unchanged file
+	badConfigRecheckInterval       = 10 * time.Second // replaces unchangedConfigRecheckInterval after a failed check
+	configCheckTimeout             = time.Minute
+	maxConfigCheckOutputBytes      = 1000 // in bytes
 )
 
 // configProblems tracks the components of a running node that are not working as configured. None
@@ -83,8 +83,9 @@ func (cp *configProblems) publishLocked() {
 	cp.publish(strings.Join(messages, "; "))
 }
 
-// reportProblem logs err and records it as the problem of component. A nil err clears the problem.
-func (p *process) reportProblem(component string, err error) {
+// reportConfigProblem logs err and records it as the problem of component. A nil err clears the
+// problem.
+func (p *process) reportConfigProblem(component string, err error) {
 	if err != nil {
 		p.logger.Error("node is degraded but still serves DNS", "error", err)
 	}
@@ -103,7 +104,7 @@ func (p *process) watchConfig(ctx context.Context) {
 			return
 		}
 		p.problems.set("resolvers", p.checkResolvers())
-		interval := configRecheckInterval
+		interval := unchangedConfigRecheckInterval
 		if p.problems.has("file") {
 			interval = badConfigRecheckInterval
 		}
@@ -112,15 +113,15 @@ func (p *process) watchConfig(ctx context.Context) {
 			continue
 		}
 		lastText, checkedAt = text, time.Now()
-		if err := p.runConfigCheck(ctx); err == nil && p.isConfigOutdated() {
+		if err := p.runConfigCheck(ctx); err == nil && p.configChangedOnDisk() {
 			p.problems.set("file", fmt.Errorf("this node runs with an older configuration: %s has changed since it started: reload the node (systemctl reload authd-dns)", p.handover.configPath))
 		}
 	}
 }
 
-// isConfigOutdated reports whether a reload would change the configuration in effect.
-func (p *process) isConfigOutdated() bool {
-	if p.needsReload {
+// configChangedOnDisk reports whether a reload would change the configuration in effect.
+func (p *process) configChangedOnDisk() bool {
+	if p.needsHandoverToRetry {
 		return true
 	}
 	current, err := LoadConfig(p.handover.configPath)
@@ -149,7 +150,7 @@ func (p *process) runConfigCheck(ctx context.Context) error {
 	}
 	if err != nil {
 		text := strings.TrimPrefix(strings.TrimSpace(string(output)), "authd: ")
-		text = cmp.Or(strings.ToValidUTF8(text[:min(len(text), maxCheckOutputLen)], ""), err.Error())
+		text = cmp.Or(strings.ToValidUTF8(text[:min(len(text), maxConfigCheckOutputBytes)], ""), err.Error())
 		err = invalidConfigError(errors.New(text))
 	}
 	p.problems.set("file", err)
@@ -184,8 +185,8 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 		return err
 	}
 	p := &process{config: startConfig{nodeConfig: config}, now: now}
-	_, err = p.readFiles()
-	errs := append(p.fileErrs, err)
+	_, err = p.readConfiguredFiles()
+	errs := append(p.nonFatalFileErrs, err)
 	if err == nil && os.Getenv(envMainPID) == "" {
 		errs = append(errs, p.checkResolvers()) // a running node reports this itself
 	}
@@ -196,8 +197,8 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 			errs = append(errs, fmt.Errorf("keys.kek_command: %w", err))
 		}
 	}
-	_, catalogErr := p.loadCatalog()
-	if err := errors.Join(append(errs, catalogErr, config.checkReload(c.Config))...); err != nil {
+	_, catalogErr := p.loadTranslations()
+	if err := errors.Join(append(errs, catalogErr, config.checkApplicableByHandover(c.Config))...); err != nil {
 		return fmt.Errorf("%s: %w", c.Config, err)
 	}
 	if err := cluster.CheckDataDir(config.DataDir); err != nil {
@@ -207,8 +208,9 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	return err
 }
 
-// checkReload returns an error if c is valid but the running node cannot switch to it by a reload.
-func (c *nodeConfig) checkReload(path string) error {
+// checkApplicableByHandover returns an error if c is valid but the running node cannot switch to it
+// by a reload.
+func (c *nodeConfig) checkApplicableByHandover(path string) error {
 	mainPID, err := strconv.Atoi(os.Getenv(envMainPID))
 	if err != nil {
 		return nil //nolint:nilerr // this is no reload
@@ -216,7 +218,7 @@ func (c *nodeConfig) checkReload(path string) error {
 	if holder, err := ReadPIDFile(filepath.Join(c.DataDir, lockFile)); err != nil || holder != mainPID {
 		return fmt.Errorf("data_dir: the running node keeps its data in a directory other than %s: a reload cannot change that; stop the node, move the directory, and start the node", c.DataDir)
 	}
-	last := filepath.Join(c.DataDir, lastConfigFile)
+	last := filepath.Join(c.DataDir, lastGoodConfigFile)
 	text, err := os.ReadFile(last)
 	if err != nil {
 		return nil //nolint:nilerr // the disk was full when the node started
@@ -236,14 +238,14 @@ func (c *nodeConfig) checkReload(path string) error {
 }
 
 // A listenSetting is a listen address together with the configuration key that sets it.
-type listenSetting struct{ key, address string }
+type listenSetting struct{ configKey, address string }
 
 func (c *nodeConfig) listenSettings() []listenSetting {
 	list := []listenSetting{{"link.listen", c.Peer.Listen}}
 	for _, l := range []struct {
 		key       string
 		addresses configAddrs
-	}{{"dns.listen", c.DNS.Listen}, {"api.listen", c.API.Listen}, {"pages.listen", c.Pages.Listen}, {"reports.listen", c.Reports.Listen}} {
+	}{{"dns.listen", c.DNS.Listen}, {"api.listen", c.API.Listen}, {"pages.listen", c.Pages.Listen}, {"reports.listen", c.DMARCReports.Listen}} {
 		for _, a := range l.addresses {
 			list = append(list, listenSetting{l.key, a.String()})
 		}
@@ -263,5 +265,5 @@ func (l listenSetting) checkAvailable(bound []listenSetting) error {
 	if isOwnPort && errors.Is(err, syscall.EADDRINUSE) {
 		return nil
 	}
-	return fmt.Errorf("%s: %w", l.key, err)
+	return fmt.Errorf("%s: %w", l.configKey, err)
 }

@@ -7,13 +7,13 @@ import (
 	"authd/zone"
 )
 
-// cookiePollInterval is how soon a node adopts newly committed DNS cookie secrets. Until then it
-// treats cookies that other nodes made with them as stale, and still answers.
-const cookiePollInterval = time.Second
+// dnsCookieSecretPollInterval is how soon a node adopts newly committed DNS cookie secrets. Until
+// then it treats cookies that other nodes made with them as stale, and still answers.
+const dnsCookieSecretPollInterval = time.Second
 
-// syncCookieSecrets passes the cluster's DNS cookie secrets to dns, and keeps them up to date in
+// syncDNSCookieSecrets passes the cluster's DNS cookie secrets to dns, and keeps them up to date in
 // the background until ctx is done.
-func (p *process) syncCookieSecrets(ctx context.Context, dns *zone.Server) {
+func (p *process) syncDNSCookieSecrets(ctx context.Context, dns *zone.Server) {
 	update := func(last zone.CookieSecrets) zone.CookieSecrets {
 		current := p.node.State().Nodes().CookieSecrets().ForServer()
 		if current != last {
@@ -23,7 +23,7 @@ func (p *process) syncCookieSecrets(ctx context.Context, dns *zone.Server) {
 	}
 	last := update(zone.CookieSecrets{})
 	p.tasks.Go(func() {
-		tick := time.NewTicker(cookiePollInterval)
+		tick := time.NewTicker(dnsCookieSecretPollInterval)
 		defer tick.Stop()
 		for {
 			select {

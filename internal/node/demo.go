@@ -21,9 +21,9 @@ var devNetworks = []netip.Prefix{
 	netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32"),
 }
 
-// demoStub returns the stub zone that sends queries to the simulated DNS provider at addr. It
+// demoStubZone returns the stub zone that sends queries to the simulated DNS provider at addr. It
 // returns the zero Stub if addr is not set.
-func demoStub(addr netip.AddrPort) dnsprobe.Stub {
+func demoStubZone(addr netip.AddrPort) dnsprobe.Stub {
 	if !addr.IsValid() {
 		return dnsprobe.Stub{}
 	}

@@ -27,9 +27,11 @@ func gcPercentFor(headroom, liveBytes uint64) int {
 	return int(min(maxGCPercent, max(minGCPercent, headroom*100/max(liveBytes, 1))))
 }
 
-// isSignificantChange reports whether next differs from current by more than 20%. Setting the GC
-// percentage stops the world, so smaller changes are skipped.
-func isSignificantChange(current, next int) bool { return 5*max(current-next, next-current) > current }
+// isSignificantGCPercentChange reports whether next differs from current by more than 20%. Setting
+// the GC percentage stops the world, so smaller changes are skipped.
+func isSignificantGCPercentChange(current, next int) bool {
+	return 5*max(current-next, next-current) > current
+}
 
 // tuneGC adjusts the GC percentage to the size of the live heap until ctx is done.
 func tuneGC(ctx context.Context, isStarting func() bool) {
@@ -43,7 +45,7 @@ func tuneGC(ctx context.Context, isStarting func() bool) {
 		}
 		metrics.Read(sample)
 		if sample[0].Value.Kind() == metrics.KindUint64 {
-			if next := gcPercentFor(headroom, sample[0].Value.Uint64()); isSignificantChange(current, next) {
+			if next := gcPercentFor(headroom, sample[0].Value.Uint64()); isSignificantGCPercentChange(current, next) {
 				debug.SetGCPercent(next)
 				current = next
 			}

@@ -42,16 +42,16 @@ import (
 
 // A handoverMessage is one packet between a predecessor and its successor.
 type handoverMessage struct {
-	Kind    handoverKind   `json:"kind"`
-	Version int            `json:"version,omitempty"` // set in msgTakeOver
-	PID     int            `json:"pid,omitempty"`     // the sender's PID
-	TCP     bool           `json:"tcp,omitempty"`     // set in msgSocket, which carries a descriptor
-	Address netip.AddrPort `json:"address,omitzero"`
-	Reason  string         `json:"reason,omitempty"` // set in msgRefused
+	Kind        handoverKind   `json:"kind"`
+	Version     int            `json:"version,omitempty"` // set in handoverMsgRequest
+	PID         int            `json:"pid,omitempty"`     // the sender's PID
+	IsTCPSocket bool           `json:"tcp,omitempty"`     // set in handoverMsgDNSSocket, which carries a descriptor
+	Address     netip.AddrPort `json:"address,omitzero"`
+	Reason      string         `json:"reason,omitempty"` // set in handoverMsgRefused
 
-	// KEKs is the result of kekFingerprints in msgTakeOver. It is empty if the successor has no
-	// keys, and nil if it does not report them.
-	KEKs map[uint16]uint64 `json:"keks,omitzero"`
+	// KEKFingerprints is the result of kekFingerprints in handoverMsgRequest. It is empty if the
+	// successor has no keys, and nil if it does not report them.
+	KEKFingerprints map[uint16]uint64 `json:"keks,omitzero"`
 }
 
 // A handoverKind is the kind of a [handoverMessage].
@@ -60,27 +60,27 @@ type handoverKind string
 // Message kinds, in protocol order. Different releases exchange them, so their meanings must never
 // change.
 const (
-	msgTakeOver handoverKind = "take-over" // from the successor: requests the handover
-	msgRefused  handoverKind = "refused"   // from the predecessor: declines, with a reason
-	msgSocket   handoverKind = "socket"    // from the predecessor: carries a DNS socket
-	msgLock     handoverKind = "lock"      // from the predecessor: carries the lock file
-	msgReleased handoverKind = "released"  // from the predecessor: the log and peer port are free
-	msgReady    handoverKind = "ready"     // from the successor: stop reading the sockets
-	msgPaused   handoverKind = "paused"    // from the predecessor: it has stopped reading
-	msgServing  handoverKind = "serving"   // from the successor: the predecessor may exit
+	handoverMsgRequest          handoverKind = "take-over" // from the successor: requests the handover
+	handoverMsgRefused          handoverKind = "refused"   // from the predecessor: declines, with a reason
+	handoverMsgDNSSocket        handoverKind = "socket"    // from the predecessor: carries a DNS socket
+	handoverMsgLockFile         handoverKind = "lock"      // from the predecessor: carries the lock file
+	handoverMsgNodeReleased     handoverKind = "released"  // from the predecessor: the log and peer port are free
+	handoverMsgPauseDNS         handoverKind = "ready"     // from the successor: stop reading the sockets
+	handoverMsgDNSPaused        handoverKind = "paused"    // from the predecessor: it has stopped reading
+	handoverMsgSuccessorServing handoverKind = "serving"   // from the successor: the predecessor may exit
 )
 
 const (
-	handoverVersion        = 1
-	maxHandoverMessageSize = 4096
-	maxHandoverMessages    = 4096 // more than the sockets that a node can have
-	// releaseTimeout is how long a predecessor may take to transfer leadership, drain requests and
-	// close its stores.
-	releaseTimeout = leadershipTransferTimeout + drainTimeout + closeTimeout + 5*time.Second
+	handoverProtocolVersion = 1
+	maxHandoverMessageSize  = 4096
+	maxHandoverMessages     = 4096 // more than the sockets that a node can have
+	// handoverReleaseTimeout is how long a predecessor may take to transfer leadership, drain
+	// requests and close its stores.
+	handoverReleaseTimeout = leadershipTransferTimeout + drainTimeout + storeCloseTimeout + 5*time.Second
 
-	// pauseTimeout is how long the DNS sockets may have no reader. The pause normally lasts a few
-	// milliseconds, during which queries queue up.
-	pauseTimeout = time.Second
+	// handoverDNSPauseTimeout is how long the DNS sockets may have no reader. The pause normally
+	// lasts a few milliseconds, during which queries queue up.
+	handoverDNSPauseTimeout = time.Second
 	// minHandoverDiskSpace is the free space, in bytes, that a successor needs to open its log.
 	minHandoverDiskSpace = 4 << 20
 
@@ -133,8 +133,9 @@ func writeLockPID(f *os.File) error {
 	return nil
 }
 
-// A predecessor is a process that has handed its node over and is waiting for this one to serve.
-type predecessor struct {
+// A predecessorProcess is a process that has handed its node over and is waiting for this one to
+// serve.
+type predecessorProcess struct {
 	conn    *net.UnixConn
 	pid     int
 	lock    *os.File
@@ -144,7 +145,7 @@ type predecessor struct {
 
 // requestHandover asks the process that runs the node in dir to release it. It returns nil, nil if
 // there is no such process.
-func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*predecessor, error) {
+func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*predecessorProcess, error) {
 	address, cleanup, err := handoverSocketAddr(dir)
 	if err != nil {
 		if errors.Is(err, os.ErrNotExist) || errors.Is(err, errors.ErrUnsupported) {
@@ -168,7 +169,7 @@ func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*
 	}
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	p := &predecessor{conn: conn, exited: make(chan struct{})}
+	p := &predecessorProcess{conn: conn, exited: make(chan struct{})}
 	if err := p.receiveResources(keks); err != nil {
 		p.Close()
 		return nil, fmt.Errorf("taking over: %w", err)
@@ -187,30 +188,30 @@ func freeDiskSpace(dir string) (uint64, error) {
 
 // receiveResources sends the handover request, and collects the sockets and the lock until the
 // predecessor has released the node.
-func (p *predecessor) receiveResources(keks map[uint16]uint64) error {
-	if err := sendHandoverMessage(p.conn, handoverMessage{Kind: msgTakeOver, Version: handoverVersion, PID: os.Getpid(), KEKs: keks}, nil); err != nil {
+func (p *predecessorProcess) receiveResources(keks map[uint16]uint64) error {
+	if err := sendHandoverMessage(p.conn, handoverMessage{Kind: handoverMsgRequest, Version: handoverProtocolVersion, PID: os.Getpid(), KEKFingerprints: keks}, nil); err != nil {
 		return err
 	}
-	p.conn.SetReadDeadline(time.Now().Add(releaseTimeout))
+	p.conn.SetReadDeadline(time.Now().Add(handoverReleaseTimeout))
 	for range maxHandoverMessages {
 		m, file, err := receiveHandoverMessage(p.conn)
 		if err != nil {
 			return fmt.Errorf("wait for the running process to release the node: %w", err)
 		}
 		switch {
-		case m.Kind == msgSocket && file != nil:
-			p.sockets = append(p.sockets, zone.Socket{TCP: m.TCP, Address: m.Address, File: file})
+		case m.Kind == handoverMsgDNSSocket && file != nil:
+			p.sockets = append(p.sockets, zone.Socket{TCP: m.IsTCPSocket, Address: m.Address, File: file})
 			continue
-		case m.Kind == msgLock && file != nil && p.lock == nil:
+		case m.Kind == handoverMsgLockFile && file != nil && p.lock == nil:
 			p.lock = file
 			continue
 		case file != nil:
 			file.Close()
 		}
 		switch m.Kind {
-		case msgRefused:
+		case handoverMsgRefused:
 			return fmt.Errorf("process %d refuses: %s", m.PID, m.Reason)
-		case msgReleased:
+		case handoverMsgNodeReleased:
 			if p.lock == nil {
 				return fmt.Errorf("process %d did not hand over the lock on the data directory", m.PID)
 			}
@@ -221,31 +222,31 @@ func (p *predecessor) receiveResources(keks map[uint16]uint64) error {
 	return errors.New("too many handover messages from the running process")
 }
 
-// requestPause asks the predecessor to stop reading the DNS sockets, so that it cannot send an
+// requestDNSPause asks the predecessor to stop reading the DNS sockets, so that it cannot send an
 // older answer after this process has sent a newer one.
-func (p *predecessor) requestPause() error {
-	if err := sendHandoverMessage(p.conn, handoverMessage{Kind: msgReady, PID: os.Getpid()}, nil); err != nil {
+func (p *predecessorProcess) requestDNSPause() error {
+	if err := sendHandoverMessage(p.conn, handoverMessage{Kind: handoverMsgPauseDNS, PID: os.Getpid()}, nil); err != nil {
 		return err
 	}
-	p.conn.SetReadDeadline(time.Now().Add(2 * pauseTimeout))
+	p.conn.SetReadDeadline(time.Now().Add(2 * handoverDNSPauseTimeout))
 	m, file, err := receiveHandoverMessage(p.conn)
 	if file != nil {
 		file.Close()
 	}
-	if err == nil && m.Kind != msgPaused {
+	if err == nil && m.Kind != handoverMsgDNSPaused {
 		err = fmt.Errorf("unexpected handover message %q", m.Kind)
 	}
 	return err
 }
 
 // confirmServing tells the predecessor that it may exit.
-func (p *predecessor) confirmServing() error {
-	return sendHandoverMessage(p.conn, handoverMessage{Kind: msgServing, PID: os.Getpid()}, nil)
+func (p *predecessorProcess) confirmServing() error {
+	return sendHandoverMessage(p.conn, handoverMessage{Kind: handoverMsgSuccessorServing, PID: os.Getpid()}, nil)
 }
 
 // waitForExit waits until the predecessor exits, which closes the connection. It returns false if
 // ctx is done first.
-func (p *predecessor) waitForExit(ctx context.Context) bool {
+func (p *predecessorProcess) waitForExit(ctx context.Context) bool {
 	stop := context.AfterFunc(ctx, func() { p.conn.Close() })
 	defer stop()
 	p.conn.SetReadDeadline(time.Time{})
@@ -264,7 +265,7 @@ func (p *predecessor) waitForExit(ctx context.Context) bool {
 
 // Close closes the connection and any unused sockets and lock. The predecessor keeps answering
 // unless confirmServing was called.
-func (p *predecessor) Close() error {
+func (p *predecessorProcess) Close() error {
 	for _, s := range p.sockets {
 		s.File.Close()
 	}
@@ -328,7 +329,7 @@ func receiveHandoverMessage(c *net.UnixConn) (m handoverMessage, file *os.File, 
 	if err != nil {
 		return m, nil, err
 	}
-	if file, err = parseFileRights(rights[:oobn]); err != nil {
+	if file, err = fileFromUnixRights(rights[:oobn]); err != nil {
 		return m, nil, err
 	}
 	if err := json.Unmarshal(text[:n], &m); err != nil {
@@ -340,7 +341,7 @@ func receiveHandoverMessage(c *net.UnixConn) (m handoverMessage, file *os.File, 
 	return m, file, nil
 }
 
-func parseFileRights(rights []byte) (*os.File, error) {
+func fileFromUnixRights(rights []byte) (*os.File, error) {
 	if len(rights) == 0 {
 		return nil, nil
 	}

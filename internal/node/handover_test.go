@@ -20,7 +20,7 @@ func TestHandoverSocketSupportsLongPaths(t *testing.T) {
 	go func() {
 		if conn, err := l.AcceptUnix(); err == nil {
 			receiveHandoverMessage(conn)
-			sendHandoverMessage(conn, handoverMessage{Kind: msgRefused, PID: 7, Reason: "not today"}, nil)
+			sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgRefused, PID: 7, Reason: "not today"}, nil)
 			conn.Close()
 		}
 	}()

@@ -15,14 +15,14 @@ import (
 	"authd/internal/dmarc/inbox"
 )
 
-// startInbox starts the SMTP server for DMARC reports, if it is configured. If it cannot listen, it
-// retries in the background until ctx is done.
-func (p *process) startInbox(ctx context.Context, handler *apiserver.Handler) {
-	if len(p.config.Reports.Listen) == 0 {
+// startDMARCInbox starts the SMTP server for DMARC reports, if it is configured. If it cannot
+// listen, it retries in the background until ctx is done.
+func (p *process) startDMARCInbox(ctx context.Context, handler *apiserver.Handler) {
+	if len(p.config.DMARCReports.Listen) == 0 {
 		return
 	}
-	err := p.openInbox(handler)
-	p.reportProblem("reports", err)
+	err := p.openDMARCInbox(handler)
+	p.reportConfigProblem("reports", err)
 	if err == nil {
 		return
 	}
@@ -33,22 +33,22 @@ func (p *process) startInbox(ctx context.Context, handler *apiserver.Handler) {
 			case <-ctx.Done():
 				return
 			}
-			err = p.openInbox(handler)
+			err = p.openDMARCInbox(handler)
 		}
 		p.problems.set("reports", nil)
 	})
 }
 
-func (p *process) openInbox(handler *apiserver.Handler) (err error) {
-	p.inbox, err = inbox.Listen(inbox.Config{
-		Listen: p.config.Reports.Listen.addrPorts(), Certificate: p.identity.Certificate,
+func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
+	p.dmarcInbox, err = inbox.Listen(inbox.Config{
+		Listen: p.config.DMARCReports.Listen.addrPorts(), Certificate: p.peerIdentity.Certificate,
 		Host: func() string {
 			if name := p.node.State().Settings().DMARCReportHost; name != "" {
 				return name.Host()
 			}
 			return ""
 		},
-		HandleMessage: handler.Reports().ReceiveMail,
+		HandleMessage: handler.DMARCReports().ReceiveMail,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
 		err = fmt.Errorf("%w: does a mail server run on this machine? Then have it hand the reports over: docs/reports.md", err)
@@ -59,49 +59,49 @@ func (p *process) openInbox(handler *apiserver.Handler) (err error) {
 	return nil
 }
 
-// reportSaver returns a function that saves a report to the directory reports.save, or nil if that
-// is not set.
-func (p *process) reportSaver() func(message []byte) error {
-	if p.config.Reports.SaveDir == "" {
+// dmarcReportSaver returns a function that saves a report to the directory reports.save, or nil if
+// that is not set.
+func (p *process) dmarcReportSaver() func(message []byte) error {
+	if p.config.DMARCReports.SaveDir == "" {
 		return nil
 	}
-	store := &reportStore{dir: p.config.Reports.SaveDir}
+	store := &dmarcReportStore{dir: p.config.DMARCReports.SaveDir}
 	return func(message []byte) error { return store.save(message, p.node.DiskSpace().Reserve) }
 }
 
 // Limits on saved reports. Anyone on the Internet can send a report, and the consumer may never
 // remove it.
 const (
-	maxSavedReportBytes = 1 << 30     // total size of the directory
-	minReportCharge     = 4 << 10     // minimum bytes counted per file, to limit their number
-	recountInterval     = time.Minute // between scans of a full directory
+	maxDMARCReportDirBytes   = 1 << 30     // total size of the directory
+	minBytesCountedPerReport = 4 << 10     // minimum bytes counted per file, to limit their number
+	reportDirRescanInterval  = time.Minute // between scans of a full directory
 )
 
-// A reportStore is a directory of saved reports, which another program consumes and removes.
-type reportStore struct {
+// A dmarcReportStore is a directory of saved reports, which another program consumes and removes.
+type dmarcReportStore struct {
 	dir string
 
-	mu        sync.Mutex // guards the fields below
-	remaining int64      // bytes that may be saved before the next recount
-	countedAt time.Time
+	mu             sync.Mutex // guards the fields below
+	remainingBytes int64      // bytes that may be saved before the next recount
+	countedAt      time.Time
 }
 
 // save writes message to its own file, whose name ends in .eml once it is complete. It fails if the
 // disk has less than reserve bytes free.
-func (s *reportStore) save(message []byte, reserve uint64) error {
+func (s *dmarcReportStore) save(message []byte, reserve uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	size := int64(max(len(message), minReportCharge))
+	size := int64(max(len(message), minBytesCountedPerReport))
 	if err := os.MkdirAll(s.dir, 0o750); err != nil {
 		return err
 	}
-	if s.remaining < size && time.Since(s.countedAt) >= recountInterval {
-		if err := s.recount(); err != nil {
+	if s.remainingBytes < size && time.Since(s.countedAt) >= reportDirRescanInterval {
+		if err := s.recomputeRemainingBytes(); err != nil {
 			return err
 		}
 	}
-	if s.remaining < size {
-		return fmt.Errorf("%s has %d MiB of reports, which is its limit: remove those that you have read", s.dir, maxSavedReportBytes>>20)
+	if s.remainingBytes < size {
+		return fmt.Errorf("%s has %d MiB of reports, which is its limit: remove those that you have read", s.dir, maxDMARCReportDirBytes>>20)
 	}
 	free, err := freeDiskSpace(s.dir)
 	if err != nil {
@@ -114,7 +114,7 @@ func (s *reportStore) save(message []byte, reserve uint64) error {
 	if err := os.WriteFile(name, message, 0o640); err != nil {
 		return err
 	}
-	s.remaining -= size
+	s.remainingBytes -= size
 	if err := os.Chmod(name, 0o640); err != nil {
 		// The service's umask is stricter than this mode.
 		return err
@@ -122,18 +122,18 @@ func (s *reportStore) save(message []byte, reserve uint64) error {
 	return os.Rename(name, name+".eml")
 }
 
-// recount recomputes s.remaining from the files in the directory.
-func (s *reportStore) recount() error {
+// recomputeRemainingBytes recomputes s.remaining from the files in the directory.
+func (s *dmarcReportStore) recomputeRemainingBytes() error {
 	files, err := os.ReadDir(s.dir)
 	if err != nil {
 		return err
 	}
-	s.remaining = maxSavedReportBytes
+	s.remainingBytes = maxDMARCReportDirBytes
 	s.countedAt = time.Now()
 	for _, file := range files {
 		if info, err := file.Info(); err == nil {
 			// An error means that the consumer has just removed the file.
-			s.remaining -= max(info.Size(), minReportCharge)
+			s.remainingBytes -= max(info.Size(), minBytesCountedPerReport)
 		}
 	}
 	return nil

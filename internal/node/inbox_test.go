@@ -10,7 +10,7 @@ import (
 
 func TestDuplicateReportIsSavedOnce(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "reports")
-	store := &reportStore{dir: dir}
+	store := &dmarcReportStore{dir: dir}
 	large := strings.Repeat("x", 5<<20) // a customer whose mail has many sources
 	for _, text := range []string{"one", large, "one"} {
 		if err := store.save([]byte(text), 0); err != nil {
@@ -24,18 +24,18 @@ func TestDuplicateReportIsSavedOnce(t *testing.T) {
 	if err := store.save([]byte("x"), 1<<62); err == nil || !strings.Contains(err.Error(), "free space there") {
 		t.Errorf("save() below the disk reserve = %v, want an error about free space", err)
 	}
-	if err := (&reportStore{dir: files[0]}).save([]byte("x"), 0); err == nil {
+	if err := (&dmarcReportStore{dir: files[0]}).save([]byte("x"), 0); err == nil {
 		t.Error("save() with a file as the directory succeeded, want an error")
 	}
 }
 
 func TestSavedReportsAreBounded(t *testing.T) {
-	store := &reportStore{dir: t.TempDir()}
+	store := &dmarcReportStore{dir: t.TempDir()}
 	big := filepath.Join(store.dir, "big.eml")
 	if err := os.WriteFile(big, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Truncate(big, maxSavedReportBytes-minReportCharge); err != nil {
+	if err := os.Truncate(big, maxDMARCReportDirBytes-minBytesCountedPerReport); err != nil {
 		// The file is sparse and uses no disk space.
 		t.Fatal(err)
 	}
@@ -48,7 +48,7 @@ func TestSavedReportsAreBounded(t *testing.T) {
 	if err := os.Remove(big); err != nil {
 		t.Fatal(err)
 	}
-	store.countedAt = time.Now().Add(-recountInterval)
+	store.countedAt = time.Now().Add(-reportDirRescanInterval)
 	if err := store.save([]byte("one more"), 0); err != nil {
 		t.Errorf("save() after removing a report = %v, want nil", err)
 	}

@@ -23,8 +23,8 @@ const (
 
 	// LocalAPISocket is the API address of the node on this machine. It needs no token.
 	LocalAPISocket = "unix:" + defaultDataDir + "/api.sock"
-	// RecoveryFile holds all keys that are needed to restore the cluster from a backup.
-	RecoveryFile = "/root/authd-recovery.key"
+	// RecoveryKeyFile holds all keys that are needed to restore the cluster from a backup.
+	RecoveryKeyFile = "/root/authd-recovery.key"
 	// MilterAddress is where a node's milter accepts mail to sign from the local mail server.
 	MilterAddress = "127.0.0.1:8891"
 
@@ -166,17 +166,17 @@ func (inst *Installer) Install(ctx context.Context) error {
 		return fmt.Errorf("preparing this node: %w", err)
 	}
 	stagingDir := filepath.Join(defaultConfigDir, "new") // may remain from an interrupted attempt
-	files := ClusterFiles{
+	files := WriteClusterFilesCmd{
 		Dir: stagingDir, Brand: inst.Brand, DataDir: defaultDataDir, DNS: inst.dnsListen, APIPort: apiPort, noAdminToken: true, KEKCommand: inst.KEKCommand,
 		Node: map[string]string{firstNodeID: netip.AddrPortFrom(inst.PublicAddr, peerPort).String()}, API: map[string]string{firstNodeID: inst.LocalAddr.String()},
 	}
 	withKEK := inst.KEKCommand == ""
-	err := extractRecoveryFile(RecoveryFile, stagingDir, withKEK)
+	err := extractRecoveryFile(RecoveryKeyFile, stagingDir, withKEK)
 	if err == nil {
 		_, _, err = files.writeAll(ctx)
 	}
 	if err == nil {
-		err = writeRecoveryFile(stagingDir, RecoveryFile, withKEK)
+		err = writeRecoveryFile(stagingDir, RecoveryKeyFile, withKEK)
 	}
 	if err == nil {
 		err = inst.moveIntoPlace(stagingDir)

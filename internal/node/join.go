@@ -44,9 +44,9 @@ func TrimDefaultPeerPort(address string) string {
 
 // A JoinedNode describes this machine's node after it has joined a cluster.
 type JoinedNode struct {
-	ID      string
-	Address string // its peer address
-	Renewed bool   // the node already existed and got a new certificate
+	ID                 string
+	Address            string // its peer address
+	CertificateRenewed bool   // the node already existed and got a new certificate
 
 	// WantsMilter reports whether the caller should call [JoinedNode.StartMilter].
 	WantsMilter bool
@@ -59,12 +59,12 @@ func (c *JoinCmd) ConfigPath() string { return filepath.Join(c.Dir, "authd.toml"
 // files, except for the certificate and its key.
 func (c *JoinCmd) JoinCluster(env *cmdenv.Env) (JoinedNode, error) {
 	renewed := fileExists(c.ConfigPath())
-	joined, err := c.requestAndWriteFiles(env)
+	joined, err := c.requestJoinAndWriteFiles(env)
 	wantsMilter := c.Dir == defaultConfigDir && fileExists(milterConfigPath)
-	return JoinedNode{ID: joined.ID, Address: joined.Address, Renewed: renewed, WantsMilter: wantsMilter}, err
+	return JoinedNode{ID: joined.ID, Address: joined.Address, CertificateRenewed: renewed, WantsMilter: wantsMilter}, err
 }
 
-func (c *JoinCmd) requestAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResult, err error) {
+func (c *JoinCmd) requestJoinAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResult, err error) {
 	ensurePort(&c.Peer, peerPort)
 	if err := checkHostPort("ADDRESS", c.Peer); err != nil {
 		return joined, cmdenv.UsageError{Err: err}
@@ -91,7 +91,7 @@ func (c *JoinCmd) requestAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResu
 	}
 	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEK == "" && c.usesKEKFile() && !fileExists(filepath.Join(c.Dir, "kek"))}
 	if config, err := LoadConfig(c.ConfigPath()); err == nil {
-		request.PreviousID = config.ID
+		request.PreviousNodeID = config.ID
 	}
 	if joined, err = cluster.Join(env.Ctx, c.Peer, request); err != nil {
 		return joined, err
@@ -114,7 +114,7 @@ func (c *JoinCmd) requestAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResu
 		// If the configuration is invalid, authd serve will report that.
 		c.DataDir = config.DataDir
 		fmt.Fprint(env.Stderr, certificateMismatchWarning(joined, config))
-		if c.Dir == defaultConfigDir && request.PreviousID == "" {
+		if c.Dir == defaultConfigDir && request.PreviousNodeID == "" {
 			if err := writeMilterFiles(config); err != nil {
 				return joined, fmt.Errorf("joining: %w", err)
 			}
@@ -129,7 +129,7 @@ func (c *JoinCmd) usesKEKFile() bool {
 	if !fileExists(c.ConfigPath()) {
 		return c.KEKCommand == ""
 	}
-	config, err := peekConfig(c.ConfigPath())
+	config, err := loadConfigWithoutFileChecks(c.ConfigPath())
 	if err != nil {
 		return false
 	}
@@ -237,7 +237,7 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 		// instead of failing.
 		api = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), c.APIPort)
 	}
-	file := ConfigFile{
+	file := ConfigTemplateData{
 		Comment: "Node " + joined.ID + " of cluster " + joined.ClusterID + ".",
 		ID:      joined.ID, DataDir: c.DataDir, DNS: c.DNS,
 		API: []string{api.String()}, Pages: pagesListenAddrs(api), APICert: "cert.pem", APIKey: "key.pem",
@@ -270,7 +270,7 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 // [context.Canceled], and the node continues to start.
 func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	args := []string{"enable", "--quiet", "--now", "authd-dns"}
-	if j.Renewed {
+	if j.CertificateRenewed {
 		args = []string{"reload-or-restart", "authd-dns"}
 	}
 	cmd := exec.CommandContext(env.Ctx, "systemctl", args...)

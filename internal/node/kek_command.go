@@ -24,12 +24,12 @@ import (
 )
 
 const (
-	kekCommandTimeout = 30 * time.Second
-	kekPipeTimeout    = 5 * time.Second // for the command's children to close its output
-	maxKEKOutput      = 64 << 10
+	kekCommandTimeout        = 30 * time.Second
+	kekPipeTimeout           = 5 * time.Second // for the command's children to close its output
+	maxKEKCommandOutputBytes = 64 << 10
 
-	minKEKBackoff = time.Second
-	maxKEKBackoff = time.Minute
+	minKEKCommandBackoff = time.Second
+	maxKEKCommandBackoff = time.Minute
 	// kekRefreshInterval is how often a working command runs again. That finds new versions, and
 	// reveals a broken command before a restart depends on it.
 	kekRefreshInterval = 10 * time.Minute
@@ -54,7 +54,7 @@ func (c kekCommand) run(ctx context.Context) (keys.KEKStore, error) {
 	defer cancelTimeout()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	out := &boundedOutput{buf: make([]byte, 0, maxKEKOutput), overflow: cancel}
+	out := &boundedOutput{buf: make([]byte, 0, maxKEKCommandOutputBytes), onOverflow: cancel}
 	defer func() { clear(out.buf) }()
 
 	cmd := exec.CommandContext(ctx, c[0], c[1:]...)
@@ -79,14 +79,14 @@ func (c kekCommand) run(ctx context.Context) (keys.KEKStore, error) {
 
 // A boundedOutput is a writer that never grows buf, so that no copy of a key is left in memory.
 type boundedOutput struct {
-	buf      []byte
-	overflow func(error) // called when buf is too small
+	buf        []byte
+	onOverflow func(error) // called when buf is too small
 }
 
 func (w *boundedOutput) Write(p []byte) (int, error) {
 	if len(p) > cap(w.buf)-len(w.buf) {
 		err := fmt.Errorf("more than %d bytes of output", cap(w.buf))
-		w.overflow(err)
+		w.onOverflow(err)
 		return 0, err
 	}
 	w.buf = append(w.buf, p...)
@@ -132,7 +132,7 @@ func checkKEKCommandFlag(flag, configPath string) error {
 	if err != nil || !fileExists(configPath) {
 		return err
 	}
-	config, err := peekConfig(configPath)
+	config, err := loadConfigWithoutFileChecks(configPath)
 	if err != nil {
 		return err
 	}
@@ -142,9 +142,9 @@ func checkKEKCommandFlag(flag, configPath string) error {
 	return nil
 }
 
-// peekConfig is like [LoadConfig], but works even if the files that the configuration names are
-// missing.
-func peekConfig(path string) (*nodeConfig, error) {
+// loadConfigWithoutFileChecks is like [LoadConfig], but works even if the files that the
+// configuration names are missing.
+func loadConfigWithoutFileChecks(path string) (*nodeConfig, error) {
 	text, err := tomlfile.Read(path)
 	if err != nil {
 		return nil, err
@@ -156,18 +156,18 @@ func peekConfig(path string) (*nodeConfig, error) {
 // program, for example through the last good configuration in the data directory.
 func (c *startConfig) runKEKCommand(ctx context.Context) (keys.KEKStore, error) {
 	if os.Geteuid() == 0 {
-		if err := c.checkWriters(0); err != nil {
+		if err := c.checkKEKCommandTamperProof(0); err != nil {
 			return nil, fmt.Errorf("not run as root: %w: run the node as its own user, or let only root write there", err)
 		}
 	}
 	return c.Keys.KEKCommand.run(ctx)
 }
 
-// checkWriters returns an error if a user other than root and uid could have chosen what
-// keys.kek_command runs.
-func (c *startConfig) checkWriters(uid int) error {
+// checkKEKCommandTamperProof returns an error if a user other than root and uid could have chosen
+// what keys.kek_command runs.
+func (c *startConfig) checkKEKCommandTamperProof(uid int) error {
 	for _, path := range []string{c.path, c.Keys.KEKCommand[0]} {
-		if err := checkPathWriters(path, uid); err != nil {
+		if err := checkNoUntrustedWriters(path, uid); err != nil {
 			return err
 		}
 	}
@@ -185,9 +185,9 @@ func (c *startConfig) checkWriters(uid int) error {
 	return nil
 }
 
-// checkPathWriters returns an error if a user other than root and uid can change the file at an
-// absolute path, or any directory or symbolic link that leads to it.
-func checkPathWriters(path string, uid int) error {
+// checkNoUntrustedWriters returns an error if a user other than root and uid can change the file at
+// an absolute path, or any directory or symbolic link that leads to it.
+func checkNoUntrustedWriters(path string, uid int) error {
 	const maxLinks = 40 // as in Linux
 	dir := "/"          // contains no symbolic links, so filepath.Join resolves ".." correctly
 	rest := strings.Split(path, "/")
@@ -225,35 +225,35 @@ func checkPathWriters(path string, uid int) error {
 	return nil
 }
 
-// commandKEKs is a [keys.KEKStore] with the keys of the last successful run of keys.kek_command.
-// Its KEKStore methods never wait for the command.
-type commandKEKs struct {
+// commandKEKStore is a [keys.KEKStore] with the keys of the last successful run of
+// keys.kek_command. Its KEKStore methods never wait for the command.
+type commandKEKStore struct {
 	fetch            func(context.Context) (keys.KEKStore, error)
-	state            atomic.Pointer[kekState]
-	guard            atomic.Pointer[keys.KEKGuard]
-	firstRun         chan struct{} // closed when the first run has ended
+	lastResult       atomic.Pointer[kekCommandResult]
+	guard            atomic.Pointer[keys.KEKReloadGuard]
+	firstRunDone     chan struct{} // closed when the first run has ended
 	markFirstRunDone func()
 }
 
-type kekState struct {
+type kekCommandResult struct {
 	store keys.KEKStore
 	err   error // the result of the last run
 }
 
 var errKEKPending = errors.New("it has not finished yet")
 
-func newCommandKEKs(fetch func(context.Context) (keys.KEKStore, error)) *commandKEKs {
-	k := &commandKEKs{fetch: fetch, firstRun: make(chan struct{})}
-	k.markFirstRunDone = sync.OnceFunc(func() { close(k.firstRun) })
-	k.state.Store(&kekState{keys.EmptyKEKStore(), errKEKPending})
+func newCommandKEKStore(fetch func(context.Context) (keys.KEKStore, error)) *commandKEKStore {
+	k := &commandKEKStore{fetch: fetch, firstRunDone: make(chan struct{})}
+	k.markFirstRunDone = sync.OnceFunc(func() { close(k.firstRunDone) })
+	k.lastResult.Store(&kekCommandResult{keys.EmptyKEKStore(), errKEKPending})
 	return k
 }
 
 // SetGuard makes k consult guard after each successful run of the command.
-func (k *commandKEKs) SetGuard(guard keys.KEKGuard) { k.guard.Store(&guard) }
+func (k *commandKEKStore) SetGuard(guard keys.KEKReloadGuard) { k.guard.Store(&guard) }
 
 // refresh runs the command once. If that fails, or the guard rejects the output, k keeps its keys.
-func (k *commandKEKs) refresh(ctx context.Context) error {
+func (k *commandKEKStore) refresh(ctx context.Context) error {
 	defer k.markFirstRunDone()
 	store, err := k.fetch(ctx)
 	if guard := k.guard.Load(); err == nil && guard != nil {
@@ -262,13 +262,13 @@ func (k *commandKEKs) refresh(ctx context.Context) error {
 	if err != nil {
 		store = k.store()
 	}
-	k.state.Store(&kekState{store, err})
+	k.lastResult.Store(&kekCommandResult{store, err})
 	return err
 }
 
 // keepFresh runs the command now and then periodically, until ctx is done.
-func (k *commandKEKs) keepFresh(ctx context.Context, logger *slog.Logger) {
-	backoff := minKEKBackoff
+func (k *commandKEKStore) keepFresh(ctx context.Context, logger *slog.Logger) {
+	backoff := minKEKCommandBackoff
 	for {
 		delay := kekRefreshInterval
 		switch err := k.refresh(ctx); {
@@ -277,10 +277,10 @@ func (k *commandKEKs) keepFresh(ctx context.Context, logger *slog.Logger) {
 		case err != nil:
 			logger.Error("keys.kek_command failed", "error", err, "has_keys", len(k.Versions()) > 0, "retry_in", backoff)
 			delay = backoff
-			backoff = min(2*backoff, maxKEKBackoff)
-		case backoff > minKEKBackoff:
+			backoff = min(2*backoff, maxKEKCommandBackoff)
+		case backoff > minKEKCommandBackoff:
 			logger.Info("keys.kek_command works again")
-			backoff = minKEKBackoff
+			backoff = minKEKCommandBackoff
 		}
 		select {
 		case <-time.After(delay):
@@ -291,61 +291,61 @@ func (k *commandKEKs) keepFresh(ctx context.Context, logger *slog.Logger) {
 }
 
 // awaitFirstRun waits until the command has succeeded or failed once, or ctx is done.
-func (k *commandKEKs) awaitFirstRun(ctx context.Context) {
+func (k *commandKEKStore) awaitFirstRun(ctx context.Context) {
 	select {
-	case <-k.firstRun:
+	case <-k.firstRunDone:
 	case <-ctx.Done():
 	}
 }
 
 // CommandError returns the error of the last run, for the node's health report.
-func (k *commandKEKs) CommandError() error { return k.state.Load().err }
+func (k *commandKEKStore) CommandError() error { return k.lastResult.Load().err }
 
-func (k *commandKEKs) store() keys.KEKStore { return k.state.Load().store }
+func (k *commandKEKStore) store() keys.KEKStore { return k.lastResult.Load().store }
 
 // Seal implements [keys.KEKStore].
-func (k *commandKEKs) Seal(random io.Reader, b keys.SealBinding, compact []byte) ([]byte, error) {
+func (k *commandKEKStore) Seal(random io.Reader, b keys.SealBinding, compact []byte) ([]byte, error) {
 	return k.store().Seal(random, b, compact)
 }
 
 // SealWithVersion implements [keys.KEKStore].
-func (k *commandKEKs) SealWithVersion(random io.Reader, version uint16, b keys.SealBinding, compact []byte) ([]byte, error) {
+func (k *commandKEKStore) SealWithVersion(random io.Reader, version uint16, b keys.SealBinding, compact []byte) ([]byte, error) {
 	return k.store().SealWithVersion(random, version, b, compact)
 }
 
 // Open implements [keys.KEKStore].
-func (k *commandKEKs) Open(b keys.SealBinding, sealed []byte) ([]byte, error) {
+func (k *commandKEKStore) Open(b keys.SealBinding, sealed []byte) ([]byte, error) {
 	return k.store().Open(b, sealed)
 }
 
 // MAC implements [keys.KEKStore].
-func (k *commandKEKs) MAC(version uint16, text []byte) ([32]byte, error) {
+func (k *commandKEKStore) MAC(version uint16, text []byte) ([32]byte, error) {
 	return k.store().MAC(version, text)
 }
 
 // Versions implements [keys.KEKStore].
-func (k *commandKEKs) Versions() []uint16 { return k.store().Versions() }
+func (k *commandKEKStore) Versions() []uint16 { return k.store().Versions() }
 
 // startKEKCommand runs keys.kek_command in the background, so that DNS does not wait for it. During
 // a reload it first waits for the keys, because the old process has them and answers DNS in the
 // meantime.
 func (p *process) startKEKCommand(ctx context.Context) error {
-	if p.kekCommand == nil {
+	if p.kekCommandStore == nil {
 		return nil
 	}
 	if p.takeOver && IsDataDirLocked(p.config.DataDir) {
-		if err := p.kekCommand.refresh(ctx); err != nil {
+		if err := p.kekCommandStore.refresh(ctx); err != nil {
 			return fmt.Errorf("keys.kek_command: %w", err)
 		}
 	}
-	p.tasks.Go(func() { p.kekCommand.keepFresh(ctx, p.logger) })
+	p.tasks.Go(func() { p.kekCommandStore.keepFresh(ctx, p.logger) })
 	return nil
 }
 
-// kekForJoin returns the contents of the KEK file for a joining node, which writes them to its
-// disk.
-func (p *process) kekForJoin() ([]byte, error) {
-	if p.kekCommand != nil {
+// kekFileForJoiningNode returns the contents of the KEK file for a joining node, which writes them
+// to its disk.
+func (p *process) kekFileForJoiningNode() ([]byte, error) {
+	if p.kekCommandStore != nil {
 		return nil, errors.New("it comes from keys.kek_command, and the new node would write it to disk: type authd join with --kek-command")
 	}
 	return os.ReadFile(p.config.Keys.KEKFile)

@@ -80,8 +80,8 @@ func TestKEKCommandRetriesWithBackoff(t *testing.T) {
 		var delays []time.Duration
 		last := time.Now()
 		ctx, cancel := context.WithCancel(t.Context())
-		var k *commandKEKs
-		k = newCommandKEKs(func(context.Context) (keys.KEKStore, error) {
+		var k *commandKEKStore
+		k = newCommandKEKStore(func(context.Context) (keys.KEKStore, error) {
 			delays = append(delays, time.Since(last)/time.Second)
 			last = time.Now()
 			run := len(delays)
@@ -121,7 +121,7 @@ func TestKEKCommandConfig(t *testing.T) {
 	}
 }
 
-func TestKEKCommandChecksWriters(t *testing.T) {
+func TestKEKCommandRejectedIfOthersCanModifyIt(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -150,22 +150,22 @@ func TestKEKCommandChecksWriters(t *testing.T) {
 		c.Keys.KEKCommand = kekCommand{filepath.Join(dir, "links/bin/print")}
 		must(os.WriteFile(c.path, nil, 0o600))
 		must(os.Chmod(filepath.Join(dir, tt.path), 0o770))
-		if err := c.checkWriters(os.Geteuid()); (err == nil) != tt.ok {
-			t.Errorf("checkWriters with writable %s = %v, want ok = %t", name, err, tt.ok)
+		if err := c.checkKEKCommandTamperProof(os.Geteuid()); (err == nil) != tt.ok {
+			t.Errorf("checkKEKCommandTamperProof with writable %s = %v, want ok = %t", name, err, tt.ok)
 		}
 		if !tt.ok {
 			continue
 		}
 		c.text = []byte("# read from another file")
-		if err := c.checkWriters(os.Geteuid()); err == nil {
-			t.Error("checkWriters with a replaced configuration = nil, want an error")
+		if err := c.checkKEKCommandTamperProof(os.Geteuid()); err == nil {
+			t.Error("checkKEKCommandTamperProof with a replaced configuration = nil, want an error")
 		}
 		if os.Geteuid() == 0 {
 			// Otherwise the file already belongs to a user other than root.
 			must(os.Chown(c.path, 4321, 4321))
 		}
-		if err := checkPathWriters(c.path, 0); err == nil {
-			t.Error("checkPathWriters(another user's file, 0) = nil, want an error")
+		if err := checkNoUntrustedWriters(c.path, 0); err == nil {
+			t.Error("checkNoUntrustedWriters(another user's file, 0) = nil, want an error")
 		}
 	}
 }
@@ -179,7 +179,7 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 	recovery := filepath.Join(root, "recovery.key")
 	for _, name := range []string{"first", "restored"} {
 		// These are the steps of Installer.Install.
-		files := ClusterFiles{
+		files := WriteClusterFilesCmd{
 			Dir: filepath.Join(root, name), Node: map[string]string{"node-1": "192.0.2.11:7301"},
 			DNS: []string{"192.0.2.11:53"}, APIPort: 8301, DataDir: "data", KEKCommand: "/bin/cat " + source,
 		}

@@ -12,10 +12,10 @@ import (
 	"authd/keys"
 )
 
-// guardKEKs keeps store from dropping or changing a KEK version that decrypts data in the current
-// state.
-func guardKEKs(store keys.KEKStore, currentState func() state.State) {
-	guarded, ok := store.(interface{ SetGuard(keys.KEKGuard) })
+// protectKEKsInUse keeps store from dropping or changing a KEK version that decrypts data in the
+// current state.
+func protectKEKsInUse(store keys.KEKStore, currentState func() state.State) {
+	guarded, ok := store.(interface{ SetGuard(keys.KEKReloadGuard) })
 	if !ok {
 		return
 	}
@@ -24,12 +24,12 @@ func guardKEKs(store keys.KEKStore, currentState func() state.State) {
 	var verified sync.Map // fingerprints of versions known to decrypt data
 	guarded.SetGuard(func(old, next keys.KEKStore) error {
 		st := currentState()
-		for _, v := range versionsInUse(st) {
+		for _, v := range kekVersionsInUse(st) {
 			fingerprint := kekFingerprint(old, v)
 			if fingerprint == 0 || fingerprint == kekFingerprint(next, v) {
 				continue
 			}
-			if _, ok := verified.Load(fingerprint); ok || keyring.CanOpenVersion(st, old, v) {
+			if _, ok := verified.Load(fingerprint); ok || keyring.CanOpenKEKVersion(st, old, v) {
 				verified.Store(fingerprint, true)
 				return fmt.Errorf("%w: version %d is still in use: put it back in keys.kek_file, or make keys.kek_command print it", keyring.ErrWrongKEK, v)
 			}
@@ -38,8 +38,8 @@ func guardKEKs(store keys.KEKStore, currentState func() state.State) {
 	})
 }
 
-// versionsInUse returns the KEK versions with which data in st is encrypted, in ascending order.
-func versionsInUse(st state.State) []uint16 {
+// kekVersionsInUse returns the KEK versions with which data in st is encrypted, in ascending order.
+func kekVersionsInUse(st state.State) []uint16 {
 	counts := st.SealedCountByKEK()
 	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
 	return slices.Sorted(maps.Keys(counts))
@@ -71,8 +71,8 @@ func kekFingerprints(store keys.KEKStore) map[uint16]uint64 {
 // change a KEK version with which store decrypts data in st.
 func checkSuccessorKEKs(st state.State, store keys.KEKStore, fingerprints map[uint16]uint64) error {
 	ours := kekFingerprints(store)
-	for _, v := range versionsInUse(st) {
-		if ours[v] != 0 && ours[v] != fingerprints[v] && keyring.CanOpenVersion(st, store, v) {
+	for _, v := range kekVersionsInUse(st) {
+		if ours[v] != 0 && ours[v] != fingerprints[v] && keyring.CanOpenKEKVersion(st, store, v) {
 			return fmt.Errorf("version %d of the new process's key-encryption key is wrong or missing: correct keys.kek_file or keys.kek_command, and reload again", v)
 		}
 	}

@@ -27,7 +27,7 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 		must(err)
 		return store
 	}
-	binding := keyring.SecretBinding(nodes.RootSecretName)
+	binding := keyring.SecretSealBinding(nodes.RootSecretName)
 	sealed, err := parse(right).Seal(rand.Reader, binding, []byte("secret"))
 	must(err)
 	st, _, _ := state.Empty().Apply(1, []state.Entry{{At: 1, Actor: "test", Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: sealed}}}})
@@ -35,7 +35,7 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 	// The CA's key is encrypted with a different version than the root secret, as during a KEK
 	// rotation.
 	const third, wrongThird = "\n3 " + testKEK, "\n3" + other
-	caKey, err := parse(right+third).SealWithVersion(rand.Reader, 3, keyring.CABinding(), []byte("key"))
+	caKey, err := parse(right+third).SealWithVersion(rand.Reader, 3, keyring.CASealBinding(), []byte("key"))
 	must(err)
 	st, _, _ = st.Apply(2, []state.Entry{{At: 2, Actor: "test", Command: nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: caKey}}}})
 
@@ -68,9 +68,9 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 		}
 
 		output := tt.old
-		command := newCommandKEKs(func(context.Context) (keys.KEKStore, error) { return parse(output), nil })
+		command := newCommandKEKStore(func(context.Context) (keys.KEKStore, error) { return parse(output), nil })
 		must(command.refresh(t.Context()))
-		guardKEKs(command, func() state.State { return st })
+		protectKEKsInUse(command, func() state.State { return st })
 		output = tt.next
 		check("refresh()", command, command.refresh(t.Context()))
 
@@ -78,7 +78,7 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 		must(os.WriteFile(path, []byte(tt.old), 0o600))
 		file, err := keys.OpenKEKFile(path)
 		must(err)
-		guardKEKs(file, func() state.State { return st })
+		protectKEKsInUse(file, func() state.State { return st })
 		must(os.WriteFile(path, []byte(tt.next+"\n"), 0o600)) // changes the size, in case the mtime is the same
 		check("Fault()", file, file.(keys.FaultReporter).Fault())
 

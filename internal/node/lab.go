@@ -24,30 +24,30 @@ const isLabBuild = true
 
 // Environment variables with which lab tests configure their nodes. Release builds ignore them.
 const (
-	// labTimeEnv speeds up the clock. It holds the simulated start time in Unix seconds, the real
-	// start time in Unix nanoseconds, and the speed factor, as in
+	// labClockSpeedEnv speeds up the clock. It holds the simulated start time in Unix seconds, the
+	// real start time in Unix nanoseconds, and the speed factor, as in
 	// "1767225600,1767225600000000000,8000". All processes of a run use the same value.
-	labTimeEnv = "AUTHD_LAB_TIME"
-	// labClockEnv names a file that holds the skew of this node's wall clock in seconds. The node
-	// polls the file.
-	labClockEnv = "AUTHD_LAB_CLOCK"
-	// labPrimesEnv names a file with one hexadecimal 1024-bit prime per line. RSA keys built from
-	// them can sign and take no time to generate.
-	labPrimesEnv = "AUTHD_LAB_PRIMES"
+	labClockSpeedEnv = "AUTHD_LAB_TIME"
+	// labClockSkewFileEnv names a file that holds the skew of this node's wall clock in seconds.
+	// The node polls the file.
+	labClockSkewFileEnv = "AUTHD_LAB_CLOCK"
+	// labPrimesFileEnv names a file with one hexadecimal 1024-bit prime per line. RSA keys built
+	// from them can sign and take no time to generate.
+	labPrimesFileEnv = "AUTHD_LAB_PRIMES"
 )
 
 // newClock returns the node's clock, which the environment may skew or speed up.
 func newClock() (func() time.Time, error) {
-	if path := os.Getenv(labClockEnv); path != "" {
+	if path := os.Getenv(labClockSkewFileEnv); path != "" {
 		return newSkewedClock(path)
 	}
-	text := os.Getenv(labTimeEnv)
+	text := os.Getenv(labClockSpeedEnv)
 	if text == "" {
 		return time.Now, nil
 	}
 	var epoch, realStart, factor int64
 	if n, err := fmt.Sscanf(text, "%d,%d,%d", &epoch, &realStart, &factor); n != 3 || factor < 1 {
-		return nil, fmt.Errorf("reading %s %q: want seconds, nanoseconds and a factor: %w", labTimeEnv, text, err)
+		return nil, fmt.Errorf("reading %s %q: want seconds, nanoseconds and a factor: %w", labClockSpeedEnv, text, err)
 	}
 	return func() time.Time {
 		return time.Unix(epoch, (time.Now().UnixNano()-realStart)*factor)
@@ -98,23 +98,23 @@ func newLabKeySource(logger *slog.Logger) (keys.PairSource, error) {
 	}
 	// Use a new seed on every start, so that no key pair repeats.
 	seed := binary.BigEndian.Uint64(random[:])
-	path := os.Getenv(labPrimesEnv)
+	path := os.Getenv(labPrimesFileEnv)
 	if path == "" {
 		logger.Warn("this is a lab build: its keys cannot sign")
-		return keys.NewLabSource(seed), nil
+		return keys.NewFakePairSource(seed), nil
 	}
 	logger.Warn("this is a lab build: its keys are insecure")
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("reading %s: %w", labPrimesEnv, err)
+		return nil, fmt.Errorf("reading %s: %w", labPrimesFileEnv, err)
 	}
 	var primes []*big.Int
 	for line := range bytes.FieldsSeq(text) {
 		p, ok := new(big.Int).SetString(string(line), 16)
 		if !ok {
-			return nil, fmt.Errorf("reading %s: %s contains an invalid number", labPrimesEnv, path)
+			return nil, fmt.Errorf("reading %s: %s contains an invalid number", labPrimesFileEnv, path)
 		}
 		primes = append(primes, p)
 	}
-	return keys.NewLabSigningSource(seed, primes)
+	return keys.NewPrimeCombiningSource(seed, primes)
 }

@@ -34,7 +34,7 @@ func (p *process) retryFailedListeners(ctx context.Context, failed []zone.Failed
 	for _, f := range failed {
 		errs = append(errs, f.Err)
 	}
-	p.reportProblem("dns", errors.Join(errs...))
+	p.reportConfigProblem("dns", errors.Join(errs...))
 	p.tasks.Go(func() {
 		tick := time.NewTicker(listenRetryInterval)
 		defer tick.Stop()
@@ -49,7 +49,7 @@ func (p *process) retryFailedListeners(ctx context.Context, failed []zone.Failed
 					continue
 				}
 				select {
-				case p.handover.hangup <- syscall.SIGHUP:
+				case p.handover.sighup <- syscall.SIGHUP:
 				default: // a reload is already pending
 				}
 			}

@@ -18,15 +18,15 @@ import (
 
 // The systemd units of the authd-dns package.
 const (
-	nodeUnit          = "authd-dns.service"
-	milterUnit        = "authd-dns-milter.service"
+	nodeSystemdUnit   = "authd-dns.service"
+	milterSystemdUnit = "authd-dns-milter.service"
 	backupTimerUnit   = "authd-dns-backup.timer"
 	backupServiceUnit = "authd-dns-backup.service"
 )
 
 // HasSystemdUnits reports whether this machine runs systemd and has the package's units installed.
 func HasSystemdUnits() bool {
-	for _, path := range []string{"/run/systemd/system", filepath.Join("/usr/lib/systemd/system", nodeUnit)} {
+	for _, path := range []string{"/run/systemd/system", filepath.Join("/usr/lib/systemd/system", nodeSystemdUnit)} {
 		if _, err := os.Stat(path); err != nil {
 			return false
 		}
@@ -37,10 +37,10 @@ func HasSystemdUnits() bool {
 // A LocalNode is the node on this machine together with its milter. They run either as systemd
 // services or in the foreground, as children of this process.
 type LocalNode struct {
-	stop        context.CancelFunc       // nil if they run as services
-	startMilter chan *syscall.Credential // receives the credential of a foreground milter
-	done        chan struct{}
-	err         error
+	stop                context.CancelFunc       // nil if they run as services
+	milterStartRequests chan *syscall.Credential // receives the credential of a foreground milter
+	done                chan struct{}
+	err                 error
 }
 
 // StartLocalNode starts the installed node unless it is already running. Without systemd units, the
@@ -48,19 +48,19 @@ type LocalNode struct {
 // so the caller starts it later with [LocalNode.StartMilter].
 func StartLocalNode(env *cmdenv.Env) (*LocalNode, error) {
 	if HasSystemdUnits() {
-		return &LocalNode{}, enableUnit(env.Ctx, nodeUnit)
+		return &LocalNode{}, enableUnit(env.Ctx, nodeSystemdUnit)
 	}
 	program, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("start node: %w", err)
 	}
 	ctx, stop := context.WithCancel(env.Ctx)
-	n := &LocalNode{stop: stop, startMilter: make(chan *syscall.Credential, 1), done: make(chan struct{})}
+	n := &LocalNode{stop: stop, milterStartRequests: make(chan *syscall.Credential, 1), done: make(chan struct{})}
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		select {
 		case <-ctx.Done():
-		case cred := <-n.startMilter:
+		case cred := <-n.milterStartRequests:
 			superviseMilter(ctx, env.Stderr, func() error { return runMilter(ctx, program, cred, env.Stderr) })
 		}
 	})

@@ -34,15 +34,15 @@ const (
 	milterConfigPath = milterDir + "/milter.toml"
 	milterTokenFile  = milterDir + "/token"
 
-	// fallbackMilterID is the milter's user and group ID if no package has created milterUser.
+	// fallbackMilterUID is the milter's user and group ID if no package has created milterUser.
 	// Debian and systemd do not allocate it. Unlike the user "nobody", it is not shared with other
 	// daemons.
-	fallbackMilterID = 65533
+	fallbackMilterUID = 65533
 
-	milterDialTimeout = 10 * time.Second
-	milterStopTimeout = 5 * time.Second
-	minMilterBackoff  = time.Second
-	maxMilterBackoff  = 30 * time.Second
+	milterDialTimeout       = 10 * time.Second
+	milterStopTimeout       = 5 * time.Second
+	minMilterRestartBackoff = time.Second
+	maxMilterRestartBackoff = 30 * time.Second
 )
 
 // milterConfigTemplate is the format of the milter's configuration. Its argument is the address of
@@ -63,11 +63,11 @@ listen = ["` + MilterAddress + `"]
 # logins = ["billing"]
 `
 
-// milterCredential returns the user and group that the milter runs as.
-func milterCredential() (*syscall.Credential, error) {
+// milterUserAndGroup returns the user and group that the milter runs as.
+func milterUserAndGroup() (*syscall.Credential, error) {
 	u, err := user.Lookup(milterUser)
 	if _, unknown := errors.AsType[user.UnknownUserError](err); unknown {
-		return &syscall.Credential{Uid: fallbackMilterID, Gid: fallbackMilterID}, nil
+		return &syscall.Credential{Uid: fallbackMilterUID, Gid: fallbackMilterUID}, nil
 	}
 	if err != nil {
 		return nil, err
@@ -203,7 +203,7 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (cred *syscall.Credent
 				"Put an address that a node's certificate names into nodes in %s\n", err, milterConfigPath)
 		}
 	}
-	if cred, err = milterCredential(); err != nil {
+	if cred, err = milterUserAndGroup(); err != nil {
 		return nil, false, err
 	}
 	for path, mode := range map[string]fs.FileMode{milterDir: 0o750, milterTokenFile: 0o640} {
@@ -228,7 +228,7 @@ func (n *LocalNode) StartMilter(env *cmdenv.Env) error {
 		return fmt.Errorf("set up the milter: %w", err)
 	}
 	if n.InForeground() {
-		n.startMilter <- cred
+		n.milterStartRequests <- cred
 		return nil
 	}
 	return startMilterService(env.Ctx, newToken)
@@ -242,7 +242,7 @@ func (j JoinedNode) StartMilter(env *cmdenv.Env) error {
 	if err != nil {
 		return fmt.Errorf("set up the milter: %w", err)
 	}
-	if j.Renewed && !newToken {
+	if j.CertificateRenewed && !newToken {
 		return nil
 	}
 	return startMilterService(env.Ctx, newToken)
@@ -265,16 +265,16 @@ func runMilter(ctx context.Context, program string, cred *syscall.Credential, lo
 }
 
 // superviseMilter calls run again whenever it returns, until ctx is done. The delay doubles up to
-// maxMilterBackoff, and starts over after a run that lasted at least that long.
+// maxMilterRestartBackoff, and starts over after a run that lasted at least that long.
 func superviseMilter(ctx context.Context, log io.Writer, run func() error) {
-	for backoff := minMilterBackoff; ; backoff = min(2*backoff, maxMilterBackoff) {
+	for backoff := minMilterRestartBackoff; ; backoff = min(2*backoff, maxMilterRestartBackoff) {
 		started := time.Now()
 		err := run()
 		if ctx.Err() != nil {
 			return
 		}
-		if time.Since(started) >= maxMilterBackoff {
-			backoff = minMilterBackoff
+		if time.Since(started) >= maxMilterRestartBackoff {
+			backoff = minMilterRestartBackoff
 		}
 		reason := "exit status 0"
 		if err != nil {
@@ -292,9 +292,9 @@ func superviseMilter(ctx context.Context, log io.Writer, run func() error) {
 // startMilterService enables the milter's unit. A running milter must restart to read a new token.
 func startMilterService(ctx context.Context, restart bool) error {
 	if restart {
-		if out, err := exec.CommandContext(ctx, "systemctl", "stop", milterUnit).CombinedOutput(); err != nil {
-			return fmt.Errorf("stop %s: %w\n%s", milterUnit, err, out)
+		if out, err := exec.CommandContext(ctx, "systemctl", "stop", milterSystemdUnit).CombinedOutput(); err != nil {
+			return fmt.Errorf("stop %s: %w\n%s", milterSystemdUnit, err, out)
 		}
 	}
-	return enableUnit(ctx, milterUnit)
+	return enableUnit(ctx, milterSystemdUnit)
 }

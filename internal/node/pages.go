@@ -23,18 +23,18 @@ import (
 	"authd/internal/webui"
 )
 
-// startPages serves the console and setup pages on the configured addresses, and on port 443 once
-// there is a public certificate.
-func (p *process) startPages(ctx context.Context, apiHandler *apiserver.Handler) error {
+// startWebPages serves the console and setup pages on the configured addresses, and on port 443
+// once there is a public certificate.
+func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handler) error {
 	c := p.config.Pages
-	shared := webui.Config{API: apiHandler.InProcessTransport, Logger: p.logger, Now: p.now, Catalog: apiHandler.Catalog()}
+	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Logger: p.logger, Now: p.now, Catalog: apiHandler.Catalog()}
 	config := console.Config{
 		Config: shared, DeriveKey: p.node.Keyring.DerivedKey, SessionEnded: apiHandler.SessionEnded, EndSession: apiHandler.EndSession,
 		RedeemLoginCode: func(code string) (string, bool) { return redeemLoginCode(p.config.DataDir, code) },
 	}
-	if c.Login.Issuer != "" {
-		if provider, err := c.Login.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.now)); err == nil {
-			// readFiles has already reported any error.
+	if c.SSOLogin.Issuer != "" {
+		if provider, err := c.SSOLogin.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.now)); err == nil {
+			// readConfiguredFiles has already reported any error.
 			config.Provider = provider
 		}
 	}
@@ -55,25 +55,25 @@ func (p *process) startPages(ctx context.Context, apiHandler *apiserver.Handler)
 		return nil
 	}
 	listenConfig := listen.Config{
-		Name: "the pages", Addrs: c.Listen.addrPorts(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: trustProxies(c.Proxies, handler), Logger: p.logger,
-		GetPublicCertificate: p.publicCert.forHost, GetFallbackCertificate: p.identity.Certificate, LoopbackHostOnly: p.config.Bootstrap.VerificationOff,
+		Name: "the pages", Addrs: c.Listen.addrPorts(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: trustProxies(c.TrustedProxies, handler), Logger: p.logger,
+		GetPublicCertificate: p.publicCert.forHost, GetFallbackCertificate: p.peerIdentity.Certificate, LoopbackHostOnly: p.config.Bootstrap.VerificationOff,
 	}
 	if c.CertFile == p.config.Peer.CertFile {
-		listenConfig.GetCertificate = p.identity.Certificate // a shared certificate is renewed for both uses
+		listenConfig.GetCertificate = p.peerIdentity.Certificate // a shared certificate is renewed for both uses
 	}
-	if p.hasData {
+	if p.hadDataAtStartup {
 		listenConfig.OnListenRetry = func(err error) { p.reportListenError("pages", err) }
 	}
-	p.pages, err = listen.Open(listenConfig)
+	p.pagesServer, err = listen.Open(listenConfig)
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		err = fmt.Errorf("%w: pages.listen must be an address of this machine", err)
 	}
 	return err
 }
 
-// loadCatalog loads the translated texts for customers. It returns a usable catalog even with an
-// error, because a new release may have other message codes than the operator's files.
-func (p *process) loadCatalog() (*i18n.Catalog, error) {
+// loadTranslations loads the translated texts for customers. It returns a usable catalog even with
+// an error, because a new release may have other message codes than the operator's files.
+func (p *process) loadTranslations() (*i18n.Catalog, error) {
 	catalog, err := i18n.Load(p.config.Pages.TranslationsDir)
 	if err != nil {
 		err = fmt.Errorf("pages.words: %w", err)
@@ -111,25 +111,25 @@ func trustProxies(proxies []netip.Prefix, pages http.Handler) http.Handler {
 	})
 }
 
-// LoginFile is the file in a node's data directory that holds a single-use console login code and
-// the access token for which it is exchanged. Only the node's user and root can access it, and they
-// already have full rights.
-const LoginFile = "login"
+// LoginCodeFile is the file in a node's data directory that holds a single-use console login code
+// and the access token for which it is exchanged. Only the node's user and root can access it, and
+// they already have full rights.
+const LoginCodeFile = "login"
 
-// CreateLoginCode writes a new code for token to the [LoginFile] in defaultDataDir and returns it.
-// Any earlier code becomes invalid.
+// CreateLoginCode writes a new code for token to the [LoginCodeFile] in defaultDataDir and returns
+// it. Any earlier code becomes invalid.
 func CreateLoginCode(dataDir, token string) (code string, err error) {
 	code = rand.Text()
-	tmp := filepath.Join(dataDir, LoginFile+".new")
+	tmp := filepath.Join(dataDir, LoginCodeFile+".new")
 	if err := os.WriteFile(tmp, []byte(code+" "+token), 0o600); err != nil {
 		return "", fmt.Errorf("write login code: %w", err)
 	}
-	return code, os.Rename(tmp, filepath.Join(dataDir, LoginFile))
+	return code, os.Rename(tmp, filepath.Join(dataDir, LoginCodeFile))
 }
 
 // redeemLoginCode returns the access token for code and invalidates the code.
 func redeemLoginCode(dataDir, code string) (token string, ok bool) {
-	path := filepath.Join(dataDir, LoginFile)
+	path := filepath.Join(dataDir, LoginCodeFile)
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return "", false // there is no pending code

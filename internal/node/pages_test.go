@@ -55,7 +55,7 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if info, err := os.Stat(filepath.Join(dir, LoginFile)); err != nil || info.Mode().Perm() != 0o600 {
+	if info, err := os.Stat(filepath.Join(dir, LoginCodeFile)); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("Stat(login file) = %v, %v, want mode 0600", info, err)
 	}
 	for _, badCode := range []string{"", old, code[1:], code + " authd_new"} {
@@ -71,7 +71,7 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 	}
 	node1, node2 := t.TempDir(), t.TempDir()
 	for _, node := range []string{node1, node2} {
-		if err := os.Symlink(filepath.Join(dir, LoginFile), filepath.Join(node, LoginFile)); err != nil {
+		if err := os.Symlink(filepath.Join(dir, LoginCodeFile), filepath.Join(node, LoginCodeFile)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -91,14 +91,14 @@ func TestLoginConfigValidation(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("x\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	valid := loginConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, Address: "https://console.acme.test/", Groups: map[string]string{"a": "read"}}
+	valid := ssoLoginConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, Address: "https://console.acme.test/", Groups: map[string]string{"a": "read"}}
 	if err := valid.validate(); err != nil {
 		t.Errorf("validate() of a valid configuration: %v", err)
 	}
-	for want, change := range map[string]func(*loginConfig){
-		"client_secret_file": func(c *loginConfig) { c.ClientSecretFile += ".gone" },
-		"address":            func(c *loginConfig) { c.Address = "" },
-		"none of admin":      func(c *loginConfig) { c.Groups = map[string]string{"a": "root"} },
+	for want, change := range map[string]func(*ssoLoginConfig){
+		"client_secret_file": func(c *ssoLoginConfig) { c.ClientSecretFile += ".gone" },
+		"address":            func(c *ssoLoginConfig) { c.Address = "" },
+		"none of admin":      func(c *ssoLoginConfig) { c.Groups = map[string]string{"a": "root"} },
 	} {
 		c := valid
 		change(&c)

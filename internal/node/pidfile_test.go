@@ -45,7 +45,7 @@ func TestPIDFileIsWrittenBeforePredecessorExits(t *testing.T) {
 	defer lock.Close()
 
 	p := &process{config: startConfig{nodeConfig: &nodeConfig{PIDFile: filepath.Join(dir, "pid")}}, logger: slog.New(slog.DiscardHandler)}
-	p.handover = &handoverState{lock: lock, predecessor: &predecessor{conn: successorEnd, exited: make(chan struct{})}}
+	p.handover = &handoverState{dataDirLock: lock, predecessor: &predecessorProcess{conn: successorEnd, exited: make(chan struct{})}}
 	// A FIFO blocks the write until it has a reader.
 	pipe := p.config.PIDFile + ".new"
 	if err := unix.Mkfifo(pipe, 0o600); err != nil {
@@ -76,8 +76,8 @@ func TestPIDFileIsWrittenBeforePredecessorExits(t *testing.T) {
 		t.Fatal(err)
 	}
 	predecessorEnd.SetReadDeadline(time.Now().Add(10 * time.Second))
-	if m, _, err := receiveHandoverMessage(predecessorEnd); err != nil || m.Kind != msgServing {
-		t.Fatalf("received %q, %v, want %q", m.Kind, err, msgServing)
+	if m, _, err := receiveHandoverMessage(predecessorEnd); err != nil || m.Kind != handoverMsgSuccessorServing {
+		t.Fatalf("received %q, %v, want %q", m.Kind, err, handoverMsgSuccessorServing)
 	}
 	if _, err := os.Stat(p.config.PIDFile); err != nil {
 		t.Errorf("Stat(PID file): %v", err)

@@ -69,10 +69,10 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
-	fmt.Fprintf(env.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Member.ID, r.Member.Address, i18n.FormatCount(r.NumDomains, "domain"))
+	fmt.Fprintf(env.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Survivor.ID, r.Survivor.Address, i18n.FormatCount(r.NumDomains, "domain"))
 	fmt.Fprintf(env.Stdout, "It had applied index %d; its log ends at %d, and is kept up to there. What others acknowledged beyond %d is lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
-	if r.RequiredIndex > 0 {
-		fmt.Fprintf(env.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.RequiredIndex)
+	if r.IndexBeforeDataLoss > 0 {
+		fmt.Fprintf(env.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.IndexBeforeDataLoss)
 	}
 	for _, m := range r.LostMembers {
 		fmt.Fprintf(env.Stdout, "permanently given up: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
@@ -136,8 +136,8 @@ func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
 	if c.Yes {
 		return nil
 	}
-	if id, err := prompt("Type the id of this node to continue: "); id != r.Member.ID {
-		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that id, or give --yes", id, r.Member.ID), err)
+	if id, err := prompt("Type the id of this node to continue: "); id != r.Survivor.ID {
+		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that id, or give --yes", id, r.Survivor.ID), err)
 	}
 	return nil
 }

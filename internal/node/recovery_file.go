@@ -63,7 +63,7 @@ func extractRecoveryFile(path, dir string, withKEK bool) error {
 			private = pem.EncodeToMemory(block)
 		}
 	}
-	parts := map[string][]byte{"backup.key": ageIdentityLines(text), "kek": keys.ExtractKEKFile(text), "ca.pem": certificate, "ca.key": private}
+	parts := map[string][]byte{"backup.key": ageIdentityLines(text), "kek": keys.KEKsFromRecoveryFile(text), "ca.pem": certificate, "ca.key": private}
 	if !withKEK {
 		delete(parts, "kek")
 	}

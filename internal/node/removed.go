@@ -13,8 +13,8 @@ import (
 // changes. Its process keeps running, so that /ready can report the reason, until an operator stops
 // it or adds the node again.
 
-// removalPollInterval is how often a node checks whether it was removed.
-const removalPollInterval = time.Second
+// nodeRemovalPollInterval is how often a node checks whether it was removed.
+const nodeRemovalPollInterval = time.Second
 
 // errRejoined ends a process that closed its DNS listeners, so that its supervisor starts a new
 // one.
@@ -29,7 +29,7 @@ func (p *process) markRemoved(reason string) {
 // watchRemoval closes the DNS listeners once the node learns that it was removed, and ends the
 // process when it is a member again.
 func (p *process) watchRemoval(ctx context.Context) {
-	tick := time.NewTicker(removalPollInterval)
+	tick := time.NewTicker(nodeRemovalPollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -47,11 +47,11 @@ func (p *process) watchRemoval(ctx context.Context) {
 			continue
 		}
 		err := p.node.CheckMembership()
-		if err == nil || p.handover.released.Load() {
+		if err == nil || p.handover.nodeReleased.Load() {
 			continue
 		}
 		p.markRemoved(err.Error())
-		p.node.Serving.SetListening(false)
+		p.node.ServingNodes.SetListening(false)
 		drainCtx, cancel := context.WithTimeout(ctx, drainTimeout)
 		if err := p.dns.Load().Close(drainCtx); err != nil {
 			p.logger.Warn("closing the DNS listeners", "error", err)
@@ -60,15 +60,15 @@ func (p *process) watchRemoval(ctx context.Context) {
 	}
 }
 
-// queryPeerIndex returns the index that this node must apply to catch up with its peers. If they
+// queryCatchUpIndex returns the index that this node must apply to catch up with its peers. If they
 // have removed the node, it blocks until the node is a member again.
-func (p *process) queryPeerIndex(ctx context.Context) (uint64, error) {
+func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
 	for {
 		index := p.node.QueryCatchUpIndex(ctx)
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
-		if index != cluster.UnreachableIndex {
+		if index != cluster.NeverReachedIndex {
 			p.removalReason.Store(nil)
 			return index, nil
 		}
@@ -80,9 +80,9 @@ func (p *process) queryPeerIndex(ctx context.Context) (uint64, error) {
 		}
 		for p.node.Leader() == "" {
 			select {
-			case <-time.After(removalPollInterval):
+			case <-time.After(nodeRemovalPollInterval):
 			case <-p.node.Fenced():
-				return 0, cmp.Or(p.node.CheckRelease(), errors.New("this process was fenced before it could answer DNS: see its log"))
+				return 0, cmp.Or(p.node.CheckReleaseCompatible(), errors.New("this process was fenced before it could answer DNS: see its log"))
 			case <-ctx.Done():
 				return 0, ctx.Err()
 			}

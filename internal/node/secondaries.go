@@ -20,18 +20,18 @@ import (
 	"authd/zone/transfer"
 )
 
-// A transferSource provides a node's zones and TSIG keys to package transfer, and sends the
+// A zoneTransferSource provides a node's zones and TSIG keys to package transfer, and sends the
 // leader's NOTIFY messages and serial queries to secondaries.
-type transferSource struct {
+type zoneTransferSource struct {
 	node       *cluster.Node
 	logger     *slog.Logger
 	logLimiter cluster.LogLimiter
 
 	mu   sync.Mutex // guards the fields below
 	keys map[string]cachedTSIGKey
-	// unsigned records the secondaries that answer queries without signing the replies, as the
-	// public servers of a DNS provider usually do.
-	unsigned map[string]bool
+	// secondariesWithUnsignedReplies records the secondaries that answer queries without signing
+	// the replies, as the public servers of a DNS provider usually do.
+	secondariesWithUnsignedReplies map[string]bool
 }
 
 // A cachedTSIGKey is a decrypted TSIG key with its ciphertext. Keys are cached because decrypting
@@ -41,12 +41,12 @@ type cachedTSIGKey struct {
 	key    transfer.Key
 }
 
-func newTransferSource(n *cluster.Node, logger *slog.Logger) *transferSource {
-	return &transferSource{node: n, logger: logger, keys: make(map[string]cachedTSIGKey), unsigned: make(map[string]bool)}
+func newZoneTransferSource(n *cluster.Node, logger *slog.Logger) *zoneTransferSource {
+	return &zoneTransferSource{node: n, logger: logger, keys: make(map[string]cachedTSIGKey), secondariesWithUnsignedReplies: make(map[string]bool)}
 }
 
 // Key returns the TSIG key with the given name. It implements [transfer.Source].
-func (s *transferSource) Key(name zone.Name) (transfer.Key, bool) {
+func (s *zoneTransferSource) Key(name zone.Name) (transfer.Key, bool) {
 	if secondary, ok := secondaryByKeyName(s.node.State(), name); ok {
 		return s.tsigKey(secondary)
 	}
@@ -67,7 +67,7 @@ func secondaryByKeyName(st state.State, key zone.Name) (*platform.Secondary, boo
 
 // tsigKey returns the TSIG key of secondary. If the key cannot be decrypted, it logs the error and
 // returns false.
-func (s *transferSource) tsigKey(secondary *platform.Secondary) (transfer.Key, bool) {
+func (s *zoneTransferSource) tsigKey(secondary *platform.Secondary) (transfer.Key, bool) {
 	secretName := platform.SecondarySecretName(secondary.Name)
 	sealed, ok := s.node.State().Nodes().Secret(secretName)
 	if !ok {
@@ -97,14 +97,14 @@ func (s *transferSource) tsigKey(secondary *platform.Secondary) (transfer.Key, b
 // Zone returns the current contents of the zone apex for the secondary that uses key. Every
 // secondary gets the platform zones. Those that serve delegated domains also get these and their
 // catalog.
-func (s *transferSource) Zone(apex, key zone.Name) (transfer.Zone, bool) {
+func (s *zoneTransferSource) Zone(apex, key zone.Name) (transfer.Zone, bool) {
 	st := s.node.State()
 	if p, ok := st.PlatformConfig().ZoneByApex(apex); ok {
-		return transfer.Zone{SOA: p.SOA(), Records: st.ZoneRecords(p), ChangesSince: s.changesSince(st, apex)}, true
+		return transfer.Zone{SOA: p.SOA(), Records: st.PlatformZoneRecords(p), ChangesSince: s.changesSince(st, apex)}, true
 	}
 	secondary, ok := secondaryByKeyName(st, key)
 	switch {
-	case !ok || !secondary.ServesDelegated:
+	case !ok || !secondary.ServesDelegatedZones:
 		return transfer.Zone{}, false
 	case apex == zone.CatalogName:
 		return transfer.Zone{SOA: st.PlatformConfig().CatalogSOA(), Records: st.CatalogRecords(), ChangesSince: s.changesSince(st, apex)}, true
@@ -115,7 +115,7 @@ func (s *transferSource) Zone(apex, key zone.Name) (transfer.Zone, bool) {
 
 // changesSince returns a function that computes the changes to a platform zone or the catalog since
 // a serial, for IXFR.
-func (s *transferSource) changesSince(st state.State, apex zone.Name) func(serial uint32) (transfer.Changes, bool) {
+func (s *zoneTransferSource) changesSince(st state.State, apex zone.Name) func(serial uint32) (transfer.Changes, bool) {
 	return func(serial uint32) (c transfer.Changes, ok bool) {
 		old, ok := s.node.StateAtSerial(apex, serial)
 		if !ok {
@@ -131,14 +131,14 @@ func (s *transferSource) changesSince(st state.State, apex zone.Name) func(seria
 			return c, false
 		}
 		c.SOA = before.SOA()
-		c.Removed, c.Added, ok = st.ZoneChanges(old, apex)
+		c.Removed, c.Added, ok = st.PlatformZoneChanges(old, apex)
 		return c, ok
 	}
 }
 
 // logRefusal logs a refused zone transfer, at most once a minute per source. Scanners try to
 // transfer zones from every name server, so it logs nothing if there are no secondaries.
-func (s *transferSource) logRefusal(from netip.Addr, reason string) {
+func (s *zoneTransferSource) logRefusal(from netip.Addr, reason string) {
 	if !s.hasSecondaries() {
 		return
 	}
@@ -147,7 +147,7 @@ func (s *transferSource) logRefusal(from netip.Addr, reason string) {
 	}
 }
 
-func (s *transferSource) hasSecondaries() bool {
+func (s *zoneTransferSource) hasSecondaries() bool {
 	for range s.node.State().PlatformConfig().Secondaries() {
 		return true
 	}
@@ -155,7 +155,7 @@ func (s *transferSource) hasSecondaries() bool {
 }
 
 // sendNotify sends a NOTIFY for the zone apex to each of the secondary's notify addresses.
-func (s *transferSource) sendNotify(ctx context.Context, secondary *platform.Secondary, apex zone.Name) error {
+func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform.Secondary, apex zone.Name) error {
 	k, ok := s.tsigKey(secondary)
 	if !ok {
 		return keyring.ErrNoSecret
@@ -174,7 +174,7 @@ func (s *transferSource) sendNotify(ctx context.Context, secondary *platform.Sec
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err != nil && s.unsigned[secondary.Name] {
+	if err != nil && s.secondariesWithUnsignedReplies[secondary.Name] {
 		return leader.ErrUnsignedReply
 	}
 	return err
@@ -193,7 +193,7 @@ func notifyAll(addresses []netip.Addr, notify func(netip.Addr) error) error {
 }
 
 // querySerial asks the secondary at addr for its serial of the zone apex.
-func (s *transferSource) querySerial(ctx context.Context, addr netip.Addr, secondary *platform.Secondary, apex zone.Name) (uint32, error) {
+func (s *zoneTransferSource) querySerial(ctx context.Context, addr netip.Addr, secondary *platform.Secondary, apex zone.Name) (uint32, error) {
 	k, ok := s.tsigKey(secondary)
 	if !ok {
 		return 0, keyring.ErrNoSecret
@@ -223,7 +223,7 @@ func (s *transferSource) querySerial(ctx context.Context, addr netip.Addr, secon
 		}
 	}
 	s.mu.Lock()
-	s.unsigned[secondary.Name] = unsigned
+	s.secondariesWithUnsignedReplies[secondary.Name] = unsigned
 	s.mu.Unlock()
 	return serial, err
 }

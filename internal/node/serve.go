@@ -63,13 +63,13 @@ Examples:
 // Timeouts for starting and stopping.
 const (
 	defaultCatchUpTimeout = 10 * time.Second // default of dns.catch_up
-	// maxIdleTimeoutsWithLeader is how many catch-up timeouts may pass without progress while the
+	// maxCatchUpStallsWithLeader is how many catch-up timeouts may pass without progress while the
 	// node has a leader. Without a leader it gives up after one.
-	maxIdleTimeoutsWithLeader = 30
-	leadershipTransferTimeout = 2 * time.Second
-	drainTimeout              = 5 * time.Second  // for running requests and TCP exchanges
-	closeTimeout              = 10 * time.Second // for closing the stores
-	bootstrapPollInterval     = 100 * time.Millisecond
+	maxCatchUpStallsWithLeader = 30
+	leadershipTransferTimeout  = 2 * time.Second
+	drainTimeout               = 5 * time.Second  // for running requests and TCP exchanges
+	storeCloseTimeout          = 10 * time.Second // for closing the stores
+	bootstrapPollInterval      = 100 * time.Millisecond
 )
 
 // Run runs the node until it is stopped or replaced. With --check it only validates the
@@ -101,8 +101,8 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		return err
 	}
 	p := &process{
-		config: config, now: now, processors: raiseGOMAXPROCS(), logger: logger, staleOK: c.StaleOK, takeOver: c.TakeOver,
-		handover: newHandoverState(c.Config, c.SupervisorFD), exitErr: make(chan error, 2), hasData: cluster.HasData(config.DataDir),
+		config: config, now: now, numCPUs: raiseGOMAXPROCS(), logger: logger, mayServeStaleData: c.StaleOK, takeOver: c.TakeOver,
+		handover: newHandoverState(c.Config, c.SupervisorFD), exitErr: make(chan error, 2), hadDataAtStartup: cluster.HasData(config.DataDir),
 	}
 	p.skipBootstrapIfDataLost()
 	ctx := env.Ctx
@@ -125,41 +125,41 @@ func cancelOnEOF(ctx context.Context, pipe io.Reader) context.Context {
 
 // A process is a running node. Its fields are in the order in which start opens them.
 type process struct {
-	config      startConfig
-	now         func() time.Time // the clock of all components; a lab build may scale it
-	processors  int              // number of processors that the node may use
-	logger      *slog.Logger
-	staleOK     bool
-	takeOver    bool
-	handover    *handoverState
-	cancelTasks context.CancelFunc // stops the goroutines in tasks
+	config            startConfig
+	now               func() time.Time // the clock of all components; a lab build may scale it
+	numCPUs           int              // number of processors that the node may use
+	logger            *slog.Logger
+	mayServeStaleData bool
+	takeOver          bool
+	handover          *handoverState
+	cancelTasks       context.CancelFunc // stops the goroutines in tasks
 
-	// hasData is set if the node had data at startup. It then serves DNS even if other components
-	// fail.
-	hasData     bool
-	problems    configProblems
-	needsReload bool // a component failed at startup, and only a reload retries it
+	// hadDataAtStartup is set if the node had data at startup. It then serves DNS even if other
+	// components fail.
+	hadDataAtStartup     bool
+	problems             configProblems
+	needsHandoverToRetry bool // a component failed at startup, and only a reload retries it
 	// skippedBootstrap is set if config.Bootstrap was cleared because the node had lost its data.
 	skippedBootstrap bool
 
-	fileErrs   []error      // errors in files that are not needed to serve DNS
-	kekCommand *commandKEKs // nil if the keys are in a file
-	keks       keys.KEKStore
-	identity   *cluster.Identity
-	prober     *dnsprobe.Prober // queries customers' name servers
+	nonFatalFileErrs []error          // errors in files that are not needed to serve DNS
+	kekCommandStore  *commandKEKStore // nil if the keys are in a file
+	keks             keys.KEKStore
+	peerIdentity     *cluster.Identity
+	prober           *dnsprobe.Prober // queries customers' name servers
 
-	generator      *keys.Generator // nil in a lab build
-	signatures     *keys.SigningService
-	node           *cluster.Node
-	leader         *leader.Leader
-	webhooks       *events.Webhooks
-	api            *listen.Server
-	pages          *listen.Server // nil if not configured
-	publicCert     *publicCertCache
-	inbox          *inbox.Server // nil if not configured
-	transferSource *transferSource
-	dns            atomic.Pointer[zone.Server] // nil until its listeners are open
-	tasks          sync.WaitGroup              // background goroutines, such as bootstrap and tuneGC
+	keyGenerator       *keys.Generator // nil in a lab build
+	signingService     *keys.SigningService
+	node               *cluster.Node
+	leader             *leader.Leader
+	webhooks           *events.Webhooks
+	api                *listen.Server
+	pagesServer        *listen.Server // nil if not configured
+	publicCert         *publicCertCache
+	dmarcInbox         *inbox.Server // nil if not configured
+	zoneTransferSource *zoneTransferSource
+	dns                atomic.Pointer[zone.Server] // nil until its listeners are open
+	tasks              sync.WaitGroup              // background goroutines, such as bootstrap and tuneGC
 
 	removalReason atomic.Pointer[string] // non-nil while the node is removed from the cluster
 	exitErr       chan error             // receives an error that requires a restart by the supervisor
@@ -174,7 +174,7 @@ func (p *process) run(ctx context.Context) error {
 	defer cancelHandover()
 	err := p.start(taskCtx)
 	if err == nil {
-		err = p.enableReloads(handoverCtx)
+		err = p.enableHandover(handoverCtx)
 	}
 	if err == nil {
 		p.logger.Info("ready", "dns", p.config.DNS.Listen, "api", p.config.API.Listen)
@@ -184,7 +184,7 @@ func (p *process) run(ctx context.Context) error {
 		p.tasks.Go(func() { p.watchRemoval(taskCtx) })
 		p.tasks.Go(func() { p.watchConfig(taskCtx) })
 		if p.config.loadErr == nil {
-			p.reportProblem("copy", p.config.saveAsLastGood())
+			p.reportConfigProblem("copy", p.config.saveAsLastGood())
 		}
 		err = p.waitForShutdown(ctx)
 	} else if ctx.Err() != nil {
@@ -218,7 +218,7 @@ func (p *process) waitForShutdown(ctx context.Context) error {
 // for.
 func (p *process) start(ctx context.Context) error {
 	p.tasks.Go(func() { tuneGC(ctx, func() bool { return p.dns.Load() == nil }) })
-	keks, source, err := p.prepare()
+	keks, source, err := p.prepareWithoutDataDir()
 	if err != nil {
 		return err
 	}
@@ -234,14 +234,14 @@ func (p *process) start(ctx context.Context) error {
 	if p.node, err = p.openNode(keks, source); err != nil {
 		return err // already names the node and the operation
 	}
-	guardKEKs(keks, p.node.State)
+	protectKEKsInUse(keks, p.node.State)
 	p.problems.setPublisher(p.node.SetConfigurationProblem)
-	p.webhooks, p.transferSource = p.newWebhooks(), newTransferSource(p.node, p.logger)
+	p.webhooks, p.zoneTransferSource = p.newWebhooks(), newZoneTransferSource(p.node, p.logger)
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader, err = leader.New(leader.Config{
-		Node: p.node, Serving: p.node.Serving, Keyring: p.bootstrapKeyring(), KeyUsage: p.node.KeyUsage, KEKs: keks, Logger: p.logger, Now: p.now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
-		Prober: p.prober, ResolverValidatesDNSSEC: p.prober.HasValidatingResolver, QueryParent: p.prober.CheckDelegation, QueryZoneHost: p.prober.QueryZoneHost, QueryDS: p.prober.ValidDSRecords,
-		SendNotify: p.transferSource.sendNotify, QuerySerial: p.transferSource.querySerial, ObtainCertificate: p.obtainCertificate,
+		Node: p.node, Serving: p.node.ServingNodes, Keyring: p.bootstrapKeyring(), KeyUsage: p.node.KeyUsage, KEKs: keks, Logger: p.logger, Now: p.now, Random: rand.Reader, DeliverWebhook: p.webhooks.Deliver,
+		Prober: p.prober, ResolverValidatesDNSSEC: p.prober.HasValidatingResolver, QueryParentZone: p.prober.CheckDelegation, QueryZoneHost: p.prober.QueryZoneHost, QueryDS: p.prober.ValidDSRecords,
+		SendNotify: p.zoneTransferSource.sendNotify, QuerySerial: p.zoneTransferSource.querySerial, ObtainCertificate: p.obtainCertificate,
 	})
 	if err != nil {
 		return err
@@ -277,7 +277,7 @@ func (p *process) start(ctx context.Context) error {
 // verify domains, and other machines can reach the node. Lab builds may switch verification off
 // anywhere.
 func (p *process) checkDemoIsLocal() error {
-	addr, isPublic := p.config.publicListener()
+	addr, isPublic := p.config.firstNonLoopbackAddr()
 	if !isPublic || isLabBuild || !p.node.State().Settings().VerificationDisabled {
 		return nil
 	}
@@ -285,22 +285,22 @@ func (p *process) checkDemoIsLocal() error {
 		addr, p.config.DataDir)
 }
 
-// prepare opens everything that the node needs except its data directory, which an old process may
-// still have locked.
-func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err error) {
+// prepareWithoutDataDir opens everything that the node needs except its data directory, which an
+// old process may still have locked.
+func (p *process) prepareWithoutDataDir() (keks keys.KEKStore, source keys.PairSource, err error) {
 	if err := cluster.CheckDataDir(p.config.DataDir); err != nil {
 		return nil, nil, err
 	}
-	if keks, err = p.readFiles(); err != nil {
+	if keks, err = p.readConfiguredFiles(); err != nil {
 		return nil, nil, err
 	}
-	if p.takeOver && len(p.fileErrs) > 0 {
-		return nil, nil, errors.Join(p.fileErrs...) // the old process still has these files in memory
+	if p.takeOver && len(p.nonFatalFileErrs) > 0 {
+		return nil, nil, errors.Join(p.nonFatalFileErrs...) // the old process still has these files in memory
 	}
 	if err := p.config.loadErr; err != nil {
-		p.fileErrs = append(p.fileErrs, invalidConfigError(err))
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, invalidConfigError(err))
 	}
-	p.reportProblem("file", errors.Join(p.fileErrs...))
+	p.reportConfigProblem("file", errors.Join(p.nonFatalFileErrs...))
 	if source, err = p.startChildProcesses(); err != nil {
 		return nil, nil, fmt.Errorf("start key generator: %w", err)
 	}
@@ -310,18 +310,18 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 	return keks, source, nil
 }
 
-// readFiles reads the files that the configuration names, and writes nothing. Customers' mail
-// depends on DNS answers, so errors in files that DNS does not need are added to p.fileErrs instead
-// of being returned.
-func (p *process) readFiles() (keks keys.KEKStore, err error) {
+// readConfiguredFiles reads the files that the configuration names, and writes nothing. Customers'
+// mail depends on DNS answers, so errors in files that DNS does not need are added to p.fileErrs
+// instead of being returned.
+func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 	if len(p.config.Keys.KEKCommand) > 0 {
-		p.kekCommand = newCommandKEKs(p.config.runKEKCommand)
-		keks = p.kekCommand
+		p.kekCommandStore = newCommandKEKStore(p.config.runKEKCommand)
+		keks = p.kekCommandStore
 	} else if keks, err = keys.OpenKEKFile(p.config.Keys.KEKFile); err != nil {
-		p.fileErrs = append(p.fileErrs, fmt.Errorf("opening keys.kek_file: %w; without it, mail servers get no keys from this node", err))
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("opening keys.kek_file: %w; without it, mail servers get no keys from this node", err))
 		keks = keys.DeferredKEKFile(p.config.Keys.KEKFile)
 	}
-	if err := p.readIdentity(); err != nil {
+	if err := p.readPeerIdentity(); err != nil {
 		return nil, err
 	}
 	for _, pair := range []struct{ section, cert, key string }{
@@ -331,38 +331,38 @@ func (p *process) readFiles() (keks keys.KEKStore, err error) {
 			continue
 		}
 		if _, err := tls.LoadX509KeyPair(pair.cert, pair.key); err != nil {
-			p.fileErrs = append(p.fileErrs, fmt.Errorf("reading %s.cert_file and %[1]s.key_file: %w", pair.section, err))
+			p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("reading %s.cert_file and %[1]s.key_file: %w", pair.section, err))
 		} else if err := checkSecretFile(pair.section+".key_file", pair.key); err != nil {
-			p.fileErrs = append(p.fileErrs, err)
+			p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
 		}
 	}
-	if err := p.config.Pages.Login.validate(); err != nil {
-		p.fileErrs = append(p.fileErrs, err)
-		p.needsReload = true
+	if err := p.config.Pages.SSOLogin.validate(); err != nil {
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
+		p.needsHandoverToRetry = true
 	}
 	if p.prober, err = dnsprobe.New(dnsprobe.Config{
-		Resolvers: p.config.Verify.Resolvers.addrPorts(), Timeout: time.Duration(p.config.Verify.Timeout), ServerPort: p.config.Verify.ServerPort, AllowedNetworks: p.config.allowedNetworks(),
-		DNSSECTestName: p.config.Verify.signedZone(), Stub: demoStub(p.config.Bootstrap.DemoDNS),
+		Resolvers: p.config.DNSChecks.Resolvers.addrPorts(), Timeout: time.Duration(p.config.DNSChecks.Timeout), ServerPort: p.config.DNSChecks.NameServerPort, AllowedNetworks: p.config.dnsCheckAllowedNetworks(),
+		DNSSECTestName: p.config.DNSChecks.signedZone(), Stub: demoStubZone(p.config.Bootstrap.DemoDNS),
 	}); err != nil {
 		return nil, fmt.Errorf("configure DNS checks: %w", err)
 	}
 	return keks, nil
 }
 
-// readIdentity reads the TLS files for peer connections. If they are unusable, a node that has data
-// still serves it but receives no changes.
-func (p *process) readIdentity() (err error) {
+// readPeerIdentity reads the TLS files for peer connections. If they are unusable, a node that has
+// data still serves it but receives no changes.
+func (p *process) readPeerIdentity() (err error) {
 	c := cluster.IdentityConfig{
 		ID: p.config.ID, CAFile: p.config.Peer.CAFile, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile,
-		RenewedFile: filepath.Join(p.config.DataDir, "certificate.pem"), Now: p.now,
+		RenewedCertFile: filepath.Join(p.config.DataDir, "certificate.pem"), Now: p.now,
 	}
 	permErr := p.config.checkFilePermissions()
-	if p.identity, err = cluster.OpenIdentity(c); err != nil && p.hasData {
-		p.fileErrs = append(p.fileErrs, err)
-		p.identity, err = cluster.NewFallbackIdentity(c)
+	if p.peerIdentity, err = cluster.OpenIdentity(c); err != nil && p.hadDataAtStartup {
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
+		p.peerIdentity, err = cluster.NewPlaceholderIdentity(c)
 	} else if err == nil && permErr != nil {
-		p.fileErrs = append(p.fileErrs, permErr)
-		if !p.hasData {
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, permErr)
+		if !p.hadDataAtStartup {
 			err = permErr
 		}
 	}
@@ -372,7 +372,7 @@ func (p *process) readIdentity() (err error) {
 // startDNS opens the DNS listeners. During a handover it adopts the predecessor's sockets and then
 // lets the predecessor exit.
 func (p *process) startDNS(ctx context.Context) error {
-	if err := p.node.CheckRelease(); err != nil {
+	if err := p.node.CheckReleaseCompatible(); err != nil {
 		return err
 	}
 	var inherited []zone.Socket
@@ -382,28 +382,28 @@ func (p *process) startDNS(ctx context.Context) error {
 			return errors.New("this process is also fenced: its predecessor has newer data and keeps answering")
 		default:
 		}
-		if err := p.handover.predecessor.requestPause(); err != nil {
+		if err := p.handover.predecessor.requestDNSPause(); err != nil {
 			p.logger.Warn("predecessor did not pause; both processes read the DNS sockets", "pid", p.handover.predecessor.pid, "error", err)
 		}
 		inherited = p.handover.predecessor.sockets
 	}
-	transfers, err := transfer.New(transfer.Config{Source: p.transferSource, OnReject: p.transferSource.logRefusal})
+	transfers, err := transfer.New(transfer.Config{Source: p.zoneTransferSource, OnReject: p.zoneTransferSource.logRefusal})
 	if err != nil {
 		return err
 	}
 	dns, err := zone.Listen(zone.ServerConfig{
-		Listen: p.config.DNS.Listen.addrPorts(), Inherited: inherited, Processors: p.processors, Workers: p.config.DNS.Workers,
+		Listen: p.config.DNS.Listen.addrPorts(), Inherited: inherited, Processors: p.numCPUs, Workers: p.config.DNS.Workers,
 		Index: p.node.ZoneIndex(), KeyQueries: p.node.KeyUsage.QueryCounter(), NSID: p.nsid(), Logger: p.logger,
 		RateLimit: zone.RateLimit(p.config.DNS.RateLimit), TSIGHandler: transfers,
 	})
 	if err != nil {
 		return fmt.Errorf("opening DNS listeners: %w", err)
 	}
-	p.syncCookieSecrets(ctx, dns)
+	p.syncDNSCookieSecrets(ctx, dns)
 	p.dns.Store(dns)
 	p.retryFailedListeners(ctx, dns.FailedAddresses())
-	p.node.Serving.SetDNSAddress(p.config.DNS.peerAddress(dns.Addresses()[0]))
-	p.node.Serving.SetListening(true)
+	p.node.ServingNodes.SetDNSAddress(p.config.DNS.propagationCheckAddress(dns.Addresses()[0]))
+	p.node.ServingNodes.SetListening(true)
 	p.finishTakeOver(ctx)
 	// Loading the state left about as much garbage as live data. An idle node allocates nothing, so
 	// the collector would not run for a long time.
@@ -421,13 +421,13 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		predecessorDone = p.handover.predecessor.exited
 	}
 	return cluster.Open(cluster.Config{
-		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserve: uint64(p.config.DiskReserve), PredecessorDone: predecessorDone,
-		Retention: auditlog.Retention{MaxAge: time.Duration(p.config.Audit.Retention), MaxBytes: int64(p.config.Audit.MaxSize)},
-		Bind:      p.config.Peer.Listen, Advertise: p.config.Peer.Advertise,
-		Bootstrap: members, Identity: p.identity,
-		KEKs: keks, ReadKEKFile: p.kekForJoin, KeySource: source,
+		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserveBytes: uint64(p.config.DiskReserve), PreviousProcessDone: predecessorDone,
+		AuditRetention: auditlog.Retention{MaxAge: time.Duration(p.config.Audit.Retention), MaxBytes: int64(p.config.Audit.MaxSize)},
+		Bind:           p.config.Peer.Listen, Advertise: p.config.Peer.Advertise,
+		BootstrapMembers: members, Identity: p.peerIdentity,
+		KEKs: keks, ReadKEKFile: p.kekFileForJoiningNode, KeySource: source,
 		Logger: p.logger, Now: p.now, Random: rand.Reader, Release: buildinfo.Release(),
-		LastBackup: (&backupMarker{p.config.DataDir}).LastBackup,
+		LastBackup: (&lastBackupMarker{p.config.DataDir}).LastBackup,
 	})
 }
 
@@ -445,11 +445,11 @@ func (p *process) nsid() string {
 // because old answers are better than none. It waits longer while it has a leader.
 func (p *process) catchUp(ctx context.Context) error {
 	p.logger.Info("asking peers for their applied index", "here", p.node.State().Index())
-	peerIndex, err := p.queryPeerIndex(ctx)
+	peerIndex, err := p.queryCatchUpIndex(ctx)
 	if err != nil {
 		return err
 	}
-	if err := p.node.CheckRelease(); err != nil {
+	if err := p.node.CheckReleaseCompatible(); err != nil {
 		return err
 	}
 	// Peers may have reported that the cluster was recovered without this node, which must then not
@@ -457,7 +457,7 @@ func (p *process) catchUp(ctx context.Context) error {
 	if err := cluster.CheckSuperseded(p.config.DataDir); err != nil {
 		return err
 	}
-	if minIndex := p.node.MinServingIndex(); !p.staleOK && p.node.State().Index() < minIndex {
+	if minIndex := p.node.MinServingIndex(); !p.mayServeStaleData && p.node.State().Index() < minIndex {
 		p.logger.Warn("disk has lost changes that were already served; waiting for the cluster",
 			"here", p.node.State().Index(), "needed", minIndex)
 		if err := p.node.WaitApplied(ctx, minIndex); err != nil {
@@ -483,7 +483,7 @@ func (p *process) catchUp(ctx context.Context) error {
 		if progress != before || busy {
 			idleTimeouts = 0
 		}
-		if idleTimeouts >= maxIdleTimeoutsWithLeader || idleTimeouts > 0 && p.node.Leader() == "" {
+		if idleTimeouts >= maxCatchUpStallsWithLeader || idleTimeouts > 0 && p.node.Leader() == "" {
 			p.logger.Warn("peers are ahead but send no data; serving the local state", "error", err)
 			return nil
 		}
@@ -494,8 +494,8 @@ func (p *process) catchUp(ctx context.Context) error {
 // stop closes everything that start opened. It closes DNS last, because DNS depends on nothing
 // else.
 func (p *process) stop() error {
-	released := p.handover.released.Load() // a successor owns the data directory
-	errs := []error{p.releaseNode()}
+	released := p.handover.nodeReleased.Load() // a successor owns the data directory
+	errs := []error{p.stopAllButDNS()}
 	if dns := p.dns.Load(); dns != nil {
 		drainCtx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		errs = append(errs, dns.Close(drainCtx))
@@ -504,14 +504,14 @@ func (p *process) stop() error {
 			errs = append(errs, p.node.KeyUsage.MarkCleanShutdown())
 		}
 	}
-	if p.generator != nil {
-		errs = append(errs, p.generator.Close())
+	if p.keyGenerator != nil {
+		errs = append(errs, p.keyGenerator.Close())
 	}
-	if p.signatures != nil {
-		errs = append(errs, p.signatures.Close())
+	if p.signingService != nil {
+		errs = append(errs, p.signingService.Close())
 	}
 	errs = append(errs, p.removePIDFile())
-	if p.handover.lock != nil && !released {
+	if p.handover.dataDirLock != nil && !released {
 		// An operator may have started this process as root.
 		errs = append(errs, chownTreeToDirOwner(p.config.DataDir))
 	}

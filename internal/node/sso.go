@@ -9,7 +9,7 @@ import (
 )
 
 // validate returns an error if single sign-on is configured but cannot work.
-func (c *loginConfig) validate() error {
+func (c *ssoLoginConfig) validate() error {
 	if c.Issuer == "" {
 		return nil
 	}
@@ -26,7 +26,7 @@ func (c *loginConfig) validate() error {
 }
 
 // ssoConfig builds the single sign-on configuration from c and its client secret file.
-func (c *loginConfig) ssoConfig() (sso.Config, error) {
+func (c *ssoLoginConfig) ssoConfig() (sso.Config, error) {
 	if err := checkSecretFile("pages.login.client_secret_file", c.ClientSecretFile); err != nil {
 		return sso.Config{}, err
 	}
@@ -36,13 +36,13 @@ func (c *loginConfig) ssoConfig() (sso.Config, error) {
 	}
 	return sso.Config{
 		Issuer: c.Issuer, ClientID: c.ClientID, ClientSecret: strings.TrimSpace(string(secret)), RedirectURL: strings.TrimSuffix(c.Address, "/") + "/login/return",
-		GroupsClaim: c.GroupsClaim, ExtraScopes: c.Scopes, GroupScopes: c.Groups,
+		GroupsClaim: c.GroupsClaim, ExtraOAuthScopes: c.Scopes, TokenScopeByGroup: c.Groups,
 	}, nil
 }
 
-// newProvider returns the single sign-on provider that c describes. [loginConfig.validate] reports
-// the same errors at startup.
-func (c *loginConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
+// newProvider returns the single sign-on provider that c describes. [ssoLoginConfig.validate]
+// reports the same errors at startup.
+func (c *ssoLoginConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
 	config, err := c.ssoConfig()
 	if err != nil {
 		return nil, err

@@ -24,14 +24,14 @@ import (
 type handoverState struct {
 	configPath     string         // passed on the successor's command line
 	supervisorPipe *os.File       // if set, the supervisor starts successors on request
-	hangup         chan os.Signal // registered early, so that SIGHUP never kills the process
+	sighup         chan os.Signal // registered early, so that SIGHUP never kills the process
 
 	listener      *net.UnixListener
-	lock          *os.File
-	predecessor   *predecessor  // nil unless this process took over from another
-	successorConn *net.UnixConn // set once a successor serves
+	dataDirLock   *os.File
+	predecessor   *predecessorProcess // nil unless this process took over from another
+	successorConn *net.UnixConn       // set once a successor serves
 
-	released            atomic.Bool   // the log, peer connections and API are closed
+	nodeReleased        atomic.Bool   // the log, peer connections and API are closed
 	successorFailed     chan struct{} // signals that a successor exited before serving
 	isSuccessorStarting atomic.Bool   // a successor has been started and has not exited
 	isHandingOver       atomic.Bool   // handOver is running
@@ -43,15 +43,15 @@ const (
 	minSuccessorBackoff = time.Second // doubles after each attempt
 	maxSuccessorBackoff = time.Minute
 
-	// outdatedGracePeriod is how long a process keeps answering DNS after it finds that its release
-	// is too old for the cluster's data. It gives a newer installed release time to take over
-	// without losing a query.
-	outdatedGracePeriod = 30 * time.Second
+	// outdatedReleaseGracePeriod is how long a process keeps answering DNS after it finds that its
+	// release is too old for the cluster's data. It gives a newer installed release time to take
+	// over without losing a query.
+	outdatedReleaseGracePeriod = 30 * time.Second
 )
 
 func newHandoverState(configPath string, supervisorFD int) *handoverState {
-	h := &handoverState{configPath: configPath, hangup: make(chan os.Signal, 1), successorFailed: make(chan struct{}, 1), completed: make(chan struct{})}
-	signal.Notify(h.hangup, syscall.SIGHUP)
+	h := &handoverState{configPath: configPath, sighup: make(chan os.Signal, 1), successorFailed: make(chan struct{}, 1), completed: make(chan struct{})}
+	signal.Notify(h.sighup, syscall.SIGHUP)
 	if supervisorFD > 0 {
 		unix.CloseOnExec(supervisorFD)
 		h.supervisorPipe = os.NewFile(uintptr(supervisorFD), "supervisor")
@@ -62,13 +62,13 @@ func newHandoverState(configPath string, supervisorFD int) *handoverState {
 // Close releases the data directory. It also closes the connection to the successor, which tells it
 // that this process has stopped answering.
 func (h *handoverState) Close() error {
-	signal.Stop(h.hangup)
+	signal.Stop(h.sighup)
 	var errs []error
 	if h.predecessor != nil && h.predecessor.sockets != nil {
 		errs = append(errs, h.predecessor.Close())
 	}
-	if h.lock != nil {
-		errs = append(errs, h.lock.Close())
+	if h.dataDirLock != nil {
+		errs = append(errs, h.dataDirLock.Close())
 	}
 	if h.successorConn != nil {
 		errs = append(errs, h.successorConn.Close())
@@ -87,10 +87,10 @@ func (p *process) acquireDataDir(ctx context.Context) error {
 	}
 	if prev := p.handover.predecessor; prev != nil {
 		p.logger.Info("taking over", "from", prev.pid, "sockets", len(prev.sockets))
-		p.handover.lock, prev.lock = prev.lock, nil
+		p.handover.dataDirLock, prev.lock = prev.lock, nil
 		return nil
 	}
-	if p.handover.lock, err = lockDataDir(p.config.DataDir); errors.Is(err, errDataDirLocked) {
+	if p.handover.dataDirLock, err = lockDataDir(p.config.DataDir); errors.Is(err, errDataDirLocked) {
 		return fmt.Errorf("%w, or, once it is ready, take over from it with --take-over (SIGHUP to it does that too)", err)
 	} else if err != nil {
 		return err
@@ -102,7 +102,7 @@ func (p *process) acquireDataDir(ctx context.Context) error {
 // recordPID writes this process's PID to the lock and PID files, for operators and supervisors. It
 // only logs errors, because the node must serve even on a full disk.
 func (p *process) recordPID() {
-	if err := errors.Join(writeLockPID(p.handover.lock), p.writePIDFile()); err != nil {
+	if err := errors.Join(writeLockPID(p.handover.dataDirLock), p.writePIDFile()); err != nil {
 		p.logger.Error("cannot record the node's PID", "error", err)
 	}
 }
@@ -130,14 +130,14 @@ func (p *process) finishTakeOver(ctx context.Context) {
 	})
 }
 
-// enableReloads starts the goroutines that launch successors and hand over to them. They run until
+// enableHandover starts the goroutines that launch successors and hand over to them. They run until
 // ctx is done.
-func (p *process) enableReloads(ctx context.Context) error {
+func (p *process) enableHandover(ctx context.Context) error {
 	var err error
 	if p.handover.listener, err = listenForSuccessor(p.config.DataDir); errors.Is(err, errors.ErrUnsupported) {
 		return nil
-	} else if err != nil && p.hasData {
-		p.reportProblem("successor", fmt.Errorf("%w: this node cannot reload, only restart", err))
+	} else if err != nil && p.hadDataAtStartup {
+		p.reportConfigProblem("successor", fmt.Errorf("%w: this node cannot reload, only restart", err))
 		return nil
 	} else if err != nil {
 		return err
@@ -191,16 +191,16 @@ func (p *process) handOver(conn *net.UnixConn) error {
 	}
 	if p.removalReason.Load() != nil {
 		reason := "the node was removed from the cluster, and does not answer: there is nothing to take over"
-		return errors.Join(errors.New(reason), sendHandoverMessage(conn, handoverMessage{Kind: msgRefused, PID: os.Getpid(), Reason: reason}, nil))
+		return errors.Join(errors.New(reason), sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
-	if m.Kind != msgTakeOver || m.Version != handoverVersion {
+	if m.Kind != handoverMsgRequest || m.Version != handoverProtocolVersion {
 		reason := fmt.Sprintf("hand-over %q of version %d is not supported: stop this process and start the other", m.Kind, m.Version)
-		return errors.Join(errors.New(reason), sendHandoverMessage(conn, handoverMessage{Kind: msgRefused, PID: os.Getpid(), Reason: reason}, nil))
+		return errors.Join(errors.New(reason), sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
 	// A process that has left the cluster accepts any successor, because its DNS answers would
 	// otherwise grow stale.
-	if err := checkSuccessorKEKs(p.node.State(), p.keks, m.KEKs); err != nil && m.KEKs != nil && !p.needsSuccessor() {
-		return errors.Join(err, sendHandoverMessage(conn, handoverMessage{Kind: msgRefused, PID: os.Getpid(), Reason: err.Error()}, nil))
+	if err := checkSuccessorKEKs(p.node.State(), p.keks, m.KEKFingerprints); err != nil && m.KEKFingerprints != nil && !p.needsSuccessor() {
+		return errors.Join(err, sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgRefused, PID: os.Getpid(), Reason: err.Error()}, nil))
 	}
 	p.logger.Info("handing over", "to", m.PID)
 	sockets, err := p.dns.Load().Sockets()
@@ -208,24 +208,24 @@ func (p *process) handOver(conn *net.UnixConn) error {
 		return err
 	}
 	for _, socket := range sockets {
-		err = errors.Join(err, sendHandoverMessage(conn, handoverMessage{Kind: msgSocket, TCP: socket.TCP, Address: socket.Address}, socket.File), socket.File.Close())
+		err = errors.Join(err, sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgDNSSocket, IsTCPSocket: socket.TCP, Address: socket.Address}, socket.File), socket.File.Close())
 	}
 	if err == nil {
-		err = sendHandoverMessage(conn, handoverMessage{Kind: msgLock}, p.handover.lock)
+		err = sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgLockFile}, p.handover.dataDirLock)
 	}
 	if err != nil {
 		return err
 	}
-	if err := p.releaseNode(); err != nil {
+	if err := p.stopAllButDNS(); err != nil {
 		p.logger.Warn("cannot release the node cleanly", "error", err)
 	}
-	if err := sendHandoverMessage(conn, handoverMessage{Kind: msgReleased, PID: os.Getpid()}, nil); err != nil {
+	if err := sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgNodeReleased, PID: os.Getpid()}, nil); err != nil {
 		return err
 	}
-	if m, err = p.awaitServing(conn); err != nil {
+	if m, err = p.awaitSuccessorServing(conn); err != nil {
 		return fmt.Errorf("wait for the successor to serve: %w", err)
 	}
-	if m.Kind != msgServing {
+	if m.Kind != handoverMsgSuccessorServing {
 		return fmt.Errorf("unexpected handover message %q from the successor", m.Kind)
 	}
 	// Make systemd track the successor from now on (sd_notify(3)).
@@ -236,28 +236,28 @@ func (p *process) handOver(conn *net.UnixConn) error {
 	return nil
 }
 
-// awaitServing waits until the successor answers DNS. Once the successor is ready, this process
-// stops reading the sockets. If the successor then takes too long, this process resumes reading,
-// and both answer.
-func (p *process) awaitServing(conn *net.UnixConn) (m handoverMessage, err error) {
+// awaitSuccessorServing waits until the successor answers DNS. Once the successor is ready, this
+// process stops reading the sockets. If the successor then takes too long, this process resumes
+// reading, and both answer.
+func (p *process) awaitSuccessorServing(conn *net.UnixConn) (m handoverMessage, err error) {
 	// Loading a large state is slow, so there is no deadline. If the successor exits, the
 	// connection closes.
 	conn.SetReadDeadline(time.Time{})
-	if m, _, err = receiveHandoverMessage(conn); err != nil || m.Kind != msgReady {
+	if m, _, err = receiveHandoverMessage(conn); err != nil || m.Kind != handoverMsgPauseDNS {
 		return m, err
 	}
 	dns := p.dns.Load()
-	ctx, cancel := context.WithTimeout(context.Background(), pauseTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), handoverDNSPauseTimeout)
 	defer cancel()
 	if err := dns.Pause(ctx); err != nil {
 		p.logger.Warn("cannot pause the DNS server for the handover", "error", err)
 	}
-	err = sendHandoverMessage(conn, handoverMessage{Kind: msgPaused, PID: os.Getpid()}, nil)
+	err = sendHandoverMessage(conn, handoverMessage{Kind: handoverMsgDNSPaused, PID: os.Getpid()}, nil)
 	if err == nil {
-		conn.SetReadDeadline(time.Now().Add(pauseTimeout))
+		conn.SetReadDeadline(time.Now().Add(handoverDNSPauseTimeout))
 		m, _, err = receiveHandoverMessage(conn)
 	}
-	if err == nil && m.Kind == msgServing {
+	if err == nil && m.Kind == handoverMsgSuccessorServing {
 		return m, nil
 	}
 	dns.Resume()
@@ -286,19 +286,19 @@ func (p *process) startSuccessorsAsNeeded(ctx context.Context) {
 			return
 		case <-p.handover.completed:
 			return
-		case <-p.handover.hangup:
+		case <-p.handover.sighup:
 			backoff = minSuccessorBackoff
 			if !p.needsSuccessor() && p.runConfigCheck(ctx) != nil {
 				continue // the "configuration" health check reports the error
 			}
 		case <-fenced:
 			fenced = nil
-			if p.node.CheckRelease() != nil {
-				outdated = time.After(outdatedGracePeriod)
+			if p.node.CheckReleaseCompatible() != nil {
+				outdated = time.After(outdatedReleaseGracePeriod)
 			}
 		case <-outdated:
 			if !p.handover.isHandingOver.Load() {
-				p.exitErr <- p.node.CheckRelease()
+				p.exitErr <- p.node.CheckReleaseCompatible()
 				return
 			}
 			outdated = time.After(minSuccessorBackoff)
@@ -327,7 +327,7 @@ func (p *process) needsSuccessor() bool {
 	case <-p.node.Fenced():
 		return true
 	default:
-		return p.handover.released.Load()
+		return p.handover.nodeReleased.Load()
 	}
 }
 
@@ -359,7 +359,7 @@ func (p *process) startSuccessor() error {
 		// Wait returns only if the successor failed. After a handover, this process exits first.
 		err := cmd.Wait()
 		p.handover.isSuccessorStarting.Store(false)
-		p.reportProblem("reload", fmt.Errorf("the last reload failed, and this node runs as before: the new process ended before it took over (%v): see the log", err))
+		p.reportConfigProblem("reload", fmt.Errorf("the last reload failed, and this node runs as before: the new process ended before it took over (%v): see the log", err))
 		select {
 		case p.handover.successorFailed <- struct{}{}:
 		default:
@@ -368,10 +368,10 @@ func (p *process) startSuccessor() error {
 	return nil
 }
 
-// releaseNode stops everything except DNS. It first transfers leadership, so that the cluster can
+// stopAllButDNS stops everything except DNS. It first transfers leadership, so that the cluster can
 // keep accepting writes. It then drains requests and closes the log and the peer connections.
-func (p *process) releaseNode() error {
-	if p.handover.released.Swap(true) {
+func (p *process) stopAllButDNS() error {
+	if p.handover.nodeReleased.Swap(true) {
 		return nil
 	}
 	ctx := context.Background() // the process's own context may already be done
@@ -385,10 +385,10 @@ func (p *process) releaseNode() error {
 	}
 	p.cancelTasks()
 	p.tasks.Wait()
-	if p.inbox != nil {
-		errs = append(errs, p.inbox.Close())
+	if p.dmarcInbox != nil {
+		errs = append(errs, p.dmarcInbox.Close())
 	}
-	for _, server := range []*listen.Server{p.pages, p.api} {
+	for _, server := range []*listen.Server{p.pagesServer, p.api} {
 		if server != nil {
 			drainCtx, cancel := context.WithTimeout(ctx, drainTimeout)
 			errs = append(errs, server.Close(drainCtx))
@@ -396,8 +396,8 @@ func (p *process) releaseNode() error {
 		}
 	}
 	if p.node != nil {
-		p.node.Serving.SetListening(false)
-		closeCtx, cancel := context.WithTimeout(ctx, closeTimeout)
+		p.node.ServingNodes.SetListening(false)
+		closeCtx, cancel := context.WithTimeout(ctx, storeCloseTimeout)
 		errs = append(errs, p.node.Close(closeCtx))
 		cancel()
 	}

@@ -24,10 +24,10 @@ type publicCertCache struct {
 	node   *cluster.Node
 	logger *slog.Logger
 
-	mu      sync.Mutex // guards the fields below
-	sealed  []byte     // the ciphertext from which current was decrypted
-	current *tls.Certificate
-	failed  bool // decryption failed; retried because the KEK may still arrive
+	mu            sync.Mutex // guards the fields below
+	sealed        []byte     // the ciphertext from which current was decrypted
+	current       *tls.Certificate
+	decryptFailed bool // decryption failed; retried because the KEK may still arrive
 }
 
 // forHost returns the certificate if there is one and it is valid for host. Otherwise it returns
@@ -45,14 +45,14 @@ func (cache *publicCertCache) load() *tls.Certificate {
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
 	changed := !bytes.Equal(secret.Sealed, cache.sealed)
-	if !changed && !cache.failed {
+	if !changed && !cache.decryptFailed {
 		return cache.current
 	}
 	var err error
 	cache.current, err = cache.decrypt()
 	cache.sealed = secret.Sealed
-	cache.failed = err != nil
-	if cache.failed && changed {
+	cache.decryptFailed = err != nil
+	if cache.decryptFailed && changed {
 		cache.logger.Error("the public certificate cannot be used", "error", err)
 	}
 	return cache.current
@@ -97,7 +97,7 @@ func (p *process) serveHTTPS(ctx context.Context, api *apiserver.Handler, pages 
 		addrs = append(addrs, netip.AddrPortFrom(dns.Addr(), httpsPort))
 	}
 	server, err := listen.Open(listen.Config{
-		Name: "the pages and the API", Addrs: addrs, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile, GetCertificate: p.identity.Certificate, GetPublicCertificate: p.publicCert.forHost, Handler: hostRouter{api, pages}, Logger: p.logger,
+		Name: "the pages and the API", Addrs: addrs, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile, GetCertificate: p.peerIdentity.Certificate, GetPublicCertificate: p.publicCert.forHost, Handler: hostRouter{api, pages}, Logger: p.logger,
 	})
 	if err != nil {
 		p.logger.Info("not listening on port 443", "reason", err)

@@ -11,7 +11,7 @@ import (
 // newWebhooks returns the node's webhook sender, which sends test messages and, on the leader,
 // delivers events.
 func (p *process) newWebhooks() *events.Webhooks {
-	allow := p.config.Webhooks.Allow
+	allow := p.config.Webhooks.AllowedPrivateNetworks
 	if p.config.Bootstrap.VerificationOff {
 		allow = slices.Concat(allow, devNetworks)
 	}

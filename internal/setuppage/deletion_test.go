@@ -66,7 +66,7 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	unproven := map[string]*api.Setup{"all advice": setupWithAllAdvice(t)}
-	for name, s := range pageStates() {
+	for name, s := range goldenPageStates() {
 		if s.Domain.State == api.DomainPending {
 			unproven[name] = s.Setup
 		}

@@ -34,9 +34,9 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 		t.Fatal(err)
 	}
 	placeholder := regexp.MustCompile(`\{[a-z]+\}`)
-	for name, state := range pageStates() {
+	for name, state := range goldenPageStates() {
 		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
-		english := pageSentences(webuitest.Parse(t, getInLanguage(h, "/s/secret"+state.query, "en").Body.String()))
+		english := translatableTexts(webuitest.Parse(t, getInLanguage(h, "/s/secret"+state.query, "en").Body.String()))
 		for _, l := range c.Languages[1:] {
 			root := webuitest.Parse(t, getInLanguage(h, "/s/secret"+state.query, l.Tag).Body.String())
 			checkPageInvariants(t, root)
@@ -46,7 +46,7 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 			if unfilled := placeholder.FindString(webuitest.Text(root)); unfilled != "" {
 				t.Errorf("%s in %s has the unexpanded placeholder %s", name, l.Tag, unfilled)
 			}
-			for _, s := range pageSentences(root) {
+			for _, s := range translatableTexts(root) {
 				if slices.Contains(english, s) {
 					t.Errorf("%s in %s has untranslated text: %s", name, l.Tag, s)
 				}
@@ -55,9 +55,9 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 	}
 }
 
-// pageSentences returns the text nodes of a page that should be translated. It omits names, record
-// values and the platform's tagline.
-func pageSentences(root *html.Node) (list []string) {
+// translatableTexts returns the text nodes of a page that should be translated. It omits names,
+// record values and the platform's tagline.
+func translatableTexts(root *html.Node) (list []string) {
 	for n := range root.Descendants() {
 		text := strings.Join(strings.Fields(n.Data), " ")
 		if n.Type == html.TextNode && strings.Count(text, " ") > 1 && !strings.HasPrefix(text, "Terraform") && !strings.Contains(text, "v=") {

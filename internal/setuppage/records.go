@@ -58,7 +58,7 @@ func (v *setupView) addRecordRows() {
 		if r.AdviceData != nil && r.AdviceData.Code == "value-without-dot" && !strings.HasSuffix(row.Value, ".") {
 			row.Value += "." // this control panel needs the trailing dot
 		}
-		v.setStatus(&row, &r)
+		v.setRowStatus(&row, &r)
 		v.Records = append(v.Records, row)
 		records = append(records, r)
 	}
@@ -78,8 +78,10 @@ func (v *setupView) addRecordRows() {
 // isWildcard reports whether the row is *._domainkey.
 func (r recordRow) isWildcard() bool { return r.Purpose == api.PurposeWildcard }
 
-// isAdded reports whether the record is in DNS or is still propagating.
-func (r recordRow) isAdded() bool { return r.Class == "good" || r.StatusCode == statusPropagating }
+// isFoundOrPropagating reports whether the record is in DNS or is still propagating.
+func (r recordRow) isFoundOrPropagating() bool {
+	return r.Class == "good" || r.StatusCode == statusPropagating
+}
 
 // A sharedProblem is a misconfiguration that several records have in common.
 type sharedProblem struct{ Class, Problem, Remedy string }
@@ -108,7 +110,7 @@ func (v *setupView) addAdvice(records []api.Record) {
 			key := keyOf(r)
 			if !shown[pluralPrefix+key.code+key.zone] {
 				values := map[string]string{"count": strconv.Itoa(count[key]), "zone": key.zone, "provider": r.AdviceData.Values["provider"]}
-				problem, remedy := v.lang.FormatParts(i18n.Message{Code: pluralPrefix + key.code, Values: values})
+				problem, remedy := v.lang.FormatProblemAndRemedy(i18n.Message{Code: pluralPrefix + key.code, Values: values})
 				v.SharedProblems = append(v.SharedProblems, sharedProblem{v.Records[i].Class, problem, remedy})
 			}
 			shown[pluralPrefix+key.code+key.zone] = true
@@ -128,9 +130,9 @@ func (v *setupView) showsRecord(r *api.Record) bool {
 	return onlyForTXT || r.Type != "CNAME" || r.TXTValue != ""
 }
 
-// setStatus sets the status of row from the last DNS check of r. If the name servers did not
+// setRowStatus sets the status of row from the last DNS check of r. If the name servers did not
 // respond, it never reports the record as missing.
-func (v *setupView) setStatus(row *recordRow, r *api.Record) {
+func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 	status := r.Status
 	if r.OnlyForTXTKeys() {
 		status = v.Domain.BounceStatus()
@@ -191,7 +193,7 @@ func (row *recordRow) setAdvice(r *api.Record, l *i18n.Language) {
 			m.Values["value"] = row.Value // the row may show another record type than r
 		}
 	}
-	row.Problem, row.Remedy = l.FormatParts(m)
+	row.Problem, row.Remedy = l.FormatProblemAndRemedy(m)
 	text := &row.Remedy
 	if *text == "" {
 		text = &row.Problem

@@ -16,12 +16,12 @@ import (
 // credential. GET requests change nothing, because mail scanners open links too.
 func (h *Handler) Register(mux *http.ServeMux) {
 	mux.HandleFunc("GET /s/{link}", h.serveSetup)
-	mux.HandleFunc("GET /s/{link}/back", h.serveProviderReturn)
+	mux.HandleFunc("GET /s/{link}/back", h.serveOneClickReturn)
 	mux.HandleFunc("GET /s/{link}/steps.txt", h.serveSnippet)
-	mux.HandleFunc("POST /s/{link}/check", h.serveCheck)
-	mux.HandleFunc("GET /s/{link}/check", h.redirectFromCheck)
+	mux.HandleFunc("POST /s/{link}/check", h.serveDNSCheck)
+	mux.HandleFunc("GET /s/{link}/check", h.redirectCheckGETToSetup)
 	mux.HandleFunc("POST /s/{link}/way", h.serveSetMode)
-	mux.HandleFunc("POST /s/{link}/want", h.serveRequestLink)
+	mux.HandleFunc("POST /s/{link}/want", h.serveRequestNewLink)
 }
 
 // pageParams holds the query parameters of the setup page. The server keeps no other session state.
@@ -86,7 +86,7 @@ func (p pageParams) Query() string {
 }
 
 func (h *Handler) serveSetup(w http.ResponseWriter, r *http.Request) {
-	s, err := h.client(r).Setup(r.Context())
+	s, err := h.apiClient(r).Setup(r.Context())
 	if err != nil {
 		h.renderError(w, r, err)
 		return
@@ -100,7 +100,7 @@ func (h *Handler) renderSetup(w http.ResponseWriter, r *http.Request, s *api.Set
 	if v.FrameAncestorList != "" {
 		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
 	}
-	v.ShareURL = shareURL(r, s.Appearance)
+	v.ShareURL = shareablePageURL(r, s.Appearance)
 	h.templates.Render(w, http.StatusOK, v.templateName(), h.newPage(r, s.Appearance, v))
 }
 
@@ -116,9 +116,9 @@ func frameAncestorList(origins []string) string {
 	return strings.Join(list, " ")
 }
 
-// shareURL returns the absolute URL of the page, for forwarding to a colleague. It keeps the
-// customer's choice of record type and language.
-func shareURL(r *http.Request, a api.Appearance) string {
+// shareablePageURL returns the absolute URL of the page, for forwarding to a colleague. It keeps
+// the customer's choice of record type and language.
+func shareablePageURL(r *http.Request, a api.Appearance) string {
 	base := a.Address
 	if base == "" {
 		base = "https://" + r.Host
@@ -144,7 +144,7 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 		status = http.StatusGone
 		data = expiredPage{}
 		if p.CanRequestLink {
-			data = expiredPage{RequestURL: requestLinkPath(r), LinkRequested: r.URL.Query().Has("wanted")}
+			data = expiredPage{RequestURL: requestNewLinkPath(r), LinkRequested: r.URL.Query().Has("wanted")}
 		}
 	case p.Code == api.CodeSuspended:
 		name, status = "suspended", http.StatusForbidden
@@ -159,7 +159,7 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 		h.config.Logger.Warn("load setup page", "error", err)
 		w.Header().Set("Retry-After", "10")
 	}
-	h.templates.Render(w, status, name, h.newPage(r, webui.Brand(r.Context(), h.client(r)), data))
+	h.templates.Render(w, status, name, h.newPage(r, webui.FetchAppearance(r.Context(), h.apiClient(r)), data))
 }
 
 // An expiredPage is the data of the page for an expired link.
@@ -168,14 +168,14 @@ type expiredPage struct {
 	LinkRequested, Failed bool   // the request was sent, or could not be sent
 }
 
-func requestLinkPath(r *http.Request) string {
+func requestNewLinkPath(r *http.Request) string {
 	return "/s/" + url.PathEscape(r.PathValue("link")) + "/want" + pageParams{Language: r.URL.Query().Get("language")}.Query()
 }
 
-// serveRequestLink asks the platform for a new link. If that fails, it shows the platform's help
+// serveRequestNewLink asks the platform for a new link. If that fails, it shows the platform's help
 // contact, because a retry is unlikely to succeed soon.
-func (h *Handler) serveRequestLink(w http.ResponseWriter, r *http.Request) {
-	err := h.client(r).RequestSetupLink(r.Context())
+func (h *Handler) serveRequestNewLink(w http.ResponseWriter, r *http.Request) {
+	err := h.apiClient(r).RequestSetupLink(r.Context())
 	var p *api.Problem
 	switch {
 	case err == nil:
@@ -184,7 +184,7 @@ func (h *Handler) serveRequestLink(w http.ResponseWriter, r *http.Request) {
 		h.renderError(w, r, err)
 	default:
 		h.config.Logger.Warn("request new setup link", "error", err)
-		h.templates.Render(w, http.StatusServiceUnavailable, "expired", h.newPage(r, webui.Brand(r.Context(), h.client(r)), expiredPage{Failed: true}))
+		h.templates.Render(w, http.StatusServiceUnavailable, "expired", h.newPage(r, webui.FetchAppearance(r.Context(), h.apiClient(r)), expiredPage{Failed: true}))
 	}
 }
 
@@ -193,10 +193,10 @@ func setupPath(r *http.Request, params pageParams) string {
 	return "/s/" + url.PathEscape(r.PathValue("link")) + params.Query()
 }
 
-// serveCheck checks the customer's DNS and renders the result directly. After a redirect, the page
-// might show the leader's older scheduled check.
-func (h *Handler) serveCheck(w http.ResponseWriter, r *http.Request) {
-	s, err := h.client(r).CheckSetup(r.Context())
+// serveDNSCheck checks the customer's DNS and renders the result directly. After a redirect, the
+// page might show the leader's older scheduled check.
+func (h *Handler) serveDNSCheck(w http.ResponseWriter, r *http.Request) {
+	s, err := h.apiClient(r).CheckSetup(r.Context())
 	if err != nil {
 		h.renderError(w, r, err)
 		return
@@ -204,13 +204,14 @@ func (h *Handler) serveCheck(w http.ResponseWriter, r *http.Request) {
 	h.renderSetup(w, r, &s)
 }
 
-// redirectFromCheck redirects a GET request for the check form's URL to the setup page.
-func (h *Handler) redirectFromCheck(w http.ResponseWriter, r *http.Request) {
+// redirectCheckGETToSetup redirects a GET request for the check form's URL to the setup page.
+func (h *Handler) redirectCheckGETToSetup(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, setupPath(r, parsePageParams(r.URL.Query())), http.StatusSeeOther)
 }
 
-// maxModeRetryDelay is the longest that a rate-limited mode change waits before its one retry.
-const maxModeRetryDelay = 6 * time.Second
+// maxModeChangeRetryDelay is the longest that a rate-limited mode change waits before its one
+// retry.
+const maxModeChangeRetryDelay = 6 * time.Second
 
 // serveSetMode changes the setup mode. The choice of TXT records is only another view of CNAME
 // mode.
@@ -220,12 +221,12 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 	if choice == modeTXTKeys {
 		mode = api.ModeCNAME
 	}
-	c := h.client(r)
+	c := h.apiClient(r)
 	s, err := c.Setup(r.Context())
 	if err == nil && s.Domain.Mode != mode {
 		_, err = c.SetSetupMode(r.Context(), api.SetupMode{Mode: mode})
 		var p *api.Problem
-		if errors.As(err, &p) && p.Code == api.CodeTooManyRequests && p.RetryAfter <= maxModeRetryDelay {
+		if errors.As(err, &p) && p.Code == api.CodeTooManyRequests && p.RetryAfter <= maxModeChangeRetryDelay {
 			// Customers often try several modes in quick succession.
 			select {
 			case <-time.After(p.RetryAfter):
@@ -242,9 +243,9 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, setupPath(r, pageParams{UseTXTKeys: choice == modeTXTKeys, Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
 }
 
-// serveProviderReturn handles the redirect from the DNS provider after one-click setup. Only DNS
+// serveOneClickReturn handles the redirect from the DNS provider after one-click setup. Only DNS
 // can prove that the records exist, so the parameters affect only the page's text.
-func (h *Handler) serveProviderReturn(w http.ResponseWriter, r *http.Request) {
+func (h *Handler) serveOneClickReturn(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	declined := q.Has("error")
 	http.Redirect(w, r, setupPath(r, pageParams{Returned: !declined, Declined: declined, Language: q.Get("language")}), http.StatusSeeOther)
@@ -252,7 +253,7 @@ func (h *Handler) serveProviderReturn(w http.ResponseWriter, r *http.Request) {
 
 // serveSnippet serves the records as plain text, to copy or forward.
 func (h *Handler) serveSnippet(w http.ResponseWriter, r *http.Request) {
-	s, err := h.client(r).Setup(r.Context())
+	s, err := h.apiClient(r).Setup(r.Context())
 	if err != nil {
 		h.renderError(w, r, err)
 		return
@@ -261,7 +262,7 @@ func (h *Handler) serveSnippet(w http.ResponseWriter, r *http.Request) {
 	if format == "" {
 		format = "text"
 	}
-	text, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: pageParamsWithCookie(r).UseTXTKeys, SetupURL: shareURL(r, s.Appearance), Language: h.config.Language(r)})
+	text, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: pageParamsWithCookie(r).UseTXTKeys, SetupURL: shareablePageURL(r, s.Appearance), Language: h.config.Language(r)})
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return

@@ -19,7 +19,7 @@ import (
 	"authd/internal/webui/webuitest"
 )
 
-var update = flag.Bool("update", false, "rewrite the golden files")
+var updateGolden = flag.Bool("update", false, "rewrite the golden files")
 
 // newFakeHandler returns a handler that serves only the setup page, which calls f.
 func newFakeHandler(t testing.TB, f *webuitest.FakeAPI) http.Handler {
@@ -120,8 +120,8 @@ func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 	return s
 }
 
-// withFound marks the records with the given indexes as found, and the domain as verified.
-func withFound(s *api.Setup, records ...int) *api.Setup {
+// withFoundRecords marks the records with the given indexes as found, and the domain as verified.
+func withFoundRecords(s *api.Setup, records ...int) *api.Setup {
 	for _, i := range records {
 		r := &s.Domain.Records[i]
 		r.Status = api.RecordFound
@@ -146,8 +146,8 @@ func addNote(d *api.Domain, m i18n.Message) {
 	d.NotesData = append(d.NotesData, api.AdviceData{Code: m.Code, Values: m.Values})
 }
 
-// withMisconfigured marks record i as misconfigured.
-func withMisconfigured(s *api.Setup, i int, fix api.RecordFix, response string, advice i18n.Message) *api.Setup {
+// withMisconfiguredRecord marks record i as misconfigured.
+func withMisconfiguredRecord(s *api.Setup, i int, fix api.RecordFix, response string, advice i18n.Message) *api.Setup {
 	r := &s.Domain.Records[i]
 	r.Fix, r.Answer = fix, response
 	setAdvice(r, advice)
@@ -159,8 +159,9 @@ func withMisconfigured(s *api.Setup, i int, fix api.RecordFix, response string, 
 
 func withChange(s *api.Setup, change func(*api.Setup)) *api.Setup { change(s); return s }
 
-// pageStates returns the states that a customer may see, keyed by the name of their golden file.
-func pageStates() map[string]struct {
+// goldenPageStates returns the states that a customer may see, keyed by the name of their golden
+// file.
+func goldenPageStates() map[string]struct {
 	*api.Setup
 	query string
 } {
@@ -174,7 +175,7 @@ func pageStates() map[string]struct {
 	mailConflict := func(s *api.Setup) {
 		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		for i := range s.Domain.Records {
-			withMisconfigured(s, i, api.FixOther, "MX 10 mail.initech.example.", i18n.NewMessage("taken-by-mail", "host", "send.initech.example"))
+			withMisconfiguredRecord(s, i, api.FixOther, "MX 10 mail.initech.example.", i18n.NewMessage("taken-by-mail", "host", "send.initech.example"))
 			s.Domain.Records[i].Status = api.RecordMissing
 		}
 		s.Preflight.Notes = append(s.Preflight.Notes, i18n.NewMessage("before-mail", "name", "send.initech.example").Text)
@@ -183,14 +184,14 @@ func pageStates() map[string]struct {
 	return map[string]state{
 		"wildcard-before-the-click":            {wildcardSetup(), ""},
 		"wildcard-just-after-the-click":        {wildcardSetup(), "?returned"},
-		"wildcard-is-left":                     {withFound(wildcardSetup(), 0, 1, 2, 3, 4), "?returned"},
+		"wildcard-is-left":                     {withFoundRecords(wildcardSetup(), 0, 1, 2, 3, 4), "?returned"},
 		"wildcard-in-use":                      {withConflictingWildcard(wildcardSetup(), "wildcard-in-use"), ""},
-		"wildcard-taken":                       {withConflictingWildcard(withFound(wildcardSetup(), 0, 1, 2, 3, 4), "wildcard-taken"), ""},
+		"wildcard-taken":                       {withConflictingWildcard(withFoundRecords(wildcardSetup(), 0, 1, 2, 3, 4), "wildcard-taken"), ""},
 		"one-click":                            {withChange(delegatedSetup(), oneClick), ""},
 		"declined":                             {withChange(delegatedSetup(), oneClick), "?declined"},
-		"returned":                             {withFound(withChange(delegatedSetup(), oneClick), 0), "?returned"},
+		"returned":                             {withFoundRecords(withChange(delegatedSetup(), oneClick), 0), "?returned"},
 		"delegation":                           {delegatedSetup(), ""},
-		"another-account":                      {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
+		"another-account":                      {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
 		"another-account-and-a-missing-record": {withChange(cnameSetup(), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
 		"cnames":                               {cnameSetup(), ""},
 		"cnames-alone": {withChange(cnameSetup(), func(s *api.Setup) {
@@ -207,11 +208,11 @@ func pageStates() map[string]struct {
 				s.Domain.Records[i].Status = api.RecordMissing
 			}
 		}), "?paste"},
-		"pasted":                   {withChange(withFound(cnameSetup(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
-		"name-came-twice":          {withMisconfigured(withFound(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
-		"name-and-value-exchanged": {withMisconfigured(withFound(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-exchanged", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
-		"old-values":               {withMisconfigured(withMisconfigured(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
-		"on-its-way":               {withMisconfigured(withFound(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
+		"pasted":                   {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
+		"name-came-twice":          {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
+		"name-and-value-exchanged": {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-exchanged", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
+		"old-values":               {withMisconfiguredRecord(withMisconfiguredRecord(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
+		"on-its-way":               {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
 		"mail-would-stop":          {withChange(delegatedSetup(), mailConflict), ""},
 		"mail-seen-first":          {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
 		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Modes = []api.DomainMode{api.ModeDelegated} }), ""},
@@ -244,15 +245,15 @@ func pageStates() map[string]struct {
 			s.Preflight.Notes = []string{m.Text}
 			s.Preflight.NotesData = []api.AdviceData{{Code: m.Code, Values: m.Values}}
 		}), ""},
-		"one-went-missing": {withChange(withFound(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
+		"one-went-missing": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
 		"a-site-would-stop": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
-				withMisconfigured(s, i, api.FixOther, "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
+				withMisconfiguredRecord(s, i, api.FixOther, "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
 			}
 		}), ""},
 		"names-came-twice": {func() *api.Setup {
 			advice := i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
-			return withMisconfigured(withMisconfigured(delegatedSetup(), 0, api.FixName, "", advice), 1, api.FixName, "", advice)
+			return withMisconfiguredRecord(withMisconfiguredRecord(delegatedSetup(), 0, api.FixName, "", advice), 1, api.FixName, "", advice)
 		}(), ""},
 		"key-in-quotes": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
@@ -266,20 +267,20 @@ func pageStates() map[string]struct {
 					r.TXTValue, r.QuotedTXTValue = "", ""
 				}
 			}
-			withMisconfigured(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
+			withMisconfiguredRecord(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
 		}), ""},
 		"all-names-came-twice": {withAllNamesWrong(withChange(cnameSetup(), oneClick), "name-doubled"), ""},
 		"all-names-without-underscore-and-one-old-value": {
-			withMisconfigured(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, api.FixValue, "CNAME old.click.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".click.p-dns.example.")), ""},
+			withMisconfiguredRecord(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, api.FixValue, "CNAME old.click.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".click.p-dns.example.")), ""},
 		"all-values-got-the-zone": {func() *api.Setup {
 			s := delegatedSetup()
 			for i, r := range s.Domain.Records {
-				withMisconfigured(s, i, api.FixValue, "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-dot", "zone", "initech.example", "value", r.Value))
+				withMisconfiguredRecord(s, i, api.FixValue, "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-dot", "zone", "initech.example", "value", r.Value))
 			}
 			return s
 		}(), ""},
 		"gone-and-one-click":        {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
-		"one-went-missing-by-click": {withChange(withChange(withFound(cnameSetup(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
+		"one-went-missing-by-click": {withChange(withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
 		"repaired-and-on-its-way":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), "?returned"},
 		"gone":                      {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
 		"added-elsewhere": {withChange(delegatedSetup(), func(s *api.Setup) {
@@ -294,7 +295,7 @@ func pageStates() map[string]struct {
 				r.Status, r.Fix = api.RecordMissing, api.FixAdd
 				if r.Purpose == api.PurposeDKIM {
 					selector, _, _ := strings.Cut(r.Host, ".")
-					withMisconfigured(s, i, api.FixOther, "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
+					withMisconfiguredRecord(s, i, api.FixOther, "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
 					r.Zone = "_domainkey.send.initech.example"
 					r.Host = selector
 				}
@@ -302,8 +303,8 @@ func pageStates() map[string]struct {
 			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
 		}), ""},
 		"no-key-yet":        {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records = nil }), "?paste"},
-		"checked-once-more": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = api.DomainPending }), ""},
-		"next-key": {withChange(withFound(cnameSetup(), 0, 3), func(s *api.Setup) {
+		"checked-once-more": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = api.DomainPending }), ""},
+		"next-key": {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) {
 			s.Domain.UsesTXTKeys = true
 			s.Domain.Records[0].HasTXTKey = true
 			s.Domain.NeedsRecord = &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
@@ -311,7 +312,7 @@ func pageStates() map[string]struct {
 			s.Domain.Records[1].Fix = api.FixAdd
 			s.Domain.Records[2].TXTValue = ""
 		}), ""},
-		"key-to-delete": {withChange(withFound(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
+		"key-to-delete": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
 			s.Domain.UsesTXTKeys = true
 			r.HasTXTKey = true
@@ -319,40 +320,40 @@ func pageStates() map[string]struct {
 			r.Fix = api.FixOther
 			setAdvice(r, i18n.NewMessage("key-old"))
 		}), ""},
-		"pasted-before-authd": {withChange(withFound(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
+		"pasted-before-authd": {withChange(withFoundRecords(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
 			s.Domain.Records[0].HasTXTKey = true
 			for i := 1; i < 3; i++ {
 				s.Domain.Records[i].Status = api.RecordMissing
 				s.Domain.Records[i].Fix = api.FixAdd
 			}
 		}), ""},
-		"pasted-before-authd-and-old": {withChange(withFound(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
+		"pasted-before-authd-and-old": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
 			r.HasTXTKey = true
 			r.SafeToRemove = true
 			r.Fix = api.FixType
 			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
 		}), ""},
-		"done-with-a-hint": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) {
+		"done-with-a-hint": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			addNote(&s.Domain, i18n.NewMessage("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
 		}), ""},
-		"done-and-a-mistyped-record-is-left": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) {
+		"done-and-a-mistyped-record-is-left": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			addNote(&s.Domain, i18n.NewMessage("left-over", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
 		}), ""},
-		"done-and-nobody-knows-whether-mail-works": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
+		"done-and-nobody-knows-whether-mail-works": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
 		"names-below-that-nobody-can-list": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, NamesBelow: "some"}
 		}), ""},
 		"names-below-are-unknown": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, NamesBelow: "unknown"}
 		}), ""},
-		"done-and-caches-deny-it": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) {
+		"done-and-caches-deny-it": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			visible := webuitest.Now().Add(50 * time.Minute)
 			s.CanSend, s.Domain.VisibleAt = false, &visible
 		}), ""},
-		"done":                  {withFound(delegatedSetup(), 0, 1), ""},
-		"done-cnames":           {withFound(cnameSetup(), 0, 1, 2, 3, 4), ""},
-		"done-and-reports-come": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCPolicy = "_dmarc.reports.p-dns.test" }), ""},
+		"done":                  {withFoundRecords(delegatedSetup(), 0, 1), ""},
+		"done-cnames":           {withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), ""},
+		"done-and-reports-come": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCPolicy = "_dmarc.reports.p-dns.test" }), ""},
 		"international": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Zone = "xn--bcher-kva.example"
 			s.SendsAs = "xn--bcher-kva.example"
@@ -370,7 +371,7 @@ func withAllNamesWrong(s *api.Setup, code string) *api.Setup {
 	s.Domain.State, s.CanSend = api.DomainPending, false
 	for i := range s.Domain.Records {
 		r := &s.Domain.Records[i]
-		withMisconfigured(s, i, api.FixName, "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
+		withMisconfiguredRecord(s, i, api.FixName, "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
 		r.Status = api.RecordMissing
 	}
 	return s
@@ -402,7 +403,7 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 
 // The golden files in testdata hold the text of each state, so that changes can be reviewed.
 func TestSetupPagesMatchGoldenFiles(t *testing.T) {
-	for name, state := range pageStates() {
+	for name, state := range goldenPageStates() {
 		t.Run(name, func(t *testing.T) {
 			h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
 			w := webuitest.Browse(h, "/s/secret"+state.query, nil)
@@ -419,7 +420,7 @@ func TestSetupPagesMatchGoldenFiles(t *testing.T) {
 func compareGolden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name+".txt")
-	if *update {
+	if *updateGolden {
 		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -492,7 +493,7 @@ func TestErrorPages(t *testing.T) {
 	}
 }
 
-func TestExpiredPageRequestsNewLink(t *testing.T) {
+func TestExpiredLinkPageCanRequestNewLink(t *testing.T) {
 	expired := &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired, CanRequestLink: true}
 	for name, c := range map[string]struct {
 		response any
@@ -566,7 +567,7 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 }
 
 func TestCheckRendersFreshResult(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": withFound(delegatedSetup(), 0, 1)}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": withFoundRecords(delegatedSetup(), 0, 1)}}
 	h := newFakeHandler(t, f)
 	if w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{}); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
 		t.Errorf("POST check = %d, want 200 and the completed page: %s", w.Code, w.Body)
@@ -597,7 +598,7 @@ func TestModeChangeRejectedAfterVerification(t *testing.T) {
 	}
 }
 
-func TestProviderReturnRedirectsToPage(t *testing.T) {
+func TestOneClickReturnRedirectsToSetupPage(t *testing.T) {
 	f := &webuitest.FakeAPI{}
 	for query, want := range map[string]string{"": "?returned", "?state=1": "?returned", "?error=access_denied&error_description=user_cancel": "?declined"} {
 		if w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/back"+query, nil); w.Header().Get("Location") != "/s/secret"+want {
@@ -625,7 +626,7 @@ func TestGETRequestsChangeNothing(t *testing.T) {
 // This test puts markup and javascript: URLs in every field that users or their DNS control.
 func TestHostileInputIsEscaped(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
-	s := withMisconfigured(delegatedSetup(), 0, api.FixValue, "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
+	s := withMisconfiguredRecord(delegatedSetup(), 0, api.FixValue, "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
 	s.Account = evil
 	s.Provider = evil
 	s.Zone = evil

@@ -10,15 +10,15 @@ import (
 // Heading returns the heading that names the next step. It returns "" if the customer has not
 // started yet.
 func (v *setupView) Heading() string {
-	if code := v.nextStepCode(); code != "" {
+	if code := v.nextStepMessageCode(); code != "" {
 		return v.lang.Text(code, "count", strconv.Itoa(v.NumRequired()-v.NumFound))
 	}
 	return ""
 }
 
-// nextStepCode returns the message code for the next step, or "" if the customer has not started
-// yet.
-func (v *setupView) nextStepCode() string {
+// nextStepMessageCode returns the message code for the next step, or "" if the customer has not
+// started yet.
+func (v *setupView) nextStepMessageCode() string {
 	switch {
 	case v.IsGeneratingKey():
 		return "making"
@@ -46,7 +46,7 @@ func (v *setupView) nextStepCode() string {
 // customer has started, it is the same as AboutText.
 func (v *setupView) LeadText() string {
 	platform := v.Appearance.Name
-	if code := v.nextStepCode(); code != "" {
+	if code := v.nextStepMessageCode(); code != "" {
 		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone, "domain", v.SendsAs)
 		if (code == "partly" || code == "mistakes") && v.CanSend {
 			return v.lang.Text("sends-on", "platform", platform) + " " + lead
@@ -88,7 +88,7 @@ func sameLanguage(a, b string) bool {
 // DurationText returns a sentence about how long the setup takes, or "" once the customer has
 // started.
 func (v *setupView) DurationText() string {
-	if v.nextStepCode() != "" {
+	if v.nextStepMessageCode() != "" {
 		return ""
 	}
 	return v.lang.Text("takes")

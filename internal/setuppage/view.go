@@ -134,13 +134,13 @@ func (v *setupView) WildcardName() string {
 
 // NeedsWildcard reports whether the customer still has to add the wildcard record.
 func (v *setupView) NeedsWildcard() bool {
-	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.isWildcard() && !r.isAdded() })
+	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.isWildcard() && !r.isFoundOrPropagating() })
 }
 
 // needsOnlyWildcard reports whether the customer has added every record but the wildcard, which the
 // one-click template leaves out.
 func (v *setupView) needsOnlyWildcard() bool {
-	return v.NeedsWildcard() && !slices.ContainsFunc(v.Records, func(r recordRow) bool { return !r.isWildcard() && !r.isAdded() })
+	return v.NeedsWildcard() && !slices.ContainsFunc(v.Records, func(r recordRow) bool { return !r.isWildcard() && !r.isFoundOrPropagating() })
 }
 
 // OneClickHost returns the host that the one-click button links to. The page shows it, because it
@@ -368,24 +368,24 @@ func (v *setupView) TrackingHost() string {
 // Notes returns the advice about other records in the customer's DNS, except the notes that have
 // their own place on the page.
 func (v *setupView) Notes() []string {
-	return v.filterNotes(func(code string) bool { return code != noteOtherProvider && code != noteLeftover })
+	return v.filterNotes(func(code string) bool { return code != noteOtherDNSProvider && code != noteLeftoverRecord })
 }
 
 // LeftoverNotes returns the advice about mistyped records that remain beside the corrected ones.
 func (v *setupView) LeftoverNotes() []string {
-	return v.filterNotes(func(code string) bool { return code == noteLeftover })
+	return v.filterNotes(func(code string) bool { return code == noteLeftoverRecord })
 }
 
 // OtherProviderNotes returns the advice that names the provider that really serves the domain, for
 // customers who may be editing DNS in the wrong place.
 func (v *setupView) OtherProviderNotes() []string {
-	return v.filterNotes(func(code string) bool { return code == noteOtherProvider })
+	return v.filterNotes(func(code string) bool { return code == noteOtherDNSProvider })
 }
 
 // Codes of the notes that have their own place on the page.
 const (
-	noteOtherProvider = "dns-elsewhere"
-	noteLeftover      = "left-over"
+	noteOtherDNSProvider = "dns-elsewhere"
+	noteLeftoverRecord   = "left-over"
 )
 
 func (v *setupView) filterNotes(keep func(code string) bool) (list []string) {

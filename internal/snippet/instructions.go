@@ -23,7 +23,7 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 		write(s.UnprovenMessageCode(), s.unprovenNoteArgs()...)
 	}
 	b.WriteString("\n")
-	published, missing := s.partitionRecords(records)
+	published, missing := s.splitPublishedAndMissing(records)
 	warnings := s.warnings()
 	done := len(missing) == 0
 	switch {
@@ -62,9 +62,9 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 	return b.String()
 }
 
-// partitionRecords separates the published records from those that must still be added. Once setup
-// is complete, none are missing.
-func (s renderer) partitionRecords(records []record) (published, missing []record) {
+// splitPublishedAndMissing separates the published records from those that must still be added.
+// Once setup is complete, none are missing.
+func (s renderer) splitPublishedAndMissing(records []record) (published, missing []record) {
 	for _, l := range records {
 		switch {
 		case l.found:
@@ -79,7 +79,9 @@ func (s renderer) partitionRecords(records []record) (published, missing []recor
 // writePanelHints writes tips for entering the missing records in a DNS control panel.
 func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing []record) {
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
-	if slices.ContainsFunc(missing, func(l record) bool { return l.otherZone == nil && l.host != l.name && l.host != "@" }) {
+	if slices.ContainsFunc(missing, func(l record) bool {
+		return l.otherZoneAdvice == nil && l.relativeHost != l.name && l.relativeHost != "@"
+	}) {
 		write("text-name", "zone", s.Zone)
 	}
 	if s.Provider == "Cloudflare" && slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" }) {
@@ -99,13 +101,13 @@ func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r 
 		value += "."
 	}
 	prefix := strconv.Itoa(number) + "."
-	if r.otherZone != nil { // name the zone before the record
-		where, _ := l.FormatParts(*r.otherZone)
+	if r.otherZoneAdvice != nil { // name the zone before the record
+		where, _ := l.FormatProblemAndRemedy(*r.otherZoneAdvice)
 		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(where))
 		prefix = ""
 	}
-	if r.withheld != nil {
-		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(l.Format(*r.withheld)))
+	if r.withheldReason != nil {
+		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(l.Format(*r.withheldReason)))
 		fmt.Fprintf(b, "   %s\n\n", singleLine(l.Text("wildcard-allows", s.wildcardNoteArgs(r)...)))
 		return
 	}
@@ -114,15 +116,15 @@ func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r 
 		prefix = ""
 	}
 	writeField("type", r.rrType)
-	writeField("name", r.host)
+	writeField("name", r.relativeHost)
 	if r.priority != "" {
 		writeField("priority", r.priority)
 	}
 	writeField("value", value)
-	if r.correction != nil {
-		fmt.Fprintf(b, "   %s\n", singleLine(l.Format(*r.correction)))
+	if r.correctionAdvice != nil {
+		fmt.Fprintf(b, "   %s\n", singleLine(l.Format(*r.correctionAdvice)))
 	}
-	if r.wildcard {
+	if r.isDKIMWildcard {
 		fmt.Fprintf(b, "   %s\n", singleLine(l.Text("wildcard-allows", s.wildcardNoteArgs(r)...)))
 	}
 	b.WriteString("\n")

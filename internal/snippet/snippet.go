@@ -52,17 +52,17 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 // A record is a required DNS record, prepared for rendering. Its name and value are validated, so
 // that no format needs to escape them.
 type record struct {
-	name, host, rrType string
-	ttl                uint32
-	priority           string // MX records only
-	target             string // without a trailing dot; empty for a TXT record
-	text               string // TXT records only
-	found              bool
-	propagating        bool          // found, but not yet on all of the customer's name servers
-	otherZone          *i18n.Message // advice if the name belongs to another zone, or nil
-	correction         *i18n.Message // advice on fixing an incorrect existing record, or nil
-	wildcard           bool          // the record is *._domainkey
-	withheld           *i18n.Message // why adding the record could collide with another; nil if it is safe
+	name, relativeHost, rrType string
+	ttl                        uint32
+	priority                   string // MX records only
+	target                     string // without a trailing dot; empty for a TXT record
+	txtValue                   string // TXT records only
+	found                      bool
+	propagating                bool          // found, but not yet on all of the customer's name servers
+	otherZoneAdvice            *i18n.Message // advice if the name belongs to another zone, or nil
+	correctionAdvice           *i18n.Message // advice on fixing an incorrect existing record, or nil
+	isDKIMWildcard             bool          // the record is *._domainkey
+	withheldReason             *i18n.Message // why adding the record could collide with another; nil if it is safe
 }
 
 // buildRecords returns the validated records that the customer must add.
@@ -79,9 +79,9 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 		rec.found = rec.propagating || status == api.RecordFound && !r.HasUnconfirmedFailure() && !(r.SafeToRemove && r.Type == "CNAME")
 		switch r.Type {
 		case "TXT":
-			rec.text = r.UnquotedValue()
+			rec.txtValue = r.UnquotedValue()
 			if r.Purpose == api.PurposeDKIM {
-				rec.text = r.TXTValue
+				rec.txtValue = r.TXTValue
 			}
 		case "MX":
 			rec.priority, rec.target, _ = strings.Cut(r.Value, " ")
@@ -89,22 +89,22 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 			rec.target = r.Value
 		}
 		rec.target = strings.TrimSuffix(rec.target, ".")
-		if !isPlainName(rec.name) || rec.rrType != "TXT" && !isPlainName(rec.target) || strings.Trim(rec.priority, "0123456789") != "" {
+		if !needsNoEscaping(rec.name) || rec.rrType != "TXT" && !needsNoEscaping(rec.target) || strings.Trim(rec.priority, "0123456789") != "" {
 			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
 		}
-		if strings.ContainsFunc(rec.text, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
-			return nil, fmt.Errorf("TXT value %q has characters that DNS control panels may alter", rec.text)
+		if strings.ContainsFunc(rec.txtValue, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
+			return nil, fmt.Errorf("TXT value %q has characters that DNS control panels may alter", rec.txtValue)
 		}
-		rec.host, rec.wildcard = r.Host, r.IsWildcard()
+		rec.relativeHost, rec.isDKIMWildcard = r.Host, r.IsWildcard()
 		if !rec.found {
-			rec.otherZone = otherZoneAdvice(&r)
-			if rec.otherZone != nil {
-				rec.otherZone.Values["type"], rec.otherZone.Values["value"] = rec.rrType, rec.value()
+			rec.otherZoneAdvice = otherZoneAdvice(&r)
+			if rec.otherZoneAdvice != nil {
+				rec.otherZoneAdvice.Values["type"], rec.otherZoneAdvice.Values["value"] = rec.rrType, rec.value()
 			} else if slices.Contains([]api.RecordFix{api.FixName, api.FixValue, api.FixType, api.FixOther}, r.Fix) && r.AdviceData != nil {
-				rec.correction = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
+				rec.correctionAdvice = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
 			}
-			if rec.wildcard && rec.otherZone == nil {
-				rec.withheld = s.wildcardConflict(&r, rec.target)
+			if rec.isDKIMWildcard && rec.otherZoneAdvice == nil {
+				rec.withheldReason = s.wildcardConflict(&r, rec.target)
 			}
 		}
 		records = append(records, rec)
@@ -135,13 +135,13 @@ func (s renderer) wildcardConflict(r *api.Record, target string) *i18n.Message {
 // wildcardNoteArgs returns the arguments of the message that explains what the wildcard record
 // allows.
 func (s renderer) wildcardNoteArgs(rec record) []string {
-	return []string{"platform", s.platformName(), "name", rec.host, "domain", s.Domain.Domain}
+	return []string{"platform", s.platformName(), "name", rec.relativeHost, "domain", s.Domain.Domain}
 }
 
 // value returns the value that the customer copies.
 func (rec *record) value() string {
 	if rec.rrType == "TXT" {
-		return rec.text
+		return rec.txtValue
 	}
 	return rec.target
 }
@@ -179,11 +179,11 @@ func singleLine(text string) string {
 func (s renderer) renderZoneFile(records []record) string {
 	var b strings.Builder
 	b.WriteString(s.headerComments(";", records))
-	for _, rec := range recordsToWrite(records) {
+	for _, rec := range recordsSafeToAdd(records) {
 		value := rec.target + "."
 		switch {
 		case rec.rrType == "TXT":
-			value = strings.Join(quotedTXTStrings(rec.text), " ")
+			value = strings.Join(quotedTXTStrings(rec.txtValue), " ")
 		case rec.priority != "":
 			value = rec.priority + " " + value
 		}
@@ -192,9 +192,9 @@ func (s renderer) renderZoneFile(records []record) string {
 	return b.String()
 }
 
-// isPlainName reports whether name needs no escaping in any format. Only its first label may be a
-// wildcard.
-func isPlainName(name string) bool {
+// needsNoEscaping reports whether name needs no escaping in any format. Only its first label may be
+// a wildcard.
+func needsNoEscaping(name string) bool {
 	name = strings.TrimPrefix(name, "*.")
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'

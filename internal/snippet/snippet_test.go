@@ -57,8 +57,8 @@ func TestSnippetsMatchGoldenFiles(t *testing.T) {
 	}{
 		"delegated":      {delegatedSetup(), snippet.Options{SetupURL: "https://setup.acme.example/s/q7v2hd8k4m"}},
 		"aliased":        {cnameSetup(), snippet.Options{}},
-		"wildcard":       {withWildcard(markMissing), snippet.Options{}},
-		"wildcard-taken": {withWildcard(markTaken), snippet.Options{}},
+		"wildcard":       {withDKIMWildcard(markMissing), snippet.Options{}},
+		"wildcard-taken": {withDKIMWildcard(markNameTaken), snippet.Options{}},
 		"pasted":         {cnameSetup(), snippet.Options{UseTXTKeys: true}},
 	} {
 		for _, format := range api.SnippetFormats {

@@ -15,13 +15,13 @@ func (s renderer) renderCloudflare(records []record) string {
 	zone := resourceName(s.Domain.Domain)
 	var b strings.Builder
 	b.WriteString(s.headerComments("#", records))
-	records = recordsToWrite(records)
+	records = recordsSafeToAdd(records)
 	fmt.Fprintf(&b, "\ndata \"cloudflare_zone\" %q {\n  filter = {\n    name = %s\n  }\n}\n", zone, quoteHCL(s.Zone))
 	names := resourceNamer{}
 	for _, l := range records {
 		content := l.target
 		if l.rrType == "TXT" {
-			content = strings.Join(quotedTXTStrings(l.text), " ")
+			content = strings.Join(quotedTXTStrings(l.txtValue), " ")
 		}
 		attributes := [][2]string{
 			{"zone_id", "data.cloudflare_zone." + zone + ".zone_id"},
@@ -44,7 +44,7 @@ func (s renderer) renderRoute53(records []record) string {
 	zone := resourceName(s.Domain.Domain)
 	var b strings.Builder
 	b.WriteString(s.headerComments("#", records))
-	records = recordsToWrite(records)
+	records = recordsSafeToAdd(records)
 	fmt.Fprintf(&b, "\ndata \"aws_route53_zone\" %q {\n  name = %s\n}\n", zone, quoteHCL(s.Zone))
 	names := resourceNamer{}
 	for i, first := range records {
@@ -60,7 +60,7 @@ func (s renderer) renderRoute53(records []record) string {
 			value := l.target
 			switch {
 			case l.rrType == "TXT":
-				value = strings.Trim(strings.Join(quotedTXTStrings(l.text), ""), `"`)
+				value = strings.Trim(strings.Join(quotedTXTStrings(l.txtValue), ""), `"`)
 			case l.priority != "":
 				value = l.priority + " " + value
 			}

@@ -59,24 +59,24 @@ func (s renderer) headerComments(prefix string, lines []record) string {
 		}
 	}
 	for _, line := range lines {
-		if line.otherZone != nil {
-			comment(l.Format(*line.otherZone))
+		if line.otherZoneAdvice != nil {
+			comment(l.Format(*line.otherZoneAdvice))
 		}
-		if line.wildcard {
+		if line.isDKIMWildcard {
 			comment(l.Text("wildcard-allows", s.wildcardNoteArgs(line)...))
 		}
-		if line.withheld != nil {
-			comment("The record " + line.name + " is not included below. " + l.Format(*line.withheld))
+		if line.withheldReason != nil {
+			comment("The record " + line.name + " is not included below. " + l.Format(*line.withheldReason))
 		}
 	}
 	return b.String()
 }
 
-// recordsToWrite returns the records that can safely be added to the customer's zone. A record that
-// belongs in another zone would have no effect, and some programs reject it.
-func recordsToWrite(lines []record) (list []record) {
+// recordsSafeToAdd returns the records that can safely be added to the customer's zone. A record
+// that belongs in another zone would have no effect, and some programs reject it.
+func recordsSafeToAdd(lines []record) (list []record) {
 	for _, l := range lines {
-		if l.otherZone == nil && l.withheld == nil {
+		if l.otherZoneAdvice == nil && l.withheldReason == nil {
 			list = append(list, l)
 		}
 	}

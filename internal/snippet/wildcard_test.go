@@ -13,8 +13,8 @@ import (
 
 const wildcardTarget = "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test."
 
-// withWildcard returns setup data whose pool requires *._domainkey, after applying edit to it.
-func withWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
+// withDKIMWildcard returns setup data whose pool requires *._domainkey, after applying edit to it.
+func withDKIMWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
 	s := cnameSetup()
 	r := api.Record{
 		Name: "*._domainkey.globex.example", Host: "*._domainkey", Type: "CNAME",
@@ -27,7 +27,7 @@ func withWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
 
 func markMissing(_ *api.Setup, r *api.Record) { r.Status, r.Fix = api.RecordMissing, api.FixAdd }
 
-func markTaken(s *api.Setup, r *api.Record) { markWrong(api.FixOther, "wildcard-taken")(s, r) }
+func markNameTaken(s *api.Setup, r *api.Record) { markWrong(api.FixOther, "wildcard-taken")(s, r) }
 
 func markWrong(fix api.RecordFix, code string) func(*api.Setup, *api.Record) {
 	return func(_ *api.Setup, r *api.Record) {
@@ -43,8 +43,8 @@ func withPreflightRecords(records ...string) func(*api.Setup, *api.Record) {
 	return func(s *api.Setup, _ *api.Record) { s.Preflight = &api.Preflight{Wildcard: records} }
 }
 
-// writesWildcard reports whether a reader of the snippet would create the wildcard record.
-func writesWildcard(t *testing.T, format, text string) bool {
+// snippetCreatesWildcard reports whether a reader of the snippet would create the wildcard record.
+func snippetCreatesWildcard(t *testing.T, format, text string) bool {
 	t.Helper()
 	found := false
 	switch format {
@@ -66,7 +66,7 @@ func writesWildcard(t *testing.T, format, text string) bool {
 	return found
 }
 
-func TestWildcardOnlyIfNameIsFree(t *testing.T) {
+func TestSnippetAddsWildcardOnlyIfNameIsFree(t *testing.T) {
 	tests := []struct {
 		name      string
 		edit      func(*api.Setup, *api.Record)
@@ -77,21 +77,21 @@ func TestWildcardOnlyIfNameIsFree(t *testing.T) {
 		{"preflight found the required record", withPreflightRecords("CNAME " + wildcardTarget), ""},
 		{"preflight found another record", withPreflightRecords(`TXT "v=DKIM1; p="`), "already a record"},
 		{"nothing known", func(*api.Setup, *api.Record) {}, "could not check"},
-		{"taken", markTaken, "delete it and add this one"},
+		{"taken", markNameTaken, "delete it and add this one"},
 		{"taken while unverified", markWrong(api.FixOther, "wildcard-in-use"), "Leave it as it is"},
 		{"old value", markWrong(api.FixValue, "value-old"), "Change it to"},
 		{"replaced since it was found", func(s *api.Setup, r *api.Record) {
-			markTaken(s, r)
+			markNameTaken(s, r)
 			r.Status = api.RecordFound
 		}, "already a record"},
 	}
 	for _, tt := range tests {
 		for _, format := range api.SnippetFormats {
-			got, err := snippet.Render(withWildcard(tt.edit), format, snippet.Options{})
+			got, err := snippet.Render(withDKIMWildcard(tt.edit), format, snippet.Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if has, want := writesWildcard(t, format, got), tt.diagnosis == ""; has != want {
+			if has, want := snippetCreatesWildcard(t, format, got), tt.diagnosis == ""; has != want {
 				t.Errorf("%s: %s snippet creates the wildcard = %t, want %t:\n%s", tt.name, format, has, want, got)
 			}
 			for _, want := range []string{tt.diagnosis, "a key of any name", "acme3._domainkey"} {

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// maxListedNames limits the groups or claims that an error message lists.
-const maxListedNames = 10
+// maxGroupNamesInError limits the groups or claims that an error message lists.
+const maxGroupNamesInError = 10
 
 // scopeForClaims returns the widest scope that the user's groups grant. On failure, the error wraps
 // an [api.Problem] with a message for the user. The rest of the error is for the log, because only
@@ -32,8 +32,8 @@ func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err erro
 			forbiddenError("This console does not understand how your company's log-in sends your groups. Ask the administrator of this console: the node's log says what to change."),
 			claim, fmt.Sprint(value))
 	}
-	for _, scope := range allowedScopes {
-		for group, groupScope := range p.config.GroupScopes {
+	for _, scope := range grantableTokenScopes {
+		for group, groupScope := range p.config.TokenScopeByGroup {
 			if groupScope == scope && slices.ContainsFunc(groups, func(g string) bool { return sameGroup(g, group) }) {
 				return scope, nil
 			}
@@ -43,7 +43,7 @@ func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err erro
 	if len(groups) > 0 {
 		message = "None of your groups may use this console. Your company's log-in says that you are in " + formatNames(groups)
 	}
-	return "", fmt.Errorf("%w: pages.login.groups has only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.GroupScopes))))
+	return "", fmt.Errorf("%w: pages.login.groups has only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.TokenScopeByGroup))))
 }
 
 // sameGroup reports whether a group in a claim is the configured group. Keycloak sends full paths,
@@ -87,8 +87,8 @@ func parseNamesClaim(value any) (names []string, ok bool) {
 // formatNames quotes names for an error message, limiting their number and length.
 func formatNames(names []string) string {
 	more := ""
-	if len(names) > maxListedNames {
-		names, more = names[:maxListedNames], fmt.Sprintf(" and %d more", len(names)-maxListedNames)
+	if len(names) > maxGroupNamesInError {
+		names, more = names[:maxGroupNamesInError], fmt.Sprintf(" and %d more", len(names)-maxGroupNamesInError)
 	}
 	quoted := make([]string, len(names))
 	for i, name := range names {

@@ -28,10 +28,11 @@ import (
 	"authd/api"
 )
 
-// allowedScopes lists the token scopes that a login can grant, widest first.
-var allowedScopes = []string{"admin", "support", "read"}
+// grantableTokenScopes lists the token scopes that a login can grant, widest first.
+var grantableTokenScopes = []string{"admin", "support", "read"}
 
-// A Config configures a [Provider]. All fields except GroupsClaim and ExtraScopes are required.
+// A Config configures a [Provider]. All fields except GroupsClaim and ExtraOAuthScopes are
+// required.
 type Config struct {
 	// Issuer is the identity provider's issuer URL, exactly as in its discovery document.
 	Issuer string
@@ -42,12 +43,12 @@ type Config struct {
 	RedirectURL string
 	// GroupsClaim is the claim that lists a user's groups. Empty means "groups".
 	GroupsClaim string
-	// GroupScopes maps each group to the token scope that its members get. A leading slash in a
-	// name, as Keycloak sends it, is ignored.
-	GroupScopes map[string]string
-	// ExtraScopes lists the OAuth scopes to request besides openid, profile and email. Some
+	// TokenScopeByGroup maps each group to the token scope that its members get. A leading slash in
+	// a name, as Keycloak sends it, is ignored.
+	TokenScopeByGroup map[string]string
+	// ExtraOAuthScopes lists the OAuth scopes to request besides openid, profile and email. Some
 	// providers send groups only for the scope "groups".
-	ExtraScopes []string
+	ExtraOAuthScopes []string
 	// IssueToken creates the access tokens; see [NewTokenIssuer].
 	IssueToken TokenIssuer
 }
@@ -58,8 +59,8 @@ type Provider struct {
 	config Config
 	client *http.Client
 
-	mu         sync.Mutex // guards discovered
-	discovered *oidc.Provider
+	mu              sync.Mutex // guards discovered
+	cachedDiscovery *oidc.Provider
 }
 
 // New returns a Provider, or an error if c is invalid. It does not contact the identity provider.
@@ -85,12 +86,12 @@ func (c *Config) Check() error {
 	if c.ClientID == "" || c.ClientSecret == "" {
 		return errors.New("client_id and client_secret_file are required: get them from the identity provider")
 	}
-	if len(c.GroupScopes) == 0 {
+	if len(c.TokenScopeByGroup) == 0 {
 		return errors.New(`groups are required, such as dns-admins = "admin": without them, no user can log in`)
 	}
-	for group, scope := range c.GroupScopes {
-		if !slices.Contains(allowedScopes, scope) {
-			return fmt.Errorf("group %q: scope %q is not one of %s", group, scope, strings.Join(allowedScopes, ", "))
+	for group, scope := range c.TokenScopeByGroup {
+		if !slices.Contains(grantableTokenScopes, scope) {
+			return fmt.Errorf("group %q: scope %q is not one of %s", group, scope, strings.Join(grantableTokenScopes, ", "))
 		}
 	}
 	return nil
@@ -197,16 +198,16 @@ func userName(claims map[string]any, subject string) string {
 func (p *Provider) discover(ctx context.Context) (*oauth2.Config, *oidc.Provider, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.discovered == nil {
+	if p.cachedDiscovery == nil {
 		// The oidc.Provider keeps the context to fetch new keys later.
 		discovered, err := oidc.NewProvider(oidc.ClientContext(context.WithoutCancel(ctx), p.client), p.config.Issuer)
 		if err != nil {
 			return nil, nil, fmt.Errorf("discover OpenID Connect provider: %w", err)
 		}
-		p.discovered = discovered
+		p.cachedDiscovery = discovered
 	}
 	return &oauth2.Config{
-		ClientID: p.config.ClientID, ClientSecret: p.config.ClientSecret, RedirectURL: p.config.RedirectURL, Endpoint: p.discovered.Endpoint(),
-		Scopes: append([]string{oidc.ScopeOpenID, "profile", "email"}, p.config.ExtraScopes...),
-	}, p.discovered, nil
+		ClientID: p.config.ClientID, ClientSecret: p.config.ClientSecret, RedirectURL: p.config.RedirectURL, Endpoint: p.cachedDiscovery.Endpoint(),
+		Scopes: append([]string{oidc.ScopeOpenID, "profile", "email"}, p.config.ExtraOAuthScopes...),
+	}, p.cachedDiscovery, nil
 }

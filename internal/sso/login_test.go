@@ -22,9 +22,9 @@ import (
 
 const testRedirectURL = "https://console.acme.test/login/return"
 
-// recordingIssuer returns a TokenIssuer that always succeeds and stores the user and scope in
+// recordingTokenIssuer returns a TokenIssuer that always succeeds and stores the user and scope in
 // issued.
-func recordingIssuer(issued *string) TokenIssuer {
+func recordingTokenIssuer(issued *string) TokenIssuer {
 	return func(_ context.Context, person, scope string) (string, error) {
 		*issued = person + " " + scope
 		return "authd_token", nil
@@ -32,7 +32,7 @@ func recordingIssuer(issued *string) TokenIssuer {
 }
 
 func TestNewRejectsInvalidConfig(t *testing.T) {
-	good := Config{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, GroupScopes: map[string]string{"a": "admin"}, IssueToken: recordingIssuer(new(string))}
+	good := Config{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, TokenScopeByGroup: map[string]string{"a": "admin"}, IssueToken: recordingTokenIssuer(new(string))}
 	if _, err := New(good); err != nil {
 		t.Fatal(err)
 	}
@@ -40,9 +40,9 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 		"issuer":                func(c *Config) { c.Issuer = "http://login.acme.test" },
 		"address":               func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
 		"client_secret_file":    func(c *Config) { c.ClientSecret = "" },
-		"groups are required":   func(c *Config) { c.GroupScopes = nil },
+		"groups are required":   func(c *Config) { c.TokenScopeByGroup = nil },
 		"IssueToken is not set": func(c *Config) { c.IssueToken = nil },
-		`"root" is not one of`:  func(c *Config) { c.GroupScopes = map[string]string{"a": "root"} },
+		`"root" is not one of`:  func(c *Config) { c.TokenScopeByGroup = map[string]string{"a": "root"} },
 	} {
 		c := good
 		change(&c)
@@ -129,7 +129,7 @@ func startProvider(t *testing.T) *fakeIdentityProvider {
 // logIn performs a complete login and returns the user and scope for which a token was issued.
 func (p *fakeIdentityProvider) logIn(groups map[string]string, claim string) (granted string, err error) {
 	p.Helper()
-	rp, err := New(Config{Issuer: p.url, ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, GroupScopes: groups, GroupsClaim: claim, IssueToken: recordingIssuer(&granted)})
+	rp, err := New(Config{Issuer: p.url, ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, TokenScopeByGroup: groups, GroupsClaim: claim, IssueToken: recordingTokenIssuer(&granted)})
 	if err != nil {
 		p.Fatal(err)
 	}

@@ -17,13 +17,14 @@ import (
 // maxKeyFileSize is the size in bytes above which a file cannot be a private key.
 const maxKeyFileSize = 16 << 10
 
-// KeyFiles maps the DKIM record of a public key to the path of the file that holds its private key.
-type KeyFiles map[string]string
+// KeyFileByRecord maps the DKIM record of a public key to the path of the file that holds its
+// private key.
+type KeyFileByRecord map[string]string
 
 // FindKeyFiles searches files recursively for PEM private keys. The dir argument is the path of
 // files, and is prepended to the paths in the result.
-func FindKeyFiles(files fs.FS, dir string) (KeyFiles, error) {
-	found := KeyFiles{}
+func FindKeyFiles(files fs.FS, dir string) (KeyFileByRecord, error) {
+	found := KeyFileByRecord{}
 	err := fs.WalkDir(files, ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
@@ -50,12 +51,12 @@ func FindKeyFiles(files fs.FS, dir string) (KeyFiles, error) {
 	return found, nil
 }
 
-// ImportList returns the CSV file for "authd domain import", and sets ExclusionReason and
+// ImportCSV returns the CSV file for "authd domain import", and sets ExclusionReason and
 // UnboundTargets in r.Customers.
 //
 // A customer's targets come from pattern and the operator's list alone. The customer's DNS can only
 // confirm them, so it can neither claim another customer's name nor take that name off the list.
-func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
+func (r *Report) ImportCSV(files KeyFileByRecord, pattern TargetPattern) []byte {
 	uses := map[string]int{}
 	for _, c := range r.Customers {
 		for _, selector := range c.selectors {
@@ -71,8 +72,8 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 			continue
 		}
 		var targets string
-		targets, c.UnboundTargets = c.confirmTargets(pattern, uses)
-		rows = append(rows, []string{c.Tenant, c.Domain, string(api.ModeCNAME), targets, files[c.key], c.Selector})
+		targets, c.UnboundTargets = c.targetsMatchingPattern(pattern, uses)
+		rows = append(rows, []string{c.Tenant, c.Domain, string(api.ModeCNAME), targets, files[c.activeKeyRecord], c.Selector})
 	}
 	var text bytes.Buffer
 	_ = csv.NewWriter(&text).WriteAll(rows) // writing to a buffer cannot fail
@@ -80,7 +81,7 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 }
 
 // checkImportable returns an error if the customer cannot be imported.
-func (c *Customer) checkImportable(files KeyFiles) error {
+func (c *Customer) checkImportable(files KeyFileByRecord) error {
 	switch {
 	case c.Kind == KindUnknown:
 		return errors.New("nobody answered for them: run this command again")
@@ -92,7 +93,7 @@ func (c *Customer) checkImportable(files KeyFiles) error {
 		return errors.New("the key is not an RSA key")
 	case !isValidTenantID(c.Tenant):
 		return errors.New("the column tenant does not have 1 to 63 of a-z, 0-9 and hyphens")
-	case files[c.key] == "":
+	case files[c.activeKeyRecord] == "":
 		return errors.New("the private key is not in the directory")
 	}
 	return nil
@@ -104,14 +105,15 @@ func isValidTenantID(id string) bool {
 	return err == nil && n.FirstLabel() == id && !strings.Contains(id, "_")
 }
 
-// confirmTargets returns the customer's "targets" column, and the CNAME targets that it omits. A
-// selector gets the name that pattern gives it if its CNAME points there. uses counts the selectors
-// that pattern gives each name to; a name that several share cannot belong to one of them.
-func (c *Customer) confirmTargets(pattern Pattern, uses map[string]int) (column string, unbound []string) {
+// targetsMatchingPattern returns the customer's "targets" column, and the CNAME targets that it
+// omits. A selector gets the name that pattern gives it if its CNAME points there. uses counts the
+// selectors that pattern gives each name to; a name that several share cannot belong to one of
+// them.
+func (c *Customer) targetsMatchingPattern(pattern TargetPattern, uses map[string]int) (column string, unbound []string) {
 	var list []string
 	for i, selector := range c.selectors {
 		want := pattern.expand(c, selector)
-		switch got := c.targets[i]; {
+		switch got := c.cnameTargets[i]; {
 		case got == "":
 		case got == want && uses[want] == 1:
 			selector += "=" + want

@@ -43,7 +43,7 @@ func surveyTargets(t *testing.T, pattern string, cnames map[string]string, list 
 	if err != nil {
 		t.Fatal(err)
 	}
-	var p Pattern
+	var p TargetPattern
 	if pattern != "" {
 		if p, err = ParsePattern(pattern); err != nil {
 			t.Fatal(err)
@@ -63,7 +63,7 @@ func surveyTargets(t *testing.T, pattern string, cnames map[string]string, list 
 	if err != nil {
 		t.Fatal(err)
 	}
-	rows, err := csv.NewReader(bytes.NewReader(report.ImportList(files, p))).ReadAll()
+	rows, err := csv.NewReader(bytes.NewReader(report.ImportCSV(files, p))).ReadAll()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,7 +3,7 @@
 // writes the list for importing the customers.
 //
 // It needs no node and changes nothing. It queries only recursive resolvers, at a limited rate.
-// Start with [Run] and [Report.ImportList].
+// Start with [Run] and [Report.ImportCSV].
 package survey
 
 import (
@@ -58,39 +58,39 @@ const (
 
 // A Customer is the survey result for one customer's domain.
 type Customer struct {
-	Line            int        `json:"line"`
-	Tenant          string     `json:"tenant,omitempty"`
-	Domain          string     `json:"domain"`
-	Selector        string     `json:"selector"`
-	Kind            RecordKind `json:"record"`
-	PointsTo        string     `json:"points_to,omitempty"` // the target of the CNAME
-	WeakKey         bool       `json:"short,omitempty"`     // an RSA key of fewer than 2,048 bits
-	UnusableKey     bool       `json:"too_short,omitempty"` // fewer than 1,024 bits, which receivers reject
-	SharedWith      int        `json:"sharing,omitempty"`   // number of other customers with the same key
-	Reason          string     `json:"reason,omitempty"`    // why the kind is KindNone or KindUnknown
-	ExclusionReason string     `json:"left_out,omitempty"`  // why Report.ImportList omits the customer
+	Line                 int        `json:"line"`
+	Tenant               string     `json:"tenant,omitempty"`
+	Domain               string     `json:"domain"`
+	Selector             string     `json:"selector"`
+	Kind                 RecordKind `json:"record"`
+	CNAMETarget          string     `json:"points_to,omitempty"` // the target of the CNAME
+	WeakKey              bool       `json:"short,omitempty"`     // an RSA key of fewer than 2,048 bits
+	UnusableKey          bool       `json:"too_short,omitempty"` // fewer than 1,024 bits, which receivers reject
+	NumOthersWithSameKey int        `json:"sharing,omitempty"`   // number of other customers with the same key
+	NoKeyReason          string     `json:"reason,omitempty"`    // why the kind is KindNone or KindUnknown
+	ExclusionReason      string     `json:"left_out,omitempty"`  // why Report.ImportCSV omits the customer
 
-	// UnboundTargets holds the targets of the customer's CNAME records that [Report.ImportList] did
+	// UnboundTargets holds the targets of the customer's CNAME records that [Report.ImportCSV] did
 	// not assign to the customer.
 	UnboundTargets []string `json:"unbound,omitempty"`
 
-	selectors []string
-	targets   []string // CNAME target of each selector, or ""
-	key       string   // the DKIM record of the active key
-	algorithm keys.Algorithm
+	selectors       []string
+	cnameTargets    []string // CNAME target of each selector, or ""
+	activeKeyRecord string   // the DKIM record of the active key
+	algorithm       keys.Algorithm
 }
 
 // A Report is the result of a survey. Each customer is counted in exactly one of TargetZones,
-// NumPasted, NumWithoutKey and NumUnknown.
+// NumPastedKeys, NumWithoutKey and NumFailedLookups.
 type Report struct {
-	TargetZones     []TargetZone `json:"zones"` // most customers first
-	NumPasted       int          `json:"pasted"`
-	NumWithoutKey   int          `json:"none"`
-	NumUnknown      int          `json:"unknown"`
-	NumWeakKeys     int          `json:"short"` // includes NumUnusableKeys
-	NumUnusableKeys int          `json:"too_short"`
-	NumSharingKeys  int          `json:"sharing"`
-	Customers       []Customer   `json:"customers"`
+	TargetZones      []TargetZone `json:"zones"` // most customers first
+	NumPastedKeys    int          `json:"pasted"`
+	NumWithoutKey    int          `json:"none"`
+	NumFailedLookups int          `json:"unknown"`
+	NumWeakKeys      int          `json:"short"` // includes NumUnusableKeys
+	NumUnusableKeys  int          `json:"too_short"`
+	NumSharingKeys   int          `json:"sharing"`
+	Customers        []Customer   `json:"customers"`
 }
 
 // A TargetZone is a registrable domain and the number of customers whose CNAME records point into
@@ -165,25 +165,25 @@ func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnspr
 		if err != nil {
 			c.Selector = selector
 			c.Kind = KindUnknown
-			c.Reason = err.Error()
+			c.NoKeyReason = err.Error()
 			return c
 		}
 		target := ""
 		if len(view.Aliases) > 0 {
 			target = view.Aliases[0].Host()
 		}
-		c.targets = append(c.targets, target)
+		c.cnameTargets = append(c.cnameTargets, target)
 		if c.Kind != KindNone {
 			continue
 		}
 		if err := c.parseKey(view); err != nil {
-			c.Reason = cmp.Or(c.Reason, err.Error())
+			c.NoKeyReason = cmp.Or(c.NoKeyReason, err.Error())
 			continue
 		}
 		c.Selector = selector
-		c.PointsTo = target
+		c.CNAMETarget = target
 		c.Kind = KindPasted
-		c.Reason = ""
+		c.NoKeyReason = ""
 		if target != "" {
 			c.Kind = KindCNAME
 		}
@@ -203,46 +203,46 @@ func (c *Customer) parseKey(view dnsprobe.ServerView) error {
 	case len(view.Records) > 1:
 		return fmt.Errorf("found %d TXT records, and a receiver may read the wrong one", len(view.Records))
 	}
-	payload := strings.Join(view.Records[0].Strings, "")
+	payload := strings.Join(view.Records[0].TXTStrings, "")
 	key, err := keys.ParseRecord(payload)
 	if _, short := errors.AsType[keys.ShortKeyError](err); short {
 		c.WeakKey = true
 		c.UnusableKey = true
-		c.key = payload
+		c.activeKeyRecord = payload
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	c.WeakKey, c.key, c.algorithm = key.CheckNewKeySize() != nil, key.Payload(), key.Algorithm
+	c.WeakKey, c.activeKeyRecord, c.algorithm = key.CheckNewKeySize() != nil, key.Payload(), key.Algorithm
 	return nil
 }
 
-// computeTotals sets the report's counters and each customer's SharedWith.
+// computeTotals sets the report's counters and each customer's NumOthersWithSameKey.
 func (r *Report) computeTotals() {
 	zones := map[string]int{}
 	sharing := map[string]int{}
 	for _, c := range r.Customers {
-		sharing[c.key]++
+		sharing[c.activeKeyRecord]++
 	}
 	for i := range r.Customers {
 		c := &r.Customers[i]
 		switch c.Kind {
 		case KindCNAME:
-			zones[registrableDomain(c.PointsTo)]++
+			zones[registrableDomain(c.CNAMETarget)]++
 		case KindPasted:
-			r.NumPasted++
+			r.NumPastedKeys++
 		case KindNone:
 			r.NumWithoutKey++
 		case KindUnknown:
-			r.NumUnknown++
+			r.NumFailedLookups++
 		}
-		if c.key != "" {
-			c.SharedWith = sharing[c.key] - 1
+		if c.activeKeyRecord != "" {
+			c.NumOthersWithSameKey = sharing[c.activeKeyRecord] - 1
 		}
 		r.NumWeakKeys += boolToInt(c.WeakKey)
 		r.NumUnusableKeys += boolToInt(c.UnusableKey)
-		r.NumSharingKeys += boolToInt(c.SharedWith > 0)
+		r.NumSharingKeys += boolToInt(c.NumOthersWithSameKey > 0)
 	}
 	r.TargetZones = []TargetZone{}
 	for _, name := range slices.Sorted(maps.Keys(zones)) {

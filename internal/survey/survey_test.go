@@ -57,7 +57,7 @@ func TestFailedLookupIsUnknown(t *testing.T) {
 			newCustomer(t, "a", "a.example", "silent"), newCustomer(t, "b", "b.example", "broken"), newCustomer(t, "c", "c.example", "s1", "silent"), newCustomer(t, "d", "d.example", "s1", "s2"),
 			newCustomer(t, "e", "e.example", "referred"),
 		})
-		if err != nil || report.NumUnknown != 4 || report.NumWithoutKey != 1 || report.Customers[3].Kind != KindNone {
+		if err != nil || report.NumFailedLookups != 4 || report.NumWithoutKey != 1 || report.Customers[3].Kind != KindNone {
 			t.Errorf("Run() = %+v, %v, want 4 unknown customers and d.example without a key", report, err)
 		}
 		if report, err := Run(t.Context(), c, []importfile.Customer{newCustomer(t, "d", "d.example", "s1"), newCustomer(t, "f", "f.example", "s1")}); err == nil {
@@ -115,8 +115,8 @@ func TestImportListOmitsCustomersWithoutPrivateKey(t *testing.T) {
 	const want = "tenant,domain,mode,targets,key_file,selector\n" +
 		"acme,one.example,cname,a1;a1-2,/keys/a/mk1.private,a1\nacme,two.example,cname,a1;a1-2,/keys/a/mk1.private,a1\n" +
 		"globex,globex.example,cname,b1;b1-2,/keys/b.pem,b1\nhooli,hooli.example,cname,b1;b1-2,/keys/b.pem,b1\n"
-	if list := report.ImportList(files, Pattern{}); string(list) != want {
-		t.Errorf("ImportList() =\n%s\nwant:\n%s", list, want)
+	if list := report.ImportCSV(files, TargetPattern{}); string(list) != want {
+		t.Errorf("ImportCSV() =\n%s\nwant:\n%s", list, want)
 	}
 	for i, want := range []string{"", "", "", "", "not in the directory"} {
 		if got := report.Customers[i].ExclusionReason; !strings.Contains(got, want) || (got == "") != (want == "") {

@@ -13,8 +13,9 @@ import (
 
 // Config holds the dependencies that every [Site] has. All fields are required.
 type Config struct {
-	// API returns a transport that calls the API on behalf of the browser at client (host:port).
-	API func(client string) http.RoundTripper
+	// APITransport returns a transport that calls the API on behalf of the browser at client
+	// (host:port).
+	APITransport func(client string) http.RoundTripper
 	// Logger receives server-side errors.
 	Logger *slog.Logger
 	// Catalog holds the translations of the text that customers read.
@@ -25,7 +26,7 @@ type Config struct {
 
 // Validate returns an error if a field is missing.
 func (c Config) Validate() error {
-	if c.API == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
+	if c.APITransport == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
 		return errors.New("API, Logger, Catalog and Now are required")
 	}
 	return nil
@@ -41,7 +42,7 @@ func (c Config) Language(r *http.Request) *i18n.Language {
 func (c Config) Client(r *http.Request, token string, confirm *api.ConfirmOptions) *api.Client {
 	client, err := api.NewClient(api.Config{
 		Nodes:          []string{"http://localhost"},
-		Transport:      c.API(r.RemoteAddr),
+		Transport:      c.APITransport(r.RemoteAddr),
 		Token:          token,
 		UserAgent:      "authd-pages",
 		RetryTimeout:   2 * time.Second,
@@ -54,8 +55,8 @@ func (c Config) Client(r *http.Request, token string, confirm *api.ConfirmOption
 	return client
 }
 
-// Brand returns the platform's appearance, or a neutral one if the API call fails.
-func Brand(ctx context.Context, c *api.Client) api.Appearance {
+// FetchAppearance returns the platform's appearance, or a neutral one if the API call fails.
+func FetchAppearance(ctx context.Context, c *api.Client) api.Appearance {
 	a, err := c.Appearance(ctx)
 	if err != nil {
 		return api.Appearance{Name: "Mail DNS", Color: "#1d56c9"}

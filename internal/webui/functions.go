@@ -14,7 +14,7 @@ import (
 
 // templateFuncs are available in the templates of every site.
 var templateFuncs = template.FuncMap{
-	"breakRecordValue": breakRecordValue,
+	"breakRecordValue": addRecordValueBreakPoints,
 	"relativeTime":     RelativeTime,
 	"breakAtDots":      BreakAtDots,
 	"initial":          initialLetter,
@@ -66,9 +66,9 @@ func BreakAtDots(name string) template.HTML {
 	return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(name), ".", "<wbr>."))
 }
 
-// breakRecordValue escapes a DNS name or value, and allows line breaks only after long labels, such
-// as a domain's ID, and around labels such as "_domainkey".
-func breakRecordValue(value string) template.HTML {
+// addRecordValueBreakPoints escapes a DNS name or value, and allows line breaks only after long
+// labels, such as a domain's ID, and around labels such as "_domainkey".
+func addRecordValueBreakPoints(value string) template.HTML {
 	const longLabelLen = 20
 	var b strings.Builder
 	labels := strings.Split(value, ".")

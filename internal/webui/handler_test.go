@@ -40,12 +40,12 @@ func newHandler(t *testing.T) http.Handler {
 // A countingReader counts the bytes that are read from it.
 type countingReader struct {
 	io.Reader
-	read int
+	numBytesRead int
 }
 
 func (c *countingReader) Read(p []byte) (n int, err error) {
 	n, err = c.Reader.Read(p)
-	c.read += n
+	c.numBytesRead += n
 	return n, err
 }
 
@@ -62,8 +62,8 @@ func TestFormSizeIsLimited(t *testing.T) {
 			r := httptest.NewRequest(method, "https://setup.acme.example"+path, body)
 			r.Header.Set("Content-Type", contentType)
 			h.ServeHTTP(httptest.NewRecorder(), r)
-			if body.read > webui.MaxBodyBytes+8<<10 {
-				t.Errorf("%s, %s: handler read %d bytes, want about MaxBodyBytes at most", target, contentType, body.read)
+			if body.numBytesRead > webui.MaxBodyBytes+8<<10 {
+				t.Errorf("%s, %s: handler read %d bytes, want about MaxBodyBytes at most", target, contentType, body.numBytesRead)
 			}
 			if r.MultipartForm != nil {
 				_ = r.MultipartForm.RemoveAll()

@@ -29,7 +29,7 @@ const NumPairs = 64
 
 // Pair returns the pregenerated RSA pair with index i, from 0 to NumPairs-1.
 func Pair(i int) *keys.Pair {
-	p, err := parsePair(embeddedLines()[i])
+	p, err := parsePair(embeddedPairLines()[i])
 	if err != nil {
 		panic(fmt.Sprintf("keystest: pair %d: %v", i, err))
 	}
@@ -39,12 +39,12 @@ func Pair(i int) *keys.Pair {
 // NewSource returns a source that yields each pregenerated RSA pair once, then 2,016 pairs that
 // combine their primes, and then newly generated pairs. Ed25519 pairs are always generated. The
 // source is safe for concurrent use.
-func NewSource() keys.PairSource { return &pairSource{unused: embeddedLines()} }
+func NewSource() keys.PairSource { return &pairSource{unusedEmbeddedPairs: embeddedPairLines()} }
 
 type pairSource struct {
-	mu       sync.Mutex // guards the fields below
-	unused   []string
-	numMixed int // number of RSA pairs requested after unused ran out
+	mu                  sync.Mutex // guards the fields below
+	unusedEmbeddedPairs []string
+	numMixedPrimePairs  int // number of RSA pairs requested after unused ran out
 }
 
 // TakePair implements [keys.PairSource].
@@ -59,8 +59,8 @@ func (s *pairSource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair
 		return p, nil
 	}
 	s.mu.Lock()
-	n := s.numMixed
-	s.numMixed++
+	n := s.numMixedPrimePairs
+	s.numMixedPrimePairs++
 	s.mu.Unlock()
 	for j := 1; j < NumPairs; j++ {
 		if n < j {
@@ -79,12 +79,12 @@ func pairFromMixedPrimes(i, j int) (*keys.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return keys.PairFromCompact("v=DKIM1; k=rsa; p="+base64.StdEncoding.EncodeToString(public), p.Bytes())
+	return keys.PairFromCompactKey("v=DKIM1; k=rsa; p="+base64.StdEncoding.EncodeToString(public), p.Bytes())
 }
 
 // embeddedPrime returns the prime that is stored for the pregenerated pair i.
 func embeddedPrime(i int) *big.Int {
-	_, private, _ := strings.Cut(embeddedLines()[i], " ")
+	_, private, _ := strings.Cut(embeddedPairLines()[i], " ")
 	compact, err := base64.StdEncoding.DecodeString(private)
 	if err != nil {
 		panic(fmt.Sprintf("keystest: pair %d: %v", i, err))
@@ -106,11 +106,11 @@ func generateTestedPair(a keys.Algorithm) (*keys.Pair, error) {
 func (s *pairSource) takeEmbedded() (*keys.Pair, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.unused) == 0 {
+	if len(s.unusedEmbeddedPairs) == 0 {
 		return nil, false
 	}
-	p, err := parsePair(s.unused[0])
-	s.unused = s.unused[1:]
+	p, err := parsePair(s.unusedEmbeddedPairs[0])
+	s.unusedEmbeddedPairs = s.unusedEmbeddedPairs[1:]
 	return p, err == nil
 }
 
@@ -118,10 +118,10 @@ func (s *pairSource) takeEmbedded() (*keys.Pair, bool) {
 func (s *pairSource) NumReady() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.unused)
+	return len(s.unusedEmbeddedPairs)
 }
 
-func embeddedLines() []string {
+func embeddedPairLines() []string {
 	var lines []string
 	scanner := bufio.NewScanner(strings.NewReader(embeddedPairs))
 	for scanner.Scan() {
@@ -140,5 +140,5 @@ func parsePair(line string) (*keys.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return keys.PairFromCompact(keys.RevokedPayload(keys.RSA2048)+public, compact)
+	return keys.PairFromCompactKey(keys.RevokedPayload(keys.RSA2048)+public, compact)
 }

@@ -8,7 +8,7 @@ import (
 )
 
 func TestPregeneratedPairsPassSelfTest(t *testing.T) {
-	if got := len(embeddedLines()); got != NumPairs {
+	if got := len(embeddedPairLines()); got != NumPairs {
 		t.Fatalf("found %d pregenerated pairs, want %d", got, NumPairs)
 	}
 	for i := range NumPairs {

@@ -69,7 +69,7 @@ func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex z
 	}
 	m, err := exchange(ctx, "udp", server, nil, k, newQuery(name, dns.TypeTXT))
 	if err == nil {
-		serial, err = zone.ParseSerial(firstText(m.Answer))
+		serial, err = zone.ParseSerial(firstTXTText(m.Answer))
 	}
 	if err != nil {
 		return 0, fmt.Errorf("query %s for %s TXT, which holds the serial of its copy of %s: %w", server, name.Host(), apex.Host(), err)
@@ -99,8 +99,8 @@ func newQuery(name zone.Name, qtype uint16) *dns.Msg {
 	return m
 }
 
-// firstText returns the text of the first TXT record in a section, or "" if there is none.
-func firstText(section []dns.RR) string {
+// firstTXTText returns the text of the first TXT record in a section, or "" if there is none.
+func firstTXTText(section []dns.RR) string {
 	for _, rr := range section {
 		if txt, ok := rr.(*dns.TXT); ok {
 			return strings.Join(txt.Txt, "")

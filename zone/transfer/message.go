@@ -29,32 +29,33 @@ var errMalformed = errors.New("the message is malformed or cut off")
 // A request is a message with one question that ends in a TSIG record.
 type request struct {
 	dns.Msg
-	name  zone.Name // the question name
-	qtype uint16
-	key   zone.Name
+	questionName zone.Name // the question name
+	qtype        uint16
+	tsigKeyName  zone.Name
 }
 
 // parseRequest unpacks a request that is not yet authenticated.
 func parseRequest(wire []byte) (*request, error) {
-	nameSize, tsigSize, ok := screenRequest(wire)
+	nameSize, tsigSize, ok := checkRequestShape(wire)
 	r := new(request)
 	if !ok || r.Unpack(wire) != nil || len(r.Question) != 1 || r.IsTsig() == nil {
 		return nil, errMalformed
 	}
 	r.qtype = r.Question[0].Qtype
-	r.name, _ = zone.ParseName(r.Question[0].Name) // The library has checked both names.
-	r.key, _ = zone.ParseName(r.IsTsig().Hdr.Name)
+	r.questionName, _ = zone.ParseName(r.Question[0].Name) // The library has checked both names.
+	r.tsigKeyName, _ = zone.ParseName(r.IsTsig().Hdr.Name)
 	// Error replies repeat the question and the TSIG record, so compression would amplify them.
-	if len(r.name) != nameSize || dns.Len(r.IsTsig()) != tsigSize {
+	if len(r.questionName) != nameSize || dns.Len(r.IsTsig()) != tsigSize {
 		return nil, errMalformed
 	}
 	return r, nil
 }
 
-// screenRequest reports whether wire has the structure of a request, and returns the sizes of its
-// question name and of its last record. It bounds the cost of [dns.Msg.Unpack], which runs on the
-// threads that answer queries and would expand hundreds of compressed names in a single HIP record.
-func screenRequest(wire []byte) (nameSize, lastSize int, ok bool) {
+// checkRequestShape reports whether wire has the structure of a request, and returns the sizes of
+// its question name and of its last record. It bounds the cost of [dns.Msg.Unpack], which runs on
+// the threads that answer queries and would expand hundreds of compressed names in a single HIP
+// record.
+func checkRequestShape(wire []byte) (nameSize, lastSize int, ok bool) {
 	if len(wire) < headerSize || len(wire) > maxRequestSize {
 		return 0, 0, false
 	}
@@ -93,8 +94,8 @@ func (r *request) newReply(rcode int) *dns.Msg {
 	return m
 }
 
-// serial returns the serial of the secondary's copy, which an IXFR request carries.
-func (r *request) serial() (serial uint32, ok bool) { return firstSerial(r.Ns) }
+// ixfrSerial returns the serial of the secondary's copy, which an IXFR request carries.
+func (r *request) ixfrSerial() (ixfrSerial uint32, ok bool) { return firstSerial(r.Ns) }
 
 // firstSerial returns the serial of the first SOA record in a section.
 func firstSerial(section []dns.RR) (serial uint32, ok bool) {

@@ -55,14 +55,14 @@ type Config struct {
 }
 
 const (
-	// maxTransfersPerKey limits the concurrent transfers to one secondary, and maxTransfers those
-	// to all of them. Each transfer pins a version of the zones in memory for as long as its
-	// secondary takes to read it.
-	maxTransfersPerKey, maxTransfers = 2, 8
-	// queueTimeout is how long a request waits for a free transfer slot; most transfers take only
-	// milliseconds. After that it is refused, and the secondary tries another node. Knot would time
-	// out after five seconds.
-	queueTimeout = 3 * time.Second
+	// maxTransfersPerKey limits the concurrent transfers to one secondary, and
+	// maxConcurrentTransfers those to all of them. Each transfer pins a version of the zones in
+	// memory for as long as its secondary takes to read it.
+	maxTransfersPerKey, maxConcurrentTransfers = 2, 8
+	// transferSlotTimeout is how long a request waits for a free transfer slot; most transfers take
+	// only milliseconds. After that it is refused, and the secondary tries another node. Knot would
+	// time out after five seconds.
+	transferSlotTimeout = 3 * time.Second
 	// maxUDPVerifyRate limits the signatures verified over UDP, and maxRefusalReportRate the
 	// refusals reported, per second. Key names are not secret, and one verification costs as much
 	// as ten queries. A secondary that gets no reply retries over TCP, where connections are
@@ -72,14 +72,14 @@ const (
 
 // A Server answers signed SOA queries and zone transfer requests. It implements [zone.TSIGHandler].
 type Server struct {
-	config                  Config
-	verifyRate, refusalRate rateCounter
-	slots                   chan struct{}
-	queueTimeout            time.Duration
-	throttle                throttle
+	config                           Config
+	udpVerifyRate, refusalReportRate rateCounter
+	transferSem                      chan struct{}
+	transferSlotTimeout              time.Duration
+	throttle                         throttle
 
-	mu         sync.Mutex // guards slotsByKey
-	slotsByKey map[zone.Name]chan struct{}
+	mu               sync.Mutex // guards transferSemByKey
+	transferSemByKey map[zone.Name]chan struct{}
 }
 
 // New returns a server with the given configuration.
@@ -87,7 +87,7 @@ func New(c Config) (*Server, error) {
 	if c.Source == nil || c.OnReject == nil {
 		return nil, errors.New("invalid zone transfer configuration: Source and OnReject are required")
 	}
-	return &Server{config: c, slots: make(chan struct{}, maxTransfers), queueTimeout: queueTimeout, throttle: throttle{interval: recordInterval}, slotsByKey: make(map[zone.Name]chan struct{})}, nil
+	return &Server{config: c, transferSem: make(chan struct{}, maxConcurrentTransfers), transferSlotTimeout: transferSlotTimeout, throttle: throttle{timePerRecord: throttleTimePerRecord}, transferSemByKey: make(map[zone.Name]chan struct{})}, nil
 }
 
 // HasKey reports whether the source has a key with the given wire-format name.
@@ -106,14 +106,14 @@ func (s *Server) ReportRejection(from netip.Addr, reason string) {
 }
 
 func (s *Server) reportRejectionf(from netip.Addr, format string, args ...any) {
-	if s.refusalRate.allow(maxRefusalReportRate) {
+	if s.refusalReportRate.allow(maxRefusalReportRate) {
 		s.config.OnReject(from, fmt.Sprintf(format, args...))
 	}
 }
 
 // Reply implements [zone.TSIGHandler]. It refuses everything except SOA, AXFR and IXFR requests.
 func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zone.TransferFunc) {
-	if !tcp && !s.verifyRate.allow(maxUDPVerifyRate) {
+	if !tcp && !s.udpVerifyRate.allow(maxUDPVerifyRate) {
 		return dst, nil
 	}
 	r, err := parseRequest(wire)
@@ -122,7 +122,7 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 		return appendFormErr(dst, wire), nil
 	}
 	var signer tsigSigner // Without a key, verify reports BADKEY.
-	if key, ok := s.config.Source.Key(r.key); ok {
+	if key, ok := s.config.Source.Key(r.tsigKeyName); ok {
 		signer.key = key
 	}
 	code, err := signer.verify(wire, r.IsTsig())
@@ -132,15 +132,15 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 	}
 	var reply []byte
 	if code != 0 {
-		s.reportRejectionf(from, "%s (key %s)", describeTSIGError(code), r.key)
-		reply, err = signer.reject(r, code)
+		s.reportRejectionf(from, "%s (key %s)", describeTSIGError(code), r.tsigKeyName)
+		reply, err = signer.packTSIGErrorReply(r, code)
 	} else {
 		z, rcode := s.findZone(r, tcp)
 		m := r.newReply(rcode)
-		serial, _ := r.serial()
+		serial, _ := r.ixfrSerial()
 		switch {
 		case rcode != dns.RcodeSuccess:
-			s.reportRejectionf(from, "a signed request for %s of %s, which this server does not answer", zone.Type(r.qtype), r.name)
+			s.reportRejectionf(from, "a signed request for %s of %s, which this server does not answer", zone.Type(r.qtype), r.questionName)
 		case r.qtype == dns.TypeAXFR, r.qtype == dns.TypeIXFR && tcp && isNewerSerial(z.serial(), serial):
 			return dst, func(write func([]byte) error) error { return s.sendTransfer(r, signer, z, from, write) }
 		default:
@@ -159,7 +159,7 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 
 // findZone returns the zone that r requests, or else the RCODE with which to reject r.
 func (s *Server) findZone(r *request, tcp bool) (z Zone, rcode int) {
-	_, hasSerial := r.serial()
+	_, hasSerial := r.ixfrSerial()
 	switch {
 	case r.IsEdns0() != nil && r.IsEdns0().Version() != 0:
 		return z, dns.RcodeBadVers
@@ -168,7 +168,7 @@ func (s *Server) findZone(r *request, tcp bool) (z Zone, rcode int) {
 	case r.Question[0].Qclass != dns.ClassINET, r.qtype != dns.TypeSOA && r.qtype != dns.TypeAXFR && r.qtype != dns.TypeIXFR:
 		return z, dns.RcodeRefused
 	}
-	z, ok := s.config.Source.Zone(r.name, r.key)
+	z, ok := s.config.Source.Zone(r.questionName, r.tsigKeyName)
 	if !ok {
 		return z, dns.RcodeNotAuth // RFC 5936, section 2.2.1
 	}
@@ -178,9 +178,9 @@ func (s *Server) findZone(r *request, tcp bool) (z Zone, rcode int) {
 // sendTransfer sends the changes that r requests, or the whole zone if they are not available.
 func (s *Server) sendTransfer(r *request, k tsigSigner, z Zone, from netip.Addr, write func([]byte) error) error {
 	w := transferWriter{request: r, signer: k, write: write, throttle: &s.throttle}
-	release, ok := s.acquireSlot(k.key.Name)
+	release, ok := s.acquireTransferSlot(k.key.Name)
 	if !ok {
-		s.reportRejectionf(from, "too many transfers at once: one secondary gets %d, all together get %d", maxTransfersPerKey, maxTransfers)
+		s.reportRejectionf(from, "too many transfers at once: one secondary gets %d, all together get %d", maxTransfersPerKey, maxConcurrentTransfers)
 		return w.send(r.newReply(dns.RcodeRefused))
 	}
 	defer release()
@@ -191,7 +191,7 @@ func (s *Server) sendTransfer(r *request, k tsigSigner, z Zone, from netip.Addr,
 		err = w.writeFullZone(z)
 	}
 	if err != nil {
-		s.reportRejectionf(from, "the transfer of %s ended early: %v", r.name, err)
+		s.reportRejectionf(from, "the transfer of %s ended early: %v", r.questionName, err)
 	}
 	return err
 }
@@ -202,21 +202,21 @@ func (z Zone) requestedChanges(r *request) (c Changes, ok bool) {
 	if r.qtype != dns.TypeIXFR || z.ChangesSince == nil {
 		return c, false
 	}
-	serial, _ := r.serial()
+	serial, _ := r.ixfrSerial()
 	return z.ChangesSince(serial)
 }
 
-// acquireSlot waits until the limits allow another transfer for key, and returns a function that
-// releases the slot. It returns false after the queue timeout.
-func (s *Server) acquireSlot(key zone.Name) (release func(), ok bool) {
+// acquireTransferSlot waits until the limits allow another transfer for key, and returns a function
+// that releases the slot. It returns false after the queue timeout.
+func (s *Server) acquireTransferSlot(key zone.Name) (release func(), ok bool) {
 	s.mu.Lock()
-	keySlots := s.slotsByKey[key]
+	keySlots := s.transferSemByKey[key]
 	if keySlots == nil {
 		keySlots = make(chan struct{}, maxTransfersPerKey)
-		s.slotsByKey[key] = keySlots
+		s.transferSemByKey[key] = keySlots
 	}
 	s.mu.Unlock()
-	timer := time.NewTimer(s.queueTimeout)
+	timer := time.NewTimer(s.transferSlotTimeout)
 	defer timer.Stop()
 	select {
 	case keySlots <- struct{}{}:
@@ -224,12 +224,12 @@ func (s *Server) acquireSlot(key zone.Name) (release func(), ok bool) {
 		return nil, false
 	}
 	select {
-	case s.slots <- struct{}{}:
+	case s.transferSem <- struct{}{}:
 	case <-timer.C:
 		<-keySlots
 		return nil, false
 	}
-	return func() { <-s.slots; <-keySlots }, true
+	return func() { <-s.transferSem; <-keySlots }, true
 }
 
 // appendFormErr appends a header-only FORMERR reply to the unparsable message wire.

@@ -21,11 +21,11 @@ import (
 )
 
 const (
-	apex   = "p-dns.test."
-	secret = "c2VjcmV0IG9mIHRoaXJ0eS10d28gb2N0ZXRzIGxvbmc="
+	testZoneApex   = "p-dns.test."
+	testTSIGSecret = "c2VjcmV0IG9mIHRoaXJ0eS10d28gb2N0ZXRzIGxvbmc="
 )
 
-var secrets = map[string]string{"authd-far.": secret}
+var testSecretsByKeyName = map[string]string{"authd-far.": testTSIGSecret}
 
 func mustName(text string) zone.Name {
 	n, err := zone.ParseName(text)
@@ -37,13 +37,13 @@ func mustName(text string) zone.Name {
 
 // A fakeSource is a [Source] with one zone and one key.
 type fakeSource struct {
-	mu             sync.Mutex
-	serial         uint32
-	sets           []zone.RRset
-	changes        map[uint32]Changes
-	resume         chan struct{} // if not nil, a full transfer waits on it after the first RRset
-	activeReads    atomic.Int32  // full transfers in progress
-	maxActiveReads atomic.Int32
+	mu                  sync.Mutex
+	serial              uint32
+	rrsets              []zone.RRset
+	changesBySerial     map[uint32]Changes
+	resumeTransfer      chan struct{} // if not nil, a full transfer waits on it after the first RRset
+	activeFullTransfers atomic.Int32  // full transfers in progress
+	peakFullTransfers   atomic.Int32
 }
 
 func (c *fakeSource) Key(n zone.Name) (Key, bool) {
@@ -51,36 +51,36 @@ func (c *fakeSource) Key(n zone.Name) (Key, bool) {
 }
 
 func testSOA(serial uint32) zone.RRset {
-	data := []byte(mustName("ns1."+apex) + mustName("hostmaster."+apex))
+	data := []byte(mustName("ns1."+testZoneApex) + mustName("hostmaster."+testZoneApex))
 	for _, n := range []uint32{serial, 3600, 600, 86400, 300} {
 		data = binary.BigEndian.AppendUint32(data, n)
 	}
-	return zone.RRset{Owner: mustName(apex), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{data}}
+	return zone.RRset{Owner: mustName(testZoneApex), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{data}}
 }
 
 func (c *fakeSource) Zone(n, _ zone.Name) (Zone, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	sets := c.sets
+	sets := c.rrsets
 	return Zone{
 		SOA: testSOA(c.serial),
 		Records: func(yield func(zone.RRset) bool) {
-			c.maxActiveReads.Store(max(c.maxActiveReads.Load(), c.activeReads.Add(1)))
-			defer c.activeReads.Add(-1)
+			c.peakFullTransfers.Store(max(c.peakFullTransfers.Load(), c.activeFullTransfers.Add(1)))
+			defer c.activeFullTransfers.Add(-1)
 			for i, set := range sets {
 				if !yield(set) {
 					return
 				}
-				if i == 0 && c.resume != nil {
-					<-c.resume
+				if i == 0 && c.resumeTransfer != nil {
+					<-c.resumeTransfer
 				}
 			}
 		},
 		ChangesSince: func(serial uint32) (Changes, bool) {
-			c, ok := c.changes[serial]
+			c, ok := c.changesBySerial[serial]
 			return c, ok
 		},
-	}, n == mustName(apex)
+	}, n == mustName(testZoneApex)
 }
 
 func mustRRset(t testing.TB, owner string, kind zone.Type, values ...string) zone.RRset {
@@ -94,14 +94,14 @@ func mustRRset(t testing.TB, owner string, kind zone.Type, values ...string) zon
 
 // newSmallSource returns a source whose zone has one record of each type that contains a name.
 func newSmallSource(t testing.TB) *fakeSource {
-	return &fakeSource{serial: 7, changes: map[uint32]Changes{}, sets: []zone.RRset{
-		mustRRset(t, apex, zone.TypeNS, "ns1."+apex, "ns2.other.test."),
-		mustRRset(t, "ns1."+apex, zone.TypeA, "192.0.2.1", "192.0.2.2"),
-		mustRRset(t, "k1.abc."+apex, zone.TypeTXT, `"v=DKIM1; p=abc"`),
-		mustRRset(t, "b.abc."+apex, zone.TypeMX, "10 mx.abc."+apex),
-		mustRRset(t, "c.abc."+apex, zone.TypeCNAME, "k1.abc."+apex),
-		mustRRset(t, "_sip._tcp."+apex, zone.TypeSRV, "0 5 443 mx.abc."+apex),
-		mustRRset(t, "d."+apex, zone.TypePTR, "abc."+apex),
+	return &fakeSource{serial: 7, changesBySerial: map[uint32]Changes{}, rrsets: []zone.RRset{
+		mustRRset(t, testZoneApex, zone.TypeNS, "ns1."+testZoneApex, "ns2.other.test."),
+		mustRRset(t, "ns1."+testZoneApex, zone.TypeA, "192.0.2.1", "192.0.2.2"),
+		mustRRset(t, "k1.abc."+testZoneApex, zone.TypeTXT, `"v=DKIM1; p=abc"`),
+		mustRRset(t, "b.abc."+testZoneApex, zone.TypeMX, "10 mx.abc."+testZoneApex),
+		mustRRset(t, "c.abc."+testZoneApex, zone.TypeCNAME, "k1.abc."+testZoneApex),
+		mustRRset(t, "_sip._tcp."+testZoneApex, zone.TypeSRV, "0 5 443 mx.abc."+testZoneApex),
+		mustRRset(t, "d."+testZoneApex, zone.TypePTR, "abc."+testZoneApex),
 	}}
 }
 
@@ -150,22 +150,22 @@ func startServer(t testing.TB, c *fakeSource) (address string, s *Server, refuse
 
 // signedRequest returns a query for the test zone with a TSIG record.
 func signedRequest(kind uint16) *dns.Msg {
-	m := new(dns.Msg).SetQuestion(apex, kind)
+	m := new(dns.Msg).SetQuestion(testZoneApex, kind)
 	m.SetTsig("authd-far.", dns.HmacSHA256, 300, time.Now().Unix())
 	return m
 }
 
 // signedIXFR returns an IXFR request for the changes since serial, with a TSIG record.
 func signedIXFR(serial uint32) *dns.Msg {
-	m := new(dns.Msg).SetIxfr(apex, serial, "ns1."+apex, "hostmaster."+apex)
+	m := new(dns.Msg).SetIxfr(testZoneApex, serial, "ns1."+testZoneApex, "hostmaster."+testZoneApex)
 	return m.SetTsig("authd-far.", dns.HmacSHA256, 300, time.Now().Unix())
 }
 
-// transferIn performs the transfer m with miekg/dns, which verifies every message. It returns the
-// records and the number of messages.
-func transferIn(t testing.TB, address string, m *dns.Msg) (records []string, messages int) {
+// receiveZoneTransfer performs the transfer m with miekg/dns, which verifies every message. It
+// returns the records and the number of messages.
+func receiveZoneTransfer(t testing.TB, address string, m *dns.Msg) (records []string, messages int) {
 	t.Helper()
-	in, err := (&dns.Transfer{TsigSecret: secrets}).In(m, address)
+	in, err := (&dns.Transfer{TsigSecret: testSecretsByKeyName}).In(m, address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -207,12 +207,12 @@ func TestAXFRSendsWholeZone(t *testing.T) {
 	c := newSmallSource(t)
 	long := strings.Repeat("x", 250)
 	for i := range 2000 {
-		c.sets = append(c.sets, mustRRset(t, fmt.Sprintf("k1.n%d.%s", i, apex), zone.TypeTXT, long))
+		c.rrsets = append(c.rrsets, mustRRset(t, fmt.Sprintf("k1.n%d.%s", i, testZoneApex), zone.TypeTXT, long))
 	}
-	c.sets = append(c.sets, mustRRset(t, "longest."+apex, zone.TypeTXT, strings.Repeat("y", 16_000)))
+	c.rrsets = append(c.rrsets, mustRRset(t, "longest."+testZoneApex, zone.TypeTXT, strings.Repeat("y", 16_000)))
 	address, _, _ := startServer(t, c)
-	got, messages := transferIn(t, address, signedRequest(dns.TypeAXFR))
-	checkRecords(t, got, slices.Concat(formatRRsets(t, testSOA(7)), formatRRsets(t, c.sets...), formatRRsets(t, testSOA(7))))
+	got, messages := receiveZoneTransfer(t, address, signedRequest(dns.TypeAXFR))
+	checkRecords(t, got, slices.Concat(formatRRsets(t, testSOA(7)), formatRRsets(t, c.rrsets...), formatRRsets(t, testSOA(7))))
 	if messages > 40 { // the zone has about 560 kB
 		t.Errorf("transfer took %d messages, want at most 40", messages)
 	}
@@ -220,24 +220,24 @@ func TestAXFRSendsWholeZone(t *testing.T) {
 
 func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 	c := newSmallSource(t)
-	removed := mustRRset(t, "k2.abc."+apex, zone.TypeTXT, "old")
-	added := mustRRset(t, "k2.abc."+apex, zone.TypeTXT, "new")
-	c.changes[5] = Changes{SOA: testSOA(5), Removed: []zone.RRset{removed}, Added: []zone.RRset{added, c.sets[2]}}
+	removed := mustRRset(t, "k2.abc."+testZoneApex, zone.TypeTXT, "old")
+	added := mustRRset(t, "k2.abc."+testZoneApex, zone.TypeTXT, "new")
+	c.changesBySerial[5] = Changes{SOA: testSOA(5), Removed: []zone.RRset{removed}, Added: []zone.RRset{added, c.rrsets[2]}}
 	address, _, _ := startServer(t, c)
 	for _, test := range []struct {
 		serial uint32
 		want   []zone.RRset
 	}{
-		{5, []zone.RRset{testSOA(7), testSOA(5), removed, testSOA(7), added, c.sets[2], testSOA(7)}},
+		{5, []zone.RRset{testSOA(7), testSOA(5), removed, testSOA(7), added, c.rrsets[2], testSOA(7)}},
 		{7, []zone.RRset{testSOA(7)}}, // up to date
 		{8, []zone.RRset{testSOA(7)}}, // newer than the primary
-		{3, slices.Concat([]zone.RRset{testSOA(7)}, c.sets, []zone.RRset{testSOA(7)})}, // too old, so the whole zone is sent
+		{3, slices.Concat([]zone.RRset{testSOA(7)}, c.rrsets, []zone.RRset{testSOA(7)})}, // too old, so the whole zone is sent
 	} {
-		got, _ := transferIn(t, address, signedIXFR(test.serial))
+		got, _ := receiveZoneTransfer(t, address, signedIXFR(test.serial))
 		checkRecords(t, got, formatRRsets(t, test.want...))
 	}
 
-	client := dns.Client{TsigSecret: secrets, Timeout: 5 * time.Second}
+	client := dns.Client{TsigSecret: testSecretsByKeyName, Timeout: 5 * time.Second}
 	for _, m := range []*dns.Msg{signedIXFR(5), signedRequest(dns.TypeSOA), signedRequest(dns.TypeSOA).SetEdns0(1232, false)} {
 		if m.IsEdns0() != nil { // the TSIG record must be last
 			m.Extra[0], m.Extra[1] = m.Extra[1], m.Extra[0]
@@ -267,7 +267,7 @@ func TestSeveralRequestsOnOneConnection(t *testing.T) {
 	for i := range 20 {
 		m := signedRequest([]uint16{dns.TypeSOA, dns.TypeAXFR}[i%2])
 		m.Id, m.IsTsig().OrigId = uint16(i), uint16(i)
-		if _, err := conn.Write(signAndPack(t, m, secret)); err != nil {
+		if _, err := conn.Write(signAndPack(t, m, testTSIGSecret)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -290,7 +290,7 @@ func readUnverified(conn *dns.Conn) (*dns.Msg, error) {
 
 func checkAnswerCount(t *testing.T, conn *dns.Conn, m *dns.Msg, records int) {
 	t.Helper()
-	if _, err := conn.Write(signAndPack(t, m, secret)); err != nil {
+	if _, err := conn.Write(signAndPack(t, m, testTSIGSecret)); err != nil {
 		t.Fatal(err)
 	}
 	r, err := readUnverified(conn)
@@ -353,7 +353,7 @@ func TestBadRequestsAreRefused(t *testing.T) {
 	sha512 := modify(signedRequest(dns.TypeAXFR), func(m *dns.Msg) { m.IsTsig().Algorithm = dns.HmacSHA512 })
 	unknownKey := modify(signedRequest(dns.TypeAXFR), func(m *dns.Msg) { m.IsTsig().Hdr.Name = "stranger." })
 	unknownZone := modify(signedRequest(dns.TypeAXFR), func(m *dns.Msg) { m.Question[0].Name = "other.test." })
-	good := signAndPack(t, signedRequest(dns.TypeAXFR), secret)
+	good := signAndPack(t, signedRequest(dns.TypeAXFR), testTSIGSecret)
 	address, _, refused := startServer(t, newSmallSource(t))
 	for _, test := range []struct {
 		desc   string
@@ -362,18 +362,18 @@ func TestBadRequestsAreRefused(t *testing.T) {
 		tsig   int // the TSIG error code, or -1 if the reply has no TSIG record
 		reason string
 	}{
-		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(apex), ""), dns.RcodeRefused, -1, "without a signature"},
-		{"unsigned IXFR", signAndPack(t, new(dns.Msg).SetIxfr(apex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a signature"},
-		{"an unknown key", signAndPack(t, unknownKey, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "not known here"},
-		{"another algorithm", signAndPack(t, sha512, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "algorithm other than hmac-sha256"},
+		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(testZoneApex), ""), dns.RcodeRefused, -1, "without a signature"},
+		{"unsigned IXFR", signAndPack(t, new(dns.Msg).SetIxfr(testZoneApex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a signature"},
+		{"an unknown key", signAndPack(t, unknownKey, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadKey, "not known here"},
+		{"another algorithm", signAndPack(t, sha512, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadKey, "algorithm other than hmac-sha256"},
 		{"a wrong secret", signAndPack(t, signedRequest(dns.TypeAXFR), wrongSecret), dns.RcodeNotAuth, dns.RcodeBadSig, "the secrets differ"},
-		{"a replayed message", signAndPack(t, old, secret), dns.RcodeNotAuth, dns.RcodeBadTime, "the message was replayed"},
+		{"a replayed message", signAndPack(t, old, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadTime, "the message was replayed"},
 		{"a truncated MAC", truncateMAC(good, 20), dns.RcodeNotAuth, dns.RcodeBadTrunc, "a truncated signature"},
 		{"a MAC of four bytes", truncateMAC(good, 4), dns.RcodeFormatError, -1, "malformed"},
 		{"a message cut off", good[:len(good)-20], dns.RcodeFormatError, -1, "cut off"},
-		{"another zone", signAndPack(t, unknownZone, secret), dns.RcodeNotAuth, 0, "AXFR of other.test."},
-		{"another question", signAndPack(t, signedRequest(dns.TypeTXT), secret), dns.RcodeRefused, 0, "TXT of p-dns.test."},
-		{"IXFR without a serial", signAndPack(t, signedRequest(dns.TypeIXFR), secret), dns.RcodeFormatError, 0, "IXFR of p-dns.test."},
+		{"another zone", signAndPack(t, unknownZone, testTSIGSecret), dns.RcodeNotAuth, 0, "AXFR of other.test."},
+		{"another question", signAndPack(t, signedRequest(dns.TypeTXT), testTSIGSecret), dns.RcodeRefused, 0, "TXT of p-dns.test."},
+		{"IXFR without a serial", signAndPack(t, signedRequest(dns.TypeIXFR), testTSIGSecret), dns.RcodeFormatError, 0, "IXFR of p-dns.test."},
 	} {
 		for _, network := range []string{"udp", "tcp"} {
 			if network == "udp" && strings.HasPrefix(test.desc, "another ") && test.tsig == 0 && test.rcode == dns.RcodeNotAuth {
@@ -402,7 +402,7 @@ func TestBadTimeReplyIncludesServerTime(t *testing.T) {
 	address, _, _ := startServer(t, newSmallSource(t))
 	m := signedRequest(dns.TypeSOA)
 	m.IsTsig().TimeSigned -= 1000
-	wire, mac, err := dns.TsigGenerate(m, secret, "", false)
+	wire, mac, err := dns.TsigGenerate(m, testTSIGSecret, "", false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -423,7 +423,7 @@ func TestBadTimeReplyIncludesServerTime(t *testing.T) {
 	// Signing the same reply with the library must give the same MAC.
 	signature := reply.IsTsig().MAC
 	otherData := reply.IsTsig().OtherData
-	if _, want, err := dns.TsigGenerate(reply, secret, mac, false); err != nil || signature != want {
+	if _, want, err := dns.TsigGenerate(reply, testTSIGSecret, mac, false); err != nil || signature != want {
 		t.Errorf("MAC = %s, want %s (error %v)", signature, want, err)
 	}
 	var serverTime int64
@@ -435,9 +435,9 @@ func TestBadTimeReplyIncludesServerTime(t *testing.T) {
 
 func TestConcurrentTransfersAreLimited(t *testing.T) {
 	c := newSmallSource(t)
-	c.resume = make(chan struct{})
+	c.resumeTransfer = make(chan struct{})
 	address, s, refused := startServer(t, c)
-	s.queueTimeout = 300 * time.Millisecond
+	s.transferSlotTimeout = 300 * time.Millisecond
 	start := time.Now()
 	var served, numRefused, failed atomic.Int32
 	var done sync.WaitGroup
@@ -450,12 +450,12 @@ func TestConcurrentTransfersAreLimited(t *testing.T) {
 			}
 			defer conn.Close()
 			conn.SetDeadline(time.Now().Add(time.Minute))
-			conn.Write(signAndPack(t, signedRequest(dns.TypeAXFR), secret))
+			conn.Write(signAndPack(t, signedRequest(dns.TypeAXFR), testTSIGSecret))
 			m, err := readUnverified(conn)
 			switch {
 			case err == nil && m.Rcode == dns.RcodeRefused:
 				if numRefused.Add(1) == 1000-maxTransfersPerKey {
-					close(c.resume)
+					close(c.resumeTransfer)
 				}
 			case err == nil && len(m.Answer) > 0:
 				served.Add(1)
@@ -465,14 +465,14 @@ func TestConcurrentTransfersAreLimited(t *testing.T) {
 		})
 	}
 	done.Wait()
-	if served.Load() != maxTransfersPerKey || numRefused.Load() != 1000-maxTransfersPerKey || c.maxActiveReads.Load() != maxTransfersPerKey {
-		t.Errorf("%d transfers served, %d refused, %d failed, %d concurrent; want %d served concurrently and the rest refused", served.Load(), numRefused.Load(), failed.Load(), c.maxActiveReads.Load(), maxTransfersPerKey)
+	if served.Load() != maxTransfersPerKey || numRefused.Load() != 1000-maxTransfersPerKey || c.peakFullTransfers.Load() != maxTransfersPerKey {
+		t.Errorf("%d transfers served, %d refused, %d failed, %d concurrent; want %d served concurrently and the rest refused", served.Load(), numRefused.Load(), failed.Load(), c.peakFullTransfers.Load(), maxTransfersPerKey)
 	}
 	seconds := int(time.Since(start)/time.Second) + 2 // include the partial seconds at both ends
 	if lines := strings.Count(refused.drain(), "\n") + 1; lines > seconds*maxRefusalReportRate {
 		t.Errorf("%d refusals were reported, want at most %d", lines, seconds*maxRefusalReportRate)
 	}
-	transferIn(t, address, signedRequest(dns.TypeAXFR)) // all slots must be free again
+	receiveZoneTransfer(t, address, signedRequest(dns.TypeAXFR)) // all slots must be free again
 }
 
 // startFakeSecondary starts a miekg/dns server on UDP and returns its address.
@@ -493,7 +493,7 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 	var got atomic.Pointer[dns.Msg]
 	var from, text atomic.Value
 	text.Store([]string{"40"})
-	server := startFakeSecondary(t, secrets, func(w dns.ResponseWriter, m *dns.Msg) {
+	server := startFakeSecondary(t, testSecretsByKeyName, func(w dns.ResponseWriter, m *dns.Msg) {
 		got.Store(m)
 		from.Store(w.RemoteAddr().(*net.UDPAddr).IP.String())
 		reply := new(dns.Msg).SetReply(m)
@@ -504,7 +504,7 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 			if m.Question[0].Qtype == dns.TypeTXT {
 				reply.Answer = []dns.RR{&dns.TXT{Hdr: dns.RR_Header{Name: m.Question[0].Name, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: text.Load().([]string)}}
 			} else if m.Opcode == dns.OpcodeQuery {
-				reply.Answer = []dns.RR{&dns.SOA{Hdr: dns.RR_Header{Name: apex, Rrtype: dns.TypeSOA, Class: dns.ClassINET}, Ns: "ns1." + apex, Mbox: "a." + apex, Serial: 41}}
+				reply.Answer = []dns.RR{&dns.SOA{Hdr: dns.RR_Header{Name: testZoneApex, Rrtype: dns.TypeSOA, Class: dns.ClassINET}, Ns: "ns1." + testZoneApex, Mbox: "a." + testZoneApex, Serial: 41}}
 			}
 			reply.SetTsig("authd-far.", dns.HmacSHA256, 300, time.Now().Unix())
 		}
@@ -520,23 +520,23 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 	if m := got.Load(); m.Opcode != dns.OpcodeNotify || len(m.Answer) != 1 || m.Answer[0].(*dns.SOA).Serial != 42 {
 		t.Errorf("secondary received %v, want a NOTIFY with serial 42", m)
 	}
-	if serial, err := QuerySerial(t.Context(), server, k, mustName(apex)); err != nil || serial != 41 {
+	if serial, err := QuerySerial(t.Context(), server, k, mustName(testZoneApex)); err != nil || serial != 41 {
 		t.Errorf("QuerySerial = %d, %v; want 41", serial, err)
 	}
-	if serial, err := QuerySourceSerial(t.Context(), server, k, mustName(apex)); err != nil || serial != 40 {
+	if serial, err := QuerySourceSerial(t.Context(), server, k, mustName(testZoneApex)); err != nil || serial != 40 {
 		t.Errorf("QuerySourceSerial = %d, %v; want 40", serial, err)
 	}
-	if qname := got.Load().Question[0].Name; qname != "_serial.dkim."+apex {
+	if qname := got.Load().Question[0].Name; qname != "_serial.dkim."+testZoneApex {
 		t.Errorf("QuerySourceSerial queried %s, want _serial.dkim in the zone", qname)
 	}
 	for _, invalid := range []string{"", "4o", "4294967296", "-1"} {
 		text.Store([]string{invalid})
-		if _, err := QuerySourceSerial(t.Context(), server, k, mustName(apex)); err == nil || !strings.Contains(err.Error(), "invalid serial") {
+		if _, err := QuerySourceSerial(t.Context(), server, k, mustName(testZoneApex)); err == nil || !strings.Contains(err.Error(), "invalid serial") {
 			t.Errorf("QuerySourceSerial with TXT %q: error = %v, want an invalid serial", invalid, err)
 		}
 	}
 	k.Secret = []byte("another one")
-	if _, err := QuerySerial(t.Context(), server, k, mustName(apex)); err == nil || !strings.Contains(err.Error(), "without a signature") {
+	if _, err := QuerySerial(t.Context(), server, k, mustName(testZoneApex)); err == nil || !strings.Contains(err.Error(), "without a signature") {
 		t.Errorf("QuerySerial with a wrong secret: error = %v, want an unsigned reply", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -553,11 +553,11 @@ func FuzzReply(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	good := signAndPack(f, signedRequest(dns.TypeAXFR), secret)
+	good := signAndPack(f, signedRequest(dns.TypeAXFR), testTSIGSecret)
 	f.Add(good)
 	f.Add(truncateMAC(good, 16))
-	f.Add(signAndPack(f, signedIXFR(5), secret))
-	f.Add(signAndPack(f, signedRequest(dns.TypeSOA).SetEdns0(1232, false), secret))
+	f.Add(signAndPack(f, signedIXFR(5), testTSIGSecret))
+	f.Add(signAndPack(f, signedRequest(dns.TypeSOA).SetEdns0(1232, false), testTSIGSecret))
 	f.Fuzz(func(t *testing.T, wire []byte) {
 		if len(wire) < headerSize {
 			return // the DNS server drops such messages
@@ -596,7 +596,7 @@ func BenchmarkForgedRequest(b *testing.B) {
 // Concurrent transfers share one rate, and a small transfer is not delayed.
 func TestThrottleIsSharedBetweenTransfers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := throttle{interval: time.Millisecond}
+		p := throttle{timePerRecord: time.Millisecond}
 		start := time.Now()
 		p.wait(50)
 		if elapsed := time.Since(start); elapsed != 0 {
@@ -621,14 +621,14 @@ func TestThrottleIsSharedBetweenTransfers(t *testing.T) {
 func BenchmarkAXFR(b *testing.B) {
 	c := newSmallSource(b)
 	for i := range 100_000 {
-		c.sets = append(c.sets, mustRRset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, apex), zone.TypeTXT, strings.Repeat("x", 400)))
+		c.rrsets = append(c.rrsets, mustRRset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, testZoneApex), zone.TypeTXT, strings.Repeat("x", 400)))
 	}
 	s, err := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	if err != nil {
 		b.Fatal(err)
 	}
-	s.throttle.interval = 0
-	wire := signAndPack(b, signedRequest(dns.TypeAXFR), secret)
+	s.throttle.timePerRecord = 0
+	wire := signAndPack(b, signedRequest(dns.TypeAXFR), testTSIGSecret)
 	size := 0
 	for b.Loop() {
 		_, transfer := s.Reply(nil, wire, netip.Addr{}, true)
@@ -647,7 +647,7 @@ func TestQuerySourceSerialUnsigned(t *testing.T) {
 	text := "17"
 	server := &dns.Server{Listener: listener, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, r *dns.Msg) {
 		m := new(dns.Msg).SetReply(r)
-		if q := r.Question[0]; q.Name == "_serial.dkim."+apex && q.Qtype == dns.TypeTXT && text != "" {
+		if q := r.Question[0]; q.Name == "_serial.dkim."+testZoneApex && q.Qtype == dns.TypeTXT && text != "" {
 			m.Answer = []dns.RR{&dns.TXT{Hdr: dns.RR_Header{Name: q.Name, Rrtype: q.Qtype, Class: dns.ClassINET}, Txt: []string{text}}}
 		}
 		if err := w.WriteMsg(m); err != nil {
@@ -657,12 +657,12 @@ func TestQuerySourceSerialUnsigned(t *testing.T) {
 	go server.ActivateAndServe()
 	defer server.Shutdown()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
-	if serial, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(apex)); err != nil || serial != 17 {
+	if serial, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(testZoneApex)); err != nil || serial != 17 {
 		t.Errorf("QuerySourceSerialUnsigned = %d, %v; want 17", serial, err)
 	}
 	for value, want := range map[string]string{"": "does not have _serial.dkim.p-dns.test TXT", "new": `invalid serial "new"`} {
 		text = value
-		if _, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(apex)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(testZoneApex)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("QuerySourceSerialUnsigned with TXT %q: error = %v, want one containing %q", value, err, want)
 		}
 	}

@@ -96,8 +96,9 @@ func (s *tsigSigner) verify(wire []byte, t *dns.TSIG) (code uint16, err error) {
 	return 0, nil
 }
 
-// reject packs the reply to a request that failed verification (RFC 8945, section 5.3.2).
-func (s *tsigSigner) reject(r *request, code uint16) ([]byte, error) {
+// packTSIGErrorReply packs the reply to a request that failed verification (RFC 8945, section
+// 5.3.2).
+func (s *tsigSigner) packTSIGErrorReply(r *request, code uint16) ([]byte, error) {
 	t := *r.IsTsig()
 	t.Error = code
 	t.MAC, t.MACSize = "", 0

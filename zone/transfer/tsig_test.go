@@ -23,23 +23,23 @@ func newTestServer(t testing.TB, c *fakeSource) *Server {
 	return s
 }
 
-// hipRequest returns a request with one HIP record that fills a datagram with pointers to a long
-// name.
-func hipRequest(t testing.TB) []byte {
+// pointerBombRequest returns a request with one HIP record that fills a datagram with pointers to a
+// long name.
+func pointerBombRequest(t testing.TB) []byte {
 	m := signedRequest(dns.TypeSOA)
 	m.Question[0].Name = strings.Repeat(strings.Repeat(`\000`, 62)+".", 4)
 	m.Ns = []dns.RR{&dns.RFC3597{
 		Hdr:   dns.RR_Header{Name: ".", Rrtype: dns.TypeHIP, Class: dns.ClassINET},
 		Rdata: "00000000" + strings.Repeat("c00c", 430),
 	}}
-	return signAndPack(t, m, secret)
+	return signAndPack(t, m, testTSIGSecret)
 }
 
 func TestParseRequestRejectsUnusualShapes(t *testing.T) {
 	with := func(change func(m *dns.Msg)) []byte {
 		m := signedIXFR(5)
 		change(m)
-		return signAndPack(t, m, secret)
+		return signAndPack(t, m, testTSIGSecret)
 	}
 	padding := &dns.OPT{
 		Hdr:    dns.RR_Header{Name: ".", Rrtype: dns.TypeOPT},
@@ -53,12 +53,12 @@ func TestParseRequestRejectsUnusualShapes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for desc, wire := range map[string][]byte{
-		"HIP record":          hipRequest(t),
+		"HIP record":          pointerBombRequest(t),
 		"too many records":    with(func(m *dns.Msg) { m.Ns = slices.Repeat(m.Ns, maxRequestRecords) }),
 		"too large":           with(func(m *dns.Msg) { m.Extra = []dns.RR{padding, m.IsTsig()} }),
 		"two TSIG records":    with(func(m *dns.Msg) { m.Extra = slices.Repeat(m.Extra, 2) }),
 		"two questions":       with(func(m *dns.Msg) { m.Question = slices.Repeat(m.Question, 2) }),
-		"trailing byte":       append(signAndPack(t, signedIXFR(5), secret), 0),
+		"trailing byte":       append(signAndPack(t, signedIXFR(5), testTSIGSecret), 0),
 		"compressed key name": compressedKey,
 	} {
 		if err := new(dns.Msg).Unpack(wire); err != nil {
@@ -84,11 +84,11 @@ func TestTSIGErrorReplies(t *testing.T) {
 		want        uint16
 		wantMACSize uint16
 	}{
-		{"key name in upper case", "AUTHD-far.", secret, 0, 32, 0, 32},
-		{"unknown key", "stranger.", secret, 1000, 16, dns.RcodeBadKey, 0},
+		{"key name in upper case", "AUTHD-far.", testTSIGSecret, 0, 32, 0, 32},
+		{"unknown key", "stranger.", testTSIGSecret, 1000, 16, dns.RcodeBadKey, 0},
 		{"wrong secret", "authd-far.", wrongSecret, 1000, 16, dns.RcodeBadSig, 0},
-		{"expired", "authd-far.", secret, 1000, 16, dns.RcodeBadTime, 32},
-		{"truncated", "authd-far.", secret, 0, 16, dns.RcodeBadTrunc, 32},
+		{"expired", "authd-far.", testTSIGSecret, 1000, 16, dns.RcodeBadTime, 32},
+		{"truncated", "authd-far.", testTSIGSecret, 0, 16, dns.RcodeBadTrunc, 32},
 	} {
 		m := signedRequest(dns.TypeSOA)
 		request := m.IsTsig()
@@ -112,7 +112,7 @@ func TestTSIGErrorReplies(t *testing.T) {
 		if got.Error != tt.want || got.MACSize != tt.wantMACSize || tt.want != 0 && got.TimeSigned != request.TimeSigned {
 			t.Errorf("%s: Reply has %v, want error %d, a MAC of %d bytes and the request's time", tt.desc, &got, tt.want, tt.wantMACSize)
 		}
-		if _, want, err := dns.TsigGenerate(reply, secret, mac[:2*tt.macSize], false); tt.want != 0 && got.MAC != want {
+		if _, want, err := dns.TsigGenerate(reply, testTSIGSecret, mac[:2*tt.macSize], false); tt.want != 0 && got.MAC != want {
 			t.Errorf("%s: MAC = %s, want %s, %v", tt.desc, got.MAC, want, err)
 		}
 	}
@@ -121,15 +121,15 @@ func TestTSIGErrorReplies(t *testing.T) {
 func TestTransferPreservesAllBytesInNames(t *testing.T) {
 	c := newSmallSource(t)
 	for b := range 256 {
-		owner, err := mustName(apex).Child(string([]byte{byte(b), 'x', byte(b)}))
+		owner, err := mustName(testZoneApex).Child(string([]byte{byte(b), 'x', byte(b)}))
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.sets = append(c.sets, zone.RRset{Owner: owner, Type: zone.TypeCNAME, TTL: 300, Data: [][]byte{[]byte("\x01a" + owner)}})
+		c.rrsets = append(c.rrsets, zone.RRset{Owner: owner, Type: zone.TypeCNAME, TTL: 300, Data: [][]byte{[]byte("\x01a" + owner)}})
 	}
 	address, _, _ := startServer(t, c)
-	records, _ := transferIn(t, address, signedRequest(dns.TypeAXFR))
-	for i, set := range c.sets[len(c.sets)-256:] {
+	records, _ := receiveZoneTransfer(t, address, signedRequest(dns.TypeAXFR))
+	for i, set := range c.rrsets[len(c.rrsets)-256:] {
 		record := records[len(records)-257+i]
 		fields := strings.Split(record, "\t")
 		if mustName(fields[0]) != set.Owner || mustName(fields[4]) != zone.Name(set.Data[0]) {
@@ -142,11 +142,11 @@ func TestTransferPreservesAllBytesInNames(t *testing.T) {
 func TestQuerySerialAuthenticatesReply(t *testing.T) {
 	k, _ := (&fakeSource{}).Key(mustName("authd-far."))
 	for _, tt := range []struct{ secret, wantErr string }{
-		{secret, ""},
+		{testTSIGSecret, ""},
 		{"d3Jvbmc=", "a wrong signature"},
 		{"", "without a signature"},
 	} {
-		server := startFakeSecondary(t, secrets, func(w dns.ResponseWriter, query *dns.Msg) {
+		server := startFakeSecondary(t, testSecretsByKeyName, func(w dns.ResponseWriter, query *dns.Msg) {
 			w.Write([]byte{1})
 			w.Write(net.IPv6loopback)
 			reply := new(dns.Msg).SetReply(query)
@@ -158,7 +158,7 @@ func TestQuerySerialAuthenticatesReply(t *testing.T) {
 			}
 			w.Write(wire)
 		})
-		serial, err := QuerySerial(t.Context(), server, k, mustName(apex))
+		serial, err := QuerySerial(t.Context(), server, k, mustName(testZoneApex))
 		if tt.wantErr == "" && (err != nil || serial != 41) {
 			t.Errorf("QuerySerial = %d, %v, want 41", serial, err)
 		}
@@ -171,21 +171,21 @@ func TestQuerySerialAuthenticatesReply(t *testing.T) {
 // A secondary that lacks a zone but serves its parent replies with NODATA and the parent's SOA.
 func TestQuerySerialIgnoresParentSOA(t *testing.T) {
 	k, _ := (&fakeSource{}).Key(mustName("authd-far."))
-	server := startFakeSecondary(t, secrets, func(w dns.ResponseWriter, query *dns.Msg) {
+	server := startFakeSecondary(t, testSecretsByKeyName, func(w dns.ResponseWriter, query *dns.Msg) {
 		reply := new(dns.Msg).SetReply(query)
 		reply.Ns = []dns.RR{newRR(testSOA(41), testSOA(41).Data[0])}
 		reply.SetTsig("authd-far.", dns.HmacSHA256, fudgeSeconds, time.Now().Unix())
 		w.WriteMsg(reply)
 	})
-	child := mustName("child." + apex)
+	child := mustName("child." + testZoneApex)
 	if serial, err := QuerySerial(t.Context(), server, k, child); err == nil || !strings.Contains(err.Error(), "no such zone") {
 		t.Errorf("QuerySerial(%s) = %d, %v, want an error with \"no such zone\"", child, serial, err)
 	}
 }
 
-// BenchmarkHIPRequest shows why requests are screened before the library unpacks them.
-func BenchmarkHIPRequest(b *testing.B) {
-	wire := hipRequest(b)
+// BenchmarkPointerBombRequest shows why requests are screened before the library unpacks them.
+func BenchmarkPointerBombRequest(b *testing.B) {
+	wire := pointerBombRequest(b)
 	b.Run("Unpack", func(b *testing.B) {
 		for b.Loop() {
 			new(dns.Msg).Unpack(wire)
@@ -205,7 +205,7 @@ func TestTSIGRejectsClearedTimers(t *testing.T) {
 		"fudge": func(r *dns.TSIG) { r.Fudge = 0 },
 	} {
 		m := new(dns.Msg)
-		if err := m.Unpack(signAndPack(t, signedRequest(dns.TypeSOA), secret)); err != nil {
+		if err := m.Unpack(signAndPack(t, signedRequest(dns.TypeSOA), testTSIGSecret)); err != nil {
 			t.Fatal(err)
 		}
 		clearField(m.IsTsig())

@@ -17,21 +17,21 @@ type transferWriter struct {
 	write    func(message []byte) error
 	throttle *throttle
 
-	pending []dns.RR
-	size    int // uncompressed size of pending, in bytes
+	pendingRecords []dns.RR
+	pendingBytes   int // uncompressed size of pending, in bytes
 }
 
 func (w *transferWriter) writeRRsets(writeRRsets ...zone.RRset) error {
 	for _, set := range writeRRsets {
 		for _, data := range set.Data {
 			size := len(set.Owner) + recordFixedSize + len(data)
-			if w.size > 0 && w.size+size > flushThreshold {
+			if w.pendingBytes > 0 && w.pendingBytes+size > flushThreshold {
 				if err := w.flush(); err != nil {
 					return err
 				}
 			}
-			w.pending = append(w.pending, newRR(set, data))
-			w.size += size
+			w.pendingRecords = append(w.pendingRecords, newRR(set, data))
+			w.pendingBytes += size
 		}
 	}
 	return nil
@@ -39,10 +39,10 @@ func (w *transferWriter) writeRRsets(writeRRsets ...zone.RRset) error {
 
 // flush sends the pending records.
 func (w *transferWriter) flush() error {
-	w.throttle.wait(len(w.pending))
+	w.throttle.wait(len(w.pendingRecords))
 	m := w.request.newReply(dns.RcodeSuccess)
-	m.Answer = w.pending
-	w.pending, w.size = w.pending[:0], 0
+	m.Answer = w.pendingRecords
+	w.pendingRecords, w.pendingBytes = w.pendingRecords[:0], 0
 	return w.send(m)
 }
 

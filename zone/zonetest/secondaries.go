@@ -21,11 +21,11 @@ const pdnsSchema = "/usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql"
 // A Secondary is a running third-party name server that transfers its zones from a primary.
 type Secondary struct {
 	*Process
-	lab      *Lab
-	software string
-	command  []string
-	control  []string // the control program and its fixed arguments
-	dir      string
+	lab            *Lab
+	software       string
+	startCommand   []string
+	controlCommand []string // the control program and its fixed arguments
+	dir            string
 	// Address and Address6 are the IPv4 and IPv6 addresses on which it listens, on port 53.
 	Address, Address6 string
 }
@@ -64,8 +64,8 @@ func (s *Secondary) configure(config string) {
 		config = strings.NewReplacer("    master: [", "    storage: "+dir+"/zones\n    master: [",
 			"    address: ", "    via: ["+address+", \""+s.Address6+"\"]\n    address: ",
 			"    rrsig-refresh:", "    propagation-delay: 1\n    dnskey-ttl: 1\n    zone-max-ttl: 1\n    rrsig-refresh:").Replace(config)
-		s.control = []string{"knotc", "-b", "-s", filepath.Join(dir, "knot.sock")}
-		s.command = []string{"knotd", "-c", l.WriteFile(file, fmt.Sprintf(`server:
+		s.controlCommand = []string{"knotc", "-b", "-s", filepath.Join(dir, "knot.sock")}
+		s.startCommand = []string{"knotd", "-c", l.WriteFile(file, fmt.Sprintf(`server:
   rundir: %[1]s
   listen: [%[2]s@53, "%[4]s@53"]
   udp-workers: 1
@@ -86,8 +86,8 @@ log:
 		}
 		config = strings.ReplaceAll(config, "    signatures-refresh", "    dnskey-ttl PT1S; publish-safety PT1S; zone-propagation-delay PT1S; parent-ds-ttl PT1S; parent-propagation-delay PT1S;\n    signatures-refresh")
 		control := `key "lab" { algorithm hmac-sha256; secret "bGFi"; };`
-		s.control = []string{"rndc", "-s", address, "-c", l.WriteFile(filepath.Join(relDir, "rndc.conf"), control+` options { default-key "lab"; };`)}
-		s.command = []string{"named", "-g", "-n", "1", "-c", l.WriteFile(file, fmt.Sprintf(`options {
+		s.controlCommand = []string{"rndc", "-s", address, "-c", l.WriteFile(filepath.Join(relDir, "rndc.conf"), control+` options { default-key "lab"; };`)}
+		s.startCommand = []string{"named", "-g", "-n", "1", "-c", l.WriteFile(file, fmt.Sprintf(`options {
   directory "%[1]s/zones";
   pid-file none;
   session-keyfile none;
@@ -116,11 +116,11 @@ remote-control:
   control-enable: yes
   control-interface: "%[1]s/nsd.sock"
 %[3]s`, dir, address, config, s.Address6))
-		s.control = []string{"nsd-control", "-c", conf}
-		s.command = []string{"nsd", "-d", "-V", "2", "-c", conf}
+		s.controlCommand = []string{"nsd-control", "-c", conf}
+		s.startCommand = []string{"nsd", "-d", "-V", "2", "-c", conf}
 	case "powerdns":
-		s.command = []string{"pdns_server", "--config-dir=" + dir}
-		s.control = []string{"pdns_control", "--config-dir=" + dir}
+		s.startCommand = []string{"pdns_server", "--config-dir=" + dir}
+		s.controlCommand = []string{"pdns_control", "--config-dir=" + dir}
 		commands := strings.NewReplacer("/var/lib/powerdns/pdns.sqlite3", filepath.Join(dir, "zones.sqlite3"), "/etc/powerdns/pdns.d/", dir+"/pdns.d/").Replace(config)
 		l.Run("sh", "-e", "-c", "pdnsutil() { command pdnsutil --config-dir="+dir+` "$@"; }`+"\n"+commands)
 	default:
@@ -141,7 +141,7 @@ func (s *Secondary) Reconfigure(config string) {
 		case len(args) > 2 && args[0] == "systemctl" && args[1] == "restart":
 			s.Stop()
 			s.Start()
-		case len(args) > 0 && args[0] == s.control[0]:
+		case len(args) > 0 && args[0] == s.controlCommand[0]:
 			s.lab.Eventually(controlTimeout, command, func() error { return s.Control(args[1:]...) }) // retry, because the server may have just started
 		default:
 			s.lab.Fatalf("%s configuration has unsupported command %q", s.software, command)
@@ -175,13 +175,13 @@ loglevel=5
 // Start starts the server, or restarts it after [Secondary.Stop] or [Secondary.Crash].
 func (s *Secondary) Start() {
 	s.lab.Helper()
-	s.Process = s.lab.Start(s.software+"-"+s.Address, exec.Command(s.lab.ProgramPath(s.command[0]), s.command[1:]...))
+	s.Process = s.lab.Start(s.software+"-"+s.Address, exec.Command(s.lab.ProgramPath(s.startCommand[0]), s.startCommand[1:]...))
 }
 
 // Control runs the server's control program, such as knotc or rndc, with the given arguments.
 func (s *Secondary) Control(command ...string) error {
-	command = append(s.control[1:len(s.control):len(s.control)], command...)
-	out, err := exec.Command(s.lab.ProgramPath(s.control[0]), command...).CombinedOutput()
+	command = append(s.controlCommand[1:len(s.controlCommand):len(s.controlCommand)], command...)
+	out, err := exec.Command(s.lab.ProgramPath(s.controlCommand[0]), command...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", strings.Join(command, " "), err, out)
 	}

@@ -21,9 +21,9 @@ const startTimeout = 3 * time.Minute
 // A Knot is a running Knot DNS server.
 type Knot struct {
 	*Process
-	lab   *Lab
-	name  string
-	files map[string]string // zone file names by apex
+	lab            *Lab
+	name           string
+	zoneFileByApex map[string]string // zone file names by apex
 	// Addresses lists the addresses on which it listens.
 	Addresses []string
 }
@@ -33,7 +33,7 @@ type Knot struct {
 // empty text fails to load and is answered with SERVFAIL. Knot signs the zones listed in signed.
 func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string, signed ...string) *Knot {
 	l.Helper()
-	k := &Knot{lab: l, name: name, files: map[string]string{}, Addresses: addresses}
+	k := &Knot{lab: l, name: name, zoneFileByApex: map[string]string{}, Addresses: addresses}
 	dir := filepath.Join(l.Dir, name)
 	var conf strings.Builder
 	fmt.Fprintf(&conf, "server:\n  rundir: %s\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n", dir)
@@ -44,8 +44,8 @@ func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string
 	conf.WriteString("policy:\n  - id: one-key\n    algorithm: ecdsap256sha256\n    single-type-signing: on\n")
 	fmt.Fprintf(&conf, "template:\n  - id: default\n    storage: %s\n    zonefile-sync: -1\n    journal-content: none\nzone:\n", dir)
 	for i, apex := range slices.Sorted(maps.Keys(zones)) {
-		k.files[apex] = fmt.Sprintf("%d.zone", i)
-		fmt.Fprintf(&conf, "  - domain: %s\n    file: %s\n", apex, k.files[apex])
+		k.zoneFileByApex[apex] = fmt.Sprintf("%d.zone", i)
+		fmt.Fprintf(&conf, "  - domain: %s\n    file: %s\n", apex, k.zoneFileByApex[apex])
 		if slices.Contains(signed, apex) {
 			conf.WriteString("    dnssec-signing: on\n    dnssec-policy: one-key\n")
 		}
@@ -75,7 +75,7 @@ func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string
 func (k *Knot) writeZoneFile(apex, text string) {
 	if text != "" {
 		serial := time.Now().UnixNano() / 1e6 % (1 << 31)
-		k.lab.WriteFile(filepath.Join(k.name, k.files[apex]), fmt.Sprintf("$TTL 3600\n$ORIGIN %s\n@ SOA ns.invalid. hostmaster.invalid. %d 3600 600 86400 300\n%s", apex, serial, text))
+		k.lab.WriteFile(filepath.Join(k.name, k.zoneFileByApex[apex]), fmt.Sprintf("$TTL 3600\n$ORIGIN %s\n@ SOA ns.invalid. hostmaster.invalid. %d 3600 600 86400 300\n%s", apex, serial, text))
 	}
 }
 

@@ -156,26 +156,26 @@ func runPatternFor(name, run string) string {
 	levels := strings.Split(name, "/")
 	exact := "^" + strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^") + "$"
 	var patterns []string
-	for _, alternative := range splitPattern(run, '|') {
-		elements := splitPattern(alternative, '/')
+	for _, alternative := range splitRunPattern(run, '|') {
+		elements := splitRunPattern(alternative, '/')
 		n := min(len(levels), len(elements))
-		if slices.EqualFunc(elements[:n], levels[:n], matchesLevel) {
+		if slices.EqualFunc(elements[:n], levels[:n], matchesTestNameLevel) {
 			patterns = append(patterns, strings.Join(append([]string{exact}, elements[n:]...), "/"))
 		}
 	}
 	return cmp.Or(strings.Join(patterns, "|"), exact)
 }
 
-// matchesLevel reports whether one element of a -test.run pattern matches one level of a test's
-// name.
-func matchesLevel(element, level string) bool {
+// matchesTestNameLevel reports whether one element of a -test.run pattern matches one level of a
+// test's name.
+func matchesTestNameLevel(element, level string) bool {
 	ok, err := regexp.MatchString(strings.ReplaceAll(element, " ", "_"), level)
 	return ok && err == nil
 }
 
-// splitPattern splits a -test.run pattern at each sep outside brackets and parentheses, as package
-// testing does.
-func splitPattern(pattern string, sep byte) []string {
+// splitRunPattern splits a -test.run pattern at each sep outside brackets and parentheses, as
+// package testing does.
+func splitRunPattern(pattern string, sep byte) []string {
 	var (
 		parts        []string
 		start, depth int

@@ -17,17 +17,17 @@ import (
 // Accounts is one version of the replicated tenants, tokens and webhooks. Callers must not modify
 // the values that its methods return.
 type Accounts struct {
-	tenants          cow.Table[string, *Tenant]
-	lastTenantNumber uint32 // numbers are never reused
-	appearanceBytes  int    // total size of all tenants' Appearance
-	// appearance is the platform's default branding.
-	appearance Appearance
+	tenants               cow.Table[string, *Tenant]
+	lastTenantNumber      uint32 // numbers are never reused
+	tenantAppearanceBytes int    // total size of all tenants' Appearance
+	// platformAppearance is the platform's default branding.
+	platformAppearance Appearance
 
-	tokens cow.Table[string, *AccessToken]
-	byHash cow.Table[string, string] // token IDs by the SHA-256 of the token text
-	// revoked holds the rights of the last revoked tokens, oldest first. It is never modified in
-	// place.
-	revoked []AccessToken
+	tokens        cow.Table[string, *AccessToken]
+	tokenIDByHash cow.Table[string, string] // token IDs by the SHA-256 of the token text
+	// revokedTokens holds the rights of the last revoked tokens, oldest first. It is never modified
+	// in place.
+	revokedTokens []AccessToken
 
 	// webhooks is sorted by ID. It is never modified in place.
 	webhooks []Webhook
@@ -39,20 +39,20 @@ type Accounts struct {
 }
 
 // Fork returns a copy of a that may be modified while a is being read.
-func (a *Accounts) Fork(o *cow.Owner) Accounts {
+func (a *Accounts) Fork(o *cow.ForkID) Accounts {
 	n := *a
 	n.tenants = a.tenants.Fork(o)
 	n.tokens = a.tokens.Fork(o)
-	n.byHash = a.byHash.Fork(o)
+	n.tokenIDByHash = a.tokenIDByHash.Fork(o)
 	return n
 }
 
 // Checksum returns the incrementally maintained checksum of all tenants and tokens.
 func (a *Accounts) Checksum() apply.Checksum { return a.checksum }
 
-// Scrub recomputes the checksum of each tenant and token and passes it to add. It stops scanning a
-// table when add returns false.
-func (a *Accounts) Scrub(add func(apply.Checksum) bool) {
+// RecomputeEntryChecksums recomputes the checksum of each tenant and token and passes it to add. It
+// stops scanning a table when add returns false.
+func (a *Accounts) RecomputeEntryChecksums(add func(apply.Checksum) bool) {
 	a.tenants.Scan(func(_ string, t *Tenant) bool { return add(t.checksum()) })
 	a.tokens.Scan(func(_ string, t *AccessToken) bool { return add(t.checksum()) })
 }
@@ -69,7 +69,7 @@ type SnapshotHeader struct {
 
 // SnapshotHeader returns everything in a except the tenants and tokens, for a snapshot.
 func (a *Accounts) SnapshotHeader() SnapshotHeader {
-	return SnapshotHeader{a.lastTenantNumber, a.webhooks, a.appearance, a.endedSessions, a.revoked}
+	return SnapshotHeader{a.lastTenantNumber, a.webhooks, a.platformAppearance, a.endedSessions, a.revokedTokens}
 }
 
 // LoadHeader restores the header of a snapshot, and reports whether it is valid. It must be called
@@ -77,15 +77,15 @@ func (a *Accounts) SnapshotHeader() SnapshotHeader {
 func (a *Accounts) LoadHeader(h SnapshotHeader) bool {
 	a.lastTenantNumber = h.LastTenantNumber
 	a.webhooks = h.Webhooks
-	a.appearance = h.Appearance
+	a.platformAppearance = h.Appearance
 	a.endedSessions = h.EndedSessions
-	a.revoked = h.RevokedTokens
-	return validWebhooks(h.Webhooks) && h.Appearance.check() == nil && len(h.EndedSessions) <= maxEndedSessions && len(h.RevokedTokens) <= MaxRevokedTokens
+	a.revokedTokens = h.RevokedTokens
+	return validWebhooks(h.Webhooks) && h.Appearance.check() == nil && len(h.EndedSessions) <= maxEndedSessions && len(h.RevokedTokens) <= MaxRememberedRevokedTokens
 }
 
 // LoadTenant adds a tenant from a snapshot, and reports whether it is valid and not a duplicate.
 func (a *Accounts) LoadTenant(t *Tenant) bool {
-	return !a.storeTenant(t) && t.Number > 0 && t.Number <= a.lastTenantNumber && checkLimits(t.MaxDomains, t.MaxBytes, t.MaxChanges) == nil &&
+	return !a.storeTenant(t) && t.Number > 0 && t.Number <= a.lastTenantNumber && checkTenantLimits(t.MaxDomains, t.MaxMemoryBytes, t.MaxChanges) == nil &&
 		checkFrameAncestors(t.FrameAncestors) == nil && checkLanguage(t.Language) == nil && t.Appearance.check() == nil
 }
 

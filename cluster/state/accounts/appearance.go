@@ -26,12 +26,12 @@ const (
 	maxTotalAppearanceSize = 64 << 20
 )
 
-// Appearance returns the platform's branding. Fields that were never set are empty.
-func (a *Accounts) Appearance() Appearance { return a.appearance }
+// PlatformAppearance returns the platform's branding. Fields that were never set are empty.
+func (a *Accounts) PlatformAppearance() Appearance { return a.platformAppearance }
 
-// fields returns the name and value of each field, in the order in which events list them. It
+// namedFields returns the name and value of each field, in the order in which events list them. It
 // returns an array to avoid allocating, because many domain changes compute the size.
-func (a *Appearance) fields() [9][2]string {
+func (a *Appearance) namedFields() [9][2]string {
 	return [...][2]string{
 		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home", a.HomeURL}, {"return", a.ReturnURL}, {"help", a.Help}, {"lead", a.Tagline}, {"lead_language", a.TaglineLanguage},
 		{"address", a.Address},
@@ -39,14 +39,14 @@ func (a *Appearance) fields() [9][2]string {
 }
 
 func (a *Appearance) size() (bytes int) {
-	for _, field := range a.fields() {
+	for _, field := range a.namedFields() {
 		bytes += len(field[1])
 	}
 	return bytes
 }
 
 func (a *Appearance) check() *apply.Rejection {
-	for _, field := range a.fields() {
+	for _, field := range a.namedFields() {
 		if field[0] != "logo" && (len(field[1]) > maxAppearanceFieldLen || apply.HasControlChars(field[1])) {
 			return apply.Invalid(field[0], "%s: at most %d bytes and no control characters", apply.Quote(field[1]), maxAppearanceFieldLen)
 		}
@@ -59,35 +59,35 @@ func (a *Appearance) check() *apply.Rejection {
 
 // SetAppearance changes the branding of the platform, or of a tenant if c.Tenant is set.
 func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool, r *apply.Rejection) {
-	current := a.appearance
+	current := a.platformAppearance
 	if t, ok := a.tenants.Get(c.Tenant); ok {
 		current = t.Appearance
 	}
-	c.Appearance = apply.Merge(current, c.Base, c.Appearance)
+	c.Appearance = apply.ThreeWayMerge(current, c.MergeBase, c.Appearance)
 	if r := c.Appearance.check(); r != nil {
 		return false, r
 	}
 	data := apply.NewEventData()
-	addAppearanceData(data, &c.Appearance)
+	addAppearanceToEvent(data, &c.Appearance)
 	if c.Tenant != "" {
-		if old, ok := a.tenants.Get(c.Tenant); ok && a.appearanceBytes-old.Appearance.size()+c.Appearance.size() > maxTotalAppearanceSize {
-			return false, apply.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.appearanceBytes, maxTotalAppearanceSize)
+		if old, ok := a.tenants.Get(c.Tenant); ok && a.tenantAppearanceBytes-old.Appearance.size()+c.Appearance.size() > maxTotalAppearanceSize {
+			return false, apply.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.tenantAppearanceBytes, maxTotalAppearanceSize)
 		}
 		if changed, r = a.updateTenant(w, c.Tenant, "", func(t *Tenant) { t.Appearance = c.Appearance }); changed {
 			w.Emit("tenant.appearance_changed", c.Tenant, data)
 		}
 		return changed, r
 	}
-	if c.Appearance == a.appearance {
+	if c.Appearance == a.platformAppearance {
 		return false, nil
 	}
-	a.appearance = c.Appearance
+	a.platformAppearance = c.Appearance
 	w.Emit("cluster.appearance_changed", "", data)
 	return true, nil
 }
 
-func addAppearanceData(data *apply.EventData, a *Appearance) {
-	for _, field := range a.fields() {
+func addAppearanceToEvent(data *apply.EventData, a *Appearance) {
+	for _, field := range a.namedFields() {
 		if field[0] == "logo" {
 			// The logo is too large for an event.
 			data.AddBool(field[0], field[1] != "")

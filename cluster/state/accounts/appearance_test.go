@@ -11,8 +11,8 @@ func TestSetAppearance(t *testing.T) {
 	f := newFixture(t)
 	want := Appearance{Name: "Acmé", Color: "#1d56c9", Logo: "data:image/png;base64,AAAA"}
 	f.MustApply(SetAppearance{Appearance: want})
-	if f.a.Appearance() != want || f.MustApply(SetAppearance{Appearance: want}) {
-		t.Errorf("Appearance() = %+v, want %+v and no change when it is set again", f.a.Appearance(), want)
+	if f.accounts.PlatformAppearance() != want || f.MustApply(SetAppearance{Appearance: want}) {
+		t.Errorf("Appearance() = %+v, want %+v and no change when it is set again", f.accounts.PlatformAppearance(), want)
 	}
 	for field, a := range map[string]Appearance{
 		"name": {Name: "a\nb"}, "logo": {Logo: string(make([]byte, 5))}, "lead": {Tagline: string(bytes.Repeat([]byte("x"), maxAppearanceFieldLen+1))},
@@ -21,11 +21,11 @@ func TestSetAppearance(t *testing.T) {
 	}
 	f.MustReject(SetAppearance{Appearance: Appearance{Logo: string(bytes.Repeat([]byte("x"), maxLogoSize+1))}}, apply.KindInvalid, "logo")
 	f.MustApply(SetAppearance{Appearance: want, Tenant: "acme"})
-	if acme, _ := f.a.Tenant("acme"); acme.Appearance != want {
+	if acme, _ := f.accounts.Tenant("acme"); acme.Appearance != want {
 		t.Errorf("tenant's Appearance = %+v, want %+v", acme.Appearance, want)
 	}
 	f.MustReject(SetAppearance{Appearance: want, Tenant: "nobody"}, apply.KindNotFound, "tenant")
 	f.MustReject(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example; script-src *")}, apply.KindInvalid, "frames")
 	f.MustApply(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example https://b.example")})
-	f.checkSnapshot()
+	f.checkSnapshotRoundTrip()
 }

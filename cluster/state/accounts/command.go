@@ -6,11 +6,11 @@ import "authd/cluster/state/apply"
 
 // AddTenant is the command that creates a tenant. Repeating it with the same name changes nothing.
 type AddTenant struct {
-	ID         string `cbor:"1,keyasint"`
-	Name       string `cbor:"2,keyasint"`
-	MaxDomains uint32 `cbor:"3,keyasint,omitempty"` // 0 selects the default
-	MaxBytes   uint32 `cbor:"4,keyasint,omitempty"` // 0 selects the default
-	MaxChanges uint32 `cbor:"5,keyasint,omitempty"` // 0 selects the default
+	ID             string `cbor:"1,keyasint"`
+	Name           string `cbor:"2,keyasint"`
+	MaxDomains     uint32 `cbor:"3,keyasint,omitempty"` // 0 selects the default
+	MaxMemoryBytes uint32 `cbor:"4,keyasint,omitempty"` // 0 selects the default
+	MaxChanges     uint32 `cbor:"5,keyasint,omitempty"` // 0 selects the default
 }
 
 func (AddTenant) Code() apply.Code { return 28 }
@@ -21,7 +21,7 @@ type PatchTenant struct {
 	ID             string  `cbor:"1,keyasint"`
 	Suspended      *bool   `cbor:"2,keyasint,omitempty"`
 	MaxDomains     *uint32 `cbor:"3,keyasint,omitempty"`
-	MaxBytes       *uint32 `cbor:"4,keyasint,omitempty"`
+	MaxMemoryBytes *uint32 `cbor:"4,keyasint,omitempty"`
 	MaxChanges     *uint32 `cbor:"5,keyasint,omitempty"`
 	FrameAncestors *string `cbor:"6,keyasint,omitempty"`
 	Language       *string `cbor:"7,keyasint,omitempty"`
@@ -79,10 +79,10 @@ func (RotateWebhookSecret) Code() apply.Code { return 34 }
 // continues after that event. A nonempty DisableReason disables the webhook, provided that its
 // revision still equals Revision.
 type SetWebhook struct {
-	ID            string  `cbor:"1,keyasint"`
-	After         *uint64 `cbor:"2,keyasint,omitempty"`
-	DisableReason string  `cbor:"3,keyasint,omitempty"`
-	Revision      uint32  `cbor:"4,keyasint,omitempty"`
+	ID             string  `cbor:"1,keyasint"`
+	ResumeAfterSeq *uint64 `cbor:"2,keyasint,omitempty"`
+	DisableReason  string  `cbor:"3,keyasint,omitempty"`
+	Revision       uint32  `cbor:"4,keyasint,omitempty"`
 }
 
 func (SetWebhook) Code() apply.Code { return 35 }
@@ -99,7 +99,7 @@ func (RecordDeliveries) Code() apply.Code { return 36 }
 type WebhookCursor struct {
 	ID               string `cbor:"1,keyasint"`
 	Revision         uint32 `cbor:"2,keyasint,omitempty"`
-	After            uint64 `cbor:"3,keyasint"`
+	LastDeliveredSeq uint64 `cbor:"3,keyasint"`
 	FailingSince     int64  `cbor:"4,keyasint,omitempty"`
 	RestoreAnnounced bool   `cbor:"5,keyasint,omitempty"`
 }
@@ -108,8 +108,9 @@ type WebhookCursor struct {
 type SetAppearance struct {
 	Appearance Appearance `cbor:"1,keyasint"`
 	Tenant     string     `cbor:"2,keyasint,omitempty"`
-	// Base is the version that the client edited to produce Appearance. See [apply.Merge].
-	Base *Appearance `cbor:"3,keyasint,omitempty"`
+	// MergeBase is the version that the client edited to produce Appearance. See
+	// [apply.ThreeWayMerge].
+	MergeBase *Appearance `cbor:"3,keyasint,omitempty"`
 }
 
 func (SetAppearance) Code() apply.Code { return 7 }

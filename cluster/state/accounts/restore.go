@@ -2,14 +2,14 @@ package accounts
 
 import "slices"
 
-// CarryOverTokens copies the access tokens and ended sessions of the live cluster into a, which was
+// KeepLiveTokens copies the access tokens and ended sessions of the live cluster into a, which was
 // read from a backup.
 //
 // If the backup is of the same cluster, its tokens are discarded, because restoring them would
 // revive revoked ones. A new cluster keeps the backup's tokens, which mail servers and tenants
 // still hold. It drops the backup's admin tokens, however, because they may have been revoked since
 // and it has its own.
-func (a *Accounts) CarryOverTokens(live *Accounts, sameCluster bool) {
+func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
 	for _, t := range slices.Collect(a.Tokens()) {
 		if sameCluster || t.Scope == ScopeAdmin {
 			a.dropToken(t)
@@ -25,14 +25,15 @@ func (a *Accounts) CarryOverTokens(live *Accounts, sameCluster bool) {
 	}
 	a.endedSessions = live.endedSessions
 	if sameCluster {
-		a.revoked = live.revoked
+		a.revokedTokens = live.revokedTokens
 	}
 }
 
-// CarryOverWebhooks adjusts the webhooks of a, which was read from a backup. If the backup is of
-// the same cluster, the live cluster's webhooks replace them. Otherwise they are disabled, so that
-// a copy of a platform does not notify its customers. Delivery continues after the event lastEvent.
-func (a *Accounts) CarryOverWebhooks(live *Accounts, sameCluster bool, lastEvent uint64, now int64) {
+// ReplaceOrDisableWebhooks adjusts the webhooks of a, which was read from a backup. If the backup
+// is of the same cluster, the live cluster's webhooks replace them. Otherwise they are disabled, so
+// that a copy of a platform does not notify its customers. Delivery continues after the event
+// lastEvent.
+func (a *Accounts) ReplaceOrDisableWebhooks(live *Accounts, sameCluster bool, lastEvent uint64, now int64) {
 	if sameCluster {
 		a.webhooks = live.webhooks
 	}
@@ -42,10 +43,10 @@ func (a *Accounts) CarryOverWebhooks(live *Accounts, sameCluster bool, lastEvent
 	})
 	for i := range a.webhooks {
 		h := &a.webhooks[i]
-		h.After = lastEvent
+		h.LastDeliveredSeq = lastEvent
 		h.FailingSince = 0
 		h.RestoreNoticePending = true
-		h.Revision++
+		h.CursorRevision++
 		if !sameCluster && h.DisabledReason == "" {
 			h.DisabledReason = "it came with the backup of another cluster"
 			h.DisabledAt = now

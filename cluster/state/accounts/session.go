@@ -11,18 +11,18 @@ import (
 
 // An EndedSession is a console session whose user has logged out.
 type EndedSession struct {
-	Hash      [32]byte `cbor:"1,keyasint"` // SHA-256 of the cookie
-	ExpiresAt int64    `cbor:"2,keyasint"` // when the cookie would have expired
+	CookieHash [32]byte `cbor:"1,keyasint"` // SHA-256 of the cookie
+	ExpiresAt  int64    `cbor:"2,keyasint"` // when the cookie would have expired
 }
 
 // SessionEnded reports whether the user of the session with the given cookie hash has logged out.
 func (a *Accounts) SessionEnded(hash [32]byte) bool {
-	return slices.ContainsFunc(a.endedSessions, func(s EndedSession) bool { return s.Hash == hash })
+	return slices.ContainsFunc(a.endedSessions, func(s EndedSession) bool { return s.CookieHash == hash })
 }
 
 // EndSession records a logout, and forgets the ended sessions that have expired.
 func (a *Accounts) EndSession(w apply.Writer, c EndSession) (changed bool, r *apply.Rejection) {
-	if c.Session.ExpiresAt <= w.Time() || a.SessionEnded(c.Session.Hash) {
+	if c.Session.ExpiresAt <= w.Time() || a.SessionEnded(c.Session.CookieHash) {
 		return false, nil
 	}
 	ended := slices.DeleteFunc(slices.Clone(a.endedSessions), func(s EndedSession) bool { return s.ExpiresAt <= w.Time() })

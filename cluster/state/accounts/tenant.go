@@ -20,12 +20,12 @@ type Tenant struct {
 	Name      string `cbor:"3,keyasint"`
 	Suspended bool   `cbor:"4,keyasint"` // DNS is unaffected, but signers get no keys
 	CreatedAt int64  `cbor:"5,keyasint"`
-	// MaxDomains and MaxBytes limit what the tenant's own tokens can add. Zero selects the default;
-	// see [Tenant.DomainLimit] and [Tenant.ByteLimit].
-	MaxDomains uint32 `cbor:"6,keyasint,omitempty"`
-	MaxBytes   uint32 `cbor:"7,keyasint,omitempty"`
+	// MaxDomains and MaxMemoryBytes limit what the tenant's own tokens can add. Zero selects the
+	// default; see [Tenant.DomainLimit] and [Tenant.MemoryLimit].
+	MaxDomains     uint32 `cbor:"6,keyasint,omitempty"`
+	MaxMemoryBytes uint32 `cbor:"7,keyasint,omitempty"`
 	// MaxChanges limits the average number of changes per hour that the tenant's own tokens make
-	// through one node. Zero selects the default; see [Tenant.ChangeLimit].
+	// through one node. Zero selects the default; see [Tenant.HourlyChangeLimit].
 	MaxChanges uint32 `cbor:"8,keyasint,omitempty"`
 	// FrameAncestors is a space-separated list of the origins that may embed the tenant's setup
 	// pages, such as "https://app.acme.example".
@@ -36,53 +36,58 @@ type Tenant struct {
 	// Appearance overrides the platform's branding for the tenant's customers, unless its Name is
 	// empty.
 	Appearance Appearance `cbor:"12,keyasint,omitzero"`
-	// DomainCount is the number of the tenant's domains, and UnprovenCount the number of those that
-	// were never verified. ExcessBytes is the memory that they use beyond the allowance for each
-	// domain. All three are derived from the domains and are not stored in snapshots.
-	DomainCount, UnprovenCount, ExcessBytes int `cbor:"-"`
-	// VerifiedDomainBits has one bit set, chosen by hash, for each registered domain under which
-	// the tenant has verified a name. Bits are never cleared.
-	VerifiedDomainBits [numVerifiedDomainBits / 64]uint64 `cbor:"10,keyasint"`
+	// DomainCount is the number of the tenant's domains, and UnprovenDomainCount the number of
+	// those that were never verified. BytesOverDomainAllowance is the memory that they use beyond
+	// the allowance for each domain. All three are derived from the domains and are not stored in
+	// snapshots.
+	DomainCount, UnprovenDomainCount, BytesOverDomainAllowance int `cbor:"-"`
+	// RegisteredDomainBitmap has one bit set, chosen by hash, for each registered domain under
+	// which the tenant has verified a name. Bits are never cleared.
+	RegisteredDomainBitmap [registeredDomainBitmapBits / 64]uint64 `cbor:"10,keyasint"`
 }
 
-// numVerifiedDomainBits is the size of the bitmap Tenant.VerifiedDomainBits.
-const numVerifiedDomainBits = 256
+// registeredDomainBitmapBits is the size of the bitmap Tenant.RegisteredDomainBitmap.
+const registeredDomainBitmapBits = 256
 
 // RegisteredDomainCount estimates the number of registered domains under which t has verified
 // names, up to 256. It measures how far the account can be trusted: accounts and subdomains are
 // free, but registered domains cost money.
 func (t *Tenant) RegisteredDomainCount() (count int) {
-	for _, word := range t.VerifiedDomainBits {
+	for _, word := range t.RegisteredDomainBitmap {
 		count += bits.OnesCount64(word)
 	}
 	return count
 }
 
-// scaleLimit returns the fraction of a default limit that applies to t: a tenth, plus a hundredth
-// for each verified registered domain. This keeps an attacker with hundreds of free accounts from
-// filling the nodes' memory or evicting other tenants' events. Limits set by an admin are not
-// scaled.
-func (t *Tenant) scaleLimit(limit int) int {
+// scaleByVerifiedDomains returns the fraction of a default limit that applies to t: a tenth, plus a
+// hundredth for each verified registered domain. This keeps an attacker with hundreds of free
+// accounts from filling the nodes' memory or evicting other tenants' events. Limits set by an admin
+// are not scaled.
+func (t *Tenant) scaleByVerifiedDomains(limit int) int {
 	return min(limit, limit/10+limit/100*t.RegisteredDomainCount())
 }
 
-// IsNew reports whether t has verified too few registered domains to get the full default limits,
-// and no admin has set its MaxChanges. New tenants share some quotas as if they were one tenant.
-func (t *Tenant) IsNew() bool { return t.MaxChanges == 0 && t.scaleLimit(100) < 100 }
+// HasReducedLimits reports whether t has verified too few registered domains to get the full
+// default limits, and no admin has set its MaxChanges. New tenants share some quotas as if they
+// were one tenant.
+func (t *Tenant) HasReducedLimits() bool {
+	return t.MaxChanges == 0 && t.scaleByVerifiedDomains(100) < 100
+}
 
 // IsProven reports whether t has verified a domain, or an admin has set its MaxChanges. An attacker
 // can create hundreds of accounts for which neither is true.
 func (t *Tenant) IsProven() bool { return t.MaxChanges != 0 || t.RegisteredDomainCount() > 0 }
 
-// QuotaBucket returns the key under which t is charged for scarce resources. An established tenant
-// has its own bucket. Because accounts are free, new tenants that verified names under the same
-// registered domain share a bucket, and all those that have verified nothing share the bucket "".
-func (t *Tenant) QuotaBucket() string {
-	if !t.IsNew() {
+// QuotaBucketKey returns the key under which t is charged for scarce resources. An established
+// tenant has its own bucket. Because accounts are free, new tenants that verified names under the
+// same registered domain share a bucket, and all those that have verified nothing share the bucket
+// "".
+func (t *Tenant) QuotaBucketKey() string {
+	if !t.HasReducedLimits() {
 		return "tenant " + t.ID
 	}
-	for i := range uint32(numVerifiedDomainBits) {
-		if pos := (t.Number + i) % numVerifiedDomainBits; t.VerifiedDomainBits[pos/64]&(1<<(pos%64)) != 0 {
+	for i := range uint32(registeredDomainBitmapBits) {
+		if pos := (t.Number + i) % registeredDomainBitmapBits; t.RegisteredDomainBitmap[pos/64]&(1<<(pos%64)) != 0 {
 			return fmt.Sprint("registered domain ", pos)
 		}
 	}
@@ -93,23 +98,23 @@ func (t *Tenant) QuotaBucket() string {
 // [Tenant.RegisteredDomainCount] up to the default.
 func (t *Tenant) DomainLimit() int {
 	if t.MaxDomains == 0 {
-		return t.scaleLimit(DefaultTenantDomains)
+		return t.scaleByVerifiedDomains(DefaultTenantDomainLimit)
 	}
 	return int(t.MaxDomains)
 }
 
-// ByteLimit returns the effective limit on ExcessBytes.
-func (t *Tenant) ByteLimit() int {
-	if t.MaxBytes == 0 {
-		return t.scaleLimit(defaultTenantBytes)
+// MemoryLimit returns the effective limit on BytesOverDomainAllowance.
+func (t *Tenant) MemoryLimit() int {
+	if t.MaxMemoryBytes == 0 {
+		return t.scaleByVerifiedDomains(defaultTenantMemoryLimit)
 	}
-	return int(t.MaxBytes)
+	return int(t.MaxMemoryBytes)
 }
 
-// ChangeLimit returns the effective limit on changes per hour.
-func (t *Tenant) ChangeLimit() int {
+// HourlyChangeLimit returns the effective limit on changes per hour.
+func (t *Tenant) HourlyChangeLimit() int {
 	if t.MaxChanges == 0 {
-		return t.scaleLimit(DefaultTenantChanges)
+		return t.scaleByVerifiedDomains(DefaultTenantChangesPerHour)
 	}
 	return int(t.MaxChanges)
 }
@@ -136,7 +141,7 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	if r := apply.CheckDisplayText("name", c.Name); r != nil {
 		return false, r
 	}
-	if r := checkLimits(c.MaxDomains, c.MaxBytes, c.MaxChanges); r != nil {
+	if r := checkTenantLimits(c.MaxDomains, c.MaxMemoryBytes, c.MaxChanges); r != nil {
 		return false, r
 	}
 	switch old, ok := a.tenants.Get(c.ID); {
@@ -145,10 +150,10 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 		return false, apply.Conflict("id", "tenant %s is there already with the name %s: only a request with this name changes nothing", c.ID, apply.Quote(old.Name))
 	case c.MaxDomains != 0 && c.MaxDomains != old.MaxDomains:
 		return false, apply.Conflict("max_domains", "tenant %s already exists with at most %d domains: change the existing tenant's limit", c.ID, old.DomainLimit())
-	case c.MaxBytes != 0 && c.MaxBytes != old.MaxBytes:
-		return false, apply.Conflict("max_bytes", "tenant %s already exists with at most %d bytes: change the existing tenant's limit", c.ID, old.ByteLimit())
+	case c.MaxMemoryBytes != 0 && c.MaxMemoryBytes != old.MaxMemoryBytes:
+		return false, apply.Conflict("max_bytes", "tenant %s already exists with at most %d bytes: change the existing tenant's limit", c.ID, old.MemoryLimit())
 	case c.MaxChanges != 0 && c.MaxChanges != old.MaxChanges:
-		return false, apply.Conflict("max_changes", "tenant %s already exists with at most %d changes an hour: change the existing tenant's limit", c.ID, old.ChangeLimit())
+		return false, apply.Conflict("max_changes", "tenant %s already exists with at most %d changes an hour: change the existing tenant's limit", c.ID, old.HourlyChangeLimit())
 	default:
 		return false, nil
 	}
@@ -156,7 +161,7 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 		return false, apply.Invalid("id", "%d tenants already: at most %d", a.tenants.Len(), MaxTenants)
 	}
 	a.lastTenantNumber++
-	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, CreatedAt: w.Time(), MaxDomains: c.MaxDomains, MaxBytes: c.MaxBytes, MaxChanges: c.MaxChanges}
+	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, CreatedAt: w.Time(), MaxDomains: c.MaxDomains, MaxMemoryBytes: c.MaxMemoryBytes, MaxChanges: c.MaxChanges}
 	a.storeTenant(added)
 	emitTenantEvent(w, "tenant.added", added)
 	return true, nil
@@ -183,7 +188,7 @@ func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, update fun
 
 // PatchTenant updates a tenant. Lowering a limit below the current usage removes nothing.
 func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *apply.Rejection) {
-	if r := checkLimits(valueOrZero(c.MaxDomains), valueOrZero(c.MaxBytes), valueOrZero(c.MaxChanges)); r != nil {
+	if r := checkTenantLimits(valueOrZero(c.MaxDomains), valueOrZero(c.MaxMemoryBytes), valueOrZero(c.MaxChanges)); r != nil {
 		return false, r
 	}
 	if r := apply.CheckDisplayText("name", valueOrZero(c.Name)); r != nil {
@@ -207,7 +212,7 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 		setIfPresent(&t.FrameAncestors, c.FrameAncestors)
 		setIfPresent(&t.Language, c.Language)
 		setIfPresent(&t.MaxDomains, c.MaxDomains)
-		setIfPresent(&t.MaxBytes, c.MaxBytes)
+		setIfPresent(&t.MaxMemoryBytes, c.MaxMemoryBytes)
 		setIfPresent(&t.MaxChanges, c.MaxChanges)
 	})
 }
@@ -252,44 +257,47 @@ func checkLanguage(tag string) *apply.Rejection {
 // maxLanguageLen is the maximum length of Tenant.Language, in bytes.
 const maxLanguageLen = 35
 
-func checkLimits(domains, size, changes uint32) *apply.Rejection {
+func checkTenantLimits(domains, size, changes uint32) *apply.Rejection {
 	if domains > maxTenantDomains {
-		return apply.Invalid("max_domains", "%d: at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomains)
+		return apply.Invalid("max_domains", "%d: at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomainLimit)
 	}
-	if size > maxTenantBytes {
-		return apply.Invalid("max_bytes", "%d: at most %d, or 0 for the default of %d", size, maxTenantBytes, defaultTenantBytes)
+	if size > maxTenantMemoryLimit {
+		return apply.Invalid("max_bytes", "%d: at most %d, or 0 for the default of %d", size, maxTenantMemoryLimit, defaultTenantMemoryLimit)
 	}
-	if changes > maxTenantChanges {
-		return apply.Invalid("max_changes", "%d an hour: at most %d, or 0 for the default of %d", changes, maxTenantChanges, DefaultTenantChanges)
+	if changes > maxTenantChangesPerHour {
+		return apply.Invalid("max_changes", "%d an hour: at most %d, or 0 for the default of %d", changes, maxTenantChangesPerHour, DefaultTenantChangesPerHour)
 	}
 	return nil
 }
 
 // AdjustTenantUsage adds domains and bytes, which may be negative, to a tenant's DomainCount and
-// ExcessBytes.
+// BytesOverDomainAllowance.
 func (a *Accounts) AdjustTenantUsage(tenant string, domains, bytes int) {
 	if domains != 0 || bytes != 0 {
-		a.updateTenantSilently(tenant, func(t *Tenant) { t.DomainCount, t.ExcessBytes = t.DomainCount+domains, t.ExcessBytes+bytes })
+		a.updateTenantWithoutEvent(tenant, func(t *Tenant) {
+			t.DomainCount, t.BytesOverDomainAllowance = t.DomainCount+domains, t.BytesOverDomainAllowance+bytes
+		})
 	}
 }
 
-// AdjustUnprovenCount adds delta to a tenant's count of domains that were never verified.
-func (a *Accounts) AdjustUnprovenCount(tenant string, delta int) {
-	a.updateTenantSilently(tenant, func(t *Tenant) { t.UnprovenCount += delta })
+// AdjustUnprovenDomainCount adds delta to a tenant's count of domains that were never verified.
+func (a *Accounts) AdjustUnprovenDomainCount(tenant string, delta int) {
+	a.updateTenantWithoutEvent(tenant, func(t *Tenant) { t.UnprovenDomainCount += delta })
 }
 
-// AddRegisteredDomain records that a tenant has verified a name under the given registered domain.
-func (a *Accounts) AddRegisteredDomain(tenant string, registered zone.Name) {
+// MarkRegisteredDomainVerified records that a tenant has verified a name under the given registered
+// domain.
+func (a *Accounts) MarkRegisteredDomainVerified(tenant string, registered zone.Name) {
 	hash := xxhash.Sum64String(string(registered))
 	pos, bit := hash/64%4, uint64(1)<<(hash%64)
-	if t, ok := a.tenants.Get(tenant); ok && t.VerifiedDomainBits[pos]&bit == 0 {
-		a.updateTenantSilently(tenant, func(t *Tenant) { t.VerifiedDomainBits[pos] |= bit })
+	if t, ok := a.tenants.Get(tenant); ok && t.RegisteredDomainBitmap[pos]&bit == 0 {
+		a.updateTenantWithoutEvent(tenant, func(t *Tenant) { t.RegisteredDomainBitmap[pos] |= bit })
 	}
 }
 
-// updateTenantSilently applies update to a copy of the tenant and stores it, without emitting an
-// event.
-func (a *Accounts) updateTenantSilently(tenant string, update func(*Tenant)) {
+// updateTenantWithoutEvent applies update to a copy of the tenant and stores it, without emitting
+// an event.
+func (a *Accounts) updateTenantWithoutEvent(tenant string, update func(*Tenant)) {
 	if old, ok := a.tenants.Get(tenant); ok {
 		next := *old
 		update(&next)
@@ -313,10 +321,10 @@ func (a *Accounts) storeTenant(t *Tenant) (existed bool) {
 	old, existed := a.tenants.Set(t.ID, t)
 	if existed {
 		a.checksum -= old.checksum()
-		a.appearanceBytes -= old.Appearance.size()
+		a.tenantAppearanceBytes -= old.Appearance.size()
 	}
 	a.checksum += t.checksum()
-	a.appearanceBytes += t.Appearance.size()
+	a.tenantAppearanceBytes += t.Appearance.size()
 	return existed
 }
 
@@ -324,10 +332,10 @@ func (t *Tenant) checksum() apply.Checksum {
 	b := binary.BigEndian.AppendUint32(make([]byte, 0, 64), t.Number)
 	b = apply.AppendLengthPrefixed(apply.AppendLengthPrefixed(b, t.ID), t.Name)
 	b = binary.AppendVarint(b, t.CreatedAt)
-	for _, n := range [...]int{int(t.MaxDomains), t.DomainCount, int(t.MaxBytes), t.ExcessBytes, int(t.MaxChanges)} {
+	for _, n := range [...]int{int(t.MaxDomains), t.DomainCount, int(t.MaxMemoryBytes), t.BytesOverDomainAllowance, int(t.MaxChanges)} {
 		b = binary.AppendVarint(b, int64(n))
 	}
-	for _, word := range t.VerifiedDomainBits {
+	for _, word := range t.RegisteredDomainBitmap {
 		b = binary.BigEndian.AppendUint64(b, word)
 	}
 	if t.Suspended {
@@ -336,7 +344,7 @@ func (t *Tenant) checksum() apply.Checksum {
 	b = append(b, t.FrameAncestors...)
 	b = append(append(b, 0), t.Language...)
 	parts := []string{string(b)}
-	for _, field := range t.Appearance.fields() {
+	for _, field := range t.Appearance.namedFields() {
 		parts = append(parts, "\x01", field[1]) // the separator cannot occur in a field
 	}
 	return apply.HashStrings(apply.SeedTenant, parts...)
@@ -346,8 +354,8 @@ func (t *Tenant) checksum() apply.Checksum {
 func (t *Tenant) ETag() apply.ETag {
 	writable := *t
 	writable.DomainCount = 0
-	writable.ExcessBytes = 0
-	writable.VerifiedDomainBits = [numVerifiedDomainBits / 64]uint64{}
+	writable.BytesOverDomainAllowance = 0
+	writable.RegisteredDomainBitmap = [registeredDomainBitmapBits / 64]uint64{}
 	return apply.NewETag(writable.checksum())
 }
 
@@ -357,8 +365,8 @@ func emitTenantEvent(w apply.Writer, eventType string, t *Tenant) {
 	data.AddString("name", t.Name)
 	data.AddBool("suspended", t.Suspended)
 	data.AddInt("max_domains", int64(t.DomainLimit()))
-	data.AddInt("max_bytes", int64(t.ByteLimit()))
-	data.AddInt("max_changes", int64(t.ChangeLimit()))
+	data.AddInt("max_bytes", int64(t.MemoryLimit()))
+	data.AddInt("max_changes", int64(t.HourlyChangeLimit()))
 	data.AddStrings("frames", strings.Fields(t.FrameAncestors))
 	data.AddString("language", t.Language)
 	w.Emit(eventType, t.ID, data)

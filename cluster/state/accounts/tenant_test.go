@@ -14,24 +14,24 @@ func setMaxDomains(tenant string, domains uint32) PatchTenant {
 
 func TestDefaultDomainQuota(t *testing.T) {
 	f := newFixture(t)
-	f.verifyDomains("acme", 500)
+	f.addRegisteredDomains("acme", 500)
 	if f.MustApply(setMaxDomains("acme", 0)) {
 		t.Error("setting the current limit again reported a change")
 	}
 	checkQuota := func(n int) *apply.Rejection {
-		a := f.a.Fork(new(cow.Owner))
+		a := f.accounts.Fork(new(cow.ForkID))
 		a.AdjustTenantUsage("acme", n, 0)
 		return a.CheckDomainQuota("acme")
 	}
-	if checkQuota(DefaultTenantDomains-1) != nil || checkQuota(DefaultTenantDomains) == nil {
-		t.Error("CheckDomainQuota() must begin to reject at exactly DefaultTenantDomains")
+	if checkQuota(DefaultTenantDomainLimit-1) != nil || checkQuota(DefaultTenantDomainLimit) == nil {
+		t.Error("CheckDomainQuota() must begin to reject at exactly DefaultTenantDomainLimit")
 	}
-	f.MustApply(setMaxDomains("acme", DefaultTenantDomains+1))
-	if checkQuota(DefaultTenantDomains) != nil {
+	f.MustApply(setMaxDomains("acme", DefaultTenantDomainLimit+1))
+	if checkQuota(DefaultTenantDomainLimit) != nil {
 		t.Error("CheckDomainQuota() rejected a domain within the raised limit")
 	}
 	f.MustApply(setMaxDomains("acme", 0))
-	if checkQuota(DefaultTenantDomains) == nil {
+	if checkQuota(DefaultTenantDomainLimit) == nil {
 		t.Error("CheckDomainQuota() accepted a domain beyond the default after the limit was reset to 0")
 	}
 }
@@ -41,9 +41,9 @@ func TestDefaultDomainQuota(t *testing.T) {
 func TestLimitsScaleWithVerifiedDomains(t *testing.T) {
 	f := newFixture(t)
 	tenantWith := func(names, registrations int) *Tenant {
-		a := f.a.Fork(new(cow.Owner))
+		a := f.accounts.Fork(new(cow.ForkID))
 		for i := range names {
-			a.AddRegisteredDomain("acme", registeredDomain(t, i%registrations))
+			a.MarkRegisteredDomainVerified("acme", nthRegisteredDomain(t, i%registrations))
 		}
 		tenant, _ := a.Tenant("acme")
 		return tenant
@@ -52,8 +52,8 @@ func TestLimitsScaleWithVerifiedDomains(t *testing.T) {
 		{0, 1, 1000, 360}, {1, 1, 1100, 396}, {5000, 1, 1100, 396}, {120, 120, 10_000, 3600}, {5000, 5000, 10_000, 3600},
 	} {
 		tenant := tenantWith(c.names, c.registrations)
-		if tenant.DomainLimit() != c.domains || tenant.ChangeLimit() != c.changes || tenant.ByteLimit()/1000 != defaultTenantBytes/100*(c.domains/100)/1000 {
-			t.Errorf("with %d names under %d registered domains: limits = %d domains, %d changes, %d bytes, want %d domains, %d changes and proportional bytes", c.names, c.registrations, tenant.DomainLimit(), tenant.ChangeLimit(), tenant.ByteLimit(), c.domains, c.changes)
+		if tenant.DomainLimit() != c.domains || tenant.HourlyChangeLimit() != c.changes || tenant.MemoryLimit()/1000 != defaultTenantMemoryLimit/100*(c.domains/100)/1000 {
+			t.Errorf("with %d names under %d registered domains: limits = %d domains, %d changes, %d bytes, want %d domains, %d changes and proportional bytes", c.names, c.registrations, tenant.DomainLimit(), tenant.HourlyChangeLimit(), tenant.MemoryLimit(), c.domains, c.changes)
 		}
 	}
 	f.MustApply(setMaxDomains("acme", 5000))
@@ -67,27 +67,27 @@ func TestTenantLimitValidation(t *testing.T) {
 	f.MustReject(setMaxDomains("nobody", 1), apply.KindNotFound, "tenant", "nobody")
 	f.MustReject(setMaxDomains("acme", maxTenantDomains+1), apply.KindInvalid, "max_domains", "at most 20000000")
 	f.MustReject(AddTenant{ID: "new", MaxDomains: maxTenantDomains + 1}, apply.KindInvalid, "max_domains")
-	tooMany := uint32(maxTenantBytes + 1)
-	f.MustReject(PatchTenant{ID: "acme", MaxBytes: &tooMany}, apply.KindInvalid, "max_bytes", "at most 1073741824")
-	f.MustReject(AddTenant{ID: "new", MaxBytes: tooMany}, apply.KindInvalid, "max_bytes")
-	tooMany = maxTenantChanges + 1
+	tooMany := uint32(maxTenantMemoryLimit + 1)
+	f.MustReject(PatchTenant{ID: "acme", MaxMemoryBytes: &tooMany}, apply.KindInvalid, "max_bytes", "at most 1073741824")
+	f.MustReject(AddTenant{ID: "new", MaxMemoryBytes: tooMany}, apply.KindInvalid, "max_bytes")
+	tooMany = maxTenantChangesPerHour + 1
 	f.MustReject(PatchTenant{ID: "acme", MaxChanges: &tooMany}, apply.KindInvalid, "max_changes", "at most 3600000")
 	f.MustReject(AddTenant{ID: "new", MaxChanges: tooMany}, apply.KindInvalid, "max_changes")
-	f.MustApply(AddTenant{ID: "new", MaxDomains: 3, MaxBytes: 5, MaxChanges: 7})
-	for _, cmd := range []AddTenant{{ID: "new", MaxDomains: 3, MaxBytes: 5}, {ID: "new"}} {
+	f.MustApply(AddTenant{ID: "new", MaxDomains: 3, MaxMemoryBytes: 5, MaxChanges: 7})
+	for _, cmd := range []AddTenant{{ID: "new", MaxDomains: 3, MaxMemoryBytes: 5}, {ID: "new"}} {
 		if f.MustApply(cmd) {
 			t.Errorf("repeating %+v reported a change", cmd)
 		}
 	}
 	f.MustReject(AddTenant{ID: "new", MaxDomains: 4}, apply.KindConflict, "max_domains", "at most 3")
-	f.MustReject(AddTenant{ID: "new", MaxBytes: 6}, apply.KindConflict, "max_bytes", "at most 5")
+	f.MustReject(AddTenant{ID: "new", MaxMemoryBytes: 6}, apply.KindConflict, "max_bytes", "at most 5")
 	f.MustReject(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes", "at most 7")
 	if f.MustApply(PatchTenant{ID: "new"}) {
 		t.Error("an empty PatchTenant reported a change")
 	}
 	f.MustApply(setMaxDomains("new", 0)) // must not affect the other limits
-	if tenant, _ := f.a.Tenant("new"); tenant.DomainLimit() != DefaultTenantDomains/10 || tenant.ByteLimit() != 5 || tenant.ChangeLimit() != 7 {
-		t.Errorf("tenant = %+v, want limits of %d domains, 5 bytes and 7 changes", tenant, DefaultTenantDomains/10)
+	if tenant, _ := f.accounts.Tenant("new"); tenant.DomainLimit() != DefaultTenantDomainLimit/10 || tenant.MemoryLimit() != 5 || tenant.HourlyChangeLimit() != 7 {
+		t.Errorf("tenant = %+v, want limits of %d domains, 5 bytes and 7 changes", tenant, DefaultTenantDomainLimit/10)
 	}
-	f.checkSnapshot()
+	f.checkSnapshotRoundTrip()
 }

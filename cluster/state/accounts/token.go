@@ -15,34 +15,34 @@ type Scope string
 
 // The fixed scopes. A tenant's own token has the scope "tenant:<id>" instead.
 const (
-	ScopeAdmin   Scope = "admin"
-	ScopeApp     Scope = "app" // manages domains, setup links, rotations and webhooks, but reads no private keys
-	ScopeSigner  Scope = "signer"
-	ScopeRead    Scope = "read"
-	ScopeBackup  Scope = "backup"  // only saves snapshots
-	ScopeEdge    Scope = "edge"    // only queries which names web servers may get certificates for
-	ScopeMetrics Scope = "metrics" // only reads the nodes' metrics
-	ScopeSupport Scope = "support" // reads everything, runs DNS checks and creates setup links
-	ScopeVendor  Scope = "vendor"  // publishes one mail vendor's records, but reads no private keys
+	ScopeAdmin            Scope = "admin"
+	ScopeApp              Scope = "app" // manages domains, setup links, rotations and webhooks, but reads no private keys
+	ScopeSigner           Scope = "signer"
+	ScopeRead             Scope = "read"
+	ScopeBackup           Scope = "backup"  // only saves snapshots
+	ScopeEdgeCertificates Scope = "edge"    // only queries which names web servers may get certificates for
+	ScopeMetrics          Scope = "metrics" // only reads the nodes' metrics
+	ScopeSupport          Scope = "support" // reads everything, runs DNS checks and creates setup links
+	ScopeVendor           Scope = "vendor"  // publishes one mail vendor's records, but reads no private keys
 )
 
 // An AccessToken is an API credential. Only a hash of its secret is stored.
 type AccessToken struct {
-	ID        string         `cbor:"1,keyasint"`
-	Hash      [32]byte       `cbor:"2,keyasint"` // SHA-256 of the whole token text
-	Scope     Scope          `cbor:"3,keyasint"`
-	Subnets   []netip.Prefix `cbor:"4,keyasint"` // allowed client networks; empty allows all
-	ExpiresAt int64          `cbor:"5,keyasint"` // in Unix seconds; 0 means never
-	CreatedAt int64          `cbor:"6,keyasint"`
-	Note      string         `cbor:"7,keyasint"`
+	ID             string         `cbor:"1,keyasint"`
+	Hash           [32]byte       `cbor:"2,keyasint"` // SHA-256 of the whole token text
+	Scope          Scope          `cbor:"3,keyasint"`
+	AllowedSubnets []netip.Prefix `cbor:"4,keyasint"` // allowed client networks; empty allows all
+	ExpiresAt      int64          `cbor:"5,keyasint"` // in Unix seconds; 0 means never
+	CreatedAt      int64          `cbor:"6,keyasint"`
+	Note           string         `cbor:"7,keyasint"`
 	// Tenant limits a signer token to the domains of one tenant. If it is empty, there is no limit.
 	Tenant string `cbor:"8,keyasint,omitempty"`
 	// Pools limits a signer token to the domains in these pools. If it is empty, there is no limit.
 	// A vendor token must list the pools in whose domains it publishes records.
 	Pools []string `cbor:"9,keyasint,omitempty"`
-	// EnforcesFrom records the operator's assurance that the mail servers with this token restrict
-	// each tenant to the From: domains that authd lists for it.
-	EnforcesFrom bool `cbor:"10,keyasint,omitempty"`
+	// SignerEnforcesFromDomains records the operator's assurance that the mail servers with this
+	// token restrict each tenant to the From: domains that authd lists for it.
+	SignerEnforcesFromDomains bool `cbor:"10,keyasint,omitempty"`
 	// RemoteSigningOnly denies private keys to the mail servers with this token. Nodes sign for
 	// them instead.
 	RemoteSigningOnly bool `cbor:"11,keyasint,omitempty"`
@@ -59,7 +59,7 @@ func (a *Accounts) Token(id string) (*AccessToken, bool) { return a.tokens.Get(i
 
 // TokenByHash returns the access token whose text has the given SHA-256 hash.
 func (a *Accounts) TokenByHash(hash [32]byte) (*AccessToken, bool) {
-	id, ok := a.byHash.Get(string(hash[:]))
+	id, ok := a.tokenIDByHash.Get(string(hash[:]))
 	if !ok {
 		return nil, false
 	}
@@ -90,14 +90,14 @@ func (a *Accounts) storeToken(t *AccessToken) bool {
 		return false
 	}
 	a.tokens.Set(t.ID, t)
-	a.byHash.Set(string(t.Hash[:]), t.ID)
+	a.tokenIDByHash.Set(string(t.Hash[:]), t.ID)
 	a.checksum += t.checksum()
 	return true
 }
 
 func (a *Accounts) dropToken(t *AccessToken) {
 	a.tokens.Delete(t.ID)
-	a.byHash.Delete(string(t.Hash[:]))
+	a.tokenIDByHash.Delete(string(t.Hash[:]))
 	a.checksum -= t.checksum()
 }
 
@@ -126,7 +126,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	if r := apply.CheckDisplayText("note", t.Note); r != nil {
 		return false, r
 	}
-	if r := checkSubnets(t.Subnets); r != nil {
+	if r := checkSubnets(t.AllowedSubnets); r != nil {
 		return false, r
 	}
 	switch {
@@ -148,7 +148,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 		return false, apply.Invalid("id", "%d tokens already: at most %d", a.tokens.Len(), MaxTokens)
 	}
 	t.CreatedAt = w.Time()
-	t.Subnets = slices.Clone(t.Subnets)
+	t.AllowedSubnets = slices.Clone(t.AllowedSubnets)
 	a.storeToken(&t)
 	emitTokenEvent(w, "token.added", &t)
 	return true, nil
@@ -160,7 +160,7 @@ const tenantScopePrefix = "tenant:"
 // checkScope rejects unknown scopes, and tenant scopes whose tenant does not exist.
 func (a *Accounts) checkScope(s Scope) *apply.Rejection {
 	switch s {
-	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdge, ScopeMetrics, ScopeVendor:
+	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdgeCertificates, ScopeMetrics, ScopeVendor:
 		return nil
 	}
 	if !strings.HasPrefix(string(s), tenantScopePrefix) {
@@ -182,12 +182,12 @@ func (s Scope) Tenant() string {
 }
 
 func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
-	if len(subnets) > maxSubnets {
-		return apply.Invalid("subnets", "%d subnets: at most %d", len(subnets), maxSubnets)
+	if len(subnets) > maxSubnetsPerToken {
+		return apply.Invalid("subnets", "%d subnets: at most %d", len(subnets), maxSubnetsPerToken)
 	}
 	for i, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return apply.Invalid(apply.IndexedField("subnets", i), "%s: want a prefix with no host bits set", apply.Quote(p.String()))
+			return apply.Invalid(apply.IndexedFieldName("subnets", i), "%s: want a prefix with no host bits set", apply.Quote(p.String()))
 		}
 	}
 	return nil
@@ -200,10 +200,10 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 		return false, apply.NotFound("id", "no token %s", apply.Quote(c.ID))
 	}
 	a.dropToken(t)
-	kept := a.revoked[max(0, len(a.revoked)+1-MaxRevokedTokens):]
-	rights := t.Rights()
+	kept := a.revokedTokens[max(0, len(a.revokedTokens)+1-MaxRememberedRevokedTokens):]
+	rights := t.IdentityAndRights()
 	rights.ExpiresAt = min(w.Time(), cmp.Or(t.ExpiresAt, w.Time()))
-	a.revoked = append(slices.Clip(kept), rights)
+	a.revokedTokens = append(slices.Clip(kept), rights)
 	emitTokenEvent(w, "token.revoked", t)
 	return true, nil
 }
@@ -211,9 +211,9 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 // RevokedToken returns the rights that a recently revoked token had. An operator often learns of a
 // theft only after revoking the token.
 func (a *Accounts) RevokedToken(id string) (*AccessToken, bool) {
-	for i := len(a.revoked) - 1; i >= 0; i-- {
-		if a.revoked[i].ID == id {
-			return &a.revoked[i], true
+	for i := len(a.revokedTokens) - 1; i >= 0; i-- {
+		if a.revokedTokens[i].ID == id {
+			return &a.revokedTokens[i], true
 		}
 	}
 	return nil, false
@@ -221,10 +221,11 @@ func (a *Accounts) RevokedToken(id string) (*AccessToken, bool) {
 
 // RevokedTokens returns the rights of the recently revoked tokens, oldest first. ExpiresAt is when
 // each stopped being valid. The caller must not modify the slice.
-func (a *Accounts) RevokedTokens() []AccessToken { return a.revoked }
+func (a *Accounts) RevokedTokens() []AccessToken { return a.revokedTokens }
 
-// Rights returns the fields of t that identify it and decide which grants it could reach.
-func (t *AccessToken) Rights() AccessToken {
+// IdentityAndRights returns the fields of t that identify it and decide which grants it could
+// reach.
+func (t *AccessToken) IdentityAndRights() AccessToken {
 	return AccessToken{ID: t.ID, Scope: t.Scope, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools, Vendor: t.Vendor}
 }
 
@@ -232,7 +233,7 @@ func emitTokenEvent(w apply.Writer, eventType string, t *AccessToken) {
 	data := apply.NewEventData()
 	data.AddString("id", t.ID)
 	data.AddString("scope", t.ScopeString())
-	data.AddList("subnets", len(t.Subnets), func(i int) { data.WriteQuoted(t.Subnets[i].String()) })
+	data.AddList("subnets", len(t.AllowedSubnets), func(i int) { data.WriteQuoted(t.AllowedSubnets[i].String()) })
 	data.AddTime("expires_at", t.ExpiresAt)
 	data.AddString("note", t.Note)
 	w.Emit(eventType, t.Scope.Tenant(), data)

@@ -28,7 +28,7 @@ func TestAccessTokenLimit(t *testing.T) {
 	}
 	for i := range uint64(MaxTokens - 1) {
 		tok := token(i)
-		f.a.storeToken(&tok)
+		f.accounts.storeToken(&tok)
 	}
 	f.MustApply(AddAccessToken{token(MaxTokens)})
 	f.MustReject(AddAccessToken{token(MaxTokens + 1)}, apply.KindInvalid, "id", "at most 100000")

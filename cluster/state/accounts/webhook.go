@@ -18,21 +18,22 @@ type Webhook struct {
 	// empty, all types are delivered.
 	Types []string `cbor:"4,keyasint,omitempty"`
 	Note  string   `cbor:"5,keyasint,omitempty"`
-	// After is the sequence number up to which all events have been delivered.
-	After uint64 `cbor:"6,keyasint,omitempty"`
-	// Generation numbers the signing secrets, and RotatedAt is when the current one was created.
-	// For SecretOverlapPeriod after that, requests are also signed with the previous secret.
-	Generation uint32 `cbor:"7,keyasint"`
-	RotatedAt  int64  `cbor:"8,keyasint,omitempty"`
-	CreatedAt  int64  `cbor:"9,keyasint"`
+	// LastDeliveredSeq is the sequence number up to which all events have been delivered.
+	LastDeliveredSeq uint64 `cbor:"6,keyasint,omitempty"`
+	// SecretGeneration numbers the signing secrets, and SecretRotatedAt is when the current one was
+	// created. For SecretOverlapPeriod after that, requests are also signed with the previous
+	// secret.
+	SecretGeneration uint32 `cbor:"7,keyasint"`
+	SecretRotatedAt  int64  `cbor:"8,keyasint,omitempty"`
+	CreatedAt        int64  `cbor:"9,keyasint"`
 	// FailingSince is when delivery of the next event began to fail, or 0 if deliveries succeed.
 	FailingSince int64 `cbor:"10,keyasint,omitempty"`
 	// DisabledReason explains why the webhook is disabled. It is empty for an enabled webhook.
 	DisabledReason string `cbor:"11,keyasint,omitempty"`
 	DisabledAt     int64  `cbor:"12,keyasint,omitempty"`
-	// Revision is incremented when After is changed other than by a delivery, so that stale
+	// CursorRevision is incremented when After is changed other than by a delivery, so that stale
 	// progress from the leader cannot undo the change.
-	Revision uint32 `cbor:"13,keyasint,omitempty"`
+	CursorRevision uint32 `cbor:"13,keyasint,omitempty"`
 	// RestoreNoticePending is set after a backup was restored, until the receiver has been
 	// notified. That notice precedes all other events.
 	RestoreNoticePending bool `cbor:"14,keyasint,omitempty"`
@@ -50,12 +51,12 @@ const (
 	maxTenantWebhooks        = 10
 	// Because accounts are free, tenants without a verified domain have a lower limit each, and a
 	// combined limit that leaves most webhooks to others.
-	maxUnprovenWebhooks      = 2
-	maxTotalUnprovenWebhooks = 400
+	maxWebhooksPerUnprovenTenant = 2
+	maxTotalUnprovenWebhooks     = 400
 
-	maxWebhookURLLen = 1000 // in bytes
-	maxWebhookTypes  = 50
-	maxEventTypeLen  = 64 // in bytes
+	maxWebhookURLLen     = 1000 // in bytes
+	maxWebhookEventTypes = 50
+	maxEventTypeLen      = 64 // in bytes
 )
 
 // MatchesEvent reports whether h receives events of the given tenant and type.
@@ -124,16 +125,16 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 		}
 	}
 	switch {
-	case a.isUnprovenTenant(h.Tenant) && (numOwn >= maxUnprovenWebhooks || numUnproven >= maxTotalUnprovenWebhooks):
-		return false, apply.Conflict("tenant", "until a domain of tenant %s is verified, it has %d webhooks at most, and all such tenants together have %d: remove one, or verify a domain first", apply.Quote(h.Tenant), maxUnprovenWebhooks, maxTotalUnprovenWebhooks)
+	case a.isUnprovenTenant(h.Tenant) && (numOwn >= maxWebhooksPerUnprovenTenant || numUnproven >= maxTotalUnprovenWebhooks):
+		return false, apply.Conflict("tenant", "until a domain of tenant %s is verified, it has %d webhooks at most, and all such tenants together have %d: remove one, or verify a domain first", apply.Quote(h.Tenant), maxWebhooksPerUnprovenTenant, maxTotalUnprovenWebhooks)
 	case numOwn >= maxTenantWebhooks:
 		return false, apply.Conflict("tenant", "tenant %s has %d webhooks already: remove one first", apply.Quote(h.Tenant), numOwn)
 	case len(a.webhooks) >= MaxWebhooks, h.Tenant != "" && len(a.webhooks) >= MaxWebhooks-reservedPlatformWebhooks:
 		return false, apply.Conflict("id", "there are %d webhooks already: remove one first", len(a.webhooks))
-	case h.After > w.LastEventSeq():
-		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", h.After, w.LastEventSeq())
+	case h.LastDeliveredSeq > w.LastEventSeq():
+		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", h.LastDeliveredSeq, w.LastEventSeq())
 	}
-	h = Webhook{ID: h.ID, URL: h.URL, Tenant: h.Tenant, Types: h.Types, Note: h.Note, After: h.After, Generation: 1, CreatedAt: w.Time()}
+	h = Webhook{ID: h.ID, URL: h.URL, Tenant: h.Tenant, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, SecretGeneration: 1, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
 	emitWebhookEvent(w, "webhook.added", &h)
 	return true, nil
@@ -157,12 +158,12 @@ func (h *Webhook) check() *apply.Rejection {
 	if h.URL == "" || len(h.URL) > maxWebhookURLLen || apply.HasControlChars(h.URL) {
 		return apply.Invalid("url", "%s: want 1 to %d bytes without control characters", apply.Quote(h.URL), maxWebhookURLLen)
 	}
-	if len(h.Types) > maxWebhookTypes {
-		return apply.Invalid("types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookTypes)
+	if len(h.Types) > maxWebhookEventTypes {
+		return apply.Invalid("types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookEventTypes)
 	}
 	for i, t := range h.Types {
 		if t == "" || len(t) > maxEventTypeLen || apply.HasControlChars(t) {
-			return apply.Invalid(apply.IndexedField("types", i), "%s is not an event type", apply.Quote(t))
+			return apply.Invalid(apply.IndexedFieldName("types", i), "%s is not an event type", apply.Quote(t))
 		}
 	}
 	return nil
@@ -190,12 +191,12 @@ func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (c
 	if !found {
 		return false, webhookNotFound(c.ID)
 	}
-	if a.webhooks[i].Generation != c.FromGeneration {
+	if a.webhooks[i].SecretGeneration != c.FromGeneration {
 		return false, nil
 	}
 	h := a.mutableWebhook(i)
-	h.Generation = h.Generation + 1
-	h.RotatedAt = w.Time()
+	h.SecretGeneration = h.SecretGeneration + 1
+	h.SecretRotatedAt = w.Time()
 	emitWebhookEvent(w, "webhook.secret_rotated", h)
 	return true, nil
 }
@@ -210,17 +211,17 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 	if r := apply.CheckDisplayText("disable", c.DisableReason); r != nil {
 		return false, r
 	}
-	if c.After != nil && *c.After > w.LastEventSeq() {
-		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", *c.After, w.LastEventSeq())
+	if c.ResumeAfterSeq != nil && *c.ResumeAfterSeq > w.LastEventSeq() {
+		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", *c.ResumeAfterSeq, w.LastEventSeq())
 	}
 	old := a.webhooks[i]
-	if c.DisableReason != "" && (old.DisabledReason != "" || old.Revision != c.Revision) {
+	if c.DisableReason != "" && (old.DisabledReason != "" || old.CursorRevision != c.Revision) {
 		return false, nil // the leader's request is out of date
 	}
 	h := a.mutableWebhook(i)
-	h.Revision++
-	if c.After != nil {
-		h.After = *c.After
+	h.CursorRevision++
+	if c.ResumeAfterSeq != nil {
+		h.LastDeliveredSeq = *c.ResumeAfterSeq
 	}
 	if c.DisableReason != "" {
 		h.DisabledReason = c.DisableReason
@@ -240,10 +241,10 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed bool, r *apply.Rejection) {
 	for _, cursor := range c.Cursors {
 		i, found := a.findWebhook(cursor.ID)
-		if !found || a.webhooks[i].Revision != cursor.Revision || cursor.After < a.webhooks[i].After || cursor.After > w.LastEventSeq() {
+		if !found || a.webhooks[i].CursorRevision != cursor.Revision || cursor.LastDeliveredSeq < a.webhooks[i].LastDeliveredSeq || cursor.LastDeliveredSeq > w.LastEventSeq() {
 			continue
 		}
-		if old := a.webhooks[i]; old.After == cursor.After && old.FailingSince == cursor.FailingSince && !old.RestoreNoticePending {
+		if old := a.webhooks[i]; old.LastDeliveredSeq == cursor.LastDeliveredSeq && old.FailingSince == cursor.FailingSince && !old.RestoreNoticePending {
 			continue
 		}
 		if !changed {
@@ -251,7 +252,7 @@ func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed
 			changed = true
 		}
 		h := &a.webhooks[i]
-		h.After = cursor.After
+		h.LastDeliveredSeq = cursor.LastDeliveredSeq
 		h.FailingSince = cursor.FailingSince
 		h.RestoreNoticePending = h.RestoreNoticePending && !cursor.RestoreAnnounced
 	}
@@ -270,7 +271,7 @@ func emitWebhookEvent(w apply.Writer, eventType string, h *Webhook) {
 	address, _, _ := strings.Cut(h.URL, "?") // the query string may contain a secret
 	data.AddString("url", address)
 	data.AddStrings("types", h.Types)
-	data.AddInt("after", int64(h.After))
+	data.AddInt("after", int64(h.LastDeliveredSeq))
 	data.AddString("disabled", h.DisabledReason)
 	w.Emit(eventType, h.Tenant, data)
 }
@@ -279,7 +280,7 @@ func emitWebhookEvent(w apply.Writer, eventType string, h *Webhook) {
 // limit.
 func validWebhooks(list []Webhook) bool {
 	for i, h := range list {
-		if h.check() != nil || h.Generation == 0 || i > 0 && list[i-1].ID >= h.ID {
+		if h.check() != nil || h.SecretGeneration == 0 || i > 0 && list[i-1].ID >= h.ID {
 			return false
 		}
 	}

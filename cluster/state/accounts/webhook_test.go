@@ -15,10 +15,10 @@ func TestAddWebhookValidation(t *testing.T) {
 	for field, change := range map[string]func(*Webhook){
 		"id":       func(h *Webhook) { h.ID = "H 1" },
 		"url":      func(h *Webhook) { h.URL = strings.Repeat("x", maxWebhookURLLen+1) },
-		"types":    func(h *Webhook) { h.Types = slices.Repeat([]string{"domain.*"}, maxWebhookTypes+1) },
+		"types":    func(h *Webhook) { h.Types = slices.Repeat([]string{"domain.*"}, maxWebhookEventTypes+1) },
 		"types[0]": func(h *Webhook) { h.Types = []string{""} },
 		"note":     func(h *Webhook) { h.Note = "a\nb" },
-		"after":    func(h *Webhook) { h.After = 1 << 40 },
+		"after":    func(h *Webhook) { h.LastDeliveredSeq = 1 << 40 },
 	} {
 		h := valid
 		change(&h)
@@ -30,7 +30,7 @@ func TestAddWebhookValidation(t *testing.T) {
 	f.MustApply(AddWebhook{valid})
 	f.MustReject(AddWebhook{valid}, apply.KindConflict, "id")
 	for i := range maxTenantWebhooks {
-		if i == maxUnprovenWebhooks {
+		if i == maxWebhooksPerUnprovenTenant {
 			f.MustReject(AddWebhook{Webhook{ID: "own-early", URL: valid.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
 			f.markProven("acme")
 		}
@@ -44,7 +44,7 @@ func TestAddWebhookValidation(t *testing.T) {
 
 // markProven makes a tenant count as proven by setting its change limit, as an admin would.
 func (f *fixture) markProven(tenant string) {
-	f.MustApply(PatchTenant{ID: tenant, MaxChanges: new(uint32(DefaultTenantChanges))})
+	f.MustApply(PatchTenant{ID: tenant, MaxChanges: new(uint32(DefaultTenantChangesPerHour))})
 }
 
 // An attacker creates hundreds of accounts, each with as many webhooks as it may have.
@@ -56,17 +56,17 @@ func TestManyAccountsCannotExhaustWebhooks(t *testing.T) {
 	add := func(id, tenant string) AddWebhook {
 		return AddWebhook{Webhook{ID: id, URL: "https://hooks.example/", Tenant: tenant}}
 	}
-	for i := range maxTotalUnprovenWebhooks / maxUnprovenWebhooks {
+	for i := range maxTotalUnprovenWebhooks / maxWebhooksPerUnprovenTenant {
 		tenant := fmt.Sprint("free", i)
 		f.MustApply(AddTenant{ID: tenant, Name: tenant})
-		for n := range maxUnprovenWebhooks {
+		for n := range maxWebhooksPerUnprovenTenant {
 			f.MustApply(add(fmt.Sprint(tenant, "-", n), tenant))
 		}
 	}
 	f.MustReject(AddWebhook{Webhook{ID: "customer", URL: "https://hooks.example/", Tenant: "acme"}}, apply.KindConflict, "tenant")
 	f.markProven("acme")
 	f.MustApply(add("customer", "acme"))
-	for i := 0; len(f.a.Webhooks()) < MaxWebhooks-reservedPlatformWebhooks; i++ {
+	for i := 0; len(f.accounts.Webhooks()) < MaxWebhooks-reservedPlatformWebhooks; i++ {
 		tenant := fmt.Sprint("more", i)
 		f.MustApply(AddTenant{ID: tenant, Name: tenant})
 		f.markProven(tenant)
@@ -83,11 +83,11 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 	f := newFixture(t)
 	f.Events = make([]string, 10)
 	last := f.LastEventSeq()
-	f.MustApply(AddWebhook{Webhook{ID: "h1", URL: "https://hooks.example/", After: 2}})
+	f.MustApply(AddWebhook{Webhook{ID: "h1", URL: "https://hooks.example/", LastDeliveredSeq: 2}})
 	checkCursor := func(after uint64, failing int64) {
 		t.Helper()
-		if h, _ := f.a.Webhook("h1"); h.After != after || h.FailingSince != failing {
-			t.Errorf("After = %d and FailingSince = %d, want %d and %d", h.After, h.FailingSince, after, failing)
+		if h, _ := f.accounts.Webhook("h1"); h.LastDeliveredSeq != after || h.FailingSince != failing {
+			t.Errorf("After = %d and FailingSince = %d, want %d and %d", h.LastDeliveredSeq, h.FailingSince, after, failing)
 		}
 	}
 	record := func(cursor WebhookCursor) bool {
@@ -95,24 +95,24 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 		cursor.ID = "h1"
 		return f.MustApply(RecordDeliveries{[]WebhookCursor{{ID: "gone"}, cursor}})
 	}
-	record(WebhookCursor{After: 4, FailingSince: 9})
+	record(WebhookCursor{LastDeliveredSeq: 4, FailingSince: 9})
 	checkCursor(4, 9)
-	if record(WebhookCursor{After: 4, FailingSince: 9}) || record(WebhookCursor{After: 3}) || record(WebhookCursor{After: last + 100}) {
+	if record(WebhookCursor{LastDeliveredSeq: 4, FailingSince: 9}) || record(WebhookCursor{LastDeliveredSeq: 3}) || record(WebhookCursor{LastDeliveredSeq: last + 100}) {
 		t.Error("RecordDeliveries accepted an unchanged, earlier or future cursor")
 	}
-	f.MustApply(SetWebhook{ID: "h1", After: new(uint64(1))})
+	f.MustApply(SetWebhook{ID: "h1", ResumeAfterSeq: new(uint64(1))})
 	checkCursor(1, 0)
-	record(WebhookCursor{After: 5})
+	record(WebhookCursor{LastDeliveredSeq: 5})
 	checkCursor(1, 0)
 	if f.MustApply(SetWebhook{ID: "h1", DisableReason: "it fails"}) {
 		t.Error("SetWebhook with a stale revision disabled the webhook")
 	}
 	f.MustApply(SetWebhook{ID: "h1", DisableReason: "it fails", Revision: 1})
-	if h, _ := f.a.Webhook("h1"); h.DisabledReason != "it fails" || h.After != 1 {
+	if h, _ := f.accounts.Webhook("h1"); h.DisabledReason != "it fails" || h.LastDeliveredSeq != 1 {
 		t.Errorf("after disabling: webhook = %+v, want it disabled with After = 1", h)
 	}
 	f.MustApply(SetWebhook{ID: "h1"})
-	if h, _ := f.a.Webhook("h1"); h.DisabledReason != "" || h.After != 1 {
+	if h, _ := f.accounts.Webhook("h1"); h.DisabledReason != "" || h.LastDeliveredSeq != 1 {
 		t.Errorf("after resuming: webhook = %+v, want it enabled with After = 1", h)
 	}
 	f.MustApply(RotateWebhookSecret{"h1", 1})

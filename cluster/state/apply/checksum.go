@@ -26,7 +26,7 @@ const (
 	SeedNameTombstone HashSeed = 3
 	SeedTenant        HashSeed = 4
 	SeedAccessToken   HashSeed = 5
-	SeedResult        HashSeed = 6
+	SeedCachedResult  HashSeed = 6
 	SeedHeader        HashSeed = 7 // data that is small enough to be hashed on demand
 	SeedETag          HashSeed = 8 // used for ETags, not for a table
 )

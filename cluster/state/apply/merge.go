@@ -2,25 +2,25 @@ package apply
 
 import "reflect"
 
-// Merge performs a three-way merge, so that concurrent edits to different fields both succeed. The
-// client read base and edited it to desired, and current is the stored object. The result is
-// current with those fields replaced in which base and desired differ. If a slice has also changed
-// concurrently, Merge applies only the client's additions and removals. If base is nil, Merge
-// returns desired.
-func Merge[T any](current T, base *T, desired T) T {
+// ThreeWayMerge performs a three-way merge, so that concurrent edits to different fields both
+// succeed. The client read base and edited it to desired, and current is the stored object. The
+// result is current with those fields replaced in which base and desired differ. If a slice has
+// also changed concurrently, Merge applies only the client's additions and removals. If base is
+// nil, Merge returns desired.
+func ThreeWayMerge[T any](current T, base *T, desired T) T {
 	if base == nil {
 		return desired
 	}
-	merge(reflect.ValueOf(&current).Elem(), reflect.ValueOf(base).Elem(), reflect.ValueOf(desired))
+	mergeValue(reflect.ValueOf(&current).Elem(), reflect.ValueOf(base).Elem(), reflect.ValueOf(desired))
 	return current
 }
 
-func merge(current, base, desired reflect.Value) {
+func mergeValue(current, base, desired reflect.Value) {
 	switch {
 	case equalValues(base, desired):
 	case current.Kind() == reflect.Struct:
 		for i := range current.NumField() {
-			merge(current.Field(i), base.Field(i), desired.Field(i))
+			mergeValue(current.Field(i), base.Field(i), desired.Field(i))
 		}
 	case current.Kind() == reflect.Slice && !equalValues(current, base):
 		current.Set(mergeList(current, base, desired))

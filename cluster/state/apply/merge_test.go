@@ -24,14 +24,14 @@ func TestMergeAppliesOnlyClientChanges(t *testing.T) {
 		{"element added and removed", object{"a", []string{"3", "1"}, base.Inner}, object{"mine", []string{"1", "new", "3"}, current.Inner}},
 		{"list cleared", object{"a", nil, base.Inner}, object{"mine", []string{"new"}, current.Inner}},
 	} {
-		if got := Merge(current, &base, c.desired); !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%s: Merge() = %+v, want %+v", c.name, got, c.want)
+		if got := ThreeWayMerge(current, &base, c.desired); !reflect.DeepEqual(got, c.want) {
+			t.Errorf("%s: ThreeWayMerge() = %+v, want %+v", c.name, got, c.want)
 		}
-		if got := Merge(current, nil, c.desired); !reflect.DeepEqual(got, c.desired) {
-			t.Errorf("%s: Merge() with nil base = %+v, want %+v", c.name, got, c.desired)
+		if got := ThreeWayMerge(current, nil, c.desired); !reflect.DeepEqual(got, c.desired) {
+			t.Errorf("%s: ThreeWayMerge() with nil base = %+v, want %+v", c.name, got, c.desired)
 		}
 	}
-	if got := Merge(base, &base, object{"a", []string{"2", "1"}, base.Inner}); got.List[0] != "2" {
-		t.Errorf("Merge() of a reordered list without concurrent changes = %v, want [2 1]", got.List)
+	if got := ThreeWayMerge(base, &base, object{"a", []string{"2", "1"}, base.Inner}); got.List[0] != "2" {
+		t.Errorf("ThreeWayMerge() of a reordered list without concurrent changes = %v, want [2 1]", got.List)
 	}
 }

@@ -38,10 +38,10 @@ func CheckRRset(s zone.RRset, apex zone.Name) *Rejection {
 	}
 	for i, data := range s.Data {
 		if len(data) > 65535 {
-			return Invalid(IndexedField("values", i), "longer than a record can be")
+			return Invalid(IndexedFieldName("values", i), "longer than a record can be")
 		}
 		if i > 0 && string(s.Data[i-1]) >= string(data) {
-			return Invalid(IndexedField("values", i), "values are not in order or one is there twice")
+			return Invalid(IndexedFieldName("values", i), "values are not in order or one is there twice")
 		}
 	}
 	return nil
@@ -53,8 +53,9 @@ func (r *Rejection) WithRRset(s zone.RRset) *Rejection {
 	return r
 }
 
-// RejectRenderError converts an error of [zone.Render] or [zone.RenderPlatform] to a Rejection.
-func RejectRenderError(field string, err error) *Rejection {
+// RejectionFromRenderError converts an error of [zone.Render] or [zone.RenderPlatform] to a
+// Rejection.
+func RejectionFromRenderError(field string, err error) *Rejection {
 	r := Invalid(field, "%v", err)
 	if e, ok := errors.AsType[*zone.RRsetError](err); ok {
 		r.Owner, r.Type = e.Owner, e.Type

@@ -16,13 +16,13 @@ const (
 	// MaxReasonLen is the maximum length, in bytes, of the justification that a client supplies
 	// with a change.
 	MaxReasonLen = 1000
-	// MaxAddresses is the maximum number of addresses of a name server or tracking host, so that an
-	// answer fits in one datagram.
-	MaxAddresses      = 16
-	MaxLabels         = 32  // per domain or pool
-	maxLabelKeyLen    = 63  // in bytes
-	MaxLabelValueLen  = 255 // in bytes
-	MaxDisplayTextLen = 255 // in bytes; for tenant names, token notes and cluster IDs
+	// MaxAddressesPerHost is the maximum number of addresses of a name server or tracking host, so
+	// that an answer fits in one datagram.
+	MaxAddressesPerHost = 16
+	MaxLabelsPerObject  = 32  // per domain or pool
+	maxLabelKeyLen      = 63  // in bytes
+	MaxLabelValueLen    = 255 // in bytes
+	MaxDisplayTextLen   = 255 // in bytes; for tenant names, token notes and cluster IDs
 )
 
 // IsCanonicalName reports whether n is a valid name in lower-case wire format. A name from a
@@ -64,10 +64,10 @@ func CheckHost(field string, n zone.Name) *Rejection {
 	return nil
 }
 
-// CheckLabels validates the number, keys and values of an object's key-value labels.
-func CheckLabels(labels map[string]string) *Rejection {
-	if len(labels) > MaxLabels {
-		return Invalid("labels", "%d labels: at most %d", len(labels), MaxLabels)
+// CheckKeyValueLabels validates the number, keys and values of an object's key-value labels.
+func CheckKeyValueLabels(labels map[string]string) *Rejection {
+	if len(labels) > MaxLabelsPerObject {
+		return Invalid("labels", "%d labels: at most %d", len(labels), MaxLabelsPerObject)
 	}
 	for _, k := range slices.Sorted(maps.Keys(labels)) {
 		// The keys are sorted so that every node reports the same label.
@@ -125,11 +125,11 @@ func CheckID(field, id string) *Rejection {
 // CheckAddresses validates addresses that will be served in A and AAAA records, and returns a
 // sorted copy. Rejections name path as the offending field.
 func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
-	if len(in) > MaxAddresses {
-		return nil, Invalid(path, "%d addresses: at most %d", len(in), MaxAddresses)
+	if len(in) > MaxAddressesPerHost {
+		return nil, Invalid(path, "%d addresses: at most %d", len(in), MaxAddressesPerHost)
 	}
 	for i, a := range in {
-		field := IndexedField(path, i)
+		field := IndexedFieldName(path, i)
 		switch {
 		case !a.IsValid():
 			return nil, Invalid(field, "not an address")
@@ -149,8 +149,8 @@ func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
 	return out, nil
 }
 
-// IndexedField returns the API's name for element i of a list field, such as "spf[1]".
-func IndexedField(field string, i int) string {
+// IndexedFieldName returns the API's name for element i of a list field, such as "spf[1]".
+func IndexedFieldName(field string, i int) string {
 	return field + "[" + strconv.Itoa(i) + "]"
 }
 

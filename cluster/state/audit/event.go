@@ -135,13 +135,13 @@ func mustDecodeStored(stored string) *Event {
 
 // Positions of fields in the canonical encoding of an event.
 const (
-	fieldDomainID = 5
-	fieldTenant   = 6
+	domainIDFieldIndex = 5
+	tenantFieldIndex   = 6
 )
 
-// storedField returns one field of a stored event without decoding the rest. That keeps it cheap to
-// select a few of 100,000 events.
-func storedField(stored string, field int) string {
+// storedEventField returns one field of a stored event without decoding the rest. That keeps it
+// cheap to select a few of 100,000 events.
+func storedEventField(stored string, field int) string {
 	for rest := stored[sha256.Size:]; ; field-- {
 		size, at := 0, 0
 		for ; rest[at] != ':'; at++ {

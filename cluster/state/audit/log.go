@@ -30,58 +30,58 @@ const (
 // A Log holds the most recent events, up to MaxEvents and maxLogSize. Each is stored as its hash
 // followed by its canonical encoding. A Log that belongs to a published state must not be modified.
 type Log struct {
-	seq     uint64 // sequence number of the last event
-	head    Hash   // hash of the last event
-	base    Hash   // hash of the last evicted event, or zero
-	size    int
-	entries cow.Window[string, eventMarks]
+	lastSeq         uint64 // sequence number of the last event
+	lastHash        Hash   // hash of the last event
+	lastEvictedHash Hash   // hash of the last evicted event, or zero
+	sizeBytes       int
+	entries         cow.Window[string, eventSearchHashes]
 }
 
-// eventMarks holds short hashes of an event's domain ID and tenant, to speed up searches.
-type eventMarks struct{ domain, tenant uint16 }
+// eventSearchHashes holds short hashes of an event's domain ID and tenant, to speed up searches.
+type eventSearchHashes struct{ domain, tenant uint16 }
 
 func shortHash(text string) uint16 { return uint16(xxhash.Sum64String(text)) }
 
 // Fork returns a copy of l that may be modified while l is being read.
-func (l *Log) Fork(o *cow.Owner) Log {
+func (l *Log) Fork(o *cow.ForkID) Log {
 	n := *l
 	n.entries = l.entries.Fork(o)
 	return n
 }
 
-// baseSeq returns the sequence number of the last evicted event.
-func (l *Log) baseSeq() uint64 { return l.seq - uint64(l.entries.Len()) }
+// lastEvictedSeq returns the sequence number of the last evicted event.
+func (l *Log) lastEvictedSeq() uint64 { return l.lastSeq - uint64(l.entries.Len()) }
 
 // Add assigns the next sequence number to e and appends it. It evicts the oldest events if the log
 // exceeds its limits.
 func (l *Log) Add(e *Event) {
-	e.Seq = l.seq + 1
-	l.push(e.appendCanonical(make([]byte, 0, 448)))
+	e.Seq = l.lastSeq + 1
+	l.appendEncoded(e.appendCanonical(make([]byte, 0, 448)))
 }
 
-// push appends an event that is in canonical encoding.
-func (l *Log) push(canonical []byte) {
-	l.seq++
+// appendEncoded appends an event that is in canonical encoding.
+func (l *Log) appendEncoded(canonical []byte) {
+	l.lastSeq++
 	buf := make([]byte, 0, 512)
-	buf = append(append(buf, l.head[:]...), canonical...)
-	l.head = sha256.Sum256(buf)
-	copy(buf, l.head[:])
+	buf = append(append(buf, l.lastHash[:]...), canonical...)
+	l.lastHash = sha256.Sum256(buf)
+	copy(buf, l.lastHash[:])
 	stored := string(buf)
-	l.entries.Push(l.seq, stored, eventMarks{shortHash(storedField(stored, fieldDomainID)), shortHash(storedField(stored, fieldTenant))})
-	l.size += len(buf)
-	for l.entries.Len() > MaxEvents || l.size > maxLogSize && l.entries.Len() > 1 {
-		oldest := l.entries.PopMin()
-		l.size -= len(oldest)
-		copy(l.base[:], oldest)
+	l.entries.Push(l.lastSeq, stored, eventSearchHashes{shortHash(storedEventField(stored, domainIDFieldIndex)), shortHash(storedEventField(stored, tenantFieldIndex))})
+	l.sizeBytes += len(buf)
+	for l.entries.Len() > MaxEvents || l.sizeBytes > maxLogSize && l.entries.Len() > 1 {
+		oldest := l.entries.PopOldest()
+		l.sizeBytes -= len(oldest)
+		copy(l.lastEvictedHash[:], oldest)
 	}
 }
 
 // Head returns the sequence number and hash of the last event. Both are zero if there has been
 // none.
-func (l *Log) Head() (uint64, Hash) { return l.seq, l.head }
+func (l *Log) Head() (uint64, Hash) { return l.lastSeq, l.lastHash }
 
-// Base returns the sequence number and hash of the last evicted event.
-func (l *Log) Base() (uint64, Hash) { return l.baseSeq(), l.base }
+// LastEvicted returns the sequence number and hash of the last evicted event.
+func (l *Log) LastEvicted() (uint64, Hash) { return l.lastEvictedSeq(), l.lastEvictedHash }
 
 // EventsAfter iterates over the retained events after seq, oldest first.
 func (l *Log) EventsAfter(seq uint64) iter.Seq[*Event] {
@@ -116,8 +116,8 @@ func (l *Log) EventsMatching(tenant string, matchType func(eventType string) boo
 func (l *Log) EventsBefore(seq uint64, tenant string) iter.Seq[*Event] {
 	want := shortHash(tenant)
 	return func(yield func(*Event) bool) {
-		l.entries.Descend(seq, func(m eventMarks) bool { return tenant == "" || m.tenant == want }, func(stored string) bool {
-			return tenant != "" && storedField(stored, fieldTenant) != tenant || yield(mustDecodeStored(stored))
+		l.entries.Descend(seq, func(m eventSearchHashes) bool { return tenant == "" || m.tenant == want }, func(stored string) bool {
+			return tenant != "" && storedEventField(stored, tenantFieldIndex) != tenant || yield(mustDecodeStored(stored))
 		})
 	}
 }
@@ -127,8 +127,8 @@ func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 	want := shortHash(id)
 	return func(yield func(*Event) bool) {
 		var found []string
-		l.entries.Descend(math.MaxUint64, func(m eventMarks) bool { return m.domain == want }, func(stored string) bool {
-			if storedField(stored, fieldDomainID) == id {
+		l.entries.Descend(math.MaxUint64, func(m eventSearchHashes) bool { return m.domain == want }, func(stored string) bool {
+			if storedEventField(stored, domainIDFieldIndex) == id {
 				found = append(found, stored)
 			}
 			return true
@@ -144,8 +144,8 @@ func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 // LastSeqBefore returns the sequence number of the last event before the given time. It relies on
 // event times never decreasing.
 func (l *Log) LastSeqBefore(at time.Time) uint64 {
-	first := l.baseSeq() + 1
-	return l.baseSeq() + uint64(sort.Search(l.entries.Len(), func(i int) bool {
+	first := l.lastEvictedSeq() + 1
+	return l.lastEvictedSeq() + uint64(sort.Search(l.entries.Len(), func(i int) bool {
 		e, ok := l.Event(first + uint64(i))
 		return ok && !e.Time.Before(at)
 	}))
@@ -163,8 +163,8 @@ func (l *Log) Event(seq uint64) (*Event, bool) {
 // HashAt returns the hash of the event with the given sequence number, and reports whether it is
 // known.
 func (l *Log) HashAt(seq uint64) (h Hash, ok bool) {
-	if seq == l.baseSeq() {
-		return l.base, true
+	if seq == l.lastEvictedSeq() {
+		return l.lastEvictedHash, true
 	}
 	stored, ok := l.entries.Get(seq)
 	if ok {
@@ -173,46 +173,46 @@ func (l *Log) HashAt(seq uint64) (h Hash, ok bool) {
 	return h, ok
 }
 
-// A Chain describes the ends of a Log's hash chain in a snapshot. Seq and Head identify the last
-// event, and Base is the hash of the last evicted one.
-type Chain struct {
-	Seq  uint64 `cbor:"1,keyasint"`
-	Head Hash   `cbor:"2,keyasint"`
-	Base Hash   `cbor:"3,keyasint"`
+// A ChainEnds describes the ends of a Log's hash chain in a snapshot. Seq and Head identify the
+// last event, and Base is the hash of the last evicted one.
+type ChainEnds struct {
+	HeadSeq         uint64 `cbor:"1,keyasint"`
+	HeadHash        Hash   `cbor:"2,keyasint"`
+	LastEvictedHash Hash   `cbor:"3,keyasint"`
 }
 
-// Chain returns the ends of the hash chain for a snapshot, or nil if there has been no event.
-func (l *Log) Chain() *Chain {
-	if l.seq == 0 {
+// ChainEnds returns the ends of the hash chain for a snapshot, or nil if there has been no event.
+func (l *Log) ChainEnds() *ChainEnds {
+	if l.lastSeq == 0 {
 		return nil
 	}
-	return &Chain{l.seq, l.head, l.base}
+	return &ChainEnds{l.lastSeq, l.lastHash, l.lastEvictedHash}
 }
 
-// ScanCanonical calls yield with the canonical encoding of each event, for a snapshot. It omits the
-// hashes, which can be recomputed from the [Chain].
-func (l *Log) ScanCanonical(yield func(string) bool) {
+// ScanEncodedEvents calls yield with the canonical encoding of each event, for a snapshot. It omits
+// the hashes, which can be recomputed from the [ChainEnds].
+func (l *Log) ScanEncodedEvents(yield func(string) bool) {
 	l.entries.Scan(func(_ uint64, stored string) bool { return yield(stored[sha256.Size:]) })
 }
 
-// Load rebuilds a Log from the results of [Log.Chain] and [Log.ScanCanonical]. It fails unless the
-// events hash to chain.Head.
-func Load(chain Chain, events []string) (l Log, err error) {
-	if uint64(len(events)) > min(chain.Seq, MaxEvents) {
+// Load rebuilds a Log from the results of [Log.ChainEnds] and [Log.ScanEncodedEvents]. It fails
+// unless the events hash to chain.Head.
+func Load(chain ChainEnds, events []string) (l Log, err error) {
+	if uint64(len(events)) > min(chain.HeadSeq, MaxEvents) {
 		return l, fmt.Errorf("load audit log: too many events: %w", apply.ErrCorrupt)
 	}
-	l.head = chain.Base
-	l.base = chain.Base
-	l.seq = chain.Seq - uint64(len(events))
+	l.lastHash = chain.LastEvictedHash
+	l.lastEvictedHash = chain.LastEvictedHash
+	l.lastSeq = chain.HeadSeq - uint64(len(events))
 	buf := make([]byte, 0, 1024)
 	for _, canonical := range events {
 		var e *Event
-		if e, buf, err = parseAndVerifyEvent(canonical, buf); err != nil || e.Seq != l.seq+1 {
-			return l, fmt.Errorf("load audit log: event %d: %w", l.seq+1, apply.ErrCorrupt)
+		if e, buf, err = parseAndVerifyEvent(canonical, buf); err != nil || e.Seq != l.lastSeq+1 {
+			return l, fmt.Errorf("load audit log: event %d: %w", l.lastSeq+1, apply.ErrCorrupt)
 		}
-		l.push(buf) // push copies buf
+		l.appendEncoded(buf) // push copies buf
 	}
-	if l.head != chain.Head || l.base != chain.Base {
+	if l.lastHash != chain.HeadHash || l.lastEvictedHash != chain.LastEvictedHash {
 		return l, fmt.Errorf("load audit log: hash chain does not match the snapshot: %w", apply.ErrCorrupt)
 	}
 	return l, nil

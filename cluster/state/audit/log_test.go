@@ -26,17 +26,17 @@ func newTestLog(t testing.TB, events int) *Log {
 	return l
 }
 
-// reload passes l through a snapshot, applying edit to each encoded event.
-func reload(l *Log, edit func(string) string) (Log, error) {
+// roundTripWithEdit passes l through a snapshot, applying edit to each encoded event.
+func roundTripWithEdit(l *Log, edit func(string) string) (Log, error) {
 	var window []string
-	l.ScanCanonical(func(event string) bool {
+	l.ScanEncodedEvents(func(event string) bool {
 		window = append(window, edit(event))
 		return true
 	})
-	return Load(*l.Chain(), window)
+	return Load(*l.ChainEnds(), window)
 }
 
-func unchanged(event string) string { return event }
+func leaveEventUnchanged(event string) string { return event }
 
 func TestHashChainDetectsAnyAlteredByte(t *testing.T) {
 	l := newTestLog(t, 2)
@@ -85,7 +85,7 @@ func TestLogEvictsOldestEvents(t *testing.T) {
 	const extra = 500
 	l := newTestLog(t, MaxEvents+extra)
 	head, _ := l.Head()
-	base, hash := l.Base()
+	base, hash := l.LastEvicted()
 	if head-base != MaxEvents || base != extra {
 		t.Errorf("log retains %d events after seq %d, want %d after %d", head-base, base, MaxEvents, extra)
 	}
@@ -95,8 +95,8 @@ func TestLogEvictsOldestEvents(t *testing.T) {
 		}
 		break
 	}
-	loaded, err := reload(l, unchanged)
-	if err != nil || *loaded.Chain() != *l.Chain() {
+	loaded, err := roundTripWithEdit(l, leaveEventUnchanged)
+	if err != nil || *loaded.ChainEnds() != *l.ChainEnds() {
 		t.Errorf("Load() failed or returned a different chain: %v", err)
 	}
 
@@ -104,8 +104,8 @@ func TestLogEvictsOldestEvents(t *testing.T) {
 	for range 3 * maxLogSize >> 20 {
 		long.Add(&Event{Data: json.RawMessage(strings.Repeat("x", 1<<20))})
 	}
-	if long.size > maxLogSize || long.entries.Len() < maxLogSize>>20-2 {
-		t.Errorf("log retains %d bytes in %d events, want at most %d bytes and at least %d events", long.size, long.entries.Len(), maxLogSize, maxLogSize>>20-2)
+	if long.sizeBytes > maxLogSize || long.entries.Len() < maxLogSize>>20-2 {
+		t.Errorf("log retains %d bytes in %d events, want at most %d bytes and at least %d events", long.sizeBytes, long.entries.Len(), maxLogSize, maxLogSize>>20-2)
 	}
 }
 
@@ -116,11 +116,11 @@ func TestLoadRejectsTamperedEvents(t *testing.T) {
 		"malformed event":           func(string) string { return "1:1," },
 		"duplicate sequence number": func(e string) string { return strings.Replace(e, "1:3,", "1:2,", 1) },
 	} {
-		if _, err := reload(l, edit); !errors.Is(err, apply.ErrCorrupt) {
+		if _, err := roundTripWithEdit(l, edit); !errors.Is(err, apply.ErrCorrupt) {
 			t.Errorf("%s: Load() = %v, want ErrCorrupt", name, err)
 		}
 	}
-	if _, err := Load(Chain{Seq: 1}, make([]string, 2)); !errors.Is(err, apply.ErrCorrupt) {
+	if _, err := Load(ChainEnds{HeadSeq: 1}, make([]string, 2)); !errors.Is(err, apply.ErrCorrupt) {
 		t.Errorf("Load() with more events than Seq = %v, want ErrCorrupt", err)
 	}
 }
@@ -153,7 +153,7 @@ func TestLogQueries(t *testing.T) {
 }
 
 func FuzzReadEvent(f *testing.F) {
-	newTestLog(f, 3).ScanCanonical(func(event string) bool {
+	newTestLog(f, 3).ScanEncodedEvents(func(event string) bool {
 		f.Add(event)
 		return true
 	})

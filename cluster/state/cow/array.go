@@ -3,46 +3,47 @@ package cow
 // An Array is a copy-on-write array of ArraySize elements. It is a tree of fixed depth, so the cost
 // of a write does not depend on the contents. In the zero Array, all elements are zero.
 type Array[V any] struct {
-	owner *Owner
+	owner *ForkID
 	root  *arrayNode[V]
 }
 
-// ArrayBits is the number of bits in an index of an Array, and ArraySize is the number of elements.
+// ArrayIndexBits is the number of bits in an index of an Array, and ArraySize is the number of
+// elements.
 const (
-	ArrayBits = levelBits * arrayDepth
-	ArraySize = 1 << ArrayBits
+	ArrayIndexBits = levelBits * arrayDepth
+	ArraySize      = 1 << ArrayIndexBits
 
-	levelBits  = 3 // index bits per level; small nodes minimize copying
-	arrayDepth = 6
-	arrayWidth = 1 << levelBits
+	levelBits   = 3 // index bits per level; small nodes minimize copying
+	arrayDepth  = 6
+	arrayFanout = 1 << levelBits
 )
 
 // An arrayNode is a node of an Array's tree. Leaves have values, and other nodes have children. The
 // node and the array to which it points are a single allocation.
 type arrayNode[V any] struct {
-	owner    *Owner
-	children *[arrayWidth]*arrayNode[V]
-	values   *[arrayWidth]V
+	owner    *ForkID
+	children *[arrayFanout]*arrayNode[V]
+	values   *[arrayFanout]V
 }
 
 type arrayInnerBlock[V any] struct {
 	arrayNode[V]
-	storage [arrayWidth]*arrayNode[V]
+	storage [arrayFanout]*arrayNode[V]
 }
 
 type arrayLeafBlock[V any] struct {
 	arrayNode[V]
-	storage [arrayWidth]V
+	storage [arrayFanout]V
 }
 
 // Fork returns a copy of a that may be modified while a is being read.
-func (a *Array[V]) Fork(o *Owner) Array[V] { return Array[V]{o, a.root} }
+func (a *Array[V]) Fork(o *ForkID) Array[V] { return Array[V]{o, a.root} }
 
 // Get returns the element at index, which must be less than ArraySize.
 func (a *Array[V]) Get(index uint32) (value V) {
 	shift := levelBits * (arrayDepth - 1)
 	for n := a.root; n != nil; shift -= levelBits {
-		i := index >> shift % arrayWidth
+		i := index >> shift % arrayFanout
 		if n.values != nil {
 			return n.values[i]
 		}
@@ -59,7 +60,7 @@ func (a *Array[V]) Set(index uint32, value V) {
 // set stores value in the subtree n, and returns the node that replaces n.
 func (a *Array[V]) set(n *arrayNode[V], index uint32, shift int, value V) *arrayNode[V] {
 	n = a.mutableNode(n, shift == 0)
-	i := index >> shift % arrayWidth
+	i := index >> shift % arrayFanout
 	if shift == 0 {
 		n.values[i] = value
 	} else {

@@ -18,7 +18,7 @@ func TestArrayForksMatchMapModel(t *testing.T) {
 		versions := []version{{want: map[uint32]int{}}}
 		for range rapid.IntRange(1, 20).Draw(t, "forks") {
 			old := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "of")]
-			next := version{old.array.Fork(new(Owner)), maps.Clone(old.want)}
+			next := version{old.array.Fork(new(ForkID)), maps.Clone(old.want)}
 			for range rapid.IntRange(1, 10).Draw(t, "changes") {
 				index := rapid.OneOf(rapid.Uint32Range(0, 20), rapid.Uint32Range(0, ArraySize-1), rapid.Just(uint32(ArraySize-1))).Draw(t, "at")
 				v := rapid.IntRange(0, 3).Draw(t, "value")

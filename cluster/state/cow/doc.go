@@ -9,11 +9,11 @@
 //
 // Any number of goroutines may read a container, without locking, while its forks are modified. A
 // container must not be modified once it has been forked. Forks that are modified together share
-// one [Owner].
+// one [ForkID].
 //
 // The package does not depend on what is stored. Package state uses it for the replicated data.
 package cow
 
-// An Owner identifies the fork that allocated a node. A fork modifies its own nodes in place, and
+// An ForkID identifies the fork that allocated a node. A fork modifies its own nodes in place, and
 // copies all others before writing.
-type Owner struct{ _ byte } // nonzero size, so that each Owner has a distinct address
+type ForkID struct{ _ byte } // nonzero size, so that each Owner has a distinct address

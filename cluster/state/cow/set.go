@@ -10,22 +10,22 @@ import (
 // values are stored in a map from their high half to their low half, at about 25 bytes each. A
 // value whose high half is already in that map is stored in a second table.
 type Set struct {
-	byHigh     Table[uint64, uint64]
-	collisions Table[string, struct{}]
+	lowHalfByHighHalf Table[uint64, uint64]
+	collisions        Table[string, struct{}]
 }
 
 // Fork returns a copy of s that may be modified while s is being read.
-func (s *Set) Fork(o *Owner) Set {
-	return Set{byHigh: s.byHigh.Fork(o), collisions: s.collisions.Fork(o)}
+func (s *Set) Fork(o *ForkID) Set {
+	return Set{lowHalfByHighHalf: s.lowHalfByHighHalf.Fork(o), collisions: s.collisions.Fork(o)}
 }
 
 // Len returns the number of values in s.
-func (s *Set) Len() int { return s.byHigh.Len() + s.collisions.Len() }
+func (s *Set) Len() int { return s.lowHalfByHighHalf.Len() + s.collisions.Len() }
 
 // Has reports whether v is in s.
 func (s *Set) Has(v [16]byte) bool {
 	high, low := split128(v)
-	stored, ok := s.byHigh.Get(high)
+	stored, ok := s.lowHalfByHighHalf.Get(high)
 	if ok && stored != low {
 		_, ok = s.collisions.Get(string(v[:]))
 	}
@@ -35,10 +35,10 @@ func (s *Set) Has(v [16]byte) bool {
 // Add adds v to s and reports whether it was absent.
 func (s *Set) Add(v [16]byte) (added bool) {
 	high, low := split128(v)
-	stored, ok := s.byHigh.Get(high)
+	stored, ok := s.lowHalfByHighHalf.Get(high)
 	switch {
 	case !ok:
-		s.byHigh.Set(high, low)
+		s.lowHalfByHighHalf.Set(high, low)
 		return true
 	case stored == low:
 		return false
@@ -49,7 +49,7 @@ func (s *Set) Add(v [16]byte) (added bool) {
 
 // Scan calls yield for each value in ascending order, until yield returns false.
 func (s *Set) Scan(yield func([16]byte) bool) {
-	s.byHigh.Scan(func(high, low uint64) bool {
+	s.lowHalfByHighHalf.Scan(func(high, low uint64) bool {
 		v := join128(high, low)
 		group := [][16]byte{v}
 		s.collisions.Ascend(string(v[:8]), func(key string, _ struct{}) bool {
@@ -59,8 +59,8 @@ func (s *Set) Scan(yield func([16]byte) bool) {
 			group = append(group, [16]byte([]byte(key)))
 			return true
 		})
-		// Which value is stored in byHigh depends on the order of insertion, but the output must
-		// not.
+		// Which value is stored in lowHalfByHighHalf depends on the order of insertion, but the
+		// output must not.
 		slices.SortFunc(group, func(a, b [16]byte) int { return bytes.Compare(a[:], b[:]) })
 		for _, v := range group {
 			if !yield(v) {
@@ -71,10 +71,10 @@ func (s *Set) Scan(yield func([16]byte) bool) {
 	})
 }
 
-// ScanChanged calls yield for every value that is in s but not in old. It may also yield values
-// that are in both.
-func (s *Set) ScanChanged(old *Set, yield func([16]byte)) {
-	s.byHigh.ScanChanged(&old.byHigh, func(high, low uint64) { yield(join128(high, low)) })
+// ScanAdded calls yield for every value that is in s but not in old. It may also yield values that
+// are in both.
+func (s *Set) ScanAdded(old *Set, yield func([16]byte)) {
+	s.lowHalfByHighHalf.ScanChanged(&old.lowHalfByHighHalf, func(high, low uint64) { yield(join128(high, low)) })
 	s.collisions.ScanChanged(&old.collisions, func(key string, _ struct{}) { yield([16]byte([]byte(key))) })
 }
 

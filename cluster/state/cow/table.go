@@ -13,26 +13,26 @@ import (
 // Third-party B-trees are not used because copying their larger nodes dominated the cost of a
 // command. Here a write costs nearly the same with ten keys as with a million.
 type Table[K cmp.Ordered, V any] struct {
-	owner *Owner
+	owner *ForkID
 	root  *node[K, V]
 	count int
 }
 
 const (
-	leafSize  = 12 // entries per leaf
-	innerSize = 16 // children per inner node
+	maxLeafEntries   = 12 // entries per leaf
+	maxInnerChildren = 16 // children per inner node
 )
 
 // A node is a leaf or an inner node of a Table. The node and the array to which it points are a
 // single allocation.
 type node[K cmp.Ordered, V any] struct {
-	owner *Owner
+	owner *ForkID
 	// lowerBound is at most the smallest key in this subtree, and greater than all keys in the
 	// preceding one.
 	lowerBound K
 	count      int
-	items      *[leafSize]pair[K, V]   // nil in inner nodes
-	children   *[innerSize]*node[K, V] // nil in leaves
+	items      *[maxLeafEntries]pair[K, V]    // nil in inner nodes
+	children   *[maxInnerChildren]*node[K, V] // nil in leaves
 }
 
 // A pair is an entry of a leaf. The value comes first, because Go pads a struct that ends in a
@@ -44,28 +44,28 @@ type pair[K cmp.Ordered, V any] struct {
 
 type leafBlock[K cmp.Ordered, V any] struct {
 	node[K, V]
-	storage [leafSize]pair[K, V]
+	storage [maxLeafEntries]pair[K, V]
 }
 
 type innerBlock[K cmp.Ordered, V any] struct {
 	node[K, V]
-	storage [innerSize]*node[K, V]
+	storage [maxInnerChildren]*node[K, V]
 }
 
-func newLeaf[K cmp.Ordered, V any](o *Owner) *node[K, V] {
+func newLeaf[K cmp.Ordered, V any](o *ForkID) *node[K, V] {
 	b := new(leafBlock[K, V])
 	b.owner, b.items = o, &b.storage
 	return &b.node
 }
 
-func newInner[K cmp.Ordered, V any](o *Owner) *node[K, V] {
+func newInner[K cmp.Ordered, V any](o *ForkID) *node[K, V] {
 	b := new(innerBlock[K, V])
 	b.owner, b.children = o, &b.storage
 	return &b.node
 }
 
 // Fork returns a copy of t that may be modified while t is being read.
-func (t *Table[K, V]) Fork(o *Owner) Table[K, V] { return Table[K, V]{o, t.root, t.count} }
+func (t *Table[K, V]) Fork(o *ForkID) Table[K, V] { return Table[K, V]{o, t.root, t.count} }
 
 // Len returns the number of entries in t.
 func (t *Table[K, V]) Len() int { return t.count }
@@ -111,7 +111,7 @@ func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
 	var level []*node[K, V]
 	for key, value := range entries {
 		t.count++
-		if t.count%leafSize == 1 {
+		if t.count%maxLeafEntries == 1 {
 			leaf := newLeaf[K, V](t.owner)
 			leaf.lowerBound = key
 			level = append(level, leaf)
@@ -122,7 +122,7 @@ func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
 	}
 	for len(level) > 1 {
 		var parents []*node[K, V]
-		for children := range slices.Chunk(level, innerSize) {
+		for children := range slices.Chunk(level, maxInnerChildren) {
 			n := newInner[K, V](t.owner)
 			n.lowerBound = children[0].lowerBound
 			n.count = copy(n.children[:], children)
@@ -331,7 +331,7 @@ func (t *Table[K, V]) set(n *node[K, V], p pair[K, V]) (*node[K, V], *node[K, V]
 	n = t.mutableNode(n)
 	n.lowerBound = min(n.lowerBound, p.key)
 	if n.children == nil {
-		return n, t.setLeaf(n, p)
+		return n, t.setInLeaf(n, p)
 	}
 	pos := n.childIndex(p.key)
 	child, newChild := t.set(n.children[pos], p)
@@ -340,19 +340,20 @@ func (t *Table[K, V]) set(n *node[K, V], p pair[K, V]) (*node[K, V], *node[K, V]
 		return n, nil
 	}
 	pos++
-	if n.count < innerSize {
+	if n.count < maxInnerChildren {
 		insertAt(n.children[:n.count+1], pos, newChild)
 		n.count++
 		return n, nil
 	}
 	right := newInner[K, V](t.owner)
-	n.count, right.count = split(n.children[:], right.children[:], pos, newChild)
+	n.count, right.count = splitAndInsert(n.children[:], right.children[:], pos, newChild)
 	right.lowerBound = right.children[0].lowerBound
 	return n, right
 }
 
-// setLeaf stores p in n, a leaf that this fork owns. If n was full, it returns a new right sibling.
-func (t *Table[K, V]) setLeaf(n *node[K, V], p pair[K, V]) *node[K, V] {
+// setInLeaf stores p in n, a leaf that this fork owns. If n was full, it returns a new right
+// sibling.
+func (t *Table[K, V]) setInLeaf(n *node[K, V], p pair[K, V]) *node[K, V] {
 	pos, existed := n.find(p.key)
 	if existed {
 		// Replace the key too, because it may share its memory with the old value.
@@ -360,20 +361,20 @@ func (t *Table[K, V]) setLeaf(n *node[K, V], p pair[K, V]) *node[K, V] {
 		return nil
 	}
 	t.count++
-	if n.count < leafSize {
+	if n.count < maxLeafEntries {
 		insertAt(n.items[:n.count+1], pos, p)
 		n.count++
 		return nil
 	}
 	right := newLeaf[K, V](t.owner)
-	n.count, right.count = split(n.items[:], right.items[:], pos, p)
+	n.count, right.count = splitAndInsert(n.items[:], right.items[:], pos, p)
 	right.lowerBound = right.items[0].key
 	return right
 }
 
-// split moves the tail of the full slice list to the empty slice right, inserts v at the logical
-// position pos, and returns the new lengths of both.
-func split[T any](list, right []T, pos int, v T) (leftLen, rightLen int) {
+// splitAndInsert moves the tail of the full slice list to the empty slice right, inserts v at the
+// logical position pos, and returns the new lengths of both.
+func splitAndInsert[T any](list, right []T, pos int, v T) (leftLen, rightLen int) {
 	leftLen = splitPoint(pos, len(list))
 	rightLen = copy(right, list[leftLen:])
 	clear(list[leftLen:])
@@ -424,22 +425,23 @@ func (t *Table[K, V]) remove(n *node[K, V], key K) *node[K, V] {
 		n.count--
 		return n
 	}
-	if pos > 0 && t.maybeMerge(n, pos-1) {
+	if pos > 0 && t.maybeMergeChildren(n, pos-1) {
 		return n
 	}
 	if pos+1 < n.count {
-		t.maybeMerge(n, pos)
+		t.maybeMergeChildren(n, pos)
 	}
 	return n
 }
 
-// maybeMerge merges the children pos and pos+1 of n, and reports whether it did. One must be nearly
-// empty and the result must have spare capacity, so that the next insert does not split it again.
-func (t *Table[K, V]) maybeMerge(n *node[K, V], pos int) bool {
+// maybeMergeChildren merges the children pos and pos+1 of n, and reports whether it did. One must
+// be nearly empty and the result must have spare capacity, so that the next insert does not split
+// it again.
+func (t *Table[K, V]) maybeMergeChildren(n *node[K, V], pos int) bool {
 	left, right := n.children[pos], n.children[pos+1]
-	size := leafSize
+	size := maxLeafEntries
 	if left.children != nil {
-		size = innerSize
+		size = maxInnerChildren
 	}
 	if min(left.count, right.count) > size/4 || left.count+right.count > size*3/4 {
 		return false

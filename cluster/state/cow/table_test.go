@@ -105,7 +105,7 @@ func TestTableForksMatchMapModel(t *testing.T) {
 		keys := rapid.SampledFrom([]int{7, 90, 3_000}).Draw(t, "keys")
 		for range rapid.IntRange(1, 6).Draw(t, "forks") {
 			base := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "base")]
-			v := &tableVersion{base.table.Fork(new(Owner)), maps.Clone(base.want)}
+			v := &tableVersion{base.table.Fork(new(ForkID)), maps.Clone(base.want)}
 			versions = append(versions, v)
 			at := rapid.IntRange(0, keys).Draw(t, "at")
 			step := rapid.IntRange(0, 7).Draw(t, "step")
@@ -132,7 +132,7 @@ func TestTableForksMatchMapModel(t *testing.T) {
 		}
 		last := versions[len(versions)-1]
 		sorted := slices.Sorted(maps.Keys(last.want))
-		filled := &tableVersion{Table[string, int]{owner: new(Owner)}, last.want}
+		filled := &tableVersion{Table[string, int]{owner: new(ForkID)}, last.want}
 		filled.table.BulkLoad(func(yield func(string, int) bool) {
 			for _, k := range sorted {
 				yield(k, last.want[k])
@@ -167,8 +167,8 @@ func TestTableStaysDense(t *testing.T) {
 	for k := range uint64(numKeys) {
 		x.Set(k, struct{}{})
 	}
-	if leaves, _, height := countNodes(x.root); leaves != (numKeys+leafSize-1)/leafSize || height != 5 {
-		t.Errorf("after %d sequential inserts: %d leaves and %d levels, want %d and 5", numKeys, leaves, height, (numKeys+leafSize-1)/leafSize)
+	if leaves, _, height := countNodes(x.root); leaves != (numKeys+maxLeafEntries-1)/maxLeafEntries || height != 5 {
+		t.Errorf("after %d sequential inserts: %d leaves and %d levels, want %d and 5", numKeys, leaves, height, (numKeys+maxLeafEntries-1)/maxLeafEntries)
 	}
 	for k := range uint64(numKeys) {
 		if k%16 != 0 {

@@ -19,15 +19,15 @@ func TestWindowForksMatchSliceModel(t *testing.T) {
 		versions := []windowVersion{{first: first}}
 		for i := range rapid.IntRange(1, 12).Draw(t, "forks") {
 			v := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "base")]
-			v.window, v.want = v.window.Fork(new(Owner)), slices.Clone(v.want)
+			v.window, v.want = v.window.Fork(new(ForkID)), slices.Clone(v.want)
 			for j := range rapid.SampledFrom([]int{1, 9, 70, 400}).Draw(t, "added") {
 				entry := fmt.Sprint(i, " ", j)
 				v.window.Push(v.first+uint64(len(v.want)), entry, uint16(len(entry)))
 				v.want = append(v.want, entry)
 			}
 			for range rapid.IntRange(0, len(v.want)).Draw(t, "dropped") {
-				if got := v.window.PopMin(); got != v.want[0] {
-					t.Fatalf("PopMin() = %q, want %q", got, v.want[0])
+				if got := v.window.PopOldest(); got != v.want[0] {
+					t.Fatalf("PopOldest() = %q, want %q", got, v.want[0])
 				}
 				v.first, v.want = v.first+1, v.want[1:]
 			}

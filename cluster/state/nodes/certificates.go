@@ -27,9 +27,9 @@ type Invitation struct {
 	ID      string `cbor:"1,keyasint"` // node ID
 	Address string `cbor:"2,keyasint"` // host:port of the node's peer listener
 	Voter   bool   `cbor:"3,keyasint"` // whether the node may be promoted to voter
-	// Hash is the SHA-256 of the join token's secret.
-	Hash      [32]byte `cbor:"4,keyasint"`
-	ExpiresAt int64    `cbor:"5,keyasint"`
+	// TokenSecretHash is the SHA-256 of the join token's secret.
+	TokenSecretHash [32]byte `cbor:"4,keyasint"`
+	ExpiresAt       int64    `cbor:"5,keyasint"`
 	// AdmittedAt is when the token was used, or 0 if it is unused.
 	AdmittedAt int64 `cbor:"6,keyasint"`
 	// APIHosts lists the addresses and names at which clients reach the node's API, in addition to
@@ -46,23 +46,23 @@ const (
 	maxPermanentNonvoters = 256
 	// MaxInvitationTTL is the maximum lifetime of a join token, in seconds.
 	MaxInvitationTTL = 7 * 24 * 3600
-	// maxAuthorityFieldSize limits the CA's certificate and its sealed key, in bytes. P-256 needs a
-	// few hundred.
-	maxAuthorityFieldSize = 8 << 10
-	maxNodeIDLen          = 63
-	maxAddressLen         = 300
+	// maxCAFieldSize limits the CA's certificate and its sealed key, in bytes. P-256 needs a few
+	// hundred.
+	maxCAFieldSize = 8 << 10
+	maxNodeIDLen   = 63
+	maxAddressLen  = 300
 	// maxAPIHosts limits the API addresses and names in a node's certificate.
 	maxAPIHosts = 16
 )
 
-// IsValid reports whether hash matches the invitation's secret, and the invitation is neither used
-// nor expired at the time now.
-func (inv Invitation) IsValid(hash [32]byte, now int64) bool {
-	return subtle.ConstantTimeCompare(inv.Hash[:], hash[:]) == 1 && inv.AdmittedAt == 0 && now < inv.ExpiresAt
+// AcceptsToken reports whether hash matches the invitation's secret, and the invitation is neither
+// used nor expired at the time now.
+func (inv Invitation) AcceptsToken(hash [32]byte, now int64) bool {
+	return subtle.ConstantTimeCompare(inv.TokenSecretHash[:], hash[:]) == 1 && inv.AdmittedAt == 0 && now < inv.ExpiresAt
 }
 
 // CA returns the cluster's CA. Its Certificate is empty if none has been set.
-func (n *Nodes) CA() CA { return n.authority }
+func (n *Nodes) CA() CA { return n.ca }
 
 // Invitations returns all invitations, sorted by node ID. The caller must not modify the slice.
 func (n *Nodes) Invitations() []Invitation { return n.invitations }
@@ -87,14 +87,14 @@ func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection
 		field string
 		text  []byte
 	}{{"certificate", a.Certificate}, {"sealed", a.SealedKey}} {
-		if len(part.text) == 0 || len(part.text) > maxAuthorityFieldSize {
-			return false, apply.Invalid(part.field, "%d bytes are not between 1 and %d", len(part.text), maxAuthorityFieldSize)
+		if len(part.text) == 0 || len(part.text) > maxCAFieldSize {
+			return false, apply.Invalid(part.field, "%d bytes are not between 1 and %d", len(part.text), maxCAFieldSize)
 		}
 	}
-	if slices.Equal(a.Certificate, n.authority.Certificate) && slices.Equal(a.SealedKey, n.authority.SealedKey) {
+	if slices.Equal(a.Certificate, n.ca.Certificate) && slices.Equal(a.SealedKey, n.ca.SealedKey) {
 		return false, nil
 	}
-	n.authority = a
+	n.ca = a
 	return true, nil
 }
 
@@ -108,18 +108,18 @@ func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply
 		return false, r
 	}
 	switch {
-	case inv.Hash == [32]byte{}:
+	case inv.TokenSecretHash == [32]byte{}:
 		return false, apply.Invalid("hash", "the invitation of %s has no token", apply.Quote(inv.ID))
 	case inv.AdmittedAt != 0:
 		return false, apply.Invalid("admitted_at", "the invitation of %s is used already", apply.Quote(inv.ID))
 	case inv.ExpiresAt <= w.Time() || inv.ExpiresAt > w.Time()+MaxInvitationTTL:
 		return false, apply.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationTTL, inv.ExpiresAt-w.Time())
-	case len(n.authority.Certificate) == 0:
+	case len(n.ca.Certificate) == 0:
 		return false, apply.Invalid("", "the cluster has no CA to issue certificates with: set one first (authd node authority)")
 	}
 	var open []Invitation
 	for _, other := range n.invitations {
-		if other.ID == inv.ID && other.Hash == inv.Hash {
+		if other.ID == inv.ID && other.TokenSecretHash == inv.TokenSecretHash {
 			return false, nil
 		}
 		// Drop expired invitations. Used ones are kept until CloseInvitation removes them.
@@ -151,13 +151,13 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 	}
 	inv := n.invitations[pos]
 	switch {
-	case subtle.ConstantTimeCompare(inv.Hash[:], c.Hash[:]) == 0:
+	case subtle.ConstantTimeCompare(inv.TokenSecretHash[:], c.TokenSecretHash[:]) == 0:
 		return false, apply.NotFound("token", "this is not the join token of %s", apply.Quote(c.ID))
 	case inv.AdmittedAt != 0:
 		return false, apply.Conflict("token", "the join token of %s was used before: a token is good once, ask for another", apply.Quote(c.ID))
 	case w.Time() >= inv.ExpiresAt:
 		return false, apply.Conflict("token", "the join token of %s has expired: ask for another", apply.Quote(c.ID))
-	case !inv.Voter && !n.IsPermanentNonvoter(c.ID) && len(n.nonvoters) >= maxPermanentNonvoters:
+	case !inv.Voter && !n.IsPermanentNonvoter(c.ID) && len(n.permanentNonvoterIDs) >= maxPermanentNonvoters:
 		return false, apply.Conflict("id", "the cluster already has %d nonvoters, which is the limit: remove one first", maxPermanentNonvoters)
 	}
 	inv.AdmittedAt = max(w.Time(), 1)
@@ -165,7 +165,7 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 	list[pos] = inv
 	n.setInvitations(list)
 	n.setPermanentNonvoter(inv.ID, !inv.Voter)
-	n.highestNumber = max(n.highestNumber, nodeNumber(inv.ID))
+	n.highestNodeNumber = max(n.highestNodeNumber, nodeNumber(inv.ID))
 	emitNodeEvent(w, "node.admitted", inv)
 	return true, nil
 }
@@ -173,9 +173,9 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 // CloseInvitation deletes a node's invitation, because the node has caught up, was removed, or is
 // no longer expected.
 func (n *Nodes) CloseInvitation(w apply.Writer, c CloseInvitation) (changed bool, r *apply.Rejection) {
-	if c.Removed {
-		changed = n.setPermanentNonvoter(c.ID, false) || nodeNumber(c.ID) > n.highestNumber
-		n.highestNumber = max(n.highestNumber, nodeNumber(c.ID))
+	if c.NodeRemoved {
+		changed = n.setPermanentNonvoter(c.ID, false) || nodeNumber(c.ID) > n.highestNodeNumber
+		n.highestNodeNumber = max(n.highestNodeNumber, nodeNumber(c.ID))
 	}
 	pos, found := n.findInvitation(c.ID)
 	if !found {
@@ -189,19 +189,19 @@ func (n *Nodes) CloseInvitation(w apply.Writer, c CloseInvitation) (changed bool
 // IsPermanentNonvoter reports whether an operator added the node as one that must never be promoted
 // to voter.
 func (n *Nodes) IsPermanentNonvoter(id string) bool {
-	_, found := slices.BinarySearch(n.nonvoters, id)
+	_, found := slices.BinarySearch(n.permanentNonvoterIDs, id)
 	return found
 }
 
 func (n *Nodes) setPermanentNonvoter(id string, isNonvoter bool) (changed bool) {
-	pos, found := slices.BinarySearch(n.nonvoters, id)
+	pos, found := slices.BinarySearch(n.permanentNonvoterIDs, id)
 	switch {
 	case isNonvoter == found:
 		return false
 	case found:
-		n.nonvoters = slices.Delete(slices.Clone(n.nonvoters), pos, pos+1)
+		n.permanentNonvoterIDs = slices.Delete(slices.Clone(n.permanentNonvoterIDs), pos, pos+1)
 	default:
-		n.nonvoters = slices.Insert(slices.Clone(n.nonvoters), pos, id)
+		n.permanentNonvoterIDs = slices.Insert(slices.Clone(n.permanentNonvoterIDs), pos, id)
 	}
 	return true
 }
@@ -210,7 +210,7 @@ func (n *Nodes) setPermanentNonvoter(id string, isNonvoter bool) (changed bool) 
 // the current members. IDs are not reused because an old disk could come back, and two nodes would
 // then have the same identity.
 func (n *Nodes) NextNodeID(members []string) string {
-	highest := n.highestNumber
+	highest := n.highestNodeNumber
 	for _, inv := range n.invitations {
 		highest = max(highest, nodeNumber(inv.ID))
 	}
@@ -311,7 +311,7 @@ func validNonvoters(ids []string) bool {
 // the limit.
 func validInvitations(list []Invitation) bool {
 	for i, inv := range list {
-		if checkIDAndAddress(inv.ID, inv.Address) != nil || checkAPIHosts(inv.APIHosts) != nil || inv.Hash == [32]byte{} || i > 0 && list[i-1].ID >= inv.ID {
+		if checkIDAndAddress(inv.ID, inv.Address) != nil || checkAPIHosts(inv.APIHosts) != nil || inv.TokenSecretHash == [32]byte{} || i > 0 && list[i-1].ID >= inv.ID {
 			return false
 		}
 	}

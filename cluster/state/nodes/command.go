@@ -19,10 +19,10 @@ func (PutSecret) Code() apply.Code { return 8 }
 // truncation of that log can be detected. It emits no event, because the key access log is itself
 // an audit trail.
 type RecordKeyAccessHead struct {
-	Node    string     `cbor:"1,keyasint"`
-	Seq     uint64     `cbor:"2,keyasint"`
-	Head    audit.Hash `cbor:"3,keyasint"`
-	Repeats uint64     `cbor:"4,keyasint"`
+	Node            string     `cbor:"1,keyasint"`
+	Seq             uint64     `cbor:"2,keyasint"`
+	HeadHash        audit.Hash `cbor:"3,keyasint"`
+	RepeatedFetches uint64     `cbor:"4,keyasint"`
 }
 
 func (RecordKeyAccessHead) Code() apply.Code { return 10 }
@@ -54,8 +54,8 @@ func (InviteNode) Code() apply.Code { return 13 }
 // AdmitNode is the command that consumes an invitation. The proposing node then issues the
 // certificate. If two nodes present the same token, only one is admitted.
 type AdmitNode struct {
-	ID   string   `cbor:"1,keyasint"`
-	Hash [32]byte `cbor:"2,keyasint"`
+	ID              string   `cbor:"1,keyasint"`
+	TokenSecretHash [32]byte `cbor:"2,keyasint"`
 }
 
 func (AdmitNode) Code() apply.Code { return 14 }
@@ -63,8 +63,8 @@ func (AdmitNode) Code() apply.Code { return 14 }
 // CloseInvitation is the command that deletes a node's invitation. Removed means that the node has
 // left the cluster, and also clears its status as a permanent nonvoter.
 type CloseInvitation struct {
-	ID      string `cbor:"1,keyasint"`
-	Removed bool   `cbor:"2,keyasint,omitempty"`
+	ID          string `cbor:"1,keyasint"`
+	NodeRemoved bool   `cbor:"2,keyasint,omitempty"`
 }
 
 func (CloseInvitation) Code() apply.Code { return 15 }

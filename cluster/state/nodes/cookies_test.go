@@ -9,7 +9,7 @@ import (
 
 func TestCookieSecretRotation(t *testing.T) {
 	f := newFixture(t)
-	if got := f.n.CookieSecrets(); got != (CookieSecrets{}) || got.NextRotationAt() != 0 {
+	if got := f.nodes.CookieSecrets(); got != (CookieSecrets{}) || got.NextRotationAt() != 0 {
 		t.Fatalf("initial CookieSecrets() = %v, next rotation at %d, want zero values", got, got.NextRotationAt())
 	}
 	f.MustApply(SetCookieSecret{cookieSecret(1)})
@@ -22,24 +22,24 @@ func TestCookieSecretRotation(t *testing.T) {
 	}
 	f.MustReject(SetCookieSecret{}, apply.KindInvalid, "secret")
 	f.Now = first + 24*3600
-	if due := f.n.CookieSecrets().NextRotationAt(); due != f.Now {
+	if due := f.nodes.CookieSecrets().NextRotationAt(); due != f.Now {
 		t.Errorf("NextRotationAt() = %d, want %d", due, f.Now)
 	}
 	f.MustApply(SetCookieSecret{cookieSecret(2)})
 	want := CookieSecrets{Current: cookieSecret(2), RotatedAt: f.Now, Previous: cookieSecret(1)}
-	if got := f.n.CookieSecrets(); got != want || got.ForServer() != (zone.CookieSecrets{Current: cookieSecret(2), Previous: cookieSecret(1)}) {
+	if got := f.nodes.CookieSecrets(); got != want || got.ForServer() != (zone.CookieSecrets{Current: cookieSecret(2), Previous: cookieSecret(1)}) {
 		t.Errorf("CookieSecrets() = %v, want %v", got, want)
 	}
 	f.Now += 24 * 3600
 	f.MustReject(SetCookieSecret{cookieSecret(1)}, apply.KindInvalid, "secret", "before this one")
-	f.checkSnapshot()
+	f.checkSnapshotRoundTrip()
 }
 
 func TestCookieSecretMinimumRotationInterval(t *testing.T) {
 	f := newFixture(t)
 	f.MustApply(SetCookieSecret{cookieSecret(1)})
-	f.advance(minCookieRotationInterval - 1)
+	f.advanceClock(minCookieRotationInterval - 1)
 	f.MustReject(SetCookieSecret{cookieSecret(2)}, apply.KindTooEarly, "secret")
-	f.advance(1)
+	f.advanceClock(1)
 	f.MustApply(SetCookieSecret{cookieSecret(2)})
 }

@@ -35,15 +35,15 @@ func validDownNodes(list []DownNode) bool {
 
 // DownNodes returns the nodes that are marked down, sorted by ID. The caller must not modify the
 // slice.
-func (n *Nodes) DownNodes() []DownNode { return n.down }
+func (n *Nodes) DownNodes() []DownNode { return n.markedDown }
 
 // MarkedDown reports whether an operator has marked the node down, and returns the details.
 func (n *Nodes) MarkedDown(id string) (DownNode, bool) {
-	i, found := findDownNode(n.down, id)
+	i, found := findDownNode(n.markedDown, id)
 	if !found {
 		return DownNode{}, false
 	}
-	return n.down[i], true
+	return n.markedDown[i], true
 }
 
 // MarkDown marks a node down, or removes the mark. Marking it again keeps the first reason, which
@@ -52,22 +52,22 @@ func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rej
 	if r := checkIDAndAddress(c.Node, "any"); r != nil {
 		return false, r
 	}
-	i, found := findDownNode(n.down, c.Node)
+	i, found := findDownNode(n.markedDown, c.Node)
 	if !c.Down {
 		if !found {
 			return false, nil
 		}
-		n.down = slices.Delete(slices.Clone(n.down), i, i+1)
+		n.markedDown = slices.Delete(slices.Clone(n.markedDown), i, i+1)
 		emitNodeEvent(w, "node.on", Invitation{ID: c.Node})
 		return true, nil
 	}
 	if found {
 		return false, nil
 	}
-	if len(n.down) >= maxDownNodes {
-		return false, apply.Invalid("id", "%d nodes are off already: at most %d; put back or remove others", len(n.down), maxDownNodes)
+	if len(n.markedDown) >= maxDownNodes {
+		return false, apply.Invalid("id", "%d nodes are off already: at most %d; put back or remove others", len(n.markedDown), maxDownNodes)
 	}
-	n.down = slices.Insert(slices.Clone(n.down), i, DownNode{c.Node, w.Time(), w.Reason()})
+	n.markedDown = slices.Insert(slices.Clone(n.markedDown), i, DownNode{c.Node, w.Time(), w.Reason()})
 	emitNodeEvent(w, "node.off", Invitation{ID: c.Node})
 	return true, nil
 }

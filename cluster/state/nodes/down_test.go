@@ -16,18 +16,18 @@ func TestMarkDownAndUp(t *testing.T) {
 	f.EntryReason = "its host is dead"
 	f.MustApply(MarkDown{"node-3", true})
 	at := f.Now
-	f.advance(60)
+	f.advanceClock(60)
 	f.EntryReason = "another"
 	if f.MustApply(MarkDown{"node-3", true}) {
 		t.Error("marking a node down a second time reported a change")
 	}
-	if node, ok := f.n.MarkedDown("node-3"); !ok || node != (DownNode{"node-3", at, "its host is dead"}) {
+	if node, ok := f.nodes.MarkedDown("node-3"); !ok || node != (DownNode{"node-3", at, "its host is dead"}) {
 		t.Errorf("MarkedDown(node-3) = %+v, want the time and reason of the first mark", node)
 	}
 	f.MustApply(MarkDown{"node-2", true})
-	f.checkSnapshot()
+	f.checkSnapshotRoundTrip()
 	f.MustApply(MarkDown{Node: "node-2"})
-	if down := f.n.DownNodes(); len(down) != 1 {
+	if down := f.nodes.DownNodes(); len(down) != 1 {
 		t.Errorf("DownNodes() = %+v, want one node", down)
 	}
 	for n := range maxDownNodes - 1 {

@@ -12,45 +12,45 @@ import (
 
 type fixture struct {
 	*applytest.Env
-	n *Nodes
+	nodes *Nodes
 }
 
 func newFixture(t *testing.T) *fixture {
-	f := &fixture{n: new(Nodes)}
+	f := &fixture{nodes: new(Nodes)}
 	f.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: f.apply}
 	return f
 }
 
-func (f *fixture) advance(seconds int64) { f.Now += seconds }
+func (f *fixture) advanceClock(seconds int64) { f.Now += seconds }
 
 func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejection) {
 	switch c := c.(type) {
 	case SetCA:
-		return f.n.SetCA(env, c)
+		return f.nodes.SetCA(env, c)
 	case InviteNode:
-		return f.n.InviteNode(env, c)
+		return f.nodes.InviteNode(env, c)
 	case AdmitNode:
-		return f.n.AdmitNode(env, c)
+		return f.nodes.AdmitNode(env, c)
 	case CloseInvitation:
-		return f.n.CloseInvitation(env, c)
+		return f.nodes.CloseInvitation(env, c)
 	case MarkDown:
-		return f.n.MarkDown(env, c)
+		return f.nodes.MarkDown(env, c)
 	case PutSecret:
-		return f.n.PutSecret(env, c)
+		return f.nodes.PutSecret(env, c)
 	case SetCookieSecret:
-		return f.n.SetCookieSecret(env, c)
+		return f.nodes.SetCookieSecret(env, c)
 	case RecordKeyAccessHead:
-		return f.n.RecordKeyAccessHead(env, c)
+		return f.nodes.RecordKeyAccessHead(env, c)
 	}
 	panic(fmt.Sprintf("unknown command type %T", c))
 }
 
-// checkSnapshot verifies that the data survives a round trip through a snapshot.
-func (f *fixture) checkSnapshot() {
+// checkSnapshotRoundTrip verifies that the data survives a round trip through a snapshot.
+func (f *fixture) checkSnapshotRoundTrip() {
 	f.T.Helper()
 	var loaded Nodes
-	if !loaded.LoadHeader(f.n.SnapshotHeader()) || !reflect.DeepEqual(loaded, *f.n) {
-		f.T.Errorf("snapshot round trip = %+v, want %+v", loaded, *f.n)
+	if !loaded.LoadHeader(f.nodes.SnapshotHeader()) || !reflect.DeepEqual(loaded, *f.nodes) {
+		f.T.Errorf("snapshot round trip = %+v, want %+v", loaded, *f.nodes)
 	}
 }
 

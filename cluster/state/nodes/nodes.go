@@ -9,35 +9,35 @@ package nodes
 // Nodes is one version of the replicated data about the cluster's nodes. Its slices are shared
 // between versions, so they are never modified in place, and callers must not modify them.
 type Nodes struct {
-	authority      CA
-	invitations    []Invitation // sorted by ID
-	nonvoters      []string     // sorted IDs of the permanent nonvoters
-	highestNumber  uint32       // highest number of any node that joined or was removed
-	down           []DownNode   // sorted by ID
-	secrets        []Secret     // sorted by name
-	cookies        CookieSecrets
-	keyAccessHeads []KeyAccessHead // sorted by node
+	ca                   CA
+	invitations          []Invitation // sorted by ID
+	permanentNonvoterIDs []string     // sorted IDs of the permanent nonvoters
+	highestNodeNumber    uint32       // highest number of any node that joined or was removed
+	markedDown           []DownNode   // sorted by ID
+	secrets              []Secret     // sorted by name
+	dnsCookieSecrets     CookieSecrets
+	keyAccessHeads       []KeyAccessLogHead // sorted by node
 }
 
 // A SnapshotHeader is the representation of [Nodes] in a snapshot.
 type SnapshotHeader struct {
-	CA                 *CA             `cbor:"1,keyasint,omitempty"` // nil if not set
-	Invitations        []Invitation    `cbor:"2,keyasint,omitempty"`
-	DownNodes          []DownNode      `cbor:"3,keyasint,omitempty"`
-	Secrets            []Secret        `cbor:"4,keyasint,omitempty"`
-	Cookies            *CookieSecrets  `cbor:"5,keyasint,omitempty"` // nil if not set
-	KeyAccessHeads     []KeyAccessHead `cbor:"6,keyasint,omitempty"`
-	PermanentNonvoters []string        `cbor:"7,keyasint,omitempty"`
-	HighestNodeNumber  uint32          `cbor:"8,keyasint,omitempty"`
+	CA                 *CA                `cbor:"1,keyasint,omitempty"` // nil if not set
+	Invitations        []Invitation       `cbor:"2,keyasint,omitempty"`
+	DownNodes          []DownNode         `cbor:"3,keyasint,omitempty"`
+	Secrets            []Secret           `cbor:"4,keyasint,omitempty"`
+	Cookies            *CookieSecrets     `cbor:"5,keyasint,omitempty"` // nil if not set
+	KeyAccessHeads     []KeyAccessLogHead `cbor:"6,keyasint,omitempty"`
+	PermanentNonvoters []string           `cbor:"7,keyasint,omitempty"`
+	HighestNodeNumber  uint32             `cbor:"8,keyasint,omitempty"`
 }
 
 // SnapshotHeader returns the contents of n for a snapshot.
 func (n *Nodes) SnapshotHeader() SnapshotHeader {
-	h := SnapshotHeader{Invitations: n.invitations, PermanentNonvoters: n.nonvoters, HighestNodeNumber: n.highestNumber, DownNodes: n.down, Secrets: n.secrets, KeyAccessHeads: n.keyAccessHeads}
-	if a := n.authority; len(a.Certificate) > 0 {
+	h := SnapshotHeader{Invitations: n.invitations, PermanentNonvoters: n.permanentNonvoterIDs, HighestNodeNumber: n.highestNodeNumber, DownNodes: n.markedDown, Secrets: n.secrets, KeyAccessHeads: n.keyAccessHeads}
+	if a := n.ca; len(a.Certificate) > 0 {
 		h.CA = &a
 	}
-	if c := n.cookies; c != (CookieSecrets{}) {
+	if c := n.dnsCookieSecrets; c != (CookieSecrets{}) {
 		h.Cookies = &c
 	}
 	return h
@@ -45,29 +45,29 @@ func (n *Nodes) SnapshotHeader() SnapshotHeader {
 
 // LoadHeader replaces n with the contents of a snapshot, and reports whether they are valid.
 func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
-	*n = Nodes{invitations: h.Invitations, nonvoters: h.PermanentNonvoters, highestNumber: h.HighestNodeNumber, down: h.DownNodes, secrets: h.Secrets, keyAccessHeads: h.KeyAccessHeads}
+	*n = Nodes{invitations: h.Invitations, permanentNonvoterIDs: h.PermanentNonvoters, highestNodeNumber: h.HighestNodeNumber, markedDown: h.DownNodes, secrets: h.Secrets, keyAccessHeads: h.KeyAccessHeads}
 	if h.CA != nil {
-		n.authority = *h.CA
+		n.ca = *h.CA
 	}
 	if h.Cookies != nil {
-		n.cookies = *h.Cookies
+		n.dnsCookieSecrets = *h.Cookies
 	}
 	return validInvitations(h.Invitations) && validNonvoters(h.PermanentNonvoters) && validDownNodes(h.DownNodes) && validSecrets(h.Secrets) && validKeyAccessHeads(h.KeyAccessHeads)
 }
 
-// CarryOver copies into n, which was read from a backup, the data of the live cluster that must
-// survive the restore. sameCluster reports whether the backup is of this cluster.
-func (n *Nodes) CarryOver(live *Nodes, sameCluster bool) {
+// KeepLiveDataOnRestore copies into n, which was read from a backup, the data of the live cluster
+// that must survive the restore. sameCluster reports whether the backup is of this cluster.
+func (n *Nodes) KeepLiveDataOnRestore(live *Nodes, sameCluster bool) {
 	// The nodes trust the live cluster's CA, not the backup's.
-	if len(live.authority.Certificate) > 0 {
-		n.authority = live.authority
+	if len(live.ca.Certificate) > 0 {
+		n.ca = live.ca
 		n.invitations = live.invitations
 	}
 	// The backup does not know which current nodes are marked down or are nonvoters, or which IDs
 	// have been used since.
-	n.down = live.down
-	n.nonvoters = live.nonvoters
-	n.highestNumber = max(n.highestNumber, live.highestNumber)
+	n.markedDown = live.markedDown
+	n.permanentNonvoterIDs = live.permanentNonvoterIDs
+	n.highestNodeNumber = max(n.highestNodeNumber, live.highestNodeNumber)
 	n.keyAccessHeads = live.keyAccessHeads // the logs are on the current nodes' disks
 	// Keeping the root secret keeps current setup links and sessions valid. The other secrets come
 	// from the backup, like the DNS records that depend on them.

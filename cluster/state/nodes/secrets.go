@@ -128,10 +128,10 @@ func (n *Nodes) RemoveSecretsWithPrefix(prefix string) {
 func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
 	matches := func(current []byte) bool { return len(current) == len(sealed) && bytes.HasPrefix(current, old) }
 	if name == "" {
-		if !matches(n.authority.SealedKey) {
+		if !matches(n.ca.SealedKey) {
 			return false
 		}
-		n.authority.SealedKey = sealed
+		n.ca.SealedKey = sealed
 		return true
 	}
 	i, ok := n.findSecret(name)
@@ -144,12 +144,12 @@ func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
 }
 
 // CookieSecrets returns the secrets for DNS cookies.
-func (n *Nodes) CookieSecrets() CookieSecrets { return n.cookies }
+func (n *Nodes) CookieSecrets() CookieSecrets { return n.dnsCookieSecrets }
 
 // SetCookieSecret rotates the secret for DNS cookies. It rejects a rotation that comes too soon
 // after the previous one.
 func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool, r *apply.Rejection) {
-	current := n.cookies
+	current := n.dnsCookieSecrets
 	switch {
 	case c.Secret == zone.CookieSecret{}:
 		return false, apply.Invalid("secret", "a secret of zeroes: want 16 random bytes")
@@ -160,7 +160,7 @@ func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool
 	case current.RotatedAt != 0 && w.Time() < current.RotatedAt+minCookieRotationInterval:
 		return false, apply.TooEarly("secret", current.RotatedAt+minCookieRotationInterval, "a secret that is %d s old: cookies made with the one before it still count", w.Time()-current.RotatedAt)
 	}
-	n.cookies = CookieSecrets{Current: c.Secret, RotatedAt: w.Time(), Previous: current.Current}
+	n.dnsCookieSecrets = CookieSecrets{Current: c.Secret, RotatedAt: w.Time(), Previous: current.Current}
 	return true, nil
 }
 

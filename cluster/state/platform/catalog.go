@@ -12,16 +12,16 @@ type ZoneSerial struct {
 	Serial uint32
 }
 
-// ZonesFollowedBy iterates over the zones that s must keep up to date: the platform zones, and the
-// catalog zone if s serves delegated zones.
-func (cfg *Config) ZonesFollowedBy(s *Secondary) iter.Seq[ZoneSerial] {
+// ZonesTransferredBy iterates over the zones that s must keep up to date: the platform zones, and
+// the catalog zone if s serves delegated zones.
+func (cfg *Config) ZonesTransferredBy(s *Secondary) iter.Seq[ZoneSerial] {
 	return func(yield func(ZoneSerial) bool) {
 		for p := range cfg.AllZones() {
 			if !yield(ZoneSerial{p.Apex, p.Serial}) {
 				return
 			}
 		}
-		if s.ServesDelegated {
+		if s.ServesDelegatedZones {
 			yield(ZoneSerial{zone.CatalogName, cfg.catalogSerial})
 		}
 	}

@@ -45,8 +45,8 @@ func (RemoveNameServer) Code() apply.Code { return 21 }
 type PutPool struct {
 	ID   string   `cbor:"1,keyasint"`
 	Spec PoolSpec `cbor:"2,keyasint"`
-	// Base is the version that the client edited to produce Spec. See [apply.Merge].
-	Base *PoolSpec `cbor:"3,keyasint,omitempty"`
+	// MergeBase is the version that the client edited to produce Spec. See [apply.ThreeWayMerge].
+	MergeBase *PoolSpec `cbor:"3,keyasint,omitempty"`
 }
 
 func (PutPool) Code() apply.Code { return 26 }
@@ -76,15 +76,17 @@ type PutSecondary struct {
 	// Secret is the TSIG key, named by [SecondarySecretName]. If it is nil, an existing secondary
 	// keeps its key.
 	Secret *nodes.Secret `cbor:"3,keyasint,omitempty"`
-	// ServesDelegated makes the secondary transfer the delegated zones too. It cannot be changed
-	// while the secondary is in the NS records.
-	ServesDelegated bool `cbor:"4,keyasint,omitempty"`
+	// ServesDelegatedZones makes the secondary transfer the delegated zones too. It cannot be
+	// changed while the secondary is in the NS records.
+	ServesDelegatedZones bool `cbor:"4,keyasint,omitempty"`
 	// SignsZones declares that the secondary signs the platform zones with DNSSEC.
 	SignsZones bool `cbor:"5,keyasint,omitempty"`
-	// Notify lists the destinations of NOTIFY messages. If it is empty, they are sent to Addresses.
-	Notify []netip.Addr `cbor:"6,keyasint,omitempty"`
-	// Base is the version that the client edited to produce this command. See [apply.Merge].
-	Base *PutSecondary `cbor:"7,keyasint,omitempty"`
+	// NotifyTargets lists the destinations of NOTIFY messages. If it is empty, they are sent to
+	// Addresses.
+	NotifyTargets []netip.Addr `cbor:"6,keyasint,omitempty"`
+	// MergeBase is the version that the client edited to produce this command. See
+	// [apply.ThreeWayMerge].
+	MergeBase *PutSecondary `cbor:"7,keyasint,omitempty"`
 }
 
 func (PutSecondary) Code() apply.Code { return 22 }
@@ -104,9 +106,9 @@ func (RemoveSecondary) Code() apply.Code { return 23 }
 // field leaves the value unchanged.
 type RecordSecondaryStatus struct {
 	Name       string `cbor:"1,keyasint"`
-	Listed     *bool  `cbor:"2,keyasint,omitempty"`
+	ListedInNS *bool  `cbor:"2,keyasint,omitempty"`
 	MarkedDown *bool  `cbor:"3,keyasint,omitempty"`
-	// VerifiedAddresses is set to the secondary's NextAddresses once it has answered there. They
+	// VerifiedAddresses is set to the secondary's PendingAddresses once it has answered there. They
 	// then replace its published addresses.
 	VerifiedAddresses []netip.Addr `cbor:"4,keyasint,omitempty"`
 	// LoadedZone is a pending platform zone that the secondary now serves. The secondary is added
@@ -129,14 +131,14 @@ type RecordZoneStatus struct {
 func (RecordZoneStatus) Code() apply.Code { return 19 }
 
 // RecordParentStatus is the command that stores what the parent of a platform zone publishes. HasDS
-// means that it has a DS record, FullySigned that it delegates only to secondaries, which serve the
-// signed zone, and Resolvable that resolvers can reach the zone. The times of these changes
+// means that it has a DS record, AllServersSign that it delegates only to secondaries, which serve
+// the signed zone, and Resolvable that resolvers can reach the zone. The times of these changes
 // determine when DNSSEC can safely be turned on or off.
 type RecordParentStatus struct {
-	Apex        zone.Name `cbor:"1,keyasint"`
-	HasDS       bool      `cbor:"2,keyasint"`
-	FullySigned bool      `cbor:"3,keyasint"`
-	Resolvable  bool      `cbor:"4,keyasint,omitempty"`
+	Apex           zone.Name `cbor:"1,keyasint"`
+	HasDS          bool      `cbor:"2,keyasint"`
+	AllServersSign bool      `cbor:"3,keyasint"`
+	Resolvable     bool      `cbor:"4,keyasint,omitempty"`
 }
 
 func (RecordParentStatus) Code() apply.Code { return 58 }

@@ -28,10 +28,10 @@ import (
 // are shared between versions, so they are replaced rather than edited, and callers must not modify
 // them.
 type Config struct {
-	settings Settings
-	zones    cow.Table[uint32, *Zone]
-	servers  cow.Table[string, *NameServer]
-	pools    cow.Table[string, *Pool]
+	settings           Settings
+	zones              cow.Table[uint32, *Zone]
+	nameServersByLabel cow.Table[string, *NameServer]
+	pools              cow.Table[string, *Pool]
 	// secondaries is sorted by name. It is never modified in place.
 	secondaries []Secondary
 	// catalogSerial is the serial of the catalog zone. It is 0 until a secondary is configured to
@@ -67,10 +67,10 @@ type Writer interface {
 }
 
 // Fork returns a copy of cfg that may be modified while cfg is being read.
-func (cfg *Config) Fork(o *cow.Owner) Config {
+func (cfg *Config) Fork(o *cow.ForkID) Config {
 	n := *cfg
 	n.zones = cfg.zones.Fork(o)
-	n.servers = cfg.servers.Fork(o)
+	n.nameServersByLabel = cfg.nameServersByLabel.Fork(o)
 	n.pools = cfg.pools.Fork(o)
 	return n
 }
@@ -82,7 +82,7 @@ func (cfg *Config) Checksum() (sum apply.Checksum) {
 		return true
 	}
 	cfg.zones.Scan(func(_ uint32, p *Zone) bool { return add(p) })
-	cfg.servers.Scan(func(_ string, s *NameServer) bool { return add(s) })
+	cfg.nameServersByLabel.Scan(func(_ string, s *NameServer) bool { return add(s) })
 	cfg.pools.Scan(func(_ string, p *Pool) bool { return add(p) })
 	return sum
 }

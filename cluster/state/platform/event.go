@@ -12,7 +12,7 @@ import (
 func emitZoneEvent(w Writer, eventType string, p *Zone) {
 	data := apply.NewEventData()
 	data.AddString("zone", p.Apex.Host())
-	data.AddString("contact", p.Contact.Host())
+	data.AddString("contact", p.SOAContact.Host())
 	data.AddBool("customers", !p.Internal)
 	w.Emit(eventType, "", data)
 }
@@ -28,28 +28,28 @@ func emitSecondaryEvent(w Writer, eventType string, s *Secondary) {
 	data := apply.NewEventData()
 	data.AddString("name", s.Name)
 	data.AddList("addresses", len(s.Addresses), func(i int) { data.WriteQuoted(s.Addresses[i].String()) })
-	data.AddBool("listed", s.IsListed())
+	data.AddBool("listed", s.IsListedInNS())
 	data.AddTime("leaving_at", s.DeletingSince)
 	data.AddBool("off", s.MarkedDown)
-	data.AddBool("delegated", s.ServesDelegated)
+	data.AddBool("delegated", s.ServesDelegatedZones)
 	data.AddBool("signs", s.SignsZones)
-	data.AddList("notify", len(s.Notify), func(i int) { data.WriteQuoted(s.Notify[i].String()) })
-	data.AddList("next", len(s.NextAddresses), func(i int) { data.WriteQuoted(s.NextAddresses[i].String()) })
+	data.AddList("notify", len(s.NotifyOverrides), func(i int) { data.WriteQuoted(s.NotifyOverrides[i].String()) })
+	data.AddList("next", len(s.PendingAddresses), func(i int) { data.WriteQuoted(s.PendingAddresses[i].String()) })
 	w.Emit(eventType, "", data)
 }
 
 func emitPoolEvent(w Writer, eventType string, p *Pool) {
 	data := apply.NewEventData()
 	data.AddString("id", p.ID)
-	addTaggedFields(data, reflect.ValueOf(p.PoolSpec))
+	addEventTaggedFields(data, reflect.ValueOf(p.PoolSpec))
 	w.Emit(eventType, "", data)
 }
 
 // eventTag is the struct tag that holds a field's name in event data.
 const eventTag = "event"
 
-// addTaggedFields adds each field of the struct obj that has an eventTag to data.
-func addTaggedFields(data *apply.EventData, obj reflect.Value) {
+// addEventTaggedFields adds each field of the struct obj that has an eventTag to data.
+func addEventTaggedFields(data *apply.EventData, obj reflect.Value) {
 	for i := range obj.NumField() {
 		name, ok := obj.Type().Field(i).Tag.Lookup(eventTag)
 		if !ok {
@@ -71,14 +71,14 @@ func addTaggedFields(data *apply.EventData, obj reflect.Value) {
 		case map[string]string:
 			data.AddLabels(v)
 		case keys.Policy:
-			addPolicyData(data, v)
+			addPolicyToEvent(data, v)
 		default:
 			panic("unsupported event field type " + obj.Field(i).Type().String() + ": add a case for it here")
 		}
 	}
 }
 
-func addPolicyData(data *apply.EventData, p keys.Policy) {
+func addPolicyToEvent(data *apply.EventData, p keys.Policy) {
 	data.AddList("algorithms", len(p.Algorithms), func(i int) { data.WriteQuoted(p.Algorithms[i].String()) })
 	for _, d := range p.Durations() {
 		data.AddDuration(d.Name, *d.Value)

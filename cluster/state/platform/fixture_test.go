@@ -22,31 +22,31 @@ type fixture struct {
 	cfg     *Config
 	secrets nodes.Nodes
 	tenants []string
-	// domains maps domain names to IDs, and bound maps names in platform zones to the IDs of the
-	// domains to which they are bound.
-	domains, bound map[zone.Name]string
-	// tombstones lists the names that were bound to deleted domains.
-	tombstones []zone.Name
+	// domainIDByName maps domain names to IDs, and bound maps names in platform zones to the IDs of
+	// the domains to which they are bound.
+	domainIDByName, domainIDByBoundName map[zone.Name]string
+	// tombstonedNames lists the names that were bound to deleted domains.
+	tombstonedNames []zone.Name
 }
 
-// putRecords is a test command that calls Config.PutRecords.
-type putRecords struct {
+// putRecordsCommand is a test command that calls Config.PutRecords.
+type putRecordsCommand struct {
 	apex zone.Name
 	sets []zone.RRset
 }
 
 func newFixture(t *testing.T) *fixture {
 	f := newEmptyFixture(t)
-	f.MustApply(PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")})
-	f.MustApply(PutZone{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")})
-	f.MustApply(PutNameServer{Label: "ns1", Addresses: addresses("192.0.2.53", "2001:db8::53")})
-	f.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("198.51.100.53")})
-	f.MustApply(PutPool{ID: "default", Spec: defaultSpec()})
+	f.MustApply(PutZone{Apex: mustName("p-dns.test"), Contact: mustName("hostmaster.p-dns.test")})
+	f.MustApply(PutZone{Apex: mustName("p-dns.example"), Contact: mustName("hostmaster.p-dns.test")})
+	f.MustApply(PutNameServer{Label: "ns1", Addresses: mustAddresses("192.0.2.53", "2001:db8::53")})
+	f.MustApply(PutNameServer{Label: "ns2", Addresses: mustAddresses("198.51.100.53")})
+	f.MustApply(PutPool{ID: "default", Spec: defaultPoolSpec()})
 	return f
 }
 
 func newEmptyFixture(t *testing.T) *fixture {
-	f := &fixture{cfg: new(Config), tenants: []string{"acme", "zeta"}, domains: map[zone.Name]string{}, bound: map[zone.Name]string{}}
+	f := &fixture{cfg: new(Config), tenants: []string{"acme", "zeta"}, domainIDByName: map[zone.Name]string{}, domainIDByBoundName: map[zone.Name]string{}}
 	f.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: f.apply, Checksum: f.checksum}
 	return f
 }
@@ -79,10 +79,10 @@ func (f *fixture) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejecti
 		return f.cfg.SetPoolTenant(f, c)
 	case RemovePool:
 		return f.cfg.RemovePool(f, c)
-	case putRecords:
+	case putRecordsCommand:
 		return f.cfg.PutRecords(f, c.apex, c.sets...)
 	case Settings:
-		r = f.cfg.SetSettings(f, c.WithDerivedPolicy(f.cfg.Settings()))
+		r = f.cfg.SetSettings(f, c.WithDerivedDMARCPolicyName(f.cfg.Settings()))
 		return r == nil, r
 	}
 	panic(fmt.Sprintf("unknown command type %T", c))
@@ -91,11 +91,11 @@ func (f *fixture) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejecti
 func (f *fixture) HasTenant(id string) bool     { return slices.Contains(f.tenants, id) }
 func (f *fixture) Secrets() *nodes.Nodes        { return &f.secrets }
 func (f *fixture) IsDomainID(label string) bool { return len(label) == 26 }
-func (f *fixture) WasBound(n zone.Name) bool    { return slices.Contains(f.tombstones, n) }
+func (f *fixture) WasBound(n zone.Name) bool    { return slices.Contains(f.tombstonedNames, n) }
 func (f *fixture) ZoneChanged(_, _ *Zone)       {}
 func (f *fixture) PoolChanged(_, _ *Pool)       {}
 func (f *fixture) OverlappingDomains(apex zone.Name) (ids []string) {
-	for n, id := range f.domains {
+	for n, id := range f.domainIDByName {
 		if n.In(apex) || apex.In(n) {
 			ids = append(ids, id)
 		}
@@ -104,7 +104,7 @@ func (f *fixture) OverlappingDomains(apex zone.Name) (ids []string) {
 }
 
 func (f *fixture) DomainsBoundTo(n zone.Name, below bool) (ids []string) {
-	for b, id := range f.bound {
+	for b, id := range f.domainIDByBoundName {
 		if b == n || below && b.In(n) {
 			ids = append(ids, id)
 		}
@@ -112,10 +112,11 @@ func (f *fixture) DomainsBoundTo(n zone.Name, below bool) (ids []string) {
 	return ids
 }
 
-func (f *fixture) advance(seconds int64) { f.Now += seconds }
+func (f *fixture) advanceClock(seconds int64) { f.Now += seconds }
 
-// checkSnapshot verifies that the data and all answers survive a round trip through a snapshot.
-func (f *fixture) checkSnapshot() {
+// checkSnapshotRoundTrip verifies that the data and all answers survive a round trip through a
+// snapshot.
+func (f *fixture) checkSnapshotRoundTrip() {
 	f.T.Helper()
 	var loaded Config
 	ok := loaded.LoadHeader(f.cfg.SnapshotHeader())
@@ -143,25 +144,25 @@ func (f *fixture) checkSnapshot() {
 // lookup returns the space-separated values of an RRset in the platform zone apex.
 func (f *fixture) lookup(apex, owner string, typ zone.Type) string {
 	f.T.Helper()
-	p, ok := f.cfg.ZoneByApex(name(apex))
+	p, ok := f.cfg.ZoneByApex(mustName(apex))
 	if !ok {
 		f.T.Fatalf("no platform zone %s", apex)
 	}
 	for _, s := range p.ServedRRsets() {
-		if s.Owner == name(owner) && s.Type == typ {
+		if s.Owner == mustName(owner) && s.Type == typ {
 			return strings.Join(s.Values(), " ")
 		}
 	}
 	return ""
 }
 
-// recordsAt returns the records of p-dns.test at and below host, one per line.
-func (f *fixture) recordsAt(host string) string {
+// recordsAtOrBelow returns the records of p-dns.test at and below host, one per line.
+func (f *fixture) recordsAtOrBelow(host string) string {
 	f.T.Helper()
-	p, _ := f.cfg.ZoneByApex(name("p-dns.test"))
+	p, _ := f.cfg.ZoneByApex(mustName("p-dns.test"))
 	var list []string
 	for _, s := range p.ServedRRsets() {
-		if s.Owner.In(name(host)) {
+		if s.Owner.In(mustName(host)) {
 			for _, data := range s.Data {
 				list = append(list, fmt.Sprintf("%s %s %q", s.Owner.Host(), s.Type, data))
 			}
@@ -171,31 +172,31 @@ func (f *fixture) recordsAt(host string) string {
 	return strings.Join(list, "\n")
 }
 
-func defaultSpec() PoolSpec {
+func defaultPoolSpec() PoolSpec {
 	return PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
-		MX:                []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
-		TrackingAddresses: addresses("192.0.2.80"),
-		Policy:            keys.DefaultPolicy(),
+		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
+		TrackingAddresses: mustAddresses("192.0.2.80"),
+		RotationPolicy:    keys.DefaultPolicy(),
 	}
 }
 
-func putSecondary(label, address string) PutSecondary {
-	return PutSecondary{Name: label, Addresses: addresses(address), Secret: tsigSecret(label)}
+func newPutSecondary(label, address string) PutSecondary {
+	return PutSecondary{Name: label, Addresses: mustAddresses(address), Secret: tsigSecret(label)}
 }
 
 func tsigSecret(label string) *nodes.Secret {
 	return &nodes.Secret{Name: SecondarySecretName(label), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
 }
 
-func addresses(texts ...string) (list []netip.Addr) {
+func mustAddresses(texts ...string) (list []netip.Addr) {
 	for _, text := range texts {
 		list = append(list, netip.MustParseAddr(text))
 	}
 	return list
 }
 
-func name(text string) zone.Name {
+func mustName(text string) zone.Name {
 	n, err := zone.ParseName(text)
 	if err != nil {
 		panic(err)
@@ -203,8 +204,8 @@ func name(text string) zone.Name {
 	return n
 }
 
-func rrset(owner string, typ zone.Type, ttl uint32, values ...string) zone.RRset {
-	s, err := zone.ParseRRset(name(owner), typ, ttl, values)
+func mustRRset(owner string, typ zone.Type, ttl uint32, values ...string) zone.RRset {
+	s, err := zone.ParseRRset(mustName(owner), typ, ttl, values)
 	if err != nil {
 		panic(err)
 	}

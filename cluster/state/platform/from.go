@@ -9,28 +9,29 @@ import (
 // a registered domain, however, because it has other uses. That customer delegates a subdomain
 // instead, whose signatures align with the From: domain too.
 
-// sendLabel is the first label of the subdomain that is delegated in place of a registered domain.
-const sendLabel = "send"
+// delegatedSubdomainLabel is the first label of the subdomain that is delegated in place of a
+// registered domain.
+const delegatedSubdomainLabel = "send"
 
-// FromDomainOf returns the From: domain for which a customer delegated the given name. It removes a
-// leading "send" label.
-func FromDomainOf(delegated zone.Name) zone.Name {
-	if delegated.FirstLabel() == sendLabel {
+// FromDomainOfDelegation returns the From: domain for which a customer delegated the given name. It
+// removes a leading "send" label.
+func FromDomainOfDelegation(delegated zone.Name) zone.Name {
+	if delegated.FirstLabel() == delegatedSubdomainLabel {
 		return delegated.Parent()
 	}
 	return delegated
 }
 
-// SetupNameFor returns the name that a customer must set up in the given mode to send mail as the
-// domain from, whose registered domain is registered.
-func (s *PoolSpec) SetupNameFor(from, registered zone.Name, mode zone.Mode) (zone.Name, *apply.Rejection) {
+// DomainToSetUpFor returns the name that a customer must set up in the given mode to send mail as
+// the domain from, whose registered domain is registered.
+func (s *PoolSpec) DomainToSetUpFor(from, registered zone.Name, mode zone.Mode) (zone.Name, *apply.Rejection) {
 	if mode == zone.ModeCNAME || from != registered {
 		return from, nil
 	}
-	if s.RequiresExactFrom {
+	if s.VendorRequiresExactFrom {
 		return "", apply.Invalid("mode", "the mail vendor %s refuses mail From: %s if the customer delegates a name below it: use mode cname", s.Vendor, from.Host())
 	}
-	name, err := from.Child(sendLabel)
+	name, err := from.Child(delegatedSubdomainLabel)
 	if err != nil {
 		return "", apply.Invalid("domain", "%v", err)
 	}

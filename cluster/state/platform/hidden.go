@@ -21,10 +21,11 @@ import (
 // can be hidden.
 const minPublicSecondaries = 2
 
-// NodesHidden reports whether resolvers query only secondaries. It ignores Settings.HiddenNodes
-// while no secondary is in the NS records, which can happen after a restore.
+// NodesHidden reports whether resolvers query only secondaries. It ignores
+// Settings.HideNodesBehindSecondaries while no secondary is in the NS records, which can happen
+// after a restore.
 func (cfg *Config) NodesHidden() bool {
-	return cfg.settings.HiddenNodes && len(cfg.PublicSecondaries()) > 0
+	return cfg.settings.HideNodesBehindSecondaries && len(cfg.PublicSecondaries()) > 0
 }
 
 // PublicServers iterates over authd's own name servers in the NS records of the platform zones.
@@ -44,7 +45,7 @@ func (cfg *Config) PublicSecondaries() []*Secondary { return publicSecondariesIn
 func publicSecondariesIn(secondaries []Secondary) (list []*Secondary) {
 	for _, anySecondary := range [...]bool{false, true} {
 		for i := range secondaries {
-			if s := &secondaries[i]; (s.ServesDelegated || anySecondary) && s.IsListed() {
+			if s := &secondaries[i]; (s.ServesDelegatedZones || anySecondary) && s.IsListedInNS() {
 				list = append(list, s)
 			}
 		}
@@ -74,10 +75,10 @@ func (cfg *Config) hasDelegatedDomains() bool {
 	return slices.ContainsFunc(cfg.sortedServers(), func(s *NameServer) bool { return s.domains > 0 })
 }
 
-// publishedServers returns the name servers with the addresses that resolvers receive for them. The
-// extra addresses, those of secondaries, are added to the per-domain server names that customers
-// have copied.
-func (cfg *Config) publishedServers() (list []zone.NameServer, extra []netip.Addr) {
+// publishedNameServers returns the name servers with the addresses that resolvers receive for them.
+// The extra addresses, those of secondaries, are added to the per-domain server names that
+// customers have copied.
+func (cfg *Config) publishedNameServers() (list []zone.NameServer, extra []netip.Addr) {
 	public := cfg.PublicSecondaries()
 	servers := cfg.sortedServers()
 	for serverIndex, s := range servers {
@@ -96,7 +97,7 @@ func (cfg *Config) publishedServers() (list []zone.NameServer, extra []netip.Add
 	}
 	if !cfg.NodesHidden() {
 		for _, secondary := range public {
-			if secondary.ServesDelegated {
+			if secondary.ServesDelegatedZones {
 				extra = append(extra, secondary.Addresses...)
 			}
 		}
@@ -104,11 +105,11 @@ func (cfg *Config) publishedServers() (list []zone.NameServer, extra []netip.Add
 	return list, extra
 }
 
-// SamePublishedServers reports whether the server names that customers have copied resolve to the
-// same addresses as in old.
-func (cfg *Config) SamePublishedServers(old *Config) bool {
-	servers, extra := cfg.publishedServers()
-	before, extraBefore := old.publishedServers()
+// SameNameServerAddresses reports whether the server names that customers have copied resolve to
+// the same addresses as in old.
+func (cfg *Config) SameNameServerAddresses(old *Config) bool {
+	servers, extra := cfg.publishedNameServers()
+	before, extraBefore := old.publishedNameServers()
 	return slices.Equal(extra, extraBefore) && !slices.ContainsFunc(servers, func(s zone.NameServer) bool {
 		current, _ := cfg.NameServer(s.Label)
 		previous, ok := old.NameServer(s.Label)
@@ -118,23 +119,23 @@ func (cfg *Config) SamePublishedServers(old *Config) bool {
 	})
 }
 
-// CheckMode rejects delegated mode if the nodes are hidden and no public secondary serves delegated
-// zones.
-func (cfg *Config) CheckMode(mode zone.Mode) *apply.Rejection {
-	if public := cfg.PublicSecondaries(); mode == zone.ModeDelegated && cfg.NodesHidden() && !public[0].ServesDelegated {
+// CheckDomainModeServable rejects delegated mode if the nodes are hidden and no public secondary
+// serves delegated zones.
+func (cfg *Config) CheckDomainModeServable(mode zone.Mode) *apply.Rejection {
+	if public := cfg.PublicSecondaries(); mode == zone.ModeDelegated && cfg.NodesHidden() && !public[0].ServesDelegatedZones {
 		return apply.Conflict("mode", "the nodes are hidden, and no secondary that resolvers ask has the zones of customers who delegated: use CNAMEs, or first add a secondary that has these zones")
 	}
 	return nil
 }
 
-// checkHidden rejects hiding the nodes while too few secondaries serve all customers.
-func (cfg *Config) checkHidden(next Settings) *apply.Rejection {
+// checkCanHideNodes rejects hiding the nodes while too few secondaries serve all customers.
+func (cfg *Config) checkCanHideNodes(next Settings) *apply.Rejection {
 	public := cfg.PublicSecondaries()
-	if !next.HiddenNodes || cfg.settings.HiddenNodes {
+	if !next.HideNodesBehindSecondaries || cfg.settings.HideNodesBehindSecondaries {
 		return nil
 	}
 	count := estimateServerCount(public)
-	if count > 0 && !public[0].ServesDelegated && cfg.hasDelegatedDomains() {
+	if count > 0 && !public[0].ServesDelegatedZones && cfg.hasDelegatedDomains() {
 		count = 0
 	}
 	if count < minPublicSecondaries {
@@ -143,10 +144,10 @@ func (cfg *Config) checkHidden(next Settings) *apply.Rejection {
 	return nil
 }
 
-// checkLastPublicSecondary rejects the list next if the nodes are hidden and it would leave some
+// checkPublicSecondaryRemains rejects the list next if the nodes are hidden and it would leave some
 // customers without a public name server.
-func (cfg *Config) checkLastPublicSecondary(next []Secondary) *apply.Rejection {
-	if public := publicSecondariesIn(next); cfg.NodesHidden() && (len(public) == 0 || !public[0].ServesDelegated && cfg.hasDelegatedDomains()) {
+func (cfg *Config) checkPublicSecondaryRemains(next []Secondary) *apply.Rejection {
+	if public := publicSecondariesIn(next); cfg.NodesHidden() && (len(public) == 0 || !public[0].ServesDelegatedZones && cfg.hasDelegatedDomains()) {
 		return apply.Conflict("name", "the nodes are hidden, and no other secondary answers resolvers for all customers: add another that copies the delegated domains' zones first, or show the nodes again, as docs/hidden.md says")
 	}
 	return nil

@@ -9,15 +9,15 @@ import (
 
 // These are the labels directly below a platform zone's apex under which authd generates names.
 const (
-	LabelDKIM     = "dkim"
-	LabelBounce   = "bounce"
-	LabelTracking = "click"
-	LabelDMARC    = "dmarc"
-	LabelSPF      = "spf"
+	DKIMSubtreeLabel     = "dkim"
+	BounceSubtreeLabel   = "bounce"
+	TrackingSubtreeLabel = "click"
+	DMARCSubtreeLabel    = "dmarc"
+	LabelSPF             = "spf"
 )
 
-// IsServerLabel reports whether label is one of ns1 to ns99.
-func IsServerLabel(label string) bool {
+// IsNameServerLabel reports whether label is one of ns1 to ns99.
+func IsNameServerLabel(label string) bool {
 	digits, ok := strings.CutPrefix(label, "ns")
 	if !ok || len(digits) == 0 || len(digits) > 2 || digits[0] == '0' {
 		return false
@@ -40,23 +40,24 @@ func isReservedName(n, apex zone.Name) bool {
 		top = top.Parent()
 	}
 	switch label := top.FirstLabel(); label {
-	case LabelDKIM, LabelBounce, LabelTracking, LabelDMARC, LabelSPF:
+	case DKIMSubtreeLabel, BounceSubtreeLabel, TrackingSubtreeLabel, DMARCSubtreeLabel, LabelSPF:
 		return true
 	default:
-		return IsServerLabel(label)
+		return IsNameServerLabel(label)
 	}
 }
 
-// IsBindable reports whether an admin may bind n, a name in the platform zone apex, to a domain as
-// an existing CNAME target. Names below dkim, bounce, click and dmarc are allowed because many
-// platforms already use them, and they cannot collide with generated names, which contain an ID.
-func IsBindable(n, apex zone.Name) bool {
+// IsBindableAsTarget reports whether an admin may bind n, a name in the platform zone apex, to a
+// domain as an existing CNAME target. Names below dkim, bounce, click and dmarc are allowed because
+// many platforms already use them, and they cannot collide with generated names, which contain an
+// ID.
+func IsBindableAsTarget(n, apex zone.Name) bool {
 	if !isReservedName(n, apex) {
 		return true
 	}
 	for ; n.NumLabels() >= apex.NumLabels()+2 && n.FirstLabel() != "_report"; n = n.Parent() {
 		if n.NumLabels() == apex.NumLabels()+2 {
-			return slices.Contains([]string{LabelDKIM, LabelBounce, LabelTracking, LabelDMARC}, n.Parent().FirstLabel())
+			return slices.Contains([]string{DKIMSubtreeLabel, BounceSubtreeLabel, TrackingSubtreeLabel, DMARCSubtreeLabel}, n.Parent().FirstLabel())
 		}
 	}
 	return false

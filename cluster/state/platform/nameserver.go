@@ -23,7 +23,9 @@ func (s *NameServer) ETag() apply.ETag {
 }
 
 // NameServer returns the name server with the given label.
-func (cfg *Config) NameServer(label string) (*NameServer, bool) { return cfg.servers.Get(label) }
+func (cfg *Config) NameServer(label string) (*NameServer, bool) {
+	return cfg.nameServersByLabel.Get(label)
+}
 
 // NameServers iterates over the name servers in numeric order, with ns2 before ns10.
 func (cfg *Config) NameServers() iter.Seq[*NameServer] { return slices.Values(cfg.sortedServers()) }
@@ -38,8 +40,8 @@ func serverLabelLess(a, b string) bool {
 
 // sortedServers returns the name servers in numeric order.
 func (cfg *Config) sortedServers() []*NameServer {
-	list := make([]*NameServer, 0, cfg.servers.Len())
-	cfg.servers.Scan(func(_ string, s *NameServer) bool {
+	list := make([]*NameServer, 0, cfg.nameServersByLabel.Len())
+	cfg.nameServersByLabel.Scan(func(_ string, s *NameServer) bool {
 		i := len(list)
 		for i > 0 && serverLabelLess(s.Label, list[i-1].Label) {
 			i--
@@ -54,7 +56,7 @@ func (cfg *Config) sortedServers() []*NameServer {
 
 // PutNameServer adds a name server or replaces its addresses.
 func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *apply.Rejection) {
-	if !IsServerLabel(c.Label) {
+	if !IsNameServerLabel(c.Label) {
 		return false, apply.Invalid("server", "%s: want ns1, ns2, … ns99", apply.Quote(c.Label))
 	}
 	addresses, r := apply.CheckAddresses("addresses", c.Addresses)
@@ -67,21 +69,21 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 	if s, a := cfg.secondaryWithAddress(addresses); s != nil {
 		return false, apply.Conflict("addresses", "%s is an address of the secondary %s, which does not have the zones of delegated domains: give %s an address at which authd answers", a, s.Name, c.Label)
 	}
-	old, ok := cfg.servers.Get(c.Label)
+	old, ok := cfg.nameServersByLabel.Get(c.Label)
 	next := &NameServer{Label: c.Label, Addresses: addresses}
 	if ok {
 		if slices.Equal(old.Addresses, addresses) {
 			return false, nil
 		}
 		next.domains = old.domains
-	} else if cfg.servers.Len() >= maxNameServers {
-		return false, apply.Invalid("server", "%d name servers already: at most %d", cfg.servers.Len(), maxNameServers)
+	} else if cfg.nameServersByLabel.Len() >= maxNameServers {
+		return false, apply.Invalid("server", "%d name servers already: at most %d", cfg.nameServersByLabel.Len(), maxNameServers)
 	}
-	cfg.servers.Set(c.Label, next)
-	undo := func() { cfg.servers.Delete(c.Label) }
+	cfg.nameServersByLabel.Set(c.Label, next)
+	undo := func() { cfg.nameServersByLabel.Delete(c.Label) }
 	eventType := "nameserver.added"
 	if ok {
-		undo = func() { cfg.servers.Set(c.Label, old) }
+		undo = func() { cfg.nameServersByLabel.Set(c.Label, old) }
 		eventType = "nameserver.changed"
 	}
 	if r := cfg.renderAllZones(w, "addresses", undo); r != nil {
@@ -94,18 +96,18 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 // RemoveNameServer removes a name server. It rejects the last one, and one that a delegated domain
 // uses.
 func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool, r *apply.Rejection) {
-	s, ok := cfg.servers.Get(c.Label)
+	s, ok := cfg.nameServersByLabel.Get(c.Label)
 	if !ok {
 		return false, apply.NotFound("server", "no name server %s", apply.Quote(c.Label))
 	}
 	if s.domains > 0 {
 		return false, apply.Conflict("server", "%s is in the NS records of %d domains: change its addresses instead", s.Label, s.domains)
 	}
-	if cfg.servers.Len() == 1 && cfg.zones.Len() > 0 {
+	if cfg.nameServersByLabel.Len() == 1 && cfg.zones.Len() > 0 {
 		return false, apply.Conflict("server", "%s is the last name server of the platform zones: add another first", s.Label)
 	}
-	cfg.servers.Delete(c.Label)
-	if r := cfg.renderAllZones(w, "server", func() { cfg.servers.Set(c.Label, s) }); r != nil {
+	cfg.nameServersByLabel.Delete(c.Label)
+	if r := cfg.renderAllZones(w, "server", func() { cfg.nameServersByLabel.Set(c.Label, s) }); r != nil {
 		return false, r
 	}
 	emitNameServerEvent(w, "nameserver.removed", s)

@@ -9,7 +9,7 @@ import (
 
 func TestPutAndDropNameServerValidation(t *testing.T) {
 	f := newFixture(t)
-	addrs := addresses("192.0.2.53")
+	addrs := mustAddresses("192.0.2.53")
 	for _, label := range []string{"", "ns", "ns0", "ns01", "ns100", "NS1", "mx1", "ns1x"} {
 		f.MustReject(PutNameServer{Label: label, Addresses: addrs}, apply.KindInvalid, "server")
 	}
@@ -19,8 +19,8 @@ func TestPutAndDropNameServerValidation(t *testing.T) {
 	f.MustReject(PutNameServer{Label: "ns1", Addresses: nil}, apply.KindInvalid, "addresses")
 	f.MustReject(PutNameServer{Label: "ns1", Addresses: []netip.Addr{addrs[0], addrs[0]}}, apply.KindInvalid, "addresses", "twice")
 	f.MustReject(PutNameServer{Label: "ns1", Addresses: []netip.Addr{{}}}, apply.KindInvalid, "addresses[0]")
-	f.MustReject(PutNameServer{Label: "ns1", Addresses: make([]netip.Addr, apply.MaxAddresses+1)}, apply.KindInvalid, "addresses")
-	f.cfg.AdjustServerUsage("ns1", 1)
+	f.MustReject(PutNameServer{Label: "ns1", Addresses: make([]netip.Addr, apply.MaxAddressesPerHost+1)}, apply.KindInvalid, "addresses")
+	f.cfg.AdjustNameServerDomainCount("ns1", 1)
 	f.MustReject(RemoveNameServer{Label: "ns1"}, apply.KindConflict, "server", "1 domains")
 	f.MustReject(RemoveNameServer{Label: "ns7"}, apply.KindNotFound, "server")
 	if f.MustApply(PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}}) {

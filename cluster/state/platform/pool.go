@@ -19,21 +19,21 @@ type Pool struct {
 	Serial   uint32 `cbor:"3,keyasint"`
 	PoolSpec `cbor:"4,keyasint"`
 
-	answers *zone.Pool
-	domains int // number of domains
-	slots   int // number of domains in CNAME mode
+	answers         *zone.Pool
+	numDomains      int // number of domains
+	numCNAMEDomains int // number of domains in CNAME mode
 }
 
 // Answers returns the rendered records that all domains of the pool share.
 func (p *Pool) Answers() *zone.Pool { return p.answers }
 
 // DomainCount returns the number of domains in the pool.
-func (p *Pool) DomainCount() int { return p.domains }
+func (p *Pool) DomainCount() int { return p.numDomains }
 
-// SameTargetRecords reports whether the pool's domains have the same records in the platform zones
-// under p and other, two versions of one pool.
-func (p *Pool) SameTargetRecords(other *Pool) bool {
-	return p.slots == 0 || other.slots == 0 || p.answers.SameTargets(other.answers)
+// SamePlatformZoneRecords reports whether the pool's domains have the same records in the platform
+// zones under p and other, two versions of one pool.
+func (p *Pool) SamePlatformZoneRecords(other *Pool) bool {
+	return p.numCNAMEDomains == 0 || other.numCNAMEDomains == 0 || p.answers.SameTargets(other.answers)
 }
 
 // ETag returns the pool's ETag, which covers its PoolSpec.
@@ -81,30 +81,30 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	}
 	old, exists := cfg.pools.Get(c.ID)
 	if exists {
-		c.Spec = apply.Merge(old.PoolSpec, c.Base, c.Spec)
+		c.Spec = apply.ThreeWayMerge(old.PoolSpec, c.MergeBase, c.Spec)
 	}
-	spec, r := c.Spec.normalize(exists && old.slots > 0)
+	spec, r := c.Spec.normalize(exists && old.numCNAMEDomains > 0)
 	if r != nil {
 		return false, r
 	}
 	if cfg.zones.Len() == 0 {
 		return false, apply.Conflict("pool", "there is no platform zone yet: add one first")
 	}
-	spec.Tenants, r = checkTenants(w, spec.Tenants)
+	spec.Tenants, r = checkAllowedTenants(w, spec.Tenants)
 	if r != nil {
 		return false, r
 	}
-	spec.Policy.PreviousCacheTTL = keys.SupersededTTL{} // derived from earlier changes, so the client's value is ignored
+	spec.RotationPolicy.PreviousCacheTTL = keys.SupersededCacheTTL{} // derived from earlier changes, so the client's value is ignored
 	next := &Pool{Number: cfg.lastPoolNumber + 1, ID: c.ID, Serial: 1, PoolSpec: spec}
 	if exists {
 		if bytes.Equal(old.marshal(), spec.marshal()) {
 			return false, nil
 		}
-		next.Policy = spec.Policy.Supersede(old.Policy, w.Time())
+		next.RotationPolicy = spec.RotationPolicy.Supersede(old.RotationPolicy, w.Time())
 		next.Number = old.Number
 		next.Serial = old.Serial
-		next.domains = old.domains
-		next.slots = old.slots
+		next.numDomains = old.numDomains
+		next.numCNAMEDomains = old.numCNAMEDomains
 	} else if cfg.pools.Len() >= MaxPools {
 		return false, apply.Invalid("pool", "%d pools already: at most %d", cfg.pools.Len(), MaxPools)
 	}
@@ -129,7 +129,7 @@ func (p *Pool) render(base zone.Name, version uint16) *apply.Rejection {
 	if err != nil {
 		return apply.Invalid("pool", "%v", err)
 	}
-	plan := p.plan()
+	plan := p.sharedRecordPlan()
 	plan.StorageVersion = version
 	plan.Number = p.Number
 	plan.ID = p.ID
@@ -194,8 +194,8 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 	if !ok {
 		return false, apply.NotFound("pool", "no pool %s", apply.Quote(c.ID))
 	}
-	if p.domains > 0 {
-		return false, apply.Conflict("pool", "pool %s has %d domains: move them first", p.ID, p.domains)
+	if p.numDomains > 0 {
+		return false, apply.Conflict("pool", "pool %s has %d domains: move them first", p.ID, p.numDomains)
 	}
 	cfg.pools.Delete(p.ID)
 	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool", func() { cfg.pools.Set(p.ID, p) }); r != nil {
@@ -206,9 +206,9 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 	return true, nil
 }
 
-// RefersTo reports whether the pool's MX, SPF, tracking or reply records point to target, which may
-// be a wildcard.
-func (s *PoolSpec) RefersTo(target zone.Name) bool {
+// HasRecordPointingTo reports whether the pool's MX, SPF, tracking or reply records point to
+// target, which may be a wildcard.
+func (s *PoolSpec) HasRecordPointingTo(target zone.Name) bool {
 	matches := func(n zone.Name) bool { return n == target || target.FirstLabel() == "*" && n.In(target.Parent()) }
 	for _, mx := range s.MX {
 		if matches(mx.Host) {

@@ -18,7 +18,7 @@ func (s *PoolSpec) CheckRotationPolicy(cnameMode bool) *apply.Rejection {
 	if cnameMode {
 		mode = keys.FixedSlots
 	}
-	err := s.Policy.Check(mode)
+	err := s.RotationPolicy.Check(mode)
 	if err == nil {
 		return nil
 	}
@@ -38,20 +38,20 @@ func checkSPF(in []string, allowIncludes bool) ([]string, *apply.Rejection) {
 	}
 	out := make([]string, 0, len(in))
 	for i, mechanism := range in {
-		canonical, r := checkMechanism(apply.IndexedField("spf", i), mechanism, allowIncludes)
+		canonical, r := checkSPFMechanism(apply.IndexedFieldName("spf", i), mechanism, allowIncludes)
 		if r != nil {
 			return nil, r
 		}
 		if slices.Contains(out, canonical) {
-			return nil, apply.Invalid(apply.IndexedField("spf", i), "%s is there twice", apply.Quote(mechanism))
+			return nil, apply.Invalid(apply.IndexedFieldName("spf", i), "%s is there twice", apply.Quote(mechanism))
 		}
 		out = append(out, canonical)
 	}
 	return out, nil
 }
 
-// checkMechanism validates one SPF mechanism and returns it in canonical form.
-func checkMechanism(field, mechanism string, allowIncludes bool) (string, *apply.Rejection) {
+// checkSPFMechanism validates one SPF mechanism and returns it in canonical form.
+func checkSPFMechanism(field, mechanism string, allowIncludes bool) (string, *apply.Rejection) {
 	kind, text, _ := strings.Cut(mechanism, ":")
 	if allowIncludes && kind == "include" {
 		n, err := zone.ParseHost(text)
@@ -97,16 +97,16 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 	for i, mx := range in {
 		if mx.Host == zone.Root {
 			if len(in) > 1 || mx.Preference != 0 {
-				return nil, apply.Invalid(apply.IndexedField("mx", i), "a null MX is written 0 . and stands alone (RFC 7505 section 3)")
+				return nil, apply.Invalid(apply.IndexedFieldName("mx", i), "a null MX is written 0 . and stands alone (RFC 7505 section 3)")
 			}
 			continue
 		}
-		if r := apply.CheckHost(apply.IndexedField("mx", i)+".host", mx.Host); r != nil {
+		if r := apply.CheckHost(apply.IndexedFieldName("mx", i)+".host", mx.Host); r != nil {
 			return nil, r
 		}
 		for _, earlier := range in[:i] {
 			if earlier.Host == mx.Host {
-				return nil, apply.Invalid(apply.IndexedField("mx", i)+".host", "%s is there twice", apply.QuoteName(mx.Host))
+				return nil, apply.Invalid(apply.IndexedFieldName("mx", i)+".host", "%s is there twice", apply.QuoteName(mx.Host))
 			}
 		}
 	}
@@ -141,9 +141,9 @@ func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 	return out, nil
 }
 
-// A NamePattern is a pool's template for the names of the CNAME records that customers add. Empty
-// fields select defaults, most of which are based on the brand.
-type NamePattern struct {
+// A RecordNamePattern is a pool's template for the names of the CNAME records that customers add.
+// Empty fields select defaults, most of which are based on the brand.
+type RecordNamePattern struct {
 	// DKIM is a selector in which {n} stands for the slot number, such as "acme{n}".
 	DKIM     string `cbor:"1,keyasint,omitempty"`
 	Bounce   string `cbor:"2,keyasint,omitempty"`
@@ -151,22 +151,22 @@ type NamePattern struct {
 }
 
 // Selector returns the DKIM selector for the slot with the given number.
-func (p NamePattern) Selector(brand, number string) string {
+func (p RecordNamePattern) Selector(brand, number string) string {
 	if p.DKIM == "" {
 		return brand + number
 	}
-	return strings.ReplaceAll(p.DKIM, numberPlaceholder, number)
+	return strings.ReplaceAll(p.DKIM, slotNumberPlaceholder, number)
 }
 
-// numberPlaceholder stands for the slot number in NamePattern.DKIM.
-const numberPlaceholder = "{n}"
+// slotNumberPlaceholder stands for the slot number in RecordNamePattern.DKIM.
+const slotNumberPlaceholder = "{n}"
 
-func (p NamePattern) check() *apply.Rejection {
+func (p RecordNamePattern) check() *apply.Rejection {
 	if p.DKIM != "" {
-		if strings.Count(p.DKIM, numberPlaceholder) != 1 {
+		if strings.Count(p.DKIM, slotNumberPlaceholder) != 1 {
 			return apply.Invalid("names.dkim", "%s: want {n} once, where the number of the selector goes, as in acme{n}", apply.Quote(p.DKIM))
 		}
-		if err := keys.CheckSelector(strings.ReplaceAll(p.DKIM, numberPlaceholder, "1")); err != nil {
+		if err := keys.CheckSelector(strings.ReplaceAll(p.DKIM, slotNumberPlaceholder, "1")); err != nil {
 			return apply.Invalid("names.dkim", "%v", err)
 		}
 	}

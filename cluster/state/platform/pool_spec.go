@@ -16,14 +16,14 @@ type PoolSpec struct {
 	// Tenants is the sorted list of tenants that may add domains to the pool. If it is empty, all
 	// may.
 	Tenants []string `cbor:"9,keyasint,omitempty" event:"tenants"`
-	// KeepPending keeps pending domains indefinitely, instead of deleting those whose customers do
-	// not add their records in time.
-	KeepPending bool     `cbor:"14,keyasint,omitempty" event:"keep_pending"`
-	SPF         []string `cbor:"1,keyasint,omitempty" event:"spf"`
-	// SPFIncludes allows include mechanisms in SPF, which mail vendors need.
-	SPFIncludes bool      `cbor:"13,keyasint,omitempty"`
-	SPFAll      string    `cbor:"2,keyasint,omitempty" event:"spf_all"`
-	MX          []zone.MX `cbor:"3,keyasint,omitempty" event:"mx"`
+	// KeepPendingDomains keeps pending domains indefinitely, instead of deleting those whose
+	// customers do not add their records in time.
+	KeepPendingDomains bool     `cbor:"14,keyasint,omitempty" event:"keep_pending"`
+	SPF                []string `cbor:"1,keyasint,omitempty" event:"spf"`
+	// AllowSPFIncludes allows include mechanisms in SPF, which mail vendors need.
+	AllowSPFIncludes bool      `cbor:"13,keyasint,omitempty"`
+	SPFAll           string    `cbor:"2,keyasint,omitempty" event:"spf_all"`
+	MX               []zone.MX `cbor:"3,keyasint,omitempty" event:"mx"`
 	// ReplyHost receives replies to mail from delegated domains. See [PoolSpec.ReplyMX] for the
 	// default.
 	ReplyHost         zone.Name    `cbor:"17,keyasint,omitempty" event:"replies"`
@@ -36,17 +36,19 @@ type PoolSpec struct {
 	// Vendor is the mail vendor that sends for the pool, such as "ses". It is empty if the
 	// platform's own mail servers do.
 	Vendor string `cbor:"15,keyasint,omitempty" event:"vendor"`
-	// RequiresExactFrom is set if the vendor rejects mail whose From: domain is above the domain
-	// registered with it.
-	RequiresExactFrom bool `cbor:"16,keyasint,omitempty" event:"own_from"`
+	// VendorRequiresExactFrom is set if the vendor rejects mail whose From: domain is above the
+	// domain registered with it.
+	VendorRequiresExactFrom bool `cbor:"16,keyasint,omitempty" event:"own_from"`
 	// PrefersDelegation makes delegation, not CNAME mode, the default for customers who enter an
 	// email address.
 	PrefersDelegation bool `cbor:"18,keyasint,omitempty" event:"delegated"`
-	// Wildcard asks customers in CNAME mode to add *._domainkey. See [PoolSpec.NeedsWildcard].
-	Wildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
-	// VendorWildcard is true if Vendor cannot sign without *._domainkey. The API derives it from
-	// Vendor. It is separate from Wildcard so that it ends when the pool changes its vendor.
-	VendorWildcard bool `cbor:"25,keyasint,omitempty"`
+	// AskForDKIMWildcard asks customers in CNAME mode to add *._domainkey. See
+	// [PoolSpec.NeedsWildcard].
+	AskForDKIMWildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
+	// VendorNeedsDKIMWildcard is true if Vendor cannot sign without *._domainkey. The API derives
+	// it from Vendor. It is separate from Wildcard so that it ends when the pool changes its
+	// vendor.
+	VendorNeedsDKIMWildcard bool `cbor:"25,keyasint,omitempty"`
 	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
 	// all mail of the pool.
 	CosigningDomain zone.Name `cbor:"11,keyasint,omitempty" event:"also_signs"`
@@ -54,13 +56,13 @@ type PoolSpec struct {
 	// Domains of other tenants with the same name never sign for the pool.
 	CosigningTenant string            `cbor:"24,keyasint,omitempty"`
 	Labels          map[string]string `cbor:"7,keyasint,omitempty" event:"labels"`
-	// Names is the template for the record names of new domains in CNAME mode.
-	Names  NamePattern `cbor:"10,keyasint"`
-	Policy keys.Policy `cbor:"8,keyasint" event:"dkim"` // events list its fields individually
+	// RecordNamePattern is the template for the record names of new domains in CNAME mode.
+	RecordNamePattern RecordNamePattern `cbor:"10,keyasint"`
+	RotationPolicy    keys.Policy       `cbor:"8,keyasint" event:"dkim"` // events list its fields individually
 }
 
 // NeedsWildcard reports whether the pool's customers in CNAME mode must add *._domainkey.
-func (s *PoolSpec) NeedsWildcard() bool { return s.Wildcard || s.VendorWildcard }
+func (s *PoolSpec) NeedsWildcard() bool { return s.AskForDKIMWildcard || s.VendorNeedsDKIMWildcard }
 
 // AllowsTenant reports whether tenant may add domains to the pool.
 func (s *PoolSpec) AllowsTenant(tenant string) bool {
@@ -71,12 +73,12 @@ func (s *PoolSpec) AllowsTenant(tenant string) bool {
 // normalize validates s and returns it in canonical form. cnameMode reports whether the pool has
 // domains in CNAME mode.
 func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
-	s.SPF, r = checkSPF(s.SPF, s.SPFIncludes)
+	s.SPF, r = checkSPF(s.SPF, s.AllowSPFIncludes)
 	if r != nil {
 		return s, r
 	}
-	s.SPFIncludes = zone.CountSPFLookups(s.SPF) > 0
-	if s.KeepPending && len(s.Tenants) == 0 {
+	s.AllowSPFIncludes = zone.CountSPFLookups(s.SPF) > 0
+	if s.KeepPendingDomains && len(s.Tenants) == 0 {
 		return s, apply.Invalid("keep_pending", "name the tenants that may use the pool first: otherwise, anybody could permanently hold domains that are not theirs")
 	}
 	if s.SPFAll != "~all" && s.SPFAll != "-all" {
@@ -115,10 +117,10 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 	if r := apply.CheckDMARC("dmarc", s.DMARC); r != nil {
 		return s, r
 	}
-	if r := apply.CheckLabels(s.Labels); r != nil {
+	if r := apply.CheckKeyValueLabels(s.Labels); r != nil {
 		return s, r
 	}
-	if r := s.Names.check(); r != nil {
+	if r := s.RecordNamePattern.check(); r != nil {
 		return s, r
 	}
 	return s, s.CheckRotationPolicy(cnameMode)
@@ -137,8 +139,8 @@ func (s *PoolSpec) ReplyMX() []zone.MX {
 	return s.MX
 }
 
-// plan returns the records that all domains of the pool share.
-func (s *PoolSpec) plan() zone.PoolPlan {
+// sharedRecordPlan returns the records that all domains of the pool share.
+func (s *PoolSpec) sharedRecordPlan() zone.PoolPlan {
 	return zone.PoolPlan{
 		SPF:               s.SPF,
 		SPFAll:            s.SPFAll,
@@ -154,7 +156,7 @@ func (s *PoolSpec) plan() zone.PoolPlan {
 // marshal returns a deterministic encoding of the fields that clients can set, for comparison and
 // hashing.
 func (s PoolSpec) marshal() []byte {
-	s.Policy.PreviousCacheTTL = keys.SupersededTTL{} // derived from earlier changes
+	s.RotationPolicy.PreviousCacheTTL = keys.SupersededCacheTTL{} // derived from earlier changes
 	return apply.MustMarshal(s)
 }
 

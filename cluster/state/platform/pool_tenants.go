@@ -9,16 +9,16 @@ import (
 // A pool can be limited to some tenants, because every domain in it gets the pool's addresses in
 // its SPF record. The list applies to all callers, including admins. Domains stay in the pool when
 // their tenant is removed from the list: their mail is in flight, and only the operator knows where
-// to move them. state.State.DomainsOfUnlistedTenants finds them.
+// to move them. state.State.DomainsOfDisallowedTenants finds them.
 
-// checkTenants validates a pool's list of allowed tenants and returns it sorted.
-func checkTenants(w Writer, list []string) ([]string, *apply.Rejection) {
+// checkAllowedTenants validates a pool's list of allowed tenants and returns it sorted.
+func checkAllowedTenants(w Writer, list []string) ([]string, *apply.Rejection) {
 	if len(list) > maxPoolTenants {
 		return nil, apply.Invalid("tenants", "%d tenants: at most %d; or leave the list empty, for all", len(list), maxPoolTenants)
 	}
 	for i, id := range list {
 		if !w.HasTenant(id) {
-			return nil, apply.Invalid(apply.IndexedField("tenants", i), "no tenant %s: add it first", apply.Quote(id))
+			return nil, apply.Invalid(apply.IndexedFieldName("tenants", i), "no tenant %s: add it first", apply.Quote(id))
 		}
 	}
 	sorted := slices.Sorted(slices.Values(list))
@@ -67,9 +67,9 @@ func (cfg *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *ap
 	return true, nil
 }
 
-// PoolForTenant returns the pool with the given ID if tenant may add domains to it. If
+// PoolIfTenantAllowed returns the pool with the given ID if tenant may add domains to it. If
 // isTenantToken is set, the rejection does not reveal whether the pool exists.
-func (cfg *Config) PoolForTenant(id, tenant string, isTenantToken bool) (*Pool, *apply.Rejection) {
+func (cfg *Config) PoolIfTenantAllowed(id, tenant string, isTenantToken bool) (*Pool, *apply.Rejection) {
 	pool, ok := cfg.pools.Get(id)
 	switch {
 	case ok && pool.AllowsTenant(tenant):

@@ -13,11 +13,11 @@ import (
 
 func TestPutAndDropPoolValidation(t *testing.T) {
 	f := newFixture(t)
-	if f.MustApply(PutPool{ID: "default", Spec: defaultSpec()}) {
+	if f.MustApply(PutPool{ID: "default", Spec: defaultPoolSpec()}) {
 		t.Error("repeating PutPool reported a change")
 	}
 	specWith := func(edit func(*PoolSpec)) PoolSpec {
-		s := defaultSpec()
+		s := defaultPoolSpec()
 		edit(&s)
 		return s
 	}
@@ -28,9 +28,9 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		wantText string
 	}{
 		{"include without SPFIncludes", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1", "include:x.test"} }), "spf[1]", "include:x.test"},
-		{"include of a wildcard", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"ip4:192.0.2.1", "include:*.x.test"}, true }), "spf[1]", "wildcard"},
-		{"duplicate include", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"include:x.test", "include:X.test."}, true }), "spf[1]", "twice"},
-		{"unsupported mechanism", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"a:x.test"}, true }), "spf[0]", "a:x.test"},
+		{"include of a wildcard", specWith(func(s *PoolSpec) { s.SPF, s.AllowSPFIncludes = []string{"ip4:192.0.2.1", "include:*.x.test"}, true }), "spf[1]", "wildcard"},
+		{"duplicate include", specWith(func(s *PoolSpec) { s.SPF, s.AllowSPFIncludes = []string{"include:x.test", "include:X.test."}, true }), "spf[1]", "twice"},
+		{"unsupported mechanism", specWith(func(s *PoolSpec) { s.SPF, s.AllowSPFIncludes = []string{"a:x.test"}, true }), "spf[0]", "a:x.test"},
 		{"invalid address", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:x"} }), "spf[0]", "ip4:x"},
 		{"wrong address family", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:2001:db8::1"} }), "spf[0]", ""},
 		{"host bits set", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1/24"} }), "spf[0]", "192.0.2.0/24"},
@@ -40,13 +40,13 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		{"duplicate mechanism", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:2001:db8::1", "ip6:2001:0db8::1/128"} }), "spf[1]", "twice"},
 		{"?all", specWith(func(s *PoolSpec) { s.SPFAll = "?all" }), "spf_all", "~all"},
 		{"missing all", specWith(func(s *PoolSpec) { s.SPFAll = "" }), "spf_all", ""},
-		{"wildcard MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: name("*.test")}) }), "mx[1].host", "wildcard"},
+		{"wildcard MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: mustName("*.test")}) }), "mx[1].host", "wildcard"},
 		{"duplicate MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, s.MX[0]) }), "mx[1].host", "twice"},
-		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = name("edge.example") }), "click.cname", "beside"},
+		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = mustName("edge.example") }), "click.cname", "beside"},
 		{"zero tracking address", specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "click.a[0]", ""},
 		{"DMARC policy too long", specWith(func(s *PoolSpec) { s.DMARC = "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000) }), "dmarc", "450"},
-		{"rotation period too short", specWith(func(s *PoolSpec) { s.Policy.Period = 1 }), "dkim.period", ""},
-		{"no algorithm", specWith(func(s *PoolSpec) { s.Policy.Algorithms = nil }), "dkim.algorithms", ""},
+		{"rotation period too short", specWith(func(s *PoolSpec) { s.RotationPolicy.Period = 1 }), "dkim.period", ""},
+		{"no algorithm", specWith(func(s *PoolSpec) { s.RotationPolicy.Algorithms = nil }), "dkim.algorithms", ""},
 		{"too many mechanisms", specWith(func(s *PoolSpec) { s.SPF = make([]string, MaxSPFMechanisms+1) }), "spf", fmt.Sprint(MaxSPFMechanisms)},
 		{"too many SPF lookups", specWith(func(s *PoolSpec) {
 			s.SPF = nil
@@ -63,25 +63,25 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 	}
 	f.T = t
 	for _, id := range []string{"", "-x", "x-", "X", "a.b", strings.Repeat("x", 64)} {
-		f.MustReject(PutPool{ID: id, Spec: defaultSpec()}, apply.KindInvalid, "pool")
+		f.MustReject(PutPool{ID: id, Spec: defaultPoolSpec()}, apply.KindInvalid, "pool")
 	}
 	f.MustReject(RemovePool{ID: "none"}, apply.KindNotFound, "pool", "none")
-	newEmptyFixture(t).MustReject(PutPool{ID: "default", Spec: defaultSpec()}, apply.KindConflict, "pool", "platform zone")
+	newEmptyFixture(t).MustReject(PutPool{ID: "default", Spec: defaultPoolSpec()}, apply.KindConflict, "pool", "platform zone")
 
-	f.cfg.AdjustPoolUsage("default", 1, 1)
-	fast := defaultSpec()
-	fast.Policy.Period = fast.Policy.MaxRetireInterval
+	f.cfg.AdjustPoolDomainCounts("default", 1, 1)
+	fast := defaultPoolSpec()
+	fast.RotationPolicy.Period = fast.RotationPolicy.MaxRetireInterval
 	f.MustReject(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.period", "slots")
 	f.MustReject(RemovePool{ID: "default"}, apply.KindConflict, "pool", "1 domains")
 	f.MustApply(PutPool{ID: "other", Spec: fast})
-	f.checkSnapshot()
+	f.checkSnapshotRoundTrip()
 }
 
 func TestPoolSPFIncludesAreNormalized(t *testing.T) {
 	f := newFixture(t)
-	s := defaultSpec()
+	s := defaultPoolSpec()
 	s.SPF = []string{"include:Amazonses.com.", "ip4:192.0.2.1"}
-	s.SPFIncludes = true
+	s.AllowSPFIncludes = true
 	withInclude := PutPool{ID: "ses", Spec: s}
 	s.SPF = s.SPF[1:]
 	f.MustApply(withInclude)
@@ -90,28 +90,28 @@ func TestPoolSPFIncludesAreNormalized(t *testing.T) {
 		t.Errorf("SPF = %q, want [include:amazonses.com ip4:192.0.2.1]", p.SPF)
 	}
 	f.MustApply(PutPool{ID: "ses", Spec: s})
-	if p, _ = f.cfg.Pool("ses"); p.SPFIncludes {
+	if p, _ = f.cfg.Pool("ses"); p.AllowSPFIncludes {
 		t.Error("SPFIncludes = true for a pool without include mechanisms, want false")
 	}
 }
 
 // putDedicatedPool returns the command that creates a pool for the given tenants only.
 func putDedicatedPool(tenants ...string) PutPool {
-	s := defaultSpec()
+	s := defaultPoolSpec()
 	s.Tenants = tenants
 	return PutPool{ID: "dedicated", Spec: s}
 }
 
 func TestPoolCAAValidation(t *testing.T) {
 	f := newFixture(t)
-	s := defaultSpec()
+	s := defaultPoolSpec()
 	for wantText, cas := range map[string][]string{"twice": {"a.example", "a.example"}, "at most 8": make([]string, 9), "1 to 255": {strings.Repeat("a", 256)}, "printable": {"a\x00"}} {
 		s.CAA = cas
 		f.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", wantText)
 	}
 	s.CAA = []string{"ca.example"}
 	s.TrackingAddresses = nil
-	s.TrackingCNAME = name("edge.example")
+	s.TrackingCNAME = mustName("edge.example")
 	f.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", "edge.example", "leave caa empty")
 }
 
@@ -152,5 +152,5 @@ func TestSetPoolTenant(t *testing.T) {
 	f.MustReject(setTenant("zeta", true), apply.KindConflict, "tenant", "only tenant")
 	f.MustReject(setTenant("nobody", false), apply.KindNotFound, "tenant")
 	f.MustReject(SetPoolTenant{Pool: "none", Tenant: "acme"}, apply.KindNotFound, "pool")
-	f.checkSnapshot()
+	f.checkSnapshotRoundTrip()
 }

@@ -31,7 +31,7 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 			return false, r.WithRRset(set)
 		}
 		if edited && len(set.Data) > 0 {
-			if r := checkUnbound(w, set); r != nil {
+			if r := checkNameNeverBound(w, set); r != nil {
 				return false, r.WithRRset(set)
 			}
 		}
@@ -53,9 +53,9 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 	return true, nil
 }
 
-// checkUnbound rejects records at a name that is or was bound to a domain, because a customer's
-// CNAME may still point there. It also rejects a delegation above a bound name.
-func checkUnbound(w Writer, set zone.RRset) *apply.Rejection {
+// checkNameNeverBound rejects records at a name that is or was bound to a domain, because a
+// customer's CNAME may still point there. It also rejects a delegation above a bound name.
+func checkNameNeverBound(w Writer, set zone.RRset) *apply.Rejection {
 	if holders := w.DomainsBoundTo(set.Owner, false); holders != nil {
 		return apply.DomainConflict(holders, "name", "%s is bound to domain %s", apply.QuoteName(set.Owner), apply.JoinTruncated(holders))
 	}

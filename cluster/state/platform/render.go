@@ -10,7 +10,7 @@ import (
 func (cfg *Config) renderZone(w Writer, next *Zone, field string) *apply.Rejection {
 	answers, err := zone.RenderPlatform(cfg.zonePlan(next, w.StorageVersion()))
 	if err != nil {
-		return apply.RejectRenderError(field, err)
+		return apply.RejectionFromRenderError(field, err)
 	}
 	next.answers = answers
 	cfg.storeZones(w, next)
@@ -48,11 +48,11 @@ func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 		StorageVersion:     version,
 		Number:             p.Number,
 		Apex:               p.Apex,
-		Contact:            p.Contact,
-		Records:            cfg.withWebRecords(p, cfg.withReportRecords(p)),
+		Contact:            p.SOAContact,
+		Records:            cfg.withSetupAndAPIRecords(p, cfg.withDMARCReportRecords(p)),
 		DefaultDMARCTarget: cfg.settings.DMARCPolicyName,
 	}
-	plan.Servers, plan.DelegatedSecondaryAddrs = cfg.publishedServers()
+	plan.Servers, plan.DelegatedSecondaryAddrs = cfg.publishedNameServers()
 	for _, s := range plan.Servers {
 		if n, err := p.Apex.Child(s.Label); err == nil && !cfg.NodesHidden() {
 			// PutZone ensures that the label fits.

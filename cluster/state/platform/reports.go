@@ -25,14 +25,14 @@ func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
 	if host == "" {
 		return "", ""
 	}
-	if p := cfg.EnclosingZone(host); p == nil || !hasOperatorMailRecord(p, host) && len(cfg.reportMXData(p)) == 0 {
+	if p := cfg.EnclosingZone(host); p == nil || !hasOperatorMailRecord(p, host) && len(cfg.reportHostMXData(p)) == 0 {
 		return "", ""
 	}
 	policy, _ = host.Child("_dmarc") // checkReportHost has verified that a longer name fits
-	return policy, reportAddress(host)
+	return policy, dmarcReportAddress(host)
 }
 
-func reportAddress(host zone.Name) string { return "dmarc@" + host.Host() }
+func dmarcReportAddress(host zone.Name) string { return "dmarc@" + host.Host() }
 
 // hasOperatorMailRecord reports whether the operator has added an MX or CNAME record at host.
 func hasOperatorMailRecord(p *Zone, host zone.Name) bool {
@@ -41,9 +41,9 @@ func hasOperatorMailRecord(p *Zone, host zone.Name) bool {
 	})
 }
 
-// reportMXData returns the RDATA of the report host's MX records, which point to the nodes. It
+// reportHostMXData returns the RDATA of the report host's MX records, which point to the nodes. It
 // returns nil if the nodes are hidden.
-func (cfg *Config) reportMXData(p *Zone) (servers [][]byte) {
+func (cfg *Config) reportHostMXData(p *Zone) (servers [][]byte) {
 	if cfg.NodesHidden() {
 		return nil
 	}
@@ -56,16 +56,16 @@ func (cfg *Config) reportMXData(p *Zone) (servers [][]byte) {
 	return servers
 }
 
-// reportRecordTTL is the TTL of the records generated for the report host, in seconds.
-const reportRecordTTL = 3600
+// dmarcReportRecordTTL is the TTL of the records generated for the report host, in seconds.
+const dmarcReportRecordTTL = 3600
 
-// withReportRecords returns the operator's records of p together with those generated for DMARC
-// reports. An operator's MX or CNAME record takes precedence.
-func (cfg *Config) withReportRecords(p *Zone) []zone.RRset {
+// withDMARCReportRecords returns the operator's records of p together with those generated for
+// DMARC reports. An operator's MX or CNAME record takes precedence.
+func (cfg *Config) withDMARCReportRecords(p *Zone) []zone.RRset {
 	sets := slices.Clone(p.Records)
 	for _, host := range cfg.authorizedReportHosts(p) {
 		if wildcard, err := host.Child("*", "_report", "_dmarc"); err == nil && !p.isBelowCut(wildcard) {
-			sets = append(sets, zone.RRset{Owner: wildcard, Type: zone.TypeTXT, TTL: reportRecordTTL, Data: [][]byte{[]byte("\x08v=DMARC1")}})
+			sets = append(sets, zone.RRset{Owner: wildcard, Type: zone.TypeTXT, TTL: dmarcReportRecordTTL, Data: [][]byte{[]byte("\x08v=DMARC1")}})
 		}
 	}
 	slices.SortFunc(sets, apply.CompareRRsets)
@@ -73,11 +73,11 @@ func (cfg *Config) withReportRecords(p *Zone) []zone.RRset {
 	if host == "" || !host.In(p.Apex) {
 		return sets
 	}
-	if policy := sharedPolicyRRset(p, host); policy != nil {
+	if policy := sharedDMARCPolicyRRset(p, host); policy != nil {
 		sets = append(sets, *policy)
 	}
-	if servers := cfg.reportMXData(p); len(servers) > 0 && !hasOperatorMailRecord(p, host) {
-		sets = append(sets, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: reportRecordTTL, Data: servers})
+	if servers := cfg.reportHostMXData(p); len(servers) > 0 && !hasOperatorMailRecord(p, host) {
+		sets = append(sets, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: dmarcReportRecordTTL, Data: servers})
 	}
 	slices.SortFunc(sets, apply.CompareRRsets)
 	return sets
@@ -106,26 +106,26 @@ func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []zone.Name) {
 	return hosts
 }
 
-// sharedPolicyRRset returns the generated DMARC policy at _dmarc.<host>, or nil if the operator has
-// a record there.
-func sharedPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
+// sharedDMARCPolicyRRset returns the generated DMARC policy at _dmarc.<host>, or nil if the
+// operator has a record there.
+func sharedDMARCPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
 	owner, err := host.Child("_dmarc")
 	if err != nil || slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
 		return nil
 	}
-	text := "v=DMARC1; p=none; rua=mailto:" + reportAddress(host)
-	return &zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: reportRecordTTL, Data: [][]byte{append([]byte{byte(len(text))}, text...)}}
+	text := "v=DMARC1; p=none; rua=mailto:" + dmarcReportAddress(host)
+	return &zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: dmarcReportRecordTTL, Data: [][]byte{append([]byte{byte(len(text))}, text...)}}
 }
 
-// preserveSharedPolicy turns the generated policy of a former report host into an operator's
+// preserveSharedDMARCPolicy turns the generated policy of a former report host into an operator's
 // record, because unknown customers' CNAMEs may point to it. It does not render the zone. It
 // returns the previous version of the zone, or nil if nothing changed.
-func (cfg *Config) preserveSharedPolicy(host zone.Name) (old *Zone, r *apply.Rejection) {
+func (cfg *Config) preserveSharedDMARCPolicy(host zone.Name) (old *Zone, r *apply.Rejection) {
 	if host == "" {
 		return nil, nil
 	}
 	p := cfg.EnclosingZone(host) // never nil: RemoveZone rejects the report host's zone
-	policy := sharedPolicyRRset(p, host)
+	policy := sharedDMARCPolicyRRset(p, host)
 	if policy == nil {
 		return nil, nil
 	}

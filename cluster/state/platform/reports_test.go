@@ -14,32 +14,32 @@ func TestReportHostRecords(t *testing.T) {
 	f := newFixture(t)
 	const host = "reports.p-dns.test"
 	settings := f.cfg.Settings()
-	settings.DMARCReportHost = name(host)
+	settings.DMARCReportHost = mustName(host)
 	f.MustApply(settings)
 	mx := func(servers ...string) (text string) {
 		for _, s := range servers {
-			text += fmt.Sprintf("\n%s MX %q", host, "\x00\x0a"+string(name(s+".p-dns.test")))
+			text += fmt.Sprintf("\n%s MX %q", host, "\x00\x0a"+string(mustName(s+".p-dns.test")))
 		}
 		return text
 	}
 	const txtRecords = `*._report._dmarc.` + host + ` TXT "\bv=DMARC1"` + "\n" + `_dmarc.` + host + ` TXT "5v=DMARC1; p=none; rua=mailto:dmarc@` + host + `"`
-	if got := f.recordsAt(host); got != txtRecords+mx("ns1", "ns2") {
+	if got := f.recordsAtOrBelow(host); got != txtRecords+mx("ns1", "ns2") {
 		t.Errorf("records of the report host:\n%s\nwant:\n%s", got, txtRecords+mx("ns1", "ns2"))
 	}
-	f.MustApply(PutNameServer{Label: "ns3", Addresses: addresses("203.0.113.53")})
-	if got := f.recordsAt(host); got != txtRecords+mx("ns1", "ns2", "ns3") {
+	f.MustApply(PutNameServer{Label: "ns3", Addresses: mustAddresses("203.0.113.53")})
+	if got := f.recordsAtOrBelow(host); got != txtRecords+mx("ns1", "ns2", "ns3") {
 		t.Errorf("records after adding ns3:\n%s\nwant:\n%s", got, txtRecords+mx("ns1", "ns2", "ns3"))
 	}
 	// A pool's policy that sends reports there must not add an authorization record, which would
 	// shadow the wildcard.
-	poolSpec := defaultSpec()
+	poolSpec := defaultPoolSpec()
 	poolSpec.DMARC = "v=DMARC1; p=none; rua=mailto:a@" + host
 	f.MustApply(PutPool{ID: "default", Spec: poolSpec})
-	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{{Owner: name(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}}})
-	if got := f.recordsAt(host); got != txtRecords+"\n"+host+` MX "\x00\x05\x02mx\aexample\x00"` {
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, mustName("mx.example")...)}}}})
+	if got := f.recordsAtOrBelow(host); got != txtRecords+"\n"+host+` MX "\x00\x05\x02mx\aexample\x00"` {
 		t.Errorf("records after the operator added an MX record:\n%s\nwant the TXT records and only that MX record", got)
 	}
-	f.checkSnapshot()
+	f.checkSnapshotRoundTrip()
 }
 
 func TestSharedPolicySurvivesReportHostChange(t *testing.T) {
@@ -50,10 +50,10 @@ func TestSharedPolicySurvivesReportHostChange(t *testing.T) {
 	for _, host := range []string{"reports.p-dns.test", "others.p-dns.test", "reports.p-dns.test", ""} {
 		settings.DMARCReportHost = ""
 		if host != "" {
-			settings.DMARCReportHost = name(host)
+			settings.DMARCReportHost = mustName(host)
 		}
 		f.MustApply(settings)
-		got := f.recordsAt("reports.p-dns.test")
+		got := f.recordsAtOrBelow("reports.p-dns.test")
 		if first == "" {
 			first = got
 		}
@@ -61,9 +61,9 @@ func TestSharedPolicySurvivesReportHostChange(t *testing.T) {
 			t.Errorf("with report host %q, records:\n%s\nwant:\n%s", host, got, want)
 		}
 	}
-	f.checkSnapshot()
-	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{{Owner: name("_dmarc.reports.p-dns.test"), Type: zone.TypeTXT}}})
-	if got := f.recordsAt("reports.p-dns.test"); got != "" {
+	f.checkSnapshotRoundTrip()
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName("_dmarc.reports.p-dns.test"), Type: zone.TypeTXT}}})
+	if got := f.recordsAtOrBelow("reports.p-dns.test"); got != "" {
 		t.Errorf("records after the operator removed the policy:\n%s\nwant none", got)
 	}
 }
@@ -71,12 +71,12 @@ func TestSharedPolicySurvivesReportHostChange(t *testing.T) {
 func TestRejectedReportHostChangesNoRecords(t *testing.T) {
 	f := newFixture(t)
 	settings := f.cfg.Settings()
-	settings.DMARCReportHost = name("reports.p-dns.test")
+	settings.DMARCReportHost = mustName("reports.p-dns.test")
 	f.MustApply(settings)
-	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{{Owner: name("others.p-dns.test"), Type: zone.TypeNS, TTL: 300, Data: [][]byte{[]byte(name("ns.example"))}}}})
-	settings.DMARCReportHost = name("others.p-dns.test")
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName("others.p-dns.test"), Type: zone.TypeNS, TTL: 300, Data: [][]byte{[]byte(mustName("ns.example"))}}}})
+	settings.DMARCReportHost = mustName("others.p-dns.test")
 	f.MustReject(settings, apply.KindInvalid, "reports", "delegation")
-	if p, _ := f.cfg.ZoneByApex(name("p-dns.test")); len(p.Records) != 1 {
+	if p, _ := f.cfg.ZoneByApex(mustName("p-dns.test")); len(p.Records) != 1 {
 		t.Errorf("zone has %d operator RRsets, want 1", len(p.Records))
 	}
 }
@@ -87,21 +87,21 @@ func TestSharedDMARCPolicyRequiresMX(t *testing.T) {
 		t.Errorf("without a report host: SharedDMARCPolicy() = %q, %q, want empty results", policy, address)
 	}
 	settings := f.cfg.Settings()
-	settings.DMARCReportHost = name("reports.p-dns.test")
+	settings.DMARCReportHost = mustName("reports.p-dns.test")
 	f.MustApply(settings)
-	if policy, address := f.cfg.SharedDMARCPolicy(); policy != name("_dmarc.reports.p-dns.test") || address != "dmarc@reports.p-dns.test" {
+	if policy, address := f.cfg.SharedDMARCPolicy(); policy != mustName("_dmarc.reports.p-dns.test") || address != "dmarc@reports.p-dns.test" {
 		t.Errorf("SharedDMARCPolicy() = %q, %q, want _dmarc.reports.p-dns.test and dmarc@reports.p-dns.test", policy, address)
 	}
 	for label, address := range map[string]string{"face1": "203.0.113.1", "face2": "203.0.113.2"} {
-		f.MustApply(putSecondary(label, address))
-		f.MustApply(RecordSecondaryStatus{Name: label, Listed: new(true)})
+		f.MustApply(newPutSecondary(label, address))
+		f.MustApply(RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
-	settings.HiddenNodes = true
+	settings.HideNodesBehindSecondaries = true
 	f.MustApply(settings)
 	if policy, address := f.cfg.SharedDMARCPolicy(); policy != "" || address != "" {
 		t.Errorf("with hidden nodes: SharedDMARCPolicy() = %q, %q, want empty results", policy, address)
 	}
-	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{{Owner: name("reports.p-dns.test"), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}}})
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName("reports.p-dns.test"), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, mustName("mx.example")...)}}}})
 	if policy, _ := f.cfg.SharedDMARCPolicy(); policy == "" {
 		t.Error("with an operator's MX record: SharedDMARCPolicy() returned no policy, want one")
 	}
@@ -109,35 +109,35 @@ func TestSharedDMARCPolicyRequiresMX(t *testing.T) {
 
 func TestReportHostConflicts(t *testing.T) {
 	f := newFixture(t)
-	set := func(host string) Settings { return Settings{DMARCReportHost: name(host)} }
+	set := func(host string) Settings { return Settings{DMARCReportHost: mustName(host)} }
 	f.MustReject(set("elsewhere.test"), apply.KindInvalid, "reports", "not below a platform zone")
 	f.MustReject(set("p-dns.test"), apply.KindInvalid, "reports", "not below a platform zone")
 	f.MustReject(set("dkim.p-dns.test"), apply.KindConflict, "reports", "reports.p-dns.test")
-	f.MustApply(PutZone{Apex: name("other.example"), Contact: name("hostmaster.p-dns.test")})
+	f.MustApply(PutZone{Apex: mustName("other.example"), Contact: mustName("hostmaster.p-dns.test")})
 	f.MustApply(set("reports.other.example"))
-	f.MustReject(RemoveZone{Apex: name("other.example")}, apply.KindConflict, "zone", "authd settings")
+	f.MustReject(RemoveZone{Apex: mustName("other.example")}, apply.KindConflict, "zone", "authd settings")
 }
 
 // Each host that a policy names must authorize reports, or receivers send none.
 func TestParseReportHostsIgnoresURISuffixes(t *testing.T) {
 	got := parseReportHosts("v=DMARC1; p=none; rua=mailto:a@x.example?subject=to@other.example,mailto:b@y.example!10m")
-	if want := []zone.Name{name("x.example"), name("y.example")}; !slices.Equal(got, want) {
+	if want := []zone.Name{mustName("x.example"), mustName("y.example")}; !slices.Equal(got, want) {
 		t.Errorf("parseReportHosts() = %v, want %v", got, want)
 	}
 }
 
 func TestRemoveZoneKeepsDefaultDMARCPolicy(t *testing.T) {
 	f := newFixture(t)
-	apex := name("other.example")
-	f.MustApply(PutZone{Apex: apex, Contact: name("hostmaster.p-dns.test")})
+	apex := mustName("other.example")
+	f.MustApply(PutZone{Apex: apex, Contact: mustName("hostmaster.p-dns.test")})
 	settings := f.cfg.Settings()
-	settings.DMARCReportHost = name("reports.other.example")
-	settings = settings.WithDerivedPolicy(f.cfg.Settings())
+	settings.DMARCReportHost = mustName("reports.other.example")
+	settings = settings.WithDerivedDMARCPolicyName(f.cfg.Settings())
 	f.MustApply(settings)
 	settings.DMARCReportHost = ""
 	f.MustApply(settings)
 	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "_dmarc.reports.other.example")
 
-	f.MustApply(putRecords{apex, []zone.RRset{{Owner: settings.DMARCPolicyName, Type: zone.TypeTXT}}})
+	f.MustApply(putRecordsCommand{apex, []zone.RRset{{Owner: settings.DMARCPolicyName, Type: zone.TypeTXT}}})
 	f.MustApply(RemoveZone{Apex: apex})
 }

@@ -6,18 +6,18 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// CarryOverSecondaries replaces the secondaries of cfg, which was read from a backup of the same
+// KeepLiveSecondaries replaces the secondaries of cfg, which was read from a backup of the same
 // cluster, with those of the live cluster. They are still running, and registrars still list them.
 // A secondary is dropped only if its name or addresses conflict with the backup. Their TSIG keys
 // are copied from liveNodes.
-func (cfg *Config) CarryOverSecondaries(w Writer, live *Config, liveNodes *nodes.Nodes) {
+func (cfg *Config) KeepLiveSecondaries(w Writer, live *Config, liveNodes *nodes.Nodes) {
 	backupSecondaries := cfg.secondaries
 	backupNodes := *w.Secrets()
-	cfg.settings.HiddenNodes = live.settings.HiddenNodes
+	cfg.settings.HideNodesBehindSecondaries = live.settings.HideNodesBehindSecondaries
 	w.Secrets().RemoveSecretsWithPrefix(SecondarySecretName(""))
 	var list []Secondary
 	for _, s := range live.secondaries {
-		if server, _ := cfg.serverWithAddress(slices.Concat(s.Addresses, s.NextAddresses)); server != nil || cfg.checkSecondaryName(w, s.Name) != nil {
+		if server, _ := cfg.serverWithAddress(slices.Concat(s.Addresses, s.PendingAddresses)); server != nil || cfg.checkSecondaryName(w, s.Name) != nil {
 			continue
 		}
 		if secret, ok := liveNodes.Secret(SecondarySecretName(s.Name)); ok {
@@ -26,8 +26,8 @@ func (cfg *Config) CarryOverSecondaries(w Writer, live *Config, liveNodes *nodes
 			}
 		}
 		for p := range cfg.AllZones() {
-			if _, existed := live.ZoneByApex(p.Apex); !existed && s.ListedAt != 0 && !s.IsZonePending(p.Apex) {
-				s.PendingZones = append(slices.Clip(s.PendingZones), p.Apex)
+			if _, existed := live.ZoneByApex(p.Apex); !existed && s.ListedInNSAt != 0 && !s.IsZonePending(p.Apex) {
+				s.ZonesNotYetLoaded = append(slices.Clip(s.ZonesNotYetLoaded), p.Apex)
 			}
 		}
 		list = append(list, s)
@@ -43,7 +43,7 @@ func (cfg *Config) CarryOverSecondaries(w Writer, live *Config, liveNodes *nodes
 			next := *p
 			next.HasDS = current.HasDS
 			next.DSChangedAt = current.DSChangedAt
-			next.FullySignedSince = current.FullySignedSince
+			next.AllServersSignSince = current.AllServersSignSince
 			cfg.zones.Set(next.Number, &next)
 		}
 	}
@@ -56,7 +56,7 @@ func (cfg *Config) CarryOverSignerCacheTTLs(live *Config, now int64) {
 	for _, p := range cfg.pools.Values() {
 		if before, ok := live.pools.Get(p.ID); ok {
 			next := *p
-			next.Policy = p.Policy.Supersede(before.Policy, now)
+			next.RotationPolicy = p.RotationPolicy.Supersede(before.RotationPolicy, now)
 			cfg.pools.Set(p.ID, &next)
 		}
 	}

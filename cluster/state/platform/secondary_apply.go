@@ -24,13 +24,13 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	}
 	pos, found := cfg.findSecondary(c.Name)
 	if found {
-		c = apply.Merge(cfg.secondaries[pos].PutCommand(), c.Base, c)
+		c = apply.ThreeWayMerge(cfg.secondaries[pos].AsPutCommand(), c.MergeBase, c)
 	}
 	addresses, r := cfg.checkSecondaryAddresses(c)
 	if r != nil {
 		return false, r
 	}
-	notify, r := apply.CheckAddresses("notify", c.Notify)
+	notify, r := apply.CheckAddresses("notify", c.NotifyTargets)
 	if r != nil {
 		return false, r
 	}
@@ -45,23 +45,23 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	next := Secondary{Name: c.Name, Addresses: addresses, AddedAt: w.Time()}
 	if found {
 		next = cfg.secondaries[pos]
-		if c.ServesDelegated != next.ServesDelegated && next.ListedAt != 0 {
+		if c.ServesDelegatedZones != next.ServesDelegatedZones && next.ListedInNSAt != 0 {
 			return false, apply.Conflict("delegated", "%s is in the NS records, so it stays as it is: add another secondary, and remove this one when that one serves", apply.Quote(c.Name))
 		}
-		if next.ListedAt != 0 && !slices.Equal(addresses, next.Addresses) {
-			next.NextAddresses = addresses
+		if next.ListedInNSAt != 0 && !slices.Equal(addresses, next.Addresses) {
+			next.PendingAddresses = addresses
 		} else {
 			next.Addresses = addresses
-			next.NextAddresses = nil
+			next.PendingAddresses = nil
 			next.DeletingSince = 0
 		}
 	}
-	if s, ok := cfg.SigningSecondary(); c.SignsZones && ok && s.Name != c.Name {
+	if s, ok := cfg.DNSSECSigningSecondary(); c.SignsZones && ok && s.Name != c.Name {
 		return false, apply.Conflict("signs", "%s signs the zones already: two signers have different keys, and resolvers would refuse the answers of one", apply.Quote(s.Name))
 	}
-	next.ServesDelegated = c.ServesDelegated
+	next.ServesDelegatedZones = c.ServesDelegatedZones
 	next.SignsZones = c.SignsZones
-	next.Notify = notify
+	next.NotifyOverrides = notify
 	secrets, keyChanged := *w.Secrets(), false
 	if c.Secret != nil {
 		if keyChanged, r = secrets.StoreSecret(*c.Secret, true); r != nil {
@@ -82,11 +82,11 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 		return false, r
 	}
 	*w.Secrets() = secrets
-	if next.ServesDelegated && cfg.catalogSerial == 0 {
+	if next.ServesDelegatedZones && cfg.catalogSerial == 0 {
 		cfg.catalogSerial = uint32(w.Time())
 	}
 	if startsSigning {
-		cfg.resetFullySigned()
+		cfg.resetAllServersSignSince()
 	}
 	emitSecondaryEvent(w, ifElse(found, "secondary.changed", "secondary.added"), &next)
 	return true, nil
@@ -98,7 +98,7 @@ func (cfg *Config) setSecondaries(w Writer, list []Secondary, field string) *app
 	old := cfg.secondaries
 	cfg.secondaries = list
 	if slices.EqualFunc(old, list, func(a, b Secondary) bool {
-		return a.Name == b.Name && a.IsListed() == b.IsListed() && slices.Equal(a.Addresses, b.Addresses) && slices.Equal(a.PendingZones, b.PendingZones)
+		return a.Name == b.Name && a.IsListedInNS() == b.IsListedInNS() && slices.Equal(a.Addresses, b.Addresses) && slices.Equal(a.ZonesNotYetLoaded, b.ZonesNotYetLoaded)
 	}) {
 		return nil
 	}
@@ -117,7 +117,7 @@ func (cfg *Config) checkSecondaryName(w Writer, label string) *apply.Rejection {
 	if zone.IsReservedLabel(label) {
 		return apply.Invalid("name", "%s is managed: authd itself answers ns1…, dkim, bounce, click, dmarc and spf in each platform zone: choose another name", apply.Quote(label))
 	}
-	if label == labelSetup || label == labelAPI {
+	if label == setupHostLabel || label == apiHostLabel {
 		return apply.Invalid("name", "%s is for the addresses of the nodes: choose another name", apply.Quote(label))
 	}
 	if w.IsDomainID(label) {
@@ -178,7 +178,7 @@ func (cfg *Config) serverWithAddress(addresses []netip.Addr) (*NameServer, netip
 func (cfg *Config) secondaryWithAddress(addresses []netip.Addr) (*Secondary, netip.Addr) {
 	for i := range cfg.secondaries {
 		for _, a := range addresses {
-			if s := &cfg.secondaries[i]; slices.Contains(s.Addresses, a) || slices.Contains(s.NextAddresses, a) {
+			if s := &cfg.secondaries[i]; slices.Contains(s.Addresses, a) || slices.Contains(s.PendingAddresses, a) {
 				return &cfg.secondaries[i], a
 			}
 		}
@@ -194,9 +194,9 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	}
 	next := cfg.secondaries[pos]
-	if c.Immediate || next.MarkedDown || next.ListedAt == 0 {
+	if c.Immediate || next.MarkedDown || next.ListedInNSAt == 0 {
 		list := slices.Delete(slices.Clone(cfg.secondaries), pos, pos+1)
-		if r := cfg.checkLastPublicSecondary(list); r != nil {
+		if r := cfg.checkPublicSecondaryRemains(list); r != nil {
 			return false, r
 		}
 		if r := cfg.setSecondaries(w, list, "name"); r != nil {
@@ -206,10 +206,10 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 		emitSecondaryEvent(w, "secondary.removed", &next)
 		return true, nil
 	}
-	if next.DeletingSince != 0 && len(next.NextAddresses) == 0 {
+	if next.DeletingSince != 0 && len(next.PendingAddresses) == 0 {
 		return false, nil
 	}
-	next.NextAddresses = nil
+	next.PendingAddresses = nil
 	if next.DeletingSince == 0 {
 		next.DeletingSince = w.Time()
 	}
@@ -228,19 +228,19 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 	if c.MarkedDown != nil {
 		next.MarkedDown = *c.MarkedDown
 	}
-	if c.Listed != nil && *c.Listed != (next.ListedAt != 0) {
-		next.ListedAt = ifElse(*c.Listed, w.Time(), 0)
-		next.PendingZones = c.PendingZones
-		if *c.Listed {
+	if c.ListedInNS != nil && *c.ListedInNS != (next.ListedInNSAt != 0) {
+		next.ListedInNSAt = ifElse(*c.ListedInNS, w.Time(), 0)
+		next.ZonesNotYetLoaded = c.PendingZones
+		if *c.ListedInNS {
 			eventType = "secondary.listed"
 		}
 	}
-	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.NextAddresses) {
+	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.PendingAddresses) {
 		// A mismatch means that an operator has changed the addresses again since the check.
-		next.Addresses = next.NextAddresses
-		next.NextAddresses = nil
+		next.Addresses = next.PendingAddresses
+		next.PendingAddresses = nil
 		next.DeletingSince = 0
-		next.PendingZones = c.PendingZones
+		next.ZonesNotYetLoaded = c.PendingZones
 	}
 	if c.LoadedZone != "" {
 		next.clearPendingZone(c.LoadedZone)
@@ -254,7 +254,7 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary, eventType string) (changed bool, r *apply.Rejection) {
 	list := slices.Clone(cfg.secondaries)
 	list[pos] = next
-	if r := cfg.checkLastPublicSecondary(list); r != nil {
+	if r := cfg.checkPublicSecondaryRemains(list); r != nil {
 		return false, r
 	}
 	if r := cfg.setSecondaries(w, list, "name"); r != nil {
@@ -268,7 +268,7 @@ func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary, eventType
 // the limit.
 func validSecondaries(list []Secondary) bool {
 	for i, s := range list {
-		if apply.CheckID("name", s.Name) != nil || len(s.Name) > maxSecondaryNameLen || zone.IsReservedLabel(s.Name) || len(s.Addresses) == 0 || !apply.ValidAddresses(s.Addresses) || !apply.ValidAddresses(s.NextAddresses) || i > 0 && list[i-1].Name >= s.Name {
+		if apply.CheckID("name", s.Name) != nil || len(s.Name) > maxSecondaryNameLen || zone.IsReservedLabel(s.Name) || len(s.Addresses) == 0 || !apply.ValidAddresses(s.Addresses) || !apply.ValidAddresses(s.PendingAddresses) || i > 0 && list[i-1].Name >= s.Name {
 			return false
 		}
 	}
@@ -280,8 +280,8 @@ func validSecondaries(list []Secondary) bool {
 func (cfg *Config) addPendingZone(apex zone.Name) {
 	cfg.secondaries = slices.Clone(cfg.secondaries)
 	for i := range cfg.secondaries {
-		if s := &cfg.secondaries[i]; s.ListedAt != 0 {
-			s.PendingZones = append(slices.Clip(s.PendingZones), apex)
+		if s := &cfg.secondaries[i]; s.ListedInNSAt != 0 {
+			s.ZonesNotYetLoaded = append(slices.Clip(s.ZonesNotYetLoaded), apex)
 		}
 	}
 }

@@ -23,15 +23,15 @@ func TestSecondaryLifecycleUpdatesNSRecords(t *testing.T) {
 			}
 		}
 	}
-	f.MustApply(putSecondary("backup", "203.0.113.53"))
+	f.MustApply(newPutSecondary("backup", "203.0.113.53"))
 	check("added", nodeNS, "203.0.113.53")
-	if f.MustApply(putSecondary("backup", "203.0.113.53")) {
+	if f.MustApply(newPutSecondary("backup", "203.0.113.53")) {
 		t.Error("repeating PutSecondary reported a change")
 	}
-	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
+	f.MustApply(RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)})
 	check("listed", nodeNS+" backup.p-dns.test.", "203.0.113.53")
-	f.MustApply(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.54")})
-	f.MustApply(RecordSecondaryStatus{Name: "backup", VerifiedAddresses: addresses("203.0.113.54")})
+	f.MustApply(PutSecondary{Name: "backup", Addresses: mustAddresses("203.0.113.54")})
+	f.MustApply(RecordSecondaryStatus{Name: "backup", VerifiedAddresses: mustAddresses("203.0.113.54")})
 	check("moved", nodeNS+" backup.p-dns.test.", "203.0.113.54")
 	checkNotify := func(want string) {
 		t.Helper()
@@ -40,14 +40,14 @@ func TestSecondaryLifecycleUpdatesNSRecords(t *testing.T) {
 		}
 	}
 	checkNotify("203.0.113.54")
-	f.MustApply(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.54"), Notify: addresses("203.0.113.99")})
+	f.MustApply(PutSecondary{Name: "backup", Addresses: mustAddresses("203.0.113.54"), NotifyTargets: mustAddresses("203.0.113.99")})
 	checkNotify("203.0.113.99")
 	check("separate NOTIFY address", nodeNS+" backup.p-dns.test.", "203.0.113.54")
 	f.MustApply(RecordSecondaryStatus{Name: "backup", MarkedDown: new(true)})
 	check("marked down", nodeNS, "203.0.113.54")
 	f.MustApply(RecordSecondaryStatus{Name: "backup", MarkedDown: new(false)})
 	check("marked up", nodeNS+" backup.p-dns.test.", "203.0.113.54")
-	f.advance(60)
+	f.advanceClock(60)
 	f.MustApply(RemoveSecondary{Name: "backup"})
 	check("being deleted", nodeNS, "203.0.113.54")
 	if s, ok := f.cfg.Secondary("backup"); !ok || s.DeletingSince != f.Now {
@@ -63,7 +63,7 @@ func TestSecondaryLifecycleUpdatesNSRecords(t *testing.T) {
 	}
 	f.MustReject(RemoveSecondary{Name: "backup"}, apply.KindNotFound, "name")
 	f.MustReject(RecordSecondaryStatus{Name: "backup"}, apply.KindNotFound, "name")
-	f.MustApply(putSecondary("backup", "203.0.113.53"))
+	f.MustApply(newPutSecondary("backup", "203.0.113.53"))
 	f.MustApply(RemoveSecondary{Name: "backup"})
 	check("deleted before it was listed", nodeNS, "")
 }
@@ -80,30 +80,30 @@ func TestNewZoneListsSecondaryOnceLoaded(t *testing.T) {
 	}
 	add := func(apex string) {
 		t.Helper()
-		f.MustApply(PutZone{Apex: name(apex), Contact: name("hostmaster." + apex)})
+		f.MustApply(PutZone{Apex: mustName(apex), Contact: mustName("hostmaster." + apex)})
 	}
-	f.MustApply(putSecondary("backup", "203.0.113.53"))
-	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
+	f.MustApply(newPutSecondary("backup", "203.0.113.53"))
+	f.MustApply(RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)})
 	add("new.test")
 	add("newer.test")
 	checkListed("existing zone", "p-dns.test", true)
 	checkListed("new zone not loaded", "new.test", false)
-	f.MustApply(RecordSecondaryStatus{Name: "backup", LoadedZone: name("new.test")})
+	f.MustApply(RecordSecondaryStatus{Name: "backup", LoadedZone: mustName("new.test")})
 	checkListed("new zone loaded", "new.test", true)
 	checkListed("other new zone not loaded", "newer.test", false)
 
-	f.MustApply(RemoveZone{Apex: name("newer.test")})
-	if s, _ := f.cfg.Secondary("backup"); len(s.PendingZones) != 0 {
-		t.Errorf("PendingZones = %v after the zone was removed, want none", s.PendingZones)
+	f.MustApply(RemoveZone{Apex: mustName("newer.test")})
+	if s, _ := f.cfg.Secondary("backup"); len(s.ZonesNotYetLoaded) != 0 {
+		t.Errorf("ZonesNotYetLoaded = %v after the zone was removed, want none", s.ZonesNotYetLoaded)
 	}
 	add("newer.test")
 	checkListed("zone added again", "newer.test", false)
-	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(false)})
-	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
+	f.MustApply(RecordSecondaryStatus{Name: "backup", ListedInNS: new(false)})
+	f.MustApply(RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)})
 	checkListed("listed again with all zones", "newer.test", true)
-	f.MustApply(putSecondary("next", "203.0.113.54"))
-	f.MustApply(RecordSecondaryStatus{Name: "next", Listed: new(true)})
-	f.MustApply(Settings{HiddenNodes: true})
+	f.MustApply(newPutSecondary("next", "203.0.113.54"))
+	f.MustApply(RecordSecondaryStatus{Name: "next", ListedInNS: new(true)})
+	f.MustApply(Settings{HideNodesBehindSecondaries: true})
 	add("hidden.test")
 	checkListed("new zone with hidden nodes", "hidden.test", true)
 }
@@ -113,10 +113,10 @@ func TestSecondaryAddressChangeAwaitsVerification(t *testing.T) {
 	f := newFixture(t)
 	move := func(to string) {
 		t.Helper()
-		f.MustApply(PutSecondary{Name: "backup", Addresses: addresses(to)})
+		f.MustApply(PutSecondary{Name: "backup", Addresses: mustAddresses(to)})
 	}
 	verify := func(to string) {
-		f.MustApply(RecordSecondaryStatus{Name: "backup", VerifiedAddresses: addresses(to)})
+		f.MustApply(RecordSecondaryStatus{Name: "backup", VerifiedAddresses: mustAddresses(to)})
 	}
 	check := func(step, address string, listed bool) {
 		t.Helper()
@@ -127,23 +127,23 @@ func TestSecondaryAddressChangeAwaitsVerification(t *testing.T) {
 			t.Errorf("%s: NS records = %s, want secondary listed = %t", step, ns, listed)
 		}
 	}
-	f.MustApply(putSecondary("backup", "203.0.113.35"))
+	f.MustApply(newPutSecondary("backup", "203.0.113.35"))
 	move("203.0.113.53")
 	check("not listed yet", "203.0.113.53", false)
-	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
+	f.MustApply(RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)})
 	original, _ := f.cfg.Secondary("backup")
 
 	move("203.0.113.45")
 	check("mistyped address", "203.0.113.53", true)
-	f.MustReject(PutNameServer{Label: "ns1", Addresses: addresses("203.0.113.45")}, apply.KindConflict, "addresses", "secondary backup")
+	f.MustReject(PutNameServer{Label: "ns1", Addresses: mustAddresses("203.0.113.45")}, apply.KindConflict, "addresses", "secondary backup")
 	move("203.0.113.54")
 	configured, _ := f.cfg.Secondary("backup")
 	verify("203.0.113.45")
 	check("superseded address verified", "203.0.113.53", true)
 	verify("203.0.113.54")
 	check("new address verified", "203.0.113.54", true)
-	if got, _ := f.cfg.Secondary("backup"); got.ETag() != configured.ETag() || got.ETag() == original.ETag() || len(got.NextAddresses) != 0 {
-		t.Errorf("after the move: secondary = %+v, want no NextAddresses and the ETag from when the move was requested", got)
+	if got, _ := f.cfg.Secondary("backup"); got.ETag() != configured.ETag() || got.ETag() == original.ETag() || len(got.PendingAddresses) != 0 {
+		t.Errorf("after the move: secondary = %+v, want no PendingAddresses and the ETag from when the move was requested", got)
 	}
 	move("203.0.113.55")
 	move("203.0.113.54")
@@ -164,61 +164,61 @@ func TestSecondaryAddressChangeAwaitsVerification(t *testing.T) {
 // Resolvers may have cached earlier answers that the new signing secondary's keys do not validate.
 func TestNewSigningSecondaryResetsFullySigned(t *testing.T) {
 	f := newFixture(t)
-	apex := name("p-dns.test")
-	isFullySigned := func() bool { p, _ := f.cfg.ZoneByApex(apex); return p.FullySignedSince != 0 }
+	apex := mustName("p-dns.test")
+	isFullySigned := func() bool { p, _ := f.cfg.ZoneByApex(apex); return p.AllServersSignSince != 0 }
 	put := func(signs bool) {
-		c := putSecondary("signer", "203.0.113.53")
+		c := newPutSecondary("signer", "203.0.113.53")
 		c.SignsZones = signs
 		f.MustApply(c)
 	}
 	put(true)
-	f.MustApply(RecordParentStatus{Apex: apex, FullySigned: true})
+	f.MustApply(RecordParentStatus{Apex: apex, AllServersSign: true})
 	put(true)
 	if !isFullySigned() {
-		t.Error("FullySignedSince was reset although the signing secondary did not change")
+		t.Error("AllServersSignSince was reset although the signing secondary did not change")
 	}
 	put(false)
 	put(true)
 	if isFullySigned() {
-		t.Error("FullySignedSince was not reset when signing stopped and started again")
+		t.Error("AllServersSignSince was not reset when signing stopped and started again")
 	}
 }
 
 func TestSecondaryNameConflicts(t *testing.T) {
 	f := newFixture(t)
-	f.MustApply(putRecords{name("p-dns.example"), []zone.RRset{rrset("www.p-dns.example", zone.TypeA, 300, "192.0.2.1")}})
-	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{rrset("a.b.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
-	f.bound[name("rp.mail.p-dns.test")] = "its-id"
-	f.tombstones = []zone.Name{name("old.p-dns.test")}
-	f.MustApply(putSecondary("backup", "203.0.113.53"))
+	f.MustApply(putRecordsCommand{mustName("p-dns.example"), []zone.RRset{mustRRset("www.p-dns.example", zone.TypeA, 300, "192.0.2.1")}})
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{mustRRset("a.b.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
+	f.domainIDByBoundName[mustName("rp.mail.p-dns.test")] = "its-id"
+	f.tombstonedNames = []zone.Name{mustName("old.p-dns.test")}
+	f.MustApply(newPutSecondary("backup", "203.0.113.53"))
 
 	for label, wantText := range map[string]string{
 		"ns3": "managed", "ns100": "managed", "dkim": "managed", "spf": "managed", "": "a-z", "a.b": "a-z", "Backup": "a-z",
 		strings.Repeat("a", maxSecondaryNameLen+1): "at most 50", strings.Repeat("a", 26): "ID",
 	} {
-		f.MustReject(putSecondary(label, "203.0.113.54"), apply.KindInvalid, "name", wantText)
+		f.MustReject(newPutSecondary(label, "203.0.113.54"), apply.KindInvalid, "name", wantText)
 	}
 	for label, wantText := range map[string]string{"www": "www.p-dns.example", "b": "a.b.p-dns.test", "mail": "its-id", "old": "domain that ended"} {
-		f.MustReject(putSecondary(label, "203.0.113.54"), apply.KindConflict, "name", wantText, "choose another name")
+		f.MustReject(newPutSecondary(label, "203.0.113.54"), apply.KindConflict, "name", wantText, "choose another name")
 	}
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
-		f.MustReject(putRecords{name("p-dns.test"), []zone.RRset{rrset(owner, zone.TypeTXT, 300, "x")}}, apply.KindConflict, "name", "secondary backup")
+		f.MustReject(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{mustRRset(owner, zone.TypeTXT, 300, "x")}}, apply.KindConflict, "name", "secondary backup")
 	}
-	clear(f.bound)
-	f.tombstones = []zone.Name{name("rp.mail.p-dns.test")}
-	f.MustApply(putSecondary("mail", "203.0.113.54")) // only rp.mail was bound, not mail itself
+	clear(f.domainIDByBoundName)
+	f.tombstonedNames = []zone.Name{mustName("rp.mail.p-dns.test")}
+	f.MustApply(newPutSecondary("mail", "203.0.113.54")) // only rp.mail was bound, not mail itself
 }
 
 func TestSecondaryAddressValidation(t *testing.T) {
 	f := newFixture(t)
-	f.MustReject(putSecondary("backup", "192.0.2.53"), apply.KindConflict, "addresses", "ns1")
+	f.MustReject(newPutSecondary("backup", "192.0.2.53"), apply.KindConflict, "addresses", "ns1")
 	f.MustReject(PutSecondary{Name: "backup", Secret: tsigSecret("backup")}, apply.KindInvalid, "addresses")
-	f.MustReject(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.53")}, apply.KindNotFound, "name")
-	f.MustReject(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.53"), Secret: tsigSecret("other")}, apply.KindInvalid, "secret", "secondary-backup")
-	f.MustApply(putSecondary("backup", "203.0.113.53"))
-	f.MustReject(PutNameServer{Label: "ns1", Addresses: addresses("203.0.113.53")}, apply.KindConflict, "addresses", "secondary backup")
+	f.MustReject(PutSecondary{Name: "backup", Addresses: mustAddresses("203.0.113.53")}, apply.KindNotFound, "name")
+	f.MustReject(PutSecondary{Name: "backup", Addresses: mustAddresses("203.0.113.53"), Secret: tsigSecret("other")}, apply.KindInvalid, "secret", "secondary-backup")
+	f.MustApply(newPutSecondary("backup", "203.0.113.53"))
+	f.MustReject(PutNameServer{Label: "ns1", Addresses: mustAddresses("203.0.113.53")}, apply.KindConflict, "addresses", "secondary backup")
 	for n := range maxSecondaries - 1 {
-		f.MustApply(putSecondary("s"+strconv.Itoa(n), "203.0.113.60"))
+		f.MustApply(newPutSecondary("s"+strconv.Itoa(n), "203.0.113.60"))
 	}
-	f.MustReject(putSecondary("more", "203.0.113.61"), apply.KindInvalid, "name", "at most 8")
+	f.MustReject(newPutSecondary("more", "203.0.113.61"), apply.KindInvalid, "name", "at most 8")
 }

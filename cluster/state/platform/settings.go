@@ -8,13 +8,13 @@ import (
 // Settings holds the cluster settings that affect the records of the platform zones. It is embedded
 // in state.Settings.
 type Settings struct {
-	// HiddenNodes makes resolvers query only secondaries. See [Config.NodesHidden].
-	HiddenNodes bool `cbor:"7,keyasint,omitempty" json:"hidden_nodes,omitempty"`
+	// HideNodesBehindSecondaries makes resolvers query only secondaries. See [Config.NodesHidden].
+	HideNodesBehindSecondaries bool `cbor:"7,keyasint,omitempty" json:"hidden_nodes,omitempty"`
 	// DMARCReportHost, if not empty, is the mail host at which the nodes receive DMARC reports.
 	DMARCReportHost zone.Name `cbor:"8,keyasint,omitempty" json:"reports,omitempty"`
 	// DMARCPolicyName is the owner of the default DMARC policy, _dmarc.<DMARCReportHost>. It is
 	// kept when DMARCReportHost is cleared, because customers' records point to it.
-	// [Settings.WithDerivedPolicy] sets it.
+	// [Settings.WithDerivedDMARCPolicyName] sets it.
 	DMARCPolicyName zone.Name `cbor:"10,keyasint,omitempty" json:"-"`
 	// ACMEDirectoryURL, if not empty, identifies the CA that issues the nodes' public certificate
 	// (RFC 8555, section 7.1.1).
@@ -23,8 +23,8 @@ type Settings struct {
 
 const maxACMEURLLen = 500
 
-// WithDerivedPolicy returns s with the DMARCPolicyName that results when s replaces prev.
-func (s Settings) WithDerivedPolicy(prev Settings) Settings {
+// WithDerivedDMARCPolicyName returns s with the DMARCPolicyName that results when s replaces prev.
+func (s Settings) WithDerivedDMARCPolicyName(prev Settings) Settings {
 	s.DMARCPolicyName = prev.DMARCPolicyName
 	if apply.IsCanonicalName(s.DMARCReportHost) && s.DMARCReportHost != prev.DMARCReportHost {
 		s.DMARCPolicyName, _ = s.DMARCReportHost.Child("_dmarc") // checkReportHost verifies that a longer name fits
@@ -41,7 +41,7 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 	if s == prev {
 		return nil
 	}
-	if r := cfg.checkHidden(s); r != nil {
+	if r := cfg.checkCanHideNodes(s); r != nil {
 		return r
 	}
 	if len(s.ACMEDirectoryURL) > maxACMEURLLen {
@@ -50,7 +50,7 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 	if s.DMARCReportHost != prev.DMARCReportHost {
 		r := cfg.checkReportHost(w, s.DMARCReportHost)
 		if r == nil {
-			oldZone, r = cfg.preserveSharedPolicy(prev.DMARCReportHost)
+			oldZone, r = cfg.preserveSharedDMARCPolicy(prev.DMARCReportHost)
 		}
 		if r != nil {
 			return r

@@ -38,7 +38,7 @@ func (cfg *Config) LoadHeader(h SnapshotHeader) bool {
 // LoadZone adds a platform zone from a snapshot, and reports whether it is valid and not a
 // duplicate.
 func (cfg *Config) LoadZone(p *Zone) bool {
-	if !apply.IsCanonicalName(p.Apex) || !apply.IsCanonicalName(p.Contact) || !apply.ValidOwnerNames(p.Records) {
+	if !apply.IsCanonicalName(p.Apex) || !apply.IsCanonicalName(p.SOAContact) || !apply.ValidOwnerNames(p.Records) {
 		return false
 	}
 	_, duplicate := cfg.zones.Set(p.Number, p)
@@ -48,8 +48,8 @@ func (cfg *Config) LoadZone(p *Zone) bool {
 // LoadNameServer adds a name server from a snapshot, and reports whether it is valid and not a
 // duplicate.
 func (cfg *Config) LoadNameServer(s *NameServer) bool {
-	_, duplicate := cfg.servers.Set(s.Label, s)
-	return !duplicate && IsServerLabel(s.Label) && apply.ValidAddresses(s.Addresses)
+	_, duplicate := cfg.nameServersByLabel.Set(s.Label, s)
+	return !duplicate && IsNameServerLabel(s.Label) && apply.ValidAddresses(s.Addresses)
 }
 
 // LoadPool adds a pool from a snapshot, and reports whether it is valid and not a duplicate.

@@ -13,16 +13,16 @@ import (
 // Secondaries and domains cannot use the names.
 
 const (
-	labelSetup = "setup"
-	labelAPI   = "api"
-	// webTTL is the TTL of the setup and api records, in seconds. It is short because nodes come
-	// and go.
-	webTTL = 300
+	setupHostLabel = "setup"
+	apiHostLabel   = "api"
+	// setupAndAPIRecordTTL is the TTL of the setup and api records, in seconds. It is short because
+	// nodes come and go.
+	setupAndAPIRecordTTL = 300
 )
 
-// WebNames returns the host names of the setup pages and the API in the platform zone apex.
-func WebNames(apex zone.Name) (names []zone.Name) {
-	for _, label := range []string{labelSetup, labelAPI} {
+// SetupAndAPIHosts returns the host names of the setup pages and the API in the platform zone apex.
+func SetupAndAPIHosts(apex zone.Name) (names []zone.Name) {
+	for _, label := range []string{setupHostLabel, apiHostLabel} {
 		if n, err := apex.Child(label); err == nil {
 			// PutZone ensures that the label fits.
 			names = append(names, n)
@@ -31,21 +31,21 @@ func WebNames(apex zone.Name) (names []zone.Name) {
 	return names
 }
 
-// withWebRecords adds the address records of the [WebNames] of p to sets, and returns the sorted
-// result.
-func (cfg *Config) withWebRecords(p *Zone, sets []zone.RRset) []zone.RRset {
+// withSetupAndAPIRecords adds the address records of the [SetupAndAPIHosts] of p to sets, and
+// returns the sorted result.
+func (cfg *Config) withSetupAndAPIRecords(p *Zone, sets []zone.RRset) []zone.RRset {
 	if cfg.settings.ACMEDirectoryURL == "" || cfg.NodesHidden() {
 		return sets
 	}
 	a, aaaa := cfg.nodeAddresses()
-	for _, n := range WebNames(p.Apex) {
+	for _, n := range SetupAndAPIHosts(p.Apex) {
 		overridden := slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
 			return s.Owner == n && (s.Type == zone.TypeA || s.Type == zone.TypeAAAA || s.Type == zone.TypeCNAME)
 		})
 		if overridden || p.isBelowCut(n) {
 			continue
 		}
-		for _, s := range []zone.RRset{{Owner: n, Type: zone.TypeA, TTL: webTTL, Data: a}, {Owner: n, Type: zone.TypeAAAA, TTL: webTTL, Data: aaaa}} {
+		for _, s := range []zone.RRset{{Owner: n, Type: zone.TypeA, TTL: setupAndAPIRecordTTL, Data: a}, {Owner: n, Type: zone.TypeAAAA, TTL: setupAndAPIRecordTTL, Data: aaaa}} {
 			if len(s.Data) > 0 {
 				sets = append(sets, s)
 			}

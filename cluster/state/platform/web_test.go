@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-func TestWebNamesResolveToNodes(t *testing.T) {
+func TestSetupAndAPIHostsResolveToNodes(t *testing.T) {
 	f := newFixture(t)
 	s := f.cfg.Settings()
 	expect := func(step, owner string, typ zone.Type, want string) {
@@ -25,23 +25,23 @@ func TestWebNamesResolveToNodes(t *testing.T) {
 		expect("with two name servers", host, zone.TypeA, "192.0.2.53 198.51.100.53")
 		expect("with two name servers", host, zone.TypeAAAA, "2001:db8::53")
 	}
-	f.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("192.0.2.53")})
+	f.MustApply(PutNameServer{Label: "ns2", Addresses: mustAddresses("192.0.2.53")})
 	expect("two name servers with one address", "api.p-dns.test", zone.TypeA, "192.0.2.53")
-	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{
-		{Owner: name("setup.p-dns.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 80}}},
-		{Owner: name("api.p-dns.test"), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{[]byte("\x04text")}},
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{
+		{Owner: mustName("setup.p-dns.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 80}}},
+		{Owner: mustName("api.p-dns.test"), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{[]byte("\x04text")}},
 	}})
 	expect("an operator's address", "setup.p-dns.test", zone.TypeA, "192.0.2.80")
 	expect("an operator's address", "setup.p-dns.test", zone.TypeAAAA, "")
 	expect("an operator's TXT record", "api.p-dns.test", zone.TypeA, "192.0.2.53")
-	f.checkSnapshot()
+	f.checkSnapshotRoundTrip()
 	s.ACMEDirectoryURL = ""
 	f.MustApply(s)
 	expect("without a CA again", "api.p-dns.test", zone.TypeA, "")
 	expect("without a CA again", "setup.p-dns.test", zone.TypeA, "192.0.2.80")
 }
 
-func TestSecondaryCannotUseWebName(t *testing.T) {
+func TestSecondaryCannotUseSetupOrAPIHostName(t *testing.T) {
 	f := newFixture(t)
 	secret := &nodes.Secret{Name: SecondarySecretName("api"), Sealed: make([]byte, 64)}
 	f.MustReject(PutSecondary{Name: "api", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: secret}, apply.KindInvalid, "name", "addresses of the nodes")

@@ -11,11 +11,11 @@ import (
 // A Zone is a platform zone: a DNS zone that the platform owns and authd serves. Times are in Unix
 // seconds.
 type Zone struct {
-	Number  uint32       `cbor:"1,keyasint"` // never reused
-	Apex    zone.Name    `cbor:"2,keyasint"`
-	Contact zone.Name    `cbor:"3,keyasint"` // RNAME of the SOA record
-	Serial  uint32       `cbor:"4,keyasint"`
-	Records []zone.RRset `cbor:"5,keyasint"` // the operator's records, in canonical order
+	Number     uint32       `cbor:"1,keyasint"` // never reused
+	Apex       zone.Name    `cbor:"2,keyasint"`
+	SOAContact zone.Name    `cbor:"3,keyasint"` // RNAME of the SOA record
+	Serial     uint32       `cbor:"4,keyasint"`
+	Records    []zone.RRset `cbor:"5,keyasint"` // the operator's records, in canonical order
 	// UnresolvableSince is when resolvers stopped being able to resolve the zone, or 0 if they can.
 	// Meanwhile, keys whose records are in the zone do not sign.
 	UnresolvableSince int64 `cbor:"6,keyasint,omitempty"`
@@ -24,25 +24,25 @@ type Zone struct {
 	// cache the DS record.
 	HasDS       bool  `cbor:"7,keyasint,omitempty"`
 	DSChangedAt int64 `cbor:"8,keyasint,omitempty"`
-	// FullySignedSince is the time since which a secondary signs the zone and the parent delegates
-	// only to secondaries. It is 0 if resolvers may get unsigned answers.
-	FullySignedSince int64 `cbor:"9,keyasint,omitempty"`
+	// AllServersSignSince is the time since which a secondary signs the zone and the parent
+	// delegates only to secondaries. It is 0 if resolvers may get unsigned answers.
+	AllServersSignSince int64 `cbor:"9,keyasint,omitempty"`
 	// Internal reserves the zone for the platform's own records. New domains get no names in it,
 	// because customers keep the names that they copy indefinitely.
 	Internal bool `cbor:"10,keyasint,omitempty"`
-	// HasResolved is set once this cluster has seen the zone resolve, so the zone is no longer
+	// HasEverResolved is set once this cluster has seen the zone resolve, so the zone is no longer
 	// waiting for its first delegation.
-	HasResolved bool `cbor:"11,keyasint,omitempty"`
+	HasEverResolved bool `cbor:"11,keyasint,omitempty"`
 
-	answers *zone.Platform
-	domains int // number of domains with a target or server name in the zone
+	answers    *zone.Platform
+	numDomains int // number of domains with a target or server name in the zone
 }
 
 // Answers returns the zone's rendered records, excluding those of domains.
 func (p *Zone) Answers() *zone.Platform { return p.answers }
 
 // DomainCount returns the number of domains that have a target or a server name in the zone.
-func (p *Zone) DomainCount() int { return p.domains }
+func (p *Zone) DomainCount() int { return p.numDomains }
 
 // ServedRRsets returns the RRsets that the zone serves, excluding those of domains.
 func (p *Zone) ServedRRsets() []zone.RRset { return p.answers.RRsets(p.Serial) } // answers has no serial
@@ -53,7 +53,7 @@ func (p *Zone) SOA() zone.RRset { return p.answers.SOA(p.Serial) }
 // ETag returns the zone's ETag. It covers the operator's records as well as the settings, because
 // removing the zone removes both.
 func (p *Zone) ETag() apply.ETag {
-	b := apply.AppendLengthPrefixed(nil, string(p.Contact))
+	b := apply.AppendLengthPrefixed(nil, string(p.SOAContact))
 	if p.Internal {
 		b = append(b, 1)
 	}
@@ -147,11 +147,11 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		return false, apply.Conflict("customers", "%s is the first platform zone, so records of all customers point to it: add the zone for customers first", c.Apex.Host())
 	}
 	if p, ok := cfg.ZoneByApex(c.Apex); ok {
-		if p.Contact == c.Contact && p.Internal == c.Internal {
+		if p.SOAContact == c.Contact && p.Internal == c.Internal {
 			return false, nil
 		}
 		next := *p
-		next.Contact = c.Contact
+		next.SOAContact = c.Contact
 		next.Internal = c.Internal
 		if r := cfg.renderZone(w, &next, "contact"); r != nil {
 			return false, r
@@ -164,7 +164,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 	}
 	// Starting the serial at the current time puts it past that of an earlier zone with the same
 	// name.
-	next := &Zone{Number: cfg.lastZoneNumber + 1, Apex: c.Apex, Contact: c.Contact, Internal: c.Internal, Serial: uint32(w.Time())}
+	next := &Zone{Number: cfg.lastZoneNumber + 1, Apex: c.Apex, SOAContact: c.Contact, Internal: c.Internal, Serial: uint32(w.Time())}
 	before := cfg.secondaries
 	cfg.addPendingZone(c.Apex)
 	if r := cfg.renderZone(w, next, "zone"); r != nil {
@@ -209,8 +209,8 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	if !ok {
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
 	}
-	if p.domains > 0 {
-		return false, apply.Conflict("zone", "%s holds names of %d domains: customers' records point at them", c.Apex.Host(), p.domains)
+	if p.numDomains > 0 {
+		return false, apply.Conflict("zone", "%s holds names of %d domains: customers' records point at them", c.Apex.Host(), p.numDomains)
 	}
 	if cfg.settings.DMARCReportHost.In(p.Apex) && cfg.settings.DMARCReportHost != "" {
 		return false, apply.Conflict("zone", "%s has the host for DMARC reports: authd settings --reports \"\"", c.Apex.Host())
@@ -254,28 +254,28 @@ func (cfg *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed b
 	switch {
 	case !ok:
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
-	case c.HasDS == p.HasDS && c.FullySigned == (p.FullySignedSince != 0) && (p.HasResolved || !c.Resolvable):
+	case c.HasDS == p.HasDS && c.AllServersSign == (p.AllServersSignSince != 0) && (p.HasEverResolved || !c.Resolvable):
 		return false, nil
 	}
 	next := *p
-	next.HasResolved = p.HasResolved || c.Resolvable
+	next.HasEverResolved = p.HasEverResolved || c.Resolvable
 	if c.HasDS != p.HasDS {
 		next.HasDS, next.DSChangedAt = c.HasDS, w.Time()
 	}
-	if c.FullySigned != (p.FullySignedSince != 0) {
-		next.FullySignedSince = ifElse(c.FullySigned, w.Time(), 0)
+	if c.AllServersSign != (p.AllServersSignSince != 0) {
+		next.AllServersSignSince = ifElse(c.AllServersSign, w.Time(), 0)
 	}
 	cfg.zones.Set(next.Number, &next)
 	return true, nil
 }
 
-// resetFullySigned clears FullySignedSince in all platform zones. It is called when a secondary
-// begins to sign, because resolvers may have cached answers without its signatures.
-func (cfg *Config) resetFullySigned() {
+// resetAllServersSignSince clears AllServersSignSince in all platform zones. It is called when a
+// secondary begins to sign, because resolvers may have cached answers without its signatures.
+func (cfg *Config) resetAllServersSignSince() {
 	for _, p := range cfg.zones.Values() {
-		if p.FullySignedSince != 0 {
+		if p.AllServersSignSince != 0 {
 			next := *p
-			next.FullySignedSince = 0
+			next.AllServersSignSince = 0
 			cfg.zones.Set(next.Number, &next)
 		}
 	}

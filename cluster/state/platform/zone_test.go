@@ -11,50 +11,50 @@ import (
 
 func TestPutAndDropZone(t *testing.T) {
 	f := newFixture(t)
-	apex := name("p-dns.test")
-	contact := name("hostmaster.p-dns.test")
+	apex := mustName("p-dns.test")
+	contact := mustName("hostmaster.p-dns.test")
 	if f.MustApply(PutZone{Apex: apex, Contact: contact}) {
 		t.Error("repeating PutZone reported a change")
 	}
-	f.MustApply(PutZone{Apex: apex, Contact: name(`dns\.team.p-dns.test`)})
-	f.domains[name("send.customer.test")] = "its-id"
-	f.cfg.AdjustZoneUsage(1, 1)
+	f.MustApply(PutZone{Apex: apex, Contact: mustName(`dns\.team.p-dns.test`)})
+	f.domainIDByName[mustName("send.customer.test")] = "its-id"
+	f.cfg.AdjustZoneDomainCount(1, 1)
 	f.MustReject(PutZone{Apex: "\x01", Contact: contact}, apply.KindInvalid, "zone")
-	f.MustReject(PutZone{Apex: name("new.test"), Contact: ""}, apply.KindInvalid, "contact", "hostmaster.new.test")
-	f.MustReject(PutZone{Apex: name("x.p-dns.test"), Contact: contact}, apply.KindConflict, "zone", "p-dns.test")
+	f.MustReject(PutZone{Apex: mustName("new.test"), Contact: ""}, apply.KindInvalid, "contact", "hostmaster.new.test")
+	f.MustReject(PutZone{Apex: mustName("x.p-dns.test"), Contact: contact}, apply.KindConflict, "zone", "p-dns.test")
 	for _, n := range []string{"customer.test", "send.customer.test", "x.send.customer.test"} {
-		r := f.MustReject(PutZone{Apex: name(n), Contact: contact}, apply.KindConflict, "zone", "its-id")
+		r := f.MustReject(PutZone{Apex: mustName(n), Contact: contact}, apply.KindConflict, "zone", "its-id")
 		if len(r.Conflicts) != 1 {
 			t.Errorf("Conflicts = %v, want one domain", r.Conflicts)
 		}
 	}
-	f.MustApply(PutZone{Apex: name("omer.test"), Contact: contact}) // shares a suffix with customer.test, but not a label
+	f.MustApply(PutZone{Apex: mustName("omer.test"), Contact: contact}) // shares a suffix with customer.test, but not a label
 	long := strings.Repeat("a234567890.", 15) + "test"
-	f.MustReject(PutZone{Apex: name(long), Contact: contact}, apply.KindInvalid, "zone", "bytes")
+	f.MustReject(PutZone{Apex: mustName(long), Contact: contact}, apply.KindInvalid, "zone", "bytes")
 
-	f.MustReject(RemoveZone{Apex: name("none.test")}, apply.KindNotFound, "zone", "none.test")
+	f.MustReject(RemoveZone{Apex: mustName("none.test")}, apply.KindNotFound, "zone", "none.test")
 	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 domains")
-	f.MustApply(RemoveZone{Apex: name("omer.test")})
-	f.cfg.AdjustZoneUsage(1, -1)
+	f.MustApply(RemoveZone{Apex: mustName("omer.test")})
+	f.cfg.AdjustZoneDomainCount(1, -1)
 	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 pools")
-	f.MustApply(RemoveZone{Apex: name("p-dns.example")})
+	f.MustApply(RemoveZone{Apex: mustName("p-dns.example")})
 	for i := range MaxZones - 1 {
-		f.MustApply(PutZone{Apex: name(fmt.Sprintf("more%d.test", i)), Contact: contact})
+		f.MustApply(PutZone{Apex: mustName(fmt.Sprintf("more%d.test", i)), Contact: contact})
 	}
-	f.MustReject(PutZone{Apex: name("toomany.test"), Contact: contact}, apply.KindInvalid, "zone", fmt.Sprint(MaxZones))
-	if p, _ := f.cfg.ZoneByApex(name("more0.test")); p.Number != 4 {
+	f.MustReject(PutZone{Apex: mustName("toomany.test"), Contact: contact}, apply.KindInvalid, "zone", fmt.Sprint(MaxZones))
+	if p, _ := f.cfg.ZoneByApex(mustName("more0.test")); p.Number != 4 {
 		t.Errorf("new zone has number %d, want 4, because numbers are never reused", p.Number)
 	}
 }
 
 func TestPutRecordsValidation(t *testing.T) {
 	f := newFixture(t)
-	apex := name("p-dns.test")
-	put := func(s zone.RRset) putRecords { return putRecords{apex, []zone.RRset{s}} }
-	f.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")))
-	f.MustApply(put(rrset("p-dns.test", zone.TypeTXT, 300, "x")))
-	f.MustApply(put(rrset("a.p-dns.test", zone.TypeCNAME, 300, "www.p-dns.test.")))
-	if f.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) {
+	apex := mustName("p-dns.test")
+	put := func(s zone.RRset) putRecordsCommand { return putRecordsCommand{apex, []zone.RRset{s}} }
+	f.MustApply(put(mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")))
+	f.MustApply(put(mustRRset("p-dns.test", zone.TypeTXT, 300, "x")))
+	f.MustApply(put(mustRRset("a.p-dns.test", zone.TypeCNAME, 300, "www.p-dns.test.")))
+	if f.MustApply(put(mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) {
 		t.Error("repeating PutRecords reported a change")
 	}
 	if p, _ := f.cfg.ZoneByApex(apex); len(p.Records) != 3 || p.Records[0].Owner != apex {
@@ -65,14 +65,14 @@ func TestPutRecordsValidation(t *testing.T) {
 		set   zone.RRset
 		field string
 	}{
-		{"outside the zone", rrset("www.p-dns.example", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"name server label", rrset("ns1.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"unused name server label", rrset("x.ns9.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"below dkim", rrset("x.y.dkim.p-dns.test", zone.TypeTXT, 300, "x"), "name"},
-		{"click", rrset("click.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"report authorization name", rrset("c.test._report._dmarc.in.p-dns.test", zone.TypeTXT, 300, "v=DMARC1"), "name"},
-		{"NS at the apex", rrset("p-dns.test", zone.TypeNS, 300, "ns.test."), "values"},
-		{"beside a CNAME", rrset("a.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "type"},
+		{"outside the zone", mustRRset("www.p-dns.example", zone.TypeA, 300, "192.0.2.9"), "name"},
+		{"name server label", mustRRset("ns1.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
+		{"unused name server label", mustRRset("x.ns9.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
+		{"below dkim", mustRRset("x.y.dkim.p-dns.test", zone.TypeTXT, 300, "x"), "name"},
+		{"click", mustRRset("click.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
+		{"report authorization name", mustRRset("c.test._report._dmarc.in.p-dns.test", zone.TypeTXT, 300, "v=DMARC1"), "name"},
+		{"NS at the apex", mustRRset("p-dns.test", zone.TypeNS, 300, "ns.test."), "values"},
+		{"beside a CNAME", mustRRset("a.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "type"},
 	} {
 		t.Run(c.desc, func(t *testing.T) {
 			f.T = t
@@ -80,16 +80,16 @@ func TestPutRecordsValidation(t *testing.T) {
 		})
 	}
 	f.T = t
-	f.MustApply(put(rrset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // ns0 is not a name server label
-	f.MustReject(putRecords{name("none.test"), []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
-	f.MustReject(putRecords{"\x09", []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindInvalid, "zone")
+	f.MustApply(put(mustRRset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // ns0 is not a name server label
+	f.MustReject(putRecordsCommand{mustName("none.test"), []zone.RRset{mustRRset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
+	f.MustReject(putRecordsCommand{"\x09", []zone.RRset{mustRRset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindInvalid, "zone")
 }
 
 // DNSSEC is turned on and off according to how long resolvers may cache the parent's earlier
 // records.
 func TestRecordParentStatusTracksChangeTimes(t *testing.T) {
 	f := newFixture(t)
-	apex := name("p-dns.test")
+	apex := mustName("p-dns.test")
 	start := f.Now
 	for i, c := range []struct {
 		cmd              RecordParentStatus
@@ -97,19 +97,19 @@ func TestRecordParentStatusTracksChangeTimes(t *testing.T) {
 		dsDay, signedDay int64 // in days after the start, or -1 for never
 	}{
 		{RecordParentStatus{Apex: apex}, false, -1, -1},
-		{RecordParentStatus{Apex: apex, FullySigned: true}, false, -1, 1},
-		{RecordParentStatus{Apex: apex, FullySigned: true, HasDS: true}, true, 2, 1},
-		{RecordParentStatus{Apex: apex, FullySigned: true, HasDS: true}, true, 2, 1},
-		{RecordParentStatus{Apex: apex, FullySigned: true}, false, 4, 1},
+		{RecordParentStatus{Apex: apex, AllServersSign: true}, false, -1, 1},
+		{RecordParentStatus{Apex: apex, AllServersSign: true, HasDS: true}, true, 2, 1},
+		{RecordParentStatus{Apex: apex, AllServersSign: true, HasDS: true}, true, 2, 1},
+		{RecordParentStatus{Apex: apex, AllServersSign: true}, false, 4, 1},
 		{RecordParentStatus{Apex: apex}, false, 4, -1},
 	} {
 		f.MustApply(c.cmd)
 		dayToTime := func(days int64) int64 { return ifElse(days < 0, 0, start+days*24*3600) }
-		if p, _ := f.cfg.ZoneByApex(apex); p.HasDS != c.wantDS || p.DSChangedAt != dayToTime(c.dsDay) || p.FullySignedSince != dayToTime(c.signedDay) {
-			t.Errorf("day %d: HasDS, DSChangedAt, FullySignedSince = %t, %d, %d, want %t, %d, %d", i, p.HasDS, p.DSChangedAt, p.FullySignedSince, c.wantDS, dayToTime(c.dsDay), dayToTime(c.signedDay))
+		if p, _ := f.cfg.ZoneByApex(apex); p.HasDS != c.wantDS || p.DSChangedAt != dayToTime(c.dsDay) || p.AllServersSignSince != dayToTime(c.signedDay) {
+			t.Errorf("day %d: HasDS, DSChangedAt, AllServersSignSince = %t, %d, %d, want %t, %d, %d", i, p.HasDS, p.DSChangedAt, p.AllServersSignSince, c.wantDS, dayToTime(c.dsDay), dayToTime(c.signedDay))
 		}
-		f.checkSnapshot()
-		f.advance(24 * 3600)
+		f.checkSnapshotRoundTrip()
+		f.advanceClock(24 * 3600)
 	}
-	f.MustReject(RecordParentStatus{Apex: name("elsewhere.test")}, apply.KindNotFound, "zone")
+	f.MustReject(RecordParentStatus{Apex: mustName("elsewhere.test")}, apply.KindNotFound, "zone")
 }

@@ -33,9 +33,9 @@ type addDomainResponse struct {
 // These are the indexes of the commands in the batch that adds a domain. They must not change,
 // because a request that is repeated with an Idempotency-Key finds its result by index.
 const (
-	batchIndexTenant = iota
-	batchIndexDomain
-	batchIndexLink
+	tenantCommandIndex = iota
+	domainCommandIndex
+	setupLinkCommandIndex
 )
 
 func (h *API) addDomain(ctx context.Context, in *struct {
@@ -44,8 +44,8 @@ func (h *API) addDomain(ctx context.Context, in *struct {
 	Body api.NewDomain
 }) (*addDomainResponse, error) {
 	req := request.FromContext(ctx)
-	if previous, ok := req.State.PreviousResult(req.Idempotency.ForCommand(batchIndexDomain)); ok && previous.Rejection == nil {
-		return h.respondWithLink(ctx, http.StatusCreated, previous.ID, h.MarkReplayed(ctx, in.WaitParam, previous))
+	if previous, ok := req.State.CachedIdempotentResult(req.Idempotency.ForCommand(domainCommandIndex)); ok && previous.Rejection == nil {
+		return h.respondWithSetupLink(ctx, http.StatusCreated, previous.ID, h.MarkReplayed(ctx, in.WaitParam, previous))
 	}
 	if err := checkNewDomainTenant(req, &in.Body); err != nil {
 		return nil, err
@@ -54,17 +54,17 @@ func (h *API) addDomain(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, domain.annotateError(err)
 	}
-	if d, err := domain.findMatching(req.State, in.Body); d != nil || err != nil {
+	if d, err := domain.findIdenticalExisting(req.State, in.Body); d != nil || err != nil {
 		return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, in.Body.TenantName, d, err)
 	}
 	id, err := h.createDomain(ctx, in.WaitParam, in.ReasonParam.Reason, domain, in.Body.TenantName)
 	if p := request.AsError(err); p != nil && p.Code == api.CodeConflict {
 		// An identical concurrent request may have added the domain first.
-		if d, _ := domain.findMatching(h.Replica.State(), in.Body); d != nil {
+		if d, _ := domain.findIdenticalExisting(h.Replica.State(), in.Body); d != nil {
 			return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, in.Body.TenantName, d, nil)
 		}
 	}
-	return h.respondWithLink(ctx, http.StatusCreated, id, domain.annotateError(err))
+	return h.respondWithSetupLink(ctx, http.StatusCreated, id, domain.annotateError(err))
 }
 
 // checkNewDomainTenant checks that the caller may add a domain for the tenant named in the request.
@@ -77,7 +77,7 @@ func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
 		}
 	}
 	if in.Tenant == "" {
-		return request.Invalid("tenant", "say which account will send mail from the domain: give the ID that your application has for it")
+		return request.InvalidField("tenant", "say which account will send mail from the domain: give the ID that your application has for it")
 	}
 	if r := apply.CheckDisplayText("tenant_name", in.TenantName); r != nil {
 		return request.FromRejection(r)
@@ -105,7 +105,7 @@ const DefaultSetupLinkTTL = state.DefaultSetupLinkTTL * time.Second
 const keyGenerationTimeout = 8 * time.Second
 
 // createDomain adds a domain with new or imported keys, creating its tenant if necessary.
-func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason string, domain newDomain, tenantName string) (state.ID, error) {
+func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason string, domain newDomainRequest, tenantName string) (state.ID, error) {
 	st := request.FromContext(ctx).State
 	caller := request.FromContext(ctx).Caller
 	if caller.Tenant != "" {
@@ -116,11 +116,11 @@ func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason s
 	}
 	keyCtx, cancel := context.WithTimeout(ctx, keyGenerationTimeout)
 	defer cancel()
-	command, err := h.builder.buildWithKeys(keyCtx, domain)
+	command, err := h.addDomainBuilder.buildWithKeys(keyCtx, domain)
 	if err != nil {
 		return state.ID{}, err
 	}
-	batch := []state.Command{batchIndexTenant: ensureTenantCommand(st, domain.Tenant, tenantName), batchIndexDomain: command, batchIndexLink: state.AddSetupLink{Domain: command.ID}}
+	batch := []state.Command{tenantCommandIndex: ensureTenantCommand(st, domain.Tenant, tenantName), domainCommandIndex: command, setupLinkCommandIndex: state.AddSetupLink{Domain: command.ID}}
 	if changesTenant(st, domain.Tenant, tenantName) {
 		if err := request.DryRun(st, batch); err != nil {
 			// Without the dry run, a rejected domain would still create or rename its tenant.
@@ -131,7 +131,7 @@ func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason s
 	if err != nil {
 		return state.ID{}, err
 	}
-	return results[batchIndexDomain].ID, nil
+	return results[domainCommandIndex].ID, nil
 }
 
 // changesTenant reports whether [ensureTenantCommand] would create or rename the tenant.
@@ -154,9 +154,9 @@ func ensureTenantCommand(st state.State, id, name string) state.Command {
 	return accounts.PatchTenant{ID: id, Name: &name}
 }
 
-// findMatching returns the tenant's existing domain for the request, or nil if there is none. It
-// returns a conflict error if the domain differs from a field that the request specifies.
-func (c *newDomain) findMatching(st state.State, in api.NewDomain) (*state.Domain, error) {
+// findIdenticalExisting returns the tenant's existing domain for the request, or nil if there is
+// none. It returns a conflict error if the domain differs from a field that the request specifies.
+func (c *newDomainRequest) findIdenticalExisting(st state.State, in api.NewDomain) (*state.Domain, error) {
 	d := c.findExisting(st, in)
 	if d == nil {
 		return nil, nil
@@ -174,15 +174,15 @@ func (c *newDomain) findMatching(st state.State, in api.NewDomain) (*state.Domai
 // findExisting returns the tenant's existing domain for the request, or nil if there is none. If
 // the request specifies no mode, a domain in either mode matches, because the customer may have
 // changed the mode on the setup page.
-func (c *newDomain) findExisting(st state.State, in api.NewDomain) *state.Domain {
+func (c *newDomainRequest) findExisting(st state.State, in api.NewDomain) *state.Domain {
 	d, ok := findSameDomain(st, c.AddDomain)
 	var names []zone.Name
 	if in.Mode == "" {
-		names = request.CandidateNames(c.from)
+		names = request.CandidateDomainNames(c.fromDomain)
 	}
 	for _, name := range names {
 		for _, other := range st.DomainsNamed(name) {
-			if !ok && other.Tenant == c.Tenant && other.State != state.DomainDeleting && c.resolvesTo(st, other, cmp.Or(in.Pool, other.Pool)) {
+			if !ok && other.Tenant == c.Tenant && other.State != state.DomainDeleting && c.wouldYieldNameOf(st, other, cmp.Or(in.Pool, other.Pool)) {
 				d, ok = other, true
 			}
 		}
@@ -191,7 +191,7 @@ func (c *newDomain) findExisting(st state.State, in api.NewDomain) *state.Domain
 }
 
 // differingFields returns the fields of the request that differ from d, mapped to d's values.
-func (c *newDomain) differingFields(d *state.Domain, in api.NewDomain) map[string]string {
+func (c *newDomainRequest) differingFields(d *state.Domain, in api.NewDomain) map[string]string {
 	fields := map[string]string{}
 	compare := func(field string, given, same bool, current string) {
 		if given && !same {
@@ -203,15 +203,15 @@ func (c *newDomain) differingFields(d *state.Domain, in api.NewDomain) map[strin
 	compare("dmarc", in.DMARC != "", in.DMARC == d.DMARC, d.DMARC)
 	compare("labels", in.Labels != nil, maps.Equal(in.Labels, d.Labels), formatLabels(d.Labels))
 	compare("signs_up_to", in.SigningScope != "", c.SigningScope == d.SigningScope(), d.SigningScope().Host())
-	names := d.Names
-	compare("names", c.Names.Bounce != "" || c.Names.Tracking != "" || len(c.Names.DKIM) > 0,
-		slices.Contains([]string{"", names.Bounce}, c.Names.Bounce) && slices.Contains([]string{"", names.Tracking}, c.Names.Tracking) &&
-			(len(c.Names.DKIM) == 0 || slices.Equal(c.Names.DKIM, names.DKIM)), strings.Join(append(slices.Clone(names.DKIM), names.Bounce, names.Tracking), " "))
+	names := d.CustomerNames
+	compare("names", c.CustomerNames.Bounce != "" || c.CustomerNames.Tracking != "" || len(c.CustomerNames.DKIMSelectors) > 0,
+		slices.Contains([]string{"", names.Bounce}, c.CustomerNames.Bounce) && slices.Contains([]string{"", names.Tracking}, c.CustomerNames.Tracking) &&
+			(len(c.CustomerNames.DKIMSelectors) == 0 || slices.Equal(c.CustomerNames.DKIMSelectors, names.DKIMSelectors)), strings.Join(append(slices.Clone(names.DKIMSelectors), names.Bounce, names.Tracking), " "))
 	ring := d.Ring()
 	if all := ring.Keys; len(all) > 0 && all[0].ID == 1 && all[0].Payload != "" {
 		// Compare only while the first key is published. Later, rotation has replaced the imported
 		// keys.
-		for _, k := range c.imported {
+		for _, k := range c.importedKeys {
 			compare("keys", true, slices.ContainsFunc(ring.Keys, func(stored keys.Key) bool { return stored.Payload == k.pair.Payload() }), "another key")
 		}
 	}
@@ -228,14 +228,15 @@ func formatLabels(labels map[string]string) string {
 	return strings.Join(list, ";")
 }
 
-// resolvesTo reports whether adding c.from to the given pool in d's mode would yield d's name. It
-// may not: d may have been added under an explicit name, or for a mail vendor with looser rules.
-func (c *newDomain) resolvesTo(st state.State, d *state.Domain, pool string) bool {
+// wouldYieldNameOf reports whether adding c.from to the given pool in d's mode would yield d's
+// name. It may not: d may have been added under an explicit name, or for a mail vendor with looser
+// rules.
+func (c *newDomainRequest) wouldYieldNameOf(st state.State, d *state.Domain, pool string) bool {
 	p, ok := st.PlatformConfig().Pool(pool)
 	if !ok {
 		return false
 	}
-	name, r := p.SetupNameFor(c.from, request.RegisteredDomain(c.from), d.Mode)
+	name, r := p.DomainToSetUpFor(c.fromDomain, request.RegisteredDomain(c.fromDomain), d.Mode)
 	return r == nil && name == d.Name
 }
 
@@ -246,13 +247,13 @@ func (h *API) respondExisting(ctx context.Context, wait request.WaitParam, reaso
 		return nil, err
 	}
 	_, err = h.WriteAll(ctx, wait, reason, ensureTenantCommand(h.Replica.State(), d.Tenant, tenantName), state.AddSetupLink{Domain: d.ID})
-	return h.respondWithLink(ctx, http.StatusOK, d.ID, err)
+	return h.respondWithSetupLink(ctx, http.StatusOK, d.ID, err)
 }
 
-// respondWithLink returns the response for the domain with the given ID, including a setup link for
-// the customer. If err is not nil, it returns err instead.
-func (h *API) respondWithLink(ctx context.Context, status int, id state.ID, err error) (*addDomainResponse, error) {
-	resp, err := responseAfterWrite(h.Writer, id, err)
+// respondWithSetupLink returns the response for the domain with the given ID, including a setup
+// link for the customer. If err is not nil, it returns err instead.
+func (h *API) respondWithSetupLink(ctx context.Context, status int, id state.ID, err error) (*addDomainResponse, error) {
+	resp, err := domainResponseAfterWrite(h.Writer, id, err)
 	if err != nil {
 		return nil, err
 	}
@@ -272,9 +273,9 @@ func (h *API) respondWithLink(ctx context.Context, status int, id state.ID, err 
 	return out, err
 }
 
-// mailboxProviders lists the largest public mailbox providers. Customers have addresses at these
-// domains but cannot add DNS records to them.
-var mailboxProviders = []string{
+// mailboxProviderDomains lists the largest public mailbox providers. Customers have addresses at
+// these domains but cannot add DNS records to them.
+var mailboxProviderDomains = []string{
 	"126.com", "163.com", "aol.com", "free.fr", "gmail.com", "gmx.de", "gmx.net", "googlemail.com", "hotmail.com", "icloud.com", "libero.it",
 	"live.com", "mail.ru", "me.com", "msn.com", "naver.com", "orange.fr", "outlook.com", "proton.me", "protonmail.com", "qq.com",
 	"t-online.de", "web.de", "wp.pl", "yahoo.co.jp", "yahoo.co.uk", "yahoo.com", "yandex.ru",
@@ -288,8 +289,8 @@ func parseFromDomain(text string) (zone.Name, error) {
 		return "", err
 	}
 	registrable, _ := request.LookupRegistrableDomain(n)
-	if slices.Contains(mailboxProviders, registrable.Host()) {
-		p := request.Invalid("from", "%s belongs to a mail provider, so the customer cannot add records there: ask for a domain of the customer's own", registrable.Host())
+	if slices.Contains(mailboxProviderDomains, registrable.Host()) {
+		p := request.InvalidField("from", "%s belongs to a mail provider, so the customer cannot add records there: ask for a domain of the customer's own", registrable.Host())
 		p.Reason = api.ReasonMailProvider
 		return "", p
 	}

@@ -13,7 +13,7 @@ import (
 
 // A request for an existing domain may specify additional fields. Each of them must either take
 // effect or be rejected by name.
-func TestAddExistingDomainIgnoresNoField(t *testing.T) {
+func TestAddExistingDomainNeverSilentlyIgnoresField(t *testing.T) {
 	h := newFixture(t)
 	der, err := x509.MarshalPKCS8PrivateKey(generateRSAKey(t, 2048))
 	key := encodePEM(t, "PRIVATE KEY", der, err)

@@ -12,9 +12,9 @@ import (
 )
 
 // A platform's application knows only the account's ID and the text that the customer typed.
-func TestAddDomainCreatesTenantAndLink(t *testing.T) {
+func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
 	first := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
@@ -22,15 +22,15 @@ func TestAddDomainCreatesTenantAndLink(t *testing.T) {
 		t.Errorf("added domain = %+v, want initech.example of tenant 7731 in mode cname with 5 records and no warning", first)
 	}
 	secret, ok := strings.CutPrefix(first.SetupURL, "https://setup.acme.example/s/")
-	h.Tokens["link"] = secret
-	if a := h.As("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).Account != "Initech" {
+	h.TokensByScope["link"] = secret
+	if a := h.DoAs("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).Account != "Initech" {
 		t.Errorf("GET /v1/setup with link %s = %d %s, want 200 for account Initech", first.SetupURL, a.Code, a.Body)
 	}
 	again := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
 	if again.ID != first.ID || again.SetupURL == "" {
 		t.Errorf("repeated request returned domain %s with link %q, want %s with a link", again.ID, again.SetupURL, first.ID)
 	}
-	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusOK {
+	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusOK {
 		t.Errorf("switch to delegated mode = %d %s, want 200", a.Code, a.Body)
 	}
 	again = servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
@@ -75,18 +75,18 @@ func TestRejectedAddDomainChangesNothing(t *testing.T) {
 		`{"tenant":"new","tenant_name":"a\nb","from":"customer.example"}`: api.CodeInvalid,
 		`{"tenant":"globex","from":"customer.example"}`:                   api.CodeSuspended,
 	} {
-		before := h.Snapshot()
+		before := h.EncodedState()
 		if a := h.Do("POST", "/v1/domains", body); a.Problem.Code != code {
 			t.Errorf("POST %s = %d %s, want code %s", body, a.Code, a.Body, code)
 		}
-		if string(before) != string(h.Snapshot()) {
+		if string(before) != string(h.EncodedState()) {
 			t.Errorf("POST %s changed the state, want no change", body)
 		}
 	}
-	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"initech","from":"customer.example"}`); a.Code != http.StatusForbidden || a.Problem.Field != "tenant" {
+	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"initech","from":"customer.example"}`); a.Code != http.StatusForbidden || a.Problem.Field != "tenant" {
 		t.Errorf("adding a domain for another tenant = %d %s, want 403 for field tenant", a.Code, a.Body)
 	}
-	if d := servertest.Decode[api.AddedDomain](h, h.As("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.Warning == "" {
+	if d := servertest.Decode[api.AddedDomain](h, h.DoAs("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.Warning == "" {
 		t.Errorf("domain added without a tenant = %+v, want tenant acme and a warning", d)
 	}
 }
@@ -99,7 +99,7 @@ func TestAddDomainKeepsConcurrentTenantChange(t *testing.T) {
 		"acme": accounts.PatchTenant{ID: "acme", Name: &name},
 	} {
 		h := newFixture(t)
-		h.BeforeNextProposal = concurrent
+		h.CommandBeforeNextProposal = concurrent
 		if a := h.Do("POST", "/v1/domains", `{"tenant":"`+tenant+`","from":"customer.example"}`); a.Code >= http.StatusMultipleChoices {
 			t.Errorf("adding a domain for tenant %s = %d %s, want success", tenant, a.Code, a.Body)
 		}

@@ -43,7 +43,7 @@ type Replica interface {
 type Keyring interface {
 	NewID() (state.ID, error)
 	NewDomainID(n zone.Name, tenant string) (state.ID, error)
-	VerifyDomainID(id state.ID, n zone.Name, tenant string) keyring.IDProof
+	VerifyDomainID(id state.ID, n zone.Name, tenant string) keyring.DomainIDProof
 	GenerateInitialKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error)
 	GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
 	SealImportedKey(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error)
@@ -60,7 +60,7 @@ type Leader interface {
 	DomainPropagationWaits(ctx context.Context, id state.ID) []leader.PropagationWait
 	LastDNSCheck(ctx context.Context, id state.ID) (leader.DNSCheckStatus, bool)
 	LastDNSChecks(ctx context.Context, ids []state.ID) []leader.DNSCheckStatus
-	SuspectDomains(ctx context.Context) []state.ID
+	DomainsWithUnconfirmedProblems(ctx context.Context) []state.ID
 	CheckDNSSoon(ctx context.Context, id state.ID)
 	ShareDNSCheck(ctx context.Context, report *dnscheck.Report, at int64)
 	ConfirmMissingRecords(ctx context.Context) (domains int, ok bool)
@@ -81,9 +81,9 @@ type Config struct {
 	Signing     *signing.API
 	Catalog     *i18n.Catalog
 	Now         func() time.Time
-	// ConfirmTimeout is how long a manual rotation waits for the nodes to confirm a standby key
-	// that has just been published.
-	ConfirmTimeout time.Duration
+	// StandbyConfirmTimeout is how long a manual rotation waits for the nodes to confirm a standby
+	// key that has just been published.
+	StandbyConfirmTimeout time.Duration
 	// DiagnoseUnresolvable returns the reason why receivers cannot resolve any customer's records,
 	// or nil if they can.
 	DiagnoseUnresolvable func(context.Context) *api.Diagnosis
@@ -95,16 +95,16 @@ type Config struct {
 type API struct {
 	*request.Writer
 	*request.ScanLimiter
-	builder        *AddDomainBuilder
-	keyring        Keyring
-	dnsChecker     *DNSChecker
-	keyHandler     *keyHandler
-	evaluator      *mailEvaluator
-	removalLimiter *removalLimiter
-	newSetupLink   func(context.Context, state.State, *state.Domain, int64, string) (api.SetupLink, error)
-	catalog        *i18n.Catalog
-	now            func() time.Time
-	handlers       []interface{ Register(*request.Routes) }
+	addDomainBuilder *AddDomainBuilder
+	keyring          Keyring
+	dnsChecker       *DNSChecker
+	keyHandler       *keyHandler
+	mailEvaluator    *mailEvaluator
+	removalLimiter   *removalLimiter
+	newSetupLink     func(context.Context, state.State, *state.Domain, int64, string) (api.SetupLink, error)
+	catalog          *i18n.Catalog
+	now              func() time.Time
+	handlers         []interface{ Register(*request.Routes) }
 }
 
 // New returns an API that uses the dependencies in c.
@@ -112,16 +112,16 @@ func New(c Config) *API {
 	w := c.Writer
 	builder := &AddDomainBuilder{c.Keyring}
 	checker := &DNSChecker{Writer: w, leader: c.Leader, prober: c.Prober, limiter: c.RateLimiter, now: c.Now}
-	keyAPI := &keyHandler{Writer: w, replica: c.Replica, keyring: c.Keyring, usage: c.KeyUsage, leader: c.Leader, dnsChecker: checker, now: c.Now, confirmTimeout: c.ConfirmTimeout}
+	keyAPI := &keyHandler{Writer: w, replica: c.Replica, keyring: c.Keyring, usage: c.KeyUsage, leader: c.Leader, dnsChecker: checker, now: c.Now, standbyConfirmTimeout: c.StandbyConfirmTimeout}
 	evaluator := &mailEvaluator{
-		keyHandler: keyAPI, signing: c.Signing, signerActivity: c.Signing.SignerActivity, estimator: &firstKeyEstimator{c.ScanLimiter, c.Now}, issues: c.Replica.Issues, diagnoseUnresolvable: c.DiagnoseUnresolvable, now: c.Now,
+		keyHandler: keyAPI, signing: c.Signing, signerActivity: c.Signing.SignerActivity, firstKeyEstimator: &firstKeyEstimator{c.ScanLimiter, c.Now}, issues: c.Replica.Issues, diagnoseUnresolvable: c.DiagnoseUnresolvable, now: c.Now,
 	}
 	return &API{
-		Writer: w, ScanLimiter: c.ScanLimiter, builder: builder, keyring: c.Keyring, dnsChecker: checker, keyHandler: keyAPI, evaluator: evaluator,
+		Writer: w, ScanLimiter: c.ScanLimiter, addDomainBuilder: builder, keyring: c.Keyring, dnsChecker: checker, keyHandler: keyAPI, mailEvaluator: evaluator,
 		removalLimiter: newRemovalLimiter(), newSetupLink: c.NewSetupLink, catalog: c.Catalog, now: c.Now,
 		handlers: []interface{ Register(*request.Routes) }{
-			checker, keyAPI, &tlsAskHandler{c.Now}, &grantHandler{c.Now}, &timelineHandler{c.ScanLimiter, c.Now},
-			&explainer{dnsChecker: checker, evaluator: evaluator, waitPropagated: w.WaitPropagated, checkParent: c.Leader.CheckParent, now: c.Now},
+			checker, keyAPI, &certPermissionHandler{c.Now}, &grantHandler{c.Now}, &timelineHandler{c.ScanLimiter, c.Now},
+			&mailExplainer{dnsChecker: checker, evaluator: evaluator, waitPropagated: w.WaitPropagated, checkParentZone: c.Leader.CheckParent, now: c.Now},
 			&importer{Writer: w, builder: builder, prober: c.Prober},
 			&overviewHandler{c.ScanLimiter, checker, evaluator, c.Now},
 			&bulkRotationHandler{Writer: w, ScanLimiter: c.ScanLimiter, keyring: c.Keyring, usage: c.KeyUsage, secondaryStates: c.Leader.ListSecondaryStates, limiter: c.RateLimiter, now: c.Now},
@@ -143,8 +143,8 @@ func (h *API) DNSChecker() *DNSChecker { return h.dnsChecker }
 // MailStatus reports whether d's mail works. The last argument is the result of
 // [DNSChecker.FillLastCheck].
 func (h *API) MailStatus(ctx context.Context, st state.State, d *state.Domain, last leader.DNSCheckStatus) *api.MailStatus {
-	return h.evaluator.mailStatus(ctx, st, d, last)
+	return h.mailEvaluator.mailStatus(ctx, st, d, last)
 }
 
 // DeletionCounter returns the metric that counts the domains deleted through this node.
-func (h *API) DeletionCounter() prometheus.Collector { return h.removalLimiter.total }
+func (h *API) DeletionCounter() prometheus.Collector { return h.removalLimiter.deletionCounter }

@@ -13,14 +13,14 @@ import (
 	"authd/keys"
 )
 
-// viewCompromise converts the result of [state.State.Exposures] to its API form. It returns nil if
-// no key of d is exposed.
+// viewCompromise converts the result of [state.State.CompromisedKeyExposures] to its API form. It
+// returns nil if no key of d is exposed.
 func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Compromise {
-	exposures := st.Exposures(d, request.ClusterTime(st, now))
+	exposures := st.CompromisedKeyExposures(d, request.ClusterTime(st, now))
 	if len(exposures) == 0 {
 		return nil
 	}
-	out := &api.Compromise{Domain: d.Name.Host(), ID: d.ID.String()}
+	out := &api.Compromise{Domain: d.Name.Host(), DomainID: d.ID.String()}
 	out.Code = api.DiagnosisKeyCompromised
 	out.Responsible = api.ResponsibleNone
 	ring := d.Ring()
@@ -28,7 +28,7 @@ func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Comprom
 	var until int64
 	openEnded, pasted := false, false
 	for _, e := range exposures {
-		key := api.CompromisedKey{ID: e.Key.ID, Exposure: e.Kind.String(), Until: request.UnixTimeOrNil(e.Until)}
+		key := api.CompromisedKey{ID: e.Key.ID, Exposure: e.Kind.String(), Until: request.UnixTimeOrNil(e.CachedUntil)}
 		if e.Key.ID != 0 {
 			key.Selector = d.Selector(e.Key)
 		}
@@ -40,8 +40,8 @@ func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Comprom
 				out.Responsible = responsible
 			}
 		}
-		until = max(until, e.Until)
-		openEnded = openEnded || e.Until == 0
+		until = max(until, e.CachedUntil)
+		openEnded = openEnded || e.CachedUntil == 0
 		pasted = pasted || e.Kind == keys.ExposureTXTKey
 	}
 	if openEnded {
@@ -93,7 +93,7 @@ func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsib
 	if e.Kind == keys.ExposureCached {
 		return api.ResponsibleNone, ""
 	}
-	missing := state.OwnerNames(d.AwaitedRecords(ring))
+	missing := state.OwnerNames(d.RecordsNeededForNextKey(ring))
 	switch {
 	case k.Stage == keys.Active && !ring.PendingSwitch[k.Algorithm].IsEmergency():
 		command := "authd rotate %s --emergency --reason REASON"
@@ -110,7 +110,7 @@ func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsib
 		return api.ResponsibleCustomer, fmt.Sprintf("When the next key signs, delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
 	case k.Stage != keys.Active && k.RevokeDeadline == 0:
 		return api.ResponsibleOperator, fmt.Sprintf("Revoke the key: authd key revoke %s %s --reason REASON.", name, d.Selector(k))
-	case e.Until == 0:
+	case e.CachedUntil == 0:
 		return api.ResponsibleOperator, fmt.Sprintf("If this lasts, see what the next step waits for: authd show %s.", name)
 	}
 	return api.ResponsibleNone, ""

@@ -85,16 +85,16 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	if err != nil {
 		return nil, err
 	}
-	if _, _, err := c.PreviousResult(ctx, in.WaitParam); err != nil {
+	if _, _, err := c.PreviousIdempotentResult(ctx, in.WaitParam); err != nil {
 		return nil, err
 	}
 	timeoutCtx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	budgetCtx, budget, err := c.AcquireBudget(timeoutCtx, req.State, d.Tenant, d.VerifiedAt != 0)
+	budgetCtx, budget, err := c.AcquireQueryBudget(timeoutCtx, req.State, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
 		return nil, err
 	}
-	defer budget.Done()
+	defer budget.ReleaseAndCharge()
 	report, err := dnscheck.CheckFull(budgetCtx, c.prober, req.State, d)
 	if errors.Is(err, dnscheck.ErrNoResponse) && !budget.ServerBusy() {
 		c.leader.CheckDNSSoon(ctx, d.ID) // so that the leader sees the failure too
@@ -115,7 +115,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 		// Records that seem to be missing may not have been queried.
 		out.Complete = false
 		out.Detail = fmt.Sprintf("the name servers of %s are busy with other queries from authd, which checks again within a minute", d.Name.Host())
-	} else if d.IsChangedByCheck(command, c.now().Unix()) {
+	} else if d.WouldChangeOnDNSCheck(command, c.now().Unix()) {
 		// The customer changed the DNS, so the change is not attributed to the caller.
 		results, index, err := c.ProposeAs(ctx, cluster.Actor{ID: leader.ActorDNSChecks, Reason: in.ReasonParam.Reason}, command)
 		if err != nil {
@@ -125,7 +125,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 			return nil, request.FromRejection(r)
 		} else if r != nil {
 			out.Detail = r.Message // not a failure of the request: another tenant holds part of the name
-		} else if err := c.WaitIfRequested(ctx, in.WaitParam, index, c.PropagationQuestions(ctx, in.WaitParam, []state.Command{command}, results)...); err != nil {
+		} else if err := c.AwaitPropagationIfRequested(ctx, in.WaitParam, index, c.PropagationQuestions(ctx, in.WaitParam, []state.Command{command}, results)...); err != nil {
 			return nil, err
 		}
 	}
@@ -143,7 +143,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	}
 	out.Domain = ViewDomainWithKeys(st, current)
 	SetCustomerZone(&out.Domain, report.Zone)
-	addReport(&out, report, budget.ServerBusy())
+	addRecordCheckResults(&out, report, budget.ServerBusy())
 	return &verifyResponse{out}, nil
 }
 
@@ -156,16 +156,16 @@ func (c *DNSChecker) discoverCustomerZone(ctx context.Context, st state.State, d
 	if d.Mode == zone.ModeDelegated {
 		parent = parent.Parent()
 	}
-	if parent == d.RegisteredDomain || d.State != state.DomainPending || d.ZoneLabels != 0 {
+	if parent == d.RegisteredDomain || d.State != state.DomainPending || d.ZoneApexLabelCount != 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, zoneDiscoveryTimeout)
 	defer cancel()
-	ctx, budget, err := c.AcquireBudget(ctx, st, d.Tenant, false)
+	ctx, budget, err := c.AcquireQueryBudget(ctx, st, d.Tenant, false)
 	if err != nil {
 		return
 	}
-	defer budget.Done()
+	defer budget.ReleaseAndCharge()
 	if apex := dnscheck.FindCustomerZone(ctx, c.prober, st, d); apex != "" {
 		SetCustomerZone(out, apex)
 	}
@@ -175,9 +175,9 @@ func (c *DNSChecker) discoverCustomerZone(ctx context.Context, st state.State, d
 // servers.
 const zoneDiscoveryTimeout = 2 * time.Second
 
-// addReport adds the result of a DNS check to each record in out. If busy is set, some queries were
-// not sent.
-func addReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) {
+// addRecordCheckResults adds the result of a DNS check to each record in out. If busy is set, some
+// queries were not sent.
+func addRecordCheckResults(out *api.VerificationResult, report *dnscheck.Report, busy bool) {
 	out.Domain.Notes, out.Domain.NotesData = viewNotes(report.Notes)
 	numFound := 0
 	for i := range min(len(report.Records), len(out.Domain.Records)) {
@@ -195,7 +195,7 @@ func addReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) 
 			numFound++
 		}
 	}
-	addRemovalAdvice(&out.Domain)
+	addRecordRemovalAdvice(&out.Domain)
 	if out.Detail == "" {
 		out.Detail = fmt.Sprintf("%d of %d records are in the customer's DNS", numFound, len(report.Records))
 	}
@@ -204,7 +204,7 @@ func addReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) 
 // setAdvice sets the advice for the customer in r from m.
 func setAdvice(r *api.Record, m i18n.Message) {
 	r.Advice, r.AdviceData = m.Text, nil
-	_, r.Remedy = i18n.English().FormatParts(m)
+	_, r.Remedy = i18n.English().FormatProblemAndRemedy(m)
 	if m.Code != "" {
 		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 	}
@@ -263,7 +263,7 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 			return false
 		}
 	}
-	out.DNSCheck = &api.DNSCheck{At: request.UnixTimeOrNil(s.CheckedAt), NextAt: request.UnixTimeOrNil(s.NextCheckAt), UnreachableServers: s.UnreachableServers, UnreachableSince: request.UnixTimeOrNil(s.UnreachableSince)}
+	out.DNSCheck = &api.DNSCheck{At: request.UnixTimeOrNil(s.CheckedAt), NextAt: request.UnixTimeOrNil(s.NextCheckAt), UnreachableServers: s.UnreachableServers, UnreachableSince: request.UnixTimeOrNil(s.NameServersDownSince)}
 	out.Notes, out.NotesData = viewNotes(s.Notes)
 	for i := range s.Records {
 		checked, record := &s.Records[i], &out.Records[i]
@@ -279,7 +279,7 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 			}
 		}
 	}
-	addRemovalAdvice(out)
+	addRecordRemovalAdvice(out)
 	return true
 }
 
@@ -293,11 +293,11 @@ func (c *DNSChecker) checkStandbyRecords(ctx context.Context, d *state.Domain) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	ctx, budget, err := c.AcquireBudget(ctx, st, d.Tenant, true)
+	ctx, budget, err := c.AcquireQueryBudget(ctx, st, d.Tenant, true)
 	if err != nil {
 		return nil
 	}
-	defer budget.Done()
+	defer budget.ReleaseAndCharge()
 	report, err := dnscheck.CheckFull(ctx, c.prober, st, d)
 	if err != nil {
 		return nil
@@ -308,7 +308,7 @@ func (c *DNSChecker) checkStandbyRecords(ctx context.Context, d *state.Domain) e
 			continue
 		}
 		k, ok := ring.KeyBySelector(d.SlotLabel(r.CustomerRecord))
-		isNextKey := d.Mode == zone.ModeDelegated || ok && k.Stage == keys.Standby && ring.IsResolvable(k) && ring.SwitchCanWait(k.Algorithm)
+		isNextKey := d.Mode == zone.ModeDelegated || ok && k.Stage == keys.Standby && ring.IsResolvable(k) && ring.NextSwitchIsRoutine(k.Algorithm)
 		if s := observed[r.CustomerRecord.ObservedIndex].Status; isNextKey && (s == state.StatusMissing || s == state.StatusWrong) {
 			c.leader.CheckDNSSoon(ctx, d.ID)
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "domain",
@@ -321,11 +321,11 @@ func (c *DNSChecker) checkStandbyRecords(ctx context.Context, d *state.Domain) e
 
 // LookupTXT queries the authoritative servers of name for its TXT records.
 func (c *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, error) {
-	return c.LookupTXTAs(ctx, dnsprobe.Requester{}, name)
+	return c.LookupTXTChargedTo(ctx, dnsprobe.Requester{}, name)
 }
 
-// LookupTXTAs is like [DNSChecker.LookupTXT], but charges the queries to requester.
-func (c *DNSChecker) LookupTXTAs(ctx context.Context, requester dnsprobe.Requester, name string) ([]string, error) {
+// LookupTXTChargedTo is like [DNSChecker.LookupTXT], but charges the queries to requester.
+func (c *DNSChecker) LookupTXTChargedTo(ctx context.Context, requester dnsprobe.Requester, name string) ([]string, error) {
 	if c.prober == nil {
 		return nil, errors.New("this node cannot query name servers")
 	}
@@ -344,7 +344,7 @@ func (c *DNSChecker) LookupTXTAs(ctx context.Context, requester dnsprobe.Request
 	var texts []string
 	for _, r := range traces[0].Views[0].Records {
 		if r.Type == zone.TypeTXT {
-			texts = append(texts, strings.Join(r.Strings, ""))
+			texts = append(texts, strings.Join(r.TXTStrings, ""))
 		}
 	}
 	return texts, nil

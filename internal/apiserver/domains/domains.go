@@ -35,7 +35,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 	create := customerOp("add-domain", http.MethodPost, "/v1/domains", "Add a customer's domain, and get the link to send to the customer")
 	create.Description = "One request adds the domain, and its tenant if there is none. The same request again returns the same domain, with a new link."
 	create.DefaultStatus = http.StatusCreated
-	create.Responses = routes.ExtraResponse(http.StatusOK, "The domain was there already", api.AddedDomain{})
+	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain was there already", api.AddedDomain{})
 	routes.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // admins find these documented at POST /v1/import
 	request.Register(routes, create, request.AccessTenantOrApp, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
@@ -62,14 +62,14 @@ func (h *API) showDomain(ctx context.Context, in *struct {
 		out.Body = ViewDomainWithKeys(req.State, d)
 	}
 	if d.State == state.DomainPending && d.Mode == zone.ModeCNAME {
-		out.Body.Names = &api.CNAMELabels{DKIM: d.Names.DKIM, Bounce: d.Names.Bounce, Tracking: d.Names.Tracking}
+		out.Body.Names = &api.CNAMELabels{DKIM: d.CustomerNames.DKIMSelectors, Bounce: d.CustomerNames.Bounce, Tracking: d.CustomerNames.Tracking}
 	}
 	h.keyHandler.addBlockers(ctx, req.State, d, out.Body.Keys)
 	if d.IsVerifiedByImportOnly() {
 		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID)
 	}
-	out.Body.Mail = h.evaluator.mailStatus(ctx, req.State, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body))
-	out.Body.KeysExpectedAt, err = h.evaluator.estimator.expectedAt(ctx, req.State, d)
+	out.Body.Mail = h.mailEvaluator.mailStatus(ctx, req.State, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body))
+	out.Body.KeysExpectedAt, err = h.mailEvaluator.firstKeyEstimator.expectedAt(ctx, req.State, d)
 	return out, err
 }
 
@@ -85,29 +85,29 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 	}
 	if mode := in.Body.Mode; mode != nil {
 		if in.Body != (api.DomainPatch{Mode: mode}) {
-			return nil, request.Invalid("mode", "changing the mode recreates the domain: do it in a separate request")
+			return nil, request.InvalidField("mode", "changing the mode recreates the domain: do it in a separate request")
 		}
-		return responseAfterWrite(h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
+		return domainResponseAfterWrite(h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
 	}
 	if tenant := in.Body.Tenant; tenant != nil {
 		if !request.FromContext(ctx).Caller.IsAdmin() {
 			return nil, request.Forbidden("tenant", "only an admin can give a domain to another tenant; leave tenant out")
 		}
 		if in.Body != (api.DomainPatch{Tenant: tenant}) {
-			return nil, request.Invalid("tenant", "give the domain to another tenant in a request of its own")
+			return nil, request.InvalidField("tenant", "give the domain to another tenant in a request of its own")
 		}
 		result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.TransferDomain{ID: d.ID, Tenant: *tenant})
-		out, err := responseAfterWrite(h.Writer, d.ID, err)
+		out, err := domainResponseAfterWrite(h.Writer, d.ID, err)
 		if err != nil {
 			return nil, err
 		}
-		for _, s := range result.Removed {
+		for _, s := range result.RemovedRecords {
 			out.Body.RemovedRecords = append(out.Body.RemovedRecords, viewRemovedRecord(s))
 		}
 		// The response must state until when the previous tenant's keys verify.
 		st := h.Replica.State()
 		if d, ok := st.Domain(d.ID); ok {
-			out.Body.Mail = h.evaluator.mailStatus(ctx, st, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body))
+			out.Body.Mail = h.mailEvaluator.mailStatus(ctx, st, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body))
 		}
 		return out, nil
 	}
@@ -116,7 +116,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		if err := request.CheckDMARCPolicy(*command.DMARC); err != nil {
 			return nil, err
 		}
-		if err := checkReportHosts(request.FromContext(ctx).State, *command.DMARC, request.FromContext(ctx).Caller.Tenant == ""); err != nil {
+		if err := checkDMARCReportHosts(request.FromContext(ctx).State, *command.DMARC, request.FromContext(ctx).Caller.Tenant == ""); err != nil {
 			return nil, err
 		}
 	}
@@ -130,10 +130,10 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		command.SigningScope = &scope
 	}
 	if in.Body.Names != nil {
-		command.Names = new(toCustomerNames(in.Body.Names))
+		command.CustomerNames = new(toCustomerNames(in.Body.Names))
 	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
-	out, err := responseAfterWrite(h.Writer, d.ID, err)
+	out, err := domainResponseAfterWrite(h.Writer, d.ID, err)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
 	}
@@ -148,7 +148,7 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 	ConfirmCount int  `query:"removes" minimum:"0" maximum:"50000000" doc:"How many domains you remove in a row. Needed for more than 100 within an hour: without it, the error is confirm."`
 }) (*deleteDomainResponse, error) {
 	req := request.FromContext(ctx)
-	if previous, done, err := h.PreviousResult(ctx, in.WaitParam); done {
+	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return h.respondDeleted(previous.ID, err)
 	}
 	d, err := req.FindDomain(in.Domain)
@@ -159,7 +159,7 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 		return nil, request.Forbidden("now", "only an admin can end a domain at once; leave now out")
 	}
 	if in.Now && in.ReasonParam.Reason == "" {
-		return nil, request.Invalid("reason", "ending a domain at once needs a reason")
+		return nil, request.InvalidField("reason", "ending a domain at once needs a reason")
 	}
 	if d.State != state.DomainDeleting || in.Now {
 		if p := h.removalLimiter.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, h.now()); p != nil {
@@ -168,7 +168,7 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.DeleteDomain{ID: d.ID, Immediate: in.Now})
 	if result.Changed {
-		h.removalLimiter.total.Inc()
+		h.removalLimiter.deletionCounter.Inc()
 	}
 	return h.respondDeleted(d.ID, err)
 }
@@ -180,7 +180,7 @@ func (h *API) respondDeleted(id state.ID, err error) (*deleteDomainResponse, err
 		return nil, err
 	}
 	out := &deleteDomainResponse{Status: http.StatusNoContent}
-	if resp, err := responseAfterWrite(h.Writer, id, nil); err == nil {
+	if resp, err := domainResponseAfterWrite(h.Writer, id, nil); err == nil {
 		out.Status, out.Body = http.StatusOK, &resp.Body
 	}
 	return out, nil
@@ -195,14 +195,14 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
-		return responseAfterWrite(h.Writer, d.ID, err)
+	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
+		return domainResponseAfterWrite(h.Writer, d.ID, err)
 	}
 	command := state.RestoreDomain{ID: d.ID}
 	if d.State == state.DomainDeleting {
 		keyCtx, cancel := context.WithTimeout(ctx, keyGenerationTimeout)
 		defer cancel()
-		command.Active, err = h.keyring.GenerateNextKeys(keyCtx, request.FromContext(ctx).Caller.Flow(), d.ID, d.Ring().AlgorithmsNeedingKey(d.Algorithms))
+		command.ActiveKeys, err = h.keyring.GenerateNextKeys(keyCtx, request.FromContext(ctx).Caller.FairQueueFlow(), d.ID, d.Ring().AlgorithmsNeedingUndeleteKey(d.Algorithms))
 		if err != nil {
 			return nil, keyGenerationError(d.Name, err)
 		}
@@ -210,7 +210,7 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 	if _, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command); err == nil {
 		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // it was not checked while it was scheduled for deletion
 	}
-	return responseAfterWrite(h.Writer, d.ID, err)
+	return domainResponseAfterWrite(h.Writer, d.ID, err)
 }
 
 // ChangeMode switches d to the named mode, which changes the records that its customer must add.

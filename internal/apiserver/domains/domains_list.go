@@ -30,22 +30,22 @@ type listDomainsInput struct {
 	MailFailing    bool      `query:"mail_fails" doc:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
 	WaitingBefore  time.Time `query:"waiting_before" doc:"Only pending domains that already waited for their customer's records at this time, and that end if the records do not come."`
 
-	suspects suspectDomains
-	now      int64 // in Unix seconds
+	dnsSuspects dnsSuspectIDs
+	now         int64 // in Unix seconds
 }
 
 // matches reports whether d passes the filters and the caller may see it.
 func (in *listDomainsInput) matches(req *request.Request, d *state.Domain) bool {
-	return req.Caller.CanAccessTenant(d.Tenant) && (!in.NeedsAttention || in.suspects.needsAttention(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
+	return req.Caller.CanAccessTenant(d.Tenant) && (!in.NeedsAttention || in.dnsSuspects.needsAttention(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
 		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == api.DomainState(d.State.String())) &&
-		(!in.Incomplete || d.Group() == state.GroupIncomplete) && (!in.Misconfigured || d.Group() == state.GroupMisconfigured) && (!in.MailFailing || hasFailingMail(req.State, d)) &&
-		(!in.Pasted || d.Group() == state.GroupTXTKeys && len(d.AwaitedRecords(d.Ring())) > 0) &&
-		(!in.Compromised || len(req.State.Exposures(d, in.now)) > 0) &&
-		(in.WaitingBefore.IsZero() || wasWaitingAt(req.State, d, in.WaitingBefore.Unix()))
+		(!in.Incomplete || d.HealthGroup() == state.GroupMissingKeyRecord) && (!in.Misconfigured || d.HealthGroup() == state.GroupMisconfigured) && (!in.MailFailing || hasFailingMail(req.State, d)) &&
+		(!in.Pasted || d.HealthGroup() == state.GroupMissingTXTKey && len(d.RecordsNeededForNextKey(d.Ring())) > 0) &&
+		(!in.Compromised || len(req.State.CompromisedKeyExposures(d, in.now)) > 0) &&
+		(in.WaitingBefore.IsZero() || wasAwaitingRecordsAt(req.State, d, in.WaitingBefore.Unix()))
 }
 
 func hasFailingMail(st state.State, d *state.Domain) bool {
-	_, _, fails := st.FailingKey(d)
+	_, _, fails := st.KeyWithFailingMail(d)
 	return fails
 }
 
@@ -54,29 +54,29 @@ func (in *listDomainsInput) wantsOnlyPending() bool {
 	return in.State == api.DomainPending || in.State == "" && !in.WaitingBefore.IsZero()
 }
 
-// wasWaitingAt reports whether d is a pending domain that was already waiting for its records at
-// the given Unix time, and that expires if the customer does not add them.
-func wasWaitingAt(st state.State, d *state.Domain, at int64) bool {
-	return d.State == state.DomainPending && st.ExpiryTime(d) != 0 && d.WaitingSince() < at
+// wasAwaitingRecordsAt reports whether d is a pending domain that was already waiting for its
+// records at the given Unix time, and that expires if the customer does not add them.
+func wasAwaitingRecordsAt(st state.State, d *state.Domain, at int64) bool {
+	return d.State == state.DomainPending && st.DomainDeletionTime(d) != 0 && d.AwaitingRecordsSince() < at
 }
 
 func (h *API) listDomains(ctx context.Context, in *listDomainsInput) (*struct{ Body api.DomainList }, error) {
 	req := request.FromContext(ctx)
-	after, err := in.After()
+	after, err := in.LastSeenID()
 	if err != nil {
 		return nil, err
 	}
 	in.now = request.ClusterTime(req.State, h.now())
 	if in.NeedsAttention {
-		in.suspects = h.dnsChecker.fetchSuspects(ctx)
+		in.dnsSuspects = h.dnsChecker.fetchDNSSuspectIDs(ctx)
 	}
-	domains, err := candidatesAfter(req, in, after)
+	domains, err := candidateDomainsAfter(req, in, after)
 	if err != nil {
 		return nil, err
 	}
 	out, err := h.collectPage(ctx, in, after, domains)
 	if err == nil && in.DNSChecks {
-		h.evaluator.addMailStatuses(ctx, req.State, out.Items)
+		h.mailEvaluator.addMailStatuses(ctx, req.State, out.Items)
 	}
 	return &struct{ Body api.DomainList }{out}, err
 }
@@ -108,15 +108,15 @@ func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after strin
 	return out, nil
 }
 
-// candidatesAfter returns an iterator over the smallest index that contains all matching domains.
-// It yields each domain with its position, which consists of its ID and name, or of the time since
-// which it has waited and its ID. Iteration starts at the position after, or at the beginning if
-// that is empty.
-func candidatesAfter(req *request.Request, in *listDomainsInput, after string) (iter.Seq2[string, *state.Domain], error) {
+// candidateDomainsAfter returns an iterator over the smallest index that contains all matching
+// domains. It yields each domain with its position, which consists of its ID and name, or of the
+// time since which it has waited and its ID. Iteration starts at the position after, or at the
+// beginning if that is empty.
+func candidateDomainsAfter(req *request.Request, in *listDomainsInput, after string) (iter.Seq2[string, *state.Domain], error) {
 	st := req.State
 	first, second, _ := strings.Cut(after, " ")
 	if in.NeedsAttention && in.Tenant == "" && req.Caller.Tenant == "" {
-		return in.suspects.attentionDomainsAfter(st, after)
+		return in.dnsSuspects.attentionDomainsAfter(st, after)
 	}
 	since, sinceErr := strconv.ParseInt(first, 10, 64)
 	if in.wantsOnlyPending() && in.Tenant == "" && req.Caller.Tenant == "" && !in.Misconfigured && !in.MailFailing && (after == "" || sinceErr == nil) {
@@ -124,7 +124,7 @@ func candidatesAfter(req *request.Request, in *listDomainsInput, after string) (
 		if after != "" && err != nil {
 			return nil, invalidCursorError(after)
 		}
-		return longestWaitingFirst(st, state.WaitingDomain{Domain: id, Since: since}, in.WaitingBefore), nil
+		return longestWaitingFirst(st, state.DomainAwaitingRecords{Domain: id, Since: since}, in.WaitingBefore), nil
 	}
 	var start state.ID
 	var name zone.Name
@@ -146,15 +146,15 @@ func candidatesAfter(req *request.Request, in *listDomainsInput, after string) (
 }
 
 func invalidCursorError(after string) error {
-	return request.Invalid("cursor", "cursor %q is not one of this list", request.Truncate(request.CursorAfter(after)))
+	return request.InvalidField("cursor", "cursor %q is not one of this list", request.TruncateInput(request.CursorAfter(after)))
 }
 
 // longestWaitingFirst returns an iterator over the domains that wait for their records, longest
 // wait first. If before is not zero, it stops at the domains that began to wait at that time or
 // later.
-func longestWaitingFirst(st state.State, from state.WaitingDomain, before time.Time) iter.Seq2[string, *state.Domain] {
+func longestWaitingFirst(st state.State, from state.DomainAwaitingRecords, before time.Time) iter.Seq2[string, *state.Domain] {
 	return func(yield func(string, *state.Domain) bool) {
-		for w := range st.WaitingDomains(from) {
+		for w := range st.DomainsAwaitingRecords(from) {
 			if !before.IsZero() && w.Since >= before.Unix() {
 				return
 			}
@@ -176,11 +176,11 @@ func scanNarrowestIndex(req *request.Request, in *listDomainsInput, start state.
 	case in.MailFailing:
 		return st.DomainsWithFailingMail(start)
 	case in.Incomplete:
-		return st.DomainsInGroup(state.GroupIncomplete, start)
+		return st.DomainsInGroup(state.GroupMissingKeyRecord, start)
 	case in.Misconfigured:
 		return st.DomainsInGroup(state.GroupMisconfigured, start)
 	case in.Pasted:
-		return st.DomainsInGroup(state.GroupTXTKeys, start)
+		return st.DomainsInGroup(state.GroupMissingTXTKey, start)
 	case in.wantsOnlyPending():
 		return st.DomainsInGroup(state.GroupPending, start)
 	}
@@ -192,5 +192,5 @@ func scanNarrowestIndex(req *request.Request, in *listDomainsInput, start state.
 	case api.DomainDeleting:
 		return st.DomainsInGroup(state.GroupDeleting, start)
 	}
-	return st.DomainsByName(name, start)
+	return st.DomainsSortedByName(name, start)
 }

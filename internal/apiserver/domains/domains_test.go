@@ -48,7 +48,7 @@ func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 
 func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains?wait=served&reason=signup",
 		`{"tenant":"acme","domain":"Send.Customer.Example.","mode":"delegated","pool":"default","labels":{"plan":"gold"}}`)
 	d := servertest.Decode[api.Domain](h, a)
@@ -75,8 +75,8 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("X-Authd-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
 		t.Errorf("waited for indexes %v, want only X-Authd-Index %s", h.WaitedIndexes, a.Header().Get("X-Authd-Index"))
 	}
-	actor := h.Actors[len(h.Actors)-1]
-	if actor.ID == "" || actor.Source != "192.0.2.1" || actor.Reason != "signup" {
+	actor := h.ProposalActors[len(h.ProposalActors)-1]
+	if actor.ID == "" || actor.ClientAddress != "192.0.2.1" || actor.Reason != "signup" {
 		t.Errorf("actor = %+v, want an ID, source 192.0.2.1 and reason signup", actor)
 	}
 }
@@ -99,7 +99,7 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 	}
 }
 
-func TestAdminCanOverrideAndBindTargets(t *testing.T) {
+func TestAdminCanOverrideVerificationAndBindTargets(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","targets":
@@ -114,7 +114,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 	for i := range 7 {
 		h.AddDomain("acme", fmt.Sprintf("s%d.customer.example", i), api.ModeCNAME)
 	}
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.AddDomain("globex", "send.customer2.example", api.ModeDelegated)
 	seen := map[string]bool{}
 	path := "/v1/domains?limit=3&tenant=acme"
@@ -184,7 +184,7 @@ func TestOtherListsArePaginated(t *testing.T) {
 func (h *fixture) patchDomain(id, etag, body string) servertest.Response {
 	h.Helper()
 	r := httptest.NewRequest("PATCH", "/v1/domains/"+id, strings.NewReader(body))
-	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+h.TokensByScope["admin"])
 	if etag != "" {
 		r.Header.Set("If-Match", etag)
 	}
@@ -257,7 +257,7 @@ func TestImmediateDeletionCannotBeRestored(t *testing.T) {
 
 func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	rival := h.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	server := func(id string) zone.Name { return servertest.MustName(id + ".ns1.p-dns.test") }
@@ -278,7 +278,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 			t.Errorf("delegation to %s: verify = %+v, want an incomplete result with advice for a pending domain", name, v)
 		}
 	}
-	if len(h.RequestedChecks) == 0 {
+	if len(h.RequestedDNSChecks) == 0 {
 		t.Error("no check was requested from the leader although records are missing")
 	}
 	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
@@ -299,13 +299,13 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 func TestVerifyChangesNothingOnDNSFailure(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	before := h.Snapshot()
+	before := h.EncodedState()
 	h.DNS.Err = errors.New("asking for the parent of send.customer.example: no resolver answered")
 	a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 	if a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" || !strings.Contains(a.Problem.Detail, "nothing was changed") {
 		t.Errorf("verify without DNS answers = %d %s, want 502 could_not_ask", a.Code, a.Body)
 	}
-	if string(before) != string(h.Snapshot()) {
+	if string(before) != string(h.EncodedState()) {
 		t.Error("the failed check changed the state")
 	}
 	c := h.AddDomain("acme", "customer.example", api.ModeCNAME)
@@ -328,12 +328,12 @@ func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = busyDNSProvider{h.DNS} })
-	before := h.Snapshot()
+	before := h.EncodedState()
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
-	if v.Complete || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.RequestedChecks) != 1 {
-		t.Errorf("verify = %+v with requested checks %v, want an incomplete result without advice and one requested check", v, h.Replica.RequestedChecks)
+	if v.Complete || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.RequestedDNSChecks) != 1 {
+		t.Errorf("verify = %+v with requested checks %v, want an incomplete result without advice and one requested check", v, h.Replica.RequestedDNSChecks)
 	}
-	if string(before) != string(h.Snapshot()) {
+	if string(before) != string(h.EncodedState()) {
 		t.Error("the incomplete check changed the state")
 	}
 }
@@ -345,7 +345,7 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	other := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 	acme, _ := h.State().Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerChange*acme.ChangeLimit(), 700, false, h.Now)
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, false, h.Now)
 	for range 2 {
 		// The limit applies even to requests with the platform's own token.
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
@@ -361,14 +361,14 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 func TestTransferDomainToAnotherTenant(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
+	if a := h.DoAs("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
 		t.Errorf("transfer by the tenant = %d %s, want 403", a.Code, a.Body)
 	}
 	transferred := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
 	if transferred.Tenant != "globex" || transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value || transferred.State != api.DomainVerified {
 		t.Errorf("transferred domain = %+v, want it verified for globex with the same ID and records", transferred)
 	}
-	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
 		t.Errorf("GET by the previous tenant = %d %s, want 404", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusNotFound, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"nobody"}`)
@@ -393,7 +393,7 @@ func TestPutAndDeleteExtraRecords(t *testing.T) {
 	if !strings.Contains(served.Body.String(), "default._bimi.send.customer.example.") {
 		t.Errorf("served records = %s, want them to include default._bimi", served.Body)
 	}
-	if a := h.As("tenant:acme", "DELETE", base+"/sub/NS", ""); a.Code != http.StatusForbidden {
+	if a := h.DoAs("tenant:acme", "DELETE", base+"/sub/NS", ""); a.Code != http.StatusForbidden {
 		t.Errorf("tenant deleting a delegation that an admin added = %d %s, want 403", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", base+"/sub/NS", "")
@@ -473,12 +473,12 @@ func TestOwnerNameRoundTrip(t *testing.T) {
 		"@": "send.customer.example.", "a": "a.send.customer.example.", "a.b": "a.b.send.customer.example.",
 		"*.a": "*.a.send.customer.example.", "x.send.customer.example.": "x.send.customer.example.",
 	} {
-		n, err := request.ParseOwner("name", text, apex)
+		n, err := request.ParseOwnerName("name", text, apex)
 		if err != nil || n.String() != want {
 			t.Errorf("ParseOwner(%q) = %s, %v, want %s", text, n, err, want)
 			continue
 		}
-		if again, err := request.ParseOwner("name", request.RelativeName(n, apex), apex); err != nil || again != n {
+		if again, err := request.ParseOwnerName("name", request.RelativeName(n, apex), apex); err != nil || again != n {
 			t.Errorf("round trip of %s = %s, %v, want %s", text, again, err, n)
 		}
 	}
@@ -488,13 +488,13 @@ func TestOwnerNameRoundTrip(t *testing.T) {
 // write failed. Both were committed.
 func TestWriteReportsConcurrentDomainDeletion(t *testing.T) {
 	h := newFixture(t)
-	h.AfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
+	h.CommandAfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
 	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"a.customer.example","mode":"delegated"}`)
 	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "was carried out") {
 		t.Errorf("POST = %d %s, want 410 stating that the request was carried out", a.Code, a.Body)
 	}
 	d := h.AddDelegatedDomain("acme", "b.customer.example")
-	h.AfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
+	h.CommandAfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
 	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`); a.Code != http.StatusGone || !strings.Contains(a.Problem.Detail, d.ID) {
 		t.Errorf("PATCH = %d %s, want 410 with the domain's ID", a.Code, a.Body)
 	}

@@ -21,11 +21,11 @@ func reconstructReplacedKeys(d *state.Domain, fromSelector string) (replaced []s
 	ring := d.Ring()
 	key, ok := d.KeyBySelector(ring, fromSelector)
 	if ok {
-		return []state.ReplacedKey{{Algorithm: key.Algorithm, Key: key.ID}}
+		return []state.ReplacedKey{{Algorithm: key.Algorithm, KeyID: key.ID}}
 	}
 	for _, a := range d.Algorithms {
 		k, _ := ring.LastReplacedKey(a)
-		replaced = append(replaced, state.ReplacedKey{Algorithm: a, Key: k.ID})
+		replaced = append(replaced, state.ReplacedKey{Algorithm: a, KeyID: k.ID})
 	}
 	return replaced
 }
@@ -33,13 +33,13 @@ func reconstructReplacedKeys(d *state.Domain, fromSelector string) (replaced []s
 // emergencyResult describes what an emergency rotation did, what it is waiting for, and which mail
 // is at risk.
 func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *state.Domain, c *state.RotateKeys, result state.Result) *api.EmergencyResult {
-	if result.OriginalIndex != 0 {
-		result.Replaced = reconstructReplacedKeys(d, c.FromSelector)
+	if result.FirstAppliedIndex != 0 {
+		result.ReplacedKeys = reconstructReplacedKeys(d, c.FromSelector)
 	}
-	out := viewEmergency(st, d, c, result.Replaced)
+	out := viewEmergency(st, d, c, result.ReplacedKeys)
 	h.addSignersOnOldKeys(ctx, st, d, out)
 	secondaries, _ := h.leader.ListSecondaryStates(ctx)
-	if behind := platform.LaggingSecondariesWarning(st, secondaries, d.Name, request.ClusterTime(st, h.now()), 0); behind != "" && st.HasUncountedQueries(d) {
+	if behind := platform.LaggingSecondariesWarning(st, secondaries, d.Name, request.ClusterTime(st, h.now()), 0); behind != "" && st.SecondariesMayServeKeys(d) {
 		out.MailAtRisk += behind
 		out.ExposureEndsAt = nil
 	}
@@ -48,29 +48,29 @@ func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *sta
 
 func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replaced []state.ReplacedKey) *api.EmergencyResult {
 	ring := d.Ring()
-	policy := st.Policy(d)
+	policy := st.RotationPolicy(d)
 	out := &api.EmergencyResult{Active: []string{}, Old: []string{}, RevokedForSlot: []string{}, SignersOnOldKey: []api.Signer{}, UnreachableNodes: []string{}, Revoked: []string{}, OlderSelectors: []string{}, OldKeyAction: api.OldKeyAction(c.OldKeyAction.String())}
-	var ready, expected, exposed latestTime
+	var ready, expected, exposed maxTimeAccumulator
 	var waits []string
 	mailRevoked := false
 	for _, change := range replaced {
 		if active, ok := ring.ActiveKey(change.Algorithm); ok {
 			out.Active = append(out.Active, d.Selector(active))
 		}
-		if text, readyAt, waiting := describeSwitchWait(d, ring, change.Algorithm); waiting {
+		if text, readyAt, waiting := describeKeySwitchWait(d, ring, change.Algorithm); waiting {
 			waits = append(waits, text)
 			ready.add(readyAt)
 			expected.add(ring.EarliestSwitchAt(change.Algorithm, st.Time(), policy))
 		}
-		out.Old = append(out.Old, selectorsOf(d, ring, change.Key)...)
-		for _, id := range append([]uint32{change.Key}, change.AlsoCompromised...) {
+		out.Old = append(out.Old, selectorsOf(d, ring, change.KeyID)...)
+		for _, id := range append([]uint32{change.KeyID}, change.CompromisedRetiredKeyIDs...) {
 			if _, ok := ring.KeyByID(id); ok {
 				exposed.add(ring.ExposedUntil(id, policy))
 			}
 		}
-		out.Revoked = append(out.Revoked, selectorsOf(d, ring, change.Revoked...)...)
-		out.RevokedForSlot = append(out.RevokedForSlot, selectorsOf(d, ring, change.RevokedForSlot...)...)
-		mailRevoked = mailRevoked || c.OldKeyAction == keys.ActionRevoke && len(change.AlsoCompromised) > 0
+		out.Revoked = append(out.Revoked, selectorsOf(d, ring, change.OtherRevokedKeyIDs...)...)
+		out.RevokedForSlot = append(out.RevokedForSlot, selectorsOf(d, ring, change.RevokedToFreeSlot...)...)
+		mailRevoked = mailRevoked || c.OldKeyAction == keys.ActionRevoke && len(change.CompromisedRetiredKeyIDs) > 0
 	}
 	for _, k := range ring.Keys {
 		if name := d.Selector(k); k.Stage == keys.Retired && k.RevokeDeadline == 0 && !k.PublicOnly && !slices.Contains(out.Old, name) {
@@ -78,7 +78,7 @@ func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replace
 		}
 	}
 	out.RemainingTXTKeys = append([]string{}, pastedRecordNames(d, ring, out.Old)...)
-	_, out.SPFAligns = d.EffectiveHost(state.PurposeBounce)
+	_, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
 	out.WaitsFor = strings.Join(waits, "; ")
 	out.ReadyAt = ready.timeOrNil()
 	out.ExpectedAt = expected.timeOrNil()
@@ -106,7 +106,7 @@ func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d 
 	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
 	ring := d.Ring()
-	cacheTTL := st.Policy(d).EffectiveCacheTTL(st.Time())
+	cacheTTL := st.RotationPolicy(d).EffectiveSignerCacheTTL(st.Time())
 	for _, old := range out.Old {
 		k, ok := d.KeyBySelector(ring, old)
 		if !ok {
@@ -123,24 +123,24 @@ func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d 
 	}
 }
 
-// describeSwitchWait describes what the key switch for algorithm a is waiting for. The readyAt
+// describeKeySwitchWait describes what the key switch for algorithm a is waiting for. The readyAt
 // result is in Unix seconds, or 0 if not yet known.
-func describeSwitchWait(d *state.Domain, ring keys.Ring, a keys.Algorithm) (text string, readyAt int64, waiting bool) {
+func describeKeySwitchWait(d *state.Domain, ring keys.Ring, a keys.Algorithm) (text string, readyAt int64, waiting bool) {
 	_, pending := ring.PendingSwitch[a]
 	if _, hasActive := ring.ActiveKey(a); hasActive && !pending || ring.DeletingSince != 0 {
 		return "", 0, false
 	}
 	standby, ok := ring.StandbyKey(a)
-	missing := state.OwnerNames(d.AwaitedRecords(ring))
+	missing := state.OwnerNames(d.RecordsNeededForNextKey(ring))
 	switch {
 	case !ok && ring.NeedsCustomerRecord(a) && len(missing) > 0:
 		return "the customer has to add the DNS record " + strings.Join(missing, " or "), 0, true
 	case !ok:
 		return fmt.Sprintf("the next %s key is to be published first", a), 0, true
-	case standby.ConfirmedAt == 0:
+	case standby.ServedByAllAt == 0:
 		return fmt.Sprintf("every serving node has to confirm that it answers %s", d.Selector(standby)), 0, true
 	}
-	return fmt.Sprintf("caches may not know %s before its ready time", d.Selector(standby)), ring.ReadyAt(standby), true
+	return fmt.Sprintf("caches may not know %s before its ready time", d.Selector(standby)), ring.ActivatableAt(standby), true
 }
 
 // describeMailAtRisk describes which mail fails DKIM because of an emergency rotation.
@@ -170,18 +170,20 @@ func describeMailAtRisk(e *api.EmergencyResult, ring keys.Ring) string {
 	return text
 }
 
-// A latestTime accumulates the maximum of several Unix times. The maximum is unknown if any of them
-// is zero.
-type latestTime struct {
-	at      int64
-	unknown bool
+// A maxTimeAccumulator accumulates the maximum of several Unix times. The maximum is unknown if any
+// of them is zero.
+type maxTimeAccumulator struct {
+	maxUnixTime    int64
+	hasUnknownTime bool
 }
 
-func (l *latestTime) add(at int64) { l.at, l.unknown = max(l.at, at), l.unknown || at == 0 }
+func (l *maxTimeAccumulator) add(at int64) {
+	l.maxUnixTime, l.hasUnknownTime = max(l.maxUnixTime, at), l.hasUnknownTime || at == 0
+}
 
-func (l *latestTime) timeOrNil() *time.Time {
-	if l.unknown {
+func (l *maxTimeAccumulator) timeOrNil() *time.Time {
+	if l.hasUnknownTime {
 		return nil
 	}
-	return request.UnixTimeOrNil(l.at)
+	return request.UnixTimeOrNil(l.maxUnixTime)
 }

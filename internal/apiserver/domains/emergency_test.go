@@ -23,7 +23,7 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 			h.ConfirmStandbys(d.ID)
 			body := `{"emergency":true,"old":"revoke","from":"` + old + `","reason":"leaked"}`
 			r := h.EmergencyRotate(d.ID, body)
-			if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
+			if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedDNSChecks, id) {
 				t.Error("no DNS check was requested after the emergency rotation")
 			}
 			e, byStage := r.Emergency, servertest.SelectorsByStage(r.Domain)
@@ -36,8 +36,8 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+keys.TTLLong || !strings.Contains(e.MailAtRisk, "mail signed with "+old) {
 				t.Errorf("exposure ends at %v with mail at risk %q, want one long TTL from now and a mention of %s", e.ExposureEndsAt, e.MailAtRisk, old)
 			}
-			before := h.Snapshot()
-			if again := h.EmergencyRotate(d.ID, body); again.Emergency.Active[0] != next || string(before) != string(h.Snapshot()) {
+			before := h.EncodedState()
+			if again := h.EmergencyRotate(d.ID, body); again.Emergency.Active[0] != next || string(before) != string(h.EncodedState()) {
 				t.Errorf("repeated emergency = %+v, want %s still active and no change", again.Emergency, next)
 			}
 		})
@@ -67,7 +67,7 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 	h.PublishStandby(d.ID)
 	h.ConfirmStandbys(d.ID)
 	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","from":"`+second+`","reason":"leaked"}`).Emergency
-	if e.ReadyAt == nil || e.ReadyAt.Unix() != h.ClusterTime+keys.UniquePublishInterval || e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != e.ReadyAt.Unix()+keys.TTLLong {
+	if e.ReadyAt == nil || e.ReadyAt.Unix() != h.ClusterTime+keys.UniqueSelectorPublishInterval || e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != e.ReadyAt.Unix()+keys.TTLLong {
 		t.Fatalf("emergency with a new standby = %+v, want it ready after the publish interval, and the exposure to end one long TTL later", e)
 	}
 }
@@ -109,8 +109,8 @@ func TestRepeatedEmergencyReportsSameKeys(t *testing.T) {
 	h.ConfirmStandbys(d.ID)
 	for range 2 {
 		r := servertest.NewRequest("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"leaked","old":"revoke"}`)
-		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-		r.Header.Set(state.IdempotencyField, "e-1")
+		r.Header.Set("Authorization", "Bearer "+h.TokensByScope["admin"])
+		r.Header.Set(state.IdempotencyKeyHeader, "e-1")
 		a := h.Send(r)
 		if a.Code != http.StatusOK {
 			t.Fatalf("emergency rotation = %d %s, want 200", a.Code, a.Body)

@@ -18,26 +18,26 @@ import (
 	"authd/zone"
 )
 
-// An explainer diagnoses why mail from an address fails. It follows the path of a message from its
-// From address to its receivers, and stops at the first problem.
+// An mailExplainer diagnoses why mail from an address fails. It follows the path of a message from
+// its From address to its receivers, and stops at the first problem.
 //
 // It runs the steps of [mailEvaluator], which every view of a domain shares, and adds steps that
 // query the customer's DNS, the nodes and the parent zones.
-type explainer struct {
-	dnsChecker     *DNSChecker
-	evaluator      *mailEvaluator
-	waitPropagated func(ctx context.Context, index uint64, questions ...zone.Question) error
-	checkParent    func(ctx context.Context, apex zone.Name) leader.ParentCheck
-	now            func() time.Time
+type mailExplainer struct {
+	dnsChecker      *DNSChecker
+	evaluator       *mailEvaluator
+	waitPropagated  func(ctx context.Context, index uint64, questions ...zone.Question) error
+	checkParentZone func(ctx context.Context, apex zone.Name) leader.ParentCheck
+	now             func() time.Time
 }
 
 // These timeouts bound the steps that query other servers, so that the response arrives in time.
 const (
 	explainPropagationTimeout = 2 * time.Second
-	explainParentTimeout      = 10 * time.Second // one of the addresses may be unresponsive
+	explainParentZoneTimeout  = 10 * time.Second // one of the addresses may be unresponsive
 )
 
-func (h *explainer) Register(routes *request.Routes) {
+func (h *mailExplainer) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "explain", Method: http.MethodGet, Path: "/v1/explain/{from}", Tags: []string{"Domains"},
 		Summary: "Say why mail from an address fails, and who must do what",
@@ -56,38 +56,38 @@ type explainInput struct {
 // A mailTrace holds the inputs and intermediate results of the steps that diagnose mail from one
 // address.
 type mailTrace struct {
-	req               *request.Request
-	st                state.State
-	in                *explainInput
-	from              zone.Name
-	sender            state.Sender
-	d                 *state.Domain // the domain that signs, or will sign
-	ring              keys.Ring
-	lastCheck         leader.DNSCheckStatus // result of the most recent DNS check
-	report            *dnscheck.Report      // result of a check run for this request, or nil
-	foreignKeyRecords map[string]string     // TXT records of the message's keys that are not authd's, by selector
-	preflight         *api.Preflight        // what a missing delegation would break; nil if not checked
-	observedAt        int64                 // when the last step's data was reported, in Unix seconds; 0 for authd's own data
+	req                *request.Request
+	st                 state.State
+	in                 *explainInput
+	fromDomain         zone.Name
+	sender             state.DomainFilter
+	signingDomain      *state.Domain // the domain that signs, or will sign
+	ring               keys.Ring
+	lastDNSCheck       leader.DNSCheckStatus // result of the most recent DNS check
+	freshDNSReport     *dnscheck.Report      // result of a check run for this request, or nil
+	foreignKeyRecords  map[string]string     // TXT records of the message's keys that are not authd's, by selector
+	preflight          *api.Preflight        // what a missing delegation would break; nil if not checked
+	stepDataReportedAt int64                 // when the last step's data was reported, in Unix seconds; 0 for authd's own data
 }
 
-func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Body api.Explanation }, error) {
+func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{ Body api.Explanation }, error) {
 	name, err := zone.ParseHostInput(in.From)
 	if err != nil {
-		return nil, request.Invalid("from", "%q is neither an address nor a domain: %s", request.Truncate(in.From), err)
+		return nil, request.InvalidField("from", "%q is neither an address nor a domain: %s", request.TruncateInput(in.From), err)
 	}
 	req := request.FromContext(ctx)
-	t := &mailTrace{req: req, st: req.State, in: in, from: name, sender: state.AnySender()}
+	t := &mailTrace{req: req, st: req.State, in: in, fromDomain: name, sender: state.AllDomainsFilter()}
 	if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {
 		if _, ok := t.st.Accounts().Tenant(tenant); !ok || in.Tenant != "" && !req.Caller.CanAccessTenant(in.Tenant) {
-			return nil, request.NotFound("tenant", "there is no tenant %q", request.Truncate(in.Tenant))
+			return nil, request.NotFound("tenant", "there is no tenant %q", request.TruncateInput(in.Tenant))
 		}
-		t.sender = state.TenantSender(tenant)
+		t.sender = state.TenantDomainFilter(tenant)
 	}
 	if err := h.checkQueryLimit(ctx, t.st, req.Caller.Tenant); err != nil {
 		return nil, err
 	}
 	out := api.Explanation{From: name.Host(), Steps: []api.ExplanationStep{}}
-	steps := slices.Concat([]traceStep{{"signer", h.findSigningDomain}, {"bounces", h.checkBounceHosts}, {"records", h.queryCustomerDNS}}, h.evaluator.steps(), []traceStep{
+	steps := slices.Concat([]mailTraceStep{{"signer", h.findSigningDomain}, {"bounces", h.checkBounceHosts}, {"records", h.queryCustomerDNS}}, h.evaluator.steps(), []mailTraceStep{
 		{"answers", h.checkPropagation}, {"delegation", h.checkDelegation}, {"policy", h.checkDMARCAlignment}, {"receivers", h.summarizeDMARCReports}, {"message", h.checkMessageSignatures},
 	})
 	for _, step := range steps {
@@ -98,10 +98,10 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 		if message != "" {
 			out.Steps = append(out.Steps, api.ExplanationStep{Step: step.name, OK: problem == nil, Message: message})
 		}
-		if t.d != nil {
-			out.Domain = t.d.Name.Host()
-			out.ID = t.d.ID.String()
-			out.Tenant = t.d.Tenant
+		if t.signingDomain != nil {
+			out.Domain = t.signingDomain.Name.Host()
+			out.ID = t.signingDomain.ID.String()
+			out.Tenant = t.signingDomain.Tenant
 		}
 		if problem != nil || step.name == "sender" {
 			status := newMailStatus(t, "", problem)
@@ -114,7 +114,7 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 		}
 	}
 	out.Compromised = viewCompromises(req, slices.Values(t.relatedDomains()), h.now())
-	if t.d != nil {
+	if t.signingDomain != nil {
 		out.KeyRecords = t.messageKeyRecords()
 	}
 	return &struct{ Body api.Explanation }{out}, nil
@@ -122,13 +122,13 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 
 // checkQueryLimit returns an error if the tenant has exceeded its limit of DNS queries. An
 // explanation also sends requests to all nodes, so it is rejected altogether in that case.
-func (h *explainer) checkQueryLimit(ctx context.Context, st state.State, tenant string) error {
+func (h *mailExplainer) checkQueryLimit(ctx context.Context, st state.State, tenant string) error {
 	if tenant == "" || h.dnsChecker.prober == nil {
 		return nil
 	}
-	_, budget, err := h.dnsChecker.AcquireBudget(ctx, st, tenant, true)
+	_, budget, err := h.dnsChecker.AcquireQueryBudget(ctx, st, tenant, true)
 	if err == nil {
-		budget.Done() // no query was sent, so nothing is charged
+		budget.ReleaseAndCharge() // no query was sent, so nothing is charged
 	}
 	return err
 }

@@ -32,18 +32,18 @@ func (t *mailTrace) relatedDomains() (list []*state.Domain) {
 			list = append(list, d)
 		}
 	}
-	for n := t.from; n != zone.Root; n = n.Parent() {
+	for n := t.fromDomain; n != zone.Root; n = n.Parent() {
 		for _, d := range t.st.DomainsNamed(n) {
 			add(d)
 		}
 	}
 	scanned := 0
-	for d := range t.st.DomainsByName(t.from, state.ID{}) {
+	for d := range t.st.DomainsSortedByName(t.fromDomain, state.ID{}) {
 		scanned++
-		if scanned > maxRelatedDomains || !d.Name.In(t.from) {
+		if scanned > maxRelatedDomains || !d.Name.In(t.fromDomain) {
 			break
 		}
-		if d.Name != t.from {
+		if d.Name != t.fromDomain {
 			add(d)
 		}
 	}
@@ -52,25 +52,25 @@ func (t *mailTrace) relatedDomains() (list []*state.Domain) {
 
 // findSigningDomain sets t.d to the domain that signs the message, or that will sign it once its
 // records exist.
-func (h *explainer) findSigningDomain(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
-	best, reason := t.st.SigningDomainFor(t.from, t.sender)
+func (h *mailExplainer) findSigningDomain(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
+	best, reason := t.st.SigningDomainFor(t.fromDomain, t.sender)
 	if best != nil {
-		t.d, t.ring = best, best.Ring()
-		for _, d := range t.st.DomainsNamed(t.from) {
-			if d != best && t.sender.Allows(d) && d.Tenant == best.Tenant && best.Name != t.from && (d.State == state.DomainPending || d.State == state.DomainLost) {
+		t.signingDomain, t.ring = best, best.Ring()
+		for _, d := range t.st.DomainsNamed(t.fromDomain) {
+			if d != best && t.sender.Allows(d) && d.Tenant == best.Tenant && best.Name != t.fromDomain && (d.State == state.DomainPending || d.State == state.DomainLost) {
 				return fmt.Sprintf("%s signs for %s, because the customer's DNS lacks records of %s itself: authd check %s names them.",
-					best.Name.Host(), t.from.Host(), t.from.Host(), t.from.Host()), nil
+					best.Name.Host(), t.fromDomain.Host(), t.fromDomain.Host(), t.fromDomain.Host()), nil
 			}
 		}
-		return fmt.Sprintf("%s of the tenant %s signs for %s.", best.Name.Host(), best.Tenant, t.from.Host()), nil
+		return fmt.Sprintf("%s of the tenant %s signs for %s.", best.Name.Host(), best.Tenant, t.fromDomain.Host()), nil
 	}
 	related := t.relatedDomains()
 	if reason == state.UnsignedAwaitingRecords {
 		for _, d := range related {
 			isWaiting := d.State == state.DomainPending || d.State == state.DomainLost
-			if tenant, ok := t.st.Accounts().Tenant(d.Tenant); isWaiting && ok && !tenant.Suspended && (t.from.In(d.Name) || t.from.In(d.ExpectedSigningScope(d.RegisteredDomain))) {
-				t.d, t.ring = d, d.Ring()
-				return fmt.Sprintf("%s of the tenant %s will sign for %s.", d.Name.Host(), d.Tenant, t.from.Host()), nil
+			if tenant, ok := t.st.Accounts().Tenant(d.Tenant); isWaiting && ok && !tenant.Suspended && (t.fromDomain.In(d.Name) || t.fromDomain.In(d.ExpectedSigningScope(d.RegisteredDomain))) {
+				t.signingDomain, t.ring = d, d.Ring()
+				return fmt.Sprintf("%s of the tenant %s will sign for %s.", d.Name.Host(), d.Tenant, t.fromDomain.Host()), nil
 			}
 		}
 	}
@@ -80,27 +80,27 @@ func (h *explainer) findSigningDomain(_ context.Context, t *mailTrace) (string, 
 // diagnoseNoSigningDomain explains why no domain may sign for the From domain. The related argument
 // is the result of relatedDomains.
 func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagnosis {
-	host := t.from.Host()
+	host := t.fromDomain.Host()
 	for _, d := range related {
 		tenant, ok := t.st.Accounts().Tenant(d.Tenant)
-		covers := t.from.In(d.Name)
+		covers := t.fromDomain.In(d.Name)
 		switch {
-		case ok && tenant.Suspended && (covers || t.from.In(d.SigningScope())), d.State == state.DomainDeleting && covers:
-			t.d = d
-			return t.diagnoseBlocked(d)
+		case ok && tenant.Suspended && (covers || t.fromDomain.In(d.SigningScope())), d.State == state.DomainDeleting && covers:
+			t.signingDomain = d
+			return t.diagnoseSuspendedOrDeleting(d)
 		}
 	}
 	if t.sender.Tenant != "" && t.req.Caller.Tenant == "" {
-		if isWrong, _ := t.st.SigningDomainFor(t.from, state.AnySender()); isWrong != nil {
+		if isWrong, _ := t.st.SigningDomainFor(t.fromDomain, state.AllDomainsFilter()); isWrong != nil {
 			return request.Diagnosisf("other_tenant", api.ResponsibleOperator, "Find out which tenant sends this mail, and why the mail server names another one.",
 				"%s belongs to the tenant %s, and this mail comes from the tenant %s.", isWrong.Name.Host(), isWrong.Tenant, t.sender.Tenant)
 		}
 	}
 	for _, d := range related {
 		scope := d.SigningScope()
-		if d.VerifiedAt != 0 && d.Name.In(t.from) && d.Name != t.from {
+		if d.VerifiedAt != 0 && d.Name.In(t.fromDomain) && d.Name != t.fromDomain {
 			reason := "the customer's DNS lets it sign no higher"
-			if int(d.ScopeLimitLabels) == scope.NumLabels() {
+			if int(d.ScopeLimitLabelCount) == scope.NumLabels() {
 				reason = "signs_up_to of the domain says so"
 			}
 			return request.Diagnosisf("name_not_covered", api.ResponsibleOperator, fmt.Sprintf("Add a domain for %s itself: authd add %s --tenant %s", host, host, d.Tenant),
@@ -113,47 +113,47 @@ func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagno
 
 // queryCustomerDNS checks the customer's DNS and stores the result in t for the following steps. If
 // it cannot run a check, they use the result of the leader's last one.
-func (h *explainer) queryCustomerDNS(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
-	t.lastCheck, _ = h.dnsChecker.leader.LastDNSCheck(ctx, t.d.ID)
-	if h.dnsChecker.prober == nil || !t.st.Settings().RequiresVerification(t.d) && t.st.CanSign(t.d) {
+func (h *mailExplainer) queryCustomerDNS(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
+	t.lastDNSCheck, _ = h.dnsChecker.leader.LastDNSCheck(ctx, t.signingDomain.ID)
+	if h.dnsChecker.prober == nil || !t.st.Settings().RequiresVerification(t.signingDomain) && t.st.CanSign(t.signingDomain) {
 		return "", nil
 	}
 	timeoutCtx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	budgetCtx, budget, err := h.dnsChecker.AcquireBudget(timeoutCtx, t.st, t.d.Tenant, t.d.VerifiedAt != 0)
+	budgetCtx, budget, err := h.dnsChecker.AcquireQueryBudget(timeoutCtx, t.st, t.signingDomain.Tenant, t.signingDomain.VerifiedAt != 0)
 	if err != nil {
 		return "", nil // the tenant is rate limited, which is not a problem with its DNS
 	}
-	defer budget.Done()
-	report, err := dnscheck.CheckFull(budgetCtx, h.dnsChecker.prober, t.st, t.d)
+	defer budget.ReleaseAndCharge()
+	report, err := dnscheck.CheckFull(budgetCtx, h.dnsChecker.prober, t.st, t.signingDomain)
 	now := request.ClusterTime(t.st, h.now())
 	switch {
 	case budget.ServerBusy():
 	case err == nil:
-		t.report, t.lastCheck = report, *leader.NewDNSCheckStatus(report, nil, now)
+		t.freshDNSReport, t.lastDNSCheck = report, *leader.NewDNSCheckStatus(report, nil, now)
 		h.lookupForeignKeys(budgetCtx, t)
 		h.dnsChecker.leader.ShareDNSCheck(ctx, report, now) // so that all views of the domain show the same result
-		if t.d.IsVerifiedByImportOnly() {
-			h.dnsChecker.leader.CheckDNSSoon(ctx, t.d.ID)
+		if t.signingDomain.IsVerifiedByImportOnly() {
+			h.dnsChecker.leader.CheckDNSSoon(ctx, t.signingDomain.ID)
 		}
-		if t.d.VerifiedAt == 0 && t.d.Mode == zone.ModeDelegated && !report.Complete() {
-			if preflight, err := h.dnsChecker.Preflight(budgetCtx, t.st, t.d.Tenant, t.d.Name, t.d.Mode); err == nil {
+		if t.signingDomain.VerifiedAt == 0 && t.signingDomain.Mode == zone.ModeDelegated && !report.Complete() {
+			if preflight, err := h.dnsChecker.Preflight(budgetCtx, t.st, t.signingDomain.Tenant, t.signingDomain.Name, t.signingDomain.Mode); err == nil {
 				t.preflight = &preflight
 			}
 		}
 	case errors.Is(err, dnscheck.ErrNoResponse):
-		t.lastCheck = *leader.NewDNSCheckStatus(report, err, now)
-		t.lastCheck.UnreachableServers = []string{strings.TrimPrefix(err.Error(), dnscheck.ErrNoResponse.Error()+": ")}
-		t.lastCheck.UnreachableSince = now
-		h.dnsChecker.leader.CheckDNSSoon(ctx, t.d.ID)
+		t.lastDNSCheck = *leader.NewDNSCheckStatus(report, err, now)
+		t.lastDNSCheck.UnreachableServers = []string{strings.TrimPrefix(err.Error(), dnscheck.ErrNoResponse.Error()+": ")}
+		t.lastDNSCheck.NameServersDownSince = now
+		h.dnsChecker.leader.CheckDNSSoon(ctx, t.signingDomain.ID)
 	}
 	return "", nil
 }
 
 // checkPropagation checks that all nodes and secondaries serve the record of the signing key.
-func (h *explainer) checkPropagation(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
+func (h *mailExplainer) checkPropagation(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	k := t.ring.SigningKeys()[0]
-	name, err := t.d.KeyName(k)
+	name, err := t.signingDomain.KeyRecordName(k)
 	if err != nil {
 		return "", nil
 	}
@@ -163,10 +163,10 @@ func (h *explainer) checkPropagation(ctx context.Context, t *mailTrace) (string,
 	if err := h.waitPropagated(timeoutCtx, t.st.Index(), zone.Question{Name: name, Type: zone.TypeTXT}); err != nil {
 		// This is not a problem: a key signs only after all nodes have served its record, and
 		// resolvers try another node if one is unreachable.
-		message = fmt.Sprintf("Not every node has confirmed that it answers the key's record%s. Resolvers ask the others.", t.req.Caller.RedactDetail(" (authd status says what is wrong)"))
+		message = fmt.Sprintf("Not every node has confirmed that it answers the key's record%s. Resolvers ask the others.", t.req.Caller.RedactForTenant(" (authd status says what is wrong)"))
 	}
-	view := slices.DeleteFunc(viewKeys(t.st, t.d, t.ring), func(v api.Key) bool { return v.ID != k.ID })
-	h.evaluator.keyHandler.addSecondaryBlockers(ctx, t.st, t.d, view)
+	view := slices.DeleteFunc(viewKeys(t.st, t.signingDomain, t.ring), func(v api.Key) bool { return v.ID != k.ID })
+	h.evaluator.keyHandler.addSecondaryBlockers(ctx, t.st, t.signingDomain, view)
 	if len(view) > 0 && len(view[0].WaitingFor) > 0 {
 		blocker := view[0].WaitingFor[0]
 		return "", request.Diagnosisf("secondary_behind", api.ResponsibleOperator, "authd server list says what is wrong with it.", "The %s does not have the key's record: %s.", blocker.Node, blocker.Reason)
@@ -176,17 +176,17 @@ func (h *explainer) checkPropagation(ctx context.Context, t *mailTrace) (string,
 
 // checkDelegation checks that receivers can reach the name servers of at least one platform zone
 // that the customer's records point to.
-func (h *explainer) checkDelegation(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
+func (h *mailExplainer) checkDelegation(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	var names []zone.Name
-	if name, err := t.d.KeyName(t.ring.SigningKeys()[0]); err == nil && t.d.Mode == zone.ModeCNAME {
+	if name, err := t.signingDomain.KeyRecordName(t.ring.SigningKeys()[0]); err == nil && t.signingDomain.Mode == zone.ModeCNAME {
 		names = append(names, name)
 	}
-	if t.d.Mode == zone.ModeDelegated {
-		for _, s := range t.d.Servers {
+	if t.signingDomain.Mode == zone.ModeDelegated {
+		for _, s := range t.signingDomain.Servers {
 			names = append(names, s.Name)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, explainParentTimeout)
+	ctx, cancel := context.WithTimeout(ctx, explainParentZoneTimeout)
 	defer cancel()
 	var first *api.Diagnosis
 	for p := range t.st.PlatformConfig().AllZones() {
@@ -203,7 +203,7 @@ func (h *explainer) checkDelegation(ctx context.Context, t *mailTrace) (string, 
 }
 
 // checkPlatformZone checks that receivers can reach the name servers of the platform zone p.
-func (h *explainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *platform.Zone) (string, *api.Diagnosis) {
+func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *platform.Zone) (string, *api.Diagnosis) {
 	apex := p.Apex.Host()
 	if t.req.Caller.Tenant != "" {
 		// The full check queries the parent zone's servers, which a tenant must not be able to
@@ -213,7 +213,7 @@ func (h *explainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *plat
 		}
 		return "", nil
 	}
-	check := h.checkParent(ctx, p.Apex)
+	check := h.checkParentZone(ctx, p.Apex)
 	switch {
 	case check.Status == "none":
 		return "", nil
@@ -229,25 +229,25 @@ func (h *explainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *plat
 
 // checkDMARCAlignment checks that the customer's DMARC policy accepts the signing domain as aligned
 // with the From domain.
-func (h *explainer) checkDMARCAlignment(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
-	if t.report == nil {
+func (h *mailExplainer) checkDMARCAlignment(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
+	if t.freshDNSReport == nil {
 		return "", nil
 	}
-	if t.report.StrictAlignment && t.from != t.d.Name {
-		return "", request.Diagnosisf("policy_strict", api.ResponsibleCustomer, "Change adkim=s to adkim=r in the TXT record _dmarc."+cmp.Or(t.d.RegisteredDomain, t.from).Host(),
-			"The customer's DMARC record has adkim=s, so a signature of %s does not count for mail from %s.", t.d.Name.Host(), t.from.Host())
+	if t.freshDNSReport.StrictAlignment && t.fromDomain != t.signingDomain.Name {
+		return "", request.Diagnosisf("policy_strict", api.ResponsibleCustomer, "Change adkim=s to adkim=r in the TXT record _dmarc."+cmp.Or(t.signingDomain.RegisteredDomain, t.fromDomain).Host(),
+			"The customer's DMARC record has adkim=s, so a signature of %s does not count for mail from %s.", t.signingDomain.Name.Host(), t.fromDomain.Host())
 	}
 	return "DMARC accepts this signature.", nil
 }
 
 // checkBounceHosts warns if there are no mail hosts for replies or bounces. Many receivers reject
 // mail from a sender that cannot receive any.
-func (h *explainer) checkBounceHosts(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
-	if lacksReplyHost(t.st, t.d) && t.from.In(t.d.Name) {
+func (h *mailExplainer) checkBounceHosts(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
+	if lacksReplyHost(t.st, t.signingDomain) && t.fromDomain.In(t.signingDomain.Name) {
 		return fmt.Sprintf("Replies to %s are lost, and many receivers refuse mail to which nobody can reply: the pool %s has no mail host for replies. To name one: authd pool set %s --replies HOST",
-			t.from.Host(), t.d.Pool, t.d.Pool), nil
+			t.fromDomain.Host(), t.signingDomain.Pool, t.signingDomain.Pool), nil
 	}
-	if p, ok := t.st.PlatformConfig().Pool(t.d.Pool); ok && len(p.MX) == 0 {
+	if p, ok := t.st.PlatformConfig().Pool(t.signingDomain.Pool); ok && len(p.MX) == 0 {
 		return fmt.Sprintf("Many receivers refuse the mail, because the pool %s has no mail hosts, so nothing takes bounces. To name them: authd pool set %s --mx '10 HOST'", p.ID, p.ID), nil
 	}
 	return "", nil
@@ -255,12 +255,12 @@ func (h *explainer) checkBounceHosts(_ context.Context, t *mailTrace) (string, *
 
 // summarizeDMARCReports summarizes how much mail signed with the active key passed at receivers. It
 // never reports a problem, because reports can come from anyone.
-func (h *explainer) summarizeDMARCReports(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
+func (h *mailExplainer) summarizeDMARCReports(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	activeID := t.ring.SigningKeys()[0].ID
-	for _, k := range viewKeys(t.st, t.d, t.ring) {
+	for _, k := range viewKeys(t.st, t.signingDomain, t.ring) {
 		if k.ID == activeID && k.DMARCResults != nil {
 			message := fmt.Sprintf("Receivers sent reports about the key %s. %s", k.Selector, k.DMARCSummary())
-			return strings.TrimSpace(message + " " + reports.ViewDMARCResults(t.st, t.d).FailureMessage()), nil
+			return strings.TrimSpace(message + " " + reports.ViewDMARCResults(t.st, t.signingDomain).FailureMessage()), nil
 		}
 	}
 	return "", nil
@@ -268,7 +268,7 @@ func (h *explainer) summarizeDMARCReports(_ context.Context, t *mailTrace) (stri
 
 // checkMessageSignatures checks the keys named in the signatures of a sent message. One key that
 // receivers can verify is enough.
-func (h *explainer) checkMessageSignatures(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
+func (h *mailExplainer) checkMessageSignatures(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	if !t.in.HasMessage {
 		return "", nil
 	}
@@ -280,10 +280,10 @@ func (h *explainer) checkMessageSignatures(_ context.Context, t *mailTrace) (str
 		}
 		first = cmp.Or(first, problem)
 	}
-	return "", cmp.Or(first, request.Diagnosisf("not_signed", api.ResponsibleMailAdmin, checkAgentRemedy, "The message has no signature of %s, so the mail server that sent it did not sign it.", t.d.Name.Host()))
+	return "", cmp.Or(first, request.Diagnosisf("not_signed", api.ResponsibleMailAdmin, remedyCheckAgent, "The message has no signature of %s, so the mail server that sent it did not sign it.", t.signingDomain.Name.Host()))
 }
 
-const checkAgentRemedy = "authd agent check says what is wrong there. docs/signing.md lists the ways that mail can leave unsigned."
+const remedyCheckAgent = "authd agent check says what is wrong there. docs/signing.md lists the ways that mail can leave unsigned."
 
 // checkMessageKey checks that receivers can find the message's key with the given selector.
 func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
@@ -292,7 +292,7 @@ func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
 		return t.checkForeignKey(selector)
 	}
 	if k.Stage == keys.Revoked {
-		return "", request.Diagnosisf("key_revoked", api.ResponsibleMailAdmin, checkAgentRemedy, "The message is signed with the key %s, which was revoked on %s.", selector, request.UnixTime(k.RevokedAt).Format(time.RFC3339))
+		return "", request.Diagnosisf("key_revoked", api.ResponsibleMailAdmin, remedyCheckAgent, "The message is signed with the key %s, which was revoked on %s.", selector, request.UnixTime(k.RevokedAt).Format(time.RFC3339))
 	}
 	if r := t.missingKeyRecord(k); r != nil {
 		return "", request.Diagnosisf("key_record_missing", api.ResponsibleCustomer, t.addRecordRemedy(r.CustomerRecord), "The message is signed with the key %s, and the customer's DNS has no record of it any more.", selector)
@@ -304,8 +304,8 @@ func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
 // and nil otherwise.
 func (t *mailTrace) missingKeyRecord(k keys.Key) *checkedRecord {
 	for _, r := range t.checkedRecords() {
-		isWrong := r.Status == state.StatusWrong && !t.d.UsesTXTKeys() // a pasted record may hold another key of the same domain
-		if r.Purpose == state.PurposeDKIM && t.d.SlotLabel(r.CustomerRecord) == k.Selector && (r.Status == state.StatusMissing || isWrong) {
+		isWrong := r.Status == state.StatusWrong && !t.signingDomain.UsesOnlyTXTKeys() // a pasted record may hold another key of the same domain
+		if r.Purpose == state.PurposeDKIM && t.signingDomain.SlotLabel(r.CustomerRecord) == k.Selector && (r.Status == state.StatusMissing || isWrong) {
 			return &r
 		}
 	}
@@ -322,7 +322,7 @@ func (t *mailTrace) messageKeyRecords() map[string]string {
 			text = k.Payload
 		}
 		if text != "" {
-			found[selector+"._domainkey."+t.d.Name.Host()] = text
+			found[selector+"._domainkey."+t.signingDomain.Name.Host()] = text
 		}
 	}
 	return found
@@ -331,7 +331,7 @@ func (t *mailTrace) messageKeyRecords() map[string]string {
 // messageSelectors returns the selectors of the message's signatures for t.d.
 func (t *mailTrace) messageSelectors() (selectors []string) {
 	for _, key := range t.in.Keys {
-		if selector, domain, ok := strings.Cut(strings.ToLower(key), "._domainkey."); ok && strings.TrimSuffix(domain, ".") == t.d.Name.Host() {
+		if selector, domain, ok := strings.Cut(strings.ToLower(key), "._domainkey."); ok && strings.TrimSuffix(domain, ".") == t.signingDomain.Name.Host() {
 			selectors = append(selectors, selector)
 		}
 	}
@@ -341,18 +341,18 @@ func (t *mailTrace) messageSelectors() (selectors []string) {
 // keyThatSigned returns authd's key with the given selector, provided that it has signed. A standby
 // key has not, so a signature with its selector was made with a foreign key.
 func (t *mailTrace) keyThatSigned(selector string) (k keys.Key, ok bool) {
-	k, ok = t.d.KeyBySelector(t.ring, selector)
+	k, ok = t.signingDomain.KeyBySelector(t.ring, selector)
 	return k, ok && k.Stage != keys.Standby
 }
 
 // lookupForeignKeys queries the customer's DNS for those keys of the message that are not authd's.
-func (h *explainer) lookupForeignKeys(ctx context.Context, t *mailTrace) {
+func (h *mailExplainer) lookupForeignKeys(ctx context.Context, t *mailTrace) {
 	t.foreignKeyRecords = map[string]string{}
 	for _, selector := range t.messageSelectors() {
 		if _, isOwn := t.keyThatSigned(selector); isOwn {
 			continue
 		}
-		if record, err := dnscheck.LookupKeyRecord(ctx, h.dnsChecker.prober, t.st, t.d, selector); err == nil {
+		if record, err := dnscheck.LookupKeyRecord(ctx, h.dnsChecker.prober, t.st, t.signingDomain, selector); err == nil {
 			t.foreignKeyRecords[selector] = record
 		}
 	}
@@ -366,11 +366,11 @@ func (t *mailTrace) checkForeignKey(selector string) (string, *api.Diagnosis) {
 	_, err := keys.ParseRecord(record)
 	switch {
 	case !queried:
-		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, checkAgentRemedy, "%s.", message)
+		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, remedyCheckAgent, "%s.", message)
 	case record == "":
-		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, checkAgentRemedy, "%s, and DNS does not have it either, so receivers cannot verify the message.", message)
+		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, remedyCheckAgent, "%s, and DNS does not have it either, so receivers cannot verify the message.", message)
 	case err != nil:
-		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, checkAgentRemedy, "%s, and receivers cannot use its record in DNS: %s.", message, err)
+		return "", request.Diagnosisf("key_unknown", api.ResponsibleMailAdmin, remedyCheckAgent, "%s, and receivers cannot use its record in DNS: %s.", message, err)
 	}
 	return message + ", but DNS has it. If the message is new, its mail server does not use authd's keys yet.", nil
 }

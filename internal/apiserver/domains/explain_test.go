@@ -47,7 +47,7 @@ func TestExplainDiagnoses(t *testing.T) {
 		"a name below the domain":  {"news.send.customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
 		"an unknown name":          {"stranger.example", func(h *fixture) {}, "no_domain", api.ResponsibleOperator, "authd add stranger.example"},
 		"an unknown name when only the demo tenant is verified": {"stranger.example", func(h *fixture) {
-			h.MustApply(state.SetSettings{Settings: state.Settings{VerificationDisabled: true, DemoTenant: "acme", ClusterID: "test"}})
+			h.MustApply(state.SetSettings{Settings: state.Settings{VerificationDisabled: true, AlwaysVerifyTenant: "acme", ClusterID: "test"}})
 		}, "no_domain", api.ResponsibleOperator, ""},
 		"an unrelated name": {"other.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "no_domain", api.ResponsibleOperator, ""},
 		"a suspended tenant": {"customer.example", func(h *fixture) {
@@ -55,7 +55,7 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 		}, "tenant_suspended", api.ResponsibleOperator, "authd tenant set --no-suspended acme"},
 		"a suspended tenant whose records are missing": {"customer.example", func(h *fixture) {
-			h.AddDomainWithLink("acme", "customer.example", cname)
+			h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 		}, "tenant_suspended", api.ResponsibleOperator, ""},
 		"another tenant's mail": {"customer.example?tenant=globex", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "other_tenant", api.ResponsibleOperator, "acme"},
@@ -69,61 +69,61 @@ func TestExplainDiagnoses(t *testing.T) {
 
 		"a customer who still uses the vendor's records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
-			h.AddDomainWithLink("acme", "customer.example", cname)
+			h.AddDomainWithSetupLink("acme", "customer.example", cname)
 		}, api.DiagnosisNotMigrated, api.ResponsibleNone, "through ses as before"},
 		"a vendor's customer who has added authd's records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
-			h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", cname), "")
+			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", cname), "")
 		}, "look_due", api.ResponsibleNone, ""},
 
-		"no record yet":     {"customer.example", func(h *fixture) { h.AddDomainWithLink("acme", "customer.example", cname) }, "record_missing", api.ResponsibleCustomer, "_domainkey.customer.example"},
-		"no delegation yet": {"customer.example", func(h *fixture) { h.AddDomainWithLink("acme", "send.customer.example", delegated) }, "record_missing", api.ResponsibleCustomer, "NS record"},
+		"no record yet":     {"customer.example", func(h *fixture) { h.AddDomainWithSetupLink("acme", "customer.example", cname) }, "record_missing", api.ResponsibleCustomer, "_domainkey.customer.example"},
+		"no delegation yet": {"customer.example", func(h *fixture) { h.AddDomainWithSetupLink("acme", "send.customer.example", delegated) }, "record_missing", api.ResponsibleCustomer, "NS record"},
 		"a delegation elsewhere": {"send.customer.example", func(h *fixture) {
-			h.AddDomainWithLink("acme", "send.customer.example", delegated)
+			h.AddDomainWithSetupLink("acme", "send.customer.example", delegated)
 			h.DNS.NS = []zone.Name{servertest.MustName("ns1.elsewhere.example")}
 		}, "record_wrong", api.ResponsibleCustomer, "ns1.elsewhere.example"},
 		"name servers that do not answer": {"customer.example", func(h *fixture) {
-			h.AddDomainWithLink("acme", "customer.example", cname)
+			h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.DNS.Err = errors.New("ns1.customer.example: no answer")
 		}, "dns_silent", api.ResponsibleCustomer, "no answer"},
 		"a whole domain delegated to authd": {"send.customer.example", func(h *fixture) {
-			h.SetCustomerRecords(h.AddDomainWithLink("acme", "send.customer.example", delegated), "")
+			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "send.customer.example", delegated), "")
 			h.DNS.Err = errors.New("ns1.customer.example: no answer")
 			h.DNS.ApexDelegated = true
 		}, "dns_silent", api.ResponsibleCustomer, "enter its previous name servers again"},
 		"records that are not committed yet": {"send.customer.example", func(h *fixture) {
-			h.SetCustomerRecords(h.AddDomainWithLink("acme", "send.customer.example", delegated), "")
+			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "send.customer.example", delegated), "")
 		}, "look_due", api.ResponsibleNone, "authd check"},
 		"a name that another tenant has verified": {"customer.example?tenant=globex", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
-			h.AddDomainWithLink("globex", "customer.example", cname)
+			h.AddDomainWithSetupLink("globex", "customer.example", cname)
 		}, "record_missing", api.ResponsibleCustomer, ""},
 
 		"a key that is not generated yet": {"customer.example", func(h *fixture) {
-			h.SetVerification(true)
+			h.SetDNSVerification(true)
 			h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"domain":"customer.example","tenant":"acme","mode":"cname"}]}`)
 			h.SetCustomerRecords(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", "")), "")
 			h.mustVerify("customer.example")
 		}, "key_not_made", api.ResponsibleNone, "Wait"},
 		"a node that does not serve the first key": {"customer.example", func(h *fixture) {
-			d := h.AddDomainWithLink("acme", "customer.example", cname)
+			d := h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
 			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "node-3", Since: h.ClusterTime, Reason: "it cannot be asked"}}
 		}, "node_silent", api.ResponsibleOperator, "authd node off node-3"},
 		"a secondary that does not serve the first key": {"customer.example", func(h *fixture) {
-			d := h.AddDomainWithLink("acme", "customer.example", cname)
+			d := h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
 			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "secondary backup1", Since: h.ClusterTime, Reason: "no answer"}}
 		}, "secondary_silent", api.ResponsibleOperator, "authd server off backup1 --reason"},
 		"clocks that disagree": {"customer.example", func(h *fixture) {
-			h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", cname), "")
+			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", cname), "")
 			h.mustVerify("customer.example")
 			h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "behind by 40s"}}
 		}, "clock_wrong", api.ResponsibleOperator, "behind by 40s"},
 		"a first key that waits for caches": {"customer.example", func(h *fixture) {
-			h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", cname), "")
+			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", cname), "")
 			h.mustVerify("customer.example")
 		}, "key_not_ready", api.ResponsibleNone, "Wait"},
 
@@ -133,11 +133,11 @@ func TestExplainDiagnoses(t *testing.T) {
 		}, "", "", ""},
 		"an unresolvable platform zone": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
-			h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone does not delegate it", Differences: []leader.ParentDifference{{Remedy: "enter the name servers"}}}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone does not delegate it", Differences: []leader.ParentDifference{{Remedy: "enter the name servers"}}}
 		}, "zone_not_found", api.ResponsibleOperator, "enter the name servers"},
 		"a stale DS record of a platform zone": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
-			h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone has a DS record", Differences: []leader.ParentDifference{{Kind: "ds", Remedy: "remove the DS record"}}}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone has a DS record", Differences: []leader.ParentDifference{{Kind: "ds", Remedy: "remove the DS record"}}}
 		}, "zone_not_found", api.ResponsibleOperator, "remove the DS record"},
 
 		"a domain that is ready at one of two mail vendors": {"customer.example", func(h *fixture) {
@@ -147,15 +147,15 @@ func TestExplainDiagnoses(t *testing.T) {
 		}, "", "", ""},
 		"unresolvable name servers of a delegated domain": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
-			h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "no server answers", Differences: []leader.ParentDifference{{Remedy: "change its addresses"}}}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "no server answers", Differences: []leader.ParentDifference{{Remedy: "change its addresses"}}}
 		}, "zone_not_found", api.ResponsibleOperator, "change its addresses"},
 		"name servers that do not answer this node": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
-			h.ParentCheck = leader.ParentCheck{Status: "same", DownReason: "no server answers"}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "same", DownReason: "no server answers"}
 		}, "zone_unknown", api.ResponsibleOperator, "authd check --outside p-dns.test"},
 		"a parent zone that does not answer": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
-			h.ParentCheck = leader.ParentCheck{Status: "unknown", Detail: "no reply"}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "unknown", Detail: "no reply"}
 		}, "zone_unknown", api.ResponsibleOperator, "no reply"},
 
 		"a mail vendor that is still verifying": {"customer.example", func(h *fixture) {
@@ -174,7 +174,7 @@ func TestExplainDiagnoses(t *testing.T) {
 		"a key fetched only by the vendor's connector": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
-			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "ses", Name: "ses-eu"}, FetchedAt: h.ClusterTime}}}}
+			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{TokenID: "ses", Name: "ses-eu"}, FetchedAt: h.ClusterTime}}}}
 		}, "vendor_failed", api.ResponsibleOperator, ""},
 
 		"no mail server": {"customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname); h.SignerStatuses = nil }, "no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md"},
@@ -266,7 +266,7 @@ func (h *fixture) mustVerify(domain string) {
 func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("send.customer.example", api.ModeDelegated)
-	h.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
+	h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
 	if body := h.MustDo(http.StatusOK, "GET", "/v1/explain/orders@customer.example", "").Body.String(); !strings.Contains(body, "lacks records of customer.example itself: authd check customer.example") {
 		t.Errorf("explanation = %s, want it to mention the missing records of customer.example", body)
 	}
@@ -276,30 +276,30 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 func TestExplainRestrictsTenants(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("customer.example", api.ModeCNAME)
-	if a := h.As("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.Explanation](h, a).Problem.Code != "no_domain" {
+	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.Explanation](h, a).Problem.Code != "no_domain" {
 		t.Errorf("explain for another tenant's domain = %d %s, want no_domain without a mention of acme", a.Code, a.Body)
 	}
-	if a := h.As("tenant:globex", "GET", "/v1/explain/customer.example?tenant=acme", ""); a.Code != http.StatusNotFound {
+	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example?tenant=acme", ""); a.Code != http.StatusNotFound {
 		t.Errorf("explain as another tenant = %d %s, want 404", a.Code, a.Body)
 	}
 	h.PropagationErr = errors.New("waiting for node-2 (dial tcp 10.0.0.2:8311: connection refused)")
-	h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "a tenant must not trigger the parent check"}
-	if a := h.As("tenant:acme", "GET", "/v1/explain/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.Explanation](h, a).Problem != nil {
+	h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "a tenant must not trigger the parent check"}
+	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.Explanation](h, a).Problem != nil {
 		t.Errorf("explain with a lagging node = %d %s, want no problem and no node address", a.Code, a.Body)
 	}
 	h.PropagationErr = nil
-	if a := h.As("tenant:acme", "GET", "/v1/explain/customer.example", ""); servertest.Decode[api.Explanation](h, a).Problem != nil {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); servertest.Decode[api.Explanation](h, a).Problem != nil {
 		t.Errorf("explain for the tenant's own domain = %d %s, want no problem", a.Code, a.Body)
 	}
-	h.SetCustomerRecords(h.AddDomainWithLink("acme", "new.example", api.ModeCNAME), "")
+	h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "new.example", api.ModeCNAME), "")
 	h.mustVerify("new.example")
 	h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "node-2 is behind by 40s"}}
-	if a := h.As("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.Explanation](h, a).Problem.Code != "clock_wrong" {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.Explanation](h, a).Problem.Code != "clock_wrong" {
 		t.Errorf("explain with a wrong clock = %d %s, want clock_wrong without a node name", a.Code, a.Body)
 	}
 	acme, _ := h.State().Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerChange*acme.ChangeLimit(), 700, false, h.Now)
-	if a := h.As("tenant:acme", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusTooManyRequests {
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, false, h.Now)
+	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusTooManyRequests {
 		t.Errorf("explain over the tenant's query limit = %d %s, want 429", a.Code, a.Body)
 	}
 	h.Explain("customer.example") // staff are not rejected
@@ -312,7 +312,7 @@ func TestExplainRestrictsTenants(t *testing.T) {
 
 func TestExplainWithHostileKeyNames(t *testing.T) {
 	h := newFixture(t)
-	h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", api.ModeCNAME), "")
+	h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME), "")
 	h.mustVerify("customer.example")
 	const path = "/v1/explain/customer.example?message=true&keys="
 	for _, selector := range []string{"", ".", "*", "%00", "%ff", "%C4%B0", "%5C", strings.Repeat("a.", 4000)} {

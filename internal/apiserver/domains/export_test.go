@@ -8,12 +8,12 @@ import (
 
 // These are exported for the external tests.
 const (
-	DomainsPerChange       = domainsPerChange
-	MaxUnconfirmedRemovals = maxUnconfirmedRemovals
-	ImportBatchSize        = importBatchSize
-	MaxSearchResults       = maxSearchResults
-	MaxAttentionDomains    = maxAttentionDomains
-	RemovalPeriod          = removalPeriod
+	RotatedDomainsPerChange = rotatedDomainsPerChange
+	MaxUnconfirmedRemovals  = maxUnconfirmedRemovals
+	ImportBatchSize         = importBatchSize
+	MaxSearchResults        = maxSearchResults
+	MaxAttentionDomains     = maxAttentionDomains
+	RemovalLimitPeriod      = removalLimitPeriod
 )
 
 // AllowRemoval counts one deletion by token, or returns the error that asks for confirmation.
@@ -23,5 +23,5 @@ func (h *API) AllowRemoval(token, tenant string, confirmedCount int, now time.Ti
 
 // ShareRemovalCount makes token share the deletion count of the token other.
 func (h *API) ShareRemovalCount(token, other string) {
-	h.removalLimiter.byToken[token] = h.removalLimiter.byToken[other]
+	h.removalLimiter.windowsByToken[token] = h.removalLimiter.windowsByToken[other]
 }

@@ -39,7 +39,7 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 	}
 	vendors := []string{`"vendor":""`, `"vendor":"ses","own_from":true`, `"vendor":"mailgun"`, `"vendor":"postmark","own_from":true`}
 	for _, vendor := range vendors {
-		var requests []addRequestCase
+		var requests []addDomainCase
 		cnames := 5
 		if strings.Contains(vendor, "postmark") {
 			cnames++ // the wildcard record
@@ -50,40 +50,40 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 				delegated = line[3]
 			}
 			requests = append(requests,
-				addRequestCase{api.NewDomain{Tenant: "aliases", From: line[0]}, line[1], cnames},
-				addRequestCase{api.NewDomain{Tenant: "chooses", From: line[0], Mode: api.ModeDelegated}, delegated, 2},
-				addRequestCase{api.NewDomain{Tenant: "follows", From: line[0], Pool: "delegates"}, delegated, 2})
+				addDomainCase{api.NewDomain{Tenant: "aliases", From: line[0]}, line[1], cnames},
+				addDomainCase{api.NewDomain{Tenant: "chooses", From: line[0], Mode: api.ModeDelegated}, delegated, 2},
+				addDomainCase{api.NewDomain{Tenant: "follows", From: line[0], Pool: "delegates"}, delegated, 2})
 		}
 		newPlatform := func(t *testing.T) *fixture {
 			h := newFixture(t)
-			h.SetVerification(true)
+			h.SetDNSVerification(true)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", "{"+vendor+"}")
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"delegated":true,`+vendor+"}")
 			return h
 		}
 		rebuilt := newPlatform(t) // a platform that has lost all data and generates different IDs
-		rebuilt.NumIDs += 1000
-		afterDataLoss := rebuilt.addAll(requests, "nothing")
+		rebuilt.NumGeneratedIDs += 1000
+		afterDataLoss := rebuilt.addAndCheckDomains(requests, "nothing")
 		for _, dnsSetup := range dnsSetups {
 			t.Run(vendor+", "+dnsSetup, func(t *testing.T) {
 				h := newPlatform(t)
-				first := h.addAll(requests, dnsSetup)
+				first := h.addAndCheckDomains(requests, dnsSetup)
 				for i, d := range first {
 					if !slices.EqualFunc(d.Records, afterDataLoss[i].Records, func(a, b api.Record) bool { return a.Name == b.Name }) {
 						t.Errorf("%+v: records after a loss of all data = %q, want the names of %q", requests[i], requiredRecords(afterDataLoss[i]), requiredRecords(d))
 					}
 				}
-				h.checkStableForAMonth(requests, first)
+				h.checkRecordsStableForMonth(requests, first)
 			})
 		}
 	}
 }
 
-// An addRequestCase is a request to add a name that a customer typed, with the expected result.
-type addRequestCase struct {
-	body    api.NewDomain
-	want    string // the domain's name, or the reason for the rejection
-	records int
+// An addDomainCase is a request to add a name that a customer typed, with the expected result.
+type addDomainCase struct {
+	body                api.NewDomain
+	wantNameOrRejection string // the domain's name, or the reason for the rejection
+	wantNumRecords      int
 }
 
 // setCustomerDNS fills the customer's DNS as described by a "dns" line of first-answers.txt.
@@ -104,39 +104,39 @@ func (h *fixture) setCustomerDNS(domain, dnsSetup string) {
 	}
 }
 
-// addAll sends the requests and checks each new domain's DNS. It returns the new domains by index
-// in requests.
-func (h *fixture) addAll(requests []addRequestCase, dnsSetup string) map[int]api.Domain {
+// addAndCheckDomains sends the requests and checks each new domain's DNS. It returns the new
+// domains by index in requests.
+func (h *fixture) addAndCheckDomains(requests []addDomainCase, dnsSetup string) map[int]api.Domain {
 	first := map[int]api.Domain{}
 	known := map[string]api.Domain{}
 	for i, r := range requests {
-		h.setCustomerDNS(r.want, dnsSetup)
+		h.setCustomerDNS(r.wantNameOrRejection, dnsSetup)
 		body := servertest.MustJSON(h.T, r.body)
-		if !strings.Contains(r.want, ".") {
-			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || r.want != "refused" && (a.Problem.Reason != r.want || a.Problem.Field != "from") {
-				h.Errorf("POST %s = %d %s, want 422 with reason %s", body, a.Code, a.Body, r.want)
+		if !strings.Contains(r.wantNameOrRejection, ".") {
+			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || r.wantNameOrRejection != "refused" && (a.Problem.Reason != r.wantNameOrRejection || a.Problem.Field != "from") {
+				h.Errorf("POST %s = %d %s, want 422 with reason %s", body, a.Code, a.Body, r.wantNameOrRejection)
 			}
 			continue
 		}
-		if d, ok := known[r.body.Tenant+" "+r.want]; ok {
+		if d, ok := known[r.body.Tenant+" "+r.wantNameOrRejection]; ok {
 			h.checkSameRecords("for another address", d, h.addDomain(http.StatusOK, r.body))
 			continue
 		}
 		d := h.addDomain(http.StatusCreated, r.body)
-		if d.Domain != r.want || len(d.Records) != r.records {
-			h.Errorf("POST %s added %s with %d records, want %s with %d", body, d.Domain, len(d.Records), r.want, r.records)
+		if d.Domain != r.wantNameOrRejection || len(d.Records) != r.wantNumRecords {
+			h.Errorf("POST %s added %s with %d records, want %s with %d", body, d.Domain, len(d.Records), r.wantNameOrRejection, r.wantNumRecords)
 		}
 		h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 		h.checkSameRecords("after a DNS check", d, h.GetDomainAs("admin", d.ID))
-		first[i], known[r.body.Tenant+" "+r.want] = d, d
+		first[i], known[r.body.Tenant+" "+r.wantNameOrRejection] = d, d
 	}
 	return first
 }
 
-// checkStableForAMonth checks that the domains' records stay the same for a month. Another tenant
-// verifies each name first, and the customers add their records on the last day before their claims
-// expire.
-func (h *fixture) checkStableForAMonth(requests []addRequestCase, first map[int]api.Domain) {
+// checkRecordsStableForMonth checks that the domains' records stay the same for a month. Another
+// tenant verifies each name first, and the customers add their records on the last day before their
+// claims expire.
+func (h *fixture) checkRecordsStableForMonth(requests []addDomainCase, first map[int]api.Domain) {
 	order := slices.Sorted(maps.Keys(first))
 	for _, i := range order {
 		other := requests[i].body

@@ -17,8 +17,8 @@ import (
 	"authd/zone"
 )
 
-// maxGrantTokens limits each list of tokens for one key.
-const maxGrantTokens = 100
+// maxListedTokensPerKey limits each list of tokens for one key.
+const maxListedTokensPerKey = 100
 
 // A grantHandler lists everything that can let someone send as a domain.
 type grantHandler struct{ now func() time.Time }
@@ -47,7 +47,7 @@ func (h *grantHandler) listGrants(ctx context.Context, in *request.DomainPath) (
 		}
 		item := viewKeyGrant(d, ring, g.Key)
 		if req.Caller.IsStaff() {
-			addKeyTokens(&item, req.State, d, g.Key, h.now().Unix())
+			addTokensWithKeyAccess(&item, req.State, d, g.Key, h.now().Unix())
 		}
 		out.Items = append(out.Items, item)
 	}
@@ -62,7 +62,7 @@ func viewRecordGrant(kind string, name zone.Name, s zone.RRset) api.Grant {
 func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
 	g := api.Grant{
 		Kind: api.GrantKey, Name: keyRecordName(d, k), Type: zone.TypeTXT.String(), Values: []string{},
-		Selector: d.Selector(*k), Stage: api.KeyStage(k.Stage.String()), Imported: k.Imported, HasTXTCopy: ring.IsTXTKey(*k),
+		Selector: d.Selector(*k), Stage: api.KeyStage(k.Stage.String()), Imported: k.Imported, HasTXTCopy: ring.HasCustomerTXTCopy(*k),
 	}
 	if k.PublicOnly {
 		g.Kind = api.GrantExternalKey
@@ -71,7 +71,7 @@ func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
 		g.Values = append(g.Values, k.Payload)
 	}
 	// Behind the customer's wildcard, the key verifies under any selector.
-	if r, ok := d.WildcardRecord(); ok && d.NeedsWildcard() && d.SlotLabel(r) == k.Selector && !g.HasTXTCopy {
+	if r, ok := d.DKIMWildcardRecord(); ok && d.NeedsWildcard() && d.SlotLabel(r) == k.Selector && !g.HasTXTCopy {
 		g.Name = r.Owner.Host()
 	}
 	return g
@@ -82,18 +82,19 @@ func keyRecordName(d *state.Domain, k *keys.Key) string {
 	return d.Selector(*k) + "._domainkey." + d.Name.Host()
 }
 
-// addKeyTokens adds to g the tokens that can use k now, and those that may have read it earlier.
-func addKeyTokens(g *api.Grant, st state.State, d *state.Domain, k *keys.Key, now int64) {
+// addTokensWithKeyAccess adds to g the tokens that can use k now, and those that may have read it
+// earlier.
+func addTokensWithKeyAccess(g *api.Grant, st state.State, d *state.Domain, k *keys.Key, now int64) {
 	add := func(t *accounts.AccessToken, isValid bool) {
 		list := &g.Tokens
 		if !isValid || !st.CanUseKey(t, d, k) {
 			mayHaveFetched := k.ActivatedAt != 0 && (isValid || t.ExpiresAt >= k.ActivatedAt)
-			if !mayHaveFetched || !st.CouldUseKey(t, d, k) {
+			if !mayHaveFetched || !st.CouldEverUseKey(t, d, k) {
 				return
 			}
 			list = &g.FormerTokens
 		}
-		if len(*list) == maxGrantTokens {
+		if len(*list) == maxListedTokensPerKey {
 			g.OmittedTokens++
 			return
 		}

@@ -14,7 +14,7 @@ import (
 
 func tokenID(t *testing.T, h *servertest.Env, scope string) string {
 	t.Helper()
-	return servertest.Decode[api.Token](t, h.As(scope, "GET", "/v1/tokens/self", "")).ID
+	return servertest.Decode[api.Token](t, h.DoAs(scope, "GET", "/v1/tokens/self", "")).ID
 }
 
 func TestListGrants(t *testing.T) {
@@ -49,10 +49,10 @@ func TestListGrants(t *testing.T) {
 		if !slices.Equal(grants[0].Tokens, tokenIDs) {
 			t.Errorf("tokens of the key = %q, want %q", grants[0].Tokens, tokenIDs)
 		}
-		if body := h.As("tenant:acme", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
+		if body := h.DoAs("tenant:acme", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
 			t.Errorf("the tenant got %s, want grants without the platform's token IDs", body)
 		}
-		if code := h.As("tenant:globex", "GET", path, "").Code; code != http.StatusNotFound {
+		if code := h.DoAs("tenant:globex", "GET", path, "").Code; code != http.StatusNotFound {
 			t.Errorf("another tenant got status %d, want 404", code)
 		}
 	}
@@ -63,7 +63,7 @@ func TestRevokeCompromisedToken(t *testing.T) {
 		h := servertest.New(t)
 		delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 		h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/x/TXT", `{"values":["planted"]}`)
-		h.SetVerification(true)
+		h.SetDNSVerification(true)
 		pasted := h.AddDomain("acme", "pasted.example", api.ModeCNAME)
 		h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
 		id := tokenID(t, h, "tenant:acme")
@@ -72,7 +72,7 @@ func TestRevokeCompromisedToken(t *testing.T) {
 		}
 
 		reply := servertest.Decode[api.CompromisedToken](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
-		if code := h.As("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
+		if code := h.DoAs("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
 			t.Errorf("the token gets status %d, want 401", code)
 		}
 		if len(reply.Removed) != 1 || reply.Removed[0].Name != "x.send.customer.example." || reply.Removed[0].Values[0] != `"planted"` {
@@ -121,7 +121,7 @@ func TestGrantsListFormerTokens(t *testing.T) {
 
 func TestTransferReportsPastedKey(t *testing.T) {
 	h := servertest.New(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	d := h.AddDomain("acme", "pasted.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
 	transferred := servertest.Decode[api.Domain](t, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))

@@ -42,7 +42,7 @@ func (h *importer) Register(routes *request.Routes) {
 		// strict decoder still rejects a malformed body.
 		SkipValidateBody: true,
 	}, request.AccessAdmin, h.importDomains)
-	h.registerFindIDs(routes)
+	h.registerRecoverDomainIDs(routes)
 }
 
 func (h *importer) importDomains(ctx context.Context, in *struct {
@@ -51,9 +51,9 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 	Body api.ImportRequest
 }) (*struct{ Body api.ImportResponse }, error) {
 	if len(in.Body.Items) == 0 {
-		return nil, request.Invalid("items", "there are no items to import")
+		return nil, request.InvalidField("items", "there are no items to import")
 	}
-	run := importRun{h: h, wait: in.WaitParam, reason: in.ReasonParam.Reason, out: api.ImportResponse{DryRun: in.Body.DryRun, Results: make([]api.ImportResult, len(in.Body.Items))}}
+	run := importRun{importer: h, wait: in.WaitParam, reason: in.ReasonParam.Reason, response: api.ImportResponse{DryRun: in.Body.DryRun, Results: make([]api.ImportResult, len(in.Body.Items))}}
 	if in.Body.DryRun {
 		st := request.FromContext(ctx).State
 		run.dryRunState = &st
@@ -65,30 +65,30 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 		}
 	}
 	if in.Body.DryRun {
-		return &struct{ Body api.ImportResponse }{run.out}, nil
+		return &struct{ Body api.ImportResponse }{run.response}, nil
 	}
 	// Existing domains may have been added by a request whose response was lost, so wait for those
 	// to be served too.
-	index := max(run.index, h.Replica.State().Index())
-	return &struct{ Body api.ImportResponse }{run.out}, h.WaitIfRequested(ctx, in.WaitParam, index, run.questions...)
+	index := max(run.lastBatchLogIndex, h.Replica.State().Index())
+	return &struct{ Body api.ImportResponse }{run.response}, h.AwaitPropagationIfRequested(ctx, in.WaitParam, index, run.propagationQuestions...)
 }
 
 // An importRun holds the progress of one import request.
 type importRun struct {
-	h           *importer
-	dryRunState *state.State // private copy of the state; nil unless this is a dry run
-	wait        request.WaitParam
-	questions   []zone.Question
-	reason      string
-	index       uint64 // log index of the last batch
-	out         api.ImportResponse
+	importer             *importer
+	dryRunState          *state.State // private copy of the state; nil unless this is a dry run
+	wait                 request.WaitParam
+	propagationQuestions []zone.Question
+	reason               string
+	lastBatchLogIndex    uint64 // log index of the last batch
+	response             api.ImportResponse
 }
 
-// A plannedItem is a valid import item for which a domain is to be added.
-type plannedItem struct {
+// A plannedImportItem is a valid import item for which a domain is to be added.
+type plannedImportItem struct {
 	resultIndex    int // index in the response's results
 	item           api.ImportItem
-	domain         newDomain
+	domain         newDomainRequest
 	foreignTargets state.BoundTargets // CNAME targets outside the platform zones
 	command        state.AddDomain
 	err            error
@@ -99,14 +99,14 @@ func (r *importRun) currentState() state.State {
 	if r.dryRunState != nil {
 		return *r.dryRunState
 	}
-	return r.h.Replica.State()
+	return r.importer.Replica.State()
 }
 
 // importItems validates items and proposes the new ones as one batch. The start argument is the
 // index of the first item in the request.
 func (r *importRun) importItems(ctx context.Context, start int, items []api.ImportItem) error {
 	st := r.currentState()
-	var plan []*plannedItem
+	var plan []*plannedImportItem
 	added := map[string]bool{}
 	for i, item := range items {
 		c, err := parseImportItem(st, item)
@@ -125,12 +125,12 @@ func (r *importRun) importItems(ctx context.Context, start int, items []api.Impo
 			continue
 		}
 		added[key] = true
-		plan = append(plan, &plannedItem{resultIndex: start + i, item: item, domain: c, foreignTargets: foreignTargets})
+		plan = append(plan, &plannedImportItem{resultIndex: start + i, item: item, domain: c, foreignTargets: foreignTargets})
 	}
 	// The leader generates the keys later, so that an import of 50,000 domains finishes within a
 	// minute.
 	for _, p := range plan {
-		p.command, p.err = r.h.builder.buildBase(p.domain)
+		p.command, p.err = r.importer.builder.buildWithoutGeneratedKeys(p.domain)
 	}
 	if err := ctx.Err(); err != nil {
 		return request.FromProposeError(err)
@@ -140,7 +140,7 @@ func (r *importRun) importItems(ctx context.Context, start int, items []api.Impo
 
 // findForImport returns the tenant's existing domain for an import item, or nil if there is none.
 // An import lists each customer's domain once, so a domain in the other mode matches too.
-func (c *newDomain) findForImport(st state.State, item api.ImportItem) *state.Domain {
+func (c *newDomainRequest) findForImport(st state.State, item api.ImportItem) *state.Domain {
 	if d := c.findExisting(st, item.NewDomain); d != nil {
 		return d
 	}
@@ -154,22 +154,22 @@ func (c *newDomain) findForImport(st state.State, item api.ImportItem) *state.Do
 
 // recordExisting records that the item's domain d already exists. In a dry run, d may have come
 // from an earlier item, in which case this one is rejected as a duplicate.
-func (r *importRun) recordExisting(resultIndex int, item api.ImportItem, c newDomain, d *state.Domain, foreignTargets state.BoundTargets) {
-	if r.dryRunState != nil && c.findForImport(r.h.Replica.State(), item) == nil {
+func (r *importRun) recordExisting(resultIndex int, item api.ImportItem, c newDomainRequest, d *state.Domain, foreignTargets state.BoundTargets) {
+	if r.dryRunState != nil && c.findForImport(r.importer.Replica.State(), item) == nil {
 		r.recordRejection(resultIndex, item, duplicateItemError(item))
 		return
 	}
 	r.recordSuccess(resultIndex, item, "exists", d, foreignTargets)
-	r.out.Results[resultIndex].DifferingFields = c.differingFields(d, item.NewDomain)
+	r.response.Results[resultIndex].DifferingFields = c.differingFields(d, item.NewDomain)
 }
 
 func duplicateItemError(item api.ImportItem) *request.Error {
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s is there twice for tenant %s in this import", request.Truncate(item.Domain), request.Truncate(item.Tenant))
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s is there twice for tenant %s in this import", request.TruncateInput(item.Domain), request.TruncateInput(item.Tenant))
 }
 
-func (r *importRun) propose(ctx context.Context, st state.State, plan []*plannedItem) error {
+func (r *importRun) propose(ctx context.Context, st state.State, plan []*plannedImportItem) error {
 	var commands []state.Command
-	var items []*plannedItem // parallel to commands; nil for a tenant's command
+	var items []*plannedImportItem // parallel to commands; nil for a tenant's command
 	seenTenants := map[string]bool{}
 	for _, p := range plan {
 		if p.err != nil {
@@ -195,13 +195,13 @@ func (r *importRun) propose(ctx context.Context, st state.State, plan []*planned
 		r.recordBatchResults(items, r.applyDryRun(commands))
 		return nil
 	}
-	results, index, err := r.h.Propose(ctx, r.reason, commands...)
+	results, index, err := r.importer.Propose(ctx, r.reason, commands...)
 	if err != nil {
 		return err
 	}
-	r.index = index
+	r.lastBatchLogIndex = index
 	// All domains of a batch are in the same log entry, so it is enough to query the last one.
-	r.questions = append(r.questions, r.h.PropagationQuestions(ctx, r.wait, commands[len(commands)-1:], results[len(results)-1:])...)
+	r.propagationQuestions = append(r.propagationQuestions, r.importer.PropagationQuestions(ctx, r.wait, commands[len(commands)-1:], results[len(results)-1:])...)
 	r.recordBatchResults(items, results)
 	return nil
 }
@@ -209,7 +209,7 @@ func (r *importRun) propose(ctx context.Context, st state.State, plan []*planned
 // dropRejectedTenants removes from a batch each tenant that it would create or rename without
 // adding any of the tenant's domains. It records the rejections of those domains, and returns the
 // rest of the batch.
-func (r *importRun) dropRejectedTenants(st state.State, items []*plannedItem, commands []state.Command) (keptItems []*plannedItem, keptCommands []state.Command) {
+func (r *importRun) dropRejectedTenants(st state.State, items []*plannedImportItem, commands []state.Command) (keptItems []*plannedImportItem, keptCommands []state.Command) {
 	drop := map[string]bool{} // by tenant ID
 	for i, p := range items {
 		if p == nil && changesTenant(st, items[i+1].item.Tenant, items[i+1].item.TenantName) {
@@ -225,7 +225,7 @@ func (r *importRun) dropRejectedTenants(st state.State, items []*plannedItem, co
 			delete(drop, p.item.Tenant)
 		}
 	}
-	var droppedItems []*plannedItem
+	var droppedItems []*plannedImportItem
 	var droppedResults []state.Result
 	for i, p := range items {
 		owner := p
@@ -246,7 +246,7 @@ func (r *importRun) dropRejectedTenants(st state.State, items []*plannedItem, co
 
 // recordBatchResults records the outcome of each item in a batch. If an item's tenant could not be
 // added, the item is rejected for that reason.
-func (r *importRun) recordBatchResults(items []*plannedItem, results []state.Result) {
+func (r *importRun) recordBatchResults(items []*plannedImportItem, results []state.Result) {
 	tenantRejections := map[string]*apply.Rejection{}
 	for i, result := range results {
 		p := items[i]
@@ -267,7 +267,7 @@ func (r *importRun) recordBatchResults(items []*plannedItem, results []state.Res
 }
 
 // recordResult records the outcome of a proposed item.
-func (r *importRun) recordResult(p *plannedItem, result state.Result) {
+func (r *importRun) recordResult(p *plannedImportItem, result state.Result) {
 	d, found := findSameDomain(r.currentState(), p.command)
 	switch {
 	case result.Rejection == nil && found:
@@ -303,16 +303,16 @@ func applyToCopy(st state.State, commands []state.Command) (state.State, []state
 }
 
 // parseImportItem validates an import item by the same rules as a request for a single domain.
-func parseImportItem(st state.State, item api.ImportItem) (newDomain, error) {
+func parseImportItem(st state.State, item api.ImportItem) (newDomainRequest, error) {
 	if item.Mode == "" && item.From == "" {
 		item.From, item.Domain = item.Domain, ""
 	}
 	if item.Tenant == "" {
-		return newDomain{}, request.Invalid("tenant", "a tenant is missing")
+		return newDomainRequest{}, request.InvalidField("tenant", "a tenant is missing")
 	}
 	for i, k := range item.Keys {
 		if len(k.PrivateKey) > 16<<10 {
-			return newDomain{}, request.Invalid(request.IndexedField("keys", i)+".private_key", "longer than 16 KiB")
+			return newDomainRequest{}, request.InvalidField(request.IndexedField("keys", i)+".private_key", "longer than 16 KiB")
 		}
 	}
 	c, err := parseNewDomain(st, item.NewDomain, true)
@@ -320,9 +320,9 @@ func parseImportItem(st state.State, item api.ImportItem) (newDomain, error) {
 		return c, err
 	}
 	if c.ID, err = state.ParseID(item.ID); err != nil {
-		return c, request.Invalid("id", "%s", err)
+		return c, request.InvalidField("id", "%s", err)
 	}
-	c.ExistingTargets, err = request.ParseHosts("copied", item.CopiedNames)
+	c.RecoveredTargets, err = request.ParseHosts("copied", item.CopiedNames)
 	return c, err
 }
 
@@ -346,21 +346,21 @@ func (r *importRun) recordSuccess(resultIndex int, item api.ImportItem, status s
 		result.ID = d.ID.String()
 	}
 	if status == "added" {
-		r.out.Added++
+		r.response.Added++
 	} else {
-		r.out.Exists++
+		r.response.Exists++
 	}
-	r.out.Results[resultIndex] = result
+	r.response.Results[resultIndex] = result
 }
 
 func (r *importRun) recordRejection(resultIndex int, item api.ImportItem, err error) {
 	p := request.AsError(err)
 	if p == nil {
-		r.h.Logger.Error("cannot import item", "domain", request.Truncate(item.Domain), "error", err)
+		r.importer.Logger.Error("cannot import item", "domain", request.TruncateInput(item.Domain), "error", err)
 		p = request.InternalServerError()
 	}
-	r.out.Rejected++
-	r.out.Results[resultIndex] = api.ImportResult{
+	r.response.Rejected++
+	r.response.Results[resultIndex] = api.ImportResult{
 		Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: "refused", Problem: &p.Problem,
 	}
 }

@@ -27,17 +27,17 @@ import (
 // name server are limited to a few per second in any case.
 const maxConcurrentIDLookups = 32
 
-func (h *importer) registerFindIDs(routes *request.Routes) {
+func (h *importer) registerRecoverDomainIDs(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "find-ids", Method: http.MethodPost, Path: "/v1/import/ids", Tags: []string{"Domains"},
 		Summary: "Find the IDs of lost domains in their customers' DNS",
 		Description: "For a cluster that has lost all data and all backups. It changes nothing. Send a few hundred items at once, because " +
 			"authd sends few queries a second to each name server. Then import the items with the id and the copied names from here.",
 		MaxBodyBytes: MaxImportBodySize, SkipValidateBody: true,
-	}, request.AccessAdmin, h.findIDs)
+	}, request.AccessAdmin, h.recoverDomainIDs)
 }
 
-func (h *importer) findIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredIDList }, error) {
+func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredIDList }, error) {
 	if h.prober == nil {
 		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "this node cannot ask customers' name servers: see its log")
 	}
@@ -47,7 +47,7 @@ func (h *importer) findIDs(ctx context.Context, in *struct{ Body api.ImportReque
 	group.SetLimit(maxConcurrentIDLookups)
 	for i, item := range in.Body.Items {
 		group.Go(func() (err error) {
-			out.Results[i], err = h.findID(ctx, st, item)
+			out.Results[i], err = h.recoverDomainID(ctx, st, item)
 			return err
 		})
 	}
@@ -57,8 +57,8 @@ func (h *importer) findIDs(ctx context.Context, in *struct{ Body api.ImportReque
 	return &struct{ Body api.RecoveredIDList }{out}, nil
 }
 
-// findID searches the customer's DNS for the ID of one import item.
-func (h *importer) findID(ctx context.Context, st state.State, item api.ImportItem) (api.RecoveredID, error) {
+// recoverDomainID searches the customer's DNS for the ID of one import item.
+func (h *importer) recoverDomainID(ctx context.Context, st state.State, item api.ImportItem) (api.RecoveredID, error) {
 	c, err := parseImportItem(st, item)
 	if err == nil {
 		extractForeignTargets(st, &c.BoundTargets)
@@ -85,16 +85,16 @@ func (h *importer) findID(ctx context.Context, st state.State, item api.ImportIt
 	if len(published.Failures) > 0 {
 		return api.RecoveredID{Status: "silent", Detail: strings.Join(published.Failures, "; ")}, nil
 	}
-	if len(published.Names) == 0 {
+	if len(published.TargetsWithID) == 0 {
 		return api.RecoveredID{Status: "none", Detail: strings.Join(published.OtherRecords, "; ")}, nil
 	}
-	return h.chooseBestID(st, d, published.Names), nil
+	return h.chooseBestProvenID(st, d, published.TargetsWithID), nil
 }
 
 // simulateAdd returns the domain that adding c would create, without changing the state. The domain
 // determines the names of the customer's records.
-func (h *importer) simulateAdd(st state.State, c newDomain) (*state.Domain, error) {
-	command, err := h.builder.buildBase(c)
+func (h *importer) simulateAdd(st state.State, c newDomainRequest) (*state.Domain, error) {
+	command, err := h.builder.buildWithoutGeneratedKeys(c)
 	if err != nil {
 		return nil, err
 	}
@@ -114,11 +114,11 @@ func (h *importer) simulateAdd(st state.State, c newDomain) (*state.Domain, erro
 	return d, nil
 }
 
-// chooseBestID returns the ID in names with the strongest proof of ownership, along with the names
-// that contain it. A customer may have records for several domains.
-func (h *importer) chooseBestID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredID {
+// chooseBestProvenID returns the ID in names with the strongest proof of ownership, along with the
+// names that contain it. A customer may have records for several domains.
+func (h *importer) chooseBestProvenID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredID {
 	var best state.ID
-	var proof keyring.IDProof
+	var proof keyring.DomainIDProof
 	for _, n := range names {
 		id, _ := state.FindIDInName(n)
 		if p := h.builder.Keyring.VerifyDomainID(id, d.Name, d.Tenant); best == (state.ID{}) || p > proof {
@@ -131,7 +131,7 @@ func (h *importer) chooseBestID(st state.State, d *state.Domain, names []zone.Na
 			continue
 		}
 		found.CopiedNames = append(found.CopiedNames, n.Host())
-		apex, server := st.MissingPrerequisites(n)
+		apex, server := st.MissingZoneAndServerFor(n)
 		if apex != "" && !slices.Contains(found.Missing, "zone "+apex.Host()) {
 			found.Missing = append(found.Missing, "zone "+apex.Host())
 		}

@@ -31,9 +31,9 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	item := `{"tenant":"acme","domain":%q,"mode":%q,"pool":"default"%s}`
 	find := func(domain, mode string) api.RecoveredID {
 		t.Helper()
-		before := h.Snapshot()
+		before := h.EncodedState()
 		out := servertest.Decode[api.RecoveredIDList](h, h.MustDo(http.StatusOK, "POST", "/v1/import/ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
-		if string(h.Snapshot()) != string(before) || len(out.Results) != 1 {
+		if string(h.EncodedState()) != string(before) || len(out.Results) != 1 {
 			t.Errorf("finding the ID of %s = %+v, want one result and no change to the state", domain, out)
 		}
 		return out.Results[0]

@@ -75,12 +75,12 @@ func TestImportReportsInvalidTenant(t *testing.T) {
 func TestImportIsIdempotent(t *testing.T) {
 	h := newImportFixture(t)
 	first := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
-	before := h.Snapshot()
+	before := h.EncodedState()
 	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
 	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
 		t.Errorf("waited for indexes %v, want only %d", h.WaitedIndexes, h.State().Index())
 	}
-	if again.Added != 0 || again.Exists != first.Added || again.Rejected != 2 || string(before) != string(h.Snapshot()) {
+	if again.Added != 0 || again.Exists != first.Added || again.Rejected != 2 || string(before) != string(h.EncodedState()) {
 		t.Errorf("second import added %d, found %d existing and rejected %d, want 0, %d and 2, and no change", again.Added, again.Exists, again.Rejected, first.Added)
 	}
 	for i := range again.Results {
@@ -92,9 +92,9 @@ func TestImportIsIdempotent(t *testing.T) {
 
 func TestImportDryRunMatchesRealRun(t *testing.T) {
 	h := newImportFixture(t)
-	before := h.Snapshot()
+	before := h.EncodedState()
 	dry := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
-	if string(before) != string(h.Snapshot()) || !dry.DryRun {
+	if string(before) != string(h.EncodedState()) || !dry.DryRun {
 		t.Error("the dry run changed the state, or its response is not marked as a dry run")
 	}
 	actual := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
@@ -130,7 +130,7 @@ func TestImportRecognizesExistingDomains(t *testing.T) {
 	h := newImportFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
 	deleting := h.AddDelegatedDomain("acme", "send.leaving.example")
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
 	item := func(tenant, domain, mode string) string {
 		return fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":%q,"pool":"ed"}`, tenant, domain, mode)
@@ -179,7 +179,7 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 	for _, applied := range []bool{false, true} {
 		h := newImportFixture(t)
 		h.ProposeErr = cluster.ErrOutcomeUnknown
-		h.ApplyBeforeErr = applied
+		h.ApplyDespiteProposeErr = applied
 		if a := h.Do("POST", "/v1/import", importBody(false)); a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
 			t.Fatalf("import = %d %s, want 503 outcome_unknown", a.Code, a.Body)
 		}
@@ -268,9 +268,9 @@ func TestImportedDomainReportsExpectedKeyTime(t *testing.T) {
 // on request.
 func TestImportReportsAndAppliesDifferences(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true) // a verified domain's mode cannot change
+	h.SetDNSVerification(true) // a verified domain's mode cannot change
 	h.AddDomain("acme", "mail.customer.example", api.ModeCNAME)
-	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
+	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.TokensByScope["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}

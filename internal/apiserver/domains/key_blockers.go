@@ -43,14 +43,14 @@ func (h *keyHandler) addBlockers(ctx context.Context, st state.State, d *state.D
 
 // addNodeBlockers adds to each standby key in views the nodes that have not yet confirmed it.
 func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views []api.Key) {
-	if !awaitsConfirmation(d) {
+	if !hasUnconfirmedStandby(d) {
 		return
 	}
 	caller := request.FromContext(ctx).Caller
 	for _, w := range h.leader.DomainPropagationWaits(ctx, d.ID) {
 		for i := range views {
 			if views[i].ID == w.Key {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Node: caller.RedactNodes([]string{w.Node})[0], Since: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactDetail(w.Reason), "it does not answer the key yet")})
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Node: caller.RedactNodes([]string{w.Node})[0], Since: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactForTenant(w.Reason), "it does not answer the key yet")})
 			}
 		}
 	}
@@ -59,13 +59,13 @@ func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views
 // addSecondaryBlockers adds to each key in views the secondaries that may not have its last change.
 // Receivers that query such a secondary still accept a revoked key.
 func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d *state.Domain, views []api.Key) {
-	if !st.HasUncountedQueries(d) {
+	if !st.SecondariesMayServeKeys(d) {
 		return // no secondary serves the domain
 	}
 	secondaries, _ := h.leader.ListSecondaryStates(ctx)
 	for i := range views {
 		k, ok := d.Ring().KeyByID(views[i].ID)
-		name, err := d.KeyName(k)
+		name, err := d.KeyRecordName(k)
 		if !ok || err != nil {
 			continue
 		}
@@ -117,7 +117,7 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 	if k.RevokeDeadline == 0 {
 		return
 	}
-	for _, s := range report.SignersOnOldKey(st.Policy(d).EffectiveCacheTTL(now), now) {
+	for _, s := range report.SignersOnOldKey(st.RotationPolicy(d).EffectiveSignerCacheTTL(now), now) {
 		signer := caller.ViewSigner(s.Signer)
 		reason := "it has this key, and has not fetched the next one"
 		if s.Signer.Name != "" {

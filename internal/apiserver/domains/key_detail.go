@@ -37,7 +37,7 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	ring := d.Ring()
 	k, ok := d.KeyBySelector(ring, in.Selector)
 	if !ok {
-		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.Truncate(in.Selector))
+		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.TruncateInput(in.Selector))
 	}
 	out := api.KeyDetail{Domain: d.Name.Host(), ID: d.ID.String()}
 	for _, view := range viewKeys(req.State, d, ring) {
@@ -52,15 +52,15 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	defer cancel()
 	report, ok := h.usage.DomainKeyReports(ctx, d.ID, k.ID)[k.ID]
 	if !ok {
-		return nil, request.NotFound("selector", "the key %q of %s is gone", request.Truncate(in.Selector), d.Name.Host())
+		return nil, request.NotFound("selector", "the key %q of %s is gone", request.TruncateInput(in.Selector), d.Name.Host())
 	}
 	report.UnreachableNodes = req.Caller.RedactNodes(report.UnreachableNodes)
 	out.Usage = viewKeyUsage(req.Caller, &report)
 	h.addSignerBlockers(req.Caller, req.State, d, &report, &out.Key)
-	policy := req.State.Policy(d)
+	policy := req.State.RotationPolicy(d)
 	now := request.ClusterTime(req.State, h.now())
-	usage := report.Usage(policy.EffectiveCacheTTL(now), now)
-	if req.State.HasUncountedQueries(d) {
+	usage := report.Usage(policy.EffectiveSignerCacheTTL(now), now)
+	if req.State.SecondariesMayServeKeys(d) {
 		usage.LastQueryAt = now
 	}
 	out.SafeToRevoke, out.Reason = safeToRevoke(ring, k, policy, now, &usage, &report)
@@ -69,19 +69,19 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 
 func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUsage {
 	out := api.KeyUsage{
-		UnreachableNodes: append([]string{}, report.UnreachableNodes...), CountedSince: request.UnixTimeOrNil(report.CountedSince), LastQueriedAt: request.UnixTimeOrNil(report.LastQueryAt),
+		UnreachableNodes: append([]string{}, report.UnreachableNodes...), CountedSince: request.UnixTimeOrNil(report.QueriesCountedSince), LastQueriedAt: request.UnixTimeOrNil(report.LastQueryAt),
 		LastFetchedAt: request.UnixTimeOrNil(report.LastDeliveryAt), SignersIncomplete: report.SignersIncomplete || len(report.UnreachableNodes) > 0,
 		QueriesByDay: []api.DailyQueryCount{}, Signers: []api.KeySigner{},
 	}
 	for i, n := range report.DailyQueries {
-		if report.Day > int64(i) {
-			day := time.Unix((report.Day-int64(i))*86400, 0).UTC().Format(time.DateOnly)
+		if report.NewestDay > int64(i) {
+			day := time.Unix((report.NewestDay-int64(i))*86400, 0).UTC().Format(time.DateOnly)
 			out.QueriesByDay = append(out.QueriesByDay, api.DailyQueryCount{Day: day, Queries: n})
 		}
 	}
 	for _, s := range report.Signers {
 		if s.FetchedAt != 0 {
-			out.Signers = append(out.Signers, api.KeySigner{Signer: caller.ViewSigner(s.Signer), FetchedAt: request.UnixTimeOrNil(s.FetchedAt), NewerKeyFetchedAt: request.UnixTimeOrNil(s.SwitchedAt)})
+			out.Signers = append(out.Signers, api.KeySigner{Signer: caller.ViewSigner(s.Signer), FetchedAt: request.UnixTimeOrNil(s.FetchedAt), NewerKeyFetchedAt: request.UnixTimeOrNil(s.NewerKeyFetchedAt)})
 		}
 	}
 	return out
@@ -89,7 +89,7 @@ func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUs
 
 // safeToRevoke reports whether k can be revoked without breaking mail, as far as the nodes know,
 // and explains why.
-func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *keys.Usage, report *keyusage.KeyReport) (bool, string) {
+func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *keys.RetiredKeyUsage, report *keyusage.KeyReport) (bool, string) {
 	switch k.Stage {
 	case keys.Revoked:
 		return true, "it is revoked already"
@@ -98,7 +98,7 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 	case keys.Active:
 		return false, "it signs: rotate first"
 	}
-	if !usage.Complete {
+	if !usage.AllNodesReported {
 		return false, "not known: " + strings.Join(report.UnreachableNodes, ", ") + " did not say what it saw"
 	}
 	// Ignore the deadlines of emergency rotations. Only the effect on mail matters here.
@@ -120,15 +120,15 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 }
 
 // describeKeyInUse explains why a retired key counts as in use until the given Unix time.
-func describeKeyInUse(p keys.Policy, now, until int64, usage *keys.Usage, report *keyusage.KeyReport) string {
+func describeKeyInUse(p keys.Policy, now, until int64, usage *keys.RetiredKeyUsage, report *keyusage.KeyReport) string {
 	at := request.UnixTime(until).Format(time.RFC3339)
 	switch {
 	case usage.LastQueryAt == now && report.LastQueryAt != now:
 		return "receivers may ask secondaries for it, and nobody counts that: it counts as in use until the pool's retire_max"
 	case usage.LastQueryAt+int64(p.QuietPeriod/time.Second) <= now:
 		return fmt.Sprintf("it was, or may have been, given to a signer on %s: mail may be under way until %s", request.UnixTime(usage.LastDeliveryAt).Format(time.RFC3339), at)
-	case report.CountedSince > report.LastQueryAt:
-		return fmt.Sprintf("a node counts queries only since %s: not known to be quiet before %s", request.UnixTime(report.CountedSince).Format(time.RFC3339), at)
+	case report.QueriesCountedSince > report.LastQueryAt:
+		return fmt.Sprintf("a node counts queries only since %s: not known to be quiet before %s", request.UnixTime(report.QueriesCountedSince).Format(time.RFC3339), at)
 	}
 	return fmt.Sprintf("it was asked for on %s: not quiet before %s", request.UnixTime(report.LastQueryAt).Format(time.RFC3339), at)
 }

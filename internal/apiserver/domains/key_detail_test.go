@@ -41,7 +41,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 		}
 	}
 	start := h.ClusterTime
-	setUsage(keyusage.KeyReport{CountedSince: start})
+	setUsage(keyusage.KeyReport{QueriesCountedSince: start})
 	check(first, false, "it signs")
 	check(second, true, "signed nothing")
 	h.ConfirmStandbys(d.ID)
@@ -50,21 +50,21 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 
 	h.ClusterTime += 17 * 86400
 	h.SetTime(time.Unix(h.ClusterTime, 0))
-	setUsage(keyusage.KeyReport{CountedSince: start, UnreachableNodes: []string{"node-3"}})
+	setUsage(keyusage.KeyReport{QueriesCountedSince: start, UnreachableNodes: []string{"node-3"}})
 	check(first, false, "node-3 did not say")
-	setUsage(keyusage.KeyReport{CountedSince: h.ClusterTime - 3600})
+	setUsage(keyusage.KeyReport{QueriesCountedSince: h.ClusterTime - 3600})
 	check(first, false, "counts queries only since")
-	setUsage(keyusage.KeyReport{CountedSince: start, LastQueryAt: h.ClusterTime - 3600, Day: h.ClusterTime / 86400, DailyQueries: [keyusage.QueryHistoryDays]uint32{4, 0, 2}, LastDeliveryAt: start,
-		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: start, SwitchedAt: h.ClusterTime}, {Signer: keyusage.Signer{Token: "other"}, SwitchedAt: h.ClusterTime}}})
+	setUsage(keyusage.KeyReport{QueriesCountedSince: start, LastQueryAt: h.ClusterTime - 3600, NewestDay: h.ClusterTime / 86400, DailyQueries: [keyusage.QueryHistoryDays]uint32{4, 0, 2}, LastDeliveryAt: start,
+		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: start, NewerKeyFetchedAt: h.ClusterTime}, {Signer: keyusage.Signer{TokenID: "other"}, NewerKeyFetchedAt: h.ClusterTime}}})
 	check(first, false, "it was asked for on")
 	p := h.getKeyDetail(d.ID, first)
 	if p.Selector != first || p.Stage != api.KeyRetired || len(p.Usage.QueriesByDay) != keyusage.QueryHistoryDays || p.Usage.QueriesByDay[0].Queries != 4 || p.Usage.QueriesByDay[2].Queries != 2 ||
 		p.Usage.LastQueriedAt.Unix() != h.ClusterTime-3600 || p.Usage.LastFetchedAt.Unix() != start || len(p.Usage.Signers) != 1 || p.Usage.Signers[0].NewerKeyFetchedAt == nil {
 		t.Errorf("key detail = %+v, want retired key %s with the reported queries and one signer", p, first)
 	}
-	setUsage(keyusage.KeyReport{CountedSince: start, LastDeliveryAt: h.ClusterTime - 86400})
+	setUsage(keyusage.KeyReport{QueriesCountedSince: start, LastDeliveryAt: h.ClusterTime - 86400})
 	check(first, false, "given to a signer")
-	setUsage(keyusage.KeyReport{CountedSince: start, LastQueryAt: h.ClusterTime - 3*86400})
+	setUsage(keyusage.KeyReport{QueriesCountedSince: start, LastQueryAt: h.ClusterTime - 3*86400})
 	check(first, true, "had time to arrive")
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"done"}`)
 	check(first, true, "already")
@@ -76,13 +76,13 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 func TestEmergencyListsSignersOnOldKey(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	if r := h.As("signer", "GET", "/v1/dkim/send.customer.example", ""); r.Code != http.StatusOK {
+	if r := h.DoAs("signer", "GET", "/v1/dkim/send.customer.example", ""); r.Code != http.StatusOK {
 		t.Fatalf("key fetch = %d %s, want 200", r.Code, r.Body)
 	}
 	if len(h.KeyUsageLog) != 1 || !strings.HasPrefix(h.KeyUsageLog[0], d.ID+"/1 to ") || !strings.HasSuffix(h.KeyUsageLog[0], " at 192.0.2.1") {
 		t.Errorf("recorded deliveries = %q, want one of key 1 to 192.0.2.1", h.KeyUsageLog)
 	}
-	h.KeyReports = map[uint32]keyusage.KeyReport{1: {UnreachableNodes: []string{"node-2"}, Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.Signer{Token: "gone"}, FetchedAt: h.ClusterTime - 10*86400}}}}
+	h.KeyReports = map[uint32]keyusage.KeyReport{1: {UnreachableNodes: []string{"node-2"}, Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.Signer{TokenID: "gone"}, FetchedAt: h.ClusterTime - 10*86400}}}}
 	h.ConfirmStandbys(d.ID)
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency
 	if !slices.Equal(e.SignersOnOldKey, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.UnreachableNodes, " ") != "node-2" || e.OldKeyAction != api.OldKeyRevokeWhenSwitched {
@@ -112,7 +112,7 @@ func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
 	if p := h.getKeyDetail(d.ID, servertest.SelectorsByStage(d)[api.KeyStandby][0]); len(p.WaitingFor) != 1 || p.WaitingFor[0].Reason != "it cannot be asked" {
 		t.Errorf("standby's detail waits for %+v, want one blocker with the leader's reason", p.WaitingFor)
 	}
-	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); strings.Contains(a.Body.String(), "cannot be asked") || !strings.Contains(a.Body.String(), "does not answer the key yet") {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); strings.Contains(a.Body.String(), "cannot be asked") || !strings.Contains(a.Body.String(), "does not answer the key yet") {
 		t.Errorf("tenant's response = %s, want the reason redacted", a.Body)
 	}
 	text := h.Do("GET", "/metrics", "").Body.String()
@@ -132,7 +132,7 @@ func TestRetiredKeyListsRevocationBlockers(t *testing.T) {
 	h.ConfirmStandbys(d.ID)
 	h.KeyReports = map[uint32]keyusage.KeyReport{1: {
 		UnreachableNodes: []string{"node-2"}, SignersIncomplete: true,
-		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.8")), FetchedAt: h.ClusterTime - 60, SwitchedAt: h.ClusterTime}},
+		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.8")), FetchedAt: h.ClusterTime - 60, NewerKeyFetchedAt: h.ClusterTime}},
 	}}
 	h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`)
 	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))

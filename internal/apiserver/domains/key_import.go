@@ -15,9 +15,9 @@ import (
 	"authd/zone"
 )
 
-// maxImportAttempts limits how often an imported key is sealed and proposed. An attempt fails if a
-// concurrent rotation step takes the key ID for which the key was sealed.
-const maxImportAttempts = 3
+// maxKeyImportAttempts limits how often an imported key is sealed and proposed. An attempt fails if
+// a concurrent rotation step takes the key ID for which the key was sealed.
+const maxKeyImportAttempts = 3
 
 func (h *keyHandler) registerImportKey(routes *request.Routes) {
 	op := huma.Operation{
@@ -43,8 +43,8 @@ func (h *keyHandler) importKey(ctx context.Context, in *struct {
 	if in.Body.PrivateKey != "" && !request.FromContext(ctx).Caller.IsAdmin() {
 		return nil, request.Forbidden("private_key", "only an admin can import a private key: let authd generate the next key, or send the public key of one that signs elsewhere")
 	}
-	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
-		return responseAfterWrite(h.Writer, d.ID, err)
+	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
+		return domainResponseAfterWrite(h.Writer, d.ID, err)
 	}
 	key, err := parseImportedKey(in.Body, d)
 	if err != nil {
@@ -58,10 +58,10 @@ func (h *keyHandler) importKey(ctx context.Context, in *struct {
 		}
 		_, err = h.Write(ctx, in.WaitParam, in.Body.Reason, command)
 		if err == nil {
-			return responseAfterWrite(h.Writer, d.ID, nil)
+			return domainResponseAfterWrite(h.Writer, d.ID, nil)
 		}
 		current, ok := h.replica.State().Domain(d.ID)
-		if !ok || current.Ring().NextID == nextID || attempt == maxImportAttempts {
+		if !ok || current.Ring().NextID == nextID || attempt == maxKeyImportAttempts {
 			return nil, err
 		}
 		d = current
@@ -89,17 +89,17 @@ func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err
 	hasPublic := strings.TrimSpace(body.PublicKey) != ""
 	switch {
 	case hasPrivate == hasPublic:
-		return k, request.Invalid("private_key", "give either private_key, or public for a key that signs elsewhere")
+		return k, request.InvalidField("private_key", "give either private_key, or public for a key that signs elsewhere")
 	case hasPrivate:
 		if k.pair, err = keys.ParsePrivate(string(body.PrivateKey)); err != nil {
-			return k, request.Invalid("private_key", "%s", err)
+			return k, request.InvalidField("private_key", "%s", err)
 		}
 		if err := k.pair.CheckNewKeySize(); err != nil {
-			return k, request.Invalid("private_key", "%s", err)
+			return k, request.InvalidField("private_key", "%s", err)
 		}
 	default:
 		if k.public, err = keys.ParsePublic(body.PublicKey); err != nil {
-			return k, request.Invalid("public", "%s", err)
+			return k, request.InvalidField("public", "%s", err)
 		}
 		if d.Mode == zone.ModeCNAME && body.Selector != "" {
 			// A mail vendor chose the selector and the key size, so the size is not checked.
@@ -107,18 +107,18 @@ func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err
 			return k, err
 		}
 		if err := k.public.CheckNewKeySize(); err != nil {
-			return k, request.Invalid("public", "%s", err)
+			return k, request.InvalidField("public", "%s", err)
 		}
 	}
 	k.selector = body.Selector
 	switch {
 	case d.Mode == zone.ModeCNAME && body.Selector != "":
-		return k, request.Invalid("selector", "in mode cname the free slot decides; leave the selector out")
+		return k, request.InvalidField("selector", "in mode cname the free slot decides; leave the selector out")
 	case d.Mode == zone.ModeDelegated && hasPublic && body.Selector == "":
-		return k, request.Invalid("selector", "a key that signs elsewhere has a selector already; say which")
+		return k, request.InvalidField("selector", "a key that signs elsewhere has a selector already; say which")
 	case body.Selector != "":
 		if err := keys.CheckSelector(body.Selector); err != nil {
-			return k, request.Invalid("selector", "%s", err)
+			return k, request.InvalidField("selector", "%s", err)
 		}
 	}
 	return k, nil
@@ -128,13 +128,13 @@ func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err
 // the key for selector there, because the selector has no record of its own. It returns an error if
 // the slot cannot be used that way.
 func wildcardSlot(d *state.Domain, selector string) (string, error) {
-	wildcard, ok := d.WildcardRecord()
-	if !ok || slices.Contains(d.Names.DKIM, selector) {
-		return "", request.Invalid("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.Truncate(selector), d.Name.Host())
+	wildcard, ok := d.DKIMWildcardRecord()
+	if !ok || slices.Contains(d.CustomerNames.DKIMSelectors, selector) {
+		return "", request.InvalidField("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.TruncateInput(selector), d.Name.Host())
 	}
 	if !d.NeedsWildcard() {
-		return "", request.Invalid("selector", "receivers find %q only through %s, and pool %s does not ask customers for that record: "+
-			"move the domain to a pool that does, or run: authd pool set %s --wildcard", request.Truncate(selector), wildcard.Owner.Host(), d.Pool, d.Pool)
+		return "", request.InvalidField("selector", "receivers find %q only through %s, and pool %s does not ask customers for that record: "+
+			"move the domain to a pool that does, or run: authd pool set %s --wildcard", request.TruncateInput(selector), wildcard.Owner.Host(), d.Pool, d.Pool)
 	}
 	if k, used := d.Ring().KeyBySelector(d.SlotLabel(wildcard)); used && !k.PublicOnly && k.Stage == keys.Active {
 		return "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector",
@@ -152,7 +152,7 @@ func (h *keyHandler) importKeyCommand(d *state.Domain, k importedKey) (state.Imp
 		return command, nil
 	}
 	now := request.ClusterTime(h.replica.State(), h.now())
-	placement, err := d.Ring().ImportPlacement(k.algorithm(), false, now)
+	placement, err := d.Ring().NextImportIDAndSelector(k.algorithm(), false, now)
 	if err != nil {
 		return command, request.Errorf(http.StatusConflict, api.CodeTooEarly, "", "%s has no place for another %s key yet: %s", d.Name.Host(), k.algorithm(), err)
 	}
@@ -161,7 +161,7 @@ func (h *keyHandler) importKeyCommand(d *state.Domain, k importedKey) (state.Imp
 	}
 	command.Material, err = h.keyring.SealImportedKey(d.ID, placement.ID, placement.Selector, k.pair)
 	if err != nil {
-		return command, request.Invalid("private_key", "%s", err)
+		return command, request.InvalidField("private_key", "%s", err)
 	}
 	return command, nil
 }

@@ -131,7 +131,7 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	otherDomain := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
-	before := h.Snapshot()
+	before := h.EncodedState()
 	for name, c := range badKeys(t) {
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": c[0]}))
 		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "private_key" || !strings.Contains(a.Problem.Detail, c[1]) {
@@ -167,10 +167,10 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 			t.Errorf("%s: import = %d %s, want %d for field %s", name, a.Code, a.Body, c.code, c.field)
 		}
 	}
-	if string(before) != string(h.Snapshot()) {
+	if string(before) != string(h.EncodedState()) {
 		t.Error("a rejected import changed the state")
 	}
-	if a := h.As("read", "POST", "/v1/domains/"+d.ID+"/keys", `{}`); a.Code != http.StatusForbidden {
+	if a := h.DoAs("read", "POST", "/v1/domains/"+d.ID+"/keys", `{}`); a.Code != http.StatusForbidden {
 		t.Errorf("import with scope read = %d, want 403", a.Code)
 	}
 }
@@ -247,13 +247,13 @@ func TestPublicOnlyKeyIsPublishedButNotDelivered(t *testing.T) {
 }
 
 // The first attempt is sealed for a key ID that a concurrent command takes.
-func TestImportKeyRetriesAfterConcurrentStep(t *testing.T) {
+func TestImportKeyRetriesWhenKeyIDIsTaken(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	pair := keystest.Pair(keystest.NumPairs - 1)
 	id, _ := state.ParseID(d.ID)
 	domain, _ := h.State().Domain(id)
-	h.BeforeNextProposal = state.ImportKey{Domain: id, Material: keys.Material{Algorithm: keys.RSA2048, Selector: "between", Payload: keystest.Pair(keystest.NumPairs - 2).Payload(), PublicOnly: true, Imported: true}}
+	h.CommandBeforeNextProposal = state.ImportKey{Domain: id, Material: keys.Material{Algorithm: keys.RSA2048, Selector: "between", Payload: keystest.Pair(keystest.NumPairs - 2).Payload(), PublicOnly: true, Imported: true}}
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": string(pair.PKCS8())}))
 	current, _ := h.State().Domain(id)
 	if len(current.Ring().Keys) != len(domain.Ring().Keys)+2 {

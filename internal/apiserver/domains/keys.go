@@ -21,13 +21,13 @@ import (
 // A keyHandler serves the requests for the keys of a single domain.
 type keyHandler struct {
 	*request.Writer
-	replica        Replica
-	keyring        Keyring
-	usage          KeyUsage
-	leader         Leader
-	dnsChecker     *DNSChecker
-	now            func() time.Time
-	confirmTimeout time.Duration // see Config.ConfirmTimeout
+	replica               Replica
+	keyring               Keyring
+	usage                 KeyUsage
+	leader                Leader
+	dnsChecker            *DNSChecker
+	now                   func() time.Time
+	standbyConfirmTimeout time.Duration // see Config.StandbyConfirmTimeout
 }
 
 func (h *keyHandler) Register(routes *request.Routes) {
@@ -66,7 +66,7 @@ func (h *keyHandler) rotate(ctx context.Context, in *struct {
 	case body.Emergency:
 		c.To = state.RotateEmergency
 		c.OldKeyAction = oldKeyAction(body)
-		c.StoreCompromised = isStoreLeak(body)
+		c.KeyStoreCompromised = declaresKeyStoreLeak(body)
 	}
 	return h.rotateKeys(ctx, in.Domain, in.WaitParam, body.Reason, &c)
 }
@@ -80,13 +80,13 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 	}
 	c.Domain = d.ID
 	for _, k := range d.Ring().SigningKeys() {
-		if !c.StoreCompromised || c.FromSelector != "" {
+		if !c.KeyStoreCompromised || c.FromSelector != "" {
 			// After a store leak, any key that signs by the time the command is applied is
 			// compromised too.
-			c.ExpectedKeys = append(c.ExpectedKeys, k.ID)
+			c.ExpectedActiveKeyIDs = append(c.ExpectedActiveKeyIDs, k.ID)
 		}
 	}
-	result, done, err := h.PreviousResult(ctx, wait)
+	result, done, err := h.PreviousIdempotentResult(ctx, wait)
 	if err == nil && !done {
 		result, err = h.proposeRotation(ctx, wait, reason, d, c)
 	}
@@ -100,7 +100,7 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 	}
 	resp := &rotateResponse{ETag: request.FormatETag(current.ETag()), Body: viewRotateResponse(st, current)}
 	if st.Settings().SkipsCacheWait() {
-		request.FromContext(ctx).Warn("this demo does not wait for DNS caches. In production, a new key signs only after they have expired, which can take over an hour")
+		request.FromContext(ctx).AddWarningHeader("this demo does not wait for DNS caches. In production, a new key signs only after they have expired, which can take over an hour")
 	}
 	if c.To == state.RotateEmergency {
 		if !done {
@@ -125,7 +125,7 @@ func warnAboutSharedKeys(ctx context.Context, st state.State, before *state.Doma
 	}
 	if len(others) > 0 {
 		const maxListed = 5
-		request.FromContext(ctx).Warn(fmt.Sprintf("other domains have the same key, such as %s. Replace it there too: authd rotate %s --emergency",
+		request.FromContext(ctx).AddWarningHeader(fmt.Sprintf("other domains have the same key, such as %s. Replace it there too: authd rotate %s --emergency",
 			strings.Join(others[:min(len(others), maxListed)], ", "), others[0]))
 	}
 }
@@ -151,11 +151,11 @@ func viewRotateResponse(st state.State, d *state.Domain) api.RotateResponse {
 // proposes it.
 func (h *keyHandler) proposeRotation(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, c *state.RotateKeys) (result state.Result, err error) {
 	if c.To == state.RotateToNext {
-		if err := h.dnsChecker.checkStandbyRecords(ctx, h.waitForConfirmation(ctx, d)); err != nil {
+		if err := h.dnsChecker.checkStandbyRecords(ctx, h.waitForStandbyConfirmation(ctx, d)); err != nil {
 			return result, err
 		}
 	}
-	if err := checkLeakedFromSelector(d, c); err != nil {
+	if err := checkStoreLeakSelector(d, c); err != nil {
 		return result, err
 	}
 	return h.Write(ctx, wait, reason, *c)
@@ -165,26 +165,26 @@ func (h *keyHandler) proposeRotation(ctx context.Context, wait request.WaitParam
 func validateRotateRequest(r api.RotateRequest) error {
 	switch {
 	case r.Compromised == "store" && !r.Emergency:
-		return request.Invalid("compromised", "a leaked store is an emergency; set emergency too")
+		return request.InvalidField("compromised", "a leaked store is an emergency; set emergency too")
 	case !r.Emergency && (r.OldKeyAction == api.OldKeyRevoke || r.OldKeyAction == api.OldKeyRevokeWhenSwitched):
-		return request.Invalid("old", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
+		return request.InvalidField("old", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
 	case r.Rollback && r.Emergency:
-		return request.Invalid("back", "an emergency never goes back to an older key: leave back out")
+		return request.InvalidField("back", "an emergency never goes back to an older key: leave back out")
 	case r.Emergency && strings.TrimSpace(r.Reason) == "":
-		return request.Invalid("reason", "an emergency needs a reason, for the audit")
+		return request.InvalidField("reason", "an emergency needs a reason, for the audit")
 	}
 	return nil
 }
 
-// checkLeakedFromSelector rejects an emergency rotation after a store leak if the caller named a
-// key that a planned rotation has since replaced. Such a request would leave the active key in
-// place, although it was stolen too.
-func checkLeakedFromSelector(d *state.Domain, c *state.RotateKeys) error {
+// checkStoreLeakSelector rejects an emergency rotation after a store leak if the caller named a key
+// that a planned rotation has since replaced. Such a request would leave the active key in place,
+// although it was stolen too.
+func checkStoreLeakSelector(d *state.Domain, c *state.RotateKeys) error {
 	k, ok := d.KeyBySelector(d.Ring(), c.FromSelector)
-	if !c.StoreCompromised || !ok || k.Stage != keys.Retired || k.RevokeDeadline != 0 {
+	if !c.KeyStoreCompromised || !ok || k.Stage != keys.Retired || k.RevokeDeadline != 0 {
 		return nil
 	}
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "from", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.Truncate(c.FromSelector))
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "from", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.TruncateInput(c.FromSelector))
 }
 
 // oldKeyAction returns what the request wants done with the replaced key.
@@ -195,24 +195,24 @@ func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 	case r.OldKeyAction == api.OldKeyRetire || !r.Emergency:
 		return keys.ActionRetire
 	}
-	return keys.ActionRevokeWhenSwitched
+	return keys.ActionRevokeAfterSignersSwitch
 }
 
-// isStoreLeak reports whether the request declares that all stored keys have leaked.
-func isStoreLeak(r api.RotateRequest) bool { return r.Compromised == "store" }
+// declaresKeyStoreLeak reports whether the request declares that all stored keys have leaked.
+func declaresKeyStoreLeak(r api.RotateRequest) bool { return r.Compromised == "store" }
 
-// waitForConfirmation waits up to confirmTimeout for the nodes to confirm d's standby keys, so that
-// a domain can be rotated right after it was added. It returns the current version of d whether or
-// not they are confirmed. The state machine decides whether a key is ready.
-func (h *keyHandler) waitForConfirmation(ctx context.Context, d *state.Domain) *state.Domain {
-	ctx, cancel := context.WithTimeout(ctx, h.confirmTimeout)
+// waitForStandbyConfirmation waits up to standbyConfirmTimeout for the nodes to confirm d's standby
+// keys, so that a domain can be rotated right after it was added. It returns the current version of
+// d whether or not they are confirmed. The state machine decides whether a key is ready.
+func (h *keyHandler) waitForStandbyConfirmation(ctx context.Context, d *state.Domain) *state.Domain {
+	ctx, cancel := context.WithTimeout(ctx, h.standbyConfirmTimeout)
 	defer cancel()
 	for {
 		st := h.replica.State()
 		if current, ok := st.Domain(d.ID); ok {
 			d = current
 		}
-		waiting := awaitsConfirmation(d) || h.awaitsDemoKey(st, d)
+		waiting := hasUnconfirmedStandby(d) || h.awaitsDemoKey(st, d)
 		if !waiting || h.replica.WaitApplied(ctx, st.Index()+1) != nil {
 			return d
 		}
@@ -226,17 +226,17 @@ func (h *keyHandler) awaitsDemoKey(st state.State, d *state.Domain) bool {
 		return false
 	}
 	now := h.now().Unix()
-	return slices.ContainsFunc(d.Ring().PlannedSteps(st.Policy(d)), func(p keys.PlannedStep) bool {
+	return slices.ContainsFunc(d.Ring().PlannedSteps(st.RotationPolicy(d)), func(p keys.PlannedStep) bool {
 		return p.Due <= now && (p.Kind == keys.StepPublish || p.Kind == keys.StepActivate)
 	})
 }
 
-// awaitsConfirmation reports whether d has a standby key that is published but not yet confirmed.
-// It ignores keys that receivers cannot resolve, because those wait for the customer.
-func awaitsConfirmation(d *state.Domain) bool {
+// hasUnconfirmedStandby reports whether d has a standby key that is published but not yet
+// confirmed. It ignores keys that receivers cannot resolve, because those wait for the customer.
+func hasUnconfirmedStandby(d *state.Domain) bool {
 	ring := d.Ring()
 	for _, k := range ring.Keys {
-		if k.Stage == keys.Standby && k.ConfirmedAt == 0 && ring.IsResolvable(k) {
+		if k.Stage == keys.Standby && k.ServedByAllAt == 0 && ring.IsResolvable(k) {
 			return true
 		}
 	}
@@ -257,15 +257,15 @@ func (h *keyHandler) revoke(ctx context.Context, in *struct {
 	if in.Body.Force && !req.Caller.IsAdmin() {
 		return nil, request.Forbidden("force", "only an admin can leave a domain without a key; leave force out")
 	}
-	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
-		return responseAfterWrite(h.Writer, d.ID, err)
+	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
+		return domainResponseAfterWrite(h.Writer, d.ID, err)
 	}
 	if _, ok := d.KeyBySelector(d.Ring(), in.Selector); !ok {
-		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.Truncate(in.Selector))
+		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.TruncateInput(in.Selector))
 	}
 	command := state.RevokeKey{Domain: d.ID, Selector: in.Selector, Force: in.Body.Force}
 	_, err = h.Write(ctx, in.WaitParam, in.Body.Reason, command)
-	return responseAfterWrite(h.Writer, d.ID, err)
+	return domainResponseAfterWrite(h.Writer, d.ID, err)
 }
 
 type rotateResponse struct {
@@ -275,11 +275,11 @@ type rotateResponse struct {
 
 func viewKeys(st state.State, d *state.Domain, ring keys.Ring) []api.Key {
 	out := []api.Key{}
-	planned := ring.PlannedSteps(st.Policy(d))
+	planned := ring.PlannedSteps(st.RotationPolicy(d))
 	for _, k := range ring.Keys {
 		view := api.Key{
 			ID: k.ID, Selector: d.Selector(k), Algorithm: k.Algorithm.String(), Stage: api.KeyStage(k.Stage.String()),
-			CreatedAt: request.UnixTime(k.CreatedAt), ReadyAt: request.UnixTimeOrNil(ring.ReadyAt(k)), PublicKey: k.Payload,
+			CreatedAt: request.UnixTime(k.CreatedAt), ReadyAt: request.UnixTimeOrNil(ring.ActivatableAt(k)), PublicKey: k.Payload,
 			ActivatedAt: request.UnixTimeOrNil(k.ActivatedAt), RetiredAt: request.UnixTimeOrNil(k.RetiredAt), RevokedAt: request.UnixTimeOrNil(k.RevokedAt),
 			Imported: k.Imported, PublicOnly: k.PublicOnly, DMARCResults: reports.ViewKeyDMARCResults(d, k.ID),
 		}

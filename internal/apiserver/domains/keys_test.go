@@ -33,12 +33,12 @@ func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 			if got[api.KeyActive][0] != next || got[api.KeyRetired][0] != old {
 				t.Errorf("selectors by stage = %v, want %s active and %s retired", got, next, old)
 			}
-			if actor := h.Actors[len(h.Actors)-1]; actor.Reason != "leaver" {
+			if actor := h.ProposalActors[len(h.ProposalActors)-1]; actor.Reason != "leaver" {
 				t.Errorf("actor = %+v, want reason leaver", actor)
 			}
-			before := h.Snapshot()
+			before := h.EncodedState()
 			again := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)))
-			if again[api.KeyActive][0] != next || string(before) != string(h.Snapshot()) {
+			if again[api.KeyActive][0] != next || string(before) != string(h.EncodedState()) {
 				t.Errorf("selectors after repeating the rotation = %v, want %s still active and no change", again, next)
 			}
 			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
@@ -50,7 +50,7 @@ func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 
 func TestRotateWaitsForStandbyConfirmation(t *testing.T) {
 	h := newFixture(t)
-	h.Configure(func(c *apiserver.Config) { c.ConfirmTimeout = time.Minute })
+	h.Configure(func(c *apiserver.Config) { c.StandbyConfirmTimeout = time.Minute })
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 	h.OnWaitApplied = func() { h.ConfirmStandbys(d.ID) }
@@ -132,7 +132,7 @@ func TestAddDomainWithImportedKey(t *testing.T) {
 	}
 	h.AddDelegatedDomain("acme", "send.other.example")
 	generated := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
-	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
+	if a := h.DoAs("tenant:globex", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
 		t.Errorf("tenant importing another tenant's key = %d %s, want 403", a.Code, a.Body)
 	}
 	for name, body := range map[string]string{
@@ -151,14 +151,14 @@ func TestAddDomainWithImportedKey(t *testing.T) {
 func TestKeyGenerationTimeoutChangesNothing(t *testing.T) {
 	h := newFixture(t)
 	h.KeySourceBlocked = true
-	before := h.Snapshot()
+	before := h.EncodedState()
 	ctx, cancel := servertest.ExpiredContext()
 	defer cancel()
 	a := h.DoContext(ctx, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
 	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != "no_keys" || a.Header().Get("Retry-After") == "" {
 		t.Errorf("adding a domain without available keys = %d %s, want 503 no_keys with Retry-After", a.Code, a.Body)
 	}
-	if string(before) != string(h.Snapshot()) {
+	if string(before) != string(h.EncodedState()) {
 		t.Error("the failed request changed the state")
 	}
 }
@@ -214,18 +214,18 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 	}
 	checkRejected := func(domain string) {
 		t.Helper()
-		a := h.As("signer", "GET", "/v1/dkim/"+domain, "")
+		a := h.DoAs("signer", "GET", "/v1/dkim/"+domain, "")
 		if a.Code != http.StatusNotFound || !strings.HasPrefix(a.Body.String(), `{"errors":["`+api.CodeNoSigner+`: `) || a.Header().Get("Content-Type") != "application/json" {
 			t.Errorf("key fetch for %s = %d %s, want 404 in Vault's error format", domain, a.Code, a.Body)
 		}
 	}
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.AddDomain("acme", "xn--bcher-kva.example", api.ModeCNAME)
 	for _, domain := range []string{"send.customer.example", "customer.example", "bücher.example", "b%C3%BCcher.example", "xn--bcher-kva.example", "news.bücher.example"} {
 		checkDeferred(domain)
 	}
-	h.SetVerification(false)
+	h.SetDNSVerification(false)
 	deleting := h.AddDomain("acme", "left.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
 	h.AddDomain("globex", "suspended.example", api.ModeCNAME)
@@ -240,7 +240,7 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 	// A node that is behind may not know a new domain yet.
 	for _, issue := range []cluster.Issue{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
 		h.NodeIssues = []cluster.Issue{issue}
-		if a := h.As("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
+		if a := h.DoAs("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
 			t.Errorf("key fetch during issue %s = %d %s, want 503 with Retry-After", issue.Code, a.Code, a.Body)
 		}
 		checkDeferred("send.customer.example")
@@ -251,7 +251,7 @@ func TestVaultTokenHeaderIsAccepted(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	r := servertest.NewRequest("GET", "/v1/dkim//customer.example", "")
-	r.Header.Set("X-Vault-Token", h.Tokens["signer"])
+	r.Header.Set("X-Vault-Token", h.TokensByScope["signer"])
 	if a := h.Send(r); a.Code != http.StatusOK {
 		t.Errorf("key fetch with X-Vault-Token = %d %s, want 200", a.Code, a.Body)
 	}
@@ -262,12 +262,12 @@ func TestTenantGetsItsOwnKeys(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	other := h.AddDomain("globex", "customer.example", api.ModeCNAME)
-	a := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:acme", "GET", "/v1/dkim/customer.example", ""))
-	b := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:globex", "GET", "/v1/dkim/customer.example", ""))
+	a := servertest.Decode[api.VaultSigningReply](h, h.DoAs("tenant:acme", "GET", "/v1/dkim/customer.example", ""))
+	b := servertest.Decode[api.VaultSigningReply](h, h.DoAs("tenant:globex", "GET", "/v1/dkim/customer.example", ""))
 	if len(a.Data.Selectors) != 1 || len(b.Data.Selectors) != 1 || a.Data.Key == b.Data.Key || b.Data.Selector != other.Keys[0].Selector || a.Data.Selector == b.Data.Selector {
 		t.Errorf("tenants got selectors %s and %s, want one different key each", a.Data.Selector, b.Data.Selector)
 	}
-	if unscoped := servertest.Decode[api.VaultSigningReply](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")); unscoped.Data.Key != a.Data.Key {
+	if unscoped := servertest.Decode[api.VaultSigningReply](h, h.DoAs("signer", "GET", "/v1/dkim/customer.example", "")); unscoped.Data.Key != a.Data.Key {
 		t.Error("a signer without a tenant did not get the oldest domain's key")
 	}
 }
@@ -275,7 +275,7 @@ func TestTenantGetsItsOwnKeys(t *testing.T) {
 func TestKeyDecryptionFailureIsLogged(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	h.FailReads = true
+	h.FailKeyOpensAndSnapshots = true
 	a := h.Do("GET", "/v1/dkim/customer.example", "")
 	if a.Code != http.StatusInternalServerError || !strings.Contains(h.LogBuffer.String(), "cannot decrypt signing key") {
 		t.Errorf("key fetch = %d %s, want 500 and a logged error; log:\n%s", a.Code, a.Body, h.LogBuffer)

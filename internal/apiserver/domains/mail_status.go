@@ -30,25 +30,25 @@ type mailEvaluator struct {
 	keyHandler           *keyHandler
 	signing              *signing.API
 	signerActivity       func(context.Context) signing.SignerActivity
-	estimator            *firstKeyEstimator // nil if no estimate for first keys is needed
+	firstKeyEstimator    *firstKeyEstimator // nil if no estimate for first keys is needed
 	issues               func() []cluster.Issue
 	diagnoseUnresolvable func(context.Context) *api.Diagnosis // see Config.DiagnoseUnresolvable
 	now                  func() time.Time
 }
 
-// A traceStep checks one stage in the path of a message. Its run function returns either a message
-// that describes the finding, or a problem that ends the trace.
-type traceStep struct {
+// A mailTraceStep checks one stage in the path of a message. Its run function returns either a
+// message that describes the finding, or a problem that ends the trace.
+type mailTraceStep struct {
 	name string
 	run  func(context.Context, *mailTrace) (message string, problem *api.Diagnosis)
 }
 
 // steps returns the checks that determine a domain's mail status.
-func (e *mailEvaluator) steps() []traceStep {
-	return []traceStep{{"records", e.checkRecords}, {"key", e.checkKey}, {"sender", e.checkSigners}}
+func (e *mailEvaluator) steps() []mailTraceStep {
+	return []mailTraceStep{{"records", e.checkRecords}, {"key", e.checkKey}, {"sender", e.checkSigners}}
 }
 
-// mailStatus returns the mail status of d. The lastCheck argument is the result of the last DNS
+// mailStatus returns the mail status of d. The lastDNSCheck argument is the result of the last DNS
 // check, or zero if the current leader has none.
 func (e *mailEvaluator) mailStatus(ctx context.Context, st state.State, d *state.Domain, lastCheck leader.DNSCheckStatus) *api.MailStatus {
 	out := e.runSteps(ctx, st, d, lastCheck)
@@ -59,8 +59,8 @@ func (e *mailEvaluator) mailStatus(ctx context.Context, st state.State, d *state
 // runSteps is like mailStatus, but omits the warning about compromised keys, which does not depend
 // on the steps.
 func (e *mailEvaluator) runSteps(ctx context.Context, st state.State, d *state.Domain, lastCheck leader.DNSCheckStatus) *api.MailStatus {
-	t := &mailTrace{req: request.FromContext(ctx), st: st, d: d, ring: d.Ring(), from: d.Name, lastCheck: lastCheck}
-	if problem := t.diagnoseBlocked(d); problem != nil {
+	t := &mailTrace{req: request.FromContext(ctx), st: st, signingDomain: d, ring: d.Ring(), fromDomain: d.Name, lastDNSCheck: lastCheck}
+	if problem := t.diagnoseSuspendedOrDeleting(d); problem != nil {
 		return newMailStatus(t, "", problem)
 	}
 	message := ""
@@ -83,7 +83,7 @@ func (e *mailEvaluator) addMailStatuses(ctx context.Context, st state.State, lis
 	batch := *e
 	activity := sync.OnceValue(func() signing.SignerActivity { return e.signerActivity(ctx) })
 	batch.signerActivity = func(context.Context) signing.SignerActivity { return activity() }
-	batch.estimator = nil
+	batch.firstKeyEstimator = nil
 	for i := range list {
 		id, _ := state.ParseID(list[i].ID) // cannot fail: ViewDomain formatted the ID
 		d, ok := st.Domain(id)
@@ -98,19 +98,19 @@ func (e *mailEvaluator) addMailStatuses(ctx context.Context, st state.State, lis
 	}
 }
 
-// inconclusiveCodes lists the diagnoses that leave it unknown whether mail works.
-var inconclusiveCodes = []string{"dns_silent", "dns_unchecked", "connector_silent", "mail_servers_silent", "mail_servers_unknown", "zone_unknown"}
+// inconclusiveDiagnosisCodes lists the diagnoses that leave it unknown whether mail works.
+var inconclusiveDiagnosisCodes = []string{"dns_silent", "dns_unchecked", "connector_silent", "mail_servers_silent", "mail_servers_unknown", "zone_unknown"}
 
 // newMailStatus returns the mail status for the outcome of a trace. The problem is nil if all steps
 // passed.
 func newMailStatus(t *mailTrace, message string, problem *api.Diagnosis) *api.MailStatus {
-	out := &api.MailStatus{State: api.MailFailed, Problem: problem, Message: message, ObservedAt: request.UnixTimeOrNil(t.observedAt), VerificationDisabled: t.d != nil && !t.st.Settings().RequiresVerification(t.d)}
+	out := &api.MailStatus{State: api.MailFailed, Problem: problem, Message: message, ObservedAt: request.UnixTimeOrNil(t.stepDataReportedAt), VerificationDisabled: t.signingDomain != nil && !t.st.Settings().RequiresVerification(t.signingDomain)}
 	switch {
 	case problem == nil:
 		out.State = api.MailReady
-	case slices.Contains(inconclusiveCodes, problem.Code):
+	case slices.Contains(inconclusiveDiagnosisCodes, problem.Code):
 		out.State = api.MailUnknown
-	case problem.Responsible == api.ResponsibleNone, t.d != nil && t.d.VerifiedAt == 0 && problem.Responsible == api.ResponsibleCustomer:
+	case problem.Responsible == api.ResponsibleNone, t.signingDomain != nil && t.signingDomain.VerifiedAt == 0 && problem.Responsible == api.ResponsibleCustomer:
 		out.State = api.MailWaiting
 	}
 	return out
@@ -122,9 +122,9 @@ func SuspendedDiagnosis(tenant, subject string) *api.Diagnosis {
 	return request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "If the tenant may send again: authd tenant set --no-suspended "+tenant, "The tenant %s is suspended, so nobody signs for %s.", tenant, subject)
 }
 
-// diagnoseBlocked returns a diagnosis if d may not sign regardless of its records, because its
-// tenant is suspended or it is scheduled for deletion. Otherwise it returns nil.
-func (t *mailTrace) diagnoseBlocked(d *state.Domain) *api.Diagnosis {
+// diagnoseSuspendedOrDeleting returns a diagnosis if d may not sign regardless of its records,
+// because its tenant is suspended or it is scheduled for deletion. Otherwise it returns nil.
+func (t *mailTrace) diagnoseSuspendedOrDeleting(d *state.Domain) *api.Diagnosis {
 	if tenant, ok := t.st.Accounts().Tenant(d.Tenant); ok && tenant.Suspended {
 		return SuspendedDiagnosis(d.Tenant, "its domain "+d.Name.Host())
 	}
@@ -138,29 +138,29 @@ func (t *mailTrace) diagnoseBlocked(d *state.Domain) *api.Diagnosis {
 // checkRecords checks that the customer's DNS has the record for a signing key, or for any key if
 // none signs yet.
 func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
-	isVerified := t.st.CanSign(t.d) && t.d.State == state.DomainVerified
-	if !t.st.Settings().RequiresVerification(t.d) && isVerified {
+	isVerified := t.st.CanSign(t.signingDomain) && t.signingDomain.State == state.DomainVerified
+	if !t.st.Settings().RequiresVerification(t.signingDomain) && isVerified {
 		return "authd does not check this customer's DNS, so nobody knows whether it has the records.", nil
 	}
-	if pool, ok := t.st.PlatformConfig().Pool(t.d.Pool); ok && t.isNotMigrated(pool) {
-		return "", request.Diagnosisf(api.DiagnosisNotMigrated, api.ResponsibleNone, "Nothing changes until the customer adds the records that authd show "+t.d.Name.Host()+" prints.",
-			"%s has not moved to authd yet. Send its mail through %s as before, with the records that the customer has for it.", t.d.Name.Host(), pool.Vendor)
+	if pool, ok := t.st.PlatformConfig().Pool(t.signingDomain.Pool); ok && t.usesOnlyVendorRecords(pool) {
+		return "", request.Diagnosisf(api.DiagnosisNotMigrated, api.ResponsibleNone, "Nothing changes until the customer adds the records that authd show "+t.signingDomain.Name.Host()+" prints.",
+			"%s has not moved to authd yet. Send its mail through %s as before, with the records that the customer has for it.", t.signingDomain.Name.Host(), pool.Vendor)
 	}
-	if t.lastCheck.UnreachableSince != 0 || !isVerified && t.lastCheck.CheckedAt != 0 && len(t.lastCheck.Records) == 0 {
+	if t.lastDNSCheck.NameServersDownSince != 0 || !isVerified && t.lastDNSCheck.CheckedAt != 0 && len(t.lastDNSCheck.Records) == 0 {
 		return "", t.diagnoseUnreachableDNS()
 	}
-	if isVerified && t.lastCheck.CheckedAt == 0 && t.d.IsVerifiedByImportOnly() {
-		return "", request.Diagnosisf("dns_unchecked", api.ResponsibleNone, "Wait: this happens soon by itself. To check now: authd check --records "+t.d.Name.Host(),
-			"%s was imported, and authd has not checked the customer's DNS since.", t.d.Name.Host())
+	if isVerified && t.lastDNSCheck.CheckedAt == 0 && t.signingDomain.IsVerifiedByImportOnly() {
+		return "", request.Diagnosisf("dns_unchecked", api.ResponsibleNone, "Wait: this happens soon by itself. To check now: authd check --records "+t.signingDomain.Name.Host(),
+			"%s was imported, and authd has not checked the customer's DNS since.", t.signingDomain.Name.Host())
 	}
 	all := t.checkedRecords()
 	found := false
 	var missingNeeded, missingOptional []checkedRecord
 	for _, r := range all {
 		switch bad := r.Status == state.StatusMissing || r.Status == state.StatusWrong; {
-		case r.needed && r.Status == state.StatusFound:
+		case r.neededBySigningKeys && r.Status == state.StatusFound:
 			found = true
-		case r.needed && (bad || !isVerified):
+		case r.neededBySigningKeys && (bad || !isVerified):
 			missingNeeded = append(missingNeeded, r)
 		case bad:
 			// The record is needed only for a later key, for bounces or for links.
@@ -173,7 +173,7 @@ func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *
 	case !isVerified:
 		return "", e.diagnoseUnverified(t)
 	}
-	message := fmt.Sprintf("The customer's DNS has the records. The domain has been verified since %s.", request.UnixTime(t.d.VerifiedAt).Format(time.DateOnly))
+	message := fmt.Sprintf("The customer's DNS has the records. The domain has been verified since %s.", request.UnixTime(t.signingDomain.VerifiedAt).Format(time.DateOnly))
 	var missing []string
 	for _, r := range all {
 		if r.Status == state.StatusMissing || r.Status == state.StatusWrong {
@@ -183,18 +183,18 @@ func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *
 	missing = slices.Compact(missing)
 	if len(missing) > 0 {
 		purposes := "for later keys, for bounces or for links"
-		if t.d.NeedsWildcard() {
+		if t.signingDomain.NeedsWildcard() {
 			purposes = "for the mail vendor's key, " + purposes
 		}
-		message += " It lacks " + strings.Join(missing, ", ") + ", which are " + purposes + ": authd check " + t.d.Name.Host()
+		message += " It lacks " + strings.Join(missing, ", ") + ", which are " + purposes + ": authd check " + t.signingDomain.Name.Host()
 	}
 	return message, nil
 }
 
-// isNotMigrated reports whether the customer still uses only the mail vendor's own records. That is
-// the only reason for a vendor's pool to keep pending domains.
-func (t *mailTrace) isNotMigrated(pool *platform.Pool) bool {
-	return t.d.State == state.DomainPending && !t.d.Misconfigured && pool.Vendor != "" && pool.KeepPending && !slices.ContainsFunc(t.checkedRecords(), func(r checkedRecord) bool {
+// usesOnlyVendorRecords reports whether the customer still uses only the mail vendor's own records.
+// That is the only reason for a vendor's pool to keep pending domains.
+func (t *mailTrace) usesOnlyVendorRecords(pool *platform.Pool) bool {
+	return t.signingDomain.State == state.DomainPending && !t.signingDomain.Misconfigured && pool.Vendor != "" && pool.KeepPendingDomains && !slices.ContainsFunc(t.checkedRecords(), func(r checkedRecord) bool {
 		return r.Status == state.StatusFound || r.Status == state.StatusWrong
 	})
 }
@@ -204,22 +204,22 @@ func (t *mailTrace) isNotMigrated(pool *platform.Pool) bool {
 type checkedRecord struct {
 	state.CustomerRecord
 	leader.CheckedRecord
-	needed bool // required by the keys that sign now
+	neededBySigningKeys bool // required by the keys that sign now
 }
 
 // checkedRecords returns the customer's records with their results. A record that the last DNS
 // check does not cover has the status stored in the state.
 func (t *mailTrace) checkedRecords() (all []checkedRecord) {
 	signingKeys := t.ring.SigningKeys()
-	for i, r := range t.d.CustomerRecords() {
-		record := checkedRecord{CustomerRecord: r, needed: r.Purpose == state.PurposeDelegation}
-		record.Status = t.d.Observation(r).Status
-		if i < len(t.lastCheck.Records) && t.lastCheck.Records[i].Name == r.Owner.Host() && t.lastCheck.Records[i].Value == r.Value && t.lastCheck.Records[i].Status != state.StatusUnknown {
-			record.CheckedRecord = t.lastCheck.Records[i]
+	for i, r := range t.signingDomain.CustomerRecords() {
+		record := checkedRecord{CustomerRecord: r, neededBySigningKeys: r.Purpose == state.PurposeDelegation}
+		record.Status = t.signingDomain.Observation(r).Status
+		if i < len(t.lastDNSCheck.Records) && t.lastDNSCheck.Records[i].Name == r.Owner.Host() && t.lastDNSCheck.Records[i].Value == r.Value && t.lastDNSCheck.Records[i].Status != state.StatusUnknown {
+			record.CheckedRecord = t.lastDNSCheck.Records[i]
 		}
 		if r.Purpose == state.PurposeDKIM {
-			slot := t.d.SlotLabel(r) // the customer's selector may differ from the slot's label
-			record.needed = len(signingKeys) == 0 || slices.ContainsFunc(signingKeys, func(k keys.Key) bool { return k.Selector == slot })
+			slot := t.signingDomain.SlotLabel(r) // the customer's selector may differ from the slot's label
+			record.neededBySigningKeys = len(signingKeys) == 0 || slices.ContainsFunc(signingKeys, func(k keys.Key) bool { return k.Selector == slot })
 		}
 		all = append(all, record)
 	}
@@ -228,15 +228,15 @@ func (t *mailTrace) checkedRecords() (all []checkedRecord) {
 
 // diagnoseUnreachableDNS returns the diagnosis for a customer whose name servers do not answer.
 func (t *mailTrace) diagnoseUnreachableDNS() *api.Diagnosis {
-	zoneName := cmp.Or(t.d.RegisteredDomain, t.d.Name).Host()
-	if len(t.lastCheck.Notes) > 0 {
-		if problem, remedy := i18n.English().FormatParts(t.lastCheck.Notes[0]); remedy != "" {
+	zoneName := cmp.Or(t.signingDomain.RegisteredDomain, t.signingDomain.Name).Host()
+	if len(t.lastDNSCheck.Notes) > 0 {
+		if problem, remedy := i18n.English().FormatProblemAndRemedy(t.lastDNSCheck.Notes[0]); remedy != "" {
 			return request.Diagnosisf("dns_silent", api.ResponsibleCustomer, remedy, "%s", problem)
 		}
 	}
 	detail := ""
-	if len(t.lastCheck.UnreachableServers) > 0 {
-		detail = ": " + t.lastCheck.UnreachableServers[0]
+	if len(t.lastDNSCheck.UnreachableServers) > 0 {
+		detail = ": " + t.lastDNSCheck.UnreachableServers[0]
 	}
 	return request.Diagnosisf("dns_silent", api.ResponsibleCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --outside "+zoneName,
 		"The name servers of %s do not answer%s.", zoneName, detail)
@@ -250,8 +250,8 @@ func (t *mailTrace) diagnoseMissingRecords(missingNeeded []checkedRecord) *api.D
 	if r.Answer != "" {
 		code = "record_wrong"
 	}
-	more, prefix := describeOtherRecords(missingNeeded)
-	if problem, remedy := i18n.English().FormatParts(r.Advice); remedy != "" {
+	more, prefix := describeOtherMissingRecords(missingNeeded)
+	if problem, remedy := i18n.English().FormatProblemAndRemedy(r.Advice); remedy != "" {
 		if r.Answer != "" && !strings.Contains(problem, r.Answer) {
 			more = " There is " + strings.TrimSuffix(r.Answer, ".") + "." + more
 		}
@@ -275,16 +275,16 @@ func (t *mailTrace) diagnoseMissingRecords(missingNeeded []checkedRecord) *api.D
 
 // addRecordRemedy returns the instruction to the customer to add r.
 func (t *mailTrace) addRecordRemedy(r state.CustomerRecord) string {
-	if text := t.d.KeyTXTValue(r, t.ring); t.d.UsesTXTKeys() && text != "" {
+	if text := t.signingDomain.KeyTXTValue(r, t.ring); t.signingDomain.UsesOnlyTXTKeys() && text != "" {
 		r.Type, r.Value = "TXT", text
 	}
 	return fmt.Sprintf("Add a %s record with the name %s and the value %s", r.Type, r.Owner.Host(), r.Value)
 }
 
-// describeOtherRecords returns a sentence that names the records after the first, and a prefix for
-// the remedy that refers the customer to the setup page. Both are empty if there is only one
-// record.
-func describeOtherRecords(missingNeeded []checkedRecord) (more, prefix string) {
+// describeOtherMissingRecords returns a sentence that names the records after the first, and a
+// prefix for the remedy that refers the customer to the setup page. Both are empty if there is only
+// one record.
+func describeOtherMissingRecords(missingNeeded []checkedRecord) (more, prefix string) {
 	var names []string
 	for _, r := range missingNeeded[1:] {
 		names = append(names, r.Owner.Host())
@@ -324,19 +324,19 @@ func (t *mailTrace) describeDelegationImpact(name string) string {
 
 // diagnoseUnverified explains why a domain is not verified although its records exist.
 func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
-	name := t.d.Name.Host()
-	unproven := t.d.HasOnlyForeignKeys()
-	reason := "its records do not prove that the tenant " + t.d.Tenant + " may use it"
-	if t.report != nil {
-		next, results, _ := t.st.Apply(t.st.Index()+1, []state.Entry{{At: e.now().Unix(), Command: t.report.Command()}})
+	name := t.signingDomain.Name.Host()
+	unproven := t.signingDomain.KeyRecordsLackOwnershipProof()
+	reason := "its records do not prove that the tenant " + t.signingDomain.Tenant + " may use it"
+	if t.freshDNSReport != nil {
+		next, results, _ := t.st.Apply(t.st.Index()+1, []state.Entry{{At: e.now().Unix(), Command: t.freshDNSReport.Command()}})
 		if r := results[0].Rejection; r != nil {
 			return request.Diagnosisf("domain_refused", api.ResponsibleOperator, "Find out which of the two tenants the customer wants, and remove the other one's domain.",
 				"The records are there, but %s cannot be verified: %s.", name, r.Message)
 		}
-		d, ok := next.Domain(t.d.ID)
+		d, ok := next.Domain(t.signingDomain.ID)
 		unproven = !ok || !next.CanSign(d)
-		if len(t.report.Notes) > 0 {
-			reason = strings.TrimSuffix(t.report.Notes[0].Text, ".")
+		if len(t.freshDNSReport.Notes) > 0 {
+			reason = strings.TrimSuffix(t.freshDNSReport.Notes[0].Text, ".")
 		}
 	}
 	if unproven {
@@ -351,20 +351,20 @@ func (e *mailEvaluator) checkKey(ctx context.Context, t *mailTrace) (string, *ap
 	if problem := e.diagnoseUnresolvable(ctx); problem != nil {
 		return "", problem
 	}
-	name := t.d.Name.Host()
+	name := t.signingDomain.Name.Host()
 	active := t.ring.SigningKeys()
 	if len(active) == 0 {
 		return "", e.diagnoseNoKey(ctx, t)
 	}
 	at := request.ClusterTime(t.st, e.now())
-	if !t.d.IsVerifiableAt(t.ring, at) {
+	if !t.signingDomain.SignaturesVerifiableAt(t.ring, at) {
 		return "", t.diagnoseUnverifiableKey(active[0], at)
 	}
-	if pool, ok := t.st.PlatformConfig().Pool(t.d.Pool); ok && signing.VendorUsesOwnKeys(pool.Vendor) {
-		return fmt.Sprintf("The mail vendor signs for %s with a key of its own. authd's key %s is ready, in case you change the vendor.", name, t.d.Selector(active[0])), nil
+	if pool, ok := t.st.PlatformConfig().Pool(t.signingDomain.Pool); ok && signing.VendorUsesOwnKeys(pool.Vendor) {
+		return fmt.Sprintf("The mail vendor signs for %s with a key of its own. authd's key %s is ready, in case you change the vendor.", name, t.signingDomain.Selector(active[0])), nil
 	}
-	message := fmt.Sprintf("The key %s signs for %s", t.d.Selector(active[0]), name)
-	if t.st.Settings().RequiresVerification(t.d) {
+	message := fmt.Sprintf("The key %s signs for %s", t.signingDomain.Selector(active[0]), name)
+	if t.st.Settings().RequiresVerification(t.signingDomain) {
 		message += ", and receivers can find its record"
 	}
 	return message + ".", nil
@@ -372,21 +372,21 @@ func (e *mailEvaluator) checkKey(ctx context.Context, t *mailTrace) (string, *ap
 
 // diagnoseNoKey explains what the domain's first key is waiting for.
 func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Diagnosis {
-	name := t.d.Name.Host()
-	if t.st.AwaitsFirstKey(t.d) {
+	name := t.signingDomain.Name.Host()
+	if t.st.AwaitsFirstKey(t.signingDomain) {
 		problem := request.Diagnosisf("key_not_made", api.ResponsibleNone, "Wait. An import needs many keys, and authd makes them one after the other.", "The first key of %s is not made yet.", name)
-		if e.estimator != nil {
-			problem.Until, _ = e.estimator.expectedAt(ctx, t.st, t.d)
+		if e.firstKeyEstimator != nil {
+			problem.Until, _ = e.firstKeyEstimator.expectedAt(ctx, t.st, t.signingDomain)
 		}
 		return problem
 	}
 	for _, issue := range e.issues() {
 		if issue.Code == "clock" {
-			return request.Diagnosisf("clock_wrong", api.ResponsibleOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, t.req.Caller.RedactDetail(": "+issue.Message))
+			return request.Diagnosisf("clock_wrong", api.ResponsibleOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, t.req.Caller.RedactForTenant(": "+issue.Message))
 		}
 	}
-	view := viewKeys(t.st, t.d, t.ring)
-	e.keyHandler.addNodeBlockers(ctx, t.d, view)
+	view := viewKeys(t.st, t.signingDomain, t.ring)
+	e.keyHandler.addNodeBlockers(ctx, t.signingDomain, view)
 	for _, k := range view {
 		if len(k.WaitingFor) > 0 {
 			node := k.WaitingFor[0].Node
@@ -398,16 +398,16 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 				"The key %s of %s waits until %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 		}
 	}
-	if records := t.d.AwaitedRecords(t.ring); len(records) > 0 {
+	if records := t.signingDomain.RecordsNeededForNextKey(t.ring); len(records) > 0 {
 		return request.Diagnosisf("record_missing", api.ResponsibleCustomer, t.addRecordRemedy(records[0]),
 			"No key of %s can sign, because the customer's DNS does not point to one.", name)
 	}
 	problem := request.Diagnosisf("key_not_ready", api.ResponsibleNone, "Wait. authd lets a key sign when no cache can have an older answer.", "The first key of %s cannot sign yet.", name)
-	if t.d.VisibleAt() > t.st.Time() {
+	if t.signingDomain.VisibleAt() > t.st.Time() {
 		problem.Message = fmt.Sprintf("The records of %s exist, but caches may report them as missing for a while: the customer's zone is signed with NSEC.", name)
 	}
 	for _, k := range t.ring.Keys {
-		if at := t.ring.ReadyAt(k); k.Stage == keys.Standby && at != 0 {
+		if at := t.ring.ActivatableAt(k); k.Stage == keys.Standby && at != 0 {
 			problem.Until = request.UnixTimeOrNil(at)
 		}
 	}
@@ -416,7 +416,7 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 
 // diagnoseUnverifiableKey explains why receivers cannot verify signatures of the active key k.
 func (t *mailTrace) diagnoseUnverifiableKey(k keys.Key, now int64) *api.Diagnosis {
-	selector, name := t.d.Selector(k), t.d.Name.Host()
+	selector, name := t.signingDomain.Selector(k), t.signingDomain.Name.Host()
 	if at := t.ring.VerifiableAt(k); at > now {
 		problem := request.Diagnosisf("old_key_in_caches", api.ResponsibleNone, "Wait. Until then, some receivers refuse the mail.",
 			"Caches may still have the stolen key that %s replaced at the same name.", selector)
@@ -424,7 +424,7 @@ func (t *mailTrace) diagnoseUnverifiableKey(k keys.Key, now int64) *api.Diagnosi
 		return problem
 	}
 	action := "authd check " + name + " says what to do."
-	for _, r := range t.d.CustomerRecords() {
+	for _, r := range t.signingDomain.CustomerRecords() {
 		if r.Purpose == state.PurposeDKIM && strings.HasPrefix(r.Owner.Host(), selector+".") {
 			action = t.addRecordRemedy(r)
 		}

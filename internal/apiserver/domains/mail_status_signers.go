@@ -19,9 +19,9 @@ import (
 // checkSigners checks that a mail server or a mail vendor signs the domain's mail, as far as they
 // have reported to authd.
 func (e *mailEvaluator) checkSigners(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
-	pool, _ := t.st.PlatformConfig().Pool(t.d.Pool)
+	pool, _ := t.st.PlatformConfig().Pool(t.signingDomain.Pool)
 	statuses := slices.Collect(func(yield func(vendorDomainStatus) bool) {
-		for v, status := range t.st.VendorStatuses(t.d) {
+		for v, status := range t.st.VendorStatuses(t.signingDomain) {
 			if !yield(vendorDomainStatus{v, status}) {
 				return
 			}
@@ -33,33 +33,33 @@ func (e *mailEvaluator) checkSigners(ctx context.Context, t *mailTrace) (string,
 	message, problem := e.checkVendors(t, pool, statuses)
 	// A mail server may fetch the keys of all pools, so a fetch proves nothing about a pool that
 	// sends through a vendor.
-	if problem == nil || pool != nil && pool.Vendor != "" || !e.keyHandler.isFetchedByMailServer(ctx, t.st, t.d) {
+	if problem == nil || pool != nil && pool.Vendor != "" || !e.keyHandler.isFetchedByMailServer(ctx, t.st, t.signingDomain) {
 		return message, problem
 	}
-	t.observedAt = 0
-	return "Mail servers have the key of " + t.d.Name.Host() + ", so its mail needs no mail vendor.", nil
+	t.stepDataReportedAt = 0
+	return "Mail servers have the key of " + t.signingDomain.Name.Host() + ", so its mail needs no mail vendor.", nil
 }
 
 // A vendorDomainStatus pairs a vendor with one domain's status at that vendor.
 type vendorDomainStatus struct {
 	*state.Vendor
-	status *state.VendorStatus
+	status *state.VendorDomainStatus
 }
 
 // checkVendors checks that a mail vendor signs for the domain. One is enough, because the platform
 // may keep others in reserve.
 func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []vendorDomainStatus) (string, *api.Diagnosis) {
-	now, name := e.now().Unix(), t.d.Name.Host()
-	if pool != nil && pool.RequiresExactFrom && !t.from.In(t.d.Name) {
+	now, name := e.now().Unix(), t.signingDomain.Name.Host()
+	if pool != nil && pool.VendorRequiresExactFrom && !t.fromDomain.In(t.signingDomain.Name) {
 		return "", request.Diagnosisf("vendor_refuses_from", api.ResponsibleOperator,
-			fmt.Sprintf("Have the customer write From: %s, or add %s itself: authd add %s --tenant %s --mode cname --pool %s", name, t.from.Host(), t.from.Host(), t.d.Tenant, pool.ID),
-			"The mail vendor knows %s, and refuses mail From: %s, which is a name above it.", name, t.from.Host())
+			fmt.Sprintf("Have the customer write From: %s, or add %s itself: authd add %s --tenant %s --mode cname --pool %s", name, t.fromDomain.Host(), t.fromDomain.Host(), t.signingDomain.Tenant, pool.ID),
+			"The mail vendor knows %s, and refuses mail From: %s, which is a name above it.", name, t.fromDomain.Host())
 	}
 	var first *api.Diagnosis
 	for _, v := range list {
 		problem := signing.DiagnoseVendor(v.Vendor, v.status.State, name, now, t.req.Caller)
 		if problem == nil && v.status.State == state.VendorReady {
-			t.observedAt = v.ReportedAt
+			t.stepDataReportedAt = v.ReportedAt
 			return fmt.Sprintf("The mail vendor %s signs for %s.", v.Name, name), nil
 		}
 		if problem == nil {
@@ -68,7 +68,7 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 		// Prefer a problem that needs action to one that resolves by itself.
 		if first == nil || first.Responsible == api.ResponsibleNone && problem.Responsible != api.ResponsibleNone {
 			first = problem
-			t.observedAt = v.ReportedAt
+			t.stepDataReportedAt = v.ReportedAt
 		}
 	}
 	if first != nil {
@@ -79,11 +79,11 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 			if problem := signing.DiagnoseVendor(v, state.VendorWaiting, name, now, t.req.Caller); problem != nil {
 				if first == nil {
 					first = problem
-					t.observedAt = v.ReportedAt
+					t.stepDataReportedAt = v.ReportedAt
 				}
 				continue
 			}
-			t.observedAt = v.ReportedAt
+			t.stepDataReportedAt = v.ReportedAt
 			return "", request.Diagnosisf("vendor_waiting", api.ResponsibleNone, "Wait. The connector makes domains known to the vendor one after the other.", "The mail vendor %s does not know %s yet.", v.Name, name)
 		}
 	}
@@ -105,7 +105,7 @@ func diagnoseVendorNotReady(v vendorDomainStatus, name string) *api.Diagnosis {
 // with a revoked key. It gives tenants no details about the platform's mail servers.
 func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	now := e.now()
-	list := e.signing.SignersForDomain(ctx, e.signerActivity(ctx), t.st, t.d)
+	list := e.signing.SignersForDomain(ctx, e.signerActivity(ctx), t.st, t.signingDomain)
 	numValid := 0
 	lastActive := int64(0)
 	lastSilent := int64(0)
@@ -125,7 +125,7 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 			lastActive = max(lastActive, lastRequest)
 		}
 	}
-	t.observedAt = max(lastActive, lastSilent)
+	t.stepDataReportedAt = max(lastActive, lastSilent)
 	caller := t.req.Caller
 	isTenant := caller.Tenant != ""
 	switch {
@@ -144,9 +144,9 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 	case lastSilent > 0:
 		return "", request.Diagnosisf("mail_servers_silent", api.ResponsibleMailAdmin, "Start the mail server, or its agent. authd signer list shows when each was last heard of.",
 			"Nobody knows whether mail is signed: no mail server has asked for changes of keys since %s.", request.UnixTime(lastSilent).Format(time.RFC3339))
-	case len(list.Items) == 0 && slices.ContainsFunc(t.d.Ring().SigningKeys(), func(k keys.Key) bool { return k.Imported }):
+	case len(list.Items) == 0 && slices.ContainsFunc(t.signingDomain.Ring().SigningKeys(), func(k keys.Key) bool { return k.Imported }):
 		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin,
-			"Connect one whose token is not limited to a tenant or to pools (docs/signing.md), or replace the key: authd rotate "+t.d.Name.Host(),
+			"Connect one whose token is not limited to a tenant or to pools (docs/signing.md), or replace the key: authd rotate "+t.signingDomain.Name.Host(),
 			"No mail server that may have the key has asked for keys in the last week. The key was imported, so limited tokens cannot use it.")
 	case len(list.Items) == 0:
 		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md says how to connect one.", "No mail server that may have the key has asked for keys in the last week.")

@@ -15,33 +15,33 @@ import (
 	"authd/zone"
 )
 
-// A newDomain is a validated request to add a domain. Its command has no keys yet, and no ID unless
-// an import supplied one.
-type newDomain struct {
+// A newDomainRequest is a validated request to add a domain. Its command has no keys yet, and no ID
+// unless an import supplied one.
+type newDomainRequest struct {
 	state.AddDomain
-	algorithms     []keys.Algorithm // algorithms for which keys must be generated
-	poolAlgorithms []keys.Algorithm // all algorithms of the pool
-	imported       []initialKey
-	from           zone.Name // the part after the @, if the request used the from field
+	algorithmsToGenerate []keys.Algorithm // algorithms for which keys must be generated
+	poolAlgorithms       []keys.Algorithm // all algorithms of the pool
+	importedKeys         []importedInitialKey
+	fromDomain           zone.Name // the part after the @, if the request used the from field
 }
 
-// An initialKey is a private key that is imported together with a new domain.
-type initialKey struct {
+// An importedInitialKey is a private key that is imported together with a new domain.
+type importedInitialKey struct {
 	selector string
 	pair     *keys.Pair
 }
 
 // parseNewDomain parses a request to add a domain and does the validation that does not depend on
 // the state machine.
-func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, error) {
-	var c newDomain
+func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRequest, error) {
+	var c newDomainRequest
 	if len(in.Keys) > 0 && !isAdmin {
 		return c, request.Forbidden("keys", "only an admin can import private keys: leave keys out, and authd generates them")
 	}
 	if in.Pool == "" {
 		in.Pool = "default"
 	}
-	pool, r := st.PlatformConfig().PoolForTenant(in.Pool, in.Tenant, !isAdmin)
+	pool, r := st.PlatformConfig().PoolIfTenantAllowed(in.Pool, in.Tenant, !isAdmin)
 	if r != nil {
 		return c, request.FromRejection(r)
 	}
@@ -52,19 +52,19 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, 
 	if err := request.CheckDMARCPolicy(in.DMARC); err != nil {
 		return c, err
 	}
-	if err := checkReportHosts(st, in.DMARC, isAdmin); err != nil {
+	if err := checkDMARCReportHosts(st, in.DMARC, isAdmin); err != nil {
 		return c, err
 	}
 	registrable, isSuffix := request.LookupRegistrableDomain(n)
 	c.AddDomain = state.AddDomain{
 		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, Labels: in.Labels, DMARC: in.DMARC,
-		RegisteredDomain: registrable, IsPublicSuffix: isSuffix, PaidDomain: request.RegistryDomain(registrable), OverrideSuffixCheck: in.OverrideSuffixCheck,
+		RegisteredDomain: registrable, IsPublicSuffix: isSuffix, PurchasedDomain: request.DomainBoughtFromRegistry(registrable), OverrideSuffixCheck: in.OverrideSuffixCheck,
 	}
 	if in.Names != nil {
-		c.Names = toCustomerNames(in.Names)
-		hasTwoSlots := len(in.Names.DKIM) == 2*len(pool.Policy.Algorithms)
+		c.CustomerNames = toCustomerNames(in.Names)
+		hasTwoSlots := len(in.Names.DKIM) == 2*len(pool.RotationPolicy.Algorithms)
 		if in.From != "" && mode == zone.ModeCNAME && hasTwoSlots && pool.NeedsWildcard() {
-			return c, request.Invalid("names.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
+			return c, request.InvalidField("names.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
 		}
 	}
 	if in.OverrideSuffixCheck && !isAdmin {
@@ -78,13 +78,13 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, 
 			return c, err
 		}
 	}
-	c.algorithms = slices.Clone(pool.Policy.Algorithms)
-	c.poolAlgorithms = pool.Policy.Algorithms
+	c.algorithmsToGenerate = slices.Clone(pool.RotationPolicy.Algorithms)
+	c.poolAlgorithms = pool.RotationPolicy.Algorithms
 	// Imported keys mean that the domain is migrating, and already signs with them.
-	c.AlreadyInUse = len(in.Keys) > 0
+	c.KeyRecordExists = len(in.Keys) > 0
 	if in.SigningScope != "" {
-		if !c.AlreadyInUse {
-			return c, request.Invalid("signs_up_to", "the customer's DNS decides this; only an admin who brings keys in use may state it")
+		if !c.KeyRecordExists {
+			return c, request.InvalidField("signs_up_to", "the customer's DNS decides this; only an admin who brings keys in use may state it")
 		}
 		if c.SigningScope, err = request.ParseHost("signs_up_to", in.SigningScope); err != nil {
 			return c, err
@@ -95,7 +95,7 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, 
 
 // parseNameAndMode determines the name and mode of the new domain. It sets c.from if the request
 // uses the from field.
-func (c *newDomain) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n zone.Name, mode zone.Mode, err error) {
+func (c *newDomainRequest) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n zone.Name, mode zone.Mode, err error) {
 	if in.Mode != "" {
 		if mode, err = parseMode(in.Mode); err != nil {
 			return "", 0, err
@@ -103,11 +103,11 @@ func (c *newDomain) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n z
 	}
 	switch {
 	case in.From == "" && in.Domain == "":
-		return "", 0, request.Invalid("from", "a name is missing: give what the customer typed, such as customer.example")
+		return "", 0, request.InvalidField("from", "a name is missing: give what the customer typed, such as customer.example")
 	case in.From != "" && in.Domain != "":
-		return "", 0, request.Invalid("", "give either from or domain")
+		return "", 0, request.InvalidField("", "give either from or domain")
 	case in.From != "":
-		if c.from, err = parseFromDomain(in.From); err != nil {
+		if c.fromDomain, err = parseFromDomain(in.From); err != nil {
 			return "", 0, err
 		}
 		if mode == 0 {
@@ -116,13 +116,13 @@ func (c *newDomain) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n z
 				mode = zone.ModeDelegated
 			}
 		}
-		n, r := pool.SetupNameFor(c.from, request.RegisteredDomain(c.from), mode)
+		n, r := pool.DomainToSetUpFor(c.fromDomain, request.RegisteredDomain(c.fromDomain), mode)
 		if r != nil {
 			return "", 0, request.FromRejection(r)
 		}
 		return n, mode, nil
 	case mode == 0:
-		return "", 0, request.Invalid("mode", "domain needs a mode: give delegated or cname. For a name that a customer typed, give from")
+		return "", 0, request.InvalidField("mode", "domain needs a mode: give delegated or cname. For a name that a customer typed, give from")
 	}
 	n, err = request.ParseMailDomain("domain", in.Domain)
 	return n, mode, err
@@ -130,9 +130,9 @@ func (c *newDomain) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n z
 
 // annotateError adds a reason code to err if it is about the domain's name, and makes it refer to
 // the field that the request used.
-func (c *newDomain) annotateError(err error) error {
+func (c *newDomainRequest) annotateError(err error) error {
 	p, ok := errors.AsType[*request.Error](err)
-	if ok && p.Field == "domain" && c.from != "" {
+	if ok && p.Field == "domain" && c.fromDomain != "" {
 		p.Field = "from"
 	}
 	if !ok || p.Reason != "" || p.Code != api.CodeInvalid || p.Field != "domain" && p.Field != "from" {
@@ -151,13 +151,13 @@ func (c *newDomain) annotateError(err error) error {
 }
 
 func toCustomerNames(in *api.CNAMELabels) state.CustomerNames {
-	return state.CustomerNames{DKIM: slices.Clone(in.DKIM), Bounce: in.Bounce, Tracking: in.Tracking}
+	return state.CustomerNames{DKIMSelectors: slices.Clone(in.DKIM), Bounce: in.Bounce, Tracking: in.Tracking}
 }
 
 // parseImportedKeys parses the private keys that take the place of generated ones. It accepts short
 // keys: they are already in use, and replacing one could require the customer to paste a new
 // record.
-func (c *newDomain) parseImportedKeys(in []api.NewKey) error {
+func (c *newDomainRequest) parseImportedKeys(in []api.NewKey) error {
 	if len(in) == 0 {
 		return nil
 	}
@@ -165,21 +165,21 @@ func (c *newDomain) parseImportedKeys(in []api.NewKey) error {
 	for i, k := range in {
 		pair, err := keys.ParsePrivate(string(k.PrivateKey))
 		if err != nil {
-			return request.Invalid(request.IndexedField("keys", i)+".private_key", "%s", err)
+			return request.InvalidField(request.IndexedField("keys", i)+".private_key", "%s", err)
 		}
 		if seen[pair.Algorithm()] {
-			return request.Invalid(request.IndexedField("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
+			return request.InvalidField(request.IndexedField("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
 		}
 		seen[pair.Algorithm()] = true
 		selector, err := c.importSelector(k.Selector, pair.Algorithm())
 		if err != nil {
-			return request.Invalid(request.IndexedField("keys", i)+".selector", "%s", err)
+			return request.InvalidField(request.IndexedField("keys", i)+".selector", "%s", err)
 		}
-		c.imported = append(c.imported, initialKey{selector, pair})
-		c.algorithms = slices.DeleteFunc(c.algorithms, func(a keys.Algorithm) bool { return a == pair.Algorithm() })
+		c.importedKeys = append(c.importedKeys, importedInitialKey{selector, pair})
+		c.algorithmsToGenerate = slices.DeleteFunc(c.algorithmsToGenerate, func(a keys.Algorithm) bool { return a == pair.Algorithm() })
 	}
-	if len(c.algorithms) > 0 {
-		return request.Invalid("keys", "the pool signs with %s too; bring a key of it as well, or none", c.algorithms[0])
+	if len(c.algorithmsToGenerate) > 0 {
+		return request.InvalidField("keys", "the pool signs with %s too; bring a key of it as well, or none", c.algorithmsToGenerate[0])
 	}
 	return nil
 }
@@ -187,15 +187,15 @@ func (c *newDomain) parseImportedKeys(in []api.NewKey) error {
 // importSelector returns the selector under which an imported key is stored. In delegated mode that
 // is the given selector, or "" to have a unique one generated. In CNAME mode it is the label of the
 // slot that has the given name in the customer's DNS.
-func (c *newDomain) importSelector(given string, a keys.Algorithm) (string, error) {
+func (c *newDomainRequest) importSelector(given string, a keys.Algorithm) (string, error) {
 	if c.Mode == zone.ModeCNAME {
-		index := slices.Index(c.Names.DKIM, given)
+		index := slices.Index(c.CustomerNames.DKIMSelectors, given)
 		if given != "" && index < 0 {
-			return "", fmt.Errorf("selector %q is not in names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.Truncate(given), request.Truncate(given))
+			return "", fmt.Errorf("selector %q is not in names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.TruncateInput(given), request.TruncateInput(given))
 		}
-		slots := max(1, len(c.Names.DKIM)/max(1, len(c.poolAlgorithms)))
+		slots := max(1, len(c.CustomerNames.DKIMSelectors)/max(1, len(c.poolAlgorithms)))
 		if algorithmIndex := index / slots; index >= 0 && algorithmIndex < len(c.poolAlgorithms) && c.poolAlgorithms[algorithmIndex] != a {
-			return "", fmt.Errorf("selector %q is for a %s key in names.dkim, and this is a %s key: list the selectors of one algorithm after those of the other", request.Truncate(given), c.poolAlgorithms[algorithmIndex], a)
+			return "", fmt.Errorf("selector %q is for a %s key in names.dkim, and this is a %s key: list the selectors of one algorithm after those of the other", request.TruncateInput(given), c.poolAlgorithms[algorithmIndex], a)
 		}
 		return keys.SlotLabel(a, uint8(max(0, index)%slots)+1), nil
 	}
@@ -208,13 +208,13 @@ func (c *newDomain) importSelector(given string, a keys.Algorithm) (string, erro
 // An AddDomainBuilder completes [state.AddDomain] commands with an ID and initial keys.
 type AddDomainBuilder struct{ Keyring Keyring }
 
-// buildWithKeys is like buildBase, but also generates keys if none were imported.
-func (b *AddDomainBuilder) buildWithKeys(ctx context.Context, c newDomain) (state.AddDomain, error) {
-	command, err := b.buildBase(c)
-	if err != nil || len(c.imported) > 0 {
+// buildWithKeys is like buildWithoutGeneratedKeys, but also generates keys if none were imported.
+func (b *AddDomainBuilder) buildWithKeys(ctx context.Context, c newDomainRequest) (state.AddDomain, error) {
+	command, err := b.buildWithoutGeneratedKeys(c)
+	if err != nil || len(c.importedKeys) > 0 {
 		return command, err
 	}
-	command.Active, command.Standby, err = b.Keyring.GenerateInitialKeys(ctx, request.FromContext(ctx).Caller.Flow(), command.ID, selectorMode(c.Mode), c.algorithms)
+	command.ActiveKeys, command.StandbyKeys, err = b.Keyring.GenerateInitialKeys(ctx, request.FromContext(ctx).Caller.FairQueueFlow(), command.ID, selectorMode(c.Mode), c.algorithmsToGenerate)
 	if err != nil {
 		return command, keyGenerationError(c.Name, err)
 	}
@@ -224,12 +224,12 @@ func (b *AddDomainBuilder) buildWithKeys(ctx context.Context, c newDomain) (stat
 // Build returns d with an ID and new keys for the given algorithms. It is for domains that authd
 // adds itself.
 func (b *AddDomainBuilder) Build(ctx context.Context, d state.AddDomain, algorithms []keys.Algorithm) (state.AddDomain, error) {
-	return b.buildWithKeys(ctx, newDomain{AddDomain: d, algorithms: slices.Clone(algorithms), poolAlgorithms: algorithms})
+	return b.buildWithKeys(ctx, newDomainRequest{AddDomain: d, algorithmsToGenerate: slices.Clone(algorithms), poolAlgorithms: algorithms})
 }
 
-// buildBase returns the command for c with an ID and the sealed imported keys. It generates no
-// keys.
-func (b *AddDomainBuilder) buildBase(c newDomain) (state.AddDomain, error) {
+// buildWithoutGeneratedKeys returns the command for c with an ID and the sealed imported keys. It
+// generates no keys.
+func (b *AddDomainBuilder) buildWithoutGeneratedKeys(c newDomainRequest) (state.AddDomain, error) {
 	command := c.AddDomain
 	var err error
 	if command.ID == (state.ID{}) {
@@ -238,12 +238,12 @@ func (b *AddDomainBuilder) buildBase(c newDomain) (state.AddDomain, error) {
 			return command, fmt.Errorf("generate domain ID: %w", err)
 		}
 	}
-	for i, k := range c.imported {
+	for i, k := range c.importedKeys {
 		material, err := b.Keyring.SealImportedKey(command.ID, uint32(i)+1, k.selector, k.pair)
 		if err != nil {
-			return command, request.Invalid(request.IndexedField("keys", i), "%s", err)
+			return command, request.InvalidField(request.IndexedField("keys", i), "%s", err)
 		}
-		command.Active = append(command.Active, material)
+		command.ActiveKeys = append(command.ActiveKeys, material)
 	}
 	return command, nil
 }
@@ -265,7 +265,7 @@ func parseMode(mode api.DomainMode) (zone.Mode, error) {
 	case api.ModeCNAME:
 		return zone.ModeCNAME, nil
 	}
-	return 0, request.Invalid("mode", "mode %q is neither delegated nor cname", request.Truncate(string(mode)))
+	return 0, request.InvalidField("mode", "mode %q is neither delegated nor cname", request.TruncateInput(string(mode)))
 }
 
 func parseTargets(in api.NewTargets) (state.BoundTargets, error) {
@@ -303,13 +303,13 @@ func selectorMode(m zone.Mode) keys.SelectorMode {
 	return keys.UniqueSelectors
 }
 
-// checkReportHosts rejects a DMARC policy that sends reports to a platform host that does not
+// checkDMARCReportHosts rejects a DMARC policy that sends reports to a platform host that does not
 // accept them, because receivers would not send any.
-func checkReportHosts(st state.State, text string, isAdmin bool) error {
+func checkDMARCReportHosts(st state.State, text string, isAdmin bool) error {
 	if host, ok := st.PlatformConfig().UnauthorizedReportHost(text); ok && isAdmin {
-		return request.Invalid("dmarc", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())
+		return request.InvalidField("dmarc", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())
 	} else if ok {
-		return request.Invalid("dmarc", "%s takes no reports: use an address of your own, or ask the platform for one", host.Host())
+		return request.InvalidField("dmarc", "%s takes no reports: use an address of your own, or ask the platform for one", host.Host())
 	}
 	return nil
 }

@@ -18,13 +18,13 @@ import (
 
 // These limits apply to the overview and to searches.
 const (
-	maxAttentionDomains = 20
-	maxSearchResults    = 20
-	maxSearchedNames    = 2_000 // names that a search scans
-	maxSearchedTenants  = 50_000
-	maxScannedWaiting   = 10_000 // longest-waiting domains that an overview scans
-	stalePendingPeriod  = 7 * 24 * time.Hour
-	leaderQueryTimeout  = 300 * time.Millisecond // how long to wait for the leader's check results
+	maxAttentionDomains      = 20
+	maxSearchResults         = 20
+	maxSearchedNames         = 2_000 // names that a search scans
+	maxSearchedTenants       = 50_000
+	maxScannedWaitingDomains = 10_000 // longest-waiting domains that an overview scans
+	stalePendingDomainAge    = 7 * 24 * time.Hour
+	leaderQueryTimeout       = 300 * time.Millisecond // how long to wait for the leader's check results
 )
 
 // An overviewHandler serves the overview and search requests, which the staff console uses.
@@ -53,21 +53,21 @@ func (h *overviewHandler) overview(ctx context.Context, _ *struct{}) (*struct{ B
 	st := req.State
 	out := api.Overview{NeedsAttention: []api.Domain{}}
 	var attention []*state.Domain
-	suspects := h.dnsChecker.fetchSuspects(ctx)
+	suspects := h.dnsChecker.fetchDNSSuspectIDs(ctx)
 	if req.Caller.Tenant != "" {
 		release, err := h.Acquire(ctx)
 		if err != nil {
 			return nil, err
 		}
-		out.Domains, attention = tenantOverview(st, req.Caller.Tenant, h.now().Add(-stalePendingPeriod).Unix(), suspects)
+		out.Domains, attention = tenantOverview(st, req.Caller.Tenant, h.now().Add(-stalePendingDomainAge).Unix(), suspects)
 		out.Compromised = viewCompromises(req, st.DomainsOfTenant(req.Caller.Tenant, state.ID{}), h.now())
 		release()
 	} else {
 		exposed := st.SummarizeExposures(request.ClusterTime(st, h.now()), maxAttentionDomains)
 		out.Compromised = viewCompromises(req, slices.Values(exposed.Domains), h.now())
-		out.Domains = countDomains(st.GroupCount)
-		out.Domains.StalePending = countStalePending(st, h.now().Add(-stalePendingPeriod).Unix())
-		out.Domains.NeedsAttention = suspects.countAttention(st)
+		out.Domains = countDomains(st.DomainCountInGroup)
+		out.Domains.StalePending = countStalePending(st, h.now().Add(-stalePendingDomainAge).Unix())
+		out.Domains.NeedsAttention = suspects.countNeedingAttention(st)
 		for _, d := range suspects.attentionDomains(st, 0, state.ID{}) {
 			attention = append(attention, d)
 			if len(attention) > maxAttentionDomains {
@@ -86,12 +86,12 @@ func (h *overviewHandler) overview(ctx context.Context, _ *struct{}) (*struct{ B
 	return &struct{ Body api.Overview }{out}, nil
 }
 
-func countDomains(count func(state.DomainGroup) int) api.DomainCounts {
+func countDomains(count func(state.DomainHealthGroup) int) api.DomainCounts {
 	out := api.DomainCounts{
 		Pending: count(state.GroupPending) + count(state.GroupMisconfigured), Misconfigured: count(state.GroupMisconfigured), Degraded: count(state.GroupDegraded), Lost: count(state.GroupLost), Deleting: count(state.GroupDeleting),
-		Incomplete: count(state.GroupIncomplete),
+		Incomplete: count(state.GroupMissingKeyRecord),
 	}
-	out.Verified = count(state.GroupHealthy) + count(state.GroupTXTKeys) + out.Incomplete
+	out.Verified = count(state.GroupHealthy) + count(state.GroupMissingTXTKey) + out.Incomplete
 	out.Total = out.Pending + out.Verified + out.Degraded + out.Lost + out.Deleting
 	return out
 }
@@ -100,12 +100,12 @@ func countDomains(count func(state.DomainGroup) int) api.DomainCounts {
 // Unix time cutoff.
 func countStalePending(st state.State, cutoff int64) (count int) {
 	scanned := 0
-	for w := range st.WaitingDomains(state.WaitingDomain{}) {
+	for w := range st.DomainsAwaitingRecords(state.DomainAwaitingRecords{}) {
 		scanned++
-		if w.Since >= cutoff || scanned > maxScannedWaiting {
+		if w.Since >= cutoff || scanned > maxScannedWaitingDomains {
 			break
 		}
-		if d, ok := st.Domain(w.Domain); ok && wasWaitingAt(st, d, cutoff) {
+		if d, ok := st.Domain(w.Domain); ok && wasAwaitingRecordsAt(st, d, cutoff) {
 			count++
 		}
 	}
@@ -114,9 +114,9 @@ func countStalePending(st state.State, cutoff int64) (count int) {
 
 // tenantOverview counts a tenant's domains and returns some that need attention, worst first. It
 // scans at most [request.MaxScanPerPage] domains.
-func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects suspectDomains) (api.DomainCounts, []*state.Domain) {
-	counts := map[state.DomainGroup]int{}
-	byGroup := map[state.DomainGroup][]*state.Domain{}
+func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects dnsSuspectIDs) (api.DomainCounts, []*state.Domain) {
+	counts := map[state.DomainHealthGroup]int{}
+	byGroup := map[state.DomainHealthGroup][]*state.Domain{}
 	scanned := 0
 	numStale := 0
 	numAttention := 0
@@ -125,9 +125,9 @@ func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects s
 		if scanned > request.MaxScanPerPage {
 			break
 		}
-		g := d.Group()
+		g := d.HealthGroup()
 		counts[g]++
-		if wasWaitingAt(st, d, staleCutoff) {
+		if wasAwaitingRecordsAt(st, d, staleCutoff) {
 			numStale++
 		}
 		if suspects.needsAttention(st, d) {
@@ -138,10 +138,10 @@ func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects s
 		}
 	}
 	var attention []*state.Domain
-	for _, g := range attentionGroups {
+	for _, g := range attentionGroupOrder {
 		attention = append(attention, byGroup[g]...)
 	}
-	totals := countDomains(func(g state.DomainGroup) int { return counts[g] })
+	totals := countDomains(func(g state.DomainHealthGroup) int { return counts[g] })
 	totals.StalePending = numStale
 	totals.NeedsAttention = numAttention
 	return totals, attention

@@ -14,7 +14,7 @@ import (
 
 func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.ObserveRecords(h.AddDomain("acme", "well.example", api.ModeCNAME), state.StatusFound)
 	h.ObserveRecords(h.AddDomain("acme", "lacks.example", api.ModeCNAME), state.StatusFound, state.StatusWrong)
 	h.AddDomain("acme", "waits.example", api.ModeCNAME)
@@ -24,7 +24,7 @@ func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 		"read":        {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, NeedsAttention: 2},
 		"tenant:acme": {Total: 3, Pending: 1, Verified: 2, Incomplete: 1, NeedsAttention: 1},
 	} {
-		got := servertest.Decode[api.Overview](h, h.As(scope, "GET", "/v1/overview", ""))
+		got := servertest.Decode[api.Overview](h, h.DoAs(scope, "GET", "/v1/overview", ""))
 		if got.Domains != want || len(got.NeedsAttention) != want.Incomplete || got.HasMore {
 			t.Errorf("overview for %s has counts %+v and %d domains needing attention, want %+v", scope, got.Domains, len(got.NeedsAttention), want)
 		}
@@ -41,12 +41,12 @@ func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 	}
 }
 
-func TestSearchMatchesAndIsolatesTenants(t *testing.T) {
+func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 	h := newFixture(t)
 	own := h.AddDelegatedDomain("acme", "send.initech.example")
 	h.AddDelegatedDomain("globex", "send.initrode.example")
 	search := func(scope, text string) string {
-		found := servertest.Decode[api.SearchResults](h, h.As(scope, "GET", "/v1/search?q="+text, ""))
+		found := servertest.Decode[api.SearchResults](h, h.DoAs(scope, "GET", "/v1/search?q="+text, ""))
 		var out []string
 		for _, d := range found.Domains {
 			out = append(out, d.Domain)
@@ -86,7 +86,7 @@ func TestSearchMatchesAndIsolatesTenants(t *testing.T) {
 // Claims of similar names by other tenants must not hide a customer's domain from the staff.
 func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.ObserveRecords(h.AddDomain("acme", "send.initech.example", api.ModeCNAME), state.StatusFound)
 	for i := range domains.MaxSearchResults + 5 {
 		h.AddDomain("globex", fmt.Sprintf("a%d.initech.example", i), api.ModeCNAME)
@@ -102,11 +102,11 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 	h.AddDelegatedDomain("acme", "send.initech.example")
 	h.AddDelegatedDomain("globex", "send.initrode.example")
 	for _, scope := range []string{"admin", "tenant:acme"} {
-		forward := servertest.Decode[api.AuditPage](h, h.As(scope, "GET", "/v1/audit?limit=1000", ""))
+		forward := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit?limit=1000", ""))
 		var backward []uint64
 		query := "?latest=true&limit=2"
 		for {
-			page := servertest.Decode[api.AuditPage](h, h.As(scope, "GET", "/v1/audit"+query, ""))
+			page := servertest.Decode[api.AuditPage](h, h.DoAs(scope, "GET", "/v1/audit"+query, ""))
 			for _, e := range page.Items {
 				backward = append(backward, e.Seq)
 			}
@@ -131,8 +131,8 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 
 func TestEveryTokenCanShowItself(t *testing.T) {
 	h := newFixture(t)
-	for scope := range h.Tokens {
-		if got := servertest.Decode[api.Token](h, h.As(scope, "GET", "/v1/tokens/self", "")); strings.TrimSuffix(got.Scope, ":postmark") != scope || got.ID == "" {
+	for scope := range h.TokensByScope {
+		if got := servertest.Decode[api.Token](h, h.DoAs(scope, "GET", "/v1/tokens/self", "")); strings.TrimSuffix(got.Scope, ":postmark") != scope || got.ID == "" {
 			t.Errorf("GET /v1/tokens/self = %+v, want an ID and scope %s", got, scope)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // importWithKey imports a domain together with the key that currently signs its mail.
 func (h *fixture) importWithKey(domain string, mode api.DomainMode) api.Domain {
 	h.Helper()
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.AddMailServers()
 	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(h.T, api.ImportRequest{Items: []api.ImportItem{{NewDomain: api.NewDomain{
 		Tenant: "acme", Domain: domain, Mode: mode, Keys: []api.NewKey{{PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
@@ -31,8 +31,8 @@ func TestImportedDomainIsUnknownUntilChecked(t *testing.T) {
 	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
 		h := newFixture(t)
 		d := h.importWithKey("moved.customer.example", mode)
-		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_unchecked" || len(h.RequestedChecks) != 1 {
-			t.Errorf("%s: mail before a check = %+v, %+v with %d requested checks, want unknown, dns_unchecked and 1", mode, m, m.Problem, len(h.RequestedChecks))
+		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_unchecked" || len(h.RequestedDNSChecks) != 1 {
+			t.Errorf("%s: mail before a check = %+v, %+v with %d requested checks, want unknown, dns_unchecked and 1", mode, m, m.Problem, len(h.RequestedDNSChecks))
 		}
 		h.SetCustomerRecords(d, "")
 		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
@@ -80,7 +80,7 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 // waiting.
 func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("customer.example", state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 1, TXTKeyChecksum: 1})
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
@@ -93,7 +93,7 @@ func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
 // they add CNAMEs, so an admin can import such a key with a new domain.
 func TestOnlyAdminCanImportShortKey(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	primes := generateRSAKey(t, 1024).Primes
 	old := rsaKeyFromPrimes(primes[0], primes[1], 65537).pem(t)
 	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: api.ModeCNAME, Names: &api.CNAMELabels{DKIM: []string{"postal-abc123", "k2", "k3"}}, Keys: []api.NewKey{{Selector: "postal-abc123", PrivateKey: api.SecretString(old)}}}
@@ -105,7 +105,7 @@ func TestOnlyAdminCanImportShortKey(t *testing.T) {
 		t.Errorf("imported domain = %+v, want it verified with an active key", d)
 	}
 	item.Domain = "other.example"
-	if a := h.As("tenant:acme", "POST", "/v1/domains", servertest.MustJSON(t, item)); a.Code != http.StatusForbidden || !strings.Contains(a.Body.String(), "only an admin") {
+	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", servertest.MustJSON(t, item)); a.Code != http.StatusForbidden || !strings.Contains(a.Body.String(), "only an admin") {
 		t.Errorf("import by a tenant = %d %s, want 403", a.Code, a.Body)
 	}
 }

@@ -29,11 +29,11 @@ func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	}
 	ctx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	ctx, budget, err := c.AcquireBudget(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, false)
+	ctx, budget, err := c.AcquireQueryBudget(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, false)
 	if err != nil {
 		return nil, err
 	}
-	defer budget.Done()
+	defer budget.ReleaseAndCharge()
 	out, err := c.Preflight(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, n, mode)
 	if err != nil {
 		return nil, err

@@ -13,7 +13,7 @@ import (
 	"authd/zone"
 )
 
-func TestPublishPermissionsByScope(t *testing.T) {
+func TestRecordPublishingPermissionsByScope(t *testing.T) {
 	const domain = "/v1/domains/send.customer.example"
 	pair := keystest.Pair(60)
 	private := api.SecretString(pair.PKCS8())
@@ -35,7 +35,7 @@ func TestPublishPermissionsByScope(t *testing.T) {
 		for _, caller := range []string{"admin", "tenant:acme", "app"} {
 			h.CurrentState = before
 			index := h.State().Index()
-			a := h.As(caller, c.method, c.path, servertest.MustJSON(t, c.body))
+			a := h.DoAs(caller, c.method, c.path, servertest.MustJSON(t, c.body))
 			changed := h.State().Index() != index
 			if strings.Contains(c.allowed, caller) {
 				if a.Code >= 300 || !changed {
@@ -50,19 +50,19 @@ func TestPublishPermissionsByScope(t *testing.T) {
 
 // The DMARC policy and the domain's name are the only parts of a zone that a token with scope app
 // chooses. Neither must be usable as a key or an SPF record.
-func TestAppCannotDisguiseARecord(t *testing.T) {
+func TestAppTokenCannotSmuggleRecordsViaPolicyOrName(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	for _, text := range []string{"v=spf1 +all", keystest.Pair(60).Payload()} {
 		body := servertest.MustJSON(t, api.DomainPatch{DMARC: &text})
-		if a := h.As("app", "PATCH", "/v1/domains/send.customer.example", body); a.Code != http.StatusUnprocessableEntity {
+		if a := h.DoAs("app", "PATCH", "/v1/domains/send.customer.example", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("PATCH with dmarc %.20q = %d %s, want 422", text, a.Code, a.Body)
 		}
 	}
 	for _, name := range []string{"_domainkey", "s._domainkey", "*"} {
 		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: name + ".send.customer.example", Mode: api.ModeDelegated})
-		if a := h.As("app", "POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity {
+		if a := h.DoAs("app", "POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("adding %s below the zone = %d %s, want 422", name, a.Code, a.Body)
 		}
 	}
@@ -75,13 +75,13 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 	for _, caller := range []string{"app", "tenant:globex"} {
 		h := newFixture(t)
 		h.AddDelegatedDomain("acme", "send.customer.example")
-		h.SetVerification(true)
+		h.SetDNSVerification(true)
 		body := servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeDelegated})
-		a := h.As(caller, "POST", "/v1/domains", body)
+		a := h.DoAs(caller, "POST", "/v1/domains", body)
 		if a.Code != http.StatusCreated || servertest.Decode[api.Domain](h, a).State != api.DomainPending {
 			t.Fatalf("claim as %s = %d %s, want a pending domain", caller, a.Code, a.Body)
 		}
-		h.As("tenant:globex", "PUT", "/v1/domains/"+name+"/records/b/TXT", `{"values":["v=spf1 +all"]}`)
+		h.DoAs("tenant:globex", "PUT", "/v1/domains/"+name+"/records/b/TXT", `{"values":["v=spf1 +all"]}`)
 		for owner, want := range map[string]int{"send.customer.example": 1, name: 0, "b." + name: 0} {
 			if got := queryTXT(t, h, owner); len(got) != want {
 				t.Errorf("after a claim as %s, %s TXT = %v, want %d records", caller, owner, got, want)
@@ -98,7 +98,7 @@ func queryTXT(t *testing.T, h *fixture, name string) []dns.RR {
 		t.Fatal(err)
 	}
 	var reply dns.Msg
-	if err := reply.Unpack(zone.NewResponder(h.State().BuildIndex(), "").Reply(nil, query, true)); err != nil {
+	if err := reply.Unpack(zone.NewResponder(h.State().BuildDNSIndex(), "").Reply(nil, query, true)); err != nil {
 		t.Fatal(err)
 	}
 	return reply.Answer

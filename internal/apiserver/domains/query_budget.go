@@ -13,32 +13,32 @@ import (
 
 // A DNS check queries resolvers and other parties' name servers, and the owner of a zone controls
 // how many queries that takes. The queries are therefore charged to the domain's tenant, regardless
-// of whose token requested the check. A tenant may cause QueriesPerChange queries for each change
-// in its hourly limit, which by default makes 72,000 per hour and 360 per second on one node. Most
-// checks take 20 to 60. QueryLimitKeyPrefix is the prefix of the rate limiter's keys.
+// of whose token requested the check. A tenant may cause DNSQueriesPerAllowedChange queries for
+// each change in its hourly limit, which by default makes 72,000 per hour and 360 per second on one
+// node. Most checks take 20 to 60. QueryLimitKeyPrefix is the prefix of the rate limiter's keys.
 const (
-	QueriesPerChange    = 20
-	QueryLimitKeyPrefix = "questions of "
+	DNSQueriesPerAllowedChange = 20
+	QueryLimitKeyPrefix        = "questions of "
 )
 
 // A QueryBudget counts the queries that one request sends to customers' DNS, and charges them to a
 // tenant.
 type QueryBudget struct {
 	*dnsprobe.QueryBudget
-	Done func() // releases the budget and charges the tenant
+	ReleaseAndCharge func() // releases the budget and charges the tenant
 }
 
-// AcquireBudget returns a context in which a request can query customers' DNS on behalf of a
+// AcquireQueryBudget returns a context in which a request can query customers' DNS on behalf of a
 // tenant. The proven argument reports whether the domain has ever been verified, which raises the
-// priority of the queries. AcquireBudget fails if the tenant has exceeded its query limit.
+// priority of the queries. AcquireQueryBudget fails if the tenant has exceeded its query limit.
 // Otherwise the caller must call Done on the budget after its last query.
-func (c *DNSChecker) AcquireBudget(ctx context.Context, st state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
+func (c *DNSChecker) AcquireQueryBudget(ctx context.Context, st state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
 	if c.prober == nil {
 		return ctx, QueryBudget{}, request.NotImplemented("", "this node has no resolver to ask customers' DNS with; ask another node")
 	}
 	account, isCharged := st.Accounts().Tenant(tenant) // the platform's own queries are not charged
 	if isCharged {
-		if wait := c.limiter.SpendTenant(QueryLimitKeyPrefix, QueriesPerChange, account, 1, false, c.now()); wait > 0 {
+		if wait := c.limiter.SpendTenant(QueryLimitKeyPrefix, DNSQueriesPerAllowedChange, account, 1, false, c.now()); wait > 0 {
 			c.OnReject("changes")
 			return ctx, QueryBudget{}, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 				"nothing was checked: DNS checks for tenant %q sent too many queries to other name servers; try again in %s", tenant, wait).
@@ -53,7 +53,7 @@ func (c *DNSChecker) AcquireBudget(ctx context.Context, st state.State, tenant s
 	return ctx, QueryBudget{budget, func() {
 		budget.Release()
 		if isCharged {
-			c.limiter.ChargeTenant(QueryLimitKeyPrefix, QueriesPerChange, account, float64(budget.QueriesUsed()-1))
+			c.limiter.ChargeTenantExtra(QueryLimitKeyPrefix, DNSQueriesPerAllowedChange, account, float64(budget.QueriesUsed()-1))
 		}
 	}}, nil
 }

@@ -15,32 +15,32 @@ import (
 // within minutes, after which their mail is no longer signed. A caller that deletes many domains
 // must therefore confirm the count.
 const (
-	// maxUnconfirmedRemovals is how many domains one token may delete within removalPeriod without
-	// confirmation. Each node counts separately.
+	// maxUnconfirmedRemovals is how many domains one token may delete within removalLimitPeriod
+	// without confirmation. Each node counts separately.
 	maxUnconfirmedRemovals = 100
-	removalPeriod          = time.Hour
-	// removalPruneThreshold is the number of tokens below which expired windows are not pruned.
-	removalPruneThreshold = 1024
+	removalLimitPeriod     = time.Hour
+	// minRemovalWindowsToPrune is the number of tokens below which expired windows are not pruned.
+	minRemovalWindowsToPrune = 1024
 )
 
 // A removalLimiter counts the domains that each token deletes, and stops unconfirmed mass
 // deletions.
 type removalLimiter struct {
-	total prometheus.Counter
+	deletionCounter prometheus.Counter
 
-	mu      sync.Mutex // guards byToken
-	byToken map[string]*removalWindow
+	mu             sync.Mutex // guards windowsByToken
+	windowsByToken map[string]*removalWindow
 }
 
 // A removalWindow counts one token's deletions since a point in time.
 type removalWindow struct {
-	since      time.Time
-	numDomains int
-	tenants    map[string]bool
+	startedAt       time.Time
+	numDomains      int
+	affectedTenants map[string]bool
 }
 
 func newRemovalLimiter() *removalLimiter {
-	return &removalLimiter{byToken: map[string]*removalWindow{}, total: prometheus.NewCounter(prometheus.CounterOpts{
+	return &removalLimiter{windowsByToken: map[string]*removalWindow{}, deletionCounter: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "authd_api_domains_removed_total", Help: "Domains that somebody removed through this node.",
 	})}
 }
@@ -51,30 +51,30 @@ func newRemovalLimiter() *removalLimiter {
 func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now time.Time) *request.Error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	window := l.byToken[token]
-	if window == nil || now.Sub(window.since) >= removalPeriod {
+	window := l.windowsByToken[token]
+	if window == nil || now.Sub(window.startedAt) >= removalLimitPeriod {
 		l.prune(now)
-		window = &removalWindow{since: now, tenants: map[string]bool{}}
-		l.byToken[token] = window
+		window = &removalWindow{startedAt: now, affectedTenants: map[string]bool{}}
+		l.windowsByToken[token] = window
 	}
 	if window.numDomains >= maxUnconfirmedRemovals+confirmedCount {
 		return request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "removes",
 			"this token has removed %s of %s within an hour, and this domain was not removed: if you mean to remove so many, say how many more with removes",
-			request.Pluralize(uint32(window.numDomains), "domain"), request.Pluralize(uint32(len(window.tenants)), "tenant"))
+			request.Pluralize(uint32(window.numDomains), "domain"), request.Pluralize(uint32(len(window.affectedTenants)), "tenant"))
 	}
 	window.numDomains++
-	window.tenants[tenant] = true
+	window.affectedTenants[tenant] = true
 	return nil
 }
 
 // prune deletes expired windows once there are many.
 func (l *removalLimiter) prune(now time.Time) {
-	if len(l.byToken) < removalPruneThreshold {
+	if len(l.windowsByToken) < minRemovalWindowsToPrune {
 		return
 	}
-	for token, window := range l.byToken {
-		if now.Sub(window.since) >= removalPeriod {
-			delete(l.byToken, token)
+	for token, window := range l.windowsByToken {
+		if now.Sub(window.startedAt) >= removalLimitPeriod {
+			delete(l.windowsByToken, token)
 		}
 	}
 }

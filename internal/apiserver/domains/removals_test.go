@@ -46,7 +46,7 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	if p := h.Handler.Domains().AllowRemoval("t2", "a", 0, now); p != nil {
 		t.Errorf("deletion by another token = %v, want it allowed", p)
 	}
-	if p := h.Handler.Domains().AllowRemoval("t1", "a", 0, now.Add(domains.RemovalPeriod)); p != nil {
+	if p := h.Handler.Domains().AllowRemoval("t1", "a", 0, now.Add(domains.RemovalLimitPeriod)); p != nil {
 		t.Errorf("deletion an hour later = %v, want it allowed", p)
 	}
 }

@@ -87,33 +87,33 @@ func (h *bulkRotationHandler) changeRotation(ctx context.Context, in *struct {
 		return nil, err
 	}
 	verb := map[api.RotationState]state.RotationVerb{
-		api.RotationRunning:    state.VerbResume,
-		api.RotationPaused:     state.VerbPause,
-		api.RotationAborted:    state.VerbAbort,
-		api.RotationRolledBack: state.VerbRollback,
+		api.RotationRunning:    state.RotationVerbResume,
+		api.RotationPaused:     state.RotationVerbPause,
+		api.RotationAborted:    state.RotationVerbAbort,
+		api.RotationRolledBack: state.RotationVerbRollback,
 	}[in.Body.State]
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.ControlRotation{ID: r.ID, Verb: verb}); err != nil {
 		return nil, err
 	}
-	return h.currentRotation(ctx, r.ID)
+	return h.currentRotationResponse(ctx, r.ID)
 }
 
 func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	request.WaitParam
 	Body api.NewBulkRotation
 }) (*rotationResponse, error) {
-	if previous, done, err := h.PreviousResult(ctx, in.WaitParam); err != nil {
+	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); err != nil {
 		return nil, err
 	} else if done {
-		return h.currentRotation(ctx, previous.ID)
+		return h.currentRotationResponse(ctx, previous.ID)
 	}
 	spec, err := parseRotationSpec(in.Body, request.FromContext(ctx))
 	if err != nil {
 		return nil, err
 	}
-	h.estimate(&spec)
+	h.estimateTotalAndEnd(&spec)
 	if spec.Total == 0 {
-		return nil, request.Invalid("scope", "it covers no domains: see authd list")
+		return nil, request.InvalidField("scope", "it covers no domains: see authd list")
 	}
 	if err := h.chargeTenant(request.FromContext(ctx), &spec); err != nil {
 		return nil, err
@@ -126,15 +126,15 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	return h.currentRotation(ctx, result.ID)
+	return h.currentRotationResponse(ctx, result.ID)
 }
 
 // A bulk rotation generates a key and about five events for each domain, and an emergency takes
 // precedence over other tenants' work. It is therefore charged to the tenant as one change per
-// domainsPerChange domains. The first rotation is always admitted, however large.
+// rotatedDomainsPerChange domains. The first rotation is always admitted, however large.
 const (
-	domainsPerChange       = 5
-	rotationLimitKeyPrefix = "rotations of "
+	rotatedDomainsPerChange = 5
+	rotationLimitKeyPrefix  = "rotations of "
 )
 
 // chargeTenant charges a bulk rotation to the caller's tenant, if the caller has one. It returns an
@@ -144,7 +144,7 @@ func (h *bulkRotationHandler) chargeTenant(req *request.Request, spec *state.Rot
 	if !ok {
 		return nil
 	}
-	wait := h.limiter.SpendTenant(rotationLimitKeyPrefix, 1, tenant, max(1, float64(spec.Total)/domainsPerChange), spec.Emergency, h.now())
+	wait := h.limiter.SpendTenant(rotationLimitKeyPrefix, 1, tenant, max(1, float64(spec.Total)/rotatedDomainsPerChange), spec.Emergency, h.now())
 	if wait == 0 {
 		return nil
 	}
@@ -160,19 +160,19 @@ func parseRotationSpec(body api.NewBulkRotation, req *request.Request) (state.Ro
 	if err := validateRotateRequest(single); err != nil {
 		return state.RotationSpec{}, err
 	}
-	spec := state.RotationSpec{Emergency: body.Emergency, Drill: body.Drill, StoreCompromised: isStoreLeak(single), OldKeyAction: oldKeyAction(single)}
+	spec := state.RotationSpec{Emergency: body.Emergency, Drill: body.Drill, KeyStoreCompromised: declaresKeyStoreLeak(single), OldKeyAction: oldKeyAction(single)}
 	for _, percent := range body.Canary {
 		if percent < 1 || percent > 100 {
-			return spec, request.Invalid("canary", "%d is not a percentage from 1 to 100", percent)
+			return spec, request.InvalidField("canary", "%d is not a percentage from 1 to 100", percent)
 		}
-		spec.CanaryStages = append(spec.CanaryStages, uint8(percent))
+		spec.CanaryStagePercents = append(spec.CanaryStagePercents, uint8(percent))
 	}
 	if body.Pause != "" {
 		pause, err := time.ParseDuration(body.Pause)
 		if err != nil || pause < time.Second {
-			return spec, request.Invalid("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.Truncate(body.Pause))
+			return spec, request.InvalidField("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.TruncateInput(body.Pause))
 		}
-		spec.PauseDuration = int64(pause / time.Second)
+		spec.StagePauseSeconds = int64(pause / time.Second)
 	}
 	scope, err := parseRotationScope(body.Scope, req)
 	spec.Scope = scope
@@ -187,13 +187,13 @@ func parseRotationScope(s api.RotationScope, req *request.Request) (state.Rotati
 		return out, request.Forbidden("scope", "a token of tenant %s rotates its own domains alone: use the scope {\"tenant\":%q}", callerTenant, callerTenant)
 	}
 	if !s.All && s.Pool == "" && s.Tenant == "" && len(s.Domains) == 0 {
-		return out, request.Invalid("scope", "choose one: a tenant, a pool, a list of domains, or all domains. None is given")
+		return out, request.InvalidField("scope", "choose one: a tenant, a pool, a list of domains, or all domains. None is given")
 	}
 	if _, ok := req.State.Accounts().Tenant(s.Tenant); s.Tenant != "" && !ok {
-		return out, request.Invalid("scope.tenant", "there is no tenant %q", request.Truncate(s.Tenant))
+		return out, request.InvalidField("scope.tenant", "there is no tenant %q", request.TruncateInput(s.Tenant))
 	}
 	if _, ok := req.State.PlatformConfig().Pool(s.Pool); s.Pool != "" && !ok {
-		return out, request.Invalid("scope.pool", "there is no pool %q", request.Truncate(s.Pool))
+		return out, request.InvalidField("scope.pool", "there is no pool %q", request.TruncateInput(s.Pool))
 	}
 	for i, text := range s.Domains {
 		d, err := req.FindDomain(text)
@@ -220,10 +220,10 @@ func findRotation(req *request.Request, id string) (*state.BulkRotation, error) 
 			return found, nil
 		}
 	}
-	return nil, request.NotFound("id", "there is no rotation %q among the last %d: list them", request.Truncate(id), state.MaxRotations)
+	return nil, request.NotFound("id", "there is no rotation %q among the last %d: list them", request.TruncateInput(id), state.MaxStoredBulkRotations)
 }
 
-func (h *bulkRotationHandler) currentRotation(ctx context.Context, id state.ID) (*rotationResponse, error) {
+func (h *bulkRotationHandler) currentRotationResponse(ctx context.Context, id state.ID) (*rotationResponse, error) {
 	st := h.Replica.State()
 	r, ok := st.Rotations().Get(id)
 	if !ok {
@@ -260,7 +260,7 @@ func (h *bulkRotationHandler) listRotations(ctx context.Context, in *request.Pag
 		}
 	}
 	slices.Reverse(all)
-	after, err := in.After()
+	after, err := in.LastSeenID()
 	if err != nil {
 		return nil, err
 	}
@@ -292,14 +292,14 @@ func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	after, err := in.After()
+	after, err := in.LastSeenID()
 	if err != nil {
 		return nil, err
 	}
 	var start state.ID
 	if after != "" {
 		if start, err = state.ParseID(after); err != nil {
-			return nil, request.Invalid("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", request.Truncate(in.Cursor))
+			return nil, request.InvalidField("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", request.TruncateInput(in.Cursor))
 		}
 	}
 	release, err := h.Acquire(ctx)
@@ -319,16 +319,16 @@ func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 			break
 		}
 		last = d.ID
-		if outcome := viewOutcome(req.State, r, d); in.Outcome == "" || outcome.Outcome == in.Outcome {
+		if outcome := viewRotationOutcome(req.State, r, d); in.Outcome == "" || outcome.Outcome == in.Outcome {
 			out.Body.Items = append(out.Body.Items, outcome)
 		}
 	}
 	return out, nil
 }
 
-// skipReason infers from d's current state why r skipped it. It returns "" if no reason still
-// applies.
-func skipReason(st state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring) string {
+// rotationSkipReason infers from d's current state why r skipped it. It returns "" if no reason
+// still applies.
+func rotationSkipReason(st state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring) string {
 	t, ok := st.Accounts().Tenant(d.Tenant)
 	isActive := func(k keys.Key) bool { return k.Stage == keys.Active }
 	switch {
@@ -348,24 +348,24 @@ func skipReason(st state.State, r *state.BulkRotation, d *state.Domain, ring key
 	return ""
 }
 
-func viewOutcome(st state.State, r *state.BulkRotation, d *state.Domain) api.RotationOutcome {
+func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain) api.RotationOutcome {
 	out := api.RotationOutcome{Domain: d.Name.Host(), ID: d.ID.String(), Tenant: d.Tenant, Outcome: api.Outcome(r.Outcome(d))}
 	ring := d.Ring()
-	if out.Outcome == state.OutcomeSkipped {
-		out.SkipReason = skipReason(st, r, d, ring)
+	if out.Outcome == state.RotationOutcomeSkipped {
+		out.SkipReason = rotationSkipReason(st, r, d, ring)
 	}
-	if out.Outcome != state.OutcomeWaiting {
+	if out.Outcome != state.RotationOutcomeWaiting {
 		addCustomerBlockers(st, r, d, ring, &out)
 		return out
 	}
 	var waits []string
-	var ready latestTime
+	var ready maxTimeAccumulator
 	for _, a := range d.Algorithms {
 		if pending, ok := ring.PendingSwitch[a]; ok {
-			text, readyAt, _ := describeSwitchWait(d, ring, a)
+			text, readyAt, _ := describeKeySwitchWait(d, ring, a)
 			if pending.Planned && readyAt != 0 {
 				text = "its standby has to be in DNS for publish_safety first"
-				readyAt = readyAt + int64(st.Policy(d).PublishSafety/time.Second)
+				readyAt = readyAt + int64(st.RotationPolicy(d).PublishSafety/time.Second)
 				if readyAt <= st.Time() {
 					text = "the leader first checks whether the customer's DNS still has the record of the next key"
 					readyAt = 0
@@ -387,11 +387,11 @@ func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
 		Scope:   api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
 		Domains: len(r.Scope.Domains), Emergency: r.Emergency, Drill: r.Drill, OldKeyAction: api.OldKeyAction(r.OldKeyAction.String()), Compromised: r.CompromiseKind(),
 		Reason: r.Reason, Actor: r.Actor, StartedByTenant: r.StartedByTenant, StartedAt: request.UnixTime(r.StartedAt), EndedAt: request.UnixTimeOrNil(r.EndedAt),
-		Total: int(max(r.Total, r.Started)), Done: int(r.Started - r.Waiting),
-		Switched: int(r.Switched), Waiting: int(r.Waiting), NeedsRecord: int(r.NeedsRecord), RemainingTXTKeys: int(r.RemainingTXTKeys), Skipped: int(r.Skipped), Dropped: int(r.Dropped),
+		Total: int(max(r.Total, r.NumDomainsStarted)), Done: int(r.NumDomainsStarted - r.Waiting),
+		Switched: int(r.Switched), Waiting: int(r.Waiting), NeedsRecord: int(r.NumAwaitingCustomerRecord), RemainingTXTKeys: int(r.NumOldTXTKeysPublished), Skipped: int(r.Skipped), Dropped: int(r.NumAbandoned),
 		RolledBack: int(r.RolledBack), NotRolledBack: int(r.NotRolledBack), UnreachableNodes: []string{},
-		Standbys: api.StandbyProgress{Refilled: int(r.Refilled), Total: int(r.Refilled + r.Refilling)},
-		Canary:   api.CanaryProgress{Stages: []int{}, Stage: int(r.Stage) + 1, PausedSince: request.UnixTimeOrNil(r.PausedAt)},
+		Standbys: api.StandbyProgress{Refilled: int(r.NumWithNewStandby), Total: int(r.NumWithNewStandby + r.NumAwaitingNewStandby)},
+		Canary:   api.CanaryProgress{Stages: []int{}, Stage: int(r.CanaryStageIndex) + 1, PausedSince: request.UnixTimeOrNil(r.StagePauseStartedAt)},
 		ETA:      request.UnixTimeOrNil(r.ETA(st.Time())),
 	}
 	if r.CompromisedToken != nil {
@@ -402,17 +402,17 @@ func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
 	out.ExposureEndsAt = bulkExposureEnd(r)
 	out.MailAtRisk = describeBulkMailAtRisk(r)
 	if r.ScanDone && !r.RollingBack {
-		out.Total = int(r.Started)
+		out.Total = int(r.NumDomainsStarted)
 	}
 	if r.RollingBack {
-		out.Total = int(r.Started)
+		out.Total = int(r.NumDomainsStarted)
 		out.Done = int(r.RolledBack + r.NotRolledBack)
 	}
-	for _, percent := range r.CanaryStages {
+	for _, percent := range r.CanaryStagePercents {
 		out.Canary.Stages = append(out.Canary.Stages, int(percent))
 	}
-	if r.PausedAt != 0 && r.PauseDuration != 0 {
-		out.Canary.ResumesAt = request.UnixTimeOrNil(r.PausedAt + r.PauseDuration)
+	if r.StagePauseStartedAt != 0 && r.StagePauseSeconds != 0 {
+		out.Canary.ResumesAt = request.UnixTimeOrNil(r.StagePauseStartedAt + r.StagePauseSeconds)
 	}
 	return out
 }

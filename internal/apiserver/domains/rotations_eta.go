@@ -16,39 +16,39 @@ import (
 const (
 	// rsaKeyGenerationDuration is the typical time needed to generate one RSA key.
 	rsaKeyGenerationDuration = 45 * time.Millisecond
-	// maxSampledDomains limits the domains whose keys are examined for an estimate.
-	maxSampledDomains = 20_000
+	// maxDomainsSampledForETA limits the domains whose keys are examined for an estimate.
+	maxDomainsSampledForETA = 20_000
 )
 
-// estimate sets spec.Total to the number of domains in the rotation, and spec.ExpectedEndAt to the
-// time at which the last of them is expected to have switched keys.
-func (h *bulkRotationHandler) estimate(spec *state.RotationSpec) {
+// estimateTotalAndEnd sets spec.Total to the number of domains in the rotation, and
+// spec.ExpectedEndAt to the time at which the last of them is expected to have switched keys.
+func (h *bulkRotationHandler) estimateTotalAndEnd(spec *state.RotationSpec) {
 	st := h.Replica.State()
 	r := &state.BulkRotation{RotationSpec: *spec, StartedAt: max(st.Time(), h.now().Unix())}
 	scanned, slowest := 0, int64(1)
 	for d := range st.DomainsInRotation(r, state.ID{}, &scanned) {
 		spec.Total++
-		if spec.Total > maxSampledDomains {
+		if spec.Total > maxDomainsSampledForETA {
 			continue
 		}
 		for _, a := range d.Algorithms {
-			slowest = max(slowest, secondsUntilSwitch(d.Ring(), a, spec, st.Policy(d), st.Time()))
+			slowest = max(slowest, secondsUntilSwitch(d.Ring(), a, spec, st.RotationPolicy(d), st.Time()))
 		}
 	}
 	spec.ExpectedEndAt = r.StartedAt + slowest
 	switch {
-	case spec.StoreCompromised:
+	case spec.KeyStoreCompromised:
 		// Each domain needs a newly generated key.
 		spec.ExpectedEndAt += int64(time.Duration(spec.Total) * rsaKeyGenerationDuration / time.Second)
 	case r.IsPlanned() && !st.Settings().VerificationDisabled:
-		spec.ExpectedEndAt += int64(spec.Total / leader.MaxSwitchChecksPerSecond)
+		spec.ExpectedEndAt += int64(spec.Total / leader.MaxPreSwitchChecksPerSecond)
 	}
 }
 
 // secondsUntilSwitch returns the number of seconds until the ring's next key of algorithm a can
 // sign.
 func secondsUntilSwitch(ring keys.Ring, a keys.Algorithm, spec *state.RotationSpec, p keys.Policy, now int64) int64 {
-	if spec.StoreCompromised {
+	if spec.KeyStoreCompromised {
 		if after, err := ring.RotateAfterStoreCompromise(a, 0, spec.OldKeyAction, now, p); err == nil {
 			ring = after
 		}
@@ -67,10 +67,10 @@ func (h *bulkRotationHandler) extendETAForVendors(ctx context.Context, r *state.
 	var slowest *state.Vendor
 	var signers keyusage.RotationSigners
 	for v := range request.FromContext(ctx).State.Vendors() {
-		if v.Queue.Domains == 0 || r.State == state.RotationPaused || slowest != nil && v.Queue.DoneAt <= slowest.Queue.DoneAt {
+		if v.Queue.Domains == 0 || r.State == state.RotationPaused || slowest != nil && v.Queue.ExpectedDoneAt <= slowest.Queue.ExpectedDoneAt {
 			continue
 		}
-		if signers.At.IsZero() {
+		if signers.ScannedAt.IsZero() {
 			timeoutCtx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 			signers, _ = h.usage.RotationSigners(timeoutCtx, r.ID)
 			cancel()
@@ -82,7 +82,7 @@ func (h *bulkRotationHandler) extendETAForVendors(ctx context.Context, r *state.
 	if slowest == nil {
 		return
 	}
-	if at := request.UnixTime(slowest.Queue.DoneAt); out.ETA == nil || out.ETA.Before(at) {
+	if at := request.UnixTime(slowest.Queue.ExpectedDoneAt); out.ETA == nil || out.ETA.Before(at) {
 		out.ETA, out.Vendor = &at, slowest.Name
 	}
 }

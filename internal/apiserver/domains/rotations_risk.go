@@ -15,19 +15,20 @@ import (
 // isEmergency reports whether r is an emergency rotation or a drill, and is not being rolled back.
 func isEmergency(r *state.BulkRotation) bool { return (r.Emergency || r.Drill) && !r.RollingBack }
 
-// numUnswitched returns the number of domains in r that still sign with the key to be replaced.
-func numUnswitched(r *state.BulkRotation) uint32 {
-	return r.Waiting + r.Outstanding()
+// numDomainsOnOldKey returns the number of domains in r that still sign with the key to be
+// replaced.
+func numDomainsOnOldKey(r *state.BulkRotation) uint32 {
+	return r.Waiting + r.NumDomainsLeftToStart()
 }
 
 // bulkExposureEnd returns the time at which the last old key of an emergency rotation expires from
 // caches. It returns nil if r is not an emergency, or while an old key still signs, a customer
 // still has a copy of one, or a grant could not be ended.
 func bulkExposureEnd(r *state.BulkRotation) *time.Time {
-	if !isEmergency(r) || numUnswitched(r) > 0 || r.RemainingTXTKeys > 0 || r.GrantsFailed > 0 {
+	if !isEmergency(r) || numDomainsOnOldKey(r) > 0 || r.NumOldTXTKeysPublished > 0 || r.GrantsFailed > 0 {
 		return nil
 	}
-	return request.UnixTimeOrNil(r.ExposedUntil)
+	return request.UnixTimeOrNil(r.OldKeysCachedUntil)
 }
 
 // describeBulkMailAtRisk describes which mail fails DKIM because of an emergency rotation. It
@@ -42,20 +43,20 @@ func describeBulkMailAtRisk(r *state.BulkRotation) string {
 		switch r.OldKeyAction {
 		case keys.ActionRevoke:
 			text = "mail signed with " + oldKeys + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
-		case keys.ActionRevokeWhenSwitched:
+		case keys.ActionRevokeAfterSignersSwitch:
 			text = "mail signed with " + oldKeys + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_wait of the pool is over"
 		default:
 			text = "none signed with " + oldKeys + ", which stay in DNS until their retirement ends; a thief's mail verifies too"
 		}
 	}
-	if remaining := numUnswitched(r); remaining > 0 {
+	if remaining := numDomainsOnOldKey(r); remaining > 0 {
 		text += fmt.Sprintf(". Until they switch, %s by the old key, and what a thief signs for them verifies", request.Pluralize(remaining, "domain signs", "domains sign"))
 	}
-	if r.RemainingTXTKeys > 0 {
-		text += fmt.Sprintf(". Customers still have %s as TXT records, and what a thief signs with them verifies", request.Pluralize(r.RemainingTXTKeys, "old key"))
+	if r.NumOldTXTKeysPublished > 0 {
+		text += fmt.Sprintf(". Customers still have %s as TXT records, and what a thief signs with them verifies", request.Pluralize(r.NumOldTXTKeysPublished, "old key"))
 	}
-	if r.RevokedForSlot > 0 {
-		text += ". Mail signed with " + request.Pluralize(r.RevokedForSlot, "older key") + ", revoked to free the slots, fails DKIM"
+	if r.NumRevokedToFreeSlot > 0 {
+		text += ". Mail signed with " + request.Pluralize(r.NumRevokedToFreeSlot, "older key") + ", revoked to free the slots, fails DKIM"
 	}
 	return text
 }
@@ -71,7 +72,7 @@ func (h *bulkRotationHandler) addSignersOnOldKeys(ctx context.Context, r *state.
 	if !ok {
 		return
 	}
-	at := signers.At.UTC().Truncate(time.Second)
+	at := signers.ScannedAt.UTC().Truncate(time.Second)
 	out.SignersCheckedAt = &at
 	out.SignersOnOldKey = []api.Signer{}
 	out.UnreachableNodes = request.SortedUnion(request.FromContext(ctx).Caller.RedactNodes(signers.UnreportedNodes), nil)

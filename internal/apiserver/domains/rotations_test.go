@@ -99,7 +99,7 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 		for i := range 3 {
 			h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), api.ModeDelegated).ID)
 		}
-		h.RotationSignersResult = keyusage.RotationSigners{At: time.Unix(h.ClusterTime, 500), OnOldKeys: []keyusage.Signer{{Token: "mta-1"}}, UnreportedNodes: []string{"node-2"}}
+		h.RotationSignersResult = keyusage.RotationSigners{ScannedAt: time.Unix(h.ClusterTime, 500), OnOldKeys: []keyusage.Signer{{TokenID: "mta-1"}}, UnreportedNodes: []string{"node-2"}}
 		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+action+`","canary":[34,100],"reason":"leaked"}`))
 		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
 			t.Errorf("%s: at the start, exposure ends at %v with mail at risk %q, want no end and 3 unswitched domains", action, r.ExposureEndsAt, r.MailAtRisk)
@@ -118,7 +118,7 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 		if len(r.SignersOnOldKey) != 1 || r.SignersCheckedAt == nil || r.SignersCheckedAt.Unix() != h.ClusterTime || len(r.UnreachableNodes) != 1 || r.Standbys.Total != 3 {
 			t.Errorf("%s: signers on old keys = %v at %v, unreachable nodes = %v, standbys = %+v, want 1 signer now, 1 node and 3 standbys", action, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.Standbys)
 		}
-		h.RotationSignersResult.At = time.Time{}
+		h.RotationSignersResult.ScannedAt = time.Time{}
 		r = h.GetRotation(r.ID)
 		if r.SignersOnOldKey != nil || r.SignersCheckedAt != nil {
 			t.Errorf("%s: without a scan, signers on old keys = %v at %v, want nil", action, r.SignersOnOldKey, r.SignersCheckedAt)
@@ -139,7 +139,7 @@ func TestStoreLeakRotationReportsETA(t *testing.T) {
 		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), api.ModeDelegated).ID)
 	}
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"leaked"}`))
-	if want := r.StartedAt.Unix() + keys.UniquePublishInterval; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 {
+	if want := r.StartedAt.Unix() + keys.UniqueSelectorPublishInterval; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 {
 		// Generating 22 keys takes about a second.
 		t.Errorf("ETA = %v, want about Unix time %d", r.ETA, want)
 	}
@@ -185,8 +185,8 @@ func TestBulkRotationHonorsIdempotencyKey(t *testing.T) {
 	var ids []string
 	for range 2 {
 		r := servertest.NewRequest("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"reason":"leaked"}`)
-		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-		r.Header.Set(state.IdempotencyField, "r-1")
+		r.Header.Set("Authorization", "Bearer "+h.TokensByScope["admin"])
+		r.Header.Set(state.IdempotencyKeyHeader, "r-1")
 		ids = append(ids, servertest.Decode[api.BulkRotation](h, h.Send(r)).ID)
 	}
 	if ids[0] != ids[1] {
@@ -203,14 +203,14 @@ func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 	h.AddDomain("globex", "c.example", api.ModeCNAME)
 	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["b.example","c.example"]},"reason":"plain"}`))
 	for _, tenant := range []string{"tenant:acme", "tenant:globex"} {
-		if a := h.As(tenant, "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
+		if a := h.DoAs(tenant, "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
 			t.Errorf("GET of a rotation across tenants as %s = %d, want 404", tenant, a.Code)
 		}
 	}
 	for _, scope := range []string{`{"domains":["a.example","b.example"]}`, `{"tenant":"acme"}`} {
-		own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
+		own := servertest.Decode[api.BulkRotation](h, h.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
 		for _, newState := range []string{"paused", "running", "aborted"} {
-			if a := h.As("tenant:acme", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+newState+`"}`); a.Code != http.StatusOK {
+			if a := h.DoAs("tenant:acme", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+newState+`"}`); a.Code != http.StatusOK {
 				t.Fatalf("PATCH to state %s = %d %s, want 200", newState, a.Code, a.Body)
 			}
 		}
@@ -218,7 +218,7 @@ func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 			h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+deleted.ID+"?now=true&reason=test", "")
 		}
 		var eventTypes []string
-		for _, e := range servertest.Decode[api.AuditPage](h, h.As("tenant:acme", "GET", "/v1/audit?limit=1000", "")).Items {
+		for _, e := range servertest.Decode[api.AuditPage](h, h.DoAs("tenant:acme", "GET", "/v1/audit?limit=1000", "")).Items {
 			if strings.HasPrefix(e.Type, "rotation.") && strings.Contains(string(e.Data), own.ID) {
 				eventTypes = append(eventTypes, e.Type)
 			}
@@ -229,7 +229,7 @@ func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 		if len(eventTypes) != 4 || !slices.Equal(eventTypes[1:], []string{"rotation.paused", "rotation.resumed", "rotation.aborted"}) {
 			t.Errorf("scope %s: rotation events = %q, want the start, then paused, resumed and aborted", scope, eventTypes)
 		}
-		if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
+		if a := h.DoAs("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
 			t.Errorf("scope %s: GET of the tenant's own rotation = %d %s, want 200", scope, a.Code, a.Body)
 		}
 	}
@@ -239,30 +239,30 @@ func TestBulkRotationIsolatesTenants(t *testing.T) {
 	h := newFixture(t)
 	h.ConfirmStandbys(h.AddDomain("acme", "a.example", api.ModeCNAME).ID)
 	h.ConfirmStandbys(h.AddDomain("globex", "b.example", api.ModeCNAME).ID)
-	own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
+	own := servertest.Decode[api.BulkRotation](h, h.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
 	other := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"plain"}`))
-	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
 		t.Errorf("GET of the tenant's own rotation = %d %s, want 200", a.Code, a.Body)
 	}
 	for _, call := range [][3]string{{"GET", "", ""}, {"GET", "/domains", ""}, {"PATCH", "", `{"state":"aborted"}`}} {
-		if a := h.As("tenant:acme", call[0], "/v1/rotations/"+other.ID+call[1], call[2]); a.Code != http.StatusNotFound {
+		if a := h.DoAs("tenant:acme", call[0], "/v1/rotations/"+other.ID+call[1], call[2]); a.Code != http.StatusNotFound {
 			t.Errorf("%s on the platform's rotation = %d, want 404", call, a.Code)
 		}
 	}
 	for _, scope := range []string{`{"all":true}`, `{"pool":"default"}`, `{"tenant":"globex"}`} {
-		if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"x"}`); a.Code != http.StatusForbidden {
+		if a := h.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"x"}`); a.Code != http.StatusForbidden {
 			t.Errorf("tenant rotating scope %s = %d %s, want 403", scope, a.Code, a.Body)
 		}
 	}
-	if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["b.example"]},"reason":"x"}`); a.Code != http.StatusNotFound {
+	if a := h.DoAs("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["b.example"]},"reason":"x"}`); a.Code != http.StatusNotFound {
 		t.Errorf("tenant rotating another tenant's domain = %d %s, want 404", a.Code, a.Body)
 	}
 	cursor := ""
 	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.example","b.example"]},"reason":"plain"}`))
-	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
 		t.Errorf("GET of a rotation across tenants = %d %s, want 404", a.Code, a.Body)
 	}
-	if list := servertest.Decode[domains.BulkRotationList](h, h.As("tenant:acme", "GET", "/v1/rotations", "")); len(list.Items) != 1 {
+	if list := servertest.Decode[domains.BulkRotationList](h, h.DoAs("tenant:acme", "GET", "/v1/rotations", "")); len(list.Items) != 1 {
 		t.Errorf("tenant's rotations = %+v, want 1", list)
 	}
 	for page, want := range []string{mixed.ID, other.ID, own.ID} {
@@ -277,7 +277,7 @@ func TestBulkRotationIsolatesTenants(t *testing.T) {
 func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 	h := newFixture(t)
 	h.ConfirmStandbys(h.AddDomain("acme", "a.example", api.ModeCNAME).ID)
-	before := h.Snapshot()
+	before := h.EncodedState()
 	for name, c := range map[string]struct {
 		body           string
 		code           int
@@ -308,7 +308,7 @@ func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 			t.Errorf("GET %s = %d %s, want 404 for field id", path, a.Code, a.Body)
 		}
 	}
-	if string(before) != string(h.Snapshot()) {
+	if string(before) != string(h.EncodedState()) {
 		t.Error("a rejected request changed the state")
 	}
 }
@@ -318,7 +318,7 @@ func TestBulkRotationReportsSkipReasons(t *testing.T) {
 	h.AddDelegatedDomain("acme", "send.good.example")
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddDelegatedDomain("acme", "send.left.example").ID, "")
 	h.AddDelegatedDomain("globex", "send.stopped.example")
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.AddDomain("acme", "new.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`))

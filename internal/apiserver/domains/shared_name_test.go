@@ -16,7 +16,7 @@ import (
 func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	const name = "hd1._domainkey.helpdesk.test"
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/helpdesk.test", `{"contact":"host.master@helpdesk.test","customers":false}`)
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/helpdesk.test/records/hd1._domainkey/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{keystest.Pair(61).Payload()}}))
 	var items []api.ImportItem

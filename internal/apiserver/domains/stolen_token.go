@@ -30,10 +30,10 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 		var ok bool
 		if t, ok = st.Accounts().RevokedToken(in.ID); !ok {
 			return nil, request.NotFound("id", "no token %q is valid or among the last %d revoked ones. Check the ID. For an older token, run: authd rotate --all --emergency",
-				request.Truncate(in.ID), accounts.MaxRevokedTokens)
+				request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
 		}
 	}
-	out := api.CompromisedToken{Removed: []api.RRset{}, Remaining: remainingAccess(st, t)}
+	out := api.CompromisedToken{Removed: []api.RRset{}, Remaining: accessLeftAfterRevocation(st, t)}
 	var commands []state.Command
 	spec, hasGrants := st.CompromisedTokenRotation(t)
 	if hasGrants {
@@ -41,8 +41,8 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 		if err != nil {
 			return nil, err
 		}
-		h.estimate(&spec)
-		reportGrants(st, spec, &out)
+		h.estimateTotalAndEnd(&spec)
+		addCompromisedTokenGrants(st, spec, &out)
 		// The rotation comes first, in case the caller is revoking its own token.
 		commands = append(commands, state.StartRotation{ID: id, RotationSpec: spec})
 	}
@@ -66,18 +66,18 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 			p.Detail = "the token is revoked, but its grants have not ended; repeat this request after fixing this: " + p.Detail
 			return nil, p
 		}
-		resp, err := h.currentRotation(ctx, results[0].ID)
+		resp, err := h.currentRotationResponse(ctx, results[0].ID)
 		if err != nil {
 			return nil, err
 		}
 		out.Rotation = &resp.Body
 	}
-	return &compromisedTokenResponse{out}, h.WaitIfRequested(ctx, in.WaitParam, index)
+	return &compromisedTokenResponse{out}, h.AwaitPropagationIfRequested(ctx, in.WaitParam, index)
 }
 
-// reportGrants adds to out the records that the rotation will remove, and the keys that it cannot
-// revoke.
-func reportGrants(st state.State, spec state.RotationSpec, out *api.CompromisedToken) {
+// addCompromisedTokenGrants adds to out the records that the rotation will remove, and the keys
+// that it cannot revoke.
+func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api.CompromisedToken) {
 	r := &state.BulkRotation{RotationSpec: spec, StartedAt: st.Time()}
 	scanned := 0
 	pasted := 0
@@ -96,7 +96,7 @@ func reportGrants(st state.State, spec state.RotationSpec, out *api.CompromisedT
 			if g.Key.Imported && !g.Key.PublicOnly {
 				imported++
 			}
-			if !ring.IsTXTKey(*g.Key) {
+			if !ring.HasCustomerTXTCopy(*g.Key) {
 				continue
 			}
 			pasted++
@@ -120,13 +120,13 @@ func reportGrants(st state.State, spec state.RotationSpec, out *api.CompromisedT
 	}
 }
 
-// remainingAccess returns the access that an attacker who stole t may keep, apart from grants in
-// individual domains.
-func remainingAccess(st state.State, t *accounts.AccessToken) []api.RemainingGrant {
+// accessLeftAfterRevocation returns the access that an attacker who stole t may keep, apart from
+// grants in individual domains.
+func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.RemainingGrant {
 	list := []api.RemainingGrant{}
 	hasAccount := false
 	for v := range st.Vendors() {
-		if v.Token != t.ID {
+		if v.ConnectorTokenID != t.ID {
 			continue
 		}
 		hasAccount = true

@@ -31,43 +31,45 @@ import (
 	"authd/zone"
 )
 
-// surveyKinds lists kinds of customers, each with the records of customer n at the selector mk1 and
-// the expected result of a survey.
-var surveyKinds = []struct {
+// surveyCustomerCases lists kinds of customers, each with the records of customer n at the selector
+// mk1 and the expected result of a survey.
+var surveyCustomerCases = []struct {
 	name       string
-	records    func(r *fakeResolver, n int) []string
+	records    func(r *surveyResolver, n int) []string
 	wantKind   dkimsurvey.RecordKind
 	importable bool // whether the import accepts the customer
 }{
-	{"CNAME", func(r *fakeResolver, n int) []string { return r.addCNAME(n, r.keyRecord(n)) }, dkimsurvey.KindCNAME, true},
-	{"two CNAMEs", func(r *fakeResolver, n int) []string {
+	{"CNAME", func(r *surveyResolver, n int) []string { return r.addCNAME(n, r.newKeyFileAndRecord(n)) }, dkimsurvey.KindCNAME, true},
+	{"two CNAMEs", func(r *surveyResolver, n int) []string {
 		r.records[fmt.Sprintf("mk2._domainkey.c%d.example.", n)] = []string{fmt.Sprintf("CNAME mk2.c%d.dkim.mailer.test.", n)}
-		return r.addCNAME(n, r.keyRecord(n))
+		return r.addCNAME(n, r.newKeyFileAndRecord(n))
 	}, dkimsurvey.KindCNAME, true},
-	{"truncated over UDP", func(r *fakeResolver, n int) []string { return append(r.addCNAME(n, r.keyRecord(n)), "CUT") }, dkimsurvey.KindCNAME, true},
-	{"pasted", func(r *fakeResolver, n int) []string { return []string{r.keyRecord(n)} }, dkimsurvey.KindPasted, true},
-	{"pasted, 2,048 bits", func(r *fakeResolver, n int) []string { return []string{publicKeyRecord(r.primePair(1024, n/16))} }, dkimsurvey.KindPasted, false},
-	{"pasted, 768 bits", func(r *fakeResolver, n int) []string { return []string{publicKeyRecord(r.primePair(384, n/16))} }, dkimsurvey.KindPasted, false},
-	{"one name for all", func(r *fakeResolver, n int) []string {
-		r.records["all.dkim.mailer.test."] = []string{r.keyRecord(-1)}
+	{"truncated over UDP", func(r *surveyResolver, n int) []string { return append(r.addCNAME(n, r.newKeyFileAndRecord(n)), "CUT") }, dkimsurvey.KindCNAME, true},
+	{"pasted", func(r *surveyResolver, n int) []string { return []string{r.newKeyFileAndRecord(n)} }, dkimsurvey.KindPasted, true},
+	{"pasted, 2,048 bits", func(r *surveyResolver, n int) []string { return []string{publicKeyRecord(r.primePair(1024, n/16))} }, dkimsurvey.KindPasted, false},
+	{"pasted, 768 bits", func(r *surveyResolver, n int) []string { return []string{publicKeyRecord(r.primePair(384, n/16))} }, dkimsurvey.KindPasted, false},
+	{"one name for all", func(r *surveyResolver, n int) []string {
+		r.records["all.dkim.mailer.test."] = []string{r.newKeyFileAndRecord(-1)}
 		return []string{"CNAME all.dkim.mailer.test."}
 	}, dkimsurvey.KindCNAME, true},
-	{"one key for all", func(r *fakeResolver, n int) []string { return r.addCNAME(n, r.keyRecord(-1)) }, dkimsurvey.KindCNAME, true},
-	{"one pasted key for all", func(r *fakeResolver, n int) []string { return []string{r.keyRecord(-2)} }, dkimsurvey.KindPasted, true},
-	{"CNAME to another provider", func(r *fakeResolver, n int) []string {
+	{"one key for all", func(r *surveyResolver, n int) []string { return r.addCNAME(n, r.newKeyFileAndRecord(-1)) }, dkimsurvey.KindCNAME, true},
+	{"one pasted key for all", func(r *surveyResolver, n int) []string { return []string{r.newKeyFileAndRecord(-2)} }, dkimsurvey.KindPasted, true},
+	{"CNAME to another provider", func(r *surveyResolver, n int) []string {
 		name := fmt.Sprintf("c%d.provider.example.", n)
 		r.records[name] = []string{publicKeyRecord(r.primePair(512, n+2))}
 		return []string{"CNAME " + name}
 	}, dkimsurvey.KindCNAME, false},
-	{"no record", func(*fakeResolver, int) []string { return nil }, dkimsurvey.KindNone, false},
-	{"revoked", func(*fakeResolver, int) []string { return []string{`TXT "v=DKIM1; p="`} }, dkimsurvey.KindNone, false},
-	{"unrelated TXT record", func(*fakeResolver, int) []string { return []string{`TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
-	{"two TXT records", func(r *fakeResolver, n int) []string { return []string{r.keyRecord(n), `TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
-	{"CNAME to nowhere", func(*fakeResolver, int) []string { return []string{"CNAME gone.dkim.mailer.test."} }, dkimsurvey.KindNone, false},
-	{"CNAME to itself", func(_ *fakeResolver, n int) []string {
+	{"no record", func(*surveyResolver, int) []string { return nil }, dkimsurvey.KindNone, false},
+	{"revoked", func(*surveyResolver, int) []string { return []string{`TXT "v=DKIM1; p="`} }, dkimsurvey.KindNone, false},
+	{"unrelated TXT record", func(*surveyResolver, int) []string { return []string{`TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
+	{"two TXT records", func(r *surveyResolver, n int) []string {
+		return []string{r.newKeyFileAndRecord(n), `TXT "v=spf1 -all"`}
+	}, dkimsurvey.KindNone, false},
+	{"CNAME to nowhere", func(*surveyResolver, int) []string { return []string{"CNAME gone.dkim.mailer.test."} }, dkimsurvey.KindNone, false},
+	{"CNAME to itself", func(_ *surveyResolver, n int) []string {
 		return []string{fmt.Sprintf("CNAME mk1._domainkey.c%d.example.", n)}
 	}, dkimsurvey.KindNone, false},
-	{"broken servers", func(*fakeResolver, int) []string { return []string{"SERVFAIL"} }, dkimsurvey.KindUnknown, false},
+	{"broken servers", func(*surveyResolver, int) []string { return []string{"SERVFAIL"} }, dkimsurvey.KindUnknown, false},
 }
 
 // This test surveys simulated customers and imports the list that the survey writes.
@@ -79,10 +81,10 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_SURVEY")); err == nil {
 		count = n
 	}
-	resolver := &fakeResolver{T: t, records: map[string][]string{}, files: fstest.MapFS{}, primes: map[int][]*big.Int{}}
+	resolver := &surveyResolver{T: t, records: map[string][]string{}, privateKeyFiles: fstest.MapFS{}, primesByBitSize: map[int][]*big.Int{}}
 	list := "Account,Sending Domain,Selector\n"
 	for n := range count {
-		kind := surveyKinds[n%len(surveyKinds)]
+		kind := surveyCustomerCases[n%len(surveyCustomerCases)]
 		selector := "mk1"
 		resolver.records[fmt.Sprintf("mk1._domainkey.c%d.example.", n)] = kind.records(resolver, n)
 		if kind.name == "two CNAMEs" {
@@ -94,7 +96,7 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 	if err != nil || len(bad) > 0 {
 		t.Fatalf("ReadCustomers() returned bad lines %v and error %v, want neither", bad, err)
 	}
-	files, err := dkimsurvey.FindKeyFiles(resolver.files, "/keys")
+	files, err := dkimsurvey.FindKeyFiles(resolver.privateKeyFiles, "/keys")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,13 +112,13 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	importList := string(found.ImportList(files, pattern))
+	importList := string(found.ImportCSV(files, pattern))
 
 	want := map[dkimsurvey.RecordKind]int{}
 	numOtherProvider := 0
 	numImportable := 0
 	for n, c := range found.Customers {
-		kind := surveyKinds[n%len(surveyKinds)]
+		kind := surveyCustomerCases[n%len(surveyCustomerCases)]
 		want[kind.wantKind]++
 		if kind.name == "CNAME to another provider" {
 			numOtherProvider++
@@ -124,12 +126,12 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 		if kind.importable {
 			numImportable++
 		}
-		if c.Kind != kind.wantKind || (c.ExclusionReason == "") != kind.importable || (c.SharedWith > 0) != strings.HasPrefix(kind.name, "one ") ||
+		if c.Kind != kind.wantKind || (c.ExclusionReason == "") != kind.importable || (c.NumOthersWithSameKey > 0) != strings.HasPrefix(kind.name, "one ") ||
 			c.UnusableKey != strings.Contains(kind.name, "768") || c.Kind == dkimsurvey.KindPasted && c.WeakKey == strings.Contains(kind.name, "2,048") {
 			t.Errorf("%s: survey result = %+v, want kind %v, importable = %t and matching key flags", kind.name, c, kind.wantKind, kind.importable)
 		}
 	}
-	got := fmt.Sprint(found.TargetZones, found.NumPasted, found.NumWithoutKey, found.NumUnknown, strings.Count(importList, "\n")-1)
+	got := fmt.Sprint(found.TargetZones, found.NumPastedKeys, found.NumWithoutKey, found.NumFailedLookups, strings.Count(importList, "\n")-1)
 	if want := fmt.Sprint([]dkimsurvey.TargetZone{{Name: "mailer.test", NumCustomers: want[dkimsurvey.KindCNAME] - numOtherProvider}, {Name: "provider.example", NumCustomers: numOtherProvider}},
 		want[dkimsurvey.KindPasted], want[dkimsurvey.KindNone], want[dkimsurvey.KindUnknown], numImportable); got != want {
 		t.Errorf("survey totals = %s, want %s", got, want)
@@ -137,26 +139,26 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 	resolver.checkImport(importList, numImportable)
 }
 
-// A fakeResolver serves the records of simulated customers, and holds the platform's private key
+// A surveyResolver serves the records of simulated customers, and holds the platform's private key
 // files.
-type fakeResolver struct {
+type surveyResolver struct {
 	*testing.T
-	records map[string][]string // type and value of each record, by name
-	files   fstest.MapFS
-	primes  map[int][]*big.Int // by size in bits
+	records         map[string][]string // type and value of each record, by name
+	privateKeyFiles fstest.MapFS
+	primesByBitSize map[int][]*big.Int // by size in bits
 }
 
 // checkImport imports list, and checks that each customer's mail is then signed with the key that
 // is in their DNS.
-func (r *fakeResolver) checkImport(list string, count int) {
+func (r *surveyResolver) checkImport(list string, count int) {
 	r.Helper()
 	h := newFixture(r.T)
-	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
+	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.TokensByScope["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		r.Fatal(err)
 	}
 	parsed, err := importfile.Read(strings.NewReader(list), importfile.Options{ReadKeyFile: func(file string) (string, error) {
-		f, ok := r.files[strings.TrimPrefix(file, "/keys/")]
+		f, ok := r.privateKeyFiles[strings.TrimPrefix(file, "/keys/")]
 		if !ok {
 			return "", errors.New("no file " + file)
 		}
@@ -165,7 +167,7 @@ func (r *fakeResolver) checkImport(list string, count int) {
 	if err != nil || len(parsed.BadLines) > 0 {
 		r.Fatalf("Read() returned bad lines %v and error %v, want neither", parsed.BadLines, err)
 	}
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	checked, err := importfile.DryRun(r.Context(), client, parsed.Items, func(int) {})
 	if err != nil || len(checked.BadLines) > 0 {
 		r.Fatalf("DryRun() returned bad lines %v and error %v, want neither", checked.BadLines, err)
@@ -184,7 +186,7 @@ func (r *fakeResolver) checkImport(list string, count int) {
 	}
 	for i, item := range parsed.Items {
 		h.mustVerify(item.Domain)
-		if i < len(surveyKinds) {
+		if i < len(surveyCustomerCases) {
 			// These items include every importable kind.
 			h.checkMailVerifies(item.Domain)
 		}
@@ -227,43 +229,43 @@ func (h *fixture) checkMailVerifies(domain string) {
 
 // addCNAME publishes key at a platform name, and returns the customer's CNAME record that points to
 // it.
-func (r *fakeResolver) addCNAME(n int, key string) []string {
+func (r *surveyResolver) addCNAME(n int, key string) []string {
 	name := fmt.Sprintf("mk1.c%d.dkim.mailer.test.", n)
 	r.records[name] = []string{key}
 	return []string{"CNAME " + name}
 }
 
-// keyRecord stores a 1,024-bit private key file and returns its TXT record. Each n >= -2 yields a
-// different key.
-func (r *fakeResolver) keyRecord(n int) string {
+// newKeyFileAndRecord stores a 1,024-bit private key file and returns its TXT record. Each n >= -2
+// yields a different key.
+func (r *surveyResolver) newKeyFileAndRecord(n int) string {
 	p, q := r.primePair(512, n+2)
 	one, e := big.NewInt(1), big.NewInt(65537)
 	order := new(big.Int).Mul(new(big.Int).Sub(p, one), new(big.Int).Sub(q, one))
 	key := &rsa.PrivateKey{PublicKey: rsa.PublicKey{N: new(big.Int).Mul(p, q), E: 65537}, D: new(big.Int).ModInverse(e, order), Primes: []*big.Int{p, q}}
 	key.Precompute()
-	r.files[fmt.Sprintf("%d/mk1.private", n)] = &fstest.MapFile{Data: pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})}
+	r.privateKeyFiles[fmt.Sprintf("%d/mk1.private", n)] = &fstest.MapFile{Data: pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})}
 	return publicKeyRecord(p, q)
 }
 
 // primePair returns two primes of the given size. Each n yields a different pair.
-func (r *fakeResolver) primePair(bits, n int) (p, q *big.Int) {
+func (r *surveyResolver) primePair(bits, n int) (p, q *big.Int) {
 	second := 1
 	for ; n >= second; second++ {
 		n -= second
 	}
-	for len(r.primes[bits]) <= second {
+	for len(r.primesByBitSize[bits]) <= second {
 		if bits == 1024 {
 			// Primes of this size are slow to generate, so reuse those of the test keys.
-			r.primes[bits] = append(r.primes[bits], new(big.Int).SetBytes(keystest.Pair(len(r.primes[bits])).CompactPrivateKey()))
+			r.primesByBitSize[bits] = append(r.primesByBitSize[bits], new(big.Int).SetBytes(keystest.Pair(len(r.primesByBitSize[bits])).CompactPrivateKey()))
 			continue
 		}
 		prime, err := rand.Prime(rand.Reader, bits)
 		if err != nil {
 			r.Fatal(err)
 		}
-		r.primes[bits] = append(r.primes[bits], prime)
+		r.primesByBitSize[bits] = append(r.primesByBitSize[bits], prime)
 	}
-	return r.primes[bits][n], r.primes[bits][second]
+	return r.primesByBitSize[bits][n], r.primesByBitSize[bits][second]
 }
 
 // publicKeyRecord returns the DKIM TXT record of the RSA key with the primes p and q.
@@ -279,7 +281,7 @@ func publicKeyRecord(p, q *big.Int) string {
 func splitTXTRecord(text string) string { return fmt.Sprintf("TXT %q %q", text[:100], text[100:]) }
 
 // serve starts the resolver on UDP and TCP and returns its address.
-func (r *fakeResolver) serve() netip.AddrPort {
+func (r *surveyResolver) serve() netip.AddrPort {
 	r.Helper()
 	for range 20 {
 		tcp, err := net.Listen("tcp", "127.0.0.1:0")
@@ -308,7 +310,7 @@ func (r *fakeResolver) serve() netip.AddrPort {
 }
 
 // answer returns the resolver's response to a TXT query for name, following CNAME records.
-func (r *fakeResolver) answer(name string, overTCP bool) *dns.Msg {
+func (r *surveyResolver) answer(name string, overTCP bool) *dns.Msg {
 	m := &dns.Msg{MsgHdr: dns.MsgHdr{RecursionAvailable: true}}
 	for range 3 {
 		owner := name

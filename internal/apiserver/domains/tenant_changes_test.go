@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	burstChanges   = 100     // changes that a tenant can make in one burst
-	bytesPerChange = 4 << 10 // body bytes that count as one more change
+	maxChangesPerBurst = 100     // changes that a tenant can make in one burst
+	bodyBytesPerChange = 4 << 10 // body bytes that count as one more change
 )
 
 func TestTenantChangesAreRateLimited(t *testing.T) {
@@ -26,7 +26,7 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 	domainID := h.AddDelegatedDomain("acme", "send.customer.example").ID
 	put := func(scope string, size int) servertest.Response {
 		h.Helper()
-		return h.As(scope, "PUT", "/v1/domains/"+domainID+"/records/www/TXT", `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
+		return h.DoAs(scope, "PUT", "/v1/domains/"+domainID+"/records/www/TXT", `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
 	}
 	accepted := 0
 	for ; accepted < 1000; accepted++ {
@@ -34,26 +34,26 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 			break
 		}
 	}
-	if accepted != burstChanges {
-		t.Errorf("accepted %d changes in a burst, want %d", accepted, burstChanges)
+	if accepted != maxChangesPerBurst {
+		t.Errorf("accepted %d changes in a burst, want %d", accepted, maxChangesPerBurst)
 	}
-	before, numIDs := h.Snapshot(), h.NumIDs
-	a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer2.example","mode":"cname"}`)
+	before, numIDs := h.EncodedState(), h.NumGeneratedIDs
+	a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer2.example","mode":"cname"}`)
 	if a.Code != http.StatusTooManyRequests || a.Problem.Code != "too_many" || !strings.Contains(a.Problem.Detail, `"acme"`) || !strings.Contains(a.Problem.Detail, "this attempt changed nothing") {
 		t.Errorf("change over the limit = %d %s, want 429 too_many naming the tenant", a.Code, a.Body)
 	}
-	if h.NumIDs != numIDs || !bytes.Equal(before, h.Snapshot()) {
+	if h.NumGeneratedIDs != numIDs || !bytes.Equal(before, h.EncodedState()) {
 		t.Error("the rejected request generated an ID or changed the state")
 	}
-	h.Tokens["tenant:acme"] = other
+	h.TokensByScope["tenant:acme"] = other
 	if a := put("tenant:acme", 10); a.Code != http.StatusTooManyRequests {
 		t.Errorf("change with another token of the tenant = %d, want 429", a.Code)
 	}
-	if a := h.As("tenant:acme", "GET", "/v1/domains/"+domainID, ""); a.Code != http.StatusOK {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/domains/"+domainID, ""); a.Code != http.StatusOK {
 		t.Errorf("read over the change limit = %d, want 200", a.Code)
 	}
 	for _, scope := range []string{"admin", "tenant:globex"} {
-		if a := h.As(scope, "POST", "/v1/domains", `{"tenant":"globex","domain":"send.`+scope[:5]+`.example","mode":"cname"}`); a.Code != http.StatusCreated && a.Code != http.StatusUnprocessableEntity {
+		if a := h.DoAs(scope, "POST", "/v1/domains", `{"tenant":"globex","domain":"send.`+scope[:5]+`.example","mode":"cname"}`); a.Code != http.StatusCreated && a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("change as %s = %d %s, want 201 or 422", scope, a.Code, a.Body)
 		}
 	}
@@ -73,8 +73,8 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 	for put("tenant:acme", 10).Code == http.StatusOK {
 		accepted++
 	}
-	if accepted > burstChanges/5-60_000/bytesPerChange {
-		t.Errorf("accepted %d more changes after a large one, want at most %d", accepted, burstChanges/5-60_000/bytesPerChange)
+	if accepted > maxChangesPerBurst/5-60_000/bodyBytesPerChange {
+		t.Errorf("accepted %d more changes after a large one, want at most %d", accepted, maxChangesPerBurst/5-60_000/bodyBytesPerChange)
 	}
 }
 
@@ -89,18 +89,18 @@ func TestChunkedBodyIsChargedByLength(t *testing.T) {
 			r := servertest.NewRequest("PUT", path, `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
 			r.ContentLength = -1
 			r.Header.Set("Content-Type", "application/json")
-			r.Header.Set("Authorization", "Bearer "+h.Tokens["tenant:acme"])
+			r.Header.Set("Authorization", "Bearer "+h.TokensByScope["tenant:acme"])
 			if a := h.Send(r); a.Code != http.StatusOK {
 				break
 			}
 		}
 		return n
 	}
-	if n := countAccepted(0); n != burstChanges {
-		t.Errorf("accepted %d short requests in a burst, want %d", n, burstChanges)
+	if n := countAccepted(0); n != maxChangesPerBurst {
+		t.Errorf("accepted %d short requests in a burst, want %d", n, maxChangesPerBurst)
 	}
-	if n := countAccepted(9 * bytesPerChange); n != burstChanges/10 {
-		t.Errorf("accepted %d requests that count as ten changes each, want %d", n, burstChanges/10)
+	if n := countAccepted(9 * bodyBytesPerChange); n != maxChangesPerBurst/10 {
+		t.Errorf("accepted %d requests that count as ten changes each, want %d", n, maxChangesPerBurst/10)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestOnlyAdminSetsTenantChangeLimit(t *testing.T) {
 	for _, bad := range []string{"-1", "3600001", `"many"`, "1.5"} {
 		h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_changes":`+bad+`}`)
 	}
-	if a := h.As("tenant:acme", "PATCH", "/v1/tenants/acme", `{"max_changes":0}`); a.Code != http.StatusForbidden {
+	if a := h.DoAs("tenant:acme", "PATCH", "/v1/tenants/acme", `{"max_changes":0}`); a.Code != http.StatusForbidden {
 		t.Errorf("tenant setting its own limit = %d, want 403", a.Code)
 	}
 }
@@ -127,12 +127,12 @@ func TestOnlyAdminSetsTenantChangeLimit(t *testing.T) {
 // take precedence over other tenants'.
 func TestBulkRotationIsChargedPerDomain(t *testing.T) {
 	h := newFixture(t)
-	for i := range 2 * domains.DomainsPerChange {
+	for i := range 2 * domains.RotatedDomainsPerChange {
 		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, so the tenant has accumulated three
 	rotate := func(scope string) servertest.Response {
-		return h.As(scope, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
+		return h.DoAs(scope, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
 	}
 	for range 2 {
 		if a := rotate("tenant:acme"); a.Code != http.StatusAccepted {

@@ -33,7 +33,7 @@ func (h *timelineHandler) Register(routes *request.Routes) {
 		out := api.Timeline{
 			Domain: d.Name.Host(), ID: d.ID.String(), At: request.UnixTime(st.Time()),
 			Keys: viewKeys(st, d, d.Ring()), Changes: []api.Event{},
-			Policy: platform.ViewPolicy(st.Policy(d)), Compromised: viewCompromise(st, d, h.now()),
+			Policy: platform.ViewPolicy(st.RotationPolicy(d)), Compromised: viewCompromise(st, d, h.now()),
 		}
 		release, err := h.Acquire(ctx)
 		if err != nil {

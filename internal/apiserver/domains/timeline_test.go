@@ -34,7 +34,7 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 			addresses++
 		}
 	}
-	readerView := servertest.Decode[api.Timeline](h, h.As("read", "GET", "/v1/domains/send.customer.example/timeline", ""))
+	readerView := servertest.Decode[api.Timeline](h, h.DoAs("read", "GET", "/v1/domains/send.customer.example/timeline", ""))
 	for _, e := range readerView.Changes {
 		if e.Source != "" {
 			t.Errorf("event for scope read = %+v, want no source address", e)
@@ -51,7 +51,7 @@ func TestTimelineHidesPreviousTenantEvents(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
 	for scope, want := range map[string]bool{"admin": true, "tenant:globex": false} {
-		timeline := servertest.Decode[api.Timeline](h, h.As(scope, "GET", "/v1/domains/"+d.ID+"/timeline", ""))
+		timeline := servertest.Decode[api.Timeline](h, h.DoAs(scope, "GET", "/v1/domains/"+d.ID+"/timeline", ""))
 		if got := slices.ContainsFunc(timeline.Changes, func(e api.Event) bool { return e.Tenant == "acme" }); got != want || len(timeline.Changes) == 0 {
 			t.Errorf("%s sees events of acme = %t among %d events, want %t among at least 1", scope, got, len(timeline.Changes), want)
 		}

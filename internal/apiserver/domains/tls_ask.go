@@ -12,11 +12,11 @@ import (
 	"authd/zone"
 )
 
-// A tlsAskHandler tells the web servers behind customers' tracking hosts for which names they may
-// obtain certificates.
-type tlsAskHandler struct{ now func() time.Time }
+// A certPermissionHandler tells the web servers behind customers' tracking hosts for which names
+// they may obtain certificates.
+type certPermissionHandler struct{ now func() time.Time }
 
-func (h *tlsAskHandler) Register(routes *request.Routes) {
+func (h *certPermissionHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "may-get-certificate", Method: http.MethodGet, Path: "/v1/tls/ask", Tags: []string{"Platform"}, DefaultStatus: http.StatusOK,
 		Summary: "May a web server get a certificate for this name?",
@@ -37,7 +37,7 @@ func (h *tlsAskHandler) Register(routes *request.Routes) {
 			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain",
 				"%s is not the host for links of a verified domain, or its record was not found in the customer's DNS", n.Host())
 		}
-		if at := st.CertificateAllowedAt(d); at > h.now().Unix() {
+		if at := st.TrackingCertAllowedAt(d); at > h.now().Unix() {
 			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain", "many hosts for links below %s are new: %s may have a certificate from %s on", d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
 			p.ReadyAt = request.UnixTimeOrNil(at)
 			return nil, p

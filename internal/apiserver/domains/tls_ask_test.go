@@ -15,7 +15,7 @@ import (
 
 func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.ObserveRecords(h.AddDomain("acme", "customer.example", api.ModeCNAME), state.StatusFound)
 	for domain, want := range map[string]int{
 		"links.customer.example":           http.StatusOK,
@@ -29,13 +29,13 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 		"a b\x00":                          http.StatusForbidden,
 		strings.Repeat("a.", 300) + "test": http.StatusForbidden,
 	} {
-		a := h.As("edge", "GET", "/v1/tls/ask?domain="+url.QueryEscape(domain), "")
+		a := h.DoAs("edge", "GET", "/v1/tls/ask?domain="+url.QueryEscape(domain), "")
 		if a.Code != want || want != http.StatusOK && a.Problem.Field != "domain" {
 			t.Errorf("GET /v1/tls/ask for %q = %d %s, want %d", domain, a.Code, a.Body, want)
 		}
 	}
 	for _, query := range []string{"", "?domain=", "?host=links.customer.example", "?domain=" + strings.Repeat("a", 2000)} {
-		if a := h.As("edge", "GET", "/v1/tls/ask"+query, ""); a.Code/100 != 4 {
+		if a := h.DoAs("edge", "GET", "/v1/tls/ask"+query, ""); a.Code/100 != 4 {
 			t.Errorf("GET /v1/tls/ask%.40s = %d %s, want 4xx", query, a.Code, a.Body)
 		}
 	}
@@ -45,8 +45,8 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 // certificate.
 func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
-	ask := func(domain string) servertest.Response { return h.As("edge", "GET", "/v1/tls/ask?domain="+domain, "") }
+	h.SetDNSVerification(true)
+	ask := func(domain string) servertest.Response { return h.DoAs("edge", "GET", "/v1/tls/ask?domain="+domain, "") }
 	claim := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveRecords(claim, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusFound)
 	if a := ask("links.customer.example"); a.Code != http.StatusForbidden {

@@ -21,13 +21,13 @@ import (
 func bounceRecordsWithoutCNAME(st state.State, d *state.Domain) (records []api.Record) {
 	pool, poolExists := st.PlatformConfig().Pool(d.Pool)
 	include, ok := st.PlatformConfig().SPFIncludeName(d.Pool)
-	if _, found := d.EffectiveHost(state.PurposeBounce); !ok || !poolExists || found || !d.UsesTXTKeys() || d.Names.Bounce == "" {
+	if _, found := d.WorkingHostFor(state.PurposeBounce); !ok || !poolExists || found || !d.UsesOnlyTXTKeys() || d.CustomerNames.Bounce == "" {
 		return nil
 	}
-	name := d.Names.Bounce + "." + d.Name.Host()
-	add := func(purpose state.Purpose, recordType, value string) {
+	name := d.CustomerNames.Bounce + "." + d.Name.Host()
+	add := func(purpose state.RecordPurpose, recordType, value string) {
 		records = append(records, api.Record{
-			Name: name, Type: recordType, Value: value, TTL: state.CustomerTTL,
+			Name: name, Type: recordType, Value: value, TTL: state.CustomerRecordTTL,
 			Purpose: api.RecordPurpose(purpose), Status: api.RecordUnknown,
 		})
 	}
@@ -38,9 +38,9 @@ func bounceRecordsWithoutCNAME(st state.State, d *state.Domain) (records []api.R
 	return records
 }
 
-// addRemovalAdvice adds advice to the TXT records of d that are no longer needed. The customer
-// should delete them, or replace them with the CNAME records that authd asks for.
-func addRemovalAdvice(d *api.Domain) {
+// addRecordRemovalAdvice adds advice to the TXT records of d that are no longer needed. The
+// customer should delete them, or replace them with the CNAME records that authd asks for.
+func addRecordRemovalAdvice(d *api.Domain) {
 	for i := range d.Records {
 		r := &d.Records[i]
 		switch {
@@ -58,13 +58,13 @@ func addRemovalAdvice(d *api.Domain) {
 // viewNeededRecord returns the records that the customer must add before the next key can sign, or
 // nil if none is due.
 func viewNeededRecord(st state.State, d *state.Domain, ring keys.Ring) *api.NeededRecord {
-	if !d.IsRecordDue(ring, st.Policy(d), st.Time()) {
+	if !d.IsNextKeyRecordDue(ring, st.RotationPolicy(d), st.Time()) {
 		return nil
 	}
-	out := &api.NeededRecord{Records: state.OwnerNames(d.AwaitedRecords(ring))}
+	out := &api.NeededRecord{Records: state.OwnerNames(d.RecordsNeededForNextKey(ring))}
 	for _, a := range d.Algorithms {
 		if ring.NeedsCustomerRecord(a) {
-			out.DueAt = request.UnixTimeOrNil(ring.RotationDueAt(a, st.Policy(d)))
+			out.DueAt = request.UnixTimeOrNil(ring.RotationDueAt(a, st.RotationPolicy(d)))
 			break // algorithms rotate separately, and the customer adds their records one at a time
 		}
 	}
@@ -87,8 +87,8 @@ func pastedRecordNames(d *state.Domain, ring keys.Ring, selectors []string) (nam
 
 // These are the values of WaitsFor for a rotation that only the customer can complete.
 const (
-	waitsForRecord  = "customer_record_missing"
-	waitsForRemoval = "customer_record_still_there"
+	waitsForCustomerRecord = "customer_record_missing"
+	waitsForRecordRemoval  = "customer_record_still_there"
 )
 
 // addCustomerBlockers adds to d's outcome in a bulk rotation what the customer must do, or until
@@ -99,19 +99,19 @@ func addCustomerBlockers(st state.State, r *state.BulkRotation, d *state.Domain,
 	for a := range ring.PendingSwitch {
 		needsRecord = needsRecord || ring.NeedsCustomerRecord(a)
 	}
-	missing := d.AwaitedRecords(ring)
+	missing := d.RecordsNeededForNextKey(ring)
 	remaining := d.CompromisedTXTKeyRecords(ring)
 	switch {
-	case out.Outcome == state.OutcomeWaiting && needsRecord && len(missing) > 0:
-		out.WaitsFor = waitsForRecord
+	case out.Outcome == state.RotationOutcomeWaiting && needsRecord && len(missing) > 0:
+		out.WaitsFor = waitsForCustomerRecord
 		out.ReadyAt = nil
 		out.Records = state.OwnerNames(missing)
-	case out.Outcome == state.OutcomeSwitched && r.Emergency && !r.Drill && len(remaining) > 0:
-		out.WaitsFor = waitsForRemoval
+	case out.Outcome == state.RotationOutcomeSwitched && r.Emergency && !r.Drill && len(remaining) > 0:
+		out.WaitsFor = waitsForRecordRemoval
 		out.Records = state.OwnerNames(remaining)
-	case out.Outcome == state.OutcomeSwitched && !d.IsVerifiableAt(ring, st.Time()):
+	case out.Outcome == state.RotationOutcomeSwitched && !d.SignaturesVerifiableAt(ring, st.Time()):
 		out.WaitsFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
-		var ready latestTime
+		var ready maxTimeAccumulator
 		for _, k := range ring.SigningKeys() {
 			ready.add(ring.VerifiableAt(k))
 		}
@@ -119,6 +119,6 @@ func addCustomerBlockers(st state.State, r *state.BulkRotation, d *state.Domain,
 	default:
 		return
 	}
-	_, aligns := d.EffectiveHost(state.PurposeBounce)
+	_, aligns := d.WorkingHostFor(state.PurposeBounce)
 	out.SPFAligns = &aligns
 }

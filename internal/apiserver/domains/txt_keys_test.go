@@ -24,7 +24,7 @@ var (
 
 func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	if r := d.Records[0]; r.TXTValue != d.Keys[0].PublicKey || strings.ReplaceAll(strings.Trim(r.QuotedTXTValue, `"`), `" "`, "") != r.TXTValue || strings.Count(r.QuotedTXTValue, `"`) != 4 {
 		t.Errorf("first record = %+v, want the first key's TXT value, also quoted as two strings", r)
@@ -57,12 +57,12 @@ func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 
 func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("customer.example", observedCNAME)
 	document := func() api.SigningDocument {
 		t.Helper()
-		return servertest.Decode[api.VaultSigningReply](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")).Data
+		return servertest.Decode[api.VaultSigningReply](h, h.DoAs("signer", "GET", "/v1/dkim/customer.example", "")).Data
 	}
 	if s := document(); s.Unverifiable || !s.DKIMAligns || s.SPFAligns || !strings.HasSuffix(s.BounceHost, ".bounce.p-dns.test") {
 		t.Errorf("document before the emergency = %+v, want it verifiable with DKIM but not SPF alignment", s)
@@ -78,7 +78,7 @@ func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
 	if s := document(); !s.Unverifiable || s.DKIMAligns || s.Selector != old || !strings.Contains(materials[0].Payload, "p="+s.Selectors[0].PublicKey) {
 		t.Errorf("new key has unverifiable = %t and selector %s, want true and %s", s.Unverifiable, s.Selector, old)
 	}
-	h.MustApply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: materials[0].ID}})
+	h.MustApply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: materials[0].SealedForKeyID}})
 	h.AdvanceTime(time.Hour)
 	if !document().Unverifiable {
 		t.Error("key is verifiable after an hour, want unverifiable while the old key may be cached")
@@ -92,13 +92,13 @@ func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
 // The last DNS check found the standby key's record, but the customer has removed it since.
 func TestManualRotationChecksStandbyRecord(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("customer.example", observedCNAME, observedCNAME, observedCNAME)
 	h.ConfirmStandbys(d.ID)
 	h.AdvanceTime(3 * time.Hour)
 	a := h.Do("POST", "/v1/domains/customer.example/rotate", `{}`)
-	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "k2._domainkey.customer.example of the next key is not in the customer's DNS any more") || len(h.RequestedChecks) != 1 {
+	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "k2._domainkey.customer.example of the next key is not in the customer's DNS any more") || len(h.RequestedDNSChecks) != 1 {
 		t.Errorf("rotate = %d %s, want 409 naming the missing record, and one requested check", a.Code, a.Body)
 	}
 	h.DNS.Err = errors.New("no answer in time")
@@ -107,7 +107,7 @@ func TestManualRotationChecksStandbyRecord(t *testing.T) {
 
 func TestBulkRotationReportsCustomerActions(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	for _, name := range []string{"one.example", "two.example"} {
 		h.AddDomain("acme", name, api.ModeCNAME)
 	}
@@ -153,7 +153,7 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	}
 	signingDomains := func(scope string) (list []string) {
 		t.Helper()
-		for _, s := range servertest.Decode[api.VaultSigningReply](h, h.As(scope, "GET", "/v1/dkim/send.customer.example", "")).Data.Selectors {
+		for _, s := range servertest.Decode[api.VaultSigningReply](h, h.DoAs(scope, "GET", "/v1/dkim/send.customer.example", "")).Data.Selectors {
 			list = append(list, s.Domain)
 		}
 		return list
@@ -179,18 +179,18 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	digest := sha256.Sum256([]byte("a message"))
 	asPlatform := api.SignRequest{From: "send.customer.example", Domain: "platform.example", Selector: platform.Selector(platform.Ring().SigningKeys()[0]), Digest: digest[:]}
 	for _, wholePool := range []bool{false, true} {
-		token := accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"default"}, EnforcesFrom: true}
+		token := accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true}
 		if !wholePool {
 			token.Tenant = "acme"
 		}
-		h.Tokens["limited"] = h.AddToken(token)
+		h.TokensByScope["limited"] = h.AddToken(token)
 		token.RemoteSigningOnly = true
-		h.Tokens["keyless"] = h.AddToken(token)
-		feed := h.As("limited", "GET", "/v1/dkim/changes", "").Body.String()
+		h.TokensByScope["keyless"] = h.AddToken(token)
+		feed := h.DoAs("limited", "GET", "/v1/dkim/changes", "").Body.String()
 		if got := slices.Contains(signingDomains("limited"), "platform.example"); got != wholePool || strings.Contains(feed, "platform.example") != wholePool {
 			t.Errorf("token gets the platform's key = %v with feed %s, want the key and a feed entry = %v", got, feed, wholePool)
 		}
-		if a := h.As("keyless", "POST", "/v1/signatures", servertest.MustJSON(t, asPlatform)); (a.Code == http.StatusOK) != wholePool {
+		if a := h.DoAs("keyless", "POST", "/v1/signatures", servertest.MustJSON(t, asPlatform)); (a.Code == http.StatusOK) != wholePool {
 			t.Errorf("remote signing as the platform = %d %s, want success = %v", a.Code, a.Body, wholePool)
 		}
 	}
@@ -205,7 +205,7 @@ func TestNoRemovalAdviceForUnprovenDomain(t *testing.T) {
 	for proven, want := range map[bool]string{false: "", true: "type-text"} {
 		// The domain also has a CNAME, so the advice is to replace the TXT record with one.
 		h := newFixture(t)
-		h.SetVerification(true)
+		h.SetDNSVerification(true)
 		h.AddDomain("acme", "customer.example", api.ModeCNAME)
 		revoked := state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 99, TXTKeyChecksum: 1}
 		h.ObserveDKIMRecords("customer.example", revoked, state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: proven})

@@ -40,15 +40,15 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	ring := d.Ring()
 	out := api.Domain{
 		Domain: d.Name.Host(), Tenant: d.Tenant, Mode: ModeName(d.Mode), Pool: d.Pool, ID: d.ID.String(),
-		State: api.DomainState(d.State.String()), UsableForSigning: usableForSigning(st, d, ring), Misconfigured: d.Group() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
-		SigningScope: d.SigningScope().Host(), UsesTXTKeys: d.UsesTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), NotRotatingReason: notRotatingReason(d, ring),
+		State: api.DomainState(d.State.String()), UsableForSigning: usableForSigning(st, d, ring), Misconfigured: d.HealthGroup() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
+		SigningScope: d.SigningScope().Host(), UsesTXTKeys: d.UsesOnlyTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), NotRotatingReason: notRotatingReason(d, ring),
 		Labels: request.NonNilLabels(d.Labels), DMARC: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
-		DeletionScheduledAt: request.UnixTimeOrNil(d.DeletingSince), RemovedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.ExpiryTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
+		DeletionScheduledAt: request.UnixTimeOrNil(d.DeletingSince), RemovedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.DomainDeletionTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
 	}
 	vendorSigns := false // a mail vendor signs with its own key, found only through the wildcard
 	if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
-		out.RequiresExactFrom = pool.RequiresExactFrom && d.Name != d.RegisteredDomain
-		vendorSigns = signing.VendorUsesOwnKeys(pool.Vendor) && !d.UsesTXTKeys()
+		out.RequiresExactFrom = pool.VendorRequiresExactFrom && d.Name != d.RegisteredDomain
+		vendorSigns = signing.VendorUsesOwnKeys(pool.Vendor) && !d.UsesOnlyTXTKeys()
 	}
 	out.NoReplyHost = lacksReplyHost(st, d)
 	if d.RegisteredDomain != "" {
@@ -63,12 +63,12 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 		out.Records = append(out.Records, api.Record{
 			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
 			Purpose: api.RecordPurpose(r.Purpose), Status: api.RecordStatus(observed.Status.String()), Since: request.UnixTimeOrNil(observed.Since),
-			TXTValue: text, QuotedTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToRemove: d.VerifiedAt != 0 && d.SafeToRemove(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
+			TXTValue: text, QuotedTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToRemove: d.VerifiedAt != 0 && d.IsObsoleteTXTKeyRecord(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
 		})
 	}
 	out.Records = append(out.Records, bounceRecordsWithoutCNAME(st, d)...)
-	SetCustomerZone(&out, d.CustomerZone())
-	addRemovalAdvice(&out)
+	SetCustomerZone(&out, d.CustomerZoneApex())
+	addRecordRemovalAdvice(&out)
 	if at := d.VisibleAt(); at > st.Time() {
 		out.VisibleAt = request.UnixTimeOrNil(at)
 	}
@@ -81,7 +81,7 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 
 // usableForSigning reports whether d may sign now and receivers can verify its signatures.
 func usableForSigning(st state.State, d *state.Domain, ring keys.Ring) bool {
-	return st.CanSign(d) && d.IsVerifiableAt(ring, st.Time())
+	return st.CanSign(d) && d.SignaturesVerifiableAt(ring, st.Time())
 }
 
 // lacksReplyHost reports whether replies to mail from d are undeliverable, because authd serves the
@@ -126,9 +126,9 @@ func ModeName(m zone.Mode) api.DomainMode {
 	return api.ModeDelegated
 }
 
-// responseAfterWrite returns the current state of the domain after a write, or err if the write
-// failed.
-func responseAfterWrite(w *request.Writer, id state.ID, err error) (*domainResponse, error) {
+// domainResponseAfterWrite returns the current state of the domain after a write, or err if the
+// write failed.
+func domainResponseAfterWrite(w *request.Writer, id state.ID, err error) (*domainResponse, error) {
 	if err != nil {
 		return nil, err
 	}

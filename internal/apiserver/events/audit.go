@@ -35,11 +35,11 @@ func (h *auditHandler) Register(routes *request.Routes) {
 		Description: "Before a node first gives a key to a token, it records that in its own journal, in the directory reads of its data directory. " +
 			"authd log --verify --node ID checks the files, and compares them with this reply.",
 	}, request.AccessRead, h.listKeyAccessLogs)
-	h.describeEvents(routes)
+	h.documentEventSchemas(routes)
 }
 
-// describeEvents adds each event type and the schema of its data to the OpenAPI document.
-func (h *auditHandler) describeEvents(routes *request.Routes) {
+// documentEventSchemas adds each event type and the schema of its data to the OpenAPI document.
+func (h *auditHandler) documentEventSchemas(routes *request.Routes) {
 	event := routes.API.OpenAPI().Components.Schemas.Map()["Event"]
 	event.Properties["data"] = &huma.Schema{Type: huma.TypeObject, Description: event.Properties["data"].Description}
 	for _, t := range api.EventTypes() {
@@ -54,7 +54,7 @@ func (h *auditHandler) describeEvents(routes *request.Routes) {
 func (h *auditHandler) listKeyAccessLogs(ctx context.Context, _ *struct{}) (*struct{ Body api.KeyAccessLogList }, error) {
 	out := api.KeyAccessLogList{Items: []api.KeyAccessLog{}}
 	for _, r := range request.FromContext(ctx).State.Nodes().KeyAccessHeads() {
-		out.Items = append(out.Items, api.KeyAccessLog{Node: r.Node, Entries: r.Seq, HeadHash: r.Head.String(), Repeats: r.Repeats, At: request.UnixTime(r.RecordedAt)})
+		out.Items = append(out.Items, api.KeyAccessLog{Node: r.Node, Entries: r.Seq, HeadHash: r.LastEntryHash.String(), Repeats: r.RepeatedFetches, At: request.UnixTime(r.RecordedAt)})
 	}
 	return &struct{ Body api.KeyAccessLogList }{out}, nil
 }
@@ -70,9 +70,9 @@ type auditQuery struct {
 	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Only changes of this type; a final .* matches all types with that prefix."`
 	Actor string `query:"actor" maxLength:"64" example:"4be0643f1d98573b" doc:"Only changes that were made with this access token. local: by root on a node."`
 
-	Domain         string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Only changes of this domain, even if it ended: its name, its ID, or what the customer typed."`
-	candidateNames []string
-	ManualOnly     bool `query:"people" doc:"Only changes that somebody asked for, and none that authd made automatically."`
+	Domain               string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Only changes of this domain, even if it ended: its name, its ID, or what the customer typed."`
+	candidateDomainNames []string
+	ManualOnly           bool `query:"people" doc:"Only changes that somebody asked for, and none that authd made automatically."`
 
 	Since time.Time `query:"since" doc:"Only changes at this time or later."`
 	Until time.Time `query:"until" doc:"Only changes before this time."`
@@ -81,7 +81,7 @@ type auditQuery struct {
 // seqRange returns the sequence numbers of the last event before the requested time range and of
 // the last event within it.
 func (in *auditQuery) seqRange(a *audit.Log) (before, last uint64) {
-	before, _ = a.Base()
+	before, _ = a.LastEvicted()
 	last, _ = a.Head()
 	if !in.Since.IsZero() {
 		before = a.LastSeqBefore(in.Since)
@@ -94,7 +94,7 @@ func (in *auditQuery) seqRange(a *audit.Log) (before, last uint64) {
 
 func (in *auditQuery) matches(e *audit.Event) bool {
 	return (in.Type == "" || accounts.MatchEventType(in.Type, e.Type)) && (in.Actor == "" || in.Actor == e.Actor) &&
-		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.candidateNames, e.Domain)) && (!in.ManualOnly || isManualActor(e.Actor))
+		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.candidateDomainNames, e.Domain)) && (!in.ManualOnly || isManualActor(e.Actor))
 }
 
 // isManualActor reports whether actor is an access token, a customer with a setup link, or root on
@@ -107,7 +107,7 @@ func isManualActor(actor string) bool {
 func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.AuditPage }, error) {
 	req := request.FromContext(ctx)
 	st := req.State
-	trimmed, base := st.AuditLog().Base()
+	trimmed, base := st.AuditLog().LastEvicted()
 	last, head := st.AuditLog().Head()
 	after := trimmed
 	if in.After >= 0 {
@@ -117,7 +117,7 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 		return nil, eventsTrimmedError("after", after, trimmed)
 	}
 	if in.Latest && in.After >= 0 {
-		return nil, request.Invalid("after", "with latest, the list goes backwards: use before")
+		return nil, request.InvalidField("after", "with latest, the list goes backwards: use before")
 	}
 	release, err := h.Acquire(ctx)
 	if err != nil {
@@ -125,8 +125,8 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 	}
 	defer release()
 	if n, err := zone.ParseHostInput(in.Domain); err == nil {
-		for _, name := range request.CandidateNames(n) {
-			in.candidateNames = append(in.candidateNames, name.Host())
+		for _, name := range request.CandidateDomainNames(n) {
+			in.candidateDomainNames = append(in.candidateDomainNames, name.Host())
 		}
 	}
 	rangeStart, rangeEnd := in.seqRange(st.AuditLog())

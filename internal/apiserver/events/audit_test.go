@@ -67,10 +67,10 @@ func TestTenantAuditLogHidesOtherTenantsAndSources(t *testing.T) {
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "send.customer2.example")
 	d := servertest.Decode[api.Domain](env, env.MustDo(200, "GET", "/v1/domains/send.customer.example", ""))
-	if resp := env.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"labels":{"a":"b"}}`); resp.Code != 200 {
+	if resp := env.DoAs("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"labels":{"a":"b"}}`); resp.Code != 200 {
 		t.Fatalf("PATCH domain as its tenant = %d %s, want 200", resp.Code, resp.Body)
 	}
-	page := servertest.Decode[api.AuditPage](env, env.As("tenant:acme", "GET", "/v1/audit?limit=1000", ""))
+	page := servertest.Decode[api.AuditPage](env, env.DoAs("tenant:acme", "GET", "/v1/audit?limit=1000", ""))
 	numWithSource := 0
 	for _, e := range page.Items {
 		if e.Tenant != "acme" {
@@ -108,7 +108,7 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 		}
 	}
 	r := servertest.NewRequest("GET", "/v1/events", "")
-	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 	if _, continues := env.newEventsAPI(1).RunStreamOnce(httptest.NewRecorder(), r, 3); continues {
 		t.Error("stream continued past trimmed events, want it to end")
 	}
@@ -121,11 +121,11 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 // A tenant with few events must not make one request scan the whole log.
 func TestAuditScanIsLimitedForTenants(t *testing.T) {
 	env := newTestEnv(t)
-	commands := slices.Repeat([]state.Command{state.RecordClusterEvent{Event: "cluster.restored"}}, request.MaxScanPerPage)
+	commands := slices.Repeat([]state.Command{state.RecordClusterEvent{EventType: "cluster.restored"}}, request.MaxScanPerPage)
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, commands...); err != nil {
 		t.Fatal(err)
 	}
-	page := servertest.Decode[api.AuditPage](env, env.As("tenant:acme", "GET", "/v1/audit", ""))
+	page := servertest.Decode[api.AuditPage](env, env.DoAs("tenant:acme", "GET", "/v1/audit", ""))
 	if page.Next == nil || *page.Next != request.MaxScanPerPage {
 		t.Errorf("next = %s with %d events in the log, want %d", servertest.MustJSON(t, page.Next), page.Last, request.MaxScanPerPage)
 	}

@@ -30,7 +30,7 @@ func TestEventsMatchOpenAPISchemas(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	st, err := state.ReadSnapshot(file)
+	st, err := state.ReadUntrustedSnapshot(file)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -28,15 +28,15 @@ type API struct {
 	Now         func() time.Time
 
 	// RecentDeliveryAttempts returns the latest delivery attempts for a webhook. See
-	// [leader.Leader.RecentDeliveryAttempts].
-	RecentDeliveryAttempts func(ctx context.Context, webhookID string) ([]leader.DeliveryAttempt, bool)
+	// [leader.Leader.RecentWebhookAttempts].
+	RecentDeliveryAttempts func(ctx context.Context, webhookID string) ([]leader.WebhookAttempt, bool)
 	// Authenticate identifies the sender of a request. A stream calls it repeatedly, because the
 	// token may be revoked while the stream is open.
 	Authenticate func(state.State, *http.Request) (request.Identity, *request.Error)
 
 	StreamSlots       *fairqueue.Semaphore // has a capacity of MaxStreams
 	HeartbeatInterval time.Duration        // time between heartbeats on an idle stream
-	Done              <-chan struct{}      // closed on shutdown, which ends all streams
+	Shutdown          <-chan struct{}      // closed on shutdown, which ends all streams
 }
 
 // Replica is the subset of [cluster.Node] that event streams use. The methods are documented there.
@@ -53,5 +53,5 @@ func (h *API) Register(routes *request.Routes) {
 }
 
 func (h *API) newStreamHandler() *streamHandler {
-	return &streamHandler{replica: h.Replica, authenticate: h.Authenticate, heartbeatInterval: h.HeartbeatInterval, onReject: h.Writer.OnReject, done: h.Done, slots: h.StreamSlots}
+	return &streamHandler{replica: h.Replica, authenticate: h.Authenticate, heartbeatInterval: h.HeartbeatInterval, onReject: h.Writer.OnReject, shutdown: h.Shutdown, streamSlots: h.StreamSlots}
 }

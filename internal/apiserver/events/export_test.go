@@ -13,12 +13,12 @@ import (
 
 // These are exported for the tests in package events_test.
 const (
-	ReservedAdminStreams    = reservedAdminStreams
-	ReplayedEventsPerChange = replayedEventsPerChange
-	MaxMessageSize          = maxMessageSize
-	StreamWriteTimeout      = streamWriteTimeout
-	UnprovenSendInterval    = unprovenSendInterval
-	UnprovenQueueTimeout    = unprovenQueueTimeout
+	ReservedAdminStreams       = reservedAdminStreams
+	ReplayedEventsPerChange    = replayedEventsPerChange
+	MaxWebhookMessageSize      = maxWebhookMessageSize
+	StreamWriteTimeout         = streamWriteTimeout
+	UnprovenTenantSendInterval = unprovenTenantSendInterval
+	UnprovenTenantQueueTimeout = unprovenTenantQueueTimeout
 )
 
 var CustomerEventTypes = customerEventTypes
@@ -26,7 +26,7 @@ var CustomerEventTypes = customerEventTypes
 // RunStreamOnce writes one byte to an admin's stream, and then sends the events that follow after.
 // It returns the error of the write and whether the stream would continue.
 func (h *API) RunStreamOnce(w http.ResponseWriter, r *http.Request, after uint64) (writeErr error, continues bool) {
-	s := &eventStream{w: w, rc: http.NewResponseController(w), caller: request.Identity{Scope: accounts.ScopeAdmin}, seq: after}
+	s := &eventStream{w: w, rc: http.NewResponseController(w), caller: request.Identity{Scope: accounts.ScopeAdmin}, lastExaminedSeq: after}
 	return s.writeAndFlush("x"), h.newStreamHandler().sendNewEvents(r, s)
 }
 

@@ -17,9 +17,9 @@ import (
 	"authd/internal/webhook"
 )
 
-// maxMessageSize is the size in bytes above which the domain is omitted from a message. Standard
-// Webhooks recommends this limit.
-const maxMessageSize = 20_000
+// maxWebhookMessageSize is the size in bytes above which the domain is omitted from a message.
+// Standard Webhooks recommends this limit.
+const maxWebhookMessageSize = 20_000
 
 // Webhooks builds, signs and sends webhook messages. It is safe for concurrent use. All exported
 // fields are required.
@@ -37,21 +37,21 @@ type Webhooks struct {
 	SetupLink func(st state.State, d *state.Domain, createdAt time.Time) string
 
 	mu sync.Mutex
-	// nextUnprovenAt is the earliest time for the next message of a tenant without a verified
+	// nextUnprovenSendAt is the earliest time for the next message of a tenant without a verified
 	// domain. It is guarded by mu.
-	nextUnprovenAt time.Time
+	nextUnprovenSendAt time.Time
 }
 
 // Tenants do not prove that they own a webhook's receiver, because most receivers are third-party
 // services that could not answer a challenge. Instead, the traffic that can be directed at a victim
 // is limited. Accounts are free, so all tenants without a verified domain share one message per
-// unprovenSendInterval on each node. A message that would wait longer than unprovenQueueTimeout is
-// retried after unprovenRetryDelay. Other tenants have paid for a domain, and are limited only by
-// their rate of changes.
+// unprovenTenantSendInterval on each node. A message that would wait longer than
+// unprovenTenantQueueTimeout is retried after unprovenTenantRetryDelay. Other tenants have paid for
+// a domain, and are limited only by their rate of changes.
 const (
-	unprovenSendInterval = 100 * time.Millisecond
-	unprovenQueueTimeout = 10 * time.Second
-	unprovenRetryDelay   = time.Minute
+	unprovenTenantSendInterval = 100 * time.Millisecond
+	unprovenTenantQueueTimeout = 10 * time.Second
+	unprovenTenantRetryDelay   = time.Minute
 )
 
 // waitToSend blocks until a message may be sent to hook. It returns false if the wait would be too
@@ -62,15 +62,15 @@ func (w *Webhooks) waitToSend(ctx context.Context, st state.State, hook *account
 	}
 	w.mu.Lock()
 	now := time.Now()
-	sendAt := w.nextUnprovenAt
+	sendAt := w.nextUnprovenSendAt
 	if sendAt.Before(now) {
 		sendAt = now
 	}
-	if sendAt.Sub(now) > unprovenQueueTimeout {
+	if sendAt.Sub(now) > unprovenTenantQueueTimeout {
 		w.mu.Unlock()
 		return false
 	}
-	w.nextUnprovenAt = sendAt.Add(unprovenSendInterval)
+	w.nextUnprovenSendAt = sendAt.Add(unprovenTenantSendInterval)
 	w.mu.Unlock()
 	select {
 	case <-time.After(sendAt.Sub(now)):
@@ -87,10 +87,10 @@ func (w *Webhooks) deriveSecret(hook *accounts.Webhook, generation uint32) ([32]
 }
 
 // Deliver sends one event to one receiver. It is the function for [leader.Config.DeliverWebhook].
-func (w *Webhooks) Deliver(ctx context.Context, d leader.Delivery) leader.DeliveryResult {
+func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) leader.WebhookDeliveryResult {
 	m := api.WebhookMessage{Type: api.WebhookEventsMissed, Timestamp: w.Now().UTC().Truncate(time.Second)}
 	if d.Event == nil {
-		m.Data.Missed = &api.MissedEvents{From: d.From, To: d.To, Restored: d.From == 0}
+		m.Data.Missed = &api.MissedEvents{From: d.FirstMissingSeq, To: d.LastMissingSeq, Restored: d.FirstMissingSeq == 0}
 	} else {
 		m = w.buildMessage(d.State, &d.Webhook, d.Event)
 		if m.Data.Domain != nil {
@@ -98,7 +98,7 @@ func (w *Webhooks) Deliver(ctx context.Context, d leader.Delivery) leader.Delive
 			m.Data.SetupURL = w.setupLinkForEvent(d.State, d.Event)
 		}
 	}
-	return leader.DeliveryResult(w.post(ctx, d.State, &d.Webhook, d.ID, m))
+	return leader.WebhookDeliveryResult(w.post(ctx, d.State, &d.Webhook, d.ID, m))
 }
 
 // buildMessage returns the message for e. It includes the current state of the event's domain if
@@ -133,19 +133,19 @@ func (w *Webhooks) setupLinkForEvent(st state.State, e *audit.Event) string {
 // signs with the previous secret.
 func (w *Webhooks) post(ctx context.Context, st state.State, hook *accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
 	if !w.waitToSend(ctx, st, hook) {
-		return webhook.Result{Failure: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenRetryDelay, Throttled: true}
+		return webhook.Result{Failure: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenTenantRetryDelay, Throttled: true}
 	}
 	body, err := json.Marshal(m)
-	if err == nil && len(body) > maxMessageSize {
+	if err == nil && len(body) > maxWebhookMessageSize {
 		m.Data.Domain = nil
 		body, err = json.Marshal(m)
 	}
 	if err != nil {
 		return webhook.Result{Failure: "writing the message: " + err.Error()}
 	}
-	generations := []uint32{hook.Generation}
-	if hook.Generation > 1 && w.Now().Unix() < hook.RotatedAt+accounts.SecretOverlapPeriod {
-		generations = append(generations, hook.Generation-1)
+	generations := []uint32{hook.SecretGeneration}
+	if hook.SecretGeneration > 1 && w.Now().Unix() < hook.SecretRotatedAt+accounts.SecretOverlapPeriod {
+		generations = append(generations, hook.SecretGeneration-1)
 	}
 	var secrets [][32]byte
 	for _, g := range generations {

@@ -42,23 +42,23 @@ type streamHandler struct {
 	heartbeatInterval time.Duration
 	onReject          func(reason string) // counts rejected requests
 
-	done  <-chan struct{} // closed when the server shuts down
-	slots *fairqueue.Semaphore
+	shutdown    <-chan struct{} // closed when the server shuts down
+	streamSlots *fairqueue.Semaphore
 }
 
 // tryAcquire reserves a stream slot for caller, and reports whether one was available.
 func (h *streamHandler) tryAcquire(caller request.Identity) bool {
-	bucket, reserved := caller.Quota()
-	reserved *= h.slots.Limit() / 4
+	bucket, reserved := caller.CapacityQuota()
+	reserved *= h.streamSlots.Limit() / 4
 	if !caller.IsAdmin() {
 		reserved = max(reserved, reservedAdminStreams)
 	}
-	return h.slots.TryAcquireReserving(reserved, bucket, 1)
+	return h.streamSlots.TryAcquireLeavingReserve(reserved, bucket, 1)
 }
 
 func (h *streamHandler) release(caller request.Identity) {
-	bucket, _ := caller.Quota()
-	h.slots.Release(bucket, 1)
+	bucket, _ := caller.CapacityQuota()
+	h.streamSlots.Release(bucket, 1)
 }
 
 func (h *streamHandler) Register(routes *request.Routes) {
@@ -94,13 +94,13 @@ func (h *streamHandler) serveStream(w http.ResponseWriter, r *http.Request) {
 	defer h.release(req.Caller)
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // stops proxies from buffering the response
-	s := &eventStream{w: w, rc: http.NewResponseController(w), caller: req.Caller, seq: after}
+	s := &eventStream{w: w, rc: http.NewResponseController(w), caller: req.Caller, lastExaminedSeq: after}
 	// Clear the server's read deadline, which would end the stream. The error is ignored, because
 	// writers in tests do not support deadlines.
 	_ = s.rc.SetReadDeadline(time.Time{})
 	// Send the position immediately, so that a client that is disconnected before the first event
 	// can resume without missing any.
-	if s.writeAndFlush(fmt.Sprintf("retry: 2000\nid: %d\n\n", s.seq)) != nil {
+	if s.writeAndFlush(fmt.Sprintf("retry: 2000\nid: %d\n\n", s.lastExaminedSeq)) != nil {
 		return
 	}
 	for h.sendNewEvents(r, s) {
@@ -121,7 +121,7 @@ func (h *streamHandler) startSeq(r *http.Request, req *request.Request) (uint64,
 	}
 	after, err := strconv.ParseUint(text, 10, 63)
 	if err != nil {
-		return 0, request.Invalid(field, "%q is not the number of a change", request.Truncate(text))
+		return 0, request.InvalidField(field, "%q is not the number of a change", request.TruncateInput(text))
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), request.CatchUpTimeout)
 	defer cancel()
@@ -133,7 +133,7 @@ func (h *streamHandler) startSeq(r *http.Request, req *request.Request) (uint64,
 		st = h.replica.State()
 		head, _ = st.AuditLog().Head()
 	}
-	if trimmed, _ := st.AuditLog().Base(); after < trimmed {
+	if trimmed, _ := st.AuditLog().LastEvicted(); after < trimmed {
 		return 0, eventsTrimmedError(field, after, trimmed)
 	}
 	return after, nil
@@ -141,11 +141,11 @@ func (h *streamHandler) startSeq(r *http.Request, req *request.Request) (uint64,
 
 // An eventStream is the state of one client's stream.
 type eventStream struct {
-	w          http.ResponseWriter
-	rc         *http.ResponseController
-	caller     request.Identity
-	seq        uint64 // the last event examined, even if hidden from the caller
-	lastPollAt time.Time
+	w               http.ResponseWriter
+	rc              *http.ResponseController
+	caller          request.Identity
+	lastExaminedSeq uint64 // the last event examined, even if hidden from the caller
+	lastPollAt      time.Time
 }
 
 func (s *eventStream) writeAndFlush(text string) error {
@@ -165,13 +165,13 @@ func (h *streamHandler) sendNewEvents(r *http.Request, s *eventStream) bool {
 	if _, problem := h.authenticate(st, r); problem != nil {
 		return false // the token was revoked or has expired
 	}
-	trimmed, _ := st.AuditLog().Base()
+	trimmed, _ := st.AuditLog().LastEvicted()
 	head, _ := st.AuditLog().Head()
-	if s.seq < trimmed || s.seq > head {
+	if s.lastExaminedSeq < trimmed || s.lastExaminedSeq > head {
 		return false
 	}
 	text, n := "", 0
-	for e := range st.AuditLog().EventsMatching(s.caller.Tenant, new(accounts.Webhook).SubscribesToType, s.seq, head) {
+	for e := range st.AuditLog().EventsMatching(s.caller.Tenant, new(accounts.Webhook).SubscribesToType, s.lastExaminedSeq, head) {
 		var data strings.Builder
 		enc := json.NewEncoder(&data) // Encode appends a newline
 		enc.SetEscapeHTML(false)      // keeps the hashed data unchanged
@@ -185,7 +185,7 @@ func (h *streamHandler) sendNewEvents(r *http.Request, s *eventStream) bool {
 			break
 		}
 	}
-	s.seq = head
+	s.lastExaminedSeq = head
 	if text != "" && s.writeAndFlush(text) != nil {
 		return false
 	}
@@ -201,7 +201,7 @@ func (h *streamHandler) sendNewEvents(r *http.Request, s *eventStream) bool {
 func (h *streamHandler) waitForIndex(r *http.Request, s *eventStream, index uint64) bool {
 	select {
 	case <-time.After(minStreamPollInterval - time.Since(s.lastPollAt)):
-	case <-h.done:
+	case <-h.shutdown:
 		return false
 	case <-r.Context().Done():
 		return false
@@ -215,8 +215,8 @@ func (h *streamHandler) waitForIndex(r *http.Request, s *eventStream, index uint
 		if r.Context().Err() != nil {
 			return false
 		}
-		return err == nil || s.writeAndFlush(fmt.Sprintf(": still here\nid: %d\n\n", s.seq)) == nil
-	case <-h.done:
+		return err == nil || s.writeAndFlush(fmt.Sprintf(": still here\nid: %d\n\n", s.lastExaminedSeq)) == nil
+	case <-h.shutdown:
 		return false
 	}
 }

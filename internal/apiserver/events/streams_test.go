@@ -41,7 +41,7 @@ func (env *testEnv) handlerFor(eventsAPI *events.API) http.Handler {
 		MaxConcurrentDecodes: 1, BodyReadTimeout: time.Second, RateLimiter: request.NewRateLimiter(), OnReject: eventsAPI.Writer.OnReject, Now: time.Now, Logger: slog.New(slog.DiscardHandler),
 	})
 	eventsAPI.Register(routes)
-	routes.Finish()
+	routes.RegisterOpenAPIRoutes()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		caller, p := eventsAPI.Authenticate(env.State(), r)
 		pattern, matchErr := routes.Match(r)
@@ -70,7 +70,7 @@ func (env *testEnv) startServer(handler http.Handler) *listen.Server {
 		env.Fatal(err)
 	}
 	env.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), servertest.EventuallyTimeout)
 		defer cancel()
 		s.Close(ctx)
 	})
@@ -79,13 +79,13 @@ func (env *testEnv) startServer(handler http.Handler) *listen.Server {
 
 func (env *testEnv) openStream(s *listen.Server, scope, query, lastEventID string) *streamClient {
 	env.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), servertest.EventuallyTimeout)
 	env.Cleanup(cancel)
 	r, err := http.NewRequestWithContext(ctx, "GET", "http://"+s.Addresses()[0].String()+"/v1/events"+query, nil)
 	if err != nil {
 		env.Fatal(err)
 	}
-	r.Header.Set("Authorization", "Bearer "+env.Tokens[scope])
+	r.Header.Set("Authorization", "Bearer "+env.TokensByScope[scope])
 	if lastEventID != "" {
 		r.Header.Set("Last-Event-ID", lastEventID)
 	}
@@ -97,8 +97,8 @@ func (env *testEnv) openStream(s *listen.Server, scope, query, lastEventID strin
 	return &streamClient{T: env.T, lines: bufio.NewScanner(resp.Body), resp: resp, cancel: cancel}
 }
 
-// next returns the next event, or nil at the end of the stream.
-func (client *streamClient) next() *audit.Event {
+// nextEvent returns the next event, or nil at the end of the stream.
+func (client *streamClient) nextEvent() *audit.Event {
 	client.Helper()
 	id := ""
 	for client.lines.Scan() {
@@ -120,7 +120,7 @@ func (client *streamClient) next() *audit.Event {
 // newStreamEnv returns an environment with a short heartbeat interval, and a running server for it.
 func newStreamEnv(t *testing.T) (*testEnv, *listen.Server) {
 	env := newTestEnv(t)
-	env.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 20 * time.Millisecond })
+	env.Configure(func(c *apiserver.Config) { c.StreamHeartbeatInterval = 20 * time.Millisecond })
 	return env, env.startServer(env.Handler)
 }
 
@@ -132,7 +132,7 @@ func TestStreamResumesWithoutLoss(t *testing.T) {
 		t.Fatalf("GET /v1/events = %d %s, want 200 text/event-stream", client.resp.StatusCode, contentType)
 	}
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
-	if e := client.next(); e == nil || e.Seq != head+1 || e.Tenant != "one" {
+	if e := client.nextEvent(); e == nil || e.Seq != head+1 || e.Tenant != "one" {
 		t.Fatalf("first event = %+v, want event %d for tenant one", e, head+1)
 	}
 	client.cancel()
@@ -140,13 +140,13 @@ func TestStreamResumesWithoutLoss(t *testing.T) {
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"three"}`)
 	client = env.openStream(s, "admin", "?after=1", fmt.Sprint(head+1)) // Last-Event-ID overrides after
 	for i, want := range []string{"two", "three"} {
-		if e := client.next(); e == nil || e.Seq != head+2+uint64(i) || e.Tenant != want {
+		if e := client.nextEvent(); e == nil || e.Seq != head+2+uint64(i) || e.Tenant != want {
 			t.Fatalf("event after resuming = %+v, want the one for tenant %s", e, want)
 		}
 	}
 	client = env.openStream(s, "admin", "?after=0", "")
 	for seq := uint64(1); seq <= head+3; seq++ {
-		if e := client.next(); e == nil || e.Seq != seq {
+		if e := client.nextEvent(); e == nil || e.Seq != seq {
 			t.Fatalf("event = %+v, want seq %d", e, seq)
 		}
 	}
@@ -199,7 +199,7 @@ func TestStreamEndsWhenTokenIsRevoked(t *testing.T) {
 			env.MustDo(204, "DELETE", "/v1/tokens/"+e.ID, "")
 		}
 	}
-	for client.next() != nil {
+	for client.nextEvent() != nil {
 		// Read until the stream ends or the request times out.
 	}
 	if err := client.lines.Err(); err != nil {
@@ -215,13 +215,13 @@ func TestStreamEndsAfterRestore(t *testing.T) {
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
 	head, _ := env.State().AuditLog().Head()
 	client := env.openStream(s, "admin", fmt.Sprintf("?after=%d", head-1), "")
-	if e := client.next(); e == nil || e.Seq != head {
+	if e := client.nextEvent(); e == nil || e.Seq != head {
 		t.Fatalf("first event = %+v, want seq %d", e, head)
 	}
 	env.Mutex.Lock()
 	env.CurrentState = before
 	env.Mutex.Unlock()
-	if e := client.next(); e != nil {
+	if e := client.nextEvent(); e != nil {
 		t.Errorf("event after the restore = %+v, want the end of the stream", e)
 	}
 	if err := client.lines.Err(); err != nil {
@@ -231,16 +231,16 @@ func TestStreamEndsAfterRestore(t *testing.T) {
 
 func TestStreamEndsOnShutdown(t *testing.T) {
 	env := newTestEnv(t)
-	env.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = time.Hour })
+	env.Configure(func(c *apiserver.Config) { c.StreamHeartbeatInterval = time.Hour })
 	s := env.startServer(env.Handler)
 	client := env.openStream(s, "admin", "?after=0", "")
-	client.next()
-	ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
+	client.nextEvent()
+	ctx, cancel := context.WithTimeout(context.Background(), servertest.EventuallyTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Errorf("Close with an open stream = %v, want nil", err)
 	}
-	for client.next() != nil {
+	for client.nextEvent() != nil {
 	}
 	if err := client.lines.Err(); err != nil {
 		t.Errorf("read stream after shutdown: %v, want a clean end", err)
@@ -252,7 +252,7 @@ func TestStreamOverLimitIsRejected(t *testing.T) {
 	eventsAPI := env.newEventsAPI(events.ReservedAdminStreams + 2)
 	s := env.startServer(env.handlerFor(eventsAPI))
 	client := env.openStream(s, "tenant:acme", "?after=0", "")
-	if client.next() == nil {
+	if client.nextEvent() == nil {
 		t.Fatal("first stream ended, want an event")
 	}
 	if client := env.openStream(s, "tenant:acme", "", ""); client.resp.StatusCode != http.StatusTooManyRequests || client.resp.Header.Get("Retry-After") == "" {
@@ -279,11 +279,11 @@ func TestStreamWaitsForUnappliedEvents(t *testing.T) {
 		env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
 	}
 	client := env.openStream(s, "admin", fmt.Sprintf("?after=%d", head+1), "")
-	if e := client.next(); e == nil || e.Tenant != "two" {
+	if e := client.nextEvent(); e == nil || e.Tenant != "two" {
 		t.Errorf("first event = %+v, want the one for tenant two", e)
 	}
 	r := httptest.NewRequest("GET", "/v1/events?after=999999", nil)
-	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 	ctx, cancel := context.WithTimeout(r.Context(), 50*time.Millisecond)
 	defer cancel()
 	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusGone || !strings.Contains(resp.Problem.Detail, "backup") {

@@ -38,7 +38,7 @@ type (
 type webhookHandler struct {
 	*request.Writer
 	webhooks       *Webhooks
-	recentAttempts func(ctx context.Context, webhookID string) ([]leader.DeliveryAttempt, bool)
+	recentAttempts func(ctx context.Context, webhookID string) ([]leader.WebhookAttempt, bool)
 	rateLimiter    *request.RateLimiter
 	now            func() time.Time
 }
@@ -49,7 +49,7 @@ type webhookHandler struct {
 // limit allows. The first replay is always accepted, whatever its size.
 const (
 	replayedEventsPerChange = 5
-	replayBucketPrefix      = "events of "
+	replayLimitKeyPrefix    = "events of "
 )
 
 // chargeForReplay charges the caller's tenant for the events in (after, last] that w would receive
@@ -66,7 +66,7 @@ func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webho
 	if n == 0 {
 		return nil
 	}
-	wait := h.rateLimiter.SpendTenant(replayBucketPrefix, replayedEventsPerChange, tenant, float64(n), false, h.now())
+	wait := h.rateLimiter.SpendTenant(replayLimitKeyPrefix, replayedEventsPerChange, tenant, float64(n), false, h.now())
 	if wait == 0 {
 		return nil
 	}
@@ -107,11 +107,11 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 		"This node sends a message of type webhook.test, and the reply says what the receiver answered. If that is a failure, the status is 200 too."), request.AccessTenantOrApp, h.testWebhook)
 	request.Register(routes, webhookOp("POST", "/{id}/replay", "replay-webhook", "Send events again, or continue at once",
 		"The leader continues after this event. Left out: at the webhook's position. Either ends a pause between two tries, and enables a disabled webhook."), request.AccessTenantOrApp, h.replayWebhook)
-	h.describeMessages(routes)
+	h.documentWebhookMessages(routes)
 }
 
-// describeMessages adds the requests that receivers get to the OpenAPI document.
-func (h *webhookHandler) describeMessages(routes *request.Routes) {
+// documentWebhookMessages adds the requests that receivers get to the OpenAPI document.
+func (h *webhookHandler) documentWebhookMessages(routes *request.Routes) {
 	headerParam := func(name, doc string) *huma.Param {
 		return &huma.Param{Name: name, In: "header", Required: true, Description: doc, Schema: &huma.Schema{Type: huma.TypeString}}
 	}
@@ -130,8 +130,8 @@ func (h *webhookHandler) describeMessages(routes *request.Routes) {
 
 func viewWebhook(w *accounts.Webhook) api.Webhook {
 	out := api.Webhook{
-		ID: w.ID, URL: w.URL, Tenant: w.Tenant, Types: append([]string{}, w.Types...), Note: w.Note, State: w.State(), After: w.After,
-		FailingSince: request.UnixTimeOrNil(w.FailingSince), DisabledReason: w.DisabledReason, DisabledAt: request.UnixTimeOrNil(w.DisabledAt), CreatedAt: request.UnixTime(w.CreatedAt), SecretRotatedAt: request.UnixTimeOrNil(w.RotatedAt),
+		ID: w.ID, URL: w.URL, Tenant: w.Tenant, Types: append([]string{}, w.Types...), Note: w.Note, State: w.State(), After: w.LastDeliveredSeq,
+		FailingSince: request.UnixTimeOrNil(w.FailingSince), DisabledReason: w.DisabledReason, DisabledAt: request.UnixTimeOrNil(w.DisabledAt), CreatedAt: request.UnixTime(w.CreatedAt), SecretRotatedAt: request.UnixTimeOrNil(w.SecretRotatedAt),
 	}
 	return out
 }
@@ -157,7 +157,7 @@ func canAccessWebhook(caller request.Identity, w *accounts.Webhook) bool {
 func findWebhook(st state.State, caller request.Identity, id string) (accounts.Webhook, error) {
 	w, ok := st.Accounts().Webhook(id)
 	if !ok || !canAccessWebhook(caller, &w) {
-		return w, request.NotFound("id", "there is no webhook %q", request.Truncate(id))
+		return w, request.NotFound("id", "there is no webhook %q", request.TruncateInput(id))
 	}
 	return w, nil
 }
@@ -228,12 +228,12 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 		return w, request.TenantNotFound(w.Tenant)
 	}
 	if err := h.webhooks.Sender.CheckURL(in.URL); err != nil {
-		return w, request.Invalid("url", "%q: %s", request.Truncate(in.URL), err)
+		return w, request.InvalidField("url", "%q: %s", request.TruncateInput(in.URL), err)
 	}
 	eventTypes := api.EventTypes()
 	for i, t := range in.Types {
 		if !slices.ContainsFunc(eventTypes, func(k api.EventType) bool { return accounts.MatchEventType(t, k.Name) }) {
-			return w, request.Invalid(request.IndexedField("types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.Truncate(t))
+			return w, request.InvalidField(request.IndexedField("types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.TruncateInput(t))
 		}
 	}
 	if req.Caller.Scope == accounts.ScopeApp {
@@ -245,17 +245,17 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 		}
 	}
 	head, _ := req.State.AuditLog().Head()
-	w.After = head
+	w.LastDeliveredSeq = head
 	if in.After != nil {
-		w.After = *in.After
+		w.LastDeliveredSeq = *in.After
 	}
-	if trimmed, _ := req.State.AuditLog().Base(); w.After < trimmed {
-		return w, eventsTrimmedError("after", w.After, trimmed)
+	if trimmed, _ := req.State.AuditLog().LastEvicted(); w.LastDeliveredSeq < trimmed {
+		return w, eventsTrimmedError("after", w.LastDeliveredSeq, trimmed)
 	}
-	if err := h.chargeForReplay(req, &w, w.After, head); err != nil {
+	if err := h.chargeForReplay(req, &w, w.LastDeliveredSeq, head); err != nil {
 		return w, err
 	}
-	w.ID = req.NewID()
+	w.ID = req.NewObjectID()
 	return w, nil
 }
 
@@ -271,12 +271,12 @@ func (h *webhookHandler) changeWebhook(ctx context.Context, in *WebhookWritePara
 }
 
 func (h *webhookHandler) secretResponse(w *accounts.Webhook) (*webhookSecretResponse, error) {
-	secret, err := h.webhooks.deriveSecret(w, w.Generation)
+	secret, err := h.webhooks.deriveSecret(w, w.SecretGeneration)
 	if err != nil {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "the secret cannot be shown yet: %s", err).WithHeader("Retry-After", "1")
 	}
 	out := api.WebhookSecret{Secret: api.SecretString(webhook.FormatSecret(secret))}
-	if until := w.RotatedAt + accounts.SecretOverlapPeriod; w.RotatedAt != 0 && h.now().Unix() < until {
+	if until := w.SecretRotatedAt + accounts.SecretOverlapPeriod; w.SecretRotatedAt != 0 && h.now().Unix() < until {
 		out.PreviousSecretExpiresAt = request.UnixTimeOrNil(until)
 	}
 	return &webhookSecretResponse{out}, nil
@@ -284,7 +284,7 @@ func (h *webhookHandler) secretResponse(w *accounts.Webhook) (*webhookSecretResp
 
 func (h *webhookHandler) rotateWebhookSecret(ctx context.Context, in *WebhookWriteParams) (*webhookSecretResponse, error) {
 	if err := h.changeWebhook(ctx, in, func(w *accounts.Webhook) state.Command {
-		return accounts.RotateWebhookSecret{ID: in.ID, FromGeneration: w.Generation}
+		return accounts.RotateWebhookSecret{ID: in.ID, FromGeneration: w.SecretGeneration}
 	}); err != nil {
 		return nil, err
 	}
@@ -302,17 +302,17 @@ func (h *webhookHandler) replayWebhook(ctx context.Context, in *struct {
 	c := accounts.SetWebhook{ID: in.ID}
 	if in.After >= 0 {
 		after := uint64(in.After)
-		if trimmed, _ := request.FromContext(ctx).State.AuditLog().Base(); after < trimmed {
+		if trimmed, _ := request.FromContext(ctx).State.AuditLog().LastEvicted(); after < trimmed {
 			return nil, eventsTrimmedError("after", after, trimmed)
 		}
 		w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 		if err == nil {
-			err = h.chargeForReplay(request.FromContext(ctx), &w, after, w.After)
+			err = h.chargeForReplay(request.FromContext(ctx), &w, after, w.LastDeliveredSeq)
 		}
 		if err != nil {
 			return nil, err
 		}
-		c.After = &after
+		c.ResumeAfterSeq = &after
 	}
 	if err := h.changeWebhook(ctx, &in.WebhookWriteParams, func(*accounts.Webhook) state.Command { return c }); err != nil {
 		return nil, err
@@ -330,12 +330,12 @@ func (h *webhookHandler) testWebhook(ctx context.Context, in *WebhookPath) (*str
 	now := h.now().UTC()
 	id := fmt.Sprintf("%s_test_%d", w.ID, now.UnixNano())
 	result := h.webhooks.post(ctx, req.State, &w, id, api.WebhookMessage{Type: api.WebhookTest, Timestamp: now.Truncate(time.Second)})
-	return &struct{ Body api.WebhookAttempt }{viewAttempt(&leader.DeliveryAttempt{At: h.now().Unix(), ID: id, Type: api.WebhookTest, Result: leader.DeliveryResult(result)})}, nil
+	return &struct{ Body api.WebhookAttempt }{viewAttempt(&leader.WebhookAttempt{FinishedAt: h.now().Unix(), DeliveryID: id, EventType: api.WebhookTest, Result: leader.WebhookDeliveryResult(result)})}, nil
 }
 
-func viewAttempt(a *leader.DeliveryAttempt) api.WebhookAttempt {
+func viewAttempt(a *leader.WebhookAttempt) api.WebhookAttempt {
 	out := api.WebhookAttempt{
-		At: request.UnixTime(a.At), ID: a.ID, Type: a.Type, Seq: a.Seq, Domain: a.Domain,
+		At: request.UnixTime(a.FinishedAt), ID: a.DeliveryID, Type: a.EventType, Seq: a.EventSeq, Domain: a.Domain,
 		OK: a.Result.OK(), Status: a.Result.Status, Problem: a.Result.Failure, Reply: a.Result.Body, Seconds: a.Result.Duration.Round(time.Millisecond).Seconds(),
 	}
 	if out.Type == "" {

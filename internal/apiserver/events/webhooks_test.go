@@ -32,15 +32,15 @@ func hasValidSignature(t *testing.T, r servertest.WebhookRequest, secret string)
 	return verifier.Verify(r.Body, r.Header) == nil
 }
 
-// deliverLatest delivers the latest event to the webhook, as the leader would.
-func (env *testEnv) deliverLatest(id string) leader.DeliveryResult {
+// deliverLatestEvent delivers the latest event to the webhook, as the leader would.
+func (env *testEnv) deliverLatestEvent(id string) leader.WebhookDeliveryResult {
 	env.Helper()
-	return env.deliverLatestOfType(id, "")
+	return env.deliverLatestEventOfType(id, "")
 }
 
-// deliverLatestOfType delivers the latest event of the given type, or of any type if eventType is
-// empty.
-func (env *testEnv) deliverLatestOfType(id, eventType string) leader.DeliveryResult {
+// deliverLatestEventOfType delivers the latest event of the given type, or of any type if eventType
+// is empty.
+func (env *testEnv) deliverLatestEventOfType(id, eventType string) leader.WebhookDeliveryResult {
 	env.Helper()
 	st := env.State()
 	w, _ := st.Accounts().Webhook(id)
@@ -52,7 +52,7 @@ func (env *testEnv) deliverLatestOfType(id, eventType string) leader.DeliveryRes
 	if !ok {
 		env.Fatalf("audit log has no event of type %s", eventType)
 	}
-	return env.Config.Webhooks.Deliver(env.Context(), leader.Delivery{Webhook: w, ID: "w_7", State: st, Event: e})
+	return env.Config.Webhooks.Deliver(env.Context(), leader.WebhookDelivery{Webhook: w, ID: "w_7", State: st, Event: e})
 }
 
 func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
@@ -67,7 +67,7 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 	}
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`)
-	if result := env.deliverLatest(id); !result.OK() || result.Status != http.StatusNoContent {
+	if result := env.deliverLatestEvent(id); !result.OK() || result.Status != http.StatusNoContent {
 		t.Fatalf("delivery result = %+v, want status 204", result)
 	}
 	r := nextRequest()
@@ -75,7 +75,7 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 		t.Error("reference library rejected the signature, want it accepted")
 	}
 	m := r.Message(t)
-	if m.Type != "domain.changed" || m.Data.Event == nil || m.Data.Event.Domain != d.Domain || m.Data.Domain == nil || m.Data.Domain.Labels["plan"] != "gold" || len(r.Body) > events.MaxMessageSize {
+	if m.Type != "domain.changed" || m.Data.Event == nil || m.Data.Event.Domain != d.Domain || m.Data.Domain == nil || m.Data.Domain.Labels["plan"] != "gold" || len(r.Body) > events.MaxWebhookMessageSize {
 		t.Errorf("message = %s, want domain.changed with the event and the updated domain, within the size limit", r.Body)
 	}
 	r.Body = append(r.Body, ' ')
@@ -88,13 +88,13 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 	if current := servertest.Decode[api.WebhookSecret](env, env.MustDo(http.StatusOK, "GET", "/v1/webhooks/"+id+"/secret", "")); string(current.Secret) != second || second == first || current.PreviousSecretExpiresAt == nil {
 		t.Errorf("secret after rotation = %+v, want the new secret and an expiry for the previous one", current)
 	}
-	env.deliverLatest(id)
+	env.deliverLatestEvent(id)
 	r = nextRequest()
 	if !hasValidSignature(t, r, first) || !hasValidSignature(t, r, second) {
 		t.Error("message after rotation does not verify with both secrets")
 	}
 	env.Config.Webhooks.Now = func() time.Time { return time.Unix(env.State().Time(), 0).Add(25 * time.Hour) }
-	env.deliverLatest(id)
+	env.deliverLatestEvent(id)
 	r = nextRequest()
 	if hasValidSignature(t, r, first) || strings.Contains(r.Header.Get("Webhook-Signature"), " ") {
 		t.Error("message is signed with the previous secret after 25 hours, want only the new one")
@@ -118,7 +118,7 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 	env.Configure(func(c *apiserver.Config) {
 		c.Webhooks = apiserver.NewWebhooks(webhook.New(nil, time.Now), env.Replica.DerivedKey, time.Now)
 	})
-	before := env.Snapshot()
+	before := env.EncodedState()
 	for name, c := range map[string]struct {
 		body           string
 		status         int
@@ -138,7 +138,7 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 			t.Errorf("%s: POST /v1/webhooks = %d %s, want %d for field %q with %q", name, resp.Code, resp.Body, c.status, c.field, c.message)
 		}
 	}
-	if string(env.Snapshot()) != string(before) {
+	if string(env.EncodedState()) != string(before) {
 		t.Error("a rejected webhook changed the state")
 	}
 	if resp := env.Do("POST", "/v1/webhooks/nobody/test", ""); resp.Code != http.StatusNotFound {
@@ -149,28 +149,28 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 func TestTenantManagesOnlyOwnWebhooks(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/all"}`)
-	if resp := env.As("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","tenant":"globex"}`); resp.Code != http.StatusNotFound {
+	if resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","tenant":"globex"}`); resp.Code != http.StatusNotFound {
 		t.Errorf("add webhook for another tenant = %d %s, want 404", resp.Code, resp.Body)
 	}
-	resp := env.As("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://hooks.example/"}`)
+	resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://hooks.example/"}`)
 	own := servertest.Decode[api.CreatedWebhook](env, resp).Webhook
 	if resp.Code != http.StatusCreated || own.Tenant != "acme" {
 		t.Fatalf("add own webhook = %d %s, want 201 with tenant acme", resp.Code, resp.Body)
 	}
-	if list := servertest.Decode[api.WebhookList](env, env.As("tenant:acme", "GET", "/v1/webhooks", "")); len(list.Items) != 1 || list.Items[0].ID != own.ID {
+	if list := servertest.Decode[api.WebhookList](env, env.DoAs("tenant:acme", "GET", "/v1/webhooks", "")); len(list.Items) != 1 || list.Items[0].ID != own.ID {
 		t.Errorf("tenant's list = %+v, want only its own webhook", list)
 	}
 	if list := servertest.Decode[api.WebhookList](env, env.Do("GET", "/v1/webhooks?limit=1", "")); len(list.Items) != 1 || list.Next == "" {
 		t.Errorf("admin's first page = %+v, want one webhook and a next cursor", list)
 	}
-	env.WebhookAttempts = []leader.DeliveryAttempt{{At: env.ClusterTime, ID: "x_1", Seq: 1, Type: "domain.added", Result: leader.DeliveryResult{Status: 500, Body: "sorry"}}}
-	if list := servertest.Decode[api.Webhook](env, env.As("tenant:acme", "GET", "/v1/webhooks/"+own.ID, "")).Attempts; len(list) != 1 || list[0].Reply != "sorry" || list[0].OK {
+	env.WebhookAttempts = []leader.WebhookAttempt{{FinishedAt: env.ClusterTime, DeliveryID: "x_1", EventSeq: 1, EventType: "domain.added", Result: leader.WebhookDeliveryResult{Status: 500, Body: "sorry"}}}
+	if list := servertest.Decode[api.Webhook](env, env.DoAs("tenant:acme", "GET", "/v1/webhooks/"+own.ID, "")).Attempts; len(list) != 1 || list[0].Reply != "sorry" || list[0].OK {
 		t.Errorf("attempts = %+v, want one failed attempt with the receiver's reply", list)
 	}
-	if w := servertest.Decode[api.Webhook](env, env.As("tenant:acme", "POST", "/v1/webhooks/"+own.ID+"/replay?after=3", "")); w.After != 3 {
+	if w := servertest.Decode[api.Webhook](env, env.DoAs("tenant:acme", "POST", "/v1/webhooks/"+own.ID+"/replay?after=3", "")); w.After != 3 {
 		t.Errorf("webhook after replay = %+v, want After 3", w)
 	}
-	if resp := env.As("tenant:acme", "DELETE", "/v1/webhooks/"+own.ID, ""); resp.Code != http.StatusNoContent || len(env.State().Accounts().Webhooks()) != 1 {
+	if resp := env.DoAs("tenant:acme", "DELETE", "/v1/webhooks/"+own.ID, ""); resp.Code != http.StatusNoContent || len(env.State().Accounts().Webhooks()) != 1 {
 		t.Errorf("DELETE own webhook = %d %s, want 204 and one remaining webhook", resp.Code, resp.Body)
 	}
 }
@@ -183,14 +183,14 @@ func TestWebhookReplayIsRateLimited(t *testing.T) {
 		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, which allows a burst of three
-	resp := env.As("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","after":0}`)
+	resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","after":0}`)
 	if resp.Code != http.StatusCreated {
 		t.Fatalf("first replay = %d %s, want 201", resp.Code, resp.Body)
 	}
 	id := servertest.Decode[api.CreatedWebhook](env, resp).Webhook.ID
 	head, _ := env.State().AuditLog().Head()
 	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after="+fmt.Sprint(head), "") // marks all events as delivered
-	resp = env.As("tenant:acme", "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
+	resp = env.DoAs("tenant:acme", "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
 	if resp.Code != http.StatusTooManyRequests || !strings.Contains(resp.Problem.Detail, "nothing is sent again") || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("second replay = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
@@ -199,7 +199,7 @@ func TestWebhookReplayIsRateLimited(t *testing.T) {
 
 func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.test"}`)
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
 	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","types":["domain.*"]}`))
@@ -207,24 +207,24 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.ConfirmStandbys(d.ID)
 	env.ObserveRecords(d, state.StatusFound)
-	env.deliverLatestOfType(created.Webhook.ID, "domain.verified")
+	env.deliverLatestEventOfType(created.Webhook.ID, "domain.verified")
 	if m := nextRequest().Message(t); m.Data.SetupURL != "" {
 		t.Errorf("setup URL of %s = %q, want none", m.Type, m.Data.SetupURL)
 	}
 	env.ObserveRecords(d, state.StatusMissing)
-	env.deliverLatestOfType(created.Webhook.ID, "domain.degraded")
+	env.deliverLatestEventOfType(created.Webhook.ID, "domain.degraded")
 	first := nextRequest().Message(t)
 	secret, hasPrefix := strings.CutPrefix(first.Data.SetupURL, "https://setup.acme.test/s/")
 	secret, hasLanguage := strings.CutSuffix(secret, "?language=ja")
 	if !hasPrefix || !hasLanguage {
 		t.Fatalf("setup URL of %s = %q, want a link on setup.acme.test with language ja", first.Type, first.Data.SetupURL)
 	}
-	env.deliverLatestOfType(created.Webhook.ID, "domain.degraded")
+	env.deliverLatestEventOfType(created.Webhook.ID, "domain.degraded")
 	if second := nextRequest().Message(t); second.Data.SetupURL != first.Data.SetupURL {
 		t.Errorf("setup URL on redelivery = %q, want %q", second.Data.SetupURL, first.Data.SetupURL)
 	}
-	env.Tokens["link"] = secret
-	if page := servertest.Decode[api.Setup](env, env.As("link", "GET", "/v1/setup", "")); page.Domain.ID != d.ID {
+	env.TokensByScope["link"] = secret
+	if page := servertest.Decode[api.Setup](env, env.DoAs("link", "GET", "/v1/setup", "")); page.Domain.ID != d.ID {
 		t.Errorf("GET /v1/setup with the link = %+v, want domain %s", page, d.ID)
 	}
 }
@@ -270,8 +270,8 @@ func TestUnprovenTenantsShareWebhookRateLimit(t *testing.T) {
 				numSent++
 			}
 		}
-		if elapsed := time.Since(start); numSent != int(events.UnprovenQueueTimeout/events.UnprovenSendInterval)+1 || elapsed != events.UnprovenQueueTimeout {
-			t.Errorf("sent %d messages in %s, want %d in %s", numSent, elapsed, int(events.UnprovenQueueTimeout/events.UnprovenSendInterval)+1, events.UnprovenQueueTimeout)
+		if elapsed := time.Since(start); numSent != int(events.UnprovenTenantQueueTimeout/events.UnprovenTenantSendInterval)+1 || elapsed != events.UnprovenTenantQueueTimeout {
+			t.Errorf("sent %d messages in %s, want %d in %s", numSent, elapsed, int(events.UnprovenTenantQueueTimeout/events.UnprovenTenantSendInterval)+1, events.UnprovenTenantQueueTimeout)
 		}
 	})
 }
@@ -281,19 +281,19 @@ func TestUnprovenTenantsShareWebhookRateLimit(t *testing.T) {
 func TestAppTokenGetsOnlyCustomerEvents(t *testing.T) {
 	env := newTestEnv(t)
 	all := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/all"}`)).Webhook
-	own := servertest.Decode[api.CreatedWebhook](env, env.As("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/app"}`)).Webhook
+	own := servertest.Decode[api.CreatedWebhook](env, env.DoAs("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/app"}`)).Webhook
 	if !slices.Equal(own.Types, events.CustomerEventTypes) {
 		t.Errorf("default event types = %v, want %v", own.Types, events.CustomerEventTypes)
 	}
 	for _, types := range []string{`["*"]`, `["domain.*","token.*"]`, `["node.added"]`} {
-		if resp := env.As("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","types":`+types+`}`); resp.Code != http.StatusForbidden || resp.Problem.Field != "types" {
+		if resp := env.DoAs("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","types":`+types+`}`); resp.Code != http.StatusForbidden || resp.Problem.Field != "types" {
 			t.Errorf("add webhook with types %s = %d %s, want 403 for field types", types, resp.Code, resp.Body)
 		}
 	}
-	if list := servertest.Decode[api.WebhookList](env, env.As("app", "GET", "/v1/webhooks", "")).Items; len(list) != 1 || list[0].ID != own.ID {
+	if list := servertest.Decode[api.WebhookList](env, env.DoAs("app", "GET", "/v1/webhooks", "")).Items; len(list) != 1 || list[0].ID != own.ID {
 		t.Errorf("app's list = %+v, want only its own webhook", list)
 	}
-	if resp := env.As("app", "GET", "/v1/webhooks/"+all.ID+"/secret", ""); resp.Code != http.StatusNotFound {
+	if resp := env.DoAs("app", "GET", "/v1/webhooks/"+all.ID+"/secret", ""); resp.Code != http.StatusNotFound {
 		t.Errorf("GET secret of another webhook = %d %s, want 404", resp.Code, resp.Body)
 	}
 }

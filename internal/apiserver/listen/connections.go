@@ -23,18 +23,18 @@ type connTracker struct {
 	limits   Limits
 	onReject func(reason string)
 
-	// anonymousSlots limits the requests in flight that have not been authenticated, because a
-	// response that is never read stays in memory.
-	anonymousSlots *fairqueue.Semaphore
+	// anonymousRequestSlots limits the requests in flight that have not been authenticated, because
+	// a response that is never read stays in memory.
+	anonymousRequestSlots *fairqueue.Semaphore
 
 	// mu guards the fields below. It is locked when a connection opens or closes.
 	mu          sync.Mutex
-	open        map[*trackedConn]struct{}
+	openConns   map[*trackedConn]struct{}
 	countByAddr map[netip.Addr]int
 }
 
 func newConnTracker(l Limits, onReject func(reason string)) *connTracker {
-	return &connTracker{limits: l, onReject: onReject, anonymousSlots: fairqueue.NewSemaphore(int64(l.MaxAnonymousRequests)), open: map[*trackedConn]struct{}{}, countByAddr: map[netip.Addr]int{}}
+	return &connTracker{limits: l, onReject: onReject, anonymousRequestSlots: fairqueue.NewSemaphore(int64(l.MaxAnonymousRequests)), openConns: map[*trackedConn]struct{}{}, countByAddr: map[netip.Addr]int{}}
 }
 
 // A limitListener enforces the connection limits as it accepts connections.
@@ -92,12 +92,12 @@ func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, err error) {
 	defer t.mu.Unlock()
 	switch {
 	case !c.client.IsLoopback() && t.countByAddr[c.client] >= t.limits.MaxConnsPerAddr:
-		evicted = t.chooseVictim(c.client)
+		evicted = t.chooseConnToEvict(c.client)
 		if evicted == nil {
 			return nil, errAddrLimit
 		}
-	case len(t.open) >= t.limits.MaxConns:
-		evicted = t.chooseVictim(netip.Addr{})
+	case len(t.openConns) >= t.limits.MaxConns:
+		evicted = t.chooseConnToEvict(netip.Addr{})
 		if evicted == nil {
 			return nil, errConnLimit
 		}
@@ -105,20 +105,20 @@ func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, err error) {
 	if evicted != nil {
 		t.removeLocked(evicted)
 	}
-	t.open[c] = struct{}{}
+	t.openConns[c] = struct{}{}
 	t.countByAddr[c.client]++
 	return evicted, nil
 }
 
-// chooseVictim returns the connection to evict, or nil if there is none. If client is valid, it
-// considers only the connections from that address.
+// chooseConnToEvict returns the connection to evict, or nil if there is none. If client is valid,
+// it considers only the connections from that address.
 //
 // It prefers the connection that has gone longest without an authenticated request. The next choice
 // is a connection of the tenant bucket that holds the most. The last is a connection of a platform
 // token that holds more than half of the limit, because that token may be stolen.
-func (t *connTracker) chooseVictim(client netip.Addr) (oldest *trackedConn) {
+func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn) {
 	earliest := int64(0)
-	for c := range t.open {
+	for c := range t.openConns {
 		idleSince := c.idleSince.Load()
 		if idleSince != 0 && (oldest == nil || idleSince < earliest) && (!client.IsValid() || c.client == client) {
 			oldest, earliest = c, idleSince
@@ -127,13 +127,13 @@ func (t *connTracker) chooseVictim(client netip.Addr) (oldest *trackedConn) {
 	if oldest != nil {
 		return oldest
 	}
-	victim := fairqueue.ChooseVictim(func(yield func(*trackedConn) bool) {
-		for c := range t.open {
-			if bucket, _ := c.bucket.Load().(string); strings.HasPrefix(bucket, tenantBucketPrefix) && (!client.IsValid() || c.client == client) && !yield(c) {
+	victim := fairqueue.ChooseEvictionVictim(func(yield func(*trackedConn) bool) {
+		for c := range t.openConns {
+			if bucket, _ := c.quotaBucket.Load().(string); strings.HasPrefix(bucket, tenantBucketPrefix) && (!client.IsValid() || c.client == client) && !yield(c) {
 				return
 			}
 		}
-	}, func(c *trackedConn) (string, int64) { return c.bucket.Load().(string), 0 })
+	}, func(c *trackedConn) (string, int64) { return c.quotaBucket.Load().(string), 0 })
 	if victim != nil {
 		return victim
 	}
@@ -142,8 +142,8 @@ func (t *connTracker) chooseVictim(client netip.Addr) (oldest *trackedConn) {
 	if client.IsValid() {
 		half = t.limits.MaxConnsPerAddr / 2
 	}
-	for c := range t.open {
-		bucket, _ := c.bucket.Load().(string)
+	for c := range t.openConns {
+		bucket, _ := c.quotaBucket.Load().(string)
 		if !client.IsValid() || c.client == client {
 			count[bucket]++
 			if bucket != "" && count[bucket] > half {
@@ -156,17 +156,17 @@ func (t *connTracker) chooseVictim(client netip.Addr) (oldest *trackedConn) {
 
 // These prefixes distinguish the buckets of tenants from those of the platform's own tokens.
 const (
-	tenantBucketPrefix   = "tenants: "
-	platformBucketPrefix = "token "
+	tenantBucketPrefix        = "tenants: "
+	platformTokenBucketPrefix = "token "
 )
 
 // removeLocked stops tracking c. It does nothing if c was already removed. The caller must hold
 // t.mu.
 func (t *connTracker) removeLocked(c *trackedConn) {
-	if _, ok := t.open[c]; !ok {
+	if _, ok := t.openConns[c]; !ok {
 		return
 	}
-	delete(t.open, c)
+	delete(t.openConns, c)
 	t.countByAddr[c.client]--
 	if t.countByAddr[c.client] == 0 {
 		delete(t.countByAddr, c.client)
@@ -180,20 +180,20 @@ type trackedConn struct {
 	client  netip.Addr
 	// idleSince is when the connection was accepted or finished its last request, in Unix
 	// nanoseconds. It is 0 while an authenticated request is in flight.
-	idleSince atomic.Int64
-	bucket    atomic.Value // a string; set by the last authenticated request
+	idleSince   atomic.Int64
+	quotaBucket atomic.Value // a string; set by the last authenticated request
 
-	mu               sync.Mutex // guards numAuthenticated and serializes updates of idleSince
-	numAuthenticated int        // authenticated requests in flight
+	mu                       sync.Mutex // guards numAuthenticatedRequests and serializes updates of idleSince
+	numAuthenticatedRequests int        // authenticated requests in flight
 }
 
-// addAuthenticated adds n to the number of authenticated requests in flight. If none remain, it
-// marks the connection as idle from now on.
-func (c *trackedConn) addAuthenticated(n int) {
+// addAuthenticatedRequests adds n to the number of authenticated requests in flight. If none
+// remain, it marks the connection as idle from now on.
+func (c *trackedConn) addAuthenticatedRequests(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.numAuthenticated += n
-	if c.numAuthenticated > 0 {
+	c.numAuthenticatedRequests += n
+	if c.numAuthenticatedRequests > 0 {
 		c.idleSince.Store(0)
 	} else {
 		c.idleSince.Store(time.Now().UnixNano())
@@ -217,12 +217,12 @@ func asTrackedConn(c net.Conn) (*trackedConn, bool) {
 	return tc, ok
 }
 
-type connKey struct{}
+type connContextKey struct{}
 
 // contextWithConn stores c in the context, where [MarkAuthenticated] finds it.
 func contextWithConn(ctx context.Context, c net.Conn) context.Context {
 	if tc, ok := asTrackedConn(c); ok {
-		return context.WithValue(ctx, connKey{}, tc)
+		return context.WithValue(ctx, connContextKey{}, tc)
 	}
 	return ctx
 }
@@ -231,44 +231,44 @@ func contextWithConn(ctx context.Context, c net.Conn) context.Context {
 // by anonymous clients until done is called. The connection counts against the quota of bucket.
 // isTenant is false for the tokens of the platform's own programs.
 func MarkAuthenticated(r *http.Request, bucket string, isTenant bool) (done func()) {
-	if release, ok := r.Context().Value(releaseSlotKey{}).(func()); ok {
+	if release, ok := r.Context().Value(releaseSlotContextKey{}).(func()); ok {
 		release()
 	}
-	tc, ok := r.Context().Value(connKey{}).(*trackedConn)
+	tc, ok := r.Context().Value(connContextKey{}).(*trackedConn)
 	if !ok {
 		return func() {}
 	}
-	prefix := platformBucketPrefix
+	prefix := platformTokenBucketPrefix
 	if isTenant {
 		prefix = tenantBucketPrefix
 	}
-	tc.bucket.Store(prefix + bucket)
-	tc.addAuthenticated(1)
-	return func() { tc.addAuthenticated(-1) }
+	tc.quotaBucket.Store(prefix + bucket)
+	tc.addAuthenticatedRequests(1)
+	return func() { tc.addAuthenticatedRequests(-1) }
 }
 
-type releaseSlotKey struct{}
+type releaseSlotContextKey struct{}
 
 // limitAnonymous returns a handler that limits the unauthenticated requests in flight. Each client
 // network gets a share of the limit.
 func (t *connTracker) limitAnonymous(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		tc, ok := r.Context().Value(connKey{}).(*trackedConn)
+		tc, ok := r.Context().Value(connContextKey{}).(*trackedConn)
 		if !ok {
 			// The request came through the local socket.
 			next.ServeHTTP(w, r)
 			return
 		}
 		bucket := clientNetwork(tc.client)
-		if !t.anonymousSlots.TryAcquire(bucket, 1) {
+		if !t.anonymousRequestSlots.TryAcquire(bucket, 1) {
 			t.onReject("requests")
 			w.Header().Set("Retry-After", "1")
 			w.WriteHeader(http.StatusServiceUnavailable) // no body, since the client might never read it
 			return
 		}
-		release := sync.OnceFunc(func() { t.anonymousSlots.Release(bucket, 1) })
+		release := sync.OnceFunc(func() { t.anonymousRequestSlots.Release(bucket, 1) })
 		defer release()
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), releaseSlotKey{}, release)))
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), releaseSlotContextKey{}, release)))
 	})
 }
 
@@ -285,6 +285,6 @@ func clientNetwork(a netip.Addr) string {
 // trackIdle is the [http.Server.ConnState] hook that records when a connection becomes idle.
 func trackIdle(c net.Conn, state http.ConnState) {
 	if tc, ok := asTrackedConn(c); ok && state == http.StateIdle {
-		tc.addAuthenticated(0)
+		tc.addAuthenticatedRequests(0)
 	}
 }

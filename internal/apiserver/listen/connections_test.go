@@ -48,8 +48,8 @@ func TestPerAddressConnectionLimit(t *testing.T) {
 	if _, evicted, err := admit(loopback, busy); evicted != nil || !errors.Is(err, errConnLimit) {
 		t.Errorf("admit at the total limit without idle connections = %v, %v; want nil, errConnLimit", evicted, err)
 	}
-	if len(tracker.open) != 10 || tracker.countByAddr[remote] != 2 || tracker.countByAddr[loopback] != 8 || tracker.countByAddr[other] != 0 {
-		t.Errorf("%d connections open, by address %v; want 10, with 2 remote and 8 on loopback", len(tracker.open), tracker.countByAddr)
+	if len(tracker.openConns) != 10 || tracker.countByAddr[remote] != 2 || tracker.countByAddr[loopback] != 8 || tracker.countByAddr[other] != 0 {
+		t.Errorf("%d connections open, by address %v; want 10, with 2 remote and 8 on loopback", len(tracker.openConns), tracker.countByAddr)
 	}
 }
 
@@ -59,9 +59,9 @@ func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	admit := func(tenant string) *trackedConn {
 		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
-		c.bucket.Store(platformBucketPrefix)
+		c.quotaBucket.Store(platformTokenBucketPrefix)
 		if tenant != "" {
-			c.bucket.Store(tenantBucketPrefix + tenant)
+			c.quotaBucket.Store(tenantBucketPrefix + tenant)
 		}
 		if _, err := tracker.admit(c); err != nil {
 			t.Fatalf("connection of tenant %q was rejected (%v), want it admitted", tenant, err)
@@ -77,12 +77,12 @@ func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 		admit(fmt.Sprint("free", i%20))
 	}
 	for c, owner := range kept {
-		if _, open := tracker.open[c]; !open {
+		if _, open := tracker.openConns[c]; !open {
 			t.Errorf("%s connection was evicted, want it kept", owner)
 		}
 	}
-	if len(tracker.open) != 100 {
-		t.Errorf("%d connections are open, want 100", len(tracker.open))
+	if len(tracker.openConns) != 100 {
+		t.Errorf("%d connections are open, want 100", len(tracker.openConns))
 	}
 }
 
@@ -92,7 +92,7 @@ func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	admit := func(token string) *trackedConn {
 		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
-		c.bucket.Store(platformBucketPrefix + token)
+		c.quotaBucket.Store(platformTokenBucketPrefix + token)
 		if _, err := tracker.admit(c); err != nil {
 			t.Fatalf("connection with token %s was rejected (%v), want it admitted", token, err)
 		}
@@ -103,8 +103,8 @@ func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 		admit("stolen")
 	}
 	for _, c := range []*trackedConn{first, admit("mail"), admit("operator")} {
-		if _, open := tracker.open[c]; !open {
-			t.Errorf("connection of %s was evicted, want it kept", c.bucket.Load())
+		if _, open := tracker.openConns[c]; !open {
+			t.Errorf("connection of %s was evicted, want it kept", c.quotaBucket.Load())
 		}
 	}
 }
@@ -113,7 +113,7 @@ func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 func TestConnectionIsIdleAfterAuthenticatedRequestsEnd(t *testing.T) {
 	c := &trackedConn{}
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
-	r = r.WithContext(context.WithValue(r.Context(), connKey{}, c))
+	r = r.WithContext(context.WithValue(r.Context(), connContextKey{}, c))
 	first := MarkAuthenticated(r, "a", false)
 	second := MarkAuthenticated(r, "a", false)
 	first()
@@ -146,7 +146,7 @@ func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 		r := httptest.NewRequest(http.MethodGet, path, nil)
 		w := httptest.NewRecorder()
 		done := make(chan struct{})
-		r = r.WithContext(context.WithValue(r.Context(), connKey{}, &trackedConn{client: netip.MustParseAddr(address)}))
+		r = r.WithContext(context.WithValue(r.Context(), connContextKey{}, &trackedConn{client: netip.MustParseAddr(address)}))
 		wg.Go(func() { defer close(done); h.ServeHTTP(w, r) })
 		select {
 		case <-started:
@@ -173,7 +173,7 @@ func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 	}
 	close(release)
 	wg.Wait()
-	if tracker.anonymousSlots.Available() != slots {
-		t.Errorf("%d slots are free after all requests ended, want %d", tracker.anonymousSlots.Available(), slots)
+	if tracker.anonymousRequestSlots.Available() != slots {
+		t.Errorf("%d slots are free after all requests ended, want %d", tracker.anonymousRequestSlots.Available(), slots)
 	}
 }

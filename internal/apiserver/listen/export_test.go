@@ -2,8 +2,8 @@ package listen
 
 // These are exported for the tests in package listen_test.
 const (
-	MaxFrameSize    = maxFrameSize
-	MaxStreamBuffer = maxStreamBuffer
+	MaxHTTP2FrameSize    = maxHTTP2FrameSize
+	MaxHTTP2StreamBuffer = maxHTTP2StreamBuffer
 )
 
-var ListenLocal = listenLocal
+var ListenUnixSocket = listenUnixSocket

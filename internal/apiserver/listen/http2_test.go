@@ -42,7 +42,7 @@ func newClient(t *testing.T, major int) *http.Client {
 
 // The local socket and the TLS listener start serving concurrently. Both HTTP versions must work
 // whichever starts first.
-func TestEveryStartServesHTTP1AndHTTP2(t *testing.T) {
+func TestRepeatedStartsAlwaysServeHTTP1AndHTTP2(t *testing.T) {
 	const starts = 20
 	for start := range starts {
 		_, url := startTLSServer(t, listen.Config{})
@@ -91,7 +91,7 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 			want = http.StatusRequestEntityTooLarge
 		}
 		var resp *http.Response
-		resp, localAddrs[i] = doRequest(t, client, env.Tokens["admin"], method, url+"/v1/tenants", strings.NewReader(body))
+		resp, localAddrs[i] = doRequest(t, client, env.TokensByScope["admin"], method, url+"/v1/tenants", strings.NewReader(body))
 		if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != want {
 			t.Errorf("%s /v1/tenants = %s, %v; want %d", method, resp.Status, err, want)
 		}
@@ -106,18 +106,18 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 // An event stream outlives the request timeouts, and ends when the server shuts down.
 func TestHTTP2EventStreamOutlivesWriteTimeout(t *testing.T) {
 	env := servertest.New(t)
-	env.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 50 * time.Millisecond })
+	env.Configure(func(c *apiserver.Config) { c.StreamHeartbeatInterval = 50 * time.Millisecond })
 	l := listen.DefaultLimits()
 	l.WriteTimeout, l.ReadTimeout, l.IdleTimeout = 2*time.Second, 2*time.Second, 2*time.Second // these also limit the TLS handshake
 	s, url := startTLSServer(t, listen.Config{Handler: env.Handler, Limits: l})
-	resp, _ := doRequest(t, newClient(t, 2), env.Tokens["admin"], "GET", url+"/v1/events", http.NoBody)
+	resp, _ := doRequest(t, newClient(t, 2), env.TokensByScope["admin"], "GET", url+"/v1/events", http.NoBody)
 	lines := bufio.NewScanner(resp.Body)
 	for start := time.Now(); time.Since(start) < 2*l.WriteTimeout; {
 		if !lines.Scan() {
 			t.Fatalf("stream ended after %v (error %v), want it to stay open", time.Since(start), lines.Err())
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Errorf("Close with an open stream = %v, want nil", err)

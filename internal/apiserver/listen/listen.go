@@ -42,9 +42,9 @@ type Limits struct {
 // These limit the memory that an HTTP/2 connection can use before any token is checked. By default,
 // net/http accepts frames of 1 MiB and buffers as much again.
 const (
-	maxFrameSize    = 16 << 10  // the minimum that RFC 9113, section 4.2 allows
-	maxStreamBuffer = 64 << 10  // unread body bytes per request
-	maxConnBuffer   = 256 << 10 // unread body bytes per connection
+	maxHTTP2FrameSize    = 16 << 10  // the minimum that RFC 9113, section 4.2 allows
+	maxHTTP2StreamBuffer = 64 << 10  // unread body bytes per request
+	maxHTTP2ConnBuffer   = 256 << 10 // unread body bytes per connection
 )
 
 // DefaultLimits returns the limits that are used in production. The write timeout is long enough
@@ -146,7 +146,7 @@ func Open(c Config) (*Server, error) {
 		}
 		s.listeners = append(s.listeners, ln)
 	}
-	s.serveLocalSocket(c)
+	s.serveUnixSocket(c)
 	serve := func(ln net.Listener) {
 		s.wg.Go(func() {
 			var err error
@@ -208,8 +208,8 @@ func (s *Server) configureHTTP(c Config, conns *connTracker) {
 	s.http = http.Server{
 		Handler: handler, ReadHeaderTimeout: l.ReadHeaderTimeout, ReadTimeout: l.ReadTimeout, WriteTimeout: l.WriteTimeout, IdleTimeout: l.IdleTimeout,
 		MaxHeaderBytes: l.MaxHeaderBytes, HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: l.MaxStreamsPerConn, MaxReadFrameSize: maxFrameSize,
-			MaxReceiveBufferPerStream: maxStreamBuffer, MaxReceiveBufferPerConnection: maxConnBuffer,
+			MaxConcurrentStreams: l.MaxStreamsPerConn, MaxReadFrameSize: maxHTTP2FrameSize,
+			MaxReceiveBufferPerStream: maxHTTP2StreamBuffer, MaxReceiveBufferPerConnection: maxHTTP2ConnBuffer,
 			// WriteTimeout applies to a request, not to a connection whose peer has stopped
 			// reading. Pings detect a peer that has disappeared.
 			WriteByteTimeout: l.WriteTimeout, SendPingTimeout: l.IdleTimeout,
@@ -229,7 +229,7 @@ func (s *Server) configureTLS(c Config) error {
 		cert, err := newCertReloader(&c)
 		if err != nil && c.GetFallbackCertificate != nil {
 			c.Logger.Error("cannot load certificate; using a fallback that clients may reject", "for", c.Name, "error", err)
-			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, getFallback: c.GetFallbackCertificate, stamps: [2]fileStamp{{size: -1}}}
+			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, getFallback: c.GetFallbackCertificate, loadedFileStamps: [2]fileStamp{{size: -1}}}
 		} else if err != nil {
 			return err
 		}
@@ -254,11 +254,11 @@ func (s *Server) configureTLS(c Config) error {
 	return nil
 }
 
-func (s *Server) serveLocalSocket(c Config) {
+func (s *Server) serveUnixSocket(c Config) {
 	if c.SocketPath == "" {
 		return
 	}
-	ln, err := listenLocal(c.SocketPath)
+	ln, err := listenUnixSocket(c.SocketPath)
 	if err != nil {
 		c.Logger.Warn("local socket unavailable; commands on this machine need a token", "error", err)
 		return
@@ -316,11 +316,11 @@ type certReloader struct {
 	getFallback       func() *tls.Certificate // used while current is nil
 
 	// mu guards the fields below. Every handshake locks it.
-	mu        sync.Mutex
-	current   *tls.Certificate
-	stamps    [2]fileStamp // of the files from which current was loaded
-	checkedAt time.Time
-	loadErr   error // why the files on disk could not be loaded
+	mu               sync.Mutex
+	current          *tls.Certificate
+	loadedFileStamps [2]fileStamp // of the files from which current was loaded
+	checkedAt        time.Time
+	loadErr          error // why the files on disk could not be loaded
 }
 
 // A fileStamp identifies a version of a file. It changes when the file is written or replaced.
@@ -353,7 +353,7 @@ func (c *certReloader) load(stamps [2]fileStamp) error {
 	if err != nil {
 		return fmt.Errorf("load certificate %s: %w", c.certFile, err)
 	}
-	c.current, c.stamps = &pair, stamps
+	c.current, c.loadedFileStamps = &pair, stamps
 	return nil
 }
 
@@ -382,7 +382,7 @@ func (c *certReloader) reloadLocked() {
 		return
 	}
 	c.checkedAt, c.loadErr = now, nil
-	if stamps := c.statFiles(); stamps != c.stamps {
+	if stamps := c.statFiles(); stamps != c.loadedFileStamps {
 		c.loadErr = c.load(stamps)
 		if c.loadErr != nil {
 			c.logger.Error("cannot reload certificate; keeping the previous one", "file", c.certFile, "error", c.loadErr)

@@ -190,7 +190,7 @@ func TestAPIOverTLS(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+		r.Header.Set("Authorization", "Bearer "+env.TokensByScope["admin"])
 		resp, err := client.Do(r)
 		if err != nil {
 			t.Fatal(err)
@@ -201,7 +201,7 @@ func TestAPIOverTLS(t *testing.T) {
 	if r := do("GET", "/v1/cluster", nil); r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
 		t.Errorf("GET /v1/cluster = %s %s, want HTTP/2 and 200", r.Proto, r.Status)
 	}
-	oversized := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.InfiniteSpaces{}, 8<<20))
+	oversized := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.InfiniteSpaceReader{}, 8<<20))
 	if r := do("POST", "/v1/tenants", oversized); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
 		t.Errorf("POST with an oversized body = %s, want 413 with a problem document", r.Status)
 	}
@@ -221,8 +221,8 @@ func TestLargeInvalidUploadGetsErrorResponse(t *testing.T) {
 	_, addr := servertest.StartServer(t, listen.Config{Handler: env.Handler})
 	c := servertest.Dial(t, addr)
 	const size = 16 << 20
-	fmt.Fprintf(c, "POST /v1/cluster/snapshot HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.Tokens["admin"], size)
-	if _, err := io.CopyN(c, servertest.InfiniteSpaces{}, size); err != nil {
+	fmt.Fprintf(c, "POST /v1/cluster/snapshot HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.TokensByScope["admin"], size)
+	if _, err := io.CopyN(c, servertest.InfiniteSpaceReader{}, size); err != nil {
 		t.Errorf("send body: %v, want the server to read all of it", err)
 	}
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)

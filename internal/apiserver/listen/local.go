@@ -11,11 +11,11 @@ import (
 // maxSocketPathLen is the longest socket path that unix(7) allows.
 const maxSocketPathLen = 107
 
-// listenLocal opens the API's Unix socket, to which only the node's own user and root can connect.
-// Requests on it need no token, because those users can read the state and the key-encryption key
-// anyway. A socket that a previous process left at path is replaced atomically. Closing the
-// listener does not remove the file, which may by then belong to the next process.
-func listenLocal(path string) (_ net.Listener, err error) {
+// listenUnixSocket opens the API's Unix socket, to which only the node's own user and root can
+// connect. Requests on it need no token, because those users can read the state and the
+// key-encryption key anyway. A socket that a previous process left at path is replaced atomically.
+// Closing the listener does not remove the file, which may by then belong to the next process.
+func listenUnixSocket(path string) (_ net.Listener, err error) {
 	// Create the socket in a private directory, so that it is unreachable until its mode is set.
 	tmpDir, err := os.MkdirTemp(filepath.Dir(path), ".api-")
 	if err != nil {

@@ -69,8 +69,8 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	if last.Actor != request.LocalActorID {
 		t.Errorf("last audit event = %+v, want actor %q", last, request.LocalActorID)
 	}
-	env.Tokens["found again"] = string(created.Token)
-	if resp := env.As("found again", "GET", "/v1/tokens", ""); resp.Code != http.StatusOK {
+	env.TokensByScope["found again"] = string(created.Token)
+	if resp := env.DoAs("found again", "GET", "/v1/tokens", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /v1/tokens with the new token = %d %s, want 200", resp.Code, resp.Body)
 	}
 	if status, _ := createTokenOverSocket(t, path, "authd_wrong"); status != http.StatusUnauthorized {
@@ -92,8 +92,8 @@ func TestLocalSocketFailureIsNotFatal(t *testing.T) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := listen.ListenLocal(filepath.Join(dir, "api.sock")); err == nil || !strings.Contains(err.Error(), "data_dir") {
-		t.Errorf("ListenLocal with a long path = %v, want an error that mentions data_dir", err)
+	if _, err := listen.ListenUnixSocket(filepath.Join(dir, "api.sock")); err == nil || !strings.Contains(err.Error(), "data_dir") {
+		t.Errorf("ListenUnixSocket with a long path = %v, want an error that mentions data_dir", err)
 	}
 	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(dir, "api.sock")})
 	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(t.TempDir(), "missing", "api.sock")})

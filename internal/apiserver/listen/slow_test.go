@@ -39,7 +39,7 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("Write = %v, want os.ErrDeadlineExceeded", err)
 		}
-	case <-time.After(servertest.WaitTimeout):
+	case <-time.After(servertest.EventuallyTimeout):
 		t.Fatal("handler is still writing to a client that does not read, want a write error")
 	}
 }
@@ -59,7 +59,7 @@ func TestIdleConnectionsAreClosed(t *testing.T) {
 			t.Errorf("connection that is idle %s is still open, want it closed", phase)
 		}
 	}
-	l.ReadHeaderTimeout = servertest.WaitTimeout // a busy machine may send the request late
+	l.ReadHeaderTimeout = servertest.EventuallyTimeout // a busy machine may send the request late
 	_, plain = servertest.StartServer(t, listen.Config{Limits: l})
 	idle := servertest.Dial(t, plain)
 	servertest.RoundTrip(t, idle)
@@ -76,7 +76,7 @@ func TestHTTP2SettingsAdvertiseLimits(t *testing.T) {
 		got[binary.BigEndian.Uint16(settings)] = binary.BigEndian.Uint32(settings[2:])
 	}
 	const maxStreams, window, maxFrame, maxHeader = 3, 4, 5, 6
-	if got[maxStreams] != uint32(listen.DefaultLimits().MaxStreamsPerConn) || got[window] != listen.MaxStreamBuffer || got[maxFrame] != listen.MaxFrameSize ||
+	if got[maxStreams] != uint32(listen.DefaultLimits().MaxStreamsPerConn) || got[window] != listen.MaxHTTP2StreamBuffer || got[maxFrame] != listen.MaxHTTP2FrameSize ||
 		got[maxHeader] == 0 || got[maxHeader] > 2*uint32(listen.DefaultLimits().MaxHeaderBytes) {
 		t.Errorf("server settings = %v, want the configured stream, window, frame and header limits", got)
 	}
@@ -103,7 +103,7 @@ func TestSlowHTTP2ReaderIsDisconnected(t *testing.T) {
 		"\x00\x00\x06\x01\x05\x00\x00\x00\x01\x82\x84\x87\x41\x01a")) // HEADERS: GET https://a/
 	select {
 	case <-done:
-	case <-time.After(servertest.WaitTimeout):
+	case <-time.After(servertest.EventuallyTimeout):
 		t.Fatal("handler is still writing to a client that does not read, want a write error")
 	}
 }
@@ -118,14 +118,14 @@ func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, s
 	servertest.WriteCertificate(t, config.CertFile, config.KeyFile, "node-1")
 	_, addr := servertest.StartServer(t, config)
 	dialer := &tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}}
-	ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
 	defer cancel()
 	c, err := dialer.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	c.SetDeadline(time.Now().Add(servertest.WaitTimeout))
+	c.SetDeadline(time.Now().Add(servertest.EventuallyTimeout))
 	if len(frames) == 0 {
 		frames = []byte("\x00\x00\x00\x04\x00\x00\x00\x00\x00") // SETTINGS, none
 	}

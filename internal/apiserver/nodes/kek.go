@@ -30,7 +30,7 @@ func (h *API) registerKEK(routes *request.Routes) {
 
 func (h *API) viewKEK(ctx context.Context) api.KEKStatus {
 	st := h.Replica.State()
-	out := api.KEKStatus{Version: st.KEKVersion(), KeysByVersion: map[string]int{}, Remaining: st.ResealBacklog(), Nodes: []api.KEKNode{}}
+	out := api.KEKStatus{Version: st.KEKVersion(), KeysByVersion: map[string]int{}, Remaining: st.NumKeysToReseal(), Nodes: []api.KEKNode{}}
 	for v, count := range st.SealedCountByKEK() {
 		out.KeysByVersion[strconv.Itoa(int(v))] = count
 	}

@@ -36,7 +36,7 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	if got.Version != 2 || got.KeysByVersion["1"] != 2 || got.Remaining != 2 || len(got.Nodes) != 2 {
 		t.Errorf("KEK status = %+v, want version 2, 2 keys left under version 1, and 2 nodes", got)
 	}
-	if resp := env.As("read", "POST", "/v1/cluster/kek", `{"version":2}`); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("read", "POST", "/v1/cluster/kek", `{"version":2}`); resp.Code != http.StatusForbidden {
 		t.Errorf("rotation with scope read = %d, want 403", resp.Code)
 	}
 	if resp := env.Do("POST", "/v1/cluster/kek", `{"version":0}`); resp.Code != http.StatusUnprocessableEntity {

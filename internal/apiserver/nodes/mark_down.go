@@ -44,9 +44,9 @@ func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterRes
 	}
 	switch {
 	case node == nil:
-		return nil, request.NotFound("id", "there is no node %q", request.Truncate(in.ID))
+		return nil, request.NotFound("id", "there is no node %q", request.TruncateInput(in.ID))
 	case down && strings.TrimSpace(in.ReasonParam.Reason) == "":
-		return nil, request.Invalid("reason", "say how you know that nobody asks %s: that the node is off, or out of every address list for its TTL", in.ID)
+		return nil, request.InvalidField("reason", "say how you know that nobody asks %s: that the node is off, or out of every address list for its TTL", in.ID)
 	case down && otherServing == 0:
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s is the only serving node, and one is needed", in.ID)
 	case !down && !node.Healthy:

@@ -33,14 +33,14 @@ type clusterResponse struct{ Body api.Cluster }
 // An API serves the operations that manage the cluster. Its exported fields are its dependencies.
 type API struct {
 	*request.Writer
-	Node          Node // the local node
-	Members       Members
-	Certificates  Certificates
-	Snapshots     Snapshots
-	BackupHistory BackupHistory        // may be nil
-	SnapshotSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
-	NodeID        string               // the ID of the local node
-	Now           func() time.Time
+	Node                  Node // the local node
+	Members               Members
+	Certificates          Certificates
+	Snapshots             Snapshots
+	BackupHistory         BackupHistory        // may be nil
+	SnapshotDownloadSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
+	NodeID                string               // the ID of the local node
+	Now                   func() time.Time
 
 	// downloadKEKVersions maps a token ID to the oldest KEK version, as a uint16, that the token's
 	// last snapshot from this node needs.
@@ -52,7 +52,7 @@ type Node interface {
 	Leader() string
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member, apiHosts []string, ttl time.Duration) (cluster.JoinToken, time.Time, error)
-	ShareKEK(t cluster.JoinToken, expiresAt time.Time)
+	ShareKEKOnJoin(t cluster.JoinToken, expiresAt time.Time)
 	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 }
 
@@ -113,7 +113,7 @@ func (h *API) Register(routes *request.Routes) {
 		if err := toMembershipError(h.Members.TransferLeadership(ctx, body.ID)); err != nil {
 			return nil, err
 		}
-		h.recordEvent(ctx, "", state.RecordClusterEvent{Event: "cluster.leader_changed", Node: body.ID})
+		h.recordClusterEvent(ctx, "", state.RecordClusterEvent{EventType: "cluster.leader_changed", Node: body.ID})
 		return h.viewCluster(ctx), nil
 	})
 	request.Register(routes, huma.Operation{
@@ -144,7 +144,7 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 	st := h.Replica.State()
 	out := api.Cluster{
 		ID: st.Settings().ClusterID, Nodes: []api.Member{},
-		Settings: request.ViewSettings(st.Settings()), Index: st.Index(), Domains: st.DomainCount(), Epoch: st.Epoch(),
+		Settings: request.ViewSettings(st.Settings()), Index: st.Index(), Domains: st.DomainCount(), Epoch: st.RecoveryEpoch(),
 	}
 	members := h.Members.Status(ctx)
 	// Read the leader last. Status waits a second for an unreachable node, and the leader may
@@ -153,7 +153,7 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 	for _, s := range members {
 		out.Nodes = append(out.Nodes, api.Member{
 			ID: s.ID, Address: s.Address, Voter: s.Voter, Leader: s.ID == out.Leader,
-			Serving: s.Serving, AppliedIndex: s.AppliedIndex, Release: s.Release, Healthy: s.Healthy, Joining: s.Joining, MarkedDown: viewMarkedDown(st, s.ID),
+			Serving: s.ServingDNS, AppliedIndex: s.AppliedIndex, Release: s.Release, Healthy: s.Healthy, Joining: s.Joining, MarkedDown: viewMarkedDown(st, s.ID),
 		})
 	}
 	return &clusterResponse{out}
@@ -164,7 +164,7 @@ func (h *API) addNode(ctx context.Context, in *struct {
 	Body api.NewMember
 }) (*clusterResponse, error) {
 	if name, port, err := net.SplitHostPort(in.Body.Address); err != nil || name == "" || port == "" {
-		return nil, request.Invalid("address", "%q is not host:port of a node link", request.Truncate(in.Body.Address))
+		return nil, request.InvalidField("address", "%q is not host:port of a node link", request.TruncateInput(in.Body.Address))
 	}
 	m := cluster.Member{ID: in.Body.ID, Address: in.Body.Address}
 	for _, s := range h.Members.Status(ctx) {
@@ -173,7 +173,7 @@ func (h *API) addNode(ctx context.Context, in *struct {
 	if err := toMembershipError(h.Members.Add(ctx, m)); err != nil {
 		return nil, err
 	}
-	h.recordEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{Event: "node.added", Node: m.ID, Address: m.Address, Voter: m.Voter})
+	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{EventType: "node.added", Node: m.ID, Address: m.Address, Voter: m.Voter})
 	return h.viewCluster(ctx), nil
 }
 
@@ -201,14 +201,14 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	ttl := defaultInvitationTTL
 	if in.Body.TTL != "" {
 		if ttl, err = time.ParseDuration(in.Body.TTL); err != nil || ttl < time.Second || ttl > nodes.MaxInvitationTTL*time.Second {
-			return nil, request.Invalid("life", "%q is not a time from 1s to %dh, such as 1h", request.Truncate(in.Body.TTL), nodes.MaxInvitationTTL/3600)
+			return nil, request.InvalidField("life", "%q is not a time from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TTL), nodes.MaxInvitationTTL/3600)
 		}
 	}
 	var hosts []string
 	for i, text := range in.Body.APIHosts {
 		host, err := nodes.ParseAPIHost(text)
 		if err != nil {
-			return nil, request.Invalid(fmt.Sprintf("api[%d]", i), "%v", err)
+			return nil, request.InvalidField(fmt.Sprintf("api[%d]", i), "%v", err)
 		}
 		hosts = append(hosts, host)
 	}
@@ -223,11 +223,11 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	isLocal := request.FromContext(ctx).Caller.ID == request.LocalActorID
 	if isLocal {
 		// A caller on the local socket can read the KEK file anyway.
-		h.Node.ShareKEK(token, expiresAt)
+		h.Node.ShareKEKOnJoin(token, expiresAt)
 	}
 	return &struct{ Body api.CreatedInvitation }{api.CreatedInvitation{
 		ID: m.ID, AlreadyMember: slices.ContainsFunc(members, func(s cluster.MemberStatus) bool { return s.ID == m.ID }), Peer: members[self].Address,
-		Token: api.SecretString(token.Text()), IncludesKEK: isLocal, ExpiresAt: expiresAt.UTC().Format(time.RFC3339),
+		Token: api.SecretString(token.SecretText()), IncludesKEK: isLocal, ExpiresAt: expiresAt.UTC().Format(time.RFC3339),
 	}}, nil
 }
 
@@ -236,7 +236,7 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 func withDefaultPort(text, ownAddress string) (string, error) {
 	if host, port, err := net.SplitHostPort(text); err == nil && host != "" {
 		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-			return "", request.Invalid("address", "%q is not a port", request.Truncate(port))
+			return "", request.InvalidField("address", "%q is not a port", request.TruncateInput(port))
 		}
 		return text, nil
 	}
@@ -246,7 +246,7 @@ func withDefaultPort(text, ownAddress string) (string, error) {
 	}
 	host, err := nodes.ParseAPIHost(text)
 	if err != nil {
-		return "", request.Invalid("address", "%v", err)
+		return "", request.InvalidField("address", "%v", err)
 	}
 	return net.JoinHostPort(host, port), nil
 }
@@ -287,21 +287,21 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 		found = found || s.ID == in.ID
 	}
 	if !found {
-		return nil, request.NotFound("id", "there is no node %q", request.Truncate(in.ID))
+		return nil, request.NotFound("id", "there is no node %q", request.TruncateInput(in.ID))
 	}
 	if err := toMembershipError(h.Members.Remove(ctx, in.ID)); err != nil {
 		return nil, err
 	}
-	h.recordEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{Event: "node.removed", Node: in.ID})
+	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{EventType: "node.removed", Node: in.ID})
 	return h.viewCluster(ctx), nil
 }
 
-// recordEvent adds an event to the audit log for a change that was made outside the state machine.
-// The change has already happened, so if the proposal fails, recordEvent only logs the event
-// locally.
-func (h *API) recordEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
+// recordClusterEvent adds an event to the audit log for a change that was made outside the state
+// machine. The change has already happened, so if the proposal fails, recordClusterEvent only logs
+// the event locally.
+func (h *API) recordClusterEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
 	if _, _, err := h.Propose(ctx, reason, event); err != nil {
-		h.Logger.Error("cannot record change in audit log", "by", request.FromContext(ctx).Caller.ID, "event", event.Event, "peer", event.Node, "reason", reason)
+		h.Logger.Error("cannot record change in audit log", "by", request.FromContext(ctx).Caller.ID, "event", event.EventType, "peer", event.Node, "reason", reason)
 	}
 }
 

@@ -91,7 +91,7 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 	env.IsFollower = true // a follower must accept the request too
 	env.MustDo(http.StatusOK, "POST", "/v1/cluster/snapshot", saved.Body.String())
 	// The state must equal the saved one, plus an audit event for the restore.
-	want, err := state.ReadSnapshot(saved.Body)
+	want, err := state.ReadUntrustedSnapshot(saved.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,11 +103,11 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 		t.Fatalf("last event = %+v, want cluster.restored with seq %d", event, head+1)
 	}
 	want, _, _ = want.Apply(event.Index, []state.Entry{{
-		At: env.ClusterTime, Actor: event.Actor, Source: event.Source, Command: state.RecordClusterEvent{Event: "cluster.restored"},
+		At: env.ClusterTime, Actor: event.Actor, Source: event.Source, Command: state.RecordClusterEvent{EventType: "cluster.restored"},
 	}})
-	got := env.Snapshot()
+	got := env.EncodedState()
 	env.CurrentState = want
-	if string(got) != string(env.Snapshot()) {
+	if string(got) != string(env.EncodedState()) {
 		t.Error("restored state differs from the saved state")
 	}
 }
@@ -129,7 +129,7 @@ func TestMembershipChangesAreAudited(t *testing.T) {
 // A truncated snapshot must not look complete.
 func TestFailedSnapshotAbortsResponse(t *testing.T) {
 	env := servertest.New(t)
-	env.FailReads = true
+	env.FailKeyOpensAndSnapshots = true
 	defer func() {
 		if recover() != http.ErrAbortHandler {
 			t.Error("handler did not panic with http.ErrAbortHandler")
@@ -155,7 +155,7 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	patchNode("node-2/off", 422, "the node is off, or out of every address list for its TTL")
 	patchNode("node-2/off?reason=+", 422, `"reason"`)
 	patchNode("node-9/off?reason=dead", 404, "no node")
-	if resp := env.As("read", "PATCH", "/v1/cluster/nodes/node-2", `{"off":false}`); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("read", "PATCH", "/v1/cluster/nodes/node-2", `{"off":false}`); resp.Code != http.StatusForbidden {
 		t.Errorf("PATCH with scope read = %d, want 403", resp.Code)
 	}
 	if len(env.State().Nodes().DownNodes()) != 0 {

@@ -20,9 +20,9 @@ import (
 // in memory as a whole.
 const maxSnapshotSize = 16 << 30
 
-// MaxConcurrentSaves is the maximum number of snapshots that a node saves at once. Each occupies a
-// CPU core and keeps a version of the state in memory.
-const MaxConcurrentSaves = 4
+// MaxConcurrentSnapshotSaves is the maximum number of snapshots that a node saves at once. Each
+// occupies a CPU core and keeps a version of the state in memory.
+const MaxConcurrentSnapshotSaves = 4
 
 // Snapshots is the subset of [cluster.Backups] that the API uses. The methods are documented there.
 type Snapshots interface {
@@ -91,13 +91,13 @@ func oldestKEKVersion(st state.State) uint16 {
 
 func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 	caller := request.FromContext(r.Context()).Caller
-	if !h.SnapshotSlots.TryAcquire(caller.ID, 1) {
+	if !h.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
 		h.OnReject("snapshots")
 		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other snapshots are being saved: wait until one is done").WithHeader("Retry-After", "60").Write(w)
 		return
 	}
-	defer h.SnapshotSlots.Release(caller.ID, 1)
-	h.Logger.Info("saving snapshot of the cluster state", "token", caller.ID, "from", caller.Source)
+	defer h.SnapshotDownloadSlots.Release(caller.ID, 1)
+	h.Logger.Info("saving snapshot of the cluster state", "token", caller.ID, "from", caller.ClientAddr)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
 	out := w.(*request.StatusWriter)
@@ -128,14 +128,14 @@ func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 		fail(err, toNoLeaderError)
 		return
 	}
-	actor := cluster.Actor{ID: req.Caller.ID, Source: req.Caller.Source}
+	actor := cluster.Actor{ID: req.Caller.ID, ClientAddress: req.Caller.ClientAddr}
 	opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("unsealed") == "true"}
 	index, err := h.Snapshots.Restore(r.Context(), actor, body, opts)
 	if err != nil {
 		fail(err, toRestoreError)
 		return
 	}
-	req.SetIndex(index)
+	req.SetLogIndexHeader(index)
 	request.WriteJSON(w, http.StatusOK, h.viewCluster(r.Context()).Body)
 }
 
@@ -149,7 +149,7 @@ func (h *API) acquireLeadership(ctx context.Context) error {
 	if err := h.Members.TransferLeadership(ctx, id); err != nil {
 		return fmt.Errorf("this node is not the leader and cannot take over; send the request to node %s: %w", h.Node.Leader(), err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, leadershipTimeout)
+	ctx, cancel := context.WithTimeout(ctx, acquireLeadershipTimeout)
 	defer cancel()
 	tick := time.NewTicker(leadershipPollInterval)
 	defer tick.Stop()
@@ -165,8 +165,8 @@ func (h *API) acquireLeadership(ctx context.Context) error {
 
 // These are how long acquireLeadership waits for the transfer, and how often it checks the result.
 const (
-	leadershipTimeout      = 10 * time.Second
-	leadershipPollInterval = 20 * time.Millisecond
+	acquireLeadershipTimeout = 10 * time.Second
+	leadershipPollInterval   = 20 * time.Millisecond
 )
 
 // toRestoreError converts the error of a failed restore to an API error. An invalid snapshot is a
@@ -181,7 +181,7 @@ func toRestoreError(err error) error {
 	case errors.Is(err, cluster.ErrNoLeader):
 		return toNoLeaderError(err)
 	}
-	return request.Invalid("", "the snapshot was not restored, nothing was changed: %s", err)
+	return request.InvalidField("", "the snapshot was not restored, nothing was changed: %s", err)
 }
 
 // toNoLeaderError returns the API error for a restore that failed because this node does not lead.

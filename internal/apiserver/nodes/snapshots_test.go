@@ -22,7 +22,7 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	if !history.savedAt.IsZero() {
 		t.Errorf("backup time before confirmation = %s, want zero", history.savedAt)
 	}
-	if resp := env.As("backup", "POST", "/v1/cluster/snapshot/saved", ""); resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
+	if resp := env.DoAs("backup", "POST", "/v1/cluster/snapshot/saved", ""); resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
 		t.Errorf("confirm backup = %d %s with backup time %s, want 204 and the current time", resp.Code, resp.Body, history.savedAt)
 	}
 }
@@ -64,7 +64,7 @@ func TestRestoreReportsFailedLeadershipTransfer(t *testing.T) {
 	env := servertest.New(t)
 	env.Configure(func(c *apiserver.Config) { c.Members = failingTransfer{env.Replica} })
 	env.IsFollower = true
-	resp := env.Do("POST", "/v1/cluster/snapshot", string(env.Snapshot()))
+	resp := env.Do("POST", "/v1/cluster/snapshot", string(env.EncodedState()))
 	if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != api.CodeNoLeader {
 		t.Errorf("restore = %d %s, want 503 with code %s", resp.Code, resp.Body, api.CodeNoLeader)
 	}

@@ -28,7 +28,7 @@ func (h *API) registerStorageVersion(routes *request.Routes) {
 }
 
 func viewStorageVersion(s cluster.StorageVersionStatus) api.StorageVersion {
-	out := api.StorageVersion{StorageVersion: s.StorageVersion.Number, Pinned: s.Pinned, Next: s.Next.Number, BlockedBy: s.BlockedReason, Nodes: []api.NodeStorageVersion{}}
+	out := api.StorageVersion{StorageVersion: s.StorageVersion.Number, Pinned: s.Pinned, Next: s.HighestCommon.Number, BlockedBy: s.BlockedReason, Nodes: []api.NodeStorageVersion{}}
 	if !s.RaiseAt.IsZero() {
 		out.RaiseAt = &s.RaiseAt
 	}
@@ -46,13 +46,13 @@ func (h *API) changeStorageVersion(ctx context.Context, in *struct {
 	if in.Body.Raise {
 		s := h.Node.StorageVersion(ctx)
 		if in.Body.Pin != nil && *in.Body.Pin {
-			return nil, request.Invalid("raise", "raise and pin contradict each other")
+			return nil, request.InvalidField("raise", "raise and pin contradict each other")
 		}
 		if s.BlockedReason != "" && !(s.Pinned && in.Body.Pin != nil) {
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "raise", "the storage version stays %d: %s", s.StorageVersion.Number, s.BlockedReason)
 		}
-		if s.Next.Number > s.StorageVersion.Number {
-			c.StorageVersion = s.Next
+		if s.HighestCommon.Number > s.StorageVersion.Number {
+			c.StorageVersion = s.HighestCommon
 		}
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, c); err != nil {

@@ -3,7 +3,7 @@ package platform
 // Constants exported for the external tests.
 const (
 	MaxDomainsInWarning = maxDomainsInWarning
-	SecondaryKeySize    = secondaryKeySize
+	TSIGKeySize         = tsigKeySize
 )
 
-var ParseContact = parseContact
+var ParseZoneContact = parseZoneContact

@@ -17,10 +17,10 @@ import (
 	"authd/zone"
 )
 
-// parentCheckTimeout limits a check of a parent zone.
-const parentCheckTimeout = 20 * time.Second
+// parentZoneCheckTimeout limits a check of a parent zone.
+const parentZoneCheckTimeout = 20 * time.Second
 
-func (h *zoneHandler) registerParentRoutes(routes *request.Routes) {
+func (h *zoneHandler) registerParentZoneRoutes(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "check-zone-parent", Method: http.MethodGet, Path: "/v1/zones/{zone}/parent", Tags: []string{"Platform"},
 		Summary:     "Compare a platform zone with what its parent zone delegates to",
@@ -31,7 +31,7 @@ func (h *zoneHandler) registerParentRoutes(routes *request.Routes) {
 		if err != nil {
 			return nil, err
 		}
-		ctx, cancel := context.WithTimeout(ctx, parentCheckTimeout)
+		ctx, cancel := context.WithTimeout(ctx, parentZoneCheckTimeout)
 		defer cancel()
 		check := h.leader.CheckParent(ctx, p.Apex)
 		out := viewParentCheck(check)

@@ -18,7 +18,7 @@ import (
 func TestCheckZoneParent(t *testing.T) {
 	env := newTestEnv(t)
 	ns1 := servertest.MustName("ns1.p-dns.test")
-	env.ParentCheck = leader.ParentCheck{
+	env.ParentZoneCheck = leader.ParentCheck{
 		Parent: servertest.MustName("test"), Status: "differs", DS: []string{"1 13 2 BB"},
 		Servers: []zone.ParentServer{
 			{Server: "a.nic.test./192.0.2.11", NS: []zone.Name{ns1}, Glue: []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("192.0.2.9")}}, DS: []string{"1 13 2 AA"}},

@@ -46,7 +46,7 @@ type Secrets interface {
 // Register adds the platform operations to routes.
 func (a *API) Register(routes *request.Routes) {
 	(&zoneHandler{a.Writer, a.Leader}).Register(routes)
-	(&serverHandler{a.Writer, a.Secrets, a.Leader.ListSecondaryStates, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)
+	(&nameServerHandler{a.Writer, a.Secrets, a.Leader.ListSecondaryStates, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)
 	(&recordHandler{a.Writer}).Register(routes)
 	(&poolHandler{a.Writer, a.ScanLimiter, a.CustomerDNS}).Register(routes)
 	(&settingsHandler{a.Writer, a.CanDisableVerification, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)

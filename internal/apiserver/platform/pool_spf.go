@@ -24,7 +24,7 @@ const spfCheckTimeout = 8 * time.Second
 func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
 	st := request.FromContext(ctx).State
 	includeName, ok := st.PlatformConfig().SPFIncludeName(id)
-	if old, known := st.PlatformConfig().Pool(id); !ok || !spec.SPFIncludes || known && slices.Equal(old.SPF, spec.SPF) {
+	if old, known := st.PlatformConfig().Pool(id); !ok || !spec.AllowSPFIncludes || known && slices.Equal(old.SPF, spec.SPF) {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, spfCheckTimeout)
@@ -39,11 +39,11 @@ func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec plat
 			continue // the state machine rejects malformed mechanisms
 		}
 		if n.In(includeName) {
-			return nil, request.Invalid(request.IndexedField("spf", i), "%s is this pool's own record", name)
+			return nil, request.InvalidField(request.IndexedField("spf", i), "%s is this pool's own record", name)
 		}
 		cost := h.countSPFLookups(ctx, n)
 		if cost.PermError != "" {
-			return nil, request.Invalid(request.IndexedField("spf", i), "receivers would reject the SPF record of this pool: %s", cost.PermError)
+			return nil, request.InvalidField(request.IndexedField("spf", i), "receivers would reject the SPF record of this pool: %s", cost.PermError)
 		}
 		if cost.TempError != "" {
 			warnings = append(warnings, fmt.Sprintf("%s: authd does not know how many DNS look-ups %s costs receivers, which allow %d in total: %s",
@@ -56,11 +56,11 @@ func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec plat
 		}
 	}
 	if lookups > dnscheck.MaxSPFLookups {
-		return nil, request.Invalid("spf", "receivers need %d DNS look-ups or more for this SPF record, but allow only %d (RFC 7208 section 4.6.4). include:%s needs most of them, %d: "+
+		return nil, request.InvalidField("spf", "receivers need %d DNS look-ups or more for this SPF record, but allow only %d (RFC 7208 section 4.6.4). include:%s needs most of them, %d: "+
 			"write its addresses as ip4: and ip6:, or make a pool for each vendor", lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
 	}
 	if voidLookups > dnscheck.MaxSPFVoidLookups {
-		return nil, request.Invalid("spf", "the vendors' SPF records name %d hosts that do not exist, and receivers allow %d (RFC 7208 section 4.6.4)", voidLookups, dnscheck.MaxSPFVoidLookups)
+		return nil, request.InvalidField("spf", "the vendors' SPF records name %d hosts that do not exist, and receivers allow %d (RFC 7208 section 4.6.4)", voidLookups, dnscheck.MaxSPFVoidLookups)
 	}
 	return warnings, nil
 }

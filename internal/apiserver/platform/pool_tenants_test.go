@@ -22,9 +22,9 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	}
 	claim := func(scope, pool string) servertest.Response {
 		env.Helper()
-		return env.As(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":%q}`, pool))
+		return env.DoAs(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":%q}`, pool))
 	}
-	numIDs := env.NumIDs
+	numIDs := env.NumGeneratedIDs
 	limitedResp := claim("tenant:acme", "dedicated")
 	missingResp := claim("tenant:acme", "nothing")
 	if limitedResp.Code != http.StatusUnprocessableEntity || limitedResp.Problem.Field != "pool" ||
@@ -34,7 +34,7 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	if resp := claim("admin", "dedicated"); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "limited to other tenants") {
 		t.Errorf("adding the domain as admin = %d %s, want 422 limited to other tenants", resp.Code, resp.Body)
 	}
-	if env.NumIDs != numIDs {
+	if env.NumGeneratedIDs != numIDs {
 		t.Error("an ID was generated for a domain that the pool rejects")
 	}
 	out := servertest.Decode[api.ImportResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
@@ -55,15 +55,15 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	for _, bad := range []string{`["nobody"]`, `["other","other"]`, `"other"`, `[1]`} {
 		env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/dedicated", `{"tenants":`+bad+`}`)
 	}
-	if resp := env.As("tenant:acme", "GET", "/v1/pools", ""); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("tenant:acme", "GET", "/v1/pools", ""); resp.Code != http.StatusForbidden {
 		t.Errorf("GET /v1/pools with a tenant token = %d, want 403", resp.Code)
 	}
 }
 
 // A pending domain must not show a deletion time if its pool keeps pending domains.
-func TestKeepPendingDomainHasNoDeleteTime(t *testing.T) {
+func TestNoDeleteTimeIfPoolKeepsPendingDomains(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/ses", `{"tenants":["acme"],"keep_pending":true}`)
 	const body = `{"tenant":"acme","domain":"customer.example","mode":"cname","pool":"ses"}`
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", body))

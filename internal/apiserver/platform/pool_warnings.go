@@ -15,11 +15,11 @@ import (
 // reason to reject the pool. It causes a warning instead, because operators would otherwise find
 // out only when mail bounces.
 
-// A hostState describes the records that the platform zones have for a host name.
-type hostState uint8
+// A hostRecordStatus describes the records that the platform zones have for a host name.
+type hostRecordStatus uint8
 
 const (
-	hostExternal hostState = iota // outside the platform zones or below a cut
+	hostOutsidePlatformZones hostRecordStatus = iota // outside the platform zones or below a cut
 	hostHasAddress
 	hostIsAlias
 	hostNoAddress // does not exist or has no address
@@ -32,7 +32,7 @@ const maxDomainsInWarning = 5
 func unlistedTenantWarnings(st state.State, p *platform.Pool) []string {
 	var names []string
 	count := 0
-	for d := range st.DomainsOfUnlistedTenants(p) {
+	for d := range st.DomainsOfDisallowedTenants(p) {
 		count++
 		if count <= maxDomainsInWarning {
 			names = append(names, fmt.Sprintf("%s of tenant %s", d.Name.Host(), d.Tenant))
@@ -66,7 +66,7 @@ func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 			list = append(list, request.IndexedField("mx", i)+": a null MX says that bounces are not taken, and receivers may refuse mail from such a domain (RFC 7505 section 4.2): name a host")
 			continue
 		}
-		switch status, apex := lookupHost(st, mx.Host); status {
+		switch status, apex := lookupHostInPlatformZones(st, mx.Host); status {
 		case hostNoAddress:
 			list = append(list, fmt.Sprintf("%s.host: %s has no address in the platform zone %s, so mail to it bounces: add an A or AAAA record",
 				request.IndexedField("mx", i), mx.Host.Host(), apex.Host()))
@@ -75,25 +75,26 @@ func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 				request.IndexedField("mx", i), mx.Host.Host()))
 		}
 	}
-	if p.PrefersDelegation && p.RequiresExactFrom {
+	if p.PrefersDelegation && p.VendorRequiresExactFrom {
 		list = append(list, fmt.Sprintf("delegated: %s refuses mail From: customer.example if the customer delegates a name below it, so nobody can add a customer who typed such a domain: authd pool set %s --no-delegated", p.Vendor, p.ID))
 	}
 	if n := p.TrackingCNAME; n != "" {
-		if status, apex := lookupHost(st, n); status == hostNoAddress {
+		if status, apex := lookupHostInPlatformZones(st, n); status == hostNoAddress {
 			list = append(list, fmt.Sprintf("click.cname: %s has no address in the platform zone %s, so tracking links do not work: add an A or AAAA record", n.Host(), apex.Host()))
 		}
 	}
 	switch cosigner, err := st.CosigningDomain(p); {
 	case err != nil:
 		list = append(list, fmt.Sprintf("also_signs: %v, so it signs nothing: repair that domain, or clear also_signs and set it again", err))
-	case cosigner != nil && !cosigner.IsVerifiableAt(cosigner.Ring(), st.Time()):
+	case cosigner != nil && !cosigner.SignaturesVerifiableAt(cosigner.Ring(), st.Time()):
 		list = append(list, fmt.Sprintf("also_signs: receivers cannot verify the signatures of %s now: authd check %s says why", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
 	}
 	return list
 }
 
-// lookupHost returns the state of host and the apex of the platform zone that contains it.
-func lookupHost(st state.State, host zone.Name) (status hostState, apex zone.Name) {
+// lookupHostInPlatformZones returns the state of host and the apex of the platform zone that
+// contains it.
+func lookupHostInPlatformZones(st state.State, host zone.Name) (status hostRecordStatus, apex zone.Name) {
 	for p := range st.PlatformConfig().AllZones() {
 		if !host.In(p.Apex) {
 			continue
@@ -105,20 +106,20 @@ func lookupHost(st state.State, host zone.Name) (status hostState, apex zone.Nam
 		}
 		return lookupHostInZone(p, host), p.Apex
 	}
-	return hostExternal, ""
+	return hostOutsidePlatformZones, ""
 }
 
 // lookupHostInZone returns the state of host in zone p, using its own records and wildcards above
 // it. It also counts a wildcard that a closer name blocks (RFC 4592, section 2.2.1), because a
 // missed warning is better than a false one.
-func lookupHostInZone(p *platform.Zone, host zone.Name) hostState {
+func lookupHostInZone(p *platform.Zone, host zone.Name) hostRecordStatus {
 	status := hostNoAddress
 	for i := range p.Records {
 		r := &p.Records[i]
 		parent := r.Owner.Parent()
 		switch isExact := r.Owner == host; {
 		case r.Type == zone.TypeNS && r.Owner != p.Apex && host.In(r.Owner):
-			return hostExternal
+			return hostOutsidePlatformZones
 		case !isExact && (r.Owner.FirstLabel() != "*" || host == parent || !host.In(parent)):
 		case r.Type == zone.TypeA || r.Type == zone.TypeAAAA:
 			status = hostHasAddress
@@ -129,10 +130,10 @@ func lookupHostInZone(p *platform.Zone, host zone.Name) hostState {
 	return status
 }
 
-// NewPoolWarnings returns the pool warnings that commands introduced between the states before and
-// after. It skips pools that the commands changed directly, because the reply already has their
-// warnings.
-func NewPoolWarnings(before, after state.State, commands []state.Command) (list []string) {
+// IntroducedPoolWarnings returns the pool warnings that commands introduced between the states
+// before and after. It skips pools that the commands changed directly, because the reply already
+// has their warnings.
+func IntroducedPoolWarnings(before, after state.State, commands []state.Command) (list []string) {
 	for p := range after.PlatformConfig().Pools() {
 		oldPool, ok := before.PlatformConfig().Pool(p.ID)
 		if !ok || slices.ContainsFunc(commands, func(c state.Command) bool { put, isPut := c.(platform.PutPool); return isPut && put.ID == p.ID }) {

@@ -54,7 +54,7 @@ func (h *poolHandler) Register(routes *request.Routes) {
 		OperationID: "show-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Show a pool",
 	}, request.AccessRead, func(ctx context.Context, in *PoolPath) (*poolReply, error) {
 		st := request.FromContext(ctx).State
-		if p, ok := st.PlatformConfig().Pool(in.Pool); ok && len(p.Tenants) > 0 && !request.FromContext(ctx).StateOnly {
+		if p, ok := st.PlatformConfig().Pool(in.Pool); ok && len(p.Tenants) > 0 && !request.FromContext(ctx).IsUndoLookup {
 			// The warnings of a limited pool require a scan of its domains.
 			release, err := h.Acquire(ctx)
 			if err != nil {
@@ -98,7 +98,7 @@ func (h *poolHandler) registerTenantRoutes(routes *request.Routes) {
 		Summary:     "Let one more tenant use a pool that is limited to some",
 		Description: "Send this for each customer who signs up. Nothing changes if the tenant is in the list already.",
 	}, request.AccessAdmin, func(ctx context.Context, in *poolTenantInput) (*struct{}, error) {
-		request.FromContext(ctx).Undo = request.NewDeleteUndo("/v1/pools/" + in.Pool + "/tenants/" + in.Tenant)
+		request.FromContext(ctx).Undo = request.NewUndoByDeletion("/v1/pools/" + in.Pool + "/tenants/" + in.Tenant)
 		_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.SetPoolTenant{Pool: in.Pool, Tenant: in.Tenant})
 		return nil, err
 	})
@@ -135,7 +135,7 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	}
 	sent := struct{ Was *api.PoolSpec }{&baseSpec}
 	if err := errors.Join(json.Unmarshal(in.RawBody, &spec), json.Unmarshal(in.RawBody, &sent)); err != nil {
-		return nil, request.Invalid("", "%s", err)
+		return nil, request.InvalidField("", "%s", err)
 	}
 	base, err := parsePoolSpec(baseSpec)
 	if err != nil {
@@ -168,7 +168,7 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 			base.Tenants, updated.Tenants = nil, nil
 		}
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutPool{ID: in.Pool, Spec: updated, Base: &base})
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutPool{ID: in.Pool, Spec: updated, MergeBase: &base})
 	if err != nil {
 		return nil, err
 	}
@@ -192,12 +192,12 @@ func findCosigningTenant(st state.State, n zone.Name) (string, error) {
 			continue
 		}
 		if tenant != "" && tenant != d.Tenant {
-			return "", request.Invalid("also_signs", "the tenants %s and %s have both verified %s: remove the domain that is not yours", tenant, d.Tenant, n.Host())
+			return "", request.InvalidField("also_signs", "the tenants %s and %s have both verified %s: remove the domain that is not yours", tenant, d.Tenant, n.Host())
 		}
 		tenant = d.Tenant
 	}
 	if tenant == "" {
-		return "", request.Invalid("also_signs", "%s is not a verified domain here: add it for a tenant of your own, and add its records to your DNS", n.Host())
+		return "", request.InvalidField("also_signs", "%s is not a verified domain here: add it for a tenant of your own, and add its records to your DNS", n.Host())
 	}
 	return tenant, nil
 }
@@ -210,8 +210,8 @@ func checkLeftoverVendorMX(st state.State, old *platform.Pool, updated platform.
 		return nil
 	}
 	for _, mx := range updated.ReplyMX() {
-		if status, _ := lookupHost(st, mx.Host); status == hostExternal && slices.ContainsFunc(old.MX, func(old zone.MX) bool { return old.Host == mx.Host }) {
-			return request.Invalid("mx", "%s takes the bounces of the mail vendor %s, and would get all replies to delegated names: "+
+		if status, _ := lookupHostInPlatformZones(st, mx.Host); status == hostOutsidePlatformZones && slices.ContainsFunc(old.MX, func(old zone.MX) bool { return old.Host == mx.Host }) {
+			return request.InvalidField("mx", "%s takes the bounces of the mail vendor %s, and would get all replies to delegated names: "+
 				"name your own mail hosts, or a host for replies: authd pool set %s --vendor none --mx '10 HOST'", mx.Host.Host(), old.Vendor, old.ID)
 		}
 	}
@@ -221,7 +221,7 @@ func checkLeftoverVendorMX(st state.State, old *platform.Pool, updated platform.
 func newPoolReply(st state.State, id string) (*poolReply, error) {
 	p, ok := st.PlatformConfig().Pool(id)
 	if !ok {
-		return nil, request.NotFound("pool", "there is no pool %q", request.Truncate(id))
+		return nil, request.NotFound("pool", "there is no pool %q", request.TruncateInput(id))
 	}
 	out := viewPool(p)
 	out.Warnings = poolWarnings(st, p)
@@ -231,14 +231,14 @@ func newPoolReply(st state.State, id string) (*poolReply, error) {
 // parsePoolSpec parses the names, addresses and durations of a pool and checks the syntax of its
 // DMARC policy. The state machine does the remaining validation.
 func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
-	out := platform.PoolSpec{SPF: in.SPF, SPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
+	out := platform.PoolSpec{SPF: in.SPF, AllowSPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
 	out.Vendor = in.Vendor
-	out.RequiresExactFrom = in.RequiresExactFrom
+	out.VendorRequiresExactFrom = in.RequiresExactFrom
 	out.PrefersDelegation = in.PrefersDelegation
-	out.Wildcard = in.Wildcard
-	out.VendorWildcard = mailvendor.HasOwnKeys(in.Vendor)
-	out.KeepPending = in.KeepPending != nil && *in.KeepPending
-	out.Names = platform.NamePattern{DKIM: in.Names.DKIM, Bounce: in.Names.Bounce, Tracking: in.Names.Tracking}
+	out.AskForDKIMWildcard = in.Wildcard
+	out.VendorNeedsDKIMWildcard = mailvendor.HasOwnKeys(in.Vendor)
+	out.KeepPendingDomains = in.KeepPending != nil && *in.KeepPending
+	out.RecordNamePattern = platform.RecordNamePattern{DKIM: in.Names.DKIM, Bounce: in.Names.Bounce, Tracking: in.Names.Tracking}
 	if err := request.CheckDMARCPolicy(in.DMARC); err != nil {
 		return out, err
 	}
@@ -258,7 +258,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	}
 	for i, ca := range in.CAA {
 		if err := zone.CheckCAAIssuer(ca); err != nil {
-			return out, request.Invalid(request.IndexedField("caa", i), "%s", err)
+			return out, request.InvalidField(request.IndexedField("caa", i), "%s", err)
 		}
 	}
 	a, err := request.ParseAddresses("click.a", in.TrackingHosts.A)
@@ -267,7 +267,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	}
 	for i, addr := range a {
 		if !addr.Is4() {
-			return out, request.Invalid(request.IndexedField("click.a", i), "%s is not an IPv4 address; put it into click.aaaa", addr)
+			return out, request.InvalidField(request.IndexedField("click.a", i), "%s is not an IPv4 address; put it into click.aaaa", addr)
 		}
 	}
 	aaaa, err := request.ParseAddresses("click.aaaa", in.TrackingHosts.AAAA)
@@ -276,7 +276,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	}
 	for i, addr := range aaaa {
 		if !addr.Is6() {
-			return out, request.Invalid(request.IndexedField("click.aaaa", i), "%s is not an IPv6 address; put it into click.a", addr)
+			return out, request.InvalidField(request.IndexedField("click.aaaa", i), "%s is not an IPv6 address; put it into click.a", addr)
 		}
 	}
 	out.TrackingAddresses = append(a, aaaa...)
@@ -295,7 +295,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 			return out, err
 		}
 	}
-	out.Policy, err = parsePolicy(in.DKIM)
+	out.RotationPolicy, err = parsePolicy(in.DKIM)
 	return out, err
 }
 
@@ -309,7 +309,7 @@ func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 		}
 		v, err := time.ParseDuration(text)
 		if err != nil || v < 0 || v%time.Second != 0 {
-			return p, request.Invalid("dkim."+d.Name, "%q is not a duration of whole seconds, such as 2160h", request.Truncate(text))
+			return p, request.InvalidField("dkim."+d.Name, "%q is not a duration of whole seconds, such as 2160h", request.TruncateInput(text))
 		}
 		*d.Value = v
 	}
@@ -320,7 +320,7 @@ func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 	for i, text := range in.Algorithms {
 		a, err := keys.ParseAlgorithm(text)
 		if err != nil {
-			return p, request.Invalid(request.IndexedField("dkim.algorithms", i), "%s", err)
+			return p, request.InvalidField(request.IndexedField("dkim.algorithms", i), "%s", err)
 		}
 		p.Algorithms = append(p.Algorithms, a)
 	}
@@ -330,14 +330,14 @@ func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 func viewPool(p *platform.Pool) api.Pool {
 	out := api.Pool{ID: p.ID, Serial: p.Serial, PoolSpec: api.PoolSpec{
 		SPF: append([]string{}, p.SPF...), SPFAll: p.SPFAll, MX: []api.MX{}, TrackingHosts: api.TrackingHosts{A: []string{}, AAAA: []string{}},
-		CAA: append([]string{}, p.CAA...), DMARC: p.DMARC, DKIM: ViewPolicy(p.Policy), Labels: request.NonNilLabels(p.Labels), Tenants: append([]string{}, p.Tenants...),
-		Names: api.NamePatterns{DKIM: p.Names.DKIM, Bounce: p.Names.Bounce, Tracking: p.Names.Tracking},
+		CAA: append([]string{}, p.CAA...), DMARC: p.DMARC, DKIM: ViewPolicy(p.RotationPolicy), Labels: request.NonNilLabels(p.Labels), Tenants: append([]string{}, p.Tenants...),
+		Names: api.NamePatterns{DKIM: p.RecordNamePattern.DKIM, Bounce: p.RecordNamePattern.Bounce, Tracking: p.RecordNamePattern.Tracking},
 	}}
 	out.Vendor = p.Vendor
-	out.RequiresExactFrom = p.RequiresExactFrom
+	out.RequiresExactFrom = p.VendorRequiresExactFrom
 	out.PrefersDelegation = p.PrefersDelegation
-	out.Wildcard = p.Wildcard
-	if p.KeepPending {
+	out.Wildcard = p.AskForDKIMWildcard
+	if p.KeepPendingDomains {
 		out.KeepPending = new(true)
 	}
 	for _, mx := range p.MX {

@@ -16,13 +16,13 @@ import (
 // The state machine only counts the name servers that resolvers can query. The checks in this file
 // test whether they answer now, because a mistake would affect resolvers immediately.
 
-// A serverProbe queries addresses and returns a message for each one at which no name server of
+// A nameServerProbe queries addresses and returns a message for each one at which no name server of
 // this cluster answers.
-type serverProbe func(ctx context.Context, addresses []netip.Addr) (problems []string)
+type nameServerProbe func(ctx context.Context, addresses []netip.Addr) (problems []string)
 
 // checkCanHideNodes returns an error if a public secondary does not answer, since resolvers would
 // depend on it once the nodes are hidden.
-func (probe serverProbe) checkCanHideNodes(ctx context.Context, st state.State) error {
+func (probe nameServerProbe) checkCanHideNodes(ctx context.Context, st state.State) error {
 	for _, secondary := range st.PlatformConfig().PublicSecondaries() {
 		if problems := probe(ctx, secondary.Addresses); len(problems) > 0 {
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_nodes", "resolvers would ask the secondary %s, and %s: repair it first, or take it out with authd server off", secondary.Name, strings.Join(problems, "; "))
@@ -33,7 +33,7 @@ func (probe serverProbe) checkCanHideNodes(ctx context.Context, st state.State) 
 
 // checkNotLastReachable returns an error if name is the only name server or secondary that still
 // answers resolvers.
-func (probe serverProbe) checkNotLastReachable(ctx context.Context, st state.State, name string) error {
+func (probe nameServerProbe) checkNotLastReachable(ctx context.Context, st state.State, name string) error {
 	public := make(map[string][]netip.Addr) // the servers that resolvers query for all customers
 	for s := range st.PlatformConfig().PublicServers() {
 		public[s.Label] = s.Addresses

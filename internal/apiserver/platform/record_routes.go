@@ -20,13 +20,13 @@ import (
 // record operations are the same for both.
 type recordContainer struct {
 	apex         zone.Name
-	domain       state.ID // zero for a platform zone
+	domainID     state.ID // zero for a platform zone
 	records      []zone.RRset
 	servedRRsets func() []zone.RRset
 }
 
-// A containerPath is the part of a request path that names a recordContainer.
-type containerPath interface {
+// A recordContainerPath is the part of a request path that names a recordContainer.
+type recordContainerPath interface {
 	findContainer(r *request.Request, st state.State) (recordContainer, error)
 }
 
@@ -38,7 +38,7 @@ func (in ZonePath) findContainer(_ *request.Request, st state.State) (recordCont
 	return recordContainer{apex: p.Apex, records: p.Records, servedRRsets: p.ServedRRsets}, nil
 }
 
-// A domainContainerPath is a containerPath that names a domain.
+// A domainContainerPath is a recordContainerPath that names a domain.
 type domainContainerPath request.DomainPath
 
 func (in domainContainerPath) findContainer(r *request.Request, st state.State) (recordContainer, error) {
@@ -46,21 +46,21 @@ func (in domainContainerPath) findContainer(r *request.Request, st state.State) 
 	if err != nil {
 		return recordContainer{}, err
 	}
-	return recordContainer{apex: d.Name, domain: d.ID, records: d.Records, servedRRsets: func() []zone.RRset { return st.ServedRRsets(d) }}, nil
+	return recordContainer{apex: d.Name, domainID: d.ID, records: d.Records, servedRRsets: func() []zone.RRset { return st.ServedRRsets(d) }}, nil
 }
 
 // commandTarget returns the Apex and Domain fields that identify c in a [state.SetRecords] command.
 // Exactly one is set.
 func (c recordContainer) commandTarget() (zone.Name, state.ID) {
-	if c.domain != (state.ID{}) {
-		return "", c.domain
+	if c.domainID != (state.ID{}) {
+		return "", c.domainID
 	}
-	return c.apex, c.domain
+	return c.apex, c.domainID
 }
 
-const batchDoc = "Applies all items or none. If one item is rejected, the problem's field names it, as in items[2].ttl."
+const recordBatchDescription = "Applies all items or none. If one item is rejected, the problem's field names it, as in items[2].ttl."
 
-const changeDoc = "Adds and removes values in one step and leaves the others alone, so that two clients can each have their challenge at one name. It may be repeated."
+const recordPatchDescription = "Adds and removes values in one step and leaves the others alone, so that two clients can each have their challenge at one name. It may be repeated."
 
 // Parameters of the record operations, without the zone or domain. They are exported so that Huma
 // sees their fields when they are embedded.
@@ -104,7 +104,7 @@ func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) 
 	}) (*recordsReply, error) {
 		return listRecords(ctx, in.ZonePath, in.ListRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", batchDoc), request.AccessAdmin, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", recordBatchDescription), request.AccessAdmin, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
@@ -128,7 +128,7 @@ func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) 
 	}) (*recordReply, error) {
 		return showRecord(ctx, request.FromContext(ctx).State, in.ZonePath, in.RecordPath)
 	})
-	request.Register(routes, op(http.MethodPatch, recordPath, "change-zone-record", "Add and remove single values of an RRset of a platform zone", changeDoc), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, recordPath, "change-zone-record", "Add and remove single values of an RRset of a platform zone", recordPatchDescription), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordParams
 	}) (*recordReply, error) {
@@ -149,7 +149,7 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 	}) (*recordsReply, error) {
 		return listRecords(ctx, domainContainerPath(in.DomainPath), in.ListRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", batchDoc), request.AccessOwnTenant, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", recordBatchDescription), request.AccessOwnTenant, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
@@ -173,7 +173,7 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 	}) (*recordReply, error) {
 		return showRecord(ctx, request.FromContext(ctx).State, domainContainerPath(in.DomainPath), in.RecordPath)
 	})
-	request.Register(routes, op(http.MethodPatch, recordPath, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", changeDoc), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, recordPath, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", recordPatchDescription), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordParams
 	}) (*recordReply, error) {
@@ -181,7 +181,7 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 	})
 }
 
-func showRecord(ctx context.Context, st state.State, path containerPath, in RecordPath) (*recordReply, error) {
+func showRecord(ctx context.Context, st state.State, path recordContainerPath, in RecordPath) (*recordReply, error) {
 	container, err := path.findContainer(request.FromContext(ctx), st)
 	if err != nil {
 		return nil, err
@@ -202,7 +202,7 @@ func newRecordReply(s zone.RRset, apex zone.Name) *recordReply {
 	return &recordReply{request.FormatETag(apply.RRsetETag([]zone.RRset{s}, s.Owner, s.Type)), viewRecord(s, apex)}
 }
 
-func (h *recordHandler) changeRecord(ctx context.Context, path containerPath, in ChangeRecordParams) (*recordReply, error) {
+func (h *recordHandler) changeRecord(ctx context.Context, path recordContainerPath, in ChangeRecordParams) (*recordReply, error) {
 	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
@@ -218,7 +218,7 @@ func (h *recordHandler) changeRecord(ctx context.Context, path containerPath, in
 	out, err := showRecord(ctx, h.Replica.State(), path, in.RecordPath)
 	if err != nil {
 		// The last value was removed, by this request or a later one.
-		out = &recordReply{Body: viewRecord(command.Sets[0], container.apex)}
+		out = &recordReply{Body: viewRecord(command.RRsets[0], container.apex)}
 		out.Body.TTL, out.Body.Values = 0, []string{}
 	}
 	out.ETag = request.FormatETag(result.ETag)
@@ -229,27 +229,27 @@ func (h *recordHandler) changeRecord(ctx context.Context, path containerPath, in
 func (in ChangeRecordParams) buildCommand(container recordContainer) (c state.SetRecords, err error) {
 	body := in.Body
 	if len(body.Add)+len(body.Remove) == 0 && body.TTL == 0 {
-		return c, request.Invalid("add", "nothing to change: give values to add, values to remove, or a ttl")
+		return c, request.InvalidField("add", "nothing to change: give values to add, values to remove, or a ttl")
 	}
 	set, err := in.RecordPath.ParseRRset(container.apex, nil)
 	if err != nil {
 		return c, err
 	}
-	c.Apex, c.Domain = container.commandTarget()
-	c.Replace = state.ReplaceListedValues
+	c.PlatformApex, c.Domain = container.commandTarget()
+	c.Replace = state.EditListedValues
 	set.TTL = body.TTL
 	if set.Data, err = in.parseValues(container.apex, "add", body.Add); err != nil {
 		return c, err
 	}
-	if c.Remove, err = in.parseValues(container.apex, "remove", body.Remove); err != nil {
+	if c.RemoveValues, err = in.parseValues(container.apex, "remove", body.Remove); err != nil {
 		return c, err
 	}
 	for _, data := range set.Data {
-		if slices.ContainsFunc(c.Remove, func(removed []byte) bool { return string(removed) == string(data) }) {
-			return c, request.Invalid("remove", "a value is to be added and removed at once: say which")
+		if slices.ContainsFunc(c.RemoveValues, func(removed []byte) bool { return string(removed) == string(data) }) {
+			return c, request.InvalidField("remove", "a value is to be added and removed at once: say which")
 		}
 	}
-	c.Sets = []zone.RRset{set}
+	c.RRsets = []zone.RRset{set}
 	return c, nil
 }
 

@@ -68,7 +68,7 @@ func TestReplaceAddressesWithCNAMEAtomically(t *testing.T) {
 func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 	forZoneAndDomain(t, func(env *testEnv, records string) {
 		env.MustDo(http.StatusOK, "PUT", records+"www/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-		before := env.Snapshot()
+		before := env.EncodedState()
 		for name, c := range map[string]struct{ method, path, body, field string }{
 			"nothing to change":          {"PATCH", "www/A", `{}`, "add"},
 			"an invalid value to add":    {"PATCH", "www/A", `{"add":["192.0.2.2","192.0.2"]}`, "add"},
@@ -85,7 +85,7 @@ func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 				env.Errorf("%s: %s = %d %s, want 422 for the field %q", name, c.method, resp.Code, resp.Body, c.field)
 			}
 		}
-		if !bytes.Equal(before, env.Snapshot()) {
+		if !bytes.Equal(before, env.EncodedState()) {
 			env.Error("rejected requests changed the state")
 		}
 	})
@@ -99,7 +99,7 @@ func TestOnlyAdminCanChangeNSRecords(t *testing.T) {
 	const ns, address = `{"values":["ns.other.test."]}`, `{"values":["192.0.2.1"]}`
 	checkStatus := func(scope string, want int, method, path, body string) {
 		t.Helper()
-		if resp := env.As(scope, method, records+path, body); resp.Code != want {
+		if resp := env.DoAs(scope, method, records+path, body); resp.Code != want {
 			t.Errorf("%s %s %s as %s = %d, want %d: %s", method, path, body, scope, resp.Code, want, resp.Body)
 		}
 	}

@@ -35,7 +35,7 @@ func (h *recordHandler) Register(routes *request.Routes) {
 	h.registerDomainRoutes(routes, "/v1/domains/{domain}/records")
 }
 
-func listRecords(ctx context.Context, path containerPath, in ListRecordsParams) (*recordsReply, error) {
+func listRecords(ctx context.Context, path recordContainerPath, in ListRecordsParams) (*recordsReply, error) {
 	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
@@ -43,7 +43,7 @@ func listRecords(ctx context.Context, path containerPath, in ListRecordsParams) 
 	if in.Served {
 		return &recordsReply{api.RecordList{Items: viewRecords(container.servedRRsets(), zone.Root)}}, nil
 	}
-	if request.FromContext(ctx).StateOnly {
+	if request.FromContext(ctx).IsUndoLookup {
 		// The audit history uses absolute names.
 		container.apex = zone.Root
 	}
@@ -51,13 +51,13 @@ func listRecords(ctx context.Context, path containerPath, in ListRecordsParams) 
 }
 
 // changeRecords sets several RRsets atomically, and removes those without values.
-func (h *recordHandler) changeRecords(ctx context.Context, path containerPath, in ChangeRecordsParams) (*recordsReply, error) {
+func (h *recordHandler) changeRecords(ctx context.Context, path recordContainerPath, in ChangeRecordsParams) (*recordsReply, error) {
 	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
 	c := state.SetRecords{}
-	c.Apex, c.Domain = container.commandTarget()
+	c.PlatformApex, c.Domain = container.commandTarget()
 	for i, item := range in.Body.Items {
 		spec := &api.RecordSpec{TTL: item.TTL, Values: item.Values}
 		if len(item.Values) == 0 {
@@ -65,12 +65,12 @@ func (h *recordHandler) changeRecords(ctx context.Context, path containerPath, i
 		}
 		set, err := RecordPath{item.Name, item.Type}.ParseRRset(container.apex, spec)
 		if err != nil {
-			return nil, qualifyItemField(i, err)
+			return nil, prefixFieldWithItemIndex(i, err)
 		}
-		c.Sets = append(c.Sets, set)
+		c.RRsets = append(c.RRsets, set)
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, c); err != nil {
-		return nil, qualifyItemField(rejectedItem(c.Sets, err), err)
+		return nil, prefixFieldWithItemIndex(rejectedRRsetIndex(c.RRsets, err), err)
 	}
 	if container, err = path.findContainer(request.FromContext(ctx), h.Replica.State()); err != nil {
 		return nil, err
@@ -78,9 +78,9 @@ func (h *recordHandler) changeRecords(ctx context.Context, path containerPath, i
 	return &recordsReply{api.RecordList{Items: viewRecords(container.records, container.apex)}}, nil
 }
 
-// rejectedItem returns the index of the RRset for which the state machine rejected a batch, or -1
-// if err concerns none of them.
-func rejectedItem(sets []zone.RRset, err error) int {
+// rejectedRRsetIndex returns the index of the RRset for which the state machine rejected a batch,
+// or -1 if err concerns none of them.
+func rejectedRRsetIndex(sets []zone.RRset, err error) int {
 	p, ok := errors.AsType[*request.Error](err)
 	if !ok || p.Rejection() == nil {
 		return -1
@@ -89,16 +89,16 @@ func rejectedItem(sets []zone.RRset, err error) int {
 	return slices.IndexFunc(sets, func(s zone.RRset) bool { return s.Owner == r.Owner && s.Type == r.Type })
 }
 
-// qualifyItemField prefixes the field of err with item i of a batch, as in "items[2].ttl". It
-// returns err unchanged if i is negative.
-func qualifyItemField(i int, err error) error {
+// prefixFieldWithItemIndex prefixes the field of err with item i of a batch, as in "items[2].ttl".
+// It returns err unchanged if i is negative.
+func prefixFieldWithItemIndex(i int, err error) error {
 	if p, ok := errors.AsType[*request.Error](err); ok && i >= 0 {
 		p.Field = request.IndexedField("items", i) + "." + p.Field
 	}
 	return err
 }
 
-func (h *recordHandler) putRecord(ctx context.Context, path containerPath, in PutRecordParams) (*recordReply, error) {
+func (h *recordHandler) putRecord(ctx context.Context, path recordContainerPath, in PutRecordParams) (*recordReply, error) {
 	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
@@ -106,8 +106,8 @@ func (h *recordHandler) putRecord(ctx context.Context, path containerPath, in Pu
 	set, err := in.ParseRRset(container.apex, &in.Body)
 	if err != nil {
 		// A conflict with a managed name is more useful to report than an invalid value.
-		if managed := zone.CheckManagedConflict(container.apex, set); container.domain != (state.ID{}) && set.Owner != "" && managed != nil {
-			return nil, request.Invalid("values", "%s", managed)
+		if managed := zone.CheckManagedConflict(container.apex, set); container.domainID != (state.ID{}) && set.Owner != "" && managed != nil {
+			return nil, request.InvalidField("values", "%s", managed)
 		}
 		return nil, err
 	}
@@ -121,7 +121,7 @@ func (h *recordHandler) putRecord(ctx context.Context, path containerPath, in Pu
 	return newRecordReply(set, container.apex), nil
 }
 
-func (h *recordHandler) deleteRecord(ctx context.Context, path containerPath, in DeleteRecordParams) error {
+func (h *recordHandler) deleteRecord(ctx context.Context, path recordContainerPath, in DeleteRecordParams) error {
 	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return err
@@ -130,7 +130,7 @@ func (h *recordHandler) deleteRecord(ctx context.Context, path containerPath, in
 	if err != nil {
 		return err
 	}
-	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
+	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return err
 	}
 	if !ContainsRRset(container.records, set) {
@@ -140,8 +140,8 @@ func (h *recordHandler) deleteRecord(ctx context.Context, path containerPath, in
 }
 
 func (h *recordHandler) setRecord(ctx context.Context, container recordContainer, c state.SetRecords, set zone.RRset, w request.WaitParam, reason request.ReasonParam) error {
-	c.Sets = []zone.RRset{set}
-	c.Apex, c.Domain = container.commandTarget()
+	c.RRsets = []zone.RRset{set}
+	c.PlatformApex, c.Domain = container.commandTarget()
 	_, err := h.Write(ctx, w, reason.Reason, c)
 	return err
 }
@@ -150,30 +150,30 @@ func (h *recordHandler) setRecord(ctx context.Context, container recordContainer
 // RRset has no data, which means removal. If the values do not parse, it returns the owner, type
 // and TTL along with the error.
 func (in RecordPath) ParseRRset(apex zone.Name, spec *api.RecordSpec) (zone.RRset, error) {
-	name, err := request.ParseOwner("name", in.Name, apex)
+	name, err := request.ParseOwnerName("name", in.Name, apex)
 	if err != nil {
 		return zone.RRset{}, err
 	}
 	rrType, err := zone.ParseType(in.Type)
 	if err != nil {
-		return zone.RRset{}, request.Invalid("type", "%s", err)
+		return zone.RRset{}, request.InvalidField("type", "%s", err)
 	}
 	if err := zone.CheckType(rrType); err != nil {
-		return zone.RRset{}, request.Invalid("type", "%s", err)
+		return zone.RRset{}, request.InvalidField("type", "%s", err)
 	}
 	if spec == nil {
 		return zone.RRset{Owner: name, Type: rrType}, nil
 	}
 	for i, v := range spec.Values {
-		if target := relativeTarget(rrType, v); target != "" {
-			return zone.RRset{}, request.Invalid(request.IndexedField("values", i), "%q: names in values are absolute; write %s, or a final dot where the name has one label",
-				request.Truncate(v), absoluteName(target, apex))
+		if target := likelyRelativeTarget(rrType, v); target != "" {
+			return zone.RRset{}, request.InvalidField(request.IndexedField("values", i), "%q: names in values are absolute; write %s, or a final dot where the name has one label",
+				request.TruncateInput(v), absoluteName(target, apex))
 		}
 	}
 	ttl := cmp.Or(spec.TTL, defaultTTL(name, rrType, apex))
 	set, err := zone.ParseRRset(name, rrType, ttl, spec.Values)
 	if err != nil {
-		return zone.RRset{Owner: name, Type: rrType, TTL: ttl}, request.Invalid("values", "%s", err)
+		return zone.RRset{Owner: name, Type: rrType, TTL: ttl}, request.InvalidField("values", "%s", err)
 	}
 	return set, nil
 }
@@ -186,9 +186,9 @@ func defaultTTL(name zone.Name, t zone.Type, apex zone.Name) uint32 {
 	return 300
 }
 
-// relativeTarget returns the target name in value if it must have been meant as relative to the
-// zone, because it is a single label or @. Otherwise it returns "".
-func relativeTarget(t zone.Type, value string) string {
+// likelyRelativeTarget returns the target name in value if it must have been meant as relative to
+// the zone, because it is a single label or @. Otherwise it returns "".
+func likelyRelativeTarget(t zone.Type, value string) string {
 	fields := strings.Fields(value)
 	i := len(fields) - 1
 	switch t {
@@ -210,7 +210,7 @@ func absoluteName(label string, apex zone.Name) string {
 	if label == "@" {
 		return apex.String()
 	}
-	return request.Truncate(label) + "." + apex.String()
+	return request.TruncateInput(label) + "." + apex.String()
 }
 
 // ContainsRRset reports whether sets has an RRset with the owner and type of target. It does not

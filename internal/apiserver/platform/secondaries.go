@@ -20,14 +20,15 @@ import (
 	"authd/zone"
 )
 
-// A parentChecker compares a platform zone with its delegation in the parent zone.
-type parentChecker func(ctx context.Context, apex zone.Name) leader.ParentCheck
+// A parentZoneChecker compares a platform zone with its delegation in the parent zone.
+type parentZoneChecker func(ctx context.Context, apex zone.Name) leader.ParentCheck
 
-// checkCanStopSigning returns an error if the platform zones are signed and a parent zone has a DS
-// record, or resolvers may still cache one. Validating resolvers would reject all unsigned answers.
-func (check parentChecker) checkCanStopSigning(ctx context.Context, field string) error {
+// checkCanDisableDNSSEC returns an error if the platform zones are signed and a parent zone has a
+// DS record, or resolvers may still cache one. Validating resolvers would reject all unsigned
+// answers.
+func (check parentZoneChecker) checkCanDisableDNSSEC(ctx context.Context, field string) error {
 	st := request.FromContext(ctx).State
-	if _, isSigned := st.PlatformConfig().SigningSecondary(); !isSigned {
+	if _, isSigned := st.PlatformConfig().DNSSECSigningSecondary(); !isSigned {
 		return nil
 	}
 	for p := range st.PlatformConfig().AllZones() {
@@ -48,23 +49,23 @@ func (check parentChecker) checkCanStopSigning(ctx context.Context, field string
 }
 
 // showSecondary returns the current configuration and zone transfer status of the named secondary.
-func (h *serverHandler) showSecondary(ctx context.Context, name string) (*serverReply, error) {
+func (h *nameServerHandler) showSecondary(ctx context.Context, name string) (*serverReply, error) {
 	st := h.Replica.State()
-	if request.FromContext(ctx).StateOnly {
+	if request.FromContext(ctx).IsUndoLookup {
 		st = request.FromContext(ctx).State
 	}
 	s, ok := st.PlatformConfig().Secondary(name)
 	if !ok {
-		return nil, request.NotFound("server", "there is no secondary %q", request.Truncate(name))
+		return nil, request.NotFound("server", "there is no secondary %q", request.TruncateInput(name))
 	}
 	var states []leader.SecondaryState
-	if !request.FromContext(ctx).StateOnly {
+	if !request.FromContext(ctx).IsUndoLookup {
 		states, _ = h.secondaryStates(ctx)
 	}
 	return &serverReply{request.FormatETag(s.ETag()), api.Server{Secondary: viewSecondary(st, s, states)}}, nil
 }
 
-func (h *serverHandler) putSecondary(ctx context.Context, in *putServerInput) (*serverReply, error) {
+func (h *nameServerHandler) putSecondary(ctx context.Context, in *putServerInput) (*serverReply, error) {
 	addrs, err := request.ParseAddresses("addresses", in.Body.Addresses)
 	if err != nil {
 		return nil, err
@@ -72,15 +73,15 @@ func (h *serverHandler) putSecondary(ctx context.Context, in *putServerInput) (*
 	command := platform.PutSecondary{Name: in.Name}
 	old, exists := request.FromContext(ctx).State.PlatformConfig().Secondary(in.Name)
 	if exists {
-		command = old.PutCommand()
-		command.Base = new(old.PutCommand())
+		command = old.AsPutCommand()
+		command.MergeBase = new(old.AsPutCommand())
 	}
 	command.Addresses = addrs
 	if in.Body.ServesDelegated != nil {
-		command.ServesDelegated = *in.Body.ServesDelegated
+		command.ServesDelegatedZones = *in.Body.ServesDelegated
 	}
 	if in.Body.Notify != nil {
-		if command.Notify, err = request.ParseAddresses("notify", *in.Body.Notify); err != nil {
+		if command.NotifyTargets, err = request.ParseAddresses("notify", *in.Body.Notify); err != nil {
 			return nil, err
 		}
 	}
@@ -88,12 +89,12 @@ func (h *serverHandler) putSecondary(ctx context.Context, in *putServerInput) (*
 		command.SignsZones = *in.Body.SignsZones
 	}
 	if exists && old.SignsZones && !command.SignsZones {
-		if err := h.parentChecker.checkCanStopSigning(ctx, "signs"); err != nil {
+		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "signs"); err != nil {
 			return nil, err
 		}
 	}
 	if !exists {
-		secret, err := h.newSecondaryKey(in.Name)
+		secret, err := h.newTSIGKey(in.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -110,23 +111,23 @@ func (h *serverHandler) putSecondary(ctx context.Context, in *putServerInput) (*
 	return out, err
 }
 
-// secondaryKeySize is the size of a TSIG key in bytes. It equals the hash size, because a longer
-// key adds nothing (RFC 8945, section 6).
-const secondaryKeySize = 32
+// tsigKeySize is the size of a TSIG key in bytes. It equals the hash size, because a longer key
+// adds nothing (RFC 8945, section 6).
+const tsigKeySize = 32
 
-// newSecondaryKey generates a TSIG key and returns it encrypted.
-func (h *serverHandler) newSecondaryKey(name string) (nodes.Secret, error) {
-	key := make([]byte, secondaryKeySize)
+// newTSIGKey generates a TSIG key and returns it encrypted.
+func (h *nameServerHandler) newTSIGKey(name string) (nodes.Secret, error) {
+	key := make([]byte, tsigKeySize)
 	defer clear(key)
 	rand.Read(key) // never fails
 	return h.secrets.SealSecret(platform.SecondarySecretName(name), key)
 }
 
-func (h *serverHandler) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ Body api.SecondaryConfig }, error) {
+func (h *nameServerHandler) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ Body api.SecondaryConfig }, error) {
 	st := h.Replica.State()
 	s, ok := st.PlatformConfig().Secondary(in.Name)
 	if !ok {
-		return nil, request.NotFound("server", "there is no secondary %q", request.Truncate(in.Name))
+		return nil, request.NotFound("server", "there is no secondary %q", request.TruncateInput(in.Name))
 	}
 	secret, err := h.secrets.OpenSecret(platform.SecondarySecretName(s.Name))
 	if err != nil {
@@ -146,7 +147,7 @@ func (h *serverHandler) secondaryConfig(_ context.Context, in *ServerPath) (*str
 	for p := range st.PlatformConfig().AllZones() {
 		out.Zones = append(out.Zones, p.Apex.Host())
 	}
-	if s.ServesDelegated {
+	if s.ServesDelegatedZones {
 		out.Catalog = zone.CatalogName.Host()
 	}
 	return &struct{ Body api.SecondaryConfig }{out}, nil
@@ -154,15 +155,15 @@ func (h *serverHandler) secondaryConfig(_ context.Context, in *ServerPath) (*str
 
 // addDNSSECConfig adds the DNSSEC settings of s to out. For the signing secondary these are the
 // secondaries that copy from it. For the others they are the signing secondary's addresses and key.
-func (h *serverHandler) addDNSSECConfig(st state.State, s *platform.Secondary, out *api.SecondaryConfig) error {
-	signer, ok := st.PlatformConfig().SigningSecondary()
+func (h *nameServerHandler) addDNSSECConfig(st state.State, s *platform.Secondary, out *api.SecondaryConfig) error {
+	signer, ok := st.PlatformConfig().DNSSECSigningSecondary()
 	switch {
 	case !ok:
 		return nil
 	case signer.Name == s.Name:
 		for other := range st.PlatformConfig().Secondaries() {
 			if other.Name != s.Name {
-				for _, a := range slices.Concat(other.NotifyAddresses(), other.NextAddresses) {
+				for _, a := range slices.Concat(other.NotifyAddresses(), other.PendingAddresses) {
 					if text := a.String(); !slices.Contains(out.Followers, text) {
 						out.Followers = append(out.Followers, text)
 					}
@@ -176,17 +177,17 @@ func (h *serverHandler) addDNSSECConfig(st state.State, s *platform.Secondary, o
 		return fmt.Errorf("decrypt TSIG key of secondary %q: %w", signer.Name, err)
 	}
 	defer clear(secret)
-	out.Signer = &api.SigningSecondary{Key: signer.TSIGKeyName(), Secret: api.SecretString(base64.StdEncoding.EncodeToString(secret)), Addresses: request.Strings(signer.ConfiguredAddresses())}
+	out.Signer = &api.SigningSecondary{Key: signer.TSIGKeyName(), Secret: api.SecretString(base64.StdEncoding.EncodeToString(secret)), Addresses: request.Strings(signer.DesiredAddresses())}
 	return nil
 }
 
-func (h *serverHandler) markSecondary(ctx context.Context, in *patchServerInput) (*serverReply, error) {
-	if platform.IsServerLabel(in.Name) {
-		return nil, request.Invalid("server", "%s is a name of the nodes, and only a secondary can be off: for a node, there is PATCH /v1/cluster/nodes/{id}", in.Name)
+func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patchServerInput) (*serverReply, error) {
+	if platform.IsNameServerLabel(in.Name) {
+		return nil, request.InvalidField("server", "%s is a name of the nodes, and only a secondary can be off: for a node, there is PATCH /v1/cluster/nodes/{id}", in.Name)
 	}
 	down := in.Body.Down
-	if s, ok := h.Replica.State().PlatformConfig().Secondary(in.Name); ok && !down && s.MarkedDown && s.ListedAt != 0 {
-		if err := h.checkCaughtUp(ctx, s); err != nil {
+	if s, ok := h.Replica.State().PlatformConfig().Secondary(in.Name); ok && !down && s.MarkedDown && s.ListedInNSAt != 0 {
+		if err := h.checkSecondaryCaughtUp(ctx, s); err != nil {
 			return nil, err
 		}
 	}
@@ -202,9 +203,9 @@ func (h *serverHandler) markSecondary(ctx context.Context, in *patchServerInput)
 	return h.showSecondary(ctx, in.Name)
 }
 
-// checkCaughtUp returns an error unless s has all changes. A secondary that is behind must not be
-// marked up, because it may lack the keys that sign now.
-func (h *serverHandler) checkCaughtUp(ctx context.Context, s *platform.Secondary) error {
+// checkSecondaryCaughtUp returns an error unless s has all changes. A secondary that is behind must
+// not be marked up, because it may lack the keys that sign now.
+func (h *nameServerHandler) checkSecondaryCaughtUp(ctx context.Context, s *platform.Secondary) error {
 	states, _ := h.secondaryStates(ctx)
 	known := false
 	for _, c := range states {
@@ -225,12 +226,12 @@ func (h *serverHandler) checkCaughtUp(ctx context.Context, s *platform.Secondary
 	return nil
 }
 
-func (h *serverHandler) deleteSecondary(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
-	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
+func (h *nameServerHandler) deleteSecondary(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
+	if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return nil, err
 	}
 	if s, ok := request.FromContext(ctx).State.PlatformConfig().Secondary(in.Name); ok && s.SignsZones {
-		if err := h.parentChecker.checkCanStopSigning(ctx, "server"); err != nil {
+		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "server"); err != nil {
 			return nil, err
 		}
 	}
@@ -244,14 +245,14 @@ func (h *serverHandler) deleteSecondary(ctx context.Context, in *deleteServerInp
 func viewSecondary(st state.State, s *platform.Secondary, states []leader.SecondaryState) api.Secondary {
 	out := api.Secondary{
 		Name: s.Name, Addresses: request.Strings(s.Addresses), Names: []string{}, State: api.SecondaryNew, Zones: []api.SecondaryZone{},
-		ServesDelegated: s.ServesDelegated, SignsZones: s.SignsZones, Notify: request.Strings(s.Notify), NextAddresses: request.Strings(s.NextAddresses), AddedAt: request.UnixTime(s.AddedAt), ListedAt: request.UnixTimeOrNil(s.ListedAt), DelistedAt: request.UnixTimeOrNil(s.DeletingSince),
+		ServesDelegated: s.ServesDelegatedZones, SignsZones: s.SignsZones, Notify: request.Strings(s.NotifyOverrides), NextAddresses: request.Strings(s.PendingAddresses), AddedAt: request.UnixTime(s.AddedAt), ListedAt: request.UnixTimeOrNil(s.ListedInNSAt), DelistedAt: request.UnixTimeOrNil(s.DeletingSince),
 	}
 	switch {
 	case s.MarkedDown:
 		out.State = api.SecondaryOff
 	case s.DeletingSince != 0:
 		out.State = api.SecondaryLeaving
-	case s.ListedAt != 0:
+	case s.ListedInNSAt != 0:
 		out.State = api.SecondaryServing
 	}
 	for p := range st.PlatformConfig().AllZones() {
@@ -262,7 +263,7 @@ func viewSecondary(st state.State, s *platform.Secondary, states []leader.Second
 			out.UnreachableAddresses = cmp.Or(out.UnreachableAddresses, c.IgnoredAddresses)
 			out.Zones = append(out.Zones, api.SecondaryZone{
 				Zone: c.Zone.Host(), Pending: s.IsZonePending(c.Zone), Serial: c.Serial, PrimarySerial: c.PrimarySerial, BehindSince: request.UnixTimeOrNil(c.BehindSince),
-				AnsweredAt: request.UnixTimeOrNil(c.AnsweredAt), Problem: c.Problem, NextProblem: c.MoveProblem, ReferredBy: c.ReferredBy,
+				AnsweredAt: request.UnixTimeOrNil(c.AnsweredAt), Problem: c.Problem, NextProblem: c.NewAddressesProblem, ReferredBy: c.StillReferredBy,
 			})
 		}
 	}

@@ -23,7 +23,7 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 	t.Helper()
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`)
-	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "secondaries"}, platformstate.RecordSecondaryStatus{Name: "backup1", Listed: new(true)})
+	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "secondaries"}, platformstate.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)})
 	if err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose(RecordSecondaryStatus) = %+v, %v, want success", results, err)
 	}
@@ -40,8 +40,8 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
 	}
 	c := config()
-	if secret, err := base64.StdEncoding.DecodeString(string(c.Secret)); err != nil || len(secret) != platform.SecondaryKeySize {
-		t.Errorf("decoded secret = %d bytes, %v, want %d bytes", len(secret), err, platform.SecondaryKeySize)
+	if secret, err := base64.StdEncoding.DecodeString(string(c.Secret)); err != nil || len(secret) != platform.TSIGKeySize {
+		t.Errorf("decoded secret = %d bytes, %v, want %d bytes", len(secret), err, platform.TSIGKeySize)
 	}
 	if c.Key != "authd-backup1" || !slices.Equal(c.Primaries, []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"}) || !slices.Equal(c.Zones, []string{"p-dns.test"}) {
 		t.Errorf("config has key %q, primaries %q and zones %q, want authd-backup1, the nodes' three addresses and p-dns.test", c.Key, c.Primaries, c.Zones)
@@ -55,7 +55,7 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env.MustDo(http.StatusNotFound, "PATCH", "/v1/servers/backup1", `{"off":true}`)
 }
 
-func TestAddressChangeKeepsServesDelegated(t *testing.T) {
+func TestSecondaryStillServesDelegatedZonesAfterAddressChange(t *testing.T) {
 	env := newTestEnv(t)
 	for _, body := range []string{`{"addresses":["203.0.113.53"],"delegated":true}`, `{"addresses":["203.0.113.54"]}`} {
 		secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", body))
@@ -166,7 +166,7 @@ func TestSecondaryRejectsInvalidNameOrAddress(t *testing.T) {
 }
 
 // While a parent zone has a DS record, validating resolvers reject unsigned answers.
-func TestCannotStopSigningWhileDSExists(t *testing.T) {
+func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
@@ -190,7 +190,7 @@ func TestCannotStopSigningWhileDSExists(t *testing.T) {
 		{leader.ParentCheck{Status: "unknown", Detail: "no reply"}, "no reply"},
 		{leader.ParentCheck{Status: "same", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "try again after 2026-08-03T00:00:00Z"},
 	} {
-		env.ParentCheck = c.parent
+		env.ParentZoneCheck = c.parent
 		for _, resp := range []servertest.Response{env.Do("PUT", "/v1/servers/signer1", stopSigning), env.Do("DELETE", "/v1/servers/signer1", "")} {
 			if resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), c.message) {
 				t.Errorf("stopping signing with parent %+v = %d %s, want 409 containing %q", c.parent, resp.Code, resp.Body, c.message)
@@ -198,7 +198,7 @@ func TestCannotStopSigningWhileDSExists(t *testing.T) {
 		}
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
-	env.ParentCheck = leader.ParentCheck{Status: "same"}
+	env.ParentZoneCheck = leader.ParentCheck{Status: "same"}
 	if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", stopSigning)); secondary.SignsZones {
 		t.Error("SignsZones = true after the DS record was removed, want false")
 	}
@@ -208,11 +208,11 @@ func TestCannotStopSigningWhileDSExists(t *testing.T) {
 // only unreachable servers.
 func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
 		env.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
-		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, Listed: new(true)})
+		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	checkConflict := func(method, path, body, message string) {
 		t.Helper()
@@ -237,8 +237,8 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
-	env.MustApply(platformstate.RecordSecondaryStatus{Name: "signer1", Listed: new(true)})
-	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", Listed: new(true)})
+	env.MustApply(platformstate.RecordSecondaryStatus{Name: "signer1", ListedInNS: new(true)})
+	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.64"]}`)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.63"]}`))
 	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.NextAddresses, []string{"203.0.113.63"}) {
@@ -258,12 +258,12 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 // Nodes may move to private addresses while they are hidden. Resolvers must not be sent there.
 func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.Replica.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("10.0.0.11")}
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
 		env.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
-		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, Listed: new(true)})
+		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["10.0.0.11"]}`)

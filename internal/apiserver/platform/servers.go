@@ -46,19 +46,19 @@ type (
 	}
 )
 
-// A serverHandler serves the name servers in the NS records of the platform zones. The labels ns1
-// to ns99 refer to the nodes. Any other name is a secondary, which runs other software and copies
-// the zones.
-type serverHandler struct {
+// A nameServerHandler serves the name servers in the NS records of the platform zones. The labels
+// ns1 to ns99 refer to the nodes. Any other name is a secondary, which runs other software and
+// copies the zones.
+type nameServerHandler struct {
 	*request.Writer
-	secrets         Secrets
-	secondaryStates func(context.Context) ([]leader.SecondaryState, bool)
-	parentChecker   parentChecker
-	probe           serverProbe
+	secrets           Secrets
+	secondaryStates   func(context.Context) ([]leader.SecondaryState, bool)
+	parentZoneChecker parentZoneChecker
+	probe             nameServerProbe
 }
 
 // Register adds the name server operations to routes.
-func (h *serverHandler) Register(routes *request.Routes) {
+func (h *nameServerHandler) Register(routes *request.Routes) {
 	op := func(method, path, id, summary, description string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: "/v1/servers" + path, Tags: []string{"Platform"}, Summary: summary, Description: description}
 	}
@@ -66,7 +66,7 @@ func (h *serverHandler) Register(routes *request.Routes) {
 		"ns1 to ns99 are names of the nodes. All others are secondaries: name servers that other software runs, with copies of the zones."), request.AccessRead, h.listServers)
 	request.Register(routes, op("GET", "/{server}", "show-server", "Show a name server, and how far a secondary's copies are", ""), request.AccessRead,
 		func(ctx context.Context, in *ServerPath) (*serverReply, error) {
-			if platform.IsServerLabel(in.Name) {
+			if platform.IsNameServerLabel(in.Name) {
 				return newServerReply(request.FromContext(ctx).State, in.Name)
 			}
 			return h.showSecondary(ctx, in.Name)
@@ -75,18 +75,18 @@ func (h *serverHandler) Register(routes *request.Routes) {
 		"New addresses of the nodes are asked first, and refused if no name server of this cluster answers there. "+
 			"A new secondary gets a TSIG key, and a host name in each platform zone. It gets into the NS records when it answers all zones. If it is there already, other addresses are in next_addresses until it answers all zones there."),
 		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *putServerInput) (*serverReply, error) {
-			if platform.IsServerLabel(in.Name) {
+			if platform.IsNameServerLabel(in.Name) {
 				return h.putNameServer(ctx, in)
 			}
 			return h.putSecondary(ctx, in)
 		})
 	request.Register(routes, op("GET", "/{server}/config", "show-server-config", "Show what a secondary needs to copy the zones, its TSIG key included", ""), request.AccessAdmin, h.secondaryConfig)
 	request.Register(routes, op("PATCH", "/{server}", "change-server", "State that a secondary is off, or on again",
-		"New keys wait for each secondary that resolvers may ask for them. Only an operator can say that one is off."), request.AccessAdmin, h.markSecondary)
+		"New keys wait for each secondary that resolvers may ask for them. Only an operator can say that one is off."), request.AccessAdmin, h.markSecondaryDownOrUp)
 	request.Register(routes, op("DELETE", "/{server}", "drop-server", "Remove a name server",
 		"A name of the nodes can go if no domain was given it. A secondary leaves the NS records at once, and ends when resolvers have forgotten it. Until then it must run."),
 		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
-			if platform.IsServerLabel(in.Name) {
+			if platform.IsNameServerLabel(in.Name) {
 				return h.deleteNameServer(ctx, in)
 			}
 			return h.deleteSecondary(ctx, in)
@@ -100,7 +100,7 @@ type serverListEntry struct {
 	view    func() api.Server
 }
 
-func (h *serverHandler) listServers(ctx context.Context, in *struct {
+func (h *nameServerHandler) listServers(ctx context.Context, in *struct {
 	request.PageParams
 	Kind string `query:"kind" enum:"nodes,secondaries" doc:"Only names of the nodes, or only secondaries."`
 }) (*struct{ Body api.ServerList }, error) {
@@ -111,13 +111,13 @@ func (h *serverHandler) listServers(ctx context.Context, in *struct {
 	}
 	var out struct{ Body api.ServerList }
 	var err error
-	out.Body.Items, out.Body.Next, err = request.Paginate(in.PageParams, allServers(st, in.Kind, states), func(e *serverListEntry) string { return e.sortKey }, func(e *serverListEntry) api.Server { return e.view() })
+	out.Body.Items, out.Body.Next, err = request.Paginate(in.PageParams, nameServersAndSecondaries(st, in.Kind, states), func(e *serverListEntry) string { return e.sortKey }, func(e *serverListEntry) api.Server { return e.view() })
 	return &out, err
 }
 
-// allServers yields the nodes' name servers in numeric order (ns2 before ns10), followed by the
-// secondaries.
-func allServers(st state.State, kind string, states []leader.SecondaryState) iter.Seq[*serverListEntry] {
+// nameServersAndSecondaries yields the nodes' name servers in numeric order (ns2 before ns10),
+// followed by the secondaries.
+func nameServersAndSecondaries(st state.State, kind string, states []leader.SecondaryState) iter.Seq[*serverListEntry] {
 	return func(yield func(*serverListEntry) bool) {
 		for s := range st.PlatformConfig().NameServers() {
 			if kind != "secondaries" && !yield(&serverListEntry{fmt.Sprintf("0 %03d%s", len(s.Label), s.Label), func() api.Server { return viewServer(st, s) }}) {
@@ -132,9 +132,9 @@ func allServers(st state.State, kind string, states []leader.SecondaryState) ite
 	}
 }
 
-func (h *serverHandler) putNameServer(ctx context.Context, in *putServerInput) (*serverReply, error) {
+func (h *nameServerHandler) putNameServer(ctx context.Context, in *putServerInput) (*serverReply, error) {
 	if in.Body.ServesDelegated != nil || in.Body.SignsZones != nil || in.Body.Notify != nil {
-		return nil, request.Invalid("server", "%s is a name of the nodes, which has only addresses: a secondary has another name, such as backup1", in.Name)
+		return nil, request.InvalidField("server", "%s is a name of the nodes, which has only addresses: a secondary has another name, such as backup1", in.Name)
 	}
 	addrs, err := request.ParseAddresses("addresses", in.Body.Addresses)
 	if err != nil {
@@ -156,7 +156,7 @@ func (h *serverHandler) putNameServer(ctx context.Context, in *putServerInput) (
 	return out, err
 }
 
-func (h *serverHandler) deleteNameServer(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
+func (h *nameServerHandler) deleteNameServer(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
 	if err := h.probe.checkNotLastReachable(ctx, request.FromContext(ctx).State, in.Name); err != nil {
 		return nil, err
 	}
@@ -166,7 +166,7 @@ func (h *serverHandler) deleteNameServer(ctx context.Context, in *deleteServerIn
 
 // checkNewAddresses returns an error if authd does not answer at an address that is new for the
 // name server label. A typo would otherwise be passed on to the registrar.
-func (h *serverHandler) checkNewAddresses(ctx context.Context, label string, addrs []netip.Addr) error {
+func (h *nameServerHandler) checkNewAddresses(ctx context.Context, label string, addrs []netip.Addr) error {
 	added := slices.Clone(addrs)
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		if s.Label == label {
@@ -181,7 +181,7 @@ func (h *serverHandler) checkNewAddresses(ctx context.Context, label string, add
 		return nil
 	}
 	if problems := h.probe(ctx, added); len(problems) > 0 {
-		return request.Invalid("addresses", "%s: correct the address, or start the server at that address; if you know that the address is right, use force (authd server set … --force)", strings.Join(problems, "; "))
+		return request.InvalidField("addresses", "%s: correct the address, or start the server at that address; if you know that the address is right, use force (authd server set … --force)", strings.Join(problems, "; "))
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func (h *serverHandler) checkNewAddresses(ctx context.Context, label string, add
 func newServerReply(st state.State, label string) (*serverReply, error) {
 	s, ok := st.PlatformConfig().NameServer(label)
 	if !ok {
-		return nil, request.NotFound("server", "there is no name server %q", request.Truncate(label))
+		return nil, request.NotFound("server", "there is no name server %q", request.TruncateInput(label))
 	}
 	return &serverReply{request.FormatETag(s.ETag()), viewServer(st, s)}, nil
 }

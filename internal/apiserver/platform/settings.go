@@ -19,8 +19,8 @@ import (
 type settingsHandler struct {
 	*request.Writer
 	canDisableVerification bool
-	parentChecker          parentChecker
-	probe                  serverProbe
+	parentZoneChecker      parentZoneChecker
+	nameServerProbe        nameServerProbe
 }
 
 // Register adds the settings operations to routes.
@@ -42,7 +42,7 @@ func (h *settingsHandler) Register(routes *request.Routes) {
 func (h *settingsHandler) checkNodesReachable(ctx context.Context) error {
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
-		if len(private) > 0 && len(h.probe(ctx, private)) > 0 {
+		if len(private) > 0 && len(h.nameServerProbe(ctx, private)) > 0 {
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_nodes", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd server set", s.Label, private[0])
 		}
 	}
@@ -58,11 +58,11 @@ func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	commands, err := ensureStrictDMARC(request.FromContext(ctx).State, settings.FallbackParent)
+	commands, err := fromRewriteBaseDMARCCommands(request.FromContext(ctx).State, settings.FromRewriteBase)
 	if err != nil {
 		return nil, err
 	}
-	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: settings, Base: new(request.FromContext(ctx).State.Settings())}))
+	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: settings, MergeBase: new(request.FromContext(ctx).State.Settings())}))
 	if len(commands) > 1 {
 		if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil {
 			return nil, err
@@ -79,7 +79,7 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 	settings = request.FromContext(ctx).State.Settings()
 	if disabled := in.VerificationDisabled; disabled != nil {
 		if *disabled && !settings.VerificationDisabled && !h.canDisableVerification {
-			return settings, request.Invalid("verification_off", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
+			return settings, request.InvalidField("verification_off", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
 		}
 		settings.VerificationDisabled = *disabled
 	}
@@ -87,16 +87,16 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 		settings.Brand = *in.Brand
 	}
 	if hidden := in.HiddenNodes; hidden != nil {
-		if err := h.checkHiddenChange(ctx, settings.HiddenNodes, *hidden); err != nil {
+		if err := h.checkHiddenNodesChange(ctx, settings.HideNodesBehindSecondaries, *hidden); err != nil {
 			return settings, err
 		}
-		settings.HiddenNodes = *hidden
+		settings.HideNodesBehindSecondaries = *hidden
 	}
 	for _, host := range []struct {
 		field string
 		value *string
 		dst   *zone.Name
-	}{{"rewrite_below", in.FallbackDomain, &settings.FallbackParent}, {"reports", in.DMARCReportHost, &settings.DMARCReportHost}} {
+	}{{"rewrite_below", in.FromRewriteBase, &settings.FromRewriteBase}, {"reports", in.DMARCReportHost, &settings.DMARCReportHost}} {
 		if host.value == nil {
 			continue
 		}
@@ -113,17 +113,17 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 	return settings, err
 }
 
-// checkHiddenChange returns an error if hiding or unhiding the nodes would leave resolvers without
-// a working name server.
-func (h *settingsHandler) checkHiddenChange(ctx context.Context, before, after bool) error {
+// checkHiddenNodesChange returns an error if hiding or unhiding the nodes would leave resolvers
+// without a working name server.
+func (h *settingsHandler) checkHiddenNodesChange(ctx context.Context, before, after bool) error {
 	switch {
 	case before && !after:
-		if err := h.parentChecker.checkCanStopSigning(ctx, "hidden_nodes"); err != nil {
+		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "hidden_nodes"); err != nil {
 			return err
 		}
 		return h.checkNodesReachable(ctx)
 	case after && !before:
-		return h.probe.checkCanHideNodes(ctx, request.FromContext(ctx).State)
+		return h.nameServerProbe.checkCanHideNodes(ctx, request.FromContext(ctx).State)
 	}
 	return nil
 }
@@ -133,17 +133,17 @@ func validateACMEDirectory(address string, isDev bool) (string, error) {
 	switch u, err := url.Parse(address); {
 	case address == "":
 	case isDev:
-		return "", request.Invalid("acme", "authd dev asks no CA")
+		return "", request.InvalidField("acme", "authd dev asks no CA")
 	case err != nil || u.Scheme != "https" || u.Host == "":
-		return "", request.Invalid("acme", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.Truncate(address))
+		return "", request.InvalidField("acme", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.TruncateInput(address))
 	}
 	return address, nil
 }
 
-// ensureStrictDMARC returns a command that sets a strict DMARC policy on name, the parent of
-// fallback domains, if it has no policy. It returns an error if the policy is relaxed, because each
-// tenant's key would then align with the parent and with unassigned names below it.
-func ensureStrictDMARC(st state.State, name zone.Name) ([]state.Command, error) {
+// fromRewriteBaseDMARCCommands returns a command that sets a strict DMARC policy on name, the
+// parent of fallback domains, if it has no policy. It returns an error if the policy is relaxed,
+// because each tenant's key would then align with the parent and with unassigned names below it.
+func fromRewriteBaseDMARCCommands(st state.State, name zone.Name) ([]state.Command, error) {
 	for _, d := range st.DomainsNamed(name) {
 		switch {
 		case name == "" || d.Mode != zone.ModeDelegated || d.VerifiedAt == 0 || hasStrictAlignment(d.DMARC):
@@ -151,7 +151,7 @@ func ensureStrictDMARC(st state.State, name zone.Name) ([]state.Command, error) 
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "rewrite_below",
 				"the DMARC policy of %s lets one tenant's key count for all names below it: add adkim=s; aspf=s to it", name.Host())
 		default:
-			policy := state.FallbackDMARCPolicy
+			policy := state.FromRewriteDMARCPolicy
 			return []state.Command{state.PatchDomain{ID: d.ID, DMARC: &policy}}, nil
 		}
 	}

@@ -56,7 +56,7 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 
 func (h *tenantHandler) listTenants(ctx context.Context, in *request.PageParams) (*tenantsPage, error) {
 	req := request.FromContext(ctx)
-	after, err := in.After()
+	after, err := in.LastSeenID()
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func (h *tenantHandler) addTenant(ctx context.Context, in *struct {
 	if name == "" {
 		name = in.Body.ID
 	}
-	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}); err != nil {
 		return nil, err
 	}
 	t, err := h.currentTenant(in.Body.ID)
@@ -111,9 +111,9 @@ func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 	Body api.TenantPatch
 }) (*tenantReply, error) {
 	if suspended := in.Body.Suspended; suspended != nil && in.Body != (api.TenantPatch{Suspended: suspended}) {
-		return nil, request.Invalid("suspended", "suspend a tenant, or resume it, in a request of its own")
+		return nil, request.InvalidField("suspended", "suspend a tenant, or resume it, in a request of its own")
 	}
-	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}
+	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}
 	if in.Body.FrameAncestors != nil {
 		ancestors, err := parseFrameAncestors(*in.Body.FrameAncestors)
 		if err != nil {
@@ -152,7 +152,7 @@ func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
-		Domains: t.DomainCount, MaxDomains: t.DomainLimit(), Bytes: t.ExcessBytes, MaxBytes: t.ByteLimit(), MaxChanges: t.ChangeLimit(),
+		Domains: t.DomainCount, MaxDomains: t.DomainLimit(), Bytes: t.BytesOverDomainAllowance, MaxBytes: t.MemoryLimit(), MaxChanges: t.HourlyChangeLimit(),
 		FrameAncestors: strings.Fields(t.FrameAncestors), Language: t.Language,
 	}
 }
@@ -161,8 +161,8 @@ func ViewTenant(t *accounts.Tenant) api.Tenant {
 // The result goes into a Content-Security-Policy header, so each item must be a bare origin.
 func parseFrameAncestors(list []string) (string, error) {
 	for i, origin := range list {
-		if !request.IsOrigin(origin) {
-			return "", request.Invalid(request.IndexedField("frames", i), "%q is not an origin such as https://app.acme.example, without a path", request.Truncate(origin))
+		if !request.IsWebOrigin(origin) {
+			return "", request.InvalidField(request.IndexedField("frames", i), "%q is not an origin such as https://app.acme.example, without a path", request.TruncateInput(origin))
 		}
 	}
 	return strings.Join(list, " "), nil

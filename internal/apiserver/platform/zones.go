@@ -38,7 +38,7 @@ type zoneHandler struct {
 
 // Register adds the zone operations to routes.
 func (h *zoneHandler) Register(routes *request.Routes) {
-	h.registerParentRoutes(routes)
+	h.registerParentZoneRoutes(routes)
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-zones", Method: http.MethodGet, Path: "/v1/zones", Tags: tags, Summary: "List platform zones",
@@ -69,7 +69,7 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 		request.WaitParam
 		request.ReasonParam
 	}) (*struct{}, error) {
-		if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
+		if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 			return nil, err
 		}
 		p, err := findZone(request.FromContext(ctx).State, in.Zone)
@@ -95,11 +95,11 @@ func (h *zoneHandler) putZone(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	rname, err := parseContact(body.Contact, apex)
+	rname, err := parseZoneContact(body.Contact, apex)
 	if err != nil {
 		return nil, err
 	}
-	internal := !defaultForCustomers(request.FromContext(ctx).State, apex)
+	internal := !isForCustomersByDefault(request.FromContext(ctx).State, apex)
 	if body.ForCustomers != nil {
 		internal = !*body.ForCustomers
 	}
@@ -114,10 +114,10 @@ func (h *zoneHandler) putZone(ctx context.Context, in *struct {
 	return out, err
 }
 
-// defaultForCustomers reports whether new customers get names in the zone apex when the request
+// isForCustomersByDefault reports whether new customers get names in the zone apex when the request
 // does not specify it. An existing zone keeps its setting. Customers need two zones and keep their
 // names permanently, so a third zone most likely has another purpose, such as a legacy system.
-func defaultForCustomers(st state.State, apex zone.Name) bool {
+func isForCustomersByDefault(st state.State, apex zone.Name) bool {
 	count := 0
 	for p := range st.PlatformConfig().AllZones() {
 		if p.Apex == apex {
@@ -138,7 +138,7 @@ func findZone(st state.State, text string) (*platform.Zone, error) {
 	}
 	p, ok := st.PlatformConfig().ZoneByApex(apex)
 	if !ok {
-		return nil, request.NotFound("zone", "there is no platform zone %q", request.Truncate(text))
+		return nil, request.NotFound("zone", "there is no platform zone %q", request.TruncateInput(text))
 	}
 	return p, nil
 }
@@ -153,7 +153,7 @@ func newZoneReply(st state.State, text string) (*zoneReply, error) {
 
 func viewZone(st state.State, p *platform.Zone) api.Zone {
 	out := api.Zone{
-		Zone: p.Apex.Host(), Contact: formatContact(p.Contact), ForCustomers: !p.Internal, Serial: p.Serial,
+		Zone: p.Apex.Host(), Contact: formatZoneContact(p.SOAContact), ForCustomers: !p.Internal, Serial: p.Serial,
 		NS: []api.ParentNS{}, Records: viewRecords(p.Records, p.Apex),
 	}
 	add := func(label string, addresses []netip.Addr) {
@@ -170,13 +170,13 @@ func viewZone(st state.State, p *platform.Zone) api.Zone {
 	return out
 }
 
-// parseContact parses a zone's contact, given as a mail address or in RNAME form (RFC 1035, section
-// 8). The default is hostmaster at apex.
-func parseContact(text string, apex zone.Name) (zone.Name, error) {
+// parseZoneContact parses a zone's contact, given as a mail address or in RNAME form (RFC 1035,
+// section 8). The default is hostmaster at apex.
+func parseZoneContact(text string, apex zone.Name) (zone.Name, error) {
 	if text == "" {
 		text = "hostmaster." + apex.String()
 	}
-	errInvalid := request.Invalid("contact", "%q is not a mail address like hostmaster@%s", request.Truncate(text), apex.Host())
+	errInvalid := request.InvalidField("contact", "%q is not a mail address like hostmaster@%s", request.TruncateInput(text), apex.Host())
 	if local, domain, ok := strings.Cut(text, "@"); ok {
 		if local == "" || strings.ContainsFunc(local, func(r rune) bool { return r <= ' ' || r > '~' }) || strings.Contains(domain, "@") {
 			return "", errInvalid
@@ -198,5 +198,5 @@ func parseContact(text string, apex zone.Name) (zone.Name, error) {
 	return n, nil
 }
 
-// formatContact converts an RNAME to a mail address.
-func formatContact(n zone.Name) string { return n.FirstLabel() + "@" + n.Parent().Host() }
+// formatZoneContact converts an RNAME to a mail address.
+func formatZoneContact(n zone.Name) string { return n.FirstLabel() + "@" + n.Parent().Host() }

@@ -26,10 +26,10 @@ type attacker struct {
 	Report, Forged []byte // a genuine report, and one signed by the wrong domain
 	Slow           []byte // a maximum-size report from an authenticated sender
 
-	bomb                []byte // a decompression bomb
-	manyHeaders, folded []byte // a signature over 5,000 headers, and a header of 10,000 lines
-	stopped             atomic.Bool
-	messages, abandoned atomic.Uint64
+	decompressionBomb                       []byte // a decompression bomb
+	manyHeadersMessage, foldedHeaderMessage []byte // a signature over 5,000 headers, and a header of 10,000 lines
+	stopped                                 atomic.Bool
+	numMessagesSent, numAbandonedConns      atomic.Uint64
 }
 
 // attackStats counts the messages that an attacker delivered and the connections that it abandoned
@@ -44,17 +44,17 @@ func TestMain(m *testing.M) {
 	if err := in.Decode(&a); err != nil {
 		panic(err)
 	}
-	a.runUntilEOF()
-	if err := json.NewEncoder(os.Stdout).Encode(attackStats{a.messages.Load(), a.abandoned.Load()}); err != nil {
+	a.runUntilStdinCloses()
+	if err := json.NewEncoder(os.Stdout).Encode(attackStats{a.numMessagesSent.Load(), a.numAbandonedConns.Load()}); err != nil {
 		panic(err)
 	}
 }
 
-// runUntilEOF attacks until standard input is closed.
-func (a *attacker) runUntilEOF() {
-	a.bomb = []byte(gzipMessage("a@b.example", "<feedback><record>"+strings.Repeat("\x00", 40<<20)))
-	a.folded = []byte("From: a@evil.example\r\nX: a\r\n" + strings.Repeat(" \r\n", 10_000) + "\r\n")
-	a.manyHeaders = []byte("From: a@evil.example\r\nDKIM-Signature: v=1; a=ed25519-sha256; d=evil.example; s=s1; bh=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=; b=AAAA; h=from" +
+// runUntilStdinCloses attacks until standard input is closed.
+func (a *attacker) runUntilStdinCloses() {
+	a.decompressionBomb = []byte(gzipMessage("a@b.example", "<feedback><record>"+strings.Repeat("\x00", 40<<20)))
+	a.foldedHeaderMessage = []byte("From: a@evil.example\r\nX: a\r\n" + strings.Repeat(" \r\n", 10_000) + "\r\n")
+	a.manyHeadersMessage = []byte("From: a@evil.example\r\nDKIM-Signature: v=1; a=ed25519-sha256; d=evil.example; s=s1; bh=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=; b=AAAA; h=from" +
 		strings.Repeat(":a", 5000) + "\r\n" + strings.Repeat("b:\r\n", 3500) + "\r\n")
 	var wg sync.WaitGroup
 	for seed := range uint64(8) {
@@ -75,12 +75,12 @@ func (a *attacker) runWorker(rng *rand.Rand) {
 			if c, err := net.Dial("tcp", a.Inbox); err == nil {
 				fmt.Fprint(c, dialog[:rng.IntN(len(dialog))])
 				open = append(open, c)
-				a.abandoned.Add(1)
+				a.numAbandonedConns.Add(1)
 			}
 		} else if client, err := smtp.Dial(a.Inbox); err == nil {
 			for range 5 {
-				if sendMessage(client, a.randomMessage(rng)) == nil {
-					a.messages.Add(1)
+				if sendToReportHost(client, a.randomMessage(rng)) == nil {
+					a.numMessagesSent.Add(1)
 				}
 			}
 			client.Close()
@@ -102,11 +102,11 @@ func (a *attacker) randomMessage(rng *rand.Rand) []byte {
 	case 0:
 		return a.Slow
 	case 1, 2:
-		return a.manyHeaders
+		return a.manyHeadersMessage
 	case 3, 4:
-		return a.folded
+		return a.foldedHeaderMessage
 	case 5, 6, 7, 8, 9, 10, 11, 12, 13, 14:
-		return a.bomb
+		return a.decompressionBomb
 	}
 	if rng.IntN(3) == 0 {
 		return a.Forged
@@ -132,22 +132,22 @@ func gzipMessage(from, file string) string {
 type attackProcess struct {
 	t       *testing.T
 	process *exec.Cmd
-	in      io.WriteCloser
-	out     bytes.Buffer
+	stdin   io.WriteCloser
+	output  bytes.Buffer
 }
 
 func startAttack(t *testing.T, config *attacker) *attackProcess {
 	t.Helper()
 	a := &attackProcess{t: t, process: exec.Command(os.Args[0])}
 	a.process.Env = append(os.Environ(), "AUTHD_STRANGERS=1")
-	a.process.Stdout = &a.out
+	a.process.Stdout = &a.output
 	a.process.Stderr = os.Stderr
 	in, err := a.process.StdinPipe()
 	if err == nil {
 		err = a.process.Start()
 	}
 	if err == nil {
-		a.in, err = in, json.NewEncoder(in).Encode(config)
+		a.stdin, err = in, json.NewEncoder(in).Encode(config)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -163,11 +163,11 @@ func (a *attackProcess) signal(sig syscall.Signal) {
 
 func (a *attackProcess) stop() (stats attackStats) {
 	a.t.Helper()
-	a.in.Close()
+	a.stdin.Close()
 	if err := a.process.Wait(); err != nil {
 		a.t.Fatal(err)
 	}
-	if err := json.Unmarshal(a.out.Bytes(), &stats); err != nil {
+	if err := json.Unmarshal(a.output.Bytes(), &stats); err != nil {
 		a.t.Fatal(err)
 	}
 	return stats

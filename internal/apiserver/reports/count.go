@@ -22,13 +22,13 @@ import (
 	"authd/zone"
 )
 
-const duplicateReason = "it was counted before"
+const duplicateReportReason = "it was counted before"
 
-// recordCommand returns the command that adds r to the DMARC totals of the domains in it.
-func recordCommand(st state.State, r *api.DMARCReport) state.RecordDMARCReport {
+// recordReportCommand returns the command that adds r to the DMARC totals of the domains in it.
+func recordReportCommand(st state.State, r *api.DMARCReport) state.RecordDMARCReport {
 	c := state.RecordDMARCReport{
 		ReportHash: reportHash(r), Begin: r.Begin.Unix(), End: r.End.Unix(), Domains: reportedDomains(st, r),
-		Sender: r.Sender.Address, Receiver: largeReceiverID(r.Sender.Address),
+		Sender: r.Sender.Address, LargeReceiverNumber: largeReceiverID(r.Sender.Address),
 	}
 	assignVerdicts(&c)
 	return c
@@ -45,16 +45,16 @@ func (h *API) countReport(ctx context.Context, r parsedReport, message []byte) (
 	case !r.sender.Authenticated:
 		return reportUnauthenticated, "anybody could have written it: " + r.sender.Reason, nil
 	case len(r.command.Domains) == 0:
-		return reportUnrelated, "no mail in it is of a domain that is verified here", nil
-	case r.command.End < now-state.MaxReportAge:
+		return reportNoVerifiedDomain, "no mail in it is of a domain that is verified here", nil
+	case r.command.End < now-state.MaxDMARCReportAge:
 		day := time.Unix(r.command.End, 0).UTC().Format("2 January 2006")
-		return reportTooOld, fmt.Sprintf("it is about mail of %s, and reports count for %d days", day, state.MaxReportAge/(24*60*60)), nil
-	case st.HasReport(&r.command):
+		return reportTooOld, fmt.Sprintf("it is about mail of %s, and reports count for %d days", day, state.MaxDMARCReportAge/(24*60*60)), nil
+	case st.HasCountedDMARCReport(&r.command):
 		// Anyone can replay a genuine report.
-		return reportDuplicate, duplicateReason, nil
+		return reportDuplicate, duplicateReportReason, nil
 	}
-	if wait := h.rateLimit(st, r.sender.Address); wait > 0 {
-		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "%s has sent too many reports: send this one again later", request.Truncate(r.sender.Address)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+	if wait := h.chargeReportToSender(st, r.sender.Address); wait > 0 {
+		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "%s has sent too many reports: send this one again later", request.TruncateInput(r.sender.Address)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
 	// Save the message before the write. If the leader changes now, the outcome is unknown, and a
 	// second delivery may be dropped as a duplicate.
@@ -64,9 +64,9 @@ func (h *API) countReport(ctx context.Context, r parsedReport, message []byte) (
 	case err != nil:
 		return reportUnreadable, "", err
 	case !result.Changed:
-		return reportDuplicate, duplicateReason, nil
+		return reportDuplicate, duplicateReportReason, nil
 	case !saved:
-		return reportUnsaved, "", nil
+		return reportCountedNotSaved, "", nil
 	}
 	return reportCounted, "", nil
 }
@@ -74,32 +74,32 @@ func (h *API) countReport(ctx context.Context, r parsedReport, message []byte) (
 // These constants limit the reports per hour. Anyone with a registered domain can send
 // authenticated reports, and each report becomes a log entry.
 const (
-	minReportsPerHour = 100
+	minHourlyReportLimit = 100
 	// maxSmallSenderReportsPerHour caps the limit of an address that is not a large receiver. All
-	// such addresses in one registered domain together get the limit of maxAddressesPerDomain
-	// addresses.
+	// such addresses in one registered domain together get the limit of
+	// addressLimitsPerSenderDomain addresses.
 	maxSmallSenderReportsPerHour = 1000
-	maxAddressesPerDomain        = 10
+	addressLimitsPerSenderDomain = 10
 )
 
 // hourlyReportLimit returns the number of reports that one address may send per hour. A genuine
 // receiver sends about one report a day for each verified domain, possibly all within an hour. Only
 // large receivers have mail from that many domains, so the limit for other senders is capped.
 func hourlyReportLimit(verified int, isLarge bool) int {
-	limit := max(minReportsPerHour, 2*verified)
+	limit := max(minHourlyReportLimit, 2*verified)
 	if !isLarge {
 		return min(limit, maxSmallSenderReportsPerHour)
 	}
 	return limit
 }
 
-// rateLimit charges one report to the sender's address and returns zero, or returns how long the
-// sender must wait.
-func (h *API) rateLimit(st state.State, address string) time.Duration {
+// chargeReportToSender charges one report to the sender's address and returns zero, or returns how
+// long the sender must wait.
+func (h *API) chargeReportToSender(st state.State, address string) time.Duration {
 	isLarge := largeReceiverID(address) != 0
-	limit := hourlyReportLimit(st.StateCount(state.DomainVerified), isLarge)
+	limit := hourlyReportLimit(st.DomainCountInState(state.DomainVerified), isLarge)
 	if !isLarge {
-		if wait := h.limiter.Spend("reports at "+registryDomainOf(address), maxAddressesPerDomain*limit, 1, false, h.now()); wait > 0 {
+		if wait := h.limiter.Spend("reports at "+registryDomainOf(address), addressLimitsPerSenderDomain*limit, 1, false, h.now()); wait > 0 {
 			return wait
 		}
 	}
@@ -110,7 +110,7 @@ func (h *API) rateLimit(st state.State, address string) time.Duration {
 func registryDomainOf(address string) string {
 	domain := address[strings.LastIndexByte(address, '@')+1:]
 	if n, err := zone.ParseHost(domain); err == nil {
-		return request.RegistryDomain(n).Host()
+		return request.DomainBoughtFromRegistry(n).Host()
 	}
 	return domain
 }
@@ -125,14 +125,14 @@ func reportHash(r *api.DMARCReport) uint32 {
 // reportedDomains returns what r adds to the totals of each domain. Unproven domains get nothing.
 // It ignores a report about a public suffix such as co.uk, which would cover the customers of many
 // tenants.
-func reportedDomains(st state.State, r *api.DMARCReport) []state.ReportedDomain {
+func reportedDomains(st state.State, r *api.DMARCReport) []state.DMARCReportDomain {
 	policy, err := zone.ParseHost(r.Domain)
 	if _, suffixErr := publicsuffix.EffectiveTLDPlusOne(r.Domain); err != nil || suffixErr != nil {
 		return nil
 	}
 	t := &reportTotals{
-		st: st, policy: policy, domainsByName: map[string][]*state.Domain{}, signingDomains: map[string]*state.Domain{}, sources: map[sourceKey]uint64{},
-		keys: map[api.ReportKey]keyPosition{},
+		st: st, policyDomain: policy, domainsByName: map[string][]*state.Domain{}, signingDomainsByFrom: map[string]*state.Domain{}, failuresBySource: map[failingSource]uint64{},
+		keyPositions: map[api.ReportKey]keyTotalsPosition{},
 	}
 	for _, k := range r.Keys {
 		t.addKey(&k, r.End.Unix())
@@ -140,9 +140,9 @@ func reportedDomains(st state.State, r *api.DMARCReport) []state.ReportedDomain 
 	for i := range r.Rows {
 		t.addRow(&r.Rows[i])
 	}
-	for source, n := range t.sources {
+	for source, n := range t.failuresBySource {
 		totals := t.totalsFor(source.domain)
-		totals.Sources = append(totals.Sources, state.FailureSource{Address: source.address, Failed: clampUint32(n)})
+		totals.Sources = append(totals.Sources, state.DMARCFailureSource{Address: source.address, Failed: clampUint32(n)})
 	}
 	for i := range t.domains {
 		t.domains[i].Sources = state.TopFailureSources(t.domains[i].Sources)
@@ -152,36 +152,36 @@ func reportedDomains(st state.State, r *api.DMARCReport) []state.ReportedDomain 
 
 // A reportTotals accumulates the numbers in one report by domain.
 type reportTotals struct {
-	st             state.State
-	policy         zone.Name                  // the domain whose DMARC record requested the report
-	domainsByName  map[string][]*state.Domain // candidates for the d= tag of a signature
-	signingDomains map[string]*state.Domain   // by From domain; nil if no domain signs for it
-	sources        map[sourceKey]uint64
-	keys           map[api.ReportKey]keyPosition // keyed by domain and selector only
-	domains        []state.ReportedDomain
-	overflow       state.ReportedDomain // discarded totals of domains beyond state.MaxReportDomains
+	st                   state.State
+	policyDomain         zone.Name                  // the domain whose DMARC record requested the report
+	domainsByName        map[string][]*state.Domain // candidates for the d= tag of a signature
+	signingDomainsByFrom map[string]*state.Domain   // by From domain; nil if no domain signs for it
+	failuresBySource     map[failingSource]uint64
+	keyPositions         map[api.ReportKey]keyTotalsPosition // keyed by domain and selector only
+	domains              []state.DMARCReportDomain
+	discardedTotals      state.DMARCReportDomain // discarded totals of domains beyond state.MaxDomainsPerDMARCReport
 }
 
-// A keyPosition locates a key's totals by domain and by index in that domain's list of keys.
-type keyPosition struct {
+// A keyTotalsPosition locates a key's totals by domain and by index in that domain's list of keys.
+type keyTotalsPosition struct {
 	domain *state.Domain
 	index  int
 }
 
-// A sourceKey identifies a server whose mail for a domain failed DMARC.
-type sourceKey struct {
+// A failingSource identifies a server whose mail for a domain failed DMARC.
+type failingSource struct {
 	domain  *state.Domain
 	address netip.Addr
 }
 
-func (t *reportTotals) totalsFor(d *state.Domain) *state.ReportedDomain {
-	i := slices.IndexFunc(t.domains, func(totals state.ReportedDomain) bool { return totals.Domain == d.ID })
-	if i < 0 && len(t.domains) == state.MaxReportDomains {
-		return &t.overflow
+func (t *reportTotals) totalsFor(d *state.Domain) *state.DMARCReportDomain {
+	i := slices.IndexFunc(t.domains, func(totals state.DMARCReportDomain) bool { return totals.Domain == d.ID })
+	if i < 0 && len(t.domains) == state.MaxDomainsPerDMARCReport {
+		return &t.discardedTotals
 	}
 	if i < 0 {
 		i = len(t.domains)
-		t.domains = append(t.domains, state.ReportedDomain{Domain: d.ID})
+		t.domains = append(t.domains, state.DMARCReportDomain{Domain: d.ID})
 	}
 	return &t.domains[i]
 }
@@ -192,7 +192,7 @@ func (t *reportTotals) totalsFor(d *state.Domain) *state.ReportedDomain {
 func (t *reportTotals) addKey(k *api.ReportKey, end int64) {
 	domains, cached := t.domainsByName[k.Domain]
 	if !cached {
-		if n, err := zone.ParseHost(k.Domain); err == nil && (n.In(t.policy) || t.policy.In(n)) {
+		if n, err := zone.ParseHost(k.Domain); err == nil && (n.In(t.policyDomain) || t.policyDomain.In(n)) {
 			domains = slices.DeleteFunc(t.st.DomainsNamed(n), func(d *state.Domain) bool { return !t.st.CanSign(d) })
 			slices.SortStableFunc(domains, func(a, b *state.Domain) int { return cmp.Compare(verifiableRank(b), verifiableRank(a)) })
 		}
@@ -201,23 +201,23 @@ func (t *reportTotals) addKey(k *api.ReportKey, end int64) {
 	for _, d := range domains {
 		if id := signingKeyID(d, k.Selector, end); id != 0 {
 			totals := t.totalsFor(d)
-			index := slices.IndexFunc(totals.Keys, func(key state.ReportedKey) bool { return key.Key == id })
+			index := slices.IndexFunc(totals.Keys, func(key state.DMARCReportKey) bool { return key.KeyID == id })
 			if index < 0 {
 				// The key may already have totals if the report spells its name in several ways.
 				index = len(totals.Keys)
-				totals.Keys = append(totals.Keys, state.ReportedKey{Key: id})
+				totals.Keys = append(totals.Keys, state.DMARCReportKey{KeyID: id})
 			}
 			key := &totals.Keys[index]
 			key.Passed = clampUint32(uint64(key.Passed) + k.Passed)
 			key.Failed = clampUint32(uint64(key.Failed) + k.Failed)
-			t.keys[api.ReportKey{Domain: k.Domain, Selector: k.Selector}] = keyPosition{d, index}
+			t.keyPositions[api.ReportKey{Domain: k.Domain, Selector: k.Selector}] = keyTotalsPosition{d, index}
 			return
 		}
 	}
 }
 
 func verifiableRank(d *state.Domain) int {
-	if d.IsVerifiable() {
+	if d.SignaturesVerifiable() {
 		return 1
 	}
 	return 0
@@ -237,12 +237,12 @@ func signingKeyID(d *state.Domain, selector string, end int64) (id uint32) {
 
 // addRow adds a row's failed messages to the totals of the domain that signs for its From domain.
 func (t *reportTotals) addRow(addRow *api.ReportRow) {
-	d, cached := t.signingDomains[addRow.From]
+	d, cached := t.signingDomainsByFrom[addRow.From]
 	if !cached {
-		if n, err := zone.ParseHost(addRow.From); err == nil && n.In(t.policy) {
-			d = t.st.BestSigningDomain(n, state.AnySender())
+		if n, err := zone.ParseHost(addRow.From); err == nil && n.In(t.policyDomain) {
+			d = t.st.BestSigningDomain(n, state.AllDomainsFilter())
 		}
-		t.signingDomains[addRow.From] = d
+		t.signingDomainsByFrom[addRow.From] = d
 	}
 	t.reclassifyUnalignedFailures(addRow)
 	source, err := netip.ParseAddr(addRow.Source)
@@ -254,7 +254,7 @@ func (t *reportTotals) addRow(addRow *api.ReportRow) {
 		return
 	}
 	totals.Failed = clampUint32(uint64(totals.Failed) + addRow.Count)
-	t.sources[sourceKey{d, source}] += addRow.Count
+	t.failuresBySource[failingSource{d, source}] += addRow.Count
 }
 
 // reclassifyUnalignedFailures moves the row's failed signatures from Failed to FailedElsewhere in
@@ -263,14 +263,14 @@ func (t *reportTotals) addRow(addRow *api.ReportRow) {
 // mailbox.
 func (t *reportTotals) reclassifyUnalignedFailures(row *api.ReportRow) {
 	for name, passed := range dmarc.DKIMResultsByKey(row) {
-		pos, ok := t.keys[name]
+		pos, ok := t.keyPositions[name]
 		if passed || !ok || row.SPFAligns {
 			continue
 		}
 		k := &t.totalsFor(pos.domain).Keys[pos.index]
 		n := min(k.Failed, clampUint32(row.Count))
 		k.Failed = k.Failed - n
-		k.FailedElsewhere = k.FailedElsewhere + n
+		k.FailedFromOtherServers = k.FailedFromOtherServers + n
 	}
 }
 

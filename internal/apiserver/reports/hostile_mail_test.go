@@ -33,7 +33,7 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	m := newMailSimulation(t)
 	d := m.AddDelegatedDomain("acme", "send.customer.example")
 	key := m.signingKey(d.Domain)
-	rows := reportRow("192.0.2.25", 12, d.Domain, d.Domain, key.Selector, "pass")
+	rows := reportRowXML("192.0.2.25", 12, d.Domain, d.Domain, key.Selector, "pass")
 	forgedRows := strings.ReplaceAll(rows, ">12<", ">999999<")
 	report := m.signedReport("dmarc@large.example", "large.example", d.Domain, rows)
 	attack := startAttack(t, &attacker{
@@ -105,7 +105,7 @@ func sendDuringAttack(t *testing.T, inbox string, report []byte) {
 		}
 		client, err := smtp.NewClient(c, reportsHost)
 		if err == nil {
-			err = sendMessage(client, report)
+			err = sendToReportHost(client, report)
 			client.Close()
 		}
 		if !isDeferred(err) {
@@ -146,9 +146,9 @@ func (a *attackProcess) measureDNSImpact(m *mailSimulation, duration time.Durati
 		time.Sleep(time.Second)
 		idle := measureQPS()
 		a.signal(syscall.SIGCONT)
-		mails := m.numMessages.Load()
+		mails := m.numInboxMessages.Load()
 		ratios = append(ratios, measureQPS()/idle)
-		mails = m.numMessages.Load() - mails
+		mails = m.numInboxMessages.Load() - mails
 		before, sampleStart := cpuTime(), time.Now()
 		time.Sleep(duration / 6)
 		cpuShares = append(cpuShares, (cpuTime()-before).Seconds()/time.Since(sampleStart).Seconds())
@@ -179,7 +179,7 @@ func (m *mailSimulation) startNameServer() uint16 {
 	m.Helper()
 	index := zone.NewIndex()
 	e := index.Edit()
-	m.State().PublishAll(e)
+	m.State().PublishAllToIndex(e)
 	e.Commit()
 	server, err := zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: index, Logger: slog.New(slog.DiscardHandler),

@@ -35,12 +35,12 @@ type API struct {
 	limiter       *request.RateLimiter
 	ResultCounter *prometheus.CounterVec // counts reports by outcome
 	// An attacker can make reports expensive to process, so each queue admits one report at a time.
-	// A report passes through authQueue for authentication, and is then parsed in largeQueue if it
-	// is from a large receiver, or else in smallQueue.
-	authQueue, largeQueue, smallQueue *fairqueue.Queue
-	save                              func(message []byte) error // nil if messages are not saved
-	now                               func() time.Time
-	lastSaveErrorAt                   atomic.Int64 // Unix time at which a failure to save was last logged
+	// A report passes through authenticationQueue for authentication, and is then parsed in
+	// largeReceiverQueue if it is from a large receiver, or else in smallSenderQueue.
+	authenticationQueue, largeReceiverQueue, smallSenderQueue *fairqueue.Queue
+	storeMessage                                              func(message []byte) error // nil if messages are not saved
+	now                                                       func() time.Time
+	lastSaveErrorAt                                           atomic.Int64 // Unix time at which a failure to save was last logged
 }
 
 // These limit the size of a report's message and the time spent on it. Sending mail servers wait
@@ -55,19 +55,19 @@ const (
 type reportResult string
 
 const (
-	reportCounted         reportResult = "counted"
-	reportUnsaved         reportResult = "unsaved"   // counted, but the message could not be saved
-	reportDuplicate       reportResult = "again"     // already counted
-	reportUnauthenticated reportResult = "unproven"  // the sender could not be verified
-	reportUnrelated       reportResult = "elsewhere" // covers no verified domain
-	reportTooOld          reportResult = "old"
-	reportUnreadable      reportResult = "unreadable" // malformed, or not a report
-	reportDeferred        reportResult = "later"      // the sender must retry
+	reportCounted          reportResult = "counted"
+	reportCountedNotSaved  reportResult = "unsaved"   // counted, but the message could not be saved
+	reportDuplicate        reportResult = "again"     // already counted
+	reportUnauthenticated  reportResult = "unproven"  // the sender could not be verified
+	reportNoVerifiedDomain reportResult = "elsewhere" // covers no verified domain
+	reportTooOld           reportResult = "old"
+	reportUnreadable       reportResult = "unreadable" // malformed, or not a report
+	reportDeferred         reportResult = "later"      // the sender must retry
 )
 
 func newReportCounter() *prometheus.CounterVec {
 	c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "authd_reports_total", Help: "DMARC reports that came to this node, by what became of them."}, []string{"result"})
-	for _, r := range []reportResult{reportCounted, reportUnsaved, reportDuplicate, reportUnauthenticated, reportUnrelated, reportTooOld, reportUnreadable, reportDeferred} {
+	for _, r := range []reportResult{reportCounted, reportCountedNotSaved, reportDuplicate, reportUnauthenticated, reportNoVerifiedDomain, reportTooOld, reportUnreadable, reportDeferred} {
 		c.WithLabelValues(string(r)) // export zero, so that the first report shows as an increase
 	}
 	return c
@@ -77,8 +77,8 @@ func newReportCounter() *prometheus.CounterVec {
 // called with the message of each report that is to be counted.
 func New(w *request.Writer, lookupTXT lookupTXTFunc, limiter *request.RateLimiter, save func(message []byte) error, now func() time.Time) *API {
 	return &API{
-		Writer: w, lookupTXT: lookupTXT, limiter: limiter, save: save, now: now, ResultCounter: newReportCounter(),
-		authQueue: fairqueue.New(1), largeQueue: fairqueue.New(1), smallQueue: fairqueue.New(1),
+		Writer: w, lookupTXT: lookupTXT, limiter: limiter, storeMessage: save, now: now, ResultCounter: newReportCounter(),
+		authenticationQueue: fairqueue.New(1), largeReceiverQueue: fairqueue.New(1), smallSenderQueue: fairqueue.New(1),
 	}
 }
 
@@ -110,7 +110,7 @@ func (h *API) Register(routes *request.Routes) {
 // submitReport accepts a report from one of the platform's mail servers. It takes priority over
 // reports that arrive by SMTP.
 func (h *API) submitReport(ctx context.Context, in *struct{ RawBody []byte }) (*struct{ Body api.SubmitReportResponse }, error) {
-	out, err := h.processReport(ctx, request.FromContext(ctx).Caller.Flow(), true, in.RawBody)
+	out, err := h.processReport(ctx, request.FromContext(ctx).Caller.FairQueueFlow(), true, in.RawBody)
 	if err != nil {
 		return nil, err
 	}
@@ -152,23 +152,23 @@ func (h *API) parseReport(ctx context.Context, flow fairqueue.Flow, urgent bool,
 	keys := dmarc.PrefetchKeys(lookupCtx, message, func(ctx context.Context, name string) ([]string, error) { return h.lookupKeyRecord(ctx, flow, name) })
 	queueCtx, cancel := context.WithTimeout(ctx, queueTimeout)
 	defer cancel()
-	if err := runThrottled(queueCtx, h.authQueue, flow, urgent, func() { out.sender = dmarc.Authenticate(ctx, message, keys) }); err != nil || !out.sender.Authenticated {
+	if err := runThrottled(queueCtx, h.authenticationQueue, flow, urgent, func() { out.sender = dmarc.Authenticate(ctx, message, keys) }); err != nil || !out.sender.Authenticated {
 		return out, err
 	}
 	st := request.FromContext(ctx).State
-	queue := h.smallQueue
+	queue := h.smallSenderQueue
 	maxSize := maxSmallSenderReportSize
 	if largeReceiverID(out.sender.Address) != 0 {
-		queue, maxSize = h.largeQueue, dmarc.MaxReportSize
+		queue, maxSize = h.largeReceiverQueue, dmarc.MaxReportSize
 	}
 	queueErr := runThrottled(queueCtx, queue, fairqueue.Flow{Bucket: registryDomainOf(out.sender.Address)}, urgent, func() {
 		var report api.DMARCReport
 		if report, err = dmarc.ReadReport(out.sender, message, maxSize); err == nil {
-			out.command = recordCommand(st, &report)
+			out.command = recordReportCommand(st, &report)
 		}
 	})
 	if err != nil {
-		return out, request.Invalid("", "%s", err)
+		return out, request.InvalidField("", "%s", err)
 	}
 	return out, queueErr
 }
@@ -177,11 +177,12 @@ const (
 	// maxSmallSenderReportSize is the maximum uncompressed size in bytes of a report that is not
 	// from a large receiver. It is enough for about 5,000 rows.
 	maxSmallSenderReportSize = 4 << 20
-	// cooldownFactor is how many times longer than its work a queue stays idle afterwards, so that
-	// each queue uses a twentieth of a CPU. Only the longest reports of large receivers take a
-	// bigger share, because maxCooldown caps the idle time so that other reports do not time out.
-	cooldownFactor = 19
-	maxCooldown    = 10 * time.Second
+	// queueIdleToWorkRatio is how many times longer than its work a queue stays idle afterwards, so
+	// that each queue uses a twentieth of a CPU. Only the longest reports of large receivers take a
+	// bigger share, because maxQueueCooldown caps the idle time so that other reports do not time
+	// out.
+	queueIdleToWorkRatio = 19
+	maxQueueCooldown     = 10 * time.Second
 )
 
 // runThrottled waits for its turn in queue and calls work. It returns without waiting for the
@@ -191,7 +192,7 @@ func runThrottled(ctx context.Context, queue *fairqueue.Queue, flow fairqueue.Fl
 		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other reports are being read: try again").WithHeader("Retry-After", "10")
 	}
 	start := time.Now()
-	defer func() { time.AfterFunc(min(cooldownFactor*time.Since(start), maxCooldown), queue.Release) }()
+	defer func() { time.AfterFunc(min(queueIdleToWorkRatio*time.Since(start), maxQueueCooldown), queue.Release) }()
 	work()
 	return nil
 }
@@ -209,10 +210,10 @@ func (h *API) lookupKeyRecord(ctx context.Context, flow fairqueue.Flow, name str
 // saveMessage passes the message to h.save, if set, and reports whether that succeeded. An attacker
 // can fill the storage, so failures are logged at most once an hour.
 func (h *API) saveMessage(message []byte) bool {
-	if h.save == nil {
+	if h.storeMessage == nil {
 		return true
 	}
-	err := h.save(message)
+	err := h.storeMessage(message)
 	if err == nil {
 		return true
 	}

@@ -18,7 +18,7 @@ const reportMessage = "From: dmarc@receiver.example\r\nContent-Type: text/xml\r\
 func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 	h := newFixture(t)
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
-	good := h.signedDailyReport("1", "customer.test", reportRow(platformServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
+	good := h.signedDailyReport("1", "customer.test", reportRowXML(platformMailServerIP, 5, "send.customer.test", "send.customer.test", selector, "pass"))
 	lookup := h.DNS.TXT
 	queried := make(chan struct{})
 	release := make(chan struct{})
@@ -35,7 +35,7 @@ func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 		domain := fmt.Sprintf("n%d.silent.example", i)
 		message := "DKIM-Signature: v=1; a=ed25519-sha256; d=" + domain + "; s=s1; h=from; bh=; b=\r\n" + strings.Replace(reportMessage, "receiver.example", domain, 1)
 		wg.Go(func() {
-			if err := h.Handler.Reports().ReceiveMail(t.Context(), "203.0.113.0/24", []byte(message)); err != nil {
+			if err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "203.0.113.0/24", []byte(message)); err != nil {
 				t.Errorf("ReceiveMail() = %v, want nil", err)
 			}
 		})

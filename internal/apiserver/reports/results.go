@@ -15,19 +15,20 @@ func ViewDMARCResults(st state.State, d *state.Domain) *api.DMARCResults {
 	if d.DMARCTotals.LastReportDay == 0 {
 		return nil
 	}
-	out := &api.DMARCResults{Until: request.UnixTime(d.DMARCTotals.LastReportDay), Failed: d.DMARCTotals.Failed, FailedSince: request.UnixTimeOrNil(d.DMARCTotals.FailedSince), Sources: []api.FailedSource{}, DKIMFailure: viewDKIMFailure(st, d)}
-	if len(d.DMARCTotals.Sources) == 0 {
+	out := &api.DMARCResults{Until: request.UnixTime(d.DMARCTotals.LastReportDay), Failed: d.DMARCTotals.Failed, FailedSince: request.UnixTimeOrNil(d.DMARCTotals.FailedCountSince), Sources: []api.FailedSource{}, DKIMFailure: viewDKIMFailure(st, d)}
+	if len(d.DMARCTotals.TopFailureSources) == 0 {
 		return out
 	}
-	classifier := poolClassifier(st, d.Pool)
-	for _, s := range d.DMARCTotals.Sources {
+	classifier := poolSourceClassifier(st, d.Pool)
+	for _, s := range d.DMARCTotals.TopFailureSources {
 		out.Sources = append(out.Sources, api.FailedSource{Address: s.Address.String(), Messages: s.Failed, Owner: classifier.Classify(s.Address)})
 	}
 	return out
 }
 
-// poolClassifier returns a classifier that recognizes the mail servers in a pool's SPF record.
-func poolClassifier(st state.State, pool string) *dmarc.SourceClassifier {
+// poolSourceClassifier returns a classifier that recognizes the mail servers in a pool's SPF
+// record.
+func poolSourceClassifier(st state.State, pool string) *dmarc.SourceClassifier {
 	classifier := new(dmarc.SourceClassifier)
 	if p, ok := st.PlatformConfig().Pool(pool); ok {
 		classifier.AddSPF(p.SPF)
@@ -36,13 +37,13 @@ func poolClassifier(st state.State, pool string) *dmarc.SourceClassifier {
 }
 
 func viewDKIMFailure(st state.State, d *state.Domain) *api.DKIMFailure {
-	key, isNew, ok := st.FailingKey(d)
+	key, isNew, ok := st.KeyWithFailingMail(d)
 	if !ok {
 		return nil
 	}
-	out := &api.DKIMFailure{Since: request.UnixTime(d.DMARCTotals.FailingSince), Selector: d.Selector(key), NewKey: isNew, Receivers: []string{}}
+	out := &api.DKIMFailure{Since: request.UnixTime(d.DMARCTotals.KeyFailingSince), Selector: d.Selector(key), NewKey: isNew, Receivers: []string{}}
 	for i, address := range largeReceivers {
-		if d.DMARCTotals.FailingReceivers&(1<<i) != 0 {
+		if d.DMARCTotals.FailingReceiverBits&(1<<i) != 0 {
 			out.Receivers = append(out.Receivers, address)
 		}
 	}
@@ -52,7 +53,7 @@ func viewDKIMFailure(st state.State, d *state.Domain) *api.DKIMFailure {
 // ViewKeyDMARCResults returns what receivers have reported about mail signed with one of d's keys,
 // or nil if no report has mentioned the key.
 func ViewKeyDMARCResults(d *state.Domain, keyID uint32) *api.KeyDMARCResults {
-	i := slices.IndexFunc(d.DMARCTotals.Keys, func(k state.KeyTotals) bool { return k.Key == keyID })
+	i := slices.IndexFunc(d.DMARCTotals.Keys, func(k state.DMARCKeyTotals) bool { return k.KeyID == keyID })
 	if i < 0 {
 		return nil
 	}

@@ -26,10 +26,10 @@ import (
 // signedDailyReport returns a signed message with a report about the last day, and publishes the
 // sender's key in the fake DNS.
 func (h *fixture) signedDailyReport(id, policy, rows string) string {
-	return h.signedReportEnding(h.State().Time(), id, policy, rows)
+	return h.signedReportEndingAt(h.State().Time(), id, policy, rows)
 }
 
-func (h *fixture) signedReportEnding(end int64, id, policy, rows string) string {
+func (h *fixture) signedReportEndingAt(end int64, id, policy, rows string) string {
 	h.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	h.DNS.TXT = func(string) []string {
@@ -44,14 +44,14 @@ func (h *fixture) signedReportEnding(end int64, id, policy, rows string) string 
 	return signed.String()
 }
 
-// platformServer is the address of the platform's mail server, whose mail passes SPF.
-const platformServer = "192.0.2.25"
+// platformMailServerIP is the address of the platform's mail server, whose mail passes SPF.
+const platformMailServerIP = "192.0.2.25"
 
-// reportRow returns the XML of one report record, for mail with one DKIM signature that has the
+// reportRowXML returns the XML of one report record, for mail with one DKIM signature that has the
 // given result.
-func reportRow(source string, count int, from, signer, selector, result string) string {
+func reportRowXML(source string, count int, from, signer, selector, result string) string {
 	spf := "fail"
-	if source == platformServer {
+	if source == platformMailServerIP {
 		spf = "pass"
 	}
 	return fmt.Sprintf("<record><row><source_ip>%s</source_ip><count>%d</count><policy_evaluated><dkim>%s</dkim><spf>%s</spf></policy_evaluated></row><identifiers><header_from>%s</header_from></identifiers>"+
@@ -68,11 +68,11 @@ func TestReportTotalsPerKey(t *testing.T) {
 			selector = k.Selector
 		}
 	}
-	rows := reportRow("192.0.2.25", 99_999, "send.customer.test", "send.customer.test", selector, "pass") +
-		reportRow("192.0.2.25", 1, "send.customer.test", "send.customer.test", selector, "pass") +
-		reportRow("192.0.2.26", 7, "send.customer.test", "send.customer.test", "unknown", "fail") +
-		reportRow("203.0.113.9", 14, "send.customer.test", "other.test", selector, "fail") +
-		reportRow("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // outside the report's policy domain
+	rows := reportRowXML("192.0.2.25", 99_999, "send.customer.test", "send.customer.test", selector, "pass") +
+		reportRowXML("192.0.2.25", 1, "send.customer.test", "send.customer.test", selector, "pass") +
+		reportRowXML("192.0.2.26", 7, "send.customer.test", "send.customer.test", "unknown", "fail") +
+		reportRowXML("203.0.113.9", 14, "send.customer.test", "other.test", selector, "fail") +
+		reportRowXML("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // outside the report's policy domain
 	message := h.signedDailyReport("1", "customer.test", rows)
 	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
 		t.Errorf("response = %+v, want a counted report from dmarc@receiver.example", got)
@@ -100,7 +100,7 @@ func TestReportTotalsPerKey(t *testing.T) {
 
 // reportedDomains returns what a report about customer.test with the given keys and rows adds to
 // each domain.
-func (h *fixture) reportedDomains(keys []api.ReportKey, rows ...api.ReportRow) []state.ReportedDomain {
+func (h *fixture) reportedDomains(keys []api.ReportKey, rows ...api.ReportRow) []state.DMARCReportDomain {
 	return reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: "customer.test", End: time.Unix(h.ClusterTime, 0), Keys: keys, Rows: rows})
 }
 
@@ -115,7 +115,7 @@ func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 		return api.ReportRow{Source: "203.0.113.9", Count: uint64(count), From: d.Domain, DKIM: []api.ReportSignature{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
 	}
 	got := h.reportedDomains([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
-	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedElsewhere != 20 {
+	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedFromOtherServers != 20 {
 		t.Errorf("totals = %+v, want one key with 50 passed, 7 failed and 20 failed elsewhere", got)
 	}
 }
@@ -165,8 +165,8 @@ func TestPublicSuffixReportsAreIgnored(t *testing.T) {
 func TestInvalidReportsAreNotCounted(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
-	row := reportRow("192.0.2.25", 5, "send.customer.test", "send.customer.test", d.Keys[0].Selector, "pass")
-	before := h.Snapshot()
+	row := reportRowXML("192.0.2.25", 5, "send.customer.test", "send.customer.test", d.Keys[0].Selector, "pass")
+	before := h.EncodedState()
 	good := h.signedDailyReport("1", "send.customer.test", row)
 	for name, c := range map[string]struct{ message, want string }{
 		"unsigned":                {good[strings.Index(good, "From:"):], "anybody could have written it"},
@@ -183,18 +183,18 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
 		t.Errorf("report without DNS answers = %d %s, want 502 with Retry-After", a.Code, a.Body)
 	}
-	h.DNS.Err, h.DNS.TargetsUnreachable = nil, true
+	h.DNS.Err, h.DNS.CNAMETargetsUnreachable = nil, true
 	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway {
 		t.Errorf("report whose key's CNAME target is unreachable = %d %s, want 502", a.Code, a.Body)
 	}
-	h.DNS.TargetsUnreachable = false
-	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedReportEnding(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
+	h.DNS.CNAMETargetsUnreachable = false
+	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedReportEndingAt(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("report about the future = %d %s, want 422", a.Code, a.Body)
 	}
-	if !bytes.Equal(before, h.Snapshot()) {
+	if !bytes.Equal(before, h.EncodedState()) {
 		t.Error("a report that was not counted changed the state")
 	}
-	if text := h.As("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="counted"} 0`) {
+	if text := h.DoAs("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="counted"} 0`) {
 		t.Error("metrics do not show 0 counted reports")
 	}
 	h.ClusterTime += 8 * 86400
@@ -223,10 +223,10 @@ func TestReportHostSetting(t *testing.T) {
 func TestReceiveMailCountsReports(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
-	row := reportRow("192.0.2.26", 5, "send.customer.test", "send.customer.test", d.Keys[0].Selector, "fail")
+	row := reportRowXML("192.0.2.26", 5, "send.customer.test", "send.customer.test", d.Keys[0].Selector, "fail")
 	message := []byte(h.signedDailyReport("1", "send.customer.test", row))
 	receive := func(message []byte) error {
-		return h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", message)
+		return h.Handler.DMARCReports().ReceiveMail(t.Context(), "198.51.100.0/24", message)
 	}
 	h.DNS.Err = http.ErrServerClosed
 	if err := receive(message); !errors.Is(err, inbox.ErrTryLater) {
@@ -253,25 +253,25 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	var saveErr error
 	h := newFixture(t)
 	h.Configure(func(c *apiserver.Config) {
-		c.SaveReport = func(message []byte) error {
+		c.SaveDMARCReport = func(message []byte) error {
 			saved = append(saved, string(message))
 			return saveErr
 		}
 	})
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	report := func(id string) string {
-		return h.signedDailyReport(id, "customer.test", reportRow(platformServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
+		return h.signedDailyReport(id, "customer.test", reportRowXML(platformMailServerIP, 5, "send.customer.test", "send.customer.test", selector, "pass"))
 	}
 	first, second := report("1"), report("2")
 	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
 	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
 	h.ProposeErr = cluster.ErrOutcomeUnknown
-	h.ApplyBeforeErr = true
-	if err := h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrTryLater) {
+	h.ApplyDespiteProposeErr = true
+	if err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrTryLater) {
 		t.Errorf("ReceiveMail() with an unknown outcome = %v, want ErrTryLater", err)
 	}
-	h.ProposeErr, h.ApplyBeforeErr = nil, false
-	if err := h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); err != nil {
+	h.ProposeErr, h.ApplyDespiteProposeErr = nil, false
+	if err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); err != nil {
 		t.Errorf("ReceiveMail() on retry = %v, want nil", err)
 	}
 	if !slices.Equal(saved, []string{first, second}) {
@@ -286,7 +286,7 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	if n := strings.Count(h.LogBuffer.String(), "no room"); n != 1 {
 		t.Errorf("the failure to save was logged %d times, want 1", n)
 	}
-	if text := h.As("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="unsaved"} 5`) {
+	if text := h.DoAs("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="unsaved"} 5`) {
 		t.Error("metrics do not show 5 unsaved reports")
 	}
 }
@@ -296,7 +296,7 @@ func TestCountedReportsAreSaved(t *testing.T) {
 func TestReportsAreRateLimitedPerSender(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.test")
-	rows := reportRow("203.0.113.9", 1, "send.customer.test", "other.test", "x", "fail")
+	rows := reportRowXML("203.0.113.9", 1, "send.customer.test", "other.test", "x", "fail")
 	counted, last := 0, servertest.Response{}
 	for i := range 1000 {
 		last = h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedDailyReport(fmt.Sprint(i), "customer.test", rows))
@@ -319,7 +319,7 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 func TestReplayedReportsDoNotUseRateLimit(t *testing.T) {
 	h := newFixture(t)
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
-	row := reportRow("192.0.2.25", 5, "send.customer.test", "send.customer.test", selector, "pass")
+	row := reportRowXML("192.0.2.25", 5, "send.customer.test", "send.customer.test", selector, "pass")
 	first := h.signedDailyReport("1", "customer.test", row)
 	for range 300 {
 		h.PostAs("admin", "/v1/reports", reports.MessageContentType, first)

@@ -29,26 +29,26 @@ import (
 // send DMARC reports.
 type mailSimulation struct {
 	*fixture
-	inboxAddr   string        // SMTP address at which the node accepts reports
-	numMessages atomic.Uint64 // messages received at inboxAddr
-	key         ed25519.PrivateKey
-	pendingRows map[[2]string]string  // rows of the next reports, by receiver and domain
-	sent        map[[2]string][2]uint // messages that passed and failed, by domain and selector
+	inboxAddr           string        // SMTP address at which the node accepts reports
+	numInboxMessages    atomic.Uint64 // messages received at inboxAddr
+	reportSigningKey    ed25519.PrivateKey
+	pendingReportRows   map[[2]string]string  // rows of the next reports, by receiver and domain
+	passFailCountsByKey map[[2]string][2]uint // messages that passed and failed, by domain and selector
 }
 
 const reportsHost = "reports.p-dns.test"
 
 func newMailSimulation(t *testing.T) *mailSimulation {
-	m := &mailSimulation{fixture: newFixture(t), key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), pendingRows: map[[2]string]string{}, sent: map[[2]string][2]uint{}}
+	m := &mailSimulation{fixture: newFixture(t), reportSigningKey: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), pendingReportRows: map[[2]string]string{}, passFailCountsByKey: map[[2]string][2]uint{}}
 	m.DNS.TXT = func(string) []string {
-		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(m.key.Public().(ed25519.PublicKey))}
+		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(m.reportSigningKey.Public().(ed25519.PublicKey))}
 	}
 	m.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"dkim":{"algorithms":["ed25519"]}}`) // RSA keys are slow to generate
 	server, err := inbox.Listen(inbox.Config{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return reportsHost },
 		HandleMessage: func(ctx context.Context, network string, message []byte) error {
-			m.numMessages.Add(1)
-			return m.Handler.Reports().ReceiveMail(ctx, network, message)
+			m.numInboxMessages.Add(1)
+			return m.Handler.DMARCReports().ReceiveMail(ctx, network, message)
 		},
 	})
 	if err != nil {
@@ -86,9 +86,9 @@ func (m *mailSimulation) signingKey(domain string) api.SigningKey {
 	return m.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+domain).Selectors[0]
 }
 
-// send signs a message with the given key, and has each receiver verify it and record the result
-// for 12 recipients.
-func (m *mailSimulation) send(domain string, selector string, private api.SecretString) {
+// sendCustomerMail signs a message with the given key, and has each receiver verify it and record
+// the result for 12 recipients.
+func (m *mailSimulation) sendCustomerMail(domain string, selector string, private api.SecretString) {
 	m.Helper()
 	seed, err := base64.StdEncoding.DecodeString(string(private))
 	if err != nil {
@@ -106,15 +106,15 @@ func (m *mailSimulation) send(domain string, selector string, private api.Secret
 			m.Fatalf("verification returned %v, %v, want one result", results, err)
 		}
 		result := "pass"
-		totals := m.sent[[2]string{domain, selector}]
+		totals := m.passFailCountsByKey[[2]string{domain, selector}]
 		if results[0].Err == nil {
 			totals[0] += recipients
 		} else {
 			result = "fail"
 			totals[1] += recipients
 		}
-		m.sent[[2]string{domain, selector}] = totals
-		m.pendingRows[[2]string{receiver, domain}] += reportRow("192.0.2.25", recipients, domain, results[0].Domain, selector, result)
+		m.passFailCountsByKey[[2]string{domain, selector}] = totals
+		m.pendingReportRows[[2]string{receiver, domain}] += reportRowXML("192.0.2.25", recipients, domain, results[0].Domain, selector, result)
 	}
 }
 
@@ -127,14 +127,14 @@ func (m *mailSimulation) signedReport(receiver, signer, domain, rows string) []b
 func (m *mailSimulation) sign(signer, message string) []byte {
 	m.Helper()
 	var signed bytes.Buffer
-	if err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{Domain: signer, Selector: "s1", Signer: m.key}); err != nil {
+	if err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{Domain: signer, Selector: "s1", Signer: m.reportSigningKey}); err != nil {
 		m.Fatal(err)
 	}
 	return signed.Bytes()
 }
 
-// sendMessage sends message to the report host.
-func sendMessage(client *smtp.Client, message []byte) error {
+// sendToReportHost sends message to the report host.
+func sendToReportHost(client *smtp.Client, message []byte) error {
 	if err := errors.Join(client.Mail("dmarc@receiver.example"), client.Rcpt("dmarc@"+reportsHost)); err != nil {
 		return err
 	}
@@ -163,13 +163,13 @@ func (m *mailSimulation) sendDailyReports() {
 	}
 	defer client.Close()
 	var waiting [][]byte
-	for key, rows := range m.pendingRows {
+	for key, rows := range m.pendingReportRows {
 		waiting = append(waiting, m.signedReport(key[0], key[0][strings.IndexByte(key[0], '@')+1:], key[1], rows))
 	}
 	for len(waiting) > 0 {
 		// The node accepts a burst of 100 reports from each receiver, which retries the rest later.
 		waiting = slices.DeleteFunc(waiting, func(message []byte) bool {
-			err := sendMessage(client, message)
+			err := sendToReportHost(client, message)
 			if err != nil && !isDeferred(err) {
 				m.Fatal(err)
 			}
@@ -177,7 +177,7 @@ func (m *mailSimulation) sendDailyReports() {
 		})
 		m.AdvanceTime(10 * time.Minute)
 	}
-	clear(m.pendingRows)
+	clear(m.pendingReportRows)
 }
 
 // The keys of 200 domains are rotated. For one domain, the mail server signs with the old key under
@@ -196,7 +196,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 		m.ConfirmStandbys(d.ID)
 	}
 	for _, domain := range domains {
-		m.send(domain, old[domain].Selector, old[domain].Key)
+		m.sendCustomerMail(domain, old[domain].Selector, old[domain].Key)
 	}
 	m.sendDailyReports()
 	const badIndex = 77
@@ -209,7 +209,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 		if i == badIndex {
 			current.Key = old[domain].Key
 		}
-		m.send(domain, current.Selector, current.Key)
+		m.sendCustomerMail(domain, current.Selector, current.Key)
 	}
 	m.sendDailyReports()
 
@@ -235,7 +235,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 			if k.DMARCResults != nil {
 				got = [2]uint{uint(k.DMARCResults.Passed), uint(k.DMARCResults.Failed)}
 			}
-			if want := m.sent[[2]string{domain, k.Selector}]; got != want {
+			if want := m.passFailCountsByKey[[2]string{domain, k.Selector}]; got != want {
 				t.Errorf("%s, key %s: passed and failed = %v, want %v", domain, k.Selector, got, want)
 			}
 		}

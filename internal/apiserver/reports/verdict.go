@@ -28,12 +28,12 @@ const (
 	// maxSmallSenderMessages limits what one report can add to each total unless it comes from a
 	// large receiver. Totals cannot be reduced afterwards.
 	maxSmallSenderMessages = 100_000
-	// A key is passing at a receiver if at most one message in passingDivisor fails, and failing if
-	// at least one in failingDivisor does.
-	passingDivisor, failingDivisor = 20, 4
-	// minFailures is the number of failed messages that a report needs for a failing verdict. A few
-	// messages always fail.
-	minFailures = 10
+	// A key is passing at a receiver if at most one message in passingMaxFailureDivisor fails, and
+	// failing if at least one in failingMinFailureDivisor does.
+	passingMaxFailureDivisor, failingMinFailureDivisor = 20, 4
+	// minFailuresForFailingVerdict is the number of failed messages that a report needs for a
+	// failing verdict. A few messages always fail.
+	minFailuresForFailingVerdict = 10
 )
 
 // assignVerdicts sets the verdict of each key in c, and then caps the counts if the sender is not a
@@ -44,18 +44,18 @@ func assignVerdicts(c *state.RecordDMARCReport) {
 		for j := range d.Keys {
 			d.Keys[j].Verdict = keyVerdict(uint64(d.Keys[j].Passed), uint64(d.Keys[j].Failed))
 		}
-		if c.Receiver == 0 {
+		if c.LargeReceiverNumber == 0 {
 			clampTotals(d, maxSmallSenderMessages)
 		}
 	}
 }
 
-func keyVerdict(passed, failed uint64) state.Verdict {
+func keyVerdict(passed, failed uint64) state.DKIMPassVerdict {
 	total := passed + failed
 	switch {
-	case passed > 0 && failed*passingDivisor <= total:
+	case passed > 0 && failed*passingMaxFailureDivisor <= total:
 		return state.VerdictPassing
-	case failed >= minFailures && failed*failingDivisor >= total:
+	case failed >= minFailuresForFailingVerdict && failed*failingMinFailureDivisor >= total:
 		return state.VerdictFailing
 	case passed > failed:
 		return state.VerdictMostlyPassing
@@ -64,13 +64,13 @@ func keyVerdict(passed, failed uint64) state.Verdict {
 }
 
 // clampTotals caps every count in d at limit.
-func clampTotals(d *state.ReportedDomain, limit uint32) {
+func clampTotals(d *state.DMARCReportDomain, limit uint32) {
 	d.Failed = min(d.Failed, limit)
 	for i := range d.Keys {
 		k := &d.Keys[i]
 		k.Passed = min(k.Passed, limit)
 		k.Failed = min(k.Failed, limit)
-		k.FailedElsewhere = min(k.FailedElsewhere, limit-k.Failed)
+		k.FailedFromOtherServers = min(k.FailedFromOtherServers, limit-k.Failed)
 	}
 	for i := range d.Sources {
 		d.Sources[i].Failed = min(d.Sources[i].Failed, limit)

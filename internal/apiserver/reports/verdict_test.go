@@ -17,7 +17,7 @@ import (
 func TestKeyVerdict(t *testing.T) {
 	for _, c := range []struct {
 		passed, failed uint64
-		want           state.Verdict
+		want           state.DKIMPassVerdict
 	}{
 		{0, 0, state.VerdictUnclear},
 		{1, 0, state.VerdictPassing},
@@ -43,9 +43,9 @@ func TestSmallSenderCountsAreCapped(t *testing.T) {
 		0: "100000 [{1 100000 0 100000 3}] [{203.0.113.9 100000}]",
 		1: fmt.Sprintf("%[1]d [{1 %[1]d 0 %[1]d 3}] [{203.0.113.9 %[1]d}]", uint32(huge)),
 	} {
-		c := state.RecordDMARCReport{Receiver: receiver, Domains: []state.ReportedDomain{{
-			Keys: []state.ReportedKey{{Key: 1, Passed: huge, FailedElsewhere: huge}}, Failed: huge,
-			Sources: []state.FailureSource{{Address: netip.MustParseAddr("203.0.113.9"), Failed: huge}},
+		c := state.RecordDMARCReport{LargeReceiverNumber: receiver, Domains: []state.DMARCReportDomain{{
+			Keys: []state.DMARCReportKey{{KeyID: 1, Passed: huge, FailedFromOtherServers: huge}}, Failed: huge,
+			Sources: []state.DMARCFailureSource{{Address: netip.MustParseAddr("203.0.113.9"), Failed: huge}},
 		}}}
 		assignVerdicts(&c)
 		d := &c.Domains[0]
@@ -64,7 +64,7 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 				t.Fatal(err)
 			}
 			elapsed := time.Since(start)
-			want := work + time.Duration(i)*(work+cooldownFactor*work)
+			want := work + time.Duration(i)*(work+queueIdleToWorkRatio*work)
 			if elapsed != want {
 				t.Errorf("the work was done after %s, want %s", elapsed, want)
 			}
@@ -74,7 +74,7 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 			_ = runThrottled(t.Context(), queue, fairqueue.Flow{}, false, func() { time.Sleep(time.Minute) })
 		}
 		elapsed := time.Since(start)
-		want := cooldownFactor*work + 2*time.Minute + maxCooldown
+		want := queueIdleToWorkRatio*work + 2*time.Minute + maxQueueCooldown
 		if elapsed != want {
 			t.Errorf("two long jobs were done after %s, want %s", elapsed, want)
 		}
@@ -94,7 +94,7 @@ func TestFreeSubdomainsShareReportLimit(t *testing.T) {
 	st := state.Empty()
 	rejected := 0
 	for i := range 1000 {
-		if r.rateLimit(st, fmt.Sprintf("dmarc@n%d.duckdns.org", i)) > 0 {
+		if r.chargeReportToSender(st, fmt.Sprintf("dmarc@n%d.duckdns.org", i)) > 0 {
 			rejected++
 		}
 	}
@@ -104,13 +104,13 @@ func TestFreeSubdomainsShareReportLimit(t *testing.T) {
 	if numKeys := r.limiter.Len(); numKeys > 1000-rejected+1 {
 		t.Errorf("limiter has %d keys after %d rejections, want at most %d", numKeys, rejected, 1000-rejected+1)
 	}
-	if wait := r.rateLimit(st, "dmarc@Mail.receiver.example"); wait > 0 {
-		t.Errorf("rateLimit() for an unrelated receiver = %s, want 0", wait)
+	if wait := r.chargeReportToSender(st, "dmarc@Mail.receiver.example"); wait > 0 {
+		t.Errorf("chargeReportToSender() for an unrelated receiver = %s, want 0", wait)
 	}
 }
 
 func TestSmallSenderReportLimitIsCapped(t *testing.T) {
-	for verified, want := range map[int][2]int{3: {minReportsPerHour, minReportsPerHour}, 300: {600, 600}, 1_000_000: {maxSmallSenderReportsPerHour, 2_000_000}} {
+	for verified, want := range map[int][2]int{3: {minHourlyReportLimit, minHourlyReportLimit}, 300: {600, 600}, 1_000_000: {maxSmallSenderReportsPerHour, 2_000_000}} {
 		if got := [2]int{hourlyReportLimit(verified, false), hourlyReportLimit(verified, true)}; got != want {
 			t.Errorf("hourly limits of small and large senders with %d domains = %v, want %v", verified, got, want)
 		}

@@ -21,9 +21,9 @@ const (
 // AdmissionControl limits the requests in progress, so that no caller can use up the capacity that
 // others need.
 type AdmissionControl struct {
-	Requests *fairqueue.Semaphore
-	Bodies   *fairqueue.Semaphore // measured in bytes
-	Decoding chan struct{}        // one slot per processor, for decoding large bodies
+	RequestSlots *fairqueue.Semaphore
+	BodyBytes    *fairqueue.Semaphore // measured in bytes
+	DecodeSlots  chan struct{}        // one slot per processor, for decoding large bodies
 }
 
 func newAdmission(processors int) *AdmissionControl {
@@ -39,17 +39,17 @@ var (
 // tryAcquire admits a request with a body of the given size, and returns a function that releases
 // its capacity. If it cannot, it returns errRequestLimit or errBodyLimit.
 func (a *AdmissionControl) tryAcquire(caller Identity, size int64) (release func(), err error) {
-	bucket, reservedQuarters := caller.Quota()
-	if !a.Requests.TryAcquireReserving(reservedQuarters*a.Requests.Limit()/4, bucket, 1) {
+	bucket, reservedQuarters := caller.CapacityQuota()
+	if !a.RequestSlots.TryAcquireLeavingReserve(reservedQuarters*a.RequestSlots.Limit()/4, bucket, 1) {
 		return nil, errRequestLimit
 	}
-	if !a.Bodies.TryAcquireReserving(reservedQuarters*a.Bodies.Limit()/4, bucket, size) {
-		a.Requests.Release(bucket, 1)
+	if !a.BodyBytes.TryAcquireLeavingReserve(reservedQuarters*a.BodyBytes.Limit()/4, bucket, size) {
+		a.RequestSlots.Release(bucket, 1)
 		return nil, errBodyLimit
 	}
 	return func() {
-		a.Requests.Release(bucket, 1)
-		a.Bodies.Release(bucket, size)
+		a.RequestSlots.Release(bucket, 1)
+		a.BodyBytes.Release(bucket, size)
 	}, nil
 }
 
@@ -71,54 +71,54 @@ const scanQueueTimeout = 8 * time.Second
 func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, scanQueueTimeout)
 	defer cancel()
-	if caller := FromContext(ctx).Caller; l.Queue.Acquire(waitCtx, caller.Flow(), caller.Tenant == "") != nil {
+	if caller := FromContext(ctx).Caller; l.Queue.Acquire(waitCtx, caller.FairQueueFlow(), caller.Tenant == "") != nil {
 		l.OnReject("lists")
 		return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many requests for long lists at the same time: try again when some have ended").WithHeader("Retry-After", "1")
 	}
 	return l.Queue.Release, nil
 }
 
-// Flow returns the fair queuing flow of the caller. All tokens of a tenant share one flow, and all
-// its setup links share another. A tenant can create a link for each domain, and its customers must
-// not slow down its own programs.
-func (i Identity) Flow() fairqueue.Flow {
+// FairQueueFlow returns the fair queuing flow of the caller. All tokens of a tenant share one flow,
+// and all its setup links share another. A tenant can create a link for each domain, and its
+// customers must not slow down its own programs.
+func (i Identity) FairQueueFlow() fairqueue.Flow {
 	switch {
 	case i.SetupLink != nil:
-		return fairqueue.Flow{Bucket: customerBucketPrefix + i.Bucket, Account: i.Tenant}
+		return fairqueue.Flow{Bucket: customerBucketPrefix + i.QuotaBucket, Account: i.Tenant}
 	case i.Tenant != "":
-		return fairqueue.Flow{Bucket: i.Bucket, Account: i.Tenant}
+		return fairqueue.Flow{Bucket: i.QuotaBucket, Account: i.Tenant}
 	}
 	return fairqueue.Flow{Bucket: i.ID}
 }
 
 const customerBucketPrefix = "customers of "
 
-// Quota returns the bucket that the caller's requests are charged to, and how many quarters of a
-// semaphore's capacity they must leave free for others.
-func (i Identity) Quota() (bucket string, reservedQuarters int64) {
-	flow := i.Flow()
+// CapacityQuota returns the bucket that the caller's requests are charged to, and how many quarters
+// of a semaphore's capacity they must leave free for others.
+func (i Identity) CapacityQuota() (bucket string, reservedQuarters int64) {
+	flow := i.FairQueueFlow()
 	if i.Tenant == "" {
 		return flow.Bucket, 0
 	}
-	return TenantQuota(flow.Bucket, i.Bucket, flow.Account)
+	return TenantCapacityQuota(flow.Bucket, i.QuotaBucket, flow.Account)
 }
 
-// TenantQuota is like [Identity.Quota] for a tenant. Tenants leave half of the capacity for the
-// platform's own programs, such as mail servers. Tenants that never verified a domain, whose
-// tenantBucket is empty, may all be one attacker. They leave three quarters, and so each can safely
-// have its own bucket.
-func TenantQuota(flowBucket, tenantBucket, account string) (bucket string, reservedQuarters int64) {
+// TenantCapacityQuota is like [Identity.CapacityQuota] for a tenant. Tenants leave half of the
+// capacity for the platform's own programs, such as mail servers. Tenants that never verified a
+// domain, whose tenantBucket is empty, may all be one attacker. They leave three quarters, and so
+// each can safely have its own bucket.
+func TenantCapacityQuota(flowBucket, tenantBucket, account string) (bucket string, reservedQuarters int64) {
 	if tenantBucket == "" {
 		return flowBucket + account, 3 // flowBucket is empty, or the prefix for customers
 	}
 	return flowBucket, 2
 }
 
-// TenantBucket returns the quota bucket of a tenant, or "" if the tenant does not exist. See
-// [accounts.Tenant.QuotaBucket].
-func TenantBucket(st state.State, tenant string) string {
+// TenantQuotaBucket returns the quota bucket of a tenant, or "" if the tenant does not exist. See
+// [accounts.Tenant.QuotaBucketKey].
+func TenantQuotaBucket(st state.State, tenant string) string {
 	if t, ok := st.Accounts().Tenant(tenant); ok {
-		return t.QuotaBucket()
+		return t.QuotaBucketKey()
 	}
 	return ""
 }

@@ -14,16 +14,16 @@ func TestAdmissionReleasesRejectedRequest(t *testing.T) {
 	if _, err := a.tryAcquire(Identity{ID: "acme"}, maxBodyBytesInFlight+1); !errors.Is(err, errBodyLimit) {
 		t.Fatalf("tryAcquire() = %v, want %v", err, errBodyLimit)
 	}
-	if a.Requests.Available() != maxRequestsInFlight || a.Bodies.Available() != maxBodyBytesInFlight {
-		t.Errorf("after a rejection, %d requests and %d bytes are free, want all", a.Requests.Available(), a.Bodies.Available())
+	if a.RequestSlots.Available() != maxRequestsInFlight || a.BodyBytes.Available() != maxBodyBytesInFlight {
+		t.Errorf("after a rejection, %d requests and %d bytes are free, want all", a.RequestSlots.Available(), a.BodyBytes.Available())
 	}
 	release, err := a.tryAcquire(Identity{ID: "acme"}, 7)
-	if err != nil || a.Requests.Available() != maxRequestsInFlight-1 || a.Bodies.Available() != maxBodyBytesInFlight-7 {
-		t.Fatalf("tryAcquire() = %v with requests %+v and bodies %+v, want 1 request and 7 bytes acquired", err, a.Requests, a.Bodies)
+	if err != nil || a.RequestSlots.Available() != maxRequestsInFlight-1 || a.BodyBytes.Available() != maxBodyBytesInFlight-7 {
+		t.Fatalf("tryAcquire() = %v with requests %+v and bodies %+v, want 1 request and 7 bytes acquired", err, a.RequestSlots, a.BodyBytes)
 	}
 	release()
-	if a.Requests.Available() != maxRequestsInFlight || a.Bodies.Available() != maxBodyBytesInFlight {
-		t.Errorf("after release, %d requests and %d bytes are free, want all", a.Requests.Available(), a.Bodies.Available())
+	if a.RequestSlots.Available() != maxRequestsInFlight || a.BodyBytes.Available() != maxBodyBytesInFlight {
+		t.Errorf("after release, %d requests and %d bytes are free, want all", a.RequestSlots.Available(), a.BodyBytes.Available())
 	}
 }
 
@@ -59,10 +59,10 @@ func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 // A tenant's customers must not use up the quota of its own programs.
 func TestSetupLinksAndTokensHaveSeparateQuotas(t *testing.T) {
 	for _, tenantBucket := range []string{"", "acme.example"} {
-		tokens, _ := Identity{Tenant: "acme", Bucket: tenantBucket}.Quota()
-		links, _ := Identity{Tenant: "acme", Bucket: tenantBucket, SetupLink: &SetupLink{}}.Quota()
+		tokens, _ := Identity{Tenant: "acme", QuotaBucket: tenantBucket}.CapacityQuota()
+		links, _ := Identity{Tenant: "acme", QuotaBucket: tenantBucket, SetupLink: &SetupLink{}}.CapacityQuota()
 		if tokens == links {
-			t.Errorf("with tenant bucket %q, Quota() = %q for both tokens and setup links, want different buckets", tenantBucket, tokens)
+			t.Errorf("with tenant bucket %q, CapacityQuota() = %q for both tokens and setup links, want different buckets", tenantBucket, tokens)
 		}
 	}
 }

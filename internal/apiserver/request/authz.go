@@ -28,15 +28,15 @@ func (i Identity) CanUseKey(st state.State, d *state.Domain, k *keys.Key) bool {
 // may ask for that tenant. If tenant is empty, the token itself must identify the sender. Otherwise
 // any user of the platform could put a customer's address in From and get the customer's signature
 // (CERT VU#244112).
-func (i Identity) SenderFor(tenant string) (s state.Sender, ok bool) {
+func (i Identity) SenderFor(tenant string) (s state.DomainFilter, ok bool) {
 	s = i.ActsFor
 	if tenant == "" {
-		return s, i.IdentifiesSender()
+		return s, i.ImpliesSendingTenant()
 	}
-	return s.ForTenant(tenant), i.CanAccessTenant(tenant)
+	return s.NarrowToTenant(tenant), i.CanAccessTenant(tenant)
 }
 
-// IdentifiesSender reports whether i may request keys without naming the sending tenant.
-func (i Identity) IdentifiesSender() bool {
-	return i.Scope != accounts.ScopeSigner || i.Token.EnforcesFrom || i.ActsFor.Tenant != "" // a pool is not enough, because many tenants share it
+// ImpliesSendingTenant reports whether i may request keys without naming the sending tenant.
+func (i Identity) ImpliesSendingTenant() bool {
+	return i.Scope != accounts.ScopeSigner || i.Token.SignerEnforcesFromDomains || i.ActsFor.Tenant != "" // a pool is not enough, because many tenants share it
 }

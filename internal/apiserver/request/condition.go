@@ -43,7 +43,7 @@ func isUpsert(op *huma.Operation) bool {
 
 // parsePrecondition parses the If-Match and If-None-Match headers of r. It ignores If-None-Match on
 // reads: no response may be cached, so a full response is always correct.
-func parsePrecondition(r *http.Request, rt route) (c state.Condition, p *Error) {
+func parsePrecondition(r *http.Request, rt route) (c state.Precondition, p *Error) {
 	ifMatch := r.Header.Values(state.IfMatchField)
 	ifNoneMatch := r.Header.Values(state.IfNoneMatchField)
 	if !IsWrite(r.Method) {
@@ -52,7 +52,7 @@ func parsePrecondition(r *http.Request, rt route) (c state.Condition, p *Error) 
 	if len(ifMatch)+len(ifNoneMatch) == 0 {
 		return c, nil
 	}
-	if !rt.conditional {
+	if !rt.supportsPreconditions {
 		field := state.IfMatchField
 		if len(ifMatch) == 0 {
 			field = state.IfNoneMatchField
@@ -89,7 +89,7 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 		opaque, after, closed := strings.Cut(strings.TrimPrefix(strong, `"`), `"`)
 		after = strings.TrimLeft(after, " \t")
 		if !strings.HasPrefix(strong, `"`) || !closed || after != "" && after[0] != ',' {
-			return nil, Invalid(state.IfMatchField, "%s is not an ETag: send it with its quotes, as the reply had it", Truncate(text))
+			return nil, InvalidField(state.IfMatchField, "%s is not an ETag: send it with its quotes, as the reply had it", TruncateInput(text))
 		}
 		tag, ok := apply.ParseETag(opaque)
 		if weak || !ok {
@@ -97,8 +97,8 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 		}
 		tags, rest = append(tags, tag), after
 	}
-	if len(tags) == 0 || len(tags) > state.MaxETags {
-		return nil, Invalid(state.IfMatchField, "%d ETags: want 1 to %d", len(tags), state.MaxETags)
+	if len(tags) == 0 || len(tags) > state.MaxPreconditionETags {
+		return nil, InvalidField(state.IfMatchField, "%d ETags: want 1 to %d", len(tags), state.MaxPreconditionETags)
 	}
 	return tags, nil
 }

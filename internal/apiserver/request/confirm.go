@@ -16,14 +16,14 @@ import (
 
 // Many kinds of change can affect a large number of domains, so a client can ask for confirmation
 // with [api.ConfirmThresholdHeader]. authd then applies the change to a copy of the state, and
-// counts the domains whose mail or DNS answers differ; see [state.State.AffectedDomains].
+// counts the domains whose mail or DNS answers differ; see [state.State.DomainsAffectedBy].
 
 // confirmThresholdDoc is the OpenAPI description of [api.ConfirmThresholdHeader].
 const confirmThresholdDoc = "A number of domains. If the change affects at least this many, it is not made. The answer is 409 with the code many_domains, and says what the change does. " +
 	"Without the header, every change is made at once. With it, the header " + api.WarningHeader + " of the answer says what a change broke."
 
-// maxPreviewEvents limits the events that are described in a request for confirmation.
-const maxPreviewEvents = 10
+// maxConfirmationPreviewEvents limits the events that are described in a request for confirmation.
+const maxConfirmationPreviewEvents = 10
 
 // parseConfirmThreshold returns the number in [api.ConfirmThresholdHeader], or nil if the request
 // has no such header. Ignoring a malformed value would make the change that the caller wanted to
@@ -37,7 +37,7 @@ func parseConfirmThreshold(h http.Header) (*int, *Error) {
 	n, err := strconv.ParseUint(text, 10, 31)
 	if err != nil {
 		return nil, Errorf(http.StatusBadRequest, api.CodeMalformed, api.ConfirmThresholdHeader,
-			"%q is not a number of domains: send one number, such as 10, or omit the header", Truncate(text))
+			"%q is not a number of domains: send one number, such as 10, or omit the header", TruncateInput(text))
 	}
 	return new(int(n)), nil
 }
@@ -46,24 +46,24 @@ func parseConfirmThreshold(h http.Header) (*int, *Error) {
 // many domains as the caller's threshold. Otherwise it returns warnings about anything that the
 // change breaks. undo, if not nil, supplies the old values for the description.
 func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, undo *api.UndoRequest) (warnings []string, _ *Error) {
-	if req.confirmThreshold == nil || req.Caller.Tenant != "" || req.hasCommitted {
+	if req.confirmThreshold == nil || req.Caller.Tenant != "" || req.isPartlyCommitted {
 		return nil, nil
 	}
 	st := wr.Replica.State()
 	after := stateAfter(st, commands)
-	affected := st.AffectedDomains(after)
+	affected := st.DomainsAffectedBy(after)
 	tenants := map[string]bool{}
 	for _, tenant := range affected {
 		tenants[tenant] = true
 	}
-	warnings = wr.Warnings(st, after, commands)
+	warnings = wr.DescribeBreakage(st, after, commands)
 	if len(affected) == 0 || len(affected) < *req.confirmThreshold {
 		return warnings, nil
 	}
 	var lines []string
 	seq, _ := st.AuditLog().Head()
 	for e := range after.AuditLog().EventsAfter(seq) {
-		if len(lines) == maxPreviewEvents {
+		if len(lines) == maxConfirmationPreviewEvents {
 			break
 		}
 		text, event := "", api.Event(*e)

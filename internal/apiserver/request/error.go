@@ -50,8 +50,8 @@ func Errorf(status int, code, field, format string, args ...any) *Error {
 	}}
 }
 
-// Invalid returns a 422 error for a field with an invalid value.
-func Invalid(field, format string, args ...any) *Error {
+// InvalidField returns a 422 error for a field with an invalid value.
+func InvalidField(field, format string, args ...any) *Error {
 	return Errorf(http.StatusUnprocessableEntity, api.CodeInvalid, field, format, args...)
 }
 
@@ -62,7 +62,7 @@ func NotFound(field, format string, args ...any) *Error {
 
 // TenantNotFound returns a 404 error for an unknown tenant.
 func TenantNotFound(id string) *Error {
-	return NotFound("tenant", "there is no tenant %q", Truncate(id))
+	return NotFound("tenant", "there is no tenant %q", TruncateInput(id))
 }
 
 // Forbidden returns a 403 error for an action that the caller may not take.
@@ -136,7 +136,7 @@ func FromProposeError(err error) *Error {
 		return Errorf(http.StatusServiceUnavailable, api.CodeWritesStopped, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "60")
 	case errors.Is(err, cluster.ErrBusy):
 		return Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "1")
-	case errors.Is(err, cluster.ErrStorageVersion):
+	case errors.Is(err, cluster.ErrStorageVersionTooLow):
 		return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, "", "this attempt changed nothing: %s", err)
 	case errors.Is(err, cluster.ErrNotCommitted):
 		return Errorf(http.StatusServiceUnavailable, api.CodeNotCommitted, "",
@@ -298,29 +298,29 @@ func toFieldError(e *huma.ErrorDetail) api.FieldError {
 		if field != "" {
 			member = field + "." + member
 		}
-		return api.FieldError{Field: member, Detail: fmt.Sprintf("%q", Truncate(member)) + missingFieldSuffix}
+		return api.FieldError{Field: member, Detail: fmt.Sprintf("%q", TruncateInput(member)) + missingFieldSuffix}
 	}
 	if e.Message == humaUnknownFieldMessage {
-		return api.FieldError{Field: field, Detail: fmt.Sprintf("unknown field %q", Truncate(field))}
+		return api.FieldError{Field: field, Detail: fmt.Sprintf("unknown field %q", TruncateInput(field))}
 	}
 	if field == "" {
-		return api.FieldError{Detail: Truncate(e.Message)}
+		return api.FieldError{Detail: TruncateInput(e.Message)}
 	}
 	if e.Message == "expected string" {
-		return api.FieldError{Field: field, Detail: fmt.Sprintf("%q must be a string, in quotation marks", Truncate(field))}
+		return api.FieldError{Field: field, Detail: fmt.Sprintf("%q must be a string, in quotation marks", TruncateInput(field))}
 	}
-	return api.FieldError{Field: field, Detail: fmt.Sprintf("%q: %s", Truncate(field), Truncate(e.Message))}
+	return api.FieldError{Field: field, Detail: fmt.Sprintf("%q: %s", TruncateInput(field), TruncateInput(e.Message))}
 }
 
-// maxQuotedLen limits the bytes of input that an error message repeats.
-const maxQuotedLen = 256
+// maxQuotedInputLen limits the bytes of input that an error message repeats.
+const maxQuotedInputLen = 256
 
-// Truncate shortens client input so that it can be quoted in an error message.
-func Truncate(text string) string {
-	if len(text) <= maxQuotedLen {
+// TruncateInput shortens client input so that it can be quoted in an error message.
+func TruncateInput(text string) string {
+	if len(text) <= maxQuotedInputLen {
 		return text
 	}
-	return strings.ToValidUTF8(text[:maxQuotedLen], "") + "…"
+	return strings.ToValidUTF8(text[:maxQuotedInputLen], "") + "…"
 }
 
 // InternalServerError returns the 500 error for a bug. The caller must log the cause.

@@ -22,8 +22,9 @@ func (r *Request) FindDomain(text string) (*state.Domain, error) {
 	return FindDomain(r.State, r.Caller, text)
 }
 
-// maxAmbiguousDomains limits the candidates that are listed in the error for an ambiguous name.
-const maxAmbiguousDomains = 20
+// maxListedAmbiguousDomains limits the candidates that are listed in the error for an ambiguous
+// name.
+const maxListedAmbiguousDomains = 20
 
 // FindDomain finds a domain by its ID, by its name, or by the name that its customer typed when it
 // was added. It considers only domains that the caller may access.
@@ -36,14 +37,14 @@ func FindDomain(st state.State, caller Identity, text string) (*state.Domain, er
 		if d, ok := st.Domain(id); ok && caller.CanAccessTenant(d.Tenant) {
 			return d, nil
 		}
-		return nil, NotFound("domain", "there is no domain with the ID %q", Truncate(text))
+		return nil, NotFound("domain", "there is no domain with the ID %q", TruncateInput(text))
 	}
 	n, err := ParseHost("domain", text)
 	if err != nil {
 		return nil, err
 	}
 	var found []*state.Domain
-	for _, name := range CandidateNames(n) {
+	for _, name := range CandidateDomainNames(n) {
 		closer := found
 		for _, d := range st.DomainsNamed(name) {
 			if caller.CanAccessTenant(d.Tenant) && !slices.ContainsFunc(closer, func(c *state.Domain) bool { return c.Tenant == d.Tenant && c.State != state.DomainDeleting }) {
@@ -58,7 +59,7 @@ func FindDomain(st state.State, caller Identity, text string) (*state.Domain, er
 		return found[0], nil
 	}
 	var ids, choices []string
-	for _, d := range found[:min(len(found), maxAmbiguousDomains)] {
+	for _, d := range found[:min(len(found), maxListedAmbiguousDomains)] {
 		ids = append(ids, d.ID.String())
 		choices = append(choices, fmt.Sprintf("%s (%s of the tenant %s, %s)", d.ID, d.Name.Host(), d.Tenant, d.State))
 	}
@@ -67,15 +68,15 @@ func FindDomain(st state.State, caller Identity, text string) (*state.Domain, er
 	return nil, p
 }
 
-// CandidateNames returns the names that a domain may have been given if its customer typed n, with
-// the closest match first.
-func CandidateNames(n zone.Name) []zone.Name {
+// CandidateDomainNames returns the names that a domain may have been given if its customer typed n,
+// with the closest match first.
+func CandidateDomainNames(n zone.Name) []zone.Name {
 	names := []zone.Name{n}
 	if RegisteredDomain(n) != n && n.FirstLabel() == "www" {
 		n = n.Parent()
 		names = append(names, n)
 	}
-	if delegated, r := new(platform.PoolSpec).SetupNameFor(n, RegisteredDomain(n), zone.ModeDelegated); r == nil && delegated != n {
+	if delegated, r := new(platform.PoolSpec).DomainToSetUpFor(n, RegisteredDomain(n), zone.ModeDelegated); r == nil && delegated != n {
 		names = append(names, delegated)
 	}
 	return names

@@ -42,18 +42,18 @@ func rejectsIdempotencyKey(pattern string) bool {
 // lookup only avoids generating keys again, and rejecting a request because it has already
 // succeeded.
 func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, pattern string, rt route) *Error {
-	values := r.Header.Values(state.IdempotencyField)
+	values := r.Header.Values(state.IdempotencyKeyHeader)
 	if len(values) == 0 || !IsWrite(r.Method) {
 		return nil
 	}
 	key := values[0]
 	if len(values) > 1 || len(key) == 0 || len(key) > maxIdempotencyKeyLen || strings.Trim(key, printableASCII) != "" {
-		return Invalid(state.IdempotencyField, "want one key of 1 to %d printable ASCII characters, such as a UUID", maxIdempotencyKeyLen)
+		return InvalidField(state.IdempotencyKeyHeader, "want one key of 1 to %d printable ASCII characters, such as a UUID", maxIdempotencyKeyLen)
 	}
 	if rejectsIdempotencyKey(pattern) {
-		return NotImplemented(state.IdempotencyField, "this call takes no Idempotency-Key: it may be repeated as it is; send it without")
+		return NotImplemented(state.IdempotencyKeyHeader, "this call takes no Idempotency-Key: it may be repeated as it is; send it without")
 	}
-	if rt.bulk {
+	if rt.usesBulkTimeout {
 		return nil // an import recognizes existing domains by tenant, name and mode
 	}
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, rt.maxBodySize))
@@ -67,22 +67,22 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 	query := r.URL.Query()
 	query.Del("wait") // waiting does not affect the change
 	req.Idempotency = state.NewIdempotency(req.Caller.ID, key, []byte(r.Method), []byte(r.URL.EscapedPath()), []byte(query.Encode()), body)
-	previous, ok := req.State.PreviousResult(req.Idempotency)
+	previous, ok := req.State.CachedIdempotentResult(req.Idempotency)
 	switch {
 	case ok && previous.Rejection != nil:
 		return FromRejection(previous.Rejection)
 	case ok:
-		req.Previous = &previous
+		req.PreviousResult = &previous
 	}
 	return nil
 }
 
 const printableASCII = " !\"#$%&'()*+,-./0123456789:;<=>?@ABCDEFGHIJKLMNOPQRSTUVWXYZ[\\]^_`abcdefghijklmnopqrstuvwxyz{|}~"
 
-// NewID returns an ID for an object that the request creates. If the request has an
+// NewObjectID returns an ID for an object that the request creates. If the request has an
 // Idempotency-Key, the ID is derived from the request, so that a retry gets the same one. Otherwise
 // it is random.
-func (req *Request) NewID() string {
+func (req *Request) NewObjectID() string {
 	var id [8]byte
 	if req.Idempotency == (state.Idempotency{}) {
 		rand.Read(id[:]) // never fails
@@ -93,11 +93,11 @@ func (req *Request) NewID() string {
 	return hex.EncodeToString(id[:])
 }
 
-// PreviousResult returns the result of an earlier request with the same Idempotency-Key, and
-// reports whether there was one. If so, it calls [Writer.MarkReplayed]. Handlers whose validation
-// would fail on a retry call it first.
-func (wr *Writer) PreviousResult(ctx context.Context, w WaitParam) (state.Result, bool, error) {
-	previous := FromContext(ctx).Previous
+// PreviousIdempotentResult returns the result of an earlier request with the same Idempotency-Key,
+// and reports whether there was one. If so, it calls [Writer.MarkReplayed]. Handlers whose
+// validation would fail on a retry call it first.
+func (wr *Writer) PreviousIdempotentResult(ctx context.Context, w WaitParam) (state.Result, bool, error) {
+	previous := FromContext(ctx).PreviousResult
 	if previous == nil {
 		return state.Result{}, false, nil
 	}
@@ -113,26 +113,26 @@ func (wr *Writer) MarkReplayed(ctx context.Context, w WaitParam, previous state.
 	if w.Wait != "" {
 		questions = state.ChangedDomainQuestions(state.Empty(), req.State, previous.ID)
 	}
-	return wr.WaitIfRequested(ctx, w, previous.OriginalIndex, questions...)
+	return wr.AwaitPropagationIfRequested(ctx, w, previous.FirstAppliedIndex, questions...)
 }
 
-// AlreadyApplied is like [Writer.PreviousResult] for a request that consists of several commands.
-// It reports true only if all of them have been applied. Otherwise the handler proposes them again,
-// and the state machine applies the missing ones.
+// AlreadyApplied is like [Writer.PreviousIdempotentResult] for a request that consists of several
+// commands. It reports true only if all of them have been applied. Otherwise the handler proposes
+// them again, and the state machine applies the missing ones.
 func (wr *Writer) AlreadyApplied(ctx context.Context, w WaitParam, numCommands int) (bool, error) {
 	req := FromContext(ctx)
 	for i := range numCommands {
-		if r, known := req.State.PreviousResult(req.Idempotency.ForCommand(i)); !known || r.Rejection != nil {
+		if r, known := req.State.CachedIdempotentResult(req.Idempotency.ForCommand(i)); !known || r.Rejection != nil {
 			return false, nil
 		}
 	}
-	_, done, err := wr.PreviousResult(ctx, w)
+	_, done, err := wr.PreviousIdempotentResult(ctx, w)
 	return done, err
 }
 
 // setReplayedHeader marks the response as a replay if result came from an earlier request.
 func (r *Request) setReplayedHeader(result state.Result) {
-	if result.OriginalIndex != 0 {
+	if result.FirstAppliedIndex != 0 {
 		r.writer.Header().Set(replayedHeader, "true")
 	}
 }

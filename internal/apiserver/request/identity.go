@@ -62,7 +62,7 @@ func (a Access) Allows(caller Identity) bool {
 		return a&AccessSigner != 0
 	case caller.Scope == accounts.ScopeBackup:
 		return a&AccessBackup != 0
-	case caller.Scope == accounts.ScopeEdge:
+	case caller.Scope == accounts.ScopeEdgeCertificates:
 		return a&AccessEdge != 0
 	case caller.Scope == accounts.ScopeMetrics:
 		return a&AccessMetrics != 0
@@ -88,15 +88,15 @@ const SetupLinkActorPrefix = "link:"
 
 // An Identity is the authenticated caller of a request.
 type Identity struct {
-	ID        string
-	Scope     accounts.Scope
-	Tenant    string       // set for scope tenant:<id>
-	ActsFor   state.Sender // the domains that the caller may act for
-	Source    string       // client address
-	Signer    keyusage.Signer
-	Token     *accounts.AccessToken // nil for the local socket and for setup links
-	SetupLink *SetupLink            // nil unless the caller holds a setup link
-	Bucket    string                // the tenant's quota bucket; see TenantBucket
+	ID          string
+	Scope       accounts.Scope
+	Tenant      string             // set for scope tenant:<id>
+	ActsFor     state.DomainFilter // the domains that the caller may act for
+	ClientAddr  string             // client address
+	Signer      keyusage.Signer
+	Token       *accounts.AccessToken // nil for the local socket and for setup links
+	SetupLink   *SetupLink            // nil unless the caller holds a setup link
+	QuotaBucket string                // the tenant's quota bucket; see TenantQuotaBucket
 }
 
 // IsAdmin reports whether the caller has the admin scope.
@@ -112,9 +112,9 @@ func (i Identity) IsStaff() bool {
 	return i.IsAdmin() || i.Scope == accounts.ScopeRead || i.Scope == accounts.ScopeSupport
 }
 
-// RedactDetail returns text, or "" if the caller is a tenant. Use it for errors that may contain
+// RedactForTenant returns text, or "" if the caller is a tenant. Use it for errors that may contain
 // addresses in the platform's network.
-func (i Identity) RedactDetail(text string) string {
+func (i Identity) RedactForTenant(text string) string {
 	if i.Tenant != "" {
 		return ""
 	}
@@ -144,7 +144,7 @@ const maxTokenLen = 256
 func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Error) {
 	address := ClientAddress(r)
 	source := address.String()
-	if IsLocal(r) {
+	if IsFromUnixSocket(r) {
 		source = LocalActorID
 	}
 	hash := sha256.Sum256([]byte(BearerToken(r)))
@@ -153,8 +153,8 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 		token = &accounts.AccessToken{} // keep the comparison below for unknown tokens too
 	}
 	hashMatches := subtle.ConstantTimeCompare(token.Hash[:], hash[:]) == 1
-	if IsLocal(r) && BearerToken(r) == "" {
-		return Identity{ID: LocalActorID, Scope: accounts.ScopeAdmin, ActsFor: state.AnySender(), Source: LocalActorID, Signer: keyusage.Signer{Token: LocalActorID}}, nil
+	if IsFromUnixSocket(r) && BearerToken(r) == "" {
+		return Identity{ID: LocalActorID, Scope: accounts.ScopeAdmin, ActsFor: state.AllDomainsFilter(), ClientAddr: LocalActorID, Signer: keyusage.Signer{TokenID: LocalActorID}}, nil
 	}
 	if !st.Bootstrapped() {
 		return Identity{}, Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
@@ -167,9 +167,9 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	if !isTokenUsable(token, source, now) || !hashMatches || !ok {
 		return Identity{}, Unauthorized()
 	}
-	caller := Identity{ID: token.ID, Scope: token.Scope, Source: source, Token: token, ActsFor: state.TokenSender(token)}
+	caller := Identity{ID: token.ID, Scope: token.Scope, ClientAddr: source, Token: token, ActsFor: state.TokenDomainFilter(token)}
 	if id, isTenant := strings.CutPrefix(string(token.Scope), TenantScopePrefix); isTenant {
-		caller.Tenant, caller.Bucket = id, TenantBucket(st, id)
+		caller.Tenant, caller.QuotaBucket = id, TenantQuotaBucket(st, id)
 	}
 	signer := keyusage.SignerFromAddr(token.ID, address)
 	signer.Tenant = caller.Tenant
@@ -185,7 +185,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 // longer valid in it. A client can delay its request body, so the first authentication may be old.
 func (r *Request) Reauthenticate(st state.State, now time.Time) error {
 	r.State = st
-	if token, ok := st.Accounts().TokenByHash(r.Caller.Token.Hash); !ok || !isTokenUsable(token, r.Caller.Source, now) {
+	if token, ok := st.Accounts().TokenByHash(r.Caller.Token.Hash); !ok || !isTokenUsable(token, r.Caller.ClientAddr, now) {
 		return Unauthorized()
 	}
 	return nil
@@ -224,12 +224,12 @@ func isTokenUsable(t *accounts.AccessToken, source string, now time.Time) bool {
 		return false
 	}
 	addr, _ := netip.ParseAddr(source)
-	for _, subnet := range t.Subnets {
+	for _, subnet := range t.AllowedSubnets {
 		if subnet.Contains(addr) {
 			return true
 		}
 	}
-	return len(t.Subnets) == 0 || source == LocalActorID
+	return len(t.AllowedSubnets) == 0 || source == LocalActorID
 }
 
 // ClientAddress returns the remote address of the connection. It ignores forwarding headers, which
@@ -242,8 +242,8 @@ func ClientAddress(r *http.Request) netip.Addr {
 	return ap.Addr().Unmap().WithZone("")
 }
 
-// IsLocal reports whether r arrived on the node's Unix socket.
-func IsLocal(r *http.Request) bool {
+// IsFromUnixSocket reports whether r arrived on the node's Unix socket.
+func IsFromUnixSocket(r *http.Request) bool {
 	address, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	return ok && address.Network() == "unix"
 }
@@ -260,7 +260,7 @@ func identifySigner(r *http.Request, byAddress keyusage.Signer) (keyusage.Signer
 		return byAddress, Errorf(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
 			"the header is empty or repeated: send one name, such as mx-1, or omit the header")
 	}
-	return keyusage.Signer{Token: byAddress.Token, Name: name, Tenant: byAddress.Tenant}, CheckSignerName(api.SignerHeader, name)
+	return keyusage.Signer{TokenID: byAddress.TokenID, Name: name, Tenant: byAddress.Tenant}, CheckSignerName(api.SignerHeader, name)
 }
 
 const maxSignerNameLen = 64
@@ -270,7 +270,7 @@ func CheckSignerName(field, name string) *Error {
 	if name != "" && len(name) <= maxSignerNameLen && strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") == "" {
 		return nil
 	}
-	return Invalid(field, "%q cannot be the name of a mail server: want 1 to %d letters, digits, dots, hyphens and underscores", Truncate(name), maxSignerNameLen)
+	return InvalidField(field, "%q cannot be the name of a mail server: want 1 to %d letters, digits, dots, hyphens and underscores", TruncateInput(name), maxSignerNameLen)
 }
 
 // ViewSigner converts s to its API form. For a tenant, it hides the identity of mail servers that
@@ -279,5 +279,5 @@ func (i Identity) ViewSigner(s keyusage.Signer) api.Signer {
 	if i.Tenant != "" && s.Tenant != i.Tenant {
 		return api.Signer{Name: "a mail server of the platform"}
 	}
-	return api.Signer{Name: s.Name, Token: s.Token, Address: s.AddressString()}
+	return api.Signer{Name: s.Name, Token: s.TokenID, Address: s.AddressString()}
 }

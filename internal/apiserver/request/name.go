@@ -15,11 +15,11 @@ import (
 // ParseHost parses a host name from a request. An error refers to field.
 func ParseHost(field, text string) (zone.Name, error) {
 	if text == "" {
-		return "", Invalid(field, "a name is missing")
+		return "", InvalidField(field, "a name is missing")
 	}
 	n, err := zone.ParseHostInput(text)
 	if err != nil {
-		return "", Invalid(field, "%s", err)
+		return "", InvalidField(field, "%s", err)
 	}
 	return n, nil
 }
@@ -31,7 +31,7 @@ func ParseMailDomain(field, text string) (zone.Name, error) {
 		return "", err
 	}
 	if err := zone.CheckMailDomain(n); err != nil {
-		return "", Invalid(field, "%s", err)
+		return "", InvalidField(field, "%s", err)
 	}
 	return n, nil
 }
@@ -42,7 +42,7 @@ func CheckDMARCPolicy(text string) error {
 		return nil
 	}
 	if err := zone.CheckDMARCPolicy(text); err != nil {
-		return Invalid("dmarc", "%s", err)
+		return InvalidField("dmarc", "%s", err)
 	}
 	return nil
 }
@@ -60,17 +60,17 @@ func ParseHosts(field string, texts []string) ([]zone.Name, error) {
 	return names, nil
 }
 
-// ParseOwner parses the owner name of a record in the zone at apex.
-func ParseOwner(field, text string, apex zone.Name) (zone.Name, error) {
+// ParseOwnerName parses the owner name of a record in the zone at apex.
+func ParseOwnerName(field, text string, apex zone.Name) (zone.Name, error) {
 	n, err := zone.ParseOwner(text, apex)
 	if err != nil {
-		return "", Invalid(field, "%s", err)
+		return "", InvalidField(field, "%s", err)
 	}
 	return n, nil
 }
 
 // RelativeName returns n relative to apex, or "@" for the apex itself. It is the inverse of
-// [ParseOwner].
+// [ParseOwnerName].
 func RelativeName(n, apex zone.Name) string {
 	if n == apex {
 		return "@"
@@ -84,7 +84,7 @@ func ParseAddresses(field string, texts []string) ([]netip.Addr, error) {
 	for i, text := range texts {
 		a, err := netip.ParseAddr(text)
 		if err != nil || a.Zone() != "" || a.Is4In6() {
-			return nil, Invalid(IndexedField(field, i), "%q is not an IP address", Truncate(text))
+			return nil, InvalidField(IndexedField(field, i), "%q is not an IP address", TruncateInput(text))
 		}
 		addrs = append(addrs, a)
 	}
@@ -119,10 +119,10 @@ func RegisteredDomain(n zone.Name) zone.Name {
 	return registrable
 }
 
-// RegistryDomain returns the domain that contains n and was bought from a registry. Unlike
-// [RegisteredDomain], it ignores private suffixes, such as those of free DNS providers: for a name
-// below one, it returns the provider's domain.
-func RegistryDomain(n zone.Name) zone.Name {
+// DomainBoughtFromRegistry returns the domain that contains n and was bought from a registry.
+// Unlike [RegisteredDomain], it ignores private suffixes, such as those of free DNS providers: for
+// a name below one, it returns the provider's domain.
+func DomainBoughtFromRegistry(n zone.Name) zone.Name {
 	for parent := n.Parent(); parent != zone.Root; parent = parent.Parent() {
 		publicSuffix, icann := publicsuffix.PublicSuffix(parent.Host())
 		if publicSuffix == parent.Host() && (icann || parent.NumLabels() == 1) {
@@ -136,9 +136,9 @@ func RegistryDomain(n zone.Name) zone.Name {
 // IndexedField returns the name of element i of a list field, such as "mx[0]".
 func IndexedField(field string, i int) string { return field + "[" + strconv.Itoa(i) + "]" }
 
-// IsOrigin reports whether text is a web origin in the form that browsers compare: a lowercase
+// IsWebOrigin reports whether text is a web origin in the form that browsers compare: a lowercase
 // scheme and host, and an optional port.
-func IsOrigin(text string) bool {
+func IsWebOrigin(text string) bool {
 	u := ParseWebURL(text)
 	return u != nil && u.Scheme+"://"+u.Host == text && strings.ToLower(text) == text && !strings.HasSuffix(u.Host, ":")
 }
@@ -151,7 +151,7 @@ func ParseLanguage(catalog *i18n.Catalog, tag string) (string, error) {
 	}
 	l := catalog.Find(tag)
 	if l == nil {
-		return "", Invalid("language", "there are no pages in the language %q, only in %s", Truncate(tag), strings.Join(catalog.Tags(), ", "))
+		return "", InvalidField("language", "there are no pages in the language %q, only in %s", TruncateInput(tag), strings.Join(catalog.Tags(), ", "))
 	}
 	return l.Tag, nil
 }

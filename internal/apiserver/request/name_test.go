@@ -6,7 +6,7 @@ import (
 	"authd/zone"
 )
 
-func TestRegistryDomain(t *testing.T) {
+func TestDomainBoughtFromRegistry(t *testing.T) {
 	for name, want := range map[string]string{
 		"customer.example":         "customer.example",
 		"mail.send.customer.co.uk": "customer.co.uk",
@@ -18,8 +18,8 @@ func TestRegistryDomain(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := RegistryDomain(n).Host(); got != want {
-			t.Errorf("RegistryDomain(%s) = %s, want %s", name, got, want)
+		if got := DomainBoughtFromRegistry(n).Host(); got != want {
+			t.Errorf("DomainBoughtFromRegistry(%s) = %s, want %s", name, got, want)
 		}
 	}
 }

@@ -24,15 +24,15 @@ func CursorAfter(id string) string {
 	return base64.RawURLEncoding.EncodeToString([]byte(cursorPrefix + id))
 }
 
-// After returns the ID of the last item on the previous page, or "" for the first page.
-func (p PageParams) After() (string, error) {
+// LastSeenID returns the ID of the last item on the previous page, or "" for the first page.
+func (p PageParams) LastSeenID() (string, error) {
 	if p.Cursor == "" {
 		return "", nil
 	}
 	decoded, err := base64.RawURLEncoding.DecodeString(p.Cursor)
 	id, ok := strings.CutPrefix(string(decoded), cursorPrefix)
 	if err != nil || !ok {
-		return "", Invalid("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", Truncate(p.Cursor))
+		return "", InvalidField("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", TruncateInput(p.Cursor))
 	}
 	return id, nil
 }
@@ -40,7 +40,7 @@ func (p PageParams) After() (string, error) {
 // Paginate returns page p of seq, with each item converted by view, and the cursor for the next
 // page. seq must be sorted by key.
 func Paginate[S, T any](p PageParams, seq iter.Seq[*S], key func(*S) string, view func(*S) T) (items []T, next string, err error) {
-	after, err := p.After()
+	after, err := p.LastSeenID()
 	if err != nil {
 		return nil, "", err
 	}

@@ -20,12 +20,13 @@ const (
 	// sustainedCapacitySeconds is how much unused allowance a tenant can accumulate. Three hours'
 	// worth is enough to add all the domains that it may have.
 	sustainedCapacitySeconds = 3 * 3600
-	// A tenant's peak rate is minPeakRate changes per second, or peakRateFraction of its hourly
-	// limit per second if that is more. It keeps the leader available for other tenants' writes.
-	minPeakRate      = 20
-	peakRateFraction = 0.001
-	// peakCapacitySeconds is the size of a burst, in seconds at the peak rate.
-	peakCapacitySeconds = 5
+	// A tenant's peak rate is minPeakChangesPerSecond changes per second, or
+	// peakFractionOfHourlyLimit of its hourly limit per second if that is more. It keeps the leader
+	// available for other tenants' writes.
+	minPeakChangesPerSecond   = 20
+	peakFractionOfHourlyLimit = 0.001
+	// burstSecondsAtPeakRate is the size of a burst, in seconds at the peak rate.
+	burstSecondsAtPeakRate = 5
 	// emergencyReserveSeconds is the part of the allowance that is reserved for rotating and
 	// revoking keys. Otherwise a thief could use a stolen token to keep the tenant from revoking
 	// them.
@@ -34,8 +35,8 @@ const (
 	// queryBytesPerChange of its query, whose reason is stored with the event.
 	bodyBytesPerChange  = 4 << 10
 	queryBytesPerChange = 256
-	// minPruneThreshold is the number of token buckets below which idle ones are not removed.
-	minPruneThreshold = 1024
+	// minBucketsToPrune is the number of token buckets below which idle ones are not removed.
+	minBucketsToPrune = 1024
 )
 
 // A RateLimiter limits the rate of each tenant's changes on one node. It is safe for concurrent
@@ -50,13 +51,13 @@ type RateLimiter struct {
 // measured in seconds, and a change costs the time needed to earn it, so a new hourly limit takes
 // effect with the next change.
 type tokenBucket struct {
-	updatedAt       time.Time
-	peak, sustained float64
+	updatedAt                         time.Time
+	peakAllowance, sustainedAllowance float64
 }
 
 // NewRateLimiter returns a limiter in which every tenant has its full allowance.
 func NewRateLimiter() *RateLimiter {
-	return &RateLimiter{buckets: map[string]*tokenBucket{}, pruneThreshold: minPruneThreshold}
+	return &RateLimiter{buckets: map[string]*tokenBucket{}, pruneThreshold: minBucketsToPrune}
 }
 
 // Spend deducts cost changes from the allowance of key and returns zero. If the allowance is
@@ -68,33 +69,33 @@ func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, emergency
 	b, ok := l.buckets[key]
 	if !ok {
 		l.prune(now)
-		b = &tokenBucket{updatedAt: now, peak: peakCapacitySeconds, sustained: sustainedCapacitySeconds}
+		b = &tokenBucket{updatedAt: now, peakAllowance: burstSecondsAtPeakRate, sustainedAllowance: sustainedCapacitySeconds}
 		l.buckets[key] = b
 	}
 	elapsed := max(0, now.Sub(b.updatedAt).Seconds()) // the clock may have been set back
 	b.updatedAt = now
-	b.peak = min(peakCapacitySeconds, b.peak+elapsed)
-	b.sustained = min(sustainedCapacitySeconds, b.sustained+elapsed)
+	b.peakAllowance = min(burstSecondsAtPeakRate, b.peakAllowance+elapsed)
+	b.sustainedAllowance = min(sustainedCapacitySeconds, b.sustainedAllowance+elapsed)
 
 	peakCost, sustainedCost := secondsPerChange(hourlyLimit)
 	required := sustainedCost
 	if !emergency {
 		required += emergencyReserveSeconds
 	}
-	if deficit := max(peakCost-b.peak, required-b.sustained); deficit > 0 {
+	if deficit := max(peakCost-b.peakAllowance, required-b.sustainedAllowance); deficit > 0 {
 		return time.Duration(math.Ceil(deficit)) * time.Second
 	}
-	b.peak, b.sustained = b.peak-cost*peakCost, b.sustained-cost*sustainedCost // a large request can make them negative
+	b.peakAllowance, b.sustainedAllowance = b.peakAllowance-cost*peakCost, b.sustainedAllowance-cost*sustainedCost // a large request can make them negative
 	return 0
 }
 
 // Prefixes of limiter keys. They contain spaces, so they cannot collide with tenant IDs.
 const (
-	sharedKeyPrefix  = "share of "
-	starterKeyPrefix = "first of "
-	// starterChangesPerHour is how many changes a new tenant can make without using the shared
+	sharedAllowanceKeyPrefix    = "share of "
+	newTenantAllowanceKeyPrefix = "first of "
+	// newTenantChangesPerHour is how many changes a new tenant can make without using the shared
 	// allowance. It is enough to add a few domains.
-	starterChangesPerHour = 10
+	newTenantChangesPerHour = 10
 )
 
 // SpendTenant is like [RateLimiter.Spend] for tenant t's allowance of the given kind of resource.
@@ -103,47 +104,48 @@ const (
 // An attacker can create hundreds of accounts, so new tenants in the same quota bucket also share
 // one allowance, apart from a few changes each.
 func (l *RateLimiter) SpendTenant(kind string, unitsPerChange int, t *accounts.Tenant, cost float64, emergency bool, now time.Time) (wait time.Duration) {
-	wait = l.Spend(kind+t.ID, unitsPerChange*t.ChangeLimit(), cost, emergency, now)
-	if wait > 0 || !t.IsNew() || l.Spend(kind+starterKeyPrefix+t.ID, unitsPerChange*starterChangesPerHour, cost, emergency, now) == 0 {
+	wait = l.Spend(kind+t.ID, unitsPerChange*t.HourlyChangeLimit(), cost, emergency, now)
+	if wait > 0 || !t.HasReducedLimits() || l.Spend(kind+newTenantAllowanceKeyPrefix+t.ID, unitsPerChange*newTenantChangesPerHour, cost, emergency, now) == 0 {
 		return wait
 	}
-	return l.Spend(kind+sharedKeyPrefix+t.QuotaBucket(), unitsPerChange*sharedHourlyLimit(t), cost, emergency, now)
+	return l.Spend(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), cost, emergency, now)
 }
 
 // sharedHourlyLimit returns the hourly limit that t shares with the other new tenants in its quota
 // bucket. The bucket of tenants that never verified a domain gets the full default, because it has
 // many members.
 func sharedHourlyLimit(t *accounts.Tenant) int {
-	if t.QuotaBucket() == "" {
-		return accounts.DefaultTenantChanges
+	if t.QuotaBucketKey() == "" {
+		return accounts.DefaultTenantChangesPerHour
 	}
-	return t.ChangeLimit()
+	return t.HourlyChangeLimit()
 }
 
-// ChargeTenant deducts an additional cost for a request that was admitted and turned out to be
+// ChargeTenantExtra deducts an additional cost for a request that was admitted and turned out to be
 // larger.
-func (l *RateLimiter) ChargeTenant(kind string, unitsPerChange int, t *accounts.Tenant, cost float64) {
-	l.charge(kind+t.ID, unitsPerChange*t.ChangeLimit(), cost)
-	if t.IsNew() {
-		l.charge(kind+sharedKeyPrefix+t.QuotaBucket(), unitsPerChange*sharedHourlyLimit(t), cost)
+func (l *RateLimiter) ChargeTenantExtra(kind string, unitsPerChange int, t *accounts.Tenant, cost float64) {
+	l.chargeUnconditionally(kind+t.ID, unitsPerChange*t.HourlyChangeLimit(), cost)
+	if t.HasReducedLimits() {
+		l.chargeUnconditionally(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), cost)
 	}
 }
 
-// charge deducts cost changes from the allowance of key, even if that makes it negative.
-func (l *RateLimiter) charge(key string, hourlyLimit int, cost float64) {
+// chargeUnconditionally deducts cost changes from the allowance of key, even if that makes it
+// negative.
+func (l *RateLimiter) chargeUnconditionally(key string, hourlyLimit int, cost float64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if b, ok := l.buckets[key]; ok {
 		peakCost, sustainedCost := secondsPerChange(hourlyLimit)
-		b.peak = b.peak - cost*peakCost
-		b.sustained = b.sustained - cost*sustainedCost
+		b.peakAllowance = b.peakAllowance - cost*peakCost
+		b.sustainedAllowance = b.sustainedAllowance - cost*sustainedCost
 	}
 }
 
 // secondsPerChange returns the time needed to earn one change at the peak rate and at the sustained
 // rate.
 func secondsPerChange(hourlyLimit int) (peakCost, sustainedCost float64) {
-	return 1 / max(minPeakRate, peakRateFraction*float64(hourlyLimit)), 3600 / float64(hourlyLimit)
+	return 1 / max(minPeakChangesPerSecond, peakFractionOfHourlyLimit*float64(hourlyLimit)), 3600 / float64(hourlyLimit)
 }
 
 // Len returns the number of token buckets in memory.
@@ -164,5 +166,5 @@ func (l *RateLimiter) prune(now time.Time) {
 			delete(l.buckets, key)
 		}
 	}
-	l.pruneThreshold = max(minPruneThreshold, 2*len(l.buckets))
+	l.pruneThreshold = max(minBucketsToPrune, 2*len(l.buckets))
 }

@@ -25,11 +25,11 @@ func spendChanges(l *RateLimiter, hourly int, start time.Time, seconds, perSecon
 func TestRateLimiterPeakAndSustainedRates(t *testing.T) {
 	l := NewRateLimiter()
 	now := time.Unix(1_800_000_000, 0)
-	if n := spendChanges(l, 3600, now, 1, 1000); n != peakCapacitySeconds*minPeakRate {
-		t.Errorf("allowed %d changes in a burst, want %d", n, peakCapacitySeconds*minPeakRate)
+	if n := spendChanges(l, 3600, now, 1, 1000); n != burstSecondsAtPeakRate*minPeakChangesPerSecond {
+		t.Errorf("allowed %d changes in a burst, want %d", n, burstSecondsAtPeakRate*minPeakChangesPerSecond)
 	}
-	if n := spendChanges(l, 3600, now.Add(time.Second), 10, 1000); n != 10*minPeakRate {
-		t.Errorf("allowed %d changes in the next 10 seconds, want %d", n, 10*minPeakRate)
+	if n := spendChanges(l, 3600, now.Add(time.Second), 10, 1000); n != 10*minPeakChangesPerSecond {
+		t.Errorf("allowed %d changes in the next 10 seconds, want %d", n, 10*minPeakChangesPerSecond)
 	}
 	day := 24 * 3600
 	n := spendChanges(l, 3600, now.Add(time.Minute), day, 100)
@@ -70,8 +70,8 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 		}
 		return allowed
 	}
-	if n := spendUpTo(&accounts.Tenant{ID: "agency"}, 300); n != peakCapacitySeconds*minPeakRate {
-		t.Errorf("a new tenant alone made %d changes in a burst, want %d", n, peakCapacitySeconds*minPeakRate)
+	if n := spendUpTo(&accounts.Tenant{ID: "agency"}, 300); n != burstSecondsAtPeakRate*minPeakChangesPerSecond {
+		t.Errorf("a new tenant alone made %d changes in a burst, want %d", n, burstSecondsAtPeakRate*minPeakChangesPerSecond)
 	}
 	allowed := 0
 	for range 24 * 60 {
@@ -80,7 +80,7 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 			allowed += spendUpTo(&accounts.Tenant{ID: fmt.Sprint("stranger", i)}, 100)
 		}
 	}
-	if limit := 24*accounts.DefaultTenantChanges + sustainedCapacitySeconds + 200*starterChangesPerHour*(24+3); allowed > limit {
+	if limit := 24*accounts.DefaultTenantChangesPerHour + sustainedCapacitySeconds + 200*newTenantChangesPerHour*(24+3); allowed > limit {
 		t.Errorf("200 accounts made %d changes in a day, want at most %d", allowed, limit)
 	}
 	if n := spendUpTo(&accounts.Tenant{ID: "customer"}, 20); n != 20 {
@@ -129,7 +129,7 @@ func TestRateLimiterToleratesClockGoingBack(t *testing.T) {
 func TestRateLimiterPrunesIdleBuckets(t *testing.T) {
 	l := NewRateLimiter()
 	now := time.Unix(1_800_000_000, 0)
-	for i := range minPruneThreshold {
+	for i := range minBucketsToPrune {
 		l.Spend(fmt.Sprint("early", i), 3600, 1, false, now)
 	}
 	l.Spend("late", 3600, 1, false, now.Add(4*time.Hour))

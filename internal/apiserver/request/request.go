@@ -19,9 +19,9 @@ type Request struct {
 	writer         http.ResponseWriter
 	AcceptLanguage string
 	Idempotency    state.Idempotency // zero unless the request is a write with an Idempotency-Key
-	Previous       *state.Result     // result of an earlier identical request, or nil
+	PreviousResult *state.Result     // result of an earlier identical request, or nil
 	// Precondition holds the If-Match and If-None-Match conditions of a write.
-	Precondition     state.Condition
+	Precondition     state.Precondition
 	confirmThreshold *int // the value of api.ConfirmThresholdHeader, or nil
 	// undoable is set on routes that only an admin may use. An admin replays an undo with full
 	// rights, so it must contain nothing that another scope could have written.
@@ -31,34 +31,34 @@ type Request struct {
 	// Undo lets a handler supply the undo request if it cannot be derived from GET responses. It is
 	// ignored unless the route is undoable.
 	Undo *api.UndoRequest
-	// StateOnly is set on the internal GET requests from which an undo request is derived. The
+	// IsUndoLookup is set on the internal GET requests from which an undo request is derived. The
 	// handler must then use only State, and not query DNS or other nodes.
-	StateOnly    bool
-	hasCommitted bool // part of the request is already in the log
+	IsUndoLookup      bool
+	isPartlyCommitted bool // part of the request is already in the log
 }
 
-type requestKey struct{}
+type requestContextKey struct{}
 
 // FromContext returns the [Request] in ctx. It panics if there is none.
-func FromContext(ctx context.Context) *Request { return ctx.Value(requestKey{}).(*Request) }
+func FromContext(ctx context.Context) *Request { return ctx.Value(requestContextKey{}).(*Request) }
 
 func (r *Request) attachTo(ctx context.Context) context.Context {
-	return context.WithValue(ctx, requestKey{}, r)
+	return context.WithValue(ctx, requestContextKey{}, r)
 }
 
-// NewNodeContext returns a context with a [Request] whose caller is the node itself, so that
-// background work can use a [Writer].
-func NewNodeContext(ctx context.Context, st state.State) context.Context {
-	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AnySender(), Source: LocalActorID}, State: st, writer: NewRecorder()}).attachTo(ctx)
+// ContextWithNodeAsCaller returns a context with a [Request] whose caller is the node itself, so
+// that background work can use a [Writer].
+func ContextWithNodeAsCaller(ctx context.Context, st state.State) context.Context {
+	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AllDomainsFilter(), ClientAddr: LocalActorID}, State: st, writer: NewRecorder()}).attachTo(ctx)
 }
 
-// SetIndex sets the X-Authd-Index response header to the log index of a write.
-func (r *Request) SetIndex(index uint64) {
+// SetLogIndexHeader sets the X-Authd-Index response header to the log index of a write.
+func (r *Request) SetLogIndexHeader(index uint64) {
 	r.writer.Header().Set("X-Authd-Index", strconv.FormatUint(index, 10))
 }
 
-// Warn adds a warning header to the response.
-func (r *Request) Warn(text string) { r.writer.Header().Add(api.WarningHeader, text) }
+// AddWarningHeader adds a warning header to the response.
+func (r *Request) AddWarningHeader(text string) { r.writer.Header().Add(api.WarningHeader, text) }
 
 // A StatusWriter is an [http.ResponseWriter] that records the status code.
 type StatusWriter struct {

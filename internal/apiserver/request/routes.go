@@ -31,10 +31,11 @@ type Routes struct {
 	API              huma.API
 	byPattern        map[string]route // keyed by mux pattern
 	// OpenAPIDocuments maps the URL path of each OpenAPI document to a function that returns it.
-	// [Routes.Finish] sets it.
+	// [Routes.RegisterOpenAPIRoutes] sets it.
 	OpenAPIDocuments map[string]func() []byte
-	// omitted maps the name of a schema to the properties that the documents leave out.
-	omitted map[string][]string
+	// omittedPropertiesBySchema maps the name of a schema to the properties that the documents
+	// leave out.
+	omittedPropertiesBySchema map[string][]string
 }
 
 // A RoutesConfig configures [NewRoutes].
@@ -47,18 +48,18 @@ type RoutesConfig struct {
 	Logger               *slog.Logger
 }
 
-// bulkTimeout replaces the server's read and write timeouts for imports and snapshots.
-const bulkTimeout = 10 * time.Minute
+// bulkRouteTimeout replaces the server's read and write timeouts for imports and snapshots.
+const bulkRouteTimeout = 10 * time.Minute
 
 // A route holds the properties of an operation that [Routes.Serve] checks before it calls the
 // handler.
 type route struct {
-	access      Access
-	maxBodySize int64  // in bytes
-	bulk        bool   // may take up to bulkTimeout
-	conditional bool   // honors If-Match and If-None-Match
-	mediaType   string // of the body, if it is not JSON
-	noBody      bool   // the operation takes no body
+	access                Access
+	maxBodySize           int64  // in bytes
+	usesBulkTimeout       bool   // may take up to bulkRouteTimeout
+	supportsPreconditions bool   // honors If-Match and If-None-Match
+	mediaType             string // of the body, if it is not JSON
+	noBody                bool   // the operation takes no body
 }
 
 // OpenAPI tags of the operations for applications. Nearly every application needs TagCustomers.
@@ -68,20 +69,20 @@ const (
 	TagSetup     = "Set-up page"
 )
 
-// A docSection is a section of an OpenAPI document. Each operation has the tag of one section.
-type docSection struct{ tag, description string }
+// A openAPISection is a section of an OpenAPI document. Each operation has the tag of one section.
+type openAPISection struct{ tag, description string }
 
-// applicationSections returns the sections of openapi.json.
-func applicationSections() []docSection {
-	return []docSection{
+// applicationOpenAPISections returns the sections of openapi.json.
+func applicationOpenAPISections() []openAPISection {
+	return []openAPISection{
 		{TagCustomers, "Add a customer's domain, see how it is, change its keys, remove it, and hear what happens. docs/api.md shows how."},
 		{TagSetup, "For a set-up page of your own. Most platforms send a link to authd's page."},
 	}
 }
 
-// operatorSections returns the sections of openapi-operators.json.
-func operatorSections() []docSection {
-	return []docSection{
+// operatorOpenAPISections returns the sections of openapi-operators.json.
+func operatorOpenAPISections() []openAPISection {
+	return []openAPISection{
 		{"Domains", "More about customers' domains: DNS checks, extra records, imports, and why mail fails."},
 		{"Keys", "DKIM keys of one domain, and rotations of many."},
 		{"Webhooks", "Events that authd sends to your application."},
@@ -93,8 +94,8 @@ func operatorSections() []docSection {
 
 // NewRoutes returns an empty set of routes.
 func NewRoutes(c RoutesConfig) *Routes {
-	rs := &Routes{config: c, AdmissionControl: newAdmission(c.MaxConcurrentDecodes), mux: http.NewServeMux(), byPattern: map[string]route{}, omitted: map[string][]string{}}
-	rs.API = humago.New(rs.mux, newHumaConfig((&strictDecoder{rs.AdmissionControl.Decoding}).decodeLimited))
+	rs := &Routes{config: c, AdmissionControl: newAdmission(c.MaxConcurrentDecodes), mux: http.NewServeMux(), byPattern: map[string]route{}, omittedPropertiesBySchema: map[string][]string{}}
+	rs.API = humago.New(rs.mux, newHumaConfig((&strictDecoder{rs.AdmissionControl.DecodeSlots}).decodeLimited))
 	rs.API.OpenAPI().Components.Responses = map[string]*huma.Response{"Problem": {
 		Description: "Problem", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: rs.Schema(api.Problem{})}},
 	}}
@@ -170,20 +171,20 @@ func (rs *Routes) RegisterRaw(op huma.Operation, access Access, handle http.Hand
 // addRoute records the access and limits of op, and adds the shared headers and error responses to
 // its documentation.
 func (rs *Routes) addRoute(op *huma.Operation, access Access) {
-	r := route{access: access, maxBodySize: api.MaxBodySize, conditional: access&SupportsPreconditions != 0}
+	r := route{access: access, maxBodySize: api.MaxBodySize, supportsPreconditions: access&SupportsPreconditions != 0}
 	if op.RequestBody != nil {
 		for media := range op.RequestBody.Content {
 			r.mediaType = media // there is only one
 		}
 	}
 	if op.MaxBodyBytes != 0 {
-		r.maxBodySize, r.bulk = op.MaxBodyBytes, true
+		r.maxBodySize, r.usesBulkTimeout = op.MaxBodyBytes, true
 	}
 	// huma rejects a body of exactly MaxBodyBytes.
 	op.MaxBodyBytes = r.maxBodySize + 1
 	op.BodyReadTimeout = rs.config.BodyReadTimeout
-	if r.bulk {
-		op.BodyReadTimeout = bulkTimeout
+	if r.usesBulkTimeout {
+		op.BodyReadTimeout = bulkRouteTimeout
 	}
 	op.Security = []map[string][]string{} // an empty list means that no token is needed
 	if access != AccessPublic {
@@ -195,10 +196,10 @@ func (rs *Routes) addRoute(op *huma.Operation, access Access) {
 	if IsWrite(op.Method) && access != AccessPublic && !rejectsIdempotencyKey(op.Method+" "+op.Path) {
 		maxLen := maxIdempotencyKeyLen
 		op.Parameters = append(op.Parameters, &huma.Param{
-			Name: state.IdempotencyField, In: "header", Description: idempotencyDoc, Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &maxLen},
+			Name: state.IdempotencyKeyHeader, In: "header", Description: idempotencyDoc, Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &maxLen},
 		})
 	}
-	if r.conditional {
+	if r.supportsPreconditions {
 		documentPreconditions(op)
 	}
 	if op.Responses == nil {
@@ -219,22 +220,22 @@ func (rs *Routes) Schema(v any) *huma.Schema {
 // OmitProperties leaves properties of v's schema out of the OpenAPI documents. Requests may still
 // have them.
 func (rs *Routes) OmitProperties(v any, properties ...string) {
-	rs.omitted[reflect.TypeOf(v).Name()] = properties
+	rs.omittedPropertiesBySchema[reflect.TypeOf(v).Name()] = properties
 }
 
 // documentedSchema returns the named schema without its omitted properties.
 func (rs *Routes) documentedSchema(name string) *huma.Schema {
 	s := *rs.API.OpenAPI().Components.Schemas.Map()[name]
 	s.Properties = maps.Clone(s.Properties)
-	for _, property := range rs.omitted[name] {
+	for _, property := range rs.omittedPropertiesBySchema[name] {
 		delete(s.Properties, property)
 	}
 	return &s
 }
 
-// ExtraResponse returns a value for [huma.Operation.Responses] that documents an additional status
-// with a JSON body.
-func (rs *Routes) ExtraResponse(status int, description string, body any) map[string]*huma.Response {
+// DocumentExtraResponse returns a value for [huma.Operation.Responses] that documents an additional
+// status with a JSON body.
+func (rs *Routes) DocumentExtraResponse(status int, description string, body any) map[string]*huma.Response {
 	return map[string]*huma.Response{strconv.Itoa(status): {Description: description, Content: JSONContent(rs.Schema(body))}}
 }
 
@@ -243,16 +244,16 @@ func JSONContent(s *huma.Schema) map[string]*huma.MediaType {
 	return map[string]*huma.MediaType{"application/json": {Schema: s}}
 }
 
-// Finish registers the routes that serve the OpenAPI documents. It must be called after all other
-// routes have been registered.
-func (rs *Routes) Finish() {
+// RegisterOpenAPIRoutes registers the routes that serve the OpenAPI documents. It must be called
+// after all other routes have been registered.
+func (rs *Routes) RegisterOpenAPIRoutes() {
 	rs.OpenAPIDocuments = map[string]func() []byte{}
 	for _, d := range []struct {
 		id, path, summary string
-		sections          []docSection
+		sections          []openAPISection
 	}{
-		{"openapi", "/openapi.json", "Describe what applications use", applicationSections()},
-		{"openapi-operators", "/openapi-operators.json", "Describe all other operations", operatorSections()},
+		{"openapi", "/openapi.json", "Describe what applications use", applicationOpenAPISections()},
+		{"openapi-operators", "/openapi-operators.json", "Describe all other operations", operatorOpenAPISections()},
 	} {
 		text := sync.OnceValue(func() []byte { return rs.buildOpenAPI(d.sections) }) // built lazily, because it is rarely requested
 		rs.OpenAPIDocuments[d.path] = text
@@ -274,14 +275,14 @@ func (rs *Routes) Finish() {
 	}
 }
 
-// patternDescriptionMember matches a schema member that huma uses for error messages and that is
+// patternDescriptionRegexp matches a schema member that huma uses for error messages and that is
 // not valid OpenAPI.
-var patternDescriptionMember = regexp.MustCompile(`"patternDescription":"(?:[^"\\]|\\.)*",`)
+var patternDescriptionRegexp = regexp.MustCompile(`"patternDescription":"(?:[^"\\]|\\.)*",`)
 
 var schemaRefPattern = regexp.MustCompile(`"#/components/schemas/([^"]+)"`)
 
 // buildOpenAPI returns an OpenAPI document with the given sections. The output is deterministic.
-func (rs *Routes) buildOpenAPI(sections []docSection) []byte {
+func (rs *Routes) buildOpenAPI(sections []openAPISection) []byte {
 	full := rs.API.OpenAPI()
 	doc, components := *full, *full.Components
 	components.Schemas = huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer)
@@ -290,7 +291,7 @@ func (rs *Routes) buildOpenAPI(sections []docSection) []byte {
 		doc.Tags = append(doc.Tags, &huma.Tag{Name: c.tag, Description: c.description})
 	}
 	inSections := func(op *huma.Operation) bool {
-		return slices.ContainsFunc(sections, func(c docSection) bool { return slices.Contains(op.Tags, c.tag) })
+		return slices.ContainsFunc(sections, func(c openAPISection) bool { return slices.Contains(op.Tags, c.tag) })
 	}
 	doc.Paths = filterPaths(full.Paths, inSections)
 	doc.Webhooks = filterPaths(full.Webhooks, inSections)
@@ -308,7 +309,7 @@ func (rs *Routes) buildOpenAPI(sections []docSection) []byte {
 			continue
 		}
 		var b bytes.Buffer
-		if err := json.Indent(&b, patternDescriptionMember.ReplaceAll(data, nil), "", "  "); err != nil {
+		if err := json.Indent(&b, patternDescriptionRegexp.ReplaceAll(data, nil), "", "  "); err != nil {
 			panic(err)
 		}
 		b.WriteByte('\n')

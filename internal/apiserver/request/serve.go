@@ -28,7 +28,7 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 	recorder := NewRecorder()
 	rs.mux.ServeHTTP(recorder, r)
 	if recorder.Status == http.StatusMethodNotAllowed {
-		return "", Errorf(http.StatusMethodNotAllowed, api.CodeMethodNotAllowed, "", "this path has no method %s: "+openAPIHint, Truncate(r.Method)).
+		return "", Errorf(http.StatusMethodNotAllowed, api.CodeMethodNotAllowed, "", "this path has no method %s: "+openAPIHint, TruncateInput(r.Method)).
 			WithHeader("Allow", recorder.header.Get("Allow"))
 	}
 	return "", PathNotFound()
@@ -69,7 +69,7 @@ func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 // precondition and confirmation headers into req. It also extends the deadlines of bulk requests.
 func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Request) (p *Error) {
 	if !rt.access.Allows(req.Caller) {
-		p := Forbidden("", "the token's scope %q does not allow %s", req.Caller.Scope, r.Method+" "+Truncate(r.URL.Path))
+		p := Forbidden("", "the token's scope %q does not allow %s", req.Caller.Scope, r.Method+" "+TruncateInput(r.URL.Path))
 		if r.URL.Path == "/v1/setup" {
 			p.Detail += ": send the secret of a set-up link instead"
 		}
@@ -96,10 +96,10 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 			want = "Content-Type: " + rt.mediaType
 		}
 		return Errorf(http.StatusUnsupportedMediaType, api.CodeUnsupportedMediaType, "Content-Type",
-			"a body of type %q is not accepted; send %s", Truncate(contentType), want)
+			"a body of type %q is not accepted; send %s", TruncateInput(contentType), want)
 	}
-	if rt.bulk {
-		deadline := time.Now().Add(bulkTimeout)
+	if rt.usesBulkTimeout {
+		deadline := time.Now().Add(bulkRouteTimeout)
 		c := http.NewResponseController(w)
 		// Some writers, such as those in tests, do not support deadlines.
 		_, _ = c.SetReadDeadline(deadline), c.SetWriteDeadline(deadline)
@@ -131,7 +131,7 @@ func rejectUnexpectedBody(r *http.Request, rt route) *Error {
 		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
 	}
 	if body := strings.TrimSpace(string(text)); body != "" && body != "{}" && body != "null" {
-		return Invalid("", "this call takes no body. What it takes is in its address, such as ?name=value: "+openAPIHint)
+		return InvalidField("", "this call takes no body. What it takes is in its address, such as ?name=value: "+openAPIHint)
 	}
 	return nil
 }
@@ -162,9 +162,9 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 		"this token or its tenant has too many requests in progress: this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
 }
 
-// rateLimitedDelay delays the response to a rate-limited request, so that a client that ignores
-// Retry-After cannot keep the processors busy.
-const rateLimitedDelay = 100 * time.Millisecond
+// rateLimitedResponseDelay delays the response to a rate-limited request, so that a client that
+// ignores Retry-After cannot keep the processors busy.
+const rateLimitedResponseDelay = 100 * time.Millisecond
 
 // checkRateLimit charges a write to the tenant whose own token sent it. The platform's tokens are
 // not limited.
@@ -178,7 +178,7 @@ func (rs *Routes) checkRateLimit(r *http.Request, pattern string, st state.State
 	}
 	size := max(0, r.ContentLength)
 	if r.ContentLength < 0 {
-		r.Body = &meteredBody{ReadCloser: r.Body, charge: func(changes float64) { rs.config.RateLimiter.ChargeTenant("", 1, tenant, changes) }}
+		r.Body = &meteredBody{ReadCloser: r.Body, charge: func(changes float64) { rs.config.RateLimiter.ChargeTenantExtra("", 1, tenant, changes) }}
 	}
 	wait := rs.config.RateLimiter.SpendTenant("", 1, tenant, float64(1+size/bodyBytesPerChange+int64(len(r.URL.RawQuery)/queryBytesPerChange)), isEmergencyRoute(pattern), rs.config.Now())
 	if wait == 0 {
@@ -186,18 +186,18 @@ func (rs *Routes) checkRateLimit(r *http.Request, pattern string, st state.State
 	}
 	rs.config.OnReject("changes")
 	select {
-	case <-time.After(rateLimitedDelay):
+	case <-time.After(rateLimitedResponseDelay):
 	case <-r.Context().Done():
 	}
 	return Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 		"this attempt changed nothing: the tokens of tenant %q have reached their limit of changes, %d an hour on average%s; try again in %s, or ask the operator for more",
-		tenant.ID, tenant.ChangeLimit(), sharedLimitHint(tenant), wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		tenant.ID, tenant.HourlyChangeLimit(), sharedLimitHint(tenant), wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 // sharedLimitHint returns a suffix for the error message that explains why a new tenant can be
 // limited after only a few changes.
 func sharedLimitHint(tenant *accounts.Tenant) string {
-	if tenant.IsNew() {
+	if tenant.HasReducedLimits() {
 		return ", and fewer while many other new tenants make some"
 	}
 	return ""
@@ -211,16 +211,16 @@ func isEmergencyRoute(pattern string) bool {
 // A meteredBody charges a request body of unknown length to the rate limit as it is read.
 type meteredBody struct {
 	io.ReadCloser
-	size   int64
-	charge func(changes float64)
+	bytesRead int64
+	charge    func(changes float64)
 }
 
 func (b *meteredBody) Read(p []byte) (n int, err error) {
 	n, err = b.ReadCloser.Read(p)
-	before := b.size / bodyBytesPerChange
-	b.size += int64(n)
-	if b.size/bodyBytesPerChange > before {
-		b.charge(float64(b.size/bodyBytesPerChange - before))
+	before := b.bytesRead / bodyBytesPerChange
+	b.bytesRead += int64(n)
+	if b.bytesRead/bodyBytesPerChange > before {
+		b.charge(float64(b.bytesRead/bodyBytesPerChange - before))
 	}
 	return n, err
 }

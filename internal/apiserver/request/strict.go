@@ -13,20 +13,20 @@ import (
 )
 
 const (
-	maxJSONDepth    = 16      // no request needs more than six levels
-	maxJSONElements = 100_000 // per array or object; a two-byte element can take hundreds in memory
-	largeBodySize   = 64 << 10
+	maxJSONDepth       = 16      // no request needs more than six levels
+	maxJSONElements    = 100_000 // per array or object; a two-byte element can take hundreds in memory
+	largeBodyThreshold = 64 << 10
 )
 
 // A strictDecoder decodes JSON request bodies. It limits how many large bodies are decoded
 // concurrently, because hundreds of them would starve Raft's goroutines and cause elections.
-type strictDecoder struct{ slots chan struct{} }
+type strictDecoder struct{ largeBodySlots chan struct{} }
 
 // decodeLimited is like decode, but waits for a free slot if data is large.
 func (s *strictDecoder) decodeLimited(data []byte, v any) error {
-	if len(data) > largeBodySize {
-		s.slots <- struct{}{}
-		defer func() { <-s.slots }()
+	if len(data) > largeBodyThreshold {
+		s.largeBodySlots <- struct{}{}
+		defer func() { <-s.largeBodySlots }()
 	}
 	return s.decode(data, v)
 }
@@ -55,7 +55,7 @@ func (s *strictDecoder) decode(data []byte, v any) error {
 		case errors.Is(err, io.ErrUnexpectedEOF):
 			return errors.New("the body ends in the middle of a JSON value")
 		}
-		return fmt.Errorf("the body is not JSON: %s", Truncate(jsonErr.Error()))
+		return fmt.Errorf("the body is not JSON: %s", TruncateInput(jsonErr.Error()))
 	}
 	return err
 }
@@ -111,12 +111,12 @@ func fieldErrorf(pointer jsontext.Pointer, format string, args ...any) error {
 		if path.Len() > 0 {
 			path.WriteByte('.')
 		}
-		path.WriteString(Truncate(name))
+		path.WriteString(TruncateInput(name))
 	}
 	if path.Len() == 0 {
 		return fmt.Errorf("the body "+format, args...)
 	}
-	return errors.New(fieldErrorPrefix + strconv.Quote(Truncate(path.String())) + " " + fmt.Sprintf(format, args...))
+	return errors.New(fieldErrorPrefix + strconv.Quote(TruncateInput(path.String())) + " " + fmt.Sprintf(format, args...))
 }
 
 // cutFieldError splits the text of an error from [fieldErrorf] into the field's name and the

@@ -82,7 +82,7 @@ func TestDecodeRejectsInvalidJSON(t *testing.T) {
 		"an object for a string":       {`{"tags":{"a":{}}}`, "tags.a", "cannot be an object"},
 		"a boolean for a number":       {`{"count":true}`, "count", "cannot be true or false"},
 		"a long list":                  {`{"inner":[` + strings.Repeat("{},", maxJSONElements) + `{}]}`, "inner", "at most 100000"},
-		"a wide object":                {`{"tags":{` + tooManyMembers() + `}}`, "tags", "at most 100000"},
+		"a wide object":                {`{"tags":{` + tooManyJSONMembers() + `}}`, "tags", "at most 100000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := new(strictDecoder).decode([]byte(c.text), new(testBody))
@@ -97,8 +97,8 @@ func TestDecodeRejectsInvalidJSON(t *testing.T) {
 	}
 }
 
-// tooManyMembers returns the members of a JSON object that exceeds maxJSONElements by one.
-func tooManyMembers() string {
+// tooManyJSONMembers returns the members of a JSON object that exceeds maxJSONElements by one.
+func tooManyJSONMembers() string {
 	var b strings.Builder
 	for i := range maxJSONElements {
 		fmt.Fprintf(&b, `"%d":"",`, i)
@@ -159,7 +159,7 @@ func TestDecodeErrorsAreShort(t *testing.T) {
 }
 
 // The cost of a long member name must not be paid again for each element of the list below it.
-func TestDecodeIsLinear(t *testing.T) {
+func TestDecodeCostIsLinearInBodySize(t *testing.T) {
 	text := `{"tags":{"` + strings.Repeat("a", 1<<19) + `":[` + strings.Repeat("0,", 1<<16) + `0]}}`
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)

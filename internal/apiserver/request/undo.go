@@ -46,7 +46,7 @@ func (rs *Routes) newUndoFinder(r *http.Request, pattern string, caller Identity
 		path += "?" + query.Encode()
 	}
 	get := func(st state.State) (out map[string]any) {
-		req := &Request{Caller: caller, State: st, writer: NewRecorder(), StateOnly: true}
+		req := &Request{Caller: caller, State: st, writer: NewRecorder(), IsUndoLookup: true}
 		getReq, err := http.NewRequestWithContext(req.attachTo(r.Context()), http.MethodGet, path, nil)
 		if err != nil {
 			return nil
@@ -64,7 +64,7 @@ func (rs *Routes) newUndoFinder(r *http.Request, pattern string, caller Identity
 			return nil
 		}
 		if isRecords && oldValue != nil && newValue != nil {
-			return NewUndo(http.MethodPatch, path, map[string]any{"items": changedRRsets(oldValue["items"].([]any), newValue["items"].([]any))})
+			return NewUndo(http.MethodPatch, path, map[string]any{"items": oldVersionsOfChangedRRsets(oldValue["items"].([]any), newValue["items"].([]any))})
 		}
 		return rs.undoForObject(item, path, oldValue, newValue)
 	}
@@ -79,11 +79,11 @@ func (rs *Routes) undoForObject(item *huma.PathItem, path string, oldValue, newV
 	}
 	switch {
 	case oldValue == nil && item.Delete != nil:
-		return NewDeleteUndo(path)
+		return NewUndoByDeletion(path)
 	case oldValue == nil, newValue == nil && !isUpsert(op):
 		return nil
 	}
-	body := rs.changedFields(oldValue, newValue, op.RequestBody.Content["application/json"].Schema)
+	body := rs.oldValuesOfChangedFields(oldValue, newValue, op.RequestBody.Content["application/json"].Schema)
 	if len(body) == 0 {
 		return nil
 	}
@@ -95,13 +95,14 @@ func NewUndo(method, path string, body any) *api.UndoRequest {
 	return &api.UndoRequest{Method: method, Path: path, Body: bytes.TrimSpace(EncodeJSON(body))}
 }
 
-// NewDeleteUndo returns the undo request for the creation of the object at path.
-func NewDeleteUndo(path string) *api.UndoRequest {
+// NewUndoByDeletion returns the undo request for the creation of the object at path.
+func NewUndoByDeletion(path string) *api.UndoRequest {
 	return &api.UndoRequest{Method: http.MethodDelete, Path: path}
 }
 
-// changedFields returns the old values of the fields in schema that have changed or are required.
-func (rs *Routes) changedFields(oldValue, newValue map[string]any, schema *huma.Schema) map[string]any {
+// oldValuesOfChangedFields returns the old values of the fields in schema that have changed or are
+// required.
+func (rs *Routes) oldValuesOfChangedFields(oldValue, newValue map[string]any, schema *huma.Schema) map[string]any {
 	if schema.Ref != "" {
 		schema = rs.API.OpenAPI().Components.Schemas.SchemaFromRef(schema.Ref)
 	}
@@ -114,7 +115,7 @@ func (rs *Routes) changedFields(oldValue, newValue map[string]any, schema *huma.
 		}
 		oldObject, isObject := oldField.(map[string]any)
 		if newObject, ok := newField.(map[string]any); ok && isObject && (field.Ref != "" || len(field.Properties) > 0) {
-			out[name] = rs.changedFields(oldObject, newObject, field)
+			out[name] = rs.oldValuesOfChangedFields(oldObject, newObject, field)
 			continue
 		}
 		out[name] = oldField
@@ -141,9 +142,9 @@ func emptyValueLike(v any) any {
 	return reflect.Zero(reflect.TypeOf(v)).Interface()
 }
 
-// changedRRsets returns the old version of each RRset that has changed. An RRset that did not exist
-// before is returned without values, which removes it.
-func changedRRsets(oldSets, newSets []any) []any {
+// oldVersionsOfChangedRRsets returns the old version of each RRset that has changed. An RRset that
+// did not exist before is returned without values, which removes it.
+func oldVersionsOfChangedRRsets(oldSets, newSets []any) []any {
 	byName := func(list []any) map[[2]any]map[string]any {
 		out := map[[2]any]map[string]any{}
 		for _, rrset := range list {

@@ -79,9 +79,9 @@ func ViewEvent(st state.State, caller Identity, e *audit.Event) api.Event {
 
 // ViewSettings converts the cluster's settings to their API form.
 func ViewSettings(s state.Settings) api.Settings {
-	out := api.Settings{VerificationDisabled: s.VerificationDisabled, Brand: s.Brand, FallbackDomain: s.FallbackParent.Host()}
-	if s.HiddenNodes {
-		out.HiddenNodes = &s.HiddenNodes
+	out := api.Settings{VerificationDisabled: s.VerificationDisabled, Brand: s.Brand, FromRewriteBase: s.FromRewriteBase.Host()}
+	if s.HideNodesBehindSecondaries {
+		out.HiddenNodes = &s.HideNodesBehindSecondaries
 	}
 	if s.DMARCReportHost != "" {
 		out.DMARCReportHost = new(s.DMARCReportHost.Host())

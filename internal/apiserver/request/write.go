@@ -53,10 +53,11 @@ type Writer struct {
 	// WaitPropagated blocks until all serving nodes have applied index and answer the questions
 	// accordingly.
 	WaitPropagated func(ctx context.Context, index uint64, questions ...zone.Question) error
-	// Warnings describes anything that commands break and that the response does not already show.
-	Warnings func(before, after state.State, commands []state.Command) []string
-	OnReject func(reason string) // called for each rejected request, for metrics
-	Logger   *slog.Logger
+	// DescribeBreakage describes anything that commands break and that the response does not
+	// already show.
+	DescribeBreakage func(before, after state.State, commands []state.Command) []string
+	OnReject         func(reason string) // called for each rejected request, for metrics
+	Logger           *slog.Logger
 }
 
 // Propose replicates commands as one batch, and returns their results and log index. A rejection is
@@ -74,7 +75,7 @@ func (i Identity) Actor(reason string) cluster.Actor {
 	case i.Token == nil && i.ID == LocalActorID:
 		kind = state.ActorNode
 	}
-	return cluster.Actor{ID: i.ID, Kind: kind, Source: i.Source, Reason: reason}
+	return cluster.Actor{ID: i.ID, Kind: kind, ClientAddress: i.ClientAddr, Reason: reason}
 }
 
 // ProposeAs is like [Writer.Propose], but records actor instead of the request's caller.
@@ -86,10 +87,10 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 		return nil, 0, confirmErr
 	}
 	if undo != nil {
-		actor.Undo = bytes.TrimSpace(EncodeJSON(undo))
+		actor.UndoRequest = bytes.TrimSpace(EncodeJSON(undo))
 	}
-	if len(actor.Undo) > state.MaxUndoSize {
-		actor.Undo = nil
+	if len(actor.UndoRequest) > state.MaxUndoRequestSize {
+		actor.UndoRequest = nil
 		warnings = append(warnings, "this change cannot be undone: what it replaced is too long for the audit log")
 	}
 	proposeCtx, cancel := context.WithTimeout(ctx, ProposeTimeout)
@@ -106,16 +107,16 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 			p.Detail = "this attempt changed nothing: the platform takes no changes for now"
 		}
 		wr.Logger.Warn("write not confirmed", "code", p.Code, "error", err)
-		if req.hasCommitted && p.Code != api.CodeOutcomeUnknown {
+		if req.isPartlyCommitted && p.Code != api.CodeOutcomeUnknown {
 			p = Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
 				"a part of this request was carried out, and the rest was not: send it again, and only the rest is done")
 		}
 		return nil, 0, p
 	}
-	req.hasCommitted = true
-	req.SetIndex(index)
+	req.isPartlyCommitted = true
+	req.SetLogIndexHeader(index)
 	for _, text := range warnings {
-		req.Warn(text)
+		req.AddWarningHeader(text)
 	}
 	if len(results) > 0 {
 		req.setReplayedHeader(results[0])
@@ -128,7 +129,7 @@ func (wr *Writer) undoRequest(req *Request, commands []state.Command) *api.UndoR
 	if !req.undoable {
 		return nil
 	}
-	if req.Undo != nil || req.findUndo == nil || req.hasCommitted {
+	if req.Undo != nil || req.findUndo == nil || req.isPartlyCommitted {
 		return req.Undo
 	}
 	st := wr.Replica.State()
@@ -167,7 +168,7 @@ func (wr *Writer) WriteAll(ctx context.Context, w WaitParam, reason string, comm
 			return nil, FromRejection(r.Rejection)
 		}
 	}
-	return results, wr.WaitIfRequested(ctx, w, index, wr.PropagationQuestions(ctx, w, commands, results)...)
+	return results, wr.AwaitPropagationIfRequested(ctx, w, index, wr.PropagationQuestions(ctx, w, commands, results)...)
 }
 
 // DryRun applies batch to a copy of st and returns the first rejection. Call it before
@@ -198,7 +199,7 @@ func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, command
 	}
 	after := wr.Replica.State()
 	for i, c := range commands {
-		list = append(list, state.ChangedQuestions(FromContext(ctx).State, after, c, results[i])...)
+		list = append(list, state.QuestionsWithChangedAnswers(FromContext(ctx).State, after, c, results[i])...)
 		if len(list) >= maxPropagationQuestions {
 			return list[:maxPropagationQuestions]
 		}
@@ -206,9 +207,9 @@ func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, command
 	return list
 }
 
-// WaitIfRequested does nothing unless the request has ?wait=served. In that case, it waits until
-// every serving node has applied index and answers the questions as this node does.
-func (wr *Writer) WaitIfRequested(ctx context.Context, w WaitParam, index uint64, questions ...zone.Question) error {
+// AwaitPropagationIfRequested does nothing unless the request has ?wait=served. In that case, it
+// waits until every serving node has applied index and answers the questions as this node does.
+func (wr *Writer) AwaitPropagationIfRequested(ctx context.Context, w WaitParam, index uint64, questions ...zone.Question) error {
 	if w.Wait == "" {
 		return nil
 	}
@@ -216,7 +217,7 @@ func (wr *Writer) WaitIfRequested(ctx context.Context, w WaitParam, index uint64
 	defer cancel()
 	if err := wr.WaitPropagated(waitCtx, index, questions...); err != nil {
 		return Errorf(http.StatusGatewayTimeout, api.CodePropagationTimeout, "wait",
-			"the change is committed at index %d, but not every serving node has confirmed it%s", index, FromContext(ctx).Caller.RedactDetail(": "+err.Error()))
+			"the change is committed at index %d, but not every serving node has confirmed it%s", index, FromContext(ctx).Caller.RedactForTenant(": "+err.Error()))
 	}
 	return nil
 }

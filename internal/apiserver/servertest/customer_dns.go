@@ -17,16 +17,17 @@ type FakeCustomerDNS struct {
 	// ApexDelegated makes the NS query for the registered domain succeed despite Err, as if the
 	// customer had delegated the whole domain to NS.
 	ApexDelegated bool
-	// Server is the name of the responding server. It defaults to one of an unknown provider.
-	Server string
+	// RespondingServer is the name of the responding server. It defaults to one of an unknown
+	// provider.
+	RespondingServer string
 	// CNAMEs maps names, which may be wildcards, to their targets.
 	CNAMEs map[string]string
 	// MX, if not empty, is the mail exchanger of every name.
 	MX zone.Name
 	// TXT, if not nil, returns the TXT records of a name.
 	TXT func(name string) []string
-	// TargetsUnreachable makes every name a CNAME whose target does not respond.
-	TargetsUnreachable bool
+	// CNAMETargetsUnreachable makes every name a CNAME whose target does not respond.
+	CNAMETargetsUnreachable bool
 }
 
 // Trace answers each question from the fields of d.
@@ -39,32 +40,32 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 			t.Zone = t.Zone.Parent()
 		}
 		if d.Err != nil && !(d.ApexDelegated && q.Type == zone.TypeNS && q.Name.NumLabels() == 2) {
-			t.Failures = []string{d.Err.Error()}
+			t.ServerFailures = []string{d.Err.Error()}
 			continue
 		}
-		v := dnsprobe.ServerView{Server: cmp.Or(d.Server, "a.nic.example") + "/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
+		v := dnsprobe.ServerView{Server: cmp.Or(d.RespondingServer, "a.nic.example") + "/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 		if target := cmp.Or(d.CNAMEs[q.Name.Host()], d.CNAMEs["*."+q.Name.Parent().Host()]); target != "" {
 			v.Aliases = []zone.Name{MustName(target)}
 			v.Outcome = dnsprobe.OutcomeOwnZone
-			v.Synthesized = d.CNAMEs[q.Name.Host()] == ""
+			v.FromWildcardOrDNAME = d.CNAMEs[q.Name.Host()] == ""
 		}
 		if q.Type == zone.TypeNS {
 			for _, n := range d.NS {
 				v.Outcome = dnsprobe.OutcomeRecords
-				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, Name: n, Value: n.String()})
+				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, TargetName: n, Value: n.String()})
 			}
 		}
 		if q.Type == zone.TypeMX && d.MX != "" {
 			v.Outcome = dnsprobe.OutcomeRecords
-			v.Records = []dnsprobe.RR{{Type: q.Type, Name: d.MX, Value: "10 " + d.MX.String()}}
+			v.Records = []dnsprobe.RR{{Type: q.Type, TargetName: d.MX, Value: "10 " + d.MX.String()}}
 		}
 		if q.Type == zone.TypeTXT && d.TXT != nil {
 			for _, text := range d.TXT(q.Name.Host()) {
 				v.Outcome = dnsprobe.OutcomeRecords
-				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text}})
+				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, TXTStrings: []string{text}})
 			}
 		}
-		if d.TargetsUnreachable {
+		if d.CNAMETargetsUnreachable {
 			v.Aliases = []zone.Name{MustName("silent.example")}
 			v.Outcome = dnsprobe.OutcomeUnknown
 			v.Records = nil

@@ -39,7 +39,7 @@ func (e *Env) ObserveDKIMRecords(domain string, records ...state.ObservedRecord)
 	if d.State == state.DomainPending {
 		e.ConfirmStandbys(d.ID.String())
 	}
-	cmd := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount())}
+	cmd := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.NumRecordsToCheck())}
 	for i := range cmd.Records {
 		cmd.Records[i].Status = state.StatusMissing
 	}
@@ -70,7 +70,7 @@ func (e *Env) GetRotation(id string) api.BulkRotation {
 }
 
 // ReportVendorState commits a connector's report of a domain's state at a mail vendor.
-func (e *Env) ReportVendorState(domain, vendor string, status state.VendorState, reason string) {
+func (e *Env) ReportVendorState(domain, vendor string, status state.VendorDomainState, reason string) {
 	e.Helper()
 	e.MustApply(state.RecordVendorStatus{Name: vendor, Domains: []state.VendorDomainReport{{Domain: e.DomainByName(domain).ID, VendorReport: state.VendorReport{State: status, Reason: reason}}}})
 }
@@ -85,5 +85,5 @@ func (e *Env) ReportVendorAccount(vendor, problem string) {
 // GetDomainAs returns a domain from the API, using the token of the given scope.
 func (e *Env) GetDomainAs(scope, domain string) api.Domain {
 	e.Helper()
-	return Decode[api.Domain](e, e.As(scope, "GET", "/v1/domains/"+domain, ""))
+	return Decode[api.Domain](e, e.DoAs(scope, "GET", "/v1/domains/"+domain, ""))
 }

@@ -36,13 +36,13 @@ import (
 type Env struct {
 	*testing.T
 	*Replica
-	Handler   *apiserver.Handler
-	Config    apiserver.Config // use Configure to change it
-	DNS       *FakeCustomerDNS // the customers' name servers
-	LogBuffer *bytes.Buffer
-	Now       time.Time // use SetTime to change it
-	clock     atomic.Pointer[time.Time]
-	Tokens    map[string]string // secrets, keyed by scope
+	Handler       *apiserver.Handler
+	Config        apiserver.Config // use Configure to change it
+	DNS           *FakeCustomerDNS // the customers' name servers
+	LogBuffer     *bytes.Buffer
+	Now           time.Time // use SetTime to change it
+	clock         atomic.Pointer[time.Time]
+	TokensByScope map[string]string // secrets, keyed by scope
 }
 
 // SetTime sets the server's clock. It is safe to call while background work from an earlier request
@@ -65,11 +65,11 @@ func LoadCatalog(t testing.TB) *i18n.Catalog {
 // newEnv returns an Env that serves the state of r.
 func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 	t.Helper()
-	e := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, Tokens: map[string]string{}}
+	e := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, TokensByScope: map[string]string{}}
 	e.SetTime(time.Unix(e.ClusterTime, 0))
 	e.Config = apiserver.Config{
-		ConfirmTimeout: time.Millisecond,
-		Replica:        e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica, KeyAccessLog: e.Replica, Keyring: e.Replica, DigestSigner: e.Replica, KeyUsage: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, Logger: slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
+		StandbyConfirmTimeout: time.Millisecond,
+		Replica:               e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica, KeyAccessLog: e.Replica, Keyring: e.Replica, DigestSigner: e.Replica, KeyUsage: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, Logger: slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
 		NodeID: "node-1", Version: "test", Now: func() time.Time { return *e.clock.Load() },
 		Webhooks: apiserver.NewWebhooks(webhook.New([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, time.Now), e.Replica.DerivedKey, time.Now),
 		Catalog:  LoadCatalog(t),
@@ -94,11 +94,11 @@ func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apise
 	r := newReplica()
 	r.CurrentState = e.State()
 	r.ClusterTime = e.ClusterTime
-	r.NumIDs = e.NumIDs
+	r.NumGeneratedIDs = e.NumGeneratedIDs
 	r.numSelectors = e.numSelectors
-	r.source = source
+	r.keySource = source
 	clone := newEnv(t, r, options)
-	maps.Copy(clone.Tokens, e.Tokens)
+	maps.Copy(clone.TokensByScope, e.TokensByScope)
 	return clone
 }
 
@@ -108,13 +108,13 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
 	e := newEnv(t, newReplica(), options)
 	for _, scope := range []string{"admin", "read", "support", "signer", "backup", "edge", "metrics", "app"} {
-		e.AddToken(accounts.AccessToken{Scope: accounts.Scope(scope), EnforcesFrom: scope == "signer"})
+		e.AddToken(accounts.AccessToken{Scope: accounts.Scope(scope), SignerEnforcesFromDomains: scope == "signer"})
 	}
 	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}}
 	if results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion); err != nil || results[0].Rejection != nil {
 		e.Fatalf("set storage version: error %v, results %v", err, results)
 	}
-	e.SetVerification(false)
+	e.SetDNSVerification(false)
 	e.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
 	e.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.53"]}`)
 	e.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
@@ -139,9 +139,9 @@ func (e *Env) Configure(option func(*apiserver.Config)) {
 	}
 }
 
-// SetVerification enables or disables DNS verification. While it is disabled, all customers'
+// SetDNSVerification enables or disables DNS verification. While it is disabled, all customers'
 // records count as found.
-func (e *Env) SetVerification(enabled bool) {
+func (e *Env) SetDNSVerification(enabled bool) {
 	e.Helper()
 	s := state.Settings{ClusterID: "test", Brand: "k", VerificationDisabled: !enabled}
 	if results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, state.SetSettings{Settings: s}); err != nil || results[0].Rejection != nil {
@@ -158,7 +158,7 @@ func (e *Env) AddToken(access accounts.AccessToken) string {
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("add token: error %v, results %v", err, results)
 	}
-	e.Tokens[string(access.Scope)] = secret
+	e.TokensByScope[string(access.Scope)] = secret
 	return secret
 }
 
@@ -171,16 +171,16 @@ type Response struct {
 // Do sends a request with the admin token.
 func (e *Env) Do(method, path, body string) Response {
 	e.Helper()
-	return e.As("admin", method, path, body)
+	return e.DoAs("admin", method, path, body)
 }
 
-// As sends a request with the token of the given scope, or without a token if scope is empty.
-func (e *Env) As(scope, method, path, body string) Response {
+// DoAs sends a request with the token of the given scope, or without a token if scope is empty.
+func (e *Env) DoAs(scope, method, path, body string) Response {
 	e.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", "application/json")
 	if scope != "" {
-		r.Header.Set("Authorization", "Bearer "+e.Tokens[scope])
+		r.Header.Set("Authorization", "Bearer "+e.TokensByScope[scope])
 	}
 	return e.Send(r)
 }
@@ -229,9 +229,9 @@ func Decode[T any](t testing.TB, resp Response) (v T) {
 	return v
 }
 
-// Snapshot returns the encoded state, for checking whether anything has changed. It resets the
+// EncodedState returns the encoded state, for checking whether anything has changed. It resets the
 // applied index, because a rejected command advances that too.
-func (e *Env) Snapshot() []byte {
+func (e *Env) EncodedState() []byte {
 	e.Helper()
 	var b bytes.Buffer
 	st, _, _ := e.State().Apply(0, nil)
@@ -297,14 +297,14 @@ func ExpiredContext() (context.Context, context.CancelFunc) {
 // ForSubtest returns an Env that shares the server, replica and tokens of e, but reports failures
 // to t. Only e can set the server's clock.
 func (e *Env) ForSubtest(t *testing.T) *Env {
-	return &Env{T: t, Replica: e.Replica, Handler: e.Handler, Config: e.Config, DNS: e.DNS, LogBuffer: e.LogBuffer, Now: e.Now, Tokens: e.Tokens}
+	return &Env{T: t, Replica: e.Replica, Handler: e.Handler, Config: e.Config, DNS: e.DNS, LogBuffer: e.LogBuffer, Now: e.Now, TokensByScope: e.TokensByScope}
 }
 
 // DoContext is like [Env.Do], but uses ctx for the request.
 func (e *Env) DoContext(ctx context.Context, method, path, body string) Response {
 	e.Helper()
 	r := NewRequest(method, path, body).WithContext(ctx)
-	r.Header.Set("Authorization", "Bearer "+e.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+e.TokensByScope["admin"])
 	return e.Send(r)
 }
 
@@ -313,7 +313,7 @@ func (e *Env) PostAs(scope, path, mediaType, body string) Response {
 	e.Helper()
 	r := httptest.NewRequest("POST", path, strings.NewReader(body))
 	r.Header.Set("Content-Type", mediaType)
-	r.Header.Set("Authorization", "Bearer "+e.Tokens[scope])
+	r.Header.Set("Authorization", "Bearer "+e.TokensByScope[scope])
 	return e.Send(r)
 }
 
@@ -341,7 +341,7 @@ func (e *Env) ObserveRecords(d api.Domain, records ...state.RecordStatus) {
 		e.Fatal(err)
 	}
 	stored, _ := e.State().Domain(id)
-	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, stored.ObservedCount())}
+	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, stored.NumRecordsToCheck())}
 	for i := range c.Records {
 		c.Records[i] = state.ObservedRecord{Status: records[min(i, len(records)-1)], ProvesOwnership: i == 0}
 	}
@@ -368,7 +368,7 @@ func (e *Env) ConfirmStandbys(domainID string) {
 	var commands []state.Command
 	ring := d.Ring()
 	for _, k := range ring.Keys {
-		if ring.NeedsConfirmation(k) {
+		if ring.AwaitsNodeConfirmation(k) {
 			commands = append(commands, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, KeyID: k.ID}})
 		}
 	}
@@ -386,7 +386,7 @@ func (e *Env) ConfirmStandbys(domainID string) {
 // GetSigningKeys returns the signing document at path, using the token of the given scope.
 func (e *Env) GetSigningKeys(scope, path string) api.SigningDocument {
 	e.Helper()
-	resp := e.As(scope, "GET", path, "")
+	resp := e.DoAs(scope, "GET", path, "")
 	if resp.Code != http.StatusOK {
 		e.Fatalf("GET %s = %d %s, want 200\n%s", path, resp.Code, resp.Body, e.LogBuffer)
 	}
@@ -410,7 +410,7 @@ func (e *Env) ListIssues() (list []string) {
 
 // HasMetric reports whether the output of /metrics contains the given line.
 func (e *Env) HasMetric(line string) bool {
-	return strings.Contains(e.As("metrics", "GET", "/metrics", "").Body.String(), "\n"+line+"\n")
+	return strings.Contains(e.DoAs("metrics", "GET", "/metrics", "").Body.String(), "\n"+line+"\n")
 }
 
 // SelectorsByStage returns the selectors of d's keys, grouped by key stage.

@@ -22,16 +22,16 @@ import (
 func (r *Replica) NewID() (state.ID, error) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.NumIDs++
-	return state.ID{0: byte(r.NumIDs), 1: byte(r.NumIDs >> 8), 15: 1}, nil
+	r.NumGeneratedIDs++
+	return state.ID{0: byte(r.NumGeneratedIDs), 1: byte(r.NumGeneratedIDs >> 8), 15: 1}, nil
 }
 
 // NewDomainID is like NewID, and ignores the domain and tenant.
 func (r *Replica) NewDomainID(zone.Name, string) (state.ID, error) { return r.NewID() }
 
 // VerifyDomainID derives its result from the first byte of id, so that tests can choose it.
-func (r *Replica) VerifyDomainID(id state.ID, _ zone.Name, _ string) keyring.IDProof {
-	return keyring.IDProof(id[0] % 3)
+func (r *Replica) VerifyDomainID(id state.ID, _ zone.Name, _ string) keyring.DomainIDProof {
+	return keyring.DomainIDProof(id[0] % 3)
 }
 
 // DerivedKey returns the SHA-256 hash of purpose, and r.DerivedKeyErr.
@@ -62,7 +62,7 @@ func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, dom
 	id := uint32(1)
 	for _, list := range []*[]keys.Material{&active, &standby} {
 		for _, a := range algorithms {
-			pair, err := r.source.TakePair(ctx, a)
+			pair, err := r.keySource.TakePair(ctx, a)
 			if err != nil {
 				return nil, nil, err
 			}
@@ -92,7 +92,7 @@ func (r *Replica) newSelector() string {
 
 func (r *Replica) sealKey(domainID state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
 	sealed, err := r.KEKs.Seal(rand.Reader, keys.SealBinding{Owner: domainID.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
-	return keys.Material{Algorithm: p.Algorithm(), Selector: selector, Sealed: sealed, Payload: p.Payload(), ID: id}, err
+	return keys.Material{Algorithm: p.Algorithm(), Selector: selector, SealedPrivateKey: sealed, Payload: p.Payload(), SealedForKeyID: id}, err
 }
 
 // GenerateNextKeys returns a new standby key for each algorithm.
@@ -104,11 +104,11 @@ func (r *Replica) GenerateNextKeys(ctx context.Context, _ fairqueue.Flow, id sta
 	ring := d.Ring()
 	var list []keys.Material
 	for i, a := range algorithms {
-		pair, err := r.source.TakePair(ctx, a)
+		pair, err := r.keySource.TakePair(ctx, a)
 		if err != nil {
 			return nil, err
 		}
-		slot, err := ring.NextPlacement(a, r.ClusterTime)
+		slot, err := ring.NextIDAndSelector(a, r.ClusterTime)
 		if err != nil {
 			return nil, err
 		}
@@ -136,13 +136,13 @@ func (r *Replica) SealImportedKey(domainID state.ID, id uint32, selector string,
 
 // OpenKey decrypts the private key of k, unless r.FailReads is set.
 func (r *Replica) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
-	if r.FailReads {
+	if r.FailKeyOpensAndSnapshots {
 		return nil, errors.New("no such key-encryption key")
 	}
 	r.NumKeyOpens++
-	compact, err := r.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
+	compact, err := r.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.SealedPrivateKey)
 	if err != nil {
 		return nil, err
 	}
-	return keys.PairFromCompact(k.Payload, compact)
+	return keys.PairFromCompactKey(k.Payload, compact)
 }

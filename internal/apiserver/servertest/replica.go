@@ -29,29 +29,29 @@ import (
 // implements the interfaces in [apiserver.Config]. Its fields control the results of its methods,
 // and record their arguments.
 type Replica struct {
-	NodeIssues      []cluster.Issue // returned by Issues
-	NodeStats       cluster.Stats
-	NoDefaultBackup bool       // Status reports only the backups in Members
-	Mutex           sync.Mutex // guards the fields below
-	CurrentState    state.State
-	ClusterTime     int64  // in Unix seconds
-	NumIDs          uint16 // number of IDs generated
-	numSelectors    int
-	Actors          []cluster.Actor // the actor of each proposal
-	WaitedIndexes   []uint64        // the index of each WaitPropagated call
-	WaitedQuestions []zone.Question // from the last WaitPropagated call
+	NodeIssues              []cluster.Issue // returned by Issues
+	NodeStats               cluster.Stats
+	OmitDefaultBackupStatus bool       // Status reports only the backups in Members
+	Mutex                   sync.Mutex // guards the fields below
+	CurrentState            state.State
+	ClusterTime             int64  // in Unix seconds
+	NumGeneratedIDs         uint16 // number of IDs generated
+	numSelectors            int
+	ProposalActors          []cluster.Actor // the actor of each proposal
+	WaitedIndexes           []uint64        // the index of each WaitPropagated call
+	WaitedQuestions         []zone.Question // from the last WaitPropagated call
 
-	KEKShared bool // ShareKEK was called
+	KEKShared bool // ShareKEKOnJoin was called
 
-	KEKs   keys.KEKStore
-	source keys.PairSource
+	KEKs      keys.KEKStore
+	keySource keys.PairSource
 	// ProposeErr, if not nil, is returned by Propose. The commands are not applied, unless
-	// ApplyBeforeErr is set.
-	ProposeErr       error
-	UnreachableAddrs []netip.Addr // addresses at which no name server responds
-	ApplyBeforeErr   bool
-	Signatures       map[state.ID]uint64 // number of remote signatures, by domain
-	Lag              time.Duration       // time since this node was last caught up
+	// ApplyDespiteProposeErr is set.
+	ProposeErr             error
+	UnreachableAddrs       []netip.Addr // addresses at which no name server responds
+	ApplyDespiteProposeErr bool
+	SignaturesByDomain     map[state.ID]uint64 // number of remote signatures, by domain
+	Lag                    time.Duration       // time since this node was last caught up
 	// PropagationErr is returned by WaitPropagated.
 	PropagationErr error
 	// OnWaitApplied, if not nil, is called when WaitApplied would block.
@@ -59,40 +59,40 @@ type Replica struct {
 	// KeyReadErr is returned by RecordKeyRead, which otherwise appends to KeyReads.
 	KeyReadErr error
 	KeyReads   []auditlog.KeyRead
-	// BeforeNextProposal, if not nil, is applied once before the next proposal, as if another
-	// client had sent it.
-	BeforeNextProposal state.Command
-	// AfterNextProposal, if not nil, returns a command that is applied once between the next
+	// CommandBeforeNextProposal, if not nil, is applied once before the next proposal, as if
+	// another client had sent it.
+	CommandBeforeNextProposal state.Command
+	// CommandAfterNextProposal, if not nil, returns a command that is applied once between the next
 	// proposal and its response. It receives the ID of the domain that the proposal created or
 	// changed.
-	AfterNextProposal func(state.ID) state.Command
+	CommandAfterNextProposal func(state.ID) state.Command
 	// KeySourceBlocked makes GenerateInitialKeys block until its context ends.
 	KeySourceBlocked bool
-	// FailReads makes opening private keys and saving snapshots fail. NumKeyOpens counts the keys
-	// that were opened.
-	FailReads   bool
-	NumKeyOpens int
+	// FailKeyOpensAndSnapshots makes opening private keys and saving snapshots fail. NumKeyOpens
+	// counts the keys that were opened.
+	FailKeyOpensAndSnapshots bool
+	NumKeyOpens              int
 	// IsFollower makes another node the leader, until leadership is transferred.
 	IsFollower            bool
 	Members               []cluster.MemberStatus        // all nodes
 	KeyUsageLog           []string                      // one line for each key that a signer fetched or stopped using
 	KeyReports            map[uint32]keyusage.KeyReport // keyed by key ID
 	PendingPropagations   []leader.PropagationWait
-	LastCheck             leader.DNSCheckStatus              // default result for all domains
-	LastCheckByDomain     map[state.ID]leader.DNSCheckStatus // overrides LastCheck
+	DefaultDNSCheck       leader.DNSCheckStatus              // default result for all domains
+	DNSCheckByDomain      map[state.ID]leader.DNSCheckStatus // overrides DefaultDNSCheck
 	SuspectDomainIDs      []state.ID                         // domains with an unconfirmed DNS check failure
-	RequestedChecks       []state.ID                         // domains passed to CheckDNSSoon
+	RequestedDNSChecks    []state.ID                         // domains passed to CheckDNSSoon
 	RotationSignersResult keyusage.RotationSigners
-	// RecordedSigners holds the arguments of RecordSignerRequest. SignerStatuses is returned by
+	// SyncedAtBySigner holds the arguments of RecordSignerRequest. SignerStatuses is returned by
 	// Signers, and RevokedUses by RevokedKeyUses.
-	RecordedSigners map[keyusage.Signer]int64
-	SignerStatuses  []keyusage.SignerStatus
-	RevokedUses     []leader.RevokedKeyUse
-	// ParentCheck is returned by CheckParent.
-	ParentCheck         leader.ParentCheck
-	ParentCheckDeadline time.Time                // deadline of the last CheckParent call
-	SecondaryStates     []leader.SecondaryState  // returned by ListSecondaryStates
-	WebhookAttempts     []leader.DeliveryAttempt // the delivery attempts of every webhook
+	SyncedAtBySigner map[keyusage.Signer]int64
+	SignerStatuses   []keyusage.SignerStatus
+	RevokedUses      []leader.RevokedKeyUse
+	// ParentZoneCheck is returned by CheckParent.
+	ParentZoneCheck     leader.ParentCheck
+	ParentCheckDeadline time.Time               // deadline of the last CheckParent call
+	SecondaryStates     []leader.SecondaryState // returned by ListSecondaryStates
+	WebhookAttempts     []leader.WebhookAttempt // the delivery attempts of every webhook
 	// OnPropose, if not nil, is called at the start of each proposal, without holding Mutex.
 	OnPropose func()
 	// DerivedKeyErr is returned by DerivedKey.
@@ -102,8 +102,8 @@ type Replica struct {
 func newReplica() *Replica {
 	return &Replica{
 		CurrentState: state.Empty(), ClusterTime: 1_800_000_000,
-		KEKs: keys.NewMemoryKEKs([32]byte{1}), source: keystest.NewSource(),
-		Members: []cluster.MemberStatus{{Member: cluster.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true}, Leader: true, Healthy: true, Serving: true, AppliedIndex: 7}},
+		KEKs: keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
+		Members: []cluster.MemberStatus{{Member: cluster.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true}, Leader: true, Healthy: true, ServingDNS: true, AppliedIndex: 7}},
 	}
 }
 
@@ -123,10 +123,10 @@ func (r *Replica) PropagationWaits() []leader.PropagationWait {
 func (r *Replica) LastDNSCheck(_ context.Context, id state.ID) (leader.DNSCheckStatus, bool) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	if check, ok := r.LastCheckByDomain[id]; ok {
+	if check, ok := r.DNSCheckByDomain[id]; ok {
 		return check, true
 	}
-	return r.LastCheck, r.LastCheck.NextCheckAt != 0
+	return r.DefaultDNSCheck, r.DefaultDNSCheck.NextCheckAt != 0
 }
 
 // LastDNSChecks calls LastDNSCheck for each domain.
@@ -138,22 +138,24 @@ func (r *Replica) LastDNSChecks(ctx context.Context, ids []state.ID) (list []lea
 	return list
 }
 
-// SuspectDomains returns r.SuspectDomainIDs.
-func (r *Replica) SuspectDomains(context.Context) []state.ID { return r.SuspectDomainIDs }
+// DomainsWithUnconfirmedProblems returns r.SuspectDomainIDs.
+func (r *Replica) DomainsWithUnconfirmedProblems(context.Context) []state.ID {
+	return r.SuspectDomainIDs
+}
 
 // CheckDNSSoon appends id to r.RequestedChecks.
 func (r *Replica) CheckDNSSoon(_ context.Context, id state.ID) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.RequestedChecks = append(r.RequestedChecks, id)
+	r.RequestedDNSChecks = append(r.RequestedDNSChecks, id)
 }
 
 // ShareDNSCheck stores report in r.LastCheck, with the next check due a minute later.
 func (r *Replica) ShareDNSCheck(_ context.Context, report *dnscheck.Report, at int64) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.LastCheck = *leader.NewDNSCheckStatus(report, nil, at)
-	r.LastCheck.NextCheckAt = at + 60
+	r.DefaultDNSCheck = *leader.NewDNSCheckStatus(report, nil, at)
+	r.DefaultDNSCheck.NextCheckAt = at + 60
 }
 
 // CheckServerAddresses returns a problem for each address in r.UnreachableAddrs.
@@ -169,8 +171,8 @@ func (r *Replica) CheckServerAddresses(_ context.Context, addresses []netip.Addr
 // CheckParent returns r.ParentCheck, and records the deadline of ctx.
 func (r *Replica) CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck {
 	r.ParentCheckDeadline, _ = ctx.Deadline()
-	r.ParentCheck.Zone = apex
-	return r.ParentCheck
+	r.ParentZoneCheck.Zone = apex
+	return r.ParentZoneCheck
 }
 
 // ListSecondaryStates returns r.SecondaryStates.
@@ -188,17 +190,17 @@ func (r *Replica) DNSCheckCounts() leader.DNSCheckCounts { return leader.DNSChec
 func (r *Replica) RecordSignature(id state.ID, _ uint32, _ keyusage.Signer) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	if r.Signatures == nil {
-		r.Signatures = map[state.ID]uint64{}
+	if r.SignaturesByDomain == nil {
+		r.SignaturesByDomain = map[state.ID]uint64{}
 	}
-	r.Signatures[id]++
+	r.SignaturesByDomain[id]++
 }
 
 // SignatureCounts returns the contents of r.Signatures for every token.
 func (r *Replica) SignatureCounts(context.Context, string, int64) (list []keyusage.SignatureCount, unreachable []string) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	for id, n := range r.Signatures {
+	for id, n := range r.SignaturesByDomain {
 		list = append(list, keyusage.SignatureCount{Domain: id, Signatures: n, LastSignedAt: r.ClusterTime})
 	}
 	return list, nil
@@ -212,11 +214,11 @@ func (r *Replica) RecordDelivery(id state.ID, key uint32, to keyusage.Signer) {
 }
 
 func apiSigner(s keyusage.Signer) api.Signer {
-	return api.Signer{Name: s.Name, Token: s.Token, Address: s.AddressString()}
+	return api.Signer{Name: s.Name, Token: s.TokenID, Address: s.AddressString()}
 }
 
-// RecordKeyDropped appends a line to r.KeyUsageLog.
-func (r *Replica) RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer) {
+// RecordSignerDroppedKey appends a line to r.KeyUsageLog.
+func (r *Replica) RecordSignerDroppedKey(id state.ID, key uint32, by keyusage.Signer) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d dropped by %s", id, key, apiSigner(by)))
@@ -226,10 +228,10 @@ func (r *Replica) RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer) 
 func (r *Replica) RecordSignerRequest(s keyusage.Signer, current int64) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	if r.RecordedSigners == nil {
-		r.RecordedSigners = map[keyusage.Signer]int64{}
+	if r.SyncedAtBySigner == nil {
+		r.SyncedAtBySigner = map[keyusage.Signer]int64{}
 	}
-	r.RecordedSigners[s] = max(r.RecordedSigners[s], current)
+	r.SyncedAtBySigner[s] = max(r.SyncedAtBySigner[s], current)
 }
 
 // Signers returns r.SignerStatuses.
@@ -251,7 +253,7 @@ func (r *Replica) DomainKeyReports(context.Context, state.ID, ...uint32) map[uin
 
 // RotationSigners returns r.RotationSignersResult, and reports whether its time is set.
 func (r *Replica) RotationSigners(context.Context, state.ID) (keyusage.RotationSigners, bool) {
-	return r.RotationSignersResult, !r.RotationSignersResult.At.IsZero()
+	return r.RotationSignersResult, !r.RotationSignersResult.ScannedAt.IsZero()
 }
 
 // State returns the current state.
@@ -268,27 +270,27 @@ func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...st
 	}
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.Actors = append(r.Actors, actor)
-	if r.ProposeErr != nil && !r.ApplyBeforeErr {
+	r.ProposalActors = append(r.ProposalActors, actor)
+	if r.ProposeErr != nil && !r.ApplyDespiteProposeErr {
 		return nil, 0, r.ProposeErr
 	}
-	if r.BeforeNextProposal != nil {
-		r.CurrentState, _, _ = r.CurrentState.Apply(r.CurrentState.Index()+1, []state.Entry{{At: r.ClusterTime, Command: r.BeforeNextProposal}})
-		r.BeforeNextProposal = nil
+	if r.CommandBeforeNextProposal != nil {
+		r.CurrentState, _, _ = r.CurrentState.Apply(r.CurrentState.Index()+1, []state.Entry{{At: r.ClusterTime, Command: r.CommandBeforeNextProposal}})
+		r.CommandBeforeNextProposal = nil
 	}
 	entries := []state.Entry{}
 	for i, c := range commands {
-		entries = append(entries, state.Entry{At: r.ClusterTime, Actor: actor.ID, ActorKind: actor.Kind, Source: actor.Source, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), If: actor.Precondition, Command: c})
+		entries = append(entries, state.Entry{At: r.ClusterTime, Actor: actor.ID, ActorKind: actor.Kind, Source: actor.ClientAddress, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), Precondition: actor.Precondition, Command: c})
 	}
 	if len(entries) > 0 {
-		entries[0].Undo = actor.Undo
+		entries[0].UndoRequest = actor.UndoRequest
 	}
 	next, results, _ := r.CurrentState.Apply(r.CurrentState.Index()+1, entries)
 	r.CurrentState = next
-	if r.AfterNextProposal != nil {
+	if r.CommandAfterNextProposal != nil {
 		i := slices.IndexFunc(results, func(result state.Result) bool { return result.ID != state.ID{} })
-		r.CurrentState, _, _ = next.Apply(next.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: "admin-2", Reason: "cleaned up", Command: r.AfterNextProposal(results[max(0, i)].ID)}})
-		r.AfterNextProposal = nil
+		r.CurrentState, _, _ = next.Apply(next.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: "admin-2", Reason: "cleaned up", Command: r.CommandAfterNextProposal(results[max(0, i)].ID)}})
+		r.CommandAfterNextProposal = nil
 	}
 	if r.ProposeErr != nil {
 		return nil, 0, r.ProposeErr
@@ -322,16 +324,16 @@ func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...z
 // backup, so that tests see no issue about backups.
 func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 	members := slices.Clone(r.Members)
-	if !r.NoDefaultBackup && len(members) > 0 {
+	if !r.OmitDefaultBackupStatus && len(members) > 0 {
 		members[0].LastBackupAt = time.Unix(math.MaxUint32, 0)
-		members[0].BackupKEKVersion = math.MaxUint16
+		members[0].OldestBackupKEKVersion = math.MaxUint16
 	}
 	return members
 }
 
 // StorageVersion returns the state's storage version, with no upgrade available.
 func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
-	return cluster.StorageVersionStatus{StorageVersion: r.State().StorageVersion(), Next: r.State().StorageVersion(), Pinned: r.State().StorageVersionPinned()}
+	return cluster.StorageVersionStatus{StorageVersion: r.State().StorageVersion(), HighestCommon: r.State().StorageVersion(), Pinned: r.State().StorageVersionPinned()}
 }
 
 // LastCaughtUp returns the time r.Lag ago.
@@ -384,8 +386,8 @@ func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member, _
 	return cluster.JoinToken{}, time.Unix(0, 0).Add(ttl), nil
 }
 
-// ShareKEK sets r.KEKShared.
-func (r *Replica) ShareKEK(cluster.JoinToken, time.Time) { r.KEKShared = true }
+// ShareKEKOnJoin sets r.KEKShared.
+func (r *Replica) ShareKEKOnJoin(cluster.JoinToken, time.Time) { r.KEKShared = true }
 
 // SetCA accepts any certificate that is not empty.
 func (r *Replica) SetCA(_ context.Context, _ cluster.Actor, certificate, _ []byte) error {
@@ -424,7 +426,7 @@ func (r *Replica) TransferLeadership(_ context.Context, id string) error {
 
 // Save writes a snapshot to w. If r.FailReads is set, it fails after a partial write.
 func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
-	if r.FailReads {
+	if r.FailKeyOpensAndSnapshots {
 		io.WriteString(w, "half an im")
 		return 0, errors.New("disk")
 	}
@@ -436,17 +438,17 @@ func (r *Replica) Restore(_ context.Context, actor cluster.Actor, in io.Reader, 
 	if r.IsFollower {
 		return 0, cluster.ErrNoLeader
 	}
-	st, err := state.ReadSnapshot(in)
+	st, err := state.ReadUntrustedSnapshot(in)
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", cluster.ErrNotCommitted, err)
 	}
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.CurrentState, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: actor.ID, Source: actor.Source, Command: state.RecordClusterEvent{Event: "cluster.restored"}}})
+	r.CurrentState, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: actor.ID, Source: actor.ClientAddress, Command: state.RecordClusterEvent{EventType: "cluster.restored"}}})
 	return r.CurrentState.Index(), nil
 }
 
-// RecentDeliveryAttempts returns r.WebhookAttempts, and reports whether this node leads.
-func (r *Replica) RecentDeliveryAttempts(context.Context, string) ([]leader.DeliveryAttempt, bool) {
+// RecentWebhookAttempts returns r.WebhookAttempts, and reports whether this node leads.
+func (r *Replica) RecentWebhookAttempts(context.Context, string) ([]leader.WebhookAttempt, bool) {
 	return r.WebhookAttempts, !r.IsFollower
 }

@@ -18,7 +18,7 @@ import (
 func (e *Env) AddSigningDomain(domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
 	d := e.AddDomain("acme", domain, mode)
-	e.SetVerification(true)
+	e.SetDNSVerification(true)
 	e.SetCustomerRecords(d, "")
 	e.AddMailServers()
 	return d
@@ -57,8 +57,8 @@ func (e *Env) AddSetupLink(domain string) string {
 // e.Tokens["link"].
 func (e *Env) RequestSetup(secret string) Response {
 	e.Helper()
-	e.Tokens["link"] = secret
-	return e.As("link", "GET", "/v1/setup", "")
+	e.TokensByScope["link"] = secret
+	return e.DoAs("link", "GET", "/v1/setup", "")
 }
 
 // AdvanceRotations advances all bulk rotations until none is due, as the leader would.
@@ -76,20 +76,20 @@ func (e *Env) AdvanceRotations() {
 	e.Fatal("rotations are still due after 100 steps")
 }
 
-// AddDomainWithLink enables DNS verification, adds a domain, and stores the secret of a setup link
-// for it as e.Tokens["link"].
-func (e *Env) AddDomainWithLink(tenant, domain string, mode api.DomainMode) api.Domain {
+// AddDomainWithSetupLink enables DNS verification, adds a domain, and stores the secret of a setup
+// link for it as e.Tokens["link"].
+func (e *Env) AddDomainWithSetupLink(tenant, domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
-	e.SetVerification(true)
+	e.SetDNSVerification(true)
 	d := e.AddDomain(tenant, domain, mode)
-	e.Tokens["link"] = e.AddSetupLink(d.ID)
+	e.TokensByScope["link"] = e.AddSetupLink(d.ID)
 	return d
 }
 
 // GetSetup returns the setup data for the link in e.Tokens["link"].
 func (e *Env) GetSetup() api.Setup {
 	e.Helper()
-	resp := e.As("link", "GET", "/v1/setup", "")
+	resp := e.DoAs("link", "GET", "/v1/setup", "")
 	if resp.Code != http.StatusOK {
 		e.Fatalf("GET /v1/setup = %d %s, want 200", resp.Code, resp.Body)
 	}
@@ -104,7 +104,7 @@ func (e *Env) ObserveAllRecords(domain, tenant string) {
 		if d.Tenant != tenant {
 			continue
 		}
-		cmd := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount()), ScopeLabels: uint8(d.RegisteredDomain.NumLabels())}
+		cmd := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.NumRecordsToCheck()), SigningScopeLabelCount: uint8(d.RegisteredDomain.NumLabels())}
 		for i := range cmd.Records {
 			cmd.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys))}
 		}
@@ -112,9 +112,9 @@ func (e *Env) ObserveAllRecords(domain, tenant string) {
 	}
 }
 
-// GetOneClick returns the Domain Connect result for d. It first allows the return URL's origin for
-// the tenant.
-func (e *Env) GetOneClick(d api.Domain) api.OneClickSetup {
+// GetOneClickSetup returns the Domain Connect result for d. It first allows the return URL's origin
+// for the tenant.
+func (e *Env) GetOneClickSetup(d api.Domain) api.OneClickSetup {
 	e.Helper()
 	e.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frames":["https://app.acme.example"]}`)
 	return Decode[api.OneClickSetup](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape("https://app.acme.example/?a=b"), ""))

@@ -47,19 +47,19 @@ func StartServer(t *testing.T, c listen.Config) (*listen.Server, string) {
 	return s, s.Addresses()[0].String()
 }
 
-// InfiniteSpaces is a reader that returns spaces forever.
-type InfiniteSpaces struct{}
+// InfiniteSpaceReader is a reader that returns spaces forever.
+type InfiniteSpaceReader struct{}
 
 // Read implements io.Reader.
-func (InfiniteSpaces) Read(b []byte) (int, error) {
+func (InfiniteSpaceReader) Read(b []byte) (int, error) {
 	for i := range b {
 		b[i] = ' '
 	}
 	return len(b), nil
 }
 
-// Dial connects to addr. The connection has a deadline of [WaitTimeout], so that a test cannot
-// hang.
+// Dial connects to addr. The connection has a deadline of [EventuallyTimeout], so that a test
+// cannot hang.
 func Dial(t *testing.T, addr string) net.Conn {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
@@ -67,7 +67,7 @@ func Dial(t *testing.T, addr string) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	if err := c.SetDeadline(time.Now().Add(WaitTimeout)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(EventuallyTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return c
@@ -111,14 +111,14 @@ func WriteCertificate(t *testing.T, certFile, keyFile, name string) {
 	}
 }
 
-// WaitTimeout limits waits that are expected to succeed. It is long enough for a busy machine, and
-// does not slow down passing tests.
-const WaitTimeout = 2 * time.Minute
+// EventuallyTimeout limits waits that are expected to succeed. It is long enough for a busy
+// machine, and does not slow down passing tests.
+const EventuallyTimeout = 2 * time.Minute
 
-// Eventually polls cond until it returns true, and fails the test after [WaitTimeout].
+// Eventually polls cond until it returns true, and fails the test after [EventuallyTimeout].
 func Eventually(t *testing.T, description string, cond func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(WaitTimeout); !cond(); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(EventuallyTimeout); !cond(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("timed out waiting for %s", description)
 		}

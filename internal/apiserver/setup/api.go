@@ -47,7 +47,7 @@ type API struct {
 	dnsChecker  *domains.DNSChecker
 	oneClick    *oneClickHandler
 	domains     *domains.API
-	tracker     *pageTracker
+	pageTracker *pageTracker
 	linkHandler *linkHandler
 	limiter     *request.RateLimiter
 	catalog     *i18n.Catalog
@@ -61,10 +61,10 @@ func New(c Config) (*API, error) {
 	if err != nil {
 		return nil, err
 	}
-	connect := &oneClickHandler{Writer: w, keyring: c.Keyring, dnsChecker: checker, finder: finder, catalog: c.Catalog}
-	tracker := &pageTracker{dnsChecker: checker, oneClick: connect, now: c.Now, waitTimeout: preflightWaitTimeout, running: fairqueue.NewSemaphore(maxPreflights)}
-	links := &linkHandler{Writer: w, keyring: c.Keyring, tracker: tracker, catalog: c.Catalog, now: c.Now}
-	return &API{Writer: w, dnsChecker: checker, oneClick: connect, domains: c.Domains, tracker: tracker, linkHandler: links, limiter: c.RateLimiter, catalog: c.Catalog, now: c.Now}, nil
+	connect := &oneClickHandler{Writer: w, keyring: c.Keyring, dnsChecker: checker, providerFinder: finder, catalog: c.Catalog}
+	tracker := &pageTracker{dnsChecker: checker, oneClick: connect, now: c.Now, preflightWaitTimeout: preflightWaitTimeout, preflightSlots: fairqueue.NewSemaphore(maxConcurrentPreflights)}
+	links := &linkHandler{Writer: w, keyring: c.Keyring, pageTracker: tracker, catalog: c.Catalog, now: c.Now}
+	return &API{Writer: w, dnsChecker: checker, oneClick: connect, domains: c.Domains, pageTracker: tracker, linkHandler: links, limiter: c.RateLimiter, catalog: c.Catalog, now: c.Now}, nil
 }
 
 // NewSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
@@ -79,7 +79,7 @@ func (h *API) AuthenticateSetupLink(st state.State, r *http.Request, secret stri
 
 // HasRunningPreflights reports whether any preflight check is still running in the background.
 func (h *API) HasRunningPreflights() bool {
-	return h.tracker.running.Available() < h.tracker.running.Limit()
+	return h.pageTracker.preflightSlots.Available() < h.pageTracker.preflightSlots.Limit()
 }
 
 // SetupURLForWebhook returns the URL of d's setup page for use in a webhook payload, or "" if no
@@ -90,5 +90,5 @@ func SetupURLForWebhook(deriveKey func(purpose string) ([32]byte, error), st sta
 	if err != nil {
 		return ""
 	}
-	return linkURL(st, d, sealLink(key, d, createdAt.Add(domains.DefaultSetupLinkTTL).Unix()), "")
+	return linkURL(st, d, signedLinkSecret(key, d, createdAt.Add(domains.DefaultSetupLinkTTL).Unix()), "")
 }

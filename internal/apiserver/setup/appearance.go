@@ -39,7 +39,7 @@ func (h *API) registerAppearance(routes *request.Routes) {
 		if !ok || !(request.AccessRead | request.AccessTenantOrApp).Allows(caller) || !caller.CanAccessTenant(in.Tenant) {
 			return nil, request.TenantNotFound(in.Tenant)
 		}
-		if request.FromContext(ctx).StateOnly {
+		if request.FromContext(ctx).IsUndoLookup {
 			// Omit the values that the tenant inherits from the platform.
 			return &appearanceResponse{viewAppearance(t.Appearance)}, nil
 		}
@@ -76,27 +76,27 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 		}
 	}
 	if in.Tenant != "" && after.Address != "" {
-		return nil, request.Invalid("address", "the set-up pages of all tenants have one address: authd settings --address")
+		return nil, request.InvalidField("address", "the set-up pages of all tenants have one address: authd settings --address")
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant, Base: &base}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant, MergeBase: &base}); err != nil {
 		return nil, err
 	}
 	return &appearanceResponse{tenantAppearance(h.Replica.State(), in.Tenant)}, nil
 }
 
-// defaultColor is the color of the main button if none is configured.
-const defaultColor = "#1d56c9"
+// defaultBrandColor is the color of the main button if none is configured.
+const defaultBrandColor = "#1d56c9"
 
 // platformAppearance returns the platform's appearance with defaults filled in. The default name is
 // the capitalized brand.
 func platformAppearance(st state.State) api.Appearance {
-	a := st.Accounts().Appearance()
+	a := st.Accounts().PlatformAppearance()
 	if a.Name == "" {
 		brand := st.Brand()
 		a.Name = strings.ToUpper(brand[:1]) + brand[1:]
 	}
 	if a.Color == "" {
-		a.Color = defaultColor
+		a.Color = defaultBrandColor
 	}
 	return viewAppearance(a)
 }
@@ -111,7 +111,7 @@ func tenantAppearance(st state.State, tenant string) api.Appearance {
 	}
 	custom := viewAppearance(t.Appearance)
 	custom.Address = platform.Address
-	custom.Color = cmp.Or(custom.Color, defaultColor)
+	custom.Color = cmp.Or(custom.Color, defaultBrandColor)
 	custom.TenantSpecific = true
 	return custom
 }
@@ -139,31 +139,32 @@ func (h *API) parseAppearance(in api.Appearance) (accounts.Appearance, error) {
 		Name: strings.TrimSpace(in.Name), Color: in.Color, Logo: in.Logo, HomeURL: in.HomeURL, ReturnURL: in.ReturnURL, Help: in.Help, Tagline: in.Tagline, Address: in.Address,
 	}
 	if out.Name == "" {
-		return out, request.Invalid("name", "it needs a name that customers know")
+		return out, request.InvalidField("name", "it needs a name that customers know")
 	}
 	for _, field := range [...][2]string{{"home", in.HomeURL}, {"return", in.ReturnURL}} {
 		if field[1] != "" && request.ParseWebURL(field[1]) == nil {
-			return out, request.Invalid(field[0], "%q is not the address of a page: it begins with https://", request.Truncate(field[1]))
+			return out, request.InvalidField(field[0], "%q is not the address of a page: it begins with https://", request.TruncateInput(field[1]))
 		}
 	}
-	if in.Address != "" && !request.IsOrigin(in.Address) {
-		return out, request.Invalid("address", "%q: want https:// and a host name, and nothing after it", request.Truncate(in.Address))
+	if in.Address != "" && !request.IsWebOrigin(in.Address) {
+		return out, request.InvalidField("address", "%q: want https:// and a host name, and nothing after it", request.TruncateInput(in.Address))
 	}
-	if in.Help != "" && request.ParseWebURL(in.Help) == nil && !isMailbox(in.Help) {
-		return out, request.Invalid("help", "%q is neither an e-mail address nor the address of a page", request.Truncate(in.Help))
+	if in.Help != "" && request.ParseWebURL(in.Help) == nil && !isSafeEmailAddress(in.Help) {
+		return out, request.InvalidField("help", "%q is neither an e-mail address nor the address of a page", request.TruncateInput(in.Help))
 	}
 	if in.Tagline != "" {
 		l := h.catalog.Find(in.TaglineLanguage)
 		if l == nil {
-			return out, request.Invalid("lead_language", "say in which language the sentence in lead is: %s. Customers who read another one do not see it", strings.Join(h.catalog.Tags(), ", "))
+			return out, request.InvalidField("lead_language", "say in which language the sentence in lead is: %s. Customers who read another one do not see it", strings.Join(h.catalog.Tags(), ", "))
 		}
 		out.TaglineLanguage = l.Tag
 	}
 	return out, checkLogo(in.Logo)
 }
 
-// isMailbox reports whether text is an email address that is safe to use in a mailto: link.
-func isMailbox(text string) bool {
+// isSafeEmailAddress reports whether text is an email address that is safe to use in a mailto:
+// link.
+func isSafeEmailAddress(text string) bool {
 	a, err := mail.ParseAddress(text)
 	return err == nil && a.Address == text && !strings.ContainsAny(text, "?&%\"")
 }
@@ -174,7 +175,7 @@ func checkLogo(text string) error {
 		return nil
 	}
 	if _, err := api.ParseLogo(text); err != nil {
-		return request.Invalid("logo", "%s", err)
+		return request.InvalidField("logo", "%s", err)
 	}
 	return nil
 }

@@ -9,18 +9,19 @@ import (
 // These are exported for the external tests.
 const (
 	CustomerLimitKeyPrefix = customerLimitKeyPrefix
-	MinCheckInterval       = minCheckInterval
-	DefaultColor           = defaultColor
+	MinDNSCheckInterval    = minDNSCheckInterval
+	DefaultBrandColor      = defaultBrandColor
 )
 
 var (
-	LinkEncoding = linkEncoding
-	ParseLink    = parseLink
-	SealLink     = sealLink
+	LinkEncoding     = linkEncoding
+	ParseLinkSecret  = parseLinkSecret
+	SignedLinkSecret = signedLinkSecret
 )
 
-// LimitPreflights allows n concurrent preflight checks, for which pages wait up to waitTimeout.
+// LimitPreflights allows n concurrent preflight checks, for which pages wait up to
+// preflightWaitTimeout.
 func (h *API) LimitPreflights(n int64, waitTimeout time.Duration) {
-	h.tracker.running = fairqueue.NewSemaphore(n)
-	h.tracker.waitTimeout = waitTimeout
+	h.pageTracker.preflightSlots = fairqueue.NewSemaphore(n)
+	h.pageTracker.preflightWaitTimeout = waitTimeout
 }

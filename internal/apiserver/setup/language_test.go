@@ -16,7 +16,7 @@ import (
 // A platform's own page forwards the Accept-Language header of the customer's browser.
 func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
+	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	records := h.GetSetup().Domain.Records
 	advice := i18n.NewMessage("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
 	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.NewMessage("mx-none", "name", "customer.example")}}
@@ -24,7 +24,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 		check.Records = append(check.Records, leader.CheckedRecord{Status: state.StatusMissing, Name: r.Name, Value: r.Value, Advice: advice})
 	}
 	h.Mutex.Lock()
-	h.LastCheck = check
+	h.DefaultDNSCheck = check
 	h.Mutex.Unlock()
 	for language, want := range map[string][2]string{
 		"":      {"In your DNS panel, this record has the name", "The MX record of"},
@@ -34,7 +34,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 			httptest.NewRequest(http.MethodGet, "/v1/setup", nil),
 			httptest.NewRequest(http.MethodPut, "/v1/setup/way", strings.NewReader(`{"mode":"delegated"}`)),
 		} {
-			r.Header.Set("Authorization", "Bearer "+h.Tokens["link"])
+			r.Header.Set("Authorization", "Bearer "+h.TokensByScope["link"])
 			r.Header.Set("Accept-Language", language)
 			r.Header.Set("Content-Type", "application/json")
 			d := servertest.Decode[api.Setup](h, h.Send(r)).Domain

@@ -31,49 +31,49 @@ import (
 // A linkHandler creates, authenticates and revokes setup links.
 type linkHandler struct {
 	*request.Writer
-	keyring Keyring
-	tracker *pageTracker
-	catalog *i18n.Catalog
-	now     func() time.Time
+	keyring     Keyring
+	pageTracker *pageTracker
+	catalog     *i18n.Catalog
+	now         func() time.Time
 }
 
 const (
-	linkKeyPurpose   = "set-up links" // argument to Keyring.DerivedKey
-	linkExpiryOffset = len(state.ID{})
-	linkMACOffset    = linkExpiryOffset + 4 // the ID and the expiry time precede the MAC
-	linkSize         = linkMACOffset + 16
+	linkKeyPurpose    = "set-up links" // argument to Keyring.DerivedKey
+	linkExpiryOffset  = len(state.ID{})
+	linkMACOffset     = linkExpiryOffset + 4 // the ID and the expiry time precede the MAC
+	linkSecretRawSize = linkMACOffset + 16
 	// LinkSecretLength is the length of a setup link's secret: 58 characters from a-z and 2-7. The
 	// alphabet has no characters that mail programs mangle or that readers confuse. Access tokens
 	// are never this long, and have a prefix.
-	LinkSecretLength = (linkSize*8 + 4) / 5
+	LinkSecretLength = (linkSecretRawSize*8 + 4) / 5
 )
 
 // linkEncoding uses the same alphabet as domain IDs.
 var linkEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// sealLink returns the signed secret of a link to d's setup page that is valid until expiresAt, in
-// Unix seconds.
-func sealLink(key [32]byte, d *state.Domain, expiresAt int64) string {
+// signedLinkSecret returns the signed secret of a link to d's setup page that is valid until
+// expiresAt, in Unix seconds.
+func signedLinkSecret(key [32]byte, d *state.Domain, expiresAt int64) string {
 	b := binary.BigEndian.AppendUint32(d.ID[:], uint32(expiresAt))
-	return linkEncoding.EncodeToString(append(b, signLink(key, b, d)...))
+	return linkEncoding.EncodeToString(append(b, linkMAC(key, b, d)...))
 }
 
-func signLink(key [32]byte, signed []byte, d *state.Domain) []byte {
+func linkMAC(key [32]byte, signed []byte, d *state.Domain) []byte {
 	mac := hmac.New(sha256.New, key[:])
 	mac.Write(signed)
-	mac.Write(binary.BigEndian.AppendUint32(nil, d.LinkGeneration))
+	mac.Write(binary.BigEndian.AppendUint32(nil, d.SetupLinkGeneration))
 	mac.Write([]byte(d.Tenant))
-	return mac.Sum(nil)[:linkSize-linkMACOffset]
+	return mac.Sum(nil)[:linkSecretRawSize-linkMACOffset]
 }
 
-// parseLink decodes the secret of a link without verifying it. It reports false if text is
+// parseLinkSecret decodes the secret of a link without verifying it. It reports false if text is
 // malformed.
-func parseLink(text string) (l request.SetupLink, raw []byte, ok bool) {
+func parseLinkSecret(text string) (l request.SetupLink, raw []byte, ok bool) {
 	if len(text) != LinkSecretLength {
 		return l, nil, false
 	}
 	raw, err := linkEncoding.DecodeString(text)
-	if err != nil || len(raw) != linkSize || linkEncoding.EncodeToString(raw) != text {
+	if err != nil || len(raw) != linkSecretRawSize || linkEncoding.EncodeToString(raw) != text {
 		// Re-encoding rejects nonzero trailing bits and line breaks, which the decoder ignores.
 		return l, nil, false
 	}
@@ -82,19 +82,19 @@ func parseLink(text string) (l request.SetupLink, raw []byte, ok bool) {
 	return l, raw, true
 }
 
-// openLink verifies the secret of a link and returns the link and its domain. It returns the same
-// error for a forged or revoked link as for a deleted or transferred domain. Only an authentic link
-// yields the "expired" error, in which case the domain is returned too.
-func openLink(key [32]byte, st state.State, text string, now time.Time) (request.SetupLink, *state.Domain, *request.Error) {
-	l, raw, ok := parseLink(text)
+// verifyLinkSecret verifies the secret of a link and returns the link and its domain. It returns
+// the same error for a forged or revoked link as for a deleted or transferred domain. Only an
+// authentic link yields the "expired" error, in which case the domain is returned too.
+func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) (request.SetupLink, *state.Domain, *request.Error) {
+	l, raw, ok := parseLinkSecret(text)
 	d, exists := st.Domain(l.Domain)
 	if !exists {
 		d = &state.Domain{} // compute the MAC anyway, so that timing reveals nothing
 	}
 	if !ok {
-		raw = make([]byte, linkSize)
+		raw = make([]byte, linkSecretRawSize)
 	}
-	validMAC := hmac.Equal(raw[linkMACOffset:], signLink(key, raw[:linkMACOffset], d))
+	validMAC := hmac.Equal(raw[linkMACOffset:], linkMAC(key, raw[:linkMACOffset], d))
 	switch {
 	case !validMAC || !ok || !exists || d.State == state.DomainDeleting:
 		return l, nil, request.Unauthorized()
@@ -117,8 +117,8 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 		h.Logger.Error("cannot derive the key for setup links", "error", err)
 		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot check set-up links now: try again").WithHeader("Retry-After", "1")
 	}
-	l, d, p := openLink(key, st, text, h.now())
-	if p != nil && (p.Code != api.CodeSetupLinkExpired || !slices.Contains(expiredLinkRoutes, r.Method+" "+r.URL.Path)) {
+	l, d, p := verifyLinkSecret(key, st, text, h.now())
+	if p != nil && (p.Code != api.CodeSetupLinkExpired || !slices.Contains(routesAllowingExpiredLink, r.Method+" "+r.URL.Path)) {
 		return request.Identity{}, p
 	}
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended && r.URL.Path != "/v1/appearance" {
@@ -126,14 +126,14 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	}
 	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
-	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, ActsFor: state.TenantSender(d.Tenant), Bucket: request.TenantBucket(st, d.Tenant), Source: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
+	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, ActsFor: state.TenantDomainFilter(d.Tenant), QuotaBucket: request.TenantQuotaBucket(st, d.Tenant), ClientAddr: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
 }
 
-const requestLinkPath = "/v1/setup/link"
+const requestNewLinkPath = "/v1/setup/link"
 
-// expiredLinkRoutes lists the only requests that an expired link may make. They let its page
-// request a new link and keep the tenant's appearance.
-var expiredLinkRoutes = []string{"POST " + requestLinkPath, "GET /v1/appearance"}
+// routesAllowingExpiredLink lists the only requests that an expired link may make. They let its
+// page request a new link and keep the tenant's appearance.
+var routesAllowingExpiredLink = []string{"POST " + requestNewLinkPath, "GET /v1/appearance"}
 
 func (h *linkHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
@@ -172,7 +172,7 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	expiresAt, now := in.Body.ExpiresAt, h.now()
 	if expiresAt != nil {
 		if latest := now.Add(state.MaxSetupLinkTTL * time.Second); !expiresAt.After(now) || expiresAt.After(latest) {
-			return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
+			return nil, request.InvalidField("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
 		}
 		command.ExpiresAt = expiresAt.Unix()
 	}
@@ -197,8 +197,8 @@ func (h *linkHandler) newLink(ctx context.Context, st state.State, d *state.Doma
 	if err != nil {
 		return api.SetupLink{}, err
 	}
-	h.tracker.prefetchPreflight(ctx, d)
-	secret := sealLink(key, d, expiresAt)
+	h.pageTracker.prefetchPreflight(ctx, d)
+	secret := signedLinkSecret(key, d, expiresAt)
 	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(expiresAt), URL: linkURL(st, d, secret, language)}, nil
 }
 

@@ -18,7 +18,7 @@ import (
 
 func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	other := h.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	first := h.AddSetupLink(d.ID)
@@ -65,7 +65,7 @@ func TestLinkWorksWithoutAccessTokens(t *testing.T) {
 func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	h.Tokens["link"] = h.AddSetupLink(d.ID)
+	h.TokensByScope["link"] = h.AddSetupLink(d.ID)
 	h.advanceClocks(domains.DefaultSetupLinkTTL)
 	countRequests := func() (count int) {
 		last, _ := h.State().AuditLog().Head()
@@ -82,12 +82,12 @@ func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	}{{0, 1}, {0, 1}, {23 * time.Hour, 1}, {time.Hour, 2}} {
 		h.SetTime(h.Now.Add(step.after))
 		h.ClusterTime = h.Now.Unix()
-		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusNoContent || countRequests() != step.want {
+		if a := h.DoAs("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusNoContent || countRequests() != step.want {
 			t.Errorf("link request = %d %s with %d events, want 204 with %d", a.Code, a.Body, countRequests(), step.want)
 		}
 	}
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}, {"GET", "/v1/domains", ""}} {
-		if a := h.As("link", call[0], call[1], call[2]); a.Problem.Code != api.CodeSetupLinkExpired {
+		if a := h.DoAs("link", call[0], call[1], call[2]); a.Problem.Code != api.CodeSetupLinkExpired {
 			t.Errorf("%s %s with an expired link = %d %s, want %s", call[0], call[1], a.Code, a.Body, api.CodeSetupLinkExpired)
 		}
 	}
@@ -128,7 +128,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 		if a := h.RequestSetup(secret); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
 			t.Errorf("%s: GET /v1/setup = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
 		}
-		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
+		if a := h.DoAs("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
 			t.Errorf("%s: POST /v1/setup/link = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
 		}
 	}
@@ -142,7 +142,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	checkRejected("too long", good+"a")
 	checkRejected("trailing newline", good[:setup.LinkSecretLength-1]+"\n")
 	checkRejected("upper case", strings.ToUpper(good))
-	checkRejected("unknown domain", setup.SealLink([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
+	checkRejected("unknown domain", setup.SignedLinkSecret([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
 	checkRejected("only the ID", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/links", "")
@@ -171,13 +171,13 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 // A suspended tenant's links must not work, and the error must tell the customer whom to contact.
 func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
+	h.SetDNSVerification(true)
 	good := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID)
 	other := h.AddSetupLink(h.AddDomain("globex", "send.customer.example", api.ModeDelegated).ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}} {
-		h.Tokens["link"] = good
-		if a := h.As("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
+		h.TokensByScope["link"] = good
+		if a := h.DoAs("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
 			t.Errorf("%s %s = %d %s, want 403 naming the platform", call[0], call[1], a.Code, a.Body)
 		}
 	}
@@ -207,16 +207,16 @@ func TestLinkExpiryLimitsAndMissingKey(t *testing.T) {
 
 func FuzzReadLink(f *testing.F) {
 	d := &state.Domain{ID: state.ID{1, 2, 3}, Tenant: "acme"}
-	f.Add(setup.SealLink([32]byte{1}, d, 1_800_000_000))
+	f.Add(setup.SignedLinkSecret([32]byte{1}, d, 1_800_000_000))
 	f.Add(strings.Repeat("a", setup.LinkSecretLength))
 	f.Add(strings.Repeat("a", setup.LinkSecretLength-8) + "\r\n======")
 	f.Fuzz(func(t *testing.T, text string) {
-		l, raw, ok := setup.ParseLink(text)
+		l, raw, ok := setup.ParseLinkSecret(text)
 		if !ok {
 			return
 		}
 		if setup.LinkEncoding.EncodeToString(raw) != text || l.ExpiresAt < 0 {
-			t.Errorf("ParseLink(%q) = %v, want a canonical encoding and a nonnegative expiry", text, l)
+			t.Errorf("ParseLinkSecret(%q) = %v, want a canonical encoding and a nonnegative expiry", text, l)
 		}
 	})
 }

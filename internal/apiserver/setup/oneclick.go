@@ -25,14 +25,14 @@ import (
 // Connect protocol.
 type oneClickHandler struct {
 	*request.Writer
-	keyring    Keyring
-	dnsChecker *domains.DNSChecker
-	finder     *domainconnect.Finder
-	catalog    *i18n.Catalog
+	keyring        Keyring
+	dnsChecker     *domains.DNSChecker
+	providerFinder *domainconnect.Finder
+	catalog        *i18n.Catalog
 }
 
 func (h *oneClickHandler) Register(routes *request.Routes) {
-	h.registerKey(routes)
+	h.registerDomainConnectRoutes(routes)
 	tags := []string{"Domains"}
 	request.Register(routes, huma.Operation{
 		OperationID: "domain-template", Method: http.MethodGet, Path: "/v1/domains/{domain}/template", Tags: tags,
@@ -44,11 +44,11 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 		if err != nil {
 			return nil, err
 		}
-		k, err := h.loadConnectKey()
+		k, err := h.loadDomainConnectKey()
 		if err != nil {
 			return nil, err
 		}
-		a, err := h.newApplication(req.State, d, k, d.CustomerZone().Host())
+		a, err := h.newTemplateApplyRequest(req.State, d, k, d.CustomerZoneApex().Host())
 		if err != nil {
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s", err)
 		}
@@ -61,9 +61,9 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 	}, request.AccessRead, h.showOneClick)
 }
 
-// newApplication returns the Domain Connect template for d together with the values that the DNS
-// provider needs to apply it.
-func (h *oneClickHandler) newApplication(st state.State, d *state.Domain, k connectKey, zone string) (domainconnect.ApplyRequest, error) {
+// newTemplateApplyRequest returns the Domain Connect template for d together with the values that
+// the DNS provider needs to apply it.
+func (h *oneClickHandler) newTemplateApplyRequest(st state.State, d *state.Domain, k domainConnectKey, zone string) (domainconnect.ApplyRequest, error) {
 	brand := platformAppearance(st)
 	p := domainconnect.Platform{ProviderID: k.Provider, Name: brand.Name, KeyDomain: k.Zone.Host()}
 	if u, err := url.Parse(brand.Address); err == nil {
@@ -112,18 +112,18 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.ReturnURL != "" && !isAllowedReturnURL(req.State, d.Tenant, in.ReturnURL) {
-		return nil, request.Invalid("return", "%q is neither on a site of the platform (authd settings) nor on one of the tenant (authd tenant set --frame)", request.Truncate(in.ReturnURL))
+		return nil, request.InvalidField("return", "%q is neither on a site of the platform (authd settings) nor on one of the tenant (authd tenant set --frame)", request.TruncateInput(in.ReturnURL))
 	}
 	if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && t.Suspended {
 		return nil, request.Errorf(http.StatusConflict, api.CodeSuspended, "domain", "tenant %s is suspended, so its customers set nothing up", d.Tenant)
 	}
 	ctx, cancel := context.WithTimeout(ctx, domains.DNSCheckTimeout)
 	defer cancel()
-	ctx, budget, err := h.dnsChecker.AcquireBudget(ctx, req.State, d.Tenant, d.VerifiedAt != 0)
+	ctx, budget, err := h.dnsChecker.AcquireQueryBudget(ctx, req.State, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
 		return nil, err
 	}
-	defer budget.Done()
+	defer budget.ReleaseAndCharge()
 	preflight, err := h.dnsChecker.Preflight(ctx, req.State, d.Tenant, d.Name, d.Mode)
 	if err != nil {
 		return nil, err
@@ -142,19 +142,19 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		out.Detail = "another company answers for some of the names, so the DNS provider of " + preflight.Zone + " cannot add all records"
 		return &struct{ Body api.OneClickSetup }{out}, nil
 	}
-	k, err := h.loadConnectKey()
+	k, err := h.loadDomainConnectKey()
 	if err != nil {
 		return nil, err
 	}
-	a, err := h.newApplication(req.State, d, k, preflight.Zone)
+	a, err := h.newTemplateApplyRequest(req.State, d, k, preflight.Zone)
 	if err != nil {
 		out.Detail = err.Error()
 		return &struct{ Body api.OneClickSetup }{out}, nil
 	}
 	offer := h.queryProvider(ctx, a)
 	out.Provider = offer.settings.Name
-	out.Detail = offer.detail
-	if offer.detail == "" {
+	out.Detail = offer.unavailableReason
+	if offer.unavailableReason == "" {
 		out.URL, err = k.signedURL(offer.settings, a, in.ReturnURL)
 		out.Detail = "send the customer to this address"
 		if d.NeedsWildcard() {
@@ -164,69 +164,70 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 	return &struct{ Body api.OneClickSetup }{out}, err
 }
 
-// A providerOffer records whether a DNS provider supports a template.
-type providerOffer struct {
-	settings  domainconnect.Settings
-	serviceID string // the template's service ID, if supported
-	detail    string // why one-click setup is unavailable; empty if it is available
+// A oneClickSupport records whether a DNS provider supports a template.
+type oneClickSupport struct {
+	settings          domainconnect.Settings
+	serviceID         string // the template's service ID, if supported
+	unavailableReason string // why one-click setup is unavailable; empty if it is available
 }
 
 // queryProvider asks the DNS provider of a's zone whether it supports a's template.
-func (h *oneClickHandler) queryProvider(ctx context.Context, a domainconnect.ApplyRequest) providerOffer {
-	s, err := h.finder.DiscoverSettings(ctx, a.Domain)
+func (h *oneClickHandler) queryProvider(ctx context.Context, a domainconnect.ApplyRequest) oneClickSupport {
+	s, err := h.providerFinder.DiscoverSettings(ctx, a.Domain)
 	if errors.Is(err, domainconnect.ErrNotSupported) {
-		return providerOffer{settings: s, detail: domainconnect.ErrNotSupported.Error()}
+		return oneClickSupport{settings: s, unavailableReason: domainconnect.ErrNotSupported.Error()}
 	}
 	if err != nil {
-		return h.unreachableOffer(s, a, err)
+		return h.unreachableProviderResult(s, a, err)
 	}
-	switch supported, err := h.finder.SupportsTemplate(ctx, s, a.Template); {
+	switch supported, err := h.providerFinder.SupportsTemplate(ctx, s, a.Template); {
 	case err != nil:
-		return h.unreachableOffer(s, a, err)
+		return h.unreachableProviderResult(s, a, err)
 	case !supported:
-		return providerOffer{settings: s, detail: fmt.Sprintf("%s does not have the template %s.%s", s.Name, a.Template.ProviderID, a.Template.ServiceID)}
+		return oneClickSupport{settings: s, unavailableReason: fmt.Sprintf("%s does not have the template %s.%s", s.Name, a.Template.ProviderID, a.Template.ServiceID)}
 	}
-	return providerOffer{settings: s, serviceID: a.Template.ServiceID}
+	return oneClickSupport{settings: s, serviceID: a.Template.ServiceID}
 }
 
-// unreachableOffer logs err and returns the offer for a provider that could not be queried. The
-// owner of a zone chooses which server the node contacts, and err may reveal the node's network, so
-// only the operator sees it.
-func (h *oneClickHandler) unreachableOffer(s domainconnect.Settings, a domainconnect.ApplyRequest, err error) providerOffer {
+// unreachableProviderResult logs err and returns the offer for a provider that could not be
+// queried. The owner of a zone chooses which server the node contacts, and err may reveal the
+// node's network, so only the operator sees it.
+func (h *oneClickHandler) unreachableProviderResult(s domainconnect.Settings, a domainconnect.ApplyRequest, err error) oneClickSupport {
 	h.Logger.Info("Domain Connect request to a customer's DNS provider failed", "zone", a.Domain, "error", err)
-	return providerOffer{settings: s, detail: "the DNS provider gave no usable Domain Connect answer"}
+	return oneClickSupport{settings: s, unavailableReason: "the DNS provider gave no usable Domain Connect answer"}
 }
 
-// offerAfterPreflight queries the customer's DNS provider after a preflight check. It returns no
-// offer if the provider would delete records, because the customer must review those first.
-func (h *oneClickHandler) offerAfterPreflight(ctx context.Context, st state.State, d *state.Domain, preflight *api.Preflight) providerOffer {
-	if _, ok := st.Nodes().Secret(connectSecretName); !ok || !preflight.IsConflictFree() {
-		return providerOffer{}
+// queryProviderAfterPreflight queries the customer's DNS provider after a preflight check. It
+// returns no offer if the provider would delete records, because the customer must review those
+// first.
+func (h *oneClickHandler) queryProviderAfterPreflight(ctx context.Context, st state.State, d *state.Domain, preflight *api.Preflight) oneClickSupport {
+	if _, ok := st.Nodes().Secret(domainConnectSecretName); !ok || !preflight.IsConflictFree() {
+		return oneClickSupport{}
 	}
-	k, err := h.loadConnectKey()
+	k, err := h.loadDomainConnectKey()
 	if err != nil {
 		h.Logger.Error("cannot read the Domain Connect key; one-click setup is unavailable", "error", err)
-		return providerOffer{}
+		return oneClickSupport{}
 	}
-	a, err := h.newApplication(st, d, k, preflight.Zone)
+	a, err := h.newTemplateApplyRequest(st, d, k, preflight.Zone)
 	if err != nil {
-		return providerOffer{} // the domain has custom record names, which no template covers
+		return oneClickSupport{} // the domain has custom record names, which no template covers
 	}
 	return h.queryProvider(ctx, a)
 }
 
-// pageURL returns the one-click URL for d's setup page, or "" if the provider does not support the
-// template that d needs now.
-func (h *oneClickHandler) pageURL(ctx context.Context, d *state.Domain, zone string, offer providerOffer) string {
+// oneClickURLForPage returns the one-click URL for d's setup page, or "" if the provider does not
+// support the template that d needs now.
+func (h *oneClickHandler) oneClickURLForPage(ctx context.Context, d *state.Domain, zone string, offer oneClickSupport) string {
 	if offer.serviceID == "" {
 		return ""
 	}
 	st := h.Replica.State()
-	k, err := h.loadConnectKey()
+	k, err := h.loadDomainConnectKey()
 	if err != nil {
 		return ""
 	}
-	a, err := h.newApplication(st, d, k, zone)
+	a, err := h.newTemplateApplyRequest(st, d, k, zone)
 	if err != nil || a.Template.ServiceID != offer.serviceID {
 		return ""
 	}
@@ -236,7 +237,7 @@ func (h *oneClickHandler) pageURL(ctx context.Context, d *state.Domain, zone str
 		if err != nil {
 			return ""
 		}
-		returnURL = address + "/s/" + sealLink(key, d, request.FromContext(ctx).Caller.SetupLink.ExpiresAt) + "/back"
+		returnURL = address + "/s/" + signedLinkSecret(key, d, request.FromContext(ctx).Caller.SetupLink.ExpiresAt) + "/back"
 		if l := request.FromContext(ctx).AcceptLanguage; l != "" {
 			returnURL += "?language=" + h.catalog.Negotiate("", l).Tag
 		}
@@ -249,10 +250,10 @@ func (h *oneClickHandler) pageURL(ctx context.Context, d *state.Domain, zone str
 }
 
 // signedURL returns the signed URL at which the DNS provider applies a.
-func (k connectKey) signedURL(s domainconnect.Settings, a domainconnect.ApplyRequest, returnURL string) (string, error) {
-	pair, err := keys.PairFromCompact(k.Public, k.Private)
+func (k domainConnectKey) signedURL(s domainconnect.Settings, a domainconnect.ApplyRequest, returnURL string) (string, error) {
+	pair, err := keys.PairFromCompactKey(k.Public, k.Private)
 	if err != nil {
 		return "", fmt.Errorf("parse Domain Connect key: %w", err)
 	}
-	return domainconnect.Key{Host: connectKeyLabel(k.Number), Private: pair.Signer()}.SignedURL(s, a, returnURL)
+	return domainconnect.Key{Host: domainConnectKeyLabel(k.Number), Private: pair.Signer()}.SignedURL(s, a, returnURL)
 }

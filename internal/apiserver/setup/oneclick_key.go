@@ -26,11 +26,11 @@ import (
 // it also publishes its public key in a platform zone. Each new key gets a new name there, and the
 // previous key stays published, so that URLs on open pages keep working.
 
-// connectSecretName is the name of the secret that holds the Domain Connect key.
-const connectSecretName = "domain-connect"
+// domainConnectSecretName is the name of the secret that holds the Domain Connect key.
+const domainConnectSecretName = "domain-connect"
 
-// A connectKey is the decrypted key that signs Domain Connect URLs.
-type connectKey struct {
+// A domainConnectKey is the decrypted key that signs Domain Connect URLs.
+type domainConnectKey struct {
 	Provider string    `json:"provider"` // the platform's own domain
 	Zone     zone.Name `json:"zone"`     // the platform zone that publishes the key
 	Number   int       `json:"number"`   // generation, which is part of the record's name
@@ -39,24 +39,25 @@ type connectKey struct {
 }
 
 const (
-	connectKeyTTL     = 300
-	maxProviderLength = 64 // in characters; the limit of the public template repository
+	domainConnectKeyTTL = 300
+	maxProviderIDLength = 64 // in characters; the limit of the public template repository
 )
 
-// connectKeyLabel returns the label in the platform zone of the public key with the given number.
-func connectKeyLabel(number int) string { return "_dck" + strconv.Itoa(number) }
+// domainConnectKeyLabel returns the label in the platform zone of the public key with the given
+// number.
+func domainConnectKeyLabel(number int) string { return "_dck" + strconv.Itoa(number) }
 
-func (k connectKey) view() api.DomainConnect {
-	return api.DomainConnect{Provider: k.Provider, Key: connectKeyLabel(k.Number) + "." + k.Zone.Host()}
+func (k domainConnectKey) view() api.DomainConnect {
+	return api.DomainConnect{Provider: k.Provider, Key: domainConnectKeyLabel(k.Number) + "." + k.Zone.Host()}
 }
 
-func (h *oneClickHandler) registerKey(routes *request.Routes) {
+func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
 		OperationID: "domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
 		Summary: "How customers' DNS providers know the platform",
 	}, request.AccessRead, func(context.Context, *struct{}) (*struct{ Body api.DomainConnect }, error) {
-		k, err := h.loadConnectKey()
+		k, err := h.loadDomainConnectKey()
 		if err != nil {
 			return nil, err
 		}
@@ -69,11 +70,11 @@ func (h *oneClickHandler) registerKey(routes *request.Routes) {
 	}, request.AccessAdmin, h.setDomainConnect)
 }
 
-// loadConnectKey decrypts the Domain Connect key. If there is none, it returns a [request.Error]
-// with status 404.
-func (h *oneClickHandler) loadConnectKey() (connectKey, error) {
-	var k connectKey
-	plaintext, err := h.keyring.OpenSecret(connectSecretName)
+// loadDomainConnectKey decrypts the Domain Connect key. If there is none, it returns a
+// [request.Error] with status 404.
+func (h *oneClickHandler) loadDomainConnectKey() (domainConnectKey, error) {
+	var k domainConnectKey
+	plaintext, err := h.keyring.OpenSecret(domainConnectSecretName)
 	if errors.Is(err, keyring.ErrNoSecret) {
 		return k, request.NotFound("", "Domain Connect is not set up: authd settings --one-click YOUR-DOMAIN")
 	}
@@ -96,28 +97,28 @@ func (h *oneClickHandler) setDomainConnect(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if len(provider.Host()) > maxProviderLength {
-		return nil, request.Invalid("provider", "%s is longer than %d characters", request.Truncate(provider.Host()), maxProviderLength)
+	if len(provider.Host()) > maxProviderIDLength {
+		return nil, request.InvalidField("provider", "%s is longer than %d characters", request.TruncateInput(provider.Host()), maxProviderIDLength)
 	}
 	done, err := h.AlreadyApplied(ctx, in.WaitParam, 2)
 	if err == nil && !done {
-		err = h.rotateConnectKey(ctx, in.WaitParam, in.ReasonParam.Reason, provider.Host())
+		err = h.rotateDomainConnectKey(ctx, in.WaitParam, in.ReasonParam.Reason, provider.Host())
 	}
 	if err != nil {
 		return nil, err
 	}
-	k, err := h.loadConnectKey()
+	k, err := h.loadDomainConnectKey()
 	if err != nil {
 		return nil, err
 	}
 	return &struct{ Body api.DomainConnect }{k.view()}, nil
 }
 
-// rotateConnectKey generates, stores and publishes a new key, and removes the record of the key
-// before the previous one.
-func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.WaitParam, reason, provider string) error {
-	k := connectKey{Provider: provider, Number: 1}
-	previous, err := h.loadConnectKey()
+// rotateDomainConnectKey generates, stores and publishes a new key, and removes the record of the
+// key before the previous one.
+func (h *oneClickHandler) rotateDomainConnectKey(ctx context.Context, wait request.WaitParam, reason, provider string) error {
+	k := domainConnectKey{Provider: provider, Number: 1}
+	previous, err := h.loadDomainConnectKey()
 	if err == nil {
 		k.Number = previous.Number + 1
 	} else if _, ok := errors.AsType[*request.Error](err); !ok {
@@ -140,7 +141,7 @@ func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.Wai
 	if err != nil {
 		return err
 	}
-	set, err := connectKeyRecord(k.Zone, k.Number, texts)
+	set, err := domainConnectKeyRecord(k.Zone, k.Number, texts)
 	if err != nil {
 		return err
 	}
@@ -149,14 +150,14 @@ func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.Wai
 		return err
 	}
 	defer clear(plaintext)
-	sealed, err := h.keyring.SealSecret(connectSecretName, plaintext)
+	sealed, err := h.keyring.SealSecret(domainConnectSecretName, plaintext)
 	if err != nil {
 		return err
 	}
-	commands := []state.Command{nodes.PutSecret{Secret: sealed, Replace: true}, state.SetRecords{Apex: k.Zone, Sets: []zone.RRset{set}}}
-	if old, err := connectKeyRecord(previous.Zone, k.Number-2, nil); err == nil {
+	commands := []state.Command{nodes.PutSecret{Secret: sealed, Replace: true}, state.SetRecords{PlatformApex: k.Zone, RRsets: []zone.RRset{set}}}
+	if old, err := domainConnectKeyRecord(previous.Zone, k.Number-2, nil); err == nil {
 		if p, ok := request.FromContext(ctx).State.PlatformConfig().ZoneByApex(previous.Zone); ok && platform.ContainsRRset(p.Records, old) {
-			commands = append(commands, state.SetRecords{Apex: previous.Zone, Sets: []zone.RRset{old}})
+			commands = append(commands, state.SetRecords{PlatformApex: previous.Zone, RRsets: []zone.RRset{old}})
 		}
 	}
 	if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil {
@@ -167,12 +168,12 @@ func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.Wai
 	return err
 }
 
-// connectKeyRecord returns the RRset that publishes a key. If texts is empty, it returns the empty
-// RRset that deletes the record.
-func connectKeyRecord(apex zone.Name, number int, texts []string) (zone.RRset, error) {
-	owner, err := apex.Child(connectKeyLabel(number))
+// domainConnectKeyRecord returns the RRset that publishes a key. If texts is empty, it returns the
+// empty RRset that deletes the record.
+func domainConnectKeyRecord(apex zone.Name, number int, texts []string) (zone.RRset, error) {
+	owner, err := apex.Child(domainConnectKeyLabel(number))
 	if err != nil || len(texts) == 0 {
 		return zone.RRset{Owner: owner, Type: zone.TypeTXT}, err
 	}
-	return zone.ParseRRset(owner, zone.TypeTXT, connectKeyTTL, texts)
+	return zone.ParseRRset(owner, zone.TypeTXT, domainConnectKeyTTL, texts)
 }

@@ -19,15 +19,15 @@ import (
 	"authd/zone"
 )
 
-// A testProvider is the fake DNS provider of customer.example. It supports one template.
-type testProvider struct {
+// A fakeDNSProvider is the fake DNS provider of customer.example. It supports one template.
+type fakeDNSProvider struct {
 	*domainconnect.FakeProvider
-	template api.DomainConnectTemplate
-	added    []api.Record
+	template     api.DomainConnectTemplate
+	addedRecords []api.Record
 }
 
-func (h *fixture) startProvider() *testProvider {
-	p := &testProvider{}
+func (h *fixture) startDNSProvider() *fakeDNSProvider {
+	p := &fakeDNSProvider{}
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.ServeHTTP(w, r) }))
 	h.Cleanup(s.Close)
 	h.DNS.TXT = func(name string) []string {
@@ -52,7 +52,7 @@ func (h *fixture) startProvider() *testProvider {
 			}
 			return texts, nil
 		},
-		AddRecords: func(records []api.Record) error { p.added = append(p.added, records...); return nil },
+		AddRecords: func(records []api.Record) error { p.addedRecords = append(p.addedRecords, records...); return nil },
 	}
 	return p
 }
@@ -69,8 +69,8 @@ func (h *fixture) servedRecords(apex string) (records []api.RRset) {
 
 func TestOneClickAddsRecords(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
-	p := h.startProvider()
+	h.SetDNSVerification(true)
+	p := h.startDNSProvider()
 	for i, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		d := h.AddDomain("acme", "send.customer.example", mode)
 		h.MustDo(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
@@ -78,20 +78,20 @@ func TestOneClickAddsRecords(t *testing.T) {
 			h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click", "")
 		}
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-		if o := h.GetOneClick(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
+		if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
 			t.Errorf("%s: one-click = %+v, want no URL because the template is unknown", mode, o)
 		}
 		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
-		before := h.GetOneClick(d)
+		before := h.GetOneClickSetup(d)
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`) // rotate the key
-		for _, link := range []string{before.URL, h.GetOneClick(d).URL} {
-			p.added = nil
+		for _, link := range []string{before.URL, h.GetOneClickSetup(d).URL} {
+			p.addedRecords = nil
 			r, err := http.PostForm(link, url.Values{"agree": {"yes"}})
 			if err == nil {
 				r.Body.Close()
 			}
 			var got, want []string
-			for _, r := range p.added {
+			for _, r := range p.addedRecords {
 				got = append(got, fmt.Sprint(r.Name, r.Type, r.Value))
 			}
 			for _, r := range d.Records {
@@ -106,12 +106,12 @@ func TestOneClickAddsRecords(t *testing.T) {
 
 func TestOneClickNotOfferedOnConflict(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
-	h.startProvider()
+	h.SetDNSVerification(true)
+	h.startDNSProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.other.example")}
-	if o := h.GetOneClick(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
+	if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
 		t.Errorf("one-click = %+v, want no URL because records would be deleted", o)
 	}
 }
@@ -119,8 +119,8 @@ func TestOneClickNotOfferedOnConflict(t *testing.T) {
 // The platform signs the return URL, so a caller must not be able to choose a foreign site.
 func TestOneClickRestrictsReturnURL(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
-	h.startProvider()
+	h.SetDNSVerification(true)
+	h.startDNSProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example","return":"https://www.acme.example/mail"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://crm.initech.example:8443"]}`)
@@ -147,8 +147,8 @@ func TestOneClickRestrictsReturnURL(t *testing.T) {
 // nodes' network, so it must appear only in the log.
 func TestOneClickHidesProviderErrors(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
-	h.startProvider()
+	h.SetDNSVerification(true)
+	h.startDNSProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	details := map[string]bool{}
@@ -159,7 +159,7 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 			}
 			return nil
 		}
-		o := h.GetOneClick(d)
+		o := h.GetOneClickSetup(d)
 		details[o.Detail] = true
 		if o.URL != "" || strings.Contains(o.Detail, host) {
 			t.Errorf("provider at %s: one-click = %+v, want no URL and no mention of the address", host, o)
@@ -170,7 +170,7 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 	}
 }
 
-func TestConnectKeyRotationKeepsPreviousKey(t *testing.T) {
+func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 	h := newFixture(t)
 	for i := range 4 {
 		got := servertest.Decode[api.DomainConnect](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
@@ -191,7 +191,7 @@ func TestConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 		h.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/domain-connect", bad)
 	}
 	for _, scope := range []string{"read", "tenant:acme", "signer"} {
-		if a := h.As(scope, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`); a.Code != http.StatusForbidden {
+		if a := h.DoAs(scope, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`); a.Code != http.StatusForbidden {
 			t.Errorf("PUT /v1/domain-connect as %s = %d, want 403", scope, a.Code)
 		}
 	}
@@ -201,8 +201,8 @@ func TestConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 // whenever records are missing.
 func TestSetupPageOffersOneClick(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true)
-	p := h.startProvider()
+	h.SetDNSVerification(true)
+	p := h.startDNSProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example"}`)
 	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID+"/template", ""))
@@ -212,10 +212,10 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	// The tenant is over its query limit, so the preflight check has to wait. It must start as soon
 	// as the limit allows, and not after the retry delay.
 	acme, _ := h.State().Accounts().Tenant("acme")
-	hourly := domains.QueriesPerChange * acme.ChangeLimit()
+	hourly := domains.DNSQueriesPerAllowedChange * acme.HourlyChangeLimit()
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", hourly, 700, false, h.Now)
 	time.AfterFunc(100*time.Millisecond, func() {
-		h.Handler.RateLimiter().ChargeTenant(domains.QueryLimitKeyPrefix, domains.QueriesPerChange, acme, -700)
+		h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.DNSQueriesPerAllowedChange, acme, -700)
 	})
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	secret := h.AddSetupLink(d.ID)
@@ -243,7 +243,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 		{"records found again", state.StatusFound, false},
 		{"records changed", state.StatusWrong, true},
 	} {
-		command := state.RecordDNSCheck{ID: id, ScopeLabels: 2, Records: []state.ObservedRecord{{Status: c.status, ProvesOwnership: c.status == state.StatusFound}}}
+		command := state.RecordDNSCheck{ID: id, SigningScopeLabelCount: 2, Records: []state.ObservedRecord{{Status: c.status, ProvesOwnership: c.status == state.StatusFound}}}
 		h.MustApply(command)
 		if offered := oneClickURL() != ""; offered != c.offered {
 			t.Errorf("%s: one-click offered = %t, want %t", c.name, offered, c.offered)

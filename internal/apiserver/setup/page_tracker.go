@@ -19,15 +19,15 @@ import (
 // time of each domain's last actions. Customers control how often a page is loaded, so actions are
 // rate limited per domain.
 type pageTracker struct {
-	dnsChecker  *domains.DNSChecker
-	oneClick    *oneClickHandler
-	now         func() time.Time
-	waitTimeout time.Duration // how long a page waits for a preflight check; only tests change it
+	dnsChecker           *domains.DNSChecker
+	oneClick             *oneClickHandler
+	now                  func() time.Time
+	preflightWaitTimeout time.Duration // how long a page waits for a preflight check; only tests change it
 
-	mu         sync.Mutex // guards the fields below
-	lastAction map[pageAction]time.Time
-	preflights map[preflightKey]*preflightEntry
-	running    *fairqueue.Semaphore // limits concurrent checks, whose duration customers' name servers control
+	mu             sync.Mutex // guards the fields below
+	lastActionAt   map[pageAction]time.Time
+	preflights     map[preflightKey]*preflightEntry
+	preflightSlots *fairqueue.Semaphore // limits concurrent checks, whose duration customers' name servers control
 }
 
 // A pageAction identifies a rate-limited action on one domain's setup page.
@@ -50,48 +50,48 @@ type preflightKey struct {
 
 // A preflightEntry is a cached preflight result.
 type preflightEntry struct {
-	result        *api.Preflight  // nil until a check has succeeded
-	offer         providerOffer   // the DNS provider's support for one-click setup
-	hadConnectKey bool            // whether a Domain Connect key existed at the time
-	refreshAt     time.Time       // when to run the check again
-	waitCtx       context.Context // done when pages should stop waiting for the running check
+	result              *api.Preflight  // nil until a check has succeeded
+	oneClickSupport     oneClickSupport // the DNS provider's support for one-click setup
+	hadDomainConnectKey bool            // whether a Domain Connect key existed at the time
+	refreshAt           time.Time       // when to run the check again
+	waitCtx             context.Context // done when pages should stop waiting for the running check
 }
 
 const (
-	maxTrackedEntries   = 10_000
-	preflightTTL        = 5 * time.Minute
-	preflightRetryDelay = 30 * time.Second // after a failure or a conflict
-	preflightTimeout    = 20 * time.Second
+	maxPageTrackerEntries = 10_000
+	preflightTTL          = 5 * time.Minute
+	preflightRetryDelay   = 30 * time.Second // after a failure or a conflict
+	preflightTimeout      = 20 * time.Second
 	// preflightWaitTimeout is how long a page waits for a preflight check. The customer's name
 	// servers and DNS provider usually answer within a second.
 	preflightWaitTimeout = 4 * time.Second
-	// maxPreflights limits the concurrent preflight checks, which use about 30 kB each.
-	maxPreflights = 1024
+	// maxConcurrentPreflights limits the concurrent preflight checks, which use about 30 kB each.
+	maxConcurrentPreflights = 1024
 )
 
-// allow reports whether at least interval has passed since the domain's last action of the given
-// kind. If so, it records the action.
-func (t *pageTracker) allow(kind uint8, id state.ID, interval time.Duration, now time.Time) bool {
+// allowAction reports whether at least interval has passed since the domain's last action of the
+// given kind. If so, it records the action.
+func (t *pageTracker) allowAction(kind uint8, id state.ID, interval time.Duration, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.lastAction == nil {
-		t.lastAction = map[pageAction]time.Time{}
+	if t.lastActionAt == nil {
+		t.lastActionAt = map[pageAction]time.Time{}
 	}
 	key := pageAction{id, kind}
-	if last, ok := t.lastAction[key]; ok && now.Sub(last) < interval && !now.Before(last) {
+	if last, ok := t.lastActionAt[key]; ok && now.Sub(last) < interval && !now.Before(last) {
 		return false
 	}
-	if _, ok := t.lastAction[key]; !ok {
-		evictIfFull(t.lastAction, func(t time.Time) bool { return now.Sub(t) >= time.Minute })
+	if _, ok := t.lastActionAt[key]; !ok {
+		evictIfFull(t.lastActionAt, func(t time.Time) bool { return now.Sub(t) >= time.Minute })
 	}
-	t.lastAction[key] = now
+	t.lastActionAt[key] = now
 	return true
 }
 
-// evictIfFull makes room for a new entry if m has maxTrackedEntries. It deletes expired entries
+// evictIfFull makes room for a new entry if m has maxPageTrackerEntries. It deletes expired entries
 // first, and then arbitrary ones.
 func evictIfFull[K comparable, V any](m map[K]V, isExpired func(V) bool) {
-	if len(m) < maxTrackedEntries {
+	if len(m) < maxPageTrackerEntries {
 		return
 	}
 	for k, v := range m {
@@ -100,7 +100,7 @@ func evictIfFull[K comparable, V any](m map[K]V, isExpired func(V) bool) {
 		}
 	}
 	for k := range m {
-		if len(m) < maxTrackedEntries {
+		if len(m) < maxPageTrackerEntries {
 			return
 		}
 		delete(m, k)
@@ -108,8 +108,8 @@ func evictIfFull[K comparable, V any](m map[K]V, isExpired func(V) bool) {
 }
 
 // awaitPreflight returns the latest preflight result for d, starting a check if one is due. It
-// waits up to waitTimeout for a running check, so that the first page that a customer opens does
-// not change while they read it.
+// waits up to preflightWaitTimeout for a running check, so that the first page that a customer
+// opens does not change while they read it.
 func (t *pageTracker) awaitPreflight(ctx context.Context, d *state.Domain) preflightEntry {
 	s := t.startPreflight(ctx, d)
 	if s.waitCtx == nil {
@@ -131,7 +131,7 @@ func (t *pageTracker) awaitPreflight(ctx context.Context, d *state.Domain) prefl
 // at once. It does nothing if the tenant already has a check running: a tenant may create thousands
 // of links, most of which are opened much later.
 func (t *pageTracker) prefetchPreflight(ctx context.Context, d *state.Domain) {
-	if t.running.HeldBy(cmp.Or(request.TenantBucket(t.dnsChecker.Replica.State(), d.Tenant), d.Tenant)) == 0 {
+	if t.preflightSlots.HeldBy(cmp.Or(request.TenantQuotaBucket(t.dnsChecker.Replica.State(), d.Tenant), d.Tenant)) == 0 {
 		t.startPreflight(ctx, d)
 	}
 }
@@ -153,15 +153,15 @@ func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) prefl
 	}
 	st := t.dnsChecker.Replica.State()
 	ctx = context.WithoutCancel(ctx)
-	_, hasConnectKey := st.Nodes().Secret(connectSecretName)
-	bucket := request.TenantBucket(st, d.Tenant)
-	bucket, reservedQuarters := request.TenantQuota(bucket, bucket, d.Tenant)
-	if now.Before(s.refreshAt) && hasConnectKey == s.hadConnectKey || !t.running.TryAcquireReserving(reservedQuarters*t.running.Limit()/4, bucket, 1) {
+	_, hasConnectKey := st.Nodes().Secret(domainConnectSecretName)
+	bucket := request.TenantQuotaBucket(st, d.Tenant)
+	bucket, reservedQuarters := request.TenantCapacityQuota(bucket, bucket, d.Tenant)
+	if now.Before(s.refreshAt) && hasConnectKey == s.hadDomainConnectKey || !t.preflightSlots.TryAcquireLeavingReserve(reservedQuarters*t.preflightSlots.Limit()/4, bucket, 1) {
 		return *s
 	}
 	s.refreshAt = now.Add(preflightTimeout)
-	s.hadConnectKey = hasConnectKey
-	waitCtx, stopWaiting := context.WithTimeout(ctx, t.waitTimeout)
+	s.hadDomainConnectKey = hasConnectKey
+	waitCtx, stopWaiting := context.WithTimeout(ctx, t.preflightWaitTimeout)
 	s.waitCtx = waitCtx
 	go func() {
 		defer stopWaiting()
@@ -172,12 +172,12 @@ func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) prefl
 		if err == nil {
 			s.result = &result // publish it now, for pages that do not wait for the provider
 			t.mu.Unlock()
-			offer := t.oneClick.offerAfterPreflight(ctx, st, d, &result)
+			offer := t.oneClick.queryProviderAfterPreflight(ctx, st, d, &result)
 			t.mu.Lock()
-			s.offer = offer
+			s.oneClickSupport = offer
 		}
 		defer t.mu.Unlock()
-		t.running.Release(bucket, 1)
+		t.preflightSlots.Release(bucket, 1)
 		s.refreshAt = t.now().Add(preflightRetryDelay)
 		if err == nil && result.IsConflictFree() {
 			// Cache conflicts only briefly, so that a customer who deletes the records soon sees
@@ -226,10 +226,10 @@ func (t *pageTracker) runPreflightWithRetry(ctx context.Context, st state.State,
 
 // runPreflight runs a preflight check for d and charges its queries to d's tenant.
 func (t *pageTracker) runPreflight(ctx context.Context, st state.State, d *state.Domain) (api.Preflight, error) {
-	ctx, budget, err := t.dnsChecker.AcquireBudget(ctx, st, d.Tenant, d.VerifiedAt != 0)
+	ctx, budget, err := t.dnsChecker.AcquireQueryBudget(ctx, st, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
 		return api.Preflight{}, err
 	}
-	defer budget.Done()
+	defer budget.ReleaseAndCharge()
 	return t.dnsChecker.Preflight(ctx, st, d.Tenant, d.Name, d.Mode)
 }

@@ -39,11 +39,11 @@ func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, op("setup-check", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
 		"If authd checked a few seconds ago, the reply has what it found then."), request.AccessSetupLink,
 		func(ctx context.Context, in *AcceptLanguage) (*setupResponse, error) {
-			return in.translate(h.catalog)(h.checkNow(ctx))
+			return in.translate(h.catalog)(h.checkDNSNow(ctx))
 		})
-	request.Register(routes, op("want-link", http.MethodPost, requestLinkPath, "Ask the platform for a new link. The token is the secret of a link that has expired",
+	request.Register(routes, op("want-link", http.MethodPost, requestNewLinkPath, "Ask the platform for a new link. The token is the secret of a link that has expired",
 		"The platform gets the event domain.link_wanted, once a day at most for each domain."), request.AccessSetupLink,
-		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.requestLink(ctx) })
+		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.requestNewLink(ctx) })
 	request.Register(routes, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between one delegation and CNAMEs, until the domain is first verified",
 		"This changes the records to add, so the customer should choose first."), request.AccessSetupLink,
 		func(ctx context.Context, in *struct {
@@ -72,20 +72,20 @@ func (in *AcceptLanguage) translate(catalog *i18n.Catalog) func(*setupResponse, 
 			if r := &d.Records[i]; r.AdviceData != nil {
 				m := i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
 				r.Advice = l.Format(m)
-				_, r.Remedy = l.FormatParts(m)
+				_, r.Remedy = l.FormatProblemAndRemedy(m)
 			}
 		}
-		d.Notes = translateAll(l, d.Notes, d.NotesData)
+		d.Notes = translateNotes(l, d.Notes, d.NotesData)
 		if p := out.Body.Preflight; p != nil {
 			translated := *p // the cached value is shared
-			translated.Notes = translateAll(l, p.Notes, p.NotesData)
+			translated.Notes = translateNotes(l, p.Notes, p.NotesData)
 			out.Body.Preflight = &translated
 		}
 		return out, nil
 	}
 }
 
-func translateAll(l *i18n.Language, notes []string, data []api.AdviceData) []string {
+func translateNotes(l *i18n.Language, notes []string, data []api.AdviceData) []string {
 	out := make([]string, len(notes))
 	for i, text := range notes {
 		out[i] = l.Format(i18n.Message{Code: data[i].Code, Values: data[i].Values, Text: text})
@@ -111,7 +111,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		out.Account = tenantDisplayName(st, t.ID)
 		out.FrameAncestors = strings.Fields(t.FrameAncestors)
 	}
-	if site := request.ParseWebURL(st.Accounts().Appearance().ReturnURL); site != nil {
+	if site := request.ParseWebURL(st.Accounts().PlatformAppearance().ReturnURL); site != nil {
 		// The platform's own site may embed the page for any tenant.
 		if origin := site.Scheme + "://" + site.Host; !slices.Contains(out.FrameAncestors, origin) {
 			out.FrameAncestors = append(out.FrameAncestors, origin)
@@ -124,7 +124,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	out.Domain.SetupDone = out.Domain.IsSetupComplete()
 	entry := h.addPreflight(ctx, d, &out)
 	if out.Preflight != nil && !domains.HasRecordsInOtherZone(&out.Domain) {
-		out.OneClickURL = h.oneClick.pageURL(ctx, d, entry.result.Zone, entry.offer)
+		out.OneClickURL = h.oneClick.oneClickURLForPage(ctx, d, entry.result.Zone, entry.oneClickSupport)
 	}
 	out.CanSend = d.VerifiedAt != 0 && h.domains.MailStatus(ctx, st, d, lastCheck).Ready()
 	// Hide the fields that are internal to the platform.
@@ -141,18 +141,18 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 func (h *API) fillLastCheck(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
 	ctx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 	defer cancel()
-	if h.tracker.allow(actionOpenPage, d.ID, time.Minute, h.now()) {
+	if h.pageTracker.allowAction(actionOpenPage, d.ID, time.Minute, h.now()) {
 		h.dnsChecker.CheckSoon(ctx, d.ID)
 	}
 	lastCheck := h.dnsChecker.FillLastCheck(ctx, d, out)
-	applyLatestStatus(lastCheck, out.Records)
+	applyLastCheckToRecords(lastCheck, out.Records)
 	return lastCheck
 }
 
-// applyLatestStatus sets each record's status to its result in the last DNS check. The stored
+// applyLastCheckToRecords sets each record's status to its result in the last DNS check. The stored
 // status reflects a failure only after a second check, but a customer who is editing DNS wants to
 // see the current result.
-func applyLatestStatus(lastCheck leader.DNSCheckStatus, records []api.Record) {
+func applyLastCheckToRecords(lastCheck leader.DNSCheckStatus, records []api.Record) {
 	for i := range records {
 		r, status := &records[i], state.StatusUnknown
 		if i < len(lastCheck.Records) {
@@ -176,10 +176,10 @@ const leaderQueryTimeout = 300 * time.Millisecond
 // records, and what the records would break. If the customer's DNS is slow, it uses the most likely
 // zone.
 func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup) preflightEntry {
-	apex := d.CustomerZone()
-	entry := h.tracker.awaitPreflight(ctx, d)
+	apex := d.CustomerZoneApex()
+	entry := h.pageTracker.awaitPreflight(ctx, d)
 	if preflight := entry.result; preflight != nil {
-		if n, err := zone.ParseHost(preflight.Zone); err == nil && d.ZoneLabels == 0 {
+		if n, err := zone.ParseHost(preflight.Zone); err == nil && d.ZoneApexLabelCount == 0 {
 			apex = n // no DNS check has recorded the zone yet
 		}
 		out.Provider = preflight.Provider
@@ -193,7 +193,7 @@ func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup)
 	domains.SetCustomerZone(&out.Domain, apex)
 	out.Zone = apex.Host()
 	out.SendsAs = d.ExpectedSigningScope(apex).Host()
-	if pool, ok := h.Replica.State().PlatformConfig().Pool(d.Pool); ok && pool.RequiresExactFrom {
+	if pool, ok := h.Replica.State().PlatformConfig().Pool(d.Pool); ok && pool.VendorRequiresExactFrom {
 		out.SendsAs = d.Name.Host()
 	}
 	return entry
@@ -203,14 +203,14 @@ func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup)
 // Tenants can open the setup page too, so it reports true only after the customer's DNS has
 // authorized d. A mere claim reveals nothing about other tenants.
 func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
-	return d.VerifiedAt != 0 && st.OverlapsOtherTenant(d)
+	return d.VerifiedAt != 0 && st.SigningScopeOverlapsOtherTenant(d)
 }
 
-// checkNow checks the customer's DNS and returns the setup page's data. It succeeds even if no name
-// server answered, because the page reports that.
-func (h *API) checkNow(ctx context.Context) (*setupResponse, error) {
+// checkDNSNow checks the customer's DNS and returns the setup page's data. It succeeds even if no
+// name server answered, because the page reports that.
+func (h *API) checkDNSNow(ctx context.Context) (*setupResponse, error) {
 	id := request.FromContext(ctx).Caller.SetupLink.Domain
-	if !h.tracker.allow(actionCheckDNS, id, minCheckInterval, h.now()) {
+	if !h.pageTracker.allowAction(actionCheckDNS, id, minDNSCheckInterval, h.now()) {
 		return h.showSetup(ctx)
 	}
 	input := domains.VerifyInput{DomainPath: request.DomainPath{Domain: id.String()}}
@@ -222,7 +222,7 @@ func (h *API) checkNow(ctx context.Context) (*setupResponse, error) {
 	}
 	st := h.Replica.State()
 	if d, ok := st.Domain(id); ok {
-		h.tracker.recheckConflicts(ctx, st, d)
+		h.pageTracker.recheckConflicts(ctx, st, d)
 	}
 	out, err := h.showSetup(ctx)
 	if err == nil && verified != nil {
@@ -247,7 +247,7 @@ func (h *API) checkNow(ctx context.Context) (*setupResponse, error) {
 
 // These are the minimum intervals between requests for one domain on one node.
 const (
-	minCheckInterval      = 5 * time.Second
+	minDNSCheckInterval   = 5 * time.Second
 	minModeChangeInterval = 5 * time.Second
 )
 
@@ -257,10 +257,10 @@ func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupRespon
 		return nil, domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
 	}
 	if mode != domains.ModeName(d.Mode) {
-		if !h.tracker.allow(actionChangeMode, d.ID, minModeChangeInterval, h.now()) {
+		if !h.pageTracker.allowAction(actionChangeMode, d.ID, minModeChangeInterval, h.now()) {
 			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "it was changed a moment ago: try again in %s", minModeChangeInterval).WithHeader("Retry-After", "5")
 		}
-		if wait := h.chargeChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
+		if wait := h.chargeCustomerChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
 			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "too many customers change it at the same time: try again in %s", wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
@@ -271,16 +271,16 @@ func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupRespon
 	return h.showSetup(ctx)
 }
 
-// requestLink notifies the platform that a customer needs a new setup link.
-func (h *API) requestLink(ctx context.Context) error {
+// requestNewLink notifies the platform that a customer needs a new setup link.
+func (h *API) requestNewLink(ctx context.Context) error {
 	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
 	if !ok {
 		return domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
 	}
-	if d.RequestedLinkRecently(h.now().Unix()) {
+	if d.RequestedSetupLinkRecently(h.now().Unix()) {
 		return nil
 	}
-	if wait := h.chargeChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
+	if wait := h.chargeCustomerChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
 		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many customers ask at the same time: try again in %s", wait).
 			WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
@@ -290,10 +290,10 @@ func (h *API) requestLink(ctx context.Context) error {
 
 const customerLimitKeyPrefix = "customers of "
 
-// chargeChange charges one change to the limit that all customers of a tenant share. If the limit
-// is exhausted, it returns how long to wait. Each change is stored and may need new keys, and a
-// tenant can create a link for each of its domains, so a per-domain limit is not enough.
-func (h *API) chargeChange(st state.State, tenant string) (wait time.Duration) {
+// chargeCustomerChange charges one change to the limit that all customers of a tenant share. If the
+// limit is exhausted, it returns how long to wait. Each change is stored and may need new keys, and
+// a tenant can create a link for each of its domains, so a per-domain limit is not enough.
+func (h *API) chargeCustomerChange(st state.State, tenant string) (wait time.Duration) {
 	account, ok := st.Accounts().Tenant(tenant)
 	if !ok {
 		return 0

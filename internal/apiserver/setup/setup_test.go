@@ -27,8 +27,8 @@ import (
 
 func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	h := newFixture(t)
-	h.DNS.Server = "ns1.dns-parking.com"
-	d := h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
+	h.DNS.RespondingServer = "ns1.dns-parking.com"
+	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"secret"}}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://app.acme.example"]}`)
 	s := h.GetSetup()
@@ -39,15 +39,15 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 		!slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
 		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, the frame ancestor, and no labels or pool", s)
 	}
-	if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
+	if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedDNSChecks, id) {
 		t.Error("opening the page did not request a DNS check")
 	}
-	numRequested := len(h.RequestedChecks)
+	numRequested := len(h.RequestedDNSChecks)
 	for range 5 {
 		s = h.GetSetup()
 	}
-	if len(h.RequestedChecks) != numRequested {
-		t.Errorf("%d DNS checks were requested after reloading the page, want still %d", len(h.RequestedChecks), numRequested)
+	if len(h.RequestedDNSChecks) != numRequested {
+		t.Errorf("%d DNS checks were requested after reloading the page, want still %d", len(h.RequestedDNSChecks), numRequested)
 	}
 	if s.Provider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.NoDelegation {
 		t.Errorf("provider = %q with hints %+v, want Hostinger with its hints", s.Provider, s.ProviderHints)
@@ -70,7 +70,7 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 	} {
 		t.Run(c.name+" beside "+c.other, func(t *testing.T) {
 			h := newFixture(t)
-			h.AddDomainWithLink("acme", c.name, api.ModeCNAME)
+			h.AddDomainWithSetupLink("acme", c.name, api.ModeCNAME)
 			before := h.GetSetup()
 			h.AddDomain("globex", c.other, api.ModeCNAME)
 			h.ObserveAllRecords(c.other, "globex")
@@ -89,7 +89,7 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 // them.
 func TestSetupShowsLatestCheckResults(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
+	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	records := h.GetSetup().Domain.Records
 	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120}
 	check.Records = slices.Grow(check.Records, 2)[:2]
@@ -113,7 +113,7 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 		"check of other records": {other, [2]api.RecordStatus{api.RecordUnknown, api.RecordUnknown}},
 	} {
 		h.Mutex.Lock()
-		h.LastCheck = c.check
+		h.DefaultDNSCheck = c.check
 		h.Mutex.Unlock()
 		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == api.FixValue) != (r[1].Status == api.RecordWrong) {
 			t.Errorf("%s: records = %+v, want statuses %q, with a fix only for a wrong one", name, r, c.want)
@@ -125,33 +125,33 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 
 func TestCustomerCanChangeMode(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
-	a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`)
+	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
+	a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`)
 	if s := servertest.Decode[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != api.ModeCNAME || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
 		t.Fatalf("mode change = %d %s, want 200 with CNAME records for the same ID", a.Code, a.Body)
 	}
-	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusTooManyRequests {
+	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("immediate second mode change = %d %s, want 429", a.Code, a.Body)
 	}
-	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
+	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Errorf("setting the current mode = %d %s, want 200", a.Code, a.Body)
 	}
-	if last := h.Actors[len(h.Actors)-1]; last.ID != "link:"+d.ID {
+	if last := h.ProposalActors[len(h.ProposalActors)-1]; last.ID != "link:"+d.ID {
 		t.Errorf("actor = %+v, want link:%s", last, d.ID)
 	}
 	for body, field := range map[string]string{`{"mode":"txt"}`: "mode", `{}`: "mode", `{"mode":"cname","pool":"both"}`: "pool"} {
-		if a := h.As("link", "PUT", "/v1/setup/way", body); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
+		if a := h.DoAs("link", "PUT", "/v1/setup/way", body); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
 			t.Errorf("PUT %s = %d %s, want 422 for field %s", body, a.Code, a.Body, field)
 		}
 	}
 	// The platform can change the mode with PATCH.
-	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != api.ModeDelegated {
+	if a := h.DoAs("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != api.ModeDelegated {
 		t.Errorf("mode change by PATCH = %d %s, want 200 in mode delegated", a.Code, a.Body)
 	}
 	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"mode":"cname","pool":"both"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "mode" {
 		t.Errorf("mode change combined with another = %d %s, want 422 for field mode", a.Code, a.Body)
 	}
-	h.AddDomainWithLink("acme", "whole.example", api.ModeCNAME)
+	h.AddDomainWithSetupLink("acme", "whole.example", api.ModeCNAME)
 	if s := h.GetSetup(); !slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) {
 		t.Errorf("modes for a registered domain = %v, want delegated and cname", s.Modes)
 	}
@@ -159,17 +159,17 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	if s := h.GetSetup(); !slices.Equal(s.Modes, []api.DomainMode{api.ModeCNAME}) {
 		t.Errorf("modes with a vendor that requires an exact From domain = %v, want only cname", s.Modes)
 	}
-	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
+	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("change to a mode that is not offered = %d %s, want 422", a.Code, a.Body)
 	}
 }
 
 func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
+	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	check := func() api.Setup {
 		t.Helper()
-		a := h.As("link", "POST", "/v1/setup/check", "")
+		a := h.DoAs("link", "POST", "/v1/setup/check", "")
 		if a.Code != http.StatusOK {
 			t.Fatalf("POST /v1/setup/check = %d %s, want 200", a.Code, a.Body)
 		}
@@ -184,11 +184,11 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 	if s := check(); s.Domain.State != api.DomainPending {
 		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped", s.Domain.State)
 	}
-	h.SetTime(h.Now.Add(setup.MinCheckInterval))
+	h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
 	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound || !slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated}) || s.Preflight != nil {
 		t.Errorf("setup with all records = %+v, want it verified with one mode and no preflight", s)
 	}
-	h.Now = h.Now.Add(setup.MinCheckInterval)
+	h.Now = h.Now.Add(setup.MinDNSCheckInterval)
 	h.DNS.Err = fmt.Errorf("time-out")
 	if s := check(); s.Domain.State != api.DomainVerified {
 		t.Errorf("domain after a check without answers = %+v, want it still verified", s.Domain)
@@ -204,7 +204,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	}{{api.ModeDelegated, 2}, {api.ModeCNAME, 5}} {
 		t.Run(string(c.mode), func(t *testing.T) {
 			h := newFixture(t)
-			records := h.AddDomainWithLink("acme", "send.customer.example", c.mode).Records
+			records := h.AddDomainWithSetupLink("acme", "send.customer.example", c.mode).Records
 			if len(records) != c.count {
 				t.Fatalf("records = %+v, want %d", records, c.count)
 			}
@@ -215,8 +215,8 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 				} else {
 					h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
 				}
-				h.SetTime(h.Now.Add(setup.MinCheckInterval))
-				checked := servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
+				h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
+				checked := servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
 				numEvents := 0
 				for _, e := range servertest.Decode[api.Timeline](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID+"/timeline", "")).Changes {
 					if e.Type == "domain.verified" || e.Type == "domain.dns_changed" {
@@ -246,8 +246,8 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 func TestSnippetMatchesSetupPage(t *testing.T) {
 	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		h := newFixture(t)
-		h.DNS.Server = "ns1.gandi.net"
-		d := h.AddDomainWithLink("acme", "send.customer.example", mode)
+		h.DNS.RespondingServer = "ns1.gandi.net"
+		d := h.AddDomainWithSetupLink("acme", "send.customer.example", mode)
 		want, err := snippet.Render(h.GetSetup(), "text", snippet.Options{})
 		if err != nil {
 			t.Fatal(err)
@@ -262,9 +262,9 @@ func TestSnippetMatchesSetupPage(t *testing.T) {
 func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 	for server, dot := range map[string]bool{"ns1.gandi.net": true, "ns1.dns-parking.com": false} {
 		h := newFixture(t)
-		h.DNS.Server = server
-		h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
-		s := servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
+		h.DNS.RespondingServer = server
+		h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
+		s := servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
 		for _, r := range s.Domain.Records {
 			if value := r.AdviceData.Values["value"]; strings.HasSuffix(value, ".") != dot || !strings.HasSuffix(r.Advice, value) || s.NeedsTrailingDot != dot {
 				t.Errorf("%s: NeedsTrailingDot = %t with advice %q, want trailing dot = %t in both", server, s.NeedsTrailingDot, r.Advice, dot)
@@ -275,8 +275,8 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 
 func TestAppearanceIsValidated(t *testing.T) {
 	h := newFixture(t)
-	if a := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", "")); a.Name != "K" || a.Color != setup.DefaultColor {
-		t.Errorf("default appearance = %+v, want name K and color %s", a, setup.DefaultColor)
+	if a := servertest.Decode[api.Appearance](h, h.DoAs("", "GET", "/v1/appearance", "")); a.Name != "K" || a.Color != setup.DefaultBrandColor {
+		t.Errorf("default appearance = %+v, want name K and color %s", a, setup.DefaultBrandColor)
 	}
 	logo := func(width, height int) string {
 		var b bytes.Buffer
@@ -290,13 +290,13 @@ func TestAppearanceIsValidated(t *testing.T) {
 		Tagline: "It is yours.", TaglineLanguage: "en", Address: "https://setup.acme.example/",
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", servertest.MustJSON(t, good))
-	got := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
+	got := servertest.Decode[api.Appearance](h, h.DoAs("", "GET", "/v1/appearance", ""))
 	good.Address = "https://setup.acme.example"
 	if got != good {
 		t.Errorf("appearance = %+v, want %+v", got, good)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client may know only some fields
-	got = servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
+	got = servertest.Decode[api.Appearance](h, h.DoAs("", "GET", "/v1/appearance", ""))
 	good.Tagline, good.TaglineLanguage = "", ""
 	if got != good {
 		t.Errorf("appearance after removing the tagline = %+v, want %+v", got, good)
@@ -390,16 +390,16 @@ func TestSlowTenantDoesNotStarvePreflights(t *testing.T) {
 	limit := int64(16)
 	h.Handler.Setup().LimitPreflights(limit, time.Millisecond)
 	for i := range limit + 4 {
-		h.AddDomainWithLink("acme", fmt.Sprintf("send%d.customer.example", i), api.ModeDelegated)
+		h.AddDomainWithSetupLink("acme", fmt.Sprintf("send%d.customer.example", i), api.ModeDelegated)
 		h.GetSetup()
 	}
-	h.AddDomainWithLink("globex", "mail.customer.example", api.ModeDelegated)
+	h.AddDomainWithSetupLink("globex", "mail.customer.example", api.ModeDelegated)
 	servertest.Eventually(t, "the preflight check of another tenant's domain", func() bool { return h.GetSetup().Preflight != nil })
 }
 
 func BenchmarkSetup(b *testing.B) {
 	h := newFixture(&testing.T{})
-	h.AddDomainWithLink("acme", "send.customer.example", api.ModeCNAME)
+	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeCNAME)
 	for b.Loop() {
 		h.GetSetup()
 	}
@@ -410,16 +410,16 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	h := newFixture(t)
 	st := h.State()
 	acme, _ := st.Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // as if used up by its other customers
-	h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
-	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
+	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.HourlyChangeLimit(), float64(10*acme.HourlyChangeLimit()), false, h.Now) // as if used up by its other customers
+	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
+	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("mode change over the customers' limit = %d %s, want 429", a.Code, a.Body)
 	}
-	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
+	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
 		t.Errorf("change with the tenant's own token = %d %s, want 201", a.Code, a.Body)
 	}
-	h.AddDomainWithLink("globex", "mail.customer.example", api.ModeDelegated)
-	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
+	h.AddDomainWithSetupLink("globex", "mail.customer.example", api.ModeDelegated)
+	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Errorf("mode change by another tenant's customer = %d %s, want 200", a.Code, a.Body)
 	}
 }
@@ -428,14 +428,14 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 func TestSetupCheckRefreshesConflicts(t *testing.T) {
 	h := newFixture(t)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.old-host.example")}
-	h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
+	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	var s api.Setup
 	servertest.Eventually(t, "the preflight check", func() bool { s = h.GetSetup(); return s.Preflight != nil })
 	if len(s.Preflight.ConflictingRecords) != 1 {
 		t.Fatalf("preflight = %+v, want one conflicting record", s.Preflight)
 	}
 	h.DNS.NS = nil
-	s = servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
+	s = servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
 	if s.Preflight == nil || len(s.Preflight.ConflictingRecords) > 0 {
 		t.Errorf("preflight after the record was deleted = %+v, want no conflicts", s.Preflight)
 	}

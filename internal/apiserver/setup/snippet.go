@@ -39,11 +39,11 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		s := api.Setup{Appearance: tenantAppearance(req.State, d.Tenant), Account: tenantDisplayName(req.State, d.Tenant), Domain: domains.ViewDomainWithKeys(req.State, d)}
 		leaderCtx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 		defer cancel()
-		applyLatestStatus(h.dnsChecker.FillLastCheck(leaderCtx, d, &s.Domain), s.Domain.Records)
+		applyLastCheckToRecords(h.dnsChecker.FillLastCheck(leaderCtx, d, &s.Domain), s.Domain.Records)
 		s.Domain.SetupDone = s.Domain.IsSetupComplete()
 		h.addPreflight(ctx, d, &s)
-		if pool, ok := req.State.PlatformConfig().Pool(d.Pool); ok && in.Paste && !d.UsesTXTKeys() && signing.VendorUsesOwnKeys(pool.Vendor) {
-			return nil, request.Invalid("paste", "the mail vendor %s signs with its own key, and finds it only through CNAMEs or a delegation", pool.Vendor)
+		if pool, ok := req.State.PlatformConfig().Pool(d.Pool); ok && in.Paste && !d.UsesOnlyTXTKeys() && signing.VendorUsesOwnKeys(pool.Vendor) {
+			return nil, request.InvalidField("paste", "the mail vendor %s signs with its own key, and finds it only through CNAMEs or a delegation", pool.Vendor)
 		}
 		text, err := snippet.Render(s, in.Format, snippet.Options{UseTXTKeys: in.Paste, Language: h.catalog.Find(language)})
 		if err != nil {

@@ -36,15 +36,15 @@ type alignmentQuery struct {
 }
 
 func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuery) (*struct{ Body api.Alignment }, error) {
-	var mail state.MailDomains
+	var mail state.DMARCIdentifiers
 	var err error
 	if mail.From, err = zone.ParseMailDomain(in.From); err != nil {
-		return nil, request.Invalid("from", "%s", err)
+		return nil, request.InvalidField("from", "%s", err)
 	}
-	mail.FromOrg, _ = request.LookupRegistrableDomain(mail.From)
+	mail.FromOrgDomain, _ = request.LookupRegistrableDomain(mail.From)
 	if in.MailFrom != "" {
 		if mail.MailFrom, err = zone.ParseMailDomain(in.MailFrom); err != nil {
-			return nil, request.Invalid("mail_from", "%s", err)
+			return nil, request.InvalidField("mail_from", "%s", err)
 		}
 	}
 

@@ -14,7 +14,7 @@ import (
 func checkAlignment(t *testing.T, env *testEnv, tenant, from, mailFrom string, want api.AlignmentResult) {
 	t.Helper()
 	path := "/v1/alignment?" + url.Values{"tenant": {tenant}, "from": {from}, "mail_from": {mailFrom}}.Encode()
-	resp := env.As("signer", "GET", path, "")
+	resp := env.DoAs("signer", "GET", path, "")
 	if resp.Code != http.StatusOK || servertest.Decode[api.Alignment](t, resp).Result != want {
 		t.Errorf("GET %s = %d %s, want %s", path, resp.Code, resp.Body, want)
 	}
@@ -30,7 +30,7 @@ func TestAlignmentNormalizesNames(t *testing.T) {
 	}
 	checkAlignment(t, env, "globex", "shop.co.uk", "shop.co.uk", api.AlignmentUnknown)
 	for _, query := range []string{"", "from=localhost", "from=a..example", "from=a.example&mail_from=%5B192.0.2.1%5D"} {
-		if resp := env.As("signer", "GET", "/v1/alignment?"+query, ""); resp.Code/100 != 4 {
+		if resp := env.DoAs("signer", "GET", "/v1/alignment?"+query, ""); resp.Code/100 != 4 {
 			t.Errorf("GET /v1/alignment?%s = %d %s, want a client error", query, resp.Code, resp.Body)
 		}
 	}
@@ -44,9 +44,9 @@ func TestAlignmentIgnoresTokenLimits(t *testing.T) {
 		owner api.AlignmentResult
 	}{
 		{accounts.AccessToken{Tenant: "globex"}, api.AlignmentForeignFrom},
-		{accounts.AccessToken{Pools: []string{"both"}, EnforcesFrom: true}, api.AlignmentOwn},
+		{accounts.AccessToken{Pools: []string{"both"}, SignerEnforcesFromDomains: true}, api.AlignmentOwn},
 	} {
-		env.Tokens = map[string]string{}
+		env.TokensByScope = map[string]string{}
 		tt.token.Scope = accounts.ScopeSigner
 		env.AddToken(tt.token)
 		checkAlignment(t, env, "globex", "customer.example", "", api.AlignmentForeignFrom)
@@ -55,8 +55,8 @@ func TestAlignmentIgnoresTokenLimits(t *testing.T) {
 	}
 }
 
-func TestAlignmentOfFallbackDomainsAndClaims(t *testing.T) {
-	env := newFallbackEnv(t)
+func TestAlignmentOfFromRewriteDomainsAndClaims(t *testing.T) {
+	env := newFromRewriteEnv(t)
 	env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example") // creates acme.notify.example
 	checkAlignment(t, env, "acme", "acme.notify.example", "acme.notify.example", api.AlignmentOwn)
 	checkAlignment(t, env, "acme", "notify.example", "acme.notify.example", api.AlignmentForeignFrom)
@@ -72,7 +72,7 @@ func TestAlignmentOfFallbackDomainsAndClaims(t *testing.T) {
 func TestAlignmentNeedsCurrentData(t *testing.T) {
 	env := newTestEnv(t)
 	env.NodeIssues = []cluster.Issue{{Code: "leader", Message: "there is no leader"}}
-	if resp := env.As("signer", "GET", "/v1/alignment?tenant=acme&from=new.example", ""); resp.Code != http.StatusServiceUnavailable {
+	if resp := env.DoAs("signer", "GET", "/v1/alignment?tenant=acme&from=new.example", ""); resp.Code != http.StatusServiceUnavailable {
 		t.Errorf("GET /v1/alignment without a leader = %d %s, want 503", resp.Code, resp.Body)
 	}
 }

@@ -64,7 +64,7 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	c = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, RootCAs: pool, ClientCAs: pool,
 		ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13}
 	n, err = cluster.Open(cluster.Config{
-		ID: "node-1", DataDir: b.TempDir(), Bind: "127.0.0.1:0", Bootstrap: []cluster.Member{{ID: "node-1", Address: "127.0.0.1:1", Voter: true}},
+		ID: "node-1", DataDir: b.TempDir(), Bind: "127.0.0.1:0", BootstrapMembers: []cluster.Member{{ID: "node-1", Address: "127.0.0.1:1", Voter: true}},
 		TLS: c, KEKs: keys.NewMemoryKEKs([32]byte{1}), KeySource: keystest.NewSource(), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader,
 	})
 	must(err)
@@ -89,10 +89,10 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	for _, command := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench"}},
 		platform.PutZone{Apex: apex, Contact: apex},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
-		state.AddDomain{ID: id, Name: domain, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: domain, Active: active},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, EnforcesFrom: true}},
+		state.AddDomain{ID: id, Name: domain, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: domain, ActiveKeys: active},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true}},
 		verify,
 	} {
 		results, _, err := n.Propose(ctx, cluster.Actor{ID: "bench"}, command)
@@ -116,7 +116,7 @@ func mustParseHost(b *testing.B, text string) zone.Name {
 func newBenchHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.Config) {
 	b.Helper()
 	n, secret, c := startSigningNode(b)
-	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Propagation: n.Serving, Certificates: n.Certificates, Snapshots: n.Backups, KeyAccessLog: n.KeyAccessLog, Keyring: n.Keyring, DigestSigner: stubSignatures{}, KeyUsage: n.KeyUsage, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
+	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Propagation: n.ServingNodes, Certificates: n.Certificates, Snapshots: n.Backups, KeyAccessLog: n.KeyAccessLog, Keyring: n.Keyring, DigestSigner: stubDigestSigner{}, KeyUsage: n.KeyUsage, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
 		Now: time.Now, Catalog: servertest.LoadCatalog(b), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), n.Keyring.DerivedKey, time.Now)})
 	if err != nil {
 		b.Fatal(err)
@@ -125,8 +125,8 @@ func newBenchHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.
 }
 
 type (
-	stubSignatures struct{ apiserver.DigestSigner }
-	stubLeader     struct{ apiserver.Leader }
+	stubDigestSigner struct{ apiserver.DigestSigner }
+	stubLeader       struct{ apiserver.Leader }
 )
 
 // A discardResponseWriter is an [http.ResponseWriter] that keeps only the header and status.
@@ -166,7 +166,7 @@ func BenchmarkSignerRequest(b *testing.B) {
 // loopback. A separate process keeps one request in flight on each of its persistent connections.
 // Only the server's CPU time is counted.
 func BenchmarkSignerRequestOverTLS(b *testing.B) {
-	if target := os.Getenv(benchClientEnv); target != "" {
+	if target := os.Getenv(benchClientEnvVar); target != "" {
 		runBenchClient(b, target)
 		return
 	}
@@ -190,8 +190,8 @@ func BenchmarkEmptyRequestOverTLS(b *testing.B) {
 }
 
 const (
-	benchClientEnv = "AUTHD_BENCH_ASK" // holds the address, number of requests and token
-	benchKeyPath   = "/v1/dkim/customer.example"
+	benchClientEnvVar = "AUTHD_BENCH_ASK" // holds the address, number of requests and token
+	benchKeyPath      = "/v1/dkim/customer.example"
 )
 
 // benchmarkOverTLS serves h over TLS while a client process sends b.N requests.
@@ -199,7 +199,7 @@ func benchmarkOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config
 	b.Helper()
 	s, _ := listenTLS(b, h, c)
 	client := exec.Command(os.Args[0], "-test.run=^$", "-test.bench=^BenchmarkSignerRequestOverTLS$", "-test.benchtime=1x", "-test.cpu=1")
-	client.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %s", benchClientEnv, s.Addresses()[0], b.N, secret))
+	client.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %s", benchClientEnvVar, s.Addresses()[0], b.N, secret))
 	client.Stderr = os.Stderr
 	out, err := client.StdoutPipe()
 	if err != nil {

@@ -2,8 +2,8 @@ package signing
 
 // Constants exported for the external tests.
 const (
-	FeedPath          = feedPath
-	KeyChangePeriod   = keyChangePeriod
-	MinKeyChangeLimit = minKeyChangeLimit
-	ScanEvent         = scanEvent
+	FeedPath                = feedPath
+	VendorKeyChangePeriod   = vendorKeyChangePeriod
+	MinVendorKeyChangeLimit = minVendorKeyChangeLimit
+	ScanEventDomains        = scanEventDomains
 )

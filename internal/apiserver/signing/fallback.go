@@ -15,52 +15,52 @@ import (
 )
 
 const (
-	// fallbackCreateTimeout is how long a key request waits for its tenant's fallback domain to be
-	// created.
-	fallbackCreateTimeout = 3 * time.Second
-	// fallbackRetryDelay is the delay after a failed attempt to create a fallback domain.
-	fallbackRetryDelay = 10 * time.Second
+	// fromRewriteCreateTimeout is how long a key request waits for its tenant's fallback domain to
+	// be created.
+	fromRewriteCreateTimeout = 3 * time.Second
+	// fromRewriteCreateRetryDelay is the delay after a failed attempt to create a fallback domain.
+	fromRewriteCreateRetryDelay = 10 * time.Second
 )
 
-// A fallbackCreator creates fallback domains, from which a tenant can send until its customer has
-// added the DNS records. Key requests do not otherwise write to the Raft log, so a node creates
-// only one domain at a time. Each tenant needs only one.
-type fallbackCreator struct {
+// A fromRewriteDomainCreator creates fallback domains, from which a tenant can send until its
+// customer has added the DNS records. Key requests do not otherwise write to the Raft log, so a
+// node creates only one domain at a time. Each tenant needs only one.
+type fromRewriteDomainCreator struct {
 	*request.Writer
-	assignKeys func(context.Context, state.AddDomain, []keys.Algorithm) (state.AddDomain, error)
-	now        func() time.Time
+	generateInitialKeys func(context.Context, state.AddDomain, []keys.Algorithm) (state.AddDomain, error)
+	now                 func() time.Time
 
 	mu      sync.Mutex // held while a domain is created; guards retryAt
 	retryAt time.Time  // earliest time of the next attempt; zero after a success
 }
 
-// fallbackForSender returns the fallback domain that s can use in place of its customer's domain.
-// It returns false if there is none, if the request does not identify a tenant, or if it uses a
-// tenant's own token, which never gets the keys of a fallback domain.
-func fallbackForSender(req *request.Request, st state.State, s state.Sender) (fallback state.FallbackDomain, ok bool) {
+// fromRewriteDomainForSender returns the fallback domain that s can use in place of its customer's
+// domain. It returns false if there is none, if the request does not identify a tenant, or if it
+// uses a tenant's own token, which never gets the keys of a fallback domain.
+func fromRewriteDomainForSender(req *request.Request, st state.State, s state.DomainFilter) (fallback state.FromRewriteDomain, ok bool) {
 	if req.Caller.Tenant != "" || s.Tenant == "" {
 		return fallback, false
 	}
-	fallback, ok = st.FallbackFor(s.Tenant)
-	return fallback, ok && s.AllowsPool(cmp.Or(fallback.Domain, fallback.Parent).Pool)
+	fallback, ok = st.FromRewriteDomainFor(s.Tenant)
+	return fallback, ok && s.AllowsPool(cmp.Or(fallback.Domain, fallback.BaseDomain).Pool)
 }
 
-// addFallback adds the tenant's fallback domain and its keys to out if neither DKIM nor SPF would
-// align with the requested From: domain. It creates the domain if necessary.
-func (h *keyHandler) addFallback(ctx context.Context, req *keyRequest, out *api.SigningDocument, s state.Sender) {
-	fallback, ok := fallbackForSender(req.Request, req.State, s)
+// addFromRewriteDomain adds the tenant's fallback domain and its keys to out if neither DKIM nor
+// SPF would align with the requested From: domain. It creates the domain if necessary.
+func (h *keyHandler) addFromRewriteDomain(ctx context.Context, req *keyRequest, out *api.SigningDocument, s state.DomainFilter) {
+	fallback, ok := fromRewriteDomainForSender(req.Request, req.State, s)
 	if !ok || out.DKIMAligns || out.SPFAligns {
 		return
 	}
 	if fallback.Domain == nil {
-		h.fallbacks.create(ctx, fallback, s.Tenant)
-		if fallback, ok = fallbackForSender(req.Request, h.replica.State(), s); !ok || fallback.Domain == nil {
+		h.fromRewriteCreator.create(ctx, fallback, s.Tenant)
+		if fallback, ok = fromRewriteDomainForSender(req.Request, h.replica.State(), s); !ok || fallback.Domain == nil {
 			out.Reason = strings.TrimPrefix(out.Reason+"; the name to send as is not made yet: ask again in a minute", "; ")
 			return
 		}
 	}
 	doc := api.SigningDocument{Selectors: []api.SigningKey{}}
-	if err := h.fillDocument(req, &doc, fallback.Domain); err != nil {
+	if err := h.fillSigningDocument(req, &doc, fallback.Domain); err != nil {
 		h.logger.Warn("cannot deliver keys of fallback domain", "domain", fallback.Name.Host(), "error", err)
 		return
 	}
@@ -68,8 +68,8 @@ func (h *keyHandler) addFallback(ctx context.Context, req *keyRequest, out *api.
 }
 
 // create adds the fallback domain for tenant, unless another one is being created. After a failure,
-// it does nothing for fallbackRetryDelay.
-func (c *fallbackCreator) create(ctx context.Context, fallback state.FallbackDomain, tenant string) {
+// it does nothing for fromRewriteCreateRetryDelay.
+func (c *fromRewriteDomainCreator) create(ctx context.Context, fallback state.FromRewriteDomain, tenant string) {
 	if !c.mu.TryLock() {
 		return
 	}
@@ -77,16 +77,16 @@ func (c *fallbackCreator) create(ctx context.Context, fallback state.FallbackDom
 	if c.now().Before(c.retryAt) {
 		return
 	}
-	c.retryAt = c.now().Add(fallbackRetryDelay)
-	pool, ok := request.FromContext(ctx).State.PlatformConfig().Pool(fallback.Parent.Pool)
+	c.retryAt = c.now().Add(fromRewriteCreateRetryDelay)
+	pool, ok := request.FromContext(ctx).State.PlatformConfig().Pool(fallback.BaseDomain.Pool)
 	if !ok {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, fallbackCreateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, fromRewriteCreateTimeout)
 	defer cancel()
-	command, err := c.assignKeys(ctx, state.AddDomain{
-		Name: fallback.Name, Mode: zone.ModeDelegated, SendingTenant: tenant, Tenant: fallback.Parent.Tenant, Pool: fallback.Parent.Pool, DMARC: state.FallbackDMARCPolicy, RegisteredDomain: fallback.Parent.RegisteredDomain, PaidDomain: fallback.Parent.PaidDomain,
-	}, pool.Policy.Algorithms)
+	command, err := c.generateInitialKeys(ctx, state.AddDomain{
+		Name: fallback.Name, Mode: zone.ModeDelegated, SendingTenant: tenant, Tenant: fallback.BaseDomain.Tenant, Pool: fallback.BaseDomain.Pool, DMARC: state.FromRewriteDMARCPolicy, RegisteredDomain: fallback.BaseDomain.RegisteredDomain, PurchasedDomain: fallback.BaseDomain.PurchasedDomain,
+	}, pool.RotationPolicy.Algorithms)
 	if err == nil {
 		_, err = c.Write(ctx, request.WaitParam{Wait: "served"}, "tenant "+tenant+" sends as this name until its customer has added the records", command)
 	}

@@ -13,9 +13,9 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// newFallbackEnv returns an environment in which notify.example is the parent of fallback domains
-// and verification is on.
-func newFallbackEnv(t *testing.T) *testEnv {
+// newFromRewriteEnv returns an environment in which notify.example is the parent of fallback
+// domains and verification is on.
+func newFromRewriteEnv(t *testing.T) *testEnv {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"platform","name":"The platform itself"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"notify.example","mode":"delegated","override":true}`)
@@ -23,8 +23,8 @@ func newFallbackEnv(t *testing.T) *testEnv {
 	return env
 }
 
-func TestTenantGetsFallbackDomain(t *testing.T) {
-	env := newFallbackEnv(t)
+func TestTenantGetsFromRewriteDomain(t *testing.T) {
+	env := newFromRewriteEnv(t)
 	doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
 	fallback := doc.RewriteFrom
 	if doc.Reason == "" || len(doc.Selectors) != 0 || fallback == nil || fallback.Domain != "acme.notify.example" || len(fallback.Selectors) != 1 ||
@@ -48,7 +48,7 @@ func TestTenantGetsFallbackDomain(t *testing.T) {
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/acme.notify.example"); doc.Key != fallback.Key || doc.RewriteFrom != nil || doc.BounceHost != "acme.notify.example" {
 		t.Errorf("document of the fallback domain = %+v, want its own key and bounce host and no further fallback", doc)
 	}
-	if d := env.DomainByName("acme.notify.example"); d.Tenant != "platform" || d.DMARC != state.FallbackDMARCPolicy || d.State != state.DomainVerified {
+	if d := env.DomainByName("acme.notify.example"); d.Tenant != "platform" || d.DMARC != state.FromRewriteDMARCPolicy || d.State != state.DomainVerified {
 		t.Errorf("fallback domain = %+v, want a verified domain of the tenant platform with the fallback DMARC policy", d)
 	}
 	// Once the customer's records exist, no fallback is offered.
@@ -59,8 +59,8 @@ func TestTenantGetsFallbackDomain(t *testing.T) {
 	}
 }
 
-func TestFallbackDomainRequiresAuthorizedSender(t *testing.T) {
-	env := newFallbackEnv(t)
+func TestFromRewriteDomainRequiresAuthorizedSender(t *testing.T) {
+	env := newFromRewriteEnv(t)
 	env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
 	env.MustApply(accounts.PatchTenant{ID: "globex", Suspended: new(true)})
 	domains := env.State().DomainCount()
@@ -72,12 +72,12 @@ func TestFallbackDomainRequiresAuthorizedSender(t *testing.T) {
 		"a suspended tenant":       {"signer", "/v1/tenants/globex/dkim/shop.example"},
 		"a selector of the domain": {"signer", "/v1/dkim/shop.example/k1"},
 	} {
-		if resp := env.As(c.scope, "GET", c.path, ""); resp.Code != http.StatusNotFound {
+		if resp := env.DoAs(c.scope, "GET", c.path, ""); resp.Code != http.StatusNotFound {
 			t.Errorf("%s: GET %s = %d %s, want 404", name, c.path, resp.Code, resp.Body)
 		}
 	}
 	bulk := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", Pools: []string{"both"}})
-	if resp := env.As("signer", "GET", "/v1/dkim/shop.example", ""); bulk == "" || resp.Code != http.StatusNotFound {
+	if resp := env.DoAs("signer", "GET", "/v1/dkim/shop.example", ""); bulk == "" || resp.Code != http.StatusNotFound {
 		t.Errorf("GET with a token for another pool = %d %s, want 404", resp.Code, resp.Body)
 	}
 	if n := env.State().DomainCount(); n != domains {
@@ -86,16 +86,16 @@ func TestFallbackDomainRequiresAuthorizedSender(t *testing.T) {
 }
 
 // Key requests keep working while writes fail, and retry the write only occasionally.
-func TestFallbackCreationBacksOffAfterFailure(t *testing.T) {
-	env := newFallbackEnv(t)
+func TestFromRewriteDomainCreationBacksOffAfterFailure(t *testing.T) {
+	env := newFromRewriteEnv(t)
 	env.ProposeErr = errors.New("no majority")
-	before := len(env.Actors)
+	before := len(env.ProposalActors)
 	for range 10 {
 		if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); doc.RewriteFrom != nil || !strings.Contains(doc.Reason, "ask again") {
 			t.Errorf("document while writes fail = %+v, want no fallback and advice to ask again", doc)
 		}
 	}
-	if n := len(env.Actors) - before; n != 1 {
+	if n := len(env.ProposalActors) - before; n != 1 {
 		t.Errorf("ten requests made %d proposals, want 1", n)
 	}
 	env.ProposeErr = nil
@@ -107,8 +107,8 @@ func TestFallbackCreationBacksOffAfterFailure(t *testing.T) {
 
 // Customers may choose their tenant ID. An ID that matches one of the platform's names must neither
 // get that name's keys nor replace it in DNS.
-func TestFallbackDomainNeverShadowsPlatformName(t *testing.T) {
-	env := newFallbackEnv(t)
+func TestFromRewriteDomainNeverShadowsPlatformName(t *testing.T) {
+	env := newFromRewriteEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"billing.notify.example","mode":"delegated"}`)
 	for path, address := range map[string]string{"www": "192.0.2.80", "a.shop": "192.0.2.81"} {
 		env.MustDo(http.StatusOK, "PUT", "/v1/domains/notify.example/records/"+path+"/A", `{"ttl":300,"values":["`+address+`"]}`)
@@ -116,7 +116,7 @@ func TestFallbackDomainNeverShadowsPlatformName(t *testing.T) {
 	domains := env.State().DomainCount()
 	for _, id := range []string{"billing", "bounce", "click", "www", "shop"} {
 		env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`","name":"A stranger"}`)
-		if resp := env.As("signer", "GET", "/v1/tenants/"+id+"/dkim/victim.example", ""); resp.Code != http.StatusNotFound {
+		if resp := env.DoAs("signer", "GET", "/v1/tenants/"+id+"/dkim/victim.example", ""); resp.Code != http.StatusNotFound {
 			t.Errorf("GET keys as tenant %s = %d %s, want 404", id, resp.Code, resp.Body)
 		}
 		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+id+"", `{"suspended":true}`)
@@ -132,7 +132,7 @@ func TestFallbackDomainNeverShadowsPlatformName(t *testing.T) {
 	}
 }
 
-func TestFallbackParentMustBeVerified(t *testing.T) {
+func TestFromRewriteBaseMustBeVerifiedDomain(t *testing.T) {
 	env := newTestEnv(t)
 	for value, code := range map[string]int{"notify.example": http.StatusConflict, "no name": http.StatusUnprocessableEntity} {
 		resp := env.Do("PATCH", "/v1/cluster/settings", `{"verification_off":false,"rewrite_below":"`+value+`"}`)
@@ -143,10 +143,10 @@ func TestFallbackParentMustBeVerified(t *testing.T) {
 }
 
 // A suspended tenant's fallback domain has no keys, either in the key document or in the feed.
-func TestSuspensionBlocksFallbackDomain(t *testing.T) {
-	env := newFallbackEnv(t)
+func TestSuspensionBlocksFromRewriteDomain(t *testing.T) {
+	env := newFromRewriteEnv(t)
 	env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	const path = "/v1/dkim/acme.notify.example"
 	if doc := env.GetSigningKeys("signer", path); doc.Domain != "acme.notify.example" {
@@ -155,19 +155,19 @@ func TestSuspensionBlocksFallbackDomain(t *testing.T) {
 	for _, suspended := range []bool{true, false} {
 		env.MustApply(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
 		f.catchUp()
-		if resp := env.As("signer", "GET", path, ""); (resp.Code == http.StatusNotFound) != suspended || !suspended && !strings.Contains(resp.Body.String(), `"domain":"acme.notify.example"`) {
+		if resp := env.DoAs("signer", "GET", path, ""); (resp.Code == http.StatusNotFound) != suspended || !suspended && !strings.Contains(resp.Body.String(), `"domain":"acme.notify.example"`) {
 			t.Errorf("suspended = %t: GET = %d %s, want 404 if suspended and the fallback's keys otherwise", suspended, resp.Code, resp.Body)
 		}
-		if known := f.known[" acme.notify.example"]; (known.NoKey == api.NoKeyReject) != suspended || !suspended && known.Domain != "acme.notify.example" {
-			t.Errorf("suspended = %t: feed items = %+v, want the fallback rejected if suspended and signing otherwise", suspended, f.known)
+		if known := f.keysByTenantAndFrom[" acme.notify.example"]; (known.NoKey == api.NoKeyReject) != suspended || !suspended && known.Domain != "acme.notify.example" {
+			t.Errorf("suspended = %t: feed items = %+v, want the fallback rejected if suspended and signing otherwise", suspended, f.keysByTenantAndFrom)
 		}
 	}
 }
 
 // The registration of the platform's domain expired and a tenant registered it. That tenant must
 // not get the keys of other tenants.
-func TestNoFallbackAfterParentChangesOwner(t *testing.T) {
-	env := newFallbackEnv(t)
+func TestFromRewriteStopsWhenBaseDomainChangesOwner(t *testing.T) {
+	env := newFromRewriteEnv(t)
 	env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"notify.example","mode":"delegated","override":true}`))
 	id, err := state.ParseID(d.ID)
@@ -180,7 +180,7 @@ func TestNoFallbackAfterParentChangesOwner(t *testing.T) {
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false,"brand":"other","rewrite_below":"notify.example"}`)
 	for _, tenant := range []string{"acme", "globex"} {
-		if resp := env.As("signer", "GET", "/v1/tenants/"+tenant+"/dkim/shop.example", ""); resp.Code != http.StatusNotFound {
+		if resp := env.DoAs("signer", "GET", "/v1/tenants/"+tenant+"/dkim/shop.example", ""); resp.Code != http.StatusNotFound {
 			t.Errorf("GET keys as tenant %s = %d %s, want 404", tenant, resp.Code, resp.Body)
 		}
 	}
@@ -194,16 +194,16 @@ func TestKeyLookupNormalizesInternationalNames(t *testing.T) {
 			t.Errorf("GET keys of %s = %+v, want one key of send.xn--bcher-kva.example", from, doc)
 		}
 	}
-	if resp := env.As("signer", "GET", "/v1/tenants/acme/dkim/send.b%C3%BCcher%E2%80%AE.example", ""); resp.Code != http.StatusNotFound {
+	if resp := env.DoAs("signer", "GET", "/v1/tenants/acme/dkim/send.b%C3%BCcher%E2%80%AE.example", ""); resp.Code != http.StatusNotFound {
 		t.Errorf("GET keys of an invalid name = %d %s, want 404", resp.Code, resp.Body)
 	}
 }
 
 // A tenant's key must not align with the platform's domain, or with an unassigned name below it.
-func TestFallbackParentRequiresStrictDMARC(t *testing.T) {
-	env := newFallbackEnv(t)
-	if d := env.DomainByName("notify.example"); d.DMARC != state.FallbackDMARCPolicy {
-		t.Errorf("DMARC = %q, want %q", d.DMARC, state.FallbackDMARCPolicy)
+func TestFromRewriteBaseRequiresStrictDMARC(t *testing.T) {
+	env := newFromRewriteEnv(t)
+	if d := env.DomainByName("notify.example"); d.DMARC != state.FromRewriteDMARCPolicy {
+		t.Errorf("DMARC = %q, want %q", d.DMARC, state.FromRewriteDMARCPolicy)
 	}
 	const settings = `{"verification_off":false,"brand":"k","rewrite_below":"notify.example"}`
 	for policy, status := range map[string]int{

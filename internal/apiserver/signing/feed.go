@@ -28,15 +28,15 @@ const (
 	// minFeedReadInterval is the minimum time between two reads of the audit log for a waiting
 	// client. Without it, a flood of changes would wake every client for every change.
 	minFeedReadInterval = 100 * time.Millisecond
-	// maxEventsPerPage limits the events examined for one reply. Most events do not affect signing
-	// keys.
-	maxEventsPerPage = 20_000
+	// maxEventsPerFeedPage limits the events examined for one reply. Most events do not affect
+	// signing keys.
+	maxEventsPerFeedPage = 20_000
 	// feedPath is below /v1/dkim, but is not part of the Vault-compatible API.
 	feedPath = "/v1/dkim/changes"
 )
 
-// A feedHandler serves the feed of changes to signing keys.
-type feedHandler struct {
+// A keyFeedHandler serves the feed of changes to signing keys.
+type keyFeedHandler struct {
 	*request.ScanLimiter
 	replica  Replica
 	usage    KeyUsage
@@ -44,7 +44,7 @@ type feedHandler struct {
 	shutdown <-chan struct{} // closed when the server stops
 }
 
-func (h *feedHandler) Register(routes *request.Routes) {
+func (h *keyFeedHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "follow-signing", Method: http.MethodGet, Path: feedPath, Tags: []string{"Signing"},
 		Summary: "Follow which keys sign: all From: domains first, then each change",
@@ -57,30 +57,30 @@ func (h *feedHandler) Register(routes *request.Routes) {
 
 // A feedCursor is a client's position in the feed.
 type feedCursor struct {
-	seq uint64 // sequence number of the last event that the client has seen
-	// hash is a prefix of that event's hash. It detects a different history that has another event
-	// with the same number.
-	hash string
-	// scan selects the domains to list before the next event: none, all, or those affected by event
-	// seq.
-	scan   string
-	nextID state.ID // first domain that the scan has not listed yet
+	lastSeenSeq uint64 // sequence number of the last event that the client has seen
+	// eventHashPrefix is a prefix of that event's hash. It detects a different history that has
+	// another event with the same number.
+	eventHashPrefix string
+	// scanKind selects the domains to list before the next event: none, all, or those affected by
+	// event seq.
+	scanKind     string
+	nextDomainID state.ID // first domain that the scan has not listed yet
 }
 
-// Values of feedCursor.scan.
+// Values of feedCursor.scanKind.
 const (
-	scanNone    = ""
-	scanInitial = "list"  // all domains that sign
-	scanEvent   = "again" // the domains affected by the cursor's event
+	scanNone              = ""
+	scanAllSigningDomains = "list"  // all domains that sign
+	scanEventDomains      = "again" // the domains affected by the cursor's event
 )
 
 // cursorHashLen is the number of hex digits of an event's hash in a cursor.
 const cursorHashLen = 12
 
 func (c feedCursor) String() string {
-	text := strconv.FormatUint(c.seq, 10) + "." + c.hash
-	if c.scan != scanNone {
-		text += "." + c.scan + "." + c.nextID.String()
+	text := strconv.FormatUint(c.lastSeenSeq, 10) + "." + c.eventHashPrefix
+	if c.scanKind != scanNone {
+		text += "." + c.scanKind + "." + c.nextDomainID.String()
 	}
 	return text
 }
@@ -91,27 +91,27 @@ func parseFeedCursor(text string) (c feedCursor, ok bool) {
 		return c, false
 	}
 	var err error
-	if c.seq, err = strconv.ParseUint(parts[0], 10, 63); err != nil {
+	if c.lastSeenSeq, err = strconv.ParseUint(parts[0], 10, 63); err != nil {
 		return c, false
 	}
-	c.hash = parts[1]
+	c.eventHashPrefix = parts[1]
 	if len(parts) == 4 {
-		c.scan = parts[2]
-		if c.nextID, err = state.ParseID(parts[3]); err != nil || c.scan != scanInitial && c.scan != scanEvent {
+		c.scanKind = parts[2]
+		if c.nextDomainID, err = state.ParseID(parts[3]); err != nil || c.scanKind != scanAllSigningDomains && c.scanKind != scanEventDomains {
 			return c, false
 		}
 	}
 	return c, c.String() == text
 }
 
-// cursorAt returns the cursor that follows event seq. It returns false if st no longer retains that
-// event.
-func cursorAt(st state.State, seq uint64) (feedCursor, bool) {
+// cursorAfterEvent returns the cursor that follows event seq. It returns false if st no longer
+// retains that event.
+func cursorAfterEvent(st state.State, seq uint64) (feedCursor, bool) {
 	hash, ok := st.AuditLog().HashAt(seq)
-	return feedCursor{seq: seq, hash: hex.EncodeToString(hash[:])[:cursorHashLen]}, ok
+	return feedCursor{lastSeenSeq: seq, eventHashPrefix: hex.EncodeToString(hash[:])[:cursorHashLen]}, ok
 }
 
-func (h *feedHandler) followChanges(ctx context.Context, in *struct {
+func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 	After string `query:"after" maxLength:"100" doc:"next of the last reply. Left out: from the beginning."`
 	Wait  int    `query:"wait" default:"20" minimum:"0" maximum:"20" doc:"For how many seconds the node waits if there is nothing new."`
 	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"Approximate maximum number of items."`
@@ -127,11 +127,11 @@ func (h *feedHandler) followChanges(ctx context.Context, in *struct {
 	deadline := time.Now().Add(time.Duration(in.Wait) * time.Second)
 	for {
 		st := h.replica.State()
-		f := newFeedPage(st, req.Caller, in.Limit)
+		f := newFeedPageBuilder(st, req.Caller, in.Limit)
 		if cursor, err = h.readPage(ctx, f, cursor); err != nil {
 			return nil, err
 		}
-		out := api.SigningChanges{Items: f.items, Next: cursor.String(), First: in.After == "", Complete: cursor.scan != scanInitial}
+		out := api.SigningChanges{Items: f.items, Next: cursor.String(), First: in.After == "", Complete: cursor.scanKind != scanAllSigningDomains}
 		readAt := time.Now()
 		if len(f.items) > 0 || out.First || f.hasMore {
 			return &struct{ Body api.SigningChanges }{out}, nil
@@ -145,10 +145,10 @@ func (h *feedHandler) followChanges(ctx context.Context, in *struct {
 // clientSyncedAt returns the Unix time up to which a client at cursor c has seen all changes, or 0
 // if it has not finished the initial list.
 func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
-	if c.scan == scanInitial {
+	if c.scanKind == scanAllSigningDomains {
 		return 0
 	}
-	if missed, ok := st.AuditLog().Event(c.seq + 1); ok {
+	if missed, ok := st.AuditLog().Event(c.lastSeenSeq + 1); ok {
 		return missed.Time.Unix()
 	}
 	return now
@@ -156,25 +156,25 @@ func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
 
 // readPage reads one page into f and returns the next cursor. A scan first waits for the scan
 // limiter, like every other long list.
-func (h *feedHandler) readPage(ctx context.Context, f *feedPage, from feedCursor) (feedCursor, error) {
-	if from.scan != scanNone {
+func (h *keyFeedHandler) readPage(ctx context.Context, f *feedPageBuilder, from feedCursor) (feedCursor, error) {
+	if from.scanKind != scanNone {
 		release, err := h.Acquire(ctx)
 		if err != nil {
 			return from, err
 		}
 		defer release()
 	}
-	return f.read(from)
+	return f.fillFromCursor(from)
 }
 
 // startCursor returns the cursor from which a request continues. An empty after starts the initial
 // list.
-func (h *feedHandler) startCursor(ctx context.Context, after string) (feedCursor, error) {
+func (h *keyFeedHandler) startCursor(ctx context.Context, after string) (feedCursor, error) {
 	if after == "" {
 		st := h.replica.State()
 		head, _ := st.AuditLog().Head()
-		c, _ := cursorAt(st, head)
-		c.scan = scanInitial
+		c, _ := cursorAfterEvent(st, head)
+		c.scanKind = scanAllSigningDomains
 		return c, nil
 	}
 	c, ok := parseFeedCursor(after)
@@ -185,7 +185,7 @@ func (h *feedHandler) startCursor(ctx context.Context, after string) (feedCursor
 	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
 	defer cancel()
 	for st := h.replica.State(); ; st = h.replica.State() {
-		if head, _ := st.AuditLog().Head(); c.seq <= head || h.replica.WaitApplied(ctx, st.Index()+1) != nil {
+		if head, _ := st.AuditLog().Head(); c.lastSeenSeq <= head || h.replica.WaitApplied(ctx, st.Index()+1) != nil {
 			return c, nil
 		}
 	}
@@ -193,7 +193,7 @@ func (h *feedHandler) startCursor(ctx context.Context, after string) (feedCursor
 
 // waitForChange waits until index is applied and the time earliest has passed. It returns false if
 // the deadline passes, ctx ends or the server stops before index is applied.
-func (h *feedHandler) waitForChange(ctx context.Context, index uint64, earliest, deadline time.Time) bool {
+func (h *keyFeedHandler) waitForChange(ctx context.Context, index uint64, earliest, deadline time.Time) bool {
 	if !time.Now().Before(deadline) {
 		return false
 	}

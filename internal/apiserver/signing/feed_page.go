@@ -15,49 +15,50 @@ import (
 	"authd/zone"
 )
 
-// A feedPage builds one page of the feed for one client, from a single version of the state.
-type feedPage struct {
-	st        state.State
-	caller    request.Identity
-	sender    state.Sender // caller.ActsFor
-	perTenant bool         // the client names the tenant in its key requests
-	limit     int
-	// cosigners holds the pools' cosigning domains whose keys the client may use.
-	cosigners map[tenantDomain]bool
+// A feedPageBuilder builds one page of the feed for one client, from a single version of the state.
+type feedPageBuilder struct {
+	st                state.State
+	caller            request.Identity
+	sender            state.DomainFilter // caller.ActsFor
+	clientNamesTenant bool               // the client names the tenant in its key requests
+	limit             int
+	// usableCosigningDomains holds the pools' cosigning domains whose keys the client may use.
+	usableCosigningDomains map[tenantFromDomain]bool
 
-	seen    map[tenantDomain]bool // the names already in items
-	items   []api.FromDomainKeys
-	hasMore bool // the next page can be read without waiting
+	listedNames map[tenantFromDomain]bool // the names already in items
+	items       []api.FromDomainKeys
+	hasMore     bool // the next page can be read without waiting
 }
 
-// A tenantDomain is a From: domain in the mail of one tenant, or of all tenants if tenant is empty.
-type tenantDomain struct {
+// A tenantFromDomain is a From: domain in the mail of one tenant, or of all tenants if tenant is
+// empty.
+type tenantFromDomain struct {
 	name   zone.Name
 	tenant string
 }
 
-func newFeedPage(st state.State, caller request.Identity, limit int) *feedPage {
-	f := &feedPage{st: st, caller: caller, sender: caller.ActsFor, perTenant: !caller.IdentifiesSender(), limit: limit, seen: map[tenantDomain]bool{}, items: []api.FromDomainKeys{}, cosigners: map[tenantDomain]bool{}}
+func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *feedPageBuilder {
+	f := &feedPageBuilder{st: st, caller: caller, sender: caller.ActsFor, clientNamesTenant: !caller.ImpliesSendingTenant(), limit: limit, listedNames: map[tenantFromDomain]bool{}, items: []api.FromDomainKeys{}, usableCosigningDomains: map[tenantFromDomain]bool{}}
 	if caller.ActsFor.AnyTenant {
 		for p := range st.PlatformConfig().Pools() {
 			if p.CosigningDomain != "" && caller.ActsFor.AllowsPool(p.ID) {
-				f.cosigners[tenantDomain{p.CosigningDomain, p.CosigningTenant}] = true
+				f.usableCosigningDomains[tenantFromDomain{p.CosigningDomain, p.CosigningTenant}] = true
 			}
 		}
 	}
 	return f
 }
 
-// read fills the page starting at cursor c and returns the cursor of the next page.
-func (f *feedPage) read(c feedCursor) (feedCursor, error) {
-	if current, known := cursorAt(f.st, c.seq); !known || current.hash != c.hash {
+// fillFromCursor fills the page starting at cursor c and returns the cursor of the next page.
+func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
+	if current, known := cursorAfterEvent(f.st, c.lastSeenSeq); !known || current.eventHashPrefix != c.eventHashPrefix {
 		return c, cursorExpiredError()
 	}
-	if c.scan != scanNone {
+	if c.scanKind != scanNone {
 		return f.scanDomains(c), nil
 	}
-	last, scanned := c.seq, 0
-	for e := range f.st.AuditLog().EventsAfter(c.seq) {
+	last, scanned := c.lastSeenSeq, 0
+	for e := range f.st.AuditLog().EventsAfter(c.lastSeenSeq) {
 		if e.Type == "cluster.restored" {
 			return c, cursorExpiredError()
 		}
@@ -66,23 +67,23 @@ func (f *feedPage) read(c feedCursor) (feedCursor, error) {
 				f.hasMore = true // deliver the earlier items first
 				break
 			}
-			if d := f.st.ExistingFallback(e.Tenant); d != nil && f.sender.Allows(d) {
+			if d := f.st.ExistingFromRewriteDomain(e.Tenant); d != nil && f.sender.Allows(d) {
 				// The fallback domain belongs to the platform's tenant, so the scan would miss it.
 				f.addNamesUpTo(d.Name, d.Name, d.Tenant)
 			}
-			c, _ = cursorAt(f.st, e.Seq)
-			c.scan = scanEvent
+			c, _ = cursorAfterEvent(f.st, e.Seq)
+			c.scanKind = scanEventDomains
 			return f.scanDomains(c), nil
 		}
 		f.addEvent(e)
 		last = e.Seq
 		scanned++
-		if scanned == maxEventsPerPage || len(f.items) >= f.limit {
+		if scanned == maxEventsPerFeedPage || len(f.items) >= f.limit {
 			f.hasMore = true
 			break
 		}
 	}
-	c, _ = cursorAt(f.st, last)
+	c, _ = cursorAfterEvent(f.st, last)
 	return c, nil
 }
 
@@ -91,7 +92,7 @@ func cursorExpiredError() *request.Error {
 }
 
 // affectsManyDomains reports whether e may change the signing keys of many domains.
-func (f *feedPage) affectsManyDomains(e *audit.Event) bool {
+func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
 	switch e.Type {
 	case "tenant.suspended", "tenant.resumed":
 		return f.caller.CanAccessTenant(e.Tenant)
@@ -100,7 +101,7 @@ func (f *feedPage) affectsManyDomains(e *audit.Event) bool {
 	case "pool.also_signs_changed":
 		return f.sender.AnyTenant
 	}
-	for p := range f.cosigners {
+	for p := range f.usableCosigningDomains {
 		if p.tenant == e.Tenant && p.name.Host() == e.Domain {
 			return mayChangeSigning(e.Type)
 		}
@@ -120,7 +121,7 @@ func mayChangeSigning(eventType string) bool {
 }
 
 // addEvent adds the current signing keys of the names that e affects.
-func (f *feedPage) addEvent(e *audit.Event) {
+func (f *feedPageBuilder) addEvent(e *audit.Event) {
 	if e.DomainID == "" || !mayChangeSigning(e.Type) || !f.caller.CanAccessTenant(e.Tenant) {
 		return
 	}
@@ -133,7 +134,7 @@ func (f *feedPage) addEvent(e *audit.Event) {
 
 // highestAffectedName returns the highest ancestor of name whose signing keys e may have changed.
 // The domain's previous signing scope is unknown, but it was no higher than the registrable domain.
-func (f *feedPage) highestAffectedName(e *audit.Event, name zone.Name) zone.Name {
+func (f *feedPageBuilder) highestAffectedName(e *audit.Event, name zone.Name) zone.Name {
 	id, err := state.ParseID(e.DomainID)
 	if d, ok := f.st.Domain(id); err == nil && ok && name.In(d.RegisteredDomain) {
 		return d.RegisteredDomain
@@ -149,11 +150,11 @@ func (f *feedPage) highestAffectedName(e *audit.Event, name zone.Name) zone.Name
 
 // scanDomains continues the scan at cursor c until the page is full or the scan ends. It returns
 // the next cursor.
-func (f *feedPage) scanDomains(c feedCursor) feedCursor {
+func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 	scanned := 0
 	for d := range f.domainsToScan(c) {
 		if len(f.items) >= f.limit || scanned == request.MaxScanPerPage {
-			c.nextID, f.hasMore = d.ID, true
+			c.nextDomainID, f.hasMore = d.ID, true
 			return c
 		}
 		scanned++
@@ -161,31 +162,31 @@ func (f *feedPage) scanDomains(c feedCursor) feedCursor {
 		case !f.caller.CanAccessTenant(d.Tenant):
 			// Check only the tenant, because a suspension blocks a name in every pool. See
 			// [state.State.IsBlockedBySuspension].
-		case c.scan == scanEvent:
+		case c.scanKind == scanEventDomains:
 			f.addNamesUpTo(d.Name, d.ExpectedSigningScope(d.RegisteredDomain), d.Tenant)
 		default:
 			f.addDomain(d)
 		}
 	}
-	c.scan, c.nextID = scanNone, state.ID{}
+	c.scanKind, c.nextDomainID = scanNone, state.ID{}
 	return c
 }
 
 // domainsToScan returns the domains that remain in the scan at cursor c.
-func (f *feedPage) domainsToScan(c feedCursor) iter.Seq[*state.Domain] {
-	e, ok := f.st.AuditLog().Event(c.seq)
-	if ok && c.scan == scanEvent && (e.Type == "tenant.suspended" || e.Type == "tenant.resumed") && !f.hasCosigningDomain(e.Tenant) {
-		return f.st.DomainsOfTenant(e.Tenant, c.nextID)
+func (f *feedPageBuilder) domainsToScan(c feedCursor) iter.Seq[*state.Domain] {
+	e, ok := f.st.AuditLog().Event(c.lastSeenSeq)
+	if ok && c.scanKind == scanEventDomains && (e.Type == "tenant.suspended" || e.Type == "tenant.resumed") && !f.hasCosigningDomain(e.Tenant) {
+		return f.st.DomainsOfTenant(e.Tenant, c.nextDomainID)
 	}
 	if !f.sender.AnyTenant {
-		return f.st.DomainsOfTenant(f.sender.Tenant, c.nextID)
+		return f.st.DomainsOfTenant(f.sender.Tenant, c.nextDomainID)
 	}
-	return f.st.Domains(c.nextID)
+	return f.st.Domains(c.nextDomainID)
 }
 
 // hasCosigningDomain reports whether tenant owns a domain that cosigns the mail of other tenants.
-func (f *feedPage) hasCosigningDomain(tenant string) bool {
-	for p := range f.cosigners {
+func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
+	for p := range f.usableCosigningDomains {
 		if p.tenant == tenant {
 			return true
 		}
@@ -195,7 +196,7 @@ func (f *feedPage) hasCosigningDomain(tenant string) bool {
 
 // addDomain adds the names for which d signs or will sign. A name for which another domain signs is
 // listed with that domain.
-func (f *feedPage) addDomain(d *state.Domain) {
+func (f *feedPageBuilder) addDomain(d *state.Domain) {
 	for n, top := d.Name, d.ExpectedSigningScope(d.RegisteredDomain); ; n = n.Parent() {
 		if item := f.itemFor(n, d.Tenant); item.signingDomain != nil && item.signingDomain.ID == d.ID || item.NoKey != "" {
 			f.addItem(n, d.Tenant, item)
@@ -207,7 +208,7 @@ func (f *feedPage) addDomain(d *state.Domain) {
 }
 
 // addNamesUpTo adds items for n and its ancestors, up to and including top.
-func (f *feedPage) addNamesUpTo(n, top zone.Name, tenant string) {
+func (f *feedPageBuilder) addNamesUpTo(n, top zone.Name, tenant string) {
 	for ; ; n = n.Parent() {
 		f.addItem(n, tenant, f.itemFor(n, tenant))
 		if n == top {
@@ -226,10 +227,10 @@ type feedItem struct {
 // itemFor returns the item for mail whose From: domain is n. It omits the keys of a parent domain
 // that also signs for n. Clients derive those from the parent's item, and a copy would become stale
 // at the parent's next rotation, which is announced only under the parent's name.
-func (f *feedPage) itemFor(n zone.Name, tenant string) (item feedItem) {
+func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 	sender := f.sender
-	if f.perTenant {
-		sender = sender.ForTenant(tenant)
+	if f.clientNamesTenant {
+		sender = sender.NarrowToTenant(tenant)
 		item.Tenant = tenant
 	}
 	item.From = n.Host()
@@ -248,8 +249,8 @@ func (f *feedPage) itemFor(n zone.Name, tenant string) (item feedItem) {
 	}
 	item.Domain = item.signingDomain.Name.Host()
 	item.Delegated = item.signingDomain.Mode == zone.ModeDelegated
-	if item.signingDomain.PaidDomain != "" && item.signingDomain.PaidDomain != n {
-		item.RegisteredDomain = item.signingDomain.PaidDomain.Host()
+	if item.signingDomain.PurchasedDomain != "" && item.signingDomain.PurchasedDomain != n {
+		item.RegisteredDomain = item.signingDomain.PurchasedDomain.Host()
 	}
 	item.Selectors = f.appendSelectors(item.Selectors, item.signingDomain)
 	if len(item.Selectors) == 0 && len(item.signingDomain.Ring().SigningKeys()) > 0 {
@@ -265,19 +266,19 @@ func (f *feedPage) itemFor(n zone.Name, tenant string) (item feedItem) {
 }
 
 // addItem adds item to the page, unless the page already has an item for n and tenant.
-func (f *feedPage) addItem(n zone.Name, tenant string, item feedItem) {
-	if !f.perTenant {
+func (f *feedPageBuilder) addItem(n zone.Name, tenant string, item feedItem) {
+	if !f.clientNamesTenant {
 		tenant = ""
 	}
-	if key := (tenantDomain{n, tenant}); !f.seen[key] {
-		f.seen[key] = true
+	if key := (tenantFromDomain{n, tenant}); !f.listedNames[key] {
+		f.listedNames[key] = true
 		f.items = append(f.items, item.FromDomainKeys)
 	}
 }
 
 // vendorKeys returns the status and keys of d as last reported by each vendor's connector. It
 // returns nil if the caller is limited to a tenant.
-func (f *feedPage) vendorKeys(d *state.Domain) (list []api.VendorKeys) {
+func (f *feedPageBuilder) vendorKeys(d *state.Domain) (list []api.VendorKeys) {
 	if !f.caller.CanAccessTenant("") {
 		return nil
 	}
@@ -293,9 +294,9 @@ func (f *feedPage) vendorKeys(d *state.Domain) (list []api.VendorKeys) {
 	return list
 }
 
-func (f *feedPage) appendSelectors(list []api.SigningSelector, d *state.Domain) []api.SigningSelector {
+func (f *feedPageBuilder) appendSelectors(list []api.SigningSelector, d *state.Domain) []api.SigningSelector {
 	// A vendor token reads no keys, but its connector needs to know which domains sign.
-	if f.caller.Scope != accounts.ScopeVendor && !canSign(f.st, f.caller, d) {
+	if f.caller.Scope != accounts.ScopeVendor && !canUseAllSigningKeys(f.st, f.caller, d) {
 		return list
 	}
 	for _, k := range d.Ring().SigningKeys() {

@@ -91,7 +91,7 @@ func addManyDomains(env *testEnv, domains int) {
 		for n := begin; n < min(begin+batch, domains); n++ {
 			id := state.ID{0: 0xff, 1: byte(n), 2: byte(n >> 8), 3: byte(n >> 16)} // generated IDs are lower
 			registered := fmt.Sprintf("customer-%d.example.", n)
-			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), RegisteredDomain: servertest.MustName(registered), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", Active: active})
+			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), RegisteredDomain: servertest.MustName(registered), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", ActiveKeys: active})
 		}
 		results, _, err := env.Propose(env.Context(), cluster.Actor{ID: "test"}, commands...)
 		if err != nil || results[0].Rejection != nil {

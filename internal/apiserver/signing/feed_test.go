@@ -22,35 +22,35 @@ import (
 // A feedClient follows the feed as docs/signing.md describes.
 type feedClient struct {
 	*testEnv
-	token    string
-	after    string
-	known    map[string]api.FromDomainKeys // keyed by tenant and From: domain
-	complete bool
+	token               string
+	cursor              string
+	keysByTenantAndFrom map[string]api.FromDomainKeys // keyed by tenant and From: domain
+	hasCompleteList     bool
 }
 
 func (env *testEnv) newFeedClient(access accounts.AccessToken) *feedClient {
 	env.Helper()
-	return &feedClient{testEnv: env, token: env.AddToken(access), known: map[string]api.FromDomainKeys{}}
+	return &feedClient{testEnv: env, token: env.AddToken(access), keysByTenantAndFrom: map[string]api.FromDomainKeys{}}
 }
 
 // read reads and applies one page without waiting for changes.
 func (f *feedClient) read(limit int) api.SigningChanges {
 	f.Helper()
-	resp := f.get(f.after, fmt.Sprintf("wait=0&limit=%d", limit))
+	resp := f.get(f.cursor, fmt.Sprintf("wait=0&limit=%d", limit))
 	if resp.Code != http.StatusOK {
 		f.Fatalf("GET %s = %d %s, want 200", signing.FeedPath, resp.Code, resp.Body)
 	}
 	page := servertest.Decode[api.SigningChanges](f.testEnv, resp)
 	if page.First {
-		f.known = map[string]api.FromDomainKeys{}
+		f.keysByTenantAndFrom = map[string]api.FromDomainKeys{}
 	}
 	for _, i := range page.Items {
-		f.known[i.Tenant+" "+i.From] = i
+		f.keysByTenantAndFrom[i.Tenant+" "+i.From] = i
 		if len(i.Selectors) == 0 && i.NoKey == "" {
-			delete(f.known, i.Tenant+" "+i.From)
+			delete(f.keysByTenantAndFrom, i.Tenant+" "+i.From)
 		}
 	}
-	f.after, f.complete = page.Next, page.Complete
+	f.cursor, f.hasCompleteList = page.Next, page.Complete
 	return page
 }
 
@@ -62,8 +62,8 @@ func (f *feedClient) get(after, query string) servertest.Response {
 }
 
 const (
-	otherEntry    = "mail.other.example: mail.other.example"
-	customerEntry = "send.customer.example: send.customer.example"
+	otherDomainFeedEntry    = "mail.other.example: mail.other.example"
+	customerDomainFeedEntry = "send.customer.example: send.customer.example"
 )
 
 // catchUp reads to the end of the feed and returns the signed names as "tenant from: domain
@@ -72,7 +72,7 @@ const (
 func (f *feedClient) catchUp() (signed []string) {
 	f.Helper()
 	for pages := 0; ; pages++ {
-		before := f.after
+		before := f.cursor
 		if page := f.read(1); page.Next == before {
 			break
 		}
@@ -80,27 +80,27 @@ func (f *feedClient) catchUp() (signed []string) {
 			f.Fatal("feed did not end after 1000 pages")
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(f.known)) {
-		if f.known[key].NoKey != "" {
+	for _, key := range slices.Sorted(maps.Keys(f.keysByTenantAndFrom)) {
+		if f.keysByTenantAndFrom[key].NoKey != "" {
 			continue
 		}
 		text := strings.TrimSpace(key) + ":"
-		for _, s := range f.known[key].Selectors {
+		for _, s := range f.keysByTenantAndFrom[key].Selectors {
 			text += " " + s.Domain
 		}
-		if strings.Count(f.known[key].From, ".") > 1 {
+		if strings.Count(f.keysByTenantAndFrom[key].From, ".") > 1 {
 			signed = append(signed, text)
-		} else if signer := f.known[f.known[key].Tenant+" "+f.known[key].Domain]; !slices.Equal(signer.Selectors, f.known[key].Selectors) {
+		} else if signer := f.keysByTenantAndFrom[f.keysByTenantAndFrom[key].Tenant+" "+f.keysByTenantAndFrom[key].Domain]; !slices.Equal(signer.Selectors, f.keysByTenantAndFrom[key].Selectors) {
 			f.Errorf("parent entry %s has different selectors than its signing domain %+v", text, signer)
 		}
 	}
 	return signed
 }
 
-func (f *feedClient) want(step string, want ...string) {
+func (f *feedClient) wantSignedNames(step string, wantSignedNames ...string) {
 	f.Helper()
-	if got := f.catchUp(); !slices.Equal(got, want) || !f.complete {
-		f.Errorf("%s: signed names = %q (complete = %t), want %q and a complete list", step, got, f.complete, want)
+	if got := f.catchUp(); !slices.Equal(got, wantSignedNames) || !f.hasCompleteList {
+		f.Errorf("%s: signed names = %q (complete = %t), want %q and a complete list", step, got, f.hasCompleteList, wantSignedNames)
 	}
 }
 
@@ -109,26 +109,26 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	env := newTestEnv(t)
 	acme := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
-	f.want("initial list", otherEntry, customerEntry)
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	f.wantSignedNames("initial list", otherDomainFeedEntry, customerDomainFeedEntry)
 
 	env.AddDelegatedDomain("acme", "news.third.example")
-	f.want("domain added", otherEntry, "news.third.example: news.third.example", customerEntry)
+	f.wantSignedNames("domain added", otherDomainFeedEntry, "news.third.example: news.third.example", customerDomainFeedEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	f.want("tenant suspended", otherEntry)
+	f.wantSignedNames("tenant suspended", otherDomainFeedEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
-	f.want("tenant resumed", otherEntry, "news.third.example: news.third.example", customerEntry)
+	f.wantSignedNames("tenant resumed", otherDomainFeedEntry, "news.third.example: news.third.example", customerDomainFeedEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"also_signs":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
-	f.want("cosigning enabled", otherEntry, "news.third.example: news.third.example mail.other.example", customerEntry+" mail.other.example")
+	f.wantSignedNames("cosigning enabled", otherDomainFeedEntry, "news.third.example: news.third.example mail.other.example", customerDomainFeedEntry+" mail.other.example")
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/news.third.example", "")
-	f.want("domain deleted", otherEntry, customerEntry+" mail.other.example")
+	f.wantSignedNames("domain deleted", otherDomainFeedEntry, customerDomainFeedEntry+" mail.other.example")
 
-	old := f.known[" send.customer.example"].Selectors[0].Selector
+	old := f.keysByTenantAndFrom[" send.customer.example"].Selectors[0].Selector
 	env.ConfirmStandbys(acme.ID)
 	env.AdvanceTime(24 * time.Hour)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+acme.ID+"/rotate", "{}")
 	f.catchUp()
-	current := f.known[" send.customer.example"].Selectors[0].Selector
+	current := f.keysByTenantAndFrom[" send.customer.example"].Selectors[0].Selector
 	if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")); current == old || doc.Data.Selector != current {
 		t.Errorf("after rotation: document selector = %s, feed selector = %s, want both equal and not %s", doc.Data.Selector, current, old)
 	}
@@ -147,12 +147,12 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 			t.Run(string(mode)+" "+body, func(t *testing.T) {
 				env := newTestEnv(t)
 				d := env.AddDomain("acme", "send.customer.example", mode)
-				f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+				f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 				env.ConfirmStandbys(d.ID)
 				env.AdvanceTime(24 * time.Hour)
 				old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 				f.catchUp()
-				checksum := f.known[" send.customer.example"].Selectors[0].Checksum
+				checksum := f.keysByTenantAndFrom[" send.customer.example"].Selectors[0].Checksum
 				if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data; api.KeyChecksum(doc.Selectors[0].PublicKey) != checksum {
 					t.Errorf("feed checksum = %s, want the checksum of %+v", checksum, doc.Selectors[0])
 				}
@@ -165,7 +165,7 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 				}
 				for range 2 {
 					f.catchUp()
-					item := f.known[" send.customer.example"]
+					item := f.keysByTenantAndFrom[" send.customer.example"]
 					doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
 					if doc.Selector == old || item.Selectors[0].Selector != doc.Selector {
 						t.Fatalf("after rotation: document selector = %s, feed selectors = %+v, want both equal and not %s", doc.Selector, item.Selectors, old)
@@ -177,7 +177,7 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 				}
 				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old":"retire","from":"`+old+`"}`)
 				f.catchUp()
-				if len(f.known[" send.customer.example"].Replaced) > 0 {
+				if len(f.keysByTenantAndFrom[" send.customer.example"].Replaced) > 0 {
 					t.Error("Replaced lists a key that was reported stolen after its replacement, want none")
 				}
 			})
@@ -192,53 +192,54 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"also_signs":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	claim := env.AddDomain("acme", "mail.other.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"labels":{"a":"b"}}`)
-	if page := f.read(1000); strings.Contains(page.Next, signing.ScanEvent) {
+	if page := f.read(1000); strings.Contains(page.Next, signing.ScanEventDomains) {
 		t.Errorf("page after changing another tenant's claim = %+v, want no scan", page)
 	}
-	f.want("after the claim", otherEntry, customerEntry+" mail.other.example")
+	f.wantSignedNames("after the claim", otherDomainFeedEntry, customerDomainFeedEntry+" mail.other.example")
 }
 
 // A domain that also signs for its parent appears in the feed under both names, and both are
 // updated when it is lost.
-func TestFeedListsParentNames(t *testing.T) {
+func TestFeedListsDomainUnderParentNameItSignsFor(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	f.want("unverified")
+	f.wantSignedNames("unverified")
 	observe := func(status state.RecordStatus, otherTenant bool) {
 		t.Helper()
 		id, err := state.ParseID(d.ID)
 		if err != nil {
 			t.Fatal(err)
 		}
-		check := state.RecordDNSCheck{ID: id, Records: []state.ObservedRecord{{Status: status, ProvesOwnership: status == state.StatusFound}}, ScopeLabels: 2, PointsToOtherTenant: otherTenant}
+		check := state.RecordDNSCheck{ID: id, Records: []state.ObservedRecord{{Status: status, ProvesOwnership: status == state.StatusFound}}, SigningScopeLabelCount: 2, PointsToOtherTenant: otherTenant}
 		if results, _, err := env.Propose(context.Background(), cluster.Actor{ID: "test"}, check); err != nil || results[0].Rejection != nil {
 			t.Fatalf("Propose(RecordDNSCheck) = %+v, %v, want success", results, err)
 		}
 	}
 	observe(state.StatusFound, false)
-	f.want("verified", customerEntry)
-	if _, above := f.known[" customer.example"]; !above || len(f.known) != 2 {
-		t.Errorf("verified: known names = %+v, want the domain and its parent", f.known)
+	f.wantSignedNames("verified", customerDomainFeedEntry)
+	if _, above := f.keysByTenantAndFrom[" customer.example"]; !above || len(f.keysByTenantAndFrom) != 2 {
+		t.Errorf("verified: known names = %+v, want the domain and its parent", f.keysByTenantAndFrom)
 	}
 	observe(state.StatusMissing, false)
 	observe(state.StatusMissing, true)
-	f.want("lost")
-	f.checkNoKey("lost", map[string]string{"send.customer.example": "delay", "customer.example": "delay"})
+	f.wantSignedNames("lost")
+	f.checkKeylessActions("lost", map[string]string{"send.customer.example": "delay", "customer.example": "delay"})
 }
 
-// checkNoKey catches up and checks the action, by From: domain, of the items that have no key.
-func (f *feedClient) checkNoKey(step string, want map[string]string) {
+// checkKeylessActions catches up and checks the action, by From: domain, of the items that have no
+// key.
+func (f *feedClient) checkKeylessActions(step string, want map[string]string) {
 	f.Helper()
 	f.catchUp()
 	got := map[string]string{}
-	for _, i := range f.known {
+	for _, i := range f.keysByTenantAndFrom {
 		if i.NoKey != "" {
 			got[i.From] = i.NoKey
 		}
@@ -254,29 +255,29 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDomain("globex", "parent.example.test", api.ModeCNAME)
 	env.AddDomain("acme", "team.parent.example.test", api.ModeCNAME)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.AddDomain("globex", "send.new.example", api.ModeDelegated)
-	early := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+	early := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 	waiting := map[string]string{"send.new.example": "delay", "new.example": "delay"}
-	early.checkNoKey("initial list", waiting)
+	early.checkKeylessActions("initial list", waiting)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	late := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
-	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, EnforcesFrom: true})
+	late := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
 	suspended := maps.Clone(waiting)
 	suspended["team.parent.example.test"] = "refuse"
-	early.checkNoKey("suspended", suspended)
-	late.checkNoKey("initial list after suspension", suspended)
-	bulk.checkNoKey("token for another pool", map[string]string{"team.parent.example.test": "refuse"})
+	early.checkKeylessActions("suspended", suspended)
+	late.checkKeylessActions("initial list after suspension", suspended)
+	bulk.checkKeylessActions("token for another pool", map[string]string{"team.parent.example.test": "refuse"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	for _, f := range []*feedClient{early, late} {
-		f.checkNoKey("resumed", waiting)
+		f.checkKeylessActions("resumed", waiting)
 	}
-	bulk.checkNoKey("token for another pool, resumed", map[string]string{})
+	bulk.checkKeylessActions("token for another pool, resumed", map[string]string{})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	early.checkNoKey("the parent's tenant is suspended", map[string]string{"parent.example.test": "refuse"})
+	early.checkKeylessActions("the parent's tenant is suspended", map[string]string{"parent.example.test": "refuse"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":false}`)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/send.new.example", "")
-	early.checkNoKey("pending domain deleted", map[string]string{})
+	early.checkKeylessActions("pending domain deleted", map[string]string{})
 }
 
 // A client that names the tenant in its requests sees the tenant of each From: domain. No client
@@ -288,36 +289,36 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 	all := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner})
 	acme := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	globex := env.newFeedClient(accounts.AccessToken{Scope: "tenant:globex"})
-	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, EnforcesFrom: true})
-	all.want("all", "acme "+customerEntry, "globex "+otherEntry)
-	acme.want("one tenant", customerEntry)
-	globex.want("a tenant's own token", otherEntry)
-	bulk.want("another pool")
+	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
+	all.wantSignedNames("all", "acme "+customerDomainFeedEntry, "globex "+otherDomainFeedEntry)
+	acme.wantSignedNames("one tenant", customerDomainFeedEntry)
+	globex.wantSignedNames("a tenant's own token", otherDomainFeedEntry)
+	bulk.wantSignedNames("another pool")
 
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.other.example", `{"pool":"both"}`)
 	if page := acme.read(10); len(page.Items) > 0 {
 		t.Errorf("acme's page has another tenant's items %+v, want none", page.Items)
 	}
-	bulk.want("domain moved into the pool", otherEntry)
+	bulk.wantSignedNames("domain moved into the pool", otherDomainFeedEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-	all.want("transferred", "globex "+otherEntry, "globex "+customerEntry)
-	acme.want("transferred out")
-	globex.want("transferred in", otherEntry, customerEntry)
+	all.wantSignedNames("transferred", "globex "+otherDomainFeedEntry, "globex "+customerDomainFeedEntry)
+	acme.wantSignedNames("transferred out")
+	globex.wantSignedNames("transferred in", otherDomainFeedEntry, customerDomainFeedEntry)
 }
 
 func TestFeedLongPollWaitsForChange(t *testing.T) {
 	env := newTestEnv(t)
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
-	f.want("no domains")
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
+	f.wantSignedNames("no domains")
 	env.OnWaitApplied = func() {
 		env.OnWaitApplied = nil
 		env.AddDelegatedDomain("acme", "send.customer.example")
 	}
-	if page := servertest.Decode[api.SigningChanges](env, f.get(f.after, "wait=20")); len(page.Items) != 2 || page.Items[0].From != "send.customer.example" {
+	if page := servertest.Decode[api.SigningChanges](env, f.get(f.cursor, "wait=20")); len(page.Items) != 2 || page.Items[0].From != "send.customer.example" {
 		t.Errorf("long poll = %+v, want 2 items starting with send.customer.example", page)
 	}
 	time.AfterFunc(10*time.Millisecond, env.Handler.CloseStreams)
-	if resp := f.get(f.after, "wait=20"); resp.Code != http.StatusOK {
+	if resp := f.get(f.cursor, "wait=20"); resp.Code != http.StatusOK {
 		t.Errorf("long poll during shutdown = %d %s, want 200", resp.Code, resp.Body)
 	}
 }
@@ -326,19 +327,19 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 func TestFeedRejectsUnknownCursor(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
-	number, hash, _ := strings.Cut(f.after, ".")
+	number, hash, _ := strings.Cut(f.cursor, ".")
 	other := strings.Map(func(r rune) rune { return map[bool]rune{true: '1', false: '0'}[r == '0'] }, hash)
 	for after, status := range map[string]int{
-		number + "." + other:                    http.StatusGone,
-		"1." + hash:                             http.StatusGone,
-		"x":                                     http.StatusGone,
-		number:                                  http.StatusGone,
-		"0" + f.after:                           http.StatusGone,
-		f.after + ".list":                       http.StatusGone,
-		f.after + ".all." + env.firstDomainID(): http.StatusGone,
-		f.after + ".list.x":                     http.StatusGone,
+		number + "." + other:                     http.StatusGone,
+		"1." + hash:                              http.StatusGone,
+		"x":                                      http.StatusGone,
+		number:                                   http.StatusGone,
+		"0" + f.cursor:                           http.StatusGone,
+		f.cursor + ".list":                       http.StatusGone,
+		f.cursor + ".all." + env.firstDomainID(): http.StatusGone,
+		f.cursor + ".list.x":                     http.StatusGone,
 	} {
 		if resp := f.get(after, "wait=0"); resp.Code != status || resp.Problem.Field != "after" {
 			t.Errorf("GET with cursor %q = %d %s, want %d for the field after", after, resp.Code, resp.Body, status)
@@ -351,7 +352,7 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 	if _, err := env.Restore(context.Background(), cluster.Actor{ID: "test"}, strings.NewReader(snapshot.String()), cluster.RestoreOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	if resp := f.get(f.after, "wait=0"); resp.Code != http.StatusGone {
+	if resp := f.get(f.cursor, "wait=0"); resp.Code != http.StatusGone {
 		t.Errorf("GET with a cursor from before the restore = %d %s, want 410", resp.Code, resp.Body)
 	}
 
@@ -359,7 +360,7 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for page, err := range c.FollowSigningChanges(t.Context(), f.after) {
+	for page, err := range c.FollowSigningChanges(t.Context(), f.cursor) {
 		if err != nil || !page.First || !page.Complete || len(page.Items) != 2 {
 			t.Errorf("FollowSigningChanges(expired cursor) = %+v, %v, want a complete initial list with 2 items", page, err)
 		}

@@ -27,7 +27,7 @@ func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key in
 func (env *testEnv) canUseKey(caller, tenant, from, domain, selector string) bool {
 	env.Helper()
 	for _, path := range []string{"/v1/dkim/" + from, "/v1/tenants/" + tenant + "/dkim/" + from} {
-		if resp := env.As(caller, "GET", path, ""); resp.Code == http.StatusOK {
+		if resp := env.DoAs(caller, "GET", path, ""); resp.Code == http.StatusOK {
 			for _, k := range servertest.Decode[api.VaultSigningReply](env, resp).Data.Selectors {
 				if k.Domain == domain && k.Selector == selector && k.Key != "" {
 					return true
@@ -35,12 +35,12 @@ func (env *testEnv) canUseKey(caller, tenant, from, domain, selector string) boo
 			}
 		}
 	}
-	if from == domain && strings.Contains(env.As(caller, "GET", "/v1/dkim/"+from+"/"+selector, "").Body.String(), "PRIVATE KEY") {
+	if from == domain && strings.Contains(env.DoAs(caller, "GET", "/v1/dkim/"+from+"/"+selector, "").Body.String(), "PRIVATE KEY") {
 		return true
 	}
 	digest := sha256.Sum256([]byte("a message"))
 	in := api.SignRequest{Tenant: tenant, From: from, Domain: domain, Selector: selector, Digest: digest[:]}
-	return env.As(caller, "POST", "/v1/signatures", servertest.MustJSON(env.T, in)).Code == http.StatusOK
+	return env.DoAs(caller, "POST", "/v1/signatures", servertest.MustJSON(env.T, in)).Code == http.StatusOK
 }
 
 func TestKeyAccessByTokenScope(t *testing.T) {
@@ -74,9 +74,9 @@ func TestKeyAccessByTokenScope(t *testing.T) {
 	}{
 		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "own other platform imported"},
 		{accounts.AccessToken{Scope: signer}, "own other platform imported"},
-		{accounts.AccessToken{Scope: signer, EnforcesFrom: true}, "own other platform imported"},
-		{accounts.AccessToken{Scope: signer, EnforcesFrom: true, Pools: []string{"default"}}, "own other platform"},
-		{accounts.AccessToken{Scope: signer, EnforcesFrom: true, Pools: []string{"both"}}, ""},
+		{accounts.AccessToken{Scope: signer, SignerEnforcesFromDomains: true}, "own other platform imported"},
+		{accounts.AccessToken{Scope: signer, SignerEnforcesFromDomains: true, Pools: []string{"default"}}, "own other platform"},
+		{accounts.AccessToken{Scope: signer, SignerEnforcesFromDomains: true, Pools: []string{"both"}}, ""},
 		{accounts.AccessToken{Scope: signer, Tenant: "acme"}, "own"},
 		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"default"}}, "own"},
 		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"bulk"}}, ""},
@@ -88,7 +88,7 @@ func TestKeyAccessByTokenScope(t *testing.T) {
 		for _, remote := range []bool{false, true} {
 			token := c.token
 			token.RemoteSigningOnly = remote && token.Scope == signer
-			env.Tokens["caller"] = env.AddToken(token)
+			env.TokensByScope["caller"] = env.AddToken(token)
 			for _, u := range uses {
 				desc := fmt.Sprintf("scope %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Scope, token.Tenant, token.Pools, remote, u.name)
 				want := strings.Contains(c.want, u.name)
@@ -110,7 +110,7 @@ func TestWithheldImportedKeyHasReason(t *testing.T) {
 	env.addDomainWithImportedKey("acme", domain, "default", 0)
 	feed := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	feed.catchUp()
-	if item := feed.known[" "+domain]; !item.Imported || item.NoKey != api.NoKeyDelay || len(item.Selectors) > 0 {
+	if item := feed.keysByTenantAndFrom[" "+domain]; !item.Imported || item.NoKey != api.NoKeyDelay || len(item.Selectors) > 0 {
 		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
 	}
 	doc := env.GetSigningKeys("signer", "/v1/dkim/"+domain)
@@ -135,8 +135,8 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+platform.ID+"?now=true&reason=expired", "")
 
-	token := accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true, Pools: []string{"default"}}
-	env.Tokens["caller"] = env.AddToken(token)
+	token := accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true, Pools: []string{"default"}}
+	env.TokensByScope["caller"] = env.AddToken(token)
 	d := env.DomainByName(name)
 	k := d.Ring().SigningKeys()[0]
 	if env.canUseKey("caller", "acme", from, name, d.Selector(k)) || env.State().CanUseKey(&token, d, &k) {

@@ -38,40 +38,40 @@ type keyCache struct {
 	replies        map[replyCacheKey]*cachedReply
 	sweepScheduled bool // a timer will call sweep
 	// lastState is the state of the latest request. generation increases whenever it changes.
-	lastState  state.State
-	generation uint64
+	lastState       state.State
+	stateGeneration uint64
 }
 
 // A replyCacheKey identifies a key request by its token ID, the tenant in its path, and the From:
 // domain.
-type replyCacheKey struct{ token, tenant, from string }
+type replyCacheKey struct{ tokenID, tenant, fromDomain string }
 
 // A cachedReply is a signing document with its JSON encoding and the private keys that it contains.
 type cachedReply struct {
-	generation uint64 // identifies the state from which doc was built
-	doc        api.SigningDocument
-	body       []byte
-	keys       []keyRef
+	stateGeneration uint64 // identifies the state from which doc was built
+	doc             api.SigningDocument
+	body            []byte
+	keys            []keyRef
 }
 
 // A keyRef identifies a private key in the audit and usage records.
 type keyRef struct {
-	domain             state.ID
-	id, name, selector string // id is the domain's ID as text
-	key                uint32
+	domainID                           state.ID
+	domainIDText, domainName, selector string // id is the domain's ID as text
+	keyID                              uint32
 }
 
 // A sealedKeyID identifies a cached key by its ciphertext and the domain and key ID for which it
 // was sealed.
 type sealedKeyID struct {
-	domain state.ID
-	id     uint32
-	sealed string
+	domain     state.ID
+	keyID      uint32
+	ciphertext string
 }
 
 type keyCacheEntry struct {
 	decryptedKey
-	used bool // accessed since the last sweep
+	usedSinceSweep bool // accessed since the last sweep
 }
 
 func newKeyCache() *keyCache {
@@ -82,11 +82,11 @@ func newKeyCache() *keyCache {
 func (c *keyCache) get(id state.ID, k *keys.Key) (decryptedKey, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	entry, ok := c.keys[sealedKeyID{id, k.ID, string(k.Sealed)}]
+	entry, ok := c.keys[sealedKeyID{id, k.ID, string(k.SealedPrivateKey)}]
 	if !ok {
 		return decryptedKey{}, false
 	}
-	entry.used = true
+	entry.usedSinceSweep = true
 	return entry.decryptedKey, true
 }
 
@@ -100,7 +100,7 @@ func (c *keyCache) put(id state.ID, k *keys.Key, r decryptedKey) {
 			break
 		}
 	}
-	c.keys[sealedKeyID{id, k.ID, string(k.Sealed)}] = &keyCacheEntry{decryptedKey: r, used: true}
+	c.keys[sealedKeyID{id, k.ID, string(k.SealedPrivateKey)}] = &keyCacheEntry{decryptedKey: r, usedSinceSweep: true}
 	if !c.sweepScheduled {
 		c.sweepScheduled = true
 		time.AfterFunc(cacheSweepInterval, c.sweep)
@@ -112,7 +112,7 @@ func (c *keyCache) put(id state.ID, k *keys.Key, r decryptedKey) {
 func (c *keyCache) getReply(st state.State, q replyCacheKey) *cachedReply {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if old := c.replies[q]; old != nil && old.generation == c.generationOf(st) {
+	if old := c.replies[q]; old != nil && old.stateGeneration == c.generationOf(st) {
 		return old
 	}
 	return nil
@@ -122,9 +122,9 @@ func (c *keyCache) getReply(st state.State, q replyCacheKey) *cachedReply {
 // seen. The caller must hold c.mu.
 func (c *keyCache) generationOf(st state.State) uint64 {
 	if st != c.lastState {
-		c.lastState, c.generation = st, c.generation+1
+		c.lastState, c.stateGeneration = st, c.stateGeneration+1
 	}
-	return c.generation
+	return c.stateGeneration
 }
 
 // putReply caches and returns the reply to q. Encoding keys as JSON dominates the cost of a
@@ -144,7 +144,7 @@ func (c *keyCache) putReply(st state.State, q replyCacheKey, doc *api.SigningDoc
 	if len(c.replies) >= maxCachedKeys {
 		clear(c.replies)
 	}
-	reply.generation = c.generationOf(st)
+	reply.stateGeneration = c.generationOf(st)
 	c.replies[q] = reply
 	return reply
 }
@@ -156,10 +156,10 @@ func (c *keyCache) sweep() {
 	clear(c.replies)
 	c.lastState = state.State{} // let an old state be garbage collected
 	for key, k := range c.keys {
-		if !k.used {
+		if !k.usedSinceSweep {
 			delete(c.keys, key)
 		}
-		k.used = false
+		k.usedSinceSweep = false
 	}
 	c.sweepScheduled = len(c.keys) > 0
 	if c.sweepScheduled {

@@ -14,7 +14,7 @@ import (
 func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {
 	cache := newKeyCache()
 	id := state.ID{1}
-	k := keys.Key{ID: 1, Sealed: []byte("sealed")}
+	k := keys.Key{ID: 1, SealedPrivateKey: []byte("sealed")}
 	cache.put(id, &k, decryptedKey{PEM: "key"})
 	if got, ok := cache.get(id, &k); !ok || got.PEM != "key" {
 		t.Fatalf("get() after put: found = %t, want the stored key", ok)
@@ -24,8 +24,8 @@ func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {
 		key keys.Key
 	}{
 		"another domain":            {state.ID{2}, k},
-		"another key of the domain": {id, keys.Key{ID: 2, Sealed: k.Sealed}},
-		"resealed":                  {id, keys.Key{ID: 1, Sealed: []byte("resealed")}},
+		"another key of the domain": {id, keys.Key{ID: 2, SealedPrivateKey: k.SealedPrivateKey}},
+		"resealed":                  {id, keys.Key{ID: 1, SealedPrivateKey: []byte("resealed")}},
 		"revoked":                   {id, keys.Key{ID: 1}},
 	} {
 		if _, ok := cache.get(other.id, &other.key); ok {
@@ -37,13 +37,13 @@ func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {
 func TestKeyCacheEvictsAndSweeps(t *testing.T) {
 	cache := newKeyCache()
 	for i := range maxCachedKeys + 10 {
-		cache.put(state.ID{}, &keys.Key{ID: uint32(i + 1), Sealed: []byte(strconv.Itoa(i))}, decryptedKey{})
+		cache.put(state.ID{}, &keys.Key{ID: uint32(i + 1), SealedPrivateKey: []byte(strconv.Itoa(i))}, decryptedKey{})
 	}
 	if len(cache.keys) != maxCachedKeys {
 		t.Errorf("cache holds %d keys, want %d", len(cache.keys), maxCachedKeys)
 	}
 	cache.sweep()
-	last := keys.Key{ID: maxCachedKeys + 10, Sealed: []byte(strconv.Itoa(maxCachedKeys + 9))}
+	last := keys.Key{ID: maxCachedKeys + 10, SealedPrivateKey: []byte(strconv.Itoa(maxCachedKeys + 9))}
 	cache.get(state.ID{}, &last)
 	cache.sweep()
 	if len(cache.keys) != 1 {
@@ -63,7 +63,7 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	before, _, _ := state.State{}.Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
 	first := cache.putReply(before, q, &doc, nil)
-	if cache.getReply(before, q) != first || cache.getReply(after, q) != nil || cache.getReply(after, replyCacheKey{"other", "", q.from}) != nil {
+	if cache.getReply(before, q) != first || cache.getReply(after, q) != nil || cache.getReply(after, replyCacheKey{"other", "", q.fromDomain}) != nil {
 		t.Error("getReply() must hit only for the same state and token")
 	}
 	if same := cache.putReply(after, q, &doc, nil); &same.body[0] != &first.body[0] {

@@ -22,21 +22,21 @@ import (
 // A keyRequest is a request whose reply contains private keys.
 type keyRequest struct {
 	*request.Request
-	delivered   []keyRef // the private keys in the reply
-	hasWithheld bool     // a key that belongs in the reply was left out
+	deliveredKeys  []keyRef // the private keys in the reply
+	hasWithheldKey bool     // a key that belongs in the reply was left out
 }
 
 // A keyHandler serves the current signing keys to mail servers.
 type keyHandler struct {
-	replica       Replica
-	recordRead    func(auditlog.KeyRead) error
-	decrypt       func(*state.Domain, keys.Key) (*keys.Pair, error)
-	usage         KeyUsage
-	checkUpToDate func() error
-	cache         *keyCache
-	fallbacks     *fallbackCreator
-	now           func() time.Time
-	logger        *slog.Logger
+	replica            Replica
+	recordKeyRead      func(auditlog.KeyRead) error
+	decrypt            func(*state.Domain, keys.Key) (*keys.Pair, error)
+	usage              KeyUsage
+	checkUpToDate      func() error
+	cache              *keyCache
+	fromRewriteCreator *fromRewriteDomainCreator
+	now                func() time.Time
+	logger             *slog.Logger
 }
 
 func (h *keyHandler) Register(routes *request.Routes) {
@@ -66,7 +66,7 @@ func (h *keyHandler) Register(routes *request.Routes) {
 
 // resolveSender returns the sender whose domains may sign for r. If r identifies no permitted
 // sender, it writes an error response and returns false.
-func (h *keyHandler) resolveSender(w http.ResponseWriter, r *http.Request) (s state.Sender, ok bool) {
+func (h *keyHandler) resolveSender(w http.ResponseWriter, r *http.Request) (s state.DomainFilter, ok bool) {
 	tenant := r.PathValue("tenant")
 	if s, ok = request.FromContext(r.Context()).Caller.SenderFor(tenant); !ok && tenant != "" {
 		api.WriteVaultErrors(w, http.StatusNotFound) // do not reveal that other tenants exist
@@ -83,12 +83,12 @@ const noSenderDetail = api.CodeNoSender + ": this request does not say who is se
 // reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
 const reasonAwaitingRecords = "the customer's DNS does not have the domain's records"
 
-// writeNoSigner replies that no domain signs for the requested name, which allows the mail server
-// to reject the message. A node that may be missing recent domains replies 503 instead.
-func (h *keyHandler) writeNoSigner(w http.ResponseWriter, caller request.Identity, unsigned state.UnsignedReason) {
+// writeNoSigningDomain replies that no domain signs for the requested name, which allows the mail
+// server to reject the message. A node that may be missing recent domains replies 503 instead.
+func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, caller request.Identity, unsigned state.UnsignedReason) {
 	if err := h.checkUpToDate(); err != nil {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node may not know the newest domains; ask another node"+caller.RedactDetail(". "+err.Error()))
+		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node may not know the newest domains; ask another node"+caller.RedactForTenant(". "+err.Error()))
 		return
 	}
 	if _, hasZone := h.replica.State().PlatformConfig().FirstZone(); !hasZone {
@@ -103,18 +103,20 @@ func (h *keyHandler) writeNoSigner(w http.ResponseWriter, caller request.Identit
 	api.WriteVaultErrors(w, http.StatusNotFound, api.CodeNoSigner+": no domain here signs for this name")
 }
 
-// setMailHosts sets the bounce and tracking hosts that currently work for d. SPF is checked against
-// the bounce host, so it aligns if that host is in the customer's domain (RFC 7489, section 3.1.2).
-func setMailHosts(out *api.SigningDocument, d *state.Domain) {
-	out.BounceHost, out.SPFAligns = d.EffectiveHost(state.PurposeBounce)
-	if out.SPFAligns && d.SendingTenant != "" {
+// setBounceAndTrackingHosts sets the bounce and tracking hosts that currently work for d. SPF is
+// checked against the bounce host, so it aligns if that host is in the customer's domain (RFC 7489,
+// section 3.1.2).
+func setBounceAndTrackingHosts(out *api.SigningDocument, d *state.Domain) {
+	out.BounceHost, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
+	if out.SPFAligns && d.FromRewriteTenant != "" {
 		out.BounceHost = d.Name.Host() // a fallback domain's DMARC policy requires strict alignment
 	}
-	out.TrackingHost, _ = d.EffectiveHost(state.PurposeTracking)
+	out.TrackingHost, _ = d.WorkingHostFor(state.PurposeTracking)
 }
 
-// fillDocument fills in out with the signing keys of d, the hosts to use, and their alignment.
-func (h *keyHandler) fillDocument(req *keyRequest, out *api.SigningDocument, d *state.Domain) error {
+// fillSigningDocument fills in out with the signing keys of d, the hosts to use, and their
+// alignment.
+func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocument, d *state.Domain) error {
 	out.Domain = d.Name.Host()
 	ring := d.Ring()
 	if err := h.addSigningKeys(req, out, d, ring); err != nil {
@@ -124,12 +126,12 @@ func (h *keyHandler) fillDocument(req *keyRequest, out *api.SigningDocument, d *
 		out.Reason = "no key can sign yet: authd waits until all nodes answer one whose record the customer has"
 	}
 	h.addCosigningKeys(req, out, d)
-	setMailHosts(out, d)
+	setBounceAndTrackingHosts(out, d)
 	out.Imported = signsWithImportedKey(ring)
 	out.Replaced = replacedKeyChecksums(d)
-	out.CacheSeconds = int64(req.State.Policy(d).SignerCacheTTL.Seconds())
-	out.Unverifiable = !d.IsVerifiableAt(ring, request.ClusterTime(req.State, h.now()))
-	out.DKIMAligns = !out.Unverifiable && canSign(req.State, req.Caller, d)
+	out.CacheSeconds = int64(req.State.RotationPolicy(d).SignerCacheTTL.Seconds())
+	out.Unverifiable = !d.SignaturesVerifiableAt(ring, request.ClusterTime(req.State, h.now()))
+	out.DKIMAligns = !out.Unverifiable && canUseAllSigningKeys(req.State, req.Caller, d)
 	return nil
 }
 
@@ -158,7 +160,7 @@ func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d
 	signing := ring.SigningKeys()
 	for i := range signing {
 		if _, err := h.authorizeAndDecrypt(req.Request, d, &signing[i]); errors.Is(err, errKeyDenied) {
-			req.hasWithheld = true
+			req.hasWithheldKey = true
 			out.Reason = err.Error()
 			return nil
 		}
@@ -200,9 +202,9 @@ func keyDeniedError(d *state.Domain, k *keys.Key) error {
 		"Replace the key (authd rotate %[3]s), or use a signer token without such a limit", errKeyDenied, d.Selector(*k), d.Name.Host())
 }
 
-// canSign reports whether caller may use every current signing key of d. It only filters lists;
-// [keyHandler.authorizeAndDecrypt] enforces the policy.
-func canSign(st state.State, caller request.Identity, d *state.Domain) bool {
+// canUseAllSigningKeys reports whether caller may use every current signing key of d. It only
+// filters lists; [keyHandler.authorizeAndDecrypt] enforces the policy.
+func canUseAllSigningKeys(st state.State, caller request.Identity, d *state.Domain) bool {
 	return !slices.ContainsFunc(d.Ring().SigningKeys(), func(k keys.Key) bool { return !caller.CanUseKey(st, d, &k) })
 }
 
@@ -214,7 +216,7 @@ func signsWithImportedKey(ring keys.Ring) bool {
 // deliverKey decrypts k for the caller of req and records the delivery. A caller that signs
 // remotely gets the key without its private part.
 func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (key decryptedKey, err error) {
-	defer func() { req.hasWithheld = req.hasWithheld || err != nil }()
+	defer func() { req.hasWithheldKey = req.hasWithheldKey || err != nil }()
 	key, err = h.authorizeAndDecrypt(req.Request, d, &k)
 	if errors.Is(err, errKeyDenied) {
 		return decryptedKey{}, err
@@ -228,25 +230,25 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (k
 		key.Key, key.PEM = "", ""
 		return key, nil
 	}
-	ref := keyRef{domain: d.ID, id: d.ID.String(), name: d.Name.String(), selector: d.Selector(k), key: k.ID}
+	ref := keyRef{domainID: d.ID, domainIDText: d.ID.String(), domainName: d.Name.String(), selector: d.Selector(k), keyID: k.ID}
 	if err = h.recordDelivery(req.Request, ref); err != nil {
 		return decryptedKey{}, err
 	}
-	req.delivered = append(req.delivered, ref)
+	req.deliveredKeys = append(req.deliveredKeys, ref)
 	return key, nil
 }
 
 // recordDelivery records that the caller of req receives the key k. It must succeed before any
 // private key leaves the node.
 func (h *keyHandler) recordDelivery(req *request.Request, k keyRef) error {
-	err := h.recordRead(auditlog.KeyRead{
-		Token: req.Caller.ID, Source: req.Caller.Source, DomainID: k.id, Domain: k.name, Selector: k.selector, Key: k.key,
+	err := h.recordKeyRead(auditlog.KeyRead{
+		TokenID: req.Caller.ID, ClientAddress: req.Caller.ClientAddr, DomainID: k.domainIDText, Domain: k.domainName, Selector: k.selector, KeyID: k.keyID,
 	})
 	if err != nil {
-		h.logger.Error("withheld signing key: cannot record the access", "domain", k.name, "selector", k.selector, "error", err)
+		h.logger.Error("withheld signing key: cannot record the access", "domain", k.domainName, "selector", k.selector, "error", err)
 		return err
 	}
-	h.usage.RecordDelivery(k.domain, k.key, req.Caller.Signer)
+	h.usage.RecordDelivery(k.domainID, k.keyID, req.Caller.Signer)
 	return nil
 }
 
@@ -283,7 +285,7 @@ func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 		api.WriteVaultErrors(w, http.StatusForbidden, err.Error())
 		return
 	}
-	if errors.Is(err, auditlog.ErrKeyAccessLog) {
+	if errors.Is(err, auditlog.ErrKeyReadNotRecorded) {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable,
 			"this node cannot write down who reads the key, so it gives this token only keys that it has read before; ask another node. Its /health says why")

@@ -32,9 +32,9 @@ type signatureHandler struct {
 	signDigest   func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
 	lastCaughtUp func(context.Context) time.Time // returns when this node last had all changes
 
-	mu           sync.Mutex        // guards the fields below
-	minute       int64             // the current minute since the Unix epoch
-	countByToken map[string]uint32 // signatures requested in that minute, by token ID
+	mu                          sync.Mutex        // guards the fields below
+	currentUnixMinute           int64             // the current minute since the Unix epoch
+	signaturesThisMinuteByToken map[string]uint32 // signatures requested in that minute, by token ID
 }
 
 func (h *signatureHandler) Register(routes *request.Routes) {
@@ -75,12 +75,12 @@ func (h *signatureHandler) listSignatureCounts(ctx context.Context, in *struct {
 func (h *signatureHandler) allowSignature(t *accounts.AccessToken) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if now := h.now().Unix() / 60; now != h.minute {
-		h.minute = now
-		h.countByToken = map[string]uint32{}
+	if now := h.now().Unix() / 60; now != h.currentUnixMinute {
+		h.currentUnixMinute = now
+		h.signaturesThisMinuteByToken = map[string]uint32{}
 	}
-	h.countByToken[t.ID]++
-	return t.MaxSignaturesPerMinute == 0 || h.countByToken[t.ID] <= t.MaxSignaturesPerMinute
+	h.signaturesThisMinuteByToken[t.ID]++
+	return t.MaxSignaturesPerMinute == 0 || h.signaturesThisMinuteByToken[t.ID] <= t.MaxSignaturesPerMinute
 }
 
 func (h *signatureHandler) sign(ctx context.Context, in *struct{ Body api.SignRequest }) (*struct{ Body api.SignResponse }, error) {
@@ -106,7 +106,7 @@ func (h *signatureHandler) sign(ctx context.Context, in *struct{ Body api.SignRe
 		// The token may have been revoked while the signature was queued.
 		return nil, err
 	}
-	h.usage.RecordSignature(key.domain, key.key, req.Caller.Signer)
+	h.usage.RecordSignature(key.domainID, key.keyID, req.Caller.Signer)
 	return &struct{ Body api.SignResponse }{api.SignResponse{Signature: signature}}, nil
 }
 
@@ -130,7 +130,7 @@ func (h *signatureHandler) authorize(ctx context.Context, req *request.Request, 
 // /v1/dkim/{domain}.
 func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (ref keyRef, private api.SecretString, err error) {
 	if len(in.Digest) != sha256.Size {
-		return ref, "", request.Invalid("digest", "%d bytes: want a SHA-256 digest, in base64", len(in.Digest))
+		return ref, "", request.InvalidField("digest", "%d bytes: want a SHA-256 digest, in base64", len(in.Digest))
 	}
 	sender, ok := req.Caller.SenderFor(in.Tenant)
 	if !ok {
@@ -138,10 +138,10 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (r
 	}
 	n, err := zone.ParseMailDomain(in.From)
 	if err != nil {
-		return ref, "", request.Invalid("from", "%s", err)
+		return ref, "", request.InvalidField("from", "%s", err)
 	}
 	d, _ := req.State.SigningDomainFor(n, sender)
-	if fallback, hasFallback := fallbackForSender(req, req.State, sender); d == nil && hasFallback && fallback.Domain != nil && fallback.Name == n {
+	if fallback, hasFallback := fromRewriteDomainForSender(req, req.State, sender); d == nil && hasFallback && fallback.Domain != nil && fallback.Name == n {
 		d = fallback.Domain // From: has already been rewritten to the fallback domain
 	}
 	candidates := []*state.Domain{d}
@@ -160,7 +160,7 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (r
 		if errors.Is(err, errKeyDenied) {
 			return ref, "", request.Forbidden("", "%s", err)
 		}
-		return keyRef{domain: d.ID, key: k.ID}, decrypted.PEM, err
+		return keyRef{domainID: d.ID, keyID: k.ID}, decrypted.PEM, err
 	}
-	return ref, "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector", "the key %s of %s does not sign mail From: %s now: read its selectors again", request.Truncate(in.Selector), request.Truncate(in.Domain), n.Host())
+	return ref, "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector", "the key %s of %s does not sign mail From: %s now: read its selectors again", request.TruncateInput(in.Selector), request.TruncateInput(in.Domain), n.Host())
 }

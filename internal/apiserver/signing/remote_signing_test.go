@@ -24,13 +24,13 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	other := env.AddDelegatedDomain("globex", "send.other.example")
-	signerToken := env.Tokens["signer"]
-	env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true})
-	env.Tokens["signer"] = signerToken
+	signerToken := env.TokensByScope["signer"]
+	env.TokensByScope["keyless"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true})
+	env.TokensByScope["signer"] = signerToken
 	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/" + d.Domain + "/" + d.Keys[0].Selector, "/v1/tenants/acme/dkim/customer.example"} {
 		for range 2 {
 			// The second reply could come from the cache.
-			if resp := env.As("keyless", "GET", path, ""); resp.Code != http.StatusOK || strings.Contains(resp.Body.String(), "PRIVATE") || !strings.Contains(resp.Body.String(), d.Keys[0].Selector) {
+			if resp := env.DoAs("keyless", "GET", path, ""); resp.Code != http.StatusOK || strings.Contains(resp.Body.String(), "PRIVATE") || !strings.Contains(resp.Body.String(), d.Keys[0].Selector) {
 				t.Errorf("GET %s = %d %s, want 200 with the selector and no private key", path, resp.Code, resp.Body)
 			}
 		}
@@ -44,7 +44,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	sign := func(token string, change func(*api.SignRequest)) servertest.Response {
 		q := signReq
 		change(&q)
-		return env.As(token, "POST", "/v1/signatures", servertest.MustJSON(t, q))
+		return env.DoAs(token, "POST", "/v1/signatures", servertest.MustJSON(t, q))
 	}
 	unchanged := func(*api.SignRequest) {}
 	resp := sign("keyless", unchanged)
@@ -52,7 +52,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	if err := json.Unmarshal(resp.Body.Bytes(), &out); err != nil || resp.Code != http.StatusOK {
 		t.Fatalf("POST /v1/signatures = %d %s (decode error: %v), want 200 with a signature", resp.Code, resp.Body, err)
 	}
-	document := servertest.Decode[api.VaultSigningReply](env, env.As("keyless", "GET", "/v1/dkim/customer.example", ""))
+	document := servertest.Decode[api.VaultSigningReply](env, env.DoAs("keyless", "GET", "/v1/dkim/customer.example", ""))
 	public, err := base64.StdEncoding.DecodeString(document.Data.Selectors[0].PublicKey)
 	if err != nil {
 		t.Fatal(err)
@@ -100,8 +100,8 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	}
 	env.Lag = 0
 	limited := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true, MaxSignaturesPerMinute: 2})
-	env.Tokens["limited"] = limited
-	env.Tokens["signer"] = signerToken
+	env.TokensByScope["limited"] = limited
+	env.TokensByScope["signer"] = signerToken
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
 		if resp := sign("limited", unchanged); resp.Code != want {
 			t.Errorf("signature %d of this minute = %d %s, want %d", i+1, resp.Code, resp.Body, want)
@@ -111,16 +111,16 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	if resp := sign("limited", unchanged); resp.Code != http.StatusOK {
 		t.Errorf("signing in the next minute = %d %s, want 200", resp.Code, resp.Body)
 	}
-	if resp := env.As("keyless", "POST", "/v1/signers/mx/in-use", `{"items":[]}`); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("keyless", "POST", "/v1/signers/mx/in-use", `{"items":[]}`); resp.Code != http.StatusForbidden {
 		t.Errorf("key usage report with a remote-signing token = %d %s, want 403", resp.Code, resp.Body)
 	}
 
 	// An attacker cannot outlast a revocation by delaying the request body.
 	revoke := func() {
-		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+servertest.Decode[api.Token](env, env.As("keyless", "GET", "/v1/tokens/self", "")).ID, "")
+		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+servertest.Decode[api.Token](env, env.DoAs("keyless", "GET", "/v1/tokens/self", "")).ID, "")
 	}
 	slowReq := servertest.NewRequest("POST", "/v1/signatures", "")
-	slowReq.Header.Set("Authorization", "Bearer "+env.Tokens["keyless"])
+	slowReq.Header.Set("Authorization", "Bearer "+env.TokensByScope["keyless"])
 	slowReq.Header.Set("Content-Type", "application/json")
 	slowReq.Body = io.NopCloser(io.MultiReader(callbackReader(revoke), strings.NewReader(servertest.MustJSON(t, signReq))))
 	if resp := env.Send(slowReq); resp.Code != http.StatusUnauthorized {

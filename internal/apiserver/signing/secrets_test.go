@@ -57,7 +57,7 @@ func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 		"a decrypted key":       {decryptedKey{api.SigningKey{Key: pem}, pem}, true},
 		"a CA":                  {api.ClusterCA{Key: pem}, true},
 		"a token":               {api.CreatedToken{Token: secret}, true},
-		"an invitation":         {api.CreatedInvitation{Token: api.SecretString(join.Text())}, true},
+		"an invitation":         {api.CreatedInvitation{Token: api.SecretString(join.SecretText())}, true},
 	} {
 		var out bytes.Buffer
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d"} {
@@ -70,7 +70,7 @@ func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 		} else if !c.inJSON {
 			slog.New(slog.NewJSONHandler(&out, nil)).With("with", c.value).Info("it", "value", c.value)
 			out.Write(text)
-		} else if hasSecret := bytes.Contains(text, []byte("PRIVATE KEY")) || bytes.Contains(text, []byte("authd_")) || bytes.Contains(text, []byte(join.Text())); !hasSecret {
+		} else if hasSecret := bytes.Contains(text, []byte("PRIVATE KEY")) || bytes.Contains(text, []byte("authd_")) || bytes.Contains(text, []byte(join.SecretText())); !hasSecret {
 			t.Errorf("%s: JSON = %.80s, want it to contain the secret", name, text)
 		}
 		for _, secret := range append(printedEncodings(pair.CompactPrivateKey()), append(printedEncodings(kek[:20]), string(pem[60:100]), string(secret[10:40]))...) {

@@ -22,17 +22,17 @@ func TestSharedTokenDoesNotIdentifySender(t *testing.T) {
 		"another tenant":        {accounts.AccessToken{Tenant: "globex"}, http.StatusNotFound, http.StatusNotFound},
 		"a pool":                {accounts.AccessToken{Pools: []string{"default"}}, http.StatusForbidden, http.StatusOK},
 		"another pool":          {accounts.AccessToken{Pools: []string{"both"}}, http.StatusForbidden, http.StatusNotFound},
-		"a pool, checked From:": {accounts.AccessToken{Pools: []string{"default"}, EnforcesFrom: true}, http.StatusOK, http.StatusOK},
+		"a pool, checked From:": {accounts.AccessToken{Pools: []string{"default"}, SignerEnforcesFromDomains: true}, http.StatusOK, http.StatusOK},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
-			env.Tokens = map[string]string{}
+			env.TokensByScope = map[string]string{}
 			c.token.Scope = accounts.ScopeSigner
 			env.AddToken(c.token)
-			if resp := env.As("signer", "GET", plainPath, ""); resp.Code != c.withoutTenant {
+			if resp := env.DoAs("signer", "GET", plainPath, ""); resp.Code != c.withoutTenant {
 				t.Errorf("GET without a tenant = %d %s, want %d", resp.Code, resp.Body, c.withoutTenant)
 			}
-			if resp := env.As("signer", "GET", tenantPath, ""); resp.Code != c.withTenant {
+			if resp := env.DoAs("signer", "GET", tenantPath, ""); resp.Code != c.withTenant {
 				t.Errorf("GET with a tenant = %d %s, want %d", resp.Code, resp.Body, c.withTenant)
 			}
 		})

@@ -61,10 +61,10 @@ func (h *signerHandler) listSigners(ctx context.Context, _ *struct{}) (*struct{ 
 
 // SignerActivity is the recent activity of all mail servers, collected from all nodes.
 type SignerActivity struct {
-	signers          []keyusage.SignerStatus
-	unreachableNodes []string // nodes that did not answer
-	revokedUses      []leader.RevokedKeyUse
-	revokedUsesKnown bool // the leader answered, so revokedUses is valid
+	signers             []keyusage.SignerStatus
+	unreachableNodes    []string // nodes that did not answer
+	revokedKeyUses      []leader.RevokedKeyUse
+	revokedKeyUsesKnown bool // the leader answered, so revokedKeyUses is valid
 }
 
 func (h *signerHandler) collectActivity(ctx context.Context) (out SignerActivity) {
@@ -72,7 +72,7 @@ func (h *signerHandler) collectActivity(ctx context.Context) (out SignerActivity
 	defer cancel()
 	var wg sync.WaitGroup
 	wg.Go(func() { out.signers, out.unreachableNodes = h.usage.Signers(ctx) })
-	wg.Go(func() { out.revokedUses, out.revokedUsesKnown = h.revokedKeyUses(ctx) })
+	wg.Go(func() { out.revokedKeyUses, out.revokedKeyUsesKnown = h.revokedKeyUses(ctx) })
 	wg.Wait()
 	return out
 }
@@ -80,22 +80,22 @@ func (h *signerHandler) collectActivity(ctx context.Context) (out SignerActivity
 // filterSigners returns the API view of the signers in activity for which include returns true.
 func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivity, include func(keyusage.Signer) bool) api.SignerList {
 	st := request.FromContext(ctx).State
-	out := api.SignerList{Items: []api.SignerStatus{}, Vendors: listVendors(st, h.now().Unix()), UnreachableNodes: request.SortedUnion(activity.unreachableNodes, nil), OldKeysKnown: activity.revokedUsesKnown}
+	out := api.SignerList{Items: []api.SignerStatus{}, Vendors: listVendors(st, h.now().Unix()), UnreachableNodes: request.SortedUnion(activity.unreachableNodes, nil), OldKeysKnown: activity.revokedKeyUsesKnown}
 	for _, s := range activity.signers {
 		if !include(s.Signer) {
 			continue
 		}
-		view := api.SignerStatus{Signer: request.FromContext(ctx).Caller.ViewSigner(s.Signer), LastRequestAt: request.UnixTime(s.LastSeenAt), SyncedAt: request.UnixTimeOrNil(s.SyncedAt)}
-		if token, ok := st.Accounts().Token(s.Signer.Token); ok {
+		view := api.SignerStatus{Signer: request.FromContext(ctx).Caller.ViewSigner(s.Signer), LastRequestAt: request.UnixTime(s.LastSeenAt), SyncedAt: request.UnixTimeOrNil(s.KeyChangesSyncedAt)}
+		if token, ok := st.Accounts().Token(s.Signer.TokenID); ok {
 			view.TokenNote = token.Note
 			view.TokenValid = token.ExpiresAt == 0 || token.ExpiresAt > h.now().Unix()
-		} else if s.Signer.Token == request.LocalActorID {
+		} else if s.Signer.TokenID == request.LocalActorID {
 			// The agent runs on a node and uses its local socket.
 			view.TokenValid = true
 		}
-		if i := slices.IndexFunc(activity.revokedUses, func(u leader.RevokedKeyUse) bool { return u.Signer == s.Signer }); i >= 0 {
-			view.OldKeys = activity.revokedUses[i].NumKeys
-			view.OldKeysSince = request.UnixTimeOrNil(activity.revokedUses[i].Since)
+		if i := slices.IndexFunc(activity.revokedKeyUses, func(u leader.RevokedKeyUse) bool { return u.Signer == s.Signer }); i >= 0 {
+			view.OldKeys = activity.revokedKeyUses[i].NumKeys
+			view.OldKeysSince = request.UnixTimeOrNil(activity.revokedKeyUses[i].Since)
 		}
 		if view.OldKeys > 0 || h.now().Sub(view.LastRequestAt) < signerListRetention {
 			out.Items = append(out.Items, view)
@@ -123,23 +123,23 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 	if vendorErr != nil && (in.Body.Queue != nil || in.Body.Account != nil || slices.ContainsFunc(in.Body.Items, func(d api.DomainKeyUsage) bool { return d.Vendor != nil })) {
 		return nil, vendorErr
 	}
-	signer := keyusage.Signer{Token: req.Caller.ID, Name: in.Name, Tenant: req.Caller.Tenant}
-	access := newFeedPage(req.State, req.Caller, 0)
+	signer := keyusage.Signer{TokenID: req.Caller.ID, Name: in.Name, Tenant: req.Caller.Tenant}
+	access := newFeedPageBuilder(req.State, req.Caller, 0)
 	report := newVendorReport(req, in.Name, &in.Body)
 	if vendorErr == nil {
-		report.Token = req.Caller.ID
+		report.ConnectorTokenID = req.Caller.ID
 	}
 	out := api.KeyUsageResponse{Unknown: []string{}}
 	for i := range in.Body.Items {
 		item := &in.Body.Items[i]
 		n, err := zone.ParseHost(item.Domain)
 		if err != nil {
-			return nil, request.Invalid("items", "%q is not the name of a domain: nothing was noted from there on", request.Truncate(item.Domain))
+			return nil, request.InvalidField("items", "%q is not the name of a domain: nothing was noted from there on", request.TruncateInput(item.Domain))
 		}
 		known := false
 		for _, d := range req.State.DomainsNamed(n) {
-			atVendor := vendorErr == nil && report.previous(d).State != state.VendorRemoved // the domain may have moved to another pool
-			if access.sender.Allows(d) || access.cosigners[tenantDomain{n, d.Tenant}] || atVendor {
+			atVendor := vendorErr == nil && report.previousReportFor(d).State != state.VendorRemoved // the domain may have moved to another pool
+			if access.sender.Allows(d) || access.usableCosigningDomains[tenantFromDomain{n, d.Tenant}] || atVendor {
 				known = true
 				h.recordKeyUsage(d, item.Selectors, signer)
 				if vendorErr == nil {
@@ -166,7 +166,7 @@ func (h *signerHandler) recordKeyUsage(d *state.Domain, selectors []string, sign
 		case slices.Contains(selectors, d.Selector(k)):
 			h.usage.RecordDelivery(d.ID, k.ID, signer)
 		default:
-			h.usage.RecordKeyDropped(d.ID, k.ID, signer)
+			h.usage.RecordSignerDroppedKey(d.ID, k.ID, signer)
 		}
 	}
 }
@@ -177,10 +177,10 @@ func signerServesDomain(st state.State, s keyusage.Signer, d *state.Domain) bool
 	if _, isVendor := st.Vendor(s.Name); isVendor {
 		return false // s is a connector, which passes the keys on to a vendor
 	}
-	token, ok := st.Accounts().Token(s.Token)
+	token, ok := st.Accounts().Token(s.TokenID)
 	if !ok {
 		return s.Tenant == "" || s.Tenant == d.Tenant
 	}
 	caller := request.Identity{Scope: token.Scope, Token: token}
-	return state.TokenSender(token).Allows(d) && canSign(st, caller, d)
+	return state.TokenDomainFilter(token).Allows(d) && canUseAllSigningKeys(st, caller, d)
 }

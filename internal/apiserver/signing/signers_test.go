@@ -57,32 +57,32 @@ func TestKeyUsageReportIsRecorded(t *testing.T) {
 func TestListSigners(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true, Note: "outbound"})
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true, Note: "outbound"})
 	f.read(1)
-	if len(env.RecordedSigners) != 1 || slices.Collect(maps.Values(env.RecordedSigners))[0] != 0 {
-		t.Errorf("recorded signers during the initial list = %v, want one with sync time 0", env.RecordedSigners)
+	if len(env.SyncedAtBySigner) != 1 || slices.Collect(maps.Values(env.SyncedAtBySigner))[0] != 0 {
+		t.Errorf("recorded signers during the initial list = %v, want one with sync time 0", env.SyncedAtBySigner)
 	}
 	f.catchUp()
-	syncedAt := slices.Collect(maps.Values(env.RecordedSigners))[0]
+	syncedAt := slices.Collect(maps.Values(env.SyncedAtBySigner))[0]
 	if now := env.Now.Unix(); syncedAt != now {
 		t.Errorf("sync time after catching up = %d, want %d", syncedAt, now)
 	}
 	env.AdvanceTime(time.Hour)
 	env.AddDelegatedDomain("acme", "news.customer.example")
 	f.read(1)
-	if again := slices.Collect(maps.Values(env.RecordedSigners))[0]; again < syncedAt+3600 {
+	if again := slices.Collect(maps.Values(env.SyncedAtBySigner))[0]; again < syncedAt+3600 {
 		t.Errorf("sync time after a later change = %d, want at least %d", again, syncedAt+3600)
 	}
 
 	now := env.Now.Unix()
-	active := slices.Collect(maps.Keys(env.RecordedSigners))[0]
-	old := keyusage.Signer{Token: "revoked", Name: "mx-2"}
-	expired := keyusage.Signer{Token: "x", Name: "mx-3"}
-	expiredWithOldKey := keyusage.Signer{Token: "x", Name: "mx-4"}
+	active := slices.Collect(maps.Keys(env.SyncedAtBySigner))[0]
+	old := keyusage.Signer{TokenID: "revoked", Name: "mx-2"}
+	expired := keyusage.Signer{TokenID: "x", Name: "mx-3"}
+	expiredWithOldKey := keyusage.Signer{TokenID: "x", Name: "mx-4"}
 	const week = 7 * 24 * 3600
 	env.SignerStatuses = []keyusage.SignerStatus{
-		{Signer: active, SignerActivity: keyusage.SignerActivity{LastSeenAt: now, SyncedAt: now - 5}}, {Signer: old, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - 600}},
-		{Signer: keyusage.Signer{Token: "free", Name: "mx-1", Tenant: "globex"}, SignerActivity: keyusage.SignerActivity{LastSeenAt: now}},
+		{Signer: active, SignerActivity: keyusage.SignerActivity{LastSeenAt: now, KeyChangesSyncedAt: now - 5}}, {Signer: old, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - 600}},
+		{Signer: keyusage.Signer{TokenID: "free", Name: "mx-1", Tenant: "globex"}, SignerActivity: keyusage.SignerActivity{LastSeenAt: now}},
 		{Signer: expired, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}}, {Signer: expiredWithOldKey, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}},
 	}
 	env.RevokedUses = []leader.RevokedKeyUse{{Signer: old, NumKeys: 3, Since: now - 300}, {Signer: expiredWithOldKey, NumKeys: 1, Since: now - 300}}
@@ -97,7 +97,7 @@ func TestListSigners(t *testing.T) {
 	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.OldKeys != 3 || second.OldKeysSince.Unix() != now-300 {
 		t.Errorf("second signer = %+v, want mx-2 with an invalid token, never synced, with 3 old keys for 300s", second)
 	}
-	if resp := env.As("signer", "GET", "/v1/signers", ""); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("signer", "GET", "/v1/signers", ""); resp.Code != http.StatusForbidden {
 		t.Errorf("GET /v1/signers with a signer token = %d, want 403", resp.Code)
 	}
 }
@@ -116,12 +116,12 @@ func TestInvalidKeyUsageReportsAreRejected(t *testing.T) {
 		"missing selectors":      {path, `{"items":[{"domain":"a.example"}]}`, "items[0].selectors", http.StatusUnprocessableEntity},
 		"invalid JSON":           {path, `{`, "", http.StatusBadRequest},
 	} {
-		if resp := env.As("signer", "POST", c.path, c.body); resp.Code != c.status || !strings.Contains(resp.Problem.Field, c.field) {
+		if resp := env.DoAs("signer", "POST", c.path, c.body); resp.Code != c.status || !strings.Contains(resp.Problem.Field, c.field) {
 			t.Errorf("%s: POST = %d %s, want %d for the field %q", name, resp.Code, resp.Body, c.status, c.field)
 		}
 	}
 	r := servertest.NewRequest("GET", signing.FeedPath+"?wait=0", "")
-	r.Header.Set("Authorization", "Bearer "+env.Tokens["signer"])
+	r.Header.Set("Authorization", "Bearer "+env.TokensByScope["signer"])
 	r.Header.Set(api.SignerHeader, "mx 1")
 	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != api.SignerHeader {
 		t.Errorf("GET with a space in the signer name = %d %s, want 422 for the header", resp.Code, resp.Body)
@@ -139,7 +139,7 @@ func TestTenantSignersAreSeparateFromPlatform(t *testing.T) {
 	if err != nil || caller.Signer.Name != "mx-1" || caller.Signer.Tenant != "acme" {
 		t.Errorf("Authenticate() signer = %+v, error %v, want mx-1 of tenant acme", caller.Signer, err)
 	}
-	platform := keyusage.Signer{Token: "kumo", Address: netip.MustParseAddr("10.0.0.7")}
+	platform := keyusage.Signer{TokenID: "kumo", Address: netip.MustParseAddr("10.0.0.7")}
 	if view := caller.ViewSigner(platform); view.Address != "" || view.Token != "" {
 		t.Errorf("tenant's view of a platform signer = %+v, want no address or token", view)
 	}

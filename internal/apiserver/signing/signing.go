@@ -8,7 +8,7 @@
 //     domain instead.
 //   - alignmentHandler tells mail servers whether a tenant may use a message's sender domains.
 //   - signatureHandler signs digests for mail servers that hold no keys.
-//   - feedHandler announces changes to signing keys.
+//   - keyFeedHandler announces changes to signing keys.
 //   - signerHandler receives reports from mail servers and vendors' connectors.
 //   - vendorRecordHandler publishes the records of vendors that sign with their own keys.
 //
@@ -66,7 +66,7 @@ type Replica interface {
 // methods.
 type KeyUsage interface {
 	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
-	RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer)
+	RecordSignerDroppedKey(id state.ID, key uint32, by keyusage.Signer)
 	RecordSignature(id state.ID, key uint32, by keyusage.Signer)
 	SignatureCounts(ctx context.Context, token string, createdAt int64) (list []keyusage.SignatureCount, unreachable []string)
 	RecordSignerRequest(s keyusage.Signer, syncedAt int64)
@@ -76,12 +76,12 @@ type KeyUsage interface {
 // Register adds the signing operations to routes.
 func (a *API) Register(routes *request.Routes) {
 	keyServer := &keyHandler{
-		replica: a.Replica, recordRead: a.RecordKeyRead, decrypt: a.OpenKey, usage: a.KeyUsage, checkUpToDate: a.CheckUpToDate, cache: newKeyCache(),
-		fallbacks: &fallbackCreator{Writer: a.Writer, assignKeys: a.GenerateInitialKeys, now: a.Now}, now: a.Now, logger: a.Writer.Logger,
+		replica: a.Replica, recordKeyRead: a.RecordKeyRead, decrypt: a.OpenKey, usage: a.KeyUsage, checkUpToDate: a.CheckUpToDate, cache: newKeyCache(),
+		fromRewriteCreator: &fromRewriteDomainCreator{Writer: a.Writer, generateInitialKeys: a.GenerateInitialKeys, now: a.Now}, now: a.Now, logger: a.Writer.Logger,
 	}
 	keyServer.Register(routes)
 	(&signatureHandler{keyHandler: keyServer, signDigest: a.Sign, lastCaughtUp: a.LastCaughtUp}).Register(routes)
-	(&feedHandler{a.ScanLimiter, a.Replica, a.KeyUsage, a.Now, a.Shutdown}).Register(routes)
+	(&keyFeedHandler{a.ScanLimiter, a.Replica, a.KeyUsage, a.Now, a.Shutdown}).Register(routes)
 	(&alignmentHandler{checkUpToDate: a.CheckUpToDate}).Register(routes)
 	a.newSignerHandler().Register(routes)
 	(&vendorRecordHandler{Writer: a.Writer, customerDNS: a.CustomerDNS, now: a.Now}).Register(routes)

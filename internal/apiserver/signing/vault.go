@@ -91,11 +91,11 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 	}
 	n, err := zone.ParseMailDomain(domain)
 	if err != nil {
-		h.writeNoSigner(w, req.Caller, state.UnsignedNoDomain)
+		h.writeNoSigningDomain(w, req.Caller, state.UnsignedNoDomain)
 		return
 	}
 	d, unsigned := req.State.SigningDomainFor(n, sender)
-	fallback, hasFallback := fallbackForSender(req.Request, req.State, sender)
+	fallback, hasFallback := fromRewriteDomainForSender(req.Request, req.State, sender)
 	if d == nil && hasFallback && fallback.Domain != nil && fallback.Name == n {
 		d = fallback.Domain // From: has already been rewritten to the fallback domain
 	}
@@ -105,7 +105,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 		api.WriteVaultErrors(w, http.StatusNotFound)
 		return
 	case d == nil && unsigned != state.UnsignedAwaitingRecords && !hasFallback:
-		h.writeNoSigner(w, req.Caller, unsigned)
+		h.writeNoSigningDomain(w, req.Caller, unsigned)
 		return
 	case selector != "":
 		k, ok := fetchableKey(d, d.Ring(), selector, h.now().Unix())
@@ -124,26 +124,26 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 		out := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
 		if d == nil {
 			out.Reason = reasonAwaitingRecords
-		} else if err := h.fillDocument(req, &out, d); err != nil {
+		} else if err := h.fillSigningDocument(req, &out, d); err != nil {
 			h.writeKeyError(w, err)
 			return
 		}
-		h.addFallback(r.Context(), req, &out, sender)
+		h.addFromRewriteDomain(r.Context(), req, &out, sender)
 		data = out
 	}
 	// Cache only complete documents with verifiable keys. A key that is verifiable stays so, but
 	// any other document may change with time alone.
-	if doc, ok := data.(api.SigningDocument); ok && doc.DKIMAligns && !req.hasWithheld {
-		api.WriteVaultReply(w, h.cache.putReply(req.State, cacheKey, &doc, req.delivered).body)
+	if doc, ok := data.(api.SigningDocument); ok && doc.DKIMAligns && !req.hasWithheldKey {
+		api.WriteVaultReply(w, h.cache.putReply(req.State, cacheKey, &doc, req.deliveredKeys).body)
 		return
 	}
 	request.WriteJSON(w, http.StatusOK, api.NewVaultReply(data))
 }
 
-// retiredKeyReadPeriod is how long a retired key can still be fetched by its selector. It covers a
-// signer that learned the selector just before the rotation. The period for which a signer may
-// cache the key starts at the fetch, so the key signs no later than it otherwise could.
-const retiredKeyReadPeriod = 15 * time.Minute
+// retiredKeyFetchGracePeriod is how long a retired key can still be fetched by its selector. It
+// covers a signer that learned the selector just before the rotation. The period for which a signer
+// may cache the key starts at the fetch, so the key signs no later than it otherwise could.
+const retiredKeyFetchGracePeriod = 15 * time.Minute
 
 // fetchableKey returns the key with the given selector, and reports whether a signer may fetch it
 // at the Unix time at.
@@ -152,5 +152,5 @@ func fetchableKey(d *state.Domain, ring keys.Ring, selector string, at int64) (k
 	if !ok || k.PublicOnly {
 		return k, false
 	}
-	return k, k.Stage == keys.Active || k.Stage == keys.Retired && at < k.RetiredAt+int64(retiredKeyReadPeriod.Seconds())
+	return k, k.Stage == keys.Active || k.Stage == keys.Retired && at < k.RetiredAt+int64(retiredKeyFetchGracePeriod.Seconds())
 }

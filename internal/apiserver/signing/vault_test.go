@@ -32,7 +32,7 @@ type vaultResponse struct {
 func (env *testEnv) vaultRequest(method, path string) (int, vaultResponse) {
 	env.Helper()
 	r := servertest.NewRequest(method, path, "")
-	r.Header.Set("X-Vault-Token", env.Tokens["signer"])
+	r.Header.Set("X-Vault-Token", env.TokensByScope["signer"])
 	r.Header.Set("X-Vault-Request", "true")
 	resp := env.Send(r)
 	var doc vaultResponse
@@ -49,7 +49,7 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 	ids := map[string]bool{}
 	for _, path := range []string{"/v1/dkim/send.customer.example", "/v1/dkim/send.customer.example/" + first.Selector, "/v1/dkim//send.customer.example/" + first.Selector} {
 		r := servertest.NewRequest("GET", path, "")
-		r.Header.Set("X-Vault-Token", env.Tokens["signer"])
+		r.Header.Set("X-Vault-Token", env.TokensByScope["signer"])
 		resp := env.Send(r)
 		var doc struct {
 			RequestID     *string `json:"request_id"`
@@ -95,7 +95,7 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 	if resp := env.Send(r); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `{"errors":["permission denied"]}`) {
 		t.Errorf("GET with an unknown token = %d %s, want 403 permission denied", resp.Code, resp.Body)
 	}
-	if resp := env.As("read", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `"errors":[`) {
+	if resp := env.DoAs("read", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `"errors":[`) {
 		t.Errorf("GET with a read token = %d %s, want 403 in Vault's format", resp.Code, resp.Body)
 	}
 }
@@ -138,7 +138,7 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 			t.Errorf("GET %s = %d with %d logged reads, want 200 with %d", path, status, len(env.KeyReads), numKeys)
 		}
 		for _, r := range env.KeyReads {
-			if r.Token == "" || r.Source == "" || r.Domain != "both.example." || r.Selector == "" || r.Key == 0 || len(r.DomainID) != 26 {
+			if r.TokenID == "" || r.ClientAddress == "" || r.Domain != "both.example." || r.Selector == "" || r.KeyID == 0 || len(r.DomainID) != 26 {
 				t.Errorf("GET %s logged %+v, want all fields set for both.example", path, r)
 			}
 		}
@@ -150,10 +150,10 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 			t.Errorf("GET %s logged %+v, want no reads", path, env.KeyReads)
 		}
 	}
-	env.KeyReadErr = fmt.Errorf("%w: no space left on device", auditlog.ErrKeyAccessLog)
+	env.KeyReadErr = fmt.Errorf("%w: no space left on device", auditlog.ErrKeyReadNotRecorded)
 	for path := range paths {
 		r := servertest.NewRequest("GET", path, "")
-		r.Header.Set("X-Vault-Token", env.Tokens["signer"])
+		r.Header.Set("X-Vault-Token", env.TokensByScope["signer"])
 		resp := env.Send(r)
 		if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "ask another node") || strings.Contains(resp.Body.String(), "PRIVATE") {
 			t.Errorf("GET %s with a full disk = %d %s, want 503 with Retry-After and no key", path, resp.Code, resp.Body)
@@ -169,7 +169,7 @@ func TestEmptyClusterDelaysMail(t *testing.T) {
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/"+p.ID, "")
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/p-dns.test", "")
-	if resp := env.As("signer", "GET", "/v1/dkim/customer.example", ""); resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" {
+	if resp := env.DoAs("signer", "GET", "/v1/dkim/customer.example", ""); resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("GET keys on an empty cluster = %d %s, want 503 with Retry-After", resp.Code, resp.Body)
 	}
 }

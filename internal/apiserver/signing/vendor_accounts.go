@@ -37,10 +37,10 @@ func listVendors(st state.State, now int64) []api.Vendor {
 		item := api.Vendor{
 			Name: v.Name, ReportedAt: request.UnixTime(v.ReportedAt),
 			Ready: counts[api.MailReady], Waiting: counts[api.MailWaiting], Failed: counts[api.MailFailed], Unknown: counts[api.MailUnknown],
-			ConnectorUnresponsive: isConnectorUnresponsive(v, now), Account: api.VendorAccount(v.Account), Since: request.UnixTimeOrNil(v.AccountSince),
+			ConnectorUnresponsive: isConnectorUnresponsive(v, now), Account: api.VendorAccount(v.Account), Since: request.UnixTimeOrNil(v.AccountProblemChangedAt),
 		}
 		if v.Queue.Domains > 0 {
-			item.Queue = &api.VendorQueue{Domains: int(v.Queue.Domains), DoneAt: request.UnixTime(v.Queue.DoneAt)}
+			item.Queue = &api.VendorQueue{Domains: int(v.Queue.Domains), DoneAt: request.UnixTime(v.Queue.ExpectedDoneAt)}
 		}
 		list = append(list, item)
 	}
@@ -51,8 +51,8 @@ func listVendors(st state.State, now int64) []api.Vendor {
 // DiagnoseVendor returns the account-wide problem that affects domain, whose state at the vendor v
 // is vendorState, or nil if there is none. A domain that is ready is not affected if the vendor
 // only rejects the connector's requests, because the vendor keeps signing for it.
-func DiagnoseVendor(v *state.Vendor, vendorState state.VendorState, domain string, now int64, caller request.Identity) *api.Diagnosis {
-	diag := diagnoseAccount(v, now, caller)
+func DiagnoseVendor(v *state.Vendor, vendorState state.VendorDomainState, domain string, now int64, caller request.Identity) *api.Diagnosis {
+	diag := diagnoseVendorAccount(v, now, caller)
 	switch {
 	case diag == nil || diag.Code != "connector_silent" && vendorState == state.VendorReady && !IsSendingBlocked(v):
 		return nil
@@ -64,9 +64,9 @@ func DiagnoseVendor(v *state.Vendor, vendorState state.VendorState, domain strin
 	return diag
 }
 
-// diagnoseAccount returns the problem of a vendor account as a whole, or nil if there is none.
-// Either the connector is unresponsive or it has reported a problem.
-func diagnoseAccount(v *state.Vendor, now int64, caller request.Identity) *api.Diagnosis {
+// diagnoseVendorAccount returns the problem of a vendor account as a whole, or nil if there is
+// none. Either the connector is unresponsive or it has reported a problem.
+func diagnoseVendorAccount(v *state.Vendor, now int64, caller request.Identity) *api.Diagnosis {
 	if isConnectorUnresponsive(v, now) {
 		return request.Diagnosisf("connector_silent", api.ResponsibleOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.VendorExitAdvice(v.Name),
 			"The connector of the mail vendor %s has been silent since %s.", v.Name, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
@@ -82,7 +82,7 @@ func diagnoseAccount(v *state.Vendor, now int64, caller request.Identity) *api.D
 	detail := ""
 	if v.Account.Message != "" {
 		// The vendor's message may name the platform's account.
-		detail = caller.RedactDetail(": " + v.Account.Message)
+		detail = caller.RedactForTenant(": " + v.Account.Message)
 	}
 	return request.Diagnosisf("vendor_account", api.ResponsibleOperator, remedy, "The mail vendor %s %s%s.", v.Name, description, detail)
 }
@@ -106,7 +106,7 @@ func countDomainsByMailState(v *state.Vendor, now int64) map[api.MailState]int {
 				mailState = api.MailUnknown
 			}
 		}
-		counts[mailState] += v.DomainCounts[s]
+		counts[mailState] += v.DomainCountByState[s]
 	}
 	return counts
 }
@@ -133,9 +133,9 @@ func VendorAccountIssues(st state.State, now int64) (list []api.Issue) {
 		list = append(list, api.Issue{Diagnosis: *NoConnectorDiagnosis(kind), Subject: kind, Urgency: api.UrgencySoon})
 	}
 	for v := range st.Vendors() {
-		if diag := diagnoseAccount(v, now, request.Identity{}); diag != nil {
+		if diag := diagnoseVendorAccount(v, now, request.Identity{}); diag != nil {
 			issue := api.Issue{Diagnosis: *diag, Subject: v.Name, Urgency: api.UrgencySoon}
-			if v.Account.Problem == api.AccountSuspended && v.DomainCounts[state.VendorReady] > 0 {
+			if v.Account.Problem == api.AccountSuspended && v.DomainCountByState[state.VendorReady] > 0 {
 				// With any other problem, the vendor keeps signing.
 				issue.Urgency = api.UrgencyNow
 			}

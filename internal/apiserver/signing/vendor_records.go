@@ -32,14 +32,16 @@ import (
 // never remove a domain's last key.
 
 // VendorUsesOwnKeys reports whether a mail vendor signs with its own keys.
-func VendorUsesOwnKeys(vendor string) bool { return slices.Contains(state.VendorsWithKeys(), vendor) }
+func VendorUsesOwnKeys(vendor string) bool {
+	return slices.Contains(state.VendorsWithOwnKeys(), vendor)
+}
 
 const (
-	// Within keyChangePeriod, a node lets one token add or remove keys for minKeyChangeLimit
-	// registered domains, or for the number of domains in its pools divided by
-	// keyChangeLimitDivisor if that is more. Further changes need an admin's approval.
-	minKeyChangeLimit, keyChangeLimitDivisor = 100, 50
-	keyChangePeriod                          = 24 * time.Hour
+	// Within vendorKeyChangePeriod, a node lets one token add or remove keys for
+	// minVendorKeyChangeLimit registered domains, or for the number of domains in its pools divided
+	// by vendorKeyChangeLimitDivisor if that is more. Further changes need an admin's approval.
+	minVendorKeyChangeLimit, vendorKeyChangeLimitDivisor = 100, 50
+	vendorKeyChangePeriod                                = 24 * time.Hour
 )
 
 // A vendorRecordHandler publishes the DNS records that mail vendors require.
@@ -48,9 +50,9 @@ type vendorRecordHandler struct {
 	customerDNS dnscheck.Prober // nil if this node cannot query customers' DNS
 	now         func() time.Time
 
-	mu             sync.Mutex                             // guards the fields below
-	periodStart    time.Time                              // start of the current keyChangePeriod
-	changedByToken map[string]map[tenantRegistration]bool // domains whose keys changed, by token ID
+	mu                    sync.Mutex                                 // guards the fields below
+	keyChangePeriodStart  time.Time                                  // start of the current vendorKeyChangePeriod
+	changedDomainsByToken map[string]map[tenantRegisteredDomain]bool // domains whose keys changed, by token ID
 }
 
 func (h *vendorRecordHandler) Register(routes *request.Routes) {
@@ -99,26 +101,26 @@ func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	sets, changesKey, err := changedRecords(d, req.Caller.Token.Vendor, in.Body.Items)
+	sets, changesKey, err := changedVendorRRsets(d, req.Caller.Token.Vendor, in.Body.Items)
 	if err != nil {
 		return nil, err
 	}
 	if d.Mode == zone.ModeCNAME {
 		return nil, h.putWildcardKey(ctx, in.WaitParam, in.Name, d, in.Body.Items)
 	}
-	if removesLastKey(d, req.Caller.Token.Vendor, sets) {
+	if removesLastVendorKey(d, req.Caller.Token.Vendor, sets) {
 		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer forget %s", d.Name.Host(), in.Name)
 	}
 	if len(sets) == 0 {
 		// Nothing changes, but another node may not serve the records yet.
-		return nil, h.WaitIfRequested(ctx, in.WaitParam, req.State.Index(), questionsFor(d, in.Body.Items)...)
+		return nil, h.AwaitPropagationIfRequested(ctx, in.WaitParam, req.State.Index(), vendorRecordQuestions(d, in.Body.Items)...)
 	}
 	if changesKey {
 		if err := h.checkKeyChangeLimit(ctx, in.Name, d); err != nil {
 			return nil, err
 		}
 	}
-	_, err = h.Write(ctx, in.WaitParam, "the mail vendor "+in.Name+" wants it", state.SetRecords{Domain: d.ID, Sets: sets})
+	_, err = h.Write(ctx, in.WaitParam, "the mail vendor "+in.Name+" wants it", state.SetRecords{Domain: d.ID, RRsets: sets})
 	return nil, err
 }
 
@@ -138,7 +140,7 @@ func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.Wait
 	if len(payloads) == 0 {
 		return nil
 	}
-	r, ok := d.WildcardRecord()
+	r, ok := d.DKIMWildcardRecord()
 	if !ok {
 		return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s chooses the selector itself, and the customer has CNAMEs for other ones: have the customer delegate a name", vendor)
 	}
@@ -148,7 +150,7 @@ func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.Wait
 	ring := d.Ring()
 	switch k, used := ring.KeyBySelector(d.SlotLabel(r)); {
 	case used && k.PublicOnly && k.Stage != keys.Revoked && slices.Contains(payloads, k.Payload):
-		return h.WaitIfRequested(ctx, w, request.FromContext(ctx).State.Index(), zone.Question{Name: r.Target, Type: zone.TypeTXT})
+		return h.AwaitPropagationIfRequested(ctx, w, request.FromContext(ctx).State.Index(), zone.Question{Name: r.Target, Type: zone.TypeTXT})
 	case used && k.PublicOnly && k.Stage != keys.Revoked:
 		// The vendor no longer lists the published key.
 		if err := h.checkKeyChangeLimit(ctx, vendor, d); err != nil {
@@ -165,7 +167,7 @@ func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.Wait
 	}
 	public, err := keys.ParsePublic(payloads[0])
 	if err != nil {
-		return request.Invalid("items", "%s", err)
+		return request.InvalidField("items", "%s", err)
 	}
 	_, err = h.Write(ctx, w, "the mail vendor "+vendor+" wants it", state.ImportKey{Domain: d.ID, Material: keys.Material{
 		Algorithm: public.Algorithm, Selector: d.SlotLabel(r), Payload: payloads[0], PublicOnly: true, Imported: true,
@@ -204,8 +206,9 @@ func findVendorDomain(r *request.Request, text string) (*state.Domain, error) {
 	return nil, request.NotFound("domain", "there is no verified domain %q in the pools of this token", n.Host())
 }
 
-// removesLastKey reports whether applying sets would leave d without any of the vendor's keys.
-func removesLastKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
+// removesLastVendorKey reports whether applying sets would leave d without any of the vendor's
+// keys.
+func removesLastVendorKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
 	isKey := func(s zone.RRset) bool {
 		return len(s.Data) > 0 && s.Type == zone.TypeTXT && state.IsVendorRecord(vendor, d, s)
 	}
@@ -213,15 +216,15 @@ func removesLastKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
 	return slices.ContainsFunc(d.Records, isKey) && !slices.ContainsFunc(d.Records, isKeptKey) && !slices.ContainsFunc(sets, isKey)
 }
 
-// changedRecords validates items and returns the RRsets that differ from those of d. changesKey
-// reports whether one of them adds or replaces a key, or removes a record.
-func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (sets []zone.RRset, changesKey bool, err error) {
+// changedVendorRRsets validates items and returns the RRsets that differ from those of d.
+// changesKey reports whether one of them adds or replaces a key, or removes a record.
+func changedVendorRRsets(d *state.Domain, vendor string, items []api.VendorRecord) (sets []zone.RRset, changesKey bool, err error) {
 	for i, item := range items {
 		field := request.IndexedField("items", i)
 		path := platform.RecordPath{Name: item.Name, Type: item.Type}
 		set, err := path.ParseRRset(d.Name, nil)
 		if err != nil || !state.IsVendorRecord(vendor, d, set) {
-			return nil, false, request.Forbidden(field, "%s %s: the vendor's documentation has no such record", request.Truncate(item.Name), request.Truncate(item.Type))
+			return nil, false, request.Forbidden(field, "%s %s: the vendor's documentation has no such record", request.TruncateInput(item.Name), request.TruncateInput(item.Type))
 		}
 		if item.Value == "" {
 			if platform.ContainsRRset(d.Records, set) {
@@ -232,14 +235,14 @@ func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (s
 		isKey := set.Type == zone.TypeTXT
 		if isKey {
 			if _, err := keys.ParsePublic(item.Value); err != nil {
-				return nil, false, request.Invalid(field+".value", "%s", err)
+				return nil, false, request.InvalidField(field+".value", "%s", err)
 			}
 		}
 		if set, err = path.ParseRRset(d.Name, &api.RecordSpec{Values: []string{item.Value}}); err != nil {
 			return nil, false, err
 		}
 		if !state.IsVendorRecord(vendor, d, set) {
-			return nil, false, request.Invalid(field+".value", "%s: the vendor's documentation has another value for %s", request.Truncate(item.Value), request.Truncate(item.Name))
+			return nil, false, request.InvalidField(field+".value", "%s: the vendor's documentation has another value for %s", request.TruncateInput(item.Value), request.TruncateInput(item.Name))
 		}
 		if !slices.ContainsFunc(d.Records, func(s zone.RRset) bool {
 			return s.Owner == set.Owner && s.Type == set.Type && slices.EqualFunc(s.Data, set.Data, bytes.Equal)
@@ -251,8 +254,9 @@ func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (s
 	return sets, changesKey, nil
 }
 
-// questionsFor returns the DNS questions for items, which changedRecords must have accepted.
-func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Question) {
+// vendorRecordQuestions returns the DNS questions for items, which changedVendorRRsets must have
+// accepted.
+func vendorRecordQuestions(d *state.Domain, items []api.VendorRecord) (list []zone.Question) {
 	for _, item := range items {
 		if set, err := (platform.RecordPath{Name: item.Name, Type: item.Type}).ParseRRset(d.Name, nil); err == nil {
 			list = append(list, zone.Question{Name: set.Owner, Type: set.Type})
@@ -266,7 +270,7 @@ func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Questi
 // connectors until an admin allows them.
 func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name string, d *state.Domain) error {
 	req, now := request.FromContext(ctx), h.now()
-	if v, ok := req.State.Vendor(name); ok && v.UnlimitedKeysUntil > now.Unix() {
+	if v, ok := req.State.Vendor(name); ok && v.KeyLimitLiftedUntil > now.Unix() {
 		return nil
 	}
 	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer allow %s", name)
@@ -278,24 +282,24 @@ func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name stri
 	limit := 0
 	for _, pool := range req.Caller.ActsFor.Pools {
 		if p, ok := req.State.PlatformConfig().Pool(pool); ok {
-			limit += p.DomainCount() / keyChangeLimitDivisor
+			limit += p.DomainCount() / vendorKeyChangeLimitDivisor
 		}
 	}
-	if h.countKeyChange(req.Caller.ID, d, now) <= max(limit, minKeyChangeLimit) {
+	if h.countKeyChange(req.Caller.ID, d, now) <= max(limit, minVendorKeyChangeLimit) {
 		return nil
 	}
 	account := state.VendorAccount{Kind: req.Caller.Token.Vendor, Problem: api.AccountTooManyKeys}
-	if _, err := h.Write(ctx, request.WaitParam{}, "", state.RecordVendorStatus{Name: name, Token: req.Caller.ID, Account: &account}); err != nil {
+	if _, err := h.Write(ctx, request.WaitParam{}, "", state.RecordVendorStatus{Name: name, ConnectorTokenID: req.Caller.ID, Account: &account}); err != nil {
 		return err
 	}
 	return errLimit
 }
 
-// A tenantRegistration is a registered domain of one tenant. Key changes are counted in this unit,
-// so that a tenant with hundreds of subdomains cannot use up the limit.
-type tenantRegistration struct {
-	tenant     string
-	registered zone.Name
+// A tenantRegisteredDomain is a registered domain of one tenant. Key changes are counted in this
+// unit, so that a tenant with hundreds of subdomains cannot use up the limit.
+type tenantRegisteredDomain struct {
+	tenant string
+	domain zone.Name
 }
 
 // countKeyChange records that token changed a key of d. It returns the number of registered domains
@@ -303,15 +307,15 @@ type tenantRegistration struct {
 func (h *vendorRecordHandler) countKeyChange(token string, d *state.Domain, now time.Time) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if now.Sub(h.periodStart) >= keyChangePeriod {
-		h.periodStart = now
-		h.changedByToken = map[string]map[tenantRegistration]bool{}
+	if now.Sub(h.keyChangePeriodStart) >= vendorKeyChangePeriod {
+		h.keyChangePeriodStart = now
+		h.changedDomainsByToken = map[string]map[tenantRegisteredDomain]bool{}
 	}
-	if h.changedByToken[token] == nil {
-		h.changedByToken[token] = map[tenantRegistration]bool{}
+	if h.changedDomainsByToken[token] == nil {
+		h.changedDomainsByToken[token] = map[tenantRegisteredDomain]bool{}
 	}
-	h.changedByToken[token][tenantRegistration{d.Tenant, cmp.Or(d.PaidDomain, d.RegisteredDomain, d.Name)}] = true
-	return len(h.changedByToken[token])
+	h.changedDomainsByToken[token][tenantRegisteredDomain{d.Tenant, cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name)}] = true
+	return len(h.changedDomainsByToken[token])
 }
 
 func (h *vendorRecordHandler) liftKeyChangeLimit(ctx context.Context, in *struct {
@@ -322,7 +326,7 @@ func (h *vendorRecordHandler) liftKeyChangeLimit(ctx context.Context, in *struct
 	if err != nil {
 		return nil, err
 	}
-	c := state.RecordVendorStatus{Name: in.Name, UnlimitedKeysUntil: h.now().Add(keyChangePeriod).Unix()}
+	c := state.RecordVendorStatus{Name: in.Name, KeyLimitLiftedUntil: h.now().Add(vendorKeyChangePeriod).Unix()}
 	if v.Account.Problem == api.AccountTooManyKeys {
 		c.Account = &state.VendorAccount{Kind: v.Account.Kind}
 	}
@@ -335,7 +339,7 @@ func findVendor(st state.State, name string) (*state.Vendor, error) {
 	if v, ok := st.Vendor(name); ok {
 		return v, nil
 	}
-	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.Truncate(name))
+	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.TruncateInput(name))
 }
 
 // deleteRecords removes the records that a vendor's connector published for a domain. It fails if
@@ -358,7 +362,7 @@ func (h *vendorRecordHandler) deleteRecords(ctx context.Context, in *struct {
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "name", "%s is at %s too, which may need the same records: remove them yourself (authd record list %s)", d.Name.Host(), other.Name, d.Name.Host())
 		}
 	}
-	if r, ok := d.WildcardRecord(); ok {
+	if r, ok := d.DKIMWildcardRecord(); ok {
 		k, used := d.Ring().KeyBySelector(d.SlotLabel(r))
 		if used && k.PublicOnly && VendorUsesOwnKeys(v.Account.Kind) {
 			_, err := h.Write(ctx, request.WaitParam{}, in.ReasonParam.Reason, state.RevokeKey{Domain: d.ID, Selector: k.Selector})
@@ -374,6 +378,6 @@ func (h *vendorRecordHandler) deleteRecords(ctx context.Context, in *struct {
 	if len(sets) == 0 {
 		return nil, nil
 	}
-	_, err = h.Write(ctx, request.WaitParam{}, in.ReasonParam.Reason, state.SetRecords{Domain: d.ID, Sets: sets})
+	_, err = h.Write(ctx, request.WaitParam{}, in.ReasonParam.Reason, state.SetRecords{Domain: d.ID, RRsets: sets})
 	return nil, err
 }

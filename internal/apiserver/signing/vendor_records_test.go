@@ -24,9 +24,9 @@ import (
 
 const postmarkPath = "/v1/signers/postmark/"
 
-// postmarkRecords returns the request body that Postmark's connector sends for a domain: a key
+// postmarkRecordsBody returns the request body that Postmark's connector sends for a domain: a key
 // whose selector contains the given day, and the bounce host.
-func postmarkRecords(day int) string {
+func postmarkRecordsBody(day int) string {
 	return fmt.Sprintf(`{"items":[{"name":"202612%02d093000pm._domainkey","type":"TXT","value":%q},{"name":"pm-bounces","type":"CNAME","value":"pm.mtasv.net."}]}`,
 		day, postmarkKey())
 }
@@ -56,7 +56,7 @@ func TestVendorCanPublishOnlyDocumentedRecords(t *testing.T) {
 	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+domain+"/records/www/A", `{"values":["192.0.2.1"]}`)
 	path := postmarkPath + "records/" + domain
 	for range 2 {
-		if resp := env.As("vendor", "PUT", path, postmarkRecords(23)); resp.Code != http.StatusNoContent {
+		if resp := env.DoAs("vendor", "PUT", path, postmarkRecordsBody(23)); resp.Code != http.StatusNoContent {
 			t.Fatalf("PUT %s = %d %s, want 204", path, resp.Code, resp.Body)
 		}
 	}
@@ -79,7 +79,7 @@ func TestVendorCanPublishOnlyDocumentedRecords(t *testing.T) {
 		"an absolute name":          `{"name":"20261224093000pm._domainkey.","type":"TXT","value":"` + key + `"}`,
 		"removal of another record": `{"name":"www","type":"A"}`,
 	} {
-		if resp := env.As("vendor", "PUT", path, `{"items":[`+item+`]}`); resp.Code != http.StatusForbidden && resp.Code != http.StatusUnprocessableEntity {
+		if resp := env.DoAs("vendor", "PUT", path, `{"items":[`+item+`]}`); resp.Code != http.StatusForbidden && resp.Code != http.StatusUnprocessableEntity {
 			t.Errorf("%s: PUT = %d %s, want 403 or 422", name, resp.Code, resp.Body)
 		}
 	}
@@ -88,11 +88,11 @@ func TestVendorCanPublishOnlyDocumentedRecords(t *testing.T) {
 	}
 
 	const removeKey = `{"items":[{"name":"20261223093000pm._domainkey","type":"TXT"}]}`
-	if resp := env.As("vendor", "PUT", path, removeKey); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("vendor", "PUT", path, removeKey); resp.Code != http.StatusForbidden {
 		t.Errorf("removing the last key = %d %s, want 403", resp.Code, resp.Body)
 	}
-	env.As("vendor", "PUT", path, postmarkRecords(24))
-	env.As("vendor", "PUT", path, removeKey)
+	env.DoAs("vendor", "PUT", path, postmarkRecordsBody(24))
+	env.DoAs("vendor", "PUT", path, removeKey)
 	if got := strings.Join(env.listRecords(domain), ", "); got != "20261224093000pm._domainkey TXT, pm-bounces CNAME, www A" {
 		t.Errorf("records after replacing the key = %s, want the new key, pm-bounces and www", got)
 	}
@@ -126,30 +126,30 @@ func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 // selector with one key.
 func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":true}`)
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
 	path := postmarkPath + "records/customer.example"
 	put := func(code int, body, message string) {
 		t.Helper()
-		if resp := env.As("vendor", "PUT", path, body); resp.Code != code || !strings.Contains(resp.Problem.Detail, message) {
+		if resp := env.DoAs("vendor", "PUT", path, body); resp.Code != code || !strings.Contains(resp.Problem.Detail, message) {
 			t.Errorf("PUT records = %d %s, want %d and %q", resp.Code, resp.Body, code, message)
 		}
 	}
 	env.SetCustomerRecords(d, "*")
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
-	put(http.StatusConflict, postmarkRecords(23), "lacks the record *._domainkey.customer.example CNAME k3.")
+	put(http.StatusConflict, postmarkRecordsBody(23), "lacks the record *._domainkey.customer.example CNAME k3.")
 	// From here on the pool does not ask for the wildcard, like one whose domains are about to
 	// move.
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":false}`)
-	put(http.StatusConflict, postmarkRecords(23), "authd pool set default --wildcard")
+	put(http.StatusConflict, postmarkRecordsBody(23), "authd pool set default --wildcard")
 	env.checkNoWildcardAlternative(d)
 	env.SetCustomerRecords(d, "")
 	env.DNS.Err = errors.New("timeout")
-	put(http.StatusConflict, postmarkRecords(23), "do not answer")
+	put(http.StatusConflict, postmarkRecordsBody(23), "do not answer")
 	env.DNS.Err = nil
-	put(http.StatusNoContent, postmarkRecords(23), "")
-	put(http.StatusNoContent, postmarkRecords(23), "")
+	put(http.StatusNoContent, postmarkRecordsBody(23), "")
+	put(http.StatusNoContent, postmarkRecordsBody(23), "")
 	countVendorKeys := func(stage api.KeyStage) (n int) {
 		for _, k := range env.GetDomainAs("admin", d.ID).Keys {
 			if k.PublicOnly && k.Slot == "k3" && k.Stage == stage {
@@ -165,7 +165,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	if stored, _ := env.State().Domain(id); !slices.ContainsFunc(stored.Ring().Keys, func(k keys.Key) bool { return k.Payload == postmarkKey() }) {
 		t.Error("no stored key has the vendor's exact text, which the vendor may compare")
 	}
-	twoKeys := strings.Replace(postmarkRecords(23), `{"items":[`, `{"items":[{"name":"20261222093000pm._domainkey","type":"TXT","value":"`+keystest.Pair(61).Payload()+`"},`, 1)
+	twoKeys := strings.Replace(postmarkRecordsBody(23), `{"items":[`, `{"items":[{"name":"20261222093000pm._domainkey","type":"TXT","value":"`+keystest.Pair(61).Payload()+`"},`, 1)
 	put(http.StatusNoContent, twoKeys, "") // the vendor still lists the published key
 	if n := countVendorKeys(api.KeyStandby); n != 1 {
 		t.Errorf("wildcard slot has %d vendor keys after the vendor listed a second one, want 1", n)
@@ -174,9 +174,9 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	// The key was stolen. An operator deletes the domain at the vendor, and the connector adds it
 	// again with a new key.
 	next := keystest.Pair(61).Payload()
-	newKey := strings.Replace(postmarkRecords(24), postmarkKey(), next, 1)
+	newKey := strings.Replace(postmarkRecordsBody(24), postmarkKey(), next, 1)
 	stolenAt := env.ClusterTime
-	for env.As("vendor", "PUT", path, newKey).Code != http.StatusNoContent {
+	for env.DoAs("vendor", "PUT", path, newKey).Code != http.StatusNoContent {
 		if text := env.lookupWildcardKey(d); !strings.HasSuffix(text, "p=") || env.ClusterTime-stolenAt > 2*3600 {
 			t.Fatalf("%d s after the vendor dropped its key, the wildcard serves %q; want a revoked key, replaced within two hours", env.ClusterTime-stolenAt, text)
 		}
@@ -189,7 +189,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 		t.Errorf("after %d minutes the wildcard serves %q, want the new key after 65 minutes (docs/vendors.md)", minutes, text)
 	}
 
-	env.As("vendor", "POST", postmarkPath+"in-use", `{"items":[],"account":{"kind":"postmark"}}`)
+	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[],"account":{"kind":"postmark"}}`)
 	env.MustDo(http.StatusNoContent, "DELETE", path, "")
 	if n := countVendorKeys(api.KeyRevoked); n != 1 {
 		t.Errorf("%d vendor keys are revoked after DELETE, want 1", n)
@@ -200,10 +200,10 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 func TestVendorsWithOwnKeysImplyWildcard(t *testing.T) {
 	env := newTestEnv(t)
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
-	for _, vendor := range append(state.VendorsWithKeys(), "ses", "") {
+	for _, vendor := range append(state.VendorsWithOwnKeys(), "ses", "") {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"vendor":%q}`, vendor))
 		got := slices.ContainsFunc(env.GetDomainAs("admin", d.ID).Records, func(r api.Record) bool { return strings.HasPrefix(r.Name, "*.") })
-		if want := slices.Contains(state.VendorsWithKeys(), vendor); got != want {
+		if want := slices.Contains(state.VendorsWithOwnKeys(), vendor); got != want {
 			t.Errorf("vendor %q: records include the wildcard = %t, want %t", vendor, got, want)
 		}
 	}
@@ -221,7 +221,7 @@ func (env *testEnv) lookupWildcardKey(d api.Domain) string {
 func (env *testEnv) removeRevokedKeys(d api.Domain) {
 	stored := env.DomainByName(d.Domain)
 	pool, _ := env.State().PlatformConfig().Pool(stored.Pool)
-	for _, p := range stored.Ring().PlannedSteps(pool.Policy) {
+	for _, p := range stored.Ring().PlannedSteps(pool.RotationPolicy) {
 		if p.Kind == keys.StepRemove && p.Due <= env.ClusterTime {
 			env.MustApply(state.StepKey{Domain: stored.ID, Step: p.Step})
 		}
@@ -251,7 +251,7 @@ func TestImportVendorKeyForWildcard(t *testing.T) {
 		t.Errorf("wildcard serves %q, want Resend's key", text)
 	}
 
-	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+env.DomainByName(d.Domain).Names.DKIM[2]+"/revoke", `{"reason":"we left Resend"}`)
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+env.DomainByName(d.Domain).CustomerNames.DKIMSelectors[2]+"/revoke", `{"reason":"we left Resend"}`)
 	env.AdvanceTime(65 * time.Minute)
 	env.removeRevokedKeys(d)
 	importKey(http.StatusCreated, d.ID, brevo, "mail")
@@ -268,15 +268,15 @@ func TestVendorRecordsWaitForPropagation(t *testing.T) {
 	path := postmarkPath + "records/mail.customer.example"
 	env.PropagationErr = errors.New("waiting for node-3")
 	for range 2 {
-		if resp := env.As("vendor", "PUT", path+"?wait=served", postmarkRecords(23)); resp.Code != http.StatusGatewayTimeout {
+		if resp := env.DoAs("vendor", "PUT", path+"?wait=served", postmarkRecordsBody(23)); resp.Code != http.StatusGatewayTimeout {
 			t.Errorf("PUT with wait=served while node-3 lags = %d, want 504", resp.Code)
 		}
 	}
-	if resp := env.As("vendor", "PUT", path, postmarkRecords(23)); resp.Code != http.StatusNoContent {
+	if resp := env.DoAs("vendor", "PUT", path, postmarkRecordsBody(23)); resp.Code != http.StatusNoContent {
 		t.Errorf("PUT without waiting = %d %s, want 204", resp.Code, resp.Body)
 	}
 	env.PropagationErr = nil
-	if resp := env.As("vendor", "PUT", path+"?wait=served", postmarkRecords(23)); resp.Code != http.StatusNoContent {
+	if resp := env.DoAs("vendor", "PUT", path+"?wait=served", postmarkRecordsBody(23)); resp.Code != http.StatusNoContent {
 		t.Errorf("PUT with wait=served after propagation = %d %s, want 204", resp.Code, resp.Body)
 	}
 }
@@ -292,7 +292,7 @@ func TestVendorTokenIsLimitedToItsPools(t *testing.T) {
 		if domain == "cname.example" {
 			want = http.StatusConflict // the customer has no wildcard
 		}
-		if resp := env.As("vendor", "PUT", postmarkPath+"records/"+domain, postmarkRecords(23)); resp.Code != want {
+		if resp := env.DoAs("vendor", "PUT", postmarkPath+"records/"+domain, postmarkRecordsBody(23)); resp.Code != want {
 			t.Errorf("PUT records of %s = %d %s, want %d", domain, resp.Code, resp.Body, want)
 		}
 	}
@@ -315,21 +315,21 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 	}
 	env := newTestEnv(t)
 	name := func(i int) string { return fmt.Sprintf("mail.customer%d.example", i) }
-	for i := range signing.MinKeyChangeLimit + 3 {
+	for i := range signing.MinVendorKeyChangeLimit + 3 {
 		env.AddDelegatedDomain("acme", name(i))
 	}
 	put := func(i int) int {
-		return env.As("vendor", "PUT", postmarkPath+"records/"+name(i), postmarkRecords(23)).Code
+		return env.DoAs("vendor", "PUT", postmarkPath+"records/"+name(i), postmarkRecordsBody(23)).Code
 	}
-	for i := range signing.MinKeyChangeLimit {
+	for i := range signing.MinVendorKeyChangeLimit {
 		// These share a registered domain, so they count once.
 		subdomain := fmt.Sprintf("shop%d.customer0.example", i)
 		env.AddDelegatedDomain("acme", subdomain)
-		if resp := env.As("vendor", "PUT", postmarkPath+"records/"+subdomain, postmarkRecords(23)); resp.Code != http.StatusNoContent {
+		if resp := env.DoAs("vendor", "PUT", postmarkPath+"records/"+subdomain, postmarkRecordsBody(23)); resp.Code != http.StatusNoContent {
 			t.Fatalf("PUT records of %s = %d %s, want 204", subdomain, resp.Code, resp.Body)
 		}
 	}
-	for i := range signing.MinKeyChangeLimit {
+	for i := range signing.MinVendorKeyChangeLimit {
 		if code := put(i); code != http.StatusNoContent {
 			t.Fatalf("PUT key %d = %d, want 204", i, code)
 		}
@@ -337,21 +337,21 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 	problem := func() string {
 		return servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors[0].Account.Problem
 	}
-	if code := put(signing.MinKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
+	if code := put(signing.MinVendorKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
 		t.Errorf("PUT above the limit = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
 	report := `{"items":[],"account":{"kind":"postmark"}}`
-	env.As("vendor", "POST", postmarkPath+"in-use", report)
-	env.AdvanceTime(2 * signing.KeyChangePeriod)
-	if code := put(signing.MinKeyChangeLimit + 1); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
+	env.DoAs("vendor", "POST", postmarkPath+"in-use", report)
+	env.AdvanceTime(2 * signing.VendorKeyChangePeriod)
+	if code := put(signing.MinVendorKeyChangeLimit + 1); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
 		t.Errorf("PUT two days later without approval = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
-	if resp := env.As("vendor", "PUT", "/v1/signers/other/records/"+name(signing.MinKeyChangeLimit), postmarkRecords(23)); resp.Code != http.StatusConflict {
+	if resp := env.DoAs("vendor", "PUT", "/v1/signers/other/records/"+name(signing.MinVendorKeyChangeLimit), postmarkRecordsBody(23)); resp.Code != http.StatusConflict {
 		t.Errorf("PUT under another account name = %d, want 409", resp.Code)
 	}
 	env.MustDo(http.StatusNoContent, "POST", postmarkPath+"allow", "")
 	for i := range 3 {
-		if code := put(signing.MinKeyChangeLimit + i); code != http.StatusNoContent || problem() != "" {
+		if code := put(signing.MinVendorKeyChangeLimit + i); code != http.StatusNoContent || problem() != "" {
 			t.Errorf("PUT after approval = %d with account problem %q, want 204 and none", code, problem())
 		}
 	}
@@ -361,22 +361,22 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 
 	// The same limit applies to removals. Each domain gets a second key, because the last one
 	// cannot be removed.
-	for i := range signing.MinKeyChangeLimit + 1 {
-		env.As("vendor", "PUT", postmarkPath+"records/"+name(i), postmarkRecords(24))
+	for i := range signing.MinVendorKeyChangeLimit + 1 {
+		env.DoAs("vendor", "PUT", postmarkPath+"records/"+name(i), postmarkRecordsBody(24))
 	}
-	env.AdvanceTime(2 * signing.KeyChangePeriod)
+	env.AdvanceTime(2 * signing.VendorKeyChangePeriod)
 	remove := func(i int) int {
-		return env.As("vendor", "PUT", postmarkPath+"records/"+name(i), `{"items":[{"name":"20261223093000pm._domainkey","type":"TXT"}]}`).Code
+		return env.DoAs("vendor", "PUT", postmarkPath+"records/"+name(i), `{"items":[{"name":"20261223093000pm._domainkey","type":"TXT"}]}`).Code
 	}
-	for i := range signing.MinKeyChangeLimit {
+	for i := range signing.MinVendorKeyChangeLimit {
 		if code := remove(i); code != http.StatusNoContent {
 			t.Fatalf("removal %d = %d, want 204", i, code)
 		}
 	}
-	if code := remove(signing.MinKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
+	if code := remove(signing.MinVendorKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
 		t.Errorf("removal above the limit = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
-	if records := env.listRecords(name(signing.MinKeyChangeLimit)); !slices.Contains(records, "20261223093000pm._domainkey TXT") {
+	if records := env.listRecords(name(signing.MinVendorKeyChangeLimit)); !slices.Contains(records, "20261223093000pm._domainkey TXT") {
 		t.Errorf("records after the blocked removal = %q, want the old key to remain", records)
 	}
 }
@@ -386,10 +386,10 @@ func TestDeleteVendorRecords(t *testing.T) {
 	const domain = "mail.customer.example"
 	env.AddDelegatedDomain("acme", domain)
 	path := postmarkPath + "records/" + domain
-	env.As("vendor", "PUT", path, postmarkRecords(23))
+	env.DoAs("vendor", "PUT", path, postmarkRecordsBody(23))
 	report := `{"items":[{"domain":"` + domain + `","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`
-	env.As("vendor", "POST", postmarkPath+"in-use", report)
-	env.As("vendor", "POST", "/v1/signers/second/in-use", report)
+	env.DoAs("vendor", "POST", postmarkPath+"in-use", report)
+	env.DoAs("vendor", "POST", "/v1/signers/second/in-use", report)
 	if resp := env.Do("DELETE", path, ""); resp.Code != http.StatusConflict {
 		t.Errorf("DELETE while another account has the domain = %d, want 409", resp.Code)
 	}
@@ -412,7 +412,7 @@ func TestExplainShowsPostmarkSignsWithOwnKey(t *testing.T) {
 	if text := explain(); !strings.Contains(text, "no_connector") {
 		t.Errorf("explanation without a connector = %s, want no_connector", text)
 	}
-	env.As("vendor", "POST", postmarkPath+"in-use", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`)
+	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`)
 	if text := explain(); !strings.Contains(text, "with a key of its own") || strings.Contains(text, d.Keys[0].Selector+" signs") || !strings.Contains(text, "postmark signs for "+d.Domain) {
 		t.Errorf("explanation = %s, want it to say that postmark signs with its own key", text)
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // reportableVendorStates maps the states that a connector may report to their stored values.
-var reportableVendorStates = map[api.VendorState]state.VendorState{
+var reportableVendorStates = map[api.VendorState]state.VendorDomainState{
 	api.VendorReady:   state.VendorReady,
 	api.VendorWaiting: state.VendorWaiting,
 	api.VendorFailed:  state.VendorFailed,
@@ -24,7 +24,7 @@ var reportableVendorStates = map[api.VendorState]state.VendorState{
 type vendorReport struct {
 	state.RecordVendorStatus
 	st     state.State
-	sender state.Sender
+	sender state.DomainFilter
 	vendor *state.Vendor // nil if the account has not reported before
 }
 
@@ -33,7 +33,7 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 	r := &vendorReport{RecordVendorStatus: state.RecordVendorStatus{Name: name}, st: st, sender: req.Caller.ActsFor}
 	r.vendor, _ = st.Vendor(name)
 	if q := in.Queue; q != nil {
-		r.Queue = &state.VendorQueue{Domains: uint32(q.Domains), DoneAt: max(q.DoneAt.Unix(), 0)}
+		r.Queue = &state.VendorQueue{Domains: uint32(q.Domains), ExpectedDoneAt: max(q.DoneAt.Unix(), 0)}
 	}
 	if a := in.Account; a != nil {
 		r.Account = &state.VendorAccount{Kind: a.Kind, Problem: a.Problem}
@@ -43,7 +43,7 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 		} else if a.Problem == api.AccountTooManyKeys {
 			r.Account.Problem = ""
 		} else if a.Problem != "" {
-			r.Account.Message = sanitizeReason(a.Message)
+			r.Account.Message = sanitizeVendorMessage(a.Message)
 		}
 	}
 	return r
@@ -53,7 +53,7 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 // tenants may have claimed it. The status therefore applies only to the domain that signs for the
 // name and to one that the vendor already had, such as a domain scheduled for deletion.
 func (r *vendorReport) addDomain(d *state.Domain, item *api.DomainKeyUsage) {
-	prev := r.previous(d)
+	prev := r.previousReportFor(d)
 	if prev.State == state.VendorRemoved {
 		if item.Vendor == nil {
 			return // the report comes from a mail server
@@ -66,7 +66,7 @@ func (r *vendorReport) addDomain(d *state.Domain, item *api.DomainKeyUsage) {
 	switch {
 	case item.Vendor != nil:
 		reported.State = reportableVendorStates[item.Vendor.State]
-		reported.Reason = sanitizeReason(item.Vendor.Reason)
+		reported.Reason = sanitizeVendorMessage(item.Vendor.Reason)
 	case len(item.Selectors) > 0:
 		reported.State = prev.State
 		reported.Reason = prev.Reason
@@ -75,7 +75,7 @@ func (r *vendorReport) addDomain(d *state.Domain, item *api.DomainKeyUsage) {
 	r.Domains = append(slices.DeleteFunc(r.Domains, isSameDomain), state.VendorDomainReport{Domain: d.ID, VendorReport: reported})
 }
 
-func (r *vendorReport) previous(d *state.Domain) (reported state.VendorReport) {
+func (r *vendorReport) previousReportFor(d *state.Domain) (reported state.VendorReport) {
 	for v, status := range r.st.VendorStatuses(d) {
 		if v == r.vendor {
 			return status.VendorReport
@@ -97,9 +97,9 @@ func reportedKeyIDs(d *state.Domain, in *api.DomainKeyUsage) (ids []uint32) {
 	return ids
 }
 
-// sanitizeReason converts a vendor's message to one line of valid UTF-8, truncated to the length
-// that the state stores.
-func sanitizeReason(text string) string {
+// sanitizeVendorMessage converts a vendor's message to one line of valid UTF-8, truncated to the
+// length that the state stores.
+func sanitizeVendorMessage(text string) string {
 	text = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(c rune) bool { return c < ' ' || c == 0x7f }), " ")
 	return strings.ToValidUTF8(text[:min(len(text), state.MaxVendorReasonLen)], "")
 }
@@ -159,7 +159,7 @@ func authorizeVendorReport(r *request.Request, name, kind string) error {
 	case !known:
 		return nil
 	}
-	if reporter, valid := r.State.Accounts().Token(v.Token); valid && !r.Caller.ActsFor.Covers(state.TokenSender(reporter)) {
+	if reporter, valid := r.State.Accounts().Token(v.ConnectorTokenID); valid && !r.Caller.ActsFor.Covers(state.TokenDomainFilter(reporter)) {
 		return request.Forbidden("name", "the token %s reports for %s, and covers pools that this token does not. If this one takes its place: authd token revoke %s", reporter.ID, name, reporter.ID)
 	}
 	return nil

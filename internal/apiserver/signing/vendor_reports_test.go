@@ -28,10 +28,10 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("acme", "send.other.example")
 	selector := d.Keys[0].Selector
-	env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "waiting", "SES says\nPENDING", selector))
+	env.DoAs("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "waiting", "SES says\nPENDING", selector))
 	before := env.Now.Unix()
 	env.AdvanceTime(time.Hour)
-	resp := env.As("signer", "POST", sesReportPath, strings.TrimSuffix(vendorReportJSON(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"done_at":"2030-01-01T00:00:00Z"}}`)
+	resp := env.DoAs("signer", "POST", sesReportPath, strings.TrimSuffix(vendorReportJSON(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"done_at":"2030-01-01T00:00:00Z"}}`)
 	if resp.Code != http.StatusOK {
 		t.Fatalf("POST report = %d %s, want 200", resp.Code, resp.Body)
 	}
@@ -43,7 +43,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 		t.Errorf("Vendors of an unreported domain = %+v, want nil", other.Vendors)
 	}
 	index := env.State().Index()
-	env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", selector))
+	env.DoAs("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", selector))
 	if env.State().Index() != index {
 		t.Error("repeating a report added a log entry, want none")
 	}
@@ -52,7 +52,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 		t.Errorf("vendor list = %+v, want ses-eu with 1 ready domain and a queue of 3 until 2030", list)
 	}
 
-	env.As("signer", "POST", sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
+	env.DoAs("signer", "POST", sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
 	if got := env.GetDomainAs("admin", d.Domain).Vendors; got != nil {
 		t.Errorf("Vendors after the vendor dropped the domain = %+v, want nil", got)
 	}
@@ -73,14 +73,14 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 
 // After a move between vendors, the old vendor's report is the domain's last event. It must not
 // suggest that the domain has stopped sending.
-func TestVendorRemovalEventListsReadyVendors(t *testing.T) {
+func TestVendorRemovedEventListsVendorsStillReady(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "mail.customer.example")
 	for _, vendor := range []string{sesReportPath, "/v1/signers/mailgun-eu/in-use"} {
-		env.As("signer", "POST", vendor, vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector))
+		env.DoAs("signer", "POST", vendor, vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector))
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
-	env.As("signer", "POST", sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
+	env.DoAs("signer", "POST", sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
 	last := ""
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = e.Type + " " + string(e.Data)
@@ -96,7 +96,7 @@ func TestFeedListsKeysHeldByVendor(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	feedItem := func(scope string) api.FromDomainKeys {
-		list := servertest.Decode[api.SigningChanges](env, env.As(scope, "GET", "/v1/dkim/changes", "")).Items
+		list := servertest.Decode[api.SigningChanges](env, env.DoAs(scope, "GET", "/v1/dkim/changes", "")).Items
 		i := slices.IndexFunc(list, func(item api.FromDomainKeys) bool { return item.From == d.Domain })
 		if i < 0 {
 			t.Fatalf("feed for scope %s = %+v, want it to include the domain", scope, list)
@@ -106,7 +106,7 @@ func TestFeedListsKeysHeldByVendor(t *testing.T) {
 	selectors := feedItem("signer").Selectors
 	for checksum, keys := range map[string][]api.SigningSelector{selectors[0].Checksum: selectors[:1], "another-key-sum1": {}} {
 		report := strings.Replace(vendorReportJSON(d.Domain, "ready", "", selectors[0].Selector), `"vendor"`, fmt.Sprintf(`"sums":[%q],"vendor"`, checksum), 1)
-		env.As("signer", "POST", sesReportPath, report)
+		env.DoAs("signer", "POST", sesReportPath, report)
 		if vendorKeys := feedItem("signer").VendorKeys; len(vendorKeys) != 1 || vendorKeys[0].Name != "ses-eu" || vendorKeys[0].State != api.VendorReady || !slices.Equal(vendorKeys[0].Keys, keys) {
 			t.Errorf("VendorKeys after reporting checksum %s = %+v, want ses-eu ready with keys %+v", checksum, vendorKeys, keys)
 		}
@@ -122,17 +122,17 @@ func TestFeedListsKeysHeldByVendor(t *testing.T) {
 func TestVendorStatusAppliesOnlyToSigningDomain(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.SetVerification(true)
+	env.SetDNSVerification(true)
 	claim := env.AddDomain("globex", "send.customer.example", api.ModeCNAME)
 	report := vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector)
-	env.As("signer", "POST", sesReportPath, report)
+	env.DoAs("signer", "POST", sesReportPath, report)
 	own := env.GetDomainAs("tenant:acme", d.ID)
 	others := env.GetDomainAs("tenant:globex", claim.ID)
 	if len(own.Vendors) != 1 || others.Vendors != nil {
 		t.Errorf("Vendors = %+v for the signing domain and %+v for another tenant's claim, want one and nil", own.Vendors, others.Vendors)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
-	env.As("signer", "POST", sesReportPath, report)
+	env.DoAs("signer", "POST", sesReportPath, report)
 	if others := env.GetDomainAs("tenant:globex", claim.ID); others.Vendors != nil {
 		t.Errorf("Vendors of another tenant's claim after the domain was deleted = %+v, want nil", others.Vendors)
 	}
@@ -143,7 +143,7 @@ func TestVendorStatusAppliesOnlyToSigningDomain(t *testing.T) {
 func TestVendorStatusFailsWhileTenantSuspended(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector))
+	env.DoAs("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector))
 	for _, tt := range []struct {
 		suspended string
 		want      api.VendorState
@@ -172,12 +172,12 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 		"a tenant's own":                     {Scope: "tenant:acme"},
 		"one tenant's mail servers":          {Scope: accounts.ScopeSigner, Tenant: "acme"},
 		"a tenant's mail servers at SES":     {Scope: accounts.ScopeSigner, Tenant: "acme", Pools: []string{"ses"}},
-		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, EnforcesFrom: true},
-		"another vendor's connector":         {Scope: accounts.ScopeSigner, Pools: []string{"default", "mailgun"}, EnforcesFrom: true},
+		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
+		"another vendor's connector":         {Scope: accounts.ScopeSigner, Pools: []string{"default", "mailgun"}, SignerEnforcesFromDomains: true},
 		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default", "ses"}},
 	}
 	for name, token := range limited {
-		env.Tokens["limited"] = env.AddToken(token)
+		env.TokensByScope["limited"] = env.AddToken(token)
 		index := env.State().Index()
 		for _, path := range []string{sesReportPath, "/v1/signers/new/in-use"} {
 			for _, domain := range []string{own, other} {
@@ -185,15 +185,15 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 					vendorReportJSON(domain, "failed", "call us", "x"), strings.TrimSuffix(vendorReportJSON(domain, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`,
 					`{"items":[],"account":{"kind":"ses","problem":"suspended"}}`, `{"items":[],"queue":{"domains":1,"done_at":"2030-01-01T00:00:00Z"}}`,
 				} {
-					if resp := env.As("limited", "POST", path, body); resp.Code != http.StatusForbidden || resp.Problem.Field == "" {
+					if resp := env.DoAs("limited", "POST", path, body); resp.Code != http.StatusForbidden || resp.Problem.Field == "" {
 						t.Errorf("%s: POST %s %s = %d %s, want 403 with a field", name, path, body, resp.Code, resp.Body)
 					}
 				}
 				// A mail server may have the same name as the account.
-				env.As("limited", "POST", path, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, domain))
+				env.DoAs("limited", "POST", path, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, domain))
 			}
 		}
-		if resp := env.As("limited", "PUT", "/v1/signers/ses-eu/records/"+own, postmarkRecords(23)); resp.Code != http.StatusForbidden {
+		if resp := env.DoAs("limited", "PUT", "/v1/signers/ses-eu/records/"+own, postmarkRecordsBody(23)); resp.Code != http.StatusForbidden {
 			t.Errorf("%s: PUT records = %d %s, want 403", name, resp.Code, resp.Body)
 		}
 		if env.State().Index() != index {
@@ -201,9 +201,9 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 		}
 	}
 
-	env.Tokens["limited"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, EnforcesFrom: true})
+	env.TokensByScope["limited"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, SignerEnforcesFromDomains: true})
 	ready := strings.TrimSuffix(vendorReportJSON(own, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`
-	if resp := env.As("limited", "POST", "/v1/signers/ses-us/in-use", ready); resp.Code != http.StatusOK || !strings.Contains(resp.Body.String(), own) {
+	if resp := env.DoAs("limited", "POST", "/v1/signers/ses-us/in-use", ready); resp.Code != http.StatusOK || !strings.Contains(resp.Body.String(), own) {
 		t.Errorf("SES connector's report of another pool's domain = %d %s, want 200 with the domain unknown", resp.Code, resp.Body)
 	}
 	if _, known := env.State().Vendor("ses-us"); !known || len(env.GetDomainAs("admin", own).Vendors) != 1 {
@@ -213,13 +213,13 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 	// The connector of another SES pool may report for this account only after the first token is
 	// revoked.
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"vendor":"ses"}`)
-	env.Tokens["bulk"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, EnforcesFrom: true})
+	env.TokensByScope["bulk"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true})
 	first, _ := env.State().Vendor("ses-us")
 	for _, want := range []int{http.StatusForbidden, http.StatusOK} {
-		if resp := env.As("bulk", "POST", "/v1/signers/ses-us/in-use", `{"items":[],"account":{"kind":"ses"}}`); resp.Code != want {
+		if resp := env.DoAs("bulk", "POST", "/v1/signers/ses-us/in-use", `{"items":[],"account":{"kind":"ses"}}`); resp.Code != want {
 			t.Errorf("report by another pool's connector = %d, want %d: %s", resp.Code, want, resp.Body)
 		}
-		env.Do("DELETE", "/v1/tokens/"+first.Token, "")
+		env.Do("DELETE", "/v1/tokens/"+first.ConnectorTokenID, "")
 	}
 }
 
@@ -233,12 +233,12 @@ func TestInvalidVendorReportsAreRejected(t *testing.T) {
 		"a name with a /":  {"/v1/signers/ses%2Feu/in-use", vendorReportJSON(d, "ready", "", "x"), "name"},
 		"a negative queue": {sesReportPath, `{"items":[],"queue":{"domains":-1,"done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
 	} {
-		if resp := env.As("signer", "POST", c.path, c.body); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Field, c.field) {
+		if resp := env.DoAs("signer", "POST", c.path, c.body); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Field, c.field) {
 			t.Errorf("%s: POST = %d %s, want 422 for the field %q", name, resp.Code, resp.Body, c.field)
 		}
 	}
 	// A reason of 300 characters can exceed the stored length in bytes.
-	if resp := env.As("signer", "POST", sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("é", 300), "x")); resp.Code != http.StatusOK {
+	if resp := env.DoAs("signer", "POST", sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("é", 300), "x")); resp.Code != http.StatusOK {
 		t.Errorf("POST with a 300-character reason = %d %s, want 200", resp.Code, resp.Body)
 	}
 	if got := env.GetDomainAs("admin", d).Vendors; len(got) != 1 || got[0].Reason != strings.Repeat("é", 150) {
@@ -252,11 +252,11 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	env.ConfirmStandbys(env.AddDelegatedDomain("acme", "send.customer.example").ID)
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	for name, done := range map[string]string{"ses-eu": "2030-01-01", "ses-us": "2031-01-01", "mailgun": "2032-01-01"} {
-		if resp := env.As("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"queue":{"domains":1,"done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
+		if resp := env.DoAs("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"queue":{"domains":1,"done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
 			t.Fatalf("POST queue of %s = %d %s, want 200", name, resp.Code, resp.Body)
 		}
 	}
-	env.RotationSignersResult = keyusage.RotationSigners{At: env.Now, OnOldKeys: []keyusage.Signer{{Token: "t", Name: "ses-us"}, {Token: "t", Name: "ses-eu"}, {Token: "a", Name: "mailgun", Tenant: "acme"}}}
+	env.RotationSignersResult = keyusage.RotationSigners{ScannedAt: env.Now, OnOldKeys: []keyusage.Signer{{TokenID: "t", Name: "ses-us"}, {TokenID: "t", Name: "ses-eu"}, {TokenID: "a", Name: "mailgun", Tenant: "acme"}}}
 	r = env.GetRotation(r.ID)
 	if r.Vendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
 		t.Errorf("rotation ETA = %v for vendor %q, want 2031 for ses-us", r.ETA, r.Vendor)
@@ -276,7 +276,7 @@ func TestRetiredKeyShowsBlockingVendor(t *testing.T) {
 	env.ConfirmStandbys(d.ID)
 	for _, k := range d.Keys {
 		if k.Stage == api.KeyActive {
-			env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", k.Selector))
+			env.DoAs("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", k.Selector))
 		}
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
@@ -303,13 +303,13 @@ func TestVendorCanReportDomainAfterPoolChange(t *testing.T) {
 	report := func(state string) string {
 		return `{"items":[{"domain":"` + d.Domain + `","selectors":[],"vendor":{"state":"` + state + `"}}],"account":{"kind":"postmark"}}`
 	}
-	env.As("vendor", "POST", postmarkPath+"in-use", report("ready"))
+	env.DoAs("vendor", "POST", postmarkPath+"in-use", report("ready"))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
-	env.As("vendor", "POST", postmarkPath+"in-use", report("waiting"))
+	env.DoAs("vendor", "POST", postmarkPath+"in-use", report("waiting"))
 	if got := env.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 || got[0].State != api.VendorWaiting {
 		t.Errorf("Vendors after the pool change = %+v, want one in state waiting", got)
 	}
-	env.As("vendor", "POST", "/v1/signers/other/in-use", report("ready"))
+	env.DoAs("vendor", "POST", "/v1/signers/other/in-use", report("ready"))
 	if got := env.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 {
 		t.Errorf("Vendors after a report by an account that never had the domain = %+v, want only the first account", got)
 	}

@@ -23,11 +23,11 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// DefaultAdminTTL is how long an admin token is valid if the request specifies no expiry.
-const DefaultAdminTTL = 90 * 24 * time.Hour
+// DefaultAdminTokenTTL is how long an admin token is valid if the request specifies no expiry.
+const DefaultAdminTokenTTL = 90 * 24 * time.Hour
 
-// maxYear is the last year that RFC 3339 can represent.
-const maxYear = 9999
+// maxRFC3339Year is the last year that RFC 3339 can represent.
+const maxRFC3339Year = 9999
 
 // vendorScopePrefix starts the scope of a token with which a mail vendor's connector publishes the
 // vendor's records.
@@ -40,12 +40,12 @@ const secretPrefix = "authd_"
 type API struct {
 	*request.Writer
 	Now func() time.Time
-	// Vendors is the sorted list of the mail vendors whose connectors have their own scope, such as
-	// vendor:postmark.
-	Vendors []string
-	// OnAdminCreated is called for each new admin token, except for those issued for a console
+	// VendorsWithScope is the sorted list of the mail vendors whose connectors have their own
+	// scope, such as vendor:postmark.
+	VendorsWithScope []string
+	// OnAdminTokenCreated is called for each new admin token, except for those issued for a console
 	// login.
-	OnAdminCreated func()
+	OnAdminTokenCreated func()
 }
 
 // Register adds the operations for access tokens to routes.
@@ -94,16 +94,16 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	Body api.CreatedToken
 }, error) {
 	req := request.FromContext(ctx)
-	if req.Previous != nil {
-		return nil, secretUnavailableError(req.NewID())
+	if req.PreviousResult != nil {
+		return nil, secretUnavailableError(req.NewObjectID())
 	}
 	access, err := h.parseNewToken(req.State, in.Body)
 	if err != nil {
 		return nil, err
 	}
 	secret := GenerateSecret(&access)
-	access.ID = req.NewID()
-	req.Undo = request.NewDeleteUndo("/v1/tokens/" + access.ID)
+	access.ID = req.NewObjectID()
+	req.Undo = request.NewUndoByDeletion("/v1/tokens/" + access.ID)
 	results, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddAccessToken{Token: access})
 	created := api.CreatedToken{Token: api.SecretString(secret), Details: viewToken(&access)}
 	if apiErr, ok := errors.AsType[*request.Error](err); ok && apiErr.Code == api.CodePropagationTimeout {
@@ -111,12 +111,12 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	} else if err != nil {
 		return nil, err
 	}
-	if results[0].OriginalIndex != 0 {
-		return nil, secretUnavailableError(req.NewID())
+	if results[0].FirstAppliedIndex != 0 {
+		return nil, secretUnavailableError(req.NewObjectID())
 	}
 	if access.Scope == accounts.ScopeAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.LoginNoteSuffix)) {
 		// Tokens for staff logins are not counted, because they are created every day.
-		h.OnAdminCreated()
+		h.OnAdminTokenCreated()
 	}
 	return &struct {
 		request.LocationHeader
@@ -128,7 +128,7 @@ func (h *API) addToken(ctx context.Context, in *struct {
 // token with the given ID. The secret is not stored, and a client would mistake a response without
 // it for a usable token.
 func secretUnavailableError(id string) *request.Error {
-	return request.Errorf(http.StatusConflict, api.CodeConflict, state.IdempotencyField,
+	return request.Errorf(http.StatusConflict, api.CodeConflict, state.IdempotencyKeyHeader,
 		"this request made the token %s before, and its secret was in that reply alone; revoke %s and make another with a new key", id, id)
 }
 
@@ -148,16 +148,16 @@ func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessTok
 	now := h.Now()
 	out := accounts.AccessToken{
 		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: now.Unix(),
-		Tenant: in.Tenant, Pools: in.Pools, EnforcesFrom: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.SignaturesPerMinute,
+		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.SignaturesPerMinute,
 	}
 	if vendor, ok := strings.CutPrefix(in.Scope, vendorScopePrefix); ok {
 		out.Scope = accounts.ScopeVendor
 		out.Vendor = vendor
-		if !slices.Contains(h.Vendors, vendor) {
-			return out, request.Invalid("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their connectors need the scope signer", request.Truncate(in.Scope), strings.Join(h.Vendors, " or vendor:"))
+		if !slices.Contains(h.VendorsWithScope, vendor) {
+			return out, request.InvalidField("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their connectors need the scope signer", request.TruncateInput(in.Scope), strings.Join(h.VendorsWithScope, " or vendor:"))
 		}
 		if len(in.Pools) == 0 {
-			return out, request.Invalid("pools", "name the pools whose domains the vendor sends for")
+			return out, request.InvalidField("pools", "name the pools whose domains the vendor sends for")
 		}
 	}
 	for _, limit := range []struct {
@@ -165,45 +165,45 @@ func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessTok
 		isSet bool
 	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.EnforcesFrom}, {"keys", in.KeyLocation != ""}} {
 		if limit.isSet && out.Scope != accounts.ScopeSigner {
-			return out, request.Invalid(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.Truncate(in.Scope))
+			return out, request.InvalidField(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.TruncateInput(in.Scope))
 		}
 	}
 	if _, ok := st.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
-		return out, request.Invalid("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.Truncate(in.Tenant))
+		return out, request.InvalidField("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.TruncateInput(in.Tenant))
 	}
 	if in.KeyLocation != "" && !in.EnforcesFrom && in.Tenant == "" {
-		return out, request.Invalid("keys", "nodes have to know who is sending: set checks_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
+		return out, request.InvalidField("keys", "nodes have to know who is sending: set checks_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
 	}
 	if in.SignaturesPerMinute > 0 && in.KeyLocation == "" {
-		return out, request.Invalid("rate", "rate is for tokens with keys=nodes: a server that has the keys can sign without limit")
+		return out, request.InvalidField("rate", "rate is for tokens with keys=nodes: a server that has the keys can sign without limit")
 	}
 	if id, ok := strings.CutPrefix(in.Scope, request.TenantScopePrefix); ok {
 		if _, ok := st.Accounts().Tenant(id); !ok {
-			return out, request.Invalid("scope", "there is no tenant %q", request.Truncate(id))
+			return out, request.InvalidField("scope", "there is no tenant %q", request.TruncateInput(id))
 		}
 	}
 	for i, text := range in.Subnets {
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
-			return out, request.Invalid(request.IndexedField("subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.Truncate(text))
+			return out, request.InvalidField(request.IndexedField("subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.TruncateInput(text))
 		}
 		if p != p.Masked() {
-			return out, request.Invalid(request.IndexedField("subnets", i), "%s has host bits set; write %s", p, p.Masked())
+			return out, request.InvalidField(request.IndexedField("subnets", i), "%s has host bits set; write %s", p, p.Masked())
 		}
-		out.Subnets = append(out.Subnets, p)
+		out.AllowedSubnets = append(out.AllowedSubnets, p)
 	}
 	switch {
 	case in.ExpiresAt != nil && in.NeverExpires:
-		return out, request.Invalid("never_expires", "give either expires_at (%s) or never_expires", in.ExpiresAt.Format(time.RFC3339))
+		return out, request.InvalidField("never_expires", "give either expires_at (%s) or never_expires", in.ExpiresAt.Format(time.RFC3339))
 	case in.ExpiresAt == nil && !in.NeverExpires && out.Scope == accounts.ScopeAdmin:
-		out.ExpiresAt = now.Add(DefaultAdminTTL).Unix()
+		out.ExpiresAt = now.Add(DefaultAdminTokenTTL).Unix()
 	}
 	if in.ExpiresAt != nil {
 		if !in.ExpiresAt.After(now) {
-			return out, request.Invalid("expires_at", "%s is past", in.ExpiresAt.Format(time.RFC3339))
+			return out, request.InvalidField("expires_at", "%s is past", in.ExpiresAt.Format(time.RFC3339))
 		}
-		if in.ExpiresAt.UTC().Year() > maxYear {
-			return out, request.Invalid("expires_at", "%s is after the year %d; give never_expires for a token that is valid until it is revoked", in.ExpiresAt.Format(time.RFC3339), maxYear)
+		if in.ExpiresAt.UTC().Year() > maxRFC3339Year {
+			return out, request.InvalidField("expires_at", "%s is after the year %d; give never_expires for a token that is valid until it is revoked", in.ExpiresAt.Format(time.RFC3339), maxRFC3339Year)
 		}
 		out.ExpiresAt = in.ExpiresAt.Unix()
 	}
@@ -213,12 +213,12 @@ func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessTok
 func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
 		ID: t.ID, Scope: t.ScopeString(), Subnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
-		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.EnforcesFrom, SignaturesPerMinute: t.MaxSignaturesPerMinute,
+		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.SignerEnforcesFromDomains, SignaturesPerMinute: t.MaxSignaturesPerMinute,
 	}
 	if t.RemoteSigningOnly {
 		out.KeyLocation = "nodes"
 	}
-	for _, s := range t.Subnets {
+	for _, s := range t.AllowedSubnets {
 		out.Subnets = append(out.Subnets, s.String())
 	}
 	return out

@@ -25,15 +25,15 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	if list := env.MustDo(http.StatusOK, "GET", "/v1/tokens", ""); strings.Contains(list.Body.String(), string(created.Token)) {
 		t.Error("GET /v1/tokens contains the secret, want it omitted")
 	}
-	if strings.Contains(string(env.Snapshot()), string(created.Token)) {
+	if strings.Contains(string(env.EncodedState()), string(created.Token)) {
 		t.Error("snapshot contains the secret, want only its hash")
 	}
-	env.Tokens["new"] = string(created.Token)
-	if resp := env.As("new", "GET", "/v1/dkim/nobody.example", ""); resp.Code != http.StatusNotFound {
+	env.TokensByScope["new"] = string(created.Token)
+	if resp := env.DoAs("new", "GET", "/v1/dkim/nobody.example", ""); resp.Code != http.StatusNotFound {
 		t.Errorf("GET unknown domain with the new token = %d, want 404", resp.Code)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+created.Details.ID, "")
-	if resp := env.As("new", "GET", "/v1/dkim/nobody.example", ""); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("new", "GET", "/v1/dkim/nobody.example", ""); resp.Code != http.StatusForbidden {
 		t.Errorf("GET unknown domain with the revoked token = %d, want 403", resp.Code)
 	}
 	env.MustDo(http.StatusNotFound, "DELETE", "/v1/tokens/"+created.Details.ID, "")
@@ -43,8 +43,8 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 func TestAdminTokenExpiresByDefault(t *testing.T) {
 	env := servertest.New(t)
 	for body, want := range map[string]time.Duration{
-		`{"scope":"admin"}`:                      tokens.DefaultAdminTTL,
-		`{"scope":"admin","expires_at":null}`:    tokens.DefaultAdminTTL,
+		`{"scope":"admin"}`:                      tokens.DefaultAdminTokenTTL,
+		`{"scope":"admin","expires_at":null}`:    tokens.DefaultAdminTokenTTL,
 		`{"scope":"admin","never_expires":true}`: 0,
 		`{"scope":"signer"}`:                     0,
 		`{"scope":"backup"}`:                     0,

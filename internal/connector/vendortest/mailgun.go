@@ -24,25 +24,25 @@ import (
 type Mailgun struct {
 	Service
 
-	apiKey  string
-	txt     LookupFunc
-	domains []*mailgunDomain // oldest first
+	apiKey    string
+	lookupTXT LookupFunc
+	domains   []*mailgunDomain // oldest first
 }
 
 type mailgunDomain struct {
-	name      string
-	created   time.Time
-	authority *mailgunDomain // the domain whose keys sign: this one or a parent
-	state     string         // unverified or active
-	spf       string         // unknown, valid or invalid, as of the last check
-	keys      []*mailgunKey
-	numSigned int // number of messages signed
+	name          string
+	created       time.Time
+	dkimAuthority *mailgunDomain // the domain whose keys sign: this one or a parent
+	state         string         // unverified or active
+	spfValidity   string         // unknown, valid or invalid, as of the last check
+	keys          []*mailgunKey
+	numSigned     int // number of messages signed
 }
 
 type mailgunKey struct {
 	dkimKey
-	active bool
-	valid  string // unknown, valid or invalid, as of the last check
+	active         bool
+	recordValidity string // unknown, valid or invalid, as of the last check
 }
 
 // These limits apply to each domain. How Mailgun rejects a request that exceeds them is not
@@ -55,7 +55,7 @@ const (
 // NewMailgun returns an account without domains that accepts the given API key and resolves TXT
 // records with txt.
 func NewMailgun(key string, txt LookupFunc) *Mailgun {
-	return &Mailgun{Service: newService(), apiKey: key, txt: txt}
+	return &Mailgun{Service: newService(), apiKey: key, lookupTXT: txt}
 }
 
 // ServeHTTP implements [http.Handler].
@@ -71,8 +71,8 @@ func (m *Mailgun) Send(from string, message []byte) ([]byte, error) {
 		return nil, fmt.Errorf("mailgun: the domain %s is not allowed to send", from)
 	}
 	var usable []*mailgunKey
-	for _, k := range d.authority.keys {
-		if k.active && k.valid == "valid" {
+	for _, k := range d.dkimAuthority.keys {
+		if k.active && k.recordValidity == "valid" {
 			usable = append(usable, k)
 		}
 	}
@@ -80,7 +80,7 @@ func (m *Mailgun) Send(from string, message []byte) ([]byte, error) {
 		return message, nil
 	}
 	d.numSigned++
-	return usable[d.numSigned%len(usable)].sign(d.authority.name, message)
+	return usable[d.numSigned%len(usable)].sign(d.dkimAuthority.name, message)
 }
 
 func (m *Mailgun) handle(r *http.Request, faults Faults) reply {
@@ -99,7 +99,7 @@ func (m *Mailgun) handle(r *http.Request, faults Faults) reply {
 	if strings.HasPrefix(r.URL.Path, "/v1/dkim/keys") {
 		return m.handleKeys(r)
 	}
-	request, names := matchRoute(r, 2, 4)
+	request, names := routePattern(r, 2, 4)
 	switch request {
 	case "GET /v4/domains":
 		return m.listDomains(r.Form)
@@ -123,10 +123,10 @@ func (m *Mailgun) handleDomain(request string, d *mailgunDomain, selector []stri
 		m.domains = slices.DeleteFunc(m.domains, func(other *mailgunDomain) bool { return other == d })
 		return mailgunReply(http.StatusOK, "Domain will be deleted in the background")
 	case "PUT /v3/domains/*/dkim_authority":
-		old := d.authority
-		d.authority = m.findAuthority(d, form.Get("self") == "true")
+		old := d.dkimAuthority
+		d.dkimAuthority = m.findDKIMAuthority(d, form.Get("self") == "true")
 		return reply{status: http.StatusOK, body: map[string]any{
-			"message": "Domain DKIM authority has been changed", "changed": old != d.authority, "sending_dns_records": d.recordsJSON()}}
+			"message": "Domain DKIM authority has been changed", "changed": old != d.dkimAuthority, "sending_dns_records": d.recordsJSON()}}
 	case "GET /v4/domains/*/keys":
 		items := []any{}
 		for _, k := range d.keys {
@@ -190,19 +190,19 @@ func (m *Mailgun) createDomain(form url.Values) reply {
 	case form.Get("use_automatic_sender_security") == "true":
 		return mailgunReply(http.StatusNotImplemented, "this fake does not support Automatic Sender Security")
 	}
-	d := &mailgunDomain{name: name, created: m.Now(), state: "unverified", spf: "unknown"}
-	d.keys = []*mailgunKey{{dkimKey: dkimKey{selector: selector, bits: 1024}, active: true, valid: "unknown"}}
-	d.authority = m.findAuthority(d, form.Get("force_dkim_authority") == "true")
+	d := &mailgunDomain{name: name, created: m.Now(), state: "unverified", spfValidity: "unknown"}
+	d.keys = []*mailgunKey{{dkimKey: dkimKey{selector: selector, bits: 1024}, active: true, recordValidity: "unknown"}}
+	d.dkimAuthority = m.findDKIMAuthority(d, form.Get("force_dkim_authority") == "true")
 	m.domains = append(m.domains, d)
 	return reply{status: http.StatusOK, body: d.details("Domain DNS records have been created")}
 }
 
-// findAuthority returns the domain whose keys sign for d. That is a parent domain if the account
-// has one and self is false, and otherwise d.
-func (m *Mailgun) findAuthority(d *mailgunDomain, self bool) *mailgunDomain {
+// findDKIMAuthority returns the domain whose keys sign for d. That is a parent domain if the
+// account has one and self is false, and otherwise d.
+func (m *Mailgun) findDKIMAuthority(d *mailgunDomain, self bool) *mailgunDomain {
 	for _, parent := range m.domains {
 		if !self && strings.HasSuffix(d.name, "."+parent.name) {
-			return parent.authority
+			return parent.dkimAuthority
 		}
 	}
 	return d
@@ -265,7 +265,7 @@ func (m *Mailgun) importKey(d *mailgunDomain, selector string, form url.Values) 
 	}
 	k := &mailgunKey{dkimKey: dkimKey{selector: selector, private: private}}
 	m.checkKeyRecord(d, k)
-	if k.valid != "valid" {
+	if k.recordValidity != "valid" {
 		return mailgunReply(http.StatusBadRequest, "the key does not match its DNS record")
 	}
 	d.keys = append(d.keys, k)
@@ -288,7 +288,7 @@ func (m *Mailgun) setKeyActive(d *mailgunDomain, selector string, enable bool) r
 			}
 		}
 		m.checkKeyRecord(d, k)
-		if k.valid != "valid" || active >= mailgunMaxActiveKeys {
+		if k.recordValidity != "valid" || active >= mailgunMaxActiveKeys {
 			return mailgunReply(http.StatusBadRequest, "the DNS records of the key are not valid, or too many keys are active")
 		}
 		message = "domain key activated"
@@ -298,21 +298,21 @@ func (m *Mailgun) setKeyActive(d *mailgunDomain, selector string, enable bool) r
 }
 
 func (m *Mailgun) checkKeyRecord(d *mailgunDomain, k *mailgunKey) {
-	k.valid = mailgunValidity(k.isPublishedIn(m.resolve(m.txt, "TXT", k.recordName(d.name))))
+	k.recordValidity = mailgunValidity(k.isPublishedIn(m.resolve(m.lookupTXT, "TXT", k.recordName(d.name))))
 }
 
 // verifyDomain activates d if it has Mailgun's SPF record and at least one active key, and all
 // active keys have records. Otherwise the domain may no longer send. Whether Mailgun is that strict
 // is not documented.
 func (m *Mailgun) verifyDomain(d *mailgunDomain) {
-	spf := slices.DeleteFunc(slices.Clone(m.resolve(m.txt, "TXT", d.name)), func(text string) bool { return !strings.HasPrefix(text, "v=spf1 ") })
-	d.spf = mailgunValidity(len(spf) == 1 && slices.Contains(strings.Fields(spf[0]), "include:mailgun.org"))
-	ready, active := d.spf == "valid", 0
-	for _, k := range d.authority.keys {
-		m.checkKeyRecord(d.authority, k)
+	spf := slices.DeleteFunc(slices.Clone(m.resolve(m.lookupTXT, "TXT", d.name)), func(text string) bool { return !strings.HasPrefix(text, "v=spf1 ") })
+	d.spfValidity = mailgunValidity(len(spf) == 1 && slices.Contains(strings.Fields(spf[0]), "include:mailgun.org"))
+	ready, active := d.spfValidity == "valid", 0
+	for _, k := range d.dkimAuthority.keys {
+		m.checkKeyRecord(d.dkimAuthority, k)
 		if k.active {
 			active++
-			ready = ready && k.valid == "valid"
+			ready = ready && k.recordValidity == "valid"
 		}
 	}
 	d.state = "unverified"
@@ -355,13 +355,13 @@ func (k *mailgunKey) details(d *mailgunDomain) map[string]any {
 }
 
 func (k *mailgunKey) recordJSON(d *mailgunDomain) map[string]any {
-	return map[string]any{"name": k.recordName(d.name), "record_type": "TXT", "value": "k=rsa; p=" + k.publicKey(), "is_active": k.active, "valid": k.valid, "cached": []string{}}
+	return map[string]any{"name": k.recordName(d.name), "record_type": "TXT", "value": "k=rsa; p=" + k.publicKey(), "is_active": k.active, "valid": k.recordValidity, "cached": []string{}}
 }
 
 func (d *mailgunDomain) recordsJSON() []any {
-	records := []any{map[string]any{"name": d.name, "record_type": "TXT", "value": "v=spf1 include:mailgun.org ~all", "is_active": true, "valid": d.spf, "cached": []string{}}}
-	for _, k := range d.authority.keys {
-		records = append(records, k.recordJSON(d.authority))
+	records := []any{map[string]any{"name": d.name, "record_type": "TXT", "value": "v=spf1 include:mailgun.org ~all", "is_active": true, "valid": d.spfValidity, "cached": []string{}}}
+	for _, k := range d.dkimAuthority.keys {
+		records = append(records, k.recordJSON(d.dkimAuthority))
 	}
 	return records
 }

@@ -73,14 +73,14 @@ func TestMailgunAlternatesActiveKeys(t *testing.T) {
 	if s := state(); s != "active" {
 		t.Fatalf("state after deactivating Mailgun's key = %v, want active", s)
 	}
-	a := mustSign(t, m, "shop.test", txt.lookup)
-	b := mustSign(t, m, "shop.test", txt.lookup)
+	a := sendAndVerify(t, m, "shop.test", txt.lookup)
+	b := sendAndVerify(t, m, "shop.test", txt.lookup)
 	if a == b {
 		t.Errorf("both messages were signed with %s, want the two active keys to alternate", a)
 	}
 	expect(200, "PUT", "/v4/domains/shop.test/keys/a1/deactivate")
 	for range 3 {
-		if s := mustSign(t, m, "shop.test", txt.lookup); s != "a2" {
+		if s := sendAndVerify(t, m, "shop.test", txt.lookup); s != "a2" {
 			t.Errorf("selector after deactivating a1 = %s, want a2", s)
 		}
 	}

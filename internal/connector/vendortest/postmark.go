@@ -29,21 +29,21 @@ type Postmark struct {
 	// the list of statuses says 404.
 	NotFoundStatus int
 
-	token      string
-	txt, cname LookupFunc
-	domains    map[int]*postmarkDomain
-	lastID     int // the most recently assigned domain ID
+	token                  string
+	lookupTXT, lookupCNAME LookupFunc
+	domains                map[int]*postmarkDomain
+	lastDomainID           int // the most recently assigned domain ID
 }
 
 type postmarkDomain struct {
-	id              int
-	name            string
-	returnPath      string
-	returnPathFound bool
-	verified        bool // a key record has been found; never reset
+	id               int
+	name             string
+	returnPath       string
+	returnPathFound  bool
+	dkimEverVerified bool // a key record has been found; never reset
 
-	pending, active, revoked *dkimKey // each may be nil
-	revokedAt                time.Time
+	pendingKey, activeKey, revokedKey *dkimKey // each may be nil
+	revokedAt                         time.Time
 }
 
 // NewPostmark returns an account without domains. The function cname must return the target of the
@@ -52,7 +52,7 @@ type postmarkDomain struct {
 func NewPostmark(token string, txt, cname LookupFunc) *Postmark {
 	return &Postmark{
 		Service: newService(), KeyBits: 1024, RevokedKeyRetention: 7 * 24 * time.Hour, NotFoundStatus: http.StatusUnprocessableEntity,
-		token: token, txt: txt, cname: cname, domains: map[int]*postmarkDomain{}, lastID: 36734,
+		token: token, lookupTXT: txt, lookupCNAME: cname, domains: map[int]*postmarkDomain{}, lastDomainID: 36734,
 	}
 }
 
@@ -65,10 +65,10 @@ func (p *Postmark) Send(from string, message []byte) ([]byte, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	d := p.findDomain(from)
-	if p.faults.AccountClosed || d == nil || !d.verified {
+	if p.faults.AccountClosed || d == nil || !d.dkimEverVerified {
 		return nil, fmt.Errorf("postmark: the From address is not a Sender Signature on your account: %s", from)
 	}
-	return d.active.sign(d.name, message)
+	return d.activeKey.sign(d.name, message)
 }
 
 // AddDomain simulates a user adding a domain in Postmark's web interface. The return path may be
@@ -139,7 +139,7 @@ func (p *Postmark) handleDomain(r *http.Request, d *postmarkDomain, action strin
 	case "PUT verifyreturnpath":
 		p.verifyReturnPath(d)
 	case "POST rotatedkim":
-		if d.pending != nil {
+		if d.pendingKey != nil {
 			return postmarkError(http.StatusUnprocessableEntity, 505, "This DKIM is already being renewed.")
 		}
 		p.startRotation(d)
@@ -252,8 +252,8 @@ func (p *Postmark) findDomain(name string) *postmarkDomain {
 }
 
 func (p *Postmark) newDomain(name, returnPath string) *postmarkDomain {
-	p.lastID++
-	d := &postmarkDomain{id: p.lastID, name: strings.ToLower(name), returnPath: strings.ToLower(returnPath)}
+	p.lastDomainID++
+	d := &postmarkDomain{id: p.lastDomainID, name: strings.ToLower(name), returnPath: strings.ToLower(returnPath)}
 	p.domains[d.id] = d
 	p.startRotation(d)
 	return d
@@ -262,34 +262,34 @@ func (p *Postmark) newDomain(name, returnPath string) *postmarkDomain {
 // startRotation generates a new key, unless one is already pending. Its selector is a timestamp,
 // and always differs from that of the active key.
 func (p *Postmark) startRotation(d *postmarkDomain) {
-	if d.pending != nil {
+	if d.pendingKey != nil {
 		return
 	}
 	at := p.Now().UTC()
 	selector := func() string { return at.Format("20060102150405") + "pm" }
-	for d.active != nil && selector() <= d.active.selector {
+	for d.activeKey != nil && selector() <= d.activeKey.selector {
 		at = at.Add(time.Second)
 	}
-	d.pending = &dkimKey{selector: selector(), bits: p.KeyBits}
+	d.pendingKey = &dkimKey{selector: selector(), bits: p.KeyBits}
 }
 
 // verifyKey activates the pending key if its record is in DNS. The record must match Postmark's
 // text exactly except for spaces, and must be the only TXT record at its name. Whether Postmark is
 // that strict is not documented.
 func (p *Postmark) verifyKey(d *postmarkDomain) {
-	if d.pending == nil {
+	if d.pendingKey == nil {
 		return
 	}
-	found := p.resolve(p.txt, "TXT", d.pending.recordName(d.name))
-	if len(found) != 1 || strings.ReplaceAll(found[0], " ", "") != postmarkRecordText(d.pending) {
+	found := p.resolve(p.lookupTXT, "TXT", d.pendingKey.recordName(d.name))
+	if len(found) != 1 || strings.ReplaceAll(found[0], " ", "") != postmarkRecordText(d.pendingKey) {
 		return
 	}
-	if d.active != nil {
-		d.revoked, d.revokedAt = d.active, p.Now()
+	if d.activeKey != nil {
+		d.revokedKey, d.revokedAt = d.activeKey, p.Now()
 	}
-	d.active = d.pending
-	d.pending = nil
-	d.verified = true
+	d.activeKey = d.pendingKey
+	d.pendingKey = nil
+	d.dkimEverVerified = true
 }
 
 const postmarkBounceTarget = "pm.mtasv.net"
@@ -300,7 +300,7 @@ func (p *Postmark) verifyReturnPath(d *postmarkDomain) {
 	if d.returnPath == "" {
 		return
 	}
-	found := p.resolve(p.cname, "CNAME", d.returnPath)
+	found := p.resolve(p.lookupCNAME, "CNAME", d.returnPath)
 	d.returnPathFound = len(found) == 1 && strings.EqualFold(strings.TrimSuffix(found[0], "."), postmarkBounceTarget)
 }
 
@@ -321,7 +321,7 @@ func postmarkRecordText(k *dkimKey) string {
 
 func postmarkSummary(d *postmarkDomain) map[string]any {
 	return map[string]any{
-		"ID": d.id, "Name": d.name, "SPFVerified": true, "DKIMVerified": d.verified, "WeakDKIM": false,
+		"ID": d.id, "Name": d.name, "SPFVerified": true, "DKIMVerified": d.dkimEverVerified, "WeakDKIM": false,
 		"ReturnPathDomainVerified": d.returnPathFound,
 	}
 }
@@ -330,15 +330,15 @@ func postmarkSummary(d *postmarkDomain) map[string]any {
 // return path.
 func (p *Postmark) keyDetails(d *postmarkDomain) map[string]any {
 	status := "Verified"
-	if d.pending != nil {
+	if d.pendingKey != nil {
 		status = "Pending"
 	}
 	return map[string]any{
-		"ID": d.id, "Name": d.name, "DKIMVerified": d.verified, "WeakDKIM": false, "DKIMUpdateStatus": status,
-		"DKIMHost": postmarkRecordName(d.active, d), "DKIMTextValue": postmarkRecordText(d.active),
-		"DKIMPendingHost": postmarkRecordName(d.pending, d), "DKIMPendingTextValue": postmarkRecordText(d.pending),
-		"DKIMRevokedHost": postmarkRecordName(d.revoked, d), "DKIMRevokedTextValue": postmarkRecordText(d.revoked),
-		"SafeToRemoveRevokedKeyFromDNS": d.revoked != nil && p.Now().Sub(d.revokedAt) >= p.RevokedKeyRetention,
+		"ID": d.id, "Name": d.name, "DKIMVerified": d.dkimEverVerified, "WeakDKIM": false, "DKIMUpdateStatus": status,
+		"DKIMHost": postmarkRecordName(d.activeKey, d), "DKIMTextValue": postmarkRecordText(d.activeKey),
+		"DKIMPendingHost": postmarkRecordName(d.pendingKey, d), "DKIMPendingTextValue": postmarkRecordText(d.pendingKey),
+		"DKIMRevokedHost": postmarkRecordName(d.revokedKey, d), "DKIMRevokedTextValue": postmarkRecordText(d.revokedKey),
+		"SafeToRemoveRevokedKeyFromDNS": d.revokedKey != nil && p.Now().Sub(d.revokedAt) >= p.RevokedKeyRetention,
 	}
 }
 

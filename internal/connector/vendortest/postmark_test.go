@@ -94,7 +94,7 @@ func TestPostmarkActivatesKeyOnceRecordFound(t *testing.T) {
 	publish()
 	verify()
 	expect("found", map[string]any{"DKIMHost": first, "DKIMPendingHost": "", "DKIMVerified": true, "DKIMUpdateStatus": "Verified"})
-	if s := mustSign(t, p, "shop.test", txt.lookup); s != "20261223090000pm" {
+	if s := sendAndVerify(t, p, "shop.test", txt.lookup); s != "20261223090000pm" {
 		t.Errorf("selector = %s, want 20261223090000pm", s)
 	}
 	if _, err := p.Send("news.shop.test", []byte(testMessage)); err == nil {
@@ -104,13 +104,13 @@ func TestPostmarkActivatesKeyOnceRecordFound(t *testing.T) {
 	_, d = callPostmark(t, p, "POST", path+"/rotatedkim", "")
 	second := d["DKIMPendingHost"]
 	expect("rotated", map[string]any{"DKIMHost": first, "DKIMUpdateStatus": "Pending", "DKIMVerified": true, "ReturnPathDomain": nil})
-	if s := mustSign(t, p, "shop.test", txt.lookup); s != "20261223090000pm" {
+	if s := sendAndVerify(t, p, "shop.test", txt.lookup); s != "20261223090000pm" {
 		t.Errorf("selector before the new record was found = %s, want 20261223090000pm", s)
 	}
 	publish()
 	verify()
 	expect("new key found", map[string]any{"DKIMHost": second, "DKIMRevokedHost": first, "SafeToRemoveRevokedKeyFromDNS": false})
-	if s := mustSign(t, p, "shop.test", txt.lookup); s+"._domainkey.shop.test" != second {
+	if s := sendAndVerify(t, p, "shop.test", txt.lookup); s+"._domainkey.shop.test" != second {
 		t.Errorf("selector after the rotation = %s, want that of the new key", s)
 	}
 	clk.advance(p.RevokedKeyRetention)
@@ -137,7 +137,7 @@ func TestPostmarkBackgroundVerificationAndRotation(t *testing.T) {
 		}
 		txt[d["DKIMPendingHost"].(string)] = []string{d["DKIMPendingTextValue"].(string)}
 		p.VerifyAll()
-		return mustSign(t, p, "shop.test", txt.lookup)
+		return sendAndVerify(t, p, "shop.test", txt.lookup)
 	}
 	first := publishAndSign()
 	p.RotateKey("shop.test")

@@ -35,20 +35,20 @@ type SES struct {
 	MinRequestInterval time.Duration // Amazon allows one request per second
 	DNSCheckInterval   time.Duration // the real interval is not documented
 
-	keyID, secret, region string
-	txt                   LookupFunc
-	identities            map[string]*sesIdentity
-	lastRequestAt         time.Time // time of the last request that was not throttled
+	accessKeyID, secretAccessKey, region string
+	lookupTXT                            LookupFunc
+	identities                           map[string]*sesIdentity
+	lastRequestAt                        time.Time // time of the last request that was not throttled
 }
 
 type sesIdentity struct {
-	tags      []sesTag
-	mailFrom  map[string]any
-	key       *dkimKey // nil for Easy DKIM, whose records the platform does not have
-	status    string
-	verified  bool
-	since     time.Time // when the key was set or its record disappeared
-	nextCheck time.Time // when SES next queries DNS
+	tags            []sesTag
+	mailFrom        map[string]any
+	key             *dkimKey // nil for Easy DKIM, whose records the platform does not have
+	status          string
+	verified        bool
+	unverifiedSince time.Time // when the key was set or its record disappeared
+	nextDNSCheckAt  time.Time // when SES next queries DNS
 }
 
 // sesVerificationTimeout is how long SES waits for a key's record. It is not documented whether
@@ -59,7 +59,7 @@ const sesVerificationTimeout = 72 * time.Hour
 func NewSES(keyID, secret, region string, txt LookupFunc) *SES {
 	return &SES{
 		Service: newService(), MinRequestInterval: time.Second, DNSCheckInterval: 30 * time.Second,
-		keyID: keyID, secret: secret, region: region, txt: txt, identities: map[string]*sesIdentity{},
+		accessKeyID: keyID, secretAccessKey: secret, region: region, lookupTXT: txt, identities: map[string]*sesIdentity{},
 	}
 }
 
@@ -94,7 +94,7 @@ func (s *SES) handle(r *http.Request, faults Faults) reply {
 	switch {
 	case faults.Down:
 		return sesError(http.StatusInternalServerError, "InternalFailure", "An internal error occurred.")
-	case err != nil || !s.hasValidSignature(r, body):
+	case err != nil || !s.hasValidAWSSignature(r, body):
 		return sesError(http.StatusForbidden, "InvalidSignatureException", "The request signature does not match.")
 	case faults.AccountClosed:
 		return sesError(http.StatusForbidden, "UnrecognizedClientException", "The security token included in the request is invalid.")
@@ -102,7 +102,7 @@ func (s *SES) handle(r *http.Request, faults Faults) reply {
 		return sesError(http.StatusTooManyRequests, "TooManyRequestsException", "Too many requests have been made to the operation.")
 	}
 	s.lastRequestAt = s.Now()
-	request, names := matchRoute(r, 3)
+	request, names := routePattern(r, 3)
 	switch request {
 	case "GET /v2/email/account":
 		return sesOK(map[string]any{"SendingEnabled": true, "ProductionAccessEnabled": true, "EnforcementStatus": "HEALTHY"})
@@ -135,7 +135,7 @@ func (s *SES) handle(r *http.Request, faults Faults) reply {
 
 type sesTag struct{ Key, Value string }
 
-type sesKey struct{ DomainSigningSelector, DomainSigningPrivateKey string }
+type sesSigningAttributes struct{ DomainSigningSelector, DomainSigningPrivateKey string }
 
 func (s *SES) handleIdentity(request, domain string, body []byte) reply {
 	id := s.identities[domain]
@@ -150,7 +150,7 @@ func (s *SES) handleIdentity(request, domain string, body []byte) reply {
 	case "PUT /v2/email/identities/*/dkim/signing":
 		var in struct {
 			SigningAttributesOrigin string
-			SigningAttributes       sesKey
+			SigningAttributes       sesSigningAttributes
 		}
 		if !decodeStrict(body, &in) || in.SigningAttributesOrigin != "EXTERNAL" || !s.setKey(id, in.SigningAttributes) {
 			return sesBadRequest
@@ -171,7 +171,7 @@ func (s *SES) createIdentity(body []byte) reply {
 	var in struct {
 		EmailIdentity, ConfigurationSetName string
 		Tags                                []sesTag
-		DkimSigningAttributes               *sesKey
+		DkimSigningAttributes               *sesSigningAttributes
 	}
 	id := &sesIdentity{status: "PENDING", tags: []sesTag{}, mailFrom: map[string]any{"BehaviorOnMxFailure": "USE_DEFAULT_VALUE"}}
 	if !decodeStrict(body, &in) || !hostNamePattern.MatchString(in.EmailIdentity) || in.DkimSigningAttributes != nil && !s.setKey(id, *in.DkimSigningAttributes) {
@@ -229,7 +229,7 @@ var sesSelectorPattern = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-z
 
 // setKey installs a key in PKCS #1 or PKCS #8, encoded as one line of base64, and reports whether
 // it is valid. SES then waits for the key's record, even if the key has not changed.
-func (s *SES) setKey(id *sesIdentity, in sesKey) bool {
+func (s *SES) setKey(id *sesIdentity, in sesSigningAttributes) bool {
 	der, err := base64.StdEncoding.Strict().DecodeString(in.DomainSigningPrivateKey)
 	if err != nil || strings.ContainsAny(in.DomainSigningPrivateKey, "\r\n") || !sesSelectorPattern.MatchString(in.DomainSigningSelector) {
 		return false
@@ -244,24 +244,24 @@ func (s *SES) setKey(id *sesIdentity, in sesKey) bool {
 	}
 	id.key = &dkimKey{selector: in.DomainSigningSelector, private: private}
 	id.status = "PENDING"
-	id.since = s.Now()
-	id.nextCheck = s.Now().Add(s.DNSCheckInterval)
+	id.unverifiedSince = s.Now()
+	id.nextDNSCheckAt = s.Now().Add(s.DNSCheckInterval)
 	return true
 }
 
 // checkKeyRecord looks up the key's record if a check is due. After the status FAILED, SES stops
 // checking until it receives a key.
 func (s *SES) checkKeyRecord(domain string, id *sesIdentity) {
-	if id.key == nil || id.status == "FAILED" || s.Now().Before(id.nextCheck) {
+	if id.key == nil || id.status == "FAILED" || s.Now().Before(id.nextDNSCheckAt) {
 		return
 	}
-	id.nextCheck = s.Now().Add(s.DNSCheckInterval)
-	switch found := id.key.isPublishedIn(s.resolve(s.txt, "TXT", id.key.recordName(domain))); {
+	id.nextDNSCheckAt = s.Now().Add(s.DNSCheckInterval)
+	switch found := id.key.isPublishedIn(s.resolve(s.lookupTXT, "TXT", id.key.recordName(domain))); {
 	case found:
 		id.status, id.verified = "SUCCESS", true
 	case id.status == "SUCCESS":
-		id.status, id.since = "TEMPORARY_FAILURE", s.Now()
-	case s.Now().Sub(id.since) > sesVerificationTimeout:
+		id.status, id.unverifiedSince = "TEMPORARY_FAILURE", s.Now()
+	case s.Now().Sub(id.unverifiedSince) > sesVerificationTimeout:
 		id.status, id.verified = "FAILED", false
 	}
 }
@@ -292,9 +292,9 @@ func sesError(status int, kind, message string) reply {
 
 var sesAuthorizationPattern = regexp.MustCompile(`^AWS4-HMAC-SHA256 .*SignedHeaders=([^,]+), ?Signature=[0-9a-f]{64}$`)
 
-// hasValidSignature verifies a request's AWS signature by signing it again. It uses the real time,
-// as the client does.
-func (s *SES) hasValidSignature(r *http.Request, body []byte) bool {
+// hasValidAWSSignature verifies a request's AWS signature by signing it again. It uses the real
+// time, as the client does.
+func (s *SES) hasValidAWSSignature(r *http.Request, body []byte) bool {
 	parts := sesAuthorizationPattern.FindStringSubmatch(r.Header.Get("Authorization"))
 	at, err := time.Parse("20060102T150405Z", r.Header.Get("X-Amz-Date"))
 	if parts == nil || err != nil || time.Since(at).Abs() > 5*time.Minute {
@@ -307,7 +307,7 @@ func (s *SES) hasValidSignature(r *http.Request, body []byte) bool {
 		}
 	}
 	hash := sha256.Sum256(body)
-	credentials := aws.Credentials{AccessKeyID: s.keyID, SecretAccessKey: s.secret}
+	credentials := aws.Credentials{AccessKeyID: s.accessKeyID, SecretAccessKey: s.secretAccessKey}
 	err = v4.NewSigner().SignHTTP(r.Context(), credentials, resigned, hex.EncodeToString(hash[:]), "ses", s.region, at)
 	return err == nil && resigned.Header.Get("Authorization") == r.Header.Get("Authorization")
 }

@@ -93,7 +93,7 @@ func TestSESSignsOnlyWhileRecordIsVerified(t *testing.T) {
 	if got := status(); got != types.DkimStatusSuccess {
 		t.Errorf("status with the record = %s, want SUCCESS", got)
 	}
-	if got := mustSign(t, s, "shop.test", txt.lookup); got != "a1" || !hasSignature() {
+	if got := sendAndVerify(t, s, "shop.test", txt.lookup); got != "a1" || !hasSignature() {
 		t.Errorf("selector = %s, want a1 for both the domain and its subdomain", got)
 	}
 
@@ -107,7 +107,7 @@ func TestSESSignsOnlyWhileRecordIsVerified(t *testing.T) {
 		t.Error("mail is signed before the new key's record was checked, want it unsigned")
 	}
 	status()
-	if mustSign(t, s, "shop.test", txt.lookup) != "a2" {
+	if sendAndVerify(t, s, "shop.test", txt.lookup) != "a2" {
 		t.Error("mail is not signed with the new key, want selector a2")
 	}
 

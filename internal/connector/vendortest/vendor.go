@@ -54,7 +54,7 @@ type Faults struct {
 // A Call is a request that a vendor received.
 type Call struct {
 	Method, Path, Query string
-	At                  time.Time
+	ReceivedAt          time.Time
 }
 
 // Service holds the state that all fake vendors share. Its exported fields must not be changed
@@ -64,14 +64,14 @@ type Service struct {
 	NegativeTTL time.Duration    // how long the vendor caches the absence of a record
 
 	// mu guards the fields below and all data of the embedding vendor. Exported methods acquire it.
-	mu            sync.Mutex
-	faults        Faults
-	calls         []Call
-	negativeCache map[string]time.Time // expiry of each cached absence, by record type and name
+	mu                  sync.Mutex
+	faults              Faults
+	calls               []Call
+	negativeCacheExpiry map[string]time.Time // expiry of each cached absence, by record type and name
 }
 
 func newService() Service {
-	return Service{Now: time.Now, NegativeTTL: time.Minute, negativeCache: map[string]time.Time{}}
+	return Service{Now: time.Now, NegativeTTL: time.Minute, negativeCacheExpiry: map[string]time.Time{}}
 }
 
 // SetFaults replaces the failures that the vendor simulates.
@@ -122,7 +122,7 @@ func (s *Service) serve(w http.ResponseWriter, r *http.Request, handle func(*htt
 func (s *Service) recordAndHandle(r *http.Request, handle func(*http.Request, Faults) reply) (reply, Faults) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.calls = append(s.calls, Call{Method: r.Method, Path: r.URL.Path, Query: r.URL.RawQuery, At: s.Now()})
+	s.calls = append(s.calls, Call{Method: r.Method, Path: r.URL.Path, Query: r.URL.RawQuery, ReceivedAt: s.Now()})
 	if s.faults.DropRequest {
 		return reply{}, s.faults
 	}
@@ -132,13 +132,13 @@ func (s *Service) recordAndHandle(r *http.Request, handle func(*http.Request, Fa
 // resolve looks up a name with negative caching, as the vendors' resolvers do.
 func (s *Service) resolve(lookup LookupFunc, recordType, name string) []string {
 	cacheKey := recordType + " " + strings.ToLower(name)
-	if s.Now().Before(s.negativeCache[cacheKey]) {
+	if s.Now().Before(s.negativeCacheExpiry[cacheKey]) {
 		return nil
 	}
 	found, err := lookup(name)
 	var failure *net.DNSError
 	if temporary := errors.As(err, &failure) && !failure.IsNotFound; len(found) == 0 && !temporary {
-		s.negativeCache[cacheKey] = s.Now().Add(s.NegativeTTL)
+		s.negativeCacheExpiry[cacheKey] = s.Now().Add(s.NegativeTTL)
 	}
 	return found
 }
@@ -202,9 +202,9 @@ func (k *dkimKey) sign(domain string, message []byte) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// matchRoute returns the method and path of r, with the path segments at the indexes in wildcards
+// routePattern returns the method and path of r, with the path segments at the indexes in wildcards
 // replaced by "*". It also returns the replaced segments.
-func matchRoute(r *http.Request, wildcards ...int) (string, []string) {
+func routePattern(r *http.Request, wildcards ...int) (string, []string) {
 	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
 	var values []string
 	for _, i := range wildcards {

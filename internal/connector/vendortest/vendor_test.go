@@ -51,8 +51,8 @@ func callVendor(t *testing.T, v Vendor, method, path, body string, header ...str
 	return w.Code, fields
 }
 
-// mustSign sends the test message through v, verifies its signature, and returns the selector.
-func mustSign(t *testing.T, v Vendor, domain string, txt LookupFunc) string {
+// sendAndVerify sends the test message through v, verifies its signature, and returns the selector.
+func sendAndVerify(t *testing.T, v Vendor, domain string, txt LookupFunc) string {
 	t.Helper()
 	sent, err := v.Send(domain, []byte(testMessage))
 	if err != nil {

@@ -51,18 +51,18 @@ type Config struct {
 
 // limits bounds the resources that hostile senders can use.
 type limits struct {
-	maxConns       int64 // concurrent connections
-	maxMessageSize int64
-	maxMemory      int64         // bytes for all messages together
-	readTimeout    time.Duration // for one command or one whole message
-	connTimeout    time.Duration // for a whole connection
+	maxConns        int64 // concurrent connections
+	maxMessageSize  int64
+	maxMemory       int64         // bytes for all messages together
+	readTimeout     time.Duration // for one command or one whole message
+	maxConnLifetime time.Duration // for a whole connection
 
-	ioInterval time.Duration // between reads, replies or accepts, across all clients
+	minIOInterval time.Duration // between reads, replies or accepts, across all clients
 }
 
 // defaultLimits lets a node accept five million reports a day. The largest known reports are under
 // 1 MiB compressed.
-var defaultLimits = limits{maxConns: 200, maxMessageSize: 3 << 20, maxMemory: 48 << 20, readTimeout: time.Minute, connTimeout: 5 * time.Minute, ioInterval: time.Millisecond}
+var defaultLimits = limits{maxConns: 200, maxMessageSize: 3 << 20, maxMemory: 48 << 20, readTimeout: time.Minute, maxConnLifetime: 5 * time.Minute, minIOInterval: time.Millisecond}
 
 // maxReadSize limits the bytes returned by one read from a connection.
 const maxReadSize = 4 << 10
@@ -74,7 +74,7 @@ type Server struct {
 	listeners []net.Listener
 	serving   sync.WaitGroup
 
-	memory *fairqueue.Semaphore
+	messageMemory *fairqueue.Semaphore
 	// ioQueue admits one read or write at a time, round-robin among networks. That keeps the CPU
 	// use low regardless of the number of clients and what they send.
 	ioQueue *fairqueue.Queue
@@ -89,9 +89,9 @@ func Listen(c Config) (*Server, error) {
 	if c.limits == (limits{}) {
 		c.limits = defaultLimits
 	}
-	s := &Server{Config: c, memory: fairqueue.NewSemaphore(c.limits.maxMemory), ioQueue: fairqueue.New(1), conns: map[*limitedConn]struct{}{}}
+	s := &Server{Config: c, messageMemory: fairqueue.NewSemaphore(c.limits.maxMemory), ioQueue: fairqueue.New(1), conns: map[*limitedConn]struct{}{}}
 	s.smtp = smtp.NewServer(smtp.BackendFunc(func(c *smtp.Conn) (smtp.Session, error) {
-		return &session{server: s, network: networkOf(c.Conn().RemoteAddr()).String()}, nil
+		return &session{server: s, clientNetwork: networkOf(c.Conn().RemoteAddr()).String()}, nil
 	}))
 	s.smtp.Domain = "authd"
 	s.smtp.MaxMessageBytes = c.limits.maxMessageSize
@@ -140,9 +140,9 @@ func (s *Server) Close() error {
 
 // A session is the SMTP state of one connection.
 type session struct {
-	server    *Server
-	network   string
-	inMessage atomic.Bool // a message was started but not finished
+	server        *Server
+	clientNetwork string
+	inMessage     atomic.Bool // a message was started but not finished
 }
 
 // Mail starts a message. A client that abandoned its previous message must reconnect, because
@@ -173,8 +173,8 @@ func (s *session) Rcpt(to string, _ *smtp.RcptOptions) error {
 var errTempFail = &smtp.SMTPError{Code: 451, EnhancedCode: smtp.EnhancedCode{4, 3, 2}, Message: "Try again later"}
 
 func (s *session) Data(r io.Reader) error {
-	in := &meteredReader{r: r, memory: s.server.memory, network: s.network}
-	defer func() { in.memory.Release(s.network, in.size) }()
+	in := &meteredReader{r: r, memory: s.server.messageMemory, clientNetwork: s.clientNetwork}
+	defer func() { in.memory.Release(s.clientNetwork, in.bytesCharged) }()
 	message, err := io.ReadAll(in)
 	if smtpErr := (*smtp.SMTPError)(nil); errors.As(err, &smtpErr) {
 		return smtpErr
@@ -184,7 +184,7 @@ func (s *session) Data(r io.Reader) error {
 	s.inMessage.Store(false)
 	ctx, cancel := context.WithTimeout(context.Background(), s.server.limits.readTimeout)
 	defer cancel()
-	if err := s.server.HandleMessage(ctx, s.network, message); errors.Is(err, ErrTryLater) {
+	if err := s.server.HandleMessage(ctx, s.clientNetwork, message); errors.Is(err, ErrTryLater) {
 		return errTempFail
 	}
 	return nil
@@ -192,18 +192,18 @@ func (s *session) Data(r io.Reader) error {
 
 // A meteredReader charges the bytes that it reads to the client network's share of memory.
 type meteredReader struct {
-	r       io.Reader
-	memory  *fairqueue.Semaphore
-	network string
-	size    int64
+	r             io.Reader
+	memory        *fairqueue.Semaphore
+	clientNetwork string
+	bytesCharged  int64
 }
 
 func (c *meteredReader) Read(p []byte) (int, error) {
 	n, err := c.r.Read(p)
-	if !c.memory.TryAcquire(c.network, int64(n)) {
+	if !c.memory.TryAcquire(c.clientNetwork, int64(n)) {
 		return n, errTempFail
 	}
-	c.size += int64(n)
+	c.bytesCharged += int64(n)
 	return n, err
 }
 
@@ -219,9 +219,9 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	time.Sleep(l.server.limits.ioInterval)
-	c := &limitedConn{Conn: conn, server: l.server, network: networkOf(conn.RemoteAddr()).String(), deadline: time.Now().Add(l.server.limits.connTimeout)}
-	c.lastReceived.Store(time.Now().UnixNano())
+	time.Sleep(l.server.limits.minIOInterval)
+	c := &limitedConn{Conn: conn, server: l.server, clientNetwork: networkOf(conn.RemoteAddr()).String(), deadline: time.Now().Add(l.server.limits.maxConnLifetime)}
+	c.lastReadUnixNano.Store(time.Now().UnixNano())
 	if evicted := l.server.addConn(c); evicted != nil {
 		_ = evicted.Conn.Close() // its session fails and cleans up
 	}
@@ -234,7 +234,7 @@ func (s *Server) addConn(c *limitedConn) (evicted *limitedConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if int64(len(s.conns)) >= s.limits.maxConns {
-		evicted = fairqueue.ChooseVictim(maps.Keys(s.conns), func(c *limitedConn) (string, int64) { return c.network, c.lastReceived.Load() })
+		evicted = fairqueue.ChooseEvictionVictim(maps.Keys(s.conns), func(c *limitedConn) (string, int64) { return c.clientNetwork, c.lastReadUnixNano.Load() })
 		delete(s.conns, evicted)
 	}
 	s.conns[c] = struct{}{}
@@ -258,10 +258,10 @@ func networkOf(client net.Addr) netip.Prefix {
 // extend.
 type limitedConn struct {
 	net.Conn
-	server       *Server
-	network      string
-	deadline     time.Time
-	lastReceived atomic.Int64 // time of the last read, in Unix nanoseconds
+	server           *Server
+	clientNetwork    string
+	deadline         time.Time
+	lastReadUnixNano atomic.Int64 // time of the last read, in Unix nanoseconds
 }
 
 func (c *limitedConn) capDeadline(t time.Time) time.Time {
@@ -281,7 +281,7 @@ func (c *limitedConn) SetDeadline(t time.Time) error { return c.Conn.SetDeadline
 
 func (c *limitedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p[:min(len(p), maxReadSize)])
-	c.lastReceived.Store(time.Now().UnixNano())
+	c.lastReadUnixNano.Store(time.Now().UnixNano())
 	c.throttle()
 	return n, err
 }
@@ -294,8 +294,8 @@ func (c *limitedConn) Write(reply []byte) (int, error) {
 
 // throttle blocks until it is this network's turn to do I/O.
 func (c *limitedConn) throttle() {
-	if c.server.ioQueue.Acquire(context.Background(), fairqueue.Flow{Bucket: c.network}, false) == nil {
-		time.AfterFunc(c.server.limits.ioInterval, c.server.ioQueue.Release)
+	if c.server.ioQueue.Acquire(context.Background(), fairqueue.Flow{Bucket: c.clientNetwork}, false) == nil {
+		time.AfterFunc(c.server.limits.minIOInterval, c.server.ioQueue.Release)
 	}
 }
 

@@ -40,17 +40,17 @@ func startServer(t *testing.T, change func(*Config)) (address string, received c
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
-		for s.isInUse() { // wait until all connections and memory are released
+		for s.hasConnsOrMemory() { // wait until all connections and memory are released
 			time.Sleep(time.Millisecond)
 		}
 	})
 	return s.Addresses()[0].String(), received
 }
 
-func (s *Server) isInUse() bool {
+func (s *Server) hasConnsOrMemory() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.conns) > 0 || s.memory.Available() != s.limits.maxMemory
+	return len(s.conns) > 0 || s.messageMemory.Available() != s.limits.maxMemory
 }
 
 func selfSignedCert(t *testing.T) *tls.Certificate {
@@ -218,7 +218,7 @@ func TestIdleConnectionsCannotBlockSenders(t *testing.T) {
 func TestSlowSendersAreDisconnected(t *testing.T) {
 	for name, configure := range map[string]func(*Config){
 		"idle":             func(c *Config) { c.limits.readTimeout = 50 * time.Millisecond },
-		"endless commands": func(c *Config) { c.limits.connTimeout = 50 * time.Millisecond },
+		"endless commands": func(c *Config) { c.limits.maxConnLifetime = 50 * time.Millisecond },
 	} {
 		t.Run(name, func(t *testing.T) {
 			address, received := startServer(t, configure)
@@ -253,7 +253,7 @@ func TestSlowSendersAreDisconnected(t *testing.T) {
 // All clients together are throttled, which limits CPU use however fast they send.
 func TestThrottleAppliesAcrossClients(t *testing.T) {
 	const interval, count = 5 * time.Millisecond, 20
-	address, _ := startServer(t, func(c *Config) { c.limits.ioInterval = interval })
+	address, _ := startServer(t, func(c *Config) { c.limits.minIOInterval = interval })
 	start := time.Now()
 	var client *smtp.Client
 	for range count {
@@ -279,7 +279,7 @@ func TestThrottleAppliesAcrossClients(t *testing.T) {
 
 // Without the check in session.Mail, go-smtp leaks a goroutine for each aborted message.
 func TestAbortedMessagesLeakNoGoroutines(t *testing.T) {
-	address, _ := startServer(t, func(c *Config) { c.limits.ioInterval = 0 })
+	address, _ := startServer(t, func(c *Config) { c.limits.minIOInterval = 0 })
 	before := runtime.NumGoroutine()
 	conn, err := net.Dial("tcp", address)
 	if err != nil {

@@ -67,10 +67,10 @@ func Config(t testing.TB, f *FakeAPI) webui.Config {
 		t.Fatal(err)
 	}
 	return webui.Config{
-		API:     func(string) http.RoundTripper { return f },
-		Logger:  slog.New(slog.DiscardHandler),
-		Catalog: catalog,
-		Now:     Now,
+		APITransport: func(string) http.RoundTripper { return f },
+		Logger:       slog.New(slog.DiscardHandler),
+		Catalog:      catalog,
+		Now:          Now,
 	}
 }
 
