@@ -158,7 +158,6 @@ func findStringLiterals(n ast.Node) (all []stringLiteral) {
 		switch n := n.(type) {
 		case *ast.Field:
 			if n.Tag != nil {
-				ast.Inspect(n.Type, func(ast.Node) bool { return true })
 				return false
 			}
 		case *ast.BinaryExpr:

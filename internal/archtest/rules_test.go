@@ -43,13 +43,13 @@ var deterministicPackages = map[string][]string{
 	"cluster/state/nodes":    nil,
 	"cluster/state/apply":    nil,
 	"cluster/state/platform": nil,
-	"zone":                   {"server.go", "client.go", "server_*.go", "tcp*.go", "udp_*.go", "stats.go", "clock*.go", "cookie*.go"},
-	"keys":                   {"pair*.go", "private.go", "weak.go", "seal*.go", "child.go", "generator*.go", "signatures.go", "selector.go", "lab*.go", "source*.go"},
+	"zone":                   {"server.go", "client.go", "server_*.go", "tcp*.go", "udp_*.go", "stats.go", "cookie*.go"},
+	"keys":                   {"pair*.go", "private.go", "weak.go", "seal*.go", "child.go", "generator*.go", "signatures.go", "selector.go", "lab*.go"},
 }
 
 // validatorsBannedInStateMachine are functions that validate user input. A later release may make
 // them stricter, so the state machine must not call them. See zone.Render.
-var validatorsBannedInStateMachine = []string{"zone.CheckDMARCPolicy", "zone.CheckRecord", "zone.ParseRRset"}
+var validatorsBannedInStateMachine = []string{"zone.CheckDMARCPolicy", "zone.CheckRecord", "zone.ParseRRset", "zone.CheckCAAIssuer", "zone.ParseHostInput", "zone.NormalizeHostInput"}
 
 // These are the imports and calls that deterministicPackages must not use.
 var (
