@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/miekg/dns"
@@ -26,6 +27,10 @@ type Knot struct {
 	zoneFileByApex map[string]string // zone file names by apex
 	// Addresses lists the addresses on which it listens.
 	Addresses []string
+
+	// controlMu serializes calls to knotc. The control socket has a short backlog, and knotc fails
+	// instead of waiting when it is full.
+	controlMu sync.Mutex
 }
 
 // StartKnot starts Knot on port 53 of the given addresses, and waits until it serves its zones.
@@ -79,8 +84,10 @@ func (k *Knot) writeZoneFile(apex, text string) {
 	}
 }
 
-// UpdateZone replaces the text of the zone at apex and reloads it.
+// UpdateZone replaces the text of the zone at apex and reloads it. It is safe for concurrent use.
 func (k *Knot) UpdateZone(apex, text string) error {
+	k.controlMu.Lock()
+	defer k.controlMu.Unlock()
 	k.writeZoneFile(apex, text)
 	out, err := exec.Command(k.lab.ProgramPath("knotc"), "-b", "-s", filepath.Join(k.lab.Dir, k.name, "knot.sock"), "zone-reload", apex).CombinedOutput()
 	if err != nil {
