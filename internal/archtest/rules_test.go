@@ -223,11 +223,23 @@ func TestExportedNamesAreUsedOutsidePackage(t *testing.T) {
 }
 
 // exportedNames returns the exported names that f declares. It omits methods whose doc comment
-// contains " implements ", because an interface requires them.
+// contains " implements ", because an interface requires them. It also omits enumerations, because
+// callers that receive a value need all of its constants to interpret it.
 func exportedNames(f *ast.File) (names []*ast.Ident) {
+	inEnumeration := map[string]bool{}
+	for _, d := range f.Decls {
+		if d, ok := d.(*ast.GenDecl); ok && d.Tok == token.CONST && len(d.Specs) > 1 {
+			if typ, ok := d.Specs[0].(*ast.ValueSpec).Type.(*ast.Ident); ok && typ.IsExported() {
+				inEnumeration[typ.Name] = true
+				for _, spec := range d.Specs {
+					inEnumeration[spec.(*ast.ValueSpec).Names[0].Name] = true
+				}
+			}
+		}
+	}
 	add := func(all ...*ast.Ident) {
 		for _, name := range all {
-			if name.IsExported() {
+			if name.IsExported() && !inEnumeration[name.Name] {
 				names = append(names, name)
 			}
 		}
