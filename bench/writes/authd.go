@@ -190,7 +190,7 @@ func (b *benchmark) startDevCluster(dir string) (*process, error) {
 	return p, nil
 }
 
-// preloadDomains gives the stopped nodes a snapshot with b.numDomains domains.
+// preloadDomains gives the stopped nodes a snapshot with b.numPreloadedDomains domains.
 func (b *benchmark) preloadDomains(dir string) error {
 	outDir, err := b.makeSubdir("fleet")
 	if err != nil {

@@ -42,7 +42,7 @@ func (w domainRules) assignNameServers(d *Domain, c AddDomain) *apply.Rejection 
 }
 
 // zoneOfExistingTarget returns the platform zone in which the name generated from c.ID and labels
-// is one of c.ExistingTargets, or nil.
+// is one of c.RecoveredTargets, or nil.
 func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platform.Zone {
 	if len(c.RecoveredTargets) == 0 {
 		return nil

@@ -32,8 +32,8 @@ type indexBuilder struct {
 
 	domainCountByNameServer, domainCountByPool, cnameDomainCountByPool map[string]int
 	domainCountByPlatformZone                                          map[uint32]int
-	domainCountByTenant, excessBytesByTenant                           map[string]int // for Tenant.DomainCount and Tenant.ExcessBytes
-	unprovenCountByTenant                                              map[string]int // for Tenant.UnprovenCount
+	domainCountByTenant, excessBytesByTenant                           map[string]int // for Tenant.DomainCount and Tenant.BytesOverDomainAllowance
+	unprovenCountByTenant                                              map[string]int // for Tenant.UnprovenDomainCount
 	domainCountByVendorState                                           map[vendorStateKey]int
 	domainCountByGroup                                                 [numGroups]int
 }

@@ -162,7 +162,7 @@ func (d *storedDomain) staysRolledBack(replaced []string, key string) bool {
 	return d.RolledBackPublicKey == key && time.Since(d.RolledBackAt) < failedKeyCooldown && d.CurrentKey.checksumIsIn(replaced)
 }
 
-// scheduleNextCheck sets d.NextCheck after a step that ended with err, and records a rejection. A
+// scheduleNextCheck sets d.NextCheckAt after a step that ended with err, and records a rejection. A
 // ready domain is checked after readyInterval. A waiting domain backs off, starting at no less than
 // minDelay so that other domains are served.
 func (d *storedDomain) scheduleNextCheck(err error, now time.Time, minDelay, readyInterval time.Duration) {

@@ -36,7 +36,7 @@ type fakeCustomerDNS struct {
 	// behavior of each server.
 	timeoutPercent   int
 	behaviorOfServer func(server int) serverBehavior
-	// hideAllRecords makes every record appear to be missing. deadZones holds the zones that no
+	// hideAllRecords makes every record appear to be missing. unreachableZones holds the zones that no
 	// server answers for.
 	hideAllRecords   bool
 	unreachableZones map[zone.Name]bool

@@ -257,7 +257,7 @@ func (t *reportTotals) addRow(addRow *api.ReportRow) {
 	t.failuresBySource[failingSource{d, source}] += addRow.Count
 }
 
-// reclassifyUnalignedFailures moves the row's failed signatures from Failed to FailedElsewhere in
+// reclassifyUnalignedFailures moves the row's failed signatures from Failed to FailedFromOtherServers in
 // their keys' totals, unless the mail passed SPF for the customer's domain. Mailing lists modify
 // messages, and an attacker can copy a customer's signature into a message and send it to their own
 // mailbox.

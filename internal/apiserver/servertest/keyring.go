@@ -134,7 +134,7 @@ func (r *Replica) SealImportedKey(domainID state.ID, id uint32, selector string,
 	return m, err
 }
 
-// OpenKey decrypts the private key of k, unless r.FailReads is set.
+// OpenKey decrypts the private key of k, unless r.FailKeyOpensAndSnapshots is set.
 func (r *Replica) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	if r.FailKeyOpensAndSnapshots {
 		return nil, errors.New("no such key-encryption key")

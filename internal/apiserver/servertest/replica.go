@@ -119,7 +119,7 @@ func (r *Replica) PropagationWaits() []leader.PropagationWait {
 	return r.DomainPropagationWaits(context.Background(), state.ID{})
 }
 
-// LastDNSCheck returns the domain's entry in r.LastCheckByDomain, or else r.LastCheck.
+// LastDNSCheck returns the domain's entry in r.DNSCheckByDomain, or else r.DefaultDNSCheck.
 func (r *Replica) LastDNSCheck(_ context.Context, id state.ID) (leader.DNSCheckStatus, bool) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -143,14 +143,14 @@ func (r *Replica) DomainsWithUnconfirmedProblems(context.Context) []state.ID {
 	return r.SuspectDomainIDs
 }
 
-// CheckDNSSoon appends id to r.RequestedChecks.
+// CheckDNSSoon appends id to r.RequestedDNSChecks.
 func (r *Replica) CheckDNSSoon(_ context.Context, id state.ID) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.RequestedDNSChecks = append(r.RequestedDNSChecks, id)
 }
 
-// ShareDNSCheck stores report in r.LastCheck, with the next check due a minute later.
+// ShareDNSCheck stores report in r.DefaultDNSCheck, with the next check due a minute later.
 func (r *Replica) ShareDNSCheck(_ context.Context, report *dnscheck.Report, at int64) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -224,7 +224,7 @@ func (r *Replica) RecordSignerDroppedKey(id state.ID, key uint32, by keyusage.Si
 	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d dropped by %s", id, key, apiSigner(by)))
 }
 
-// RecordSignerRequest keeps the highest value of current for s in r.RecordedSigners.
+// RecordSignerRequest keeps the highest value of current for s in r.SyncedAtBySigner.
 func (r *Replica) RecordSignerRequest(s keyusage.Signer, current int64) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -320,7 +320,7 @@ func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...z
 	return r.PropagationErr
 }
 
-// Status returns r.Members. Unless r.NoDefaultBackup is set, the first node reports a recent
+// Status returns r.Members. Unless r.OmitDefaultBackupStatus is set, the first node reports a recent
 // backup, so that tests see no issue about backups.
 func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 	members := slices.Clone(r.Members)
@@ -424,7 +424,7 @@ func (r *Replica) TransferLeadership(_ context.Context, id string) error {
 	return nil
 }
 
-// Save writes a snapshot to w. If r.FailReads is set, it fails after a partial write.
+// Save writes a snapshot to w. If r.FailKeyOpensAndSnapshots is set, it fails after a partial write.
 func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
 	if r.FailKeyOpensAndSnapshots {
 		io.WriteString(w, "half an im")
