@@ -20,7 +20,7 @@ type applier struct {
 	changes state.AnswersDelta // since beginBatch or since the last restore
 	// didRestore is set if a restore has replaced the state since beginBatch. In that case
 	// auditBeforeRestore holds the events of the old state, restoredState is the state from the
-	// backup, and zoneIndex is its zone index, or nil if buildZoneIndex is false.
+	// backup, and restoredZoneIndex is its zone index, or nil if restoreBuildsZoneIndex is false.
 	didRestore         bool
 	auditBeforeRestore audit.Log
 	restoredState      state.State

@@ -86,8 +86,7 @@ func (e classifiedError) Error() string {
 
 func (e classifiedError) Unwrap() []error { return []error{e.sentinel, e.cause} }
 
-// A remoteError is an error from another node whose text already includes that of the sentinel
-// kind.
+// A remoteError is an error from another node whose text already includes that of sentinel.
 type remoteError struct {
 	sentinel error
 	text     string

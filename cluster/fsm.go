@@ -68,7 +68,7 @@ type fsm struct {
 	// onApplyDuration receives the time that each batch took to apply, for the snapshot policy.
 	onApplyDuration func(time.Duration)
 
-	// mu guards changed, which is closed and replaced whenever a new state is published.
+	// mu guards stateChanged, which is closed and replaced whenever a new state is published.
 	mu           sync.Mutex
 	stateChanged chan struct{}
 }

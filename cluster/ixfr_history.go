@@ -22,7 +22,7 @@ const maxIXFRHistoryStates = 1000
 // published the same entries one by one.
 type ixfrHistory struct {
 	// hasSecondaries is set if the state has any secondaries. Only Raft's FSM goroutine uses
-	// enabled and pending.
+	// hasSecondaries and unpublishedStates.
 	hasSecondaries    bool
 	unpublishedStates []state.State // recorded since the last call of publish
 

@@ -59,7 +59,7 @@ type dialBackResult struct {
 func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 	ctx, cancel := context.WithTimeout(ctx, 2*statusRPCTimeout)
 	defer cancel()
-	var mu sync.Mutex // guards r.reachedBy, r.hasLeader and addressCounts
+	var mu sync.Mutex // guards r.numReachedBy, r.hasLeader and addressCounts
 	var wg sync.WaitGroup
 	addressCounts := make(map[string]int)
 	for _, m := range ms.list() {

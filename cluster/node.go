@@ -46,7 +46,7 @@ var (
 // queries are answered, and the Raft instance. [Open] sets all exported fields. A Node is safe for
 // concurrent use.
 type Node struct {
-	// Members manages the cluster's membership, and Serving tracks the members that must answer DNS
+	// Members manages the cluster's membership, and ServingNodes tracks the members that must answer DNS
 	// queries.
 	Members      *Members
 	ServingNodes *ServingNodes

@@ -16,7 +16,7 @@ import (
 	"authd/zone"
 )
 
-// A testClock is a fake clock that advances only when add is called.
+// A testClock is a fake clock that advances only when advance is called.
 type testClock struct {
 	mu      sync.Mutex
 	current time.Time

@@ -55,7 +55,7 @@ type storageVersionTracker struct {
 	mu                   sync.Mutex                    // guards the fields below
 	byNode               map[string]NodeStorageVersion // each member's last response, by ID
 	highestCommonVersion uint16                        // the highest version that all members support
-	allSupportSince      time.Time                     // since when they have supported next; zero if no raise is scheduled
+	allSupportSince      time.Time                     // since when they have supported highestCommonVersion; zero if no raise is scheduled
 }
 
 // StorageVersion polls all members for the storage versions that they support, and returns the

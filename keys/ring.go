@@ -42,7 +42,7 @@ type Key struct {
 	Slot      uint8  // 1 to 3 with fixed slots, 0 with unique selectors
 	Algorithm Algorithm
 	Stage     Stage
-	// PublicOnly is set if the private key is kept outside authd. Sealed is then empty.
+	// PublicOnly is set if the private key is kept outside authd. SealedPrivateKey is then empty.
 	PublicOnly bool
 	// Imported is set if the operator supplied the key.
 	Imported bool
@@ -165,8 +165,8 @@ type Material struct {
 	PublicOnly       bool   `cbor:"5,keyasint"`
 	Imported         bool   `cbor:"6,keyasint"`
 	// SealedForKeyID is the key ID for which the private key was sealed. The ring rejects material
-	// sealed for any ID but its next one, because the key could never be opened. ID may be 0 if
-	// Sealed is empty.
+	// sealed for any ID but its next one, because the key could never be opened. It may be 0 if
+	// SealedPrivateKey is empty.
 	SealedForKeyID uint32 `cbor:"7,keyasint"`
 }
 

@@ -290,8 +290,8 @@ func (s *scenario) setPolicy(words []string) error {
 	return nil
 }
 
-// setUsage runs a command with the arguments "[unknown] [switched] [numPendingByClient=TIME]
-// [oldKeyDeliveredUntil=TIME]".
+// setUsage runs a command with the arguments "[unknown] [switched] [asked=TIME]
+// [handed=TIME]".
 func (s *scenario) setUsage(words []string) error {
 	s.usage = RetiredKeyUsage{AllNodesReported: true}
 	for _, word := range words {

@@ -35,7 +35,7 @@ type SigningService struct {
 	wg           sync.WaitGroup
 	ctx          context.Context // canceled by Close
 	cancel       context.CancelFunc
-	taskAdded    chan struct{} // signals an addition to queue
+	taskAdded    chan struct{} // signals an addition to unsentTasks
 
 	inProcessSem      chan struct{} // held while this process signs
 	inProcessKeyCache parsedKeyCache

@@ -178,7 +178,7 @@ type clientConn struct {
 	// mu guards the fields below.
 	mu          sync.Mutex
 	numQueries  int // queries counted against maxClientQueriesPerConn
-	numReserved int // queries that are reserved but not yet in pending
+	numReserved int // queries that are reserved but not yet in pendingByID
 	lastQueryID uint16
 	lastReplyAt time.Time
 	pendingByID map[uint16]pendingQuery

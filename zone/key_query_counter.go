@@ -12,7 +12,7 @@ import (
 type KeyQueryCounter struct {
 	shards [numKeyQueryShards]keyQueryShard
 
-	// drainMu serializes calls of Drain and guards retired.
+	// drainMu serializes calls of Drain and guards tablesToDrain.
 	drainMu       sync.Mutex
 	tablesToDrain [numKeyQueryShards]*keyQueryTable
 }

@@ -6,7 +6,7 @@ type zoneView struct {
 	block       recordBlock
 	anchor      anchor
 	anchorDepth int            // number of labels in the anchor
-	apexDepth   int            // number of labels in the zone apex; equals depth except for targets
+	apexDepth   int            // number of labels in the zone apex; equals anchorDepth except for targets
 	platform    *platformEntry // the enclosing platform zone, or the one that supplies the SOA contact
 	pool        *Pool          // nil for a platform zone or if the pool does not exist
 	shared      *sharedTables

@@ -13,7 +13,7 @@ type Platform struct {
 	apexHash   uint64
 	soaContact Name
 	mname      Name
-	// These are the numbers of bytes that precede the apex in mname and contact, or 0 if the name
+	// These are the numbers of bytes that precede the apex in mname and soaContact, or 0 if the name
 	// cannot be compressed.
 	mnamePrefixLen, contactPrefixLen int
 	serial                           uint32

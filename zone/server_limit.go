@@ -123,7 +123,7 @@ type prefixCounters struct{ busyThresholdCounter, totalRateCounter atomic.Int64 
 type gcraRate struct {
 	interval int64 // time that one reply adds to a counter
 	burst    int64 // how far a counter may run ahead of the clock
-	// If sticky is set, a client that reaches the limit gets no complete replies until its query
+	// If blocksUntilRateDrops is set, a client that reaches the limit gets no complete replies until its query
 	// rate drops below the limit. Otherwise it keeps getting them at the allowed rate.
 	blocksUntilRateDrops bool
 }

@@ -303,7 +303,7 @@ func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
 }
 
 // A connFloodConfig describes an attack with connections that are idle, stall in the middle of a
-// message (slow), or send queries continuously (greedy). They come from several prefixes, including
+// message, or send queries continuously. They come from several prefixes, including
 // the legitimate client's, and each reconnects after redialDelay when it is closed.
 type connFloodConfig struct {
 	numIdleConns, numStallingConns, numPipeliningConns, numSourcePrefixes int

@@ -14,7 +14,7 @@ import (
 // A disk is a node's own file system, backed by an image file. It can be filled, frozen or shut
 // down without affecting the host's file systems.
 type disk struct {
-	// If image is empty, dir is an ordinary directory, which does not support faults.
+	// If imagePath is empty, dir is an ordinary directory, which does not support faults.
 	imagePath, dir string
 	mounted        bool
 	frozen         bool

@@ -94,7 +94,7 @@ type stalestResolverCache struct {
 	upstreamNode int
 	clock        *scaledClock
 
-	mu            sync.Mutex // guards entries
+	mu            sync.Mutex // guards entriesByName
 	entriesByName map[string][]cacheEntry
 }
 

@@ -54,7 +54,7 @@ func (r apiRecord) ownerFQDN() string { return fqdn(r.Name) }
 
 // A signedMail is a DKIM-signed message that must verify until a deadline.
 type signedMail struct {
-	selector, publicKey   string // public is the key's p= tag
+	selector, publicKey   string // publicKey is the key's p= tag
 	text                  []byte
 	keyFetchedAt          time.Time // when the signing key was requested
 	mustVerifyUntil       time.Time // the message must verify until then

@@ -17,7 +17,7 @@ type fileSeries struct {
 	file            *os.File // nil until opened
 	currentNumber   int
 	syncedSize      int64 // bytes of complete lines that are on disk
-	needsTruncation bool  // the file may have more than size bytes
+	needsTruncation bool  // the file may have more than syncedSize bytes
 }
 
 func newFileSeries(dataDir, name string, maxFileSize int64) fileSeries {

@@ -177,7 +177,7 @@ func (log *KeyAccessLog) writeBatches() {
 	log.writing = false
 }
 
-// writeEntries appends reads to the files. It may read seq and hash without holding mu, because
+// writeEntries appends reads to the files. It may read lastSeq and lastHash without holding mu, because
 // nothing else modifies them while the writer is running.
 func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 	var lines []byte

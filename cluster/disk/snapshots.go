@@ -41,13 +41,13 @@ type Snapshots struct {
 	bytesReceived atomic.Int64 // see BytesReceived
 	foundCorrupt  atomic.Bool  // see IsCorrupt
 
-	// mu guards usable.
+	// mu guards usableIDs.
 	mu        sync.Mutex
 	usableIDs map[string]bool
 }
 
 func openSnapshots(cfg Config, onWritten func(index, term uint64)) (*Snapshots, error) {
-	files, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, numRetainedSnapshots+1, cfg.RaftLogger) // one extra; see reap
+	files, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, numRetainedSnapshots+1, cfg.RaftLogger) // one extra; see removeOld
 	if err != nil {
 		return nil, fmt.Errorf("opening snapshots in %s: %w", cfg.Dir, err)
 	}

@@ -16,7 +16,7 @@ import (
 type Config struct {
 	// State returns the state that this node has applied.
 	State func() state.State
-	// KEKs seals and opens keys and secrets, and Source supplies key pairs.
+	// KEKs seals and opens keys and secrets, and PairSource supplies key pairs.
 	KEKs       keys.KEKStore
 	PairSource keys.PairSource
 	Now        func() time.Time

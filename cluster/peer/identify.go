@@ -12,7 +12,7 @@ import (
 
 // FetchCertificate returns the certificate of the server listening at address, or nil if it gets
 // none. A nil network means TCP. The certificate is not verified: an expired one still shows that a
-// node is running. Identify needs no certificate of its own, because a node presents its
+// node is running. FetchCertificate needs no certificate of its own, because a node presents its
 // certificate before it checks the client's.
 //
 // The unresponsive result is true if something accepted the connection but timed out or hung up

@@ -96,7 +96,7 @@ type Transport struct {
 	cancelRaft       context.CancelFunc
 	joinSem          chan struct{}
 
-	// mu guards conns, pending and clients.
+	// mu guards conns, unauthenticatedConns and callClients.
 	mu                   sync.Mutex
 	conns                map[net.Conn]connInfo
 	unauthenticatedConns []net.Conn             // not yet authenticated, oldest first

@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// A recordLocation is an owner name in a platform zone (apex is set) or in a delegated domain (id
+// A recordLocation is an owner name in a platform zone (platformApex is set) or in a delegated domain (domainID
 // is set). SetRecords follows the same rules in both.
 type recordLocation struct {
 	platformApex zone.Name

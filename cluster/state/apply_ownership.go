@@ -175,7 +175,7 @@ func (t *tables) delegatedZoneSerial(d *Domain) uint32 {
 	return d.Serial + pool.Serial
 }
 
-// unverifyDomains calls unverify for each domain. The events omit the actor, because the domains
+// unverifyDomains calls unverifyDomain for each domain. The events omit the actor, because the domains
 // may belong to other tenants.
 func (w *writer) unverifyDomains(displaced []*Domain) {
 	w.withoutActor(func() {

@@ -64,7 +64,7 @@ type AddDomain struct {
 	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`
 	// ActiveKeys has one key for each algorithm, or is empty if the keys are to be generated later.
-	// Standby has at most one for each algorithm. In CNAME mode, all are standbys until a DNS check
+	// StandbyKeys has at most one for each algorithm. In CNAME mode, all are standbys until a DNS check
 	// finds the record of one.
 	ActiveKeys  []keys.Material `cbor:"13,keyasint"`
 	StandbyKeys []keys.Material `cbor:"14,keyasint"`
@@ -187,7 +187,7 @@ type DeleteDomain struct {
 
 func (DeleteDomain) Code() apply.Code { return 44 }
 
-// RestoreDomain is the command that cancels a domain's scheduled deletion. Active has a new key for
+// RestoreDomain is the command that cancels a domain's scheduled deletion. ActiveKeys has a new key for
 // each algorithm whose active key has been removed in the meantime.
 type RestoreDomain struct {
 	ID         ID              `cbor:"1,keyasint"`
@@ -204,7 +204,7 @@ type ExpireDomain struct {
 func (ExpireDomain) Code() apply.Code { return 46 }
 
 // SetRecords is the command that atomically changes the operator's records in the platform zone
-// Apex or, if Apex is empty, the extra records of the delegated domain Domain.
+// PlatformApex or, if PlatformApex is empty, the extra records of the delegated domain Domain.
 type SetRecords struct {
 	PlatformApex zone.Name `cbor:"1,keyasint,omitempty"`
 	Domain       ID        `cbor:"2,keyasint"`

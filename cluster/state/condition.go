@@ -7,7 +7,7 @@ import (
 
 // A Precondition is a precondition on the object that a command changes, as in If-Match and
 // If-None-Match (RFC 9110, section 13.1). It is evaluated when the command is applied, because
-// concurrent writes are ordered only there. The zero Condition always holds.
+// concurrent writes are ordered only there. The zero Precondition always holds.
 type Precondition struct {
 	_ struct{} `cbor:",toarray"`
 	// Exists requires the object to exist.
@@ -24,7 +24,7 @@ const MaxPreconditionETags = 16
 func (c Precondition) isSet() bool { return c.Exists || c.Absent || len(c.ETags) > 0 }
 
 // IfMatchField and IfNoneMatchField are the values of [apply.Rejection.Field] for a failed
-// Condition.
+// Precondition.
 const (
 	IfMatchField     = "If-Match"
 	IfNoneMatchField = "If-None-Match"

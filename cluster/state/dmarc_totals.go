@@ -133,7 +133,7 @@ func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 	if len(c.Domains) > MaxDomainsPerDMARCReport || slices.ContainsFunc(c.Domains, func(d DMARCReportDomain) bool { return !d.isValid() }) {
 		return rejected(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxDomainsPerDMARCReport, MaxDMARCFailureSources))
 	}
-	// If Receiver is 0, the shift count wraps to 255 and the bit is 0.
+	// If LargeReceiverNumber is 0, the shift count wraps to 255 and the bit is 0.
 	reported := receiverReport{report: &c, receiverBit: 1 << (c.LargeReceiverNumber - 1)}
 	result := resultUnchanged
 	for i := range c.Domains {

@@ -27,7 +27,7 @@ type DueTask struct {
 	Domain         ID
 	Tenant         string    // the domain's tenant
 	IsDomainExpiry bool      // the task is an ExpireDomain
-	Step           keys.Step // the key step, unless Expire is set
+	Step           keys.Step // the key step, unless IsDomainExpiry is set
 
 	queueTime int64 // position in the queue
 }

@@ -110,7 +110,7 @@ func (t *tables) renderAnswers(d *Domain, ring keys.Ring) (zone.Answers, error) 
 	return t.renderFromPlan(d, func(tenant, pool uint32) (zone.Plan, error) { return d.recordPlan(tenant, pool, ring) })
 }
 
-// renderKeepingCurrentKeys is like render, but copies the keys from the current answers of d
+// renderKeepingCurrentKeys is like renderAnswers, but copies the keys from the current answers of d
 // without decoding them.
 func (t *tables) renderKeepingCurrentKeys(d *Domain) (zone.Answers, error) {
 	return t.renderFromPlan(d, func(tenant, pool uint32) (zone.Plan, error) {

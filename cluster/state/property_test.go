@@ -105,7 +105,7 @@ type randomLogRun struct {
 	replicas           [3]State
 	dnsIndex           *zone.Index  // published incrementally from the first replica
 	publishedState     State        // the state that dnsIndex reflects
-	unpublishedDelta   AnswersDelta // changes since published
+	unpublishedDelta   AnswersDelta // changes since publishedState
 	raftIndex          uint64
 	numCommands        int
 	numRejections      int

@@ -20,9 +20,9 @@ import (
 // The result depends on the starting state, so all nodes must start at the same index.
 type PendingRestore struct {
 	liveAtStart      State       // the live state when the restore began
-	reconciledBackup State       // the backup, reconciled with from
+	reconciledBackup State       // the backup, reconciled with liveAtStart
 	deadline         int64       // upper bound on the time at which the restore takes effect
-	dnsIndex         *zone.Index // DNS index of next, or nil if not requested
+	dnsIndex         *zone.Index // DNS index of reconciledBackup, or nil if not requested
 }
 
 // PrepareRestore reads a backup, as [LoadTrustedSnapshot] does, and prepares it to replace the

@@ -17,7 +17,7 @@ import (
 // signature.
 
 // A DomainFilter is a set of domains: those that may sign a message, or those for which a token
-// acts. A domain is in the set if both its tenant and its pool match. The zero Sender allows
+// acts. A domain is in the set if both its tenant and its pool match. The zero DomainFilter allows
 // nothing.
 type DomainFilter struct {
 	Tenant    string

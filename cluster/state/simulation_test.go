@@ -95,7 +95,7 @@ func (c *simCounts) add(o simCounts) {
 // A simulation is one random history of a cluster.
 type simulation struct {
 	t                *rapid.T
-	stateHistory     []State // log[i] is the state at index base+i
+	stateHistory     []State // stateHistory[i] is the state at index historyBaseIndex+i
 	historyBaseIndex uint64
 	trueTime         int64 // true time, which no node knows
 	nodes            []*simNode

@@ -46,7 +46,7 @@ type ReplacedKey struct {
 	Algorithm                keys.Algorithm
 	KeyID                    uint32   // the key that is replaced, now or once its successor is ready; 0 if none was active
 	CompromisedRetiredKeyIDs []uint32 // retired keys that are compromised too and were still published
-	OtherRevokedKeyIDs       []uint32 // compromised keys other than Key that were revoked immediately
+	OtherRevokedKeyIDs       []uint32 // compromised keys other than KeyID that were revoked immediately
 	RevokedToFreeSlot        []uint32 // retired keys that were revoked to free a slot
 }
 

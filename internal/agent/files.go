@@ -63,7 +63,7 @@ type fileWriter struct {
 type outputDirState struct {
 	// FeedCursor is the position in the change feed up to which the files are complete.
 	FeedCursor string `json:"next"`
-	// LastConfirmedAt is when a node last confirmed the keys in From.
+	// LastConfirmedAt is when a node last confirmed the keys in TableDomains.
 	LastConfirmedAt time.Time `json:"last_reply"`
 	// NodesUnreachable is set while no node answers. There may then be new domains that the agent
 	// does not know.
@@ -71,7 +71,7 @@ type outputDirState struct {
 	// TableDomains holds the domains in the tables, by From: domain.
 	TableDomains map[string]lookupTableDomain `json:"from"`
 	// DomainsMissingKeys holds the domains whose current keys are not in the files. If such a
-	// domain has keys in From, those keep signing until a node delivers the new ones.
+	// domain has keys in TableDomains, those keep signing until a node delivers the new ones.
 	DomainsMissingKeys map[string]api.FromDomainKeys `json:"owed,omitempty"`
 	// ChecksumByKeyFile holds the checksum of each key file, by file name.
 	ChecksumByKeyFile map[string]string `json:"sums"`

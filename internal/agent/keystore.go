@@ -56,7 +56,7 @@ type keySet struct {
 	// signingDomain is the customer domain that signs.
 	signingDomain string
 	fingerprint   string // see keyclient.KeysFingerprint
-	// dkimKeys returns the parsed keys in body.
+	// dkimKeys returns the parsed keys in signingJSON.
 	dkimKeys func() ([]dkimKey, error)
 	// trackedByFeed is set if the change feed announces changes to these keys. Every successful
 	// read of the feed then confirms the set.

@@ -16,7 +16,7 @@ import (
 type lookupTable struct {
 	name string
 	// linesByFirstWord holds the lines by their first word. They are written in the order of the
-	// keys in order or, if that is nil, in sorted order.
+	// keys in lineOrder or, if that is nil, in sorted order.
 	linesByFirstWord map[string]string
 	lineOrder        []string
 	// referencedByLaterTable is set if a later table refers to these lines.

@@ -119,7 +119,7 @@ func (s *sourceFile) isProductionCode() bool {
 	return !s.isTest && !nonProductPackages.contains(s.pkg) && !testSupportPackages.contains(s.pkg)
 }
 
-// layerOf returns the index of pkg in layers, or -1 if no layer contains it.
+// layerOf returns the index of pkg in importLayers, or -1 if no layer contains it.
 func layerOf(pkg string) int {
 	return slices.IndexFunc(importLayers, func(layer packageSet) bool { return layer.contains(pkg) })
 }

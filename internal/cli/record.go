@@ -40,7 +40,7 @@ type recordLocation struct {
 	zoneOrDomainRef string // name of the zone or domain, or the domain's ID
 	relativeName    string // relative to the apex; "@" for the apex itself
 	isPlatformZone  bool
-	apex            string // name of the zone or domain, even if name is an ID
+	apex            string // name of the zone or domain, even if zoneOrDomainRef is an ID
 }
 
 // locateRecord returns the platform zone or domain whose name is the longest suffix of name.

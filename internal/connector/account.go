@@ -214,7 +214,7 @@ type domainListScan struct {
 	startedAt           time.Time       // when the first page was read
 	numPagesRead        int             // number of pages read so far
 	canSendByDomain     map[string]bool // for each domain seen so far, whether the vendor sends its mail
-	prevCanSendByDomain map[string]bool // canSend of the last complete scan, or nil
+	prevCanSendByDomain map[string]bool // canSendByDomain of the last complete scan, or nil
 	nextPageAt          time.Time
 }
 

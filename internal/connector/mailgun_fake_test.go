@@ -22,7 +22,7 @@ import (
 // A mailgunFake simulates a Mailgun account. It follows the documented rules: a domain exists in
 // only one region; it has at most three keys, with distinct selectors; and a key signs only after
 // activation, which requires its record in DNS. Records are looked up only on request. It is not
-// documented which of two active keys signs, so send requires both to verify.
+// documented which of two active keys signs, so signAndVerifyMail requires both to verify.
 type mailgunFake struct {
 	*testing.T
 	dns *fakeDNS

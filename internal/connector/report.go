@@ -94,7 +94,7 @@ func (r *reconciler) sendReports(ctx context.Context) {
 	}
 }
 
-// takePendingReports returns the domain reports that are due, and clears r.changed.
+// takePendingReports returns the domain reports that are due, and clears r.domainsToReport.
 func (r *reconciler) takePendingReports(now time.Time) (items []api.DomainKeyUsage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

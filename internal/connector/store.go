@@ -28,7 +28,7 @@ type storedDomain struct {
 	// CurrentKey is the key that was last sent to the vendor. It counts as in use from just before
 	// the call.
 	CurrentKey deliveredKey `json:"given,omitzero"`
-	// PreviousKeys holds the earlier keys, oldest first, until the vendor signs with Current.
+	// PreviousKeys holds the earlier keys, oldest first, until the vendor signs with CurrentKey.
 	PreviousKeys []deliveredKey `json:"old,omitempty"`
 	// RolledBackPublicKey is the public key whose record the vendor did not find in time.
 	RolledBackPublicKey string      `json:"refused,omitempty"`

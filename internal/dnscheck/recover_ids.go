@@ -19,7 +19,7 @@ type PublishedIDs struct {
 	TargetsWithID []zone.Name
 	// OtherRecords describes the remaining records, such as a pasted key or a target without an ID.
 	OtherRecords []string
-	// Failures describes the queries that were not answered. If there are any, Names may be
+	// Failures describes the queries that were not answered. If there are any, TargetsWithID may be
 	// incomplete.
 	Failures []string
 }

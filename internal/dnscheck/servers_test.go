@@ -35,7 +35,7 @@ type labServers struct {
 	// addressesByApex lists the addresses of each zone's servers, by apex.
 	addressesByApex map[string][]string
 
-	mu                   sync.Mutex // guards edits of index, and registry
+	mu                   sync.Mutex // guards edits of index, and tldRecordsByScenario
 	index                *zone.Index
 	tldRecordsByScenario map[string]string // records in the zone "test.", by scenario
 }

@@ -35,7 +35,7 @@ type fakeServer struct {
 	ipv4, ipv6 string // the root also answers at the real root addresses
 	records    string // one per line
 	delay      time.Duration
-	// shouldDropQuery selects the queries to ignore, and edit modifies a response.
+	// shouldDropQuery selects the queries to ignore, and editResponse modifies a response.
 	shouldDropQuery func(proto string, to netip.Addr, question *dns.Msg) bool
 	editResponse    func(proto string, answer *dns.Msg)
 	// onQuery, if not nil, may modify the server before it answers a query.

@@ -67,7 +67,7 @@ type Requester struct {
 // value is ready to use. Several Probers may share one, so that the limit applies to all of them
 // together.
 type RateLimiter struct {
-	mu             sync.Mutex // guards queues and their contents
+	mu             sync.Mutex // guards queuesByServer and their contents
 	queuesByServer map[netip.Addr]*serverQueue
 }
 

@@ -36,7 +36,7 @@ type smtpInbox struct {
 	verify               func(text []byte, from string) error
 	deferAllMail         atomic.Bool // makes the server defer all mail
 
-	mu           sync.Mutex // guards messages
+	mu           sync.Mutex // guards messagesByID
 	messagesByID map[string]*receivedMessage
 }
 

@@ -15,8 +15,8 @@ import (
 	"authd/api"
 )
 
-// A mailCustomer sends mail from the domain from, which is signed with the keys of the authd domain
-// named domain.
+// A mailCustomer sends mail from fromDomain, which is signed with the keys of the authd domain
+// named signingDomain.
 type mailCustomer struct {
 	fromDomain, signingDomain, mode string
 	rotateFlags                     []string // flags for "authd rotate"

@@ -332,7 +332,7 @@ type parentChecker struct {
 	// request, such as those of "authd start".
 	resolvedZones sync.Map
 
-	mu            sync.Mutex // guards zones
+	mu            sync.Mutex // guards historyByZone
 	historyByZone map[zone.Name]*parentCheckHistory
 }
 

@@ -81,7 +81,7 @@ type webhookEndpoint struct {
 	hook             accounts.Webhook               // copy from the replicated state
 	queuedThroughSeq uint64                         // matching events up to here are queued or delivered
 	queuesByDomain   map[state.ID]*domainEventQueue // by domain; the zero ID holds events without one
-	// numQueued counts the events in queues, and inFlight those that are being delivered.
+	// numQueued counts the events in queuesByDomain, and inFlight those that are being delivered.
 	numQueued, inFlight int
 	maxInFlight         int // current limit for inFlight
 
@@ -115,7 +115,7 @@ type WebhookDelivery struct {
 	Webhook accounts.Webhook
 	ID      string      // the same for all attempts and leaders
 	State   state.State // the current state
-	// Event is nil for a notice that the events From through To are no longer available. From is 0
+	// Event is nil for a notice that the events FirstMissingSeq through LastMissingSeq are no longer available. FirstMissingSeq is 0
 	// if a restored backup replaced all events.
 	Event                           *audit.Event
 	FirstMissingSeq, LastMissingSeq uint64

@@ -59,7 +59,7 @@ type Provider struct {
 	config Config
 	client *http.Client
 
-	mu              sync.Mutex // guards discovered
+	mu              sync.Mutex // guards cachedDiscovery
 	cachedDiscovery *oidc.Provider
 }
 

@@ -8,7 +8,7 @@ import (
 )
 
 // A TargetPattern is the operator's rule for the CNAME targets that it gave to customers, such as
-// "{selector}.{tenant}.dkim.mailer.test". The zero Pattern gives no customer a name.
+// "{selector}.{tenant}.dkim.mailer.test". The zero TargetPattern gives no customer a name.
 type TargetPattern struct {
 	text string
 }

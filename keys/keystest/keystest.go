@@ -44,7 +44,7 @@ func NewSource() keys.PairSource { return &pairSource{unusedEmbeddedPairs: embed
 type pairSource struct {
 	mu                  sync.Mutex // guards the fields below
 	unusedEmbeddedPairs []string
-	numMixedPrimePairs  int // number of RSA pairs requested after unused ran out
+	numMixedPrimePairs  int // number of RSA pairs requested after unusedEmbeddedPairs ran out
 }
 
 // TakePair implements [keys.PairSource].

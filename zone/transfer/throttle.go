@@ -19,7 +19,7 @@ const (
 type throttle struct {
 	timePerRecord time.Duration // per record; throttleTimePerRecord, or 0 in benchmarks
 
-	mu         sync.Mutex // guards next
+	mu         sync.Mutex // guards nextSendAt
 	nextSendAt time.Time  // when the records sent so far would be complete at the allowed rate
 }
 

@@ -52,7 +52,7 @@ type EndSession struct {
 func (EndSession) Code() apply.Code { return 61 }
 
 // AddWebhook is the command that creates a webhook. It uses only the fields ID, URL, Tenant, Types,
-// Note and After.
+// Note and LastDeliveredSeq.
 type AddWebhook struct {
 	Webhook Webhook `cbor:"1,keyasint"`
 }
@@ -75,7 +75,7 @@ type RotateWebhookSecret struct {
 
 func (RotateWebhookSecret) Code() apply.Code { return 34 }
 
-// SetWebhook is the command that resumes or disables a webhook. If After is not nil, delivery
+// SetWebhook is the command that resumes or disables a webhook. If ResumeAfterSeq is not nil, delivery
 // continues after that event. A nonempty DisableReason disables the webhook, provided that its
 // revision still equals Revision.
 type SetWebhook struct {

@@ -8,7 +8,7 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// A Webhook is a URL to which the leader delivers events. It has no queue of its own: After is a
+// A Webhook is a URL to which the leader delivers events. It has no queue of its own: LastDeliveredSeq is a
 // cursor into the audit log.
 type Webhook struct {
 	ID     string `cbor:"1,keyasint"`
@@ -31,7 +31,7 @@ type Webhook struct {
 	// DisabledReason explains why the webhook is disabled. It is empty for an enabled webhook.
 	DisabledReason string `cbor:"11,keyasint,omitempty"`
 	DisabledAt     int64  `cbor:"12,keyasint,omitempty"`
-	// CursorRevision is incremented when After is changed other than by a delivery, so that stale
+	// CursorRevision is incremented when LastDeliveredSeq is changed other than by a delivery, so that stale
 	// progress from the leader cannot undo the change.
 	CursorRevision uint32 `cbor:"13,keyasint,omitempty"`
 	// RestoreNoticePending is set after a backup was restored, until the receiver has been

@@ -173,8 +173,8 @@ func (l *Log) HashAt(seq uint64) (h Hash, ok bool) {
 	return h, ok
 }
 
-// A ChainEnds describes the ends of a Log's hash chain in a snapshot. Seq and Head identify the
-// last event, and Base is the hash of the last evicted one.
+// A ChainEnds describes the ends of a Log's hash chain in a snapshot. HeadSeq and HeadHash identify the
+// last event, and LastEvictedHash is the hash of the last evicted one.
 type ChainEnds struct {
 	HeadSeq         uint64 `cbor:"1,keyasint"`
 	HeadHash        Hash   `cbor:"2,keyasint"`
@@ -210,7 +210,7 @@ func Load(chain ChainEnds, events []string) (l Log, err error) {
 		if e, buf, err = parseAndVerifyEvent(canonical, buf); err != nil || e.Seq != l.lastSeq+1 {
 			return l, fmt.Errorf("load audit log: event %d: %w", l.lastSeq+1, apply.ErrCorrupt)
 		}
-		l.appendEncoded(buf) // push copies buf
+		l.appendEncoded(buf) // appendEncoded copies buf
 	}
 	if l.lastHash != chain.HeadHash || l.lastEvictedHash != chain.LastEvictedHash {
 		return l, fmt.Errorf("load audit log: hash chain does not match the snapshot: %w", apply.ErrCorrupt)

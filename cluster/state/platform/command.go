@@ -102,7 +102,7 @@ type RemoveSecondary struct {
 func (RemoveSecondary) Code() apply.Code { return 23 }
 
 // RecordSecondaryStatus is the command that stores whether a secondary is ready for the NS records
-// (Listed), and whether an operator has marked it down, so that propagation checks skip it. A nil
+// (ListedInNS), and whether an operator has marked it down, so that propagation checks skip it. A nil
 // field leaves the value unchanged.
 type RecordSecondaryStatus struct {
 	Name       string `cbor:"1,keyasint"`
@@ -115,7 +115,7 @@ type RecordSecondaryStatus struct {
 	// to that zone's NS records.
 	LoadedZone zone.Name `cbor:"5,keyasint,omitempty"`
 	// PendingZones lists the platform zones that the secondary does not serve yet, and whose NS
-	// records must omit it. It accompanies Listed or VerifiedAddresses.
+	// records must omit it. It accompanies ListedInNS or VerifiedAddresses.
 	PendingZones []zone.Name `cbor:"6,keyasint,omitempty"`
 }
 

@@ -11,7 +11,7 @@ import (
 
 // A PoolSpec holds the settings of a pool that clients can change. Events report each field under
 // the name in its event tag, and two specs are equal if all their fields are. A new field must be
-// validated in normalize, and added to plan if it affects DNS.
+// validated in normalize, and added to sharedRecordPlan if it affects DNS.
 type PoolSpec struct {
 	// Tenants is the sorted list of tenants that may add domains to the pool. If it is empty, all
 	// may.
@@ -46,7 +46,7 @@ type PoolSpec struct {
 	// [PoolSpec.NeedsWildcard].
 	AskForDKIMWildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
 	// VendorNeedsDKIMWildcard is true if Vendor cannot sign without *._domainkey. The API derives
-	// it from Vendor. It is separate from Wildcard so that it ends when the pool changes its
+	// it from Vendor. It is separate from AskForDKIMWildcard so that it ends when the pool changes its
 	// vendor.
 	VendorNeedsDKIMWildcard bool `cbor:"25,keyasint,omitempty"`
 	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to

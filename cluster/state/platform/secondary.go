@@ -31,7 +31,7 @@ type Secondary struct {
 	// SignsZones is set if the secondary signs the platform zones with DNSSEC. At most one does,
 	// and the others transfer the zones from it.
 	SignsZones bool `cbor:"8,keyasint,omitempty"`
-	// Notify, if not empty, receives NOTIFY messages instead of Addresses. Many DNS providers have
+	// NotifyOverrides, if not empty, receives NOTIFY messages instead of Addresses. Many DNS providers have
 	// a separate server for them.
 	NotifyOverrides []netip.Addr `cbor:"9,keyasint,omitempty"`
 	// PendingAddresses, if not empty, will replace Addresses once the secondary answers there, so

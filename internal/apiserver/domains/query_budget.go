@@ -31,7 +31,7 @@ type QueryBudget struct {
 // AcquireQueryBudget returns a context in which a request can query customers' DNS on behalf of a
 // tenant. The proven argument reports whether the domain has ever been verified, which raises the
 // priority of the queries. AcquireQueryBudget fails if the tenant has exceeded its query limit.
-// Otherwise the caller must call Done on the budget after its last query.
+// Otherwise the caller must call ReleaseAndCharge on the budget after its last query.
 func (c *DNSChecker) AcquireQueryBudget(ctx context.Context, st state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
 	if c.prober == nil {
 		return ctx, QueryBudget{}, request.NotImplemented("", "this node has no resolver to ask customers' DNS with; ask another node")

@@ -62,7 +62,7 @@ type feedCursor struct {
 	// another event with the same number.
 	eventHashPrefix string
 	// scanKind selects the domains to list before the next event: none, all, or those affected by
-	// event seq.
+	// event lastSeenSeq.
 	scanKind     string
 	nextDomainID state.ID // first domain that the scan has not listed yet
 }

@@ -37,7 +37,7 @@ type keyCache struct {
 	keys           map[sealedKeyID]*keyCacheEntry
 	replies        map[replyCacheKey]*cachedReply
 	sweepScheduled bool // a timer will call sweep
-	// lastState is the state of the latest request. generation increases whenever it changes.
+	// lastState is the state of the latest request. stateGeneration increases whenever it changes.
 	lastState       state.State
 	stateGeneration uint64
 }
@@ -57,7 +57,7 @@ type cachedReply struct {
 // A keyRef identifies a private key in the audit and usage records.
 type keyRef struct {
 	domainID                           state.ID
-	domainIDText, domainName, selector string // id is the domain's ID as text
+	domainIDText, domainName, selector string // domainIDText is the domain's ID as text
 	keyID                              uint32
 }
 
