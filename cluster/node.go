@@ -46,8 +46,8 @@ var (
 // queries are answered, and the Raft instance. [Open] sets all exported fields. A Node is safe for
 // concurrent use.
 type Node struct {
-	// Members manages the cluster's membership, and ServingNodes tracks the members that must answer DNS
-	// queries.
+	// Members manages the cluster's membership, and ServingNodes tracks the members that must
+	// answer DNS queries.
 	Members      *Members
 	ServingNodes *ServingNodes
 	// KeyUsage records which DKIM keys are in use.

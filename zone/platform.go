@@ -13,8 +13,8 @@ type Platform struct {
 	apexHash   uint64
 	soaContact Name
 	mname      Name
-	// These are the numbers of bytes that precede the apex in mname and soaContact, or 0 if the name
-	// cannot be compressed.
+	// These are the numbers of bytes that precede the apex in mname and soaContact, or 0 if the
+	// name cannot be compressed.
 	mnamePrefixLen, contactPrefixLen int
 	serial                           uint32
 	block                            recordBlock

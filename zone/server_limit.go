@@ -123,8 +123,9 @@ type prefixCounters struct{ busyThresholdCounter, totalRateCounter atomic.Int64 
 type gcraRate struct {
 	interval int64 // time that one reply adds to a counter
 	burst    int64 // how far a counter may run ahead of the clock
-	// If blocksUntilRateDrops is set, a client that reaches the limit gets no complete replies until its query
-	// rate drops below the limit. Otherwise it keeps getting them at the allowed rate.
+	// If blocksUntilRateDrops is set, a client that reaches the limit gets no complete replies
+	// until its query rate drops below the limit. Otherwise it keeps getting them at the allowed
+	// rate.
 	blocksUntilRateDrops bool
 }
 

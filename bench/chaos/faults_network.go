@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// isolate partitions n from its peers in one or both directions, until healPartition is called. DNS and
-// API clients can still reach n.
+// isolate partitions n from its peers in one or both directions, until healPartition is called. DNS
+// and API clients can still reach n.
 func (t *trial) isolate(n *node, canReceive, canSend bool) error {
 	var errs []error
 	for _, o := range t.otherNodes(n) {

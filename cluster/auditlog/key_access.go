@@ -177,8 +177,8 @@ func (log *KeyAccessLog) writeBatches() {
 	log.writing = false
 }
 
-// writeEntries appends reads to the files. It may read lastSeq and lastHash without holding mu, because
-// nothing else modifies them while the writer is running.
+// writeEntries appends reads to the files. It may read lastSeq and lastHash without holding mu,
+// because nothing else modifies them while the writer is running.
 func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 	var lines []byte
 	seq, hash := log.lastSeq, log.lastHash

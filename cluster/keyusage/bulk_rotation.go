@@ -47,7 +47,8 @@ type deliveriesReply struct {
 	IncompleteUntil int64         `cbor:"3,keyasint"` // deliveries up to this time may be missing
 }
 
-// A deliveryRow is one delivery in a deliveriesReply. SignerIndex is an index into the reply's Signers.
+// A deliveryRow is one delivery in a deliveriesReply. SignerIndex is an index into the reply's
+// Signers.
 type deliveryRow struct {
 	_                struct{} `cbor:",toarray"`
 	Domain           state.ID

@@ -9,8 +9,8 @@ import (
 	"authd/zone"
 )
 
-// A recordLocation is an owner name in a platform zone (platformApex is set) or in a delegated domain (domainID
-// is set). SetRecords follows the same rules in both.
+// A recordLocation is an owner name in a platform zone (platformApex is set) or in a delegated
+// domain (domainID is set). SetRecords follows the same rules in both.
 type recordLocation struct {
 	platformApex zone.Name
 	domainID     ID

@@ -175,8 +175,8 @@ func (t *tables) delegatedZoneSerial(d *Domain) uint32 {
 	return d.Serial + pool.Serial
 }
 
-// unverifyDomains calls unverifyDomain for each domain. The events omit the actor, because the domains
-// may belong to other tenants.
+// unverifyDomains calls unverifyDomain for each domain. The events omit the actor, because the
+// domains may belong to other tenants.
 func (w *writer) unverifyDomains(displaced []*Domain) {
 	w.withoutActor(func() {
 		for _, other := range displaced {

@@ -21,8 +21,8 @@ type domainCodec struct {
 	err      error
 	// formatVersion is the format version of the record. See domainFormatVersion.
 	formatVersion byte
-	// Generated names are not stored. They are derived from domainIDLabel, the domain's ID, and when decoding
-	// from the platform zones in tables.
+	// Generated names are not stored. They are derived from domainIDLabel, the domain's ID, and
+	// when decoding from the platform zones in tables.
 	domainIDLabel idLabel
 	tables        *tables
 }

@@ -64,8 +64,8 @@ type AddDomain struct {
 	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`
 	// ActiveKeys has one key for each algorithm, or is empty if the keys are to be generated later.
-	// StandbyKeys has at most one for each algorithm. In CNAME mode, all are standbys until a DNS check
-	// finds the record of one.
+	// StandbyKeys has at most one for each algorithm. In CNAME mode, all are standbys until a DNS
+	// check finds the record of one.
 	ActiveKeys  []keys.Material `cbor:"13,keyasint"`
 	StandbyKeys []keys.Material `cbor:"14,keyasint"`
 	// CustomerNames are the owner names of the customer's records in CNAME mode. Empty fields get
@@ -187,8 +187,8 @@ type DeleteDomain struct {
 
 func (DeleteDomain) Code() apply.Code { return 44 }
 
-// RestoreDomain is the command that cancels a domain's scheduled deletion. ActiveKeys has a new key for
-// each algorithm whose active key has been removed in the meantime.
+// RestoreDomain is the command that cancels a domain's scheduled deletion. ActiveKeys has a new key
+// for each algorithm whose active key has been removed in the meantime.
 type RestoreDomain struct {
 	ID         ID              `cbor:"1,keyasint"`
 	ActiveKeys []keys.Material `cbor:"2,keyasint"`

@@ -32,8 +32,8 @@ func (st State) NeedsRecordReminder(d *Domain, at int64) bool {
 	return d.NextKeyRecordRequestedAt == 0 && d.IsNextKeyRecordDue(d.Ring(), st.RotationPolicy(d), at)
 }
 
-// updateKeyRecordRequestTime sets or clears d.NextKeyRecordRequestedAt, and reports whether it was newly
-// set.
+// updateKeyRecordRequestTime sets or clears d.NextKeyRecordRequestedAt, and reports whether it was
+// newly set.
 func (w *writer) updateKeyRecordRequestTime(d *Domain, ring keys.Ring) (isNew bool) {
 	isDue := d.IsNextKeyRecordDue(ring, w.rotationPolicy(d), w.time)
 	isNew = isDue && d.NextKeyRecordRequestedAt == 0

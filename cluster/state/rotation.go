@@ -49,15 +49,15 @@ type BulkRotation struct {
 	// NumDomainsStarted counts the domains that the cursor has passed. Each of them is also counted
 	// in one of the next four fields. Waiting domains wait for their next key, and Switched ones
 	// have activated it. Skipped domains are being deleted, belong to a suspended tenant, have a
-	// pending emergency, or have nothing to rotate. NumAbandoned domains stopped waiting because they
-	// were deleted or another rotation took over.
+	// pending emergency, or have nothing to rotate. NumAbandoned domains stopped waiting because
+	// they were deleted or another rotation took over.
 	NumDomainsStarted uint32 `cbor:"30,keyasint"`
 	Waiting           uint32 `cbor:"31,keyasint"`
 	Switched          uint32 `cbor:"32,keyasint"`
 	Skipped           uint32 `cbor:"33,keyasint"`
 	NumAbandoned      uint32 `cbor:"34,keyasint"`
-	// NumAwaitingNewStandby counts the switched domains that have no standby key yet, and NumWithNewStandby
-	// those that have one again.
+	// NumAwaitingNewStandby counts the switched domains that have no standby key yet, and
+	// NumWithNewStandby those that have one again.
 	NumAwaitingNewStandby uint32 `cbor:"35,keyasint"`
 	NumWithNewStandby     uint32 `cbor:"36,keyasint"`
 	// RolledBack and NotRolledBack count the domains that a rollback has processed, by outcome.

@@ -40,7 +40,8 @@ type keyPrefetcher struct {
 	// suspendedDomains contains the From: domains of suspended tenants. A parent domain's key must
 	// not sign for them.
 	suspendedDomains map[keyQuery]bool
-	// capacity limits the entries in sets and pendingFingerprints, and divides them among registered domains.
+	// capacity limits the entries in sets and pendingFingerprints, and divides them among
+	// registered domains.
 	capacity *fairqueue.Semaphore
 	// seenInInitialListing contains the queries seen so far in the feed's initial listing. It is
 	// nil until the first listing begins.

@@ -11,7 +11,8 @@ import (
 // mayReplaceVendorKey reports whether authd's key may now replace the vendor's own key, for a
 // domain that the configuration lets the connector adopt. The first adopted domain is a canary: the
 // others wait until the vendor has found its record, so that an unforeseen failure affects only one
-// customer. While a domain waits, mayReplaceVendorKey checks once a day whether the vendor signs for it.
+// customer. While a domain waits, mayReplaceVendorKey checks once a day whether the vendor signs
+// for it.
 func (q *reconciler) mayReplaceVendorKey(ctx context.Context, d *storedDomain) (bool, error) {
 	if time.Since(d.WaitingSince) >= maxReadyRecheckInterval {
 		var remote domainAtVendor

@@ -82,8 +82,8 @@ type reconcilerConfig struct {
 type domainEntry struct {
 	storedDomain
 	listedInFeed bool // the feed lists keys for the domain
-	// usesImportedKey is set, and listedInFeed is not, while the domain signs with an imported key. Other
-	// domains may share that key, so the vendor never gets it.
+	// usesImportedKey is set, and listedInFeed is not, while the domain signs with an imported key.
+	// Other domains may share that key, so the vendor never gets it.
 	usesImportedKey bool
 	// delegated is set if authd can publish any kind of record in the domain, not only keys.
 	delegated               bool

@@ -38,8 +38,8 @@ type ApplyRequest struct {
 	// Domain is the zone at the provider, and Host is an optional subdomain in it. The template's
 	// records are relative to both.
 	Domain, Host string
-	// ID and LabelSuffix are the values of the template's variables. LabelSuffix is empty if the domain has
-	// custom labels.
+	// ID and LabelSuffix are the values of the template's variables. LabelSuffix is empty if the
+	// domain has custom labels.
 	ID, LabelSuffix string
 	// Account is the name of the platform account that will send mail. The provider shows it on the
 	// consent page.

@@ -27,8 +27,8 @@ type startupFault struct {
 	injectScript string
 	needsMount   bool
 	busyPort     int // port on the node's address that another program holds, or 0
-	// wantIssueCode is the code of the issue that the node must report, or "" for none. wantIssueMessage
-	// is a substring of that issue's message.
+	// wantIssueCode is the code of the issue that the node must report, or "" for none.
+	// wantIssueMessage is a substring of that issue's message.
 	wantIssueCode, wantIssueMessage string
 }
 

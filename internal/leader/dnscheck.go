@@ -106,8 +106,8 @@ type pendingDNSFailure struct {
 	firstObservedAt        int64 // time of the check that first observed it
 	heldBySelfPreservation bool  // held back by self-preservation
 	// confirmingHelperIndex is nonzero if the leader reached no name server and a helper observed
-	// the failure. A third node must then confirm it, and confirmingHelperIndex is that node's index for
-	// [Node.CallHelperNode]. If it is zero, any other node may confirm.
+	// the failure. A third node must then confirm it, and confirmingHelperIndex is that node's
+	// index for [Node.CallHelperNode]. If it is zero, any other node may confirm.
 	confirmingHelperIndex int
 }
 

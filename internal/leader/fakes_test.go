@@ -36,8 +36,8 @@ type fakeCustomerDNS struct {
 	// behavior of each server.
 	timeoutPercent   int
 	behaviorOfServer func(server int) serverBehavior
-	// hideAllRecords makes every record appear to be missing. unreachableZones holds the zones that no
-	// server answers for.
+	// hideAllRecords makes every record appear to be missing. unreachableZones holds the zones that
+	// no server answers for.
 	hideAllRecords   bool
 	unreachableZones map[zone.Name]bool
 	traceCalls       []traceCall // one for each call of Trace

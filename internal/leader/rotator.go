@@ -70,8 +70,8 @@ type rotator struct {
 	wakeCh             chan struct{}
 	propagationBatches chan taskBatch
 	revocationBatches  chan taskBatch
-	// The next round starts after taskCursor, and lookAhead continues after lookaheadCursor. Only the
-	// goroutine of run uses them.
+	// The next round starts after taskCursor, and lookAhead continues after lookaheadCursor. Only
+	// the goroutine of run uses them.
 	taskCursor, lookaheadCursor state.DueTask
 
 	// mu guards the fields below.
@@ -144,8 +144,8 @@ type roundWork struct {
 	needNewKey           []state.DueTask // need a new key
 	needPropagationCheck taskBatch       // need a propagation check
 	needUsageCheck       taskBatch       // need key usage from all nodes
-	// domainsNeedingKey holds the domains in needNewKey. A domain gets one key per round, because each
-	// key is sealed for the next position in its ring.
+	// domainsNeedingKey holds the domains in needNewKey. A domain gets one key per round, because
+	// each key is sealed for the next position in its ring.
 	domainsNeedingKey map[state.ID]bool
 	keyQuota          *fairqueue.Semaphore // divides needNewKey among tenants
 	st                state.State

@@ -106,7 +106,8 @@ type domainEventQueue struct {
 	// numEarlyRetries counts how often the backoff was cut short because the receiver accepted
 	// another event. If it rejects this event every time, the event itself is the cause.
 	numEarlyRetries int
-	// notBefore is the end of the receiver's Retry-After. Unlike the backoff, it is never cut short.
+	// notBefore is the end of the receiver's Retry-After. Unlike the backoff, it is never cut
+	// short.
 	notBefore time.Time
 }
 
@@ -115,8 +116,8 @@ type WebhookDelivery struct {
 	Webhook accounts.Webhook
 	ID      string      // the same for all attempts and leaders
 	State   state.State // the current state
-	// Event is nil for a notice that the events FirstMissingSeq through LastMissingSeq are no longer available. FirstMissingSeq is 0
-	// if a restored backup replaced all events.
+	// Event is nil for a notice that the events FirstMissingSeq through LastMissingSeq are no
+	// longer available. FirstMissingSeq is 0 if a restored backup replaced all events.
 	Event                           *audit.Event
 	FirstMissingSeq, LastMissingSeq uint64
 

@@ -311,8 +311,8 @@ func (p *process) prepareWithoutDataDir() (keks keys.KEKStore, source keys.PairS
 }
 
 // readConfiguredFiles reads the files that the configuration names, and writes nothing. Customers'
-// mail depends on DNS answers, so errors in files that DNS does not need are added to p.nonFatalFileErrs
-// instead of being returned.
+// mail depends on DNS answers, so errors in files that DNS does not need are added to
+// p.nonFatalFileErrs instead of being returned.
 func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 	if len(p.config.Keys.KEKCommand) > 0 {
 		p.kekCommandStore = newCommandKEKStore(p.config.runKEKCommand)

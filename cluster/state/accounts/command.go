@@ -75,9 +75,9 @@ type RotateWebhookSecret struct {
 
 func (RotateWebhookSecret) Code() apply.Code { return 34 }
 
-// SetWebhook is the command that resumes or disables a webhook. If ResumeAfterSeq is not nil, delivery
-// continues after that event. A nonempty DisableReason disables the webhook, provided that its
-// revision still equals Revision.
+// SetWebhook is the command that resumes or disables a webhook. If ResumeAfterSeq is not nil,
+// delivery continues after that event. A nonempty DisableReason disables the webhook, provided that
+// its revision still equals Revision.
 type SetWebhook struct {
 	ID             string  `cbor:"1,keyasint"`
 	ResumeAfterSeq *uint64 `cbor:"2,keyasint,omitempty"`

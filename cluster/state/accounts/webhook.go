@@ -8,8 +8,8 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// A Webhook is a URL to which the leader delivers events. It has no queue of its own: LastDeliveredSeq is a
-// cursor into the audit log.
+// A Webhook is a URL to which the leader delivers events. It has no queue of its own:
+// LastDeliveredSeq is a cursor into the audit log.
 type Webhook struct {
 	ID     string `cbor:"1,keyasint"`
 	URL    string `cbor:"2,keyasint"`
@@ -31,8 +31,8 @@ type Webhook struct {
 	// DisabledReason explains why the webhook is disabled. It is empty for an enabled webhook.
 	DisabledReason string `cbor:"11,keyasint,omitempty"`
 	DisabledAt     int64  `cbor:"12,keyasint,omitempty"`
-	// CursorRevision is incremented when LastDeliveredSeq is changed other than by a delivery, so that stale
-	// progress from the leader cannot undo the change.
+	// CursorRevision is incremented when LastDeliveredSeq is changed other than by a delivery, so
+	// that stale progress from the leader cannot undo the change.
 	CursorRevision uint32 `cbor:"13,keyasint,omitempty"`
 	// RestoreNoticePending is set after a backup was restored, until the receiver has been
 	// notified. That notice precedes all other events.

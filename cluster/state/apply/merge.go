@@ -5,8 +5,8 @@ import "reflect"
 // ThreeWayMerge performs a three-way merge, so that concurrent edits to different fields both
 // succeed. The client read base and edited it to desired, and current is the stored object. The
 // result is current with those fields replaced in which base and desired differ. If a slice has
-// also changed concurrently, ThreeWayMerge applies only the client's additions and removals. If base is
-// nil, ThreeWayMerge returns desired.
+// also changed concurrently, ThreeWayMerge applies only the client's additions and removals. If
+// base is nil, ThreeWayMerge returns desired.
 func ThreeWayMerge[T any](current T, base *T, desired T) T {
 	if base == nil {
 		return desired

@@ -173,8 +173,8 @@ func (l *Log) HashAt(seq uint64) (h Hash, ok bool) {
 	return h, ok
 }
 
-// A ChainEnds describes the ends of a Log's hash chain in a snapshot. HeadSeq and HeadHash identify the
-// last event, and LastEvictedHash is the hash of the last evicted one.
+// A ChainEnds describes the ends of a Log's hash chain in a snapshot. HeadSeq and HeadHash identify
+// the last event, and LastEvictedHash is the hash of the last evicted one.
 type ChainEnds struct {
 	HeadSeq         uint64 `cbor:"1,keyasint"`
 	HeadHash        Hash   `cbor:"2,keyasint"`

@@ -60,8 +60,8 @@ type AdmitNode struct {
 
 func (AdmitNode) Code() apply.Code { return 14 }
 
-// CloseInvitation is the command that deletes a node's invitation. NodeRemoved means that the node has
-// left the cluster, and also clears its status as a permanent nonvoter.
+// CloseInvitation is the command that deletes a node's invitation. NodeRemoved means that the node
+// has left the cluster, and also clears its status as a permanent nonvoter.
 type CloseInvitation struct {
 	ID          string `cbor:"1,keyasint"`
 	NodeRemoved bool   `cbor:"2,keyasint,omitempty"`

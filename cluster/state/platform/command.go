@@ -102,8 +102,8 @@ type RemoveSecondary struct {
 func (RemoveSecondary) Code() apply.Code { return 23 }
 
 // RecordSecondaryStatus is the command that stores whether a secondary is ready for the NS records
-// (ListedInNS), and whether an operator has marked it down, so that propagation checks skip it. A nil
-// field leaves the value unchanged.
+// (ListedInNS), and whether an operator has marked it down, so that propagation checks skip it. A
+// nil field leaves the value unchanged.
 type RecordSecondaryStatus struct {
 	Name       string `cbor:"1,keyasint"`
 	ListedInNS *bool  `cbor:"2,keyasint,omitempty"`

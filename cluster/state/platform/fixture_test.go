@@ -22,8 +22,8 @@ type fixture struct {
 	cfg     *Config
 	secrets nodes.Nodes
 	tenants []string
-	// domainIDByName maps domain names to IDs, and domainIDByBoundName maps names in platform zones to the IDs of
-	// the domains to which they are bound.
+	// domainIDByName maps domain names to IDs, and domainIDByBoundName maps names in platform zones
+	// to the IDs of the domains to which they are bound.
 	domainIDByName, domainIDByBoundName map[zone.Name]string
 	// tombstonedNames lists the names that were bound to deleted domains.
 	tombstonedNames []zone.Name

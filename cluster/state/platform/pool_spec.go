@@ -46,8 +46,8 @@ type PoolSpec struct {
 	// [PoolSpec.NeedsWildcard].
 	AskForDKIMWildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
 	// VendorNeedsDKIMWildcard is true if Vendor cannot sign without *._domainkey. The API derives
-	// it from Vendor. It is separate from AskForDKIMWildcard so that it ends when the pool changes its
-	// vendor.
+	// it from Vendor. It is separate from AskForDKIMWildcard so that it ends when the pool changes
+	// its vendor.
 	VendorNeedsDKIMWildcard bool `cbor:"25,keyasint,omitempty"`
 	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
 	// all mail of the pool.

@@ -31,8 +31,8 @@ type Secondary struct {
 	// SignsZones is set if the secondary signs the platform zones with DNSSEC. At most one does,
 	// and the others transfer the zones from it.
 	SignsZones bool `cbor:"8,keyasint,omitempty"`
-	// NotifyOverrides, if not empty, receives NOTIFY messages instead of Addresses. Many DNS providers have
-	// a separate server for them.
+	// NotifyOverrides, if not empty, receives NOTIFY messages instead of Addresses. Many DNS
+	// providers have a separate server for them.
 	NotifyOverrides []netip.Addr `cbor:"9,keyasint,omitempty"`
 	// PendingAddresses, if not empty, will replace Addresses once the secondary answers there, so
 	// that a typo never reaches resolvers.

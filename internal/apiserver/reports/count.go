@@ -257,10 +257,10 @@ func (t *reportTotals) addRow(addRow *api.ReportRow) {
 	t.failuresBySource[failingSource{d, source}] += addRow.Count
 }
 
-// reclassifyUnalignedFailures moves the row's failed signatures from Failed to FailedFromOtherServers in
-// their keys' totals, unless the mail passed SPF for the customer's domain. Mailing lists modify
-// messages, and an attacker can copy a customer's signature into a message and send it to their own
-// mailbox.
+// reclassifyUnalignedFailures moves the row's failed signatures from Failed to
+// FailedFromOtherServers in their keys' totals, unless the mail passed SPF for the customer's
+// domain. Mailing lists modify messages, and an attacker can copy a customer's signature into a
+// message and send it to their own mailbox.
 func (t *reportTotals) reclassifyUnalignedFailures(row *api.ReportRow) {
 	for name, passed := range dmarc.DKIMResultsByKey(row) {
 		pos, ok := t.keyPositions[name]

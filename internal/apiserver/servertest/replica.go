@@ -320,8 +320,8 @@ func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...z
 	return r.PropagationErr
 }
 
-// Status returns r.Members. Unless r.OmitDefaultBackupStatus is set, the first node reports a recent
-// backup, so that tests see no issue about backups.
+// Status returns r.Members. Unless r.OmitDefaultBackupStatus is set, the first node reports a
+// recent backup, so that tests see no issue about backups.
 func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 	members := slices.Clone(r.Members)
 	if !r.OmitDefaultBackupStatus && len(members) > 0 {
@@ -424,7 +424,8 @@ func (r *Replica) TransferLeadership(_ context.Context, id string) error {
 	return nil
 }
 
-// Save writes a snapshot to w. If r.FailKeyOpensAndSnapshots is set, it fails after a partial write.
+// Save writes a snapshot to w. If r.FailKeyOpensAndSnapshots is set, it fails after a partial
+// write.
 func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
 	if r.FailKeyOpensAndSnapshots {
 		io.WriteString(w, "half an im")
