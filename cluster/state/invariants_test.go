@@ -310,7 +310,7 @@ func dumpUsageCounts(t *tables) string {
 		fmt.Fprintln(&b, "pool", p.ID, p.DomainCount(), intField(p, "numCNAMEDomains"))
 	}
 	for s := range t.platformConfig.NameServers() {
-		fmt.Fprintln(&b, "server", s.Label, intField(s, "numDomains"))
+		fmt.Fprintln(&b, "server", s.Label, intField(s, "domains"))
 	}
 	for e := range t.accounts.Tenants("") {
 		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.UnprovenDomainCount, e.BytesOverDomainAllowance)

@@ -56,7 +56,7 @@ func TestClientCoversEveryOperation(t *testing.T) {
 				case paramType == reflect.TypeFor[api.RecordOwner]():
 					args = append(args, reflect.ValueOf(owner))
 				case paramType.Kind() == reflect.String:
-					args = append(args, reflect.ValueOf("x"))
+					args = append(args, reflect.ValueOf("x").Convert(paramType))
 				case m.Type().IsVariadic() && k == m.Type().NumIn()-1:
 				default:
 					args = append(args, reflect.Zero(paramType))
