@@ -81,7 +81,7 @@ type Client struct {
 // ErrUnreachable indicates that the client could not connect to any node, so nothing was changed.
 var ErrUnreachable = errors.New("no node can be reached")
 
-// An nodeEndpoint is the base URL and HTTP client for one node.
+// A nodeEndpoint is the base URL and HTTP client for one node.
 type nodeEndpoint struct {
 	base *url.URL
 	http *http.Client

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A unreachablePeers lets replication to a peer resume as soon as the peer is reachable again.
+// An unreachablePeers lets replication to a peer resume as soon as the peer is reachable again.
 //
 // hashicorp/raft backs off after each failed attempt, for up to ten seconds. A restarted node would
 // wait that long before it could open its DNS listeners. The transport therefore blocks Raft's next

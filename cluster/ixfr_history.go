@@ -31,7 +31,7 @@ type ixfrHistory struct {
 	totalChangedDomains int // sum over entries
 }
 
-// A ixfrHistoryEntry is a state with the number of domains that changed since the previous entry.
+// An ixfrHistoryEntry is a state with the number of domains that changed since the previous entry.
 // Only the old answers of those domains make the previous entry use additional memory.
 type ixfrHistoryEntry struct {
 	state.State

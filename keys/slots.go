@@ -104,7 +104,7 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 	return 0, &notReady
 }
 
-// A IDAndSelector is the ID and selector that a new key will have in a ring. The private key must
+// An IDAndSelector is the ID and selector that a new key will have in a ring. The private key must
 // be sealed for them.
 type IDAndSelector struct {
 	ID       uint32

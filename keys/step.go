@@ -314,7 +314,7 @@ func (r Ring) rollBackTo(i int, at int64, p Policy) (Ring, error) {
 		return Ring{}, errors.New("it is retired and not the key that the active one replaced")
 	}
 	if !r.isResolvable(k) {
-		// This applies even in an emergency rotation, where a standby need not be resolvable.
+		// Unlike a standby, a retired key must be resolvable even in an emergency rotation.
 		return Ring{}, unresolvableError(k)
 	}
 	if isUnconfirmedReplacement(k) {

@@ -97,7 +97,7 @@ func TestClientKeepsExhaustedConnectionForReservedQueries(t *testing.T) {
 		t.Fatal(err)
 	}
 	if cc.reserveQueries(maxClientQueriesPerConn) {
-		t.Fatal("reserveQueries(maxQueriesPerConn) = true, want false")
+		t.Fatal("reserveQueries(maxClientQueriesPerConn) = true, want false")
 	}
 	if _, err := cc.exchange(ctx, questions); err != nil {
 		t.Fatalf("exchange() = %v, want nil", err)

@@ -70,7 +70,7 @@ type nameLocation struct {
 
 const refIndexQuestion = -1
 
-// A rrsetRefKind selects how an rrsetRef is written to the reply.
+// An rrsetRefKind selects how an rrsetRef is written to the reply.
 type rrsetRefKind uint8
 
 const (

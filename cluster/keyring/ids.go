@@ -24,7 +24,7 @@ const (
 	idMACSize    = 5
 )
 
-// An DomainIDProof is the result of verifying a domain ID against a name and a tenant.
+// A DomainIDProof is the result of verifying a domain ID against a name and a tenant.
 type DomainIDProof uint8
 
 const (

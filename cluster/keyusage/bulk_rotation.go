@@ -250,7 +250,7 @@ func (t *Tracker) DomainsWithKeyFetches(ctx context.Context, first, until int, s
 	return slices.Collect(maps.Keys(t.collectDeliveries(ctx, req, since, make(map[Signer]SignerActivity), make(map[string]bool))))
 }
 
-// A oldKeySignerSearch accumulates the signers that use an old key of any domain in a bulk
+// An oldKeySignerSearch accumulates the signers that use an old key of any domain in a bulk
 // rotation.
 type oldKeySignerSearch struct {
 	st              state.State

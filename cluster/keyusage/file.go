@@ -37,7 +37,7 @@ type completeness uint8
 const (
 	completeNone       completeness = 0 // the node may have delivered keys and answered queries since
 	completeDeliveries completeness = 1 // the node has delivered no key since, but may have answered queries
-	completeAll        completeness = 2 // the node has done neither since
+	completeAll        completeness = 2 // the node has delivered no key and answered no query since the save
 )
 
 const (

@@ -75,7 +75,7 @@ func (t *tables) computeExposureRank(d *Domain, ring keys.Ring) int64 {
 // exposureIndexPosition converts a rank to its position in the index indexByKeyExposure, and back.
 func exposureIndexPosition(rank int64) int64 { return exposureRankOpenEnded + 1 - rank }
 
-// An KeyExposureSummary describes the compromised keys of all domains.
+// A KeyExposureSummary describes the compromised keys of all domains.
 type KeyExposureSummary struct {
 	// Domains are domains with exposed keys, starting with those for which no end is planned.
 	Domains []*Domain

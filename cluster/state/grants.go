@@ -80,7 +80,7 @@ func (w *writer) authorizeGrant(d *Domain, g SendingGrant) *apply.Rejection {
 	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
 }
 
-// An domainWithoutGrants is a domain and ring from which endGrants has removed grants. It is not
+// A domainWithoutGrants is a domain and ring from which endGrants has removed grants. It is not
 // stored yet.
 type domainWithoutGrants struct {
 	domain         *Domain

@@ -54,7 +54,7 @@ func (idem Idempotency) isSet() bool { return idem != Idempotency{} }
 // result that a command can add, and is small enough to cost nothing.
 const maxResultsEvictedPerTrim = 8
 
-// A idempotencyCache holds the results of commands with an idempotency key, limited by
+// An idempotencyCache holds the results of commands with an idempotency key, limited by
 // idempotencyTTL and maxCachedResults. Rejections are not cached: they change nothing, so a retry
 // is evaluated again.
 //

@@ -4,7 +4,7 @@ import (
 	"authd/zone"
 )
 
-// A AnswersDelta identifies the domains, pools and platform zones whose answers changed in one or
+// An AnswersDelta identifies the domains, pools and platform zones whose answers changed in one or
 // more calls of Apply. [State.PublishChangesToIndex] takes the answers themselves from the old and
 // new states.
 type AnswersDelta struct {

@@ -19,7 +19,7 @@ import (
 // ones have been served. Serials track Unix time, so it corresponds to twelve days.
 const serialJumpAfterRestore = 1 << 20
 
-// An versionsBeforeEntry holds the previous versions of the objects that the current log entry has
+// A versionsBeforeEntry holds the previous versions of the objects that the current log entry has
 // changed, to decide which serials to raise.
 type versionsBeforeEntry struct {
 	lastCommandAt   int64 // time of the last successful command

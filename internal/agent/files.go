@@ -59,7 +59,7 @@ type fileWriter struct {
 	lastSyncedUnix atomic.Int64
 }
 
-// A outputDirState describes the contents of an output directory. It contains no private keys.
+// An outputDirState describes the contents of an output directory. It contains no private keys.
 type outputDirState struct {
 	// FeedCursor is the position in the change feed up to which the files are complete.
 	FeedCursor string `json:"next"`

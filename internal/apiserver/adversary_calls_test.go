@@ -17,7 +17,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// An jsonObject is a JSON object.
+// A jsonObject is a JSON object.
 type jsonObject = map[string]any
 
 // sampleDigest is a well-formed SHA-256 digest in base64.
@@ -192,7 +192,7 @@ func (a *attack) collectIDsAndCredentials(reply string) {
 	}
 }
 
-// A argumentGenerator chooses the arguments of one call.
+// An argumentGenerator chooses the arguments of one call.
 type argumentGenerator struct {
 	*attack
 	schemasByName map[string]*jsonSchema

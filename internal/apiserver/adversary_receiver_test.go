@@ -31,7 +31,7 @@ import (
 	"authd/zone"
 )
 
-// A adversarySigner is one of the adversary's ways to sign a message.
+// An adversarySigner is one of the adversary's ways to sign a message.
 type adversarySigner struct {
 	name string
 	sign func() string // returns a signed message, or "" if signing does not work now

@@ -33,7 +33,7 @@ const (
 	stepsAfterCleanUp  = 30
 )
 
-// A attackScenario describes a credential that the adversary holds, and the operator's response.
+// An attackScenario describes a credential that the adversary holds, and the operator's response.
 type attackScenario struct {
 	name              string
 	token             accounts.AccessToken // the zero value means a setup link

@@ -48,7 +48,7 @@ func victimDomains() []string {
 	}
 }
 
-// A adversaryFixture is what all runs share: the initial state, and caches of results that depend
+// An adversaryFixture is what all runs share: the initial state, and caches of results that depend
 // only on their arguments. Runs use it one at a time.
 type adversaryFixture struct {
 	initialEnv        *servertest.Env
@@ -138,7 +138,7 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	return f
 }
 
-// A adversaryWorld is the platform during one run.
+// An adversaryWorld is the platform during one run.
 type adversaryWorld struct {
 	*adversaryFixture
 	*servertest.Env

@@ -18,7 +18,7 @@ import (
 	"authd/api"
 )
 
-// A sesCheckFake simulates the parts of an SES account that the check command uses.
+// An sesCheckFake simulates the parts of an SES account that the check command uses.
 type sesCheckFake struct {
 	*testing.T
 	deniedAction           string // a permission that the access key lacks

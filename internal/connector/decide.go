@@ -6,7 +6,7 @@ import (
 	"authd/api"
 )
 
-// An reconcileAction is the next step for a domain at a vendor.
+// A reconcileAction is the next step for a domain at a vendor.
 type reconcileAction string
 
 const (

@@ -130,7 +130,7 @@ func (d *domainEntry) resetForRecheck() {
 	d.VendorRecordsPublished = false
 }
 
-// An newDomainCounter counts the domains that were added within one minute.
+// A newDomainCounter counts the domains that were added within one minute.
 type newDomainCounter struct {
 	minuteStart time.Time
 	count       int

@@ -67,7 +67,7 @@ func (d *fakeDNS) lookupMX(name string) []string {
 	return d.mx[d.followCNAMEs(name)]
 }
 
-// A sesFake simulates an SES account in one region. It follows the documented rules: it allows one
+// An sesFake simulates an SES account in one region. It follows the documented rules: it allows one
 // call per second, including reads; the last write wins; a key signs only once its record has been
 // found, and mail is unsigned until then; and the bounce host must have exactly one MX record.
 type sesFake struct {

@@ -24,7 +24,7 @@ type vendor interface {
 	listDomains(ctx context.Context, cursor string) (page []vendorListEntry, next string, err error)
 }
 
-// A authdKeyVendor is a vendor that signs with authd's keys.
+// An authdKeyVendor is a vendor that signs with authd's keys.
 type authdKeyVendor interface {
 	vendor
 	// getDomain returns the state of a domain at the vendor. k is the key that should sign. If the
@@ -38,7 +38,7 @@ type authdKeyVendor interface {
 	setBounceHost(ctx context.Context, domain, host string) error
 }
 
-// A ownKeyVendor is a vendor that signs with its own keys and specifies which DNS records it needs.
+// An ownKeyVendor is a vendor that signs with its own keys and specifies which DNS records it needs.
 type ownKeyVendor interface {
 	vendor
 	// requiredRecords returns the records that a domain needs. It changes nothing at the vendor.

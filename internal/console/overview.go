@@ -30,7 +30,7 @@ type overviewPage struct {
 	CanViewAudit     bool
 }
 
-// A attentionItem is a domain or an issue that needs attention.
+// An attentionItem is a domain or an issue that needs attention.
 type attentionItem struct {
 	Badge       badge
 	Name        string

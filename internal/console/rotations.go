@@ -218,7 +218,7 @@ func rotationStageRows(r api.BulkRotation) (out []rotationStageRow) {
 	return out
 }
 
-// An rotationOutcomesPage is the data of the page that lists the outcome for each domain of a bulk
+// A rotationOutcomesPage is the data of the page that lists the outcome for each domain of a bulk
 // rotation.
 type rotationOutcomesPage struct {
 	Name, Path string

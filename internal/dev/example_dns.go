@@ -63,7 +63,7 @@ func initialDemoRecords(domain string) []demoRecord {
 	}
 }
 
-// An fakeDNSProvider is a simulated DNS provider. It stores customers' records and runs a name
+// A fakeDNSProvider is a simulated DNS provider. It stores customers' records and runs a name
 // server for them, and a [dnsControlPanel] edits them. It answers REFUSED for a zone that has no
 // records.
 type fakeDNSProvider struct {

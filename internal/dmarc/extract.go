@@ -30,7 +30,7 @@ const (
 	maxHeaderSize        = 1 << 20 // in bytes; parsed, short fields take 30 times as much
 )
 
-// An reportExtractor finds and parses the report in a MIME message.
+// A reportExtractor finds and parses the report in a MIME message.
 type reportExtractor struct {
 	sender              api.ReportSender // of the outermost message; nested ones are not verified
 	maxDecompressedSize int              // in bytes after decompression

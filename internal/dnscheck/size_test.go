@@ -14,7 +14,7 @@ import (
 	"authd/zone"
 )
 
-// An maxSizeAnswerProber is a Prober that answers every question with the most data that package
+// A maxSizeAnswerProber is a Prober that answers every question with the most data that package
 // dnsprobe can return.
 type maxSizeAnswerProber struct{ fixedViewsProber }
 

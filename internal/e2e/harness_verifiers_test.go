@@ -110,7 +110,7 @@ func (v *dkimVerifiers) scanWithRspamd(text []byte) (result rspamdResult, err er
 	return result, err
 }
 
-// A ownMailServerVendor is a platform's own mail server. It signs with keys from the local agent,
+// An ownMailServerVendor is a platform's own mail server. It signs with keys from the local agent,
 // as described under "Your own program" in docs/signing.md.
 type ownMailServerVendor struct{ *mailHost }
 

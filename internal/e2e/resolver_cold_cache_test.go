@@ -231,7 +231,7 @@ func hostAddressRecords(owner string, n int) string {
 	return fmt.Sprintf("%s A 192.0.2.%d\n%s AAAA 2001:db8::%d\n", owner, n, owner, n)
 }
 
-// A upstreamQueryCount is the number of upstream queries for one lookup. The total includes those
+// An upstreamQueryCount is the number of upstream queries for one lookup. The total includes those
 // that the resolver sends in the background after it has answered.
 type upstreamQueryCount struct {
 	untilAnswer, total int

@@ -29,7 +29,7 @@ type sesScenarioStep struct {
 	allowKeyResend     bool                          // SES gave up on a domain, so it must be sent the same key again
 }
 
-// A expectedMailStatus is the expected mail state of a domain, with the code of its problem, if
+// An expectedMailStatus is the expected mail state of a domain, with the code of its problem, if
 // any, and a substring of the message.
 type expectedMailStatus struct {
 	state                api.MailState

@@ -14,7 +14,7 @@ import (
 	"syscall"
 )
 
-// A AtomicDir changes the files of one directory in atomic steps, so that a reader can use them
+// An AtomicDir changes the files of one directory in atomic steps, so that a reader can use them
 // after any step. File names are relative to the directory.
 //
 // The process may run as root while the directory belongs to the mail server's user. A Dir

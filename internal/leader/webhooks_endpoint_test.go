@@ -12,7 +12,7 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// An webhookFixture is a webhook endpoint together with a node that emits events, and a fake clock.
+// A webhookFixture is a webhook endpoint together with a node that emits events, and a fake clock.
 type webhookFixture struct {
 	*testing.T
 	*webhookEndpoint

@@ -14,6 +14,6 @@
 // The package does not depend on what is stored. Package state uses it for the replicated data.
 package cow
 
-// An ForkID identifies the fork that allocated a node. A fork modifies its own nodes in place, and
+// A ForkID identifies the fork that allocated a node. A fork modifies its own nodes in place, and
 // copies all others before writing.
 type ForkID struct{ _ byte } // nonzero size, so that each Owner has a distinct address

@@ -18,7 +18,7 @@ import (
 	"authd/zone"
 )
 
-// An mailExplainer diagnoses why mail from an address fails. It follows the path of a message from
+// A mailExplainer diagnoses why mail from an address fails. It follows the path of a message from
 // its From address to its receivers, and stops at the first problem.
 //
 // It runs the steps of [mailEvaluator], which every view of a domain shares, and adds steps that

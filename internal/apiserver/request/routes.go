@@ -69,7 +69,7 @@ const (
 	TagSetup     = "Set-up page"
 )
 
-// A openAPISection is a section of an OpenAPI document. Each operation has the tag of one section.
+// An openAPISection is a section of an OpenAPI document. Each operation has the tag of one section.
 type openAPISection struct{ tag, description string }
 
 // applicationOpenAPISections returns the sections of openapi.json.

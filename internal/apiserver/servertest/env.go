@@ -149,7 +149,7 @@ func (e *Env) SetDNSVerification(enabled bool) {
 	}
 }
 
-// AddToken adds an access token directly to the state, stores its secret in e.Tokens, and returns
+// AddToken adds an access token directly to the state, stores its secret in e.TokensByScope, and returns
 // the secret.
 func (e *Env) AddToken(access accounts.AccessToken) string {
 	e.Helper()

@@ -54,7 +54,7 @@ func (e *Env) AddSetupLink(domain string) string {
 }
 
 // RequestSetup sends GET /v1/setup with the secret of a setup link, which it also stores as
-// e.Tokens["link"].
+// e.TokensByScope["link"].
 func (e *Env) RequestSetup(secret string) Response {
 	e.Helper()
 	e.TokensByScope["link"] = secret
@@ -77,7 +77,7 @@ func (e *Env) AdvanceRotations() {
 }
 
 // AddDomainWithSetupLink enables DNS verification, adds a domain, and stores the secret of a setup
-// link for it as e.Tokens["link"].
+// link for it as e.TokensByScope["link"].
 func (e *Env) AddDomainWithSetupLink(tenant, domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
 	e.SetDNSVerification(true)
@@ -86,7 +86,7 @@ func (e *Env) AddDomainWithSetupLink(tenant, domain string, mode api.DomainMode)
 	return d
 }
 
-// GetSetup returns the setup data for the link in e.Tokens["link"].
+// GetSetup returns the setup data for the link in e.TokensByScope["link"].
 func (e *Env) GetSetup() api.Setup {
 	e.Helper()
 	resp := e.DoAs("link", "GET", "/v1/setup", "")
