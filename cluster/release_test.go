@@ -84,7 +84,7 @@ func TestDataOfNewerReleaseIsLeftUntouched(t *testing.T) {
 		_, recoverErr := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger)
 		for op, err := range map[string]error{"start": openErr, "recovery": recoverErr, "check": CheckDataDir(dir)} {
 			if !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install") {
-				t.Errorf("%s of a newer release: %s = %v, want ErrOtherRelease with the remedy", name, op, err)
+				t.Errorf("%s of a newer release: %s = %v, want ErrIncompatibleRelease with the remedy", name, op, err)
 			}
 			if name == "the storage version file" && !strings.Contains(err.Error(), "v7.0.0") {
 				t.Errorf("%s = %v, want an error that names v7.0.0", op, err)
@@ -111,10 +111,10 @@ func TestLogEntryOfNewerReleaseIsKept(t *testing.T) {
 	must(t, store.Applied.Update(func(v *disk.Position) { v.AppliedIndex = last }))
 	must(t, store.Close())
 	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) || strings.Contains(err.Error(), "delete") {
-		t.Errorf("Open() = %v, want ErrOtherRelease without advice to delete the data", err)
+		t.Errorf("Open() = %v, want ErrIncompatibleRelease without advice to delete the data", err)
 	}
 	if _, err := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger); !errors.Is(err, state.ErrIncompatibleRelease) {
-		t.Errorf("OpenRecovery() = %v, want ErrOtherRelease", err)
+		t.Errorf("OpenRecovery() = %v, want ErrIncompatibleRelease", err)
 	}
 	store = c.openDisk("node-1")
 	must(t, store.Log.StoreLog(&original))
@@ -132,7 +132,7 @@ func TestKeyUsageFileOfNewerReleaseIsKept(t *testing.T) {
 	text := append(sum[:], body...)
 	must(t, os.WriteFile(path, text, 0o600))
 	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) {
-		t.Errorf("Open() = %v, want ErrOtherRelease", err)
+		t.Errorf("Open() = %v, want ErrIncompatibleRelease", err)
 	}
 	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, text) {
 		t.Errorf("key usage file changed (read error %v), want it untouched", err)
@@ -164,7 +164,7 @@ func TestFollowerRejectsSnapshotOfNewerReleaseByHeader(t *testing.T) {
 		t.Fatal("follower was not fenced after receiving an unreadable snapshot")
 	}
 	if err := n.fence.err(); !errors.Is(err, state.ErrIncompatibleRelease) {
-		t.Errorf("fence error = %v, want ErrOtherRelease", err)
+		t.Errorf("fence error = %v, want ErrIncompatibleRelease", err)
 	}
 	if n.disk.Snapshots.BytesReceived() != 0 {
 		t.Errorf("BytesReceived() = %d, want 0", n.disk.Snapshots.BytesReceived())

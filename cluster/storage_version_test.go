@@ -37,7 +37,7 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 		}
 		s.evaluate(2, tc.state, now)
 		if tc.wantReason == "" && (s.BlockedReason != "" || s.HighestCommon.Number != 2) || !strings.Contains(s.BlockedReason, tc.wantReason) {
-			t.Errorf("%s: Next = %d, BlockedReason = %q, want reason %q, or version 2 if there is none", tc.name, s.HighestCommon.Number, s.BlockedReason, tc.wantReason)
+			t.Errorf("%s: HighestCommon = %d, BlockedReason = %q, want reason %q, or version 2 if there is none", tc.name, s.HighestCommon.Number, s.BlockedReason, tc.wantReason)
 		}
 	}
 }
@@ -97,10 +97,10 @@ func TestCompareStorageVersions(t *testing.T) {
 	raised := peer.Hello{StorageVersion: state.MaxStorageVersion + 1, MaxStorageVersion: state.MaxStorageVersion + 1, Release: "v1.1.0"}
 	upgraded := peer.Hello{StorageVersion: 1, MaxStorageVersion: state.MaxStorageVersion + 1}
 	if err := compareStorageVersions("node-2", old, raised); !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
-		t.Errorf("compareStorageVersions on the outdated node = %v, want ErrOtherRelease with the release to install", err)
+		t.Errorf("compareStorageVersions on the outdated node = %v, want ErrIncompatibleRelease with the release to install", err)
 	}
 	if err := compareStorageVersions("node-1", raised, old); err == nil || errors.Is(err, state.ErrIncompatibleRelease) {
-		t.Errorf("compareStorageVersions on the upgraded node = %v, want an error other than ErrOtherRelease", err)
+		t.Errorf("compareStorageVersions on the upgraded node = %v, want an error other than ErrIncompatibleRelease", err)
 	}
 	if err := errors.Join(compareStorageVersions("node-2", old, upgraded), compareStorageVersions("node-1", upgraded, old)); err != nil {
 		t.Errorf("compareStorageVersions before the raise = %v, want nil", err)

@@ -96,7 +96,7 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 		results, index := mustCommit(t, leader, change.command)
 		questions := state.QuestionsWithChangedAnswers(before, leader.State(), change.command, results[0])
 		if len(questions) == 0 {
-			t.Errorf("%s: ChangedQuestions() is empty, want at least one", change.desc)
+			t.Errorf("%s: QuestionsWithChangedAnswers() is empty, want at least one", change.desc)
 			continue
 		}
 		must(t, stale.WaitApplied(ctx, index))

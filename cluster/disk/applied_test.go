@@ -116,7 +116,7 @@ func TestAppliedIndexRejectsOtherVersion(t *testing.T) {
 	copy(content, slotMagicPrefix+"2 and a layout of its own")
 	must(t, os.WriteFile(path, content, 0o600))
 	if _, err := openAppliedIndexFile(path, nil, nil); !errors.Is(err, state.ErrIncompatibleRelease) {
-		t.Errorf("openAppliedIndexFile() error = %v, want ErrOtherRelease", err)
+		t.Errorf("openAppliedIndexFile() error = %v, want ErrIncompatibleRelease", err)
 	}
 }
 

@@ -76,7 +76,7 @@ func TestUnresolvableZoneNeedsNoCustomerAction(t *testing.T) {
 	}
 	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}) // slot 2 points into this zone
 	if ring := f.domain(id).Ring(); ring.NeedsCustomerRecord(keys.RSA2048) || ring.CustomerDNS.Records[0][1].Found {
-		t.Errorf("Observed = %+v, want slot 2 not found and no customer record needed", ring.CustomerDNS)
+		t.Errorf("CustomerDNS = %+v, want slot 2 not found and no customer record needed", ring.CustomerDNS)
 	}
 	f.observeKeyRecords(id, alias, alias, alias)
 	if r := f.bulkRotation(); r.Waiting != 1 || r.NumAwaitingCustomerRecord != 0 {

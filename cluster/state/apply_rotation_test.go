@@ -133,7 +133,7 @@ func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
 	f.refillStandbyKeys()
 	r = f.bulkRotation()
 	if r.NumWithNewStandby != n || r.NumAwaitingNewStandby != 0 {
-		t.Errorf("Refilled = %d, Refilling = %d; want %d, 0", r.NumWithNewStandby, r.NumAwaitingNewStandby, n)
+		t.Errorf("NumWithNewStandby = %d, NumAwaitingNewStandby = %d; want %d, 0", r.NumWithNewStandby, r.NumAwaitingNewStandby, n)
 	}
 	f.checkInvariants()
 }
@@ -551,7 +551,7 @@ func TestPostponedRevocationExtendsRotationExposure(t *testing.T) {
 		}})
 		k, _ := f.domain(testID(1)).Ring().KeyByID(1)
 		if r := f.bulkRotation(); k.RevocationPostponedUntil <= f.now || r.OldKeysCachedUntil != k.RevocationPostponedUntil+keys.TTLLong {
-			t.Errorf("%s: InUseUntil = %d, ExposedUntil = %d (was %d); want exposure until one TTL after InUseUntil", name, k.RevocationPostponedUntil, r.OldKeysCachedUntil, planned)
+			t.Errorf("%s: RevocationPostponedUntil = %d, OldKeysCachedUntil = %d (was %d); want exposure until one TTL after RevocationPostponedUntil", name, k.RevocationPostponedUntil, r.OldKeysCachedUntil, planned)
 		}
 	}
 }
@@ -569,7 +569,7 @@ func TestBulkRotationCountsKeysRevokedForSlots(t *testing.T) {
 	f.mustApply(AdvanceRotation{testID(98)})
 	r, _ := f.st.Rotations().Get(testID(98))
 	if f.bulkRotation().NumRevokedToFreeSlot != 0 || r.NumRevokedToFreeSlot != 2 || f.keyStage(testID(2), 1) != keys.Revoked || f.keyStage(testID(1), 1) != keys.Retired {
-		t.Errorf("RevokedForSlot = %d (first rotation: %d), key stages = %s, %s; want 2 (0), revoked, retired", r.NumRevokedToFreeSlot, f.bulkRotation().NumRevokedToFreeSlot, f.keyStage(testID(2), 1), f.keyStage(testID(1), 1))
+		t.Errorf("NumRevokedToFreeSlot = %d (first rotation: %d), key stages = %s, %s; want 2 (0), revoked, retired", r.NumRevokedToFreeSlot, f.bulkRotation().NumRevokedToFreeSlot, f.keyStage(testID(2), 1), f.keyStage(testID(1), 1))
 	}
 }
 

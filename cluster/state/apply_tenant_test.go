@@ -80,13 +80,13 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 		return account.BytesOverDomainAllowance
 	}
 	if n := size(); n != 0 {
-		t.Fatalf("ExcessBytes with an ordinary domain = %d, want 0", n)
+		t.Fatalf("BytesOverDomainAllowance with an ordinary domain = %d, want 0", n)
 	}
 	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{rrsetWithManyLabels("a", domain)}})
 	sizeOne := size()
 	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{rrsetWithManyLabels("b", domain)}})
 	if sizeTwo := size(); sizeOne == 0 || sizeTwo <= sizeOne {
-		t.Fatalf("ExcessBytes after each deep record = %d, %d; want positive and increasing", sizeOne, sizeTwo)
+		t.Fatalf("BytesOverDomainAllowance after each deep record = %d, %d; want positive and increasing", sizeOne, sizeTwo)
 	}
 	limit := uint32(size())
 	f.mustApply(accounts.PatchTenant{ID: "acme", MaxMemoryBytes: &limit})
@@ -111,7 +111,7 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 		withActor("own").mustReject(c, apply.KindConflict, "tenant", `"acme"`, fmt.Sprintf("at most %d", limit), "remove records", "ask the operator")
 	}
 	if size() != int(limit) {
-		t.Errorf("ExcessBytes after rejections = %d, want %d", size(), limit)
+		t.Errorf("BytesOverDomainAllowance after rejections = %d, want %d", size(), limit)
 	}
 	withActor("own").mustApply(newAddDomain(testID(3), "send3.customer.test", zone.ModeCNAME, "acme")) // an ordinary domain is still accepted
 	for _, c := range growing {
@@ -128,7 +128,7 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 	withActor("own").mustApply(DeleteDomain{ID: testID(2)})
 	withActor("admin-1").mustApply(DeleteDomain{ID: testID(2), Immediate: true})
 	if n := size(); n != 0 {
-		t.Errorf("ExcessBytes after the removals = %d, want 0", n)
+		t.Errorf("BytesOverDomainAllowance after the removals = %d, want 0", n)
 	}
 	withActor("own").mustApply(growing[0])
 	f.checkInvariants()

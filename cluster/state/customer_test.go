@@ -15,7 +15,7 @@ import (
 func (f *fixture) checkCustomerNames(id ID, want CustomerNames) {
 	f.t.Helper()
 	if got := f.domain(id).CustomerNames; !slices.Equal(got.relativeNames(), want.relativeNames()) {
-		f.t.Errorf("Names = %v, want %v", got, want)
+		f.t.Errorf("CustomerNames = %v, want %v", got, want)
 	}
 }
 

@@ -228,7 +228,7 @@ func TestDomainTransferRemovesExtraRecords(t *testing.T) {
 		t.Error("the former tenant's record is still served")
 	}
 	if len(r.RemovedRecords) != 1 || !slices.Equal(r.RemovedRecords[0].Values(), []string{`"PLANTED"`}) {
-		t.Errorf("Removed = %v, want the record with its value", r.RemovedRecords)
+		t.Errorf("RemovedRecords = %v, want the record with its value", r.RemovedRecords)
 	}
 }
 

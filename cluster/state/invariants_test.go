@@ -247,10 +247,10 @@ func checkRotationCounts(t fataler, st State) {
 			t.Fatalf("rotation %d: NumAwaitingCustomerRecord = %d, want %d", r.Number, r.NumAwaitingCustomerRecord, needsRecord[r.Number])
 		}
 		if r.Waiting != waiting[r.Number] || r.NumAwaitingNewStandby != refilling[r.Number] {
-			t.Fatalf("rotation %d: Waiting = %d, Refilling = %d; want %d, %d", r.Number, r.Waiting, r.NumAwaitingNewStandby, waiting[r.Number], refilling[r.Number])
+			t.Fatalf("rotation %d: Waiting = %d, NumAwaitingNewStandby = %d; want %d, %d", r.Number, r.Waiting, r.NumAwaitingNewStandby, waiting[r.Number], refilling[r.Number])
 		}
 		if r.NumDomainsStarted != r.Waiting+r.Switched+r.Skipped+r.NumAbandoned {
-			t.Fatalf("rotation %d: Started = %d, want the sum of Waiting %d, Switched %d, Skipped %d and Dropped %d", r.Number, r.NumDomainsStarted, r.Waiting, r.Switched, r.Skipped, r.NumAbandoned)
+			t.Fatalf("rotation %d: NumDomainsStarted = %d, want the sum of Waiting %d, Switched %d, Skipped %d and Dropped %d", r.Number, r.NumDomainsStarted, r.Waiting, r.Switched, r.Skipped, r.NumAbandoned)
 		}
 		// Only a planned rotation may finish while domains wait for their customers. See
 		// [BulkRotation.NumDomainsBlockingStage].

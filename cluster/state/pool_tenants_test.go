@@ -120,17 +120,17 @@ func TestKeepPendingPreventsExpiry(t *testing.T) {
 		if d := f.domain(testID(1)); d.State != DomainPending || d.DeleteAt != f.now+pendingDomainTimeout {
 			t.Fatalf("state = %s, DeleteAt = %d; want pending with a renewed timeout", d.State, d.DeleteAt)
 		} else if at := f.st.DomainDeletionTime(d); at != 0 {
-			t.Fatalf("DomainDeletionTime = %d with KeepPending, want 0", at)
+			t.Fatalf("DomainDeletionTime = %d with KeepPendingDomains, want 0", at)
 		}
 	}
 	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
 	f.mustApply(putDedicatedPool("acme"))
 	if d := f.domain(testID(1)); f.st.DomainDeletionTime(d) != d.DeleteAt {
-		t.Error("DomainDeletionTime differs from DeleteAt after KeepPending was turned off")
+		t.Error("DomainDeletionTime differs from DeleteAt after KeepPendingDomains was turned off")
 	}
 	f.advanceClock(pendingDomainTimeout)
 	f.mustApply(ExpireDomain{testID(1)})
 	if _, ok := f.st.Domain(testID(1)); ok {
-		t.Error("domain did not expire after KeepPending was turned off")
+		t.Error("domain did not expire after KeepPendingDomains was turned off")
 	}
 }

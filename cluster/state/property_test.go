@@ -187,7 +187,7 @@ func (r *randomLogRun) apply(entries []Entry) {
 		r.t.Fatal(err)
 	}
 	if results := r.applier.Apply(r.raftIndex, entries); fmt.Sprint(results) != fmt.Sprint(first) {
-		r.t.Fatalf("results of entry %d with a shared Applier = %v, want %v", r.raftIndex, results, first)
+		r.t.Fatalf("results of entry %d with a shared NewApplier = %v, want %v", r.raftIndex, results, first)
 	}
 	r.checkChecksums()
 	r.logWithStateHashes = appendEntryWithStateHash(r.logWithStateHashes, data, r.replicas[0])

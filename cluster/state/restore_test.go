@@ -104,7 +104,7 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 	})
 	for restored := range restoredTables.platformConfig.Pools() {
 		if p, ok := current.PlatformConfig().Pool(restored.ID); ok && restored.RotationPolicy.EffectiveSignerCacheTTL(current.Time()) < p.RotationPolicy.EffectiveSignerCacheTTL(current.Time()) {
-			t.Fatalf("pool %s: EffectiveCacheTTL is shorter than before the restore", restored.ID)
+			t.Fatalf("pool %s: EffectiveSignerCacheTTL is shorter than before the restore", restored.ID)
 		}
 	}
 }

@@ -196,7 +196,7 @@ func TestBulkDrillRevokesNothing(t *testing.T) {
 	f.advanceDueRotations()
 	r, _ := f.st.Rotations().Get(testID(98))
 	if r.Switched != 4 || r.NumRevokedToFreeSlot != 0 {
-		t.Errorf("second drill = %+v, want Switched 4, RevokedForSlot 0", r)
+		t.Errorf("second drill = %+v, want Switched 4, NumRevokedToFreeSlot 0", r)
 	}
 	for i := range uint64(4) {
 		for _, k := range f.domain(testID(i + 1)).Ring().Keys {
@@ -222,7 +222,7 @@ func TestKeyStoreLeakCoversRetiredKeys(t *testing.T) {
 		}
 		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, KeyStoreCompromised: true, OldKeyAction: action, Total: 4}))
 		if r := f.advanceDueRotations(); r.Waiting != 4 || r.NumRevokedToFreeSlot != 0 || r.OldKeysCachedUntil != f.now+exposed+keys.TTLLong {
-			t.Errorf("%s: keys are exposed for %d s, want %d with Waiting 4, RevokedForSlot 0; rotation = %+v", action, r.OldKeysCachedUntil-keys.TTLLong-f.now, exposed, r)
+			t.Errorf("%s: keys are exposed for %d s, want %d with Waiting 4, NumRevokedToFreeSlot 0; rotation = %+v", action, r.OldKeysCachedUntil-keys.TTLLong-f.now, exposed, r)
 		}
 		for i := range uint64(4) {
 			k, _ := f.domain(testID(i + 1)).Ring().KeyByID(1)

@@ -291,7 +291,7 @@ func (sim *simulation) checkFirstActivation(d *Domain, k keys.Key, c Command) {
 		}
 	}
 	if !found || d.Ring().AwaitsNodeConfirmation(k) {
-		sim.t.Fatalf("%s: %T activated first key %d at %s, where the customer's DNS has %s (ConfirmedAt = %d); want a confirmed key whose record was found", d.Name, c, k.ID, k.Selector, last.value, k.ServedByAllAt)
+		sim.t.Fatalf("%s: %T activated first key %d at %s, where the customer's DNS has %s (ServedByAllAt = %d); want a confirmed key whose record was found", d.Name, c, k.ID, k.Selector, last.value, k.ServedByAllAt)
 	}
 	for _, n := range sim.allServers() {
 		for _, name := range sim.keyNamesByDomain[d.ID] {

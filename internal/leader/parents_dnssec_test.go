@@ -229,7 +229,7 @@ func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	first.SignsZones, first.Secret = true, nil
 	n.apply(first)
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 1 || !changes[0].AllServersSign {
-		t.Errorf("parentStatusChanges() with a signing secondary = %+v, want one with FullySigned", changes)
+		t.Errorf("parentStatusChanges() with a signing secondary = %+v, want one with AllServersSign", changes)
 	}
 }
 

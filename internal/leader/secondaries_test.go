@@ -408,7 +408,7 @@ func TestUnsignedSecondaryStaysOutOfNSWhileDSExists(t *testing.T) {
 		n.apply(signer, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
 		time.Sleep(10 * time.Minute)
 		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
-			t.Errorf("ListedAt = %d, state = %+v; want it unlisted and up to date, with a signature problem", n.mustGetTestSecondary(t).ListedInNSAt, c)
+			t.Errorf("ListedInNSAt = %d, state = %+v; want it unlisted and up to date, with a signature problem", n.mustGetTestSecondary(t).ListedInNSAt, c)
 		}
 		s.locked(func() { s.dnssecSigned = true })
 		time.Sleep(2 * maxSerialPollInterval)

@@ -198,7 +198,7 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 		}
 	}
 	if err := extractRecoveryFile(recovery, filepath.Join(root, "third"), true); err == nil || !strings.Contains(err.Error(), "--kek-command") {
-		t.Errorf("unpackRecovery without the command = %v, want an error that names --kek-command", err)
+		t.Errorf("extractRecoveryFile without the command = %v, want an error that names --kek-command", err)
 	}
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {

@@ -91,7 +91,7 @@ func TestLogEvictsOldestEvents(t *testing.T) {
 	}
 	for e := range l.EventsAfter(base) {
 		if e.Seq != base+1 || e.ChainHash(hash).String() != e.Hash {
-			t.Errorf("first retained event has seq %d and hash %s, want seq %d and a hash chained to Base()", e.Seq, e.Hash, base+1)
+			t.Errorf("first retained event has seq %d and hash %s, want seq %d and a hash chained to LastEvicted()", e.Seq, e.Hash, base+1)
 		}
 		break
 	}
@@ -121,7 +121,7 @@ func TestLoadRejectsTamperedEvents(t *testing.T) {
 		}
 	}
 	if _, err := Load(ChainEnds{HeadSeq: 1}, make([]string, 2)); !errors.Is(err, apply.ErrCorrupt) {
-		t.Errorf("Load() with more events than Seq = %v, want ErrCorrupt", err)
+		t.Errorf("Load() with more events than HeadSeq = %v, want ErrCorrupt", err)
 	}
 }
 

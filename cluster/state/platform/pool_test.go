@@ -91,7 +91,7 @@ func TestPoolSPFIncludesAreNormalized(t *testing.T) {
 	}
 	f.MustApply(PutPool{ID: "ses", Spec: s})
 	if p, _ = f.cfg.Pool("ses"); p.AllowSPFIncludes {
-		t.Error("SPFIncludes = true for a pool without include mechanisms, want false")
+		t.Error("AllowSPFIncludes = true for a pool without include mechanisms, want false")
 	}
 }
 

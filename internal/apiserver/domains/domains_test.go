@@ -475,7 +475,7 @@ func TestOwnerNameRoundTrip(t *testing.T) {
 	} {
 		n, err := request.ParseOwnerName("name", text, apex)
 		if err != nil || n.String() != want {
-			t.Errorf("ParseOwner(%q) = %s, %v, want %s", text, n, err, want)
+			t.Errorf("ParseOwnerName(%q) = %s, %v, want %s", text, n, err, want)
 			continue
 		}
 		if again, err := request.ParseOwnerName("name", request.RelativeName(n, apex), apex); err != nil || again != n {
