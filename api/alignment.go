@@ -18,7 +18,7 @@ const (
 
 // Alignment is the reply to GET /v1/alignment.
 type Alignment struct {
-	Result AlignmentResult `json:"result" enum:"own,unknown,foreign_from,foreign_mail_from" doc:"own: the tenant has added the From: domain, so send the message only with a signature. unknown: no domain here signs it, so send it unsigned. foreign_from, foreign_mail_from: that domain aligns with one that the tenant may not use, so reject the message."`
+	Result AlignmentResult `json:"result" enum:"own,unknown,foreign_from,foreign_mail_from" doc:"own: the tenant has added the From domain; send the message only with a signature. unknown: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message."`
 }
 
 // CheckAlignment asks whether tenant may send a message with the given domains in From: and in

@@ -16,8 +16,8 @@ type Compromise struct {
 
 // A CompromisedKey is one key of a [Compromise].
 type CompromisedKey struct {
-	ID       uint32     `json:"id,omitempty" doc:"Absent for keys that the domain no longer has."`
+	ID       uint32     `json:"id,omitempty" doc:"ID of the key. Omitted if the domain no longer has the key."`
 	Selector string     `json:"selector,omitempty" example:"2601-3kfkxn"`
-	Exposure string     `json:"exposure" enum:"signing,published,cached,pasted" doc:"Why its signatures verify. signing: it is the active key. published: authd still serves it. cached: resolvers may still hold it. pasted: it is in a TXT record that only the customer can delete."`
-	Until    *time.Time `json:"until" doc:"When its signatures stop verifying at the latest, if all nodes and secondaries work. Null: not known."`
+	Exposure string     `json:"exposure" enum:"signing,published,cached,pasted" doc:"Reason why the key's signatures still verify. signing: it is the active key. published: authd still serves it. cached: resolvers may still have it cached. pasted: it is in a TXT record that only the customer can delete."`
+	Until    *time.Time `json:"until" doc:"Latest time at which the key's signatures stop verifying, provided that all nodes and secondaries work. Null if unknown."`
 }

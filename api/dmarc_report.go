@@ -10,41 +10,41 @@ import (
 // receiver's results for mail from a domain and its subdomains, usually for one day.
 type DMARCReport struct {
 	Sender   ReportSender `json:"sender"`
-	ID       string       `json:"id" doc:"The receiver's ID of the report. Empty: it has none."`
-	Begin    time.Time    `json:"begin" doc:"The mail arrived from this time on."`
-	End      time.Time    `json:"end" doc:"The mail arrived until this time."`
-	Domain   string       `json:"domain" example:"customer.example" doc:"The domain whose DMARC record asked for the report."`
-	Messages uint64       `json:"messages" doc:"All messages in rows."`
-	Keys     []ReportKey  `json:"keys" nullable:"false" doc:"The DKIM keys of these messages, those with most messages first."`
+	ID       string       `json:"id" doc:"Report ID assigned by the receiver, or empty if there is none."`
+	Begin    time.Time    `json:"begin" doc:"Start of the reporting period."`
+	End      time.Time    `json:"end" doc:"End of the reporting period."`
+	Domain   string       `json:"domain" example:"customer.example" doc:"Domain whose DMARC record requested the report."`
+	Messages uint64       `json:"messages" doc:"Total number of messages in rows."`
+	Keys     []ReportKey  `json:"keys" nullable:"false" doc:"DKIM keys that signed the messages, in descending order of message count."`
 	Rows     []ReportRow  `json:"rows" nullable:"false"`
 }
 
 // A ReportSender identifies the sender of a DMARC report. The address can be forged unless
 // Authenticated is true.
 type ReportSender struct {
-	Address       string `json:"address" example:"noreply-dmarc-support@google.com" doc:"The From: address of the message with the report. Empty: there is only the file."`
-	Authenticated bool   `json:"proven" doc:"The message has a valid DKIM signature that aligns with this address."`
-	Reason        string `json:"why,omitempty" doc:"Why it is not proven."`
-	Retryable     bool   `json:"retry,omitempty" doc:"DNS did not answer. So it may be proven later."`
+	Address       string `json:"address" example:"noreply-dmarc-support@google.com" doc:"From address of the message that carried the report. Empty if only the report file was submitted."`
+	Authenticated bool   `json:"proven" doc:"Whether the message has a valid DKIM signature that aligns with address."`
+	Reason        string `json:"why,omitempty" doc:"Reason why the sender could not be authenticated."`
+	Retryable     bool   `json:"retry,omitempty" doc:"Whether a DNS lookup failed, so that authentication may succeed on a retry."`
 }
 
 // A ReportKey counts the valid and invalid signatures of one DKIM key in a DMARC report.
 type ReportKey struct {
-	Domain   string `json:"domain" example:"send.customer.example" doc:"The d= of the signatures."`
-	Selector string `json:"selector" example:"2611-ab3de7" doc:"Empty: the receiver did not say it."`
-	Passed   uint64 `json:"passed" doc:"Messages whose signature was valid."`
-	Failed   uint64 `json:"failed" doc:"Messages whose signature was not valid, or could not be checked."`
+	Domain   string `json:"domain" example:"send.customer.example" doc:"Signing domain (d=) of the signatures."`
+	Selector string `json:"selector" example:"2611-ab3de7" doc:"Selector of the key, or empty if the receiver did not report it."`
+	Passed   uint64 `json:"passed" doc:"Number of messages with a valid signature."`
+	Failed   uint64 `json:"failed" doc:"Number of messages whose signature was invalid or could not be checked."`
 }
 
 // A ReportRow counts the messages in a DMARC report that have the same source address and results.
 type ReportRow struct {
-	Source     string `json:"source" example:"192.0.2.25" doc:"The address that the mail came from."`
-	Count      uint64 `json:"count" doc:"How many messages."`
-	From       string `json:"from" example:"customer.example" doc:"The domain in their From: header."`
-	DKIMAligns bool   `json:"dkim_aligns" doc:"A valid signature aligned with From:."`
-	SPFAligns  bool   `json:"spf_aligns" doc:"SPF passed, and aligned with From:."`
+	Source     string `json:"source" example:"192.0.2.25" doc:"Source IP address of the messages."`
+	Count      uint64 `json:"count" doc:"Number of messages."`
+	From       string `json:"from" example:"customer.example" doc:"Domain in the From header of the messages."`
+	DKIMAligns bool   `json:"dkim_aligns" doc:"Whether a valid DKIM signature aligned with the From domain."`
+	SPFAligns  bool   `json:"spf_aligns" doc:"Whether SPF passed and aligned with the From domain."`
 
-	DKIM []ReportSignature `json:"dkim" nullable:"false" doc:"The signatures."`
+	DKIM []ReportSignature `json:"dkim" nullable:"false" doc:"DKIM signatures of the messages, with their results."`
 }
 
 // PassesDMARC reports whether the row's messages passed DMARC.
@@ -54,14 +54,14 @@ func (r *ReportRow) PassesDMARC() bool { return r.DKIMAligns || r.SPFAligns }
 type ReportSignature struct {
 	Domain   string `json:"domain"`
 	Selector string `json:"selector"`
-	Result   string `json:"result" example:"pass" doc:"As in RFC 8601: pass, fail, neutral, policy, temperror, permerror or none. Some receivers have words of their own."`
+	Result   string `json:"result" example:"pass" doc:"Verification result as defined in RFC 8601: pass, fail, neutral, policy, temperror, permerror or none. Some receivers report nonstandard values."`
 }
 
 // A SubmitReportResponse is the response to POST /v1/reports.
 type SubmitReportResponse struct {
 	Sender           ReportSender `json:"sender"`
-	Counted          bool         `json:"counted" doc:"The numbers were added to the sums of the domains in the report."`
-	NotCountedReason string       `json:"not_counted,omitempty" doc:"Why they were not."`
+	Counted          bool         `json:"counted" doc:"Whether the report was added to the totals of the domains that it covers."`
+	NotCountedReason string       `json:"not_counted,omitempty" doc:"Reason why the report was not counted."`
 }
 
 // SubmitDMARCReport adds a DMARC aggregate report to the totals of its domains. message is the raw

@@ -8,22 +8,22 @@ import (
 
 // DMARCResults summarizes the DMARC aggregate reports that authd has counted for a domain.
 type DMARCResults struct {
-	Until time.Time `json:"until" doc:"The last day that a report covers."`
+	Until time.Time `json:"until" doc:"Last day covered by a report."`
 
-	Failed      uint32         `json:"failed" doc:"Messages that did not pass DMARC in the last weeks. Others may have sent them."`
+	Failed      uint32         `json:"failed" doc:"Number of messages that failed DMARC in recent weeks, including any sent by third parties."`
 	FailedSince *time.Time     `json:"failed_since"`
-	Sources     []FailedSource `json:"sources" nullable:"false" doc:"The servers that sent most of them."`
+	Sources     []FailedSource `json:"sources" nullable:"false" doc:"Servers that sent the most failing messages."`
 
-	DKIMFailure *DKIMFailure `json:"mail_fails" doc:"Mail fails at a receiver where it passed before."`
+	DKIMFailure *DKIMFailure `json:"mail_fails" doc:"Present if mail fails DKIM at a receiver where it previously passed."`
 }
 
 // A DKIMFailure indicates that a domain's own mail fails DKIM at receivers where it used to pass.
 // Only receivers whose reports have been accurate for three weeks count.
 type DKIMFailure struct {
 	Since     time.Time `json:"since"`
-	Selector  string    `json:"selector" example:"2611-rhrzwr" doc:"The key that signs this mail."`
-	NewKey    bool      `json:"new_key" doc:"It had signed for less than a week, and mail passed with the key before."`
-	Receivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Who sent the reports."`
+	Selector  string    `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
+	NewKey    bool      `json:"new_key" doc:"Whether the key had been active for less than a week, and mail passed with the previous key."`
+	Receivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
 }
 
 // FailureMessage describes the DKIM failure in one sentence. It returns "" if r is nil or there is
@@ -43,14 +43,14 @@ func (r *DMARCResults) FailureMessage() string {
 type FailedSource struct {
 	Address  string `json:"address" example:"203.0.113.9"`
 	Messages uint32 `json:"messages"`
-	Owner    string `json:"whose" enum:"platform,other,unknown" doc:"platform: the SPF record of the domain's pool has the address. other: it does not. unknown: the address may be a mail vendor's, or the pool has no addresses."`
+	Owner    string `json:"whose" enum:"platform,other,unknown" doc:"Owner of the address. platform: it is in the SPF record of the domain's pool. other: it is not. unknown: it may belong to a mail vendor, or the pool lists no addresses."`
 }
 
 // KeyDMARCResults counts the messages signed with one key, according to DMARC reports.
 type KeyDMARCResults struct {
-	Since  time.Time `json:"since" doc:"The first day that a report covers."`
-	Passed uint32    `json:"passed" doc:"Messages whose signature was valid."`
-	Failed uint32    `json:"failed" doc:"Messages whose signature was not valid. A few are normal: mailing lists and forwarders change messages."`
+	Since  time.Time `json:"since" doc:"First day covered by a report."`
+	Passed uint32    `json:"passed" doc:"Number of messages with a valid signature."`
+	Failed uint32    `json:"failed" doc:"Number of messages with an invalid signature. A few failures are normal, because mailing lists and forwarders modify messages."`
 }
 
 // DMARCSummary describes the key's DMARC results in one sentence. It returns "" if there are none

@@ -47,41 +47,41 @@ type Domain struct {
 	Tenant string      `json:"tenant" example:"acme"`
 	Mode   DomainMode  `json:"mode" enum:"delegated,cname"`
 	Pool   string      `json:"pool" example:"default"`
-	ID     string      `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"The domain's ID. It never changes, here or in DNS."`
-	State  DomainState `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are gone, or DNS has not answered for a day. lost: the records have been gone for three days, or point to another tenant's domain. The domain no longer signs. leaving: the domain was removed. You can restore it until gone_at."`
+	ID     string      `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"Permanent ID of the domain. It never changes, in the API or in DNS."`
+	State  DomainState `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are missing, or the customer's DNS has been unresponsive for a day. lost: the records have been missing for three days or point to another tenant's domain, and signing has stopped. leaving: the domain is scheduled for deletion, and can be restored until gone_at."`
 	// UsableForSigning reports whether receivers can verify signatures. It does not indicate
 	// whether mail servers can fetch keys.
-	UsableForSigning    bool              `json:"usable_for_signing" doc:"Receivers can verify what is signed now: the record of the active key was found in the customer's DNS."`
-	SigningScope        string            `json:"signs_up_to" example:"customer.example" doc:"The highest From: domain that this domain signs for. It also signs for all names below its own. The customer's DNS decides how high it is."`
-	RequiresExactFrom   bool              `json:"own_from,omitempty" doc:"The pool's mail vendor refuses mail whose From: domain is above this one, although this domain could sign it. Add that name as a separate domain."`
-	Misconfigured       bool              `json:"mistaken,omitempty" doc:"The domain is pending, and its customer has to correct a mistake, such as a record with a wrong name."`
-	Unresolvable        bool              `json:"unresolvable,omitempty" doc:"The domain is degraded, and the customer's name servers do not answer for it."`
-	SetupDone           bool              `json:"done" doc:"The customer has nothing left to do: all records exist. The domain may be verified earlier, because that takes only one record."`
-	UsesTXTKeys         bool              `json:"pastes,omitempty" doc:"The customer cannot add CNAMEs, and has added a key as a TXT record instead. authd cannot change it, so the customer adds each next key too. Absent: authd asks for CNAMEs. That includes customers who had a TXT record before the import."`
-	Records             []Record          `json:"records" nullable:"false" doc:"What the customer must add to their own DNS, once."`
-	Names               *CNAMELabels      `json:"names,omitempty" doc:"The customer's names that point to authd, in mode cname. Returned for a single domain until it is first verified. Until then, PATCH can change them."`
-	Notes               []string          `json:"notes,omitempty" doc:"Other records in the customer's DNS that cause trouble."`
-	NotesData           []AdviceData      `json:"notes_data,omitempty" doc:"The notes as data, in the same order."`
-	DNSCheck            *DNSCheck         `json:"dns_check,omitempty" doc:"When authd checked the customer's DNS. Returned for a single domain, and in a list with dns_checks=true. Absent if there is no leader, or if verification is off."`
+	UsableForSigning    bool              `json:"usable_for_signing" doc:"Whether the active key's record was found in the customer's DNS, so that receivers can verify new signatures."`
+	SigningScope        string            `json:"signs_up_to" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
+	RequiresExactFrom   bool              `json:"own_from,omitempty" doc:"Whether the pool's mail vendor rejects mail from a parent of this domain, even though this domain could sign it. To send from the parent, add it as a separate domain."`
+	Misconfigured       bool              `json:"mistaken,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
+	Unresolvable        bool              `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
+	SetupDone           bool              `json:"done" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
+	UsesTXTKeys         bool              `json:"pastes,omitempty" doc:"Whether the customer publishes keys as TXT records because they cannot add CNAMEs. authd cannot update these records, so the customer must add each new key. Omitted if authd requests CNAMEs, including from customers who had a TXT record before an import."`
+	Records             []Record          `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
+	Names               *CNAMELabels      `json:"names,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
+	Notes               []string          `json:"notes,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
+	NotesData           []AdviceData      `json:"notes_data,omitempty" doc:"Machine-readable form of notes, in the same order."`
+	DNSCheck            *DNSCheck         `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with dns_checks=true. Omitted if there is no leader or verification is disabled."`
 	Keys                []Key             `json:"keys" nullable:"false"`
-	KeysExpectedAt      *time.Time        `json:"keys_expected_at,omitempty" doc:"When the first key is expected, after an import. Returned for a single domain. Absent: the key exists."`
-	NeedsRecord         *NeededRecord     `json:"needs_record,omitempty" doc:"The next key cannot sign, because the customer's DNS does not point to it. It signs automatically when the customer has added a record. Absent: no record is needed, or the key is due in more than a month."`
-	DMARCResults        *DMARCResults     `json:"received,omitempty" doc:"What receivers said of the domain's mail. Absent: nothing yet."`
-	Mail                *MailStatus       `json:"mail,omitempty" doc:"Whether the domain's mail can be sent, signed and verified now, and if not, who must do what. Returned for a single domain, and in a list with dns_checks=true."`
-	Vendors             []DomainVendor    `json:"vendors,omitempty" doc:"The domain's state at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where it is ready. Absent: no vendor has it."`
-	NotRotatingReason   string            `json:"not_rotating,omitempty" doc:"Why keys do not rotate by schedule. Absent: they do."`
+	KeysExpectedAt      *time.Time        `json:"keys_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
+	NeedsRecord         *NeededRecord     `json:"needs_record,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
+	DMARCResults        *DMARCResults     `json:"received,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
+	Mail                *MailStatus       `json:"mail,omitempty" doc:"Whether the domain's mail can currently be sent, signed and verified and, if not, the required action and responsible party. Returned for a single domain, and in lists with dns_checks=true."`
+	Vendors             []DomainVendor    `json:"vendors,omitempty" doc:"Status of the domain at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where the state is ready. Omitted if no vendor has the domain."`
+	NotRotatingReason   string            `json:"not_rotating,omitempty" doc:"Reason why scheduled key rotation is not taking place. Omitted if keys rotate on schedule."`
 	Labels              map[string]string `json:"labels"`
 	DMARC               string            `json:"dmarc"`
-	Serial              uint32            `json:"serial" doc:"Changes with every change of what DNS answers."`
+	Serial              uint32            `json:"serial" doc:"Serial number that changes whenever the domain's DNS answers change."`
 	RegisteredDomain    string            `json:"registrable,omitempty"`
 	CreatedAt           time.Time         `json:"created_at"`
-	VerifiedAt          *time.Time        `json:"verified_at" doc:"When the customer's DNS first pointed to authd."`
-	NoReplyHost         bool              `json:"replies_lost,omitempty" doc:"Nobody can reply to mail from this delegated name, because its pool has no mail host for replies: set replies of the pool."`
-	VisibleAt           *time.Time        `json:"visible_at,omitempty" doc:"Until this time, caches may still report the customer's new records as missing. No key signs before then. Absent: all receivers see the records, or none was found yet."`
+	VerifiedAt          *time.Time        `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
+	NoReplyHost         bool              `json:"replies_lost,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's replies field."`
+	VisibleAt           *time.Time        `json:"visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
 	DeletionScheduledAt *time.Time        `json:"leaving_at"`
-	RemovedRecords      []RRset           `json:"removed_records,omitempty" doc:"The extra records that a transfer to another tenant removed. Returned only by that request."`
-	RemovedBy           string            `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"The token with which a leaving domain was removed. local: root on a node."`
-	DeleteAt            *time.Time        `json:"gone_at" doc:"When authd deletes a pending or leaving domain. Null: it stays."`
+	RemovedRecords      []RRset           `json:"removed_records,omitempty" doc:"Extra records that were removed by a transfer to another tenant. Returned only in the response to the transfer."`
+	RemovedBy           string            `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
+	DeleteAt            *time.Time        `json:"gone_at" doc:"Time at which a pending or leaving domain will be deleted. Null if no deletion is scheduled."`
 }
 
 // IsSetupComplete reports whether the customer has nothing left to do. A domain can be verified
@@ -198,31 +198,31 @@ const (
 // DNS.
 type Record struct {
 	Name       string        `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
-	Zone       string        `json:"zone" example:"customer.example" doc:"The DNS zone in whose settings the customer adds the record. Until the customer's name servers have answered, authd assumes the registered domain."`
-	Host       string        `json:"host" example:"mailer1-x7k2._domainkey" doc:"The name to enter in the settings of that zone."`
+	Zone       string        `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the record. The registered domain is assumed until the customer's name servers have responded."`
+	Host       string        `json:"host" example:"mailer1-x7k2._domainkey" doc:"Record name to enter in the control panel for that zone."`
 	Type       string        `json:"type" example:"CNAME"`
 	Value      string        `json:"value"`
 	TTL        uint32        `json:"ttl"`
-	Purpose    RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,click,wildcard,mx,spf,dmarc" doc:"wildcard: *._domainkey, if the pool asks for it. mx and spf: for the bounce host of a customer who pastes keys, and so cannot add an alias there either. authd checks the bounce host as a whole, not each of these records."`
-	Status     RecordStatus  `json:"status" enum:"found,missing,wrong,unknown" doc:"found: a receiver who resolves this name gets what authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: something else is there. unknown: not checked yet, or DNS did not answer."`
-	Since      *time.Time    `json:"since" doc:"Since when it has this status."`
-	Answer     string        `json:"answer,omitempty" doc:"What the customer's DNS says now. Only where something is wrong."`
-	Advice     string        `json:"advice,omitempty" doc:"What is wrong, and what the customer should do. If it ends with a name or a value, nothing follows that."`
-	Remedy     string        `json:"remedy,omitempty" doc:"The end of advice: what to do. Absent if advice does not first say what is wrong."`
-	AdviceData *AdviceData   `json:"advice_data,omitempty" doc:"The advice as data, for sentences of your own."`
-	Fix        RecordFix     `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"What the customer has to change: the record's name, value or type. add: the record is not there. wait: it is there, but not all name servers have it yet. other: other records, as advice says."`
+	Purpose    RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,click,wildcard,mx,spf,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it. mx, spf: records for the bounce host of a customer who publishes keys as TXT records and cannot add CNAMEs. authd checks the bounce host as a whole, not these records individually."`
+	Status     RecordStatus  `json:"status" enum:"found,missing,wrong,unknown" doc:"found: the name resolves to the data that authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: the name has different data. unknown: the record has not been checked yet, or DNS did not respond."`
+	Since      *time.Time    `json:"since" doc:"Time at which the record entered this status."`
+	Answer     string        `json:"answer,omitempty" doc:"Current answer from the customer's DNS. Present only if there is a problem."`
+	Advice     string        `json:"advice,omitempty" doc:"Description of the problem and its remedy, for the customer. No punctuation follows a final name or value."`
+	Remedy     string        `json:"remedy,omitempty" doc:"Final part of advice, containing only the remedy. Omitted if advice does not begin with a description of the problem."`
+	AdviceData *AdviceData   `json:"advice_data,omitempty" doc:"Machine-readable form of advice, for composing your own messages."`
+	Fix        RecordFix     `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"Action required of the customer. add: create the record. name, value, type: correct that part of the record. wait: the record exists but has not reached all name servers. other: change other records, as described in advice."`
 
-	TXTValue       string `json:"text,omitempty" doc:"For a customer who cannot add a CNAME: the value of a TXT record with the same name, instead. authd cannot change such a key. So the customer adds a new one at each rotation. Absent if there is no key at this selector now. Without keys=true, only customers who have pasted a key have it."`
-	QuotedTXTValue string `json:"text_quoted,omitempty" doc:"The same as quoted strings, for DNS panels that take at most 255 characters."`
-	HasTXTKey      bool   `json:"pasted,omitempty" doc:"The customer has pasted a key here, in place of the CNAME. authd cannot change it."`
-	SafeToRemove   bool   `json:"safe_to_remove,omitempty" doc:"The customer can delete this TXT record: its key is not valid any more. After a theft, they must."`
+	TXTValue       string `json:"text,omitempty" doc:"Value of a TXT record to add at the same name if the customer cannot add a CNAME. authd cannot update it, so the customer must add a new key at each rotation. Omitted if the selector currently has no key. Unless keys=true, returned only if the customer already publishes a key this way."`
+	QuotedTXTValue string `json:"text_quoted,omitempty" doc:"Value of text as quoted strings, for control panels that accept at most 255 characters."`
+	HasTXTKey      bool   `json:"pasted,omitempty" doc:"Whether the customer published a key here as a TXT record instead of the CNAME. authd cannot update it."`
+	SafeToRemove   bool   `json:"safe_to_remove,omitempty" doc:"Whether the customer can delete this TXT record because its key is no longer valid. Deletion is required if the key was compromised."`
 }
 
 // AdviceData is the machine-readable form of advice for a customer. The codes and their sentences
 // are in internal/i18n/en.json.
 type AdviceData struct {
-	Code   string            `json:"code,omitempty" example:"name-doubled" doc:"Absent: there is only the sentence."`
-	Values map[string]string `json:"values,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values in the sentence. What the customer has to enter is name, type and value."`
+	Code   string            `json:"code,omitempty" example:"name-doubled" doc:"Code that identifies the advice. Omitted if the advice is available only as text."`
+	Values map[string]string `json:"values,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values that appear in the advice. The entries name, type and value describe the record that the customer must enter."`
 }
 
 // HasUnconfirmedFailure reports whether the last DNS check failed for a record whose status is
@@ -245,56 +245,56 @@ func (r *Record) UnquotedValue() string {
 
 // A NeededRecord names the missing DNS records that keep a domain's next key from signing.
 type NeededRecord struct {
-	Records []string   `json:"records" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Names of records in the customer's DNS. The customer has to add one of them."`
-	DueAt   *time.Time `json:"due_at" doc:"When the next key is to sign. Null: as soon as it can."`
+	Records []string   `json:"records" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Names of the missing records. The customer must add one of them."`
+	DueAt   *time.Time `json:"due_at" doc:"Time at which the next key is due to be activated. Null if it is activated as soon as possible."`
 }
 
 // A DNSCheck describes the last and the next scheduled check of a customer's DNS.
 type DNSCheck struct {
-	At                 *time.Time `json:"at" doc:"The last one. Null: this leader has not checked yet."`
-	NextAt             *time.Time `json:"next_at" doc:"The next one. A request to verify checks at once."`
-	UnreachableServers []string   `json:"silent,omitempty" doc:"Name servers that gave no answer, and why."`
+	At                 *time.Time `json:"at" doc:"Time of the last check. Null if the current leader has not checked the domain yet."`
+	NextAt             *time.Time `json:"next_at" doc:"Time of the next scheduled check. A verify request triggers a check immediately."`
+	UnreachableServers []string   `json:"silent,omitempty" doc:"Name servers that did not respond, each with the reason."`
 	// UnreachableSince is set only if none of the name servers responds.
-	UnreachableSince *time.Time `json:"silent_since,omitempty" doc:"When the customer's name servers stopped answering for the domain. Absent: one answered the last check."`
+	UnreachableSince *time.Time `json:"silent_since,omitempty" doc:"Time at which the customer's name servers stopped responding for the domain. Omitted if any of them responded to the last check."`
 }
 
 // DomainList is one page of domains.
 type DomainList struct {
 	Items []Domain `json:"items" nullable:"false"`
-	Next  string   `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
+	Next  string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 
 // An AddedDomain is the response to POST /v1/domains.
 type AddedDomain struct {
-	SetupURL string `json:"setup_url" example:"https://setup.acme.example/s/…" doc:"Send this link to the customer: the page says what to do, and checks it. The link is secret, and valid for 30 days. Each request makes a new one, and older ones stay valid. Empty: see warning."`
-	Warning  string `json:"warning,omitempty" doc:"Why there is no link. The domain was added."`
+	SetupURL string `json:"setup_url" example:"https://setup.acme.example/s/…" doc:"Secret setup link to send to the customer, valid for 30 days. The page shows the required records and checks them. Each request creates a new link, and earlier links remain valid. If empty, see warning."`
+	Warning  string `json:"warning,omitempty" doc:"Reason why no setup link was created. The domain was still added."`
 	Domain
 }
 
 // A NewDomain is the body of POST /v1/domains. It specifies the domain either as the customer typed
 // it, in From, or exactly, in Domain and Mode.
 type NewDomain struct {
-	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"The account at your platform that will send mail from the domain: the ID that your application has for it. If there is no tenant with this ID yet, it is added. A tenant's own token can leave it out."`
-	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"The tenant's name. The set-up page tells the customer who wants to send. Without a name, the page says only that one of your customers does."`
+	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"Your application's ID for the account that will send mail from the domain. The tenant is created if it does not exist. Optional with a tenant's own token."`
+	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"Display name of the tenant, shown on the setup page as the sender. Without it, the page refers only to one of your customers."`
 
-	From                string            `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"What the customer typed: a domain, an e-mail address, or the address of a web page. The domain is the part after the @. Give either from or domain."`
-	Domain              string            `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exactly this domain, with a mode."`
-	Mode                DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd answers the whole zone. cname: the customer adds a few CNAMEs, and authd serves the names that they point to. Left out: as the pool says, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
-	Pool                string            `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Left out: the pool default."`
+	From                string            `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"Customer's input: a domain, an email address or a URL. For an email address, the part after the @ is used. Specify either from or domain."`
+	Domain              string            `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exact domain name to add. Use it with mode."`
+	Mode                DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd serves the whole zone. cname: the customer adds a few CNAMEs, and authd serves their targets. Defaults to the pool's mode, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
+	Pool                string            `json:"pool,omitempty" maxLength:"63" example:"default" doc:"ID of the domain's pool. Defaults to the pool named default."`
 	Labels              map[string]string `json:"labels,omitempty" maxProperties:"32"`
-	DMARC               string            `json:"dmarc,omitempty" maxLength:"1000" doc:"A policy of this domain's own. It also applies to the domain above a delegated one, if the customer added the DMARC record that authd offers."`
-	OverrideSuffixCheck bool              `json:"override,omitempty" doc:"Allow the registrable domain itself in delegated mode. Needs scope admin."`
-	Names               *CNAMELabels      `json:"names,omitempty" doc:"The customer's names that point to authd, in CNAME mode. A name that you leave out begins with the platform's brand word and ends with a unique suffix."`
-	Targets             *NewTargets       `json:"targets,omitempty" doc:"Names in a platform zone that the customer's CNAMEs already point to, in CNAME mode. Left out: new names. Needs scope admin."`
-	Keys                []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Private keys that exist already, one for each algorithm. Needs scope admin. Left out: new keys. A key is assumed to be in use, so the domain is verified until a DNS check says otherwise."`
+	DMARC               string            `json:"dmarc,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. It also applies to the parent of a delegated domain if the customer added the DMARC record that authd offers."`
+	OverrideSuffixCheck bool              `json:"override,omitempty" doc:"Whether to allow delegation of the registrable domain itself. Requires the admin scope."`
+	Names               *CNAMELabels      `json:"names,omitempty" doc:"Customer's names that point to authd, in CNAME mode. Each defaults to a name that begins with the platform's brand and ends with a unique suffix."`
+	Targets             *NewTargets       `json:"targets,omitempty" doc:"Names in a platform zone to which the customer's CNAMEs already point, in CNAME mode. Defaults to generated names. Requires the admin scope."`
+	Keys                []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Existing private keys to import, one per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise. Defaults to generated keys. Requires the admin scope."`
 
-	SigningScope string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"With keys: the highest From: domain that is signed with them. Left out: the domain itself."`
+	SigningScope string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Highest From domain that the imported keys sign for. Applies only with keys. Defaults to the domain itself."`
 }
 
 // CNAMELabels holds the labels, relative to the domain, at which a customer in CNAME mode adds
 // records.
 type CNAMELabels struct {
-	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"Two or three selectors, for each algorithm."`
+	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"DKIM selectors, two or three per algorithm."`
 	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77"`
 	Tracking string   `json:"click,omitempty" maxLength:"63" example:"links"`
 }
@@ -302,7 +302,7 @@ type CNAMELabels struct {
 // NewTargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
 // that are empty.
 type NewTargets struct {
-	Keys     []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"Two or three for each algorithm, in the order of the selectors. Empty: authd chooses the name."`
+	Keys     []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
 	Bounce   string   `json:"bounce,omitempty"`
 	Tracking string   `json:"click,omitempty"`
 	DMARC    string   `json:"dmarc,omitempty"`
@@ -311,26 +311,26 @@ type NewTargets struct {
 // A DomainPatch is the body of PATCH /v1/domains/{domain}. Nil fields are left unchanged.
 type DomainPatch struct {
 	Pool         *string            `json:"pool,omitempty" maxLength:"63"`
-	Labels       *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"Replaces all labels."`
-	DMARC        *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"Empty: no policy of its own."`
-	SigningScope *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Lowers the highest From: domain that this domain signs for. Empty: as high as the customer's DNS allows."`
-	Names        *CNAMELabels       `json:"names,omitempty" doc:"Until the domain is first verified."`
-	Mode         *DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"Only until the domain is first verified, and with no other field. The customer then adds different records, and custom names revert to the pool's. The ID stays."`
-	Tenant       *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"The domain's new tenant. Needs scope admin, and no other field. The names stay, and keys that the old tenant could read are replaced."`
+	Labels       *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"New labels, which replace all existing labels."`
+	DMARC        *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string removes it."`
+	SigningScope *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
+	Names        *CNAMELabels       `json:"names,omitempty" doc:"Customer's names that point to authd. Can be changed only until the domain is first verified."`
+	Mode         *DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"New mode. Can be changed only until the domain is first verified, and cannot be combined with other fields. The customer must add different records, and custom names revert to the pool's. The ID is unchanged."`
+	Tenant       *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which to transfer the domain. Requires the admin scope, and cannot be combined with other fields. DNS names are unchanged, and keys that the previous tenant could read are replaced."`
 }
 
 // A VerificationResult is the result of an on-demand check of the customer's DNS. Each record of
 // Domain carries its status, the observed answer, and advice.
 type VerificationResult struct {
-	Complete           bool     `json:"complete" doc:"All records that the customer must add are there."`
+	Complete           bool     `json:"complete" doc:"Whether all required records exist."`
 	Detail             string   `json:"detail"`
-	Zone               string   `json:"zone" example:"customer.example" doc:"Where the customer adds the records."`
-	Servers            []string `json:"servers" nullable:"false" doc:"Name servers that answered."`
-	UnreachableServers []string `json:"silent" nullable:"false" doc:"Name servers that did not, and why."`
+	Zone               string   `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the records."`
+	Servers            []string `json:"servers" nullable:"false" doc:"Name servers that responded."`
+	UnreachableServers []string `json:"silent" nullable:"false" doc:"Name servers that did not respond, each with the reason."`
 	Domain             Domain   `json:"domain"`
 }
 
 // A ConfirmMissingResponse is the response to POST /v1/dns-checks/confirm.
 type ConfirmMissingResponse struct {
-	Domains int `json:"domains" doc:"Domains that had kept their state although their records seemed to be gone."`
+	Domains int `json:"domains" doc:"Number of domains that had kept their state although their records appeared to be missing."`
 }

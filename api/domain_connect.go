@@ -9,7 +9,7 @@ import (
 // A DomainConnectTemplate is a Domain Connect template, in the format of the public template
 // repository. A DNS provider that has installed it adds its records when a customer agrees.
 type DomainConnectTemplate struct {
-	ProviderID          string           `json:"providerId" example:"acme.example" doc:"The platform."`
+	ProviderID          string           `json:"providerId" example:"acme.example" doc:"Domain Connect provider ID of the platform."`
 	ProviderName        string           `json:"providerName" example:"Acme"`
 	ServiceID           string           `json:"serviceId" example:"mail-zone-3yfq2c7a"`
 	ServiceName         string           `json:"serviceName"`
@@ -17,10 +17,10 @@ type DomainConnectTemplate struct {
 	LogoURL             string           `json:"logoUrl,omitempty"`
 	Description         string           `json:"description"`
 	VariableDescription string           `json:"variableDescription"`
-	Shared              bool             `json:"shared" doc:"The same as sharedProviderName, for providers that know an earlier version of the specification."`
-	SharedProviderName  bool             `json:"sharedProviderName" doc:"Links name the account that will send, and the provider shows it."`
-	SyncPubKeyDomain    string           `json:"syncPubKeyDomain" doc:"Where DNS has the key that signs links."`
-	SyncRedirectDomain  string           `json:"syncRedirectDomain,omitempty" doc:"Where customers come back to."`
+	Shared              bool             `json:"shared" doc:"Same as sharedProviderName, for DNS providers that implement an earlier version of the specification."`
+	SharedProviderName  bool             `json:"sharedProviderName" doc:"Whether links include the name of the sending account for the DNS provider to display."`
+	SyncPubKeyDomain    string           `json:"syncPubKeyDomain" doc:"Domain that publishes the public key for verifying signed links."`
+	SyncRedirectDomain  string           `json:"syncRedirectDomain,omitempty" doc:"Domain to which customers are redirected afterward."`
 	Records             []TemplateRecord `json:"records" nullable:"false"`
 }
 
@@ -39,16 +39,16 @@ type TemplateRecord struct {
 
 // DomainConnect holds the platform's identity as a Domain Connect service provider.
 type DomainConnect struct {
-	Provider string `json:"provider" maxLength:"64" example:"acme.example" doc:"The platform's own domain. It is in the names of its templates."`
-	Key      string `json:"key" readOnly:"true" example:"_dck1.p-dns.test" doc:"Where DNS has the public key of the links' signatures."`
+	Provider string `json:"provider" maxLength:"64" example:"acme.example" doc:"Platform's own domain, used in the names of its templates."`
+	Key      string `json:"key" readOnly:"true" example:"_dck1.p-dns.test" doc:"DNS name of the public key for verifying signed links."`
 }
 
 // A OneClickSetup holds the URL at which a customer's DNS provider adds the records, or the reason
 // why there is none.
 type OneClickSetup struct {
-	URL      string `json:"url,omitempty" doc:"An address at the DNS provider, where the customer sees the change and agrees. Absent: see detail."`
+	URL      string `json:"url,omitempty" doc:"URL at the DNS provider where the customer reviews and approves the change. If omitted, see detail."`
 	Provider string `json:"provider,omitempty" example:"GoDaddy"`
-	Detail   string `json:"detail" doc:"Why there is no address, or what to do with it."`
+	Detail   string `json:"detail" doc:"Instructions for using the URL, or the reason why there is none."`
 }
 
 // DomainConnect returns the platform's Domain Connect settings.

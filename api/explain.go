@@ -10,34 +10,34 @@ import (
 // An Explanation traces mail from a sender address to its receivers, and stops at the first
 // problem.
 type Explanation struct {
-	From                 string            `json:"from" example:"customer.example" doc:"The domain of the From: address."`
-	Domain               string            `json:"domain,omitempty" example:"send.customer.example" doc:"The customer's domain that signs this mail, or will sign it."`
-	ID                   string            `json:"domain_id,omitempty" doc:"ID of that domain."`
-	Tenant               string            `json:"tenant,omitempty" example:"acme" doc:"Whose domain that is."`
-	Steps                []ExplanationStep `json:"steps" nullable:"false" doc:"What was checked, in this order."`
-	State                MailState         `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"Same as the domain's mail.state. Absent: no domain here signs."`
+	From                 string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
+	Domain               string            `json:"domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs, or will sign, this mail."`
+	ID                   string            `json:"domain_id,omitempty" doc:"ID of the signing domain."`
+	Tenant               string            `json:"tenant,omitempty" example:"acme" doc:"Tenant that owns the signing domain."`
+	Steps                []ExplanationStep `json:"steps" nullable:"false" doc:"Checks that were performed, in order."`
+	State                MailState         `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"Same as the domain's mail.state. Omitted if no domain signs this mail."`
 	VerificationDisabled bool              `json:"unchecked,omitempty" doc:"Same as the domain's mail.unchecked."`
-	Problem              *Diagnosis        `json:"problem" doc:"What is wrong first. null: mail can be signed, and receivers can verify it. authd did not see the message itself, so that says nothing of its signature."`
+	Problem              *Diagnosis        `json:"problem" doc:"First problem found. Null if mail can be signed and receivers can verify it. This does not prove that a particular message has a valid signature."`
 
-	Compromised []Compromise `json:"compromised,omitempty" doc:"Domains at, above or below the From: domain whose compromised keys still verify. This does not depend on problem."`
+	Compromised []Compromise `json:"compromised,omitempty" doc:"Domains at, above or below the From domain whose compromised keys still verify. Independent of problem."`
 
-	KeyRecords map[string]string `json:"key_records,omitempty" doc:"With keys: the TXT record of each key that receivers find, by the key's name. With them, anybody can verify the message."`
+	KeyRecords map[string]string `json:"key_records,omitempty" doc:"With keys, the TXT record that receivers find for each key, indexed by DNS name. These records are sufficient to verify the message."`
 }
 
 // An ExplanationStep is the result of one check in an [Explanation].
 type ExplanationStep struct {
-	Step    string `json:"step" enum:"signer,bounces,records,key,sender,answers,delegation,policy,receivers,message" doc:"signer: which domain may sign. bounces: what receivers do if nothing takes bounces or replies. records: what the customer's DNS has. key: which key signs. sender: who signs the mail: mail servers, or a mail vendor. answers: what nodes and secondaries answer. delegation: whether resolvers find the platform zones. policy: the customer's DMARC record. receivers: how much mail with the key passed, by their reports. message: the signatures of a message that was sent."`
+	Step    string `json:"step" enum:"signer,bounces,records,key,sender,answers,delegation,policy,receivers,message" doc:"Subject of the check. signer: the domain that may sign. bounces: receivers' behavior if no host accepts bounces or replies. records: the customer's DNS records. key: the active key. sender: the mail servers or mail vendor that sign. answers: the DNS answers of nodes and secondaries. delegation: resolution of the platform zones. policy: the customer's DMARC record. receivers: the key's results in DMARC reports. message: the signatures of a sent message."`
 	OK      bool   `json:"ok"`
 	Message string `json:"message"`
 }
 
 // A Diagnosis describes a problem, who must fix it, and how.
 type Diagnosis struct {
-	Code        string           `json:"code" example:"record_missing" doc:"Identifies the problem, for programs."`
-	Message     string           `json:"message" doc:"What is wrong, in one sentence."`
-	Responsible ResponsibleParty `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must act. nobody: the problem resolves itself."`
-	Remedy      string           `json:"do" doc:"What to do, in one sentence."`
-	Until       *time.Time       `json:"until,omitempty" doc:"When the problem will end, if known."`
+	Code        string           `json:"code" example:"record_missing" doc:"Machine-readable problem code."`
+	Message     string           `json:"message" doc:"One-sentence description of the problem."`
+	Responsible ResponsibleParty `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Party that must act. The value nobody means that the problem resolves itself."`
+	Remedy      string           `json:"do" doc:"One-sentence description of the remedy."`
+	Until       *time.Time       `json:"until,omitempty" doc:"Time at which the problem will end, if known."`
 }
 
 // A ResponsibleParty identifies who must act to fix a problem.

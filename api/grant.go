@@ -16,17 +16,17 @@ const (
 
 // A Grant is something in DNS that can let its holder pass DMARC as a domain.
 type Grant struct {
-	Kind          string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key authd does not have. record: an extra record of any type, because it can hold or lead to a key or an SPF record. spf: the pool's SPF record, or its alias for the link host, whose target can publish one."`
-	Name          string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"The name that receivers look up. It can be a wildcard."`
+	Kind          string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key is held outside authd. record: an extra record of any type, because it can contain or point to a key or an SPF record. spf: the pool's SPF record, or its CNAME for the tracking host, whose target can publish one."`
+	Name          string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"DNS name that receivers look up. It can be a wildcard."`
 	Type          string   `json:"type" example:"TXT"`
-	Values        []string `json:"values" nullable:"false" doc:"The record's values. Empty for a revoked key."`
+	Values        []string `json:"values" nullable:"false" doc:"Values of the record. Empty for a revoked key."`
 	Selector      string   `json:"selector,omitempty" example:"2601-3kfkxn"`
-	Stage         KeyStage `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"The key's stage. A revoked key is listed only while it is pasted."`
-	Imported      bool     `json:"imported,omitempty" doc:"The key was generated outside authd, so others may have it."`
-	HasTXTCopy    bool     `json:"pasted,omitempty" doc:"The customer's DNS has a copy of the key. Only the customer can remove it."`
-	Tokens        []string `json:"tokens,omitempty" doc:"The IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
-	FormerTokens  []string `json:"former_tokens,omitempty" doc:"The IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
-	OmittedTokens int      `json:"more_tokens,omitempty" doc:"The number of tokens that the two lists leave out."`
+	Stage         KeyStage `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"Stage of the key. A revoked key is listed only while pasted is true."`
+	Imported      bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
+	HasTXTCopy    bool     `json:"pasted,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
+	Tokens        []string `json:"tokens,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
+	FormerTokens  []string `json:"former_tokens,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
+	OmittedTokens int      `json:"more_tokens,omitempty" doc:"Number of tokens omitted from tokens and former_tokens."`
 }
 
 // DescribeHolder describes who can use g, in one line.
@@ -91,16 +91,16 @@ type GrantList struct {
 
 // A CompromisedToken reports what authd does about a stolen token, and what it cannot do.
 type CompromisedToken struct {
-	Rotation  *BulkRotation    `json:"rotation" doc:"The rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
-	Removed   []RRset          `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Add again those that the owners still need."`
-	Remaining []RemainingGrant `json:"remaining" nullable:"false" doc:"What authd cannot end. At most 1000 items concern single domains."`
-	Truncated bool             `json:"truncated,omitempty" doc:"One of the two lists is incomplete."`
+	Rotation  *BulkRotation    `json:"rotation" doc:"Bulk rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
+	Removed   []RRset          `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Recreate any that their owners still need."`
+	Remaining []RemainingGrant `json:"remaining" nullable:"false" doc:"Grants that authd cannot end. At most 1000 items concern individual domains."`
+	Truncated bool             `json:"truncated,omitempty" doc:"Whether removed_records or remaining is incomplete."`
 }
 
 // A RemainingGrant is access that a thief may keep until someone other than authd acts.
 type RemainingGrant struct {
-	Domain  string `json:"domain,omitempty" example:"customer.example" doc:"Absent if the item concerns no single domain."`
-	Name    string `json:"name,omitempty" example:"k1._domainkey.customer.example" doc:"The record in the customer's DNS, or the vendor account."`
+	Domain  string `json:"domain,omitempty" example:"customer.example" doc:"Name of the affected domain. Omitted if the item is not specific to one domain."`
+	Name    string `json:"name,omitempty" example:"k1._domainkey.customer.example" doc:"Name of the record in the customer's DNS, or of the vendor account."`
 	EndedBy string `json:"ended_by" enum:"customer,vendor,operator"`
 	Remedy  string `json:"remedy"`
 }

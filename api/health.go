@@ -5,10 +5,10 @@ package api
 // Problems are set, which is enough for a load balancer.
 type Health struct {
 	Status   string   `json:"status" enum:"ok,degraded,not ready"`
-	Node     string   `json:"node,omitempty" example:"node-1" doc:"This and the following fields, except problems, need an operator's token or the node's local socket."`
+	Node     string   `json:"node,omitempty" example:"node-1" doc:"ID of the node. All fields except status and problems require an operator's token or the node's local socket."`
 	Version  string   `json:"version,omitempty"`
-	Leader   string   `json:"leader,omitempty" doc:"Absent if there is no leader: writes wait, DNS keeps working."`
+	Leader   string   `json:"leader,omitempty" doc:"ID of the leader. Omitted if there is none, in which case writes wait but DNS queries are still answered."`
 	Index    uint64   `json:"index,omitempty"`
-	Problems []string `json:"problems" nullable:"false" example:"[\"fence\"]" doc:"Codes for why the node is not ready. Send it no traffic."`
-	Issues   []Issue  `json:"wrong,omitempty" doc:"All that is wrong with this node. /v1/wrong has what is wrong with the platform."`
+	Problems []string `json:"problems" nullable:"false" example:"[\"fence\"]" doc:"Codes of the reasons why the node is not ready. Do not route traffic to the node while any is present."`
+	Issues   []Issue  `json:"wrong,omitempty" doc:"All issues of this node. For platform-wide issues, use GET /v1/wrong."`
 }

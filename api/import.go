@@ -3,37 +3,37 @@ package api
 // ImportRequest is the body of POST /v1/import.
 type ImportRequest struct {
 	Items  []ImportItem `json:"items" nullable:"false"`
-	DryRun bool         `json:"dry_run,omitempty" doc:"Say what would happen, and change nothing."`
+	DryRun bool         `json:"dry_run,omitempty" doc:"Whether to report the results without making changes."`
 }
 
 // An ImportItem is one domain to import. Its tenant is created if necessary. If the item has no
 // mode, its domain is interpreted like [NewDomain.From].
 type ImportItem struct {
-	Line int `json:"line,omitempty" doc:"Line in your file. The result has it too."`
+	Line int `json:"line,omitempty" doc:"Line number in your source file, echoed in the result."`
 	// ID and CopiedNames come from a [RecoveredID].
-	ID          string   `json:"id,omitempty" doc:"After a loss of all data: the ID in the customer's DNS, so that the customer changes nothing." example:"b6tk3kfkxn4hnxvvwmrgjm4jwa"`
-	CopiedNames []string `json:"copied,omitempty" doc:"With id: the names with this ID to which the customer's records point."`
+	ID          string   `json:"id,omitempty" doc:"For recovery after total data loss, the domain ID found in the customer's DNS. Reusing it keeps the customer's records valid." example:"b6tk3kfkxn4hnxvvwmrgjm4jwa"`
+	CopiedNames []string `json:"copied,omitempty" doc:"With id, the target names containing that ID to which the customer's records point."`
 	NewDomain
 }
 
 // A RecoveredIDList is the response to POST /v1/import/ids.
 type RecoveredIDList struct {
-	Results []RecoveredID `json:"results" nullable:"false" doc:"One per item, in the same order."`
+	Results []RecoveredID `json:"results" nullable:"false" doc:"One result per item, in request order."`
 }
 
 // A RecoveredID is the result of searching one customer's DNS for the domain's former ID.
 type RecoveredID struct {
-	Status      string   `json:"status" enum:"found,none,exists,silent,refused" doc:"none: no record has an ID. exists: the tenant has this domain in this mode already. silent: not all name servers of the customer answered. refused: the item is wrong."`
+	Status      string   `json:"status" enum:"found,none,exists,silent,refused" doc:"found: a record contains an ID. none: no record contains an ID. exists: the tenant already has this domain in this mode. silent: some of the customer's name servers did not respond. refused: the item is invalid."`
 	ID          string   `json:"id,omitempty"`
-	CopiedNames []string `json:"copied,omitempty" doc:"The names with the ID to which the customer's records point."`
-	Proves      string   `json:"proves,omitempty" enum:"tenant,name,none" doc:"What the ID proves with the key-encryption keys that this node has. tenant: it was made for this tenant and domain. name: it was made for this domain, and another tenant. none: it is another domain's, or the key from that time is missing."`
-	Missing     []string `json:"lacks,omitempty" doc:"Platform zones and name servers that the names need, and that are missing." example:"zone p-dns.example"`
-	Detail      string   `json:"detail,omitempty" doc:"What is there in place of an ID, or which name servers are silent."`
+	CopiedNames []string `json:"copied,omitempty" doc:"Target names containing the ID to which the customer's records point."`
+	Proves      string   `json:"proves,omitempty" enum:"tenant,name,none" doc:"Result of authenticating the ID with this node's key-encryption keys. tenant: it was issued for this tenant and domain. name: it was issued for this domain but another tenant. none: it belongs to another domain, or the key that issued it is missing."`
+	Missing     []string `json:"lacks,omitempty" doc:"Platform zones and name servers that the target names require but that do not exist." example:"zone p-dns.example"`
+	Detail      string   `json:"detail,omitempty" doc:"Data found instead of an ID, or the name servers that did not respond."`
 }
 
 // An ImportResponse is the response to POST /v1/import.
 type ImportResponse struct {
-	Results  []ImportResult `json:"results" nullable:"false" doc:"One per item, in the same order."`
+	Results  []ImportResult `json:"results" nullable:"false" doc:"One result per item, in request order."`
 	Added    int            `json:"added"`
 	Exists   int            `json:"exists"`
 	Rejected int            `json:"refused"`
@@ -45,12 +45,12 @@ type ImportResult struct {
 	Line    int      `json:"line"`
 	Tenant  string   `json:"tenant"`
 	Domain  string   `json:"domain"`
-	Status  string   `json:"status" enum:"added,exists,refused" doc:"exists: the tenant has this domain in this mode already."`
+	Status  string   `json:"status" enum:"added,exists,refused" doc:"added: the domain was added. exists: the tenant already has this domain in this mode. refused: the item was rejected; see problem."`
 	ID      string   `json:"id,omitempty"`
 	Problem *Problem `json:"problem,omitempty"`
 
-	DifferingFields map[string]string `json:"differs,omitempty" doc:"exists: the item's fields that differ from the domain, each with the domain's value. The import changes none of them."`
-	RecordsToChange []RecordToChange  `json:"must_change,omitempty" doc:"Records that the customer must change, because they point to names that authd does not serve."`
+	DifferingFields map[string]string `json:"differs,omitempty" doc:"If status is exists, the item's fields that differ from the existing domain, with the domain's values. The import does not change them."`
+	RecordsToChange []RecordToChange  `json:"must_change,omitempty" doc:"Records that the customer must change because they point to names that authd does not serve."`
 }
 
 // A RecordToChange is a record in a customer's DNS that must point to a different target after an
@@ -58,8 +58,8 @@ type ImportResult struct {
 type RecordToChange struct {
 	Name     string `json:"name" example:"s1._domainkey.customer.example"`
 	Type     string `json:"type" example:"CNAME"`
-	OldValue string `json:"was" example:"s1.u42.provider.example." doc:"Where it points now."`
-	Value    string `json:"value,omitempty" doc:"Where it must point. Absent in a dry run."`
+	OldValue string `json:"was" example:"s1.u42.provider.example." doc:"Current target of the record."`
+	Value    string `json:"value,omitempty" doc:"Required target of the record. Omitted in a dry run."`
 }
 
 // MaxBodySize is the maximum size of a request body in bytes, except for bulk operations.

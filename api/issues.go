@@ -23,14 +23,14 @@ const (
 // metrics and the alerts all show the same issues.
 type Issue struct {
 	Diagnosis
-	Subject string     `json:"of,omitempty" example:"node-3" doc:"The node, vendor, tenant, zone or other thing that it is about. Absent: the whole platform."`
-	Urgency Urgency    `json:"urgency" enum:"now,soon,later" doc:"now: mail that worked fails, or will within a day. soon: mail works, and will fail on a day that is known, or if one more thing breaks. later: it never worked yet, so nobody depends on it."`
-	Since   *time.Time `json:"since,omitempty" doc:"Since when. If nobody knows when it began, this is when the node that answers first listed it. Only /health may lack it."`
+	Subject string     `json:"of,omitempty" example:"node-3" doc:"Affected node, vendor, tenant, zone or other resource. Omitted if the issue affects the whole platform."`
+	Urgency Urgency    `json:"urgency" enum:"now,soon,later" doc:"now: previously working mail is failing or will fail within a day. soon: mail works, but will fail on a known date or after one more failure. later: the affected feature has never worked, so nothing depends on it."`
+	Since   *time.Time `json:"since,omitempty" doc:"Time at which the issue began or, if that is unknown, at which the responding node first listed it. Can be missing only in /health."`
 }
 
 // An IssueList holds all current issues.
 type IssueList struct {
-	Items []Issue `json:"items" nullable:"false" doc:"The most urgent first."`
+	Items []Issue `json:"items" nullable:"false" doc:"Current issues, most urgent first."`
 }
 
 // Issues returns the platform's current issues, the most urgent first.

@@ -30,39 +30,39 @@ const (
 type Key struct {
 	ID        uint32     `json:"id"`
 	Selector  string     `json:"selector" example:"2601-3kfkxn"`
-	Slot      string     `json:"slot" example:"" doc:"Label of its target in CNAME mode; empty in delegated mode."`
+	Slot      string     `json:"slot" example:"" doc:"Label of the key's CNAME target in CNAME mode. Empty in delegated mode."`
 	Algorithm string     `json:"algorithm" example:"rsa2048"`
 	Stage     KeyStage   `json:"stage" example:"active"`
 	CreatedAt time.Time  `json:"created_at"`
-	ReadyAt   *time.Time `json:"ready_at" doc:"When it may become active."`
-	DueAt     *time.Time `json:"due_at" doc:"When its next step is due. For an old key after an emergency: when it is revoked at the latest."`
-	NextStep  KeyStep    `json:"next" doc:"Its next step; empty if it is waiting for another key."`
-	PublicKey string     `json:"public,omitempty" doc:"The TXT record that publishes it. In a domain, returned only with keys=true."`
+	ReadyAt   *time.Time `json:"ready_at" doc:"Earliest time at which the key can be activated."`
+	DueAt     *time.Time `json:"due_at" doc:"Time at which the key's next step is due. For a key replaced in an emergency, the deadline for its revocation."`
+	NextStep  KeyStep    `json:"next" doc:"Next step in the key's life cycle. Empty if the key is waiting for another key."`
+	PublicKey string     `json:"public,omitempty" doc:"Value of the TXT record that publishes the key. Within a domain, returned only with keys=true."`
 
 	// WaitingFor is set only in responses for a single domain or key.
-	WaitingFor []KeyBlocker `json:"waiting,omitempty" doc:"What the key's next step waits for. For a standby: nodes that do not answer with its record yet. For an old key: nodes that have not reported whether it is in use, mail vendors that have it and, after an emergency, mail servers that have not fetched the next key. Absent if it waits for nothing."`
+	WaitingFor []KeyBlocker `json:"waiting,omitempty" doc:"Nodes and signers that block the key's next step. For a standby key: nodes that do not serve its record yet. For an old key: nodes that have not reported its usage, mail vendors that still have it and, after an emergency, mail servers that have not fetched the next key. Omitted if there are none."`
 
 	ActivatedAt *time.Time `json:"activated_at"`
 	RetiredAt   *time.Time `json:"retired_at"`
 	RevokedAt   *time.Time `json:"revoked_at"`
 	Imported    bool       `json:"imported,omitempty"`
-	PublicOnly  bool       `json:"public_only,omitempty" doc:"The private key is elsewhere. authd only publishes the public key."`
+	PublicOnly  bool       `json:"public_only,omitempty" doc:"Whether the private key is held outside authd, which only publishes the public key."`
 
-	DMARCResults *KeyDMARCResults `json:"received,omitempty" doc:"What receivers reported about mail with this key. Absent: nothing yet."`
+	DMARCResults *KeyDMARCResults `json:"received,omitempty" doc:"DMARC report results for mail signed with this key. Omitted until a report has been received."`
 }
 
 // A NewKey is an existing private key that an operator supplies with a new domain.
 type NewKey struct {
-	Selector   string       `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one. In CNAME mode authd chooses it, except for the public key of a mail vendor: that key is served through *._domainkey, and may have 1024 bits."`
-	PrivateKey SecretString `json:"private_key" maxLength:"16384" doc:"Same as private_key in bring-key. Stored sealed."`
+	Selector   string       `json:"selector,omitempty" maxLength:"63" doc:"Selector of the key in delegated mode. Defaults to a generated selector. In CNAME mode, authd chooses the selector, except for a mail vendor's public key, which is served through *._domainkey and may have 1024 bits."`
+	PrivateKey SecretString `json:"private_key" maxLength:"16384" doc:"Private key, in any format that POST /v1/domains/{domain}/keys accepts. It is stored encrypted."`
 }
 
 // An ImportedKey is the body of POST /v1/domains/{domain}/keys.
 type ImportedKey struct {
-	PrivateKey SecretString `json:"private_key,omitempty" maxLength:"16384" doc:"RSA of 2048 to 4096 bits, or Ed25519, unencrypted: PEM, base64 without header, an Ed25519 seed in base64, a K….private file of BIND, or a JSON document with one of them. Stored sealed."`
-	PublicKey  string       `json:"public,omitempty" maxLength:"16384" doc:"A public key whose private key signs elsewhere, instead of private_key. It may be a DNS record, its p= value, PEM, or a DNSKEY record."`
-	Selector   string       `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one; a public key needs it. In CNAME mode authd chooses it."`
-	Reason     string       `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit."`
+	PrivateKey SecretString `json:"private_key,omitempty" maxLength:"16384" doc:"Unencrypted RSA (2048 to 4096 bits) or Ed25519 private key. Accepted formats are PEM, base64 without a header, a base64 Ed25519 seed, a BIND K*.private file, or a JSON document containing one of these. It is stored encrypted."`
+	PublicKey  string       `json:"public,omitempty" maxLength:"16384" doc:"Public key to publish instead of private_key, for mail that is signed outside authd. Accepted formats are a DNS record, its p= value, PEM or a DNSKEY record."`
+	Selector   string       `json:"selector,omitempty" maxLength:"63" doc:"Selector of the key in delegated mode. Required for a public key, and otherwise generated by default. In CNAME mode, authd chooses the selector."`
+	Reason     string       `json:"reason,omitempty" maxLength:"500" doc:"Reason for the change, recorded in the audit log."`
 }
 
 // An OldKeyAction determines what happens to the key that a rotation replaces.
@@ -81,46 +81,46 @@ const (
 
 // A RotateRequest is the body of POST /v1/domains/{domain}/rotate.
 type RotateRequest struct {
-	From         string       `json:"from,omitempty" maxLength:"63" doc:"The selector that you saw signing. If another key already signs, nothing happens. Left out: all active keys."`
-	Rollback     bool         `json:"back,omitempty" doc:"Let the previous key sign again, within the pool's rollback window, and only while that key is retired: a revoked key never signs again. The newer key is retired then."`
-	Emergency    bool         `json:"emergency,omitempty" doc:"The key was stolen. The next key signs as soon as it is ready. Needs a reason."`
-	OldKeyAction OldKeyAction `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the old key in an emergency. revoke_when_switched, the default: it is revoked when all mail servers have the next key, after the pool's emergency_wait at the latest. revoke: it is revoked when the next key begins to sign. retire: it ends as in a normal rotation."`
-	Compromised  string       `json:"compromised,omitempty" enum:"key,store" doc:"What was stolen. key, the default: the active key. store: all keys, so the standby is revoked too, and a new key is made first. expected_at says when it signs."`
-	Reason       string       `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit. An emergency needs it."`
+	From         string       `json:"from,omitempty" maxLength:"63" doc:"Selector of the active key to replace. If another key is already active, the request has no effect. Defaults to all active keys."`
+	Rollback     bool         `json:"back,omitempty" doc:"Whether to reactivate the previous key and retire the current one. Possible only within the pool's rollback window and while the previous key is retired. A revoked key is never reactivated."`
+	Emergency    bool         `json:"emergency,omitempty" doc:"Whether the key is compromised. The next key is activated as soon as it is ready. Requires reason."`
+	OldKeyAction OldKeyAction `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"Action on the old key in an emergency. revoke_when_switched (default): revoke it once all mail servers have the next key, or after the pool's emergency_wait at the latest. revoke: revoke it when the next key is activated. retire: retire it as in a normal rotation."`
+	Compromised  string       `json:"compromised,omitempty" enum:"key,store" doc:"Extent of the compromise. key (default): the active key. store: all keys, so the standby key is also revoked and a new key must be generated first; expected_at gives its activation time."`
+	Reason       string       `json:"reason,omitempty" maxLength:"500" doc:"Reason for the rotation, recorded in the audit log. Required in an emergency."`
 }
 
 // A RotateResponse is the result of a key rotation, together with the updated domain.
 type RotateResponse struct {
-	ActiveSelectors   []string `json:"signs" nullable:"false" example:"[\"2612-jje2m2\"]" doc:"Selectors of the keys that sign now: one for each algorithm."`
-	PreviousSelectors []string `json:"before" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the keys that signed before them. These stay in DNS until the last mail that they signed has arrived."`
-	RequiredRecords   []string `json:"customer_must" nullable:"false" doc:"Record names. The customer has to add one of them before the next key can sign. Empty: the customer has to do nothing."`
+	ActiveSelectors   []string `json:"signs" nullable:"false" example:"[\"2612-jje2m2\"]" doc:"Selectors of the active keys, one per algorithm."`
+	PreviousSelectors []string `json:"before" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the previously active keys. They remain in DNS until the last mail that they signed has been delivered."`
+	RequiredRecords   []string `json:"customer_must" nullable:"false" doc:"Names of records, one of which the customer must add before the next key can be activated. Empty if no action is required."`
 	Domain
-	Emergency *EmergencyResult `json:"emergency,omitempty" doc:"The result of an emergency rotation; absent otherwise."`
+	Emergency *EmergencyResult `json:"emergency,omitempty" doc:"Result of an emergency rotation. Omitted for other rotations."`
 }
 
 // An EmergencyResult describes what an emergency rotation has done and what it still waits for.
 type EmergencyResult struct {
-	Active           []string     `json:"active" nullable:"false" doc:"Selectors that sign now."`
-	Old              []string     `json:"old" nullable:"false" doc:"Selectors of the keys that are replaced. While they wait for the next key, they are in active too."`
+	Active           []string     `json:"active" nullable:"false" doc:"Selectors of the active keys."`
+	Old              []string     `json:"old" nullable:"false" doc:"Selectors of the keys being replaced. They also appear in active until the next key is ready."`
 	OldKeyAction     OldKeyAction `json:"old_becomes" enum:"retire,revoke,revoke_when_switched"`
-	WaitsFor         string       `json:"waits_for" doc:"What the switch still waits for. It then happens automatically. Empty: the switch is done."`
-	ReadyAt          *time.Time   `json:"ready_at" doc:"When the switch will happen. Null: it is done, or the time is not known yet."`
-	ExpectedAt       *time.Time   `json:"expected_at" doc:"When the switch will happen, if the next key is made and confirmed without delay. Null: it is done."`
-	Revoked          []string     `json:"revoked" nullable:"false" doc:"Other keys that this request revoked, because they were stolen too: the next keys and, with old: revoke, older keys that were still published."`
-	OlderSelectors   []string     `json:"older" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them. If one may be stolen too, revoke it."`
-	ExposureEndsAt   *time.Time   `json:"exposure_ends_at" doc:"When the old key will have expired from all caches. Until then, a thief's signature may verify. Null: not known yet."`
-	MailAtRisk       string       `json:"mail_at_risk" doc:"Which mail fails DKIM, in words."`
-	RemainingTXTKeys []string     `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that have a stolen key. authd cannot change them. Until the customer deletes them, the thief can sign."`
-	SPFAligns        bool         `json:"spf_aligns" doc:"SPF passes for the From: domain, even while receivers cannot verify the signature."`
-	SignersOnOldKey  []Signer     `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key: they have fetched it within signer_hold, and no newer one."`
-	UnreachableNodes []string     `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
-	RevokedForSlot   []string     `json:"revoked_for_slot" nullable:"false" doc:"Older keys that this request revoked, because all three selectors were in use."`
+	WaitsFor         string       `json:"waits_for" doc:"Condition that the key switch is waiting for. The switch happens automatically once it is met. Empty if the switch is complete."`
+	ReadyAt          *time.Time   `json:"ready_at" doc:"Time of the key switch. Null if the switch is complete or the time is not known yet."`
+	ExpectedAt       *time.Time   `json:"expected_at" doc:"Estimated time of the key switch, if the next key is generated and propagated without delay. Null if the switch is complete."`
+	Revoked          []string     `json:"revoked" nullable:"false" doc:"Other compromised keys that this request revoked: the next keys and, if old is revoke, earlier keys that were still published."`
+	OlderSelectors   []string     `json:"older" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them; revoke any that may also be compromised."`
+	ExposureEndsAt   *time.Time   `json:"exposure_ends_at" doc:"Time at which the old key will have expired from all caches. Forged signatures may verify until then. Null if not known yet."`
+	MailAtRisk       string       `json:"mail_at_risk" doc:"Human-readable description of the mail that fails DKIM as a result."`
+	RemainingTXTKeys []string     `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that contain a compromised key. authd cannot change them, so an attacker can sign until the customer deletes them."`
+	SPFAligns        bool         `json:"spf_aligns" doc:"Whether SPF passes for the From domain, even while receivers cannot verify the signature."`
+	SignersOnOldKey  []Signer     `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key, because they fetched it within signer_hold and have not fetched a newer one."`
+	UnreachableNodes []string     `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report key fetches. If there are any, signers_on_old may be incomplete."`
+	RevokedForSlot   []string     `json:"revoked_for_slot" nullable:"false" doc:"Earlier keys that this request revoked to free a slot, because all three selectors were in use."`
 }
 
 // A RevokeRequest is the body of POST /v1/domains/{domain}/keys/{selector}/revoke.
 type RevokeRequest struct {
 	Reason string `json:"reason" minLength:"1" maxLength:"500"`
-	Force  bool   `json:"force,omitempty" doc:"Revoke the only key that can sign. Needs scope admin."`
+	Force  bool   `json:"force,omitempty" doc:"Whether to revoke the key even if it is the only one that can sign. Requires the admin scope."`
 }
 
 // A RollbackRequest holds the arguments of [Client.RollBackKey].
@@ -137,19 +137,19 @@ type KeyDetail struct {
 	Domain       string   `json:"domain" example:"send.customer.example"`
 	ID           string   `json:"id"`
 	Usage        KeyUsage `json:"use"`
-	SafeToRevoke bool     `json:"safe_to_revoke" doc:"Revoking it now breaks no mail, as far as authd knows."`
-	Reason       string   `json:"why" doc:"Why it is, or is not, safe to revoke, in words."`
+	SafeToRevoke bool     `json:"safe_to_revoke" doc:"Whether the key can be revoked now without causing mail to fail, based on the usage that authd has observed."`
+	Reason       string   `json:"why" doc:"Human-readable explanation of safe_to_revoke."`
 }
 
 // KeyUsage holds the DNS queries and fetches of a key that the serving nodes have observed.
 type KeyUsage struct {
-	UnreachableNodes  []string          `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report their counts. So the other fields may be incomplete, and no key is revoked by schedule."`
-	CountedSince      *time.Time        `json:"counted_since" doc:"The counts are complete from this time on; null if no node answered."`
-	LastQueriedAt     *time.Time        `json:"last_asked" doc:"Last query for its record. Counted while it is retired and while it is revoked."`
-	QueriesByDay      []DailyQueryCount `json:"asked" nullable:"false" doc:"Queries per day (UTC), the latest first."`
-	LastFetchedAt     *time.Time        `json:"last_handed_out" doc:"When a mail server last fetched the private key, or may have done so."`
-	Signers           []KeySigner       `json:"signers" nullable:"false" doc:"The mail servers that it was given to."`
-	SignersIncomplete bool              `json:"signers_unsure" doc:"Other mail servers may have fetched it too, because a node lost count."`
+	UnreachableNodes  []string          `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report their counts. If there are any, the other fields may be incomplete and scheduled revocations are postponed."`
+	CountedSince      *time.Time        `json:"counted_since" doc:"Time since which the counts are complete. Null if no node responded."`
+	LastQueriedAt     *time.Time        `json:"last_asked" doc:"Time of the last DNS query for the key's record. Queries are counted while the key is retired or revoked."`
+	QueriesByDay      []DailyQueryCount `json:"asked" nullable:"false" doc:"Number of DNS queries per day (UTC), newest first."`
+	LastFetchedAt     *time.Time        `json:"last_handed_out" doc:"Last time that a mail server fetched, or may have fetched, the private key."`
+	Signers           []KeySigner       `json:"signers" nullable:"false" doc:"Mail servers that fetched the key."`
+	SignersIncomplete bool              `json:"signers_unsure" doc:"Whether signers may be incomplete because a node lost its counts."`
 }
 
 // A DailyQueryCount is the number of DNS queries for a key's record on one day.
@@ -161,8 +161,8 @@ type DailyQueryCount struct {
 // A KeySigner is a mail server that has fetched a key or reported using it.
 type KeySigner struct {
 	Signer
-	FetchedAt         *time.Time `json:"at" doc:"When it last fetched this key, or said that it signs with it; null: never."`
-	NewerKeyFetchedAt *time.Time `json:"later_at" doc:"When it last fetched a later key of the domain. With a name: when it last said that it does not sign with this key. null: never."`
+	FetchedAt         *time.Time `json:"at" doc:"Last time that the signer fetched this key or reported using it. Null if it never has."`
+	NewerKeyFetchedAt *time.Time `json:"later_at" doc:"Last time that the signer fetched a newer key of the domain or, for a named signer, reported not using this key. Null if it never has."`
 }
 
 // MayUseKey reports whether the mail server may still sign with the key.
@@ -172,17 +172,17 @@ func (s KeySigner) MayUseKey() bool {
 
 // A KeyBlocker is a node or a signer that a key's next step waits for.
 type KeyBlocker struct {
-	Node   string    `json:"node,omitempty" example:"node-3" doc:"A node, or a secondary. Tenants do not see the names of nodes."`
+	Node   string    `json:"node,omitempty" example:"node-3" doc:"Name of the node or secondary. Node names are hidden from tenants."`
 	Signer *Signer   `json:"signer,omitempty"`
-	Since  time.Time `json:"since" doc:"For a signer: when it last fetched the key."`
+	Since  time.Time `json:"since" doc:"For a signer, the last time that it fetched the key."`
 	Reason string    `json:"why"`
 }
 
 // A Signer identifies a mail server or vendor connector, by access token and by name or address.
 type Signer struct {
-	Name    string `json:"name,omitempty" example:"mx-1" doc:"What the mail server calls itself. It says which keys it signs with. Absent: authd goes by the keys that it fetched."`
-	Token   string `json:"token" doc:"Id of the access token. Empty: a mail server of the platform, which tenants do not see."`
-	Address string `json:"address" example:"192.0.2.25" doc:"Its client address; for IPv6, the /64. Mail servers behind one address count as one, unless each has a token of its own. others: further addresses of the token, which are too many to tell apart. Empty: a node's own socket, or a mail server with a name."`
+	Name    string `json:"name,omitempty" example:"mx-1" doc:"Self-assigned name of a mail server that reports the keys it uses. If omitted, authd infers usage from key fetches."`
+	Token   string `json:"token" doc:"ID of the access token. Empty for a platform mail server that is hidden from tenants."`
+	Address string `json:"address" example:"192.0.2.25" doc:"Client IP address, or the /64 prefix for IPv6. Mail servers that share an address and a token count as one. The value others groups a token's remaining addresses if there are too many to track. Empty for a node's local socket or a named mail server."`
 }
 
 // String returns a description of the signer for people.

@@ -16,14 +16,14 @@ const (
 // MailStatus reports whether a domain's mail can be sent, signed and verified now and, if not, who
 // must do what. The console, the setup page and the commands only present this result.
 type MailStatus struct {
-	State   MailState  `json:"state" enum:"ready,waiting,failed,unknown" doc:"ready: mail can be signed, and receivers can verify it. waiting: it has not begun yet. failed: somebody has to fix something. unknown: nobody can tell now, and problem says why. A missing answer never counts as ready."`
-	Problem *Diagnosis `json:"problem" doc:"Why the domain is not ready, and who must do what. null: it is ready."`
-	Message string     `json:"message,omitempty" example:"Amazon SES signs with the key 2612-ku6ekc." doc:"Who signs the mail, if the domain is ready."`
+	State   MailState  `json:"state" enum:"ready,waiting,failed,unknown" doc:"ready: mail can be signed, and receivers can verify it. waiting: sending is not possible yet. failed: a problem requires action. unknown: the state cannot be determined; see problem. A missing response is never treated as ready."`
+	Problem *Diagnosis `json:"problem" doc:"Reason why the domain is not ready, with the remedy and the responsible party. Null if the domain is ready."`
+	Message string     `json:"message,omitempty" example:"Amazon SES signs with the key 2612-ku6ekc." doc:"Description of the signers of the domain's mail, if the domain is ready."`
 	// If VerificationDisabled is true, MailReady does not imply that receivers can verify the mail.
-	VerificationDisabled bool       `json:"unchecked,omitempty" doc:"authd does not check this customer's DNS, because an operator switched that off. So the records count as found, and nobody knows whether receivers can verify the mail."`
-	ObservedAt           *time.Time `json:"seen_at" doc:"When this state was last confirmed, if it depends on reports to authd. null: it depends only on authd's own data."`
+	VerificationDisabled bool       `json:"unchecked,omitempty" doc:"Whether an operator has disabled DNS verification. If so, the records are treated as found, and it is unknown whether receivers can verify the mail."`
+	ObservedAt           *time.Time `json:"seen_at" doc:"Time at which the state was last confirmed, if it depends on reports to authd. Null if it depends only on authd's own data."`
 
-	Compromised *Compromise `json:"compromised,omitempty" doc:"Forged mail verifies, because a compromised key is still in DNS or in caches. This does not affect state: the domain's own mail may work."`
+	Compromised *Compromise `json:"compromised,omitempty" doc:"Present if forged mail can pass verification because a compromised key is still in DNS or in caches. It does not affect state, because the domain's own mail may still work."`
 }
 
 // Ready reports whether mail can be sent, signed and verified. It returns false if m is nil or the

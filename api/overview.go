@@ -11,10 +11,10 @@ import (
 // An Overview holds the number of domains in each state, and the domains that need attention.
 type Overview struct {
 	Domains        DomainCounts `json:"domains"`
-	NeedsAttention []Domain     `json:"troubled" nullable:"false" doc:"The domains that need attention, the worst first, at most 20: those that are lost or degraded, those whose next key needs a record that the customer's DNS does not have, those where the last DNS check found something wrong that their state does not show, and pending ones whose customer made a mistake. domains.troubled counts them."`
-	HasMore        bool         `json:"more" doc:"There are more such domains."`
+	NeedsAttention []Domain     `json:"troubled" nullable:"false" doc:"Up to 20 domains that need attention, most severe first. Includes lost and degraded domains, domains whose next key needs a missing record, domains whose last DNS check found a problem not reflected in their state, and misconfigured pending domains. The total is in domains.troubled."`
+	HasMore        bool         `json:"more" doc:"Whether more domains need attention than are listed."`
 
-	Compromised []Compromise `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. The list of domains has all of them, with compromised=true."`
+	Compromised []Compromise `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. To list all of them, use GET /v1/domains?compromised=true."`
 }
 
 // DomainCounts holds the number of domains in each state. For a tenant's token, it counts only that
@@ -22,21 +22,21 @@ type Overview struct {
 type DomainCounts struct {
 	Total          int `json:"total"`
 	Pending        int `json:"pending"`
-	Misconfigured  int `json:"mistaken" doc:"Pending domains whose customer has to correct a mistake."`
-	StalePending   int `json:"wait_long" doc:"Pending domains that have waited for their customer for more than a week, and that end after two. Counted among the 10,000 that wait longest."`
+	Misconfigured  int `json:"mistaken" doc:"Number of pending domains with a misconfiguration that the customer must correct."`
+	StalePending   int `json:"wait_long" doc:"Number of domains that have been pending for more than a week and expire after two weeks. Only the 10,000 oldest pending domains are considered."`
 	Verified       int `json:"verified"`
 	Degraded       int `json:"degraded"`
 	Lost           int `json:"lost"`
 	Deleting       int `json:"leaving"`
-	NeedsAttention int `json:"troubled" doc:"Domains that need attention: GET /v1/domains?troubled=true lists them."`
-	Incomplete     int `json:"incomplete" doc:"Verified domains whose DNS lacks a record that a next key needs."`
+	NeedsAttention int `json:"troubled" doc:"Number of domains that need attention. To list them, use GET /v1/domains?troubled=true."`
+	Incomplete     int `json:"incomplete" doc:"Number of verified domains that lack a DNS record required for a future key."`
 }
 
 // SearchResults holds the domains and tenants that match a search.
 type SearchResults struct {
 	Domains []Domain `json:"domains" nullable:"false"`
 	Tenants []Tenant `json:"tenants" nullable:"false"`
-	HasMore bool     `json:"more" doc:"There are more results: use a longer search text."`
+	HasMore bool     `json:"more" doc:"Whether the results were truncated. Use a longer search text to narrow them."`
 }
 
 // Overview returns the domain counts and the domains that need attention.

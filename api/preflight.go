@@ -9,20 +9,20 @@ import (
 // reveal whether any tenant has added the domain.
 type Preflight struct {
 	Domain           string            `json:"domain" example:"send.customer.example"`
-	Zone             string            `json:"zone" example:"customer.example" doc:"Where the customer adds records."`
-	NameServers      []string          `json:"name_servers" nullable:"false" doc:"Servers of that zone."`
-	Provider         string            `json:"provider,omitempty" example:"Gandi" doc:"The company that runs these servers, if it is a common one."`
-	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Their panel needs a dot at the end of each value that is a name."`
-	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"What is known of their DNS settings."`
+	Zone             string            `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the records."`
+	NameServers      []string          `json:"name_servers" nullable:"false" doc:"Name servers of the zone."`
+	Provider         string            `json:"provider,omitempty" example:"Gandi" doc:"Name of the DNS provider that operates the name servers, if recognized."`
+	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
+	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"Known details of the DNS provider's control panel."`
 	// ConflictingRecords lists existing records at the names that authd needs, and below a name
 	// that would be delegated.
-	ConflictingRecords []ExistingRecord `json:"in_the_way" nullable:"false" doc:"Records that would stop working, those that receive mail first."`
-	NamesBelow         string           `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether there are names below the one that would be delegated. They would stop working. some: at least one, even if in_the_way has none. unknown: the customer's name servers don't show it. Absent: the name would not be delegated."`
-	Wildcard           []string         `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Records that exist at *._domainkey, in CNAME mode. They conflict only with a pool that asks for the wildcard."`
-	CAA                []string         `json:"caa" nullable:"false" doc:"The only CAs that may issue certificates for the name (RFC 8659). Empty: all may."`
-	DMARC              string           `json:"dmarc" doc:"The policy that counts for the name. Empty: there is none."`
-	Notes              []string         `json:"notes" nullable:"false" doc:"What the customer should know or do, the most important first."`
-	NotesData          []AdviceData     `json:"notes_data" nullable:"false" doc:"The notes as data, in the same order."`
+	ConflictingRecords []ExistingRecord `json:"in_the_way" nullable:"false" doc:"Existing records that would stop working. Records for incoming mail are listed first."`
+	NamesBelow         string           `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether names exist below the name to be delegated. Such names would stop resolving. some: at least one exists, even if in_the_way lists none. unknown: the customer's name servers do not reveal this. Omitted if the name would not be delegated."`
+	Wildcard           []string         `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Existing records at *._domainkey, in CNAME mode. They conflict only if the pool requires the wildcard."`
+	CAA                []string         `json:"caa" nullable:"false" doc:"CAs that may issue certificates for the name (RFC 8659). Empty if unrestricted."`
+	DMARC              string           `json:"dmarc" doc:"DMARC policy that applies to the name, or empty if there is none."`
+	Notes              []string         `json:"notes" nullable:"false" doc:"Advice for the customer, most important first."`
+	NotesData          []AdviceData     `json:"notes_data" nullable:"false" doc:"Machine-readable form of notes, in the same order."`
 }
 
 // IsConflictFree reports whether setting up the domain is known to break no existing record. It
@@ -33,9 +33,9 @@ func (p *Preflight) IsConflictFree() bool {
 
 // DNSProviderHints describes a DNS provider's control panel, for instructions to customers.
 type DNSProviderHints struct {
-	HelpURL      string            `json:"help,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"The provider's page on how to add records."`
-	FieldLabels  map[string]string `json:"fields,omitempty" example:"{\"name\":\"Host\",\"CNAME\":\"Target\"}" doc:"What the provider calls fields that are not named Name and Value there, in English: \"name\", and the value by the type of the record."`
-	NoDelegation bool              `json:"no_delegation,omitempty" doc:"NS records for a name below the domain are not possible. Offer CNAMEs first."`
+	HelpURL      string            `json:"help,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"URL of the provider's instructions for adding records."`
+	FieldLabels  map[string]string `json:"fields,omitempty" example:"{\"name\":\"Host\",\"CNAME\":\"Target\"}" doc:"Provider's English labels for form fields, where they differ from Name and Value. The key \"name\" gives the label of the name field, and a record type gives the label of that type's value field."`
+	NoDelegation bool              `json:"no_delegation,omitempty" doc:"Whether the provider does not support NS records for subdomains. If so, offer CNAME mode first."`
 }
 
 // An ExistingRecord lists the records that already exist at one name in a customer's DNS.

@@ -10,20 +10,20 @@ import (
 // A Problem is the body of an API error response (RFC 9457). Status, Code and Field are for
 // programs, and Detail is for people. The meaning of a code never changes.
 type Problem struct {
-	Type   string `json:"type" example:"about:blank" doc:"Always about:blank: code tells problems apart."`
-	Title  string `json:"title" example:"Unprocessable Entity" doc:"The status in words."`
-	Status int    `json:"status" example:"422" doc:"The HTTP status."`
-	Code   string `json:"code" example:"invalid" doc:"Stable identifier of the kind of problem."`
-	Detail string `json:"detail" doc:"What is wrong, with the input, and the remedy where there is one."`
-	Field  string `json:"field,omitempty" example:"domain" doc:"The field, path or query parameter or header concerned."`
-	Reason string `json:"reason,omitempty" enum:"not_a_domain,public_suffix,whole_domain,mail_provider" doc:"Why a new domain's name is invalid, for a sentence of your own. not_a_domain: no mail can come from that name. public_suffix: nobody owns it, such as co.uk. whole_domain: the entire domain would be delegated; use a name below it, or the mode cname. mail_provider: it belongs to a mail provider such as gmail.com."`
+	Type   string `json:"type" example:"about:blank" doc:"Always about:blank. Use code to distinguish errors."`
+	Title  string `json:"title" example:"Unprocessable Entity" doc:"Text of the HTTP status."`
+	Status int    `json:"status" example:"422" doc:"HTTP status code."`
+	Code   string `json:"code" example:"invalid" doc:"Stable, machine-readable error code."`
+	Detail string `json:"detail" doc:"Human-readable description of the error, including the offending input and any remedy."`
+	Field  string `json:"field,omitempty" example:"domain" doc:"Body field, path parameter, query parameter or header that caused the error."`
+	Reason string `json:"reason,omitempty" enum:"not_a_domain,public_suffix,whole_domain,mail_provider" doc:"Machine-readable reason why a new domain's name is invalid. not_a_domain: mail cannot be sent from the name. public_suffix: it is a public suffix, such as co.uk. whole_domain: the entire domain would be delegated; use a subdomain or cname mode. mail_provider: it belongs to a mail provider, such as gmail.com."`
 	// Errors lists all errors if the request has more than one.
-	Errors    []FieldError `json:"errors,omitempty" doc:"Every error, where there are several."`
-	Conflicts []string     `json:"conflicts,omitempty" doc:"IDs of the domains in the way."`
+	Errors    []FieldError `json:"errors,omitempty" doc:"All errors, if there is more than one."`
+	Conflicts []string     `json:"conflicts,omitempty" doc:"IDs of the conflicting domains."`
 	// CanRequestLink reports whether the page for an expired setup link may offer to request a new
 	// one.
-	CanRequestLink bool       `json:"can_ask_for_link,omitempty" doc:"For link_expired: POST /v1/setup/link asks for a new link, and a webhook receives the event domain.link_wanted."`
-	ReadyAt        *time.Time `json:"ready_at,omitempty" doc:"When the same request can succeed, where that is known."`
+	CanRequestLink bool       `json:"can_ask_for_link,omitempty" doc:"For link_expired, whether a new link can be requested with POST /v1/setup/link, which sends the domain.link_wanted event to a webhook."`
+	ReadyAt        *time.Time `json:"ready_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
 
 	// RetryAfter is the delay in the Retry-After header (RFC 9110, section 10.2.3). [Client] sets
 	// it.

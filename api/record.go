@@ -4,7 +4,7 @@ package api
 type RRset struct {
 	ETagged
 
-	Name   string   `json:"name" example:"default._bimi" doc:"Relative to the zone; @ is the zone itself. If it is absolute, it has a final dot."`
+	Name   string   `json:"name" example:"default._bimi" doc:"Record name relative to the zone, or @ for the apex. Absolute names end with a dot."`
 	Type   string   `json:"type" example:"TXT"`
 	TTL    uint32   `json:"ttl" example:"300"`
 	Values []string `json:"values" nullable:"false"`
@@ -12,8 +12,8 @@ type RRset struct {
 
 // A RecordSpec is the body of a PUT request for an RRset.
 type RecordSpec struct {
-	TTL    uint32   `json:"ttl,omitempty" minimum:"60" maximum:"86400" example:"300" doc:"Seconds. Left out: 300, and for TXT records at the zone itself 3600, which is the TTL of the SPF record beside them (RFC 2181 section 5.2)."`
-	Values []string `json:"values" minItems:"1" maxItems:"100" nullable:"false" doc:"RDATA in presentation form (RFC 1035 section 5.1), names in it absolute. A TXT value may be bare text of any length. Blanks, line ends and curly quotes around a value are dropped; the reply shows what is stored."`
+	TTL    uint32   `json:"ttl,omitempty" minimum:"60" maximum:"86400" example:"300" doc:"TTL in seconds. Defaults to 300, or to 3600 for TXT records at the apex, which must match the TTL of the SPF record there (RFC 2181, section 5.2)."`
+	Values []string `json:"values" minItems:"1" maxItems:"100" nullable:"false" doc:"Record data in presentation format (RFC 1035, section 5.1), with absolute names. A TXT value may be unquoted text of any length. Surrounding spaces, line breaks and curly quotes are removed; the response shows the stored values."`
 }
 
 // A RecordList holds RRsets of a platform zone or a domain.
@@ -23,7 +23,7 @@ type RecordList struct {
 
 // A RecordChange is the body of a PATCH request for an RRset.
 type RecordChange struct {
-	Add    []string `json:"add,omitempty" maxItems:"100" nullable:"false" example:"[\"token-of-this-challenge\"]" doc:"Values to add, written as in a PUT. Values that are there already stay."`
-	Remove []string `json:"remove,omitempty" maxItems:"100" nullable:"false" doc:"Values to remove. Values that are not there are ignored."`
-	TTL    uint32   `json:"ttl,omitempty" minimum:"60" maximum:"86400" example:"300" doc:"Seconds, for all values of this name and type from now on (RFC 2181 section 5.2). Left out: as it is, and 300 for the first value."`
+	Add    []string `json:"add,omitempty" maxItems:"100" nullable:"false" example:"[\"token-of-this-challenge\"]" doc:"Values to add, in the same format as for PUT. Values that already exist are kept."`
+	Remove []string `json:"remove,omitempty" maxItems:"100" nullable:"false" doc:"Values to remove. Values that do not exist are ignored."`
+	TTL    uint32   `json:"ttl,omitempty" minimum:"60" maximum:"86400" example:"300" doc:"TTL in seconds for all values of this name and type (RFC 2181, section 5.2). Defaults to the current TTL, or to 300 for a new record set."`
 }

@@ -18,21 +18,21 @@ type SecondaryConfig struct {
 	// the nodes.
 	Key        string       `json:"key" example:"authd-backup1" doc:"Name of the TSIG key."`
 	Algorithm  string       `json:"algorithm" example:"hmac-sha256"`
-	Secret     SecretString `json:"secret" doc:"The TSIG key in base64. Anyone who has it can read all platform zones."`
-	Primaries  []string     `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each of them has all zones."`
+	Secret     SecretString `json:"secret" doc:"Base64-encoded TSIG secret. It grants read access to all platform zones."`
+	Primaries  []string     `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each serves all zones."`
 	Zones      []string     `json:"zones" nullable:"false" example:"[\"p-dns.test\"]"`
-	Catalog    string       `json:"catalog,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) with the delegated domains' zones. Absent: the secondary does not copy them."`
-	SignsZones bool         `json:"signs,omitempty" doc:"It signs the platform zones."`
-	Followers  []string     `json:"followers,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"If it signs: addresses of the other secondaries, which copy the signed zones from it."`
+	Catalog    string       `json:"catalog,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) that lists the zones of delegated domains. Omitted if the secondary does not transfer them."`
+	SignsZones bool         `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
+	Followers  []string     `json:"followers,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"For the signing secondary, the addresses of the other secondaries that transfer the signed zones from it."`
 	// Signer is nil if the secondary transfers all zones from the nodes.
-	Signer *SigningSecondary `json:"signer,omitempty" doc:"The secondary that signs the platform zones. They are copied from it, and not from the nodes."`
+	Signer *SigningSecondary `json:"signer,omitempty" doc:"Signing secondary from which to transfer the platform zones, instead of from the nodes."`
 }
 
 // A SigningSecondary is the secondary that signs the platform zones with DNSSEC. The other
 // secondaries transfer those zones from it.
 type SigningSecondary struct {
-	Key       string       `json:"key" example:"authd-signer1" doc:"Name of its TSIG key."`
-	Secret    SecretString `json:"secret" doc:"Its TSIG key in base64."`
+	Key       string       `json:"key" example:"authd-signer1" doc:"Name of the signing secondary's TSIG key."`
+	Secret    SecretString `json:"secret" doc:"Base64-encoded TSIG secret of the signing secondary."`
 	Addresses []string     `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
 }
 

@@ -10,17 +10,17 @@ import (
 type Appearance struct {
 	ETagged
 
-	Name      string `json:"name" maxLength:"60" example:"Acme" doc:"The platform's name, as customers know it."`
-	Color     string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Fills the main button. Text on it becomes white or black, whichever reads better."`
-	Logo      string `json:"logo,omitempty" maxLength:"50000" doc:"A data URL of a PNG or SVG, such as data:image/png;base64,… If its width is at least twice its height, it replaces the name. Left out: the first letter of the name."`
-	HomeURL   string `json:"home,omitempty" maxLength:"500" example:"https://acme.example/" doc:"The address that the logo links to."`
-	ReturnURL string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"Where customers go when all is set up. In the platform's appearance, this site may also embed the set-up pages of all tenants."`
-	Help      string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"An e-mail address, or the address of a page, for questions."`
-	Tagline   string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence: what the customer gets."`
+	Name      string `json:"name" maxLength:"60" example:"Acme" doc:"Name of the platform, as shown to customers."`
+	Color     string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Background color of the primary button. Its text is white or black, whichever has more contrast."`
+	Logo      string `json:"logo,omitempty" maxLength:"50000" doc:"Logo as a PNG or SVG data URL, such as data:image/png;base64,... A logo at least twice as wide as it is high replaces the name. Defaults to the first letter of the name."`
+	HomeURL   string `json:"home,omitempty" maxLength:"500" example:"https://acme.example/" doc:"URL to which the logo links."`
+	ReturnURL string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"URL to which customers return after setup. In the platform's appearance, this site may also embed the setup pages of all tenants."`
+	Help      string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"Email address or URL for customer support."`
+	Tagline   string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence that describes the benefit to the customer."`
 	// TaglineLanguage lets pages in other languages omit the tagline.
-	TaglineLanguage string `json:"lead_language,omitempty" maxLength:"35" example:"en" doc:"The language of lead. Customers who read the page in another language see a sentence of authd instead."`
-	Address         string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Where customers reach the pages. Set-up links begin with it."`
-	TenantSpecific  bool   `json:"of_tenant,omitempty" doc:"This is the tenant's own appearance, set by an admin, not the platform's."`
+	TaglineLanguage string `json:"lead_language,omitempty" maxLength:"35" example:"en" doc:"Language of lead. Customers who view the page in another language see a built-in sentence instead."`
+	Address         string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Public base URL of the setup pages, used in setup links."`
+	TenantSpecific  bool   `json:"of_tenant,omitempty" doc:"Whether this is a tenant-specific appearance, set by an admin, rather than the platform's."`
 }
 
 // An AppearanceChange is the body of PATCH /v1/appearance. Nil fields are left unchanged.
@@ -32,20 +32,20 @@ type AppearanceChange struct {
 	ReturnURL       *string `json:"return,omitempty" maxLength:"500"`
 	Help            *string `json:"help,omitempty" maxLength:"500"`
 	Tagline         *string `json:"lead,omitempty" maxLength:"300"`
-	TaglineLanguage *string `json:"lead_language,omitempty" maxLength:"35" doc:"Needed with a lead."`
+	TaglineLanguage *string `json:"lead_language,omitempty" maxLength:"35" doc:"Language of lead. Required if lead is set."`
 	Address         *string `json:"address,omitempty" maxLength:"500"`
 }
 
 // NewSetupLink is the body of POST /v1/domains/{domain}/links.
 type NewSetupLink struct {
-	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"At most 90 days from now. Left out: in 30 days."`
-	Language  string     `json:"language,omitempty" maxLength:"35" example:"de" doc:"The language of the page. Left out: that of the tenant, or else that of the customer's browser. The customer can choose another one."`
+	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the link, at most 90 days from now. Defaults to 30 days from now."`
+	Language  string     `json:"language,omitempty" maxLength:"35" example:"de" doc:"Initial language of the page, which the customer can change. Defaults to the tenant's language, and then to the browser's."`
 }
 
 // A SetupLink is a secret URL of a domain's setup page.
 type SetupLink struct {
-	URL       string       `json:"url,omitempty" example:"https://setup.acme.example/s/…" doc:"For the customer. Anyone who has it sees the records to add, and can ask authd to check them. Absent if the address of the pages is not set (PATCH /v1/appearance)."`
-	Secret    SecretString `json:"secret" doc:"The last part of the address. With it as a token, a page of your own can call GET /v1/setup."`
+	URL       string       `json:"url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link to send to the customer. Anyone who has it can view the required records and trigger a DNS check. Omitted if the address of the setup pages is not set (PATCH /v1/appearance)."`
+	Secret    SecretString `json:"secret" doc:"Last part of the URL. Your own page can use it as a token to call GET /v1/setup."`
 	ExpiresAt time.Time    `json:"expires_at"`
 }
 
@@ -53,24 +53,24 @@ type SetupLink struct {
 // link.
 type Setup struct {
 	Appearance Appearance `json:"appearance"`
-	Domain     Domain     `json:"domain" doc:"With the records to add, and what DNS has now."`
-	Account    string     `json:"account" example:"Initech" doc:"The name of the tenant that will send; empty if it has none. While domain.verified_at is null, nobody has proven that the tenant may use the domain. In that case, say that the request is from your customer, not from you."`
+	Domain     Domain     `json:"domain" doc:"Domain being set up, including the required records and their current status."`
+	Account    string     `json:"account" example:"Initech" doc:"Name of the sending tenant, or empty if it has none. While domain.verified_at is null, the tenant's right to use the domain is unproven, so present the request as coming from your customer, not from you."`
 	// HasOtherAccount warns the person who edits the DNS that another tenant also sends from these
 	// addresses.
-	HasOtherAccount bool `json:"other,omitempty" doc:"Another account here sends from the same addresses. Shown only once the domain is verified, so that strangers can't learn who is a customer."`
+	HasOtherAccount bool `json:"other,omitempty" doc:"Whether another account on the platform sends from the same addresses. Reported only after the domain is verified, so that third parties cannot identify customers."`
 	// CanSend is all that customers learn about the platform's mail servers and vendors.
-	CanSend          bool              `json:"sends" doc:"The domain's mail can be sent, signed and verified now. false: not yet, or nobody knows. If done is true, tell the customer that they have nothing left to do, and not that mail works."`
-	SendsAs          string            `json:"sends_as" example:"initech.example" doc:"The account will send from addresses of this domain and of the names below it."`
-	Zone             string            `json:"zone" example:"initech.example" doc:"The domain whose DNS settings the customer opens."`
-	Provider         string            `json:"provider,omitempty" example:"GoDaddy" doc:"Who has these DNS settings, as far as authd can tell."`
-	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"The provider's DNS panel needs a dot at the end of each value that is a name."`
-	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"What is known of the provider's DNS settings."`
-	OneClickURL      string            `json:"one_click,omitempty" doc:"An address at the provider where the customer agrees to the change, instead of copying records."`
-	Modes            []DomainMode      `json:"ways" nullable:"false" enum:"delegated,cname" doc:"How the customer may set it up. One way: there is no choice, because the domain has been verified, or is a registered domain itself, which nobody should delegate."`
-	Preflight        *Preflight        `json:"preflight,omitempty" doc:"What is at the name now, and what would stop. Absent while it is not known."`
-	DMARCPolicy      string            `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Customers without a DMARC record are offered a CNAME record that points to this name. Customers who undo the set-up delete it too."`
+	CanSend          bool              `json:"sends" doc:"Whether the domain's mail can currently be sent, signed and verified. False if it is not ready or its state is unknown. If only done is true, tell the customer that no further action is needed, not that mail works."`
+	SendsAs          string            `json:"sends_as" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
+	Zone             string            `json:"zone" example:"initech.example" doc:"DNS zone to which the customer adds the records."`
+	Provider         string            `json:"provider,omitempty" example:"GoDaddy" doc:"Name of the zone's DNS provider, if recognized."`
+	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
+	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"Known details of the DNS provider's control panel."`
+	OneClickURL      string            `json:"one_click,omitempty" doc:"URL at the DNS provider where the customer can approve the change instead of copying records."`
+	Modes            []DomainMode      `json:"ways" nullable:"false" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
+	Preflight        *Preflight        `json:"preflight,omitempty" doc:"Existing records at the name, including those that would stop working. Omitted until known."`
+	DMARCPolicy      string            `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
 	FrameAncestors   []string          `json:"frames,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
-	ExpiresAt        time.Time         `json:"expires_at" doc:"When the link ends."`
+	ExpiresAt        time.Time         `json:"expires_at" doc:"Expiration time of the setup link."`
 }
 
 // IsUnproven reports whether the page must warn that the request comes from one of the platform's

@@ -14,10 +14,10 @@ import (
 // SigningChanges is one batch of the feed that mail servers follow. The feed first lists all From
 // domains, and then each change. docs/signing.md describes the protocol.
 type SigningChanges struct {
-	Items    []FromDomainKeys `json:"items" nullable:"false" doc:"Each item fully describes one From: domain, and replaces earlier items for it."`
-	Next     string           `json:"next" doc:"Pass this as after in the next request, to any node. Save it with the items."`
-	First    bool             `json:"first,omitempty" doc:"The list of all From: domains begins here. When it is complete, forget the domains that it does not have."`
-	Complete bool             `json:"complete" doc:"false: the list of all From: domains continues in the next reply."`
+	Items    []FromDomainKeys `json:"items" nullable:"false" doc:"Complete state of each From domain. An item replaces all earlier items for the same From domain."`
+	Next     string           `json:"next" doc:"Cursor to pass as after in the next request, to any node. Store it together with the items."`
+	First    bool             `json:"first,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
+	Complete bool             `json:"complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
 }
 
 // Values of [FromDomainKeys.NoKey].
@@ -28,24 +28,24 @@ const (
 
 // FromDomainKeys lists the keys that sign mail with one From domain.
 type FromDomainKeys struct {
-	From             string            `json:"from" example:"customer.example" doc:"The domain of the From: address."`
-	Tenant           string            `json:"tenant,omitempty" example:"acme" doc:"Only for mail that this tenant sends. Absent: your token need not name the tenant when it asks for keys."`
-	Domain           string            `json:"domain,omitempty" example:"send.customer.example" doc:"The customer's domain that signs. Absent: none signs any more."`
-	Delegated        bool              `json:"delegated,omitempty" doc:"The customer delegated Domain to authd. Then authd can publish the records of a mail vendor there."`
-	RegisteredDomain string            `json:"registered,omitempty" doc:"The registered domain that From is in. Absent: it is From. Use it to share limited capacity fairly: accounts are free, but registered domains cost money."`
-	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"The keys that sign now, without their private keys. Empty: do not sign, and delete older keys."`
-	Imported         bool              `json:"imported,omitempty" doc:"Domain signs with an imported key. Never give it to a mail vendor. A token that is limited to a tenant or to pools gets no selectors, and no_key is delay."`
-	Replaced         []string          `json:"replaced,omitempty" nullable:"false" doc:"The sums of older keys of Domain that a planned rotation replaced, and whose signatures receivers still accept. If you sign with a key that is neither here nor in selectors, it may be stolen: change it before all others."`
-	VendorKeys       []VendorKeys      `json:"at_vendors,omitempty" nullable:"false" doc:"What the connectors of mail vendors last reported about Domain. It is as old as this item. A connector that lost its disk continues from there. A tenant's own token does not get it."`
-	NoKey            string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Only without selectors. delay: the customer's DNS does not have the records yet, or this token may not use the imported key. Delay mail From: this domain or a name below it, if no other item signs it. refuse: the tenant is suspended. Refuse mail From: this domain or a name below it, whatever other items say. Absent: forget the domain. Refuse mail that no item signs."`
+	From             string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
+	Tenant           string            `json:"tenant,omitempty" example:"acme" doc:"Tenant to whose mail the item applies. Omitted if your token does not need to name the tenant when requesting keys."`
+	Domain           string            `json:"domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail. Omitted if no domain signs it any longer."`
+	Delegated        bool              `json:"delegated,omitempty" doc:"Whether domain is delegated to authd, which can then publish a mail vendor's records in it."`
+	RegisteredDomain string            `json:"registered,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
+	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
+	Imported         bool              `json:"imported,omitempty" doc:"Whether domain signs with an imported key. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no selectors, and no_key is delay."`
+	Replaced         []string          `json:"replaced,omitempty" nullable:"false" doc:"Checksums (sum) of the domain's earlier keys that were replaced by a planned rotation and still verify. A key that is neither here nor in selectors may be compromised; replace it first."`
+	VendorKeys       []VendorKeys      `json:"at_vendors,omitempty" nullable:"false" doc:"Last report of each mail vendor's connector for the domain, as of this item. A connector that has lost its local state can resume from it. Not returned to a tenant's own token."`
+	NoKey            string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Action to take if selectors is empty. delay: the customer's records do not exist yet, or this token may not use the imported key; defer mail from this domain and its subdomains unless another item signs it. refuse: the tenant is suspended; reject mail from this domain and its subdomains regardless of other items. If omitted, discard the domain, and reject mail that no item signs."`
 }
 
 // A SigningSelector identifies a signing key without its private part.
 type SigningSelector struct {
 	Selector  string `json:"selector" example:"2611-rhrzwr"`
-	Domain    string `json:"domain" doc:"The d= of this signature."`
+	Domain    string `json:"domain" doc:"Signing domain (d=) of the signature."`
 	Algorithm string `json:"alg" enum:"rsa,ed25519"`
-	Checksum  string `json:"sum" doc:"Distinguishes the key from others that had the same selector: the first 16 characters of the base64url of the SHA-256 of the record's p=."`
+	Checksum  string `json:"sum" doc:"Checksum that distinguishes keys with the same selector: the first 16 characters of the base64url-encoded SHA-256 hash of the record's p= value."`
 }
 
 // KeyChecksum returns the [SigningSelector.Checksum] of the key whose DNS record has the given p=
@@ -106,11 +106,11 @@ const SignerHeader = "Authd-Signer"
 // A KeyUsageReport lists the keys that a mail server currently signs with. It is the body of POST
 // /v1/signers/{name}/in-use.
 type KeyUsageReport struct {
-	Items []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"The domains that changed. Now and then, send all of them: a node may have lost count."`
-	Queue *VendorQueue     `json:"queue,omitempty" doc:"Only for a mail vendor: what is still to do there."`
+	Items []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"Domains whose key usage changed. Send all domains periodically, because a node may have lost its counts."`
+	Queue *VendorQueue     `json:"queue,omitempty" doc:"Backlog at the vendor. Only for mail vendors."`
 	// Account is set in every report from a vendor's connector, which reports at least once a
 	// minute.
-	Account *VendorAccount `json:"account,omitempty" doc:"Only for a mail vendor: the state of the whole account. Report it once a minute, even without items: if a connector is silent, its domains' state becomes unknown."`
+	Account *VendorAccount `json:"account,omitempty" doc:"Status of the vendor account. Only for mail vendors. Report it once a minute, even without items; otherwise, the state of the vendor's domains becomes unknown."`
 }
 
 // Values of [VendorAccount.Problem].
@@ -127,9 +127,9 @@ const (
 
 // A VendorAccount is the status of an account at a mail vendor, independent of its domains.
 type VendorAccount struct {
-	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The vendor, as in a pool's vendor field."`
-	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"access_key: the vendor refuses the access key. rights: the access key lacks a right. suspended: the account may not send. sandbox: the account sends only to addresses that were confirmed there. full: it has no room for more domains. silent: the vendor does not answer. stopped: somebody stopped the connector. many_keys: the vendor wants unusually many new keys of its own in DNS, and they wait for staff. authd sets this value, not a connector. Absent: nothing is wrong."`
-	Message string `json:"message,omitempty" maxLength:"300" doc:"What the vendor says of the problem."`
+	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"Type of the vendor, as in a pool's vendor field."`
+	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"Problem with the account, if any. access_key: the vendor rejects the access key. rights: the access key lacks a permission. suspended: the account may not send. sandbox: the account can send only to addresses verified at the vendor. full: the account has reached its domain limit. silent: the vendor does not respond. stopped: the connector was stopped. many_keys (set by authd, not by connectors): the vendor asked to publish unusually many new keys, which are held until staff intervene."`
+	Message string `json:"message,omitempty" maxLength:"300" doc:"Vendor's description of the problem."`
 }
 
 // DescribeAccountProblem explains a value of [VendorAccount.Problem]. meaning completes a sentence
@@ -164,23 +164,23 @@ func VendorExitAdvice(name string) string {
 
 // A VendorQueue describes the backlog of domains that wait for a key at a mail vendor.
 type VendorQueue struct {
-	Domains int       `json:"domains" minimum:"0" example:"9312" doc:"How many domains wait for a key there, or for the vendor to find the key's record."`
-	DoneAt  time.Time `json:"done_at" doc:"When the last of them is expected to be ready."`
+	Domains int       `json:"domains" minimum:"0" example:"9312" doc:"Number of domains waiting for the vendor to receive a key or to find its record."`
+	DoneAt  time.Time `json:"done_at" doc:"Estimated time at which the last of these domains will be ready."`
 }
 
 // VendorKeys holds the keys that a mail vendor has for a domain, and the domain's status there.
 type VendorKeys struct {
-	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's connector calls itself."`
+	Name string `json:"name" example:"ses-eu-west-1" doc:"Self-assigned name of the vendor's connector."`
 	VendorStatus
-	Keys []SigningSelector `json:"keys" nullable:"false" doc:"The keys that the vendor may sign with, the latest last. The sum of a revoked key is that of an empty p=."`
+	Keys []SigningSelector `json:"keys" nullable:"false" doc:"Keys that the vendor may sign with, newest last. For a revoked key, sum is computed from an empty p= value."`
 }
 
 // DomainKeyUsage lists the keys of one domain that a mail server currently signs with.
 type DomainKeyUsage struct {
-	Domain    string        `json:"domain" maxLength:"254" example:"send.customer.example" doc:"The d= of the signatures."`
-	Selectors []string      `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"All keys of the domain that the server signs with. Empty: none."`
-	Checksums []string      `json:"sums,omitempty" nullable:"false" maxItems:"16" doc:"The sum of each of these keys. Without it, a new key with the selector of an old one counts as in use too."`
-	Vendor    *VendorStatus `json:"vendor,omitempty" doc:"Only for a mail vendor, such as Amazon SES: the domain's state there. It needs an access token of the platform. While nodes are upgraded to this release, it is not kept. Absent, and selectors empty: the vendor does not have the domain any more."`
+	Domain    string        `json:"domain" maxLength:"254" example:"send.customer.example" doc:"Signing domain (d=) of the signatures."`
+	Selectors []string      `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"Selectors of all of the domain's keys that the server signs with. Empty if it uses none."`
+	Checksums []string      `json:"sums,omitempty" nullable:"false" maxItems:"16" doc:"Checksum (sum) of each key in selectors. If omitted, a new key that reuses an old key's selector is also considered in use."`
+	Vendor    *VendorStatus `json:"vendor,omitempty" doc:"Status of the domain at a mail vendor, such as Amazon SES. Only for mail vendors, and requires a platform access token. Not stored while nodes are being upgraded to this release. Omit it and leave selectors empty to report that the vendor no longer has the domain."`
 }
 
 // A VendorState is the state of a domain at a mail vendor.
@@ -196,50 +196,50 @@ const (
 
 // A VendorStatus is the status of a domain at a mail vendor.
 type VendorStatus struct {
-	State  VendorState `json:"state" enum:"ready,waiting,failed" doc:"ready: the vendor signs the domain's mail with a key that receivers accept. waiting: it will, without anybody's help. failed: somebody has to do something."`
-	Reason string      `json:"reason,omitempty" maxLength:"300" example:"SES says PENDING of the DKIM record" doc:"Why the domain is not ready, for people."`
+	State  VendorState `json:"state" enum:"ready,waiting,failed" doc:"ready: the vendor signs the domain's mail with a key that receivers accept. waiting: the domain will become ready without intervention. failed: manual action is required."`
+	Reason string      `json:"reason,omitempty" maxLength:"300" example:"SES says PENDING of the DKIM record" doc:"Human-readable reason why the domain is not ready."`
 }
 
 // A DomainVendor is the status of a domain at one named mail vendor, and the time since which it
 // has had that status.
 type DomainVendor struct {
-	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's connector calls itself."`
+	Name string `json:"name" example:"ses-eu-west-1" doc:"Self-assigned name of the vendor's connector."`
 	VendorStatus
-	Since time.Time `json:"since" doc:"Since when the domain has this state there."`
+	Since time.Time `json:"since" doc:"Time at which the domain entered this state at the vendor."`
 }
 
 // A Vendor is an account at a mail vendor that sends customers' mail.
 type Vendor struct {
 	Name       string       `json:"name" example:"ses-eu-west-1"`
-	Ready      int          `json:"ready" doc:"How many domains are ready there."`
-	Waiting    int          `json:"waiting" doc:"How many will be, without anybody's help."`
-	Failed     int          `json:"failed" doc:"How many need somebody's help."`
-	Unknown    int          `json:"unknown" doc:"How many have an unknown state, because the connector is silent."`
-	Queue      *VendorQueue `json:"queue,omitempty" doc:"What is still to do there. Absent: nothing."`
-	ReportedAt time.Time    `json:"reported_at" doc:"When its connector last reported, to within two minutes."`
+	Ready      int          `json:"ready" doc:"Number of domains that are ready at the vendor."`
+	Waiting    int          `json:"waiting" doc:"Number of domains that will become ready without intervention."`
+	Failed     int          `json:"failed" doc:"Number of domains that require manual action."`
+	Unknown    int          `json:"unknown" doc:"Number of domains whose state is unknown because the connector is not reporting."`
+	Queue      *VendorQueue `json:"queue,omitempty" doc:"Backlog at the vendor. Omitted if there is none."`
+	ReportedAt time.Time    `json:"reported_at" doc:"Time of the connector's last report, accurate to two minutes."`
 	// ConnectorUnresponsive is computed by the server, so that all clients agree on it.
-	ConnectorUnresponsive bool          `json:"silent" doc:"The connector has not reported for five minutes, so the domains' state there is unknown."`
-	Account               VendorAccount `json:"account" doc:"The state of the whole account."`
-	Since                 *time.Time    `json:"since" doc:"Since when the account has this problem, or has none. null: its connector has not reported its state."`
+	ConnectorUnresponsive bool          `json:"silent" doc:"Whether the connector has not reported for five minutes, which makes the state of its domains unknown."`
+	Account               VendorAccount `json:"account" doc:"Status of the vendor account."`
+	Since                 *time.Time    `json:"since" doc:"Time at which the account's problem last changed or was resolved. Null if the connector has not reported the account's status."`
 }
 
 // A SignerList holds all mail servers and mail vendors that the nodes know of.
 type SignerList struct {
 	Items            []SignerStatus `json:"items" nullable:"false"`
-	Vendors          []Vendor       `json:"vendors" nullable:"false" doc:"The mail vendors. They are in the list until somebody has authd forget them."`
-	UnreachableNodes []string       `json:"silent_nodes" nullable:"false" doc:"Nodes that did not answer. A mail server may have asked them later than the list says."`
-	OldKeysKnown     bool           `json:"old_keys_known" doc:"false: no leader answered, so nobody knows old_keys."`
+	Vendors          []Vendor       `json:"vendors" nullable:"false" doc:"Mail vendors. A vendor remains listed until it is explicitly removed."`
+	UnreachableNodes []string       `json:"silent_nodes" nullable:"false" doc:"Nodes that did not respond. Mail servers may have contacted them more recently than the list shows."`
+	OldKeysKnown     bool           `json:"old_keys_known" doc:"Whether the old_keys values are known. False if no leader responded."`
 }
 
 // A SignerStatus describes how up to date a mail server's keys are.
 type SignerStatus struct {
 	Signer
-	TokenNote     string     `json:"token_note,omitempty" doc:"The note of its access token."`
-	TokenValid    bool       `json:"token_valid" doc:"false: its token was revoked or has expired, so it gets no keys."`
-	LastRequestAt time.Time  `json:"seen_at" doc:"Its last request with a valid token."`
-	SyncedAt      *time.Time `json:"current_at" doc:"It knows all signing key changes up to this time. null: it does not follow them, and asks for a key when it needs it."`
-	OldKeys       int        `json:"old_keys" doc:"How many keys it may still sign with although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers refuse that mail."`
-	OldKeysSince  *time.Time `json:"old_since" doc:"When the first of these keys ended. null: there is none."`
+	TokenNote     string     `json:"token_note,omitempty" doc:"Note of the signer's access token."`
+	TokenValid    bool       `json:"token_valid" doc:"Whether the signer's token is valid. A revoked or expired token receives no keys."`
+	LastRequestAt time.Time  `json:"seen_at" doc:"Time of the signer's last request with a valid token."`
+	SyncedAt      *time.Time `json:"current_at" doc:"Time up to which the signer has received all signing key changes. Null if it fetches keys on demand instead of following changes."`
+	OldKeys       int        `json:"old_keys" doc:"Number of keys that the signer may still use although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers reject mail signed with them."`
+	OldKeysSince  *time.Time `json:"old_since" doc:"Time at which the first of the keys in old_keys was revoked or replaced. Null if there are none."`
 }
 
 // Signers returns the known mail servers and mail vendors.
@@ -261,9 +261,9 @@ type VendorRecords struct {
 
 // A VendorRecord is one DNS record that a mail vendor requires.
 type VendorRecord struct {
-	Name  string `json:"name" maxLength:"254" example:"20261223093000pm._domainkey" doc:"Relative to the domain."`
+	Name  string `json:"name" maxLength:"254" example:"20261223093000pm._domainkey" doc:"Record name, relative to the domain."`
 	Type  string `json:"type" maxLength:"20" example:"TXT"`
-	Value string `json:"value,omitempty" maxLength:"4096" doc:"Absent: the vendor does not need the record any more."`
+	Value string `json:"value,omitempty" maxLength:"4096" doc:"Value of the record. Omit it if the vendor no longer needs the record."`
 }
 
 // PutVendorRecords publishes a mail vendor's records for a domain. [Config.SignerName] names the
@@ -288,7 +288,7 @@ func (c *Client) AllowVendorKeys(ctx context.Context, name string, options ...Op
 
 // A KeyUsageResponse is the response to a [KeyUsageReport].
 type KeyUsageResponse struct {
-	Unknown []string `json:"unknown" nullable:"false" doc:"Domains that no longer exist, or whose keys the token does not get. The others were noted."`
+	Unknown []string `json:"unknown" nullable:"false" doc:"Domains that were ignored because they no longer exist or the token cannot access their keys. All others were recorded."`
 }
 
 // ReportKeyUsage reports which keys the mail server named [Config.SignerName] signs with.

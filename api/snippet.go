@@ -11,7 +11,7 @@ var SnippetFormats = [...]string{"text", "zone", "cloudflare", "route53"}
 // A Snippet holds the records that a customer must add, as text to copy.
 type Snippet struct {
 	Format string `json:"format" enum:"text,zone,cloudflare,route53"`
-	Text   string `json:"text" doc:"text: steps for a person at a DNS panel. zone: lines of a zone file (RFC 1035). cloudflare and route53: Terraform."`
+	Text   string `json:"text" doc:"Records in the requested format. text: instructions for a DNS control panel. zone: zone file lines (RFC 1035). cloudflare, route53: Terraform configuration."`
 }
 
 // Snippet returns the records that a customer must add, in one of the [SnippetFormats]. If txtKeys

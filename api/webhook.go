@@ -6,59 +6,59 @@ import "time"
 type Webhook struct {
 	ID              string     `json:"id" example:"3f9a0c1211a5d0be"`
 	URL             string     `json:"url" example:"https://hooks.customer.example/authd"`
-	Tenant          string     `json:"tenant,omitempty" example:"acme" doc:"The tenant whose events it gets; absent: all events of the cluster."`
-	Types           []string   `json:"types" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Types of events that it gets. domain.* matches all with that prefix. Empty: all types."`
+	Tenant          string     `json:"tenant,omitempty" example:"acme" doc:"Tenant whose events the webhook receives. Omitted if it receives events for the whole cluster."`
+	Types           []string   `json:"types" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note            string     `json:"note"`
 	State           string     `json:"state" enum:"ok,failing,disabled"`
-	After           uint64     `json:"after" doc:"The receiver has all events up to this one. Another domain's later events may have arrived too."`
-	FailingSince    *time.Time `json:"failing_since,omitempty" doc:"When delivery of the next event began to fail. If the receiver accepts nothing for five days, the webhook is disabled."`
-	DisabledReason  string     `json:"disabled,omitempty" example:"the receiver says that it is gone (410)" doc:"Why it gets no events. Replay resumes it."`
+	After           uint64     `json:"after" doc:"Sequence number up to which all events have been delivered. Later events for other domains may also have been delivered."`
+	FailingSince    *time.Time `json:"failing_since,omitempty" doc:"Time at which delivery of the next event began to fail. The webhook is disabled after five days without a successful delivery."`
+	DisabledReason  string     `json:"disabled,omitempty" example:"the receiver says that it is gone (410)" doc:"Reason why the webhook is disabled. A replay request resumes it."`
 	DisabledAt      *time.Time `json:"disabled_at,omitempty"`
 	CreatedAt       time.Time  `json:"created_at"`
-	SecretRotatedAt *time.Time `json:"secret_rotated_at,omitempty" doc:"For a day after that, the previous secret also signs."`
+	SecretRotatedAt *time.Time `json:"secret_rotated_at,omitempty" doc:"Time of the last secret rotation. For one day afterward, messages are also signed with the previous secret."`
 
-	Attempts []WebhookAttempt `json:"attempts,omitempty" nullable:"false" doc:"The last 20 tries, the newest first. Absent in lists, and if the leader remembers none: a new leader starts with none."`
+	Attempts []WebhookAttempt `json:"attempts,omitempty" nullable:"false" doc:"Last 20 delivery attempts, newest first. Omitted in lists, and if the current leader has recorded none. The history is lost when the leader changes."`
 }
 
 // WebhookList is one page of webhooks.
 type WebhookList struct {
 	Items []Webhook `json:"items" nullable:"false"`
-	Next  string    `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
+	Next  string    `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 
 // NewWebhook is the body of POST /v1/webhooks.
 type NewWebhook struct {
-	URL    string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"Where events are sent. It must use https on port 443, and its host must have a public address."`
-	Tenant string   `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"Only this tenant's events. With a tenant's own token it may be left out."`
-	Types  []string `json:"types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Only events of these types. domain.* matches all with that prefix. Left out: all types."`
+	URL    string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"URL to which events are delivered. It must use HTTPS on port 443, and its host must have a public IP address."`
+	Tenant string   `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"Tenant whose events to deliver. Optional with a tenant's own token."`
+	Types  []string `json:"types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types that the token may receive."`
 	Note   string   `json:"note,omitempty" maxLength:"200"`
-	After  *uint64  `json:"after,omitempty" doc:"Begin after this event. Left out: with the next one."`
+	After  *uint64  `json:"after,omitempty" doc:"Sequence number after which delivery starts. By default, delivery starts with the next new event."`
 }
 
 // A CreatedWebhook is a new webhook with its secret.
 type CreatedWebhook struct {
 	Webhook Webhook      `json:"webhook"`
-	Secret  SecretString `json:"secret" example:"whsec_…" doc:"It signs the messages. The receiver needs it."`
+	Secret  SecretString `json:"secret" example:"whsec_…" doc:"Secret that signs the messages. The receiver needs it to verify them."`
 }
 
 // A WebhookSecret is the secret with which a receiver verifies webhook messages.
 type WebhookSecret struct {
 	Secret                  SecretString `json:"secret" example:"whsec_…"`
-	PreviousSecretExpiresAt *time.Time   `json:"former_until,omitempty" doc:"Until then, each message also has a signature from the previous secret."`
+	PreviousSecretExpiresAt *time.Time   `json:"former_until,omitempty" doc:"Time until which messages are also signed with the previous secret."`
 }
 
 // A WebhookAttempt is the result of one attempt to deliver a webhook message.
 type WebhookAttempt struct {
-	At      time.Time `json:"at" doc:"When it ended."`
-	ID      string    `json:"id" example:"3f9a0c1211a5d0be_81234_5c1f02aa" doc:"The webhook-id of the message. It is the same for each try."`
+	At      time.Time `json:"at" doc:"Time at which the attempt ended."`
+	ID      string    `json:"id" example:"3f9a0c1211a5d0be_81234_5c1f02aa" doc:"Value of the message's webhook-id header. It is the same for every attempt."`
 	Type    string    `json:"type" example:"domain.verified"`
-	Seq     uint64    `json:"seq,omitempty" doc:"Number of the event."`
+	Seq     uint64    `json:"seq,omitempty" doc:"Sequence number of the event."`
 	Domain  string    `json:"domain,omitempty" example:"send.customer.example"`
-	OK      bool      `json:"ok" doc:"The receiver accepted it: its status was 200 to 299."`
-	Status  int       `json:"status,omitempty" example:"204" doc:"The reply's HTTP status; absent: no reply."`
-	Problem string    `json:"problem,omitempty" doc:"Why there was no reply."`
-	Reply   string    `json:"reply,omitempty" doc:"The first kilobyte of the reply's body."`
-	Seconds float64   `json:"seconds" example:"0.08" doc:"How long it took."`
+	OK      bool      `json:"ok" doc:"Whether the receiver accepted the message with a 2xx status."`
+	Status  int       `json:"status,omitempty" example:"204" doc:"HTTP status of the response. Omitted if there was no response."`
+	Problem string    `json:"problem,omitempty" doc:"Reason why there was no response."`
+	Reply   string    `json:"reply,omitempty" doc:"First kilobyte of the response body."`
+	Seconds float64   `json:"seconds" example:"0.08" doc:"Duration of the attempt, in seconds."`
 }
 
 // Types of webhook messages that are not events in the audit log.
@@ -71,24 +71,24 @@ const (
 
 // A WebhookMessage is the body of each request to a webhook's receiver.
 type WebhookMessage struct {
-	Type      string      `json:"type" example:"domain.verified" doc:"The event's type, or webhook.test, or webhook.events_missed."`
-	Timestamp time.Time   `json:"timestamp" doc:"When it happened."`
+	Type      string      `json:"type" example:"domain.verified" doc:"Type of the event, or webhook.test or webhook.events_missed."`
+	Timestamp time.Time   `json:"timestamp" doc:"Time of the event."`
 	Data      WebhookData `json:"data"`
 }
 
 // WebhookData is the payload of a [WebhookMessage]: the event and the current state of its domain.
 type WebhookData struct {
-	Event  *Event  `json:"event,omitempty" doc:"The event, as GET /v1/events returns it. seq is its number: of two messages about a domain, the one with the higher number is newer."`
-	Domain *Domain `json:"domain,omitempty" doc:"The event's domain as it was when the message was sent. Absent if the domain is gone, or if the message would be longer than 20,000 bytes."`
+	Event  *Event  `json:"event,omitempty" doc:"Event as returned by GET /v1/events. Use seq to order messages about the same domain: a higher number is newer."`
+	Domain *Domain `json:"domain,omitempty" doc:"State of the event's domain when the message was sent. Omitted if the domain has been deleted or the message would exceed 20,000 bytes."`
 	// SetupURL must be kept secret, like any setup link.
-	SetupURL string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"For domain.degraded, domain.lost, domain.link_wanted and key.needs_record: a page for the customer, with what is missing and how to add it. You can mail this link to them. It works for 30 days. Absent if the address of the pages is not set."`
-	Missed   *MissedEvents `json:"missed,omitempty" doc:"For webhook.events_missed: read the state again."`
+	SetupURL string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link that you can email to the customer, valid for 30 days. The page shows the missing records and how to add them. Included for domain.degraded, domain.lost, domain.link_wanted and key.needs_record, if the address of the setup pages is set."`
+	Missed   *MissedEvents `json:"missed,omitempty" doc:"For webhook.events_missed, the range of missed events. Read the current state again to resynchronize."`
 }
 
 // MissedEvents is a range of events that a receiver will not get, because the cluster no longer
 // retains them.
 type MissedEvents struct {
-	From     uint64 `json:"from,omitempty" doc:"Number of the first missing event."`
-	To       uint64 `json:"to" doc:"Number of the last one. The next message is about a later event."`
-	Restored bool   `json:"restored,omitempty" doc:"A backup replaced the state. Event numbers restart after the value of to."`
+	From     uint64 `json:"from,omitempty" doc:"Sequence number of the first missed event."`
+	To       uint64 `json:"to" doc:"Sequence number of the last missed event. The next message concerns a later event."`
+	Restored bool   `json:"restored,omitempty" doc:"Whether the state was restored from a backup. If so, sequence numbers restart after the value of to."`
 }
