@@ -32,30 +32,30 @@ type healthChecker struct {
 
 func (h *healthChecker) Register(routes *request.Routes) {
 	tags := []string{"Operating"}
-	responses := map[string]*huma.Response{"200": {Description: "Health", Content: request.JSONContent(routes.Schema(api.Health{}))}}
+	responses := map[string]*huma.Response{"200": {Description: "The node is running", Content: request.JSONContent(routes.Schema(api.Health{}))}}
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "health", Method: http.MethodGet, Path: "/health", Tags: tags, Responses: responses,
-		Summary:     "200 while the process is up, with what is wrong",
+		Summary:     "Check liveness: returns 200, with any issues, while the process runs",
 		Description: healthDescription,
 	}, request.AccessPublic, h.serveHealth)
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "ready", Method: http.MethodGet, Path: "/ready", Tags: tags,
-		Summary:     "200 when this node may be sent queries, or with for=api requests to the API; 503 otherwise",
+		Summary:     "Check readiness: returns 200 if the node can take traffic, and 503 otherwise",
 		Description: healthDescription,
 		Parameters: []*huma.Param{{
-			Name: "for", In: "query", Description: "The kind of traffic to send. Default: DNS queries.",
+			Name: "for", In: "query", Description: "The kind of traffic to check readiness for: DNS queries (`dns`, the default) or API requests (`api`).",
 			Schema: &huma.Schema{Type: huma.TypeString, Enum: []any{"dns", "api"}},
 		}},
 		Responses: map[string]*huma.Response{
-			"200": {Description: "Ready", Content: request.JSONContent(routes.Schema(api.Health{}))},
-			"503": {Description: "Not ready", Content: request.JSONContent(routes.Schema(api.Health{}))},
+			"200": {Description: "The node is ready", Content: request.JSONContent(routes.Schema(api.Health{}))},
+			"503": {Description: "The node is not ready", Content: request.JSONContent(routes.Schema(api.Health{}))},
 		},
 	}, request.AccessPublic, h.serveReady)
 }
 
 // healthDescription is the OpenAPI description of /health and /ready, which need no token.
-const healthDescription = "It answers everybody, as load balancers need it. The field wrong names nodes, addresses and mail servers. " +
-	"So only a token with scope admin or read gets it, or a client on the node's local socket."
+const healthDescription = "No token is required, so that load balancers can call this operation. The `wrong` field names nodes, addresses and mail " +
+	"servers, so it is returned only to tokens with the `admin` or `read` scope, and to clients on the node's local socket."
 
 func (h *healthChecker) serveHealth(w http.ResponseWriter, r *http.Request) {
 	if !request.FromContext(r.Context()).Caller.IsStaff() {

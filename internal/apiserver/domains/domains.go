@@ -15,7 +15,7 @@ import (
 
 type (
 	domainResponse struct {
-		ETag string `header:"ETag" doc:"Of what PATCH sets; for If-Match."`
+		ETag string `header:"ETag" doc:"Version of the fields that PATCH can change. Send it in If-Match."`
 		Body api.Domain
 	}
 	deleteDomainResponse struct {
@@ -32,25 +32,27 @@ func (h *API) registerDomains(routes *request.Routes) {
 	customerOp := func(id, method, path, summary string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagCustomers}, Summary: summary}
 	}
-	create := customerOp("add-domain", http.MethodPost, "/v1/domains", "Add a customer's domain, and get the link to send to the customer")
-	create.Description = "One request adds the domain, and its tenant if there is none. The same request again returns the same domain, with a new link."
+	create := customerOp("add-domain", http.MethodPost, "/v1/domains", "Add a domain and create its setup link")
+	create.Description = "Adds the domain, and creates its tenant if necessary. Send the returned setup link to the customer. Repeating the request " +
+		"returns the same domain with a new link."
 	create.DefaultStatus = http.StatusCreated
-	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain was there already", api.AddedDomain{})
+	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddedDomain{})
 	routes.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // admins find these documented at POST /v1/import
 	request.Register(routes, create, request.AccessTenantOrApp, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
-	list.Description = "Lists of all domains and of verified domains are sorted by name, grouped by suffix. Pending domains are sorted by longest wait first. Lists for one tenant or another state are sorted by ID."
+	list.Description = "The sort order depends on the filter. All domains and verified domains are sorted by name, grouped by suffix. Pending domains " +
+		"are sorted by waiting time, longest first. Lists for one tenant or any other state are sorted by ID."
 	request.Register(routes, list, request.AccessRead|request.AccessTenantOrApp, h.listDomains)
-	request.Register(routes, customerOp("show-domain", http.MethodGet, "/v1/domains/{domain}", "Show a domain: state, keys, and the records that the customer must add"), request.AccessRead|request.AccessTenantOrApp, h.showDomain)
-	request.Register(routes, customerOp("leave-domain", http.MethodDelete, "/v1/domains/{domain}", "Let a domain leave: it stops signing now, and is gone after 16 days"), request.AccessTenantOrApp|request.SupportsPreconditions, h.deleteDomain)
-	request.Register(routes, op("patch-domain", http.MethodPatch, "/v1/domains/{domain}", "Change a domain's pool, labels, policy, tenant, or how far above its name it signs"),
+	request.Register(routes, customerOp("show-domain", http.MethodGet, "/v1/domains/{domain}", "Get a domain, including its state, keys and required DNS records"), request.AccessRead|request.AccessTenantOrApp, h.showDomain)
+	request.Register(routes, customerOp("leave-domain", http.MethodDelete, "/v1/domains/{domain}", "Delete a domain: signing stops immediately, and the domain is removed after 16 days"), request.AccessTenantOrApp|request.SupportsPreconditions, h.deleteDomain)
+	request.Register(routes, op("patch-domain", http.MethodPatch, "/v1/domains/{domain}", "Update a domain's pool, labels, policy, tenant, or the parent names that it signs for"),
 		request.AccessTenantOrApp|request.SupportsPreconditions, h.patchDomain)
-	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Take a leaving domain back, with the same ID"), request.AccessTenantOrApp, h.restoreDomain)
+	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), request.AccessTenantOrApp, h.restoreDomain)
 }
 
 func (h *API) showDomain(ctx context.Context, in *struct {
 	request.DomainPath
-	IncludeKeys bool `query:"keys" doc:"Include the public keys: the field public of each key, and the field text of each record that a customer can paste in place of a CNAME."`
+	IncludeKeys bool `query:"keys" doc:"Include public keys: the public field of each key, and the text field of each record that the customer can publish instead of a CNAME."`
 }) (*domainResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
@@ -144,8 +146,8 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
-	Now          bool `query:"now" doc:"Remove it at once, and not in 16 days. Needs scope admin and a reason."`
-	ConfirmCount int  `query:"removes" minimum:"0" maximum:"50000000" doc:"How many domains you remove in a row. Needed for more than 100 within an hour: without it, the error is confirm."`
+	Now          bool `query:"now" doc:"Remove the domain immediately instead of after 16 days. Requires the admin scope and a reason."`
+	ConfirmCount int  `query:"removes" minimum:"0" maximum:"50000000" doc:"Total number of domains that you intend to delete in this series of requests. Required to delete more than 100 within an hour; without it, the request fails with the code confirm."`
 }) (*deleteDomainResponse, error) {
 	req := request.FromContext(ctx)
 	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {

@@ -40,17 +40,18 @@ const (
 func (h *mailExplainer) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "explain", Method: http.MethodGet, Path: "/v1/explain/{from}", Tags: []string{"Domains"},
-		Summary: "Say why mail from an address fails, and who must do what",
-		Description: "Follows the path of a message: the domain that signs, the customer's DNS, the key, the answers of all nodes, the delegation, " +
-			"the mail servers or the mail vendor, the DMARC policy. It stops at the first thing that is wrong. The customer's name servers are asked now.",
+		Summary: "Diagnose why mail from an address fails authentication",
+		Description: "Checks, in order, the signing domain, the customer's DNS, the key, the DNS answers of all nodes, the delegation, the mail " +
+			"servers or mail vendor, and the DMARC policy. Stops at the first problem, and reports the remedy and who must apply it. The " +
+			"customer's name servers are queried during the request.",
 	}, request.AccessRead|request.AccessTenantOrApp, h.explain)
 }
 
 type explainInput struct {
-	From       string   `path:"from" maxLength:"1024" example:"orders@customer.example" doc:"An address, or its domain."`
-	Tenant     string   `query:"tenant" maxLength:"63" doc:"Who sends. Left out: anybody."`
-	HasMessage bool     `query:"message" doc:"The question is about a message that was sent. keys says what is in it."`
-	Keys       []string `query:"keys" maxItems:"16" example:"2611-rhrzwr._domainkey.customer.example" doc:"With message: the names of the keys in its DKIM-Signature headers. Left out: it has none."`
+	From       string   `path:"from" maxLength:"1024" example:"orders@customer.example" doc:"The From address, or its domain."`
+	Tenant     string   `query:"tenant" maxLength:"63" doc:"The sending tenant. If omitted, the diagnosis is not limited to one tenant."`
+	HasMessage bool     `query:"message" doc:"Diagnose a message that has already been sent. List its signatures in keys."`
+	Keys       []string `query:"keys" maxItems:"16" example:"2611-rhrzwr._domainkey.customer.example" doc:"With message: the DNS names of the keys in the message's DKIM-Signature headers. Omit it if the message is unsigned."`
 }
 
 // A mailTrace holds the inputs and intermediate results of the steps that diagnose mail from one

@@ -32,11 +32,10 @@ type importer struct {
 func (h *importer) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "import", Method: http.MethodPost, Path: "/v1/import", Tags: []string{"Domains"},
-		Summary: "Claim many domains",
-		Description: "Each item succeeds or is refused separately. Sending the same import again changes nothing: " +
-			"existing items are reported as exists. After a 503 send it again. The import does not wait for new keys: " +
-			"keys_expected_at of a domain says when its first one is expected. Targets that lie in no platform zone " +
-			"are replaced, and must_change lists these records.",
+		Summary: "Import domains in bulk",
+		Description: "Each item succeeds or is rejected independently. The import is idempotent: existing items are reported as `exists`, so it is " +
+			"safe to retry after a 503. It does not wait for key generation; a domain's `keys_expected_at` estimates when its first key " +
+			"will exist. Targets outside all platform zones are replaced, and `must_change` lists the affected records.",
 		MaxBodyBytes: MaxImportBodySize,
 		// Items are validated one by one, so that a bad item does not fail the whole import. The
 		// strict decoder still rejects a malformed body.

@@ -30,9 +30,10 @@ const maxConcurrentIDLookups = 32
 func (h *importer) registerRecoverDomainIDs(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "find-ids", Method: http.MethodPost, Path: "/v1/import/ids", Tags: []string{"Domains"},
-		Summary: "Find the IDs of lost domains in their customers' DNS",
-		Description: "For a cluster that has lost all data and all backups. It changes nothing. Send a few hundred items at once, because " +
-			"authd sends few queries a second to each name server. Then import the items with the id and the copied names from here.",
+		Summary: "Recover domain IDs from customers' DNS",
+		Description: "Use this to rebuild a cluster that has lost its data and all backups. It changes nothing. Send a few hundred items per " +
+			"request, because authd sends only a few queries per second to each name server. Then import the items with the `id` and the " +
+			"names that this operation returns.",
 		MaxBodyBytes: MaxImportBodySize, SkipValidateBody: true,
 	}, request.AccessAdmin, h.recoverDomainIDs)
 }

@@ -22,10 +22,11 @@ const maxKeyImportAttempts = 3
 func (h *keyHandler) registerImportKey(routes *request.Routes) {
 	op := huma.Operation{
 		OperationID: "bring-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
-		Summary: "Bring a key of your own, or publish the public key of one that signs elsewhere",
-		Description: "Only an admin can import a private key. It becomes the standby, replacing the current standby, and signs after the same checks and ready " +
-			"time as a key of ours; rotate puts it to use. A public key is published and watched, never signs here and is never handed out; " +
-			"in CNAME mode it holds a slot, and rotation is by hand until it is revoked. Weak keys are 422; a key of another tenant, or one that the domain has, is 409.",
+		Summary: "Import a private key, or publish the public key of an external signer",
+		Description: "Importing a private key requires the `admin` scope. The key replaces the current standby key, and is subject to the same " +
+			"checks and ready time as a generated key. Rotate the domain to activate it. A public key is published and monitored, but is " +
+			"never used for signing or delivered to signers. In CNAME mode it occupies a slot, and rotation is manual until it is revoked. " +
+			"Returns 422 for a weak key, and 409 for a key that the domain or another tenant already has.",
 		DefaultStatus: http.StatusCreated,
 	}
 	request.Register(routes, op, request.AccessOwnTenant, h.importKey)

@@ -34,15 +34,16 @@ func (h *keyHandler) Register(routes *request.Routes) {
 	tags := []string{"Keys"}
 	request.Register(routes, huma.Operation{
 		OperationID: "rotate-domain", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
-		Summary: "Switch a domain to its next key now, or back to the previous one",
-		Description: "Needs a standby whose ready time has come; too early is 409 with ready_at. " +
-			"An emergency is not refused: its reply says what was done, what it waits for, and which mail is at risk.",
+		Summary: "Rotate a domain's key now, or roll back to the previous key",
+		Description: "Requires a standby key that has reached its ready time; before that, the response is 409 with `ready_at`. An emergency " +
+			"rotation is not rejected: its response lists the completed steps, the pending steps and the mail that is at risk.",
 	}, request.AccessTenantOrApp, h.rotate)
 	h.registerShowKey(routes)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys/{selector}/revoke", Tags: tags,
-		Summary:     "Answer a key with an empty p= at once",
-		Description: "This is not a rotation. Unless forced, the active key is revoked only if another key of its algorithm can sign.",
+		Summary: "Revoke a DKIM key immediately",
+		Description: "Publishes the key's record with an empty `p=` tag. This is not a rotation. Unless revocation is forced, the active key is " +
+			"revoked only if another key of the same algorithm can sign.",
 	}, request.AccessTenantOrApp, h.revoke)
 	h.registerImportKey(routes)
 }

@@ -39,12 +39,14 @@ func (h *overviewHandler) Register(routes *request.Routes) {
 	tags := []string{"Domains"}
 	request.Register(routes, huma.Operation{
 		OperationID: "overview", Method: http.MethodGet, Path: "/v1/overview", Tags: tags,
-		Summary: "How many domains there are, and which ones need attention",
+		Summary: "Get domain counts and the domains that need attention",
 	}, request.AccessRead|request.AccessTenantOrApp, h.overview)
 	request.Register(routes, huma.Operation{
 		OperationID: "search", Method: http.MethodGet, Path: "/v1/search", Tags: tags,
-		Summary:     "Find domains and tenants",
-		Description: "Finds domains by the beginning of a name (initech, send.initech), by a name above them, or by their ID. A mail address and the address of a web page count as the name in them. If there is no domain with that name, those with a name above it are found. Finds tenants by a part of their id or name.",
+		Summary: "Search for domains and tenants",
+		Description: "Matches domains by name prefix (`initech`, `send.initech`), by parent domain, or by ID. For an email address or a URL, the " +
+			"domain name in it is used. If no domain has that name, domains at its parent names are returned. Matches tenants by any part " +
+			"of their ID or name.",
 	}, request.AccessRead|request.AccessTenantOrApp, h.search)
 }
 
@@ -148,7 +150,7 @@ func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects d
 }
 
 func (h *overviewHandler) search(ctx context.Context, in *struct {
-	Text string `query:"q" required:"true" minLength:"1" maxLength:"1024" example:"initech" doc:"What to look for."`
+	Text string `query:"q" required:"true" minLength:"1" maxLength:"1024" example:"initech" doc:"The search text."`
 }) (*struct{ Body api.SearchResults }, error) {
 	out, err := h.findMatches(ctx, in.Text)
 	if err == nil {

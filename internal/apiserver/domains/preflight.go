@@ -17,7 +17,7 @@ import (
 // reveal whether a tenant has the name.
 func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	Name string         `path:"name" maxLength:"1024" example:"send.customer.example"`
-	Mode api.DomainMode `query:"mode" enum:"delegated,cname" default:"delegated" doc:"How the name would be added."`
+	Mode api.DomainMode `query:"mode" enum:"delegated,cname" default:"delegated" doc:"The mode in which the domain would be added."`
 }) (*struct{ Body api.Preflight }, error) {
 	n, err := request.ParseMailDomain("name", in.Name)
 	if err != nil {

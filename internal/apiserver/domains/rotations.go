@@ -29,7 +29,7 @@ type (
 	// A BulkRotationList is one page of bulk rotations. Its name is part of the OpenAPI document.
 	BulkRotationList struct {
 		Items []api.BulkRotation `json:"items" nullable:"false"`
-		Next  string             `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
+		Next  string             `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 	}
 )
 
@@ -48,31 +48,34 @@ func (h *bulkRotationHandler) Register(routes *request.Routes) {
 	tags := []string{"Keys"}
 	request.Register(routes, huma.Operation{
 		OperationID: "add-rotation", Method: http.MethodPost, Path: "/v1/rotations", Tags: tags, DefaultStatus: http.StatusAccepted,
-		Summary: "Rotate the keys of many domains",
-		Description: "Starts at once and continues automatically, even with a new leader. A plain rotation switches each domain " +
-			"once its standby has been in DNS for publish_safety and a DNS check has found its record in the customer's DNS, and leaves suspended tenants alone; an emergency does neither. The set of domains is fixed at the start: domains that are added or join the pool later are not included, and those that leave the pool stay included.",
+		Summary: "Start a bulk rotation",
+		Description: "Rotates the keys of many domains. The rotation starts immediately and continues across leader changes. A planned rotation " +
+			"switches each domain once its standby key has been published for `publish_safety` and a DNS check has found the key's record " +
+			"in the customer's DNS, and it skips suspended tenants. An emergency rotation does neither. The set of domains is fixed at the " +
+			"start: domains that are added or join the pool later are excluded, and domains that leave the pool remain included.",
 	}, request.AccessTenantOrApp, h.startRotation)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-rotations", Method: http.MethodGet, Path: "/v1/rotations", Tags: tags,
-		Summary: "List the last rotations, the newest first",
+		Summary: "List recent bulk rotations, newest first",
 	}, request.AccessRead|request.AccessTenantOrApp, h.listRotations)
 	request.Register(routes, huma.Operation{
 		OperationID: "show-rotation", Method: http.MethodGet, Path: "/v1/rotations/{id}", Tags: tags,
-		Summary: "Show how far a rotation is",
+		Summary: "Get the progress of a bulk rotation",
 	}, request.AccessRead|request.AccessTenantOrApp, h.showRotation)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-rotation-domains", Method: http.MethodGet, Path: "/v1/rotations/{id}/domains", Tags: tags,
-		Summary: "List what became of each domain, in order of ID",
+		Summary: "List the outcome for each domain of a bulk rotation, sorted by ID",
 	}, request.AccessRead|request.AccessTenantOrApp, h.listOutcomes)
 	request.Register(routes, huma.Operation{
 		OperationID: "change-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
-		Summary: "Pause a rotation, continue it, end it, or take it back",
+		Summary: "Pause, resume, cancel or roll back a bulk rotation",
 	}, request.AccessTenantOrApp, h.changeRotation)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/compromise", Tags: []string{"Operating"}, DefaultStatus: http.StatusAccepted,
-		Summary: "Revoke a stolen token, and end everything that it could have read or published",
-		Description: "Starts an emergency rotation of every key that the token could use, and removes every record and external key that it could publish, whoever added them. " +
-			"For an admin token, records and external keys stay for you to review. The token may have expired, or have been revoked recently.",
+		Summary: "Revoke a compromised token and everything that it had access to",
+		Description: "Starts an emergency rotation of every key that the token could use, and removes every record and external key that it could " +
+			"publish, regardless of who added them. For an `admin` token, records and external keys are kept for you to review. The token " +
+			"may already be expired or recently revoked.",
 	}, request.AccessAdmin, h.revokeCompromisedToken)
 }
 
@@ -285,7 +288,7 @@ func (h *bulkRotationHandler) listRotations(ctx context.Context, in *request.Pag
 func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 	RotationPath
 	request.PageParams
-	Outcome api.Outcome `query:"outcome" enum:"outstanding,waiting,switched,skipped,rolled_back,replaced_since" doc:"Only domains with this outcome."`
+	Outcome api.Outcome `query:"outcome" enum:"outstanding,waiting,switched,skipped,rolled_back,replaced_since" doc:"Return only domains with this outcome."`
 }) (*struct{ Body api.RotationOutcomeList }, error) {
 	req := request.FromContext(ctx)
 	r, err := findRotation(req, in.ID)

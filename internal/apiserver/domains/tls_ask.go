@@ -19,13 +19,14 @@ type certPermissionHandler struct{ now func() time.Time }
 func (h *certPermissionHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "may-get-certificate", Method: http.MethodGet, Path: "/v1/tls/ask", Tags: []string{"Platform"}, DefaultStatus: http.StatusOK,
-		Summary: "May a web server get a certificate for this name?",
-		Description: "200: yes. The name is the host for links of a verified domain, and its record was found in the customer's DNS. 403: no. " +
-			"At most 50 new names a week below one registered domain may get certificates, so that one customer cannot use up your quota at the CA. " +
-			"From this node's own state; any node answers, also without a quorum. Caddy asks this before it orders a certificate (on_demand_tls). " +
-			"The answers tell who your customers are. So this needs a token, with scope edge, and Caddy asks through a proxy that adds it: see docs/links.md.",
+		Summary: "Check whether a TLS certificate may be issued for a name",
+		Description: "Returns 200 if the name is the tracking host of a verified domain and its record was found in the customer's DNS, and 403 " +
+			"otherwise. At most 50 new names per week are allowed under one registered domain, so that one customer cannot exhaust your " +
+			"quota at the CA. Any node responds from its local state, even without a quorum. Caddy calls this operation before it orders a " +
+			"certificate (`on_demand_tls`). The responses reveal who your customers are, so a token with the `edge` scope is required, and " +
+			"Caddy must call through a proxy that adds it. See docs/links.md.",
 	}, request.AccessRead|request.AccessEdge, func(ctx context.Context, in *struct {
-		Domain string `query:"domain" required:"true" maxLength:"1024" example:"links.customer.example" doc:"The name that a browser asks for."`
+		Domain string `query:"domain" required:"true" maxLength:"1024" example:"links.customer.example" doc:"The host name that the browser requested."`
 	}) (*struct{}, error) {
 		n, err := zone.ParseHost(in.Domain)
 		if err != nil {

@@ -23,17 +23,18 @@ type auditHandler struct{ *request.ScanLimiter }
 func (h *auditHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "list-audit", Method: http.MethodGet, Path: "/v1/audit", Tags: []string{"Operating"},
-		Summary: "List who changed what, oldest first",
-		Description: "Each change is an event: its type says what happened, and its data what is so now. Each event carries the SHA-256 of the one before " +
-			"it and itself (authd log --verify). The cluster remembers the " +
-			"last 100,000; every node writes all to files. A tenant sees the changes of its own things. " +
-			"If after is older than the changes that the cluster remembers, the reply is 410.",
+		Summary: "List audit log events, oldest first",
+		Description: "Each change is recorded as an event: `type` identifies the change, and `data` holds the resulting values. Each event carries " +
+			"a SHA-256 hash of the previous event and itself, which `authd log --verify` checks. The cluster retains the last 100,000 " +
+			"events, and every node also writes all events to files. A tenant's token sees only events about that tenant's resources. " +
+			"Returns 410 if `after` is older than the retained events.",
 	}, request.AccessOwnTenant|request.AccessSupport, h.listAudit)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operating"},
-		Summary: "Where each node's journal of key reads ended, a minute ago at most",
-		Description: "Before a node first gives a key to a token, it records that in its own journal, in the directory reads of its data directory. " +
-			"authd log --verify --node ID checks the files, and compares them with this reply.",
+		Summary: "Get the latest checkpoint of each node's key access log",
+		Description: "Before a node first delivers a key to a token, it records the access in a local log, in the `reads` subdirectory of its data " +
+			"directory. This operation returns where each log ended at most a minute ago. `authd log --verify --node ID` verifies the " +
+			"files and compares them with this response.",
 	}, request.AccessRead, h.listKeyAccessLogs)
 	h.documentEventSchemas(routes)
 }
@@ -61,21 +62,21 @@ func (h *auditHandler) listKeyAccessLogs(ctx context.Context, _ *struct{}) (*str
 
 // An auditQuery holds the query parameters of GET /v1/audit.
 type auditQuery struct {
-	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Only changes after this one; left out: from the oldest that is remembered."`
-	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items."`
+	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Return only events after this event number. Defaults to the oldest retained event."`
+	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of events to return."`
 
-	Latest bool  `query:"latest" doc:"The latest changes first."`
-	Before int64 `query:"before" minimum:"1" doc:"With latest: only changes before this one; left out: from the latest on."`
+	Latest bool  `query:"latest" doc:"Return the newest events first."`
+	Before int64 `query:"before" minimum:"1" doc:"With latest: return only events before this event number. Defaults to starting at the newest event."`
 
-	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Only changes of this type; a final .* matches all types with that prefix."`
-	Actor string `query:"actor" maxLength:"64" example:"4be0643f1d98573b" doc:"Only changes that were made with this access token. local: by root on a node."`
+	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Return only events of this type. A trailing .* matches all types with that prefix."`
+	Actor string `query:"actor" maxLength:"64" example:"4be0643f1d98573b" doc:"Return only changes made with the access token that has this ID. Use local for changes made by root on a node."`
 
-	Domain               string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Only changes of this domain, even if it ended: its name, its ID, or what the customer typed."`
+	Domain               string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Return only events of this domain, even if it has been removed. Accepts its name, its ID, or the name that the customer entered."`
 	candidateDomainNames []string
-	ManualOnly           bool `query:"people" doc:"Only changes that somebody asked for, and none that authd made automatically."`
+	ManualOnly           bool `query:"people" doc:"Return only requested changes, excluding those that authd made automatically."`
 
-	Since time.Time `query:"since" doc:"Only changes at this time or later."`
-	Until time.Time `query:"until" doc:"Only changes before this time."`
+	Since time.Time `query:"since" doc:"Return only events at or after this time."`
+	Until time.Time `query:"until" doc:"Return only events before this time."`
 }
 
 // seqRange returns the sequence numbers of the last event before the requested time range and of

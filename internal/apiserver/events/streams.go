@@ -64,16 +64,16 @@ func (h *streamHandler) release(caller request.Identity) {
 func (h *streamHandler) Register(routes *request.Routes) {
 	op := huma.Operation{
 		OperationID: "stream-events", Method: http.MethodGet, Path: "/v1/events", Tags: []string{"Operating"},
-		Summary: "Follow the changes as they happen (server-sent events)",
-		Description: "A text/event-stream: each event's data is a change in the format of GET /v1/audit, and its id is the change's number. " +
-			"A client that sends the last id it saw, as Last-Event-ID or after, misses nothing; 410 says that it was away for too long. " +
-			"Without either the stream begins with the next change.",
+		Summary: "Stream events (server-sent events)",
+		Description: "Returns a `text/event-stream`. Each message's `data` is an event in the format of `GET /v1/audit`, and its `id` is the event " +
+			"number. To resume without gaps, send the last ID that you received in `Last-Event-ID` or `after`. Without either, the stream " +
+			"starts with the next event. Returns 410 if the missed events are no longer retained.",
 		Parameters: []*huma.Param{
-			{Name: "after", In: "query", Description: "Only changes after this one.", Schema: &huma.Schema{Type: huma.TypeInteger}},
-			{Name: "Last-Event-ID", In: "header", Description: "Same as after, and overrides it. Browsers send it when they reconnect.", Schema: &huma.Schema{Type: huma.TypeString}},
+			{Name: "after", In: "query", Description: "Send only events after this event number.", Schema: &huma.Schema{Type: huma.TypeInteger}},
+			{Name: "Last-Event-ID", In: "header", Description: "Equivalent to `after`, and takes precedence over it. Browsers send it when they reconnect.", Schema: &huma.Schema{Type: huma.TypeString}},
 		},
 		Responses: map[string]*huma.Response{"200": {
-			Description: "The changes", Content: map[string]*huma.MediaType{"text/event-stream": {Schema: &huma.Schema{Type: huma.TypeString}}},
+			Description: "The event stream", Content: map[string]*huma.MediaType{"text/event-stream": {Schema: &huma.Schema{Type: huma.TypeString}}},
 		}},
 	}
 	routes.RegisterRaw(op, request.AccessOwnTenant, h.serveStream)

@@ -84,29 +84,31 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 	customerOp := opWithTag(request.TagCustomers)
 	webhookOp := opWithTag("Webhooks")
 	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), request.AccessTenantOrApp, h.listWebhooks)
-	addOp := customerOp("POST", "", "add-webhook", "Have events sent to an address",
-		"The leader posts each event as JSON, signed as specified by Standard Webhooks 1.0.0. Events of one domain arrive in order. "+
-			"Any reply but 200 to 299 is a failure, also a redirect. The leader tries again for five days; 410 disables the webhook at once. "+
-			"An event may arrive twice: then it has the same webhook-id. A tenant's token adds webhooks for its own events, and one with scope app for events about customers.")
+	addOp := customerOp("POST", "", "add-webhook", "Create a webhook",
+		"The leader posts each event to the URL as JSON, signed according to Standard Webhooks 1.0.0. Events of one domain are "+
+			"delivered in order. Any status other than 2xx, including a redirect, is a failure. Failed deliveries are retried for five "+
+			"days, but status 410 disables the webhook immediately. An event may be delivered more than once, with the same `webhook-id`. "+
+			"A tenant's token creates webhooks for that tenant's events, and an `app` token for events about customers.")
 	addOp.DefaultStatus = http.StatusCreated
 	request.Register(routes, addOp, request.AccessTenantOrApp, h.addWebhook)
-	request.Register(routes, webhookOp("GET", "/{id}", "show-webhook", "Show a webhook, and the results of recent attempts", ""), request.AccessTenantOrApp, h.showWebhook)
-	request.Register(routes, customerOp("DELETE", "/{id}", "drop-webhook", "Remove a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
+	request.Register(routes, webhookOp("GET", "/{id}", "show-webhook", "Get a webhook and its recent delivery attempts", ""), request.AccessTenantOrApp, h.showWebhook)
+	request.Register(routes, customerOp("DELETE", "/{id}", "drop-webhook", "Delete a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
 		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.RemoveWebhook{ID: in.ID} })
 	})
-	request.Register(routes, webhookOp("GET", "/{id}/secret", "show-webhook-secret", "Show the secret for verifying messages", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookPath) (*webhookSecretResponse, error) {
+	request.Register(routes, webhookOp("GET", "/{id}/secret", "show-webhook-secret", "Get a webhook's signing secret", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookPath) (*webhookSecretResponse, error) {
 		w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 		if err != nil {
 			return nil, err
 		}
 		return h.secretResponse(&w)
 	})
-	request.Register(routes, webhookOp("POST", "/{id}/secret", "rotate-webhook-secret", "Give a webhook another secret",
-		"For a day, each message has two signatures: one by the new secret, one by the former."), request.AccessTenantOrApp, h.rotateWebhookSecret)
-	request.Register(routes, customerOp("POST", "/{id}/test", "test-webhook", "Send a test message now",
-		"This node sends a message of type webhook.test, and the reply says what the receiver answered. If that is a failure, the status is 200 too."), request.AccessTenantOrApp, h.testWebhook)
-	request.Register(routes, webhookOp("POST", "/{id}/replay", "replay-webhook", "Send events again, or continue at once",
-		"The leader continues after this event. Left out: at the webhook's position. Either ends a pause between two tries, and enables a disabled webhook."), request.AccessTenantOrApp, h.replayWebhook)
+	request.Register(routes, webhookOp("POST", "/{id}/secret", "rotate-webhook-secret", "Rotate a webhook's signing secret",
+		"For one day, each message is signed with both the new and the previous secret."), request.AccessTenantOrApp, h.rotateWebhookSecret)
+	request.Register(routes, customerOp("POST", "/{id}/test", "test-webhook", "Send a test event to a webhook",
+		"The node that handles the request sends a `webhook.test` event and returns the receiver's response. The status is 200 even if the delivery fails."), request.AccessTenantOrApp, h.testWebhook)
+	request.Register(routes, webhookOp("POST", "/{id}/replay", "replay-webhook", "Replay events or resume delivery",
+		"Delivery restarts after the event given in `after`, or at the webhook's current position if `after` is omitted. In both "+
+			"cases, any retry delay ends and a disabled webhook is enabled."), request.AccessTenantOrApp, h.replayWebhook)
 	h.documentWebhookMessages(routes)
 }
 
@@ -117,14 +119,14 @@ func (h *webhookHandler) documentWebhookMessages(routes *request.Routes) {
 	}
 	routes.API.OpenAPI().Webhooks = map[string]*huma.PathItem{"event": {Post: &huma.Operation{
 		Security:    []map[string][]string{}, // messages are signed and carry no token
-		OperationID: "receive-event", Summary: "An event, as your receiver gets it", Tags: []string{request.TagCustomers},
+		OperationID: "receive-event", Summary: "Event delivered to your webhook receiver", Tags: []string{request.TagCustomers},
 		Parameters: []*huma.Param{
-			headerParam("webhook-id", "The same for each try. A receiver that has seen it need do nothing."),
-			headerParam("webhook-timestamp", "When this try began, in seconds since 1970."),
-			headerParam("webhook-signature", "v1, a comma, and the HMAC-SHA256 of id.timestamp.body in base64. Perhaps several, with spaces between them."),
+			headerParam("webhook-id", "Message ID, identical for all delivery attempts. Use it to discard duplicates."),
+			headerParam("webhook-timestamp", "Start of this delivery attempt, in Unix seconds."),
+			headerParam("webhook-signature", "`v1,` followed by the base64-encoded HMAC-SHA256 of `id.timestamp.body`. Multiple signatures are separated by spaces."),
 		},
 		RequestBody: &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"application/json": {Schema: routes.Schema(api.WebhookMessage{})}}},
-		Responses:   map[string]*huma.Response{"204": {Description: "Any status from 200 to 299 says that the receiver took the event."}},
+		Responses:   map[string]*huma.Response{"204": {Description: "Any 2xx status acknowledges the event."}},
 	}}}
 }
 
@@ -297,7 +299,7 @@ func (h *webhookHandler) rotateWebhookSecret(ctx context.Context, in *WebhookWri
 
 func (h *webhookHandler) replayWebhook(ctx context.Context, in *struct {
 	WebhookWriteParams
-	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Number of the last event that the receiver need not get again."`
+	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Number of the last event that does not need to be delivered again."`
 }) (*webhookResponse, error) {
 	c := accounts.SetWebhook{ID: in.ID}
 	if in.After >= 0 {

@@ -17,14 +17,16 @@ func (h *API) registerKEK(routes *request.Routes) {
 	tags := []string{"Operating"}
 	request.Register(routes, huma.Operation{
 		OperationID: "show-kek", Method: http.MethodGet, Path: "/v1/cluster/kek", Tags: tags,
-		Summary: "Show each version of the key-encryption key: how many private keys it seals, and which nodes hold it",
+		Summary:     "List the versions of the key-encryption key",
+		Description: "For each version, returns the number of private keys that it encrypts and the nodes that hold it.",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.KEKStatus }, error) {
 		return &struct{ Body api.KEKStatus }{h.viewKEK(ctx)}, nil
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "rotate-kek", Method: http.MethodPost, Path: "/v1/cluster/kek", Tags: tags,
-		Summary:     "Seal all private keys under another version of the key-encryption key",
-		Description: "Refused unless every node says over the node link that it holds the version. It continues automatically, even with a new leader; GET shows the progress.",
+		Summary: "Re-encrypt all private keys with another version of the key-encryption key",
+		Description: "Rejected unless every node confirms over its peer connection that it holds the version. Re-encryption runs in the background " +
+			"and continues across leader changes. `GET /v1/cluster/kek` shows the progress.",
 	}, request.AccessAdmin, h.rotateKEK)
 }
 

@@ -25,9 +25,11 @@ type MarkDownRequest struct {
 func (h *API) registerMarkDown(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "change-node", Method: http.MethodPatch, Path: "/v1/cluster/nodes/{id}", Tags: []string{"Operating"},
-		Summary: "State that a node is off, so that nothing waits for it, or end that statement",
-		Description: "Every change waits for each serving node to answer with it before a key may sign, and before a write with ?wait=served is confirmed. " +
-			"A node that is off would hold this up permanently. Only an operator can say that nobody asks it any more. The node stays a member, and its /ready is 503.",
+		Summary: "Mark a node as down, or clear the mark",
+		Description: "Every serving node must serve a change before a key can be activated, and before a write with `wait=served` is confirmed. A " +
+			"stopped node would block both indefinitely, so nodes that are marked down are skipped. authd does not mark nodes " +
+			"automatically, because only an operator can know that a node receives no more queries. The node remains a member of the " +
+			"cluster, and its `/ready` returns 503.",
 	}, request.AccessAdmin, h.setNodeDown)
 }
 

@@ -84,27 +84,29 @@ func (h *API) Register(routes *request.Routes) {
 	tags := []string{"Operating"}
 	request.Register(routes, huma.Operation{
 		OperationID: "show-cluster", Method: http.MethodGet, Path: "/v1/cluster", Tags: tags,
-		Summary: "Show the nodes, who leads, and how far each is",
+		Summary: "Get the cluster's nodes, its leader and each node's replication progress",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*clusterResponse, error) { return h.viewCluster(ctx), nil })
 	request.Register(routes, huma.Operation{
-		OperationID: "add-node", Method: http.MethodPost, Path: "/v1/cluster/nodes", Tags: tags, Summary: "Add a node that has a certificate, or say where a node is now",
+		OperationID: "add-node", Method: http.MethodPost, Path: "/v1/cluster/nodes", Tags: tags, Summary: "Add a node that already has a certificate, or update a node's address",
 	}, request.AccessAdmin, h.addNode)
 	request.Register(routes, huma.Operation{
 		OperationID: "invite-node", Method: http.MethodPost, Path: "/v1/cluster/invitations", Tags: tags, DefaultStatus: http.StatusCreated,
-		Summary:     "Make a join token for a new node, or for a new certificate of one",
-		Description: "The token is good once, for this node alone; the reply is the only place that shows it. The node is added without a vote when it uses the token. Nodes get votes in pairs, when they have caught up.",
+		Summary: "Create a join token for a new node, or for replacing a node's certificate",
+		Description: "The token can be used once, only by this node, and is shown only in this response. The node joins as a nonvoter when it uses " +
+			"the token. Nodes are promoted to voters in pairs, once they have caught up.",
 	}, request.AccessAdmin, h.inviteNode)
 	request.Register(routes, huma.Operation{
 		OperationID: "set-authority", Method: http.MethodPut, Path: "/v1/cluster/authority", Tags: tags, DefaultStatus: http.StatusNoContent,
-		Summary:     "Set the CA that issues the certificates of nodes",
-		Description: "Every node must already trust it (link.ca_file): each renews its certificate at once.",
+		Summary:     "Set the CA that issues node certificates",
+		Description: "Every node must already trust the CA (`link.ca_file`), because all nodes renew their certificates immediately.",
 	}, request.AccessAdmin, h.setCA)
 	request.Register(routes, huma.Operation{
 		OperationID: "remove-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
-		Summary: "Remove a node that is off, or out of every address list for its TTL",
+		Summary:     "Remove a node from the cluster",
+		Description: "First make sure that the node is stopped, or that its address has been absent from all address lists for longer than their TTL.",
 	}, request.AccessAdmin, h.removeNode)
 	request.Register(routes, huma.Operation{
-		OperationID: "transfer-leader", Method: http.MethodPost, Path: "/v1/cluster/leader", Tags: tags, Summary: "Hand leadership to another voter",
+		OperationID: "transfer-leader", Method: http.MethodPost, Path: "/v1/cluster/leader", Tags: tags, Summary: "Transfer leadership to another voter",
 	}, request.AccessAdmin, func(ctx context.Context, in *struct{ Body *api.LeadershipTransfer }) (*clusterResponse, error) {
 		var body api.LeadershipTransfer
 		if in.Body != nil {
@@ -118,8 +120,9 @@ func (h *API) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "check-state", Method: http.MethodPost, Path: "/v1/cluster/check", Tags: tags,
-		Summary:     "Have all nodes compare their states now",
-		Description: "It happens every hour automatically. A node that a majority of the voters contradicts fences itself off; if nodes differ and no majority agrees, no node is fenced off, but writes stop.",
+		Summary: "Compare the state of all nodes now",
+		Description: "This check also runs automatically every hour. A node whose state differs from that of a majority of the voters fences " +
+			"itself. If nodes differ and there is no majority, no node is fenced, but writes stop.",
 	}, request.AccessAdmin, h.checkConsistency)
 }
 

@@ -44,14 +44,16 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 	binary := map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "save-snapshot", Method: http.MethodGet, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: api.MaxBodySize,
-		Summary:     "Save the state of the whole cluster",
-		Description: "Private keys in it are sealed: restoring needs the key-encryption key too. The image is followed by a seal, which proves to a restore that the cluster wrote it. A reply that is cut short is not a snapshot; its checksum says so.",
-		Responses:   map[string]*huma.Response{"200": {Description: "The image", Content: binary}},
+		Summary: "Download a snapshot of the cluster's state",
+		Description: "Private keys in the snapshot are encrypted, so a restore also requires the key-encryption key. The snapshot ends with a seal, " +
+			"which proves during a restore that the cluster created it. A truncated download is unusable, and fails its checksum.",
+		Responses: map[string]*huma.Response{"200": {Description: "The snapshot", Content: binary}},
 	}, request.AccessBackup, h.saveSnapshot)
 	request.Register(routes, huma.Operation{
 		OperationID: "snapshot-saved", Method: http.MethodPost, Path: "/v1/cluster/snapshot/saved", Tags: tags,
-		Summary:     "Confirm that a snapshot is complete and safely stored",
-		Description: "The list of what is wrong says if the last one is old, or needs a key-encryption key that was replaced. `authd backup save` does it automatically.",
+		Summary: "Confirm that a snapshot is complete and safely stored",
+		Description: "`GET /v1/wrong` reports an issue if the last confirmed snapshot is old, or requires a key-encryption key that has been " +
+			"replaced. `authd backup save` calls this operation automatically.",
 	}, request.AccessBackup, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
 		if h.BackupHistory == nil {
 			return nil, nil
@@ -65,18 +67,21 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 	})
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshotSize,
-		Summary: "Replace the state of the whole cluster by a saved one",
-		Description: "A snapshot whose private keys this node cannot open is refused: give every node its key-encryption key first. " +
-			"Writes continue meanwhile; those that are acknowledged before the state is replaced are lost with the rest. After any error but `outcome_unknown`, nothing has changed. The outcome is the same on all nodes.",
+		Summary: "Restore the cluster's state from a snapshot",
+		Description: "Replaces the entire state, with the same outcome on all nodes. The snapshot is rejected if this node cannot decrypt its " +
+			"private keys, so install its key-encryption key on every node first. Writes are accepted during the restore, but those " +
+			"acknowledged before the state is replaced are lost. After any error other than `outcome_unknown`, nothing has changed.",
 		Parameters: []*huma.Param{{
-			Name: "without_keys", In: "query", Description: "Restore it anyway, for DNS only: no signer gets a domain's key until that domain is rotated. Use it on a new cluster. A cluster that has lost its own key-encryption key keeps a root secret that it cannot open, and creates no keys even after this restore.",
+			Name: "without_keys", In: "query", Description: "Restore even if the private keys cannot be decrypted. Only DNS is restored: signers receive no key for a domain until it is " +
+				"rotated. Use this on a new cluster. A cluster that has lost its own key-encryption key keeps a root secret that it cannot " +
+				"decrypt, and cannot generate keys even after this restore.",
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}, {
-			Name: "unsealed", In: "query", Description: "Restore it even if it has no seal, or a wrong one: then somebody who is not the cluster may have written it, with access tokens of their own.",
+			Name: "unsealed", In: "query", Description: "Restore even if the seal is missing or invalid. Such a snapshot may have been forged, and may contain an attacker's access tokens.",
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}},
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},
-		Responses:   map[string]*huma.Response{"200": {Description: "The cluster", Content: request.JSONContent(routes.Schema(api.Cluster{}))}},
+		Responses:   map[string]*huma.Response{"200": {Description: "The restored cluster", Content: request.JSONContent(routes.Schema(api.Cluster{}))}},
 	}, request.AccessAdmin, h.restoreSnapshot)
 }
 

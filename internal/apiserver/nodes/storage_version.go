@@ -16,14 +16,16 @@ func (h *API) registerStorageVersion(routes *request.Routes) {
 	tags := []string{"Operating"}
 	request.Register(routes, huma.Operation{
 		OperationID: "show-storage-version", Method: http.MethodGet, Path: "/v1/cluster/storage-version", Tags: tags,
-		Summary: "The storage version, which storage version each node's program knows, and what the next one waits for",
+		Summary:     "Get the storage version",
+		Description: "Returns the cluster's storage version, the version that each node supports, and any conditions that delay the next upgrade.",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.StorageVersion }, error) {
 		return &struct{ Body api.StorageVersion }{viewStorageVersion(h.Node.StorageVersion(ctx))}, nil
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "change-storage-version", Method: http.MethodPatch, Path: "/v1/cluster/storage-version", Tags: tags,
-		Summary:     "Raise the storage version now, or keep it as it is",
-		Description: "The leader raises the storage version automatically when all nodes have known the next one for a day. After that, older programs can't read the data.",
+		Summary: "Upgrade the storage version now, or hold it at the current version",
+		Description: "The leader upgrades the storage version automatically once all nodes have supported the next version for a day. After the " +
+			"upgrade, older releases cannot read the data.",
 	}, request.AccessAdmin, h.changeStorageVersion)
 }
 

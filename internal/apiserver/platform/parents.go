@@ -23,8 +23,9 @@ const parentZoneCheckTimeout = 20 * time.Second
 func (h *zoneHandler) registerParentZoneRoutes(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "check-zone-parent", Method: http.MethodGet, Path: "/v1/zones/{zone}/parent", Tags: []string{"Platform"},
-		Summary:     "Compare a platform zone with what its parent zone delegates to",
-		Description: "The parent's own servers are asked now, which takes up to 20 seconds where they are silent. The leader checks every few minutes: GET /v1/wrong has what differs.",
+		Summary: "Compare a platform zone with the delegation in its parent zone",
+		Description: "Queries the parent zone's name servers during the request, which takes up to 20 seconds if they are unresponsive. The leader " +
+			"also runs this check every few minutes, and reports differences in `GET /v1/wrong`.",
 	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentCheck }, error) {
 		st := request.FromContext(ctx).State
 		p, err := findZone(st, in.Zone)

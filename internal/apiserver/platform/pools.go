@@ -23,7 +23,7 @@ import (
 
 type (
 	poolReply struct {
-		ETag string `header:"ETag" doc:"Of what PATCH sets; for If-Match."`
+		ETag string `header:"ETag" doc:"Version of the fields that PATCH can change. Send it in If-Match."`
 		Body api.Pool
 	}
 	// PoolPath holds the path parameter that names a pool.
@@ -51,7 +51,7 @@ func (h *poolHandler) Register(routes *request.Routes) {
 		return &out, err
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "show-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Show a pool",
+		OperationID: "show-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Get a pool",
 	}, request.AccessRead, func(ctx context.Context, in *PoolPath) (*poolReply, error) {
 		st := request.FromContext(ctx).State
 		if p, ok := st.PlatformConfig().Pool(in.Pool); ok && len(p.Tenants) > 0 && !request.FromContext(ctx).IsUndoLookup {
@@ -66,12 +66,13 @@ func (h *poolHandler) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "patch-pool", Method: http.MethodPatch, Path: "/v1/pools/{pool}", Tags: tags,
-		Summary:     "Add a pool, or change what it says for all its domains at once",
-		Description: "A field that is left out stays as it is, also within click, dkim and names; in a new pool, it has its default. Lists and labels are replaced as a whole.",
+		Summary: "Create or update a pool",
+		Description: "Changes apply to all domains in the pool at once. Omitted fields, including those within `click`, `dkim` and `names`, keep " +
+			"their values, or take their defaults in a new pool. Lists and labels are replaced as a whole.",
 	}, request.AccessAdmin|request.SupportsPreconditions, h.patchPool)
 	request.Register(routes, huma.Operation{
 		OperationID: "drop-pool", Method: http.MethodDelete, Path: "/v1/pools/{pool}", Tags: tags,
-		Summary: "Remove a pool that no domain uses",
+		Summary: "Delete a pool that no domain uses",
 	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		PoolPath
 		request.WaitParam
@@ -95,8 +96,8 @@ func (h *poolHandler) registerTenantRoutes(routes *request.Routes) {
 	const path = "/v1/pools/{pool}/tenants/{tenant}"
 	request.Register(routes, huma.Operation{
 		OperationID: "admit-tenant", Method: http.MethodPut, Path: path, Tags: []string{"Platform"},
-		Summary:     "Let one more tenant use a pool that is limited to some",
-		Description: "Send this for each customer who signs up. Nothing changes if the tenant is in the list already.",
+		Summary:     "Allow a tenant to use a restricted pool",
+		Description: "Call this for each new tenant that should use the pool. It has no effect if the tenant is already allowed.",
 	}, request.AccessAdmin, func(ctx context.Context, in *poolTenantInput) (*struct{}, error) {
 		request.FromContext(ctx).Undo = request.NewUndoByDeletion("/v1/pools/" + in.Pool + "/tenants/" + in.Tenant)
 		_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.SetPoolTenant{Pool: in.Pool, Tenant: in.Tenant})
@@ -104,7 +105,8 @@ func (h *poolHandler) registerTenantRoutes(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "exclude-tenant", Method: http.MethodDelete, Path: path, Tags: []string{"Platform"},
-		Summary: "Keep a tenant's new domains out of a pool. Those that are in it stay",
+		Summary:     "Remove a tenant's access to a pool",
+		Description: "The tenant can no longer add domains to the pool. Its existing domains remain in the pool.",
 	}, request.AccessAdmin, func(ctx context.Context, in *poolTenantInput) (*struct{}, error) {
 		request.FromContext(ctx).Undo = &api.UndoRequest{Method: http.MethodPut, Path: "/v1/pools/" + in.Pool + "/tenants/" + in.Tenant}
 		_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.SetPoolTenant{Pool: in.Pool, Tenant: in.Tenant, Remove: true})

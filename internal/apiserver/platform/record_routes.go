@@ -58,15 +58,17 @@ func (c recordContainer) commandTarget() (zone.Name, state.ID) {
 	return c.apex, c.domainID
 }
 
-const recordBatchDescription = "Applies all items or none. If one item is rejected, the problem's field names it, as in items[2].ttl."
+const recordBatchDescription = "The request is atomic. An item without values deletes its RRset. If an item is rejected, nothing changes, and the error's " +
+	"`field` identifies the item, as in `items[2].ttl`."
 
-const recordPatchDescription = "Adds and removes values in one step and leaves the others alone, so that two clients can each have their challenge at one name. It may be repeated."
+const recordPatchDescription = "Adds and removes values atomically and keeps all other values, so that two clients can each publish a challenge at the same " +
+	"name. The request is idempotent."
 
 // Parameters of the record operations, without the zone or domain. They are exported so that Huma
 // sees their fields when they are embedded.
 type (
 	ListRecordsParams struct {
-		Served bool `query:"served" doc:"All records that DNS answers, also those that authd makes itself. Their names are absolute. In a platform zone, the names of domains are left out."`
+		Served bool `query:"served" doc:"Return all records that are served, including those that authd generates, with absolute names. For a platform zone, the names that belong to domains are excluded."`
 	}
 	ChangeRecordsParams struct {
 		request.WaitParam
@@ -83,7 +85,7 @@ type (
 		RecordPath
 		request.WaitParam
 		request.ReasonParam
-		ReplaceAllTypes bool `query:"only" doc:"The name's records of other types go in the same step. So addresses become a CNAME, and the name is never without records."`
+		ReplaceAllTypes bool `query:"only" doc:"Atomically delete the name's records of all other types. Use this to replace addresses with a CNAME without leaving the name empty in between."`
 		Body            api.RecordSpec
 	}
 	DeleteRecordParams struct {
@@ -98,37 +100,37 @@ func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) 
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Platform"}, Summary: summary, Description: doc}
 	}
 	recordPath := path + "/{name}/{type}"
-	request.Register(routes, op(http.MethodGet, path, "list-zone-records", "List the operator's records of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodGet, path, "list-zone-records", "List the operator's records in a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
 		ZonePath
 		ListRecordsParams
 	}) (*recordsReply, error) {
 		return listRecords(ctx, in.ZonePath, in.ListRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", recordBatchDescription), request.AccessAdmin, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, path, "change-zone-records", "Set or delete multiple RRsets in a platform zone", recordBatchDescription), request.AccessAdmin, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
 		return h.changeRecords(ctx, in.ZonePath, in.ChangeRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPut, recordPath, "put-zone-record", "Set an RRset of a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPut, recordPath, "put-zone-record", "Create or replace an RRset in a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		PutRecordParams
 	}) (*recordReply, error) {
 		return h.putRecord(ctx, in.ZonePath, in.PutRecordParams)
 	})
-	request.Register(routes, op(http.MethodDelete, recordPath, "drop-zone-record", "Remove an RRset of a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodDelete, recordPath, "drop-zone-record", "Delete an RRset from a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		DeleteRecordParams
 	}) (*struct{}, error) {
 		return nil, h.deleteRecord(ctx, in.ZonePath, in.DeleteRecordParams)
 	})
-	request.Register(routes, op(http.MethodGet, recordPath, "show-zone-record", "Show an RRset of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodGet, recordPath, "show-zone-record", "Get an RRset of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
 		ZonePath
 		RecordPath
 	}) (*recordReply, error) {
 		return showRecord(ctx, request.FromContext(ctx).State, in.ZonePath, in.RecordPath)
 	})
-	request.Register(routes, op(http.MethodPatch, recordPath, "change-zone-record", "Add and remove single values of an RRset of a platform zone", recordPatchDescription), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, recordPath, "change-zone-record", "Add or remove individual values of an RRset in a platform zone", recordPatchDescription), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordParams
 	}) (*recordReply, error) {
@@ -143,37 +145,37 @@ func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary, Description: doc}
 	}
 	recordPath := path + "/{name}/{type}"
-	request.Register(routes, op(http.MethodGet, path, "list-domain-records", "List the extra records of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodGet, path, "list-domain-records", "List a domain's extra records", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ListRecordsParams
 	}) (*recordsReply, error) {
 		return listRecords(ctx, domainContainerPath(in.DomainPath), in.ListRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", recordBatchDescription), request.AccessOwnTenant, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, path, "change-domain-records", "Set or delete multiple extra RRsets of a delegated domain", recordBatchDescription), request.AccessOwnTenant, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
 		return h.changeRecords(ctx, domainContainerPath(in.DomainPath), in.ChangeRecordsParams)
 	})
-	request.Register(routes, op(http.MethodPut, recordPath, "put-domain-record", "Set an extra RRset of a delegated domain", "Names that authd manages are reserved; NS needs scope admin."), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPut, recordPath, "put-domain-record", "Create or replace an extra RRset of a delegated domain", "Names that authd manages are reserved. NS records require the `admin` scope."), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		PutRecordParams
 	}) (*recordReply, error) {
 		return h.putRecord(ctx, domainContainerPath(in.DomainPath), in.PutRecordParams)
 	})
-	request.Register(routes, op(http.MethodDelete, recordPath, "drop-domain-record", "Remove an extra RRset of a domain", ""), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodDelete, recordPath, "drop-domain-record", "Delete an extra RRset of a domain", ""), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		DeleteRecordParams
 	}) (*struct{}, error) {
 		return nil, h.deleteRecord(ctx, domainContainerPath(in.DomainPath), in.DeleteRecordParams)
 	})
-	request.Register(routes, op(http.MethodGet, recordPath, "show-domain-record", "Show an extra RRset of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodGet, recordPath, "show-domain-record", "Get an extra RRset of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		RecordPath
 	}) (*recordReply, error) {
 		return showRecord(ctx, request.FromContext(ctx).State, domainContainerPath(in.DomainPath), in.RecordPath)
 	})
-	request.Register(routes, op(http.MethodPatch, recordPath, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", recordPatchDescription), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, recordPath, "change-domain-record", "Add or remove individual values of an extra RRset of a delegated domain", recordPatchDescription), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordParams
 	}) (*recordReply, error) {

@@ -15,13 +15,13 @@ import (
 
 type (
 	recordReply struct {
-		ETag string `header:"ETag" doc:"Of the TTL and the values; for If-Match."`
+		ETag string `header:"ETag" doc:"Version of the RRset's TTL and values. Send it in If-Match."`
 		Body api.RRset
 	}
 	recordsReply struct{ Body api.RecordList }
 	// RecordPath holds the path parameters that name an RRset.
 	RecordPath struct {
-		Name string `path:"name" maxLength:"1024" example:"default._bimi" doc:"Relative to the zone, @ for the zone itself, or absolute with a final dot."`
+		Name string `path:"name" maxLength:"1024" example:"default._bimi" doc:"The owner name: relative to the zone, @ for the apex, or absolute with a trailing dot."`
 		Type string `path:"type" maxLength:"20" example:"TXT"`
 	}
 )

@@ -23,14 +23,14 @@ type (
 		Name string `path:"server" maxLength:"63" example:"ns1"`
 	}
 	serverReply struct {
-		ETag string `header:"ETag" doc:"Of the addresses, and whether a secondary is off or leaving; for If-Match."`
+		ETag string `header:"ETag" doc:"Version of the addresses, and of whether a secondary is marked down or being removed. Send it in If-Match."`
 		Body api.Server
 	}
 	putServerInput struct {
 		ServerPath
 		request.WaitParam
 		request.ReasonParam
-		Force bool `query:"force" doc:"For names of the nodes: take addresses at which no name server of this cluster answers yet."`
+		Force bool `query:"force" doc:"For name servers ns1 to ns99: accept addresses at which this cluster does not answer DNS queries yet."`
 		Body  api.ServerSpec
 	}
 	patchServerInput struct {
@@ -63,28 +63,31 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 		return huma.Operation{OperationID: id, Method: method, Path: "/v1/servers" + path, Tags: []string{"Platform"}, Summary: summary, Description: description}
 	}
 	request.Register(routes, op("GET", "", "list-servers", "List the name servers of the platform zones",
-		"ns1 to ns99 are names of the nodes. All others are secondaries: name servers that other software runs, with copies of the zones."), request.AccessRead, h.listServers)
-	request.Register(routes, op("GET", "/{server}", "show-server", "Show a name server, and how far a secondary's copies are", ""), request.AccessRead,
+		"`ns1` to `ns99` are served by the cluster's nodes. All other name servers are secondaries, which run other software and serve copies of the zones."), request.AccessRead, h.listServers)
+	request.Register(routes, op("GET", "/{server}", "show-server", "Get a name server, including a secondary's zone transfer status", ""), request.AccessRead,
 		func(ctx context.Context, in *ServerPath) (*serverReply, error) {
 			if platform.IsNameServerLabel(in.Name) {
 				return newServerReply(request.FromContext(ctx).State, in.Name)
 			}
 			return h.showSecondary(ctx, in.Name)
 		})
-	request.Register(routes, op("PUT", "/{server}", "put-server", "Add a name server, or change its addresses",
-		"New addresses of the nodes are asked first, and refused if no name server of this cluster answers there. "+
-			"A new secondary gets a TSIG key, and a host name in each platform zone. It gets into the NS records when it answers all zones. If it is there already, other addresses are in next_addresses until it answers all zones there."),
+	request.Register(routes, op("PUT", "/{server}", "put-server", "Add a name server or update its addresses",
+		"For `ns1` to `ns99`, new addresses are queried first, and are rejected if this cluster does not answer there. A new secondary "+
+			"is assigned a TSIG key and a host name in each platform zone, and is added to the NS records once it serves all zones. If a "+
+			"secondary is already in the NS records, its new addresses stay in `next_addresses` until it serves all zones at them."),
 		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *putServerInput) (*serverReply, error) {
 			if platform.IsNameServerLabel(in.Name) {
 				return h.putNameServer(ctx, in)
 			}
 			return h.putSecondary(ctx, in)
 		})
-	request.Register(routes, op("GET", "/{server}/config", "show-server-config", "Show what a secondary needs to copy the zones, its TSIG key included", ""), request.AccessAdmin, h.secondaryConfig)
-	request.Register(routes, op("PATCH", "/{server}", "change-server", "State that a secondary is off, or on again",
-		"New keys wait for each secondary that resolvers may ask for them. Only an operator can say that one is off."), request.AccessAdmin, h.markSecondaryDownOrUp)
+	request.Register(routes, op("GET", "/{server}/config", "show-server-config", "Get a secondary's zone transfer configuration, including its TSIG key", ""), request.AccessAdmin, h.secondaryConfig)
+	request.Register(routes, op("PATCH", "/{server}", "change-server", "Mark a secondary as down, or clear the mark",
+		"A new key is not activated until every secondary that resolvers may query serves it. Secondaries that are marked down are "+
+			"skipped. Only an operator can mark one down."), request.AccessAdmin, h.markSecondaryDownOrUp)
 	request.Register(routes, op("DELETE", "/{server}", "drop-server", "Remove a name server",
-		"A name of the nodes can go if no domain was given it. A secondary leaves the NS records at once, and ends when resolvers have forgotten it. Until then it must run."),
+		"`ns1` to `ns99` can be removed only if no domain was assigned that name server. A secondary is removed from the NS records "+
+			"immediately, and is deleted once those records have expired from resolvers' caches. Keep it running until then."),
 		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
 			if platform.IsNameServerLabel(in.Name) {
 				return h.deleteNameServer(ctx, in)
@@ -102,7 +105,7 @@ type serverListEntry struct {
 
 func (h *nameServerHandler) listServers(ctx context.Context, in *struct {
 	request.PageParams
-	Kind string `query:"kind" enum:"nodes,secondaries" doc:"Only names of the nodes, or only secondaries."`
+	Kind string `query:"kind" enum:"nodes,secondaries" doc:"Return only the name servers that the nodes serve (nodes), or only secondaries (secondaries)."`
 }) (*struct{ Body api.ServerList }, error) {
 	st := request.FromContext(ctx).State
 	var states []leader.SecondaryState

@@ -16,7 +16,7 @@ import (
 // Inputs and outputs of the tenant operations.
 type (
 	tenantReply struct {
-		ETag string `header:"ETag" doc:"Of its name, bounds and suspension; for If-Match."`
+		ETag string `header:"ETag" doc:"Version of the tenant's name, limits and suspension. Send it in If-Match."`
 		Body api.Tenant
 	}
 	tenantsPage struct{ Body api.TenantList }
@@ -37,20 +37,21 @@ func (h *tenantHandler) Register(routes *request.Routes) {
 	tags := []string{request.TagCustomers}
 	request.Register(routes, huma.Operation{
 		OperationID: "list-tenants", Method: http.MethodGet, Path: "/v1/tenants", Tags: tags,
-		Summary: "List tenants, in order of id",
+		Summary: "List tenants, sorted by ID",
 	}, request.AccessRead|request.AccessTenantOrApp, h.listTenants)
 	request.Register(routes, huma.Operation{
 		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: []string{"Platform"},
-		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
-		Description: "Adding a tenant again with the same name changes nothing.",
+		Summary: "Create a tenant", DefaultStatus: http.StatusCreated,
+		Description: "Repeating the request with the same name has no effect.",
 	}, request.AccessAdmin, h.addTenant)
 	request.Register(routes, huma.Operation{
 		OperationID: "show-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
-		Summary: "Show a tenant",
+		Summary: "Get a tenant",
 	}, request.AccessRead|request.AccessTenantOrApp, h.showTenant)
 	request.Register(routes, huma.Operation{
 		OperationID: "patch-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
-		Summary: "Suspend a tenant, or change its name, how much its own tokens may add and change, and how its customers see their set-up pages",
+		Summary:     "Update or suspend a tenant",
+		Description: "Changes the tenant's name, its suspension, the limits on additions and changes by its own tokens, or how setup pages appear to its customers.",
 	}, request.AccessAdmin|request.AccessApp|request.SupportsPreconditions, h.patchTenant)
 }
 

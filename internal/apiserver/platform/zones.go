@@ -19,7 +19,7 @@ import (
 
 type (
 	zoneReply struct {
-		ETag string `header:"ETag" doc:"Of the contact and the records; for If-Match."`
+		ETag string `header:"ETag" doc:"Version of the zone's contact and records. Send it in If-Match."`
 		Body api.Zone
 	}
 	// ZonePath holds the path parameter that names a platform zone.
@@ -53,17 +53,18 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "show-zone", Method: http.MethodGet, Path: "/v1/zones/{zone}", Tags: tags,
-		Summary: "Show a platform zone: its name servers for the registrar, and your own records",
+		Summary:     "Get a platform zone",
+		Description: "Includes the name servers to configure at the registrar, and the operator's records.",
 	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
 		return newZoneReply(request.FromContext(ctx).State, in.Zone)
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "put-zone", Method: http.MethodPut, Path: "/v1/zones/{zone}", Tags: tags,
-		Summary: "Add a platform zone, or change its contact",
+		Summary: "Create a platform zone or update its contact",
 	}, request.AccessAdmin|request.SupportsPreconditions, h.putZone)
 	request.Register(routes, huma.Operation{
 		OperationID: "drop-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
-		Summary: "Remove a platform zone that nothing uses",
+		Summary: "Delete an unused platform zone",
 	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		request.WaitParam

@@ -96,10 +96,10 @@ const messageContentType = "message/rfc822"
 func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "count-report", Method: http.MethodPost, Path: "/v1/reports", Tags: []string{"Signing"},
-		Summary: "Count a DMARC report",
-		Description: "The body is the raw message with which a receiver sent an aggregate report (RFC 7489, RFC 9990). The numbers in it are " +
-			"added to the sums of the domains that it is about, if it is proven who sent it. The same report counts once, so it can be sent again. " +
-			"If DNS does not say now who sent it, the answer is 502: send it again later.",
+		Summary: "Submit a DMARC aggregate report",
+		Description: "The body is the raw email message in which a receiver sent the report (RFC 7489, RFC 9990). If its sender is authenticated, " +
+			"the report's counts are added to the totals of the domains that it covers. A report is counted only once, so it is safe to " +
+			"resubmit. Returns 502 if a DNS failure prevents authenticating the sender; retry later.",
 		MaxBodyBytes: maxMessageSize,
 		RequestBody: &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
 			messageContentType: {Schema: &huma.Schema{Type: huma.TypeString}},

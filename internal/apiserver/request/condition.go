@@ -12,9 +12,11 @@ import (
 
 // OpenAPI descriptions of the headers for conditional writes.
 const (
-	ifMatchDoc = "The ETag of a GET, or of the reply to a write: the request is carried out only if the object has not changed since " +
-		"(otherwise 412, code stale: read it again). A list of ETags, or * for any existing object (RFC 9110 section 13.1.1)."
-	ifNoneMatchDoc = "*: the request is carried out only if the object does not exist yet (412 otherwise; RFC 9110 section 13.1.2). Lists of ETags are not taken."
+	ifMatchDoc = "Perform the request only if the resource has not changed since a GET or a write returned this ETag. Otherwise the response is " +
+		"412 with the code `stale`; read the resource again. Accepts a list of ETags, or `*` for any existing resource (RFC 9110, " +
+		"section 13.1.1)."
+	ifNoneMatchDoc = "Set to `*` to perform the request only if the resource does not exist. Otherwise the response is 412 (RFC 9110, section " +
+		"13.1.2). Lists of ETags are not supported."
 )
 
 // FormatETag returns t as the value of an ETag header, or "" if t is zero.

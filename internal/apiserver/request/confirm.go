@@ -19,8 +19,8 @@ import (
 // counts the domains whose mail or DNS answers differ; see [state.State.DomainsAffectedBy].
 
 // confirmThresholdDoc is the OpenAPI description of [api.ConfirmThresholdHeader].
-const confirmThresholdDoc = "A number of domains. If the change affects at least this many, it is not made. The answer is 409 with the code many_domains, and says what the change does. " +
-	"Without the header, every change is made at once. With it, the header " + api.WarningHeader + " of the answer says what a change broke."
+const confirmThresholdDoc = "Reject the change if it affects at least this many domains. The response is then 409 with the code `many_domains`, and " +
+	"describes the change's effects. Without this header, every change is applied immediately. With it, the response header " + api.WarningHeader + " reports any problems that an applied change caused."
 
 // maxConfirmationPreviewEvents limits the events that are described in a request for confirmation.
 const maxConfirmationPreviewEvents = 10

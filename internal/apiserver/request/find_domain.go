@@ -14,7 +14,7 @@ import (
 
 // DomainPath is embedded in the input of operations whose path contains {domain}.
 type DomainPath struct {
-	Domain string `path:"domain" maxLength:"1024" example:"send.customer.example" doc:"The domain, its ID, or what the customer typed when it was added: customer.example finds send.customer.example too."`
+	Domain string `path:"domain" maxLength:"1024" example:"send.customer.example" doc:"The domain's name, its ID, or the name that the customer entered when it was added. For example, customer.example also matches send.customer.example."`
 }
 
 // FindDomain calls [FindDomain] with the request's state and caller.

@@ -8,8 +8,8 @@ import (
 
 // PageParams holds the query parameters of a paginated list.
 type PageParams struct {
-	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items."`
-	Cursor string `query:"cursor" maxLength:"400" doc:"The value of next from the previous page; opaque."`
+	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items to return."`
+	Cursor string `query:"cursor" maxLength:"400" doc:"Opaque cursor from the next field of the previous page."`
 }
 
 // MaxScanPerPage limits the objects that are examined for one page, so that a filter with few

@@ -75,20 +75,20 @@ type openAPISection struct{ tag, description string }
 // applicationOpenAPISections returns the sections of openapi.json.
 func applicationOpenAPISections() []openAPISection {
 	return []openAPISection{
-		{TagCustomers, "Add a customer's domain, see how it is, change its keys, remove it, and hear what happens. docs/api.md shows how."},
-		{TagSetup, "For a set-up page of your own. Most platforms send a link to authd's page."},
+		{TagCustomers, "Add, inspect and delete customers' domains, rotate their keys, and receive events. See docs/api.md for a walkthrough."},
+		{TagSetup, "Operations for building your own setup page. Most platforms send customers a link to the built-in page instead."},
 	}
 }
 
 // operatorOpenAPISections returns the sections of openapi-operators.json.
 func operatorOpenAPISections() []openAPISection {
 	return []openAPISection{
-		{"Domains", "More about customers' domains: DNS checks, extra records, imports, and why mail fails."},
-		{"Keys", "DKIM keys of one domain, and rotations of many."},
-		{"Webhooks", "Events that authd sends to your application."},
-		{"Signing", "For mail servers and their agents: the keys to sign with."},
-		{"Platform", "What all customers' records point to: zones, name servers, and pools of settings."},
-		{"Operating", "Nodes, access tokens, backups, metrics, and who changed what."},
+		{"Domains", "Further operations on customers' domains: DNS checks, extra records, imports and mail diagnostics."},
+		{"Keys", "The DKIM keys of a domain, and bulk rotations."},
+		{"Webhooks", "Delivery of events to your application."},
+		{"Signing", "Signing keys and signatures for mail servers and their agents."},
+		{"Platform", "The resources that customers' records point to: platform zones, name servers and pools of shared settings."},
+		{"Operating", "Nodes, access tokens, backups, metrics and the audit log."},
 	}
 }
 
@@ -97,7 +97,7 @@ func NewRoutes(c RoutesConfig) *Routes {
 	rs := &Routes{config: c, AdmissionControl: newAdmission(c.MaxConcurrentDecodes), mux: http.NewServeMux(), byPattern: map[string]route{}, omittedPropertiesBySchema: map[string][]string{}}
 	rs.API = humago.New(rs.mux, newHumaConfig((&strictDecoder{rs.AdmissionControl.DecodeSlots}).decodeLimited))
 	rs.API.OpenAPI().Components.Responses = map[string]*huma.Response{"Problem": {
-		Description: "Problem", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: rs.Schema(api.Problem{})}},
+		Description: "An error, as a problem document (RFC 9457)", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: rs.Schema(api.Problem{})}},
 	}}
 	return rs
 }
@@ -115,12 +115,14 @@ func (rs *Routes) AccessByPattern() map[string]Access {
 // serves none of huma's own pages.
 func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c := huma.DefaultConfig("authd", "1")
-	c.Info.Description = "Authoritative DNS for platforms that send mail for their customers: zones, pools, " +
-		"tenants, domains, and the DKIM keys behind them. Errors are problem documents (RFC 9457). " +
-		"Every reply carries the log index it reflects in X-Authd-Index."
-	c.Servers = []*huma.Server{{URL: "/", Description: "The node that sent this document. All nodes have the same API."}}
+	c.Info.Description = "authd is an authoritative DNS server for platforms that send mail on behalf of their customers. This API manages zones, " +
+		"pools, tenants, domains and their DKIM keys. `/openapi.json` describes the operations for applications, and " +
+		"`/openapi-operators.json` all others. Errors are problem documents (RFC 9457). The `X-Authd-Index` header of every response " +
+		"holds the index of the replicated log that the response reflects."
+	c.Servers = []*huma.Server{{URL: "/", Description: "The node that served this document. All nodes serve the same API."}}
 	c.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
-		"token": {Type: "http", Scheme: "bearer", Description: "authd_… with a scope, such as admin, support, read, signer or tenant:<id>. For /v1/setup: the secret of a link to a set-up page"},
+		"token": {Type: "http", Scheme: "bearer", Description: "An access token (`authd_…`) with a scope such as `admin`, `support`, `read`, `signer` or `tenant:<id>`. For `/v1/setup`, use " +
+			"the secret of a setup link instead."},
 	}
 	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: decode}
 	c.Formats = map[string]huma.Format{"application/json": format, "json": format}
@@ -252,14 +254,14 @@ func (rs *Routes) RegisterOpenAPIRoutes() {
 		id, path, summary string
 		sections          []openAPISection
 	}{
-		{"openapi", "/openapi.json", "Describe what applications use", applicationOpenAPISections()},
-		{"openapi-operators", "/openapi-operators.json", "Describe all other operations", operatorOpenAPISections()},
+		{"openapi", "/openapi.json", "Get the OpenAPI document for applications", applicationOpenAPISections()},
+		{"openapi-operators", "/openapi-operators.json", "Get the OpenAPI document for operators", operatorOpenAPISections()},
 	} {
 		text := sync.OnceValue(func() []byte { return rs.buildOpenAPI(d.sections) }) // built lazily, because it is rarely requested
 		rs.OpenAPIDocuments[d.path] = text
 		rs.RegisterRaw(huma.Operation{
 			OperationID: d.id, Method: http.MethodGet, Path: d.path, Tags: []string{"Operating"}, Summary: d.summary,
-			Responses: map[string]*huma.Response{"200": {Description: "OpenAPI 3.1", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})}},
+			Responses: map[string]*huma.Response{"200": {Description: "An OpenAPI 3.1 document", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})}},
 		}, AccessPublic, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			// An error means that the client has disconnected.

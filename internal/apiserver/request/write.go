@@ -16,13 +16,13 @@ import (
 
 // WaitParam is embedded in the input of every write. It holds the query parameter "wait".
 type WaitParam struct {
-	Wait string `query:"wait" enum:"served" doc:"served: reply only once every serving node answers with the change."`
+	Wait string `query:"wait" enum:"served" doc:"Set to served to delay the response until every serving node serves the change in DNS."`
 }
 
 // ReasonParam holds the query parameter "reason", for writes that do not take a reason in their
 // body.
 type ReasonParam struct {
-	Reason string `query:"reason" maxLength:"500" doc:"Why, for the audit."`
+	Reason string `query:"reason" maxLength:"500" doc:"Reason for the change, recorded in the audit log."`
 }
 
 // Timeouts of the steps of a request. They are shorter than the server's write timeout, so that the

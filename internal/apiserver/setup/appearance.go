@@ -20,15 +20,15 @@ type appearanceResponse struct{ Body api.Appearance }
 // An AppearanceOwner holds the query parameter that selects a tenant's appearance. An empty Tenant
 // selects the platform's.
 type AppearanceOwner struct {
-	Tenant string `query:"tenant" maxLength:"63" example:"acme" doc:"The look that this tenant's customers see. Left out: the platform's."`
+	Tenant string `query:"tenant" maxLength:"63" example:"acme" doc:"The tenant whose appearance to use. If omitted, the platform's appearance is used."`
 }
 
 func (h *API) registerAppearance(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
 		OperationID: "appearance", Method: http.MethodGet, Path: "/v1/appearance", Tags: tags,
-		Summary:     "How the platform looks to its customers",
-		Description: "With a tenant's token, or the secret of a set-up link, it is what the tenant's customers see.",
+		Summary:     "Get the appearance of customer-facing pages",
+		Description: "With a tenant's token or the secret of a setup link, returns the appearance that the tenant's customers see.",
 	}, request.AccessPublic, func(ctx context.Context, in *AppearanceOwner) (*appearanceResponse, error) {
 		st := request.FromContext(ctx).State
 		caller := request.FromContext(ctx).Caller
@@ -47,9 +47,9 @@ func (h *API) registerAppearance(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "change-appearance", Method: http.MethodPatch, Path: "/v1/appearance", Tags: tags,
-		Summary: "Change how the platform looks to its customers, or give a tenant a look of its own",
-		Description: "A field that is left out stays as it is. An empty text removes one. If a tenant has a name there, its customers see nothing of the platform's " +
-			"look but its address. An empty name removes the tenant's look.",
+		Summary: "Update the appearance of the platform or of a tenant",
+		Description: "Omitted fields keep their values, and an empty string clears a field. If a tenant's appearance has a name, its customers see " +
+			"none of the platform's appearance except its address. Setting an empty name deletes the tenant's appearance.",
 	}, request.AccessAdmin, h.changeAppearance)
 }
 

@@ -138,12 +138,12 @@ var routesAllowingExpiredLink = []string{"POST " + requestNewLinkPath, "GET /v1/
 func (h *linkHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "add-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
-		Summary:     "Make a secret link to a domain's set-up page, for the customer",
-		Description: "Links that were made before stay valid.",
+		Summary:     "Create a setup link for a domain",
+		Description: "Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
 	}, request.AccessTenantOrApp|request.AccessSupport, h.addLink)
 	request.Register(routes, huma.Operation{
 		OperationID: "revoke-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/links", Tags: []string{"Domains"},
-		Summary: "End all links to a domain's set-up page",
+		Summary: "Revoke all setup links of a domain",
 	}, request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		request.WaitParam

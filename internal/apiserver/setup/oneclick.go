@@ -36,8 +36,9 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 	tags := []string{"Domains"}
 	request.Register(routes, huma.Operation{
 		OperationID: "domain-template", Method: http.MethodGet, Path: "/v1/domains/{domain}/template", Tags: tags,
-		Summary:     "The template of records for DNS providers that fits a domain, and all domains with the same names",
-		Description: "It is in the form of the public repository of Domain Connect. The file is named providerId.serviceId.json.",
+		Summary: "Get the Domain Connect template for a domain",
+		Description: "The template also applies to all domains that use the same record names. It has the format of the public Domain Connect " +
+			"template repository, where the file is named `providerId.serviceId.json`.",
 	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainConnectTemplate }, error) {
 		req := request.FromContext(ctx)
 		d, err := req.FindDomain(in.Domain)
@@ -56,8 +57,9 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "one-click", Method: http.MethodGet, Path: "/v1/domains/{domain}/one-click", Tags: tags,
-		Summary:     "Ask the customer's DNS provider whether it adds the records with one click, and where",
-		Description: "For the platform's own pages. Tenants send their customers the link to the set-up page, which says who will send as whom, and has the button.",
+		Summary: "Check whether the customer's DNS provider supports one-click setup, and get its URL",
+		Description: "Intended for the platform's own pages. Tenants should send their customers the setup link instead: the setup page shows who " +
+			"will send mail as the domain, and offers one-click setup.",
 	}, request.AccessRead, h.showOneClick)
 }
 
@@ -104,7 +106,7 @@ func isAllowedReturnURL(st state.State, tenant, address string) bool {
 
 func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 	request.DomainPath
-	ReturnURL string `query:"return" maxLength:"500" example:"https://app.acme.example/domains" doc:"Where the customer comes back to. Left out: the provider closes its window."`
+	ReturnURL string `query:"return" maxLength:"500" example:"https://app.acme.example/domains" doc:"URL to which the DNS provider redirects the customer afterwards. If omitted, the provider closes its window."`
 }) (*struct{ Body api.OneClickSetup }, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)

@@ -55,7 +55,7 @@ func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
 		OperationID: "domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
-		Summary: "How customers' DNS providers know the platform",
+		Summary: "Get the platform's Domain Connect identity",
 	}, request.AccessRead, func(context.Context, *struct{}) (*struct{ Body api.DomainConnect }, error) {
 		k, err := h.loadDomainConnectKey()
 		if err != nil {
@@ -65,8 +65,8 @@ func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "set-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
-		Summary:     "Make a new key that signs links to customers' DNS providers",
-		Description: "Its public key is put into a platform zone. The last key stays there, and those before it go.",
+		Summary:     "Generate a new key for signing Domain Connect URLs",
+		Description: "The public key is published in a platform zone. The previous key remains published, and older keys are removed.",
 	}, request.AccessAdmin, h.setDomainConnect)
 }
 

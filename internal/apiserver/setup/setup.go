@@ -31,21 +31,21 @@ func (h *API) Register(routes *request.Routes) {
 	op := func(id, method, path, summary, doc string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagSetup}, Summary: summary, Description: doc}
 	}
-	request.Register(routes, op("setup", http.MethodGet, "/v1/setup", "Everything that a set-up page shows. The token is the secret of a link",
-		"While somebody calls this, authd checks the customer's DNS every minute."), request.AccessSetupLink,
+	request.Register(routes, op("setup", http.MethodGet, "/v1/setup", "Get the contents of a setup page",
+		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the customer's DNS every minute."), request.AccessSetupLink,
 		func(ctx context.Context, in *AcceptLanguage) (*setupResponse, error) {
 			return in.translate(h.catalog)(h.showSetup(ctx))
 		})
 	request.Register(routes, op("setup-check", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
-		"If authd checked a few seconds ago, the reply has what it found then."), request.AccessSetupLink,
+		"If the last check was only a few seconds ago, its result is returned instead."), request.AccessSetupLink,
 		func(ctx context.Context, in *AcceptLanguage) (*setupResponse, error) {
 			return in.translate(h.catalog)(h.checkDNSNow(ctx))
 		})
-	request.Register(routes, op("want-link", http.MethodPost, requestNewLinkPath, "Ask the platform for a new link. The token is the secret of a link that has expired",
-		"The platform gets the event domain.link_wanted, once a day at most for each domain."), request.AccessSetupLink,
+	request.Register(routes, op("want-link", http.MethodPost, requestNewLinkPath, "Request a replacement for an expired setup link",
+		"Authenticate with the secret of the expired link. The platform receives a `domain.link_wanted` event, at most once per day for each domain."), request.AccessSetupLink,
 		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.requestNewLink(ctx) })
-	request.Register(routes, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between one delegation and CNAMEs, until the domain is first verified",
-		"This changes the records to add, so the customer should choose first."), request.AccessSetupLink,
+	request.Register(routes, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between delegation and CNAME mode",
+		"Allowed until the domain is first verified. The mode determines the required records, so the customer should choose it before adding any."), request.AccessSetupLink,
 		func(ctx context.Context, in *struct {
 			AcceptLanguage
 			Body api.SetupMode
@@ -56,7 +56,7 @@ func (h *API) Register(routes *request.Routes) {
 
 // AcceptLanguage holds the Accept-Language header of a customer's browser.
 type AcceptLanguage struct {
-	Language string `header:"Accept-Language" example:"de" doc:"The language of the advice and the notes."`
+	Language string `header:"Accept-Language" example:"de" doc:"Preferred language for advice and notes."`
 }
 
 // translate returns a function that translates the advice and notes in a response into the

@@ -16,13 +16,13 @@ import (
 func (h *API) registerSnippets(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "domain-snippet", Method: http.MethodGet, Path: "/v1/domains/{domain}/snippet", Tags: []string{"Domains"},
-		Summary: "The records that the customer must add, as text to copy",
+		Summary: "Get a domain's required DNS records as text to copy",
 	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
-		Format string `query:"format" enum:"text,zone,cloudflare,route53" default:"text" doc:"text: steps for a person. zone: lines of a zone file. cloudflare and route53: Terraform."`
-		Paste  bool   `query:"paste" doc:"TXT records with the keys, for a customer who cannot add CNAMEs."`
+		Format string `query:"format" enum:"text,zone,cloudflare,route53" default:"text" doc:"Output format: text for step-by-step instructions, zone for zone file lines, or cloudflare or route53 for Terraform configuration."`
+		Paste  bool   `query:"paste" doc:"Return the keys as TXT records, for customers who cannot create CNAME records."`
 
-		Language string `query:"language" maxLength:"35" example:"de" doc:"The language of the steps. Left out: that of the tenant, or else English."`
+		Language string `query:"language" maxLength:"35" example:"de" doc:"Language of the instructions. Defaults to the tenant's language, or to English if it has none."`
 	}) (*struct{ Body api.Snippet }, error) {
 		req := request.FromContext(ctx)
 		d, err := req.FindDomain(in.Domain)

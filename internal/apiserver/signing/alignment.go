@@ -23,16 +23,16 @@ func (h *alignmentHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "check-alignment", Method: http.MethodGet, Path: "/v1/alignment", Tags: []string{"Signing"},
 		Summary: "Check whether a tenant may send a message with these sender domains",
-		Description: "Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. " +
-			"Ask before you accept a tenant's message, and delay the message if no node answers. " +
-			"The domains of all tenants are protected, even if the token is limited to a tenant or to pools.",
+		Description: "Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. Call this before you accept a " +
+			"tenant's message, and defer the message if no node responds. The domains of all tenants are protected, even if the token is " +
+			"limited to one tenant or to some pools.",
 	}, request.AccessSigner, h.checkAlignment)
 }
 
 type alignmentQuery struct {
-	Tenant   string `query:"tenant" maxLength:"255" doc:"The sending tenant. If it is missing, unknown or outside the token's limit, the sender owns no domain."`
-	From     string `query:"from" required:"true" maxLength:"1024" example:"customer.example" doc:"The domain in From:."`
-	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The domain in MAIL FROM. Leave it out for the null sender."`
+	Tenant   string `query:"tenant" maxLength:"255" doc:"The sending tenant. If it is omitted, unknown or not covered by the token, the sender is treated as owning no domains."`
+	From     string `query:"from" required:"true" maxLength:"1024" example:"customer.example" doc:"The domain in the From header."`
+	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The domain in MAIL FROM. Omit it for the null sender."`
 }
 
 func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuery) (*struct{ Body api.Alignment }, error) {

@@ -47,11 +47,12 @@ type keyFeedHandler struct {
 func (h *keyFeedHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "follow-signing", Method: http.MethodGet, Path: feedPath, Tags: []string{"Signing"},
-		Summary: "Follow which keys sign: all From: domains first, then each change",
-		Description: "Ask without after, then again and again with next of the last reply, at any node. If there is nothing new, the node waits, " +
-			"and then replies with no items. Each item replaces what was said of its From: domain. 410 says that the changes after that place are not " +
-			"remembered any more: begin again without after. The reply has no private keys: read the document of a From: domain " +
-			"that an item names. If that document has other selectors, the node is behind: ask it again.",
+		Summary: "Watch the signing keys of all From domains",
+		Description: "Omit `after` in the first request to list all From domains. Then poll any node, setting `after` to the `next` value of the " +
+			"previous response. If nothing has changed, the node waits up to `wait` seconds and returns no items. Each item replaces the " +
+			"previous item for its From domain. Status 410 means that the changes since that cursor are no longer retained: start again " +
+			"without `after`. Items contain no private keys; fetch them from `GET /v1/dkim/{domain}`. If that response has different " +
+			"selectors than the item, the node is lagging: retry the request.",
 	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.followChanges)
 }
 
@@ -112,9 +113,9 @@ func cursorAfterEvent(st state.State, seq uint64) (feedCursor, bool) {
 }
 
 func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
-	After string `query:"after" maxLength:"100" doc:"next of the last reply. Left out: from the beginning."`
-	Wait  int    `query:"wait" default:"20" minimum:"0" maximum:"20" doc:"For how many seconds the node waits if there is nothing new."`
-	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"Approximate maximum number of items."`
+	After string `query:"after" maxLength:"100" doc:"The next value of the previous response. Omit it to start from the beginning."`
+	Wait  int    `query:"wait" default:"20" minimum:"0" maximum:"20" doc:"Maximum time to wait for a change, in seconds."`
+	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"Approximate maximum number of items to return."`
 }) (*struct{ Body api.SigningChanges }, error) {
 	req := request.FromContext(ctx)
 	cursor, err := h.startCursor(ctx, in.After)

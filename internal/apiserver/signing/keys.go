@@ -42,24 +42,26 @@ type keyHandler struct {
 func (h *keyHandler) Register(routes *request.Routes) {
 	schema := routes.Schema(api.VaultSigningReply{})
 	responses := map[string]*huma.Response{
-		"200": {Description: "Keys. Without selectors: none signs yet, so delay the message", Content: request.JSONContent(schema)},
-		"403": {Description: "No token, or not for this", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
-		"404": {Description: "If the error begins with no_signer: nobody may sign for this name, so refuse the message", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
-		"503": {Description: "This node cannot say it now: ask another one, or delay the message", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
+		"200": {Description: "The signing keys. If there are no selectors, no key is active yet: defer the message", Content: request.JSONContent(schema)},
+		"403": {Description: "The token is missing or does not permit this request", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
+		"404": {Description: "No keys were found. Reject the message only if the error begins with `no_signer`, which means that signing for this name is not permitted", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
+		"503": {Description: "The node cannot respond at present. Try another node, or defer the message", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
 	}
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "signing-keys", Method: http.MethodGet, Path: "/v1/dkim/{domain}", Tags: []string{"Signing"},
-		Summary: "The keys that a message From: a domain is signed with now (HashiCorp Vault KV version 1)",
-		Description: "From this node's own state; any node answers, also without a quorum. The customer's DNS decides which domain signs. " +
-			"The token has to say whose mail this is: see tenant and checks_from of POST /v1/tokens. Otherwise name the tenant in the path. " +
-			"Refuse a message only if the reply is 404 and its error begins with " + api.CodeNoSigner + ": nobody may sign for this name. Delay it after every other reply " +
-			"without keys, and if there is no reply: the customer's DNS may not have the records yet, or a setting is wrong. The token may also come in X-Vault-Token.",
+		Summary: "Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
+		Description: "Any node responds from its local state, even without a quorum. The customer's DNS determines the signing domain. The token " +
+			"must identify the sender (see `tenant` and `checks_from` in `POST /v1/tokens`); otherwise, use `GET " +
+			"/v1/tenants/{tenant}/dkim/{domain}`. Reject a message only if the status is 404 and the error begins with `" + api.CodeNoSigner + "`, which means that signing for this name is not permitted. Defer the message after any other response without keys, or if " +
+			"there is no response: the customer's records may not be published yet, or a setting may be wrong. The token may also be sent " +
+			"in the `X-Vault-Token` header.",
 		Responses: responses,
 	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "signing-keys-of-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}/dkim/{domain}", Tags: []string{"Signing"},
-		Summary:   "The same for a message that a tenant sends",
-		Responses: responses,
+		Summary:     "Get the current signing keys for a tenant's From domain (HashiCorp Vault KV version 1)",
+		Description: "Equivalent to `GET /v1/dkim/{domain}`, except that the path identifies the sending tenant.",
+		Responses:   responses,
 	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) { h.serveKeys(w, r, r.PathValue("domain"), "") })
 	h.registerVault(routes)
 }

@@ -29,22 +29,23 @@ type signerHandler struct {
 func (h *signerHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "report-keys-in-use", Method: http.MethodPost, Path: "/v1/signers/{name}/in-use", Tags: []string{"Signing"},
-		Summary: "A mail server says which keys it signs with",
-		Description: "A mail server that gets its keys from files signs with an old key until it reloads them. From its first request with the header " +
-			api.SignerHeader + ", authd goes by what it says here, not by which keys it fetched: an old key is revoked when no server uses it any more, and " +
-			"after the pool's emergency_wait at the latest in an emergency. Any node takes the report, also without a quorum. What a mail vendor " +
-			"says of its domains is replicated, so that needs a quorum if it is new.",
+		Summary: "Report the keys that a signer is using",
+		Description: "A mail server that reads its keys from files keeps signing with an old key until it reloads them. After a signer's first request with the header " +
+			api.SignerHeader + ", authd relies on these reports instead of on the keys that the signer fetched. An old key is revoked once no signer uses it " +
+			"or, in an emergency, after the pool's `emergency_wait` at the latest. Any node accepts a report, even without a quorum. A " +
+			"mail vendor's report about its domains is replicated, so it requires a quorum if it contains changes.",
 	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.reportKeyUsage)
 	request.Register(routes, huma.Operation{
 		OperationID: "list-signers", Method: http.MethodGet, Path: "/v1/signers", Tags: []string{"Signing"},
-		Summary:     "List the mail servers, and how far behind each of them is",
-		Description: "From all nodes. A mail server is in the list for a week after its last request. Those with a tenant's own token are left out.",
+		Summary:     "List signers and how up to date each one is",
+		Description: "Combines the data of all nodes. A mail server remains listed for a week after its last request. Signers that use a tenant's own token are excluded.",
 	}, request.AccessRead, h.listSigners)
 	request.Register(routes, huma.Operation{
 		OperationID: "forget-vendor", Method: http.MethodDelete, Path: "/v1/signers/{name}", Tags: []string{"Signing"},
-		Summary: "Forget a mail vendor whose account is gone",
-		Description: "What a mail vendor last said counts until it says something else: an old key that it has is not revoked by a planned rotation. After this, " +
-			"its keys count no more. If its connector still runs, the vendor is there again with its next report. authd forgets mail servers automatically.",
+		Summary: "Remove a mail vendor whose account no longer exists",
+		Description: "A mail vendor's last report stays in effect until its next one, so a planned rotation does not revoke an old key that the " +
+			"vendor still holds. After this request, the vendor's keys no longer delay revocation. If its connector is still running, the " +
+			"vendor reappears with its next report. Mail servers do not need to be removed, because they expire automatically.",
 	}, request.AccessAdmin, h.forgetVendor)
 }
 
@@ -105,7 +106,7 @@ func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivi
 }
 
 func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
-	Name string `path:"name" maxLength:"64" example:"mx-1" doc:"What the mail server calls itself: letters, digits, dots, hyphens and underscores."`
+	Name string `path:"name" maxLength:"64" example:"mx-1" doc:"The signer's self-assigned name. It may contain letters, digits, dots, hyphens and underscores."`
 	Body api.KeyUsageReport
 }) (*struct{ Body api.KeyUsageResponse }, error) {
 	if p := request.CheckSignerName("name", in.Name); p != nil {

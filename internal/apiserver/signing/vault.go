@@ -50,11 +50,11 @@ func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 func (h *keyHandler) registerVault(routes *request.Routes) {
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "signing-key", Method: http.MethodGet, Path: "/v1/dkim/{domain}/{selector}", Tags: []string{"Signing"},
-		Summary: "One selector's key, while signers may use it (HashiCorp Vault KV version 1)",
+		Summary: "Get the key for one selector while signers may use it (HashiCorp Vault KV version 1)",
 		Responses: map[string]*huma.Response{
-			"200": {Description: "The document", Content: request.JSONContent(routes.Schema(api.VaultKeyReply{}))},
-			"403": {Description: "No token, or not for this", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
-			"404": {Description: "Nothing there", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
+			"200": {Description: "The key", Content: request.JSONContent(routes.Schema(api.VaultKeyReply{}))},
+			"403": {Description: "The token is missing or does not permit this request", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
+			"404": {Description: "The key does not exist or is not available to signers", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
 		},
 	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) {
 		h.serveKeys(w, r, r.PathValue("domain"), r.PathValue("selector"))

@@ -58,18 +58,18 @@ type vendorRecordHandler struct {
 func (h *vendorRecordHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "put-vendor-records", Method: http.MethodPut, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
-		Summary: "Publish the records that a mail vendor wants for a domain",
-		Description: "For a token with the scope vendor:postmark. It takes only names and types that Postmark's documentation has. Other records of the domain stay. " +
-			"For a customer with CNAMEs, it publishes one key, through *._domainkey, and no other record. " +
-			"With wait=served, the reply comes when every serving node answers with the records, even if authd had them already.",
+		Summary: "Publish the records that a mail vendor requires for a domain",
+		Description: "Requires a token with the `vendor:postmark` scope. Only the record names and types that Postmark documents are accepted. The " +
+			"domain's other records are kept. In CNAME mode, one key is published through `*._domainkey`, and no other records. With " +
+			"`wait=served`, the response is delayed until every serving node serves the records, even if they already existed.",
 	}, request.AccessVendor, h.putRecords)
 	request.Register(routes, huma.Operation{
 		OperationID: "drop-vendor-records", Method: http.MethodDelete, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
-		Summary: "Remove the records of a mail vendor from a domain",
+		Summary: "Delete a mail vendor's records from a domain",
 	}, request.AccessAdmin, h.deleteRecords)
 	request.Register(routes, huma.Operation{
 		OperationID: "allow-vendor-keys", Method: http.MethodPost, Path: "/v1/signers/{name}/allow", Tags: []string{"Signing"},
-		Summary: "Let a mail vendor's connector publish any number of new keys for a day",
+		Summary: "Lift the limit on new keys from a mail vendor's connector for one day",
 	}, request.AccessAdmin, h.liftKeyChangeLimit)
 }
 

@@ -60,7 +60,7 @@ func (h *API) Register(routes *request.Routes) {
 		return &out, err
 	})
 	request.Register(routes, huma.Operation{
-		OperationID: "show-own-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Show the token of this request, without its secret",
+		OperationID: "show-own-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Get the access token used for this request, without its secret",
 	}, request.AccessRead|request.AccessTenantOrApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics|request.AccessVendor, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
 		caller := request.FromContext(ctx).Caller
 		if caller.Token == nil {
@@ -71,7 +71,8 @@ func (h *API) Register(routes *request.Routes) {
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "add-token", Method: http.MethodPost, Path: "/v1/tokens", Tags: tags, DefaultStatus: http.StatusCreated,
-		Summary: "Make an access token; the reply is the only place that shows it",
+		Summary:     "Create an access token",
+		Description: "The token's secret is shown only in this response.",
 	}, request.AccessAdmin, h.addToken)
 	request.Register(routes, huma.Operation{
 		OperationID: "drop-token", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tags: tags, Summary: "Revoke an access token",
