@@ -3,6 +3,7 @@ package apiserver
 import (
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"runtime/debug"
@@ -147,6 +148,11 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		request.PathNotFound().Write(out)
 		return
 	}
+	if r.URL.Path == "/" && (r.Method == http.MethodGet || r.Method == http.MethodHead) {
+		pattern = "GET /"
+		serveRoot(out)
+		return
+	}
 	caller, p := h.identify(st, r)
 	if requiresToken(r) {
 		if p != nil {
@@ -171,6 +177,14 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		signing.WriteError(out, r.URL.Path, p)
 	}
+}
+
+// serveRoot replies with the paths of the OpenAPI documents. The reply is a constant, because it
+// needs no token.
+func serveRoot(w http.ResponseWriter) {
+	w.Header().Set("Content-Type", "application/json")
+	// An error means that the client has disconnected.
+	_, _ = io.WriteString(w, `{"openapi":"/openapi.json","openapi_operators":"/openapi-operators.json"}`+"\n")
 }
 
 // identify authenticates the caller by its access token or setup link.

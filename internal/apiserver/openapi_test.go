@@ -5,7 +5,10 @@ import (
 	"encoding/json"
 	"flag"
 	"log/slog"
+	"maps"
+	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -129,6 +132,30 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 		t.Errorf("/openapi.json has %d operations, want at most %d", listed["/openapi.json"], maxOperations)
 	}
 	t.Logf("operations: %v", listed)
+}
+
+func TestRootListsOpenAPIDocuments(t *testing.T) {
+	env := newTestEnv(t)
+	resp := env.DoAs("", "GET", "/", "")
+	var paths map[string]string
+	if err := json.Unmarshal(resp.Body.Bytes(), &paths); err != nil || resp.Code != http.StatusOK {
+		t.Fatalf("GET / without a token = %d %s, want 200 with a JSON object of paths", resp.Code, resp.Body)
+	}
+	got := slices.Sorted(maps.Values(paths))
+	want := slices.Sorted(maps.Keys(env.Handler.Routes().OpenAPIDocuments))
+	if !slices.Equal(got, want) {
+		t.Errorf("GET / lists %q, want exactly %q", got, want)
+	}
+	for _, path := range got {
+		if code := env.DoAs("", "GET", path, "").Code; code != http.StatusOK {
+			t.Errorf("GET %s without a token = %d, want 200", path, code)
+		}
+	}
+	for _, c := range []struct{ method, path string }{{"POST", "/"}, {"GET", "/other"}} {
+		if code := env.DoAs("", c.method, c.path, "").Code; code != http.StatusNotFound {
+			t.Errorf("%s %s = %d, want 404", c.method, c.path, code)
+		}
+	}
 }
 
 // newStubHandler returns a handler whose dependencies are stubs. It can only list its routes and
