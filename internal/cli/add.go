@@ -10,22 +10,23 @@ import (
 
 // domainAddCmd implements "authd domain add".
 type domainAddCmd struct {
-	Domain string            `arg:"" help:"What the customer typed: a domain, or an address of theirs."`
-	Tenant string            `default:"default" placeholder:"ID" help:"The account at your platform that the domain belongs to: the ID that your application has for it. A new one is added (default: ${default})."`
-	Mode   api.DomainMode    `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname: the customer adds five CNAMEs. delegated: the customer adds NS records for a name such as send.customer.example (default: as the pool says, usually cname)."`
-	Pool   string            `default:"default" placeholder:"ID" help:"Pool of domains that share SPF, mail hosts and key rotation (default: ${default})."`
-	Label  map[string]string `placeholder:"NAME=VALUE" help:"Labels of your own, such as plan=pro."`
-	DMARC  string            `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain (default: that of the domain above it applies)."`
+	Domain string            `arg:"" help:"Customer's domain name, or an email address at that domain."`
+	Tenant string            `default:"default" placeholder:"ID" help:"Tenant that owns the domain: the account ID in your application. The tenant is created if it does not exist (default: ${default})."`
+	Mode   api.DomainMode    `placeholder:"MODE" enum:"delegated,cname," default:"" help:"Setup mode. With cname, the customer adds five CNAME records. With delegated, the customer adds NS records for a subdomain such as send.customer.example (default: the pool's mode, usually cname)."`
+	Pool   string            `default:"default" placeholder:"ID" help:"Pool that provides the domain's SPF record, mail hosts and rotation policy (default: ${default})."`
+	Label  map[string]string `placeholder:"NAME=VALUE" help:"Custom labels, such as plan=pro."`
+	DMARC  string            `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain (default: the parent domain's policy applies)."`
 
-	Selector []string `placeholder:"NAME" help:"Selectors in the customer's DNS, two or three, in mode cname (default: your platform's word and a number)."`
-	Bounce   string   `placeholder:"NAME" help:"Bounce host in the customer's DNS, in mode cname."`
-	Click    string   `placeholder:"NAME" help:"Link host in the customer's DNS, in mode cname."`
-	Override bool     `help:"Allow a whole registered domain in delegated mode (admin)."`
+	Selector []string `placeholder:"NAME" help:"Two or three DKIM selectors for the customer's DNS, in CNAME mode (default: the platform's brand and a number)."`
+	Bounce   string   `placeholder:"NAME" help:"Name of the bounce host in the customer's DNS, in CNAME mode."`
+	Click    string   `placeholder:"NAME" help:"Name of the tracking host in the customer's DNS, in CNAME mode."`
+	Override bool     `help:"Allow the delegation of an entire registered domain. Requires the admin scope."`
 }
 
 func (domainAddCmd) Help() string {
-	return `Prints a link for the customer: the page says which records to add, and checks them. Below are the same records. They never change.
-The same command again prints the same domain, with a new link.
+	return `Prints a setup link for the customer, followed by the DNS records to add. The setup page lists the
+same records and verifies them. The records never change. Repeating the command prints the existing
+domain with a new link.
 
 Examples:
 

@@ -11,19 +11,20 @@ import (
 
 // agentCmd implements "authd agent", which runs on the same host as a mail server.
 type agentCmd struct {
-	Action string `arg:"" optional:"" enum:"run,check" default:"run" help:"run, or check: ask the nodes, show what the agent would do, and change nothing."`
-	Config string `type:"path" default:"/etc/authd-dns-agent/agent.toml" placeholder:"FILE" help:"The agent's configuration file (default: ${default})."`
-	Once   bool   `help:"Write the files of all [[output]] sections, and end. This is for cron."`
+	Action string `arg:"" optional:"" enum:"run,check" default:"run" help:"Action: run or check. check queries the nodes and shows what the agent would do, without making changes."`
+	Config string `type:"path" default:"/etc/authd-dns-agent/agent.toml" placeholder:"FILE" help:"Path of the agent's configuration file (default: ${default})."`
+	Once   bool   `help:"Write the files of all [[output]] sections once and exit, for use with cron."`
 }
 
 func (agentCmd) Help() string {
-	return `The agent asks the nodes for the DKIM keys with which your customers' mail is signed now, and gives them to the mail
-server on this machine. It keeps them, encrypted. So mail is signed even while no node answers.
+	return `The agent fetches the active DKIM keys from the nodes and supplies them to the local mail server. It
+keeps an encrypted copy, so signing continues while the nodes are unreachable.
 
-The agent signs the mail of Postfix and Sendmail itself, as a milter. Other mail servers
-can read the keys from the agent as they read them from a node: in the form of HashiCorp Vault. For others,
-such as OpenDKIM and Exim, the agent writes files. Mail vendors, such as Amazon SES, need authd-connector instead.
-docs/signing.md has the configuration of each mail server, and deploy/agent.toml that of the agent.
+For Postfix and Sendmail, the agent signs mail as a milter. Other mail servers can read keys through
+the same HashiCorp Vault-compatible API that the nodes provide. For programs such as OpenDKIM and
+Exim, the agent writes key files. Mail vendors such as Amazon SES require authd-connector instead.
+
+See docs/signing.md to configure each mail server, and deploy/agent.toml to configure the agent.
 
 Examples:
 

@@ -14,9 +14,9 @@ import (
 
 // backupCmd implements "authd backup".
 type backupCmd struct {
-	Save    backupSaveCmd         `cmd:"" help:"Save a backup."`
+	Save    backupSaveCmd         `cmd:"" help:"Save a backup to a file."`
 	Restore backupRestoreCmd      `cmd:"" help:"Replace all of the cluster's data with a backup."`
-	Check   node.InspectBackupCmd `cmd:"" help:"Check a backup and say what is in it."`
+	Check   node.InspectBackupCmd `cmd:"" help:"Verify a backup and summarize its contents."`
 }
 
 func (backupCmd) Help() string {
@@ -28,15 +28,17 @@ func (backupCmd) Help() string {
 
 type backupSaveCmd struct {
 	clientFlags
-	File      string   `arg:"" help:"New file."`
-	Recipient []string `env:"AUTHD_RECIPIENT" placeholder:"age1..." help:"Encrypt the backup to this age public key. Separate several with commas: each can open it."`
-	Copy      string   `env:"AUTHD_BACKUP_COPY" placeholder:"COMMAND" help:"Then run this shell command, which copies $$FILE elsewhere. If it fails, the backup does not count as saved."`
+	File      string   `arg:"" help:"Path of the backup file to create."`
+	Recipient []string `env:"AUTHD_RECIPIENT" placeholder:"age1..." help:"Encrypt the backup to these comma-separated age public keys. Each recipient can decrypt it."`
+	Copy      string   `env:"AUTHD_BACKUP_COPY" placeholder:"COMMAND" help:"Shell command that copies $$FILE to another location after it is saved. If the command fails, the backup is not recorded as saved."`
 }
 
 func (backupSaveCmd) Help() string {
-	return `Private keys in the file are encrypted with the key-encryption key. A restore needs both. Keep them in
-different places: anyone who has both can sign as all your customers. With --recipient, the whole file is encrypted, also
-the customers' names. The key pair is made by age-keygen, of the Debian package age.
+	return `Private keys in the backup are encrypted with the key-encryption key, so a restore requires both.
+Store them separately: anyone who has both can sign as any of your customers.
+
+With --recipient, the entire file is encrypted, including customers' names. Generate the key pair
+with age-keygen, from the Debian package age.
 
     authd backup save authd-2026-11-21.snapshot
     authd backup save authd-2026-11-21.snapshot --recipient $(age-keygen -y backup.key)
@@ -78,15 +80,15 @@ func (c *backupSaveCmd) Run(s *session) error {
 type backupRestoreCmd struct {
 	clientFlags
 	node.IdentityFlag
-	File        string `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
-	WithoutKeys bool   `help:"Restore DNS alone, if the key-encryption key is lost. Mail servers get no keys."`
-	Unsealed    bool   `help:"Restore a backup that has no seal of the cluster, or a wrong one."`
+	File        string `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
+	WithoutKeys bool   `help:"Restore only DNS data, if the key-encryption key is lost. Signers receive no keys."`
+	Unsealed    bool   `help:"Restore a backup even if its cluster seal is missing or invalid."`
 }
 
 func (backupRestoreCmd) Help() string {
-	return `Replaces the data of the whole cluster. Changes made after the snapshot are lost, also those made during the
-restore. If the command fails, nothing has changed, unless it says that the outcome is unknown. Every node needs
-the key-encryption key of the snapshot first. On a terminal, the command asks before it begins.
+	return `All changes made after the backup was saved are lost, including those made during the restore. If
+the command fails, nothing has changed, unless it reports that the outcome is unknown. Every node
+must already have the backup's key-encryption key. On a terminal, the command asks for confirmation.
 
     authd backup restore authd-2026-11-21.snapshot
     authd backup restore authd-2026-11-21.snapshot --identity backup.key

@@ -14,39 +14,43 @@ import (
 type checkDomainCmd struct {
 	clientFlags
 
-	Address string         `arg:"" optional:"" help:"An address, a domain or its ID. - reads a message, or only its headers, from standard input."`
-	Tenant  string         `placeholder:"ID" help:"The tenant that sends (default: any tenant)."`
-	Records bool           `alone:"" help:"Check only the records in the customer's DNS, and show what each has."`
-	New     api.DomainMode `alone:"" placeholder:"MODE" enum:"delegated,cname," default:"" help:"Before you add the domain: say what would stop working in the customer's DNS if you add it in mode delegated or cname."`
+	Address string         `arg:"" optional:"" help:"Email address, domain name or domain ID. Use - to read a message or its headers from standard input."`
+	Tenant  string         `placeholder:"ID" help:"Sending tenant (default: any tenant)."`
+	Records bool           `alone:"" help:"Check only the records in the customer's DNS, and show their current values."`
+	New     api.DomainMode `alone:"" placeholder:"MODE" enum:"delegated,cname," default:"" help:"For a domain that is not yet added, report what would stop working in the customer's DNS in this mode: delegated or cname."`
 
-	Outside bool         `alone:"" help:"Check from outside, as receivers of the mail do: needs no token and no node."`
-	Root    []netip.Addr `with:"outside" placeholder:"ADDRESS" help:"With --outside: begin at this root server, for a network with a DNS root of its own (default: those of the Internet)."`
-	Listen  string       `with:"outside" placeholder:"HOST:PORT" help:"With --outside: keep running, and check the domains that Prometheus asks for, as http://HOST:PORT/probe?target=DOMAIN."`
+	Outside bool         `alone:"" help:"Check from the public DNS, as mail receivers do. Requires no token or node."`
+	Root    []netip.Addr `with:"outside" placeholder:"ADDRESS" help:"With --outside, start at this root server, for networks with a private DNS root (default: the Internet's root servers)."`
+	Listen  string       `with:"outside" placeholder:"HOST:PORT" help:"With --outside, run as a Prometheus exporter that serves http://HOST:PORT/probe?target=DOMAIN."`
 }
 
 func (checkDomainCmd) Help() string {
-	return `Follows mail from an address to its receivers: which domain signs, what the customer's DNS has now, which key signs, what all
-nodes answer, whether mail servers ask for keys, and the DMARC policy. It stops at the first thing that is wrong, and says who
-must do what. It also fails while a stolen key of the domain still verifies, and says until when.
+	return `Checks each step between the sender and its receivers: the signing domain, the customer's DNS
+records, the active key, the answers of all nodes, key fetches by signers, and the DMARC policy. The
+command stops at the first problem and reports who must fix it and how. It also fails while a
+compromised key of the domain still verifies, and reports until when.
 
-It asks the customer's name servers without a cache, so it may take some seconds. authd also checks automatically: one minute
-after a domain was added, and then less and less often. So type this if you don't want to wait.
+The customer's name servers are queried without a cache, which can take a few seconds. Automatic
+checks start one minute after a domain is added and repeat at increasing intervals. Use this command
+to check immediately.
 
     authd check orders@customer.example
     authd check - <message.eml
     authd check send.customer.example --records
     authd check news.customer.example --new delegated
 
-With --outside, it starts at the root servers, and asks each name server on the way, over UDP and TCP, IPv4 and IPv6. So run it anywhere.
-That takes up to 25 seconds. For DNSSEC, it checks the DS record but not the signatures. To check a DKIM key too, take its name from the
-DKIM-Signature header of a message: s=mailer1-x7k2; d=customer.example is mailer1-x7k2._domainkey.customer.example.
+With --outside, the check can run on any machine. It starts at the root servers and queries every
+name server on the path over UDP and TCP, IPv4 and IPv6, which takes up to 25 seconds. For DNSSEC,
+it checks the DS record but not the signatures. To check a DKIM key too, derive its name from a
+message's DKIM-Signature header: s=mailer1-x7k2; d=customer.example becomes
+mailer1-x7k2._domainkey.customer.example.
 
     authd check --outside send.customer.example
     authd check --outside mailer1._domainkey.customer.example
     authd check --outside --listen 127.0.0.1:9853
 
-The exit status is 0 if nothing is wrong, and 1 otherwise. It is 3 if --outside cannot find out, for example because this machine cannot
-send DNS queries to the Internet.
+The exit status is 0 if the check passes and 1 if it fails. It is 3 if --outside is inconclusive,
+for example because this machine cannot send DNS queries to the Internet.
 `
 }
 

@@ -19,41 +19,41 @@ import (
 // of "authd --help": commands in "first" and "daily" get a line each, and the others are listed by
 // name only.
 type rootCmd struct {
-	Survey surveyCustomerDNSCmd `cmd:"" group:"first" help:"Say what a stolen key would cost your customers today."`
-	Dev    dev.Command          `cmd:"" group:"first" help:"Try it on this machine."`
-	Start  startClusterCmd      `cmd:"" group:"first" help:"Make this machine the first node."`
-	Join   joinClusterCmd       `cmd:"" group:"first" help:"Make this machine one more node."`
+	Survey surveyCustomerDNSCmd `cmd:"" group:"first" help:"Assess how a stolen DKIM key would affect your customers."`
+	Dev    dev.Command          `cmd:"" group:"first" help:"Run a local demo cluster."`
+	Start  startClusterCmd      `cmd:"" group:"first" help:"Create a cluster with this machine as its first node."`
+	Join   joinClusterCmd       `cmd:"" group:"first" help:"Join this machine to an existing cluster."`
 
-	Add    domainAddShortcutCmd  `cmd:"" group:"daily" help:"Add a customer's domain, and print the link to send them."`
-	List   domainListShortcutCmd `cmd:"" group:"daily" help:"List domains, and what is wrong with them."`
-	Show   domainShowShortcutCmd `cmd:"" group:"daily" help:"Show a domain: its records, its keys, its mail."`
-	Rotate rotateKeysCmd         `cmd:"" group:"daily" help:"Rotate keys for a domain, a tenant or everyone."`
-	Check  checkDomainCmd        `cmd:"" group:"daily" help:"Say why mail from an address fails, and who must do what."`
-	Status clusterStatusCmd      `cmd:"" group:"daily" help:"Say what is wrong here, and what to do next."`
+	Add    domainAddShortcutCmd  `cmd:"" group:"daily" help:"Add a customer's domain and print its setup link."`
+	List   domainListShortcutCmd `cmd:"" group:"daily" help:"List domains and their issues."`
+	Show   domainShowShortcutCmd `cmd:"" group:"daily" help:"Show a domain's records, keys and mail status."`
+	Rotate rotateKeysCmd         `cmd:"" group:"daily" help:"Rotate the DKIM keys of a domain, tenant, pool or all domains."`
+	Check  checkDomainCmd        `cmd:"" group:"daily" help:"Diagnose why mail from an address fails authentication."`
+	Status clusterStatusCmd      `cmd:"" group:"daily" help:"Show cluster health, open issues and how to resolve them."`
 
-	Domain   domainCmd       `cmd:"" group:"customers" help:"Domains from which customers send mail."`
-	Tenant   tenantCmd       `cmd:"" group:"customers" help:"Tenants: the accounts at your platform. Each has its own domains."`
-	Key      keyCmd          `cmd:"" group:"customers" help:"DKIM keys."`
-	Rotation bulkRotationCmd `cmd:"" group:"customers" help:"Rotations of the keys of many domains."`
-	Record   recordCmd       `cmd:"" group:"customers" help:"DNS records that you add to platform zones and to delegated domains."`
-	Pool     poolCmd         `cmd:"" group:"customers" help:"Pools: what many domains share, such as SPF, mail hosts, link hosts and key rotation."`
+	Domain   domainCmd       `cmd:"" group:"customers" help:"Manage customers' sending domains."`
+	Tenant   tenantCmd       `cmd:"" group:"customers" help:"Manage tenants, the accounts on your platform that own domains."`
+	Key      keyCmd          `cmd:"" group:"customers" help:"Manage DKIM keys."`
+	Rotation bulkRotationCmd `cmd:"" group:"customers" help:"Monitor and control bulk key rotations."`
+	Record   recordCmd       `cmd:"" group:"customers" help:"Manage custom DNS records in platform zones and delegated domains."`
+	Pool     poolCmd         `cmd:"" group:"customers" help:"Manage pools: SPF, mail host, tracking host and rotation settings that domains share."`
 
-	Zone     zoneCmd       `cmd:"" group:"platform" help:"Platform zones: the DNS zones to which customers' records point."`
-	Server   nameServerCmd `cmd:"" group:"platform" help:"Name servers in the NS records: the nodes, and secondaries that run other software."`
-	Node     nodeCmd       `cmd:"" group:"platform" help:"Add, remove and replace nodes."`
-	KEK      kekCmd        `cmd:"" name:"kek" group:"platform" help:"The key that encrypts all private keys."`
-	Backup   backupCmd     `cmd:"" group:"platform" help:"Save, restore and check backups."`
-	Settings settingsCmd   `cmd:"" group:"platform" help:"Settings of the whole platform, and how customers see it."`
-	Token    tokenCmd      `cmd:"" group:"platform" help:"API tokens."`
-	Webhook  webhookCmd    `cmd:"" group:"platform" help:"Webhooks: addresses that get events."`
-	Log      auditLogCmd   `cmd:"" group:"platform" help:"Who changed what."`
-	Agent    agentCmd      `cmd:"" group:"platform" help:"Sign mail on a mail server, or give it the DKIM keys, even while no node answers."`
-	Signer   signerCmd     `cmd:"" group:"platform" help:"Mail servers that get DKIM keys."`
+	Zone     zoneCmd       `cmd:"" group:"platform" help:"Manage platform zones, to which customers' records point."`
+	Server   nameServerCmd `cmd:"" group:"platform" help:"Manage the name servers in the NS records: nodes and secondaries."`
+	Node     nodeCmd       `cmd:"" group:"platform" help:"Manage cluster nodes."`
+	KEK      kekCmd        `cmd:"" name:"kek" group:"platform" help:"Manage the key-encryption key, which encrypts all private keys."`
+	Backup   backupCmd     `cmd:"" group:"platform" help:"Save, restore and verify backups."`
+	Settings settingsCmd   `cmd:"" group:"platform" help:"Show or change platform settings and branding."`
+	Token    tokenCmd      `cmd:"" group:"platform" help:"Manage API tokens."`
+	Webhook  webhookCmd    `cmd:"" group:"platform" help:"Manage webhooks, which deliver events to your endpoints."`
+	Log      auditLogCmd   `cmd:"" group:"platform" help:"Show or verify the audit log, or undo a change."`
+	Agent    agentCmd      `cmd:"" group:"platform" help:"Sign mail or supply DKIM keys on a mail server, even while the cluster is unreachable."`
+	Signer   signerCmd     `cmd:"" group:"platform" help:"Manage signers: the mail servers and vendor connectors that fetch DKIM keys."`
 
-	Serve        node.ServeCmd               `cmd:"" group:"service" help:"Run one node of a cluster from its configuration file."`
-	Export       exportZonesAndKeysCmd       `cmd:"" group:"service" help:"Write zone files and private keys, to continue without authd."`
-	Version      node.VersionCmd             `cmd:"" group:"service" help:"Print the release, the commit and its date."`
-	GenerateKeys node.KeyGeneratorProcessCmd `cmd:"" hidden:"" help:"Make keys for the parent process."`
+	Serve        node.ServeCmd               `cmd:"" group:"service" help:"Run a node from its configuration file."`
+	Export       exportZonesAndKeysCmd       `cmd:"" group:"service" help:"Export zone files and private keys for use without authd."`
+	Version      node.VersionCmd             `cmd:"" group:"service" help:"Print the version, commit and commit date."`
+	GenerateKeys node.KeyGeneratorProcessCmd `cmd:"" hidden:"" help:"Generate keys for the parent process."`
 	SignMail     node.SigningProcessCmd      `cmd:"" hidden:"" help:"Sign mail for the parent process."`
 }
 
@@ -61,9 +61,9 @@ type rootCmd struct {
 func newParser(env *cmdenv.Env, cli *rootCmd, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
 		{Key: "api", Title: "API:"},
-		{Key: "files", Title: "Several machines at once, Kubernetes, Ansible:"},
-		{Key: "look", Title: "What customers see:"},
-		{Key: "one-click", Title: "One click at the customer's DNS provider:"},
+		{Key: "files", Title: "Multi-node provisioning (Kubernetes, Ansible):"},
+		{Key: "look", Title: "Branding:"},
+		{Key: "one-click", Title: "One-click setup (Domain Connect):"},
 	}
 	for _, key := range slices.Concat(detailedHelpGroups, compactHelpGroups) {
 		groups = append(groups, kong.Group{Key: key, Title: "Commands:"})

@@ -21,12 +21,12 @@ import (
 
 // clientFlags holds the flags shared by all commands that call the API.
 type clientFlags struct {
-	Addr      string `env:"AUTHD_ADDR" default:"unix:/var/lib/authd-dns/api.sock" group:"api" placeholder:"URL" help:"Address of any node's API, such as https://192.0.2.11:8301. A comma-separated list is tried in order (default: the socket of the node on this machine, which needs no token: ${default})."`
-	TokenFile string `group:"api" placeholder:"FILE" help:"File with the API token; - reads standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
-	CA        string `name:"ca" env:"AUTHD_CA" type:"existingfile" group:"api" placeholder:"FILE" help:"File with the CA certificates of the cluster, in PEM (default: the system's)."`
-	Wait      bool   `group:"api" help:"After a change, wait until all nodes answer with it."`
-	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Don't ask before a change that concerns many customers."`
-	Output    string `short:"o" enum:"table,json" default:"table" group:"api" help:"Output: table or json."`
+	Addr      string `env:"AUTHD_ADDR" default:"unix:/var/lib/authd-dns/api.sock" group:"api" placeholder:"URL" help:"API address of any node, such as https://192.0.2.11:8301. Comma-separated addresses are tried in order (default: ${default}, the local node's socket, which requires no token)."`
+	TokenFile string `group:"api" placeholder:"FILE" help:"File that contains the API token, or - for standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
+	CA        string `name:"ca" env:"AUTHD_CA" type:"existingfile" group:"api" placeholder:"FILE" help:"PEM file with the cluster's CA certificates (default: the system's trust store)."`
+	Wait      bool   `group:"api" help:"After a change, wait until all nodes serve it."`
+	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Skip the confirmation prompt for changes that affect many customers."`
+	Output    string `short:"o" enum:"table,json" default:"table" group:"api" help:"Output format: table or json."`
 }
 
 // AfterApply is a kong hook. It creates a session and binds it as the argument of the command's Run

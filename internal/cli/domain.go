@@ -17,15 +17,15 @@ import (
 type domainCmd struct {
 	clientFlags
 
-	Add     domainAddCmd             `cmd:"" help:"Add a customer's domain, and print the link to send them."`
-	List    domainListCmd            `cmd:"" help:"List domains, and what is wrong with them."`
-	Show    domainShowCmd            `cmd:"" help:"Show a domain: its records, its keys, its mail."`
-	Set     domainSetCmd             `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy or mode, or how far above its name it signs."`
-	Import  domainImportCmd          `cmd:"" help:"Claim many domains from a CSV file."`
-	Remove  domainRemoveCmd          `cmd:"" help:"Remove a domain. For 16 days it can be restored."`
+	Add     domainAddCmd             `cmd:"" help:"Add a customer's domain and print its setup link."`
+	List    domainListCmd            `cmd:"" help:"List domains and their issues."`
+	Show    domainShowCmd            `cmd:"" help:"Show a domain's records, keys and mail status."`
+	Set     domainSetCmd             `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy, mode or signing scope."`
+	Import  domainImportCmd          `cmd:"" help:"Import domains from a CSV file."`
+	Remove  domainRemoveCmd          `cmd:"" help:"Remove a domain. It can be restored for 16 days."`
 	Restore domainRestoreCmd         `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
-	Recover domainRecoverCmd         `cmd:"" help:"Rebuild all domains from your customers' DNS, if even the backups are lost."`
-	Gone    confirmMissingRecordsCmd `cmd:"" help:"State that many customers' records are really gone."`
+	Recover domainRecoverCmd         `cmd:"" help:"Rebuild domains from customers' DNS after all backups are lost."`
+	Gone    confirmMissingRecordsCmd `cmd:"" help:"Confirm that many customers' records have really been removed."`
 }
 
 func (domainCmd) Help() string {
@@ -206,16 +206,16 @@ func relativeHostNames(records []api.Record) (zoneName string, hosts []string) {
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
 type domainSetCmd struct {
-	Domain    string            `arg:"" help:"Domain or its ID."`
-	Pool      *string           `help:"Move to this pool. A planned rotation replaces the key that the old pool's mail servers have."`
-	Label     map[string]string `placeholder:"NAME=VALUE" xor:"labels" help:"Labels. They replace all present ones."`
+	Domain    string            `arg:"" help:"Domain name or ID."`
+	Pool      *string           `help:"Move the domain to this pool. A planned rotation replaces the key that the old pool's signers hold."`
+	Label     map[string]string `placeholder:"NAME=VALUE" xor:"labels" help:"Replace all labels with these."`
 	NoLabels  bool              `xor:"labels" help:"Remove all labels."`
-	DMARC     *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain; empty: none."`
-	Mode      api.DomainMode    `enum:"delegated,cname," default:"" placeholder:"MODE" help:"delegated or cname, until the domain is first verified. The customer adds other records then."`
-	SignsUpTo *string           `placeholder:"NAME" help:"Highest From: domain that this domain signs for; empty: as high as the customer's DNS allows."`
-	Tenant    string            `alone:"" placeholder:"ID" help:"Give the domain to this tenant (admin). Its customer changes nothing. Its keys are replaced as after a theft, and its extra records are removed."`
-	EndLinks  bool              `alone:"" help:"End all links to the domain's set-up page."`
-	Reason    string            `with:"tenant,end-links," help:"Why, for the audit."`
+	DMARC     *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
+	Mode      api.DomainMode    `enum:"delegated,cname," default:"" placeholder:"MODE" help:"Setup mode: delegated or cname. It can be changed only until the domain is first verified, and changes the records that the customer must add."`
+	SignsUpTo *string           `placeholder:"NAME" help:"Highest parent domain in From: addresses for which this domain signs. An empty value permits the highest that the customer's DNS allows."`
+	Tenant    string            `alone:"" placeholder:"ID" help:"Transfer the domain to this tenant. Its keys are replaced as in an emergency rotation and its extra records are removed. The customer's DNS needs no change. Requires the admin scope."`
+	EndLinks  bool              `alone:"" help:"Revoke all setup links of the domain."`
+	Reason    string            `with:"tenant,end-links," help:"Reason to record in the audit log."`
 }
 
 func (domainSetCmd) Help() string {

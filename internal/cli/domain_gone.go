@@ -3,8 +3,8 @@ package cli
 type confirmMissingRecordsCmd struct{}
 
 func (confirmMissingRecordsCmd) Help() string {
-	return `If the records of many customers disappear within an hour, authd suspects its own resolvers. It waits for six hours
-before it calls these domains degraded or lost. After this command, it does not wait.
+	return `If many customers' records disappear within an hour, authd suspects a fault in its own resolvers,
+and waits six hours before it marks those domains as degraded or lost. This command ends the wait.
 
     authd domain gone
 `

@@ -11,26 +11,29 @@ import (
 )
 
 type domainRecoverCmd struct {
-	File     string `arg:"" help:"Your list of tenants and domains, as for authd domain import."`
-	DryRun   bool   `help:"Only say what would be recovered, and change nothing."`
-	Unproven bool   `help:"The old key-encryption key is lost, so trust the list about who owns each ID."`
+	File     string `arg:"" help:"CSV file of tenants and domains, in the format of \"authd domain import\"."`
+	DryRun   bool   `help:"Show what would be recovered, without making changes."`
+	Unproven bool   `help:"Trust the file for the ownership of each domain ID. Use this if the old key-encryption key is lost."`
 }
 
 func (domainRecoverCmd) Help() string {
-	return `Use this if all nodes and all backups are lost. Your customers' DNS records still have the IDs of their domains. The command
-finds them, and adds the domains again with these IDs and new keys. So no customer has to change anything.
+	return `Use this command if all nodes and all backups are lost. It reads the domain IDs from your customers'
+DNS records and recreates the domains with the same IDs and new keys. Customers do not need to
+change anything.
 
-Create the new cluster with the old key-encryption key, the file kek. With it, each ID proves who owns it. So a stranger on
-your list who has copied somebody's records gets nothing. If the file is lost too, add --unproven. Then the command leaves out all
-domains that share an ID, and names them.
+Create the new cluster with the old key-encryption key (the file kek). That key authenticates the
+owner of each ID, so a tenant cannot gain a domain by copying another tenant's records. If the key
+is also lost, add --unproven. The command then skips and lists all domains that share an ID.
 
-First set your brand, name servers, zones and pools as they were: docs/runbook.md. If a customer's records need a zone or a name
-server that is missing, the command names it, and changes nothing.
+First restore your brand, name servers, zones and pools, as described in docs/runbook.md. If a
+customer's records depend on a missing zone or name server, the command reports it and makes no
+changes.
 
-Records without an ID are those that you bound to a domain, and keys that customers pasted as text. For these domains, the list
-needs the columns targets, or key_file and selector. The command names each domain that it can't recover. Run it again at any
-time: it continues. List a transferred CNAME domain under its first tenant, whose ID is part of the record names, and
-transfer it again afterwards.
+Existing CNAME targets that you bound to a domain, and keys that customers published as TXT records,
+contain no ID. For those domains, the file needs the column targets, or the columns key_file and
+selector. The command lists every domain that it cannot recover, and you can rerun it at any time to
+continue. List a transferred CNAME domain under its original tenant, whose ID is part of the record
+names, and transfer it again afterwards.
 
     authd domain recover customers.csv --dry-run
     authd domain recover customers.csv

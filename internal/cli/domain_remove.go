@@ -11,20 +11,20 @@ import (
 )
 
 type domainRemoveCmd struct {
-	Domains []string `arg:"" optional:"" name:"domain" help:"Domains or their IDs."`
+	Domains []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
 	Tenant  string   `help:"Remove all domains of this tenant."`
-	Now     bool     `help:"Remove them permanently and at once, not in 16 days (admin; needs --reason)."`
-	Reason  string   `help:"Why, for the audit."`
+	Now     bool     `help:"Remove the domains immediately and permanently, instead of after 16 days. Requires the admin scope and --reason."`
+	Reason  string   `help:"Reason to record in the audit log."`
 	Removes int      `placeholder:"N" help:"Confirm in advance that N domains will be removed."`
 }
 
 func (domainRemoveCmd) Help() string {
-	return `The domain stops signing at once. Its keys, SPF and mail hosts stay in DNS until mail that is already
-sent has arrived. For 16 days, "authd domain restore" brings the domain back. After that, its names are
-never used again.
+	return `Signing stops immediately. The domain's keys, SPF record and mail hosts remain in DNS until mail in
+transit has been delivered. You can restore the domain for 16 days with "authd domain restore".
+After that, its names are never reused.
 
-Before the command removes several domains, it says how many, and asks. A token that removes more than 100 domains
-within an hour, one by one, is asked too.
+Before it removes several domains, the command shows their number and asks for confirmation.
+Confirmation is also required if a token removes more than 100 domains individually within an hour.
 
 Examples:
 
@@ -121,15 +121,16 @@ func (c *domainRemoveCmd) removeMany(s *session) error {
 }
 
 type domainRestoreCmd struct {
-	Domains []string      `arg:"" optional:"" name:"domain" help:"Domains or their IDs."`
+	Domains []string      `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
 	Tenant  *string       `help:"Restore the domains of this tenant."`
-	By      *string       `placeholder:"TOKEN" help:"Restore those that were removed with this token: its ID, as the audit has it."`
-	Within  time.Duration `placeholder:"TIME" help:"Restore those that were removed within this time, such as 2h."`
+	By      *string       `placeholder:"TOKEN" help:"Restore the domains that were removed with this token ID, as shown in the audit log."`
+	Within  time.Duration `placeholder:"TIME" help:"Restore the domains that were removed within this period, such as 2h."`
 }
 
 func (domainRestoreCmd) Help() string {
-	return `The domain has the same names and keys as before, so the customer's records work at once. With --tenant, --by or
---within, the command restores all removed domains that match every flag given.
+	return `A restored domain keeps its names and keys, so the customer's records work immediately. With
+--tenant, --by or --within, the command restores every removed domain that matches all the given
+flags.
 
     authd domain restore send.customer.example
     authd domain restore --by 4be0643f1d98573b --within 2h

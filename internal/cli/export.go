@@ -21,14 +21,15 @@ import (
 type exportZonesAndKeysCmd struct {
 	clientFlags
 
-	Dir string `arg:"" type:"path" help:"Directory to write to. It must be empty or not exist yet."`
+	Dir string `arg:"" type:"path" help:"Output directory. It must be empty or not exist."`
 }
 
 func (exportZonesAndKeysCmd) Help() string {
-	return `Writes zone files, and the private keys that sign now, so that you can go on without authd: with any name server, and with
-OpenDKIM or another program that signs. README.txt in the directory says how. Changes that you make later are not in the files.
+	return `Writes zone files for any name server, and the active private keys for OpenDKIM or another signer.
+README.txt in the directory explains how to use them. The export does not include later changes.
 
-Whoever can read the directory can sign mail as your customers. So only your user can read its files. Delete them when you don't need them.
+Anyone who can read the files can sign mail as your customers, so they are readable only by your
+user. Delete them when you no longer need them.
 
     authd export /root/authd-export
 `

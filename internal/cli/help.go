@@ -55,14 +55,14 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 
 func formatRootHelp(root *kong.Node) string {
 	var b strings.Builder
-	b.WriteString("authd answers DNS for platforms that send mail for their customers.\n\n")
+	b.WriteString("authd is a DNS server for platforms that send mail for their customers.\n\n")
 	for _, key := range detailedHelpGroups {
 		for _, c := range commandsInGroup(root, key) {
 			fmt.Fprintf(&b, "  %-8s %s\n", c.Name, strings.TrimSuffix(c.Help, "."))
 		}
 		b.WriteString("\n")
 	}
-	b.WriteString("More, with \"authd COMMAND --help\":\n")
+	b.WriteString("Other commands (see \"authd COMMAND --help\"):\n")
 	for _, key := range compactHelpGroups {
 		line := fmt.Sprintf("  %-9s", key)
 		for _, c := range commandsInGroup(root, key) {

@@ -17,54 +17,57 @@ import (
 
 // domainImportCmd implements "authd domain import", which adds many domains from a CSV file.
 type domainImportCmd struct {
-	File    string `arg:"" help:"CSV with a header line; '-' reads standard input."`
-	DryRun  bool   `help:"Only check the file, and change nothing."`
-	SkipBad bool   `help:"Import the good lines even if others are bad. authd doesn't sign mail from the domains on the bad lines."`
+	File    string `arg:"" help:"CSV file with a header row, or - for standard input."`
+	DryRun  bool   `help:"Validate the file without making changes."`
+	SkipBad bool   `help:"Import the valid lines and skip the invalid ones. Mail from skipped domains is not signed."`
 
 	Update bool `help:"Update existing domains with the pool, labels, mode and other columns of the file."`
 
-	CompareWith string `alone:"" placeholder:"ADDRESS" help:"Import nothing. Ask this name server, and one of ours, for all targets in the file, and list the answers that differ."`
-	CompareNode string `with:"compare-with" placeholder:"ADDRESS" help:"With --compare-with: our name server to ask (default: port 53 of the node that --addr names)."`
+	CompareWith string `alone:"" placeholder:"ADDRESS" help:"Instead of importing, query this name server and an authd node for every target in the file, and list the answers that differ."`
+	CompareNode string `with:"compare-with" placeholder:"ADDRESS" help:"With --compare-with, the authd name server to query (default: port 53 of the node in --addr)."`
 }
 
 func (domainImportCmd) Help() string {
-	return `First the whole file is checked. If any line is bad, the command lists all bad lines with their reasons,
-and changes nothing. Then the domains are added in batches. If that is interrupted, run the same command
-again: it continues. Tenants that don't exist are added. Pools must exist. Domains that are there already stay as they are: the command
-lists what differs from the file, and changes it with --update.
+	return `The entire file is validated first. If any line is invalid, the command lists all errors and makes
+no changes. Domains are then added in batches. If the import is interrupted, rerun the command to
+continue. Missing tenants are created, but pools must already exist. For existing domains, the
+command lists the differences from the file, and applies them only with --update.
 
-CSV columns, in any order. Files from spreadsheets may have semicolons or tabs between them. Other columns are refused.
-To leave a column out, put # before its name.
+Columns may appear in any order, separated by commas, semicolons or tabs. Unknown columns are
+rejected. To ignore a column, prefix its name with #.
 
     tenant, domain    required
-    mode              cname or delegated (default: as authd add does it)
-    pool              the pool (default: default)
-    labels            tier=gold;region=eu
-    signs_up_to       with key_file: the highest From: domain that is signed with the key (default: the domain)
-    targets           in mode cname, the customer's CNAMEs that exist already, with the names that they point to.
-                      For a customer with a pasted TXT record, list only the selectors: s1;s2
-    key_file          a private key that exists already, in PEM; the path is relative to the CSV file
-    selector          the selector of that key
+    mode              cname or delegated (default: the same as for "authd add")
+    pool              pool ID (default: default)
+    labels            labels, such as tier=gold;region=eu
+    signs_up_to       with key_file, the highest From: domain that the key signs for
+                      (default: the domain itself)
+    targets           in CNAME mode, the customer's existing CNAMEs and their targets;
+                      for keys published as TXT records, only the selectors: s1;s2
+    key_file          existing private key in PEM format, relative to the CSV file
+    selector          selector of that key
 
     tenant,domain,mode,pool,labels
     acme,send.acme.example,delegated,default,tier=gold
     globex,globex.example,cname,bulk,
 
-If customers have your CNAMEs already, list them in "targets", and the key that signs today in "key_file". Then
-no customer has to change anything. "authd survey" writes such a list:
+To migrate customers who already have your CNAMEs without changing their DNS, put the CNAMEs in
+"targets" and the current signing key in "key_file". "authd survey" generates such a file:
 
     tenant,domain,mode,targets,key_file,selector
     acme,acme.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;click:url42=c.u42.old.test,42.pem,s1
 
-If CNAMEs point to a zone that authd does not serve, the command lists them with their new values. If the zone is yours, no customer
-has to do anything. Either add it before the import, so that authd answers for the old names, or leave the zone where it is and
-make each old name a CNAME that points to the new one: docs/script.md. If several customers share a name, such as one DKIM name or link
-host for all, authd leaves it as it is: docs/coming-from.md.
+If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
+If you own that zone, customers need not act. Either add the zone before the import, so that authd
+serves the old names, or keep it where it is and make each old name a CNAME for the new one (see
+docs/script.md). Names that several customers share, such as a common DKIM name or tracking host,
+are left unchanged (see docs/coming-from.md).
 
-The import does not check the customers' DNS. authd does that a moment later: "authd check DOMAIN" shows the result.
+Customers' DNS records are checked shortly after the import, not during it. "authd check DOMAIN"
+shows the result.
 
-Before you switch a zone to authd, compare what the old name server and authd answer: --compare-with. The command
-fails if an answer differs.
+Before you move a zone to authd, use --compare-with to compare the answers of the old name server
+with those of authd. The command fails if any answer differs.
 
 Examples:
 

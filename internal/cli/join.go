@@ -21,20 +21,24 @@ import (
 // joinClusterCmd implements "authd join".
 type joinClusterCmd struct {
 	node.JoinCmd
-	Address string `placeholder:"IP" help:"The public address at which this machine answers DNS (default: that of authd node add)."`
-	NoStart bool   `help:"Only write the node's files. Then start it yourself: authd serve --config FILE."`
+	Address string `placeholder:"IP" help:"Public IP address on which this machine serves DNS (default: the address given to \"authd node add\")."`
+	NoStart bool   `help:"Write the node's files without starting it. Start it later with \"authd serve --config FILE\"."`
 }
 
 func (joinClusterCmd) Help() string {
-	return `First type "authd node add" on a node, with the address of this machine. It prints the line for this machine.
+	return `First run "authd node add" on an existing node, with the address of this machine. It prints the join
+command to run here.
 
-The command gets a certificate, the key-encryption key and all data from the cluster, and starts the service authd-dns. If two name
-servers still share an address, one of them moves here.
+The command obtains a certificate, the key-encryption key and all data from the cluster, and starts
+the authd-dns service. If two name servers still share an address, one of them moves to this
+machine.
 
-The line works once. If the command fails, it says whether you need another one. The certificate names the addresses that you gave to "authd node
-add", and you cannot add any here: a stolen line must not give somebody a certificate for another machine.
+The join token can be used only once. If the command fails, it reports whether you need a new one.
+The certificate covers only the addresses given to "authd node add", so that a stolen token cannot
+be used to obtain a certificate for another machine.
 
-If this machine is a node already, it only gets a new certificate. Use this when the old one has expired.
+On a machine that is already a node, the command only renews the certificate. Use it if the
+certificate has expired.
 
     authd join 192.0.2.11 K7Q2…
 `

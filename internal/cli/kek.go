@@ -14,13 +14,13 @@ import (
 
 // kekCmd implements "authd kek".
 type kekCmd struct {
-	Add    node.AddKEKCmd `cmd:"" help:"Add a new key-encryption key to a file. Then copy the file to every node."`
-	Rotate kekRotateCmd   `cmd:"" help:"Encrypt all private keys with another key-encryption key."`
+	Add    node.AddKEKCmd `cmd:"" help:"Add a new version of the key-encryption key to a key file."`
+	Rotate kekRotateCmd   `cmd:"" help:"Re-encrypt all private keys with another version of the key-encryption key."`
 }
 
 func (kekCmd) Help() string {
-	return `Each node has the key-encryption key in a file, or gets it from a program: docs/kek.md.
-"authd status" says which versions are used.
+	return `Each node reads the key-encryption key from a file or a program (see docs/kek.md). "authd status"
+shows which versions are in use.
 
     authd kek add /etc/authd-dns/kek
     authd kek rotate --version 2
@@ -68,16 +68,16 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 type kekRotateCmd struct {
 	clientFlags
 
-	Version uint16 `required:"" help:"The version to use. Every node must have it."`
-	Reason  string `help:"Why, for the audit."`
+	Version uint16 `required:"" help:"Version of the key-encryption key to use. Every node must have it."`
+	Reason  string `help:"Reason to record in the audit log."`
 }
 
 func (kekRotateCmd) Help() string {
-	return `Encrypts all private keys, including the cluster's CA key, with another version of the key-encryption key. Every
-node must have that version. The work continues if you exit. Run the command again to see the progress.
+	return `Re-encryption includes the cluster's CA key. Every node must already have the new version. The
+operation continues if you exit; rerun the command to see its progress.
 
-Afterwards you may delete the old version from the nodes' files. Keep it elsewhere for as long as you keep
-backups from before.
+When it is complete, you can delete the old version from the nodes' key files. Keep a copy for as
+long as you keep backups that were made before the rotation.
 
     authd kek add /etc/authd-dns/kek        # then copy the file to every node
     authd kek rotate --version 2 --reason "an operator left"

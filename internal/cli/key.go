@@ -15,15 +15,16 @@ import (
 type keyCmd struct {
 	clientFlags
 
-	List   keyListCmd   `cmd:"" help:"List the keys of one domain, or of all domains."`
-	Import keyImportCmd `cmd:"" help:"Import a private key that you have, or publish a public key that signs elsewhere."`
-	Revoke keyRevokeCmd `cmd:"" help:"Make a key invalid at once: its signatures fail from now on."`
-	Show   keyShowCmd   `cmd:"" help:"Show who uses a key, and whether it is safe to revoke it."`
-	Fetch  keyFetchCmd  `cmd:"" help:"Print the private key that signs for a domain."`
+	List   keyListCmd   `cmd:"" help:"List the keys of one domain or of all domains."`
+	Import keyImportCmd `cmd:"" help:"Import a private key, or publish the public key of an external signer."`
+	Revoke keyRevokeCmd `cmd:"" help:"Revoke a key immediately, which invalidates its signatures."`
+	Show   keyShowCmd   `cmd:"" help:"Show a key's usage and whether it is safe to revoke."`
+	Fetch  keyFetchCmd  `cmd:"" help:"Print a domain's active private key."`
 }
 
 func (keyCmd) Help() string {
-	return `authd makes, rotates and ends keys by itself. "authd rotate" switches a domain to its next key now.
+	return `Keys are generated, rotated and revoked automatically. To switch a domain to its next key now, use
+"authd rotate".
 
     authd key list send.customer.example
     authd key show send.customer.example 2611-ab3de7
@@ -157,15 +158,15 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyResult) {
 }
 
 type keyRevokeCmd struct {
-	Domain   string `arg:"" help:"Domain or its ID."`
+	Domain   string `arg:"" help:"Domain name or ID."`
 	Selector string `arg:"" help:"Selector of the key."`
-	Reason   string `required:"" help:"Why, for the audit."`
-	Force    bool   `help:"Even if no other key of the domain can sign (admin). The key then counts as compromised."`
+	Reason   string `required:"" help:"Reason to record in the audit log."`
+	Force    bool   `help:"Revoke the key even if the domain has no other key that can sign, and mark it as compromised. Requires the admin scope."`
 }
 
 func (keyRevokeCmd) Help() string {
-	return `From now on, signatures of this key fail, also in mail that is already on its way. To revoke the active
-key, rotate first, or use --force.
+	return `The key's signatures stop verifying, including those on mail in transit. To revoke the active key,
+rotate first or use --force.
 
     authd key revoke send.customer.example 2611-ab3de7 --reason "private key was in a public bucket"
 `
@@ -180,12 +181,12 @@ func (c *keyRevokeCmd) Run(s *session) error {
 }
 
 type keyFetchCmd struct {
-	Domain string `arg:"" help:"Domain, or a name it signs for."`
+	Domain string `arg:"" help:"Domain name, or a name for which the domain signs."`
 }
 
 func (keyFetchCmd) Help() string {
-	return `Prints the JSON document that mail servers read (in the form of HashiCorp Vault, KV version 1). It contains
-the private key, so keep it secret. You need a token with scope signer.
+	return `Prints the JSON document that mail servers read, in the format of HashiCorp Vault KV version 1. The
+output contains the private key, so keep it secret. Requires a token with the signer scope.
 
     authd key fetch send.customer.example
 `

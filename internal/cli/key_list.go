@@ -8,19 +8,20 @@ import (
 )
 
 // keyStagesHelp is the help text that explains the key table.
-const keyStagesHelp = `The stages of a key:
+const keyStagesHelp = `Key stages:
 
-    standby     in DNS, and does not sign yet
-    active      signs
-    retired     no longer signs, and is in DNS for mail that is still on its way
-    revoked     invalid: signatures of this key fail
+    standby     published, but not yet signing
+    active      signing
+    retired     no longer signing, but still published for mail in transit
+    revoked     invalid; its signatures no longer verify
 
-READY is when all cached "no such record" answers for the key have expired. A domain's first key signs before that.
+READY is the time by which all cached negative answers for the key have expired. A domain's first
+key signs before that time.
 `
 
 // keyListCmd implements "authd key list".
 type keyListCmd struct {
-	Domain string `arg:"" optional:"" help:"Domain or its ID (default: all domains)."`
+	Domain string `arg:"" optional:"" help:"Domain name or ID (default: all domains)."`
 }
 
 func (keyListCmd) Help() string {

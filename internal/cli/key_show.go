@@ -9,14 +9,14 @@ import (
 )
 
 type keyShowCmd struct {
-	Domain   string `arg:"" help:"Domain or its ID."`
+	Domain   string `arg:"" help:"Domain name or ID."`
 	Selector string `arg:"" help:"Selector of the key."`
 }
 
 func (keyShowCmd) Help() string {
-	return `Asks every node how many DNS queries it saw for this key, and which mail servers fetched it. Mail servers are
-named by token and address. If a node does not answer, it is named too. The key is revoked only when all nodes
-have answered.
+	return `Collects from every node the number of DNS queries for the key and the signers that fetched it,
+identified by token and address. Unreachable nodes are listed too. The key is revoked only after all
+nodes have reported.
 
     authd key show send.customer.example 2611-ab3de7
 `

@@ -9,25 +9,25 @@ import (
 
 // domainListCmd implements "authd domain list".
 type domainListCmd struct {
-	Wrong     bool            `help:"Only domains that need attention, worst first."`
-	Tenant    string          `placeholder:"ID" help:"Only domains of this tenant."`
-	Pool      string          `placeholder:"ID" help:"Only domains in this pool."`
-	State     api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"Only domains that are pending, verified, degraded, lost or leaving."`
-	MailFails bool            `help:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
-	Pasted    bool            `help:"Only domains whose key can't rotate: the customer pasted it as a TXT record, and has not added a record for the next key."`
-	Mistaken  bool            `help:"Only domains whose customer has to fix a mistake, such as a record with a wrong name."`
+	Wrong     bool            `help:"List only domains that need attention, most severe first."`
+	Tenant    string          `placeholder:"ID" help:"List only domains of this tenant."`
+	Pool      string          `placeholder:"ID" help:"List only domains in this pool."`
+	State     api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"List only domains in this state: pending, verified, degraded, lost or leaving."`
+	MailFails bool            `help:"List only domains whose mail, according to DMARC reports, fails at a receiver where it used to pass."`
+	Pasted    bool            `help:"List only domains whose key cannot rotate because the customer published it as a TXT record and has not added a record for the next key."`
+	Mistaken  bool            `help:"List only domains with a misconfiguration that the customer must fix, such as a misnamed record."`
 
-	Compromised bool `help:"Only domains with a stolen or otherwise compromised key whose signatures still verify."`
+	Compromised bool `help:"List only domains with a compromised key whose signatures still verify."`
 }
 
 func (domainListCmd) Help() string {
-	return `The states of a domain:
+	return `Domain states:
 
     pending     the customer has not added the records yet
-    verified    the records are there
-    degraded    the records are gone, or nobody could check them for a day
-    lost        the records have been gone for three days: mail is no longer signed
-    leaving     removed. "authd domain restore" brings it back
+    verified    the records were found
+    degraded    the records are missing, or could not be checked for a day
+    lost        the records have been missing for three days; mail is no longer signed
+    leaving     scheduled for deletion; "authd domain restore" restores the domain
 
 Examples:
 

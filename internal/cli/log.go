@@ -14,28 +14,29 @@ import (
 type auditLogCmd struct {
 	clientFlags
 
-	Domain string        `placeholder:"DOMAIN" help:"Only changes of this domain, even if it ended."`
-	By     string        `placeholder:"TOKEN" help:"Only changes made with this access token, such as 4be0643f1d98573b; local: by root on a node."`
-	Type   string        `placeholder:"TYPE" help:"Only changes of this type, such as domain.removed or key.*."`
-	People bool          `help:"Leave out what authd did automatically."`
-	Within time.Duration `xor:"since" placeholder:"TIME" help:"Only changes within this time, such as 2h."`
-	From   dateFlag      `xor:"since" placeholder:"DAY" help:"Only changes from this day on, such as 2027-01-31 (UTC)."`
-	To     dateFlag      `placeholder:"DAY" help:"Only changes until the end of this day."`
-	After  int64         `with:"follow," default:"-1" placeholder:"N" help:"Show the changes after this one, instead of the latest."`
-	Limit  int           `default:"50" help:"The highest number of changes to show (default ${default})."`
-	Follow bool          `alone:"" short:"f" help:"Print all changes from now on, or after --after, as they happen."`
+	Domain string        `placeholder:"DOMAIN" help:"Show only changes to this domain, even if it has been deleted."`
+	By     string        `placeholder:"TOKEN" help:"Show only changes made with this token ID, such as 4be0643f1d98573b. Use local for changes made by root on a node."`
+	Type   string        `placeholder:"TYPE" help:"Show only changes of this type, such as domain.removed or key.*."`
+	People bool          `help:"Omit changes that authd made automatically."`
+	Within time.Duration `xor:"since" placeholder:"TIME" help:"Show only changes within this period, such as 2h."`
+	From   dateFlag      `xor:"since" placeholder:"DAY" help:"Show only changes on or after this date (UTC), such as 2027-01-31."`
+	To     dateFlag      `placeholder:"DAY" help:"Show only changes on or before this date (UTC)."`
+	After  int64         `with:"follow," default:"-1" placeholder:"N" help:"Show the changes after change N, instead of the most recent ones."`
+	Limit  int           `default:"50" help:"Maximum number of changes to show (default: ${default})."`
+	Follow bool          `alone:"" short:"f" help:"Stream changes as they happen, starting now or at --after."`
 
-	Undo uint64 `alone:"" placeholder:"N" help:"Bring back what this change replaced. Revoked keys, ended tokens and secrets stay as they are."`
+	Undo uint64 `alone:"" placeholder:"N" help:"Undo change N by restoring the previous values. Revoked keys, revoked tokens and secrets are not restored."`
 
-	Verify bool     `alone:"" help:"Check that no change was altered, added or taken away."`
-	Files  []string `with:"verify" arg:"" optional:"" name:"file" type:"existingfile" help:"With --verify: audit files of one node, or its journal of key reads, in order (default: ask the API for what the cluster remembers)."`
-	Gaps   bool     `with:"file" help:"With --verify: accept files that say that changes are missing."`
-	Node   string   `with:"verify" help:"With --verify and files of key reads: the node they come from. The command asks the API where they end."`
+	Verify bool     `alone:"" help:"Verify that no entry was modified, inserted or removed."`
+	Files  []string `with:"verify" arg:"" optional:"" name:"file" type:"existingfile" help:"With --verify, one node's audit log files or key read log files, in order (default: the entries that the cluster retains, read through the API)."`
+	Gaps   bool     `with:"file" help:"With --verify, accept files that record a gap in the log."`
+	Node   string   `with:"verify" help:"With --verify, the node that wrote the key read log files. Their end is checked against the cluster's record."`
 }
 
 func (auditLogCmd) Help() string {
-	return `The newest change comes last. Those with a star can be undone, with --undo: changes that only an admin can make,
-such as those of pools and zones. With a tenant's token you see that tenant's changes.
+	return `Changes are listed oldest first. Those marked with an asterisk can be undone with --undo. These are
+changes that require the admin scope, such as changes to pools and zones. A tenant's token shows
+only that tenant's changes.
 
     authd log
     authd log --domain acme.example --people
@@ -44,18 +45,21 @@ such as those of pools and zones. With a tenant's token you see that tenant's ch
     authd log --follow
     authd log --after 0 --limit 1000 -o json
 
-With --follow and -o json, each line is a JSON object. If the connection breaks, the command connects again and misses nothing.
+With --follow and -o json, each line is a JSON object. If the connection drops, the command
+reconnects without missing changes.
 
-The cluster remembers the last 100,000 changes. Every node also writes all changes to files, in the
-directory audit of its data directory. Each change contains a SHA-256 of itself and the change before it. So --verify finds changes that
-were altered, added or removed. If the last changes were cut off, only the last hash shows it: compare
-it with that of another node, or of the cluster.
+The cluster retains the last 100,000 changes. Every node also writes all changes to files in the
+"audit" subdirectory of its data directory. The entries form a SHA-256 hash chain, which lets
+--verify detect modified, inserted and removed entries. To detect a truncated log, compare its last
+hash with that of another node or of the cluster.
 
-Old files may be missing at the beginning, because the node removed them ([audit] in its configuration
-file) or you moved them. The rest is still checked. A file that is missing in the middle is reported.
+The oldest files may be absent because you moved them or the node deleted them (see [audit] in its
+configuration file). The remaining files are still verified, and a file missing between them is
+reported.
 
-The directory "reads" next to it records which token got which private key. It is checked in the same way.
-With --node, the command also asks the cluster where that node's last file ended.
+The "reads" subdirectory holds the key read log, which records the token that fetched each private
+key. It is verified in the same way. With --node, the command also checks the end of that node's
+last file against the cluster's record.
 
     authd log --verify
     authd log --verify /var/lib/authd-dns/audit/audit-*.jsonl

@@ -15,21 +15,22 @@ import (
 
 // nodeCmd implements "authd node".
 type nodeCmd struct {
-	Add       nodeAddCmd        `cmd:"" help:"Print the line that makes another machine a node."`
-	List      nodeListCmd       `cmd:"" help:"List the nodes."`
-	Remove    nodeRemoveCmd     `cmd:"" help:"Remove a node for good."`
-	Off       nodeMarkDownCmd   `cmd:"" help:"State that a node is off, so that new keys don't wait for it."`
-	On        nodeMarkUpCmd     `cmd:"" help:"Put a node back."`
-	Lead      nodeMakeLeaderCmd `cmd:"" help:"Let another node lead."`
-	Moved     nodeSetAddressCmd `cmd:"" help:"Say where a node is now. Works without a leader."`
-	Authority nodeReplaceCACmd  `cmd:"" help:"Change the CA of the nodes' certificates."`
-	Recover   node.RecoverCmd   `cmd:"" help:"Make a new cluster from the only node that is left."`
+	Add       nodeAddCmd        `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
+	List      nodeListCmd       `cmd:"" help:"List nodes."`
+	Remove    nodeRemoveCmd     `cmd:"" help:"Remove a node permanently."`
+	Off       nodeMarkDownCmd   `cmd:"" help:"Mark a node as down, so that new keys do not wait for it."`
+	On        nodeMarkUpCmd     `cmd:"" help:"Mark a node as up again."`
+	Lead      nodeMakeLeaderCmd `cmd:"" help:"Transfer leadership to another node."`
+	Moved     nodeSetAddressCmd `cmd:"" help:"Set a node's new address. Works without a leader."`
+	Authority nodeReplaceCACmd  `cmd:"" help:"Replace the CA that issues node certificates."`
+	Recover   node.RecoverCmd   `cmd:"" help:"Rebuild the cluster from the only surviving node."`
 
-	StorageVersion storageVersionCmd `cmd:"" help:"Show whether you can still downgrade, and for how long."`
+	StorageVersion storageVersionCmd `cmd:"" help:"Show, pin or raise the storage version, which determines whether you can downgrade."`
 }
 
 func (nodeCmd) Help() string {
-	return `A second machine keeps a copy, and answers DNS. With three, any one may fail.
+	return `A second node replicates the data and serves DNS. A cluster of three nodes tolerates the failure of
+any one.
 
     authd node add 192.0.2.12
     authd node list
@@ -40,7 +41,8 @@ func (nodeCmd) Help() string {
 type nodeListCmd struct{ clientFlags }
 
 func (nodeListCmd) Help() string {
-	return `Shows which node leads, which ones vote, and how up to date each is. "authd status" also says what is wrong, and what to do.
+	return `Shows the leader, the voters and each node's replication progress. "authd status" also reports
+issues and how to resolve them.
 
     authd node list
 `
@@ -83,13 +85,14 @@ func printNodes(w io.Writer, c *api.Cluster) {
 type nodeRemoveCmd struct {
 	clientFlags
 
-	ID string `arg:"" help:"The node's id."`
+	ID string `arg:"" help:"Node ID."`
 }
 
 func (nodeRemoveCmd) Help() string {
-	return `First make sure that the node is off, or that its address has been out of all address lists for longer than
-their TTL. New keys no longer wait for it. If it still runs, it stops answering DNS half a minute after it
-learns of this. Then stop it for good.
+	return `First make sure that the node is shut down, or that its address has been absent from all address
+records for longer than their TTL. New keys no longer wait for a removed node. If it is still
+running, it stops serving DNS 30 seconds after it learns of its removal. Shut it down permanently
+afterwards.
 
     authd node remove node-4
 `
@@ -106,14 +109,14 @@ func (c *nodeRemoveCmd) Run(s *session) error {
 type nodeMarkDownCmd struct {
 	clientFlags
 
-	ID     string `arg:"" help:"The node's id."`
-	Reason string `required:"" help:"How you know that nobody queries this node, for the audit."`
+	ID     string `arg:"" help:"Node ID."`
+	Reason string `required:"" help:"How you verified that the node receives no queries. Recorded in the audit log."`
 }
 
 func (nodeMarkDownCmd) Help() string {
-	return `A node that does not reply holds up all new keys, because it may still answer DNS with old records. If you
-know that nobody asks it, say so. New keys then no longer wait for it. The node stays a member. When it has
-caught up, put it back.
+	return `An unreachable node blocks all new keys, because it may still be serving stale records. If you are
+certain that it receives no queries, mark it as down so that new keys no longer wait for it. The
+node remains a cluster member. Mark it as up again when it has caught up.
 
     authd node off node-3 --reason "off since 10:40, its host is dead"
     authd node on node-3
@@ -131,11 +134,11 @@ func (c *nodeMarkDownCmd) Run(s *session) error {
 type nodeMarkUpCmd struct {
 	clientFlags
 
-	ID string `arg:"" help:"The node's id."`
+	ID string `arg:"" help:"Node ID."`
 }
 
 func (nodeMarkUpCmd) Help() string {
-	return `The node must answer, and have caught up. Then new keys wait for it again.
+	return `The node must be reachable and up to date. New keys then wait for it again.
 
     authd node on node-3
 `
@@ -152,7 +155,7 @@ func (c *nodeMarkUpCmd) Run(s *session) error {
 type nodeMakeLeaderCmd struct {
 	clientFlags
 
-	ID string `arg:"" optional:"" help:"The node that will lead (default: the one with the newest data)."`
+	ID string `arg:"" optional:"" help:"ID of the new leader (default: the most up-to-date node)."`
 }
 
 func (nodeMakeLeaderCmd) Help() string { return "    authd node lead node-2\n" }
@@ -183,29 +186,31 @@ const (
 type nodeAddCmd struct {
 	clientFlags
 
-	Address  string        `arg:"" help:"The new machine, as the other nodes reach it: an address or a name."`
-	ID       string        `with:"prepared," name:"id" placeholder:"NAME" help:"The new node's name (default: the next one, such as node-2)."`
-	API      []string      `name:"api" placeholder:"IP|NAME" help:"Addresses or names of its API, if they are not ADDRESS; several with commas."`
-	NoVote   bool          `help:"The node only answers DNS, and never votes."`
-	Life     time.Duration `default:"1h" help:"How long the line works (default: ${default})."`
-	Save     string        `placeholder:"FILE" help:"Write the secret part of the line to this new file, which only you can read, and do not print it."`
-	Prepared bool          `alone:"" help:"The node already has its files, from authd start --files. Needs --id; prints no line."`
+	Address  string        `arg:"" help:"IP address or host name at which the other nodes reach the new machine."`
+	ID       string        `with:"prepared," name:"id" placeholder:"NAME" help:"ID of the new node (default: the next in sequence, such as node-2)."`
+	API      []string      `name:"api" placeholder:"IP|NAME" help:"Comma-separated IP addresses or host names of the node's API, if they differ from ADDRESS."`
+	NoVote   bool          `help:"Add the node as a permanent nonvoter that only serves DNS."`
+	Life     time.Duration `default:"1h" help:"Lifetime of the join token (default: ${default})."`
+	Save     string        `placeholder:"FILE" help:"Write the join token to this new file, readable only by you, instead of printing it."`
+	Prepared bool          `alone:"" help:"Add a node that already has its files from \"authd start --files\". Requires --id, and prints no join command."`
 }
 
 func (nodeAddCmd) Help() string {
-	return `Prints one line. Type it on the new machine, which then gets a certificate, the key-encryption key, and all data. The line works once.
-If the nodes have a firewall, let the new machine in on each of them first.
+	return `Run the printed command on the new machine to obtain a certificate, the key-encryption key and all
+data. Its join token can be used only once. If the nodes have firewalls, first allow the new machine
+through each of them.
 
-Nodes get votes in pairs. A second node copies all data and answers DNS, but it does not vote: otherwise nothing could be changed while
-one of the two is off. As soon as there is a third node, both vote.
+Nodes become voters in pairs. A second node replicates all data and serves DNS but does not vote,
+because the failure of either node would otherwise block all writes. When a third node joins, both
+become voters.
 
     authd node add 192.0.2.12
 
-Only root on a node can pass on the key-encryption key. If you type the command elsewhere, copy the file kek from a node to the new
-machine yourself.
+The key-encryption key is transferred only if you run this command as root on a node. Otherwise,
+copy the file kek from a node to the new machine yourself.
 
-To replace a lost node, remove it and add another one. For a node that is a member already, the line brings a new certificate. If
-clients reach its API at other addresses than ADDRESS, name them:
+To replace a lost node, remove it and add a new one. For an existing member, the join command renews
+its certificate. If clients reach the node's API at addresses other than ADDRESS, specify them:
 
     authd node add 192.0.2.12 --api 10.0.0.12
 `
@@ -270,18 +275,18 @@ func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvita
 type nodeSetAddressCmd struct {
 	clientFlags
 
-	ID      string `arg:"" help:"The node's id."`
-	Address string `arg:"" help:"The address at which the other nodes reach it now, host:port."`
+	ID      string `arg:"" help:"Node ID."`
+	Address string `arg:"" help:"New address at which the other nodes reach the node, as HOST:PORT."`
 }
 
 func (nodeSetAddressCmd) Help() string {
-	return `You rarely need this: a node that starts at a new address connects to the others, and tells them. But if most
-nodes move at the same time, none finds another. Then name the new address of one node at a time, on any node,
-until there is a leader:
+	return `This command is rarely needed, because a node that starts at a new address announces it to the
+others. If most nodes move at the same time, however, they cannot find each other. In that case, run
+this command on any node for one moved node at a time, until a leader is elected:
 
     authd node moved node-2 192.0.2.22:7301
 
-DNS keeps working meanwhile.
+The nodes continue to serve DNS in the meantime.
 `
 }
 
@@ -305,20 +310,21 @@ func (c *nodeSetAddressCmd) Run(s *session) error {
 type nodeReplaceCACmd struct {
 	clientFlags
 
-	Dir string `arg:"" type:"existingdir" help:"Directory with ca.pem and ca.key."`
+	Dir string `arg:"" type:"existingdir" help:"Directory that contains ca.pem and ca.key."`
 }
 
 func (nodeReplaceCACmd) Help() string {
-	return `Moves the cluster to another CA, or gives it one.
+	return `Switches the cluster to a new CA, or installs one if it has none.
 
-First add the new ca.pem to the file link.ca_file on every node. After a minute, all nodes trust both CAs.
+First append the new ca.pem to the file named by link.ca_file on every node. After one minute, all
+nodes trust both CAs.
 
-Then type this. Each node gets a new certificate at once, without a restart:
+Then run this command. Each node receives a new certificate immediately, without a restart:
 
     authd node authority ./new-ca
 
-When the metric authd_certificate_expiry_timestamp_seconds has changed on all nodes, remove the old CA from
-link.ca_file. Its certificates are worthless from then on.
+When the metric authd_certificate_expiry_timestamp_seconds has changed on all nodes, remove the old
+CA from link.ca_file. Certificates that it issued are then no longer accepted.
 `
 }
 

@@ -20,15 +20,16 @@ import (
 type poolCmd struct {
 	clientFlags
 
-	Set    poolSetCmd         `cmd:"" help:"Add or change a pool."`
+	Set    poolSetCmd         `cmd:"" help:"Create or update a pool."`
 	List   poolListCmd        `cmd:"" help:"List pools."`
 	Show   poolShowCmd        `cmd:"" help:"Show a pool."`
-	Move   poolMoveDomainsCmd `cmd:"" help:"Change the mail vendor: move each domain to another pool when it is ready there."`
+	Move   poolMoveDomainsCmd `cmd:"" help:"Migrate domains to another mail vendor's pool as each becomes ready."`
 	Remove poolRemoveCmd      `cmd:"" help:"Remove a pool that no domain uses."`
 }
 
 func (poolCmd) Help() string {
-	return `Each domain is in a pool, usually in "default". A change of a pool reaches all its domains at once, and no customer has to do anything.
+	return `Every domain belongs to one pool, usually "default". A change to a pool applies to all its domains
+immediately and requires no action from customers.
 
     authd pool show default
     authd pool set default --add-spf ip4:198.51.100.0/24
@@ -37,47 +38,49 @@ func (poolCmd) Help() string {
 }
 
 type poolSetCmd struct {
-	Pool          string            `arg:"" help:"Short id: a to z, 0 to 9 and hyphens."`
-	Vendor        string            `placeholder:"VENDOR" help:"Set what a mail vendor needs: SPF, the bounce host's MX, the algorithm and the emergency wait. Other flags override it. For a pool that has other senders, also give --spf and --mx. none: the pool sends through your own mail servers again; give their --spf and --mx."`
-	Region        string            `with:"vendor" placeholder:"REGION" help:"With --vendor: the region of your account there, such as eu-central-1."`
-	SPF           []string          `name:"spf" placeholder:"MECHANISM" help:"SPF mechanisms, such as ip4:192.0.2.0/24 or include:amazonses.com. They replace all present ones."`
+	Pool          string            `arg:"" help:"Pool ID, consisting of a-z, 0-9 and hyphens."`
+	Vendor        string            `placeholder:"VENDOR" help:"Apply a mail vendor's preset for SPF, the bounce host's MX records, the algorithm and the emergency wait. Other flags override the preset. If the pool also has other senders, specify --spf and --mx too. To return to your own mail servers, use none with their --spf and --mx."`
+	Region        string            `with:"vendor" placeholder:"REGION" help:"With --vendor, the region of your vendor account, such as eu-central-1."`
+	SPF           []string          `name:"spf" placeholder:"MECHANISM" help:"Replace all SPF mechanisms with these, such as ip4:192.0.2.0/24 or include:amazonses.com."`
 	AddSPF        []string          `name:"add-spf" placeholder:"MECHANISM" help:"Add these SPF mechanisms."`
 	RemoveSPF     []string          `name:"remove-spf" placeholder:"MECHANISM" help:"Remove these SPF mechanisms."`
-	SPFAll        *string           `name:"spf-all" placeholder:"ALL" help:"~all or -all."`
+	SPFAll        *string           `name:"spf-all" placeholder:"ALL" help:"Final SPF mechanism: ~all or -all."`
 	MX            []string          `name:"mx" sep:"none" placeholder:"'PREFERENCE HOST'" help:"Mail servers that receive bounces, such as '10 mx1.p-dns.test.'."`
-	ClickA        []string          `name:"click-a" xor:"click-a" placeholder:"ADDRESS" help:"IPv4 addresses of the link host. Many clients use only the lowest one."`
-	ClickAAAA     []string          `name:"click-aaaa" xor:"click-aaaa" placeholder:"ADDRESS" help:"IPv6 addresses of the link host."`
-	ClickCNAME    *string           `name:"click-cname" xor:"click-a,click-aaaa" placeholder:"NAME" help:"Name to which the link host points, instead of addresses."`
-	CAA           []string          `name:"caa" sep:"none" placeholder:"CA" help:"CAs that may issue certificates for link hosts, such as letsencrypt.org. The customers' own CAA records do not count there then. Empty: no CAA records."`
-	DMARC         *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the pool's delegated domains; empty: none, so that of the domain above applies."`
-	Algorithm     []string          `placeholder:"NAME" help:"rsa2048, ed25519 or both."`
-	Period        *string           `placeholder:"DURATION" help:"Time from one rotation to the next, such as 2160h."`
-	EmergencyWait *string           `name:"emergency-wait" placeholder:"DURATION" help:"How long a stolen key stays valid for mail servers that don't have the next one yet (default: 10m)."`
-	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as publish_safety=24h. authd pool show POOL -o json has their names, below dkim."`
-	Label         map[string]string `placeholder:"NAME=VALUE" help:"Labels. They replace all present ones."`
-	Delegated     *bool             `negatable:"" help:"New customers delegate a name, such as send.customer.example. Otherwise they add CNAMEs."`
-	Wildcard      *bool             `negatable:"" help:"Ask all customers with CNAMEs to add *._domainkey too, for a mail vendor that chooses its own selector. Postmark pools always do."`
-	Selector      *string           `placeholder:"PATTERN" help:"DKIM selectors of new customers in mode cname, with {n} for the number, such as mailer{n}."`
-	Bounce        *string           `placeholder:"NAME" help:"Name of the bounce host in the DNS of new customers in mode cname."`
-	Click         *string           `placeholder:"NAME" help:"Name of the link host there."`
-	Replies       *string           `placeholder:"HOST" help:"Mail host that takes replies to mail from delegated names; empty: those in --mx, but never a mail vendor's."`
-	AlsoSigns     *string           `placeholder:"DOMAIN" help:"A domain of your own that signs all mail of the pool too, so that complaints reach you; empty: none."`
-	Tenants       *string           `placeholder:"ID,..." help:"Only these tenants may use the pool; empty: all tenants."`
-	AddTenant     string            `alone:"" with:"remove-tenant," placeholder:"ID" help:"Let one more tenant use a pool that is limited to some."`
-	RemoveTenant  string            `alone:"" with:"add-tenant," placeholder:"ID" help:"Keep a tenant's new domains out of the pool. Those that are in it stay."`
-	KeepPending   *bool             `negatable:"" help:"Keep domains whose customers have not added the records yet. Otherwise they end after 14 days. Needs --tenants."`
-	File          string            `alone:"" placeholder:"FILE" help:"File with the whole pool as JSON, instead of flags; '-' reads standard input."`
+	ClickA        []string          `name:"click-a" xor:"click-a" placeholder:"ADDRESS" help:"IPv4 addresses of the tracking host. Many clients use only the lowest address."`
+	ClickAAAA     []string          `name:"click-aaaa" xor:"click-aaaa" placeholder:"ADDRESS" help:"IPv6 addresses of the tracking host."`
+	ClickCNAME    *string           `name:"click-cname" xor:"click-a,click-aaaa" placeholder:"NAME" help:"CNAME target of the tracking host, instead of addresses."`
+	CAA           []string          `name:"caa" sep:"none" placeholder:"CA" help:"CAs that may issue certificates for tracking hosts, such as letsencrypt.org. They override customers' own CAA records for those hosts. An empty value removes the CAA records."`
+	DMARC         *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the pool's delegated domains. An empty value removes it, so that the parent domain's policy applies."`
+	Algorithm     []string          `placeholder:"NAME" help:"DKIM key algorithms: rsa2048, ed25519, or both separated by a comma."`
+	Period        *string           `placeholder:"DURATION" help:"Interval between key rotations, such as 2160h."`
+	EmergencyWait *string           `name:"emergency-wait" placeholder:"DURATION" help:"Maximum time that a compromised key stays valid while signers fetch its replacement (default: 10m)."`
+	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as publish_safety=24h. \"authd pool show POOL -o json\" lists their names under dkim."`
+	Label         map[string]string `placeholder:"NAME=VALUE" help:"Replace all labels with these."`
+	Delegated     *bool             `negatable:"" help:"Add new domains in delegated mode, in which the customer delegates a subdomain such as send.customer.example, instead of CNAME mode."`
+	Wildcard      *bool             `negatable:"" help:"Ask all customers in CNAME mode to add *._domainkey too, for mail vendors that choose their own selectors. Postmark pools always do this."`
+	Selector      *string           `placeholder:"PATTERN" help:"DKIM selector pattern for new domains in CNAME mode, such as mailer{n}, where {n} is the slot number."`
+	Bounce        *string           `placeholder:"NAME" help:"Name of the bounce host for new domains in CNAME mode."`
+	Click         *string           `placeholder:"NAME" help:"Name of the tracking host for new domains in CNAME mode."`
+	Replies       *string           `placeholder:"HOST" help:"Mail host that receives replies to mail from delegated domains. An empty value selects the hosts in --mx, except those of a mail vendor."`
+	AlsoSigns     *string           `placeholder:"DOMAIN" help:"Domain of your own that also signs all of the pool's mail, so that you receive complaints. An empty value disables the additional signature."`
+	Tenants       *string           `placeholder:"ID,..." help:"Restrict the pool to these tenants. An empty value allows all tenants."`
+	AddTenant     string            `alone:"" with:"remove-tenant," placeholder:"ID" help:"Allow another tenant to use a restricted pool."`
+	RemoveTenant  string            `alone:"" with:"add-tenant," placeholder:"ID" help:"Stop a tenant from adding domains to the pool. Its existing domains remain."`
+	KeepPending   *bool             `negatable:"" help:"Keep pending domains indefinitely, instead of deleting them after 14 days. Requires --tenants."`
+	File          string            `alone:"" placeholder:"FILE" help:"Read the entire pool from this JSON file instead of from flags. Use - for standard input."`
 }
 
 func (poolSetCmd) Help() string {
-	return `Changes only what you give, for all domains of the pool at once. A pool that does not exist is added. If the pool has ten
-domains or more, the command asks first. authd log --undo undoes the change.
+	return `Changes only the specified settings, for all domains in the pool at once. The pool is created if it
+does not exist. If it has ten or more domains, the command asks for confirmation. To revert a
+change, use "authd log --undo".
 
-Mail vendors for --vendor are ` + strings.Join(mailvendor.Names(), " and ") + `: see docs/vendors.md.
+Supported values of --vendor are ` + strings.Join(mailvendor.Names(), " and ") + `. See docs/vendors.md.
 
-A pool's addresses are in the SPF records of all its domains. So anyone who has a domain in the pool may send from
-these addresses. If they are for some tenants only, name these with --tenants. Other domains that are in the pool
-already stay: the reply lists them, and "authd domain set DOMAIN --pool OTHER" moves them.
+A pool's addresses appear in the SPF records of all its domains, so any tenant with a domain in the
+pool may send from them. To reserve them for specific tenants, use --tenants. Other tenants'
+existing domains remain in the pool and are listed in the output. Move them with
+"authd domain set DOMAIN --pool OTHER".
 
 Examples:
 
@@ -322,7 +325,7 @@ func formatTrackingHost(p *api.PoolSpec) string {
 }
 
 type poolShowCmd struct {
-	Pool string `arg:"" help:"Pool."`
+	Pool string `arg:"" help:"Pool ID."`
 }
 
 func (poolShowCmd) Help() string { return "    authd pool show default\n" }
@@ -369,7 +372,7 @@ func printPool(w io.Writer, p *api.Pool) {
 }
 
 type poolRemoveCmd struct {
-	Pool string `arg:"" help:"Pool."`
+	Pool string `arg:"" help:"Pool ID."`
 }
 
 func (poolRemoveCmd) Help() string { return "    authd pool remove old\n" }

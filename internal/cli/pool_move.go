@@ -12,20 +12,24 @@ import (
 )
 
 type poolMoveDomainsCmd struct {
-	From    string `arg:"" help:"Pool whose domains move."`
-	To      string `arg:"" help:"Pool that they move to."`
-	Account string `help:"The account at the next vendor, as in authd signer list. It is needed if you have several there."`
+	From    string `arg:"" help:"Source pool."`
+	To      string `arg:"" help:"Destination pool."`
+	Account string `help:"Account at the destination vendor, as shown by \"authd signer list\". Required if you have several accounts there."`
 }
 
 func (poolMoveDomainsCmd) Help() string {
-	return `Changes the mail vendor without any action by customers. Each domain moves to the other pool when it is ready at that pool's vendor.
-Until then, the old vendor sends its mail. So send each message through the vendor of the pool that the domain is in.
+	return `Switches mail vendors without any action from customers. Each domain moves to the destination pool
+when it is ready at that pool's vendor. Until then, the old vendor sends its mail, so route each
+message through the vendor of the domain's current pool.
 
-Before this, start a connector for the next vendor: docs/vendors.md. Its token needs both pools.
+First start a connector for the new vendor, with a token that covers both pools (see
+docs/vendors.md).
 
-The command says how many domains have moved, and ends when all have. You can stop it at any time: type it again to continue.
+The command reports its progress and exits when all domains have moved. You can interrupt it at any
+time and rerun it to continue.
 
-If some domains came from the other pool with this command, only these go back. The label moved-from says so.
+If this command previously moved domains in the opposite direction, only those domains move back.
+They are identified by the label moved-from.
 
     authd pool move postmark ses
     authd pool move ses-eu ses-us --account ses-us-east-1

@@ -15,22 +15,22 @@ import (
 type recordCmd struct {
 	clientFlags
 
-	List   recordListCmd   `cmd:"" help:"List your records in a platform zone, or a domain's extra records."`
-	Set    recordSetCmd    `cmd:"" help:"Set the records of one name and type."`
-	Add    recordAddCmd    `cmd:"" help:"Add values to the records of one name and type."`
-	Remove recordRemoveCmd `cmd:"" help:"Remove the records of one name and type, or some of their values."`
-	Import recordImportCmd `cmd:"" help:"Import the records of a zone file, all or nothing."`
+	List   recordListCmd   `cmd:"" help:"List the custom records of a platform zone or domain."`
+	Set    recordSetCmd    `cmd:"" help:"Create or replace a record set."`
+	Add    recordAddCmd    `cmd:"" help:"Add values to a record set."`
+	Remove recordRemoveCmd `cmd:"" help:"Remove a record set or some of its values."`
+	Import recordImportCmd `cmd:"" help:"Import records from a zone file atomically."`
 }
 
 func (recordCmd) Help() string {
-	return `You can add records to your platform zones, and to domains that customers delegated. The name says which zone or domain
-is meant.
+	return `You can add records to platform zones and to delegated domains. The record name determines the zone
+or domain. A record set consists of all records with the same name and type.
 
     authd record set mx1.p-dns.test A 192.0.2.25
     authd record set send.customer.example CAA '0 issue "ca.example"'
     authd record list send.customer.example
 
-If several tenants claim a domain, write the domain's ID in place of its name: www.ID.
+If several tenants claim a domain, use the domain's ID in place of its name, as in www.ID.
 `
 }
 
@@ -76,8 +76,8 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 }
 
 type recordListCmd struct {
-	Name   string `arg:"" help:"Platform zone, domain or a domain's ID."`
-	Served bool   `help:"All records that DNS answers, also those that authd manages."`
+	Name   string `arg:"" help:"Platform zone, domain name or domain ID."`
+	Served bool   `help:"List all served records, including those that authd manages."`
 }
 
 func (recordListCmd) Help() string {
@@ -122,16 +122,17 @@ func printRecord(w io.Writer, name, recordType string, ttl uint32, values []stri
 }
 
 type recordSetCmd struct {
-	Name   string   `arg:"" help:"Whole name, such as mx1.p-dns.test or www.send.customer.example."`
-	Type   string   `arg:"" help:"Type, such as TXT or CAA."`
-	Values []string `arg:"" help:"Values, as in a zone file. Names end with a dot."`
-	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"60 to 86400."`
-	Only   bool     `help:"Remove the name's records of other types too, for example to replace addresses by a CNAME."`
+	Name   string   `arg:"" help:"Fully qualified record name, such as mx1.p-dns.test or www.send.customer.example."`
+	Type   string   `arg:"" help:"Record type, such as TXT or CAA."`
+	Values []string `arg:"" help:"Values in zone file format. Domain names must end with a dot."`
+	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL in seconds, from 60 to 86400."`
+	Only   bool     `help:"Also remove records of other types at this name, for example to replace addresses with a CNAME."`
 }
 
 func (recordSetCmd) Help() string {
-	return `The new values replace the old ones. Names that authd manages are refused. The default TTL is 3600 in a platform zone.
-In a domain, it is 300, and 3600 for TXT records at the domain itself, to match the SPF record there.
+	return `The new values replace the existing ones. Names that authd manages are rejected. The default TTL is
+3600 seconds in a platform zone and 300 seconds in a domain. TXT records at a domain's apex default
+to 3600 seconds, to match its SPF record.
 
     authd record set mx1.p-dns.test A 192.0.2.25
     authd record set www.p-dns.test CNAME cdn.example. --only
@@ -163,15 +164,15 @@ func (c *recordSetCmd) Run(s *session) error {
 }
 
 type recordAddCmd struct {
-	Name   string   `arg:"" help:"Whole name."`
-	Type   string   `arg:"" help:"Type, such as TXT."`
-	Values []string `arg:"" help:"Values to add, as in a zone file. Names end with a dot."`
-	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL of all values of this name and type (default: unchanged, or 300 for the first value)."`
+	Name   string   `arg:"" help:"Fully qualified record name."`
+	Type   string   `arg:"" help:"Record type, such as TXT or CAA."`
+	Values []string `arg:"" help:"Values to add, in zone file format. Domain names must end with a dot."`
+	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL of the entire record set, in seconds (default: unchanged, or 300 for a new record set)."`
 }
 
 func (recordAddCmd) Help() string {
-	return `Use this for ACME challenges. Two certificates may have their challenges at the same name: each client
-adds its own value, and removes it afterwards. To add a value again changes nothing.
+	return `Use this command for ACME challenges, where several clients may each add and later remove their own
+value at the same name. Adding an existing value has no effect.
 
     authd record add _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
     authd record remove _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
@@ -183,8 +184,8 @@ func (c *recordAddCmd) Run(s *session) error {
 }
 
 type recordRemoveCmd struct {
-	Name   string   `arg:"" help:"Whole name."`
-	Type   string   `arg:"" help:"Type."`
+	Name   string   `arg:"" help:"Fully qualified record name."`
+	Type   string   `arg:"" help:"Record type, such as TXT or CAA."`
 	Values []string `arg:"" optional:"" help:"Values to remove (default: all)."`
 }
 

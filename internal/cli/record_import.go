@@ -21,13 +21,14 @@ import (
 const maxZoneFileSize = 2 * api.MaxBodySize
 
 type recordImportCmd struct {
-	Name string `arg:"" help:"Platform zone, delegated domain or a domain's ID."`
-	File string `arg:"" help:"Zone file (RFC 1035); - reads standard input."`
+	Name string `arg:"" help:"Platform zone, or the name or ID of a delegated domain."`
+	File string `arg:"" help:"Zone file (RFC 1035), or - for standard input."`
 }
 
 func (recordImportCmd) Help() string {
-	return `Each name and type in the file replaces the records of that name and type. Other records stay. The SOA record and
-the NS records at the apex are skipped, because authd has its own. If any other record is rejected, nothing is imported.
+	return `Each record set in the file replaces the existing set with the same name and type. Other records are
+kept. The SOA record and the apex NS records are skipped, because authd manages them. If any other
+record is rejected, nothing is imported.
 
     authd record import p-dns.test p-dns.test.zone
     authd record import send.customer.example - <customer.zone

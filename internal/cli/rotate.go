@@ -16,52 +16,54 @@ import (
 type rotateKeysCmd struct {
 	clientFlags
 
-	Domains []string `arg:"" optional:"" name:"domain" help:"Domains or their IDs, at most 5000."`
-	Tenant  string   `xor:"scope" placeholder:"ID" help:"All domains of a tenant."`
-	Pool    string   `xor:"scope" placeholder:"ID" help:"All domains in a pool."`
-	All     bool     `xor:"scope" help:"Every domain (admin)."`
+	Domains []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs, at most 5000."`
+	Tenant  string   `xor:"scope" placeholder:"ID" help:"Rotate all domains of this tenant."`
+	Pool    string   `xor:"scope" placeholder:"ID" help:"Rotate all domains in this pool."`
+	All     bool     `xor:"scope" help:"Rotate all domains. Requires the admin scope."`
 
-	Back   bool   `alone:"" help:"Undo the last rotation of one domain: the previous key signs again."`
-	From   string `with:"back," placeholder:"SELECTOR" help:"With one domain: the selector that you saw signing. If another one signs already, nothing happens."`
-	Reason string `with:"back," help:"Why, for the audit of each domain. An emergency needs it."`
+	Back   bool   `alone:"" help:"Roll back the last rotation of one domain, so that the previous key signs again."`
+	From   string `with:"back," placeholder:"SELECTOR" help:"For a single domain, proceed only if this selector is still active. Otherwise, nothing changes."`
+	Reason string `with:"back," help:"Reason to record in the audit log for each domain. Required with --emergency."`
 
-	Emergency   bool             `help:"A key was stolen. The next key signs as soon as it is ready."`
-	Compromised string           `with:"emergency,drill" placeholder:"key|store" help:"With --emergency, what was stolen. key: the active keys (the default). store: all keys, so new ones are made first."`
-	Old         api.OldKeyAction `with:"emergency,drill" placeholder:"retire|revoke|revoke_when_switched" help:"With --emergency, what happens to the old key (default: revoke_when_switched)."`
-	Drill       bool             `help:"Practise an emergency. No key is revoked."`
+	Emergency   bool             `help:"Replace a compromised key. The next key signs as soon as it is ready."`
+	Compromised string           `with:"emergency,drill" placeholder:"key|store" help:"With --emergency, the extent of the compromise: key for the active keys, or store for all keys, in which case new keys are generated first (default: key)."`
+	Old         api.OldKeyAction `with:"emergency,drill" placeholder:"retire|revoke|revoke_when_switched" help:"With --emergency, when to revoke the old key (default: revoke_when_switched)."`
+	Drill       bool             `help:"Rehearse an emergency rotation without revoking any key."`
 
-	Canary []int         `placeholder:"PERCENT,…" help:"Stages in percent of the domains, up to 100, such as 1,10,100."`
-	Pause  time.Duration `with:"canary" help:"Time between two stages (default: until authd rotation resume)."`
-	Follow *bool         `negatable:"" help:"Show progress until the rotation ends or stops (the default on a terminal)."`
+	Canary []int         `placeholder:"PERCENT,…" help:"Rotate in stages, given as cumulative percentages of the domains up to 100, such as 1,10,100."`
+	Pause  time.Duration `with:"canary" help:"Time to wait between stages (default: until you run \"authd rotation resume\")."`
+	Follow *bool         `negatable:"" help:"Show progress until the rotation finishes or pauses (default: enabled on a terminal)."`
 }
 
 func (rotateKeysCmd) Help() string {
-	return `The next key signs from now on. The old key stays in DNS until all mail that it signed has arrived. Customers do nothing.
+	return `Activates the next key. The old key remains in DNS until the mail that it signed has been delivered.
+Customers do not need to act.
 
     authd rotate send.customer.example
     authd rotate send.customer.example --back --reason "the new signers are not ready"
     authd rotate --tenant acme
     authd rotate --pool default --canary 1,10,100 --pause 1h --reason "quarterly"
 
---back works for 24 hours after the rotation, unless the pool says otherwise. A revoked key never signs again.
+You can use --back for 24 hours after a rotation, unless the pool sets a different rollback window.
+A revoked key never signs again.
 
-A rotation of many domains continues even after you press Ctrl-C. With --canary, the rotation stops after each stage, until "authd rotation
-resume ID", or for as long as --pause says. Suspended tenants are left alone, except in an emergency.
-"authd rotation end ID --back" undoes it.
+A bulk rotation continues after you press Ctrl-C. With --canary, it pauses after each stage, for the
+duration of --pause or until you run "authd rotation resume ID". Suspended tenants are skipped,
+except in an emergency. To roll back a bulk rotation, run "authd rotation end ID --back".
 
-If a key was stolen, use --emergency. The next key signs as soon as all receivers can see it. The reply says
-when that is, which mail is at risk, and until when caches have the old key. Choose with --old what happens to
-the old key:
+If a key is compromised, use --emergency. The next key signs as soon as all receivers can see it.
+The output shows when that will be, which mail is at risk, and how long caches may hold the old key.
+Use --old to choose when the old key is revoked:
 
     revoke_when_switched
-        The default: it is revoked when all mail servers have the new key,
-        and after the pool's emergency_wait (usually ten minutes) at the latest.
+        When all signers have the new key, or at the latest after the pool's
+        emergency_wait (usually ten minutes). This is the default.
     revoke
-        It is revoked when the new key begins to sign.
+        When the new key starts to sign.
     retire
-        It is revoked as in a normal rotation. Until then, the thief can use it.
+        As in a normal rotation. An attacker can use the key until then.
 
-With the first two, some mail that is still on its way loses its valid signature.
+With the first two options, some mail in transit fails DKIM verification.
 
     authd rotate send.customer.example --emergency --old revoke --reason "private key was in a public bucket"
     authd rotate --tenant acme --emergency --reason "signer's disk was stolen"

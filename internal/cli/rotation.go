@@ -14,15 +14,16 @@ import (
 type bulkRotationCmd struct {
 	clientFlags
 
-	List   bulkRotationListCmd   `cmd:"" help:"List the last rotations, newest first."`
-	Show   bulkRotationShowCmd   `cmd:"" help:"Show how far a rotation is."`
-	Pause  bulkRotationPauseCmd  `cmd:"" help:"Stop a rotation for now."`
-	Resume bulkRotationResumeCmd `cmd:"" help:"Continue a rotation, or start its next stage."`
-	End    bulkRotationEndCmd    `cmd:"" help:"End a rotation, or undo it."`
+	List   bulkRotationListCmd   `cmd:"" help:"List recent bulk rotations, newest first."`
+	Show   bulkRotationShowCmd   `cmd:"" help:"Show the progress of a bulk rotation."`
+	Pause  bulkRotationPauseCmd  `cmd:"" help:"Pause a bulk rotation."`
+	Resume bulkRotationResumeCmd `cmd:"" help:"Resume a bulk rotation, or start its next stage."`
+	End    bulkRotationEndCmd    `cmd:"" help:"Cancel or roll back a bulk rotation."`
 }
 
 func (bulkRotationCmd) Help() string {
-	return `"authd rotate" begins a rotation. The cluster carries it out, and these commands follow and control it.
+	return `Start a bulk rotation with "authd rotate". It runs in the cluster, and these commands monitor and
+control it.
 
     authd rotate --tenant acme
     authd rotation list
@@ -92,10 +93,10 @@ func rotationKind(r *api.BulkRotation) string {
 }
 
 type bulkRotationShowCmd struct {
-	ID      string      `arg:"" help:"Rotation."`
-	Follow  bool        `short:"f" help:"Show progress until it ends or stops."`
-	Domains bool        `alone:"" help:"List the outcome of each domain."`
-	Outcome api.Outcome `with:"domains" placeholder:"OUTCOME" help:"With --domains, only this outcome: outstanding, waiting, switched, skipped, rolled_back or replaced_since."`
+	ID      string      `arg:"" help:"Rotation ID."`
+	Follow  bool        `short:"f" help:"Show progress until the rotation finishes or pauses."`
+	Domains bool        `alone:"" help:"List the outcome for each domain."`
+	Outcome api.Outcome `with:"domains" placeholder:"OUTCOME" help:"With --domains, list only this outcome: outstanding, waiting, switched, skipped, rolled_back or replaced_since."`
 }
 
 func (bulkRotationShowCmd) Help() string {
@@ -251,8 +252,8 @@ func formatSignerNames(list []api.Signer) string {
 
 // rotationActionArgs holds the arguments shared by "authd rotation pause", "resume" and "end".
 type rotationActionArgs struct {
-	ID     string `arg:"" help:"Rotation."`
-	Reason string `help:"Why, for the audit."`
+	ID     string `arg:"" help:"Rotation ID."`
+	Reason string `help:"Reason to record in the audit log."`
 }
 
 func (a *rotationActionArgs) runAction(s *session, action func(context.Context, string, ...api.Option) (api.BulkRotation, error)) error {
@@ -268,16 +269,17 @@ type (
 	bulkRotationResumeCmd struct{ rotationActionArgs }
 	bulkRotationEndCmd    struct {
 		rotationActionArgs
-		Back bool `help:"Undo it: in each domain, the previous key signs again."`
+		Back bool `help:"Roll back the rotation, so that each domain's previous key signs again."`
 	}
 )
 
 func (bulkRotationEndCmd) Help() string {
-	return `No further domain begins. Domains that have begun and wait for their next key still switch.
+	return `No more domains start to rotate. Domains that are already waiting for their next key still switch to
+it.
 
-With --back, the previous key signs again in each domain. This also works when the rotation has ended, but only within the
-pool's rollback window (24 hours unless set otherwise). Keys that were revoked, or stolen with the whole store,
-never sign again.
+With --back, each domain's previous key signs again. This also works after the rotation has
+finished, within the pool's rollback window (24 hours by default). Keys that were revoked, or
+compromised with the entire key store, never sign again.
 
     authd rotation end k4vq2m5zr3w7ndax6ehtbc2yfi --reason "signers of acme do not follow"
     authd rotation end k4vq2m5zr3w7ndax6ehtbc2yfi --back --reason "signers of acme do not follow"
@@ -292,14 +294,16 @@ func (c *bulkRotationEndCmd) Run(s *session) error {
 }
 
 func (bulkRotationPauseCmd) Help() string {
-	return `No further domain begins. Domains that have begun and wait for their next key still switch.
+	return `No more domains start to rotate. Domains that are already waiting for their next key still switch to
+it.
 
     authd rotation pause k4vq2m5zr3w7ndax6ehtbc2yfi
 `
 }
 
 func (bulkRotationResumeCmd) Help() string {
-	return `Ends a pause, or begins the next stage, even if some domains of the last one still wait.
+	return `Resumes a paused rotation or starts its next stage, even if domains from the previous stage are
+still waiting.
 
     authd rotation resume k4vq2m5zr3w7ndax6ehtbc2yfi
 `

@@ -14,17 +14,17 @@ import (
 type nameServerCmd struct {
 	clientFlags
 
-	Set    nameServerSetCmd     `cmd:"" help:"Add a name server, or change its addresses."`
-	List   nameServerListCmd    `cmd:"" help:"List name servers, and what each secondary lacks."`
-	Show   nameServerShowCmd    `cmd:"" help:"Show a name server, what to enter at the registrar, or a secondary's configuration."`
-	Off    secondaryMarkDownCmd `cmd:"" help:"State that a secondary is off, so that new keys don't wait for it."`
-	On     secondaryMarkUpCmd   `cmd:"" help:"Put a secondary back."`
+	Set    nameServerSetCmd     `cmd:"" help:"Add a name server or change its addresses."`
+	List   nameServerListCmd    `cmd:"" help:"List name servers and the replication status of secondaries."`
+	Show   nameServerShowCmd    `cmd:"" help:"Show a name server, its registrar settings, or a secondary's configuration."`
+	Off    secondaryMarkDownCmd `cmd:"" help:"Mark a secondary as down, so that new keys do not wait for it."`
+	On     secondaryMarkUpCmd   `cmd:"" help:"Mark a secondary as up again."`
 	Remove nameServerRemoveCmd  `cmd:"" help:"Remove a name server."`
 }
 
 func (nameServerCmd) Help() string {
-	return `These are the name servers in the NS records of your zones. ns1, ns2 and so on are public names of the nodes. All others are
-secondaries: name servers that run other software, and copy the zones.
+	return `The names ns1, ns2 and so on are public names for the nodes. Any other name is a secondary: a name
+server that runs other software and receives the zones by zone transfer.
 
     authd server set ns1 192.0.2.53 2001:db8::53
     authd server set backup1 203.0.113.53 --for knot
@@ -46,41 +46,45 @@ func requireSecondaryName(name string) error {
 }
 
 type nameServerSetCmd struct {
-	Name      string   `arg:"" help:"ns1 to ns99 for the nodes. Any other name is a secondary, such as backup1: in the platform zone p-dns.test, it is backup1.p-dns.test."`
-	Addresses []string `arg:"" help:"Its public addresses, IPv4 and IPv6."`
-	Force     bool     `help:"For ns1 to ns99: take addresses at which authd does not answer yet."`
-	For       string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns" default:"all" help:"Print the secondary's configuration only for: ${enum}."`
-	Delegated bool     `help:"The secondary copies the delegated domains' zones too. That can't be changed while it is in the NS records."`
-	Signs     *bool    `negatable:"" help:"The secondary signs the platform zones (DNSSEC), and the others copy these from it."`
-	Notify    []string `placeholder:"ADDRESS" sep:"none" help:"Where the secondary is notified of changes, if not at its public addresses. Several with commas. Empty: at its public addresses again."`
+	Name      string   `arg:"" help:"Server name. ns1 to ns99 refer to the nodes. Any other name defines a secondary: backup1 becomes backup1.p-dns.test in the platform zone p-dns.test."`
+	Addresses []string `arg:"" help:"Public IPv4 and IPv6 addresses of the server."`
+	Force     bool     `help:"For ns1 to ns99, accept addresses at which authd does not answer yet."`
+	For       string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns" default:"all" help:"Name server software for which to print the secondary's configuration: ${enum}."`
+	Delegated bool     `help:"Also transfer the zones of delegated domains to the secondary. This cannot be changed while the secondary is in the NS records."`
+	Signs     *bool    `negatable:"" help:"Make this the signing secondary: it signs the platform zones with DNSSEC, and the other secondaries transfer them from it."`
+	Notify    []string `placeholder:"ADDRESS" sep:"none" help:"Comma-separated addresses to which NOTIFY messages are sent. An empty value restores the default, the secondary's public addresses."`
 }
 
 func (nameServerSetCmd) Help() string {
-	return `ns1 is a name of the nodes, and not a node. You can give it other addresses, and no customer notices. Enter the new
-addresses at the registrar too. The old ones must answer until the registrar has changed them, and for two more days.
-authd first checks that it answers at a new address, so that a typo does not reach the registrar. If the node
-cannot reach its own public address, or the server starts later, use --force.
+	return `A name such as ns1 is not tied to one node, so you can change its addresses without affecting
+customers. Update them at the registrar too, and keep the old addresses in service until two days
+after the registrar's change. To catch typing errors, authd first verifies that it answers at each
+new address. Use --force if the node cannot reach its own public address or the server is not
+running yet.
 
     authd server set ns1 192.0.2.53 2001:db8::53
 
-A secondary is a name server that runs other software, at another place. It has copies of the platform zones. So
-customers' CNAMEs still resolve even if authd fails on all nodes. docs/secondaries.md says more. This command makes a
-key for the secondary, and prints its configuration. If you change its addresses, resolvers are sent to the new ones when
-it answers all platform zones there.
+A secondary runs other name server software at another site and holds copies of the platform zones,
+so customers' CNAMEs resolve even if all nodes fail (see docs/secondaries.md). This command
+generates a TSIG key for the secondary and prints its configuration. If you change its addresses,
+the new ones are published once it serves all platform zones there.
 
     authd server set backup1 203.0.113.53 2001:db8:1::53 --for knot
 
-With --delegated, it also copies the zones of customers who delegated a subdomain. These then still resolve while all
-nodes are down. New zones get there automatically. This works with knot, bind and powerdns.
+With --delegated, the secondary also serves the zones of delegated domains, so they too resolve
+while all nodes are down. New zones are added automatically. This is supported for knot, bind and
+powerdns.
 
     authd server set backup2 198.51.100.53 --delegated --for knot
 
-With --notify, it is notified of changes at another address. Many DNS companies have a server for that.
+With --notify, NOTIFY messages go to a different address. Many DNS providers have a dedicated server
+for them.
 
     authd server set company1 198.51.100.53 --notify 203.0.113.99
     authd server set company1 198.51.100.53 --notify ""
 
-With --signs, it signs the platform zones (DNSSEC). docs/dnssec.md says in which order to begin and to end.
+With --signs, the secondary signs the platform zones with DNSSEC. See docs/dnssec.md for the order
+of steps to enable and disable signing.
 `
 }
 
@@ -196,16 +200,16 @@ func (c *nameServerSetCmd) setSecondary(s *session) error {
 }
 
 type secondaryMarkDownCmd struct {
-	Name   string `arg:"" help:"Its name."`
-	Reason string `required:"" help:"How you know that it answers no queries, for the audit."`
+	Name   string `arg:"" help:"Name of the secondary."`
+	Reason string `required:"" help:"How you verified that the secondary answers no queries. Recorded in the audit log."`
 }
 
 func (secondaryMarkDownCmd) Help() string {
-	return `New keys wait for each secondary that resolvers may ask for them. If one stays broken, make sure
-that it answers no queries, then mark it off. It leaves the NS records too.
+	return `New keys wait for every secondary that resolvers may query. If a secondary stays unavailable, make
+sure that it answers no queries, and then mark it as down. This also removes it from the NS records.
 
-Before you start it again, delete its copies of the zones. Otherwise it answers with old ones first. When
-authd server list says that it lacks no changes, put it back.
+Before you restart it, delete its copies of the zones, or it will serve stale records at first. Mark
+it as up when "authd server list" shows that it is up to date.
 
     authd server off backup1 --reason "its machine is dead since 10:40"
     authd server on backup1
@@ -224,11 +228,12 @@ func (c *secondaryMarkDownCmd) Run(s *session) error {
 }
 
 type secondaryMarkUpCmd struct {
-	Name string `arg:"" help:"Its name."`
+	Name string `arg:"" help:"Name of the secondary."`
 }
 
 func (secondaryMarkUpCmd) Help() string {
-	return `It must answer, and lack no changes. Then it gets into the NS records again, and new keys wait for it.
+	return `The secondary must be reachable and up to date. It then returns to the NS records, and new keys wait
+for it again.
 
     authd server on backup1
 `
@@ -246,18 +251,19 @@ func (c *secondaryMarkUpCmd) Run(s *session) error {
 }
 
 type nameServerRemoveCmd struct {
-	Name string `arg:"" help:"Its name."`
-	Off  string `placeholder:"REASON" help:"It is off already, so it ends at once. Say how you know that it answers no queries."`
+	Name string `arg:"" help:"Server name."`
+	Off  string `placeholder:"REASON" help:"Remove a secondary that is already shut down immediately. State how you verified that it answers no queries."`
 }
 
 func (nameServerRemoveCmd) Help() string {
-	return `The secondary leaves the NS records at once. Remove it at the registrar too. Let it run until authd server list no longer
-shows it: until then, resolvers may ask it. That is two days after the registrar removed it.
+	return `A secondary is removed from the NS records immediately. Remove it at the registrar too. Resolvers
+may query it for two days after the registrar's change, so keep it running until "authd server list"
+no longer shows it.
 
     authd server remove backup1
     authd server remove backup1 --off "its machine is gone"
 
-ns1 to ns99 can be removed if no customer's records name them.
+You can remove ns1 to ns99 only if no customer's records refer to them.
 
     authd server remove ns3
 `

@@ -59,7 +59,8 @@ func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software stri
 type nameServerListCmd struct{}
 
 func (nameServerListCmd) Help() string {
-	return `First come the names of the nodes, and then the secondaries. A secondary that is new gets into the NS records when it answers all platform zones. Then its state is serving.
+	return `Lists the nodes' public names, followed by the secondaries. A new secondary is added to the NS
+records, and its state becomes serving, once it serves all platform zones.
 
     authd server list
 `
@@ -139,13 +140,13 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 }
 
 type nameServerShowCmd struct {
-	Name string `arg:"" help:"Its name."`
-	For  string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the configuration of a secondary, for this software: all, knot, bind, nsd or powerdns."`
+	Name string `arg:"" help:"Server name."`
+	For  string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the secondary's configuration for this software: all, knot, bind, nsd or powerdns."`
 }
 
 func (nameServerShowCmd) Help() string {
-	return `Give each secondary its configuration again after you have added a platform zone, or changed the addresses of ns1 to ns99: each
-secondary needs to know both.
+	return `A secondary's configuration contains the platform zones and the addresses of ns1 to ns99. Update it
+on every secondary after you add a zone or change those addresses.
 
     authd server show backup1
     authd server show backup1 --for bind

@@ -15,58 +15,61 @@ import (
 type settingsCmd struct {
 	clientFlags
 
-	Brand        *string `placeholder:"WORD" help:"Your platform's word. The names that new customers add to their DNS begin with it."`
-	HiddenNodes  *bool   `negatable:"" help:"Resolvers ask secondaries alone, so that the nodes need no public addresses: docs/hidden.md."`
-	RewriteBelow *string `placeholder:"DOMAIN" help:"A domain that you use for nothing else. Tenants send as names below it while their customers' domains cannot sign; empty: none."`
-	Reports      *string `placeholder:"HOST" help:"A host in a platform zone to which receivers send DMARC reports; empty: none."`
-	ACME         *string `name:"acme" placeholder:"ADDRESS" help:"The ACME directory of a CA from which authd gets a public certificate; empty: none."`
+	Brand        *string `placeholder:"WORD" help:"Prefix of the record names that new customers add to their DNS."`
+	HiddenNodes  *bool   `negatable:"" help:"Send resolvers only to secondaries, so that the nodes need no public addresses. See docs/hidden.md."`
+	RewriteBelow *string `placeholder:"DOMAIN" help:"Dedicated domain under which tenants send while their customers' domains cannot sign. An empty value disables this."`
+	Reports      *string `placeholder:"HOST" help:"Host in a platform zone that receives DMARC reports. An empty value disables reports."`
+	ACME         *string `name:"acme" placeholder:"ADDRESS" help:"ACME directory URL of the CA from which authd obtains a public certificate. An empty value disables ACME."`
 
-	Name         *string `group:"look" help:"The platform's name, as customers know it."`
-	Color        *string `group:"look" placeholder:"#RRGGBB" help:"Fills the main button."`
-	Logo         *string `group:"look" placeholder:"FILE" help:"A PNG or SVG, 37 kB at most; empty: the first letter of the name. An image at least twice as wide as it is high replaces the name."`
-	Home         *string `group:"look" placeholder:"URL" help:"The address that the logo links to."`
-	Return       *string `group:"look" placeholder:"URL" help:"Where customers go when all is set up. Pages of this site can show the set-up page in a frame."`
-	Contact      *string `group:"look" placeholder:"ADDRESS" help:"An e-mail address, or the address of a page, for customers' questions."`
-	Lead         *string `group:"look" placeholder:"SENTENCE" help:"One sentence: what the customer gets. It needs --lead-language."`
-	LeadLanguage *string `group:"look" placeholder:"TAG" help:"The language of this sentence, such as en or pt-BR. Customers who read the page in another language do not see the sentence."`
-	Address      *string `group:"look" placeholder:"URL" help:"Where customers reach the pages. Links to set-up pages begin with it."`
-	Tenant       string  `group:"look" placeholder:"ID" help:"All this only for the customers of one tenant."`
+	Name         *string `group:"look" help:"Platform name shown to customers."`
+	Color        *string `group:"look" placeholder:"#RRGGBB" help:"Background color of the primary button."`
+	Logo         *string `group:"look" placeholder:"FILE" help:"Logo in PNG or SVG format, at most 37 kB. An image at least twice as wide as it is high replaces the name. Without a logo, the name's first letter is shown."`
+	Home         *string `group:"look" placeholder:"URL" help:"URL to which the logo links."`
+	Return       *string `group:"look" placeholder:"URL" help:"URL to which customers return after setup. Pages of that site may embed the setup page in a frame."`
+	Contact      *string `group:"look" placeholder:"ADDRESS" help:"Support email address or URL for customers."`
+	Lead         *string `group:"look" placeholder:"SENTENCE" help:"Introductory sentence that describes the benefit to the customer. Requires --lead-language."`
+	LeadLanguage *string `group:"look" placeholder:"TAG" help:"Language of --lead, such as en or pt-BR. The sentence is hidden when the page is shown in another language."`
+	Address      *string `group:"look" placeholder:"URL" help:"Public base URL of the customer pages, used in setup links."`
+	Tenant       string  `group:"look" placeholder:"ID" help:"Apply the branding flags only to this tenant's customers."`
 
-	OneClick     string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Your own domain, by which DNS providers know you. Makes the key that signs links to them, or a new one."`
-	Template     string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Write the template that DNS providers need once, for all domains whose records have the same names as those of this customer's domain."`
-	TemplateLogo string `with:"template" group:"one-click" placeholder:"URL" help:"With --template: your logo, as JPEG, PNG or SVG. DNS providers may show it."`
-	Reason       string `with:"one-click" group:"one-click" help:"With --one-click: why, for the audit."`
+	OneClick     string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Your own domain, which identifies you to DNS providers. Generates or replaces the key that signs Domain Connect links."`
+	Template     string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Write the Domain Connect template to submit to DNS providers. It covers all domains that use the same record names as this customer domain."`
+	TemplateLogo string `with:"template" group:"one-click" placeholder:"URL" help:"With --template, the URL of a JPEG, PNG or SVG logo that DNS providers may display."`
+	Reason       string `with:"one-click" group:"one-click" help:"With --one-click, the reason to record in the audit log."`
 }
 
 func (settingsCmd) Help() string {
-	return `Without flags, the command shows the settings. An empty value clears a setting.
+	return `Without flags, the command shows the current settings. An empty value clears a setting.
 
     authd settings --brand mailer
     authd settings --name Acme --color '#1d56c9' --logo acme.png
     authd settings --address https://setup.acme.example --contact help@acme.example
     authd settings --reports reports.p-dns.test
 
---reports makes the host's MX record, and the record that lets receivers send reports there. The mail is taken by nodes that have
-[reports] in their authd.toml.
+The --reports flag publishes the host's MX record and the record that authorizes receivers to send
+reports there. Nodes with a [reports] section in authd.toml receive the reports.
 
---acme gets a certificate for setup.ZONE and api.ZONE, and renews it: docs/certificates.md. You agree to the CA's terms.
+The --acme flag obtains and renews a certificate for setup.ZONE and api.ZONE (see
+docs/certificates.md). By setting it, you agree to the CA's terms of service.
 
     authd settings --acme https://acme-v02.api.letsencrypt.org/directory
 
-A tenant can have a look of its own. Its customers then see nothing of yours except the address. An empty name
-restores your look.
+A tenant can have its own branding, in which case only the page's address identifies your platform.
+An empty name restores the platform's branding.
 
     authd settings --tenant initech --name Initech --logo initech.svg --contact help@initech.example
     authd settings --tenant initech --name ""
 
-With one click, a customer's DNS provider adds all records (Domain Connect). docs/one-click.md has each step:
+With one-click setup (Domain Connect), the customer's DNS provider adds all records. See
+docs/one-click.md for the procedure.
 
     authd settings --one-click acme.example
     authd settings --template send.customer.example
 
-Repeating the first command makes a new key. The old key stays in DNS, because customers may have links that it signed. If it was
-stolen, type the command twice. The second command writes PROVIDER.SERVICE.json. The template's name has a hash of its records.
-If your platform's names change, you need another one.
+Repeating the first command generates a new key. The previous key remains in DNS, because customers
+may have links that it signed. If the key was stolen, run the command twice. The second command
+writes PROVIDER.SERVICE.json. The template's name includes a hash of its records, so you need a new
+template if your platform's names change.
 `
 }
 

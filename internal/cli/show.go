@@ -13,32 +13,34 @@ import (
 
 // domainShowCmd implements "authd domain show".
 type domainShowCmd struct {
-	Name string `arg:"" name:"domain" help:"Domain or its ID."`
+	Name string `arg:"" name:"domain" help:"Domain name or ID."`
 
-	Records  string `placeholder:"FORM" enum:"text,zone,cloudflare,route53," default:"" help:"Only the records that the customer adds. text: steps for a person. zone: lines of a zone file. cloudflare, route53: Terraform."`
-	Paste    bool   `help:"The same with the keys as TXT records, for a customer who cannot add CNAMEs."`
-	Link     bool   `alone:"" help:"Make a secret link to the page that tells the customer what to do."`
-	Expires  string `with:"link" placeholder:"TIME" help:"With --link: how long the link is valid, such as 7d or 12h; 90 days at most (default: 30d)."`
-	Language string `with:"link,records,paste" placeholder:"TAG" help:"With --link or --records: the language, such as de or pt-BR (default: that of the tenant)."`
-	OneClick bool   `alone:"" help:"Ask the customer's DNS provider whether it can add the records with one click, and print the link."`
-	Return   string `with:"one-click" placeholder:"URL" help:"With --one-click: where the customer comes back to, on a site of yours or of the tenant (authd tenant set --frame)."`
+	Records  string `placeholder:"FORM" enum:"text,zone,cloudflare,route53," default:"" help:"Print only the records that the customer must add, in this format: text (instructions), zone (zone file), cloudflare or route53 (Terraform)."`
+	Paste    bool   `help:"Print the customer's records with the keys as TXT records, for customers who cannot add CNAME records."`
+	Link     bool   `alone:"" help:"Create a secret link to the customer's setup page."`
+	Expires  string `with:"link" placeholder:"TIME" help:"With --link, the lifetime of the link, such as 7d or 12h, at most 90 days (default: 30d)."`
+	Language string `with:"link,records,paste" placeholder:"TAG" help:"With --link or --records, the language, such as de or pt-BR (default: the tenant's language)."`
+	OneClick bool   `alone:"" help:"Check whether the customer's DNS provider supports one-click setup, and print the link."`
+	Return   string `with:"one-click" placeholder:"URL" help:"With --one-click, the URL to which the customer returns. It must be on your site or on one of the tenant's (see \"authd tenant set --frame\")."`
 }
 
 func (domainShowCmd) Help() string {
-	return `Prints the records that the customer must add, the domain's keys with what happens to each next, whether its mail works,
-and its grants: everything that can let someone pass DMARC as the domain.
-All commands also accept the name that the customer typed: customer.example finds send.customer.example. If several
-tenants have it, give the domain's ID instead.
+	return `Prints the records that the customer must add, the domain's keys and their next steps, its mail
+status, and its grants: everything that allows a sender to pass DMARC as the domain.
+
+All commands also accept the name that the customer entered: customer.example matches
+send.customer.example. If several tenants have the name, use the domain's ID.
 
     authd domain show send.customer.example
     authd domain show send.customer.example --link --expires 7d
     authd domain show send.customer.example --records zone >> customer.example.zone
 
 ` + keyStagesHelp + `
-With --link, anyone who has the link sees the page, without logging in. "authd domain set NAME --end-links" ends all links.
+Anyone who has a link created with --link can open the setup page without logging in. To revoke all
+links, run "authd domain set NAME --end-links".
 
-With --paste, one key is enough to begin. authd cannot change it in the customer's DNS, so the customer adds the next one before each
-rotation. This command says which record.
+With --paste, one key is enough to start. Because authd cannot update a TXT record in the customer's
+DNS, the customer must add the next key before each rotation. This command shows the record to add.
 `
 }
 

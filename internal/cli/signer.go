@@ -17,9 +17,9 @@ import (
 type signerCmd struct {
 	clientFlags
 
-	List   signerListCmd   `cmd:"" help:"List mail servers and mail vendors, and how far behind each of them is."`
-	Allow  signerAllowCmd  `cmd:"" help:"Let a mail vendor publish unusually many new keys."`
-	Forget signerForgetCmd `cmd:"" help:"Forget a mail vendor whose account is gone."`
+	List   signerListCmd   `cmd:"" help:"List mail servers and mail vendors with their synchronization status."`
+	Allow  signerAllowCmd  `cmd:"" help:"Allow a mail vendor to publish an unusually large number of new keys."`
+	Forget signerForgetCmd `cmd:"" help:"Remove a mail vendor whose account is closed."`
 }
 
 func (signerCmd) Help() string {
@@ -29,20 +29,22 @@ func (signerCmd) Help() string {
 }
 
 type signerListCmd struct {
-	Token string `placeholder:"ID" help:"What the nodes signed for this token (see authd token create --keys)."`
+	Token string `placeholder:"ID" help:"Show the signatures that the nodes made for this token (see \"authd token create --keys\")."`
 }
 
 func (signerListCmd) Help() string {
-	return `A mail server is in the list for a week after its last request.
+	return `A mail server stays in the list for one week after its last request.
 
-CHANGES says up to what time it has seen all changes of active keys. "asks each time" means that it does not follow changes, and
-asks for a key when it needs it.
+CHANGES is the time up to which the server has received all changes to active keys. "asks each time"
+means that it fetches keys on demand instead of following changes.
 
-Mail vendors, such as Amazon SES, have a list of their own: how many domains are ready there, how many will be, and how many need
-somebody's help. ALL READY says when the last of those that wait is expected to be ready.
+Mail vendors such as Amazon SES are listed separately, with the number of domains that are ready,
+waiting, or in need of attention. ALL READY is the time at which the last waiting domain is expected
+to be ready.
 
-After a theft, --token says how many signatures the nodes made for the stolen token, by domain. A message has one for each algorithm, so
-usually two. Rotate the domains whose count you cannot explain.
+If a token was stolen, --token shows how many signatures the nodes made for it, by domain. A message
+has one signature per algorithm, usually two. Rotate the keys of any domain with an unexpected
+count.
 
     authd signer list
     authd signer list --token 4be0643f1d98573b
@@ -138,14 +140,15 @@ func (s *session) formatVendorIssues(vendors []string) (string, error) {
 }
 
 type signerAllowCmd struct {
-	Name   string `arg:"" help:"Mail vendor, as in authd signer list."`
-	Reason string `help:"Why, for the audit."`
+	Name   string `arg:"" help:"Mail vendor name, as shown by \"authd signer list\"."`
+	Reason string `help:"Reason to record in the audit log."`
 }
 
 func (signerAllowCmd) Help() string {
-	return `Vendors such as Postmark sign with keys of their own, and their connector has authd publish them. Whoever steals the connector's token could publish
-a key for each customer. So unusually many new keys wait for you. Allow them if you expect them, for example after an import or while
-you change the vendor. This lasts for a day.
+	return `Vendors such as Postmark sign with their own keys, which the connector publishes through authd. An
+attacker with the connector's token could publish a key for every customer, so an unusually large
+number of new keys requires your approval. Approve them if you expect them, for example after an
+import or during a vendor migration. The approval lasts one day.
 
     authd signer allow postmark
 `
@@ -159,17 +162,18 @@ func (c *signerAllowCmd) Run(s *session) error {
 }
 
 type signerForgetCmd struct {
-	Name   string `arg:"" help:"Mail vendor, as in authd signer list."`
-	Reason string `help:"Why, for the audit."`
+	Name   string `arg:"" help:"Mail vendor name, as shown by \"authd signer list\"."`
+	Reason string `help:"Reason to record in the audit log."`
 }
 
 func (signerForgetCmd) Help() string {
-	return `A mail vendor keeps its keys permanently. So authd revokes no old key that the vendor still has, except in an emergency. If the
-account is closed, or its connector will never run again, have authd forget the vendor. Stop the connector first: otherwise the vendor
-reappears with its next report.
+	return `A mail vendor stores its keys permanently, so authd does not revoke an old key that a vendor still
+holds, except in an emergency. Use this command if the account is closed or its connector will never
+run again. Stop the connector first, or its next report will register the vendor again.
 
-Vendors such as Postmark sign with keys of their own. authd removes these keys from your customers' domains, so mail that the vendor
-sent fails from then on. So wait for a week after the last mail.
+For vendors that sign with their own keys, such as Postmark, this also removes those keys from your
+customers' domains, and mail that the vendor sent no longer verifies. Wait one week after the last
+message.
 
     authd signer forget ses-eu-west-1
 `

@@ -21,28 +21,30 @@ import (
 
 // startClusterCmd implements "authd start".
 type startClusterCmd struct {
-	Zone    string       `arg:"" optional:"" help:"A name below a domain that you have, such as p.acme.example. Your customers' records will point to names in it."`
-	Address string       `placeholder:"IP" help:"This machine's public address, if it is behind NAT (default: that of its network interface)."`
-	Mail    []netip.Addr `placeholder:"IP" help:"Addresses of the server that sends your customers' mail and takes bounces (default: this machine)."`
-	Restore string       `type:"existingfile" placeholder:"BACKUP" help:"All nodes are lost: begin with the data of this backup. The recovery file opens it. Name no zone."`
-	Yes     bool         `env:"AUTHD_YES" help:"Don't ask."`
+	Zone    string       `arg:"" optional:"" help:"Platform zone to create: a subdomain of a domain that you own, such as p.acme.example. Customers' records will point to names in it."`
+	Address string       `placeholder:"IP" help:"Public IP address of this machine, if it is behind NAT (default: the address of its network interface)."`
+	Mail    []netip.Addr `placeholder:"IP" help:"IP addresses of the mail server that sends customers' mail and receives bounces (default: this machine)."`
+	Restore string       `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup after all nodes are lost. The recovery file decrypts it. Omit the zone."`
+	Yes     bool         `env:"AUTHD_YES" help:"Skip confirmation prompts."`
 
 	node.WriteClusterFilesCmd `embed:""`
 }
 
 func (startClusterCmd) Help() string {
-	return `Makes this machine the first node: it answers DNS, signs mail at ` + node.MilterAddress + `, and saves a backup each night. The
-command prints the records that delegate the zone, and waits for them. You can interrupt it, and type "authd start" again.
+	return `The node serves DNS, signs mail at ` + node.MilterAddress + `, and saves a backup every night. The command prints the
+records that delegate the zone, and waits until they are published. You can interrupt it and run
+"authd start" again.
 
-All keys that you need if the disk is lost are in ` + node.RecoveryKeyFile + `.
+All keys needed to recover from the loss of the disk are stored in ` + node.RecoveryKeyFile + `.
 
     authd start p.acme.example
     authd start p.acme.example --mail 192.0.2.25
     authd start --restore last.snapshot
 
-To start several machines at once, or nodes in Kubernetes, write their files first. Nothing in the directory is overwritten: with one
-more --node, you get the files of one more node. Copy each DIR/<id>/ to /etc/authd-dns on its machine. Then keep DIR in a safe place,
-and not on a node: it has all keys of the cluster.
+To start several machines at once, or to run nodes in Kubernetes, generate their files first.
+Existing files are never overwritten, so you can rerun the command with an additional --node. Copy
+each DIR/<id>/ to /etc/authd-dns on its machine. DIR contains all of the cluster's keys, so store it
+securely and not on a node.
 
     authd start --files ./mail-dns --brand mailer \
         --node node-1=192.0.2.11:7301,node-2=192.0.2.12:7301,node-3=192.0.2.13:7301

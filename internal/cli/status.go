@@ -12,17 +12,18 @@ import (
 // clusterStatusCmd implements "authd status".
 type clusterStatusCmd struct {
 	clientFlags
-	Compare bool `help:"Have all nodes compare their data now. They also do it every hour."`
+	Compare bool `help:"Run a consistency check across all nodes now. It also runs every hour."`
 }
 
 func (clusterStatusCmd) Help() string {
-	return `First comes what is wrong, the most urgent first, with what to do. Then come the nodes, and what is not urgent.
-The console, GET /v1/wrong and the alerts have the same list.
+	return `Lists issues and their remedies, most urgent first, followed by the nodes and any non-urgent
+notices. The console, GET /v1/wrong and the alerts report the same issues.
 
-A node that is not healthy did not answer within a second, or has left the cluster by itself. A node that is not serving does not answer
-DNS.
+An unhealthy node did not respond within one second, or has fenced itself from the cluster. A node
+that is not serving does not answer DNS queries.
 
-The exit status is for monitoring: 0 if nothing is wrong, 3 if something is, and 1 if no node could be asked.
+For monitoring, the exit status is 0 if there are no issues, 3 if there are, and 1 if no node is
+reachable.
 
     authd status
 `

@@ -10,16 +10,16 @@ import (
 // storageVersionCmd implements "authd node storage-version".
 type storageVersionCmd struct {
 	clientFlags
-	Raise  bool   `xor:"storage-version" help:"Raise the storage version now. Then there is no way back to an older program."`
-	Pin    bool   `xor:"storage-version" help:"Keep the storage version as it is, so that the way back stays open."`
-	Unpin  bool   `xor:"storage-version" help:"End --pin."`
-	Reason string `with:"raise,pin,unpin" help:"Why, for the audit."`
+	Raise  bool   `xor:"storage-version" help:"Raise the storage version now. You can no longer downgrade afterwards."`
+	Pin    bool   `xor:"storage-version" help:"Pin the storage version, so that you can still downgrade."`
+	Unpin  bool   `xor:"storage-version" help:"Remove the pin, so that the storage version is raised automatically."`
+	Reason string `with:"raise,pin,unpin" help:"Reason to record in the audit log."`
 }
 
 func (storageVersionCmd) Help() string {
-	return `The data of the cluster have a storage version, and each program knows storage versions up to some number. New features of a release
-need a higher storage version. When all nodes have had the new program for a day, the leader raises the storage version. Until then,
-you can go back to the old program on every node.
+	return `The cluster's data has a storage version, and each release supports versions up to a maximum. New
+features require a higher storage version. The leader raises it after all nodes have run the new
+release for one day. Until then, you can downgrade every node to the previous release.
 
     authd node storage-version
     authd node storage-version --pin --reason "we compare the new release for a week"

@@ -17,20 +17,21 @@ import (
 
 // surveyCustomerDNSCmd implements "authd survey".
 type surveyCustomerDNSCmd struct {
-	File     string `arg:"" help:"CSV with the columns domain and selector; '-' reads standard input."`
-	Resolver string `placeholder:"ADDRESS" help:"Ask this DNS resolver (default: those of this machine)."`
-	Keys     string `with:"write" type:"existingdir" placeholder:"DIR" help:"With --write: the directory with today's private keys, in PEM."`
-	Write    string `with:"keys" placeholder:"FILE" help:"Write the list for \"authd domain import\"."`
-	Targets  string `placeholder:"PATTERN" help:"With --write: the names that you gave customers as CNAME targets, such as {selector}.{tenant}.dkim.mailer.test."`
-	Output   string `short:"o" enum:"table,json" default:"table" help:"Output: table or json, which has each customer."`
+	File     string `arg:"" help:"CSV file with the columns domain and selector, or - for standard input."`
+	Resolver string `placeholder:"ADDRESS" help:"DNS resolver to query (default: the system's resolvers)."`
+	Keys     string `with:"write" type:"existingdir" placeholder:"DIR" help:"With --write, the directory that contains the current private keys in PEM format."`
+	Write    string `with:"keys" placeholder:"FILE" help:"Write a CSV file for \"authd domain import\"."`
+	Targets  string `placeholder:"PATTERN" help:"With --write, the pattern of the CNAME targets that you gave to customers, such as {selector}.{tenant}.dkim.mailer.test."`
+	Output   string `short:"o" enum:"table,json" default:"table" help:"Output format: table, or json for details on each customer."`
 }
 
 func (surveyCustomerDNSCmd) Help() string {
-	return `Reads the DKIM records of your customers as receivers do, and says who would have to edit DNS if a key were stolen. It needs no
-node and no token, and changes nothing. It asks a resolver 500 questions a second at most.
+	return `Looks up your customers' DKIM records as receivers do, and reports which customers would have to
+edit their DNS if a key were stolen. The command requires no node or token and makes no changes. It
+sends at most 500 queries per second to the resolver.
 
-The first line of the list names the columns. The selector is the s= in the DKIM-Signature header of a customer's mail. If a customer has
-records for several, write the one that signs first:
+The first line of the file names the columns. The selector is the s= tag in the DKIM-Signature
+header of the customer's mail. If a customer has several selectors, list the active one first:
 
     tenant,domain,selector
     acme,acme.example,mk1;mk2
@@ -39,16 +40,18 @@ records for several, write the one that signs first:
     authd survey customers.csv
     authd survey customers.csv --resolver 192.0.2.53 -o json
 
-With --write, it also writes the list with which these customers move to authd. This needs the column tenant (the customer's account at
-your platform), and your private keys. They stay where they are: the list has only the names of their files.
+With --write, the command also generates the file for importing these customers into authd. This
+requires your private keys and the column tenant (the customer's account ID on your platform). The
+keys are not copied; the file contains only their paths.
 
     authd survey customers.csv --keys /etc/opendkim/keys --write import.csv --targets '{selector}.{tenant}.dkim.mailer.test'
     authd domain import import.csv --dry-run
 
-A customer can point a CNAME at anyone's name, so the list takes no name from DNS. --targets says which names are whose, with
-{selector}, {tenant} and {domain}. A customer gets such a name if their CNAME points to it.
+Because a customer can point a CNAME at any name, targets are never taken from DNS alone. Use
+--targets to define each customer's targets, with the placeholders {selector}, {tenant} and
+{domain}. A target is assigned only if the customer's CNAME points to it.
 
-The exit status is 3 if a line of the list is bad.
+The exit status is 3 if any line of the file is invalid.
 `
 }
 

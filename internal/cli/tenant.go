@@ -17,11 +17,12 @@ type tenantCmd struct {
 	Add  tenantAddCmd  `cmd:"" help:"Add a tenant."`
 	List tenantListCmd `cmd:"" help:"List tenants."`
 	Show tenantShowCmd `cmd:"" help:"Show a tenant."`
-	Set  tenantSetCmd  `cmd:"" help:"Suspend a tenant, or change its name, its limits and what its customers see."`
+	Set  tenantSetCmd  `cmd:"" help:"Suspend a tenant, or change its name, limits and setup page settings."`
 }
 
 func (tenantCmd) Help() string {
-	return `Each domain belongs to a tenant. A tenant can have an access token of its own, which reaches only its domains.
+	return `Every domain belongs to a tenant. A tenant can have its own API token, which gives access only to
+its domains.
 
     authd tenant add acme --name "Acme Incorporated"
     authd tenant list
@@ -31,13 +32,13 @@ func (tenantCmd) Help() string {
 
 // tenantAddCmd implements "authd tenant add".
 type tenantAddCmd struct {
-	ID   string `arg:"" help:"Short ID: a to z, 0 to 9 and hyphens. It never changes."`
-	Name string `placeholder:"TEXT" help:"The name that the tenant's customers read. Without one, they see only that the request is from a customer of yours."`
+	ID   string `arg:"" help:"Permanent tenant ID, consisting of a-z, 0-9 and hyphens."`
+	Name string `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
 }
 
 func (tenantAddCmd) Help() string {
-	return `A tenant is an account at your platform, and owns domains. The command fails if the ID is taken. To change a tenant or
-its limits, use "authd tenant set".
+	return `A tenant is an account on your platform that owns domains. The command fails if the ID is already in
+use. To change a tenant or its limits, use "authd tenant set".
 
 Examples:
 
@@ -83,7 +84,7 @@ func printTenants(w io.Writer, tenants ...api.Tenant) {
 }
 
 type tenantShowCmd struct {
-	ID string `arg:"" help:"Tenant."`
+	ID string `arg:"" help:"Tenant ID."`
 }
 
 func (tenantShowCmd) Help() string { return "    authd tenant show acme\n" }
@@ -97,19 +98,19 @@ func (c *tenantShowCmd) Run(s *session) error {
 }
 
 type tenantSetCmd struct {
-	ID         string  `arg:"" help:"Short ID: a to z, 0 to 9 and hyphens. It never changes."`
-	Name       string  `placeholder:"TEXT" help:"The name that the tenant's customers read. Without one, they see only that the request is from a customer of yours."`
-	Suspended  *bool   `negatable:"" help:"Mail servers get no keys for this tenant any more. DNS still answers, so mail that is on its way verifies."`
-	MaxDomains *uint32 `name:"max-domains" placeholder:"N" help:"The most domains that the tenant's own tokens can add; 0: the default, 10000."`
-	MaxBytes   *uint32 `name:"max-bytes" placeholder:"N" help:"The most memory that its domains take, in bytes, without the first 8192 of each; 0: the default, 16777216."`
-	MaxChanges *uint32 `name:"max-changes" placeholder:"N" help:"The most changes in an hour, through each node; 0: the default, 3600."`
-	Frame      *string `placeholder:"ORIGINS" help:"Comma-separated sites that may show the tenant's set-up pages in a frame; empty: none."`
-	Language   *string `placeholder:"TAG" help:"The language of these pages, such as de or pt-BR; empty: that of each customer's browser."`
-	Reason     string  `help:"Why, for the audit."`
+	ID         string  `arg:"" help:"Permanent tenant ID, consisting of a-z, 0-9 and hyphens."`
+	Name       string  `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
+	Suspended  *bool   `negatable:"" help:"Stop delivering the tenant's keys to signers. Its DNS records are still served, so mail in transit verifies."`
+	MaxDomains *uint32 `name:"max-domains" placeholder:"N" help:"Maximum number of domains that the tenant's own tokens can add. 0 selects the default of 10000."`
+	MaxBytes   *uint32 `name:"max-bytes" placeholder:"N" help:"Maximum memory for the tenant's domains in bytes, excluding the first 8192 of each domain. 0 selects the default of 16777216."`
+	MaxChanges *uint32 `name:"max-changes" placeholder:"N" help:"Maximum number of changes per hour through each node. 0 selects the default of 3600."`
+	Frame      *string `placeholder:"ORIGINS" help:"Comma-separated origins that may embed the tenant's setup pages in a frame. An empty value clears the list."`
+	Language   *string `placeholder:"TAG" help:"Language of the tenant's setup pages, such as de or pt-BR. An empty value selects the language of the customer's browser."`
+	Reason     string  `help:"Reason to record in the audit log."`
 }
 
 func (tenantSetCmd) Help() string {
-	return `Adds the tenant if there is none with this ID.
+	return `The tenant is created if it does not exist.
 
     authd tenant set acme --name "Acme Incorporated"
     authd tenant set acme --suspended --reason "abuse report 4711"
@@ -117,17 +118,18 @@ func (tenantSetCmd) Help() string {
     authd tenant set acme --max-domains 50000
     authd tenant set acme --frame https://app.acme.example --language de
 
-The limits are for the tenant's own tokens. Imports, and tokens with scope admin, have no limits. A limit
-below what the tenant has removes nothing.
+Limits apply to the tenant's own tokens, not to imports or to tokens with the admin scope. Lowering
+a limit below the current usage removes nothing.
 
---max-domains also counts domains that are leaving. --max-bytes counts the memory of records, labels and keys,
-without the first 8192 bytes of each domain. A new tenant gets a tenth of each default, plus a hundredth for each
-registered domain with a verified name. Limits that you set apply at once.
+The --max-domains limit includes domains that are scheduled for deletion. The --max-bytes limit
+covers records, labels and keys, excluding the first 8192 bytes of each domain. A new tenant starts
+with 10% of each default, plus 1% for each registered domain with a verified name. Explicit limits
+apply immediately.
 
---max-changes is per hour. A tenant that changes nothing saves up three hours' worth, so it can add thousands of
-domains at once. It can make 20 changes a second, or a thousandth of N if that is more. After that, its requests
-get 429 with the time to wait. New tenants for which you set no limit share one tenant's allowance,
-plus a few changes each.
+The --max-changes limit is an hourly rate. Unused allowance accumulates for up to three hours, so a
+tenant can add thousands of domains in a burst, at 20 changes per second or N/1000 if that is
+higher. Further requests receive status 429 and the time to wait. New tenants without an explicit
+limit share one tenant's allowance, plus a few changes each.
 `
 }
 

@@ -14,13 +14,13 @@ import (
 type tokenCmd struct {
 	clientFlags
 
-	Create tokenCreateCmd `cmd:"" help:"Create an API token; its text is shown once."`
+	Create tokenCreateCmd `cmd:"" help:"Create an API token. The secret is shown only once."`
 	List   tokenListCmd   `cmd:"" help:"List API tokens."`
 	Revoke tokenRevokeCmd `cmd:"" help:"Revoke an API token."`
 }
 
 func (tokenCmd) Help() string {
-	return `Each program and each person gets a token of their own, which can do only what they need.
+	return `Give each program and each person a separate token with the narrowest scope that they need.
 
     authd token create --scope support --note Ada
     authd token list
@@ -29,27 +29,28 @@ func (tokenCmd) Help() string {
 }
 
 type tokenCreateCmd struct {
-	Scope   string   `required:"" help:"admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, edge or metrics."`
-	Subnet  []string `placeholder:"PREFIX" help:"The token works only from these networks."`
-	Expires string   `placeholder:"DURATION" help:"How long it is valid, such as 720h, or never (default: 2160h for scope admin, never for others)."`
-	Note    string   `help:"What it is for."`
+	Scope   string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, edge or metrics."`
+	Subnet  []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
+	Expires string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin scope, otherwise never)."`
+	Note    string   `help:"Description of the token's purpose."`
 
-	Tenant     *string  `placeholder:"ID" help:"With scope signer: mail servers get the keys of this tenant only."`
-	Pools      []string `placeholder:"ID,..." help:"With scope signer: they get the keys of domains in these pools only. With scope vendor:postmark: it sends for these pools."`
-	ChecksFrom bool     `help:"With scope signer: you state that the mail servers let each tenant use only the From: domains that authd lists for it."`
-	Keys       string   `placeholder:"nodes" enum:"nodes," default:"" help:"With scope signer: nodes keeps private keys on the nodes, which sign for these mail servers."`
-	Rate       uint32   `placeholder:"N" help:"With --keys nodes: each node makes at most so many signatures a minute. A message has one for each algorithm."`
-	Save       string   `placeholder:"FILE" help:"Write the token to this new file, which only you can read, and do not print it."`
+	Tenant     *string  `placeholder:"ID" help:"With the signer scope, restrict the token to this tenant's keys."`
+	Pools      []string `placeholder:"ID,..." help:"With the signer scope, restrict the token to the keys of domains in these pools. With vendor:postmark, the pools for which the vendor sends."`
+	ChecksFrom bool     `help:"With the signer scope, declare that the mail servers restrict each tenant to the From: domains that authd lists for it."`
+	Keys       string   `placeholder:"nodes" enum:"nodes," default:"" help:"With the signer scope, set to nodes to keep private keys on the nodes, which then sign for the mail servers."`
+	Rate       uint32   `placeholder:"N" help:"With --keys nodes, the maximum number of signatures per minute on each node. A message needs one signature per algorithm."`
+	Save       string   `placeholder:"FILE" help:"Write the token to this new file, readable only by you, instead of printing it."`
 }
 
 func (tokenCreateCmd) Help() string {
-	return `The token is printed once, and only its hash is stored. So keep it.
+	return `Store the token securely. It cannot be shown again, because authd keeps only its hash.
 
-A mail server must not sign a stranger's mail with a customer's key. So authd has to know who is sending: either
-the mail server's token is limited to one tenant, or each request names the tenant, or you state with
---checks-from that the mail server checks this itself.
+To prevent one tenant's mail from being signed with another tenant's key, authd must know the
+sender. Restrict the mail server's token to one tenant, name the tenant in each request, or declare
+with --checks-from that the mail server enforces this itself.
 
-A token that is limited with --tenant or --pools cannot use imported keys, because other domains may share them.
+A token that is restricted with --tenant or --pools cannot use imported keys, because other domains
+may share them.
 
 Examples:
 
@@ -148,17 +149,18 @@ func (c *tokenListCmd) Run(s *session) error {
 }
 
 type tokenRevokeCmd struct {
-	ID          string `arg:"" help:"ID of the token, as list shows it."`
-	Compromised bool   `help:"The token was stolen. Also end every key and record that it could have read or published."`
-	Reason      string `help:"Why, for the audit log."`
+	ID          string `arg:"" help:"Token ID, as shown by \"authd token list\"."`
+	Compromised bool   `help:"Treat the token as stolen: also replace the keys that it could read and remove the records that it could publish."`
+	Reason      string `help:"Reason to record in the audit log."`
 }
 
 func (tokenRevokeCmd) Help() string {
-	return `Revoking a token changes nothing in DNS, so keys that its holder has fetched stay valid.
+	return `Revoking a token does not change DNS, so keys that were fetched with it remain valid.
 
-With --compromised, authd also replaces every key that the token could use, and removes every record and external key
-that it could publish, whoever added them. It prints what only a customer, a vendor or you can end. For an admin token,
-records and external keys stay for you to review. You can add --compromised after the token was revoked.
+With --compromised, authd also replaces every key that the token could use, and removes every record
+and external key that it could publish, regardless of who added them. The output lists the grants
+that you, a customer or a vendor must revoke manually. For an admin token, records and external keys
+are kept for you to review. You can also use --compromised on a token that is already revoked.
 
     authd token revoke 3f9a0c12
     authd token revoke 3f9a0c12 --compromised --reason "break-in on mx1"

@@ -14,11 +14,11 @@ import (
 type webhookCmd struct {
 	clientFlags
 
-	Add    webhookAddCmd    `cmd:"" help:"Have events sent to an address."`
+	Add    webhookAddCmd    `cmd:"" help:"Add a webhook that delivers events to a URL."`
 	List   webhookListCmd   `cmd:"" help:"List webhooks."`
-	Show   webhookShowCmd   `cmd:"" help:"Show a webhook, and the results of its last attempts."`
-	Test   webhookTestCmd   `cmd:"" help:"Send a test message now, and show the answer."`
-	Replay webhookReplayCmd `cmd:"" help:"Send events again, or continue at once after a failure."`
+	Show   webhookShowCmd   `cmd:"" help:"Show a webhook and its recent delivery attempts."`
+	Test   webhookTestCmd   `cmd:"" help:"Send a test message and show the response."`
+	Replay webhookReplayCmd `cmd:"" help:"Redeliver events, or retry immediately after a failure."`
 	Remove webhookRemoveCmd `cmd:"" help:"Remove a webhook."`
 }
 
@@ -30,20 +30,21 @@ func (webhookCmd) Help() string {
 }
 
 type webhookAddCmd struct {
-	URL    string   `arg:"" help:"Where events are sent, such as https://hooks.example/authd."`
-	Tenant string   `help:"Send only this tenant's events."`
-	Types  []string `placeholder:"TYPE" help:"Send only these types, such as domain.*,key.needs_record (default: all)."`
-	After  *uint64  `placeholder:"N" help:"Start after this event (default: with the next one)."`
-	Note   string   `help:"What it is for."`
+	URL    string   `arg:"" help:"URL that receives the events, such as https://hooks.example/authd."`
+	Tenant string   `help:"Deliver only this tenant's events."`
+	Types  []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.needs_record (default: all)."`
+	After  *uint64  `placeholder:"N" help:"Start delivery after event N (default: start with the next event)."`
+	Note   string   `help:"Description of the webhook's purpose."`
 }
 
 func (webhookAddCmd) Help() string {
-	return `The cluster's leader posts each event as JSON. Each message is signed as specified by Standard Webhooks 1.0.0, so your
-receiver can verify it with an existing library. This command prints the secret that it needs. docs/webhooks.md has an
-example.
+	return `The leader posts each event as JSON, signed according to Standard Webhooks 1.0.0, so your endpoint
+can verify it with an existing library. This command prints the signing secret. See docs/webhooks.md
+for an example.
 
-Events of one domain arrive in order. If your receiver fails, the leader tries again, for five days. An event may arrive
-twice: then it has the same webhook-id. Your receiver must be reachable from the Internet, over HTTPS and port 443.
+Events for one domain are delivered in order. Failed deliveries are retried for five days. An event
+may be delivered more than once, with the same webhook-id. The endpoint must be reachable from the
+Internet over HTTPS on port 443.
 
 Examples:
 
@@ -85,20 +86,20 @@ func printWebhooks(w io.Writer, items ...api.Webhook) {
 }
 
 type webhookShowCmd struct {
-	ID        string `arg:"" help:"Webhook, as list shows it."`
-	Secret    bool   `xor:"secret" help:"Print only the secret that the receiver needs."`
-	NewSecret bool   `xor:"secret" help:"Give the webhook another secret, and print it."`
+	ID        string `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
+	Secret    bool   `xor:"secret" help:"Print only the signing secret."`
+	NewSecret bool   `xor:"secret" help:"Rotate the signing secret and print the new one."`
 }
 
 func (webhookShowCmd) Help() string {
-	return `Shows the last 20 tries, the newest first. The leader remembers them, so there are none after another node became the
-leader.
+	return `Shows the last 20 delivery attempts, newest first. Only the leader keeps this history, so it is lost
+when leadership changes.
 
     authd webhook show 3f9a0c1211a5d0be
     authd webhook show 3f9a0c1211a5d0be --secret
 
-After --new-secret, messages have two signatures for a day: one by the new secret, and one by the former. So your receiver misses
-nothing if you give it the new secret within that day.
+For one day after --new-secret, messages are signed with both the new and the previous secret.
+Update your endpoint within that day to avoid failed deliveries.
 `
 }
 
@@ -152,11 +153,12 @@ func formatWebhookResponse(a api.WebhookAttempt) string {
 }
 
 type webhookTestCmd struct {
-	ID string `arg:"" help:"Webhook, as list shows it."`
+	ID string `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
 }
 
 func (webhookTestCmd) Help() string {
-	return `The node that you ask sends a message of type webhook.test. If the receiver does not take it, the exit status is 1.
+	return `The node that handles the request sends a message of type webhook.test. The exit status is 1 if the
+endpoint does not accept it.
 
     authd webhook test 3f9a0c1211a5d0be
 `
@@ -177,15 +179,15 @@ func (c *webhookTestCmd) Run(s *session) error {
 }
 
 type webhookReplayCmd struct {
-	ID     string  `arg:"" help:"Webhook, as list shows it."`
-	After  *uint64 `placeholder:"N" help:"Send all events after this one again (default: continue at the webhook's position)."`
-	Reason string  `help:"Why, for the audit."`
+	ID     string  `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
+	After  *uint64 `placeholder:"N" help:"Redeliver all events after event N (default: continue from the webhook's current position)."`
+	Reason string  `help:"Reason to record in the audit log."`
 }
 
 func (webhookReplayCmd) Help() string {
-	return `After a failure, the leader waits longer after each attempt. When your receiver works again, replay ends the wait. It also
-enables a disabled webhook. With --after, the receiver gets events again that it has had; they have the same webhook-id
-as before. The cluster remembers the last 100,000 events.
+	return `After a failed delivery, the leader retries with increasing delays. This command retries
+immediately, and re-enables a disabled webhook. With --after, events that were already delivered are
+sent again with their original webhook-id. The cluster retains the last 100,000 events.
 
     authd webhook replay 3f9a0c1211a5d0be
     authd webhook replay 3f9a0c1211a5d0be --after 81234
@@ -201,7 +203,7 @@ func (c *webhookReplayCmd) Run(s *session) error {
 }
 
 type webhookRemoveCmd struct {
-	ID string `arg:"" help:"Webhook, as list shows it."`
+	ID string `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
 }
 
 func (webhookRemoveCmd) Help() string { return "    authd webhook remove 3f9a0c1211a5d0be\n" }

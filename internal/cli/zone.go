@@ -12,8 +12,8 @@ type zoneCmd struct {
 
 	Set    zoneSetCmd    `cmd:"" help:"Add a platform zone or change its contact."`
 	List   zoneListCmd   `cmd:"" help:"List platform zones."`
-	Show   zoneShowCmd   `cmd:"" help:"Show what the registrar must have, and what it has."`
-	Remove zoneRemoveCmd `cmd:"" help:"Remove a platform zone that nothing uses."`
+	Show   zoneShowCmd   `cmd:"" help:"Compare a zone's required delegation with the one at the registrar."`
+	Remove zoneRemoveCmd `cmd:"" help:"Remove an unused platform zone."`
 }
 
 func (zoneCmd) Help() string {
@@ -24,14 +24,15 @@ func (zoneCmd) Help() string {
 }
 
 type zoneSetCmd struct {
-	Zone      string `arg:"" help:"The zone, such as p-dns.test."`
-	Contact   string `help:"Mail address of the person in charge (default: hostmaster@<zone>)."`
-	Customers *bool  `negatable:"" help:"New customers get names in this zone (default: for the first two zones)."`
+	Zone      string `arg:"" help:"Zone name, such as p-dns.test."`
+	Contact   string `help:"Email address of the zone's administrator (default: hostmaster@<zone>)."`
+	Customers *bool  `negatable:"" help:"Use this zone for new customers' record targets (default: enabled for the first two zones)."`
 }
 
 func (zoneSetCmd) Help() string {
-	return `Customers copy names in your first two zones into their DNS, and keep them permanently. So choose names that you will always
-own. Zones that you add later, and reverse zones, are for your own records, unless you say --customers.
+	return `Customers' DNS records point permanently to names in your first two zones, so choose names that you
+will always own. Later zones and reverse zones hold only your own records, unless you specify
+--customers.
 
     authd zone set p-dns.test --contact hostmaster@p-dns.test
     authd zone set old.test --no-customers
@@ -74,7 +75,7 @@ func describeZonePurpose(z api.Zone) string {
 }
 
 type zoneRemoveCmd struct {
-	Zone string `arg:"" help:"The zone."`
+	Zone string `arg:"" help:"Zone name, such as p-dns.test."`
 }
 
 func (zoneRemoveCmd) Help() string { return "    authd zone remove old-dns.test\n" }

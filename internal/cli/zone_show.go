@@ -11,13 +11,14 @@ import (
 )
 
 type zoneShowCmd struct {
-	Zone string `arg:"" optional:"" help:"The zone (default: all platform zones)."`
+	Zone string `arg:"" optional:"" help:"Zone name (default: all platform zones)."`
 }
 
 func (zoneShowCmd) Help() string {
-	return `Resolvers find the zone through its parent zone, which the registrar fills in. This command shows what the parent
-must have, what it has, and what to change. If its addresses are old, resolvers wait for servers that are gone. If
-it has a DS record that fits no key of the zone, they refuse all answers.
+	return `Resolvers find a zone through the delegation in its parent zone, which the registrar maintains. This
+command shows the required records, the published records, and the changes to make. Stale addresses
+make resolvers wait for servers that no longer exist. A DS record that matches none of the zone's
+keys makes validating resolvers reject all answers.
 
     authd zone show
     authd zone show p-dns.test

@@ -14,21 +14,21 @@ import (
 	"authd/internal/keyclient"
 )
 
-const helpDescription = `authd-connector registers your customers' domains at Amazon SES, Mailgun and Postmark.
-It installs authd's DKIM keys at SES and Mailgun, and has authd publish Postmark's own keys.
+const helpDescription = `authd-connector registers your customers' domains with Amazon SES, Mailgun and Postmark.
+It installs authd's DKIM keys at SES and Mailgun, and publishes Postmark's own keys through authd.
 
-docs/vendors.md explains the setup, and deploy/connector.toml every configuration key.
+See docs/vendors.md for setup instructions and deploy/connector.toml for all configuration keys.
 The packages install both under /usr/share/doc/authd-dns. To check the setup and start the service:
 
     authd-connector check
     systemctl enable --now authd-dns-connector`
 
 type commandLine struct {
-	Config string `default:"/etc/authd-dns-connector/connector.toml" placeholder:"FILE" help:"The configuration file (default: ${default})."`
+	Config string `default:"/etc/authd-dns-connector/connector.toml" placeholder:"FILE" help:"Path of the configuration file (default: ${default})."`
 
-	Run     struct{} `cmd:"" default:"1" help:"Keep the vendors up to date until stopped. This is the default."`
-	Check   struct{} `cmd:"" help:"Test the configuration against the nodes and the vendors, and change nothing."`
-	Version struct{} `cmd:"" help:"Print the release, the commit and its date."`
+	Run     struct{} `cmd:"" default:"1" help:"Keep the mail vendors in sync until stopped. This is the default command."`
+	Check   struct{} `cmd:"" help:"Test the configuration against the nodes and the vendors, without making changes."`
+	Version struct{} `cmd:"" help:"Print the version, commit and commit date."`
 }
 
 // NewCommandParser returns the parser of the command line, so that tests can validate documented

@@ -28,41 +28,47 @@ import (
 // Command is the "authd dev" command, which runs a cluster on the loopback interface. Its fields
 // are the command's flags.
 type Command struct {
-	Nodes    *int    `placeholder:"N" help:"Number of nodes, 1 to 9 (default 3)."`
-	Data     string  `default:"authd-dev" type:"path" placeholder:"DIR" help:"Directory of the cluster (default: ./authd-dev)."`
-	DNSPort  *uint16 `name:"dns-port" placeholder:"PORT" help:"DNS port of node 1; node 2 has the next (default 5301). For the links between nodes, the ports 2000 above must be free too."`
-	APIPort  *uint16 `name:"api-port" placeholder:"PORT" help:"API port of node 1; node 2 has the next (default 8301). The pages are at this port plus 19."`
-	Examples bool    `xor:"what" help:"Send no mail. Add customers with every mistake, to build pages and programs against."`
-	Empty    bool    `xor:"what" help:"Send no mail, and add no customers."`
-	Keys     string  `placeholder:"nodes" enum:"nodes," default:"" help:"nodes: the mail server has no private keys, so there are none to steal. Nodes sign for it."`
-	TLS      bool    `name:"tls" help:"Serve the API and the pages over TLS, as a real cluster does. The CA is DIR/ca.pem."`
+	Nodes    *int    `placeholder:"N" help:"Number of nodes, from 1 to 9 (default: 3)."`
+	Data     string  `default:"authd-dev" type:"path" placeholder:"DIR" help:"Data directory of the cluster (default: ./authd-dev)."`
+	DNSPort  *uint16 `name:"dns-port" placeholder:"PORT" help:"DNS port of node 1 (default: 5301). Further nodes use consecutive ports. Each node also uses its DNS port plus 2000 for peer traffic."`
+	APIPort  *uint16 `name:"api-port" placeholder:"PORT" help:"API port of node 1 (default: 8301). Further nodes use consecutive ports. The web pages use this port plus 19."`
+	Examples bool    `xor:"what" help:"Add example customers with every kind of misconfiguration, for developing integrations. No mail is sent."`
+	Empty    bool    `xor:"what" help:"Start without customers, and send no mail."`
+	Keys     string  `placeholder:"nodes" enum:"nodes," default:"" help:"Set to nodes to sign on the nodes, so that the mail server holds no private keys."`
+	TLS      bool    `name:"tls" help:"Serve the API and the web pages over TLS, as in production. The CA certificate is DIR/ca.pem."`
 }
 
 // Help returns the detailed help text of the command.
 func (Command) Help() string {
-	return `See authd at work. This starts real nodes on this machine, each with its own disk, and a mail server that sends for four
-customers all the time. A receiver looks the key of each message up in DNS, and verifies it. The last line counts the messages:
+	return `Starts real nodes on this machine, each with its own data directory, and a mail server that
+continuously sends mail for four customers. A receiver looks up each message's key in DNS and
+verifies the signature. The last line of the output counts the messages:
 
     1,204 sent · 1,204 verified · 0 failed
 
-The lines above it say how to change a key, steal one, kill the leader, delete a record, and be a customer.
+The lines above it explain how to rotate a key, simulate a key theft, kill the leader, delete a
+record, and act as a customer.
 
-The customers' domains end in .example. authd dev plays their DNS provider, at http://127.0.0.1:8310. With --api-port, it is at that
-port plus 9. A domain that you add yourself works as soon as its records are there.
+The customers' domains end in .example. Their simulated DNS provider is at http://127.0.0.1:8310, or
+at the port in --api-port plus 9. A domain that you add works as soon as you create its records
+there.
 
-The receiver has no DNS cache, so a new key may sign as soon as all nodes serve it. In production, and with --examples or
---empty, it first waits for caches to expire, which can take over an hour.
+The receiver has no DNS cache, so a new key may sign as soon as all nodes serve it. In production,
+and with --examples or --empty, the key first waits for caches to expire, which can take over an
+hour.
 
-With --examples, customers have every mistake: "authd list" shows them. Only the records of the tenant initech are looked for
-then. Those of all other tenants count as found.
+With --examples, the customers have every kind of misconfiguration, as "authd list" shows. Only the
+records of the tenant initech are checked in that mode. All other tenants' records are treated as
+found.
 
-    DIR/env             . authd-dev/env lets you type authd without an address and a token
-    DIR/admin.token     the admin token
-    DIR/node-N.toml     a node's configuration
-    DIR/node-N/         its data, its log, and its process id in "pid"
-    DIR/leader/         the same of the node that leads
+    DIR/env             API address and token for your shell; load it with ". authd-dev/env"
+    DIR/admin.token     admin token
+    DIR/node-N.toml     configuration of node N
+    DIR/node-N/         data, log and process ID (in "pid") of node N
+    DIR/leader/         the same files for the current leader
 
-Ctrl-C stops all nodes. The same command starts them again with their data. To start over, remove the directory.
+Press Ctrl-C to stop all nodes. Rerun the command to restart them with their data, or remove the
+directory to start over.
 
 Examples:
 

@@ -140,7 +140,7 @@ func (rec fileKeyRecorder) WrapWithLabels(fileKey []byte) (wrapped []*age.Stanza
 
 // IdentityFlag is the --identity flag of commands that read backups.
 type IdentityFlag struct {
-	Identity string `type:"existingfile" placeholder:"FILE" help:"File with the private key of age that opens an encrypted backup."`
+	Identity string `type:"existingfile" placeholder:"FILE" help:"File with the age private key that decrypts the backup."`
 }
 
 // recoveryFilePath returns the flag's value if it names a recovery file, which also contains KEKs.

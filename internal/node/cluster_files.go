@@ -26,15 +26,15 @@ import (
 // WriteClusterFilesCmd implements "authd start --files", which writes the files of a new cluster to
 // a directory, with one subdirectory per node.
 type WriteClusterFilesCmd struct {
-	Dir     string            `name:"files" group:"files" placeholder:"DIR" help:"Write the files of a new cluster to this directory, and start nothing."`
-	Node    map[string]string `mapsep:"," group:"files" placeholder:"ID=HOST:PORT" help:"A node's id, and the address at which the other nodes reach it."`
-	DNS     []string          `name:"dns" group:"files" default:"0.0.0.0:53,[::]:53" help:"Addresses to answer DNS on (default: ${default})."`
-	API     map[string]string `name:"api" group:"files" mapsep:"," placeholder:"ID=IP" help:"Address of a node's API, if it is not that of --node."`
-	APIPort uint16            `name:"api-port" group:"files" default:"8301" help:"Port of the API, over TLS (default: ${default}). The pages have the port ten above."`
+	Dir     string            `name:"files" group:"files" placeholder:"DIR" help:"Write the files for a new cluster to this directory, without starting a node."`
+	Node    map[string]string `mapsep:"," group:"files" placeholder:"ID=HOST:PORT" help:"ID of each node, and the address at which the other nodes reach it."`
+	DNS     []string          `name:"dns" group:"files" default:"0.0.0.0:53,[::]:53" help:"Addresses on which to serve DNS (default: ${default})."`
+	API     map[string]string `name:"api" group:"files" mapsep:"," placeholder:"ID=IP" help:"API address of a node, if it differs from the address in --node."`
+	APIPort uint16            `name:"api-port" group:"files" default:"8301" help:"TLS port of the API (default: ${default}). The web pages use this port plus 10."`
 	DataDir string            `group:"files" default:"/var/lib/authd-dns" help:"Data directory on the nodes (default: ${default})."`
-	Brand   string            `placeholder:"WORD" help:"Your platform's word, such as mailer. The names that customers add to their DNS begin with it (default: the first label of your first zone)."`
+	Brand   string            `placeholder:"WORD" help:"Prefix of the record names that customers add to their DNS, such as mailer (default: the first label of the first platform zone)."`
 
-	KEKCommand string `name:"kek-command" placeholder:"COMMAND" help:"A program that prints the key-encryption key, with its arguments, separated by spaces. The key is then written to no file: docs/kek.md."`
+	KEKCommand string `name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, followed by its space-separated arguments. The key is then not written to a file. See docs/kek.md."`
 
 	noAdminToken bool // root needs none, because it uses the Unix socket
 }

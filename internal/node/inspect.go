@@ -64,15 +64,16 @@ func describeSnapshot(st state.State) string {
 // contents.
 type InspectBackupCmd struct {
 	IdentityFlag
-	File       string        `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
-	KEK        string        `name:"kek" xor:"kek" type:"existingfile" placeholder:"FILE" help:"Try whether this key-encryption key opens the private keys in the backup (default: that in the recovery file, if --identity is one)."`
-	KEKCommand string        `name:"kek-command" xor:"kek" placeholder:"COMMAND" help:"Like --kek, with the key that this program prints."`
-	MaxAge     time.Duration `placeholder:"30h" help:"Fail if the backup is older."`
+	File       string        `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
+	KEK        string        `name:"kek" xor:"kek" type:"existingfile" placeholder:"FILE" help:"Verify that the key-encryption key in this file decrypts the backup's private keys (default: the key in the recovery file, if --identity names one)."`
+	KEKCommand string        `name:"kek-command" xor:"kek" placeholder:"COMMAND" help:"Like --kek, but read the key from this program's output."`
+	MaxAge     time.Duration `placeholder:"30h" help:"Fail if the backup is older than this duration."`
 }
 
 func (InspectBackupCmd) Help() string {
-	return `Reads and checks the whole file. It needs no node, and no access to one. If the backup cannot be opened, is damaged or too
-old, the exit status is 1. So a cron job on the machine that has the private key can watch the backups:
+	return `Reads and verifies the entire file, without access to a node. The exit status is 1 if the backup
+cannot be decrypted, is corrupt or is too old, so you can monitor backups with a cron job on the
+machine that holds the private key:
 
     authd backup check authd-2026-11-21.snapshot
     authd backup check /srv/authd-backups --identity backup.key --kek kek --max-age 30h

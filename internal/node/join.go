@@ -23,13 +23,13 @@ import (
 
 // JoinCmd adds this machine to an existing cluster, and writes the files that "authd serve" needs.
 type JoinCmd struct {
-	Peer       string   `arg:"" placeholder:"ADDRESS" help:"The node that printed the line."`
-	Token      string   `arg:"" placeholder:"TOKEN" help:"The secret part of the line; - reads standard input."`
-	KEK        string   `name:"kek" type:"existingfile" placeholder:"FILE" help:"The cluster's key-encryption key, if you carry it yourself."`
-	KEKCommand string   `name:"kek-command" placeholder:"COMMAND" help:"A program that prints the key-encryption key, with its arguments, separated by spaces. The key is then written to no file: docs/kek.md."`
-	DNS        []string `name:"dns" placeholder:"IP:PORT" help:"Addresses to answer DNS on (default: port 53 on all addresses, or only on the public one if another program needs port 53)."`
-	API        string   `name:"api" placeholder:"IP" help:"Address of the API (default: the first IP address of authd node add --api, or else that of the node)."`
-	APIPort    uint16   `name:"api-port" default:"8301" help:"Port of the API, over TLS (default: ${default})."`
+	Peer       string   `arg:"" placeholder:"ADDRESS" help:"Address of the node that printed the join command."`
+	Token      string   `arg:"" placeholder:"TOKEN" help:"Join token, or - for standard input."`
+	KEK        string   `name:"kek" type:"existingfile" placeholder:"FILE" help:"File with the cluster's key-encryption key, if you copied it to this machine yourself."`
+	KEKCommand string   `name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, followed by its space-separated arguments. The key is then not written to a file. See docs/kek.md."`
+	DNS        []string `name:"dns" placeholder:"IP:PORT" help:"Addresses on which to serve DNS (default: port 53 on all addresses, or only on the public address if another program uses port 53)."`
+	API        string   `name:"api" placeholder:"IP" help:"IP address of the API (default: the first IP address given to \"authd node add --api\", otherwise the node's address)."`
+	APIPort    uint16   `name:"api-port" default:"8301" help:"TLS port of the API (default: ${default})."`
 	Dir        string   `default:"/etc/authd-dns" help:"Directory for the node's files (default: ${default})."`
 	DataDir    string   `default:"/var/lib/authd-dns" help:"Data directory (default: ${default})."`
 }

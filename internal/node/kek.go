@@ -12,12 +12,12 @@ import (
 
 // AddKEKCmd implements "authd kek add", which appends a new version to a KEK file.
 type AddKEKCmd struct {
-	File string `arg:"" type:"path" help:"The key-encryption key file of a node (keys.kek_file)."`
+	File string `arg:"" type:"path" help:"Path of a node's key-encryption key file (keys.kek_file)."`
 }
 
 func (AddKEKCmd) Help() string {
-	return `Adds a line to the file. Running nodes reload the file automatically. The new key is used only after
-"authd kek rotate".
+	return `Appends a new key to the file, which you must then copy to every node. Running nodes reload the file
+automatically. The new key is not used until you run "authd kek rotate".
 
     authd kek add /etc/authd-dns/kek
 `

@@ -17,23 +17,23 @@ import (
 // RecoverCmd implements "authd node recover", the last resort after a permanent loss of quorum. It
 // turns one surviving node into a new single-node cluster.
 type RecoverCmd struct {
-	Config   string `required:"" type:"path" placeholder:"FILE" help:"The node's configuration file. The node must be stopped."`
-	Reason   string `help:"What happened to the disks of the other nodes, for the audit. The command asks if you leave it out."`
-	DNSMoved bool   `name:"dns-moved" help:"Something other than the old nodes answers at the name servers' addresses."`
-	Yes      bool   `help:"Do not ask."`
+	Config   string `required:"" type:"path" placeholder:"FILE" help:"Path of the node's configuration file. The node must be stopped."`
+	Reason   string `help:"How the other nodes' disks were destroyed, for the audit log. The command prompts for it if omitted."`
+	DNSMoved bool   `name:"dns-moved" help:"Confirm that servers other than the old nodes now answer at the name servers' addresses."`
+	Yes      bool   `help:"Skip confirmation prompts."`
 }
 
 func (RecoverCmd) Help() string {
-	return `Use this if a majority of the nodes is permanently lost, and one is left. It makes a new cluster from that
-node's disk. What other nodes confirmed and this one never received is lost. The command asks before it
-changes anything.
+	return `Use this command if a majority of the nodes is permanently lost and one node survives. It creates a
+new cluster from that node's disk. Committed changes that never reached this node are lost. The
+command asks for confirmation before it makes changes.
 
-First destroy the disks of the other nodes. If most of them still run somewhere, they are a second cluster
-with other keys, and customers' mail will fail. So you must state that the disks are destroyed. The command
-stops if it can reach one of the old nodes, or if anything still answers at the name servers' addresses. If
-only the network is broken, repair it instead.
+First destroy the other nodes' disks. If a majority of those nodes is still running, they form a
+second cluster with different keys, and customers' mail will fail. You must therefore confirm that
+the disks are destroyed. The command aborts if it can reach an old node, or if anything still
+answers at the name servers' addresses. If only the network has failed, repair it instead.
 
-Afterwards add new nodes with authd node add.
+Afterwards, add new nodes with "authd node add".
 
     systemctl stop authd-dns
     authd node recover --config /etc/authd-dns/authd.toml --reason "disks of node-1 and node-2 shredded"

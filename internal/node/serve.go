@@ -31,26 +31,27 @@ import (
 
 // ServeCmd implements "authd serve", which runs one node.
 type ServeCmd struct {
-	Config string `required:"" type:"path" placeholder:"FILE" help:"The node's configuration file."`
-	Check  bool   `help:"Only check the file, the files that it names, and whether this program can read the node's data."`
+	Config string `required:"" type:"path" placeholder:"FILE" help:"Path of the node's configuration file."`
+	Check  bool   `help:"Validate the configuration and the files that it references, check that this release can read the node's data, and exit."`
 	// StaleOK is meant for the last surviving node, if its disk is damaged.
-	StaleOK bool `name:"stale-ok" help:"Answer DNS even if the disk has lost changes. Use it only if no other node is left."`
+	StaleOK bool `name:"stale-ok" help:"Serve DNS even if the disk has lost changes. Use this only if no other node remains."`
 	// TakeOver is meant for supervisors. Operators send SIGHUP instead.
-	TakeOver bool `help:"Take over from the process that runs this node, without losing a query."`
+	TakeOver bool `help:"Take over from the running process of this node without dropping queries."`
 	// SupervisorFD is used by authd dev, which starts successors itself to keep track of its
 	// children.
-	SupervisorFD int `name:"ask-fd" hidden:"" help:"Descriptor on which to ask for a successor."`
+	SupervisorFD int `name:"ask-fd" hidden:"" help:"File descriptor on which to request a successor process."`
 }
 
 func (ServeCmd) Help() string {
-	return `The node answers DNS as soon as it has the data of the other nodes, or at once if no other node replies. It needs
-no leader. Only a new node, and one whose disk has lost changes, wait until they have the data of the others.
-Until the node answers, /ready of its API says what it waits for.
+	return `The node serves DNS as soon as it has caught up with the other nodes, or immediately if none is
+reachable. It does not need a leader. Only a new node, or one whose disk has lost changes, must wait
+for data from the others. Until it serves DNS, the API's /ready endpoint reports the reason.
 
-    SIGTERM, SIGINT    stop the node: it hands leadership over, and finishes running requests
-    SIGHUP             start the program that is on the disk now, and hand over to it. No query is lost.
-                       While both run, they need twice the memory.
-                       If the configuration has a mistake, this process goes on, and /ready says so.
+    SIGTERM, SIGINT    Transfer leadership, finish requests in progress, and stop.
+    SIGHUP             Start the installed binary and hand over to it without dropping
+                       queries. Memory use doubles while both processes run. If the
+                       configuration is invalid, the old process keeps running and
+                       /ready reports the error.
 
 Examples:
 
