@@ -106,8 +106,8 @@ type domainEventQueue struct {
 	// numEarlyRetries counts how often the backoff was cut short because the receiver accepted
 	// another event. If it rejects this event every time, the event itself is the cause.
 	numEarlyRetries int
-	// notBefore is the end of the receiver's Retry-After. Unlike the backoff, it is never cut
-	// short.
+	// notBefore is the end of the receiver's Retry-After. Unlike the backoff, it is cut short only
+	// while the webhook is at maxQueuedEventsPerWebhook.
 	notBefore time.Time
 }
 
@@ -172,9 +172,8 @@ func (e *webhookEndpoint) deliveredThroughSeq() uint64 {
 	return e.queuedThroughSeq
 }
 
-// dueDeliveries returns the deliveries to start now, and counts them as in flight. The
-// wakeTimeByWebhook result is when more may be due, or zero if that takes a new event or a finished
-// delivery.
+// dueDeliveries returns the deliveries to start now, and counts them as in flight. The wakeAt
+// result is when more may be due, or zero if that takes a new event or a finished delivery.
 func (e *webhookEndpoint) dueDeliveries(st state.State, now time.Time) (list []WebhookDelivery, wakeAt time.Time) {
 	if e.disableReason != "" {
 		return nil, wakeAt
@@ -275,10 +274,15 @@ func (e *webhookEndpoint) nextQueue(now time.Time) (id state.ID, best *domainEve
 		return id, nil, wakeAt
 	}
 	for domain, q := range e.queuesByDomain {
+		notBefore := q.notBefore
+		if limit := q.lastFailureAt.Add(maxWholeWebhookRetryAfter); e.numQueued >= maxQueuedEventsPerWebhook && limit.Before(notBefore) {
+			// No more events are read until some are delivered, so this queue delays all domains.
+			notBefore = limit
+		}
 		switch {
 		case q.inFlight:
-		case now.Before(q.notBefore):
-			wakeAt = earlierNonZero(wakeAt, q.notBefore)
+		case now.Before(notBefore):
+			wakeAt = earlierNonZero(wakeAt, notBefore)
 		case !e.isDown() && now.Before(q.nextAttemptAt()):
 			wakeAt = earlierNonZero(wakeAt, q.nextAttemptAt())
 		case best == nil, e.isDown() && q.lastFailureAt.Before(best.lastFailureAt), (!e.isDown() || q.lastFailureAt.Equal(best.lastFailureAt)) && q.eventSeqs[0] < best.eventSeqs[0]:
@@ -346,6 +350,7 @@ func (e *webhookEndpoint) handleSuccess(d *WebhookDelivery, now time.Time) {
 		return
 	}
 	e.deliveredSeq = max(e.deliveredSeq, d.Event.Seq)
+	d.queue.notBefore = time.Time{}
 	e.dequeue(d)
 }
 

@@ -177,6 +177,28 @@ func TestRetryAfterIsNotCutShort(t *testing.T) {
 	}
 }
 
+// Events that wait for Retry-After must not use up the webhook's queue limit for long, because no
+// event of any domain is read until there is room.
+func TestRetryAfterDoesNotStallFullWebhook(t *testing.T) {
+	f := newWebhookFixture(t, "tenant.*")
+	f.emitEvents(1)
+	first := f.takeDueDeliveries()[0]
+	f.applyResult(&first, WebhookDeliveryResult{Status: 429, RetryAfter: time.Hour}, f.now, true)
+	f.emitEvents(maxQueuedEventsPerWebhook + 10)
+	f.fillQueues(f.node.State())
+	end := f.now.Add(maxWholeWebhookRetryAfter)
+	if _, q, wakeAt := f.nextQueue(end.Add(-time.Second)); q != nil || !wakeAt.Equal(end) {
+		t.Errorf("nextQueue() within the first minute: ready = %t, wakeAt = %s; want false, %s", q != nil, wakeAt, end)
+	}
+	f.now = end
+	for list := f.takeDueDeliveries(); len(list) > 0; list = f.takeDueDeliveries() {
+		f.respond(list[0], 204)
+	}
+	if head, _ := f.node.State().AuditLog().Head(); f.deliveredThroughSeq() != head {
+		t.Errorf("deliveredThroughSeq() after a minute = %d, want %d", f.deliveredThroughSeq(), head)
+	}
+}
+
 // A delivery that was held back by rate limiting is not the receiver's fault, so it is retried
 // promptly however often that happens.
 func TestRateLimitedDeliveryIsNotAFailure(t *testing.T) {
