@@ -99,21 +99,42 @@ func (c *Client) ChangeSettings(ctx context.Context, s SettingsChange, options .
 	return doWrite[Settings](ctx, c, http.MethodPatch, v1Path("cluster", "settings"), s, options)
 }
 
+// KEKVersionHeader is the response header that holds the oldest version of the key-encryption key
+// that a snapshot needs.
+const KEKVersionHeader = "Authd-Kek-Version"
+
+// A SnapshotReader reads a snapshot from a node.
+type SnapshotReader struct {
+	io.ReadCloser
+	// KEKVersion is the oldest version of the key-encryption key that the snapshot needs, or 0 if
+	// that is unknown.
+	KEKVersion uint16
+}
+
 // SaveSnapshot streams a snapshot of the cluster's state, in the format that
 // [Client.RestoreSnapshot] accepts. The caller must close the reader. The snapshot is complete only
 // if it was read to EOF without an error.
-func (c *Client) SaveSnapshot(ctx context.Context) (io.ReadCloser, error) {
+func (c *Client) SaveSnapshot(ctx context.Context) (*SnapshotReader, error) {
 	r, err := c.openStream(ctx, newRequest(http.MethodGet, v1Path("cluster", "snapshot")))
 	if err != nil {
 		return nil, err
 	}
-	return r.Body, nil
+	snapshot := &SnapshotReader{ReadCloser: r.Body}
+	if version, err := strconv.ParseUint(r.Header.Get(KEKVersionHeader), 10, 16); err == nil {
+		snapshot.KEKVersion = uint16(version)
+	}
+	return snapshot, nil
 }
 
 // RecordSnapshotSaved tells the cluster that a complete snapshot has been stored. The cluster
-// reports an [Issue] when the latest such backup is too old.
-func (c *Client) RecordSnapshotSaved(ctx context.Context) error {
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, v1Path("cluster", "snapshot", "saved"), nil)
+// reports an [Issue] when the latest such backup is too old, or needs a key-encryption key that was
+// replaced. kekVersion is the snapshot's [SnapshotReader.KEKVersion].
+func (c *Client) RecordSnapshotSaved(ctx context.Context, kekVersion uint16) error {
+	req := newRequest(http.MethodPost, v1Path("cluster", "snapshot", "saved"))
+	if kekVersion != 0 {
+		req.query.Set("kek_version", strconv.Itoa(int(kekVersion)))
+	}
+	_, err := doJSON[struct{}](ctx, c, req, nil)
 	return err
 }
 

@@ -394,6 +394,8 @@ func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.T
 		list = append(list, issue)
 	case now.Sub(last.LastBackupAt) >= maxBackupAge:
 		list = append(list, newIssuef("backup", "", last.LastBackupAt.Add(maxBackupAge).Unix(), "the last backup is from %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
+	case last.OldestBackupKEKVersion == 0 && st.KEKVersion() != 0:
+		list = append(list, newIssuef("backup_key", "", 0, "the last backup may need an earlier version of the key-encryption key, and the next one needs version %d", st.KEKVersion()))
 	case last.OldestBackupKEKVersion < st.KEKVersion():
 		list = append(list, newIssuef("backup_key", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.OldestBackupKEKVersion, st.KEKVersion()))
 	}

@@ -70,7 +70,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 			return fmt.Errorf("the backup is in %s, and was not copied: %w", c.File, err)
 		}
 	}
-	if err := s.api.RecordSnapshotSaved(s.Ctx); err != nil { // the backup is valid even if this fails
+	if err := s.api.RecordSnapshotSaved(s.Ctx, snapshot.KEKVersion); err != nil { // the backup is valid even if this fails
 		fmt.Fprintf(s.Stderr, "authd: warning: the node does not know of this backup, so it may say that the last one is old: %v\n", err)
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)

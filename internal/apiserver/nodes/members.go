@@ -14,7 +14,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -30,7 +29,7 @@ import (
 
 type clusterResponse struct{ Body api.Cluster }
 
-// An API serves the operations that manage the cluster. Its exported fields are its dependencies.
+// An API serves the operations that manage the cluster. Its fields are its dependencies.
 type API struct {
 	*request.Writer
 	Node                  Node // the local node
@@ -41,10 +40,6 @@ type API struct {
 	SnapshotDownloadSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
 	NodeID                string               // the ID of the local node
 	Now                   func() time.Time
-
-	// downloadKEKVersions maps a token ID to the oldest KEK version, as a uint16, that the token's
-	// last snapshot from this node needs.
-	downloadKEKVersions sync.Map
 }
 
 // Node is the subset of [cluster.Node] that this package uses. The methods are documented there.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -34,9 +35,14 @@ var _ Snapshots = (*cluster.Backups)(nil)
 
 // A BackupHistory remembers when the last backup was saved, and the oldest version of the
 // key-encryption key that the backup needs. LastBackup returns zero values if no backup is known.
+// A version of 0 means that the version is unknown.
 type BackupHistory interface {
 	RecordBackup(at time.Time, kekVersion uint16) error
 	LastBackup() (at time.Time, kekVersion uint16)
+}
+
+type snapshotSavedRequest struct {
+	KEKVersion uint16 `query:"kek_version" doc:"The value of the snapshot's Authd-Kek-Version header. Without it, the cluster assumes that the backup may need any earlier key-encryption key."`
 }
 
 func (h *API) registerSnapshots(routes *request.Routes) {
@@ -47,23 +53,20 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 		Summary: "Download a snapshot of the cluster's state",
 		Description: "Private keys in the snapshot are encrypted, so a restore also requires the key-encryption key. The snapshot ends with a seal, " +
 			"which proves during a restore that the cluster created it. A truncated download is unusable, and fails its checksum.",
-		Responses: map[string]*huma.Response{"200": {Description: "The snapshot", Content: binary}},
+		Responses: map[string]*huma.Response{"200": {Description: "The snapshot", Content: binary, Headers: map[string]*huma.Param{
+			api.KEKVersionHeader: {Description: "The oldest version of the key-encryption key that the snapshot needs.", Schema: &huma.Schema{Type: huma.TypeInteger}},
+		}}},
 	}, request.AccessBackup, h.saveSnapshot)
 	request.Register(routes, huma.Operation{
 		OperationID: "snapshot-saved", Method: http.MethodPost, Path: "/v1/cluster/snapshot/saved", Tags: tags,
 		Summary: "Confirm that a snapshot is complete and safely stored",
 		Description: "`GET /v1/wrong` reports an issue if the last confirmed snapshot is old, or requires a key-encryption key that has been " +
 			"replaced. `authd backup save` calls this operation automatically.",
-	}, request.AccessBackup, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
+	}, request.AccessBackup, func(_ context.Context, in *snapshotSavedRequest) (*struct{}, error) {
 		if h.BackupHistory == nil {
 			return nil, nil
 		}
-		req := request.FromContext(ctx)
-		version, ok := h.downloadKEKVersions.Load(req.Caller.ID)
-		if !ok {
-			version = oldestKEKVersion(req.State) // the snapshot came from another node
-		}
-		return nil, h.BackupHistory.RecordBackup(h.Now(), version.(uint16))
+		return nil, h.BackupHistory.RecordBackup(h.Now(), in.KEKVersion)
 	})
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshotSize,
@@ -105,8 +108,10 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 	h.Logger.Info("saving snapshot of the cluster state", "token", caller.ID, "from", caller.ClientAddr)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
+	// Read the version before the snapshot is taken, so that a concurrent rotation cannot make it
+	// too high.
+	w.Header().Set(api.KEKVersionHeader, strconv.Itoa(int(oldestKEKVersion(h.Replica.State()))))
 	out := w.(*request.StatusWriter)
-	kekVersion := oldestKEKVersion(h.Replica.State())
 	if _, err := h.Snapshots.Save(r.Context(), out); err != nil {
 		h.Logger.Error("cannot save snapshot", "error", err)
 		if out.Status != 0 {
@@ -115,9 +120,7 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 		}
 		w.Header().Del("Content-Disposition")
 		h.writeError(w, err)
-		return
 	}
-	h.downloadKEKVersions.Store(caller.ID, kekVersion)
 }
 
 func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {

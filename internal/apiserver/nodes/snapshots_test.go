@@ -3,7 +3,9 @@ package nodes_test
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"time"
 
@@ -27,23 +29,41 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	}
 }
 
-// The KEK can be replaced between the download and its confirmation. The backup still needs the old
-// one.
+// Between a download and its confirmation, the KEK can be replaced and another download can start.
+// The first backup still needs the old KEK.
 func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
 	env := servertest.New(t)
 	history := &fakeBackupHistory{}
 	env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
-	env.MustApply(state.SetKEK{Version: 1})
-	env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
-	env.MustApply(state.SetKEK{Version: 2})
-	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/snapshot/saved", "")
-	if history.kekVersion != 1 {
-		t.Errorf("KEK version of the first backup = %d, want 1", history.kekVersion)
+	server := httptest.NewServer(env.Handler)
+	defer server.Close()
+	client, err := api.NewClient(api.Config{Nodes: []string{server.URL}, Token: env.TokensByScope["backup"]})
+	if err != nil {
+		t.Fatal(err)
 	}
-	env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	defer client.Close()
+	versions := []uint16{1, 2}
+	var snapshots []*api.SnapshotReader
+	for _, version := range versions {
+		env.MustApply(state.SetKEK{Version: version})
+		snapshot, err := client.SaveSnapshot(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := io.Copy(io.Discard, snapshot); err != nil {
+			t.Error(err)
+		}
+		snapshot.Close()
+		snapshots = append(snapshots, snapshot)
+	}
+	for i, want := range versions {
+		if err := client.RecordSnapshotSaved(t.Context(), snapshots[i].KEKVersion); err != nil || history.kekVersion != want {
+			t.Errorf("RecordSnapshotSaved(backup %d) = %v and recorded KEK version %d, want nil and %d", i+1, err, history.kekVersion, want)
+		}
+	}
 	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/snapshot/saved", "")
-	if history.kekVersion != 2 {
-		t.Errorf("KEK version of the second backup = %d, want 2", history.kekVersion)
+	if history.kekVersion != 0 {
+		t.Errorf("KEK version after a confirmation without one = %d, want 0", history.kekVersion)
 	}
 }
 
