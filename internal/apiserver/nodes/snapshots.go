@@ -88,11 +88,14 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 	}, request.AccessAdmin, h.restoreSnapshot)
 }
 
-// oldestKEKVersion returns the oldest version of the key-encryption key that st needs.
+// oldestKEKVersion returns the oldest version of the key-encryption key that st needs, or 0 if it
+// needs none.
 func oldestKEKVersion(st state.State) uint16 {
-	oldest := st.KEKVersion()
+	oldest := st.KEKVersion() // 0 until the first rotation
 	for version := range st.SealedCountByKEK() {
-		oldest = min(oldest, version)
+		if oldest == 0 || version < oldest {
+			oldest = version
+		}
 	}
 	return oldest
 }

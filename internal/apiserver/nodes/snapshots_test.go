@@ -67,6 +67,15 @@ func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
 	}
 }
 
+func TestSnapshotKEKVersionBeforeFirstRotation(t *testing.T) {
+	env := servertest.New(t)
+	env.AddDelegatedDomain("acme", "send.a.example")
+	resp := env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	if got := resp.Header().Get(api.KEKVersionHeader); got != "1" {
+		t.Errorf("%s = %q, want 1", api.KEKVersionHeader, got)
+	}
+}
+
 type fakeBackupHistory struct {
 	savedAt    time.Time
 	kekVersion uint16
