@@ -121,10 +121,10 @@ func (c *domainRemoveCmd) removeMany(s *session) error {
 }
 
 type domainRestoreCmd struct {
-	Domains []string      `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
-	Tenant  *string       `help:"Restore the domains of this tenant."`
-	By      *string       `placeholder:"TOKEN" help:"Restore the domains that were removed with this token ID, as shown in the audit log."`
-	Within  time.Duration `placeholder:"TIME" help:"Restore the domains that were removed within this period, such as 2h."`
+	Domains []string       `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
+	Tenant  *string        `help:"Restore the domains of this tenant."`
+	By      *string        `placeholder:"TOKEN" help:"Restore the domains that were removed with this token ID, as shown in the audit log."`
+	Within  *time.Duration `placeholder:"TIME" help:"Restore the domains that were removed within this period, such as 2h."`
 }
 
 func (domainRestoreCmd) Help() string {
@@ -146,7 +146,10 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	if c.By != nil && *c.By == "" {
 		return cmdenv.Usagef("--by is empty: name a token, or omit the flag")
 	}
-	hasFilter := c.Tenant != nil || c.By != nil || c.Within > 0
+	if c.Within != nil && *c.Within <= 0 {
+		return cmdenv.Usagef("--within must be positive: give a time such as 2h, or omit the flag")
+	}
+	hasFilter := c.Tenant != nil || c.By != nil || c.Within != nil
 	if (len(c.Domains) == 0) != hasFilter {
 		return cmdenv.Usagef("name the domains, or say which with --tenant, --by and --within")
 	}
@@ -192,7 +195,7 @@ func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err er
 	}
 	deleting, err := collectAll(s.api.Domains(s.Ctx, filter))
 	for _, d := range deleting {
-		inWindow := c.Within == 0 || d.DeletionScheduledAt != nil && time.Since(*d.DeletionScheduledAt) <= c.Within
+		inWindow := c.Within == nil || d.DeletionScheduledAt != nil && time.Since(*d.DeletionScheduledAt) <= *c.Within
 		if inWindow && (c.By == nil || d.RemovedBy == *c.By) {
 			ids = append(ids, d.ID)
 		}

@@ -19,3 +19,13 @@ func TestDomainRestoreRejectsEmptyFilter(t *testing.T) {
 	run(ExitOK, "domain", "restore", "--by", "4be0643f1d98573b", "--tenant", "acme")
 	run(ExitOK, "domain", "restore", "--within", "2h")
 }
+
+func TestDomainRestoreRejectsNonPositiveWithin(t *testing.T) {
+	run := startAPI(t, servertest.New(t))
+	for _, flag := range []string{"--within=0s", "--within=-1h"} {
+		out := run(ExitUsage, "domain", "restore", "--tenant", "acme", flag)
+		if want := "--within must be positive"; !strings.Contains(out, want) {
+			t.Errorf("authd domain restore %s printed %q, want %q in it", flag, out, want)
+		}
+	}
+}
