@@ -158,9 +158,30 @@ func (ms *Members) updateMember(ctx context.Context, old, updated Member) error 
 func (ms *Members) changeConfiguration(ctx context.Context, req membershipRequest, expected *Member) error {
 	select {
 	case ms.changeSem <- struct{}{}:
-		defer func() { <-ms.changeSem }()
 	case <-time.After(raftEnqueueTimeout):
 		return classifyRaftError(raft.ErrEnqueueTimeout)
+	}
+	// Raft carries the change out even if the caller gives up, so changeSem is held until the
+	// future resolves, or the node is closed or fenced.
+	done := make(chan error, 1)
+	go func() {
+		err := ms.changeConfigurationLocked(req, expected)
+		<-ms.changeSem
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return classifyRaftError(ctx.Err())
+	}
+}
+
+// changeConfigurationLocked does the work of changeConfiguration. The caller must hold changeSem.
+func (ms *Members) changeConfigurationLocked(req membershipRequest, expected *Member) error {
+	if err := ms.nodeCtx.Err(); err != nil {
+		// The node is closing, so the previous change may still be pending.
+		return classifiedError{ErrNoLeader, err}
 	}
 	if expected != nil && !slices.Contains(ms.list(), *expected) {
 		return errMemberChanged
@@ -182,7 +203,7 @@ func (ms *Members) changeConfiguration(ctx context.Context, req membershipReques
 	default:
 		return fmt.Errorf("unknown membership operation %d; upgrade node %s", req.Op, ms.nodeID)
 	}
-	if err := ms.node.waitFuture(ctx, f); err != nil {
+	if err := ms.node.waitFuture(ms.nodeCtx, f); err != nil {
 		return classifyRaftError(err)
 	}
 	return nil

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -72,6 +73,32 @@ func TestStuckJoinIsReported(t *testing.T) {
 		}
 		sim.removeNode(leader, newID)
 		sim.wantMembershipSettled()
+	})
+}
+
+// Raft carries out a removal even if the caller gives up. Until it has, no other change may act on
+// the old configuration.
+func TestAbandonedRemovalBlocksOtherChanges(t *testing.T) {
+	runSim(t, monthScaleTuning(), func(t *testing.T, sim *simCluster) {
+		ms := sim.waitLeader().Members
+		removed := ms.listOthers()[0]
+		sim.setExpectedMember(removed.ID, false)
+		defer sim.stop(removed.ID)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := ms.changeConfiguration(ctx, membershipRequest{Op: opRemoveMember, Member: removed}, nil); !errors.Is(err, ErrOutcomeUnknown) {
+			t.Fatalf("changeConfiguration(canceled context) = %v, want %v", err, ErrOutcomeUnknown)
+		}
+		// The commit takes a round trip, and no simulated time has passed.
+		if len(ms.changeSem) == 0 {
+			t.Error("changeSem is free before the removal is committed, want it held")
+		}
+		if err := ms.updateMember(t.Context(), removed, removed); !errors.Is(err, errMemberChanged) {
+			t.Errorf("updateMember(removed node) = %v, want %v", err, errMemberChanged)
+		}
+		if len(ms.changeSem) != 0 {
+			t.Error("changeSem is held after the changes, want it free")
+		}
 	})
 }
 
