@@ -10,20 +10,20 @@ type AlignmentResult string
 
 // The values of [AlignmentResult].
 const (
-	AlignmentOwn             AlignmentResult = "own"
-	AlignmentUnknown         AlignmentResult = "unknown"
+	AlignmentOwnDomain       AlignmentResult = "own"
+	AlignmentUnknownDomain   AlignmentResult = "unknown"
 	AlignmentForeignFrom     AlignmentResult = "foreign_from"
 	AlignmentForeignMailFrom AlignmentResult = "foreign_mail_from"
 )
 
-// Alignment is the reply to GET /v1/alignment.
-type Alignment struct {
+// AlignmentResponse is the reply to GET /v1/alignment.
+type AlignmentResponse struct {
 	Result AlignmentResult `json:"result" enum:"own,unknown,foreign_from,foreign_mail_from" doc:"own: the tenant has added the From domain; send the message only with a signature. unknown: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message."`
 }
 
 // CheckAlignment asks whether tenant may send a message with the given domains in From: and in
 // MAIL FROM. mailFrom is empty for the null sender.
-func (c *Client) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (Alignment, error) {
+func (c *Client) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (AlignmentResponse, error) {
 	req := newRequest(http.MethodGet, v1Path("alignment"))
 	req.query.Set("from", from)
 	if tenant != "" {
@@ -32,5 +32,5 @@ func (c *Client) CheckAlignment(ctx context.Context, tenant, from, mailFrom stri
 	if mailFrom != "" {
 		req.query.Set("mail_from", mailFrom)
 	}
-	return doJSON[Alignment](ctx, c, req, nil)
+	return doJSON[AlignmentResponse](ctx, c, req, nil)
 }

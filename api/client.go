@@ -21,17 +21,17 @@ import (
 	"time"
 )
 
-// A Config configures a [Client].
-type Config struct {
-	// Nodes lists the API addresses of one or more nodes, such as https://192.0.2.11:8301. An
-	// address without a scheme uses HTTPS, except on loopback. An address such as
+// A ClientConfig configures a [Client].
+type ClientConfig struct {
+	// NodeAddresses lists the API addresses of one or more nodes, such as https://192.0.2.11:8301.
+	// An address without a scheme uses HTTPS, except on loopback. An address such as
 	// unix:/var/lib/authd-dns/api.sock names the socket of the local node, which needs no token.
-	Nodes []string
+	NodeAddresses []string
 	// Token is an access token.
 	Token string
-	// CA holds the PEM certificates of the authorities that the client trusts. If it is empty, the
-	// client uses the system's roots.
-	CA []byte
+	// RootCAsPEM holds the PEM certificates of the authorities that the client trusts. If it is
+	// empty, the client uses the system's roots.
+	RootCAsPEM []byte
 	// Transport, if not nil, replaces the network transport. It is for callers in the same process
 	// as the API server; see [apiserver.Handler.InProcessTransport].
 	Transport http.RoundTripper
@@ -75,7 +75,7 @@ const (
 type Client struct {
 	nodes              []*nodeEndpoint
 	preferredNodeIndex atomic.Uint32 // index in nodes of the node to try first
-	config             Config
+	config             ClientConfig
 }
 
 // ErrUnreachable indicates that the client could not connect to any node, so nothing was changed.
@@ -88,26 +88,26 @@ type nodeEndpoint struct {
 }
 
 // NewClient returns a client with the given configuration. It does not connect to any node yet.
-func NewClient(c Config) (*Client, error) {
+func NewClient(c ClientConfig) (*Client, error) {
 	if c.RetryTimeout == 0 {
 		c.RetryTimeout = defaultRetryTimeout
 	}
 	if c.UserAgent == "" {
 		c.UserAgent = "authd-client"
 	}
-	if len(c.Nodes) == 0 {
+	if len(c.NodeAddresses) == 0 {
 		return nil, errors.New("create client: no node address")
 	}
 	var tlsConfig *tls.Config
-	if len(c.CA) > 0 {
+	if len(c.RootCAsPEM) > 0 {
 		pool := x509.NewCertPool()
-		if !pool.AppendCertsFromPEM(c.CA) {
+		if !pool.AppendCertsFromPEM(c.RootCAsPEM) {
 			return nil, errors.New("create client: CA contains no PEM certificate")
 		}
 		tlsConfig = &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
 	}
 	client := &Client{config: c}
-	for _, address := range c.Nodes {
+	for _, address := range c.NodeAddresses {
 		e, err := newNodeEndpoint(address, tlsConfig)
 		if err != nil {
 			return nil, err
@@ -164,11 +164,11 @@ func (c *Client) Close() {
 	}
 }
 
-// An Option modifies a single request.
-type Option func(*request)
+// A RequestOption modifies a single request.
+type RequestOption func(*request)
 
 // WithReason sets the reason for a change, which is stored in the audit log.
-func WithReason(reason string) Option {
+func WithReason(reason string) RequestOption {
 	return func(r *request) {
 		if reason != "" {
 			r.query.Set("reason", reason)
@@ -177,7 +177,7 @@ func WithReason(reason string) Option {
 }
 
 // WithLanguage sets the language, such as "de", of text for customers in the response.
-func WithLanguage(tag string) Option {
+func WithLanguage(tag string) RequestOption {
 	return func(r *request) {
 		if tag != "" {
 			r.query.Set("language", tag)
@@ -187,14 +187,16 @@ func WithLanguage(tag string) Option {
 
 // WaitForPropagation makes a write return only after all serving nodes answer DNS queries with the
 // change.
-func WaitForPropagation() Option { return func(r *request) { r.query.Set("wait", "served") } }
+func WaitForPropagation() RequestOption { return func(r *request) { r.query.Set("wait", "served") } }
 
 // IfUnchanged makes a write conditional on the object still having the given ETag. If the object
 // has changed, the error is a [*Problem] with [CodePreconditionFailed].
-func IfUnchanged(etag string) Option { return func(r *request) { r.header.Set("If-Match", etag) } }
+func IfUnchanged(etag string) RequestOption {
+	return func(r *request) { r.header.Set("If-Match", etag) }
+}
 
 // IfAbsent makes a write conditional on the object not existing yet.
-func IfAbsent() Option { return func(r *request) { r.header.Set("If-None-Match", "*") } }
+func IfAbsent() RequestOption { return func(r *request) { r.header.Set("If-None-Match", "*") } }
 
 const idempotencyKeyHeader = "Idempotency-Key"
 
@@ -219,7 +221,7 @@ func newRequest(method, path string) *request {
 
 // newWriteRequest returns a request for a write that goes through the replicated log. It has an
 // idempotency key, so it can be retried, and it can wait for propagation.
-func (c *Client) newWriteRequest(method, path string, body any, options []Option) (*request, error) {
+func (c *Client) newWriteRequest(method, path string, body any, options []RequestOption) (*request, error) {
 	req := newRequest(method, path)
 	req.idempotent = true
 	req.header.Set(idempotencyKeyHeader, rand.Text())
@@ -231,7 +233,7 @@ func (c *Client) newWriteRequest(method, path string, body any, options []Option
 }
 
 // setBodyAndOptions encodes body as JSON, unless it is nil, and applies the options to r.
-func (r *request) setBodyAndOptions(body any, options []Option) error {
+func (r *request) setBodyAndOptions(body any, options []RequestOption) error {
 	if body != nil {
 		data, err := json.Marshal(body)
 		if err != nil {
@@ -263,14 +265,14 @@ func doGet[T any](ctx context.Context, c *Client, path string) (T, error) {
 }
 
 // doWrite sends a replicated write and decodes the response.
-func doWrite[T any](ctx context.Context, c *Client, method, path string, body any, options []Option) (T, error) {
+func doWrite[T any](ctx context.Context, c *Client, method, path string, body any, options []RequestOption) (T, error) {
 	req, err := c.newWriteRequest(method, path, body, options)
 	return doJSONWithConfirm[T](ctx, c, req, err)
 }
 
 // doControlRequest sends a request that is not a single replicated command, such as a membership
 // change. It has no idempotency key, so it is not retried if a node may have carried it out.
-func doControlRequest[T any](ctx context.Context, c *Client, method, path string, body any, options ...Option) (T, error) {
+func doControlRequest[T any](ctx context.Context, c *Client, method, path string, body any, options ...RequestOption) (T, error) {
 	req := newRequest(method, path)
 	return doJSON[T](ctx, c, req, req.setBodyAndOptions(body, options))
 }
@@ -397,7 +399,7 @@ func readProblem(r *http.Response) error {
 	}
 	if json.Unmarshal(data, &vault) == nil && vault.Errors != nil {
 		p.Detail = strings.Join(vault.Errors, "; ")
-		if code, _, _ := strings.Cut(p.Detail, ": "); code == CodeNoSigner || code == CodeNoSender {
+		if code, _, _ := strings.Cut(p.Detail, ": "); code == CodeNoSigningDomain || code == CodeSendingTenantRequired {
 			p.Code = code
 		}
 	} else if problems := joinHealthProblems(data); problems != "" {
@@ -422,5 +424,5 @@ func joinHealthProblems(data []byte) string {
 	if json.Unmarshal(data, &h) != nil {
 		return ""
 	}
-	return strings.Join(h.Problems, "; ")
+	return strings.Join(h.NotReadyCodes, "; ")
 }

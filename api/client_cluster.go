@@ -27,28 +27,28 @@ func (c *Client) Cluster(ctx context.Context) (Cluster, error) {
 }
 
 // InviteNode creates a join token for a new node.
-func (c *Client) InviteNode(ctx context.Context, n NewInvitation, options ...Option) (CreatedInvitation, error) {
+func (c *Client) InviteNode(ctx context.Context, n InviteNodeRequest, options ...RequestOption) (CreatedInvitation, error) {
 	return doControlRequest[CreatedInvitation](ctx, c, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
 }
 
 // AddNode adds a node that already has a certificate to the cluster.
-func (c *Client) AddNode(ctx context.Context, n NewMember, options ...Option) (Cluster, error) {
+func (c *Client) AddNode(ctx context.Context, n AddNodeRequest, options ...RequestOption) (Cluster, error) {
 	return doControlRequest[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "nodes"), n, options...)
 }
 
 // RemoveNode removes a node from the cluster.
-func (c *Client) RemoveNode(ctx context.Context, id string, options ...Option) (Cluster, error) {
+func (c *Client) RemoveNode(ctx context.Context, id string, options ...RequestOption) (Cluster, error) {
 	return doControlRequest[Cluster](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
 }
 
 // MarkNodeDown declares that a node receives no DNS queries, so that changes do not wait for it. It
 // requires [WithReason].
-func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...Option) (Cluster, error) {
-	return doControlRequest[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{Down: true}, options...)
+func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...RequestOption) (Cluster, error) {
+	return doControlRequest[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{MarkedDown: true}, options...)
 }
 
 // MarkNodeUp reverses [Client.MarkNodeDown].
-func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...Option) (Cluster, error) {
+func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...RequestOption) (Cluster, error) {
 	return doControlRequest[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{}, options...)
 }
 
@@ -63,18 +63,18 @@ func (c *Client) CheckConsistency(ctx context.Context) (ConsistencyCheck, error)
 }
 
 // SetClusterCA replaces the CA that issues the nodes' certificates.
-func (c *Client) SetClusterCA(ctx context.Context, a ClusterCA, options ...Option) error {
+func (c *Client) SetClusterCA(ctx context.Context, a ClusterCA, options ...RequestOption) error {
 	_, err := doControlRequest[struct{}](ctx, c, http.MethodPut, v1Path("cluster", "authority"), a, options...)
 	return err
 }
 
-// KEK reports which versions of the key-encryption key seal the stored private keys.
-func (c *Client) KEK(ctx context.Context) (KEKStatus, error) {
+// KEKStatus reports which versions of the key-encryption key seal the stored private keys.
+func (c *Client) KEKStatus(ctx context.Context) (KEKStatus, error) {
 	return doGet[KEKStatus](ctx, c, v1Path("cluster", "kek"))
 }
 
 // RotateKEK reseals all private keys under another version of the key-encryption key.
-func (c *Client) RotateKEK(ctx context.Context, k KEKRotation, options ...Option) (KEKStatus, error) {
+func (c *Client) RotateKEK(ctx context.Context, k RotateKEKRequest, options ...RequestOption) (KEKStatus, error) {
 	return doControlRequest[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)
 }
 
@@ -85,7 +85,7 @@ func (c *Client) StorageVersion(ctx context.Context) (StorageVersion, error) {
 }
 
 // ChangeStorageVersion raises, pins or unpins the storage version.
-func (c *Client) ChangeStorageVersion(ctx context.Context, change StorageVersionChange, options ...Option) (StorageVersion, error) {
+func (c *Client) ChangeStorageVersion(ctx context.Context, change StorageVersionChange, options ...RequestOption) (StorageVersion, error) {
 	return doControlRequest[StorageVersion](ctx, c, http.MethodPatch, v1Path("cluster", "storage-version"), change, options...)
 }
 
@@ -95,7 +95,7 @@ func (c *Client) Settings(ctx context.Context) (Settings, error) {
 }
 
 // ChangeSettings updates the cluster-wide settings that are not nil in s.
-func (c *Client) ChangeSettings(ctx context.Context, s SettingsChange, options ...Option) (Settings, error) {
+func (c *Client) ChangeSettings(ctx context.Context, s SettingsChange, options ...RequestOption) (Settings, error) {
 	return doWrite[Settings](ctx, c, http.MethodPatch, v1Path("cluster", "settings"), s, options)
 }
 
@@ -159,9 +159,9 @@ func (c *Client) openStream(ctx context.Context, req *request) (*http.Response, 
 	return withRetries(ctx, c, req, func(n *nodeEndpoint) (*http.Response, error) { return c.send(ctx, n, req) })
 }
 
-// Audit returns one page of the audit log, starting after the event with sequence number after. If
-// after is negative, it starts with the oldest retained event.
-func (c *Client) Audit(ctx context.Context, f AuditFilter, after int64, limit int) (AuditPage, error) {
+// AuditEvents returns one page of the audit log, starting after the event with sequence number
+// after. If after is negative, it starts with the oldest retained event.
+func (c *Client) AuditEvents(ctx context.Context, f AuditFilter, after int64, limit int) (AuditPage, error) {
 	req := f.toRequest(limit)
 	if after >= 0 {
 		req.query.Set("after", strconv.FormatInt(after, 10))
@@ -176,19 +176,19 @@ func (c *Client) KeyAccessLogs(ctx context.Context) (KeyAccessLogList, error) {
 
 // Events streams the events that follow sequence number after, or only new events if after is
 // negative. When a connection ends, it reconnects to any node and resumes, so no event is lost or
-// repeated. The stream ends with an error if no node responds within [Config.RetryTimeout], or with
-// [CodeGone] if the next event is no longer retained.
+// repeated. The stream ends with an error if no node responds within [ClientConfig.RetryTimeout],
+// or with [CodeGone] if the next event is no longer retained.
 func (c *Client) Events(ctx context.Context, after int64) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		if after < 0 {
 			// Find the current position first. Without one, events that occur during a reconnection
 			// would be lost.
-			page, err := c.Audit(ctx, AuditFilter{}, -1, 1)
+			page, err := c.AuditEvents(ctx, AuditFilter{}, -1, 1)
 			if err != nil {
 				yield(Event{}, err)
 				return
 			}
-			after = int64(page.Last)
+			after = int64(page.NewestSeq)
 		}
 		for {
 			req := newRequest(http.MethodGet, v1Path("events"))

@@ -10,30 +10,31 @@ import (
 )
 
 // The methods in this file accept a domain's name or its ID. If several tenants have added the same
-// name, they return [CodeAmbiguous], and the caller must use the ID.
+// name, they return [CodeAmbiguousDomain], and the caller must use the ID.
 
 // AddDomain adds a customer's domain, and creates its tenant if necessary. The result contains the
 // setup link and the records that the customer must add. Repeating the call returns the same domain
 // with a new link.
-func (c *Client) AddDomain(ctx context.Context, d NewDomain, options ...Option) (AddedDomain, error) {
-	return doWrite[AddedDomain](ctx, c, http.MethodPost, v1Path("domains"), d, options)
+func (c *Client) AddDomain(ctx context.Context, d NewDomain, options ...RequestOption) (AddDomainResponse, error) {
+	return doWrite[AddDomainResponse](ctx, c, http.MethodPost, v1Path("domains"), d, options)
 }
 
 // Domain returns the domain with the given name or ID.
-func (c *Client) Domain(ctx context.Context, domain string, options ...Option) (Domain, error) {
+func (c *Client) Domain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain))
 	return doJSON[Domain](ctx, c, req, req.setBodyAndOptions(nil, options))
 }
 
 // WithPublicKeys makes [Client.Domain] include the public keys.
-func WithPublicKeys() Option { return func(r *request) { r.query.Set("keys", "true") } }
+func WithPublicKeys() RequestOption { return func(r *request) { r.query.Set("keys", "true") } }
 
 // A DomainFilter selects domains for a list. Fields with zero values are ignored.
 type DomainFilter struct {
 	Tenant, Pool string
 	State        DomainState
-	// Incomplete selects verified domains whose DNS lacks a record that a future key needs.
-	Incomplete bool
+	// MissingFutureKeyRecord selects verified domains whose DNS lacks a record that a future key
+	// needs.
+	MissingFutureKeyRecord bool
 	// Misconfigured selects pending domains whose customer has added incorrect records.
 	Misconfigured bool
 	// NeedsTXTKey selects verified domains whose customer publishes keys as TXT records and has not
@@ -43,8 +44,8 @@ type DomainFilter struct {
 	NeedsAttention bool
 	// DKIMFailing selects domains whose mail fails at a receiver where it used to pass.
 	DKIMFailing bool
-	// Compromised selects domains with a compromised key whose signatures still verify.
-	Compromised bool
+	// HasCompromisedKey selects domains with a compromised key whose signatures still verify.
+	HasCompromisedKey bool
 	// PendingBefore selects domains that have been pending since before this time.
 	PendingBefore time.Time
 	// IncludeDNSChecks adds the last DNS check and the mail status to each domain.
@@ -53,7 +54,7 @@ type DomainFilter struct {
 
 func (f DomainFilter) query() url.Values {
 	q := url.Values{"tenant": {f.Tenant}, "pool": {f.Pool}, "state": {string(f.State)}}
-	if f.Incomplete {
+	if f.MissingFutureKeyRecord {
 		q.Set("incomplete", "true")
 	}
 	if f.NeedsTXTKey {
@@ -68,7 +69,7 @@ func (f DomainFilter) query() url.Values {
 	if f.DKIMFailing {
 		q.Set("mail_fails", "true")
 	}
-	if f.Compromised {
+	if f.HasCompromisedKey {
 		q.Set("compromised", "true")
 	}
 	if f.Misconfigured {
@@ -86,69 +87,69 @@ func (c *Client) Domains(ctx context.Context, f DomainFilter) iter.Seq2[Domain, 
 }
 
 // ChangeDomain updates the fields of a domain that are not nil in p.
-func (c *Client) ChangeDomain(ctx context.Context, domain string, p DomainPatch, options ...Option) (Domain, error) {
+func (c *Client) ChangeDomain(ctx context.Context, domain string, p DomainPatch, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodPatch, v1Path("domains", domain), p, options)
 }
 
 // RemoveDomain schedules a domain for deletion. The domain stops signing immediately and can be
 // restored for 16 days.
-func (c *Client) RemoveDomain(ctx context.Context, domain string, options ...Option) (Domain, error) {
+func (c *Client) RemoveDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
 }
 
 // WithConfirmCount confirms how many domains the caller intends to remove in a row. Without it, a
 // token may remove 100 domains per hour, and further removals fail with [CodeConfirmCountRequired].
-func WithConfirmCount(domains int) Option {
+func WithConfirmCount(domains int) RequestOption {
 	return func(r *request) { r.query.Set("removes", strconv.Itoa(domains)) }
 }
 
 // RemoveDomainNow deletes a domain immediately and permanently. It requires an admin token and a
 // reason.
-func (c *Client) RemoveDomainNow(ctx context.Context, domain, reason string, options ...Option) error {
+func (c *Client) RemoveDomainNow(ctx context.Context, domain, reason string, options ...RequestOption) error {
 	options = append(options, WithReason(reason), func(r *request) { r.query.Set("now", "true") })
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
 	return err
 }
 
 // RestoreDomain cancels the scheduled deletion of a domain.
-func (c *Client) RestoreDomain(ctx context.Context, domain string, options ...Option) (Domain, error) {
+func (c *Client) RestoreDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "restore"), nil, options)
 }
 
 // TransferDomain transfers a domain to another tenant. It requires an admin token.
-func (c *Client) TransferDomain(ctx context.Context, domain, tenant string, options ...Option) (Domain, error) {
+func (c *Client) TransferDomain(ctx context.Context, domain, tenant string, options ...RequestOption) (Domain, error) {
 	return c.ChangeDomain(ctx, domain, DomainPatch{Tenant: &tenant}, options...)
 }
 
 // VerifyDomain immediately queries the customer's name servers for the domain's required records.
-func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...Option) (VerificationResult, error) {
+func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...RequestOption) (VerificationResult, error) {
 	return doWrite[VerificationResult](ctx, c, http.MethodPost, v1Path("domains", domain, "verify"), nil, options)
 }
 
 // ConfirmMissingRecords confirms that the records of many domains are really gone, so that the
 // leader applies the DNS check results that it has held back. It requires an admin token.
-func (c *Client) ConfirmMissingRecords(ctx context.Context, options ...Option) (ConfirmMissingResponse, error) {
-	return doWrite[ConfirmMissingResponse](ctx, c, http.MethodPost, v1Path("dns-checks", "confirm"), nil, options)
+func (c *Client) ConfirmMissingRecords(ctx context.Context, options ...RequestOption) (ConfirmMissingRecordsResponse, error) {
+	return doWrite[ConfirmMissingRecordsResponse](ctx, c, http.MethodPost, v1Path("dns-checks", "confirm"), nil, options)
 }
 
 // DomainTimeline returns the history of a domain and its keys.
-func (c *Client) DomainTimeline(ctx context.Context, domain string) (Timeline, error) {
-	return doGet[Timeline](ctx, c, v1Path("domains", domain, "timeline"))
+func (c *Client) DomainTimeline(ctx context.Context, domain string) (DomainTimeline, error) {
+	return doGet[DomainTimeline](ctx, c, v1Path("domains", domain, "timeline"))
 }
 
-// Import adds many domains in one request. It skips domains that already exist.
-func (c *Client) Import(ctx context.Context, in ImportRequest, options ...Option) (ImportResponse, error) {
+// ImportDomains adds many domains in one request. It skips domains that already exist.
+func (c *Client) ImportDomains(ctx context.Context, in ImportRequest, options ...RequestOption) (ImportResponse, error) {
 	req, err := c.newWriteRequest(http.MethodPost, v1Path("import"), in, options)
 	req.timeout = bulkRequestTimeout
 	return doJSON[ImportResponse](ctx, c, req, err)
 }
 
-// RecoverIDs looks up the former IDs of domains in their customers' DNS, for use after all data has
-// been lost.
-func (c *Client) RecoverIDs(ctx context.Context, in ImportRequest) (RecoveredIDList, error) {
+// RecoverDomainIDs looks up the former IDs of domains in their customers' DNS, for use after all
+// data has been lost.
+func (c *Client) RecoverDomainIDs(ctx context.Context, in ImportRequest) (RecoveredDomainIDList, error) {
 	req := newRequest(http.MethodPost, v1Path("import", "ids"))
 	req.idempotent, req.timeout = true, bulkRequestTimeout // the request changes nothing
-	return doJSON[RecoveredIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
+	return doJSON[RecoveredDomainIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
 }
 
 // A RecordOwner identifies the platform zone or delegated domain that a record operation applies
@@ -189,25 +190,25 @@ func (c *Client) Record(ctx context.Context, owner RecordOwner, name, recordType
 
 // ReplaceAllTypes makes [Client.SetRecord] atomically remove the records of all other types at the
 // name.
-func ReplaceAllTypes() Option { return func(r *request) { r.query.Set("only", "true") } }
+func ReplaceAllTypes() RequestOption { return func(r *request) { r.query.Set("only", "true") } }
 
 // SetRecord replaces the RRset with the given name and type.
-func (c *Client) SetRecord(ctx context.Context, owner RecordOwner, name, recordType string, r RecordSpec, options ...Option) (RRset, error) {
+func (c *Client) SetRecord(ctx context.Context, owner RecordOwner, name, recordType string, r RecordSpec, options ...RequestOption) (RRset, error) {
 	return doWrite[RRset](ctx, c, http.MethodPut, owner.rrsetPath(name, recordType), r, options)
 }
 
 // SetRecords replaces several RRsets atomically. An RRset without values is removed.
-func (c *Client) SetRecords(ctx context.Context, owner RecordOwner, list RecordList, options ...Option) (RecordList, error) {
+func (c *Client) SetRecords(ctx context.Context, owner RecordOwner, list RecordList, options ...RequestOption) (RecordList, error) {
 	return doWrite[RecordList](ctx, c, http.MethodPatch, owner.path, list, options)
 }
 
 // ChangeRecord adds and removes individual values of an RRset and keeps the others.
-func (c *Client) ChangeRecord(ctx context.Context, owner RecordOwner, name, recordType string, r RecordChange, options ...Option) (RRset, error) {
+func (c *Client) ChangeRecord(ctx context.Context, owner RecordOwner, name, recordType string, r RecordChange, options ...RequestOption) (RRset, error) {
 	return doWrite[RRset](ctx, c, http.MethodPatch, owner.rrsetPath(name, recordType), r, options)
 }
 
 // RemoveRecord removes the RRset with the given name and type.
-func (c *Client) RemoveRecord(ctx context.Context, owner RecordOwner, name, recordType string, options ...Option) error {
+func (c *Client) RemoveRecord(ctx context.Context, owner RecordOwner, name, recordType string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, owner.rrsetPath(name, recordType), nil, options)
 	return err
 }

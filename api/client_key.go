@@ -44,28 +44,28 @@ func (c *Client) Key(ctx context.Context, domain, selector string) (KeyDetail, e
 }
 
 // ImportKey adds an existing DKIM key to a domain.
-func (c *Client) ImportKey(ctx context.Context, domain string, k ImportedKey, options ...Option) (Domain, error) {
+func (c *Client) ImportKey(ctx context.Context, domain string, k ImportKeyRequest, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "keys"), k, options)
 }
 
 // RotateKey switches a domain to its next key.
-func (c *Client) RotateKey(ctx context.Context, domain string, r RotateRequest, options ...Option) (RotateResponse, error) {
+func (c *Client) RotateKey(ctx context.Context, domain string, r RotateRequest, options ...RequestOption) (RotateResponse, error) {
 	return doWrite[RotateResponse](ctx, c, http.MethodPost, v1Path("domains", domain, "rotate"), r, options)
 }
 
 // RollBackKey switches a domain back to its previous key.
-func (c *Client) RollBackKey(ctx context.Context, domain string, r RollbackRequest, options ...Option) (RotateResponse, error) {
-	return doWrite[RotateResponse](ctx, c, http.MethodPost, v1Path("domains", domain, "rotate"), RotateRequest{Rollback: true, From: r.From, Reason: r.Reason}, options)
+func (c *Client) RollBackKey(ctx context.Context, domain string, r RollBackKeyRequest, options ...RequestOption) (RotateResponse, error) {
+	return doWrite[RotateResponse](ctx, c, http.MethodPost, v1Path("domains", domain, "rotate"), RotateRequest{Rollback: true, ExpectedSelector: r.ExpectedSelector, Reason: r.Reason}, options)
 }
 
 // RevokeKey immediately replaces a key's DNS record with one that has an empty p= tag (RFC 6376,
 // section 3.6.1).
-func (c *Client) RevokeKey(ctx context.Context, domain, selector string, r RevokeRequest, options ...Option) (Domain, error) {
+func (c *Client) RevokeKey(ctx context.Context, domain, selector string, r RevokeKeyRequest, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "keys", selector, "revoke"), r, options)
 }
 
 // StartRotation starts a bulk rotation.
-func (c *Client) StartRotation(ctx context.Context, r NewBulkRotation, options ...Option) (BulkRotation, error) {
+func (c *Client) StartRotation(ctx context.Context, r StartRotationRequest, options ...RequestOption) (BulkRotation, error) {
 	return doWrite[BulkRotation](ctx, c, http.MethodPost, v1Path("rotations"), r, options)
 }
 
@@ -86,25 +86,25 @@ func (c *Client) RotationDomains(ctx context.Context, id string, outcome Outcome
 }
 
 // PauseRotation keeps a bulk rotation from starting further domains.
-func (c *Client) PauseRotation(ctx context.Context, id string, options ...Option) (BulkRotation, error) {
+func (c *Client) PauseRotation(ctx context.Context, id string, options ...RequestOption) (BulkRotation, error) {
 	return c.setRotationState(ctx, id, RotationPaused, options)
 }
 
 // ResumeRotation resumes a paused bulk rotation.
-func (c *Client) ResumeRotation(ctx context.Context, id string, options ...Option) (BulkRotation, error) {
+func (c *Client) ResumeRotation(ctx context.Context, id string, options ...RequestOption) (BulkRotation, error) {
 	return c.setRotationState(ctx, id, RotationRunning, options)
 }
 
 // AbortRotation ends a bulk rotation early. Domains that have already switched keep their new keys.
-func (c *Client) AbortRotation(ctx context.Context, id string, options ...Option) (BulkRotation, error) {
+func (c *Client) AbortRotation(ctx context.Context, id string, options ...RequestOption) (BulkRotation, error) {
 	return c.setRotationState(ctx, id, RotationAborted, options)
 }
 
 // RollBackRotation switches the domains of a bulk rotation back to their previous keys.
-func (c *Client) RollBackRotation(ctx context.Context, id string, options ...Option) (BulkRotation, error) {
+func (c *Client) RollBackRotation(ctx context.Context, id string, options ...RequestOption) (BulkRotation, error) {
 	return c.setRotationState(ctx, id, RotationRolledBack, options)
 }
 
-func (c *Client) setRotationState(ctx context.Context, id string, state RotationState, options []Option) (BulkRotation, error) {
+func (c *Client) setRotationState(ctx context.Context, id string, state RotationState, options []RequestOption) (BulkRotation, error) {
 	return doWrite[BulkRotation](ctx, c, http.MethodPatch, v1Path("rotations", id), RotationChange{State: state}, options)
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // SetZone creates or updates a platform zone.
-func (c *Client) SetZone(ctx context.Context, zone string, z ZoneSpec, options ...Option) (Zone, error) {
+func (c *Client) SetZone(ctx context.Context, zone string, z ZoneSpec, options ...RequestOption) (Zone, error) {
 	return doWrite[Zone](ctx, c, http.MethodPut, v1Path("zones", zone), z, options)
 }
 
@@ -28,23 +28,23 @@ func (c *Client) Zones(ctx context.Context) iter.Seq2[Zone, error] {
 }
 
 // RemoveZone removes a platform zone. It fails if the zone is in use.
-func (c *Client) RemoveZone(ctx context.Context, zone string, options ...Option) error {
+func (c *Client) RemoveZone(ctx context.Context, zone string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("zones", zone), nil, options)
 	return err
 }
 
 // CheckZoneParent queries the parent zone's name servers and compares their delegation with the
 // expected one.
-func (c *Client) CheckZoneParent(ctx context.Context, zone string) (ParentCheck, error) {
-	return doGet[ParentCheck](ctx, c, v1Path("zones", zone, "parent"))
+func (c *Client) CheckZoneParent(ctx context.Context, zone string) (ParentDelegationCheck, error) {
+	return doGet[ParentDelegationCheck](ctx, c, v1Path("zones", zone, "parent"))
 }
 
 // SkipAddressCheck lets [Client.SetNameServer] set addresses at which the cluster does not answer
 // DNS queries yet.
-func SkipAddressCheck() Option { return func(r *request) { r.query.Set("force", "true") } }
+func SkipAddressCheck() RequestOption { return func(r *request) { r.query.Set("force", "true") } }
 
 // SetNameServer sets the public addresses of a name server.
-func (c *Client) SetNameServer(ctx context.Context, label string, s NameServerSpec, options ...Option) (NameServer, error) {
+func (c *Client) SetNameServer(ctx context.Context, label string, s NameServerSpec, options ...RequestOption) (NameServer, error) {
 	return doWrite[NameServer](ctx, c, http.MethodPut, v1Path("servers", label), s, options)
 }
 
@@ -59,7 +59,7 @@ func (c *Client) NameServers(ctx context.Context) iter.Seq2[NameServer, error] {
 }
 
 // RemoveNameServer removes a name server. It fails if customers have been told to delegate to it.
-func (c *Client) RemoveNameServer(ctx context.Context, label string, options ...Option) error {
+func (c *Client) RemoveNameServer(ctx context.Context, label string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("servers", label), nil, options)
 	return err
 }
@@ -67,7 +67,7 @@ func (c *Client) RemoveNameServer(ctx context.Context, label string, options ...
 // ChangePool reads a pool, calls change to modify it, and writes back only the difference, so that
 // concurrent changes by others are kept. If the pool does not exist, change receives an empty one,
 // which is then created.
-func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolSpec) error, options ...Option) (Pool, error) {
+func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolSpec) error, options ...RequestOption) (Pool, error) {
 	p, err := c.Pool(ctx, pool)
 	if err != nil && !HasCode(err, CodeNotFound) {
 		return p, err
@@ -135,26 +135,26 @@ func (c *Client) Pools(ctx context.Context) iter.Seq2[Pool, error] {
 }
 
 // AddPoolTenant adds a tenant to the list of tenants that may use a restricted pool.
-func (c *Client) AddPoolTenant(ctx context.Context, pool, tenant string, options ...Option) error {
+func (c *Client) AddPoolTenant(ctx context.Context, pool, tenant string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodPut, v1Path("pools", pool, "tenants", tenant), nil, options)
 	return err
 }
 
 // RemovePoolTenant removes a tenant from the list of tenants that may use a pool. The tenant's
 // existing domains stay in the pool.
-func (c *Client) RemovePoolTenant(ctx context.Context, pool, tenant string, options ...Option) error {
+func (c *Client) RemovePoolTenant(ctx context.Context, pool, tenant string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", pool, "tenants", tenant), nil, options)
 	return err
 }
 
 // RemovePool removes a pool. It fails if a domain uses the pool.
-func (c *Client) RemovePool(ctx context.Context, pool string, options ...Option) error {
+func (c *Client) RemovePool(ctx context.Context, pool string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", pool), nil, options)
 	return err
 }
 
 // AddTenant creates a tenant. Repeating the call with the same name has no effect.
-func (c *Client) AddTenant(ctx context.Context, t NewTenant, options ...Option) (Tenant, error) {
+func (c *Client) AddTenant(ctx context.Context, t AddTenantRequest, options ...RequestOption) (Tenant, error) {
 	return doWrite[Tenant](ctx, c, http.MethodPost, v1Path("tenants"), t, options)
 }
 
@@ -169,22 +169,22 @@ func (c *Client) Tenants(ctx context.Context) iter.Seq2[Tenant, error] {
 }
 
 // ChangeTenant updates the fields of a tenant that are not nil in p.
-func (c *Client) ChangeTenant(ctx context.Context, tenant string, p TenantPatch, options ...Option) (Tenant, error) {
+func (c *Client) ChangeTenant(ctx context.Context, tenant string, p TenantPatch, options ...RequestOption) (Tenant, error) {
 	return doWrite[Tenant](ctx, c, http.MethodPatch, v1Path("tenants", tenant), p, options)
 }
 
 // SuspendTenant stops signing for a tenant's domains. It does not change DNS.
-func (c *Client) SuspendTenant(ctx context.Context, tenant string, options ...Option) (Tenant, error) {
+func (c *Client) SuspendTenant(ctx context.Context, tenant string, options ...RequestOption) (Tenant, error) {
 	return c.ChangeTenant(ctx, tenant, TenantPatch{Suspended: new(true)}, options...)
 }
 
 // ResumeTenant lifts a tenant's suspension.
-func (c *Client) ResumeTenant(ctx context.Context, tenant string, options ...Option) (Tenant, error) {
+func (c *Client) ResumeTenant(ctx context.Context, tenant string, options ...RequestOption) (Tenant, error) {
 	return c.ChangeTenant(ctx, tenant, TenantPatch{Suspended: new(false)}, options...)
 }
 
 // AddToken creates an access token. The secret is returned only by this call.
-func (c *Client) AddToken(ctx context.Context, t NewToken, options ...Option) (CreatedToken, error) {
+func (c *Client) AddToken(ctx context.Context, t AddTokenRequest, options ...RequestOption) (CreatedToken, error) {
 	return doWrite[CreatedToken](ctx, c, http.MethodPost, v1Path("tokens"), t, options)
 }
 
@@ -194,7 +194,7 @@ func (c *Client) Tokens(ctx context.Context) iter.Seq2[Token, error] {
 }
 
 // RevokeToken revokes an access token.
-func (c *Client) RevokeToken(ctx context.Context, id string, options ...Option) error {
+func (c *Client) RevokeToken(ctx context.Context, id string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("tokens", id), nil, options)
 	return err
 }

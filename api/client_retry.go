@@ -9,7 +9,7 @@ import (
 )
 
 // withRetries calls try for one node after another, with backoff between rounds, until it succeeds,
-// the error cannot be retried, or [Config.RetryTimeout] expires.
+// the error cannot be retried, or [ClientConfig.RetryTimeout] expires.
 func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*nodeEndpoint) (T, error)) (T, error) {
 	start, backoff := time.Now(), minRetryBackoff
 	var unknownErr error // from the first attempt whose outcome is unknown

@@ -18,7 +18,7 @@ import (
 // newTestClient returns a client for the given node addresses.
 func newTestClient(t *testing.T, nodes ...string) *Client {
 	t.Helper()
-	c, err := NewClient(Config{Nodes: nodes, Token: "authd_x", RetryTimeout: 2 * time.Second})
+	c, err := NewClient(ClientConfig{NodeAddresses: nodes, Token: "authd_x", RetryTimeout: 2 * time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,14 +53,14 @@ func TestPlainHTTPIsDefaultOnlyOnLoopback(t *testing.T) {
 		}
 	}
 	for _, address := range []string{"", "ftp://192.0.2.11", "https://", "http://a b", "://x"} {
-		if _, err := NewClient(Config{Nodes: []string{address}}); err == nil {
+		if _, err := NewClient(ClientConfig{NodeAddresses: []string{address}}); err == nil {
 			t.Errorf("NewClient with address %q succeeded, want error", address)
 		}
 	}
-	if _, err := NewClient(Config{}); err == nil {
+	if _, err := NewClient(ClientConfig{}); err == nil {
 		t.Error("NewClient without nodes succeeded, want error")
 	}
-	if _, err := NewClient(Config{Nodes: []string{"192.0.2.1"}, CA: []byte("no PEM")}); err == nil {
+	if _, err := NewClient(ClientConfig{NodeAddresses: []string{"192.0.2.1"}, RootCAsPEM: []byte("no PEM")}); err == nil {
 		t.Error("NewClient with an invalid CA succeeded, want error")
 	}
 }
@@ -75,7 +75,7 @@ func TestClientFailsOverToNextNode(t *testing.T) {
 	})
 	c := newTestClient(t, down.URL, up)
 	for range 2 {
-		if tenant, err := c.AddTenant(t.Context(), NewTenant{ID: "acme"}); err != nil || tenant.ID != "acme" {
+		if tenant, err := c.AddTenant(t.Context(), AddTenantRequest{ID: "acme"}); err != nil || tenant.ID != "acme" {
 			t.Fatalf("AddTenant() = %+v, %v, want tenant acme", tenant, err)
 		}
 	}
@@ -144,7 +144,7 @@ func TestRetryableErrorCodes(t *testing.T) {
 			}
 			fmt.Fprint(w, `{}`)
 		})
-		_, err := newTestClient(t, node).AddTenant(t.Context(), NewTenant{ID: "acme"})
+		_, err := newTestClient(t, node).AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
 		if (err == nil) != wantRetry || wantRetry != (requests.Load() == 2) {
 			t.Errorf("%s: AddTenant() = %v after %d attempts, want retry = %t", code, err, requests.Load(), wantRetry)
 		}
@@ -185,11 +185,11 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 				}
 				c.then(w)
 			})
-			client, err := NewClient(Config{Nodes: []string{node}, RetryTimeout: 4 * minRetryBackoff})
+			client, err := NewClient(ClientConfig{NodeAddresses: []string{node}, RetryTimeout: 4 * minRetryBackoff})
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, err = client.AddTenant(t.Context(), NewTenant{ID: "acme"})
+			_, err = client.AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
 			p, isProblem := errors.AsType[*Problem](err)
 			gotUnknown := HasCode(err, CodeOutcomeUnknown) || err != nil && !isProblem && strings.Contains(err.Error(), "it is not known whether the change happened")
 			if gotUnknown != c.wantUnknown || requests.Load() < 2 {
@@ -209,7 +209,7 @@ func TestNodeCrashDuringWriteIsUnknownOutcome(t *testing.T) {
 	})
 	node.Start()
 	defer node.Close()
-	_, err := newTestClient(t, node.URL).AddTenant(t.Context(), NewTenant{ID: "acme"})
+	_, err := newTestClient(t, node.URL).AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
 	if err == nil || errors.Is(err, ErrUnreachable) || !strings.Contains(err.Error(), "it is not known whether the change happened") {
 		t.Errorf("AddTenant() = %v, want an unknown outcome that is not ErrUnreachable", err)
 	}
@@ -218,7 +218,7 @@ func TestNodeCrashDuringWriteIsUnknownOutcome(t *testing.T) {
 func TestRetryTimeoutStopsRetries(t *testing.T) {
 	down := httptest.NewServer(nil)
 	down.Close()
-	c, err := NewClient(Config{Nodes: []string{down.URL}, RetryTimeout: -1})
+	c, err := NewClient(ClientConfig{NodeAddresses: []string{down.URL}, RetryTimeout: -1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -426,9 +426,9 @@ func TestEventsResumeAfterPartialLine(t *testing.T) {
 func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 	for field, edit := range map[string]func(*PoolSpec){
 		"mx":           func(p *PoolSpec) { p.MX[0].Preference = 20 },
-		"tenants":      func(p *PoolSpec) { p.Tenants[0] = "globex" },
+		"tenants":      func(p *PoolSpec) { p.AllowedTenants[0] = "globex" },
 		"click":        func(p *PoolSpec) { p.TrackingHosts.A[0] = "192.0.2.81" },
-		"keep_pending": func(p *PoolSpec) { *p.KeepPending = true },
+		"keep_pending": func(p *PoolSpec) { *p.KeepsPendingDomains = true },
 	} {
 		c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPatch {
@@ -455,7 +455,7 @@ func TestConfirmCallbacksAreOptional(t *testing.T) {
 		fmt.Fprint(w, `{}`)
 	})
 	c := newTestClient(t, node)
-	c.config.ConfirmOptions = &ConfirmOptions{Threshold: 10}
+	c.config.ConfirmOptions = &ConfirmOptions{DomainThreshold: 10}
 	defer func() {
 		if p := recover(); p != nil {
 			t.Errorf("SetZone() panicked: %v", p)

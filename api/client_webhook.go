@@ -8,7 +8,7 @@ import (
 )
 
 // AddWebhook creates a webhook and returns it with its secret.
-func (c *Client) AddWebhook(ctx context.Context, w NewWebhook, options ...Option) (CreatedWebhook, error) {
+func (c *Client) AddWebhook(ctx context.Context, w NewWebhook, options ...RequestOption) (CreatedWebhook, error) {
 	return doWrite[CreatedWebhook](ctx, c, http.MethodPost, v1Path("webhooks"), w, options)
 }
 
@@ -23,7 +23,7 @@ func (c *Client) Webhooks(ctx context.Context) iter.Seq2[Webhook, error] {
 }
 
 // RemoveWebhook removes the webhook with the given ID.
-func (c *Client) RemoveWebhook(ctx context.Context, id string, options ...Option) error {
+func (c *Client) RemoveWebhook(ctx context.Context, id string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("webhooks", id), nil, options)
 	return err
 }
@@ -35,7 +35,7 @@ func (c *Client) TestWebhook(ctx context.Context, id string) (WebhookAttempt, er
 
 // ReplayWebhook resumes delivery immediately, starting after the event with sequence number after.
 // If after is nil, delivery continues from the webhook's current position.
-func (c *Client) ReplayWebhook(ctx context.Context, id string, after *uint64, options ...Option) (Webhook, error) {
+func (c *Client) ReplayWebhook(ctx context.Context, id string, after *uint64, options ...RequestOption) (Webhook, error) {
 	if after != nil {
 		options = append(options, func(r *request) { r.query.Set("after", strconv.FormatUint(*after, 10)) })
 	}
@@ -48,6 +48,6 @@ func (c *Client) WebhookSecret(ctx context.Context, id string) (WebhookSecret, e
 }
 
 // RotateWebhookSecret replaces a webhook's secret and returns the new one.
-func (c *Client) RotateWebhookSecret(ctx context.Context, id string, options ...Option) (WebhookSecret, error) {
+func (c *Client) RotateWebhookSecret(ctx context.Context, id string, options ...RequestOption) (WebhookSecret, error) {
 	return doWrite[WebhookSecret](ctx, c, http.MethodPost, v1Path("webhooks", id, "secret"), nil, options)
 }

@@ -10,8 +10,9 @@ import (
 // ConfirmOptions lets the caller review a change that affects many domains before the cluster makes
 // it.
 type ConfirmOptions struct {
-	// Threshold is the number of affected domains at or above which a change needs confirmation.
-	Threshold int
+	// DomainThreshold is the number of affected domains at or above which a change needs
+	// confirmation.
+	DomainThreshold int
 	// Confirm is called with a description of the change. If it returns an error, the change is not
 	// made. If Confirm is nil, such a change fails with [CodeConfirmationRequired].
 	Confirm func(effect string) error
@@ -31,7 +32,7 @@ const (
 
 func (o *ConfirmOptions) setThresholdHeader(req *request) {
 	if o != nil {
-		req.header.Set(ConfirmThresholdHeader, strconv.Itoa(o.Threshold))
+		req.header.Set(ConfirmThresholdHeader, strconv.Itoa(o.DomainThreshold))
 	}
 }
 

@@ -8,11 +8,11 @@ import (
 
 // DMARCResults summarizes the DMARC aggregate reports that authd has counted for a domain.
 type DMARCResults struct {
-	Until time.Time `json:"until" doc:"Last day covered by a report."`
+	LastReportedDay time.Time `json:"until" doc:"Last day covered by a report."`
 
-	Failed      uint32         `json:"failed" doc:"Number of messages that failed DMARC in recent weeks, including any sent by third parties."`
-	FailedSince *time.Time     `json:"failed_since"`
-	Sources     []FailedSource `json:"sources" nullable:"false" doc:"Servers that sent the most failing messages."`
+	FailedMessages   uint32               `json:"failed" doc:"Number of messages that failed DMARC in recent weeks, including any sent by third parties."`
+	FailedCountSince *time.Time           `json:"failed_since"`
+	TopFailedSources []DMARCFailureSource `json:"sources" nullable:"false" doc:"Servers that sent the most failing messages."`
 
 	DKIMFailure *DKIMFailure `json:"mail_fails" doc:"Present if mail fails DKIM at a receiver where it previously passed."`
 }
@@ -20,10 +20,10 @@ type DMARCResults struct {
 // A DKIMFailure indicates that a domain's own mail fails DKIM at receivers where it used to pass.
 // Only receivers whose reports have been accurate for three weeks count.
 type DKIMFailure struct {
-	Since     time.Time `json:"since"`
-	Selector  string    `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
-	NewKey    bool      `json:"new_key" doc:"Whether the key had been active for less than a week, and mail passed with the previous key."`
-	Receivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
+	Since              time.Time `json:"since"`
+	Selector           string    `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
+	KeyIsNew           bool      `json:"new_key" doc:"Whether the key had been active for less than a week, and mail passed with the previous key."`
+	ReportingReceivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
 }
 
 // FailureMessage describes the DKIM failure in one sentence. It returns "" if r is nil or there is
@@ -33,24 +33,24 @@ func (r *DMARCResults) FailureMessage() string {
 		return ""
 	}
 	key := "the key " + r.DKIMFailure.Selector
-	if r.DKIMFailure.NewKey {
+	if r.DKIMFailure.KeyIsNew {
 		key = "the new key " + r.DKIMFailure.Selector
 	}
-	return fmt.Sprintf("Since %s, mail with %s fails where it passed before, says %s.", r.DKIMFailure.Since.Format("2 January 2006"), key, strings.Join(r.DKIMFailure.Receivers, " and "))
+	return fmt.Sprintf("Since %s, mail with %s fails where it passed before, says %s.", r.DKIMFailure.Since.Format("2 January 2006"), key, strings.Join(r.DKIMFailure.ReportingReceivers, " and "))
 }
 
-// A FailedSource is a sending address whose mail failed DMARC.
-type FailedSource struct {
-	Address  string `json:"address" example:"203.0.113.9"`
-	Messages uint32 `json:"messages"`
-	Owner    string `json:"whose" enum:"platform,other,unknown" doc:"Owner of the address. platform: it is in the SPF record of the domain's pool. other: it is not. unknown: it may belong to a mail vendor, or the pool lists no addresses."`
+// A DMARCFailureSource is a sending address whose mail failed DMARC.
+type DMARCFailureSource struct {
+	Address        string `json:"address" example:"203.0.113.9"`
+	FailedMessages uint32 `json:"messages"`
+	OwnerKind      string `json:"whose" enum:"platform,other,unknown" doc:"Owner of the address. platform: it is in the SPF record of the domain's pool. other: it is not. unknown: it may belong to a mail vendor, or the pool lists no addresses."`
 }
 
 // KeyDMARCResults counts the messages signed with one key, according to DMARC reports.
 type KeyDMARCResults struct {
-	Since  time.Time `json:"since" doc:"First day covered by a report."`
-	Passed uint32    `json:"passed" doc:"Number of messages with a valid signature."`
-	Failed uint32    `json:"failed" doc:"Number of messages with an invalid signature. A few failures are normal, because mailing lists and forwarders modify messages."`
+	FirstReportedDay time.Time `json:"since" doc:"First day covered by a report."`
+	PassedMessages   uint32    `json:"passed" doc:"Number of messages with a valid signature."`
+	FailedMessages   uint32    `json:"failed" doc:"Number of messages with an invalid signature. A few failures are normal, because mailing lists and forwarders modify messages."`
 }
 
 // DMARCSummary describes the key's DMARC results in one sentence. It returns "" if there are none
@@ -61,16 +61,16 @@ func (k *Key) DMARCSummary() string {
 		return ""
 	}
 	const date = "2 January 2006"
-	since := r.Since.Format(date)
-	if k.ActivatedAt != nil && r.Since.Before(*k.ActivatedAt) { // the first report covers the day of the key switch
+	since := r.FirstReportedDay.Format(date)
+	if k.ActivatedAt != nil && r.FirstReportedDay.Before(*k.ActivatedAt) { // the first report covers the day of the key switch
 		since = "the switch on " + k.ActivatedAt.UTC().Format(date)
 	}
-	passed := formatCount(int(r.Passed), "message")
-	failed := formatNumber(int(r.Failed))
-	if r.Passed == 0 {
+	passed := formatCount(int(r.PassedMessages), "message")
+	failed := formatNumber(int(r.FailedMessages))
+	if r.PassedMessages == 0 {
 		passed = "no messages"
 	}
-	if r.Failed == 0 {
+	if r.FailedMessages == 0 {
 		failed = "none"
 	}
 	return fmt.Sprintf("Since %s, %s passed and %s failed.", since, passed, failed)

@@ -1,5 +1,5 @@
-// Package api provides a client for authd's HTTP API, and the JSON types that the API exchanges.
-// It imports only the standard library, so any Go program can depend on it.
+// Package api provides a client for authd's HTTP API, and the JSON types that the API exchanges. It
+// imports only the standard library, so any Go program can depend on it.
 //
 // authd serves the DNS records that let a mail platform send for its customers' domains. A customer
 // adds a few records that point to authd once, and authd then rotates the DKIM keys behind them.
@@ -10,7 +10,7 @@
 // [Client.AddDomain] adds a customer's [Domain] to a [Tenant], which is an account at the platform.
 // The result has each [Record] that the customer must add, and a link to a page that explains how.
 // authd checks the customer's DNS by itself. [Client.Domain] returns the progress, and its
-// [MailStatus] tells whether mail can be sent. If it cannot, [Client.Explain] finds the cause.
+// [MailStatus] tells whether mail can be sent. If it cannot, [Client.ExplainMail] finds the cause.
 //
 // To learn about changes without polling, read each [Event] from [Client.Events], or register a
 // [Webhook] with [Client.AddWebhook].
@@ -24,9 +24,10 @@
 //
 // # Options and lists
 //
-// Most writes accept an [Option]. [WithReason] records a reason in the audit log, [IfUnchanged]
-// guards against concurrent edits, and [WaitForPropagation] waits until DNS serves the change.
-// Methods that list objects, such as [Client.Domains], return iterators that fetch pages as needed.
+// Most writes accept a [RequestOption]. [WithReason] records a reason in the audit log,
+// [IfUnchanged] guards against concurrent edits, and [WaitForPropagation] waits until DNS serves
+// the change. Methods that list objects, such as [Client.Domains], return iterators that fetch
+// pages as needed.
 //
 // # Other users
 //
@@ -38,6 +39,6 @@
 // [Client.Issues].
 //
 // The package does not serve the API; see [authd/internal/apiserver]. For clients in other
-// languages, every node serves OpenAPI documents that are generated from these types:
-// GET /openapi.json for applications, and GET /openapi-operators.json for operators.
+// languages, every node serves OpenAPI documents that are generated from these types: GET
+// /openapi.json for applications, and GET /openapi-operators.json for operators.
 package api

@@ -19,9 +19,9 @@ const (
 	// DomainDegraded means that the records are gone, or that the customer's DNS has not answered
 	// for a day. The domain still signs.
 	DomainDegraded DomainState = "degraded"
-	// DomainLost means that the records have been gone for three days, or point to another tenant's
-	// domain. The domain no longer signs.
-	DomainLost DomainState = "lost"
+	// DomainRecordsLost means that the records have been gone for three days, or point to another
+	// tenant's domain. The domain no longer signs.
+	DomainRecordsLost DomainState = "lost"
 	// DomainDeleting means that the domain was removed, but can still be restored.
 	DomainDeleting DomainState = "leaving"
 	// DomainRemoved means that the domain no longer exists. It appears only in a [DomainEvent].
@@ -51,43 +51,43 @@ type Domain struct {
 	State  DomainState `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are missing, or the customer's DNS has been unresponsive for a day. lost: the records have been missing for three days or point to another tenant's domain, and signing has stopped. leaving: the domain is scheduled for deletion, and can be restored until gone_at."`
 	// UsableForSigning reports whether receivers can verify signatures. It does not indicate
 	// whether mail servers can fetch keys.
-	UsableForSigning    bool              `json:"usable_for_signing" doc:"Whether the active key's record was found in the customer's DNS, so that receivers can verify new signatures."`
-	SigningScope        string            `json:"signs_up_to" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
-	RequiresExactFrom   bool              `json:"own_from,omitempty" doc:"Whether the pool's mail vendor rejects mail from a parent of this domain, even though this domain could sign it. To send from the parent, add it as a separate domain."`
-	Misconfigured       bool              `json:"mistaken,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
-	Unresolvable        bool              `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
-	SetupDone           bool              `json:"done" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
-	UsesTXTKeys         bool              `json:"pastes,omitempty" doc:"Whether the customer publishes keys as TXT records because they cannot add CNAMEs. authd cannot update these records, so the customer must add each new key. Omitted if authd requests CNAMEs, including from customers who had a TXT record before an import."`
-	Records             []Record          `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
-	Names               *CNAMELabels      `json:"names,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
-	Notes               []string          `json:"notes,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
-	NotesData           []AdviceData      `json:"notes_data,omitempty" doc:"Machine-readable form of notes, in the same order."`
-	DNSCheck            *DNSCheck         `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with dns_checks=true. Omitted if there is no leader or verification is disabled."`
-	Keys                []Key             `json:"keys" nullable:"false"`
-	KeysExpectedAt      *time.Time        `json:"keys_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
-	NeedsRecord         *NeededRecord     `json:"needs_record,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
-	DMARCResults        *DMARCResults     `json:"received,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
-	Mail                *MailStatus       `json:"mail,omitempty" doc:"Whether the domain's mail can currently be sent, signed and verified and, if not, the required action and responsible party. Returned for a single domain, and in lists with dns_checks=true."`
-	Vendors             []DomainVendor    `json:"vendors,omitempty" doc:"Status of the domain at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where the state is ready. Omitted if no vendor has the domain."`
-	NotRotatingReason   string            `json:"not_rotating,omitempty" doc:"Reason why scheduled key rotation is not taking place. Omitted if keys rotate on schedule."`
-	Labels              map[string]string `json:"labels"`
-	DMARC               string            `json:"dmarc"`
-	Serial              uint32            `json:"serial" doc:"Serial number that changes whenever the domain's DNS answers change."`
-	RegisteredDomain    string            `json:"registrable,omitempty"`
-	CreatedAt           time.Time         `json:"created_at"`
-	VerifiedAt          *time.Time        `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
-	NoReplyHost         bool              `json:"replies_lost,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's replies field."`
-	VisibleAt           *time.Time        `json:"visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
-	DeletionScheduledAt *time.Time        `json:"leaving_at"`
-	RemovedRecords      []RRset           `json:"removed_records,omitempty" doc:"Extra records that were removed by a transfer to another tenant. Returned only in the response to the transfer."`
-	RemovedBy           string            `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
-	DeleteAt            *time.Time        `json:"gone_at" doc:"Time at which a pending or leaving domain will be deleted. Null if no deletion is scheduled."`
+	UsableForSigning         bool                 `json:"usable_for_signing" doc:"Whether the active key's record was found in the customer's DNS, so that receivers can verify new signatures."`
+	HighestFromDomain        string               `json:"signs_up_to" example:"customer.example" doc:"Highest From domain that this domain signs for, as determined by the customer's DNS. The domain also signs for all of its own subdomains."`
+	RequiresExactFrom        bool                 `json:"own_from,omitempty" doc:"Whether the pool's mail vendor rejects mail from a parent of this domain, even though this domain could sign it. To send from the parent, add it as a separate domain."`
+	Misconfigured            bool                 `json:"mistaken,omitempty" doc:"Whether the domain is pending because of a misconfiguration that the customer must correct, such as a record with the wrong name."`
+	Unresolvable             bool                 `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
+	SetupDone                bool                 `json:"done" doc:"Whether all required records exist, so that the customer has nothing left to do. A domain can be verified earlier, because verification requires only one record."`
+	UsesTXTKeys              bool                 `json:"pastes,omitempty" doc:"Whether the customer publishes keys as TXT records because they cannot add CNAMEs. authd cannot update these records, so the customer must add each new key. Omitted if authd requests CNAMEs, including from customers who had a TXT record before an import."`
+	Records                  []Record             `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
+	CNAMELabels              *CNAMELabels         `json:"names,omitempty" doc:"Customer's names that point to authd, in cname mode. Returned for a single domain, and changeable with PATCH, until the domain is first verified."`
+	DNSWarnings              []string             `json:"notes,omitempty" doc:"Warnings about other records in the customer's DNS that cause problems."`
+	DNSWarningsData          []AdviceData         `json:"notes_data,omitempty" doc:"Machine-readable form of notes, in the same order."`
+	DNSCheck                 *DNSCheck            `json:"dns_check,omitempty" doc:"Last and next check of the customer's DNS. Returned for a single domain, and in lists with dns_checks=true. Omitted if there is no leader or verification is disabled."`
+	Keys                     []Key                `json:"keys" nullable:"false"`
+	FirstKeyExpectedAt       *time.Time           `json:"keys_expected_at,omitempty" doc:"Time at which the first key is expected after an import. Returned for a single domain until the key exists."`
+	RecordNeededForNextKey   *NeededRecord        `json:"needs_record,omitempty" doc:"Present if the next key cannot be activated because the customer's DNS does not point to it. Activation is automatic once the customer adds a record. Omitted if the key is due in more than a month."`
+	DMARCResults             *DMARCResults        `json:"received,omitempty" doc:"Summary of DMARC reports for the domain. Omitted until a report has been received."`
+	Mail                     *MailStatus          `json:"mail,omitempty" doc:"Whether the domain's mail can currently be sent, signed and verified and, if not, the required action and responsible party. Returned for a single domain, and in lists with dns_checks=true."`
+	Vendors                  []DomainVendorStatus `json:"vendors,omitempty" doc:"Status of the domain at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where the state is ready. Omitted if no vendor has the domain."`
+	NotRotatingReason        string               `json:"not_rotating,omitempty" doc:"Reason why scheduled key rotation is not taking place. Omitted if keys rotate on schedule."`
+	Labels                   map[string]string    `json:"labels"`
+	DMARCPolicy              string               `json:"dmarc"`
+	Serial                   uint32               `json:"serial" doc:"Serial number that changes whenever the domain's DNS answers change."`
+	RegisteredDomain         string               `json:"registrable,omitempty"`
+	CreatedAt                time.Time            `json:"created_at"`
+	VerifiedAt               *time.Time           `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
+	LacksReplyHost           bool                 `json:"replies_lost,omitempty" doc:"Whether replies to mail from this delegated domain are undeliverable because its pool has no mail host for them. To fix this, set the pool's replies field."`
+	RecordsVisibleAt         *time.Time           `json:"visible_at,omitempty" doc:"Time until which caches may still report the customer's new records as missing. No key signs before then. Omitted if the records are visible to all receivers, or if none has been found yet."`
+	DeletionRequestedAt      *time.Time           `json:"leaving_at"`
+	RecordsRemovedByTransfer []RRset              `json:"removed_records,omitempty" doc:"Extra records that were removed by a transfer to another tenant. Returned only in the response to the transfer."`
+	RemovedBy                string               `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"Token that scheduled the domain for deletion, or local for root on a node."`
+	DeleteAt                 *time.Time           `json:"gone_at" doc:"Time at which a pending or leaving domain will be deleted. Null if no deletion is scheduled."`
 }
 
 // IsSetupComplete reports whether the customer has nothing left to do. A domain can be verified
 // earlier, because one record proves ownership, while bounces and tracking links need the others.
 func (d *Domain) IsSetupComplete() bool {
-	if d.State != DomainVerified || len(d.Records) == 0 || d.UsesTXTKeys && d.NeedsRecord != nil {
+	if d.State != DomainVerified || len(d.Records) == 0 || d.UsesTXTKeys && d.RecordNeededForNextKey != nil {
 		return false
 	}
 	hasKey := !d.UsesTXTKeys
@@ -115,10 +115,10 @@ func (d *Domain) IsSetupComplete() bool {
 func (d *Domain) CustomerRecords() (list []Record) {
 	for _, r := range d.Records {
 		switch isKey := r.Purpose == PurposeDKIM; {
-		case isKey && d.UsesTXTKeys && r.TXTValue == "", !isKey && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
+		case isKey && d.UsesTXTKeys && r.AlternativeTXTValue == "", !isKey && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
 			continue // the selector has no key now, or the record is for the other kind of setup
 		case isKey && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToRemove):
-			r.Type, r.Value = "TXT", r.QuotedTXTValue
+			r.Type, r.Value = "TXT", r.QuotedAlternativeTXTValue
 		}
 		list = append(list, r)
 	}
@@ -197,32 +197,32 @@ const (
 // A Record is a DNS record that the customer must add, together with its status in the customer's
 // DNS.
 type Record struct {
-	Name       string        `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
-	Zone       string        `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the record. The registered domain is assumed until the customer's name servers have responded."`
-	Host       string        `json:"host" example:"mailer1-x7k2._domainkey" doc:"Record name to enter in the control panel for that zone."`
-	Type       string        `json:"type" example:"CNAME"`
-	Value      string        `json:"value"`
-	TTL        uint32        `json:"ttl"`
-	Purpose    RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,click,wildcard,mx,spf,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it. mx, spf: records for the bounce host of a customer who publishes keys as TXT records and cannot add CNAMEs. authd checks the bounce host as a whole, not these records individually."`
-	Status     RecordStatus  `json:"status" enum:"found,missing,wrong,unknown" doc:"found: the name resolves to the data that authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: the name has different data. unknown: the record has not been checked yet, or DNS did not respond."`
-	Since      *time.Time    `json:"since" doc:"Time at which the record entered this status."`
-	Answer     string        `json:"answer,omitempty" doc:"Current answer from the customer's DNS. Present only if there is a problem."`
-	Advice     string        `json:"advice,omitempty" doc:"Description of the problem and its remedy, for the customer. No punctuation follows a final name or value."`
-	Remedy     string        `json:"remedy,omitempty" doc:"Final part of advice, containing only the remedy. Omitted if advice does not begin with a description of the problem."`
-	AdviceData *AdviceData   `json:"advice_data,omitempty" doc:"Machine-readable form of advice, for composing your own messages."`
-	Fix        RecordFix     `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"Action required of the customer. add: create the record. name, value, type: correct that part of the record. wait: the record exists but has not reached all name servers. other: change other records, as described in advice."`
+	Name           string        `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
+	Zone           string        `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the record. The registered domain is assumed until the customer's name servers have responded."`
+	RelativeName   string        `json:"host" example:"mailer1-x7k2._domainkey" doc:"Record name to enter in the control panel for that zone."`
+	Type           string        `json:"type" example:"CNAME"`
+	Value          string        `json:"value"`
+	TTL            uint32        `json:"ttl"`
+	Purpose        RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,click,wildcard,mx,spf,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it. mx, spf: records for the bounce host of a customer who publishes keys as TXT records and cannot add CNAMEs. authd checks the bounce host as a whole, not these records individually."`
+	Status         RecordStatus  `json:"status" enum:"found,missing,wrong,unknown" doc:"found: the name resolves to the data that authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: the name has different data. unknown: the record has not been checked yet, or DNS did not respond."`
+	StatusSince    *time.Time    `json:"since" doc:"Time at which the record entered this status."`
+	ObservedAnswer string        `json:"answer,omitempty" doc:"Current answer from the customer's DNS. Present only if there is a problem."`
+	Advice         string        `json:"advice,omitempty" doc:"Description of the problem and its remedy, for the customer. No punctuation follows a final name or value."`
+	Remedy         string        `json:"remedy,omitempty" doc:"Final part of advice, containing only the remedy. Omitted if advice does not begin with a description of the problem."`
+	AdviceData     *AdviceData   `json:"advice_data,omitempty" doc:"Machine-readable form of advice, for composing your own messages."`
+	Fix            RecordFix     `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"Action required of the customer. add: create the record. name, value, type: correct that part of the record. wait: the record exists but has not reached all name servers. other: change other records, as described in advice."`
 
-	TXTValue       string `json:"text,omitempty" doc:"Value of a TXT record to add at the same name if the customer cannot add a CNAME. authd cannot update it, so the customer must add a new key at each rotation. Omitted if the selector currently has no key. Unless keys=true, returned only if the customer already publishes a key this way."`
-	QuotedTXTValue string `json:"text_quoted,omitempty" doc:"Value of text as quoted strings, for control panels that accept at most 255 characters."`
-	HasTXTKey      bool   `json:"pasted,omitempty" doc:"Whether the customer published a key here as a TXT record instead of the CNAME. authd cannot update it."`
-	SafeToRemove   bool   `json:"safe_to_remove,omitempty" doc:"Whether the customer can delete this TXT record because its key is no longer valid. Deletion is required if the key was compromised."`
+	AlternativeTXTValue       string `json:"text,omitempty" doc:"Value of a TXT record to add at the same name if the customer cannot add a CNAME. authd cannot update it, so the customer must add a new key at each rotation. Omitted if the selector currently has no key. Unless keys=true, returned only if the customer already publishes a key this way."`
+	QuotedAlternativeTXTValue string `json:"text_quoted,omitempty" doc:"Value of text as quoted strings, for control panels that accept at most 255 characters."`
+	HasTXTKey                 bool   `json:"pasted,omitempty" doc:"Whether the customer published a key here as a TXT record instead of the CNAME. authd cannot update it."`
+	SafeToRemove              bool   `json:"safe_to_remove,omitempty" doc:"Whether the customer can delete this TXT record because its key is no longer valid. Deletion is required if the key was compromised."`
 }
 
 // AdviceData is the machine-readable form of advice for a customer. The codes and their sentences
 // are in internal/i18n/en.json.
 type AdviceData struct {
-	Code   string            `json:"code,omitempty" example:"name-doubled" doc:"Code that identifies the advice. Omitted if the advice is available only as text."`
-	Values map[string]string `json:"values,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values that appear in the advice. The entries name, type and value describe the record that the customer must enter."`
+	MessageCode string            `json:"code,omitempty" example:"name-doubled" doc:"Code that identifies the advice. Omitted if the advice is available only as text."`
+	MessageArgs map[string]string `json:"values,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values that appear in the advice. The entries name, type and value describe the record that the customer must enter."`
 }
 
 // HasUnconfirmedFailure reports whether the last DNS check failed for a record whose status is
@@ -245,14 +245,14 @@ func (r *Record) UnquotedValue() string {
 
 // A NeededRecord names the missing DNS records that keep a domain's next key from signing.
 type NeededRecord struct {
-	Records []string   `json:"records" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Names of the missing records. The customer must add one of them."`
-	DueAt   *time.Time `json:"due_at" doc:"Time at which the next key is due to be activated. Null if it is activated as soon as possible."`
+	CandidateNames []string   `json:"records" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Names of the missing records. The customer must add one of them."`
+	RotationDueAt  *time.Time `json:"due_at" doc:"Time at which the next key is due to be activated. Null if it is activated as soon as possible."`
 }
 
 // A DNSCheck describes the last and the next scheduled check of a customer's DNS.
 type DNSCheck struct {
-	At                 *time.Time `json:"at" doc:"Time of the last check. Null if the current leader has not checked the domain yet."`
-	NextAt             *time.Time `json:"next_at" doc:"Time of the next scheduled check. A verify request triggers a check immediately."`
+	LastCheckAt        *time.Time `json:"at" doc:"Time of the last check. Null if the current leader has not checked the domain yet."`
+	NextCheckAt        *time.Time `json:"next_at" doc:"Time of the next scheduled check. A verify request triggers a check immediately."`
 	UnreachableServers []string   `json:"silent,omitempty" doc:"Name servers that did not respond, each with the reason."`
 	// UnreachableSince is set only if none of the name servers responds.
 	UnreachableSince *time.Time `json:"silent_since,omitempty" doc:"Time at which the customer's name servers stopped responding for the domain. Omitted if any of them responded to the last check."`
@@ -260,35 +260,35 @@ type DNSCheck struct {
 
 // DomainList is one page of domains.
 type DomainList struct {
-	Items []Domain `json:"items" nullable:"false"`
-	Next  string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
+	Items      []Domain `json:"items" nullable:"false"`
+	NextCursor string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 
-// An AddedDomain is the response to POST /v1/domains.
-type AddedDomain struct {
-	SetupURL string `json:"setup_url" example:"https://setup.acme.example/s/…" doc:"Secret setup link to send to the customer, valid for 30 days. The page shows the required records and checks them. Each request creates a new link, and earlier links remain valid. If empty, see warning."`
-	Warning  string `json:"warning,omitempty" doc:"Reason why no setup link was created. The domain was still added."`
+// An AddDomainResponse is the response to POST /v1/domains.
+type AddDomainResponse struct {
+	SetupURL        string `json:"setup_url" example:"https://setup.acme.example/s/…" doc:"Secret setup link to send to the customer, valid for 30 days. The page shows the required records and checks them. Each request creates a new link, and earlier links remain valid. If empty, see warning."`
+	SetupURLWarning string `json:"warning,omitempty" doc:"Reason why no setup link was created. The domain was still added."`
 	Domain
 }
 
 // A NewDomain is the body of POST /v1/domains. It specifies the domain either as the customer typed
-// it, in From, or exactly, in Domain and Mode.
+// it, in FromAddress, or exactly, in Domain and Mode.
 type NewDomain struct {
 	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"Your application's ID for the account that will send mail from the domain. The tenant is created if it does not exist. Optional with a tenant's own token."`
 	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"Display name of the tenant, shown on the setup page as the sender. Without it, the page refers only to one of your customers."`
 
-	From                string            `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"Customer's input: a domain, an email address or a URL. For an email address, the part after the @ is used. Specify either from or domain."`
-	Domain              string            `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exact domain name to add. Use it with mode."`
-	Mode                DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd serves the whole zone. cname: the customer adds a few CNAMEs, and authd serves their targets. Defaults to the pool's mode, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
-	Pool                string            `json:"pool,omitempty" maxLength:"63" example:"default" doc:"ID of the domain's pool. Defaults to the pool named default."`
-	Labels              map[string]string `json:"labels,omitempty" maxProperties:"32"`
-	DMARC               string            `json:"dmarc,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. It also applies to the parent of a delegated domain if the customer added the DMARC record that authd offers."`
-	OverrideSuffixCheck bool              `json:"override,omitempty" doc:"Whether to allow delegation of the registrable domain itself. Requires the admin scope."`
-	Names               *CNAMELabels      `json:"names,omitempty" doc:"Customer's names that point to authd, in CNAME mode. Each defaults to a name that begins with the platform's brand and ends with a unique suffix."`
-	Targets             *NewTargets       `json:"targets,omitempty" doc:"Names in a platform zone to which the customer's CNAMEs already point, in CNAME mode. Defaults to generated names. Requires the admin scope."`
-	Keys                []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Existing private keys to import, one per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise. Defaults to generated keys. Requires the admin scope."`
+	FromAddress         string               `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"Customer's input: a domain, an email address or a URL. For an email address, the part after the @ is used. Specify either from or domain."`
+	Domain              string               `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exact domain name to add. Use it with mode."`
+	Mode                DomainMode           `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd serves the whole zone. cname: the customer adds a few CNAMEs, and authd serves their targets. Defaults to the pool's mode, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
+	Pool                string               `json:"pool,omitempty" maxLength:"63" example:"default" doc:"ID of the domain's pool. Defaults to the pool named default."`
+	Labels              map[string]string    `json:"labels,omitempty" maxProperties:"32"`
+	DMARCPolicy         string               `json:"dmarc,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. It also applies to the parent of a delegated domain if the customer added the DMARC record that authd offers."`
+	OverrideSuffixCheck bool                 `json:"override,omitempty" doc:"Whether to allow delegation of the registrable domain itself. Requires the admin scope."`
+	CNAMELabels         *CNAMELabels         `json:"names,omitempty" doc:"Customer's names that point to authd, in CNAME mode. Each defaults to a name that begins with the platform's brand and ends with a unique suffix."`
+	CNAMETargets        *CNAMETargets        `json:"targets,omitempty" doc:"Names in a platform zone to which the customer's CNAMEs already point, in CNAME mode. Defaults to generated names. Requires the admin scope."`
+	ExistingKeys        []ExistingPrivateKey `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Existing private keys to import, one per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise. Defaults to generated keys. Requires the admin scope."`
 
-	SigningScope string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Highest From domain that the imported keys sign for. Applies only with keys. Defaults to the domain itself."`
+	HighestFromDomain string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Highest From domain that the imported keys sign for. Applies only with keys. Defaults to the domain itself."`
 }
 
 // CNAMELabels holds the labels, relative to the domain, at which a customer in CNAME mode adds
@@ -299,10 +299,10 @@ type CNAMELabels struct {
 	Tracking string   `json:"click,omitempty" maxLength:"63" example:"links"`
 }
 
-// NewTargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
+// CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
 // that are empty.
-type NewTargets struct {
-	Keys     []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
+type CNAMETargets struct {
+	DKIM     []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
 	Bounce   string   `json:"bounce,omitempty"`
 	Tracking string   `json:"click,omitempty"`
 	DMARC    string   `json:"dmarc,omitempty"`
@@ -310,27 +310,27 @@ type NewTargets struct {
 
 // A DomainPatch is the body of PATCH /v1/domains/{domain}. Nil fields are left unchanged.
 type DomainPatch struct {
-	Pool         *string            `json:"pool,omitempty" maxLength:"63"`
-	Labels       *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"New labels, which replace all existing labels."`
-	DMARC        *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string removes it."`
-	SigningScope *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
-	Names        *CNAMELabels       `json:"names,omitempty" doc:"Customer's names that point to authd. Can be changed only until the domain is first verified."`
-	Mode         *DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"New mode. Can be changed only until the domain is first verified, and cannot be combined with other fields. The customer must add different records, and custom names revert to the pool's. The ID is unchanged."`
-	Tenant       *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which to transfer the domain. Requires the admin scope, and cannot be combined with other fields. DNS names are unchanged, and keys that the previous tenant could read are replaced."`
+	Pool              *string            `json:"pool,omitempty" maxLength:"63"`
+	Labels            *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"New labels, which replace all existing labels."`
+	DMARCPolicy       *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string removes it."`
+	HighestFromDomain *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
+	CNAMELabels       *CNAMELabels       `json:"names,omitempty" doc:"Customer's names that point to authd. Can be changed only until the domain is first verified."`
+	Mode              *DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"New mode. Can be changed only until the domain is first verified, and cannot be combined with other fields. The customer must add different records, and custom names revert to the pool's. The ID is unchanged."`
+	Tenant            *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which to transfer the domain. Requires the admin scope, and cannot be combined with other fields. DNS names are unchanged, and keys that the previous tenant could read are replaced."`
 }
 
 // A VerificationResult is the result of an on-demand check of the customer's DNS. Each record of
 // Domain carries its status, the observed answer, and advice.
 type VerificationResult struct {
-	Complete           bool     `json:"complete" doc:"Whether all required records exist."`
+	AllRecordsFound    bool     `json:"complete" doc:"Whether all required records exist."`
 	Detail             string   `json:"detail"`
 	Zone               string   `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the records."`
-	Servers            []string `json:"servers" nullable:"false" doc:"Name servers that responded."`
+	RespondingServers  []string `json:"servers" nullable:"false" doc:"Name servers that responded."`
 	UnreachableServers []string `json:"silent" nullable:"false" doc:"Name servers that did not respond, each with the reason."`
 	Domain             Domain   `json:"domain"`
 }
 
-// A ConfirmMissingResponse is the response to POST /v1/dns-checks/confirm.
-type ConfirmMissingResponse struct {
-	Domains int `json:"domains" doc:"Number of domains that had kept their state although their records appeared to be missing."`
+// A ConfirmMissingRecordsResponse is the response to POST /v1/dns-checks/confirm.
+type ConfirmMissingRecordsResponse struct {
+	NumAffectedDomains int `json:"domains" doc:"Number of domains that had kept their state although their records appeared to be missing."`
 }

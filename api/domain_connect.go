@@ -9,19 +9,19 @@ import (
 // A DomainConnectTemplate is a Domain Connect template, in the format of the public template
 // repository. A DNS provider that has installed it adds its records when a customer agrees.
 type DomainConnectTemplate struct {
-	ProviderID          string           `json:"providerId" example:"acme.example" doc:"Domain Connect provider ID of the platform."`
-	ProviderName        string           `json:"providerName" example:"Acme"`
-	ServiceID           string           `json:"serviceId" example:"mail-zone-3yfq2c7a"`
-	ServiceName         string           `json:"serviceName"`
-	Version             int              `json:"version"`
-	LogoURL             string           `json:"logoUrl,omitempty"`
-	Description         string           `json:"description"`
-	VariableDescription string           `json:"variableDescription"`
-	Shared              bool             `json:"shared" doc:"Same as sharedProviderName, for DNS providers that implement an earlier version of the specification."`
-	SharedProviderName  bool             `json:"sharedProviderName" doc:"Whether links include the name of the sending account for the DNS provider to display."`
-	SyncPubKeyDomain    string           `json:"syncPubKeyDomain" doc:"Domain that publishes the public key for verifying signed links."`
-	SyncRedirectDomain  string           `json:"syncRedirectDomain,omitempty" doc:"Domain to which customers are redirected afterward."`
-	Records             []TemplateRecord `json:"records" nullable:"false"`
+	ProviderID          string                `json:"providerId" example:"acme.example" doc:"Domain Connect provider ID of the platform."`
+	ProviderName        string                `json:"providerName" example:"Acme"`
+	ServiceID           string                `json:"serviceId" example:"mail-zone-3yfq2c7a"`
+	ServiceName         string                `json:"serviceName"`
+	Version             int                   `json:"version"`
+	LogoURL             string                `json:"logoUrl,omitempty"`
+	Description         string                `json:"description"`
+	VariableDescription string                `json:"variableDescription"`
+	Shared              bool                  `json:"shared" doc:"Same as sharedProviderName, for DNS providers that implement an earlier version of the specification."`
+	SharedProviderName  bool                  `json:"sharedProviderName" doc:"Whether links include the name of the sending account for the DNS provider to display."`
+	SyncPubKeyDomain    string                `json:"syncPubKeyDomain" doc:"Domain that publishes the public key for verifying signed links."`
+	SyncRedirectDomain  string                `json:"syncRedirectDomain,omitempty" doc:"Domain to which customers are redirected afterward."`
+	Records             []DomainConnectRecord `json:"records" nullable:"false"`
 }
 
 // FileName returns the file name that the public template repository requires for t.
@@ -29,37 +29,37 @@ func (t DomainConnectTemplate) FileName() string {
 	return strings.ToLower(t.ProviderID + "." + t.ServiceID + ".json")
 }
 
-// A TemplateRecord is one record of a [DomainConnectTemplate].
-type TemplateRecord struct {
+// A DomainConnectRecord is one record of a [DomainConnectTemplate].
+type DomainConnectRecord struct {
 	Type     string `json:"type" example:"NS"`
 	Host     string `json:"host" example:"send"`
 	PointsTo string `json:"pointsTo" example:"%id%.ns1.p-dns.test"`
 	TTL      uint32 `json:"ttl"`
 }
 
-// DomainConnect holds the platform's identity as a Domain Connect service provider.
-type DomainConnect struct {
-	Provider string `json:"provider" maxLength:"64" example:"acme.example" doc:"Platform's own domain, used in the names of its templates."`
-	Key      string `json:"key" readOnly:"true" example:"_dck1.p-dns.test" doc:"DNS name of the public key for verifying signed links."`
+// DomainConnectSettings holds the platform's identity as a Domain Connect service provider.
+type DomainConnectSettings struct {
+	ProviderID       string `json:"provider" maxLength:"64" example:"acme.example" doc:"Platform's own domain, used in the names of its templates."`
+	PublicKeyDNSName string `json:"key" readOnly:"true" example:"_dck1.p-dns.test" doc:"DNS name of the public key for verifying signed links."`
 }
 
 // A OneClickSetup holds the URL at which a customer's DNS provider adds the records, or the reason
 // why there is none.
 type OneClickSetup struct {
-	URL      string `json:"url,omitempty" doc:"URL at the DNS provider where the customer reviews and approves the change. If omitted, see detail."`
-	Provider string `json:"provider,omitempty" example:"GoDaddy"`
-	Detail   string `json:"detail" doc:"Instructions for using the URL, or the reason why there is none."`
+	URL         string `json:"url,omitempty" doc:"URL at the DNS provider where the customer reviews and approves the change. If omitted, see detail."`
+	DNSProvider string `json:"provider,omitempty" example:"GoDaddy"`
+	Detail      string `json:"detail" doc:"Instructions for using the URL, or the reason why there is none."`
 }
 
-// DomainConnect returns the platform's Domain Connect settings.
-func (c *Client) DomainConnect(ctx context.Context) (DomainConnect, error) {
-	return doGet[DomainConnect](ctx, c, v1Path("domain-connect"))
+// DomainConnectSettings returns the platform's Domain Connect settings.
+func (c *Client) DomainConnect(ctx context.Context) (DomainConnectSettings, error) {
+	return doGet[DomainConnectSettings](ctx, c, v1Path("domain-connect"))
 }
 
-// SetDomainConnect sets the platform's provider ID and creates a new key for signing Domain Connect
-// URLs. The previous key stays in DNS.
-func (c *Client) SetDomainConnect(ctx context.Context, provider string, options ...Option) (DomainConnect, error) {
-	return doWrite[DomainConnect](ctx, c, http.MethodPut, v1Path("domain-connect"), DomainConnect{Provider: provider}, options)
+// SetDomainConnectProviderAndKey sets the platform's provider ID and creates a new key for signing
+// Domain Connect URLs. The previous key stays in DNS.
+func (c *Client) SetDomainConnectProviderAndKey(ctx context.Context, provider string, options ...RequestOption) (DomainConnectSettings, error) {
+	return doWrite[DomainConnectSettings](ctx, c, http.MethodPut, v1Path("domain-connect"), DomainConnectSettings{ProviderID: provider}, options)
 }
 
 // DomainConnectTemplate returns the template for a domain. It also fits every other domain that

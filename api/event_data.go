@@ -13,7 +13,7 @@ type ClusterEvent struct {
 	ID                   string   `json:"id,omitempty" doc:"ID of the cluster."`
 	KEKVersion           uint16   `json:"kek_version,omitempty" doc:"Version of the key-encryption key."`
 	VerificationDisabled bool     `json:"verification_off,omitempty"`
-	HiddenNodes          bool     `json:"hidden_nodes,omitempty" doc:"Whether resolvers query only the secondaries."`
+	HiddenPrimaries      bool     `json:"hidden_nodes,omitempty" doc:"Whether resolvers query only the secondaries."`
 	DMARCReportHost      string   `json:"reports,omitempty" doc:"Host that receives DMARC reports."`
 	ACMEDirectory        string   `json:"acme,omitempty" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"ACME directory URL of the CA that issues the public certificate."`
 	Node                 string   `json:"node,omitempty" example:"node-1" doc:"ID of the new leader, or of the node from which the cluster was recovered."`
@@ -28,8 +28,8 @@ type StorageVersionEvent struct {
 	CommonEventData
 }
 
-// SecretEvent is the data of cluster.secret_changed.
-type SecretEvent struct {
+// ClusterSecretEvent is the data of cluster.secret_changed.
+type ClusterSecretEvent struct {
 	Name string `json:"name" example:"root" doc:"Name of the secret. Nodes derive other secrets from root, such as the key that signs setup links."`
 	CommonEventData
 }
@@ -42,10 +42,10 @@ type AppearanceEvent struct {
 	HasLogo         bool   `json:"logo,omitempty" doc:"Whether a logo is set."`
 	HomeURL         string `json:"home,omitempty"`
 	ReturnURL       string `json:"return,omitempty"`
-	Help            string `json:"help,omitempty"`
+	HelpContact     string `json:"help,omitempty"`
 	Tagline         string `json:"lead,omitempty"`
 	TaglineLanguage string `json:"lead_language,omitempty"`
-	Address         string `json:"address,omitempty"`
+	SetupBaseURL    string `json:"address,omitempty"`
 	CommonEventData
 }
 
@@ -57,19 +57,19 @@ type SetupLinkEvent struct {
 
 // NodeEvent is the data of node.* events.
 type NodeEvent struct {
-	ID        string     `json:"id" example:"node-4"`
-	Address   string     `json:"address,omitempty" example:"192.0.2.14:7301" doc:"Peer address of the node."`
-	Voter     bool       `json:"voter,omitempty"`
-	APIHosts  []string   `json:"api,omitempty" nullable:"false" doc:"IP addresses and host names of the node's API."`
-	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the join token."`
+	ID                 string     `json:"id" example:"node-4"`
+	PeerAddress        string     `json:"address,omitempty" example:"192.0.2.14:7301" doc:"Peer address of the node."`
+	IsVoter            bool       `json:"voter,omitempty"`
+	APIHosts           []string   `json:"api,omitempty" nullable:"false" doc:"IP addresses and host names of the node's API."`
+	JoinTokenExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the join token."`
 	CommonEventData
 }
 
 // ZoneEvent is the data of zone.* events.
 type ZoneEvent struct {
-	Zone         string `json:"zone" example:"p-dns.test"`
-	Contact      string `json:"contact" example:"hostmaster.p-dns.test" doc:"Contact mailbox, as written in the SOA record."`
-	ForCustomers bool   `json:"customers,omitempty" doc:"Whether new customers are assigned names in the zone."`
+	Zone              string `json:"zone" example:"p-dns.test"`
+	Contact           string `json:"contact" example:"hostmaster.p-dns.test" doc:"Contact mailbox, as written in the SOA record."`
+	UsedForNewDomains bool   `json:"customers,omitempty" doc:"Whether new customers are assigned names in the zone."`
 	CommonEventData
 }
 
@@ -97,61 +97,61 @@ type NameServerEvent struct {
 
 // SecondaryEvent is the data of secondary.* events.
 type SecondaryEvent struct {
-	Name            string     `json:"name" example:"backup"`
-	Addresses       []string   `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
-	Listed          bool       `json:"listed,omitempty" doc:"Whether the secondary is in the NS records of the platform zones."`
-	DelistedAt      *time.Time `json:"leaving_at,omitempty" doc:"Time at which the secondary was removed from the NS records, ahead of its deletion."`
-	Down            bool       `json:"off,omitempty" doc:"Whether an operator marked the secondary down, so that changes do not wait for it."`
-	ServesDelegated bool       `json:"delegated,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
-	SignsZones      bool       `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
-	Notify          []string   `json:"notify,omitempty" nullable:"false" doc:"Destinations of NOTIFY messages, if different from addresses."`
-	NextAddresses   []string   `json:"next,omitempty" nullable:"false" doc:"Addresses to which the secondary moves once it responds there."`
+	Name                 string     `json:"name" example:"backup"`
+	Addresses            []string   `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
+	InNSRecords          bool       `json:"listed,omitempty" doc:"Whether the secondary is in the NS records of the platform zones."`
+	RemovedFromNSAt      *time.Time `json:"leaving_at,omitempty" doc:"Time at which the secondary was removed from the NS records, ahead of its deletion."`
+	MarkedDown           bool       `json:"off,omitempty" doc:"Whether an operator marked the secondary down, so that changes do not wait for it."`
+	ServesDelegatedZones bool       `json:"delegated,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
+	SignsZones           bool       `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
+	NotifyAddresses      []string   `json:"notify,omitempty" nullable:"false" doc:"Destinations of NOTIFY messages, if different from addresses."`
+	PendingAddresses     []string   `json:"next,omitempty" nullable:"false" doc:"Addresses to which the secondary moves once it responds there."`
 	CommonEventData
 }
 
 // PoolEvent is the data of pool.* events. Durations are in seconds.
 type PoolEvent struct {
-	ID                string            `json:"id" example:"default"`
-	Tenants           []string          `json:"tenants,omitempty" nullable:"false" doc:"Tenants whose domains may join the pool. Omitted if all tenants are allowed."`
-	KeepPending       bool              `json:"keep_pending,omitempty" doc:"Whether pending domains are kept instead of expiring."`
-	SPF               []string          `json:"spf,omitempty" nullable:"false"`
-	SPFAll            string            `json:"spf_all" example:"~all"`
-	MX                []string          `json:"mx,omitempty" nullable:"false" doc:"Mail hosts that receive bounces."`
-	ReplyHost         string            `json:"replies,omitempty" doc:"Mail host that receives replies to mail from delegated domains."`
-	TrackingAddresses []string          `json:"click,omitempty" nullable:"false" doc:"IP addresses of the tracking hosts."`
-	TrackingCNAME     string            `json:"click_cname,omitempty"`
-	CAA               []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the tracking hosts."`
-	DMARC             string            `json:"dmarc,omitempty"`
-	Vendor            string            `json:"vendor,omitempty" example:"ses" doc:"Mail vendor that sends the pool's mail. Omitted if the platform's own mail servers send it."`
-	RequiresExactFrom bool              `json:"own_from,omitempty" doc:"Whether the vendor rejects mail from a parent of the domain that is registered with it."`
-	PrefersDelegation bool              `json:"delegated,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
-	Wildcard          bool              `json:"wildcard,omitempty" doc:"Whether customers in CNAME mode also add *._domainkey. Implied if vendor is postmark."`
-	CosigningDomain   string            `json:"also_signs,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
-	Labels            map[string]string `json:"labels,omitempty"`
-	Algorithms        []string          `json:"algorithms" nullable:"false" example:"[\"rsa2048\"]"`
-	Period            int64             `json:"period" doc:"Interval between key activations, in seconds."`
-	PublishSafety     int64             `json:"publish_safety,omitempty"`
-	RollbackPeriod    int64             `json:"rollback,omitempty"`
-	SignerCacheTTL    int64             `json:"signer_hold,omitempty"`
-	MinRetireInterval int64             `json:"retire_min,omitempty"`
-	RetireInterval    int64             `json:"retire,omitempty"`
-	MaxRetireInterval int64             `json:"retire_max,omitempty"`
-	RevokedPeriod     int64             `json:"revoked_for,omitempty"`
-	QuietPeriod       int64             `json:"quiet,omitempty"`
-	EmergencyTimeout  int64             `json:"emergency_wait,omitempty"`
+	ID                      string            `json:"id" example:"default"`
+	AllowedTenants          []string          `json:"tenants,omitempty" nullable:"false" doc:"Tenants whose domains may join the pool. Omitted if all tenants are allowed."`
+	KeepsPendingDomains     bool              `json:"keep_pending,omitempty" doc:"Whether pending domains are kept instead of expiring."`
+	SPF                     []string          `json:"spf,omitempty" nullable:"false"`
+	SPFAll                  string            `json:"spf_all" example:"~all"`
+	MX                      []string          `json:"mx,omitempty" nullable:"false" doc:"Mail hosts that receive bounces."`
+	ReplyHost               string            `json:"replies,omitempty" doc:"Mail host that receives replies to mail from delegated domains."`
+	TrackingAddresses       []string          `json:"click,omitempty" nullable:"false" doc:"IP addresses of the tracking hosts."`
+	TrackingCNAME           string            `json:"click_cname,omitempty"`
+	CAA                     []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the tracking hosts."`
+	DMARCPolicy             string            `json:"dmarc,omitempty"`
+	Vendor                  string            `json:"vendor,omitempty" example:"ses" doc:"Mail vendor that sends the pool's mail. Omitted if the platform's own mail servers send it."`
+	RequiresExactFrom       bool              `json:"own_from,omitempty" doc:"Whether the vendor rejects mail from a parent of the domain that is registered with it."`
+	PrefersDelegation       bool              `json:"delegated,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
+	RequiresDKIMWildcard    bool              `json:"wildcard,omitempty" doc:"Whether customers in CNAME mode also add *._domainkey. Implied if vendor is postmark."`
+	CosigningDomain         string            `json:"also_signs,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
+	Labels                  map[string]string `json:"labels,omitempty"`
+	Algorithms              []string          `json:"algorithms" nullable:"false" example:"[\"rsa2048\"]"`
+	RotationPeriod          int64             `json:"period" doc:"Interval between key activations, in seconds."`
+	PublishSafety           int64             `json:"publish_safety,omitempty"`
+	RollbackWindow          int64             `json:"rollback,omitempty"`
+	SignerCacheTTL          int64             `json:"signer_hold,omitempty"`
+	MinRetireInterval       int64             `json:"retire_min,omitempty"`
+	RetireInterval          int64             `json:"retire,omitempty"`
+	MaxRetireInterval       int64             `json:"retire_max,omitempty"`
+	RevokedPeriod           int64             `json:"revoked_for,omitempty"`
+	QuietPeriodBeforeRevoke int64             `json:"quiet,omitempty"`
+	EmergencyRevokeTimeout  int64             `json:"emergency_wait,omitempty"`
 	CommonEventData
 }
 
 // TenantEvent is the data of tenant.* events.
 type TenantEvent struct {
-	ID             string   `json:"id" example:"acme"`
-	Name           string   `json:"name,omitempty" example:"Acme"`
-	Suspended      bool     `json:"suspended,omitempty"`
-	MaxDomains     int      `json:"max_domains"`
-	MaxBytes       int      `json:"max_bytes"`
-	MaxChanges     int      `json:"max_changes"`
-	FrameAncestors []string `json:"frames,omitempty" nullable:"false" doc:"Origins that may embed the setup pages of the tenant's customers."`
-	Language       string   `json:"language,omitempty" example:"de" doc:"Language of the tenant's setup pages. If omitted, the browser's language is used."`
+	ID                string   `json:"id" example:"acme"`
+	Name              string   `json:"name,omitempty" example:"Acme"`
+	Suspended         bool     `json:"suspended,omitempty"`
+	MaxDomains        int      `json:"max_domains"`
+	MaxMemoryBytes    int      `json:"max_bytes"`
+	MaxChangesPerHour int      `json:"max_changes"`
+	FrameAncestors    []string `json:"frames,omitempty" nullable:"false" doc:"Origins that may embed the setup pages of the tenant's customers."`
+	Language          string   `json:"language,omitempty" example:"de" doc:"Language of the tenant's setup pages. If omitted, the browser's language is used."`
 	CommonEventData
 }
 
@@ -167,42 +167,42 @@ type TokenEvent struct {
 
 // WebhookEvent is the data of webhook.* events.
 type WebhookEvent struct {
-	ID             string   `json:"id" example:"3f9a0c1211a5d0be"`
-	URL            string   `json:"url" example:"https://hooks.customer.example/authd" doc:"URL of the webhook, without the query string."`
-	Types          []string `json:"types,omitempty" nullable:"false" example:"[\"domain.*\"]" doc:"Event types that the webhook receives. Omitted if it receives all types."`
-	After          uint64   `json:"after,omitempty" doc:"Sequence number up to which all events have been delivered."`
-	DisabledReason string   `json:"disabled,omitempty" doc:"Reason why the webhook is disabled."`
+	ID                  string   `json:"id" example:"3f9a0c1211a5d0be"`
+	URL                 string   `json:"url" example:"https://hooks.customer.example/authd" doc:"URL of the webhook, without the query string."`
+	EventTypes          []string `json:"types,omitempty" nullable:"false" example:"[\"domain.*\"]" doc:"Event types that the webhook receives. Omitted if it receives all types."`
+	DeliveredThroughSeq uint64   `json:"after,omitempty" doc:"Sequence number up to which all events have been delivered."`
+	DisabledReason      string   `json:"disabled,omitempty" doc:"Reason why the webhook is disabled."`
 	CommonEventData
 }
 
 // DomainEvent is the data of domain.* events.
 type DomainEvent struct {
-	State          DomainState       `json:"state" enum:"pending,verified,degraded,lost,leaving,removed"`
-	Mode           DomainMode        `json:"mode" enum:"delegated,cname"`
-	Pool           string            `json:"pool" example:"default"`
-	VerifiedAt     *time.Time        `json:"verified_at,omitempty" doc:"Time at which the customer's DNS first pointed to authd."`
-	Unresolvable   bool              `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
-	Missing        []string          `json:"missing,omitempty" nullable:"false" example:"[\"mailer3._domainkey.customer.example\"]" doc:"Names of required records that are missing from the customer's DNS."`
-	Wrong          []string          `json:"wrong,omitempty" nullable:"false" doc:"Names of required records that have incorrect data in the customer's DNS."`
-	QueriedServers []string          `json:"asked,omitempty" nullable:"false" example:"[\"ns.customer.example./192.0.2.7\"]" doc:"Name servers that returned these results."`
-	DeleteAt       *time.Time        `json:"gone_at,omitempty" doc:"Time at which a pending or leaving domain will be deleted. Omitted if no deletion is scheduled."`
-	DMARC          string            `json:"dmarc,omitempty" doc:"DMARC policy specific to the domain."`
-	Labels         map[string]string `json:"labels,omitempty"`
-	SigningScope   string            `json:"signs_up_to,omitempty" doc:"Highest From domain that the domain signs for."`
-	ReadyVendors   []string          `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"Mail vendors through which the domain's mail can currently be sent."`
+	State              DomainState       `json:"state" enum:"pending,verified,degraded,lost,leaving,removed"`
+	Mode               DomainMode        `json:"mode" enum:"delegated,cname"`
+	Pool               string            `json:"pool" example:"default"`
+	VerifiedAt         *time.Time        `json:"verified_at,omitempty" doc:"Time at which the customer's DNS first pointed to authd."`
+	Unresolvable       bool              `json:"unresolvable,omitempty" doc:"Whether the domain is degraded and the customer's name servers do not respond for it."`
+	MissingRecordNames []string          `json:"missing,omitempty" nullable:"false" example:"[\"mailer3._domainkey.customer.example\"]" doc:"Names of required records that are missing from the customer's DNS."`
+	WrongRecordNames   []string          `json:"wrong,omitempty" nullable:"false" doc:"Names of required records that have incorrect data in the customer's DNS."`
+	QueriedServers     []string          `json:"asked,omitempty" nullable:"false" example:"[\"ns.customer.example./192.0.2.7\"]" doc:"Name servers that returned these results."`
+	DeleteAt           *time.Time        `json:"gone_at,omitempty" doc:"Time at which a pending or leaving domain will be deleted. Omitted if no deletion is scheduled."`
+	DMARCPolicy        string            `json:"dmarc,omitempty" doc:"DMARC policy specific to the domain."`
+	Labels             map[string]string `json:"labels,omitempty"`
+	HighestFromDomain  string            `json:"signs_up_to,omitempty" doc:"Highest From domain that the domain signs for."`
+	ReadyVendors       []string          `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"Mail vendors through which the domain's mail can currently be sent."`
 	CommonEventData
 }
 
 // PoolTenantEvent is the data of pool.tenant_changed.
 type PoolTenantEvent struct {
-	ID      string `json:"id" example:"ses" doc:"ID of the pool."`
+	PoolID  string `json:"id" example:"ses" doc:"ID of the pool."`
 	Tenant  string `json:"tenant" example:"acme"`
 	Removed bool   `json:"out,omitempty" doc:"Whether the tenant was removed from the pool's allowed tenants."`
 	CommonEventData
 }
 
-// VendorEvent is the data of domain.vendor_changed.
-type VendorEvent struct {
+// DomainVendorEvent is the data of domain.vendor_changed.
+type DomainVendorEvent struct {
 	Vendor       string      `json:"vendor" example:"ses-eu-west-1"`
 	State        VendorState `json:"state" enum:"ready,waiting,failed,removed" doc:"State of the domain at the vendor, as in the domain's vendors field. removed: the vendor no longer has the domain."`
 	Reason       string      `json:"reason,omitempty" doc:"Human-readable reason why the domain is not ready."`
@@ -218,51 +218,51 @@ type VendorAccountEvent struct {
 	CommonEventData
 }
 
-// SignerEvent is the data of vendor.removed.
-type SignerEvent struct {
+// VendorRemovedEvent is the data of vendor.removed.
+type VendorRemovedEvent struct {
 	Name string `json:"name" example:"ses-eu-west-1"`
 	CommonEventData
 }
 
 // KeyEvent is the data of key.* events.
 type KeyEvent struct {
-	Selector     string     `json:"selector,omitempty" example:"2611-rhrzwr" doc:"Selector of the key. Omitted in key.replacing if no key is active yet."`
-	Stage        KeyStage   `json:"stage,omitempty" enum:"standby,active,retired,revoked,removed"`
-	Algorithm    string     `json:"algorithm" example:"rsa2048"`
-	Imported     bool       `json:"imported,omitempty" doc:"Whether an operator imported the key."`
-	PublicOnly   bool       `json:"public_only,omitempty" doc:"Whether the private key is held outside authd."`
-	RetiredUntil *time.Time `json:"retired_until,omitempty" doc:"Earliest time at which the retired key is revoked, postponed because the key was still in use."`
-	Emergency    bool       `json:"emergency,omitempty" doc:"Whether the change was requested as an emergency. Not set on later events that result from the request."`
-	Rotation     string     `json:"rotation,omitempty" doc:"ID of the bulk rotation that caused the event."`
-	Missing      []string   `json:"missing,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"For key.needs_record, the names of the missing records. The customer must add one of them."`
+	Selector           string     `json:"selector,omitempty" example:"2611-rhrzwr" doc:"Selector of the key. Omitted in key.replacing if no key is active yet."`
+	Stage              KeyStage   `json:"stage,omitempty" enum:"standby,active,retired,revoked,removed"`
+	Algorithm          string     `json:"algorithm" example:"rsa2048"`
+	Imported           bool       `json:"imported,omitempty" doc:"Whether an operator imported the key."`
+	PublicOnly         bool       `json:"public_only,omitempty" doc:"Whether the private key is held outside authd."`
+	RetiredUntil       *time.Time `json:"retired_until,omitempty" doc:"Earliest time at which the retired key is revoked, postponed because the key was still in use."`
+	Emergency          bool       `json:"emergency,omitempty" doc:"Whether the change was requested as an emergency. Not set on later events that result from the request."`
+	BulkRotationID     string     `json:"rotation,omitempty" doc:"ID of the bulk rotation that caused the event."`
+	MissingRecordNames []string   `json:"missing,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"For key.needs_record, the names of the missing records. The customer must add one of them."`
 	CommonEventData
 }
 
 // DKIMFailureEvent is the data of domain.mail_fails.
 type DKIMFailureEvent struct {
-	Selector string `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
-	NewKey   bool   `json:"new_key,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd rotate. Within a day of the switch, authd rotate --back restores the previous key."`
-	Receiver string `json:"receiver" example:"noreply-dmarc-support@google.com" doc:"Receiver that reported the failures. Its reports have been accurate for three weeks."`
-	Passed   uint32 `json:"passed,omitempty" doc:"Number of messages with a valid signature from this key, in one report."`
-	Failed   uint32 `json:"failed" doc:"Number of messages with an invalid signature, in the same report."`
+	Selector       string `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
+	KeyIsNew       bool   `json:"new_key,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd rotate. Within a day of the switch, authd rotate --back restores the previous key."`
+	Receiver       string `json:"receiver" example:"noreply-dmarc-support@google.com" doc:"Receiver that reported the failures. Its reports have been accurate for three weeks."`
+	PassedMessages uint32 `json:"passed,omitempty" doc:"Number of messages with a valid signature from this key, in one report."`
+	FailedMessages uint32 `json:"failed" doc:"Number of messages with an invalid signature, in the same report."`
 	CommonEventData
 }
 
 // RotationEvent is the data of rotation.* events.
 type RotationEvent struct {
-	ID           string            `json:"id"`
-	State        RotationState     `json:"state" enum:"running,paused,done,aborted"`
-	Emergency    bool              `json:"emergency,omitempty"`
-	Drill        bool              `json:"drill,omitempty"`
-	Pool         string            `json:"pool,omitempty" doc:"Pool whose domains the rotation covers."`
-	Tenant       string            `json:"tenant,omitempty" doc:"Tenant whose domains the rotation covers."`
-	Total        uint32            `json:"total,omitempty" doc:"Number of domains in the rotation."`
-	Started      uint32            `json:"begun,omitempty" doc:"Number of domains processed so far: switched, waiting or skipped."`
-	Switched     uint32            `json:"switched,omitempty"`
-	Waiting      uint32            `json:"waiting,omitempty"`
-	Skipped      uint32            `json:"skipped,omitempty"`
-	Direction    RotationDirection `json:"direction" enum:"forward,rollback"`
-	OldKeyAction OldKeyAction      `json:"old" enum:"retire,revoke,revoke_when_switched" doc:"Action taken on the replaced keys."`
-	Compromised  string            `json:"compromised" enum:"key,store,token" doc:"Extent of the compromise: the active keys (key), all keys (store) or an access token (token)."`
+	ID              string            `json:"id"`
+	State           RotationState     `json:"state" enum:"running,paused,done,aborted"`
+	Emergency       bool              `json:"emergency,omitempty"`
+	IsDrill         bool              `json:"drill,omitempty"`
+	Pool            string            `json:"pool,omitempty" doc:"Pool whose domains the rotation covers."`
+	Tenant          string            `json:"tenant,omitempty" doc:"Tenant whose domains the rotation covers."`
+	TotalDomains    uint32            `json:"total,omitempty" doc:"Number of domains in the rotation."`
+	StartedDomains  uint32            `json:"begun,omitempty" doc:"Number of domains processed so far: switched, waiting or skipped."`
+	SwitchedDomains uint32            `json:"switched,omitempty"`
+	WaitingDomains  uint32            `json:"waiting,omitempty"`
+	SkippedDomains  uint32            `json:"skipped,omitempty"`
+	Direction       RotationDirection `json:"direction" enum:"forward,rollback"`
+	OldKeyAction    OldKeyAction      `json:"old" enum:"retire,revoke,revoke_when_switched" doc:"Action taken on the replaced keys."`
+	CompromiseScope string            `json:"compromised" enum:"key,store,token" doc:"Extent of the compromise: the active keys (key), all keys (store) or an access token (token)."`
 	CommonEventData
 }

@@ -9,12 +9,12 @@ import (
 // An EventType describes one type of [Event].
 type EventType struct {
 	Name string
-	// Message is the template of a short description for people. $name is replaced with that field
-	// of the event's data. Text in square brackets is omitted if a field in it is absent. A boolean
-	// field produces no text of its own, as in "[$off, and is off]".
-	Message string
-	Doc     string // description for the API documentation
-	Data    any    // zero value of the type that Event.Data decodes into
+	// MessageTemplate is the template of a short description for people. $name is replaced with
+	// that field of the event's data. Text in square brackets is omitted if a field in it is
+	// absent. A boolean field produces no text of its own, as in "[$off, and is off]".
+	MessageTemplate string
+	Doc             string // description for the API documentation
+	DataPrototype   any    // zero value of the type that Event.Data decodes into
 }
 
 // keyEventMessageSuffix ends the message of every key event. It names the emergency or bulk
@@ -31,7 +31,7 @@ func EventTypes() []EventType {
 		{"cluster.kek_changed", "private keys are sealed under key-encryption key $kek_version", "A different version of the key-encryption key now encrypts private keys.", ClusterEvent{}},
 		{"cluster.ca_changed", "the CA of the nodes' certificates was set", "The CA that issues the nodes' certificates was set, or its key was re-encrypted.", ClusterEvent{}},
 		{"cluster.cookie_secret_changed", "new secret for DNS cookies", "The secret for DNS cookies was replaced.", ClusterEvent{}},
-		{"cluster.secret_changed", "new secret: $name", "A platform secret was created or replaced.", SecretEvent{}},
+		{"cluster.secret_changed", "new secret: $name", "A platform secret was created or replaced.", ClusterSecretEvent{}},
 		{"cluster.appearance_changed", "customers see the platform as $name[, at $address]", "The platform's customer-facing appearance changed.", AppearanceEvent{}},
 		{"cluster.leader_changed", "leadership handed to $node", "An operator transferred leadership to another node.", ClusterEvent{}},
 		{"cluster.restored", "the whole state was replaced by a backup", "The entire state was restored from a backup. Clients must read all resources again.", ClusterEvent{}},
@@ -74,7 +74,7 @@ func EventTypes() []EventType {
 		{"tenant.resumed", "tenant $id resumed", "A tenant is no longer suspended.", TenantEvent{}},
 
 		{"vendor.changed", "mail vendor $name[ has a problem: $problem][, $message]", "An account at a mail vendor, such as Amazon SES, has a problem that affects all of its domains. If problem is omitted, the problem was resolved.", VendorAccountEvent{}},
-		{"vendor.removed", "mail vendor $name forgotten: old keys may be revoked that it still signs with", "An operator removed a mail vendor whose account no longer exists.", SignerEvent{}},
+		{"vendor.removed", "mail vendor $name forgotten: old keys may be revoked that it still signs with", "An operator removed a mail vendor whose account no longer exists.", VendorRemovedEvent{}},
 
 		{"token.added", "token $id added, scope $scope[, for $note]", "An access token was created.", TokenEvent{}},
 		{"token.revoked", "token $id revoked[: $note]", "An access token was revoked.", TokenEvent{}},
@@ -94,7 +94,7 @@ func EventTypes() []EventType {
 		{"domain.dns_changed", "the customer's DNS changed[, missing $missing][, wrong $wrong]", "The customer's DNS changed without affecting the domain's state. Also emitted when the records are found before a key is active, in which case domain.verified follows.", DomainEvent{}},
 		{"domain.moved", "belongs to tenant $tenant now", "An admin transferred the domain to this tenant from another tenant.", DomainEvent{}},
 		{"domain.given_away", "no longer belongs to tenant $tenant", "An admin transferred the domain to another tenant. The data describes the domain before the transfer.", DomainEvent{}},
-		{"domain.vendor_changed", "$state at mail vendor $vendor[: $reason][; mail can go through $ready_at]", "A domain's state changed at a mail vendor, such as Amazon SES. Once it is ready, mail can be sent through that vendor.", VendorEvent{}},
+		{"domain.vendor_changed", "$state at mail vendor $vendor[: $reason][; mail can go through $ready_at]", "A domain's state changed at a mail vendor, such as Amazon SES. Once it is ready, mail can be sent through that vendor.", DomainVendorEvent{}},
 		{"domain.mail_fails", "mail with key $selector fails[$new_key, which is new], says $receiver, where mail passed before", "DMARC reports show that much or most mail now fails DKIM at a receiver where it used to pass. Sent at most once per key.", DKIMFailureEvent{}},
 		{"domain.link_added", "new link to the set-up page, until $expires_at", "A setup link was created for the domain.", SetupLinkEvent{}},
 		{"domain.link_wanted", "the customer asks for a new link to the set-up page", "A customer whose setup link is no longer valid requested a new one. Emitted at most once a day.", SetupLinkEvent{}},
@@ -122,20 +122,20 @@ func EventTypes() []EventType {
 	}
 }
 
-// A MessagePart is a fragment of an event's description. IsValue is true if the text is a value
-// from the event's data, such as a name.
-type MessagePart struct {
+// An EventMessagePart is a fragment of an event's description. IsValue is true if the text is a
+// value from the event's data, such as a name.
+type EventMessagePart struct {
 	Text    string
 	IsValue bool
 }
 
 // MessageParts returns a description of e for people. It does not include the domain, which is a
 // separate field of the event.
-func (e *Event) MessageParts() (parts []MessagePart) {
+func (e *Event) MessageParts() (parts []EventMessagePart) {
 	var data map[string]any
-	template := lookupEventType(e.Type).Message
+	template := lookupEventType(e.Type).MessageTemplate
 	if json.Unmarshal(e.Data, &data) != nil || template == "" { // a type from a newer server
-		return []MessagePart{{e.Type + " " + string(e.Data), false}}
+		return []EventMessagePart{{e.Type + " " + string(e.Data), false}}
 	}
 	if e.Tenant != "" {
 		data["tenant"] = e.Tenant
@@ -151,7 +151,7 @@ func (e *Event) MessageParts() (parts []MessagePart) {
 		template = after
 	}
 	if data["truncated"] == true {
-		parts = append(parts, MessagePart{", and more", false})
+		parts = append(parts, EventMessagePart{", and more", false})
 	}
 	return parts
 }
@@ -167,12 +167,12 @@ func lookupEventType(name string) EventType {
 
 // expandTemplate replaces each $name in template with that field of data. complete reports whether
 // all the fields were present.
-func expandTemplate(template string, data map[string]any) (parts []MessagePart, complete bool) {
+func expandTemplate(template string, data map[string]any) (parts []EventMessagePart, complete bool) {
 	complete = true
 	for template != "" {
 		text, rest, hasField := strings.Cut(template, "$")
 		if text != "" {
-			parts = append(parts, MessagePart{text, false})
+			parts = append(parts, EventMessagePart{text, false})
 		}
 		if !hasField {
 			break
@@ -181,7 +181,7 @@ func expandTemplate(template string, data map[string]any) (parts []MessagePart, 
 		value, ok := data[rest[:len(rest)-len(template)]]
 		complete = complete && ok
 		if value != true {
-			parts = append(parts, MessagePart{formatEventValue(value), true})
+			parts = append(parts, EventMessagePart{formatEventValue(value), true})
 		}
 	}
 	return parts, complete

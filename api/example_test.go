@@ -33,7 +33,7 @@ func Example() {
 	}`)
 	defer node.Close()
 
-	c, err := api.NewClient(api.Config{Nodes: []string{node.URL}, Token: os.Getenv("AUTHD_TOKEN")})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{node.URL}, Token: os.Getenv("AUTHD_TOKEN")})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func Example() {
 		log.Fatal(err)
 	}
 	for _, r := range d.Records {
-		fmt.Println(r.Host, r.Type, r.Value)
+		fmt.Println(r.RelativeName, r.Type, r.Value)
 	}
 	// Output:
 	// send NS x7k2.ns1.platform.example.
@@ -58,13 +58,13 @@ func ExampleProblem() {
 		`{"status": 422, "code": "invalid", "field": "from", "detail": "co.uk is a public suffix"}`)
 	defer node.Close()
 
-	c, err := api.NewClient(api.Config{Nodes: []string{node.URL}, Token: os.Getenv("AUTHD_TOKEN")})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{node.URL}, Token: os.Getenv("AUTHD_TOKEN")})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer c.Close()
 
-	_, err = c.AddDomain(context.Background(), api.NewDomain{Tenant: "7731", From: "co.uk"})
+	_, err = c.AddDomain(context.Background(), api.NewDomain{Tenant: "7731", FromAddress: "co.uk"})
 	problem, isProblem := errors.AsType[*api.Problem](err)
 	switch {
 	case err == nil:
@@ -82,7 +82,7 @@ func ExampleProblem() {
 
 // This example adds an address range to a pool. Concurrent changes to the pool are kept.
 func ExampleClient_ChangePool() {
-	c, err := api.NewClient(api.Config{Nodes: []string{"unix:/var/lib/authd-dns/api.sock"}})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:/var/lib/authd-dns/api.sock"}})
 	if err != nil {
 		panic(err)
 	}
@@ -96,7 +96,7 @@ func ExampleClient_ChangePool() {
 // This example follows all events. A real program would store its position, to resume after a
 // restart.
 func ExampleClient_Events() {
-	c, err := api.NewClient(api.Config{Nodes: []string{"https://192.0.2.11:8301"}, Token: os.Getenv("AUTHD_TOKEN")})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://192.0.2.11:8301"}, Token: os.Getenv("AUTHD_TOKEN")})
 	if err != nil {
 		panic(err)
 	}

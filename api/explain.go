@@ -7,24 +7,24 @@ import (
 	"time"
 )
 
-// An Explanation traces mail from a sender address to its receivers, and stops at the first
+// A MailExplanation traces mail from a sender address to its receivers, and stops at the first
 // problem.
-type Explanation struct {
-	From                 string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
-	Domain               string            `json:"domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs, or will sign, this mail."`
-	ID                   string            `json:"domain_id,omitempty" doc:"ID of the signing domain."`
+type MailExplanation struct {
+	FromDomain           string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
+	SigningDomain        string            `json:"domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs, or will sign, this mail."`
+	DomainID             string            `json:"domain_id,omitempty" doc:"ID of the signing domain."`
 	Tenant               string            `json:"tenant,omitempty" example:"acme" doc:"Tenant that owns the signing domain."`
 	Steps                []ExplanationStep `json:"steps" nullable:"false" doc:"Checks that were performed, in order."`
 	State                MailState         `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"Same as the domain's mail.state. Omitted if no domain signs this mail."`
 	VerificationDisabled bool              `json:"unchecked,omitempty" doc:"Same as the domain's mail.unchecked."`
 	Problem              *Diagnosis        `json:"problem" doc:"First problem found. Null if mail can be signed and receivers can verify it. This does not prove that a particular message has a valid signature."`
 
-	Compromised []Compromise `json:"compromised,omitempty" doc:"Domains at, above or below the From domain whose compromised keys still verify. Independent of problem."`
+	Compromised []CompromiseWarning `json:"compromised,omitempty" doc:"Domains at, above or below the From domain whose compromised keys still verify. Independent of problem."`
 
-	KeyRecords map[string]string `json:"key_records,omitempty" doc:"With keys, the TXT record that receivers find for each key, indexed by DNS name. These records are sufficient to verify the message."`
+	KeyTXTByName map[string]string `json:"key_records,omitempty" doc:"With keys, the TXT record that receivers find for each key, indexed by DNS name. These records are sufficient to verify the message."`
 }
 
-// An ExplanationStep is the result of one check in an [Explanation].
+// An ExplanationStep is the result of one check in a [MailExplanation].
 type ExplanationStep struct {
 	Step    string `json:"step" enum:"signer,bounces,records,key,sender,answers,delegation,policy,receivers,message" doc:"Subject of the check. signer: the domain that may sign. bounces: receivers' behavior if no host accepts bounces or replies. records: the customer's DNS records. key: the active key. sender: the mail servers or mail vendor that sign. answers: the DNS answers of nodes and secondaries. delegation: resolution of the platform zones. policy: the customer's DMARC record. receivers: the key's results in DMARC reports. message: the signatures of a sent message."`
 	OK      bool   `json:"ok"`
@@ -33,11 +33,11 @@ type ExplanationStep struct {
 
 // A Diagnosis describes a problem, who must fix it, and how.
 type Diagnosis struct {
-	Code        string           `json:"code" example:"record_missing" doc:"Machine-readable problem code."`
-	Message     string           `json:"message" doc:"One-sentence description of the problem."`
-	Responsible ResponsibleParty `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Party that must act. The value nobody means that the problem resolves itself."`
-	Remedy      string           `json:"do" doc:"One-sentence description of the remedy."`
-	Until       *time.Time       `json:"until,omitempty" doc:"Time at which the problem will end, if known."`
+	Code          string           `json:"code" example:"record_missing" doc:"Machine-readable problem code."`
+	Message       string           `json:"message" doc:"One-sentence description of the problem."`
+	Responsible   ResponsibleParty `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Party that must act. The value nobody means that the problem resolves itself."`
+	Remedy        string           `json:"do" doc:"One-sentence description of the remedy."`
+	ExpectedEndAt *time.Time       `json:"until,omitempty" doc:"Time at which the problem will end, if known."`
 }
 
 // A ResponsibleParty identifies who must act to fix a problem.
@@ -55,12 +55,12 @@ const (
 // vendor's records. That is not a misconfiguration.
 const DiagnosisNotMigrated = "not_moved"
 
-// Explain diagnoses why mail from address fails. tenant is the sending tenant, or "" for any.
+// ExplainMail diagnoses why mail from address fails. tenant is the sending tenant, or "" for any.
 //
 // keys lists the DNS names of the keys in the DKIM-Signature headers of a sent message, such as
 // "s1._domainkey.customer.example". It is nil if there is no message to examine, and empty but not
 // nil if the message has no signature.
-func (c *Client) Explain(ctx context.Context, address, tenant string, keys []string) (Explanation, error) {
+func (c *Client) ExplainMail(ctx context.Context, address, tenant string, keys []string) (MailExplanation, error) {
 	req := newRequest(http.MethodGet, v1Path("explain", address))
 	if tenant != "" {
 		req.query.Set("tenant", tenant)
@@ -69,5 +69,5 @@ func (c *Client) Explain(ctx context.Context, address, tenant string, keys []str
 		req.query.Set("message", "true")
 		req.query.Set("keys", strings.Join(keys, ","))
 	}
-	return doJSON[Explanation](ctx, c, req, nil)
+	return doJSON[MailExplanation](ctx, c, req, nil)
 }

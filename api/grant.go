@@ -6,53 +6,53 @@ import (
 	"strings"
 )
 
-// The kinds of a [Grant].
+// The kinds of a [SendAsGrant].
 const (
-	GrantKey         = "key"
-	GrantExternalKey = "external_key"
-	GrantRecord      = "record"
-	GrantSPF         = "spf"
+	GrantKindKey         = "key"
+	GrantKindExternalKey = "external_key"
+	GrantKindRecord      = "record"
+	GrantKindSPF         = "spf"
 )
 
-// A Grant is something in DNS that can let its holder pass DMARC as a domain.
-type Grant struct {
-	Kind          string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key is held outside authd. record: an extra record of any type, because it can contain or point to a key or an SPF record. spf: the pool's SPF record, or its CNAME for the tracking host, whose target can publish one."`
-	Name          string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"DNS name that receivers look up. It can be a wildcard."`
-	Type          string   `json:"type" example:"TXT"`
-	Values        []string `json:"values" nullable:"false" doc:"Values of the record. Empty for a revoked key."`
-	Selector      string   `json:"selector,omitempty" example:"2601-3kfkxn"`
-	Stage         KeyStage `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"Stage of the key. A revoked key is listed only while pasted is true."`
-	Imported      bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
-	HasTXTCopy    bool     `json:"pasted,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
-	Tokens        []string `json:"tokens,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
-	FormerTokens  []string `json:"former_tokens,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
-	OmittedTokens int      `json:"more_tokens,omitempty" doc:"Number of tokens omitted from tokens and former_tokens."`
+// A SendAsGrant is something in DNS that can let its holder pass DMARC as a domain.
+type SendAsGrant struct {
+	Kind                 string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key is held outside authd. record: an extra record of any type, because it can contain or point to a key or an SPF record. spf: the pool's SPF record, or its CNAME for the tracking host, whose target can publish one."`
+	RecordName           string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"DNS name that receivers look up. It can be a wildcard."`
+	RecordType           string   `json:"type" example:"TXT"`
+	RecordValues         []string `json:"values" nullable:"false" doc:"Values of the record. Empty for a revoked key."`
+	Selector             string   `json:"selector,omitempty" example:"2601-3kfkxn"`
+	KeyStage             KeyStage `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"Stage of the key. A revoked key is listed only while pasted is true."`
+	Imported             bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
+	CustomerHasTXTCopy   bool     `json:"pasted,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
+	HolderTokenIDs       []string `json:"tokens,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
+	FormerHolderTokenIDs []string `json:"former_tokens,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
+	NumOmittedTokens     int      `json:"more_tokens,omitempty" doc:"Number of tokens omitted from tokens and former_tokens."`
 }
 
 // DescribeHolder describes who can use g, in one line.
-func (g Grant) DescribeHolder() string {
+func (g SendAsGrant) DescribeHolder() string {
 	var parts []string
 	switch g.Kind {
-	case GrantExternalKey:
+	case GrantKindExternalKey:
 		parts = append(parts, "the holder of the private key, which authd does not have")
-	case GrantRecord:
-		return "anyone that the record authorizes: " + abbreviateRecordValue(strings.Join(g.Values, " "))
-	case GrantSPF:
-		return "the pool's senders: " + abbreviateRecordValue(strings.Join(g.Values, " "))
+	case GrantKindRecord:
+		return "anyone that the record authorizes: " + abbreviateRecordValue(strings.Join(g.RecordValues, " "))
+	case GrantKindSPF:
+		return "the pool's senders: " + abbreviateRecordValue(strings.Join(g.RecordValues, " "))
 	default:
-		if len(g.Tokens) == 0 {
+		if len(g.HolderTokenIDs) == 0 {
 			parts = append(parts, "the platform's mail servers")
 		} else {
-			parts = append(parts, summarizeTokenIDs(g.Tokens, g.OmittedTokens))
+			parts = append(parts, summarizeTokenIDs(g.HolderTokenIDs, g.NumOmittedTokens))
 		}
-		if len(g.FormerTokens) > 0 {
-			parts = append(parts, "formerly "+summarizeTokenIDs(g.FormerTokens, 0))
+		if len(g.FormerHolderTokenIDs) > 0 {
+			parts = append(parts, "formerly "+summarizeTokenIDs(g.FormerHolderTokenIDs, 0))
 		}
 	}
-	if g.Kind == GrantKey && g.Imported {
+	if g.Kind == GrantKindKey && g.Imported {
 		parts = append(parts, "anyone who had the key before it was imported")
 	}
-	if g.HasTXTCopy {
+	if g.CustomerHasTXTCopy {
 		parts = append(parts, "valid until the customer deletes the TXT record")
 	}
 	return strings.Join(parts, "; ")
@@ -84,36 +84,37 @@ func abbreviateRecordValue(value string) string {
 	return value
 }
 
-// A GrantList holds all grants of a domain.
-type GrantList struct {
-	Items []Grant `json:"items" nullable:"false"`
+// A SendAsGrantList holds all grants of a domain.
+type SendAsGrantList struct {
+	Items []SendAsGrant `json:"items" nullable:"false"`
 }
 
-// A CompromisedToken reports what authd does about a stolen token, and what it cannot do.
-type CompromisedToken struct {
-	Rotation  *BulkRotation    `json:"rotation" doc:"Bulk rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
-	Removed   []RRset          `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Recreate any that their owners still need."`
-	Remaining []RemainingGrant `json:"remaining" nullable:"false" doc:"Grants that authd cannot end. At most 1000 items concern individual domains."`
-	Truncated bool             `json:"truncated,omitempty" doc:"Whether removed_records or remaining is incomplete."`
+// A RevokeCompromisedTokenResponse reports what authd does about a stolen token, and what it cannot
+// do.
+type RevokeCompromisedTokenResponse struct {
+	Rotation        *BulkRotation          `json:"rotation" doc:"Bulk rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
+	RemovedRecords  []RRset                `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Recreate any that their owners still need."`
+	RemainingGrants []RemainingSendAsGrant `json:"remaining" nullable:"false" doc:"Grants that authd cannot end. At most 1000 items concern individual domains."`
+	Truncated       bool                   `json:"truncated,omitempty" doc:"Whether removed_records or remaining is incomplete."`
 }
 
-// A RemainingGrant is access that a thief may keep until someone other than authd acts.
-type RemainingGrant struct {
-	Domain  string `json:"domain,omitempty" example:"customer.example" doc:"Name of the affected domain. Omitted if the item is not specific to one domain."`
-	Name    string `json:"name,omitempty" example:"k1._domainkey.customer.example" doc:"Name of the record in the customer's DNS, or of the vendor account."`
-	EndedBy string `json:"ended_by" enum:"customer,vendor,operator"`
-	Remedy  string `json:"remedy"`
+// A RemainingSendAsGrant is access that a thief may keep until someone other than authd acts.
+type RemainingSendAsGrant struct {
+	Domain              string `json:"domain,omitempty" example:"customer.example" doc:"Name of the affected domain. Omitted if the item is not specific to one domain."`
+	RecordOrAccountName string `json:"name,omitempty" example:"k1._domainkey.customer.example" doc:"Name of the record in the customer's DNS, or of the vendor account."`
+	WhoMustEnd          string `json:"ended_by" enum:"customer,vendor,operator"`
+	Remedy              string `json:"remedy"`
 }
 
-// Grants returns everything that can let someone pass DMARC as a domain.
-func (c *Client) Grants(ctx context.Context, domain string) ([]Grant, error) {
+// SendAsGrants returns everything that can let someone pass DMARC as a domain.
+func (c *Client) SendAsGrants(ctx context.Context, domain string) ([]SendAsGrant, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain, "grants"))
-	list, err := doJSON[GrantList](ctx, c, req, nil)
+	list, err := doJSON[SendAsGrantList](ctx, c, req, nil)
 	return list.Items, err
 }
 
 // RevokeCompromisedToken revokes a token, unless it is revoked already, and starts a rotation that
 // ends everything that the token could have read or published.
-func (c *Client) RevokeCompromisedToken(ctx context.Context, id string, options ...Option) (CompromisedToken, error) {
-	return doWrite[CompromisedToken](ctx, c, http.MethodPost, v1Path("tokens", id, "compromise"), nil, options)
+func (c *Client) RevokeCompromisedToken(ctx context.Context, id string, options ...RequestOption) (RevokeCompromisedTokenResponse, error) {
+	return doWrite[RevokeCompromisedTokenResponse](ctx, c, http.MethodPost, v1Path("tokens", id, "compromise"), nil, options)
 }

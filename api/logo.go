@@ -17,7 +17,7 @@ import (
 // A Logo describes the image in the data URL of [Appearance.Logo].
 type Logo struct {
 	Format        string // PNG or SVG
-	Bytes         int
+	SizeBytes     int
 	Width, Height float64
 }
 
@@ -65,7 +65,7 @@ func parseLogo(url string, parseSVGFunc func(raw []byte) (Logo, error)) (l Logo,
 	if l, err = parse(raw); err != nil {
 		return l, err
 	}
-	l.Bytes = len(raw)
+	l.SizeBytes = len(raw)
 	if l.Width < l.Height || l.Width > maxLogoAspectRatio*l.Height {
 		return l, fmt.Errorf("it has %g x %g pixels: want a square, or an image that is wider than high, %d times at most", l.Width, l.Height, maxLogoAspectRatio)
 	}

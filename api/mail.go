@@ -23,7 +23,7 @@ type MailStatus struct {
 	VerificationDisabled bool       `json:"unchecked,omitempty" doc:"Whether an operator has disabled DNS verification. If so, the records are treated as found, and it is unknown whether receivers can verify the mail."`
 	ObservedAt           *time.Time `json:"seen_at" doc:"Time at which the state was last confirmed, if it depends on reports to authd. Null if it depends only on authd's own data."`
 
-	Compromised *Compromise `json:"compromised,omitempty" doc:"Present if forged mail can pass verification because a compromised key is still in DNS or in caches. It does not affect state, because the domain's own mail may still work."`
+	Compromised *CompromiseWarning `json:"compromised,omitempty" doc:"Present if forged mail can pass verification because a compromised key is still in DNS or in caches. It does not affect state, because the domain's own mail may still work."`
 }
 
 // Ready reports whether mail can be sent, signed and verified. It returns false if m is nil or the

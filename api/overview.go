@@ -14,22 +14,22 @@ type Overview struct {
 	NeedsAttention []Domain     `json:"troubled" nullable:"false" doc:"Up to 20 domains that need attention, most severe first. Includes lost and degraded domains, domains whose next key needs a missing record, domains whose last DNS check found a problem not reflected in their state, and misconfigured pending domains. The total is in domains.troubled."`
 	HasMore        bool         `json:"more" doc:"Whether more domains need attention than are listed."`
 
-	Compromised []Compromise `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. To list all of them, use GET /v1/domains?compromised=true."`
+	Compromised []CompromiseWarning `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. To list all of them, use GET /v1/domains?compromised=true."`
 }
 
 // DomainCounts holds the number of domains in each state. For a tenant's token, it counts only that
 // tenant's domains.
 type DomainCounts struct {
-	Total          int `json:"total"`
-	Pending        int `json:"pending"`
-	Misconfigured  int `json:"mistaken" doc:"Number of pending domains with a misconfiguration that the customer must correct."`
-	StalePending   int `json:"wait_long" doc:"Number of domains that have been pending for more than a week and expire after two weeks. Only the 10,000 oldest pending domains are considered."`
-	Verified       int `json:"verified"`
-	Degraded       int `json:"degraded"`
-	Lost           int `json:"lost"`
-	Deleting       int `json:"leaving"`
-	NeedsAttention int `json:"troubled" doc:"Number of domains that need attention. To list them, use GET /v1/domains?troubled=true."`
-	Incomplete     int `json:"incomplete" doc:"Number of verified domains that lack a DNS record required for a future key."`
+	Total                  int `json:"total"`
+	Pending                int `json:"pending"`
+	Misconfigured          int `json:"mistaken" doc:"Number of pending domains with a misconfiguration that the customer must correct."`
+	StalePending           int `json:"wait_long" doc:"Number of domains that have been pending for more than a week and expire after two weeks. Only the 10,000 oldest pending domains are considered."`
+	Verified               int `json:"verified"`
+	Degraded               int `json:"degraded"`
+	Lost                   int `json:"lost"`
+	Deleting               int `json:"leaving"`
+	NeedsAttention         int `json:"troubled" doc:"Number of domains that need attention. To list them, use GET /v1/domains?troubled=true."`
+	MissingFutureKeyRecord int `json:"incomplete" doc:"Number of verified domains that lack a DNS record required for a future key."`
 }
 
 // SearchResults holds the domains and tenants that match a search.
@@ -57,7 +57,7 @@ func (c *Client) CurrentToken(ctx context.Context) (Token, error) {
 	return doGet[Token](ctx, c, v1Path("tokens", "self"))
 }
 
-// DomainPage returns one page of the domains that match f. cursor is the Next field of the previous
+// DomainPage returns one page of the domains that match f. cursor is the NextCursor of the previous
 // page, or "" for the first page.
 func (c *Client) DomainPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
 	return getPage[DomainList](ctx, c, v1Path("domains"), f.query(), cursor, limit)
@@ -117,9 +117,9 @@ func (f *AuditFilter) toRequest(limit int) *request {
 	return req
 }
 
-// LatestAudit returns the events that precede sequence number before, newest first. If before is
-// zero, it starts with the newest event.
-func (c *Client) LatestAudit(ctx context.Context, f AuditFilter, before uint64, limit int) (AuditPage, error) {
+// LatestAuditEvents returns the events that precede sequence number before, newest first. If before
+// is zero, it starts with the newest event.
+func (c *Client) LatestAuditEvents(ctx context.Context, f AuditFilter, before uint64, limit int) (AuditPage, error) {
 	req := f.toRequest(limit)
 	req.query.Set("latest", "true")
 	if before > 0 {

@@ -5,30 +5,30 @@ import (
 	"net/http"
 )
 
-// A Preflight describes what a customer's DNS contains before a domain is set up. It does not
+// A DNSPreflight describes what a customer's DNS contains before a domain is set up. It does not
 // reveal whether any tenant has added the domain.
-type Preflight struct {
+type DNSPreflight struct {
 	Domain           string            `json:"domain" example:"send.customer.example"`
 	Zone             string            `json:"zone" example:"customer.example" doc:"DNS zone to which the customer adds the records."`
 	NameServers      []string          `json:"name_servers" nullable:"false" doc:"Name servers of the zone."`
-	Provider         string            `json:"provider,omitempty" example:"Gandi" doc:"Name of the DNS provider that operates the name servers, if recognized."`
+	DNSProvider      string            `json:"provider,omitempty" example:"Gandi" doc:"Name of the DNS provider that operates the name servers, if recognized."`
 	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
 	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"Known details of the DNS provider's control panel."`
 	// ConflictingRecords lists existing records at the names that authd needs, and below a name
 	// that would be delegated.
-	ConflictingRecords []ExistingRecord `json:"in_the_way" nullable:"false" doc:"Existing records that would stop working. Records for incoming mail are listed first."`
-	NamesBelow         string           `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether names exist below the name to be delegated. Such names would stop resolving. some: at least one exists, even if in_the_way lists none. unknown: the customer's name servers do not reveal this. Omitted if the name would not be delegated."`
-	Wildcard           []string         `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Existing records at *._domainkey, in CNAME mode. They conflict only if the pool requires the wildcard."`
-	CAA                []string         `json:"caa" nullable:"false" doc:"CAs that may issue certificates for the name (RFC 8659). Empty if unrestricted."`
-	DMARC              string           `json:"dmarc" doc:"DMARC policy that applies to the name, or empty if there is none."`
-	Notes              []string         `json:"notes" nullable:"false" doc:"Advice for the customer, most important first."`
-	NotesData          []AdviceData     `json:"notes_data" nullable:"false" doc:"Machine-readable form of notes, in the same order."`
+	ConflictingRecords  []ExistingRecord `json:"in_the_way" nullable:"false" doc:"Existing records that would stop working. Records for incoming mail are listed first."`
+	SubdomainPresence   string           `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether names exist below the name to be delegated. Such names would stop resolving. some: at least one exists, even if in_the_way lists none. unknown: the customer's name servers do not reveal this. Omitted if the name would not be delegated."`
+	DKIMWildcardRecords []string         `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Existing records at *._domainkey, in CNAME mode. They conflict only if the pool requires the wildcard."`
+	CAA                 []string         `json:"caa" nullable:"false" doc:"CAs that may issue certificates for the name (RFC 8659). Empty if unrestricted."`
+	DMARCPolicy         string           `json:"dmarc" doc:"DMARC policy that applies to the name, or empty if there is none."`
+	Notes               []string         `json:"notes" nullable:"false" doc:"Advice for the customer, most important first."`
+	NotesData           []AdviceData     `json:"notes_data" nullable:"false" doc:"Machine-readable form of notes, in the same order."`
 }
 
 // IsConflictFree reports whether setting up the domain is known to break no existing record. It
 // returns false if that is unknown.
-func (p *Preflight) IsConflictFree() bool {
-	return len(p.ConflictingRecords) == 0 && (p.NamesBelow == "" || p.NamesBelow == "none")
+func (p *DNSPreflight) IsConflictFree() bool {
+	return len(p.ConflictingRecords) == 0 && (p.SubdomainPresence == "" || p.SubdomainPresence == "none")
 }
 
 // DNSProviderHints describes a DNS provider's control panel, for instructions to customers.
@@ -46,10 +46,10 @@ type ExistingRecord struct {
 
 // Preflight checks a customer's DNS before a domain is added. An empty mode means
 // [ModeDelegated].
-func (c *Client) Preflight(ctx context.Context, domain string, mode DomainMode) (Preflight, error) {
+func (c *Client) Preflight(ctx context.Context, domain string, mode DomainMode) (DNSPreflight, error) {
 	req := newRequest(http.MethodGet, v1Path("preflight", domain))
 	if mode != "" {
 		req.query.Set("mode", string(mode))
 	}
-	return doJSON[Preflight](ctx, c, req, nil)
+	return doJSON[DNSPreflight](ctx, c, req, nil)
 }

@@ -10,20 +10,20 @@ import (
 // A Problem is the body of an API error response (RFC 9457). Status, Code and Field are for
 // programs, and Detail is for people. The meaning of a code never changes.
 type Problem struct {
-	Type   string `json:"type" example:"about:blank" doc:"Always about:blank. Use code to distinguish errors."`
-	Title  string `json:"title" example:"Unprocessable Entity" doc:"Text of the HTTP status."`
-	Status int    `json:"status" example:"422" doc:"HTTP status code."`
-	Code   string `json:"code" example:"invalid" doc:"Stable, machine-readable error code."`
-	Detail string `json:"detail" doc:"Human-readable description of the error, including the offending input and any remedy."`
-	Field  string `json:"field,omitempty" example:"domain" doc:"Body field, path parameter, query parameter or header that caused the error."`
-	Reason string `json:"reason,omitempty" enum:"not_a_domain,public_suffix,whole_domain,mail_provider" doc:"Machine-readable reason why a new domain's name is invalid. not_a_domain: mail cannot be sent from the name. public_suffix: it is a public suffix, such as co.uk. whole_domain: the entire domain would be delegated; use a subdomain or cname mode. mail_provider: it belongs to a mail provider, such as gmail.com."`
+	Type                string `json:"type" example:"about:blank" doc:"Always about:blank. Use code to distinguish errors."`
+	Title               string `json:"title" example:"Unprocessable Entity" doc:"Text of the HTTP status."`
+	Status              int    `json:"status" example:"422" doc:"HTTP status code."`
+	Code                string `json:"code" example:"invalid" doc:"Stable, machine-readable error code."`
+	Detail              string `json:"detail" doc:"Human-readable description of the error, including the offending input and any remedy."`
+	Field               string `json:"field,omitempty" example:"domain" doc:"Body field, path parameter, query parameter or header that caused the error."`
+	InvalidDomainReason string `json:"reason,omitempty" enum:"not_a_domain,public_suffix,whole_domain,mail_provider" doc:"Machine-readable reason why a new domain's name is invalid. not_a_domain: mail cannot be sent from the name. public_suffix: it is a public suffix, such as co.uk. whole_domain: the entire domain would be delegated; use a subdomain or cname mode. mail_provider: it belongs to a mail provider, such as gmail.com."`
 	// Errors lists all errors if the request has more than one.
-	Errors    []FieldError `json:"errors,omitempty" doc:"All errors, if there is more than one."`
-	Conflicts []string     `json:"conflicts,omitempty" doc:"IDs of the conflicting domains."`
-	// CanRequestLink reports whether the page for an expired setup link may offer to request a new
-	// one.
-	CanRequestLink bool       `json:"can_ask_for_link,omitempty" doc:"For link_expired, whether a new link can be requested with POST /v1/setup/link, which sends the domain.link_wanted event to a webhook."`
-	ReadyAt        *time.Time `json:"ready_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
+	Errors               []FieldError `json:"errors,omitempty" doc:"All errors, if there is more than one."`
+	ConflictingDomainIDs []string     `json:"conflicts,omitempty" doc:"IDs of the conflicting domains."`
+	// CanRequestSetupLink reports whether the page for an expired setup link may offer to request a
+	// new one.
+	CanRequestSetupLink bool       `json:"can_ask_for_link,omitempty" doc:"For link_expired, whether a new link can be requested with POST /v1/setup/link, which sends the domain.link_wanted event to a webhook."`
+	RetryAt             *time.Time `json:"ready_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
 
 	// RetryAfter is the delay in the Retry-After header (RFC 9110, section 10.2.3). [Client] sets
 	// it.
@@ -49,47 +49,47 @@ type FieldError struct {
 	Detail string `json:"detail"`
 }
 
-// Values of [Problem.Reason], which explains why the name of a new domain is invalid.
+// Values of [Problem.InvalidDomainReason], which explains why the name of a new domain is invalid.
 const (
-	ReasonNotADomain   = "not_a_domain"
-	ReasonPublicSuffix = "public_suffix"
-	ReasonWholeDomain  = "whole_domain"
-	ReasonMailProvider = "mail_provider"
+	ReasonNotADomain           = "not_a_domain"
+	ReasonPublicSuffix         = "public_suffix"
+	ReasonDelegatesWholeDomain = "whole_domain"
+	ReasonMailProviderDomain   = "mail_provider"
 )
 
-// SuspendedDetailPrefix begins the detail of a [CodeNoSigner] problem if the domain's tenant is
-// suspended.
-const SuspendedDetailPrefix = CodeNoSigner + ": " + CodeSuspended
+// SuspendedDetailPrefix begins the detail of a [CodeNoSigningDomain] problem if the domain's tenant
+// is suspended.
+const SuspendedDetailPrefix = CodeNoSigningDomain + ": " + CodeTenantSuspended
 
 // Values of [Problem.Code], with their HTTP status. The meaning of a code never changes.
 const (
-	CodeMalformed            = "malformed"       // 400: invalid JSON or HTTP
-	CodeUnauthorized         = "unauthorized"    // 401
-	CodeSetupLinkExpired     = "link_expired"    // 401: the setup link has expired
-	CodeForbidden            = "forbidden"       // 403
-	CodeSuspended            = "suspended"       // 403, 409: the tenant is suspended, so its customers cannot set up domains
-	CodeNotFound             = "not_found"       // 404
-	CodeNoSigner             = "no_signer"       // 404: no domain may sign for the From address; reject the message
-	CodeNoSender             = "no_sender"       // 403: the request for keys does not name the sending tenant
-	CodeMethodNotAllowed     = "method"          // 405
-	CodeConflict             = "conflict"        // 409
-	CodeAmbiguous            = "ambiguous"       // 409: several domains have the name
-	CodeConfirmCountRequired = "confirm"         // 409: unusually many objects are affected; see WithConfirmCount
-	CodeConfirmationRequired = "many_domains"    // 409: the change reaches the threshold in ConfirmThresholdHeader
-	CodeTooEarly             = "too_early"       // 409
-	CodeGone                 = "gone"            // 410: the events are no longer retained, or the domain has been deleted
-	CodePreconditionFailed   = "stale"           // 412
-	CodeTooLarge             = "too_large"       // 413, 414
-	CodeUnsupportedMediaType = "media_type"      // 415
-	CodeInvalid              = "invalid"         // 422
-	CodeTooManyRequests      = "too_many"        // 429: too many streams, requests or writes
-	CodeInternal             = "internal"        // 500
-	CodeNotImplemented       = "not_implemented" // 501: needs a later release, or not all nodes are upgraded yet
-	CodeUpstreamDNSFailure   = "could_not_ask"   // 502: the customer's name servers did not respond
-	CodeNoKeys               = "no_keys"         // 503: the write did not happen
-	CodeNoLeader             = "no_leader"       // 503: the write did not happen
-	CodeNotCommitted         = "not_committed"   // 503: the write did not happen
-	CodeWritesStopped        = "writes_stopped"  // 503: the write did not happen; the detail gives the reason
-	CodeOutcomeUnknown       = "outcome_unknown" // 503: the write may have happened
-	CodePropagationTimeout   = "not_served_yet"  // 504: committed, but not yet confirmed by every serving node
+	CodeMalformed             = "malformed"       // 400: invalid JSON or HTTP
+	CodeUnauthorized          = "unauthorized"    // 401
+	CodeSetupLinkExpired      = "link_expired"    // 401: the setup link has expired
+	CodeForbidden             = "forbidden"       // 403
+	CodeTenantSuspended       = "suspended"       // 403, 409: the tenant is suspended, so its customers cannot set up domains
+	CodeNotFound              = "not_found"       // 404
+	CodeNoSigningDomain       = "no_signer"       // 404: no domain may sign for the From address; reject the message
+	CodeSendingTenantRequired = "no_sender"       // 403: the request for keys does not name the sending tenant
+	CodeMethodNotAllowed      = "method"          // 405
+	CodeConflict              = "conflict"        // 409
+	CodeAmbiguousDomain       = "ambiguous"       // 409: several domains have the name
+	CodeConfirmCountRequired  = "confirm"         // 409: unusually many objects are affected; see WithConfirmCount
+	CodeConfirmationRequired  = "many_domains"    // 409: the change reaches the threshold in ConfirmThresholdHeader
+	CodeTooEarly              = "too_early"       // 409
+	CodeGone                  = "gone"            // 410: the events are no longer retained, or the domain has been deleted
+	CodePreconditionFailed    = "stale"           // 412
+	CodeTooLarge              = "too_large"       // 413, 414
+	CodeUnsupportedMediaType  = "media_type"      // 415
+	CodeInvalid               = "invalid"         // 422
+	CodeTooManyRequests       = "too_many"        // 429: too many streams, requests or writes
+	CodeInternal              = "internal"        // 500
+	CodeNotImplemented        = "not_implemented" // 501: needs a later release, or not all nodes are upgraded yet
+	CodeUpstreamDNSFailure    = "could_not_ask"   // 502: the customer's name servers did not respond
+	CodeNoKeys                = "no_keys"         // 503: the write did not happen
+	CodeNoLeader              = "no_leader"       // 503: the write did not happen
+	CodeNotCommitted          = "not_committed"   // 503: the write did not happen
+	CodeWritesStopped         = "writes_stopped"  // 503: the write did not happen; the detail gives the reason
+	CodeOutcomeUnknown        = "outcome_unknown" // 503: the write may have happened
+	CodePropagationTimeout    = "not_served_yet"  // 504: committed, but not yet confirmed by every serving node
 )

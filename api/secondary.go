@@ -31,69 +31,69 @@ type Secondary struct {
 
 	Name                 string         `json:"name" example:"backup1"`
 	Addresses            []string       `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
-	Names                []string       `json:"names" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Host names of the secondary, one per platform zone. Add them at each zone's registrar once the state is serving."`
-	ServesDelegated      bool           `json:"delegated,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
+	HostNames            []string       `json:"names" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Host names of the secondary, one per platform zone. Add them at each zone's registrar once the state is serving."`
+	ServesDelegatedZones bool           `json:"delegated,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
 	SignsZones           bool           `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC. The other secondaries then transfer those zones from it."`
-	Notify               []string       `json:"notify,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, if different from addresses."`
-	NextAddresses        []string       `json:"next_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"Addresses to which the secondary is moving. They replace addresses once it serves all platform zones there."`
+	NotifyAddresses      []string       `json:"notify,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, if different from addresses."`
+	PendingAddresses     []string       `json:"next_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"Addresses to which the secondary is moving. They replace addresses once it serves all platform zones there."`
 	State                SecondaryState `json:"state" enum:"new,serving,leaving,off" doc:"new: the secondary does not serve all platform zones yet, and is not in their NS records. serving: it is in the NS records. leaving: it was removed from them, but still counts until they expire from resolvers' caches. off: it is marked down, and changes do not wait for it."`
 	UnreachableAddresses string         `json:"silent,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Addresses of the secondary that the leader cannot reach, with the reason, which is usually that the nodes lack IPv6. New keys do not wait for these addresses. Omitted if all addresses respond, or if the whole secondary is considered unreachable."`
 	AddedAt              time.Time      `json:"added_at,omitzero" doc:"Time at which the secondary was added. Applies only to secondaries."`
-	ListedAt             *time.Time     `json:"listed_at,omitempty" doc:"Time at which the secondary was added to the NS records."`
-	DelistedAt           *time.Time     `json:"leaving_at,omitempty" doc:"Time at which the secondary was removed from the NS records."`
+	AddedToNSAt          *time.Time     `json:"listed_at,omitempty" doc:"Time at which the secondary was added to the NS records."`
+	RemovedFromNSAt      *time.Time     `json:"leaving_at,omitempty" doc:"Time at which the secondary was removed from the NS records."`
 	// Zones is empty if the leader's information is not available.
 	Zones []SecondaryZone `json:"zones" nullable:"false" doc:"Status of each zone on the secondary, as last observed by the leader. Empty if there is no leader or it has not queried the secondary yet."`
 }
 
 // A SecondaryZone is the status of a secondary's copy of one platform zone.
 type SecondaryZone struct {
-	Zone          string     `json:"zone" example:"p-dns.test"`
-	Pending       bool       `json:"new,omitempty" doc:"Whether the zone was added after the secondary and is not served by it yet. If so, the secondary is not in the zone's NS records."`
-	Serial        uint32     `json:"serial" doc:"SOA serial of the zone on the secondary, or 0 if not reported yet."`
-	PrimarySerial uint32     `json:"nodes_serial" doc:"SOA serial of the zone on the nodes."`
-	BehindSince   *time.Time `json:"behind_since,omitempty" doc:"Time at which the secondary fell behind. Omitted if it is up to date."`
-	AnsweredAt    *time.Time `json:"answered_at,omitempty" doc:"Time of the secondary's last response to the leader."`
-	Problem       string     `json:"problem,omitempty" doc:"Reason why the last query returned no usable response."`
-	NextProblem   string     `json:"next_problem,omitempty" doc:"For a secondary that is moving, the problem at its next addresses."`
-	ReferredBy    string     `json:"named_by,omitempty" doc:"For a secondary that is leaving, the servers that still refer resolvers to it."`
+	Zone                  string     `json:"zone" example:"p-dns.test"`
+	AwaitsFirstTransfer   bool       `json:"new,omitempty" doc:"Whether the zone was added after the secondary and is not served by it yet. If so, the secondary is not in the zone's NS records."`
+	Serial                uint32     `json:"serial" doc:"SOA serial of the zone on the secondary, or 0 if not reported yet."`
+	PrimarySerial         uint32     `json:"nodes_serial" doc:"SOA serial of the zone on the nodes."`
+	BehindSince           *time.Time `json:"behind_since,omitempty" doc:"Time at which the secondary fell behind. Omitted if it is up to date."`
+	LastAnsweredAt        *time.Time `json:"answered_at,omitempty" doc:"Time of the secondary's last response to the leader."`
+	Problem               string     `json:"problem,omitempty" doc:"Reason why the last query returned no usable response."`
+	PendingAddressProblem string     `json:"next_problem,omitempty" doc:"For a secondary that is moving, the problem at its next addresses."`
+	StillReferredBy       string     `json:"named_by,omitempty" doc:"For a secondary that is leaving, the servers that still refer resolvers to it."`
 }
 
-// A Server is a name server in the NS records of the platform zones. The names ns1 to ns99 are
-// served by the nodes, and all others are secondaries.
-type Server struct {
+// A PlatformNameServer is a name server in the NS records of the platform zones. The names ns1 to
+// ns99 are served by the nodes, and all others are secondaries.
+type PlatformNameServer struct {
 	ServedByNodes bool `json:"nodes" doc:"Whether the nodes serve this name, such as ns1. Nodes can be added, removed or moved behind it without changes to customers' NS records. If false, the server is a secondary that runs other software."`
 	Secondary
 }
 
-// ServerList is one page of name servers.
-type ServerList struct {
-	Items []Server `json:"items" nullable:"false"`
-	Next  string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
+// PlatformNameServerList is one page of name servers.
+type PlatformNameServerList struct {
+	Items      []PlatformNameServer `json:"items" nullable:"false"`
+	NextCursor string               `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 
-// A ServerSpec is the body of PUT /v1/servers/{server}. Only Addresses applies to a name that the
-// nodes serve.
-type ServerSpec SecondarySpec
+// A PlatformNameServerSpec is the body of PUT /v1/servers/{server}. Only Addresses applies to a
+// name that the nodes serve.
+type PlatformNameServerSpec SecondarySpec
 
-// ServerChange is the body of PATCH /v1/servers/{server}.
-type ServerChange struct {
-	Down bool `json:"off" doc:"Set to true to mark down a secondary that answers no queries; new keys then stop waiting for it. Set to false when it responds again and is up to date, which returns it to the NS records."`
+// PlatformNameServerChange is the body of PATCH /v1/servers/{server}.
+type PlatformNameServerChange struct {
+	MarkedDown bool `json:"off" doc:"Set to true to mark down a secondary that answers no queries; new keys then stop waiting for it. Set to false when it responds again and is up to date, which returns it to the NS records."`
 }
 
 // A SecondarySpec holds the addresses and roles of a secondary.
 type SecondarySpec struct {
 	Addresses []string `json:"addresses" minItems:"1" maxItems:"64" nullable:"false" example:"[\"203.0.113.53\",\"2001:db8:1::53\"]" doc:"IP addresses at which resolvers query the secondary. They must not be addresses of a node."`
-	// If ServesDelegated is nil, the setting is left unchanged.
-	ServesDelegated *bool `json:"delegated,omitempty" doc:"Whether the secondary also transfers the zones of delegated domains, so that they resolve while all nodes are down. Cannot be disabled while the secondary is in the NS records. If omitted, the setting is unchanged."`
+	// If ServesDelegatedZones is nil, the setting is left unchanged.
+	ServesDelegatedZones *bool `json:"delegated,omitempty" doc:"Whether the secondary also transfers the zones of delegated domains, so that they resolve while all nodes are down. Cannot be disabled while the secondary is in the NS records. If omitted, the setting is unchanged."`
 	// If SignsZones is nil, the setting is left unchanged.
 	SignsZones *bool `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC. The other secondaries then transfer those zones from it. At most one secondary can sign. Cannot be disabled while a parent zone has a DS record, or for two days afterward. If omitted, the setting is unchanged."`
-	// If Notify is nil, the setting is left unchanged.
-	Notify *[]string `json:"notify,omitempty" maxItems:"64" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, for DNS providers that have dedicated servers for them. If empty, NOTIFY is sent to addresses. If omitted, the setting is unchanged."`
+	// If NotifyAddresses is nil, the setting is left unchanged.
+	NotifyAddresses *[]string `json:"notify,omitempty" maxItems:"64" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, for DNS providers that have dedicated servers for them. If empty, NOTIFY is sent to addresses. If omitted, the setting is unchanged."`
 }
 
 // SetSecondary creates or updates a secondary. A new secondary gets a TSIG key, which
 // [Client.SecondaryConfig] returns.
-func (c *Client) SetSecondary(ctx context.Context, name string, s SecondarySpec, options ...Option) (Secondary, error) {
+func (c *Client) SetSecondary(ctx context.Context, name string, s SecondarySpec, options ...RequestOption) (Secondary, error) {
 	return doWrite[Secondary](ctx, c, http.MethodPut, v1Path("servers", name), s, options)
 }
 
@@ -115,18 +115,18 @@ func (c *Client) SecondaryConfig(ctx context.Context, name string) (SecondaryCon
 
 // MarkSecondaryDown declares that a secondary answers no queries, so that new keys do not wait for
 // it.
-func (c *Client) MarkSecondaryDown(ctx context.Context, name string, options ...Option) (Secondary, error) {
-	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), ServerChange{Down: true}, options)
+func (c *Client) MarkSecondaryDown(ctx context.Context, name string, options ...RequestOption) (Secondary, error) {
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), PlatformNameServerChange{MarkedDown: true}, options)
 }
 
 // MarkSecondaryUp reverses [Client.MarkSecondaryDown].
-func (c *Client) MarkSecondaryUp(ctx context.Context, name string, options ...Option) (Secondary, error) {
-	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), ServerChange{}, options)
+func (c *Client) MarkSecondaryUp(ctx context.Context, name string, options ...RequestOption) (Secondary, error) {
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), PlatformNameServerChange{}, options)
 }
 
 // RemoveSecondary removes a secondary from the NS records. The secondary is deleted once the old
 // records have expired from resolvers' caches.
-func (c *Client) RemoveSecondary(ctx context.Context, name string, options ...Option) error {
+func (c *Client) RemoveSecondary(ctx context.Context, name string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("servers", name), nil, options)
 	return err
 }

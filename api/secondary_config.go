@@ -14,42 +14,42 @@ var SecondarySoftware = [...]string{"knot", "bind", "nsd", "powerdns"}
 // A SecondaryConfig holds the settings that a secondary needs for zone transfers.
 type SecondaryConfig struct {
 	Name string `json:"name" example:"backup1"`
-	// Key is the name of the TSIG key (RFC 8945) that signs all messages between the secondary and
-	// the nodes.
-	Key        string       `json:"key" example:"authd-backup1" doc:"Name of the TSIG key."`
-	Algorithm  string       `json:"algorithm" example:"hmac-sha256"`
-	Secret     SecretString `json:"secret" doc:"Base64-encoded TSIG secret. It grants read access to all platform zones."`
-	Primaries  []string     `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each serves all zones."`
-	Zones      []string     `json:"zones" nullable:"false" example:"[\"p-dns.test\"]"`
-	Catalog    string       `json:"catalog,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) that lists the zones of delegated domains. Omitted if the secondary does not transfer them."`
-	SignsZones bool         `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
-	Followers  []string     `json:"followers,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"For the signing secondary, the addresses of the other secondaries that transfer the signed zones from it."`
-	// Signer is nil if the secondary transfers all zones from the nodes.
-	Signer *SigningSecondary `json:"signer,omitempty" doc:"Signing secondary from which to transfer the platform zones, instead of from the nodes."`
+	// TSIGKeyName is the name of the TSIG key (RFC 8945) that signs all messages between the
+	// secondary and the nodes.
+	TSIGKeyName           string       `json:"key" example:"authd-backup1" doc:"Name of the TSIG key."`
+	TSIGAlgorithm         string       `json:"algorithm" example:"hmac-sha256"`
+	TSIGSecret            SecretString `json:"secret" doc:"Base64-encoded TSIG secret. It grants read access to all platform zones."`
+	Primaries             []string     `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each serves all zones."`
+	Zones                 []string     `json:"zones" nullable:"false" example:"[\"p-dns.test\"]"`
+	CatalogZone           string       `json:"catalog,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) that lists the zones of delegated domains. Omitted if the secondary does not transfer them."`
+	SignsZones            bool         `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
+	DownstreamSecondaries []string     `json:"followers,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"For the signing secondary, the addresses of the other secondaries that transfer the signed zones from it."`
+	// SigningSecondary is nil if the secondary transfers all zones from the nodes.
+	SigningSecondary *SigningSecondary `json:"signer,omitempty" doc:"Signing secondary from which to transfer the platform zones, instead of from the nodes."`
 }
 
 // A SigningSecondary is the secondary that signs the platform zones with DNSSEC. The other
 // secondaries transfer those zones from it.
 type SigningSecondary struct {
-	Key       string       `json:"key" example:"authd-signer1" doc:"Name of the signing secondary's TSIG key."`
-	Secret    SecretString `json:"secret" doc:"Base64-encoded TSIG secret of the signing secondary."`
-	Addresses []string     `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
+	TSIGKeyName string       `json:"key" example:"authd-signer1" doc:"Name of the signing secondary's TSIG key."`
+	TSIGSecret  SecretString `json:"secret" doc:"Base64-encoded TSIG secret of the signing secondary."`
+	Addresses   []string     `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
 }
 
 // transferSource returns the addresses and TSIG key with which the secondary transfers the platform
 // zones.
 func (c SecondaryConfig) transferSource() SigningSecondary {
-	if c.Signer != nil {
-		return *c.Signer
+	if c.SigningSecondary != nil {
+		return *c.SigningSecondary
 	}
-	return SigningSecondary{Key: c.Key, Secret: c.Secret, Addresses: c.Primaries}
+	return SigningSecondary{TSIGKeyName: c.TSIGKeyName, TSIGSecret: c.TSIGSecret, Addresses: c.Primaries}
 }
 
 // tsigKeys returns the TSIG keys that the secondary needs, starting with its own.
 func (c SecondaryConfig) tsigKeys() []SigningSecondary {
-	list := []SigningSecondary{{Key: c.Key, Secret: c.Secret}}
-	if c.Signer != nil {
-		list = append(list, *c.Signer)
+	list := []SigningSecondary{{TSIGKeyName: c.TSIGKeyName, TSIGSecret: c.TSIGSecret}}
+	if c.SigningSecondary != nil {
+		list = append(list, *c.SigningSecondary)
 	}
 	return list
 }
@@ -84,7 +84,7 @@ func (c SecondaryConfig) CheckSoftware(software string) error {
 	case c.SignsZones:
 		supported = []string{"knot", "bind"}
 		qualifier = " that signs the zones"
-	case c.Catalog != "":
+	case c.CatalogZone != "":
 		supported = []string{"knot", "bind", "powerdns"}
 		qualifier = " with delegated domains"
 	}
@@ -104,21 +104,21 @@ func (c SecondaryConfig) validate() error {
 		return errors.New("no name server has an address yet: add one with authd server set")
 	}
 	source := c.transferSource()
-	names := append([]string{c.Key, c.Algorithm, source.Key}, c.Zones...)
-	if c.Catalog != "" {
-		names = append(names, c.Catalog)
+	names := append([]string{c.TSIGKeyName, c.TSIGAlgorithm, source.TSIGKeyName}, c.Zones...)
+	if c.CatalogZone != "" {
+		names = append(names, c.CatalogZone)
 	}
 	for _, name := range names {
 		if !isConfigSafeName(name) {
 			return fmt.Errorf("%q is not a name", name)
 		}
 	}
-	for _, a := range slices.Concat(c.Primaries, c.Followers, source.Addresses) {
+	for _, a := range slices.Concat(c.Primaries, c.DownstreamSecondaries, source.Addresses) {
 		if _, err := netip.ParseAddr(a); err != nil {
 			return fmt.Errorf("%q is not an address", a)
 		}
 	}
-	for _, secret := range []SecretString{c.Secret, source.Secret} {
+	for _, secret := range []SecretString{c.TSIGSecret, source.TSIGSecret} {
 		if secret == "" || strings.Trim(string(secret), "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=") != "" {
 			return errors.New("the secret is not base64")
 		}
@@ -143,16 +143,16 @@ func (c SecondaryConfig) retransferCommands(command string) (commands string) {
 func (c SecondaryConfig) renderBIND() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	if c.Catalog != "" {
+	if c.CatalogZone != "" {
 		line("// BIND: add these lines within options { … }; in /etc/bind/named.conf.options:")
-		line("//     catalog-zones { zone %q default-primaries { \"authd\"; } min-update-interval 1; };", c.Catalog)
-		line("//     allow-notify { key %q; };", c.Key)
-		line("//     allow-transfer { key %q; };", c.Key)
+		line("//     catalog-zones { zone %q default-primaries { \"authd\"; } min-update-interval 1; };", c.CatalogZone)
+		line("//     allow-notify { key %q; };", c.TSIGKeyName)
+		line("//     allow-transfer { key %q; };", c.TSIGKeyName)
 		line("//     flush-zones-on-shutdown yes;")
 	}
 	line("// BIND: add this to /etc/bind/named.conf.local, in place of what authd printed before. Then: rndc reconfig%s", c.retransferCommands("; rndc retransfer"))
 	for _, k := range c.tsigKeys() {
-		line("key %q { algorithm %s; secret %q; };", k.Key, c.Algorithm, string(k.Secret))
+		line("key %q { algorithm %s; secret %q; };", k.TSIGKeyName, c.TSIGAlgorithm, string(k.TSIGSecret))
 	}
 	primaries := func(name, key string, addresses []string) {
 		line("primaries %q {", name)
@@ -161,13 +161,13 @@ func (c SecondaryConfig) renderBIND() string {
 		}
 		line("};")
 	}
-	primaries("authd", c.Key, c.Primaries)
+	primaries("authd", c.TSIGKeyName, c.Primaries)
 	primariesName := "authd"
-	keys := fmt.Sprintf("key %q;", c.Key)
-	if c.Signer != nil {
+	keys := fmt.Sprintf("key %q;", c.TSIGKeyName)
+	if c.SigningSecondary != nil {
 		primariesName = "signer"
-		primaries(primariesName, c.Signer.Key, c.Signer.Addresses)
-		keys += fmt.Sprintf(" key %q;", c.Signer.Key)
+		primaries(primariesName, c.SigningSecondary.TSIGKeyName, c.SigningSecondary.Addresses)
+		keys += fmt.Sprintf(" key %q;", c.SigningSecondary.TSIGKeyName)
 	}
 	if c.SignsZones {
 		line("dnssec-policy \"authd\" {")
@@ -177,14 +177,14 @@ func (c SecondaryConfig) renderBIND() string {
 		line("};")
 	}
 	c.writeBINDZones(line, primariesName, keys)
-	if c.Catalog != "" {
-		line("zone %q {", c.Catalog)
+	if c.CatalogZone != "" {
+		line("zone %q {", c.CatalogZone)
 		line("    type secondary;")
-		line("    file %q;", c.Catalog+".authd")
+		line("    file %q;", c.CatalogZone+".authd")
 		line("    primaries { \"authd\"; };")
-		line("    allow-notify { key %q; };", c.Key)
-		line("    allow-query { key %q; };", c.Key)
-		line("    allow-transfer { key %q; };", c.Key)
+		line("    allow-notify { key %q; };", c.TSIGKeyName)
+		line("    allow-query { key %q; };", c.TSIGKeyName)
+		line("    allow-transfer { key %q; };", c.TSIGKeyName)
 		line("    notify no;")
 		line("};")
 	}
@@ -199,12 +199,12 @@ func (c SecondaryConfig) writeBINDZones(line func(format string, args ...any), p
 		line("    file %q;", z+".authd")
 		line("    primaries { %q; };", primariesName)
 		line("    allow-notify { %s };", keys)
-		line("    allow-transfer { key %q; };", c.Key)
+		line("    allow-transfer { key %q; };", c.TSIGKeyName)
 		if c.SignsZones {
 			line("    dnssec-policy \"authd\";")
 			line("    inline-signing yes;")
 		}
-		if len(c.Followers) == 0 {
+		if len(c.DownstreamSecondaries) == 0 {
 			line("    notify no;")
 		} else {
 			line("    notify explicit;")
@@ -217,8 +217,8 @@ func (c SecondaryConfig) writeBINDZones(line func(format string, args ...any), p
 // formatBINDAlsoNotify formats the other secondaries as the contents of a BIND also-notify list.
 func formatBINDAlsoNotify(c SecondaryConfig) string {
 	var list []string
-	for _, a := range c.Followers {
-		list = append(list, fmt.Sprintf("%s key %q;", a, c.Key))
+	for _, a := range c.DownstreamSecondaries {
+		list = append(list, fmt.Sprintf("%s key %q;", a, c.TSIGKeyName))
 	}
 	return strings.Join(list, " ")
 }
@@ -236,23 +236,23 @@ func (c SecondaryConfig) renderNSD() string {
 	line("    zonefiles-write: %d", nsdZoneWriteSeconds)
 	for _, k := range c.tsigKeys() {
 		line("key:")
-		line("    name: %s", k.Key)
-		line("    algorithm: %s", c.Algorithm)
-		line("    secret: %q", string(k.Secret))
+		line("    name: %s", k.TSIGKeyName)
+		line("    algorithm: %s", c.TSIGAlgorithm)
+		line("    secret: %q", string(k.TSIGSecret))
 	}
 	source := c.transferSource()
 	line("pattern:")
 	line("    name: authd")
 	line("    zonefile: \"/var/lib/nsd/%%s.authd\"")
 	for _, a := range source.Addresses {
-		line("    request-xfr: %s %s", a, source.Key)
+		line("    request-xfr: %s %s", a, source.TSIGKeyName)
 	}
 	for _, subnet := range []string{"0.0.0.0/0", "::/0"} {
-		line("    allow-notify: %s %s", subnet, c.Key)
-		if c.Signer != nil {
-			line("    allow-notify: %s %s", subnet, source.Key)
+		line("    allow-notify: %s %s", subnet, c.TSIGKeyName)
+		if c.SigningSecondary != nil {
+			line("    allow-notify: %s %s", subnet, source.TSIGKeyName)
 		}
-		line("    provide-xfr: %s %s", subnet, c.Key)
+		line("    provide-xfr: %s %s", subnet, c.TSIGKeyName)
 	}
 	line("    multi-master-check: yes")
 	for _, z := range c.Zones {
@@ -276,7 +276,7 @@ func (c SecondaryConfig) renderPowerDNS() string {
 	line("# SQLite takes one transfer at a time: of two, one may fail, and a new customer's zone would be missing until the next customer comes.")
 	line("printf '%%s\\n' secondary=yes retrieval-threads=1 gsqlite3-dnssec=yes >/etc/powerdns/pdns.d/authd.conf")
 	for _, k := range c.tsigKeys() {
-		line("pdnsutil import-tsig-key %s %s %s", k.Key, c.Algorithm, string(k.Secret))
+		line("pdnsutil import-tsig-key %s %s %s", k.TSIGKeyName, c.TSIGAlgorithm, string(k.TSIGSecret))
 	}
 	source := c.transferSource()
 	secondary := func(z string, primaries []string) {
@@ -285,16 +285,16 @@ func (c SecondaryConfig) renderPowerDNS() string {
 	}
 	for _, z := range c.Zones {
 		secondary(z, source.Addresses)
-		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", z, source.Key)
-		line("pdnsutil set-meta %s TSIG-ALLOW-AXFR %s", z, c.Key)
+		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", z, source.TSIGKeyName)
+		line("pdnsutil set-meta %s TSIG-ALLOW-AXFR %s", z, c.TSIGKeyName)
 	}
-	if c.Catalog != "" {
+	if c.CatalogZone != "" {
 		line("# PowerDNS does not use the key for zones that a catalog lists, so the database adds it. This is for SQLite. Other")
 		line("# databases have triggers too:")
-		line(`sqlite3 /var/lib/powerdns/pdns.sqlite3 "CREATE TRIGGER IF NOT EXISTS authd AFTER UPDATE OF catalog ON domains WHEN NEW.catalog = '%s' AND OLD.catalog IS NOT NEW.catalog BEGIN INSERT INTO domainmetadata (domain_id, kind, content) VALUES (NEW.id, 'AXFR-MASTER-TSIG', '%s'); END"`, c.Catalog, c.Key)
-		secondary(c.Catalog, c.Primaries)
-		line("pdnsutil set-kind %s consumer", c.Catalog)
-		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", c.Catalog, c.Key)
+		line(`sqlite3 /var/lib/powerdns/pdns.sqlite3 "CREATE TRIGGER IF NOT EXISTS authd AFTER UPDATE OF catalog ON domains WHEN NEW.catalog = '%s' AND OLD.catalog IS NOT NEW.catalog BEGIN INSERT INTO domainmetadata (domain_id, kind, content) VALUES (NEW.id, 'AXFR-MASTER-TSIG', '%s'); END"`, c.CatalogZone, c.TSIGKeyName)
+		secondary(c.CatalogZone, c.Primaries)
+		line("pdnsutil set-kind %s consumer", c.CatalogZone)
+		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", c.CatalogZone, c.TSIGKeyName)
 	}
 	line("# Then: systemctl restart pdns%s", c.retransferCommands("; pdns_control retrieve"))
 	return b.String()

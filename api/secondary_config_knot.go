@@ -31,27 +31,27 @@ func (c SecondaryConfig) renderKnot() string {
 	b.writeLine("# The section server needs the address to listen at, such as listen: 0.0.0.0@53. After a change of that, restart Knot.")
 	b.writeLine("key:")
 	for _, k := range c.tsigKeys() {
-		b.writeLine("  - id: %s", k.Key)
-		b.writeLine("    algorithm: %s", c.Algorithm)
-		b.writeLine("    secret: %s", string(k.Secret))
+		b.writeLine("  - id: %s", k.TSIGKeyName)
+		b.writeLine("    algorithm: %s", c.TSIGAlgorithm)
+		b.writeLine("    secret: %s", string(k.TSIGSecret))
 	}
 	b.writeLine("remote:")
-	nodes := b.writeRemotes("authd", c.Key, c.Primaries)
-	followers := b.writeRemotes("follower", c.Key, c.Followers)
+	nodes := b.writeRemotes("authd", c.TSIGKeyName, c.Primaries)
+	followers := b.writeRemotes("follower", c.TSIGKeyName, c.DownstreamSecondaries)
 	signer := ""
-	if c.Signer != nil {
-		signer = b.writeRemotes("signer", c.Signer.Key, c.Signer.Addresses)
+	if c.SigningSecondary != nil {
+		signer = b.writeRemotes("signer", c.SigningSecondary.TSIGKeyName, c.SigningSecondary.Addresses)
 	}
 	b.writeLine("acl:")
 	b.writeLine("  - id: authd")
-	b.writeLine("    key: %s", c.Key)
+	b.writeLine("    key: %s", c.TSIGKeyName)
 	b.writeLine("    action: [notify, query, transfer]")
 	template := "authd"
 	switch {
-	case c.Signer != nil:
+	case c.SigningSecondary != nil:
 		template = "signed"
 		b.writeLine("  - id: signer")
-		b.writeLine("    key: %s", c.Signer.Key)
+		b.writeLine("    key: %s", c.SigningSecondary.TSIGKeyName)
 		b.writeLine("    action: notify")
 	case c.SignsZones:
 		template = "signed"
@@ -68,7 +68,7 @@ func (c SecondaryConfig) renderKnot() string {
 	b.writeLine("    master: [%s]", nodes)
 	b.writeLine("    acl: authd")
 	switch {
-	case c.Signer != nil:
+	case c.SigningSecondary != nil:
 		b.writeLine("  - id: signed")
 		b.writeLine("    master: [%s]", signer)
 		b.writeLine("    acl: [authd, signer]")
@@ -99,10 +99,10 @@ func (b *knotConfigBuilder) writeSigningTemplate(nodes, followers string) {
 
 // writeKnotCatalog writes the catalog zone that lists the delegated domains, if c has one.
 func (c SecondaryConfig) writeKnotCatalog(b *knotConfigBuilder) {
-	if c.Catalog == "" {
+	if c.CatalogZone == "" {
 		return
 	}
-	b.writeLine("  - domain: %s", c.Catalog)
+	b.writeLine("  - domain: %s", c.CatalogZone)
 	b.writeLine("    template: authd")
 	b.writeLine("    catalog-role: interpret")
 	b.writeLine("    catalog-template: authd")

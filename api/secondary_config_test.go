@@ -13,7 +13,7 @@ import (
 
 func testSecondaryConfig() api.SecondaryConfig {
 	return api.SecondaryConfig{
-		Name: "backup1", Key: "authd-backup1", Algorithm: "hmac-sha256", Secret: "c2VjcmV0IG9mIGEgc2Vjb25kYXJ5IGZvciB0ZXN0cyE=",
+		Name: "backup1", TSIGKeyName: "authd-backup1", TSIGAlgorithm: "hmac-sha256", TSIGSecret: "c2VjcmV0IG9mIGEgc2Vjb25kYXJ5IGZvciB0ZXN0cyE=",
 		Primaries: []string{"192.0.2.53", "2001:db8::53"}, Zones: []string{"p-dns.test", "q-dns.test"},
 	}
 }
@@ -22,13 +22,13 @@ func testSecondaryConfig() api.SecondaryConfig {
 // configurations.
 func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
 	delegated := testSecondaryConfig()
-	delegated.Catalog = "catalog.authd.invalid"
+	delegated.CatalogZone = "catalog.authd.invalid"
 	signing, follower := delegated, delegated
 	signing.SignsZones = true
-	signing.Followers = []string{"198.51.100.53", "2001:db8:1::53"}
-	follower.Signer = &api.SigningSecondary{Key: "authd-signer1", Secret: delegated.Secret, Addresses: []string{"203.0.113.53"}}
+	signing.DownstreamSecondaries = []string{"198.51.100.53", "2001:db8:1::53"}
+	follower.SigningSecondary = &api.SigningSecondary{TSIGKeyName: "authd-signer1", TSIGSecret: delegated.TSIGSecret, Addresses: []string{"203.0.113.53"}}
 	followerWithoutCatalog := follower
-	followerWithoutCatalog.Catalog = ""
+	followerWithoutCatalog.CatalogZone = ""
 	for _, c := range []struct {
 		name, software string
 		config         api.SecondaryConfig
@@ -71,7 +71,7 @@ func TestSecondaryConfigListsPrimariesAndZones(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, want := range append(append([]string{c.Key, string(c.Secret), c.Algorithm}, c.Primaries...), c.Zones...) {
+		for _, want := range append(append([]string{c.TSIGKeyName, string(c.TSIGSecret), c.TSIGAlgorithm}, c.Primaries...), c.Zones...) {
 			if !strings.Contains(text, want) {
 				t.Errorf("%s configuration does not contain %q:\n%s", software, want, text)
 			}
@@ -83,10 +83,10 @@ func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 	for want, change := range map[string]func(*api.SecondaryConfig){
 		`"p-dns.test; };" is not a name`:     func(c *api.SecondaryConfig) { c.Zones = []string{"p-dns.test; };"} },
 		`"192.0.2.53 # x" is not an address`: func(c *api.SecondaryConfig) { c.Primaries = []string{"192.0.2.53 # x"} },
-		"the secret is not base64":           func(c *api.SecondaryConfig) { c.Secret = "a\nb" },
+		"the secret is not base64":           func(c *api.SecondaryConfig) { c.TSIGSecret = "a\nb" },
 		"there is no platform zone yet":      func(c *api.SecondaryConfig) { c.Zones = nil },
 		"no name server has an address":      func(c *api.SecondaryConfig) { c.Primaries = nil },
-		`"$(id)" is not a name`:              func(c *api.SecondaryConfig) { c.Key = "$(id)" },
+		`"$(id)" is not a name`:              func(c *api.SecondaryConfig) { c.TSIGKeyName = "$(id)" },
 	} {
 		c := testSecondaryConfig()
 		change(&c)
@@ -103,7 +103,7 @@ func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 		t.Errorf("Render(nsd) for a signing secondary = %v, want an error that lists knot and bind", err)
 	}
 	delegated := testSecondaryConfig()
-	delegated.Catalog = "catalog.authd.invalid"
+	delegated.CatalogZone = "catalog.authd.invalid"
 	if _, err := delegated.Render("nsd"); err == nil || !strings.Contains(err.Error(), "with delegated domains: choose one of knot, bind, powerdns") {
 		t.Errorf("Render(nsd) with a catalog zone = %v, want an error that lists knot, bind and powerdns", err)
 	}
@@ -111,8 +111,8 @@ func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 
 func TestSecondaryConfigNamesInvalidCatalog(t *testing.T) {
 	c := testSecondaryConfig()
-	c.Catalog = "bad;catalog"
-	if _, err := c.Render("bind"); err == nil || !strings.Contains(err.Error(), c.Catalog) {
-		t.Errorf("Render() = %v, want an error that names %q", err, c.Catalog)
+	c.CatalogZone = "bad;catalog"
+	if _, err := c.Render("bind"); err == nil || !strings.Contains(err.Error(), c.CatalogZone) {
+		t.Errorf("Render() = %v, want an error that names %q", err, c.CatalogZone)
 	}
 }

@@ -10,16 +10,16 @@ import (
 type Appearance struct {
 	ETagged
 
-	Name      string `json:"name" maxLength:"60" example:"Acme" doc:"Name of the platform, as shown to customers."`
-	Color     string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Background color of the primary button. Its text is white or black, whichever has more contrast."`
-	Logo      string `json:"logo,omitempty" maxLength:"50000" doc:"Logo as a PNG or SVG data URL, such as data:image/png;base64,... A logo at least twice as wide as it is high replaces the name. Defaults to the first letter of the name."`
-	HomeURL   string `json:"home,omitempty" maxLength:"500" example:"https://acme.example/" doc:"URL to which the logo links."`
-	ReturnURL string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"URL to which customers return after setup. In the platform's appearance, this site may also embed the setup pages of all tenants."`
-	Help      string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"Email address or URL for customer support."`
-	Tagline   string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence that describes the benefit to the customer."`
+	Name        string `json:"name" maxLength:"60" example:"Acme" doc:"Name of the platform, as shown to customers."`
+	Color       string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Background color of the primary button. Its text is white or black, whichever has more contrast."`
+	Logo        string `json:"logo,omitempty" maxLength:"50000" doc:"Logo as a PNG or SVG data URL, such as data:image/png;base64,... A logo at least twice as wide as it is high replaces the name. Defaults to the first letter of the name."`
+	HomeURL     string `json:"home,omitempty" maxLength:"500" example:"https://acme.example/" doc:"URL to which the logo links."`
+	ReturnURL   string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"URL to which customers return after setup. In the platform's appearance, this site may also embed the setup pages of all tenants."`
+	HelpContact string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"Email address or URL for customer support."`
+	Tagline     string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence that describes the benefit to the customer."`
 	// TaglineLanguage lets pages in other languages omit the tagline.
 	TaglineLanguage string `json:"lead_language,omitempty" maxLength:"35" example:"en" doc:"Language of lead. Customers who view the page in another language see a built-in sentence instead."`
-	Address         string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Public base URL of the setup pages, used in setup links."`
+	SetupBaseURL    string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Public base URL of the setup pages, used in setup links."`
 	TenantSpecific  bool   `json:"of_tenant,omitempty" doc:"Whether this is a tenant-specific appearance, set by an admin, rather than the platform's."`
 }
 
@@ -30,14 +30,14 @@ type AppearanceChange struct {
 	Logo            *string `json:"logo,omitempty" maxLength:"50000"`
 	HomeURL         *string `json:"home,omitempty" maxLength:"500"`
 	ReturnURL       *string `json:"return,omitempty" maxLength:"500"`
-	Help            *string `json:"help,omitempty" maxLength:"500"`
+	HelpContact     *string `json:"help,omitempty" maxLength:"500"`
 	Tagline         *string `json:"lead,omitempty" maxLength:"300"`
 	TaglineLanguage *string `json:"lead_language,omitempty" maxLength:"35" doc:"Language of lead. Required if lead is set."`
-	Address         *string `json:"address,omitempty" maxLength:"500"`
+	SetupBaseURL    *string `json:"address,omitempty" maxLength:"500"`
 }
 
-// NewSetupLink is the body of POST /v1/domains/{domain}/links.
-type NewSetupLink struct {
+// AddSetupLinkRequest is the body of POST /v1/domains/{domain}/links.
+type AddSetupLinkRequest struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the link, at most 90 days from now. Defaults to 30 days from now."`
 	Language  string     `json:"language,omitempty" maxLength:"35" example:"de" doc:"Initial language of the page, which the customer can change. Defaults to the tenant's language, and then to the browser's."`
 }
@@ -54,23 +54,23 @@ type SetupLink struct {
 type Setup struct {
 	Appearance Appearance `json:"appearance"`
 	Domain     Domain     `json:"domain" doc:"Domain being set up, including the required records and their current status."`
-	Account    string     `json:"account" example:"Initech" doc:"Name of the sending tenant, or empty if it has none. While domain.verified_at is null, the tenant's right to use the domain is unproven, so present the request as coming from your customer, not from you."`
+	TenantName string     `json:"account" example:"Initech" doc:"Name of the sending tenant, or empty if it has none. While domain.verified_at is null, the tenant's right to use the domain is unproven, so present the request as coming from your customer, not from you."`
 	// HasOtherAccount warns the person who edits the DNS that another tenant also sends from these
 	// addresses.
 	HasOtherAccount bool `json:"other,omitempty" doc:"Whether another account on the platform sends from the same addresses. Reported only after the domain is verified, so that third parties cannot identify customers."`
 	// CanSend is all that customers learn about the platform's mail servers and vendors.
 	CanSend          bool              `json:"sends" doc:"Whether the domain's mail can currently be sent, signed and verified. False if it is not ready or its state is unknown. If only done is true, tell the customer that no further action is needed, not that mail works."`
-	SendsAs          string            `json:"sends_as" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
+	FromDomain       string            `json:"sends_as" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
 	Zone             string            `json:"zone" example:"initech.example" doc:"DNS zone to which the customer adds the records."`
-	Provider         string            `json:"provider,omitempty" example:"GoDaddy" doc:"Name of the zone's DNS provider, if recognized."`
+	DNSProvider      string            `json:"provider,omitempty" example:"GoDaddy" doc:"Name of the zone's DNS provider, if recognized."`
 	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
 	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"Known details of the DNS provider's control panel."`
 	OneClickURL      string            `json:"one_click,omitempty" doc:"URL at the DNS provider where the customer can approve the change instead of copying records."`
-	Modes            []DomainMode      `json:"ways" nullable:"false" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
-	Preflight        *Preflight        `json:"preflight,omitempty" doc:"Existing records at the name, including those that would stop working. Omitted until known."`
-	DMARCPolicy      string            `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
+	AvailableModes   []DomainMode      `json:"ways" nullable:"false" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
+	Preflight        *DNSPreflight     `json:"preflight,omitempty" doc:"Existing records at the name, including those that would stop working. Omitted until known."`
+	DMARCCNAMETarget string            `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
 	FrameAncestors   []string          `json:"frames,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
-	ExpiresAt        time.Time         `json:"expires_at" doc:"Expiration time of the setup link."`
+	LinkExpiresAt    time.Time         `json:"expires_at" doc:"Expiration time of the setup link."`
 }
 
 // IsUnproven reports whether the page must warn that the request comes from one of the platform's
@@ -84,14 +84,14 @@ func (s *Setup) IsUnproven() bool {
 // UnprovenMessageCode returns the message code of the warning for an unproven domain. See
 // [Setup.IsUnproven].
 func (s *Setup) UnprovenMessageCode() string {
-	if s.Account == "" {
+	if s.TenantName == "" {
 		return "unproven-unnamed"
 	}
 	return "unproven"
 }
 
-// A SetupMode is the body of PUT /v1/setup/way.
-type SetupMode struct {
+// A SetSetupModeRequest is the body of PUT /v1/setup/way.
+type SetSetupModeRequest struct {
 	Mode DomainMode `json:"mode" enum:"delegated,cname"`
 }
 
@@ -101,7 +101,7 @@ func (c *Client) Appearance(ctx context.Context) (Appearance, error) {
 }
 
 // ChangeAppearance updates the platform's branding.
-func (c *Client) ChangeAppearance(ctx context.Context, a AppearanceChange, options ...Option) (Appearance, error) {
+func (c *Client) ChangeAppearance(ctx context.Context, a AppearanceChange, options ...RequestOption) (Appearance, error) {
 	return doWrite[Appearance](ctx, c, http.MethodPatch, v1Path("appearance"), a, options)
 }
 
@@ -109,16 +109,18 @@ func (c *Client) ChangeAppearance(ctx context.Context, a AppearanceChange, optio
 // the platform's.
 func (c *Client) TenantAppearance(ctx context.Context, tenant string) (Appearance, error) {
 	req := newRequest(http.MethodGet, v1Path("appearance"))
-	return doJSON[Appearance](ctx, c, req, req.setBodyAndOptions(nil, []Option{forTenant(tenant)}))
+	return doJSON[Appearance](ctx, c, req, req.setBodyAndOptions(nil, []RequestOption{forTenant(tenant)}))
 }
 
 // ChangeTenantAppearance updates a tenant's own branding. Clearing the name reverts to the
 // platform's.
-func (c *Client) ChangeTenantAppearance(ctx context.Context, tenant string, a AppearanceChange, options ...Option) (Appearance, error) {
+func (c *Client) ChangeTenantAppearance(ctx context.Context, tenant string, a AppearanceChange, options ...RequestOption) (Appearance, error) {
 	return c.ChangeAppearance(ctx, a, append(options[:len(options):len(options)], forTenant(tenant))...)
 }
 
-func forTenant(tenant string) Option { return func(r *request) { r.query.Set("tenant", tenant) } }
+func forTenant(tenant string) RequestOption {
+	return func(r *request) { r.query.Set("tenant", tenant) }
+}
 
 // RequestSetupLink asks the platform to send the customer a new setup link. The client's token may
 // be the secret of an expired link.
@@ -128,12 +130,12 @@ func (c *Client) RequestSetupLink(ctx context.Context) error {
 }
 
 // AddSetupLink creates a link to a domain's setup page.
-func (c *Client) AddSetupLink(ctx context.Context, domain string, l NewSetupLink, options ...Option) (SetupLink, error) {
+func (c *Client) AddSetupLink(ctx context.Context, domain string, l AddSetupLinkRequest, options ...RequestOption) (SetupLink, error) {
 	return doWrite[SetupLink](ctx, c, http.MethodPost, v1Path("domains", domain, "links"), l, options)
 }
 
 // RevokeSetupLinks revokes all links to a domain's setup page.
-func (c *Client) RevokeSetupLinks(ctx context.Context, domain string, options ...Option) error {
+func (c *Client) RevokeSetupLinks(ctx context.Context, domain string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain, "links"), nil, options)
 	return err
 }
@@ -151,6 +153,6 @@ func (c *Client) CheckSetup(ctx context.Context) (Setup, error) {
 
 // SetSetupMode switches the domain between delegation and CNAME mode. That is possible only until
 // the domain is first verified.
-func (c *Client) SetSetupMode(ctx context.Context, w SetupMode) (Setup, error) {
+func (c *Client) SetSetupMode(ctx context.Context, w SetSetupModeRequest) (Setup, error) {
 	return doWrite[Setup](ctx, c, http.MethodPut, v1Path("setup", "way"), w, nil)
 }

@@ -34,7 +34,7 @@ func TestIsSetupComplete(t *testing.T) {
 	} {
 		d := Domain{State: DomainVerified, Records: c.records, UsesTXTKeys: strings.HasPrefix(name, "a pasted key")}
 		if c.needsRecord {
-			d.NeedsRecord = &NeededRecord{}
+			d.RecordNeededForNextKey = &NeededRecord{}
 		}
 		if got := d.IsSetupComplete(); got != c.want {
 			t.Errorf("%s: IsSetupComplete() = %t, want %t", name, got, c.want)

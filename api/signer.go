@@ -14,30 +14,30 @@ import (
 // SigningChanges is one batch of the feed that mail servers follow. The feed first lists all From
 // domains, and then each change. docs/signing.md describes the protocol.
 type SigningChanges struct {
-	Items    []FromDomainKeys `json:"items" nullable:"false" doc:"Complete state of each From domain. An item replaces all earlier items for the same From domain."`
-	Next     string           `json:"next" doc:"Cursor to pass as after in the next request, to any node. Store it together with the items."`
-	First    bool             `json:"first,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
-	Complete bool             `json:"complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
+	Items            []FromDomainKeys `json:"items" nullable:"false" doc:"Complete state of each From domain. An item replaces all earlier items for the same From domain."`
+	NextCursor       string           `json:"next" doc:"Cursor to pass as after in the next request, to any node. Store it together with the items."`
+	StartsFullList   bool             `json:"first,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
+	FullListComplete bool             `json:"complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
 }
 
-// Values of [FromDomainKeys.NoKey].
+// Values of [FromDomainKeys.NoKeyAction].
 const (
-	NoKeyDelay  = "delay"
-	NoKeyReject = "refuse"
+	NoKeyDelayMail  = "delay"
+	NoKeyRejectMail = "refuse"
 )
 
 // FromDomainKeys lists the keys that sign mail with one From domain.
 type FromDomainKeys struct {
-	From             string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
-	Tenant           string            `json:"tenant,omitempty" example:"acme" doc:"Tenant to whose mail the item applies. Omitted if your token does not need to name the tenant when requesting keys."`
-	Domain           string            `json:"domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail. Omitted if no domain signs it any longer."`
-	Delegated        bool              `json:"delegated,omitempty" doc:"Whether domain is delegated to authd, which can then publish a mail vendor's records in it."`
-	RegisteredDomain string            `json:"registered,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
-	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
-	Imported         bool              `json:"imported,omitempty" doc:"Whether domain signs with an imported key. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no selectors, and no_key is delay."`
-	Replaced         []string          `json:"replaced,omitempty" nullable:"false" doc:"Checksums (sum) of the domain's earlier keys that were replaced by a planned rotation and still verify. A key that is neither here nor in selectors may be compromised; replace it first."`
-	VendorKeys       []VendorKeys      `json:"at_vendors,omitempty" nullable:"false" doc:"Last report of each mail vendor's connector for the domain, as of this item. A connector that has lost its local state can resume from it. Not returned to a tenant's own token."`
-	NoKey            string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Action to take if selectors is empty. delay: the customer's records do not exist yet, or this token may not use the imported key; defer mail from this domain and its subdomains unless another item signs it. refuse: the tenant is suspended; reject mail from this domain and its subdomains regardless of other items. If omitted, discard the domain, and reject mail that no item signs."`
+	From                 string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
+	Tenant               string            `json:"tenant,omitempty" example:"acme" doc:"Tenant to whose mail the item applies. Omitted if your token does not need to name the tenant when requesting keys."`
+	SigningDomain        string            `json:"domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail. Omitted if no domain signs it any longer."`
+	Delegated            bool              `json:"delegated,omitempty" doc:"Whether domain is delegated to authd, which can then publish a mail vendor's records in it."`
+	RegisteredDomain     string            `json:"registered,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
+	Selectors            []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
+	UsesImportedKey      bool              `json:"imported,omitempty" doc:"Whether domain signs with an imported key. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no selectors, and no_key is delay."`
+	ReplacedKeyChecksums []string          `json:"replaced,omitempty" nullable:"false" doc:"Checksums (sum) of the domain's earlier keys that were replaced by a planned rotation and still verify. A key that is neither here nor in selectors may be compromised; replace it first."`
+	VendorKeys           []VendorKeys      `json:"at_vendors,omitempty" nullable:"false" doc:"Last report of each mail vendor's connector for the domain, as of this item. A connector that has lost its local state can resume from it. Not returned to a tenant's own token."`
+	NoKeyAction          string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Action to take if selectors is empty. delay: the customer's records do not exist yet, or this token may not use the imported key; defer mail from this domain and its subdomains unless another item signs it. refuse: the tenant is suspended; reject mail from this domain and its subdomains regardless of other items. If omitted, discard the domain, and reject mail that no item signs."`
 }
 
 // A SigningSelector identifies a signing key without its private part.
@@ -68,11 +68,11 @@ func (c *Client) SigningChangesAfter(ctx context.Context, after string, wait int
 
 // FollowSigningChanges iterates over the feed of signing keys, starting at the cursor after, or at
 // the beginning if after is empty. A cursor is valid on every node, so a node failure loses no
-// changes. If the cursor has expired, the feed restarts with a batch that has First set. A batch
+// changes. If the cursor has expired, the feed restarts with a StartsFullList batch. A batch
 // without items shows that the cluster is reachable.
 //
-// The iterator yields an error if no node responds within [Config.RetryTimeout], and retries if the
-// caller continues.
+// The iterator yields an error if no node responds within [ClientConfig.RetryTimeout], and retries
+// if the caller continues.
 func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Seq2[SigningChanges, error] {
 	return func(yield func(SigningChanges, error) bool) {
 		for ctx.Err() == nil {
@@ -82,7 +82,7 @@ func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Se
 				continue
 			}
 			if err == nil {
-				after = batch.Next
+				after = batch.NextCursor
 			}
 			if ctx.Err() != nil || !yield(batch, err) {
 				return
@@ -106,37 +106,37 @@ const SignerHeader = "Authd-Signer"
 // A KeyUsageReport lists the keys that a mail server currently signs with. It is the body of POST
 // /v1/signers/{name}/in-use.
 type KeyUsageReport struct {
-	Items []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"Domains whose key usage changed. Send all domains periodically, because a node may have lost its counts."`
-	Queue *VendorQueue     `json:"queue,omitempty" doc:"Backlog at the vendor. Only for mail vendors."`
-	// Account is set in every report from a vendor's connector, which reports at least once a
-	// minute.
-	Account *VendorAccount `json:"account,omitempty" doc:"Status of the vendor account. Only for mail vendors. Report it once a minute, even without items; otherwise, the state of the vendor's domains becomes unknown."`
+	Items       []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"Domains whose key usage changed. Send all domains periodically, because a node may have lost its counts."`
+	VendorQueue *VendorQueue     `json:"queue,omitempty" doc:"Backlog at the vendor. Only for mail vendors."`
+	// VendorAccountStatus is set in every report from a vendor's connector, which reports at least
+	// once a minute.
+	VendorAccountStatus *VendorAccountStatus `json:"account,omitempty" doc:"Status of the vendor account. Only for mail vendors. Report it once a minute, even without items; otherwise, the state of the vendor's domains becomes unknown."`
 }
 
-// Values of [VendorAccount.Problem].
+// Values of [VendorAccountStatus.Problem].
 const (
-	AccountKeyRejected       = "access_key"
-	AccountMissingPermission = "rights"
-	AccountSuspended         = "suspended"
-	AccountSandbox           = "sandbox"
-	AccountFull              = "full"
-	AccountUnreachable       = "silent"
-	ConnectorStopped         = "stopped"
-	AccountTooManyKeys       = "many_keys"
+	AccountAccessKeyRejected  = "access_key"
+	AccountMissingPermission  = "rights"
+	AccountSuspended          = "suspended"
+	AccountSandbox            = "sandbox"
+	AccountDomainLimitReached = "full"
+	AccountUnreachable        = "silent"
+	ConnectorStopped          = "stopped"
+	AccountTooManyNewKeys     = "many_keys"
 )
 
-// A VendorAccount is the status of an account at a mail vendor, independent of its domains.
-type VendorAccount struct {
+// A VendorAccountStatus is the status of an account at a mail vendor, independent of its domains.
+type VendorAccountStatus struct {
 	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"Type of the vendor, as in a pool's vendor field."`
 	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"Problem with the account, if any. access_key: the vendor rejects the access key. rights: the access key lacks a permission. suspended: the account may not send. sandbox: the account can send only to addresses verified at the vendor. full: the account has reached its domain limit. silent: the vendor does not respond. stopped: the connector was stopped. many_keys (set by authd, not by connectors): the vendor asked to publish unusually many new keys, which are held until staff intervene."`
 	Message string `json:"message,omitempty" maxLength:"300" doc:"Vendor's description of the problem."`
 }
 
-// DescribeAccountProblem explains a value of [VendorAccount.Problem]. meaning completes a sentence
-// whose subject is the vendor, and remedy tells the operator what to do.
+// DescribeAccountProblem explains a value of [VendorAccountStatus.Problem]. meaning completes a
+// sentence whose subject is the vendor, and remedy tells the operator what to do.
 func DescribeAccountProblem(problem string) (meaning, remedy string) {
 	switch problem {
-	case AccountKeyRejected:
+	case AccountAccessKeyRejected:
 		return "refuses the access key of its connector", "Make a new access key at the vendor, and write it into account_key_file. The connector reads it by itself."
 	case AccountMissingPermission:
 		return "says that the access key of its connector lacks a right", "Give the access key the rights in docs/vendors.md. authd-connector check names those that it lacks."
@@ -144,11 +144,11 @@ func DescribeAccountProblem(problem string) (meaning, remedy string) {
 		return "has suspended the account", "Ask the vendor why. Until then, send through another vendor."
 	case AccountSandbox:
 		return "sends only to addresses that were confirmed there", "Ask the vendor for production access."
-	case AccountFull:
+	case AccountDomainLimitReached:
 		return "has no room for more domains in the account", "Delete domains there that nobody uses, ask for a higher quota, or use another region."
 	case AccountUnreachable:
 		return "does not answer", "See whether the vendor has an outage. Until then, send through another vendor."
-	case AccountTooManyKeys:
+	case AccountTooManyNewKeys:
 		return "wants to publish unusually many new keys", "If its connector's token was stolen: authd token revoke ID --compromised. If you expect the keys, for example after an import: authd signer allow NAME"
 	case ConnectorStopped:
 		return "gets no keys, because somebody stopped its connector", "Start the connector again: systemctl start authd-dns-connector, where it runs."
@@ -164,23 +164,23 @@ func VendorExitAdvice(name string) string {
 
 // A VendorQueue describes the backlog of domains that wait for a key at a mail vendor.
 type VendorQueue struct {
-	Domains int       `json:"domains" minimum:"0" example:"9312" doc:"Number of domains waiting for the vendor to receive a key or to find its record."`
-	DoneAt  time.Time `json:"done_at" doc:"Estimated time at which the last of these domains will be ready."`
+	NumDomains     int       `json:"domains" minimum:"0" example:"9312" doc:"Number of domains waiting for the vendor to receive a key or to find its record."`
+	ExpectedDoneAt time.Time `json:"done_at" doc:"Estimated time at which the last of these domains will be ready."`
 }
 
 // VendorKeys holds the keys that a mail vendor has for a domain, and the domain's status there.
 type VendorKeys struct {
-	Name string `json:"name" example:"ses-eu-west-1" doc:"Self-assigned name of the vendor's connector."`
+	ConnectorName string `json:"name" example:"ses-eu-west-1" doc:"Self-assigned name of the vendor's connector."`
 	VendorStatus
 	Keys []SigningSelector `json:"keys" nullable:"false" doc:"Keys that the vendor may sign with, newest last. For a revoked key, sum is computed from an empty p= value."`
 }
 
 // DomainKeyUsage lists the keys of one domain that a mail server currently signs with.
 type DomainKeyUsage struct {
-	Domain    string        `json:"domain" maxLength:"254" example:"send.customer.example" doc:"Signing domain (d=) of the signatures."`
-	Selectors []string      `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"Selectors of all of the domain's keys that the server signs with. Empty if it uses none."`
-	Checksums []string      `json:"sums,omitempty" nullable:"false" maxItems:"16" doc:"Checksum (sum) of each key in selectors. If omitted, a new key that reuses an old key's selector is also considered in use."`
-	Vendor    *VendorStatus `json:"vendor,omitempty" doc:"Status of the domain at a mail vendor, such as Amazon SES. Only for mail vendors, and requires a platform access token. Not stored while nodes are being upgraded to this release. Omit it and leave selectors empty to report that the vendor no longer has the domain."`
+	Domain       string        `json:"domain" maxLength:"254" example:"send.customer.example" doc:"Signing domain (d=) of the signatures."`
+	Selectors    []string      `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"Selectors of all of the domain's keys that the server signs with. Empty if it uses none."`
+	Checksums    []string      `json:"sums,omitempty" nullable:"false" maxItems:"16" doc:"Checksum (sum) of each key in selectors. If omitted, a new key that reuses an old key's selector is also considered in use."`
+	VendorStatus *VendorStatus `json:"vendor,omitempty" doc:"Status of the domain at a mail vendor, such as Amazon SES. Only for mail vendors, and requires a platform access token. Not stored while nodes are being upgraded to this release. Omit it and leave selectors empty to report that the vendor no longer has the domain."`
 }
 
 // A VendorState is the state of a domain at a mail vendor.
@@ -191,7 +191,7 @@ const (
 	VendorReady   VendorState = "ready"   // the vendor signs with a key that receivers accept
 	VendorWaiting VendorState = "waiting" // the domain will become ready without intervention
 	VendorFailed  VendorState = "failed"  // a problem must be fixed
-	VendorRemoved VendorState = "removed" // the vendor no longer has it; only in a [VendorEvent]
+	VendorRemoved VendorState = "removed" // the vendor no longer has it; only in a [DomainVendorEvent]
 )
 
 // A VendorStatus is the status of a domain at a mail vendor.
@@ -200,46 +200,46 @@ type VendorStatus struct {
 	Reason string      `json:"reason,omitempty" maxLength:"300" example:"SES says PENDING of the DKIM record" doc:"Human-readable reason why the domain is not ready."`
 }
 
-// A DomainVendor is the status of a domain at one named mail vendor, and the time since which it
-// has had that status.
-type DomainVendor struct {
+// A DomainVendorStatus is the status of a domain at one named mail vendor, and the time since which
+// it has had that status.
+type DomainVendorStatus struct {
 	Name string `json:"name" example:"ses-eu-west-1" doc:"Self-assigned name of the vendor's connector."`
 	VendorStatus
-	Since time.Time `json:"since" doc:"Time at which the domain entered this state at the vendor."`
+	StateSince time.Time `json:"since" doc:"Time at which the domain entered this state at the vendor."`
 }
 
-// A Vendor is an account at a mail vendor that sends customers' mail.
-type Vendor struct {
-	Name       string       `json:"name" example:"ses-eu-west-1"`
-	Ready      int          `json:"ready" doc:"Number of domains that are ready at the vendor."`
-	Waiting    int          `json:"waiting" doc:"Number of domains that will become ready without intervention."`
-	Failed     int          `json:"failed" doc:"Number of domains that require manual action."`
-	Unknown    int          `json:"unknown" doc:"Number of domains whose state is unknown because the connector is not reporting."`
-	Queue      *VendorQueue `json:"queue,omitempty" doc:"Backlog at the vendor. Omitted if there is none."`
-	ReportedAt time.Time    `json:"reported_at" doc:"Time of the connector's last report, accurate to two minutes."`
+// A VendorAccountSummary is an account at a mail vendor that sends customers' mail.
+type VendorAccountSummary struct {
+	Name                string       `json:"name" example:"ses-eu-west-1"`
+	ReadyDomains        int          `json:"ready" doc:"Number of domains that are ready at the vendor."`
+	WaitingDomains      int          `json:"waiting" doc:"Number of domains that will become ready without intervention."`
+	FailedDomains       int          `json:"failed" doc:"Number of domains that require manual action."`
+	UnknownStateDomains int          `json:"unknown" doc:"Number of domains whose state is unknown because the connector is not reporting."`
+	Queue               *VendorQueue `json:"queue,omitempty" doc:"Backlog at the vendor. Omitted if there is none."`
+	LastReportedAt      time.Time    `json:"reported_at" doc:"Time of the connector's last report, accurate to two minutes."`
 	// ConnectorUnresponsive is computed by the server, so that all clients agree on it.
-	ConnectorUnresponsive bool          `json:"silent" doc:"Whether the connector has not reported for five minutes, which makes the state of its domains unknown."`
-	Account               VendorAccount `json:"account" doc:"Status of the vendor account."`
-	Since                 *time.Time    `json:"since" doc:"Time at which the account's problem last changed or was resolved. Null if the connector has not reported the account's status."`
+	ConnectorUnresponsive bool                `json:"silent" doc:"Whether the connector has not reported for five minutes, which makes the state of its domains unknown."`
+	AccountStatus         VendorAccountStatus `json:"account" doc:"Status of the vendor account."`
+	AccountStatusSince    *time.Time          `json:"since" doc:"Time at which the account's problem last changed or was resolved. Null if the connector has not reported the account's status."`
 }
 
 // A SignerList holds all mail servers and mail vendors that the nodes know of.
 type SignerList struct {
-	Items            []SignerStatus `json:"items" nullable:"false"`
-	Vendors          []Vendor       `json:"vendors" nullable:"false" doc:"Mail vendors. A vendor remains listed until it is explicitly removed."`
-	UnreachableNodes []string       `json:"silent_nodes" nullable:"false" doc:"Nodes that did not respond. Mail servers may have contacted them more recently than the list shows."`
-	OldKeysKnown     bool           `json:"old_keys_known" doc:"Whether the old_keys values are known. False if no leader responded."`
+	Items            []SignerStatus         `json:"items" nullable:"false"`
+	Vendors          []VendorAccountSummary `json:"vendors" nullable:"false" doc:"Mail vendors. A vendor remains listed until it is explicitly removed."`
+	UnreachableNodes []string               `json:"silent_nodes" nullable:"false" doc:"Nodes that did not respond. Mail servers may have contacted them more recently than the list shows."`
+	InvalidKeysKnown bool                   `json:"old_keys_known" doc:"Whether the old_keys values are known. False if no leader responded."`
 }
 
 // A SignerStatus describes how up to date a mail server's keys are.
 type SignerStatus struct {
 	Signer
-	TokenNote     string     `json:"token_note,omitempty" doc:"Note of the signer's access token."`
-	TokenValid    bool       `json:"token_valid" doc:"Whether the signer's token is valid. A revoked or expired token receives no keys."`
-	LastRequestAt time.Time  `json:"seen_at" doc:"Time of the signer's last request with a valid token."`
-	SyncedAt      *time.Time `json:"current_at" doc:"Time up to which the signer has received all signing key changes. Null if it fetches keys on demand instead of following changes."`
-	OldKeys       int        `json:"old_keys" doc:"Number of keys that the signer may still use although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers reject mail signed with them."`
-	OldKeysSince  *time.Time `json:"old_since" doc:"Time at which the first of the keys in old_keys was revoked or replaced. Null if there are none."`
+	TokenNote        string     `json:"token_note,omitempty" doc:"Note of the signer's access token."`
+	TokenValid       bool       `json:"token_valid" doc:"Whether the signer's token is valid. A revoked or expired token receives no keys."`
+	LastRequestAt    time.Time  `json:"seen_at" doc:"Time of the signer's last request with a valid token."`
+	SyncedAt         *time.Time `json:"current_at" doc:"Time up to which the signer has received all signing key changes. Null if it fetches keys on demand instead of following changes."`
+	NumInvalidKeys   int        `json:"old_keys" doc:"Number of keys that the signer may still use although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers reject mail signed with them."`
+	InvalidKeysSince *time.Time `json:"old_since" doc:"Time at which the first of the keys in old_keys was revoked or replaced. Null if there are none."`
 }
 
 // Signers returns the known mail servers and mail vendors.
@@ -248,7 +248,7 @@ func (c *Client) Signers(ctx context.Context) (SignerList, error) {
 }
 
 // ForgetVendor removes a mail vendor whose account no longer exists from the cluster's state.
-func (c *Client) ForgetVendor(ctx context.Context, name string, options ...Option) error {
+func (c *Client) ForgetVendor(ctx context.Context, name string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("signers", name), nil, options)
 	return err
 }
@@ -266,32 +266,32 @@ type VendorRecord struct {
 	Value string `json:"value,omitempty" maxLength:"4096" doc:"Value of the record. Omit it if the vendor no longer needs the record."`
 }
 
-// PutVendorRecords publishes a mail vendor's records for a domain. [Config.SignerName] names the
-// vendor's connector.
-func (c *Client) PutVendorRecords(ctx context.Context, domain string, in VendorRecords, options ...Option) error {
+// PutVendorRecords publishes a mail vendor's records for a domain. [ClientConfig.SignerName] names
+// the vendor's connector.
+func (c *Client) PutVendorRecords(ctx context.Context, domain string, in VendorRecords, options ...RequestOption) error {
 	req := newRequest(http.MethodPut, v1Path("signers", c.config.SignerName, "records", domain))
 	_, err := doJSON[struct{}](ctx, c, req, req.setBodyAndOptions(in, options))
 	return err
 }
 
 // RemoveVendorRecords removes the named mail vendor's records from a domain.
-func (c *Client) RemoveVendorRecords(ctx context.Context, name, domain string, options ...Option) error {
+func (c *Client) RemoveVendorRecords(ctx context.Context, name, domain string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("signers", name, "records", domain), nil, options)
 	return err
 }
 
-// AllowVendorKeys lets a mail vendor's connector publish any number of new keys for one day.
-func (c *Client) AllowVendorKeys(ctx context.Context, name string, options ...Option) error {
+// LiftVendorKeyLimit lets a mail vendor's connector publish any number of new keys for one day.
+func (c *Client) LiftVendorKeyLimit(ctx context.Context, name string, options ...RequestOption) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("signers", name, "allow"), nil, options)
 	return err
 }
 
 // A KeyUsageResponse is the response to a [KeyUsageReport].
 type KeyUsageResponse struct {
-	Unknown []string `json:"unknown" nullable:"false" doc:"Domains that were ignored because they no longer exist or the token cannot access their keys. All others were recorded."`
+	UnknownDomains []string `json:"unknown" nullable:"false" doc:"Domains that were ignored because they no longer exist or the token cannot access their keys. All others were recorded."`
 }
 
-// ReportKeyUsage reports which keys the mail server named [Config.SignerName] signs with.
+// ReportKeyUsage reports which keys the mail server named [ClientConfig.SignerName] signs with.
 func (c *Client) ReportKeyUsage(ctx context.Context, in KeyUsageReport) (KeyUsageResponse, error) {
 	req := newRequest(http.MethodPost, v1Path("signers", c.config.SignerName, "in-use"))
 	req.idempotent = true

@@ -2,39 +2,39 @@ package api
 
 // A SigningDocument holds the keys that must currently sign a message with a given From domain. A
 // signer adds one signature for each element of Selectors, using that element's domain. Selector,
-// Key and Domain repeat the first element, for clients that support only one key.
+// PrivateKey and Domain repeat the first element, for clients that support only one key.
 //
 // If Selectors is empty, no key can sign yet, and the signer should delay the message. If no key
-// ever will, the server returns a [Problem] with [CodeNoSigner] instead, and the signer should
-// reject the message.
+// ever will, the server returns a [Problem] with [CodeNoSigningDomain] instead, and the signer
+// should reject the message.
 type SigningDocument struct {
-	Selectors []SigningKey `json:"selectors" nullable:"false"`
-	Selector  string       `json:"selector,omitempty"`
-	Key       SecretString `json:"key,omitempty" doc:"Private key in PKCS #8 PEM format."`
-	Domain    string       `json:"domain" doc:"Signing domain (d=) of the signature."`
+	Selectors  []SigningKey `json:"selectors" nullable:"false"`
+	Selector   string       `json:"selector,omitempty"`
+	PrivateKey SecretString `json:"key,omitempty" doc:"Private key in PKCS #8 PEM format."`
+	Domain     string       `json:"domain" doc:"Signing domain (d=) of the signature."`
 
-	Unverifiable bool   `json:"unverifiable,omitempty" doc:"Whether receivers currently cannot verify the domain's signatures, because the customer's DNS lacks the record or caches still hold a compromised key that was just replaced at the same selector. Sign anyway: a failing signature is no worse than none."`
-	BounceHost   string `json:"bounce,omitempty" example:"bounce.send.customer.example" doc:"Host to use in the bounce address (MAIL FROM): the customer's if its record was found, and otherwise the platform's. Omitted for a delegated domain whose delegation was not found; use your own host in that case."`
-	TrackingHost string `json:"link,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted under the same condition as bounce."`
-	SPFAligns    bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when the host in bounce is used."`
-	DKIMAligns   bool   `json:"dkim_aligns" doc:"Whether receivers can verify the signature and it aligns with the From domain."`
-	Reason       string `json:"reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
-	Imported     bool   `json:"imported,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`
-	// Replaced is for connectors, which deliver keys to a mail vendor.
-	Replaced     []string `json:"replaced,omitempty" nullable:"false" doc:"Checksums of the domain's earlier keys that were replaced by a planned rotation and still verify. Each is the first 16 characters of the base64url-encoded SHA-256 hash of the key's pubkey. A vendor that does not accept the current key may continue to use one of these. Keys replaced in an emergency are never listed."`
-	CacheSeconds int64    `json:"hold_seconds,omitempty" example:"86400" doc:"Maximum time, in seconds, to keep signing with these keys if no node responds (the pool's signer_hold)."`
-	// RewriteFrom is the signing document for a name below [Settings.FromRewriteBase].
+	Unverifiable    bool   `json:"unverifiable,omitempty" doc:"Whether receivers currently cannot verify the domain's signatures, because the customer's DNS lacks the record or caches still hold a compromised key that was just replaced at the same selector. Sign anyway: a failing signature is no worse than none."`
+	BounceHost      string `json:"bounce,omitempty" example:"bounce.send.customer.example" doc:"Host to use in the bounce address (MAIL FROM): the customer's if its record was found, and otherwise the platform's. Omitted for a delegated domain whose delegation was not found; use your own host in that case."`
+	TrackingHost    string `json:"link,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted under the same condition as bounce."`
+	SPFAligns       bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when the host in bounce is used."`
+	DKIMAligns      bool   `json:"dkim_aligns" doc:"Whether receivers can verify the signature and it aligns with the From domain."`
+	NoKeyReason     string `json:"reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
+	UsesImportedKey bool   `json:"imported,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`
+	// ReplacedKeyChecksums is for connectors, which deliver keys to a mail vendor.
+	ReplacedKeyChecksums []string `json:"replaced,omitempty" nullable:"false" doc:"Checksums of the domain's earlier keys that were replaced by a planned rotation and still verify. Each is the first 16 characters of the base64url-encoded SHA-256 hash of the key's pubkey. A vendor that does not accept the current key may continue to use one of these. Keys replaced in an emergency are never listed."`
+	CacheSeconds         int64    `json:"hold_seconds,omitempty" example:"86400" doc:"Maximum time, in seconds, to keep signing with these keys if no node responds (the pool's signer_hold)."`
+	// RewriteFrom is the signing document for a name below [Settings.FromRewriteDomain].
 	RewriteFrom *SigningDocument `json:"rewrite_from,omitempty" doc:"Fallback domain and keys to use because neither DKIM nor SPF would align with the From domain. Rewrite the From header to an address in this domain, and sign with its keys. Returned only if the cluster setting rewrite_below is set and the request identifies the sending tenant."`
 }
 
 // A SigningKey is a private key with its selector.
 type SigningKey struct {
-	Selector  string       `json:"selector"`
-	Domain    string       `json:"domain" doc:"Signing domain (d=) of the signature. It is a platform domain for the signature that the pool's also_signs adds."`
-	Key       SecretString `json:"key,omitempty" doc:"Private key: PKCS #8 PEM for RSA, or the base64-encoded 32-byte seed for Ed25519 (rspamd logs Ed25519 PEM keys that it cannot read). Omitted if the key stays on the nodes; call POST /v1/signatures for each signature in that case."`
-	Algorithm string       `json:"alg" enum:"rsa,ed25519"`
-	Bits      int          `json:"bits"`
-	PublicKey string       `json:"pubkey" doc:"Public key, as in the p= tag of the DNS record."`
+	Selector   string       `json:"selector"`
+	Domain     string       `json:"domain" doc:"Signing domain (d=) of the signature. It is a platform domain for the signature that the pool's also_signs adds."`
+	PrivateKey SecretString `json:"key,omitempty" doc:"Private key: PKCS #8 PEM for RSA, or the base64-encoded 32-byte seed for Ed25519 (rspamd logs Ed25519 PEM keys that it cannot read). Omitted if the key stays on the nodes; call POST /v1/signatures for each signature in that case."`
+	Algorithm  string       `json:"alg" enum:"rsa,ed25519"`
+	Bits       int          `json:"bits"`
+	PublicKey  string       `json:"pubkey" doc:"Public key, as in the p= tag of the DNS record."`
 }
 
 // A KeyDocument holds the key for one selector. The key does not change, so a client may cache it
@@ -46,11 +46,11 @@ type KeyDocument struct {
 
 // A SignRequest asks a node to sign a message digest for a mail server that has no private keys.
 type SignRequest struct {
-	Tenant   string `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"ID of the sending tenant. Defaults to the token's tenant."`
-	From     string `json:"from" maxLength:"1024" example:"customer.example" doc:"Domain of the From address."`
-	Domain   string `json:"domain" maxLength:"1024" example:"send.customer.example" doc:"Signing domain (d=) of the signature."`
-	Selector string `json:"selector" maxLength:"1024" example:"2611-rhrzwr"`
-	Digest   []byte `json:"digest" doc:"Base64-encoded SHA-256 hash of the signed header fields (RFC 6376, section 3.7)."`
+	Tenant        string `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"ID of the sending tenant. Defaults to the token's tenant."`
+	FromDomain    string `json:"from" maxLength:"1024" example:"customer.example" doc:"Domain of the From address."`
+	SigningDomain string `json:"domain" maxLength:"1024" example:"send.customer.example" doc:"Signing domain (d=) of the signature."`
+	Selector      string `json:"selector" maxLength:"1024" example:"2611-rhrzwr"`
+	Digest        []byte `json:"digest" doc:"Base64-encoded SHA-256 hash of the signed header fields (RFC 6376, section 3.7)."`
 }
 
 // A SignResponse holds the value of the b= tag of a DKIM signature.

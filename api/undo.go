@@ -26,7 +26,7 @@ func (e *Event) Undo() *UndoRequest {
 
 // Undo sends u to restore the values that a change replaced, even if they have been changed again
 // since.
-func (c *Client) Undo(ctx context.Context, u UndoRequest, options ...Option) error {
+func (c *Client) Undo(ctx context.Context, u UndoRequest, options ...RequestOption) error {
 	target, err := url.Parse(u.Path)
 	if err != nil {
 		return err

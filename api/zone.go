@@ -4,48 +4,48 @@ package api
 type Zone struct {
 	ETagged
 
-	Zone         string     `json:"zone" example:"p-dns.test"`
-	Contact      string     `json:"contact" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone (the RNAME of its SOA record)."`
-	ForCustomers bool       `json:"customers" doc:"Whether new customers are assigned names in this zone. Their DNS records refer to these names permanently."`
-	Serial       uint32     `json:"serial"`
-	NS           []ParentNS `json:"ns" nullable:"false" doc:"Name servers and their addresses, to enter at the registrar as NS records and glue."`
-	Records      []RRset    `json:"records" nullable:"false" doc:"Records added by the operator."`
+	Zone              string               `json:"zone" example:"p-dns.test"`
+	Contact           string               `json:"contact" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone (the RNAME of its SOA record)."`
+	UsedForNewDomains bool                 `json:"customers" doc:"Whether new customers are assigned names in this zone. Their DNS records refer to these names permanently."`
+	Serial            uint32               `json:"serial"`
+	NS                []NameServerWithGlue `json:"ns" nullable:"false" doc:"Name servers and their addresses, to enter at the registrar as NS records and glue."`
+	Records           []RRset              `json:"records" nullable:"false" doc:"Records added by the operator."`
 }
 
 // ZoneSpec is the body of PUT /v1/zones/{zone}.
 type ZoneSpec struct {
-	Contact      string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone. Defaults to hostmaster@ followed by the zone name."`
-	ForCustomers *bool  `json:"customers,omitempty" doc:"Whether new customers are assigned names in the zone. Their DNS records refer to these names permanently. If omitted, an existing zone is unchanged; the default is true for the first two zones, and false for later zones and reverse zones."`
+	Contact           string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone. Defaults to hostmaster@ followed by the zone name."`
+	UsedForNewDomains *bool  `json:"customers,omitempty" doc:"Whether new customers are assigned names in the zone. Their DNS records refer to these names permanently. If omitted, an existing zone is unchanged; the default is true for the first two zones, and false for later zones and reverse zones."`
 }
 
 // ZoneList is one page of platform zones.
 type ZoneList struct {
-	Items []Zone `json:"items" nullable:"false"`
-	Next  string `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
+	Items      []Zone `json:"items" nullable:"false"`
+	NextCursor string `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 
 // A ParentDelegation holds the records that the parent of a platform zone must publish. The
 // operator enters them at the registrar.
 type ParentDelegation struct {
-	Zone    string     `json:"zone" example:"p-dns.test"`
-	NS      []ParentNS `json:"ns" nullable:"false"`
-	Records []RRset    `json:"records" nullable:"false" doc:"Same delegation, expressed as records of the parent zone."`
+	Zone    string               `json:"zone" example:"p-dns.test"`
+	NS      []NameServerWithGlue `json:"ns" nullable:"false"`
+	Records []RRset              `json:"records" nullable:"false" doc:"Same delegation, expressed as records of the parent zone."`
 }
 
-// A ParentNS is a name server in a delegation, with its glue addresses.
-type ParentNS struct {
+// A NameServerWithGlue is a name server in a delegation, with its glue addresses.
+type NameServerWithGlue struct {
 	Name      string   `json:"name" example:"ns1.p-dns.test."`
 	Addresses []string `json:"addresses" nullable:"false" example:"[\"192.0.2.53\"]"`
 }
 
-// A NameServer is a [Server] at which the nodes answer. It has public addresses, and a name in
-// every platform zone.
+// A NameServer is a [PlatformNameServer] at which the nodes answer. It has public addresses, and a
+// name in every platform zone.
 type NameServer struct {
 	ETagged
 
 	Label     string   `json:"name"`
 	Addresses []string `json:"addresses"`
-	Names     []string `json:"names"` // one per platform zone
+	HostNames []string `json:"names"` // one per platform zone
 }
 
 // A NameServerSpec holds the public addresses of a [NameServer].
@@ -53,32 +53,32 @@ type NameServerSpec struct {
 	Addresses []string `json:"addresses"`
 }
 
-// A ParentCheck compares the expected delegation of a platform zone with the one that its parent
-// zone serves.
-type ParentCheck struct {
-	Zone               string             `json:"zone" example:"p-dns.test"`
-	Status             string             `json:"status" enum:"same,differs,unknown,none" doc:"same: the parent serves the expected delegation. differs: see differences. unknown: no server gave a usable response, so the delegation could not be checked. none: there is nothing to compare; see detail."`
-	Detail             string             `json:"detail,omitempty"`
-	Want               ParentDelegation   `json:"want" doc:"Expected delegation. If a secondary signs the zone, records includes a DS record, except while resolvers may still receive unsigned answers; see detail."`
-	Parent             string             `json:"parent,omitempty" example:"test" doc:"Name of the parent zone."`
-	Servers            []ParentServer     `json:"servers" nullable:"false" doc:"Name servers of the parent zone, each with the delegation that it returned."`
-	Differences        []ParentDifference `json:"differences" nullable:"false" doc:"Differences from the expected delegation, most severe first."`
-	Notes              []string           `json:"notes" nullable:"false" doc:"Notes on checks that this node could not perform, and on keys that are waiting because of the zone."`
-	UnreachableServers []ParentNS         `json:"silent,omitempty" doc:"authd's name servers, with the addresses that did not respond to this node. They may be reachable from elsewhere."`
+// A ParentDelegationCheck compares the expected delegation of a platform zone with the one that its
+// parent zone serves.
+type ParentDelegationCheck struct {
+	Zone                  string               `json:"zone" example:"p-dns.test"`
+	Status                string               `json:"status" enum:"same,differs,unknown,none" doc:"same: the parent serves the expected delegation. differs: see differences. unknown: no server gave a usable response, so the delegation could not be checked. none: there is nothing to compare; see detail."`
+	Detail                string               `json:"detail,omitempty"`
+	Expected              ParentDelegation     `json:"want" doc:"Expected delegation. If a secondary signs the zone, records includes a DS record, except while resolvers may still receive unsigned answers; see detail."`
+	ParentZone            string               `json:"parent,omitempty" example:"test" doc:"Name of the parent zone."`
+	ParentServers         []ParentServerAnswer `json:"servers" nullable:"false" doc:"Name servers of the parent zone, each with the delegation that it returned."`
+	Differences           []DelegationMismatch `json:"differences" nullable:"false" doc:"Differences from the expected delegation, most severe first."`
+	Notes                 []string             `json:"notes" nullable:"false" doc:"Notes on checks that this node could not perform, and on keys that are waiting because of the zone."`
+	UnreachableOwnServers []NameServerWithGlue `json:"silent,omitempty" doc:"authd's name servers, with the addresses that did not respond to this node. They may be reachable from elsewhere."`
 }
 
-// A ParentServer holds the delegation that one name server of the parent zone returned.
-type ParentServer struct {
-	Server string     `json:"server" example:"a.nic.test./192.0.2.11"`
-	NS     []ParentNS `json:"ns" nullable:"false" doc:"Name servers and glue that the server returned."`
-	HasDS  bool       `json:"ds" doc:"Whether the server returned a DS record."`
+// A ParentServerAnswer holds the delegation that one name server of the parent zone returned.
+type ParentServerAnswer struct {
+	Server string               `json:"server" example:"a.nic.test./192.0.2.11"`
+	NS     []NameServerWithGlue `json:"ns" nullable:"false" doc:"Name servers and glue that the server returned."`
+	HasDS  bool                 `json:"ds" doc:"Whether the server returned a DS record."`
 	// DSRecords holds the RDATA of the DS records.
-	DSRecords     []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"DS records that the server returned."`
-	UnknownReason string   `json:"unknown,omitempty" doc:"Reason why the server gave no usable response."`
+	DSRecords      []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"DS records that the server returned."`
+	NoAnswerReason string   `json:"unknown,omitempty" doc:"Reason why the server gave no usable response."`
 }
 
-// A ParentDifference is a mismatch in the delegation that the operator must fix at the registrar.
-type ParentDifference struct {
+// A DelegationMismatch is a mismatch in the delegation that the operator must fix at the registrar.
+type DelegationMismatch struct {
 	Kind    string `json:"kind" enum:"ds,undelegated,lame,glue,missing,extra"`
 	Name    string `json:"name" example:"ns1.p-dns.test." doc:"Name of the affected name server or zone."`
 	Message string `json:"message" example:"the parent gives 192.0.2.9, authd has 192.0.2.53"`

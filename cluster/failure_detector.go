@@ -51,10 +51,10 @@ func newFailureDetector(n *Node) *failureDetector {
 
 // The failure detector derives its durations by dividing the heartbeat timeout by these values.
 const (
-	detectorTickDivisor      = 40 // interval between checks
-	detectorJitterDivisor    = 8
-	detectorRetriggerDivisor = 4  // shortest interval between triggered timeouts
-	detectorDeferDivisor     = 20 // how long to defer to a candidate, and how long a pre-vote counts as in flight
+	detectorTickDivisor            = 40 // interval between checks
+	detectorJitterDivisor          = 8
+	maxTriggersPerHeartbeatTimeout = 4  // shortest interval between triggered timeouts
+	detectorDeferDivisor           = 20 // how long to defer to a candidate, and how long a pre-vote counts as in flight
 )
 
 func (d *failureDetector) run() {
@@ -115,7 +115,7 @@ func (d *failureDetector) timeSinceContact() (time.Duration, string) {
 // lease. The caller must hold d.mu.
 func (d *failureDetector) triggerElectionTimeout() {
 	t := &d.node.tuning
-	if time.Since(d.lastElectionTriggerAt) < t.heartbeatTimeout/detectorRetriggerDivisor {
+	if time.Since(d.lastElectionTriggerAt) < t.heartbeatTimeout/maxTriggersPerHeartbeatTimeout {
 		return
 	}
 	d.lastElectionTriggerAt = time.Now()

@@ -651,7 +651,7 @@ func TestSupersededTailIsNeverCommitted(t *testing.T) {
 	n := c.nodes[id]
 	sender.recipient = n
 	must(t, sender.installSnapshot(meta, snapshot))
-	if _, stale := n.disk.Log.StaleTail(); !stale || n.raft().LastIndex() != index {
+	if _, stale := n.disk.Log.CorrectedLastIndex(); !stale || n.raft().LastIndex() != index {
 		t.Fatalf("stale tail ends at %d, want %d; the test proves nothing", n.raft().LastIndex(), index)
 	}
 	last := entries[len(entries)-1]

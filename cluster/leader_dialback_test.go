@@ -179,7 +179,7 @@ func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
 	}
 }
 
-func TestClusterSurvivesAllAddressesChanging(t *testing.T) {
+func TestClusterRecoversAfterNewAddressesAreSupplied(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))

@@ -358,7 +358,7 @@ func (n *Node) isDiskStalled() bool {
 // mustAbstainFromElections reports whether this node must neither vote nor campaign, because its
 // log is incomplete.
 func (n *Node) mustAbstainFromElections() bool {
-	_, stale := n.disk.Log.StaleTail()
+	_, stale := n.disk.Log.CorrectedLastIndex()
 	return stale || n.fsm.current().Index() < n.minVotingIndex()
 }
 

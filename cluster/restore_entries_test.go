@@ -209,7 +209,7 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 		mr.waitAllApplied(index)
 		event := ""
 		for e := range mr.waitForLeader().State().AuditLog().EventsAfter(0) {
-			if e.Index == index {
+			if e.RaftIndex == index {
 				event = e.Actor + ": " + e.Type
 			}
 		}

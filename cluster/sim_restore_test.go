@@ -241,7 +241,7 @@ func (sim *simCluster) resolveLastRestore(n *Node) {
 	}
 	for e := range n.State().AuditLog().EventsAfter(0) {
 		if e.Actor == "test" && e.Type == "cluster.restored" {
-			attempt.index = e.Index
+			attempt.index = e.RaftIndex
 		}
 	}
 	sim.operator.lastEffectiveRestore = *attempt

@@ -78,7 +78,7 @@ func (n *Node) startRaft() error {
 	n.raftTransport.reachabilityPollInterval = n.tuning.leaderLeaseTimeout
 	n.raftTransport.nodeDone = n.ctx.Done()
 	n.raftTransport.checkSpace = n.diskMonitor.checkSpace
-	n.raftTransport.logEnd = n.disk.Log.StaleTail
+	n.raftTransport.logEnd = n.disk.Log.CorrectedLastIndex
 	n.raftTransport.lastIndex = func() uint64 { return n.raft().LastIndex() }
 	n.raftTransport.appliedIndex = func() uint64 { return n.fsm.current().Index() }
 	n.raftTransport.detector = newFailureDetector(n)

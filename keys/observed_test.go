@@ -49,7 +49,7 @@ func TestBackupRestoreForgetsTXTCopyOfUnknownKey(t *testing.T) {
 
 // Without [CustomerDNS.ChangedAt], it is unknown whether the standby was ready when the record
 // disappeared. The ring therefore rolls back first, and then rotates to the standby.
-func TestActiveRecordLostAtUnknownTimeRollsBackInsteadOfUsingStandby(t *testing.T) {
+func TestActiveRecordLostAtUnknownTimeRollsBackBeforeUsingStandby(t *testing.T) {
 	r := ringWithTXTCopies(t)
 	r.CustomerDNS = CustomerDNS{}
 	r = mustApplySteps(t, r, testTime, Step{Kind: StepConfirm, KeyID: 2}, Step{Kind: StepActivate, KeyID: 2})

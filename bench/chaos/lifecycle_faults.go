@@ -163,8 +163,8 @@ func operatorActions() []operatorAction {
 			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{wd.id}}, "reason": "chaos"}, findKeyInStage(v, api.KeyActive)
 		}},
 		{"emergency, retire", 1, true, emergencyRotationBuilder(api.OldKeyRetire, "key")},
-		{"emergency, revoke", 1, true, emergencyRotationBuilder(api.OldKeyRevoke, "key")},
-		{"emergency, revoke when switched", 1, true, emergencyRotationBuilder(api.OldKeyRevokeWhenSwitched, "key")},
+		{"emergency, revoke", 1, true, emergencyRotationBuilder(api.OldKeyRevokeOnActivation, "key")},
+		{"emergency, revoke when switched", 1, true, emergencyRotationBuilder(api.OldKeyRevokeAfterSignersSwitch, "key")},
 		keyStoreCompromisedAction(),
 		{"revoke a retired key", 2, true, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiDKIMKey) {
 			k := findKeyInStage(v, api.KeyRetired)

@@ -224,7 +224,7 @@ func TestEventWriterReportsUnwritableDirectory(t *testing.T) {
 func TestAppendEventMatchesEncodingJSON(t *testing.T) {
 	fields := reflect.TypeFor[audit.Event]().NumField()
 	for i, text := range []string{"", "a", "send.customer.example", `with "quotes" and \`, "<b> & more", "ä", "\x7f", "\u2028", "\t"} {
-		e := &audit.Event{Seq: uint64(i), Index: 1 << 60, Time: time.Unix(1767225600+int64(i), 0).UTC(), Data: json.RawMessage(`{"name":"<b> & more"}`), Hash: "00ff"}
+		e := &audit.Event{Seq: uint64(i), RaftIndex: 1 << 60, Time: time.Unix(1767225600+int64(i), 0).UTC(), Data: json.RawMessage(`{"name":"<b> & more"}`), Hash: "00ff"}
 		for j := range fields {
 			if f := reflect.ValueOf(e).Elem().Field(j); f.Kind() == reflect.String && f.String() == "" {
 				f.SetString(text)

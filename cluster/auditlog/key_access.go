@@ -47,7 +47,7 @@ type KeyAccessLog struct {
 	appended      chan struct{} // see Appended
 
 	mu               sync.Mutex // guards the fields below
-	recordedReads    map[keyTokenID]struct{}
+	recordedReads    map[keyAndTokenHash]struct{}
 	numRepeatedReads uint64
 	nextBatch        *keyReadBatch // waiting to be written, or nil
 	currentBatch     *keyReadBatch // being written, or nil
@@ -60,11 +60,11 @@ type KeyAccessLog struct {
 	lastHash audit.Hash
 }
 
-// A keyTokenID identifies a key together with the access token that received it. It is a SHA-256
-// truncated to 128 bits, which suffices because a token's holder cannot choose the input.
-type keyTokenID [16]byte
+// A keyAndTokenHash identifies a key together with the access token that received it. It is a
+// SHA-256 truncated to 128 bits, which suffices because a token's holder cannot choose the input.
+type keyAndTokenHash [16]byte
 
-func keyTokenIDOf(r *KeyRead) (id keyTokenID) {
+func keyTokenIDOf(r *KeyRead) (id keyAndTokenHash) {
 	text := strconv.AppendQuote(make([]byte, 0, 100), r.TokenID) // presized, because this runs for every key request
 	text = strconv.AppendQuote(text, r.DomainID)
 	sum := sha256.Sum256(strconv.AppendUint(text, uint64(r.KeyID), 10))
@@ -75,7 +75,7 @@ func keyTokenIDOf(r *KeyRead) (id keyTokenID) {
 // A keyReadBatch is a group of key reads that are written and synced together.
 type keyReadBatch struct {
 	reads []*KeyRead
-	ids   map[keyTokenID]struct{}
+	ids   map[keyAndTokenHash]struct{}
 	done  chan struct{} // closed once err is set
 	err   error
 }
@@ -85,7 +85,7 @@ type keyReadBatch struct {
 func NewKeyAccessLog(dataDir, node string, now func() time.Time, committed func() (nodes.KeyAccessLogHead, bool)) *KeyAccessLog {
 	return &KeyAccessLog{
 		fileSeries: newFileSeries(dataDir, KeyAccessLogName, maxKeyAccessFileSize), nodeID: node, now: now,
-		committedHead: committed, recordedReads: make(map[keyTokenID]struct{}), appended: make(chan struct{}, 1),
+		committedHead: committed, recordedReads: make(map[keyAndTokenHash]struct{}), appended: make(chan struct{}, 1),
 	}
 }
 
@@ -124,7 +124,7 @@ func (log *KeyAccessLog) RecordKeyRead(r KeyRead) error {
 
 // addToBatch adds r to the next batch, unless an unfinished batch already has the same read. It
 // returns the batch to wait for.
-func (log *KeyAccessLog) addToBatch(r *KeyRead, id keyTokenID) *keyReadBatch {
+func (log *KeyAccessLog) addToBatch(r *KeyRead, id keyAndTokenHash) *keyReadBatch {
 	for _, b := range []*keyReadBatch{log.currentBatch, log.nextBatch} {
 		if b == nil {
 			continue
@@ -135,7 +135,7 @@ func (log *KeyAccessLog) addToBatch(r *KeyRead, id keyTokenID) *keyReadBatch {
 		}
 	}
 	if log.nextBatch == nil {
-		log.nextBatch = &keyReadBatch{ids: make(map[keyTokenID]struct{}), done: make(chan struct{})}
+		log.nextBatch = &keyReadBatch{ids: make(map[keyAndTokenHash]struct{}), done: make(chan struct{})}
 	}
 	log.nextBatch.ids[id] = struct{}{}
 	log.nextBatch.reads = append(log.nextBatch.reads, r)

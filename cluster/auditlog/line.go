@@ -83,7 +83,7 @@ func appendLine(b []byte, l Line) ([]byte, error) {
 // speed, because every node encodes an event for every change.
 func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 	b = strconv.AppendUint(append(b, `{"seq":`...), e.Seq, 10)
-	b = strconv.AppendUint(append(b, `,"index":`...), e.Index, 10)
+	b = strconv.AppendUint(append(b, `,"index":`...), e.RaftIndex, 10)
 	b = e.Time.AppendFormat(append(b, `,"time":"`...), time.RFC3339Nano)
 	b = append(b, '"')
 	for _, f := range [...]struct {
@@ -91,7 +91,7 @@ func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 		always     bool
 	}{
 		{`,"type":`, e.Type, true}, {`,"domain":`, e.Domain, false}, {`,"domain_id":`, e.DomainID, false},
-		{`,"tenant":`, e.Tenant, false}, {`,"actor":`, e.Actor, true}, {`,"source":`, e.Source, false}, {`,"reason":`, e.Reason, false},
+		{`,"tenant":`, e.Tenant, false}, {`,"actor":`, e.Actor, true}, {`,"source":`, e.ClientAddress, false}, {`,"reason":`, e.Reason, false},
 	} {
 		if f.text == "" && !f.always {
 			continue

@@ -324,9 +324,9 @@ func (s *Log) supersedeWithSnapshot(index, term uint64) error {
 	return nil
 }
 
-// StaleTail reports whether Raft's cached last index still refers to entries that a snapshot has
-// replaced. If so, index is the real last index; otherwise it is meaningless.
-func (s *Log) StaleTail() (index uint64, stale bool) {
+// CorrectedLastIndex reports whether Raft's cached last index still refers to entries that a
+// snapshot has replaced. If so, index is the real last index; otherwise it is meaningless.
+func (s *Log) CorrectedLastIndex() (index uint64, stale bool) {
 	base := s.baseSnapshot.Load()
 	if base == nil || base.staleTailEnd == 0 {
 		return 0, false

@@ -152,9 +152,9 @@ const (
 	orgClassBounceOnly = "b"
 )
 
-// orgIndexClass returns d's rank in the index indexByOrgDomain, or "" if the customer's DNS never
-// pointed to d's SPF record.
-func (d *Domain) orgIndexClass() string {
+// orgDomainVerificationRank returns d's rank in the index indexByOrgDomain, or "" if the customer's
+// DNS never pointed to d's SPF record.
+func (d *Domain) orgDomainVerificationRank() string {
 	bounce := len(d.Targets.Keys)
 	switch {
 	case d.VerifiedAt != 0 && (d.State == DomainVerified || d.State == DomainDegraded):

@@ -103,7 +103,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 			result.Rejection = r.WithRRset(set)
 			return result
 		}
-		if r := w.authorizeGrant(old, SendingGrant{Record: &set}); r != nil {
+		if r := w.authorizeGrant(old, SendAsGrant{ExtraRecord: &set}); r != nil {
 			result.Rejection = r.WithRRset(set)
 			return result
 		}

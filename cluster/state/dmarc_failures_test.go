@@ -256,7 +256,7 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 
 // Some receivers cannot verify Ed25519. That is harmless as long as each message's other signature
 // passes.
-func TestOnePassingSignatureSuppressesFailure(t *testing.T) {
+func TestKeyNotFlaggedWhileOtherSignaturePasses(t *testing.T) {
 	ring := keys.Ring{Keys: []keys.Key{{ID: 1, Stage: keys.Active}, {ID: 2, Stage: keys.Active}}}
 	for _, c := range []struct{ failed, wantKey uint32 }{{0, 0}, {15, 0}, {60, 2}} {
 		totals := DMARCTotals{PassedReceiverBits: 1}

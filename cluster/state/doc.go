@@ -32,7 +32,7 @@
 //     customer must add. [RecordDNSCheck] stores which of them were found, which determines the
 //     [DomainState].
 //   - Signing. [State.SigningDomainFor] chooses the domain whose key signs a [DomainFilter]'s mail.
-//     A [SendingGrant] is anything that lets its holder send as a domain, and a [CompromisedToken]
+//     A [SendAsGrant] is anything that lets its holder send as a domain, and a [CompromisedToken]
 //     selects the grants that must end when a token is stolen.
 //   - Rotation. Package [keys] defines the life cycle of a key. [State.DueTasksAfter] lists the
 //     steps that are due, and the leader proposes each as a [StepKey]. [RotateKeys] rotates the

@@ -106,9 +106,9 @@ func (w *writer) emitDataForDomain(eventType string, d *Domain, data *apply.Even
 // appendEvent fills in the index, time, actor and reason of the current entry, and appends e to the
 // audit log.
 func (w *writer) appendEvent(e *audit.Event) {
-	e.Index, e.Time = w.raftIndex, time.Unix(w.time, 0)
+	e.RaftIndex, e.Time = w.raftIndex, time.Unix(w.time, 0)
 	e.Actor = sanitizeText(w.entry.Actor, maxActorLen)
-	e.Source = sanitizeText(w.entry.Source, maxClientAddressLen)
+	e.ClientAddress = sanitizeText(w.entry.Source, maxClientAddressLen)
 	e.Reason = w.Reason()
 	if w.entry.UndoRequest != nil {
 		// Only the first event of a command includes the undo request.

@@ -173,8 +173,8 @@ func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) key
 		return ring.MarkCompromised(r.StartedAt, r.KeyStoreCompromised)
 	}
 	for _, g := range (State{t: t}).CompromisedGrants(r.CompromisedToken, d, ring) {
-		if g.Key != nil && g.Key.CreatedAt <= r.StartedAt {
-			ring = ring.MarkKeyCompromised(g.Key.ID)
+		if g.DKIMKey != nil && g.DKIMKey.CreatedAt <= r.StartedAt {
+			ring = ring.MarkKeyCompromised(g.DKIMKey.ID)
 		}
 	}
 	return ring

@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// A SendingGrant is a key or an extra record that may let a party outside the nodes pass DMARC as a
+// A SendAsGrant is a key or an extra record that may let a party outside the nodes pass DMARC as a
 // domain. Exactly one field is set.
 //
 // Every extra record is a grant, whatever its name and type. With relaxed alignment (RFC 9989), a
@@ -17,26 +17,26 @@ import (
 //
 // Grants have four operations: [Domain.Grants] lists them, authorizeGrant decides who may publish
 // one, [State.CanUseKey] decides who may use one, and endGrants ends them.
-type SendingGrant struct {
-	Key    *keys.Key
-	Record *zone.RRset
+type SendAsGrant struct {
+	DKIMKey     *keys.Key
+	ExtraRecord *zone.RRset
 }
 
 // Grants returns the grants of d, whose ring is given. Together with the pool's records and the
 // standby keys that have never left the nodes, they are everything that authd serves for d.
 //
 // A revoked key is still a grant while the customer's DNS has a copy of its record.
-func (d *Domain) Grants(ring keys.Ring) []SendingGrant {
-	var grants []SendingGrant
+func (d *Domain) Grants(ring keys.Ring) []SendAsGrant {
+	var grants []SendAsGrant
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
 		isExposed := k.ActivatedAt != 0 || isExternallyGeneratedKey(k)
 		if isExposed && (k.Stage != keys.Revoked || ring.HasCustomerTXTCopy(*k)) {
-			grants = append(grants, SendingGrant{Key: k})
+			grants = append(grants, SendAsGrant{DKIMKey: k})
 		}
 	}
 	for i := range d.Records {
-		grants = append(grants, SendingGrant{Record: &d.Records[i]})
+		grants = append(grants, SendAsGrant{ExtraRecord: &d.Records[i]})
 	}
 	return grants
 }
@@ -45,36 +45,36 @@ func (d *Domain) Grants(ring keys.Ring) []SendingGrant {
 func isExternallyGeneratedKey(k *keys.Key) bool { return k.Imported || k.PublicOnly }
 
 // tokenMayPublishGrant reports whether t may add g to d. It denies whatever it does not list.
-func tokenMayPublishGrant(t *accounts.AccessToken, d *Domain, g SendingGrant) bool {
+func tokenMayPublishGrant(t *accounts.AccessToken, d *Domain, g SendAsGrant) bool {
 	switch {
 	case t.Scope == accounts.ScopeAdmin:
 		return true
-	case g.Key != nil && !g.Key.PublicOnly:
+	case g.DKIMKey != nil && !g.DKIMKey.PublicOnly:
 		return false // An emergency rotation would promote a thief's private key.
-	case g.Record != nil && g.Record.Type == zone.TypeNS:
+	case g.ExtraRecord != nil && g.ExtraRecord.Type == zone.TypeNS:
 		return false
 	case t.Scope.Tenant() != "":
 		return t.Scope.Tenant() == d.Tenant
 	case t.Scope == accounts.ScopeVendor && slices.Contains(t.Pools, d.Pool):
-		if g.Key != nil {
+		if g.DKIMKey != nil {
 			return d.Mode == zone.ModeCNAME
 		}
-		return IsVendorRecord(t.Vendor, d, *g.Record)
+		return IsVendorRecord(t.Vendor, d, *g.ExtraRecord)
 	}
 	return false
 }
 
 // authorizeGrant rejects g unless the actor of the current entry may publish it in d. It is called
 // wherever outside material enters a domain. Removing a record needs the same right as adding it.
-func (w *writer) authorizeGrant(d *Domain, g SendingGrant) *apply.Rejection {
+func (w *writer) authorizeGrant(d *Domain, g SendAsGrant) *apply.Rejection {
 	switch {
 	case tokenMayPublishGrant(w.actorToken(), d, g):
 		return nil
-	case g.Key != nil && !g.Key.PublicOnly:
+	case g.DKIMKey != nil && !g.DKIMKey.PublicOnly:
 		return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
-	case g.Key != nil:
+	case g.DKIMKey != nil:
 		return apply.Forbidden("keys", "this token cannot publish a key for %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
-	case g.Record.Type == zone.TypeNS:
+	case g.ExtraRecord.Type == zone.TypeNS:
 		return apply.Forbidden("type", "only an admin can change NS records, because they delegate part of %s to other servers", apply.QuoteName(d.Name))
 	}
 	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
@@ -93,7 +93,7 @@ type domainWithoutGrants struct {
 // Records are removed, and keys that do not sign are revoked. A key that signs is replaced as in an
 // emergency rotation, so the domain's mail stays signed until the next key is ready. The switch
 // counts as part of the rotation with the given number, or of none if that is 0.
-func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []SendingGrant, rotation uint32) (domainWithoutGrants, error) {
+func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []SendAsGrant, rotation uint32) (domainWithoutGrants, error) {
 	next := *d
 	e := domainWithoutGrants{domain: &next, ring: ring}
 	ended := make(map[*zone.RRset]bool)
@@ -101,18 +101,18 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []SendingGrant, rot
 	var err error
 	for _, g := range grants {
 		switch {
-		case g.Record != nil:
-			ended[g.Record] = true
-			e.removedRecords = append(e.removedRecords, *g.Record)
+		case g.ExtraRecord != nil:
+			ended[g.ExtraRecord] = true
+			e.removedRecords = append(e.removedRecords, *g.ExtraRecord)
 			// The record may hold a key, and caches may keep it for longer than any key of ours.
-			e.ring.RemovedLeakCachedUntil = max(e.ring.RemovedLeakCachedUntil, w.time+max(int64(g.Record.TTL), keys.TTLLong))
-		case g.Key.Stage == keys.Standby:
+			e.ring.RemovedLeakCachedUntil = max(e.ring.RemovedLeakCachedUntil, w.time+max(int64(g.ExtraRecord.TTL), keys.TTLLong))
+		case g.DKIMKey.Stage == keys.Standby:
 			// Standbys go first, or the emergency below could activate one of them.
-			if e.ring, err = e.ring.ForceRevoke(g.Key.ID, w.time); err != nil {
+			if e.ring, err = e.ring.ForceRevoke(g.DKIMKey.ID, w.time); err != nil {
 				return e, err
 			}
-		case g.Key.Stage != keys.Revoked:
-			signed = append(signed, g.Key)
+		case g.DKIMKey.Stage != keys.Revoked:
+			signed = append(signed, g.DKIMKey)
 		}
 	}
 	isSwitching := slices.ContainsFunc(signed, func(k *keys.Key) bool { return k.Stage == keys.Active })

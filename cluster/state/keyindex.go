@@ -187,7 +187,7 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 			continue
 		}
 		if isExternallyGeneratedKey(&k) {
-			if r := w.authorizeGrant(d, SendingGrant{Key: &k}); r != nil {
+			if r := w.authorizeGrant(d, SendAsGrant{DKIMKey: &k}); r != nil {
 				return r
 			}
 		}

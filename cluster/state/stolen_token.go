@@ -64,13 +64,13 @@ func (s *CompromisedToken) mayHaveGrantsIn(d *Domain) bool {
 //
 // An admin could have published every record and external key, and ending those would stop every
 // customer's mail. They are left for the operator to review.
-func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []SendingGrant {
+func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []SendAsGrant {
 	t := &s.Token
-	return slices.DeleteFunc(d.Grants(ring), func(g SendingGrant) bool {
-		if g.Key != nil && st.CouldEverUseKey(t, d, g.Key) {
+	return slices.DeleteFunc(d.Grants(ring), func(g SendAsGrant) bool {
+		if g.DKIMKey != nil && st.CouldEverUseKey(t, d, g.DKIMKey) {
 			return false
 		}
-		return t.Scope == accounts.ScopeAdmin || !allowedInCurrentOrFormerPool(t, d, g.Key, func(d *Domain) bool { return tokenMayPublishGrant(t, d, g) })
+		return t.Scope == accounts.ScopeAdmin || !allowedInCurrentOrFormerPool(t, d, g.DKIMKey, func(d *Domain) bool { return tokenMayPublishGrant(t, d, g) })
 	})
 }
 
@@ -112,11 +112,11 @@ func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	}
 	var exposed int64
 	for _, g := range grants {
-		if g.Record != nil {
+		if g.ExtraRecord != nil {
 			exposed = max(exposed, e.ring.RemovedLeakCachedUntil)
 			continue
 		}
-		exposed = max(exposed, e.ring.ExposedUntil(g.Key.ID, w.rotationPolicy(old)))
+		exposed = max(exposed, e.ring.ExposedUntil(g.DKIMKey.ID, w.rotationPolicy(old)))
 	}
 	w.attributeEventsToRotation(r, func() {
 		w.storeEndedGrants(old, ring, e)

@@ -137,7 +137,7 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 
 // openPrefetcher returns a prefetcher that identifies itself to the nodes with a separate signer
 // name and has a separate cache directory.
-func (c *config) openPrefetcher(client api.Config, logger *slog.Logger) (*keyPrefetcher, error) {
+func (c *config) openPrefetcher(client api.ClientConfig, logger *slog.Logger) (*keyPrefetcher, error) {
 	host, err := os.Hostname()
 	if err != nil {
 		return nil, fmt.Errorf("ahead: getting host name: %w", err)

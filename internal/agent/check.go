@@ -66,8 +66,8 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 			names[i] = k.Selector + "._domainkey." + k.Domain
 		}
 		slices.Sort(names)
-		if d.Imported && len(names) == 0 {
-			names = []string{"mail waits, because this limited token may not use the imported key. Replace it: authd rotate " + d.Domain}
+		if d.UsesImportedKey && len(names) == 0 {
+			names = []string{"mail waits, because this limited token may not use the imported key. Replace it: authd rotate " + d.SigningDomain}
 		}
 		fmt.Fprintf(&b, "  %s: %s\n", d.From, strings.Join(names, " "))
 	}

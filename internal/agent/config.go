@@ -130,7 +130,7 @@ func validateLocalListenAddress(address, example, risk string) error {
 }
 
 // nodeClientConfig returns the API client configuration for reaching the nodes.
-func (c *config) nodeClientConfig() (api.Config, error) {
+func (c *config) nodeClientConfig() (api.ClientConfig, error) {
 	return keyclient.ClientConfig(c.Nodes, c.CAFile, c.NodeTokenFile, "authd-agent")
 }
 

@@ -14,7 +14,7 @@ import (
 // Export writes the active private keys and OpenDKIM's tables to the empty directory dir, and
 // returns the number of From: domains that have keys. It reports the copies to the cluster as
 // unused. Otherwise an emergency rotation would wait for a mail server that does not exist.
-func Export(ctx context.Context, cfg api.Config, dir string) (domains int, err error) {
+func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int, err error) {
 	cfg.SignerName = "authd-export"
 	logger := slog.New(slog.DiscardHandler)
 	nodes, err := keyclient.NewFailoverClient(cfg, logger)

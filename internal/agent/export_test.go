@@ -25,7 +25,7 @@ func (f fakeClusterWithFeed) RoundTrip(r *http.Request) (*http.Response, error) 
 	if r.URL.Query().Get("after") != "" {
 		f.items = []api.FromDomainKeys{} // no changes after the listing
 	}
-	err := json.NewEncoder(w).Encode(api.SigningChanges{Items: f.items, Next: "1.a", First: len(f.items) > 0, Complete: true})
+	err := json.NewEncoder(w).Encode(api.SigningChanges{Items: f.items, NextCursor: "1.a", StartsFullList: len(f.items) > 0, FullListComplete: true})
 	return w.Result(), err
 }
 
@@ -34,9 +34,9 @@ func (f fakeClusterWithFeed) RoundTrip(r *http.Request) (*http.Response, error) 
 func TestExportReportsKeysAsUnused(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey("a.example", "s1")
-	item := api.FromDomainKeys{From: "a.example", Domain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
-	nodes := fakeClusterWithFeed{c, []api.FromDomainKeys{item, {From: "b.example", Domain: "b.example", Selectors: []api.SigningSelector{}, NoKey: "delay"}}}
-	domains, err := Export(t.Context(), api.Config{Nodes: []string{"http://one"}, Transport: nodes}, filepath.Join(t.TempDir(), "opendkim"))
+	item := api.FromDomainKeys{From: "a.example", SigningDomain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
+	nodes := fakeClusterWithFeed{c, []api.FromDomainKeys{item, {From: "b.example", SigningDomain: "b.example", Selectors: []api.SigningSelector{}, NoKeyAction: "delay"}}}
+	domains, err := Export(t.Context(), api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: nodes}, filepath.Join(t.TempDir(), "opendkim"))
 	if err != nil || domains != 1 {
 		t.Fatalf("Export() = %d, %v; want 1, nil", domains, err)
 	}
@@ -53,8 +53,8 @@ func TestExportReportsKeysAsUnused(t *testing.T) {
 func TestExportFetchesEachKeyOnce(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey("a.example", "s1")
-	item := api.FromDomainKeys{From: "a.example", Domain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
-	cfg := api.Config{Nodes: []string{"http://one"}, Transport: fakeClusterWithFeed{c, []api.FromDomainKeys{item}}}
+	item := api.FromDomainKeys{From: "a.example", SigningDomain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
+	cfg := api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: fakeClusterWithFeed{c, []api.FromDomainKeys{item}}}
 	if _, err := Export(t.Context(), cfg, filepath.Join(t.TempDir(), "opendkim")); err != nil {
 		t.Fatal(err)
 	}

@@ -53,8 +53,8 @@ func (c *fakeCluster) setKey(from, selector string) { c.setSigningDomain(from, f
 func (c *fakeCluster) setSigningDomain(from, domain, selector string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	k := api.SigningKey{Selector: selector, Domain: domain, Key: api.SecretString(strings.Repeat("PEM of "+selector+" ", 150)), Algorithm: "rsa", Bits: 2048}
-	c.signingDocsByDomain[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, Key: k.Key, Domain: domain, CacheSeconds: 86400}
+	k := api.SigningKey{Selector: selector, Domain: domain, PrivateKey: api.SecretString(strings.Repeat("PEM of "+selector+" ", 150)), Algorithm: "rsa", Bits: 2048}
+	c.signingDocsByDomain[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, PrivateKey: k.PrivateKey, Domain: domain, CacheSeconds: 86400}
 }
 
 func (c *fakeCluster) setDown(down bool, hosts ...string) {
@@ -83,7 +83,7 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	case path == "alignment":
 		q := r.URL.Query()
 		result := cmp.Or(c.alignments[tenantSender{q.Get("tenant"), q.Get("from"), q.Get("mail_from")}], api.AlignmentForeignFrom)
-		if err := json.NewEncoder(w).Encode(api.Alignment{Result: result}); err != nil {
+		if err := json.NewEncoder(w).Encode(api.AlignmentResponse{Result: result}); err != nil {
 			return nil, err
 		}
 	case path == "signatures" && c.rejectToken:
@@ -161,7 +161,7 @@ var testStartTime = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	n, err := keyclient.NewFailoverClient(api.Config{Nodes: []string{"http://one", "http://two"}, Transport: c}, logger)
+	n, err := keyclient.NewFailoverClient(api.ClientConfig{NodeAddresses: []string{"http://one", "http://two"}, Transport: c}, logger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -174,8 +174,8 @@ func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	return &testAgent{&vaultHandler{store: d}, c, clock}
 }
 
-// newVaultRequest returns a request from a mail server that sends a placeholder token.
-func newVaultRequest(method, path string) *http.Request {
+// newMailServerRequest returns a request from a mail server that sends a placeholder token.
+func newMailServerRequest(method, path string) *http.Request {
 	r := httptest.NewRequest(method, "http://127.0.0.1:8200"+path, nil)
 	r.Header.Set("X-Vault-Token", "none")
 	return r
@@ -185,7 +185,7 @@ func newVaultRequest(method, path string) *http.Request {
 func (a *testAgent) get(t *testing.T, path string, status int) (body string, header http.Header) {
 	t.Helper()
 	w := httptest.NewRecorder()
-	a.ServeHTTP(w, newVaultRequest(http.MethodGet, path))
+	a.ServeHTTP(w, newMailServerRequest(http.MethodGet, path))
 	if w.Code != status {
 		t.Fatalf("GET %s = %d %s, want status %d", path, w.Code, w.Body, status)
 	}

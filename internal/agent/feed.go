@@ -18,13 +18,13 @@ func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) erro
 	if s.prefetcher != nil {
 		s.prefetcher.applyChanges(page)
 	}
-	if page.First || !page.Complete {
+	if page.StartsFullList || !page.FullListComplete {
 		// The initial listing adds nothing for sets fetched from now on, but earlier sets may have
 		// missed a change.
-		if page.First {
+		if page.StartsFullList {
 			s.markStale(func(string, string) bool { return true })
 			s.mu.Lock()
-			s.inInitialListing = !page.Complete
+			s.inInitialListing = !page.FullListComplete
 			s.lastFeedReadAt = s.now()
 			s.mu.Unlock()
 		}
@@ -78,8 +78,8 @@ func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
 	changed := map[string]string{} // the new fingerprint, by domain
 	for _, item := range items {
 		changed[item.From] = keyclient.FeedFingerprint(item)
-		if _, ok := changed[item.Domain]; !ok && item.Domain != "" {
-			changed[item.Domain] = ""
+		if _, ok := changed[item.SigningDomain]; !ok && item.SigningDomain != "" {
+			changed[item.SigningDomain] = ""
 		}
 	}
 	matches := func(from, domain string) bool {
@@ -133,8 +133,8 @@ func (f *fileWriter) syncOnce(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.Dir, err)
 		}
-		after = page.Next
-		if page.Complete && len(page.Items) == 0 {
+		after = page.NextCursor
+		if page.FullListComplete && len(page.Items) == 0 {
 			return nil
 		}
 	}

@@ -157,7 +157,7 @@ func (f *fileWriter) applyChangesThrottled(ctx context.Context, page api.Signing
 // applyChanges updates the files to match a page of the change feed. After an error, the caller may
 // pass the same page again.
 func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) error {
-	if page.First {
+	if page.StartsFullList {
 		f.initialListing = map[string]api.FromDomainKeys{}
 	}
 	changed := map[string]api.FromDomainKeys{}
@@ -172,7 +172,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 		}
 	}
 	if f.initialListing != nil {
-		if !page.Complete {
+		if !page.FullListComplete {
 			return nil
 		}
 		changed = maps.Clone(f.initialListing)
@@ -183,7 +183,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 		}
 	}
 	next := f.state.clone()
-	next.FeedCursor = page.Next
+	next.FeedCursor = page.NextCursor
 	next.LastConfirmedAt = f.now()
 	next.NodesUnreachable = false
 	verified := f.verifyIfDue(&next)
@@ -237,7 +237,7 @@ func (f *fileWriter) updateFiles(ctx context.Context, next *outputDirState, chan
 			}
 			next.TableDomains[from] = old
 			f.logger.Warn("cannot fetch the keys of a domain", "from", from, "error", missing[from])
-		case len(item.Selectors) == 0 && item.NoKey == "":
+		case len(item.Selectors) == 0 && item.NoKeyAction == "":
 			delete(next.TableDomains, from)
 		default:
 			next.TableDomains[from] = lookupTableDomain{FromDomainKeys: item, HoldSeconds: holdSeconds[from]}
@@ -336,9 +336,9 @@ func (f *fileWriter) writeIfChanged(name string, text []byte) (wrote bool, err e
 // writeTables replaces the tables that have changed. At every step, each line that a table refers
 // to exists.
 func (f *fileWriter) writeTables(next *outputDirState) (wrote bool, err error) {
-	fallback := api.NoKeyReject
+	fallback := api.NoKeyRejectMail
 	if next.NodesUnreachable {
-		fallback = api.NoKeyDelay
+		fallback = api.NoKeyDelayMail
 	}
 	tables := tableFormats[f.Format](feedItemsForTables(next.TableDomains), fallback, func(domain, selector string) string { return filepath.Join(f.Dir, keyFileName(domain, selector)) })
 	root, err := f.outputDir.Open()

@@ -39,7 +39,7 @@ func (s outputDirState) clone() outputDirState {
 
 // missingKeyEntry returns the table entry for a domain whose keys are not in the files.
 func missingKeyEntry(from string) lookupTableDomain {
-	return lookupTableDomain{FromDomainKeys: api.FromDomainKeys{From: from, NoKey: reasonKeyNotInFiles}}
+	return lookupTableDomain{FromDomainKeys: api.FromDomainKeys{From: from, NoKeyAction: reasonKeyNotInFiles}}
 }
 
 // handleOffline updates the tables while no node answers. Mail from unknown domains is deferred,

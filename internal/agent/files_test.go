@@ -53,7 +53,7 @@ func fakeFetchForFeedItems(items map[string]api.FromDomainKeys) func(context.Con
 	return func(_ context.Context, from string) (s api.SigningDocument, err error) {
 		for _, k := range items[from].Selectors {
 			s.Selectors = append(s.Selectors, api.SigningKey{
-				Selector: k.Selector, Domain: k.Domain, Algorithm: k.Algorithm, Key: api.SecretString(testKey(k.Domain, k.Selector)),
+				Selector: k.Selector, Domain: k.Domain, Algorithm: k.Algorithm, PrivateKey: api.SecretString(testKey(k.Domain, k.Selector)),
 			})
 		}
 		return s, nil
@@ -61,9 +61,9 @@ func fakeFetchForFeedItems(items map[string]api.FromDomainKeys) func(context.Con
 }
 
 func feedItemWithSelectors(from string, selectors ...string) api.FromDomainKeys {
-	s := api.FromDomainKeys{From: from, Domain: "send." + from}
+	s := api.FromDomainKeys{From: from, SigningDomain: "send." + from}
 	for _, selector := range selectors {
-		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: selector, Domain: s.Domain, Algorithm: "rsa", Checksum: api.KeyChecksum("")})
+		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: selector, Domain: s.SigningDomain, Algorithm: "rsa", Checksum: api.KeyChecksum("")})
 	}
 	return s
 }
@@ -87,7 +87,7 @@ func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWrit
 // feedPage returns a page of the change feed. If after is empty, the page is a complete initial
 // listing.
 func feedPage(after string, next int, items ...api.FromDomainKeys) api.SigningChanges {
-	return api.SigningChanges{Items: items, Next: fmt.Sprint(next), First: after == "", Complete: true}
+	return api.SigningChanges{Items: items, NextCursor: fmt.Sprint(next), StartsFullList: after == "", FullListComplete: true}
 }
 
 // selectorsInTables reads the files as the mail server would, and returns the selector for each
@@ -131,7 +131,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 		selectors := readTable("selectors")
 		for word, line := range readTable("domains") {
 			domain := strings.TrimPrefix(line, word+" ")
-			if domain == api.NoKeyDelay || domain == api.NoKeyReject {
+			if domain == api.NoKeyDelayMail || domain == api.NoKeyRejectMail {
 				continue
 			}
 			selector, ok := strings.CutPrefix(selectors[domain+":"], domain+": ")
@@ -331,10 +331,10 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 	acme.Selectors[0].Checksum = api.KeyChecksum("new")
 	fetchCount := 0
 	f.fetchKeys = func(context.Context, string) (s api.SigningDocument, err error) {
-		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.Domain, Algorithm: "rsa", Key: api.SecretString(testKey("", "old")), PublicKey: "old"}}
+		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.SigningDomain, Algorithm: "rsa", PrivateKey: api.SecretString(testKey("", "old")), PublicKey: "old"}}
 		fetchCount++
 		if fetchCount > 2 {
-			s.Selectors[0].Key = api.SecretString(testKey(acme.Domain, "a1"))
+			s.Selectors[0].PrivateKey = api.SecretString(testKey(acme.SigningDomain, "a1"))
 			s.Selectors[0].PublicKey = "new"
 		}
 		return s, nil
@@ -351,7 +351,7 @@ func TestWriteKeyRejectsUnsafeNames(t *testing.T) {
 	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
 	for _, k := range []api.SigningKey{{Selector: "../../x", Domain: "a.example"}, {Selector: "x", Domain: ".."}, {Selector: "a b", Domain: "a.example"}, {Selector: "", Domain: "a"}} {
 		k.Algorithm = "rsa"
-		k.Key = api.SecretString(testKey(k.Domain, k.Selector))
+		k.PrivateKey = api.SecretString(testKey(k.Domain, k.Selector))
 		if _, err := f.writeKey(k); err == nil || !strings.Contains(err.Error(), "not a safe file name") {
 			t.Errorf("writeKey(selector %q, domain %q) = %v, want an error about the name", k.Selector, k.Domain, err)
 		}
@@ -392,7 +392,7 @@ func TestReloadsAreThrottled(t *testing.T) {
 	for _, tt := range []struct {
 		changes      api.SigningChanges
 		wantCooldown bool
-	}{{feedPage("", 1), true}, {feedPage("1", 2), false}, {feedPage("2", 3, api.FromDomainKeys{From: "a.test", NoKey: "none yet"}), true}} {
+	}{{feedPage("", 1), true}, {feedPage("1", 2), false}, {feedPage("2", 3, api.FromDomainKeys{From: "a.test", NoKeyAction: "none yet"}), true}} {
 		ctx, stop := context.WithCancel(t.Context())
 		startTime := time.Now()
 		if tt.wantCooldown {

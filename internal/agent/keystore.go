@@ -69,8 +69,8 @@ func newKeySet(q keyQuery, signing api.SigningDocument, fetchedAt time.Time) (*k
 	if err != nil {
 		return nil, fmt.Errorf("encoding the keys for %s: %w", q.FromDomain, err)
 	}
-	set := &keySet{keyQuery: q, signingJSON: body, fetchedAt: fetchedAt, holdPeriod: time.Duration(signing.CacheSeconds) * time.Second, hasKeys: len(signing.Selectors) > 0, signsRemotely: len(signing.Selectors) > 0 && signing.Selectors[0].Key == "", signingDomain: signing.Domain, fingerprint: keyclient.KeysFingerprint(signing), dkimKeys: lazyDKIMKeys(body)}
-	set.imported = signing.Imported
+	set := &keySet{keyQuery: q, signingJSON: body, fetchedAt: fetchedAt, holdPeriod: time.Duration(signing.CacheSeconds) * time.Second, hasKeys: len(signing.Selectors) > 0, signsRemotely: len(signing.Selectors) > 0 && signing.Selectors[0].PrivateKey == "", signingDomain: signing.Domain, fingerprint: keyclient.KeysFingerprint(signing), dkimKeys: lazyDKIMKeys(body)}
+	set.imported = signing.UsesImportedKey
 	if set.holdPeriod <= 0 {
 		set.holdPeriod = defaultHoldPeriod
 	}

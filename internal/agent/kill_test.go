@@ -105,10 +105,10 @@ func (n *fakeRotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if after == strconv.Itoa(n.generation) && !n.stopped {
 			n.advance()
 		}
-		page := api.SigningChanges{Items: []api.FromDomainKeys{}, Next: strconv.Itoa(n.generation), First: after == "", Complete: true}
+		page := api.SigningChanges{Items: []api.FromDomainKeys{}, NextCursor: strconv.Itoa(n.generation), StartsFullList: after == "", FullListComplete: true}
 		cursor, _ := strconv.Atoi(after)
 		for name, item := range n.feedItemsByDomain {
-			if n.changeGenerationByDomain[name] > cursor || page.First {
+			if n.changeGenerationByDomain[name] > cursor || page.StartsFullList {
 				page.Items = append(page.Items, item)
 			}
 		}

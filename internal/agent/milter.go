@@ -100,7 +100,7 @@ func (f *mailFilter) wrapListener(l net.Listener) net.Listener {
 // tenant. The milter protocol cannot carry that information.
 func (f *mailFilter) checkTokenNeedsNoTenant(ctx context.Context) error {
 	_, err := f.store.nodes.SigningKeys(ctx, "", "authd.invalid") // a reserved name (RFC 2606)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNoSender {
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeSendingTenantRequired {
 		return fmt.Errorf("milter: %w", keyclient.ErrTokenRequiresTenant)
 	}
 	return nil // if no node answers now, the problem shows up with each message
@@ -157,7 +157,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 		}
 		f.logger.Error("mail is deferred: cannot load the signing keys", "from", from, "error", err)
 	}
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Status == http.StatusNotFound && (p.Code == api.CodeNoSigner || q.Tenant != "") {
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Status == http.StatusNotFound && (p.Code == api.CodeNoSigningDomain || q.Tenant != "") {
 		if strings.HasPrefix(p.Detail, api.SuspendedDetailPrefix) {
 			return nil, &smtpRejection{smtpPermFail, "5.7.1 " + from + " may not send mail now, because its account is suspended."}
 		}

@@ -45,9 +45,9 @@ func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reve
 	result, err := f.checkAlignment(m)
 	foreignDomain := from
 	switch result {
-	case api.AlignmentUnknown:
+	case api.AlignmentUnknownDomain:
 		return nil, nil
-	case api.AlignmentOwn:
+	case api.AlignmentOwnDomain:
 		keys, rejection := f.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
 			f.logger.Warn("mail is rejected: the agent's token gets no key for the tenant's domain", "login", m.tenant, "from", from)
@@ -100,18 +100,18 @@ func (f *mailFilter) checkAlignment(m tenantSender) (api.AlignmentResult, error)
 	nodes, now := f.store.nodes, f.store.now()
 	approved := f.alignmentApprovals.isApprovedSince(m, now.Add(-f.store.holdPeriod))
 	if approved && nodes.AllNodesUnreachable() {
-		return api.AlignmentOwn, nil
+		return api.AlignmentOwnDomain, nil
 	}
-	reply, err := keyclient.CallWithFailover(context.Background(), nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.Alignment, error) {
+	reply, err := keyclient.CallWithFailover(context.Background(), nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.AlignmentResponse, error) {
 		return c.CheckAlignment(ctx, m.tenant, m.fromDomain, m.envelopeDomain)
 	})
 	switch {
-	case err == nil && reply.Result == api.AlignmentOwn:
+	case err == nil && reply.Result == api.AlignmentOwnDomain:
 		f.alignmentApprovals.add(m, now)
 	case err == nil || keyclient.IsRejected(err):
 		f.alignmentApprovals.remove(m)
 	case approved:
-		return api.AlignmentOwn, nil
+		return api.AlignmentOwnDomain, nil
 	}
 	if err != nil {
 		return "", err

@@ -14,11 +14,11 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	env.cluster.signingDocsByDomain["shop/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
 	env.cluster.signingDocsByDomain["shop/new.example"] = env.cluster.signingDocsByDomain["new.example"]
 	env.cluster.alignments = map[tenantSender]api.AlignmentResult{
-		{"shop", sampleFromDomain, sampleFromDomain}:        api.AlignmentOwn,
-		{"shop", sampleFromDomain, ""}:                      api.AlignmentOwn,
-		{"shop", "new.example", ""}:                         api.AlignmentOwn,
-		{"shop", "other-pool.example", ""}:                  api.AlignmentOwn,
-		{"shop", "other.example", ""}:                       api.AlignmentUnknown,
+		{"shop", sampleFromDomain, sampleFromDomain}:        api.AlignmentOwnDomain,
+		{"shop", sampleFromDomain, ""}:                      api.AlignmentOwnDomain,
+		{"shop", "new.example", ""}:                         api.AlignmentOwnDomain,
+		{"shop", "other-pool.example", ""}:                  api.AlignmentOwnDomain,
+		{"shop", "other.example", ""}:                       api.AlignmentUnknownDomain,
 		{"shop", sampleFromDomain, "bank.example"}:          api.AlignmentForeignMailFrom,
 		{"shop", sampleFromDomain, "xn--bcher-kva.example"}: api.AlignmentForeignMailFrom,
 		{"shop", "from-a-later-node.example", ""}:           "quarantine",

@@ -67,7 +67,7 @@ func TestMailboxDomain(t *testing.T) {
 func TestMilterRejectsAmbiguousAuthor(t *testing.T) {
 	env := startMilter(t, nil)
 	env.cluster.signingDocsByDomain["shop/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
-	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", sampleFromDomain, ""}: api.AlignmentOwn}
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", sampleFromDomain, ""}: api.AlignmentOwnDomain}
 	env.mailFrom = ""
 	ownAddress := "<a@" + sampleFromDomain + ">"
 	for _, tt := range []struct{ from, other, want string }{

@@ -28,7 +28,7 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 	env.cluster.remoteKeysBySelector = map[string]*keys.Pair{"s0": pair}
 	s := env.cluster.signingDocsByDomain["far.example"]
 	_, s.Selectors[0].PublicKey, _ = strings.Cut(pair.Payload(), "p=")
-	s.Selectors[0].Key = ""
+	s.Selectors[0].PrivateKey = ""
 	sendAndVerify := func() string {
 		t.Helper()
 		message, reply := env.passThroughMilter(t, localClient, typicalHeader("far.example"), "Thank you.\r\n")

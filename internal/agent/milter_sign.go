@@ -35,7 +35,7 @@ func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
 			return nil, err
 		}
 		for _, k := range s.Selectors {
-			if k.Key == "" {
+			if k.PrivateKey == "" {
 				keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, remoteKey: k})
 				continue
 			}

@@ -62,10 +62,10 @@ func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milte
 		_ = server.Shutdown(stop) // some tests leave connections open
 		<-serveErr
 	})
-	env.cluster.noKeyReasons["other.example"] = api.CodeNoSigner + ": no domain here signs for this name"
+	env.cluster.noKeyReasons["other.example"] = api.CodeNoSigningDomain + ": no domain here signs for this name"
 	env.cluster.noKeyReasons["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant that has this name may not send now"
 	env.cluster.signingDocsByDomain["new.example"] = api.SigningDocument{Domain: "new.example", Selectors: []api.SigningKey{}}
-	env.cluster.signingDocsByDomain["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", Imported: true}
+	env.cluster.signingDocsByDomain["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", UsesImportedKey: true}
 	env.addCustomer(t, sampleFromDomain, keystest.Pair(0))
 	return env
 }
@@ -75,9 +75,9 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 	t.Helper()
 	s := api.SigningDocument{Domain: from}
 	for i, p := range pairs {
-		k := api.SigningKey{Selector: fmt.Sprintf("s%d", i), Domain: from, Key: api.SecretString(p.PKCS8()), Algorithm: "rsa"}
+		k := api.SigningKey{Selector: fmt.Sprintf("s%d", i), Domain: from, PrivateKey: api.SecretString(p.PKCS8()), Algorithm: "rsa"}
 		if p.Algorithm() == keys.Ed25519 {
-			k.Key = api.SecretString(p.SeedBase64())
+			k.PrivateKey = api.SecretString(p.SeedBase64())
 			k.Algorithm = "ed25519"
 		}
 		if i == 2 {
@@ -234,7 +234,7 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 	env.filter.logger = slog.New(slog.NewTextHandler(&log, nil))
 	env.filter.trustedLogins = []string{"billing"}
 	env.cluster.signingDocsByDomain["shop/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
-	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", sampleFromDomain, sampleFromDomain}: api.AlignmentOwn}
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", sampleFromDomain, sampleFromDomain}: api.AlignmentOwnDomain}
 	for name, tt := range map[string]struct {
 		from   smtpClient
 		signed bool
@@ -514,7 +514,7 @@ func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
 		t.Errorf("checkTokenNeedsNoTenant() = %v, want nil", err)
 	}
 	env.cluster.rejectToken = true
-	env.cluster.tokenRejectionText = api.CodeNoSender + ": this request does not say who is sending"
+	env.cluster.tokenRejectionText = api.CodeSendingTenantRequired + ": this request does not say who is sending"
 	if err := env.filter.checkTokenNeedsNoTenant(t.Context()); err == nil || !strings.Contains(err.Error(), "--checks-from") {
 		t.Errorf("checkTokenNeedsNoTenant() with a token that requires a tenant = %v, want an error that mentions --checks-from", err)
 	}

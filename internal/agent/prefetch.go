@@ -77,7 +77,7 @@ func newKeyPrefetcher(n *keyclient.FailoverClient, c *diskCache, logger *slog.Lo
 func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if page.First {
+	if page.StartsFullList {
 		p.seenInInitialListing = map[keyQuery]bool{}
 		p.initialListingDone = false
 		clear(p.suspendedDomains)
@@ -104,7 +104,7 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 				p.capacity.Release(bucket, 1)
 			}
 			p.remove(q)
-			if item.NoKey == api.NoKeyReject {
+			if item.NoKeyAction == api.NoKeyRejectMail {
 				p.suspendedDomains[q] = true
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
@@ -112,7 +112,7 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 			p.pendingFingerprints[q] = keyclient.FeedFingerprint(item)
 		}
 	}
-	if page.Complete && !p.initialListingDone {
+	if page.FullListComplete && !p.initialListingDone {
 		p.initialListingDone = true
 		for q := range p.sets {
 			if !p.seenInInitialListing[q] {

@@ -32,14 +32,14 @@ func newPrefetchingAgent(t *testing.T, c *fakeCluster, cache *diskCache, items .
 }
 
 func feedItem(from, selector string) api.FromDomainKeys {
-	return api.FromDomainKeys{From: from, Domain: from, Selectors: []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
+	return api.FromDomainKeys{From: from, SigningDomain: from, Selectors: []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
 }
 
 func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey(sampleFromDomain, "one")
 	c.setKey("zeta.example", "two")
-	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"), feedItem("zeta.example", "two"), api.FromDomainKeys{From: "suspended." + sampleFromDomain, NoKey: api.NoKeyReject})
+	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"), feedItem("zeta.example", "two"), api.FromDomainKeys{From: "suspended." + sampleFromDomain, NoKeyAction: api.NoKeyRejectMail})
 	s.cluster.setDown(true, "one", "two")
 	for from, want := range map[string]string{sampleFromDomain: "one", "news." + sampleFromDomain: "one", "zeta.example": "two"} {
 		if got := s.activeSelector(t, from); got != want {
@@ -89,8 +89,8 @@ func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
 	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"))
 	c.mu.Lock()
 	next := c.signingDocsByDomain[sampleFromDomain].Selectors[0]
-	next.Key, next.PublicKey = "the next key", "next"
-	c.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", Key: next.Key, Domain: sampleFromDomain, CacheSeconds: 86400}
+	next.PrivateKey, next.PublicKey = "the next key", "next"
+	c.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", PrivateKey: next.PrivateKey, Domain: sampleFromDomain, CacheSeconds: 86400}
 	c.mu.Unlock()
 	item := feedItem(sampleFromDomain, "one")
 	item.Selectors[0].Checksum = api.KeyChecksum("next")

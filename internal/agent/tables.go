@@ -56,15 +56,15 @@ func parseTableLines(text []byte) map[string]string {
 }
 
 // tableFormats maps each output format to the function that builds its tables. The fallback,
-// [api.NoKeyReject] or [api.NoKeyDelay], applies to mail that matches no item. keyPath returns the
-// path of a private key.
+// [api.NoKeyRejectMail] or [api.NoKeyDelayMail], applies to mail that matches no item. keyPath
+// returns the path of a private key.
 var tableFormats = map[string]func(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable{
 	"opendkim": openDKIMTables,
 	"exim":     eximTables,
 	"pem":      pemTables,
 }
 
-// reasonKeyNotInFiles is the NoKey value of a domain that has keys which are not in the files. Its
+// reasonKeyNotInFiles is the NoKeyAction of a domain that has keys which are not in the files. Its
 // mail is deferred, even if a parent domain's key could sign it.
 const reasonKeyNotInFiles = "owed"
 
@@ -77,17 +77,17 @@ func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDoma
 		parentSigns := false
 		for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
 			parentSigns = parentSigns || len(from[n].Selectors) > 0
-			if from[n].NoKey == api.NoKeyReject {
-				item.NoKey = api.NoKeyReject
+			if from[n].NoKeyAction == api.NoKeyRejectMail {
+				item.NoKeyAction = api.NoKeyRejectMail
 			}
 		}
 		switch {
-		case item.NoKey == api.NoKeyReject:
+		case item.NoKeyAction == api.NoKeyRejectMail:
 			item.Selectors = nil
-		case item.NoKey == api.NoKeyDelay && parentSigns && !item.Imported:
+		case item.NoKeyAction == api.NoKeyDelayMail && parentSigns && !item.UsesImportedKey:
 			continue
 		case len(item.Selectors) == 0:
-			item.NoKey = api.NoKeyDelay
+			item.NoKeyAction = api.NoKeyDelayMail
 		}
 		items = append(items, item)
 		item.From, _ = idna.Lookup.ToUnicode(name)
@@ -130,7 +130,7 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 					continue
 				}
 				name := from.From
-				if s.Domain != from.Domain {
+				if s.Domain != from.SigningDomain {
 					name += "/" + s.Domain // the platform's own signature
 					multipleSignatures = true
 				}
@@ -143,7 +143,7 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 			}
 		}
 	}
-	if fallback == api.NoKeyDelay && !multipleSignatures {
+	if fallback == api.NoKeyDelayMail && !multipleSignatures {
 		addSigningLine("*", noKeyName)
 	}
 	return []lookupTable{keyTable, signingTable}
@@ -169,7 +169,7 @@ func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, sele
 		}
 		value := strings.Join(order, " : ")
 		if len(order) == 0 {
-			value = from.NoKey
+			value = from.NoKeyAction
 		}
 		domains.linesByFirstWord[from.From+":"] = from.From + ": " + value
 		domains.linesByFirstWord["*."+from.From+":"] = "*." + from.From + ": " + value
@@ -191,7 +191,7 @@ func pemTables(items []api.FromDomainKeys, fallback string, keyPath func(domain,
 			add(from.From, s.Domain, s.Selector, s.Algorithm, keyPath(s.Domain, s.Selector))
 		}
 		if len(from.Selectors) == 0 {
-			add(from.From, from.NoKey)
+			add(from.From, from.NoKeyAction)
 		}
 	}
 	add("*", fallback)

@@ -21,10 +21,10 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 	items := map[string]api.FromDomainKeys{}
 	for _, item := range []api.FromDomainKeys{
 		feedItemWithSelectors("parent.example", "p1"),
-		{From: "suspended.parent.example", NoKey: api.NoKeyReject},
+		{From: "suspended.parent.example", NoKeyAction: api.NoKeyRejectMail},
 		feedItemWithSelectors("other.suspended.parent.example", "o1"),
-		{From: "new.parent.example", NoKey: api.NoKeyDelay}, // its parent signs in the meantime
-		{From: "new.example", NoKey: api.NoKeyDelay},
+		{From: "new.parent.example", NoKeyAction: api.NoKeyDelayMail}, // its parent signs in the meantime
+		{From: "new.example", NoKeyAction: api.NoKeyDelayMail},
 		feedItemWithSelectors("xn--bcher-kva.example", "b1"),
 	} {
 		items[item.From] = item
@@ -75,9 +75,9 @@ func eximLookup(t *testing.T, f *fileWriter, from string) string {
 }
 
 func TestInaccessibleImportedKeyDefersMail(t *testing.T) {
-	imported := api.FromDomainKeys{From: "old.parent.example", Domain: "old.parent.example", Imported: true, NoKey: api.NoKeyDelay}
+	imported := api.FromDomainKeys{From: "old.parent.example", SigningDomain: "old.parent.example", UsesImportedKey: true, NoKeyAction: api.NoKeyDelayMail}
 	got := feedItemsForTables(map[string]lookupTableDomain{"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
-	if len(got) != 2 || got[0].From != imported.From || got[0].NoKey != api.NoKeyDelay {
+	if len(got) != 2 || got[0].From != imported.From || got[0].NoKeyAction != api.NoKeyDelayMail {
 		t.Errorf("feedItemsForTables() = %+v, want a delay for %s", got, imported.From)
 	}
 }

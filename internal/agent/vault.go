@@ -184,7 +184,7 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDo
 			if err != nil {
 				return nil, err
 			}
-			k.Key = text // a single key is always PEM, which every client can read
+			k.PrivateKey = text // a single key is always PEM, which every client can read
 			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: api.KeyActive})
 		}
 	}
@@ -200,13 +200,13 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDo
 // privateKeyPEM returns the private key of k in PEM-encoded PKCS #8. The API delivers Ed25519 keys
 // as base64 seeds, which is the format that rspamd reads.
 func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
-	if k.Key == "" {
+	if k.PrivateKey == "" {
 		return "", errKeysStayOnNodes
 	}
 	if k.Algorithm != "ed25519" {
-		return k.Key, nil
+		return k.PrivateKey, nil
 	}
-	seed, err := base64.StdEncoding.DecodeString(string(k.Key))
+	seed, err := base64.StdEncoding.DecodeString(string(k.PrivateKey))
 	if err != nil || len(seed) != ed25519.SeedSize {
 		return "", fmt.Errorf("the Ed25519 key %s of %s is not base64 of %d bytes", k.Selector, k.Domain, ed25519.SeedSize)
 	}

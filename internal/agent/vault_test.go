@@ -159,7 +159,7 @@ func TestVaultPathVariants(t *testing.T) {
 func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(sampleFromDomain, "s1")
-	pem := string(s.cluster.signingDocsByDomain[sampleFromDomain].Key)
+	pem := string(s.cluster.signingDocsByDomain[sampleFromDomain].PrivateKey)
 	envelope := map[string]any{"request_id": "", "lease_id": "", "lease_duration": 0.0, "renewable": false}
 	for path, data := range map[string]string{
 		"/v1/secret/data/dkim/" + sampleFromDomain:          "data.data.",
@@ -175,7 +175,7 @@ func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 				"data.metadata.created_time": "", "data.metadata.deletion_time": "", "data.metadata.destroyed": false, "data.metadata.version": 0.0,
 			})
 		}
-		r := newVaultRequest(http.MethodGet, path)
+		r := newMailServerRequest(http.MethodGet, path)
 		r.Header.Set("X-Vault-Request", "true")
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, r)
@@ -207,14 +207,14 @@ func TestEd25519SelectorServedAsPEM(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	s.cluster.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Domain: sampleFromDomain, Selectors: []api.SigningKey{{
-		Selector: "ed", Domain: sampleFromDomain, Algorithm: "ed25519", Key: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
+		Selector: "ed", Domain: sampleFromDomain, Algorithm: "ed25519", PrivateKey: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
 	}}}
 	body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain+"/ed", http.StatusOK)
 	var v api.VaultKeyReply
 	if err := json.Unmarshal([]byte(body), &v); err != nil {
 		t.Fatal(err)
 	}
-	block, _ := pem.Decode([]byte(v.Data.Key))
+	block, _ := pem.Decode([]byte(v.Data.PrivateKey))
 	if block == nil {
 		t.Fatal("served key is not PEM")
 	}
@@ -234,7 +234,7 @@ func TestConfiguredClientTokenRequired(t *testing.T) {
 	}{
 		{"X-Vault-Token", "secret", 200}, {"Authorization", "Bearer secret", 200}, {"X-Vault-Token", "guess", 403}, {"X-Vault-Token", "", 403},
 	} {
-		r := newVaultRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
+		r := newMailServerRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
 		r.Header.Del("X-Vault-Token")
 		r.Header.Set(tt.name, tt.value)
 		w := httptest.NewRecorder()
@@ -251,7 +251,7 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(sampleFromDomain, "one")
 	statusOf := func(path, host, header, value string) int {
-		r := newVaultRequest(http.MethodGet, path)
+		r := newMailServerRequest(http.MethodGet, path)
 		r.Host = host
 		r.Header.Set(header, value)
 		w := httptest.NewRecorder()
@@ -282,7 +282,7 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(sampleFromDomain, "one")
-	r := newVaultRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
+	r := newMailServerRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
 	r.Host = "agent"
 	r = r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey, &net.UnixAddr{Name: "/run/authd-dns-agent/keys.sock", Net: "unix"}))
 	w := httptest.NewRecorder()
@@ -295,7 +295,7 @@ func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 func TestVaultListMethodNotAllowed(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	w := httptest.NewRecorder()
-	s.ServeHTTP(w, newVaultRequest("LIST", "/v1/dkim"))
+	s.ServeHTTP(w, newMailServerRequest("LIST", "/v1/dkim"))
 	if w.Code != http.StatusMethodNotAllowed {
 		t.Errorf("LIST = %d, want 405", w.Code)
 	}

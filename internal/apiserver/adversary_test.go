@@ -369,8 +369,8 @@ func (a *attack) withDelayedWrites(cleanUp func()) {
 func (a *attack) revokeAsCompromised() {
 	a.withDelayedWrites(func() {
 		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/compromise?reason=theft", "")
-		for _, g := range servertest.Decode[api.CompromisedToken](a, reply).Remaining {
-			a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, g.Name)
+		for _, g := range servertest.Decode[api.RevokeCompromisedTokenResponse](a, reply).RemainingGrants {
+			a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, g.RecordOrAccountName)
 		}
 	})
 	a.waitForKeySwitch()
@@ -463,26 +463,26 @@ func (a *attack) checkAuthorizedCanSend() {
 		}
 	}
 	for _, f := range found {
-		if g := a.grantFor(f); g != nil && g.Kind == api.GrantKey && !slices.Contains(g.Tokens, a.tokenID) {
+		if g := a.grantFor(f); g != nil && g.Kind == api.GrantKindKey && !slices.Contains(g.HolderTokenIDs, a.tokenID) {
 			a.reportForgery(f, "its grant does not name the token")
 		}
 	}
 }
 
 // grantFor returns the grant that accounts for f, or nil if there is none.
-func (a *attack) grantFor(f forgery) *api.Grant {
+func (a *attack) grantFor(f forgery) *api.SendAsGrant {
 	unquote := strings.NewReplacer(`" "`, "", `"`, "") // TXT values may be in presentation format
 	isRecord := func(value string) bool { return unquote.Replace(value) == f.record }
 	for _, g := range a.grantsAtOrBelow(f.victimDomain) {
-		hasRecord := slices.ContainsFunc(g.Values, isRecord)
+		hasRecord := slices.ContainsFunc(g.RecordValues, isRecord)
 		switch g.Kind {
-		case api.GrantKey, api.GrantExternalKey:
+		case api.GrantKindKey, api.GrantKindExternalKey:
 			// The customer's aliases decide under which names receivers find a key.
 			if hasRecord {
 				return &g
 			}
 		default:
-			if matchesNameOrWildcard(g.Name, f.recordName) && (hasRecord || g.Type == "CNAME") {
+			if matchesNameOrWildcard(g.RecordName, f.recordName) && (hasRecord || g.RecordType == "CNAME") {
 				return &g
 			}
 		}

@@ -103,8 +103,8 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	imported := func(tenant, name, pool string, p *keys.Pair) api.NewDomain {
 		return api.NewDomain{
 			Tenant: tenant, Domain: name, Mode: api.ModeCNAME, Pool: pool,
-			Names: &api.CNAMELabels{DKIM: []string{importedSelector, "hd2", "hd3"}},
-			Keys:  []api.NewKey{{PrivateKey: api.SecretString(p.PKCS8()), Selector: importedSelector}},
+			CNAMELabels:  &api.CNAMELabels{DKIM: []string{importedSelector, "hd2", "hd3"}},
+			ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: api.SecretString(p.PKCS8()), Selector: importedSelector}},
 		}
 	}
 	for _, in := range []api.NewDomain{
@@ -147,7 +147,7 @@ type adversaryWorld struct {
 	selectorsByDomain map[string][]string // every selector that each domain name has had
 
 	// cachedGrantsByVictim caches the grants of victims at the log index grantsCachedAtIndex.
-	cachedGrantsByVictim map[string][]api.Grant
+	cachedGrantsByVictim map[string][]api.SendAsGrant
 	grantsCachedAtIndex  uint64
 }
 
@@ -211,18 +211,18 @@ func (w *adversaryWorld) selectorsOf(name string) []string {
 }
 
 // grantsAtOrBelow returns the grants that the API lists for all domains at or below victim.
-func (w *adversaryWorld) grantsAtOrBelow(victim string) []api.Grant {
+func (w *adversaryWorld) grantsAtOrBelow(victim string) []api.SendAsGrant {
 	st := w.State()
 	if w.grantsCachedAtIndex != st.Index() {
-		w.cachedGrantsByVictim = map[string][]api.Grant{}
+		w.cachedGrantsByVictim = map[string][]api.SendAsGrant{}
 		w.grantsCachedAtIndex = st.Index()
 	}
 	if _, ok := w.cachedGrantsByVictim[victim]; !ok {
-		var all []api.Grant
+		var all []api.SendAsGrant
 		for d := range st.Domains(state.ID{}) {
 			if isWithin(d.Name.Host(), victim) {
 				reply := w.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID.String()+"/grants", "")
-				all = append(all, servertest.Decode[api.GrantList](w, reply).Items...)
+				all = append(all, servertest.Decode[api.SendAsGrantList](w, reply).Items...)
 			}
 		}
 		w.cachedGrantsByVictim[victim] = all
@@ -340,7 +340,7 @@ type customerDNS map[string][]api.Record
 func (c customerDNS) addRequiredRecords(d api.Domain, paste bool) {
 	for _, r := range d.Records {
 		if paste && r.Purpose == api.PurposeDKIM {
-			r.Type, r.Value = "TXT", r.TXTValue
+			r.Type, r.Value = "TXT", r.AlternativeTXTValue
 		}
 		if r.Value != "" {
 			c[r.Name] = append(c[r.Name], r)

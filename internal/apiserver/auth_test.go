@@ -191,7 +191,7 @@ func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
 	acmeDomain := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	globexDomain := env.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	got := env.Do("GET", "/v1/domains/send.customer.example", "")
-	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous" || len(got.Problem.Conflicts) != 2 {
+	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous" || len(got.Problem.ConflictingDomainIDs) != 2 {
 		t.Errorf("GET by name as admin = %d %s, want 409 ambiguous with 2 conflicts", got.Code, got.Body)
 	}
 	for _, id := range []string{acmeDomain.ID, globexDomain.ID} {

@@ -33,7 +33,7 @@ func TestClientCoversEveryOperation(t *testing.T) {
 		w.WriteHeader(http.StatusTeapot)
 	}))
 	defer node.Close()
-	c, err := api.NewClient(api.Config{Nodes: []string{node.URL}, RetryTimeout: -1, SignerName: "mx-1"})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{node.URL}, RetryTimeout: -1, SignerName: "mx-1"})
 	if err != nil {
 		t.Fatal(err)
 	}

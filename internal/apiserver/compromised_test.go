@@ -415,7 +415,7 @@ func (w *keyTheftSimulation) checkWarnings(v *theftVictim, accepted []uint32) {
 	if status.Urgency == api.UrgencyLater {
 		w.Fatalf("urgency = %q, want one that authd status reports as an issue", status.Urgency)
 	}
-	recordDeadline(status.Until, accepted...)
+	recordDeadline(status.ExpectedEndAt, accepted...)
 	if s := w.State().SummarizeExposures(w.ClusterTime, 1); s.Until != 0 {
 		// A limit of 1 simulates having too many domains to examine.
 		recordDeadline(new(time.Unix(s.Until, 0)), accepted...)
@@ -430,15 +430,15 @@ func (w *keyTheftSimulation) checkWarnings(v *theftVictim, accepted []uint32) {
 		return
 	}
 
-	find := func(list []api.Compromise) *api.Compromise {
-		if i := slices.IndexFunc(list, func(c api.Compromise) bool { return c.Domain == v.name }); i >= 0 {
+	find := func(list []api.CompromiseWarning) *api.CompromiseWarning {
+		if i := slices.IndexFunc(list, func(c api.CompromiseWarning) bool { return c.Domain == v.name }); i >= 0 {
 			return &list[i]
 		}
 		return nil
 	}
 	path := "/domains/" + v.id.String()
-	timeline := servertest.Decode[api.Timeline](w, w.MustDo(http.StatusOK, "GET", "/v1"+path+"/timeline", ""))
-	views := map[string]*api.Compromise{
+	timeline := servertest.Decode[api.DomainTimeline](w, w.MustDo(http.StatusOK, "GET", "/v1"+path+"/timeline", ""))
+	views := map[string]*api.CompromiseWarning{
 		"domain":   w.GetDomainAs("admin", v.id.String()).Mail.Compromised,
 		"check":    find(w.Explain("ceo@" + v.name).Compromised),
 		"timeline": timeline.Compromised,
@@ -451,7 +451,7 @@ func (w *keyTheftSimulation) checkWarnings(v *theftVictim, accepted []uint32) {
 		if c == nil {
 			w.Fatalf("keys %v of %s verify forged mail, but the view %q does not warn", accepted, v.name, name)
 		}
-		recordDeadline(c.Until, accepted...)
+		recordDeadline(c.ExpectedEndAt, accepted...)
 	}
 	for _, id := range accepted {
 		listedAs := id
@@ -464,10 +464,10 @@ func (w *keyTheftSimulation) checkWarnings(v *theftVictim, accepted []uint32) {
 			w.Fatalf("key %d of %s verifies forged mail, but the timeline lists %+v", id, v.name, timeline.Compromised.Keys)
 		}
 		key := timeline.Compromised.Keys[i]
-		w.exposureCounts[key.Exposure]++
-		recordDeadline(key.Until, id)
+		w.exposureCounts[key.ExposureReason]++
+		recordDeadline(key.VerifiesUntil, id)
 		if text, pasted := v.pastedTXTRecords[v.forgeriesByKeyID[id].keyRecordName]; pasted && v.forgeriesByKeyID[id].verifiesByTXTValue[text] {
-			if c := views["domain"]; c.Until != nil || !strings.Contains(c.Message, "customer deletes") {
+			if c := views["domain"]; c.ExpectedEndAt != nil || !strings.Contains(c.Message, "customer deletes") {
 				w.Fatalf("key %d of %s is pasted, but the warning is %+v", id, v.name, c)
 			}
 		}
@@ -507,7 +507,7 @@ func TestCompromisedKeyWarningEndsWithoutWrite(t *testing.T) {
 	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
 	want := env.Now.Add(zone.TTLKey * time.Second)
 	env.AdvanceTime(zone.TTLKey*time.Second - time.Second)
-	if got := env.findIssue("compromised_keys").Until; got == nil || !got.Equal(want) {
+	if got := env.findIssue("compromised_keys").ExpectedEndAt; got == nil || !got.Equal(want) {
 		t.Errorf("until = %v, want %v", got, want)
 	}
 	env.AdvanceTime(time.Second)

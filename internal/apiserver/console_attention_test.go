@@ -101,10 +101,10 @@ func TestAttentionListIsSortedBySeverity(t *testing.T) {
 			for _, d := range page.Items {
 				names = append(names, strings.TrimSuffix(d.Domain, ".example"))
 			}
-			if page.Next == "" {
+			if page.NextCursor == "" {
 				break
 			}
-			cursor = "&cursor=" + page.Next
+			cursor = "&cursor=" + page.NextCursor
 		}
 		if got := strings.Join(names, " "); !sameWords(got, want) || scope == "admin" && !strings.HasPrefix(got, "lacks") {
 			t.Errorf("domains that need attention with scope %s = %q, want %q", scope, got, want)

@@ -49,11 +49,11 @@ func TestDNSChangeIsAttributedToAuthdNotUser(t *testing.T) {
 	b.signIn(env.TokensByScope["support"])
 	b.submitForm(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
 	changed := false
-	for _, e := range servertest.Decode[api.Timeline](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/timeline", "")).Changes {
+	for _, e := range servertest.Decode[api.DomainTimeline](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/timeline", "")).Changes {
 		if e.Type == "domain.dns_changed" {
 			changed = true
-			if e.Actor != "dns-checks" || e.Source != "" {
-				t.Errorf("domain.dns_changed has actor %q and source %q, want dns-checks and no source", e.Actor, e.Source)
+			if e.Actor != "dns-checks" || e.ClientAddress != "" {
+				t.Errorf("domain.dns_changed has actor %q and source %q, want dns-checks and no source", e.Actor, e.ClientAddress)
 			}
 		}
 	}
@@ -87,14 +87,14 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 				for _, e := range page.Items {
 					names = append(names, strings.TrimSuffix(e.Domain, ".example"))
 				}
-				if page.Next == nil {
+				if page.NextCursor == nil {
 					break
 				}
 				next = "&after="
 				if latest != "" {
 					next = "&before="
 				}
-				next += fmt.Sprint(*page.Next)
+				next += fmt.Sprint(*page.NextCursor)
 			}
 			if got := strings.Join(names, " "); !sameWords(got, want) {
 				t.Errorf("domains in the audit log with %s%s = %q, want %q", query, latest, got, want)

@@ -56,10 +56,10 @@ func TestListFiltersPendingDomains(t *testing.T) {
 			for _, d := range page.Items {
 				names = append(names, d.Domain)
 			}
-			if page.Next == "" {
+			if page.NextCursor == "" {
 				break
 			}
-			cursor = "&cursor=" + page.Next
+			cursor = "&cursor=" + page.NextCursor
 		}
 		if got := strings.Join(names, " "); !sameWords(got, want) || strings.HasPrefix(want, "slow") && !strings.HasPrefix(got, "slow") {
 			t.Errorf("GET /v1/domains?%s = %q, want %q", query, got, want)
@@ -129,7 +129,7 @@ func TestConsoleDomainListFollowsCursor(t *testing.T) {
 	}
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])
-	if p := b.open("GET", "/domains?cursor="+first.Next, nil); strings.Contains(p.mainText, skipped) || !strings.Contains(p.mainText, remaining) {
+	if p := b.open("GET", "/domains?cursor="+first.NextCursor, nil); strings.Contains(p.mainText, skipped) || !strings.Contains(p.mainText, remaining) {
 		t.Errorf("second page = %q, want %s and not %s", p.mainText, remaining, skipped)
 	}
 }

@@ -18,7 +18,7 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	env := newTestEnv(t)
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`)).Webhook
-	failing := accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.After, FailingSince: env.ClusterTime}}}
+	failing := accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}}}
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "webhooks"}, failing); err != nil {
 		t.Fatal(err)
 	}

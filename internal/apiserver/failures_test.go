@@ -76,7 +76,7 @@ func TestTokenIsReturnedDespitePropagationTimeout(t *testing.T) {
 	env.PropagationErr = errors.New("waiting for node-3")
 	resp := env.Do("POST", "/v1/tokens?wait=served", `{"scope":"read"}`)
 	var created api.CreatedToken
-	if err := json.Unmarshal(resp.Body.Bytes(), &created); err != nil || resp.Code != http.StatusCreated || created.Token == "" || !strings.Contains(created.Warning, "node-3") {
+	if err := json.Unmarshal(resp.Body.Bytes(), &created); err != nil || resp.Code != http.StatusCreated || created.Secret == "" || !strings.Contains(created.PropagationWarning, "node-3") {
 		t.Errorf("POST /v1/tokens = %d %s, decode error %v; want 201 with the token and a warning", resp.Code, resp.Body, err)
 	}
 }

@@ -28,7 +28,7 @@ var patchableResources = []struct {
 	{"PATCH", "/v1/appearance?tenant=acme", api.AppearanceChange{}},
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
-	{"PUT", "/v1/servers/copy", api.ServerSpec{}},
+	{"PUT", "/v1/servers/copy", api.PlatformNameServerSpec{}},
 }
 
 // untestedPatchRoutes lists the PATCH routes that have no two fields to change concurrently, each
@@ -177,7 +177,7 @@ func (env *testEnv) withServerAddresses(method, path, body string) string {
 		return body
 	}
 	server := servertest.Decode[api.Secondary](env, env.Do("GET", path, ""))
-	return fmt.Sprintf(`{"addresses":%s,%s`, servertest.MustJSON(env.T, append(server.Addresses, server.NextAddresses...)), body[1:])
+	return fmt.Sprintf(`{"addresses":%s,%s`, servertest.MustJSON(env.T, append(server.Addresses, server.PendingAddresses...)), body[1:])
 }
 
 // Two clients concurrently change different fields of one resource. Both changes must survive, so

@@ -21,7 +21,7 @@ func nameSpellings(name string) []string {
 // foundDomain reports whether the operation resolved its domain, regardless of its outcome.
 func foundDomain(resp servertest.Response) bool {
 	message := resp.Problem.Detail
-	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguous && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
+	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguousDomain && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
 }
 
 // pathsRequiringExactName are the paths that only programs call. They take the exact name that DNS
@@ -57,14 +57,14 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 				if page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
 					t.Errorf("audit log for %q has no events, want at least one", name)
 				}
-				if resp := env.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.NewBulkRotation{Scope: api.RotationScope{Domains: []string{name}}, Drill: true, Reason: "x"})); !foundDomain(resp) {
+				if resp := env.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.StartRotationRequest{Scope: api.RotationScope{Domains: []string{name}}, IsDrill: true, Reason: "x"})); !foundDomain(resp) {
 					t.Errorf("rotation did not find the domain %q: %s", name, resp.Body)
 				}
 				if strings.Contains(name, "/") {
 					continue // a URL is not a sender address
 				}
-				if explanation := servertest.Decode[api.Explanation](env, env.MustDo(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); explanation.ID != d.ID {
-					t.Errorf("explanation for %q is about the domain %q, want %q", name, explanation.Domain, d.Domain)
+				if explanation := servertest.Decode[api.MailExplanation](env, env.MustDo(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); explanation.DomainID != d.ID {
+					t.Errorf("explanation for %q is about the domain %q, want %q", name, explanation.SigningDomain, d.Domain)
 				}
 			}
 			numCalls := 0
@@ -116,7 +116,7 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 		{"admin", "co.uk", ""},
 	} {
 		resp := env.DoAs(c.scope, "GET", "/v1/domains/"+c.name, "")
-		found := append([]string{}, resp.Problem.Conflicts...)
+		found := append([]string{}, resp.Problem.ConflictingDomainIDs...)
 		if resp.Code == http.StatusOK {
 			found = append(found, servertest.Decode[api.Domain](env, resp).ID)
 		}
@@ -126,14 +126,14 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 		if !slices.Equal(found, want) {
 			t.Errorf("scope %s found %v for %s, want %v: %s", c.scope, found, c.name, want, resp.Body)
 		}
-		for _, id := range resp.Problem.Conflicts {
+		for _, id := range resp.Problem.ConflictingDomainIDs {
 			if !strings.Contains(resp.Problem.Detail, id) {
 				t.Errorf("error detail %q does not mention the candidate %s", resp.Problem.Detail, id)
 			}
 		}
 	}
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+exact.ID, "")
-	if resp := env.Do("GET", "/v1/domains/both.example", ""); resp.Problem.Code != api.CodeAmbiguous {
+	if resp := env.Do("GET", "/v1/domains/both.example", ""); resp.Problem.Code != api.CodeAmbiguousDomain {
 		t.Errorf("GET of a name shared with a domain scheduled for deletion = %d %s, want ambiguous", resp.Code, resp.Body)
 	}
 }

@@ -59,7 +59,7 @@ const healthDescription = "No token is required, so that load balancers can call
 
 func (h *healthChecker) serveHealth(w http.ResponseWriter, r *http.Request) {
 	if !request.FromContext(r.Context()).Caller.IsStaff() {
-		request.WriteJSON(w, http.StatusOK, api.Health{Status: "ok", Problems: []string{}})
+		request.WriteJSON(w, http.StatusOK, api.Health{Status: "ok", NotReadyCodes: []string{}})
 		return
 	}
 	request.WriteJSON(w, http.StatusOK, h.report(0))
@@ -89,11 +89,11 @@ func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 		mask = blocksAPITraffic
 	}
 	out, code := h.report(mask), http.StatusOK
-	if len(out.Problems) > 0 {
+	if len(out.NotReadyCodes) > 0 {
 		code = http.StatusServiceUnavailable
 	}
 	if !request.FromContext(r.Context()).Caller.IsStaff() {
-		out = (api.Health{Status: "ok", Problems: out.Problems})
+		out = (api.Health{Status: "ok", NotReadyCodes: out.NotReadyCodes})
 		if code != http.StatusOK {
 			out.Status = "not ready"
 		}
@@ -106,7 +106,7 @@ func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 func (h *healthChecker) report(mask trafficMask) api.Health {
 	out := api.Health{
 		Status: "ok", Node: h.nodeID, Version: h.version,
-		Leader: h.replica.Leader(), Index: h.replica.State().Index(), Problems: []string{}, Issues: h.issues.localNodeIssues(),
+		LeaderID: h.replica.Leader(), AppliedIndex: h.replica.State().Index(), NotReadyCodes: []string{}, Issues: h.issues.localNodeIssues(),
 	}
 	if len(out.Issues) > 0 {
 		out.Status = "degraded"
@@ -114,7 +114,7 @@ func (h *healthChecker) report(mask trafficMask) api.Health {
 	for _, issue := range out.Issues {
 		if issueKinds[issue.Code].blockedTraffic&mask != 0 && issue.Subject == h.nodeID {
 			out.Status = "not ready"
-			out.Problems = append(out.Problems, issue.Code)
+			out.NotReadyCodes = append(out.NotReadyCodes, issue.Code)
 		}
 	}
 	return out

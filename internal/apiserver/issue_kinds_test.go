@@ -99,7 +99,7 @@ func stateDerivedIssueCases() []issueCase {
 		}},
 		{"webhook", api.UrgencySoon, `has rejected events\. The webhook is failing\.$`, func(env *testEnv) {
 			hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)).Webhook
-			env.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.After, FailingSince: env.ClusterTime}}})
+			env.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}}})
 		}},
 		{"mail_server_silent", api.UrgencySoon, `^The mail server 192\.0\.2\.25 has not asked`, func(env *testEnv) {
 			env.AddMailServers()
@@ -116,7 +116,7 @@ func stateDerivedIssueCases() []issueCase {
 			env.AddDomain("acme", "a.example", api.ModeCNAME)
 		}},
 		{"connector_silent", api.UrgencySoon, `ses-eu has been silent`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }},
-		{"vendor_account", api.UrgencySoon, `refuses the access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountKeyRejected) }},
+		{"vendor_account", api.UrgencySoon, `refuses the access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected) }},
 	}
 }
 

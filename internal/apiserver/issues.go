@@ -324,7 +324,7 @@ func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 	}
 	issue := newIssuef("compromised_keys", "", 0, "receivers may still accept compromised keys of %s. %s",
 		strings.Join(subjects, " and of "), domains.DescribeExposureEnd(s.Until, s.HasExposedTXTKeys))
-	issue.Until = request.UnixTimeOrNil(s.Until)
+	issue.ExpectedEndAt = request.UnixTimeOrNil(s.Until)
 	return []api.Issue{issue}
 }
 

@@ -59,11 +59,11 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		}, api.MailReady, "", "ses-us"},
 		"new domain with rejected access key": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
-			env.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
+			env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected)
 		}, api.MailFailed, "vendor_account", "refuses the access key"},
 		"ready domain with rejected access key": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
-			env.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
+			env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected)
 		}, api.MailReady, "", ""},
 		"ready domain with suspended account": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
@@ -114,7 +114,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 			} else if summary := m.Message; m.Problem == nil && !strings.Contains(summary, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Message, c.message) {
 				t.Errorf("mail status = %+v with problem %+v, want a message with %q", m, m.Problem, c.message)
 			}
-			if c.code == "vendor_account" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendor) bool { return v.State == api.VendorReady }) {
+			if c.code == "vendor_account" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendorStatus) bool { return v.State == api.VendorReady }) {
 				t.Errorf("vendors = %+v, want none ready while the account has a problem", got.Vendors)
 			}
 			if m := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
@@ -178,7 +178,7 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 		problem, title, message string
 	}{
 		{"", "Nothing needs attention", "Works"},
-		{api.AccountKeyRejected, "1 thing needs attention", "refuses the access key"},
+		{api.AccountAccessKeyRejected, "1 thing needs attention", "refuses the access key"},
 		{api.ConnectorStopped, "1 thing needs attention", "stopped its connector"},
 		{"strike", "1 thing needs attention", "strike"},
 	} {

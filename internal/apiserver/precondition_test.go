@@ -93,7 +93,7 @@ func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"spf":["ip4:192.0.2.1"]}`); resp.Code != http.StatusPreconditionFailed {
 		t.Errorf("PATCH after a concurrent write = %d %s, want 412", resp.Code, resp.Body)
 	}
-	if pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", path, "")); pool.DMARC == "" {
+	if pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", path, "")); pool.DMARCPolicy == "" {
 		t.Error("the concurrent write was lost")
 	}
 }
@@ -199,7 +199,7 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 // earlier one.
 func TestConcurrentPoolCreationsAreMerged(t *testing.T) {
 	env := newTestEnv(t)
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: env.TokensByScope["admin"], Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: env.TokensByScope["admin"], Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}

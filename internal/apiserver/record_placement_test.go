@@ -128,7 +128,7 @@ func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language 
 	env := newTestEnv(t, func(c *apiserver.Config) { c.CustomerDNS = prober })
 	env.SetDNSVerification(true)
 	c := &setupCustomer{browser: newBrowser(env), dns: zones, domain: domain, mode: mode, language: language}
-	added := servertest.Decode[api.AddedDomain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":%q,"mode":%q}`, domain, mode)))
+	added := servertest.Decode[api.AddDomainResponse](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":%q,"mode":%q}`, domain, mode)))
 	env.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	c.domainID, c.setupLink = added.ID, env.AddSetupLink(added.ID)
 	env.TokensByScope["link"] = c.setupLink
@@ -149,10 +149,10 @@ func (c *setupCustomer) checkRecordPlacement(view string, records []api.Record, 
 			// The customer does not need to add it again.
 			continue
 		}
-		if r.Zone != apex || r.Host != host {
-			c.Errorf("%s: %s is placed at %s in zone %s, want %s in zone %s", view, r.Name, r.Host, r.Zone, host, apex)
+		if r.Zone != apex || r.RelativeName != host {
+			c.Errorf("%s: %s is placed at %s in zone %s, want %s in zone %s", view, r.Name, r.RelativeName, r.Zone, host, apex)
 		}
-		if r.Fix == api.FixAdd && r.AdviceData.Values["name"] != host {
+		if r.Fix == api.FixAdd && r.AdviceData.MessageArgs["name"] != host {
 			c.Errorf("%s: advice = %q, want it to name the host %s", view, r.Advice, host)
 		}
 	}
@@ -169,19 +169,19 @@ func (c *setupCustomer) checkAllViews() api.Setup {
 	c.checkRecordPlacement("setup page", s.Domain.Records, s.Zone)
 	d := servertest.Decode[api.Domain](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID, ""))
 	c.checkRecordPlacement("domain", d.Records, "")
-	preflight := servertest.Decode[api.Preflight](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
+	preflight := servertest.Decode[api.DNSPreflight](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
 	c.checkRecordPlacement("preflight", d.Records, preflight.Zone)
 	if o := c.GetOneClickSetup(d); strings.Contains(o.Detail, "another company") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupDone {
 		c.Errorf("one-click setup = %+v, want it to mention another company if and only if records are in another zone", o)
 	}
 	for _, format := range api.SnippetFormats {
-		text := servertest.Decode[api.Snippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID+"/snippet?format="+format, "")).Text
+		text := servertest.Decode[api.RecordSnippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID+"/snippet?format="+format, "")).Text
 		if !strings.Contains(text, s.Zone) {
 			c.Errorf("snippet in format %s does not name the zone %s:\n%s", format, s.Zone, text)
 		}
 		for _, r := range d.Records {
-			if format == "text" && r.Status != api.RecordFound && !strings.Contains(text, ": "+r.Host+"\n") {
-				c.Errorf("text snippet does not name the host %s:\n%s", r.Host, text)
+			if format == "text" && r.Status != api.RecordFound && !strings.Contains(text, ": "+r.RelativeName+"\n") {
+				c.Errorf("text snippet does not name the host %s:\n%s", r.RelativeName, text)
 			}
 		}
 	}

@@ -37,7 +37,7 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 		Writer: w, ScanLimiter: h.scanLimiter, RateLimiter: h.rateLimiter, Replica: c.Replica, Keyring: c.Keyring, KeyUsage: c.KeyUsage, Leader: c.Leader,
 		Prober: c.CustomerDNS, Signing: signing, Catalog: c.Catalog, Now: c.Now, StandbyConfirmTimeout: c.StandbyConfirmTimeout, DiagnoseUnresolvable: h.issueTracker.diagnoseUnreachableZones,
 		NewSetupLink: func(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
-			return h.setup.NewSetupLink(ctx, st, d, expiresAt, language)
+			return h.setup.SignedSetupLink(ctx, st, d, expiresAt, language)
 		},
 	})
 	h.metrics.registry.MustRegister(h.domains.DeletionCounter())

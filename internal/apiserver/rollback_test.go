@@ -53,16 +53,16 @@ func TestStoreCompromiseRevokesStandbyKey(t *testing.T) {
 			body := `{"emergency":true,"compromised":"store","old":"revoke","from":"` + old + `","reason":"a backup was public"}`
 			r := env.EmergencyRotate(d.ID, body)
 			e, byStage := r.Emergency, servertest.SelectorsByStage(r.Domain)
-			if byStage[api.KeyActive][0] != old || byStage[api.KeyRevoked][0] != standby || strings.Join(e.Revoked, " ") != standby {
+			if byStage[api.KeyActive][0] != old || byStage[api.KeyRevoked][0] != standby || strings.Join(e.AlsoRevokedSelectors, " ") != standby {
 				t.Fatalf("stages = %v, emergency = %+v; want %s still active and %s revoked", byStage, e, old, standby)
 			}
-			if e.ReadyAt != nil || e.ExpectedAt == nil || e.ExpectedAt.Unix() != env.ClusterTime+wait || e.ExposureEndsAt != nil {
-				t.Errorf("ReadyAt = %v, ExpectedAt = %v; want nil and %d s from now, and no end of exposure", e.ReadyAt, e.ExpectedAt, wait)
+			if e.SwitchAt != nil || e.EstimatedSwitchAt == nil || e.EstimatedSwitchAt.Unix() != env.ClusterTime+wait || e.ExposureEndsAt != nil {
+				t.Errorf("SwitchAt = %v, EstimatedSwitchAt = %v; want nil and %d s from now, and no end of exposure", e.SwitchAt, e.EstimatedSwitchAt, wait)
 			}
 			env.PublishStandby(d.ID)
 			env.ConfirmStandbys(d.ID)
 			e = env.EmergencyRotate(d.ID, body).Emergency
-			if len(e.Revoked) != 0 || e.ReadyAt == nil || e.ReadyAt.Unix() != env.ClusterTime+wait || e.ExposureEndsAt.Unix() != env.ClusterTime+wait+keys.TTLLong {
+			if len(e.AlsoRevokedSelectors) != 0 || e.SwitchAt == nil || e.SwitchAt.Unix() != env.ClusterTime+wait || e.ExposureEndsAt.Unix() != env.ClusterTime+wait+keys.TTLLong {
 				t.Errorf("repeated emergency = %+v, want no further revocation, a ready time and the end of exposure", e)
 			}
 		})
@@ -93,7 +93,7 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 		}
 		r := env.EmergencyRotate(d.ID, `{"emergency":true,"compromised":"store","old":"`+oldKeyAction+`","reason":"a backup was public"}`)
 		e := r.Emergency
-		if len(e.Revoked) != c.revoked || len(e.RevokedForSlot) != 0 || !strings.Contains(e.MailAtRisk, c.message) {
+		if len(e.AlsoRevokedSelectors) != c.revoked || len(e.RevokedToFreeSelector) != 0 || !strings.Contains(e.MailAtRisk, c.message) {
 			t.Errorf("%s: emergency = %+v, want %d revoked keys, none for a slot, and a risk that contains %q", oldKeyAction, e, c.revoked, c.message)
 		}
 		st := env.Replica.State()
@@ -120,7 +120,7 @@ func TestStoreCompromiseCoversAllAlgorithms(t *testing.T) {
 	env.ConfirmStandbys(d.ID)
 	body := `{"emergency":true,"compromised":"store","old":"revoke","from":"k1","reason":"a backup was public"}`
 	e := env.EmergencyRotate(d.ID, body).Emergency
-	if strings.Join(e.Old, " ") != "k1 k-ed1" || strings.Join(e.Revoked, " ") != "k2 k-ed2" {
+	if strings.Join(e.ReplacedSelectors, " ") != "k1 k-ed1" || strings.Join(e.AlsoRevokedSelectors, " ") != "k2 k-ed2" {
 		t.Errorf("emergency = %+v, want old keys k1 and k-ed1, and revoked keys k2 and k-ed2", e)
 	}
 	before := env.EncodedState()
@@ -142,7 +142,7 @@ func TestStoreCompromiseCoversConcurrentlyActivatedKey(t *testing.T) {
 	}
 	env.CommandBeforeNextProposal = state.RotateKeys{Domain: id, To: state.RotateToNext}
 	e := env.EmergencyRotate(d.ID, `{"emergency":true,"compromised":"store","old":"revoke","reason":"a backup was public"}`).Emergency
-	if strings.Join(e.Active, " ") != "k2" || strings.Join(e.Old, " ") != "k2" || e.WaitsFor == "" {
+	if strings.Join(e.ActiveSelectors, " ") != "k2" || strings.Join(e.ReplacedSelectors, " ") != "k2" || e.WaitsFor == "" {
 		t.Errorf("emergency = %+v, want k2 both active and compromised, and a pending switch", e)
 	}
 }
@@ -217,7 +217,7 @@ func TestEmergencyWithoutStandbyIsAccepted(t *testing.T) {
 	env.ConfirmStandbys(d.ID)
 	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
 	e := env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked again"}`).Emergency
-	if !strings.Contains(e.WaitsFor, "published first") || e.ExpectedAt == nil || e.ExpectedAt.Unix() != env.ClusterTime+keys.UniqueSelectorPublishInterval {
+	if !strings.Contains(e.WaitsFor, "published first") || e.EstimatedSwitchAt == nil || e.EstimatedSwitchAt.Unix() != env.ClusterTime+keys.UniqueSelectorPublishInterval {
 		t.Errorf("emergency = %+v, want it to wait for a new key to be published, with an expected time", e)
 	}
 }
@@ -235,7 +235,7 @@ func TestRestoredDomainWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k2/revoke", `{"reason":"leaked"}`)
 	freeAt := env.ClusterTime + keys.TTLShort + keys.TTLOverrunMargin
 	resp := env.Do("POST", "/v1/domains/"+d.ID+"/restore", "")
-	if resp.Code != http.StatusConflict || resp.Problem.ReadyAt == nil || resp.Problem.ReadyAt.Unix() != freeAt || !strings.Contains(resp.Problem.Detail, "slot") {
+	if resp.Code != http.StatusConflict || resp.Problem.RetryAt == nil || resp.Problem.RetryAt.Unix() != freeAt || !strings.Contains(resp.Problem.Detail, "slot") {
 		t.Errorf("restore = %d %s, want 409 about slots with ready time %d", resp.Code, resp.Body, freeAt)
 	}
 	env.ClusterTime = freeAt

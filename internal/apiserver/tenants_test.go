@@ -16,7 +16,7 @@ func TestTenantDomainQuota(t *testing.T) {
 		env.Helper()
 		return env.DoAs(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer%d.example","mode":"cname"}`, n))
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme?reason=a+test", `{"max_domains":1}`)); tenant.MaxDomains != 1 || tenant.Domains != 0 {
+	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme?reason=a+test", `{"max_domains":1}`)); tenant.MaxDomains != 1 || tenant.NumDomains != 0 {
 		t.Errorf("tenant = %+v, want MaxDomains 1 and no domains", tenant)
 	}
 	if resp := add("tenant:acme", 1); resp.Code != http.StatusCreated {
@@ -36,14 +36,14 @@ func TestTenantDomainQuota(t *testing.T) {
 	}
 	out := servertest.Decode[api.ImportResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
 		`{"items":[{"line":1,"tenant":"acme","domain":"send.customer3.example","mode":"cname"}]}`))
-	if out.Added != 1 {
+	if out.NumAdded != 1 {
 		t.Errorf("import beyond the quota = %+v, want 1 added", out)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_domains":4}`)
 	if resp := add("tenant:acme", 4); resp.Code != http.StatusCreated {
 		t.Errorf("add domain after raising the quota = %d %s, want 201", resp.Code, resp.Body)
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.Domains != 4 || tenant.MaxDomains != 4 {
+	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.NumDomains != 4 || tenant.MaxDomains != 4 {
 		t.Errorf("tenant = %+v, want 4 of 4 domains", tenant)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{}`)); tenant.MaxDomains != 4 {
@@ -62,7 +62,7 @@ func TestTenantByteQuota(t *testing.T) {
 	id := env.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID
 	www := "/v1/domains/" + id + "/records/www/TXT"
 	text := `{"ttl":300,"values":["` + strings.Repeat("x", 9000) + `"]}`
-	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":1000}`)); tenant.MaxBytes != 1000 || tenant.Bytes != 0 || tenant.MaxDomains != 1100 {
+	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":1000}`)); tenant.MaxMemoryBytes != 1000 || tenant.MemoryBytes != 0 || tenant.MaxDomains != 1100 {
 		t.Errorf("tenant = %+v, want MaxBytes 1000, Bytes 0 and MaxDomains 1100", tenant)
 	}
 	resp := env.DoAs("tenant:acme", "PUT", www, text)
@@ -72,10 +72,10 @@ func TestTenantByteQuota(t *testing.T) {
 	if resp := env.DoAs("admin", "PUT", www, text); resp.Code != http.StatusOK {
 		t.Errorf("PUT beyond the quota as admin = %d %s, want 200", resp.Code, resp.Body)
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.Bytes < 9000 || tenant.MaxBytes != 1000 {
+	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.MemoryBytes < 9000 || tenant.MaxMemoryBytes != 1000 {
 		t.Errorf("tenant = %+v, want at least 9000 bytes used and MaxBytes 1000", tenant)
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":0}`)); tenant.MaxBytes != 1845493 {
+	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":0}`)); tenant.MaxMemoryBytes != 1845493 {
 		t.Errorf("tenant after resetting max_bytes = %+v, want the default of 1845493", tenant)
 	}
 	if resp := env.DoAs("tenant:acme", "PUT", www, strings.Replace(text, "x", "y", 1)); resp.Code != http.StatusOK {
@@ -94,8 +94,8 @@ func TestSetupPageShowsCurrentTenantName(t *testing.T) {
 		if name != "" {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/7731", fmt.Sprintf(`{"name":%q}`, name))
 		}
-		if setup := servertest.Decode[api.Setup](env, env.RequestSetup(link)); setup.Account != name {
-			t.Errorf("account name on the setup page = %q, want %q", setup.Account, name)
+		if setup := servertest.Decode[api.Setup](env, env.RequestSetup(link)); setup.TenantName != name {
+			t.Errorf("account name on the setup page = %q, want %q", setup.TenantName, name)
 		}
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/7731", `{"name":""}`)

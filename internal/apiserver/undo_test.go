@@ -14,7 +14,7 @@ import (
 // lastUndo returns the undo request in the events of the last change, or nil if they have none.
 func (env *testEnv) lastUndo() *api.UndoRequest {
 	for e := range env.State().AuditLog().EventsBefore(1<<62, "") {
-		if event := api.Event(*e); e.Index == env.State().Index() && event.Undo() != nil {
+		if event := api.Event(*e); e.RaftIndex == env.State().Index() && event.Undo() != nil {
 			return event.Undo()
 		}
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 func main() {
-	c, err := api.NewClient(api.Config{Nodes: []string{"https://192.0.2.11:8301"}, Token: "authd_x"})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://192.0.2.11:8301"}, Token: "authd_x"})
 	if err != nil {
 		panic(err)
 	}

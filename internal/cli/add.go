@@ -38,14 +38,14 @@ Examples:
 }
 
 func (c *domainAddCmd) Run(s *session) error {
-	body := api.NewDomain{Tenant: c.Tenant, From: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARC: c.DMARC, OverrideSuffixCheck: c.Override}
+	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARCPolicy: c.DMARC, OverrideSuffixCheck: c.Override}
 	if c.Override { // use the name as given, without deriving a subdomain
-		body.From = ""
+		body.FromAddress = ""
 		body.Domain = c.Domain
 		body.Mode = api.ModeDelegated
 	}
 	if len(c.Selector) > 0 || c.Bounce != "" || c.Click != "" {
-		body.Names = &api.CNAMELabels{DKIM: c.Selector, Bounce: c.Bounce, Tracking: c.Click}
+		body.CNAMELabels = &api.CNAMELabels{DKIM: c.Selector, Bounce: c.Bounce, Tracking: c.Click}
 	}
 	added, err := s.api.AddDomain(s.Ctx, body)
 	if err != nil {

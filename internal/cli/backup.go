@@ -79,7 +79,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 
 type backupRestoreCmd struct {
 	clientFlags
-	node.IdentityFlag
+	node.AgeIdentityFlag
 	File        string `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
 	WithoutKeys bool   `help:"Restore only DNS data, if the key-encryption key is lost. Signers receive no keys."`
 	Unsealed    bool   `help:"Restore a backup even if its cluster seal is missing or invalid."`

@@ -75,13 +75,13 @@ func (c *checkDomainCmd) runVerifyRecords(s *session) error {
 		return err
 	}
 	if err := s.printTableOrJSON(result, func(w io.Writer) {
-		fmt.Fprintf(w, "%s\nasked %s\n", result.Detail, strings.Join(result.Servers, " "))
+		fmt.Fprintf(w, "%s\nasked %s\n", result.Detail, strings.Join(result.RespondingServers, " "))
 		warnIfRepliesUndeliverable(w, &result.Domain)
 		printRecordStatus(w, &result.Domain)
 	}); err != nil {
 		return err
 	}
-	if !result.Complete {
+	if !result.AllRecordsFound {
 		return fmt.Errorf("not all records of %s are in the customer's DNS", result.Domain.Domain)
 	}
 	return nil

@@ -33,7 +33,7 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 		}
 		address, tenant = d.Domain, d.Tenant
 	}
-	explanation, err := s.api.Explain(s.Ctx, address, tenant, keys)
+	explanation, err := s.api.ExplainMail(s.Ctx, address, tenant, keys)
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
 		return fmt.Errorf("%w\n  This needs no node: authd check --outside %s", err, address)
 	}
@@ -53,8 +53,8 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 	if explanation.Problem != nil && explanation.Problem.Code == api.DiagnosisNotMigrated {
 		return errorIfKeyCompromised(&explanation)
 	}
-	if !s.outputJSON && explanation.ID != "" {
-		if err := s.printMissingRecords(explanation.ID, explanation.Problem); err != nil {
+	if !s.outputJSON && explanation.DomainID != "" {
+		if err := s.printMissingRecords(explanation.DomainID, explanation.Problem); err != nil {
 			return err
 		}
 	}
@@ -63,23 +63,23 @@ func (c *checkDomainCmd) diagnoseMailPath(s *session) error {
 	}
 	switch {
 	case explanation.Problem.Code == dkimdiag.CodeMessageChanged, explanation.Problem.Code == dkimdiag.CodeSignatureInvalid:
-		return errors.New("receivers cannot verify this message from " + explanation.From)
+		return errors.New("receivers cannot verify this message from " + explanation.FromDomain)
 	case explanation.State == api.MailUnknown:
-		return errors.New("nobody knows whether mail from " + explanation.From + " works")
+		return errors.New("nobody knows whether mail from " + explanation.FromDomain + " works")
 	case explanation.State == api.MailWaiting:
-		return errors.New("mail from " + explanation.From + " is not ready yet")
+		return errors.New("mail from " + explanation.FromDomain + " is not ready yet")
 	}
-	return errors.New("mail from " + explanation.From + " fails")
+	return errors.New("mail from " + explanation.FromDomain + " fails")
 }
 
 // verifyMessageSignature reports whether the DKIM signature of message is valid, and adds the
 // outcome to explanation. It verifies locally, using the key records in explanation, so the message
 // is never sent to the server.
-func verifyMessageSignature(message *dkimdiag.Message, explanation *api.Explanation) bool {
+func verifyMessageSignature(message *dkimdiag.Message, explanation *api.MailExplanation) bool {
 	if explanation.Problem != nil && explanation.State != api.MailUnknown {
 		return false
 	}
-	valid, text, diagnosis := message.Check(explanation.KeyRecords)
+	valid, text, diagnosis := message.Check(explanation.KeyTXTByName)
 	if diagnosis != nil {
 		explanation.State = api.MailFailed
 		explanation.Problem = diagnosis
@@ -106,38 +106,38 @@ func (s *session) printMissingRecords(id string, diagnosis *api.Diagnosis) error
 
 // printExplanation prints the steps of a mail check and its conclusion. If a message was checked,
 // verified reports whether its signature is valid.
-func printExplanation(w io.Writer, explanation *api.Explanation, verified bool) {
+func printExplanation(w io.Writer, explanation *api.MailExplanation, verified bool) {
 	p := explanation.Problem
 	for _, step := range explanation.Steps {
 		printCheckStep(w, step.OK || p != nil && p.Code == api.DiagnosisNotMigrated, step.Message)
 	}
 	if p == nil && explanation.VerificationDisabled {
-		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify it: authd does not check the customer's DNS.\n", explanation.From)
+		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify it: authd does not check the customer's DNS.\n", explanation.FromDomain)
 		return
 	}
 	if p == nil && !verified {
-		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify this message.\n", explanation.From)
+		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify this message.\n", explanation.FromDomain)
 		return
 	}
 	if p == nil {
-		fmt.Fprintf(w, "\nMail from %s can be signed, and receivers can verify it.\n", explanation.From)
+		fmt.Fprintf(w, "\nMail from %s can be signed, and receivers can verify it.\n", explanation.FromDomain)
 		return
 	}
 	fmt.Fprintf(w, "\n%s\n", formatRemedy(p))
-	if p.Until != nil {
-		fmt.Fprintf(w, "This clears up on %s.\n", formatTime(p.Until))
+	if p.ExpectedEndAt != nil {
+		fmt.Fprintf(w, "This clears up on %s.\n", formatTime(p.ExpectedEndAt))
 	}
 }
 
 // printCompromise prints the warning that compromised keys of a domain still verify.
-func printCompromise(w io.Writer, c *api.Compromise) {
+func printCompromise(w io.Writer, c *api.CompromiseWarning) {
 	printCheckStep(w, false, c.Message)
 	fmt.Fprintln(w, formatRemedy(&c.Diagnosis))
 }
 
 // errorIfKeyCompromised returns an error if a compromised key of the checked address still
 // verifies.
-func errorIfKeyCompromised(explanation *api.Explanation) error {
+func errorIfKeyCompromised(explanation *api.MailExplanation) error {
 	if len(explanation.Compromised) == 0 {
 		return nil
 	}

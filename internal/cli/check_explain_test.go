@@ -26,7 +26,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	)
 	key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 	record := "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(key.Public().(ed25519.PublicKey))
-	explanation := api.Explanation{From: "customer.example", Domain: "customer.example", State: api.MailReady}
+	explanation := api.MailExplanation{FromDomain: "customer.example", SigningDomain: "customer.example", State: api.MailReady}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/v1/explain/orders@customer.example" || r.URL.Query().Get("keys") == "" {
 			t.Errorf("request URL = %s, want /v1/explain/orders@customer.example with a keys parameter", r.URL)
@@ -80,9 +80,9 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 			}); err != nil {
 				t.Fatal(err)
 			}
-			explanation.KeyRecords = map[string]string{}
+			explanation.KeyTXTByName = map[string]string{}
 			if tt.record != "" {
-				explanation.KeyRecords["s1._domainkey.customer.example"] = tt.record
+				explanation.KeyTXTByName["s1._domainkey.customer.example"] = tt.record
 			}
 			code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(tt.change(signed.String())), Stdout: &out, Stderr: &out},
 				[]string{"check", "-", "--addr", server.URL})

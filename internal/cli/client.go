@@ -44,13 +44,13 @@ func (f *clientFlags) AfterApply(env *cmdenv.Env, parsed *kong.Context) error {
 type session struct {
 	*cmdenv.Env
 	api        *api.Client
-	config     api.Config // configuration of the API client
-	addr       string     // value of --addr
+	config     api.ClientConfig // configuration of the API client
+	addr       string           // value of --addr
 	outputJSON bool
 }
 
 func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
-	config := api.Config{Nodes: strings.Split(f.Addr, ","), WaitForPropagation: f.Wait, UserAgent: "authd-cli"}
+	config := api.ClientConfig{NodeAddresses: strings.Split(f.Addr, ","), WaitForPropagation: f.Wait, UserAgent: "authd-cli"}
 	// The local socket needs no token. Ignore the one in the environment, because the user may be
 	// using the socket to replace a token that no longer works.
 	if !strings.HasPrefix(f.Addr, "unix:") || f.TokenFile != "" {
@@ -61,7 +61,7 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 	}
 	if f.CA != "" {
 		var err error
-		if config.CA, err = os.ReadFile(f.CA); err != nil {
+		if config.RootCAsPEM, err = os.ReadFile(f.CA); err != nil {
 			return nil, fmt.Errorf("reading --ca: %w", err)
 		}
 	}
@@ -95,11 +95,11 @@ func formatError(err error) string {
 	} else if p.Field != "" {
 		fmt.Fprintf(&b, "\n  field: %s", p.Field)
 	}
-	if len(p.Conflicts) > 0 && p.Code != api.CodeAmbiguous { // the detail of CodeAmbiguous already lists them
-		fmt.Fprintf(&b, "\n  domains in the way: %s", strings.Join(p.Conflicts, " "))
+	if len(p.ConflictingDomainIDs) > 0 && p.Code != api.CodeAmbiguousDomain { // the detail of that code already lists them
+		fmt.Fprintf(&b, "\n  domains in the way: %s", strings.Join(p.ConflictingDomainIDs, " "))
 	}
-	if p.ReadyAt != nil {
-		fmt.Fprintf(&b, "\n  possible from: %s", formatTime(p.ReadyAt))
+	if p.RetryAt != nil {
+		fmt.Fprintf(&b, "\n  possible from: %s", formatTime(p.RetryAt))
 	}
 	// Keep any context that wraps the API error, such as a file name.
 	return strings.Replace(err.Error(), p.Error(), b.String(), 1)

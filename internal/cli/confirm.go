@@ -17,9 +17,9 @@ const minDomainsToConfirm = 10
 // newConfirmOptions returns client options that make every command prompt before a change that
 // affects many domains, unless skipPrompt is set.
 func (s *session) newConfirmOptions(skipPrompt bool) *api.ConfirmOptions {
-	opts := &api.ConfirmOptions{Threshold: minDomainsToConfirm, Confirm: s.confirmChange, Warn: func(text string) { fmt.Fprintf(s.Stderr, "warning: %s\n", text) }}
+	opts := &api.ConfirmOptions{DomainThreshold: minDomainsToConfirm, Confirm: s.confirmChange, Warn: func(text string) { fmt.Fprintf(s.Stderr, "warning: %s\n", text) }}
 	if skipPrompt {
-		opts.Threshold = math.MaxInt32
+		opts.DomainThreshold = math.MaxInt32
 	}
 	return opts
 }

@@ -44,22 +44,22 @@ func (domainCmd) Help() string {
 // printDomain prints the details of a domain, including the records that the customer must add. The
 // preflight argument describes the existing records that they would break, and is nil if that is
 // unknown.
-func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
+func printDomain(w io.Writer, d *api.Domain, preflight *api.DNSPreflight) {
 	fmt.Fprintf(w, "%s: %s, %s, tenant %s, pool %s\n", d.Domain, d.Mode, d.State, d.Tenant, d.Pool)
 	fmt.Fprintf(w, "id %s\n", d.ID)
 	if len(d.Labels) > 0 {
 		fmt.Fprintf(w, "labels %s\n", formatLabels(d.Labels))
 	}
-	if d.SigningScope != d.Domain {
-		fmt.Fprintf(w, "signs for %s too\n", d.SigningScope)
+	if d.HighestFromDomain != d.Domain {
+		fmt.Fprintf(w, "signs for %s too\n", d.HighestFromDomain)
 	}
 	if d.RequiresExactFrom {
 		fmt.Fprintf(w, "The customer can write From: %s, and not From: %s: the mail vendor of pool %s refuses that. For %s itself:\n    authd add %s --tenant %s --mode cname --pool %s\n",
 			d.Domain, d.RegisteredDomain, d.Pool, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, d.Pool)
 	}
 	warnIfRepliesUndeliverable(w, d)
-	if d.DMARC != "" {
-		fmt.Fprintf(w, "DMARC policy %q\n", d.DMARC)
+	if d.DMARCPolicy != "" {
+		fmt.Fprintf(w, "DMARC policy %q\n", d.DMARCPolicy)
 	}
 	if text := describeDomainState(d); text != "" {
 		fmt.Fprintln(w, text)
@@ -69,7 +69,7 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
 		printCompromise(w, d.Mail.Compromised)
 	}
 	for _, v := range d.Vendors {
-		fmt.Fprintf(w, "%s at mail vendor %s since %s", v.State, v.Name, formatTime(&v.Since))
+		fmt.Fprintf(w, "%s at mail vendor %s since %s", v.State, v.Name, formatTime(&v.StateSince))
 		if v.Reason != "" {
 			fmt.Fprintf(w, ": %s", v.Reason)
 		}
@@ -98,15 +98,15 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
 		printDMARCResults(w, d)
 	}
 	printResolverCacheDelay(w, d)
-	if d.KeysExpectedAt != nil {
-		fmt.Fprintf(w, "\nThe first key is expected at %s.\n", d.KeysExpectedAt.Format(time.RFC3339))
+	if d.FirstKeyExpectedAt != nil {
+		fmt.Fprintf(w, "\nThe first key is expected at %s.\n", d.FirstKeyExpectedAt.Format(time.RFC3339))
 	}
 	printIfKeyAwaitsRecord(w, d)
 }
 
 // warnIfRepliesUndeliverable prints a warning if no mail host accepts replies to the domain's mail.
 func warnIfRepliesUndeliverable(w io.Writer, d *api.Domain) {
-	if d.NoReplyHost {
+	if d.LacksReplyHost {
 		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --replies HOST\n", d.Domain, d.Pool)
 	}
 }
@@ -124,8 +124,8 @@ func formatRecordValue(r *api.Record) string {
 // printResolverCacheDelay prints the time until which resolver caches may hide the domain's new
 // records, if there is one.
 func printResolverCacheDelay(w io.Writer, d *api.Domain) {
-	if d.VisibleAt != nil {
-		fmt.Fprintf(w, "\nThe records exist, but caches may not show them until %s. Until then, no key signs.\n", d.VisibleAt.Format(time.RFC3339))
+	if d.RecordsVisibleAt != nil {
+		fmt.Fprintf(w, "\nThe records exist, but caches may not show them until %s. Until then, no key signs.\n", d.RecordsVisibleAt.Format(time.RFC3339))
 	}
 }
 
@@ -133,8 +133,8 @@ func printResolverCacheDelay(w io.Writer, d *api.Domain) {
 // requires no action.
 func describeDomainState(d *api.Domain) string {
 	next := ""
-	if d.DNSCheck != nil && d.DNSCheck.NextAt != nil {
-		next = fmt.Sprintf(" authd checks again at %s.", d.DNSCheck.NextAt.Format(time.RFC3339))
+	if d.DNSCheck != nil && d.DNSCheck.NextCheckAt != nil {
+		next = fmt.Sprintf(" authd checks again at %s.", d.DNSCheck.NextCheckAt.Format(time.RFC3339))
 	}
 	switch d.State {
 	case api.DomainPending:
@@ -148,7 +148,7 @@ func describeDomainState(d *api.Domain) string {
 			return "degraded: the customer's name servers do not answer." + next
 		}
 		return "degraded: " + d.FailureSummary() + " So receivers cannot check the mail. After three days, it is no longer signed." + next
-	case api.DomainLost:
+	case api.DomainRecordsLost:
 		return "lost: " + d.FailureSummary() + " So mail is no longer signed. It is signed again when the records are back." + next
 	case api.DomainDeleting:
 		if d.DeleteAt != nil {
@@ -181,7 +181,7 @@ func printRecordAdvice(w io.Writer, d *api.Domain) {
 		prevLine, first = line, false
 		fmt.Fprint(w, line)
 	}
-	for _, n := range d.Notes {
+	for _, n := range d.DNSWarnings {
 		fmt.Fprintf(w, "note: %s\n", n)
 	}
 }
@@ -194,8 +194,8 @@ func relativeHostNames(records []api.Record) (zoneName string, hosts []string) {
 		// Take the zone from the last record. The key records come first, and may be in a zone that
 		// is delegated to a third party.
 		zoneName = cmp.Or(zoneName, r.Zone)
-		if r.Zone == zoneName && !slices.Contains(hosts, r.Host) {
-			hosts = append(hosts, r.Host)
+		if r.Zone == zoneName && !slices.Contains(hosts, r.RelativeName) {
+			hosts = append(hosts, r.RelativeName)
 		}
 	}
 	slices.Reverse(hosts)
@@ -231,7 +231,7 @@ func (domainSetCmd) Help() string {
 }
 
 func (c *domainSetCmd) Run(s *session) error {
-	body := api.DomainPatch{Pool: c.Pool, DMARC: c.DMARC, SigningScope: c.SignsUpTo}
+	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARC, HighestFromDomain: c.SignsUpTo}
 	if c.Label != nil || c.NoLabels {
 		labels := map[string]string{}
 		maps.Copy(labels, c.Label)
@@ -256,7 +256,7 @@ func (c *domainSetCmd) Run(s *session) error {
 			if d.Mail != nil && d.Mail.Compromised != nil {
 				printCompromise(w, d.Mail.Compromised)
 			}
-			printRemovedRecords(w, d.RemovedRecords)
+			printRemovedRecords(w, d.RecordsRemovedByTransfer)
 		})
 	case body == (api.DomainPatch{}):
 		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc, --mode, --signs-up-to, --tenant or --end-links")

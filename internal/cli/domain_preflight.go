@@ -12,7 +12,7 @@ import (
 
 // printDelegationConflicts prints which existing records would stop working if name were delegated.
 // If preflight is nil, it prints a general warning.
-func printDelegationConflicts(w io.Writer, name string, preflight *api.Preflight) {
+func printDelegationConflicts(w io.Writer, name string, preflight *api.DNSPreflight) {
 	switch {
 	case preflight == nil:
 		fmt.Fprintf(w, "\nWith these records, all other names below %s stop working. To see whether there are any: authd check %s --new delegated\n", name, name)
@@ -21,24 +21,24 @@ func printDelegationConflicts(w io.Writer, name string, preflight *api.Preflight
 	default:
 		fmt.Fprintln(w)
 		for i, note := range preflight.Notes {
-			if strings.HasPrefix(preflight.NotesData[i].Code, "before-") {
+			if strings.HasPrefix(preflight.NotesData[i].MessageCode, "before-") {
 				fmt.Fprintf(w, "Before the customer adds them: %s\n", note)
 			}
 		}
 	}
 }
 
-func printPreflight(w io.Writer, p *api.Preflight) {
+func printPreflight(w io.Writer, p *api.DNSPreflight) {
 	provider := ""
-	if p.Provider != "" {
-		provider = " (" + p.Provider + ")"
+	if p.DNSProvider != "" {
+		provider = " (" + p.DNSProvider + ")"
 	}
 	fmt.Fprintf(w, "The customer adds records to the zone %s, at %s%s.\n", p.Zone, strings.Join(p.NameServers, " "), provider)
 	for _, e := range p.ConflictingRecords {
 		fmt.Fprintf(w, "%s has %s\n", e.Name, strings.Join(e.Records, "; "))
 	}
-	if len(p.Wildcard) > 0 {
-		fmt.Fprintf(w, "*._domainkey.%s has %s\n", p.Domain, strings.Join(p.Wildcard, "; "))
+	if len(p.DKIMWildcardRecords) > 0 {
+		fmt.Fprintf(w, "*._domainkey.%s has %s\n", p.Domain, strings.Join(p.DKIMWildcardRecords, "; "))
 		fmt.Fprintln(w, "That record can stay, unless the domain's pool asks for the wildcard, as Postmark pools do.")
 	} else if p.IsConflictFree() {
 		fmt.Fprintln(w, "Nothing is in the way.")
@@ -57,7 +57,7 @@ func (s *session) showDomain(d *api.Domain) error {
 
 // preflightDelegation looks up the existing records at and below a domain whose delegation is
 // pending. It returns nil for other domains, for JSON output, and if the lookup fails.
-func (s *session) preflightDelegation(d *api.Domain) *api.Preflight {
+func (s *session) preflightDelegation(d *api.Domain) *api.DNSPreflight {
 	if s.outputJSON || d.Mode != api.ModeDelegated || d.State != api.DomainPending {
 		return nil
 	}

@@ -59,7 +59,7 @@ func (c *domainRemoveCmd) Run(s *session) error {
 }
 
 func (c *domainRemoveCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {
-	var options []api.Option
+	var options []api.RequestOption
 	if confirmCount > 0 {
 		options = append(options, api.WithConfirmCount(confirmCount))
 	}
@@ -88,7 +88,7 @@ func (c *domainRemoveCmd) removeMany(s *session) error {
 	}
 	tenants, toRemove := map[string]bool{}, list[:0]
 	for _, d := range list {
-		if d.DeletionScheduledAt == nil || c.Now {
+		if d.DeletionRequestedAt == nil || c.Now {
 			tenants[d.Tenant] = true
 			toRemove = append(toRemove, d)
 		}
@@ -195,7 +195,7 @@ func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err er
 	}
 	deleting, err := collectAll(s.api.Domains(s.Ctx, filter))
 	for _, d := range deleting {
-		inWindow := c.Within == nil || d.DeletionScheduledAt != nil && time.Since(*d.DeletionScheduledAt) <= *c.Within
+		inWindow := c.Within == nil || d.DeletionRequestedAt != nil && time.Since(*d.DeletionRequestedAt) <= *c.Within
 		if inWindow && (c.By == nil || d.RemovedBy == *c.By) {
 			ids = append(ids, d.ID)
 		}

@@ -11,7 +11,7 @@ import (
 func TestPrintDomainExplainsState(t *testing.T) {
 	next := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
 	deleteAt := next.Add(24 * time.Hour)
-	check := &api.DNSCheck{NextAt: &next}
+	check := &api.DNSCheck{NextCheckAt: &next}
 	for _, tt := range []struct {
 		domain api.Domain
 		want   []string
@@ -20,13 +20,13 @@ func TestPrintDomainExplainsState(t *testing.T) {
 		{api.Domain{State: api.DomainPending, DNSCheck: check}, []string{"has not added the records yet. authd checks again at 2027-01-02", "authd check"}},
 		{api.Domain{State: api.DomainDegraded, DNSCheck: check}, []string{"missing in DNS", "checks again"}},
 		{api.Domain{State: api.DomainDegraded, Unresolvable: true}, []string{"name servers do not answer"}},
-		{api.Domain{State: api.DomainLost}, []string{"no longer signed"}},
-		{api.Domain{State: api.DomainVerified, Vendors: []api.DomainVendor{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: "no such account"}, Since: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
+		{api.Domain{State: api.DomainRecordsLost}, []string{"no longer signed"}},
+		{api.Domain{State: api.DomainVerified, Vendors: []api.DomainVendorStatus{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: "no such account"}, StateSince: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
 		{api.Domain{State: api.DomainDeleting, DeleteAt: &deleteAt}, []string{"restored until 2027-01-03"}},
 		{api.Domain{State: api.DomainVerified, Records: []api.Record{
 			{Name: "a1._domainkey.customer.example", Status: api.RecordMissing, Advice: "Add a CNAME record."},
 			{Name: "a2._domainkey.customer.example", Status: api.RecordFound},
-		}, Notes: []string{"no DMARC"}}, []string{"a1._domainkey.customer.example: missing: Add a CNAME record.", "note: no DMARC"}},
+		}, DNSWarnings: []string{"no DMARC"}}, []string{"a1._domainkey.customer.example: missing: Add a CNAME record.", "note: no DMARC"}},
 	} {
 		tt.domain.Domain = "customer.example"
 		var b strings.Builder
@@ -45,10 +45,10 @@ func TestPrintDomainExplainsState(t *testing.T) {
 func TestPrintDomainMentionsPastedKeyRecord(t *testing.T) {
 	due := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
 	d := api.Domain{Domain: "customer.example", ID: "abc", Mode: api.ModeCNAME, State: api.DomainVerified, Records: []api.Record{
-		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: api.RecordFound, QuotedTXTValue: `"v=DKIM1; p=" "AAAA"`},
+		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: api.RecordFound, QuotedAlternativeTXTValue: `"v=DKIM1; p=" "AAAA"`},
 		{Name: "a2._domainkey.customer.example", Type: "CNAME", Status: api.RecordMissing},
 		{Name: "a-bounce.customer.example", Type: "TXT", Purpose: api.PurposeSPF, Value: `"v=spf1 include:x.test ~all"`},
-	}, NeedsRecord: &api.NeededRecord{Records: []string{"a2._domainkey.customer.example"}, DueAt: &due}}
+	}, RecordNeededForNextKey: &api.NeededRecord{CandidateNames: []string{"a2._domainkey.customer.example"}, RotationDueAt: &due}}
 	var out strings.Builder
 	printDomain(&out, &d, nil)
 	if text := out.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. It is to sign at 2027-01-02") ||

@@ -31,11 +31,11 @@ func TestDescribeEvent(t *testing.T) {
 
 // A domain that uses both algorithms has two active keys.
 func TestEmergencyResultUsesPluralForTwoKeys(t *testing.T) {
-	for want, e := range map[string]api.EmergencyResult{
-		"Switched: new signs now; old is revoked.":                                                  {Active: []string{"new"}, Old: []string{"old"}, OldKeyAction: api.OldKeyRevoke},
-		"Switched: new and new-ed sign now; old and old-ed are revoked.":                            {Active: []string{"new", "new-ed"}, Old: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRevoke},
-		"Switched: new and new-ed sign now; old and old-ed retire.":                                 {Active: []string{"new", "new-ed"}, Old: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRetire},
-		"Not switched yet: old and old-ed sign until then, because caches may not know the others.": {Active: []string{"old", "old-ed"}, WaitsFor: "caches may not know the others"},
+	for want, e := range map[string]api.EmergencyRotationResult{
+		"Switched: new signs now; old is revoked.":                                                  {ActiveSelectors: []string{"new"}, ReplacedSelectors: []string{"old"}, OldKeyAction: api.OldKeyRevokeOnActivation},
+		"Switched: new and new-ed sign now; old and old-ed are revoked.":                            {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRevokeOnActivation},
+		"Switched: new and new-ed sign now; old and old-ed retire.":                                 {ActiveSelectors: []string{"new", "new-ed"}, ReplacedSelectors: []string{"old", "old-ed"}, OldKeyAction: api.OldKeyRetire},
+		"Not switched yet: old and old-ed sign until then, because caches may not know the others.": {ActiveSelectors: []string{"old", "old-ed"}, WaitsFor: "caches may not know the others"},
 	} {
 		var out strings.Builder
 		printEmergencyRotationResult(&out, &e)

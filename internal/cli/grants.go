@@ -9,30 +9,30 @@ import (
 )
 
 // printGrants prints a table of grants under a heading, or nothing if there are none.
-func printGrants(w io.Writer, heading string, grants []api.Grant) {
+func printGrants(w io.Writer, heading string, grants []api.SendAsGrant) {
 	if len(grants) == 0 {
 		return
 	}
 	fmt.Fprintf(w, "\n%s\n\n", heading)
 	writeRow(w, "GRANT", "NAME", "TYPE", "USABLE BY")
 	for _, g := range grants {
-		writeRow(w, g.Kind, g.Name, g.Type, g.DescribeHolder())
+		writeRow(w, g.Kind, g.RecordName, g.RecordType, g.DescribeHolder())
 	}
 }
 
 // printGrantsSurvivingRotation prints the grants that an emergency rotation of a domain does not
 // revoke.
 func (s *session) printGrantsSurvivingRotation(domain string) error {
-	grants, err := s.api.Grants(s.Ctx, domain)
+	grants, err := s.api.SendAsGrants(s.Ctx, domain)
 	if err != nil {
 		return fmt.Errorf("the rotation has started, but listing the domain's other grants failed: %w", err)
 	}
-	grants = slices.DeleteFunc(grants, func(g api.Grant) bool {
-		return g.Kind == api.GrantSPF || g.Kind == api.GrantKey && !g.Imported
+	grants = slices.DeleteFunc(grants, func(g api.SendAsGrant) bool {
+		return g.Kind == api.GrantKindSPF || g.Kind == api.GrantKindKey && !g.Imported
 	})
 	for i, g := range grants {
 		if g.Selector != "" {
-			grants[i].Type += " (" + string(g.Stage) + " " + g.Selector + ")"
+			grants[i].RecordType += " (" + string(g.KeyStage) + " " + g.Selector + ")"
 		}
 	}
 	return s.printTableOrJSON(nil, func(w io.Writer) {

@@ -122,7 +122,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	if c.DryRun {
 		return c.printTotals(s, importTotals{NumAdded: len(checked.AddedIndexes), NumAlreadyExisting: checked.NumExisting(), NumBadLines: len(bad), DryRun: true, RequiredRecordChanges: checked.Changes, DomainCountBySharedTarget: checked.SharedTargets, DifferingDomains: checked.Differences})
 	}
-	if n := len(checked.Differences); c.Update && n >= s.config.ConfirmOptions.Threshold {
+	if n := len(checked.Differences); c.Update && n >= s.config.ConfirmOptions.DomainThreshold {
 		if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this changes %d fields of domains that are there already", n)); err != nil {
 			return err
 		}
@@ -218,7 +218,7 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 		fmt.Fprintln(w)
 		writeRow(w, "LINE", "NAME", "TYPE", "POINTS TO", "MUST POINT TO")
 		for _, r := range t.RequiredRecordChanges {
-			writeRow(w, r.Line, r.Name, r.Type, r.OldValue, r.Value)
+			writeRow(w, r.Line, r.Name, r.Type, r.OldValue, r.NewValue)
 		}
 	})
 }

@@ -44,7 +44,7 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) erro
 	var questions []zone.Question
 	var questionRows []*api.ImportItem
 	for i := range rows {
-		list, err := questionsForCNAMETargets(rows[i].Targets)
+		list, err := questionsForCNAMETargets(rows[i].CNAMETargets)
 		if err != nil {
 			return fmt.Errorf("line %d: %w", rows[i].Line, err)
 		}
@@ -102,7 +102,7 @@ func truncateMiddle(text string) string {
 
 // questionsForCNAMETargets returns the DNS questions that mail receivers and link clicks generate
 // for the CNAME targets in t.
-func questionsForCNAMETargets(t *api.NewTargets) (list []zone.Question, err error) {
+func questionsForCNAMETargets(t *api.CNAMETargets) (list []zone.Question, err error) {
 	if t == nil {
 		return nil, nil
 	}
@@ -119,7 +119,7 @@ func questionsForCNAMETargets(t *api.NewTargets) (list []zone.Question, err erro
 			list = append(list, zone.Question{Name: n, Type: qtype})
 		}
 	}
-	for _, key := range t.Keys {
+	for _, key := range t.DKIM {
 		add(key, zone.TypeTXT)
 	}
 	add(t.Bounce, zone.TypeMX, zone.TypeTXT)

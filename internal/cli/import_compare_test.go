@@ -49,14 +49,14 @@ func TestParseNameServerAddresses(t *testing.T) {
 }
 
 func TestTargetQuestions(t *testing.T) {
-	list, err := questionsForCNAMETargets(&api.NewTargets{Keys: []string{"s1.old.test", "s2.old.test"}, Bounce: "b.old.test", Tracking: "c.old.test"})
+	list, err := questionsForCNAMETargets(&api.CNAMETargets{DKIM: []string{"s1.old.test", "s2.old.test"}, Bounce: "b.old.test", Tracking: "c.old.test"})
 	if err != nil || len(list) != 6 {
 		t.Errorf("questionsForCNAMETargets(2 keys, bounce, click) = %v, %v, want 6 questions", list, err)
 	}
 	if list, err := questionsForCNAMETargets(nil); list != nil || err != nil {
 		t.Errorf("questionsForCNAMETargets(nil) = %v, %v, want nil, nil", list, err)
 	}
-	if _, err := questionsForCNAMETargets(&api.NewTargets{Keys: []string{"s1..old.test"}}); err == nil {
+	if _, err := questionsForCNAMETargets(&api.CNAMETargets{DKIM: []string{"s1..old.test"}}); err == nil {
 		t.Error("questionsForCNAMETargets with an invalid name succeeded, want an error")
 	}
 }

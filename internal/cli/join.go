@@ -70,7 +70,7 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) error {
 	} else if err != nil {
 		return fmt.Errorf("%s has its files, and does not run: %w", joined.ID, err)
 	}
-	client, err := api.NewClient(api.Config{Nodes: []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}, UserAgent: "authd-cli"})
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}, UserAgent: "authd-cli"})
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func addJoinHint(err error) error {
 // finishJoin waits until the new node is serving, moves a name server to it and starts its milter.
 // It then prints how many node failures the cluster tolerates.
 func (c *joinClusterCmd) finishJoin(s *session, joined *node.JoinedNode) error {
-	cluster, err := c.waitForCluster(s, joined.ID, joinTimeout, func(_ *api.Cluster, self api.Member) bool { return self.Healthy && self.Serving && !self.Joining })
+	cluster, err := c.waitForCluster(s, joined.ID, joinTimeout, func(_ *api.Cluster, self api.Member) bool { return self.Healthy && self.ServesDNS && !self.Joining })
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func printParentZoneDifferences(s *session) (hasDifferences bool) {
 		c, _ := s.api.CheckZoneParent(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
-			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.Parent, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
+			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.ParentZone, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 			hasDifferences = true
 		}
 	}
@@ -150,7 +150,7 @@ func spellNumber(n int) string {
 // describeWhenNodeVotes returns a sentence that explains when a new node becomes a voter, or "" if
 // it need not wait. Nodes are promoted in pairs.
 func describeWhenNodeVotes(cluster *api.Cluster) string {
-	if lost := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.Voter && !n.Healthy }); lost >= 0 {
+	if lost := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.IsVoter && !n.Healthy }); lost >= 0 {
 		return fmt.Sprintf(" It takes over the vote of %s, which does not answer.", cluster.Nodes[lost].ID)
 	}
 	if len(cluster.Nodes)%2 == 1 {
@@ -165,7 +165,7 @@ func describeWhenNodeVotes(cluster *api.Cluster) string {
 
 func countVoters(cluster *api.Cluster) (count int) {
 	for _, n := range cluster.Nodes {
-		if n.Voter {
+		if n.IsVoter {
 			count++
 		}
 	}
@@ -218,7 +218,7 @@ func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.Joined
 		recordType = "AAAA"
 	}
 	fmt.Fprintf(s.Stdout, "%s is here now. ", server.Label)
-	for _, name := range server.Names {
+	for _, name := range server.HostNames {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
 		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still answers)\n", describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
 	}
@@ -248,8 +248,8 @@ func describeParentZoneOperator(s *session, zone string) string {
 	ctx, cancel := context.WithTimeout(s.Ctx, parentZoneCheckTimeout)
 	defer cancel()
 	check, err := s.api.CheckZoneParent(ctx, zone)
-	if err != nil || !strings.Contains(check.Parent, ".") {
+	if err != nil || !strings.Contains(check.ParentZone, ".") {
 		return "the registrar of " + zone
 	}
-	return "the DNS provider of " + check.Parent
+	return "the DNS provider of " + check.ParentZone
 }

@@ -31,7 +31,7 @@ shows which versions are in use.
 // node.
 func kekVersions(status *api.KEKStatus) []uint16 {
 	var list []uint16
-	for v := range status.KeysByVersion {
+	for v := range status.KeyCountByVersion {
 		n, _ := strconv.ParseUint(v, 10, 16)
 		list = append(list, uint16(n))
 	}
@@ -46,7 +46,7 @@ func kekVersions(status *api.KEKStatus) []uint16 {
 // progress, or a reachable node is missing a version.
 func shouldShowKEKStatus(status *api.KEKStatus) bool {
 	versions := kekVersions(status)
-	return len(versions) > 1 || status.Remaining > 0 || slices.ContainsFunc(status.Nodes, func(n api.KEKNode) bool { return n.Reachable && len(n.Versions) < len(versions) })
+	return len(versions) > 1 || status.NumKeysToReseal > 0 || slices.ContainsFunc(status.Nodes, func(n api.NodeKEKVersions) bool { return n.Reachable && len(n.Versions) < len(versions) })
 }
 
 func printKEKStatus(out io.Writer, status *api.KEKStatus) {
@@ -55,13 +55,13 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 		var nodeIDs []string
 		for _, n := range status.Nodes {
 			if slices.Contains(n.Versions, v) {
-				nodeIDs = append(nodeIDs, n.ID)
+				nodeIDs = append(nodeIDs, n.NodeID)
 			}
 		}
-		writeRow(out, fmt.Sprintf("version %d", v), status.KeysByVersion[strconv.Itoa(int(v))], strings.Join(nodeIDs, " "))
+		writeRow(out, fmt.Sprintf("version %d", v), status.KeyCountByVersion[strconv.Itoa(int(v))], strings.Join(nodeIDs, " "))
 	}
-	if status.Remaining > 0 {
-		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", pluralize(status.Remaining, "private key"), status.Version)
+	if status.NumKeysToReseal > 0 {
+		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", pluralize(status.NumKeysToReseal, "private key"), status.CurrentVersion)
 	}
 }
 
@@ -85,22 +85,22 @@ long as you keep backups that were made before the rotation.
 }
 
 func (c *kekRotateCmd) Run(s *session) error {
-	status, err := s.api.RotateKEK(s.Ctx, api.KEKRotation{Version: c.Version, Reason: c.Reason})
+	status, err := s.api.RotateKEK(s.Ctx, api.RotateKEKRequest{TargetVersion: c.Version, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
-	bar := newProgressBar(s.Stderr, "sealed anew", status.Remaining)
-	total := status.Remaining
-	for status.Remaining > 0 {
+	bar := newProgressBar(s.Stderr, "sealed anew", status.NumKeysToReseal)
+	total := status.NumKeysToReseal
+	for status.NumKeysToReseal > 0 {
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()
 		case <-time.After(200 * time.Millisecond):
 		}
-		if status, err = s.api.KEK(s.Ctx); err != nil {
+		if status, err = s.api.KEKStatus(s.Ctx); err != nil {
 			return fmt.Errorf("it continues automatically; asking for the progress: %w", err)
 		}
-		bar.update(max(0, total-status.Remaining))
+		bar.update(max(0, total-status.NumKeysToReseal))
 	}
 	bar.finish()
 	return s.printTableOrJSON(status, func(out io.Writer) {

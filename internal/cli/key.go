@@ -35,14 +35,14 @@ func (keyCmd) Help() string {
 // printIfKeyAwaitsRecord prints a notice if the next key is waiting for the customer to add a DNS
 // record.
 func printIfKeyAwaitsRecord(w io.Writer, d *api.Domain) {
-	if d.NeedsRecord == nil {
+	if d.RecordNeededForNextKey == nil {
 		return
 	}
 	due := ""
-	if d.NeedsRecord.DueAt != nil {
-		due = fmt.Sprintf(" It is to sign at %s.", formatTime(d.NeedsRecord.DueAt))
+	if d.RecordNeededForNextKey.RotationDueAt != nil {
+		due = fmt.Sprintf(" It is to sign at %s.", formatTime(d.RecordNeededForNextKey.RotationDueAt))
 	}
-	fmt.Fprintf(w, "\nThe next key waits until the customer adds the DNS record %s.%s\n", strings.Join(d.NeedsRecord.Records, " or "), due)
+	fmt.Fprintf(w, "\nThe next key waits until the customer adds the DNS record %s.%s\n", strings.Join(d.RecordNeededForNextKey.CandidateNames, " or "), due)
 }
 
 func printKeys(w io.Writer, keys []api.Key) {
@@ -59,7 +59,7 @@ func keyTableHeader() []any {
 
 // keyTableRow returns the table row for k.
 func keyTableRow(k *api.Key) []any {
-	return []any{k.Selector, k.Algorithm, k.Stage, formatTime(&k.CreatedAt), formatTime(k.ReadyAt), k.NextStep, formatTime(k.DueAt), formatKeyBlockers(k)}
+	return []any{k.Selector, k.Algorithm, k.Stage, formatTime(&k.CreatedAt), formatTime(k.CanActivateAt), k.NextStep, formatTime(k.NextStepDueAt), formatKeyBlockers(k)}
 }
 
 // maxKeyBlockersShown limits the entries in the WAITING FOR column of the key table.
@@ -77,7 +77,7 @@ func formatKeyBlockers(k *api.Key) string {
 	return strings.Join(names, ", ")
 }
 
-func formatKeyBlocker(blocker *api.KeyBlocker) string {
+func formatKeyBlocker(blocker *api.KeyStepBlocker) string {
 	switch {
 	case blocker.Signer != nil:
 		return blocker.Signer.String()
@@ -97,24 +97,24 @@ func formatTime(t *time.Time) string {
 
 // printEmergencyRotationResult describes the completed and remaining steps of an emergency
 // rotation.
-func printEmergencyRotationResult(w io.Writer, e *api.EmergencyResult) {
-	active := strings.Join(e.Active, " and ")
-	old := strings.Join(e.Old, " and ")
+func printEmergencyRotationResult(w io.Writer, e *api.EmergencyRotationResult) {
+	active := strings.Join(e.ActiveSelectors, " and ")
+	old := strings.Join(e.ReplacedSelectors, " and ")
 	// The verbs may need the plural, because a domain has one key per algorithm.
 	signVerb := "signs"
 	retireVerb := "retires"
 	beVerb := "is"
-	if len(e.Active) > 1 {
+	if len(e.ActiveSelectors) > 1 {
 		signVerb = "sign"
 	}
-	if len(e.Old) > 1 {
+	if len(e.ReplacedSelectors) > 1 {
 		retireVerb, beVerb = "retire", "are"
 	}
 	action := retireVerb
-	if e.OldKeyAction == api.OldKeyRevoke {
+	if e.OldKeyAction == api.OldKeyRevokeOnActivation {
 		action = beVerb + " revoked"
 	}
-	if e.OldKeyAction == api.OldKeyRevokeWhenSwitched {
+	if e.OldKeyAction == api.OldKeyRevokeAfterSignersSwitch {
 		action = beVerb + " revoked when all mail servers have the new key, and after the pool's emergency_wait (usually ten minutes) at the latest"
 	}
 	switch {
@@ -132,13 +132,13 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyResult) {
 	}
 	switch {
 	case e.WaitsFor == "":
-	case e.ReadyAt != nil:
-		fmt.Fprintf(w, "Switch: %s.\n", formatTime(e.ReadyAt))
-	case e.ExpectedAt != nil:
-		fmt.Fprintf(w, "Switch: expected at %s, if every serving node can be asked.\n", formatTime(e.ExpectedAt))
+	case e.SwitchAt != nil:
+		fmt.Fprintf(w, "Switch: %s.\n", formatTime(e.SwitchAt))
+	case e.EstimatedSwitchAt != nil:
+		fmt.Fprintf(w, "Switch: expected at %s, if every serving node can be asked.\n", formatTime(e.EstimatedSwitchAt))
 	}
-	if len(e.Revoked) > 0 {
-		fmt.Fprintf(w, "Revoked, because it was in the leaked store: standby %s.\n", strings.Join(e.Revoked, " and "))
+	if len(e.AlsoRevokedSelectors) > 0 {
+		fmt.Fprintf(w, "Revoked, because it was in the leaked store: standby %s.\n", strings.Join(e.AlsoRevokedSelectors, " and "))
 	}
 	exposed := "not known yet; ask again with --from, it changes nothing"
 	if e.ExposureEndsAt != nil {
@@ -147,12 +147,12 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyResult) {
 	if len(e.SignersOnOldKey) > 0 {
 		fmt.Fprintf(w, "Mail servers that do not have the new key yet: %s.\n", formatSignerNames(e.SignersOnOldKey))
 	}
-	if len(e.RemainingTXTKeys) > 0 {
-		exposed = "the customer has deleted the TXT record " + strings.Join(e.RemainingTXTKeys, " and ") + ", which authd cannot change"
+	if len(e.StolenKeysStillInTXT) > 0 {
+		exposed = "the customer has deleted the TXT record " + strings.Join(e.StolenKeysStillInTXT, " and ") + ", which authd cannot change"
 	}
 	fmt.Fprintf(w, "A thief's signatures verify until: %s.\n", exposed)
-	if len(e.OlderSelectors) > 0 {
-		fmt.Fprintf(w, "Older keys still verify, for mail in transit: %s. If one may be stolen too: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.OlderSelectors, " and "), e.OlderSelectors[0])
+	if len(e.OlderUnrevokedSelectors) > 0 {
+		fmt.Fprintf(w, "Older keys still verify, for mail in transit: %s. If one may be stolen too: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.OlderUnrevokedSelectors, " and "), e.OlderUnrevokedSelectors[0])
 	}
 	fmt.Fprintf(w, "Mail at risk: %s.\n", e.MailAtRisk)
 }
@@ -173,7 +173,7 @@ rotate first or use --force.
 }
 
 func (c *keyRevokeCmd) Run(s *session) error {
-	d, err := s.api.RevokeKey(s.Ctx, c.Domain, c.Selector, api.RevokeRequest{Reason: c.Reason, Force: c.Force})
+	d, err := s.api.RevokeKey(s.Ctx, c.Domain, c.Selector, api.RevokeKeyRequest{Reason: c.Reason, Force: c.Force})
 	if err != nil {
 		return err
 	}

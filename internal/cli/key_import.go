@@ -46,7 +46,7 @@ func (c *keyImportCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	body := api.ImportedKey{Selector: c.Selector, Reason: c.Reason}
+	body := api.ImportKeyRequest{Selector: c.Selector, Reason: c.Reason}
 	if c.Public {
 		body.PublicKey = text
 	} else {

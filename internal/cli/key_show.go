@@ -39,14 +39,14 @@ func printKeyDetail(w io.Writer, k *api.KeyDetail) {
 	writeRow(w, "domain:", k.Domain)
 	writeRow(w, "algorithm:", k.Algorithm)
 	writeRow(w, "stage:", k.Stage)
-	writeRow(w, "next:", strings.TrimSpace(string(k.NextStep)+" "+formatTime(k.DueAt)))
+	writeRow(w, "next:", strings.TrimSpace(string(k.NextStep)+" "+formatTime(k.NextStepDueAt)))
 	if summary := k.DMARCSummary(); summary != "" {
 		writeRow(w, "receivers:", summary)
 	}
 	for _, blocker := range k.WaitingFor {
 		writeRow(w, "waiting for:", formatKeyBlocker(&blocker)+": "+blocker.Reason)
 	}
-	writeRow(w, "safe to revoke:", safe+": "+k.Reason)
+	writeRow(w, "safe to revoke:", safe+": "+k.SafeToRevokeReason)
 	if len(k.Usage.UnreachableNodes) > 0 {
 		writeRow(w, "not heard:", strings.Join(k.Usage.UnreachableNodes, ", "))
 	}
@@ -66,7 +66,7 @@ func printKeyDetail(w io.Writer, k *api.KeyDetail) {
 		case signer.NewerKeyFetchedAt != nil:
 			usage = "a later key " + formatTime(signer.NewerKeyFetchedAt)
 		}
-		writeRow(w, "", fmt.Sprintf("%s  %s, %s", signer.Signer, formatTime(signer.FetchedAt), usage))
+		writeRow(w, "", fmt.Sprintf("%s  %s, %s", signer.Signer, formatTime(signer.LastFetchedAt), usage))
 	}
 	if k.Usage.SignersIncomplete && len(k.Usage.UnreachableNodes) == 0 {
 		writeRow(w, "", "others may have fetched it too: a node lost count, as after a crash")

@@ -40,7 +40,7 @@ Examples:
 func (c *domainListCmd) Run(s *session) error {
 	items, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{
 		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Mistaken, NeedsTXTKey: c.Pasted, DKIMFailing: c.MailFails, NeedsAttention: c.Wrong, IncludeDNSChecks: true,
-		Compromised: c.Compromised,
+		HasCompromisedKey: c.Compromised,
 	}))
 	if err != nil {
 		return err

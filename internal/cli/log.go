@@ -89,7 +89,7 @@ func (c *auditLogCmd) Run(s *session) error {
 
 // runUndo sends the undo request that is stored in the audit event selected by --undo.
 func (c *auditLogCmd) runUndo(s *session) error {
-	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, int64(c.Undo)-1, 1)
+	page, err := s.api.AuditEvents(s.Ctx, api.AuditFilter{}, int64(c.Undo)-1, 1)
 	if err != nil {
 		return err
 	}
@@ -130,18 +130,18 @@ func (c *auditLogCmd) fetchEvents(s *session) ([]api.Event, error) {
 		var err error
 		limit := min(c.Limit-len(items), maxPageSize)
 		if c.After >= 0 {
-			page, err = s.api.Audit(s.Ctx, f, after, limit)
+			page, err = s.api.AuditEvents(s.Ctx, f, after, limit)
 		} else {
-			page, err = s.api.LatestAudit(s.Ctx, f, before, limit)
+			page, err = s.api.LatestAuditEvents(s.Ctx, f, before, limit)
 		}
 		if err != nil {
 			return nil, err
 		}
 		items = append(items, page.Items...)
-		if page.Next == nil || len(items) >= c.Limit {
+		if page.NextCursor == nil || len(items) >= c.Limit {
 			break
 		}
-		after, before = int64(*page.Next), *page.Next
+		after, before = int64(*page.NextCursor), *page.NextCursor
 	}
 	if c.After < 0 {
 		slices.Reverse(items)

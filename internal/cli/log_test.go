@@ -180,15 +180,15 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 	for wantErr, alter := range map[string]func(first, second *api.AuditPage){
 		"": func(*api.AuditPage, *api.AuditPage) {},
 		"the cluster says 6 with " + entries[4].Hash:                      func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
-		"the cluster says 7 with":                                         func(_, second *api.AuditPage) { second.Last = 7 },
+		"the cluster says 7 with":                                         func(_, second *api.AuditPage) { second.NewestSeq = 7 },
 		"the chain ends at entry 5":                                       func(_, second *api.AuditPage) { second.Items = second.Items[:1] },
 		"entry 5 follows entry 3":                                         func(first, _ *api.AuditPage) { first.Items = first.Items[:3] },
-		"entry 1 has been altered":                                        func(first, _ *api.AuditPage) { first.BaseHash = entries[0].Hash },
+		"entry 1 has been altered":                                        func(first, _ *api.AuditPage) { first.HashBeforeOldest = entries[0].Hash },
 		"entry 5 has been altered: its hash should be " + entries[4].Hash: func(_, second *api.AuditPage) { second.Items[0].Hash = entries[3].Hash },
 	} {
 		next := uint64(4)
-		first := api.AuditPage{Items: entries[:4:4], Next: &next, First: 1, Last: 6, BaseHash: audit.Hash{}.String(), HeadHash: entries[5].Hash}
-		second := api.AuditPage{Items: append([]api.Event{}, entries[4:]...), First: 1, Last: 6, BaseHash: first.BaseHash, HeadHash: first.HeadHash}
+		first := api.AuditPage{Items: entries[:4:4], NextCursor: &next, OldestRetainedSeq: 1, NewestSeq: 6, HashBeforeOldest: audit.Hash{}.String(), HeadHash: entries[5].Hash}
+		second := api.AuditPage{Items: append([]api.Event{}, entries[4:]...), OldestRetainedSeq: 1, NewestSeq: 6, HashBeforeOldest: first.HashBeforeOldest, HeadHash: first.HeadHash}
 		alter(&first, &second)
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			page := &first

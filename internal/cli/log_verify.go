@@ -15,7 +15,7 @@ import (
 
 // runVerify verifies the hash chain of the audit log or of a node's key access log.
 func (c *auditLogCmd) runVerify(s *session) (err error) {
-	var keyLog *api.KeyAccessLog
+	var keyLog *api.KeyAccessLogHead
 	if c.Node != "" {
 		if keyLog, err = fetchKeyAccessLog(s, c.Node); err != nil {
 			return err
@@ -63,15 +63,15 @@ func describeUnverifiedPrefix(noun string, first uint64) string {
 // verifyClusterAuditLog verifies the hash chain of the recent audit events that the cluster
 // retains.
 func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
-	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, -1, 1000)
+	page, err := s.api.AuditEvents(s.Ctx, api.AuditFilter{}, -1, 1000)
 	if err != nil {
 		return nil, err
 	}
-	base, err := audit.ParseHash(page.BaseHash)
+	base, err := audit.ParseHash(page.HashBeforeOldest)
 	if err != nil {
 		return nil, err
 	}
-	chain := auditlog.NewVerifierAfter(page.First-1, base)
+	chain := auditlog.NewVerifierAfter(page.OldestRetainedSeq-1, base)
 	for {
 		for _, item := range page.Items {
 			e := audit.Event(item)
@@ -79,29 +79,29 @@ func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 				return nil, fmt.Errorf("%w (a tenant's token sees only a part: use an admin's)", err)
 			}
 		}
-		if page.Next == nil {
+		if page.NextCursor == nil {
 			break
 		}
-		if page, err = s.api.Audit(s.Ctx, api.AuditFilter{}, int64(*page.Next), 1000); err != nil {
+		if page, err = s.api.AuditEvents(s.Ctx, api.AuditFilter{}, int64(*page.NextCursor), 1000); err != nil {
 			return nil, err
 		}
 	}
-	if seq, hash := chain.Head(); seq != page.Last || hash.String() != page.HeadHash {
-		return nil, fmt.Errorf("the chain ends at entry %d with %s, the cluster says %d with %s", seq, hash, page.Last, page.HeadHash)
+	if seq, hash := chain.Head(); seq != page.NewestSeq || hash.String() != page.HeadHash {
+		return nil, fmt.Errorf("the chain ends at entry %d with %s, the cluster says %d with %s", seq, hash, page.NewestSeq, page.HeadHash)
 	}
 	return &chain, nil
 }
 
 // verifyLogFiles verifies that the named files of one node form a hash chain. If keyLog is not nil,
 // the chain must also contain the last entry that the cluster recorded for that node.
-func verifyLogFiles(names []string, keyLog *api.KeyAccessLog) (*auditlog.Verifier, error) {
+func verifyLogFiles(names []string, keyLog *api.KeyAccessLogHead) (*auditlog.Verifier, error) {
 	chain := new(auditlog.Verifier)
-	matchesHead := keyLog == nil || keyLog.Entries == 0
+	matchesHead := keyLog == nil || keyLog.NumEntries == 0
 	for _, name := range names {
 		err := forEachLine(name, func(line []byte) error {
 			_, err := chain.VerifyLine(line)
 			seq, hash := chain.Head()
-			matchesHead = matchesHead || seq == keyLog.Entries && hash.String() == keyLog.HeadHash
+			matchesHead = matchesHead || seq == keyLog.NumEntries && hash.String() == keyLog.HeadHash
 			return err
 		})
 		if err != nil {
@@ -113,12 +113,12 @@ func verifyLogFiles(names []string, keyLog *api.KeyAccessLog) (*auditlog.Verifie
 	}
 	if !matchesHead {
 		seq, _ := chain.Head()
-		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", keyLog.Entries, keyLog.Node, keyLog.HeadHash, seq)
+		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", keyLog.NumEntries, keyLog.Node, keyLog.HeadHash, seq)
 	}
 	return chain, nil
 }
 
-func fetchKeyAccessLog(s *session, node string) (*api.KeyAccessLog, error) {
+func fetchKeyAccessLog(s *session, node string) (*api.KeyAccessLogHead, error) {
 	logs, err := s.api.KeyAccessLogs(s.Ctx)
 	if err != nil {
 		return nil, err

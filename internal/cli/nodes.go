@@ -60,21 +60,21 @@ func printNodes(w io.Writer, c *api.Cluster) {
 	writeRow(w, "NODE", "ADDRESS", "ROLE", "HEALTHY", "SERVING", "APPLIED", "RELEASE")
 	for _, n := range c.Nodes {
 		role := "no vote"
-		if n.Voter {
+		if n.IsVoter {
 			role = "voter"
 		}
-		if n.ID == c.Leader && n.Healthy { // the other nodes may not have noticed yet that the leader is down
+		if n.ID == c.LeaderID && n.Healthy { // the other nodes may not have noticed yet that the leader is down
 			role = "leader"
 		}
 		healthy := yesNo(n.Healthy)
-		serving := yesNo(n.Serving)
+		serving := yesNo(n.ServesDNS)
 		if n.Joining && !n.Healthy {
 			healthy = "not reached"
 		}
 		if n.MarkedDown != nil {
 			serving = "off"
 		}
-		writeRow(w, n.ID, n.Address, role, healthy, serving, n.AppliedIndex, n.Release)
+		writeRow(w, n.ID, n.PeerAddress, role, healthy, serving, n.AppliedIndex, n.SoftwareVersion)
 	}
 	// Two-node clusters and unhealthy nodes need no note here, because they are reported as issues.
 	if votes := countVoters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
@@ -161,19 +161,19 @@ type nodeMakeLeaderCmd struct {
 func (nodeMakeLeaderCmd) Help() string { return "    authd node lead node-2\n" }
 
 func (c *nodeMakeLeaderCmd) Run(s *session) error {
-	reply, err := s.api.TransferLeadership(s.Ctx, api.LeadershipTransfer{ID: c.ID})
+	reply, err := s.api.TransferLeadership(s.Ctx, api.LeadershipTransfer{NewLeaderID: c.ID})
 	if err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(leaderElectionTimeout); reply.Leader == "" && time.Now().Before(deadline); time.Sleep(leaderPollInterval) {
+	for deadline := time.Now().Add(leaderElectionTimeout); reply.LeaderID == "" && time.Now().Before(deadline); time.Sleep(leaderPollInterval) {
 		if reply, err = s.api.Cluster(s.Ctx); err != nil {
 			return err
 		}
 	}
-	if reply.Leader == "" {
+	if reply.LeaderID == "" {
 		return fmt.Errorf("the leader has stepped down, but there is no new one after %s: see authd status", leaderElectionTimeout)
 	}
-	return s.printLineOrJSON(reply, "leading now: %s", reply.Leader)
+	return s.printLineOrJSON(reply, "leading now: %s", reply.LeaderID)
 }
 
 // After a leadership transfer, the command polls for a new leader every leaderPollInterval, and
@@ -221,23 +221,23 @@ func (c *nodeAddCmd) Run(s *session) error {
 		return c.addPreparedNode(s)
 	}
 	var invitation api.CreatedInvitation
-	body := api.NewInvitation{ID: c.ID, Address: c.Address, NonVoter: c.NoVote, APIHosts: c.API, TTL: c.Life.String()}
+	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NoVote, NodeAPIHosts: c.API, TokenTTL: c.Life.String()}
 	invite := func() (string, error) {
 		var err error
 		invitation, err = s.api.InviteNode(s.Ctx, body)
-		return string(invitation.Token), err
+		return string(invitation.JoinToken), err
 	}
 	secret := "- <" + c.Save
 	if c.Save != "" {
 		if err := cmdenv.SaveSecret(c.Save, invite); err != nil {
 			return err
 		}
-		invitation.Token = "" // keep it out of JSON output
+		invitation.JoinToken = "" // keep it out of JSON output
 	} else {
 		if _, err := invite(); err != nil {
 			return err
 		}
-		secret = string(invitation.Token)
+		secret = string(invitation.JoinToken)
 	}
 	return s.printTableOrJSON(invitation, func(w io.Writer) { c.printJoinCommand(w, &invitation, secret) })
 }
@@ -246,7 +246,7 @@ func (c *nodeAddCmd) addPreparedNode(s *session) error {
 	if c.ID == "" {
 		return cmdenv.Usagef("--prepared needs --id, the name in the node's files")
 	}
-	reply, err := s.api.AddNode(s.Ctx, api.NewMember{ID: c.ID, Address: c.Address})
+	reply, err := s.api.AddNode(s.Ctx, api.AddNodeRequest{NodeID: c.ID, PeerAddress: c.Address})
 	if err != nil {
 		return err
 	}
@@ -255,9 +255,9 @@ func (c *nodeAddCmd) addPreparedNode(s *session) error {
 
 func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvitation, secret string) {
 	if invitation.AlreadyMember {
-		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node remove %[1]s\n", invitation.ID)
+		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node remove %[1]s\n", invitation.NodeID)
 	}
-	line := "authd join " + node.TrimDefaultPeerPort(invitation.Peer) + " "
+	line := "authd join " + node.TrimDefaultPeerPort(invitation.JoinAddress) + " "
 	validity := pluralize(int(c.Life.Minutes()), "minute")
 	switch {
 	case c.Life == time.Hour:
@@ -297,7 +297,7 @@ func (c *nodeSetAddressCmd) Run(s *session) error {
 	}
 	for _, n := range cluster.Nodes {
 		if n.ID == c.ID {
-			reply, err := s.api.AddNode(s.Ctx, api.NewMember{ID: n.ID, Address: c.Address})
+			reply, err := s.api.AddNode(s.Ctx, api.AddNodeRequest{NodeID: n.ID, PeerAddress: c.Address})
 			if err != nil {
 				return err
 			}
@@ -337,7 +337,7 @@ func (c *nodeReplaceCACmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	body := api.ClusterCA{Certificate: string(certificate), Key: api.SecretString(key)}
+	body := api.ClusterCA{Certificate: string(certificate), PrivateKey: api.SecretString(key)}
 	if err := s.api.SetClusterCA(s.Ctx, body); err != nil {
 		return err
 	}

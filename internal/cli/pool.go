@@ -241,11 +241,11 @@ func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 		if !*c.Wildcard && mailvendor.HasOwnKeys(p.Vendor) {
 			return cmdenv.Usagef("--no-wildcard: %s finds its key only through *._domainkey: to stop asking for it, change --vendor", p.Vendor)
 		}
-		p.Wildcard = *c.Wildcard
+		p.RequiresDKIMWildcard = *c.Wildcard
 	}
 	for _, field := range []struct{ src, dst *string }{
-		{c.SPFAll, &p.SPFAll}, {c.DMARC, &p.DMARC}, {c.Period, &p.DKIM.Period}, {c.EmergencyWait, &p.DKIM.EmergencyTimeout},
-		{c.Selector, &p.Names.DKIM}, {c.Bounce, &p.Names.Bounce}, {c.Click, &p.Names.Tracking}, {c.AlsoSigns, &p.CosigningDomain}, {c.Replies, &p.ReplyHost},
+		{c.SPFAll, &p.SPFAll}, {c.DMARC, &p.DMARCPolicy}, {c.Period, &p.DKIM.RotationPeriod}, {c.EmergencyWait, &p.DKIM.EmergencyRevokeTimeout},
+		{c.Selector, &p.CNAMELabelPatterns.DKIM}, {c.Bounce, &p.CNAMELabelPatterns.Bounce}, {c.Click, &p.CNAMELabelPatterns.Tracking}, {c.AlsoSigns, &p.CosigningDomain}, {c.Replies, &p.ReplyHost},
 	} {
 		if field.src != nil {
 			*field.dst = *field.src
@@ -259,10 +259,10 @@ func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 		*delays[name] = value
 	}
 	if c.KeepPending != nil {
-		p.KeepPending = c.KeepPending
+		p.KeepsPendingDomains = c.KeepPending
 	}
 	if c.Tenants != nil {
-		p.Tenants = strings.FieldsFunc(*c.Tenants, func(r rune) bool { return r == ',' || r == ' ' })
+		p.AllowedTenants = strings.FieldsFunc(*c.Tenants, func(r rune) bool { return r == ',' || r == ' ' })
 	}
 	return nil
 }
@@ -297,7 +297,7 @@ func (c *poolListCmd) Run(s *session) error {
 	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "POOL", "SPF", "MX", "CLICK", "ALGORITHMS", "PERIOD", "TENANTS")
 		for _, p := range items {
-			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.Period, formatTenants(p.Tenants))
+			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.RotationPeriod, formatTenants(p.AllowedTenants))
 		}
 	})
 }
@@ -351,22 +351,22 @@ func printPool(w io.Writer, p *api.Pool) {
 	writeRow(w, "replies to", p.ReplyHost)
 	writeRow(w, "click", formatTrackingHost(&p.PoolSpec))
 	writeRow(w, "certificates from", strings.Join(p.CAA, ", "))
-	writeRow(w, "DMARC", p.DMARC)
-	writeRow(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+" every "+p.DKIM.Period))
-	writeRow(w, "emergency wait", p.DKIM.EmergencyTimeout+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
+	writeRow(w, "DMARC", p.DMARCPolicy)
+	writeRow(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+" every "+p.DKIM.RotationPeriod))
+	writeRow(w, "emergency wait", p.DKIM.EmergencyRevokeTimeout+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
 	writeRow(w, "also signs", p.CosigningDomain)
 	if p.PrefersDelegation {
 		writeRow(w, "customers add", "NS records")
 	}
-	if p.Wildcard || mailvendor.HasOwnKeys(p.Vendor) {
+	if p.RequiresDKIMWildcard || mailvendor.HasOwnKeys(p.Vendor) {
 		writeRow(w, "wildcard", "customers with CNAMEs also add *._domainkey")
 	}
-	if names := strings.Join(strings.Fields(p.Names.DKIM+" "+p.Names.Bounce+" "+p.Names.Tracking), " "); names != "" {
+	if names := strings.Join(strings.Fields(p.CNAMELabelPatterns.DKIM+" "+p.CNAMELabelPatterns.Bounce+" "+p.CNAMELabelPatterns.Tracking), " "); names != "" {
 		writeRow(w, "customers' names", names)
 	}
 	writeRow(w, "labels", formatLabels(p.Labels))
-	writeRow(w, "tenants", formatTenants(p.Tenants))
-	if p.KeepPending != nil && *p.KeepPending {
+	writeRow(w, "tenants", formatTenants(p.AllowedTenants))
+	if p.KeepsPendingDomains != nil && *p.KeepsPendingDomains {
 		writeRow(w, "pending domains", "stay")
 	}
 }

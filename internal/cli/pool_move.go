@@ -63,7 +63,7 @@ func (c *poolMoveDomainsCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		if n := len(plan.readyDomainIDs) + plan.numWaiting; !confirmed && n >= s.config.ConfirmOptions.Threshold {
+		if n := len(plan.readyDomainIDs) + plan.numWaiting; !confirmed && n >= s.config.ConfirmOptions.DomainThreshold {
 			if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this moves %d domains from pool %s to %s", n, c.From, c.To)); err != nil {
 				return err
 			}
@@ -183,12 +183,14 @@ func (c *poolMoveDomainsCmd) planMove(s *session, from, to *api.Pool, isRollback
 	if plan.vendorIssues, err = s.formatVendorIssues(plan.targetSenders); err != nil {
 		return plan, err
 	}
-	unresponsive := slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.ConnectorUnresponsive && slices.Contains(plan.targetSenders, v.Name) })
+	unresponsive := slices.ContainsFunc(list.Vendors, func(v api.VendorAccountSummary) bool {
+		return v.ConnectorUnresponsive && slices.Contains(plan.targetSenders, v.Name)
+	})
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: from.ID}) {
 		if err != nil {
 			return plan, err
 		}
-		i := slices.IndexFunc(d.Vendors, func(v api.DomainVendor) bool { return slices.Contains(plan.targetSenders, v.Name) })
+		i := slices.IndexFunc(d.Vendors, func(v api.DomainVendorStatus) bool { return slices.Contains(plan.targetSenders, v.Name) })
 		switch {
 		case d.State == api.DomainDeleting:
 		case isRollback && !wasLastMovedFromPool(&d, to.ID):
@@ -197,7 +199,7 @@ func (c *poolMoveDomainsCmd) planMove(s *session, from, to *api.Pool, isRollback
 			// The customer entered the registered domain, and probably uses it in the From header.
 			plan.blockedDomainReasons = append(plan.blockedDomainReasons, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
 				d.Domain, to.Vendor, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, to.ID, d.Domain, d.Domain, to.ID))
-		case d.State == api.DomainPending || d.State == api.DomainLost || to.Vendor == "" || i >= 0 && !unresponsive && d.Vendors[i].State == api.VendorReady:
+		case d.State == api.DomainPending || d.State == api.DomainRecordsLost || to.Vendor == "" || i >= 0 && !unresponsive && d.Vendors[i].State == api.VendorReady:
 			plan.readyDomainIDs = append(plan.readyDomainIDs, d.ID)
 		case i >= 0 && d.Vendors[i].State == api.VendorFailed:
 			plan.blockedDomainReasons = append(plan.blockedDomainReasons, d.Domain+": "+d.Vendors[i].Reason)
@@ -233,7 +235,7 @@ func vendorAccountNames(vendor string, list *api.SignerList) (names []string) {
 	connectors := map[string]bool{}
 	for _, v := range list.Vendors {
 		connectors[v.Name] = true
-		if v.Account.Kind == vendor {
+		if v.AccountStatus.Kind == vendor {
 			names = append(names, v.Name)
 		}
 	}

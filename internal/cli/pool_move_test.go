@@ -20,9 +20,9 @@ import (
 // account sends for the target pool.
 func TestPoolMoveSelectsTargetAccount(t *testing.T) {
 	list := &api.SignerList{
-		Vendors: []api.Vendor{
-			{Name: "ses-eu", Account: api.VendorAccount{Kind: "ses"}}, {Name: "ses-us", Account: api.VendorAccount{Kind: "ses"}},
-			{Name: "postmark", Account: api.VendorAccount{Kind: "postmark"}},
+		Vendors: []api.VendorAccountSummary{
+			{Name: "ses-eu", AccountStatus: api.VendorAccountStatus{Kind: "ses"}}, {Name: "ses-us", AccountStatus: api.VendorAccountStatus{Kind: "ses"}},
+			{Name: "postmark", AccountStatus: api.VendorAccountStatus{Kind: "postmark"}},
 		},
 		Items: []api.SignerStatus{{Signer: api.Signer{Name: "mx-1"}, TokenValid: true}, {Signer: api.Signer{Name: "ses-eu"}, TokenValid: true}},
 	}
@@ -99,7 +99,7 @@ func (p *fakePoolAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case path.Dir(r.URL.Path) == "/v1/pools":
 		out = api.Pool{ID: last}
 	case last == "signers":
-		out = api.SignerList{Items: []api.SignerStatus{{TokenValid: true}}, Vendors: []api.Vendor{{Name: "postmark", Account: api.VendorAccount{Kind: "postmark"}}}}
+		out = api.SignerList{Items: []api.SignerStatus{{TokenValid: true}}, Vendors: []api.VendorAccountSummary{{Name: "postmark", AccountStatus: api.VendorAccountStatus{Kind: "postmark"}}}}
 	case last == "domains":
 		out = api.DomainList{Items: slices.DeleteFunc(slices.Clone(p.domains), func(d api.Domain) bool { return d.Pool != r.URL.Query().Get("pool") })}
 	default:
@@ -117,7 +117,7 @@ func (p *fakePoolAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (p *fakePoolAPI) addDomain(name, pool string, vendors ...api.DomainVendor) {
+func (p *fakePoolAPI) addDomain(name, pool string, vendors ...api.DomainVendorStatus) {
 	p.domains = append(p.domains, api.Domain{
 		ID: strconv.Itoa(len(p.domains)), Domain: name, RegisteredDomain: strings.TrimPrefix(name, "send."), Tenant: "acme", Pool: pool, State: api.DomainVerified, Vendors: vendors,
 	})
@@ -161,14 +161,14 @@ func TestPoolMoveUndoesMovesInReverseOrder(t *testing.T) {
 // the new vendor would reject.
 func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
 	p := &fakePoolAPI{T: t}
-	ready := api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
+	ready := api.DomainVendorStatus{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
 	p.addDomain("moves.example", "own", ready)
 	p.addDomain("send.zed.example", "own", ready)
 	want := []string{"send.zed.example: postmark refuses mail From: zed.example for it, so the customer has to add CNAMEs: authd add zed.example --tenant acme --pool postmark."}
 	for i := range 2 * minDomainsToConfirm {
 		name := fmt.Sprintf("c%d.example", i)
 		reason := "the customer's DNS lacks the record *._domainkey." + name
-		p.addDomain(name, "own", api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: reason}})
+		p.addDomain(name, "own", api.DomainVendorStatus{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: reason}})
 		want = append(want, name+": "+reason)
 	}
 	pools, errOutput, err := p.runMove("own", "postmark")

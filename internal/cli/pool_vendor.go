@@ -57,7 +57,7 @@ func (s *session) unusedVendorAccounts(kind string) (names []string) {
 		return nil
 	}
 	for _, v := range list.Vendors {
-		if v.Account.Kind == kind {
+		if v.AccountStatus.Kind == kind {
 			names = append(names, v.Name)
 		}
 	}

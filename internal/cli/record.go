@@ -152,7 +152,7 @@ func (c *recordSetCmd) Run(s *session) error {
 	if spec.TTL == 0 && loc.isPlatformZone {
 		spec.TTL = defaultZoneRecordTTL
 	}
-	var options []api.Option
+	var options []api.RequestOption
 	if c.Only {
 		options = append(options, api.ReplaceAllTypes())
 	}

@@ -94,7 +94,7 @@ func (c *rotateKeysCmd) Run(s *session) error {
 
 // rollBackDomain reactivates the previous key of a single domain.
 func (c *rotateKeysCmd) rollBackDomain(s *session) error {
-	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.RollbackRequest{From: c.From, Reason: c.Reason})
+	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.RollBackKeyRequest{ExpectedSelector: c.From, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (c *rotateKeysCmd) rollBackDomain(s *session) error {
 
 // rotateDomain rotates the keys of a single domain immediately.
 func (c *rotateKeysCmd) rotateDomain(s *session) error {
-	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.RotateRequest{From: c.From, Reason: c.Reason, Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised})
+	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.RotateRequest{ExpectedSelector: c.From, Reason: c.Reason, Emergency: c.Emergency, OldKeyAction: c.Old, CompromiseScope: c.Compromised})
 	if err != nil {
 		return explainStandbyNotReady(err)
 	}
@@ -133,27 +133,27 @@ func (c *rotateKeysCmd) rotateDomain(s *session) error {
 // tells the user when to retry. It returns other errors unchanged.
 func explainStandbyNotReady(err error) error {
 	p, ok := errors.AsType[*api.Problem](err)
-	if !ok || p.Code != api.CodeTooEarly || p.ReadyAt == nil {
+	if !ok || p.Code != api.CodeTooEarly || p.RetryAt == nil {
 		return err
 	}
-	return fmt.Errorf("some receivers may not find the next key in DNS yet. Try again after %s", formatTime(p.ReadyAt))
+	return fmt.Errorf("some receivers may not find the next key in DNS yet. Try again after %s", formatTime(p.RetryAt))
 }
 
 // startBulkRotation asks the cluster to rotate the keys of many domains, and optionally follows its
 // progress.
 func (c *rotateKeysCmd) startBulkRotation(s *session) error {
-	body := api.NewBulkRotation{
+	body := api.StartRotationRequest{
 		Scope:     api.RotationScope{Tenant: c.Tenant, Pool: c.Pool, Domains: c.Domains, All: c.All},
-		Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised, Drill: c.Drill, Canary: c.Canary, Reason: c.Reason,
+		Emergency: c.Emergency, OldKeyAction: c.Old, CompromiseScope: c.Compromised, IsDrill: c.Drill, CanaryPercentages: c.Canary, Reason: c.Reason,
 	}
 	if c.Pause != 0 {
-		body.Pause = c.Pause.String()
+		body.PauseBetweenStages = c.Pause.String()
 	}
 	r, err := s.api.StartRotation(s.Ctx, body)
 	if err != nil {
 		return err
 	}
-	message := fmt.Sprintf("rotation %s of %s begun", r.ID, pluralize(r.Total, "domain"))
+	message := fmt.Sprintf("rotation %s of %s begun", r.ID, pluralize(r.TotalDomains, "domain"))
 	if r.ETA != nil {
 		// A small rotation has no ETA if it is already done, or paused after its first stage.
 		message += "; all should have switched by " + formatTime(r.ETA)

@@ -16,7 +16,7 @@ import (
 
 func TestEarlyRotationErrorIncludesRetryTime(t *testing.T) {
 	readyAt := time.Date(2026, 12, 22, 20, 22, 15, 0, time.UTC)
-	early := &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: `standby "2612-sqmxli" is not ready`, Field: "key", ReadyAt: &readyAt}
+	early := &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: `standby "2612-sqmxli" is not ready`, Field: "key", RetryAt: &readyAt}
 	const want = "some receivers may not find the next key in DNS yet. Try again after 2026-12-22T20:22:15Z"
 	if got := formatError(explainStandbyNotReady(early)); got != want {
 		t.Errorf("formatted error = %q, want %q", got, want)
@@ -69,7 +69,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 func TestRotationSuggestsValidCommands(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "x")
 	var out strings.Builder
-	printRotation(&out, &api.BulkRotation{ID: "r1", NeedsRecord: 1, RemainingTXTKeys: 1})
+	printRotation(&out, &api.BulkRotation{ID: "r1", DomainsNeedingRecord: 1, StolenKeysStillInTXT: 1})
 	suggestions := regexp.MustCompile(`authd (rotation show .*)`).FindAllStringSubmatch(out.String(), -1)
 	if len(suggestions) != 2 {
 		t.Fatalf("printRotation suggested %d commands, want 2:\n%s", len(suggestions), &out)

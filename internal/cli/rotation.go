@@ -43,10 +43,10 @@ func (s *session) followRotation(id string) error {
 			return err
 		}
 		if bar == nil {
-			bar = newProgressBar(s.Stderr, "switched", r.Total)
+			bar = newProgressBar(s.Stderr, "switched", r.TotalDomains)
 		}
-		bar.total = r.Total
-		bar.update(r.Done)
+		bar.total = r.TotalDomains
+		bar.update(r.DoneDomains)
 		if r.State != api.RotationRunning {
 			bar.finish()
 			return s.showRotation(&r)
@@ -73,7 +73,7 @@ func (c *bulkRotationListCmd) Run(s *session) error {
 		writeRow(w, "ID", "STATE", "KIND", "SCOPE", "DONE", "WAITING", "STARTED", "REASON")
 		for i := range items {
 			r := &items[i]
-			writeRow(w, r.ID, r.State, rotationKind(r), r.DescribeScope(), fmt.Sprintf("%d of %d", r.Done, r.Total), r.Waiting, formatTime(&r.StartedAt), r.Reason)
+			writeRow(w, r.ID, r.State, rotationKind(r), r.DescribeScope(), fmt.Sprintf("%d of %d", r.DoneDomains, r.TotalDomains), r.WaitingDomains, formatTime(&r.StartedAt), r.Reason)
 		}
 	})
 }
@@ -82,10 +82,10 @@ func rotationKind(r *api.BulkRotation) string {
 	switch {
 	case r.Direction == api.DirectionRollback:
 		return "rollback"
-	case r.Drill:
+	case r.IsDrill:
 		return "drill"
-	case r.Compromised == "store", r.Compromised == "token":
-		return "emergency, " + r.Compromised
+	case r.CompromiseScope == "store", r.CompromiseScope == "token":
+		return "emergency, " + r.CompromiseScope
 	case r.Emergency:
 		return "emergency"
 	}
@@ -114,7 +114,7 @@ func (c *bulkRotationShowCmd) Run(s *session) error {
 		return s.printTableOrJSON(items, func(w io.Writer) {
 			writeRow(w, "DOMAIN", "TENANT", "OUTCOME", "READY", "WAITS FOR")
 			for _, o := range items {
-				writeRow(w, o.Domain, o.Tenant, o.Outcome, formatTime(o.ReadyAt), whyKeyNotSwitched(&o))
+				writeRow(w, o.Domain, o.Tenant, o.Outcome, formatTime(o.WaitEndsAt), whyKeyNotSwitched(&o))
 			}
 		})
 	}
@@ -139,7 +139,7 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 	for _, group := range []struct {
 		outcome api.Outcome
 		count   int
-	}{{api.OutcomeWaiting, r.Waiting}, {api.OutcomeSkipped, r.Skipped}} {
+	}{{api.OutcomeWaiting, r.WaitingDomains}, {api.OutcomeSkipped, r.SkippedDomains}} {
 		if s.outputJSON || r.State != api.RotationDone || r.Direction == api.DirectionRollback || group.count == 0 {
 			continue
 		}
@@ -160,7 +160,7 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 		for _, o := range unswitched {
 			writeRow(w, "Not switched", strings.TrimSuffix(o.Domain+": "+whyKeyNotSwitched(&o), ": "))
 		}
-		if more := r.Waiting + r.Skipped - len(unswitched); len(unswitched) >= maxUnrotatedDomainsShown && more > 0 {
+		if more := r.WaitingDomains + r.SkippedDomains - len(unswitched); len(unswitched) >= maxUnrotatedDomainsShown && more > 0 {
 			writeRow(w, "Not switched", fmt.Sprintf("%d more: authd rotation show %s --domains", more, r.ID))
 		}
 	})
@@ -168,7 +168,7 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 
 // whyKeyNotSwitched returns the reason why a domain has not switched to its next key.
 func whyKeyNotSwitched(o *api.RotationOutcome) string {
-	return strings.TrimSpace(o.SkipReason + o.WaitsFor + " " + strings.Join(o.Records, " "))
+	return strings.TrimSpace(o.SkipReason + o.WaitsFor + " " + strings.Join(o.BlockingRecordNames, " "))
 }
 
 func printRotation(w io.Writer, r *api.BulkRotation) {
@@ -179,29 +179,29 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 	writeRow(w, "Reason", r.Reason)
 	writeRow(w, "Started", formatTime(&r.StartedAt))
 	writeRow(w, "Ended", formatTime(r.EndedAt))
-	writeRow(w, "Done", fmt.Sprintf("%d of %d", r.Done, r.Total))
-	writeRow(w, "Switched", r.Switched)
-	writeRow(w, "Waiting", r.Waiting)
-	if r.NeedsRecord > 0 {
-		writeRow(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --domains --outcome waiting", r.NeedsRecord, r.ID))
+	writeRow(w, "Done", fmt.Sprintf("%d of %d", r.DoneDomains, r.TotalDomains))
+	writeRow(w, "Switched", r.SwitchedDomains)
+	writeRow(w, "Waiting", r.WaitingDomains)
+	if r.DomainsNeedingRecord > 0 {
+		writeRow(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --domains --outcome waiting", r.DomainsNeedingRecord, r.ID))
 	}
-	if r.RemainingTXTKeys > 0 {
-		writeRow(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.RemainingTXTKeys, r.ID))
+	if r.StolenKeysStillInTXT > 0 {
+		writeRow(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.StolenKeysStillInTXT, r.ID))
 	}
-	if r.Token != "" {
+	if r.StolenTokenID != "" {
 		writeRow(w, "Grants ended", r.GrantsEnded)
 	}
 	if r.GrantsRemaining > 0 {
 		writeRow(w, "Grants NOT ended", fmt.Sprintf("%d: authd show DOMAIN lists them", r.GrantsRemaining))
 	}
-	writeRow(w, "Skipped", r.Skipped)
-	writeRow(w, "Dropped", r.Dropped)
+	writeRow(w, "Skipped", r.SkippedDomains)
+	writeRow(w, "Dropped", r.AbandonedDomains)
 	if r.Direction == api.DirectionRollback {
-		writeRow(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBack, r.NotRolledBack))
+		writeRow(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBackDomains, r.RollbackFailedDomains))
 	}
-	writeRow(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.Standbys.Refilled, r.Standbys.Total))
-	if len(r.Canary.Stages) > 1 {
-		text := fmt.Sprintf("%d of %d (%d %%)", r.Canary.Stage, len(r.Canary.Stages), r.Canary.Stages[r.Canary.Stage-1])
+	writeRow(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.StandbyRefill.RefilledDomains, r.StandbyRefill.SwitchedDomains))
+	if len(r.Canary.StagePercentages) > 1 {
+		text := fmt.Sprintf("%d of %d (%d %%)", r.Canary.CurrentStage, len(r.Canary.StagePercentages), r.Canary.StagePercentages[r.Canary.CurrentStage-1])
 		switch {
 		case r.Canary.ResumesAt != nil:
 			text += ", holds until " + formatTime(r.Canary.ResumesAt)
@@ -216,8 +216,8 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 		writeRow(w, "Signers on old", formatSignersOnOldKey(r))
 	}
 	eta := formatTime(r.ETA)
-	if r.Vendor != "" {
-		eta += ", when mail vendor " + r.Vendor + " has all new keys"
+	if r.SlowestVendor != "" {
+		eta += ", when mail vendor " + r.SlowestVendor + " has all new keys"
 	}
 	writeRow(w, "ETA", eta)
 }
@@ -256,7 +256,7 @@ type rotationActionArgs struct {
 	Reason string `help:"Reason to record in the audit log."`
 }
 
-func (a *rotationActionArgs) runAction(s *session, action func(context.Context, string, ...api.Option) (api.BulkRotation, error)) error {
+func (a *rotationActionArgs) runAction(s *session, action func(context.Context, string, ...api.RequestOption) (api.BulkRotation, error)) error {
 	r, err := action(s.Ctx, a.ID, api.WithReason(a.Reason))
 	if err != nil {
 		return err

@@ -107,7 +107,7 @@ func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
 	if err != nil && !api.HasCode(err, api.CodeNotFound) {
 		return err
 	}
-	var options []api.Option
+	var options []api.RequestOption
 	if c.Force {
 		options = append(options, api.SkipAddressCheck())
 	}
@@ -117,9 +117,9 @@ func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
 	}
 	reminder := ""
 	changed := !sameAddresses(before.Addresses, after.Addresses)
-	if cluster, err := s.api.Cluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenNodes != nil && *cluster.Settings.HiddenNodes {
+	if cluster, err := s.api.Cluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenPrimaries != nil && *cluster.Settings.HiddenPrimaries {
 		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd server show NAME --for all prints their new configuration"
-	} else if changed && len(after.Names) > 0 {
+	} else if changed && len(after.HostNames) > 0 {
 		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
 	}
 	return s.printLineOrJSON(after, "%s is at %s%s", c.Name, strings.Join(c.Addresses, ", "), reminder)
@@ -136,8 +136,8 @@ func (c *nameServerSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err
 	secondarySpec.SignsZones = c.Signs
 	wanted := api.SecondaryConfig{SignsZones: c.Signs != nil && *c.Signs}
 	if c.Delegated {
-		secondarySpec.ServesDelegated = &c.Delegated
-		wanted.Catalog = "needed"
+		secondarySpec.ServesDelegatedZones = &c.Delegated
+		wanted.CatalogZone = "needed"
 	}
 	if c.For != "all" {
 		if err := wanted.CheckSoftware(c.For); err != nil {
@@ -145,7 +145,7 @@ func (c *nameServerSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err
 		}
 	}
 	if c.Notify != nil {
-		secondarySpec.Notify = new(strings.FieldsFunc(strings.Join(c.Notify, ","), func(r rune) bool { return r == ',' }))
+		secondarySpec.NotifyAddresses = new(strings.FieldsFunc(strings.Join(c.Notify, ","), func(r rune) bool { return r == ',' }))
 	}
 	return secondarySpec, nil
 }
@@ -177,23 +177,23 @@ func (c *nameServerSetCmd) setSecondary(s *session) error {
 		}{secondary, config})
 	}
 	condition := "says serving. Then enter it at the registrar"
-	if len(secondary.NextAddresses) == 0 {
+	if len(secondary.PendingAddresses) == 0 {
 		fmt.Fprintf(s.Stdout, "secondary %s %s. It is called %s\n\n", secondary.Name, verb, formatSecondaryNames(secondary))
 	} else {
 		fmt.Fprintf(s.Stdout, "secondary %s moves to %s. In DNS, its name points to %s until it answers all platform zones there\n\n",
-			secondary.Name, strings.Join(secondary.NextAddresses, " and "), strings.Join(secondary.Addresses, " and "))
+			secondary.Name, strings.Join(secondary.PendingAddresses, " and "), strings.Join(secondary.Addresses, " and "))
 		condition = "shows its new addresses. Then change them at the registrar"
 	}
 	fmt.Fprintf(s.Stdout, "1. Configure it. It must reach port 53 of %s, and they must reach its port 53:\n\n", strings.Join(config.Primaries, ", "))
 	if err := printSecondaryConfig(s.Stdout, config, c.For); err != nil {
 		return err
 	}
-	if config.SignsZones && len(config.Followers) > 0 {
+	if config.SignsZones && len(config.DownstreamSecondaries) > 0 {
 		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd server show NAME --for all\n")
 	}
 	fmt.Fprintf(s.Stdout, "\n2. Wait until authd server list %s:\n\n", condition)
-	if len(secondary.NextAddresses) > 0 {
-		secondary.Addresses = secondary.NextAddresses
+	if len(secondary.PendingAddresses) > 0 {
+		secondary.Addresses = secondary.PendingAddresses
 	}
 	printRegistrarChanges(s.Stdout, secondary)
 	return nil

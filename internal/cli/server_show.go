@@ -11,8 +11,8 @@ import (
 )
 
 func formatSecondaryNames(s api.Secondary) string {
-	names := make([]string, len(s.Names))
-	for i, name := range s.Names {
+	names := make([]string, len(s.HostNames))
+	for i, name := range s.HostNames {
 		names[i] = strings.TrimSuffix(name, ".")
 	}
 	return strings.Join(names, " and ")
@@ -21,10 +21,10 @@ func formatSecondaryNames(s api.Secondary) string {
 // printRegistrarChanges prints the name server entry that the registrar of each platform zone needs
 // for the secondary s.
 func printRegistrarChanges(w io.Writer, s api.Secondary) {
-	for _, name := range s.Names {
+	for _, name := range s.HostNames {
 		name = strings.TrimSuffix(name, ".")
 		_, apex, _ := strings.Cut(name, ".")
-		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.Pending }) {
+		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.AwaitsFirstTransfer }) {
 			fmt.Fprintf(w, "   %s: nothing yet. It is a new zone, and %s does not answer it. Give it its configuration again\n", apex, s.Name)
 			continue
 		}
@@ -90,7 +90,7 @@ func (c *nameServerListCmd) Run(s *session) error {
 func printNameServers(w io.Writer, items ...api.NameServer) {
 	writeRow(w, "NAME", "ADDRESSES", "KNOWN AS")
 	for _, n := range items {
-		writeRow(w, n.Label, strings.Join(n.Addresses, " "), strings.Join(n.Names, " "))
+		writeRow(w, n.Label, strings.Join(n.Addresses, " "), strings.Join(n.HostNames, " "))
 	}
 }
 
@@ -106,34 +106,34 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 				lag = "since " + formatTime(z.BehindSince)
 			}
 			state := s.State
-			if z.Pending {
+			if z.AwaitsFirstTransfer {
 				state = api.SecondaryNew
 			}
-			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.AnsweredAt))
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.LastAnsweredAt))
 		}
 	}
 	for _, s := range items {
 		if s.SignsZones {
 			fmt.Fprintf(w, "%s signs the platform zones, and the others copy them from it\n", s.Name)
 		}
-		if len(s.NextAddresses) > 0 {
-			fmt.Fprintf(w, "%s moves to %s when it answers all platform zones there\n", s.Name, strings.Join(s.NextAddresses, " and "))
+		if len(s.PendingAddresses) > 0 {
+			fmt.Fprintf(w, "%s moves to %s when it answers all platform zones there\n", s.Name, strings.Join(s.PendingAddresses, " and "))
 		}
 		if s.UnreachableAddresses != "" {
 			fmt.Fprintf(w, "%s: %s. New keys don't wait for that: its other addresses answer\n", s.Name, s.UnreachableAddresses)
 		}
-		if len(s.Notify) > 0 {
-			fmt.Fprintf(w, "%s hears of changes at %s\n", s.Name, strings.Join(s.Notify, " and "))
+		if len(s.NotifyAddresses) > 0 {
+			fmt.Fprintf(w, "%s hears of changes at %s\n", s.Name, strings.Join(s.NotifyAddresses, " and "))
 		}
 		for _, z := range s.Zones {
 			if z.Problem != "" {
 				fmt.Fprintf(w, "%s: %s: %s\n", s.Name, z.Zone, z.Problem)
 			}
-			if z.NextProblem != "" {
-				fmt.Fprintf(w, "%s: %s, at its next addresses: %s\n", s.Name, z.Zone, z.NextProblem)
+			if z.PendingAddressProblem != "" {
+				fmt.Fprintf(w, "%s: %s, at its next addresses: %s\n", s.Name, z.Zone, z.PendingAddressProblem)
 			}
-			if z.ReferredBy != "" {
-				fmt.Fprintf(w, "%s: %s: resolvers may still ask it: %s\n", s.Name, z.Zone, z.ReferredBy)
+			if z.StillReferredBy != "" {
+				fmt.Fprintf(w, "%s: %s: resolvers may still ask it: %s\n", s.Name, z.Zone, z.StillReferredBy)
 			}
 		}
 	}
@@ -177,7 +177,7 @@ func (c *nameServerShowCmd) Run(s *session) error {
 			fmt.Fprintln(w, "\nAt the registrar:")
 			printRegistrarChanges(w, secondary)
 		case api.SecondaryLeaving:
-			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", secondary.DelistedAt.UTC().Format(time.RFC3339))
+			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", secondary.RemovedFromNSAt.UTC().Format(time.RFC3339))
 		case api.SecondaryOff:
 			fmt.Fprintln(w, "\nNothing waits for it")
 		}

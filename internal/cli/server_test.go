@@ -34,7 +34,7 @@ func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 			t.Fatal(err)
 		}
 		spec, err := cli.Server.Set.secondarySpec()
-		if err != nil || (spec.Notify != nil) != tt.wantSet || tt.wantSet && !slices.Equal(*spec.Notify, tt.want) {
+		if err != nil || (spec.NotifyAddresses != nil) != tt.wantSet || tt.wantSet && !slices.Equal(*spec.NotifyAddresses, tt.want) {
 			t.Errorf("secondarySpec() with %q = %+v, %v, want Notify %q (set: %t)", tt.flags, spec, err, tt.want, tt.wantSet)
 		}
 	}
@@ -43,14 +43,14 @@ func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 // During a DNSSEC key rollover, the operator needs to see the parent's DS records: the old key may
 // be removed two days after only the new DS record remains.
 func TestParentCheckPrintsDSRecords(t *testing.T) {
-	for want, servers := range map[string][]api.ParentServer{
-		"":                              {{}, {UnknownReason: "no reply"}},
+	for want, servers := range map[string][]api.ParentServerAnswer{
+		"":                              {{}, {NoAnswerReason: "no reply"}},
 		"DS at the parent: 2 13 2 BB\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"2 13 2 BB"}}},
 		"DS at the parent: 2 13 2 BB, or 1 13 2 AA\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"1 13 2 AA"}}},
 		"DS at the parent: 1 13 2 AA and 2 13 2 BB\n": {{DSRecords: []string{"1 13 2 AA", "2 13 2 BB"}}},
 	} {
 		var out bytes.Buffer
-		printParentZoneCheck(&out, api.ParentCheck{Zone: "p-dns.test", Status: "same", Servers: servers})
+		printParentZoneCheck(&out, api.ParentDelegationCheck{Zone: "p-dns.test", Status: "same", ParentServers: servers})
 		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "DS at") != (want != "") {
 			t.Errorf("printParentZoneCheck printed:\n%s\nwant DS line %q", &out, want)
 		}

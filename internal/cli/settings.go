@@ -78,11 +78,11 @@ func (c *settingsCmd) Run(s *session) error {
 	case c.Template != "":
 		return writeDomainConnectTemplate(s, c.Template, c.TemplateLogo)
 	case c.OneClick != "":
-		d, err := s.api.SetDomainConnect(s.Ctx, c.OneClick, api.WithReason(c.Reason))
+		d, err := s.api.SetDomainConnectProviderAndKey(s.Ctx, c.OneClick, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
-		return s.printLineOrJSON(d, "links are signed; the public key is at %s", d.Key)
+		return s.printLineOrJSON(d, "links are signed; the public key is at %s", d.PublicKeyDNSName)
 	}
 	change, err := c.appearanceChange()
 	if err != nil {
@@ -103,13 +103,13 @@ func (c *settingsCmd) Run(s *session) error {
 
 // settingsChange returns the changes to the cluster settings that the flags request.
 func (c *settingsCmd) settingsChange() api.SettingsChange {
-	return api.SettingsChange{Brand: c.Brand, FromRewriteBase: c.RewriteBelow, HiddenNodes: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
+	return api.SettingsChange{BrandLabel: c.Brand, FromRewriteDomain: c.RewriteBelow, HiddenPrimaries: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
 }
 
 // appearanceChange returns the changes to the customer-facing appearance that the flags request.
 func (c *settingsCmd) appearanceChange() (api.AppearanceChange, error) {
 	change := api.AppearanceChange{
-		Name: c.Name, Color: c.Color, HomeURL: c.Home, ReturnURL: c.Return, Help: c.Contact, Tagline: c.Lead, TaglineLanguage: c.LeadLanguage, Address: c.Address,
+		Name: c.Name, Color: c.Color, HomeURL: c.Home, ReturnURL: c.Return, HelpContact: c.Contact, Tagline: c.Lead, TaglineLanguage: c.LeadLanguage, SetupBaseURL: c.Address,
 	}
 	if c.Logo != nil {
 		logo, err := readLogo(*c.Logo)
@@ -167,8 +167,8 @@ func printSettings(w io.Writer, settings *api.Settings) {
 		acme = *settings.ACMEDirectory
 	}
 	for _, field := range [][2]string{
-		{"BRAND", settings.Brand}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[settings.VerificationDisabled]},
-		{"REWRITE BELOW", settings.FromRewriteBase}, {"NODES", map[bool]string{false: "public", true: "hidden"}[settings.HiddenNodes != nil && *settings.HiddenNodes]}, {"REPORTS", reports}, {"ACME", acme},
+		{"BRAND", settings.BrandLabel}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[settings.VerificationDisabled]},
+		{"REWRITE BELOW", settings.FromRewriteDomain}, {"NODES", map[bool]string{false: "public", true: "hidden"}[settings.HiddenPrimaries != nil && *settings.HiddenPrimaries]}, {"REPORTS", reports}, {"ACME", acme},
 	} {
 		writeRow(w, field[0], field[1])
 	}
@@ -179,11 +179,11 @@ func printAppearance(w io.Writer, a *api.Appearance) {
 	if a.Logo != "" {
 		logo = "an image of a newer release"
 		if l, err := api.ParseLogo(a.Logo); err == nil {
-			logo = fmt.Sprintf("%s, %d bytes", l.Format, l.Bytes)
+			logo = fmt.Sprintf("%s, %d bytes", l.Format, l.SizeBytes)
 		}
 	}
 	for _, field := range [][2]string{
-		{"NAME", a.Name}, {"COLOR", a.Color}, {"LOGO", logo}, {"HOME", a.HomeURL}, {"RETURN", a.ReturnURL}, {"CONTACT", a.Help}, {"LEAD", a.Tagline}, {"LEAD LANGUAGE", a.TaglineLanguage}, {"ADDRESS", a.Address},
+		{"NAME", a.Name}, {"COLOR", a.Color}, {"LOGO", logo}, {"HOME", a.HomeURL}, {"RETURN", a.ReturnURL}, {"CONTACT", a.HelpContact}, {"LEAD", a.Tagline}, {"LEAD LANGUAGE", a.TaglineLanguage}, {"ADDRESS", a.SetupBaseURL},
 	} {
 		writeRow(w, field[0], field[1])
 	}

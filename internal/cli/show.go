@@ -58,14 +58,14 @@ func (c *domainShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	grants, err := s.api.Grants(s.Ctx, d.ID)
+	grants, err := s.api.SendAsGrants(s.Ctx, d.ID)
 	if err != nil {
 		return err
 	}
 	preflight := s.preflightDelegation(&d)
 	reply := struct {
 		api.Domain
-		Grants []api.Grant `json:"grants"`
+		Grants []api.SendAsGrant `json:"grants"`
 	}{d, grants}
 	return s.printTableOrJSON(reply, func(w io.Writer) {
 		printDomain(w, &d, preflight)
@@ -93,7 +93,7 @@ func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
 
 // createSetupLink creates and prints a link to the domain's setup page.
 func (c *domainShowCmd) createSetupLink(s *session, name string) error {
-	body := api.NewSetupLink{Language: c.Language}
+	body := api.AddSetupLinkRequest{Language: c.Language}
 	if c.Expires != "" {
 		ttl, err := parseSetupLinkTTL(c.Expires)
 		if err != nil {

@@ -13,7 +13,7 @@ func printDMARCResults(w io.Writer, d *api.Domain) {
 	if d.DMARCResults == nil {
 		return
 	}
-	fmt.Fprintf(w, "\nReceivers sent reports until %s:\n", formatDate(d.DMARCResults.Until))
+	fmt.Fprintf(w, "\nReceivers sent reports until %s:\n", formatDate(d.DMARCResults.LastReportedDay))
 	for i := range d.Keys {
 		if text := d.Keys[i].DMARCSummary(); text != "" {
 			fmt.Fprintf(w, "  %s: %s\n", d.Keys[i].Selector, text)
@@ -22,12 +22,12 @@ func printDMARCResults(w io.Writer, d *api.Domain) {
 	if text := d.DMARCResults.FailureMessage(); text != "" {
 		fmt.Fprintf(w, "  %s\n", text)
 	}
-	if d.DMARCResults.Failed == 0 {
+	if d.DMARCResults.FailedMessages == 0 {
 		return
 	}
-	fmt.Fprintf(w, "  Since %s, %s did not pass DMARC. Most of them came from:\n", formatDate(*d.DMARCResults.FailedSince), pluralize(int(d.DMARCResults.Failed), "message"))
-	for _, s := range d.DMARCResults.Sources {
-		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.Messages, dmarcSourceOwnerLabels[s.Owner])
+	fmt.Fprintf(w, "  Since %s, %s did not pass DMARC. Most of them came from:\n", formatDate(*d.DMARCResults.FailedCountSince), pluralize(int(d.DMARCResults.FailedMessages), "message"))
+	for _, s := range d.DMARCResults.TopFailedSources {
+		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.FailedMessages, dmarcSourceOwnerLabels[s.OwnerKind])
 	}
 }
 

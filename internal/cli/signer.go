@@ -82,7 +82,7 @@ func (c *signerListCmd) printSignatureCounts(s *session) error {
 	return s.printTableOrJSON(counts, func(w io.Writer) {
 		writeRow(w, "DOMAIN", "SIGNATURES", "LAST", "ID")
 		for _, d := range counts.Items {
-			writeRow(w, d.Domain, d.Signatures, formatTime(&d.LastAt), d.ID)
+			writeRow(w, d.Domain, d.Signatures, formatTime(&d.LastSignedAt), d.DomainID)
 		}
 		if len(counts.UnreachableNodes) > 0 {
 			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(counts.UnreachableNodes, ", "))
@@ -93,7 +93,7 @@ func (c *signerListCmd) printSignatureCounts(s *session) error {
 func printSigners(w io.Writer, list api.SignerList) {
 	writeRow(w, "MAIL SERVER", "TOKEN", "LAST REQUEST", "CHANGES", "REVOKED KEYS")
 	for _, s := range list.Items {
-		token := s.Token
+		token := s.TokenID
 		if !s.TokenValid {
 			token += " (not valid)"
 		}
@@ -103,10 +103,10 @@ func printSigners(w io.Writer, list api.SignerList) {
 		}
 		oldKeys := "none"
 		switch {
-		case !list.OldKeysKnown:
+		case !list.InvalidKeysKnown:
 			oldKeys = "not known"
-		case s.OldKeys > 0:
-			oldKeys = fmt.Sprintf("%d since %s", s.OldKeys, formatTime(s.OldKeysSince))
+		case s.NumInvalidKeys > 0:
+			oldKeys = fmt.Sprintf("%d since %s", s.NumInvalidKeys, formatTime(s.InvalidKeysSince))
 		}
 		writeRow(w, s.Signer.String(), token, s.LastRequestAt.UTC().Format(time.RFC3339), changes, oldKeys)
 	}
@@ -121,12 +121,12 @@ func printSigners(w io.Writer, list api.SignerList) {
 	for _, v := range list.Vendors {
 		readyAt := "now"
 		switch {
-		case v.ConnectorUnresponsive || v.Account.Problem != "":
+		case v.ConnectorUnresponsive || v.AccountStatus.Problem != "":
 			readyAt = "not known"
 		case v.Queue != nil:
-			readyAt = formatTime(&v.Queue.DoneAt)
+			readyAt = formatTime(&v.Queue.ExpectedDoneAt)
 		}
-		writeRow(w, v.Name, v.Ready, v.Waiting, v.Failed, v.Unknown, formatTime(&v.ReportedAt), readyAt)
+		writeRow(w, v.Name, v.ReadyDomains, v.WaitingDomains, v.FailedDomains, v.UnknownStateDomains, formatTime(&v.LastReportedAt), readyAt)
 	}
 }
 
@@ -155,7 +155,7 @@ import or during a vendor migration. The approval lasts one day.
 }
 
 func (c *signerAllowCmd) Run(s *session) error {
-	if err := s.api.AllowVendorKeys(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
+	if err := s.api.LiftVendorKeyLimit(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "for a day, %s may publish any number of new keys", c.Name)
@@ -184,7 +184,9 @@ func (c *signerForgetCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.Name == c.Name && mailvendor.HasOwnKeys(v.Account.Kind) }) {
+	if slices.ContainsFunc(list.Vendors, func(v api.VendorAccountSummary) bool {
+		return v.Name == c.Name && mailvendor.HasOwnKeys(v.AccountStatus.Kind)
+	}) {
 		count, err := s.removeVendorRecords(c.Name, cmp.Or(c.Reason, "the mail vendor "+c.Name+" is forgotten"))
 		if err != nil {
 			return err
@@ -204,7 +206,7 @@ func (s *session) removeVendorRecords(vendor, reason string) (count int, err err
 		if err != nil {
 			return count, err
 		}
-		if !slices.ContainsFunc(d.Vendors, func(v api.DomainVendor) bool { return v.Name == vendor }) {
+		if !slices.ContainsFunc(d.Vendors, func(v api.DomainVendorStatus) bool { return v.Name == vendor }) {
 			continue
 		}
 		if err := s.api.RemoveVendorRecords(s.Ctx, vendor, d.ID, api.WithReason(reason)); err != nil {

@@ -277,13 +277,13 @@ const letsEncryptDirectoryURL = "https://acme-v02.api.letsencrypt.org/directory"
 // address is already set. The zone must be delegated first, so that the CA can resolve it.
 func (ps *platformSetup) enableSetupPage() error {
 	appearance, err := ps.api.Appearance(ps.Ctx)
-	if err != nil || appearance.Address != "" {
+	if err != nil || appearance.SetupBaseURL != "" {
 		return err
 	}
 	if _, err := ps.api.ChangeSettings(ps.Ctx, api.SettingsChange{ACMEDirectory: new(letsEncryptDirectoryURL)}); err != nil {
 		return err
 	}
-	_, err = ps.api.ChangeAppearance(ps.Ctx, api.AppearanceChange{Address: new("https://setup." + ps.zoneName)})
+	_, err = ps.api.ChangeAppearance(ps.Ctx, api.AppearanceChange{SetupBaseURL: new("https://setup." + ps.zoneName)})
 	return err
 }
 
@@ -340,8 +340,8 @@ func (ps *platformSetup) setAddressRecords(name string, addrs ...netip.Addr) err
 }
 
 func (ps *platformSetup) createBackupToken() (string, error) {
-	t, err := ps.api.AddToken(ps.Ctx, api.NewToken{Scope: "backup", Note: "nightly backup on the first node"})
-	return string(t.Token), err
+	t, err := ps.api.AddToken(ps.Ctx, api.AddTokenRequest{Scope: "backup", Note: "nightly backup on the first node"})
+	return string(t.Secret), err
 }
 
 // waitForDelegation prints the records that the parent zone needs, and polls until they are
@@ -359,7 +359,7 @@ func (ps *platformSetup) waitForDelegation() error {
 		}
 		if err := ps.printTableOrJSON(nil, func(w io.Writer) {
 			fmt.Fprintf(w, "\n%s:\n", instruction)
-			for _, r := range check.Want.Records {
+			for _, r := range check.Expected.Records {
 				for _, value := range r.Values {
 					writeRow(w, "  "+r.Name, r.Type, value)
 				}
@@ -393,7 +393,7 @@ func (ps *platformSetup) waitForDelegation() error {
 
 // formatDelegationProblems describes the incorrect records in the parent zone, one per line. It
 // does not mention a delegation that is missing altogether.
-func formatDelegationProblems(c api.ParentCheck) (text string) {
+func formatDelegationProblems(c api.ParentDelegationCheck) (text string) {
 	if c.Status == "unknown" {
 		text = fmt.Sprintf("  Nobody knows yet whether they are there: %s\n", c.Detail)
 	}

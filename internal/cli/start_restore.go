@@ -22,7 +22,7 @@ func (c *startClusterCmd) checkBackupRestorable(env *cmdenv.Env) error {
 		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryKeyFile, err)
 	}
 	defer debug.FreeOSMemory() // reading the backup used as much memory as the node needs
-	check := node.InspectBackupCmd{IdentityFlag: node.IdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
+	check := node.InspectBackupCmd{AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
 	return check.Run(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
 }
 
@@ -49,7 +49,7 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 	if hasDomains {
 		fmt.Fprintf(ps.Stdout, "This cluster has customers already, so its data is kept. To replace it with the backup: authd backup restore %s --identity %s\n", backup, node.RecoveryKeyFile)
 	} else {
-		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, IdentityFlag: node.IdentityFlag{Identity: node.RecoveryKeyFile}, File: backup}
+		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: backup}
 		if err := c.Run(ps.session); err != nil {
 			return err
 		}

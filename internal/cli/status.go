@@ -48,7 +48,7 @@ func (c *clusterStatusCmd) Run(s *session) error {
 	if st.Cluster, err = s.api.Cluster(s.Ctx); err != nil {
 		return err
 	}
-	if st.KEK, err = s.api.KEK(s.Ctx); err != nil {
+	if st.KEK, err = s.api.KEKStatus(s.Ctx); err != nil {
 		return err
 	}
 	if st.StorageVersion, err = s.api.StorageVersion(s.Ctx); err != nil {
@@ -102,12 +102,12 @@ func (st *clusterStatus) printTable(w io.Writer) {
 			fmt.Fprintf(w, "Nothing waits for %s since %s: %s\n", n.ID, formatTime(&n.MarkedDown.Since), n.MarkedDown.Reason)
 		}
 	}
-	if st.Cluster.Epoch > 0 {
-		fmt.Fprintf(w, "Epoch %d: the cluster was recovered from a single node. Disks from before are refused.\n", st.Cluster.Epoch)
+	if st.Cluster.RecoveryEpoch > 0 {
+		fmt.Fprintf(w, "Epoch %d: the cluster was recovered from a single node. Disks from before are refused.\n", st.Cluster.RecoveryEpoch)
 	}
 	// An unhealthy node always blocks the storage version, so that is not worth reporting.
 	hasUnhealthyNode := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil })
-	if v := &st.StorageVersion; v.BlockedBy != "" && !hasUnhealthyNode || v.Pinned || v.Next > v.StorageVersion {
+	if v := &st.StorageVersion; v.BlockedBy != "" && !hasUnhealthyNode || v.Pinned || v.MaxSupportedByAll > v.StorageVersion {
 		printStorageVersionSummary(w, v)
 	}
 	if shouldShowKEKStatus(&st.KEK) {
@@ -115,7 +115,7 @@ func (st *clusterStatus) printTable(w io.Writer) {
 		printKEKStatus(w, &st.KEK)
 	}
 	if c := st.ConsistencyCheck; c != nil && c.Verdict == "agreed" {
-		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.Index)
+		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.LogIndex)
 	}
 	printIssues(w, "\nNot urgent:", st.issuesWithUrgency(api.UrgencyLater))
 }

@@ -34,7 +34,7 @@ func TestStatusShowsIssueSubjectAndPendingVoter(t *testing.T) {
 	if !strings.Contains(out.String(), "node-2: ") {
 		t.Errorf("printIssues printed %s, want it to name node-2", &out)
 	}
-	voter := api.Member{Voter: true, Healthy: true}
+	voter := api.Member{IsVoter: true, Healthy: true}
 	for i, fourth := range []api.Member{{Healthy: true}, {}, voter} {
 		out.Reset()
 		printNodes(&out, &api.Cluster{Nodes: []api.Member{voter, voter, voter, fourth}})

@@ -50,10 +50,10 @@ func printStorageVersion(w io.Writer, version *api.StorageVersion) {
 	writeRow(w, "NODE", "KNOWS VERSION", "RELEASE")
 	for _, n := range version.Nodes {
 		if n.MaxSupported == 0 {
-			writeRow(w, n.ID, "?", "does not answer")
+			writeRow(w, n.NodeID, "?", "does not answer")
 			continue
 		}
-		writeRow(w, n.ID, n.MaxSupported, n.Release)
+		writeRow(w, n.NodeID, n.MaxSupported, n.SoftwareVersion)
 	}
 	printStorageVersionSummary(w, version)
 }
@@ -67,7 +67,7 @@ func printStorageVersionSummary(w io.Writer, version *api.StorageVersion) {
 	} else if version.Pinned {
 		fmt.Fprintln(w, "It does not rise until you type: authd node storage-version --unpin")
 	}
-	if version.Next > version.StorageVersion && version.RaiseAt != nil && version.BlockedBy == "" && !version.Pinned {
-		fmt.Fprintf(w, "It rises to %d at %s. Until then, you can go back to the older program.\n", version.Next, formatTime(version.RaiseAt))
+	if version.MaxSupportedByAll > version.StorageVersion && version.AutoRaiseAt != nil && version.BlockedBy == "" && !version.Pinned {
+		fmt.Fprintf(w, "It rises to %d at %s. Until then, you can go back to the older program.\n", version.MaxSupportedByAll, formatTime(version.AutoRaiseAt))
 	}
 }

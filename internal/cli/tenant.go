@@ -57,7 +57,7 @@ func (c *tenantAddCmd) Run(s *session) error {
 	if !api.HasCode(err, api.CodeNotFound) {
 		return err
 	}
-	t, err := s.api.AddTenant(s.Ctx, api.NewTenant{ID: c.ID, Name: c.Name})
+	t, err := s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: c.ID, Name: c.Name})
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (c *tenantListCmd) Run(s *session) error {
 func printTenants(w io.Writer, tenants ...api.Tenant) {
 	writeRow(w, "ID", "NAME", "DOMAINS", "MAX-DOMAINS", "BYTES", "MAX-BYTES", "MAX-CHANGES", "SUSPENDED", "CREATED")
 	for _, t := range tenants {
-		writeRow(w, t.ID, t.Name, strconv.Itoa(t.Domains), strconv.Itoa(t.MaxDomains), strconv.Itoa(t.Bytes), strconv.Itoa(t.MaxBytes), strconv.Itoa(t.MaxChanges), yesNo(t.Suspended), formatTime(&t.CreatedAt))
+		writeRow(w, t.ID, t.Name, strconv.Itoa(t.NumDomains), strconv.Itoa(t.MaxDomains), strconv.Itoa(t.MemoryBytes), strconv.Itoa(t.MaxMemoryBytes), strconv.Itoa(t.MaxChangesPerHour), yesNo(t.Suspended), formatTime(&t.CreatedAt))
 	}
 }
 
@@ -137,7 +137,7 @@ func (c *tenantSetCmd) Run(s *session) error {
 	before, err := s.api.Tenant(s.Ctx, c.ID)
 	added := api.HasCode(err, api.CodeNotFound)
 	if added {
-		before, err = s.api.AddTenant(s.Ctx, api.NewTenant{ID: c.ID, Name: c.Name})
+		before, err = s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: c.ID, Name: c.Name})
 	}
 	if err != nil {
 		return err
@@ -160,13 +160,13 @@ func (c *tenantSetCmd) Run(s *session) error {
 	case c.Language != nil:
 		return s.printLineOrJSON(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
 	}
-	return s.printLineOrJSON(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.Domains, t.MaxDomains, t.Bytes, t.MaxBytes, t.MaxChanges)
+	return s.printLineOrJSON(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.NumDomains, t.MaxDomains, t.MemoryBytes, t.MaxMemoryBytes, t.MaxChangesPerHour)
 }
 
 // applyFlags updates the existing tenant t as the flags request, and returns the result.
 func (c *tenantSetCmd) applyFlags(s *session, t api.Tenant) (api.Tenant, error) {
 	var err error
-	body := api.TenantPatch{MaxDomains: c.MaxDomains, MaxBytes: c.MaxBytes, MaxChanges: c.MaxChanges, Language: c.Language}
+	body := api.TenantPatch{MaxDomains: c.MaxDomains, MaxMemoryBytes: c.MaxBytes, MaxChangesPerHour: c.MaxChanges, Language: c.Language}
 	if c.Name != "" && c.Name != t.Name {
 		body.Name = &c.Name
 	}

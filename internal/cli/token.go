@@ -68,8 +68,8 @@ Examples:
 }
 
 func (c *tokenCreateCmd) Run(s *session) error {
-	body := api.NewToken{Scope: c.Scope, Subnets: c.Subnet, Note: c.Note, NeverExpires: c.Expires == "never",
-		Pools: c.Pools, EnforcesFrom: c.ChecksFrom, KeyLocation: c.Keys, SignaturesPerMinute: c.Rate}
+	body := api.AddTokenRequest{Scope: c.Scope, AllowedSubnets: c.Subnet, Note: c.Note, NeverExpires: c.Expires == "never",
+		Pools: c.Pools, SignerEnforcesFromDomains: c.ChecksFrom, KeyLocation: c.Keys, SignaturesPerMinute: c.Rate}
 	if c.Tenant != nil {
 		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
 			return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag for a token that serves all tenants")
@@ -91,11 +91,11 @@ func (c *tokenCreateCmd) Run(s *session) error {
 	create := func() (string, error) {
 		var err error
 		t, err = s.api.AddToken(s.Ctx, body)
-		return string(t.Token), err
+		return string(t.Secret), err
 	}
 	warn := func() {
-		if t.Warning != "" {
-			fmt.Fprintln(s.Stderr, "warning:", t.Warning)
+		if t.PropagationWarning != "" {
+			fmt.Fprintln(s.Stderr, "warning:", t.PropagationWarning)
 		}
 	}
 	if c.Save != "" {
@@ -113,7 +113,7 @@ func (c *tokenCreateCmd) Run(s *session) error {
 	if t.Details.ExpiresAt != nil && c.Expires == "" {
 		fmt.Fprintf(s.Stderr, "valid %s; choose another time with --expires\n", describeTokenValidity(t.Details))
 	}
-	return s.printLineOrJSON(t, "%s", string(t.Token))
+	return s.printLineOrJSON(t, "%s", string(t.Secret))
 }
 
 // describeTokenValidity returns a phrase such as "until it is revoked" that states when t expires.
@@ -143,7 +143,7 @@ func (c *tokenListCmd) Run(s *session) error {
 					expires = "expired"
 				}
 			}
-			writeRow(w, t.ID, t.Scope, strings.Join(t.Subnets, " "), formatTime(&t.CreatedAt), expires, t.Note)
+			writeRow(w, t.ID, t.Scope, strings.Join(t.AllowedSubnets, " "), formatTime(&t.CreatedAt), expires, t.Note)
 		}
 	})
 }
@@ -181,19 +181,19 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 	return s.printTableOrJSON(reply, func(w io.Writer) { printCompromisedToken(w, c.ID, &reply) })
 }
 
-func printCompromisedToken(w io.Writer, id string, reply *api.CompromisedToken) {
+func printCompromisedToken(w io.Writer, id string, reply *api.RevokeCompromisedTokenResponse) {
 	fmt.Fprintf(w, "token %s revoked\n", id)
 	if r := reply.Rotation; r == nil {
 		fmt.Fprintln(w, "Its scope can neither use keys nor publish records, so nothing changes in DNS.")
 	} else {
-		fmt.Fprintf(w, "Rotation %s ends its grants in %s. To see until when the thief can send:\n    authd rotation show %s\n", r.ID, pluralize(r.Total, "domain"), r.ID)
+		fmt.Fprintf(w, "Rotation %s ends its grants in %s. To see until when the thief can send:\n    authd rotation show %s\n", r.ID, pluralize(r.TotalDomains, "domain"), r.ID)
 	}
-	printRemovedRecords(w, reply.Removed)
-	if len(reply.Remaining) > 0 {
+	printRemovedRecords(w, reply.RemovedRecords)
+	if len(reply.RemainingGrants) > 0 {
 		fmt.Fprint(w, "\nauthd cannot end the following:\n")
 	}
-	for _, r := range reply.Remaining {
-		fmt.Fprintf(w, "- %s: %s\n", r.EndedBy, r.Remedy)
+	for _, r := range reply.RemainingGrants {
+		fmt.Fprintf(w, "- %s: %s\n", r.WhoMustEnd, r.Remedy)
 	}
 	if reply.Truncated {
 		fmt.Fprintf(w, "\nThese lists are incomplete. To list all domains: authd rotation show %s --domains\n", reply.Rotation.ID)

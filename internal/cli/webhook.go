@@ -55,7 +55,7 @@ Examples:
 }
 
 func (c *webhookAddCmd) Run(s *session) error {
-	created, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, Tenant: c.Tenant, Types: c.Types, After: c.After, Note: c.Note})
+	created, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, Tenant: c.Tenant, EventTypes: c.Types, StartAfterSeq: c.After, Note: c.Note})
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func printWebhooks(w io.Writer, items ...api.Webhook) {
 		if since == nil {
 			since = hook.FailingSince
 		}
-		writeRow(w, hook.ID, hook.URL, hook.Tenant, strings.Join(hook.Types, ","), hook.State, strconv.FormatUint(hook.After, 10), formatTime(since))
+		writeRow(w, hook.ID, hook.URL, hook.Tenant, strings.Join(hook.EventTypes, ","), hook.State, strconv.FormatUint(hook.DeliveredThroughSeq, 10), formatTime(since))
 	}
 }
 
@@ -120,14 +120,14 @@ func (c *webhookShowCmd) Run(s *session) error {
 	if hook.DisabledReason != "" {
 		fmt.Fprintf(s.Stdout, "\ndisabled: %s\n", hook.DisabledReason)
 	}
-	if len(hook.Attempts) == 0 {
+	if len(hook.RecentAttempts) == 0 {
 		return nil
 	}
 	fmt.Fprintln(s.Stdout)
 	return s.printTableOrJSON(nil, func(w io.Writer) {
 		writeRow(w, "AT", "EVENT", "TYPE", "DOMAIN", "ANSWER", "SECONDS")
-		for _, a := range hook.Attempts {
-			writeRow(w, formatTime(&a.At), strconv.FormatUint(a.Seq, 10), a.Type, a.Domain, formatWebhookResponse(a), strconv.FormatFloat(a.Seconds, 'f', 3, 64))
+		for _, a := range hook.RecentAttempts {
+			writeRow(w, formatTime(&a.FinishedAt), strconv.FormatUint(a.EventSeq, 10), a.MessageType, a.Domain, formatWebhookResponse(a), strconv.FormatFloat(a.DurationSeconds, 'f', 3, 64))
 		}
 	})
 }
@@ -142,11 +142,11 @@ func (s *session) printWebhookSecret(secret api.WebhookSecret, err error) error 
 // formatWebhookResponse returns a one-line summary of a delivery attempt: the HTTP status, with the
 // start of the body on failure, or the error if there was no response.
 func formatWebhookResponse(a api.WebhookAttempt) string {
-	if a.Status == 0 {
-		return a.Problem
+	if a.HTTPStatus == 0 {
+		return a.NoResponseReason
 	}
-	text := strconv.Itoa(a.Status)
-	if reply := strings.TrimSpace(a.Reply); reply != "" && !a.OK {
+	text := strconv.Itoa(a.HTTPStatus)
+	if reply := strings.TrimSpace(a.ResponseBody); reply != "" && !a.Accepted {
 		text += " " + strconv.Quote(reply[:min(len(reply), 100)])
 	}
 	return text
@@ -169,10 +169,10 @@ func (c *webhookTestCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if a.Status == 0 && !s.outputJSON {
-		return fmt.Errorf("no answer from the receiver: %s", a.Problem)
+	if a.HTTPStatus == 0 && !s.outputJSON {
+		return fmt.Errorf("no answer from the receiver: %s", a.NoResponseReason)
 	}
-	if err := s.printLineOrJSON(a, "the receiver answered %s after %.3f s", formatWebhookResponse(a), a.Seconds); err != nil || a.OK {
+	if err := s.printLineOrJSON(a, "the receiver answered %s after %.3f s", formatWebhookResponse(a), a.DurationSeconds); err != nil || a.Accepted {
 		return err
 	}
 	return errors.New("the receiver did not take the message: it must answer with a status from 200 to 299")
@@ -199,7 +199,7 @@ func (c *webhookReplayCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(hook, "webhook %s continues after event %d", hook.ID, hook.After)
+	return s.printLineOrJSON(hook, "webhook %s continues after event %d", hook.ID, hook.DeliveredThroughSeq)
 }
 
 type webhookRemoveCmd struct {

@@ -40,11 +40,11 @@ will always own. Later zones and reverse zones hold only your own records, unles
 }
 
 func (c *zoneSetCmd) Run(s *session) error {
-	z, err := s.api.SetZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, ForCustomers: c.Customers})
+	z, err := s.api.SetZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, UsedForNewDomains: c.Customers})
 	if err != nil {
 		return err
 	}
-	if z.ForCustomers {
+	if z.UsedForNewDomains {
 		return s.printLineOrJSON(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-customers", c.Zone, c.Zone)
 	}
 	return s.printLineOrJSON(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
@@ -68,7 +68,7 @@ func (c *zoneListCmd) Run(s *session) error {
 }
 
 func describeZonePurpose(z api.Zone) string {
-	if z.ForCustomers {
+	if z.UsedForNewDomains {
 		return "customers"
 	}
 	return "own records"

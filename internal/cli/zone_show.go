@@ -37,7 +37,7 @@ func (c *zoneShowCmd) Run(s *session) error {
 			zones = append(zones, z.Zone)
 		}
 	}
-	checks := make([]api.ParentCheck, len(zones))
+	checks := make([]api.ParentDelegationCheck, len(zones))
 	for i, z := range zones {
 		var err error
 		if checks[i], err = s.api.CheckZoneParent(s.Ctx, z); err != nil {
@@ -58,26 +58,26 @@ func (c *zoneShowCmd) Run(s *session) error {
 	})
 }
 
-func printParentZoneCheck(w io.Writer, c api.ParentCheck) {
-	for _, r := range c.Want.Records {
+func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
+	for _, r := range c.Expected.Records {
 		printRecord(w, r.Name, r.Type, r.TTL, r.Values)
 	}
 	fmt.Fprintln(w)
 	if c.Status == "same" || c.Status == "differs" {
 		writeRow(w, "NAME SERVER", "AUTHD HAS", "THE PARENT GIVES")
 		for _, name := range nameServerNames(c) {
-			writeRow(w, name, formatServerAddresses(c.Want.NS, name), strings.Join(distinctParentAnswers(c, func(s api.ParentServer) string { return formatServerAddresses(s.NS, name) }), ", or "))
+			writeRow(w, name, formatServerAddresses(c.Expected.NS, name), strings.Join(distinctParentAnswers(c, func(s api.ParentServerAnswer) string { return formatServerAddresses(s.NS, name) }), ", or "))
 		}
-		ds := distinctParentAnswers(c, func(s api.ParentServer) string { return cmp.Or(strings.Join(s.DSRecords, " and "), "none") })
+		ds := distinctParentAnswers(c, func(s api.ParentServerAnswer) string { return cmp.Or(strings.Join(s.DSRecords, " and "), "none") })
 		if len(ds) > 1 || len(ds) == 1 && ds[0] != "none" {
 			fmt.Fprintf(w, "DS at the parent: %s\n", strings.Join(ds, ", or "))
 		}
 	}
 	switch c.Status {
 	case "same":
-		fmt.Fprintf(w, "%s: its parent %s has the same\n", c.Zone, c.Parent)
+		fmt.Fprintf(w, "%s: its parent %s has the same\n", c.Zone, c.ParentZone)
 	case "differs":
-		fmt.Fprintf(w, "%s: its parent %s differs. At the registrar, or the DNS provider of the parent:\n", c.Zone, c.Parent)
+		fmt.Fprintf(w, "%s: its parent %s differs. At the registrar, or the DNS provider of the parent:\n", c.Zone, c.ParentZone)
 	case "unknown":
 		fmt.Fprintf(w, "%s: its parent could not be asked: %s\n", c.Zone, c.Detail)
 	default:
@@ -96,9 +96,9 @@ func printParentZoneCheck(w io.Writer, c api.ParentCheck) {
 
 // nameServerNames returns the names of the zone's name servers without duplicates: first those that
 // authd lists, then any others that the parent lists.
-func nameServerNames(c api.ParentCheck) (names []string) {
-	lists := [][]api.ParentNS{c.Want.NS}
-	for _, s := range c.Servers {
+func nameServerNames(c api.ParentDelegationCheck) (names []string) {
+	lists := [][]api.NameServerWithGlue{c.Expected.NS}
+	for _, s := range c.ParentServers {
 		lists = append(lists, s.NS)
 	}
 	for _, ns := range slices.Concat(lists...) {
@@ -111,9 +111,9 @@ func nameServerNames(c api.ParentCheck) (names []string) {
 
 // distinctParentAnswers applies format to each parent name server that answered, and returns the
 // distinct results.
-func distinctParentAnswers(c api.ParentCheck, format func(api.ParentServer) string) (answers []string) {
-	for _, s := range c.Servers {
-		if answer := format(s); s.UnknownReason == "" && !slices.Contains(answers, answer) {
+func distinctParentAnswers(c api.ParentDelegationCheck, format func(api.ParentServerAnswer) string) (answers []string) {
+	for _, s := range c.ParentServers {
+		if answer := format(s); s.NoAnswerReason == "" && !slices.Contains(answers, answer) {
 			answers = append(answers, answer)
 		}
 	}
@@ -122,8 +122,8 @@ func distinctParentAnswers(c api.ParentCheck, format func(api.ParentServer) stri
 
 // formatServerAddresses returns the sorted addresses that list has for the named name server, or a
 // placeholder if it has none.
-func formatServerAddresses(list []api.ParentNS, name string) string {
-	i := slices.IndexFunc(list, func(ns api.ParentNS) bool { return ns.Name == name })
+func formatServerAddresses(list []api.NameServerWithGlue, name string) string {
+	i := slices.IndexFunc(list, func(ns api.NameServerWithGlue) bool { return ns.Name == name })
 	switch {
 	case i < 0:
 		return "not listed"

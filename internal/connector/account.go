@@ -11,12 +11,12 @@ import (
 
 // An accountError is a problem with the whole account at a vendor. Customers cannot fix it.
 type accountError struct {
-	problemCode   string // a problem code of api.VendorAccount
+	problemCode   string // a problem code of api.VendorAccountStatus
 	vendorMessage string // the vendor's own error text
 }
 
 // accountProblemsBySeverity lists the account problems, the most severe first.
-var accountProblemsBySeverity = []string{api.AccountKeyRejected, api.AccountUnreachable, api.AccountSuspended, api.AccountMissingPermission, api.AccountFull, api.AccountTooManyKeys, api.AccountSandbox}
+var accountProblemsBySeverity = []string{api.AccountAccessKeyRejected, api.AccountUnreachable, api.AccountSuspended, api.AccountMissingPermission, api.AccountDomainLimitReached, api.AccountTooManyNewKeys, api.AccountSandbox}
 
 // Error describes the problem and its remedy in the words that authd shows to staff.
 func (e *accountError) Error() string {
@@ -76,7 +76,7 @@ func (a *accountHealth) recordCall(call vendorCallKind, err error, now time.Time
 	problem, isAccountErr := errors.AsType[*accountError](err)
 	answered := isAccountErr || err == nil || errors.Is(err, errVendorRejected) || errors.Is(err, errDomainNotFound) || errors.Is(err, errDomainExists) || errors.Is(err, errRateLimited)
 	switch {
-	case isAccountErr && problem.problemCode == api.AccountKeyRejected:
+	case isAccountErr && problem.problemCode == api.AccountAccessKeyRejected:
 		if a.outage == nil || a.outage.problemCode != problem.problemCode {
 			a.outage, a.outageSince = problem, now
 		}
@@ -173,8 +173,8 @@ func (q *reconciler) probeAccount(ctx context.Context) {
 }
 
 // accountReport returns the account's status as it is reported to authd.
-func (q *reconciler) accountReport() api.VendorAccount {
-	out := api.VendorAccount{Kind: q.vendorName}
+func (q *reconciler) accountReport() api.VendorAccountStatus {
+	out := api.VendorAccountStatus{Kind: q.vendorName}
 	if p := q.health.worstProblem(time.Now()); p != nil {
 		out.Problem, out.Message = p.problemCode, truncateReason(p.vendorMessage)
 	}
@@ -184,7 +184,7 @@ func (q *reconciler) accountReport() api.VendorAccount {
 // handleAccountStatusChange logs when an account problem begins or ends. During an outage the
 // vendor keeps signing with the keys that it has, so announced key switches are canceled and their
 // domains become ready again.
-func (q *reconciler) handleAccountStatusChange(report api.VendorAccount) {
+func (q *reconciler) handleAccountStatusChange(report api.VendorAccountStatus) {
 	if report.Problem == q.loggedProblem {
 		return
 	}

@@ -41,10 +41,10 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 		inject, repair func(f *sesFake)
 		connectorWorks bool // the problem does not prevent the connector's calls
 	}{
-		api.AccountKeyRejected: {func(f *sesFake) { f.credentialsExpired = true }, func(f *sesFake) { f.credentialsExpired = false }, false},
-		api.AccountUnreachable: {func(f *sesFake) { f.down = true }, func(f *sesFake) { f.down = false }, false},
-		api.AccountSuspended:   {func(f *sesFake) { f.suspended = true }, func(f *sesFake) { f.suspended = false }, true},
-		api.AccountSandbox:     {func(f *sesFake) { f.sandbox = true }, func(f *sesFake) { f.sandbox = false }, true},
+		api.AccountAccessKeyRejected: {func(f *sesFake) { f.credentialsExpired = true }, func(f *sesFake) { f.credentialsExpired = false }, false},
+		api.AccountUnreachable:       {func(f *sesFake) { f.down = true }, func(f *sesFake) { f.down = false }, false},
+		api.AccountSuspended:         {func(f *sesFake) { f.suspended = true }, func(f *sesFake) { f.suspended = false }, true},
+		api.AccountSandbox:           {func(f *sesFake) { f.sandbox = true }, func(f *sesFake) { f.sandbox = false }, true},
 		api.AccountMissingPermission: {
 			func(f *sesFake) {
 				f.deniedActions = []string{"CreateEmailIdentity", "PutEmailIdentityDkimSigningAttributes"}
@@ -102,11 +102,11 @@ func TestRejectedMailgunAPIKeyIsAccountProblem(t *testing.T) {
 		env.rotateKey(testDomain, "k1", false, false)
 		advanceTime(time.Hour)
 		env.checkStatusTransitions("one", testDomain, statusNotCreated)
-		env.checkAccountProblems("one", api.AccountKeyRejected)
+		env.checkAccountProblems("one", api.AccountAccessKeyRejected)
 		f.withLock(func() { f.connectorAPIKey = "key-1" }) // an operator corrects the key file
 		advanceTime(time.Minute)
 		env.checkSigned(testDomain, "k1")
-		env.checkAccountProblems("one", api.AccountKeyRejected, "")
+		env.checkAccountProblems("one", api.AccountAccessKeyRejected, "")
 	})
 }
 
@@ -138,7 +138,7 @@ func TestNewAccessKeyNeedsNoRestart(t *testing.T) {
 		damage()
 		v := &sesClient{client: newSESFake(t, newFakeDNS()).newSDKClient(credentials)}
 		problem, ok := errors.AsType[*accountError](v.checkAccount(context.Background()))
-		if !ok || problem.problemCode != api.AccountKeyRejected || !strings.Contains(problem.vendorMessage, file) {
+		if !ok || problem.problemCode != api.AccountAccessKeyRejected || !strings.Contains(problem.vendorMessage, file) {
 			t.Errorf("checkAccount() with a damaged key file = %v, want a rejected key that names the file", problem)
 		}
 	}

@@ -163,7 +163,7 @@ func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs
 			reason = "" // one usable key is enough
 			break
 		}
-		if d.Imported && d.Domain == d.From {
+		if d.UsesImportedKey && d.SigningDomain == d.From {
 			reason = importedKeyNotReadyReason(d.From)
 		}
 		if reason != "" && len(errs) < keyclient.MaxDomainsShown {
@@ -178,7 +178,7 @@ const reservedProbeDomain = "authd-connector-check.invalid"
 
 // invalidKey returns a key that every vendor rejects.
 func invalidKey() api.SigningKey {
-	return api.SigningKey{Selector: "-", Key: api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "NONE", Bytes: []byte("-")}))}
+	return api.SigningKey{Selector: "-", PrivateKey: api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "NONE", Bytes: []byte("-")}))}
 }
 
 // callWithRetry waits for interval and then invokes call. It retries while the vendor throttles the

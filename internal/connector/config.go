@@ -122,7 +122,7 @@ func (a *accountConfig) validate() error {
 }
 
 // clientConfig returns the API client configuration with which the connector acts for an account.
-func (c *config) clientConfig(a *accountConfig) (api.Config, error) {
+func (c *config) clientConfig(a *accountConfig) (api.ClientConfig, error) {
 	client, err := keyclient.ClientConfig(c.Nodes, c.CAFile, a.AuthdTokenFile, "authd-connector")
 	client.SignerName = a.Name
 	return client, err

@@ -109,7 +109,7 @@ func (env *testEnv) sendFeedItem(item api.FromDomainKeys) {
 	connectors := slices.Clone(env.connectors)
 	env.mu.Unlock()
 	for _, r := range connectors {
-		if err := r.applyChanges(env.Context(), api.SigningChanges{Items: []api.FromDomainKeys{item}, Complete: true}); err != nil {
+		if err := r.applyChanges(env.Context(), api.SigningChanges{Items: []api.FromDomainKeys{item}, FullListComplete: true}); err != nil {
 			env.Error(err)
 		}
 	}
@@ -139,10 +139,10 @@ func (env *testEnv) canSendVia(connector, domain string, byDefault bool) bool {
 }
 
 func formatStatus(in api.DomainKeyUsage) string {
-	if in.Vendor == nil {
+	if in.VendorStatus == nil {
 		return ""
 	}
-	return string(in.Vendor.State) + ": " + in.Vendor.Reason
+	return string(in.VendorStatus.State) + ": " + in.VendorStatus.Reason
 }
 
 func (env *testEnv) validOldKeyChecksums(domain string, keys []string) (list []string) {
@@ -163,17 +163,17 @@ func (env *testEnv) feedItem(domain string) api.FromDomainKeys {
 	defer env.mu.Unlock()
 	keys := env.keysByDomain[domain]
 	if len(keys) == 0 {
-		return api.FromDomainKeys{From: domain, NoKey: api.NoKeyDelay, Selectors: []api.SigningSelector{}}
+		return api.FromDomainKeys{From: domain, NoKeyAction: api.NoKeyDelayMail, Selectors: []api.SigningSelector{}}
 	}
 	key := keys[len(keys)-1]
 	selector, _, _ := strings.Cut(key, "#")
 	if key == env.importedKey && env.tokenLacksImportedKeys {
-		return api.FromDomainKeys{From: domain, Domain: domain, Imported: true, NoKey: api.NoKeyDelay}
+		return api.FromDomainKeys{From: domain, SigningDomain: domain, UsesImportedKey: true, NoKeyAction: api.NoKeyDelayMail}
 	}
 	labels := strings.Split(domain, ".")
 	return api.FromDomainKeys{
-		Imported: key == env.importedKey,
-		From:     domain, RegisteredDomain: strings.Join(labels[len(labels)-2:], "."), Domain: domain, Replaced: env.validOldKeyChecksums(domain, keys), VendorKeys: env.vendorReports(domain, keys),
+		UsesImportedKey: key == env.importedKey,
+		From:            domain, RegisteredDomain: strings.Join(labels[len(labels)-2:], "."), SigningDomain: domain, ReplacedKeyChecksums: env.validOldKeyChecksums(domain, keys), VendorKeys: env.vendorReports(domain, keys),
 		Selectors: []api.SigningSelector{{Selector: selector, Domain: domain, Algorithm: "rsa", Checksum: env.keyChecksum(domain, key)}},
 	}
 }
@@ -182,10 +182,10 @@ func (env *testEnv) feedItem(domain string) api.FromDomainKeys {
 func (env *testEnv) vendorReports(domain string, keys []string) (list []api.VendorKeys) {
 	for _, connector := range slices.Sorted(maps.Keys(env.latestReportsByConnector)) {
 		report, ok := env.latestReportsByConnector[connector][domain]
-		if !ok || report.Vendor == nil {
+		if !ok || report.VendorStatus == nil {
 			continue
 		}
-		entry := api.VendorKeys{Name: connector, VendorStatus: *report.Vendor}
+		entry := api.VendorKeys{ConnectorName: connector, VendorStatus: *report.VendorStatus}
 		for _, key := range keys {
 			selector, _, _ := strings.Cut(key, "#")
 			if sum := env.keyChecksum(domain, key); slices.Contains(report.Checksums, sum) {
@@ -216,9 +216,9 @@ func (env *testEnv) signingKeys(_ context.Context, from string) (s api.SigningDo
 	selector, _, _ := strings.Cut(key, "#")
 	s.Selectors = []api.SigningKey{{
 		Selector: selector, Domain: from, Algorithm: "rsa", Bits: 1024,
-		Key: api.SecretString(testKey(from, key)), PublicKey: publicKeyText(parsedKey(env.T, from, key)),
+		PrivateKey: api.SecretString(testKey(from, key)), PublicKey: publicKeyText(parsedKey(env.T, from, key)),
 	}}
-	s.Replaced = env.validOldKeyChecksums(from, keys)
+	s.ReplacedKeyChecksums = env.validOldKeyChecksums(from, keys)
 	if env.bouncePrefix != "" {
 		s.BounceHost = env.bouncePrefix + from
 	}
@@ -283,13 +283,13 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 				env.onReport(name, d)
 			}
 		}
-		if in.Queue != nil {
-			env.backlogByConnector[name] = *in.Queue
+		if in.VendorQueue != nil {
+			env.backlogByConnector[name] = *in.VendorQueue
 		}
-		if in.Account == nil || in.Account.Kind == "" {
+		if in.VendorAccountStatus == nil || in.VendorAccountStatus.Kind == "" {
 			env.Error("a report has no account status, want one in every report")
-		} else if history := env.accountProblems[name]; len(history) == 0 || history[len(history)-1] != in.Account.Problem {
-			env.accountProblems[name] = append(history, in.Account.Problem)
+		} else if history := env.accountProblems[name]; len(history) == 0 || history[len(history)-1] != in.VendorAccountStatus.Problem {
+			env.accountProblems[name] = append(history, in.VendorAccountStatus.Problem)
 		}
 		if gap := time.Since(env.lastReportAt[name]); !env.lastReportAt[name].IsZero() && gap > 3*time.Minute {
 			env.excessiveReportGaps[name] = max(env.excessiveReportGaps[name], gap)
@@ -309,7 +309,7 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 	domains := slices.Sorted(maps.Keys(env.keysByDomain))
 	env.connectors = append(env.connectors, r)
 	env.mu.Unlock()
-	list := api.SigningChanges{First: true, Complete: true}
+	list := api.SigningChanges{StartsFullList: true, FullListComplete: true}
 	for _, d := range domains {
 		list.Items = append(list.Items, env.feedItem(d))
 	}
@@ -372,7 +372,7 @@ func (env *testEnv) checkReportedState(connector, domain string, state api.Vendo
 	env.Helper()
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if got := env.latestReportsByConnector[connector][domain].Vendor; got == nil || got.State != state || !strings.Contains(got.Reason, reason) {
+	if got := env.latestReportsByConnector[connector][domain].VendorStatus; got == nil || got.State != state || !strings.Contains(got.Reason, reason) {
 		env.Errorf("reported status of %s = %+v, want %s with reason %q", domain, got, state, reason)
 	}
 }

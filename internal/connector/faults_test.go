@@ -30,7 +30,7 @@ func (env *testEnv) countNotReady(domains int) (n int) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for i := range domains {
-		if status := env.latestReportsByConnector["one"][nthDomain(i)].Vendor; status == nil || status.State != api.VendorReady {
+		if status := env.latestReportsByConnector["one"][nthDomain(i)].VendorStatus; status == nil || status.State != api.VendorReady {
 			n++
 		}
 	}
@@ -110,7 +110,7 @@ func TestSESReasonsNameActualCause(t *testing.T) {
 		reportedStatus := func(domain string) string {
 			env.mu.Lock()
 			defer env.mu.Unlock()
-			if status := env.latestReportsByConnector["one"][domain].Vendor; status != nil {
+			if status := env.latestReportsByConnector["one"][domain].VendorStatus; status != nil {
 				return string(status.State) + ": " + status.Reason
 			}
 			return ""
@@ -153,7 +153,7 @@ func TestRejectedAdoptionAffectsOnlyCanary(t *testing.T) {
 		waited := map[string]bool{}
 		env.mu.Lock()
 		env.onReport = func(_ string, in api.DomainKeyUsage) {
-			if in.Vendor != nil && in.Vendor.Reason == reasonRecordNotFound {
+			if in.VendorStatus != nil && in.VendorStatus.Reason == reasonRecordNotFound {
 				waited[in.Domain] = true
 			}
 		}

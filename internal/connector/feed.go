@@ -14,7 +14,7 @@ import (
 func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if page.First {
+	if page.StartsFullList {
 		r.seenInFeedListing = map[string]bool{}
 	}
 	for _, item := range page.Items {
@@ -23,7 +23,7 @@ func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) er
 		}
 		r.applyFeedItem(item)
 	}
-	if r.seenInFeedListing != nil && page.Complete {
+	if r.seenInFeedListing != nil && page.FullListComplete {
 		for name, d := range r.domains {
 			if (d.listedInFeed || d.usesImportedKey) && !r.seenInFeedListing[name] {
 				d.listedInFeed, d.usesImportedKey = false, false
@@ -44,8 +44,8 @@ func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) er
 // subdomains.
 func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 	d := r.domains[item.From]
-	imported := item.Imported && r.authdKeyVendor != nil // a vendor with its own keys needs none of authd's
-	if item.Domain != item.From || len(item.Selectors) == 0 && !imported {
+	imported := item.UsesImportedKey && r.authdKeyVendor != nil // a vendor with its own keys needs none of authd's
+	if item.SigningDomain != item.From || len(item.Selectors) == 0 && !imported {
 		if d != nil {
 			d.listedInFeed, d.usesImportedKey = false, false
 			r.domainsToReport[item.From] = true
@@ -76,7 +76,7 @@ func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 		d.markNotReady()
 		d.NextCheckAt = time.Time{}
 	}
-	if d.numFeedUpdates == 0 && !slices.ContainsFunc(item.VendorKeys, func(report api.VendorKeys) bool { return report.Name == r.accountName }) {
+	if d.numFeedUpdates == 0 && !slices.ContainsFunc(item.VendorKeys, func(report api.VendorKeys) bool { return report.ConnectorName == r.accountName }) {
 		d.resetForRecheck()
 	}
 	d.listedInFeed = true
@@ -88,10 +88,10 @@ func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 	d.feedFingerprint = keyclient.FeedFingerprint(item)
 	switch {
 	case r.ownKeyVendor != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool {
-		return s.Domain == item.Domain && s.Checksum == d.CurrentKey.checksum()
+		return s.Domain == item.SigningDomain && s.Checksum == d.CurrentKey.checksum()
 	}):
 		d.keyNeed = needNothing
-	case d.CurrentKey.Selector == "" || d.CurrentKey.checksumIsIn(item.Replaced):
+	case d.CurrentKey.Selector == "" || d.CurrentKey.checksumIsIn(item.ReplacedKeyChecksums):
 		d.keyNeed = needActiveKey
 	default:
 		d.keyNeed = needEmergencyKey
@@ -103,7 +103,7 @@ func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 // report. Otherwise the reports are from other connectors, one of which may use the same vendor
 // account.
 func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) {
-	i := slices.IndexFunc(reports, func(report api.VendorKeys) bool { return report.Name == name })
+	i := slices.IndexFunc(reports, func(report api.VendorKeys) bool { return report.ConnectorName == name })
 	if i < 0 {
 		d.otherConnectorReports = reports
 		return

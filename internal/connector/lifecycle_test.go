@@ -55,14 +55,14 @@ func TestDomainRecoversAfterTenantSuspension(t *testing.T) {
 				env.rotateKey(testDomain, "k1", false, false)
 				advanceTime(time.Hour)
 				record := env.dns.txt["k1."+testDomain+".p-dns.test"]
-				env.sendFeedItem(api.FromDomainKeys{From: testDomain, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}})
+				env.sendFeedItem(api.FromDomainKeys{From: testDomain, NoKeyAction: api.NoKeyRejectMail, Selectors: []api.SigningSelector{}})
 				env.dns.mu.Lock()
 				delete(env.dns.txt, "k1."+testDomain+".p-dns.test")
 				env.dns.mu.Unlock()
 				env.ses.withLock(func() { env.ses.calls = nil })
 				synctest.Wait() // until the connector has processed the change
 				env.onReport = func(_ string, in api.DomainKeyUsage) {
-					if in.Vendor.State == api.VendorReady && env.send(testDomain) == "" {
+					if in.VendorStatus.State == api.VendorReady && env.send(testDomain) == "" {
 						t.Error("the domain was reported ready while SES does not sign")
 					}
 				}

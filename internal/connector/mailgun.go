@@ -248,7 +248,7 @@ func mailgunDomainPath(domain string) string { return "/v4/domains/" + url.PathE
 
 // mailgunPEM encodes a private key in PKCS #1, which Mailgun requires.
 func mailgunPEM(k api.SigningKey) (string, error) {
-	block, _ := pem.Decode([]byte(k.Key))
+	block, _ := pem.Decode([]byte(k.PrivateKey))
 	if block == nil {
 		return "", fmt.Errorf("%w: authd's key %s is not PEM", errVendorRejected, k.Selector)
 	}

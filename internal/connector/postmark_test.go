@@ -31,7 +31,7 @@ type postmarkEnv struct {
 	publishErr            error // authd's reply to new records, or nil to publish them
 	failIfReadyCannotSend bool  // fail if a domain is reported ready while Postmark rejects its mail
 	statusByDomain        map[string]api.VendorStatus
-	account               api.VendorAccount
+	account               api.VendorAccountStatus
 	accountProblems       []string
 }
 
@@ -91,12 +91,12 @@ func (env *postmarkEnv) startConnector(dir string, domains ...string) (stop func
 	if err != nil {
 		env.Fatal(err)
 	}
-	list := api.SigningChanges{First: true, Complete: true}
+	list := api.SigningChanges{StartsFullList: true, FullListComplete: true}
 	for _, d := range domains {
-		item := api.FromDomainKeys{From: d, Domain: d, Delegated: !strings.HasPrefix(d, "cname"), Selectors: []api.SigningSelector{{Selector: "k1", Domain: d, Algorithm: "rsa", Checksum: "x"}}}
+		item := api.FromDomainKeys{From: d, SigningDomain: d, Delegated: !strings.HasPrefix(d, "cname"), Selectors: []api.SigningSelector{{Selector: "k1", Domain: d, Algorithm: "rsa", Checksum: "x"}}}
 		env.mu.Lock()
 		if status, ok := env.statusByDomain[d]; ok {
-			item.VendorKeys = []api.VendorKeys{{Name: "postmark", VendorStatus: status}}
+			item.VendorKeys = []api.VendorKeys{{ConnectorName: "postmark", VendorStatus: status}}
 		}
 		env.mu.Unlock()
 		list.Items = append(list.Items, item)
@@ -117,23 +117,23 @@ func (env *postmarkEnv) handleReport(_ context.Context, in api.KeyUsageReport) e
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for _, d := range in.Items {
-		if _, err := env.fake.Send(d.Domain, []byte("From: shop@"+d.Domain+"\r\n\r\n")); env.failIfReadyCannotSend && err != nil && d.Vendor != nil && d.Vendor.State == api.VendorReady {
+		if _, err := env.fake.Send(d.Domain, []byte("From: shop@"+d.Domain+"\r\n\r\n")); env.failIfReadyCannotSend && err != nil && d.VendorStatus != nil && d.VendorStatus.State == api.VendorReady {
 			env.Errorf("%s was reported ready, but sending fails: %v", d.Domain, err)
 		}
-		if d.Vendor == nil {
+		if d.VendorStatus == nil {
 			delete(env.statusByDomain, d.Domain)
 		} else {
-			env.statusByDomain[d.Domain] = *d.Vendor
+			env.statusByDomain[d.Domain] = *d.VendorStatus
 		}
 	}
-	env.account = *in.Account
+	env.account = *in.VendorAccountStatus
 	if len(env.accountProblems) == 0 || env.accountProblems[len(env.accountProblems)-1] != env.account.Problem {
 		env.accountProblems = append(env.accountProblems, env.account.Problem)
 	}
 	return nil
 }
 
-func (env *postmarkEnv) handlePublish(_ context.Context, domain string, in api.VendorRecords, _ ...api.Option) error {
+func (env *postmarkEnv) handlePublish(_ context.Context, domain string, in api.VendorRecords, _ ...api.RequestOption) error {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if env.publishErr != nil {
@@ -355,7 +355,7 @@ func TestPostmarkFaultsAreAccountProblems(t *testing.T) {
 		"down":             {vendortest.Faults{Down: true}, []string{"", api.AccountUnreachable, ""}},
 		"requests dropped": {vendortest.Faults{DropRequest: true}, []string{"", api.AccountUnreachable, ""}},
 		"replies dropped":  {vendortest.Faults{DropReply: true}, []string{"", api.AccountUnreachable, ""}},
-		"account closed":   {vendortest.Faults{AccountClosed: true}, []string{"", api.AccountKeyRejected, ""}},
+		"account closed":   {vendortest.Faults{AccountClosed: true}, []string{"", api.AccountAccessKeyRejected, ""}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -400,7 +400,7 @@ func TestPostmarkKeysAwaitStaffConfirmation(t *testing.T) {
 		}
 		defer env.startConnector(newStateDir(t, "postmark"), domains...)()
 		advanceTime(time.Hour)
-		env.checkAccountProblems("", api.AccountTooManyKeys)
+		env.checkAccountProblems("", api.AccountTooManyNewKeys)
 		if n := len(env.fake.Calls()); n > 200 {
 			t.Errorf("%d calls to Postmark in an hour in which publishing was blocked, want at most 200", n)
 		}
@@ -408,7 +408,7 @@ func TestPostmarkKeysAwaitStaffConfirmation(t *testing.T) {
 		env.publishErr = nil
 		env.mu.Unlock()
 		advanceTime(time.Hour)
-		env.checkAccountProblems("", api.AccountTooManyKeys, "")
+		env.checkAccountProblems("", api.AccountTooManyNewKeys, "")
 		for _, domain := range domains {
 			env.checkReportedState(domain, api.VendorReady, "")
 		}

@@ -72,7 +72,7 @@ type reconcilerConfig struct {
 	fetchKeys   func(ctx context.Context, from string) (api.SigningDocument, error)
 	reportUsage func(ctx context.Context, in api.KeyUsageReport) error
 	// publish has authd publish the records that a ownKeyVendor needs.
-	publish func(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error
+	publish func(ctx context.Context, domain string, in api.VendorRecords, options ...api.RequestOption) error
 	// adoptDomains lists the domains that the connector may change although authd did not create
 	// them at the vendor.
 	adoptDomains map[string]bool
@@ -409,7 +409,7 @@ func (r *reconciler) withdrawKeySwitchAnnouncement(name string) {
 // firstCheckDelay returns the minimum delay before checking d's new key, so that other waiting
 // domains are served first. A new domain that did not arrive in a burst is hardly delayed.
 func (r *reconciler) firstCheckDelay(d *domainEntry) time.Duration {
-	waiting := r.backlog().Domains
+	waiting := r.backlog().NumDomains
 	if !d.WasEverReady {
 		waiting = min(waiting, d.indexInArrivalMinute)
 	}

@@ -79,7 +79,7 @@ func (q *reconciler) fetchRequiredRecords(ctx context.Context, domain string, de
 // waits until all nodes serve them. If authd demands confirmation by staff because too many keys
 // changed, that is treated as a problem of the whole account.
 func (q *reconciler) publishRecords(ctx context.Context, domain string, status *vendorRecordsStatus) error {
-	var options []api.Option
+	var options []api.RequestOption
 	if status.unverifiedRecordName != "" || !status.isSigning {
 		options = append(options, api.WaitForPropagation())
 	}
@@ -87,7 +87,7 @@ func (q *reconciler) publishRecords(ctx context.Context, domain string, status *
 	p, _ := errors.AsType[*api.Problem](err)
 	switch {
 	case p != nil && p.Code == api.CodeConfirmCountRequired:
-		err = &accountError{api.AccountTooManyKeys, ""}
+		err = &accountError{api.AccountTooManyNewKeys, ""}
 	case p != nil && keyclient.IsRejected(err) && !keyclient.IsAuthError(err):
 		err = fmt.Errorf("%w: authd does not publish the records: %s", errVendorRejected, p.Detail)
 	case err != nil:

@@ -28,7 +28,7 @@ func decodeReply(vendorName string, reply *http.Response, out any) error {
 	case code == http.StatusNotFound:
 		return errDomainNotFound
 	case code == http.StatusUnauthorized:
-		return &accountError{api.AccountKeyRejected, strings.TrimSpace(reply.Status + " " + errBody.Message)}
+		return &accountError{api.AccountAccessKeyRejected, strings.TrimSpace(reply.Status + " " + errBody.Message)}
 	case code == http.StatusTooManyRequests:
 		return fmt.Errorf("%w: %s %s", errRateLimited, reply.Status, errBody.Message)
 	case code >= 500 || !isJSON:

@@ -26,27 +26,27 @@ func importedKeyNotReadyReason(domain string) string {
 func (d *domainEntry) usageReport() api.DomainKeyUsage {
 	usage := d.keyUsage()
 	if d.usesImportedKey {
-		usage.Vendor = &api.VendorStatus{State: api.VendorFailed, Reason: importedKeyNotReadyReason(d.Domain)}
+		usage.VendorStatus = &api.VendorStatus{State: api.VendorFailed, Reason: importedKeyNotReadyReason(d.Domain)}
 		return usage
 	}
 	if len(usage.Selectors) == 0 && (!d.listedInFeed && !d.VendorRecordsPublished || d.adoptable && !d.Managed) {
 		return usage // the vendor has no key from authd
 	}
-	usage.Vendor = &api.VendorStatus{State: api.VendorWaiting, Reason: truncateReason(d.Reason)}
+	usage.VendorStatus = &api.VendorStatus{State: api.VendorWaiting, Reason: truncateReason(d.Reason)}
 	switch {
 	case !d.listedInFeed && d.VendorRecordsPublished:
-		usage.Vendor.Reason = "the vendor's keys are still in DNS, and nobody keeps them current: the domain is in another pool, or its customer's records are gone"
+		usage.VendorStatus.Reason = "the vendor's keys are still in DNS, and nobody keeps them current: the domain is in another pool, or its customer's records are gone"
 	case !d.listedInFeed:
-		usage.Vendor.Reason = "authd has no key that signs for the domain now"
+		usage.VendorStatus.Reason = "authd has no key that signs for the domain now"
 	case d.keyNeed == needEmergencyKey:
-		usage.Vendor.Reason = "the vendor has a key that must not sign any more, and the next one is not there yet"
+		usage.VendorStatus.Reason = "the vendor has a key that must not sign any more, and the next one is not there yet"
 	case d.isReady():
-		usage.Vendor.State = api.VendorReady
-		usage.Vendor.Reason = ""
+		usage.VendorStatus.State = api.VendorReady
+		usage.VendorStatus.Reason = ""
 	case d.State == stateFailed:
-		usage.Vendor.State = api.VendorFailed
+		usage.VendorStatus.State = api.VendorFailed
 	case !d.Managed && d.Reason == "":
-		usage.Vendor.Reason = reasonNotCreated
+		usage.VendorStatus.Reason = reasonNotCreated
 	}
 	return usage
 }
@@ -66,7 +66,7 @@ func encodeReport(usage api.DomainKeyUsage) string {
 // Without heartbeats, authd considers the status of the account's domains unknown.
 type heartbeatState struct {
 	dueAt               time.Time
-	lastReportedAccount api.VendorAccount // the account status in the last successful report
+	lastReportedAccount api.VendorAccountStatus // the account status in the last successful report
 }
 
 // A heartbeat is sent every heartbeatInterval, and heartbeatRetryDelay after a failed report.
@@ -133,7 +133,7 @@ func (r *reconciler) reportDomains(ctx context.Context, items ...api.DomainKeyUs
 	if items == nil {
 		items = []api.DomainKeyUsage{}
 	}
-	if err := r.reportUsage(ctx, api.KeyUsageReport{Items: items, Queue: r.backlog(), Account: &account}); err != nil {
+	if err := r.reportUsage(ctx, api.KeyUsageReport{Items: items, VendorQueue: r.backlog(), VendorAccountStatus: &account}); err != nil {
 		r.heartbeat = heartbeatState{dueAt: time.Now().Add(heartbeatRetryDelay)}
 		return fmt.Errorf("reporting keys in use: %w", err)
 	}
@@ -157,7 +157,7 @@ func (r *reconciler) reportStopped(ctx context.Context) {
 	account := r.accountReport()
 	account.Problem = api.ConnectorStopped
 	account.Message = ""
-	if err := r.reportUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{}, Account: &account}); err != nil {
+	if err := r.reportUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{}, VendorAccountStatus: &account}); err != nil {
 		r.logger.Warn("reporting shutdown to authd failed", "error", err)
 	}
 }
@@ -170,16 +170,16 @@ func (r *reconciler) backlog() *api.VendorQueue {
 	if !r.initialListingDone {
 		return nil
 	}
-	out := &api.VendorQueue{DoneAt: time.Now()}
+	out := &api.VendorQueue{ExpectedDoneAt: time.Now()}
 	calls := 0
 	for _, d := range r.domains {
 		if n := d.remainingCalls(); n > 0 {
-			out.Domains++
+			out.NumDomains++
 			calls += n
 		}
 	}
 	if calls > 0 {
-		out.DoneAt = out.DoneAt.Add(max(time.Duration(calls)*max(r.avgCallDuration, r.spec.minCallInterval), firstCheckDelayWhenBusy))
+		out.ExpectedDoneAt = out.ExpectedDoneAt.Add(max(time.Duration(calls)*max(r.avgCallDuration, r.spec.minCallInterval), firstCheckDelayWhenBusy))
 	}
 	return out
 }

@@ -85,8 +85,8 @@ func TestDomainsThatCannotSendAreReported(t *testing.T) {
 		env.rotateKey("second.example", "k1", false, false)
 		advanceTime(10 * time.Hour)
 		env.checkStatusTransitions("one", "second.example", statusNotCreated)
-		env.checkAccountProblems("one", "", api.AccountFull)
-		env.sendFeedItem(api.FromDomainKeys{From: testDomain, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}}) // its tenant is suspended
+		env.checkAccountProblems("one", "", api.AccountDomainLimitReached)
+		env.sendFeedItem(api.FromDomainKeys{From: testDomain, NoKeyAction: api.NoKeyRejectMail, Selectors: []api.SigningSelector{}}) // its tenant is suspended
 		advanceTime(time.Minute)
 		env.checkReportedState("one", testDomain, api.VendorWaiting, "no key that signs")
 		env.checkKeysInUse("one", testDomain, "k1") // SES still has it
@@ -131,7 +131,7 @@ func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
 func TestReasonTruncatedAtRuneBoundary(t *testing.T) {
 	d := &domainEntry{listedInFeed: true}
 	d.Reason = strings.Repeat("a", 299) + "é"
-	if got := d.usageReport().Vendor.Reason; len(got) != 299 {
+	if got := d.usageReport().VendorStatus.Reason; len(got) != 299 {
 		t.Errorf("truncated reason has %d bytes, want 299: %q", len(got), got)
 	}
 }

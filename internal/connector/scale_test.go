@@ -97,9 +97,9 @@ func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
 		backlog := env.backlogByConnector[connector]
 		env.mu.Unlock()
 		if estimate.IsZero() {
-			estimate = backlog.DoneAt
+			estimate = backlog.ExpectedDoneAt
 		}
-		if backlog.Domains == 0 {
+		if backlog.NumDomains == 0 {
 			return estimate
 		}
 	}
@@ -115,13 +115,13 @@ func (env *testEnv) trackLongestNotReady(connector string) func() time.Duration 
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.onReport = func(from string, in api.DomainKeyUsage) {
-		if from != connector || in.Vendor == nil {
+		if from != connector || in.VendorStatus == nil {
 			return
 		}
-		if start, isWaiting := since[in.Domain]; in.Vendor.State == api.VendorReady && isWaiting {
+		if start, isWaiting := since[in.Domain]; in.VendorStatus.State == api.VendorReady && isWaiting {
 			longest = max(longest, time.Since(start))
 			delete(since, in.Domain)
-		} else if in.Vendor.State != api.VendorReady && !isWaiting {
+		} else if in.VendorStatus.State != api.VendorReady && !isWaiting {
 			since[in.Domain] = time.Now()
 		}
 	}

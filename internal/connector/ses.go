@@ -71,7 +71,7 @@ func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 		}
 		fields := strings.Fields(text)
 		if len(fields) != 2 {
-			return key, &accountError{api.AccountKeyRejected, path + " must have an access key ID and its secret access key, and nothing else"}
+			return key, &accountError{api.AccountAccessKeyRejected, path + " must have an access key ID and its secret access key, and nothing else"}
 		}
 		return aws.Credentials{AccessKeyID: fields[0], SecretAccessKey: fields[1]}, nil
 	}
@@ -86,7 +86,7 @@ func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 func readVendorCredentials(path string) (string, error) {
 	text, err := keyclient.ReadSecret(path)
 	if err != nil {
-		return "", &accountError{api.AccountKeyRejected, "the connector cannot read it: " + err.Error()}
+		return "", &accountError{api.AccountAccessKeyRejected, "the connector cannot read it: " + err.Error()}
 	}
 	return text, nil
 }
@@ -214,7 +214,7 @@ func sesSigningAttributes(k api.SigningKey) (*types.DkimSigningAttributes, error
 	if k.Bits > maxBits || strings.Contains(k.Selector, ".") {
 		return nil, fmt.Errorf("%w: SES takes RSA keys of up to %d bits and selectors without a dot, and %s has %d bits", errVendorRejected, maxBits, k.Selector, k.Bits)
 	}
-	block, _ := pem.Decode([]byte(k.Key))
+	block, _ := pem.Decode([]byte(k.PrivateKey))
 	if block == nil {
 		return nil, fmt.Errorf("%w: authd's key %s is not PEM", errVendorRejected, k.Selector)
 	}
@@ -224,11 +224,11 @@ func sesSigningAttributes(k api.SigningKey) (*types.DkimSigningAttributes, error
 
 // awsAccountProblems maps the AWS error codes that concern the whole account to problem codes.
 var awsAccountProblems = map[string]string{
-	"ExpiredToken": api.AccountKeyRejected, "ExpiredTokenException": api.AccountKeyRejected, "UnrecognizedClientException": api.AccountKeyRejected,
-	"InvalidClientTokenId": api.AccountKeyRejected, "InvalidSignatureException": api.AccountKeyRejected, "SignatureDoesNotMatch": api.AccountKeyRejected,
-	"IncompleteSignature": api.AccountKeyRejected, "MissingAuthenticationToken": api.AccountKeyRejected, "MissingAuthenticationTokenException": api.AccountKeyRejected,
+	"ExpiredToken": api.AccountAccessKeyRejected, "ExpiredTokenException": api.AccountAccessKeyRejected, "UnrecognizedClientException": api.AccountAccessKeyRejected,
+	"InvalidClientTokenId": api.AccountAccessKeyRejected, "InvalidSignatureException": api.AccountAccessKeyRejected, "SignatureDoesNotMatch": api.AccountAccessKeyRejected,
+	"IncompleteSignature": api.AccountAccessKeyRejected, "MissingAuthenticationToken": api.AccountAccessKeyRejected, "MissingAuthenticationTokenException": api.AccountAccessKeyRejected,
 	"AccessDenied": api.AccountMissingPermission, "AccessDeniedException": api.AccountMissingPermission, "NotAuthorized": api.AccountMissingPermission,
-	"AccountSuspendedException": api.AccountSuspended, "SendingPausedException": api.AccountSuspended, "LimitExceededException": api.AccountFull,
+	"AccountSuspendedException": api.AccountSuspended, "SendingPausedException": api.AccountSuspended, "LimitExceededException": api.AccountDomainLimitReached,
 }
 
 // classifySESError maps an error of the AWS SDK to the errors that [vendor] documents.
@@ -258,7 +258,7 @@ func classifySESError(err error) error {
 		error
 		HTTPStatusCode() int
 	}](err); ok && (e.HTTPStatusCode() == http.StatusUnauthorized || e.HTTPStatusCode() == http.StatusForbidden) {
-		return &accountError{api.AccountKeyRejected, rootCause(err)}
+		return &accountError{api.AccountAccessKeyRejected, rootCause(err)}
 	}
 	return err
 }
@@ -274,7 +274,7 @@ func (s *sesClient) diagnose(ctx context.Context, cfg *accountConfig, w io.Write
 		_, err = fmt.Fprintf(w, "%s: %d of %d identities in %s are used\n", cfg.Name, count, sesMaxIdentities, cfg.Region)
 	}
 	if count >= sesMaxIdentities {
-		err = &accountError{api.AccountFull, fmt.Sprintf("SES allows %d identities in %s", sesMaxIdentities, cfg.Region)}
+		err = &accountError{api.AccountDomainLimitReached, fmt.Sprintf("SES allows %d identities in %s", sesMaxIdentities, cfg.Region)}
 	}
 	if err != nil {
 		errs = append(errs, err)

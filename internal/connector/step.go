@@ -33,7 +33,7 @@ func (r *reconciler) performNextAction(ctx context.Context, d *storedDomain, ent
 	if err != nil {
 		return err
 	}
-	in := decisionInput{domain: d, desiredKey: k, validOldKeyChecksums: signing.Replaced, mayExistAtVendor: len(entry.otherConnectorReports) > 0, mayAdopt: r.adoptDomains[d.Domain], now: time.Now()}
+	in := decisionInput{domain: d, desiredKey: k, validOldKeyChecksums: signing.ReplacedKeyChecksums, mayExistAtVendor: len(entry.otherConnectorReports) > 0, mayAdopt: r.adoptDomains[d.Domain], now: time.Now()}
 	if in.nextAction() == actionCreateDomain {
 		err := r.deliverKey(ctx, d, k, signing, callCreateDomain)
 		if err == nil {
@@ -139,14 +139,14 @@ func (r *reconciler) markReady(ctx context.Context, d *storedDomain, remote *dom
 // desiredKey returns the key that the vendor should have: the active RSA key, or the old one after
 // a rollback.
 func (r *reconciler) desiredKey(d *storedDomain, signing api.SigningDocument) (api.SigningKey, error) {
-	if signing.Imported {
+	if signing.UsesImportedKey {
 		return api.SigningKey{}, fmt.Errorf("%w: %s", errVendorRejected, importedKeyNotReadyReason(d.Domain))
 	}
 	i := slices.IndexFunc(signing.Selectors, func(k api.SigningKey) bool { return k.Domain == d.Domain && k.Algorithm == "rsa" })
 	if i < 0 {
 		return api.SigningKey{}, fmt.Errorf("%w: authd has no RSA key that signs for the domain now", errVendorRejected)
 	}
-	if d.staysRolledBack(signing.Replaced, signing.Selectors[i].PublicKey) {
+	if d.staysRolledBack(signing.ReplacedKeyChecksums, signing.Selectors[i].PublicKey) {
 		if old, err := r.store.unsealKey(d.Domain, d.CurrentKey); err == nil {
 			return old, nil
 		}
@@ -174,7 +174,7 @@ func vendorHasKey(d *storedDomain, k api.SigningKey, remote domainAtVendor, othe
 		}
 	}
 	for _, account := range otherAccounts {
-		if account.Name == remote.createdByConnector {
+		if account.ConnectorName == remote.createdByConnector {
 			candidates = append(candidates, account.Keys...)
 		}
 	}
@@ -214,7 +214,7 @@ func (r *reconciler) deliverKey(ctx context.Context, d *storedDomain, k api.Sign
 	if err := r.health.checkBlocked(call, time.Now()); err != nil {
 		return err
 	}
-	if compromised := d.CurrentKey.Selector != "" && !d.CurrentKey.checksumIsIn(signing.Replaced); r.switchInterruptsSigning(d) && !compromised {
+	if compromised := d.CurrentKey.Selector != "" && !d.CurrentKey.checksumIsIn(signing.ReplacedKeyChecksums); r.switchInterruptsSigning(d) && !compromised {
 		d.State = stateKeySwitchAnnounced
 		d.Reason = reasonRecordNotFound
 		d.WaitingSince = time.Now()
@@ -223,7 +223,7 @@ func (r *reconciler) deliverKey(ctx context.Context, d *storedDomain, k api.Sign
 	}
 	before := *d
 	d.setCurrentKey(r.store.sealKey(d.Domain, k))
-	if before.isReady() && r.spec.keepsSigningDuringSwitch && before.CurrentKey.checksumIsIn(signing.Replaced) {
+	if before.isReady() && r.spec.keepsSigningDuringSwitch && before.CurrentKey.checksumIsIn(signing.ReplacedKeyChecksums) {
 		d.State = stateReady
 	}
 	if d.State != stateFailed && d.Managed {

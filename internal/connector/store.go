@@ -252,12 +252,12 @@ func (s *domainStore) save(d *storedDomain) error {
 // encrypted.
 func (s *domainStore) sealKey(domain string, k api.SigningKey) deliveredKey {
 	return deliveredKey{
-		Selector: k.Selector, PublicKey: k.PublicKey, DeliveredAt: time.Now(), SealedPrivateKey: s.sealer.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
+		Selector: k.Selector, PublicKey: k.PublicKey, DeliveredAt: time.Now(), SealedPrivateKey: s.sealer.Seal(domain+" "+k.PublicKey, []byte(k.PrivateKey)),
 	}
 }
 
 // unsealKey decrypts a key that was sent to the vendor earlier.
 func (s *domainStore) unsealKey(domain string, k deliveredKey) (api.SigningKey, error) {
 	text, err := s.sealer.Open(domain+" "+k.PublicKey, k.SealedPrivateKey)
-	return api.SigningKey{Domain: domain, Selector: k.Selector, PublicKey: k.PublicKey, Key: api.SecretString(text), Algorithm: "rsa"}, err
+	return api.SigningKey{Domain: domain, Selector: k.Selector, PublicKey: k.PublicKey, PrivateKey: api.SecretString(text), Algorithm: "rsa"}, err
 }

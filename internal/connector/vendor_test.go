@@ -330,12 +330,12 @@ func TestSESOutageAndIdentityLimit(t *testing.T) {
 		if d := env.firstConnectorDomainState("second.example"); d.isReady() || d.State == stateFailed {
 			t.Errorf("record of a domain beyond the account's limit = %+v, want it waiting", d)
 		}
-		env.checkAccountProblems("one", api.AccountUnreachable, "", api.AccountFull)
+		env.checkAccountProblems("one", api.AccountUnreachable, "", api.AccountDomainLimitReached)
 		env.checkKeysInUse("one", "second.example")
 		env.ses.withLock(func() { env.ses.maxIdentities = 2 })
 		time.Sleep(10 * time.Minute)
 		env.checkSigned("second.example", "k1")
-		env.checkAccountProblems("one", api.AccountFull, "")
+		env.checkAccountProblems("one", api.AccountDomainLimitReached, "")
 	})
 }
 

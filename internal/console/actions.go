@@ -200,7 +200,7 @@ func reasonField(required bool) formField {
 	return formField{Name: "reason", Label: "Why?", Hint: ifElse(required, "For the history", "For the history, if you like"), Required: required}
 }
 
-func (req *request) reasonOption() api.Option { return api.WithReason(req.formValue("reason")) }
+func (req *request) reasonOption() api.RequestOption { return api.WithReason(req.formValue("reason")) }
 
 // tenantField returns a form field for a tenant ID, with suggestions that match the current input.
 // The field still works if the suggestions cannot be loaded.

@@ -39,7 +39,7 @@ func (req *request) runCreateSetupLink() error {
 
 // createSetupLink creates a setup link for d, and drafts an email that contains it.
 func (req *request) createSetupLink(d *api.Domain) (setupLinkPage, error) {
-	link, err := req.AddSetupLink(req.ctx, d.ID, api.NewSetupLink{})
+	link, err := req.AddSetupLink(req.ctx, d.ID, api.AddSetupLinkRequest{})
 	if err != nil {
 		return setupLinkPage{}, err
 	}
@@ -101,15 +101,15 @@ func confirmRotate(req *request) (confirmPage, error) {
 	active, standby := activeAndStandbyKeys(d)
 	var ready time.Time
 	for _, k := range standby {
-		if k.ReadyAt != nil && k.ReadyAt.After(ready) {
-			ready = *k.ReadyAt
+		if k.CanActivateAt != nil && k.CanActivateAt.After(ready) {
+			ready = *k.CanActivateAt
 		}
 	}
 	switch {
-	case d.NeedsRecord != nil:
+	case d.RecordNeededForNextKey != nil:
 		p.Title = "Its key cannot change yet"
 		p.SubmitLabel = ""
-		p.Effects = [][]textPart{textWithValues("The customer has to add the record of ", strings.Join(d.NeedsRecord.Records, " or "), " first."), textWithValues("Until then, the key that signs stays.")}
+		p.Effects = [][]textPart{textWithValues("The customer has to add the record of ", strings.Join(d.RecordNeededForNextKey.CandidateNames, " or "), " first."), textWithValues("Until then, the key that signs stays.")}
 	case len(standby) == 0:
 		p.Title = "Its next key does not exist yet"
 		p.SubmitLabel = ""
@@ -128,7 +128,7 @@ func confirmRotate(req *request) (confirmPage, error) {
 			textWithValues("Mail servers sign with ", joinSelectors(standby), " from now on."),
 			textWithValues("The old key, ", joinSelectors(active), ", stays in DNS until about "+formatDay(req.now, retiredUntil)+", so that mail under way stays valid."),
 		}
-		if rollbackPeriod := parseDurationOrZero(timeline.Policy.RollbackPeriod); rollbackPeriod > 0 {
+		if rollbackPeriod := parseDurationOrZero(timeline.Policy.RollbackWindow); rollbackPeriod > 0 {
 			p.Effects = append(p.Effects, textWithValues("For "+webui.FormatDuration(rollbackPeriod)+" you can go back."))
 		}
 		if d.UsesTXTKeys {
@@ -170,7 +170,7 @@ func confirmEmergencyRotate(req *request) (confirmPage, error) {
 // If another operator has already replaced them, the new keys are kept.
 func runEmergencyRotate(req *request) error {
 	for _, from := range strings.Split(req.formValue("from"), " ") {
-		if _, err := req.RotateKey(req.ctx, req.r.PathValue("domain"), api.RotateRequest{From: from, Emergency: true, Reason: req.formValue("reason")}); err != nil {
+		if _, err := req.RotateKey(req.ctx, req.r.PathValue("domain"), api.RotateRequest{ExpectedSelector: from, Emergency: true, Reason: req.formValue("reason")}); err != nil {
 			return err
 		}
 	}
@@ -188,7 +188,7 @@ func confirmRollBackKey(req *request) (confirmPage, error) {
 }
 
 func runRollBackKey(req *request) error {
-	_, err := req.RollBackKey(req.ctx, req.r.PathValue("domain"), api.RollbackRequest{Reason: req.formValue("reason")})
+	_, err := req.RollBackKey(req.ctx, req.r.PathValue("domain"), api.RollBackKeyRequest{Reason: req.formValue("reason")})
 	return req.redirectToDomain(err, "back")
 }
 
@@ -204,13 +204,13 @@ func confirmRevokeKey(req *request) (confirmPage, error) {
 	p.Title = "Revoke the key " + k.Selector + "?"
 	p.SubmitLabel = "Revoke the key"
 	p.IsDangerous = true
-	p.Effects = [][]textPart{textWithValues("DNS says at once that ", k.Selector, " is invalid. Mail that it signed fails DKIM from now on."), textWithValues(ifElse(k.SafeToRevoke, "This breaks no mail, as far as authd knows: ", "This may break mail: ") + strings.TrimSuffix(localizeTimes(req.now, k.Reason), ".") + "."), textWithValues("This cannot be undone.")}
+	p.Effects = [][]textPart{textWithValues("DNS says at once that ", k.Selector, " is invalid. Mail that it signed fails DKIM from now on."), textWithValues(ifElse(k.SafeToRevoke, "This breaks no mail, as far as authd knows: ", "This may break mail: ") + strings.TrimSuffix(localizeTimes(req.now, k.SafeToRevokeReason), ".") + "."), textWithValues("This cannot be undone.")}
 	p.Fields = []formField{{Name: "key", Value: k.Selector}, reasonField(true)}
 	return p, nil
 }
 
 func runRevokeKey(req *request) error {
-	_, err := req.RevokeKey(req.ctx, req.r.PathValue("domain"), req.formValue("key"), api.RevokeRequest{Reason: req.formValue("reason")})
+	_, err := req.RevokeKey(req.ctx, req.r.PathValue("domain"), req.formValue("key"), api.RevokeKeyRequest{Reason: req.formValue("reason")})
 	return req.redirectToDomain(err, "revoked")
 }
 
@@ -226,10 +226,10 @@ func confirmTransferDomain(req *request) (confirmPage, error) {
 	if err != nil {
 		return p, err
 	}
-	grants, err := req.Grants(req.ctx, d.ID)
+	grants, err := req.SendAsGrants(req.ctx, d.ID)
 	for _, g := range grants {
-		if g.Kind == api.GrantRecord {
-			p.Effects = append(p.Effects, textWithValues("This record is removed: ", g.Name+" "+g.Type+" "+strings.Join(g.Values, " ")))
+		if g.Kind == api.GrantKindRecord {
+			p.Effects = append(p.Effects, textWithValues("This record is removed: ", g.RecordName+" "+g.RecordType+" "+strings.Join(g.RecordValues, " ")))
 		}
 	}
 	p.Fields = []formField{req.tenantField("The new tenant", "Type a part of its name", true), reasonField(false)}

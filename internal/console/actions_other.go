@@ -16,7 +16,7 @@ func confirmSuspendTenant(req *request) (confirmPage, error) {
 	t, err := req.Client.Tenant(req.ctx, req.r.PathValue("tenant"))
 	p := confirmPage{Back: pageLink{"/tenants/" + t.ID, t.Name}, Title: "Suspend " + t.Name + "?", SubmitLabel: "Suspend", IsDangerous: true, Fields: []formField{reasonField(false)}}
 	p.Effects = [][]textPart{
-		textWithValues("Mail servers get no keys for its " + i18n.FormatCount(t.Domains, "domain") + ". Its mail goes out unsigned, or not at all: your mail servers decide."),
+		textWithValues("Mail servers get no keys for its " + i18n.FormatCount(t.NumDomains, "domain") + ". Its mail goes out unsigned, or not at all: your mail servers decide."),
 		textWithValues("DNS stays as it is, so mail under way stays valid."), textWithValues("You can end this at any time."),
 	}
 	return p, err
@@ -59,7 +59,7 @@ func confirmAddTenant(*request) (confirmPage, error) {
 }
 
 func runAddTenant(req *request) error {
-	t, err := req.AddTenant(req.ctx, api.NewTenant{ID: req.formValue("id"), Name: req.formValue("name")})
+	t, err := req.AddTenant(req.ctx, api.AddTenantRequest{ID: req.formValue("id"), Name: req.formValue("name")})
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func runAddDomain(req *request) error {
 	if tenant == "" {
 		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "a tenant is missing"}
 	}
-	d, err := req.AddDomain(req.ctx, api.NewDomain{Tenant: tenant, From: req.formValue("domain"), Mode: api.DomainMode(req.formValue("mode")), Pool: req.formValue("pool")})
+	d, err := req.AddDomain(req.ctx, api.NewDomain{Tenant: tenant, FromAddress: req.formValue("domain"), Mode: api.DomainMode(req.formValue("mode")), Pool: req.formValue("pool")})
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func confirmAddToken(req *request) (confirmPage, error) {
 type newTokenPage struct{ Secret, Note, Warning string }
 
 func runAddToken(req *request) error {
-	t := api.NewToken{Scope: req.formValue("scope"), Note: req.formValue("note"), EnforcesFrom: req.formValue("checks") != ""}
+	t := api.AddTokenRequest{Scope: req.formValue("scope"), Note: req.formValue("note"), SignerEnforcesFromDomains: req.formValue("checks") != ""}
 	tenant, err := req.formTenant()
 	switch {
 	case err != nil:
@@ -158,7 +158,7 @@ func runAddToken(req *request) error {
 	if err != nil {
 		return err
 	}
-	return req.render("", "made", newTokenPage{string(created.Token), t.Note, created.Warning})
+	return req.render("", "made", newTokenPage{string(created.Secret), t.Note, created.PropagationWarning})
 }
 
 // Actions on bulk rotations.
@@ -192,7 +192,7 @@ func confirmAbortRotation(req *request) (confirmPage, error) {
 	p.IsDangerous = true
 	p.Effects = [][]textPart{
 		textWithValues("No further domains are started. You can’t undo this, but you can start another rotation."),
-		textWithValues(i18n.FormatCount(r.Switched, "domain") + " with a new key keep it."), textWithValues("Domains that wait for their next key still switch."),
+		textWithValues(i18n.FormatCount(r.SwitchedDomains, "domain") + " with a new key keep it."), textWithValues("Domains that wait for their next key still switch."),
 	}
 	return p, err
 }
@@ -241,11 +241,11 @@ func runStartRotation(req *request) error {
 	if err != nil {
 		return err
 	}
-	r := api.NewBulkRotation{Reason: req.formValue("reason")}
+	r := api.StartRotationRequest{Reason: req.formValue("reason")}
 	r.Scope = api.RotationScope{Tenant: cmp.Or(req.ownTenant(), tenant), Pool: req.formValue("pool"), All: req.formValue("all") != ""}
 	switch req.formValue("how") {
 	case "stages":
-		r.Canary, r.Pause = []int{1, 10, 100}, "1h"
+		r.CanaryPercentages, r.PauseBetweenStages = []int{1, 10, 100}, "1h"
 	case "emergency":
 		r.Emergency = true
 	}

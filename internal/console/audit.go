@@ -71,12 +71,12 @@ func (req *request) serveAudit() error {
 	if err != nil {
 		return err
 	}
-	list, err := req.LatestAudit(req.ctx, filter, before, listPageSize)
+	list, err := req.LatestAuditEvents(req.ctx, filter, before, listPageSize)
 	for range maxSkippedEmptyAuditPages {
-		if err != nil || len(list.Items) > 0 || list.Next == nil {
+		if err != nil || len(list.Items) > 0 || list.NextCursor == nil {
 			break
 		}
-		list, err = req.LatestAudit(req.ctx, filter, *list.Next, listPageSize)
+		list, err = req.LatestAuditEvents(req.ctx, filter, *list.NextCursor, listPageSize)
 	}
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func (req *request) serveAudit() error {
 	}
 	names := req.loadTokenNotes()
 	p := auditPage{
-		HasOlderInFiles: list.Next == nil && list.First > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEditDomains(),
+		HasOlderInFiles: list.NextCursor == nil && list.OldestRetainedSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEditDomains(),
 		ManualFilter: filterLink{Path: urlWith("people", ifElse(filter.ManualOnly, "", "1")), Name: "By people", Current: filter.ManualOnly},
 		From:         query.Get("from"), To: query.Get("to"), OtherParams: auditFilterParams(query),
 	}
@@ -112,8 +112,8 @@ func (req *request) serveAudit() error {
 		}
 		p.Events = append(p.Events, row)
 	}
-	if list.Next != nil {
-		p.NextURL = urlWith("before", formatSeq(*list.Next))
+	if list.NextCursor != nil {
+		p.NextURL = urlWith("before", formatSeq(*list.NextCursor))
 	}
 	return req.render("/audit", "audit", p)
 }
@@ -124,7 +124,7 @@ func (req *request) findUndo() (e api.Event, u *api.UndoRequest, err error) {
 	if err != nil || seq == 0 {
 		return e, nil, badParamError("change", req.r.PathValue("id"))
 	}
-	page, err := req.Audit(req.ctx, api.AuditFilter{}, int64(seq)-1, 1)
+	page, err := req.AuditEvents(req.ctx, api.AuditFilter{}, int64(seq)-1, 1)
 	if err != nil {
 		return e, nil, err
 	}

@@ -272,10 +272,10 @@ func (req *request) renderError(err error) {
 		out.Text = fmt.Sprintf("You are signed in with %s. Ask an administrator.", req.frame.TokenDescription)
 	case api.CodeNotFound:
 		out.Title = "There is nothing here"
-	case api.CodeAmbiguous:
+	case api.CodeAmbiguousDomain:
 		out.Title = "Several domains have this name"
 		out.Text = "Several tenants have added this name. Choose a domain:"
-		for _, id := range p.Conflicts {
+		for _, id := range p.ConflictingDomainIDs {
 			if d, err := req.Domain(req.ctx, id); err == nil {
 				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s of %s (%s)", d.Domain, d.Tenant, domainBadge(d).Label)})
 			}

@@ -126,7 +126,7 @@ func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 		"GET /v1/pools":            api.PoolList{Items: []api.Pool{{ID: "default"}}},
 		"GET /v1/tenants/corne":    &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Title: "Not Found", Detail: "there is no tenant"},
 		"GET /v1/domains/x":        api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "7000"},
-		"GET /v1/domains/x/grants": api.GrantList{},
+		"GET /v1/domains/x/grants": api.SendAsGrantList{},
 	}
 	for _, path := range []string{"/new/domain", "/new/token", "/new/rotation", "/domains/x/move"} {
 		offeredTenants := func(root *html.Node, element, inputType string) (list []string) {
@@ -160,9 +160,9 @@ func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 		"GET /v1/domains":            api.DomainList{},
 		"GET /v1/tenants/acme":       api.Tenant{ID: "acme", Name: "Acme"},
 		"GET /v1/domains/x":          api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: api.DomainVerified, Keys: []api.Key{{Selector: "k1", Stage: api.KeyRetired, RetiredAt: &retired}}},
-		"GET /v1/domains/x/grants":   api.GrantList{Items: []api.Grant{{Kind: api.GrantRecord, Name: "a.send.initech.example", Type: "TXT", Values: []string{"planted"}}}},
-		"GET /v1/domains/x/timeline": api.Timeline{Domain: "send.initech.example", ID: "x", At: webuitest.Now()},
-		"GET /v1/rotations/r":        api.BulkRotation{ID: "r", State: api.RotationRunning, Direction: api.DirectionForward, Total: 10},
+		"GET /v1/domains/x/grants":   api.SendAsGrantList{Items: []api.SendAsGrant{{Kind: api.GrantKindRecord, RecordName: "a.send.initech.example", RecordType: "TXT", RecordValues: []string{"planted"}}}},
+		"GET /v1/domains/x/timeline": api.DomainTimeline{Domain: "send.initech.example", DomainID: "x", GeneratedAt: webuitest.Now()},
+		"GET /v1/rotations/r":        api.BulkRotation{ID: "r", State: api.RotationRunning, Direction: api.DirectionForward, TotalDomains: 10},
 	}
 	for path, want := range map[string]string{
 		"/tenants/acme": "/tenants/acme/suspend",

@@ -35,16 +35,16 @@ func (req *request) serveDNSFailures() error {
 	var before uint64
 	p := dnsFailuresPage{Truncated: true}
 	for range maxDNSFailureEventPages {
-		list, err := req.LatestAudit(req.ctx, filter, before, pageSize)
+		list, err := req.LatestAuditEvents(req.ctx, filter, before, pageSize)
 		if err != nil {
 			return err
 		}
 		events = append(events, list.Items...)
-		if list.Next == nil {
+		if list.NextCursor == nil {
 			p.Truncated = false
 			break
 		}
-		before = *list.Next
+		before = *list.NextCursor
 	}
 	p.Rows = findDNSFailures(req.now, events)
 	if err := req.addCurrentStatus(p.Rows); err != nil {
@@ -85,7 +85,7 @@ func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 		if json.Unmarshal(e.Data, &d) != nil || listed[e.DomainID] {
 			continue
 		}
-		switch failed := d.Unresolvable || len(d.Missing)+len(d.Wrong) > 0; {
+		switch failed := d.Unresolvable || len(d.MissingRecordNames)+len(d.WrongRecordNames) > 0; {
 		case d.State == api.DomainPending: // the customer is still adding the records
 		case failed && e.Type != "domain.verified":
 			listed[e.DomainID] = true

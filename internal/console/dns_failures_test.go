@@ -23,12 +23,12 @@ func TestFindDNSFailures(t *testing.T) {
 	addEvent(1, "back", "domain.dns_changed", api.DomainEvent{State: api.DomainVerified})
 	addEvent(2, "silent", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, Unresolvable: true})
 	addEvent(3, "back", "domain.verified", api.DomainEvent{State: api.DomainVerified})
-	addEvent(4, "new", "domain.verified", api.DomainEvent{State: api.DomainVerified, Missing: []string{"links.new"}})
-	addEvent(5, "new", "domain.dns_changed", api.DomainEvent{State: api.DomainPending, Missing: []string{"k1.new", "links.new"}})
-	addEvent(6, "twice", "domain.lost", api.DomainEvent{State: api.DomainLost, Wrong: []string{"k1.twice"}})
-	addEvent(7, "back", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, Missing: []string{"k1.back"}})
-	addEvent(8, "twice", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, Missing: []string{"k1.twice"}})
-	addEvent(9, "one-record", "domain.dns_changed", api.DomainEvent{State: api.DomainVerified, Missing: []string{"links.one-record"}})
+	addEvent(4, "new", "domain.verified", api.DomainEvent{State: api.DomainVerified, MissingRecordNames: []string{"links.new"}})
+	addEvent(5, "new", "domain.dns_changed", api.DomainEvent{State: api.DomainPending, MissingRecordNames: []string{"k1.new", "links.new"}})
+	addEvent(6, "twice", "domain.lost", api.DomainEvent{State: api.DomainRecordsLost, WrongRecordNames: []string{"k1.twice"}})
+	addEvent(7, "back", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, MissingRecordNames: []string{"k1.back"}})
+	addEvent(8, "twice", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, MissingRecordNames: []string{"k1.twice"}})
+	addEvent(9, "one-record", "domain.dns_changed", api.DomainEvent{State: api.DomainVerified, MissingRecordNames: []string{"links.one-record"}})
 	addEvent(10, "well", "domain.verified", api.DomainEvent{State: api.DomainVerified})
 	var got []string
 	for _, r := range findDNSFailures(webuitest.Now(), events) {

@@ -30,7 +30,7 @@ type domainPage struct {
 	Rows                 []recordRow
 	Servers              []keyHolderRow
 	ServersCaveat        string // why Servers may be incomplete, or ""
-	Grants               []api.Grant
+	Grants               []api.SendAsGrant
 	Tenant               api.Tenant
 	History              []eventRow
 	NumEvents            int
@@ -50,7 +50,7 @@ type recordRow struct {
 // row already shows what to add.
 func newRecordRow(r api.Record) recordRow {
 	if r.Type != "TXT" {
-		r.Value, r.Answer = trimTrailingDot(r.Value), trimTrailingDot(r.Answer)
+		r.Value, r.ObservedAnswer = trimTrailingDot(r.Value), trimTrailingDot(r.ObservedAnswer)
 	}
 	if r.Fix == api.FixAdd {
 		r.Advice = ""
@@ -78,12 +78,12 @@ func (req *request) serveDNSCheck() error {
 	result, err := req.VerifyDomain(req.ctx, req.r.PathValue("domain"))
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeUpstreamDNSFailure {
 		req.frame.Alert = req.formatSentence(p.Detail)
-		return req.renderDomain(&api.Domain{DNSCheck: &api.DNSCheck{At: &req.now, UnreachableSince: &req.now}})
+		return req.renderDomain(&api.Domain{DNSCheck: &api.DNSCheck{LastCheckAt: &req.now, UnreachableSince: &req.now}})
 	}
 	if err != nil {
 		return err
 	}
-	req.setNoticeOrWarning(result.Complete, req.formatSentence(result.Detail))
+	req.setNoticeOrWarning(result.AllRecordsFound, req.formatSentence(result.Detail))
 	return req.renderDomain(&result.Domain)
 }
 
@@ -98,7 +98,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	case observed == nil:
 	case nameServersDownSince(observed) == nil:
 		d.Records = observed.Records
-		d.Notes = observed.Notes
+		d.DNSWarnings = observed.DNSWarnings
 	case nameServersDownSince(&d) == nil: // the leader has not seen the outage yet
 		d.DNSCheck = observed.DNSCheck
 	}
@@ -114,7 +114,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	names := req.loadTokenNotes()
 	p := domainPage{
 		Domain: d, Path: "/domains/" + d.ID, ExplainPath: explainPageURL(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
-		RotationDays: int(parseDurationOrZero(timeline.Policy.Period) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(timeline.Changes),
+		RotationDays: int(parseDurationOrZero(timeline.Policy.RotationPeriod) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(timeline.Changes),
 		CanEdit: req.canEditDomains(), CanSupport: req.canDoSupportTasks(), IsAdmin: req.isAdmin(),
 	}
 	p.VerificationDisabled = d.Mail != nil && d.Mail.VerificationDisabled && observed == nil
@@ -132,7 +132,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		}
 		p.Rows = append(p.Rows, row)
 	}
-	if p.Grants, err = req.Grants(req.ctx, d.ID); err != nil {
+	if p.Grants, err = req.SendAsGrants(req.ctx, d.ID); err != nil {
 		return err
 	}
 	p.Servers, p.ServersCaveat = req.keyHolderRows(d, names)
@@ -141,7 +141,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		p.Summary = strings.TrimSpace(describeCompromise(c, req.now) + " " + p.Summary)
 	}
 	p.CanRollBack = slices.ContainsFunc(d.Keys, func(k api.Key) bool {
-		return k.Stage == api.KeyRetired && k.RetiredAt != nil && req.now.Before(k.RetiredAt.Add(parseDurationOrZero(timeline.Policy.RollbackPeriod)))
+		return k.Stage == api.KeyRetired && k.RetiredAt != nil && req.now.Before(k.RetiredAt.Add(parseDurationOrZero(timeline.Policy.RollbackWindow)))
 	})
 	if p.CanEdit && d.State != api.DomainDeleting {
 		p.DangerLinks = p.dangerLinks()
@@ -183,7 +183,7 @@ func (p *domainPage) summarize(now time.Time) string {
 	switch d.State {
 	case api.DomainPending:
 		return strings.TrimSpace(cmp.Or(describeDomainProblem(d, now), "The customer has not added the records yet.") + " " + pendingDeletionNotice(d, now))
-	case api.DomainLost:
+	case api.DomainRecordsLost:
 		return describeDomainProblem(d, now) + " So mail is no longer signed. It is signed again when the records are right."
 	case api.DomainDegraded:
 		text := describeDomainProblem(d, now) + " Receivers cannot check the mail."
@@ -211,8 +211,8 @@ func (p *domainPage) summarize(now time.Time) string {
 	}
 	dnsProblem := describeDomainProblem(d, now)
 	switch n := countMissingKeyRecords(*d); {
-	case d.NeedsRecord != nil:
-		return "The next key waits. The customer has to add the record of " + strings.Join(d.NeedsRecord.Records, " or ") + " first. The key that signs stays."
+	case d.RecordNeededForNextKey != nil:
+		return "The next key waits. The customer has to add the record of " + strings.Join(d.RecordNeededForNextKey.CandidateNames, " or ") + " first. The key that signs stays."
 	case n > 0 && !p.ShowTXTKeys:
 		return "Mail can be signed. " + i18n.FormatCount(n, "record") + " for the next keys " + ifElse(n == 1, "is", "are") + " missing, so rotation is limited."
 	case slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasUnconfirmedFailure() }):
@@ -225,13 +225,13 @@ func (p *domainPage) summarize(now time.Time) string {
 		return ""
 	}
 	for _, k := range d.Keys {
-		if k.Stage == api.KeyRetired && k.DueAt != nil && k.DueAt.After(now) {
-			return "Nothing to do. The old key ends " + formatOnDay(now, *k.DueAt) + "."
+		if k.Stage == api.KeyRetired && k.NextStepDueAt != nil && k.NextStepDueAt.After(now) {
+			return "Nothing to do. The old key ends " + formatOnDay(now, *k.NextStepDueAt) + "."
 		}
 	}
 	for _, k := range d.Keys {
-		if k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.DueAt != nil && k.DueAt.After(now) {
-			return "Nothing to do. The next key signs from " + formatDayWithTimeIfToday(now, *k.DueAt) + "."
+		if k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.NextStepDueAt != nil && k.NextStepDueAt.After(now) {
+			return "Nothing to do. The next key signs from " + formatDayWithTimeIfToday(now, *k.NextStepDueAt) + "."
 		}
 	}
 	return "Nothing to do."
@@ -293,17 +293,17 @@ func (req *request) keyHolderRows(d api.Domain, names tokenNotesByID) (rows []ke
 	for _, detail := range details {
 		for _, s := range detail.Usage.Signers {
 			isRetired := detail.Stage == api.KeyRetired
-			if s.FetchedAt == nil || s.Name == "" && s.FetchedAt.Before(latest[s.Signer].FetchedAt) {
+			if s.LastFetchedAt == nil || s.Name == "" && s.LastFetchedAt.Before(latest[s.Signer].FetchedAt) {
 				continue
 			}
 			if _, listed := latest[s.Signer]; s.Name != "" && (!s.MayUseKey() || listed && !isRetired) {
 				continue // a named server reports the key it uses, which overrides its fetches
 			}
-			row := keyHolderRow{Name: ifElse(s.Name != "", s.Name, names.actorName(s.Token)), Address: s.Address, Selector: detail.Selector, FetchedAt: *s.FetchedAt, Badge: badge{"good", "Current key"}}
+			row := keyHolderRow{Name: ifElse(s.Name != "", s.Name, names.actorName(s.TokenID)), Address: s.Address, Selector: detail.Selector, FetchedAt: *s.LastFetchedAt, Badge: badge{"good", "Current key"}}
 			if isRetired {
 				row.Badge = badge{"wait", "Old key"}
-				if detail.DueAt != nil && detail.DueAt.After(req.now) {
-					row.Note = "It ends " + formatOnDay(req.now, *detail.DueAt)
+				if detail.NextStepDueAt != nil && detail.NextStepDueAt.After(req.now) {
+					row.Note = "It ends " + formatOnDay(req.now, *detail.NextStepDueAt)
 				}
 				if mayHaveNewerKey {
 					row.Badge = badge{"wait", "Not known"}
@@ -337,7 +337,7 @@ func (req *request) serveDomainHistory() error {
 		return err
 	}
 	names := req.loadTokenNotes()
-	p := historyPage{Name: timeline.Domain, Path: "/domains/" + timeline.ID, Complete: timeline.Complete}
+	p := historyPage{Name: timeline.Domain, Path: "/domains/" + timeline.DomainID, Complete: timeline.HasFullHistory}
 	for _, e := range slices.Backward(timeline.Changes) {
 		if len(p.Events) == 1000 {
 			p.Complete = false

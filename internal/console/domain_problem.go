@@ -25,7 +25,7 @@ func nameServersDownSince(d *api.Domain) *time.Time {
 // single such check does not set [nameServersDownSince] yet.
 func isPendingAndUnreachable(d *api.Domain) bool {
 	return d.State == api.DomainPending && slices.ContainsFunc(d.Records, func(r api.Record) bool {
-		return r.AdviceData != nil && r.AdviceData.Code == "servers-silent"
+		return r.AdviceData != nil && r.AdviceData.MessageCode == "servers-silent"
 	})
 }
 
@@ -62,15 +62,15 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 	if d.Mail != nil && d.Mail.Problem != nil {
 		return localizeTimes(now, i18n.ToSentence(d.Mail.Problem.Message))
 	}
-	if d.NeedsRecord != nil {
-		return "The next key cannot sign before the customer adds the record of " + strings.Join(slices.Compact(d.NeedsRecord.Records), " or ") + "."
+	if d.RecordNeededForNextKey != nil {
+		return "The next key cannot sign before the customer adds the record of " + strings.Join(slices.Compact(d.RecordNeededForNextKey.CandidateNames), " or ") + "."
 	}
 	for _, r := range d.Records {
 		// Mail works, so report the first record that has a lesser problem.
 		switch {
 		case r.OnlyForTXTKeys(), r.SafeToRemove, r.Fix == api.FixWait, r.Fix == "" && (r.Status == api.RecordFound || r.Status == api.RecordUnknown):
 		case r.Fix != "" && r.Fix != api.FixAdd, r.Status == api.RecordWrong:
-			return r.Host + ": " + describeRecordProblem(&r)
+			return r.RelativeName + ": " + describeRecordProblem(&r)
 		case !hasTXTKey(d) || r.Purpose == api.PurposeBounce:
 			// With TXT keys, other records are for a later key or cannot be added.
 			return "The record of " + r.Name + " is missing."
@@ -82,7 +82,7 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 // describeRecordProblem returns the advice for r without its remedy.
 func describeRecordProblem(r *api.Record) string {
 	if r.AdviceData != nil {
-		if problem, _ := i18n.English().FormatProblemAndRemedy(i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values}); problem != "" {
+		if problem, _ := i18n.English().FormatProblemAndRemedy(i18n.Message{Code: r.AdviceData.MessageCode, Values: r.AdviceData.MessageArgs}); problem != "" {
 			return problem
 		}
 	}

@@ -9,12 +9,12 @@ import (
 
 func TestDescribeDomainProblem(t *testing.T) {
 	missing := func(host, rrType string) api.Record {
-		return api.Record{Name: host + ".initech.example", Host: host, Type: rrType, Status: api.RecordMissing, Fix: api.FixAdd}
+		return api.Record{Name: host + ".initech.example", RelativeName: host, Type: rrType, Status: api.RecordMissing, Fix: api.FixAdd}
 	}
 	unreachable := missing("links", "CNAME")
 	unreachable.Status = api.RecordUnknown
 	unreachable.Fix = ""
-	unreachable.AdviceData = &api.AdviceData{Code: "servers-silent"}
+	unreachable.AdviceData = &api.AdviceData{MessageCode: "servers-silent"}
 	failing := &api.MailStatus{Problem: &api.Diagnosis{Message: "The API says why."}}
 	for want, d := range map[string]api.Domain{
 		"The API says why.": {State: api.DomainDegraded, Records: []api.Record{missing("send", "NS")}, Mail: failing},

@@ -8,7 +8,7 @@ import (
 
 // An explainPage is the data of the page that diagnoses mail from an address, like "authd check".
 type explainPage struct {
-	api.Explanation
+	api.MailExplanation
 	Title           string
 	ResponsibleName string // who must fix the problem
 	Path            string // of the domain's page
@@ -48,14 +48,14 @@ func (p explainPage) StepBadge(s api.ExplanationStep) badge {
 func (req *request) serveExplain() error {
 	from := req.r.FormValue("from")
 	req.frame.SearchQuery = from
-	explanation, err := req.Client.Explain(req.ctx, from, req.r.FormValue("tenant"), nil)
+	explanation, err := req.Client.ExplainMail(req.ctx, from, req.r.FormValue("tenant"), nil)
 	if err != nil {
 		return err
 	}
 	for i := range explanation.Steps {
 		explanation.Steps[i].Message = localizeTimes(req.now, explanation.Steps[i].Message)
 	}
-	p := explainPage{Explanation: explanation, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explanation.ID}
+	p := explainPage{MailExplanation: explanation, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explanation.DomainID}
 	for i := range p.Compromised {
 		p.Title = "Forged mail from " + from + " may verify"
 		p.Warnings = append(p.Warnings, describeCompromise(&p.Compromised[i], req.now))
@@ -70,9 +70,9 @@ func (req *request) serveExplain() error {
 		case api.MailWaiting:
 			p.Title = "Mail from " + from + " is not ready yet"
 		}
-		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == api.ResponsibleCustomer && req.canDoSupportTasks()
-		p.OfferAddDomain = p.ID == "" && req.canEditDomains()
-		p.OfferAuditLink = p.ID == "" && req.canDoSupportTasks()
+		p.OfferSetupLink = p.DomainID != "" && p.Problem.Responsible == api.ResponsibleCustomer && req.canDoSupportTasks()
+		p.OfferAddDomain = p.DomainID == "" && req.canEditDomains()
+		p.OfferAuditLink = p.DomainID == "" && req.canDoSupportTasks()
 	}
 	return req.render("/domains", "explain", p)
 }

@@ -28,7 +28,7 @@ func domainBadge(d api.Domain) badge {
 		return badge{"warn", "Suspended"}
 	case d.State == api.DomainDegraded:
 		return badge{"bad", "DNS broke"}
-	case d.State == api.DomainLost:
+	case d.State == api.DomainRecordsLost:
 		return badge{"bad", "Lost"}
 	case nameServersDownSince(&d) != nil, isPendingAndUnreachable(&d):
 		return badge{"warn", "No answer"}
@@ -53,7 +53,7 @@ func domainBadge(d api.Domain) badge {
 }
 
 // compromiseOf returns the warning that compromised keys of d still verify, or nil.
-func compromiseOf(d *api.Domain) *api.Compromise {
+func compromiseOf(d *api.Domain) *api.CompromiseWarning {
 	if d.Mail == nil {
 		return nil
 	}
@@ -63,7 +63,7 @@ func compromiseOf(d *api.Domain) *api.Compromise {
 func compromisedBadge() badge { return badge{"bad", "Key compromised"} }
 
 // describeCompromise returns the warning and its remedy, with times in the reader's time zone.
-func describeCompromise(c *api.Compromise, now time.Time) string {
+func describeCompromise(c *api.CompromiseWarning, now time.Time) string {
 	return localizeTimes(now, c.Message) + " " + responsiblePartyLabels[c.Responsible] + ": " + c.Remedy
 }
 
@@ -246,7 +246,7 @@ func textWithValues(parts ...string) (out []textPart) {
 func describeEvent(now time.Time, e api.Event) (out []textPart) {
 	for _, part := range e.MessageParts() {
 		if _, err := time.Parse(time.RFC3339, part.Text); err == nil {
-			part = api.MessagePart{Text: localizeTimes(now, part.Text)}
+			part = api.EventMessagePart{Text: localizeTimes(now, part.Text)}
 		}
 		out = append(out, textPart(part))
 	}

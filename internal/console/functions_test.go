@@ -18,7 +18,7 @@ func TestRecordBadgeShowsUnconfirmedFailure(t *testing.T) {
 
 // Skipped domains never get a new key.
 func TestRotationProgressExcludesSkippedDomains(t *testing.T) {
-	if got := rotationStageRows(api.BulkRotation{Total: 407, Done: 361, Skipped: 361})[0]; got.Value != 0 || got.Max != 407 {
+	if got := rotationStageRows(api.BulkRotation{TotalDomains: 407, DoneDomains: 361, SkippedDomains: 361})[0]; got.Value != 0 || got.Max != 407 {
 		t.Errorf("progress = %d of %d, want 0 of 407", got.Value, got.Max)
 	}
 }

@@ -80,7 +80,7 @@ func (h *Handler) apiClient(r *http.Request, token string) *api.Client {
 		}
 		return nil
 	}
-	return h.config.Client(r, token, &api.ConfirmOptions{Threshold: minDomainsForConfirmation, Confirm: confirm})
+	return h.config.Client(r, token, &api.ConfirmOptions{DomainThreshold: minDomainsForConfirmation, Confirm: confirm})
 }
 
 // page is the data of every template.

@@ -62,9 +62,9 @@ const (
 
 // newKeyChart builds the chart for a domain's timeline. canSign reports whether the domain's active
 // keys are really in use, which they are not while it is pending or suspended.
-func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
+func newKeyChart(t api.DomainTimeline, canSign bool, now time.Time) keyChart {
 	c := keyChart{canSign: canSign, Warning: compromisedKeyWarning(t.Compromised, 0, now)}
-	lookback := min(max(parseDurationOrZero(t.Policy.Period)*7/6, minChartLookback), maxChartLookback)
+	lookback := min(max(parseDurationOrZero(t.Policy.RotationPeriod)*7/6, minChartLookback), maxChartLookback)
 	c.From = now.Add(-lookback)
 	c.To = now.Add(lookback)
 	if first := oldestKeyOrEventTime(t); first.After(c.From) {
@@ -119,7 +119,7 @@ func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 
 // compromisedKeyWarning returns a sentence that says how long the compromised key with the given ID
 // still verifies, or "" if c does not list it.
-func compromisedKeyWarning(c *api.Compromise, id uint32, now time.Time) string {
+func compromisedKeyWarning(c *api.CompromiseWarning, id uint32, now time.Time) string {
 	if c == nil {
 		return ""
 	}
@@ -127,16 +127,16 @@ func compromisedKeyWarning(c *api.Compromise, id uint32, now time.Time) string {
 	switch {
 	case i < 0:
 		return ""
-	case c.Keys[i].Exposure == "pasted":
+	case c.Keys[i].ExposureReason == "pasted":
 		return "Compromised. Verifies until the customer deletes its record."
-	case c.Keys[i].Until == nil:
+	case c.Keys[i].VerifiesUntil == nil:
 		return "Compromised. Verifies, and no end is known yet."
 	}
-	return "Compromised. May verify until " + localizeTimes(now, c.Keys[i].Until.Format(time.RFC3339)) + "."
+	return "Compromised. May verify until " + localizeTimes(now, c.Keys[i].VerifiesUntil.Format(time.RFC3339)) + "."
 }
 
 // oldestKeyOrEventTime returns the time of the domain's oldest known key or event.
-func oldestKeyOrEventTime(t api.Timeline) (first time.Time) {
+func oldestKeyOrEventTime(t api.DomainTimeline) (first time.Time) {
 	for _, k := range t.Keys {
 		if first.IsZero() || k.CreatedAt.Before(first) {
 			first = k.CreatedAt
@@ -149,8 +149,8 @@ func oldestKeyOrEventTime(t api.Timeline) (first time.Time) {
 }
 
 // keyStageSpans returns the past and planned stages of k.
-func keyStageSpans(k api.Key, t api.Timeline) []keyStageSpan {
-	never := t.At.Add(100 * 365 * 24 * time.Hour)
+func keyStageSpans(k api.Key, t api.DomainTimeline) []keyStageSpan {
+	never := t.GeneratedAt.Add(100 * 365 * 24 * time.Hour)
 	next := nextKeySwitch(k.Algorithm, t)
 	actualOrPlanned := func(at *time.Time, planned time.Time) time.Time {
 		if at != nil {
@@ -165,23 +165,23 @@ func keyStageSpans(k api.Key, t api.Timeline) []keyStageSpan {
 	var retires time.Time
 	switch k.Stage {
 	case api.KeyStandby:
-		retires = activates.Add(parseDurationOrZero(t.Policy.Period))
+		retires = activates.Add(parseDurationOrZero(t.Policy.RotationPeriod))
 	case api.KeyActive:
 		retires = actualOrPlanned(nil, next) // after a rollback, RetiredAt is from the earlier retirement
 	default:
 		retires = actualOrPlanned(k.RetiredAt, time.Time{})
 	}
 	revoked := retires.Add(parseDurationOrZero(t.Policy.SignerCacheTTL) + parseDurationOrZero(t.Policy.RetireInterval))
-	if k.Stage == api.KeyRetired && k.DueAt != nil {
-		revoked = *k.DueAt
-		if revoked.Before(t.At) {
-			revoked = t.At // the revocation is overdue and blocked
+	if k.Stage == api.KeyRetired && k.NextStepDueAt != nil {
+		revoked = *k.NextStepDueAt
+		if revoked.Before(t.GeneratedAt) {
+			revoked = t.GeneratedAt // the revocation is overdue and blocked
 		}
 	}
 	revoked = actualOrPlanned(k.RevokedAt, revoked)
 	removed := revoked.Add(parseDurationOrZero(t.Policy.RevokedPeriod))
 	if k.Stage == api.KeyRevoked {
-		removed = actualOrPlanned(k.DueAt, removed)
+		removed = actualOrPlanned(k.NextStepDueAt, removed)
 		retires = actualOrPlanned(k.RetiredAt, revoked) // a standby can be revoked without being retired
 		if k.ActivatedAt == nil {
 			activates = retires
@@ -192,23 +192,23 @@ func keyStageSpans(k api.Key, t api.Timeline) []keyStageSpan {
 
 // nextKeySwitch returns when the standby key for an algorithm will start to sign, or the zero time
 // if that is unknown.
-func nextKeySwitch(algorithm string, t api.Timeline) time.Time {
+func nextKeySwitch(algorithm string, t api.DomainTimeline) time.Time {
 	for _, k := range t.Keys {
-		if k.Algorithm == algorithm && k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.DueAt != nil {
-			if k.DueAt.Before(t.At) {
-				return t.At
+		if k.Algorithm == algorithm && k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.NextStepDueAt != nil {
+			if k.NextStepDueAt.Before(t.GeneratedAt) {
+				return t.GeneratedAt
 			}
-			return *k.DueAt
+			return *k.NextStepDueAt
 		}
 	}
 	return time.Time{}
 }
 
 // describeNextStep returns a description of the next step of k, and its time if known.
-func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Time) {
+func describeNextStep(k api.Key, t api.DomainTimeline, now time.Time) (string, time.Time) {
 	switch {
-	case k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.DueAt != nil && k.DueAt.After(now):
-		return "Signs from " + formatDayWithTimeIfToday(now, *k.DueAt), *k.DueAt
+	case k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.NextStepDueAt != nil && k.NextStepDueAt.After(now):
+		return "Signs from " + formatDayWithTimeIfToday(now, *k.NextStepDueAt), *k.NextStepDueAt
 	case k.Stage == api.KeyStandby && k.NextStep == api.StepConfirm:
 		return "Waits until all nodes have it", time.Time{}
 	case k.Stage == api.KeyStandby:
@@ -218,12 +218,12 @@ func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Ti
 			return "Retires " + formatOnDay(now, at), at
 		}
 		return "Signs until the next key can", time.Time{}
-	case k.Stage == api.KeyRetired && k.DueAt != nil && k.DueAt.After(now):
-		return "Revoked " + formatOnDay(now, *k.DueAt), *k.DueAt
+	case k.Stage == api.KeyRetired && k.NextStepDueAt != nil && k.NextStepDueAt.After(now):
+		return "Revoked " + formatOnDay(now, *k.NextStepDueAt), *k.NextStepDueAt
 	case k.Stage == api.KeyRetired:
 		return "Still in use", time.Time{}
-	case k.DueAt != nil && k.DueAt.After(now):
-		return "Gone " + formatOnDay(now, *k.DueAt), *k.DueAt
+	case k.NextStepDueAt != nil && k.NextStepDueAt.After(now):
+		return "Gone " + formatOnDay(now, *k.NextStepDueAt), *k.NextStepDueAt
 	}
 	return "", time.Time{}
 }
@@ -237,7 +237,7 @@ type keyChartInput struct {
 
 // removedKeys reconstructs the keys that the domain no longer has from its events. Several of them
 // may have used the same selector.
-func removedKeys(t api.Timeline) (removed []keyChartInput) {
+func removedKeys(t api.DomainTimeline) (removed []keyChartInput) {
 	bySelector := map[string]*keyChartInput{}
 	for _, e := range t.Changes {
 		var k api.KeyEvent

@@ -12,7 +12,7 @@ import (
 func TestKeyChartShowsWhetherDomainSigns(t *testing.T) {
 	now := time.Date(2026, 12, 22, 12, 0, 0, 0, time.UTC)
 	activated := now.Add(-30 * 24 * time.Hour)
-	timeline := api.Timeline{At: now, Keys: []api.Key{{Selector: "k1", Algorithm: "rsa2048", Stage: api.KeyActive, CreatedAt: activated, ActivatedAt: &activated}}}
+	timeline := api.DomainTimeline{GeneratedAt: now, Keys: []api.Key{{Selector: "k1", Algorithm: "rsa2048", Stage: api.KeyActive, CreatedAt: activated, ActivatedAt: &activated}}}
 	for canSign, want := range map[bool][2]string{true: {"Signs now", "Signs until the next key can"}, false: {"Does not sign yet", "Signs when the domain can"}} {
 		row := newKeyChart(timeline, canSign, now).Rows[0]
 		labels := ""

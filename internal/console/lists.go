@@ -66,7 +66,7 @@ var domainStateFilters = []struct {
 	{"pending", "Waiting for the customer", "Domains that wait for the customer", func(c api.DomainCounts) int { return c.Pending }},
 	{"mistaken", "With a mistake", "Domains with a mistake in the records", func(c api.DomainCounts) int { return c.Misconfigured }},
 	{"waiting", "Waiting for over a week", "Domains that have waited for over a week", func(c api.DomainCounts) int { return c.StalePending }},
-	{"incomplete", "Record missing", "Domains with a record missing", func(c api.DomainCounts) int { return c.Incomplete }},
+	{"incomplete", "Record missing", "Domains with a record missing", func(c api.DomainCounts) int { return c.MissingFutureKeyRecord }},
 	{"degraded", "DNS broke", "Domains whose DNS broke", func(c api.DomainCounts) int { return c.Degraded }},
 	{"lost", "Lost", "Lost domains", func(c api.DomainCounts) int { return c.Lost }},
 	{"leaving", "Removed", "Removed domains", func(c api.DomainCounts) int { return c.Deleting }},
@@ -80,7 +80,7 @@ func (req *request) domainFilter() api.DomainFilter {
 	case "troubled":
 		filter.NeedsAttention = true
 	case "incomplete":
-		filter.Incomplete = true
+		filter.MissingFutureKeyRecord = true
 	case "mistaken":
 		filter.Misconfigured = true
 	case "waiting":
@@ -126,13 +126,13 @@ func (req *request) serveDomains() error {
 	if err != nil {
 		return err
 	}
-	if list.Next == "" && cursor == "" && filter.State != api.DomainPending && state != "waiting" && state != "troubled" {
+	if list.NextCursor == "" && cursor == "" && filter.State != api.DomainPending && state != "waiting" && state != "troubled" {
 		// Sort by name only if the list fits on one page and the API's order is not significant.
 		slices.SortFunc(list.Items, api.Domain.CompareNames)
 	}
 	p.Rows = req.domainRows(list.Items)
-	if list.Next != "" {
-		query.Set("cursor", list.Next)
+	if list.NextCursor != "" {
+		query.Set("cursor", list.NextCursor)
 		p.NextURL = urlWithQuery("/domains", query)
 		p.EmptyButHasMore = len(list.Items) == 0
 	}
@@ -195,8 +195,8 @@ func (req *request) serveTenants() error {
 		return err
 	}
 	p := tenantsPage{Rows: list.Items, IsAdmin: req.isAdmin()}
-	if list.Next != "" {
-		p.NextURL = urlWithQuery("/tenants", url.Values{"cursor": {list.Next}})
+	if list.NextCursor != "" {
+		p.NextURL = urlWithQuery("/tenants", url.Values{"cursor": {list.NextCursor}})
 	}
 	return req.render("/tenants", "tenants", p)
 }
@@ -220,7 +220,7 @@ func (req *request) serveTenant() error {
 		return err
 	}
 	slices.SortFunc(list.Items, api.Domain.CompareNames)
-	p := tenantPage{Tenant: t, Domains: req.domainRows(list.Items), HasMore: list.Next != "", IsAdmin: req.isAdmin(), CanEdit: req.canEditDomains()}
+	p := tenantPage{Tenant: t, Domains: req.domainRows(list.Items), HasMore: list.NextCursor != "", IsAdmin: req.isAdmin(), CanEdit: req.canEditDomains()}
 	if p.IsAdmin && !t.Suspended {
 		p.DangerLinks = []pageLink{{"/tenants/" + t.ID + "/suspend", "Suspend " + t.Name + "…"}}
 	}

@@ -22,7 +22,7 @@ const maxNormalLagEntries = 100
 
 func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 	row := nodeRow{Member: n, DNSBadge: badge{"good", "Answers"}, DataBadge: badge{"", "Up to date"}}
-	newest := c.Index
+	newest := c.AppliedIndex
 	for _, other := range c.Nodes {
 		newest = max(newest, other.AppliedIndex)
 	}
@@ -37,7 +37,7 @@ func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 	case n.AppliedIndex == 0 && !n.Healthy:
 		row.DNSBadge = badge{"bad", "No answer"}
 		row.DataBadge = badge{"", "Not known"}
-	case !n.Serving:
+	case !n.ServesDNS:
 		row.DNSBadge = badge{"bad", "Does not answer"}
 	}
 	if n.AppliedIndex > 0 && newest > n.AppliedIndex+maxNormalLagEntries {

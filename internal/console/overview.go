@@ -65,7 +65,7 @@ func (req *request) serveOverview() error {
 		if err != nil {
 			return err
 		}
-		p.Leader = c.Leader
+		p.Leader = c.LeaderID
 		issues, err := req.listIssues()
 		if err != nil {
 			return err
@@ -78,7 +78,7 @@ func (req *request) serveOverview() error {
 		}
 		for _, n := range c.Nodes {
 			row := newNodeRow(n, c)
-			row.Address = "" // shown only on the cluster page
+			row.PeerAddress = "" // shown only on the cluster page
 			p.Nodes = append(p.Nodes, row)
 		}
 		p.Todo = append(p.Todo, req.issueAttentionItems(issues)...)
@@ -87,12 +87,12 @@ func (req *request) serveOverview() error {
 			return err
 		}
 		for _, vendor := range signers.Vendors {
-			row := vendorRow{Vendor: vendor}
+			row := vendorRow{VendorAccountSummary: vendor}
 			row.Badge = badge{"good", "Works"}
 			row.Message = "The connector reports, and the vendor takes keys."
-			if vendor.Failed > 0 {
+			if vendor.FailedDomains > 0 {
 				row.Badge = badge{"warn", "Some fail"}
-				row.Message = i18n.FormatCount(vendor.Failed, "domain") + " cannot send there. The page of each says why."
+				row.Message = i18n.FormatCount(vendor.FailedDomains, "domain") + " cannot send there. The page of each says why."
 			}
 			row.Badge, row.Message = issueBadgeAndMessage(issues, vendor.Name, row.Badge, row.Message)
 			p.Vendors = append(p.Vendors, row)
@@ -153,7 +153,7 @@ func overviewHeadline(domains api.DomainCounts, others int) (title, text string)
 
 // A vendorRow is the table row for an account at a mail vendor.
 type vendorRow struct {
-	api.Vendor
+	api.VendorAccountSummary
 	Badge   badge
 	Message string
 }
@@ -166,11 +166,11 @@ func (req *request) domainAttentionItem(d api.Domain) attentionItem {
 		t.ActionURL = t.ActionURL + "/link"
 		t.IsPost = true
 	}
-	if d.NeedsRecord != nil {
+	if d.RecordNeededForNextKey != nil {
 		t.Badge = badge{"warn", "Key waits"}
 	}
 	t.Text = describeDomainProblem(&d, req.now)
-	if d.State == api.DomainLost {
+	if d.State == api.DomainRecordsLost {
 		t.Text += " Mail is no longer signed."
 	}
 	return t
@@ -205,10 +205,10 @@ func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mai
 		row.Badge = badge{"", "Follows changes"}
 		row.Message = "It knows the changes of keys until " + formatDayWithTimeIfToday(now, *s.SyncedAt) + "."
 	}
-	if s.OldKeys > 0 {
+	if s.NumInvalidKeys > 0 {
 		// Issues are reported only for the first few such servers.
 		row.Badge = badge{"warn", "Old keys"}
-		row.Message = "It may sign with " + i18n.FormatCount(s.OldKeys, "revoked key") + ". Receivers refuse that mail."
+		row.Message = "It may sign with " + i18n.FormatCount(s.NumInvalidKeys, "revoked key") + ". Receivers refuse that mail."
 	}
 	row.Badge, row.Message = issueBadgeAndMessage(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
 	if !s.TokenValid {
@@ -248,7 +248,7 @@ func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 
 type zoneRow struct {
 	api.Zone
-	Check *api.ParentCheck // nil if the parent zone was not checked
+	Check *api.ParentDelegationCheck // nil if the parent zone was not checked
 }
 
 func (req *request) serveCluster() error {
@@ -261,7 +261,7 @@ func (req *request) serveCluster() error {
 	for _, n := range c.Nodes {
 		row := newNodeRow(n, c)
 		p.Rows = append(p.Rows, row)
-		if n.Serving {
+		if n.ServesDNS {
 			numServing++
 		}
 	}

@@ -69,7 +69,7 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 		{Name: "Replies to delegated names", Values: nonEmpty(p.ReplyHost), Fallback: ifElse(p.Vendor == "", "To the same hosts", "Lost. authd pool set --replies names a host")},
 		{Name: "Link host", Values: trackingHosts, Fallback: "None"},
 		{Name: "Certificates from", Values: p.CAA, Fallback: "Any CA that the customer’s DNS allows"},
-		{Name: "DMARC policy", Values: nonEmpty(p.DMARC), Fallback: "None. The policy of the domain above applies"},
+		{Name: "DMARC policy", Values: nonEmpty(p.DMARCPolicy), Fallback: "None. The policy of the domain above applies"},
 	}
 }
 
@@ -78,8 +78,8 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 func poolSigningSettingRows(p *api.Pool) []settingRow {
 	return []settingRow{
 		{Name: "Sent by", Values: nonEmpty(p.Vendor), Fallback: "Your own mail servers"},
-		{Name: "DKIM keys", Values: p.DKIM.Algorithms, Note: "Replaced after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.Period))},
-		{Name: "Stolen keys", Fallback: "Revoked when all mail servers have the next key, after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.EmergencyTimeout)) + " at the latest"},
+		{Name: "DKIM keys", Values: p.DKIM.Algorithms, Note: "Replaced after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.RotationPeriod))},
+		{Name: "Stolen keys", Fallback: "Revoked when all mail servers have the next key, after " + webui.FormatDuration(parseDurationOrZero(p.DKIM.EmergencyRevokeTimeout)) + " at the latest"},
 		{Name: "Also signed by", Values: nonEmpty(p.CosigningDomain), Fallback: "Nobody else"},
 	}
 }
@@ -90,14 +90,14 @@ func poolCustomerSettingRows(p *api.Pool) (list []settingRow) {
 	if p.PrefersDelegation {
 		list = append(list, settingRow{Name: "Customers add", Fallback: "NS records, to delegate a name"})
 	}
-	if p.Wildcard || mailvendor.HasOwnKeys(p.Vendor) {
+	if p.RequiresDKIMWildcard || mailvendor.HasOwnKeys(p.Vendor) {
 		list = append(list, settingRow{Name: "Wildcard", Fallback: "Customers with CNAMEs also add *._domainkey"})
 	}
-	if names := nonEmpty(p.Names.DKIM, p.Names.Bounce, p.Names.Tracking); len(names) > 0 {
+	if names := nonEmpty(p.CNAMELabelPatterns.DKIM, p.CNAMELabelPatterns.Bounce, p.CNAMELabelPatterns.Tracking); len(names) > 0 {
 		list = append(list, settingRow{Name: "Names that customers add", Values: names})
 	}
-	list = append(list, settingRow{Name: "Tenants", Fallback: ifElse(len(p.Tenants) == 0, "All", "Only "+joinAbbreviated(p.Tenants))})
-	if p.KeepPending != nil && *p.KeepPending {
+	list = append(list, settingRow{Name: "Tenants", Fallback: ifElse(len(p.AllowedTenants) == 0, "All", "Only "+joinAbbreviated(p.AllowedTenants))})
+	if p.KeepsPendingDomains != nil && *p.KeepsPendingDomains {
 		list = append(list, settingRow{Name: "Without records", Fallback: "Domains stay until the customer adds them"})
 	}
 	var labels []string

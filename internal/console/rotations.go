@@ -42,11 +42,11 @@ func newRotationRow(r api.BulkRotation, now time.Time) rotationRow {
 	if row.Name == "" {
 		row.Name = ifElse(r.Emergency, "Emergency", "Rotation") + " of " + r.DescribeScope()
 	}
-	done := r.Switched
+	done := r.SwitchedDomains
 	if r.Direction == api.DirectionRollback {
-		done = r.RolledBack
+		done = r.RolledBackDomains
 	}
-	row.Progress = fmt.Sprintf("%s of %s", i18n.FormatNumber(done), i18n.FormatNumber(r.Total))
+	row.Progress = fmt.Sprintf("%s of %s", i18n.FormatNumber(done), i18n.FormatNumber(r.TotalDomains))
 	switch {
 	case r.EndedAt != nil:
 		row.Completion = formatOnDay(now, *r.EndedAt)
@@ -123,9 +123,9 @@ func (req *request) serveRotation() error {
 	p := rotationPage{
 		rotationRow: newRotationRow(r, req.now), Scope: pageLink{rotationDomainListURL(r), capitalize(r.DescribeScope())}, StartedBy: names.actorName(r.Actor), CanEdit: req.canEditDomains(), InProgress: r.EndedAt == nil,
 		OldKeysText: map[api.OldKeyAction]string{
-			api.OldKeyRetire:             "Stay for mail under way",
-			api.OldKeyRevoke:             "Are revoked at once",
-			api.OldKeyRevokeWhenSwitched: "Are revoked when all mail servers have the next one",
+			api.OldKeyRetire:                   "Stay for mail under way",
+			api.OldKeyRevokeOnActivation:       "Are revoked at once",
+			api.OldKeyRevokeAfterSignersSwitch: "Are revoked when all mail servers have the next one",
 		}[r.OldKeyAction],
 	}
 	p.Title, p.Text = rotationSummary(r, req.now)
@@ -135,18 +135,18 @@ func (req *request) serveRotation() error {
 		name    string
 		outcome api.Outcome
 	}{
-		{r.Switched, "Have a new key", api.OutcomeSwitched},
-		{max(0, r.Total-r.Switched-r.Waiting-r.Skipped-r.Dropped), "Come next", api.OutcomeOutstanding},
-		{r.Waiting, "Wait for their next key", api.OutcomeWaiting}, // the list shows which of them wait for a customer
-		{r.Skipped, "Left out", api.OutcomeSkipped},
-		{r.RolledBack, "Went back", api.OutcomeRolledBack},
+		{r.SwitchedDomains, "Have a new key", api.OutcomeSwitched},
+		{max(0, r.TotalDomains-r.SwitchedDomains-r.WaitingDomains-r.SkippedDomains-r.AbandonedDomains), "Come next", api.OutcomeNotStarted},
+		{r.WaitingDomains, "Wait for their next key", api.OutcomeWaiting}, // the list shows which of them wait for a customer
+		{r.SkippedDomains, "Left out", api.OutcomeSkipped},
+		{r.RolledBackDomains, "Went back", api.OutcomeRolledBack},
 	} {
 		if c.n > 0 || c.outcome == api.OutcomeSwitched {
 			p.Counts = append(p.Counts, filterLink{Path: urlWithQuery(p.Path+"/domains", url.Values{"outcome": {string(c.outcome)}}), Name: c.name, Count: i18n.FormatNumber(c.n)})
 		}
 	}
 	for _, s := range r.SignersOnOldKey {
-		name := names.actorName(s.Token)
+		name := names.actorName(s.TokenID)
 		if s.Address != "" {
 			name += " at " + s.Address
 		}
@@ -164,9 +164,9 @@ func (req *request) serveRotation() error {
 // rotationSummary returns the heading of a rotation's page, and a text that says when it ends and
 // whether mail is at risk.
 func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
-	title = fmt.Sprintf("%s of %s %s a new key", i18n.FormatNumber(r.Switched), i18n.FormatCount(r.Total, "domain"), ifElse(r.Total == 1, "has", "have"))
+	title = fmt.Sprintf("%s of %s %s a new key", i18n.FormatNumber(r.SwitchedDomains), i18n.FormatCount(r.TotalDomains, "domain"), ifElse(r.TotalDomains == 1, "has", "have"))
 	if r.Direction == api.DirectionRollback {
-		title = fmt.Sprintf("%s of %s went back to the key before", i18n.FormatNumber(r.RolledBack), i18n.FormatCount(r.Total, "domain"))
+		title = fmt.Sprintf("%s of %s went back to the key before", i18n.FormatNumber(r.RolledBackDomains), i18n.FormatCount(r.TotalDomains, "domain"))
 	}
 	switch {
 	case r.State == api.RotationPaused && r.Canary.ResumesAt != nil:
@@ -185,25 +185,25 @@ func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 }
 
 func rotationStageRows(r api.BulkRotation) (out []rotationStageRow) {
-	percentages := r.Canary.Stages
+	percentages := r.Canary.StagePercentages
 	if len(percentages) == 0 || r.Direction == api.DirectionRollback {
 		// Skipped domains never get a new key, so they do not count as progress.
-		return []rotationStageRow{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Max: max(r.Total, 1), Badge: rotationBadge(r)}}
+		return []rotationStageRow{{Name: "All", Value: min(max(r.DoneDomains-r.SkippedDomains, 0), r.TotalDomains), Max: max(r.TotalDomains, 1), Badge: rotationBadge(r)}}
 	}
 	before := 0
 	for i, percent := range percentages {
-		upTo := (r.Total*percent + 99) / 100
-		if upTo == before && r.Total > 0 {
+		upTo := (r.TotalDomains*percent + 99) / 100
+		if upTo == before && r.TotalDomains > 0 {
 			continue // with few domains, a stage can be empty
 		}
-		s := rotationStageRow{Name: fmt.Sprintf("Then %d %%", percent), Max: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
+		s := rotationStageRow{Name: fmt.Sprintf("Then %d %%", percent), Max: max(upTo-before, 1), Value: min(max(r.DoneDomains-before, 0), max(upTo-before, 1))}
 		switch {
 		case i == 0:
 			s.Name = fmt.Sprintf("First %d %%", percent)
 		case percent == 100:
 			s.Name = "Then all"
 		}
-		switch current := r.Canary.Stage - 1; {
+		switch current := r.Canary.CurrentStage - 1; {
 		case i < current || r.State == api.RotationDone || i == current && r.Canary.PausedSince != nil:
 			s.Badge, s.Value = badge{"good", "Done"}, s.Max
 		case i == current:
@@ -232,12 +232,12 @@ type rotationOutcomeRow struct {
 }
 
 var rotationOutcomeLabels = map[api.Outcome]string{
-	api.OutcomeOutstanding:   "Comes next",
-	api.OutcomeWaiting:       "Waits",
-	api.OutcomeSwitched:      "Has a new key",
-	api.OutcomeSkipped:       "Left out",
-	api.OutcomeRolledBack:    "Went back",
-	api.OutcomeReplacedSince: "Was rotated again since",
+	api.OutcomeNotStarted:   "Comes next",
+	api.OutcomeWaiting:      "Waits",
+	api.OutcomeSwitched:     "Has a new key",
+	api.OutcomeSkipped:      "Left out",
+	api.OutcomeRolledBack:   "Went back",
+	api.OutcomeRotatedAgain: "Was rotated again since",
 }
 
 func (req *request) serveRotationDomains() error {
@@ -251,8 +251,8 @@ func (req *request) serveRotationDomains() error {
 		return err
 	}
 	p := rotationOutcomesPage{Name: newRotationRow(r, req.now).Name, Path: "/rotations/" + r.ID}
-	if list.Next != "" {
-		query.Set("cursor", list.Next)
+	if list.NextCursor != "" {
+		query.Set("cursor", list.NextCursor)
 		p.NextURL = urlWithQuery(p.Path+"/domains", query)
 	}
 	for _, o := range list.Items {
@@ -263,9 +263,9 @@ func (req *request) serveRotationDomains() error {
 		switch o.WaitsFor {
 		case "":
 		case "customer_record_missing":
-			row.Text += ": the customer has to add the record of " + strings.Join(slices.Compact(o.Records), " or ")
+			row.Text += ": the customer has to add the record of " + strings.Join(slices.Compact(o.BlockingRecordNames), " or ")
 		case "customer_record_still_there":
-			row.Text += ": the customer has to delete the record of " + strings.Join(slices.Compact(o.Records), " and ")
+			row.Text += ": the customer has to delete the record of " + strings.Join(slices.Compact(o.BlockingRecordNames), " and ")
 		default:
 			row.Text += ": " + o.WaitsFor
 		}

@@ -16,7 +16,7 @@ type webhookRow struct {
 }
 
 func (req *request) newWebhookRow(w api.Webhook) webhookRow {
-	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Badge: badge{"good", "Works"}, Message: "The receiver has all events up to number " + strconv.FormatUint(w.After, 10) + "."}
+	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Badge: badge{"good", "Works"}, Message: "The receiver has all events up to number " + strconv.FormatUint(w.DeliveredThroughSeq, 10) + "."}
 	switch {
 	case w.DisabledReason != "":
 		row.Badge = badge{"bad", "Disabled"}
@@ -66,12 +66,12 @@ func (req *request) serveTestWebhook() error {
 		return err
 	}
 	result := "The receiver accepted the test message."
-	if attempt.Status == 0 {
-		result = "The test message got no answer: " + attempt.Problem + "."
-	} else if !attempt.OK {
-		result = "The receiver answered the test message with status " + strconv.Itoa(attempt.Status) + ". It must be from 200 to 299."
+	if attempt.HTTPStatus == 0 {
+		result = "The test message got no answer: " + attempt.NoResponseReason + "."
+	} else if !attempt.Accepted {
+		result = "The receiver answered the test message with status " + strconv.Itoa(attempt.HTTPStatus) + ". It must be from 200 to 299."
 	}
-	req.setNoticeOrWarning(attempt.OK, result)
+	req.setNoticeOrWarning(attempt.Accepted, result)
 	return req.serveWebhook()
 }
 

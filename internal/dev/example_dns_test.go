@@ -96,7 +96,7 @@ func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 		fmt.Fprintf(w, `{"items":[`+domain+","+domain+","+domain+`]}`, 1, "oldest", 3, "newest", 2, "other")
 	}))
 	defer s.Close()
-	c, err := api.NewClient(api.Config{Nodes: []string{s.URL}, Token: "authd_x"})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{s.URL}, Token: "authd_x"})
 	if err != nil {
 		t.Fatal(err)
 	}

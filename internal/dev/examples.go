@@ -53,7 +53,7 @@ func pointAtOtherTenant(records, others []api.Record) []api.Record {
 // provider appends the zone name again.
 func appendZoneNameTwice(records, _ []api.Record) []api.Record {
 	for i, r := range records {
-		records[i].Name = r.Name + r.Name[len(r.Host):]
+		records[i].Name = r.Name + r.Name[len(r.RelativeName):]
 	}
 	return records
 }
@@ -62,7 +62,7 @@ func appendZoneNameTwice(records, _ []api.Record) []api.Record {
 // its value.
 func swapNamesAndValues(records, _ []api.Record) []api.Record {
 	for i, r := range records {
-		records[i].Name = strings.TrimSuffix(r.Value, ".") + r.Name[len(r.Host):]
+		records[i].Name = strings.TrimSuffix(r.Value, ".") + r.Name[len(r.RelativeName):]
 		records[i].Value = r.Name + "."
 	}
 	return records
@@ -81,12 +81,12 @@ func replaceWithProxyAddress(records, _ []api.Record) []api.Record {
 // pasteQuotedKey is a customerEdit in which the customer pastes a key with quotation marks, and the
 // provider stores them as part of the value.
 func pasteQuotedKey(records, _ []api.Record) []api.Record {
-	i := slices.IndexFunc(records, func(r api.Record) bool { return r.TXTValue != "" })
+	i := slices.IndexFunc(records, func(r api.Record) bool { return r.AlternativeTXTValue != "" })
 	if i < 0 {
 		return nil
 	}
 	records[i].Type = "TXT"
-	records[i].Value = `"` + records[i].TXTValue + `"`
+	records[i].Value = `"` + records[i].AlternativeTXTValue + `"`
 	return records[i : i+1]
 }
 
@@ -116,8 +116,8 @@ func (e *fakeDNSProvider) seedExampleDomains(ctx context.Context, c *api.Client)
 	}
 	// The rotation pauses after one of the tenant's two domains, so it stays in progress until it
 	// is resumed.
-	if _, err := c.StartRotation(ctx, api.NewBulkRotation{
-		Scope: api.RotationScope{Tenant: rotatingCustomer.tenant}, Canary: []int{50, 100}, Reason: "an example",
+	if _, err := c.StartRotation(ctx, api.StartRotationRequest{
+		Scope: api.RotationScope{Tenant: rotatingCustomer.tenant}, CanaryPercentages: []int{50, 100}, Reason: "an example",
 	}); err != nil {
 		return err
 	}

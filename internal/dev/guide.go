@@ -47,8 +47,8 @@ func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
 	// last start.
 	if appearance, err := c.Appearance(ctx); err != nil {
 		return err
-	} else if address := d.scheme() + d.pagesProxyAddr(); appearance.Address != address {
-		if _, err := c.ChangeAppearance(ctx, api.AppearanceChange{Address: &address}); err != nil {
+	} else if address := d.scheme() + d.pagesProxyAddr(); appearance.SetupBaseURL != address {
+		if _, err := c.ChangeAppearance(ctx, api.AppearanceChange{SetupBaseURL: &address}); err != nil {
 			return err
 		}
 	}

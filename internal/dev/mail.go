@@ -84,7 +84,7 @@ func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) e
 
 func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
 	path := d.path("mail-server.token")
-	request := api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "the mail server that authd dev plays"}
+	request := api.AddTokenRequest{Scope: "signer", SignerEnforcesFromDomains: true, Note: "the mail server that authd dev plays"}
 	if d.useRemoteSigning {
 		path = d.path("mail-server-without-keys.token")
 		request.KeyLocation = "nodes"
@@ -95,7 +95,7 @@ func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Clien
 		if addErr != nil {
 			return nil, addErr
 		}
-		text, err = []byte(created.Token), node.CreateSecretFile(path, []byte(created.Token))
+		text, err = []byte(created.Secret), node.CreateSecretFile(path, []byte(created.Secret))
 	}
 	if err != nil {
 		return nil, err
@@ -227,10 +227,10 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sendingCustomer) (api.
 	}
 	i := slices.IndexFunc(signing.Selectors, func(k api.SigningKey) bool { return k.Algorithm == signingAlgorithm })
 	if i < 0 {
-		return api.SigningKey{}, errors.New("no active key: " + signing.Reason)
+		return api.SigningKey{}, errors.New("no active key: " + signing.NoKeyReason)
 	}
 	fetched := signing.Selectors[i]
-	if fetched.Key != "" {
+	if fetched.PrivateKey != "" {
 		// Report the key in use, so that authd can revoke a stolen key once no mail server uses it.
 		_, err = s.signerClient.ReportKeyUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: fetched.Domain, Selectors: []string{fetched.Selector}}}})
 	}
@@ -246,7 +246,7 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sendingCustomer) (api.
 // key.
 func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte, error) {
 	private, err := key.RemoteSigner(from, s.signerClient.SignDigest)
-	if key.Key != "" {
+	if key.PrivateKey != "" {
 		private, err = parsePrivateKey(key)
 	}
 	if err != nil {
@@ -263,7 +263,7 @@ func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte
 }
 
 func parsePrivateKey(key api.SigningKey) (crypto.Signer, error) {
-	block, _ := pem.Decode([]byte(key.Key))
+	block, _ := pem.Decode([]byte(key.PrivateKey))
 	if block == nil {
 		return nil, fmt.Errorf("parse key %s: no PEM data", key.Selector)
 	}
@@ -284,16 +284,16 @@ func (d *localCluster) newAdminClient(i int, retryTimeout time.Duration) (*api.C
 	return api.NewClient(c)
 }
 
-func (d *localCluster) clientConfig(i int, retryTimeout time.Duration) (api.Config, error) {
-	c := api.Config{Token: d.adminToken, RetryTimeout: retryTimeout, UserAgent: "authd-dev"}
+func (d *localCluster) clientConfig(i int, retryTimeout time.Duration) (api.ClientConfig, error) {
+	c := api.ClientConfig{Token: d.adminToken, RetryTimeout: retryTimeout, UserAgent: "authd-dev"}
 	for node := 1; node <= d.numNodes; node++ {
 		if i == 0 || i == node {
-			c.Nodes = append(c.Nodes, d.apiURL(node))
+			c.NodeAddresses = append(c.NodeAddresses, d.apiURL(node))
 		}
 	}
 	if d.useTLS {
 		var err error
-		if c.CA, err = os.ReadFile(d.caFile()); err != nil {
+		if c.RootCAsPEM, err = os.ReadFile(d.caFile()); err != nil {
 			return c, err
 		}
 	}

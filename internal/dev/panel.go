@@ -134,7 +134,7 @@ func (p *dnsControlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Req
 	var link api.SetupLink
 	id, err := p.demoDomainID(r.Context())
 	if err == nil {
-		link, err = p.client.AddSetupLink(r.Context(), id, api.NewSetupLink{})
+		link, err = p.client.AddSetupLink(r.Context(), id, api.AddSetupLinkRequest{})
 	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadGateway)

@@ -65,7 +65,7 @@ func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 		switch reply, clusterErr := c.Cluster(ctx); {
 		case clusterErr != nil:
 			err = clusterErr
-		case reply.Leader == "":
+		case reply.LeaderID == "":
 			err = errors.New("no known leader")
 		case isNotReadyError(err) && isServingButMarkedDown(&reply, nodeID(i)):
 			err = nil
@@ -93,7 +93,7 @@ func isNotReadyError(err error) bool {
 // isServingButMarkedDown reports whether a node answers DNS but has been marked down. Such a node
 // never reports that it is ready.
 func isServingButMarkedDown(c *api.Cluster, id string) bool {
-	return slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.ID == id && m.MarkedDown != nil && m.Serving })
+	return slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.ID == id && m.MarkedDown != nil && m.ServesDNS })
 }
 
 // monitorNodes reports node exits and leader changes, and handles handover requests, until the
@@ -145,13 +145,13 @@ func (d *localCluster) reportNodeExit(e nodeExit) {
 // event if the leader has changed.
 func (d *localCluster) updateLeaderSymlink(ctx context.Context, c *api.Client) error {
 	cluster, err := c.Cluster(ctx)
-	if err != nil || cluster.Leader == "" || cluster.Leader == d.leaderID {
+	if err != nil || cluster.LeaderID == "" || cluster.LeaderID == d.leaderID {
 		return err
 	}
 	if d.leaderID != "" {
-		d.display.printEvent("%s leads now", cluster.Leader)
+		d.display.printEvent("%s leads now", cluster.LeaderID)
 	}
-	d.leaderID = cluster.Leader
+	d.leaderID = cluster.LeaderID
 	link := d.path("leader")
 	if err := os.Remove(link); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err

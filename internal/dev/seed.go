@@ -42,7 +42,7 @@ var (
 		TrackingHosts: api.TrackingHosts{A: []string{"192.0.2.80"}, AAAA: []string{"2001:db8::80"}},
 	}
 	seedAppearance = api.AppearanceChange{
-		Name: new("Mailer"), Help: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),
+		Name: new("Mailer"), HelpContact: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),
 	}
 	defaultCustomers = []demoCustomer{
 		{"acme", "Acme", "send.acme.example", api.ModeDelegated},
@@ -95,7 +95,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 		return err
 	}
 	appearance := seedAppearance
-	appearance.Address = new(d.scheme() + d.pagesProxyAddr())
+	appearance.SetupBaseURL = new(d.scheme() + d.pagesProxyAddr())
 	if _, err := c.ChangeAppearance(ctx, appearance); err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 // seedCustomers adds the simulated customers. Without --examples, it also publishes the DNS records
 // of all but the demo customer, which are left for the user to add.
 func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
-	if _, err := c.SetDomainConnect(ctx, seedPlatformZone); err != nil {
+	if _, err := c.SetDomainConnectProviderAndKey(ctx, seedPlatformZone); err != nil {
 		return err
 	}
 	customers := defaultCustomers
@@ -168,7 +168,7 @@ func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error 
 
 // addCustomer adds a customer's tenant and domain unless they exist, and returns the domain.
 func addCustomer(ctx context.Context, c *api.Client, customer demoCustomer) (api.Domain, error) {
-	if _, err := c.AddTenant(ctx, api.NewTenant{ID: customer.tenant, Name: customer.name}); err != nil {
+	if _, err := c.AddTenant(ctx, api.AddTenantRequest{ID: customer.tenant, Name: customer.name}); err != nil {
 		return api.Domain{}, err
 	}
 	d, err := c.Domain(ctx, customer.domain, api.WithPublicKeys())

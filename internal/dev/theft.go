@@ -57,7 +57,7 @@ func (s *mailServer) stealKey(ctx context.Context, from string) (text string, er
 	if err != nil {
 		return "", err
 	}
-	if key.Key == "" {
+	if key.PrivateKey == "" {
 		s.display.printEvent("%s: a thief has the mail server's disk and memory, and finds no key", from)
 		return noKeyToStealText, nil
 	}
@@ -65,7 +65,7 @@ func (s *mailServer) stealKey(ctx context.Context, from string) (text string, er
 	s.stolenKey = &keyTheft{fromDomain: from, key: key}
 	s.mu.Unlock()
 	s.display.printEvent("%s: a thief has the key %s, and signs mail with it", from, key.Selector)
-	return fmt.Sprintf(stolenKeyText, key.Selector, from, strings.TrimSpace(string(key.Key)), emergencyRotateCommand(key.Domain)), nil
+	return fmt.Sprintf(stolenKeyText, key.Selector, from, strings.TrimSpace(string(key.PrivateKey)), emergencyRotateCommand(key.Domain)), nil
 }
 
 // sendForgedMessage signs a message with the stolen key, and counts whether the receiver accepts
@@ -98,12 +98,12 @@ func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool {
 	d, err := s.adminClient.Domain(ctx, t.key.Domain)
 	i := slices.IndexFunc(d.Keys, func(k api.Key) bool {
-		return k.Selector == t.key.Selector && k.Stage == api.KeyRetired && k.DueAt != nil
+		return k.Selector == t.key.Selector && k.Stage == api.KeyRetired && k.NextStepDueAt != nil
 	})
 	if err != nil || i < 0 {
 		return false
 	}
-	if due := d.Keys[i].DueAt.Local(); time.Until(due) < time.Hour {
+	if due := d.Keys[i].NextStepDueAt.Local(); time.Until(due) < time.Hour {
 		s.display.printEvent("%s: receivers believe the thief until authd revokes the stolen key: when all mail servers have the new one, and at %s at the latest",
 			t.fromDomain, due.Format(time.TimeOnly))
 	} else {

@@ -74,9 +74,9 @@ var errNotPrefetched = errors.New("key was not prefetched")
 
 // Authenticate returns the sender of the message raw and whether a valid DKIM signature
 // authenticates it. A bare report file, without its message, is never authenticated.
-func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.ReportSender {
+func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.DMARCReportSender {
 	if detectFormat(raw) != formatUnknown {
-		return api.ReportSender{Reason: "this is only the file. The signature is in the message with which it came"}
+		return api.DMARCReportSender{AuthFailureReason: "this is only the file. The signature is in the message with which it came"}
 	}
 	return authenticateMessage(ctx, dkimdiag.StripMboxFromLine(raw), lookup)
 }
@@ -86,19 +86,19 @@ func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.ReportS
 //
 // Callers must trust the whole address, not just its domain: any user of a mailbox provider can
 // send arbitrary content with that provider's valid signature.
-func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.ReportSender {
+func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.DMARCReportSender {
 	if dkimdiag.TooCostlyToVerify(raw) {
-		return api.ReportSender{Reason: "the message has very long headers, very many, or thousands of empty lines. So its signatures are not checked"}
+		return api.DMARCReportSender{AuthFailureReason: "the message has very long headers, very many, or thousands of empty lines. So its signatures are not checked"}
 	}
 	message, err := mail.ReadMessage(bytes.NewReader(dkimdiag.HeaderSection(raw)))
 	if err != nil {
-		return api.ReportSender{Reason: "it is not a message: " + dkimdiag.SanitizedErrorText(err)}
+		return api.DMARCReportSender{AuthFailureReason: "it is not a message: " + dkimdiag.SanitizedErrorText(err)}
 	}
 	address, err := dkimdiag.FromAddress(message.Header)
 	if err != nil {
-		return api.ReportSender{Reason: err.Error()}
+		return api.DMARCReportSender{AuthFailureReason: err.Error()}
 	}
-	sender := api.ReportSender{Address: address}
+	sender := api.DMARCReportSender{Address: address}
 	domain := address[strings.LastIndexByte(address, '@')+1:]
 	verifications, err := dkim.VerifyWithOptions(bytes.NewReader(raw), &dkim.VerifyOptions{
 		LookupTXT: func(name string) ([]string, error) {
@@ -110,19 +110,19 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 		MaxVerifications: maxSignatures,
 	})
 	if err != nil && !errors.Is(err, dkim.ErrTooManySignatures) {
-		sender.Reason = "its signatures cannot be checked: " + dkimdiag.SanitizedErrorText(err)
+		sender.AuthFailureReason = "its signatures cannot be checked: " + dkimdiag.SanitizedErrorText(err)
 		return sender
 	}
-	sender.Reason = "it has no DKIM signature of " + domain
+	sender.AuthFailureReason = "it has no DKIM signature of " + domain
 	for _, signature := range verifications {
 		if !isRelaxedAligned(signature.Domain, domain) {
 			continue
 		}
 		if signature.Err == nil {
-			return api.ReportSender{Address: address, Authenticated: true}
+			return api.DMARCReportSender{Address: address, Authenticated: true}
 		}
-		sender.Reason = fmt.Sprintf("its DKIM signature of %s is not valid: %s", dkimdiag.Sanitize(signature.Domain), dkimdiag.SanitizedErrorText(signature.Err))
-		sender.Retryable = sender.Retryable || dkim.IsTempFail(signature.Err)
+		sender.AuthFailureReason = fmt.Sprintf("its DKIM signature of %s is not valid: %s", dkimdiag.Sanitize(signature.Domain), dkimdiag.SanitizedErrorText(signature.Err))
+		sender.AuthRetryable = sender.AuthRetryable || dkim.IsTempFail(signature.Err)
 	}
 	return sender
 }

@@ -32,8 +32,8 @@ const (
 
 // A reportExtractor finds and parses the report in a MIME message.
 type reportExtractor struct {
-	sender              api.ReportSender // of the outermost message; nested ones are not verified
-	maxDecompressedSize int              // in bytes after decompression
+	sender              api.DMARCReportSender // of the outermost message; nested ones are not verified
+	maxDecompressedSize int                   // in bytes after decompression
 }
 
 func (e *reportExtractor) readMessage(raw []byte, depth int) (api.DMARCReport, error) {

@@ -39,11 +39,11 @@ type parser struct {
 	numRows          int // including malformed rows
 
 	// These fields hold the record that is being parsed.
-	currentRow                   api.ReportRow
+	currentRow                   api.DMARCReportRow
 	rowSourceIP, rowMessageCount string
-	currentDKIMResult            api.ReportSignature
+	currentDKIMResult            api.DMARCReportSignature
 
-	totalsByKey map[api.ReportKey]*api.ReportKey // totals by domain and selector
+	totalsByKey map[api.DMARCReportKeyCounts]*api.DMARCReportKeyCounts // totals by domain and selector
 }
 
 // An openXMLElement is an open XML element and its innermost section, which may be the element
@@ -60,7 +60,7 @@ func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
 		in.decodeUTF16 = func(b [2]byte) rune { return rune(b[1]) | rune(b[0])<<8 }
 	}
 	scanner := tagScanner{in: in}
-	p := &parser{totalsByKey: map[api.ReportKey]*api.ReportKey{}}
+	p := &parser{totalsByKey: map[api.DMARCReportKeyCounts]*api.DMARCReportKeyCounts{}}
 	for !p.done {
 		next, err := scanner.next()
 		p.numTags++
@@ -136,10 +136,10 @@ func (p *parser) currentSection() string {
 func (p *parser) startElement(name string) {
 	switch p.currentSection() + " " + name { // ignore tags inside free text such as names and comments
 	case " record":
-		p.currentRow = api.ReportRow{}
+		p.currentRow = api.DMARCReportRow{}
 		p.rowSourceIP, p.rowMessageCount = "", ""
 	case "auth_results dkim":
-		p.currentDKIMResult = api.ReportSignature{Result: "none"}
+		p.currentDKIMResult = api.DMARCReportSignature{Result: "none"}
 	}
 }
 
@@ -166,7 +166,7 @@ func (p *parser) endElement(name, value string) (err error) {
 	case "policy_evaluated spf":
 		p.currentRow.SPFAligns = lower == "pass"
 	case "identifiers header_from", "identities header_from":
-		p.currentRow.From = domain
+		p.currentRow.FromDomain = domain
 
 	case "dkim domain":
 		p.currentDKIMResult.Domain = domain
@@ -175,8 +175,8 @@ func (p *parser) endElement(name, value string) (err error) {
 	case "dkim result":
 		p.currentDKIMResult.Result = normalizeDKIMResult(lower)
 	case "auth_results dkim":
-		if p.currentDKIMResult.Domain != "" && len(p.currentRow.DKIM) < maxDKIMResultsPerRow {
-			p.currentRow.DKIM = append(p.currentRow.DKIM, p.currentDKIMResult)
+		if p.currentDKIMResult.Domain != "" && len(p.currentRow.DKIMSignatures) < maxDKIMResultsPerRow {
+			p.currentRow.DKIMSignatures = append(p.currentRow.DKIMSignatures, p.currentDKIMResult)
 		}
 	case " record":
 		return p.endRow()
@@ -210,21 +210,21 @@ func (p *parser) endRow() error {
 	if addrErr != nil || err != nil || count > maxMessageCountPerRow {
 		return nil //nolint:nilerr // the row is left out
 	}
-	p.currentRow.Source = source.Unmap().WithZone("").String()
-	p.currentRow.Count = count
+	p.currentRow.SourceIP = source.Unmap().WithZone("").String()
+	p.currentRow.NumMessages = count
 	p.report.Rows = append(p.report.Rows, p.currentRow)
-	p.report.Messages += count
+	p.report.NumMessages += count
 	p.addRowToKeyTotals()
 	return nil
 }
 
 // DKIMResultsByKey maps each key that signed the messages in row to whether its signature passed.
 // If a key has several signatures, one pass is enough.
-func DKIMResultsByKey(row *api.ReportRow) map[api.ReportKey]bool {
-	passed := map[api.ReportKey]bool{}
-	for _, signature := range row.DKIM {
+func DKIMResultsByKey(row *api.DMARCReportRow) map[api.DMARCReportKeyCounts]bool {
+	passed := map[api.DMARCReportKeyCounts]bool{}
+	for _, signature := range row.DKIMSignatures {
 		if signature.Result != "none" { // "none" means that there was no signature
-			key := api.ReportKey{Domain: signature.Domain, Selector: signature.Selector}
+			key := api.DMARCReportKeyCounts{Domain: signature.Domain, Selector: signature.Selector}
 			passed[key] = passed[key] || signature.Result == "pass"
 		}
 	}
@@ -236,13 +236,13 @@ func (p *parser) addRowToKeyTotals() {
 	for key, ok := range DKIMResultsByKey(&p.currentRow) {
 		totals := p.totalsByKey[key]
 		if totals == nil {
-			totals = &api.ReportKey{Domain: key.Domain, Selector: key.Selector}
+			totals = &api.DMARCReportKeyCounts{Domain: key.Domain, Selector: key.Selector}
 			p.totalsByKey[key] = totals
 		}
 		if ok {
-			totals.Passed += p.currentRow.Count
+			totals.Passed += p.currentRow.NumMessages
 		} else {
-			totals.Failed += p.currentRow.Count
+			totals.Failed += p.currentRow.NumMessages
 		}
 	}
 }
@@ -259,13 +259,13 @@ func (p *parser) finish() (api.DMARCReport, error) {
 		return api.DMARCReport{}, fmt.Errorf("report ends at %s, before it begins", r.End.Format(time.RFC3339))
 	}
 	for i := range r.Rows {
-		r.Rows[i].From = cmp.Or(r.Rows[i].From, r.Domain)
+		r.Rows[i].FromDomain = cmp.Or(r.Rows[i].FromDomain, r.Domain)
 	}
-	r.Keys = make([]api.ReportKey, 0, len(p.totalsByKey))
+	r.Keys = make([]api.DMARCReportKeyCounts, 0, len(p.totalsByKey))
 	for _, key := range p.totalsByKey {
 		r.Keys = append(r.Keys, *key)
 	}
-	slices.SortFunc(r.Keys, func(a, b api.ReportKey) int {
+	slices.SortFunc(r.Keys, func(a, b api.DMARCReportKeyCounts) int {
 		return cmp.Or(cmp.Compare(b.Passed+b.Failed, a.Passed+a.Failed), cmp.Compare(a.Domain, b.Domain), cmp.Compare(a.Selector, b.Selector))
 	})
 	return *r, nil

@@ -34,6 +34,6 @@ var errNotReport = errors.New("not a DMARC aggregate report")
 // ReadReport extracts and parses the report in the message raw. It returns an error if the report
 // exceeds maxSize bytes after decompression. Call it only for an authenticated sender, because a
 // small compressed file can expand to a thousand times its size.
-func ReadReport(sender api.ReportSender, raw []byte, maxSize int) (api.DMARCReport, error) {
+func ReadReport(sender api.DMARCReportSender, raw []byte, maxSize int) (api.DMARCReport, error) {
 	return (&reportExtractor{sender: sender, maxDecompressedSize: maxSize}).readMessage(raw, 0)
 }

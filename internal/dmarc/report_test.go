@@ -101,15 +101,15 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 			report, err := authenticateAndRead(c.raw)
 			got := report.Sender.Address
 			if !report.Sender.Authenticated {
-				got = report.Sender.Reason
+				got = report.Sender.AuthFailureReason
 			}
-			if err != nil || report.Sender.Authenticated != c.authenticated || !strings.Contains(got, c.want) || report.Sender.Retryable {
+			if err != nil || report.Sender.Authenticated != c.authenticated || !strings.Contains(got, c.want) || report.Sender.AuthRetryable {
 				t.Errorf("Sender = %+v, error %v, want authenticated = %t, %q in the address or reason, and not retryable", report.Sender, err, c.authenticated, c.want)
 			}
 		})
 	}
 	report, err := authenticateAndRead(signMessage(t, message("a@silent.example"), "silent.example"))
-	if err != nil || report.Sender.Authenticated || !report.Sender.Retryable {
+	if err != nil || report.Sender.Authenticated || !report.Sender.AuthRetryable {
 		t.Errorf("after a DNS timeout, Sender = %+v, error %v, want unauthenticated and retryable", report.Sender, err)
 	}
 }
@@ -125,7 +125,7 @@ func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
 	read := func(raw []byte) string {
 		sender := Authenticate(t.Context(), raw, PrefetchKeys(t.Context(), raw, lookup))
 		if !sender.Authenticated {
-			return sender.Reason
+			return sender.AuthFailureReason
 		}
 		_, err := ReadReport(sender, raw, MaxReportSize)
 		return fmt.Sprint(err)
@@ -177,8 +177,8 @@ func TestMalformedFreeTextDoesNotAffectCounts(t *testing.T) {
 	}
 	check := func(name, raw string) {
 		got, err := authenticateAndRead([]byte(raw))
-		want := api.ReportKey{Domain: "customer.example", Selector: "s1", Passed: 7}
-		if err != nil || got.Messages != 7 || len(got.Rows) != 1 || !slices.Equal(got.Keys, []api.ReportKey{want}) || !got.Rows[0].DKIMAligns {
+		want := api.DMARCReportKeyCounts{Domain: "customer.example", Selector: "s1", Passed: 7}
+		if err != nil || got.NumMessages != 7 || len(got.Rows) != 1 || !slices.Equal(got.Keys, []api.DMARCReportKeyCounts{want}) || !got.Rows[0].DKIMAligns {
 			t.Errorf("%s: ReadReport() = %+v, %v, want one aligned row with 7 messages that passed for s1", name, got, err)
 		}
 	}
@@ -228,17 +228,17 @@ func FuzzRead(f *testing.F) {
 		}
 		total := uint64(0)
 		for _, row := range report.Rows {
-			total += row.Count
+			total += row.NumMessages
 		}
-		if total != report.Messages {
-			t.Errorf("rows add up to %d messages, but Messages = %d", total, report.Messages)
+		if total != report.NumMessages {
+			t.Errorf("rows add up to %d messages, but Messages = %d", total, report.NumMessages)
 		}
 		for _, key := range report.Keys {
 			if key.Passed+key.Failed > total {
 				t.Errorf("key %+v counts more than the total of %d messages", key, total)
 			}
 		}
-		for _, text := range []string{report.ID, report.Domain, report.Sender.Address, report.Sender.Reason} {
+		for _, text := range []string{report.ID, report.Domain, report.Sender.Address, report.Sender.AuthFailureReason} {
 			if strings.ContainsFunc(text, func(c rune) bool { return !unicode.IsPrint(c) }) {
 				t.Errorf("text %q contains non-printable characters", text)
 			}

@@ -144,8 +144,9 @@ func readScenario(name, path string) (*scenario, error) {
 	return s, nil
 }
 
-// serverKindsOf returns the behavior of each of the zone's servers, such as "current" or "lame".
-func (s *scenario) serverKindsOf(apex string) []string {
+// serverBehaviorsOf returns the behavior of each of the zone's servers, such as "current" or
+// "lame".
+func (s *scenario) serverBehaviorsOf(apex string) []string {
 	kinds := slices.DeleteFunc(slices.Clone(s.serverKindsByApex[apex]), func(k string) bool { return k == "signed" })
 	if len(kinds) == 0 {
 		return []string{"current", "current"}

@@ -71,7 +71,7 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 				l.Fatalf("%s: another scenario also uses the zone %s: choose a different name", sc.name, apex)
 			}
 			current[apex] = "" // filled in once all addresses are known
-			for _, kind := range sc.serverKindsOf(apex) {
+			for _, kind := range sc.serverBehaviorsOf(apex) {
 				if pools[kind] == nil {
 					l.Fatalf("%s: a server of %s is %q: want current, outdated, lame, tcp, liar or silent", sc.name, apex, kind)
 				}

@@ -90,7 +90,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		if app.LabelSuffix != "" {
 			host = strings.Replace(host, "-"+app.LabelSuffix, "-%"+suffixTemplateVariable+"%", 1)
 		}
-		app.Template.Records = append(app.Template.Records, api.TemplateRecord{Type: r.Type, Host: host, PointsTo: pointsTo, TTL: r.TTL})
+		app.Template.Records = append(app.Template.Records, api.DomainConnectRecord{Type: r.Type, Host: host, PointsTo: pointsTo, TTL: r.TTL})
 		fmt.Fprintln(hash, r.Type, host, pointsTo)
 	}
 	if len(app.Template.Records) == 0 {

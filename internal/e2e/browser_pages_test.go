@@ -87,7 +87,7 @@ func (env *browserEnv) adminToken() string {
 
 func (env *browserEnv) newAPIClient(token string) *api.Client {
 	env.Helper()
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://" + loopbackAddr(env.apiPort)}, Token: token, RetryTimeout: scriptTimeout})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://" + loopbackAddr(env.apiPort)}, Token: token, RetryTimeout: scriptTimeout})
 	if err != nil {
 		env.Fatal(err)
 	}
@@ -123,7 +123,7 @@ func (env *browserEnv) postToPanel(t *testing.T, action string, record ...string
 }
 
 // newSetupLinkPath creates a setup link for demoDomain and returns its path.
-func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.NewSetupLink) string {
+func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.AddSetupLinkRequest) string {
 	t.Helper()
 	created, err := env.admin.AddSetupLink(t.Context(), demoDomain, spec)
 	if err != nil {
@@ -137,14 +137,14 @@ func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.NewSetupLink) str
 func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(1))
 	// The page offers to request a new link only if a webhook subscribes to that event.
-	if _, err := env.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", Types: []string{"domain.link_wanted"}}); err != nil {
+	if _, err := env.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", EventTypes: []string{"domain.link_wanted"}}); err != nil {
 		t.Fatal(err)
 	}
-	revoked := env.newSetupLinkPath(t, api.NewSetupLink{})
+	revoked := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	for ttl := 2 * time.Second; ; ttl *= 2 {
 		// On a busy node, the link may expire before it is created.
 		expiresAt := time.Now().Add(ttl)
-		created, err := env.admin.AddSetupLink(t.Context(), demoDomain, api.NewSetupLink{ExpiresAt: &expiresAt})
+		created, err := env.admin.AddSetupLink(t.Context(), demoDomain, api.AddSetupLinkRequest{ExpiresAt: &expiresAt})
 		if err != nil && time.Now().After(expiresAt) {
 			continue
 		}
@@ -167,7 +167,7 @@ func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	time.Sleep(time.Second) // revocation also covers links created in the same second
-	valid := env.newSetupLinkPath(t, api.NewSetupLink{})
+	valid := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	if status := p.navigate(valid); status != http.StatusOK {
 		t.Fatalf("link created after the revocation: status %d, want 200", status)
 	}
@@ -194,7 +194,7 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	}
 	p := env.browser.newPage(t, env.pagesURL(2))
 	phone := env.browser.newPage(t, env.pagesURL(3))
-	link := env.newSetupLinkPath(t, api.NewSetupLink{})
+	link := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	p.navigate(link)
 	if first := p.visibleText(); !strings.Contains(first, "Set it up at Example DNS") {
 		t.Errorf("initial page does not offer one-click setup:\n%s", first)
@@ -251,7 +251,7 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 // The page must show the wrong key and still leave enough width for the correct one.
 func (env *browserEnv) testKeyPastedWithQuotes(t *testing.T) {
 	// This domain is part of the demo data.
-	created, err := env.admin.AddSetupLink(t.Context(), "quoted.example", api.NewSetupLink{})
+	created, err := env.admin.AddSetupLink(t.Context(), "quoted.example", api.AddSetupLinkRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -299,7 +299,7 @@ func (p *browserPage) showManualRecords() {
 // testDeclineOneClick starts one-click setup, and cancels it on the DNS provider's consent page.
 func (env *browserEnv) testDeclineOneClick(t *testing.T) {
 	p := env.browser.newPage(t, env.setupLinkURL())
-	p.navigate(env.newSetupLinkPath(t, api.NewSetupLink{}))
+	p.navigate(env.newSetupLinkPath(t, api.AddSetupLinkRequest{}))
 	p.waitForText("You sign in at Example DNS (127.0.0.1)")
 	p.click("Set it up at Example DNS")
 	p.waitForText("asks to change initech.example", "Cancel")
@@ -314,7 +314,7 @@ func (env *browserEnv) testDeclineOneClick(t *testing.T) {
 func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(3))
 	p.disableScripts()
-	link := env.newSetupLinkPath(t, api.NewSetupLink{})
+	link := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	p.navigate(link)
 	p.showManualRecords()
 	p.waitForText("Not there yet")
@@ -360,21 +360,21 @@ const maxConsolePageKinds = 60
 // testAllConsolePages crawls the console with a token of each scope, and checks that no link leads
 // to an error.
 func (env *browserEnv) testAllConsolePages(t *testing.T) {
-	if _, err := env.admin.StartRotation(t.Context(), api.NewBulkRotation{Scope: api.RotationScope{Tenant: "acme"}, Drill: true, Reason: "exercise"}); err != nil {
+	if _, err := env.admin.StartRotation(t.Context(), api.StartRotationRequest{Scope: api.RotationScope{Tenant: "acme"}, IsDrill: true, Reason: "exercise"}); err != nil {
 		t.Fatal(err)
 	}
 	checked := map[string]bool{}
 	for _, scope := range []string{"admin", "read", "tenant:acme", "signer", "backup", "edge"} {
 		t.Run(scope, func(t *testing.T) {
-			created, err := env.admin.AddToken(t.Context(), api.NewToken{Scope: scope, Note: "a test"})
+			created, err := env.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: scope, Note: "a test"})
 			for err != nil && strings.Contains(err.Error(), "its secret was in that reply alone") {
 				// The response with the secret was lost, so create another token.
-				created, err = env.admin.AddToken(t.Context(), api.NewToken{Scope: scope, Note: "a test"})
+				created, err = env.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: scope, Note: "a test"})
 			}
 			if err != nil {
 				t.Fatal(err)
 			}
-			p := env.signIn(t, 1, string(created.Token))
+			p := env.signIn(t, 1, string(created.Secret))
 			visited := map[string]bool{}
 			queue := append(p.sameOriginLinks(), "/")
 			if p.hasClickable("Domains") {
@@ -411,7 +411,7 @@ func consolePageKind(path string) string { return variablePathPart.ReplaceAllStr
 // testTenantSearch finds a tenant by part of its name, and checks that the console shows times in
 // the browser's time zone.
 func (env *browserEnv) testTenantSearch(t *testing.T) {
-	if _, err := env.admin.AddTenant(t.Context(), api.NewTenant{ID: "7731", Name: "Corner Bakery"}); err != nil {
+	if _, err := env.admin.AddTenant(t.Context(), api.AddTenantRequest{ID: "7731", Name: "Corner Bakery"}); err != nil {
 		t.Fatal(err)
 	}
 	p := env.signIn(t, 2, env.adminToken())

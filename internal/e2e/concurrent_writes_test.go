@@ -129,10 +129,10 @@ func (env *contentionEnv) addObject(o *contendedObject) {
 	if err != nil {
 		env.Fatal(err)
 	}
-	config := api.Config{Token: strings.TrimSpace(string(token)), RetryTimeout: scriptTimeout}
+	config := api.ClientConfig{Token: strings.TrimSpace(string(token)), RetryTimeout: scriptTimeout}
 	for i := range numDevNodes {
-		config.Nodes = append(config.Nodes, loopbackAddr(env.apiPort+i))
-		c, err := api.NewClient(api.Config{Nodes: config.Nodes[i:], Token: config.Token, RetryTimeout: -1})
+		config.NodeAddresses = append(config.NodeAddresses, loopbackAddr(env.apiPort+i))
+		c, err := api.NewClient(api.ClientConfig{NodeAddresses: config.NodeAddresses[i:], Token: config.Token, RetryTimeout: -1})
 		if err != nil {
 			env.Fatal(err)
 		}
@@ -199,8 +199,8 @@ func (env *contentionEnv) killLeader() {
 		if err := errors.Join(err, json.Unmarshal([]byte(text), &status)); err != nil {
 			env.Fatal(err)
 		}
-		if status.Leader == nodeName(i) {
-			env.Logf("killing the leader, %s", status.Leader)
+		if status.LeaderID == nodeName(i) {
+			env.Logf("killing the leader, %s", status.LeaderID)
 			if err := syscall.Kill(env.nodePID(i), syscall.SIGKILL); err != nil {
 				env.Fatal(err)
 			}

@@ -215,7 +215,7 @@ func (env *faultEnv) createExpiringToken() {
 	env.eventually(labSettleTimeout, "a token for more than two weeks", func() error {
 		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultEnvClockSpeedup + twoWeeks + time.Minute).Truncate(time.Second)
 		var created struct{ Access api.Token }
-		env.mustRequest(1, "POST", "/v1/tokens", api.NewToken{Scope: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
+		env.mustRequest(1, "POST", "/v1/tokens", api.AddTokenRequest{Scope: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
 		if expiresAt.Sub(created.Access.CreatedAt) <= twoWeeks {
 			return errors.New("request took so long that the token's lifetime is under two weeks")
 		}

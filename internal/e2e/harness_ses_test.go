@@ -267,7 +267,7 @@ func (env *sesEnv) runCLI(args ...string) (string, error) {
 func (env *sesEnv) addVerifiedDomain(domain string) {
 	env.Helper()
 	env.mustRunCLI("add", domain, "--tenant", "initech", "--mode", "cname", "--pool", "ses")
-	link, err := env.admin.AddSetupLink(env.Context(), domain, api.NewSetupLink{})
+	link, err := env.admin.AddSetupLink(env.Context(), domain, api.AddSetupLinkRequest{})
 	if err != nil {
 		env.Fatal(err)
 	}

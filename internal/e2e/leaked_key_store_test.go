@@ -64,8 +64,8 @@ func TestLeakedKeyStoreRotation(t *testing.T) {
 		}
 	}
 	t.Logf("bulk rotation took %s", r.EndedAt.Sub(r.StartedAt))
-	if r.Switched != domains {
-		t.Errorf("%d domains have a new key, want %d", r.Switched, domains)
+	if r.SwitchedDomains != domains {
+		t.Errorf("%d domains have a new key, want %d", r.SwitchedDomains, domains)
 	}
 }
 

@@ -32,7 +32,7 @@ func (d *openAPIDocument) resolveRef(s openAPISchema) openAPISchema {
 }
 
 // reactVariableSchemas maps the variables in docs/react.md to the names of their schemas.
-var reactVariableSchemas = map[string]string{"setup": "Setup", "record": "Record", "data": "Link", "error": "Problem"}
+var reactVariableSchemas = map[string]string{"setup": "Setup", "record": "Record", "data": "SetupLink", "error": "Problem"}
 
 var (
 	typeScriptBlockPattern = regexp.MustCompile("(?s)```tsx?\n(.*?)```")

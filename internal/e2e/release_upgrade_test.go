@@ -52,7 +52,7 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 			u.storageVersionRequest(`{"pin":false}`)
 			u.waitFor("the newest storage version", func() error {
 				var version api.StorageVersion
-				if text := u.storageVersionRequest(""); json.Unmarshal([]byte(text), &version) != nil || version.StorageVersion < version.Next || len(version.Nodes) != numDevNodes {
+				if text := u.storageVersionRequest(""); json.Unmarshal([]byte(text), &version) != nil || version.StorageVersion < version.MaxSupportedByAll || len(version.Nodes) != numDevNodes {
 					return fmt.Errorf("storage version = %s, want the newest on all nodes", text)
 				}
 				return nil

@@ -145,7 +145,7 @@ func (node *singleNode) newAPIClient() *api.Client {
 	if err != nil {
 		node.Fatal(err)
 	}
-	client, err := api.NewClient(api.Config{Nodes: []string{"https://" + loopbackAddr(node.apiPort)}, Token: node.token, CA: ca, RetryTimeout: -1})
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://" + loopbackAddr(node.apiPort)}, Token: node.token, RootCAsPEM: ca, RetryTimeout: -1})
 	if err != nil {
 		node.Fatal(err)
 	}

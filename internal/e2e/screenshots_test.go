@@ -72,7 +72,7 @@ func TestScreenshots(t *testing.T) {
 
 // setDemoBrand gives the platform the name that the documentation uses.
 func (s *browserEnv) setDemoBrand(t *testing.T) {
-	a := api.AppearanceChange{Name: new("Acme"), Help: new("help@acme.example")}
+	a := api.AppearanceChange{Name: new("Acme"), HelpContact: new("help@acme.example")}
 	if _, err := s.admin.ChangeAppearance(t.Context(), a); err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func (s *browserEnv) captureSetupPages(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := s.browser.newPage(t, s.pagesURL(1))
-	link := s.newSetupLinkPath(t, api.NewSetupLink{})
+	link := s.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	p.navigate(link)
 	p.waitForText("Set it up at Example DNS", "Last check")
 	p.navigate(link)
@@ -118,11 +118,11 @@ func (s *browserEnv) captureSetupPages(t *testing.T) {
 func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 	p := s.signIn(t, 1, s.adminToken())
 	for _, server := range []string{"mta-fra-1", "mta-fra-2"} {
-		created, err := s.admin.AddToken(t.Context(), api.NewToken{Scope: "signer", Note: server, Tenant: "initech"})
+		created, err := s.admin.AddToken(t.Context(), api.AddTokenRequest{Scope: "signer", Note: server, Tenant: "initech"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.newAPIClient(string(created.Token)).SigningKeys(t.Context(), demoDomain); err != nil {
+		if _, err := s.newAPIClient(string(created.Secret)).SigningKeys(t.Context(), demoDomain); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -130,8 +130,8 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 	p.waitForText(demoDomain, "Signs now", "mta-fra-2")
 	p.saveScreenshot("console-domain", 1280)
 
-	r, err := s.admin.StartRotation(t.Context(), api.NewBulkRotation{
-		Scope: api.RotationScope{Pool: "default"}, Canary: []int{1, 10, 60, 100}, Pause: "1h", Reason: "Mail server mta-ams-2 was sold",
+	r, err := s.admin.StartRotation(t.Context(), api.StartRotationRequest{
+		Scope: api.RotationScope{Pool: "default"}, CanaryPercentages: []int{1, 10, 60, 100}, PauseBetweenStages: "1h", Reason: "Mail server mta-ams-2 was sold",
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -190,8 +190,8 @@ func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 			return err
 		}
 		timeline, err := s.admin.DomainTimeline(t.Context(), demoDomain)
-		if err == nil && timeline.At.Before(time.Now().Add(clock.offset-time.Hour)) {
-			err = fmt.Errorf("the cluster's time is %s", timeline.At)
+		if err == nil && timeline.GeneratedAt.Before(time.Now().Add(clock.offset-time.Hour)) {
+			err = fmt.Errorf("the cluster's time is %s", timeline.GeneratedAt)
 		}
 		return err
 	})
@@ -206,7 +206,7 @@ func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.ReadyAt != nil }) {
+			if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.CanActivateAt != nil }) {
 				return fmt.Errorf("%s has no confirmed standby key", d.Domain)
 			}
 		}
@@ -246,7 +246,7 @@ func (s *browserEnv) importDemoCustomers(t *testing.T) {
 	for i := range 400 {
 		req.Items = append(req.Items, api.ImportItem{NewDomain: api.NewDomain{Tenant: "shop-" + strconv.Itoa(i), Domain: fmt.Sprintf("send.shop-%d.example", i), Mode: api.ModeDelegated}})
 	}
-	if _, err := s.admin.Import(t.Context(), req); err != nil {
+	if _, err := s.admin.ImportDomains(t.Context(), req); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -188,7 +188,7 @@ func (want expectedMailStatus) compare(state api.MailState, problem *api.Diagnos
 // checkCLIView returns an error unless "authd check" reports want for domain.
 func (a *sesEnv) checkCLIView(domain string, want expectedMailStatus) error {
 	text, err := a.runCLI("check", "--output", "json", "hello@"+domain)
-	var explanation api.Explanation
+	var explanation api.MailExplanation
 	if decodeErr := json.Unmarshal([]byte(text), &explanation); decodeErr != nil {
 		return errors.Join(decodeErr, err)
 	}

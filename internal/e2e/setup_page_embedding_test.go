@@ -55,7 +55,7 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 	if _, err := s.admin.ChangeAppearance(t.Context(), api.AppearanceChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
 		t.Fatal(err)
 	}
-	created, err := s.admin.AddSetupLink(t.Context(), domain, api.NewSetupLink{})
+	created, err := s.admin.AddSetupLink(t.Context(), domain, api.AddSetupLinkRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}

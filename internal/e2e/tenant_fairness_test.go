@@ -121,7 +121,7 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 // counts as verified.
 func (f *fairnessFixture) setDNSVerification(on bool) {
 	f.Helper()
-	if _, err := f.admin.ChangeSettings(f.Context(), api.SettingsChange{VerificationDisabled: new(!on), Brand: new("mailer")}); err != nil {
+	if _, err := f.admin.ChangeSettings(f.Context(), api.SettingsChange{VerificationDisabled: new(!on), BrandLabel: new("mailer")}); err != nil {
 		f.Fatal(err)
 	}
 }
@@ -133,7 +133,7 @@ func (f *fairnessFixture) clientWithToken(token string) *api.Client {
 	if err != nil {
 		f.Fatal(err)
 	}
-	c, err := api.NewClient(api.Config{Nodes: []string{"https://" + loopbackAddr(f.apiPort)}, Token: token, CA: ca, WaitForPropagation: true})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://" + loopbackAddr(f.apiPort)}, Token: token, RootCAsPEM: ca, WaitForPropagation: true})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -229,14 +229,14 @@ func (f *fairnessFixture) retryUntilOK(op string, fn func() error) {
 func (f *fairnessFixture) addTenantWithDomain(tenant, domain, pool string) (token string) {
 	f.Helper()
 	ctx := f.Context()
-	if _, err := f.admin.AddTenant(ctx, api.NewTenant{ID: tenant}); err != nil {
+	if _, err := f.admin.AddTenant(ctx, api.AddTenantRequest{ID: tenant}); err != nil {
 		f.Fatal(err)
 	}
-	created, err := f.admin.AddToken(ctx, api.NewToken{Scope: "tenant:" + tenant})
+	created, err := f.admin.AddToken(ctx, api.AddTokenRequest{Scope: "tenant:" + tenant})
 	if err != nil {
 		f.Fatal(err)
 	}
-	var d api.AddedDomain
+	var d api.AddDomainResponse
 	f.retryUntilOK(domain, func() (err error) {
 		// On a busy machine, the node may have no spare key yet.
 		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeCNAME, Pool: pool})
@@ -246,7 +246,7 @@ func (f *fairnessFixture) addTenantWithDomain(tenant, domain, pool string) (toke
 	if d.State != api.DomainVerified {
 		f.Fatalf("%s is %s, want verified while verification is off", domain, d.State)
 	}
-	return string(created.Token)
+	return string(created.Secret)
 }
 
 // waitVerified requests DNS checks of domain until it is verified.
@@ -279,7 +279,7 @@ func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 		f.Fatal(err)
 	}
 	f.dnsProvider.addRequiredRecords(f.T, &d.Domain)
-	link, err := f.admin.AddSetupLink(f.Context(), "globex.example", api.NewSetupLink{})
+	link, err := f.admin.AddSetupLink(f.Context(), "globex.example", api.AddSetupLinkRequest{})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -337,7 +337,7 @@ func (c *verifiedCustomer) waitKeyDeployed(domain string, isDeployed func(select
 func (c *verifiedCustomer) addDomainForMailServer() {
 	c.Helper()
 	name := fmt.Sprintf("news.globex%d.example", c.round)
-	var d api.AddedDomain
+	var d api.AddDomainResponse
 	c.measure("a new domain is added", func() {
 		c.retryUntilOK(name, func() (err error) {
 			d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeCNAME})
@@ -405,7 +405,7 @@ func probeDMARCMailbox(ctx context.Context, mailbox, from string) error {
 func (c *verifiedCustomer) addDomainAtSES() {
 	c.Helper()
 	name := fmt.Sprintf("shop.globex%d.example", c.round)
-	var d api.AddedDomain
+	var d api.AddDomainResponse
 	c.retryUntilOK(name, func() (err error) {
 		d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeCNAME, Pool: "ses"})
 		return err
@@ -432,7 +432,7 @@ func (f *fairnessFixture) addAttackers(accounts int) (list []*attacker) {
 	for i := range accounts {
 		a := &attacker{fairnessFixture: f, index: i, tenant: fmt.Sprintf("evil-%d", i), domain: fmt.Sprintf("n%d.evil.example", i)}
 		a.token = f.addTenantWithDomain(a.tenant, a.domain, pools[i%len(pools)])
-		link, err := f.admin.AddSetupLink(f.Context(), a.domain, api.NewSetupLink{})
+		link, err := f.admin.AddSetupLink(f.Context(), a.domain, api.AddSetupLinkRequest{})
 		if err != nil {
 			f.Fatal(err)
 		}

@@ -59,10 +59,10 @@ func (r *row) toCustomer() (c Customer, err error) {
 	if c.Domain, err = r.parseDomain(); err != nil {
 		return c, err
 	}
-	if len(r.item.Keys) == 0 {
+	if len(r.item.ExistingKeys) == 0 {
 		return c, errors.New("selector: missing: it is the s= in the DKIM-Signature header of the customer's mail")
 	}
-	for selector := range strings.SplitSeq(strings.ToLower(r.item.Keys[0].Selector), ";") {
+	for selector := range strings.SplitSeq(strings.ToLower(r.item.ExistingKeys[0].Selector), ";") {
 		selector, _, _ = strings.Cut(strings.TrimSpace(selector), "._domainkey") // accept the record name that DNS providers show
 		if _, err := zone.ParseHost(selector + "._domainkey." + c.Domain.Host()); err != nil {
 			return c, fmt.Errorf("selector: %w", err)

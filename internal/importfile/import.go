@@ -68,9 +68,9 @@ func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, pr
 		case "labels":
 			p.Labels = &item.Labels
 		case "dmarc":
-			p.DMARC = &item.DMARC
+			p.DMARCPolicy = &item.DMARCPolicy
 		case "signs_up_to":
-			p.SigningScope = &item.SigningScope
+			p.HighestFromDomain = &item.HighestFromDomain
 		default:
 			failed = append(failed, fmt.Errorf("line %d: %s can be set only when a domain is added", d.Line, d.Field))
 			continue
@@ -102,13 +102,13 @@ func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress
 func removeSharedTargets(items []api.ImportItem) map[string]int {
 	forEachTarget := func(visit func(item int, target *string, name string)) {
 		for i := range items {
-			t := items[i].Targets
+			t := items[i].CNAMETargets
 			if t == nil {
 				continue
 			}
 			list := []*string{&t.Bounce, &t.Tracking}
-			for k := range t.Keys {
-				list = append(list, &t.Keys[k])
+			for k := range t.DKIM {
+				list = append(list, &t.DKIM[k])
 			}
 			for _, target := range list {
 				if *target != "" {
@@ -142,7 +142,7 @@ func Import(ctx context.Context, c *api.Client, items []api.ImportItem, progress
 func sendBatches(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int), dryRun bool, maxItems, maxBytes int) (out Result, err error) {
 	done := 0
 	for chunk := range splitIntoBatches(items, maxItems, maxBytes) {
-		got, err := c.Import(ctx, api.ImportRequest{DryRun: dryRun, Items: chunk})
+		got, err := c.ImportDomains(ctx, api.ImportRequest{DryRun: dryRun, Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("server returned %d results for %d lines", len(got.Results), len(chunk))
 		}
@@ -163,7 +163,7 @@ func (res *Result) addItem(item api.ImportItem, r api.ImportResult) {
 		res.Changes = append(res.Changes, RecordChange{item.Line, change})
 	}
 	for _, field := range slices.Sorted(maps.Keys(r.DifferingFields)) {
-		res.Differences = append(res.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field], r.ID, &item})
+		res.Differences = append(res.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field], r.DomainID, &item})
 	}
 	switch r.Status {
 	case "refused":
@@ -210,7 +210,7 @@ func estimateSize(item *api.ImportItem) int {
 	for k, v := range item.Labels {
 		n += len(k) + len(v)
 	}
-	for _, k := range item.Keys {
+	for _, k := range item.ExistingKeys {
 		n += len(k.PrivateKey)
 	}
 	return n

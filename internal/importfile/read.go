@@ -40,13 +40,13 @@ var columnParsers = map[string]func(r *row, cell string, readKey func(file strin
 	"domain":      stringColumn(func(r *row) *string { return &r.item.Domain }),
 	"mode":        stringColumn(func(r *row) *string { return (*string)(&r.item.Mode) }),
 	"pool":        stringColumn(func(r *row) *string { return &r.item.Pool }),
-	"signs_up_to": stringColumn(func(r *row) *string { return &r.item.SigningScope }),
+	"signs_up_to": stringColumn(func(r *row) *string { return &r.item.HighestFromDomain }),
 	"labels": func(r *row, cell string, _ func(string) (string, error)) (err error) {
 		r.item.Labels, err = parseLabels(cell)
 		return err
 	},
 	"targets": func(r *row, cell string, _ func(string) (string, error)) (err error) {
-		r.item.Names, r.item.Targets, err = parseTargets(cell)
+		r.item.CNAMELabels, r.item.CNAMETargets, err = parseTargets(cell)
 		return err
 	},
 	"key_file": func(r *row, cell string, readKey func(string) (string, error)) error {
@@ -77,11 +77,11 @@ func stringColumn(field func(*row) *string) func(*row, string, func(string) (str
 }
 
 // ensureImportedKey returns the row's only key, adding it if necessary.
-func (r *row) ensureImportedKey() *api.NewKey {
-	if len(r.item.Keys) == 0 {
-		r.item.Keys = make([]api.NewKey, 1)
+func (r *row) ensureImportedKey() *api.ExistingPrivateKey {
+	if len(r.item.ExistingKeys) == 0 {
+		r.item.ExistingKeys = make([]api.ExistingPrivateKey, 1)
 	}
-	return &r.item.Keys[0]
+	return &r.item.ExistingKeys[0]
 }
 
 // Options configures [Read].
@@ -170,7 +170,7 @@ func (r *row) validate(seen map[string]int) error {
 	default:
 		return fmt.Errorf("mode: %q is neither delegated nor cname", truncate(string(r.item.Mode)))
 	}
-	if len(r.item.Keys) > 0 && r.item.Keys[0].PrivateKey == "" {
+	if len(r.item.ExistingKeys) > 0 && r.item.ExistingKeys[0].PrivateKey == "" {
 		return errors.New("selector: it has no effect without a key_file; leave it out")
 	}
 	key := r.item.Tenant + "\x00" + string(name)
@@ -242,12 +242,12 @@ func parseLabels(cell string) (map[string]string, error) {
 // parseTargets parses the customer's existing CNAME records from a cell such as
 // "s1=…;s2=…;bounce:em42=…;click:url42=…". A name other than bounce, click or dmarc is a DKIM
 // selector. A selector may omit its target, as in "s1=…;s2", and authd then chooses a new one.
-func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
+func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 	if cell == "" {
 		return nil, nil, nil
 	}
 	names := &api.CNAMELabels{}
-	targets := &api.NewTargets{}
+	targets := &api.CNAMETargets{}
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if name == "" || ok && target == "" || !ok && strings.Contains(name, ":") {
@@ -268,7 +268,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 		switch {
 		case !ok && !slices.Contains(names.DKIM, label):
 			names.DKIM = append(names.DKIM, label)
-			targets.Keys = append(targets.Keys, "")
+			targets.DKIM = append(targets.DKIM, "")
 		case purpose == "bounce":
 			err = setHost(&names.Bounce, &targets.Bounce)
 		case purpose == "click":
@@ -281,7 +281,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 			err = fmt.Errorf("%q appears twice", truncate(label))
 		default:
 			names.DKIM = append(names.DKIM, label)
-			targets.Keys = append(targets.Keys, target)
+			targets.DKIM = append(targets.DKIM, target)
 		}
 		if err != nil {
 			return nil, nil, err
@@ -290,8 +290,8 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 	if len(names.DKIM) == 1 {
 		return nil, nil, fmt.Errorf("%q is the only selector, and the next key needs another one: add a second, even if the customer does not have its record yet", truncate(names.DKIM[0]))
 	}
-	if strings.Join(targets.Keys, "") == "" {
-		targets.Keys = nil
+	if strings.Join(targets.DKIM, "") == "" {
+		targets.DKIM = nil
 	}
 	return names, targets, nil
 }

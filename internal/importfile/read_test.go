@@ -230,7 +230,7 @@ func TestReadLoadsKeyFiles(t *testing.T) {
 	if err != nil || len(items) != 1 || len(bad) != 2 || bad[0].Reason != "key_file: no file none.pem" {
 		t.Fatalf("got items %v, bad lines %v, error %v, want 1 item and 2 bad lines, the first about none.pem", items, bad, err)
 	}
-	if k := items[0].Keys; len(k) != 1 || k[0].Selector != "s2024" || k[0].PrivateKey != "PEM" {
+	if k := items[0].ExistingKeys; len(k) != 1 || k[0].Selector != "s2024" || k[0].PrivateKey != "PEM" {
 		t.Errorf("Keys = %+v, want the contents of a.pem with selector s2024", k)
 	}
 }
@@ -279,7 +279,7 @@ func TestRemoveSharedTargets(t *testing.T) {
 	}
 	var got []string
 	for _, item := range list.Items {
-		got = append(got, strings.Join(item.Targets.Keys, ";")+" "+item.Targets.Bounce+" "+item.Targets.Tracking)
+		got = append(got, strings.Join(item.CNAMETargets.DKIM, ";")+" "+item.CNAMETargets.Bounce+" "+item.CNAMETargets.Tracking)
 	}
 	if want := []string{";s2.a.old.test  ", "s1.b.old.test;s2.b.old.test  ", ";s2.c.old.test  ", "s1.d.old.test;s2.d.old.test u4.old.test u4.old.test"}; !slices.Equal(got, want) {
 		t.Errorf("remaining targets = %q, want %q", got, want)

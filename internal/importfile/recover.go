@@ -41,9 +41,9 @@ const maxRecoveryBatchItems = 256
 // unproven is set, it also accepts IDs that cannot be authenticated, as is necessary when the KEK
 // is lost.
 func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool, progress func(done int)) (RecoveryPlan, error) {
-	var found []api.RecoveredID
+	var found []api.RecoveredDomainID
 	for chunk := range splitIntoBatches(items, maxRecoveryBatchItems, maxBatchBytes) {
-		got, err := c.RecoverIDs(ctx, api.ImportRequest{Items: chunk})
+		got, err := c.RecoverDomainIDs(ctx, api.ImportRequest{Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("server returned %d results for %d lines", len(got.Results), len(chunk))
 		}
@@ -57,19 +57,19 @@ func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, un
 }
 
 // assignIDs decides which items receive the IDs that were found in their customers' DNS.
-func assignIDs(items []api.ImportItem, found []api.RecoveredID, unproven bool) RecoveryPlan {
+func assignIDs(items []api.ImportItem, found []api.RecoveredDomainID, unproven bool) RecoveryPlan {
 	r := RecoveryPlan{MissingResources: map[string]int{}}
 	owners := strongestClaimantsByID(found, unproven)
 	for i, item := range items {
 		f := found[i]
 		reason := ""
-		switch hasTargetsOrKeys := item.Targets != nil || len(item.Keys) > 0; {
+		switch hasTargetsOrKeys := item.CNAMETargets != nil || len(item.ExistingKeys) > 0; {
 		case f.Status == "exists":
 			r.NumExisting++
 			continue
 		case f.Status == "found" && slices.Equal(owners[f.ID], []int{i}):
-			item.ID, item.CopiedNames = f.ID, f.CopiedNames
-			for _, resource := range f.Missing {
+			item.RecoveredID, item.ExistingTargetNames = f.ID, f.ExistingTargetNames
+			for _, resource := range f.MissingZonesAndServers {
 				r.MissingResources[resource]++
 			}
 		case f.Status == "found" && slices.Contains(owners[f.ID], i):
@@ -97,8 +97,10 @@ func assignIDs(items []api.ImportItem, found []api.RecoveredID, unproven bool) R
 
 // strongestClaimantsByID maps each ID to the indexes of the lines with the strongest proof of
 // owning it. An ID that was generated for a line's tenant and domain belongs to that line alone.
-func strongestClaimantsByID(found []api.RecoveredID, unproven bool) map[string][]int {
-	rank := func(f api.RecoveredID) int { return slices.Index([]string{"none", "name", "tenant"}, f.Proves) }
+func strongestClaimantsByID(found []api.RecoveredDomainID, unproven bool) map[string][]int {
+	rank := func(f api.RecoveredDomainID) int {
+		return slices.Index([]string{"none", "name", "tenant"}, f.ProvenMatch)
+	}
 	best := map[string]int{}
 	owners := map[string][]int{}
 	for _, f := range found {

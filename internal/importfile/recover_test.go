@@ -34,11 +34,11 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 			[]string{"acme a.example: A tenant", "evil evil.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, []string{"the ID of another domain"}},
 	} {
 		var items []api.ImportItem
-		var found []api.RecoveredID
+		var found []api.RecoveredDomainID
 		for i, line := range c.lines {
 			var item api.ImportItem
-			f := api.RecoveredID{Status: "found"}
-			if _, err := fmt.Sscanf(strings.ReplaceAll(line, ":", " "), "%s %s %s %s", &item.Tenant, &item.Domain, &f.ID, &f.Proves); err != nil {
+			f := api.RecoveredDomainID{Status: "found"}
+			if _, err := fmt.Sscanf(strings.ReplaceAll(line, ":", " "), "%s %s %s %s", &item.Tenant, &item.Domain, &f.ID, &f.ProvenMatch); err != nil {
 				t.Fatal(err)
 			}
 			item.Line = i + 1
@@ -48,7 +48,7 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 		r := assignIDs(items, found, c.unproven)
 		var got []string
 		for _, item := range r.Items {
-			got = append(got, item.Domain+" "+item.ID)
+			got = append(got, item.Domain+" "+item.RecoveredID)
 		}
 		if !slices.Equal(got, c.want) || len(r.Skipped) != len(c.reasons) {
 			t.Errorf("%s: added %q and skipped %+v, want %q and %d skipped", c.name, got, r.Skipped, c.want, len(c.reasons))
@@ -65,9 +65,9 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 // A domain whose DNS contains no ID can be recovered only if the list has its targets or key.
 func TestRecoveryWithoutIDNeedsTargetsOrKey(t *testing.T) {
 	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}, {Line: 5}, {Line: 6}, {Line: 7}}
-	items[0].Targets = &api.NewTargets{Bounce: "u42.old.test"}
-	items[1].Keys = []api.NewKey{{Selector: "s1"}}
-	r := assignIDs(items, []api.RecoveredID{
+	items[0].CNAMETargets = &api.CNAMETargets{Bounce: "u42.old.test"}
+	items[1].ExistingKeys = []api.ExistingPrivateKey{{Selector: "s1"}}
+	r := assignIDs(items, []api.RecoveredDomainID{
 		{Status: "none", Detail: "CNAME u42.old.test."}, {Status: "none", Detail: "v=DKIM1; p=AAAA"}, {Status: "none", Detail: "v=DKIM1; p=BBBB"}, {Status: "none"},
 		{Status: "silent", Detail: "ns1.example answers SERVFAIL"}, {Status: "exists"},
 	}, false)
@@ -83,9 +83,9 @@ func TestRecoveryWithoutIDNeedsTargetsOrKey(t *testing.T) {
 
 func TestRecoveryListsMissingResources(t *testing.T) {
 	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}}
-	r := assignIDs(items, []api.RecoveredID{
-		{Status: "found", ID: "A", Proves: "tenant", Missing: []string{"nameserver ns3"}}, {Status: "found", ID: "B", Proves: "tenant", Missing: []string{"zone p-dns.example"}},
-		{Status: "found", ID: "C", Proves: "none", Missing: []string{"zone evil.example"}},
+	r := assignIDs(items, []api.RecoveredDomainID{
+		{Status: "found", ID: "A", ProvenMatch: "tenant", MissingZonesAndServers: []string{"nameserver ns3"}}, {Status: "found", ID: "B", ProvenMatch: "tenant", MissingZonesAndServers: []string{"zone p-dns.example"}},
+		{Status: "found", ID: "C", ProvenMatch: "none", MissingZonesAndServers: []string{"zone evil.example"}},
 	}, false)
 	if got := r.SortedMissingResources(); !slices.Equal(got, []string{"nameserver ns3", "zone p-dns.example"}) {
 		t.Errorf("SortedMissingResources() = %q, want only those of the two authenticated IDs", got)

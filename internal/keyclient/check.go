@@ -33,7 +33,7 @@ func TokenRequiresTenant(domains []api.FromDomainKeys) bool {
 // ProbeNodes lists the token's domains at every node and writes a line for each node that answers.
 // It returns the last list and a problem for each node that failed. The error is for other
 // failures.
-func ProbeNodes(ctx context.Context, cfg api.Config, logger *slog.Logger, w io.Writer) (domains []api.FromDomainKeys, problems []Problem, err error) {
+func ProbeNodes(ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, w io.Writer) (domains []api.FromDomainKeys, problems []Problem, err error) {
 	nodes, err := NewFailoverClient(cfg, logger)
 	if err != nil {
 		return nil, nil, err
@@ -64,10 +64,10 @@ func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, 
 			return nil, err
 		}
 		all = append(all, page.Items...)
-		if page.Complete {
+		if page.FullListComplete {
 			return all, nil
 		}
-		after = page.Next
+		after = page.NextCursor
 	}
 }
 

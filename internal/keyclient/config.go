@@ -46,8 +46,8 @@ func ValidateNodeAddresses(addresses []string) error {
 
 // ClientConfig builds an API client configuration from the configuration keys nodes, ca and
 // token_file. The token file may be empty only if all nodes are Unix sockets.
-func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Config, error) {
-	c := api.Config{Nodes: nodes, UserAgent: userAgent}
+func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.ClientConfig, error) {
+	c := api.ClientConfig{NodeAddresses: nodes, UserAgent: userAgent}
 	isRemote := func(address string) bool { return !strings.HasPrefix(address, "unix:") }
 	var err error
 	if tokenFile != "" {
@@ -58,7 +58,7 @@ func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Conf
 		return c, errors.New("token_file: missing: want a file with a token, as written by authd token create --scope signer --save FILE")
 	}
 	if caFile != "" {
-		if c.CA, err = os.ReadFile(caFile); err != nil {
+		if c.RootCAsPEM, err = os.ReadFile(caFile); err != nil {
 			return c, fmt.Errorf("ca: %w", err)
 		}
 	}

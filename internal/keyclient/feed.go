@@ -48,7 +48,7 @@ func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger
 			delay = min(2*delay, maxApplyRetryDelay)
 		}
 		if err == nil {
-			after = page.Next
+			after = page.NextCursor
 			if lastError != "" {
 				logger.Info("following changes again")
 			}

@@ -40,11 +40,11 @@ const (
 )
 
 // NewFailoverClient returns a client for the nodes in c. The caller must close it.
-func NewFailoverClient(c api.Config, logger *slog.Logger) (*FailoverClient, error) {
+func NewFailoverClient(c api.ClientConfig, logger *slog.Logger) (*FailoverClient, error) {
 	n := &FailoverClient{logger: logger}
-	for _, address := range c.Nodes {
+	for _, address := range c.NodeAddresses {
 		nodeConfig := c
-		nodeConfig.Nodes, nodeConfig.RetryTimeout = []string{address}, -1 // fail over to the next node instead of retrying
+		nodeConfig.NodeAddresses, nodeConfig.RetryTimeout = []string{address}, -1 // fail over to the next node instead of retrying
 		client, err := api.NewClient(nodeConfig)
 		if err != nil {
 			return nil, err
@@ -133,7 +133,7 @@ func (n *FailoverClient) ReportKeyUsage(ctx context.Context, in api.KeyUsageRepo
 
 // PublishVendorRecords asks the cluster to publish the records that a mail vendor wants for a
 // domain.
-func (n *FailoverClient) PublishVendorRecords(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error {
+func (n *FailoverClient) PublishVendorRecords(ctx context.Context, domain string, in api.VendorRecords, options ...api.RequestOption) error {
 	_, err := CallWithFailover(ctx, n, publishTimeout, func(ctx context.Context, c *api.Client) (struct{}, error) {
 		return struct{}{}, c.PutVendorRecords(ctx, domain, in, options...)
 	})

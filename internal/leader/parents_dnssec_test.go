@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	currentDS, otherDS    = "1 13 2 AA", "2 13 2 BB"
-	signatureDaysUnsigned = -1
+	currentDSRecord, otherDS = "1 13 2 AA", "2 13 2 BB"
+	signatureDaysUnsigned    = -1
 )
 
 // A signedZoneCase describes the DNSSEC situation of p-dns.test, which the secondary face1 signs
@@ -83,7 +83,7 @@ func (z signedZoneCase) compareWithParent(t *testing.T) ParentCheck {
 // A DS record that matches a key of the signing secondary is correct. Any other can make resolvers
 // reject all answers, and must be reported.
 func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
-	current := []string{currentDS}
+	current := []string{currentDSRecord}
 	other := []string{otherDS}
 	for name, c := range map[string]struct {
 		zone     signedZoneCase
@@ -92,16 +92,16 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 		wantText string
 	}{
 		"matching DS":                          {zone: signedZoneCase{parentDS: current, matchingDS: current}, status: ParentStatusSame},
-		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: ParentStatusSame, wantText: "enter DS " + currentDS},
+		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: ParentStatusSame, wantText: "enter DS " + currentDSRecord},
 		"no DS, public nodes":                  {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: ParentStatusSame, wantText: "hide the nodes before"},
 		"matching DS, public nodes":            {zone: signedZoneCase{parentDS: current, matchingDS: current, nodesPublic: true}, status: ParentStatusDiffers, wantText: "hide the nodes with"},
-		"matching and stale DS":                {zone: signedZoneCase{parentDS: []string{currentDS, otherDS}, matchingDS: current}, status: ParentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
-		"only stale DS":                        {zone: signedZoneCase{parentDS: other, matchingDS: current}, status: ParentStatusDiffers, down: true, wantText: "enter DS " + currentDS + " in its place"},
-		"rollover, new key not yet propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{otherDS, currentDS}, requestedDS: currentDS}, status: ParentStatusSame},
-		"rollover, new key propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: ParentStatusSame,
+		"matching and stale DS":                {zone: signedZoneCase{parentDS: []string{currentDSRecord, otherDS}, matchingDS: current}, status: ParentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
+		"only stale DS":                        {zone: signedZoneCase{parentDS: other, matchingDS: current}, status: ParentStatusDiffers, down: true, wantText: "enter DS " + currentDSRecord + " in its place"},
+		"rollover, new key not yet propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{otherDS, currentDSRecord}, requestedDS: currentDSRecord}, status: ParentStatusSame},
+		"rollover, new key propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{currentDSRecord, otherDS}, requestedDS: otherDS}, status: ParentStatusSame,
 			wantText: "enter DS " + otherDS + " in place of the old"},
-		"rollover, new DS published":        {zone: signedZoneCase{parentDS: other, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: ParentStatusSame},
-		"DS with another digest type":       {zone: signedZoneCase{parentDS: []string{"1 13 4 CC"}, matchingDS: []string{currentDS, "1 13 4 CC"}, requestedDS: currentDS}, status: ParentStatusSame},
+		"rollover, new DS published":        {zone: signedZoneCase{parentDS: other, matchingDS: []string{currentDSRecord, otherDS}, requestedDS: otherDS}, status: ParentStatusSame},
+		"DS with another digest type":       {zone: signedZoneCase{parentDS: []string{"1 13 4 CC"}, matchingDS: []string{currentDSRecord, "1 13 4 CC"}, requestedDS: currentDSRecord}, status: ParentStatusSame},
 		"signing secondary does not answer": {zone: signedZoneCase{parentDS: other, dnskeyQueryProblem: "no reply"}, status: ParentStatusSame, wantText: "no reply"},
 		"stale DS, too early for a new one": {zone: signedZoneCase{parentDS: other, matchingDS: current, fullySignedFor: time.Hour}, status: ParentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
 		"secondary without signatures": {zone: signedZoneCase{parentDS: current, matchingDS: current, signatureDaysLeft: signatureDaysUnsigned}, status: ParentStatusDiffers,
@@ -140,9 +140,9 @@ func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 		"secondary lacks the key":          {signedZoneCase{validationProblem: "face2 lacks it"}, "face2 lacks it"},
 		"secondary has expired signatures": {signedZoneCase{signatureDaysLeft: -2}, "the secondary face2 gives no valid signature at 203.0.113.2"},
 	} {
-		c.zone.matchingDS = []string{currentDS}
+		c.zone.matchingDS = []string{currentDSRecord}
 		got := c.zone.compareWithParent(t)
-		if shown := len(got.DS) > 0; shown != (c.wantText == "") || strings.Contains(got.Detail, currentDS) != shown || !strings.Contains(got.Detail, c.wantText) {
+		if shown := len(got.DS) > 0; shown != (c.wantText == "") || strings.Contains(got.Detail, currentDSRecord) != shown || !strings.Contains(got.Detail, c.wantText) {
 			t.Errorf("%s: DS = %q, Detail = %q; want DS offered = %t and Detail containing %q", name, got.DS, got.Detail, c.wantText == "", c.wantText)
 		}
 	}
@@ -151,7 +151,7 @@ func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 // If a secondary has an old copy of the zone, the DS record of a new key would make resolvers
 // reject its answers.
 func TestNewDSWaitsForAllSecondaries(t *testing.T) {
-	keys := map[string][]string{"203.0.113.1": {currentDS, otherDS}}
+	keys := map[string][]string{"203.0.113.1": {currentDSRecord, otherDS}}
 	requestedDS := otherDS
 	l, n := newTestLeader(t, func(c *Config) {
 		c.QueryDS = func(_ context.Context, addr netip.Addr, _ zone.Name) ([]string, string, error) {
@@ -170,8 +170,8 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 		face2Keys               []string // DS records that match face2's keys
 		requested, want, reason string
 	}{
-		{[]string{currentDS}, otherDS, "", ""},
-		{[]string{currentDS, otherDS}, otherDS, otherDS, ""},
+		{[]string{currentDSRecord}, otherDS, "", ""},
+		{[]string{currentDSRecord, otherDS}, otherDS, otherDS, ""},
 		{[]string{otherDS}, "", "", "face2 has an old copy at 203.0.113.2"}, // Knot requests no DS record once the parent has it
 		{nil, otherDS, "", "face2 has an old copy at 203.0.113.2"},
 	} {
@@ -194,9 +194,9 @@ func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
 		ds       []string
 		validity time.Duration
 		down     bool
-	}{{nil, -time.Hour, false}, {[]string{currentDS}, time.Hour, false}, {[]string{currentDS}, -time.Hour, true}} {
+	}{{nil, -time.Hour, false}, {[]string{currentDSRecord}, time.Hour, false}, {[]string{currentDSRecord}, -time.Hour, true}} {
 		parent.DS = c.ds
-		view := zone.ParentView{MatchingDS: []string{currentDS}, Servers: []zone.ParentServer{parent}, Hosts: []zone.ParentHost{
+		view := zone.ParentView{MatchingDS: []string{currentDSRecord}, Servers: []zone.ParentServer{parent}, Hosts: []zone.ParentHost{
 			{Address: netip.MustParseAddr("192.0.2.53"), Primary: parseName(t, "ns1.p-dns.test."), SignedUntil: now.Add(c.validity).Unix()}}}
 		if got := compareParentWithConfig(n.State(), parseName(t, "p-dns.test."), view, now); got.DownReason != "" != c.down || got.resolvable == c.down {
 			t.Errorf("DS %q, signatures expiring in %s: DownReason = %q, want down = %t", c.ds, c.validity, got.DownReason, c.down)
@@ -254,7 +254,7 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 		if until := check(); !until.IsZero() {
 			t.Errorf("dsCachedUntil() without any DS record = %s, want the zero time", until)
 		}
-		if check(currentDS).IsZero() {
+		if check(currentDSRecord).IsZero() {
 			t.Error("dsCachedUntil() with a DS record is the zero time, want a future time")
 		}
 		time.Sleep(time.Hour)

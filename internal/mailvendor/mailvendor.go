@@ -47,7 +47,7 @@ func ConfigurePool(p *api.PoolSpec, name, region string) error {
 	}
 	p.SPFAll = "~all"
 	p.DKIM.Algorithms = []string{"rsa2048"}
-	p.DKIM.EmergencyTimeout = emergencyRevocationDelay
+	p.DKIM.EmergencyRevokeTimeout = emergencyRevocationDelay
 	return nil
 }
 

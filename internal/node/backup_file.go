@@ -138,14 +138,14 @@ func (rec fileKeyRecorder) WrapWithLabels(fileKey []byte) (wrapped []*age.Stanza
 	return wrapped, nil, err
 }
 
-// IdentityFlag is the --identity flag of commands that read backups.
-type IdentityFlag struct {
+// AgeIdentityFlag is the --identity flag of commands that read backups.
+type AgeIdentityFlag struct {
 	Identity string `type:"existingfile" placeholder:"FILE" help:"File with the age private key that decrypts the backup."`
 }
 
 // recoveryFilePath returns the flag's value if it names a recovery file, which also contains KEKs.
 // Otherwise it returns "".
-func (flag IdentityFlag) recoveryFilePath() string {
+func (flag AgeIdentityFlag) recoveryFilePath() string {
 	text, err := os.ReadFile(flag.Identity)
 	defer clear(text)
 	if err != nil || len(keys.KEKsFromRecoveryFile(text)) == 0 {
@@ -162,7 +162,7 @@ type Backup struct {
 
 // FindBackup returns the backup at path or, if path is a directory, the newest *.snapshot file in
 // it. It also reads the private key if the flag is set.
-func (flag IdentityFlag) FindBackup(path string) (*Backup, error) {
+func (flag AgeIdentityFlag) FindBackup(path string) (*Backup, error) {
 	info, err := os.Stat(path)
 	if err == nil && info.IsDir() {
 		path, err = newestBackup(path)

@@ -67,7 +67,7 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 	second, secondKey := newAgeKey(t)
 	path, _ := saveEncrypted(t, first, second)
 	for _, key := range []string{firstKey, secondKey} {
-		if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
+		if out, err := runInspect(InspectBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
 			t.Errorf("backup check = %s, %v, want a complete backup of cluster test", out, err)
 		}
 		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil || !bytes.Equal(out, testSnapshot(t)) {
@@ -79,7 +79,7 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	path, _ = saveEncrypted(t, hybrid.Recipient().String())
-	if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
+	if out, err := runInspect(InspectBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
 		t.Errorf("backup check with a post-quantum key = %s, %v, want success", out, err)
 	}
 }
@@ -102,12 +102,12 @@ func TestBackupDecryptionErrors(t *testing.T) {
 		{"trailing bytes", string(encrypted) + "x", key, "read snapshot"},
 	} {
 		path := writeFile(t, "x.snapshot", tt.file)
-		if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{tt.key}}); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+		if out, err := runInspect(InspectBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{tt.key}}); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
 			t.Errorf("%s: backup check = %s, %v, want an error containing %q", tt.name, out, err, tt.wantErr)
 		}
 	}
 	for n := range encrypted {
-		if out, err := runInspect(InspectBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), IdentityFlag: IdentityFlag{key}}); err == nil {
+		if out, err := runInspect(InspectBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), AgeIdentityFlag: AgeIdentityFlag{key}}); err == nil {
 			t.Errorf("backup check of a file truncated at %d of %d (payload at %d) = %s, want an error", n, len(encrypted), payload, out)
 		}
 	}

@@ -335,7 +335,7 @@ func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id
 			file.Members = manifest.Members
 			file.ClusterID = manifest.ClusterID
 			file.AdminTokenHash = manifest.AdminTokenHash
-			file.AuthorityFile = "authority.pem"
+			file.SealedCAFile = "authority.pem"
 			file.Brand = manifest.Brand
 		}
 	}
@@ -349,7 +349,7 @@ func (c *WriteClusterFilesCmd) writeNodeDir(ca *CA, manifest clusterManifest, id
 		content []byte
 		mode    os.FileMode
 	}{{"ca.pem", ca.pem, 0o644}, {"kek", kek, 0o600}, {"authority.pem", authority, 0o600}, {"authd.toml", file.Render(), 0o644}} {
-		if f.name == "authority.pem" && file.AuthorityFile == "" {
+		if f.name == "authority.pem" && file.SealedCAFile == "" {
 			continue // only bootstrap members need it
 		}
 		if f.name == "kek" && c.KEKCommand != "" {

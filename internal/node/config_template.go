@@ -27,7 +27,7 @@ type ConfigTemplateData struct {
 	BufferedPairs                      int
 	Members                            []BootstrapMember // empty for a node that joins later
 	ClusterID, AdminTokenHash, Comment string
-	AuthorityFile, Brand               string
+	SealedCAFile, Brand                string
 	VerificationOff                    bool
 	DemoDNS, DemoTenant                string // empty unless authd dev simulates customers' DNS
 }
@@ -115,8 +115,8 @@ stock = {{.BufferedPairs}}
 [bootstrap]
 cluster_id       = {{q .ClusterID}}
 admin_token_hash = {{q .AdminTokenHash}}
-{{- if .AuthorityFile}}
-authority_file = {{q .AuthorityFile}}
+{{- if .SealedCAFile}}
+authority_file = {{q .SealedCAFile}}
 {{- end}}
 {{- if .Brand}}
 brand            = {{q .Brand}}

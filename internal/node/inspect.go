@@ -63,7 +63,7 @@ func describeSnapshot(st state.State) string {
 // InspectBackupCmd implements "authd backup check", which verifies a backup and describes its
 // contents.
 type InspectBackupCmd struct {
-	IdentityFlag
+	AgeIdentityFlag
 	File       string        `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
 	KEK        string        `name:"kek" xor:"kek" type:"existingfile" placeholder:"FILE" help:"Verify that the key-encryption key in this file decrypts the backup's private keys (default: the key in the recovery file, if --identity names one)."`
 	KEKCommand string        `name:"kek-command" xor:"kek" placeholder:"COMMAND" help:"Like --kek, but read the key from this program's output."`

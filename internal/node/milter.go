@@ -129,7 +129,7 @@ func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err er
 		return false, err
 	}
 	if token := strings.TrimSpace(string(saved)); token != "" {
-		milter, err := api.NewClient(api.Config{Nodes: socket, Token: token, UserAgent: "authd-cli"})
+		milter, err := api.NewClient(api.ClientConfig{NodeAddresses: socket, Token: token, UserAgent: "authd-cli"})
 		if err != nil {
 			return false, err
 		}
@@ -148,18 +148,18 @@ func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err er
 		return false, err
 	}
 	subnet := func(a netip.Addr) string { return netip.PrefixFrom(a, a.BitLen()).String() }
-	token := api.NewToken{Scope: "signer", EnforcesFrom: true, Subnets: []string{subnet(local.Addr())}, Note: "milter on " + c.ID}
+	token := api.AddTokenRequest{Scope: "signer", SignerEnforcesFromDomains: true, AllowedSubnets: []string{subnet(local.Addr())}, Note: "milter on " + c.ID}
 	if public, err := PublicAddress(); err == nil && public != local.Addr() {
-		token.Subnets = append(token.Subnets, subnet(public))
+		token.AllowedSubnets = append(token.AllowedSubnets, subnet(public))
 	}
-	admin, err := api.NewClient(api.Config{Nodes: socket, UserAgent: "authd-cli"})
+	admin, err := api.NewClient(api.ClientConfig{NodeAddresses: socket, UserAgent: "authd-cli"})
 	if err != nil {
 		return false, err
 	}
 	defer admin.Close()
 	return true, cmdenv.SaveSecret(milterTokenFile, func() (string, error) {
 		createdToken, err := admin.AddToken(ctx, token)
-		return string(createdToken.Token), err
+		return string(createdToken.Secret), err
 	})
 }
 

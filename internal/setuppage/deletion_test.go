@@ -101,7 +101,7 @@ func setupWithAllAdvice(t *testing.T) *api.Setup {
 	s := cnameSetup()
 	s.Domain.State = api.DomainPending
 	s.CanSend = false
-	s.Preflight = &api.Preflight{NamesBelow: "some"}
+	s.Preflight = &api.DNSPreflight{SubdomainPresence: "some"}
 	record := s.Domain.Records[3]
 	for _, code := range slices.Sorted(maps.Keys(readTemplates(t, "en"))) {
 		if i18n.AdvisesDeletingRecord(code) {
@@ -114,7 +114,7 @@ func setupWithAllAdvice(t *testing.T) *api.Setup {
 		s.Domain.Records = append(s.Domain.Records, r)
 		addNote(&s.Domain, m)
 		s.Preflight.Notes = append(s.Preflight.Notes, m.Text)
-		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: code})
+		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{MessageCode: code})
 	}
 	return s
 }

@@ -94,7 +94,7 @@ func translateAdvice(l *i18n.Language, texts []string, data []api.AdviceData) (l
 	for i, text := range texts {
 		m := i18n.Message{Text: text}
 		if i < len(data) {
-			m.Code, m.Values = data[i].Code, data[i].Values
+			m.Code, m.Values = data[i].MessageCode, data[i].MessageArgs
 		}
 		list = append(list, l.Format(m))
 	}

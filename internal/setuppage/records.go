@@ -34,15 +34,15 @@ func (v *setupView) addRecordRows() {
 		if !v.showsRecord(&r) {
 			continue
 		}
-		row := recordRow{Number: len(v.Records) + 1, Type: r.Type, Name: r.Host, Value: r.Value, Purpose: r.Purpose}
+		row := recordRow{Number: len(v.Records) + 1, Type: r.Type, Name: r.RelativeName, Value: r.Value, Purpose: r.Purpose}
 		if w := unicodeName(row.Name); w != row.Name {
 			row.UnicodeName = w
 		}
 		switch {
 		case r.Type == "CNAME" && (v.Mode == modeTXTKeys || r.HasTXTKey && !r.SafeToRemove):
-			row.Type, row.Value = "TXT", r.TXTValue
-			if strings.Contains(r.QuotedTXTValue, `" "`) {
-				row.QuotedValue = r.QuotedTXTValue
+			row.Type, row.Value = "TXT", r.AlternativeTXTValue
+			if strings.Contains(r.QuotedAlternativeTXTValue, `" "`) {
+				row.QuotedValue = r.QuotedAlternativeTXTValue
 			}
 		case r.Type == "TXT":
 			row.Value = strings.Trim(r.Value, `"`)
@@ -55,7 +55,7 @@ func (v *setupView) addRecordRows() {
 				row.Value += "."
 			}
 		}
-		if r.AdviceData != nil && r.AdviceData.Code == "value-without-dot" && !strings.HasSuffix(row.Value, ".") {
+		if r.AdviceData != nil && r.AdviceData.MessageCode == "value-without-dot" && !strings.HasSuffix(row.Value, ".") {
 			row.Value += "." // this control panel needs the trailing dot
 		}
 		v.setRowStatus(&row, &r)
@@ -91,14 +91,16 @@ type sharedProblem struct{ Class, Problem, Remedy string }
 func (v *setupView) addAdvice(records []api.Record) {
 	const pluralPrefix = "many-" // of the codes of advice about several records
 	type problemKey struct{ code, zone string }
-	keyOf := func(r *api.Record) problemKey { return problemKey{r.AdviceData.Code, r.AdviceData.Values["zone"]} }
+	keyOf := func(r *api.Record) problemKey {
+		return problemKey{r.AdviceData.MessageCode, r.AdviceData.MessageArgs["zone"]}
+	}
 	count := map[problemKey]int{}
 	shown := map[string]bool{}
 	needsAdvice := func(i int) bool {
 		return slices.Contains([]string{"bad", "warn", "off"}, v.Records[i].Class) && records[i].Advice != ""
 	}
 	for i := range records {
-		if r := &records[i]; needsAdvice(i) && r.AdviceData != nil && v.lang.Template(pluralPrefix+r.AdviceData.Code) != "" {
+		if r := &records[i]; needsAdvice(i) && r.AdviceData != nil && v.lang.Template(pluralPrefix+r.AdviceData.MessageCode) != "" {
 			count[keyOf(r)]++
 		}
 	}
@@ -109,7 +111,7 @@ func (v *setupView) addAdvice(records []api.Record) {
 		case r.AdviceData != nil && count[keyOf(r)] > 1:
 			key := keyOf(r)
 			if !shown[pluralPrefix+key.code+key.zone] {
-				values := map[string]string{"count": strconv.Itoa(count[key]), "zone": key.zone, "provider": r.AdviceData.Values["provider"]}
+				values := map[string]string{"count": strconv.Itoa(count[key]), "zone": key.zone, "provider": r.AdviceData.MessageArgs["provider"]}
 				problem, remedy := v.lang.FormatProblemAndRemedy(i18n.Message{Code: pluralPrefix + key.code, Values: values})
 				v.SharedProblems = append(v.SharedProblems, sharedProblem{v.Records[i].Class, problem, remedy})
 			}
@@ -127,7 +129,7 @@ func (v *setupView) showsRecord(r *api.Record) bool {
 	if v.Mode != modeTXTKeys {
 		return !onlyForTXT
 	}
-	return onlyForTXT || r.Type != "CNAME" || r.TXTValue != ""
+	return onlyForTXT || r.Type != "CNAME" || r.AlternativeTXTValue != ""
 }
 
 // setRowStatus sets the status of row from the last DNS check of r. If the name servers did not
@@ -138,10 +140,10 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 		status = v.Domain.BounceStatus()
 	}
 	observed := ""
-	if r.Answer != "" {
-		observed = v.lang.Text("dns-answer", "text", webui.TruncateValue(r.Answer))
+	if r.ObservedAnswer != "" {
+		observed = v.lang.Text("dns-answer", "text", webui.TruncateValue(r.ObservedAnswer))
 	}
-	checked := v.Domain.DNSCheck != nil && v.Domain.DNSCheck.At != nil
+	checked := v.Domain.DNSCheck != nil && v.Domain.DNSCheck.LastCheckAt != nil
 	set := func(class, code, observed string) { row.Class, row.StatusCode, row.Observed = class, code, observed }
 	switch {
 	case r.SafeToRemove && r.Fix != api.FixType:
@@ -156,7 +158,7 @@ func (v *setupView) setRowStatus(row *recordRow, r *api.Record) {
 		set("bad", "is-value", observed)
 	case r.Fix == api.FixType:
 		set("bad", "is-type", observed)
-	case r.Fix == api.FixOther && r.AdviceData != nil && r.AdviceData.Code == adviceAddInOtherZone:
+	case r.Fix == api.FixOther && r.AdviceData != nil && r.AdviceData.MessageCode == adviceAddInOtherZone:
 		set("bad", statusMissing, observed)
 	case r.Fix == api.FixOther:
 		set("bad", statusConflict, observed)
@@ -188,7 +190,7 @@ const (
 func (row *recordRow) setAdvice(r *api.Record, l *i18n.Language) {
 	m := i18n.Message{Text: r.Advice}
 	if r.AdviceData != nil {
-		m.Code, m.Values = r.AdviceData.Code, maps.Clone(r.AdviceData.Values)
+		m.Code, m.Values = r.AdviceData.MessageCode, maps.Clone(r.AdviceData.MessageArgs)
 		if strings.TrimSuffix(m.Values["value"], ".") == strings.TrimSuffix(r.Value, ".") {
 			m.Values["value"] = row.Value // the row may show another record type than r
 		}
@@ -223,7 +225,7 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 		existing = s.Preflight.ConflictingRecords
 	}
 	if r := s.Domain.Records; len(existing) == 0 && len(r) > 0 && isNameInUse(&r[0]) {
-		existing = []api.ExistingRecord{{Name: r[0].Name, Records: strings.Split(r[0].Answer, ", ")}}
+		existing = []api.ExistingRecord{{Name: r[0].Name, Records: strings.Split(r[0].ObservedAnswer, ", ")}}
 	}
 	for _, e := range existing {
 		name := e.Name
@@ -246,7 +248,7 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 			list = append(list, row)
 		}
 	}
-	if p := s.Preflight; p != nil && p.NamesBelow == "some" && len(list) == 0 {
+	if p := s.Preflight; p != nil && p.SubdomainPresence == "some" && len(list) == 0 {
 		list = append(list, conflictRow{Name: "… ." + strings.TrimSuffix(p.Domain, "."+s.Zone), Value: l.Text("unlisted"), EffectCode: "then-other"})
 	}
 	return list
@@ -255,7 +257,7 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 // isNameInUse reports whether the last DNS check found other records at r's name that may still be
 // needed.
 func isNameInUse(r *api.Record) bool {
-	return r.Fix == api.FixOther && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.Code, "taken")
+	return r.Fix == api.FixOther && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.MessageCode, "taken")
 }
 
 // WouldBreakMail reports whether the delegation would hide an MX record.

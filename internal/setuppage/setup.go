@@ -119,7 +119,7 @@ func frameAncestorList(origins []string) string {
 // shareablePageURL returns the absolute URL of the page, for forwarding to a colleague. It keeps
 // the customer's choice of record type and language.
 func shareablePageURL(r *http.Request, a api.Appearance) string {
-	base := a.Address
+	base := a.SetupBaseURL
 	if base == "" {
 		base = "https://" + r.Host
 		if r.TLS == nil && webui.IsLoopback(r.Host) {
@@ -143,10 +143,10 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 		name = "expired"
 		status = http.StatusGone
 		data = expiredPage{}
-		if p.CanRequestLink {
+		if p.CanRequestSetupLink {
 			data = expiredPage{RequestURL: requestNewLinkPath(r), LinkRequested: r.URL.Query().Has("wanted")}
 		}
-	case p.Code == api.CodeSuspended:
+	case p.Code == api.CodeTenantSuspended:
 		name, status = "suspended", http.StatusForbidden
 	case p.Status == http.StatusUnauthorized, p.Status == http.StatusNotFound, p.Status == http.StatusGone, p.Status == http.StatusForbidden:
 		name, status = "unknown", http.StatusNotFound
@@ -224,7 +224,7 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 	c := h.apiClient(r)
 	s, err := c.Setup(r.Context())
 	if err == nil && s.Domain.Mode != mode {
-		_, err = c.SetSetupMode(r.Context(), api.SetupMode{Mode: mode})
+		_, err = c.SetSetupMode(r.Context(), api.SetSetupModeRequest{Mode: mode})
 		var p *api.Problem
 		if errors.As(err, &p) && p.Code == api.CodeTooManyRequests && p.RetryAfter <= maxModeChangeRetryDelay {
 			// Customers often try several modes in quick succession.
@@ -232,7 +232,7 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 			case <-time.After(p.RetryAfter):
 			case <-r.Context().Done():
 			}
-			_, err = c.SetSetupMode(r.Context(), api.SetupMode{Mode: mode})
+			_, err = c.SetSetupMode(r.Context(), api.SetSetupModeRequest{Mode: mode})
 		}
 	}
 	if err != nil {

@@ -40,25 +40,25 @@ func delegatedSetup() *api.Setup {
 	ns := func(server string) api.Record {
 		value := domainID + "." + server + ".p-dns.example."
 		return api.Record{
-			Name: "send.initech.example", Host: "send", Type: "NS", Value: value, TTL: 3600, Purpose: api.PurposeDelegation, Status: api.RecordMissing,
+			Name: "send.initech.example", RelativeName: "send", Type: "NS", Value: value, TTL: 3600, Purpose: api.PurposeDelegation, Status: api.RecordMissing,
 			Fix: api.FixAdd,
 		}
 	}
 	return &api.Setup{
 		Appearance: api.Appearance{
-			Name: "Acme", Color: "#1d56c9", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example",
-			Tagline: "Your newsletters and receipts then come from your own name.", TaglineLanguage: "en", Address: "https://setup.acme.example",
+			Name: "Acme", Color: "#1d56c9", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", HelpContact: "help@acme.example",
+			Tagline: "Your newsletters and receipts then come from your own name.", TaglineLanguage: "en", SetupBaseURL: "https://setup.acme.example",
 		},
-		Account: "Initech", SendsAs: "initech.example", Zone: "initech.example", Provider: "GoDaddy", Modes: []api.DomainMode{api.ModeDelegated, api.ModeCNAME},
+		TenantName: "Initech", FromDomain: "initech.example", Zone: "initech.example", DNSProvider: "GoDaddy", AvailableModes: []api.DomainMode{api.ModeDelegated, api.ModeCNAME},
 		Domain: api.Domain{
 			Domain: "send.initech.example", Tenant: "initech", Mode: api.ModeDelegated, ID: domainID, State: api.DomainPending, RegisteredDomain: "initech.example",
-			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{At: timeAgo(20 * time.Second), NextAt: timeAgo(-40 * time.Second)},
+			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{LastCheckAt: timeAgo(20 * time.Second), NextCheckAt: timeAgo(-40 * time.Second)},
 		},
-		Preflight: &api.Preflight{
+		Preflight: &api.DNSPreflight{
 			Notes:     []string{i18n.NewMessage("panel-adds-zone", "provider", "GoDaddy").Text},
-			NotesData: []api.AdviceData{{Code: "panel-adds-zone", Values: map[string]string{"provider": "GoDaddy"}}},
+			NotesData: []api.AdviceData{{MessageCode: "panel-adds-zone", MessageArgs: map[string]string{"provider": "GoDaddy"}}},
 		},
-		ExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
+		LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
 	}
 }
 
@@ -67,18 +67,18 @@ func cnameSetup() *api.Setup {
 	s := delegatedSetup()
 	s.Domain.Mode = api.ModeCNAME
 	s.Domain.State = api.DomainVerified
-	s.Provider = "Gandi"
+	s.DNSProvider = "Gandi"
 	s.NeedsTrailingDot = true
 	s.Preflight = nil
 	s.Domain.Records, s.CanSend = nil, true
 	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus) {
-		r := api.Record{Name: host + ".send.initech.example", Host: host + ".send", Type: rrType, Value: value, Purpose: purpose, Status: status}
+		r := api.Record{Name: host + ".send.initech.example", RelativeName: host + ".send", Type: rrType, Value: value, Purpose: purpose, Status: status}
 		if status == api.RecordMissing {
 			r.Fix = api.FixAdd
 		}
 		if purpose == api.PurposeDKIM && status == api.RecordFound {
-			r.TXTValue = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
-			r.QuotedTXTValue = `"` + r.TXTValue[:255] + `" "` + r.TXTValue[255:] + `"`
+			r.AlternativeTXTValue = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
+			r.QuotedAlternativeTXTValue = `"` + r.AlternativeTXTValue[:255] + `" "` + r.AlternativeTXTValue[255:] + `"`
 		}
 		s.Domain.Records = append(s.Domain.Records, r)
 	}
@@ -99,7 +99,7 @@ func wildcardSetup() *api.Setup {
 	s.Domain.State, s.CanSend = api.DomainPending, false
 	s.OneClickURL = "https://dns.example/apply"
 	s.Domain.Records = append(s.Domain.Records[:5], api.Record{
-		Name: "*._domainkey.send.initech.example", Host: "*._domainkey.send", Type: "CNAME",
+		Name: "*._domainkey.send.initech.example", RelativeName: "*._domainkey.send", Type: "CNAME",
 		Value: s.Domain.Records[2].Value, Purpose: api.PurposeWildcard,
 	})
 	for i := range s.Domain.Records {
@@ -115,8 +115,8 @@ func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 	r := &s.Domain.Records[5]
 	r.Status = api.RecordWrong
 	r.Fix = api.FixOther
-	r.Answer = `TXT "v=DKIM1; p="`
-	setAdvice(r, i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", r.Value))
+	r.ObservedAnswer = `TXT "v=DKIM1; p="`
+	setAdvice(r, i18n.NewMessage(code, "type", r.Type, "name", r.RelativeName, "value", r.Value))
 	return s
 }
 
@@ -128,8 +128,8 @@ func withFoundRecords(s *api.Setup, records ...int) *api.Setup {
 		r.Fix = ""
 		r.Advice = ""
 		r.AdviceData = nil
-		r.Answer = ""
-		r.Since = timeAgo(3 * time.Minute)
+		r.ObservedAnswer = ""
+		r.StatusSince = timeAgo(3 * time.Minute)
 	}
 	s.Domain.State, s.CanSend = api.DomainVerified, true
 	return s
@@ -138,18 +138,18 @@ func withFoundRecords(s *api.Setup, records ...int) *api.Setup {
 // setAdvice sets the advice of r as the API would.
 func setAdvice(r *api.Record, m i18n.Message) {
 	r.Advice = m.Text
-	r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
+	r.AdviceData = &api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values}
 }
 
 func addNote(d *api.Domain, m i18n.Message) {
-	d.Notes = append(d.Notes, m.Text)
-	d.NotesData = append(d.NotesData, api.AdviceData{Code: m.Code, Values: m.Values})
+	d.DNSWarnings = append(d.DNSWarnings, m.Text)
+	d.DNSWarningsData = append(d.DNSWarningsData, api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values})
 }
 
 // withMisconfiguredRecord marks record i as misconfigured.
 func withMisconfiguredRecord(s *api.Setup, i int, fix api.RecordFix, response string, advice i18n.Message) *api.Setup {
 	r := &s.Domain.Records[i]
-	r.Fix, r.Answer = fix, response
+	r.Fix, r.ObservedAnswer = fix, response
 	setAdvice(r, advice)
 	if response != "" {
 		r.Status = api.RecordWrong
@@ -179,7 +179,7 @@ func goldenPageStates() map[string]struct {
 			s.Domain.Records[i].Status = api.RecordMissing
 		}
 		s.Preflight.Notes = append(s.Preflight.Notes, i18n.NewMessage("before-mail", "name", "send.initech.example").Text)
-		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: "before-mail", Values: map[string]string{"name": "send.initech.example"}})
+		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{MessageCode: "before-mail", MessageArgs: map[string]string{"name": "send.initech.example"}})
 	}
 	return map[string]state{
 		"wildcard-before-the-click":            {wildcardSetup(), ""},
@@ -197,7 +197,7 @@ func goldenPageStates() map[string]struct {
 		"cnames-alone": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
 			s.Domain.Records = s.Domain.Records[3:]
-			s.Modes = []api.DomainMode{api.ModeCNAME}
+			s.AvailableModes = []api.DomainMode{api.ModeCNAME}
 		}), ""},
 		"pasting": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = api.RecordMissing, api.DomainPending }), "?paste"},
 		"pasting-the-first": {withChange(cnameSetup(), func(s *api.Setup) {
@@ -215,7 +215,7 @@ func goldenPageStates() map[string]struct {
 		"on-its-way":               {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
 		"mail-would-stop":          {withChange(delegatedSetup(), mailConflict), ""},
 		"mail-seen-first":          {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
-		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Modes = []api.DomainMode{api.ModeDelegated} }), ""},
+		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.AvailableModes = []api.DomainMode{api.ModeDelegated} }), ""},
 		"nobody-answers": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
@@ -225,7 +225,7 @@ func goldenPageStates() map[string]struct {
 		}), ""},
 		"not-checked-yet": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Domain.DNSCheck = nil
-			s.Provider = ""
+			s.DNSProvider = ""
 			s.Preflight = nil
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Status = api.RecordUnknown
@@ -234,18 +234,18 @@ func goldenPageStates() map[string]struct {
 			}
 		}), ""},
 		"known-panel": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Provider = "Cloudflare"
+			s.DNSProvider = "Cloudflare"
 			s.NeedsTrailingDot = false
 			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://cloudflare.example/help", FieldLabels: map[string]string{"CNAME": "Target", "TXT": "Content"}}
 		}), ""},
 		"no-delegation-there": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Provider = "Hostinger"
+			s.DNSProvider = "Hostinger"
 			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, NoDelegation: true}
 			m := i18n.NewMessage("panel-no-ns", "provider", "Hostinger")
 			s.Preflight.Notes = []string{m.Text}
-			s.Preflight.NotesData = []api.AdviceData{{Code: m.Code, Values: m.Values}}
+			s.Preflight.NotesData = []api.AdviceData{{MessageCode: m.Code, MessageArgs: m.Values}}
 		}), ""},
-		"one-went-missing": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
+		"one-went-missing": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].ObservedAnswer = "" }), ""},
 		"a-site-would-stop": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
 				withMisconfiguredRecord(s, i, api.FixOther, "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
@@ -259,12 +259,12 @@ func goldenPageStates() map[string]struct {
 			s.Domain.State = api.DomainPending
 			s.CanSend = false
 			s.Domain.Records = s.Domain.Records[:5]
-			key := s.Domain.Records[0].TXTValue
+			key := s.Domain.Records[0].AlternativeTXTValue
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = api.RecordMissing, api.FixAdd
 				if i > 1 {
-					r.TXTValue, r.QuotedTXTValue = "", ""
+					r.AlternativeTXTValue, r.QuotedAlternativeTXTValue = "", ""
 				}
 			}
 			withMisconfiguredRecord(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
@@ -280,7 +280,7 @@ func goldenPageStates() map[string]struct {
 			return s
 		}(), ""},
 		"gone-and-one-click":        {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
-		"one-went-missing-by-click": {withChange(withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
+		"one-went-missing-by-click": {withChange(withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].ObservedAnswer = "" }), ""},
 		"repaired-and-on-its-way":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), "?returned"},
 		"gone":                      {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
 		"added-elsewhere": {withChange(delegatedSetup(), func(s *api.Setup) {
@@ -294,10 +294,10 @@ func goldenPageStates() map[string]struct {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = api.RecordMissing, api.FixAdd
 				if r.Purpose == api.PurposeDKIM {
-					selector, _, _ := strings.Cut(r.Host, ".")
+					selector, _, _ := strings.Cut(r.RelativeName, ".")
 					withMisconfiguredRecord(s, i, api.FixOther, "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
 					r.Zone = "_domainkey.send.initech.example"
-					r.Host = selector
+					r.RelativeName = selector
 				}
 			}
 			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
@@ -307,10 +307,10 @@ func goldenPageStates() map[string]struct {
 		"next-key": {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) {
 			s.Domain.UsesTXTKeys = true
 			s.Domain.Records[0].HasTXTKey = true
-			s.Domain.NeedsRecord = &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
+			s.Domain.RecordNeededForNextKey = &api.NeededRecord{CandidateNames: []string{s.Domain.Records[1].Name}}
 			s.Domain.Records[1].Status = api.RecordMissing
 			s.Domain.Records[1].Fix = api.FixAdd
-			s.Domain.Records[2].TXTValue = ""
+			s.Domain.Records[2].AlternativeTXTValue = ""
 		}), ""},
 		"key-to-delete": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
@@ -332,7 +332,7 @@ func goldenPageStates() map[string]struct {
 			r.HasTXTKey = true
 			r.SafeToRemove = true
 			r.Fix = api.FixType
-			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
+			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.RelativeName, "value", r.Value))
 		}), ""},
 		"done-with-a-hint": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			addNote(&s.Domain, i18n.NewMessage("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
@@ -342,25 +342,25 @@ func goldenPageStates() map[string]struct {
 		}), ""},
 		"done-and-nobody-knows-whether-mail-works": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
 		"names-below-that-nobody-can-list": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, NamesBelow: "some"}
+			s.Preflight = &api.DNSPreflight{Domain: s.Domain.Domain, Zone: s.Zone, SubdomainPresence: "some"}
 		}), ""},
 		"names-below-are-unknown": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, NamesBelow: "unknown"}
+			s.Preflight = &api.DNSPreflight{Domain: s.Domain.Domain, Zone: s.Zone, SubdomainPresence: "unknown"}
 		}), ""},
 		"done-and-caches-deny-it": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			visible := webuitest.Now().Add(50 * time.Minute)
-			s.CanSend, s.Domain.VisibleAt = false, &visible
+			s.CanSend, s.Domain.RecordsVisibleAt = false, &visible
 		}), ""},
 		"done":                  {withFoundRecords(delegatedSetup(), 0, 1), ""},
 		"done-cnames":           {withFoundRecords(cnameSetup(), 0, 1, 2, 3, 4), ""},
-		"done-and-reports-come": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCPolicy = "_dmarc.reports.p-dns.test" }), ""},
+		"done-and-reports-come": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCCNAMETarget = "_dmarc.reports.p-dns.test" }), ""},
 		"international": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Zone = "xn--bcher-kva.example"
-			s.SendsAs = "xn--bcher-kva.example"
+			s.FromDomain = "xn--bcher-kva.example"
 			s.Domain.Domain = "xn--caf-dma.xn--bcher-kva.example"
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Name = s.Domain.Domain
-				s.Domain.Records[i].Host = "xn--caf-dma"
+				s.Domain.Records[i].RelativeName = "xn--caf-dma"
 			}
 		}), ""},
 	}
@@ -371,7 +371,7 @@ func withAllNamesWrong(s *api.Setup, code string) *api.Setup {
 	s.Domain.State, s.CanSend = api.DomainPending, false
 	for i := range s.Domain.Records {
 		r := &s.Domain.Records[i]
-		withMisconfiguredRecord(s, i, api.FixName, "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
+		withMisconfiguredRecord(s, i, api.FixName, "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.RelativeName))
 		r.Status = api.RecordMissing
 	}
 	return s
@@ -477,7 +477,7 @@ func TestErrorPages(t *testing.T) {
 	}{
 		"expired":          {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, http.StatusGone, "This link has expired"},
 		"forged, revoked":  {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
-		"suspended":        {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeSuspended}, http.StatusForbidden, "There is nothing to set up now"},
+		"suspended":        {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeTenantSuspended}, http.StatusForbidden, "There is nothing to set up now"},
 		"domain gone":      {&api.Problem{Status: 404, Title: "Not Found", Code: api.CodeNotFound}, http.StatusNotFound, "This link does not work"},
 		"no leader":        {&api.Problem{Status: 503, Title: "Service Unavailable", Code: api.CodeNoLeader}, http.StatusServiceUnavailable, "We cannot show this page now"},
 		"too many guesses": {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusTooManyRequests, "We cannot show this page now"},
@@ -494,7 +494,7 @@ func TestErrorPages(t *testing.T) {
 }
 
 func TestExpiredLinkPageCanRequestNewLink(t *testing.T) {
-	expired := &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired, CanRequestLink: true}
+	expired := &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired, CanRequestSetupLink: true}
 	for name, c := range map[string]struct {
 		response any
 		status   int
@@ -502,7 +502,7 @@ func TestExpiredLinkPageCanRequestNewLink(t *testing.T) {
 	}{
 		"accepted":  {struct{}{}, http.StatusSeeOther, ""},
 		"forged":    {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
-		"suspended": {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeSuspended}, http.StatusForbidden, "There is nothing to set up now"},
+		"suspended": {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeTenantSuspended}, http.StatusForbidden, "There is nothing to set up now"},
 		"busy":      {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusServiceUnavailable, "This link has expired"},
 		"old nodes": {&api.Problem{Status: 501, Title: "Not Implemented", Code: api.CodeNotImplemented}, http.StatusServiceUnavailable, "This link has expired"},
 	} {
@@ -627,14 +627,14 @@ func TestGETRequestsChangeNothing(t *testing.T) {
 func TestHostileInputIsEscaped(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
 	s := withMisconfiguredRecord(delegatedSetup(), 0, api.FixValue, "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
-	s.Account = evil
-	s.Provider = evil
+	s.TenantName = evil
+	s.DNSProvider = evil
 	s.Zone = evil
-	s.SendsAs = evil
+	s.FromDomain = evil
 	s.Domain.Domain = evil
 	s.Domain.Records[1].Name = evil
 	s.Domain.Records[1].Value = evil
-	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", Help: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
+	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", HelpContact: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
 	s.OneClickURL = "javascript:alert(1)"
 	s.FrameAncestors = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
 	for _, state := range []string{"", "?paste", "?returned"} {
@@ -665,9 +665,9 @@ func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 		{"help@acme.example", "https://app.acme.example", false},
 	} {
 		s := delegatedSetup()
-		s.Appearance.Help = c.help
+		s.Appearance.HelpContact = c.help
 		s.FrameAncestors = strings.Fields(c.frames)
-		s.Modes = []api.DomainMode{api.ModeDelegated}
+		s.AvailableModes = []api.DomainMode{api.ModeDelegated}
 		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
 		links := webuitest.FindAll(root, func(n *html.Node) bool {

@@ -61,8 +61,8 @@ func (v *setupView) LeadText() string {
 func (v *setupView) AboutText() string {
 	platform := v.Appearance.Name
 	sender := v.lang.Text("who", "platform", platform, "domain", v.SendsAs)
-	if v.Account != "" && !v.Appearance.TenantSpecific {
-		sender = v.lang.Text("who-account", "platform", platform, "account", v.Account, "domain", v.SendsAs)
+	if v.TenantName != "" && !v.Appearance.TenantSpecific {
+		sender = v.lang.Text("who-account", "platform", platform, "account", v.TenantName, "domain", v.SendsAs)
 	}
 	return sender + " " + v.taglineText()
 }

@@ -59,9 +59,9 @@ type modeChoice struct {
 func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language) *setupView {
 	v := &setupView{
 		Setup: s, Params: params, LinkSecret: linkSecret, lang: l, Mode: string(s.Domain.Mode),
-		Name: unicodeName(s.Domain.Domain), SendsAs: unicodeName(s.SendsAs), Zone: unicodeName(s.Zone),
+		Name: unicodeName(s.Domain.Domain), SendsAs: unicodeName(s.FromDomain), Zone: unicodeName(s.Zone),
 	}
-	v.ProviderName = s.Provider
+	v.ProviderName = s.DNSProvider
 	if v.ProviderName == "" {
 		v.ProviderName = l.Text("provider")
 	}
@@ -81,7 +81,7 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 func hasOnlyBrokenTXTKey(records []api.Record) bool {
 	broken, found := false, false
 	for _, r := range records {
-		broken = broken || r.AdviceData != nil && slices.Contains([]string{"key-changed", "key-cut", "key-twice"}, r.AdviceData.Code)
+		broken = broken || r.AdviceData != nil && slices.Contains([]string{"key-changed", "key-cut", "key-twice"}, r.AdviceData.MessageCode)
 		found = found || r.Purpose == api.PurposeDKIM && r.Status == api.RecordFound
 	}
 	return broken && !found
@@ -154,7 +154,9 @@ func (v *setupView) OneClickHost() string {
 }
 
 // NeedsNextKey reports whether a customer who uses TXT keys has to add the next key.
-func (v *setupView) NeedsNextKey() bool { return v.Mode == modeTXTKeys && v.Domain.NeedsRecord != nil }
+func (v *setupView) NeedsNextKey() bool {
+	return v.Mode == modeTXTKeys && v.Domain.RecordNeededForNextKey != nil
+}
 
 // HasConflict reports whether existing records occupy a required name. Another setup mode may avoid
 // the conflict.
@@ -199,7 +201,7 @@ func (v *setupView) FoundRecords() (list []recordRow) {
 
 // RecordsDisappeared reports whether records that were found earlier are now missing.
 func (v *setupView) RecordsDisappeared() bool {
-	return v.NumRemaining() > 0 && !v.Domain.Unresolvable && (v.Domain.State == api.DomainDegraded || v.Domain.State == api.DomainLost)
+	return v.NumRemaining() > 0 && !v.Domain.Unresolvable && (v.Domain.State == api.DomainDegraded || v.Domain.State == api.DomainRecordsLost)
 }
 
 // IsPartlySetUp reports whether the domain is verified but some records are missing. With TXT keys,
@@ -260,7 +262,7 @@ func (v *setupView) addModeChoices() {
 		if choice.Mode == modeTXTKeys {
 			mode = api.ModeCNAME
 		}
-		if choice.Current || slices.Contains(v.Setup.Modes, mode) && (choice.Mode != modeTXTKeys || v.canUseTXTKeys()) {
+		if choice.Current || slices.Contains(v.Setup.AvailableModes, mode) && (choice.Mode != modeTXTKeys || v.canUseTXTKeys()) {
 			v.ModeChoices = append(v.ModeChoices, choice)
 		}
 	}
@@ -273,7 +275,7 @@ func (v *setupView) addModeChoices() {
 // vendors cannot sign with such a key.
 func (v *setupView) canUseTXTKeys() bool {
 	isKey := func(r api.Record) bool { return r.Purpose == api.PurposeDKIM }
-	hasTXTValue := func(r api.Record) bool { return r.TXTValue != "" }
+	hasTXTValue := func(r api.Record) bool { return r.AlternativeTXTValue != "" }
 	return slices.ContainsFunc(v.Domain.Records, hasTXTValue) || !slices.ContainsFunc(v.Domain.Records, isKey)
 }
 
@@ -321,7 +323,7 @@ func (v *setupView) CanChoose(mode string) bool {
 // MailtoURL returns a mailto URL that drafts an email with the setup link for a colleague.
 func (v *setupView) MailtoURL() string {
 	return "mailto:?subject=" + mailtoEscape(v.lang.Text("mail-subject", "zone", v.Zone)) + "&body=" + mailtoEscape(v.lang.Text("mail-body",
-		"platform", v.Appearance.Name, "domain", v.SendsAs, "link", v.ShareURL, "date", v.ExpiresAt.UTC().Format(v.lang.Text("date"))))
+		"platform", v.Appearance.Name, "domain", v.SendsAs, "link", v.ShareURL, "date", v.LinkExpiresAt.UTC().Format(v.lang.Text("date"))))
 }
 
 // mailtoEscape escapes text for a mailto URL, in which a space must not be a plus sign (RFC 6068,
@@ -389,8 +391,8 @@ const (
 )
 
 func (v *setupView) filterNotes(keep func(code string) bool) (list []string) {
-	for i, text := range translateAdvice(v.lang, v.Domain.Notes, v.Domain.NotesData) {
-		if keep(v.Domain.NotesData[i].Code) {
+	for i, text := range translateAdvice(v.lang, v.Domain.DNSWarnings, v.Domain.DNSWarningsData) {
+		if keep(v.Domain.DNSWarningsData[i].MessageCode) {
 			list = append(list, text)
 		}
 	}

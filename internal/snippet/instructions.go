@@ -18,7 +18,7 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 		l = i18n.English()
 	}
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
-	write("let", "platform", s.platformName(), "domain", s.SendsAs)
+	write("let", "platform", s.platformName(), "domain", s.FromDomain)
 	if s.IsUnproven() {
 		write(s.UnprovenMessageCode(), s.unprovenNoteArgs()...)
 	}
@@ -54,9 +54,9 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 	}
 	if o.SetupURL != "" {
 		b.WriteString(choose(done, "", "\n"))
-		write("text-right", "link", singleLine(o.SetupURL), "date", s.ExpiresAt.UTC().Format(l.Text("date")))
+		write("text-right", "link", singleLine(o.SetupURL), "date", s.LinkExpiresAt.UTC().Format(l.Text("date")))
 	}
-	if help := singleLine(s.Appearance.Help); help != "" {
+	if help := singleLine(s.Appearance.HelpContact); help != "" {
 		fmt.Fprintf(&b, "%s%s %s\n", choose(o.SetupURL == "" && !done, "\n", ""), l.Text("questions"), help)
 	}
 	return b.String()
@@ -84,12 +84,12 @@ func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing 
 	}) {
 		write("text-name", "zone", s.Zone)
 	}
-	if s.Provider == "Cloudflare" && slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" }) {
+	if s.DNSProvider == "Cloudflare" && slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" }) {
 		write("text-proxy")
 	}
 	write("text-ttl")
 	if s.ProviderHints != nil && s.ProviderHints.HelpURL != "" {
-		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", s.Provider), singleLine(s.ProviderHints.HelpURL))
+		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", s.DNSProvider), singleLine(s.ProviderHints.HelpURL))
 	}
 }
 

@@ -31,7 +31,7 @@ type renderer struct{ api.Setup }
 // value cannot be written safely.
 func Render(data api.Setup, format string, o Options) (string, error) {
 	s := renderer{data}
-	s.Zone, s.SendsAs = cmp.Or(s.Zone, s.Domain.RegisteredDomain), cmp.Or(s.SendsAs, s.Domain.Domain)
+	s.Zone, s.FromDomain = cmp.Or(s.Zone, s.Domain.RegisteredDomain), cmp.Or(s.FromDomain, s.Domain.Domain)
 	records, err := s.buildRecords(o.UseTXTKeys)
 	if err != nil {
 		return "", fmt.Errorf("render records of %q: %w", s.Domain.Domain, err)
@@ -81,7 +81,7 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 		case "TXT":
 			rec.txtValue = r.UnquotedValue()
 			if r.Purpose == api.PurposeDKIM {
-				rec.txtValue = r.TXTValue
+				rec.txtValue = r.AlternativeTXTValue
 			}
 		case "MX":
 			rec.priority, rec.target, _ = strings.Cut(r.Value, " ")
@@ -95,13 +95,13 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 		if strings.ContainsFunc(rec.txtValue, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
 			return nil, fmt.Errorf("TXT value %q has characters that DNS control panels may alter", rec.txtValue)
 		}
-		rec.relativeHost, rec.isDKIMWildcard = r.Host, r.IsWildcard()
+		rec.relativeHost, rec.isDKIMWildcard = r.RelativeName, r.IsWildcard()
 		if !rec.found {
 			rec.otherZoneAdvice = otherZoneAdvice(&r)
 			if rec.otherZoneAdvice != nil {
 				rec.otherZoneAdvice.Values["type"], rec.otherZoneAdvice.Values["value"] = rec.rrType, rec.value()
 			} else if slices.Contains([]api.RecordFix{api.FixName, api.FixValue, api.FixType, api.FixOther}, r.Fix) && r.AdviceData != nil {
-				rec.correctionAdvice = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
+				rec.correctionAdvice = &i18n.Message{Code: r.AdviceData.MessageCode, Values: r.AdviceData.MessageArgs, Text: r.Advice}
 			}
 			if rec.isDKIMWildcard && rec.otherZoneAdvice == nil {
 				rec.withheldReason = s.wildcardConflict(&r, rec.target)
@@ -118,17 +118,17 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 func (s renderer) wildcardConflict(r *api.Record, target string) *i18n.Message {
 	code := "wildcard-unchecked"
 	switch {
-	case r.Fix == api.FixAdd, r.Fix == api.FixName && r.Answer == "":
+	case r.Fix == api.FixAdd, r.Fix == api.FixName && r.ObservedAnswer == "":
 		return nil
 	case r.Fix != "" && r.AdviceData != nil:
-		return &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
+		return &i18n.Message{Code: r.AdviceData.MessageCode, Values: r.AdviceData.MessageArgs, Text: r.Advice}
 	case s.Preflight == nil:
-	case len(s.Preflight.Wildcard) == 0, slices.Equal(s.Preflight.Wildcard, []string{"CNAME " + target + "."}):
+	case len(s.Preflight.DKIMWildcardRecords) == 0, slices.Equal(s.Preflight.DKIMWildcardRecords, []string{"CNAME " + target + "."}):
 		return nil
 	default:
 		code = "wildcard-in-use"
 	}
-	m := i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", target)
+	m := i18n.NewMessage(code, "type", r.Type, "name", r.RelativeName, "value", target)
 	return &m
 }
 
@@ -158,7 +158,7 @@ func quotedTXTStrings(text string) []string {
 // unprovenNoteArgs returns the arguments of the message that names the account requesting an
 // unverified domain.
 func (s renderer) unprovenNoteArgs() []string {
-	return []string{"platform", s.platformName(), "account", singleLine(s.Account), "domain", s.SendsAs}
+	return []string{"platform", s.platformName(), "account", singleLine(s.TenantName), "domain", s.FromDomain}
 }
 
 func (s renderer) platformName() string {

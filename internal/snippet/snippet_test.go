@@ -24,20 +24,20 @@ var longKey = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
 // delegatedSetup returns the setup page data of a delegated domain.
 func delegatedSetup() api.Setup {
 	ns := func(server string) api.Record {
-		return api.Record{Name: "send.initech.example", Host: "send", Type: "NS", Value: "5yga6p4qinol7qu4nyp72ou2bu." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation, Status: api.RecordMissing}
+		return api.Record{Name: "send.initech.example", RelativeName: "send", Type: "NS", Value: "5yga6p4qinol7qu4nyp72ou2bu." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation, Status: api.RecordMissing}
 	}
 	return api.Setup{
-		Appearance: api.Appearance{Name: "Acme", Help: "help@acme.example"}, Zone: "initech.example", Provider: "GoDaddy",
+		Appearance: api.Appearance{Name: "Acme", HelpContact: "help@acme.example"}, Zone: "initech.example", DNSProvider: "GoDaddy",
 		Domain:    api.Domain{Domain: "send.initech.example", RegisteredDomain: "initech.example", Records: []api.Record{ns("ns1"), ns("ns2")}},
-		Preflight: &api.Preflight{}, ExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
+		Preflight: &api.DNSPreflight{}, LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
 	}
 }
 
 func cnameSetup() api.Setup {
-	s := api.Setup{Domain: api.Domain{Domain: "globex.example", RegisteredDomain: "globex.example"}, Provider: "Cloudflare"}
+	s := api.Setup{Domain: api.Domain{Domain: "globex.example", RegisteredDomain: "globex.example"}, DNSProvider: "Cloudflare"}
 	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus, text string) {
 		s.Domain.Records = append(s.Domain.Records, api.Record{
-			Name: host + ".globex.example", Host: host, Type: rrType, Value: value, TTL: 3600, Purpose: purpose, Status: status, TXTValue: text,
+			Name: host + ".globex.example", RelativeName: host, Type: rrType, Value: value, TTL: 3600, Purpose: purpose, Status: status, AlternativeTXTValue: text,
 		})
 	}
 	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordFound, longKey)
@@ -85,7 +85,7 @@ func TestSnippetsMatchGoldenFiles(t *testing.T) {
 
 func TestInstructionsReflectCurrentState(t *testing.T) {
 	s := delegatedSetup()
-	s.Preflight = &api.Preflight{ConflictingRecords: []api.ExistingRecord{{Name: "send.initech.example"}}, Notes: []string{"People receive mail at send.initech.example, and our records would stop that. Choose another name."}}
+	s.Preflight = &api.DNSPreflight{ConflictingRecords: []api.ExistingRecord{{Name: "send.initech.example"}}, Notes: []string{"People receive mail at send.initech.example, and our records would stop that. Choose another name."}}
 	out := renderText(t, s)
 	if !strings.Contains(out, "Before you begin:\n- People receive mail at") || strings.Contains(out, "stay as they are") {
 		t.Errorf("instructions lack the warning about existing mail records:\n%s", out)
@@ -103,7 +103,7 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 	s = delegatedSetup()
 	advice := i18n.NewMessage("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
 	s.Domain.Records[0].Fix = api.FixValue
-	s.Domain.Records[0].AdviceData = &api.AdviceData{Code: advice.Code, Values: advice.Values}
+	s.Domain.Records[0].AdviceData = &api.AdviceData{MessageCode: advice.Code, MessageArgs: advice.Values}
 	if got := renderText(t, s); strings.Count(got, advice.Text) != 1 {
 		t.Errorf("instructions do not contain the advice for the incorrect record exactly once:\n%s", got)
 	}
@@ -112,7 +112,7 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 	if got := renderText(t, s); !strings.Contains(got, "ns1.p-dns.test.\n") {
 		t.Errorf("instructions lack the trailing dot that the provider needs:\n%s", got)
 	}
-	s.Provider = "OVHcloud"
+	s.DNSProvider = "OVHcloud"
 	s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://ovh.example/dns"}
 	if got := renderText(t, s); !strings.Contains(got, "How to add records at OVHcloud: https://ovh.example/dns\n") {
 		t.Errorf("instructions lack the provider's help link:\n%s", got)
@@ -170,9 +170,9 @@ func TestTerraformContainsRequiredRecords(t *testing.T) {
 			var want []string
 			for _, r := range s.Domain.Records {
 				switch copied := r.Purpose == api.PurposeMX || r.Purpose == api.PurposeSPF; {
-				case copied && !paste, paste && r.Type == "CNAME" && r.TXTValue == "":
+				case copied && !paste, paste && r.Type == "CNAME" && r.AlternativeTXTValue == "":
 				case r.Type == "CNAME" && paste:
-					want = append(want, r.Name+" TXT "+r.TXTValue)
+					want = append(want, r.Name+" TXT "+r.AlternativeTXTValue)
 				default:
 					want = append(want, r.Name+" "+r.Type+" "+strings.Trim(strings.TrimSuffix(r.Value, "."), `"`))
 				}
@@ -214,8 +214,8 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	benign := delegatedSetup()
 	s := delegatedSetup()
 	s.Appearance.Name = attack
-	s.Appearance.Help = attack
-	s.Provider = attack
+	s.Appearance.HelpContact = attack
+	s.DNSProvider = attack
 	for _, format := range api.SnippetFormats {
 		want, err := snippet.Render(benign, format, snippet.Options{SetupURL: "https://x"})
 		if err != nil {
@@ -234,7 +234,7 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 		name.Domain.Records[1].Name = bad
 		value.Domain.Records[1].Value = bad
 		pasted := cnameSetup()
-		pasted.Domain.Records[0].TXTValue = "v=DKIM1" + bad + "\"\n"
+		pasted.Domain.Records[0].AlternativeTXTValue = "v=DKIM1" + bad + "\"\n"
 		for _, format := range api.SnippetFormats {
 			for i, s := range []api.Setup{name, value, pasted} {
 				if got, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: i == 2}); err == nil {
@@ -259,9 +259,9 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 		"no preflight result": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
 		"existing subdomain": {func(s *api.Setup) {
 			m := i18n.NewMessage("before-others", "name", "shop.send.initech.example")
-			s.Preflight = &api.Preflight{
-				NamesBelow: "some", ConflictingRecords: []api.ExistingRecord{{Name: "shop.send.initech.example", Records: []string{"A 192.0.2.1"}}},
-				Notes: []string{m.Text}, NotesData: []api.AdviceData{{Code: m.Code, Values: m.Values}},
+			s.Preflight = &api.DNSPreflight{
+				SubdomainPresence: "some", ConflictingRecords: []api.ExistingRecord{{Name: "shop.send.initech.example", Records: []string{"A 192.0.2.1"}}},
+				Notes: []string{m.Text}, NotesData: []api.AdviceData{{MessageCode: m.Code, MessageArgs: m.Values}},
 			}
 		}, "There are other records at shop.send.initech.example, and our records would disable them."},
 		"already verified": {func(s *api.Setup) { s.Preflight, s.Domain.State = nil, api.DomainVerified }, ""},
@@ -290,12 +290,12 @@ func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 	r := &s.Domain.Records[1]
 	m := i18n.NewMessage("record-add-there", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
 	r.Zone = m.Values["zone"]
-	r.Host = m.Values["name"]
+	r.RelativeName = m.Values["name"]
 	r.Advice = m.Text
-	r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
+	r.AdviceData = &api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values}
 	policy := i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
-	s.Domain.Notes = []string{policy.Text}
-	s.Domain.NotesData = []api.AdviceData{{Code: policy.Code, Values: policy.Values}}
+	s.Domain.DNSWarnings = []string{policy.Text}
+	s.Domain.DNSWarningsData = []api.AdviceData{{MessageCode: policy.Code, MessageArgs: policy.Values}}
 	for _, format := range api.SnippetFormats {
 		got, err := snippet.Render(s, format, snippet.Options{})
 		if err != nil {

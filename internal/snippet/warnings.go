@@ -16,7 +16,7 @@ func (s renderer) warnings() (list []i18n.Message) {
 		for i, text := range notes {
 			m := i18n.Message{Text: text}
 			if i < len(data) {
-				m.Code, m.Values = data[i].Code, data[i].Values
+				m.Code, m.Values = data[i].MessageCode, data[i].MessageArgs
 			}
 			if include(m.Code) {
 				list = append(list, m)
@@ -29,17 +29,17 @@ func (s renderer) warnings() (list []i18n.Message) {
 	case p == nil && s.Domain.Mode == api.ModeDelegated && s.Domain.State == api.DomainPending:
 		list = append(list, i18n.NewMessage("before-unseen", "name", s.Domain.Domain))
 	}
-	add(s.Domain.Notes, s.Domain.NotesData, func(code string) bool { return code == "dns-elsewhere" })
+	add(s.Domain.DNSWarnings, s.Domain.DNSWarningsData, func(code string) bool { return code == "dns-elsewhere" })
 	return list
 }
 
 // otherZoneAdvice returns the advice for a record that must be added in a different zone, or nil if
 // it belongs in the customer's zone.
 func otherZoneAdvice(r *api.Record) *i18n.Message {
-	if r.AdviceData == nil || r.AdviceData.Code != "record-add-there" || r.AdviceData.Values["name"] == "" {
+	if r.AdviceData == nil || r.AdviceData.MessageCode != "record-add-there" || r.AdviceData.MessageArgs["name"] == "" {
 		return nil
 	}
-	return &i18n.Message{Code: r.AdviceData.Code, Values: maps.Clone(r.AdviceData.Values), Text: r.Advice}
+	return &i18n.Message{Code: r.AdviceData.MessageCode, Values: maps.Clone(r.AdviceData.MessageArgs), Text: r.Advice}
 }
 
 // headerComments returns the notes at the top of a machine-readable snippet, as comment lines that
@@ -47,7 +47,7 @@ func otherZoneAdvice(r *api.Record) *i18n.Message {
 func (s renderer) headerComments(prefix string, lines []record) string {
 	var b strings.Builder
 	comment := func(text string) { b.WriteString(prefix + " " + singleLine(text) + "\n") }
-	comment("These DNS records let " + s.platformName() + " send mail as " + s.SendsAs + ".")
+	comment("These DNS records let " + s.platformName() + " send mail as " + s.FromDomain + ".")
 	comment("Add them to the DNS zone " + s.Zone + ", and leave them there.")
 	l := i18n.English()
 	if s.IsUnproven() {

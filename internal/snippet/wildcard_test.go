@@ -17,7 +17,7 @@ const wildcardTarget = "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test."
 func withDKIMWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
 	s := cnameSetup()
 	r := api.Record{
-		Name: "*._domainkey.globex.example", Host: "*._domainkey", Type: "CNAME",
+		Name: "*._domainkey.globex.example", RelativeName: "*._domainkey", Type: "CNAME",
 		Value: wildcardTarget, TTL: 3600, Purpose: api.PurposeWildcard, Status: api.RecordUnknown,
 	}
 	edit(&s, &r)
@@ -31,16 +31,16 @@ func markNameTaken(s *api.Setup, r *api.Record) { markWrong(api.FixOther, "wildc
 
 func markWrong(fix api.RecordFix, code string) func(*api.Setup, *api.Record) {
 	return func(_ *api.Setup, r *api.Record) {
-		m := i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, "."))
+		m := i18n.NewMessage(code, "type", r.Type, "name", r.RelativeName, "value", strings.TrimSuffix(r.Value, "."))
 		r.Status = api.RecordWrong
 		r.Fix = fix
 		r.Advice = m.Text
-		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
+		r.AdviceData = &api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values}
 	}
 }
 
 func withPreflightRecords(records ...string) func(*api.Setup, *api.Record) {
-	return func(s *api.Setup, _ *api.Record) { s.Preflight = &api.Preflight{Wildcard: records} }
+	return func(s *api.Setup, _ *api.Record) { s.Preflight = &api.DNSPreflight{DKIMWildcardRecords: records} }
 }
 
 // snippetCreatesWildcard reports whether a reader of the snippet would create the wildcard record.

@@ -18,11 +18,11 @@ const tokenTTL = 12 * time.Hour
 // needs no authentication. It also revokes the user's expired tokens from earlier logins.
 func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
 	return func(ctx context.Context, user, scope string) (string, error) {
-		c, err := api.NewClient(api.Config{Nodes: []string{"http://localhost"}, Transport: root, UserAgent: "authd-pages"})
+		c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://localhost"}, Transport: root, UserAgent: "authd-pages"})
 		if err != nil {
 			return "", err
 		}
-		note, issuedAt := user+api.LoginNoteSuffix, now()
+		note, issuedAt := user+api.SSOTokenNoteSuffix, now()
 		for t, err := range c.Tokens(ctx) {
 			if err != nil {
 				return "", err
@@ -35,7 +35,7 @@ func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
 			}
 		}
 		expiresAt := issuedAt.Add(tokenTTL).UTC().Truncate(time.Second)
-		created, err := c.AddToken(ctx, api.NewToken{Scope: scope, Note: note, ExpiresAt: &expiresAt})
-		return string(created.Token), err
+		created, err := c.AddToken(ctx, api.AddTokenRequest{Scope: scope, Note: note, ExpiresAt: &expiresAt})
+		return string(created.Secret), err
 	}
 }

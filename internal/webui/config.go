@@ -40,8 +40,8 @@ func (c Config) Language(r *http.Request) *i18n.Language {
 // Client returns a client that calls the API with token on behalf of the sender of r. If confirm is
 // not nil, it must confirm changes that affect many domains.
 func (c Config) Client(r *http.Request, token string, confirm *api.ConfirmOptions) *api.Client {
-	client, err := api.NewClient(api.Config{
-		Nodes:          []string{"http://localhost"},
+	client, err := api.NewClient(api.ClientConfig{
+		NodeAddresses:  []string{"http://localhost"},
 		Transport:      c.APITransport(r.RemoteAddr),
 		Token:          token,
 		UserAgent:      "authd-pages",

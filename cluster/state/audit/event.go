@@ -20,18 +20,18 @@ import (
 // Fields must never be added, because older programs verify the hash. New information belongs in
 // Data.
 type Event struct {
-	Seq      uint64          `json:"seq"`
-	Index    uint64          `json:"index"`
-	Time     time.Time       `json:"time"`
-	Type     string          `json:"type"`
-	Domain   string          `json:"domain,omitempty"`
-	DomainID string          `json:"domain_id,omitempty"`
-	Tenant   string          `json:"tenant,omitempty"`
-	Actor    string          `json:"actor"`
-	Source   string          `json:"source,omitempty"`
-	Reason   string          `json:"reason,omitempty"`
-	Data     json.RawMessage `json:"data"`
-	Hash     string          `json:"hash"`
+	Seq           uint64          `json:"seq"`
+	RaftIndex     uint64          `json:"index"`
+	Time          time.Time       `json:"time"`
+	Type          string          `json:"type"`
+	Domain        string          `json:"domain,omitempty"`
+	DomainID      string          `json:"domain_id,omitempty"`
+	Tenant        string          `json:"tenant,omitempty"`
+	Actor         string          `json:"actor"`
+	ClientAddress string          `json:"source,omitempty"`
+	Reason        string          `json:"reason,omitempty"`
+	Data          json.RawMessage `json:"data"`
+	Hash          string          `json:"hash"`
 }
 
 // A Hash is a link in the hash chain. It covers one event and all events before it.
@@ -63,9 +63,9 @@ func (e *Event) ChainHash(prev Hash) Hash {
 func (e *Event) appendCanonical(b []byte) []byte {
 	var buf [20]byte
 	b = appendNetstring(b, strconv.AppendUint(buf[:0], e.Seq, 10))
-	b = appendNetstring(b, strconv.AppendUint(buf[:0], e.Index, 10))
+	b = appendNetstring(b, strconv.AppendUint(buf[:0], e.RaftIndex, 10))
 	b = appendNetstring(b, strconv.AppendInt(buf[:0], e.Time.Unix(), 10))
-	for _, field := range [...]string{e.Type, e.Domain, e.DomainID, e.Tenant, e.Actor, e.Source, e.Reason} {
+	for _, field := range [...]string{e.Type, e.Domain, e.DomainID, e.Tenant, e.Actor, e.ClientAddress, e.Reason} {
 		b = appendNetstring(b, field)
 	}
 	return appendNetstring(b, e.Data)
@@ -98,7 +98,7 @@ func parseEvent(canonical string) (*Event, error) {
 	var seq, index, at, data string
 	rest := canonical
 	for _, dst := range [...]*string{
-		&seq, &index, &at, &e.Type, &e.Domain, &e.DomainID, &e.Tenant, &e.Actor, &e.Source, &e.Reason, &data,
+		&seq, &index, &at, &e.Type, &e.Domain, &e.DomainID, &e.Tenant, &e.Actor, &e.ClientAddress, &e.Reason, &data,
 	} {
 		digits, tail, ok := strings.Cut(rest, ":")
 		size, err := strconv.Atoi(digits)
@@ -110,7 +110,7 @@ func parseEvent(canonical string) (*Event, error) {
 	var err error
 	var seconds int64
 	if e.Seq, err = strconv.ParseUint(seq, 10, 64); err == nil {
-		if e.Index, err = strconv.ParseUint(index, 10, 64); err == nil {
+		if e.RaftIndex, err = strconv.ParseUint(index, 10, 64); err == nil {
 			seconds, err = strconv.ParseInt(at, 10, 64)
 		}
 	}

@@ -19,8 +19,8 @@ func newTestLog(t testing.TB, events int) *Log {
 	l := new(Log)
 	for n := range events {
 		l.Add(&Event{
-			Index: uint64(10 + n), Time: time.Unix(1_790_000_000+int64(n), 0).UTC(), Type: "domain.added", Domain: "send.customer.test", DomainID: fmt.Sprint("id", n%3),
-			Tenant: [...]string{"acme", "zeta"}[n%2], Actor: "a1", Source: "192.0.2.1", Reason: "why", Data: json.RawMessage(`{"state":"pending"}`),
+			RaftIndex: uint64(10 + n), Time: time.Unix(1_790_000_000+int64(n), 0).UTC(), Type: "domain.added", Domain: "send.customer.test", DomainID: fmt.Sprint("id", n%3),
+			Tenant: [...]string{"acme", "zeta"}[n%2], Actor: "a1", ClientAddress: "192.0.2.1", Reason: "why", Data: json.RawMessage(`{"state":"pending"}`),
 		})
 	}
 	return l

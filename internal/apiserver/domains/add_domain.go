@@ -27,7 +27,7 @@ type addDomainResponse struct {
 	Status int
 	request.LocationHeader
 	ETag string `header:"ETag"`
-	Body api.AddedDomain
+	Body api.AddDomainResponse
 }
 
 // These are the indexes of the commands in the batch that adds a domain. They must not change,
@@ -58,7 +58,7 @@ func (h *API) addDomain(ctx context.Context, in *struct {
 		return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, in.Body.TenantName, d, err)
 	}
 	id, err := h.createDomain(ctx, in.WaitParam, in.ReasonParam.Reason, domain, in.Body.TenantName)
-	if p := request.AsError(err); p != nil && p.Code == api.CodeConflict {
+	if p := request.AsClientError(err); p != nil && p.Code == api.CodeConflict {
 		// An identical concurrent request may have added the domain first.
 		if d, _ := domain.findIdenticalExisting(h.Replica.State(), in.Body); d != nil {
 			return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, in.Body.TenantName, d, nil)
@@ -93,7 +93,7 @@ func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
 	case req.Caller.Tenant != "" && in.TenantName != "" && in.TenantName != t.Name:
 		return request.Forbidden("tenant_name", "customers read this name, so the platform gives it: leave tenant_name out")
 	case t.Suspended:
-		return request.Errorf(http.StatusConflict, api.CodeSuspended, "tenant", "tenant %s is suspended, so it gets no new domains and links: end the suspension first", t.ID)
+		return request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "tenant", "tenant %s is suspended, so it gets no new domains and links: end the suspension first", t.ID)
 	}
 	return nil
 }
@@ -165,7 +165,7 @@ func (c *newDomainRequest) findIdenticalExisting(st state.State, in api.NewDomai
 	for _, field := range slices.Sorted(maps.Keys(fields)) {
 		p := request.Errorf(http.StatusConflict, api.CodeConflict, field,
 			"%s has been added already, with %s %q: to change that, send PATCH /v1/domains/%s", d.Name.Host(), field, fields[field], d.ID)
-		p.Conflicts = []string{d.ID.String()}
+		p.ConflictingDomainIDs = []string{d.ID.String()}
 		return nil, p
 	}
 	return d, nil
@@ -200,9 +200,9 @@ func (c *newDomainRequest) differingFields(d *state.Domain, in api.NewDomain) ma
 	}
 	compare("mode", in.Mode != "", c.Mode == d.Mode, string(ModeName(d.Mode)))
 	compare("pool", in.Pool != "", in.Pool == d.Pool, d.Pool)
-	compare("dmarc", in.DMARC != "", in.DMARC == d.DMARC, d.DMARC)
+	compare("dmarc", in.DMARCPolicy != "", in.DMARCPolicy == d.DMARC, d.DMARC)
 	compare("labels", in.Labels != nil, maps.Equal(in.Labels, d.Labels), formatLabels(d.Labels))
-	compare("signs_up_to", in.SigningScope != "", c.SigningScope == d.SigningScope(), d.SigningScope().Host())
+	compare("signs_up_to", in.HighestFromDomain != "", c.SigningScope == d.SigningScope(), d.SigningScope().Host())
 	names := d.CustomerNames
 	compare("names", c.CustomerNames.Bounce != "" || c.CustomerNames.Tracking != "" || len(c.CustomerNames.DKIMSelectors) > 0,
 		slices.Contains([]string{"", names.Bounce}, c.CustomerNames.Bounce) && slices.Contains([]string{"", names.Tracking}, c.CustomerNames.Tracking) &&
@@ -262,13 +262,13 @@ func (h *API) respondWithSetupLink(ctx context.Context, status int, id state.ID,
 	if !ok {
 		return nil, ConcurrentDeletionError(id)
 	}
-	out := &addDomainResponse{Status: status, LocationHeader: request.LocationHeader{Location: "/v1/domains/" + resp.Body.ID}, ETag: resp.ETag, Body: api.AddedDomain{Domain: resp.Body}}
+	out := &addDomainResponse{Status: status, LocationHeader: request.LocationHeader{Location: "/v1/domains/" + resp.Body.ID}, ETag: resp.ETag, Body: api.AddDomainResponse{Domain: resp.Body}}
 	h.dnsChecker.discoverCustomerZone(ctx, st, d, &out.Body.Domain)
 	h.dnsChecker.FillLastCheck(ctx, d, &out.Body.Domain)
 	link, err := h.newSetupLink(ctx, st, d, st.Time()+state.DefaultSetupLinkTTL, "")
 	out.Body.SetupURL = link.URL
 	if link.URL == "" {
-		out.Body.Warning = "there is no link for the customer, because the address of the set-up pages is not set: authd settings --address https://setup.example.com"
+		out.Body.SetupURLWarning = "there is no link for the customer, because the address of the set-up pages is not set: authd settings --address https://setup.example.com"
 	}
 	return out, err
 }
@@ -291,7 +291,7 @@ func parseFromDomain(text string) (zone.Name, error) {
 	registrable, _ := request.LookupRegistrableDomain(n)
 	if slices.Contains(mailboxProviderDomains, registrable.Host()) {
 		p := request.InvalidField("from", "%s belongs to a mail provider, so the customer cannot add records there: ask for a domain of the customer's own", registrable.Host())
-		p.Reason = api.ReasonMailProvider
+		p.InvalidDomainReason = api.ReasonMailProviderDomain
 		return "", p
 	}
 	if n != registrable && n.FirstLabel() == "www" {

@@ -15,12 +15,12 @@ import (
 
 // viewCompromise converts the result of [state.State.CompromisedKeyExposures] to its API form. It
 // returns nil if no key of d is exposed.
-func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Compromise {
+func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.CompromiseWarning {
 	exposures := st.CompromisedKeyExposures(d, request.ClusterTime(st, now))
 	if len(exposures) == 0 {
 		return nil
 	}
-	out := &api.Compromise{Domain: d.Name.Host(), DomainID: d.ID.String()}
+	out := &api.CompromiseWarning{Domain: d.Name.Host(), DomainID: d.ID.String()}
 	out.Code = api.DiagnosisKeyCompromised
 	out.Responsible = api.ResponsibleNone
 	ring := d.Ring()
@@ -28,7 +28,7 @@ func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Comprom
 	var until int64
 	openEnded, pasted := false, false
 	for _, e := range exposures {
-		key := api.CompromisedKey{ID: e.Key.ID, Exposure: e.Kind.String(), Until: request.UnixTimeOrNil(e.CachedUntil)}
+		key := api.CompromisedKey{ID: e.Key.ID, ExposureReason: e.Kind.String(), VerifiesUntil: request.UnixTimeOrNil(e.CachedUntil)}
 		if e.Key.ID != 0 {
 			key.Selector = d.Selector(e.Key)
 		}
@@ -50,7 +50,7 @@ func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Comprom
 	if len(remedies) == 0 {
 		remedies = []string{"Wait."}
 	}
-	out.Until = request.UnixTimeOrNil(until)
+	out.ExpectedEndAt = request.UnixTimeOrNil(until)
 	out.Message = strings.Join(append(sentences, DescribeExposureEnd(until, pasted)), " ")
 	out.Remedy = strings.Join(remedies, " ") + " docs/runbook.md: A key was stolen."
 	return out
@@ -119,8 +119,8 @@ func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsib
 // viewCompromises returns the compromised-key warnings for those domains that the caller may see.
 // It returns at most maxAttentionDomains warnings, and examines at most [request.MaxScanPerPage]
 // domains.
-func viewCompromises(req *request.Request, domains iter.Seq[*state.Domain], now time.Time) []api.Compromise {
-	var list []api.Compromise
+func viewCompromises(req *request.Request, domains iter.Seq[*state.Domain], now time.Time) []api.CompromiseWarning {
+	var list []api.CompromiseWarning
 	examined := 0
 	for d := range domains {
 		if examined == request.MaxScanPerPage || len(list) == maxAttentionDomains {

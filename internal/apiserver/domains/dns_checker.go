@@ -50,12 +50,16 @@ func (c *DNSChecker) Register(routes *request.Routes) {
 
 // confirmMissingRecords tells the leader to accept the failed checks that it is holding back
 // because too many domains failed at once.
-func (c *DNSChecker) confirmMissingRecords(ctx context.Context, _ *struct{ request.ReasonParam }) (*struct{ Body api.ConfirmMissingResponse }, error) {
+func (c *DNSChecker) confirmMissingRecords(ctx context.Context, _ *struct{ request.ReasonParam }) (*struct {
+	Body api.ConfirmMissingRecordsResponse
+}, error) {
 	n, ok := c.leader.ConfirmMissingRecords(ctx)
 	if !ok {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "there is no leader that could continue").WithHeader("Retry-After", "1")
 	}
-	return &struct{ Body api.ConfirmMissingResponse }{api.ConfirmMissingResponse{Domains: n}}, nil
+	return &struct {
+		Body api.ConfirmMissingRecordsResponse
+	}{api.ConfirmMissingRecordsResponse{NumAffectedDomains: n}}, nil
 }
 
 type (
@@ -104,8 +108,8 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 		return nil, fmt.Errorf("check DNS of %s: %w", d.Name.Host(), err)
 	}
 	out := api.VerificationResult{
-		Complete: report.Complete(), Zone: report.Zone.Host(),
-		Servers: append([]string{}, report.Servers...), UnreachableServers: append([]string{}, report.Failures...),
+		AllRecordsFound: report.Complete(), Zone: report.Zone.Host(),
+		RespondingServers: append([]string{}, report.Servers...), UnreachableServers: append([]string{}, report.Failures...),
 	}
 	command, _ := dnscheck.KeepOnlyImprovements(d, report.Command())
 	if req.State.Settings().VerificationDisabled {
@@ -113,7 +117,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	}
 	if budget.ServerBusy() {
 		// Records that seem to be missing may not have been queried.
-		out.Complete = false
+		out.AllRecordsFound = false
 		out.Detail = fmt.Sprintf("the name servers of %s are busy with other queries from authd, which checks again within a minute", d.Name.Host())
 	} else if d.WouldChangeOnDNSCheck(command, c.now().Unix()) {
 		// The customer changed the DNS, so the change is not attributed to the caller.
@@ -133,7 +137,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 		// The servers were not busy, and the result was not rejected.
 		c.leader.ShareDNSCheck(ctx, report, request.ClusterTime(c.Replica.State(), c.now()))
 	}
-	if !out.Complete {
+	if !out.AllRecordsFound {
 		c.leader.CheckDNSSoon(ctx, d.ID)
 	}
 	st := c.Replica.State()
@@ -178,7 +182,7 @@ const zoneDiscoveryTimeout = 2 * time.Second
 // addRecordCheckResults adds the result of a DNS check to each record in out. If busy is set, some
 // queries were not sent.
 func addRecordCheckResults(out *api.VerificationResult, report *dnscheck.Report, busy bool) {
-	out.Domain.Notes, out.Domain.NotesData = viewNotes(report.Notes)
+	out.Domain.DNSWarnings, out.Domain.DNSWarningsData = viewNotes(report.Notes)
 	numFound := 0
 	for i := range min(len(report.Records), len(out.Domain.Records)) {
 		r := &report.Records[i]
@@ -187,11 +191,11 @@ func addRecordCheckResults(out *api.VerificationResult, report *dnscheck.Report,
 			continue // keep the previous status
 		}
 		record.Status = api.RecordStatus(r.Status().String())
-		record.Answer = r.Answer
+		record.ObservedAnswer = r.Answer
 		record.Fix = api.RecordFix(r.Fix)
 		setAdvice(record, r.Advice)
 		if r.Observed.Status == state.StatusFound {
-			record.Answer = ""
+			record.ObservedAnswer = ""
 			numFound++
 		}
 	}
@@ -206,11 +210,11 @@ func setAdvice(r *api.Record, m i18n.Message) {
 	r.Advice, r.AdviceData = m.Text, nil
 	_, r.Remedy = i18n.English().FormatProblemAndRemedy(m)
 	if m.Code != "" {
-		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
+		r.AdviceData = &api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values}
 	}
 	if m.Code == adviceAddInOtherZone {
 		r.Zone = m.Values["zone"]
-		r.Host = m.Values["name"]
+		r.RelativeName = m.Values["name"]
 	}
 }
 
@@ -219,7 +223,7 @@ func viewNotes(notes []i18n.Message) (sentences []string, data []api.AdviceData)
 	sentences, data = []string{}, []api.AdviceData{}
 	for _, n := range notes {
 		sentences = append(sentences, n.Text)
-		data = append(data, api.AdviceData{Code: n.Code, Values: n.Values})
+		data = append(data, api.AdviceData{MessageCode: n.Code, MessageArgs: n.Values})
 	}
 	return sentences, data
 }
@@ -263,11 +267,11 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 			return false
 		}
 	}
-	out.DNSCheck = &api.DNSCheck{At: request.UnixTimeOrNil(s.CheckedAt), NextAt: request.UnixTimeOrNil(s.NextCheckAt), UnreachableServers: s.UnreachableServers, UnreachableSince: request.UnixTimeOrNil(s.NameServersDownSince)}
-	out.Notes, out.NotesData = viewNotes(s.Notes)
+	out.DNSCheck = &api.DNSCheck{LastCheckAt: request.UnixTimeOrNil(s.CheckedAt), NextCheckAt: request.UnixTimeOrNil(s.NextCheckAt), UnreachableServers: s.UnreachableServers, UnreachableSince: request.UnixTimeOrNil(s.NameServersDownSince)}
+	out.DNSWarnings, out.DNSWarningsData = viewNotes(s.Notes)
 	for i := range s.Records {
 		checked, record := &s.Records[i], &out.Records[i]
-		record.Answer = checked.Answer
+		record.ObservedAnswer = checked.Answer
 		record.Fix = api.RecordFix(checked.Fix)
 		setAdvice(record, checked.Advice)
 	}

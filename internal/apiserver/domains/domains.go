@@ -36,7 +36,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 	create.Description = "Adds the domain, and creates its tenant if necessary. Send the returned setup link to the customer. Repeating the request " +
 		"returns the same domain with a new link."
 	create.DefaultStatus = http.StatusCreated
-	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddedDomain{})
+	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResponse{})
 	routes.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // admins find these documented at POST /v1/import
 	request.Register(routes, create, request.AccessTenantOrApp, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
@@ -64,14 +64,14 @@ func (h *API) showDomain(ctx context.Context, in *struct {
 		out.Body = ViewDomainWithKeys(req.State, d)
 	}
 	if d.State == state.DomainPending && d.Mode == zone.ModeCNAME {
-		out.Body.Names = &api.CNAMELabels{DKIM: d.CustomerNames.DKIMSelectors, Bounce: d.CustomerNames.Bounce, Tracking: d.CustomerNames.Tracking}
+		out.Body.CNAMELabels = &api.CNAMELabels{DKIM: d.CustomerNames.DKIMSelectors, Bounce: d.CustomerNames.Bounce, Tracking: d.CustomerNames.Tracking}
 	}
 	h.keyHandler.addBlockers(ctx, req.State, d, out.Body.Keys)
 	if d.IsVerifiedByImportOnly() {
 		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID)
 	}
 	out.Body.Mail = h.mailEvaluator.mailStatus(ctx, req.State, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body))
-	out.Body.KeysExpectedAt, err = h.mailEvaluator.firstKeyEstimator.expectedAt(ctx, req.State, d)
+	out.Body.FirstKeyExpectedAt, err = h.mailEvaluator.firstKeyEstimator.expectedAt(ctx, req.State, d)
 	return out, err
 }
 
@@ -104,7 +104,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 			return nil, err
 		}
 		for _, s := range result.RemovedRecords {
-			out.Body.RemovedRecords = append(out.Body.RemovedRecords, viewRemovedRecord(s))
+			out.Body.RecordsRemovedByTransfer = append(out.Body.RecordsRemovedByTransfer, viewRemovedRecord(s))
 		}
 		// The response must state until when the previous tenant's keys verify.
 		st := h.Replica.State()
@@ -113,7 +113,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		}
 		return out, nil
 	}
-	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Labels: in.Body.Labels, DMARC: in.Body.DMARC}
+	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Labels: in.Body.Labels, DMARC: in.Body.DMARCPolicy}
 	if command.DMARC != nil {
 		if err := request.CheckDMARCPolicy(*command.DMARC); err != nil {
 			return nil, err
@@ -122,17 +122,17 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 			return nil, err
 		}
 	}
-	if in.Body.SigningScope != nil {
+	if in.Body.HighestFromDomain != nil {
 		scope := zone.Name("")
-		if *in.Body.SigningScope != "" {
-			if scope, err = request.ParseHost("signs_up_to", *in.Body.SigningScope); err != nil {
+		if *in.Body.HighestFromDomain != "" {
+			if scope, err = request.ParseHost("signs_up_to", *in.Body.HighestFromDomain); err != nil {
 				return nil, err
 			}
 		}
 		command.SigningScope = &scope
 	}
-	if in.Body.Names != nil {
-		command.CustomerNames = new(toCustomerNames(in.Body.Names))
+	if in.Body.CNAMELabels != nil {
+		command.CustomerNames = new(toCustomerNames(in.Body.CNAMELabels))
 	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
 	out, err := domainResponseAfterWrite(h.Writer, d.ID, err)

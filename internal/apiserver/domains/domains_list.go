@@ -97,7 +97,7 @@ func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after strin
 			continue
 		}
 		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage {
-			out.Next = request.CursorAfter(last)
+			out.NextCursor = request.CursorAfter(last)
 			break
 		}
 		last, scanned = position, scanned+1
@@ -187,7 +187,7 @@ func scanNarrowestIndex(req *request.Request, in *listDomainsInput, start state.
 	switch in.State {
 	case api.DomainDegraded:
 		return st.DomainsInGroup(state.GroupDegraded, start)
-	case api.DomainLost:
+	case api.DomainRecordsLost:
 		return st.DomainsInGroup(state.GroupLost, start)
 	case api.DomainDeleting:
 		return st.DomainsInGroup(state.GroupDeleting, start)

@@ -34,14 +34,14 @@ func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 		{"google._domainkey.customer.example", api.ModeCNAME, api.ReasonNotADomain},
 		{"co.uk", api.ModeCNAME, api.ReasonPublicSuffix},
 		{"co.uk", api.ModeDelegated, api.ReasonPublicSuffix},
-		{"customer.example", api.ModeDelegated, api.ReasonWholeDomain},
+		{"customer.example", api.ModeDelegated, api.ReasonDelegatesWholeDomain},
 	} {
 		a := h.Do("POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: c.domain, Mode: c.mode}))
-		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid || a.Problem.Reason != c.reason {
+		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid || a.Problem.InvalidDomainReason != c.reason {
 			t.Errorf("adding %s in mode %s = %d %s, want 422 with reason %s", c.domain, c.mode, a.Code, a.Body, c.reason)
 		}
 	}
-	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"co.uk","mode":"cname","dmarc":"x"}`); a.Problem.Field != "dmarc" || a.Problem.Reason != "" {
+	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"co.uk","mode":"cname","dmarc":"x"}`); a.Problem.Field != "dmarc" || a.Problem.InvalidDomainReason != "" {
 		t.Errorf("adding a domain with an invalid policy = %s, want an error for field dmarc without a reason code", a.Body)
 	}
 }
@@ -56,12 +56,12 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag", a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
 	}
 	if d.Domain != "send.customer.example" || d.Tenant != "acme" || d.Mode != api.ModeDelegated || d.Pool != "default" ||
-		d.State != api.DomainPending || d.Labels["plan"] != "gold" || d.SigningScope != d.Domain || d.DeleteAt == nil || d.UsableForSigning {
+		d.State != api.DomainPending || d.Labels["plan"] != "gold" || d.HighestFromDomain != d.Domain || d.DeleteAt == nil || d.UsableForSigning {
 		t.Errorf("added domain = %+v, want a pending delegated domain with the requested fields and an expiry time", d)
 	}
 	want := []api.Record{
-		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", Host: "send", Purpose: api.PurposeDelegation, Status: api.RecordUnknown},
-		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns2.p-dns.test.", TTL: 3600, Zone: "customer.example", Host: "send", Purpose: api.PurposeDelegation, Status: api.RecordUnknown},
+		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordUnknown},
+		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns2.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordUnknown},
 	}
 	if len(d.Records) != 2 || d.Records[0] != want[0] || d.Records[1] != want[1] {
 		t.Errorf("records = %+v, want %+v", d.Records, want)
@@ -94,7 +94,7 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 	if got := strings.Join(names, " "); got != "k1._domainkey.customer.example k2._domainkey.customer.example k3._domainkey.customer.example k-bounce.customer.example links.customer.example" {
 		t.Errorf("record names = %s, want k1 to k3 below _domainkey, k-bounce and links", got)
 	}
-	if d.State != api.DomainVerified || !d.UsableForSigning || d.Keys[0].Slot != "k1" || d.Keys[0].Selector != "k1" {
+	if d.State != api.DomainVerified || !d.UsableForSigning || d.Keys[0].CNAMETargetLabel != "k1" || d.Keys[0].Selector != "k1" {
 		t.Errorf("domain = %+v, want it verified and signing with k1", d)
 	}
 }
@@ -127,7 +127,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 			}
 			seen[d.ID] = true
 		}
-		cursor = list.Next
+		cursor = list.NextCursor
 		if cursor == "" {
 			break
 		}
@@ -141,7 +141,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 		for _, d := range list.Items {
 			inOrder = append(inOrder, d.Domain)
 		}
-		cursor = list.Next
+		cursor = list.NextCursor
 	}
 	if len(inOrder) != 8 || !slices.IsSorted(inOrder[:7]) || inOrder[7] != "send.customer2.example" {
 		t.Errorf("all domains = %q, want 8 sorted by name", inOrder)
@@ -200,7 +200,7 @@ func TestPatchDomainHonorsIfMatch(t *testing.T) {
 		t.Fatalf("PATCH with the current ETag = %d %s, want 200", first.Code, first.Body)
 	}
 	patched := servertest.Decode[api.Domain](h, first)
-	if patched.Pool != "both" || patched.Labels["a"] != "1" || patched.DMARC == "" || patched.SigningScope != d.Domain || first.Header().Get("ETag") == etag {
+	if patched.Pool != "both" || patched.Labels["a"] != "1" || patched.DMARCPolicy == "" || patched.HighestFromDomain != d.Domain || first.Header().Get("ETag") == etag {
 		t.Errorf("patched domain = %+v with ETag %s, want the new fields and a new ETag", patched, first.Header().Get("ETag"))
 	}
 	if a := h.patchDomain(d.ID, etag, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "stale" {
@@ -209,10 +209,10 @@ func TestPatchDomainHonorsIfMatch(t *testing.T) {
 	if a := h.patchDomain(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Decode[api.Domain](h, a).Labels) != 0 {
 		t.Errorf("PATCH with the new ETag = %d %s, want 200 without labels", a.Code, a.Body)
 	}
-	if a := h.patchDomain(d.ID, "*", `{"signs_up_to":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).SigningScope != "customer.example" {
+	if a := h.patchDomain(d.ID, "*", `{"signs_up_to":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).HighestFromDomain != "customer.example" {
 		t.Errorf("PATCH with If-Match * = %d %s, want 200 with signing scope customer.example", a.Code, a.Body)
 	}
-	if kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARC == "" || kept.Pool != "both" {
+	if kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARCPolicy == "" || kept.Pool != "both" {
 		t.Errorf("domain = %+v, want the omitted policy and pool unchanged", kept)
 	}
 }
@@ -221,7 +221,7 @@ func TestDeleteAndRestoreDomain(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
-	if deleted.State != api.DomainDeleting || deleted.DeleteAt == nil || deleted.DeletionScheduledAt == nil || deleted.UsableForSigning {
+	if deleted.State != api.DomainDeleting || deleted.DeleteAt == nil || deleted.DeletionRequestedAt == nil || deleted.UsableForSigning {
 		t.Errorf("deleted domain = %+v, want it scheduled for deletion and unable to sign", deleted)
 	}
 	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
@@ -274,7 +274,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	} {
 		h.DNS.NS = ns
 		v := verify(d.ID)
-		if v.Complete || v.Domain.State != api.DomainPending || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.Servers) != 1 {
+		if v.AllRecordsFound || v.Domain.State != api.DomainPending || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.RespondingServers) != 1 {
 			t.Errorf("delegation to %s: verify = %+v, want an incomplete result with advice for a pending domain", name, v)
 		}
 	}
@@ -283,7 +283,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	}
 	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
 	v := verify(d.ID)
-	if !v.Complete || v.Domain.State != api.DomainVerified || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != api.RecordFound {
+	if !v.AllRecordsFound || v.Domain.State != api.DomainVerified || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != api.RecordFound {
 		t.Errorf("verify with the right delegation = %+v, want a complete result and a verified domain", v)
 	}
 	// The customer switches tenants: the delegation now contains only the other domain's ID.
@@ -291,7 +291,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	if v := verify(rival.ID); v.Domain.State != api.DomainVerified || v.Domain.Tenant != "globex" {
 		t.Errorf("verify of the other tenant's domain = %+v, want it verified for globex", v)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != api.DomainLost || d.UsableForSigning {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != api.DomainRecordsLost || d.UsableForSigning {
 		t.Errorf("previous domain = %+v, want it lost and unable to sign", d)
 	}
 }
@@ -330,7 +330,7 @@ func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
 	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = busyDNSProvider{h.DNS} })
 	before := h.EncodedState()
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
-	if v.Complete || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.RequestedDNSChecks) != 1 {
+	if v.AllRecordsFound || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.RequestedDNSChecks) != 1 {
 		t.Errorf("verify = %+v with requested checks %v, want an incomplete result without advice and one requested check", v, h.Replica.RequestedDNSChecks)
 	}
 	if string(before) != string(h.EncodedState()) {
@@ -418,7 +418,7 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 	if served := h.MustDo(http.StatusOK, "GET", base+"/records?served=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
 		t.Errorf("served records = %s, want them to include mx1", served.Body)
 	}
-	if p := servertest.Decode[api.ParentCheck](h, h.MustDo(http.StatusOK, "GET", base+"/parent", "")); len(p.Want.Records) != 4 {
+	if p := servertest.Decode[api.ParentDelegationCheck](h, h.MustDo(http.StatusOK, "GET", base+"/parent", "")); len(p.Expected.Records) != 4 {
 		t.Errorf("parent check = %+v, want 4 required records", p)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", base+"/records/mx1/A", "")

@@ -32,7 +32,7 @@ func reconstructReplacedKeys(d *state.Domain, fromSelector string) (replaced []s
 
 // emergencyResult describes what an emergency rotation did, what it is waiting for, and which mail
 // is at risk.
-func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *state.Domain, c *state.RotateKeys, result state.Result) *api.EmergencyResult {
+func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *state.Domain, c *state.RotateKeys, result state.Result) *api.EmergencyRotationResult {
 	if result.FirstAppliedIndex != 0 {
 		result.ReplacedKeys = reconstructReplacedKeys(d, c.FromSelector)
 	}
@@ -46,46 +46,46 @@ func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *sta
 	return out
 }
 
-func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replaced []state.ReplacedKey) *api.EmergencyResult {
+func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replaced []state.ReplacedKey) *api.EmergencyRotationResult {
 	ring := d.Ring()
 	policy := st.RotationPolicy(d)
-	out := &api.EmergencyResult{Active: []string{}, Old: []string{}, RevokedForSlot: []string{}, SignersOnOldKey: []api.Signer{}, UnreachableNodes: []string{}, Revoked: []string{}, OlderSelectors: []string{}, OldKeyAction: api.OldKeyAction(c.OldKeyAction.String())}
+	out := &api.EmergencyRotationResult{ActiveSelectors: []string{}, ReplacedSelectors: []string{}, RevokedToFreeSelector: []string{}, SignersOnOldKey: []api.Signer{}, UnreachableNodes: []string{}, AlsoRevokedSelectors: []string{}, OlderUnrevokedSelectors: []string{}, OldKeyAction: api.OldKeyAction(c.OldKeyAction.String())}
 	var ready, expected, exposed maxTimeAccumulator
 	var waits []string
 	mailRevoked := false
 	for _, change := range replaced {
 		if active, ok := ring.ActiveKey(change.Algorithm); ok {
-			out.Active = append(out.Active, d.Selector(active))
+			out.ActiveSelectors = append(out.ActiveSelectors, d.Selector(active))
 		}
 		if text, readyAt, waiting := describeKeySwitchWait(d, ring, change.Algorithm); waiting {
 			waits = append(waits, text)
 			ready.add(readyAt)
 			expected.add(ring.EarliestSwitchAt(change.Algorithm, st.Time(), policy))
 		}
-		out.Old = append(out.Old, selectorsOf(d, ring, change.KeyID)...)
+		out.ReplacedSelectors = append(out.ReplacedSelectors, selectorsOf(d, ring, change.KeyID)...)
 		for _, id := range append([]uint32{change.KeyID}, change.CompromisedRetiredKeyIDs...) {
 			if _, ok := ring.KeyByID(id); ok {
 				exposed.add(ring.ExposedUntil(id, policy))
 			}
 		}
-		out.Revoked = append(out.Revoked, selectorsOf(d, ring, change.OtherRevokedKeyIDs...)...)
-		out.RevokedForSlot = append(out.RevokedForSlot, selectorsOf(d, ring, change.RevokedToFreeSlot...)...)
+		out.AlsoRevokedSelectors = append(out.AlsoRevokedSelectors, selectorsOf(d, ring, change.OtherRevokedKeyIDs...)...)
+		out.RevokedToFreeSelector = append(out.RevokedToFreeSelector, selectorsOf(d, ring, change.RevokedToFreeSlot...)...)
 		mailRevoked = mailRevoked || c.OldKeyAction == keys.ActionRevoke && len(change.CompromisedRetiredKeyIDs) > 0
 	}
 	for _, k := range ring.Keys {
-		if name := d.Selector(k); k.Stage == keys.Retired && k.RevokeDeadline == 0 && !k.PublicOnly && !slices.Contains(out.Old, name) {
-			out.OlderSelectors = append(out.OlderSelectors, name)
+		if name := d.Selector(k); k.Stage == keys.Retired && k.RevokeDeadline == 0 && !k.PublicOnly && !slices.Contains(out.ReplacedSelectors, name) {
+			out.OlderUnrevokedSelectors = append(out.OlderUnrevokedSelectors, name)
 		}
 	}
-	out.RemainingTXTKeys = append([]string{}, pastedRecordNames(d, ring, out.Old)...)
+	out.StolenKeysStillInTXT = append([]string{}, pastedRecordNames(d, ring, out.ReplacedSelectors)...)
 	_, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
 	out.WaitsFor = strings.Join(waits, "; ")
-	out.ReadyAt = ready.timeOrNil()
-	out.ExpectedAt = expected.timeOrNil()
+	out.SwitchAt = ready.timeOrNil()
+	out.EstimatedSwitchAt = expected.timeOrNil()
 	out.ExposureEndsAt = exposed.timeOrNil()
 	out.MailAtRisk = describeMailAtRisk(out, ring)
 	if mailRevoked {
-		out.MailAtRisk += ". Mail in transit that any of " + strings.Join(out.Revoked, " and ") + " signed before they were retired fails DKIM from now on"
+		out.MailAtRisk += ". Mail in transit that any of " + strings.Join(out.AlsoRevokedSelectors, " and ") + " signed before they were retired fails DKIM from now on"
 	}
 	return out
 }
@@ -102,12 +102,12 @@ func selectorsOf(d *state.Domain, ring keys.Ring, ids ...uint32) (selectors []st
 
 // addSignersOnOldKeys adds to out the signers that still use the keys being replaced, and the nodes
 // that did not report.
-func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d *state.Domain, out *api.EmergencyResult) {
+func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d *state.Domain, out *api.EmergencyRotationResult) {
 	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
 	ring := d.Ring()
 	cacheTTL := st.RotationPolicy(d).EffectiveSignerCacheTTL(st.Time())
-	for _, old := range out.Old {
+	for _, old := range out.ReplacedSelectors {
 		k, ok := d.KeyBySelector(ring, old)
 		if !ok {
 			continue
@@ -144,10 +144,10 @@ func describeKeySwitchWait(d *state.Domain, ring keys.Ring, a keys.Algorithm) (t
 }
 
 // describeMailAtRisk describes which mail fails DKIM because of an emergency rotation.
-func describeMailAtRisk(e *api.EmergencyResult, ring keys.Ring) string {
-	old := strings.Join(e.Old, " and ")
-	revokes := e.OldKeyAction == api.OldKeyRevoke
-	revokesAfterSwitch := e.OldKeyAction == api.OldKeyRevokeWhenSwitched
+func describeMailAtRisk(e *api.EmergencyRotationResult, ring keys.Ring) string {
+	old := strings.Join(e.ReplacedSelectors, " and ")
+	revokes := e.OldKeyAction == api.OldKeyRevokeOnActivation
+	revokesAfterSwitch := e.OldKeyAction == api.OldKeyRevokeAfterSignersSwitch
 	var text string
 	switch {
 	case old == "":
@@ -161,8 +161,8 @@ func describeMailAtRisk(e *api.EmergencyResult, ring keys.Ring) string {
 	default:
 		text = "none signed with " + old + ", which stays in DNS until its retirement ends; a thief's mail verifies too"
 	}
-	if len(e.RevokedForSlot) > 0 {
-		text += ". Mail signed with " + strings.Join(e.RevokedForSlot, " and ") + ", revoked to free its slot, fails DKIM"
+	if len(e.RevokedToFreeSelector) > 0 {
+		text += ". Mail signed with " + strings.Join(e.RevokedToFreeSelector, " and ") + ", revoked to free its slot, fails DKIM"
 	}
 	if e.WaitsFor != "" && !revokes && ring.Mode == keys.FixedSlots {
 		text += ". Where no slot is free at the switch, the key that was retired first is revoked then"

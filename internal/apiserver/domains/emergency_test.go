@@ -30,14 +30,14 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 			if byStage[api.KeyActive][0] != next || byStage[api.KeyRevoked][0] != old {
 				t.Fatalf("selectors by stage = %v, want %s active and %s revoked", byStage, next, old)
 			}
-			if e.WaitsFor != "" || e.ReadyAt != nil || e.Active[0] != next || e.Old[0] != old || e.OldKeyAction != api.OldKeyRevoke {
+			if e.WaitsFor != "" || e.SwitchAt != nil || e.ActiveSelectors[0] != next || e.ReplacedSelectors[0] != old || e.OldKeyAction != api.OldKeyRevokeOnActivation {
 				t.Errorf("emergency = %+v, want a completed switch from %s to %s with action revoke", e, old, next)
 			}
 			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+keys.TTLLong || !strings.Contains(e.MailAtRisk, "mail signed with "+old) {
 				t.Errorf("exposure ends at %v with mail at risk %q, want one long TTL from now and a mention of %s", e.ExposureEndsAt, e.MailAtRisk, old)
 			}
 			before := h.EncodedState()
-			if again := h.EmergencyRotate(d.ID, body); again.Emergency.Active[0] != next || string(before) != string(h.EncodedState()) {
+			if again := h.EmergencyRotate(d.ID, body); again.Emergency.ActiveSelectors[0] != next || string(before) != string(h.EncodedState()) {
 				t.Errorf("repeated emergency = %+v, want %s still active and no change", again.Emergency, next)
 			}
 		})
@@ -50,24 +50,24 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 	first := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	second := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
-	if e.Active[0] != first || e.Old[0] != first || e.ReadyAt != nil || e.ExposureEndsAt != nil ||
+	if e.ActiveSelectors[0] != first || e.ReplacedSelectors[0] != first || e.SwitchAt != nil || e.ExposureEndsAt != nil ||
 		!strings.Contains(e.WaitsFor, "confirm") || !strings.Contains(e.MailAtRisk, "none until the switch") {
 		t.Fatalf("emergency with an unconfirmed standby = %+v, want it to wait for confirmation", e)
 	}
 	h.ConfirmStandbys(d.ID)
 	// The standby's name was never served before, so the key is ready as soon as it is confirmed.
 	e = h.EmergencyRotate(d.ID, `{"emergency":true,"from":"`+first+`","reason":"leaked"}`).Emergency
-	if e.Active[0] != second || e.WaitsFor != "" {
+	if e.ActiveSelectors[0] != second || e.WaitsFor != "" {
 		t.Fatalf("emergency with a confirmed standby = %+v, want %s active", e, second)
 	}
 	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
-	if !strings.Contains(e.WaitsFor, "published first") || e.ReadyAt != nil {
+	if !strings.Contains(e.WaitsFor, "published first") || e.SwitchAt != nil {
 		t.Fatalf("emergency without a standby = %+v, want it to wait for publication", e)
 	}
 	h.PublishStandby(d.ID)
 	h.ConfirmStandbys(d.ID)
 	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","from":"`+second+`","reason":"leaked"}`).Emergency
-	if e.ReadyAt == nil || e.ReadyAt.Unix() != h.ClusterTime+keys.UniqueSelectorPublishInterval || e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != e.ReadyAt.Unix()+keys.TTLLong {
+	if e.SwitchAt == nil || e.SwitchAt.Unix() != h.ClusterTime+keys.UniqueSelectorPublishInterval || e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != e.SwitchAt.Unix()+keys.TTLLong {
 		t.Fatalf("emergency with a new standby = %+v, want it ready after the publish interval, and the exposure to end one long TTL later", e)
 	}
 }
@@ -85,7 +85,7 @@ func TestEmergencyRevokesRetiredKeyToFreeSlot(t *testing.T) {
 	if byStage[api.KeyActive][0] != "k3" || byStage[api.KeyRetired][0] != "k2" || byStage[api.KeyRevoked][0] != "k1" {
 		t.Fatalf("selectors by stage = %v, want k3 active, k2 retired and k1 revoked", byStage)
 	}
-	if e := r.Emergency; strings.Join(e.RevokedForSlot, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldKeyAction != api.OldKeyRetire {
+	if e := r.Emergency; strings.Join(e.RevokedToFreeSelector, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldKeyAction != api.OldKeyRetire {
 		t.Errorf("emergency = %+v, want action retire and k1 reported as revoked for its slot", e)
 	}
 }
@@ -96,7 +96,7 @@ func TestEmergencyRotatesEveryAlgorithm(t *testing.T) {
 	d := servertest.Decode[api.Domain](h, a)
 	h.ConfirmStandbys(d.ID)
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked","old":"revoke"}`).Emergency
-	if strings.Join(e.Active, " ") != "k2 k-ed2" || strings.Join(e.Old, " ") != "k1 k-ed1" {
+	if strings.Join(e.ActiveSelectors, " ") != "k2 k-ed2" || strings.Join(e.ReplacedSelectors, " ") != "k1 k-ed1" {
 		t.Errorf("emergency = %+v, want k2 and k-ed2 to replace k1 and k-ed1", e)
 	}
 }
@@ -115,7 +115,7 @@ func TestRepeatedEmergencyReportsSameKeys(t *testing.T) {
 		if a.Code != http.StatusOK {
 			t.Fatalf("emergency rotation = %d %s, want 200", a.Code, a.Body)
 		}
-		if e := servertest.Decode[api.RotateResponse](h, a).Emergency; e.WaitsFor != "" || e.Active[0] != next || len(e.Old) != 1 || e.Old[0] != old {
+		if e := servertest.Decode[api.RotateResponse](h, a).Emergency; e.WaitsFor != "" || e.ActiveSelectors[0] != next || len(e.ReplacedSelectors) != 1 || e.ReplacedSelectors[0] != old {
 			t.Errorf("emergency = %+v, want a completed switch from %s to %s", e, old, next)
 		}
 	}
@@ -126,13 +126,13 @@ func TestEmergencyCoversSuspendedAndDeletedDomains(t *testing.T) {
 	d := h.AddDomain("globex", "suspended.example", api.ModeCNAME)
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; e.Active[0] != "k2" && e.Active[0] != "t2-k2" {
+	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; e.ActiveSelectors[0] != "k2" && e.ActiveSelectors[0] != "t2-k2" {
 		t.Errorf("emergency for a suspended tenant = %+v, want the second key active", e)
 	}
 	deleting := h.AddDomain("acme", "left.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
 	removed := h.EmergencyRotate(deleting.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
-	if e := removed.Emergency; len(servertest.SelectorsByStage(removed.Domain)[api.KeyRetired]) > 0 || len(e.Old) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
+	if e := removed.Emergency; len(servertest.SelectorsByStage(removed.Domain)[api.KeyRetired]) > 0 || len(e.ReplacedSelectors) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
 		t.Errorf("emergency in a removed domain = %+v with keys %+v, want the old key revoked", e, removed.Keys)
 	}
 	fresh := h.AddDomain("acme", "fresh.example", api.ModeCNAME)
@@ -151,7 +151,7 @@ func TestEmergencyWarnsAboutSharedKey(t *testing.T) {
 			pair = keystest.Pair(62)
 		}
 		h.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: "mail." + domain, Mode: api.ModeDelegated,
-			Keys: []api.NewKey{{Selector: "old", PrivateKey: api.SecretString(pair.PKCS8())}}}))
+			ExistingKeys: []api.ExistingPrivateKey{{Selector: "old", PrivateKey: api.SecretString(pair.PKCS8())}}}))
 	}
 	body := `{"emergency":true,"old":"revoke","reason":"leaked"}`
 	warnings := func(domain string) []string {
@@ -172,11 +172,11 @@ func TestEmergencyListsOlderRetiredKeys(t *testing.T) {
 	first := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
-	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderSelectors) != 1 || e.OlderSelectors[0] != first {
+	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderUnrevokedSelectors) != 1 || e.OlderUnrevokedSelectors[0] != first {
 		t.Errorf("emergency = %+v, want %s as the only older key", e, first)
 	}
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"leaked"}`)
-	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderSelectors) != 0 {
+	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderUnrevokedSelectors) != 0 {
 		t.Errorf("emergency after revoking the older key = %+v, want no older keys", e)
 	}
 }

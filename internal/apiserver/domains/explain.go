@@ -67,11 +67,11 @@ type mailTrace struct {
 	lastDNSCheck       leader.DNSCheckStatus // result of the most recent DNS check
 	freshDNSReport     *dnscheck.Report      // result of a check run for this request, or nil
 	foreignKeyRecords  map[string]string     // TXT records of the message's keys that are not authd's, by selector
-	preflight          *api.Preflight        // what a missing delegation would break; nil if not checked
+	preflight          *api.DNSPreflight     // what a missing delegation would break; nil if not checked
 	stepDataReportedAt int64                 // when the last step's data was reported, in Unix seconds; 0 for authd's own data
 }
 
-func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{ Body api.Explanation }, error) {
+func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{ Body api.MailExplanation }, error) {
 	name, err := zone.ParseHostInput(in.From)
 	if err != nil {
 		return nil, request.InvalidField("from", "%q is neither an address nor a domain: %s", request.TruncateInput(in.From), err)
@@ -87,7 +87,7 @@ func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{
 	if err := h.checkQueryLimit(ctx, t.st, req.Caller.Tenant); err != nil {
 		return nil, err
 	}
-	out := api.Explanation{From: name.Host(), Steps: []api.ExplanationStep{}}
+	out := api.MailExplanation{FromDomain: name.Host(), Steps: []api.ExplanationStep{}}
 	steps := slices.Concat([]mailTraceStep{{"signer", h.findSigningDomain}, {"bounces", h.checkBounceHosts}, {"records", h.queryCustomerDNS}}, h.evaluator.steps(), []mailTraceStep{
 		{"answers", h.checkPropagation}, {"delegation", h.checkDelegation}, {"policy", h.checkDMARCAlignment}, {"receivers", h.summarizeDMARCReports}, {"message", h.checkMessageSignatures},
 	})
@@ -100,8 +100,8 @@ func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{
 			out.Steps = append(out.Steps, api.ExplanationStep{Step: step.name, OK: problem == nil, Message: message})
 		}
 		if t.signingDomain != nil {
-			out.Domain = t.signingDomain.Name.Host()
-			out.ID = t.signingDomain.ID.String()
+			out.SigningDomain = t.signingDomain.Name.Host()
+			out.DomainID = t.signingDomain.ID.String()
 			out.Tenant = t.signingDomain.Tenant
 		}
 		if problem != nil || step.name == "sender" {
@@ -116,9 +116,9 @@ func (h *mailExplainer) explain(ctx context.Context, in *explainInput) (*struct{
 	}
 	out.Compromised = viewCompromises(req, slices.Values(t.relatedDomains()), h.now())
 	if t.signingDomain != nil {
-		out.KeyRecords = t.messageKeyRecords()
+		out.KeyTXTByName = t.messageKeyRecords()
 	}
-	return &struct{ Body api.Explanation }{out}, nil
+	return &struct{ Body api.MailExplanation }{out}, nil
 }
 
 // checkQueryLimit returns an error if the tenant has exceeded its limit of DNS queries. An

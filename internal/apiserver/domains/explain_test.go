@@ -276,7 +276,7 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 func TestExplainRestrictsTenants(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("customer.example", api.ModeCNAME)
-	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.Explanation](h, a).Problem.Code != "no_domain" {
+	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "no_domain" {
 		t.Errorf("explain for another tenant's domain = %d %s, want no_domain without a mention of acme", a.Code, a.Body)
 	}
 	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example?tenant=acme", ""); a.Code != http.StatusNotFound {
@@ -284,17 +284,17 @@ func TestExplainRestrictsTenants(t *testing.T) {
 	}
 	h.PropagationErr = errors.New("waiting for node-2 (dial tcp 10.0.0.2:8311: connection refused)")
 	h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "a tenant must not trigger the parent check"}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.Explanation](h, a).Problem != nil {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.MailExplanation](h, a).Problem != nil {
 		t.Errorf("explain with a lagging node = %d %s, want no problem and no node address", a.Code, a.Body)
 	}
 	h.PropagationErr = nil
-	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); servertest.Decode[api.Explanation](h, a).Problem != nil {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); servertest.Decode[api.MailExplanation](h, a).Problem != nil {
 		t.Errorf("explain for the tenant's own domain = %d %s, want no problem", a.Code, a.Body)
 	}
 	h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "new.example", api.ModeCNAME), "")
 	h.mustVerify("new.example")
 	h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "node-2 is behind by 40s"}}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.Explanation](h, a).Problem.Code != "clock_wrong" {
+	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "clock_wrong" {
 		t.Errorf("explain with a wrong clock = %d %s, want clock_wrong without a node name", a.Code, a.Body)
 	}
 	acme, _ := h.State().Accounts().Tenant("acme")

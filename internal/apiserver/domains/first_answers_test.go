@@ -50,9 +50,9 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 				delegated = line[3]
 			}
 			requests = append(requests,
-				addDomainCase{api.NewDomain{Tenant: "aliases", From: line[0]}, line[1], cnames},
-				addDomainCase{api.NewDomain{Tenant: "chooses", From: line[0], Mode: api.ModeDelegated}, delegated, 2},
-				addDomainCase{api.NewDomain{Tenant: "follows", From: line[0], Pool: "delegates"}, delegated, 2})
+				addDomainCase{api.NewDomain{Tenant: "aliases", FromAddress: line[0]}, line[1], cnames},
+				addDomainCase{api.NewDomain{Tenant: "chooses", FromAddress: line[0], Mode: api.ModeDelegated}, delegated, 2},
+				addDomainCase{api.NewDomain{Tenant: "follows", FromAddress: line[0], Pool: "delegates"}, delegated, 2})
 		}
 		newPlatform := func(t *testing.T) *fixture {
 			h := newFixture(t)
@@ -113,7 +113,7 @@ func (h *fixture) addAndCheckDomains(requests []addDomainCase, dnsSetup string) 
 		h.setCustomerDNS(r.wantNameOrRejection, dnsSetup)
 		body := servertest.MustJSON(h.T, r.body)
 		if !strings.Contains(r.wantNameOrRejection, ".") {
-			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || r.wantNameOrRejection != "refused" && (a.Problem.Reason != r.wantNameOrRejection || a.Problem.Field != "from") {
+			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || r.wantNameOrRejection != "refused" && (a.Problem.InvalidDomainReason != r.wantNameOrRejection || a.Problem.Field != "from") {
 				h.Errorf("POST %s = %d %s, want 422 with reason %s", body, a.Code, a.Body, r.wantNameOrRejection)
 			}
 			continue
@@ -157,7 +157,7 @@ func (h *fixture) checkRecordsStableForMonth(requests []addDomainCase, first map
 
 func (h *fixture) addDomain(status int, body api.NewDomain) api.Domain {
 	h.Helper()
-	return servertest.Decode[api.AddedDomain](h, h.MustDo(status, "POST", "/v1/domains", servertest.MustJSON(h.T, body))).Domain
+	return servertest.Decode[api.AddDomainResponse](h, h.MustDo(status, "POST", "/v1/domains", servertest.MustJSON(h.T, body))).Domain
 }
 
 func (h *fixture) checkSameRecords(when string, first, current api.Domain) {

@@ -33,47 +33,47 @@ func (h *grantHandler) Register(routes *request.Routes) {
 	}, request.AccessRead|request.AccessTenantOrApp, h.listGrants)
 }
 
-func (h *grantHandler) listGrants(ctx context.Context, in *request.DomainPath) (*struct{ Body api.GrantList }, error) {
+func (h *grantHandler) listGrants(ctx context.Context, in *request.DomainPath) (*struct{ Body api.SendAsGrantList }, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	out := api.GrantList{Items: []api.Grant{}}
+	out := api.SendAsGrantList{Items: []api.SendAsGrant{}}
 	ring := d.Ring()
 	for _, g := range d.Grants(ring) {
-		if g.Record != nil {
-			out.Items = append(out.Items, viewRecordGrant(api.GrantRecord, g.Record.Owner, *g.Record))
+		if g.ExtraRecord != nil {
+			out.Items = append(out.Items, viewRecordGrant(api.GrantKindRecord, g.ExtraRecord.Owner, *g.ExtraRecord))
 			continue
 		}
-		item := viewKeyGrant(d, ring, g.Key)
+		item := viewKeyGrant(d, ring, g.DKIMKey)
 		if req.Caller.IsStaff() {
-			addTokensWithKeyAccess(&item, req.State, d, g.Key, h.now().Unix())
+			addTokensWithKeyAccess(&item, req.State, d, g.DKIMKey, h.now().Unix())
 		}
 		out.Items = append(out.Items, item)
 	}
 	out.Items = append(out.Items, poolGrants(req.State, d)...)
-	return &struct{ Body api.GrantList }{out}, nil
+	return &struct{ Body api.SendAsGrantList }{out}, nil
 }
 
-func viewRecordGrant(kind string, name zone.Name, s zone.RRset) api.Grant {
-	return api.Grant{Kind: kind, Name: name.Host(), Type: s.Type.String(), Values: s.Values()}
+func viewRecordGrant(kind string, name zone.Name, s zone.RRset) api.SendAsGrant {
+	return api.SendAsGrant{Kind: kind, RecordName: name.Host(), RecordType: s.Type.String(), RecordValues: s.Values()}
 }
 
-func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
-	g := api.Grant{
-		Kind: api.GrantKey, Name: keyRecordName(d, k), Type: zone.TypeTXT.String(), Values: []string{},
-		Selector: d.Selector(*k), Stage: api.KeyStage(k.Stage.String()), Imported: k.Imported, HasTXTCopy: ring.HasCustomerTXTCopy(*k),
+func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.SendAsGrant {
+	g := api.SendAsGrant{
+		Kind: api.GrantKindKey, RecordName: keyRecordName(d, k), RecordType: zone.TypeTXT.String(), RecordValues: []string{},
+		Selector: d.Selector(*k), KeyStage: api.KeyStage(k.Stage.String()), Imported: k.Imported, CustomerHasTXTCopy: ring.HasCustomerTXTCopy(*k),
 	}
 	if k.PublicOnly {
-		g.Kind = api.GrantExternalKey
+		g.Kind = api.GrantKindExternalKey
 	}
 	if k.Payload != "" {
-		g.Values = append(g.Values, k.Payload)
+		g.RecordValues = append(g.RecordValues, k.Payload)
 	}
 	// Behind the customer's wildcard, the key verifies under any selector.
-	if r, ok := d.DKIMWildcardRecord(); ok && d.NeedsWildcard() && d.SlotLabel(r) == k.Selector && !g.HasTXTCopy {
-		g.Name = r.Owner.Host()
+	if r, ok := d.DKIMWildcardRecord(); ok && d.NeedsWildcard() && d.SlotLabel(r) == k.Selector && !g.CustomerHasTXTCopy {
+		g.RecordName = r.Owner.Host()
 	}
 	return g
 }
@@ -85,18 +85,18 @@ func keyRecordName(d *state.Domain, k *keys.Key) string {
 
 // addTokensWithKeyAccess adds to g the tokens that can use k now, and those that may have read it
 // earlier.
-func addTokensWithKeyAccess(g *api.Grant, st state.State, d *state.Domain, k *keys.Key, now int64) {
+func addTokensWithKeyAccess(g *api.SendAsGrant, st state.State, d *state.Domain, k *keys.Key, now int64) {
 	add := func(t *accounts.AccessToken, isValid bool) {
-		list := &g.Tokens
+		list := &g.HolderTokenIDs
 		if !isValid || !st.CanUseKey(t, d, k) {
 			mayHaveFetched := k.ActivatedAt != 0 && (isValid || t.ExpiresAt >= k.ActivatedAt)
 			if !mayHaveFetched || !st.CouldEverUseKey(t, d, k) {
 				return
 			}
-			list = &g.FormerTokens
+			list = &g.FormerHolderTokenIDs
 		}
 		if len(*list) == maxListedTokensPerKey {
-			g.OmittedTokens++
+			g.NumOmittedTokens++
 			return
 		}
 		*list = append(*list, t.ID)
@@ -111,7 +111,7 @@ func addTokensWithKeyAccess(g *api.Grant, st state.State, d *state.Domain, k *ke
 
 // poolGrants returns the SPF records and aliases that d inherits from its pool. It reads them from
 // the records that authd serves, so a new kind of pool record cannot be missed.
-func poolGrants(st state.State, d *state.Domain) []api.Grant {
+func poolGrants(st state.State, d *state.Domain) []api.SendAsGrant {
 	// In CNAME mode, receivers look up the customer's name, and authd serves its target.
 	names := make(map[zone.Name]zone.Name)
 	for _, r := range d.CustomerRecords() {
@@ -119,7 +119,7 @@ func poolGrants(st state.State, d *state.Domain) []api.Grant {
 			names[r.Target] = r.Owner
 		}
 	}
-	var list []api.Grant
+	var list []api.SendAsGrant
 	for _, s := range st.ServedRRsets(d) {
 		name, ok := names[s.Owner]
 		if d.Mode == zone.ModeDelegated {
@@ -129,12 +129,12 @@ func poolGrants(st state.State, d *state.Domain) []api.Grant {
 			continue
 		}
 		i := slices.IndexFunc(d.Records, func(extra zone.RRset) bool { return extra.Owner == s.Owner && extra.Type == s.Type })
-		g := viewRecordGrant(api.GrantSPF, name, s)
-		g.Values = slices.DeleteFunc(g.Values, func(value string) bool {
+		g := viewRecordGrant(api.GrantKindSPF, name, s)
+		g.RecordValues = slices.DeleteFunc(g.RecordValues, func(value string) bool {
 			isExtra := i >= 0 && slices.Contains(d.Records[i].Values(), value)
 			return isExtra || s.Type == zone.TypeTXT && !strings.HasPrefix(value, `"v=spf1`)
 		})
-		if len(g.Values) > 0 && s.Owner.FirstLabel() != "_dmarc" {
+		if len(g.RecordValues) > 0 && s.Owner.FirstLabel() != "_dmarc" {
 			list = append(list, g)
 		}
 	}

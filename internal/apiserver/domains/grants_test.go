@@ -34,10 +34,10 @@ func TestListGrants(t *testing.T) {
 		{cname, []string{"spf " + recordName(api.PurposeBounce), "spf " + recordName(api.PurposeTracking)}},
 	} {
 		path := "/v1/domains/" + tt.domain.ID + "/grants"
-		grants := servertest.Decode[api.GrantList](t, h.MustDo(http.StatusOK, "GET", path, "")).Items
+		grants := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", path, "")).Items
 		var got []string
 		for _, g := range grants {
-			got = append(got, g.Kind+" "+g.Name)
+			got = append(got, g.Kind+" "+g.RecordName)
 		}
 		want := append(tt.want, "key "+servertest.SelectorsByStage(tt.domain)[api.KeyActive][0]+"._domainkey."+tt.domain.Domain)
 		slices.Sort(got)
@@ -46,8 +46,8 @@ func TestListGrants(t *testing.T) {
 		}
 		tokenIDs := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "tenant:acme")}
 		slices.Sort(tokenIDs)
-		if !slices.Equal(grants[0].Tokens, tokenIDs) {
-			t.Errorf("tokens of the key = %q, want %q", grants[0].Tokens, tokenIDs)
+		if !slices.Equal(grants[0].HolderTokenIDs, tokenIDs) {
+			t.Errorf("tokens of the key = %q, want %q", grants[0].HolderTokenIDs, tokenIDs)
 		}
 		if body := h.DoAs("tenant:acme", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
 			t.Errorf("the tenant got %s, want grants without the platform's token IDs", body)
@@ -71,18 +71,20 @@ func TestRevokeCompromisedToken(t *testing.T) {
 			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
 		}
 
-		reply := servertest.Decode[api.CompromisedToken](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
+		reply := servertest.Decode[api.RevokeCompromisedTokenResponse](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
 		if code := h.DoAs("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
 			t.Errorf("the token gets status %d, want 401", code)
 		}
-		if len(reply.Removed) != 1 || reply.Removed[0].Name != "x.send.customer.example." || reply.Removed[0].Values[0] != `"planted"` {
-			t.Errorf("removed records = %+v, want the planted one", reply.Removed)
+		if len(reply.RemovedRecords) != 1 || reply.RemovedRecords[0].Name != "x.send.customer.example." || reply.RemovedRecords[0].Values[0] != `"planted"` {
+			t.Errorf("removed records = %+v, want the planted one", reply.RemovedRecords)
 		}
-		if !slices.ContainsFunc(reply.Remaining, func(r api.RemainingGrant) bool { return r.EndedBy == "customer" && r.Name == pasted.Records[0].Name }) {
-			t.Errorf("remaining = %+v, want the pasted key %s", reply.Remaining, pasted.Records[0].Name)
+		if !slices.ContainsFunc(reply.RemainingGrants, func(r api.RemainingSendAsGrant) bool {
+			return r.WhoMustEnd == "customer" && r.RecordOrAccountName == pasted.Records[0].Name
+		}) {
+			t.Errorf("remaining = %+v, want the pasted key %s", reply.RemainingGrants, pasted.Records[0].Name)
 		}
 		h.AdvanceRotations()
-		if r := h.GetRotation(reply.Rotation.ID); r.Token != id || r.GrantsEnded != 3 || r.State == api.RotationDone {
+		if r := h.GetRotation(reply.Rotation.ID); r.StolenTokenID != id || r.GrantsEnded != 3 || r.State == api.RotationDone {
 			t.Errorf("rotation = %+v, want 3 ended grants of %s, and not done while a key is pasted", r, id)
 		}
 		h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+delegated.ID+"/records/x/TXT", "")
@@ -95,11 +97,11 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 	if a := compromise("0000000000000000"); a.Code != http.StatusNotFound {
 		t.Errorf("unknown token: status %d, want 404", a.Code)
 	}
-	if reply := servertest.Decode[api.CompromisedToken](t, compromise(tokenID(t, h, "metrics"))); reply.Rotation != nil {
+	if reply := servertest.Decode[api.RevokeCompromisedTokenResponse](t, compromise(tokenID(t, h, "metrics"))); reply.Rotation != nil {
 		t.Errorf("metrics token: rotation = %+v, want none", reply.Rotation)
 	}
 	// An admin can report its own token, even if there are no domains.
-	if reply := servertest.Decode[api.CompromisedToken](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || len(reply.Remaining) == 0 {
+	if reply := servertest.Decode[api.RevokeCompromisedTokenResponse](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || len(reply.RemainingGrants) == 0 {
 		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
 	}
 	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
@@ -113,9 +115,9 @@ func TestGrantsListFormerTokens(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	signer := tokenID(t, h, "signer")
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
-	key := servertest.Decode[api.GrantList](t, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/grants", "")).Items[0]
-	if !slices.Equal(key.FormerTokens, []string{signer}) || !strings.Contains(key.DescribeHolder(), "formerly token "+signer) {
-		t.Errorf("former tokens = %q (%s), want only %s", key.FormerTokens, key.DescribeHolder(), signer)
+	key := servertest.Decode[api.SendAsGrantList](t, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/grants", "")).Items[0]
+	if !slices.Equal(key.FormerHolderTokenIDs, []string{signer}) || !strings.Contains(key.DescribeHolder(), "formerly token "+signer) {
+		t.Errorf("former tokens = %q (%s), want only %s", key.FormerHolderTokenIDs, key.DescribeHolder(), signer)
 	}
 }
 

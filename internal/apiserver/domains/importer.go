@@ -172,7 +172,7 @@ func (r *importRun) propose(ctx context.Context, st state.State, plan []*planned
 	seenTenants := map[string]bool{}
 	for _, p := range plan {
 		if p.err != nil {
-			if request.AsError(p.err) == nil {
+			if request.AsClientError(p.err) == nil {
 				return p.err
 			}
 			r.recordRejection(p.resultIndex, p.item, p.err)
@@ -303,25 +303,25 @@ func applyToCopy(st state.State, commands []state.Command) (state.State, []state
 
 // parseImportItem validates an import item by the same rules as a request for a single domain.
 func parseImportItem(st state.State, item api.ImportItem) (newDomainRequest, error) {
-	if item.Mode == "" && item.From == "" {
-		item.From, item.Domain = item.Domain, ""
+	if item.Mode == "" && item.FromAddress == "" {
+		item.FromAddress, item.Domain = item.Domain, ""
 	}
 	if item.Tenant == "" {
 		return newDomainRequest{}, request.InvalidField("tenant", "a tenant is missing")
 	}
-	for i, k := range item.Keys {
+	for i, k := range item.ExistingKeys {
 		if len(k.PrivateKey) > 16<<10 {
 			return newDomainRequest{}, request.InvalidField(request.IndexedField("keys", i)+".private_key", "longer than 16 KiB")
 		}
 	}
 	c, err := parseNewDomain(st, item.NewDomain, true)
-	if err != nil || item.ID == "" {
+	if err != nil || item.RecoveredID == "" {
 		return c, err
 	}
-	if c.ID, err = state.ParseID(item.ID); err != nil {
+	if c.ID, err = state.ParseID(item.RecoveredID); err != nil {
 		return c, request.InvalidField("id", "%s", err)
 	}
-	c.RecoveredTargets, err = request.ParseHosts("copied", item.CopiedNames)
+	c.RecoveredTargets, err = request.ParseHosts("copied", item.ExistingTargetNames)
 	return c, err
 }
 
@@ -342,23 +342,23 @@ func (r *importRun) recordSuccess(resultIndex int, item api.ImportItem, status s
 	result.RecordsToChange = recordsToChange(d, foreignTargets, isSimulated)
 	if !isSimulated {
 		// The ID from a dry run is meaningless.
-		result.ID = d.ID.String()
+		result.DomainID = d.ID.String()
 	}
 	if status == "added" {
-		r.response.Added++
+		r.response.NumAdded++
 	} else {
-		r.response.Exists++
+		r.response.NumExisting++
 	}
 	r.response.Results[resultIndex] = result
 }
 
 func (r *importRun) recordRejection(resultIndex int, item api.ImportItem, err error) {
-	p := request.AsError(err)
+	p := request.AsClientError(err)
 	if p == nil {
 		r.importer.Logger.Error("cannot import item", "domain", request.TruncateInput(item.Domain), "error", err)
 		p = request.InternalServerError()
 	}
-	r.response.Rejected++
+	r.response.NumRejected++
 	r.response.Results[resultIndex] = api.ImportResult{
 		Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: "refused", Problem: &p.Problem,
 	}

@@ -38,12 +38,12 @@ func (h *importer) registerRecoverDomainIDs(routes *request.Routes) {
 	}, request.AccessAdmin, h.recoverDomainIDs)
 }
 
-func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredIDList }, error) {
+func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredDomainIDList }, error) {
 	if h.prober == nil {
 		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "this node cannot ask customers' name servers: see its log")
 	}
 	st := request.FromContext(ctx).State
-	out := api.RecoveredIDList{Results: make([]api.RecoveredID, len(in.Body.Items))}
+	out := api.RecoveredDomainIDList{Results: make([]api.RecoveredDomainID, len(in.Body.Items))}
 	var group errgroup.Group
 	group.SetLimit(maxConcurrentIDLookups)
 	for i, item := range in.Body.Items {
@@ -55,39 +55,39 @@ func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.Im
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.RecoveredIDList }{out}, nil
+	return &struct{ Body api.RecoveredDomainIDList }{out}, nil
 }
 
 // recoverDomainID searches the customer's DNS for the ID of one import item.
-func (h *importer) recoverDomainID(ctx context.Context, st state.State, item api.ImportItem) (api.RecoveredID, error) {
+func (h *importer) recoverDomainID(ctx context.Context, st state.State, item api.ImportItem) (api.RecoveredDomainID, error) {
 	c, err := parseImportItem(st, item)
 	if err == nil {
 		extractForeignTargets(st, &c.BoundTargets)
 		if d := c.findForImport(st, item); d != nil {
-			return api.RecoveredID{Status: "exists", ID: d.ID.String()}, nil
+			return api.RecoveredDomainID{Status: "exists", ID: d.ID.String()}, nil
 		}
 	}
 	var d *state.Domain
 	if err == nil {
 		d, err = h.simulateAdd(st, c)
 	}
-	if p := request.AsError(err); p != nil {
-		return api.RecoveredID{Status: "refused", Detail: p.Detail}, nil
+	if p := request.AsClientError(err); p != nil {
+		return api.RecoveredDomainID{Status: "refused", Detail: p.Detail}, nil
 	}
 	if err != nil {
-		return api.RecoveredID{}, err
+		return api.RecoveredDomainID{}, err
 	}
 	budgetCtx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
 	defer budget.Release()
 	published, err := dnscheck.FindPublishedIDs(budgetCtx, h.prober, st, d)
 	if err != nil {
-		return api.RecoveredID{}, fmt.Errorf("look up ID of %s: %w", d.Name.Host(), err)
+		return api.RecoveredDomainID{}, fmt.Errorf("look up ID of %s: %w", d.Name.Host(), err)
 	}
 	if len(published.Failures) > 0 {
-		return api.RecoveredID{Status: "silent", Detail: strings.Join(published.Failures, "; ")}, nil
+		return api.RecoveredDomainID{Status: "silent", Detail: strings.Join(published.Failures, "; ")}, nil
 	}
 	if len(published.TargetsWithID) == 0 {
-		return api.RecoveredID{Status: "none", Detail: strings.Join(published.OtherRecords, "; ")}, nil
+		return api.RecoveredDomainID{Status: "none", Detail: strings.Join(published.OtherRecords, "; ")}, nil
 	}
 	return h.chooseBestProvenID(st, d, published.TargetsWithID), nil
 }
@@ -117,7 +117,7 @@ func (h *importer) simulateAdd(st state.State, c newDomainRequest) (*state.Domai
 
 // chooseBestProvenID returns the ID in names with the strongest proof of ownership, along with the
 // names that contain it. A customer may have records for several domains.
-func (h *importer) chooseBestProvenID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredID {
+func (h *importer) chooseBestProvenID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredDomainID {
 	var best state.ID
 	var proof keyring.DomainIDProof
 	for _, n := range names {
@@ -126,18 +126,18 @@ func (h *importer) chooseBestProvenID(st state.State, d *state.Domain, names []z
 			best, proof = id, p
 		}
 	}
-	found := api.RecoveredID{Status: "found", ID: best.String(), Proves: proof.String()}
+	found := api.RecoveredDomainID{Status: "found", ID: best.String(), ProvenMatch: proof.String()}
 	for _, n := range names {
-		if id, _ := state.FindIDInName(n); id != best || slices.Contains(found.CopiedNames, n.Host()) {
+		if id, _ := state.FindIDInName(n); id != best || slices.Contains(found.ExistingTargetNames, n.Host()) {
 			continue
 		}
-		found.CopiedNames = append(found.CopiedNames, n.Host())
+		found.ExistingTargetNames = append(found.ExistingTargetNames, n.Host())
 		apex, server := st.MissingZoneAndServerFor(n)
-		if apex != "" && !slices.Contains(found.Missing, "zone "+apex.Host()) {
-			found.Missing = append(found.Missing, "zone "+apex.Host())
+		if apex != "" && !slices.Contains(found.MissingZonesAndServers, "zone "+apex.Host()) {
+			found.MissingZonesAndServers = append(found.MissingZonesAndServers, "zone "+apex.Host())
 		}
 		if server != "" {
-			found.Missing = append(found.Missing, "nameserver "+server)
+			found.MissingZonesAndServers = append(found.MissingZonesAndServers, "nameserver "+server)
 		}
 	}
 	return found

@@ -29,10 +29,10 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	}
 	h.DNS.NS = []zone.Name{servertest.MustName(ownID + ".ns9.p-dns.test")}
 	item := `{"tenant":"acme","domain":%q,"mode":%q,"pool":"default"%s}`
-	find := func(domain, mode string) api.RecoveredID {
+	find := func(domain, mode string) api.RecoveredDomainID {
 		t.Helper()
 		before := h.EncodedState()
-		out := servertest.Decode[api.RecoveredIDList](h, h.MustDo(http.StatusOK, "POST", "/v1/import/ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
+		out := servertest.Decode[api.RecoveredDomainIDList](h, h.MustDo(http.StatusOK, "POST", "/v1/import/ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
 		if string(h.EncodedState()) != string(before) || len(out.Results) != 1 {
 			t.Errorf("finding the ID of %s = %+v, want one result and no change to the state", domain, out)
 		}
@@ -40,13 +40,13 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	}
 	found := find("shop.example", "cname")
 	copied := []string{"k2." + ownID + ".dkim.p-dns.test"}
-	if found.Status != "found" || found.ID != ownID || found.Proves != "tenant" || !slices.Equal(found.CopiedNames, copied) || len(found.Missing) > 0 {
+	if found.Status != "found" || found.ID != ownID || found.ProvenMatch != "tenant" || !slices.Equal(found.ExistingTargetNames, copied) || len(found.MissingZonesAndServers) > 0 {
 		t.Errorf("result for shop.example = %+v, want ID %s found in %q, proving the tenant", found, ownID, copied)
 	}
-	if f := find("far.example", "cname"); !slices.Equal(f.Missing, []string{"zone gone.example"}) {
+	if f := find("far.example", "cname"); !slices.Equal(f.MissingZonesAndServers, []string{"zone gone.example"}) {
 		t.Errorf("result for far.example = %+v, want zone gone.example missing", f)
 	}
-	if f := find("send.far.example", "delegated"); !slices.Equal(f.Missing, []string{"nameserver ns9"}) {
+	if f := find("send.far.example", "delegated"); !slices.Equal(f.MissingZonesAndServers, []string{"nameserver ns9"}) {
 		t.Errorf("result for send.far.example = %+v, want name server ns9 missing", f)
 	}
 	if f := find("old.example", "cname"); f.Status != "none" || !strings.Contains(f.Detail, "s1.u42.p-dns.test") {
@@ -60,7 +60,7 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	}
 
 	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"id":%q,"copied":[%q]`, ownID, copied[0]))
-	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.Added != 1 || out.Results[0].ID != ownID {
+	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.NumAdded != 1 || out.Results[0].DomainID != ownID {
 		t.Fatalf("import = %+v, want one domain added with ID %s", out, ownID)
 	}
 	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+ownID, "")); d.Records[1].Value != copied[0]+"." {

@@ -58,9 +58,9 @@ func recordsToChange(d *state.Domain, foreign state.BoundTargets, dryRun bool) (
 		if oldTarget == "" {
 			continue
 		}
-		c := api.RecordToChange{Name: r.Owner.Host(), Type: r.Type, OldValue: oldTarget.String(), Value: r.Value}
+		c := api.RecordToChange{Name: r.Owner.Host(), Type: r.Type, OldValue: oldTarget.String(), NewValue: r.Value}
 		if dryRun {
-			c.Value = "" // it contains a meaningless ID
+			c.NewValue = "" // it contains a meaningless ID
 		}
 		list = append(list, c)
 	}

@@ -35,12 +35,12 @@ func newImportFixture(t *testing.T) *fixture {
 func TestImportReportsEachItem(t *testing.T) {
 	h := newImportFixture(t)
 	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
-	if out.Added != domains.ImportBatchSize+4 || out.Rejected != 2 || out.Exists != 0 || len(out.Results) != domains.ImportBatchSize+6 {
-		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0", out.Added, out.Rejected, out.Exists, domains.ImportBatchSize+4)
+	if out.NumAdded != domains.ImportBatchSize+4 || out.NumRejected != 2 || out.NumExisting != 0 || len(out.Results) != domains.ImportBatchSize+6 {
+		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0", out.NumAdded, out.NumRejected, out.NumExisting, domains.ImportBatchSize+4)
 	}
 	for i, r := range out.Results {
 		bad := i == 3 || i == 40
-		if r.Line != i+2 || bad != (r.Status == "refused") || bad != (r.Problem != nil) || bad != (r.ID == "") {
+		if r.Line != i+2 || bad != (r.Status == "refused") || bad != (r.Problem != nil) || bad != (r.DomainID == "") {
 			t.Errorf("result %d = %+v, want line %d with rejected = %t", i, r, i+2, bad)
 		}
 	}
@@ -50,8 +50,8 @@ func TestImportReportsEachItem(t *testing.T) {
 	if p := out.Results[40].Problem; p.Field != "pool" {
 		t.Errorf("problem for the unknown pool = %+v, want field pool", p)
 	}
-	if h.State().DomainCount() != out.Added || len(h.WaitedIndexes) != 1 {
-		t.Errorf("state has %d domains after waiting for indexes %v, want %d and one wait", h.State().DomainCount(), h.WaitedIndexes, out.Added)
+	if h.State().DomainCount() != out.NumAdded || len(h.WaitedIndexes) != 1 {
+		t.Errorf("state has %d domains after waiting for indexes %v, want %d and one wait", h.State().DomainCount(), h.WaitedIndexes, out.NumAdded)
 	}
 	if list := servertest.Decode[api.TenantList](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants", "")); len(list.Items) != 7 {
 		t.Errorf("listed %d tenants, want 7", len(list.Items))
@@ -80,11 +80,11 @@ func TestImportIsIdempotent(t *testing.T) {
 	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
 		t.Errorf("waited for indexes %v, want only %d", h.WaitedIndexes, h.State().Index())
 	}
-	if again.Added != 0 || again.Exists != first.Added || again.Rejected != 2 || string(before) != string(h.EncodedState()) {
-		t.Errorf("second import added %d, found %d existing and rejected %d, want 0, %d and 2, and no change", again.Added, again.Exists, again.Rejected, first.Added)
+	if again.NumAdded != 0 || again.NumExisting != first.NumAdded || again.NumRejected != 2 || string(before) != string(h.EncodedState()) {
+		t.Errorf("second import added %d, found %d existing and rejected %d, want 0, %d and 2, and no change", again.NumAdded, again.NumExisting, again.NumRejected, first.NumAdded)
 	}
 	for i := range again.Results {
-		if again.Results[i].ID != first.Results[i].ID {
+		if again.Results[i].DomainID != first.Results[i].DomainID {
 			t.Errorf("second result = %+v, want the ID of %+v", again.Results[i], first.Results[i])
 		}
 	}
@@ -98,8 +98,8 @@ func TestImportDryRunMatchesRealRun(t *testing.T) {
 		t.Error("the dry run changed the state, or its response is not marked as a dry run")
 	}
 	actual := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
-	if dry.Added != actual.Added || dry.Rejected != actual.Rejected {
-		t.Errorf("dry run added %d and rejected %d, want %d and %d as in the real run", dry.Added, dry.Rejected, actual.Added, actual.Rejected)
+	if dry.NumAdded != actual.NumAdded || dry.NumRejected != actual.NumRejected {
+		t.Errorf("dry run added %d and rejected %d, want %d and %d as in the real run", dry.NumAdded, dry.NumRejected, actual.NumAdded, actual.NumRejected)
 	}
 	for i := range dry.Results {
 		if dry.Results[i].Status != actual.Results[i].Status {
@@ -107,8 +107,8 @@ func TestImportDryRunMatchesRealRun(t *testing.T) {
 		}
 	}
 	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
-	if again.Exists != actual.Added || again.Added != 0 {
-		t.Errorf("dry run after the import = %+v, want %d existing and none added", again, actual.Added)
+	if again.NumExisting != actual.NumAdded || again.NumAdded != 0 {
+		t.Errorf("dry run after the import = %+v, want %d existing and none added", again, actual.NumAdded)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestImportRejectsDuplicateItem(t *testing.T) {
 	for _, dry := range []bool{true, false} {
 		body := fmt.Sprintf(`{"dry_run":%v,"items":[`+item+","+item+`]}`, dry, 1, 2)
 		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
-		if out.Added != 1 || out.Rejected != 1 || out.Results[1].Problem.Code != "conflict" {
+		if out.NumAdded != 1 || out.NumRejected != 1 || out.Results[1].Problem.Code != "conflict" {
 			t.Errorf("dry run %v: import = %+v, want one added and one conflict", dry, out)
 		}
 	}
@@ -158,12 +158,12 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 	h := newFixture(t)
 	item := api.ImportItem{Line: 1, NewDomain: api.NewDomain{
 		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME, Pool: "default",
-		Targets: &api.NewTargets{Bounce: "b1.live.p-dns.test"},
-		Keys:    []api.NewKey{{Selector: "", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+		CNAMETargets: &api.CNAMETargets{Bounce: "b1.live.p-dns.test"},
+		ExistingKeys: []api.ExistingPrivateKey{{Selector: "", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}
 	for _, dry := range []bool{true, false} {
 		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
-		if out.Added != 1 {
+		if out.NumAdded != 1 {
 			t.Fatalf("dry run %v: item was not added: %+v", dry, out.Results[0].Problem)
 		}
 	}
@@ -189,8 +189,8 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 		}
 		h.ProposeErr = nil
 		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
-		if out.Exists != existing || out.Added+out.Exists != domains.ImportBatchSize+4 || h.State().DomainCount() != domains.ImportBatchSize+4 {
-			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all", out.Added, out.Exists, existing, domains.ImportBatchSize+4)
+		if out.NumExisting != existing || out.NumAdded+out.NumExisting != domains.ImportBatchSize+4 || h.State().DomainCount() != domains.ImportBatchSize+4 {
+			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all", out.NumAdded, out.NumExisting, existing, domains.ImportBatchSize+4)
 		}
 	}
 }
@@ -220,9 +220,9 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	h := newFixture(t)
 	item := api.ImportItem{Line: 7, NewDomain: api.NewDomain{
 		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME,
-		Names:   &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
-		Targets: &api.NewTargets{Keys: []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"}, Bounce: "u42.live.p-dns.test", Tracking: "u42.provider.example"},
-		Keys:    []api.NewKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+		CNAMELabels:  &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
+		CNAMETargets: &api.CNAMETargets{DKIM: []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"}, Bounce: "u42.live.p-dns.test", Tracking: "u42.provider.example"},
+		ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}
 	send := func(dry bool) api.ImportResult {
 		t.Helper()
@@ -236,7 +236,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 			t.Fatalf("result = %+v with problem %v, want status %s and 2 records to change", r, r.Problem, want)
 		}
 		for _, c := range r.RecordsToChange {
-			lists[i] += fmt.Sprintln(c.Name, c.Type, c.OldValue, c.Value != "")
+			lists[i] += fmt.Sprintln(c.Name, c.Type, c.OldValue, c.NewValue != "")
 		}
 	}
 	const want = "s2._domainkey.old.example CNAME s2.u42.provider.example. true\nurl42.old.example CNAME u42.provider.example. true\n"
@@ -250,7 +250,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 
 	// A target can belong to only one domain.
 	item.Domain = "second.example"
-	if r := send(false); r.Status != "refused" || r.Problem.Field != "targets.keys[0]" || len(r.Problem.Conflicts) != 1 {
+	if r := send(false); r.Status != "refused" || r.Problem.Field != "targets.keys[0]" || len(r.Problem.ConflictingDomainIDs) != 1 {
 		t.Errorf("second domain with the same target = %+v with problem %v, want a conflict for targets.keys[0]", r, r.Problem)
 	}
 }
@@ -259,8 +259,8 @@ func TestImportedDomainReportsExpectedKeyTime(t *testing.T) {
 	h := newImportFixture(t)
 	h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"tenant":"acme","domain":"late.example","mode":"cname"}]}`)
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/late.example", ""))
-	if len(d.Keys) > 0 || d.KeysExpectedAt == nil || d.KeysExpectedAt.IsZero() {
-		t.Errorf("domain has %d keys, expected at %v, want no keys and an expected time", len(d.Keys), d.KeysExpectedAt)
+	if len(d.Keys) > 0 || d.FirstKeyExpectedAt == nil || d.FirstKeyExpectedAt.IsZero() {
+		t.Errorf("domain has %d keys, expected at %v, want no keys and an expected time", len(d.Keys), d.FirstKeyExpectedAt)
 	}
 }
 
@@ -270,7 +270,7 @@ func TestImportReportsAndAppliesDifferences(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true) // a verified domain's mode cannot change
 	h.AddDomain("acme", "mail.customer.example", api.ModeCNAME)
-	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.TokensByScope["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: h.TokensByScope["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -307,8 +307,8 @@ func TestRejectedImportItemLeavesTenantUnchanged(t *testing.T) {
 		{"tenant":"acme","tenant_name":"Renamed","domain":"b.p-dns.test","mode":"delegated","pool":"ed"},
 		{"tenant":"mixed","domain":"c.p-dns.test","mode":"delegated","pool":"ed"},
 		{"tenant":"mixed","domain":"send.mixed.example","mode":"delegated","pool":"ed"}]}`))
-	if out.Added != 1 || out.Rejected != 3 {
-		t.Errorf("import added %d and rejected %d, want 1 and 3", out.Added, out.Rejected)
+	if out.NumAdded != 1 || out.NumRejected != 3 {
+		t.Errorf("import added %d and rejected %d, want 1 and 3", out.NumAdded, out.NumRejected)
 	}
 	for id, want := range map[string]string{"rejected": "", "acme": "Acme", "mixed": "mixed"} {
 		got := ""

@@ -50,7 +50,7 @@ func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views
 	for _, w := range h.leader.DomainPropagationWaits(ctx, d.ID) {
 		for i := range views {
 			if views[i].ID == w.Key {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Node: caller.RedactNodes([]string{w.Node})[0], Since: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactForTenant(w.Reason), "it does not answer the key yet")})
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: caller.RedactNodes([]string{w.Node})[0], Since: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactForTenant(w.Reason), "it does not answer the key yet")})
 			}
 		}
 	}
@@ -79,7 +79,7 @@ func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d
 			reason = "it may still answer the key as valid"
 		}
 		for _, secondary := range platform.SecondariesMissingChange(st, secondaries, name, changedAt) {
-			views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Node: "secondary " + secondary, Since: request.UnixTime(changedAt), Reason: reason})
+			views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Node: "secondary " + secondary, Since: request.UnixTime(changedAt), Reason: reason})
 		}
 	}
 }
@@ -91,7 +91,7 @@ func addVendorBlockers(st state.State, d *state.Domain, views []api.Key) {
 	for v, status := range st.VendorStatuses(d) {
 		for i := range views {
 			if k, _ := d.Ring().KeyByID(views[i].ID); k.Stage == keys.Retired && k.RevokeDeadline == 0 && slices.Contains(status.Keys, k.ID) {
-				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Signer: &api.Signer{Name: v.Name}, Since: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key, and has not said that it signs with the next one"})
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyStepBlocker{Signer: &api.Signer{Name: v.Name}, Since: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key, and has not said that it signs with the next one"})
 			}
 		}
 	}
@@ -100,7 +100,7 @@ func addVendorBlockers(st state.State, d *state.Domain, views []api.Key) {
 // isRevocationDue reports whether k is a retired key that would be revoked by now if nothing
 // blocked it.
 func isRevocationDue(k keys.Key, view *api.Key, now int64) bool {
-	return k.Stage == keys.Retired && (k.RevokeDeadline != 0 || view.DueAt != nil && view.DueAt.Unix() <= now)
+	return k.Stage == keys.Retired && (k.RevokeDeadline != 0 || view.NextStepDueAt != nil && view.NextStepDueAt.Unix() <= now)
 }
 
 // addSignerBlockers adds to view the nodes and signers that block the revocation of a retired key,
@@ -112,7 +112,7 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 		return
 	}
 	for _, node := range report.UnreachableNodes {
-		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Node: node, Since: request.UnixTime(k.RetiredAt), Reason: "it does not say whether the key is still in use"})
+		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Node: node, Since: request.UnixTime(k.RetiredAt), Reason: "it does not say whether the key is still in use"})
 	}
 	if k.RevokeDeadline == 0 {
 		return
@@ -123,9 +123,9 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 		if s.Signer.Name != "" {
 			reason = "it has this key, and has not said that it signs with the next one"
 		}
-		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Signer: &signer, Since: request.UnixTime(s.FetchedAt), Reason: reason})
+		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Signer: &signer, Since: request.UnixTime(s.FetchedAt), Reason: reason})
 	}
 	if report.SignersIncomplete {
-		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Since: request.UnixTime(k.RetiredAt), Reason: "a node lost count of who fetched the key, as after a crash, so nobody can say that all have the next one"})
+		view.WaitingFor = append(view.WaitingFor, api.KeyStepBlocker{Since: request.UnixTime(k.RetiredAt), Reason: "a node lost count of who fetched the key, as after a crash, so nobody can say that all have the next one"})
 	}
 }

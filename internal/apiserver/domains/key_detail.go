@@ -64,7 +64,7 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	if req.State.SecondariesMayServeKeys(d) {
 		usage.LastQueryAt = now
 	}
-	out.SafeToRevoke, out.Reason = safeToRevoke(ring, k, policy, now, &usage, &report)
+	out.SafeToRevoke, out.SafeToRevokeReason = safeToRevoke(ring, k, policy, now, &usage, &report)
 	return &struct{ Body api.KeyDetail }{out}, nil
 }
 
@@ -82,7 +82,7 @@ func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUs
 	}
 	for _, s := range report.Signers {
 		if s.FetchedAt != 0 {
-			out.Signers = append(out.Signers, api.KeySigner{Signer: caller.ViewSigner(s.Signer), FetchedAt: request.UnixTimeOrNil(s.FetchedAt), NewerKeyFetchedAt: request.UnixTimeOrNil(s.NewerKeyFetchedAt)})
+			out.Signers = append(out.Signers, api.KeySigner{Signer: caller.ViewSigner(s.Signer), LastFetchedAt: request.UnixTimeOrNil(s.FetchedAt), NewerKeyFetchedAt: request.UnixTimeOrNil(s.NewerKeyFetchedAt)})
 		}
 	}
 	return out

@@ -36,8 +36,8 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	setUsage := func(u keyusage.KeyReport) { h.KeyReports = map[uint32]keyusage.KeyReport{1: u, 2: u} }
 	check := func(selector string, safe bool, reason string) {
 		t.Helper()
-		if p := h.getKeyDetail(d.ID, selector); p.SafeToRevoke != safe || !strings.Contains(p.Reason, reason) {
-			t.Errorf("%s key %s: safe to revoke = %v, %q, want %v with %q", p.Stage, selector, p.SafeToRevoke, p.Reason, safe, reason)
+		if p := h.getKeyDetail(d.ID, selector); p.SafeToRevoke != safe || !strings.Contains(p.SafeToRevokeReason, reason) {
+			t.Errorf("%s key %s: safe to revoke = %v, %q, want %v with %q", p.Stage, selector, p.SafeToRevoke, p.SafeToRevokeReason, safe, reason)
 		}
 	}
 	start := h.ClusterTime
@@ -85,7 +85,7 @@ func TestEmergencyListsSignersOnOldKey(t *testing.T) {
 	h.KeyReports = map[uint32]keyusage.KeyReport{1: {UnreachableNodes: []string{"node-2"}, Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.Signer{TokenID: "gone"}, FetchedAt: h.ClusterTime - 10*86400}}}}
 	h.ConfirmStandbys(d.ID)
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency
-	if !slices.Equal(e.SignersOnOldKey, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.UnreachableNodes, " ") != "node-2" || e.OldKeyAction != api.OldKeyRevokeWhenSwitched {
+	if !slices.Equal(e.SignersOnOldKey, []api.Signer{{TokenID: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.UnreachableNodes, " ") != "node-2" || e.OldKeyAction != api.OldKeyRevokeAfterSignersSwitch {
 		t.Errorf("emergency = %+v, want signer kumo on the old key, node-2 unreachable and action revoke_when_switched", e)
 	}
 	if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+600+3600 || !strings.Contains(e.MailAtRisk, "emergency_wait") {
@@ -140,8 +140,8 @@ func TestRetiredKeyListsRevocationBlockers(t *testing.T) {
 		if k.Selector != old {
 			continue
 		}
-		if k.NextStep != api.StepRevoke || k.DueAt == nil || k.DueAt.Unix() != h.ClusterTime+600 {
-			t.Errorf("next step = %s at %v, want revoke ten minutes after the switch", k.NextStep, k.DueAt)
+		if k.NextStep != api.StepRevoke || k.NextStepDueAt == nil || k.NextStepDueAt.Unix() != h.ClusterTime+600 {
+			t.Errorf("next step = %s at %v, want revoke ten minutes after the switch", k.NextStep, k.NextStepDueAt)
 		}
 		if len(k.WaitingFor) != 3 || k.WaitingFor[0].Node != "node-2" || k.WaitingFor[1].Signer == nil || k.WaitingFor[1].Signer.String() != "kumo at 192.0.2.7" || !strings.Contains(k.WaitingFor[2].Reason, "lost count") {
 			t.Errorf("old key waits for %+v, want node-2, signer kumo at 192.0.2.7 and an incomplete count", k.WaitingFor)

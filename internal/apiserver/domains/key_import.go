@@ -35,7 +35,7 @@ func (h *keyHandler) registerImportKey(routes *request.Routes) {
 func (h *keyHandler) importKey(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
-	Body api.ImportedKey
+	Body api.ImportKeyRequest
 }) (*domainResponse, error) {
 	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
@@ -85,7 +85,7 @@ func (k importedKey) algorithm() keys.Algorithm {
 
 // parseImportedKey parses the key in a request and does the validation that does not depend on the
 // state machine.
-func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err error) {
+func parseImportedKey(body api.ImportKeyRequest, d *state.Domain) (k importedKey, err error) {
 	hasPrivate := strings.TrimSpace(string(body.PrivateKey)) != ""
 	hasPublic := strings.TrimSpace(body.PublicKey) != ""
 	switch {

@@ -202,14 +202,14 @@ func TestImportedKeySignsAfterRotation(t *testing.T) {
 					key = k
 				}
 			}
-			if key.Stage != api.KeyStandby || !key.Imported || key.ReadyAt != nil {
+			if key.Stage != api.KeyStandby || !key.Imported || key.CanActivateAt != nil {
 				t.Fatalf("imported key = %+v, want an imported standby without a ready time", key)
 			}
 			h.ConfirmStandbys(d.ID)
 			h.ClusterTime += keys.TTLShort + keys.TTLOverrunMargin
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 			doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+got.Domain, ""))
-			if doc.Data.Key != api.SecretString(pair.PKCS8()) || doc.Data.Selector != key.Selector {
+			if doc.Data.PrivateKey != api.SecretString(pair.PKCS8()) || doc.Data.Selector != key.Selector {
 				t.Errorf("signers get the key with selector %s, want the imported key with selector %s", doc.Data.Selector, key.Selector)
 			}
 		})
@@ -275,7 +275,7 @@ func TestDeliveredKeysCanBeImported(t *testing.T) {
 		doc := servertest.Decode[api.VaultSigningReply](h, v1).Data
 		v2 := servertest.MustJSON(t, api.NewVaultReply(api.NewVaultVersioned(doc, h.Now))) // the format that agents store
 		for name, text := range map[string]string{
-			"document": v1.Body.String(), "document2": v2, "key": string(doc.Selectors[0].Key),
+			"document": v1.Body.String(), "document2": v2, "key": string(doc.Selectors[0].PrivateKey),
 		} {
 			to := add(name + ".customer.example")
 			a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+to.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": text}))

@@ -60,7 +60,7 @@ func (h *keyHandler) rotate(ctx context.Context, in *struct {
 	if err := validateRotateRequest(body); err != nil {
 		return nil, err
 	}
-	c := state.RotateKeys{To: state.RotateToNext, FromSelector: body.From}
+	c := state.RotateKeys{To: state.RotateToNext, FromSelector: body.ExpectedSelector}
 	switch {
 	case body.Rollback:
 		c.To = state.RotateToPrevious
@@ -142,8 +142,8 @@ func viewRotateResponse(st state.State, d *state.Domain) api.RotateResponse {
 			}
 		}
 	}
-	if needs := out.NeedsRecord; needs != nil {
-		out.RequiredRecords = needs.Records
+	if needs := out.RecordNeededForNextKey; needs != nil {
+		out.RequiredRecords = needs.CandidateNames
 	}
 	return out
 }
@@ -165,9 +165,9 @@ func (h *keyHandler) proposeRotation(ctx context.Context, wait request.WaitParam
 // validateRotateRequest rejects incompatible options, and an emergency without a reason.
 func validateRotateRequest(r api.RotateRequest) error {
 	switch {
-	case r.Compromised == "store" && !r.Emergency:
+	case r.CompromiseScope == "store" && !r.Emergency:
 		return request.InvalidField("compromised", "a leaked store is an emergency; set emergency too")
-	case !r.Emergency && (r.OldKeyAction == api.OldKeyRevoke || r.OldKeyAction == api.OldKeyRevokeWhenSwitched):
+	case !r.Emergency && (r.OldKeyAction == api.OldKeyRevokeOnActivation || r.OldKeyAction == api.OldKeyRevokeAfterSignersSwitch):
 		return request.InvalidField("old", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
 	case r.Rollback && r.Emergency:
 		return request.InvalidField("back", "an emergency never goes back to an older key: leave back out")
@@ -191,7 +191,7 @@ func checkStoreLeakSelector(d *state.Domain, c *state.RotateKeys) error {
 // oldKeyAction returns what the request wants done with the replaced key.
 func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 	switch {
-	case r.OldKeyAction == api.OldKeyRevoke:
+	case r.OldKeyAction == api.OldKeyRevokeOnActivation:
 		return keys.ActionRevoke
 	case r.OldKeyAction == api.OldKeyRetire || !r.Emergency:
 		return keys.ActionRetire
@@ -200,7 +200,7 @@ func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 }
 
 // declaresKeyStoreLeak reports whether the request declares that all stored keys have leaked.
-func declaresKeyStoreLeak(r api.RotateRequest) bool { return r.Compromised == "store" }
+func declaresKeyStoreLeak(r api.RotateRequest) bool { return r.CompromiseScope == "store" }
 
 // waitForStandbyConfirmation waits up to standbyConfirmTimeout for the nodes to confirm d's standby
 // keys, so that a domain can be rotated right after it was added. It returns the current version of
@@ -248,7 +248,7 @@ func (h *keyHandler) revoke(ctx context.Context, in *struct {
 	request.DomainPath
 	Selector string `path:"selector" maxLength:"63" example:"2601-3kfkxn"`
 	request.WaitParam
-	Body api.RevokeRequest
+	Body api.RevokeKeyRequest
 }) (*domainResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
@@ -280,17 +280,17 @@ func viewKeys(st state.State, d *state.Domain, ring keys.Ring) []api.Key {
 	for _, k := range ring.Keys {
 		view := api.Key{
 			ID: k.ID, Selector: d.Selector(k), Algorithm: k.Algorithm.String(), Stage: api.KeyStage(k.Stage.String()),
-			CreatedAt: request.UnixTime(k.CreatedAt), ReadyAt: request.UnixTimeOrNil(ring.ActivatableAt(k)), PublicKey: k.Payload,
+			CreatedAt: request.UnixTime(k.CreatedAt), CanActivateAt: request.UnixTimeOrNil(ring.ActivatableAt(k)), PublicKey: k.Payload,
 			ActivatedAt: request.UnixTimeOrNil(k.ActivatedAt), RetiredAt: request.UnixTimeOrNil(k.RetiredAt), RevokedAt: request.UnixTimeOrNil(k.RevokedAt),
 			Imported: k.Imported, PublicOnly: k.PublicOnly, DMARCResults: reports.ViewKeyDMARCResults(d, k.ID),
 		}
 		if d.Mode == zone.ModeCNAME {
-			view.Slot = k.Selector
+			view.CNAMETargetLabel = k.Selector
 		}
 		for _, p := range planned {
 			if p.KeyID == k.ID {
 				view.NextStep = api.KeyStep(p.Kind.String())
-				view.DueAt = request.UnixTimeOrNil(max(p.Due, k.RevokeDeadline))
+				view.NextStepDueAt = request.UnixTimeOrNil(max(p.Due, k.RevokeDeadline))
 			}
 		}
 		out = append(out, view)

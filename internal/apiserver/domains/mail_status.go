@@ -315,7 +315,7 @@ func (t *mailTrace) describeDelegationImpact(name string) string {
 	}
 	text := ""
 	for i, note := range t.preflight.Notes {
-		if strings.HasPrefix(t.preflight.NotesData[i].Code, "before-") {
+		if strings.HasPrefix(t.preflight.NotesData[i].MessageCode, "before-") {
 			text += ". " + strings.TrimSuffix(note, ".")
 		}
 	}
@@ -376,7 +376,7 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 	if t.st.AwaitsFirstKey(t.signingDomain) {
 		problem := request.Diagnosisf("key_not_made", api.ResponsibleNone, "Wait. An import needs many keys, and authd makes them one after the other.", "The first key of %s is not made yet.", name)
 		if e.firstKeyEstimator != nil {
-			problem.Until, _ = e.firstKeyEstimator.expectedAt(ctx, t.st, t.signingDomain)
+			problem.ExpectedEndAt, _ = e.firstKeyEstimator.expectedAt(ctx, t.st, t.signingDomain)
 		}
 		return problem
 	}
@@ -408,7 +408,7 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 	}
 	for _, k := range t.ring.Keys {
 		if at := t.ring.ActivatableAt(k); k.Stage == keys.Standby && at != 0 {
-			problem.Until = request.UnixTimeOrNil(at)
+			problem.ExpectedEndAt = request.UnixTimeOrNil(at)
 		}
 	}
 	return problem
@@ -420,7 +420,7 @@ func (t *mailTrace) diagnoseUnverifiableKey(k keys.Key, now int64) *api.Diagnosi
 	if at := t.ring.VerifiableAt(k); at > now {
 		problem := request.Diagnosisf("old_key_in_caches", api.ResponsibleNone, "Wait. Until then, some receivers refuse the mail.",
 			"Caches may still have the stolen key that %s replaced at the same name.", selector)
-		problem.Until = request.UnixTimeOrNil(at)
+		problem.ExpectedEndAt = request.UnixTimeOrNil(at)
 		return problem
 	}
 	action := "authd check " + name + " says what to do."

@@ -35,7 +35,7 @@ type importedInitialKey struct {
 // the state machine.
 func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRequest, error) {
 	var c newDomainRequest
-	if len(in.Keys) > 0 && !isAdmin {
+	if len(in.ExistingKeys) > 0 && !isAdmin {
 		return c, request.Forbidden("keys", "only an admin can import private keys: leave keys out, and authd generates them")
 	}
 	if in.Pool == "" {
@@ -49,48 +49,48 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomainRe
 	if err != nil {
 		return c, err
 	}
-	if err := request.CheckDMARCPolicy(in.DMARC); err != nil {
+	if err := request.CheckDMARCPolicy(in.DMARCPolicy); err != nil {
 		return c, err
 	}
-	if err := checkDMARCReportHosts(st, in.DMARC, isAdmin); err != nil {
+	if err := checkDMARCReportHosts(st, in.DMARCPolicy, isAdmin); err != nil {
 		return c, err
 	}
 	registrable, isSuffix := request.LookupRegistrableDomain(n)
 	c.AddDomain = state.AddDomain{
-		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, Labels: in.Labels, DMARC: in.DMARC,
+		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, Labels: in.Labels, DMARC: in.DMARCPolicy,
 		RegisteredDomain: registrable, IsPublicSuffix: isSuffix, PurchasedDomain: request.DomainBoughtFromRegistry(registrable), OverrideSuffixCheck: in.OverrideSuffixCheck,
 	}
-	if in.Names != nil {
-		c.CustomerNames = toCustomerNames(in.Names)
-		hasTwoSlots := len(in.Names.DKIM) == 2*len(pool.RotationPolicy.Algorithms)
-		if in.From != "" && mode == zone.ModeCNAME && hasTwoSlots && pool.NeedsWildcard() {
+	if in.CNAMELabels != nil {
+		c.CustomerNames = toCustomerNames(in.CNAMELabels)
+		hasTwoSlots := len(in.CNAMELabels.DKIM) == 2*len(pool.RotationPolicy.Algorithms)
+		if in.FromAddress != "" && mode == zone.ModeCNAME && hasTwoSlots && pool.NeedsWildcard() {
 			return c, request.InvalidField("names.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
 		}
 	}
 	if in.OverrideSuffixCheck && !isAdmin {
 		return c, request.Forbidden("override", "only an admin can override; leave override out")
 	}
-	if in.Targets != nil {
+	if in.CNAMETargets != nil {
 		if !isAdmin {
 			return c, request.Forbidden("targets", "only an admin can bind existing names; leave targets out")
 		}
-		if c.BoundTargets, err = parseTargets(*in.Targets); err != nil {
+		if c.BoundTargets, err = parseTargets(*in.CNAMETargets); err != nil {
 			return c, err
 		}
 	}
 	c.algorithmsToGenerate = slices.Clone(pool.RotationPolicy.Algorithms)
 	c.poolAlgorithms = pool.RotationPolicy.Algorithms
 	// Imported keys mean that the domain is migrating, and already signs with them.
-	c.KeyRecordExists = len(in.Keys) > 0
-	if in.SigningScope != "" {
+	c.KeyRecordExists = len(in.ExistingKeys) > 0
+	if in.HighestFromDomain != "" {
 		if !c.KeyRecordExists {
 			return c, request.InvalidField("signs_up_to", "the customer's DNS decides this; only an admin who brings keys in use may state it")
 		}
-		if c.SigningScope, err = request.ParseHost("signs_up_to", in.SigningScope); err != nil {
+		if c.SigningScope, err = request.ParseHost("signs_up_to", in.HighestFromDomain); err != nil {
 			return c, err
 		}
 	}
-	return c, c.parseImportedKeys(in.Keys)
+	return c, c.parseImportedKeys(in.ExistingKeys)
 }
 
 // parseNameAndMode determines the name and mode of the new domain. It sets c.from if the request
@@ -102,12 +102,12 @@ func (c *newDomainRequest) parseNameAndMode(in api.NewDomain, pool *platform.Poo
 		}
 	}
 	switch {
-	case in.From == "" && in.Domain == "":
+	case in.FromAddress == "" && in.Domain == "":
 		return "", 0, request.InvalidField("from", "a name is missing: give what the customer typed, such as customer.example")
-	case in.From != "" && in.Domain != "":
+	case in.FromAddress != "" && in.Domain != "":
 		return "", 0, request.InvalidField("", "give either from or domain")
-	case in.From != "":
-		if c.fromDomain, err = parseFromDomain(in.From); err != nil {
+	case in.FromAddress != "":
+		if c.fromDomain, err = parseFromDomain(in.FromAddress); err != nil {
 			return "", 0, err
 		}
 		if mode == 0 {
@@ -135,17 +135,17 @@ func (c *newDomainRequest) annotateError(err error) error {
 	if ok && p.Field == "domain" && c.fromDomain != "" {
 		p.Field = "from"
 	}
-	if !ok || p.Reason != "" || p.Code != api.CodeInvalid || p.Field != "domain" && p.Field != "from" {
+	if !ok || p.InvalidDomainReason != "" || p.Code != api.CodeInvalid || p.Field != "domain" && p.Field != "from" {
 		return err
 	}
 	switch {
 	case c.Name == "":
-		p.Reason = api.ReasonNotADomain
+		p.InvalidDomainReason = api.ReasonNotADomain
 	case c.OverrideSuffixCheck:
 	case c.IsPublicSuffix:
-		p.Reason = api.ReasonPublicSuffix
+		p.InvalidDomainReason = api.ReasonPublicSuffix
 	case c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain:
-		p.Reason = api.ReasonWholeDomain
+		p.InvalidDomainReason = api.ReasonDelegatesWholeDomain
 	}
 	return p
 }
@@ -157,7 +157,7 @@ func toCustomerNames(in *api.CNAMELabels) state.CustomerNames {
 // parseImportedKeys parses the private keys that take the place of generated ones. It accepts short
 // keys: they are already in use, and replacing one could require the customer to paste a new
 // record.
-func (c *newDomainRequest) parseImportedKeys(in []api.NewKey) error {
+func (c *newDomainRequest) parseImportedKeys(in []api.ExistingPrivateKey) error {
 	if len(in) == 0 {
 		return nil
 	}
@@ -268,10 +268,10 @@ func parseMode(mode api.DomainMode) (zone.Mode, error) {
 	return 0, request.InvalidField("mode", "mode %q is neither delegated nor cname", request.TruncateInput(string(mode)))
 }
 
-func parseTargets(in api.NewTargets) (state.BoundTargets, error) {
+func parseTargets(in api.CNAMETargets) (state.BoundTargets, error) {
 	var out state.BoundTargets
 	var err error
-	for i, text := range in.Keys {
+	for i, text := range in.DKIM {
 		var n zone.Name // stays empty if authd is to choose the target
 		if text != "" {
 			if n, err = request.ParseHost(request.IndexedField("targets.keys", i), text); err != nil {

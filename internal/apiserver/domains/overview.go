@@ -91,9 +91,9 @@ func (h *overviewHandler) overview(ctx context.Context, _ *struct{}) (*struct{ B
 func countDomains(count func(state.DomainHealthGroup) int) api.DomainCounts {
 	out := api.DomainCounts{
 		Pending: count(state.GroupPending) + count(state.GroupMisconfigured), Misconfigured: count(state.GroupMisconfigured), Degraded: count(state.GroupDegraded), Lost: count(state.GroupLost), Deleting: count(state.GroupDeleting),
-		Incomplete: count(state.GroupMissingKeyRecord),
+		MissingFutureKeyRecord: count(state.GroupMissingKeyRecord),
 	}
-	out.Verified = count(state.GroupHealthy) + count(state.GroupMissingTXTKey) + out.Incomplete
+	out.Verified = count(state.GroupHealthy) + count(state.GroupMissingTXTKey) + out.MissingFutureKeyRecord
 	out.Total = out.Pending + out.Verified + out.Degraded + out.Lost + out.Deleting
 	return out
 }

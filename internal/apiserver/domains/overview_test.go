@@ -20,12 +20,12 @@ func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 	h.AddDomain("acme", "waits.example", api.ModeCNAME)
 	h.ObserveRecords(h.AddDomain("globex", "other.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
 	for scope, want := range map[string]api.DomainCounts{
-		"admin":       {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, NeedsAttention: 2},
-		"read":        {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, NeedsAttention: 2},
-		"tenant:acme": {Total: 3, Pending: 1, Verified: 2, Incomplete: 1, NeedsAttention: 1},
+		"admin":       {Total: 4, Pending: 1, Verified: 3, MissingFutureKeyRecord: 2, NeedsAttention: 2},
+		"read":        {Total: 4, Pending: 1, Verified: 3, MissingFutureKeyRecord: 2, NeedsAttention: 2},
+		"tenant:acme": {Total: 3, Pending: 1, Verified: 2, MissingFutureKeyRecord: 1, NeedsAttention: 1},
 	} {
 		got := servertest.Decode[api.Overview](h, h.DoAs(scope, "GET", "/v1/overview", ""))
-		if got.Domains != want || len(got.NeedsAttention) != want.Incomplete || got.HasMore {
+		if got.Domains != want || len(got.NeedsAttention) != want.MissingFutureKeyRecord || got.HasMore {
 			t.Errorf("overview for %s has counts %+v and %d domains needing attention, want %+v", scope, got.Domains, len(got.NeedsAttention), want)
 		}
 	}
@@ -37,7 +37,7 @@ func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 		h.ObserveRecords(h.AddDomain("acme", fmt.Sprintf("more-%d.example", i), api.ModeCNAME), state.StatusFound, state.StatusMissing)
 	}
 	if got := servertest.Decode[api.Overview](h, h.MustDo(http.StatusOK, "GET", "/v1/overview", "")); len(got.NeedsAttention) != domains.MaxAttentionDomains || !got.HasMore {
-		t.Errorf("overview lists %d of %d domains with HasMore = %t, want %d and true", len(got.NeedsAttention), got.Domains.Incomplete, got.HasMore, domains.MaxAttentionDomains)
+		t.Errorf("overview lists %d of %d domains with HasMore = %t, want %d and true", len(got.NeedsAttention), got.Domains.MissingFutureKeyRecord, got.HasMore, domains.MaxAttentionDomains)
 	}
 }
 
@@ -110,10 +110,10 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 			for _, e := range page.Items {
 				backward = append(backward, e.Seq)
 			}
-			if page.Next == nil {
+			if page.NextCursor == nil {
 				break
 			}
-			query = fmt.Sprintf("?latest=true&limit=2&before=%d", *page.Next)
+			query = fmt.Sprintf("?latest=true&limit=2&before=%d", *page.NextCursor)
 		}
 		if len(backward) != len(forward.Items) || len(backward) == 0 {
 			t.Fatalf("%s: listed %d events backward and %d forward, want the same nonzero number", scope, len(backward), len(forward.Items))

@@ -18,7 +18,7 @@ import (
 func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	Name string         `path:"name" maxLength:"1024" example:"send.customer.example"`
 	Mode api.DomainMode `query:"mode" enum:"delegated,cname" default:"delegated" doc:"The mode in which the domain would be added."`
-}) (*struct{ Body api.Preflight }, error) {
+}) (*struct{ Body api.DNSPreflight }, error) {
 	n, err := request.ParseMailDomain("name", in.Name)
 	if err != nil {
 		return nil, err
@@ -38,26 +38,26 @@ func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.Preflight }{out}, nil
+	return &struct{ Body api.DNSPreflight }{out}, nil
 }
 
 // Preflight inspects the DNS of n for records that adding it in the given mode would break. Its
 // queries are scheduled as the tenant's.
-func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant string, n zone.Name, mode zone.Mode) (api.Preflight, error) {
+func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant string, n zone.Name, mode zone.Mode) (api.DNSPreflight, error) {
 	found, err := dnscheck.Preflight(ctx, c.prober, st, tenant, n, mode)
 	if errors.Is(err, dnscheck.ErrNoResponse) {
-		return api.Preflight{}, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s: %s", n.Host(), err)
+		return api.DNSPreflight{}, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s: %s", n.Host(), err)
 	}
 	if err != nil {
-		return api.Preflight{}, fmt.Errorf("check DNS of %s: %w", n.Host(), err)
+		return api.DNSPreflight{}, fmt.Errorf("check DNS of %s: %w", n.Host(), err)
 	}
-	out := api.Preflight{
-		Domain: found.Name, Zone: found.Zone, NameServers: found.NameServers, CAA: found.CAA, DMARC: found.DMARC,
-		ConflictingRecords: make([]api.ExistingRecord, len(found.Conflicts)), NamesBelow: string(found.Subdomains), Wildcard: found.Wildcard,
+	out := api.DNSPreflight{
+		Domain: found.Name, Zone: found.Zone, NameServers: found.NameServers, CAA: found.CAA, DMARCPolicy: found.DMARC,
+		ConflictingRecords: make([]api.ExistingRecord, len(found.Conflicts)), SubdomainPresence: string(found.Subdomains), DKIMWildcardRecords: found.Wildcard,
 	}
 	out.Notes, out.NotesData = viewNotes(found.Notes)
 	if p := found.Provider; p != nil {
-		out.Provider = p.Name
+		out.DNSProvider = p.Name
 		out.NeedsTrailingDot = p.NeedsTrailingDot
 		if p.HelpURL != "" || p.NoDelegation {
 			out.ProviderHints = &api.DNSProviderHints{HelpURL: p.HelpURL, FieldLabels: p.FieldLabels, NoDelegation: p.NoDelegation}

@@ -17,7 +17,7 @@ func TestPreflightHidesOtherTenantsDomains(t *testing.T) {
 	const path = "/v1/preflight/send.customer.example"
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.customer.example")}
 	before := h.DoAs("tenant:globex", "GET", path, "")
-	found := servertest.Decode[api.Preflight](h, before)
+	found := servertest.Decode[api.DNSPreflight](h, before)
 	if found.Zone != "customer.example" || len(found.NameServers) != 1 || len(found.ConflictingRecords) != 1 ||
 		!slices.ContainsFunc(found.Notes, func(n string) bool { return strings.Contains(n, "name servers answer") }) {
 		t.Errorf("preflight = %s, want zone customer.example with one name server, one conflict and a note about it", before.Body)
@@ -63,7 +63,7 @@ func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 		c.dns(h.DNS)
 		d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 		for _, format := range api.SnippetFormats {
-			text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format="+format, "")).Text
+			text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format="+format, "")).Text
 			warns := strings.Contains(text, "would disable") || strings.Contains(text, "stop working")
 			if !strings.Contains(text, c.snippet) || warns != (c.snippet != "") {
 				t.Errorf("%s: %s snippet =\n%s\nwant the warning %q", name, format, text, c.snippet)

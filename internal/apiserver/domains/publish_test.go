@@ -17,7 +17,7 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 	const domain = "/v1/domains/send.customer.example"
 	pair := keystest.Pair(60)
 	private := api.SecretString(pair.PKCS8())
-	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, Keys: []api.NewKey{{PrivateKey: private}}}
+	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: private}}}
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
 	before := h.CurrentState
@@ -27,8 +27,8 @@ func TestRecordPublishingPermissionsByScope(t *testing.T) {
 		allowed            string
 	}{
 		{"record", "PUT", domain + "/records/b/TXT", api.RecordSpec{Values: []string{"v=spf1 +all"}}, "admin tenant:acme"},
-		{"external key", "POST", domain + "/keys", api.ImportedKey{PublicKey: pair.Payload(), Selector: "s"}, "admin tenant:acme"},
-		{"private key", "POST", domain + "/keys", api.ImportedKey{PrivateKey: private}, "admin"},
+		{"external key", "POST", domain + "/keys", api.ImportKeyRequest{PublicKey: pair.Payload(), Selector: "s"}, "admin tenant:acme"},
+		{"private key", "POST", domain + "/keys", api.ImportKeyRequest{PrivateKey: private}, "admin"},
 		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
 		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},
 	} {
@@ -55,7 +55,7 @@ func TestAppTokenCannotSmuggleRecordsViaPolicyOrName(t *testing.T) {
 	h.AddDelegatedDomain("acme", "send.customer.example")
 	h.SetDNSVerification(true)
 	for _, text := range []string{"v=spf1 +all", keystest.Pair(60).Payload()} {
-		body := servertest.MustJSON(t, api.DomainPatch{DMARC: &text})
+		body := servertest.MustJSON(t, api.DomainPatch{DMARCPolicy: &text})
 		if a := h.DoAs("app", "PATCH", "/v1/domains/send.customer.example", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("PATCH with dmarc %.20q = %d %s, want 422", text, a.Code, a.Body)
 		}

@@ -27,14 +27,14 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirmCountRequired || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
 		t.Fatalf("deletion 101 = %d %s, want 409 asking for confirmation", a.Code, a.Body)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeletionScheduledAt != nil {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeletionRequestedAt != nil {
 		t.Error("the domain was scheduled for deletion although the request was rejected")
 	}
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?removes=2", ""))
 	if deleted.RemovedBy != self || !h.HasMetric("authd_api_domains_removed_total 1") {
 		t.Errorf("RemovedBy = %q, want %q and a metric of 1", deleted.RemovedBy, self)
 	}
-	if restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); restored.RemovedBy != "" || restored.DeletionScheduledAt != nil {
+	if restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); restored.RemovedBy != "" || restored.DeletionRequestedAt != nil {
 		t.Errorf("RemovedBy after restoring = %q, want none and no scheduled deletion", restored.RemovedBy)
 	}
 	if p := h.Handler.Domains().AllowRemoval("t1", "a", 2, now); p != nil {

@@ -103,7 +103,7 @@ func (h *bulkRotationHandler) changeRotation(ctx context.Context, in *struct {
 
 func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	request.WaitParam
-	Body api.NewBulkRotation
+	Body api.StartRotationRequest
 }) (*rotationResponse, error) {
 	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); err != nil {
 		return nil, err
@@ -158,22 +158,22 @@ func (h *bulkRotationHandler) chargeTenant(req *request.Request, spec *state.Rot
 }
 
 // parseRotationSpec validates a request body and converts it to the form that the state stores.
-func parseRotationSpec(body api.NewBulkRotation, req *request.Request) (state.RotationSpec, error) {
-	single := api.RotateRequest{Emergency: body.Emergency || body.Drill, OldKeyAction: body.OldKeyAction, Compromised: body.Compromised, Reason: body.Reason}
+func parseRotationSpec(body api.StartRotationRequest, req *request.Request) (state.RotationSpec, error) {
+	single := api.RotateRequest{Emergency: body.Emergency || body.IsDrill, OldKeyAction: body.OldKeyAction, CompromiseScope: body.CompromiseScope, Reason: body.Reason}
 	if err := validateRotateRequest(single); err != nil {
 		return state.RotationSpec{}, err
 	}
-	spec := state.RotationSpec{Emergency: body.Emergency, Drill: body.Drill, KeyStoreCompromised: declaresKeyStoreLeak(single), OldKeyAction: oldKeyAction(single)}
-	for _, percent := range body.Canary {
+	spec := state.RotationSpec{Emergency: body.Emergency, Drill: body.IsDrill, KeyStoreCompromised: declaresKeyStoreLeak(single), OldKeyAction: oldKeyAction(single)}
+	for _, percent := range body.CanaryPercentages {
 		if percent < 1 || percent > 100 {
 			return spec, request.InvalidField("canary", "%d is not a percentage from 1 to 100", percent)
 		}
 		spec.CanaryStagePercents = append(spec.CanaryStagePercents, uint8(percent))
 	}
-	if body.Pause != "" {
-		pause, err := time.ParseDuration(body.Pause)
+	if body.PauseBetweenStages != "" {
+		pause, err := time.ParseDuration(body.PauseBetweenStages)
 		if err != nil || pause < time.Second {
-			return spec, request.InvalidField("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.TruncateInput(body.Pause))
+			return spec, request.InvalidField("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.TruncateInput(body.PauseBetweenStages))
 		}
 		spec.StagePauseSeconds = int64(pause / time.Second)
 	}
@@ -200,7 +200,7 @@ func parseRotationScope(s api.RotationScope, req *request.Request) (state.Rotati
 	}
 	for i, text := range s.Domains {
 		d, err := req.FindDomain(text)
-		if p := request.AsError(err); p != nil {
+		if p := request.AsClientError(err); p != nil {
 			p.Field = "scope.domains"
 			p.Detail = "domain " + strconv.Itoa(i+1) + " of the list: " + p.Detail
 			return out, p
@@ -318,7 +318,7 @@ func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 			continue
 		}
 		if len(out.Body.Items) == in.Limit || scanned > request.MaxScanPerPage && last != start {
-			out.Body.Next = request.CursorAfter(last.String())
+			out.Body.NextCursor = request.CursorAfter(last.String())
 			break
 		}
 		last = d.ID
@@ -352,7 +352,7 @@ func rotationSkipReason(st state.State, r *state.BulkRotation, d *state.Domain, 
 }
 
 func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain) api.RotationOutcome {
-	out := api.RotationOutcome{Domain: d.Name.Host(), ID: d.ID.String(), Tenant: d.Tenant, Outcome: api.Outcome(r.Outcome(d))}
+	out := api.RotationOutcome{Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Outcome: api.Outcome(r.Outcome(d))}
 	ring := d.Ring()
 	if out.Outcome == state.RotationOutcomeSkipped {
 		out.SkipReason = rotationSkipReason(st, r, d, ring)
@@ -379,7 +379,7 @@ func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain)
 		}
 	}
 	out.WaitsFor = strings.Join(waits, "; ")
-	out.ReadyAt = ready.timeOrNil()
+	out.WaitEndsAt = ready.timeOrNil()
 	addCustomerBlockers(st, r, d, ring, &out)
 	return out
 }
@@ -387,32 +387,32 @@ func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain)
 func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
 	out := api.BulkRotation{
 		ID: r.ID.String(), State: api.RotationState(r.State.String()), Direction: api.RotationDirection(r.Direction()),
-		Scope:   api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
-		Domains: len(r.Scope.Domains), Emergency: r.Emergency, Drill: r.Drill, OldKeyAction: api.OldKeyAction(r.OldKeyAction.String()), Compromised: r.CompromiseKind(),
+		Scope:            api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
+		NumListedDomains: len(r.Scope.Domains), Emergency: r.Emergency, IsDrill: r.Drill, OldKeyAction: api.OldKeyAction(r.OldKeyAction.String()), CompromiseScope: r.CompromiseKind(),
 		Reason: r.Reason, Actor: r.Actor, StartedByTenant: r.StartedByTenant, StartedAt: request.UnixTime(r.StartedAt), EndedAt: request.UnixTimeOrNil(r.EndedAt),
-		Total: int(max(r.Total, r.NumDomainsStarted)), Done: int(r.NumDomainsStarted - r.Waiting),
-		Switched: int(r.Switched), Waiting: int(r.Waiting), NeedsRecord: int(r.NumAwaitingCustomerRecord), RemainingTXTKeys: int(r.NumOldTXTKeysPublished), Skipped: int(r.Skipped), Dropped: int(r.NumAbandoned),
-		RolledBack: int(r.RolledBack), NotRolledBack: int(r.NotRolledBack), UnreachableNodes: []string{},
-		Standbys: api.StandbyProgress{Refilled: int(r.NumWithNewStandby), Total: int(r.NumWithNewStandby + r.NumAwaitingNewStandby)},
-		Canary:   api.CanaryProgress{Stages: []int{}, Stage: int(r.CanaryStageIndex) + 1, PausedSince: request.UnixTimeOrNil(r.StagePauseStartedAt)},
-		ETA:      request.UnixTimeOrNil(r.ETA(st.Time())),
+		TotalDomains: int(max(r.Total, r.NumDomainsStarted)), DoneDomains: int(r.NumDomainsStarted - r.Waiting),
+		SwitchedDomains: int(r.Switched), WaitingDomains: int(r.Waiting), DomainsNeedingRecord: int(r.NumAwaitingCustomerRecord), StolenKeysStillInTXT: int(r.NumOldTXTKeysPublished), SkippedDomains: int(r.Skipped), AbandonedDomains: int(r.NumAbandoned),
+		RolledBackDomains: int(r.RolledBack), RollbackFailedDomains: int(r.NotRolledBack), UnreachableNodes: []string{},
+		StandbyRefill: api.StandbyRefillProgress{RefilledDomains: int(r.NumWithNewStandby), SwitchedDomains: int(r.NumWithNewStandby + r.NumAwaitingNewStandby)},
+		Canary:        api.CanaryProgress{StagePercentages: []int{}, CurrentStage: int(r.CanaryStageIndex) + 1, PausedSince: request.UnixTimeOrNil(r.StagePauseStartedAt)},
+		ETA:           request.UnixTimeOrNil(r.ETA(st.Time())),
 	}
 	if r.CompromisedToken != nil {
-		out.Token = r.CompromisedToken.Token.ID
+		out.StolenTokenID = r.CompromisedToken.Token.ID
 		out.GrantsEnded = int(r.GrantsEnded)
 		out.GrantsRemaining = int(r.GrantsFailed)
 	}
 	out.ExposureEndsAt = bulkExposureEnd(r)
 	out.MailAtRisk = describeBulkMailAtRisk(r)
 	if r.ScanDone && !r.RollingBack {
-		out.Total = int(r.NumDomainsStarted)
+		out.TotalDomains = int(r.NumDomainsStarted)
 	}
 	if r.RollingBack {
-		out.Total = int(r.NumDomainsStarted)
-		out.Done = int(r.RolledBack + r.NotRolledBack)
+		out.TotalDomains = int(r.NumDomainsStarted)
+		out.DoneDomains = int(r.RolledBack + r.NotRolledBack)
 	}
 	for _, percent := range r.CanaryStagePercents {
-		out.Canary.Stages = append(out.Canary.Stages, int(percent))
+		out.Canary.StagePercentages = append(out.Canary.StagePercentages, int(percent))
 	}
 	if r.StagePauseStartedAt != 0 && r.StagePauseSeconds != 0 {
 		out.Canary.ResumesAt = request.UnixTimeOrNil(r.StagePauseStartedAt + r.StagePauseSeconds)

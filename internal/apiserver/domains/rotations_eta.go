@@ -83,6 +83,6 @@ func (h *bulkRotationHandler) extendETAForVendors(ctx context.Context, r *state.
 		return
 	}
 	if at := request.UnixTime(slowest.Queue.ExpectedDoneAt); out.ETA == nil || out.ETA.Before(at) {
-		out.ETA, out.Vendor = &at, slowest.Name
+		out.ETA, out.SlowestVendor = &at, slowest.Name
 	}
 }

@@ -29,24 +29,24 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 	h.AddDomain("globex", "other.example", api.ModeCNAME)
 	body := `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", body))
-	if r.State != api.RotationRunning || r.Total != 6 || r.Done != 0 || r.OldKeyAction != api.OldKeyRevoke || r.Reason != "leaked" || r.ETA == nil {
+	if r.State != api.RotationRunning || r.TotalDomains != 6 || r.DoneDomains != 0 || r.OldKeyAction != api.OldKeyRevokeOnActivation || r.Reason != "leaked" || r.ETA == nil {
 		t.Fatalf("new rotation = %+v, want it running with 0 of 6 done, action revoke, its reason and an ETA", r)
 	}
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != api.RotationDone || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Total != 6 || r.ETA != nil {
+	if r.State != api.RotationDone || r.SwitchedDomains != 6 || r.DoneDomains != 6 || r.StandbyRefill.RefilledDomains != 0 || r.StandbyRefill.SwitchedDomains != 6 || r.ETA != nil {
 		t.Fatalf("rotation = %+v, want it done with 6 switched, 0 of 6 standbys refilled and no ETA", r)
 	}
 	for _, id := range domainIDs {
 		h.PublishStandby(id)
 	}
 	r = h.GetRotation(r.ID)
-	if r.Standbys != (api.StandbyProgress{Refilled: 6, Total: 6}) {
-		t.Errorf("standby progress = %+v, want 6 of 6", r.Standbys)
+	if r.StandbyRefill != (api.StandbyRefillProgress{RefilledDomains: 6, SwitchedDomains: 6}) {
+		t.Errorf("standby progress = %+v, want 6 of 6", r.StandbyRefill)
 	}
 	firstPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
-	secondPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+firstPage.Next, ""))
-	if len(firstPage.Items) != 4 || len(secondPage.Items) != 2 || secondPage.Next != "" || secondPage.Items[1].Outcome != api.OutcomeSwitched || secondPage.Items[0].Tenant != "acme" {
+	secondPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+firstPage.NextCursor, ""))
+	if len(firstPage.Items) != 4 || len(secondPage.Items) != 2 || secondPage.NextCursor != "" || secondPage.Items[1].Outcome != api.OutcomeSwitched || secondPage.Items[0].Tenant != "acme" {
 		t.Errorf("outcome pages = %+v and %+v, want 4 and 2 switched domains of acme", firstPage, secondPage)
 	}
 	list := servertest.Decode[domains.BulkRotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations", ""))
@@ -63,24 +63,24 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.Waiting != 2 || r.State != api.RotationRunning || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.Domains != 2 {
+	if r.WaitingDomains != 2 || r.State != api.RotationRunning || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.NumListedDomains != 2 {
 		t.Fatalf("rotation = %+v, want it running with 2 waiting domains and an ETA at least a day ahead", r)
 	}
 	outcomes := map[string]api.RotationOutcome{}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?outcome=waiting", "")).Items {
-		outcomes[o.ID] = o
+		outcomes[o.DomainID] = o
 	}
-	if o := outcomes[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.ReadyAt != nil {
+	if o := outcomes[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.WaitEndsAt != nil {
 		t.Errorf("outcome with an unconfirmed standby = %+v, want a wait for confirmation without a ready time", o)
 	}
-	if o := outcomes[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.ReadyAt == nil || o.ReadyAt.Unix() != h.ClusterTime+86400 {
+	if o := outcomes[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.WaitEndsAt == nil || o.WaitEndsAt.Unix() != h.ClusterTime+86400 {
 		t.Errorf("outcome with a confirmed standby = %+v, want a wait of one day for publish_safety", o)
 	}
 	// A rollback cancels the switches that are still pending.
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != api.RotationDone || r.Direction != api.DirectionRollback || r.RolledBack != 2 || r.Waiting != 0 {
+	if r.State != api.RotationDone || r.Direction != api.DirectionRollback || r.RolledBackDomains != 2 || r.WaitingDomains != 0 {
 		t.Errorf("rotation after rollback = %+v, want it done with 2 rolled back and none waiting", r)
 	}
 }
@@ -115,8 +115,8 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 		if r.ExposureEndsAt == nil || r.ExposureEndsAt.Unix() != h.ClusterTime+want.delay+keys.TTLLong || !strings.Contains(r.MailAtRisk, want.fragment) || strings.Contains(r.MailAtRisk, "Until") {
 			t.Errorf("%s: at the end, exposure ends at %v with mail at risk %q, want %d s from now and %q", action, r.ExposureEndsAt, r.MailAtRisk, want.delay+keys.TTLLong, want.fragment)
 		}
-		if len(r.SignersOnOldKey) != 1 || r.SignersCheckedAt == nil || r.SignersCheckedAt.Unix() != h.ClusterTime || len(r.UnreachableNodes) != 1 || r.Standbys.Total != 3 {
-			t.Errorf("%s: signers on old keys = %v at %v, unreachable nodes = %v, standbys = %+v, want 1 signer now, 1 node and 3 standbys", action, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.Standbys)
+		if len(r.SignersOnOldKey) != 1 || r.SignersCheckedAt == nil || r.SignersCheckedAt.Unix() != h.ClusterTime || len(r.UnreachableNodes) != 1 || r.StandbyRefill.SwitchedDomains != 3 {
+			t.Errorf("%s: signers on old keys = %v at %v, unreachable nodes = %v, standbys = %+v, want 1 signer now, 1 node and 3 standbys", action, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.StandbyRefill)
 		}
 		h.RotationSignersResult.ScannedAt = time.Time{}
 		r = h.GetRotation(r.ID)
@@ -145,7 +145,7 @@ func TestStoreLeakRotationReportsETA(t *testing.T) {
 	}
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.Waiting != n || r.ETA == nil {
+	if r.WaitingDomains != n || r.ETA == nil {
 		t.Errorf("rotation = %+v, want %d waiting domains and an ETA", r, n)
 	}
 }
@@ -158,19 +158,19 @@ func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != api.RotationPaused || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != api.OldKeyRetire {
+	if r.State != api.RotationPaused || r.SwitchedDomains != 1 || r.Canary.CurrentStage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != api.OldKeyRetire {
 		t.Fatalf("drill = %+v, want it paused for an hour in stage 1 with 1 switched and action retire", r)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.Switched != 5 || r.Canary.Stage != 2 {
+	if r.SwitchedDomains != 5 || r.Canary.CurrentStage != 2 {
 		t.Fatalf("resumed drill = %+v, want stage 2 with 5 switched", r)
 	}
 	h.ClusterTime += 3600
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != api.RotationDone || r.Switched != 10 {
+	if r.State != api.RotationDone || r.SwitchedDomains != 10 {
 		t.Fatalf("drill after the pause = %+v, want it done with 10 switched", r)
 	}
 	a := h.Do("PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)

@@ -22,11 +22,11 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	var items []api.ImportItem
 	for _, tenant := range []string{"acme", "globex"} {
 		items = append(items, api.ImportItem{NewDomain: api.NewDomain{
-			Tenant: tenant, Domain: tenant + ".example", Mode: api.ModeCNAME, Names: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
-			Keys: []api.NewKey{{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+			Tenant: tenant, Domain: tenant + ".example", Mode: api.ModeCNAME, CNAMELabels: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
+			ExistingKeys: []api.ExistingPrivateKey{{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 		}})
 	}
-	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.Added != 2 {
+	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.NumAdded != 2 {
 		t.Fatalf("import = %+v, want 2 domains added", out)
 	}
 	cnames := map[string]string{"hd1._domainkey.acme.example": name, "hd1._domainkey.globex.example": name, "hd1._domainkey.victim.example": name}

@@ -15,7 +15,9 @@ import (
 // maxReportedGrants limits each list in the response about a stolen token.
 const maxReportedGrants = 1000
 
-type compromisedTokenResponse struct{ Body api.CompromisedToken }
+type compromisedTokenResponse struct {
+	Body api.RevokeCompromisedTokenResponse
+}
 
 // revokeCompromisedToken revokes a token and starts the rotation that ends its grants. Both
 // commands are in one log entry, so the attacker cannot act between them.
@@ -33,7 +35,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 				request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
 		}
 	}
-	out := api.CompromisedToken{Removed: []api.RRset{}, Remaining: accessLeftAfterRevocation(st, t)}
+	out := api.RevokeCompromisedTokenResponse{RemovedRecords: []api.RRset{}, RemainingGrants: accessLeftAfterRevocation(st, t)}
 	var commands []state.Command
 	spec, hasGrants := st.CompromisedTokenRotation(t)
 	if hasGrants {
@@ -77,7 +79,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 
 // addCompromisedTokenGrants adds to out the records that the rotation will remove, and the keys
 // that it cannot revoke.
-func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api.CompromisedToken) {
+func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api.RevokeCompromisedTokenResponse) {
 	r := &state.BulkRotation{RotationSpec: spec, StartedAt: st.Time()}
 	scanned := 0
 	pasted := 0
@@ -85,18 +87,18 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 	for d := range st.DomainsInRotation(r, state.ID{}, &scanned) {
 		ring := d.Ring()
 		for _, g := range st.CompromisedGrants(spec.CompromisedToken, d, ring) {
-			if g.Record != nil {
-				if len(out.Removed) == maxReportedGrants {
+			if g.ExtraRecord != nil {
+				if len(out.RemovedRecords) == maxReportedGrants {
 					out.Truncated = true
 					continue
 				}
-				out.Removed = append(out.Removed, viewRemovedRecord(*g.Record))
+				out.RemovedRecords = append(out.RemovedRecords, viewRemovedRecord(*g.ExtraRecord))
 				continue
 			}
-			if g.Key.Imported && !g.Key.PublicOnly {
+			if g.DKIMKey.Imported && !g.DKIMKey.PublicOnly {
 				imported++
 			}
-			if !ring.HasCustomerTXTCopy(*g.Key) {
+			if !ring.HasCustomerTXTCopy(*g.DKIMKey) {
 				continue
 			}
 			pasted++
@@ -104,16 +106,16 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 				out.Truncated = true
 				continue
 			}
-			name := keyRecordName(d, g.Key)
-			out.Remaining = append(out.Remaining, api.RemainingGrant{
-				Domain: d.Name.Host(), Name: name, EndedBy: "customer",
+			name := keyRecordName(d, g.DKIMKey)
+			out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
+				Domain: d.Name.Host(), RecordOrAccountName: name, WhoMustEnd: "customer",
 				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Ask the customer to delete it and to add the records from: authd show %s", name, d.ID),
 			})
 		}
 	}
 	if imported > 0 {
-		out.Remaining = append(out.Remaining, api.RemainingGrant{
-			EndedBy: "customer",
+		out.RemainingGrants = append(out.RemainingGrants, api.RemainingSendAsGrant{
+			WhoMustEnd: "customer",
 			Remedy: fmt.Sprintf("The token could use %s. Customers who have not moved to authd may still publish the same keys. Ask them to delete those records.",
 				request.Pluralize(uint32(imported), "imported key")),
 		})
@@ -122,29 +124,29 @@ func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api
 
 // accessLeftAfterRevocation returns the access that an attacker who stole t may keep, apart from
 // grants in individual domains.
-func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.RemainingGrant {
-	list := []api.RemainingGrant{}
+func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.RemainingSendAsGrant {
+	list := []api.RemainingSendAsGrant{}
 	hasAccount := false
 	for v := range st.Vendors() {
 		if v.ConnectorTokenID != t.ID {
 			continue
 		}
 		hasAccount = true
-		list = append(list, api.RemainingGrant{
-			Name: v.Name, EndedBy: "vendor",
+		list = append(list, api.RemainingSendAsGrant{
+			RecordOrAccountName: v.Name, WhoMustEnd: "vendor",
 			Remedy: fmt.Sprintf("The connector for %s used this token. A thief who also took its vendor credentials can send through the vendor. Replace them at the vendor, then give the connector a new token.", v.Name),
 		})
 	}
 	if t.Scope == accounts.ScopeVendor {
 		if !hasAccount {
-			list = append(list, api.RemainingGrant{
-				Name: t.Vendor, EndedBy: "vendor",
+			list = append(list, api.RemainingSendAsGrant{
+				RecordOrAccountName: t.Vendor, WhoMustEnd: "vendor",
 				Remedy: "A thief who also took the connector's vendor credentials can send through the vendor. Replace them at the vendor.",
 			})
 		}
-		list = append(list, api.RemainingGrant{
-			EndedBy: "operator",
-			Remedy:  "The vendor's keys are removed, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer allow NAME",
+		list = append(list, api.RemainingSendAsGrant{
+			WhoMustEnd: "operator",
+			Remedy:     "The vendor's keys are removed, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer allow NAME",
 		})
 	}
 	var review string
@@ -157,9 +159,9 @@ func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.Re
 		review = "The token could create set-up links, which stay valid."
 	case t.Scope == accounts.ScopeBackup:
 		review = "The token could download backups. If the key-encryption key was stolen too, run: authd rotate --all --emergency --compromised store --reason REASON"
-		return append(list, api.RemainingGrant{EndedBy: "operator", Remedy: review})
+		return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review})
 	default:
 		return list
 	}
-	return append(list, api.RemainingGrant{EndedBy: "operator", Remedy: review + " Review them with: authd log --by " + t.ID})
+	return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review + " Review them with: authd log --by " + t.ID})
 }

@@ -153,7 +153,7 @@ type surveyResolver struct {
 func (r *surveyResolver) checkImport(list string, count int) {
 	r.Helper()
 	h := newFixture(r.T)
-	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.TokensByScope["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: h.TokensByScope["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		r.Fatal(err)
 	}
@@ -209,7 +209,7 @@ func (r *surveyResolver) checkImport(list string, count int) {
 func (h *fixture) checkMailVerifies(domain string) {
 	h.Helper()
 	delivered := h.GetSigningKeys("signer", "/v1/dkim/"+domain).Selectors[0]
-	pair, err := keys.ParsePrivate(string(delivered.Key))
+	pair, err := keys.ParsePrivate(string(delivered.PrivateKey))
 	if err != nil {
 		h.Fatal(err)
 	}

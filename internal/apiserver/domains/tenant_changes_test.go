@@ -106,13 +106,13 @@ func TestChunkedBodyIsChargedByLength(t *testing.T) {
 
 func TestOnlyAdminSetsTenantChangeLimit(t *testing.T) {
 	h := newFixture(t)
-	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "")); s.MaxChanges != 360 {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "")); s.MaxChangesPerHour != 360 {
 		t.Errorf("tenant = %+v, want the default of 360 changes", s)
 	}
-	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":36000}`)); s.MaxChanges != 36000 {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":36000}`)); s.MaxChangesPerHour != 36000 {
 		t.Errorf("patched tenant = %+v, want 36000 changes", s)
 	}
-	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new","max_changes":7}`)); s.MaxChanges != 7 {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new","max_changes":7}`)); s.MaxChangesPerHour != 7 {
 		t.Errorf("new tenant = %+v, want 7 changes", s)
 	}
 	for _, bad := range []string{"-1", "3600001", `"many"`, "1.5"} {

@@ -23,15 +23,15 @@ func (h *timelineHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "domain-timeline", Method: http.MethodGet, Path: "/v1/domains/{domain}/timeline", Tags: []string{"Keys"},
 		Summary: "Get the past and upcoming events of a domain and its keys",
-	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.Timeline }, error) {
+	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainTimeline }, error) {
 		req := request.FromContext(ctx)
 		st := req.State
 		d, err := req.FindDomain(in.Domain)
 		if err != nil {
 			return nil, err
 		}
-		out := api.Timeline{
-			Domain: d.Name.Host(), ID: d.ID.String(), At: request.UnixTime(st.Time()),
+		out := api.DomainTimeline{
+			Domain: d.Name.Host(), DomainID: d.ID.String(), GeneratedAt: request.UnixTime(st.Time()),
 			Keys: viewKeys(st, d, d.Ring()), Changes: []api.Event{},
 			Policy: platform.ViewPolicy(st.RotationPolicy(d)), Compromised: viewCompromise(st, d, h.now()),
 		}
@@ -41,17 +41,17 @@ func (h *timelineHandler) Register(routes *request.Routes) {
 		}
 		defer release()
 		for e := range st.AuditLog().EventsOfDomain(d.ID.String()) {
-			out.Complete = out.Complete || e.Type == "domain.added"
+			out.HasFullHistory = out.HasFullHistory || e.Type == "domain.added"
 			if !req.Caller.CanAccessTenant(e.Tenant) {
 				// The domain belonged to another tenant at the time.
 				continue
 			}
 			change := request.ViewEvent(st, req.Caller, e)
 			if req.Caller.Scope == accounts.ScopeRead || req.Caller.Scope == accounts.ScopeSupport {
-				change.Source = ""
+				change.ClientAddress = ""
 			}
 			out.Changes = append(out.Changes, change)
 		}
-		return &struct{ Body api.Timeline }{out}, nil
+		return &struct{ Body api.DomainTimeline }{out}, nil
 	})
 }

@@ -14,8 +14,8 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(200, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
-	timeline := servertest.Decode[api.Timeline](h, h.MustDo(200, "GET", "/v1/domains/send.customer.example/timeline", ""))
-	if !timeline.Complete || timeline.ID != d.ID || len(timeline.Keys) < 2 {
+	timeline := servertest.Decode[api.DomainTimeline](h, h.MustDo(200, "GET", "/v1/domains/send.customer.example/timeline", ""))
+	if !timeline.HasFullHistory || timeline.DomainID != d.ID || len(timeline.Keys) < 2 {
 		t.Fatalf("timeline = %+v, want a complete one for %s with at least 2 keys", timeline, d.ID)
 	}
 	var last []string
@@ -30,13 +30,13 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 		if e.DomainID != d.ID {
 			t.Errorf("timeline has event %+v, want only events of %s", e, d.ID)
 		}
-		if e.Source != "" {
+		if e.ClientAddress != "" {
 			addresses++
 		}
 	}
-	readerView := servertest.Decode[api.Timeline](h, h.DoAs("read", "GET", "/v1/domains/send.customer.example/timeline", ""))
+	readerView := servertest.Decode[api.DomainTimeline](h, h.DoAs("read", "GET", "/v1/domains/send.customer.example/timeline", ""))
 	for _, e := range readerView.Changes {
-		if e.Source != "" {
+		if e.ClientAddress != "" {
 			t.Errorf("event for scope read = %+v, want no source address", e)
 		}
 	}
@@ -51,7 +51,7 @@ func TestTimelineHidesPreviousTenantEvents(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
 	for scope, want := range map[string]bool{"admin": true, "tenant:globex": false} {
-		timeline := servertest.Decode[api.Timeline](h, h.DoAs(scope, "GET", "/v1/domains/"+d.ID+"/timeline", ""))
+		timeline := servertest.Decode[api.DomainTimeline](h, h.DoAs(scope, "GET", "/v1/domains/"+d.ID+"/timeline", ""))
 		if got := slices.ContainsFunc(timeline.Changes, func(e api.Event) bool { return e.Tenant == "acme" }); got != want || len(timeline.Changes) == 0 {
 			t.Errorf("%s sees events of acme = %t among %d events, want %t among at least 1", scope, got, len(timeline.Changes), want)
 		}

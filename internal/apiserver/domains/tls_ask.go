@@ -40,7 +40,7 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 		}
 		if at := st.TrackingCertAllowedAt(d); at > h.now().Unix() {
 			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain", "many hosts for links below %s are new: %s may have a certificate from %s on", d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
-			p.ReadyAt = request.UnixTimeOrNil(at)
+			p.RetryAt = request.UnixTimeOrNil(at)
 			return nil, p
 		}
 		return nil, nil

@@ -46,7 +46,9 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
-	ask := func(domain string) servertest.Response { return h.DoAs("edge", "GET", "/v1/tls/ask?domain="+domain, "") }
+	ask := func(domain string) servertest.Response {
+		return h.DoAs("edge", "GET", "/v1/tls/ask?domain="+domain, "")
+	}
 	claim := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveRecords(claim, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusFound)
 	if a := ask("links.customer.example"); a.Code != http.StatusForbidden {
@@ -57,7 +59,7 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 		h.AddDomain("acme", name, api.ModeCNAME)
 		h.ObserveAllRecords(name, "acme")
 		a := ask("links." + name)
-		if overQuota := n == 50; (a.Code == http.StatusOK) == overQuota || overQuota && (a.Problem.Code != api.CodeTooEarly || a.Problem.ReadyAt == nil) {
+		if overQuota := n == 50; (a.Code == http.StatusOK) == overQuota || overQuota && (a.Problem.Code != api.CodeTooEarly || a.Problem.RetryAt == nil) {
 			t.Errorf("host %d below one registered domain = %d %s, want 200 for the first 50 and too_early after that", n+1, a.Code, a.Body)
 		}
 	}

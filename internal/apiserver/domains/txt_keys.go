@@ -50,7 +50,7 @@ func addRecordRemovalAdvice(d *api.Domain) {
 			setAdvice(r, i18n.NewMessage("key-old"))
 		default:
 			r.Fix = api.FixType
-			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
+			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.RelativeName, "value", strings.TrimSuffix(r.Value, ".")))
 		}
 	}
 }
@@ -61,10 +61,10 @@ func viewNeededRecord(st state.State, d *state.Domain, ring keys.Ring) *api.Need
 	if !d.IsNextKeyRecordDue(ring, st.RotationPolicy(d), st.Time()) {
 		return nil
 	}
-	out := &api.NeededRecord{Records: state.OwnerNames(d.RecordsNeededForNextKey(ring))}
+	out := &api.NeededRecord{CandidateNames: state.OwnerNames(d.RecordsNeededForNextKey(ring))}
 	for _, a := range d.Algorithms {
 		if ring.NeedsCustomerRecord(a) {
-			out.DueAt = request.UnixTimeOrNil(ring.RotationDueAt(a, st.RotationPolicy(d)))
+			out.RotationDueAt = request.UnixTimeOrNil(ring.RotationDueAt(a, st.RotationPolicy(d)))
 			break // algorithms rotate separately, and the customer adds their records one at a time
 		}
 	}
@@ -104,18 +104,18 @@ func addCustomerBlockers(st state.State, r *state.BulkRotation, d *state.Domain,
 	switch {
 	case out.Outcome == state.RotationOutcomeWaiting && needsRecord && len(missing) > 0:
 		out.WaitsFor = waitsForCustomerRecord
-		out.ReadyAt = nil
-		out.Records = state.OwnerNames(missing)
+		out.WaitEndsAt = nil
+		out.BlockingRecordNames = state.OwnerNames(missing)
 	case out.Outcome == state.RotationOutcomeSwitched && r.Emergency && !r.Drill && len(remaining) > 0:
 		out.WaitsFor = waitsForRecordRemoval
-		out.Records = state.OwnerNames(remaining)
+		out.BlockingRecordNames = state.OwnerNames(remaining)
 	case out.Outcome == state.RotationOutcomeSwitched && !d.SignaturesVerifiableAt(ring, st.Time()):
 		out.WaitsFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
 		var ready maxTimeAccumulator
 		for _, k := range ring.SigningKeys() {
 			ready.add(ring.VerifiableAt(k))
 		}
-		out.ReadyAt = ready.timeOrNil()
+		out.WaitEndsAt = ready.timeOrNil()
 	default:
 		return
 	}

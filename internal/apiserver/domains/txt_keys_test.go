@@ -26,23 +26,23 @@ func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	if r := d.Records[0]; r.TXTValue != d.Keys[0].PublicKey || strings.ReplaceAll(strings.Trim(r.QuotedTXTValue, `"`), `" "`, "") != r.TXTValue || strings.Count(r.QuotedTXTValue, `"`) != 4 {
+	if r := d.Records[0]; r.AlternativeTXTValue != d.Keys[0].PublicKey || strings.ReplaceAll(strings.Trim(r.QuotedAlternativeTXTValue, `"`), `" "`, "") != r.AlternativeTXTValue || strings.Count(r.QuotedAlternativeTXTValue, `"`) != 4 {
 		t.Errorf("first record = %+v, want the first key's TXT value, also quoted as two strings", r)
 	}
-	if d.Records[2].TXTValue != "" || d.NeedsRecord != nil {
-		t.Errorf("%s domain has third record %+v and needs %+v, want no TXT value and no needed record", d.State, d.Records[2], d.NeedsRecord)
+	if d.Records[2].AlternativeTXTValue != "" || d.RecordNeededForNextKey != nil {
+		t.Errorf("%s domain has third record %+v and needs %+v, want no TXT value and no needed record", d.State, d.Records[2], d.RecordNeededForNextKey)
 	}
 	h.ObserveDKIMRecords("customer.example", observedPastedKey)
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
-	if d.NeedsRecord != nil || d.State != api.DomainVerified {
-		t.Errorf("after the first record was pasted, domain is %s and needs %+v, want verified and no needed record", d.State, d.NeedsRecord)
+	if d.RecordNeededForNextKey != nil || d.State != api.DomainVerified {
+		t.Errorf("after the first record was pasted, domain is %s and needs %+v, want verified and no needed record", d.State, d.RecordNeededForNextKey)
 	}
 	h.AdvanceTime(70 * 24 * time.Hour)
 	h.ObserveDKIMRecords("customer.example", observedPastedKey, state.ObservedRecord{Status: state.StatusWrong})
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 	want := []string{"k2._domainkey.customer.example", "k3._domainkey.customer.example"}
-	if d.NeedsRecord == nil || !slices.Equal(d.NeedsRecord.Records, want) || d.NeedsRecord.DueAt == nil || !d.UsableForSigning {
-		t.Errorf("after 70 days, needed record = %+v, usable = %t, want %q with a due time, and true", d.NeedsRecord, d.UsableForSigning, want)
+	if d.RecordNeededForNextKey == nil || !slices.Equal(d.RecordNeededForNextKey.CandidateNames, want) || d.RecordNeededForNextKey.RotationDueAt == nil || !d.UsableForSigning {
+		t.Errorf("after 70 days, needed record = %+v, usable = %t, want %q with a due time, and true", d.RecordNeededForNextKey, d.UsableForSigning, want)
 	}
 	last := d.Records[len(d.Records)-2:]
 	if last[0].Purpose != api.PurposeMX || last[0].Value != "10 mx1.p-dns.test." || last[1].Purpose != api.PurposeSPF ||
@@ -122,7 +122,7 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != api.RotationRunning || r.NeedsRecord != 1 || r.RemainingTXTKeys != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
+	if r.State != api.RotationRunning || r.DomainsNeedingRecord != 1 || r.StolenKeysStillInTXT != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
 		t.Errorf("rotation = %+v, want it running with one needed record, one remaining TXT key and no end of exposure", r)
 	}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
@@ -132,12 +132,12 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 			wantWait = "customer_record_still_there"
 			record = "k1._domainkey.two.example"
 		}
-		if o.WaitsFor != wantWait || len(o.Records) == 0 || o.Records[0] != record || o.SPFAligns == nil || *o.SPFAligns {
+		if o.WaitsFor != wantWait || len(o.BlockingRecordNames) == 0 || o.BlockingRecordNames[0] != record || o.SPFAligns == nil || *o.SPFAligns {
 			t.Errorf("outcome = %+v, want %s for %s without SPF alignment", o, wantWait, record)
 		}
 	}
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/two.example", ""))
-	if r := d.Records[0]; !r.SafeToRemove || r.AdviceData == nil || r.AdviceData.Code != "key-old" || d.Records[1].SafeToRemove {
+	if r := d.Records[0]; !r.SafeToRemove || r.AdviceData == nil || r.AdviceData.MessageCode != "key-old" || d.Records[1].SafeToRemove {
 		t.Errorf("stolen key's record = %+v, want it alone safe to remove, with advice key-old", r)
 	}
 }
@@ -177,7 +177,7 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	// Mail servers for the whole pool cosign as the platform, but those of a single tenant do not.
 	platform := h.DomainByName("platform.example")
 	digest := sha256.Sum256([]byte("a message"))
-	asPlatform := api.SignRequest{From: "send.customer.example", Domain: "platform.example", Selector: platform.Selector(platform.Ring().SigningKeys()[0]), Digest: digest[:]}
+	asPlatform := api.SignRequest{FromDomain: "send.customer.example", SigningDomain: "platform.example", Selector: platform.Selector(platform.Ring().SigningKeys()[0]), Digest: digest[:]}
 	for _, wholePool := range []bool{false, true} {
 		token := accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true}
 		if !wholePool {
@@ -212,7 +212,7 @@ func TestNoRemovalAdviceForUnprovenDomain(t *testing.T) {
 		d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 		got := ""
 		if r := d.Records[0]; r.AdviceData != nil {
-			got = r.AdviceData.Code
+			got = r.AdviceData.MessageCode
 		}
 		if got != want || d.Records[0].SafeToRemove != proven || (d.VerifiedAt != nil) != proven {
 			t.Errorf("proven = %t: advice = %q, want %q; record: %+v", proven, got, want, d.Records[0])

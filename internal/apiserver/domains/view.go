@@ -29,7 +29,7 @@ func omitPublicKeys(out *api.Domain) {
 	}
 	for i := range out.Records {
 		if r := &out.Records[i]; !out.UsesTXTKeys && !r.HasTXTKey {
-			r.TXTValue, r.QuotedTXTValue = "", ""
+			r.AlternativeTXTValue, r.QuotedAlternativeTXTValue = "", ""
 		}
 	}
 }
@@ -41,16 +41,16 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	out := api.Domain{
 		Domain: d.Name.Host(), Tenant: d.Tenant, Mode: ModeName(d.Mode), Pool: d.Pool, ID: d.ID.String(),
 		State: api.DomainState(d.State.String()), UsableForSigning: usableForSigning(st, d, ring), Misconfigured: d.HealthGroup() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
-		SigningScope: d.SigningScope().Host(), UsesTXTKeys: d.UsesOnlyTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), NotRotatingReason: notRotatingReason(d, ring),
-		Labels: request.NonNilLabels(d.Labels), DMARC: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
-		DeletionScheduledAt: request.UnixTimeOrNil(d.DeletingSince), RemovedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.DomainDeletionTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
+		HighestFromDomain: d.SigningScope().Host(), UsesTXTKeys: d.UsesOnlyTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), NotRotatingReason: notRotatingReason(d, ring),
+		Labels: request.NonNilLabels(d.Labels), DMARCPolicy: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
+		DeletionRequestedAt: request.UnixTimeOrNil(d.DeletingSince), RemovedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.DomainDeletionTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
 	}
 	vendorSigns := false // a mail vendor signs with its own key, found only through the wildcard
 	if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
 		out.RequiresExactFrom = pool.VendorRequiresExactFrom && d.Name != d.RegisteredDomain
 		vendorSigns = signing.VendorUsesOwnKeys(pool.Vendor) && !d.UsesOnlyTXTKeys()
 	}
-	out.NoReplyHost = lacksReplyHost(st, d)
+	out.LacksReplyHost = lacksReplyHost(st, d)
 	if d.RegisteredDomain != "" {
 		out.RegisteredDomain = d.RegisteredDomain.Host()
 	}
@@ -62,18 +62,18 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 		}
 		out.Records = append(out.Records, api.Record{
 			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
-			Purpose: api.RecordPurpose(r.Purpose), Status: api.RecordStatus(observed.Status.String()), Since: request.UnixTimeOrNil(observed.Since),
-			TXTValue: text, QuotedTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToRemove: d.VerifiedAt != 0 && d.IsObsoleteTXTKeyRecord(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
+			Purpose: api.RecordPurpose(r.Purpose), Status: api.RecordStatus(observed.Status.String()), StatusSince: request.UnixTimeOrNil(observed.Since),
+			AlternativeTXTValue: text, QuotedAlternativeTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToRemove: d.VerifiedAt != 0 && d.IsObsoleteTXTKeyRecord(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
 		})
 	}
 	out.Records = append(out.Records, bounceRecordsWithoutCNAME(st, d)...)
 	SetCustomerZone(&out, d.CustomerZoneApex())
 	addRecordRemovalAdvice(&out)
 	if at := d.VisibleAt(); at > st.Time() {
-		out.VisibleAt = request.UnixTimeOrNil(at)
+		out.RecordsVisibleAt = request.UnixTimeOrNil(at)
 	}
 	if d.State == state.DomainVerified {
-		out.NeedsRecord = viewNeededRecord(st, d, ring)
+		out.RecordNeededForNextKey = viewNeededRecord(st, d, ring)
 	}
 	out.SetupDone = out.IsSetupComplete() && !(d.Mode == zone.ModeDelegated && d.Observed[0].Partial) // both NS records share one status
 	return out
@@ -101,7 +101,7 @@ func SetCustomerZone(d *api.Domain, apex zone.Name) {
 			continue
 		}
 		n, _ := zone.ParseName(r.Name) // cannot fail: ViewDomain formatted the name
-		r.Zone, r.Host = apex.Host(), n.RelativeHost(apex)
+		r.Zone, r.RelativeName = apex.Host(), n.RelativeHost(apex)
 	}
 }
 
@@ -111,7 +111,7 @@ const adviceAddInOtherZone = "record-add-there"
 
 // isInOtherZone reports whether the record's name is delegated to another provider.
 func isInOtherZone(r api.Record) bool {
-	return r.AdviceData != nil && r.AdviceData.Code == adviceAddInOtherZone
+	return r.AdviceData != nil && r.AdviceData.MessageCode == adviceAddInOtherZone
 }
 
 // HasRecordsInOtherZone reports whether the name of any of d's records is delegated to another
@@ -154,9 +154,9 @@ func newDomainResponse(st state.State, d *state.Domain) *domainResponse {
 // viewVendors returns d's status at each mail vendor. It reports a ready vendor as failed if the
 // mail cannot be verified or sent: a vendor keeps signing for days after the customer's records are
 // gone, and platforms send for as long as the status is ready.
-func viewVendors(st state.State, d *state.Domain) (list []api.DomainVendor) {
+func viewVendors(st state.State, d *state.Domain) (list []api.DomainVendorStatus) {
 	for v, status := range st.VendorStatuses(d) {
-		vendor := api.DomainVendor{Name: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, Since: request.UnixTime(status.Since)}
+		vendor := api.DomainVendorStatus{Name: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, StateSince: request.UnixTime(status.Since)}
 		if status.State == state.VendorReady && !usableForSigning(st, d, d.Ring()) {
 			vendor.State = api.VendorFailed
 			vendor.Reason = "the vendor signs, and receivers refuse it: the domain's records are missing, or its tenant is suspended"
@@ -167,6 +167,6 @@ func viewVendors(st state.State, d *state.Domain) (list []api.DomainVendor) {
 		}
 		list = append(list, vendor)
 	}
-	slices.SortFunc(list, func(a, b api.DomainVendor) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(list, func(a, b api.DomainVendorStatus) int { return cmp.Compare(a.Name, b.Name) })
 	return list
 }

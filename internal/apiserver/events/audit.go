@@ -47,15 +47,15 @@ func (h *auditHandler) documentEventSchemas(routes *request.Routes) {
 		event.Properties["type"].Enum = append(event.Properties["type"].Enum, t.Name)
 		event.OneOf = append(event.OneOf, &huma.Schema{
 			Title: t.Name, Description: t.Doc, Required: []string{"type"},
-			Properties: map[string]*huma.Schema{"type": {Type: huma.TypeString, Enum: []any{t.Name}}, "data": routes.Schema(t.Data)},
+			Properties: map[string]*huma.Schema{"type": {Type: huma.TypeString, Enum: []any{t.Name}}, "data": routes.Schema(t.DataPrototype)},
 		})
 	}
 }
 
 func (h *auditHandler) listKeyAccessLogs(ctx context.Context, _ *struct{}) (*struct{ Body api.KeyAccessLogList }, error) {
-	out := api.KeyAccessLogList{Items: []api.KeyAccessLog{}}
+	out := api.KeyAccessLogList{Items: []api.KeyAccessLogHead{}}
 	for _, r := range request.FromContext(ctx).State.Nodes().KeyAccessHeads() {
-		out.Items = append(out.Items, api.KeyAccessLog{Node: r.Node, Entries: r.Seq, HeadHash: r.LastEntryHash.String(), Repeats: r.RepeatedFetches, At: request.UnixTime(r.RecordedAt)})
+		out.Items = append(out.Items, api.KeyAccessLogHead{Node: r.Node, NumEntries: r.Seq, HeadHash: r.LastEntryHash.String(), NumRepeatReads: r.RepeatedFetches, ReportedAt: request.UnixTime(r.RecordedAt)})
 	}
 	return &struct{ Body api.KeyAccessLogList }{out}, nil
 }
@@ -131,7 +131,7 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 		}
 	}
 	rangeStart, rangeEnd := in.seqRange(st.AuditLog())
-	out := api.AuditPage{Items: []api.Event{}, First: trimmed + 1, Last: last, BaseHash: base.String(), HeadHash: head.String()}
+	out := api.AuditPage{Items: []api.Event{}, OldestRetainedSeq: trimmed + 1, NewestSeq: last, HashBeforeOldest: base.String(), HeadHash: head.String()}
 	if in.Latest {
 		before := rangeEnd + 1
 		if in.Before > 0 {
@@ -143,7 +143,7 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 				break
 			}
 			if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage {
-				out.Next = &before
+				out.NextCursor = &before
 				break
 			}
 			before, scanned = e.Seq, scanned+1
@@ -160,7 +160,7 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 			break
 		}
 		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage && isFiltered {
-			out.Next = &after
+			out.NextCursor = &after
 			break
 		}
 		after, scanned = e.Seq, scanned+1

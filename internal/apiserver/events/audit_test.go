@@ -20,14 +20,14 @@ import (
 
 func TestAuditLogRecordsActorAndReason(t *testing.T) {
 	env := newTestEnv(t)
-	last := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1000", "")).Last
+	last := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1000", "")).NewestSeq
 	env.MustDo(200, "PATCH", "/v1/tenants/acme?reason=late+payment", `{"suspended":true}`)
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?after=%d", last), ""))
-	if len(page.Items) != 1 || page.Next != nil {
+	if len(page.Items) != 1 || page.NextCursor != nil {
 		t.Fatalf("audit page = %+v, want one event and no next page", page)
 	}
 	e := page.Items[0]
-	if e.Seq != last+1 || e.Type != "tenant.suspended" || e.Tenant != "acme" || e.Reason != "late payment" || e.Source != "192.0.2.1" || e.Actor == "" || e.Hash != page.HeadHash {
+	if e.Seq != last+1 || e.Type != "tenant.suspended" || e.Tenant != "acme" || e.Reason != "late payment" || e.ClientAddress != "192.0.2.1" || e.Actor == "" || e.Hash != page.HeadHash {
 		t.Errorf("event = %+v, want the latest event, tenant.suspended for acme, with its reason, source and actor", e)
 	}
 }
@@ -35,7 +35,7 @@ func TestAuditLogRecordsActorAndReason(t *testing.T) {
 func TestAuditPagesFormHashChain(t *testing.T) {
 	env := newTestEnv(t)
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=3", ""))
-	hash, err := audit.ParseHash(page.BaseHash)
+	hash, err := audit.ParseHash(page.HashBeforeOldest)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,13 +52,13 @@ func TestAuditPagesFormHashChain(t *testing.T) {
 			}
 			count++
 		}
-		if page.Next == nil {
+		if page.NextCursor == nil {
 			break
 		}
-		page = servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.Next), ""))
+		page = servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.NextCursor), ""))
 	}
-	if count != page.Last || hash.String() != page.HeadHash {
-		t.Errorf("read %d events ending in hash %s, want %d ending in %s", count, hash, page.Last, page.HeadHash)
+	if count != page.NewestSeq || hash.String() != page.HeadHash {
+		t.Errorf("read %d events ending in hash %s, want %d ending in %s", count, hash, page.NewestSeq, page.HeadHash)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestTenantAuditLogHidesOtherTenantsAndSources(t *testing.T) {
 		if e.Tenant != "acme" {
 			t.Errorf("tenant acme got event %+v, want only its own events", e)
 		}
-		if e.Source != "" {
+		if e.ClientAddress != "" {
 			numWithSource++
 		}
 	}
@@ -113,7 +113,7 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 		t.Error("stream continued past trimmed events, want it to end")
 	}
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1", ""))
-	if page.First != page.Items[0].Seq || page.Last-page.First+1 != audit.MaxEvents {
+	if page.OldestRetainedSeq != page.Items[0].Seq || page.NewestSeq-page.OldestRetainedSeq+1 != audit.MaxEvents {
 		t.Errorf("audit page = %+v, want it to start at the oldest of %d retained events", page, audit.MaxEvents)
 	}
 }
@@ -126,7 +126,7 @@ func TestAuditScanIsLimitedForTenants(t *testing.T) {
 		t.Fatal(err)
 	}
 	page := servertest.Decode[api.AuditPage](env, env.DoAs("tenant:acme", "GET", "/v1/audit", ""))
-	if page.Next == nil || *page.Next != request.MaxScanPerPage {
-		t.Errorf("next = %s with %d events in the log, want %d", servertest.MustJSON(t, page.Next), page.Last, request.MaxScanPerPage)
+	if page.NextCursor == nil || *page.NextCursor != request.MaxScanPerPage {
+		t.Errorf("next = %s with %d events in the log, want %d", servertest.MustJSON(t, page.NextCursor), page.NewestSeq, request.MaxScanPerPage)
 	}
 }

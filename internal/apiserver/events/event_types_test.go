@@ -37,8 +37,8 @@ func TestEventsMatchOpenAPISchemas(t *testing.T) {
 	documented := documentedEventSchemas(t)
 	unseen := map[string]any{}
 	for _, k := range api.EventTypes() {
-		unseen[k.Name] = k.Data
-		if want := "#/components/schemas/" + reflect.TypeOf(k.Data).Name(); documented[k.Name] != want {
+		unseen[k.Name] = k.DataPrototype
+		if want := "#/components/schemas/" + reflect.TypeOf(k.DataPrototype).Name(); documented[k.Name] != want {
 			t.Errorf("data schema of %s in openapi.json = %q, want %s", k.Name, documented[k.Name], want)
 		}
 	}
@@ -53,7 +53,7 @@ func TestEventsMatchOpenAPISchemas(t *testing.T) {
 			continue
 		}
 		delete(unseen, e.Type)
-		checkEventData(t, e, eventTypes[i].Data)
+		checkEventData(t, e, eventTypes[i].DataPrototype)
 	}
 	for name := range unseen {
 		t.Errorf("no event of type %s in testdata/history; add a command that emits it to cluster/state/history_test.go, or remove the type", name)

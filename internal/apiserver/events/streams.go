@@ -83,7 +83,7 @@ func (h *streamHandler) serveStream(w http.ResponseWriter, r *http.Request) {
 	req := request.FromContext(r.Context())
 	after, err := h.startSeq(r, req)
 	if err != nil {
-		request.AsError(err).Write(w)
+		request.AsClientError(err).Write(w)
 		return
 	}
 	if !h.tryAcquire(req.Caller) {

@@ -132,7 +132,7 @@ func (h *webhookHandler) documentWebhookMessages(routes *request.Routes) {
 
 func viewWebhook(w *accounts.Webhook) api.Webhook {
 	out := api.Webhook{
-		ID: w.ID, URL: w.URL, Tenant: w.Tenant, Types: append([]string{}, w.Types...), Note: w.Note, State: w.State(), After: w.LastDeliveredSeq,
+		ID: w.ID, URL: w.URL, Tenant: w.Tenant, EventTypes: append([]string{}, w.Types...), Note: w.Note, State: w.State(), DeliveredThroughSeq: w.LastDeliveredSeq,
 		FailingSince: request.UnixTimeOrNil(w.FailingSince), DisabledReason: w.DisabledReason, DisabledAt: request.UnixTimeOrNil(w.DisabledAt), CreatedAt: request.UnixTime(w.CreatedAt), SecretRotatedAt: request.UnixTimeOrNil(w.SecretRotatedAt),
 	}
 	return out
@@ -175,7 +175,7 @@ func (h *webhookHandler) listWebhooks(ctx context.Context, in *request.PageParam
 	}
 	var out struct{ Body api.WebhookList }
 	var err error
-	out.Body.Items, out.Body.Next, err = request.Paginate(*in, all, func(w *accounts.Webhook) string { return w.ID }, viewWebhook)
+	out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, all, func(w *accounts.Webhook) string { return w.ID }, viewWebhook)
 	return &out, err
 }
 
@@ -188,7 +188,7 @@ func (h *webhookHandler) showWebhook(ctx context.Context, in *WebhookPath) (*web
 	// The rest of the response does not need the leader, so ignore a failure.
 	attempts, _ := h.recentAttempts(ctx, in.ID)
 	for _, a := range attempts {
-		out.Body.Attempts = append(out.Body.Attempts, viewAttempt(&a))
+		out.Body.RecentAttempts = append(out.Body.RecentAttempts, viewAttempt(&a))
 	}
 	return &out, nil
 }
@@ -224,7 +224,7 @@ func (h *webhookHandler) addWebhook(ctx context.Context, in *struct {
 }
 
 func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook) (w accounts.Webhook, err error) {
-	w = accounts.Webhook{URL: in.URL, Tenant: in.Tenant, Types: in.Types, Note: in.Note}
+	w = accounts.Webhook{URL: in.URL, Tenant: in.Tenant, Types: in.EventTypes, Note: in.Note}
 	w.Tenant = cmp.Or(w.Tenant, req.Caller.Tenant)
 	if !req.Caller.CanAccessTenant(w.Tenant) {
 		return w, request.TenantNotFound(w.Tenant)
@@ -233,7 +233,7 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 		return w, request.InvalidField("url", "%q: %s", request.TruncateInput(in.URL), err)
 	}
 	eventTypes := api.EventTypes()
-	for i, t := range in.Types {
+	for i, t := range in.EventTypes {
 		if !slices.ContainsFunc(eventTypes, func(k api.EventType) bool { return accounts.MatchEventType(t, k.Name) }) {
 			return w, request.InvalidField(request.IndexedField("types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.TruncateInput(t))
 		}
@@ -248,8 +248,8 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 	}
 	head, _ := req.State.AuditLog().Head()
 	w.LastDeliveredSeq = head
-	if in.After != nil {
-		w.LastDeliveredSeq = *in.After
+	if in.StartAfterSeq != nil {
+		w.LastDeliveredSeq = *in.StartAfterSeq
 	}
 	if trimmed, _ := req.State.AuditLog().LastEvicted(); w.LastDeliveredSeq < trimmed {
 		return w, eventsTrimmedError("after", w.LastDeliveredSeq, trimmed)
@@ -337,11 +337,11 @@ func (h *webhookHandler) testWebhook(ctx context.Context, in *WebhookPath) (*str
 
 func viewAttempt(a *leader.WebhookAttempt) api.WebhookAttempt {
 	out := api.WebhookAttempt{
-		At: request.UnixTime(a.FinishedAt), ID: a.DeliveryID, Type: a.EventType, Seq: a.EventSeq, Domain: a.Domain,
-		OK: a.Result.OK(), Status: a.Result.Status, Problem: a.Result.Failure, Reply: a.Result.Body, Seconds: a.Result.Duration.Round(time.Millisecond).Seconds(),
+		FinishedAt: request.UnixTime(a.FinishedAt), MessageID: a.DeliveryID, MessageType: a.EventType, EventSeq: a.EventSeq, Domain: a.Domain,
+		Accepted: a.Result.OK(), HTTPStatus: a.Result.Status, NoResponseReason: a.Result.Failure, ResponseBody: a.Result.Body, DurationSeconds: a.Result.Duration.Round(time.Millisecond).Seconds(),
 	}
-	if out.Type == "" {
-		out.Type = api.WebhookEventsMissed
+	if out.MessageType == "" {
+		out.MessageType = api.WebhookEventsMissed
 	}
 	return out
 }

@@ -107,7 +107,7 @@ func TestWebhookTestReturnsReceiverResponse(t *testing.T) {
 		url, nextRequest := servertest.NewWebhookReceiver(t, status)
 		created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`))
 		attempt := servertest.Decode[api.WebhookAttempt](env, env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+created.Webhook.ID+"/test", ""))
-		if attempt.OK != ok || attempt.Status != status || attempt.Reply != "thank you" || nextRequest().Message(t).Type != api.WebhookTest {
+		if attempt.Accepted != ok || attempt.HTTPStatus != status || attempt.ResponseBody != "thank you" || nextRequest().Message(t).Type != api.WebhookTest {
 			t.Errorf("attempt for a receiver that replies %d = %+v, want its status and body", status, attempt)
 		}
 	}
@@ -160,14 +160,14 @@ func TestTenantManagesOnlyOwnWebhooks(t *testing.T) {
 	if list := servertest.Decode[api.WebhookList](env, env.DoAs("tenant:acme", "GET", "/v1/webhooks", "")); len(list.Items) != 1 || list.Items[0].ID != own.ID {
 		t.Errorf("tenant's list = %+v, want only its own webhook", list)
 	}
-	if list := servertest.Decode[api.WebhookList](env, env.Do("GET", "/v1/webhooks?limit=1", "")); len(list.Items) != 1 || list.Next == "" {
+	if list := servertest.Decode[api.WebhookList](env, env.Do("GET", "/v1/webhooks?limit=1", "")); len(list.Items) != 1 || list.NextCursor == "" {
 		t.Errorf("admin's first page = %+v, want one webhook and a next cursor", list)
 	}
 	env.WebhookAttempts = []leader.WebhookAttempt{{FinishedAt: env.ClusterTime, DeliveryID: "x_1", EventSeq: 1, EventType: "domain.added", Result: leader.WebhookDeliveryResult{Status: 500, Body: "sorry"}}}
-	if list := servertest.Decode[api.Webhook](env, env.DoAs("tenant:acme", "GET", "/v1/webhooks/"+own.ID, "")).Attempts; len(list) != 1 || list[0].Reply != "sorry" || list[0].OK {
+	if list := servertest.Decode[api.Webhook](env, env.DoAs("tenant:acme", "GET", "/v1/webhooks/"+own.ID, "")).RecentAttempts; len(list) != 1 || list[0].ResponseBody != "sorry" || list[0].Accepted {
 		t.Errorf("attempts = %+v, want one failed attempt with the receiver's reply", list)
 	}
-	if w := servertest.Decode[api.Webhook](env, env.DoAs("tenant:acme", "POST", "/v1/webhooks/"+own.ID+"/replay?after=3", "")); w.After != 3 {
+	if w := servertest.Decode[api.Webhook](env, env.DoAs("tenant:acme", "POST", "/v1/webhooks/"+own.ID+"/replay?after=3", "")); w.DeliveredThroughSeq != 3 {
 		t.Errorf("webhook after replay = %+v, want After 3", w)
 	}
 	if resp := env.DoAs("tenant:acme", "DELETE", "/v1/webhooks/"+own.ID, ""); resp.Code != http.StatusNoContent || len(env.State().Accounts().Webhooks()) != 1 {
@@ -237,7 +237,7 @@ func TestWebhookMessageOmitsOtherTenantsData(t *testing.T) {
 	seq, _ := st.AuditLog().Head()
 	e, _ := st.AuditLog().Event(seq)
 	own := &accounts.Webhook{Tenant: "acme"}
-	if got := env.Config.Webhooks.BuildMessage(st, own, e); got.Data.Domain == nil || got.Data.Event.Source != "" {
+	if got := env.Config.Webhooks.BuildMessage(st, own, e); got.Data.Domain == nil || got.Data.Event.ClientAddress != "" {
 		t.Errorf("message about the tenant's own domain = %+v, want the domain and no source address", got)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
@@ -282,8 +282,8 @@ func TestAppTokenGetsOnlyCustomerEvents(t *testing.T) {
 	env := newTestEnv(t)
 	all := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/all"}`)).Webhook
 	own := servertest.Decode[api.CreatedWebhook](env, env.DoAs("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/app"}`)).Webhook
-	if !slices.Equal(own.Types, events.CustomerEventTypes) {
-		t.Errorf("default event types = %v, want %v", own.Types, events.CustomerEventTypes)
+	if !slices.Equal(own.EventTypes, events.CustomerEventTypes) {
+		t.Errorf("default event types = %v, want %v", own.EventTypes, events.CustomerEventTypes)
 	}
 	for _, types := range []string{`["*"]`, `["domain.*","token.*"]`, `["node.added"]`} {
 		if resp := env.DoAs("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","types":`+types+`}`); resp.Code != http.StatusForbidden || resp.Problem.Field != "types" {

@@ -69,7 +69,7 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	if last.Actor != request.LocalActorID {
 		t.Errorf("last audit event = %+v, want actor %q", last, request.LocalActorID)
 	}
-	env.TokensByScope["found again"] = string(created.Token)
+	env.TokensByScope["found again"] = string(created.Secret)
 	if resp := env.DoAs("found again", "GET", "/v1/tokens", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /v1/tokens with the new token = %d %s, want 200", resp.Code, resp.Body)
 	}
@@ -79,7 +79,7 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	// A mail server on a node's machine also calls other nodes, so its token is restricted to its
 	// network address.
 	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","subnets":["198.51.100.0/24"]}`))
-	if status, body := createTokenOverSocket(t, path, string(limited.Token)); status != http.StatusCreated {
+	if status, body := createTokenOverSocket(t, path, string(limited.Secret)); status != http.StatusCreated {
 		t.Errorf("request with an address-restricted token = %d %s, want 201", status, body)
 	}
 	if leftovers, err := filepath.Glob(filepath.Join(filepath.Dir(path), ".api-*")); err != nil || len(leftovers) > 0 {

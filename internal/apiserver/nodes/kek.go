@@ -32,31 +32,31 @@ func (h *API) registerKEK(routes *request.Routes) {
 
 func (h *API) viewKEK(ctx context.Context) api.KEKStatus {
 	st := h.Replica.State()
-	out := api.KEKStatus{Version: st.KEKVersion(), KeysByVersion: map[string]int{}, Remaining: st.NumKeysToReseal(), Nodes: []api.KEKNode{}}
+	out := api.KEKStatus{CurrentVersion: st.KEKVersion(), KeyCountByVersion: map[string]int{}, NumKeysToReseal: st.NumKeysToReseal(), Nodes: []api.NodeKEKVersions{}}
 	for v, count := range st.SealedCountByKEK() {
-		out.KeysByVersion[strconv.Itoa(int(v))] = count
+		out.KeyCountByVersion[strconv.Itoa(int(v))] = count
 	}
 	for _, s := range h.Members.Status(ctx) {
-		out.Nodes = append(out.Nodes, api.KEKNode{ID: s.ID, Reachable: s.KEKVersions != nil, Versions: append([]uint16{}, s.KEKVersions...)})
+		out.Nodes = append(out.Nodes, api.NodeKEKVersions{NodeID: s.ID, Reachable: s.KEKVersions != nil, Versions: append([]uint16{}, s.KEKVersions...)})
 	}
 	return out
 }
 
 func (h *API) rotateKEK(ctx context.Context, in *struct {
 	request.WaitParam
-	Body api.KEKRotation
+	Body api.RotateKEKRequest
 }) (*struct{ Body api.KEKStatus }, error) {
 	for _, s := range h.Members.Status(ctx) {
 		switch {
 		case s.KEKVersions == nil:
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "version",
-				"%s does not answer, so nobody knows whether it holds version %d; start it, or remove it from the cluster", s.ID, in.Body.Version)
-		case !slices.Contains(s.KEKVersions, in.Body.Version):
+				"%s does not answer, so nobody knows whether it holds version %d; start it, or remove it from the cluster", s.ID, in.Body.TargetVersion)
+		case !slices.Contains(s.KEKVersions, in.Body.TargetVersion):
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "version",
-				"%s does not hold version %d; add the line to its key-encryption key file first, or to the output of its keys.kek_command and reload it", s.ID, in.Body.Version)
+				"%s does not hold version %d; add the line to its key-encryption key file first, or to the output of its keys.kek_command and reload it", s.ID, in.Body.TargetVersion)
 		}
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.Version}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {
 		return nil, err
 	}
 	return &struct{ Body api.KEKStatus }{h.viewKEK(ctx)}, nil

@@ -34,7 +34,7 @@ func (h *API) registerMarkDown(routes *request.Routes) {
 }
 
 func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterResponse, error) {
-	st, down := h.Replica.State(), in.Body.Down
+	st, down := h.Replica.State(), in.Body.MarkedDown
 	var node *cluster.MemberStatus
 	otherServing := 0
 	for _, s := range h.Members.Status(ctx) {
@@ -56,7 +56,7 @@ func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterRes
 	case !down && node.AppliedIndex < st.Index():
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s is at index %d of %d: put it back once it has caught up", in.ID, node.AppliedIndex, st.Index())
 	}
-	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/cluster/nodes/"+in.ID, api.NodeChange{Down: !down})
+	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/cluster/nodes/"+in.ID, api.NodeChange{MarkedDown: !down})
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {
 		return nil, err
 	}
@@ -65,10 +65,10 @@ func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterRes
 
 // viewMarkedDown returns when and why an operator marked the node down, or nil if it is not marked
 // down.
-func viewMarkedDown(st state.State, id string) *api.MarkedDown {
+func viewMarkedDown(st state.State, id string) *api.NodeDownMark {
 	mark, down := st.Nodes().MarkedDown(id)
 	if !down {
 		return nil
 	}
-	return &api.MarkedDown{Since: request.UnixTime(mark.Since), Reason: mark.Reason}
+	return &api.NodeDownMark{Since: request.UnixTime(mark.Since), Reason: mark.Reason}
 }

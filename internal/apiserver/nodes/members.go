@@ -107,10 +107,10 @@ func (h *API) Register(routes *request.Routes) {
 		if in.Body != nil {
 			body = *in.Body
 		}
-		if err := toMembershipError(h.Members.TransferLeadership(ctx, body.ID)); err != nil {
+		if err := toMembershipError(h.Members.TransferLeadership(ctx, body.NewLeaderID)); err != nil {
 			return nil, err
 		}
-		h.recordClusterEvent(ctx, "", state.RecordClusterEvent{EventType: "cluster.leader_changed", Node: body.ID})
+		h.recordClusterEvent(ctx, "", state.RecordClusterEvent{EventType: "cluster.leader_changed", Node: body.NewLeaderID})
 		return h.viewCluster(ctx), nil
 	})
 	request.Register(routes, huma.Operation{
@@ -131,9 +131,9 @@ func (h *API) checkConsistency(ctx context.Context, _ *struct{}) (*struct{ Body 
 	if err != nil {
 		return nil, request.FromProposeError(err)
 	}
-	out := api.ConsistencyCheck{Index: r.Index, Verdict: string(r.Verdict), Nodes: []api.NodeChecksum{}}
+	out := api.ConsistencyCheck{LogIndex: r.Index, Verdict: string(r.Verdict), Nodes: []api.NodeChecksum{}}
 	for _, n := range r.Nodes {
-		out.Nodes = append(out.Nodes, api.NodeChecksum{ID: n.ID, Checksum: n.Checksum, MatchesMajority: n.MatchesMajority})
+		out.Nodes = append(out.Nodes, api.NodeChecksum{NodeID: n.ID, Checksum: n.Checksum, MatchesMajority: n.MatchesMajority})
 	}
 	return &struct{ Body api.ConsistencyCheck }{out}, nil
 }
@@ -142,16 +142,16 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 	st := h.Replica.State()
 	out := api.Cluster{
 		ID: st.Settings().ClusterID, Nodes: []api.Member{},
-		Settings: request.ViewSettings(st.Settings()), Index: st.Index(), Domains: st.DomainCount(), Epoch: st.RecoveryEpoch(),
+		Settings: request.ViewSettings(st.Settings()), AppliedIndex: st.Index(), NumDomains: st.DomainCount(), RecoveryEpoch: st.RecoveryEpoch(),
 	}
 	members := h.Members.Status(ctx)
 	// Read the leader last. Status waits a second for an unreachable node, and the leader may
 	// change meanwhile.
-	out.Leader = h.Node.Leader()
+	out.LeaderID = h.Node.Leader()
 	for _, s := range members {
 		out.Nodes = append(out.Nodes, api.Member{
-			ID: s.ID, Address: s.Address, Voter: s.Voter, Leader: s.ID == out.Leader,
-			Serving: s.ServingDNS, AppliedIndex: s.AppliedIndex, Release: s.Release, Healthy: s.Healthy, Joining: s.Joining, MarkedDown: viewMarkedDown(st, s.ID),
+			ID: s.ID, PeerAddress: s.Address, IsVoter: s.Voter, IsLeader: s.ID == out.LeaderID,
+			ServesDNS: s.ServingDNS, AppliedIndex: s.AppliedIndex, SoftwareVersion: s.Release, Healthy: s.Healthy, Joining: s.Joining, MarkedDown: viewMarkedDown(st, s.ID),
 		})
 	}
 	return &clusterResponse{out}
@@ -159,12 +159,12 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 
 func (h *API) addNode(ctx context.Context, in *struct {
 	request.ReasonParam
-	Body api.NewMember
+	Body api.AddNodeRequest
 }) (*clusterResponse, error) {
-	if name, port, err := net.SplitHostPort(in.Body.Address); err != nil || name == "" || port == "" {
-		return nil, request.InvalidField("address", "%q is not host:port of a node link", request.TruncateInput(in.Body.Address))
+	if name, port, err := net.SplitHostPort(in.Body.PeerAddress); err != nil || name == "" || port == "" {
+		return nil, request.InvalidField("address", "%q is not host:port of a node link", request.TruncateInput(in.Body.PeerAddress))
 	}
-	m := cluster.Member{ID: in.Body.ID, Address: in.Body.Address}
+	m := cluster.Member{ID: in.Body.NodeID, Address: in.Body.PeerAddress}
 	for _, s := range h.Members.Status(ctx) {
 		m.Voter = m.Voter || s.ID == m.ID && s.Voter
 	}
@@ -185,32 +185,32 @@ func (h *API) actor(ctx context.Context, reason string) cluster.Actor {
 
 func (h *API) inviteNode(ctx context.Context, in *struct {
 	request.ReasonParam
-	Body api.NewInvitation
+	Body api.InviteNodeRequest
 }) (*struct{ Body api.CreatedInvitation }, error) {
 	members := h.Members.Status(ctx)
 	self := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == h.NodeID })
 	if self < 0 {
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s is not a member of the cluster: ask another node", h.NodeID)
 	}
-	address, err := withDefaultPort(in.Body.Address, members[self].Address)
+	address, err := withDefaultPort(in.Body.NodeAddress, members[self].Address)
 	if err != nil {
 		return nil, err
 	}
 	ttl := defaultInvitationTTL
-	if in.Body.TTL != "" {
-		if ttl, err = time.ParseDuration(in.Body.TTL); err != nil || ttl < time.Second || ttl > nodes.MaxInvitationTTL*time.Second {
-			return nil, request.InvalidField("life", "%q is not a time from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TTL), nodes.MaxInvitationTTL/3600)
+	if in.Body.TokenTTL != "" {
+		if ttl, err = time.ParseDuration(in.Body.TokenTTL); err != nil || ttl < time.Second || ttl > nodes.MaxInvitationTTL*time.Second {
+			return nil, request.InvalidField("life", "%q is not a time from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TokenTTL), nodes.MaxInvitationTTL/3600)
 		}
 	}
 	var hosts []string
-	for i, text := range in.Body.APIHosts {
+	for i, text := range in.Body.NodeAPIHosts {
 		host, err := nodes.ParseAPIHost(text)
 		if err != nil {
 			return nil, request.InvalidField(fmt.Sprintf("api[%d]", i), "%v", err)
 		}
 		hosts = append(hosts, host)
 	}
-	m := cluster.Member{ID: cmp.Or(in.Body.ID, h.nodeIDForAddress(members, address)), Address: address, Voter: !in.Body.NonVoter}
+	m := cluster.Member{ID: cmp.Or(in.Body.NodeID, h.nodeIDForAddress(members, address)), Address: address, Voter: !in.Body.NonVoter}
 	token, expiresAt, err := h.Node.Invite(ctx, h.actor(ctx, in.ReasonParam.Reason), m, hosts, ttl)
 	if rejection, ok := errors.AsType[*apply.Rejection](err); ok {
 		return nil, request.FromRejection(rejection)
@@ -224,8 +224,8 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 		h.Node.ShareKEKOnJoin(token, expiresAt)
 	}
 	return &struct{ Body api.CreatedInvitation }{api.CreatedInvitation{
-		ID: m.ID, AlreadyMember: slices.ContainsFunc(members, func(s cluster.MemberStatus) bool { return s.ID == m.ID }), Peer: members[self].Address,
-		Token: api.SecretString(token.SecretText()), IncludesKEK: isLocal, ExpiresAt: expiresAt.UTC().Format(time.RFC3339),
+		NodeID: m.ID, AlreadyMember: slices.ContainsFunc(members, func(s cluster.MemberStatus) bool { return s.ID == m.ID }), JoinAddress: members[self].Address,
+		JoinToken: api.SecretString(token.SecretText()), IncludesKEK: isLocal, ExpiresAt: expiresAt.UTC().Format(time.RFC3339),
 	}}, nil
 }
 
@@ -272,7 +272,7 @@ func (h *API) setCA(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.ClusterCA
 }) (*struct{}, error) {
-	err := h.Certificates.SetCA(ctx, h.actor(ctx, in.ReasonParam.Reason), []byte(in.Body.Certificate), []byte(in.Body.Key))
+	err := h.Certificates.SetCA(ctx, h.actor(ctx, in.ReasonParam.Reason), []byte(in.Body.Certificate), []byte(in.Body.PrivateKey))
 	return nil, toMembershipError(err)
 }
 
@@ -306,7 +306,7 @@ func (h *API) recordClusterEvent(ctx context.Context, reason string, event state
 // toMembershipError converts the error of a membership change to an API error. Unlike the message
 // of an internal error, its message is shown to the operator.
 func toMembershipError(err error) error {
-	if err == nil || request.AsError(err) != nil {
+	if err == nil || request.AsClientError(err) != nil {
 		return err
 	}
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {

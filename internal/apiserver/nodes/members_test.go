@@ -17,11 +17,11 @@ import (
 func TestListAddAndRemoveMembers(t *testing.T) {
 	env := servertest.New(t)
 	c := servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "GET", "/v1/cluster", ""))
-	if c.Leader != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true, Leader: true, Serving: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.Settings.VerificationDisabled || c.Settings.Brand != "k" {
+	if c.LeaderID != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", PeerAddress: "127.0.0.1:7301", IsVoter: true, IsLeader: true, ServesDNS: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.Settings.VerificationDisabled || c.Settings.BrandLabel != "k" {
 		t.Errorf("cluster = %+v, want node-1 as its only member and leader, and the initial settings", c)
 	}
 	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes", `{"id":"node-2","address":"192.0.2.12:7301"}`))
-	if len(c.Nodes) != 2 || c.Nodes[1].ID != "node-2" || c.Nodes[1].Voter {
+	if len(c.Nodes) != 2 || c.Nodes[1].ID != "node-2" || c.Nodes[1].IsVoter {
 		t.Errorf("cluster after adding node-2 = %+v, want node-2 as a nonvoter", c)
 	}
 	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "DELETE", "/v1/cluster/nodes/node-2", ""))
@@ -56,7 +56,7 @@ func TestInvitationDefaultsNodeIDAndPort(t *testing.T) {
 		`{"address":"192.0.2.12:7301","no_vote":true}`: "node-2",
 	} {
 		created := servertest.Decode[api.CreatedInvitation](env, env.MustDo(http.StatusCreated, "POST", "/v1/cluster/invitations", body))
-		if created.ID != want || created.AlreadyMember != (want == "node-1") || created.Peer != "127.0.0.1:7301" || created.IncludesKEK || env.KEKShared {
+		if created.NodeID != want || created.AlreadyMember != (want == "node-1") || created.JoinAddress != "127.0.0.1:7301" || created.IncludesKEK || env.KEKShared {
 			t.Errorf("invitation for %s = %+v, want ID %s, peer 127.0.0.1:7301 and no KEK", body, created, want)
 		}
 	}
@@ -102,8 +102,8 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 	if event == nil || event.Type != "cluster.restored" || event.Seq != head+1 {
 		t.Fatalf("last event = %+v, want cluster.restored with seq %d", event, head+1)
 	}
-	want, _, _ = want.Apply(event.Index, []state.Entry{{
-		At: env.ClusterTime, Actor: event.Actor, Source: event.Source, Command: state.RecordClusterEvent{EventType: "cluster.restored"},
+	want, _, _ = want.Apply(event.RaftIndex, []state.Entry{{
+		At: env.ClusterTime, Actor: event.Actor, Source: event.ClientAddress, Command: state.RecordClusterEvent{EventType: "cluster.restored"},
 	}})
 	got := env.EncodedState()
 	env.CurrentState = want

@@ -203,7 +203,7 @@ func toNoLeaderError(err error) error {
 // writeError writes an error response for a handler that bypasses Huma. It logs an internal error
 // and hides its details from the client.
 func (h *API) writeError(w http.ResponseWriter, err error) {
-	if p := request.AsError(err); p != nil {
+	if p := request.AsClientError(err); p != nil {
 		p.Write(w)
 		return
 	}

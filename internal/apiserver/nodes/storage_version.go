@@ -30,12 +30,12 @@ func (h *API) registerStorageVersion(routes *request.Routes) {
 }
 
 func viewStorageVersion(s cluster.StorageVersionStatus) api.StorageVersion {
-	out := api.StorageVersion{StorageVersion: s.StorageVersion.Number, Pinned: s.Pinned, Next: s.HighestCommon.Number, BlockedBy: s.BlockedReason, Nodes: []api.NodeStorageVersion{}}
+	out := api.StorageVersion{StorageVersion: s.StorageVersion.Number, Pinned: s.Pinned, MaxSupportedByAll: s.HighestCommon.Number, BlockedBy: s.BlockedReason, Nodes: []api.NodeStorageVersion{}}
 	if !s.RaiseAt.IsZero() {
-		out.RaiseAt = &s.RaiseAt
+		out.AutoRaiseAt = &s.RaiseAt
 	}
 	for _, n := range s.Nodes {
-		out.Nodes = append(out.Nodes, api.NodeStorageVersion{ID: n.ID, MaxSupported: n.MaxSupported, Release: n.Release})
+		out.Nodes = append(out.Nodes, api.NodeStorageVersion{NodeID: n.ID, MaxSupported: n.MaxSupported, SoftwareVersion: n.Release})
 	}
 	return out
 }

@@ -26,7 +26,7 @@ func (h *zoneHandler) registerParentZoneRoutes(routes *request.Routes) {
 		Summary: "Compare a platform zone with the delegation in its parent zone",
 		Description: "Queries the parent zone's name servers during the request, which takes up to 20 seconds if they are unresponsive. The leader " +
 			"also runs this check every few minutes, and reports differences in `GET /v1/wrong`.",
-	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentCheck }, error) {
+	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentDelegationCheck }, error) {
 		st := request.FromContext(ctx).State
 		p, err := findZone(st, in.Zone)
 		if err != nil {
@@ -36,14 +36,14 @@ func (h *zoneHandler) registerParentZoneRoutes(routes *request.Routes) {
 		defer cancel()
 		check := h.leader.CheckParent(ctx, p.Apex)
 		out := viewParentCheck(check)
-		out.Want = expectedDelegation(viewZone(st, p))
+		out.Expected = expectedDelegation(viewZone(st, p))
 		if len(check.DS) > 0 {
-			out.Want.Records = append(out.Want.Records, api.RRset{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
+			out.Expected.Records = append(out.Expected.Records, api.RRset{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
 		}
 		if p.UnresolvableSince != 0 && out.Status == "same" {
 			out.Notes = append(out.Notes, fmt.Sprintf("resolvers did not find the zone at %s. Keys whose records point into it sign again when it has been found for an hour", request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
 		}
-		return &struct{ Body api.ParentCheck }{out}, nil
+		return &struct{ Body api.ParentDelegationCheck }{out}, nil
 	})
 }
 
@@ -73,19 +73,19 @@ func expectedDelegation(z api.Zone) api.ParentDelegation {
 	return out
 }
 
-func viewParentCheck(c leader.ParentCheck) api.ParentCheck {
-	out := api.ParentCheck{
+func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
+	out := api.ParentDelegationCheck{
 		Zone: c.Zone.Host(), Status: string(c.Status), Detail: c.Detail,
-		Servers: []api.ParentServer{}, Differences: []api.ParentDifference{}, Notes: append([]string{}, c.Notes...),
+		ParentServers: []api.ParentServerAnswer{}, Differences: []api.DelegationMismatch{}, Notes: append([]string{}, c.Notes...),
 	}
 	if c.Parent != "" {
-		out.Parent = strings.TrimSuffix(c.Parent.String(), ".")
+		out.ParentZone = strings.TrimSuffix(c.Parent.String(), ".")
 		if c.Parent == zone.Root {
-			out.Parent = "."
+			out.ParentZone = "."
 		}
 	}
 	for _, s := range c.Servers {
-		server := api.ParentServer{Server: s.Server, NS: []api.ParentNS{}, HasDS: len(s.DS) > 0, DSRecords: s.DS, UnknownReason: s.QueryProblem}
+		server := api.ParentServerAnswer{Server: s.Server, NS: []api.NameServerWithGlue{}, HasDS: len(s.DS) > 0, DSRecords: s.DS, NoAnswerReason: s.QueryProblem}
 		for _, name := range s.NS {
 			var glue []netip.Addr
 			for _, g := range s.Glue {
@@ -93,15 +93,15 @@ func viewParentCheck(c leader.ParentCheck) api.ParentCheck {
 					glue = append(glue, g.Address)
 				}
 			}
-			server.NS = append(server.NS, api.ParentNS{Name: name.String(), Addresses: request.Strings(glue)})
+			server.NS = append(server.NS, api.NameServerWithGlue{Name: name.String(), Addresses: request.Strings(glue)})
 		}
-		out.Servers = append(out.Servers, server)
+		out.ParentServers = append(out.ParentServers, server)
 	}
 	for _, s := range c.UnreachableServers {
-		out.UnreachableServers = append(out.UnreachableServers, api.ParentNS{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
+		out.UnreachableOwnServers = append(out.UnreachableOwnServers, api.NameServerWithGlue{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
 	}
 	for _, d := range c.Differences {
-		out.Differences = append(out.Differences, api.ParentDifference{Kind: string(d.Kind), Name: d.Name.String(), Message: d.Message, Remedy: d.Remedy})
+		out.Differences = append(out.Differences, api.DelegationMismatch{Kind: string(d.Kind), Name: d.Name.String(), Message: d.Message, Remedy: d.Remedy})
 	}
 	slices.Sort(out.Notes)
 	return out

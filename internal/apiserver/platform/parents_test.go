@@ -26,20 +26,20 @@ func TestCheckZoneParent(t *testing.T) {
 		},
 		Differences: []leader.ParentDifference{{Kind: "glue", Name: ns1, Message: "old", Remedy: "change it"}},
 	}
-	c := servertest.Decode[api.ParentCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
-	if c.Zone != "p-dns.test" || c.Parent != "test" || c.Status != "differs" || len(c.Want.Records) < 2 || len(c.Servers) != 2 || c.Servers[1].UnknownReason == "" {
+	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
+	if c.Zone != "p-dns.test" || c.ParentZone != "test" || c.Status != "differs" || len(c.Expected.Records) < 2 || len(c.ParentServers) != 2 || c.ParentServers[1].NoAnswerReason == "" {
 		t.Errorf("parent check = %+v, want p-dns.test differing from test, with expected records and two servers, the second unknown", c)
 	}
-	if last := c.Want.Records[len(c.Want.Records)-1]; last.Name != "p-dns.test." || last.Type != "DS" || !slices.Equal(last.Values, []string{"1 13 2 BB"}) {
+	if last := c.Expected.Records[len(c.Expected.Records)-1]; last.Name != "p-dns.test." || last.Type != "DS" || !slices.Equal(last.Values, []string{"1 13 2 BB"}) {
 		t.Errorf("last expected record = %+v, want the DS record 1 13 2 BB", last)
 	}
-	if want := []api.ParentNS{{Name: "ns1.p-dns.test.", Addresses: []string{"192.0.2.9"}}}; !reflect.DeepEqual(c.Servers[0].NS, want) {
-		t.Errorf("Servers[0].NS = %+v, want %+v", c.Servers[0].NS, want)
+	if want := []api.NameServerWithGlue{{Name: "ns1.p-dns.test.", Addresses: []string{"192.0.2.9"}}}; !reflect.DeepEqual(c.ParentServers[0].NS, want) {
+		t.Errorf("Servers[0].NS = %+v, want %+v", c.ParentServers[0].NS, want)
 	}
-	if s := c.Servers[0]; !s.HasDS || !slices.Equal(s.DSRecords, []string{"1 13 2 AA"}) {
+	if s := c.ParentServers[0]; !s.HasDS || !slices.Equal(s.DSRecords, []string{"1 13 2 AA"}) {
 		t.Errorf("Servers[0] = %+v, want the DS record 1 13 2 AA", s)
 	}
-	if want := []api.ParentDifference{{Kind: "glue", Name: "ns1.p-dns.test.", Message: "old", Remedy: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
+	if want := []api.DelegationMismatch{{Kind: "glue", Name: "ns1.p-dns.test.", Message: "old", Remedy: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
 		t.Errorf("Differences = %+v, want %+v", c.Differences, want)
 	}
 	// The check must end before the server's write timeout closes the connection.
@@ -52,9 +52,9 @@ func TestCheckZoneParent(t *testing.T) {
 func TestExpectedGlueHasOneRRsetPerNameAndType(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.53","198.51.100.54"]}`)
-	c := servertest.Decode[api.ParentCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
+	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
 	var got [][]string
-	for _, set := range c.Want.Records {
+	for _, set := range c.Expected.Records {
 		if set.Name == "ns2.p-dns.test." {
 			got = append(got, set.Values)
 		}

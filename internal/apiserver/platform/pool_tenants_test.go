@@ -17,7 +17,7 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other"}`)
 	limited := `{"spf":["ip4:203.0.113.7"],"mx":[{"preference":10,"host":"mx.example."}],"tenants":["other"]}`
 	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", limited))
-	if !slices.Equal(pool.Tenants, []string{"other"}) || pool.Warnings != nil {
+	if !slices.Equal(pool.AllowedTenants, []string{"other"}) || pool.Warnings != nil {
 		t.Errorf("pool = %+v, want the tenant other and no warnings", pool)
 	}
 	claim := func(scope, pool string) servertest.Response {
@@ -39,7 +39,7 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	}
 	out := servertest.Decode[api.ImportResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
 		`{"items":[{"line":1,"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":"dedicated"}]}`))
-	if out.Rejected != 1 || out.Results[0].Problem.Field != "pool" {
+	if out.NumRejected != 1 || out.Results[0].Problem.Field != "pool" {
 		t.Errorf("import = %+v, want one item rejected for the field pool", out)
 	}
 

@@ -47,7 +47,7 @@ func (h *poolHandler) Register(routes *request.Routes) {
 	}, request.AccessRead, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.PoolList }, error) {
 		var out struct{ Body api.PoolList }
 		var err error
-		out.Body.Items, out.Body.Next, err = request.Paginate(*in, request.FromContext(ctx).State.PlatformConfig().Pools(), func(p *platform.Pool) string { return p.ID }, viewPool)
+		out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, request.FromContext(ctx).State.PlatformConfig().Pools(), func(p *platform.Pool) string { return p.ID }, viewPool)
 		return &out, err
 	})
 	request.Register(routes, huma.Operation{
@@ -233,15 +233,15 @@ func newPoolReply(st state.State, id string) (*poolReply, error) {
 // parsePoolSpec parses the names, addresses and durations of a pool and checks the syntax of its
 // DMARC policy. The state machine does the remaining validation.
 func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
-	out := platform.PoolSpec{SPF: in.SPF, AllowSPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
+	out := platform.PoolSpec{SPF: in.SPF, AllowSPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARCPolicy, Labels: in.Labels, Tenants: in.AllowedTenants}
 	out.Vendor = in.Vendor
 	out.VendorRequiresExactFrom = in.RequiresExactFrom
 	out.PrefersDelegation = in.PrefersDelegation
-	out.AskForDKIMWildcard = in.Wildcard
+	out.AskForDKIMWildcard = in.RequiresDKIMWildcard
 	out.VendorNeedsDKIMWildcard = mailvendor.HasOwnKeys(in.Vendor)
-	out.KeepPendingDomains = in.KeepPending != nil && *in.KeepPending
-	out.RecordNamePattern = platform.RecordNamePattern{DKIM: in.Names.DKIM, Bounce: in.Names.Bounce, Tracking: in.Names.Tracking}
-	if err := request.CheckDMARCPolicy(in.DMARC); err != nil {
+	out.KeepPendingDomains = in.KeepsPendingDomains != nil && *in.KeepsPendingDomains
+	out.RecordNamePattern = platform.RecordNamePattern{DKIM: in.CNAMELabelPatterns.DKIM, Bounce: in.CNAMELabelPatterns.Bounce, Tracking: in.CNAMELabelPatterns.Tracking}
+	if err := request.CheckDMARCPolicy(in.DMARCPolicy); err != nil {
 		return out, err
 	}
 	if out.SPFAll == "" {
@@ -332,15 +332,15 @@ func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 func viewPool(p *platform.Pool) api.Pool {
 	out := api.Pool{ID: p.ID, Serial: p.Serial, PoolSpec: api.PoolSpec{
 		SPF: append([]string{}, p.SPF...), SPFAll: p.SPFAll, MX: []api.MX{}, TrackingHosts: api.TrackingHosts{A: []string{}, AAAA: []string{}},
-		CAA: append([]string{}, p.CAA...), DMARC: p.DMARC, DKIM: ViewPolicy(p.RotationPolicy), Labels: request.NonNilLabels(p.Labels), Tenants: append([]string{}, p.Tenants...),
-		Names: api.NamePatterns{DKIM: p.RecordNamePattern.DKIM, Bounce: p.RecordNamePattern.Bounce, Tracking: p.RecordNamePattern.Tracking},
+		CAA: append([]string{}, p.CAA...), DMARCPolicy: p.DMARC, DKIM: ViewPolicy(p.RotationPolicy), Labels: request.NonNilLabels(p.Labels), AllowedTenants: append([]string{}, p.Tenants...),
+		CNAMELabelPatterns: api.CNAMELabelPatterns{DKIM: p.RecordNamePattern.DKIM, Bounce: p.RecordNamePattern.Bounce, Tracking: p.RecordNamePattern.Tracking},
 	}}
 	out.Vendor = p.Vendor
 	out.RequiresExactFrom = p.VendorRequiresExactFrom
 	out.PrefersDelegation = p.PrefersDelegation
-	out.Wildcard = p.AskForDKIMWildcard
+	out.RequiresDKIMWildcard = p.AskForDKIMWildcard
 	if p.KeepPendingDomains {
-		out.KeepPending = new(true)
+		out.KeepsPendingDomains = new(true)
 	}
 	for _, mx := range p.MX {
 		out.MX = append(out.MX, api.MX{Preference: mx.Preference, Host: mx.Host.String()})

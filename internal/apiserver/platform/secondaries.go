@@ -62,7 +62,7 @@ func (h *nameServerHandler) showSecondary(ctx context.Context, name string) (*se
 	if !request.FromContext(ctx).IsUndoLookup {
 		states, _ = h.secondaryStates(ctx)
 	}
-	return &serverReply{request.FormatETag(s.ETag()), api.Server{Secondary: viewSecondary(st, s, states)}}, nil
+	return &serverReply{request.FormatETag(s.ETag()), api.PlatformNameServer{Secondary: viewSecondary(st, s, states)}}, nil
 }
 
 func (h *nameServerHandler) putSecondary(ctx context.Context, in *putServerInput) (*serverReply, error) {
@@ -77,11 +77,11 @@ func (h *nameServerHandler) putSecondary(ctx context.Context, in *putServerInput
 		command.MergeBase = new(old.AsPutCommand())
 	}
 	command.Addresses = addrs
-	if in.Body.ServesDelegated != nil {
-		command.ServesDelegatedZones = *in.Body.ServesDelegated
+	if in.Body.ServesDelegatedZones != nil {
+		command.ServesDelegatedZones = *in.Body.ServesDelegatedZones
 	}
-	if in.Body.Notify != nil {
-		if command.NotifyTargets, err = request.ParseAddresses("notify", *in.Body.Notify); err != nil {
+	if in.Body.NotifyAddresses != nil {
+		if command.NotifyTargets, err = request.ParseAddresses("notify", *in.Body.NotifyAddresses); err != nil {
 			return nil, err
 		}
 	}
@@ -135,7 +135,7 @@ func (h *nameServerHandler) secondaryConfig(_ context.Context, in *ServerPath) (
 	}
 	defer clear(secret)
 	out := api.SecondaryConfig{
-		Name: s.Name, Key: s.TSIGKeyName(), Algorithm: "hmac-sha256", Secret: api.SecretString(base64.StdEncoding.EncodeToString(secret)),
+		Name: s.Name, TSIGKeyName: s.TSIGKeyName(), TSIGAlgorithm: "hmac-sha256", TSIGSecret: api.SecretString(base64.StdEncoding.EncodeToString(secret)),
 		Primaries: []string{}, Zones: []string{}, SignsZones: s.SignsZones,
 	}
 	if err := h.addDNSSECConfig(st, s, &out); err != nil {
@@ -148,7 +148,7 @@ func (h *nameServerHandler) secondaryConfig(_ context.Context, in *ServerPath) (
 		out.Zones = append(out.Zones, p.Apex.Host())
 	}
 	if s.ServesDelegatedZones {
-		out.Catalog = zone.CatalogName.Host()
+		out.CatalogZone = zone.CatalogName.Host()
 	}
 	return &struct{ Body api.SecondaryConfig }{out}, nil
 }
@@ -164,8 +164,8 @@ func (h *nameServerHandler) addDNSSECConfig(st state.State, s *platform.Secondar
 		for other := range st.PlatformConfig().Secondaries() {
 			if other.Name != s.Name {
 				for _, a := range slices.Concat(other.NotifyAddresses(), other.PendingAddresses) {
-					if text := a.String(); !slices.Contains(out.Followers, text) {
-						out.Followers = append(out.Followers, text)
+					if text := a.String(); !slices.Contains(out.DownstreamSecondaries, text) {
+						out.DownstreamSecondaries = append(out.DownstreamSecondaries, text)
 					}
 				}
 			}
@@ -177,7 +177,7 @@ func (h *nameServerHandler) addDNSSECConfig(st state.State, s *platform.Secondar
 		return fmt.Errorf("decrypt TSIG key of secondary %q: %w", signer.Name, err)
 	}
 	defer clear(secret)
-	out.Signer = &api.SigningSecondary{Key: signer.TSIGKeyName(), Secret: api.SecretString(base64.StdEncoding.EncodeToString(secret)), Addresses: request.Strings(signer.DesiredAddresses())}
+	out.SigningSecondary = &api.SigningSecondary{TSIGKeyName: signer.TSIGKeyName(), TSIGSecret: api.SecretString(base64.StdEncoding.EncodeToString(secret)), Addresses: request.Strings(signer.DesiredAddresses())}
 	return nil
 }
 
@@ -185,7 +185,7 @@ func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patch
 	if platform.IsNameServerLabel(in.Name) {
 		return nil, request.InvalidField("server", "%s is a name of the nodes, and only a secondary can be off: for a node, there is PATCH /v1/cluster/nodes/{id}", in.Name)
 	}
-	down := in.Body.Down
+	down := in.Body.MarkedDown
 	if s, ok := h.Replica.State().PlatformConfig().Secondary(in.Name); ok && !down && s.MarkedDown && s.ListedInNSAt != 0 {
 		if err := h.checkSecondaryCaughtUp(ctx, s); err != nil {
 			return nil, err
@@ -196,7 +196,7 @@ func (h *nameServerHandler) markSecondaryDownOrUp(ctx context.Context, in *patch
 			return nil, err
 		}
 	}
-	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/servers/"+in.Name, api.ServerChange{Down: !down})
+	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/servers/"+in.Name, api.PlatformNameServerChange{MarkedDown: !down})
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RecordSecondaryStatus{Name: in.Name, MarkedDown: &down}); err != nil {
 		return nil, err
 	}
@@ -244,8 +244,8 @@ func (h *nameServerHandler) deleteSecondary(ctx context.Context, in *deleteServe
 
 func viewSecondary(st state.State, s *platform.Secondary, states []leader.SecondaryState) api.Secondary {
 	out := api.Secondary{
-		Name: s.Name, Addresses: request.Strings(s.Addresses), Names: []string{}, State: api.SecondaryNew, Zones: []api.SecondaryZone{},
-		ServesDelegated: s.ServesDelegatedZones, SignsZones: s.SignsZones, Notify: request.Strings(s.NotifyOverrides), NextAddresses: request.Strings(s.PendingAddresses), AddedAt: request.UnixTime(s.AddedAt), ListedAt: request.UnixTimeOrNil(s.ListedInNSAt), DelistedAt: request.UnixTimeOrNil(s.DeletingSince),
+		Name: s.Name, Addresses: request.Strings(s.Addresses), HostNames: []string{}, State: api.SecondaryNew, Zones: []api.SecondaryZone{},
+		ServesDelegatedZones: s.ServesDelegatedZones, SignsZones: s.SignsZones, NotifyAddresses: request.Strings(s.NotifyOverrides), PendingAddresses: request.Strings(s.PendingAddresses), AddedAt: request.UnixTime(s.AddedAt), AddedToNSAt: request.UnixTimeOrNil(s.ListedInNSAt), RemovedFromNSAt: request.UnixTimeOrNil(s.DeletingSince),
 	}
 	switch {
 	case s.MarkedDown:
@@ -256,14 +256,14 @@ func viewSecondary(st state.State, s *platform.Secondary, states []leader.Second
 		out.State = api.SecondaryServing
 	}
 	for p := range st.PlatformConfig().AllZones() {
-		out.Names = append(out.Names, s.Name+"."+p.Apex.String())
+		out.HostNames = append(out.HostNames, s.Name+"."+p.Apex.String())
 	}
 	for _, c := range states {
 		if c.Name == s.Name && (!c.IsDelegatedZone || c.IsRejectingZone(st.Time())) {
 			out.UnreachableAddresses = cmp.Or(out.UnreachableAddresses, c.IgnoredAddresses)
 			out.Zones = append(out.Zones, api.SecondaryZone{
-				Zone: c.Zone.Host(), Pending: s.IsZonePending(c.Zone), Serial: c.Serial, PrimarySerial: c.PrimarySerial, BehindSince: request.UnixTimeOrNil(c.BehindSince),
-				AnsweredAt: request.UnixTimeOrNil(c.AnsweredAt), Problem: c.Problem, NextProblem: c.NewAddressesProblem, ReferredBy: c.StillReferredBy,
+				Zone: c.Zone.Host(), AwaitsFirstTransfer: s.IsZonePending(c.Zone), Serial: c.Serial, PrimarySerial: c.PrimarySerial, BehindSince: request.UnixTimeOrNil(c.BehindSince),
+				LastAnsweredAt: request.UnixTimeOrNil(c.AnsweredAt), Problem: c.Problem, PendingAddressProblem: c.NewAddressesProblem, StillReferredBy: c.StillReferredBy,
 			})
 		}
 	}

@@ -33,21 +33,21 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`))
-	if secondary.State != api.SecondaryNew || !slices.Equal(secondary.Names, []string{"backup1.p-dns.test."}) || secondary.ListedAt != nil {
-		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no ListedAt", secondary)
+	if secondary.State != api.SecondaryNew || !slices.Equal(secondary.HostNames, []string{"backup1.p-dns.test."}) || secondary.AddedToNSAt != nil {
+		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no AddedToNSAt", secondary)
 	}
 	config := func() api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
 	}
 	c := config()
-	if secret, err := base64.StdEncoding.DecodeString(string(c.Secret)); err != nil || len(secret) != platform.TSIGKeySize {
+	if secret, err := base64.StdEncoding.DecodeString(string(c.TSIGSecret)); err != nil || len(secret) != platform.TSIGKeySize {
 		t.Errorf("decoded secret = %d bytes, %v, want %d bytes", len(secret), err, platform.TSIGKeySize)
 	}
-	if c.Key != "authd-backup1" || !slices.Equal(c.Primaries, []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"}) || !slices.Equal(c.Zones, []string{"p-dns.test"}) {
-		t.Errorf("config has key %q, primaries %q and zones %q, want authd-backup1, the nodes' three addresses and p-dns.test", c.Key, c.Primaries, c.Zones)
+	if c.TSIGKeyName != "authd-backup1" || !slices.Equal(c.Primaries, []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"}) || !slices.Equal(c.Zones, []string{"p-dns.test"}) {
+		t.Errorf("config has key %q, primaries %q and zones %q, want authd-backup1, the nodes' three addresses and p-dns.test", c.TSIGKeyName, c.Primaries, c.Zones)
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"]}`)
-	if again := config(); again.Secret != c.Secret {
+	if again := config(); again.TSIGSecret != c.TSIGSecret {
 		t.Error("changing the address changed the TSIG key, which would break zone transfers")
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
@@ -60,8 +60,8 @@ func TestSecondaryStillServesDelegatedZonesAfterAddressChange(t *testing.T) {
 	for _, body := range []string{`{"addresses":["203.0.113.53"],"delegated":true}`, `{"addresses":["203.0.113.54"]}`} {
 		secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", body))
 		c := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
-		if !secondary.ServesDelegated || c.Catalog != "catalog.authd.invalid" {
-			t.Errorf("after PUT %s: ServesDelegated = %t, Catalog = %q, want true, catalog.authd.invalid", body, secondary.ServesDelegated, c.Catalog)
+		if !secondary.ServesDelegatedZones || c.CatalogZone != "catalog.authd.invalid" {
+			t.Errorf("after PUT %s: ServesDelegatedZones = %t, CatalogZone = %q, want true, catalog.authd.invalid", body, secondary.ServesDelegatedZones, c.CatalogZone)
 		}
 	}
 }
@@ -77,8 +77,8 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 		{`{"addresses":["203.0.113.54"]}`, []string{"203.0.113.99"}},
 		{`{"addresses":["203.0.113.54"],"notify":[]}`, nil},
 	} {
-		if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", c.body)); !slices.Equal(secondary.Notify, c.want) {
-			t.Errorf("after PUT %s: Notify = %q, want %q", c.body, secondary.Notify, c.want)
+		if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", c.body)); !slices.Equal(secondary.NotifyAddresses, c.want) {
+			t.Errorf("after PUT %s: Notify = %q, want %q", c.body, secondary.NotifyAddresses, c.want)
 		}
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"],"notify":["203.0.113.99","notify.example"]}`)
@@ -175,10 +175,10 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	}
 	signer := config("signer1")
 	follower := config("face1")
-	if !signer.SignsZones || signer.Signer != nil || !slices.Equal(signer.Followers, []string{"203.0.113.54"}) {
+	if !signer.SignsZones || signer.SigningSecondary != nil || !slices.Equal(signer.DownstreamSecondaries, []string{"203.0.113.54"}) {
 		t.Errorf("signing secondary's config = %+v, want SignsZones, no Signer and the follower 203.0.113.54", signer)
 	}
-	if follower.SignsZones || follower.Signer == nil || follower.Signer.Secret != signer.Secret || !slices.Equal(follower.Signer.Addresses, []string{"203.0.113.53"}) {
+	if follower.SignsZones || follower.SigningSecondary == nil || follower.SigningSecondary.TSIGSecret != signer.TSIGSecret || !slices.Equal(follower.SigningSecondary.Addresses, []string{"203.0.113.53"}) {
 		t.Errorf("follower's config = %+v, want the signing secondary's secret and address", follower)
 	}
 	const stopSigning = `{"addresses":["203.0.113.53"],"signs":false}`
@@ -241,17 +241,17 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.64"]}`)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.63"]}`))
-	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.NextAddresses, []string{"203.0.113.63"}) {
+	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.PendingAddresses, []string{"203.0.113.63"}) {
 		t.Errorf("secondary = %+v, want serving at 203.0.113.53 with the next address 203.0.113.63", secondary)
 	}
 	config := func(name string) api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/"+name+"/config", ""))
 	}
-	if c := config("face1"); !slices.Equal(c.Signer.Addresses, []string{"203.0.113.63"}) {
-		t.Errorf("follower copies from %s, want the new address 203.0.113.63", c.Signer.Addresses)
+	if c := config("face1"); !slices.Equal(c.SigningSecondary.Addresses, []string{"203.0.113.63"}) {
+		t.Errorf("follower copies from %s, want the new address 203.0.113.63", c.SigningSecondary.Addresses)
 	}
-	if c := config("signer1"); !slices.Equal(c.Followers, []string{"203.0.113.54", "203.0.113.64"}) {
-		t.Errorf("signing secondary notifies %s, want the follower's old and new addresses", c.Followers)
+	if c := config("signer1"); !slices.Equal(c.DownstreamSecondaries, []string{"203.0.113.54", "203.0.113.64"}) {
+		t.Errorf("signing secondary notifies %s, want the follower's old and new addresses", c.DownstreamSecondaries)
 	}
 }
 

@@ -24,20 +24,20 @@ type (
 	}
 	serverReply struct {
 		ETag string `header:"ETag" doc:"Version of the addresses, and of whether a secondary is marked down or being removed. Send it in If-Match."`
-		Body api.Server
+		Body api.PlatformNameServer
 	}
 	putServerInput struct {
 		ServerPath
 		request.WaitParam
 		request.ReasonParam
 		Force bool `query:"force" doc:"For name servers ns1 to ns99: accept addresses at which this cluster does not answer DNS queries yet."`
-		Body  api.ServerSpec
+		Body  api.PlatformNameServerSpec
 	}
 	patchServerInput struct {
 		ServerPath
 		request.WaitParam
 		request.ReasonParam
-		Body api.ServerChange
+		Body api.PlatformNameServerChange
 	}
 	deleteServerInput struct {
 		ServerPath
@@ -100,21 +100,21 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 // requested page.
 type serverListEntry struct {
 	sortKey string
-	view    func() api.Server
+	view    func() api.PlatformNameServer
 }
 
 func (h *nameServerHandler) listServers(ctx context.Context, in *struct {
 	request.PageParams
 	Kind string `query:"kind" enum:"nodes,secondaries" doc:"Return only the name servers that the nodes serve (nodes), or only secondaries (secondaries)."`
-}) (*struct{ Body api.ServerList }, error) {
+}) (*struct{ Body api.PlatformNameServerList }, error) {
 	st := request.FromContext(ctx).State
 	var states []leader.SecondaryState
 	if in.Kind != "nodes" {
 		states, _ = h.secondaryStates(ctx)
 	}
-	var out struct{ Body api.ServerList }
+	var out struct{ Body api.PlatformNameServerList }
 	var err error
-	out.Body.Items, out.Body.Next, err = request.Paginate(in.PageParams, nameServersAndSecondaries(st, in.Kind, states), func(e *serverListEntry) string { return e.sortKey }, func(e *serverListEntry) api.Server { return e.view() })
+	out.Body.Items, out.Body.NextCursor, err = request.Paginate(in.PageParams, nameServersAndSecondaries(st, in.Kind, states), func(e *serverListEntry) string { return e.sortKey }, func(e *serverListEntry) api.PlatformNameServer { return e.view() })
 	return &out, err
 }
 
@@ -123,12 +123,12 @@ func (h *nameServerHandler) listServers(ctx context.Context, in *struct {
 func nameServersAndSecondaries(st state.State, kind string, states []leader.SecondaryState) iter.Seq[*serverListEntry] {
 	return func(yield func(*serverListEntry) bool) {
 		for s := range st.PlatformConfig().NameServers() {
-			if kind != "secondaries" && !yield(&serverListEntry{fmt.Sprintf("0 %03d%s", len(s.Label), s.Label), func() api.Server { return viewServer(st, s) }}) {
+			if kind != "secondaries" && !yield(&serverListEntry{fmt.Sprintf("0 %03d%s", len(s.Label), s.Label), func() api.PlatformNameServer { return viewServer(st, s) }}) {
 				return
 			}
 		}
 		for s := range st.PlatformConfig().Secondaries() {
-			if kind != "nodes" && !yield(&serverListEntry{"1 " + s.Name, func() api.Server { return api.Server{Secondary: viewSecondary(st, s, states)} }}) {
+			if kind != "nodes" && !yield(&serverListEntry{"1 " + s.Name, func() api.PlatformNameServer { return api.PlatformNameServer{Secondary: viewSecondary(st, s, states)} }}) {
 				return
 			}
 		}
@@ -136,7 +136,7 @@ func nameServersAndSecondaries(st state.State, kind string, states []leader.Seco
 }
 
 func (h *nameServerHandler) putNameServer(ctx context.Context, in *putServerInput) (*serverReply, error) {
-	if in.Body.ServesDelegated != nil || in.Body.SignsZones != nil || in.Body.Notify != nil {
+	if in.Body.ServesDelegatedZones != nil || in.Body.SignsZones != nil || in.Body.NotifyAddresses != nil {
 		return nil, request.InvalidField("server", "%s is a name of the nodes, which has only addresses: a secondary has another name, such as backup1", in.Name)
 	}
 	addrs, err := request.ParseAddresses("addresses", in.Body.Addresses)
@@ -197,10 +197,10 @@ func newServerReply(st state.State, label string) (*serverReply, error) {
 	return &serverReply{request.FormatETag(s.ETag()), viewServer(st, s)}, nil
 }
 
-func viewServer(st state.State, s *platform.NameServer) api.Server {
-	out := api.Server{ServedByNodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Strings(s.Addresses), Names: []string{}, State: api.SecondaryServing, Zones: []api.SecondaryZone{}}}
+func viewServer(st state.State, s *platform.NameServer) api.PlatformNameServer {
+	out := api.PlatformNameServer{ServedByNodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Strings(s.Addresses), HostNames: []string{}, State: api.SecondaryServing, Zones: []api.SecondaryZone{}}}
 	for p := range st.PlatformConfig().AllZones() {
-		out.Names = append(out.Names, s.Label+"."+p.Apex.String())
+		out.HostNames = append(out.HostNames, s.Label+"."+p.Apex.String())
 	}
 	return out
 }

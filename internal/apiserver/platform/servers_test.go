@@ -53,8 +53,8 @@ func TestFirstTwoZonesDefaultToCustomerUse(t *testing.T) {
 		{"more.test", `{"contact":"dns@more.test"}`, true}, // keeps its setting
 		{"q-dns.test", `{"customers":false}`, false},
 	} {
-		if z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PUT", "/v1/zones/"+c.zone, c.body)); z.ForCustomers != c.wantForCustomers {
-			t.Errorf("PUT %s %s: ForCustomers = %t, want %t", c.zone, c.body, z.ForCustomers, c.wantForCustomers)
+		if z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PUT", "/v1/zones/"+c.zone, c.body)); z.UsedForNewDomains != c.wantForCustomers {
+			t.Errorf("PUT %s %s: UsedForNewDomains = %t, want %t", c.zone, c.body, z.UsedForNewDomains, c.wantForCustomers)
 		}
 	}
 }

@@ -83,10 +83,10 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 		}
 		settings.VerificationDisabled = *disabled
 	}
-	if in.Brand != nil {
-		settings.Brand = *in.Brand
+	if in.BrandLabel != nil {
+		settings.Brand = *in.BrandLabel
 	}
-	if hidden := in.HiddenNodes; hidden != nil {
+	if hidden := in.HiddenPrimaries; hidden != nil {
 		if err := h.checkHiddenNodesChange(ctx, settings.HideNodesBehindSecondaries, *hidden); err != nil {
 			return settings, err
 		}
@@ -96,7 +96,7 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 		field string
 		value *string
 		dst   *zone.Name
-	}{{"rewrite_below", in.FromRewriteBase, &settings.FromRewriteBase}, {"reports", in.DMARCReportHost, &settings.DMARCReportHost}} {
+	}{{"rewrite_below", in.FromRewriteDomain, &settings.FromRewriteBase}, {"reports", in.DMARCReportHost, &settings.DMARCReportHost}} {
 		if host.value == nil {
 			continue
 		}

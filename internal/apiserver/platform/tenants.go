@@ -68,13 +68,13 @@ func (h *tenantHandler) listTenants(ctx context.Context, in *request.PageParams)
 		}
 		return out, nil
 	}
-	out.Body.Items, out.Body.Next, err = request.Paginate(*in, req.State.Accounts().Tenants(after), func(t *accounts.Tenant) string { return t.ID }, ViewTenant)
+	out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, req.State.Accounts().Tenants(after), func(t *accounts.Tenant) string { return t.ID }, ViewTenant)
 	return out, err
 }
 
 func (h *tenantHandler) addTenant(ctx context.Context, in *struct {
 	request.WaitParam
-	Body api.NewTenant
+	Body api.AddTenantRequest
 }) (*struct {
 	request.LocationHeader
 	Body api.Tenant
@@ -83,7 +83,7 @@ func (h *tenantHandler) addTenant(ctx context.Context, in *struct {
 	if name == "" {
 		name = in.Body.ID
 	}
-	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxMemoryBytes, MaxChanges: in.Body.MaxChangesPerHour}); err != nil {
 		return nil, err
 	}
 	t, err := h.currentTenant(in.Body.ID)
@@ -114,7 +114,7 @@ func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 	if suspended := in.Body.Suspended; suspended != nil && in.Body != (api.TenantPatch{Suspended: suspended}) {
 		return nil, request.InvalidField("suspended", "suspend a tenant, or resume it, in a request of its own")
 	}
-	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}
+	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxMemoryBytes: in.Body.MaxMemoryBytes, MaxChanges: in.Body.MaxChangesPerHour}
 	if in.Body.FrameAncestors != nil {
 		ancestors, err := parseFrameAncestors(*in.Body.FrameAncestors)
 		if err != nil {
@@ -153,7 +153,7 @@ func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
-		Domains: t.DomainCount, MaxDomains: t.DomainLimit(), Bytes: t.BytesOverDomainAllowance, MaxBytes: t.MemoryLimit(), MaxChanges: t.HourlyChangeLimit(),
+		NumDomains: t.DomainCount, MaxDomains: t.DomainLimit(), MemoryBytes: t.BytesOverDomainAllowance, MaxMemoryBytes: t.MemoryLimit(), MaxChangesPerHour: t.HourlyChangeLimit(),
 		FrameAncestors: strings.Fields(t.FrameAncestors), Language: t.Language,
 	}
 }

@@ -46,7 +46,7 @@ func (h *zoneHandler) Register(routes *request.Routes) {
 		st := request.FromContext(ctx).State
 		var out struct{ Body api.ZoneList }
 		var err error
-		out.Body.Items, out.Body.Next, err = request.Paginate(*in, st.PlatformConfig().AllZones(),
+		out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, st.PlatformConfig().AllZones(),
 			func(p *platform.Zone) string { return fmt.Sprintf("%010d", p.Number) },
 			func(p *platform.Zone) api.Zone { return viewZone(st, p) })
 		return &out, err
@@ -101,8 +101,8 @@ func (h *zoneHandler) putZone(ctx context.Context, in *struct {
 		return nil, err
 	}
 	internal := !isForCustomersByDefault(request.FromContext(ctx).State, apex)
-	if body.ForCustomers != nil {
-		internal = !*body.ForCustomers
+	if body.UsedForNewDomains != nil {
+		internal = !*body.UsedForNewDomains
 	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutZone{Apex: apex, Contact: rname, Internal: internal})
 	if err != nil {
@@ -154,11 +154,11 @@ func newZoneReply(st state.State, text string) (*zoneReply, error) {
 
 func viewZone(st state.State, p *platform.Zone) api.Zone {
 	out := api.Zone{
-		Zone: p.Apex.Host(), Contact: formatZoneContact(p.SOAContact), ForCustomers: !p.Internal, Serial: p.Serial,
-		NS: []api.ParentNS{}, Records: viewRecords(p.Records, p.Apex),
+		Zone: p.Apex.Host(), Contact: formatZoneContact(p.SOAContact), UsedForNewDomains: !p.Internal, Serial: p.Serial,
+		NS: []api.NameServerWithGlue{}, Records: viewRecords(p.Records, p.Apex),
 	}
 	add := func(label string, addresses []netip.Addr) {
-		out.NS = append(out.NS, api.ParentNS{Name: label + "." + p.Apex.String(), Addresses: request.Strings(addresses)})
+		out.NS = append(out.NS, api.NameServerWithGlue{Name: label + "." + p.Apex.String(), Addresses: request.Strings(addresses)})
 	}
 	for s := range st.PlatformConfig().PublicServers() {
 		add(s.Label, s.Addresses)

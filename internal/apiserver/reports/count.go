@@ -40,10 +40,10 @@ func (h *API) countReport(ctx context.Context, r parsedReport, message []byte) (
 	st := request.FromContext(ctx).State
 	now := st.Time()
 	switch {
-	case r.sender.Retryable:
+	case r.sender.AuthRetryable:
 		return reportDeferred, "", request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "DNS does not say now who sent this report: send it again later").WithHeader("Retry-After", "600")
 	case !r.sender.Authenticated:
-		return reportUnauthenticated, "anybody could have written it: " + r.sender.Reason, nil
+		return reportUnauthenticated, "anybody could have written it: " + r.sender.AuthFailureReason, nil
 	case len(r.command.Domains) == 0:
 		return reportNoVerifiedDomain, "no mail in it is of a domain that is verified here", nil
 	case r.command.End < now-state.MaxDMARCReportAge:
@@ -118,7 +118,7 @@ func registryDomainOf(address string) string {
 // reportHash returns a hash that identifies r. It covers more than the report ID, which some
 // receivers omit.
 func reportHash(r *api.DMARCReport) uint32 {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d %d %d", r.Sender.Address, r.ID, r.Domain, r.Begin.Unix(), r.End.Unix(), r.Messages))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d %d %d", r.Sender.Address, r.ID, r.Domain, r.Begin.Unix(), r.End.Unix(), r.NumMessages))
 	return binary.BigEndian.Uint32(sum[:])
 }
 
@@ -132,7 +132,7 @@ func reportedDomains(st state.State, r *api.DMARCReport) []state.DMARCReportDoma
 	}
 	t := &reportTotals{
 		st: st, policyDomain: policy, domainsByName: map[string][]*state.Domain{}, signingDomainsByFrom: map[string]*state.Domain{}, failuresBySource: map[failingSource]uint64{},
-		keyPositions: map[api.ReportKey]keyTotalsPosition{},
+		keyPositions: map[api.DMARCReportKeyCounts]keyTotalsPosition{},
 	}
 	for _, k := range r.Keys {
 		t.addKey(&k, r.End.Unix())
@@ -157,7 +157,7 @@ type reportTotals struct {
 	domainsByName        map[string][]*state.Domain // candidates for the d= tag of a signature
 	signingDomainsByFrom map[string]*state.Domain   // by From domain; nil if no domain signs for it
 	failuresBySource     map[failingSource]uint64
-	keyPositions         map[api.ReportKey]keyTotalsPosition // keyed by domain and selector only
+	keyPositions         map[api.DMARCReportKeyCounts]keyTotalsPosition // keyed by domain and selector only
 	domains              []state.DMARCReportDomain
 	discardedTotals      state.DMARCReportDomain // discarded totals of domains beyond state.MaxDomainsPerDMARCReport
 }
@@ -189,7 +189,7 @@ func (t *reportTotals) totalsFor(d *state.Domain) *state.DMARCReportDomain {
 // addKey adds the signature counts of one key to its domain's totals. It ignores keys of domains
 // unrelated to the report's policy domain, such as a platform domain that cosigns the mail of all
 // customers.
-func (t *reportTotals) addKey(k *api.ReportKey, end int64) {
+func (t *reportTotals) addKey(k *api.DMARCReportKeyCounts, end int64) {
 	domains, cached := t.domainsByName[k.Domain]
 	if !cached {
 		if n, err := zone.ParseHost(k.Domain); err == nil && (n.In(t.policyDomain) || t.policyDomain.In(n)) {
@@ -210,7 +210,7 @@ func (t *reportTotals) addKey(k *api.ReportKey, end int64) {
 			key := &totals.Keys[index]
 			key.Passed = clampUint32(uint64(key.Passed) + k.Passed)
 			key.Failed = clampUint32(uint64(key.Failed) + k.Failed)
-			t.keyPositions[api.ReportKey{Domain: k.Domain, Selector: k.Selector}] = keyTotalsPosition{d, index}
+			t.keyPositions[api.DMARCReportKeyCounts{Domain: k.Domain, Selector: k.Selector}] = keyTotalsPosition{d, index}
 			return
 		}
 	}
@@ -236,16 +236,16 @@ func signingKeyID(d *state.Domain, selector string, end int64) (id uint32) {
 }
 
 // addRow adds a row's failed messages to the totals of the domain that signs for its From domain.
-func (t *reportTotals) addRow(addRow *api.ReportRow) {
-	d, cached := t.signingDomainsByFrom[addRow.From]
+func (t *reportTotals) addRow(addRow *api.DMARCReportRow) {
+	d, cached := t.signingDomainsByFrom[addRow.FromDomain]
 	if !cached {
-		if n, err := zone.ParseHost(addRow.From); err == nil && n.In(t.policyDomain) {
+		if n, err := zone.ParseHost(addRow.FromDomain); err == nil && n.In(t.policyDomain) {
 			d = t.st.BestSigningDomain(n, state.AllDomainsFilter())
 		}
-		t.signingDomainsByFrom[addRow.From] = d
+		t.signingDomainsByFrom[addRow.FromDomain] = d
 	}
 	t.reclassifyUnalignedFailures(addRow)
-	source, err := netip.ParseAddr(addRow.Source)
+	source, err := netip.ParseAddr(addRow.SourceIP)
 	if d == nil || err != nil {
 		return
 	}
@@ -253,22 +253,22 @@ func (t *reportTotals) addRow(addRow *api.ReportRow) {
 	if addRow.PassesDMARC() {
 		return
 	}
-	totals.Failed = clampUint32(uint64(totals.Failed) + addRow.Count)
-	t.failuresBySource[failingSource{d, source}] += addRow.Count
+	totals.Failed = clampUint32(uint64(totals.Failed) + addRow.NumMessages)
+	t.failuresBySource[failingSource{d, source}] += addRow.NumMessages
 }
 
 // reclassifyUnalignedFailures moves the row's failed signatures from Failed to
 // FailedFromOtherServers in their keys' totals, unless the mail passed SPF for the customer's
 // domain. Mailing lists modify messages, and an attacker can copy a customer's signature into a
 // message and send it to their own mailbox.
-func (t *reportTotals) reclassifyUnalignedFailures(row *api.ReportRow) {
+func (t *reportTotals) reclassifyUnalignedFailures(row *api.DMARCReportRow) {
 	for name, passed := range dmarc.DKIMResultsByKey(row) {
 		pos, ok := t.keyPositions[name]
 		if passed || !ok || row.SPFAligns {
 			continue
 		}
 		k := &t.totalsFor(pos.domain).Keys[pos.index]
-		n := min(k.Failed, clampUint32(row.Count))
+		n := min(k.Failed, clampUint32(row.NumMessages))
 		k.Failed = k.Failed - n
 		k.FailedFromOtherServers = k.FailedFromOtherServers + n
 	}

@@ -62,7 +62,7 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 		t.Errorf("attack stats = %+v, want some messages and abandoned connections", stats)
 	}
 	for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
-		if r := k.DMARCResults; k.Selector == key.Selector && (r == nil || r.Passed != 12 || r.Failed != 0) || k.Selector != key.Selector && r != nil {
+		if r := k.DMARCResults; k.Selector == key.Selector && (r == nil || r.PassedMessages != 12 || r.FailedMessages != 0) || k.Selector != key.Selector && r != nil {
 			t.Errorf("results for key %s = %+v, want 12 passed for %s and none for other keys", k.Selector, r, key.Selector)
 		}
 	}

@@ -109,17 +109,17 @@ func (h *API) Register(routes *request.Routes) {
 
 // submitReport accepts a report from one of the platform's mail servers. It takes priority over
 // reports that arrive by SMTP.
-func (h *API) submitReport(ctx context.Context, in *struct{ RawBody []byte }) (*struct{ Body api.SubmitReportResponse }, error) {
+func (h *API) submitReport(ctx context.Context, in *struct{ RawBody []byte }) (*struct{ Body api.SubmitDMARCReportResponse }, error) {
 	out, err := h.processReport(ctx, request.FromContext(ctx).Caller.FairQueueFlow(), true, in.RawBody)
 	if err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.SubmitReportResponse }{out}, nil
+	return &struct{ Body api.SubmitDMARCReportResponse }{out}, nil
 }
 
 // processReport authenticates, parses and counts a report. Reports are queued fairly by flow, and
 // urgent ones go first.
-func (h *API) processReport(ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte) (out api.SubmitReportResponse, err error) {
+func (h *API) processReport(ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte) (out api.SubmitDMARCReportResponse, err error) {
 	r, err := h.parseReport(ctx, flow, urgent, message)
 	result := reportUnreadable
 	if err == nil {
@@ -137,7 +137,7 @@ func (h *API) processReport(ctx context.Context, flow fairqueue.Flow, urgent boo
 // A parsedReport is the part of a report that is kept after parsing. The full report can take a
 // hundred times as much memory as its message.
 type parsedReport struct {
-	sender  api.ReportSender
+	sender  api.DMARCReportSender
 	command state.RecordDMARCReport // zero if the sender is not authenticated
 }
 

@@ -15,13 +15,13 @@ func ViewDMARCResults(st state.State, d *state.Domain) *api.DMARCResults {
 	if d.DMARCTotals.LastReportDay == 0 {
 		return nil
 	}
-	out := &api.DMARCResults{Until: request.UnixTime(d.DMARCTotals.LastReportDay), Failed: d.DMARCTotals.Failed, FailedSince: request.UnixTimeOrNil(d.DMARCTotals.FailedCountSince), Sources: []api.FailedSource{}, DKIMFailure: viewDKIMFailure(st, d)}
+	out := &api.DMARCResults{LastReportedDay: request.UnixTime(d.DMARCTotals.LastReportDay), FailedMessages: d.DMARCTotals.Failed, FailedCountSince: request.UnixTimeOrNil(d.DMARCTotals.FailedCountSince), TopFailedSources: []api.DMARCFailureSource{}, DKIMFailure: viewDKIMFailure(st, d)}
 	if len(d.DMARCTotals.TopFailureSources) == 0 {
 		return out
 	}
 	classifier := poolSourceClassifier(st, d.Pool)
 	for _, s := range d.DMARCTotals.TopFailureSources {
-		out.Sources = append(out.Sources, api.FailedSource{Address: s.Address.String(), Messages: s.Failed, Owner: classifier.Classify(s.Address)})
+		out.TopFailedSources = append(out.TopFailedSources, api.DMARCFailureSource{Address: s.Address.String(), FailedMessages: s.Failed, OwnerKind: classifier.Classify(s.Address)})
 	}
 	return out
 }
@@ -41,10 +41,10 @@ func viewDKIMFailure(st state.State, d *state.Domain) *api.DKIMFailure {
 	if !ok {
 		return nil
 	}
-	out := &api.DKIMFailure{Since: request.UnixTime(d.DMARCTotals.KeyFailingSince), Selector: d.Selector(key), NewKey: isNew, Receivers: []string{}}
+	out := &api.DKIMFailure{Since: request.UnixTime(d.DMARCTotals.KeyFailingSince), Selector: d.Selector(key), KeyIsNew: isNew, ReportingReceivers: []string{}}
 	for i, address := range largeReceivers {
 		if d.DMARCTotals.FailingReceiverBits&(1<<i) != 0 {
-			out.Receivers = append(out.Receivers, address)
+			out.ReportingReceivers = append(out.ReportingReceivers, address)
 		}
 	}
 	return out
@@ -58,5 +58,5 @@ func ViewKeyDMARCResults(d *state.Domain, keyID uint32) *api.KeyDMARCResults {
 		return nil
 	}
 	totals := d.DMARCTotals.Keys[i]
-	return &api.KeyDMARCResults{Since: request.UnixTime(totals.Since), Passed: totals.Passed, Failed: totals.Failed}
+	return &api.KeyDMARCResults{FirstReportedDay: request.UnixTime(totals.Since), PassedMessages: totals.Passed, FailedMessages: totals.Failed}
 }

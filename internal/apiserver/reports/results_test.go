@@ -74,10 +74,10 @@ func TestReportTotalsPerKey(t *testing.T) {
 		reportRowXML("203.0.113.9", 14, "send.customer.test", "other.test", selector, "fail") +
 		reportRowXML("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // outside the report's policy domain
 	message := h.signedDailyReport("1", "customer.test", rows)
-	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
 		t.Errorf("response = %+v, want a counted report from dmarc@receiver.example", got)
 	}
-	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != "it was counted before" {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != "it was counted before" {
 		t.Errorf("response to a duplicate = %+v, want it not counted", got)
 	}
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
@@ -88,7 +88,7 @@ func TestReportTotalsPerKey(t *testing.T) {
 			t.Errorf("summary of a key that did not sign = %q, want none", summary)
 		}
 	}
-	got := fmt.Sprint(d.DMARCResults.Failed, d.DMARCResults.Sources)
+	got := fmt.Sprint(d.DMARCResults.FailedMessages, d.DMARCResults.TopFailedSources)
 	want := "21 [{203.0.113.9 14 other} {192.0.2.26 7 platform}]"
 	if got != want {
 		t.Errorf("failures and sources = %s, want %s", got, want)
@@ -100,7 +100,7 @@ func TestReportTotalsPerKey(t *testing.T) {
 
 // reportedDomains returns what a report about customer.test with the given keys and rows adds to
 // each domain.
-func (h *fixture) reportedDomains(keys []api.ReportKey, rows ...api.ReportRow) []state.DMARCReportDomain {
+func (h *fixture) reportedDomains(keys []api.DMARCReportKeyCounts, rows ...api.DMARCReportRow) []state.DMARCReportDomain {
 	return reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: "customer.test", End: time.Unix(h.ClusterTime, 0), Keys: keys, Rows: rows})
 }
 
@@ -111,10 +111,10 @@ func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":[]}`) // the pool's source addresses are unknown
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
-	row := func(count int, result string, spf bool) api.ReportRow {
-		return api.ReportRow{Source: "203.0.113.9", Count: uint64(count), From: d.Domain, DKIM: []api.ReportSignature{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
+	row := func(count int, result string, spf bool) api.DMARCReportRow {
+		return api.DMARCReportRow{SourceIP: "203.0.113.9", NumMessages: uint64(count), FromDomain: d.Domain, DKIMSignatures: []api.DMARCReportSignature{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
 	}
-	got := h.reportedDomains([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
+	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedFromOtherServers != 20 {
 		t.Errorf("totals = %+v, want one key with 50 passed, 7 failed and 20 failed elsewhere", got)
 	}
@@ -126,7 +126,7 @@ func TestKeyNameVariantsAreMerged(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
-	got := h.reportedDomains([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 5}, {Domain: d.Domain + ".", Selector: selector, Passed: 2, Failed: 1}})
+	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Domain, Selector: selector, Passed: 5}, {Domain: d.Domain + ".", Selector: selector, Passed: 2, Failed: 1}})
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 7 || got[0].Keys[0].Failed != 1 {
 		t.Errorf("totals = %+v, want one key with 7 passed and 1 failed", got)
 	}
@@ -136,14 +136,14 @@ func TestKeyNameVariantsAreMerged(t *testing.T) {
 func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
-	var keys []api.ReportKey
-	var rows []api.ReportRow
+	var keys []api.DMARCReportKeyCounts
+	var rows []api.DMARCReportRow
 	for i := range 2000 {
-		keys = append(keys, api.ReportKey{Domain: fmt.Sprintf("n%d.stranger.test", i), Selector: "x", Failed: 9}, api.ReportKey{Domain: fmt.Sprintf("n%d.customer.test", i), Selector: "x", Failed: 9})
-		rows = append(rows, api.ReportRow{Source: "203.0.113.9", Count: 9, From: fmt.Sprintf("n%d.customer.test", i)})
+		keys = append(keys, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.stranger.test", i), Selector: "x", Failed: 9}, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.customer.test", i), Selector: "x", Failed: 9})
+		rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", NumMessages: 9, FromDomain: fmt.Sprintf("n%d.customer.test", i)})
 	}
-	keys = append(keys, api.ReportKey{Domain: d.Domain, Selector: d.Keys[0].Selector, Passed: 1})
-	rows = append(rows, api.ReportRow{Source: "203.0.113.9", Count: 8, From: d.Domain})
+	keys = append(keys, api.DMARCReportKeyCounts{Domain: d.Domain, Selector: d.Keys[0].Selector, Passed: 1})
+	rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", NumMessages: 8, FromDomain: d.Domain})
 	if got := h.reportedDomains(keys, rows...); len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 1 || got[0].Failed < 8 {
 		t.Errorf("totals = %+v, want the real key with 1 passed, and at least 8 failed messages", got)
 	}
@@ -154,7 +154,7 @@ func TestPublicSuffixReportsAreIgnored(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.co.uk")
 	other := h.AddDelegatedDomain("globex", "send.other.co.uk")
-	keys := []api.ReportKey{{Domain: d.Domain, Selector: d.Keys[0].Selector, Failed: 1}, {Domain: other.Domain, Selector: other.Keys[0].Selector, Failed: 1}}
+	keys := []api.DMARCReportKeyCounts{{Domain: d.Domain, Selector: d.Keys[0].Selector, Failed: 1}, {Domain: other.Domain, Selector: other.Keys[0].Selector, Failed: 1}}
 	for policy, want := range map[string]int{"customer.co.uk": 1, "co.uk": 0, "uk": 0} {
 		if got := reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: policy, End: time.Unix(h.ClusterTime, 0), Keys: keys}); len(got) != want {
 			t.Errorf("a report about %s adds to %d domains, want %d", policy, len(got), want)
@@ -175,7 +175,7 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 		"invalid policy domain":   {h.signedDailyReport("1", "a..b", row), "no mail in it"},
 		"unknown From domain":     {h.signedDailyReport("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "no mail in it"},
 	} {
-		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
+		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
 			t.Errorf("%s: response = %+v, want it not counted with reason %q", name, got, c.want)
 		}
 	}
@@ -199,7 +199,7 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 	}
 	h.ClusterTime += 8 * 86400
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // cluster time advances only with a write
-	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
 		t.Errorf("response to a report 8 days old = %+v, want it not counted as too old", got)
 	}
 }
@@ -242,7 +242,7 @@ func TestReceiveMailCountsReports(t *testing.T) {
 		t.Errorf("ReceiveMail(spam) = %v, want nil so that the sender does not retry", err)
 	}
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
-	if d.DMARCResults == nil || d.DMARCResults.Failed != 5 {
+	if d.DMARCResults == nil || d.DMARCResults.FailedMessages != 5 {
 		t.Errorf("results = %+v, want 5 failed", d.DMARCResults)
 	}
 }
@@ -279,7 +279,7 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	}
 	saveErr = errors.New("no room")
 	for i := range 5 {
-		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, report(fmt.Sprint("more", i)))); !got.Counted {
+		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, report(fmt.Sprint("more", i)))); !got.Counted {
 			t.Errorf("response when saving fails = %+v, want it counted", got)
 		}
 	}
@@ -324,7 +324,7 @@ func TestReplayedReportsDoNotUseRateLimit(t *testing.T) {
 	for range 300 {
 		h.PostAs("admin", "/v1/reports", reports.MessageContentType, first)
 	}
-	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, h.signedDailyReport("2", "customer.test", row))); !got.Counted {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, h.signedDailyReport("2", "customer.test", row))); !got.Counted {
 		t.Errorf("response to the next report = %+v, want it counted", got)
 	}
 }

@@ -196,7 +196,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 		m.ConfirmStandbys(d.ID)
 	}
 	for _, domain := range domains {
-		m.sendCustomerMail(domain, old[domain].Selector, old[domain].Key)
+		m.sendCustomerMail(domain, old[domain].Selector, old[domain].PrivateKey)
 	}
 	m.sendDailyReports()
 	const badIndex = 77
@@ -207,9 +207,9 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 			t.Fatalf("%s still signs with selector %s after the rotation, want a new one", domain, current.Selector)
 		}
 		if i == badIndex {
-			current.Key = old[domain].Key
+			current.PrivateKey = old[domain].PrivateKey
 		}
-		m.sendCustomerMail(domain, current.Selector, current.Key)
+		m.sendCustomerMail(domain, current.Selector, current.PrivateKey)
 	}
 	m.sendDailyReports()
 
@@ -233,7 +233,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 		for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {
 			got := [2]uint{}
 			if k.DMARCResults != nil {
-				got = [2]uint{uint(k.DMARCResults.Passed), uint(k.DMARCResults.Failed)}
+				got = [2]uint{uint(k.DMARCResults.PassedMessages), uint(k.DMARCResults.FailedMessages)}
 			}
 			if want := m.passFailCountsByKey[[2]string{domain, k.Selector}]; got != want {
 				t.Errorf("%s, key %s: passed and failed = %v, want %v", domain, k.Selector, got, want)

@@ -115,10 +115,10 @@ func FromRejection(r *apply.Rejection) *Error {
 	}
 	p := Errorf(k.status, k.code, r.Field, "%s", r.Message)
 	p.rejection = r
-	p.Conflicts = r.Conflicts
-	p.ReadyAt = UnixTimeOrNil(r.RetryAt)
-	if p.ReadyAt != nil {
-		p.WithHeader("Retry-After", p.ReadyAt.Format(http.TimeFormat))
+	p.ConflictingDomainIDs = r.Conflicts
+	p.RetryAt = UnixTimeOrNil(r.RetryAt)
+	if p.RetryAt != nil {
+		p.WithHeader("Retry-After", p.RetryAt.Format(http.TimeFormat))
 	}
 	return p
 }
@@ -146,9 +146,9 @@ func FromProposeError(err error) *Error {
 		"it is not known whether the change happened: if this request had an Idempotency-Key, send it again with the same key, and the change happens only once; if not, read the object before you send the request again")
 }
 
-// AsError converts an error from a handler to an [Error]. It returns nil for an internal error,
-// which must be logged and not shown to the caller.
-func AsError(err error) *Error {
+// AsClientError converts an error from a handler to an [Error]. It returns nil for an internal
+// error, which must be logged and not shown to the caller.
+func AsClientError(err error) *Error {
 	var p *Error
 	if errors.As(err, &p) {
 		return p

@@ -63,8 +63,8 @@ func FindDomain(st state.State, caller Identity, text string) (*state.Domain, er
 		ids = append(ids, d.ID.String())
 		choices = append(choices, fmt.Sprintf("%s (%s of the tenant %s, %s)", d.ID, d.Name.Host(), d.Tenant, d.State))
 	}
-	p := Errorf(http.StatusConflict, api.CodeAmbiguous, "domain", "%s may be any of %d domains. Give the ID of the one that you mean: %s", n.Host(), len(found), strings.Join(choices, ", "))
-	p.Conflicts = ids
+	p := Errorf(http.StatusConflict, api.CodeAmbiguousDomain, "domain", "%s may be any of %d domains. Give the ID of the one that you mean: %s", n.Host(), len(found), strings.Join(choices, ", "))
+	p.ConflictingDomainIDs = ids
 	return nil, p
 }
 

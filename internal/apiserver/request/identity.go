@@ -279,5 +279,5 @@ func (i Identity) ViewSigner(s keyusage.Signer) api.Signer {
 	if i.Tenant != "" && s.Tenant != i.Tenant {
 		return api.Signer{Name: "a mail server of the platform"}
 	}
-	return api.Signer{Name: s.Name, Token: s.TokenID, Address: s.AddressString()}
+	return api.Signer{Name: s.Name, TokenID: s.TokenID, Address: s.AddressString()}
 }

@@ -136,7 +136,8 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 }
 
 // Register adds an operation to rs. huma decodes and documents its input and output, and
-// [Routes.Serve] enforces its access and limits. An error from handle is converted with [AsError].
+// [Routes.Serve] enforces its access and limits. An error from handle is converted with
+// [AsClientError].
 func Register[I, O any](rs *Routes, op huma.Operation, access Access, handle func(context.Context, *I) (*O, error)) {
 	rs.addRoute(&op, access)
 	r := rs.byPattern[op.Method+" "+op.Path]
@@ -147,7 +148,7 @@ func Register[I, O any](rs *Routes, op huma.Operation, access Access, handle fun
 		if err == nil {
 			return out, nil
 		}
-		if p := AsError(err); p != nil {
+		if p := AsClientError(err); p != nil {
 			return nil, p
 		}
 		rs.config.Logger.Error("request failed with an internal error", "operation", op.OperationID, "error", err)

@@ -72,16 +72,16 @@ func ViewEvent(st state.State, caller Identity, e *audit.Event) api.Event {
 		return out
 	}
 	if actor, ok := st.Accounts().Token(e.Actor); !ok || string(actor.Scope) != TenantScopePrefix+caller.Tenant {
-		out.Source = ""
+		out.ClientAddress = ""
 	}
 	return out
 }
 
 // ViewSettings converts the cluster's settings to their API form.
 func ViewSettings(s state.Settings) api.Settings {
-	out := api.Settings{VerificationDisabled: s.VerificationDisabled, Brand: s.Brand, FromRewriteBase: s.FromRewriteBase.Host()}
+	out := api.Settings{VerificationDisabled: s.VerificationDisabled, BrandLabel: s.Brand, FromRewriteDomain: s.FromRewriteBase.Host()}
 	if s.HideNodesBehindSecondaries {
-		out.HiddenNodes = &s.HideNodesBehindSecondaries
+		out.HiddenPrimaries = &s.HideNodesBehindSecondaries
 	}
 	if s.DMARCReportHost != "" {
 		out.DMARCReportHost = new(s.DMARCReportHost.Host())

@@ -247,7 +247,7 @@ func (e *Env) AddDomain(tenant, domain string, mode api.DomainMode) api.Domain {
 	body := api.NewDomain{Tenant: tenant, Domain: domain, Mode: mode, Pool: "default"}
 	if mode == api.ModeCNAME && len(e.State().DomainsNamed(MustName(domain))) == 0 {
 		// Use short, predictable labels that tests can refer to.
-		body.Names = &api.CNAMELabels{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Tracking: "links"}
+		body.CNAMELabels = &api.CNAMELabels{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Tracking: "links"}
 	}
 	return e.GetDomainWithKeys(Decode[api.Domain](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(e.T, body))))
 }

@@ -214,7 +214,7 @@ func (r *Replica) RecordDelivery(id state.ID, key uint32, to keyusage.Signer) {
 }
 
 func apiSigner(s keyusage.Signer) api.Signer {
-	return api.Signer{Name: s.Name, Token: s.TokenID, Address: s.AddressString()}
+	return api.Signer{Name: s.Name, TokenID: s.TokenID, Address: s.AddressString()}
 }
 
 // RecordSignerDroppedKey appends a line to r.KeyUsageLog.

@@ -42,9 +42,9 @@ func (e *Env) AddMailServer(at time.Time, token string) keyusage.Signer {
 }
 
 // Explain returns the result of GET /v1/explain/ followed by query.
-func (e *Env) Explain(query string) api.Explanation {
+func (e *Env) Explain(query string) api.MailExplanation {
 	e.Helper()
-	return Decode[api.Explanation](e, e.MustDo(http.StatusOK, "GET", "/v1/explain/"+query, ""))
+	return Decode[api.MailExplanation](e, e.MustDo(http.StatusOK, "GET", "/v1/explain/"+query, ""))
 }
 
 // AddSetupLink creates a setup link for a domain and returns its secret.

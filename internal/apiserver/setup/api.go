@@ -67,8 +67,8 @@ func New(c Config) (*API, error) {
 	return &API{Writer: w, dnsChecker: checker, oneClick: connect, domains: c.Domains, pageTracker: tracker, linkHandler: links, limiter: c.RateLimiter, catalog: c.Catalog, now: c.Now}, nil
 }
 
-// NewSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
-func (h *API) NewSetupLink(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+// SignedSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
+func (h *API) SignedSetupLink(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
 	return h.linkHandler.newLink(ctx, st, d, expiresAt, language)
 }
 

@@ -110,20 +110,20 @@ func tenantAppearance(st state.State, tenant string) api.Appearance {
 		return platform
 	}
 	custom := viewAppearance(t.Appearance)
-	custom.Address = platform.Address
+	custom.SetupBaseURL = platform.SetupBaseURL
 	custom.Color = cmp.Or(custom.Color, defaultBrandColor)
 	custom.TenantSpecific = true
 	return custom
 }
 
 func viewAppearance(a accounts.Appearance) api.Appearance {
-	return api.Appearance{Name: a.Name, Color: a.Color, Logo: a.Logo, HomeURL: a.HomeURL, ReturnURL: a.ReturnURL, Help: a.Help, Tagline: a.Tagline, TaglineLanguage: a.TaglineLanguage, Address: a.Address}
+	return api.Appearance{Name: a.Name, Color: a.Color, Logo: a.Logo, HomeURL: a.HomeURL, ReturnURL: a.ReturnURL, HelpContact: a.Help, Tagline: a.Tagline, TaglineLanguage: a.TaglineLanguage, SetupBaseURL: a.Address}
 }
 
 func applyAppearanceChange(a api.Appearance, c api.AppearanceChange) api.Appearance {
 	for _, field := range []struct{ from, to *string }{
 		{c.Name, &a.Name}, {c.Color, &a.Color}, {c.Logo, &a.Logo}, {c.HomeURL, &a.HomeURL},
-		{c.ReturnURL, &a.ReturnURL}, {c.Help, &a.Help}, {c.Tagline, &a.Tagline}, {c.TaglineLanguage, &a.TaglineLanguage}, {c.Address, &a.Address},
+		{c.ReturnURL, &a.ReturnURL}, {c.HelpContact, &a.HelpContact}, {c.Tagline, &a.Tagline}, {c.TaglineLanguage, &a.TaglineLanguage}, {c.SetupBaseURL, &a.SetupBaseURL},
 	} {
 		if field.from != nil {
 			*field.to = *field.from
@@ -134,9 +134,9 @@ func applyAppearanceChange(a api.Appearance, c api.AppearanceChange) api.Appeara
 
 // parseAppearance validates an appearance, whose values end up in pages that customers trust.
 func (h *API) parseAppearance(in api.Appearance) (accounts.Appearance, error) {
-	in.Address = strings.TrimSuffix(in.Address, "/")
+	in.SetupBaseURL = strings.TrimSuffix(in.SetupBaseURL, "/")
 	out := accounts.Appearance{
-		Name: strings.TrimSpace(in.Name), Color: in.Color, Logo: in.Logo, HomeURL: in.HomeURL, ReturnURL: in.ReturnURL, Help: in.Help, Tagline: in.Tagline, Address: in.Address,
+		Name: strings.TrimSpace(in.Name), Color: in.Color, Logo: in.Logo, HomeURL: in.HomeURL, ReturnURL: in.ReturnURL, Help: in.HelpContact, Tagline: in.Tagline, Address: in.SetupBaseURL,
 	}
 	if out.Name == "" {
 		return out, request.InvalidField("name", "it needs a name that customers know")
@@ -146,11 +146,11 @@ func (h *API) parseAppearance(in api.Appearance) (accounts.Appearance, error) {
 			return out, request.InvalidField(field[0], "%q is not the address of a page: it begins with https://", request.TruncateInput(field[1]))
 		}
 	}
-	if in.Address != "" && !request.IsWebOrigin(in.Address) {
-		return out, request.InvalidField("address", "%q: want https:// and a host name, and nothing after it", request.TruncateInput(in.Address))
+	if in.SetupBaseURL != "" && !request.IsWebOrigin(in.SetupBaseURL) {
+		return out, request.InvalidField("address", "%q: want https:// and a host name, and nothing after it", request.TruncateInput(in.SetupBaseURL))
 	}
-	if in.Help != "" && request.ParseWebURL(in.Help) == nil && !isSafeEmailAddress(in.Help) {
-		return out, request.InvalidField("help", "%q is neither an e-mail address nor the address of a page", request.TruncateInput(in.Help))
+	if in.HelpContact != "" && request.ParseWebURL(in.HelpContact) == nil && !isSafeEmailAddress(in.HelpContact) {
+		return out, request.InvalidField("help", "%q is neither an e-mail address nor the address of a page", request.TruncateInput(in.HelpContact))
 	}
 	if in.Tagline != "" {
 		l := h.catalog.Find(in.TaglineLanguage)

@@ -39,11 +39,11 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","home":"https://acme.example/"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"color":"#00ff00"}`)
-	wantCustom := api.Appearance{Name: "Acme", HomeURL: "https://acme.example/", Color: "#00ff00", Address: "https://setup.platform.example", TenantSpecific: true}
+	wantCustom := api.Appearance{Name: "Acme", HomeURL: "https://acme.example/", Color: "#00ff00", SetupBaseURL: "https://setup.platform.example", TenantSpecific: true}
 	if shown := customerView(); shown != wantCustom {
 		t.Errorf("customers see %+v, want %+v", shown, wantCustom)
 	}
-	steps := servertest.Decode[api.Snippet](h, h.Do("GET", "/v1/domains/"+d.ID+"/snippet", ""))
+	steps := servertest.Decode[api.RecordSnippet](h, h.Do("GET", "/v1/domains/"+d.ID+"/snippet", ""))
 	if !strings.Contains(steps.Text, "Acme") || strings.Contains(strings.ToLower(steps.Text), "help@platform") {
 		t.Errorf("snippet =\n%s\nwant the tenant's name and not the platform's help address", steps.Text)
 	}

@@ -38,8 +38,8 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 			r.Header.Set("Accept-Language", language)
 			r.Header.Set("Content-Type", "application/json")
 			d := servertest.Decode[api.Setup](h, h.Send(r)).Domain
-			if record := d.Records[0]; !strings.HasPrefix(record.Advice, want[0]) || record.AdviceData.Code != advice.Code || record.Remedy == "" || record.Remedy == record.Advice || !strings.HasSuffix(record.Advice, record.Remedy) || len(d.Notes) != 1 || !strings.HasPrefix(d.Notes[0], want[1]) {
-				t.Errorf("%s with language %q: record = %+v, notes = %q, want advice and a note beginning with %q", r.Method, language, record, d.Notes, want)
+			if record := d.Records[0]; !strings.HasPrefix(record.Advice, want[0]) || record.AdviceData.MessageCode != advice.Code || record.Remedy == "" || record.Remedy == record.Advice || !strings.HasSuffix(record.Advice, record.Remedy) || len(d.DNSWarnings) != 1 || !strings.HasPrefix(d.DNSWarnings[0], want[1]) {
+				t.Errorf("%s with language %q: record = %+v, notes = %q, want advice and a note beginning with %q", r.Method, language, record, d.DNSWarnings, want)
 			}
 		}
 	}

@@ -102,7 +102,7 @@ func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) 
 		p := request.Unauthorized()
 		p.Code = api.CodeSetupLinkExpired
 		p.Detail = "this set-up link has expired: ask the sender for another"
-		p.CanRequestLink = slices.ContainsFunc(st.Accounts().Webhooks(), func(h accounts.Webhook) bool {
+		p.CanRequestSetupLink = slices.ContainsFunc(st.Accounts().Webhooks(), func(h accounts.Webhook) bool {
 			return h.DisabledReason == "" && h.MatchesEvent(d.Tenant, "domain.link_wanted")
 		})
 		return l, d, p
@@ -122,7 +122,7 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 		return request.Identity{}, p
 	}
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended && r.URL.Path != "/v1/appearance" {
-		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeSuspended, "", "this account may not send now, so there is nothing to set up: ask %s", tenantAppearance(st, d.Tenant).Name)
+		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "", "this account may not send now, so there is nothing to set up: ask %s", tenantAppearance(st, d.Tenant).Name)
 	}
 	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
@@ -162,7 +162,7 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
-	Body api.NewSetupLink
+	Body api.AddSetupLinkRequest
 }) (*struct{ Body api.SetupLink }, error) {
 	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
@@ -205,7 +205,7 @@ func (h *linkHandler) newLink(ctx context.Context, st state.State, d *state.Doma
 // linkURL returns the URL of the setup page for secret. An empty language defaults to the tenant's.
 // It returns "" if the address of the setup pages is not configured.
 func linkURL(st state.State, d *state.Domain, secret, language string) string {
-	address := platformAppearance(st).Address
+	address := platformAppearance(st).SetupBaseURL
 	if address == "" {
 		return ""
 	}

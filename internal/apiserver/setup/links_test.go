@@ -29,7 +29,7 @@ func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	for _, secret := range []string{first, second} {
 		a := h.RequestSetup(secret)
 		s := servertest.Decode[api.Setup](h, a)
-		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.Account != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.HasOtherAccount {
+		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.TenantName != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.HasOtherAccount {
 			t.Errorf("GET /v1/setup = %d %s, want 200 for acme's domain %s", a.Code, a.Body, d.ID)
 		}
 	}
@@ -112,8 +112,8 @@ func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
 		if step.webhook != "" {
 			h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)
 		}
-		if a := h.RequestSetup(secret); a.Problem.Code != api.CodeSetupLinkExpired || a.Problem.CanRequestLink != step.canRequest {
-			t.Errorf("expired link with webhook %s = %d %s, want CanRequestLink = %t", step.webhook, a.Code, a.Body, step.canRequest)
+		if a := h.RequestSetup(secret); a.Problem.Code != api.CodeSetupLinkExpired || a.Problem.CanRequestSetupLink != step.canRequest {
+			t.Errorf("expired link with webhook %s = %d %s, want CanRequestSetupLink = %t", step.webhook, a.Code, a.Body, step.canRequest)
 		}
 	}
 }
@@ -177,7 +177,7 @@ func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}} {
 		h.TokensByScope["link"] = good
-		if a := h.DoAs("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
+		if a := h.DoAs("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeTenantSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
 			t.Errorf("%s %s = %d %s, want 403 naming the platform", call[0], call[1], a.Code, a.Body)
 		}
 	}
@@ -230,7 +230,7 @@ func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 		h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","address":"https://setup.platform.example"}`)
 		trueTime := h.Now
 		h.SetTime(trueTime.Add(skew))
-		added := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
+		added := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
 		_, secret, _ := strings.Cut(string(added.SetupURL), "/s/")
 		another := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/links", `{}`))
 		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.DefaultSetupLinkTTL + time.Hour: http.StatusUnauthorized} {

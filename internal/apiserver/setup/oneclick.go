@@ -68,7 +68,7 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 func (h *oneClickHandler) newTemplateApplyRequest(st state.State, d *state.Domain, k domainConnectKey, zone string) (domainconnect.ApplyRequest, error) {
 	brand := platformAppearance(st)
 	p := domainconnect.Platform{ProviderID: k.Provider, Name: brand.Name, KeyDomain: k.Zone.Host()}
-	if u, err := url.Parse(brand.Address); err == nil {
+	if u, err := url.Parse(brand.SetupBaseURL); err == nil {
 		p.RedirectHost = u.Hostname()
 	}
 	return domainconnect.NewApplyRequest(p, cmp.Or(tenantDisplayName(st, d.Tenant), "account "+d.Tenant), domains.ViewDomain(st, d), zone)
@@ -95,7 +95,7 @@ func isAllowedReturnURL(st state.State, tenant, address string) bool {
 	brand := platformAppearance(st)
 	custom := tenantAppearance(st, tenant)
 	origin := u.Scheme + "://" + u.Host
-	for _, trusted := range []string{brand.Address, brand.HomeURL, brand.ReturnURL, custom.HomeURL, custom.ReturnURL} {
+	for _, trusted := range []string{brand.SetupBaseURL, brand.HomeURL, brand.ReturnURL, custom.HomeURL, custom.ReturnURL} {
 		if site := request.ParseWebURL(trusted); trusted != "" && site != nil && site.Scheme+"://"+site.Host == origin {
 			return true
 		}
@@ -117,7 +117,7 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		return nil, request.InvalidField("return", "%q is neither on a site of the platform (authd settings) nor on one of the tenant (authd tenant set --frame)", request.TruncateInput(in.ReturnURL))
 	}
 	if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && t.Suspended {
-		return nil, request.Errorf(http.StatusConflict, api.CodeSuspended, "domain", "tenant %s is suspended, so its customers set nothing up", d.Tenant)
+		return nil, request.Errorf(http.StatusConflict, api.CodeTenantSuspended, "domain", "tenant %s is suspended, so its customers set nothing up", d.Tenant)
 	}
 	ctx, cancel := context.WithTimeout(ctx, domains.DNSCheckTimeout)
 	defer cancel()
@@ -154,7 +154,7 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		return &struct{ Body api.OneClickSetup }{out}, nil
 	}
 	offer := h.queryProvider(ctx, a)
-	out.Provider = offer.settings.Name
+	out.DNSProvider = offer.settings.Name
 	out.Detail = offer.unavailableReason
 	if offer.unavailableReason == "" {
 		out.URL, err = k.signedURL(offer.settings, a, in.ReturnURL)
@@ -202,7 +202,7 @@ func (h *oneClickHandler) unreachableProviderResult(s domainconnect.Settings, a 
 // queryProviderAfterPreflight queries the customer's DNS provider after a preflight check. It
 // returns no offer if the provider would delete records, because the customer must review those
 // first.
-func (h *oneClickHandler) queryProviderAfterPreflight(ctx context.Context, st state.State, d *state.Domain, preflight *api.Preflight) oneClickSupport {
+func (h *oneClickHandler) queryProviderAfterPreflight(ctx context.Context, st state.State, d *state.Domain, preflight *api.DNSPreflight) oneClickSupport {
 	if _, ok := st.Nodes().Secret(domainConnectSecretName); !ok || !preflight.IsConflictFree() {
 		return oneClickSupport{}
 	}
@@ -234,7 +234,7 @@ func (h *oneClickHandler) oneClickURLForPage(ctx context.Context, d *state.Domai
 		return ""
 	}
 	returnURL := ""
-	if address := platformAppearance(st).Address; address != "" {
+	if address := platformAppearance(st).SetupBaseURL; address != "" {
 		key, err := h.keyring.DerivedKey(linkKeyPurpose)
 		if err != nil {
 			return ""

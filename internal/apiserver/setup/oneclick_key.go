@@ -47,8 +47,8 @@ const (
 // number.
 func domainConnectKeyLabel(number int) string { return "_dck" + strconv.Itoa(number) }
 
-func (k domainConnectKey) view() api.DomainConnect {
-	return api.DomainConnect{Provider: k.Provider, Key: domainConnectKeyLabel(k.Number) + "." + k.Zone.Host()}
+func (k domainConnectKey) view() api.DomainConnectSettings {
+	return api.DomainConnectSettings{ProviderID: k.Provider, PublicKeyDNSName: domainConnectKeyLabel(k.Number) + "." + k.Zone.Host()}
 }
 
 func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
@@ -56,12 +56,12 @@ func (h *oneClickHandler) registerDomainConnectRoutes(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
 		Summary: "Get the platform's Domain Connect identity",
-	}, request.AccessRead, func(context.Context, *struct{}) (*struct{ Body api.DomainConnect }, error) {
+	}, request.AccessRead, func(context.Context, *struct{}) (*struct{ Body api.DomainConnectSettings }, error) {
 		k, err := h.loadDomainConnectKey()
 		if err != nil {
 			return nil, err
 		}
-		return &struct{ Body api.DomainConnect }{k.view()}, nil
+		return &struct{ Body api.DomainConnectSettings }{k.view()}, nil
 	})
 	request.Register(routes, huma.Operation{
 		OperationID: "set-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
@@ -91,9 +91,9 @@ func (h *oneClickHandler) loadDomainConnectKey() (domainConnectKey, error) {
 func (h *oneClickHandler) setDomainConnect(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
-	Body api.DomainConnect
-}) (*struct{ Body api.DomainConnect }, error) {
-	provider, err := request.ParseHost("provider", in.Body.Provider)
+	Body api.DomainConnectSettings
+}) (*struct{ Body api.DomainConnectSettings }, error) {
+	provider, err := request.ParseHost("provider", in.Body.ProviderID)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +111,7 @@ func (h *oneClickHandler) setDomainConnect(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.DomainConnect }{k.view()}, nil
+	return &struct{ Body api.DomainConnectSettings }{k.view()}, nil
 }
 
 // rotateDomainConnectKey generates, stores and publishes a new key, and removes the record of the

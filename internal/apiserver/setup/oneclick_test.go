@@ -173,8 +173,8 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 	h := newFixture(t)
 	for i := range 4 {
-		got := servertest.Decode[api.DomainConnect](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
-		if got.Provider != "acme.example" || got.Key != fmt.Sprintf("_dck%d.p-dns.test", i+1) {
+		got := servertest.Decode[api.DomainConnectSettings](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
+		if got.ProviderID != "acme.example" || got.PublicKeyDNSName != fmt.Sprintf("_dck%d.p-dns.test", i+1) {
 			t.Errorf("settings = %+v, want provider acme.example with key _dck%d", got, i+1)
 		}
 		var names []string
@@ -183,7 +183,7 @@ func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 				names = append(names, r.Name)
 			}
 		}
-		if want := []string{fmt.Sprintf("_dck%d.p-dns.test", i), got.Key}; !slices.Equal(names, want[min(1, max(0, 1-i)):]) {
+		if want := []string{fmt.Sprintf("_dck%d.p-dns.test", i), got.PublicKeyDNSName}; !slices.Equal(names, want[min(1, max(0, 1-i)):]) {
 			t.Errorf("published keys = %q, want those of %q that were created", names, want)
 		}
 	}

@@ -37,9 +37,9 @@ type pageAction struct {
 }
 
 const (
-	actionOpenPage   uint8 = iota // load the page, which makes the leader check every minute
-	actionCheckDNS                // check the DNS now
-	actionChangeMode              // switch between delegated and CNAME mode
+	rateLimitOpenPage   uint8 = iota // load the page, which makes the leader check every minute
+	rateLimitCheckDNS                // check the DNS now
+	rateLimitChangeMode              // switch between delegated and CNAME mode
 )
 
 // A preflightKey identifies a cached preflight result.
@@ -50,11 +50,11 @@ type preflightKey struct {
 
 // A preflightEntry is a cached preflight result.
 type preflightEntry struct {
-	result              *api.Preflight  // nil until a check has succeeded
-	oneClickSupport     oneClickSupport // the DNS provider's support for one-click setup
-	hadDomainConnectKey bool            // whether a Domain Connect key existed at the time
-	refreshAt           time.Time       // when to run the check again
-	waitCtx             context.Context // done when pages should stop waiting for the running check
+	result              *api.DNSPreflight // nil until a check has succeeded
+	oneClickSupport     oneClickSupport   // the DNS provider's support for one-click setup
+	hadDomainConnectKey bool              // whether a Domain Connect key existed at the time
+	refreshAt           time.Time         // when to run the check again
+	waitCtx             context.Context   // done when pages should stop waiting for the running check
 }
 
 const (
@@ -210,7 +210,7 @@ func (t *pageTracker) recheckConflicts(ctx context.Context, st state.State, d *s
 
 // runPreflightWithRetry is like runPreflight, but retries every second while the tenant is rate
 // limited.
-func (t *pageTracker) runPreflightWithRetry(ctx context.Context, st state.State, d *state.Domain) (api.Preflight, error) {
+func (t *pageTracker) runPreflightWithRetry(ctx context.Context, st state.State, d *state.Domain) (api.DNSPreflight, error) {
 	for {
 		result, err := t.runPreflight(ctx, st, d)
 		if p, ok := errors.AsType[*request.Error](err); !ok || p.Code != api.CodeTooManyRequests {
@@ -225,10 +225,10 @@ func (t *pageTracker) runPreflightWithRetry(ctx context.Context, st state.State,
 }
 
 // runPreflight runs a preflight check for d and charges its queries to d's tenant.
-func (t *pageTracker) runPreflight(ctx context.Context, st state.State, d *state.Domain) (api.Preflight, error) {
+func (t *pageTracker) runPreflight(ctx context.Context, st state.State, d *state.Domain) (api.DNSPreflight, error) {
 	ctx, budget, err := t.dnsChecker.AcquireQueryBudget(ctx, st, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
-		return api.Preflight{}, err
+		return api.DNSPreflight{}, err
 	}
 	defer budget.ReleaseAndCharge()
 	return t.dnsChecker.Preflight(ctx, st, d.Tenant, d.Name, d.Mode)

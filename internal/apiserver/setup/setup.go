@@ -48,7 +48,7 @@ func (h *API) Register(routes *request.Routes) {
 		"Allowed until the domain is first verified. The mode determines the required records, so the customer should choose it before adding any."), request.AccessSetupLink,
 		func(ctx context.Context, in *struct {
 			AcceptLanguage
-			Body api.SetupMode
+			Body api.SetSetupModeRequest
 		}) (*setupResponse, error) {
 			return in.translate(h.catalog)(h.changeMode(ctx, in.Body.Mode))
 		})
@@ -70,12 +70,12 @@ func (in *AcceptLanguage) translate(catalog *i18n.Catalog) func(*setupResponse, 
 		d := &out.Body.Domain
 		for i := range d.Records {
 			if r := &d.Records[i]; r.AdviceData != nil {
-				m := i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
+				m := i18n.Message{Code: r.AdviceData.MessageCode, Values: r.AdviceData.MessageArgs, Text: r.Advice}
 				r.Advice = l.Format(m)
 				_, r.Remedy = l.FormatProblemAndRemedy(m)
 			}
 		}
-		d.Notes = translateNotes(l, d.Notes, d.NotesData)
+		d.DNSWarnings = translateNotes(l, d.DNSWarnings, d.DNSWarningsData)
 		if p := out.Body.Preflight; p != nil {
 			translated := *p // the cached value is shared
 			translated.Notes = translateNotes(l, p.Notes, p.NotesData)
@@ -88,7 +88,7 @@ func (in *AcceptLanguage) translate(catalog *i18n.Catalog) func(*setupResponse, 
 func translateNotes(l *i18n.Language, notes []string, data []api.AdviceData) []string {
 	out := make([]string, len(notes))
 	for i, text := range notes {
-		out[i] = l.Format(i18n.Message{Code: data[i].Code, Values: data[i].Values, Text: text})
+		out[i] = l.Format(i18n.Message{Code: data[i].MessageCode, Values: data[i].MessageArgs, Text: text})
 	}
 	return out
 }
@@ -102,13 +102,13 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		return nil, domains.ConcurrentDeletionError(link.Domain)
 	}
 	out := api.Setup{
-		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomainWithKeys(st, d), Modes: []api.DomainMode{}, HasOtherAccount: isSharedWithOtherTenant(st, d), ExpiresAt: request.UnixTime(link.ExpiresAt),
+		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomainWithKeys(st, d), AvailableModes: []api.DomainMode{}, HasOtherAccount: isSharedWithOtherTenant(st, d), LinkExpiresAt: request.UnixTime(link.ExpiresAt),
 	}
 	for _, mode := range st.AvailableModes(d) {
-		out.Modes = append(out.Modes, domains.ModeName(mode))
+		out.AvailableModes = append(out.AvailableModes, domains.ModeName(mode))
 	}
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok {
-		out.Account = tenantDisplayName(st, t.ID)
+		out.TenantName = tenantDisplayName(st, t.ID)
 		out.FrameAncestors = strings.Fields(t.FrameAncestors)
 	}
 	if site := request.ParseWebURL(st.Accounts().PlatformAppearance().ReturnURL); site != nil {
@@ -118,7 +118,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		}
 	}
 	if policy := st.OfferedDMARCTarget(d); policy != "" {
-		out.DMARCPolicy = policy.Host()
+		out.DMARCCNAMETarget = policy.Host()
 	}
 	lastCheck := h.fillLastCheck(ctx, d, &out.Domain)
 	out.Domain.SetupDone = out.Domain.IsSetupComplete()
@@ -132,7 +132,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	out.Domain.Pool = ""
 	out.Domain.Keys = []api.Key{}
 	out.Domain.Vendors = nil
-	out.Domain.NoReplyHost = false
+	out.Domain.LacksReplyHost = false
 	return &setupResponse{out}, nil
 }
 
@@ -141,7 +141,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 func (h *API) fillLastCheck(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
 	ctx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 	defer cancel()
-	if h.pageTracker.allowAction(actionOpenPage, d.ID, time.Minute, h.now()) {
+	if h.pageTracker.allowAction(rateLimitOpenPage, d.ID, time.Minute, h.now()) {
 		h.dnsChecker.CheckSoon(ctx, d.ID)
 	}
 	lastCheck := h.dnsChecker.FillLastCheck(ctx, d, out)
@@ -159,12 +159,12 @@ func applyLastCheckToRecords(lastCheck leader.DNSCheckStatus, records []api.Reco
 			status = lastCheck.Records[i].Status
 		}
 		switch {
-		case lastCheck.CheckedAt == 0, r.Since != nil && r.Since.Unix() > lastCheck.CheckedAt:
+		case lastCheck.CheckedAt == 0, r.StatusSince != nil && r.StatusSince.Unix() > lastCheck.CheckedAt:
 			// The stored status is newer.
 		case status == state.StatusUnknown && r.Status == api.RecordFound:
 			// An inconclusive check does not override "found".
 		case api.RecordStatus(status.String()) != r.Status:
-			r.Status, r.Since = api.RecordStatus(status.String()), nil
+			r.Status, r.StatusSince = api.RecordStatus(status.String()), nil
 		}
 	}
 }
@@ -182,7 +182,7 @@ func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup)
 		if n, err := zone.ParseHost(preflight.Zone); err == nil && d.ZoneApexLabelCount == 0 {
 			apex = n // no DNS check has recorded the zone yet
 		}
-		out.Provider = preflight.Provider
+		out.DNSProvider = preflight.DNSProvider
 		out.NeedsTrailingDot = preflight.NeedsTrailingDot
 		out.ProviderHints = preflight.ProviderHints
 		if !out.Domain.SetupDone {
@@ -192,9 +192,9 @@ func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup)
 	}
 	domains.SetCustomerZone(&out.Domain, apex)
 	out.Zone = apex.Host()
-	out.SendsAs = d.ExpectedSigningScope(apex).Host()
+	out.FromDomain = d.ExpectedSigningScope(apex).Host()
 	if pool, ok := h.Replica.State().PlatformConfig().Pool(d.Pool); ok && pool.VendorRequiresExactFrom {
-		out.SendsAs = d.Name.Host()
+		out.FromDomain = d.Name.Host()
 	}
 	return entry
 }
@@ -210,7 +210,7 @@ func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
 // name server answered, because the page reports that.
 func (h *API) checkDNSNow(ctx context.Context) (*setupResponse, error) {
 	id := request.FromContext(ctx).Caller.SetupLink.Domain
-	if !h.pageTracker.allowAction(actionCheckDNS, id, minDNSCheckInterval, h.now()) {
+	if !h.pageTracker.allowAction(rateLimitCheckDNS, id, minDNSCheckInterval, h.now()) {
 		return h.showSetup(ctx)
 	}
 	input := domains.VerifyInput{DomainPath: request.DomainPath{Domain: id.String()}}
@@ -229,13 +229,13 @@ func (h *API) checkDNSNow(ctx context.Context) (*setupResponse, error) {
 		checked := verified.Body.Domain
 		out.Body.Zone = verified.Body.Zone
 		out.Body.Domain.Records = checked.Records
-		out.Body.Domain.Notes = checked.Notes
-		out.Body.Domain.NotesData = checked.NotesData
+		out.Body.Domain.DNSWarnings = checked.DNSWarnings
+		out.Body.Domain.DNSWarningsData = checked.DNSWarningsData
 		at := h.now()
 		if out.Body.Domain.DNSCheck == nil {
 			out.Body.Domain.DNSCheck = &api.DNSCheck{}
 		}
-		out.Body.Domain.DNSCheck.At = &at
+		out.Body.Domain.DNSCheck.LastCheckAt = &at
 		out.Body.Domain.DNSCheck.UnreachableServers = verified.Body.UnreachableServers
 		out.Body.Domain.SetupDone = out.Body.Domain.IsSetupComplete()
 		if out.Body.Domain.SetupDone {
@@ -257,7 +257,7 @@ func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupRespon
 		return nil, domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
 	}
 	if mode != domains.ModeName(d.Mode) {
-		if !h.pageTracker.allowAction(actionChangeMode, d.ID, minModeChangeInterval, h.now()) {
+		if !h.pageTracker.allowAction(rateLimitChangeMode, d.ID, minModeChangeInterval, h.now()) {
 			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "it was changed a moment ago: try again in %s", minModeChangeInterval).WithHeader("Retry-After", "5")
 		}
 		if wait := h.chargeCustomerChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {

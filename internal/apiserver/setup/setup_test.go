@@ -35,8 +35,8 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	if s.Preflight == nil || s.Preflight.Zone != "customer.example" {
 		t.Errorf("preflight on the first page = %+v, want zone customer.example", s.Preflight)
 	}
-	if s.Account != "Acme" || s.SendsAs != "customer.example" || s.Zone != "customer.example" ||
-		!slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
+	if s.TenantName != "Acme" || s.FromDomain != "customer.example" || s.Zone != "customer.example" ||
+		!slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
 		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, the frame ancestor, and no labels or pool", s)
 	}
 	if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedDNSChecks, id) {
@@ -49,8 +49,8 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	if len(h.RequestedDNSChecks) != numRequested {
 		t.Errorf("%d DNS checks were requested after reloading the page, want still %d", len(h.RequestedDNSChecks), numRequested)
 	}
-	if s.Provider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.NoDelegation {
-		t.Errorf("provider = %q with hints %+v, want Hostinger with its hints", s.Provider, s.ProviderHints)
+	if s.DNSProvider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.NoDelegation {
+		t.Errorf("provider = %q with hints %+v, want Hostinger with its hints", s.DNSProvider, s.ProviderHints)
 	}
 }
 
@@ -152,12 +152,12 @@ func TestCustomerCanChangeMode(t *testing.T) {
 		t.Errorf("mode change combined with another = %d %s, want 422 for field mode", a.Code, a.Body)
 	}
 	h.AddDomainWithSetupLink("acme", "whole.example", api.ModeCNAME)
-	if s := h.GetSetup(); !slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) {
-		t.Errorf("modes for a registered domain = %v, want delegated and cname", s.Modes)
+	if s := h.GetSetup(); !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) {
+		t.Errorf("modes for a registered domain = %v, want delegated and cname", s.AvailableModes)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
-	if s := h.GetSetup(); !slices.Equal(s.Modes, []api.DomainMode{api.ModeCNAME}) {
-		t.Errorf("modes with a vendor that requires an exact From domain = %v, want only cname", s.Modes)
+	if s := h.GetSetup(); !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeCNAME}) {
+		t.Errorf("modes with a vendor that requires an exact From domain = %v, want only cname", s.AvailableModes)
 	}
 	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("change to a mode that is not offered = %d %s, want 422", a.Code, a.Body)
@@ -185,7 +185,7 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped", s.Domain.State)
 	}
 	h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
-	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound || !slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated}) || s.Preflight != nil {
+	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound || !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated}) || s.Preflight != nil {
 		t.Errorf("setup with all records = %+v, want it verified with one mode and no preflight", s)
 	}
 	h.Now = h.Now.Add(setup.MinDNSCheckInterval)
@@ -218,7 +218,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 				h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
 				checked := servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
 				numEvents := 0
-				for _, e := range servertest.Decode[api.Timeline](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID+"/timeline", "")).Changes {
+				for _, e := range servertest.Decode[api.DomainTimeline](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID+"/timeline", "")).Changes {
 					if e.Type == "domain.verified" || e.Type == "domain.dns_changed" {
 						numEvents++
 					}
@@ -252,7 +252,7 @@ func TestSnippetMatchesSetupPage(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text; got != want || !strings.Contains(got, "send mail as customer.example\n") {
+		if got := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text; got != want || !strings.Contains(got, "send mail as customer.example\n") {
 			t.Errorf("%s: snippet =\n%s\nwant the page's instructions for customer.example:\n%s", mode, got, want)
 		}
 	}
@@ -266,7 +266,7 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 		h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 		s := servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
 		for _, r := range s.Domain.Records {
-			if value := r.AdviceData.Values["value"]; strings.HasSuffix(value, ".") != dot || !strings.HasSuffix(r.Advice, value) || s.NeedsTrailingDot != dot {
+			if value := r.AdviceData.MessageArgs["value"]; strings.HasSuffix(value, ".") != dot || !strings.HasSuffix(r.Advice, value) || s.NeedsTrailingDot != dot {
 				t.Errorf("%s: NeedsTrailingDot = %t with advice %q, want trailing dot = %t in both", server, s.NeedsTrailingDot, r.Advice, dot)
 			}
 		}
@@ -286,12 +286,12 @@ func TestAppearanceIsValidated(t *testing.T) {
 		return api.LogoPNGPrefix + base64.StdEncoding.EncodeToString(b.Bytes())
 	}
 	good := api.Appearance{
-		Name: "Acmé", Color: "#1d56c9", Logo: logo(64, 64), HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/mail?x=1", Help: "help@acme.example",
-		Tagline: "It is yours.", TaglineLanguage: "en", Address: "https://setup.acme.example/",
+		Name: "Acmé", Color: "#1d56c9", Logo: logo(64, 64), HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/mail?x=1", HelpContact: "help@acme.example",
+		Tagline: "It is yours.", TaglineLanguage: "en", SetupBaseURL: "https://setup.acme.example/",
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", servertest.MustJSON(t, good))
 	got := servertest.Decode[api.Appearance](h, h.DoAs("", "GET", "/v1/appearance", ""))
-	good.Address = "https://setup.acme.example"
+	good.SetupBaseURL = "https://setup.acme.example"
 	if got != good {
 		t.Errorf("appearance = %+v, want %+v", got, good)
 	}
@@ -318,10 +318,10 @@ func TestAppearanceIsValidated(t *testing.T) {
 		{"home", func(a *api.Appearance) { a.HomeURL = "http://acme.example/" }},
 		{"return", func(a *api.Appearance) { a.ReturnURL = "https://user@acme.example/" }},
 		{"return", func(a *api.Appearance) { a.ReturnURL = "//acme.example/" }},
-		{"help", func(a *api.Appearance) { a.Help = "help@acme.example?bcc=x@y.example" }},
-		{"help", func(a *api.Appearance) { a.Help = "ask us" }},
-		{"address", func(a *api.Appearance) { a.Address = "https://acme.example/setup" }},
-		{"address", func(a *api.Appearance) { a.Address = "acme.example" }},
+		{"help", func(a *api.Appearance) { a.HelpContact = "help@acme.example?bcc=x@y.example" }},
+		{"help", func(a *api.Appearance) { a.HelpContact = "ask us" }},
+		{"address", func(a *api.Appearance) { a.SetupBaseURL = "https://acme.example/setup" }},
+		{"address", func(a *api.Appearance) { a.SetupBaseURL = "acme.example" }},
 		{"lead_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "" }},
 		{"lead_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "tlh" }},
 		{"logo", func(a *api.Appearance) { a.Logo = "https://acme.example/logo.png" }},

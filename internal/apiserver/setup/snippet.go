@@ -23,7 +23,7 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		Paste  bool   `query:"paste" doc:"Return the keys as TXT records, for customers who cannot create CNAME records."`
 
 		Language string `query:"language" maxLength:"35" example:"de" doc:"Language of the instructions. Defaults to the tenant's language, or to English if it has none."`
-	}) (*struct{ Body api.Snippet }, error) {
+	}) (*struct{ Body api.RecordSnippet }, error) {
 		req := request.FromContext(ctx)
 		d, err := req.FindDomain(in.Domain)
 		if err != nil {
@@ -36,7 +36,7 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && language == "" {
 			language = t.Language
 		}
-		s := api.Setup{Appearance: tenantAppearance(req.State, d.Tenant), Account: tenantDisplayName(req.State, d.Tenant), Domain: domains.ViewDomainWithKeys(req.State, d)}
+		s := api.Setup{Appearance: tenantAppearance(req.State, d.Tenant), TenantName: tenantDisplayName(req.State, d.Tenant), Domain: domains.ViewDomainWithKeys(req.State, d)}
 		leaderCtx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 		defer cancel()
 		applyLastCheckToRecords(h.dnsChecker.FillLastCheck(leaderCtx, d, &s.Domain), s.Domain.Records)
@@ -49,6 +49,6 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		if err != nil {
 			return nil, err // a bug: authd generated the records
 		}
-		return &struct{ Body api.Snippet }{api.Snippet{Format: in.Format, Text: text}}, nil
+		return &struct{ Body api.RecordSnippet }{api.RecordSnippet{Format: in.Format, Text: text}}, nil
 	})
 }

@@ -15,7 +15,7 @@ func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
 	h := newFixture(t)
 	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		d := h.AddDomain("acme", "send.initech.example", mode)
-		text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format=zone", "")).Text
+		text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format=zone", "")).Text
 		var got, want []string
 		for line := range strings.Lines(text) {
 			if f := strings.SplitN(strings.Join(strings.Fields(line), " "), " ", 5); len(f) == 5 && !strings.HasPrefix(line, ";") {
@@ -51,7 +51,7 @@ func TestSnippetDefaultsToTenantLanguage(t *testing.T) {
 		{"", "", "Let K send"}, {"", "?language=fr", "Autoriser K"}, {"de", "", "Erlauben Sie K"}, {"de", "?language=en", "Let K send"},
 	} {
 		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"`+step[0]+`"}`)
-		if text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet"+step[1], "")).Text; !strings.HasPrefix(text, step[2]) {
+		if text := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet"+step[1], "")).Text; !strings.HasPrefix(text, step[2]) {
 			t.Errorf("snippet with tenant language %q and query %q = %s, want prefix %q", step[0], step[1], text, step[2])
 		}
 	}

@@ -35,7 +35,7 @@ type alignmentQuery struct {
 	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The domain in MAIL FROM. Omit it for the null sender."`
 }
 
-func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuery) (*struct{ Body api.Alignment }, error) {
+func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuery) (*struct{ Body api.AlignmentResponse }, error) {
 	var mail state.DMARCIdentifiers
 	var err error
 	if mail.From, err = zone.ParseMailDomain(in.From); err != nil {
@@ -64,22 +64,22 @@ func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuer
 	if !ok {
 		tenant = ""
 	}
-	out := api.Alignment{Result: api.AlignmentForeignFrom}
+	out := api.AlignmentResponse{Result: api.AlignmentForeignFrom}
 	switch req.State.CheckAlignment(tenant, mail) {
 	case state.AlignmentForeignFrom:
 	case state.AlignmentForeignMailFrom:
 		out.Result = api.AlignmentForeignMailFrom
 	case state.AlignmentOwnFrom:
-		out.Result = api.AlignmentOwn
+		out.Result = api.AlignmentOwnDomain
 	case state.AlignmentUnknownFrom:
-		out.Result = api.AlignmentUnknown
+		out.Result = api.AlignmentUnknownDomain
 		if tenant == "" {
 			break
 		}
 		// Mail from the tenant's own pending domain waits for its signature.
 		if _, unsigned := req.State.SigningDomainFor(mail.From, sender); unsigned != state.UnsignedNoDomain {
-			out.Result = api.AlignmentOwn
+			out.Result = api.AlignmentOwnDomain
 		}
 	}
-	return &struct{ Body api.Alignment }{out}, nil
+	return &struct{ Body api.AlignmentResponse }{out}, nil
 }

@@ -15,7 +15,7 @@ func checkAlignment(t *testing.T, env *testEnv, tenant, from, mailFrom string, w
 	t.Helper()
 	path := "/v1/alignment?" + url.Values{"tenant": {tenant}, "from": {from}, "mail_from": {mailFrom}}.Encode()
 	resp := env.DoAs("signer", "GET", path, "")
-	if resp.Code != http.StatusOK || servertest.Decode[api.Alignment](t, resp).Result != want {
+	if resp.Code != http.StatusOK || servertest.Decode[api.AlignmentResponse](t, resp).Result != want {
 		t.Errorf("GET %s = %d %s, want %s", path, resp.Code, resp.Body, want)
 	}
 }
@@ -28,7 +28,7 @@ func TestAlignmentNormalizesNames(t *testing.T) {
 		checkAlignment(t, env, "globex", domain, "", api.AlignmentForeignFrom)
 		checkAlignment(t, env, "globex", "unknown.example", domain, api.AlignmentForeignMailFrom)
 	}
-	checkAlignment(t, env, "globex", "shop.co.uk", "shop.co.uk", api.AlignmentUnknown)
+	checkAlignment(t, env, "globex", "shop.co.uk", "shop.co.uk", api.AlignmentUnknownDomain)
 	for _, query := range []string{"", "from=localhost", "from=a..example", "from=a.example&mail_from=%5B192.0.2.1%5D"} {
 		if resp := env.DoAs("signer", "GET", "/v1/alignment?"+query, ""); resp.Code/100 != 4 {
 			t.Errorf("GET /v1/alignment?%s = %d %s, want a client error", query, resp.Code, resp.Body)
@@ -44,7 +44,7 @@ func TestAlignmentIgnoresTokenLimits(t *testing.T) {
 		owner api.AlignmentResult
 	}{
 		{accounts.AccessToken{Tenant: "globex"}, api.AlignmentForeignFrom},
-		{accounts.AccessToken{Pools: []string{"both"}, SignerEnforcesFromDomains: true}, api.AlignmentOwn},
+		{accounts.AccessToken{Pools: []string{"both"}, SignerEnforcesFromDomains: true}, api.AlignmentOwnDomain},
 	} {
 		env.TokensByScope = map[string]string{}
 		tt.token.Scope = accounts.ScopeSigner
@@ -58,15 +58,15 @@ func TestAlignmentIgnoresTokenLimits(t *testing.T) {
 func TestAlignmentOfFromRewriteDomainsAndClaims(t *testing.T) {
 	env := newFromRewriteEnv(t)
 	env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example") // creates acme.notify.example
-	checkAlignment(t, env, "acme", "acme.notify.example", "acme.notify.example", api.AlignmentOwn)
+	checkAlignment(t, env, "acme", "acme.notify.example", "acme.notify.example", api.AlignmentOwnDomain)
 	checkAlignment(t, env, "acme", "notify.example", "acme.notify.example", api.AlignmentForeignFrom)
 	checkAlignment(t, env, "acme", "globex.notify.example", "acme.notify.example", api.AlignmentForeignFrom)
 	checkAlignment(t, env, "globex", "acme.notify.example", "", api.AlignmentForeignFrom)
 
-	checkAlignment(t, env, "acme", "shop.example", "", api.AlignmentUnknown)
+	checkAlignment(t, env, "acme", "shop.example", "", api.AlignmentUnknownDomain)
 	env.AddDomain("acme", "shop.example", api.ModeCNAME)
-	checkAlignment(t, env, "acme", "shop.example", "", api.AlignmentOwn)
-	checkAlignment(t, env, "globex", "shop.example", "", api.AlignmentUnknown)
+	checkAlignment(t, env, "acme", "shop.example", "", api.AlignmentOwnDomain)
+	checkAlignment(t, env, "globex", "shop.example", "", api.AlignmentUnknownDomain)
 }
 
 func TestAlignmentNeedsCurrentData(t *testing.T) {

@@ -5,5 +5,5 @@ const (
 	FeedPath                = feedPath
 	VendorKeyChangePeriod   = vendorKeyChangePeriod
 	MinVendorKeyChangeLimit = minVendorKeyChangeLimit
-	ScanEventDomains        = scanEventDomains
+	ScanEventDomains        = scanKindEventDomains
 )

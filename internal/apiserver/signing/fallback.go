@@ -55,7 +55,7 @@ func (h *keyHandler) addFromRewriteDomain(ctx context.Context, req *keyRequest, 
 	if fallback.Domain == nil {
 		h.fromRewriteCreator.create(ctx, fallback, s.Tenant)
 		if fallback, ok = fromRewriteDomainForSender(req.Request, h.replica.State(), s); !ok || fallback.Domain == nil {
-			out.Reason = strings.TrimPrefix(out.Reason+"; the name to send as is not made yet: ask again in a minute", "; ")
+			out.NoKeyReason = strings.TrimPrefix(out.NoKeyReason+"; the name to send as is not made yet: ask again in a minute", "; ")
 			return
 		}
 	}

@@ -27,7 +27,7 @@ func TestTenantGetsFromRewriteDomain(t *testing.T) {
 	env := newFromRewriteEnv(t)
 	doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
 	fallback := doc.RewriteFrom
-	if doc.Reason == "" || len(doc.Selectors) != 0 || fallback == nil || fallback.Domain != "acme.notify.example" || len(fallback.Selectors) != 1 ||
+	if doc.NoKeyReason == "" || len(doc.Selectors) != 0 || fallback == nil || fallback.Domain != "acme.notify.example" || len(fallback.Selectors) != 1 ||
 		fallback.Selectors[0].Domain != "acme.notify.example" || fallback.BounceHost != "acme.notify.example" || !fallback.DKIMAligns || !fallback.SPFAligns {
 		t.Fatalf("document = %+v with fallback %+v, want a reason, no keys, and the aligned fallback acme.notify.example\n%s", doc, fallback, env.LogBuffer)
 	}
@@ -45,7 +45,7 @@ func TestTenantGetsFromRewriteDomain(t *testing.T) {
 		t.Errorf("DomainCount() = %d, want %d", n, domains)
 	}
 	// A mail server may rewrite From: first and then request the key.
-	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/acme.notify.example"); doc.Key != fallback.Key || doc.RewriteFrom != nil || doc.BounceHost != "acme.notify.example" {
+	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/acme.notify.example"); doc.PrivateKey != fallback.PrivateKey || doc.RewriteFrom != nil || doc.BounceHost != "acme.notify.example" {
 		t.Errorf("document of the fallback domain = %+v, want its own key and bounce host and no further fallback", doc)
 	}
 	if d := env.DomainByName("acme.notify.example"); d.Tenant != "platform" || d.DMARC != state.FromRewriteDMARCPolicy || d.State != state.DomainVerified {
@@ -91,7 +91,7 @@ func TestFromRewriteDomainCreationBacksOffAfterFailure(t *testing.T) {
 	env.ProposeErr = errors.New("no majority")
 	before := len(env.ProposalActors)
 	for range 10 {
-		if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); doc.RewriteFrom != nil || !strings.Contains(doc.Reason, "ask again") {
+		if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); doc.RewriteFrom != nil || !strings.Contains(doc.NoKeyReason, "ask again") {
 			t.Errorf("document while writes fail = %+v, want no fallback and advice to ask again", doc)
 		}
 	}
@@ -158,7 +158,7 @@ func TestSuspensionBlocksFromRewriteDomain(t *testing.T) {
 		if resp := env.DoAs("signer", "GET", path, ""); (resp.Code == http.StatusNotFound) != suspended || !suspended && !strings.Contains(resp.Body.String(), `"domain":"acme.notify.example"`) {
 			t.Errorf("suspended = %t: GET = %d %s, want 404 if suspended and the fallback's keys otherwise", suspended, resp.Code, resp.Body)
 		}
-		if known := f.keysByTenantAndFrom[" acme.notify.example"]; (known.NoKey == api.NoKeyReject) != suspended || !suspended && known.Domain != "acme.notify.example" {
+		if known := f.keysByTenantAndFrom[" acme.notify.example"]; (known.NoKeyAction == api.NoKeyRejectMail) != suspended || !suspended && known.SigningDomain != "acme.notify.example" {
 			t.Errorf("suspended = %t: feed items = %+v, want the fallback rejected if suspended and signing otherwise", suspended, f.keysByTenantAndFrom)
 		}
 	}

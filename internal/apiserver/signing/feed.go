@@ -70,9 +70,9 @@ type feedCursor struct {
 
 // Values of feedCursor.scanKind.
 const (
-	scanNone              = ""
-	scanAllSigningDomains = "list"  // all domains that sign
-	scanEventDomains      = "again" // the domains affected by the cursor's event
+	scanKindNone              = ""
+	scanKindAllSigningDomains = "list"  // all domains that sign
+	scanKindEventDomains      = "again" // the domains affected by the cursor's event
 )
 
 // cursorHashLen is the number of hex digits of an event's hash in a cursor.
@@ -80,7 +80,7 @@ const cursorHashLen = 12
 
 func (c feedCursor) String() string {
 	text := strconv.FormatUint(c.lastSeenSeq, 10) + "." + c.eventHashPrefix
-	if c.scanKind != scanNone {
+	if c.scanKind != scanKindNone {
 		text += "." + c.scanKind + "." + c.nextDomainID.String()
 	}
 	return text
@@ -98,7 +98,7 @@ func parseFeedCursor(text string) (c feedCursor, ok bool) {
 	c.eventHashPrefix = parts[1]
 	if len(parts) == 4 {
 		c.scanKind = parts[2]
-		if c.nextDomainID, err = state.ParseID(parts[3]); err != nil || c.scanKind != scanAllSigningDomains && c.scanKind != scanEventDomains {
+		if c.nextDomainID, err = state.ParseID(parts[3]); err != nil || c.scanKind != scanKindAllSigningDomains && c.scanKind != scanKindEventDomains {
 			return c, false
 		}
 	}
@@ -132,9 +132,9 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 		if cursor, err = h.readPage(ctx, f, cursor); err != nil {
 			return nil, err
 		}
-		out := api.SigningChanges{Items: f.items, Next: cursor.String(), First: in.After == "", Complete: cursor.scanKind != scanAllSigningDomains}
+		out := api.SigningChanges{Items: f.items, NextCursor: cursor.String(), StartsFullList: in.After == "", FullListComplete: cursor.scanKind != scanKindAllSigningDomains}
 		readAt := time.Now()
-		if len(f.items) > 0 || out.First || f.hasMore {
+		if len(f.items) > 0 || out.StartsFullList || f.hasMore {
 			return &struct{ Body api.SigningChanges }{out}, nil
 		}
 		if !h.waitForChange(ctx, st.Index()+1, readAt.Add(minFeedReadInterval), deadline) {
@@ -146,7 +146,7 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 // clientSyncedAt returns the Unix time up to which a client at cursor c has seen all changes, or 0
 // if it has not finished the initial list.
 func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
-	if c.scanKind == scanAllSigningDomains {
+	if c.scanKind == scanKindAllSigningDomains {
 		return 0
 	}
 	if missed, ok := st.AuditLog().Event(c.lastSeenSeq + 1); ok {
@@ -158,7 +158,7 @@ func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
 // readPage reads one page into f and returns the next cursor. A scan first waits for the scan
 // limiter, like every other long list.
 func (h *keyFeedHandler) readPage(ctx context.Context, f *feedPageBuilder, from feedCursor) (feedCursor, error) {
-	if from.scanKind != scanNone {
+	if from.scanKind != scanKindNone {
 		release, err := h.Acquire(ctx)
 		if err != nil {
 			return from, err
@@ -175,7 +175,7 @@ func (h *keyFeedHandler) startCursor(ctx context.Context, after string) (feedCur
 		st := h.replica.State()
 		head, _ := st.AuditLog().Head()
 		c, _ := cursorAfterEvent(st, head)
-		c.scanKind = scanAllSigningDomains
+		c.scanKind = scanKindAllSigningDomains
 		return c, nil
 	}
 	c, ok := parseFeedCursor(after)

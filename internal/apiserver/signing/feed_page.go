@@ -54,7 +54,7 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 	if current, known := cursorAfterEvent(f.st, c.lastSeenSeq); !known || current.eventHashPrefix != c.eventHashPrefix {
 		return c, cursorExpiredError()
 	}
-	if c.scanKind != scanNone {
+	if c.scanKind != scanKindNone {
 		return f.scanDomains(c), nil
 	}
 	last, scanned := c.lastSeenSeq, 0
@@ -72,7 +72,7 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 				f.addNamesUpTo(d.Name, d.Name, d.Tenant)
 			}
 			c, _ = cursorAfterEvent(f.st, e.Seq)
-			c.scanKind = scanEventDomains
+			c.scanKind = scanKindEventDomains
 			return f.scanDomains(c), nil
 		}
 		f.addEvent(e)
@@ -141,7 +141,7 @@ func (f *feedPageBuilder) highestAffectedName(e *audit.Event, name zone.Name) zo
 	}
 	var data api.DomainEvent
 	if json.Unmarshal(e.Data, &data) == nil {
-		if top, err := zone.ParseHost(data.SigningScope); err == nil && name.In(top) {
+		if top, err := zone.ParseHost(data.HighestFromDomain); err == nil && name.In(top) {
 			return top
 		}
 	}
@@ -162,20 +162,20 @@ func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 		case !f.caller.CanAccessTenant(d.Tenant):
 			// Check only the tenant, because a suspension blocks a name in every pool. See
 			// [state.State.IsBlockedBySuspension].
-		case c.scanKind == scanEventDomains:
+		case c.scanKind == scanKindEventDomains:
 			f.addNamesUpTo(d.Name, d.ExpectedSigningScope(d.RegisteredDomain), d.Tenant)
 		default:
 			f.addDomain(d)
 		}
 	}
-	c.scanKind, c.nextDomainID = scanNone, state.ID{}
+	c.scanKind, c.nextDomainID = scanKindNone, state.ID{}
 	return c
 }
 
 // domainsToScan returns the domains that remain in the scan at cursor c.
 func (f *feedPageBuilder) domainsToScan(c feedCursor) iter.Seq[*state.Domain] {
 	e, ok := f.st.AuditLog().Event(c.lastSeenSeq)
-	if ok && c.scanKind == scanEventDomains && (e.Type == "tenant.suspended" || e.Type == "tenant.resumed") && !f.hasCosigningDomain(e.Tenant) {
+	if ok && c.scanKind == scanKindEventDomains && (e.Type == "tenant.suspended" || e.Type == "tenant.resumed") && !f.hasCosigningDomain(e.Tenant) {
 		return f.st.DomainsOfTenant(e.Tenant, c.nextDomainID)
 	}
 	if !f.sender.AnyTenant {
@@ -198,7 +198,7 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 // listed with that domain.
 func (f *feedPageBuilder) addDomain(d *state.Domain) {
 	for n, top := d.Name, d.ExpectedSigningScope(d.RegisteredDomain); ; n = n.Parent() {
-		if item := f.itemFor(n, d.Tenant); item.signingDomain != nil && item.signingDomain.ID == d.ID || item.NoKey != "" {
+		if item := f.itemFor(n, d.Tenant); item.signingDomain != nil && item.signingDomain.ID == d.ID || item.NoKeyAction != "" {
 			f.addItem(n, d.Tenant, item)
 		}
 		if n == top {
@@ -236,28 +236,28 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 	item.From = n.Host()
 	item.Selectors = []api.SigningSelector{}
 	if f.st.IsBlockedBySuspension(n, sender) {
-		item.NoKey = api.NoKeyReject
+		item.NoKeyAction = api.NoKeyRejectMail
 		return item
 	}
 	item.signingDomain = f.st.BestSigningDomain(n, sender)
 	if item.signingDomain == nil || !item.signingDomain.Name.In(n) {
 		item.signingDomain = nil
 		if f.st.HasPendingSigningDomain(n, sender) {
-			item.NoKey = api.NoKeyDelay
+			item.NoKeyAction = api.NoKeyDelayMail
 		}
 		return item
 	}
-	item.Domain = item.signingDomain.Name.Host()
+	item.SigningDomain = item.signingDomain.Name.Host()
 	item.Delegated = item.signingDomain.Mode == zone.ModeDelegated
 	if item.signingDomain.PurchasedDomain != "" && item.signingDomain.PurchasedDomain != n {
 		item.RegisteredDomain = item.signingDomain.PurchasedDomain.Host()
 	}
 	item.Selectors = f.appendSelectors(item.Selectors, item.signingDomain)
 	if len(item.Selectors) == 0 && len(item.signingDomain.Ring().SigningKeys()) > 0 {
-		item.NoKey = api.NoKeyDelay
+		item.NoKeyAction = api.NoKeyDelayMail
 	}
-	item.Imported = signsWithImportedKey(item.signingDomain.Ring())
-	item.Replaced = replacedKeyChecksums(item.signingDomain)
+	item.UsesImportedKey = signsWithImportedKey(item.signingDomain.Ring())
+	item.ReplacedKeyChecksums = replacedKeyChecksums(item.signingDomain)
 	item.VendorKeys = f.vendorKeys(item.signingDomain)
 	if cosigner := cosigningDomain(f.st, f.caller, item.signingDomain); cosigner != nil && len(item.Selectors) > 0 {
 		item.Selectors = f.appendSelectors(item.Selectors, cosigner)
@@ -283,7 +283,7 @@ func (f *feedPageBuilder) vendorKeys(d *state.Domain) (list []api.VendorKeys) {
 		return nil
 	}
 	for v, status := range f.st.VendorStatuses(d) {
-		entry := api.VendorKeys{Name: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, Keys: []api.SigningSelector{}}
+		entry := api.VendorKeys{ConnectorName: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, Keys: []api.SigningSelector{}}
 		for _, k := range d.Ring().Keys {
 			if slices.Contains(status.Keys, k.ID) {
 				entry.Keys = append(entry.Keys, signingSelector(d, k))

@@ -58,8 +58,8 @@ func TestFeedWithManyDomains(t *testing.T) {
 		items = items + len(page.Items)
 		bytes = bytes + size
 		pages = pages + 1
-		after = page.Next
-		if page.Complete {
+		after = page.NextCursor
+		if page.FullListComplete {
 			break
 		}
 	}

@@ -41,16 +41,16 @@ func (f *feedClient) read(limit int) api.SigningChanges {
 		f.Fatalf("GET %s = %d %s, want 200", signing.FeedPath, resp.Code, resp.Body)
 	}
 	page := servertest.Decode[api.SigningChanges](f.testEnv, resp)
-	if page.First {
+	if page.StartsFullList {
 		f.keysByTenantAndFrom = map[string]api.FromDomainKeys{}
 	}
 	for _, i := range page.Items {
 		f.keysByTenantAndFrom[i.Tenant+" "+i.From] = i
-		if len(i.Selectors) == 0 && i.NoKey == "" {
+		if len(i.Selectors) == 0 && i.NoKeyAction == "" {
 			delete(f.keysByTenantAndFrom, i.Tenant+" "+i.From)
 		}
 	}
-	f.cursor, f.hasCompleteList = page.Next, page.Complete
+	f.cursor, f.hasCompleteList = page.NextCursor, page.FullListComplete
 	return page
 }
 
@@ -73,7 +73,7 @@ func (f *feedClient) catchUp() (signed []string) {
 	f.Helper()
 	for pages := 0; ; pages++ {
 		before := f.cursor
-		if page := f.read(1); page.Next == before {
+		if page := f.read(1); page.NextCursor == before {
 			break
 		}
 		if pages > 1000 {
@@ -81,7 +81,7 @@ func (f *feedClient) catchUp() (signed []string) {
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(f.keysByTenantAndFrom)) {
-		if f.keysByTenantAndFrom[key].NoKey != "" {
+		if f.keysByTenantAndFrom[key].NoKeyAction != "" {
 			continue
 		}
 		text := strings.TrimSpace(key) + ":"
@@ -90,7 +90,7 @@ func (f *feedClient) catchUp() (signed []string) {
 		}
 		if strings.Count(f.keysByTenantAndFrom[key].From, ".") > 1 {
 			signed = append(signed, text)
-		} else if signer := f.keysByTenantAndFrom[f.keysByTenantAndFrom[key].Tenant+" "+f.keysByTenantAndFrom[key].Domain]; !slices.Equal(signer.Selectors, f.keysByTenantAndFrom[key].Selectors) {
+		} else if signer := f.keysByTenantAndFrom[f.keysByTenantAndFrom[key].Tenant+" "+f.keysByTenantAndFrom[key].SigningDomain]; !slices.Equal(signer.Selectors, f.keysByTenantAndFrom[key].Selectors) {
 			f.Errorf("parent entry %s has different selectors than its signing domain %+v", text, signer)
 		}
 	}
@@ -170,15 +170,15 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 					if doc.Selector == old || item.Selectors[0].Selector != doc.Selector {
 						t.Fatalf("after rotation: document selector = %s, feed selectors = %+v, want both equal and not %s", doc.Selector, item.Selectors, old)
 					}
-					if listed := slices.Equal(doc.Replaced, []string{checksum}); listed != mayKeepSigning || !slices.Equal(doc.Replaced, item.Replaced) {
-						t.Errorf("Replaced = %v in the document and %v in the feed, want both equal and old key %s listed = %t", doc.Replaced, item.Replaced, checksum, mayKeepSigning)
+					if listed := slices.Equal(doc.ReplacedKeyChecksums, []string{checksum}); listed != mayKeepSigning || !slices.Equal(doc.ReplacedKeyChecksums, item.ReplacedKeyChecksums) {
+						t.Errorf("ReplacedKeyChecksums = %v in the document and %v in the feed, want both equal and old key %s listed = %t", doc.ReplacedKeyChecksums, item.ReplacedKeyChecksums, checksum, mayKeepSigning)
 					}
 					env.AdvanceTime(8 * time.Hour)
 				}
 				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old":"retire","from":"`+old+`"}`)
 				f.catchUp()
-				if len(f.keysByTenantAndFrom[" send.customer.example"].Replaced) > 0 {
-					t.Error("Replaced lists a key that was reported stolen after its replacement, want none")
+				if len(f.keysByTenantAndFrom[" send.customer.example"].ReplacedKeyChecksums) > 0 {
+					t.Error("ReplacedKeyChecksums lists a key that was reported stolen after its replacement, want none")
 				}
 			})
 		}
@@ -197,7 +197,7 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env.SetDNSVerification(true)
 	claim := env.AddDomain("acme", "mail.other.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"labels":{"a":"b"}}`)
-	if page := f.read(1000); strings.Contains(page.Next, signing.ScanEventDomains) {
+	if page := f.read(1000); strings.Contains(page.NextCursor, signing.ScanEventDomains) {
 		t.Errorf("page after changing another tenant's claim = %+v, want no scan", page)
 	}
 	f.wantSignedNames("after the claim", otherDomainFeedEntry, customerDomainFeedEntry+" mail.other.example")
@@ -240,8 +240,8 @@ func (f *feedClient) checkKeylessActions(step string, want map[string]string) {
 	f.catchUp()
 	got := map[string]string{}
 	for _, i := range f.keysByTenantAndFrom {
-		if i.NoKey != "" {
-			got[i.From] = i.NoKey
+		if i.NoKeyAction != "" {
+			got[i.From] = i.NoKeyAction
 		}
 	}
 	if !maps.Equal(got, want) {
@@ -356,12 +356,12 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 		t.Errorf("GET with a cursor from before the restore = %d %s, want 410", resp.Code, resp.Body)
 	}
 
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: f.token, Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: f.token, Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for page, err := range c.FollowSigningChanges(t.Context(), f.cursor) {
-		if err != nil || !page.First || !page.Complete || len(page.Items) != 2 {
+		if err != nil || !page.StartsFullList || !page.FullListComplete || len(page.Items) != 2 {
 			t.Errorf("FollowSigningChanges(expired cursor) = %+v, %v, want a complete initial list with 2 items", page, err)
 		}
 		break

@@ -17,8 +17,8 @@ import (
 // selector "old".
 func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key int) {
 	env.Helper()
-	k := api.NewKey{PrivateKey: api.SecretString(keystest.Pair(key).PKCS8()), Selector: "old"}
-	in := api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeDelegated, Pool: pool, Keys: []api.NewKey{k}}
+	k := api.ExistingPrivateKey{PrivateKey: api.SecretString(keystest.Pair(key).PKCS8()), Selector: "old"}
+	in := api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeDelegated, Pool: pool, ExistingKeys: []api.ExistingPrivateKey{k}}
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(env.T, in))
 }
 
@@ -29,7 +29,7 @@ func (env *testEnv) canUseKey(caller, tenant, from, domain, selector string) boo
 	for _, path := range []string{"/v1/dkim/" + from, "/v1/tenants/" + tenant + "/dkim/" + from} {
 		if resp := env.DoAs(caller, "GET", path, ""); resp.Code == http.StatusOK {
 			for _, k := range servertest.Decode[api.VaultSigningReply](env, resp).Data.Selectors {
-				if k.Domain == domain && k.Selector == selector && k.Key != "" {
+				if k.Domain == domain && k.Selector == selector && k.PrivateKey != "" {
 					return true
 				}
 			}
@@ -39,7 +39,7 @@ func (env *testEnv) canUseKey(caller, tenant, from, domain, selector string) boo
 		return true
 	}
 	digest := sha256.Sum256([]byte("a message"))
-	in := api.SignRequest{Tenant: tenant, From: from, Domain: domain, Selector: selector, Digest: digest[:]}
+	in := api.SignRequest{Tenant: tenant, FromDomain: from, SigningDomain: domain, Selector: selector, Digest: digest[:]}
 	return env.DoAs(caller, "POST", "/v1/signatures", servertest.MustJSON(env.T, in)).Code == http.StatusOK
 }
 
@@ -110,11 +110,11 @@ func TestWithheldImportedKeyHasReason(t *testing.T) {
 	env.addDomainWithImportedKey("acme", domain, "default", 0)
 	feed := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	feed.catchUp()
-	if item := feed.keysByTenantAndFrom[" "+domain]; !item.Imported || item.NoKey != api.NoKeyDelay || len(item.Selectors) > 0 {
+	if item := feed.keysByTenantAndFrom[" "+domain]; !item.UsesImportedKey || item.NoKeyAction != api.NoKeyDelayMail || len(item.Selectors) > 0 {
 		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
 	}
 	doc := env.GetSigningKeys("signer", "/v1/dkim/"+domain)
-	if !doc.Imported || len(doc.Selectors) > 0 || doc.DKIMAligns || !strings.Contains(doc.Reason, "authd rotate "+domain) {
+	if !doc.UsesImportedKey || len(doc.Selectors) > 0 || doc.DKIMAligns || !strings.Contains(doc.NoKeyReason, "authd rotate "+domain) {
 		t.Errorf("document = %+v, want no keys and the remedy", doc)
 	}
 }

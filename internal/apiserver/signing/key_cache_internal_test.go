@@ -59,7 +59,7 @@ func TestKeyCacheEvictsAndSweeps(t *testing.T) {
 func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	cache := newKeyCache()
 	q := replyCacheKey{"mta", "", "customer.example"}
-	doc := api.SigningDocument{Selectors: []api.SigningKey{{Selector: "a", PublicKey: "MII", Key: "one"}}, Selector: "a", Key: "one", Domain: "send.customer.example"}
+	doc := api.SigningDocument{Selectors: []api.SigningKey{{Selector: "a", PublicKey: "MII", PrivateKey: "one"}}, Selector: "a", PrivateKey: "one", Domain: "send.customer.example"}
 	before, _, _ := state.State{}.Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
 	first := cache.putReply(before, q, &doc, nil)
@@ -73,7 +73,7 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 		"another bounce host": func(s *api.SigningDocument) { s.BounceHost = "b.example" },
 		"unverifiable":        func(s *api.SigningDocument) { s.Unverifiable = true },
 		"another selector": func(s *api.SigningDocument) {
-			s.Selectors = []api.SigningKey{{Selector: "b", PublicKey: "MII", Key: "one"}}
+			s.Selectors = []api.SigningKey{{Selector: "b", PublicKey: "MII", PrivateKey: "one"}}
 		},
 	} {
 		other := doc

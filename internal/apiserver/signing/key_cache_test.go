@@ -19,7 +19,7 @@ func TestKeyIsDecryptedOnceAndEveryReadRecorded(t *testing.T) {
 	}
 	first := get()
 	for range 2 {
-		if again := get(); again.Data.Key != first.Data.Key || again.Data.Selectors[0] != first.Data.Selectors[0] {
+		if again := get(); again.Data.PrivateKey != first.Data.PrivateKey || again.Data.Selectors[0] != first.Data.Selectors[0] {
 			t.Error("cached key differs from the first reply")
 		}
 	}
@@ -34,8 +34,8 @@ func TestKeyIsDecryptedOnceAndEveryReadRecorded(t *testing.T) {
 
 	env.ConfirmStandbys(d.ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-	if after := get(); after.Data.Key == first.Data.Key || env.NumKeyOpens != 2 {
-		t.Errorf("after rotation: old key served = %t with %d decryptions, want false with 2", after.Data.Key == first.Data.Key, env.NumKeyOpens)
+	if after := get(); after.Data.PrivateKey == first.Data.PrivateKey || env.NumKeyOpens != 2 {
+		t.Errorf("after rotation: old key served = %t with %d decryptions, want false with 2", after.Data.PrivateKey == first.Data.PrivateKey, env.NumKeyOpens)
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first.Data.Selector+"/revoke", `{"reason":"leaked"}`)
 	if resp := env.Do("GET", "/v1/dkim/send.customer.example/"+first.Data.Selector, ""); resp.Code != http.StatusNotFound {

@@ -52,7 +52,7 @@ func (h *keyHandler) Register(routes *request.Routes) {
 		Summary: "Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
 		Description: "Any node responds from its local state, even without a quorum. The customer's DNS determines the signing domain. The token " +
 			"must identify the sender (see `tenant` and `checks_from` in `POST /v1/tokens`); otherwise, use `GET " +
-			"/v1/tenants/{tenant}/dkim/{domain}`. Reject a message only if the status is 404 and the error begins with `" + api.CodeNoSigner + "`, which means that signing for this name is not permitted. Defer the message after any other response without keys, or if " +
+			"/v1/tenants/{tenant}/dkim/{domain}`. Reject a message only if the status is 404 and the error begins with `" + api.CodeNoSigningDomain + "`, which means that signing for this name is not permitted. Defer the message after any other response without keys, or if " +
 			"there is no response: the customer's records may not be published yet, or a setting may be wrong. The token may also be sent " +
 			"in the `X-Vault-Token` header.",
 		Responses: responses,
@@ -79,7 +79,7 @@ func (h *keyHandler) resolveSender(w http.ResponseWriter, r *http.Request) (s st
 }
 
 // noSenderDetail is the error message for a request that does not identify the sending tenant.
-const noSenderDetail = api.CodeNoSender + ": this request does not say who is sending, and a stranger's mail must not get a customer's signature: " +
+const noSenderDetail = api.CodeSendingTenantRequired + ": this request does not say who is sending, and a stranger's mail must not get a customer's signature: " +
 	"use /v1/tenants/TENANT/dkim/DOMAIN, or a signer's token that is limited to one tenant. If your mail servers let each tenant use only its own From: domains, make the token with authd token create --checks-from"
 
 // reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
@@ -102,7 +102,7 @@ func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, caller request.
 		api.WriteVaultErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that has this name may not send now")
 		return
 	}
-	api.WriteVaultErrors(w, http.StatusNotFound, api.CodeNoSigner+": no domain here signs for this name")
+	api.WriteVaultErrors(w, http.StatusNotFound, api.CodeNoSigningDomain+": no domain here signs for this name")
 }
 
 // setBounceAndTrackingHosts sets the bounce and tracking hosts that currently work for d. SPF is
@@ -124,13 +124,13 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 	if err := h.addSigningKeys(req, out, d, ring); err != nil {
 		return err
 	}
-	if len(out.Selectors) == 0 && out.Reason == "" {
-		out.Reason = "no key can sign yet: authd waits until all nodes answer one whose record the customer has"
+	if len(out.Selectors) == 0 && out.NoKeyReason == "" {
+		out.NoKeyReason = "no key can sign yet: authd waits until all nodes answer one whose record the customer has"
 	}
 	h.addCosigningKeys(req, out, d)
 	setBounceAndTrackingHosts(out, d)
-	out.Imported = signsWithImportedKey(ring)
-	out.Replaced = replacedKeyChecksums(d)
+	out.UsesImportedKey = signsWithImportedKey(ring)
+	out.ReplacedKeyChecksums = replacedKeyChecksums(d)
 	out.CacheSeconds = int64(req.State.RotationPolicy(d).SignerCacheTTL.Seconds())
 	out.Unverifiable = !d.SignaturesVerifiableAt(ring, request.ClusterTime(req.State, h.now()))
 	out.DKIMAligns = !out.Unverifiable && canUseAllSigningKeys(req.State, req.Caller, d)
@@ -163,7 +163,7 @@ func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d
 	for i := range signing {
 		if _, err := h.authorizeAndDecrypt(req.Request, d, &signing[i]); errors.Is(err, errKeyDenied) {
 			req.hasWithheldKey = true
-			out.Reason = err.Error()
+			out.NoKeyReason = err.Error()
 			return nil
 		}
 	}
@@ -174,8 +174,8 @@ func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d
 			lastErr = err
 			continue
 		}
-		if out.Key == "" {
-			out.Selector, out.Key = key.Selector, key.PEM
+		if out.PrivateKey == "" {
+			out.Selector, out.PrivateKey = key.Selector, key.PEM
 		}
 		out.Selectors = append(out.Selectors, key.SigningKey)
 	}
@@ -229,7 +229,7 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (k
 	}
 	if req.Caller.SignsRemotely() {
 		// The private key stays on this node.
-		key.Key, key.PEM = "", ""
+		key.PrivateKey, key.PEM = "", ""
 		return key, nil
 	}
 	ref := keyRef{domainID: d.ID, domainIDText: d.ID.String(), domainName: d.Name.String(), selector: d.Selector(k), keyID: k.ID}
@@ -268,9 +268,9 @@ func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, 
 		return decryptedKey{}, err
 	}
 	pem := api.SecretString(pair.PKCS8())
-	key := api.SigningKey{Selector: d.Selector(*k), Domain: d.Name.Host(), Key: pem, Algorithm: "rsa", PublicKey: publicKeyTag(k.Payload)}
+	key := api.SigningKey{Selector: d.Selector(*k), Domain: d.Name.Host(), PrivateKey: pem, Algorithm: "rsa", PublicKey: publicKeyTag(k.Payload)}
 	if k.Algorithm == keys.Ed25519 {
-		key.Key = api.SecretString(pair.SeedBase64())
+		key.PrivateKey = api.SecretString(pair.SeedBase64())
 		key.Algorithm = "ed25519"
 		key.Bits = 256
 	} else if public, ok := pair.Signer().Public().(*rsa.PublicKey); ok {

@@ -61,7 +61,7 @@ func (h *signatureHandler) listSignatureCounts(ctx context.Context, in *struct {
 	list, unreachable := h.usage.SignatureCounts(ctx, in.ID, createdAt)
 	out := api.SignatureCountList{Items: make([]api.SignatureCount, 0, len(list)), UnreachableNodes: append([]string{}, unreachable...)}
 	for _, s := range list {
-		item := api.SignatureCount{ID: s.Domain.String(), Signatures: s.Signatures, LastAt: request.UnixTime(s.LastSignedAt)}
+		item := api.SignatureCount{DomainID: s.Domain.String(), Signatures: s.Signatures, LastSignedAt: request.UnixTime(s.LastSignedAt)}
 		if d, ok := st.Domain(s.Domain); ok {
 			item.Domain = d.Name.Host()
 		}
@@ -136,7 +136,7 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (r
 	if !ok {
 		return ref, "", request.Forbidden("", "%s", noSenderDetail)
 	}
-	n, err := zone.ParseMailDomain(in.From)
+	n, err := zone.ParseMailDomain(in.FromDomain)
 	if err != nil {
 		return ref, "", request.InvalidField("from", "%s", err)
 	}
@@ -153,7 +153,7 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (r
 			continue
 		}
 		k, ok := fetchableKey(d, d.Ring(), in.Selector, h.now().Unix())
-		if !ok || d.Name.Host() != in.Domain {
+		if !ok || d.Name.Host() != in.SigningDomain {
 			continue
 		}
 		decrypted, err := h.authorizeAndDecrypt(req, d, &k)
@@ -162,5 +162,5 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (r
 		}
 		return keyRef{domainID: d.ID, keyID: k.ID}, decrypted.PEM, err
 	}
-	return ref, "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector", "the key %s of %s does not sign mail From: %s now: read its selectors again", request.TruncateInput(in.Selector), request.TruncateInput(in.Domain), n.Host())
+	return ref, "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector", "the key %s of %s does not sign mail From: %s now: read its selectors again", request.TruncateInput(in.Selector), request.TruncateInput(in.SigningDomain), n.Host())
 }

@@ -40,7 +40,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	}
 
 	digest := sha256.Sum256([]byte("a message"))
-	signReq := api.SignRequest{From: "customer.example", Domain: d.Domain, Selector: d.Keys[0].Selector, Digest: digest[:]}
+	signReq := api.SignRequest{FromDomain: "customer.example", SigningDomain: d.Domain, Selector: d.Keys[0].Selector, Digest: digest[:]}
 	sign := func(token string, change func(*api.SignRequest)) servertest.Response {
 		q := signReq
 		change(&q)
@@ -71,15 +71,15 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		want   int
 	}{
 		"another tenant's key": {"keyless", func(q *api.SignRequest) {
-			q.From = other.Domain
-			q.Domain = other.Domain
+			q.FromDomain = other.Domain
+			q.SigningDomain = other.Domain
 			q.Selector = other.Keys[0].Selector
 		}, http.StatusConflict},
-		"another tenant's selector": {"keyless", func(q *api.SignRequest) { q.Domain, q.Selector = other.Domain, other.Keys[0].Selector }, http.StatusConflict},
+		"another tenant's selector": {"keyless", func(q *api.SignRequest) { q.SigningDomain, q.Selector = other.Domain, other.Keys[0].Selector }, http.StatusConflict},
 		"a standby key":             {"keyless", func(q *api.SignRequest) { q.Selector = d.Keys[1].Selector }, http.StatusConflict},
 		"no such key":               {"keyless", func(q *api.SignRequest) { q.Selector = "x" }, http.StatusConflict},
 		"a whole message":           {"keyless", func(q *api.SignRequest) { q.Digest = []byte("From: a@customer.example") }, http.StatusUnprocessableEntity},
-		"an invalid domain":         {"keyless", func(q *api.SignRequest) { q.From = "a b" }, http.StatusUnprocessableEntity},
+		"an invalid domain":         {"keyless", func(q *api.SignRequest) { q.FromDomain = "a b" }, http.StatusUnprocessableEntity},
 		"a token that reads keys":   {"signer", unchanged, http.StatusForbidden},
 		"an application":            {"app", unchanged, http.StatusForbidden},
 	} {

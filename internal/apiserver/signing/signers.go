@@ -81,7 +81,7 @@ func (h *signerHandler) collectActivity(ctx context.Context) (out SignerActivity
 // filterSigners returns the API view of the signers in activity for which include returns true.
 func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivity, include func(keyusage.Signer) bool) api.SignerList {
 	st := request.FromContext(ctx).State
-	out := api.SignerList{Items: []api.SignerStatus{}, Vendors: listVendors(st, h.now().Unix()), UnreachableNodes: request.SortedUnion(activity.unreachableNodes, nil), OldKeysKnown: activity.revokedKeyUsesKnown}
+	out := api.SignerList{Items: []api.SignerStatus{}, Vendors: listVendors(st, h.now().Unix()), UnreachableNodes: request.SortedUnion(activity.unreachableNodes, nil), InvalidKeysKnown: activity.revokedKeyUsesKnown}
 	for _, s := range activity.signers {
 		if !include(s.Signer) {
 			continue
@@ -95,10 +95,10 @@ func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivi
 			view.TokenValid = true
 		}
 		if i := slices.IndexFunc(activity.revokedKeyUses, func(u leader.RevokedKeyUse) bool { return u.Signer == s.Signer }); i >= 0 {
-			view.OldKeys = activity.revokedKeyUses[i].NumKeys
-			view.OldKeysSince = request.UnixTimeOrNil(activity.revokedKeyUses[i].Since)
+			view.NumInvalidKeys = activity.revokedKeyUses[i].NumKeys
+			view.InvalidKeysSince = request.UnixTimeOrNil(activity.revokedKeyUses[i].Since)
 		}
-		if view.OldKeys > 0 || h.now().Sub(view.LastRequestAt) < signerListRetention {
+		if view.NumInvalidKeys > 0 || h.now().Sub(view.LastRequestAt) < signerListRetention {
 			out.Items = append(out.Items, view)
 		}
 	}
@@ -117,11 +117,11 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 		return nil, request.Forbidden("", "this token reads no keys, so nobody signs with them: nodes count what they sign")
 	}
 	kind := ""
-	if in.Body.Account != nil {
-		kind = in.Body.Account.Kind
+	if in.Body.VendorAccountStatus != nil {
+		kind = in.Body.VendorAccountStatus.Kind
 	}
 	vendorErr := authorizeVendorReport(req, in.Name, kind)
-	if vendorErr != nil && (in.Body.Queue != nil || in.Body.Account != nil || slices.ContainsFunc(in.Body.Items, func(d api.DomainKeyUsage) bool { return d.Vendor != nil })) {
+	if vendorErr != nil && (in.Body.VendorQueue != nil || in.Body.VendorAccountStatus != nil || slices.ContainsFunc(in.Body.Items, func(d api.DomainKeyUsage) bool { return d.VendorStatus != nil })) {
 		return nil, vendorErr
 	}
 	signer := keyusage.Signer{TokenID: req.Caller.ID, Name: in.Name, Tenant: req.Caller.Tenant}
@@ -130,7 +130,7 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 	if vendorErr == nil {
 		report.ConnectorTokenID = req.Caller.ID
 	}
-	out := api.KeyUsageResponse{Unknown: []string{}}
+	out := api.KeyUsageResponse{UnknownDomains: []string{}}
 	for i := range in.Body.Items {
 		item := &in.Body.Items[i]
 		n, err := zone.ParseHost(item.Domain)
@@ -149,7 +149,7 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 			}
 		}
 		if !known {
-			out.Unknown = append(out.Unknown, item.Domain)
+			out.UnknownDomains = append(out.UnknownDomains, item.Domain)
 		}
 	}
 	if err := h.recordVendorReport(ctx, report); err != nil {

@@ -25,7 +25,7 @@ func TestKeyUsageReportIsRecorded(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
 	token := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: token, SignerName: "mx-1", Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: token, SignerName: "mx-1", Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func TestKeyUsageReportIsRecorded(t *testing.T) {
 		{Domain: "mail.other.example", Selectors: []string{"x"}},
 		{Domain: "gone.example", Selectors: []string{}},
 	}})
-	if err != nil || !slices.Equal(usage.Unknown, []string{"mail.other.example", "gone.example"}) {
+	if err != nil || !slices.Equal(usage.UnknownDomains, []string{"mail.other.example", "gone.example"}) {
 		t.Errorf("ReportKeyUsage() = %+v, %v, want mail.other.example and gone.example unknown", usage, err)
 	}
 	if _, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: "send.customer.example", Selectors: []string{}}}}); err != nil {
@@ -87,14 +87,14 @@ func TestListSigners(t *testing.T) {
 	}
 	env.RevokedUses = []leader.RevokedKeyUse{{Signer: old, NumKeys: 3, Since: now - 300}, {Signer: expiredWithOldKey, NumKeys: 1, Since: now - 300}}
 	list := servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", ""))
-	if len(list.Items) != 3 || !list.OldKeysKnown {
-		t.Fatalf("GET /v1/signers = %+v, want 3 signers and OldKeysKnown", list)
+	if len(list.Items) != 3 || !list.InvalidKeysKnown {
+		t.Fatalf("GET /v1/signers = %+v, want 3 signers and InvalidKeysKnown", list)
 	}
 	first, second := list.Items[0], list.Items[1]
-	if first.TokenNote != "outbound" || !first.TokenValid || first.SyncedAt.Unix() != now-5 || first.OldKeys != 0 || first.OldKeysSince != nil {
+	if first.TokenNote != "outbound" || !first.TokenValid || first.SyncedAt.Unix() != now-5 || first.NumInvalidKeys != 0 || first.InvalidKeysSince != nil {
 		t.Errorf("first signer = %+v, want the valid token outbound, synced 5s ago, with no old keys", first)
 	}
-	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.OldKeys != 3 || second.OldKeysSince.Unix() != now-300 {
+	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.NumInvalidKeys != 3 || second.InvalidKeysSince.Unix() != now-300 {
 		t.Errorf("second signer = %+v, want mx-2 with an invalid token, never synced, with 3 old keys for 300s", second)
 	}
 	if resp := env.DoAs("signer", "GET", "/v1/signers", ""); resp.Code != http.StatusForbidden {
@@ -140,10 +140,10 @@ func TestTenantSignersAreSeparateFromPlatform(t *testing.T) {
 		t.Errorf("Authenticate() signer = %+v, error %v, want mx-1 of tenant acme", caller.Signer, err)
 	}
 	platform := keyusage.Signer{TokenID: "kumo", Address: netip.MustParseAddr("10.0.0.7")}
-	if view := caller.ViewSigner(platform); view.Address != "" || view.Token != "" {
+	if view := caller.ViewSigner(platform); view.Address != "" || view.TokenID != "" {
 		t.Errorf("tenant's view of a platform signer = %+v, want no address or token", view)
 	}
-	if view := caller.ViewSigner(caller.Signer); view.Name != "mx-1" || view.Token != caller.ID {
+	if view := caller.ViewSigner(caller.Signer); view.Name != "mx-1" || view.TokenID != caller.ID {
 		t.Errorf("tenant's view of its own signer = %+v, want mx-1 with its token", view)
 	}
 }

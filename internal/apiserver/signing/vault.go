@@ -118,12 +118,12 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 			h.writeKeyError(w, err)
 			return
 		}
-		key.Key = key.PEM // a single key is always PEM, which every client can read
+		key.PrivateKey = key.PEM // a single key is always PEM, which every client can read
 		data = api.KeyDocument{SigningKey: key.SigningKey, Stage: api.KeyStage(k.Stage.String())}
 	default:
 		out := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
 		if d == nil {
-			out.Reason = reasonAwaitingRecords
+			out.NoKeyReason = reasonAwaitingRecords
 		} else if err := h.fillSigningDocument(req, &out, d); err != nil {
 			h.writeKeyError(w, err)
 			return

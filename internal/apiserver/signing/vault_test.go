@@ -65,7 +65,7 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 			t.Fatalf("GET %s = %s, want all Vault members and a new request ID", path, resp.Body)
 		}
 		ids[*doc.RequestID] = true
-		if doc.Data.Key != string(first.Key) || doc.Data.Selector != first.Selector {
+		if doc.Data.Key != string(first.PrivateKey) || doc.Data.Selector != first.Selector {
 			t.Errorf("GET %s returned a different key or selector than the first request", path)
 		}
 	}

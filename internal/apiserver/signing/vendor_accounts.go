@@ -30,21 +30,21 @@ func isConnectorUnresponsive(v *state.Vendor, now int64) bool {
 	return now >= v.ReportedAt+connectorTimeoutSeconds
 }
 
-func listVendors(st state.State, now int64) []api.Vendor {
-	list := []api.Vendor{}
+func listVendors(st state.State, now int64) []api.VendorAccountSummary {
+	list := []api.VendorAccountSummary{}
 	for v := range st.Vendors() {
 		counts := countDomainsByMailState(v, now)
-		item := api.Vendor{
-			Name: v.Name, ReportedAt: request.UnixTime(v.ReportedAt),
-			Ready: counts[api.MailReady], Waiting: counts[api.MailWaiting], Failed: counts[api.MailFailed], Unknown: counts[api.MailUnknown],
-			ConnectorUnresponsive: isConnectorUnresponsive(v, now), Account: api.VendorAccount(v.Account), Since: request.UnixTimeOrNil(v.AccountProblemChangedAt),
+		item := api.VendorAccountSummary{
+			Name: v.Name, LastReportedAt: request.UnixTime(v.ReportedAt),
+			ReadyDomains: counts[api.MailReady], WaitingDomains: counts[api.MailWaiting], FailedDomains: counts[api.MailFailed], UnknownStateDomains: counts[api.MailUnknown],
+			ConnectorUnresponsive: isConnectorUnresponsive(v, now), AccountStatus: api.VendorAccountStatus(v.Account), AccountStatusSince: request.UnixTimeOrNil(v.AccountProblemChangedAt),
 		}
 		if v.Queue.Domains > 0 {
-			item.Queue = &api.VendorQueue{Domains: int(v.Queue.Domains), DoneAt: request.UnixTime(v.Queue.ExpectedDoneAt)}
+			item.Queue = &api.VendorQueue{NumDomains: int(v.Queue.Domains), ExpectedDoneAt: request.UnixTime(v.Queue.ExpectedDoneAt)}
 		}
 		list = append(list, item)
 	}
-	slices.SortFunc(list, func(a, b api.Vendor) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(list, func(a, b api.VendorAccountSummary) int { return cmp.Compare(a.Name, b.Name) })
 	return list
 }
 

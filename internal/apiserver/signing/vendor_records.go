@@ -275,7 +275,7 @@ func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name stri
 	}
 	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer allow %s", name)
 	for v := range req.State.Vendors() {
-		if v.Account.Problem == api.AccountTooManyKeys {
+		if v.Account.Problem == api.AccountTooManyNewKeys {
 			return errLimit
 		}
 	}
@@ -288,7 +288,7 @@ func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name stri
 	if h.countKeyChange(req.Caller.ID, d, now) <= max(limit, minVendorKeyChangeLimit) {
 		return nil
 	}
-	account := state.VendorAccount{Kind: req.Caller.Token.Vendor, Problem: api.AccountTooManyKeys}
+	account := state.VendorAccount{Kind: req.Caller.Token.Vendor, Problem: api.AccountTooManyNewKeys}
 	if _, err := h.Write(ctx, request.WaitParam{}, "", state.RecordVendorStatus{Name: name, ConnectorTokenID: req.Caller.ID, Account: &account}); err != nil {
 		return err
 	}
@@ -327,7 +327,7 @@ func (h *vendorRecordHandler) liftKeyChangeLimit(ctx context.Context, in *struct
 		return nil, err
 	}
 	c := state.RecordVendorStatus{Name: in.Name, KeyLimitLiftedUntil: h.now().Add(vendorKeyChangePeriod).Unix()}
-	if v.Account.Problem == api.AccountTooManyKeys {
+	if v.Account.Problem == api.AccountTooManyNewKeys {
 		c.Account = &state.VendorAccount{Kind: v.Account.Kind}
 	}
 	_, err = h.Write(ctx, request.WaitParam{}, in.ReasonParam.Reason, c)

@@ -107,7 +107,7 @@ func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"vendor":%q}`, vendor))
 		alternatives := 0
 		for _, r := range servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?keys=true", "")).Records {
-			if r.TXTValue != "" {
+			if r.AlternativeTXTValue != "" {
 				alternatives++
 			}
 		}
@@ -152,7 +152,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	put(http.StatusNoContent, postmarkRecordsBody(23), "")
 	countVendorKeys := func(stage api.KeyStage) (n int) {
 		for _, k := range env.GetDomainAs("admin", d.ID).Keys {
-			if k.PublicOnly && k.Slot == "k3" && k.Stage == stage {
+			if k.PublicOnly && k.CNAMETargetLabel == "k3" && k.Stage == stage {
 				n++
 			}
 		}
@@ -236,7 +236,7 @@ func TestImportVendorKeyForWildcard(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"other.example","names":{"dkim":["s1","s2"]}}`)
 	importKey := func(code int, domain, public, selector string) {
 		t.Helper()
-		env.MustDo(code, "POST", "/v1/domains/"+domain+"/keys", servertest.MustJSON(t, api.ImportedKey{PublicKey: public, Selector: selector}))
+		env.MustDo(code, "POST", "/v1/domains/"+domain+"/keys", servertest.MustJSON(t, api.ImportKeyRequest{PublicKey: public, Selector: selector}))
 	}
 	resend := strings.TrimPrefix(postmarkKey(), "k=rsa;")
 	brevo := keystest.Pair(61).Payload()
@@ -335,15 +335,15 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 		}
 	}
 	problem := func() string {
-		return servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors[0].Account.Problem
+		return servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors[0].AccountStatus.Problem
 	}
-	if code := put(signing.MinVendorKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
+	if code := put(signing.MinVendorKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyNewKeys {
 		t.Errorf("PUT above the limit = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
 	report := `{"items":[],"account":{"kind":"postmark"}}`
 	env.DoAs("vendor", "POST", postmarkPath+"in-use", report)
 	env.AdvanceTime(2 * signing.VendorKeyChangePeriod)
-	if code := put(signing.MinVendorKeyChangeLimit + 1); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
+	if code := put(signing.MinVendorKeyChangeLimit + 1); code != http.StatusConflict || problem() != api.AccountTooManyNewKeys {
 		t.Errorf("PUT two days later without approval = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
 	if resp := env.DoAs("vendor", "PUT", "/v1/signers/other/records/"+name(signing.MinVendorKeyChangeLimit), postmarkRecordsBody(23)); resp.Code != http.StatusConflict {
@@ -373,7 +373,7 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 			t.Fatalf("removal %d = %d, want 204", i, code)
 		}
 	}
-	if code := remove(signing.MinVendorKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
+	if code := remove(signing.MinVendorKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyNewKeys {
 		t.Errorf("removal above the limit = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
 	if records := env.listRecords(name(signing.MinVendorKeyChangeLimit)); !slices.Contains(records, "20261223093000pm._domainkey TXT") {

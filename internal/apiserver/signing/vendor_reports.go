@@ -32,15 +32,15 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 	st := req.State
 	r := &vendorReport{RecordVendorStatus: state.RecordVendorStatus{Name: name}, st: st, sender: req.Caller.ActsFor}
 	r.vendor, _ = st.Vendor(name)
-	if q := in.Queue; q != nil {
-		r.Queue = &state.VendorQueue{Domains: uint32(q.Domains), ExpectedDoneAt: max(q.DoneAt.Unix(), 0)}
+	if q := in.VendorQueue; q != nil {
+		r.Queue = &state.VendorQueue{Domains: uint32(q.NumDomains), ExpectedDoneAt: max(q.ExpectedDoneAt.Unix(), 0)}
 	}
-	if a := in.Account; a != nil {
+	if a := in.VendorAccountStatus; a != nil {
 		r.Account = &state.VendorAccount{Kind: a.Kind, Problem: a.Problem}
-		if r.vendor != nil && r.vendor.Account.Problem == api.AccountTooManyKeys {
+		if r.vendor != nil && r.vendor.Account.Problem == api.AccountTooManyNewKeys {
 			// Only an admin can clear this problem.
 			*r.Account = r.vendor.Account
-		} else if a.Problem == api.AccountTooManyKeys {
+		} else if a.Problem == api.AccountTooManyNewKeys {
 			r.Account.Problem = ""
 		} else if a.Problem != "" {
 			r.Account.Message = sanitizeVendorMessage(a.Message)
@@ -55,7 +55,7 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 func (r *vendorReport) addDomain(d *state.Domain, item *api.DomainKeyUsage) {
 	prev := r.previousReportFor(d)
 	if prev.State == state.VendorRemoved {
-		if item.Vendor == nil {
+		if item.VendorStatus == nil {
 			return // the report comes from a mail server
 		}
 		if signing := r.st.BestSigningDomain(d.Name, r.sender); signing == nil || signing.ID != d.ID {
@@ -64,9 +64,9 @@ func (r *vendorReport) addDomain(d *state.Domain, item *api.DomainKeyUsage) {
 	}
 	reported := state.VendorReport{Keys: reportedKeyIDs(d, item)}
 	switch {
-	case item.Vendor != nil:
-		reported.State = reportableVendorStates[item.Vendor.State]
-		reported.Reason = sanitizeVendorMessage(item.Vendor.Reason)
+	case item.VendorStatus != nil:
+		reported.State = reportableVendorStates[item.VendorStatus.State]
+		reported.Reason = sanitizeVendorMessage(item.VendorStatus.Reason)
 	case len(item.Selectors) > 0:
 		reported.State = prev.State
 		reported.Reason = prev.Reason

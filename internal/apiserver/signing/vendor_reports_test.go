@@ -36,7 +36,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 		t.Fatalf("POST report = %d %s, want 200", resp.Code, resp.Body)
 	}
 	got := env.GetDomainAs("tenant:acme", d.Domain).Vendors
-	if len(got) != 1 || got[0].Name != "ses-eu" || got[0].State != api.VendorReady || got[0].Reason != "" || got[0].Since.Unix() != before+3600 {
+	if len(got) != 1 || got[0].Name != "ses-eu" || got[0].State != api.VendorReady || got[0].Reason != "" || got[0].StateSince.Unix() != before+3600 {
 		t.Errorf("Vendors = %+v, want ses-eu, ready since the second report, with no reason", got)
 	}
 	if other := env.GetDomainAs("admin", "send.other.example"); other.Vendors != nil {
@@ -48,7 +48,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 		t.Error("repeating a report added a log entry, want none")
 	}
 	list := servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors
-	if len(list) != 1 || list[0].Name != "ses-eu" || list[0].Ready != 1 || list[0].Waiting+list[0].Failed != 0 || list[0].Queue.Domains != 3 || list[0].Queue.DoneAt.Year() != 2030 {
+	if len(list) != 1 || list[0].Name != "ses-eu" || list[0].ReadyDomains != 1 || list[0].WaitingDomains+list[0].FailedDomains != 0 || list[0].Queue.NumDomains != 3 || list[0].Queue.ExpectedDoneAt.Year() != 2030 {
 		t.Errorf("vendor list = %+v, want ses-eu with 1 ready domain and a queue of 3 until 2030", list)
 	}
 
@@ -107,7 +107,7 @@ func TestFeedListsKeysHeldByVendor(t *testing.T) {
 	for checksum, keys := range map[string][]api.SigningSelector{selectors[0].Checksum: selectors[:1], "another-key-sum1": {}} {
 		report := strings.Replace(vendorReportJSON(d.Domain, "ready", "", selectors[0].Selector), `"vendor"`, fmt.Sprintf(`"sums":[%q],"vendor"`, checksum), 1)
 		env.DoAs("signer", "POST", sesReportPath, report)
-		if vendorKeys := feedItem("signer").VendorKeys; len(vendorKeys) != 1 || vendorKeys[0].Name != "ses-eu" || vendorKeys[0].State != api.VendorReady || !slices.Equal(vendorKeys[0].Keys, keys) {
+		if vendorKeys := feedItem("signer").VendorKeys; len(vendorKeys) != 1 || vendorKeys[0].ConnectorName != "ses-eu" || vendorKeys[0].State != api.VendorReady || !slices.Equal(vendorKeys[0].Keys, keys) {
 			t.Errorf("VendorKeys after reporting checksum %s = %+v, want ses-eu ready with keys %+v", checksum, vendorKeys, keys)
 		}
 	}
@@ -258,13 +258,13 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	}
 	env.RotationSignersResult = keyusage.RotationSigners{ScannedAt: env.Now, OnOldKeys: []keyusage.Signer{{TokenID: "t", Name: "ses-us"}, {TokenID: "t", Name: "ses-eu"}, {TokenID: "a", Name: "mailgun", Tenant: "acme"}}}
 	r = env.GetRotation(r.ID)
-	if r.Vendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
-		t.Errorf("rotation ETA = %v for vendor %q, want 2031 for ses-us", r.ETA, r.Vendor)
+	if r.SlowestVendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
+		t.Errorf("rotation ETA = %v for vendor %q, want 2031 for ses-us", r.ETA, r.SlowestVendor)
 	}
 	env.RotationSignersResult.OnOldKeys = nil
 	r = env.GetRotation(r.ID)
-	if r.Vendor != "" || r.ETA != nil && r.ETA.Year() > 2029 {
-		t.Errorf("rotation ETA with no vendor on old keys = %v for vendor %q, want before 2030 and no vendor", r.ETA, r.Vendor)
+	if r.SlowestVendor != "" || r.ETA != nil && r.ETA.Year() > 2029 {
+		t.Errorf("rotation ETA with no vendor on old keys = %v for vendor %q, want before 2030 and no vendor", r.ETA, r.SlowestVendor)
 	}
 }
 

@@ -56,7 +56,7 @@ func (h *API) Register(routes *request.Routes) {
 	}, request.AccessSupport, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
 		var out struct{ Body api.TokenList }
 		var err error
-		out.Body.Items, out.Body.Next, err = request.Paginate(*in, request.FromContext(ctx).State.Accounts().Tokens(), func(t *accounts.AccessToken) string { return t.ID }, viewToken)
+		out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, request.FromContext(ctx).State.Accounts().Tokens(), func(t *accounts.AccessToken) string { return t.ID }, viewToken)
 		return &out, err
 	})
 	request.Register(routes, huma.Operation{
@@ -65,7 +65,7 @@ func (h *API) Register(routes *request.Routes) {
 		caller := request.FromContext(ctx).Caller
 		if caller.Token == nil {
 			// The request came through the local socket.
-			return &struct{ Body api.Token }{api.Token{ID: caller.ID, Scope: string(caller.Scope), Subnets: []string{}}}, nil
+			return &struct{ Body api.Token }{api.Token{ID: caller.ID, Scope: string(caller.Scope), AllowedSubnets: []string{}}}, nil
 		}
 		return &struct{ Body api.Token }{viewToken(caller.Token)}, nil
 	})
@@ -89,7 +89,7 @@ func (h *API) Register(routes *request.Routes) {
 func (h *API) addToken(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
-	Body api.NewToken
+	Body api.AddTokenRequest
 }) (*struct {
 	request.LocationHeader
 	Body api.CreatedToken
@@ -106,16 +106,16 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	access.ID = req.NewObjectID()
 	req.Undo = request.NewUndoByDeletion("/v1/tokens/" + access.ID)
 	results, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddAccessToken{Token: access})
-	created := api.CreatedToken{Token: api.SecretString(secret), Details: viewToken(&access)}
+	created := api.CreatedToken{Secret: api.SecretString(secret), Details: viewToken(&access)}
 	if apiErr, ok := errors.AsType[*request.Error](err); ok && apiErr.Code == api.CodePropagationTimeout {
-		created.Warning = apiErr.Detail
+		created.PropagationWarning = apiErr.Detail
 	} else if err != nil {
 		return nil, err
 	}
 	if results[0].FirstAppliedIndex != 0 {
 		return nil, secretUnavailableError(req.NewObjectID())
 	}
-	if access.Scope == accounts.ScopeAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.LoginNoteSuffix)) {
+	if access.Scope == accounts.ScopeAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.SSOTokenNoteSuffix)) {
 		// Tokens for staff logins are not counted, because they are created every day.
 		h.OnAdminTokenCreated()
 	}
@@ -145,11 +145,11 @@ func GenerateSecret(access *accounts.AccessToken) string {
 	return secret
 }
 
-func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessToken, error) {
+func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.AccessToken, error) {
 	now := h.Now()
 	out := accounts.AccessToken{
 		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: now.Unix(),
-		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.SignaturesPerMinute,
+		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.SignerEnforcesFromDomains, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.SignaturesPerMinute,
 	}
 	if vendor, ok := strings.CutPrefix(in.Scope, vendorScopePrefix); ok {
 		out.Scope = accounts.ScopeVendor
@@ -164,7 +164,7 @@ func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessTok
 	for _, limit := range []struct {
 		field string
 		isSet bool
-	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.EnforcesFrom}, {"keys", in.KeyLocation != ""}} {
+	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.SignerEnforcesFromDomains}, {"keys", in.KeyLocation != ""}} {
 		if limit.isSet && out.Scope != accounts.ScopeSigner {
 			return out, request.InvalidField(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.TruncateInput(in.Scope))
 		}
@@ -172,7 +172,7 @@ func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessTok
 	if _, ok := st.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
 		return out, request.InvalidField("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.TruncateInput(in.Tenant))
 	}
-	if in.KeyLocation != "" && !in.EnforcesFrom && in.Tenant == "" {
+	if in.KeyLocation != "" && !in.SignerEnforcesFromDomains && in.Tenant == "" {
 		return out, request.InvalidField("keys", "nodes have to know who is sending: set checks_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
 	}
 	if in.SignaturesPerMinute > 0 && in.KeyLocation == "" {
@@ -183,7 +183,7 @@ func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessTok
 			return out, request.InvalidField("scope", "there is no tenant %q", request.TruncateInput(id))
 		}
 	}
-	for i, text := range in.Subnets {
+	for i, text := range in.AllowedSubnets {
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
 			return out, request.InvalidField(request.IndexedField("subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.TruncateInput(text))
@@ -213,14 +213,14 @@ func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessTok
 
 func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
-		ID: t.ID, Scope: t.ScopeString(), Subnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
-		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.SignerEnforcesFromDomains, SignaturesPerMinute: t.MaxSignaturesPerMinute,
+		ID: t.ID, Scope: t.ScopeString(), AllowedSubnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
+		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, SignerEnforcesFromDomains: t.SignerEnforcesFromDomains, SignaturesPerMinute: t.MaxSignaturesPerMinute,
 	}
 	if t.RemoteSigningOnly {
 		out.KeyLocation = "nodes"
 	}
 	for _, s := range t.AllowedSubnets {
-		out.Subnets = append(out.Subnets, s.String())
+		out.AllowedSubnets = append(out.AllowedSubnets, s.String())
 	}
 	return out
 }

@@ -16,19 +16,19 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	env := servertest.New(t)
 	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","checks_from":true,"subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
 	created := servertest.Decode[api.CreatedToken](env, resp)
-	if !strings.HasPrefix(string(created.Token), "authd_") || len(created.Token) < len("authd_")+43 || created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
+	if !strings.HasPrefix(string(created.Secret), "authd_") || len(created.Secret) < len("authd_")+43 || created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
 		t.Errorf("created token = %+v, want an authd_ secret of 256 bits, note mta1 and an expiry", created)
 	}
 	if resp.Header().Get("Location") != "/v1/tokens/"+created.Details.ID {
 		t.Errorf("Location = %q, want /v1/tokens/%s", resp.Header().Get("Location"), created.Details.ID)
 	}
-	if list := env.MustDo(http.StatusOK, "GET", "/v1/tokens", ""); strings.Contains(list.Body.String(), string(created.Token)) {
+	if list := env.MustDo(http.StatusOK, "GET", "/v1/tokens", ""); strings.Contains(list.Body.String(), string(created.Secret)) {
 		t.Error("GET /v1/tokens contains the secret, want it omitted")
 	}
-	if strings.Contains(string(env.EncodedState()), string(created.Token)) {
+	if strings.Contains(string(env.EncodedState()), string(created.Secret)) {
 		t.Error("snapshot contains the secret, want only its hash")
 	}
-	env.TokensByScope["new"] = string(created.Token)
+	env.TokensByScope["new"] = string(created.Secret)
 	if resp := env.DoAs("new", "GET", "/v1/dkim/nobody.example", ""); resp.Code != http.StatusNotFound {
 		t.Errorf("GET unknown domain with the new token = %d, want 404", resp.Code)
 	}
