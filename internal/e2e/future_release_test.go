@@ -59,13 +59,13 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	name := in.Body.Name
 `},
 	// Add a field to PatchDomain and to Domain.
-	{"cluster/state/command.go", "\tNames *CustomerNames `cbor:\"7,keyasint\"`\n}\n\nfunc (PatchDomain)", "\tNames *CustomerNames `cbor:\"7,keyasint\"`\n\tColour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
+	{"cluster/state/command.go", "\tCustomerNames *CustomerNames `cbor:\"7,keyasint\"`\n}\n\nfunc (PatchDomain)", "\tCustomerNames *CustomerNames `cbor:\"7,keyasint\"`\n\tColour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", "	if in.Body.Labels != nil {\n		command.Colour = (*in.Body.Labels)[\"colour\"]\n	}\n	if command.DMARC != nil {\n"},
 	{"cluster/state/apply_domain.go", "func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
 	{"cluster/state/stored_domain.go", "const domainFormatVersion = 1", "const domainFormatVersion = 2"},
 	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n", "func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},
-	{"cluster/state/stored_domain.go", "func (d *Domain) codeLifecycle(c *codec) {\n", "func (d *Domain) codeLifecycle(c *codec) {\n\tif c.formatVersion >= 2 {\n\t\tc.string(&d.Colour)\n\t}\n"},
+	{"cluster/state/stored_domain.go", "func (d *Domain) codeLifecycle(c *domainCodec) {\n", "func (d *Domain) codeLifecycle(c *domainCodec) {\n\tif c.formatVersion >= 2 {\n\t\tc.string(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 2.
 	{"cluster/state/accounts/tenant.go", "\ta.lastTenantNumber++\n", "\ta.lastTenantNumber++\n\tif w.StorageVersion() >= 2 {\n\t\tc.MaxDomains = 7\n\t}\n"},
 	// Change the signature of setup links, which every node must be able to verify.

@@ -98,7 +98,7 @@ func TestLoginConfigValidation(t *testing.T) {
 	for want, change := range map[string]func(*ssoLoginConfig){
 		"client_secret_file": func(c *ssoLoginConfig) { c.ClientSecretFile += ".gone" },
 		"address":            func(c *ssoLoginConfig) { c.Address = "" },
-		"none of admin":      func(c *ssoLoginConfig) { c.Groups = map[string]string{"a": "root"} },
+		"not one of admin":   func(c *ssoLoginConfig) { c.Groups = map[string]string{"a": "root"} },
 	} {
 		c := valid
 		change(&c)
