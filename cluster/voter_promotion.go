@@ -83,7 +83,7 @@ func (n *Node) runVoterPromotion() {
 
 // membersPastPromotionDelay returns those of members that have been in the list of every call for
 // voterPromotionDelay. It updates since, which records when each one first appeared.
-func (n *Node) membersPastPromotionDelay(members []Member, since map[string]time.Time) (membersPastPromotionDelay []Member) {
+func (n *Node) membersPastPromotionDelay(members []Member, since map[string]time.Time) (ready []Member) {
 	for id := range since {
 		if !containsMember(members, id) {
 			delete(since, id)
@@ -94,10 +94,10 @@ func (n *Node) membersPastPromotionDelay(members []Member, since map[string]time
 			since[m.ID] = time.Now()
 		}
 		if time.Since(since[m.ID]) >= n.tuning.voterPromotionDelay {
-			membersPastPromotionDelay = append(membersPastPromotionDelay, m)
+			ready = append(ready, m)
 		}
 	}
-	return membersPastPromotionDelay
+	return ready
 }
 
 // caughtUpNonvoters returns the nonvoters that answer DNS queries and are at most maxPromotionLag

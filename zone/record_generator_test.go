@@ -39,7 +39,7 @@ var valueTemplates = []struct {
 type recordGenerator struct{ *rand.Rand }
 
 // randomValue returns a random record type and a value for it, which may be invalid.
-func (g recordGenerator) randomValue() (kind, randomValue string) {
+func (g recordGenerator) randomValue() (kind, value string) {
 	tmpl := valueTemplates[g.IntN(len(valueTemplates))]
 	var parts []string
 	for _, list := range tmpl.parts {

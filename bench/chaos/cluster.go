@@ -211,7 +211,7 @@ func waitFor(ctx context.Context, timeout time.Duration, condition string, try f
 
 // findLeader waits until a running node reports a leader that is also running, and returns that
 // leader.
-func (tc *testCluster) findLeader(ctx context.Context) (findLeader *node, err error) {
+func (tc *testCluster) findLeader(ctx context.Context) (leader *node, err error) {
 	err = waitFor(ctx, recoveryTimeout, "a leader", func() error {
 		for _, n := range tc.nodes {
 			if !n.isRunning() {
@@ -223,14 +223,14 @@ func (tc *testCluster) findLeader(ctx context.Context) (findLeader *node, err er
 			}
 			for _, l := range tc.nodes {
 				if l.id() == v.Leader && l.isRunning() {
-					findLeader = l
+					leader = l
 					return nil
 				}
 			}
 		}
 		return errors.New("no node reports a running leader")
 	})
-	return findLeader, err
+	return leader, err
 }
 
 // waitHealthy waits until every node is running, ready, a voter and caught up with the others. A
@@ -279,11 +279,11 @@ func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) e
 }
 
 // otherNodes returns all nodes except n.
-func (tc *testCluster) otherNodes(n *node) (otherNodes []*node) {
+func (tc *testCluster) otherNodes(n *node) (others []*node) {
 	for _, o := range tc.nodes {
 		if o != n {
-			otherNodes = append(otherNodes, o)
+			others = append(others, o)
 		}
 	}
-	return otherNodes
+	return others
 }

@@ -326,11 +326,11 @@ func (c *fakeDNS) wasEverBroken(z *customerZone) bool {
 
 // checkAndQueryCounts returns the number of DNS checks and the number of queries that customers'
 // name servers have received.
-func (c *fakeDNS) checkAndQueryCounts() (checkAndQueryCounts, numQueries int) {
+func (c *fakeDNS) checkAndQueryCounts() (numChecks, numQueries int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, z := range c.zones {
-		checkAndQueryCounts += z.numDNSChecks
+		numChecks += z.numDNSChecks
 	}
-	return checkAndQueryCounts, c.numQueries
+	return numChecks, c.numQueries
 }

@@ -173,13 +173,13 @@ func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 
 // selectorDocument returns the JSON document for one selector. An active key is taken from set. For
 // any other selector, the nodes are queried.
-func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDocument string) ([]byte, error) {
+func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selector string) ([]byte, error) {
 	var s api.SigningDocument
 	if err := json.Unmarshal(set.signingJSON, &s); err != nil {
 		return nil, fmt.Errorf("reading the keys for %s: %w", set.FromDomain, err)
 	}
 	for _, k := range s.Selectors {
-		if k.Selector == selectorDocument && k.Domain == s.Domain {
+		if k.Selector == selector && k.Domain == s.Domain {
 			text, err := privateKeyPEM(k)
 			if err != nil {
 				return nil, err
@@ -189,7 +189,7 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDo
 		}
 	}
 	k, err := keyclient.CallWithFailover(r.Context(), h.store.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
-		return c.SigningKey(ctx, set.FromDomain, selectorDocument)
+		return c.SigningKey(ctx, set.FromDomain, selector)
 	})
 	if err != nil {
 		return nil, err

@@ -326,7 +326,7 @@ func (i *sesIdentity) setKey(attributes any) error {
 // dkimStatus returns the DKIM verification status of an identity and its error type. SES looks for
 // a new record for 72 hours, and waits five days for a verified record that has disappeared. After
 // that, only installing a key restarts verification.
-func (f *sesFake) dkimStatus(name string, id *sesIdentity) (dkimStatus, reason string) {
+func (f *sesFake) dkimStatus(name string, id *sesIdentity) (status, reason string) {
 	const searchTimeout, lostRecordTimeout = 72 * time.Hour, 5 * 24 * time.Hour
 	if id.easyDKIM {
 		return "SUCCESS", ""

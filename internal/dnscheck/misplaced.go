@@ -164,10 +164,10 @@ func (c *checker) mayBelongToOtherDomain(r *Record, moved state.CustomerRecord) 
 
 // withMisplacedName returns a copy of r at the name that s would produce, and reports whether that
 // name is valid and different.
-func (c *checker) withMisplacedName(r *Record, s misplacement) (withMisplacedName state.CustomerRecord, ok bool) {
-	withMisplacedName = r.CustomerRecord
-	withMisplacedName.Owner = s.wrongName(c, r.Owner)
-	return withMisplacedName, withMisplacedName.Owner != "" && withMisplacedName.Owner != r.Owner
+func (c *checker) withMisplacedName(r *Record, s misplacement) (moved state.CustomerRecord, ok bool) {
+	moved = r.CustomerRecord
+	moved.Owner = s.wrongName(c, r.Owner)
+	return moved, moved.Owner != "" && moved.Owner != r.Owner
 }
 
 // swappedNameValueQuestion returns the question that finds r if the customer swapped its name and

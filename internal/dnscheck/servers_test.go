@@ -186,14 +186,14 @@ func (s *labServers) delegationRecords(apex string) string {
 // zoneFile returns text completed with the zone's NS records and the delegations of its children. A
 // registrable domain also gets an MX record and a DMARC Policy Record, unless text begins with ";
 // nothing else".
-func (s *labServers) zoneFile(sc *scenario, apex, zoneFile string) string {
-	all := s.delegationRecords(apex) + zoneFile
+func (s *labServers) zoneFile(sc *scenario, apex, text string) string {
+	all := s.delegationRecords(apex) + text
 	for child := range sc.zoneTextByApex {
 		if parentZone(sc, child) == apex {
 			all += s.delegationRecords(child)
 		}
 	}
-	if strings.Count(apex, ".") == 2 && !strings.HasPrefix(zoneFile, "; nothing else") {
+	if strings.Count(apex, ".") == 2 && !strings.HasPrefix(text, "; nothing else") {
 		all += "@ MX 10 mail\nmail A 192.0.2.25\n_dmarc TXT \"v=DMARC1; p=none\"\n"
 	}
 	return all

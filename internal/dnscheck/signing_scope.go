@@ -105,17 +105,17 @@ const maxDMARCRecordLen = 1000
 
 // dmarcRecord returns the DMARC Policy Record of n and the number of such records. If there is more
 // than one, receivers discard them all (RFC 9989, section 4.10).
-func (c *checker) dmarcRecord(n zone.Name) (dmarcRecord string, count int) {
+func (c *checker) dmarcRecord(n zone.Name) (record string, count int) {
 	for _, v := range c.traces[dmarcQuestion(n)].Views {
 		count = 0
 		for _, r := range v.Records {
 			if text := strings.Join(r.TXTStrings, ""); strings.HasPrefix(text, "v=DMARC1") {
-				dmarcRecord = sanitizeText(text[:min(len(text), maxDMARCRecordLen)])
+				record = sanitizeText(text[:min(len(text), maxDMARCRecordLen)])
 				count++
 			}
 		}
 	}
-	return dmarcRecord, count
+	return record, count
 }
 
 // sanitizeText replaces non-printable characters in untrusted text, so that it cannot control a

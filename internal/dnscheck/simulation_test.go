@@ -87,11 +87,11 @@ func (sim *simulation) mustApply(c state.Command) {
 }
 
 // newID returns the next ID in a sequence that depends only on the scenario's name.
-func (sim *simulation) newID() (newID state.ID) {
+func (sim *simulation) newID() (id state.ID) {
 	sim.numKeysAndIDsGenerated++
 	sum := sha256.Sum256(fmt.Append(nil, sim.name, sim.numKeysAndIDsGenerated))
-	copy(newID[:], sum[:])
-	return newID
+	copy(id[:], sum[:])
+	return id
 }
 
 // addDomain adds the domain described by words: a name, a mode and a tenant, followed by

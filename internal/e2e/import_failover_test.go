@@ -110,7 +110,7 @@ func (c *cluster) appliedIndex(node int) string {
 }
 
 // listItems returns the items on all pages of an API list.
-func (c *cluster) listItems(node int, path string) (listItems []json.RawMessage) {
+func (c *cluster) listItems(node int, path string) (items []json.RawMessage) {
 	c.Helper()
 	for cursor := ""; ; {
 		var page struct {
@@ -118,10 +118,10 @@ func (c *cluster) listItems(node int, path string) (listItems []json.RawMessage)
 			Next  string            `json:"next"`
 		}
 		c.mustRequest(node, "GET", path+"?limit=500&cursor="+url.QueryEscape(cursor), nil, &page)
-		listItems = append(listItems, page.Items...)
+		items = append(items, page.Items...)
 		cursor = page.Next
 		if cursor == "" {
-			return listItems
+			return items
 		}
 	}
 }

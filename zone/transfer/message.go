@@ -95,7 +95,7 @@ func (r *request) newReply(rcode int) *dns.Msg {
 }
 
 // ixfrSerial returns the serial of the secondary's copy, which an IXFR request carries.
-func (r *request) ixfrSerial() (ixfrSerial uint32, ok bool) { return firstSerial(r.Ns) }
+func (r *request) ixfrSerial() (serial uint32, ok bool) { return firstSerial(r.Ns) }
 
 // firstSerial returns the serial of the first SOA record in a section.
 func firstSerial(section []dns.RR) (serial uint32, ok bool) {

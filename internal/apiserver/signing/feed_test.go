@@ -97,10 +97,10 @@ func (f *feedClient) catchUp() (signed []string) {
 	return signed
 }
 
-func (f *feedClient) wantSignedNames(step string, wantSignedNames ...string) {
+func (f *feedClient) wantSignedNames(step string, want ...string) {
 	f.Helper()
-	if got := f.catchUp(); !slices.Equal(got, wantSignedNames) || !f.hasCompleteList {
-		f.Errorf("%s: signed names = %q (complete = %t), want %q and a complete list", step, got, f.hasCompleteList, wantSignedNames)
+	if got := f.catchUp(); !slices.Equal(got, want) || !f.hasCompleteList {
+		f.Errorf("%s: signed names = %q (complete = %t), want %q and a complete list", step, got, f.hasCompleteList, want)
 	}
 }
 
