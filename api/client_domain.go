@@ -15,8 +15,8 @@ import (
 // AddDomain adds a customer's domain, and creates its tenant if necessary. The result contains the
 // setup link and the records that the customer must add. Repeating the call returns the same domain
 // with a new link.
-func (c *Client) AddDomain(ctx context.Context, d NewDomain, options ...RequestOption) (AddDomainResponse, error) {
-	return doWrite[AddDomainResponse](ctx, c, http.MethodPost, v1Path("domains"), d, options)
+func (c *Client) AddDomain(ctx context.Context, d NewDomain, options ...RequestOption) (AddDomainResult, error) {
+	return doWrite[AddDomainResult](ctx, c, http.MethodPost, v1Path("domains"), d, options)
 }
 
 // Domain returns the domain with the given name or ID.
@@ -138,10 +138,10 @@ func (c *Client) DomainTimeline(ctx context.Context, domain string) (DomainTimel
 }
 
 // ImportDomains adds many domains in one request. It skips domains that already exist.
-func (c *Client) ImportDomains(ctx context.Context, in ImportRequest, options ...RequestOption) (ImportResponse, error) {
+func (c *Client) ImportDomains(ctx context.Context, in ImportRequest, options ...RequestOption) (ImportBatchResult, error) {
 	req, err := c.newWriteRequest(http.MethodPost, v1Path("import"), in, options)
 	req.timeout = bulkRequestTimeout
-	return doJSON[ImportResponse](ctx, c, req, err)
+	return doJSON[ImportBatchResult](ctx, c, req, err)
 }
 
 // RecoverDomainIDs looks up the former IDs of domains in their customers' DNS, for use after all

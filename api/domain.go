@@ -264,8 +264,8 @@ type DomainList struct {
 	NextCursor string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 
-// An AddDomainResponse is the response to POST /v1/domains.
-type AddDomainResponse struct {
+// An AddDomainResult is the response to POST /v1/domains.
+type AddDomainResult struct {
 	SetupURL        string `json:"setup_url" example:"https://setup.acme.example/s/…" doc:"Secret setup link to send to the customer, valid for 30 days. The page shows the required records and checks them. Each request creates a new link, and earlier links remain valid. If empty, see warning."`
 	SetupURLWarning string `json:"warning,omitempty" doc:"Reason why no setup link was created. The domain was still added."`
 	Domain

@@ -89,9 +89,9 @@ type SendAsGrantList struct {
 	Items []SendAsGrant `json:"items" nullable:"false"`
 }
 
-// A RevokeCompromisedTokenResponse reports what authd does about a stolen token, and what it cannot
+// A RevokeCompromisedTokenResult reports what authd does about a stolen token, and what it cannot
 // do.
-type RevokeCompromisedTokenResponse struct {
+type RevokeCompromisedTokenResult struct {
 	Rotation        *BulkRotation          `json:"rotation" doc:"Bulk rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
 	RemovedRecords  []RRset                `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Recreate any that their owners still need."`
 	RemainingGrants []RemainingSendAsGrant `json:"remaining" nullable:"false" doc:"Grants that authd cannot end. At most 1000 items concern individual domains."`
@@ -115,6 +115,6 @@ func (c *Client) SendAsGrants(ctx context.Context, domain string) ([]SendAsGrant
 
 // RevokeCompromisedToken revokes a token, unless it is revoked already, and starts a rotation that
 // ends everything that the token could have read or published.
-func (c *Client) RevokeCompromisedToken(ctx context.Context, id string, options ...RequestOption) (RevokeCompromisedTokenResponse, error) {
-	return doWrite[RevokeCompromisedTokenResponse](ctx, c, http.MethodPost, v1Path("tokens", id, "compromise"), nil, options)
+func (c *Client) RevokeCompromisedToken(ctx context.Context, id string, options ...RequestOption) (RevokeCompromisedTokenResult, error) {
+	return doWrite[RevokeCompromisedTokenResult](ctx, c, http.MethodPost, v1Path("tokens", id, "compromise"), nil, options)
 }

@@ -31,8 +31,8 @@ type RecoveredDomainID struct {
 	Detail                 string   `json:"detail,omitempty" doc:"Data found instead of an ID, or the name servers that did not respond."`
 }
 
-// An ImportResponse is the response to POST /v1/import.
-type ImportResponse struct {
+// An ImportBatchResult is the response to POST /v1/import.
+type ImportBatchResult struct {
 	Results     []ImportResult `json:"results" nullable:"false" doc:"One result per item, in request order."`
 	NumAdded    int            `json:"added"`
 	NumExisting int            `json:"exists"`

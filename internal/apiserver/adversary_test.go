@@ -369,7 +369,7 @@ func (a *attack) withDelayedWrites(cleanUp func()) {
 func (a *attack) revokeAsCompromised() {
 	a.withDelayedWrites(func() {
 		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/compromise?reason=theft", "")
-		for _, g := range servertest.Decode[api.RevokeCompromisedTokenResponse](a, reply).RemainingGrants {
+		for _, g := range servertest.Decode[api.RevokeCompromisedTokenResult](a, reply).RemainingGrants {
 			a.namesBeyondCleanUp = append(a.namesBeyondCleanUp, g.RecordOrAccountName)
 		}
 	})

@@ -34,7 +34,7 @@ func TestTenantDomainQuota(t *testing.T) {
 	if resp := add("admin", 2); resp.Code != http.StatusCreated {
 		t.Errorf("add domain beyond the quota as admin = %d %s, want 201", resp.Code, resp.Body)
 	}
-	out := servertest.Decode[api.ImportResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
+	out := servertest.Decode[api.ImportBatchResult](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
 		`{"items":[{"line":1,"tenant":"acme","domain":"send.customer3.example","mode":"cname"}]}`))
 	if out.NumAdded != 1 {
 		t.Errorf("import beyond the quota = %+v, want 1 added", out)

@@ -181,7 +181,7 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 	return s.printTableOrJSON(reply, func(w io.Writer) { printCompromisedToken(w, c.ID, &reply) })
 }
 
-func printCompromisedToken(w io.Writer, id string, reply *api.RevokeCompromisedTokenResponse) {
+func printCompromisedToken(w io.Writer, id string, reply *api.RevokeCompromisedTokenResult) {
 	fmt.Fprintf(w, "token %s revoked\n", id)
 	if r := reply.Rotation; r == nil {
 		fmt.Fprintln(w, "Its scope can neither use keys nor publish records, so nothing changes in DNS.")

@@ -186,7 +186,7 @@ func TestAPIDocExamplesWork(t *testing.T) {
 		return string(out)
 	}
 	commands := fencedCodeBlocks(t, apiDocPath, "sh")
-	var added api.AddDomainResponse
+	var added api.AddDomainResult
 	if err := json.Unmarshal([]byte(run("sh", "-ec", commands[0])), &added); err != nil || added.Domain.Domain != "initech.example" || added.SetupURL == "" {
 		t.Fatalf("first example returned %+v, %v, want initech.example with a setup URL", added, err)
 	}

@@ -236,7 +236,7 @@ func (f *fairnessFixture) addTenantWithDomain(tenant, domain, pool string) (toke
 	if err != nil {
 		f.Fatal(err)
 	}
-	var d api.AddDomainResponse
+	var d api.AddDomainResult
 	f.retryUntilOK(domain, func() (err error) {
 		// On a busy machine, the node may have no spare key yet.
 		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeCNAME, Pool: pool})
@@ -337,7 +337,7 @@ func (c *verifiedCustomer) waitKeyDeployed(domain string, isDeployed func(select
 func (c *verifiedCustomer) addDomainForMailServer() {
 	c.Helper()
 	name := fmt.Sprintf("news.globex%d.example", c.round)
-	var d api.AddDomainResponse
+	var d api.AddDomainResult
 	c.measure("a new domain is added", func() {
 		c.retryUntilOK(name, func() (err error) {
 			d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeCNAME})
@@ -405,7 +405,7 @@ func probeDMARCMailbox(ctx context.Context, mailbox, from string) error {
 func (c *verifiedCustomer) addDomainAtSES() {
 	c.Helper()
 	name := fmt.Sprintf("shop.globex%d.example", c.round)
-	var d api.AddDomainResponse
+	var d api.AddDomainResult
 	c.retryUntilOK(name, func() (err error) {
 		d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeCNAME, Pool: "ses"})
 		return err

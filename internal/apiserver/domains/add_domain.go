@@ -27,7 +27,7 @@ type addDomainResponse struct {
 	Status int
 	request.LocationHeader
 	ETag string `header:"ETag"`
-	Body api.AddDomainResponse
+	Body api.AddDomainResult
 }
 
 // These are the indexes of the commands in the batch that adds a domain. They must not change,
@@ -262,7 +262,7 @@ func (h *API) respondWithSetupLink(ctx context.Context, status int, id state.ID,
 	if !ok {
 		return nil, ConcurrentDeletionError(id)
 	}
-	out := &addDomainResponse{Status: status, LocationHeader: request.LocationHeader{Location: "/v1/domains/" + resp.Body.ID}, ETag: resp.ETag, Body: api.AddDomainResponse{Domain: resp.Body}}
+	out := &addDomainResponse{Status: status, LocationHeader: request.LocationHeader{Location: "/v1/domains/" + resp.Body.ID}, ETag: resp.ETag, Body: api.AddDomainResult{Domain: resp.Body}}
 	h.dnsChecker.discoverCustomerZone(ctx, st, d, &out.Body.Domain)
 	h.dnsChecker.FillLastCheck(ctx, d, &out.Body.Domain)
 	link, err := h.newSetupLink(ctx, st, d, st.Time()+state.DefaultSetupLinkTTL, "")

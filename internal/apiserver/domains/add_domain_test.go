@@ -17,7 +17,7 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 	h.SetDNSVerification(true)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
-	first := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
+	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	if first.Domain.Domain != "initech.example" || first.Mode != api.ModeCNAME || first.Tenant != "7731" || len(first.Records) != 5 || first.SetupURLWarning != "" {
 		t.Errorf("added domain = %+v, want initech.example of tenant 7731 in mode cname with 5 records and no warning", first)
 	}
@@ -26,18 +26,18 @@ func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 	if a := h.DoAs("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).TenantName != "Initech" {
 		t.Errorf("GET /v1/setup with link %s = %d %s, want 200 for account Initech", first.SetupURL, a.Code, a.Body)
 	}
-	again := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
+	again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
 	if again.ID != first.ID || again.SetupURL == "" {
 		t.Errorf("repeated request returned domain %s with link %q, want %s with a link", again.ID, again.SetupURL, first.ID)
 	}
 	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusOK {
 		t.Errorf("switch to delegated mode = %d %s, want 200", a.Code, a.Body)
 	}
-	again = servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
+	again = servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
 	if again.ID != first.ID || again.Mode != api.ModeDelegated || again.Domain.Domain != "send.initech.example" {
 		t.Errorf("request repeated after a mode change returned %s in mode %s, want %s in mode delegated", again.ID, again.Mode, first.ID)
 	}
-	if other := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {
+	if other := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {
 		t.Error("another tenant got the same domain, want its own")
 	}
 }
@@ -51,12 +51,12 @@ func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 		{`{"tenant":"7731","from":"send.initech.example"}`, `{"tenant":"7731","from":"ada@initech.example"}`},
 		{`{"tenant":"7731","from":"hooli.example","mode":"delegated"}`, `{"tenant":"7731","from":"hooli.example","pool":"ses"}`}, // SES would reject that From address for the delegated name
 	} {
-		first := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.existing))
-		second := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.typed))
+		first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.existing))
+		second := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.typed))
 		if "send."+second.Domain.Domain != first.Domain.Domain || second.Mode != api.ModeCNAME {
 			t.Errorf("POST %s returned %s in mode %s, want the parent of %s in mode cname", tt.typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
 		}
-		if again := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", tt.typed)); again.ID != second.ID {
+		if again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", tt.typed)); again.ID != second.ID {
 			t.Errorf("repeated POST %s returned %s, want %s", tt.typed, again.Domain.Domain, second.Domain.Domain)
 		}
 	}
@@ -86,7 +86,7 @@ func TestRejectedAddDomainChangesNothing(t *testing.T) {
 	if a := h.DoAs("tenant:acme", "POST", "/v1/domains", `{"tenant":"initech","from":"customer.example"}`); a.Code != http.StatusForbidden || a.Problem.Field != "tenant" {
 		t.Errorf("adding a domain for another tenant = %d %s, want 403 for field tenant", a.Code, a.Body)
 	}
-	if d := servertest.Decode[api.AddDomainResponse](h, h.DoAs("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.SetupURLWarning == "" {
+	if d := servertest.Decode[api.AddDomainResult](h, h.DoAs("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.SetupURLWarning == "" {
 		t.Errorf("domain added without a tenant = %+v, want tenant acme and a warning", d)
 	}
 }

@@ -36,7 +36,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 	create.Description = "Adds the domain, and creates its tenant if necessary. Send the returned setup link to the customer. Repeating the request " +
 		"returns the same domain with a new link."
 	create.DefaultStatus = http.StatusCreated
-	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResponse{})
+	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
 	routes.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // admins find these documented at POST /v1/import
 	request.Register(routes, create, request.AccessTenantOrApp, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")

@@ -157,7 +157,7 @@ func (h *fixture) checkRecordsStableForMonth(requests []addDomainCase, first map
 
 func (h *fixture) addDomain(status int, body api.NewDomain) api.Domain {
 	h.Helper()
-	return servertest.Decode[api.AddDomainResponse](h, h.MustDo(status, "POST", "/v1/domains", servertest.MustJSON(h.T, body))).Domain
+	return servertest.Decode[api.AddDomainResult](h, h.MustDo(status, "POST", "/v1/domains", servertest.MustJSON(h.T, body))).Domain
 }
 
 func (h *fixture) checkSameRecords(when string, first, current api.Domain) {

@@ -71,7 +71,7 @@ func TestRevokeCompromisedToken(t *testing.T) {
 			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
 		}
 
-		reply := servertest.Decode[api.RevokeCompromisedTokenResponse](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
+		reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
 		if code := h.DoAs("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
 			t.Errorf("the token gets status %d, want 401", code)
 		}
@@ -97,11 +97,11 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 	if a := compromise("0000000000000000"); a.Code != http.StatusNotFound {
 		t.Errorf("unknown token: status %d, want 404", a.Code)
 	}
-	if reply := servertest.Decode[api.RevokeCompromisedTokenResponse](t, compromise(tokenID(t, h, "metrics"))); reply.Rotation != nil {
+	if reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, compromise(tokenID(t, h, "metrics"))); reply.Rotation != nil {
 		t.Errorf("metrics token: rotation = %+v, want none", reply.Rotation)
 	}
 	// An admin can report its own token, even if there are no domains.
-	if reply := servertest.Decode[api.RevokeCompromisedTokenResponse](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || len(reply.RemainingGrants) == 0 {
+	if reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || len(reply.RemainingGrants) == 0 {
 		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
 	}
 	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")

@@ -48,11 +48,11 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.ImportRequest
-}) (*struct{ Body api.ImportResponse }, error) {
+}) (*struct{ Body api.ImportBatchResult }, error) {
 	if len(in.Body.Items) == 0 {
 		return nil, request.InvalidField("items", "there are no items to import")
 	}
-	run := importRun{importer: h, wait: in.WaitParam, reason: in.ReasonParam.Reason, response: api.ImportResponse{DryRun: in.Body.DryRun, Results: make([]api.ImportResult, len(in.Body.Items))}}
+	run := importRun{importer: h, wait: in.WaitParam, reason: in.ReasonParam.Reason, response: api.ImportBatchResult{DryRun: in.Body.DryRun, Results: make([]api.ImportResult, len(in.Body.Items))}}
 	if in.Body.DryRun {
 		st := request.FromContext(ctx).State
 		run.dryRunState = &st
@@ -64,12 +64,12 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 		}
 	}
 	if in.Body.DryRun {
-		return &struct{ Body api.ImportResponse }{run.response}, nil
+		return &struct{ Body api.ImportBatchResult }{run.response}, nil
 	}
 	// Existing domains may have been added by a request whose response was lost, so wait for those
 	// to be served too.
 	index := max(run.lastBatchLogIndex, h.Replica.State().Index())
-	return &struct{ Body api.ImportResponse }{run.response}, h.AwaitPropagationIfRequested(ctx, in.WaitParam, index, run.propagationQuestions...)
+	return &struct{ Body api.ImportBatchResult }{run.response}, h.AwaitPropagationIfRequested(ctx, in.WaitParam, index, run.propagationQuestions...)
 }
 
 // An importRun holds the progress of one import request.
@@ -80,7 +80,7 @@ type importRun struct {
 	propagationQuestions []zone.Question
 	reason               string
 	lastBatchLogIndex    uint64 // log index of the last batch
-	response             api.ImportResponse
+	response             api.ImportBatchResult
 }
 
 // A plannedImportItem is a valid import item for which a domain is to be added.

@@ -60,7 +60,7 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	}
 
 	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"id":%q,"copied":[%q]`, ownID, copied[0]))
-	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.NumAdded != 1 || out.Results[0].DomainID != ownID {
+	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.NumAdded != 1 || out.Results[0].DomainID != ownID {
 		t.Fatalf("import = %+v, want one domain added with ID %s", out, ownID)
 	}
 	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+ownID, "")); d.Records[1].Value != copied[0]+"." {

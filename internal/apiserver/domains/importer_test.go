@@ -34,7 +34,7 @@ func newImportFixture(t *testing.T) *fixture {
 
 func TestImportReportsEachItem(t *testing.T) {
 	h := newImportFixture(t)
-	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
+	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
 	if out.NumAdded != domains.ImportBatchSize+4 || out.NumRejected != 2 || out.NumExisting != 0 || len(out.Results) != domains.ImportBatchSize+6 {
 		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0", out.NumAdded, out.NumRejected, out.NumExisting, domains.ImportBatchSize+4)
 	}
@@ -63,7 +63,7 @@ func TestImportReportsEachItem(t *testing.T) {
 func TestImportReportsInvalidTenant(t *testing.T) {
 	h := newImportFixture(t)
 	for _, dry := range []string{"true", "false"} {
-		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import",
+		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import",
 			`{"dry_run":`+dry+`,"items":[{"tenant":"Big Corp","domain":"send.big.example","mode":"delegated","pool":"ed"}]}`))
 		p := out.Results[0].Problem
 		if p == nil || p.Field != "tenant" || p.Status != 422 || !strings.Contains(p.Detail, `"Big Corp"`) || !strings.Contains(p.Detail, "hyphens") {
@@ -74,9 +74,9 @@ func TestImportReportsInvalidTenant(t *testing.T) {
 
 func TestImportIsIdempotent(t *testing.T) {
 	h := newImportFixture(t)
-	first := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	first := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 	before := h.EncodedState()
-	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
+	again := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
 	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
 		t.Errorf("waited for indexes %v, want only %d", h.WaitedIndexes, h.State().Index())
 	}
@@ -93,11 +93,11 @@ func TestImportIsIdempotent(t *testing.T) {
 func TestImportDryRunMatchesRealRun(t *testing.T) {
 	h := newImportFixture(t)
 	before := h.EncodedState()
-	dry := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
+	dry := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
 	if string(before) != string(h.EncodedState()) || !dry.DryRun {
 		t.Error("the dry run changed the state, or its response is not marked as a dry run")
 	}
-	actual := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	actual := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 	if dry.NumAdded != actual.NumAdded || dry.NumRejected != actual.NumRejected {
 		t.Errorf("dry run added %d and rejected %d, want %d and %d as in the real run", dry.NumAdded, dry.NumRejected, actual.NumAdded, actual.NumRejected)
 	}
@@ -106,7 +106,7 @@ func TestImportDryRunMatchesRealRun(t *testing.T) {
 			t.Errorf("line %d: dry run status = %s, want %s", dry.Results[i].Line, dry.Results[i].Status, actual.Results[i].Status)
 		}
 	}
-	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
+	again := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
 	if again.NumExisting != actual.NumAdded || again.NumAdded != 0 {
 		t.Errorf("dry run after the import = %+v, want %d existing and none added", again, actual.NumAdded)
 	}
@@ -117,7 +117,7 @@ func TestImportRejectsDuplicateItem(t *testing.T) {
 	item := `{"line":%d,"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"ed"}`
 	for _, dry := range []bool{true, false} {
 		body := fmt.Sprintf(`{"dry_run":%v,"items":[`+item+","+item+`]}`, dry, 1, 2)
-		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
+		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
 		if out.NumAdded != 1 || out.NumRejected != 1 || out.Results[1].Problem.Code != "conflict" {
 			t.Errorf("dry run %v: import = %+v, want one added and one conflict", dry, out)
 		}
@@ -139,7 +139,7 @@ func TestImportRecognizesExistingDomains(t *testing.T) {
 		item("acme", "send.customer.example", "delegated"), item("acme", "send.customer.example", "cname"),
 		item("globex", "send.customer.example", "delegated"), item("acme", "send.leaving.example", "delegated"),
 	}, ",") + `]}`
-	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
+	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
 	for i, want := range []string{"exists", "exists", "added", "refused"} {
 		if out.Results[i].Status != want {
 			t.Errorf("item %d: %+v, want %s", i+1, out.Results[i], want)
@@ -162,7 +162,7 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 		ExistingKeys: []api.ExistingPrivateKey{{Selector: "", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}
 	for _, dry := range []bool{true, false} {
-		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
+		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
 		if out.NumAdded != 1 {
 			t.Fatalf("dry run %v: item was not added: %+v", dry, out.Results[0].Problem)
 		}
@@ -188,7 +188,7 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 			t.Errorf("applied = %v: state has %d domains, want some only if the batch was applied", applied, existing)
 		}
 		h.ProposeErr = nil
-		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 		if out.NumExisting != existing || out.NumAdded+out.NumExisting != domains.ImportBatchSize+4 || h.State().DomainCount() != domains.ImportBatchSize+4 {
 			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all", out.NumAdded, out.NumExisting, existing, domains.ImportBatchSize+4)
 		}
@@ -226,7 +226,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	}}
 	send := func(dry bool) api.ImportResult {
 		t.Helper()
-		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
+		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
 		return out.Results[0]
 	}
 	var lists [3]string
@@ -302,7 +302,7 @@ func TestImportReportsAndAppliesDifferences(t *testing.T) {
 
 func TestRejectedImportItemLeavesTenantUnchanged(t *testing.T) {
 	h := newImportFixture(t)
-	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[
+	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[
 		{"tenant":"rejected","domain":"a.p-dns.test","mode":"delegated","pool":"ed"},
 		{"tenant":"acme","tenant_name":"Renamed","domain":"b.p-dns.test","mode":"delegated","pool":"ed"},
 		{"tenant":"mixed","domain":"c.p-dns.test","mode":"delegated","pool":"ed"},

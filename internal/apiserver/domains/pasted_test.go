@@ -16,7 +16,7 @@ func (h *fixture) importWithKey(domain string, mode api.DomainMode) api.Domain {
 	h.Helper()
 	h.SetDNSVerification(true)
 	h.AddMailServers()
-	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(h.T, api.ImportRequest{Items: []api.ImportItem{{NewDomain: api.NewDomain{
+	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(h.T, api.ImportRequest{Items: []api.ImportItem{{NewDomain: api.NewDomain{
 		Tenant: "acme", Domain: domain, Mode: mode, ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}}})))
 	if out.NumAdded != 1 {
@@ -97,7 +97,7 @@ func TestOnlyAdminCanImportShortKey(t *testing.T) {
 	primes := generateRSAKey(t, 1024).Primes
 	old := rsaKeyFromPrimes(primes[0], primes[1], 65537).pem(t)
 	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: api.ModeCNAME, CNAMELabels: &api.CNAMELabels{DKIM: []string{"postal-abc123", "k2", "k3"}}, ExistingKeys: []api.ExistingPrivateKey{{Selector: "postal-abc123", PrivateKey: api.SecretString(old)}}}
-	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{{NewDomain: item}}})))
+	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{{NewDomain: item}}})))
 	if out.NumAdded != 1 {
 		t.Fatalf("import did not add the domain: %+v", out.Results[0].Problem)
 	}

@@ -24,7 +24,7 @@ func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			h := newFixture(t)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
-			d := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
+			d := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
 			if d.LacksReplyHost != (c.replies == "") {
 				t.Errorf("LacksReplyHost = %t, want %t", d.LacksReplyHost, c.replies == "")
 			}
@@ -43,7 +43,7 @@ func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 			if strings.Contains(explanation, "--replies") != (c.replies == "") {
 				t.Errorf("explanation = %s, want a mention of --replies only if there is no reply host", explanation)
 			}
-			cnameDomain := servertest.Decode[api.AddDomainResponse](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
+			cnameDomain := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
 			if cnameDomain.LacksReplyHost {
 				t.Error("LacksReplyHost = true in CNAME mode, want false")
 			}

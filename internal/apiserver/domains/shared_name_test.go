@@ -26,7 +26,7 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 			ExistingKeys: []api.ExistingPrivateKey{{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 		}})
 	}
-	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.NumAdded != 2 {
+	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.NumAdded != 2 {
 		t.Fatalf("import = %+v, want 2 domains added", out)
 	}
 	cnames := map[string]string{"hd1._domainkey.acme.example": name, "hd1._domainkey.globex.example": name, "hd1._domainkey.victim.example": name}

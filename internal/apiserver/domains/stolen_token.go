@@ -16,7 +16,7 @@ import (
 const maxReportedGrants = 1000
 
 type compromisedTokenResponse struct {
-	Body api.RevokeCompromisedTokenResponse
+	Body api.RevokeCompromisedTokenResult
 }
 
 // revokeCompromisedToken revokes a token and starts the rotation that ends its grants. Both
@@ -35,7 +35,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 				request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
 		}
 	}
-	out := api.RevokeCompromisedTokenResponse{RemovedRecords: []api.RRset{}, RemainingGrants: accessLeftAfterRevocation(st, t)}
+	out := api.RevokeCompromisedTokenResult{RemovedRecords: []api.RRset{}, RemainingGrants: accessLeftAfterRevocation(st, t)}
 	var commands []state.Command
 	spec, hasGrants := st.CompromisedTokenRotation(t)
 	if hasGrants {
@@ -79,7 +79,7 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 
 // addCompromisedTokenGrants adds to out the records that the rotation will remove, and the keys
 // that it cannot revoke.
-func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api.RevokeCompromisedTokenResponse) {
+func addCompromisedTokenGrants(st state.State, spec state.RotationSpec, out *api.RevokeCompromisedTokenResult) {
 	r := &state.BulkRotation{RotationSpec: spec, StartedAt: st.Time()}
 	scanned := 0
 	pasted := 0

@@ -37,7 +37,7 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	if env.NumGeneratedIDs != numIDs {
 		t.Error("an ID was generated for a domain that the pool rejects")
 	}
-	out := servertest.Decode[api.ImportResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
+	out := servertest.Decode[api.ImportBatchResult](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
 		`{"items":[{"line":1,"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":"dedicated"}]}`))
 	if out.NumRejected != 1 || out.Results[0].Problem.Field != "pool" {
 		t.Errorf("import = %+v, want one item rejected for the field pool", out)
