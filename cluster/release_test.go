@@ -33,8 +33,13 @@ func rewriteSnapshotVersions(t *testing.T, dir string, from, to []byte) {
 	}
 	for _, path := range snapshots {
 		text, err := os.ReadFile(path)
-		must(t, err)
-		must(t, os.WriteFile(path, bytes.Replace(text, from, to, 1), 0o600))
+		if err == nil {
+			err = os.WriteFile(path, bytes.Replace(text, from, to, 1), 0o600)
+		}
+		// A running node deletes its older snapshots in the background.
+		if !errors.Is(err, fs.ErrNotExist) {
+			must(t, err)
+		}
 	}
 }
 
