@@ -64,7 +64,9 @@ func TestResolversValidateSignedZones(t *testing.T) {
 			}
 			return nil
 		})
-		env.eventuallyAdvancingClock(time.Hour, "a different key to become active", func() error {
+		// p-dns.example is not delegated here. Once the leader has noticed that, its slot cannot
+		// sign, and the second rotation must wait about a day to reuse the first slot.
+		env.eventuallyAdvancingClock(6*time.Hour, "a different key to become active", func() error {
 			if after := env.activeSelector(); after == before || after == "" {
 				return fmt.Errorf("active selector is %s, want a new one", after)
 			}
