@@ -51,7 +51,7 @@ type OneClickSetup struct {
 	Detail      string `json:"detail" doc:"Instructions for using the URL, or the reason why there is none."`
 }
 
-// DomainConnectSettings returns the platform's Domain Connect settings.
+// DomainConnect returns the platform's Domain Connect settings.
 func (c *Client) DomainConnect(ctx context.Context) (DomainConnectSettings, error) {
 	return doGet[DomainConnectSettings](ctx, c, v1Path("domain-connect"))
 }

@@ -40,7 +40,7 @@ func validKeyAccessHeads(list []KeyAccessLogHead) bool {
 // KeyAccessHeads returns the last reported end of each node's key access log, sorted by node.
 func (n *Nodes) KeyAccessHeads() []KeyAccessLogHead { return slices.Clone(n.keyAccessHeads) }
 
-// KeyAccessLogHead returns the last reported end of one node's key access log.
+// KeyAccessHead returns the last reported end of one node's key access log.
 func (n *Nodes) KeyAccessHead(node string) (KeyAccessLogHead, bool) {
 	i, found := findKeyAccessHead(n.keyAccessHeads, node)
 	if !found {

@@ -82,8 +82,8 @@ type SetupLink struct {
 // token.
 const LocalActorID = "local"
 
-// SetupLinkActorPrefix, followed by a domain ID, is the actor in the audit log for the holder of a
-// setup link.
+// SetupLinkActorPrefix precedes the domain ID in the audit log's actor for the holder of a setup
+// link.
 const SetupLinkActorPrefix = "link:"
 
 // An Identity is the authenticated caller of a request.
@@ -129,7 +129,7 @@ func (i Identity) RedactNodes(names []string) []string {
 	return names
 }
 
-// TenantScopePrefix, followed by a tenant ID, is the scope of a tenant's own token.
+// TenantScopePrefix precedes the tenant ID in the scope of a tenant's own token.
 const TenantScopePrefix = "tenant:"
 
 // maxTokenLen exceeds the length of any token that authd issues. Longer input is not hashed.
