@@ -427,7 +427,7 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 	for field, edit := range map[string]func(*PoolSpec){
 		"mx":           func(p *PoolSpec) { p.MX[0].Preference = 20 },
 		"tenants":      func(p *PoolSpec) { p.AllowedTenants[0] = "globex" },
-		"click":        func(p *PoolSpec) { p.TrackingHosts.A[0] = "192.0.2.81" },
+		"click":        func(p *PoolSpec) { p.Tracking.A[0] = "192.0.2.81" },
 		"keep_pending": func(p *PoolSpec) { *p.KeepsPendingDomains = true },
 	} {
 		c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {

@@ -5,90 +5,90 @@ import "time"
 // A Cluster is the status of the cluster, as seen by the responding node.
 type Cluster struct {
 	ID            string   `json:"id" doc:"Permanent ID of the cluster."`
-	LeaderID      string   `json:"leader" example:"node-1" doc:"ID of the leader, or empty if there is no leader."`
+	LeaderID      string   `json:"leader_id" example:"node-1" doc:"ID of the leader, or empty if there is no leader."`
 	Nodes         []Member `json:"nodes" nullable:"false"`
 	Settings      Settings `json:"settings"`
-	AppliedIndex  uint64   `json:"index" doc:"Applied log index of the responding node."`
-	NumDomains    int      `json:"domains"`
-	RecoveryEpoch uint32   `json:"epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
+	AppliedIndex  uint64   `json:"applied_index" doc:"Applied log index of the responding node."`
+	DomainCount   int      `json:"domain_count"`
+	RecoveryEpoch uint32   `json:"recovery_epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
 }
 
 // A Member is the status of one node of the cluster.
 type Member struct {
 	ID              string `json:"id" example:"node-1"`
-	PeerAddress     string `json:"address" example:"192.0.2.10:7301" doc:"Peer address, at which the other nodes connect to this node."`
+	PeerAddress     string `json:"peer_address" example:"192.0.2.10:7301" doc:"Peer address, at which the other nodes connect to this node."`
 	IsVoter         bool   `json:"voter"`
 	IsLeader        bool   `json:"leader"`
-	ServesDNS       bool   `json:"serving" doc:"Whether the node's DNS listeners are open."`
-	AppliedIndex    uint64 `json:"applied" doc:"Applied log index of the node, or 0 if it did not respond."`
-	SoftwareVersion string `json:"release,omitempty" example:"v1.0.0" doc:"Release of authd that the node runs. Omitted if the node did not respond."`
+	ServesDNS       bool   `json:"serves_dns" doc:"Whether the node's DNS listeners are open."`
+	AppliedIndex    uint64 `json:"applied_index" doc:"Applied log index of the node, or 0 if it did not respond."`
+	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0" doc:"Release of authd that the node runs. Omitted if the node did not respond."`
 	Healthy         bool   `json:"healthy" doc:"Whether the node responded within one second and is not fenced."`
 	Joining         bool   `json:"joining,omitempty" doc:"Whether the node has joined but not yet caught up. If healthy is false, the node has not been started yet."`
 	// NodeDownMark is nil unless an operator has marked the node down.
-	MarkedDown *NodeDownMark `json:"off,omitempty" doc:"Present if an operator marked the node down. Changes do not wait for such a node."`
+	MarkedDown *NodeDownMark `json:"marked_down,omitempty" doc:"Present if an operator marked the node down. Changes do not wait for such a node."`
 }
 
 // Settings holds the cluster-wide settings, on which all nodes must agree.
 type Settings struct {
-	VerificationDisabled bool    `json:"verification_off" doc:"Whether DNS verification is disabled, so that all required customer records are treated as found. Only authd dev disables it."`
-	BrandLabel           string  `json:"brand,omitempty" maxLength:"20" example:"mailer" doc:"Prefix of the names that customers add to their DNS. If empty, the first label of the first platform zone is used."`
-	FromRewriteDomain    string  `json:"rewrite_below,omitempty" maxLength:"253" example:"" doc:"Dedicated fallback domain for From rewriting. Tenants send from its subdomains while their customers' domains cannot sign (see rewrite_from in the signing keys). It must be delegated to authd and verified. Empty disables rewriting."`
-	HiddenPrimaries      *bool   `json:"hidden_nodes,omitempty" doc:"Whether resolvers query only the secondaries, so that the nodes need no public addresses. Defaults to false."`
-	DMARCReportHost      *string `json:"reports,omitempty" maxLength:"253" example:"reports.p-dns.test" doc:"Host name, in a platform zone, to which receivers send DMARC reports. Nodes with a [reports] section in their configuration accept its mail. Empty if no host is configured."`
-	ACMEDirectory        *string `json:"acme,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"ACME directory URL of the CA that issues the nodes' public certificate for setup.ZONE and api.ZONE. Setting it accepts the CA's terms of service. If empty, no certificate is requested."`
+	VerificationDisabled bool    `json:"verification_disabled" doc:"Whether DNS verification is disabled, so that all required customer records are treated as found. Only authd dev disables it."`
+	BrandLabel           string  `json:"brand_label,omitempty" maxLength:"20" example:"mailer" doc:"Prefix of the names that customers add to their DNS. If empty, the first label of the first platform zone is used."`
+	FallbackDomain       string  `json:"fallback_domain,omitempty" maxLength:"253" example:"" doc:"Dedicated fallback domain for From rewriting. Tenants send from its subdomains while their customers' domains cannot sign (see rewrite_from in the signing keys). It must be delegated to authd and verified. Empty disables rewriting."`
+	HiddenPrimaries      *bool   `json:"hidden_primaries,omitempty" doc:"Whether resolvers query only the secondaries, so that the nodes need no public addresses. Defaults to false."`
+	DMARCReportHost      *string `json:"dmarc_report_host,omitempty" maxLength:"253" example:"reports.p-dns.test" doc:"Host name, in a platform zone, to which receivers send DMARC reports. Nodes with a [reports] section in their configuration accept its mail. Empty if no host is configured."`
+	ACMEDirectory        *string `json:"acme_directory,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"ACME directory URL of the CA that issues the nodes' public certificate for setup.ZONE and api.ZONE. Setting it accepts the CA's terms of service. If empty, no certificate is requested."`
 }
 
 // A SettingsChange is the body of PATCH /v1/cluster/settings. Nil fields are left unchanged.
 type SettingsChange struct {
-	VerificationDisabled *bool   `json:"verification_off,omitempty"`
-	BrandLabel           *string `json:"brand,omitempty" maxLength:"20"`
-	FromRewriteDomain    *string `json:"rewrite_below,omitempty" maxLength:"253"`
-	HiddenPrimaries      *bool   `json:"hidden_nodes,omitempty"`
-	DMARCReportHost      *string `json:"reports,omitempty" maxLength:"253"`
-	ACMEDirectory        *string `json:"acme,omitempty" maxLength:"500"`
+	VerificationDisabled *bool   `json:"verification_disabled,omitempty"`
+	BrandLabel           *string `json:"brand_label,omitempty" maxLength:"20"`
+	FallbackDomain       *string `json:"fallback_domain,omitempty" maxLength:"253"`
+	HiddenPrimaries      *bool   `json:"hidden_primaries,omitempty"`
+	DMARCReportHost      *string `json:"dmarc_report_host,omitempty" maxLength:"253"`
+	ACMEDirectory        *string `json:"acme_directory,omitempty" maxLength:"500"`
 }
 
 // AddNodeRequest is the body of POST /v1/cluster/nodes.
 type AddNodeRequest struct {
 	NodeID      string `json:"id" minLength:"1" maxLength:"63" example:"node-4"`
-	PeerAddress string `json:"address" maxLength:"300" example:"192.0.2.14:7301" doc:"Peer address of the node, as host:port."`
+	PeerAddress string `json:"peer_address" maxLength:"300" example:"192.0.2.14:7301" doc:"Peer address of the node, as host:port."`
 }
 
 // A LeadershipTransfer is the body of POST /v1/cluster/leader.
 type LeadershipTransfer struct {
-	NewLeaderID string `json:"id,omitempty" maxLength:"63" doc:"ID of the new leader. Defaults to the most up-to-date voter."`
+	NewLeaderID string `json:"new_leader_id,omitempty" maxLength:"63" doc:"ID of the new leader. Defaults to the most up-to-date voter."`
 }
 
 // A ConsistencyCheck is the result of comparing the nodes' state checksums.
 type ConsistencyCheck struct {
-	LogIndex uint64         `json:"index" doc:"Log index at which the nodes were compared."`
-	Verdict  string         `json:"verdict" enum:"agreed,diverged,split,unclear" doc:"Result of the comparison. agreed: the checksums match. diverged: a majority agrees, and the other nodes replace their data. split: no majority agrees, and writes are stopped. unclear: too few nodes responded."`
+	LogIndex uint64         `json:"log_index" doc:"Log index at which the nodes were compared."`
+	Result   string         `json:"result" enum:"agreed,diverged,split,unclear" doc:"Result of the comparison. agreed: the checksums match. diverged: a majority agrees, and the other nodes replace their data. split: no majority agrees, and writes are stopped. unclear: too few nodes responded."`
 	Nodes    []NodeChecksum `json:"nodes" nullable:"false"`
 }
 
 // A NodeChecksum is one node's result in a [ConsistencyCheck].
 type NodeChecksum struct {
 	NodeID          string `json:"id" example:"node-1"`
-	Checksum        string `json:"sum" example:"3c9c6b1d6b0a2f11" doc:"Checksum of the node's state. Empty if the node did not respond in time, or if its release computes checksums differently."`
-	MatchesMajority bool   `json:"right" doc:"Whether the checksum matches that of a majority of the voters."`
+	Checksum        string `json:"checksum" example:"3c9c6b1d6b0a2f11" doc:"Checksum of the node's state. Empty if the node did not respond in time, or if its release computes checksums differently."`
+	MatchesMajority bool   `json:"matches_majority" doc:"Whether the checksum matches that of a majority of the voters."`
 }
 
 // InviteNodeRequest is the body of POST /v1/cluster/invitations.
 type InviteNodeRequest struct {
-	NodeID       string   `json:"id,omitempty" maxLength:"63" example:"node-4" doc:"ID of the node. Defaults to the ID of the member at this address, or to a generated ID if there is none."`
-	NodeAddress  string   `json:"address" minLength:"1" maxLength:"300" example:"192.0.2.14" doc:"Address at which the other nodes reach the new node. Include a port if its peer port differs from the responding node's."`
-	NonVoter     bool     `json:"no_vote,omitempty" doc:"Whether the node remains a non-voter permanently. Otherwise, nodes are promoted to voters in pairs after they catch up."`
-	NodeAPIHosts []string `json:"api,omitempty" maxItems:"16" example:"[\"10.0.0.14\"]" doc:"Additional IP addresses and host names of the node's API, besides the host in address. They are included in the node's certificate."`
-	TokenTTL     string   `json:"life,omitempty" example:"1h" doc:"Lifetime of the join token, at most 168h. Defaults to 1h."`
+	NodeID      string   `json:"id,omitempty" maxLength:"63" example:"node-4" doc:"ID of the node. Defaults to the ID of the member at this address, or to a generated ID if there is none."`
+	NodeAddress string   `json:"address" minLength:"1" maxLength:"300" example:"192.0.2.14" doc:"Address at which the other nodes reach the new node. Include a port if its peer port differs from the responding node's."`
+	NonVoter    bool     `json:"non_voter,omitempty" doc:"Whether the node remains a non-voter permanently. Otherwise, nodes are promoted to voters in pairs after they catch up."`
+	APIHosts    []string `json:"api_hosts,omitempty" maxItems:"16" example:"[\"10.0.0.14\"]" doc:"Additional IP addresses and host names of the node's API, besides the host in address. They are included in the node's certificate."`
+	TTL         string   `json:"ttl,omitempty" example:"1h" doc:"Lifetime of the join token, at most 168h. Defaults to 1h."`
 }
 
 // A CreatedInvitation is the response to POST /v1/cluster/invitations. It contains the join token.
 type CreatedInvitation struct {
 	NodeID        string       `json:"id" example:"node-4"`
-	AlreadyMember bool         `json:"member" doc:"Whether the node is already a member. If so, it only receives a new certificate."`
-	JoinAddress   string       `json:"peer" example:"192.0.2.11:7301" doc:"Peer address of the responding node, at which the new node presents its token."`
-	JoinToken     SecretString `json:"token" example:"K7Q2…" doc:"Secret join token. Only its hash is stored, so it cannot be retrieved later."`
-	IncludesKEK   bool         `json:"brings_kek" doc:"Whether the new node also receives the key-encryption key. True for requests on a node's local socket. Otherwise, an operator must copy the kek file."`
+	AlreadyMember bool         `json:"already_member" doc:"Whether the node is already a member. If so, it only receives a new certificate."`
+	JoinAddress   string       `json:"join_address" example:"192.0.2.11:7301" doc:"Peer address of the responding node, at which the new node presents its token."`
+	JoinToken     SecretString `json:"join_token" example:"K7Q2…" doc:"Secret join token. Only its hash is stored, so it cannot be retrieved later."`
+	IncludesKEK   bool         `json:"includes_kek" doc:"Whether the new node also receives the key-encryption key. True for requests on a node's local socket. Otherwise, an operator must copy the kek file."`
 	ExpiresAt     string       `json:"expires_at" format:"date-time"`
 }
 
@@ -96,7 +96,7 @@ type CreatedInvitation struct {
 // body of PUT /v1/cluster/authority.
 type ClusterCA struct {
 	Certificate string       `json:"certificate" maxLength:"8192" doc:"CA certificate in PEM format."`
-	PrivateKey  SecretString `json:"key" maxLength:"8192" doc:"ECDSA P-256 private key in PKCS #8 PEM format. It is encrypted before replication."`
+	PrivateKey  SecretString `json:"private_key" maxLength:"8192" doc:"ECDSA P-256 private key in PKCS #8 PEM format. It is encrypted before replication."`
 }
 
 // NodeDownMark records when and why an operator marked a node down. Changes do not wait for such a
@@ -108,7 +108,7 @@ type NodeDownMark struct {
 
 // NodeChange is the body of PATCH /v1/cluster/nodes/{id}.
 type NodeChange struct {
-	MarkedDown bool `json:"off" doc:"Set to true, with a reason, to mark down a node that receives no queries; changes then stop waiting for it. Set to false when the node responds again and has caught up."`
+	MarkedDown bool `json:"marked_down" doc:"Set to true, with a reason, to mark down a node that receives no queries; changes then stop waiting for it. Set to false when the node responds again and has caught up."`
 }
 
 // StorageVersion describes the format version of the replicated data. A release that does not
@@ -116,17 +116,17 @@ type NodeChange struct {
 type StorageVersion struct {
 	StorageVersion    uint16               `json:"storage_version"`
 	Pinned            bool                 `json:"pinned" doc:"Whether an operator has pinned the storage version."`
-	MaxSupportedByAll uint16               `json:"next" doc:"Highest storage version that all nodes support."`
-	BlockedBy         string               `json:"waits,omitempty" doc:"Reason why the storage version cannot be raised yet."`
-	AutoRaiseAt       *time.Time           `json:"rises_at,omitempty" doc:"Time at which the leader will raise the storage version."`
+	MaxSupportedByAll uint16               `json:"max_supported_by_all" doc:"Highest storage version that all nodes support."`
+	BlockedBy         string               `json:"blocked_by,omitempty" doc:"Reason why the storage version cannot be raised yet."`
+	AutoRaiseAt       *time.Time           `json:"auto_raise_at,omitempty" doc:"Time at which the leader will raise the storage version."`
 	Nodes             []NodeStorageVersion `json:"nodes" nullable:"false"`
 }
 
 // A NodeStorageVersion is the highest storage version that one node supports.
 type NodeStorageVersion struct {
 	NodeID          string `json:"id" example:"node-1"`
-	MaxSupported    uint16 `json:"knows" doc:"Highest storage version that the node supports, or 0 if it did not respond."`
-	SoftwareVersion string `json:"release,omitempty" example:"v1.0.0"`
+	MaxSupported    uint16 `json:"max_supported" doc:"Highest storage version that the node supports, or 0 if it did not respond."`
+	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0"`
 }
 
 // StorageVersionChange is the body of PATCH /v1/cluster/storage-version.
@@ -139,21 +139,21 @@ type StorageVersionChange struct {
 // KEKStatus reports which versions of the key-encryption key seal the stored private keys, and the
 // progress of a rotation.
 type KEKStatus struct {
-	CurrentVersion    uint16            `json:"version" doc:"Selected version of the key-encryption key, or 0 if none has been selected yet."`
-	KeyCountByVersion map[string]int    `json:"sealed" doc:"Number of private keys encrypted with each version, including the cluster's CA key. Versions that are not listed can be removed from the nodes."`
-	NumKeysToReseal   int               `json:"left" doc:"Number of private keys not yet encrypted with the new version. Re-encryption continues automatically."`
+	CurrentVersion    uint16            `json:"current_version" doc:"Selected version of the key-encryption key, or 0 if none has been selected yet."`
+	KeyCountByVersion map[string]int    `json:"key_count_by_version" doc:"Number of private keys encrypted with each version, including the cluster's CA key. Versions that are not listed can be removed from the nodes."`
+	KeysToReencrypt   int               `json:"keys_to_reencrypt" doc:"Number of private keys not yet encrypted with the new version. Re-encryption continues automatically."`
 	Nodes             []NodeKEKVersions `json:"nodes" nullable:"false"`
 }
 
 // A NodeKEKVersions lists the versions of the key-encryption key that one node holds.
 type NodeKEKVersions struct {
 	NodeID    string   `json:"id" example:"node-1"`
-	Reachable bool     `json:"answered"`
+	Reachable bool     `json:"reachable"`
 	Versions  []uint16 `json:"versions" nullable:"false"`
 }
 
 // A RotateKEKRequest is the body of POST /v1/cluster/kek.
 type RotateKEKRequest struct {
-	TargetVersion uint16 `json:"version" minimum:"1" doc:"Version of the key-encryption key to switch to. Every node must already have it."`
+	TargetVersion uint16 `json:"target_version" minimum:"1" doc:"Version of the key-encryption key to switch to. Every node must already have it."`
 	Reason        string `json:"reason,omitempty" maxLength:"500" doc:"Reason for the change, recorded in the audit log."`
 }

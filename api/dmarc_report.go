@@ -9,23 +9,23 @@ import (
 // A DMARCReport is a DMARC aggregate report (RFC 7489, appendix C; RFC 9990). It holds one
 // receiver's results for mail from a domain and its subdomains, usually for one day.
 type DMARCReport struct {
-	Sender      DMARCReportSender      `json:"sender"`
-	ID          string                 `json:"id" doc:"Report ID assigned by the receiver, or empty if there is none."`
-	Begin       time.Time              `json:"begin" doc:"Start of the reporting period."`
-	End         time.Time              `json:"end" doc:"End of the reporting period."`
-	Domain      string                 `json:"domain" example:"customer.example" doc:"Domain whose DMARC record requested the report."`
-	NumMessages uint64                 `json:"messages" doc:"Total number of messages in rows."`
-	Keys        []DMARCReportKeyCounts `json:"keys" nullable:"false" doc:"DKIM keys that signed the messages, in descending order of message count."`
-	Rows        []DMARCReportRow       `json:"rows" nullable:"false"`
+	Sender       DMARCReportSender      `json:"sender"`
+	ID           string                 `json:"id" doc:"Report ID assigned by the receiver, or empty if there is none."`
+	Begin        time.Time              `json:"begin" doc:"Start of the reporting period."`
+	End          time.Time              `json:"end" doc:"End of the reporting period."`
+	Domain       string                 `json:"domain" example:"customer.example" doc:"Domain whose DMARC record requested the report."`
+	MessageCount uint64                 `json:"message_count" doc:"Total number of messages in rows."`
+	Keys         []DMARCReportKeyCounts `json:"keys" nullable:"false" doc:"DKIM keys that signed the messages, in descending order of message count."`
+	Rows         []DMARCReportRow       `json:"rows" nullable:"false"`
 }
 
 // A DMARCReportSender identifies the sender of a DMARC report. The address can be forged unless
 // Authenticated is true.
 type DMARCReportSender struct {
 	Address           string `json:"address" example:"noreply-dmarc-support@google.com" doc:"From address of the message that carried the report. Empty if only the report file was submitted."`
-	Authenticated     bool   `json:"proven" doc:"Whether the message has a valid DKIM signature that aligns with address."`
-	AuthFailureReason string `json:"why,omitempty" doc:"Reason why the sender could not be authenticated."`
-	AuthRetryable     bool   `json:"retry,omitempty" doc:"Whether a DNS lookup failed, so that authentication may succeed on a retry."`
+	Authenticated     bool   `json:"authenticated" doc:"Whether the message has a valid DKIM signature that aligns with address."`
+	AuthFailureReason string `json:"auth_failure_reason,omitempty" doc:"Reason why the sender could not be authenticated."`
+	AuthRetryable     bool   `json:"auth_retryable,omitempty" doc:"Whether a DNS lookup failed, so that authentication may succeed on a retry."`
 }
 
 // A DMARCReportKeyCounts counts the valid and invalid signatures of one DKIM key in a DMARC report.
@@ -39,13 +39,13 @@ type DMARCReportKeyCounts struct {
 // A DMARCReportRow counts the messages in a DMARC report that have the same source address and
 // results.
 type DMARCReportRow struct {
-	SourceIP    string `json:"source" example:"192.0.2.25" doc:"Source IP address of the messages."`
-	NumMessages uint64 `json:"count" doc:"Number of messages."`
-	FromDomain  string `json:"from" example:"customer.example" doc:"Domain in the From header of the messages."`
-	DKIMAligns  bool   `json:"dkim_aligns" doc:"Whether a valid DKIM signature aligned with the From domain."`
-	SPFAligns   bool   `json:"spf_aligns" doc:"Whether SPF passed and aligned with the From domain."`
+	SourceIP     string `json:"source_ip" example:"192.0.2.25" doc:"Source IP address of the messages."`
+	MessageCount uint64 `json:"message_count" doc:"Number of messages."`
+	FromDomain   string `json:"from_domain" example:"customer.example" doc:"Domain in the From header of the messages."`
+	DKIMAligns   bool   `json:"dkim_aligns" doc:"Whether a valid DKIM signature aligned with the From domain."`
+	SPFAligns    bool   `json:"spf_aligns" doc:"Whether SPF passed and aligned with the From domain."`
 
-	DKIMSignatures []DMARCReportSignature `json:"dkim" nullable:"false" doc:"DKIM signatures of the messages, with their results."`
+	DKIMSignatures []DMARCReportSignature `json:"dkim_signatures" nullable:"false" doc:"DKIM signatures of the messages, with their results."`
 }
 
 // PassesDMARC reports whether the row's messages passed DMARC.
@@ -62,7 +62,7 @@ type DMARCReportSignature struct {
 type SubmitDMARCReportResponse struct {
 	Sender           DMARCReportSender `json:"sender"`
 	Counted          bool              `json:"counted" doc:"Whether the report was added to the totals of the domains that it covers."`
-	NotCountedReason string            `json:"not_counted,omitempty" doc:"Reason why the report was not counted."`
+	NotCountedReason string            `json:"not_counted_reason,omitempty" doc:"Reason why the report was not counted."`
 }
 
 // SubmitDMARCReport adds a DMARC aggregate report to the totals of its domains. message is the raw

@@ -296,7 +296,7 @@ type NewDomain struct {
 type CNAMELabels struct {
 	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"DKIM selectors, two or three per algorithm."`
 	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77"`
-	Tracking string   `json:"click,omitempty" maxLength:"63" example:"links"`
+	Tracking string   `json:"tracking,omitempty" maxLength:"63" example:"links"`
 }
 
 // CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
@@ -304,7 +304,7 @@ type CNAMELabels struct {
 type CNAMETargets struct {
 	DKIM     []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
 	Bounce   string   `json:"bounce,omitempty"`
-	Tracking string   `json:"click,omitempty"`
+	Tracking string   `json:"tracking,omitempty"`
 	DMARC    string   `json:"dmarc,omitempty"`
 }
 

@@ -39,8 +39,8 @@ type DomainConnectRecord struct {
 
 // DomainConnectSettings holds the platform's identity as a Domain Connect service provider.
 type DomainConnectSettings struct {
-	ProviderID       string `json:"provider" maxLength:"64" example:"acme.example" doc:"Platform's own domain, used in the names of its templates."`
-	PublicKeyDNSName string `json:"key" readOnly:"true" example:"_dck1.p-dns.test" doc:"DNS name of the public key for verifying signed links."`
+	ProviderID       string `json:"provider_id" maxLength:"64" example:"acme.example" doc:"Platform's own domain, used in the names of its templates."`
+	PublicKeyDNSName string `json:"public_key_dns_name" readOnly:"true" example:"_dck1.p-dns.test" doc:"DNS name of the public key for verifying signed links."`
 }
 
 // A OneClickSetup holds the URL at which a customer's DNS provider adds the records, or the reason

@@ -12,12 +12,12 @@ type CommonEventData struct {
 type ClusterEvent struct {
 	ID                   string   `json:"id,omitempty" doc:"ID of the cluster."`
 	KEKVersion           uint16   `json:"kek_version,omitempty" doc:"Version of the key-encryption key."`
-	VerificationDisabled bool     `json:"verification_off,omitempty"`
-	HiddenPrimaries      bool     `json:"hidden_nodes,omitempty" doc:"Whether resolvers query only the secondaries."`
-	DMARCReportHost      string   `json:"reports,omitempty" doc:"Host that receives DMARC reports."`
-	ACMEDirectory        string   `json:"acme,omitempty" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"ACME directory URL of the CA that issues the public certificate."`
+	VerificationDisabled bool     `json:"verification_disabled,omitempty"`
+	HiddenPrimaries      bool     `json:"hidden_primaries,omitempty" doc:"Whether resolvers query only the secondaries."`
+	DMARCReportHost      string   `json:"dmarc_report_host,omitempty" doc:"Host that receives DMARC reports."`
+	ACMEDirectory        string   `json:"acme_directory,omitempty" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"ACME directory URL of the CA that issues the public certificate."`
 	Node                 string   `json:"node,omitempty" example:"node-1" doc:"ID of the new leader, or of the node from which the cluster was recovered."`
-	LostNodes            []string `json:"lost,omitempty" nullable:"false" doc:"Nodes that the recovery removed from the cluster."`
+	RemovedNodes         []string `json:"removed_nodes,omitempty" nullable:"false" doc:"Nodes that the recovery removed from the cluster."`
 	CommonEventData
 }
 
@@ -39,13 +39,13 @@ type ClusterSecretEvent struct {
 type AppearanceEvent struct {
 	Name            string `json:"name,omitempty"`
 	Color           string `json:"color,omitempty"`
-	HasLogo         bool   `json:"logo,omitempty" doc:"Whether a logo is set."`
-	HomeURL         string `json:"home,omitempty"`
-	ReturnURL       string `json:"return,omitempty"`
-	HelpContact     string `json:"help,omitempty"`
-	Tagline         string `json:"lead,omitempty"`
-	TaglineLanguage string `json:"lead_language,omitempty"`
-	SetupBaseURL    string `json:"address,omitempty"`
+	HasLogo         bool   `json:"has_logo,omitempty" doc:"Whether a logo is set."`
+	HomeURL         string `json:"home_url,omitempty"`
+	ReturnURL       string `json:"return_url,omitempty"`
+	HelpContact     string `json:"help_contact,omitempty"`
+	Tagline         string `json:"tagline,omitempty"`
+	TaglineLanguage string `json:"tagline_language,omitempty"`
+	SetupBaseURL    string `json:"setup_base_url,omitempty"`
 	CommonEventData
 }
 
@@ -58,9 +58,9 @@ type SetupLinkEvent struct {
 // NodeEvent is the data of node.* events.
 type NodeEvent struct {
 	ID                 string     `json:"id" example:"node-4"`
-	PeerAddress        string     `json:"address,omitempty" example:"192.0.2.14:7301" doc:"Peer address of the node."`
+	PeerAddress        string     `json:"peer_address,omitempty" example:"192.0.2.14:7301" doc:"Peer address of the node."`
 	IsVoter            bool       `json:"voter,omitempty"`
-	APIHosts           []string   `json:"api,omitempty" nullable:"false" doc:"IP addresses and host names of the node's API."`
+	APIHosts           []string   `json:"api_hosts,omitempty" nullable:"false" doc:"IP addresses and host names of the node's API."`
 	JoinTokenExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the join token."`
 	CommonEventData
 }
@@ -69,7 +69,7 @@ type NodeEvent struct {
 type ZoneEvent struct {
 	Zone              string `json:"zone" example:"p-dns.test"`
 	Contact           string `json:"contact" example:"hostmaster.p-dns.test" doc:"Contact mailbox, as written in the SOA record."`
-	UsedForNewDomains bool   `json:"customers,omitempty" doc:"Whether new customers are assigned names in the zone."`
+	UsedForNewDomains bool   `json:"used_for_new_domains,omitempty" doc:"Whether new customers are assigned names in the zone."`
 	CommonEventData
 }
 
@@ -90,7 +90,7 @@ type ChangedRecord struct {
 
 // NameServerEvent is the data of nameserver.* events.
 type NameServerEvent struct {
-	Label     string   `json:"label" example:"ns1"`
+	Name      string   `json:"name" example:"ns1"`
 	Addresses []string `json:"addresses" nullable:"false" example:"[\"192.0.2.53\"]"`
 	CommonEventData
 }
@@ -99,13 +99,13 @@ type NameServerEvent struct {
 type SecondaryEvent struct {
 	Name                 string     `json:"name" example:"backup"`
 	Addresses            []string   `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
-	InNSRecords          bool       `json:"listed,omitempty" doc:"Whether the secondary is in the NS records of the platform zones."`
-	RemovedFromNSAt      *time.Time `json:"leaving_at,omitempty" doc:"Time at which the secondary was removed from the NS records, ahead of its deletion."`
-	MarkedDown           bool       `json:"off,omitempty" doc:"Whether an operator marked the secondary down, so that changes do not wait for it."`
-	ServesDelegatedZones bool       `json:"delegated,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
-	SignsZones           bool       `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
-	NotifyAddresses      []string   `json:"notify,omitempty" nullable:"false" doc:"Destinations of NOTIFY messages, if different from addresses."`
-	PendingAddresses     []string   `json:"next,omitempty" nullable:"false" doc:"Addresses to which the secondary moves once it responds there."`
+	InNSRecords          bool       `json:"in_ns_records,omitempty" doc:"Whether the secondary is in the NS records of the platform zones."`
+	RemovedFromNSAt      *time.Time `json:"removed_from_ns_at,omitempty" doc:"Time at which the secondary was removed from the NS records, ahead of its deletion."`
+	MarkedDown           bool       `json:"marked_down,omitempty" doc:"Whether an operator marked the secondary down, so that changes do not wait for it."`
+	ServesDelegatedZones bool       `json:"serves_delegated_zones,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
+	SignsZones           bool       `json:"signs_zones,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
+	NotifyAddresses      []string   `json:"notify_addresses,omitempty" nullable:"false" doc:"Destinations of NOTIFY messages, if different from addresses."`
+	PendingAddresses     []string   `json:"pending_addresses,omitempty" nullable:"false" doc:"Addresses to which the secondary moves once it responds there."`
 	CommonEventData
 }
 
@@ -117,28 +117,28 @@ type PoolEvent struct {
 	SPF                     []string          `json:"spf,omitempty" nullable:"false"`
 	SPFAll                  string            `json:"spf_all" example:"~all"`
 	MX                      []string          `json:"mx,omitempty" nullable:"false" doc:"Mail hosts that receive bounces."`
-	ReplyHost               string            `json:"replies,omitempty" doc:"Mail host that receives replies to mail from delegated domains."`
-	TrackingAddresses       []string          `json:"click,omitempty" nullable:"false" doc:"IP addresses of the tracking hosts."`
-	TrackingCNAME           string            `json:"click_cname,omitempty"`
+	ReplyHost               string            `json:"reply_host,omitempty" doc:"Mail host that receives replies to mail from delegated domains."`
+	TrackingAddresses       []string          `json:"tracking_addresses,omitempty" nullable:"false" doc:"IP addresses of the tracking hosts."`
+	TrackingCNAME           string            `json:"tracking_cname,omitempty"`
 	CAA                     []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the tracking hosts."`
-	DMARCPolicy             string            `json:"dmarc,omitempty"`
+	DMARCPolicy             string            `json:"dmarc_policy,omitempty"`
 	Vendor                  string            `json:"vendor,omitempty" example:"ses" doc:"Mail vendor that sends the pool's mail. Omitted if the platform's own mail servers send it."`
 	RequiresExactFrom       bool              `json:"own_from,omitempty" doc:"Whether the vendor rejects mail from a parent of the domain that is registered with it."`
-	PrefersDelegation       bool              `json:"delegated,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
-	RequiresDKIMWildcard    bool              `json:"wildcard,omitempty" doc:"Whether customers in CNAME mode also add *._domainkey. Implied if vendor is postmark."`
-	CosigningDomain         string            `json:"also_signs,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
+	PrefersDelegation       bool              `json:"prefers_delegation,omitempty" doc:"Whether customers delegate a subdomain instead of adding CNAMEs."`
+	RequiresDKIMWildcard    bool              `json:"requires_dkim_wildcard,omitempty" doc:"Whether customers in CNAME mode also add *._domainkey. Implied if vendor is postmark."`
+	CosigningDomain         string            `json:"cosigning_domain,omitempty" doc:"Platform domain that adds its own signature to all of the pool's mail."`
 	Labels                  map[string]string `json:"labels,omitempty"`
 	Algorithms              []string          `json:"algorithms" nullable:"false" example:"[\"rsa2048\"]"`
-	RotationPeriod          int64             `json:"period" doc:"Interval between key activations, in seconds."`
-	PublishSafety           int64             `json:"publish_safety,omitempty"`
-	RollbackWindow          int64             `json:"rollback,omitempty"`
-	SignerCacheTTL          int64             `json:"signer_hold,omitempty"`
-	MinRetireInterval       int64             `json:"retire_min,omitempty"`
-	RetireInterval          int64             `json:"retire,omitempty"`
+	RotationPeriod          int64             `json:"rotation_period" doc:"Interval between key activations, in seconds."`
+	ActivationMargin        int64             `json:"activation_margin,omitempty"`
+	RollbackWindow          int64             `json:"rollback_window,omitempty"`
+	SignerCacheTTL          int64             `json:"signer_cache_ttl,omitempty"`
+	MinRetirePeriod         int64             `json:"min_retire_period,omitempty"`
+	RetirePeriod            int64             `json:"retire_period,omitempty"`
 	MaxRetireInterval       int64             `json:"retire_max,omitempty"`
-	RevokedPeriod           int64             `json:"revoked_for,omitempty"`
+	RevokedPeriod           int64             `json:"revoked_period,omitempty"`
 	QuietPeriodBeforeRevoke int64             `json:"quiet,omitempty"`
-	EmergencyRevokeTimeout  int64             `json:"emergency_wait,omitempty"`
+	EmergencyRevokeTimeout  int64             `json:"emergency_revoke_timeout,omitempty"`
 	CommonEventData
 }
 
@@ -148,20 +148,20 @@ type TenantEvent struct {
 	Name              string   `json:"name,omitempty" example:"Acme"`
 	Suspended         bool     `json:"suspended,omitempty"`
 	MaxDomains        int      `json:"max_domains"`
-	MaxMemoryBytes    int      `json:"max_bytes"`
-	MaxChangesPerHour int      `json:"max_changes"`
-	FrameAncestors    []string `json:"frames,omitempty" nullable:"false" doc:"Origins that may embed the setup pages of the tenant's customers."`
+	MaxMemoryBytes    int      `json:"max_memory_bytes"`
+	MaxChangesPerHour int      `json:"max_changes_per_hour"`
+	FrameAncestors    []string `json:"frame_ancestors,omitempty" nullable:"false" doc:"Origins that may embed the setup pages of the tenant's customers."`
 	Language          string   `json:"language,omitempty" example:"de" doc:"Language of the tenant's setup pages. If omitted, the browser's language is used."`
 	CommonEventData
 }
 
 // TokenEvent is the data of token.* events.
 type TokenEvent struct {
-	ID        string     `json:"id" example:"4be0643f1d98573b"`
-	Scope     string     `json:"scope" example:"tenant:acme"`
-	Subnets   []string   `json:"subnets,omitempty" nullable:"false" doc:"Subnets from which the token may be used. Omitted if unrestricted."`
-	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. Omitted if it never expires."`
-	Note      string     `json:"note,omitempty"`
+	ID             string     `json:"id" example:"4be0643f1d98573b"`
+	Scope          string     `json:"scope" example:"tenant:acme"`
+	AllowedSubnets []string   `json:"allowed_subnets,omitempty" nullable:"false" doc:"Subnets from which the token may be used. Omitted if unrestricted."`
+	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. Omitted if it never expires."`
+	Note           string     `json:"note,omitempty"`
 	CommonEventData
 }
 
@@ -169,9 +169,9 @@ type TokenEvent struct {
 type WebhookEvent struct {
 	ID                  string   `json:"id" example:"3f9a0c1211a5d0be"`
 	URL                 string   `json:"url" example:"https://hooks.customer.example/authd" doc:"URL of the webhook, without the query string."`
-	EventTypes          []string `json:"types,omitempty" nullable:"false" example:"[\"domain.*\"]" doc:"Event types that the webhook receives. Omitted if it receives all types."`
-	DeliveredThroughSeq uint64   `json:"after,omitempty" doc:"Sequence number up to which all events have been delivered."`
-	DisabledReason      string   `json:"disabled,omitempty" doc:"Reason why the webhook is disabled."`
+	EventTypes          []string `json:"event_types,omitempty" nullable:"false" example:"[\"domain.*\"]" doc:"Event types that the webhook receives. Omitted if it receives all types."`
+	DeliveredThroughSeq uint64   `json:"delivered_through_seq,omitempty" doc:"Sequence number up to which all events have been delivered."`
+	DisabledReason      string   `json:"disabled_reason,omitempty" doc:"Reason why the webhook is disabled."`
 	CommonEventData
 }
 
@@ -197,7 +197,7 @@ type DomainEvent struct {
 type PoolTenantEvent struct {
 	PoolID  string `json:"id" example:"ses" doc:"ID of the pool."`
 	Tenant  string `json:"tenant" example:"acme"`
-	Removed bool   `json:"out,omitempty" doc:"Whether the tenant was removed from the pool's allowed tenants."`
+	Removed bool   `json:"removed,omitempty" doc:"Whether the tenant was removed from the pool's allowed tenants."`
 	CommonEventData
 }
 

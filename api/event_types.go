@@ -63,12 +63,12 @@ func EventTypes() []EventType {
 
 		{"pool.added", "pool $id added", "A pool was added.", PoolEvent{}},
 		{"pool.changed", "pool $id changed[: SPF $spf $spf_all][, MX $mx]", "A pool changed, which affects the DNS answers for its domains.", PoolEvent{}},
-		{"pool.also_signs_changed", "what else signs the mail of pool $id changed[: $also_signs]", "The platform domain that also signs the pool's mail was changed or removed.", PoolEvent{}},
+		{"pool.also_signs_changed", "what else signs the mail of pool $id changed[: $cosigning_domain]", "The platform domain that also signs the pool's mail was changed or removed.", PoolEvent{}},
 		{"pool.tenant_changed", "tenants of pool $id changed: $tenant[$out, taken out]", "A tenant was added to or removed from a pool's allowed tenants.", PoolTenantEvent{}},
 		{"pool.removed", "pool $id removed", "A pool was removed.", PoolEvent{}},
 
 		{"tenant.added", "tenant $id added", "A tenant was added.", TenantEvent{}},
-		{"tenant.changed", "tenant $id has at most $max_domains domains, $max_bytes bytes, $max_changes changes an hour", "A tenant's name, limits or origins allowed to embed its setup pages changed.", TenantEvent{}},
+		{"tenant.changed", "tenant $id has at most $max_domains domains, $max_memory_bytes bytes, $max_changes_per_hour changes an hour", "A tenant's name, limits or origins allowed to embed its setup pages changed.", TenantEvent{}},
 		{"tenant.suspended", "tenant $id suspended", "A tenant was suspended. Signing keys are no longer delivered for its domains.", TenantEvent{}},
 		{"tenant.appearance_changed", "its customers' set-up page looks different[: $name]", "A tenant's appearance was customized, or reset to the platform's.", AppearanceEvent{}},
 		{"tenant.resumed", "tenant $id resumed", "A tenant is no longer suspended.", TenantEvent{}},

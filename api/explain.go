@@ -35,8 +35,8 @@ type ExplanationStep struct {
 type Diagnosis struct {
 	Code          string           `json:"code" example:"record_missing" doc:"Machine-readable problem code."`
 	Message       string           `json:"message" doc:"One-sentence description of the problem."`
-	Responsible   ResponsibleParty `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Party that must act. The value nobody means that the problem resolves itself."`
-	Remedy        string           `json:"do" doc:"One-sentence description of the remedy."`
+	Responsible   ResponsibleParty `json:"responsible" enum:"customer,operator,mail_admin,nobody" doc:"Party that must act. The value nobody means that the problem resolves itself."`
+	Remedy        string           `json:"remedy" doc:"One-sentence description of the remedy."`
 	ExpectedEndAt *time.Time       `json:"until,omitempty" doc:"Time at which the problem will end, if known."`
 }
 

@@ -7,8 +7,8 @@ type Health struct {
 	Status        string   `json:"status" enum:"ok,degraded,not ready"`
 	Node          string   `json:"node,omitempty" example:"node-1" doc:"ID of the node. All fields except status and problems require an operator's token or the node's local socket."`
 	Version       string   `json:"version,omitempty"`
-	LeaderID      string   `json:"leader,omitempty" doc:"ID of the leader. Omitted if there is none, in which case writes wait but DNS queries are still answered."`
-	AppliedIndex  uint64   `json:"index,omitempty"`
-	NotReadyCodes []string `json:"problems" nullable:"false" example:"[\"fence\"]" doc:"Codes of the reasons why the node is not ready. Do not route traffic to the node while any is present."`
-	Issues        []Issue  `json:"wrong,omitempty" doc:"All issues of this node. For platform-wide issues, use GET /v1/wrong."`
+	LeaderID      string   `json:"leader_id,omitempty" doc:"ID of the leader. Omitted if there is none, in which case writes wait but DNS queries are still answered."`
+	AppliedIndex  uint64   `json:"applied_index,omitempty"`
+	NotReadyCodes []string `json:"not_ready_codes" nullable:"false" example:"[\"fence\"]" doc:"Codes of the reasons why the node is not ready. Do not route traffic to the node while any is present."`
+	Issues        []Issue  `json:"issues,omitempty" doc:"All issues of this node. For platform-wide issues, use GET /v1/wrong."`
 }

@@ -75,7 +75,7 @@ const (
 	// OldKeyRevokeOnActivation revokes the key as soon as the next key signs.
 	OldKeyRevokeOnActivation OldKeyAction = "revoke"
 	// OldKeyRevokeAfterSignersSwitch revokes the key when all mail servers have the next key, or
-	// after the pool's emergency_wait at the latest. It is the default in an emergency.
+	// after the pool's emergency_revoke_timeout at the latest. It is the default in an emergency.
 	OldKeyRevokeAfterSignersSwitch OldKeyAction = "revoke_when_switched"
 )
 
@@ -84,7 +84,7 @@ type RotateRequest struct {
 	ExpectedSelector string       `json:"from,omitempty" maxLength:"63" doc:"Selector of the active key to replace. If another key is already active, the request has no effect. Defaults to all active keys."`
 	Rollback         bool         `json:"back,omitempty" doc:"Whether to reactivate the previous key and retire the current one. Possible only within the pool's rollback window and while the previous key is retired. A revoked key is never reactivated."`
 	Emergency        bool         `json:"emergency,omitempty" doc:"Whether the key is compromised. The next key is activated as soon as it is ready. Requires reason."`
-	OldKeyAction     OldKeyAction `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"Action on the old key in an emergency. revoke_when_switched (default): revoke it once all mail servers have the next key, or after the pool's emergency_wait at the latest. revoke: revoke it when the next key is activated. retire: retire it as in a normal rotation."`
+	OldKeyAction     OldKeyAction `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"Action on the old key in an emergency. revoke_when_switched (default): revoke it once all mail servers have the next key, or after the pool's emergency_revoke_timeout at the latest. revoke: revoke it when the next key is activated. retire: retire it as in a normal rotation."`
 	CompromiseScope  string       `json:"compromised,omitempty" enum:"key,store" doc:"Extent of the compromise. key (default): the active key. store: all keys, so the standby key is also revoked and a new key must be generated first; expected_at gives its activation time."`
 	Reason           string       `json:"reason,omitempty" maxLength:"500" doc:"Reason for the rotation, recorded in the audit log. Required in an emergency."`
 }
@@ -113,8 +113,8 @@ type EmergencyRotationResult struct {
 	MailAtRisk              string       `json:"mail_at_risk" doc:"Human-readable description of the mail that fails DKIM as a result."`
 	StolenKeysStillInTXT    []string     `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that contain a compromised key. authd cannot change them, so an attacker can sign until the customer deletes them."`
 	SPFAligns               bool         `json:"spf_aligns" doc:"Whether SPF passes for the From domain, even while receivers cannot verify the signature."`
-	SignersOnOldKey         []Signer     `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key, because they fetched it within signer_hold and have not fetched a newer one."`
-	UnreachableNodes        []string     `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report key fetches. If there are any, signers_on_old may be incomplete."`
+	SignersOnOldKey         []Signer     `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key, because they fetched it within signer_cache_ttl and have not fetched a newer one."`
+	UnreachableNodes        []string     `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not report key fetches. If there are any, signers_on_old may be incomplete."`
 	RevokedToFreeSelector   []string     `json:"revoked_for_slot" nullable:"false" doc:"Earlier keys that this request revoked to free a slot, because all three selectors were in use."`
 }
 
@@ -144,7 +144,7 @@ type KeyDetail struct {
 
 // KeyUsage holds the DNS queries and fetches of a key that the serving nodes have observed.
 type KeyUsage struct {
-	UnreachableNodes  []string          `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report their counts. If there are any, the other fields may be incomplete and scheduled revocations are postponed."`
+	UnreachableNodes  []string          `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not report their counts. If there are any, the other fields may be incomplete and scheduled revocations are postponed."`
 	CountedSince      *time.Time        `json:"counted_since" doc:"Time since which the counts are complete. Null if no node responded."`
 	LastQueriedAt     *time.Time        `json:"last_asked" doc:"Time of the last DNS query for the key's record. Queries are counted while the key is retired or revoked."`
 	QueriesByDay      []DailyQueryCount `json:"asked" nullable:"false" doc:"Number of DNS queries per day (UTC), newest first."`
@@ -176,13 +176,13 @@ type KeyStepBlocker struct {
 	Node   string    `json:"node,omitempty" example:"node-3" doc:"Name of the node or secondary. Node names are hidden from tenants."`
 	Signer *Signer   `json:"signer,omitempty"`
 	Since  time.Time `json:"since" doc:"For a signer, the last time that it fetched the key."`
-	Reason string    `json:"why"`
+	Reason string    `json:"reason"`
 }
 
 // A Signer identifies a mail server or vendor connector, by access token and by name or address.
 type Signer struct {
 	Name    string `json:"name,omitempty" example:"mx-1" doc:"Self-assigned name of a mail server that reports the keys it uses. If omitted, authd infers usage from key fetches."`
-	TokenID string `json:"token" doc:"ID of the access token. Empty for a platform mail server that is hidden from tenants."`
+	TokenID string `json:"token_id" doc:"ID of the access token. Empty for a platform mail server that is hidden from tenants."`
 	Address string `json:"address" example:"192.0.2.25" doc:"Client IP address, or the /64 prefix for IPv6. Mail servers that share an address and a token count as one. The value others groups a token's remaining addresses if there are too many to track. Empty for a node's local socket or a named mail server."`
 }
 

@@ -13,26 +13,26 @@ type Pool struct {
 
 // A PoolSpec holds the writable settings of a [Pool].
 type PoolSpec struct {
-	SPF           []string          `json:"spf" required:"false" maxItems:"1000" nullable:"false" example:"[\"ip4:192.0.2.0/24\"]" doc:"SPF mechanisms: IP addresses, ip4:, ip6:, and include: for a mail vendor's SPF record. A record that needs more than ten DNS lookups is rejected, because receivers stop at that limit."`
-	SPFAll        string            `json:"spf_all" required:"false" example:"~all" doc:"Final mechanism of the SPF record. Defaults to ~all."`
-	MX            []MX              `json:"mx" required:"false" maxItems:"20" nullable:"false" doc:"Mail hosts that receive bounces."`
-	ReplyHost     string            `json:"replies,omitempty" maxLength:"253" example:"mx.p-dns.test" doc:"Mail host that receives replies to mail from delegated domains. Defaults to the hosts in mx, or to none if a mail vendor sends for the pool, because vendors' hosts accept only bounces. In CNAME mode, replies go to the customer's own mail hosts."`
-	TrackingHosts TrackingHosts     `json:"click" required:"false" doc:"Target of the tracking hosts: either IP addresses or one CNAME."`
-	CAA           []string          `json:"caa" required:"false" maxItems:"8" nullable:"false" example:"[\"letsencrypt.org\"]" doc:"CAs that may issue certificates for the tracking hosts, with optional parameters, as in ca.example; accounturi=URL. They override the customer's CAA records for those hosts. If empty, the customer's CAA records apply."`
-	DMARCPolicy   string            `json:"dmarc" required:"false" maxLength:"1000" example:"" doc:"DMARC policy of the pool's delegated domains. If empty, the parent domain's policy applies."`
-	DKIM          DKIMPolicy        `json:"dkim" required:"false" doc:"DKIM key rotation policy."`
-	Labels        map[string]string `json:"labels" required:"false" maxProperties:"32"`
+	SPF         []string          `json:"spf" required:"false" maxItems:"1000" nullable:"false" example:"[\"ip4:192.0.2.0/24\"]" doc:"SPF mechanisms: IP addresses, ip4:, ip6:, and include: for a mail vendor's SPF record. A record that needs more than ten DNS lookups is rejected, because receivers stop at that limit."`
+	SPFAll      string            `json:"spf_all" required:"false" example:"~all" doc:"Final mechanism of the SPF record. Defaults to ~all."`
+	MX          []MX              `json:"mx" required:"false" maxItems:"20" nullable:"false" doc:"Mail hosts that receive bounces."`
+	ReplyHost   string            `json:"reply_host,omitempty" maxLength:"253" example:"mx.p-dns.test" doc:"Mail host that receives replies to mail from delegated domains. Defaults to the hosts in mx, or to none if a mail vendor sends for the pool, because vendors' hosts accept only bounces. In CNAME mode, replies go to the customer's own mail hosts."`
+	Tracking    TrackingHosts     `json:"tracking" required:"false" doc:"Target of the tracking hosts: either IP addresses or one CNAME."`
+	CAA         []string          `json:"caa" required:"false" maxItems:"8" nullable:"false" example:"[\"letsencrypt.org\"]" doc:"CAs that may issue certificates for the tracking hosts, with optional parameters, as in ca.example; accounturi=URL. They override the customer's CAA records for those hosts. If empty, the customer's CAA records apply."`
+	DMARCPolicy string            `json:"dmarc_policy" required:"false" maxLength:"1000" example:"" doc:"DMARC policy of the pool's delegated domains. If empty, the parent domain's policy applies."`
+	DKIM        DKIMPolicy        `json:"dkim" required:"false" doc:"DKIM key rotation policy."`
+	Labels      map[string]string `json:"labels" required:"false" maxProperties:"32"`
 
-	CNAMELabelPatterns CNAMELabelPatterns `json:"names" required:"false" doc:"Patterns for the names that customers add in CNAME mode. Applies only to new domains."`
+	CNAMELabelPatterns CNAMELabelPatterns `json:"cname_label_patterns" required:"false" doc:"Patterns for the names that customers add in CNAME mode. Applies only to new domains."`
 
-	CosigningDomain string `json:"also_signs" required:"false" maxLength:"253" example:"" doc:"Platform domain that adds its own signature to all of the pool's mail, so that complaints reach the platform. When you set it, exactly one tenant must have verified the domain. Tokens limited to a tenant never receive its key. Empty disables the additional signature."`
+	CosigningDomain string `json:"cosigning_domain" required:"false" maxLength:"253" example:"" doc:"Platform domain that adds its own signature to all of the pool's mail, so that complaints reach the platform. When you set it, exactly one tenant must have verified the domain. Tokens limited to a tenant never receive its key. Empty disables the additional signature."`
 
 	AllowedTenants []string `json:"tenants" required:"false" maxItems:"50000" nullable:"false" example:"[\"acme\"]" doc:"Tenants whose domains may join the pool. If empty, all tenants are allowed. To add or remove one tenant, use PUT or DELETE /v1/pools/{pool}/tenants/{tenant}. Domains already in the pool remain when the list changes, and are reported in warnings."`
 
 	Vendor               string `json:"vendor,omitempty" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"Mail vendor that sends the pool's mail, as named by its connector. If set, a domain is ready once the vendor has its key. If omitted, the platform's own mail servers send the mail."`
 	RequiresExactFrom    bool   `json:"own_from,omitempty" doc:"Whether the vendor rejects mail from a parent of the domain that is registered with it, as Amazon SES does. If so, a customer who delegates send.customer.example cannot send from customer.example."`
-	PrefersDelegation    bool   `json:"delegated,omitempty" doc:"Whether domains added with from default to delegation instead of CNAMEs, such as send.customer.example for customer.example. Applies only to new domains. Incompatible with own_from."`
-	RequiresDKIMWildcard bool   `json:"wildcard,omitempty" doc:"Whether new and existing customers in CNAME mode are also asked to add *._domainkey. The wildcard allows signing with any selector, which is required by mail vendors that choose their own. Always in effect if vendor is postmark."`
+	PrefersDelegation    bool   `json:"prefers_delegation,omitempty" doc:"Whether domains added with from default to delegation instead of CNAMEs, such as send.customer.example for customer.example. Applies only to new domains. Incompatible with own_from."`
+	RequiresDKIMWildcard bool   `json:"requires_dkim_wildcard,omitempty" doc:"Whether new and existing customers in CNAME mode are also asked to add *._domainkey. The wildcard allows signing with any selector, which is required by mail vendors that choose their own. Always in effect if vendor is postmark."`
 
 	KeepsPendingDomains *bool `json:"keep_pending,omitempty" doc:"Whether to keep pending domains instead of deleting them after 14 days. Requires tenants. If omitted, the setting is unchanged."`
 }
@@ -40,7 +40,7 @@ type PoolSpec struct {
 // PoolChange is the body of PATCH /v1/pools/{pool}.
 type PoolChange struct {
 	PoolSpec
-	MergeBase *PoolSpec `json:"was,omitempty" doc:"Lists as you last read them. If set, only your additions and removals are applied, and concurrent changes are preserved."`
+	MergeBase *PoolSpec `json:"merge_base,omitempty" doc:"Lists as you last read them. If set, only your additions and removals are applied, and concurrent changes are preserved."`
 }
 
 // CNAMELabelPatterns holds the patterns for the labels that customers add in CNAME mode. authd
@@ -49,7 +49,7 @@ type PoolChange struct {
 type CNAMELabelPatterns struct {
 	DKIM     string `json:"dkim" required:"false" maxLength:"63" example:"mailer{n}" doc:"Selector pattern, in which {n} stands for the selector's number."`
 	Bounce   string `json:"bounce" required:"false" maxLength:"63" example:"mailer-bounce"`
-	Tracking string `json:"click" required:"false" maxLength:"63" example:"links"`
+	Tracking string `json:"tracking" required:"false" maxLength:"63" example:"links"`
 }
 
 // MX is one mail exchanger.
@@ -70,24 +70,24 @@ type TrackingHosts struct {
 // strings such as "2160h" or "90m". Empty fields have their default values.
 type DKIMPolicy struct {
 	Algorithms              []string `json:"algorithms" required:"false" maxItems:"2" nullable:"false" example:"[\"rsa2048\"]" doc:"Key algorithms: rsa2048 (default), ed25519 or both. Applies only to new domains, because customers in CNAME mode add records for each algorithm."`
-	RotationPeriod          string   `json:"period" required:"false" example:"2160h" doc:"Interval between key activations. Defaults to 2160h (90 days)."`
-	PublishSafety           string   `json:"publish_safety" required:"false" doc:"Safety margin between a standby key becoming ready and its scheduled activation. Defaults to 24h."`
-	RollbackWindow          string   `json:"rollback" required:"false" doc:"Period after a key switch during which the previous key can be reactivated. Defaults to 24h."`
-	SignerCacheTTL          string   `json:"signer_hold" required:"false" doc:"Maximum time for which a mail server may cache a private key. A reduction applies only to keys fetched afterward. Defaults to 24h."`
-	MinRetireInterval       string   `json:"retire_min" required:"false"`
-	RetireInterval          string   `json:"retire" required:"false"`
+	RotationPeriod          string   `json:"rotation_period" required:"false" example:"2160h" doc:"Interval between key activations. Defaults to 2160h (90 days)."`
+	ActivationMargin        string   `json:"activation_margin" required:"false" doc:"Safety margin between a standby key becoming ready and its scheduled activation. Defaults to 24h."`
+	RollbackWindow          string   `json:"rollback_window" required:"false" doc:"Period after a key switch during which the previous key can be reactivated. Defaults to 24h."`
+	SignerCacheTTL          string   `json:"signer_cache_ttl" required:"false" doc:"Maximum time for which a mail server may cache a private key. A reduction applies only to keys fetched afterward. Defaults to 24h."`
+	MinRetirePeriod         string   `json:"min_retire_period" required:"false"`
+	RetirePeriod            string   `json:"retire_period" required:"false"`
 	MaxRetireInterval       string   `json:"retire_max" required:"false"`
-	RevokedPeriod           string   `json:"revoked_for" required:"false" doc:"Time for which a revoked key is published as invalid before its record is removed, in delegated mode. Defaults to 720h (30 days)."`
+	RevokedPeriod           string   `json:"revoked_period" required:"false" doc:"Time for which a revoked key is published as invalid before its record is removed, in delegated mode. Defaults to 720h (30 days)."`
 	QuietPeriodBeforeRevoke string   `json:"quiet" required:"false" doc:"Time without DNS queries that is required before a retired key is revoked. After retire_max, queries no longer delay revocation. Defaults to 48h."`
-	EmergencyRevokeTimeout  string   `json:"emergency_wait" required:"false" example:"10m" doc:"Maximum time to wait for all mail servers to fetch the next key before a compromised key is revoked in an emergency. Defaults to 10m."`
+	EmergencyRevokeTimeout  string   `json:"emergency_revoke_timeout" required:"false" example:"10m" doc:"Maximum time to wait for all mail servers to fetch the next key before a compromised key is revoked in an emergency. Defaults to 10m."`
 }
 
 // DurationFields returns pointers to the duration fields of d, keyed by their JSON names.
 func (d *DKIMPolicy) DurationFields() map[string]*string {
 	return map[string]*string{
-		"period": &d.RotationPeriod, "publish_safety": &d.PublishSafety, "rollback": &d.RollbackWindow, "signer_hold": &d.SignerCacheTTL,
-		"retire_min": &d.MinRetireInterval, "retire": &d.RetireInterval, "retire_max": &d.MaxRetireInterval,
-		"revoked_for": &d.RevokedPeriod, "quiet": &d.QuietPeriodBeforeRevoke, "emergency_wait": &d.EmergencyRevokeTimeout,
+		"period": &d.RotationPeriod, "activation_margin": &d.ActivationMargin, "rollback": &d.RollbackWindow, "signer_cache_ttl": &d.SignerCacheTTL,
+		"min_retire_period": &d.MinRetirePeriod, "retire": &d.RetirePeriod, "retire_max": &d.MaxRetireInterval,
+		"revoked_period": &d.RevokedPeriod, "quiet": &d.QuietPeriodBeforeRevoke, "emergency_revoke_timeout": &d.EmergencyRevokeTimeout,
 	}
 }
 

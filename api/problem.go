@@ -16,14 +16,14 @@ type Problem struct {
 	Code                string `json:"code" example:"invalid" doc:"Stable, machine-readable error code."`
 	Detail              string `json:"detail" doc:"Human-readable description of the error, including the offending input and any remedy."`
 	Field               string `json:"field,omitempty" example:"domain" doc:"Body field, path parameter, query parameter or header that caused the error."`
-	InvalidDomainReason string `json:"reason,omitempty" enum:"not_a_domain,public_suffix,whole_domain,mail_provider" doc:"Machine-readable reason why a new domain's name is invalid. not_a_domain: mail cannot be sent from the name. public_suffix: it is a public suffix, such as co.uk. whole_domain: the entire domain would be delegated; use a subdomain or cname mode. mail_provider: it belongs to a mail provider, such as gmail.com."`
+	InvalidDomainReason string `json:"invalid_domain_reason,omitempty" enum:"not_a_domain,public_suffix,whole_domain,mail_provider" doc:"Machine-readable reason why a new domain's name is invalid. not_a_domain: mail cannot be sent from the name. public_suffix: it is a public suffix, such as co.uk. whole_domain: the entire domain would be delegated; use a subdomain or cname mode. mail_provider: it belongs to a mail provider, such as gmail.com."`
 	// Errors lists all errors if the request has more than one.
 	Errors               []FieldError `json:"errors,omitempty" doc:"All errors, if there is more than one."`
-	ConflictingDomainIDs []string     `json:"conflicts,omitempty" doc:"IDs of the conflicting domains."`
+	ConflictingDomainIDs []string     `json:"conflicting_domain_ids,omitempty" doc:"IDs of the conflicting domains."`
 	// CanRequestSetupLink reports whether the page for an expired setup link may offer to request a
 	// new one.
-	CanRequestSetupLink bool       `json:"can_ask_for_link,omitempty" doc:"For link_expired, whether a new link can be requested with POST /v1/setup/link, which sends the domain.link_wanted event to a webhook."`
-	RetryAt             *time.Time `json:"ready_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
+	CanRequestSetupLink bool       `json:"can_request_setup_link,omitempty" doc:"For link_expired, whether a new link can be requested with POST /v1/setup/link, which sends the domain.link_wanted event to a webhook."`
+	RetryAt             *time.Time `json:"retry_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
 
 	// RetryAfter is the delay in the Retry-After header (RFC 9110, section 10.2.3). [Client] sets
 	// it.

@@ -61,7 +61,7 @@ type BulkRotation struct {
 	MailAtRisk       string     `json:"mail_at_risk" doc:"In an emergency, a human-readable description of the mail that fails DKIM as a result."`
 	SignersOnOldKey  []Signer   `json:"signers_on_old" doc:"In an emergency, the mail servers that may still sign with an old key of any domain in the rotation. Null in lists, and while unknown."`
 	SignersCheckedAt *time.Time `json:"signers_at" doc:"Time at which signers_on_old was computed. It is refreshed at most every few seconds."`
-	UnreachableNodes []string   `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report key fetches. If there are any, signers_on_old may be incomplete."`
+	UnreachableNodes []string   `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not report key fetches. If there are any, signers_on_old may be incomplete."`
 	ETA              *time.Time `json:"eta" doc:"Estimated time at which the last domain will have switched. If mail vendors still have old keys, it is the time at which they expect to have the new ones, except in lists. Null if the rotation has ended or is paused."`
 	SlowestVendor    string     `json:"vendor,omitempty" example:"ses-eu-west-1" doc:"Mail vendor that determines eta, if any."`
 }

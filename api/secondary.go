@@ -31,16 +31,16 @@ type Secondary struct {
 
 	Name                 string         `json:"name" example:"backup1"`
 	Addresses            []string       `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
-	HostNames            []string       `json:"names" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Host names of the secondary, one per platform zone. Add them at each zone's registrar once the state is serving."`
-	ServesDelegatedZones bool           `json:"delegated,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
-	SignsZones           bool           `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC. The other secondaries then transfer those zones from it."`
-	NotifyAddresses      []string       `json:"notify,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, if different from addresses."`
-	PendingAddresses     []string       `json:"next_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"Addresses to which the secondary is moving. They replace addresses once it serves all platform zones there."`
+	Hostnames            []string       `json:"hostnames" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Host names of the secondary, one per platform zone. Add them at each zone's registrar once the state is serving."`
+	ServesDelegatedZones bool           `json:"serves_delegated_zones,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
+	SignsZones           bool           `json:"signs_zones,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC. The other secondaries then transfer those zones from it."`
+	NotifyAddresses      []string       `json:"notify_addresses,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, if different from addresses."`
+	PendingAddresses     []string       `json:"pending_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"Addresses to which the secondary is moving. They replace addresses once it serves all platform zones there."`
 	State                SecondaryState `json:"state" enum:"new,serving,leaving,off" doc:"new: the secondary does not serve all platform zones yet, and is not in their NS records. serving: it is in the NS records. leaving: it was removed from them, but still counts until they expire from resolvers' caches. off: it is marked down, and changes do not wait for it."`
-	UnreachableAddresses string         `json:"silent,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Addresses of the secondary that the leader cannot reach, with the reason, which is usually that the nodes lack IPv6. New keys do not wait for these addresses. Omitted if all addresses respond, or if the whole secondary is considered unreachable."`
+	UnreachableAddresses string         `json:"unreachable_addresses,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Addresses of the secondary that the leader cannot reach, with the reason, which is usually that the nodes lack IPv6. New keys do not wait for these addresses. Omitted if all addresses respond, or if the whole secondary is considered unreachable."`
 	AddedAt              time.Time      `json:"added_at,omitzero" doc:"Time at which the secondary was added. Applies only to secondaries."`
-	AddedToNSAt          *time.Time     `json:"listed_at,omitempty" doc:"Time at which the secondary was added to the NS records."`
-	RemovedFromNSAt      *time.Time     `json:"leaving_at,omitempty" doc:"Time at which the secondary was removed from the NS records."`
+	AddedToNSAt          *time.Time     `json:"added_to_ns_at,omitempty" doc:"Time at which the secondary was added to the NS records."`
+	RemovedFromNSAt      *time.Time     `json:"removed_from_ns_at,omitempty" doc:"Time at which the secondary was removed from the NS records."`
 	// Zones is empty if the leader's information is not available.
 	Zones []SecondaryZone `json:"zones" nullable:"false" doc:"Status of each zone on the secondary, as last observed by the leader. Empty if there is no leader or it has not queried the secondary yet."`
 }
@@ -48,20 +48,20 @@ type Secondary struct {
 // A SecondaryZone is the status of a secondary's copy of one platform zone.
 type SecondaryZone struct {
 	Zone                  string     `json:"zone" example:"p-dns.test"`
-	AwaitsFirstTransfer   bool       `json:"new,omitempty" doc:"Whether the zone was added after the secondary and is not served by it yet. If so, the secondary is not in the zone's NS records."`
+	AwaitsFirstTransfer   bool       `json:"awaits_first_transfer,omitempty" doc:"Whether the zone was added after the secondary and is not served by it yet. If so, the secondary is not in the zone's NS records."`
 	Serial                uint32     `json:"serial" doc:"SOA serial of the zone on the secondary, or 0 if not reported yet."`
-	PrimarySerial         uint32     `json:"nodes_serial" doc:"SOA serial of the zone on the nodes."`
+	PrimarySerial         uint32     `json:"primary_serial" doc:"SOA serial of the zone on the nodes."`
 	BehindSince           *time.Time `json:"behind_since,omitempty" doc:"Time at which the secondary fell behind. Omitted if it is up to date."`
-	LastAnsweredAt        *time.Time `json:"answered_at,omitempty" doc:"Time of the secondary's last response to the leader."`
+	LastResponseAt        *time.Time `json:"last_response_at,omitempty" doc:"Time of the secondary's last response to the leader."`
 	Problem               string     `json:"problem,omitempty" doc:"Reason why the last query returned no usable response."`
-	PendingAddressProblem string     `json:"next_problem,omitempty" doc:"For a secondary that is moving, the problem at its next addresses."`
-	StillReferredBy       string     `json:"named_by,omitempty" doc:"For a secondary that is leaving, the servers that still refer resolvers to it."`
+	PendingAddressProblem string     `json:"pending_address_problem,omitempty" doc:"For a secondary that is moving, the problem at its next addresses."`
+	StillDelegatedBy      string     `json:"still_delegated_by,omitempty" doc:"For a secondary that is leaving, the servers that still refer resolvers to it."`
 }
 
 // A PlatformNameServer is a name server in the NS records of the platform zones. The names ns1 to
 // ns99 are served by the nodes, and all others are secondaries.
 type PlatformNameServer struct {
-	ServedByNodes bool `json:"nodes" doc:"Whether the nodes serve this name, such as ns1. Nodes can be added, removed or moved behind it without changes to customers' NS records. If false, the server is a secondary that runs other software."`
+	ServedByNodes bool `json:"served_by_nodes" doc:"Whether the nodes serve this name, such as ns1. Nodes can be added, removed or moved behind it without changes to customers' NS records. If false, the server is a secondary that runs other software."`
 	Secondary
 }
 
@@ -77,18 +77,18 @@ type PlatformNameServerSpec SecondarySpec
 
 // PlatformNameServerChange is the body of PATCH /v1/servers/{server}.
 type PlatformNameServerChange struct {
-	MarkedDown bool `json:"off" doc:"Set to true to mark down a secondary that answers no queries; new keys then stop waiting for it. Set to false when it responds again and is up to date, which returns it to the NS records."`
+	MarkedDown bool `json:"marked_down" doc:"Set to true to mark down a secondary that answers no queries; new keys then stop waiting for it. Set to false when it responds again and is up to date, which returns it to the NS records."`
 }
 
 // A SecondarySpec holds the addresses and roles of a secondary.
 type SecondarySpec struct {
 	Addresses []string `json:"addresses" minItems:"1" maxItems:"64" nullable:"false" example:"[\"203.0.113.53\",\"2001:db8:1::53\"]" doc:"IP addresses at which resolvers query the secondary. They must not be addresses of a node."`
 	// If ServesDelegatedZones is nil, the setting is left unchanged.
-	ServesDelegatedZones *bool `json:"delegated,omitempty" doc:"Whether the secondary also transfers the zones of delegated domains, so that they resolve while all nodes are down. Cannot be disabled while the secondary is in the NS records. If omitted, the setting is unchanged."`
+	ServesDelegatedZones *bool `json:"serves_delegated_zones,omitempty" doc:"Whether the secondary also transfers the zones of delegated domains, so that they resolve while all nodes are down. Cannot be disabled while the secondary is in the NS records. If omitted, the setting is unchanged."`
 	// If SignsZones is nil, the setting is left unchanged.
-	SignsZones *bool `json:"signs,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC. The other secondaries then transfer those zones from it. At most one secondary can sign. Cannot be disabled while a parent zone has a DS record, or for two days afterward. If omitted, the setting is unchanged."`
+	SignsZones *bool `json:"signs_zones,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC. The other secondaries then transfer those zones from it. At most one secondary can sign. Cannot be disabled while a parent zone has a DS record, or for two days afterward. If omitted, the setting is unchanged."`
 	// If NotifyAddresses is nil, the setting is left unchanged.
-	NotifyAddresses *[]string `json:"notify,omitempty" maxItems:"64" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, for DNS providers that have dedicated servers for them. If empty, NOTIFY is sent to addresses. If omitted, the setting is unchanged."`
+	NotifyAddresses *[]string `json:"notify_addresses,omitempty" maxItems:"64" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, for DNS providers that have dedicated servers for them. If empty, NOTIFY is sent to addresses. If omitted, the setting is unchanged."`
 }
 
 // SetSecondary creates or updates a secondary. A new secondary gets a TSIG key, which

@@ -13,14 +13,14 @@ type Appearance struct {
 	Name        string `json:"name" maxLength:"60" example:"Acme" doc:"Name of the platform, as shown to customers."`
 	Color       string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Background color of the primary button. Its text is white or black, whichever has more contrast."`
 	Logo        string `json:"logo,omitempty" maxLength:"50000" doc:"Logo as a PNG or SVG data URL, such as data:image/png;base64,... A logo at least twice as wide as it is high replaces the name. Defaults to the first letter of the name."`
-	HomeURL     string `json:"home,omitempty" maxLength:"500" example:"https://acme.example/" doc:"URL to which the logo links."`
-	ReturnURL   string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"URL to which customers return after setup. In the platform's appearance, this site may also embed the setup pages of all tenants."`
-	HelpContact string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"Email address or URL for customer support."`
-	Tagline     string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence that describes the benefit to the customer."`
+	HomeURL     string `json:"home_url,omitempty" maxLength:"500" example:"https://acme.example/" doc:"URL to which the logo links."`
+	ReturnURL   string `json:"return_url,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"URL to which customers return after setup. In the platform's appearance, this site may also embed the setup pages of all tenants."`
+	HelpContact string `json:"help_contact,omitempty" maxLength:"500" example:"help@acme.example" doc:"Email address or URL for customer support."`
+	Tagline     string `json:"tagline,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence that describes the benefit to the customer."`
 	// TaglineLanguage lets pages in other languages omit the tagline.
-	TaglineLanguage string `json:"lead_language,omitempty" maxLength:"35" example:"en" doc:"Language of lead. Customers who view the page in another language see a built-in sentence instead."`
-	SetupBaseURL    string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Public base URL of the setup pages, used in setup links."`
-	TenantSpecific  bool   `json:"of_tenant,omitempty" doc:"Whether this is a tenant-specific appearance, set by an admin, rather than the platform's."`
+	TaglineLanguage string `json:"tagline_language,omitempty" maxLength:"35" example:"en" doc:"Language of lead. Customers who view the page in another language see a built-in sentence instead."`
+	SetupBaseURL    string `json:"setup_base_url,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Public base URL of the setup pages, used in setup links."`
+	TenantSpecific  bool   `json:"tenant_specific,omitempty" doc:"Whether this is a tenant-specific appearance, set by an admin, rather than the platform's."`
 }
 
 // An AppearanceChange is the body of PATCH /v1/appearance. Nil fields are left unchanged.
@@ -28,12 +28,12 @@ type AppearanceChange struct {
 	Name            *string `json:"name,omitempty" maxLength:"60"`
 	Color           *string `json:"color,omitempty" pattern:"^(#[0-9a-f]{6})?$"`
 	Logo            *string `json:"logo,omitempty" maxLength:"50000"`
-	HomeURL         *string `json:"home,omitempty" maxLength:"500"`
-	ReturnURL       *string `json:"return,omitempty" maxLength:"500"`
-	HelpContact     *string `json:"help,omitempty" maxLength:"500"`
-	Tagline         *string `json:"lead,omitempty" maxLength:"300"`
-	TaglineLanguage *string `json:"lead_language,omitempty" maxLength:"35" doc:"Language of lead. Required if lead is set."`
-	SetupBaseURL    *string `json:"address,omitempty" maxLength:"500"`
+	HomeURL         *string `json:"home_url,omitempty" maxLength:"500"`
+	ReturnURL       *string `json:"return_url,omitempty" maxLength:"500"`
+	HelpContact     *string `json:"help_contact,omitempty" maxLength:"500"`
+	Tagline         *string `json:"tagline,omitempty" maxLength:"300"`
+	TaglineLanguage *string `json:"tagline_language,omitempty" maxLength:"35" doc:"Language of lead. Required if lead is set."`
+	SetupBaseURL    *string `json:"setup_base_url,omitempty" maxLength:"500"`
 }
 
 // AddSetupLinkRequest is the body of POST /v1/domains/{domain}/links.

@@ -16,8 +16,8 @@ import (
 type SigningChanges struct {
 	Items            []FromDomainKeys `json:"items" nullable:"false" doc:"Complete state of each From domain. An item replaces all earlier items for the same From domain."`
 	NextCursor       string           `json:"next" doc:"Cursor to pass as after in the next request, to any node. Store it together with the items."`
-	StartsFullList   bool             `json:"first,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
-	FullListComplete bool             `json:"complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
+	StartsFullList   bool             `json:"starts_full_list,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
+	FullListComplete bool             `json:"full_list_complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
 }
 
 // Values of [FromDomainKeys.NoKeyAction].
@@ -30,14 +30,14 @@ const (
 type FromDomainKeys struct {
 	From                 string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
 	Tenant               string            `json:"tenant,omitempty" example:"acme" doc:"Tenant to whose mail the item applies. Omitted if your token does not need to name the tenant when requesting keys."`
-	SigningDomain        string            `json:"domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail. Omitted if no domain signs it any longer."`
+	SigningDomain        string            `json:"signing_domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail. Omitted if no domain signs it any longer."`
 	Delegated            bool              `json:"delegated,omitempty" doc:"Whether domain is delegated to authd, which can then publish a mail vendor's records in it."`
-	RegisteredDomain     string            `json:"registered,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
+	RegisteredDomain     string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
 	Selectors            []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
-	UsesImportedKey      bool              `json:"imported,omitempty" doc:"Whether domain signs with an imported key. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no selectors, and no_key is delay."`
-	ReplacedKeyChecksums []string          `json:"replaced,omitempty" nullable:"false" doc:"Checksums (sum) of the domain's earlier keys that were replaced by a planned rotation and still verify. A key that is neither here nor in selectors may be compromised; replace it first."`
-	VendorKeys           []VendorKeys      `json:"at_vendors,omitempty" nullable:"false" doc:"Last report of each mail vendor's connector for the domain, as of this item. A connector that has lost its local state can resume from it. Not returned to a tenant's own token."`
-	NoKeyAction          string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Action to take if selectors is empty. delay: the customer's records do not exist yet, or this token may not use the imported key; defer mail from this domain and its subdomains unless another item signs it. refuse: the tenant is suspended; reject mail from this domain and its subdomains regardless of other items. If omitted, discard the domain, and reject mail that no item signs."`
+	UsesImportedKey      bool              `json:"uses_imported_key,omitempty" doc:"Whether domain signs with an imported key. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no selectors, and no_key is delay."`
+	ReplacedKeyChecksums []string          `json:"replaced_key_checksums,omitempty" nullable:"false" doc:"Checksums (sum) of the domain's earlier keys that were replaced by a planned rotation and still verify. A key that is neither here nor in selectors may be compromised; replace it first."`
+	VendorKeys           []VendorKeys      `json:"vendor_keys,omitempty" nullable:"false" doc:"Last report of each mail vendor's connector for the domain, as of this item. A connector that has lost its local state can resume from it. Not returned to a tenant's own token."`
+	NoKeyAction          string            `json:"no_key_action,omitempty" enum:"delay,refuse" doc:"Action to take if selectors is empty. delay: the customer's records do not exist yet, or this token may not use the imported key; defer mail from this domain and its subdomains unless another item signs it. refuse: the tenant is suspended; reject mail from this domain and its subdomains regardless of other items. If omitted, discard the domain, and reject mail that no item signs."`
 }
 
 // A SigningSelector identifies a signing key without its private part.
@@ -45,7 +45,7 @@ type SigningSelector struct {
 	Selector  string `json:"selector" example:"2611-rhrzwr"`
 	Domain    string `json:"domain" doc:"Signing domain (d=) of the signature."`
 	Algorithm string `json:"alg" enum:"rsa,ed25519"`
-	Checksum  string `json:"sum" doc:"Checksum that distinguishes keys with the same selector: the first 16 characters of the base64url-encoded SHA-256 hash of the record's p= value."`
+	Checksum  string `json:"checksum" doc:"Checksum that distinguishes keys with the same selector: the first 16 characters of the base64url-encoded SHA-256 hash of the record's p= value."`
 }
 
 // KeyChecksum returns the [SigningSelector.Checksum] of the key whose DNS record has the given p=
@@ -107,10 +107,10 @@ const SignerHeader = "Authd-Signer"
 // /v1/signers/{name}/in-use.
 type KeyUsageReport struct {
 	Items       []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"Domains whose key usage changed. Send all domains periodically, because a node may have lost its counts."`
-	VendorQueue *VendorQueue     `json:"queue,omitempty" doc:"Backlog at the vendor. Only for mail vendors."`
+	VendorQueue *VendorQueue     `json:"vendor_queue,omitempty" doc:"Backlog at the vendor. Only for mail vendors."`
 	// VendorAccountStatus is set in every report from a vendor's connector, which reports at least
 	// once a minute.
-	VendorAccountStatus *VendorAccountStatus `json:"account,omitempty" doc:"Status of the vendor account. Only for mail vendors. Report it once a minute, even without items; otherwise, the state of the vendor's domains becomes unknown."`
+	VendorAccountStatus *VendorAccountStatus `json:"vendor_account_status,omitempty" doc:"Status of the vendor account. Only for mail vendors. Report it once a minute, even without items; otherwise, the state of the vendor's domains becomes unknown."`
 }
 
 // Values of [VendorAccountStatus.Problem].
@@ -122,13 +122,13 @@ const (
 	AccountDomainLimitReached = "full"
 	AccountUnreachable        = "silent"
 	ConnectorStopped          = "stopped"
-	AccountTooManyNewKeys     = "many_keys"
+	AccountTooManyNewKeys     = "too_many_new_keys"
 )
 
 // A VendorAccountStatus is the status of an account at a mail vendor, independent of its domains.
 type VendorAccountStatus struct {
 	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"Type of the vendor, as in a pool's vendor field."`
-	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"Problem with the account, if any. access_key: the vendor rejects the access key. rights: the access key lacks a permission. suspended: the account may not send. sandbox: the account can send only to addresses verified at the vendor. full: the account has reached its domain limit. silent: the vendor does not respond. stopped: the connector was stopped. many_keys (set by authd, not by connectors): the vendor asked to publish unusually many new keys, which are held until staff intervene."`
+	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,too_many_new_keys" doc:"Problem with the account, if any. access_key: the vendor rejects the access key. rights: the access key lacks a permission. suspended: the account may not send. sandbox: the account can send only to addresses verified at the vendor. full: the account has reached its domain limit. silent: the vendor does not respond. stopped: the connector was stopped. too_many_new_keys (set by authd, not by connectors): the vendor asked to publish unusually many new keys, which are held until staff intervene."`
 	Message string `json:"message,omitempty" maxLength:"300" doc:"Vendor's description of the problem."`
 }
 
@@ -164,8 +164,8 @@ func VendorExitAdvice(name string) string {
 
 // A VendorQueue describes the backlog of domains that wait for a key at a mail vendor.
 type VendorQueue struct {
-	NumDomains     int       `json:"domains" minimum:"0" example:"9312" doc:"Number of domains waiting for the vendor to receive a key or to find its record."`
-	ExpectedDoneAt time.Time `json:"done_at" doc:"Estimated time at which the last of these domains will be ready."`
+	DomainCount    int       `json:"domain_count" minimum:"0" example:"9312" doc:"Number of domains waiting for the vendor to receive a key or to find its record."`
+	ExpectedDoneAt time.Time `json:"expected_done_at" doc:"Estimated time at which the last of these domains will be ready."`
 }
 
 // VendorKeys holds the keys that a mail vendor has for a domain, and the domain's status there.
@@ -179,8 +179,8 @@ type VendorKeys struct {
 type DomainKeyUsage struct {
 	Domain       string        `json:"domain" maxLength:"254" example:"send.customer.example" doc:"Signing domain (d=) of the signatures."`
 	Selectors    []string      `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"Selectors of all of the domain's keys that the server signs with. Empty if it uses none."`
-	Checksums    []string      `json:"sums,omitempty" nullable:"false" maxItems:"16" doc:"Checksum (sum) of each key in selectors. If omitted, a new key that reuses an old key's selector is also considered in use."`
-	VendorStatus *VendorStatus `json:"vendor,omitempty" doc:"Status of the domain at a mail vendor, such as Amazon SES. Only for mail vendors, and requires a platform access token. Not stored while nodes are being upgraded to this release. Omit it and leave selectors empty to report that the vendor no longer has the domain."`
+	Checksums    []string      `json:"checksums,omitempty" nullable:"false" maxItems:"16" doc:"Checksum (sum) of each key in selectors. If omitted, a new key that reuses an old key's selector is also considered in use."`
+	VendorStatus *VendorStatus `json:"vendor_status,omitempty" doc:"Status of the domain at a mail vendor, such as Amazon SES. Only for mail vendors, and requires a platform access token. Not stored while nodes are being upgraded to this release. Omit it and leave selectors empty to report that the vendor no longer has the domain."`
 }
 
 // A VendorState is the state of a domain at a mail vendor.
@@ -211,24 +211,24 @@ type DomainVendorStatus struct {
 // A VendorAccountSummary is an account at a mail vendor that sends customers' mail.
 type VendorAccountSummary struct {
 	Name                string       `json:"name" example:"ses-eu-west-1"`
-	ReadyDomains        int          `json:"ready" doc:"Number of domains that are ready at the vendor."`
-	WaitingDomains      int          `json:"waiting" doc:"Number of domains that will become ready without intervention."`
-	FailedDomains       int          `json:"failed" doc:"Number of domains that require manual action."`
-	UnknownStateDomains int          `json:"unknown" doc:"Number of domains whose state is unknown because the connector is not reporting."`
+	ReadyDomains        int          `json:"ready_domains" doc:"Number of domains that are ready at the vendor."`
+	WaitingDomains      int          `json:"waiting_domains" doc:"Number of domains that will become ready without intervention."`
+	FailedDomains       int          `json:"failed_domains" doc:"Number of domains that require manual action."`
+	UnknownStateDomains int          `json:"unknown_state_domains" doc:"Number of domains whose state is unknown because the connector is not reporting."`
 	Queue               *VendorQueue `json:"queue,omitempty" doc:"Backlog at the vendor. Omitted if there is none."`
-	LastReportedAt      time.Time    `json:"reported_at" doc:"Time of the connector's last report, accurate to two minutes."`
-	// ConnectorUnresponsive is computed by the server, so that all clients agree on it.
-	ConnectorUnresponsive bool                `json:"silent" doc:"Whether the connector has not reported for five minutes, which makes the state of its domains unknown."`
-	AccountStatus         VendorAccountStatus `json:"account" doc:"Status of the vendor account."`
-	AccountStatusSince    *time.Time          `json:"since" doc:"Time at which the account's problem last changed or was resolved. Null if the connector has not reported the account's status."`
+	LastReportedAt      time.Time    `json:"last_reported_at" doc:"Time of the connector's last report, accurate to two minutes."`
+	// ConnectorUnreachable is computed by the server, so that all clients agree on it.
+	ConnectorUnreachable bool                `json:"connector_unreachable" doc:"Whether the connector has not reported for five minutes, which makes the state of its domains unknown."`
+	AccountStatus        VendorAccountStatus `json:"account_status" doc:"Status of the vendor account."`
+	AccountStatusSince   *time.Time          `json:"account_status_since" doc:"Time at which the account's problem last changed or was resolved. Null if the connector has not reported the account's status."`
 }
 
 // A SignerList holds all mail servers and mail vendors that the nodes know of.
 type SignerList struct {
 	Items            []SignerStatus         `json:"items" nullable:"false"`
 	Vendors          []VendorAccountSummary `json:"vendors" nullable:"false" doc:"Mail vendors. A vendor remains listed until it is explicitly removed."`
-	UnreachableNodes []string               `json:"silent_nodes" nullable:"false" doc:"Nodes that did not respond. Mail servers may have contacted them more recently than the list shows."`
-	InvalidKeysKnown bool                   `json:"old_keys_known" doc:"Whether the old_keys values are known. False if no leader responded."`
+	UnreachableNodes []string               `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not respond. Mail servers may have contacted them more recently than the list shows."`
+	InvalidKeysKnown bool                   `json:"invalid_keys_known" doc:"Whether the old_keys values are known. False if no leader responded."`
 }
 
 // A SignerStatus describes how up to date a mail server's keys are.
@@ -236,10 +236,10 @@ type SignerStatus struct {
 	Signer
 	TokenNote        string     `json:"token_note,omitempty" doc:"Note of the signer's access token."`
 	TokenValid       bool       `json:"token_valid" doc:"Whether the signer's token is valid. A revoked or expired token receives no keys."`
-	LastRequestAt    time.Time  `json:"seen_at" doc:"Time of the signer's last request with a valid token."`
-	SyncedAt         *time.Time `json:"current_at" doc:"Time up to which the signer has received all signing key changes. Null if it fetches keys on demand instead of following changes."`
-	NumInvalidKeys   int        `json:"old_keys" doc:"Number of keys that the signer may still use although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers reject mail signed with them."`
-	InvalidKeysSince *time.Time `json:"old_since" doc:"Time at which the first of the keys in old_keys was revoked or replaced. Null if there are none."`
+	LastRequestAt    time.Time  `json:"last_request_at" doc:"Time of the signer's last request with a valid token."`
+	SyncedAt         *time.Time `json:"synced_at" doc:"Time up to which the signer has received all signing key changes. Null if it fetches keys on demand instead of following changes."`
+	InvalidKeyCount  int        `json:"invalid_key_count" doc:"Number of keys that the signer may still use although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers reject mail signed with them."`
+	InvalidKeysSince *time.Time `json:"invalid_keys_since" doc:"Time at which the first of the keys in old_keys was revoked or replaced. Null if there are none."`
 }
 
 // Signers returns the known mail servers and mail vendors.
@@ -288,7 +288,7 @@ func (c *Client) LiftVendorKeyLimit(ctx context.Context, name string, options ..
 
 // A KeyUsageResponse is the response to a [KeyUsageReport].
 type KeyUsageResponse struct {
-	UnknownDomains []string `json:"unknown" nullable:"false" doc:"Domains that were ignored because they no longer exist or the token cannot access their keys. All others were recorded."`
+	UnknownDomains []string `json:"unknown_domains" nullable:"false" doc:"Domains that were ignored because they no longer exist or the token cannot access their keys. All others were recorded."`
 }
 
 // ReportKeyUsage reports which keys the mail server named [ClientConfig.SignerName] signs with.

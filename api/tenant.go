@@ -9,12 +9,12 @@ type Tenant struct {
 	ID                string    `json:"id" example:"acme"`
 	Name              string    `json:"name" example:"Acme"`
 	Suspended         bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, its signing documents are empty, but DNS is unchanged."`
-	NumDomains        int       `json:"domains" doc:"Number of the tenant's domains, including pending and leaving ones."`
+	DomainCount       int       `json:"domain_count" doc:"Number of the tenant's domains, including pending and leaving ones."`
 	MaxDomains        int       `json:"max_domains" doc:"Maximum number of domains that the tenant's own tokens can add. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`
-	MemoryBytes       int       `json:"bytes" doc:"Memory that the tenant's domains use on each node, in bytes, excluding the first 8192 bytes of each domain. It is 0 for most tenants."`
-	MaxMemoryBytes    int       `json:"max_bytes" doc:"Maximum memory that the tenant's own tokens can allocate, in bytes. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`
-	MaxChangesPerHour int       `json:"max_changes" doc:"Maximum number of changes per hour that the tenant's own tokens can make through each node. Further requests fail with status 429 (too_many)."`
-	FrameAncestors    []string  `json:"frames" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers."`
+	MemoryBytes       int       `json:"memory_bytes" doc:"Memory that the tenant's domains use on each node, in bytes, excluding the first 8192 bytes of each domain. It is 0 for most tenants."`
+	MaxMemoryBytes    int       `json:"max_memory_bytes" doc:"Maximum memory that the tenant's own tokens can allocate, in bytes. Further requests fail with status 409 and field set to tenant. Admins and imports are exempt."`
+	MaxChangesPerHour int       `json:"max_changes_per_hour" doc:"Maximum number of changes per hour that the tenant's own tokens can make through each node. Further requests fail with status 429 (too_many)."`
+	FrameAncestors    []string  `json:"frame_ancestors" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers."`
 	Language          string    `json:"language,omitempty" example:"de" doc:"Language of the setup pages for links that specify none. If omitted, the browser's language is used."`
 	CreatedAt         time.Time `json:"created_at"`
 }
@@ -31,8 +31,8 @@ type AddTenantRequest struct {
 	Name string `json:"name,omitempty" maxLength:"200" example:"Acme" doc:"Display name shown to the tenant's customers. Defaults to the ID, in which case no name is shown."`
 
 	MaxDomains        uint32 `json:"max_domains,omitempty" maximum:"20000000" doc:"Maximum number of domains. See PATCH /v1/tenants/{tenant}."`
-	MaxMemoryBytes    uint32 `json:"max_bytes,omitempty" maximum:"1073741824" doc:"Maximum memory, in bytes. See PATCH /v1/tenants/{tenant}."`
-	MaxChangesPerHour uint32 `json:"max_changes,omitempty" maximum:"3600000" doc:"Maximum number of changes per hour. See PATCH /v1/tenants/{tenant}."`
+	MaxMemoryBytes    uint32 `json:"max_memory_bytes,omitempty" maximum:"1073741824" doc:"Maximum memory, in bytes. See PATCH /v1/tenants/{tenant}."`
+	MaxChangesPerHour uint32 `json:"max_changes_per_hour,omitempty" maximum:"3600000" doc:"Maximum number of changes per hour. See PATCH /v1/tenants/{tenant}."`
 }
 
 // A TenantPatch is the body of PATCH /v1/tenants/{tenant}. Nil fields are left unchanged.
@@ -40,10 +40,10 @@ type TenantPatch struct {
 	Name              *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"Display name shown to the tenant's customers. If it equals the ID, no name is shown."`
 	Suspended         *bool   `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its mail is no longer signed and its domains get no setup links, but DNS is unchanged. Set to false to resume. Cannot be combined with other fields."`
 	MaxDomains        *uint32 `json:"max_domains,omitempty" maximum:"20000000" example:"50000" doc:"Maximum number of domains that the tenant's own tokens can add. Lowering it removes no domains. 0 selects the default of 10000. A new tenant starts with 10% of the default, and gains 1% for each registered domain in which a name has been verified."`
-	MaxMemoryBytes    *uint32 `json:"max_bytes,omitempty" maximum:"1073741824" example:"67108864" doc:"Maximum memory that the tenant's own tokens can allocate, in bytes, excluding the first 8192 bytes of each domain. 0 selects the default of 16777216. A new tenant starts with a fraction of the default, as for max_domains."`
-	MaxChangesPerHour *uint32 `json:"max_changes,omitempty" maximum:"3600000" example:"36000" doc:"Sustained number of changes per hour that the tenant's own tokens can request through one node. 0 selects the default of 3600. A new tenant starts with a fraction of the default, as for max_domains. Unused quota accumulates for up to three hours. The peak rate per second is 20 or one thousandth of this value, whichever is higher."`
+	MaxMemoryBytes    *uint32 `json:"max_memory_bytes,omitempty" maximum:"1073741824" example:"67108864" doc:"Maximum memory that the tenant's own tokens can allocate, in bytes, excluding the first 8192 bytes of each domain. 0 selects the default of 16777216. A new tenant starts with a fraction of the default, as for max_domains."`
+	MaxChangesPerHour *uint32 `json:"max_changes_per_hour,omitempty" maximum:"3600000" example:"36000" doc:"Sustained number of changes per hour that the tenant's own tokens can request through one node. 0 selects the default of 3600. A new tenant starts with a fraction of the default, as for max_domains. Unused quota accumulates for up to three hours. The peak rate per second is 20 or one thousandth of this value, whichever is higher."`
 
-	FrameAncestors *[]string `json:"frames,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers. Replaces the existing list."`
+	FrameAncestors *[]string `json:"frame_ancestors,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the setup pages of the tenant's customers. Replaces the existing list."`
 
 	Language *string `json:"language,omitempty" maxLength:"35" example:"de" doc:"Language of the tenant's setup pages, for links created after the change. If empty, the browser's language is used."`
 }

@@ -6,16 +6,16 @@ import "time"
 type Token struct {
 	ID             string     `json:"id" example:"4be0643f1d98573b"`
 	Scope          string     `json:"scope" example:"tenant:acme"`
-	AllowedSubnets []string   `json:"subnets" nullable:"false" example:"[\"192.0.2.0/24\"]" doc:"Subnets from which the token may be used. Empty if unrestricted."`
+	AllowedSubnets []string   `json:"allowed_subnets" nullable:"false" example:"[\"192.0.2.0/24\"]" doc:"Subnets from which the token may be used. Empty if unrestricted."`
 	ExpiresAt      *time.Time `json:"expires_at"`
 	CreatedAt      time.Time  `json:"created_at"`
 	Note           string     `json:"note"`
 
-	Tenant                    string   `json:"tenant,omitempty" doc:"For a signer token, the tenant whose keys it can access. Omitted if unrestricted."`
-	Pools                     []string `json:"pools,omitempty" doc:"For a signer token, the pools whose keys it can access; omitted if unrestricted. For a vendor token, the pools in whose domains it can publish records."`
-	SignerEnforcesFromDomains bool     `json:"checks_from,omitempty" doc:"Whether the mail servers that use this token restrict each tenant to the From domains that authd lists for it."`
-	KeyLocation               string   `json:"keys,omitempty" enum:"nodes" doc:"Set to nodes for a signer token that cannot read private keys. The nodes sign on its behalf."`
-	SignaturesPerMinute       uint32   `json:"rate,omitempty" doc:"With keys=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm."`
+	Tenant                 string   `json:"tenant,omitempty" doc:"For a signer token, the tenant whose keys it can access. Omitted if unrestricted."`
+	Pools                  []string `json:"pools,omitempty" doc:"For a signer token, the pools whose keys it can access; omitted if unrestricted. For a vendor token, the pools in whose domains it can publish records."`
+	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Whether the mail servers that use this token restrict each tenant to the From domains that authd lists for it."`
+	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes for a signer token that cannot read private keys. The nodes sign on its behalf."`
+	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" doc:"With keys=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm."`
 }
 
 // SSOTokenNoteSuffix ends the note of a token that was created by a single sign-on login.
@@ -24,22 +24,22 @@ const SSOTokenNoteSuffix = ", by their account"
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {
 	Scope          string     `json:"scope" maxLength:"80" pattern:"^(admin|app|support|read|signer|backup|edge|metrics|vendor:.*|tenant:.*)$" patternDescription:"admin, app, support, read, signer, backup, edge, metrics, vendor:<vendor> or tenant:<id>" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links, rotations and webhooks, but not nodes, tokens, key imports or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. edge: for web servers; only calls GET /v1/tls/ask. metrics: for Prometheus; only reads GET /metrics. vendor:postmark: for the connector of a mail vendor that signs with its own keys; publishes the vendor's records and cannot read private keys. tenant:<id>: access limited to one tenant."`
-	AllowedSubnets []string   `json:"subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
+	AllowedSubnets []string   `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. By default, admin tokens expire after 90 days and other tokens never expire."`
 	NeverExpires   bool       `json:"never_expires,omitempty" doc:"Whether an admin token remains valid until it is revoked, instead of expiring."`
 	Note           string     `json:"note,omitempty" maxLength:"200"`
 
-	Tenant                    string   `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which a signer token is limited. Tokens limited to a tenant or to pools cannot use imported keys."`
-	Pools                     []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Pools to which a signer token is limited, for example to separate transactional from bulk mail. With the vendor:postmark scope, the pools in whose domains the token can publish records."`
-	SignerEnforcesFromDomains bool     `json:"checks_from,omitempty" doc:"Set to true to declare that the mail servers using this signer token restrict each tenant to the From domains that authd lists for it. Otherwise, each request must name the sending tenant."`
-	KeyLocation               string   `json:"keys,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
-	SignaturesPerMinute       uint32   `json:"rate,omitempty" example:"1000" doc:"With keys=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
+	Tenant                 string   `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which a signer token is limited. Tokens limited to a tenant or to pools cannot use imported keys."`
+	Pools                  []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Pools to which a signer token is limited, for example to separate transactional from bulk mail. With the vendor:postmark scope, the pools in whose domains the token can publish records."`
+	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Set to true to declare that the mail servers using this signer token restrict each tenant to the From domains that authd lists for it. Otherwise, each request must name the sending tenant."`
+	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
+	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With keys=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
 }
 
 // A CreatedToken is a new access token with its secret.
 type CreatedToken struct {
-	Secret  SecretString `json:"token" example:"authd_…" doc:"Secret access token. Only its hash is stored, so it cannot be retrieved later."`
-	Details Token        `json:"access"`
+	Secret  SecretString `json:"secret" example:"authd_…" doc:"Secret access token. Only its hash is stored, so it cannot be retrieved later."`
+	Details Token        `json:"details"`
 	// PropagationWarning reports a propagation timeout. An error response would lose the secret of
 	// a valid token.
 	PropagationWarning string `json:"warning,omitempty" doc:"With wait=served, the reason why the token may not have reached all nodes yet. The token is still valid."`
@@ -55,14 +55,14 @@ type TokenList struct {
 // token with keys=nodes.
 type SignatureCountList struct {
 	Items            []SignatureCount `json:"items" nullable:"false" doc:"Signature counts per domain, highest first."`
-	UnreachableNodes []string         `json:"silent_nodes" nullable:"false" doc:"Nodes that did not respond or may have lost counts in a crash, so the totals may be too low. Removed nodes are not listed, and their counts are lost."`
+	UnreachableNodes []string         `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not respond or may have lost counts in a crash, so the totals may be too low. Removed nodes are not listed, and their counts are lost."`
 }
 
 // A SignatureCount is the number of signatures that the nodes have made for a token with one
 // domain's keys.
 type SignatureCount struct {
 	Domain       string    `json:"domain" example:"send.customer.example"`
-	DomainID     string    `json:"id"`
+	DomainID     string    `json:"domain_id"`
 	Signatures   uint64    `json:"signatures" doc:"Number of signatures in the last 70 days. A message needs one signature per algorithm."`
-	LastSignedAt time.Time `json:"last_at"`
+	LastSignedAt time.Time `json:"last_signed_at"`
 }

@@ -7,17 +7,17 @@ type Webhook struct {
 	ID                  string     `json:"id" example:"3f9a0c1211a5d0be"`
 	URL                 string     `json:"url" example:"https://hooks.customer.example/authd"`
 	Tenant              string     `json:"tenant,omitempty" example:"acme" doc:"Tenant whose events the webhook receives. Omitted if it receives events for the whole cluster."`
-	EventTypes          []string   `json:"types" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
+	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note                string     `json:"note"`
 	State               string     `json:"state" enum:"ok,failing,disabled"`
-	DeliveredThroughSeq uint64     `json:"after" doc:"Sequence number up to which all events have been delivered. Later events for other domains may also have been delivered."`
+	DeliveredThroughSeq uint64     `json:"delivered_through_seq" doc:"Sequence number up to which all events have been delivered. Later events for other domains may also have been delivered."`
 	FailingSince        *time.Time `json:"failing_since,omitempty" doc:"Time at which delivery of the next event began to fail. The webhook is disabled after five days without a successful delivery."`
-	DisabledReason      string     `json:"disabled,omitempty" example:"the receiver says that it is gone (410)" doc:"Reason why the webhook is disabled. A replay request resumes it."`
+	DisabledReason      string     `json:"disabled_reason,omitempty" example:"the receiver says that it is gone (410)" doc:"Reason why the webhook is disabled. A replay request resumes it."`
 	DisabledAt          *time.Time `json:"disabled_at,omitempty"`
 	CreatedAt           time.Time  `json:"created_at"`
 	SecretRotatedAt     *time.Time `json:"secret_rotated_at,omitempty" doc:"Time of the last secret rotation. For one day afterward, messages are also signed with the previous secret."`
 
-	RecentAttempts []WebhookAttempt `json:"attempts,omitempty" nullable:"false" doc:"Last 20 delivery attempts, newest first. Omitted in lists, and if the current leader has recorded none. The history is lost when the leader changes."`
+	RecentAttempts []WebhookAttempt `json:"recent_attempts,omitempty" nullable:"false" doc:"Last 20 delivery attempts, newest first. Omitted in lists, and if the current leader has recorded none. The history is lost when the leader changes."`
 }
 
 // WebhookList is one page of webhooks.
@@ -30,9 +30,9 @@ type WebhookList struct {
 type NewWebhook struct {
 	URL           string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"URL to which events are delivered. It must use HTTPS on port 443, and its host must have a public IP address."`
 	Tenant        string   `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"Tenant whose events to deliver. Optional with a tenant's own token."`
-	EventTypes    []string `json:"types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types that the token may receive."`
+	EventTypes    []string `json:"event_types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types that the token may receive."`
 	Note          string   `json:"note,omitempty" maxLength:"200"`
-	StartAfterSeq *uint64  `json:"after,omitempty" doc:"Sequence number after which delivery starts. By default, delivery starts with the next new event."`
+	StartAfterSeq *uint64  `json:"start_after_seq,omitempty" doc:"Sequence number after which delivery starts. By default, delivery starts with the next new event."`
 }
 
 // A CreatedWebhook is a new webhook with its secret.
@@ -44,21 +44,21 @@ type CreatedWebhook struct {
 // A WebhookSecret is the secret with which a receiver verifies webhook messages.
 type WebhookSecret struct {
 	Secret                  SecretString `json:"secret" example:"whsec_…"`
-	PreviousSecretExpiresAt *time.Time   `json:"former_until,omitempty" doc:"Time until which messages are also signed with the previous secret."`
+	PreviousSecretExpiresAt *time.Time   `json:"previous_secret_expires_at,omitempty" doc:"Time until which messages are also signed with the previous secret."`
 }
 
 // A WebhookAttempt is the result of one attempt to deliver a webhook message.
 type WebhookAttempt struct {
-	FinishedAt       time.Time `json:"at" doc:"Time at which the attempt ended."`
-	MessageID        string    `json:"id" example:"3f9a0c1211a5d0be_81234_5c1f02aa" doc:"Value of the message's webhook-id header. It is the same for every attempt."`
-	MessageType      string    `json:"type" example:"domain.verified"`
-	EventSeq         uint64    `json:"seq,omitempty" doc:"Sequence number of the event."`
-	Domain           string    `json:"domain,omitempty" example:"send.customer.example"`
-	Accepted         bool      `json:"ok" doc:"Whether the receiver accepted the message with a 2xx status."`
-	HTTPStatus       int       `json:"status,omitempty" example:"204" doc:"HTTP status of the response. Omitted if there was no response."`
-	NoResponseReason string    `json:"problem,omitempty" doc:"Reason why there was no response."`
-	ResponseBody     string    `json:"reply,omitempty" doc:"First kilobyte of the response body."`
-	DurationSeconds  float64   `json:"seconds" example:"0.08" doc:"Duration of the attempt, in seconds."`
+	FinishedAt      time.Time `json:"finished_at" doc:"Time at which the attempt ended."`
+	MessageID       string    `json:"message_id" example:"3f9a0c1211a5d0be_81234_5c1f02aa" doc:"Value of the message's webhook-id header. It is the same for every attempt."`
+	MessageType     string    `json:"message_type" example:"domain.verified"`
+	EventSeq        uint64    `json:"event_seq,omitempty" doc:"Sequence number of the event."`
+	Domain          string    `json:"domain,omitempty" example:"send.customer.example"`
+	Accepted        bool      `json:"accepted" doc:"Whether the receiver accepted the message with a 2xx status."`
+	HTTPStatus      int       `json:"http_status,omitempty" example:"204" doc:"HTTP status of the response. Omitted if there was no response."`
+	Error           string    `json:"error,omitempty" doc:"Reason why there was no response."`
+	ResponseBody    string    `json:"response_body,omitempty" doc:"First kilobyte of the response body."`
+	DurationSeconds float64   `json:"duration_seconds" example:"0.08" doc:"Duration of the attempt, in seconds."`
 }
 
 // Types of webhook messages that are not events in the audit log.
@@ -81,14 +81,14 @@ type WebhookData struct {
 	Event  *Event  `json:"event,omitempty" doc:"Event as returned by GET /v1/events. Use seq to order messages about the same domain: a higher number is newer."`
 	Domain *Domain `json:"domain,omitempty" doc:"State of the event's domain when the message was sent. Omitted if the domain has been deleted or the message would exceed 20,000 bytes."`
 	// SetupURL must be kept secret, like any setup link.
-	SetupURL string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link that you can email to the customer, valid for 30 days. The page shows the missing records and how to add them. Included for domain.degraded, domain.lost, domain.link_wanted and key.needs_record, if the address of the setup pages is set."`
-	Missed   *MissedEvents `json:"missed,omitempty" doc:"For webhook.events_missed, the range of missed events. Read the current state again to resynchronize."`
+	SetupURL     string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link that you can email to the customer, valid for 30 days. The page shows the missing records and how to add them. Included for domain.degraded, domain.lost, domain.link_wanted and key.needs_record, if the address of the setup pages is set."`
+	MissedEvents *MissedEvents `json:"missed_events,omitempty" doc:"For webhook.events_missed, the range of missed events. Read the current state again to resynchronize."`
 }
 
 // MissedEvents is a range of events that a receiver will not get, because the cluster no longer
 // retains them.
 type MissedEvents struct {
-	FirstSeq        uint64 `json:"from,omitempty" doc:"Sequence number of the first missed event."`
-	LastSeq         uint64 `json:"to" doc:"Sequence number of the last missed event. The next message concerns a later event."`
-	CausedByRestore bool   `json:"restored,omitempty" doc:"Whether the state was restored from a backup. If so, sequence numbers restart after the value of to."`
+	FirstSeq        uint64 `json:"first_seq,omitempty" doc:"Sequence number of the first missed event."`
+	LastSeq         uint64 `json:"last_seq" doc:"Sequence number of the last missed event. The next message concerns a later event."`
+	CausedByRestore bool   `json:"caused_by_restore,omitempty" doc:"Whether the state was restored from a backup. If so, sequence numbers restart after the value of to."`
 }

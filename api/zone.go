@@ -6,7 +6,7 @@ type Zone struct {
 
 	Zone              string               `json:"zone" example:"p-dns.test"`
 	Contact           string               `json:"contact" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone (the RNAME of its SOA record)."`
-	UsedForNewDomains bool                 `json:"customers" doc:"Whether new customers are assigned names in this zone. Their DNS records refer to these names permanently."`
+	UsedForNewDomains bool                 `json:"used_for_new_domains" doc:"Whether new customers are assigned names in this zone. Their DNS records refer to these names permanently."`
 	Serial            uint32               `json:"serial"`
 	NS                []NameServerWithGlue `json:"ns" nullable:"false" doc:"Name servers and their addresses, to enter at the registrar as NS records and glue."`
 	Records           []RRset              `json:"records" nullable:"false" doc:"Records added by the operator."`
@@ -15,7 +15,7 @@ type Zone struct {
 // ZoneSpec is the body of PUT /v1/zones/{zone}.
 type ZoneSpec struct {
 	Contact           string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone. Defaults to hostmaster@ followed by the zone name."`
-	UsedForNewDomains *bool  `json:"customers,omitempty" doc:"Whether new customers are assigned names in the zone. Their DNS records refer to these names permanently. If omitted, an existing zone is unchanged; the default is true for the first two zones, and false for later zones and reverse zones."`
+	UsedForNewDomains *bool  `json:"used_for_new_domains,omitempty" doc:"Whether new customers are assigned names in the zone. Their DNS records refer to these names permanently. If omitted, an existing zone is unchanged; the default is true for the first two zones, and false for later zones and reverse zones."`
 }
 
 // ZoneList is one page of platform zones.
@@ -45,7 +45,7 @@ type NameServer struct {
 
 	Label     string   `json:"name"`
 	Addresses []string `json:"addresses"`
-	HostNames []string `json:"names"` // one per platform zone
+	Hostnames []string `json:"hostnames"` // one per platform zone
 }
 
 // A NameServerSpec holds the public addresses of a [NameServer].
@@ -56,25 +56,25 @@ type NameServerSpec struct {
 // A ParentDelegationCheck compares the expected delegation of a platform zone with the one that its
 // parent zone serves.
 type ParentDelegationCheck struct {
-	Zone                  string               `json:"zone" example:"p-dns.test"`
-	Status                string               `json:"status" enum:"same,differs,unknown,none" doc:"same: the parent serves the expected delegation. differs: see differences. unknown: no server gave a usable response, so the delegation could not be checked. none: there is nothing to compare; see detail."`
-	Detail                string               `json:"detail,omitempty"`
-	Expected              ParentDelegation     `json:"want" doc:"Expected delegation. If a secondary signs the zone, records includes a DS record, except while resolvers may still receive unsigned answers; see detail."`
-	ParentZone            string               `json:"parent,omitempty" example:"test" doc:"Name of the parent zone."`
-	ParentServers         []ParentServerAnswer `json:"servers" nullable:"false" doc:"Name servers of the parent zone, each with the delegation that it returned."`
-	Differences           []DelegationMismatch `json:"differences" nullable:"false" doc:"Differences from the expected delegation, most severe first."`
-	Notes                 []string             `json:"notes" nullable:"false" doc:"Notes on checks that this node could not perform, and on keys that are waiting because of the zone."`
-	UnreachableOwnServers []NameServerWithGlue `json:"silent,omitempty" doc:"authd's name servers, with the addresses that did not respond to this node. They may be reachable from elsewhere."`
+	Zone                   string               `json:"zone" example:"p-dns.test"`
+	Status                 string               `json:"status" enum:"same,differs,unknown,none" doc:"same: the parent serves the expected delegation. differs: see differences. unknown: no server gave a usable response, so the delegation could not be checked. none: there is nothing to compare; see detail."`
+	Detail                 string               `json:"detail,omitempty"`
+	Expected               ParentDelegation     `json:"expected" doc:"Expected delegation. If a secondary signs the zone, records includes a DS record, except while resolvers may still receive unsigned answers; see detail."`
+	ParentZone             string               `json:"parent_zone,omitempty" example:"test" doc:"Name of the parent zone."`
+	ParentServers          []ParentServerAnswer `json:"parent_servers" nullable:"false" doc:"Name servers of the parent zone, each with the delegation that it returned."`
+	Differences            []DelegationMismatch `json:"differences" nullable:"false" doc:"Differences from the expected delegation, most severe first."`
+	Notes                  []string             `json:"notes" nullable:"false" doc:"Notes on checks that this node could not perform, and on keys that are waiting because of the zone."`
+	UnreachableNameServers []NameServerWithGlue `json:"unreachable_nameservers,omitempty" doc:"authd's name servers, with the addresses that did not respond to this node. They may be reachable from elsewhere."`
 }
 
 // A ParentServerAnswer holds the delegation that one name server of the parent zone returned.
 type ParentServerAnswer struct {
 	Server string               `json:"server" example:"a.nic.test./192.0.2.11"`
 	NS     []NameServerWithGlue `json:"ns" nullable:"false" doc:"Name servers and glue that the server returned."`
-	HasDS  bool                 `json:"ds" doc:"Whether the server returned a DS record."`
+	HasDS  bool                 `json:"has_ds" doc:"Whether the server returned a DS record."`
 	// DSRecords holds the RDATA of the DS records.
-	DSRecords      []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"DS records that the server returned."`
-	NoAnswerReason string   `json:"unknown,omitempty" doc:"Reason why the server gave no usable response."`
+	DSRecords []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"DS records that the server returned."`
+	Error     string   `json:"error,omitempty" doc:"Reason why the server gave no usable response."`
 }
 
 // A DelegationMismatch is a mismatch in the delegation that the operator must fix at the registrar.
@@ -82,5 +82,5 @@ type DelegationMismatch struct {
 	Kind    string `json:"kind" enum:"ds,undelegated,lame,glue,missing,extra"`
 	Name    string `json:"name" example:"ns1.p-dns.test." doc:"Name of the affected name server or zone."`
 	Message string `json:"message" example:"the parent gives 192.0.2.9, authd has 192.0.2.53"`
-	Remedy  string `json:"do" example:"change its addresses to 192.0.2.53" doc:"Change to make at the registrar."`
+	Remedy  string `json:"remedy" example:"change its addresses to 192.0.2.53" doc:"Change to make at the registrar."`
 }

@@ -55,7 +55,7 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 	node1.KeyUsage.RecordDelivery(ids[2], 2, signerWithToken("stays-0"))
 	node2.KeyUsage.RecordDelivery(ids[4], 2, signerWithToken("stays-0"))
 	wantOnOldKeys(node3, "stays-1")
-	clock.advance(24 * time.Hour) // signer_hold has expired
+	clock.advance(24 * time.Hour) // signer_cache_ttl has expired
 	wantOnOldKeys(node1, "")
 
 	c.kill("node-3")

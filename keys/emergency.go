@@ -45,7 +45,7 @@ type PendingSwitch struct {
 	// was requested, and repeating the request revokes no further key.
 	AllKeysLeaked bool
 	// Planned is set for a routine rotation, in which the standby also waits for
-	// [Policy.PublishSafety].
+	// [Policy.ActivationMargin].
 	Planned bool
 	// Drill is set for a practice emergency, which never revokes an older key to free a slot.
 	Drill bool

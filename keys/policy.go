@@ -11,7 +11,7 @@ import (
 // are whole seconds. The zero value is not valid; see [DefaultPolicy].
 type Policy struct {
 	Period            time.Duration `cbor:"1,keyasint"` // key lifetime, from one activation to the next
-	PublishSafety     time.Duration `cbor:"2,keyasint"` // margin between ready time and a planned activation
+	ActivationMargin  time.Duration `cbor:"2,keyasint"` // margin between ready time and a planned activation
 	RollbackPeriod    time.Duration `cbor:"3,keyasint"` // how long the previous key may be reactivated
 	SignerCacheTTL    time.Duration `cbor:"4,keyasint"` // how long a signer may cache a private key
 	MinRetireInterval time.Duration `cbor:"5,keyasint"` // minimum time from last possible signature to revocation
@@ -77,7 +77,7 @@ const day = 24 * time.Hour
 func DefaultPolicy() Policy {
 	return Policy{
 		Period:            90 * day,
-		PublishSafety:     day,
+		ActivationMargin:  day,
 		RollbackPeriod:    day,
 		SignerCacheTTL:    day,
 		MinRetireInterval: 15 * day, // DKIM2 signatures are valid for 14 days (draft-ietf-dkim-dkim2-spec)
@@ -141,15 +141,15 @@ func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDurationField {
 	}
 	return []PolicyDurationField{
 		{"retire_max", &p.MaxRetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},
-		{"retire_min", &p.MinRetireInterval, retireIntervalLowerBound, p.MaxRetireInterval, "the most is retire_max"},
-		{"retire", &p.RetireInterval, p.MinRetireInterval, p.MaxRetireInterval, "between retire_min and retire_max"},
-		{"signer_hold", &p.SignerCacheTTL, minSignerCacheTTL, maxSignerCacheTTL, ""},
+		{"min_retire_period", &p.MinRetireInterval, retireIntervalLowerBound, p.MaxRetireInterval, "the most is retire_max"},
+		{"retire", &p.RetireInterval, p.MinRetireInterval, p.MaxRetireInterval, "between min_retire_period and retire_max"},
+		{"signer_cache_ttl", &p.SignerCacheTTL, minSignerCacheTTL, maxSignerCacheTTL, ""},
 		{"period", &p.Period, shortest, maxRotationPeriod, reason},
-		{"publish_safety", &p.PublishSafety, 0, min(maxPublishSafety, p.Period), "and never longer than the period"},
-		{"rollback", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is retire_min"},
-		{"revoked_for", &p.RevokedPeriod, minRevokedPeriod, maxRevokedPeriod, ""},
-		{"quiet", &p.QuietPeriod, minQuietPeriod, p.MinRetireInterval, "the most is retire_min"},
-		{"emergency_wait", &p.EmergencyTimeout, minEmergencyTimeout, maxEmergencyTimeout, ""},
+		{"activation_margin", &p.ActivationMargin, 0, min(maxPublishSafety, p.Period), "and never longer than the period"},
+		{"rollback", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is min_retire_period"},
+		{"revoked_period", &p.RevokedPeriod, minRevokedPeriod, maxRevokedPeriod, ""},
+		{"quiet", &p.QuietPeriod, minQuietPeriod, p.MinRetireInterval, "the most is min_retire_period"},
+		{"emergency_revoke_timeout", &p.EmergencyTimeout, minEmergencyTimeout, maxEmergencyTimeout, ""},
 	}
 }
 

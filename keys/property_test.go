@@ -39,7 +39,7 @@ func newRingSimulation(t *rapid.T) *ringSimulation {
 	sim.policy = DefaultPolicy()
 	sim.policy.Period = 5 * day
 	for i, delay := range []*time.Duration{
-		&sim.policy.PublishSafety, &sim.policy.RollbackPeriod, &sim.policy.SignerCacheTTL,
+		&sim.policy.ActivationMargin, &sim.policy.RollbackPeriod, &sim.policy.SignerCacheTTL,
 		&sim.policy.MinRetireInterval, &sim.policy.RetireInterval, &sim.policy.RevokedPeriod,
 	} {
 		*delay = time.Duration(hours.Draw(t, fmt.Sprint("delay ", i))) * time.Hour

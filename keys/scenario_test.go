@@ -269,9 +269,9 @@ func (s *scenario) setCustomerDNS(words []string) error {
 func (s *scenario) setPolicy(words []string) error {
 	before := s.policy
 	fields := map[string]*time.Duration{
-		"period": &s.policy.Period, "publish_safety": &s.policy.PublishSafety, "rollback": &s.policy.RollbackPeriod,
-		"signer_hold": &s.policy.SignerCacheTTL, "retire_min": &s.policy.MinRetireInterval, "retire": &s.policy.RetireInterval,
-		"retire_max": &s.policy.MaxRetireInterval, "revoked_for": &s.policy.RevokedPeriod, "quiet": &s.policy.QuietPeriod,
+		"period": &s.policy.Period, "activation_margin": &s.policy.ActivationMargin, "rollback": &s.policy.RollbackPeriod,
+		"signer_cache_ttl": &s.policy.SignerCacheTTL, "min_retire_period": &s.policy.MinRetireInterval, "retire": &s.policy.RetireInterval,
+		"retire_max": &s.policy.MaxRetireInterval, "revoked_period": &s.policy.RevokedPeriod, "quiet": &s.policy.QuietPeriod,
 	}
 	for _, word := range words {
 		name, value, _ := strings.Cut(word, "=")

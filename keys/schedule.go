@@ -86,7 +86,7 @@ func (r Ring) activationDueAt(standby *Key, p Policy) (int64, bool) {
 	active, ok := r.ActiveKey(standby.Algorithm)
 	if pending, isPending := r.PendingSwitch[standby.Algorithm]; isPending {
 		if pending.Planned {
-			return ready + seconds(p.PublishSafety), true
+			return ready + seconds(p.ActivationMargin), true
 		}
 		return ready, true
 	}
@@ -96,7 +96,7 @@ func (r Ring) activationDueAt(standby *Key, p Policy) (int64, bool) {
 	case active.PublicOnly || r.Mode == FixedSlots && r.countPublicOnlyStandbys(standby.Algorithm) > 0:
 		return 0, false
 	}
-	return max(active.ActivatedAt+r.jitteredPeriod(p), ready+seconds(p.PublishSafety)), true
+	return max(active.ActivatedAt+r.jitteredPeriod(p), ready+seconds(p.ActivationMargin)), true
 }
 
 // jitteredPeriod returns the policy's rotation period, in seconds, adjusted by the ring's jitter.

@@ -57,7 +57,7 @@ type workload struct {
 
 // noVerificationSettings are cluster settings that turn off DNS checks, so that all customers'
 // records count as present.
-var noVerificationSettings = map[string]any{"verification_off": true, "brand": "k"}
+var noVerificationSettings = map[string]any{"verification_disabled": true, "brand": "k"}
 
 // setUp creates the zone, tenant, domains and registers that the workload uses.
 func (w *workload) setUp(ctx context.Context) error {

@@ -26,7 +26,7 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 		f.mustApply(platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
 	addListedSecondary("face1", "203.0.113.1")
-	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "2 other name servers first, and there are 1")
+	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "2 other name servers first, and there are 1")
 	addListedSecondary("face2", "203.0.113.2")
 	signing := newPutSecondary("face1", "203.0.113.1")
 	signing.ServesDelegatedZones = true
@@ -96,7 +96,7 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	f.mustApply(platform.RecordSecondaryStatus{Name: "company", ListedInNS: new(true)})
 	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}
 	f.mustApply(newAddDomain(testID(2), "send.b.test", zone.ModeDelegated, "acme"))
-	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "there are 0")
+	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "there are 0")
 	for _, s := range f.domain(testID(2)).Servers {
 		if got := queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
 			t.Errorf("addresses of the domain's name server = %q, want only the node's, because the provider does not serve the zone", got)

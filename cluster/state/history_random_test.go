@@ -193,7 +193,7 @@ func (f *fixture) applyBoundaryCases() {
 
 	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}}
 	for i := range 2 {
-		f.mustReject(hidden, apply.KindConflict, "hidden_nodes")
+		f.mustReject(hidden, apply.KindConflict, "hidden_primaries")
 		label := "face" + strconv.Itoa(i)
 		f.mustApply(platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})}, Secret: fakeTSIGSecret(label, 1), ServesDelegatedZones: true})
 		f.mustApply(platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})

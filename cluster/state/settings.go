@@ -9,7 +9,7 @@ import (
 // Settings holds the cluster-wide configuration on which all nodes must agree.
 type Settings struct {
 	// VerificationDisabled treats all customers' records as found. Only authd dev sets it.
-	VerificationDisabled bool `cbor:"1,keyasint,omitempty" json:"verification_off"`
+	VerificationDisabled bool `cbor:"1,keyasint,omitempty" json:"verification_disabled"`
 	// ClusterID identifies the cluster. It never changes once it is set.
 	ClusterID string `cbor:"2,keyasint" json:"cluster_id"`
 	// Brand is the prefix of the record names that customers add, which keeps them distinct from
@@ -17,7 +17,7 @@ type Settings struct {
 	Brand string `cbor:"3,keyasint,omitempty" json:"brand"`
 	// FromRewriteBase, if not empty, is the platform's domain under which each tenant gets a
 	// [FromRewriteDomain].
-	FromRewriteBase zone.Name `cbor:"5,keyasint,omitempty" json:"rewrite_below,omitempty"`
+	FromRewriteBase zone.Name `cbor:"5,keyasint,omitempty" json:"fallback_domain,omitempty"`
 	// FromRewriteBaseOwner is the tenant that owned FromRewriteBase when it was chosen. If the
 	// registration lapses and another tenant verifies the domain, fallback sending stops. Apply
 	// sets this field.
@@ -94,8 +94,8 @@ func (w *writer) emitClusterEvent(eventType string) {
 	data, s := apply.NewEventData(), w.settings()
 	data.AddString("id", s.ClusterID)
 	data.AddInt("kek_version", int64(w.kekVersion))
-	data.AddBool("verification_off", s.VerificationDisabled)
-	data.AddBool("hidden_nodes", s.HideNodesBehindSecondaries)
+	data.AddBool("verification_disabled", s.VerificationDisabled)
+	data.AddBool("hidden_primaries", s.HideNodesBehindSecondaries)
 	if s.DMARCReportHost != "" {
 		data.AddString("reports", s.DMARCReportHost.Host())
 	}

@@ -38,7 +38,7 @@ type cacheEntry struct {
 	Tenant        string          `json:"tenant,omitempty"`
 	FromDomain    string          `json:"from"`
 	FetchedAt     time.Time       `json:"at"`
-	HoldSeconds   int64           `json:"hold_seconds"`
+	HoldSeconds   int64           `json:"cache_seconds"`
 	SigningDomain string          `json:"domain"`
 	Fingerprint   string          `json:"names"`
 	TrackedByFeed bool            `json:"followed,omitempty"`

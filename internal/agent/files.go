@@ -85,7 +85,7 @@ type lookupTableDomain struct {
 	api.FromDomainKeys
 	// CacheSeconds is how long the pool lets mail servers use the keys after a node last confirmed
 	// them.
-	HoldSeconds int64 `json:"hold_seconds"`
+	HoldSeconds int64 `json:"cache_seconds"`
 	// SupersededAt is when the feed began to list other keys for the domain. It is zero if these
 	// keys are current.
 	SupersededAt time.Time `json:"until,omitzero"`

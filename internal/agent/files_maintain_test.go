@@ -101,10 +101,10 @@ func TestKeysInFilesExpire(t *testing.T) {
 		hold, pool, elapsed time.Duration
 		wantSigning         bool
 	}{
-		"before hold ends":             {time.Hour, 0, 50 * time.Minute, true},
-		"after hold":                   {time.Hour, 0, 62 * time.Minute, false},
-		"after the pool's signer_hold": {24 * time.Hour, time.Hour, 62 * time.Minute, false},
-		"after a clock was set back":   {time.Hour, 0, -2 * time.Hour, false},
+		"before hold ends":                  {time.Hour, 0, 50 * time.Minute, true},
+		"after hold":                        {time.Hour, 0, 62 * time.Minute, false},
+		"after the pool's signer_cache_ttl": {24 * time.Hour, time.Hour, 62 * time.Minute, false},
+		"after a clock was set back":        {time.Hour, 0, -2 * time.Hour, false},
 	} {
 		f, clock, want := newPopulatedWriter(t, "opendkim")
 		f.holdPeriod = tt.hold

@@ -81,7 +81,7 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 			k.Algorithm = "ed25519"
 		}
 		if i == 2 {
-			// The third key is the platform's additional signature (also_signs).
+			// The third key is the platform's additional signature (cosigning_domain).
 			k.Domain = "platform.example"
 		}
 		env.txtRecordsByName[k.Selector+"._domainkey."+k.Domain] = []string{p.Payload()}

@@ -129,7 +129,7 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	f.targetDomainNames = append(f.targetDomainNames, "send.shop.example", "send.shop.example", "x.send.shop.example",
 		"x.send.shop.example", "shop.example", "x.bank.example", notYetAddedVictim)
 
-	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"also_signs":"platform.example"}`)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"cosigning_domain":"platform.example"}`)
 	w.SetDNSVerification(true)
 	w.advanceTime(3*time.Hour, 3)
 	f.operations = readOperations(w.Env)

@@ -390,7 +390,7 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"evil","name":%q}`, evil))
 	d := env.AddDomain("evil", "send.evil.example", api.ModeDelegated)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
-	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","checks_from":true,"note":%q}`, evil))
+	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","enforces_from":true,"note":%q}`, evil))
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"scope":{"tenant":"evil"},"reason":%q}`, evil))
 	b := newBrowser(env)
 	b.signIn(env.TokensByScope["admin"])

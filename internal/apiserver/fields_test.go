@@ -69,23 +69,23 @@ func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {
 // untestedPatchFields lists the fields that the tests cannot change in isolation, each with the
 // reason.
 var untestedPatchFields = map[string]string{
-	"/v1/cluster/settings verification_off": "only authd dev has it",
-	"/v1/cluster/settings hidden_nodes":     "it needs two secondaries in the NS records",
-	"/v1/pools/default click.cname":         "it is mutually exclusive with addresses",
-	"/v1/appearance?tenant=acme address":    "tenants have none",
-	"/v1/domains/DOMAIN names.dkim":         "only before the domain is first verified",
-	"/v1/domains/DOMAIN names.bounce":       "only before the domain is first verified",
-	"/v1/domains/DOMAIN names.click":        "only before the domain is first verified",
-	"/v1/domains/DOMAIN mode":               "only before the domain is first verified",
-	"/v1/domains/PENDING signs_up_to":       "only after the domain is verified",
+	"/v1/cluster/settings verification_disabled": "only authd dev has it",
+	"/v1/cluster/settings hidden_primaries":      "it needs two secondaries in the NS records",
+	"/v1/pools/default click.cname":              "it is mutually exclusive with addresses",
+	"/v1/appearance?tenant=acme address":         "tenants have none",
+	"/v1/domains/DOMAIN names.dkim":              "only before the domain is first verified",
+	"/v1/domains/DOMAIN names.bounce":            "only before the domain is first verified",
+	"/v1/domains/DOMAIN names.click":             "only before the domain is first verified",
+	"/v1/domains/DOMAIN mode":                    "only before the domain is first verified",
+	"/v1/domains/PENDING signs_up_to":            "only after the domain is verified",
 }
 
 // newPatchableResourcesEnv returns an environment with one of each resource in
 // [patchableResources], and a function that fills in the domain IDs in their paths.
 func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
 	env = newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","lead_language":"en"}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":"Add these.","lead_language":"en"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","tagline_language":"en"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")

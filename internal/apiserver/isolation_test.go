@@ -135,7 +135,7 @@ func (d *openAPISchemaDocument) generateRequests(nameSets []map[string]string) (
 func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	const secret = "zyzzyva" // marks all private data of the other tenant
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":3600000}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":3600000}`)
 	own := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other","name":"`+secret+`"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
@@ -149,7 +149,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	other := add("other", "send.other.example")
 	platform := add("house", "mail.platform.example")
 	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+other.ID+"/records/held/TXT", `{"values":["\"`+secret+`\""]}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
 	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, SignerEnforcesFromDomains: true, Note: secret})

@@ -78,7 +78,7 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 		message string
 	}{
 		"revoke":               {2, 3600, "signed before they were retired fails DKIM from now on"},
-		"revoke_when_switched": {1, 600 + 3600, "emergency_wait of the pool"},
+		"revoke_when_switched": {1, 600 + 3600, "emergency_revoke_timeout of the pool"},
 	} {
 		env := newTestEnv(t)
 		d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)

@@ -16,7 +16,7 @@ func TestTenantDomainQuota(t *testing.T) {
 		env.Helper()
 		return env.DoAs(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer%d.example","mode":"cname"}`, n))
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme?reason=a+test", `{"max_domains":1}`)); tenant.MaxDomains != 1 || tenant.NumDomains != 0 {
+	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme?reason=a+test", `{"max_domains":1}`)); tenant.MaxDomains != 1 || tenant.DomainCount != 0 {
 		t.Errorf("tenant = %+v, want MaxDomains 1 and no domains", tenant)
 	}
 	if resp := add("tenant:acme", 1); resp.Code != http.StatusCreated {
@@ -43,7 +43,7 @@ func TestTenantDomainQuota(t *testing.T) {
 	if resp := add("tenant:acme", 4); resp.Code != http.StatusCreated {
 		t.Errorf("add domain after raising the quota = %d %s, want 201", resp.Code, resp.Body)
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.NumDomains != 4 || tenant.MaxDomains != 4 {
+	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.DomainCount != 4 || tenant.MaxDomains != 4 {
 		t.Errorf("tenant = %+v, want 4 of 4 domains", tenant)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{}`)); tenant.MaxDomains != 4 {
@@ -62,7 +62,7 @@ func TestTenantByteQuota(t *testing.T) {
 	id := env.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID
 	www := "/v1/domains/" + id + "/records/www/TXT"
 	text := `{"ttl":300,"values":["` + strings.Repeat("x", 9000) + `"]}`
-	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":1000}`)); tenant.MaxMemoryBytes != 1000 || tenant.MemoryBytes != 0 || tenant.MaxDomains != 1100 {
+	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_memory_bytes":1000}`)); tenant.MaxMemoryBytes != 1000 || tenant.MemoryBytes != 0 || tenant.MaxDomains != 1100 {
 		t.Errorf("tenant = %+v, want MaxBytes 1000, Bytes 0 and MaxDomains 1100", tenant)
 	}
 	resp := env.DoAs("tenant:acme", "PUT", www, text)
@@ -75,13 +75,13 @@ func TestTenantByteQuota(t *testing.T) {
 	if tenant := servertest.Decode[api.Tenant](env, env.DoAs("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.MemoryBytes < 9000 || tenant.MaxMemoryBytes != 1000 {
 		t.Errorf("tenant = %+v, want at least 9000 bytes used and MaxBytes 1000", tenant)
 	}
-	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":0}`)); tenant.MaxMemoryBytes != 1845493 {
-		t.Errorf("tenant after resetting max_bytes = %+v, want the default of 1845493", tenant)
+	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_memory_bytes":0}`)); tenant.MaxMemoryBytes != 1845493 {
+		t.Errorf("tenant after resetting max_memory_bytes = %+v, want the default of 1845493", tenant)
 	}
 	if resp := env.DoAs("tenant:acme", "PUT", www, strings.Replace(text, "x", "y", 1)); resp.Code != http.StatusOK {
 		t.Errorf("PUT after raising the quota = %d %s, want 200", resp.Code, resp.Body)
 	}
-	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_bytes":1073741825}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_memory_bytes":1073741825}`)
 }
 
 // A tenant's ID means nothing to customers, so the setup page shows its name, which may be set or

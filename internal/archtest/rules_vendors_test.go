@@ -84,7 +84,7 @@ func TestFindVendorReferences(t *testing.T) {
 	}
 }
 
-// splitIdentifier splits an identifier such as AddDomain or max_bytes into lower-case words.
+// splitIdentifier splits an identifier such as AddDomain or max_memory_bytes into lower-case words.
 func splitIdentifier(name string) (list []string) {
 	word := ""
 	for i, c := range name {

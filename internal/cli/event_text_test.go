@@ -19,7 +19,7 @@ func TestDescribeEvent(t *testing.T) {
 		"a.example: degraded, its name servers do not answer":               {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"unresolvable":true}`)},
 		"a.example: belongs to tenant acme now":                             {Type: "domain.moved", Domain: "a.example", Tenant: "acme", Data: json.RawMessage(`{}`)},
 		"a.example: key k1 signs, emergency, rotation abc":                  {Type: "key.activated", Domain: "a.example", Data: json.RawMessage(`{"selector":"k1","rotation":"abc","emergency":true}`)},
-		"tenant a has at most 10000000 domains, 1 bytes, 2 changes an hour": {Type: "tenant.changed", Data: json.RawMessage(`{"id":"a","max_domains":10000000,"max_bytes":1,"max_changes":2}`)},
+		"tenant a has at most 10000000 domains, 1 bytes, 2 changes an hour": {Type: "tenant.changed", Data: json.RawMessage(`{"id":"a","max_domains":10000000,"max_memory_bytes":1,"max_changes_per_hour":2}`)},
 		`send.acme.example: domain.sold {"to":"x"}`:                         {Type: "domain.sold", Domain: "send.acme.example", Data: json.RawMessage(`{"to":"x"}`)},
 		"domain.added no JSON":                                              {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
 	} {

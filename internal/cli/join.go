@@ -218,7 +218,7 @@ func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.Joined
 		recordType = "AAAA"
 	}
 	fmt.Fprintf(s.Stdout, "%s is here now. ", server.Label)
-	for _, name := range server.HostNames {
+	for _, name := range server.Hostnames {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
 		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still answers)\n", describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
 	}

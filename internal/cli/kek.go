@@ -46,7 +46,7 @@ func kekVersions(status *api.KEKStatus) []uint16 {
 // progress, or a reachable node is missing a version.
 func shouldShowKEKStatus(status *api.KEKStatus) bool {
 	versions := kekVersions(status)
-	return len(versions) > 1 || status.NumKeysToReseal > 0 || slices.ContainsFunc(status.Nodes, func(n api.NodeKEKVersions) bool { return n.Reachable && len(n.Versions) < len(versions) })
+	return len(versions) > 1 || status.KeysToReencrypt > 0 || slices.ContainsFunc(status.Nodes, func(n api.NodeKEKVersions) bool { return n.Reachable && len(n.Versions) < len(versions) })
 }
 
 func printKEKStatus(out io.Writer, status *api.KEKStatus) {
@@ -60,8 +60,8 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 		}
 		writeRow(out, fmt.Sprintf("version %d", v), status.KeyCountByVersion[strconv.Itoa(int(v))], strings.Join(nodeIDs, " "))
 	}
-	if status.NumKeysToReseal > 0 {
-		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", pluralize(status.NumKeysToReseal, "private key"), status.CurrentVersion)
+	if status.KeysToReencrypt > 0 {
+		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", pluralize(status.KeysToReencrypt, "private key"), status.CurrentVersion)
 	}
 }
 
@@ -89,9 +89,9 @@ func (c *kekRotateCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	bar := newProgressBar(s.Stderr, "sealed anew", status.NumKeysToReseal)
-	total := status.NumKeysToReseal
-	for status.NumKeysToReseal > 0 {
+	bar := newProgressBar(s.Stderr, "sealed anew", status.KeysToReencrypt)
+	total := status.KeysToReencrypt
+	for status.KeysToReencrypt > 0 {
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()
@@ -100,7 +100,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 		if status, err = s.api.KEKStatus(s.Ctx); err != nil {
 			return fmt.Errorf("it continues automatically; asking for the progress: %w", err)
 		}
-		bar.update(max(0, total-status.NumKeysToReseal))
+		bar.update(max(0, total-status.KeysToReencrypt))
 	}
 	bar.finish()
 	return s.printTableOrJSON(status, func(out io.Writer) {

@@ -115,7 +115,7 @@ func printEmergencyRotationResult(w io.Writer, e *api.EmergencyRotationResult) {
 		action = beVerb + " revoked"
 	}
 	if e.OldKeyAction == api.OldKeyRevokeAfterSignersSwitch {
-		action = beVerb + " revoked when all mail servers have the new key, and after the pool's emergency_wait (usually ten minutes) at the latest"
+		action = beVerb + " revoked when all mail servers have the new key, and after the pool's emergency_revoke_timeout (usually ten minutes) at the latest"
 	}
 	switch {
 	case e.WaitsFor == "" && active == "" && old == "":

@@ -187,8 +187,8 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 		"entry 5 has been altered: its hash should be " + entries[4].Hash: func(_, second *api.AuditPage) { second.Items[0].Hash = entries[3].Hash },
 	} {
 		next := uint64(4)
-		first := api.AuditPage{Items: entries[:4:4], NextCursor: &next, OldestRetainedSeq: 1, NewestSeq: 6, HashBeforeOldest: audit.Hash{}.String(), HeadHash: entries[5].Hash}
-		second := api.AuditPage{Items: append([]api.Event{}, entries[4:]...), OldestRetainedSeq: 1, NewestSeq: 6, HashBeforeOldest: first.HashBeforeOldest, HeadHash: first.HeadHash}
+		first := api.AuditPage{Items: entries[:4:4], NextCursor: &next, OldestSeq: 1, NewestSeq: 6, HashBeforeOldest: audit.Hash{}.String(), HeadHash: entries[5].Hash}
+		second := api.AuditPage{Items: append([]api.Event{}, entries[4:]...), OldestSeq: 1, NewestSeq: 6, HashBeforeOldest: first.HashBeforeOldest, HeadHash: first.HeadHash}
 		alter(&first, &second)
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			page := &first

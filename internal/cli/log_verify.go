@@ -71,7 +71,7 @@ func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 	if err != nil {
 		return nil, err
 	}
-	chain := auditlog.NewVerifierAfter(page.OldestRetainedSeq-1, base)
+	chain := auditlog.NewVerifierAfter(page.OldestSeq-1, base)
 	for {
 		for _, item := range page.Items {
 			e := audit.Event(item)
@@ -96,12 +96,12 @@ func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 // the chain must also contain the last entry that the cluster recorded for that node.
 func verifyLogFiles(names []string, keyLog *api.KeyAccessLogHead) (*auditlog.Verifier, error) {
 	chain := new(auditlog.Verifier)
-	matchesHead := keyLog == nil || keyLog.NumEntries == 0
+	matchesHead := keyLog == nil || keyLog.EntryCount == 0
 	for _, name := range names {
 		err := forEachLine(name, func(line []byte) error {
 			_, err := chain.VerifyLine(line)
 			seq, hash := chain.Head()
-			matchesHead = matchesHead || seq == keyLog.NumEntries && hash.String() == keyLog.HeadHash
+			matchesHead = matchesHead || seq == keyLog.EntryCount && hash.String() == keyLog.HeadHash
 			return err
 		})
 		if err != nil {
@@ -113,7 +113,7 @@ func verifyLogFiles(names []string, keyLog *api.KeyAccessLogHead) (*auditlog.Ver
 	}
 	if !matchesHead {
 		seq, _ := chain.Head()
-		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", keyLog.NumEntries, keyLog.Node, keyLog.HeadHash, seq)
+		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", keyLog.EntryCount, keyLog.Node, keyLog.HeadHash, seq)
 	}
 	return chain, nil
 }

@@ -221,7 +221,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 		return c.addPreparedNode(s)
 	}
 	var invitation api.CreatedInvitation
-	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NoVote, NodeAPIHosts: c.API, TokenTTL: c.Life.String()}
+	body := api.InviteNodeRequest{NodeID: c.ID, NodeAddress: c.Address, NonVoter: c.NoVote, APIHosts: c.API, TTL: c.Life.String()}
 	invite := func() (string, error) {
 		var err error
 		invitation, err = s.api.InviteNode(s.Ctx, body)

@@ -54,7 +54,7 @@ type poolSetCmd struct {
 	Algorithm     []string          `placeholder:"NAME" help:"DKIM key algorithms: rsa2048, ed25519, or both separated by a comma."`
 	Period        *string           `placeholder:"DURATION" help:"Interval between key rotations, such as 2160h."`
 	EmergencyWait *string           `name:"emergency-wait" placeholder:"DURATION" help:"Maximum time that a compromised key stays valid while signers fetch its replacement (default: 10m)."`
-	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as publish_safety=24h. \"authd pool show POOL -o json\" lists their names under dkim."`
+	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as activation_margin=24h. \"authd pool show POOL -o json\" lists their names under dkim."`
 	Label         map[string]string `placeholder:"NAME=VALUE" help:"Replace all labels with these."`
 	Delegated     *bool             `negatable:"" help:"Add new domains in delegated mode, in which the customer delegates a subdomain such as send.customer.example, instead of CNAME mode."`
 	Wildcard      *bool             `negatable:"" help:"Ask all customers in CNAME mode to add *._domainkey too, for mail vendors that choose their own selectors. Postmark pools always do this."`
@@ -212,17 +212,17 @@ func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 		}
 	}
 	if c.ClickA != nil {
-		p.TrackingHosts.A = dropEmpty(c.ClickA)
-		p.TrackingHosts.CNAME = ""
+		p.Tracking.A = dropEmpty(c.ClickA)
+		p.Tracking.CNAME = ""
 	}
 	if c.ClickAAAA != nil {
-		p.TrackingHosts.AAAA = dropEmpty(c.ClickAAAA)
-		p.TrackingHosts.CNAME = ""
+		p.Tracking.AAAA = dropEmpty(c.ClickAAAA)
+		p.Tracking.CNAME = ""
 	}
 	if c.ClickCNAME != nil {
-		p.TrackingHosts.CNAME = *c.ClickCNAME
-		if p.TrackingHosts.CNAME != "" {
-			p.TrackingHosts.A, p.TrackingHosts.AAAA = nil, nil
+		p.Tracking.CNAME = *c.ClickCNAME
+		if p.Tracking.CNAME != "" {
+			p.Tracking.A, p.Tracking.AAAA = nil, nil
 		}
 	}
 	if c.CAA != nil {
@@ -318,10 +318,10 @@ func formatMXHosts(mx []api.MX) string {
 }
 
 func formatTrackingHost(p *api.PoolSpec) string {
-	if p.TrackingHosts.CNAME != "" {
-		return p.TrackingHosts.CNAME
+	if p.Tracking.CNAME != "" {
+		return p.Tracking.CNAME
 	}
-	return strings.Join(append(append([]string(nil), p.TrackingHosts.A...), p.TrackingHosts.AAAA...), " ")
+	return strings.Join(append(append([]string(nil), p.Tracking.A...), p.Tracking.AAAA...), " ")
 }
 
 type poolShowCmd struct {

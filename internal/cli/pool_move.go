@@ -184,7 +184,7 @@ func (c *poolMoveDomainsCmd) planMove(s *session, from, to *api.Pool, isRollback
 		return plan, err
 	}
 	unresponsive := slices.ContainsFunc(list.Vendors, func(v api.VendorAccountSummary) bool {
-		return v.ConnectorUnresponsive && slices.Contains(plan.targetSenders, v.Name)
+		return v.ConnectorUnreachable && slices.Contains(plan.targetSenders, v.Name)
 	})
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: from.ID}) {
 		if err != nil {

@@ -57,7 +57,7 @@ Use --old to choose when the old key is revoked:
 
     revoke_when_switched
         When all signers have the new key, or at the latest after the pool's
-        emergency_wait (usually ten minutes). This is the default.
+        emergency_revoke_timeout (usually ten minutes). This is the default.
     revoke
         When the new key starts to sign.
     retire

@@ -119,7 +119,7 @@ func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
 	changed := !sameAddresses(before.Addresses, after.Addresses)
 	if cluster, err := s.api.Cluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenPrimaries != nil && *cluster.Settings.HiddenPrimaries {
 		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd server show NAME --for all prints their new configuration"
-	} else if changed && len(after.HostNames) > 0 {
+	} else if changed && len(after.Hostnames) > 0 {
 		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
 	}
 	return s.printLineOrJSON(after, "%s is at %s%s", c.Name, strings.Join(c.Addresses, ", "), reminder)

@@ -11,8 +11,8 @@ import (
 )
 
 func formatSecondaryNames(s api.Secondary) string {
-	names := make([]string, len(s.HostNames))
-	for i, name := range s.HostNames {
+	names := make([]string, len(s.Hostnames))
+	for i, name := range s.Hostnames {
 		names[i] = strings.TrimSuffix(name, ".")
 	}
 	return strings.Join(names, " and ")
@@ -21,7 +21,7 @@ func formatSecondaryNames(s api.Secondary) string {
 // printRegistrarChanges prints the name server entry that the registrar of each platform zone needs
 // for the secondary s.
 func printRegistrarChanges(w io.Writer, s api.Secondary) {
-	for _, name := range s.HostNames {
+	for _, name := range s.Hostnames {
 		name = strings.TrimSuffix(name, ".")
 		_, apex, _ := strings.Cut(name, ".")
 		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.AwaitsFirstTransfer }) {
@@ -90,7 +90,7 @@ func (c *nameServerListCmd) Run(s *session) error {
 func printNameServers(w io.Writer, items ...api.NameServer) {
 	writeRow(w, "NAME", "ADDRESSES", "KNOWN AS")
 	for _, n := range items {
-		writeRow(w, n.Label, strings.Join(n.Addresses, " "), strings.Join(n.HostNames, " "))
+		writeRow(w, n.Label, strings.Join(n.Addresses, " "), strings.Join(n.Hostnames, " "))
 	}
 }
 
@@ -109,7 +109,7 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 			if z.AwaitsFirstTransfer {
 				state = api.SecondaryNew
 			}
-			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.LastAnsweredAt))
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.LastResponseAt))
 		}
 	}
 	for _, s := range items {
@@ -132,8 +132,8 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 			if z.PendingAddressProblem != "" {
 				fmt.Fprintf(w, "%s: %s, at its next addresses: %s\n", s.Name, z.Zone, z.PendingAddressProblem)
 			}
-			if z.StillReferredBy != "" {
-				fmt.Fprintf(w, "%s: %s: resolvers may still ask it: %s\n", s.Name, z.Zone, z.StillReferredBy)
+			if z.StillDelegatedBy != "" {
+				fmt.Fprintf(w, "%s: %s: resolvers may still ask it: %s\n", s.Name, z.Zone, z.StillDelegatedBy)
 			}
 		}
 	}

@@ -44,7 +44,7 @@ func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 // be removed two days after only the new DS record remains.
 func TestParentCheckPrintsDSRecords(t *testing.T) {
 	for want, servers := range map[string][]api.ParentServerAnswer{
-		"":                              {{}, {NoAnswerReason: "no reply"}},
+		"":                              {{}, {Error: "no reply"}},
 		"DS at the parent: 2 13 2 BB\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"2 13 2 BB"}}},
 		"DS at the parent: 2 13 2 BB, or 1 13 2 AA\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"1 13 2 AA"}}},
 		"DS at the parent: 1 13 2 AA and 2 13 2 BB\n": {{DSRecords: []string{"1 13 2 AA", "2 13 2 BB"}}},

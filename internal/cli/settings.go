@@ -103,7 +103,7 @@ func (c *settingsCmd) Run(s *session) error {
 
 // settingsChange returns the changes to the cluster settings that the flags request.
 func (c *settingsCmd) settingsChange() api.SettingsChange {
-	return api.SettingsChange{BrandLabel: c.Brand, FromRewriteDomain: c.RewriteBelow, HiddenPrimaries: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
+	return api.SettingsChange{BrandLabel: c.Brand, FallbackDomain: c.RewriteBelow, HiddenPrimaries: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
 }
 
 // appearanceChange returns the changes to the customer-facing appearance that the flags request.
@@ -168,7 +168,7 @@ func printSettings(w io.Writer, settings *api.Settings) {
 	}
 	for _, field := range [][2]string{
 		{"BRAND", settings.BrandLabel}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[settings.VerificationDisabled]},
-		{"REWRITE BELOW", settings.FromRewriteDomain}, {"NODES", map[bool]string{false: "public", true: "hidden"}[settings.HiddenPrimaries != nil && *settings.HiddenPrimaries]}, {"REPORTS", reports}, {"ACME", acme},
+		{"REWRITE BELOW", settings.FallbackDomain}, {"NODES", map[bool]string{false: "public", true: "hidden"}[settings.HiddenPrimaries != nil && *settings.HiddenPrimaries]}, {"REPORTS", reports}, {"ACME", acme},
 	} {
 		writeRow(w, field[0], field[1])
 	}

@@ -105,8 +105,8 @@ func printSigners(w io.Writer, list api.SignerList) {
 		switch {
 		case !list.InvalidKeysKnown:
 			oldKeys = "not known"
-		case s.NumInvalidKeys > 0:
-			oldKeys = fmt.Sprintf("%d since %s", s.NumInvalidKeys, formatTime(s.InvalidKeysSince))
+		case s.InvalidKeyCount > 0:
+			oldKeys = fmt.Sprintf("%d since %s", s.InvalidKeyCount, formatTime(s.InvalidKeysSince))
 		}
 		writeRow(w, s.Signer.String(), token, s.LastRequestAt.UTC().Format(time.RFC3339), changes, oldKeys)
 	}
@@ -121,7 +121,7 @@ func printSigners(w io.Writer, list api.SignerList) {
 	for _, v := range list.Vendors {
 		readyAt := "now"
 		switch {
-		case v.ConnectorUnresponsive || v.AccountStatus.Problem != "":
+		case v.ConnectorUnreachable || v.AccountStatus.Problem != "":
 			readyAt = "not known"
 		case v.Queue != nil:
 			readyAt = formatTime(&v.Queue.ExpectedDoneAt)

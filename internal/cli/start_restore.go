@@ -98,8 +98,8 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	for _, p := range pools {
 		if _, err := ps.api.ChangePool(ps.Ctx, p.ID, func(p *api.PoolSpec) error {
 			p.SPF = ps.substituteAddress(p.SPF, lost)
-			p.TrackingHosts.A = ps.substituteAddress(p.TrackingHosts.A, lost)
-			p.TrackingHosts.AAAA = ps.substituteAddress(p.TrackingHosts.AAAA, lost)
+			p.Tracking.A = ps.substituteAddress(p.Tracking.A, lost)
+			p.Tracking.AAAA = ps.substituteAddress(p.Tracking.AAAA, lost)
 			return nil
 		}); err != nil {
 			return err

@@ -81,7 +81,7 @@ func (st *clusterStatus) issuesWithUrgency(urgency api.Urgency) (list []api.Issu
 }
 
 func (st *clusterStatus) failedConsistencyCheck() bool {
-	return st.ConsistencyCheck != nil && st.ConsistencyCheck.Verdict != "agreed"
+	return st.ConsistencyCheck != nil && st.ConsistencyCheck.Result != "agreed"
 }
 
 func (st *clusterStatus) printTable(w io.Writer) {
@@ -93,7 +93,7 @@ func (st *clusterStatus) printTable(w io.Writer) {
 	printIssues(w, "Mail that worked fails, or will within a day:", now)
 	printIssues(w, "Mail works. Look at this before it fails:", soon)
 	if st.failedConsistencyCheck() {
-		fmt.Fprintf(w, "It is not proven that all nodes have the same data (%s): docs/runbook.md says what to do.\n", st.ConsistencyCheck.Verdict)
+		fmt.Fprintf(w, "It is not proven that all nodes have the same data (%s): docs/runbook.md says what to do.\n", st.ConsistencyCheck.Result)
 	}
 	fmt.Fprintln(w)
 	printNodes(w, &st.Cluster)
@@ -114,7 +114,7 @@ func (st *clusterStatus) printTable(w io.Writer) {
 		fmt.Fprintln(w)
 		printKEKStatus(w, &st.KEK)
 	}
-	if c := st.ConsistencyCheck; c != nil && c.Verdict == "agreed" {
+	if c := st.ConsistencyCheck; c != nil && c.Result == "agreed" {
 		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.LogIndex)
 	}
 	printIssues(w, "\nNot urgent:", st.issuesWithUrgency(api.UrgencyLater))

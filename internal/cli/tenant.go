@@ -79,7 +79,7 @@ func (c *tenantListCmd) Run(s *session) error {
 func printTenants(w io.Writer, tenants ...api.Tenant) {
 	writeRow(w, "ID", "NAME", "DOMAINS", "MAX-DOMAINS", "BYTES", "MAX-BYTES", "MAX-CHANGES", "SUSPENDED", "CREATED")
 	for _, t := range tenants {
-		writeRow(w, t.ID, t.Name, strconv.Itoa(t.NumDomains), strconv.Itoa(t.MaxDomains), strconv.Itoa(t.MemoryBytes), strconv.Itoa(t.MaxMemoryBytes), strconv.Itoa(t.MaxChangesPerHour), yesNo(t.Suspended), formatTime(&t.CreatedAt))
+		writeRow(w, t.ID, t.Name, strconv.Itoa(t.DomainCount), strconv.Itoa(t.MaxDomains), strconv.Itoa(t.MemoryBytes), strconv.Itoa(t.MaxMemoryBytes), strconv.Itoa(t.MaxChangesPerHour), yesNo(t.Suspended), formatTime(&t.CreatedAt))
 	}
 }
 
@@ -160,7 +160,7 @@ func (c *tenantSetCmd) Run(s *session) error {
 	case c.Language != nil:
 		return s.printLineOrJSON(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
 	}
-	return s.printLineOrJSON(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.NumDomains, t.MaxDomains, t.MemoryBytes, t.MaxMemoryBytes, t.MaxChangesPerHour)
+	return s.printLineOrJSON(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.DomainCount, t.MaxDomains, t.MemoryBytes, t.MaxMemoryBytes, t.MaxChangesPerHour)
 }
 
 // applyFlags updates the existing tenant t as the flags request, and returns the result.

@@ -69,7 +69,7 @@ Examples:
 
 func (c *tokenCreateCmd) Run(s *session) error {
 	body := api.AddTokenRequest{Scope: c.Scope, AllowedSubnets: c.Subnet, Note: c.Note, NeverExpires: c.Expires == "never",
-		Pools: c.Pools, SignerEnforcesFromDomains: c.ChecksFrom, KeyLocation: c.Keys, SignaturesPerMinute: c.Rate}
+		Pools: c.Pools, EnforcesFrom: c.ChecksFrom, KeyLocation: c.Keys, MaxSignaturesPerMinute: c.Rate}
 	if c.Tenant != nil {
 		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
 			return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag for a token that serves all tenants")

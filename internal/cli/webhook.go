@@ -143,7 +143,7 @@ func (s *session) printWebhookSecret(secret api.WebhookSecret, err error) error 
 // start of the body on failure, or the error if there was no response.
 func formatWebhookResponse(a api.WebhookAttempt) string {
 	if a.HTTPStatus == 0 {
-		return a.NoResponseReason
+		return a.Error
 	}
 	text := strconv.Itoa(a.HTTPStatus)
 	if reply := strings.TrimSpace(a.ResponseBody); reply != "" && !a.Accepted {
@@ -170,7 +170,7 @@ func (c *webhookTestCmd) Run(s *session) error {
 		return err
 	}
 	if a.HTTPStatus == 0 && !s.outputJSON {
-		return fmt.Errorf("no answer from the receiver: %s", a.NoResponseReason)
+		return fmt.Errorf("no answer from the receiver: %s", a.Error)
 	}
 	if err := s.printLineOrJSON(a, "the receiver answered %s after %.3f s", formatWebhookResponse(a), a.DurationSeconds); err != nil || a.Accepted {
 		return err

@@ -113,7 +113,7 @@ func nameServerNames(c api.ParentDelegationCheck) (names []string) {
 // distinct results.
 func distinctParentAnswers(c api.ParentDelegationCheck, format func(api.ParentServerAnswer) string) (answers []string) {
 	for _, s := range c.ParentServers {
-		if answer := format(s); s.NoAnswerReason == "" && !slices.Contains(answers, answer) {
+		if answer := format(s); s.Error == "" && !slices.Contains(answers, answer) {
 			answers = append(answers, answer)
 		}
 	}

@@ -409,7 +409,7 @@ func (r *reconciler) withdrawKeySwitchAnnouncement(name string) {
 // firstCheckDelay returns the minimum delay before checking d's new key, so that other waiting
 // domains are served first. A new domain that did not arrive in a burst is hardly delayed.
 func (r *reconciler) firstCheckDelay(d *domainEntry) time.Duration {
-	waiting := r.backlog().NumDomains
+	waiting := r.backlog().DomainCount
 	if !d.WasEverReady {
 		waiting = min(waiting, d.indexInArrivalMinute)
 	}

@@ -174,7 +174,7 @@ func (r *reconciler) backlog() *api.VendorQueue {
 	calls := 0
 	for _, d := range r.domains {
 		if n := d.remainingCalls(); n > 0 {
-			out.NumDomains++
+			out.DomainCount++
 			calls += n
 		}
 	}

@@ -99,7 +99,7 @@ func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
 		if estimate.IsZero() {
 			estimate = backlog.ExpectedDoneAt
 		}
-		if backlog.NumDomains == 0 {
+		if backlog.DomainCount == 0 {
 			return estimate
 		}
 	}

@@ -123,7 +123,7 @@ func confirmRotate(req *request) (confirmPage, error) {
 		}
 		p.Effects = [][]textPart{textWithValues("The next key is ", joinSelectors(standby), ". "+text)}
 	default:
-		retiredUntil := req.now.Add(parseDurationOrZero(timeline.Policy.SignerCacheTTL) + parseDurationOrZero(timeline.Policy.RetireInterval))
+		retiredUntil := req.now.Add(parseDurationOrZero(timeline.Policy.SignerCacheTTL) + parseDurationOrZero(timeline.Policy.RetirePeriod))
 		p.Effects = [][]textPart{
 			textWithValues("Mail servers sign with ", joinSelectors(standby), " from now on."),
 			textWithValues("The old key, ", joinSelectors(active), ", stays in DNS until about "+formatDay(req.now, retiredUntil)+", so that mail under way stays valid."),
@@ -154,7 +154,7 @@ func confirmEmergencyRotate(req *request) (confirmPage, error) {
 	p.IsDangerous = true
 	p.Effects = [][]textPart{
 		textWithValues("The next key signs as soon as receivers can see it."),
-		textWithValues("The stolen key, ", joinSelectors(active), ", is revoked when all mail servers have the next one, or when the emergency_wait of the pool is over."),
+		textWithValues("The stolen key, ", joinSelectors(active), ", is revoked when all mail servers have the next one, or when the emergency_revoke_timeout of the pool is over."),
 		textWithValues("Mail that was signed with it and is still under way fails DKIM then."),
 		textWithValues("This cannot be undone."),
 	}

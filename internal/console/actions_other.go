@@ -16,7 +16,7 @@ func confirmSuspendTenant(req *request) (confirmPage, error) {
 	t, err := req.Client.Tenant(req.ctx, req.r.PathValue("tenant"))
 	p := confirmPage{Back: pageLink{"/tenants/" + t.ID, t.Name}, Title: "Suspend " + t.Name + "?", SubmitLabel: "Suspend", IsDangerous: true, Fields: []formField{reasonField(false)}}
 	p.Effects = [][]textPart{
-		textWithValues("Mail servers get no keys for its " + i18n.FormatCount(t.NumDomains, "domain") + ". Its mail goes out unsigned, or not at all: your mail servers decide."),
+		textWithValues("Mail servers get no keys for its " + i18n.FormatCount(t.DomainCount, "domain") + ". Its mail goes out unsigned, or not at all: your mail servers decide."),
 		textWithValues("DNS stays as it is, so mail under way stays valid."), textWithValues("You can end this at any time."),
 	}
 	return p, err
@@ -140,7 +140,7 @@ func confirmAddToken(req *request) (confirmPage, error) {
 type newTokenPage struct{ Secret, Note, Warning string }
 
 func runAddToken(req *request) error {
-	t := api.AddTokenRequest{Scope: req.formValue("scope"), Note: req.formValue("note"), SignerEnforcesFromDomains: req.formValue("checks") != ""}
+	t := api.AddTokenRequest{Scope: req.formValue("scope"), Note: req.formValue("note"), EnforcesFrom: req.formValue("checks") != ""}
 	tenant, err := req.formTenant()
 	switch {
 	case err != nil:

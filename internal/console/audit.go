@@ -92,7 +92,7 @@ func (req *request) serveAudit() error {
 	}
 	names := req.loadTokenNotes()
 	p := auditPage{
-		HasOlderInFiles: list.NextCursor == nil && list.OldestRetainedSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEditDomains(),
+		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1, Domain: filter.Domain, AllActorsURL: urlWith("actor", ""), CanViewWebhooks: req.canEditDomains(),
 		ManualFilter: filterLink{Path: urlWith("people", ifElse(filter.ManualOnly, "", "1")), Name: "By people", Current: filter.ManualOnly},
 		From:         query.Get("from"), To: query.Get("to"), OtherParams: auditFilterParams(query),
 	}

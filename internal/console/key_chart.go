@@ -171,7 +171,7 @@ func keyStageSpans(k api.Key, t api.DomainTimeline) []keyStageSpan {
 	default:
 		retires = actualOrPlanned(k.RetiredAt, time.Time{})
 	}
-	revoked := retires.Add(parseDurationOrZero(t.Policy.SignerCacheTTL) + parseDurationOrZero(t.Policy.RetireInterval))
+	revoked := retires.Add(parseDurationOrZero(t.Policy.SignerCacheTTL) + parseDurationOrZero(t.Policy.RetirePeriod))
 	if k.Stage == api.KeyRetired && k.NextStepDueAt != nil {
 		revoked = *k.NextStepDueAt
 		if revoked.Before(t.GeneratedAt) {

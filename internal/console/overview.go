@@ -205,10 +205,10 @@ func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mai
 		row.Badge = badge{"", "Follows changes"}
 		row.Message = "It knows the changes of keys until " + formatDayWithTimeIfToday(now, *s.SyncedAt) + "."
 	}
-	if s.NumInvalidKeys > 0 {
+	if s.InvalidKeyCount > 0 {
 		// Issues are reported only for the first few such servers.
 		row.Badge = badge{"warn", "Old keys"}
-		row.Message = "It may sign with " + i18n.FormatCount(s.NumInvalidKeys, "revoked key") + ". Receivers refuse that mail."
+		row.Message = "It may sign with " + i18n.FormatCount(s.InvalidKeyCount, "revoked key") + ". Receivers refuse that mail."
 	}
 	row.Badge, row.Message = issueBadgeAndMessage(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
 	if !s.TokenValid {

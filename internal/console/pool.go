@@ -59,9 +59,9 @@ func poolDNSSettingRows(p *api.Pool) []settingRow {
 	for _, mx := range p.MX {
 		hosts = append(hosts, fmt.Sprintf("%d %s", mx.Preference, trimTrailingDot(mx.Host)))
 	}
-	trackingHosts := append(append([]string{}, p.TrackingHosts.A...), p.TrackingHosts.AAAA...)
-	if p.TrackingHosts.CNAME != "" {
-		trackingHosts = []string{trimTrailingDot(p.TrackingHosts.CNAME)}
+	trackingHosts := append(append([]string{}, p.Tracking.A...), p.Tracking.AAAA...)
+	if p.Tracking.CNAME != "" {
+		trackingHosts = []string{trimTrailingDot(p.Tracking.CNAME)}
 	}
 	return []settingRow{
 		{Name: "SPF", Values: append(append([]string{}, p.SPF...), p.SPFAll)},

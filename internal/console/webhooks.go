@@ -67,7 +67,7 @@ func (req *request) serveTestWebhook() error {
 	}
 	result := "The receiver accepted the test message."
 	if attempt.HTTPStatus == 0 {
-		result = "The test message got no answer: " + attempt.NoResponseReason + "."
+		result = "The test message got no answer: " + attempt.Error + "."
 	} else if !attempt.Accepted {
 		result = "The receiver answered the test message with status " + strconv.Itoa(attempt.HTTPStatus) + ". It must be from 200 to 299."
 	}

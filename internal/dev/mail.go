@@ -84,7 +84,7 @@ func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) e
 
 func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
 	path := d.path("mail-server.token")
-	request := api.AddTokenRequest{Scope: "signer", SignerEnforcesFromDomains: true, Note: "the mail server that authd dev plays"}
+	request := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, Note: "the mail server that authd dev plays"}
 	if d.useRemoteSigning {
 		path = d.path("mail-server-without-keys.token")
 		request.KeyLocation = "nodes"

@@ -38,8 +38,8 @@ var (
 	}
 	seedPoolSpec = api.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24", "ip6:2001:db8:25::/48"}, SPFAll: "~all",
-		MX:            []api.MX{{Preference: 10, Host: "mx1." + seedPlatformZone + "."}},
-		TrackingHosts: api.TrackingHosts{A: []string{"192.0.2.80"}, AAAA: []string{"2001:db8::80"}},
+		MX:       []api.MX{{Preference: 10, Host: "mx1." + seedPlatformZone + "."}},
+		Tracking: api.TrackingHosts{A: []string{"192.0.2.80"}, AAAA: []string{"2001:db8::80"}},
 	}
 	seedAppearance = api.AppearanceChange{
 		Name: new("Mailer"), HelpContact: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),

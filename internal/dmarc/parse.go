@@ -211,9 +211,9 @@ func (p *parser) endRow() error {
 		return nil //nolint:nilerr // the row is left out
 	}
 	p.currentRow.SourceIP = source.Unmap().WithZone("").String()
-	p.currentRow.NumMessages = count
+	p.currentRow.MessageCount = count
 	p.report.Rows = append(p.report.Rows, p.currentRow)
-	p.report.NumMessages += count
+	p.report.MessageCount += count
 	p.addRowToKeyTotals()
 	return nil
 }
@@ -240,9 +240,9 @@ func (p *parser) addRowToKeyTotals() {
 			p.totalsByKey[key] = totals
 		}
 		if ok {
-			totals.Passed += p.currentRow.NumMessages
+			totals.Passed += p.currentRow.MessageCount
 		} else {
-			totals.Failed += p.currentRow.NumMessages
+			totals.Failed += p.currentRow.MessageCount
 		}
 	}
 }

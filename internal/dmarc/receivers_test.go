@@ -181,12 +181,12 @@ func formatReport(r api.DMARCReport, err error) string {
 	}
 	fmt.Fprintf(&b, "from %q, %s\n", r.Sender.Address, proof)
 	fmt.Fprintf(&b, "report %q, %s to %s\n", r.ID, r.Begin.Format(time.RFC3339), r.End.Format(time.RFC3339))
-	fmt.Fprintf(&b, "%d messages of %s\n", r.NumMessages, r.Domain)
+	fmt.Fprintf(&b, "%d messages of %s\n", r.MessageCount, r.Domain)
 	for _, k := range r.Keys {
 		fmt.Fprintf(&b, "key %q of %s: %d passed, %d failed\n", k.Selector, k.Domain, k.Passed, k.Failed)
 	}
 	for _, row := range r.Rows {
-		fmt.Fprintf(&b, "%d from %s as %s: dkim %v, spf %v", row.NumMessages, row.SourceIP, row.FromDomain, row.DKIMAligns, row.SPFAligns)
+		fmt.Fprintf(&b, "%d from %s as %s: dkim %v, spf %v", row.MessageCount, row.SourceIP, row.FromDomain, row.DKIMAligns, row.SPFAligns)
 		for _, s := range row.DKIMSignatures {
 			fmt.Fprintf(&b, "; dkim %s %q %s", s.Domain, s.Selector, s.Result)
 		}

@@ -178,7 +178,7 @@ func TestMalformedFreeTextDoesNotAffectCounts(t *testing.T) {
 	check := func(name, raw string) {
 		got, err := authenticateAndRead([]byte(raw))
 		want := api.DMARCReportKeyCounts{Domain: "customer.example", Selector: "s1", Passed: 7}
-		if err != nil || got.NumMessages != 7 || len(got.Rows) != 1 || !slices.Equal(got.Keys, []api.DMARCReportKeyCounts{want}) || !got.Rows[0].DKIMAligns {
+		if err != nil || got.MessageCount != 7 || len(got.Rows) != 1 || !slices.Equal(got.Keys, []api.DMARCReportKeyCounts{want}) || !got.Rows[0].DKIMAligns {
 			t.Errorf("%s: ReadReport() = %+v, %v, want one aligned row with 7 messages that passed for s1", name, got, err)
 		}
 	}
@@ -228,10 +228,10 @@ func FuzzRead(f *testing.F) {
 		}
 		total := uint64(0)
 		for _, row := range report.Rows {
-			total += row.NumMessages
+			total += row.MessageCount
 		}
-		if total != report.NumMessages {
-			t.Errorf("rows add up to %d messages, but Messages = %d", total, report.NumMessages)
+		if total != report.MessageCount {
+			t.Errorf("rows add up to %d messages, but Messages = %d", total, report.MessageCount)
 		}
 		for _, key := range report.Keys {
 			if key.Passed+key.Failed > total {

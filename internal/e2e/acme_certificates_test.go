@@ -41,7 +41,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	if resp, err := env.tryRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"acme": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
 		t.Errorf("enabling ACME with verification off = %v, %v; want status 422", resp, err)
 	}
-	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 	start := time.Now()
 	patchSettings(map[string]any{"acme": directory})
 

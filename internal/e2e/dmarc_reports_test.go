@@ -71,7 +71,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 		}
 	}
 	env.restartWithLabResolver()
-	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 	env.mustRunCLI("settings", "--reports", "reports.p-dns.test")
 	d := env.addDomain(cnameDomain, "cname")
 	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")
@@ -127,7 +127,7 @@ func (h *mailHost) installReceiverDKIMKey() (record string) {
 func (env *internetEnv) fetchKeysAsSigner(domain string) {
 	env.Helper()
 	var created struct{ Token string }
-	env.mustRequest(1, "POST", "/v1/tokens?wait=served", map[string]any{"scope": "signer", "checks_from": true}, &created)
+	env.mustRequest(1, "POST", "/v1/tokens?wait=served", map[string]any{"scope": "signer", "enforces_from": true}, &created)
 	signer := *env.cluster
 	signer.token = created.Token
 	if out, err := signer.runCLI(1, "key", "fetch", domain); err != nil {

@@ -169,7 +169,7 @@ func (env *faultEnv) nodeFaults() []injectedFault {
 func (env *faultEnv) zoneFaults() []injectedFault {
 	return []injectedFault{
 		{"The records of all customers are gone", "customer_dns", func() {
-			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 			var wg sync.WaitGroup // each check takes several seconds
 			for i := range numFaultEnvCustomers {
 				wg.Go(func() {

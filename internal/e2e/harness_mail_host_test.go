@@ -152,7 +152,7 @@ func (h *mailHost) replaceAgentToken() {
 		Token  string
 		Access struct{ ID string }
 	}
-	request := map[string]any{"scope": "signer", "checks_from": true, "subnets": []string{"127.0.0.0/8"}, "note": h.name}
+	request := map[string]any{"scope": "signer", "enforces_from": true, "subnets": []string{"127.0.0.0/8"}, "note": h.name}
 	if h.usesRemoteSigning {
 		request["keys"] = "nodes"
 	}

@@ -195,7 +195,7 @@ func TestThrottledTenantDoesNotBlockAnother(t *testing.T) {
 	c := startDevCluster(t)
 	greedy := c.addTenantClient("greedy")
 	modest := c.addTenantClient("modest")
-	if _, err := c.adminRequest(1, http.MethodPatch, "/v1/tenants/modest", `{"max_changes":3600000}`); err != nil {
+	if _, err := c.adminRequest(1, http.MethodPatch, "/v1/tenants/modest", `{"max_changes_per_hour":3600000}`); err != nil {
 		t.Fatal(err) // the modest tenant must not hit a limit of its own
 	}
 	modest.measureWrites(t) // warm up connections and caches

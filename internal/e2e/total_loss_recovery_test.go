@@ -33,7 +33,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		return
 	}
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd(tags)))
-	verificationOn := map[string]any{"verification_off": false}
+	verificationOn := map[string]any{"verification_disabled": false}
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
 	var list strings.Builder
 	list.WriteString("tenant,domain,mode\n")

@@ -146,7 +146,7 @@ func startVendorLab(l *lab, count int) *vendorLab {
 		sentCountByPool: map[string]int{}, failedCountByPool: map[string]int{}, lastMessageByPoolAndDomain: map[string]map[string][]byte{},
 	}
 	v.restartWithLabResolver()
-	v.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+	v.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 	v.mustRunCLI("tenant", "set", "zeta")
 	for i := range count {
 		v.domains = append(v.domains, fmt.Sprintf([...]string{"customer%d.test", "mail.customer%d.test"}[i%2], i))

@@ -117,7 +117,7 @@ type bootstrapConfig struct {
 	AdminTokenHash     string            `toml:"admin_token_hash"`
 	AuthorityFile      string            `toml:"authority_file"`
 	Brand              string            `toml:"brand"`
-	VerificationOff    bool              `toml:"verification_off"`
+	VerificationOff    bool              `toml:"verification_disabled"`
 	DemoDNS            netip.AddrPort    `toml:"demo_dns"`
 	AlwaysVerifyTenant string            `toml:"demo_tenant"`
 }

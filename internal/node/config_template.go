@@ -122,7 +122,7 @@ authority_file = {{q .SealedCAFile}}
 brand            = {{q .Brand}}
 {{- end}}
 {{- if .VerificationOff}}
-verification_off = true # all customers' records count as found: for authd dev only
+verification_disabled = true # all customers' records count as found: for authd dev only
 {{- end}}
 {{- if .DemoDNS}}
 demo_dns         = {{q .DemoDNS}} # except those of the tenant whose customers have their DNS there; * is all tenants

@@ -183,7 +183,7 @@ func (c *nodeConfig) checkBootstrap() error {
 		return nil
 	}
 	if a, ok := c.firstNonLoopbackAddr(); ok {
-		return fmt.Errorf("bootstrap.verification_off: not with %s: a cluster that other machines can reach must verify its domains", a)
+		return fmt.Errorf("bootstrap.verification_disabled: not with %s: a cluster that other machines can reach must verify its domains", a)
 	}
 	return nil
 }

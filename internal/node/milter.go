@@ -148,7 +148,7 @@ func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err er
 		return false, err
 	}
 	subnet := func(a netip.Addr) string { return netip.PrefixFrom(a, a.BitLen()).String() }
-	token := api.AddTokenRequest{Scope: "signer", SignerEnforcesFromDomains: true, AllowedSubnets: []string{subnet(local.Addr())}, Note: "milter on " + c.ID}
+	token := api.AddTokenRequest{Scope: "signer", EnforcesFrom: true, AllowedSubnets: []string{subnet(local.Addr())}, Note: "milter on " + c.ID}
 	if public, err := PublicAddress(); err == nil && public != local.Addr() {
 		token.AllowedSubnets = append(token.AllowedSubnets, subnet(public))
 	}

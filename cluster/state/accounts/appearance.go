@@ -33,7 +33,7 @@ func (a *Accounts) PlatformAppearance() Appearance { return a.platformAppearance
 // returns an array to avoid allocating, because many domain changes compute the size.
 func (a *Appearance) namedFields() [9][2]string {
 	return [...][2]string{
-		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home", a.HomeURL}, {"return", a.ReturnURL}, {"help", a.Help}, {"lead", a.Tagline}, {"lead_language", a.TaglineLanguage},
+		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home", a.HomeURL}, {"return", a.ReturnURL}, {"help", a.Help}, {"lead", a.Tagline}, {"tagline_language", a.TaglineLanguage},
 		{"address", a.Address},
 	}
 }

@@ -151,9 +151,9 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	case c.MaxDomains != 0 && c.MaxDomains != old.MaxDomains:
 		return false, apply.Conflict("max_domains", "tenant %s already exists with at most %d domains: change the existing tenant's limit", c.ID, old.DomainLimit())
 	case c.MaxMemoryBytes != 0 && c.MaxMemoryBytes != old.MaxMemoryBytes:
-		return false, apply.Conflict("max_bytes", "tenant %s already exists with at most %d bytes: change the existing tenant's limit", c.ID, old.MemoryLimit())
+		return false, apply.Conflict("max_memory_bytes", "tenant %s already exists with at most %d bytes: change the existing tenant's limit", c.ID, old.MemoryLimit())
 	case c.MaxChanges != 0 && c.MaxChanges != old.MaxChanges:
-		return false, apply.Conflict("max_changes", "tenant %s already exists with at most %d changes an hour: change the existing tenant's limit", c.ID, old.HourlyChangeLimit())
+		return false, apply.Conflict("max_changes_per_hour", "tenant %s already exists with at most %d changes an hour: change the existing tenant's limit", c.ID, old.HourlyChangeLimit())
 	default:
 		return false, nil
 	}
@@ -262,10 +262,10 @@ func checkTenantLimits(domains, size, changes uint32) *apply.Rejection {
 		return apply.Invalid("max_domains", "%d: at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomainLimit)
 	}
 	if size > maxTenantMemoryLimit {
-		return apply.Invalid("max_bytes", "%d: at most %d, or 0 for the default of %d", size, maxTenantMemoryLimit, defaultTenantMemoryLimit)
+		return apply.Invalid("max_memory_bytes", "%d: at most %d, or 0 for the default of %d", size, maxTenantMemoryLimit, defaultTenantMemoryLimit)
 	}
 	if changes > maxTenantChangesPerHour {
-		return apply.Invalid("max_changes", "%d an hour: at most %d, or 0 for the default of %d", changes, maxTenantChangesPerHour, DefaultTenantChangesPerHour)
+		return apply.Invalid("max_changes_per_hour", "%d an hour: at most %d, or 0 for the default of %d", changes, maxTenantChangesPerHour, DefaultTenantChangesPerHour)
 	}
 	return nil
 }
@@ -365,8 +365,8 @@ func emitTenantEvent(w apply.Writer, eventType string, t *Tenant) {
 	data.AddString("name", t.Name)
 	data.AddBool("suspended", t.Suspended)
 	data.AddInt("max_domains", int64(t.DomainLimit()))
-	data.AddInt("max_bytes", int64(t.MemoryLimit()))
-	data.AddInt("max_changes", int64(t.HourlyChangeLimit()))
+	data.AddInt("max_memory_bytes", int64(t.MemoryLimit()))
+	data.AddInt("max_changes_per_hour", int64(t.HourlyChangeLimit()))
 	data.AddStrings("frames", strings.Fields(t.FrameAncestors))
 	data.AddString("language", t.Language)
 	w.Emit(eventType, t.ID, data)

@@ -68,11 +68,11 @@ func TestTenantLimitValidation(t *testing.T) {
 	f.MustReject(setMaxDomains("acme", maxTenantDomains+1), apply.KindInvalid, "max_domains", "at most 20000000")
 	f.MustReject(AddTenant{ID: "new", MaxDomains: maxTenantDomains + 1}, apply.KindInvalid, "max_domains")
 	tooMany := uint32(maxTenantMemoryLimit + 1)
-	f.MustReject(PatchTenant{ID: "acme", MaxMemoryBytes: &tooMany}, apply.KindInvalid, "max_bytes", "at most 1073741824")
-	f.MustReject(AddTenant{ID: "new", MaxMemoryBytes: tooMany}, apply.KindInvalid, "max_bytes")
+	f.MustReject(PatchTenant{ID: "acme", MaxMemoryBytes: &tooMany}, apply.KindInvalid, "max_memory_bytes", "at most 1073741824")
+	f.MustReject(AddTenant{ID: "new", MaxMemoryBytes: tooMany}, apply.KindInvalid, "max_memory_bytes")
 	tooMany = maxTenantChangesPerHour + 1
-	f.MustReject(PatchTenant{ID: "acme", MaxChanges: &tooMany}, apply.KindInvalid, "max_changes", "at most 3600000")
-	f.MustReject(AddTenant{ID: "new", MaxChanges: tooMany}, apply.KindInvalid, "max_changes")
+	f.MustReject(PatchTenant{ID: "acme", MaxChanges: &tooMany}, apply.KindInvalid, "max_changes_per_hour", "at most 3600000")
+	f.MustReject(AddTenant{ID: "new", MaxChanges: tooMany}, apply.KindInvalid, "max_changes_per_hour")
 	f.MustApply(AddTenant{ID: "new", MaxDomains: 3, MaxMemoryBytes: 5, MaxChanges: 7})
 	for _, cmd := range []AddTenant{{ID: "new", MaxDomains: 3, MaxMemoryBytes: 5}, {ID: "new"}} {
 		if f.MustApply(cmd) {
@@ -80,8 +80,8 @@ func TestTenantLimitValidation(t *testing.T) {
 		}
 	}
 	f.MustReject(AddTenant{ID: "new", MaxDomains: 4}, apply.KindConflict, "max_domains", "at most 3")
-	f.MustReject(AddTenant{ID: "new", MaxMemoryBytes: 6}, apply.KindConflict, "max_bytes", "at most 5")
-	f.MustReject(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes", "at most 7")
+	f.MustReject(AddTenant{ID: "new", MaxMemoryBytes: 6}, apply.KindConflict, "max_memory_bytes", "at most 5")
+	f.MustReject(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes_per_hour", "at most 7")
 	if f.MustApply(PatchTenant{ID: "new"}) {
 		t.Error("an empty PatchTenant reported a change")
 	}

@@ -28,7 +28,7 @@ type PoolSpec struct {
 	// default.
 	ReplyHost         zone.Name    `cbor:"17,keyasint,omitempty" event:"replies"`
 	TrackingAddresses []netip.Addr `cbor:"4,keyasint,omitempty" event:"click"` // IPv4 and IPv6 addresses of the tracking hosts
-	TrackingCNAME     zone.Name    `cbor:"5,keyasint,omitempty" event:"click_cname"`
+	TrackingCNAME     zone.Name    `cbor:"5,keyasint,omitempty" event:"tracking_cname"`
 	// CAA is the sorted list of CAs that may issue certificates for tracking hosts. If it is empty,
 	// the customer's own CAA records apply.
 	CAA   []string `cbor:"12,keyasint,omitempty" event:"caa"`
@@ -51,7 +51,7 @@ type PoolSpec struct {
 	VendorNeedsDKIMWildcard bool `cbor:"25,keyasint,omitempty"`
 	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
 	// all mail of the pool.
-	CosigningDomain zone.Name `cbor:"11,keyasint,omitempty" event:"also_signs"`
+	CosigningDomain zone.Name `cbor:"11,keyasint,omitempty" event:"cosigning_domain"`
 	// CosigningTenant is the tenant that had verified CosigningDomain when an admin chose it.
 	// Domains of other tenants with the same name never sign for the pool.
 	CosigningTenant string            `cbor:"24,keyasint,omitempty"`
@@ -110,7 +110,7 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 		return s, r
 	}
 	if s.CosigningDomain != "" {
-		if r := apply.CheckHost("also_signs", s.CosigningDomain); r != nil {
+		if r := apply.CheckHost("cosigning_domain", s.CosigningDomain); r != nil {
 			return s, r
 		}
 	}

@@ -9,7 +9,7 @@ import (
 // in state.Settings.
 type Settings struct {
 	// HideNodesBehindSecondaries makes resolvers query only secondaries. See [Config.NodesHidden].
-	HideNodesBehindSecondaries bool `cbor:"7,keyasint,omitempty" json:"hidden_nodes,omitempty"`
+	HideNodesBehindSecondaries bool `cbor:"7,keyasint,omitempty" json:"hidden_primaries,omitempty"`
 	// DMARCReportHost, if not empty, is the mail host at which the nodes receive DMARC reports.
 	DMARCReportHost zone.Name `cbor:"8,keyasint,omitempty" json:"reports,omitempty"`
 	// DMARCPolicyName is the owner of the default DMARC policy, _dmarc.<DMARCReportHost>. It is
@@ -57,7 +57,7 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 		}
 	}
 	cfg.settings = s
-	return cfg.renderAllZones(w, ifElse(s.DMARCReportHost != prev.DMARCReportHost, "reports", "hidden_nodes"), func() {
+	return cfg.renderAllZones(w, ifElse(s.DMARCReportHost != prev.DMARCReportHost, "reports", "hidden_primaries"), func() {
 		cfg.settings = prev
 		if oldZone != nil {
 			cfg.zones.Set(oldZone.Number, oldZone)

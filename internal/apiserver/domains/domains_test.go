@@ -433,10 +433,10 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 func TestPoolRoundTrip(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"click":{"cname":"edge.example.test"},"dmarc":"v=DMARC1; p=none","labels":{"a":"b"},
-		"dkim":{"algorithms":["ed25519"],"period":"1440h","publish_safety":"90m","retire":"361h"}}`)
+		"dkim":{"algorithms":["ed25519"],"period":"1440h","activation_margin":"90m","retire":"361h"}}`)
 	pool := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", ""))
-	if dkim := pool["dkim"].(map[string]any); dkim["period"] != "1440h" || dkim["publish_safety"] != "1h30m" || dkim["retire"] != "361h" {
-		t.Errorf("dkim = %v, want period 1440h, publish_safety 1h30m and retire 361h", dkim)
+	if dkim := pool["dkim"].(map[string]any); dkim["period"] != "1440h" || dkim["activation_margin"] != "1h30m" || dkim["retire"] != "361h" {
+		t.Errorf("dkim = %v, want period 1440h, activation_margin 1h30m and retire 361h", dkim)
 	}
 	serial := pool["serial"]
 	delete(pool, "serial")

@@ -157,7 +157,7 @@ func describeMailAtRisk(e *api.EmergencyRotationResult, ring keys.Ring) string {
 	case revokes:
 		text = "mail signed with " + old + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
 	case revokesAfterSwitch:
-		text = "mail signed with " + old + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_wait of the pool is over"
+		text = "mail signed with " + old + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_revoke_timeout of the pool is over"
 	default:
 		text = "none signed with " + old + ", which stays in DNS until its retirement ends; a thief's mail verifies too"
 	}

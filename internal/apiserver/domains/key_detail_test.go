@@ -88,8 +88,8 @@ func TestEmergencyListsSignersOnOldKey(t *testing.T) {
 	if !slices.Equal(e.SignersOnOldKey, []api.Signer{{TokenID: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.UnreachableNodes, " ") != "node-2" || e.OldKeyAction != api.OldKeyRevokeAfterSignersSwitch {
 		t.Errorf("emergency = %+v, want signer kumo on the old key, node-2 unreachable and action revoke_when_switched", e)
 	}
-	if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+600+3600 || !strings.Contains(e.MailAtRisk, "emergency_wait") {
-		t.Errorf("exposure ends at %v with mail at risk %q, want 70 minutes from now and a mention of emergency_wait", e.ExposureEndsAt, e.MailAtRisk)
+	if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+600+3600 || !strings.Contains(e.MailAtRisk, "emergency_revoke_timeout") {
+		t.Errorf("exposure ends at %v with mail at risk %q, want 70 minutes from now and a mention of emergency_revoke_timeout", e.ExposureEndsAt, e.MailAtRisk)
 	}
 }
 

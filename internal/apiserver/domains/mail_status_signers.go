@@ -114,7 +114,7 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 		s := &list.Items[i]
 		lastRequest := s.LastRequestAt.Unix()
 		switch {
-		case s.NumInvalidKeys > 0:
+		case s.InvalidKeyCount > 0:
 			behind = cmp.Or(behind, s)
 		case !s.TokenValid:
 		case s.SyncedAt != nil && now.Unix()-lastRequest > signing.SignerTimeoutSeconds:
@@ -150,7 +150,7 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 			"No mail server that may have the key has asked for keys in the last week. The key was imported, so limited tokens cannot use it.")
 	case len(list.Items) == 0:
 		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md says how to connect one.", "No mail server that may have the key has asked for keys in the last week.")
-	case isTenant && slices.ContainsFunc(list.Items, func(s api.SignerStatus) bool { return s.NumInvalidKeys > 0 && s.TokenValid }):
+	case isTenant && slices.ContainsFunc(list.Items, func(s api.SignerStatus) bool { return s.InvalidKeyCount > 0 && s.TokenValid }):
 		return "", request.Diagnosisf("mail_server_behind", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers may still sign with keys that have ended.")
 	case isTenant:
 		return "", request.Diagnosisf("token_not_valid", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers get no keys now.")

@@ -50,7 +50,7 @@ func (h *bulkRotationHandler) Register(routes *request.Routes) {
 		OperationID: "add-rotation", Method: http.MethodPost, Path: "/v1/rotations", Tags: tags, DefaultStatus: http.StatusAccepted,
 		Summary: "Start a bulk rotation",
 		Description: "Rotates the keys of many domains. The rotation starts immediately and continues across leader changes. A planned rotation " +
-			"switches each domain once its standby key has been published for `publish_safety` and a DNS check has found the key's record " +
+			"switches each domain once its standby key has been published for `activation_margin` and a DNS check has found the key's record " +
 			"in the customer's DNS, and it skips suspended tenants. An emergency rotation does neither. The set of domains is fixed at the " +
 			"start: domains that are added or join the pool later are excluded, and domains that leave the pool remain included.",
 	}, request.AccessTenantOrApp, h.startRotation)
@@ -367,8 +367,8 @@ func viewRotationOutcome(st state.State, r *state.BulkRotation, d *state.Domain)
 		if pending, ok := ring.PendingSwitch[a]; ok {
 			text, readyAt, _ := describeKeySwitchWait(d, ring, a)
 			if pending.Planned && readyAt != 0 {
-				text = "its standby has to be in DNS for publish_safety first"
-				readyAt = readyAt + int64(st.RotationPolicy(d).PublishSafety/time.Second)
+				text = "its standby has to be in DNS for activation_margin first"
+				readyAt = readyAt + int64(st.RotationPolicy(d).ActivationMargin/time.Second)
 				if readyAt <= st.Time() {
 					text = "the leader first checks whether the customer's DNS still has the record of the next key"
 					readyAt = 0

@@ -55,7 +55,7 @@ func secondsUntilSwitch(ring keys.Ring, a keys.Algorithm, spec *state.RotationSp
 	}
 	at := ring.EarliestSwitchAt(a, now, p)
 	if at != 0 && !spec.Emergency && !spec.Drill {
-		at += int64(p.PublishSafety / time.Second)
+		at += int64(p.ActivationMargin / time.Second)
 	}
 	return at - now
 }

@@ -44,7 +44,7 @@ func describeBulkMailAtRisk(r *state.BulkRotation) string {
 		case keys.ActionRevoke:
 			text = "mail signed with " + oldKeys + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
 		case keys.ActionRevokeAfterSignersSwitch:
-			text = "mail signed with " + oldKeys + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_wait of the pool is over"
+			text = "mail signed with " + oldKeys + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_revoke_timeout of the pool is over"
 		default:
 			text = "none signed with " + oldKeys + ", which stay in DNS until their retirement ends; a thief's mail verifies too"
 		}

@@ -73,8 +73,8 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	if o := outcomes[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.WaitEndsAt != nil {
 		t.Errorf("outcome with an unconfirmed standby = %+v, want a wait for confirmation without a ready time", o)
 	}
-	if o := outcomes[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.WaitEndsAt == nil || o.WaitEndsAt.Unix() != h.ClusterTime+86400 {
-		t.Errorf("outcome with a confirmed standby = %+v, want a wait of one day for publish_safety", o)
+	if o := outcomes[b.ID]; !strings.Contains(o.WaitsFor, "activation_margin") || o.WaitEndsAt == nil || o.WaitEndsAt.Unix() != h.ClusterTime+86400 {
+		t.Errorf("outcome with a confirmed standby = %+v, want a wait of one day for activation_margin", o)
 	}
 	// A rollback cancels the switches that are still pending.
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
@@ -92,7 +92,7 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 		delay    int64
 	}{
 		"revoke":               {"mail signed with the old keys of 3 domains that is still under way fails DKIM", 0},
-		"revoke_when_switched": {"emergency_wait of the pool", int64(keys.DefaultPolicy().EmergencyTimeout.Seconds())},
+		"revoke_when_switched": {"emergency_revoke_timeout of the pool", int64(keys.DefaultPolicy().EmergencyTimeout.Seconds())},
 		"retire":               {"which stay in DNS until their retirement ends", int64((keys.DefaultPolicy().SignerCacheTTL + keys.DefaultPolicy().RetireInterval) / time.Second)},
 	} {
 		h := newFixture(t)

@@ -109,16 +109,16 @@ func TestOnlyAdminSetsTenantChangeLimit(t *testing.T) {
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "")); s.MaxChangesPerHour != 360 {
 		t.Errorf("tenant = %+v, want the default of 360 changes", s)
 	}
-	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":36000}`)); s.MaxChangesPerHour != 36000 {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":36000}`)); s.MaxChangesPerHour != 36000 {
 		t.Errorf("patched tenant = %+v, want 36000 changes", s)
 	}
-	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new","max_changes":7}`)); s.MaxChangesPerHour != 7 {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new","max_changes_per_hour":7}`)); s.MaxChangesPerHour != 7 {
 		t.Errorf("new tenant = %+v, want 7 changes", s)
 	}
 	for _, bad := range []string{"-1", "3600001", `"many"`, "1.5"} {
-		h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_changes":`+bad+`}`)
+		h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":`+bad+`}`)
 	}
-	if a := h.DoAs("tenant:acme", "PATCH", "/v1/tenants/acme", `{"max_changes":0}`); a.Code != http.StatusForbidden {
+	if a := h.DoAs("tenant:acme", "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":0}`); a.Code != http.StatusForbidden {
 		t.Errorf("tenant setting its own limit = %d, want 403", a.Code)
 	}
 }
@@ -130,7 +130,7 @@ func TestBulkRotationIsChargedPerDomain(t *testing.T) {
 	for i := range 2 * domains.RotatedDomainsPerChange {
 		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, so the tenant has accumulated three
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":1}`) // per hour, so the tenant has accumulated three
 	rotate := func(scope string) servertest.Response {
 		return h.DoAs(scope, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
 	}

@@ -158,15 +158,15 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 		}
 		return list
 	}
-	if a := h.Do("PATCH", "/v1/pools/default", `{"also_signs":"platform.example"}`); a.Code != http.StatusUnprocessableEntity {
-		t.Errorf("also_signs with an unknown domain = %d %s, want 422", a.Code, a.Body)
+	if a := h.Do("PATCH", "/v1/pools/default", `{"cosigning_domain":"platform.example"}`); a.Code != http.StatusUnprocessableEntity {
+		t.Errorf("cosigning_domain with an unknown domain = %d %s, want 422", a.Code, a.Body)
 	}
 	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example"}) {
 		t.Errorf("signing domains without a cosigner = %s, want only send.customer.example", got)
 	}
 	h.AddDomain("globex", "platform.example", api.ModeCNAME)
-	if p := setCosigner("platform.example"); slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "also_signs") }) {
-		t.Errorf("pool warnings = %s, want none about also_signs", p.Warnings)
+	if p := setCosigner("platform.example"); slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "cosigning_domain") }) {
+		t.Errorf("pool warnings = %s, want none about cosigning_domain", p.Warnings)
 	}
 	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example", "platform.example"}) {
 		t.Errorf("signing domains = %s, want send.customer.example and platform.example", got)
@@ -194,8 +194,8 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 			t.Errorf("remote signing as the platform = %d %s, want success = %v", a.Code, a.Body, wholePool)
 		}
 	}
-	if a := h.Do("PATCH", "/v1/pools/default", `{"also_signs":"no name"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "also_signs" {
-		t.Errorf("also_signs with an invalid name = %d %s, want 422", a.Code, a.Body)
+	if a := h.Do("PATCH", "/v1/pools/default", `{"cosigning_domain":"no name"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "cosigning_domain" {
+		t.Errorf("cosigning_domain with an invalid name = %d %s, want 422", a.Code, a.Body)
 	}
 }
 

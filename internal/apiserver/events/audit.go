@@ -55,7 +55,7 @@ func (h *auditHandler) documentEventSchemas(routes *request.Routes) {
 func (h *auditHandler) listKeyAccessLogs(ctx context.Context, _ *struct{}) (*struct{ Body api.KeyAccessLogList }, error) {
 	out := api.KeyAccessLogList{Items: []api.KeyAccessLogHead{}}
 	for _, r := range request.FromContext(ctx).State.Nodes().KeyAccessHeads() {
-		out.Items = append(out.Items, api.KeyAccessLogHead{Node: r.Node, NumEntries: r.Seq, HeadHash: r.LastEntryHash.String(), NumRepeatReads: r.RepeatedFetches, ReportedAt: request.UnixTime(r.RecordedAt)})
+		out.Items = append(out.Items, api.KeyAccessLogHead{Node: r.Node, EntryCount: r.Seq, HeadHash: r.LastEntryHash.String(), RepeatReadCount: r.RepeatedFetches, ReportedAt: request.UnixTime(r.RecordedAt)})
 	}
 	return &struct{ Body api.KeyAccessLogList }{out}, nil
 }
@@ -131,7 +131,7 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 		}
 	}
 	rangeStart, rangeEnd := in.seqRange(st.AuditLog())
-	out := api.AuditPage{Items: []api.Event{}, OldestRetainedSeq: trimmed + 1, NewestSeq: last, HashBeforeOldest: base.String(), HeadHash: head.String()}
+	out := api.AuditPage{Items: []api.Event{}, OldestSeq: trimmed + 1, NewestSeq: last, HashBeforeOldest: base.String(), HeadHash: head.String()}
 	if in.Latest {
 		before := rangeEnd + 1
 		if in.Before > 0 {

@@ -113,7 +113,7 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 		t.Error("stream continued past trimmed events, want it to end")
 	}
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1", ""))
-	if page.OldestRetainedSeq != page.Items[0].Seq || page.NewestSeq-page.OldestRetainedSeq+1 != audit.MaxEvents {
+	if page.OldestSeq != page.Items[0].Seq || page.NewestSeq-page.OldestSeq+1 != audit.MaxEvents {
 		t.Errorf("audit page = %+v, want it to start at the oldest of %d retained events", page, audit.MaxEvents)
 	}
 }

@@ -90,7 +90,7 @@ func (w *Webhooks) deriveSecret(hook *accounts.Webhook, generation uint32) ([32]
 func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) leader.WebhookDeliveryResult {
 	m := api.WebhookMessage{Type: api.WebhookEventsMissed, Timestamp: w.Now().UTC().Truncate(time.Second)}
 	if d.Event == nil {
-		m.Data.Missed = &api.MissedEvents{FirstSeq: d.FirstMissingSeq, LastSeq: d.LastMissingSeq, CausedByRestore: d.FirstMissingSeq == 0}
+		m.Data.MissedEvents = &api.MissedEvents{FirstSeq: d.FirstMissingSeq, LastSeq: d.LastMissingSeq, CausedByRestore: d.FirstMissingSeq == 0}
 	} else {
 		m = w.buildMessage(d.State, &d.Webhook, d.Event)
 		if m.Data.Domain != nil {

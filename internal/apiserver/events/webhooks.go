@@ -338,7 +338,7 @@ func (h *webhookHandler) testWebhook(ctx context.Context, in *WebhookPath) (*str
 func viewAttempt(a *leader.WebhookAttempt) api.WebhookAttempt {
 	out := api.WebhookAttempt{
 		FinishedAt: request.UnixTime(a.FinishedAt), MessageID: a.DeliveryID, MessageType: a.EventType, EventSeq: a.EventSeq, Domain: a.Domain,
-		Accepted: a.Result.OK(), HTTPStatus: a.Result.Status, NoResponseReason: a.Result.Failure, ResponseBody: a.Result.Body, DurationSeconds: a.Result.Duration.Round(time.Millisecond).Seconds(),
+		Accepted: a.Result.OK(), HTTPStatus: a.Result.Status, Error: a.Result.Failure, ResponseBody: a.Result.Body, DurationSeconds: a.Result.Duration.Round(time.Millisecond).Seconds(),
 	}
 	if out.MessageType == "" {
 		out.MessageType = api.WebhookEventsMissed

@@ -182,7 +182,7 @@ func TestWebhookReplayIsRateLimited(t *testing.T) {
 	for i := range 4 * events.ReplayedEventsPerChange {
 		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, which allows a burst of three
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":1}`) // per hour, which allows a burst of three
 	resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","after":0}`)
 	if resp.Code != http.StatusCreated {
 		t.Fatalf("first replay = %d %s, want 201", resp.Code, resp.Body)
@@ -249,7 +249,7 @@ func TestWebhookMessageOmitsOtherTenantsData(t *testing.T) {
 // An attacker has hundreds of free accounts whose webhooks point at a victim's web server.
 func TestUnprovenTenantsShareWebhookRateLimit(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"max_changes":3600}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"max_changes_per_hour":3600}`)
 	st := env.State()
 	synctest.Test(t, func(t *testing.T) {
 		const numMessages = 1000

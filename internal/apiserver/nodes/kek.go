@@ -32,7 +32,7 @@ func (h *API) registerKEK(routes *request.Routes) {
 
 func (h *API) viewKEK(ctx context.Context) api.KEKStatus {
 	st := h.Replica.State()
-	out := api.KEKStatus{CurrentVersion: st.KEKVersion(), KeyCountByVersion: map[string]int{}, NumKeysToReseal: st.NumKeysToReseal(), Nodes: []api.NodeKEKVersions{}}
+	out := api.KEKStatus{CurrentVersion: st.KEKVersion(), KeyCountByVersion: map[string]int{}, KeysToReencrypt: st.NumKeysToReseal(), Nodes: []api.NodeKEKVersions{}}
 	for v, count := range st.SealedCountByKEK() {
 		out.KeyCountByVersion[strconv.Itoa(int(v))] = count
 	}

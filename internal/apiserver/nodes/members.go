@@ -131,7 +131,7 @@ func (h *API) checkConsistency(ctx context.Context, _ *struct{}) (*struct{ Body 
 	if err != nil {
 		return nil, request.FromProposeError(err)
 	}
-	out := api.ConsistencyCheck{LogIndex: r.Index, Verdict: string(r.Verdict), Nodes: []api.NodeChecksum{}}
+	out := api.ConsistencyCheck{LogIndex: r.Index, Result: string(r.Verdict), Nodes: []api.NodeChecksum{}}
 	for _, n := range r.Nodes {
 		out.Nodes = append(out.Nodes, api.NodeChecksum{NodeID: n.ID, Checksum: n.Checksum, MatchesMajority: n.MatchesMajority})
 	}
@@ -142,7 +142,7 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 	st := h.Replica.State()
 	out := api.Cluster{
 		ID: st.Settings().ClusterID, Nodes: []api.Member{},
-		Settings: request.ViewSettings(st.Settings()), AppliedIndex: st.Index(), NumDomains: st.DomainCount(), RecoveryEpoch: st.RecoveryEpoch(),
+		Settings: request.ViewSettings(st.Settings()), AppliedIndex: st.Index(), DomainCount: st.DomainCount(), RecoveryEpoch: st.RecoveryEpoch(),
 	}
 	members := h.Members.Status(ctx)
 	// Read the leader last. Status waits a second for an unreachable node, and the leader may
@@ -197,13 +197,13 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 		return nil, err
 	}
 	ttl := defaultInvitationTTL
-	if in.Body.TokenTTL != "" {
-		if ttl, err = time.ParseDuration(in.Body.TokenTTL); err != nil || ttl < time.Second || ttl > nodes.MaxInvitationTTL*time.Second {
-			return nil, request.InvalidField("life", "%q is not a time from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TokenTTL), nodes.MaxInvitationTTL/3600)
+	if in.Body.TTL != "" {
+		if ttl, err = time.ParseDuration(in.Body.TTL); err != nil || ttl < time.Second || ttl > nodes.MaxInvitationTTL*time.Second {
+			return nil, request.InvalidField("life", "%q is not a time from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TTL), nodes.MaxInvitationTTL/3600)
 		}
 	}
 	var hosts []string
-	for i, text := range in.Body.NodeAPIHosts {
+	for i, text := range in.Body.APIHosts {
 		host, err := nodes.ParseAPIHost(text)
 		if err != nil {
 			return nil, request.InvalidField(fmt.Sprintf("api[%d]", i), "%v", err)

@@ -49,11 +49,11 @@ func TestInvitationTTLIsAtMostOneWeek(t *testing.T) {
 func TestInvitationDefaultsNodeIDAndPort(t *testing.T) {
 	env := servertest.New(t)
 	for body, want := range map[string]string{
-		`{"address":"192.0.2.12"}`:                     "node-2",
-		`{"address":"127.0.0.1"}`:                      "node-1", // with the default port, this is node-1's address
-		`{"address":"2001:db8::12","id":"fra-2"}`:      "fra-2",
-		`{"address":"node-2.example.com:7302"}`:        "node-2",
-		`{"address":"192.0.2.12:7301","no_vote":true}`: "node-2",
+		`{"address":"192.0.2.12"}`:                       "node-2",
+		`{"address":"127.0.0.1"}`:                        "node-1", // with the default port, this is node-1's address
+		`{"address":"2001:db8::12","id":"fra-2"}`:        "fra-2",
+		`{"address":"node-2.example.com:7302"}`:          "node-2",
+		`{"address":"192.0.2.12:7301","non_voter":true}`: "node-2",
 	} {
 		created := servertest.Decode[api.CreatedInvitation](env, env.MustDo(http.StatusCreated, "POST", "/v1/cluster/invitations", body))
 		if created.NodeID != want || created.AlreadyMember != (want == "node-1") || created.JoinAddress != "127.0.0.1:7301" || created.IncludesKEK || env.KEKShared {

@@ -85,7 +85,7 @@ func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 		}
 	}
 	for _, s := range c.Servers {
-		server := api.ParentServerAnswer{Server: s.Server, NS: []api.NameServerWithGlue{}, HasDS: len(s.DS) > 0, DSRecords: s.DS, NoAnswerReason: s.QueryProblem}
+		server := api.ParentServerAnswer{Server: s.Server, NS: []api.NameServerWithGlue{}, HasDS: len(s.DS) > 0, DSRecords: s.DS, Error: s.QueryProblem}
 		for _, name := range s.NS {
 			var glue []netip.Addr
 			for _, g := range s.Glue {
@@ -98,7 +98,7 @@ func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 		out.ParentServers = append(out.ParentServers, server)
 	}
 	for _, s := range c.UnreachableServers {
-		out.UnreachableOwnServers = append(out.UnreachableOwnServers, api.NameServerWithGlue{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
+		out.UnreachableNameServers = append(out.UnreachableNameServers, api.NameServerWithGlue{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
 	}
 	for _, d := range c.Differences {
 		out.Differences = append(out.Differences, api.DelegationMismatch{Kind: string(d.Kind), Name: d.Name.String(), Message: d.Message, Remedy: d.Remedy})

@@ -27,7 +27,7 @@ func TestCheckZoneParent(t *testing.T) {
 		Differences: []leader.ParentDifference{{Kind: "glue", Name: ns1, Message: "old", Remedy: "change it"}},
 	}
 	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
-	if c.Zone != "p-dns.test" || c.ParentZone != "test" || c.Status != "differs" || len(c.Expected.Records) < 2 || len(c.ParentServers) != 2 || c.ParentServers[1].NoAnswerReason == "" {
+	if c.Zone != "p-dns.test" || c.ParentZone != "test" || c.Status != "differs" || len(c.Expected.Records) < 2 || len(c.ParentServers) != 2 || c.ParentServers[1].Error == "" {
 		t.Errorf("parent check = %+v, want p-dns.test differing from test, with expected records and two servers, the second unknown", c)
 	}
 	if last := c.Expected.Records[len(c.Expected.Records)-1]; last.Name != "p-dns.test." || last.Type != "DS" || !slices.Equal(last.Values, []string{"1 13 2 BB"}) {

@@ -85,9 +85,9 @@ func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 	}
 	switch cosigner, err := st.CosigningDomain(p); {
 	case err != nil:
-		list = append(list, fmt.Sprintf("also_signs: %v, so it signs nothing: repair that domain, or clear also_signs and set it again", err))
+		list = append(list, fmt.Sprintf("cosigning_domain: %v, so it signs nothing: repair that domain, or clear cosigning_domain and set it again", err))
 	case cosigner != nil && !cosigner.SignaturesVerifiableAt(cosigner.Ring(), st.Time()):
-		list = append(list, fmt.Sprintf("also_signs: receivers cannot verify the signatures of %s now: authd check %s says why", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
+		list = append(list, fmt.Sprintf("cosigning_domain: receivers cannot verify the signatures of %s now: authd check %s says why", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
 	}
 	return list
 }

@@ -194,12 +194,12 @@ func findCosigningTenant(st state.State, n zone.Name) (string, error) {
 			continue
 		}
 		if tenant != "" && tenant != d.Tenant {
-			return "", request.InvalidField("also_signs", "the tenants %s and %s have both verified %s: remove the domain that is not yours", tenant, d.Tenant, n.Host())
+			return "", request.InvalidField("cosigning_domain", "the tenants %s and %s have both verified %s: remove the domain that is not yours", tenant, d.Tenant, n.Host())
 		}
 		tenant = d.Tenant
 	}
 	if tenant == "" {
-		return "", request.InvalidField("also_signs", "%s is not a verified domain here: add it for a tenant of your own, and add its records to your DNS", n.Host())
+		return "", request.InvalidField("cosigning_domain", "%s is not a verified domain here: add it for a tenant of your own, and add its records to your DNS", n.Host())
 	}
 	return tenant, nil
 }
@@ -263,7 +263,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 			return out, request.InvalidField(request.IndexedField("caa", i), "%s", err)
 		}
 	}
-	a, err := request.ParseAddresses("click.a", in.TrackingHosts.A)
+	a, err := request.ParseAddresses("click.a", in.Tracking.A)
 	if err != nil {
 		return out, err
 	}
@@ -272,7 +272,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 			return out, request.InvalidField(request.IndexedField("click.a", i), "%s is not an IPv4 address; put it into click.aaaa", addr)
 		}
 	}
-	aaaa, err := request.ParseAddresses("click.aaaa", in.TrackingHosts.AAAA)
+	aaaa, err := request.ParseAddresses("click.aaaa", in.Tracking.AAAA)
 	if err != nil {
 		return out, err
 	}
@@ -282,8 +282,8 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 		}
 	}
 	out.TrackingAddresses = append(a, aaaa...)
-	if in.TrackingHosts.CNAME != "" {
-		if out.TrackingCNAME, err = request.ParseHost("click.cname", in.TrackingHosts.CNAME); err != nil {
+	if in.Tracking.CNAME != "" {
+		if out.TrackingCNAME, err = request.ParseHost("click.cname", in.Tracking.CNAME); err != nil {
 			return out, err
 		}
 	}
@@ -293,7 +293,7 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 		}
 	}
 	if in.CosigningDomain != "" {
-		if out.CosigningDomain, err = request.ParseHost("also_signs", in.CosigningDomain); err != nil {
+		if out.CosigningDomain, err = request.ParseHost("cosigning_domain", in.CosigningDomain); err != nil {
 			return out, err
 		}
 	}
@@ -331,7 +331,7 @@ func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 
 func viewPool(p *platform.Pool) api.Pool {
 	out := api.Pool{ID: p.ID, Serial: p.Serial, PoolSpec: api.PoolSpec{
-		SPF: append([]string{}, p.SPF...), SPFAll: p.SPFAll, MX: []api.MX{}, TrackingHosts: api.TrackingHosts{A: []string{}, AAAA: []string{}},
+		SPF: append([]string{}, p.SPF...), SPFAll: p.SPFAll, MX: []api.MX{}, Tracking: api.TrackingHosts{A: []string{}, AAAA: []string{}},
 		CAA: append([]string{}, p.CAA...), DMARCPolicy: p.DMARC, DKIM: ViewPolicy(p.RotationPolicy), Labels: request.NonNilLabels(p.Labels), AllowedTenants: append([]string{}, p.Tenants...),
 		CNAMELabelPatterns: api.CNAMELabelPatterns{DKIM: p.RecordNamePattern.DKIM, Bounce: p.RecordNamePattern.Bounce, Tracking: p.RecordNamePattern.Tracking},
 	}}
@@ -347,13 +347,13 @@ func viewPool(p *platform.Pool) api.Pool {
 	}
 	for _, a := range p.TrackingAddresses {
 		if a.Is4() {
-			out.TrackingHosts.A = append(out.TrackingHosts.A, a.String())
+			out.Tracking.A = append(out.Tracking.A, a.String())
 		} else {
-			out.TrackingHosts.AAAA = append(out.TrackingHosts.AAAA, a.String())
+			out.Tracking.AAAA = append(out.Tracking.AAAA, a.String())
 		}
 	}
 	if p.TrackingCNAME != "" {
-		out.TrackingHosts.CNAME = p.TrackingCNAME.String()
+		out.Tracking.CNAME = p.TrackingCNAME.String()
 	}
 	if p.ReplyHost != "" {
 		out.ReplyHost = p.ReplyHost.Host()

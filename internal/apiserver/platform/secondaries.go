@@ -244,7 +244,7 @@ func (h *nameServerHandler) deleteSecondary(ctx context.Context, in *deleteServe
 
 func viewSecondary(st state.State, s *platform.Secondary, states []leader.SecondaryState) api.Secondary {
 	out := api.Secondary{
-		Name: s.Name, Addresses: request.Strings(s.Addresses), HostNames: []string{}, State: api.SecondaryNew, Zones: []api.SecondaryZone{},
+		Name: s.Name, Addresses: request.Strings(s.Addresses), Hostnames: []string{}, State: api.SecondaryNew, Zones: []api.SecondaryZone{},
 		ServesDelegatedZones: s.ServesDelegatedZones, SignsZones: s.SignsZones, NotifyAddresses: request.Strings(s.NotifyOverrides), PendingAddresses: request.Strings(s.PendingAddresses), AddedAt: request.UnixTime(s.AddedAt), AddedToNSAt: request.UnixTimeOrNil(s.ListedInNSAt), RemovedFromNSAt: request.UnixTimeOrNil(s.DeletingSince),
 	}
 	switch {
@@ -256,14 +256,14 @@ func viewSecondary(st state.State, s *platform.Secondary, states []leader.Second
 		out.State = api.SecondaryServing
 	}
 	for p := range st.PlatformConfig().AllZones() {
-		out.HostNames = append(out.HostNames, s.Name+"."+p.Apex.String())
+		out.Hostnames = append(out.Hostnames, s.Name+"."+p.Apex.String())
 	}
 	for _, c := range states {
 		if c.Name == s.Name && (!c.IsDelegatedZone || c.IsRejectingZone(st.Time())) {
 			out.UnreachableAddresses = cmp.Or(out.UnreachableAddresses, c.IgnoredAddresses)
 			out.Zones = append(out.Zones, api.SecondaryZone{
 				Zone: c.Zone.Host(), AwaitsFirstTransfer: s.IsZonePending(c.Zone), Serial: c.Serial, PrimarySerial: c.PrimarySerial, BehindSince: request.UnixTimeOrNil(c.BehindSince),
-				LastAnsweredAt: request.UnixTimeOrNil(c.AnsweredAt), Problem: c.Problem, PendingAddressProblem: c.NewAddressesProblem, StillReferredBy: c.StillReferredBy,
+				LastResponseAt: request.UnixTimeOrNil(c.AnsweredAt), Problem: c.Problem, PendingAddressProblem: c.NewAddressesProblem, StillDelegatedBy: c.StillReferredBy,
 			})
 		}
 	}

@@ -33,7 +33,7 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`))
-	if secondary.State != api.SecondaryNew || !slices.Equal(secondary.HostNames, []string{"backup1.p-dns.test."}) || secondary.AddedToNSAt != nil {
+	if secondary.State != api.SecondaryNew || !slices.Equal(secondary.Hostnames, []string{"backup1.p-dns.test."}) || secondary.AddedToNSAt != nil {
 		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no AddedToNSAt", secondary)
 	}
 	config := func() api.SecondaryConfig {
@@ -222,11 +222,11 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	}
 	face1 := []netip.Addr{netip.MustParseAddr("203.0.113.61")}
 	env.Replica.UnreachableAddrs = face1
-	checkConflict("PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`, "face1, and no name server answers at 203.0.113.61")
+	checkConflict("PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`, "face1, and no name server answers at 203.0.113.61")
 	env.Replica.UnreachableAddrs = nil
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
 	env.Replica.UnreachableAddrs = face1
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true,"brand":"acme"}`) // already hidden
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true,"brand":"acme"}`) // already hidden
 	checkConflict("PATCH", "/v1/servers/face2", `{"off":true}`, "face2 is the only name server that answers resolvers")
 	checkConflict("DELETE", "/v1/servers/face2", "", "face2 is the only name server that answers resolvers")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/face1", `{"off":true}`)
@@ -265,11 +265,11 @@ func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 		env.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
 		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["10.0.0.11"]}`)
-	if resp := env.Do("PATCH", "/v1/cluster/settings", `{"hidden_nodes":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the address 10.0.0.11") {
+	if resp := env.Do("PATCH", "/v1/cluster/settings", `{"hidden_primaries":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the address 10.0.0.11") {
 		t.Errorf("unhiding nodes with a private address = %d %s, want 409 naming the address", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53"]}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":false}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":false}`)
 }

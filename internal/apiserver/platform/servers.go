@@ -74,7 +74,7 @@ func (h *nameServerHandler) Register(routes *request.Routes) {
 	request.Register(routes, op("PUT", "/{server}", "put-server", "Add a name server or update its addresses",
 		"For `ns1` to `ns99`, new addresses are queried first, and are rejected if this cluster does not answer there. A new secondary "+
 			"is assigned a TSIG key and a host name in each platform zone, and is added to the NS records once it serves all zones. If a "+
-			"secondary is already in the NS records, its new addresses stay in `next_addresses` until it serves all zones at them."),
+			"secondary is already in the NS records, its new addresses stay in `pending_addresses` until it serves all zones at them."),
 		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *putServerInput) (*serverReply, error) {
 			if platform.IsNameServerLabel(in.Name) {
 				return h.putNameServer(ctx, in)
@@ -198,9 +198,9 @@ func newServerReply(st state.State, label string) (*serverReply, error) {
 }
 
 func viewServer(st state.State, s *platform.NameServer) api.PlatformNameServer {
-	out := api.PlatformNameServer{ServedByNodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Strings(s.Addresses), HostNames: []string{}, State: api.SecondaryServing, Zones: []api.SecondaryZone{}}}
+	out := api.PlatformNameServer{ServedByNodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Strings(s.Addresses), Hostnames: []string{}, State: api.SecondaryServing, Zones: []api.SecondaryZone{}}}
 	for p := range st.PlatformConfig().AllZones() {
-		out.HostNames = append(out.HostNames, s.Label+"."+p.Apex.String())
+		out.Hostnames = append(out.Hostnames, s.Label+"."+p.Apex.String())
 	}
 	return out
 }

@@ -43,7 +43,7 @@ func (h *settingsHandler) checkNodesReachable(ctx context.Context) error {
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
 		if len(private) > 0 && len(h.nameServerProbe(ctx, private)) > 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_nodes", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd server set", s.Label, private[0])
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd server set", s.Label, private[0])
 		}
 	}
 	return nil
@@ -79,7 +79,7 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 	settings = request.FromContext(ctx).State.Settings()
 	if disabled := in.VerificationDisabled; disabled != nil {
 		if *disabled && !settings.VerificationDisabled && !h.canDisableVerification {
-			return settings, request.InvalidField("verification_off", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
+			return settings, request.InvalidField("verification_disabled", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
 		}
 		settings.VerificationDisabled = *disabled
 	}
@@ -96,7 +96,7 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 		field string
 		value *string
 		dst   *zone.Name
-	}{{"rewrite_below", in.FromRewriteDomain, &settings.FromRewriteBase}, {"reports", in.DMARCReportHost, &settings.DMARCReportHost}} {
+	}{{"fallback_domain", in.FallbackDomain, &settings.FromRewriteBase}, {"reports", in.DMARCReportHost, &settings.DMARCReportHost}} {
 		if host.value == nil {
 			continue
 		}
@@ -118,7 +118,7 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 func (h *settingsHandler) checkHiddenNodesChange(ctx context.Context, before, after bool) error {
 	switch {
 	case before && !after:
-		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "hidden_nodes"); err != nil {
+		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "hidden_primaries"); err != nil {
 			return err
 		}
 		return h.checkNodesReachable(ctx)
@@ -148,7 +148,7 @@ func fromRewriteBaseDMARCCommands(st state.State, name zone.Name) ([]state.Comma
 		switch {
 		case name == "" || d.Mode != zone.ModeDelegated || d.VerifiedAt == 0 || hasStrictAlignment(d.DMARC):
 		case d.DMARC != "":
-			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "rewrite_below",
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "fallback_domain",
 				"the DMARC policy of %s lets one tenant's key count for all names below it: add adkim=s; aspf=s to it", name.Host())
 		default:
 			policy := state.FromRewriteDMARCPolicy

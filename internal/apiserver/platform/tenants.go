@@ -153,7 +153,7 @@ func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
-		NumDomains: t.DomainCount, MaxDomains: t.DomainLimit(), MemoryBytes: t.BytesOverDomainAllowance, MaxMemoryBytes: t.MemoryLimit(), MaxChangesPerHour: t.HourlyChangeLimit(),
+		DomainCount: t.DomainCount, MaxDomains: t.DomainLimit(), MemoryBytes: t.BytesOverDomainAllowance, MaxMemoryBytes: t.MemoryLimit(), MaxChangesPerHour: t.HourlyChangeLimit(),
 		FrameAncestors: strings.Fields(t.FrameAncestors), Language: t.Language,
 	}
 }

@@ -118,7 +118,7 @@ func registryDomainOf(address string) string {
 // reportHash returns a hash that identifies r. It covers more than the report ID, which some
 // receivers omit.
 func reportHash(r *api.DMARCReport) uint32 {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d %d %d", r.Sender.Address, r.ID, r.Domain, r.Begin.Unix(), r.End.Unix(), r.NumMessages))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d %d %d", r.Sender.Address, r.ID, r.Domain, r.Begin.Unix(), r.End.Unix(), r.MessageCount))
 	return binary.BigEndian.Uint32(sum[:])
 }
 
@@ -253,8 +253,8 @@ func (t *reportTotals) addRow(addRow *api.DMARCReportRow) {
 	if addRow.PassesDMARC() {
 		return
 	}
-	totals.Failed = clampUint32(uint64(totals.Failed) + addRow.NumMessages)
-	t.failuresBySource[failingSource{d, source}] += addRow.NumMessages
+	totals.Failed = clampUint32(uint64(totals.Failed) + addRow.MessageCount)
+	t.failuresBySource[failingSource{d, source}] += addRow.MessageCount
 }
 
 // reclassifyUnalignedFailures moves the row's failed signatures from Failed to
@@ -268,7 +268,7 @@ func (t *reportTotals) reclassifyUnalignedFailures(row *api.DMARCReportRow) {
 			continue
 		}
 		k := &t.totalsFor(pos.domain).Keys[pos.index]
-		n := min(k.Failed, clampUint32(row.NumMessages))
+		n := min(k.Failed, clampUint32(row.MessageCount))
 		k.Failed = k.Failed - n
 		k.FailedFromOtherServers = k.FailedFromOtherServers + n
 	}

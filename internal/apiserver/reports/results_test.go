@@ -112,7 +112,7 @@ func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
 	row := func(count int, result string, spf bool) api.DMARCReportRow {
-		return api.DMARCReportRow{SourceIP: "203.0.113.9", NumMessages: uint64(count), FromDomain: d.Domain, DKIMSignatures: []api.DMARCReportSignature{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
+		return api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: uint64(count), FromDomain: d.Domain, DKIMSignatures: []api.DMARCReportSignature{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
 	}
 	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedFromOtherServers != 20 {
@@ -140,10 +140,10 @@ func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 	var rows []api.DMARCReportRow
 	for i := range 2000 {
 		keys = append(keys, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.stranger.test", i), Selector: "x", Failed: 9}, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.customer.test", i), Selector: "x", Failed: 9})
-		rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", NumMessages: 9, FromDomain: fmt.Sprintf("n%d.customer.test", i)})
+		rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 9, FromDomain: fmt.Sprintf("n%d.customer.test", i)})
 	}
 	keys = append(keys, api.DMARCReportKeyCounts{Domain: d.Domain, Selector: d.Keys[0].Selector, Passed: 1})
-	rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", NumMessages: 8, FromDomain: d.Domain})
+	rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 8, FromDomain: d.Domain})
 	if got := h.reportedDomains(keys, rows...); len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 1 || got[0].Failed < 8 {
 		t.Errorf("totals = %+v, want the real key with 1 passed, and at least 8 failed messages", got)
 	}

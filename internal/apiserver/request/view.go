@@ -79,7 +79,7 @@ func ViewEvent(st state.State, caller Identity, e *audit.Event) api.Event {
 
 // ViewSettings converts the cluster's settings to their API form.
 func ViewSettings(s state.Settings) api.Settings {
-	out := api.Settings{VerificationDisabled: s.VerificationDisabled, BrandLabel: s.Brand, FromRewriteDomain: s.FromRewriteBase.Host()}
+	out := api.Settings{VerificationDisabled: s.VerificationDisabled, BrandLabel: s.Brand, FallbackDomain: s.FromRewriteBase.Host()}
 	if s.HideNodesBehindSecondaries {
 		out.HiddenPrimaries = &s.HideNodesBehindSecondaries
 	}

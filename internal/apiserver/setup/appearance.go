@@ -155,7 +155,7 @@ func (h *API) parseAppearance(in api.Appearance) (accounts.Appearance, error) {
 	if in.Tagline != "" {
 		l := h.catalog.Find(in.TaglineLanguage)
 		if l == nil {
-			return out, request.InvalidField("lead_language", "say in which language the sentence in lead is: %s. Customers who read another one do not see it", strings.Join(h.catalog.Tags(), ", "))
+			return out, request.InvalidField("tagline_language", "say in which language the sentence in lead is: %s. Customers who read another one do not see it", strings.Join(h.catalog.Tags(), ", "))
 		}
 		out.TaglineLanguage = l.Tag
 	}

@@ -322,8 +322,8 @@ func TestAppearanceIsValidated(t *testing.T) {
 		{"help", func(a *api.Appearance) { a.HelpContact = "ask us" }},
 		{"address", func(a *api.Appearance) { a.SetupBaseURL = "https://acme.example/setup" }},
 		{"address", func(a *api.Appearance) { a.SetupBaseURL = "acme.example" }},
-		{"lead_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "" }},
-		{"lead_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "tlh" }},
+		{"tagline_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "" }},
+		{"tagline_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "tlh" }},
 		{"logo", func(a *api.Appearance) { a.Logo = "https://acme.example/logo.png" }},
 		{"logo", func(a *api.Appearance) { a.Logo = logo(32, 64) }},
 	} {

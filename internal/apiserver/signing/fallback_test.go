@@ -19,7 +19,7 @@ func newFromRewriteEnv(t *testing.T) *testEnv {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"platform","name":"The platform itself"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"notify.example","mode":"delegated","override":true}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false,"brand":"k","rewrite_below":"notify.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false,"brand":"k","fallback_domain":"notify.example"}`)
 	return env
 }
 
@@ -135,9 +135,9 @@ func TestFromRewriteDomainNeverShadowsPlatformName(t *testing.T) {
 func TestFromRewriteBaseMustBeVerifiedDomain(t *testing.T) {
 	env := newTestEnv(t)
 	for value, code := range map[string]int{"notify.example": http.StatusConflict, "no name": http.StatusUnprocessableEntity} {
-		resp := env.Do("PATCH", "/v1/cluster/settings", `{"verification_off":false,"rewrite_below":"`+value+`"}`)
-		if resp.Code != code || resp.Problem.Field != "rewrite_below" {
-			t.Errorf("PATCH rewrite_below=%q = %d %s, want %d for that field", value, resp.Code, resp.Body, code)
+		resp := env.Do("PATCH", "/v1/cluster/settings", `{"verification_disabled":false,"fallback_domain":"`+value+`"}`)
+		if resp.Code != code || resp.Problem.Field != "fallback_domain" {
+			t.Errorf("PATCH fallback_domain=%q = %d %s, want %d for that field", value, resp.Code, resp.Body, code)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func TestFromRewriteStopsWhenBaseDomainChangesOwner(t *testing.T) {
 	if d, _ := env.State().Domain(id); d.State != state.DomainVerified {
 		t.Fatalf("state of the new owner's domain = %s, want verified", d.State)
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false,"brand":"other","rewrite_below":"notify.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false,"brand":"other","fallback_domain":"notify.example"}`)
 	for _, tenant := range []string{"acme", "globex"} {
 		if resp := env.DoAs("signer", "GET", "/v1/tenants/"+tenant+"/dkim/shop.example", ""); resp.Code != http.StatusNotFound {
 			t.Errorf("GET keys as tenant %s = %d %s, want 404", tenant, resp.Code, resp.Body)
@@ -205,7 +205,7 @@ func TestFromRewriteBaseRequiresStrictDMARC(t *testing.T) {
 	if d := env.DomainByName("notify.example"); d.DMARC != state.FromRewriteDMARCPolicy {
 		t.Errorf("DMARC = %q, want %q", d.DMARC, state.FromRewriteDMARCPolicy)
 	}
-	const settings = `{"verification_off":false,"brand":"k","rewrite_below":"notify.example"}`
+	const settings = `{"verification_disabled":false,"brand":"k","fallback_domain":"notify.example"}`
 	for policy, status := range map[string]int{
 		"v=DMARC1; p=reject":                       http.StatusConflict,
 		"v=DMARC1; p=none; adkim=s":                http.StatusConflict,

@@ -51,7 +51,7 @@ func TestKeyAccessByTokenScope(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
 	platform := env.AddDelegatedDomain("house", "mail.platform.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+platform.ID, `{"pool":"bulk"}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
 	env.addDomainWithImportedKey("acme", "send.imported.example", "default", 0)
 
 	selector := func(name string) string {
@@ -128,10 +128,10 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
 	platform := env.AddDomain("house", name, api.ModeCNAME)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"`+name+`"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"`+name+`"}`)
 	body := `{"tenant":"globex","domain":"` + name + `","mode":"cname","pool":"bulk"}`
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", body)
-	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"also_signs":"`+name+`"}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"cosigning_domain":"`+name+`"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+platform.ID+"?now=true&reason=expired", "")
 

@@ -51,7 +51,7 @@ func (h *keyHandler) Register(routes *request.Routes) {
 		OperationID: "signing-keys", Method: http.MethodGet, Path: "/v1/dkim/{domain}", Tags: []string{"Signing"},
 		Summary: "Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
 		Description: "Any node responds from its local state, even without a quorum. The customer's DNS determines the signing domain. The token " +
-			"must identify the sender (see `tenant` and `checks_from` in `POST /v1/tokens`); otherwise, use `GET " +
+			"must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`); otherwise, use `GET " +
 			"/v1/tenants/{tenant}/dkim/{domain}`. Reject a message only if the status is 404 and the error begins with `" + api.CodeNoSigningDomain + "`, which means that signing for this name is not permitted. Defer the message after any other response without keys, or if " +
 			"there is no response: the customer's records may not be published yet, or a setting may be wrong. The token may also be sent " +
 			"in the `X-Vault-Token` header.",

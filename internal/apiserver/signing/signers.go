@@ -32,7 +32,7 @@ func (h *signerHandler) Register(routes *request.Routes) {
 		Summary: "Report the keys that a signer is using",
 		Description: "A mail server that reads its keys from files keeps signing with an old key until it reloads them. After a signer's first request with the header " +
 			api.SignerHeader + ", authd relies on these reports instead of on the keys that the signer fetched. An old key is revoked once no signer uses it " +
-			"or, in an emergency, after the pool's `emergency_wait` at the latest. Any node accepts a report, even without a quorum. A " +
+			"or, in an emergency, after the pool's `emergency_revoke_timeout` at the latest. Any node accepts a report, even without a quorum. A " +
 			"mail vendor's report about its domains is replicated, so it requires a quorum if it contains changes.",
 	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.reportKeyUsage)
 	request.Register(routes, huma.Operation{
@@ -95,10 +95,10 @@ func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivi
 			view.TokenValid = true
 		}
 		if i := slices.IndexFunc(activity.revokedKeyUses, func(u leader.RevokedKeyUse) bool { return u.Signer == s.Signer }); i >= 0 {
-			view.NumInvalidKeys = activity.revokedKeyUses[i].NumKeys
+			view.InvalidKeyCount = activity.revokedKeyUses[i].NumKeys
 			view.InvalidKeysSince = request.UnixTimeOrNil(activity.revokedKeyUses[i].Since)
 		}
-		if view.NumInvalidKeys > 0 || h.now().Sub(view.LastRequestAt) < signerListRetention {
+		if view.InvalidKeyCount > 0 || h.now().Sub(view.LastRequestAt) < signerListRetention {
 			out.Items = append(out.Items, view)
 		}
 	}

@@ -91,10 +91,10 @@ func TestListSigners(t *testing.T) {
 		t.Fatalf("GET /v1/signers = %+v, want 3 signers and InvalidKeysKnown", list)
 	}
 	first, second := list.Items[0], list.Items[1]
-	if first.TokenNote != "outbound" || !first.TokenValid || first.SyncedAt.Unix() != now-5 || first.NumInvalidKeys != 0 || first.InvalidKeysSince != nil {
+	if first.TokenNote != "outbound" || !first.TokenValid || first.SyncedAt.Unix() != now-5 || first.InvalidKeyCount != 0 || first.InvalidKeysSince != nil {
 		t.Errorf("first signer = %+v, want the valid token outbound, synced 5s ago, with no old keys", first)
 	}
-	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.NumInvalidKeys != 3 || second.InvalidKeysSince.Unix() != now-300 {
+	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.InvalidKeyCount != 3 || second.InvalidKeysSince.Unix() != now-300 {
 		t.Errorf("second signer = %+v, want mx-2 with an invalid token, never synced, with 3 old keys for 300s", second)
 	}
 	if resp := env.DoAs("signer", "GET", "/v1/signers", ""); resp.Code != http.StatusForbidden {

@@ -37,10 +37,10 @@ func listVendors(st state.State, now int64) []api.VendorAccountSummary {
 		item := api.VendorAccountSummary{
 			Name: v.Name, LastReportedAt: request.UnixTime(v.ReportedAt),
 			ReadyDomains: counts[api.MailReady], WaitingDomains: counts[api.MailWaiting], FailedDomains: counts[api.MailFailed], UnknownStateDomains: counts[api.MailUnknown],
-			ConnectorUnresponsive: isConnectorUnresponsive(v, now), AccountStatus: api.VendorAccountStatus(v.Account), AccountStatusSince: request.UnixTimeOrNil(v.AccountProblemChangedAt),
+			ConnectorUnreachable: isConnectorUnresponsive(v, now), AccountStatus: api.VendorAccountStatus(v.Account), AccountStatusSince: request.UnixTimeOrNil(v.AccountProblemChangedAt),
 		}
 		if v.Queue.Domains > 0 {
-			item.Queue = &api.VendorQueue{NumDomains: int(v.Queue.Domains), ExpectedDoneAt: request.UnixTime(v.Queue.ExpectedDoneAt)}
+			item.Queue = &api.VendorQueue{DomainCount: int(v.Queue.Domains), ExpectedDoneAt: request.UnixTime(v.Queue.ExpectedDoneAt)}
 		}
 		list = append(list, item)
 	}

@@ -33,7 +33,7 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 	r := &vendorReport{RecordVendorStatus: state.RecordVendorStatus{Name: name}, st: st, sender: req.Caller.ActsFor}
 	r.vendor, _ = st.Vendor(name)
 	if q := in.VendorQueue; q != nil {
-		r.Queue = &state.VendorQueue{Domains: uint32(q.NumDomains), ExpectedDoneAt: max(q.ExpectedDoneAt.Unix(), 0)}
+		r.Queue = &state.VendorQueue{Domains: uint32(q.DomainCount), ExpectedDoneAt: max(q.ExpectedDoneAt.Unix(), 0)}
 	}
 	if a := in.VendorAccountStatus; a != nil {
 		r.Account = &state.VendorAccount{Kind: a.Kind, Problem: a.Problem}

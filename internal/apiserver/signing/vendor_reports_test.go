@@ -31,7 +31,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 	env.DoAs("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "waiting", "SES says\nPENDING", selector))
 	before := env.Now.Unix()
 	env.AdvanceTime(time.Hour)
-	resp := env.DoAs("signer", "POST", sesReportPath, strings.TrimSuffix(vendorReportJSON(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"done_at":"2030-01-01T00:00:00Z"}}`)
+	resp := env.DoAs("signer", "POST", sesReportPath, strings.TrimSuffix(vendorReportJSON(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"expected_done_at":"2030-01-01T00:00:00Z"}}`)
 	if resp.Code != http.StatusOK {
 		t.Fatalf("POST report = %d %s, want 200", resp.Code, resp.Body)
 	}
@@ -48,7 +48,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 		t.Error("repeating a report added a log entry, want none")
 	}
 	list := servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors
-	if len(list) != 1 || list[0].Name != "ses-eu" || list[0].ReadyDomains != 1 || list[0].WaitingDomains+list[0].FailedDomains != 0 || list[0].Queue.NumDomains != 3 || list[0].Queue.ExpectedDoneAt.Year() != 2030 {
+	if len(list) != 1 || list[0].Name != "ses-eu" || list[0].ReadyDomains != 1 || list[0].WaitingDomains+list[0].FailedDomains != 0 || list[0].Queue.DomainCount != 3 || list[0].Queue.ExpectedDoneAt.Year() != 2030 {
 		t.Errorf("vendor list = %+v, want ses-eu with 1 ready domain and a queue of 3 until 2030", list)
 	}
 
@@ -183,7 +183,7 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 			for _, domain := range []string{own, other} {
 				for _, body := range []string{
 					vendorReportJSON(domain, "failed", "call us", "x"), strings.TrimSuffix(vendorReportJSON(domain, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`,
-					`{"items":[],"account":{"kind":"ses","problem":"suspended"}}`, `{"items":[],"queue":{"domains":1,"done_at":"2030-01-01T00:00:00Z"}}`,
+					`{"items":[],"account":{"kind":"ses","problem":"suspended"}}`, `{"items":[],"queue":{"domains":1,"expected_done_at":"2030-01-01T00:00:00Z"}}`,
 				} {
 					if resp := env.DoAs("limited", "POST", path, body); resp.Code != http.StatusForbidden || resp.Problem.Field == "" {
 						t.Errorf("%s: POST %s %s = %d %s, want 403 with a field", name, path, body, resp.Code, resp.Body)
@@ -231,7 +231,7 @@ func TestInvalidVendorReportsAreRejected(t *testing.T) {
 		"no state":         {sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor":{}}]}`, d), "items[0].vendor.state"},
 		"reason too long":  {sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor.reason"},
 		"a name with a /":  {"/v1/signers/ses%2Feu/in-use", vendorReportJSON(d, "ready", "", "x"), "name"},
-		"a negative queue": {sesReportPath, `{"items":[],"queue":{"domains":-1,"done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
+		"a negative queue": {sesReportPath, `{"items":[],"queue":{"domains":-1,"expected_done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
 	} {
 		if resp := env.DoAs("signer", "POST", c.path, c.body); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Field, c.field) {
 			t.Errorf("%s: POST = %d %s, want 422 for the field %q", name, resp.Code, resp.Body, c.field)
@@ -252,7 +252,7 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	env.ConfirmStandbys(env.AddDelegatedDomain("acme", "send.customer.example").ID)
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	for name, done := range map[string]string{"ses-eu": "2030-01-01", "ses-us": "2031-01-01", "mailgun": "2032-01-01"} {
-		if resp := env.DoAs("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"queue":{"domains":1,"done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
+		if resp := env.DoAs("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"queue":{"domains":1,"expected_done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
 			t.Fatalf("POST queue of %s = %d %s, want 200", name, resp.Code, resp.Body)
 		}
 	}

@@ -149,7 +149,7 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 	now := h.Now()
 	out := accounts.AccessToken{
 		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: now.Unix(),
-		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.SignerEnforcesFromDomains, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.SignaturesPerMinute,
+		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.MaxSignaturesPerMinute,
 	}
 	if vendor, ok := strings.CutPrefix(in.Scope, vendorScopePrefix); ok {
 		out.Scope = accounts.ScopeVendor
@@ -164,7 +164,7 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 	for _, limit := range []struct {
 		field string
 		isSet bool
-	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.SignerEnforcesFromDomains}, {"keys", in.KeyLocation != ""}} {
+	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"enforces_from", in.EnforcesFrom}, {"keys", in.KeyLocation != ""}} {
 		if limit.isSet && out.Scope != accounts.ScopeSigner {
 			return out, request.InvalidField(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.TruncateInput(in.Scope))
 		}
@@ -172,10 +172,10 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 	if _, ok := st.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
 		return out, request.InvalidField("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.TruncateInput(in.Tenant))
 	}
-	if in.KeyLocation != "" && !in.SignerEnforcesFromDomains && in.Tenant == "" {
-		return out, request.InvalidField("keys", "nodes have to know who is sending: set checks_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
+	if in.KeyLocation != "" && !in.EnforcesFrom && in.Tenant == "" {
+		return out, request.InvalidField("keys", "nodes have to know who is sending: set enforces_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
 	}
-	if in.SignaturesPerMinute > 0 && in.KeyLocation == "" {
+	if in.MaxSignaturesPerMinute > 0 && in.KeyLocation == "" {
 		return out, request.InvalidField("rate", "rate is for tokens with keys=nodes: a server that has the keys can sign without limit")
 	}
 	if id, ok := strings.CutPrefix(in.Scope, request.TenantScopePrefix); ok {
@@ -214,7 +214,7 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
 		ID: t.ID, Scope: t.ScopeString(), AllowedSubnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
-		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, SignerEnforcesFromDomains: t.SignerEnforcesFromDomains, SignaturesPerMinute: t.MaxSignaturesPerMinute,
+		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.SignerEnforcesFromDomains, MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
 	}
 	if t.RemoteSigningOnly {
 		out.KeyLocation = "nodes"

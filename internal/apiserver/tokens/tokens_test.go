@@ -14,7 +14,7 @@ import (
 
 func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	env := servertest.New(t)
-	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","checks_from":true,"subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
+	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","enforces_from":true,"subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
 	created := servertest.Decode[api.CreatedToken](env, resp)
 	if !strings.HasPrefix(string(created.Secret), "authd_") || len(created.Secret) < len("authd_")+43 || created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
 		t.Errorf("created token = %+v, want an authd_ secret of 256 bits, note mta1 and an expiry", created)
@@ -72,11 +72,11 @@ func formatRFC3339(at int64) string { return time.Unix(at, 0).UTC().Format(time.
 func TestSignerTokenRequiresOneExistingTenant(t *testing.T) {
 	env := servertest.New(t)
 	for limit, want := range map[string]int{
-		`"tenant":"acme"`:                   http.StatusCreated,
-		`"tenant":""`:                       http.StatusUnprocessableEntity,
-		`"tenant":"acme,globex"`:            http.StatusUnprocessableEntity,
-		`"tenants":["acme"]`:                http.StatusUnprocessableEntity,
-		`"tenant":"acme","also_signs":true`: http.StatusUnprocessableEntity,
+		`"tenant":"acme"`:                         http.StatusCreated,
+		`"tenant":""`:                             http.StatusUnprocessableEntity,
+		`"tenant":"acme,globex"`:                  http.StatusUnprocessableEntity,
+		`"tenants":["acme"]`:                      http.StatusUnprocessableEntity,
+		`"tenant":"acme","cosigning_domain":true`: http.StatusUnprocessableEntity,
 	} {
 		if resp := env.Do("POST", "/v1/tokens", `{"scope":"signer",`+limit+`}`); resp.Code != want {
 			t.Errorf("POST /v1/tokens with %s = %d %s, want %d", limit, resp.Code, resp.Body, want)
