@@ -221,7 +221,7 @@ type Record struct {
 // AdviceData is the machine-readable form of advice for a customer. The codes and their sentences
 // are in internal/i18n/en.json.
 type AdviceData struct {
-	MessageCode string            `json:"code,omitempty" example:"name-doubled" doc:"Code that identifies the advice. Omitted if the advice is available only as text."`
+	MessageCode string            `json:"code,omitempty" example:"name-has-zone-twice" doc:"Code that identifies the advice. Omitted if the advice is available only as text."`
 	MessageArgs map[string]string `json:"values,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values that appear in the advice. The entries name, type and value describe the record that the customer must enter."`
 }
 

@@ -53,7 +53,7 @@ func (env *testEnv) addDomainsWithDNSProblems() {
 	})
 	env.setLastDNSCheck("typo.example", true, func(s *leader.DNSCheckStatus) {
 		s.Records[1].Fix = dnscheck.FixValue
-		s.Records[1].Advice = i18n.NewMessage("value-unreachable", "value", "k2.p-dns.test")
+		s.Records[1].Advice = i18n.NewMessage("value-unresolvable", "value", "k2.p-dns.test")
 	})
 }
 

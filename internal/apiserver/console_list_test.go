@@ -99,7 +99,7 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 	}
 	env.setLastDNSCheck("wrong.example", false, func(s *leader.DNSCheckStatus) {
 		s.Records[0].Fix = dnscheck.FixType
-		s.Records[0].Advice = i18n.NewMessage("type-text", "type", "CNAME")
+		s.Records[0].Advice = i18n.NewMessage("wrong-type-txt", "type", "CNAME")
 	})
 	export := b.open("GET", "/domains.csv?state=mistaken", nil).source
 	const advice = "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: "

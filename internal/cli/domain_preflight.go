@@ -21,7 +21,7 @@ func printDelegationConflicts(w io.Writer, name string, preflight *api.DNSPrefli
 	default:
 		fmt.Fprintln(w)
 		for i, note := range preflight.Notes {
-			if strings.HasPrefix(preflight.NotesData[i].MessageCode, "before-") {
+			if strings.HasPrefix(preflight.NotesData[i].MessageCode, "preflight-") {
 				fmt.Fprintf(w, "Before the customer adds them: %s\n", note)
 			}
 		}

@@ -25,7 +25,7 @@ func nameServersDownSince(d *api.Domain) *time.Time {
 // single such check does not set [nameServersDownSince] yet.
 func isPendingAndUnreachable(d *api.Domain) bool {
 	return d.State == api.DomainPending && slices.ContainsFunc(d.Records, func(r api.Record) bool {
-		return r.AdviceData != nil && r.AdviceData.MessageCode == "servers-silent"
+		return r.AdviceData != nil && r.AdviceData.MessageCode == "nameservers-unreachable"
 	})
 }
 

@@ -14,7 +14,7 @@ func TestDescribeDomainProblem(t *testing.T) {
 	unreachable := missing("links", "CNAME")
 	unreachable.Status = api.RecordUnknown
 	unreachable.Fix = ""
-	unreachable.AdviceData = &api.AdviceData{MessageCode: "servers-silent"}
+	unreachable.AdviceData = &api.AdviceData{MessageCode: "nameservers-unreachable"}
 	failing := &api.MailStatus{Problem: &api.Diagnosis{Message: "The API says why."}}
 	for want, d := range map[string]api.Domain{
 		"The API says why.": {State: api.DomainDegraded, Records: []api.Record{missing("send", "NS")}, Mail: failing},

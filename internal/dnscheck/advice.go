@@ -109,30 +109,30 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 	zone := c.report.Zone.Host()
 	switch {
 	case r.verdict.misconfig == misconfigInconsistentServers:
-		return FixWait, i18n.NewMessage("record-partly", "zone", zone)
+		return FixWait, i18n.NewMessage("record-not-on-all-nameservers", "zone", zone)
 	case r.Observed.Status == state.StatusFound:
 		return "", i18n.Message{}
 	case r.verdict.misplacementAdviceCode != "":
 		return FixName, c.messageAboutRecord(r, r.verdict.misplacementAdviceCode, "zone", zone, "wrong", c.relativeToCustomerZone(r.verdict.misplacedAt))
 	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && r.verdict.fromWildcard:
 		// The broken alias is a wildcard that may serve another vendor. This name has no record.
-		return FixAdd, c.messageAboutRecord(r, "record-wildcard")
+		return FixAdd, c.messageAboutRecord(r, "record-answered-by-wildcard")
 	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && !c.isForeignRecord(r):
-		return FixValue, c.messageAboutRecord(r, "value-unreachable")
+		return FixValue, c.messageAboutRecord(r, "value-unresolvable")
 	case r.Observed.Status == state.StatusUnknown:
-		return "", i18n.NewMessage("servers-silent")
+		return "", i18n.NewMessage("nameservers-unreachable")
 	case strings.HasSuffix(r.Answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.report.Zone.String()):
-		return FixValue, c.messageAboutRecord(r, "value-without-dot", "zone", zone)
+		return FixValue, c.messageAboutRecord(r, "value-without-trailing-dot", "zone", zone)
 	case c.isEnteredAsTXT(r) && !r.answerHasValueAsTXT(): // the advice for the other record at this name fixes the TXT record
-		return FixAdd, c.messageAboutRecord(r, "record-add")
+		return FixAdd, c.messageAboutRecord(r, "record-missing")
 	case c.isEnteredAsTXT(r):
-		return FixType, c.messageAboutRecord(r, "type-text")
+		return FixType, c.messageAboutRecord(r, "wrong-type-txt")
 	}
 	if msg := c.adviseOtherZone(r); msg.Code != "" {
 		return FixOther, msg
 	}
 	if r.verdict.fromWildcard && !(strings.HasPrefix(r.Answer, "A") && c.keyHasProxyAddresses()) { // the customer may already have a wildcard there and want to keep it
-		return FixAdd, c.messageAboutRecord(r, "record-wildcard")
+		return FixAdd, c.messageAboutRecord(r, "record-answered-by-wildcard")
 	}
 	if c.isForeignRecord(r) {
 		return FixOther, c.adviseKeepRecord(r)
@@ -142,21 +142,21 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 	}
 	switch r.verdict.misconfig {
 	case misconfigCorruptKey:
-		return FixValue, c.messageAboutRecord(r, "key-changed", "type", "TXT", "value", c.pasteableKey(r))
+		return FixValue, c.messageAboutRecord(r, "key-has-extra-characters", "type", "TXT", "value", c.pasteableKey(r))
 	case misconfigTruncatedKey: // this control panel needs the text split into strings
-		return FixValue, c.messageAboutRecord(r, "key-cut", "type", "TXT", "value", QuoteTXT(c.pasteableKey(r)))
+		return FixValue, c.messageAboutRecord(r, "key-truncated", "type", "TXT", "value", QuoteTXT(c.pasteableKey(r)))
 	case misconfigMissingSPF:
 		if include, ok := c.st.PlatformConfig().SPFIncludeName(c.domain.Pool); ok {
-			code := "spf-beside"
+			code := "bounce-spf-missing"
 			if c.hasSPF(r.Owner) {
-				code = "spf-beside-other"
+				code = "bounce-spf-wrong"
 			}
 			return FixOther, c.messageAboutRecord(r, code, "type", "TXT", "value", "v=spf1 include:"+include.Host()+" ~all")
 		}
 	case misconfigMultipleTXT:
 		return c.adviseMultipleTXT(r)
 	case misconfigUnexpectedDS:
-		return FixOther, i18n.NewMessage("ds", "name", r.Owner.Host())
+		return FixOther, i18n.NewMessage("ds-stale", "name", r.Owner.Host())
 	case misconfigForeignNS:
 		return c.adviseForeignServers(r)
 	}
@@ -170,21 +170,21 @@ func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 	case misconfigSwappedTarget:
 		return FixValue, "value-of-another-record"
 	case misconfigDeletedDomain:
-		return FixValue, "value-old"
+		return FixValue, "value-outdated"
 	case misconfigOtherDomain:
 		if other, ok := c.st.Domain(r.verdict.pointsToDomainID); ok && other.Tenant == c.domain.Tenant {
 			return FixValue, "value-of-another-record"
 		}
 		return FixValue, "value-of-another-account"
 	case misconfigAliasLoop:
-		return FixValue, "value-endless"
+		return FixValue, "value-cname-loop"
 	case misconfigBogusDNSSEC:
-		return FixOther, "dnssec"
+		return FixOther, "dnssec-broken"
 	case misconfigCNAMEForNS:
 		if r.Target != c.domain.Servers[0].Name { // a name has only one CNAME, which the advice for the first NS record replaces
-			return FixAdd, "record-add"
+			return FixAdd, "record-missing"
 		}
-		return FixType, "type-alias"
+		return FixType, "wrong-type-cname"
 	}
 	return "", ""
 }
@@ -194,16 +194,16 @@ func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 // anything.
 func (c *checker) adviseMultipleTXT(r *Record) (FixKind, i18n.Message) {
 	if c.domain.VerifiedAt != 0 {
-		code := "taken-other"
+		code := "conflict-other-records"
 		if c.hasOnlyOwnKey(r) {
-			code = "key-twice"
+			code = "key-duplicated"
 		}
 		return FixOther, c.messageAboutRecord(r, code, "type", "TXT", "value", c.pasteableKey(r))
 	}
 	for i := range c.report.Records {
 		o := &c.report.Records[i]
 		if text := c.pasteableKey(o); o.Purpose == state.PurposeDKIM && o.Observed.Status == state.StatusMissing && o.Answer == "" && text != "" {
-			return FixOther, c.messageAboutRecord(o, "key-in-parts", "type", "TXT", "value", QuoteTXT(text))
+			return FixOther, c.messageAboutRecord(o, "key-split-across-records", "type", "TXT", "value", QuoteTXT(text))
 		}
 	}
 	return FixOther, c.adviseKeepRecord(r)
@@ -213,7 +213,7 @@ func (c *checker) adviseMultipleTXT(r *Record) (FixKind, i18n.Message) {
 // to these values or override them.
 func (c *checker) messageAboutRecord(r *Record, code string, pairs ...string) i18n.Message {
 	value := formatTargetForProvider(r.Value, c.zoneServers())
-	if code == "value-without-dot" {
+	if code == "value-without-trailing-dot" {
 		value = r.Value // this control panel needs the trailing dot
 	}
 	return i18n.NewMessage(code, append([]string{"type", r.Type, "name", c.relativeToCustomerZone(r.Owner), "value", value}, pairs...)...)
@@ -238,16 +238,16 @@ func (c *checker) adviseForeignServers(r *Record) (FixKind, i18n.Message) {
 	for i := range others {
 		others[i] = strings.TrimSuffix(r.verdict.foreignServers[i], ".")
 	}
-	code := "ns-others"
+	code := "ns-delegated-elsewhere"
 	withZoneAppended := r.Value + c.report.Zone.String()
 	if slices.Contains(r.verdict.ownServers, r.Target) {
-		code = "ns-beside"
+		code = "ns-extra-nameservers"
 	} else if slices.Contains(r.verdict.foreignServers, withZoneAppended) {
-		return FixValue, c.messageAboutRecord(r, "value-without-dot", "zone", c.report.Zone.Host(), "wrong", strings.TrimSuffix(withZoneAppended, "."))
+		return FixValue, c.messageAboutRecord(r, "value-without-trailing-dot", "zone", c.report.Zone.Host(), "wrong", strings.TrimSuffix(withZoneAppended, "."))
 	} else if mistyped := c.findMistypedNS(r); mistyped != "" {
-		return FixValue, c.messageAboutRecord(r, "ns-value", "wrong", strings.TrimSuffix(mistyped, "."))
+		return FixValue, c.messageAboutRecord(r, "ns-wrong-value", "wrong", strings.TrimSuffix(mistyped, "."))
 	} else if c.hasOnlyStaleServers(r) {
-		return FixAdd, c.messageAboutRecord(r, "record-add")
+		return FixAdd, c.messageAboutRecord(r, "record-missing")
 	}
 	return FixOther, c.messageAboutRecord(r, code, "others", strings.Join(others, ", "))
 }
@@ -287,23 +287,23 @@ func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
 	switch {
 	case r.Answer == "" && c.customerPastesKeys() && r.Purpose == state.PurposeDKIM:
 		if text := c.pasteableKey(r); text != "" {
-			return FixAdd, c.messageAboutRecord(r, "record-add", "type", "TXT", "value", text)
+			return FixAdd, c.messageAboutRecord(r, "record-missing", "type", "TXT", "value", text)
 		}
 		return FixAdd, i18n.Message{} // no key to paste yet
 	case r.Answer == "" || r.Observed.Status == state.StatusMissing && delegated && strings.HasPrefix(r.Answer, "NS "):
-		return FixAdd, c.messageAboutRecord(r, "record-add")
+		return FixAdd, c.messageAboutRecord(r, "record-missing")
 	case hasMX && delegated:
-		return FixOther, i18n.NewMessage("taken-by-mail", "host", r.Owner.Host())
+		return FixOther, i18n.NewMessage("conflict-delegation-mx", "host", r.Owner.Host())
 	case hasMX && r.Purpose != state.PurposeWildcard:
-		return FixOther, c.messageAboutRecord(r, "taken-bounce-mail", "host", r.Owner.Host())
+		return FixOther, c.messageAboutRecord(r, "conflict-bounce-mx", "host", r.Owner.Host())
 	case delegated:
-		return FixOther, i18n.NewMessage("taken", "host", r.Owner.Host())
+		return FixOther, i18n.NewMessage("conflict-delegation", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.mayBeProxied():
-		return FixOther, c.messageAboutRecord(r, "proxy")
+		return FixOther, c.messageAboutRecord(r, "record-proxied")
 	case r.Purpose == state.PurposeWildcard:
-		return FixOther, c.messageAboutRecord(r, "wildcard-taken")
+		return FixOther, c.messageAboutRecord(r, "wildcard-conflict")
 	}
-	return FixOther, c.messageAboutRecord(r, "taken-other")
+	return FixOther, c.messageAboutRecord(r, "conflict-other-records")
 }
 
 // customerPastesKeys reports whether the customer pastes keys into TXT records, correctly or not,

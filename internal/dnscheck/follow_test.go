@@ -16,11 +16,11 @@ import (
 )
 
 // unactionableAdvice lists the advice codes that a customer cannot act on by editing the zone.
-var unactionableAdvice = []string{"servers-silent", "record-partly", "dnssec", "in-use", "in-use-dmarc", "wildcard-in-use"}
+var unactionableAdvice = []string{"nameservers-unreachable", "record-not-on-all-nameservers", "dnssec-broken", "name-in-use", "dmarc-exists", "wildcard-in-use"}
 
 // rrTypeByDMARCNoteCode maps the codes of notes about DMARC reporting to the type of record that
 // the customer must add.
-var rrTypeByDMARCNoteCode = map[string]string{"dmarc-offer": "CNAME", "dmarc-reports": "TXT"}
+var rrTypeByDMARCNoteCode = map[string]string{"dmarc-missing-with-reporting": "CNAME", "dmarc-add-report-address": "TXT"}
 
 // followAdvice acts as the customer of domain n and applies the advice, using only its codes and
 // values, until none is left. All records must then be found. It undoes its changes before
@@ -64,14 +64,14 @@ func (s *scenario) followAdvice(n int) (err error) {
 			edited[r.Zone] = true
 		}
 		for _, rec := range remaining {
-			if strings.HasPrefix(rec.Advice.Code, "taken") && s.domain(n).Mode == zone.ModeDelegated {
+			if strings.HasPrefix(rec.Advice.Code, "conflict-") && s.domain(n).Mode == zone.ModeDelegated {
 				if rejection := s.apply(state.ChangeMode{Domain: s.domain(n).ID, Mode: zone.ModeCNAME}); rejection != nil {
 					return fmt.Errorf("change to CNAME mode: %s", rejection.Message)
 				}
 				break
 			}
 			apex := r.Zone
-			if rec.Advice.Code == "record-add-there" {
+			if rec.Advice.Code == "record-at-wrong-provider" {
 				apex = mustName(rec.Advice.Values["zone"])
 			}
 			s.applyAdvice(apex, rec)
@@ -103,13 +103,13 @@ func (s *scenario) applyAdvice(apex zone.Name, r dnscheck.Record) {
 		panel.delete(v["name"], "", "")
 	case dnscheck.FixOther:
 		switch r.Advice.Code {
-		case "ns-beside", "ns-others":
+		case "ns-extra-nameservers", "ns-delegated-elsewhere":
 			for _, value := range others {
 				panel.delete(v["name"], "NS", value)
 			}
-		case "ds":
+		case "ds-stale":
 			panel.delete(v["name"], "DS", "")
-		case "spf-beside", "record-add-there", "key-in-parts":
+		case "bounce-spf-missing", "record-at-wrong-provider", "key-split-across-records":
 		default:
 			panel.delete(v["name"], "", "")
 		}

@@ -15,7 +15,7 @@ import (
 
 // dmarcEditNoteCodes lists the notes that ask the customer to weaken or change an existing DMARC
 // Policy Record.
-var dmarcEditNoteCodes = [...]string{"dmarc-strict", "dmarc-reports"}
+var dmarcEditNoteCodes = [...]string{"dmarc-strict-alignment", "dmarc-add-report-address"}
 
 // isForeignRecord reports whether the domain is unproven and the name of r has a record that was
 // not created for it. Records created for the domain are recognized by its ID or one of its keys.
@@ -73,15 +73,15 @@ func (c *checker) hasOnlyStaleServers(r *Record) bool {
 func (c *checker) adviseKeepRecord(r *Record) i18n.Message {
 	switch {
 	case r.Purpose == state.PurposeDMARC:
-		return i18n.NewMessage("in-use-dmarc", "name", r.Owner.Host())
+		return i18n.NewMessage("dmarc-exists", "name", r.Owner.Host())
 	case r.Purpose == state.PurposeDelegation && strings.HasPrefix(r.Answer, "MX "):
-		return i18n.NewMessage("taken-by-mail", "host", r.Owner.Host())
+		return i18n.NewMessage("conflict-delegation-mx", "host", r.Owner.Host())
 	case r.Purpose == state.PurposeDelegation && !strings.HasPrefix(r.Answer, "NS "):
-		return i18n.NewMessage("taken", "host", r.Owner.Host())
+		return i18n.NewMessage("conflict-delegation", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.mayBeProxied():
-		return c.messageAboutRecord(r, "proxy")
+		return c.messageAboutRecord(r, "record-proxied")
 	case r.Purpose == state.PurposeWildcard:
 		return i18n.NewMessage("wildcard-in-use", "name", c.relativeToCustomerZone(r.Owner))
 	}
-	return i18n.NewMessage("in-use", "name", r.Owner.Host())
+	return i18n.NewMessage("name-in-use", "name", r.Owner.Host())
 }

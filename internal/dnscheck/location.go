@@ -117,6 +117,6 @@ func (c *checker) adviseOtherZone(r *Record) i18n.Message {
 	case r.Answer != "" && dnameTarget(c.traces[questionFor(r.CustomerRecord)]) == "": // another record occupies the name
 		return i18n.Message{}
 	}
-	return c.messageAboutRecord(r, "record-add-there", "zone", r.whereToAdd.Zone.Host(), "provider", r.whereToAdd.providerName(), "name", r.whereToAdd.NameInControlPanel,
+	return c.messageAboutRecord(r, "record-at-wrong-provider", "zone", r.whereToAdd.Zone.Host(), "provider", r.whereToAdd.providerName(), "name", r.whereToAdd.NameInControlPanel,
 		"value", formatTargetForProvider(r.Value, r.whereToAdd.Servers))
 }

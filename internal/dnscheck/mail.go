@@ -54,19 +54,19 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 		c.markOfferedDMARCFound()
 	case shared != "" && c.resolvesThrough(dmarcQuery, shared):
 	case offered != "" && c.isNoDataOrNXDomain(dmarcQuery) && !separateZone:
-		c.addNote("dmarc-offer", "zone", orgDomain.Host(), "name", c.relativeToCustomerZone(dmarcQuery.Name), "value", formatTargetForProvider(offered.String(), c.zoneServers()))
+		c.addNote("dmarc-missing-with-reporting", "zone", orgDomain.Host(), "name", c.relativeToCustomerZone(dmarcQuery.Name), "value", formatTargetForProvider(offered.String(), c.zoneServers()))
 	case c.isNoDataOrNXDomain(dmarcQuery), count == 0 && slices.ContainsFunc(c.traces[dmarcQuery].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }):
 		c.addNote("dmarc-missing", "zone", orgDomain.Host(), "name", c.relativeToCustomerZone(dmarcQuery.Name), "value", "v=DMARC1; p=none")
 	case count > 1:
-		c.addNote("dmarc-several", "zone", orgDomain.Host(), "count", strconv.Itoa(count))
+		c.addNote("dmarc-multiple-records", "zone", orgDomain.Host(), "count", strconv.Itoa(count))
 	case tagValue(policy, "adkim") == "s" && from != c.domain.Name:
 		c.report.StrictAlignment = true
-		c.addNote("dmarc-strict", "zone", orgDomain.Host(), "name", from.Host(), "value", "adkim=r")
+		c.addNote("dmarc-strict-alignment", "zone", orgDomain.Host(), "name", from.Host(), "value", "adkim=r")
 	case reports != "" && count == 1 && len(policy) < maxDMARCRecordLen && c.resolvesThrough(dmarcQuery, dmarcQuery.Name) && !strings.Contains(tagValue(policy, "rua"), "mailto:"+reports):
-		c.addNote("dmarc-reports", "zone", orgDomain.Host(), "name", c.relativeToCustomerZone(dmarcQuery.Name), "value", withRUAAddress(policy, "mailto:"+reports))
+		c.addNote("dmarc-add-report-address", "zone", orgDomain.Host(), "name", c.relativeToCustomerZone(dmarcQuery.Name), "value", withRUAAddress(policy, "mailto:"+reports))
 	}
 	if separateZone {
-		c.addNote("dns-elsewhere", "zone", loc.Zone.Host(), "provider", loc.providerName())
+		c.addNote("dns-at-other-provider", "zone", loc.Zone.Host(), "provider", loc.providerName())
 	}
 	c.checkDomainSPF(ctx)
 	c.noteDNSProviderIfAllMissing()
@@ -99,7 +99,7 @@ func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) err
 			}
 			code = cmp.Or(code, "mx-missing")
 		case slices.ContainsFunc(c.traces[mx].Views, isNullMX):
-			code = cmp.Or(code, "mx-none")
+			code = cmp.Or(code, "mx-null")
 		default:
 			return nil
 		}
@@ -155,7 +155,7 @@ func (c *checker) noteDNSProviderIfAllMissing() {
 	}) {
 		return
 	}
-	c.addNote("dns-elsewhere", "zone", c.report.Zone.Host(), "provider", c.defaultLocation(c.domain.Name).providerName())
+	c.addNote("dns-at-other-provider", "zone", c.report.Zone.Host(), "provider", c.defaultLocation(c.domain.Name).providerName())
 }
 
 // isNoDataOrNXDomain reports whether q was answered, and every answer was NODATA or NXDOMAIN.

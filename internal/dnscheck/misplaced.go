@@ -20,7 +20,7 @@ type misplacement struct {
 }
 
 var commonMisplacements = [...]misplacement{
-	{(*checker).withZoneAppended, "name-doubled"},
+	{(*checker).withZoneAppended, "name-has-zone-twice"},
 	{func(_ *checker, n zone.Name) zone.Name { return parseNameOrEmpty(withoutUnderscore(n.Host())) }, "name-without-underscore"},
 	{func(c *checker, n zone.Name) zone.Name { return parseNameOrEmpty(c.withoutSubdomain(n)) }, "name-too-short"},
 	{func(c *checker, n zone.Name) zone.Name {
@@ -97,7 +97,7 @@ func (c *checker) noteLeftoverRecords(ctx context.Context) {
 			}
 			continue
 		}
-		c.addNote("left-over", "type", r.Type, "name", r.verdict.misplacedAt.Host(), "value", formatTargetForProvider(r.Value, c.zoneServers()))
+		c.addNote("record-obsolete", "type", r.Type, "name", r.verdict.misplacedAt.Host(), "value", formatTargetForProvider(r.Value, c.zoneServers()))
 	}
 }
 
@@ -129,7 +129,7 @@ func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found b
 	}
 	for _, r := range records {
 		if c.hasNameAndValueSwapped(r) {
-			r.verdict.misplacementAdviceCode = "name-exchanged"
+			r.verdict.misplacementAdviceCode = "name-and-value-swapped"
 			r.verdict.misplacedAt = c.swappedNameValueQuestion(r).Name
 			found = true
 			continue
@@ -227,7 +227,7 @@ func (c *checker) detectReplacedNameServers(ctx context.Context) {
 		if slices.ContainsFunc(v.Records, func(rr dnsprobe.RR) bool {
 			return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName })
 		}) {
-			c.addNote("ns-replaced", "zone", c.domain.RegisteredDomain.Host())
+			c.addNote("ns-set-on-whole-zone", "zone", c.domain.RegisteredDomain.Host())
 		}
 	}
 }

@@ -84,7 +84,7 @@ func Preflight(ctx context.Context, prober Prober, st state.State, tenant string
 	}
 	p.deriveNotes(mode)
 	if pool, ok := st.PlatformConfig().Pool(defaultPoolID); len(p.CAA) > 0 && !(ok && len(pool.CAA) > 0) { // the pool's CAA records take precedence
-		p.addNote("before-caa", "name", p.Name, "others", strings.Join(p.CAA, ", "))
+		p.addNote("preflight-caa-restricted", "name", p.Name, "others", strings.Join(p.CAA, ", "))
 	}
 	return p, nil
 }
@@ -214,38 +214,38 @@ func (p *PreflightResult) deriveNotes(mode zone.Mode) {
 		case e.hasMX():
 			mailNames = append(mailNames, e.Name)
 		case strings.HasPrefix(e.Records[0], "NS "):
-			p.addNote("before-ns", "name", p.Name)
+			p.addNote("preflight-existing-delegation", "name", p.Name)
 		default:
 			others = append(others, e.Name)
 		}
 	}
 	if len(mailNames) > 0 {
-		p.addNote("before-mail", "name", strings.Join(mailNames, ", "))
+		p.addNote("preflight-existing-mx", "name", strings.Join(mailNames, ", "))
 	}
 	if len(others) > 0 {
-		p.addNote("before-others", "name", strings.Join(others, ", "))
+		p.addNote("preflight-existing-records", "name", strings.Join(others, ", "))
 	}
 	p.addSubdomainNote()
 	if p.Provider != nil {
 		p.Provider.addPanelNotes(p.addNote, mode)
 	}
 	if tagValue(p.DMARC, "adkim") == "s" && mode == zone.ModeDelegated {
-		p.addNote("before-strict", "name", p.Name)
+		p.addNote("preflight-strict-alignment", "name", p.Name)
 	}
 }
 
 // addPanelNotes calls note for each quirk of the provider's control panel that matters in mode.
 func (p *Provider) addPanelNotes(note func(code string, pairs ...string), mode zone.Mode) {
 	if p.NoDelegation && mode == zone.ModeDelegated {
-		note("panel-no-ns", "provider", p.Name)
+		note("provider-no-ns-support", "provider", p.Name)
 	}
 	if p.AppendsZoneName {
-		note("panel-adds-zone", "provider", p.Name)
+		note("provider-appends-zone", "provider", p.Name)
 	}
 	if p.NeedsTrailingDot {
-		note("panel-dot", "provider", p.Name)
+		note("provider-needs-trailing-dot", "provider", p.Name)
 	}
 	if p.ProxiesCNAMEs && mode == zone.ModeCNAME {
-		note("panel-proxy", "provider", p.Name)
+		note("provider-has-proxy", "provider", p.Name)
 	}
 }

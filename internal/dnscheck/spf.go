@@ -140,7 +140,7 @@ func (c *checker) checkDomainSPF(ctx context.Context) {
 		ctx, release := dnsprobe.WithOptionalQueries(ctx)
 		defer release()
 		if domainCost := CountSPFLookups(ctx, c.prober, c.requester(), c.domain.Name); domainCost.Lookups-1 > MaxSPFLookups || domainCost.VoidLookups > MaxSPFVoidLookups {
-			c.addNote("spf-long", "zone", host, "limit", strconv.Itoa(MaxSPFLookups))
+			c.addNote("spf-too-many-lookups", "zone", host, "limit", strconv.Itoa(MaxSPFLookups))
 		}
 	}
 }
@@ -156,19 +156,19 @@ func (c *checker) adviseSPFInclude(ctx context.Context, vendor vendorSPF) {
 	host := c.domain.Name.Host()
 	domainCost := CountSPFLookups(ctx, c.prober, c.requester(), c.domain.Name)
 	if domainCost.PermError != "" {
-		c.addNote("spf-wrong", "vendor", vendor.vendorName, "zone", host, "why", domainCost.PermError, "value", vendor.include)
+		c.addNote("spf-invalid", "vendor", vendor.vendorName, "zone", host, "why", domainCost.PermError, "value", vendor.include)
 		return
 	}
 	vendorCost := SPFCost{TempError: "not asked"}
 	if n, err := zone.ParseHost(strings.TrimPrefix(vendor.include, "include:")); err == nil {
 		vendorCost = CountSPFLookups(ctx, c.prober, c.requester(), n)
 	}
-	code := "spf-include"
+	code := "spf-include-missing"
 	switch {
 	case domainCost.Lookups-1+vendorCost.Lookups > MaxSPFLookups, domainCost.VoidLookups+vendorCost.VoidLookups > MaxSPFVoidLookups: // fetching the customer's own record does not count
-		code = "spf-full"
+		code = "spf-include-exceeds-limit"
 	case domainCost.TempError != "", vendorCost.TempError != "", vendorCost.PermError != "":
-		code = "spf-include-perhaps"
+		code = "spf-include-may-exceed-limit"
 	}
 	c.addNote(code, "vendor", vendor.vendorName, "zone", host, "value", vendor.include, "limit", strconv.Itoa(MaxSPFLookups))
 }

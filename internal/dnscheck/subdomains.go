@@ -165,8 +165,8 @@ func (p *PreflightResult) addSubdomainNote() {
 	listed := slices.ContainsFunc(p.Conflicts, func(e ExistingRecords) bool { return e.Name != p.Name })
 	switch {
 	case p.Subdomains == SubdomainsExist && !listed:
-		p.Notes = append(p.Notes, i18n.NewMessage("before-below", "name", p.Name))
+		p.Notes = append(p.Notes, i18n.NewMessage("preflight-existing-subdomains", "name", p.Name))
 	case p.Subdomains == SubdomainsExist, p.Subdomains == SubdomainsUnknown:
-		p.Notes = append(p.Notes, i18n.NewMessage("before-unseen", "name", p.Name))
+		p.Notes = append(p.Notes, i18n.NewMessage("preflight-subdomains-unknown", "name", p.Name))
 	}
 }

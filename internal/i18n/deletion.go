@@ -4,8 +4,8 @@ import "slices"
 
 // deletionAdviceCodes lists the messages that ask customers to delete one of their own records.
 var deletionAdviceCodes = [...]string{
-	"key-old", "key-twice", "ns-others", "ns-beside", "taken-bounce-mail", "taken-other", "dmarc-several", "spf-full", "spf-long",
-	"left-over", "delete", "undo-how", "undo-dmarc", "wildcard-taken",
+	"key-obsolete", "key-duplicated", "ns-delegated-elsewhere", "ns-extra-nameservers", "conflict-bounce-mx", "conflict-other-records", "dmarc-multiple-records", "spf-include-exceeds-limit", "spf-too-many-lookups",
+	"record-obsolete", "delete", "undo-how", "undo-dmarc", "wildcard-conflict",
 }
 
 // AdvisesDeletingRecord reports whether the message with the given code asks a customer to delete

@@ -13,7 +13,7 @@ var builtinFiles embed.FS
 
 // A Message is a translatable text, such as advice about a DNS record.
 type Message struct {
-	// Code identifies the template, such as "name-doubled". If it is empty, only Text is available.
+	// Code identifies the template, such as "name-has-zone-twice". If it is empty, only Text is available.
 	Code   string            `cbor:"1,keyasint,omitempty"`
 	Values map[string]string `cbor:"2,keyasint,omitempty"`
 	// Text is the English text, for readers that do not know the code.

@@ -3,7 +3,7 @@ package i18n
 import "testing"
 
 func TestMessageExpandsPlaceholdersOnce(t *testing.T) {
-	m := NewMessage("ns-value", "wrong", "{value}", "value", "ns1.example") // a customer's value must not be expanded
+	m := NewMessage("ns-wrong-value", "wrong", "{value}", "value", "ns1.example") // a customer's value must not be expanded
 	if want := "The value {value} is not complete, or from an earlier setup. Change it to ns1.example"; m.Text != want {
 		t.Errorf("Text = %q, want %q", m.Text, want)
 	}

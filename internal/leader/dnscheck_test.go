@@ -114,7 +114,7 @@ func TestNewDomainIsVerifiedSoonAfterRecordsAppear(t *testing.T) {
 		tc.startTerm()
 		time.Sleep(3 * time.Hour)
 		s, ok := tc.leader.LastDNSCheck(t.Context(), id)
-		if !ok || s.CheckedAt == 0 || s.NextCheckAt <= time.Now().Unix() || len(s.Records) != 5 || s.Records[0].Advice.Code != "record-add" {
+		if !ok || s.CheckedAt == 0 || s.NextCheckAt <= time.Now().Unix() || len(s.Records) != 5 || s.Records[0].Advice.Code != "record-missing" {
 			t.Errorf("LastDNSCheck() = %+v, want a past check with 5 records and advice to add them, and a future check", s)
 		}
 		// The interval grows by a twentieth of the time waited, which makes 44 checks in three

@@ -55,7 +55,7 @@ func (v *setupView) addRecordRows() {
 				row.Value += "."
 			}
 		}
-		if r.AdviceData != nil && r.AdviceData.MessageCode == "value-without-dot" && !strings.HasSuffix(row.Value, ".") {
+		if r.AdviceData != nil && r.AdviceData.MessageCode == "value-without-trailing-dot" && !strings.HasSuffix(row.Value, ".") {
 			row.Value += "." // this control panel needs the trailing dot
 		}
 		v.setRowStatus(&row, &r)
@@ -182,7 +182,7 @@ const (
 
 	statusMissing = "is-missing"
 
-	adviceAddInOtherZone = "record-add-there" // the record belongs in another zone
+	adviceAddInOtherZone = "record-at-wrong-provider" // the record belongs in another zone
 )
 
 // setAdvice sets the row's problem and remedy, and splits off a trailing name or value for the copy
@@ -257,7 +257,7 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 // isNameInUse reports whether the last DNS check found other records at r's name that may still be
 // needed.
 func isNameInUse(r *api.Record) bool {
-	return r.Fix == api.FixOther && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.MessageCode, "taken")
+	return r.Fix == api.FixOther && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.MessageCode, "conflict-")
 }
 
 // WouldBreakMail reports whether the delegation would hide an MX record.

@@ -55,8 +55,8 @@ func delegatedSetup() *api.Setup {
 			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{LastCheckAt: timeAgo(20 * time.Second), NextCheckAt: timeAgo(-40 * time.Second)},
 		},
 		Preflight: &api.DNSPreflight{
-			Notes:     []string{i18n.NewMessage("panel-adds-zone", "provider", "GoDaddy").Text},
-			NotesData: []api.AdviceData{{MessageCode: "panel-adds-zone", MessageArgs: map[string]string{"provider": "GoDaddy"}}},
+			Notes:     []string{i18n.NewMessage("provider-appends-zone", "provider", "GoDaddy").Text},
+			NotesData: []api.AdviceData{{MessageCode: "provider-appends-zone", MessageArgs: map[string]string{"provider": "GoDaddy"}}},
 		},
 		LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
 	}
@@ -175,18 +175,18 @@ func goldenPageStates() map[string]struct {
 	mailConflict := func(s *api.Setup) {
 		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		for i := range s.Domain.Records {
-			withMisconfiguredRecord(s, i, api.FixOther, "MX 10 mail.initech.example.", i18n.NewMessage("taken-by-mail", "host", "send.initech.example"))
+			withMisconfiguredRecord(s, i, api.FixOther, "MX 10 mail.initech.example.", i18n.NewMessage("conflict-delegation-mx", "host", "send.initech.example"))
 			s.Domain.Records[i].Status = api.RecordMissing
 		}
-		s.Preflight.Notes = append(s.Preflight.Notes, i18n.NewMessage("before-mail", "name", "send.initech.example").Text)
-		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{MessageCode: "before-mail", MessageArgs: map[string]string{"name": "send.initech.example"}})
+		s.Preflight.Notes = append(s.Preflight.Notes, i18n.NewMessage("preflight-existing-mx", "name", "send.initech.example").Text)
+		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{MessageCode: "preflight-existing-mx", MessageArgs: map[string]string{"name": "send.initech.example"}})
 	}
 	return map[string]state{
 		"wildcard-before-the-click":            {wildcardSetup(), ""},
 		"wildcard-just-after-the-click":        {wildcardSetup(), "?returned"},
 		"wildcard-is-left":                     {withFoundRecords(wildcardSetup(), 0, 1, 2, 3, 4), "?returned"},
 		"wildcard-in-use":                      {withConflictingWildcard(wildcardSetup(), "wildcard-in-use"), ""},
-		"wildcard-taken":                       {withConflictingWildcard(withFoundRecords(wildcardSetup(), 0, 1, 2, 3, 4), "wildcard-taken"), ""},
+		"wildcard-conflict":                    {withConflictingWildcard(withFoundRecords(wildcardSetup(), 0, 1, 2, 3, 4), "wildcard-conflict"), ""},
 		"one-click":                            {withChange(delegatedSetup(), oneClick), ""},
 		"declined":                             {withChange(delegatedSetup(), oneClick), "?declined"},
 		"returned":                             {withFoundRecords(withChange(delegatedSetup(), oneClick), 0), "?returned"},
@@ -209,10 +209,10 @@ func goldenPageStates() map[string]struct {
 			}
 		}), "?paste"},
 		"pasted":                   {withChange(withFoundRecords(cnameSetup(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
-		"name-came-twice":          {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
-		"name-and-value-exchanged": {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-exchanged", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
-		"old-values":               {withMisconfiguredRecord(withMisconfiguredRecord(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
-		"on-its-way":               {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
+		"name-came-twice":          {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-has-zone-twice", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
+		"name-and-value-exchanged": {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-and-value-swapped", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
+		"old-values":               {withMisconfiguredRecord(withMisconfiguredRecord(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-outdated", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("wrong-type-txt", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
+		"on-its-way":               {withMisconfiguredRecord(withFoundRecords(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-not-on-all-nameservers", "zone", "initech.example")), ""},
 		"mail-would-stop":          {withChange(delegatedSetup(), mailConflict), ""},
 		"mail-seen-first":          {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
 		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.AvailableModes = []api.DomainMode{api.ModeDelegated} }), ""},
@@ -220,7 +220,7 @@ func goldenPageStates() map[string]struct {
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = api.RecordUnknown, ""
-				setAdvice(r, i18n.NewMessage("servers-silent"))
+				setAdvice(r, i18n.NewMessage("nameservers-unreachable"))
 			}
 		}), ""},
 		"not-checked-yet": {withChange(delegatedSetup(), func(s *api.Setup) {
@@ -241,18 +241,18 @@ func goldenPageStates() map[string]struct {
 		"no-delegation-there": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.DNSProvider = "Hostinger"
 			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, NoDelegation: true}
-			m := i18n.NewMessage("panel-no-ns", "provider", "Hostinger")
+			m := i18n.NewMessage("provider-no-ns-support", "provider", "Hostinger")
 			s.Preflight.Notes = []string{m.Text}
 			s.Preflight.NotesData = []api.AdviceData{{MessageCode: m.Code, MessageArgs: m.Values}}
 		}), ""},
 		"one-went-missing": {withChange(withFoundRecords(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].ObservedAnswer = "" }), ""},
 		"a-site-would-stop": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
-				withMisconfiguredRecord(s, i, api.FixOther, "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
+				withMisconfiguredRecord(s, i, api.FixOther, "CNAME www.shops.example.", i18n.NewMessage("conflict-delegation", "host", "send.initech.example"))
 			}
 		}), ""},
 		"names-came-twice": {func() *api.Setup {
-			advice := i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
+			advice := i18n.NewMessage("name-has-zone-twice", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
 			return withMisconfiguredRecord(withMisconfiguredRecord(delegatedSetup(), 0, api.FixName, "", advice), 1, api.FixName, "", advice)
 		}(), ""},
 		"key-in-quotes": {withChange(cnameSetup(), func(s *api.Setup) {
@@ -267,15 +267,15 @@ func goldenPageStates() map[string]struct {
 					r.AlternativeTXTValue, r.QuotedAlternativeTXTValue = "", ""
 				}
 			}
-			withMisconfiguredRecord(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
+			withMisconfiguredRecord(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-has-extra-characters", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
 		}), ""},
-		"all-names-came-twice": {withAllNamesWrong(withChange(cnameSetup(), oneClick), "name-doubled"), ""},
+		"all-names-came-twice": {withAllNamesWrong(withChange(cnameSetup(), oneClick), "name-has-zone-twice"), ""},
 		"all-names-without-underscore-and-one-old-value": {
-			withMisconfiguredRecord(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, api.FixValue, "CNAME old.click.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".click.p-dns.example.")), ""},
+			withMisconfiguredRecord(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, api.FixValue, "CNAME old.click.p-dns.example.", i18n.NewMessage("value-outdated", "value", domainID+".click.p-dns.example.")), ""},
 		"all-values-got-the-zone": {func() *api.Setup {
 			s := delegatedSetup()
 			for i, r := range s.Domain.Records {
-				withMisconfiguredRecord(s, i, api.FixValue, "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-dot", "zone", "initech.example", "value", r.Value))
+				withMisconfiguredRecord(s, i, api.FixValue, "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-trailing-dot", "zone", "initech.example", "value", r.Value))
 			}
 			return s
 		}(), ""},
@@ -284,7 +284,7 @@ func goldenPageStates() map[string]struct {
 		"repaired-and-on-its-way":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), "?returned"},
 		"gone":                      {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
 		"added-elsewhere": {withChange(delegatedSetup(), func(s *api.Setup) {
-			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
+			addNote(&s.Domain, i18n.NewMessage("dns-at-other-provider", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
 		}), ""},
 		"another-company-answers-for-the-keys": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
@@ -295,12 +295,12 @@ func goldenPageStates() map[string]struct {
 				r.Status, r.Fix = api.RecordMissing, api.FixAdd
 				if r.Purpose == api.PurposeDKIM {
 					selector, _, _ := strings.Cut(r.RelativeName, ".")
-					withMisconfiguredRecord(s, i, api.FixOther, "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
+					withMisconfiguredRecord(s, i, api.FixOther, "", i18n.NewMessage("record-at-wrong-provider", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
 					r.Zone = "_domainkey.send.initech.example"
 					r.RelativeName = selector
 				}
 			}
-			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
+			addNote(&s.Domain, i18n.NewMessage("dns-at-other-provider", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
 		}), ""},
 		"no-key-yet":        {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records = nil }), "?paste"},
 		"checked-once-more": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = api.DomainPending }), ""},
@@ -318,7 +318,7 @@ func goldenPageStates() map[string]struct {
 			r.HasTXTKey = true
 			r.SafeToRemove = true
 			r.Fix = api.FixOther
-			setAdvice(r, i18n.NewMessage("key-old"))
+			setAdvice(r, i18n.NewMessage("key-obsolete"))
 		}), ""},
 		"pasted-before-authd": {withChange(withFoundRecords(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
 			s.Domain.Records[0].HasTXTKey = true
@@ -332,13 +332,13 @@ func goldenPageStates() map[string]struct {
 			r.HasTXTKey = true
 			r.SafeToRemove = true
 			r.Fix = api.FixType
-			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.RelativeName, "value", r.Value))
+			setAdvice(r, i18n.NewMessage("wrong-type-txt", "type", r.Type, "name", r.RelativeName, "value", r.Value))
 		}), ""},
 		"done-with-a-hint": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			addNote(&s.Domain, i18n.NewMessage("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
 		}), ""},
 		"done-and-a-mistyped-record-is-left": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) {
-			addNote(&s.Domain, i18n.NewMessage("left-over", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
+			addNote(&s.Domain, i18n.NewMessage("record-obsolete", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
 		}), ""},
 		"done-and-nobody-knows-whether-mail-works": {withChange(withFoundRecords(delegatedSetup(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
 		"names-below-that-nobody-can-list": {withChange(delegatedSetup(), func(s *api.Setup) {
@@ -626,7 +626,7 @@ func TestGETRequestsChangeNothing(t *testing.T) {
 // This test puts markup and javascript: URLs in every field that users or their DNS control.
 func TestHostileInputIsEscaped(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
-	s := withMisconfiguredRecord(delegatedSetup(), 0, api.FixValue, "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
+	s := withMisconfiguredRecord(delegatedSetup(), 0, api.FixValue, "TXT "+evil, i18n.NewMessage("value-outdated", "value", evil))
 	s.TenantName = evil
 	s.DNSProvider = evil
 	s.Zone = evil

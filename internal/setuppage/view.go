@@ -81,7 +81,7 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 func hasOnlyBrokenTXTKey(records []api.Record) bool {
 	broken, found := false, false
 	for _, r := range records {
-		broken = broken || r.AdviceData != nil && slices.Contains([]string{"key-changed", "key-cut", "key-twice"}, r.AdviceData.MessageCode)
+		broken = broken || r.AdviceData != nil && slices.Contains([]string{"key-has-extra-characters", "key-truncated", "key-duplicated"}, r.AdviceData.MessageCode)
 		found = found || r.Purpose == api.PurposeDKIM && r.Status == api.RecordFound
 	}
 	return broken && !found
@@ -386,8 +386,8 @@ func (v *setupView) OtherProviderNotes() []string {
 
 // Codes of the notes that have their own place on the page.
 const (
-	noteOtherDNSProvider = "dns-elsewhere"
-	noteLeftoverRecord   = "left-over"
+	noteOtherDNSProvider = "dns-at-other-provider"
+	noteLeftoverRecord   = "record-obsolete"
 )
 
 func (v *setupView) filterNotes(keep func(code string) bool) (list []string) {

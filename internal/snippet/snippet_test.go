@@ -55,11 +55,11 @@ func TestSnippetsMatchGoldenFiles(t *testing.T) {
 		setup api.Setup
 		o     snippet.Options
 	}{
-		"delegated":      {delegatedSetup(), snippet.Options{SetupURL: "https://setup.acme.example/s/q7v2hd8k4m"}},
-		"aliased":        {cnameSetup(), snippet.Options{}},
-		"wildcard":       {withDKIMWildcard(markMissing), snippet.Options{}},
-		"wildcard-taken": {withDKIMWildcard(markNameTaken), snippet.Options{}},
-		"pasted":         {cnameSetup(), snippet.Options{UseTXTKeys: true}},
+		"delegated":         {delegatedSetup(), snippet.Options{SetupURL: "https://setup.acme.example/s/q7v2hd8k4m"}},
+		"aliased":           {cnameSetup(), snippet.Options{}},
+		"wildcard":          {withDKIMWildcard(markMissing), snippet.Options{}},
+		"wildcard-conflict": {withDKIMWildcard(markNameTaken), snippet.Options{}},
+		"pasted":            {cnameSetup(), snippet.Options{UseTXTKeys: true}},
 	} {
 		for _, format := range api.SnippetFormats {
 			got, err := snippet.Render(c.setup, format, c.o)
@@ -101,7 +101,7 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 		t.Errorf("instructions report completion although a record is missing:\n%s", changed)
 	}
 	s = delegatedSetup()
-	advice := i18n.NewMessage("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
+	advice := i18n.NewMessage("ns-wrong-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
 	s.Domain.Records[0].Fix = api.FixValue
 	s.Domain.Records[0].AdviceData = &api.AdviceData{MessageCode: advice.Code, MessageArgs: advice.Values}
 	if got := renderText(t, s); strings.Count(got, advice.Text) != 1 {
@@ -258,7 +258,7 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 		"no conflicts":        {func(s *api.Setup) {}, ""},
 		"no preflight result": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
 		"existing subdomain": {func(s *api.Setup) {
-			m := i18n.NewMessage("before-others", "name", "shop.send.initech.example")
+			m := i18n.NewMessage("preflight-existing-records", "name", "shop.send.initech.example")
 			s.Preflight = &api.DNSPreflight{
 				SubdomainPresence: "some", ConflictingRecords: []api.ExistingRecord{{Name: "shop.send.initech.example", Records: []string{"A 192.0.2.1"}}},
 				Notes: []string{m.Text}, NotesData: []api.AdviceData{{MessageCode: m.Code, MessageArgs: m.Values}},
@@ -288,12 +288,12 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 	s := cnameSetup()
 	r := &s.Domain.Records[1]
-	m := i18n.NewMessage("record-add-there", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
+	m := i18n.NewMessage("record-at-wrong-provider", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
 	r.Zone = m.Values["zone"]
 	r.RelativeName = m.Values["name"]
 	r.Advice = m.Text
 	r.AdviceData = &api.AdviceData{MessageCode: m.Code, MessageArgs: m.Values}
-	policy := i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
+	policy := i18n.NewMessage("dns-at-other-provider", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
 	s.Domain.DNSWarnings = []string{policy.Text}
 	s.Domain.DNSWarningsData = []api.AdviceData{{MessageCode: policy.Code, MessageArgs: policy.Values}}
 	for _, format := range api.SnippetFormats {

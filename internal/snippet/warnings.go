@@ -27,16 +27,16 @@ func (s renderer) warnings() (list []i18n.Message) {
 	case p != nil && !p.IsConflictFree():
 		add(p.Notes, p.NotesData, func(string) bool { return true })
 	case p == nil && s.Domain.Mode == api.ModeDelegated && s.Domain.State == api.DomainPending:
-		list = append(list, i18n.NewMessage("before-unseen", "name", s.Domain.Domain))
+		list = append(list, i18n.NewMessage("preflight-subdomains-unknown", "name", s.Domain.Domain))
 	}
-	add(s.Domain.DNSWarnings, s.Domain.DNSWarningsData, func(code string) bool { return code == "dns-elsewhere" })
+	add(s.Domain.DNSWarnings, s.Domain.DNSWarningsData, func(code string) bool { return code == "dns-at-other-provider" })
 	return list
 }
 
 // otherZoneAdvice returns the advice for a record that must be added in a different zone, or nil if
 // it belongs in the customer's zone.
 func otherZoneAdvice(r *api.Record) *i18n.Message {
-	if r.AdviceData == nil || r.AdviceData.MessageCode != "record-add-there" || r.AdviceData.MessageArgs["name"] == "" {
+	if r.AdviceData == nil || r.AdviceData.MessageCode != "record-at-wrong-provider" || r.AdviceData.MessageArgs["name"] == "" {
 		return nil
 	}
 	return &i18n.Message{Code: r.AdviceData.MessageCode, Values: maps.Clone(r.AdviceData.MessageArgs), Text: r.Advice}
@@ -54,7 +54,7 @@ func (s renderer) headerComments(prefix string, lines []record) string {
 		comment(l.Text(s.UnprovenMessageCode(), s.unprovenNoteArgs()...))
 	}
 	for _, m := range s.warnings() {
-		if !strings.HasPrefix(m.Code, "panel-") {
+		if !strings.HasPrefix(m.Code, "provider-") {
 			comment(l.Format(m))
 		}
 	}

@@ -27,7 +27,7 @@ func withDKIMWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
 
 func markMissing(_ *api.Setup, r *api.Record) { r.Status, r.Fix = api.RecordMissing, api.FixAdd }
 
-func markNameTaken(s *api.Setup, r *api.Record) { markWrong(api.FixOther, "wildcard-taken")(s, r) }
+func markNameTaken(s *api.Setup, r *api.Record) { markWrong(api.FixOther, "wildcard-conflict")(s, r) }
 
 func markWrong(fix api.RecordFix, code string) func(*api.Setup, *api.Record) {
 	return func(_ *api.Setup, r *api.Record) {
@@ -79,7 +79,7 @@ func TestSnippetAddsWildcardOnlyIfNameIsFree(t *testing.T) {
 		{"nothing known", func(*api.Setup, *api.Record) {}, "could not check"},
 		{"taken", markNameTaken, "delete it and add this one"},
 		{"taken while unverified", markWrong(api.FixOther, "wildcard-in-use"), "Leave it as it is"},
-		{"old value", markWrong(api.FixValue, "value-old"), "Change it to"},
+		{"old value", markWrong(api.FixValue, "value-outdated"), "Change it to"},
 		{"replaced since it was found", func(s *api.Setup, r *api.Record) {
 			markNameTaken(s, r)
 			r.Status = api.RecordFound

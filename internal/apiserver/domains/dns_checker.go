@@ -279,7 +279,7 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 		// No name server answered.
 		for i := range out.Records {
 			if r := &out.Records[i]; r.Status != api.RecordFound && !r.OnlyForTXTKeys() {
-				setAdvice(r, i18n.NewMessage("servers-silent"))
+				setAdvice(r, i18n.NewMessage("nameservers-unreachable"))
 			}
 		}
 	}

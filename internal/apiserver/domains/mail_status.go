@@ -315,7 +315,7 @@ func (t *mailTrace) describeDelegationImpact(name string) string {
 	}
 	text := ""
 	for i, note := range t.preflight.Notes {
-		if strings.HasPrefix(t.preflight.NotesData[i].MessageCode, "before-") {
+		if strings.HasPrefix(t.preflight.NotesData[i].MessageCode, "preflight-") {
 			text += ". " + strings.TrimSuffix(note, ".")
 		}
 	}

@@ -47,10 +47,10 @@ func addRecordRemovalAdvice(d *api.Domain) {
 		case !r.SafeToRemove || r.Advice != "":
 		case d.UsesTXTKeys:
 			r.Fix = api.FixOther
-			setAdvice(r, i18n.NewMessage("key-old"))
+			setAdvice(r, i18n.NewMessage("key-obsolete"))
 		default:
 			r.Fix = api.FixType
-			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.RelativeName, "value", strings.TrimSuffix(r.Value, ".")))
+			setAdvice(r, i18n.NewMessage("wrong-type-txt", "type", r.Type, "name", r.RelativeName, "value", strings.TrimSuffix(r.Value, ".")))
 		}
 	}
 }

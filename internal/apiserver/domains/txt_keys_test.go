@@ -137,8 +137,8 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 		}
 	}
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/two.example", ""))
-	if r := d.Records[0]; !r.SafeToRemove || r.AdviceData == nil || r.AdviceData.MessageCode != "key-old" || d.Records[1].SafeToRemove {
-		t.Errorf("stolen key's record = %+v, want it alone safe to remove, with advice key-old", r)
+	if r := d.Records[0]; !r.SafeToRemove || r.AdviceData == nil || r.AdviceData.MessageCode != "key-obsolete" || d.Records[1].SafeToRemove {
+		t.Errorf("stolen key's record = %+v, want it alone safe to remove, with advice key-obsolete", r)
 	}
 }
 
@@ -202,7 +202,7 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 // An attacker could upload the public key of unrelated mail and revoke it, to make authd advise the
 // customer to delete its record.
 func TestNoRemovalAdviceForUnprovenDomain(t *testing.T) {
-	for proven, want := range map[bool]string{false: "", true: "type-text"} {
+	for proven, want := range map[bool]string{false: "", true: "wrong-type-txt"} {
 		// The domain also has a CNAME, so the advice is to replace the TXT record with one.
 		h := newFixture(t)
 		h.SetDNSVerification(true)

@@ -107,7 +107,7 @@ func SetCustomerZone(d *api.Domain, apex zone.Name) {
 
 // adviceAddInOtherZone is the advice code for a record that belongs in a different zone from the
 // domain's other records.
-const adviceAddInOtherZone = "record-add-there"
+const adviceAddInOtherZone = "record-at-wrong-provider"
 
 // isInOtherZone reports whether the record's name is delegated to another provider.
 func isInOtherZone(r api.Record) bool {

@@ -18,8 +18,8 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	records := h.GetSetup().Domain.Records
-	advice := i18n.NewMessage("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
-	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.NewMessage("mx-none", "name", "customer.example")}}
+	advice := i18n.NewMessage("name-has-zone-twice", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
+	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.NewMessage("mx-null", "name", "customer.example")}}
 	for _, r := range records {
 		check.Records = append(check.Records, leader.CheckedRecord{Status: state.StatusMissing, Name: r.Name, Value: r.Value, Advice: advice})
 	}
