@@ -20,7 +20,7 @@ type Event struct {
 	ClientAddress string          `json:"client_address,omitempty" doc:"IP address of the client."`
 	Reason        string          `json:"reason,omitempty" doc:"Reason given by the actor."`
 	Data          json.RawMessage `json:"data" doc:"State after the change. The fields depend on the event type, and omitted fields are empty, false or 0. For a reversible change, undo holds the request (method, path and body) that restores the previous values, unless it exceeds 8192 bytes."`
-	Hash          string          `json:"hash" doc:"Hex-encoded SHA-256 hash of the previous hash and this event. To verify the chain, run authd log --verify."`
+	Hash          string          `json:"hash" doc:"Hex-encoded SHA-256 hash of the previous hash and this event. To verify the chain, run authd audit verify."`
 }
 
 // An AuditPage is one page of the events that the cluster retains. OldestSeq and NewestSeq

@@ -101,7 +101,7 @@ func (c SecondaryConfig) validate() error {
 		return errors.New("there is no platform zone yet: add one with authd zone set")
 	}
 	if len(c.Primaries) == 0 {
-		return errors.New("no name server has an address yet: add one with authd server set")
+		return errors.New("no name server has an address yet: add one with authd nameserver set")
 	}
 	source := c.transferSource()
 	names := append([]string{c.TSIGKeyName, c.TSIGAlgorithm, source.TSIGKeyName}, c.Zones...)

@@ -149,7 +149,7 @@ func DescribeAccountProblem(problem string) (meaning, remedy string) {
 	case AccountUnreachable:
 		return "does not answer", "See whether the vendor has an outage. Until then, send through another vendor."
 	case AccountTooManyNewKeys:
-		return "wants to publish unusually many new keys", "If its connector's token was stolen: authd token revoke ID --compromised. If you expect the keys, for example after an import: authd signer allow NAME"
+		return "wants to publish unusually many new keys", "If its connector's token was stolen: authd token revoke ID --compromised. If you expect the keys, for example after an import: authd signer lift-key-limit NAME"
 	case ConnectorStopped:
 		return "gets no keys, because somebody stopped its connector", "Start the connector again: systemctl start authd-dns-connector, where it runs."
 	}
@@ -159,7 +159,7 @@ func DescribeAccountProblem(problem string) (meaning, remedy string) {
 // VendorExitAdvice returns the instructions for an operator who has stopped using the named mail
 // vendor.
 func VendorExitAdvice(name string) string {
-	return "If you left this vendor, its keys are still valid. To end them: authd signer forget " + name
+	return "If you left this vendor, its keys are still valid. To end them: authd signer delete " + name
 }
 
 // A VendorQueue describes the backlog of domains that wait for a key at a mail vendor.

@@ -128,7 +128,7 @@ func (c *Certificates) checkCAExpiry() error {
 	if err != nil || ca.NotAfter.Sub(c.now()) > CertificateLifetime {
 		return nil //nolint:nilerr // the CA lasts long enough, or certificates are issued externally
 	}
-	return fmt.Errorf("the cluster's CA ends on %s, and no certificate of a node lasts longer: make another CA, and move to it with authd node authority", ca.NotAfter.UTC().Format(time.DateOnly))
+	return fmt.Errorf("the cluster's CA ends on %s, and no certificate of a node lasts longer: make another CA, and move to it with authd cluster rotate-ca", ca.NotAfter.UTC().Format(time.DateOnly))
 }
 
 // renewalTime returns when leaf is due for renewal.

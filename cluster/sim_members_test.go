@@ -67,7 +67,7 @@ func TestStuckJoinIsReported(t *testing.T) {
 		must(t, leader.Members.Add(timeoutContext(t, sim.maxElectionDuration()), Member{ID: newID, Address: sim.member(newID).Address}))
 		for _, wantIssue := range []bool{false, true} {
 			time.Sleep(slowJoinWarningDelay * 2 / 3)
-			if issues := issuesWithCode(leader, "waits"); strings.Contains(issues, "authd node remove "+newID) != wantIssue {
+			if issues := issuesWithCode(leader, "waits"); strings.Contains(issues, "authd node delete "+newID) != wantIssue {
 				t.Errorf("%s: waits issue = %q, want the new node reported: %t", sim.elapsed(), issues, wantIssue)
 			}
 		}

@@ -143,7 +143,7 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	restarted := c.nodes[down]
 	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
 	eventually(t, "the node to report that it is marked down", func() bool {
-		return strings.Contains(issuesWithCode(restarted, "node_off"), "authd node on "+down)
+		return strings.Contains(issuesWithCode(restarted, "node_off"), "authd node mark-up "+down)
 	})
 	leader = c.waitForLeader()
 	markDown(false)

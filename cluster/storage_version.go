@@ -108,7 +108,7 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now tim
 	case joinPending:
 		s.BlockedReason = "a node was invited and has not caught up yet"
 	case s.Pinned:
-		s.BlockedReason = "an operator pinned it: authd node storage-version --unpin"
+		s.BlockedReason = "an operator pinned it: authd settings set --unpin-storage-version"
 	}
 }
 
@@ -218,7 +218,7 @@ func (n *Node) checkStorageVersion(entries []state.Entry) error {
 	if required <= current {
 		return nil
 	}
-	remedy := "authd node storage-version says when they rise"
+	remedy := "authd settings show says when they rise"
 	if ids := n.storageVersions.outdatedNodes(required); len(ids) > 0 {
 		remedy = "upgrade " + strings.Join(ids, ", ")
 	}

@@ -24,7 +24,7 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	case len(c.StorageVersion.Release) > maxReleaseNameLen:
 		return rejected(apply.Invalid("release", "%d bytes, at most %d", len(c.StorageVersion.Release), maxReleaseNameLen))
 	case raises && pinned:
-		return rejected(apply.Conflict("storage_version", "the storage version is pinned at %d: authd node storage-version --unpin", w.storageVersion()))
+		return rejected(apply.Conflict("storage_version", "the storage version is pinned at %d: authd settings set --unpin-storage-version", w.storageVersion()))
 	case !raises && pinned == w.versionPinned:
 		return resultUnchanged
 	}

@@ -234,7 +234,7 @@ func (w domainRules) recordVendorStatus(c RecordVendorStatus) Result {
 	v, known := w.vendorNamed(c.Name)
 	if !known {
 		if w.vendors.Len() >= maxVendors {
-			return rejected(apply.Invalid("name", "%d mail vendors already: forget one that is gone: authd signer forget NAME", maxVendors))
+			return rejected(apply.Invalid("name", "%d mail vendors already: forget one that is gone: authd signer delete NAME", maxVendors))
 		}
 		w.lastVendorNumber++
 		v = &Vendor{Number: w.lastVendorNumber, Name: c.Name}

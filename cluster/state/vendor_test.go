@@ -117,7 +117,7 @@ func TestRecordVendorStatusValidation(t *testing.T) {
 	for i := range maxVendors {
 		f.mustApply(newVendorStatus(fmt.Sprint("ses-", i), testID(1), readyVendorReport(1)))
 	}
-	f.mustReject(newVendorStatus("ses", testID(1), readyVendorReport(1)), apply.KindInvalid, "name", "authd signer forget")
+	f.mustReject(newVendorStatus("ses", testID(1), readyVendorReport(1)), apply.KindInvalid, "name", "authd signer delete")
 	f.checkInvariants()
 }
 

@@ -461,7 +461,7 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 			when = "expired on "
 		}
 		when += expiry.UTC().Format(time.DateOnly)
-		diagnosis := request.Diagnosisf("token", api.ResponsibleOperator, "Make another: authd token create --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
+		diagnosis := request.Diagnosisf("token", api.ResponsibleOperator, "Make another: authd token add --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
 		if t.Scope != accounts.ScopeAdmin {
 			if t.ExpiresAt-t.CreatedAt <= int64(tokenExpiryWarningPeriod.Seconds()) || now.Sub(expiry) >= tokenExpiryWarningPeriod {
 				continue
@@ -470,7 +470,7 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 			if t.Note != "" {
 				label += " (" + t.Note + ")"
 			}
-			diagnosis = request.Diagnosisf("token", api.ResponsibleOperator, "Give whoever uses it another: authd token create --scope "+string(t.Scope), "The token %s %s.", label, when)
+			diagnosis = request.Diagnosisf("token", api.ResponsibleOperator, "Give whoever uses it another: authd token add --scope "+string(t.Scope), "The token %s %s.", label, when)
 		}
 		list = append(list, api.Issue{Diagnosis: *diagnosis, Subject: t.ID, Urgency: api.UrgencySoon})
 	}

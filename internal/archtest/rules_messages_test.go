@@ -123,7 +123,7 @@ func TestCommandsInMessagesExist(t *testing.T) {
 
 func TestCommandsInDocsExist(t *testing.T) {
 	k := authdParser(t)
-	if _, problems, _ := checkMentionedCommands(k, "`authd zone shows p-dns.test`, authd token create --token x; authd-connector test; authd-connector check --once"); len(problems) != 4 {
+	if _, problems, _ := checkMentionedCommands(k, "`authd zone shows p-dns.test`, authd token add --token x; authd-connector test; authd-connector check --once"); len(problems) != 4 {
 		t.Fatalf("checkMentionedCommands(4 invalid commands) reported %q, want 4 problems", problems)
 	}
 	paths, err := filepath.Glob("../../docs/*.md")
@@ -275,9 +275,9 @@ func (g callGraph) reachableFrom(from types.Object) map[types.Object]bool {
 }
 
 // exemptFlagMentionsByCommand lists, by command, flags in messages that the call graph reaches but
-// that need no check. "authd dev" and "authd start" choose the addresses of their own nodes, and
+// that need no check. "authd dev" and "authd init" choose the addresses of their own nodes, and
 // --cacert is a flag of curl.
-var exemptFlagMentionsByCommand = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd start": {"addr", "ca"}}
+var exemptFlagMentionsByCommand = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd init": {"addr", "ca"}}
 
 func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 	k, g := authdParser(t), buildCommandCallGraph(t)

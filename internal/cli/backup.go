@@ -14,14 +14,14 @@ import (
 
 // backupCmd implements "authd backup".
 type backupCmd struct {
-	Save    backupSaveCmd         `cmd:"" help:"Save a backup to a file."`
-	Restore backupRestoreCmd      `cmd:"" help:"Replace all of the cluster's data with a backup."`
-	Check   node.InspectBackupCmd `cmd:"" help:"Verify a backup and summarize its contents."`
+	Save    backupSaveCmd        `cmd:"" help:"Save a backup to a file."`
+	Restore backupRestoreCmd     `cmd:"" help:"Replace all of the cluster's data with a backup."`
+	Verify  node.VerifyBackupCmd `cmd:"" help:"Verify a backup and summarize its contents."`
 }
 
 func (backupCmd) Help() string {
 	return `    authd backup save authd-2026-11-21.snapshot
-    authd backup check authd-2026-11-21.snapshot
+    authd backup verify authd-2026-11-21.snapshot
     authd backup restore authd-2026-11-21.snapshot
 `
 }

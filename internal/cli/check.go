@@ -10,10 +10,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// checkDomainCmd implements "authd check".
+// checkDomainCmd implements "authd domain check".
 type checkDomainCmd struct {
-	clientFlags
-
 	Address string         `arg:"" optional:"" help:"Email address, domain name or domain ID. Use - to read a message or its headers from standard input."`
 	Tenant  string         `placeholder:"ID" help:"Sending tenant (default: any tenant)."`
 	Records bool           `alone:"" help:"Check only the records in the customer's DNS, and show their current values."`
@@ -34,10 +32,10 @@ The customer's name servers are queried without a cache, which can take a few se
 checks start one minute after a domain is added and repeat at increasing intervals. Use this command
 to check immediately.
 
-    authd check orders@customer.example
-    authd check - <message.eml
-    authd check send.customer.example --records
-    authd check news.customer.example --new delegated
+    authd domain check orders@customer.example
+    authd domain check - <message.eml
+    authd domain check send.customer.example --records
+    authd domain check news.customer.example --new delegated
 
 With --outside, the check can run on any machine. It starts at the root servers and queries every
 name server on the path over UDP and TCP, IPv4 and IPv6, which takes up to 25 seconds. For DNSSEC,
@@ -45,9 +43,9 @@ it checks the DS record but not the signatures. To check a DKIM key too, derive 
 message's DKIM-Signature header: s=mailer1-x7k2; d=customer.example becomes
 mailer1-x7k2._domainkey.customer.example.
 
-    authd check --outside send.customer.example
-    authd check --outside mailer1._domainkey.customer.example
-    authd check --outside --listen 127.0.0.1:9853
+    authd domain check --outside send.customer.example
+    authd domain check --outside mailer1._domainkey.customer.example
+    authd domain check --outside --listen 127.0.0.1:9853
 
 The exit status is 0 if the check passes and 1 if it fails. It is 3 if --outside is inconclusive,
 for example because this machine cannot send DNS queries to the Internet.

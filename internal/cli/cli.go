@@ -21,15 +21,15 @@ import (
 type rootCmd struct {
 	Survey surveyCustomerDNSCmd `cmd:"" group:"first" help:"Assess how a stolen DKIM key would affect your customers."`
 	Dev    dev.Command          `cmd:"" group:"first" help:"Run a local demo cluster."`
-	Start  startClusterCmd      `cmd:"" group:"first" help:"Create a cluster with this machine as its first node."`
+	Init   initClusterCmd       `cmd:"" group:"first" help:"Create a cluster with this machine as its first node."`
 	Join   joinClusterCmd       `cmd:"" group:"first" help:"Join this machine to an existing cluster."`
 
-	Add    domainAddShortcutCmd  `cmd:"" group:"daily" help:"Add a customer's domain and print its setup link."`
-	List   domainListShortcutCmd `cmd:"" group:"daily" help:"List domains and their issues."`
-	Show   domainShowShortcutCmd `cmd:"" group:"daily" help:"Show a domain's records, keys and mail status."`
-	Rotate rotateKeysCmd         `cmd:"" group:"daily" help:"Rotate the DKIM keys of a domain, tenant, pool or all domains."`
-	Check  checkDomainCmd        `cmd:"" group:"daily" help:"Diagnose why mail from an address fails authentication."`
-	Status clusterStatusCmd      `cmd:"" group:"daily" help:"Show cluster health, open issues and how to resolve them."`
+	Add    domainAddShortcutCmd     `cmd:"" group:"daily" help:"Add a customer's domain and print its setup link."`
+	List   domainListShortcutCmd    `cmd:"" group:"daily" help:"List domains and their issues."`
+	Show   domainShowShortcutCmd    `cmd:"" group:"daily" help:"Show a domain's records, keys and mail status."`
+	Rotate keyRotateShortcutCmd     `cmd:"" group:"daily" help:"Rotate the DKIM keys of a domain, tenant, pool or all domains."`
+	Check  domainCheckShortcutCmd   `cmd:"" group:"daily" help:"Diagnose why mail from an address fails authentication."`
+	Status clusterStatusShortcutCmd `cmd:"" group:"daily" help:"Show cluster health, open issues and how to resolve them."`
 
 	Domain   domainCmd       `cmd:"" group:"customers" help:"Manage customers' sending domains."`
 	Tenant   tenantCmd       `cmd:"" group:"customers" help:"Manage tenants, the accounts on your platform that own domains."`
@@ -38,17 +38,18 @@ type rootCmd struct {
 	Record   recordCmd       `cmd:"" group:"customers" help:"Manage custom DNS records in platform zones and delegated domains."`
 	Pool     poolCmd         `cmd:"" group:"customers" help:"Manage pools: SPF, mail host, tracking host and rotation settings that domains share."`
 
-	Zone     zoneCmd       `cmd:"" group:"platform" help:"Manage platform zones, to which customers' records point."`
-	Server   nameServerCmd `cmd:"" group:"platform" help:"Manage the name servers in the NS records: nodes and secondaries."`
-	Node     nodeCmd       `cmd:"" group:"platform" help:"Manage cluster nodes."`
-	KEK      kekCmd        `cmd:"" name:"kek" group:"platform" help:"Manage the key-encryption key, which encrypts all private keys."`
-	Backup   backupCmd     `cmd:"" group:"platform" help:"Save, restore and verify backups."`
-	Settings settingsCmd   `cmd:"" group:"platform" help:"Show or change platform settings and branding."`
-	Token    tokenCmd      `cmd:"" group:"platform" help:"Manage API tokens."`
-	Webhook  webhookCmd    `cmd:"" group:"platform" help:"Manage webhooks, which deliver events to your endpoints."`
-	Log      auditLogCmd   `cmd:"" group:"platform" help:"Show or verify the audit log, or undo a change."`
-	Agent    agentCmd      `cmd:"" group:"platform" help:"Sign mail or supply DKIM keys on a mail server, even while the cluster is unreachable."`
-	Signer   signerCmd     `cmd:"" group:"platform" help:"Manage signers: the mail servers and vendor connectors that fetch DKIM keys."`
+	Zone       zoneCmd       `cmd:"" group:"platform" help:"Manage platform zones, to which customers' records point."`
+	Nameserver nameServerCmd `cmd:"" group:"platform" help:"Manage the name servers in the NS records: nodes and secondaries."`
+	Cluster    clusterCmd    `cmd:"" group:"platform" help:"Show the cluster's health or replace its CA."`
+	Node       nodeCmd       `cmd:"" group:"platform" help:"Manage cluster nodes."`
+	KEK        kekCmd        `cmd:"" name:"kek" group:"platform" help:"Manage the key-encryption key, which encrypts all private keys."`
+	Backup     backupCmd     `cmd:"" group:"platform" help:"Save, restore and verify backups."`
+	Settings   settingsCmd   `cmd:"" group:"platform" help:"Show or change platform settings, branding and the storage version."`
+	Token      tokenCmd      `cmd:"" group:"platform" help:"Manage API tokens."`
+	Webhook    webhookCmd    `cmd:"" group:"platform" help:"Manage webhooks, which deliver events to your endpoints."`
+	Audit      auditCmd      `cmd:"" group:"platform" help:"Show or verify the audit log, or undo a change."`
+	Agent      agentCmd      `cmd:"" group:"platform" help:"Sign mail or supply DKIM keys on a mail server, even while the cluster is unreachable."`
+	Signer     signerCmd     `cmd:"" group:"platform" help:"Manage signers: the mail servers and vendor connectors that fetch DKIM keys."`
 
 	Serve        node.ServeCmd               `cmd:"" group:"service" help:"Run a node from its configuration file."`
 	Export       exportZonesAndKeysCmd       `cmd:"" group:"service" help:"Export zone files and private keys for use without authd."`
@@ -64,6 +65,7 @@ func newParser(env *cmdenv.Env, cli *rootCmd, exit func(int)) *kong.Kong {
 		{Key: "files", Title: "Multi-node provisioning (Kubernetes, Ansible):"},
 		{Key: "look", Title: "Branding:"},
 		{Key: "one-click", Title: "One-click setup (Domain Connect):"},
+		{Key: "storage", Title: "Storage version:"},
 	}
 	for _, key := range slices.Concat(detailedHelpGroups, compactHelpGroups) {
 		groups = append(groups, kong.Group{Key: key, Title: "Commands:"})

@@ -99,7 +99,7 @@ func TestEveryCommandHelpHasExample(t *testing.T) {
 func TestSynonymsSuggestExistingCommands(t *testing.T) {
 	root := NewCommandParser(t.Context()).Model.Node
 	for word, command := range commandSynonyms {
-		if findSubcommand(root, command) == nil || findSubcommand(root, word) != nil {
+		if findCommand(root, command) == nil || findSubcommand(root, word) != nil {
 			t.Errorf("synonym %q maps to %q, want a word that is not a command to map to one that is", word, command)
 		}
 	}
@@ -109,13 +109,23 @@ func TestSynonymsSuggestExistingCommands(t *testing.T) {
 	}
 }
 
+// findCommand returns the command with the given path, such as "domain add", or nil.
+func findCommand(n *kong.Node, path string) *kong.Node {
+	for name := range strings.FieldsSeq(path) {
+		if n = findSubcommand(n, name); n == nil {
+			return nil
+		}
+	}
+	return n
+}
+
 func TestGroupHelpSectionOrder(t *testing.T) {
 	var out strings.Builder
 	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"signer", "--help"}); code != ExitOK {
 		t.Errorf("authd signer --help: exit status = %d, want %d", code, ExitOK)
 	}
 	last := 0
-	for _, part := range []string{"Examples:\n\n    authd signer list\n    authd signer forget", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
+	for _, part := range []string{"Examples:\n\n    authd signer list\n    authd signer delete", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
 		pos := strings.Index(out.String(), part)
 		if pos <= last {
 			t.Errorf("help section %q is missing or out of order:\n%s", part, out.String())

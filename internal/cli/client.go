@@ -130,7 +130,7 @@ func errorHint(err error) string {
 		// net/http rejects plain HTTP on a TLS port with status 400 and no authd error code.
 		return "ask it over TLS: --addr https://…"
 	case api.HasCode(err, api.CodeConfirmCountRequired):
-		return "with authd domain remove, confirm with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"
+		return "with authd domain delete, confirm with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"
 	case api.HasCode(err, api.CodeOutcomeUnknown):
 		return "check whether the change was made before you repeat the command"
 	case api.HasCode(err, api.CodeNoLeader):

@@ -17,15 +17,16 @@ import (
 type domainCmd struct {
 	clientFlags
 
-	Add     domainAddCmd             `cmd:"" help:"Add a customer's domain and print its setup link."`
-	List    domainListCmd            `cmd:"" help:"List domains and their issues."`
-	Show    domainShowCmd            `cmd:"" help:"Show a domain's records, keys and mail status."`
-	Set     domainSetCmd             `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy, mode or signing scope."`
-	Import  domainImportCmd          `cmd:"" help:"Import domains from a CSV file."`
-	Remove  domainRemoveCmd          `cmd:"" help:"Remove a domain. It can be restored for 16 days."`
-	Restore domainRestoreCmd         `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
-	Recover domainRecoverCmd         `cmd:"" help:"Rebuild domains from customers' DNS after all backups are lost."`
-	Gone    confirmMissingRecordsCmd `cmd:"" help:"Confirm that many customers' records have really been removed."`
+	Add            domainAddCmd             `cmd:"" help:"Add a customer's domain and print its setup link."`
+	List           domainListCmd            `cmd:"" help:"List domains and their issues."`
+	Show           domainShowCmd            `cmd:"" help:"Show a domain's records, keys and mail status."`
+	Check          checkDomainCmd           `cmd:"" help:"Diagnose why mail from an address fails authentication."`
+	Set            domainSetCmd             `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy, mode or signing scope."`
+	Import         domainImportCmd          `cmd:"" help:"Import domains from a CSV file."`
+	Delete         domainDeleteCmd          `cmd:"" help:"Delete a domain. It can be restored for 16 days."`
+	Restore        domainRestoreCmd         `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
+	Recover        domainRecoverCmd         `cmd:"" help:"Rebuild domains from customers' DNS after all backups are lost."`
+	ConfirmMissing confirmMissingRecordsCmd `cmd:"" help:"Confirm that many customers' records have really been removed."`
 }
 
 func (domainCmd) Help() string {
@@ -36,7 +37,7 @@ func (domainCmd) Help() string {
     authd domain show customer.example
     authd domain set send.customer.example --pool bulk
     authd domain import customers.csv
-    authd domain remove send.customer.example
+    authd domain delete send.customer.example
     authd domain restore send.customer.example
 `
 }

@@ -6,7 +6,7 @@ func (confirmMissingRecordsCmd) Help() string {
 	return `If many customers' records disappear within an hour, authd suspects a fault in its own resolvers,
 and waits six hours before it marks those domains as degraded or lost. This command ends the wait.
 
-    authd domain gone
+    authd domain confirm-missing
 `
 }
 

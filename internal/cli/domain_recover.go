@@ -108,7 +108,7 @@ func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportIte
 func commandToCreate(missing string) string {
 	kind, name, _ := strings.Cut(missing, " ")
 	if kind == "nameserver" {
-		kind, name = "server", name+" ADDRESS"
+		kind, name = "nameserver", name+" ADDRESS"
 	}
 	return kind + " set " + name
 }

@@ -10,7 +10,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-type domainRemoveCmd struct {
+type domainDeleteCmd struct {
 	Domains []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
 	Tenant  string   `help:"Remove all domains of this tenant."`
 	Now     bool     `help:"Remove the domains immediately and permanently, instead of after 16 days. Requires the admin scope and --reason."`
@@ -18,7 +18,7 @@ type domainRemoveCmd struct {
 	Removes int      `placeholder:"N" help:"Confirm in advance that N domains will be removed."`
 }
 
-func (domainRemoveCmd) Help() string {
+func (domainDeleteCmd) Help() string {
 	return `Signing stops immediately. The domain's keys, SPF record and mail hosts remain in DNS until mail in
 transit has been delivered. You can restore the domain for 16 days with "authd domain restore".
 After that, its names are never reused.
@@ -28,13 +28,13 @@ Confirmation is also required if a token removes more than 100 domains individua
 
 Examples:
 
-    authd domain remove send.customer.example
-    authd domain remove send.customer.example --now --reason "claimed by mistake"
-    authd domain remove --tenant acme --reason "the contract ended"
+    authd domain delete send.customer.example
+    authd domain delete send.customer.example --now --reason "claimed by mistake"
+    authd domain delete --tenant acme --reason "the contract ended"
 `
 }
 
-func (c *domainRemoveCmd) Run(s *session) error {
+func (c *domainDeleteCmd) Run(s *session) error {
 	if (len(c.Domains) == 0) == (c.Tenant == "") {
 		return cmdenv.Usagef("name the domains, or a tenant with --tenant")
 	}
@@ -58,7 +58,7 @@ func (c *domainRemoveCmd) Run(s *session) error {
 	return s.printLineOrJSON(removed, "%s is leaving; bring it back with: authd domain restore %s", d.Domain, d.Domain)
 }
 
-func (c *domainRemoveCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {
+func (c *domainDeleteCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {
 	var options []api.RequestOption
 	if confirmCount > 0 {
 		options = append(options, api.WithConfirmCount(confirmCount))
@@ -71,7 +71,7 @@ func (c *domainRemoveCmd) removeDomain(s *session, domain string, confirmCount i
 
 // removeMany removes several domains. It requires confirmation of their number, because a wrong
 // list would stop the signing of mail for all those customers.
-func (c *domainRemoveCmd) removeMany(s *session) error {
+func (c *domainDeleteCmd) removeMany(s *session) error {
 	var list []api.Domain
 	for _, name := range c.Domains {
 		d, err := s.api.Domain(s.Ctx, name)

@@ -19,10 +19,17 @@ const helpWidth = 80 // in columns
 // commandSynonyms maps words that users may try as a command to the command that they probably
 // want.
 var commandSynonyms = map[string]string{
-	"audit": "log", "events": "log", "history": "log", "explain": "check", "verify": "check", "probe": "check", "test": "check",
-	"nameserver": "server", "ns": "server", "secondary": "server", "dns": "record", "records": "record", "snapshot": "backup", "restore": "backup",
-	"delete": "domain", "remove": "domain", "import": "domain", "customer": "tenant", "account": "tenant", "report": "show", "link": "show",
-	"config": "settings", "appearance": "settings", "domain-connect": "settings", "vault": "agent", "milter": "agent",
+	"start": "init", "bootstrap": "init",
+	"log": "audit list", "events": "audit list", "history": "audit list", "undo": "audit undo",
+	"explain": "check", "verify": "check", "probe": "check", "test": "check",
+	"server": "nameserver", "ns": "nameserver", "secondary": "nameserver",
+	"dns": "record", "records": "record",
+	"snapshot": "backup", "restore": "backup",
+	"delete": "domain delete", "remove": "domain delete", "import": "domain import",
+	"customer": "tenant", "account": "tenant",
+	"report": "show", "link": "show",
+	"config": "settings", "branding": "settings", "domain-connect": "settings",
+	"vault": "agent", "milter": "agent",
 }
 
 // suggestCommand returns a "did you mean" hint if message is a parse error about a word in

@@ -66,7 +66,7 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) error {
 	defer hintTimer.Stop()
 	if err := joined.StartService(env); errors.Is(err, context.Canceled) {
 		return fmt.Errorf("interrupted, and %s is still starting: journalctl -u authd-dns shows how far it is. When it answers DNS, see whether two name servers have one address "+
-			"(authd server list), and move one here: authd server set NAME ADDRESS. If this machine sends mail, give its milter a token: docs/install.md", joined.ID)
+			"(authd nameserver list), and move one here: authd nameserver set NAME ADDRESS. If this machine sends mail, give its milter a token: docs/install.md", joined.ID)
 	} else if err != nil {
 		return fmt.Errorf("%s has its files, and does not run: %w", joined.ID, err)
 	}
@@ -193,7 +193,7 @@ func (c *joinClusterCmd) waitForCluster(s *session, id string, timeout time.Dura
 }
 
 // moveNameServerToNewNode assigns this machine's address to one of two name servers that share an
-// address. "authd start" points both ns1 and ns2 at the first machine.
+// address. "authd init" points both ns1 and ns2 at the first machine.
 func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.JoinedNode) error {
 	host, _, _ := net.SplitHostPort(joined.Address) // validated by "authd node add"
 	ip, err := netip.ParseAddr(cmp.Or(c.Address, host))
@@ -210,7 +210,7 @@ func (c *joinClusterCmd) moveNameServerToNewNode(s *session, joined *node.Joined
 	}
 	oldAddrs := strings.Join(server.Addresses, " ")
 	if _, err := s.api.SetNameServer(s.Ctx, server.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
-		fmt.Fprintf(s.Stdout, "%s stays at %s: %v\nWhen this machine answers at its public address, type: authd server set %[1]s ADDRESS\n", server.Label, oldAddrs, err)
+		fmt.Fprintf(s.Stdout, "%s stays at %s: %v\nWhen this machine answers at its public address, type: authd nameserver set %[1]s ADDRESS\n", server.Label, oldAddrs, err)
 		return nil
 	}
 	recordType := "A"

@@ -15,11 +15,12 @@ import (
 type keyCmd struct {
 	clientFlags
 
-	List   keyListCmd   `cmd:"" help:"List the keys of one domain or of all domains."`
-	Import keyImportCmd `cmd:"" help:"Import a private key, or publish the public key of an external signer."`
-	Revoke keyRevokeCmd `cmd:"" help:"Revoke a key immediately, which invalidates its signatures."`
-	Show   keyShowCmd   `cmd:"" help:"Show a key's usage and whether it is safe to revoke."`
-	Fetch  keyFetchCmd  `cmd:"" help:"Print a domain's active private key."`
+	List   keyListCmd    `cmd:"" help:"List the keys of one domain or of all domains."`
+	Rotate rotateKeysCmd `cmd:"" help:"Rotate the DKIM keys of a domain, tenant, pool or all domains."`
+	Import keyImportCmd  `cmd:"" help:"Import a private key, or publish the public key of an external signer."`
+	Revoke keyRevokeCmd  `cmd:"" help:"Revoke a key immediately, which invalidates its signatures."`
+	Show   keyShowCmd    `cmd:"" help:"Show a key's usage and whether it is safe to revoke."`
+	Fetch  keyFetchCmd   `cmd:"" help:"Print a domain's active private key."`
 }
 
 func (keyCmd) Help() string {

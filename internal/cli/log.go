@@ -10,10 +10,23 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// auditLogCmd implements "authd log", which reads the audit log.
-type auditLogCmd struct {
+// auditCmd implements "authd audit".
+type auditCmd struct {
 	clientFlags
 
+	List   auditListCmd   `cmd:"" help:"List changes in the audit log."`
+	Verify auditVerifyCmd `cmd:"" help:"Verify that no entry was modified, inserted or removed."`
+	Undo   auditUndoCmd   `cmd:"" help:"Undo a change by restoring the previous values."`
+}
+
+func (auditCmd) Help() string {
+	return `    authd audit list
+    authd audit undo 1234
+    authd audit verify
+`
+}
+
+type auditListCmd struct {
 	Domain string        `placeholder:"DOMAIN" help:"Show only changes to this domain, even if it has been deleted."`
 	By     string        `placeholder:"TOKEN" help:"Show only changes made with this token ID, such as 4be0643f1d98573b. Use local for changes made by root on a node."`
 	Type   string        `placeholder:"TYPE" help:"Show only changes of this type, such as domain.removed or key.*."`
@@ -24,55 +37,25 @@ type auditLogCmd struct {
 	After  int64         `with:"follow," default:"-1" placeholder:"N" help:"Show the changes after change N, instead of the most recent ones."`
 	Limit  int           `default:"50" help:"Maximum number of changes to show (default: ${default})."`
 	Follow bool          `alone:"" short:"f" help:"Stream changes as they happen, starting now or at --after."`
-
-	Undo uint64 `alone:"" placeholder:"N" help:"Undo change N by restoring the previous values. Revoked keys, revoked tokens and secrets are not restored."`
-
-	Verify bool     `alone:"" help:"Verify that no entry was modified, inserted or removed."`
-	Files  []string `with:"verify" arg:"" optional:"" name:"file" type:"existingfile" help:"With --verify, one node's audit log files or key read log files, in order (default: the entries that the cluster retains, read through the API)."`
-	Gaps   bool     `with:"file" help:"With --verify, accept files that record a gap in the log."`
-	Node   string   `with:"verify" help:"With --verify, the node that wrote the key read log files. Their end is checked against the cluster's record."`
 }
 
-func (auditLogCmd) Help() string {
-	return `Changes are listed oldest first. Those marked with an asterisk can be undone with --undo. These are
-changes that require the admin scope, such as changes to pools and zones. A tenant's token shows
-only that tenant's changes.
+func (auditListCmd) Help() string {
+	return `Changes are listed oldest first. Those marked with an asterisk can be undone with "authd audit
+undo". A tenant's token shows only that tenant's changes.
 
-    authd log
-    authd log --domain acme.example --people
-    authd log --undo 1234
-    authd log --type domain.leaving --within 2h
-    authd log --follow
-    authd log --after 0 --limit 1000 -o json
+    authd audit list
+    authd audit list --domain acme.example --people
+    authd audit list --type domain.leaving --within 2h
+    authd audit list --follow
+    authd audit list --after 0 --limit 1000 -o json
 
 With --follow and -o json, each line is a JSON object. If the connection drops, the command
 reconnects without missing changes.
-
-The cluster retains the last 100,000 changes. Every node also writes all changes to files in the
-"audit" subdirectory of its data directory. The entries form a SHA-256 hash chain, which lets
---verify detect modified, inserted and removed entries. To detect a truncated log, compare its last
-hash with that of another node or of the cluster.
-
-The oldest files may be absent because you moved them or the node deleted them (see [audit] in its
-configuration file). The remaining files are still verified, and a file missing between them is
-reported.
-
-The "reads" subdirectory holds the key read log, which records the token that fetched each private
-key. It is verified in the same way. With --node, the command also checks the end of that node's
-last file against the cluster's record.
-
-    authd log --verify
-    authd log --verify /var/lib/authd-dns/audit/audit-*.jsonl
-    authd log --verify --node node-1 /var/lib/authd-dns/reads/reads-*.jsonl
 `
 }
 
-func (c *auditLogCmd) Run(s *session) error {
+func (c *auditListCmd) Run(s *session) error {
 	switch {
-	case c.Verify:
-		return c.runVerify(s)
-	case c.Undo != 0:
-		return c.runUndo(s)
 	case c.Follow:
 		return c.followEvents(s)
 	case c.Limit < 1:
@@ -87,26 +70,39 @@ func (c *auditLogCmd) Run(s *session) error {
 	return s.printTableOrJSON(items, func(w io.Writer) { printAuditEvents(w, items) })
 }
 
-// runUndo sends the undo request that is stored in the audit event selected by --undo.
-func (c *auditLogCmd) runUndo(s *session) error {
-	page, err := s.api.AuditEvents(s.Ctx, api.AuditFilter{}, int64(c.Undo)-1, 1)
+type auditUndoCmd struct {
+	Change uint64 `arg:"" help:"Change number, as shown by \"authd audit list\"."`
+}
+
+func (auditUndoCmd) Help() string {
+	return `Only the changes that "authd audit list" marks with an asterisk can be undone. These are changes
+that require the admin scope, such as changes to pools and zones. Revoked keys, revoked tokens and
+secrets are not restored.
+
+    authd audit undo 1234
+`
+}
+
+// Run sends the undo request that is stored in the audit event.
+func (c *auditUndoCmd) Run(s *session) error {
+	page, err := s.api.AuditEvents(s.Ctx, api.AuditFilter{}, int64(c.Change)-1, 1)
 	if err != nil {
 		return err
 	}
-	if len(page.Items) == 0 || page.Items[0].Seq != c.Undo {
-		return fmt.Errorf("change %d does not exist, or is no longer kept: authd log shows the kept changes", c.Undo)
+	if len(page.Items) == 0 || page.Items[0].Seq != c.Change {
+		return fmt.Errorf("change %d does not exist, or is no longer kept: authd audit list shows the kept changes", c.Change)
 	}
 	request := page.Items[0].Undo()
 	if request == nil {
-		return fmt.Errorf("change %d cannot be undone: authd log marks with a star those that can", c.Undo)
+		return fmt.Errorf("change %d cannot be undone: authd audit list marks with a star those that can", c.Change)
 	}
-	if err := s.api.Undo(s.Ctx, *request, api.WithReason(fmt.Sprintf("undoes change %d", c.Undo))); err != nil {
+	if err := s.api.Undo(s.Ctx, *request, api.WithReason(fmt.Sprintf("undoes change %d", c.Change))); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(request, "change %d is undone: %s %s %s", c.Undo, request.Method, request.Path, request.Body)
+	return s.printLineOrJSON(request, "change %d is undone: %s %s %s", c.Change, request.Method, request.Path, request.Body)
 }
 
-func (c *auditLogCmd) auditFilter() api.AuditFilter {
+func (c *auditListCmd) auditFilter() api.AuditFilter {
 	f := api.AuditFilter{Type: c.Type, Actor: c.By, Domain: c.Domain, ManualOnly: c.People, Since: c.From.Time}
 	if c.Within > 0 {
 		f.Since = time.Now().Add(-c.Within)
@@ -119,7 +115,7 @@ func (c *auditLogCmd) auditFilter() api.AuditFilter {
 
 // fetchEvents returns the audit events that follow --after, or else the most recent ones, oldest
 // first.
-func (c *auditLogCmd) fetchEvents(s *session) ([]api.Event, error) {
+func (c *auditListCmd) fetchEvents(s *session) ([]api.Event, error) {
 	const maxPageSize = 1000
 	f := c.auditFilter()
 	items := []api.Event{}

@@ -9,7 +9,7 @@ import (
 )
 
 // followEvents prints audit events as they occur, one per line, until the command is interrupted.
-func (c *auditLogCmd) followEvents(s *session) error {
+func (c *auditListCmd) followEvents(s *session) error {
 	for e, err := range s.api.Events(s.Ctx, c.After) {
 		if s.Ctx.Err() != nil {
 			return nil

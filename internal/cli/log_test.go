@@ -204,7 +204,7 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = (&auditLogCmd{}).runVerify(s)
+		err = (&auditVerifyCmd{}).Run(s)
 		if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("runVerify() = %v, want an error with %q (or nil if that is empty)", err, wantErr)
 		}

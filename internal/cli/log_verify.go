@@ -13,8 +13,34 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// runVerify verifies the hash chain of the audit log or of a node's key access log.
-func (c *auditLogCmd) runVerify(s *session) (err error) {
+type auditVerifyCmd struct {
+	Files []string `arg:"" optional:"" name:"file" type:"existingfile" help:"One node's audit log files or key read log files, in order (default: the entries that the cluster retains, read through the API)."`
+	Gaps  bool     `with:"file" help:"Accept files that record a gap in the log."`
+	Node  string   `help:"The node that wrote the key read log files. Their end is checked against the cluster's record."`
+}
+
+func (auditVerifyCmd) Help() string {
+	return `The cluster retains the last 100,000 changes. Every node also writes all changes to files in the
+"audit" subdirectory of its data directory. The entries form a SHA-256 hash chain, which lets
+this command detect modified, inserted and removed entries. To detect a truncated log, compare its last
+hash with that of another node or of the cluster.
+
+The oldest files may be absent because you moved them or the node deleted them (see [audit] in its
+configuration file). The remaining files are still verified, and a file missing between them is
+reported.
+
+The "reads" subdirectory holds the key read log, which records the token that fetched each private
+key. It is verified in the same way. With --node, the command also checks the end of that node's
+last file against the cluster's record.
+
+    authd audit verify
+    authd audit verify /var/lib/authd-dns/audit/audit-*.jsonl
+    authd audit verify --node node-1 /var/lib/authd-dns/reads/reads-*.jsonl
+`
+}
+
+// Run verifies the hash chain of the audit log or of a node's key access log.
+func (c *auditVerifyCmd) Run(s *session) (err error) {
 	var keyLog *api.KeyAccessLogHead
 	if c.Node != "" {
 		if keyLog, err = fetchKeyAccessLog(s, c.Node); err != nil {

@@ -3,8 +3,6 @@ package cli
 import (
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -15,17 +13,14 @@ import (
 
 // nodeCmd implements "authd node".
 type nodeCmd struct {
-	Add       nodeAddCmd        `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
-	List      nodeListCmd       `cmd:"" help:"List nodes."`
-	Remove    nodeRemoveCmd     `cmd:"" help:"Remove a node permanently."`
-	Off       nodeMarkDownCmd   `cmd:"" help:"Mark a node as down, so that new keys do not wait for it."`
-	On        nodeMarkUpCmd     `cmd:"" help:"Mark a node as up again."`
-	Lead      nodeMakeLeaderCmd `cmd:"" help:"Transfer leadership to another node."`
-	Moved     nodeSetAddressCmd `cmd:"" help:"Set a node's new address. Works without a leader."`
-	Authority nodeReplaceCACmd  `cmd:"" help:"Replace the CA that issues node certificates."`
-	Recover   node.RecoverCmd   `cmd:"" help:"Rebuild the cluster from the only surviving node."`
-
-	StorageVersion storageVersionCmd `cmd:"" help:"Show, pin or raise the storage version, which determines whether you can downgrade."`
+	Add                nodeAddCmd                `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
+	List               nodeListCmd               `cmd:"" help:"List nodes."`
+	Delete             nodeDeleteCmd             `cmd:"" help:"Delete a node permanently."`
+	MarkDown           nodeMarkDownCmd           `cmd:"" help:"Mark a node as down, so that new keys do not wait for it."`
+	MarkUp             nodeMarkUpCmd             `cmd:"" help:"Mark a node as up again."`
+	TransferLeadership nodeTransferLeadershipCmd `cmd:"" help:"Transfer leadership to another node."`
+	SetAddress         nodeSetAddressCmd         `cmd:"" help:"Set a node's new address. Works without a leader."`
+	Recover            node.RecoverCmd           `cmd:"" help:"Rebuild the cluster from the only surviving node."`
 }
 
 func (nodeCmd) Help() string {
@@ -34,7 +29,7 @@ any one.
 
     authd node add 192.0.2.12
     authd node list
-    authd node off node-3 --reason "awaits a new disk"
+    authd node mark-down node-3 --reason "awaits a new disk"
 `
 }
 
@@ -82,23 +77,23 @@ func printNodes(w io.Writer, c *api.Cluster) {
 	}
 }
 
-type nodeRemoveCmd struct {
+type nodeDeleteCmd struct {
 	clientFlags
 
 	ID string `arg:"" help:"Node ID."`
 }
 
-func (nodeRemoveCmd) Help() string {
+func (nodeDeleteCmd) Help() string {
 	return `First make sure that the node is shut down, or that its address has been absent from all address
 records for longer than their TTL. New keys no longer wait for a removed node. If it is still
 running, it stops serving DNS 30 seconds after it learns of its removal. Shut it down permanently
 afterwards.
 
-    authd node remove node-4
+    authd node delete node-4
 `
 }
 
-func (c *nodeRemoveCmd) Run(s *session) error {
+func (c *nodeDeleteCmd) Run(s *session) error {
 	reply, err := s.api.RemoveNode(s.Ctx, c.ID)
 	if err != nil {
 		return err
@@ -118,8 +113,8 @@ func (nodeMarkDownCmd) Help() string {
 certain that it receives no queries, mark it as down so that new keys no longer wait for it. The
 node remains a cluster member. Mark it as up again when it has caught up.
 
-    authd node off node-3 --reason "off since 10:40, its host is dead"
-    authd node on node-3
+    authd node mark-down node-3 --reason "off since 10:40, its host is dead"
+    authd node mark-up node-3
 `
 }
 
@@ -140,7 +135,7 @@ type nodeMarkUpCmd struct {
 func (nodeMarkUpCmd) Help() string {
 	return `The node must be reachable and up to date. New keys then wait for it again.
 
-    authd node on node-3
+    authd node mark-up node-3
 `
 }
 
@@ -152,15 +147,15 @@ func (c *nodeMarkUpCmd) Run(s *session) error {
 	return s.printLineOrJSON(reply, "changes wait for %s again", c.ID)
 }
 
-type nodeMakeLeaderCmd struct {
+type nodeTransferLeadershipCmd struct {
 	clientFlags
 
 	ID string `arg:"" optional:"" help:"ID of the new leader (default: the most up-to-date node)."`
 }
 
-func (nodeMakeLeaderCmd) Help() string { return "    authd node lead node-2\n" }
+func (nodeTransferLeadershipCmd) Help() string { return "    authd node transfer-leadership node-2\n" }
 
-func (c *nodeMakeLeaderCmd) Run(s *session) error {
+func (c *nodeTransferLeadershipCmd) Run(s *session) error {
 	reply, err := s.api.TransferLeadership(s.Ctx, api.LeadershipTransfer{NewLeaderID: c.ID})
 	if err != nil {
 		return err
@@ -192,7 +187,7 @@ type nodeAddCmd struct {
 	NoVote   bool          `help:"Add the node as a permanent nonvoter that only serves DNS."`
 	Life     time.Duration `default:"1h" help:"Lifetime of the join token (default: ${default})."`
 	Save     string        `placeholder:"FILE" help:"Write the join token to this new file, readable only by you, instead of printing it."`
-	Prepared bool          `alone:"" help:"Add a node that already has its files from \"authd start --files\". Requires --id, and prints no join command."`
+	Prepared bool          `alone:"" help:"Add a node that already has its files from \"authd init --files\". Requires --id, and prints no join command."`
 }
 
 func (nodeAddCmd) Help() string {
@@ -255,7 +250,7 @@ func (c *nodeAddCmd) addPreparedNode(s *session) error {
 
 func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvitation, secret string) {
 	if invitation.AlreadyMember {
-		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node remove %[1]s\n", invitation.NodeID)
+		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node delete %[1]s\n", invitation.NodeID)
 	}
 	line := "authd join " + node.TrimDefaultPeerPort(invitation.JoinAddress) + " "
 	validity := pluralize(int(c.Life.Minutes()), "minute")
@@ -284,7 +279,7 @@ func (nodeSetAddressCmd) Help() string {
 others. If most nodes move at the same time, however, they cannot find each other. In that case, run
 this command on any node for one moved node at a time, until a leader is elected:
 
-    authd node moved node-2 192.0.2.22:7301
+    authd node set-address node-2 192.0.2.22:7301
 
 The nodes continue to serve DNS in the meantime.
 `
@@ -305,41 +300,4 @@ func (c *nodeSetAddressCmd) Run(s *session) error {
 		}
 	}
 	return fmt.Errorf("%s is not a member: authd node list shows them", c.ID)
-}
-
-type nodeReplaceCACmd struct {
-	clientFlags
-
-	Dir string `arg:"" type:"existingdir" help:"Directory that contains ca.pem and ca.key."`
-}
-
-func (nodeReplaceCACmd) Help() string {
-	return `Switches the cluster to a new CA, or installs one if it has none.
-
-First append the new ca.pem to the file named by link.ca_file on every node. After one minute, all
-nodes trust both CAs.
-
-Then run this command. Each node receives a new certificate immediately, without a restart:
-
-    authd node authority ./new-ca
-
-When the metric authd_certificate_expiry_timestamp_seconds has changed on all nodes, remove the old
-CA from link.ca_file. Certificates that it issued are then no longer accepted.
-`
-}
-
-func (c *nodeReplaceCACmd) Run(s *session) error {
-	certificate, err := os.ReadFile(filepath.Join(c.Dir, "ca.pem"))
-	if err != nil {
-		return err
-	}
-	key, err := os.ReadFile(filepath.Join(c.Dir, "ca.key"))
-	if err != nil {
-		return err
-	}
-	body := api.ClusterCA{Certificate: string(certificate), PrivateKey: api.SecretString(key)}
-	if err := s.api.SetClusterCA(s.Ctx, body); err != nil {
-		return err
-	}
-	return s.printLineOrJSON(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)
 }

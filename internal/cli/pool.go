@@ -24,7 +24,7 @@ type poolCmd struct {
 	List   poolListCmd        `cmd:"" help:"List pools."`
 	Show   poolShowCmd        `cmd:"" help:"Show a pool."`
 	Move   poolMoveDomainsCmd `cmd:"" help:"Migrate domains to another mail vendor's pool as each becomes ready."`
-	Remove poolRemoveCmd      `cmd:"" help:"Remove a pool that no domain uses."`
+	Delete poolDeleteCmd      `cmd:"" help:"Delete a pool that no domain uses."`
 }
 
 func (poolCmd) Help() string {
@@ -73,7 +73,7 @@ type poolSetCmd struct {
 func (poolSetCmd) Help() string {
 	return `Changes only the specified settings, for all domains in the pool at once. The pool is created if it
 does not exist. If it has ten or more domains, the command asks for confirmation. To revert a
-change, use "authd log --undo".
+change, use "authd audit undo".
 
 Supported values of --vendor are ` + strings.Join(mailvendor.Names(), " and ") + `. See docs/vendors.md.
 
@@ -371,13 +371,13 @@ func printPool(w io.Writer, p *api.Pool) {
 	}
 }
 
-type poolRemoveCmd struct {
+type poolDeleteCmd struct {
 	Pool string `arg:"" help:"Pool ID."`
 }
 
-func (poolRemoveCmd) Help() string { return "    authd pool remove old\n" }
+func (poolDeleteCmd) Help() string { return "    authd pool delete old\n" }
 
-func (c *poolRemoveCmd) Run(s *session) error {
+func (c *poolDeleteCmd) Run(s *session) error {
 	pool, err := s.api.Pool(s.Ctx, c.Pool)
 	if err != nil {
 		return err

@@ -153,7 +153,7 @@ func (c *poolMoveDomainsCmd) printMoveResult(s *session, vendor string, moved in
 			if slices.Contains(plan.targetSenders, name) {
 				continue
 			}
-			advice += fmt.Sprintf("\nMail that %s has sent is still on its way. In a week, if no pool needs this vendor: authd signer forget %s", name, name)
+			advice += fmt.Sprintf("\nMail that %s has sent is still on its way. In a week, if no pool needs this vendor: authd signer delete %s", name, name)
 		}
 	}
 	if plan.numSkippedByRollback > 0 {

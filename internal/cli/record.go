@@ -18,7 +18,7 @@ type recordCmd struct {
 	List   recordListCmd   `cmd:"" help:"List the custom records of a platform zone or domain."`
 	Set    recordSetCmd    `cmd:"" help:"Create or replace a record set."`
 	Add    recordAddCmd    `cmd:"" help:"Add values to a record set."`
-	Remove recordRemoveCmd `cmd:"" help:"Remove a record set or some of its values."`
+	Delete recordDeleteCmd `cmd:"" help:"Delete a record set or some of its values."`
 	Import recordImportCmd `cmd:"" help:"Import records from a zone file atomically."`
 }
 
@@ -175,7 +175,7 @@ func (recordAddCmd) Help() string {
 value at the same name. Adding an existing value has no effect.
 
     authd record add _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
-    authd record remove _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
+    authd record delete _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
 `
 }
 
@@ -183,19 +183,19 @@ func (c *recordAddCmd) Run(s *session) error {
 	return s.changeRecord(c.Name, c.Type, api.RecordChange{Add: c.Values, TTL: c.TTL})
 }
 
-type recordRemoveCmd struct {
+type recordDeleteCmd struct {
 	Name   string   `arg:"" help:"Fully qualified record name."`
 	Type   string   `arg:"" help:"Record type, such as TXT or CAA."`
 	Values []string `arg:"" optional:"" help:"Values to remove (default: all)."`
 }
 
-func (recordRemoveCmd) Help() string {
-	return `    authd record remove mx1.p-dns.test A
-    authd record remove send.customer.example TXT "site-verification=123"
+func (recordDeleteCmd) Help() string {
+	return `    authd record delete mx1.p-dns.test A
+    authd record delete send.customer.example TXT "site-verification=123"
 `
 }
 
-func (c *recordRemoveCmd) Run(s *session) error {
+func (c *recordDeleteCmd) Run(s *session) error {
 	if len(c.Values) > 0 {
 		return s.changeRecord(c.Name, c.Type, api.RecordChange{Remove: c.Values})
 	}

@@ -12,10 +12,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// rotateKeysCmd implements "authd rotate".
+// rotateKeysCmd implements "authd key rotate".
 type rotateKeysCmd struct {
-	clientFlags
-
 	Domains []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs, at most 5000."`
 	Tenant  string   `xor:"scope" placeholder:"ID" help:"Rotate all domains of this tenant."`
 	Pool    string   `xor:"scope" placeholder:"ID" help:"Rotate all domains in this pool."`
@@ -39,17 +37,17 @@ func (rotateKeysCmd) Help() string {
 	return `Activates the next key. The old key remains in DNS until the mail that it signed has been delivered.
 Customers do not need to act.
 
-    authd rotate send.customer.example
-    authd rotate send.customer.example --back --reason "the new signers are not ready"
-    authd rotate --tenant acme
-    authd rotate --pool default --canary 1,10,100 --pause 1h --reason "quarterly"
+    authd key rotate send.customer.example
+    authd key rotate send.customer.example --back --reason "the new signers are not ready"
+    authd key rotate --tenant acme
+    authd key rotate --pool default --canary 1,10,100 --pause 1h --reason "quarterly"
 
 You can use --back for 24 hours after a rotation, unless the pool sets a different rollback window.
 A revoked key never signs again.
 
 A bulk rotation continues after you press Ctrl-C. With --canary, it pauses after each stage, for the
 duration of --pause or until you run "authd rotation resume ID". Suspended tenants are skipped,
-except in an emergency. To roll back a bulk rotation, run "authd rotation end ID --back".
+except in an emergency. To roll back a bulk rotation, run "authd rotation abort ID --back".
 
 If a key is compromised, use --emergency. The next key signs as soon as all receivers can see it.
 The output shows when that will be, which mail is at risk, and how long caches may hold the old key.
@@ -65,9 +63,9 @@ Use --old to choose when the old key is revoked:
 
 With the first two options, some mail in transit fails DKIM verification.
 
-    authd rotate send.customer.example --emergency --old revoke --reason "private key was in a public bucket"
-    authd rotate --tenant acme --emergency --reason "signer's disk was stolen"
-    authd rotate --all --emergency --compromised store --old revoke --reason "a backup was public"
+    authd key rotate send.customer.example --emergency --old revoke --reason "private key was in a public bucket"
+    authd key rotate --tenant acme --emergency --reason "signer's disk was stolen"
+    authd key rotate --all --emergency --compromised store --old revoke --reason "a backup was public"
 `
 }
 
@@ -79,7 +77,7 @@ func (c *rotateKeysCmd) Run(s *session) error {
 	isSingle := len(c.Domains) == 1 && !c.Drill && len(c.Canary) == 0
 	switch {
 	case c.Back && !isSingle:
-		return cmdenv.Usagef("--back is for one domain. authd rotation list shows rotations of many; authd rotation end ID --back undoes one")
+		return cmdenv.Usagef("--back is for one domain. authd rotation list shows rotations of many; authd rotation abort ID --back undoes one")
 	case c.From != "" && !isSingle:
 		return cmdenv.Usagef("--from is for one domain")
 	case c.Follow != nil && isSingle:

@@ -18,7 +18,7 @@ type bulkRotationCmd struct {
 	Show   bulkRotationShowCmd   `cmd:"" help:"Show the progress of a bulk rotation."`
 	Pause  bulkRotationPauseCmd  `cmd:"" help:"Pause a bulk rotation."`
 	Resume bulkRotationResumeCmd `cmd:"" help:"Resume a bulk rotation, or start its next stage."`
-	End    bulkRotationEndCmd    `cmd:"" help:"Cancel or roll back a bulk rotation."`
+	Abort  bulkRotationAbortCmd  `cmd:"" help:"Cancel or roll back a bulk rotation."`
 }
 
 func (bulkRotationCmd) Help() string {
@@ -27,7 +27,7 @@ control it.
 
     authd rotate --tenant acme
     authd rotation list
-    authd rotation end k4vq2m5zr3w7ndax6ehtbc2yfi --back
+    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --back
 `
 }
 
@@ -250,7 +250,7 @@ func formatSignerNames(list []api.Signer) string {
 	return strings.Join(names, ", ")
 }
 
-// rotationActionArgs holds the arguments shared by "authd rotation pause", "resume" and "end".
+// rotationActionArgs holds the arguments shared by "authd rotation pause", "resume" and "abort".
 type rotationActionArgs struct {
 	ID     string `arg:"" help:"Rotation ID."`
 	Reason string `help:"Reason to record in the audit log."`
@@ -267,13 +267,13 @@ func (a *rotationActionArgs) runAction(s *session, action func(context.Context, 
 type (
 	bulkRotationPauseCmd  struct{ rotationActionArgs }
 	bulkRotationResumeCmd struct{ rotationActionArgs }
-	bulkRotationEndCmd    struct {
+	bulkRotationAbortCmd  struct {
 		rotationActionArgs
 		Back bool `help:"Roll back the rotation, so that each domain's previous key signs again."`
 	}
 )
 
-func (bulkRotationEndCmd) Help() string {
+func (bulkRotationAbortCmd) Help() string {
 	return `No more domains start to rotate. Domains that are already waiting for their next key still switch to
 it.
 
@@ -281,12 +281,12 @@ With --back, each domain's previous key signs again. This also works after the r
 finished, within the pool's rollback window (24 hours by default). Keys that were revoked, or
 compromised with the entire key store, never sign again.
 
-    authd rotation end k4vq2m5zr3w7ndax6ehtbc2yfi --reason "signers of acme do not follow"
-    authd rotation end k4vq2m5zr3w7ndax6ehtbc2yfi --back --reason "signers of acme do not follow"
+    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --reason "signers of acme do not follow"
+    authd rotation abort k4vq2m5zr3w7ndax6ehtbc2yfi --back --reason "signers of acme do not follow"
 `
 }
 
-func (c *bulkRotationEndCmd) Run(s *session) error {
+func (c *bulkRotationAbortCmd) Run(s *session) error {
 	if c.Back {
 		return c.runAction(s, s.api.RollBackRotation)
 	}

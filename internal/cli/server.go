@@ -10,24 +10,24 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// nameServerCmd implements "authd server".
+// nameServerCmd implements "authd nameserver".
 type nameServerCmd struct {
 	clientFlags
 
-	Set    nameServerSetCmd     `cmd:"" help:"Add a name server or change its addresses."`
-	List   nameServerListCmd    `cmd:"" help:"List name servers and the replication status of secondaries."`
-	Show   nameServerShowCmd    `cmd:"" help:"Show a name server, its registrar settings, or a secondary's configuration."`
-	Off    secondaryMarkDownCmd `cmd:"" help:"Mark a secondary as down, so that new keys do not wait for it."`
-	On     secondaryMarkUpCmd   `cmd:"" help:"Mark a secondary as up again."`
-	Remove nameServerRemoveCmd  `cmd:"" help:"Remove a name server."`
+	Set      nameServerSetCmd     `cmd:"" help:"Add a name server or change its addresses."`
+	List     nameServerListCmd    `cmd:"" help:"List name servers and the replication status of secondaries."`
+	Show     nameServerShowCmd    `cmd:"" help:"Show a name server, its registrar settings, or a secondary's configuration."`
+	MarkDown secondaryMarkDownCmd `cmd:"" help:"Mark a secondary as down, so that new keys do not wait for it."`
+	MarkUp   secondaryMarkUpCmd   `cmd:"" help:"Mark a secondary as up again."`
+	Delete   nameServerDeleteCmd  `cmd:"" help:"Delete a name server."`
 }
 
 func (nameServerCmd) Help() string {
 	return `The names ns1, ns2 and so on are public names for the nodes. Any other name is a secondary: a name
 server that runs other software and receives the zones by zone transfer.
 
-    authd server set ns1 192.0.2.53 2001:db8::53
-    authd server set backup1 203.0.113.53 --for knot
+    authd nameserver set ns1 192.0.2.53 2001:db8::53
+    authd nameserver set backup1 203.0.113.53 --for knot
 `
 }
 
@@ -40,7 +40,7 @@ func isOwnNameServer(name string) bool { return ownNameServerPattern.MatchString
 // requireSecondaryName returns a usage error unless name denotes a secondary.
 func requireSecondaryName(name string) error {
 	if isOwnNameServer(name) {
-		return cmdenv.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node off", name)
+		return cmdenv.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node mark-down", name)
 	}
 	return nil
 }
@@ -62,26 +62,26 @@ after the registrar's change. To catch typing errors, authd first verifies that 
 new address. Use --force if the node cannot reach its own public address or the server is not
 running yet.
 
-    authd server set ns1 192.0.2.53 2001:db8::53
+    authd nameserver set ns1 192.0.2.53 2001:db8::53
 
 A secondary runs other name server software at another site and holds copies of the platform zones,
 so customers' CNAMEs resolve even if all nodes fail (see docs/secondaries.md). This command
 generates a TSIG key for the secondary and prints its configuration. If you change its addresses,
 the new ones are published once it serves all platform zones there.
 
-    authd server set backup1 203.0.113.53 2001:db8:1::53 --for knot
+    authd nameserver set backup1 203.0.113.53 2001:db8:1::53 --for knot
 
 With --delegated, the secondary also serves the zones of delegated domains, so they too resolve
 while all nodes are down. New zones are added automatically. This is supported for knot, bind and
 powerdns.
 
-    authd server set backup2 198.51.100.53 --delegated --for knot
+    authd nameserver set backup2 198.51.100.53 --delegated --for knot
 
 With --notify, NOTIFY messages go to a different address. Many DNS providers have a dedicated server
 for them.
 
-    authd server set company1 198.51.100.53 --notify 203.0.113.99
-    authd server set company1 198.51.100.53 --notify ""
+    authd nameserver set company1 198.51.100.53 --notify 203.0.113.99
+    authd nameserver set company1 198.51.100.53 --notify ""
 
 With --signs, the secondary signs the platform zones with DNSSEC. See docs/dnssec.md for the order
 of steps to enable and disable signing.
@@ -118,7 +118,7 @@ func (c *nameServerSetCmd) setOwnNameServer(s *session) error {
 	reminder := ""
 	changed := !sameAddresses(before.Addresses, after.Addresses)
 	if cluster, err := s.api.Cluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenPrimaries != nil && *cluster.Settings.HiddenPrimaries {
-		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd server show NAME --for all prints their new configuration"
+		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd nameserver show NAME --for all prints their new configuration"
 	} else if changed && len(after.Hostnames) > 0 {
 		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
 	}
@@ -168,7 +168,7 @@ func (c *nameServerSetCmd) setSecondary(s *session) error {
 	}
 	config, err := s.api.SecondaryConfig(s.Ctx, c.Name)
 	if err != nil {
-		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd server show %s --for all", verb, err, c.Name)
+		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd nameserver show %s --for all", verb, err, c.Name)
 	}
 	if s.outputJSON {
 		return printJSON(s.Stdout, struct {
@@ -189,9 +189,9 @@ func (c *nameServerSetCmd) setSecondary(s *session) error {
 		return err
 	}
 	if config.SignsZones && len(config.DownstreamSecondaries) > 0 {
-		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd server show NAME --for all\n")
+		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd nameserver show NAME --for all\n")
 	}
-	fmt.Fprintf(s.Stdout, "\n2. Wait until authd server list %s:\n\n", condition)
+	fmt.Fprintf(s.Stdout, "\n2. Wait until authd nameserver list %s:\n\n", condition)
 	if len(secondary.PendingAddresses) > 0 {
 		secondary.Addresses = secondary.PendingAddresses
 	}
@@ -209,10 +209,10 @@ func (secondaryMarkDownCmd) Help() string {
 sure that it answers no queries, and then mark it as down. This also removes it from the NS records.
 
 Before you restart it, delete its copies of the zones, or it will serve stale records at first. Mark
-it as up when "authd server list" shows that it is up to date.
+it as up when "authd nameserver list" shows that it is up to date.
 
-    authd server off backup1 --reason "its machine is dead since 10:40"
-    authd server on backup1
+    authd nameserver mark-down backup1 --reason "its machine is dead since 10:40"
+    authd nameserver mark-up backup1
 `
 }
 
@@ -235,7 +235,7 @@ func (secondaryMarkUpCmd) Help() string {
 	return `The secondary must be reachable and up to date. It then returns to the NS records, and new keys wait
 for it again.
 
-    authd server on backup1
+    authd nameserver mark-up backup1
 `
 }
 
@@ -250,26 +250,26 @@ func (c *secondaryMarkUpCmd) Run(s *session) error {
 	return s.printLineOrJSON(secondary, "new keys wait for %s again", c.Name)
 }
 
-type nameServerRemoveCmd struct {
+type nameServerDeleteCmd struct {
 	Name string `arg:"" help:"Server name."`
 	Off  string `placeholder:"REASON" help:"Remove a secondary that is already shut down immediately. State how you verified that it answers no queries."`
 }
 
-func (nameServerRemoveCmd) Help() string {
+func (nameServerDeleteCmd) Help() string {
 	return `A secondary is removed from the NS records immediately. Remove it at the registrar too. Resolvers
-may query it for two days after the registrar's change, so keep it running until "authd server list"
+may query it for two days after the registrar's change, so keep it running until "authd nameserver list"
 no longer shows it.
 
-    authd server remove backup1
-    authd server remove backup1 --off "its machine is gone"
+    authd nameserver delete backup1
+    authd nameserver delete backup1 --off "its machine is gone"
 
 You can remove ns1 to ns99 only if no customer's records refer to them.
 
-    authd server remove ns3
+    authd nameserver delete ns3
 `
 }
 
-func (c *nameServerRemoveCmd) removeOwnNameServer(s *session) error {
+func (c *nameServerDeleteCmd) removeOwnNameServer(s *session) error {
 	if c.Off != "" {
 		return requireSecondaryName(c.Name)
 	}
@@ -279,7 +279,7 @@ func (c *nameServerRemoveCmd) removeOwnNameServer(s *session) error {
 	return s.printLineOrJSON(nil, "%s removed", c.Name)
 }
 
-func (c *nameServerRemoveCmd) Run(s *session) error {
+func (c *nameServerDeleteCmd) Run(s *session) error {
 	if isOwnNameServer(c.Name) {
 		return c.removeOwnNameServer(s)
 	}
@@ -298,5 +298,5 @@ func (c *nameServerRemoveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(secondary, "secondary %s is out of the NS records. Now remove it at the registrar, and let it run until authd server list no longer shows it", c.Name)
+	return s.printLineOrJSON(secondary, "secondary %s is out of the NS records. Now remove it at the registrar, and let it run until authd nameserver list no longer shows it", c.Name)
 }

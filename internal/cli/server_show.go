@@ -62,7 +62,7 @@ func (nameServerListCmd) Help() string {
 	return `Lists the nodes' public names, followed by the secondaries. A new secondary is added to the NS
 records, and its state becomes serving, once it serves all platform zones.
 
-    authd server list
+    authd nameserver list
 `
 }
 
@@ -148,8 +148,8 @@ func (nameServerShowCmd) Help() string {
 	return `A secondary's configuration contains the platform zones and the addresses of ns1 to ns99. Update it
 on every secondary after you add a zone or change those addresses.
 
-    authd server show backup1
-    authd server show backup1 --for bind
+    authd nameserver show backup1
+    authd nameserver show backup1 --for bind
 `
 }
 
@@ -172,7 +172,7 @@ func (c *nameServerShowCmd) Run(s *session) error {
 		printSecondaries(w, secondary)
 		switch secondary.State {
 		case api.SecondaryNew:
-			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd server show %s --for all prints its configuration\n", secondary.Name)
+			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd nameserver show %s --for all prints its configuration\n", secondary.Name)
 		case api.SecondaryServing:
 			fmt.Fprintln(w, "\nAt the registrar:")
 			printRegistrarChanges(w, secondary)

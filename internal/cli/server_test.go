@@ -30,10 +30,10 @@ func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := parser.Parse(append([]string{"server", "set", "company1", "198.51.100.53"}, tt.flags...)); err != nil {
+		if _, err := parser.Parse(append([]string{"nameserver", "set", "company1", "198.51.100.53"}, tt.flags...)); err != nil {
 			t.Fatal(err)
 		}
-		spec, err := cli.Server.Set.secondarySpec()
+		spec, err := cli.Nameserver.Set.secondarySpec()
 		if err != nil || (spec.NotifyAddresses != nil) != tt.wantSet || tt.wantSet && !slices.Equal(*spec.NotifyAddresses, tt.want) {
 			t.Errorf("secondarySpec() with %q = %+v, %v, want Notify %q (set: %t)", tt.flags, spec, err, tt.want, tt.wantSet)
 		}
@@ -60,8 +60,8 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 func TestServerSetTellsAddedFromChanged(t *testing.T) {
 	run := startAPI(t, servertest.New(t))
 	for _, want := range []string{"secondary backup1 added.", "secondary backup1 updated."} {
-		if out := run(ExitOK, "server", "set", "backup1", "203.0.113.53", "--for", "knot"); !strings.HasPrefix(out, want) {
-			t.Errorf("authd server set printed %q, want it to begin with %q", out, want)
+		if out := run(ExitOK, "nameserver", "set", "backup1", "203.0.113.53", "--for", "knot"); !strings.HasPrefix(out, want) {
+			t.Errorf("authd nameserver set printed %q, want it to begin with %q", out, want)
 		}
 	}
 }

@@ -15,6 +15,57 @@ import (
 type settingsCmd struct {
 	clientFlags
 
+	Show           settingsShowCmd           `cmd:"" help:"Show the platform's settings, branding and storage version."`
+	Set            settingsSetCmd            `cmd:"" help:"Change the platform's settings, branding or storage version."`
+	ExportTemplate settingsExportTemplateCmd `cmd:"" help:"Write the Domain Connect template to submit to DNS providers."`
+}
+
+func (settingsCmd) Help() string {
+	return `    authd settings show
+    authd settings set --name Acme
+`
+}
+
+type settingsShowCmd struct {
+	Tenant string `placeholder:"ID" help:"Show this tenant's branding instead."`
+}
+
+func (settingsShowCmd) Help() string {
+	return `    authd settings show
+    authd settings show --tenant initech
+`
+}
+
+func (c *settingsShowCmd) Run(s *session) error {
+	if c.Tenant != "" {
+		a, err := s.api.TenantAppearance(s.Ctx, c.Tenant)
+		if err != nil {
+			return err
+		}
+		return s.printTableOrJSON(a, func(w io.Writer) { printAppearance(w, &a) })
+	}
+	var result struct {
+		platformSettings
+		Storage api.StorageVersion `json:"storage"`
+	}
+	var err error
+	if result.Settings, err = s.api.Settings(s.Ctx); err != nil {
+		return err
+	}
+	if result.Appearance, err = s.api.Appearance(s.Ctx); err != nil {
+		return err
+	}
+	if result.Storage, err = s.api.StorageVersion(s.Ctx); err != nil {
+		return err
+	}
+	return s.printTableOrJSON(result, func(w io.Writer) {
+		result.print(w)
+		fmt.Fprintln(w)
+		printStorageVersion(w, &result.Storage)
+	})
+}
+
+type settingsSetCmd struct {
 	Brand        *string `placeholder:"WORD" help:"Prefix of the record names that new customers add to their DNS."`
 	HiddenNodes  *bool   `negatable:"" help:"Send resolvers only to secondaries, so that the nodes need no public addresses. See docs/hidden.md."`
 	RewriteBelow *string `placeholder:"DOMAIN" help:"Dedicated domain under which tenants send while their customers' domains cannot sign. An empty value disables this."`
@@ -32,19 +83,22 @@ type settingsCmd struct {
 	Address      *string `group:"look" placeholder:"URL" help:"Public base URL of the customer pages, used in setup links."`
 	Tenant       string  `group:"look" placeholder:"ID" help:"Apply the branding flags only to this tenant's customers."`
 
-	OneClick     string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Your own domain, which identifies you to DNS providers. Generates or replaces the key that signs Domain Connect links."`
-	Template     string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Write the Domain Connect template to submit to DNS providers. It covers all domains that use the same record names as this customer domain."`
-	TemplateLogo string `with:"template" group:"one-click" placeholder:"URL" help:"With --template, the URL of a JPEG, PNG or SVG logo that DNS providers may display."`
-	Reason       string `with:"one-click" group:"one-click" help:"With --one-click, the reason to record in the audit log."`
+	OneClick string `alone:"" group:"one-click" placeholder:"DOMAIN" help:"Your own domain, which identifies you to DNS providers. Generates or replaces the key that signs Domain Connect links."`
+
+	RaiseStorageVersion bool `alone:"" group:"storage" help:"Raise the storage version now. You can no longer downgrade afterwards."`
+	PinStorageVersion   bool `alone:"" group:"storage" help:"Pin the storage version, so that you can still downgrade."`
+	UnpinStorageVersion bool `alone:"" group:"storage" help:"Remove the pin, so that the storage version is raised automatically."`
+
+	Reason string `with:"one-click,raise-storage-version,pin-storage-version,unpin-storage-version" help:"With --one-click or a storage version flag, the reason to record in the audit log."`
 }
 
-func (settingsCmd) Help() string {
-	return `Without flags, the command shows the current settings. An empty value clears a setting.
+func (settingsSetCmd) Help() string {
+	return `Only the given settings change. An empty value clears a setting.
 
-    authd settings --brand mailer
-    authd settings --name Acme --color '#1d56c9' --logo acme.png
-    authd settings --address https://setup.acme.example --contact help@acme.example
-    authd settings --reports reports.p-dns.test
+    authd settings set --brand mailer
+    authd settings set --name Acme --color '#1d56c9' --logo acme.png
+    authd settings set --address https://setup.acme.example --contact help@acme.example
+    authd settings set --reports reports.p-dns.test
 
 The --reports flag publishes the host's MX record and the record that authorizes receivers to send
 reports there. Nodes with a [reports] section in authd.toml receive the reports.
@@ -52,31 +106,35 @@ reports there. Nodes with a [reports] section in authd.toml receive the reports.
 The --acme flag obtains and renews a certificate for setup.ZONE and api.ZONE (see
 docs/certificates.md). By setting it, you agree to the CA's terms of service.
 
-    authd settings --acme https://acme-v02.api.letsencrypt.org/directory
+    authd settings set --acme https://acme-v02.api.letsencrypt.org/directory
 
 A tenant can have its own branding, in which case only the page's address identifies your platform.
 An empty name restores the platform's branding.
 
-    authd settings --tenant initech --name Initech --logo initech.svg --contact help@initech.example
-    authd settings --tenant initech --name ""
+    authd settings set --tenant initech --name Initech --logo initech.svg --contact help@initech.example
+    authd settings set --tenant initech --name ""
 
 With one-click setup (Domain Connect), the customer's DNS provider adds all records. See
 docs/one-click.md for the procedure.
 
-    authd settings --one-click acme.example
-    authd settings --template send.customer.example
+    authd settings set --one-click acme.example
 
-Repeating the first command generates a new key. The previous key remains in DNS, because customers
-may have links that it signed. If the key was stolen, run the command twice. The second command
-writes PROVIDER.SERVICE.json. The template's name includes a hash of its records, so you need a new
-template if your platform's names change.
+Repeating this command generates a new key. The previous key remains in DNS, because customers may
+have links that it signed. If the key was stolen, run the command twice.
+
+The cluster's data has a storage version, and each release supports versions up to a maximum. New
+features require a higher storage version. The leader raises it after all nodes have run the new
+release for one day. Until then, you can downgrade every node to the previous release.
+
+    authd settings set --pin-storage-version --reason "testing the new release for a week"
+    authd settings set --raise-storage-version
 `
 }
 
-func (c *settingsCmd) Run(s *session) error {
+func (c *settingsSetCmd) Run(s *session) error {
 	switch {
-	case c.Template != "":
-		return writeDomainConnectTemplate(s, c.Template, c.TemplateLogo)
+	case c.RaiseStorageVersion || c.PinStorageVersion || c.UnpinStorageVersion:
+		return c.changeStorageVersion(s)
 	case c.OneClick != "":
 		d, err := s.api.SetDomainConnectProviderAndKey(s.Ctx, c.OneClick, api.WithReason(c.Reason))
 		if err != nil {
@@ -88,11 +146,14 @@ func (c *settingsCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	if change == (api.AppearanceChange{}) && c.settingsChange() == (api.SettingsChange{}) {
+		return cmdenv.Usagef("no setting to change. To see the current settings, run: authd settings show")
+	}
 	if c.Tenant != "" {
 		if c.settingsChange() != (api.SettingsChange{}) {
 			return cmdenv.Usagef("--tenant: a tenant has only a look of its own")
 		}
-		a, err := c.updateTenantAppearance(s, change)
+		a, err := s.api.ChangeTenantAppearance(s.Ctx, c.Tenant, change)
 		if err != nil {
 			return err
 		}
@@ -102,12 +163,12 @@ func (c *settingsCmd) Run(s *session) error {
 }
 
 // settingsChange returns the changes to the cluster settings that the flags request.
-func (c *settingsCmd) settingsChange() api.SettingsChange {
+func (c *settingsSetCmd) settingsChange() api.SettingsChange {
 	return api.SettingsChange{BrandLabel: c.Brand, FallbackDomain: c.RewriteBelow, HiddenPrimaries: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
 }
 
 // appearanceChange returns the changes to the customer-facing appearance that the flags request.
-func (c *settingsCmd) appearanceChange() (api.AppearanceChange, error) {
+func (c *settingsSetCmd) appearanceChange() (api.AppearanceChange, error) {
 	change := api.AppearanceChange{
 		Name: c.Name, Color: c.Color, HomeURL: c.Home, ReturnURL: c.Return, HelpContact: c.Contact, Tagline: c.Lead, TaglineLanguage: c.LeadLanguage, SetupBaseURL: c.Address,
 	}
@@ -121,19 +182,9 @@ func (c *settingsCmd) appearanceChange() (api.AppearanceChange, error) {
 	return change, nil
 }
 
-func (c *settingsCmd) updateTenantAppearance(s *session, change api.AppearanceChange) (api.Appearance, error) {
-	if change == (api.AppearanceChange{}) {
-		return s.api.TenantAppearance(s.Ctx, c.Tenant)
-	}
-	return s.api.ChangeTenantAppearance(s.Ctx, c.Tenant, change)
-}
-
 // updatePlatformSettings applies the requested changes, if any, and prints all settings.
-func (c *settingsCmd) updatePlatformSettings(s *session, appearance api.AppearanceChange) error {
-	var result struct {
-		api.Settings
-		Appearance api.Appearance `json:"appearance"`
-	}
+func (c *settingsSetCmd) updatePlatformSettings(s *session, appearance api.AppearanceChange) error {
+	var result platformSettings
 	var err error
 	if change := c.settingsChange(); change == (api.SettingsChange{}) {
 		result.Settings, err = s.api.Settings(s.Ctx)
@@ -151,11 +202,19 @@ func (c *settingsCmd) updatePlatformSettings(s *session, appearance api.Appearan
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(result, func(w io.Writer) {
-		printSettings(w, &result.Settings)
-		fmt.Fprintln(w, "\nCustomers see:")
-		printAppearance(w, &result.Appearance)
-	})
+	return s.printTableOrJSON(result, result.print)
+}
+
+// platformSettings is the output of "authd settings set".
+type platformSettings struct {
+	api.Settings
+	Appearance api.Appearance `json:"appearance"`
+}
+
+func (p *platformSettings) print(w io.Writer) {
+	printSettings(w, &p.Settings)
+	fmt.Fprintln(w, "\nCustomers see:")
+	printAppearance(w, &p.Appearance)
 }
 
 func printSettings(w io.Writer, settings *api.Settings) {

@@ -5,14 +5,26 @@ import (
 	"os"
 )
 
-// writeDomainConnectTemplate writes a Domain Connect template to the current directory. DNS
-// providers use it to add the records of all domains that have the same record names as domain.
-func writeDomainConnectTemplate(s *session, domain, logo string) error {
-	t, err := s.api.DomainConnectTemplate(s.Ctx, domain)
+// settingsExportTemplateCmd implements "authd settings export-template".
+type settingsExportTemplateCmd struct {
+	Domain  string `arg:"" help:"A customer's domain. The template covers all domains that use the same record names."`
+	LogoURL string `name:"logo-url" placeholder:"URL" help:"URL of a JPEG, PNG or SVG logo that DNS providers may display."`
+}
+
+func (settingsExportTemplateCmd) Help() string {
+	return `Writes PROVIDER.SERVICE.json to the current directory. The template's name includes a hash of its
+records, so you need a new template if your platform's names change. See docs/one-click.md.
+
+    authd settings export-template send.customer.example
+`
+}
+
+func (c *settingsExportTemplateCmd) Run(s *session) error {
+	t, err := s.api.DomainConnectTemplate(s.Ctx, c.Domain)
 	if err != nil {
 		return err
 	}
-	t.LogoURL = logo
+	t.LogoURL = c.LogoURL
 	if s.outputJSON {
 		return printJSON(s.Stdout, t)
 	}

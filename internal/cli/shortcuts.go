@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// The shortcuts are top-level forms of the most frequent domain commands. Each embeds the command
+// The shortcuts are top-level forms of the most frequent commands. Each embeds the command
 // that it stands for, and adds the client flags that the command otherwise inherits from
-// [domainCmd].
+// its noun.
 
 // domainAddShortcutCmd implements "authd add".
 type domainAddShortcutCmd struct {
@@ -15,7 +15,9 @@ type domainAddShortcutCmd struct {
 	domainAddCmd
 }
 
-func (c domainAddShortcutCmd) Help() string { return shortcutHelp("add", c.domainAddCmd.Help()) }
+func (c domainAddShortcutCmd) Help() string {
+	return shortcutHelp("domain", "add", c.domainAddCmd.Help())
+}
 
 // domainListShortcutCmd implements "authd list".
 type domainListShortcutCmd struct {
@@ -23,7 +25,9 @@ type domainListShortcutCmd struct {
 	domainListCmd
 }
 
-func (c domainListShortcutCmd) Help() string { return shortcutHelp("list", c.domainListCmd.Help()) }
+func (c domainListShortcutCmd) Help() string {
+	return shortcutHelp("domain", "list", c.domainListCmd.Help())
+}
 
 // domainShowShortcutCmd implements "authd show".
 type domainShowShortcutCmd struct {
@@ -31,10 +35,42 @@ type domainShowShortcutCmd struct {
 	domainShowCmd
 }
 
-func (c domainShowShortcutCmd) Help() string { return shortcutHelp("show", c.domainShowCmd.Help()) }
+func (c domainShowShortcutCmd) Help() string {
+	return shortcutHelp("domain", "show", c.domainShowCmd.Help())
+}
 
-// shortcutHelp returns the help for "authd VERB", given the help for "authd domain VERB".
-func shortcutHelp(verb, help string) string {
-	long := "authd domain " + verb
+// domainCheckShortcutCmd implements "authd check".
+type domainCheckShortcutCmd struct {
+	clientFlags
+	checkDomainCmd
+}
+
+func (c domainCheckShortcutCmd) Help() string {
+	return shortcutHelp("domain", "check", c.checkDomainCmd.Help())
+}
+
+// keyRotateShortcutCmd implements "authd rotate".
+type keyRotateShortcutCmd struct {
+	clientFlags
+	rotateKeysCmd
+}
+
+func (c keyRotateShortcutCmd) Help() string {
+	return shortcutHelp("key", "rotate", c.rotateKeysCmd.Help())
+}
+
+// clusterStatusShortcutCmd implements "authd status".
+type clusterStatusShortcutCmd struct {
+	clientFlags
+	clusterStatusCmd
+}
+
+func (c clusterStatusShortcutCmd) Help() string {
+	return shortcutHelp("cluster", "status", c.clusterStatusCmd.Help())
+}
+
+// shortcutHelp returns the help for "authd VERB", given the help for "authd NOUN VERB".
+func shortcutHelp(noun, verb, help string) string {
+	long := "authd " + noun + " " + verb
 	return fmt.Sprintf("Short for %q.\n\n%s", long, strings.ReplaceAll(help, long, "authd "+verb))
 }

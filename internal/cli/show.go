@@ -108,7 +108,7 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 	}
 	if link.URL == "" && !s.outputJSON {
 		fmt.Fprintln(s.Stderr, "authd: the pages have no public address yet, so this is only the last part of the link, after /s/")
-		fmt.Fprintln(s.Stderr, "  try: authd settings --address https://setup.example.com")
+		fmt.Fprintln(s.Stderr, "  try: authd settings set --address https://setup.example.com")
 		_, err := fmt.Fprintln(s.Stdout, string(link.Secret))
 		return err
 	}

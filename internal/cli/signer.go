@@ -17,19 +17,19 @@ import (
 type signerCmd struct {
 	clientFlags
 
-	List   signerListCmd   `cmd:"" help:"List mail servers and mail vendors with their synchronization status."`
-	Allow  signerAllowCmd  `cmd:"" help:"Allow a mail vendor to publish an unusually large number of new keys."`
-	Forget signerForgetCmd `cmd:"" help:"Remove a mail vendor whose account is closed."`
+	List         signerListCmd         `cmd:"" help:"List mail servers and mail vendors with their synchronization status."`
+	LiftKeyLimit signerLiftKeyLimitCmd `cmd:"" help:"Allow a mail vendor to publish an unusually large number of new keys."`
+	Delete       signerDeleteCmd       `cmd:"" help:"Remove a mail vendor whose account is closed."`
 }
 
 func (signerCmd) Help() string {
 	return `    authd signer list
-    authd signer forget ses-eu-west-1
+    authd signer delete ses-eu-west-1
 `
 }
 
 type signerListCmd struct {
-	Token string `placeholder:"ID" help:"Show the signatures that the nodes made for this token (see \"authd token create --keys\")."`
+	Token string `placeholder:"ID" help:"Show the signatures that the nodes made for this token (see \"authd token add --keys\")."`
 }
 
 func (signerListCmd) Help() string {
@@ -139,34 +139,34 @@ func (s *session) formatVendorIssues(vendors []string) (string, error) {
 	return text.String(), err
 }
 
-type signerAllowCmd struct {
+type signerLiftKeyLimitCmd struct {
 	Name   string `arg:"" help:"Mail vendor name, as shown by \"authd signer list\"."`
 	Reason string `help:"Reason to record in the audit log."`
 }
 
-func (signerAllowCmd) Help() string {
+func (signerLiftKeyLimitCmd) Help() string {
 	return `Vendors such as Postmark sign with their own keys, which the connector publishes through authd. An
 attacker with the connector's token could publish a key for every customer, so an unusually large
 number of new keys requires your approval. Approve them if you expect them, for example after an
 import or during a vendor migration. The approval lasts one day.
 
-    authd signer allow postmark
+    authd signer lift-key-limit postmark
 `
 }
 
-func (c *signerAllowCmd) Run(s *session) error {
+func (c *signerLiftKeyLimitCmd) Run(s *session) error {
 	if err := s.api.LiftVendorKeyLimit(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "for a day, %s may publish any number of new keys", c.Name)
 }
 
-type signerForgetCmd struct {
+type signerDeleteCmd struct {
 	Name   string `arg:"" help:"Mail vendor name, as shown by \"authd signer list\"."`
 	Reason string `help:"Reason to record in the audit log."`
 }
 
-func (signerForgetCmd) Help() string {
+func (signerDeleteCmd) Help() string {
 	return `A mail vendor stores its keys permanently, so authd does not revoke an old key that a vendor still
 holds, except in an emergency. Use this command if the account is closed or its connector will never
 run again. Stop the connector first, or its next report will register the vendor again.
@@ -175,11 +175,11 @@ For vendors that sign with their own keys, such as Postmark, this also removes t
 customers' domains, and mail that the vendor sent no longer verifies. Wait one week after the last
 message.
 
-    authd signer forget ses-eu-west-1
+    authd signer delete ses-eu-west-1
 `
 }
 
-func (c *signerForgetCmd) Run(s *session) error {
+func (c *signerDeleteCmd) Run(s *session) error {
 	list, err := s.api.Signers(s.Ctx)
 	if err != nil {
 		return err

@@ -19,8 +19,8 @@ import (
 	"authd/zone"
 )
 
-// startClusterCmd implements "authd start".
-type startClusterCmd struct {
+// initClusterCmd implements "authd init".
+type initClusterCmd struct {
 	Zone    string       `arg:"" optional:"" help:"Platform zone to create: a subdomain of a domain that you own, such as p.acme.example. Customers' records will point to names in it."`
 	Address string       `placeholder:"IP" help:"Public IP address of this machine, if it is behind NAT (default: the address of its network interface)."`
 	Mail    []netip.Addr `placeholder:"IP" help:"IP addresses of the mail server that sends customers' mail and receives bounces (default: this machine)."`
@@ -30,28 +30,28 @@ type startClusterCmd struct {
 	node.WriteClusterFilesCmd `embed:""`
 }
 
-func (startClusterCmd) Help() string {
+func (initClusterCmd) Help() string {
 	return `The node serves DNS, signs mail at ` + node.MilterAddress + `, and saves a backup every night. The command prints the
 records that delegate the zone, and waits until they are published. You can interrupt it and run
-"authd start" again.
+"authd init" again.
 
 All keys needed to recover from the loss of the disk are stored in ` + node.RecoveryKeyFile + `.
 
-    authd start p.acme.example
-    authd start p.acme.example --mail 192.0.2.25
-    authd start --restore last.snapshot
+    authd init p.acme.example
+    authd init p.acme.example --mail 192.0.2.25
+    authd init --restore last.snapshot
 
 To start several machines at once, or to run nodes in Kubernetes, generate their files first.
 Existing files are never overwritten, so you can rerun the command with an additional --node. Copy
 each DIR/<id>/ to /etc/authd-dns on its machine. DIR contains all of the cluster's keys, so store it
 securely and not on a node.
 
-    authd start --files ./mail-dns --brand mailer \
+    authd init --files ./mail-dns --brand mailer \
         --node node-1=192.0.2.11:7301,node-2=192.0.2.12:7301,node-3=192.0.2.13:7301
 `
 }
 
-func (c *startClusterCmd) Run(env *cmdenv.Env) error {
+func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 	switch {
 	case c.Dir != "" && c.Zone != "":
 		return cmdenv.Usagef("--files starts nothing, so it takes no zone: leave out %s", c.Zone)
@@ -77,7 +77,7 @@ func (c *startClusterCmd) Run(env *cmdenv.Env) error {
 			err = node.AllowRebootstrap(env.Ctx)
 		}
 	case node.HasLostData():
-		_, err = fmt.Fprintln(env.Stdout, "This machine has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd start --restore BACKUP")
+		_, err = fmt.Fprintln(env.Stdout, "This machine has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd init --restore BACKUP")
 	}
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func (c *startClusterCmd) Run(env *cmdenv.Env) error {
 	}
 	err = c.setUpUnlessNodeExits(env, running)
 	if err != nil && env.Ctx.Err() != nil {
-		next := `"authd start" goes on from here`
+		next := `"authd init" goes on from here`
 		if running.InForeground() {
 			next = "This node stops now. " + next
 		}
@@ -102,12 +102,12 @@ func (c *startClusterCmd) Run(env *cmdenv.Env) error {
 
 // installNode writes the files that make this machine the first node. It first has the user confirm
 // the zone name, or validates the backup if --restore is set.
-func (c *startClusterCmd) installNode(env *cmdenv.Env) error {
+func (c *initClusterCmd) installNode(env *cmdenv.Env) error {
 	validate := c.confirmZone
 	if c.Restore != "" {
 		validate = c.checkBackupRestorable
 	} else if c.Zone == "" {
-		return cmdenv.Usagef("name a zone below a domain that you have, such as: authd start p.acme.example")
+		return cmdenv.Usagef("name a zone below a domain that you have, such as: authd init p.acme.example")
 	}
 	installer, err := node.NewInstaller(c.Address, c.Brand)
 	if err != nil {
@@ -121,7 +121,7 @@ func (c *startClusterCmd) installNode(env *cmdenv.Env) error {
 }
 
 // confirmZone validates the zone name and, unless --yes is set, asks the user to confirm it.
-func (c *startClusterCmd) confirmZone(env *cmdenv.Env) error {
+func (c *initClusterCmd) confirmZone(env *cmdenv.Env) error {
 	name, err := zone.ParseName(c.Zone)
 	if err != nil {
 		return cmdenv.Usagef("%s is not a zone name: %w", c.Zone, err)
@@ -155,7 +155,7 @@ const (
 
 // setUpUnlessNodeExits calls setUpPlatform, and cancels it if a node that runs in the foreground
 // exits.
-func (c *startClusterCmd) setUpUnlessNodeExits(env *cmdenv.Env, running *node.LocalNode) error {
+func (c *initClusterCmd) setUpUnlessNodeExits(env *cmdenv.Env, running *node.LocalNode) error {
 	ctx, cancel := context.WithCancel(env.Ctx)
 	defer cancel()
 	go func() {
@@ -169,14 +169,14 @@ func (c *startClusterCmd) setUpUnlessNodeExits(env *cmdenv.Env, running *node.Lo
 	setupEnv.Ctx = ctx
 	err := c.setUpPlatform(&setupEnv, running)
 	if err != nil && ctx.Err() != nil && env.Ctx.Err() == nil {
-		return errors.New("the node has stopped, so this machine does not answer DNS. To continue, run authd start again")
+		return errors.New("the node has stopped, so this machine does not answer DNS. To continue, run authd init again")
 	}
 	return err
 }
 
 // setUpPlatform waits for the node to be ready, creates or restores the platform zone, and waits
 // until its parent delegates it.
-func (c *startClusterCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error {
+func (c *initClusterCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error {
 	s, err := newSession(env, &clientFlags{Addr: node.LocalAPISocket, Yes: true})
 	if err != nil {
 		return err
@@ -224,7 +224,7 @@ func (c *startClusterCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode
 	return ps.printNextSteps(running)
 }
 
-// A platformSetup holds the state of "authd start" while it configures the first platform zone of a
+// A platformSetup holds the state of "authd init" while it configures the first platform zone of a
 // cluster.
 type platformSetup struct {
 	*session
@@ -245,7 +245,7 @@ func (ps *platformSetup) ensureZone() error {
 	exists := slices.ContainsFunc(zones, func(z api.Zone) bool { return z.Zone == ps.zoneName })
 	switch {
 	case ps.zoneName == "" && len(zones) == 0:
-		return cmdenv.Usagef("this node has no zone yet. To begin, name one, such as: authd start p.acme.example. If you have lost a cluster: authd start --restore BACKUP")
+		return cmdenv.Usagef("this node has no zone yet. To begin, name one, such as: authd init p.acme.example. If you have lost a cluster: authd init --restore BACKUP")
 	case ps.zoneName == "":
 		ps.zoneName = zones[0].Zone
 	case !exists && len(zones) > 0:
@@ -364,7 +364,7 @@ func (ps *platformSetup) waitForDelegation() error {
 					writeRow(w, "  "+r.Name, r.Type, value)
 				}
 			}
-			fmt.Fprint(w, "Waiting for them. You can press Ctrl-C: \"authd start\" goes on from here.\n")
+			fmt.Fprint(w, "Waiting for them. You can press Ctrl-C: \"authd init\" goes on from here.\n")
 		}); err != nil {
 			return err
 		}

@@ -22,7 +22,7 @@ func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
 		"--api is not an IP address": {"192.0.2.11:7301", "192.0.2.11:8301", `!--api: "192.0.2.11:8301" is not an IP address`},
 	} {
 		dir := t.TempDir()
-		args := []string{"start", "--files", dir, "--node", "node-1=" + tt.node}
+		args := []string{"init", "--files", dir, "--node", "node-1=" + tt.node}
 		if tt.api != "" {
 			args = append(args, "--api", "node-1="+tt.api)
 		}
@@ -43,7 +43,7 @@ func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
 		}
 	}
 	var stderr bytes.Buffer
-	if code := Run(t.Context(), []string{"start", "--files", t.TempDir(), "--node", "node-1=192.0.2.1:7301", "--api", "node-2=192.0.2.2"}, nil, &stderr, &stderr); code != ExitUsage {
+	if code := Run(t.Context(), []string{"init", "--files", t.TempDir(), "--node", "node-1=192.0.2.1:7301", "--api", "node-2=192.0.2.2"}, nil, &stderr, &stderr); code != ExitUsage {
 		t.Errorf("Run() with --api for an unknown node = %d, %q, want %d", code, stderr.String(), ExitUsage)
 	}
 }

@@ -17,12 +17,12 @@ import (
 // checkBackupRestorable verifies that the backup is readable and that its private keys can be
 // decrypted. A new node takes its keys from the recovery file, so that file is tested before the
 // node is installed.
-func (c *startClusterCmd) checkBackupRestorable(env *cmdenv.Env) error {
+func (c *initClusterCmd) checkBackupRestorable(env *cmdenv.Env) error {
 	if _, err := os.Stat(node.RecoveryKeyFile); err != nil {
 		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryKeyFile, err)
 	}
 	defer debug.FreeOSMemory() // reading the backup used as much memory as the node needs
-	check := node.InspectBackupCmd{AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
+	check := node.VerifyBackupCmd{AgeIdentityFlag: node.AgeIdentityFlag{Identity: node.RecoveryKeyFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
 	return check.Run(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
 }
 

@@ -9,9 +9,8 @@ import (
 	"authd/api"
 )
 
-// clusterStatusCmd implements "authd status".
+// clusterStatusCmd implements "authd cluster status".
 type clusterStatusCmd struct {
-	clientFlags
 	Compare bool `help:"Run a consistency check across all nodes now. It also runs every hour."`
 }
 
@@ -25,7 +24,7 @@ that is not serving does not answer DNS queries.
 For monitoring, the exit status is 0 if there are no issues, 3 if there are, and 1 if no node is
 reachable.
 
-    authd status
+    authd cluster status
 `
 }
 

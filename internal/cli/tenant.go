@@ -26,7 +26,7 @@ its domains.
 
     authd tenant add acme --name "Acme Incorporated"
     authd tenant list
-    authd token create --scope tenant:acme
+    authd token add --scope tenant:acme
 `
 }
 

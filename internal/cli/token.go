@@ -14,7 +14,7 @@ import (
 type tokenCmd struct {
 	clientFlags
 
-	Create tokenCreateCmd `cmd:"" help:"Create an API token. The secret is shown only once."`
+	Add    tokenAddCmd    `cmd:"" help:"Create an API token. The secret is shown only once."`
 	List   tokenListCmd   `cmd:"" help:"List API tokens."`
 	Revoke tokenRevokeCmd `cmd:"" help:"Revoke an API token."`
 }
@@ -22,13 +22,13 @@ type tokenCmd struct {
 func (tokenCmd) Help() string {
 	return `Give each program and each person a separate token with the narrowest scope that they need.
 
-    authd token create --scope support --note Ada
+    authd token add --scope support --note Ada
     authd token list
     authd token revoke 3f9a0c12
 `
 }
 
-type tokenCreateCmd struct {
+type tokenAddCmd struct {
 	Scope   string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, edge or metrics."`
 	Subnet  []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
 	Expires string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin scope, otherwise never)."`
@@ -42,7 +42,7 @@ type tokenCreateCmd struct {
 	Save       string   `placeholder:"FILE" help:"Write the token to this new file, readable only by you, instead of printing it."`
 }
 
-func (tokenCreateCmd) Help() string {
+func (tokenAddCmd) Help() string {
 	return `Store the token securely. It cannot be shown again, because authd keeps only its hash.
 
 To prevent one tenant's mail from being signed with another tenant's key, authd must know the
@@ -54,20 +54,20 @@ may share them.
 
 Examples:
 
-    authd token create --scope app --note "our application"
-    authd token create --scope signer --checks-from --subnet 192.0.2.0/24 --note "mail servers"
-    authd token create --scope signer --checks-from --keys nodes --save signer.token
-    authd token create --scope signer --tenant acme --pools bulk
-    authd token create --scope vendor:postmark --pools postmark --save postmark.token
-    authd token create --scope tenant:acme --expires 720h
-    authd token create --scope support --note Ada
-    authd token create --scope backup --save backup.token
-    authd token create --scope edge --note "web servers for links"
-    authd token create --scope metrics --note Prometheus --save metrics.token
+    authd token add --scope app --note "our application"
+    authd token add --scope signer --checks-from --subnet 192.0.2.0/24 --note "mail servers"
+    authd token add --scope signer --checks-from --keys nodes --save signer.token
+    authd token add --scope signer --tenant acme --pools bulk
+    authd token add --scope vendor:postmark --pools postmark --save postmark.token
+    authd token add --scope tenant:acme --expires 720h
+    authd token add --scope support --note Ada
+    authd token add --scope backup --save backup.token
+    authd token add --scope edge --note "web servers for links"
+    authd token add --scope metrics --note Prometheus --save metrics.token
 `
 }
 
-func (c *tokenCreateCmd) Run(s *session) error {
+func (c *tokenAddCmd) Run(s *session) error {
 	body := api.AddTokenRequest{Scope: c.Scope, AllowedSubnets: c.Subnet, Note: c.Note, NeverExpires: c.Expires == "never",
 		Pools: c.Pools, EnforcesFrom: c.ChecksFrom, KeyLocation: c.Keys, MaxSignaturesPerMinute: c.Rate}
 	if c.Tenant != nil {

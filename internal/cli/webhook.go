@@ -19,7 +19,7 @@ type webhookCmd struct {
 	Show   webhookShowCmd   `cmd:"" help:"Show a webhook and its recent delivery attempts."`
 	Test   webhookTestCmd   `cmd:"" help:"Send a test message and show the response."`
 	Replay webhookReplayCmd `cmd:"" help:"Redeliver events, or retry immediately after a failure."`
-	Remove webhookRemoveCmd `cmd:"" help:"Remove a webhook."`
+	Delete webhookDeleteCmd `cmd:"" help:"Delete a webhook."`
 }
 
 func (webhookCmd) Help() string {
@@ -202,13 +202,13 @@ func (c *webhookReplayCmd) Run(s *session) error {
 	return s.printLineOrJSON(hook, "webhook %s continues after event %d", hook.ID, hook.DeliveredThroughSeq)
 }
 
-type webhookRemoveCmd struct {
+type webhookDeleteCmd struct {
 	ID string `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
 }
 
-func (webhookRemoveCmd) Help() string { return "    authd webhook remove 3f9a0c1211a5d0be\n" }
+func (webhookDeleteCmd) Help() string { return "    authd webhook delete 3f9a0c1211a5d0be\n" }
 
-func (c *webhookRemoveCmd) Run(s *session) error {
+func (c *webhookDeleteCmd) Run(s *session) error {
 	if err := s.api.RemoveWebhook(s.Ctx, c.ID); err != nil {
 		return err
 	}

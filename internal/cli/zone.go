@@ -13,7 +13,7 @@ type zoneCmd struct {
 	Set    zoneSetCmd    `cmd:"" help:"Add a platform zone or change its contact."`
 	List   zoneListCmd   `cmd:"" help:"List platform zones."`
 	Show   zoneShowCmd   `cmd:"" help:"Compare a zone's required delegation with the one at the registrar."`
-	Remove zoneRemoveCmd `cmd:"" help:"Remove an unused platform zone."`
+	Delete zoneDeleteCmd `cmd:"" help:"Delete an unused platform zone."`
 }
 
 func (zoneCmd) Help() string {
@@ -74,13 +74,13 @@ func describeZonePurpose(z api.Zone) string {
 	return "own records"
 }
 
-type zoneRemoveCmd struct {
+type zoneDeleteCmd struct {
 	Zone string `arg:"" help:"Zone name, such as p-dns.test."`
 }
 
-func (zoneRemoveCmd) Help() string { return "    authd zone remove old-dns.test\n" }
+func (zoneDeleteCmd) Help() string { return "    authd zone delete old-dns.test\n" }
 
-func (c *zoneRemoveCmd) Run(s *session) error {
+func (c *zoneDeleteCmd) Run(s *session) error {
 	if err := s.api.RemoveZone(s.Ctx, c.Zone); err != nil {
 		return err
 	}

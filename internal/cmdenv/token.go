@@ -73,7 +73,7 @@ func (e *Env) ReadTokenFile(path string) (string, error) {
 func ParseTokenFile(content string) (string, error) {
 	text := strings.TrimSpace(content)
 	if !strings.HasPrefix(text, "authd_") || strings.ContainsAny(text, " \r\n\t") {
-		return "", errors.New("file must contain one access token and nothing else, as written by authd token create")
+		return "", errors.New("file must contain one access token and nothing else, as written by authd token add")
 	}
 	return text, nil
 }

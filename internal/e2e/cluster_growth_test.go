@@ -104,10 +104,10 @@ func (env *clusterGrowthEnv) bootstrap() {
 	if err := os.WriteFile(filepath.Join(env.dir, "systemctl"), []byte(systemctlStartNodeScript), 0o700); err != nil {
 		env.Fatal(err)
 	}
-	env.mustRunCLI(1, "start", "--files", env.dir, "--node", "node-1="+loopbackAddr(env.dnsPort+peerPortOffset), "--dns", loopbackAddr(env.dnsPort),
+	env.mustRunCLI(1, "init", "--files", env.dir, "--node", "node-1="+loopbackAddr(env.dnsPort+peerPortOffset), "--dns", loopbackAddr(env.dnsPort),
 		"--api-port", strconv.Itoa(env.apiPort), "--data-dir", filepath.Join(env.nodeDir(1), "data"))
 	env.startNode(1)
-	for _, args := range [][]string{{"server", "set", "ns1", "127.0.0.1"}, {"server", "set", "ns2", "127.0.0.1"}, {"zone", "set", "p-dns.test"}} {
+	for _, args := range [][]string{{"nameserver", "set", "ns1", "127.0.0.1"}, {"nameserver", "set", "ns2", "127.0.0.1"}, {"zone", "set", "p-dns.test"}} {
 		env.mustRunCLI(1, args...)
 	}
 }

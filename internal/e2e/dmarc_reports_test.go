@@ -72,7 +72,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	}
 	env.restartWithLabResolver()
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
-	env.mustRunCLI("settings", "--reports", "reports.p-dns.test")
+	env.mustRunCLI("settings", "set", "--reports", "reports.p-dns.test")
 	d := env.addDomain(cnameDomain, "cname")
 	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")
 	env.startCustomerZones(map[string]string{"customer2.test.": d.customerRecords() + "_dmarc CNAME " + strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n", mailReceiverDomain + ".": h.installReceiverDKIMKey()})
@@ -96,7 +96,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	// Another mail server forwards the same report over HTTP. The node verifies it, but does not
 	// count it again.
 	token := filepath.Join(l.dir, "signer.token")
-	env.mustRunCLI("token", "create", "--scope", "signer", "--save", token, "--wait")
+	env.mustRunCLI("token", "add", "--scope", "signer", "--save", token, "--wait")
 	upload := h.hostCommand("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
   curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/reports`)
 	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.caFile(), "REPORT="+files[0], "NODE="+env.apiURL(2))

@@ -85,16 +85,16 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	// bootstrap an empty cluster, and it must be possible to restore the backup there too.
 	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /var/log/authd-dns.log; systemctl start authd-dns >/dev/null 2>&1 </dev/null &")
 	// The final sleep gives the node time to elect itself, which it must not do.
-	env.runOnMachine("until grep -qs 'authd start --restore' /var/log/authd-dns.log || [ $SECONDS -gt 120 ]; do sleep 0.1; done; sleep 3")
-	if out := env.runOnMachine("cat /var/log/authd-dns.log"); !strings.Contains(out, "authd start --restore") || strings.Contains(out, "this node leads") {
+	env.runOnMachine("until grep -qs 'authd init --restore' /var/log/authd-dns.log || [ $SECONDS -gt 120 ]; do sleep 0.1; done; sleep 3")
+	if out := env.runOnMachine("cat /var/log/authd-dns.log"); !strings.Contains(out, "authd init --restore") || strings.Contains(out, "this node leads") {
 		t.Errorf("node without data must suggest a restore and not become leader; log: %s", out)
 	}
-	if out := env.runOnMachine("echo x >broken; ! authd start --restore broken 2>&1; ls /etc/authd-dns/founded"); !strings.Contains(out, "broken") {
+	if out := env.runOnMachine("echo x >broken; ! authd init --restore broken 2>&1; ls /etc/authd-dns/founded"); !strings.Contains(out, "broken") {
 		t.Errorf("restore from a corrupt backup does not name the file: %s", out)
 	}
 	restore := func() {
 		t.Helper()
-		if out := env.runOnMachine("authd start --restore /root/last.snapshot"); !strings.Contains(out, "they are valid again") {
+		if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "they are valid again") {
 			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 		}
 		if out := env.runOnMachine("authd check hello@news.acme.example || true"); !strings.Contains(out, "receivers can find its record") {
@@ -105,9 +105,9 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	restore()
 
 	// The operator sets up a new cluster and only then remembers the backup.
-	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /etc/authd-dns/founded; systemctl start authd-dns; authd server set ns1 192.0.2.14; authd zone set p.acme.example")
+	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /etc/authd-dns/founded; systemctl start authd-dns; authd nameserver set ns1 192.0.2.14; authd zone set p.acme.example")
 	restore()
-	if out := env.runOnMachine("authd start --restore /root/last.snapshot"); !strings.Contains(out, "has customers already") {
+	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "has customers already") {
 		t.Errorf("second restore does not report that the existing data is kept: %s", out)
 	}
 }

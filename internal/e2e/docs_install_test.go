@@ -285,15 +285,15 @@ func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 	return message
 }
 
-// checkStartIsIdempotent checks that a repeated "authd start" changes nothing and rejects a
+// checkStartIsIdempotent checks that a repeated "authd init" changes nothing and rejects a
 // different zone.
 func (env *freshHostEnv) checkStartIsIdempotent() {
 	env.Helper()
-	if out := env.runOnMachine("authd start"); !strings.Contains(out, "public DNS delegates p.acme.example here") || strings.Contains(out, "Waiting") {
-		env.Errorf("repeated authd start must confirm the delegation without waiting; got:\n%s", out)
+	if out := env.runOnMachine("authd init"); !strings.Contains(out, "public DNS delegates p.acme.example here") || strings.Contains(out, "Waiting") {
+		env.Errorf("repeated authd init must confirm the delegation without waiting; got:\n%s", out)
 	}
-	out, err := env.machineCommand("bash", "-c", "authd start other.example --yes").CombinedOutput()
+	out, err := env.machineCommand("bash", "-c", "authd init other.example --yes").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "has started with p.acme.example already") {
-		env.Errorf("authd start with another zone: error = %v, want a rejection: %s", err, out)
+		env.Errorf("authd init with another zone: error = %v, want a rejection: %s", err, out)
 	}
 }

@@ -88,8 +88,8 @@ func startFaultEnv(l *lab) *faultEnv {
 	// Give the API of node 3 its own certificate file.
 	env.runProgram("sh", "-ec", `cd "$0"; cp -p node-3/cert.pem node-3/api.pem; sed -i '/^\[api\]/,/^cert_file/ s#node-3/cert.pem#node-3/api.pem#' node-3.toml`, env.dir)
 	env.restartWithLabResolver()
-	env.runCommandLine("server set ns1 192.0.2.31 --force")
-	env.runCommandLine("server set ns2 192.0.2.32 --force")
+	env.runCommandLine("nameserver set ns1 192.0.2.31 --force")
+	env.runCommandLine("nameserver set ns2 192.0.2.32 --force")
 	env.secondary = (&secondaryLab{cluster: env.cluster}).addSecondary("copy", "knot", "192.0.2.33")
 	env.runCommandLine("backup save " + filepath.Join(l.dir, "first.snapshot"))
 	return env
@@ -180,9 +180,9 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 			}
 			wg.Wait()
 		}},
-		{"The parent zone lacks an address of a name server", "parents", func() { env.runCommandLine("server set ns1 192.0.2.31 127.0.0.1 --force") }},
+		{"The parent zone lacks an address of a name server", "parents", func() { env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force") }},
 		{"A name server has the address of a lost machine", "server_address", func() {
-			env.runCommandLine("server set ns2 192.0.2.99 --force")
+			env.runCommandLine("nameserver set ns2 192.0.2.99 --force")
 			env.parentZoneBackend.set("127.0.0.11:5402")
 		}},
 		{"The parent zone no longer delegates the platform zone", "zone_not_found", func() { env.parentZoneBackend.set("127.0.0.11:5401") }},
@@ -228,7 +228,7 @@ func (env *faultEnv) createExpiringToken() {
 func (env *faultEnv) withNewToken(options string) *cluster {
 	env.Helper()
 	file := filepath.Join(env.TempDir(), "token")
-	env.runCommandLine("token create --wait --save " + file + " " + options)
+	env.runCommandLine("token add --wait --save " + file + " " + options)
 	token, err := os.ReadFile(file)
 	if err != nil {
 		env.Fatal(err)

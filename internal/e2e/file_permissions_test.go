@@ -34,8 +34,8 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			{"key", "fetch", "send.acme.example"}, // writes the key access log
 			{"backup", "save", filepath.Join(outDir, "state.snapshot")},
 			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // makes each node store a snapshot
-			{"token", "create", "--scope", "backup", "--save", filepath.Join(outDir, "backup.token")},
-			{"start", "--files", filepath.Join(outDir, "prepared"), "--node", "node-1=192.0.2.11:7301"},
+			{"token", "add", "--scope", "backup", "--save", filepath.Join(outDir, "backup.token")},
+			{"init", "--files", filepath.Join(outDir, "prepared"), "--node", "node-1=192.0.2.11:7301"},
 		} {
 			command := exec.Command(zeroUmaskAuthd, args...)
 			command.Env = append(os.Environ(), "AUTHD_ADDR="+socket)

@@ -94,7 +94,7 @@ const samplePrivateKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hs
 // flagsAllowedNoEffect lists the flags that have no effect in [TestNoFlagIsIgnored], with the
 // condition that each one needs.
 var flagsAllowedNoEffect = map[string]string{
-	"--follow": "needs an applied change", "--save": "needs an applied change", "server set --for": "needs an applied change", "domain import --update": "needs an applied change",
+	"--follow": "needs an applied change", "--save": "needs an applied change", "nameserver set --for": "needs an applied change", "domain import --update": "needs an applied change",
 	"domain import --skip-bad": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --unproven": "needs an ID in the customer's DNS",
 	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --unsealed": "needs a backup",
 	"check --root": "needs --listen and a scrape by Prometheus", "tenant set --reason": "needs a suspended tenant",
@@ -116,7 +116,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	rec := &cliRequestRecorder{T: t, timeout: scriptTimeout}
 	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
-	for _, command := range []string{"add gone.example --tenant acme", "domain remove gone.example"} {
+	for _, command := range []string{"add gone.example --tenant acme", "domain delete gone.example"} {
 		// Provide a deleted domain for the examples that restore one.
 		if out, code := rec.runCommand(strings.Fields(command)); code != cli.ExitOK {
 			t.Fatalf("authd %s: exit code %d, want %d:\n%s", command, code, cli.ExitOK, out)

@@ -141,10 +141,10 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	t.Helper()
 	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string { return "[webhooks]\nallow = [\"127.0.0.0/8\"]\n" })
 	o.waitReady()
-	o.mustRunCLI("server", "set", "ns1", "192.0.2.53", "--force")
+	o.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
 	o.mustRunCLI("zone", "set", "p-dns.test")
 	o.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
-	o.mustRunCLI("settings", "--address", "https://setup.acme.example")
+	o.mustRunCLI("settings", "set", "--address", "https://setup.acme.example")
 	// Wait for the node to generate keys. A standby key can sign at once only if it was created
 	// together with its domain.
 	enoughKeys := regexp.MustCompile(`(?m)^authd_keys_ready ([89]|\d\d+)$`)
@@ -158,7 +158,7 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 		}
 	}
 	tokenFile = filepath.Join(o.dir, "app.token")
-	o.mustRunCLI("token", "create", "--scope", "app", "--save", tokenFile)
+	o.mustRunCLI("token", "add", "--scope", "app", "--save", tokenFile)
 	text, err := os.ReadFile(tokenFile)
 	if err != nil {
 		t.Fatal(err)

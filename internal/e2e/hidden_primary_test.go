@@ -43,7 +43,7 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 		return nil
 	}
 	w.eventually(labSettleTimeout, "the nodes are public", nodesQueried)
-	w.mustRunCLI("settings", "--hidden-nodes")
+	w.mustRunCLI("settings", "set", "--hidden-nodes")
 	load.checkNoFailuresAfterCacheExpiry("hidden nodes, still listed in the parent zones")
 	w.setParentDelegation(secondaries, 1)
 	load.checkNoFailuresAfterCacheExpiry("hidden nodes, removed from the parent zones")
@@ -61,7 +61,7 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 		return nil
 	})
 
-	w.mustRunCLI("settings", "--no-hidden-nodes")
+	w.mustRunCLI("settings", "set", "--no-hidden-nodes")
 	load.checkNoFailuresAfterCacheExpiry("public nodes, not yet listed in the parent zones")
 	w.setParentDelegation(nodes+" "+secondaries, 2)
 	load.checkNoFailuresAfterCacheExpiry("public nodes again")

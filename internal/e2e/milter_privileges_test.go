@@ -42,7 +42,7 @@ $milter sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat token)" 
 `
 
 // checkMilterDetachedScript follows checkMilterIsolationScript. It fails unless the milter is cut
-// off from the session and the output of authd start, and from other processes of its own user.
+// off from the session and the output of authd init, and from other processes of its own user.
 const checkMilterDetachedScript = `
 [ /proc/$(awk '{print $6}' $pid/stat) = $pid ]
 [ $(readlink $pid/fd/0) = /dev/null ]
@@ -53,7 +53,7 @@ fails $milter cat $pid/environ
 fails grep -q for-root-only $pid/environ
 `
 
-// TestMilterDropsPrivileges runs authd start as root on a machine without systemd and without the
+// TestMilterDropsPrivileges runs authd init as root on a machine without systemd and without the
 // package's users. The tests of docs/install.md and docs/grow.md check the packaged service.
 func TestMilterDropsPrivileges(t *testing.T) {
 	requireMailServers(t)
@@ -67,12 +67,12 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	// The milter's user cannot enter the directory with the program.
 	h.runShell("mkdir -m 700 /run/home; cp " + binary + " /run/home/authd; mount --bind /run/home /root")
 	start := func() *zonetest.Process {
-		p := h.startProcess("start", h.hostCommand("env", "AUTHD_SECRET=for-root-only", "/root/authd", "start", "p.acme.example", "--address", h.address, "--yes"))
+		p := h.startProcess("start", h.hostCommand("env", "AUTHD_SECRET=for-root-only", "/root/authd", "init", "p.acme.example", "--address", h.address, "--yes"))
 		h.eventually(labStartTimeout, "the milter", func() error {
 			log := zonetest.TailFile(p.LogFile, 1000)
 			switch {
 			case !p.IsRunning():
-				return fmt.Errorf("authd start exited: %w\n%s", zonetest.ErrStopWaiting, log)
+				return fmt.Errorf("authd init exited: %w\n%s", zonetest.ErrStopWaiting, log)
 			case !strings.Contains(log, `msg="signing mail"`):
 				return errors.New("the milter is not listening yet")
 			}
@@ -106,12 +106,12 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	waitLogged(p, `msg="signing mail"`, 2)
 	h.runShell(checkMilterIsolationScript + checkMilterDetachedScript)
 
-	// authd start does not wait for the delegation of a node that has ended.
+	// authd init does not wait for the delegation of a node that has ended.
 	h.runShell(fmt.Sprintf(signalNode, "TERM"))
 	waitLogged(p, "the node has stopped", 1)
 	<-p.Done
 	if p.Err == nil {
-		t.Error("authd start succeeded after its node had stopped, want an error")
+		t.Error("authd init succeeded after its node had stopped, want an error")
 	}
 	waitMilterGone()
 	p = start()
@@ -122,7 +122,7 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	waitMilterGone()
 	p = start()
 
-	// The milter does not outlive authd start.
+	// The milter does not outlive authd init.
 	p.SignalAndWait(syscall.SIGKILL)
 	waitMilterGone()
 	h.runShell(fmt.Sprintf(signalNode, "KILL"))

@@ -57,7 +57,7 @@ format = "json"
 `
 	})
 	o.waitReady()
-	o.mustRunCLI("server", "set", "ns1", "192.0.2.53", "--force")
+	o.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
 	o.mustRunCLI("zone", "set", "p-dns.test")
 	o.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
 	o.mustRunCLI("tenant", "set", "acme")
@@ -147,7 +147,7 @@ func (o *singleNode) checkCustomTranslation(domain string) {
 func (o *singleNode) checkTrustedProxy() {
 	o.Helper()
 	tokenFile := filepath.Join(o.dir, "limited.token")
-	o.mustRunCLI("token", "create", "--scope", "read", "--subnet", "198.51.100.7/32", "--save", tokenFile)
+	o.mustRunCLI("token", "add", "--scope", "read", "--subnet", "198.51.100.7/32", "--save", tokenFile)
 	token, err := os.ReadFile(tokenFile)
 	if err != nil {
 		o.Fatal(err)

@@ -23,7 +23,7 @@ import (
 	"authd/api"
 )
 
-// A singleNode is a cluster of one node that was set up with "authd start --files", as an operator
+// A singleNode is a cluster of one node that was set up with "authd init --files", as an operator
 // would.
 type singleNode struct {
 	*testing.T
@@ -60,10 +60,10 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 			t.Fatal(err)
 		}
 	}
-	out, err := exec.Command(binary, "start", "--files", node.dir, "--node", "node-1="+loopbackAddr(node.dnsPort+2000),
+	out, err := exec.Command(binary, "init", "--files", node.dir, "--node", "node-1="+loopbackAddr(node.dnsPort+2000),
 		"--dns", loopbackAddr(node.dnsPort), "--api-port", fmt.Sprint(node.apiPort), "--data-dir", filepath.Join(node.dir, "data")).CombinedOutput()
 	if err != nil {
-		t.Fatalf("authd start --files: %v\n%s", err, out)
+		t.Fatalf("authd init --files: %v\n%s", err, out)
 	}
 	text, err := os.ReadFile(filepath.Join(node.dir, "admin.token"))
 	if err != nil {
@@ -264,7 +264,7 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	foreign := startSingleNode(t, binary, "") // has a different key-encryption key
 	restored := startSingleNode(t, binary, filepath.Join(first.dir, "kek"))
 	first.waitReady()
-	first.mustRunCLI("server", "set", "ns1", "192.0.2.53", "--force")
+	first.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
 	first.mustRunCLI("zone", "set", "p-dns.test")
 	first.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
 	first.mustRunCLI("tenant", "set", "acme")
@@ -272,7 +272,7 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	first.mustRunCLI("add", "cname.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	first.mustRunCLI("add", "gone.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	deletedID := first.showDomain("gone.example").ID
-	first.mustRunCLI("domain", "remove", "gone.example", "--now", "--reason", "a test")
+	first.mustRunCLI("domain", "delete", "gone.example", "--now", "--reason", "a test")
 	backup := filepath.Join(files, "first.snapshot")
 	if out := first.mustRunCLI("backup", "save", backup); !strings.Contains(out, "2 domains") {
 		t.Errorf("backup save printed %q, want it to mention 2 domains", out)
@@ -347,7 +347,7 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	})
 }
 
-// saveEncryptedBackup saves a backup that is encrypted to the key from "authd start --files", and
+// saveEncryptedBackup saves a backup that is encrypted to the key from "authd init --files", and
 // returns the directory that holds its copy. It also checks the errors of "backup save" and "backup
 // check".
 func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string) {
@@ -372,8 +372,8 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		t.Fatalf("backup save: %v\n%s", err, out)
 	}
 	identity := filepath.Join(node.dir, "backup.key")
-	if out := node.mustRunCLI("backup", "check", folder, "--identity", identity, "--kek", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "opens the private keys") {
-		t.Errorf("backup check printed %q, want key-encryption key version 1 and confirmation that it opens the private keys", out)
+	if out := node.mustRunCLI("backup", "verify", folder, "--identity", identity, "--kek", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "opens the private keys") {
+		t.Errorf("backup verify printed %q, want key-encryption key version 1 and confirmation that it opens the private keys", out)
 	}
 	time.Sleep(time.Second) // a backup's timestamp has a resolution of one second
 	for _, tt := range []struct {
@@ -385,8 +385,8 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		{"of another cluster", []string{"--identity", identity, "--kek", filepath.Join(foreign.dir, "kek")}},
 		{"is older than 1ns", []string{"--identity", identity, "--max-age", "1ns"}},
 	} {
-		if out, err := node.runCLI(append([]string{"backup", "check", folder}, tt.args...)...); err == nil || !strings.Contains(out, tt.wantErr) {
-			t.Errorf("backup check %v = %v, want an error that contains %q\n%s", tt.args, err, tt.wantErr, out)
+		if out, err := node.runCLI(append([]string{"backup", "verify", folder}, tt.args...)...); err == nil || !strings.Contains(out, tt.wantErr) {
+			t.Errorf("backup verify %v = %v, want an error that contains %q\n%s", tt.args, err, tt.wantErr, out)
 		}
 	}
 	return folder
@@ -402,7 +402,7 @@ func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte
 	state := func() string {
 		path := filepath.Join(t.TempDir(), "now.snapshot")
 		node.mustRunCLI("backup", "save", path)
-		out := node.mustRunCLI("backup", "check", path)
+		out := node.mustRunCLI("backup", "verify", path)
 		return regexp.MustCompile(`(?m)^(domains|changes):.*$`).FindString(out) + node.mustRunCLI("tenant", "list")
 	}
 	before := state()

@@ -91,7 +91,7 @@ func (f *secondaryLab) addDelegatedAndCNAMECustomers(prefix string, count int) {
 func (f *secondaryLab) waitSecondariesServing() {
 	f.Helper()
 	f.eventually(labSettleTimeout, "all secondaries serve", func() error {
-		list, err := f.runCLI(1, "server", "list")
+		list, err := f.runCLI(1, "nameserver", "list")
 		if err == nil && strings.Count(list, " serving ") < len(f.secondaries)*len(transferredZones) {
 			err = errors.New(list)
 		}

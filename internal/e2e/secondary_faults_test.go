@@ -35,8 +35,8 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 	f.checkWithIPFamilyBlocked("ip", "192.0.2.0/24", "192.0.2.6")
 
 	signer := f.secondaries[0]
-	if out, err := f.runCLI(1, "server", "set", signer.name, signer.Address, signer.Address6, "--signs"); err != nil {
-		f.Fatalf("authd server set --signs: %v\n%s", err, out)
+	if out, err := f.runCLI(1, "nameserver", "set", signer.name, signer.Address, signer.Address6, "--signs"); err != nil {
+		f.Fatalf("authd nameserver set --signs: %v\n%s", err, out)
 	}
 	for _, s := range f.secondaries {
 		s.Reconfigure(f.secondaryConfig(s))
@@ -141,8 +141,8 @@ func (f *secondaryLab) checkWithIPFamilyBlocked(family, network, addrPrefix stri
 	f.Helper()
 	f.runProgram("nft", fmt.Sprintf("add table %[1]s off; add chain %[1]s off in { type filter hook input priority 0; }; add rule %[1]s off in %[1]s daddr %[2]s reject; add rule %[1]s off in %[1]s saddr %[2]s reject", family, network))
 	f.addCustomersAndCompare("without-"+family+"-", 2)
-	f.eventually(labSettleTimeout, "authd server list to name the unreachable addresses", func() error {
-		list, err := f.runCLI(1, "server", "list")
+	f.eventually(labSettleTimeout, "authd nameserver list to name the unreachable addresses", func() error {
+		list, err := f.runCLI(1, "nameserver", "list")
 		if err == nil && strings.Count(list, ": no answer at "+addrPrefix) != len(f.secondaries) {
 			err = errors.New(list)
 		}

@@ -127,7 +127,7 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 		if leader == 3 {
 			return nil
 		}
-		out, err := f.runCLI(1, "node", "lead", "node-3")
+		out, err := f.runCLI(1, "node", "transfer-leadership", "node-3")
 		return fmt.Errorf("node %d is the leader, want node 3 (transfer: %v %s)", leader, err, out)
 	})
 	f.killNode(leader)
@@ -167,17 +167,17 @@ func startSecondaryLab(l *lab) *secondaryLab {
 
 var tsigSecretPattern = regexp.MustCompile(`[A-Za-z0-9+/]{43}=`)
 
-// addSecondary registers a secondary with "authd server set", and starts it with the configuration
+// addSecondary registers a secondary with "authd nameserver set", and starts it with the configuration
 // that authd prints. The options are further addresses or flags for that command.
 func (f *secondaryLab) addSecondary(name, software, address string, options ...string) *labSecondary {
 	f.Helper()
-	if out, err := f.runCLI(1, append([]string{"server", "set", name, address}, options...)...); err != nil {
+	if out, err := f.runCLI(1, append([]string{"nameserver", "set", name, address}, options...)...); err != nil {
 		f.Fatalf("adding %s: %v\n%s", name, err, out)
 	}
-	config, err := f.runCLI(1, "server", "show", name, "--for", software)
+	config, err := f.runCLI(1, "nameserver", "show", name, "--for", software)
 	secret := tsigSecretPattern.FindString(config)
 	if err != nil || secret == "" {
-		f.Fatalf("authd server show %s = %v, want a configuration with a TSIG secret\n%s", name, err, config)
+		f.Fatalf("authd nameserver show %s = %v, want a configuration with a TSIG secret\n%s", name, err, config)
 	}
 	return &labSecondary{f.zonetestLab().StartSecondary(software, address, config), name, software, "authd-" + name, secret}
 }
@@ -185,9 +185,9 @@ func (f *secondaryLab) addSecondary(name, software, address string, options ...s
 // secondaryConfig returns the configuration that authd currently prints for s.
 func (f *secondaryLab) secondaryConfig(s *labSecondary) string {
 	f.Helper()
-	config, err := f.runCLI(1, "server", "show", s.name, "--for", s.software)
+	config, err := f.runCLI(1, "nameserver", "show", s.name, "--for", s.software)
 	if err != nil {
-		f.Fatalf("authd server show %s: %v\n%s", s.name, err, config)
+		f.Fatalf("authd nameserver show %s: %v\n%s", s.name, err, config)
 	}
 	return config
 }
@@ -326,8 +326,8 @@ func (f *secondaryLab) checkSeparateNotifyAddress() {
 	f.Helper()
 	s := f.secondaries[0]
 	f.runProgram("nft", "add rule ip lab out ip daddr 192.0.2.99 udp dport 53 counter dnat to "+s.Address)
-	if out, err := f.runCLI(1, "server", "set", s.name, s.Address, "--notify", "192.0.2.99"); err != nil {
-		f.Fatalf("authd server set --notify: %v\n%s", err, out)
+	if out, err := f.runCLI(1, "nameserver", "set", s.name, s.Address, "--notify", "192.0.2.99"); err != nil {
+		f.Fatalf("authd nameserver set --notify: %v\n%s", err, out)
 	}
 	f.makeRandomChange()
 	f.waitPlatformZonesInSync("a NOTIFY to the separate address of " + s.software)

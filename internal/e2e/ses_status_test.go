@@ -66,7 +66,7 @@ var sesScenarioSteps = []sesScenarioStep{
 	},
 	{
 		"one connector is removed, and the other lost its disk", func(a *sesEnv) {
-			a.mustRunCLI("signer", "forget", "ses-2")
+			a.mustRunCLI("signer", "delete", "ses-2")
 			a.wipeConnectorState("ses")
 			a.restartConnector("ses")
 		},

@@ -509,8 +509,8 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 		{"domain", "set", u.domainID, "--label", "by=" + filepath.Base(binary)},
 		{"pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", u.numWrites%256)},
 		{"node", "list"},
-		{"log"},
-		{"token", "create", "--scope", "signer", "--checks-from", "--save", filepath.Join(dir, "token")},
+		{"audit", "list"},
+		{"token", "add", "--scope", "signer", "--checks-from", "--save", filepath.Join(dir, "token")},
 	} {
 		u.runCLI(binary, i, args...)
 	}
@@ -703,7 +703,7 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 	newer.waitReady()
 	backup := filepath.Join(u.TempDir(), "later")
 	u.waitFor("a backup of the next storage version", func() error {
-		out := newer.mustRunCLI("node", "storage-version")
+		out := newer.mustRunCLI("settings", "show")
 		if !strings.Contains(out, fmt.Sprintf("storage version %d.", nextStorageVersion)) {
 			return errors.New(out)
 		}
@@ -774,7 +774,7 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 		"check":    {"serve", "--check", "--config", filepath.Join(u.dir, "node-2.toml")},
 		"start":    {"serve", "--take-over", "--config", filepath.Join(u.dir, "node-2.toml")},
 		"recovery": {"node", "recover", "--yes", "--config", filepath.Join(u.dir, "node-2.toml")},
-		"backup":   {"backup", "check", u.saveBackup(2)},
+		"backup":   {"backup", "verify", u.saveBackup(2)},
 	} {
 		out, err := exec.Command(binary, args...).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "install authd") {

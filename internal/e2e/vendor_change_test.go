@@ -212,7 +212,7 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 	if pool == "postmark" {
 		scope = "vendor:postmark"
 	}
-	v.mustRunDocCommand("token create --scope "+scope+" --pools "+pool, "--pools "+pool, "--pools "+strings.Join(append(from, pool), ","))
+	v.mustRunDocCommand("token add --scope "+scope+" --pools "+pool, "--pools "+pool, "--pools "+strings.Join(append(from, pool), ","))
 	v.connectedPools = append(v.connectedPools, pool)
 	v.restartConnector()
 	v.eventually(labSettleTimeout, "a report of the connector of "+account.signerName, func() error {
@@ -222,7 +222,7 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 		return nil
 	})
 	if pool == "postmark" {
-		v.mustRunDocCommand("signer allow postmark")
+		v.mustRunDocCommand("signer lift-key-limit postmark")
 	}
 }
 
@@ -346,7 +346,7 @@ func (v *vendorLab) disconnectVendor(pool string) {
 	v.restartConnector()
 	name := v.accountForPool(pool).signerName
 	token, _ := v.findConnectorToken(name)
-	v.mustRunDocCommand("signer forget ses-eu-central-1", "ses-eu-central-1", name)
+	v.mustRunDocCommand("signer delete ses-eu-central-1", "ses-eu-central-1", name)
 	v.mustRunDocCommand("token revoke 4be0643f1d98573b", "4be0643f1d98573b", token)
 	v.connectorHost.runShell("rm /etc/authd-dns-connector/" + pool + ".token")
 }

@@ -55,7 +55,7 @@ func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Clie
 			return c, err
 		}
 	} else if slices.ContainsFunc(nodes, isRemote) {
-		return c, errors.New("token_file: missing: want a file with a token, as written by authd token create --scope signer --save FILE")
+		return c, errors.New("token_file: missing: want a file with a token, as written by authd token add --scope signer --save FILE")
 	}
 	if caFile != "" {
 		if c.RootCAsPEM, err = os.ReadFile(caFile); err != nil {
@@ -85,7 +85,7 @@ func readToken(path string) (string, error) {
 		return "", fmt.Errorf("token_file: %w", err)
 	}
 	if !strings.HasPrefix(token, "authd_") || strings.ContainsAny(token, " \t\r\n") {
-		return "", fmt.Errorf("token_file: %s must contain one token and nothing else: create it with authd token create --scope signer --save FILE", path)
+		return "", fmt.Errorf("token_file: %s must contain one token and nothing else: create it with authd token add --scope signer --save FILE", path)
 	}
 	return token, nil
 }

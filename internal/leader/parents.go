@@ -229,11 +229,11 @@ func expectedNameServers(st state.State, apex zone.Name) (servers []expectedName
 		}
 	}
 	for s := range st.PlatformConfig().PublicServers() {
-		add(s.Label, s.Addresses, true, "authd server set")
+		add(s.Label, s.Addresses, true, "authd nameserver set")
 	}
 	for s := range st.PlatformConfig().Secondaries() {
 		if s.DeletingSince == 0 {
-			add(s.Name, s.Addresses, st.PlatformConfig().IsInNSRRset(s, apex), "authd server set")
+			add(s.Name, s.Addresses, st.PlatformConfig().IsInNSRRset(s, apex), "authd nameserver set")
 		}
 	}
 	return servers
@@ -329,7 +329,7 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 type parentChecker struct {
 	term *term
 	// resolvedZones holds the zones that any check has found resolvable, including checks on
-	// request, such as those of "authd start".
+	// request, such as those of "authd init".
 	resolvedZones sync.Map
 
 	mu            sync.Mutex // guards historyByZone

@@ -125,7 +125,7 @@ func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
 	}{
 		"outdated glue":               {"ns1=192.0.2.9 ns2=192.0.2.54", false, true, "change its addresses to 192.0.2.53"},
 		"both answer during a move":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, true, "change its addresses to 192.0.2.53"},
-		"typo in the configuration":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, false, "nothing at the registrar: authd answers at 192.0.2.9, and not at 192.0.2.53, so authd has a wrong address: authd server set ns1 192.0.2.9"},
+		"typo in the configuration":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, false, "nothing at the registrar: authd answers at 192.0.2.9, and not at 192.0.2.53, so authd has a wrong address: authd nameserver set ns1 192.0.2.9"},
 		"neither answers":             {"ns1=192.0.2.9 ns2=192.0.2.54", false, false, "nothing at the registrar yet, because authd does not answer at 192.0.2.53"},
 		"new name server not running": {"ns2=192.0.2.54", false, false, "nothing at the registrar yet"},
 		"new name server":             {"ns2=192.0.2.54", false, true, "add it, with 192.0.2.53"},

@@ -164,6 +164,6 @@ func (p *selfPreservation) heldError(preserved int) error {
 	if preserved == 0 {
 		return nil
 	}
-	return fmt.Errorf("the DNS records of many customers seem to be gone since %s; %d domains keep their state for six hours: check this cluster's resolvers; if the records are really gone: authd domain gone",
+	return fmt.Errorf("the DNS records of many customers seem to be gone since %s; %d domains keep their state for six hours: check this cluster's resolvers; if the records are really gone: authd domain confirm-missing",
 		time.Unix(p.activeFrom+massFailureWindowSeconds, 0).UTC().Format("15:04 UTC"), preserved)
 }

@@ -55,7 +55,7 @@ func saveEncrypted(t *testing.T, public ...string) (path string, encrypted []byt
 }
 
 // runInspect runs c and returns its output.
-func runInspect(c InspectBackupCmd) (string, error) {
+func runInspect(c VerifyBackupCmd) (string, error) {
 	var out bytes.Buffer
 	err := c.Run(&cmdenv.Env{Stdout: &out})
 	return out.String(), err
@@ -67,8 +67,8 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 	second, secondKey := newAgeKey(t)
 	path, _ := saveEncrypted(t, first, second)
 	for _, key := range []string{firstKey, secondKey} {
-		if out, err := runInspect(InspectBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
-			t.Errorf("backup check = %s, %v, want a complete backup of cluster test", out, err)
+		if out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
+			t.Errorf("backup verify = %s, %v, want a complete backup of cluster test", out, err)
 		}
 		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil || !bytes.Equal(out, testSnapshot(t)) {
 			t.Errorf("age --decrypt = %d bytes, %v, want the test snapshot", len(out), err)
@@ -79,8 +79,8 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	path, _ = saveEncrypted(t, hybrid.Recipient().String())
-	if out, err := runInspect(InspectBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
-		t.Errorf("backup check with a post-quantum key = %s, %v, want success", out, err)
+	if out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
+		t.Errorf("backup verify with a post-quantum key = %s, %v, want success", out, err)
 	}
 }
 
@@ -102,13 +102,13 @@ func TestBackupDecryptionErrors(t *testing.T) {
 		{"trailing bytes", string(encrypted) + "x", key, "read snapshot"},
 	} {
 		path := writeFile(t, "x.snapshot", tt.file)
-		if out, err := runInspect(InspectBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{tt.key}}); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+		if out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{tt.key}}); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
 			t.Errorf("%s: backup check = %s, %v, want an error containing %q", tt.name, out, err, tt.wantErr)
 		}
 	}
 	for n := range encrypted {
-		if out, err := runInspect(InspectBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), AgeIdentityFlag: AgeIdentityFlag{key}}); err == nil {
-			t.Errorf("backup check of a file truncated at %d of %d (payload at %d) = %s, want an error", n, len(encrypted), payload, out)
+		if out, err := runInspect(VerifyBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), AgeIdentityFlag: AgeIdentityFlag{key}}); err == nil {
+			t.Errorf("backup verify of a file truncated at %d of %d (payload at %d) = %s, want an error", n, len(encrypted), payload, out)
 		}
 	}
 }
@@ -184,8 +184,8 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 // old.
 func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := runInspect(InspectBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {
-		t.Errorf("backup check of an empty directory = %v, want an error about no backup", err)
+	if _, err := runInspect(VerifyBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {
+		t.Errorf("backup verify of an empty directory = %v, want an error about no backup", err)
 	}
 	now := time.Now()
 	for i, name := range []string{"b.snapshot", "c.snapshot", "a.snapshot", "later.txt"} {
@@ -201,15 +201,15 @@ func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	out, err := runInspect(InspectBackupCmd{File: dir})
+	out, err := runInspect(VerifyBackupCmd{File: dir})
 	if err != nil || !strings.Contains(out, "a.snapshot: whole") || !strings.Contains(out, "\nsaved: ") {
-		t.Errorf("backup check = %s, %v, want a.snapshot and its age", out, err)
+		t.Errorf("backup verify = %s, %v, want a.snapshot and its age", out, err)
 	}
-	if out, err := runInspect(InspectBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {
+	if out, err := runInspect(VerifyBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {
 		t.Errorf("backup check --max-age 30h of a backup from 2023 = %s, %v, want an error", out, err)
 	}
 	backupAge := time.Since(time.Unix(1_700_000_000, 0))
-	if out, err := runInspect(InspectBackupCmd{File: dir, MaxAge: backupAge + time.Hour}); err != nil {
-		t.Errorf("backup check within --max-age = %s, %v, want success", out, err)
+	if out, err := runInspect(VerifyBackupCmd{File: dir, MaxAge: backupAge + time.Hour}); err != nil {
+		t.Errorf("backup verify within --max-age = %s, %v, want success", out, err)
 	}
 }

@@ -19,7 +19,7 @@ import (
 const bootstrapMarkerFile = "founded"
 
 const bootstrapMarkerText = "The cluster of this node has been founded. If the node loses its data, it waits for the other nodes.\n" +
-	"If all nodes are lost, type: authd start --restore BACKUP\n"
+	"If all nodes are lost, type: authd init --restore BACKUP\n"
 
 func hasBootstrapMarker(configPath string) bool {
 	_, err := os.Stat(filepath.Join(filepath.Dir(configPath), bootstrapMarkerFile))
@@ -33,11 +33,11 @@ func (p *process) skipBootstrapIfDataLost() {
 	}
 	p.config.Bootstrap = bootstrapConfig{}
 	p.skippedBootstrap = true
-	p.logger.Warn("this node has lost its data and is waiting for a copy from the other nodes; if all are lost, run: authd start --restore BACKUP")
+	p.logger.Warn("this node has lost its data and is waiting for a copy from the other nodes; if all are lost, run: authd init --restore BACKUP")
 }
 
 // writeBootstrapMarker creates the marker unless it exists. A service may lack permission to do so,
-// in which case "authd start" writes it.
+// in which case "authd init" writes it.
 func writeBootstrapMarker(configPath string) error {
 	err := createFile(filepath.Join(filepath.Dir(configPath), bootstrapMarkerFile), []byte(bootstrapMarkerText), 0o644)
 	if errors.Is(err, fs.ErrExist) {

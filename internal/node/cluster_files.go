@@ -23,7 +23,7 @@ import (
 	"authd/keys"
 )
 
-// WriteClusterFilesCmd implements "authd start --files", which writes the files of a new cluster to
+// WriteClusterFilesCmd implements "authd init --files", which writes the files of a new cluster to
 // a directory, with one subdirectory per node.
 type WriteClusterFilesCmd struct {
 	Dir     string            `name:"files" group:"files" placeholder:"DIR" help:"Write the files for a new cluster to this directory, without starting a node."`

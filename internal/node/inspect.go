@@ -60,9 +60,9 @@ func describeSnapshot(st state.State) string {
 	return b.String()
 }
 
-// InspectBackupCmd implements "authd backup check", which verifies a backup and describes its
+// VerifyBackupCmd implements "authd backup verify", which verifies a backup and describes its
 // contents.
-type InspectBackupCmd struct {
+type VerifyBackupCmd struct {
 	AgeIdentityFlag
 	File       string        `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
 	KEK        string        `name:"kek" xor:"kek" type:"existingfile" placeholder:"FILE" help:"Verify that the key-encryption key in this file decrypts the backup's private keys (default: the key in the recovery file, if --identity names one)."`
@@ -70,19 +70,19 @@ type InspectBackupCmd struct {
 	MaxAge     time.Duration `placeholder:"30h" help:"Fail if the backup is older than this duration."`
 }
 
-func (InspectBackupCmd) Help() string {
+func (VerifyBackupCmd) Help() string {
 	return `Reads and verifies the entire file, without access to a node. The exit status is 1 if the backup
 cannot be decrypted, is corrupt or is too old, so you can monitor backups with a cron job on the
 machine that holds the private key:
 
-    authd backup check authd-2026-11-21.snapshot
-    authd backup check /srv/authd-backups --identity backup.key --kek kek --max-age 30h
+    authd backup verify authd-2026-11-21.snapshot
+    authd backup verify /srv/authd-backups --identity backup.key --kek kek --max-age 30h
 `
 }
 
 // Run prints a description of the backup. It fails if the backup is damaged, too old, or not
 // decrypted by the given KEK.
-func (c *InspectBackupCmd) Run(env *cmdenv.Env) error {
+func (c *VerifyBackupCmd) Run(env *cmdenv.Env) error {
 	backup, err := c.FindBackup(c.File)
 	if err != nil {
 		return err
@@ -114,7 +114,7 @@ func (c *InspectBackupCmd) Run(env *cmdenv.Env) error {
 
 // openKEKs returns the KEKs to try and a name for their source. It returns a nil store if the
 // command line names none.
-func (c *InspectBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, source string, err error) {
+func (c *VerifyBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, source string, err error) {
 	if c.KEKCommand != "" {
 		store, err = runKEKCommandFlag(ctx, c.KEKCommand)
 		return store, "the output of --kek-command", err

@@ -105,7 +105,7 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery,
 		return fmt.Errorf("reading link.ca_file: %s holds no certificate", caFile)
 	}
 	if live := r.FindLiveMembers(env.Ctx, roots); len(live) > 0 {
-		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node remove, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(live, "; "))
+		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node delete, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(live, "; "))
 	}
 	if c.DNSMoved {
 		return nil

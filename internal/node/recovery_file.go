@@ -18,7 +18,7 @@ import (
 
 const recoveryFileHeader = `# The keys of your authd cluster. Keep this file in a safe place, and not with your backups: whoever has both can send mail
 # as all your customers. If all nodes are lost, put it at %s on a new machine, and type:
-#   authd start --restore BACKUP
+#   authd init --restore BACKUP
 
 `
 

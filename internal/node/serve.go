@@ -282,7 +282,7 @@ func (p *process) checkDemoIsLocal() error {
 	if !isPublic || isLabBuild || !p.node.State().Settings().VerificationDisabled {
 		return nil
 	}
-	return fmt.Errorf("listen on %s: the data in %s come from authd dev, which does not verify domains: listen on loopback, or create a production cluster with authd start",
+	return fmt.Errorf("listen on %s: the data in %s come from authd dev, which does not verify domains: listen on loopback, or create a production cluster with authd init",
 		addr, p.config.DataDir)
 }
 

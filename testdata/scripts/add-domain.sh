@@ -15,6 +15,6 @@ now)
   cat added
   exit
   ;;
-later) authd domain remove "$domain" --now --yes --reason 'its next key came too late' >&2 ;;
+later) authd domain delete "$domain" --now --yes --reason 'its next key came too late' >&2 ;;
 esac
 exit 1

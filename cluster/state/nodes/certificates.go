@@ -115,7 +115,7 @@ func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply
 	case inv.ExpiresAt <= w.Time() || inv.ExpiresAt > w.Time()+MaxInvitationTTL:
 		return false, apply.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationTTL, inv.ExpiresAt-w.Time())
 	case len(n.ca.Certificate) == 0:
-		return false, apply.Invalid("", "the cluster has no CA to issue certificates with: set one first (authd node authority)")
+		return false, apply.Invalid("", "the cluster has no CA to issue certificates with: set one first (authd cluster rotate-ca)")
 	}
 	var open []Invitation
 	for _, other := range n.invitations {

@@ -139,7 +139,7 @@ func (cfg *Config) checkCanHideNodes(next Settings) *apply.Rejection {
 		count = 0
 	}
 	if count < minPublicSecondaries {
-		return apply.Conflict("hidden_primaries", "resolvers need %d other name servers first, and there are %d: add secondaries that copy the delegated domains' zones too, and wait until authd server list says that they serve", minPublicSecondaries, count)
+		return apply.Conflict("hidden_primaries", "resolvers need %d other name servers first, and there are %d: add secondaries that copy the delegated domains' zones too, and wait until authd nameserver list says that they serve", minPublicSecondaries, count)
 	}
 	return nil
 }

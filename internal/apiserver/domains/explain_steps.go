@@ -169,7 +169,7 @@ func (h *mailExplainer) checkPropagation(ctx context.Context, t *mailTrace) (str
 	h.evaluator.keyHandler.addSecondaryBlockers(ctx, t.st, t.signingDomain, view)
 	if len(view) > 0 && len(view[0].WaitingFor) > 0 {
 		blocker := view[0].WaitingFor[0]
-		return "", request.Diagnosisf("secondary_behind", api.ResponsibleOperator, "authd server list says what is wrong with it.", "The %s does not have the key's record: %s.", blocker.Node, blocker.Reason)
+		return "", request.Diagnosisf("secondary_behind", api.ResponsibleOperator, "authd nameserver list says what is wrong with it.", "The %s does not have the key's record: %s.", blocker.Node, blocker.Reason)
 	}
 	return message, nil
 }

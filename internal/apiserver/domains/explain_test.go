@@ -110,13 +110,13 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.SetCustomerRecords(d, "")
 			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "node-3", Since: h.ClusterTime, Reason: "it cannot be asked"}}
-		}, "node_silent", api.ResponsibleOperator, "authd node off node-3"},
+		}, "node_silent", api.ResponsibleOperator, "authd node mark-down node-3"},
 		"a secondary that does not serve the first key": {"customer.example", func(h *fixture) {
 			d := h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
 			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "secondary backup1", Since: h.ClusterTime, Reason: "no answer"}}
-		}, "secondary_silent", api.ResponsibleOperator, "authd server off backup1 --reason"},
+		}, "secondary_silent", api.ResponsibleOperator, "authd nameserver mark-down backup1 --reason"},
 		"clocks that disagree": {"customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", cname), "")
 			h.mustVerify("customer.example")
@@ -191,7 +191,7 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.AddSigningDomain("customer.example", cname)
 			h.SignerStatuses = nil
 			h.AddMailServer(h.Now, "revoked")
-		}, "token_not_valid", api.ResponsibleMailAdmin, "authd token create --scope signer"},
+		}, "token_not_valid", api.ResponsibleMailAdmin, "authd token add --scope signer"},
 
 		"a strict DMARC policy": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)

@@ -391,10 +391,10 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 		if len(k.WaitingFor) > 0 {
 			node := k.WaitingFor[0].Node
 			if secondary, ok := strings.CutPrefix(node, "secondary "); ok {
-				return request.Diagnosisf("secondary_silent", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd server off %s --reason \"...\"", secondary, secondary),
+				return request.Diagnosisf("secondary_silent", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd nameserver mark-down %s --reason \"...\"", secondary, secondary),
 					"The key %s of %s waits until the %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 			}
-			return request.Diagnosisf("node_silent", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd node off %s --reason \"...\"", node, node),
+			return request.Diagnosisf("node_silent", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd node mark-down %s --reason \"...\"", node, node),
 				"The key %s of %s waits until %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 		}
 	}

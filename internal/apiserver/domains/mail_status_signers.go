@@ -132,7 +132,7 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 	case behind != nil && !isTenant:
 		remedy := "Reload the mail server's keys: authd agent check says what is wrong there."
 		if !behind.TokenValid {
-			remedy = "Give it a new token: authd token create --scope signer"
+			remedy = "Give it a new token: authd token add --scope signer"
 		}
 		return "", request.Diagnosisf("mail_server_behind", api.ResponsibleMailAdmin, remedy, "The mail server %s may still sign with keys that ended on %s.", behind.Signer, behind.InvalidKeysSince.UTC().Format(time.RFC3339))
 	case numValid > 0 && isTenant:
@@ -155,7 +155,7 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 	case isTenant:
 		return "", request.Diagnosisf("token_not_valid", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers get no keys now.")
 	}
-	return "", request.Diagnosisf("token_not_valid", api.ResponsibleMailAdmin, "Give it a new token: authd token create --scope signer",
+	return "", request.Diagnosisf("token_not_valid", api.ResponsibleMailAdmin, "Give it a new token: authd token add --scope signer",
 		"The token of the mail server %s is not valid, so it gets no keys.", list.Items[0].Signer)
 }
 

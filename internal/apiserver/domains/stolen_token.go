@@ -146,7 +146,7 @@ func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.Re
 		}
 		list = append(list, api.RemainingSendAsGrant{
 			WhoMustEnd: "operator",
-			Remedy:     "The vendor's keys are removed, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer allow NAME",
+			Remedy:     "The vendor's keys are removed, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer lift-key-limit NAME",
 		})
 	}
 	var review string
@@ -163,5 +163,5 @@ func accessLeftAfterRevocation(st state.State, t *accounts.AccessToken) []api.Re
 	default:
 		return list
 	}
-	return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review + " Review them with: authd log --by " + t.ID})
+	return append(list, api.RemainingSendAsGrant{WhoMustEnd: "operator", Remedy: review + " Review them with: authd audit list --by " + t.ID})
 }

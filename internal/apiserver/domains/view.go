@@ -144,7 +144,7 @@ func domainResponseAfterWrite(w *request.Writer, id state.ID, err error) (*domai
 // deleted before the response could be built.
 func ConcurrentDeletionError(id state.ID) error {
 	return request.Errorf(http.StatusGone, api.CodeGone, "domain",
-		"this request was carried out, but another request has since removed the domain with the ID %s; there is nothing to show or repeat: authd log shows both", id)
+		"this request was carried out, but another request has since removed the domain with the ID %s; there is nothing to show or repeat: authd audit list shows both", id)
 }
 
 func newDomainResponse(st state.State, d *state.Domain) *domainResponse {

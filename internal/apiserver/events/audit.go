@@ -25,7 +25,7 @@ func (h *auditHandler) Register(routes *request.Routes) {
 		OperationID: "list-audit", Method: http.MethodGet, Path: "/v1/audit", Tags: []string{"Operating"},
 		Summary: "List audit log events, oldest first",
 		Description: "Each change is recorded as an event: `type` identifies the change, and `data` holds the resulting values. Each event carries " +
-			"a SHA-256 hash of the previous event and itself, which `authd log --verify` checks. The cluster retains the last 100,000 " +
+			"a SHA-256 hash of the previous event and itself, which `authd audit verify` checks. The cluster retains the last 100,000 " +
 			"events, and every node also writes all events to files. A tenant's token sees only events about that tenant's resources. " +
 			"Returns 410 if `after` is older than the retained events.",
 	}, request.AccessOwnTenant|request.AccessSupport, h.listAudit)
@@ -33,7 +33,7 @@ func (h *auditHandler) Register(routes *request.Routes) {
 		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operating"},
 		Summary: "Get the latest checkpoint of each node's key access log",
 		Description: "Before a node first delivers a key to a token, it records the access in a local log, in the `reads` subdirectory of its data " +
-			"directory. This operation returns where each log ended at most a minute ago. `authd log --verify --node ID` verifies the " +
+			"directory. This operation returns where each log ended at most a minute ago. `authd audit verify --node ID` verifies the " +
 			"files and compares them with this response.",
 	}, request.AccessRead, h.listKeyAccessLogs)
 	h.documentEventSchemas(routes)

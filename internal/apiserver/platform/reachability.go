@@ -25,7 +25,7 @@ type nameServerProbe func(ctx context.Context, addresses []netip.Addr) (problems
 func (probe nameServerProbe) checkCanHideNodes(ctx context.Context, st state.State) error {
 	for _, secondary := range st.PlatformConfig().PublicSecondaries() {
 		if problems := probe(ctx, secondary.Addresses); len(problems) > 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "resolvers would ask the secondary %s, and %s: repair it first, or take it out with authd server off", secondary.Name, strings.Join(problems, "; "))
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "resolvers would ask the secondary %s, and %s: repair it first, or take it out with authd nameserver mark-down", secondary.Name, strings.Join(problems, "; "))
 		}
 	}
 	return nil

@@ -217,7 +217,7 @@ func (h *nameServerHandler) checkSecondaryCaughtUp(ctx context.Context, s *platf
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "server", "%s can't be put back yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
 		}
 		if c.BehindSince != 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "server", "%s lacks changes in %s: start it, and put it back when authd server list says that it lacks none", s.Name, c.Zone.Host())
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "server", "%s lacks changes in %s: start it, and put it back when authd nameserver list says that it lacks none", s.Name, c.Zone.Host())
 		}
 	}
 	if !known {

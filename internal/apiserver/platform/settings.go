@@ -43,7 +43,7 @@ func (h *settingsHandler) checkNodesReachable(ctx context.Context) error {
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
 		if len(private) > 0 && len(h.nameServerProbe(ctx, private)) > 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd server set", s.Label, private[0])
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd nameserver set", s.Label, private[0])
 		}
 	}
 	return nil

@@ -109,7 +109,7 @@ func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 		return nil, h.putWildcardKey(ctx, in.WaitParam, in.Name, d, in.Body.Items)
 	}
 	if removesLastVendorKey(d, req.Caller.Token.Vendor, sets) {
-		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer forget %s", d.Name.Host(), in.Name)
+		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer delete %s", d.Name.Host(), in.Name)
 	}
 	if len(sets) == 0 {
 		// Nothing changes, but another node may not serve the records yet.
@@ -273,7 +273,7 @@ func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name stri
 	if v, ok := req.State.Vendor(name); ok && v.KeyLimitLiftedUntil > now.Unix() {
 		return nil
 	}
-	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer allow %s", name)
+	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer lift-key-limit %s", name)
 	for v := range req.State.Vendors() {
 		if v.Account.Problem == api.AccountTooManyNewKeys {
 			return errLimit
