@@ -21,20 +21,20 @@ type ClusterEvent struct {
 	CommonEventData
 }
 
-// StorageVersionEvent is the data of cluster.storage_version_changed.
+// StorageVersionEvent is the data of cluster.storage_version_updated.
 type StorageVersionEvent struct {
 	StorageVersion uint16 `json:"storage_version" doc:"Current storage version. Releases that do not support it cannot read the data."`
 	Pinned         bool   `json:"pinned,omitempty" doc:"Whether an operator has pinned the storage version."`
 	CommonEventData
 }
 
-// ClusterSecretEvent is the data of cluster.secret_changed.
+// ClusterSecretEvent is the data of cluster.secret_updated.
 type ClusterSecretEvent struct {
 	Name string `json:"name" example:"root" doc:"Name of the secret. Nodes derive other secrets from root, such as the key that signs setup links."`
 	CommonEventData
 }
 
-// AppearanceEvent is the data of cluster.appearance_changed and tenant.appearance_changed. Its
+// AppearanceEvent is the data of cluster.appearance_updated and tenant.appearance_updated. Its
 // fields correspond to those of [Appearance].
 type AppearanceEvent struct {
 	Name            string `json:"name,omitempty"`
@@ -49,7 +49,7 @@ type AppearanceEvent struct {
 	CommonEventData
 }
 
-// SetupLinkEvent is the data of domain.link_added and domain.links_revoked.
+// SetupLinkEvent is the data of domain.setup_link_added and domain.setup_links_revoked.
 type SetupLinkEvent struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the new link."`
 	CommonEventData
@@ -73,7 +73,7 @@ type ZoneEvent struct {
 	CommonEventData
 }
 
-// RecordsEvent is the data of zone.records_changed and domain.records_changed.
+// RecordsEvent is the data of zone.records_updated and domain.records_updated.
 type RecordsEvent struct {
 	Zone    string          `json:"zone,omitempty" example:"p-dns.test" doc:"Name of the platform zone. Omitted for a domain's records."`
 	Records []ChangedRecord `json:"records,omitempty" nullable:"false" doc:"Record sets that were set or removed."`
@@ -201,7 +201,7 @@ type PoolTenantEvent struct {
 	CommonEventData
 }
 
-// DomainVendorEvent is the data of domain.vendor_changed.
+// DomainVendorEvent is the data of domain.vendor_status_updated.
 type DomainVendorEvent struct {
 	Vendor       string      `json:"vendor" example:"ses-eu-west-1"`
 	State        VendorState `json:"state" enum:"ready,waiting,failed,removed" doc:"State of the domain at the vendor, as in the domain's vendors field. removed: the vendor no longer has the domain."`
@@ -210,7 +210,7 @@ type DomainVendorEvent struct {
 	CommonEventData
 }
 
-// VendorAccountEvent is the data of vendor.changed.
+// VendorAccountEvent is the data of vendor.updated.
 type VendorAccountEvent struct {
 	Name    string `json:"name" example:"ses-eu-west-1"`
 	Problem string `json:"problem,omitempty" example:"access_key" doc:"Problem code, as in the vendor's account. Omitted if the problem is resolved."`
@@ -218,7 +218,7 @@ type VendorAccountEvent struct {
 	CommonEventData
 }
 
-// VendorRemovedEvent is the data of vendor.removed.
+// VendorRemovedEvent is the data of vendor.deleted.
 type VendorRemovedEvent struct {
 	Name string `json:"name" example:"ses-eu-west-1"`
 	CommonEventData
@@ -226,7 +226,7 @@ type VendorRemovedEvent struct {
 
 // KeyEvent is the data of key.* events.
 type KeyEvent struct {
-	Selector           string     `json:"selector,omitempty" example:"2611-rhrzwr" doc:"Selector of the key. Omitted in key.replacing if no key is active yet."`
+	Selector           string     `json:"selector,omitempty" example:"2611-rhrzwr" doc:"Selector of the key. Omitted in key.rotation_scheduled if no key is active yet."`
 	Stage              KeyStage   `json:"stage,omitempty" enum:"standby,active,retired,revoked,removed"`
 	Algorithm          string     `json:"algorithm" example:"rsa2048"`
 	Imported           bool       `json:"imported,omitempty" doc:"Whether an operator imported the key."`
@@ -234,11 +234,11 @@ type KeyEvent struct {
 	RetiredUntil       *time.Time `json:"retired_until,omitempty" doc:"Earliest time at which the retired key is revoked, postponed because the key was still in use."`
 	Emergency          bool       `json:"emergency,omitempty" doc:"Whether the change was requested as an emergency. Not set on later events that result from the request."`
 	BulkRotationID     string     `json:"rotation,omitempty" doc:"ID of the bulk rotation that caused the event."`
-	MissingRecordNames []string   `json:"missing,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"For key.needs_record, the names of the missing records. The customer must add one of them."`
+	MissingRecordNames []string   `json:"missing,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"For key.dns_record_required, the names of the missing records. The customer must add one of them."`
 	CommonEventData
 }
 
-// DKIMFailureEvent is the data of domain.mail_fails.
+// DKIMFailureEvent is the data of domain.dkim_failing.
 type DKIMFailureEvent struct {
 	Selector       string `json:"selector" example:"2611-rhrzwr" doc:"Selector of the key that signs the failing mail."`
 	KeyIsNew       bool   `json:"new_key,omitempty" doc:"Whether the key had been active for less than a week, and mail passed with the previous key. To replace the key, run authd rotate. Within a day of the switch, authd rotate --back restores the previous key."`

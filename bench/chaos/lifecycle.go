@@ -362,14 +362,14 @@ func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 		}
 		l.standbyKeys[id] = standbyInfo{usesSlots: usesSlots}
 		delete(l.activatedKeys, id)
-	case "key.confirmed":
+	case "key.propagated":
 		kind = transitionStandbyConfirmed
 		standby, known := l.standbyKeys[id]
 		standby.createdWithDomain = !known
 		standby.usesSlots = usesSlots
 		standby.confirmedAt = e.Time
 		l.standbyKeys[id] = standby
-	case "key.replacing":
+	case "key.rotation_scheduled":
 		if e.Data.Emergency {
 			kind = transitionEmergency
 		}
@@ -386,9 +386,9 @@ func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 		case !e.Data.Emergency:
 			kind = transitionManualRevoke
 		}
-	case "key.removed":
+	case "key.deleted":
 		kind = transitionKeyRemoved
-	case "key.needs_record":
+	case "key.dns_record_required":
 		l.dnsStats.rotationsPostponed++
 	}
 	if kind == "" {

@@ -119,12 +119,12 @@ func TestHandleEventDetectsEarlyActivation(t *testing.T) {
 		kind      string
 		rotations int
 	}{
-		"on time":                         {[]testEvent{{Type: "published"}, {Type: "confirmed"}, {Type: "activated", At: time.Unix(1300, 0)}}, 0, transitionScheduledSwitch, 1},
-		"before the negative TTL expired": {[]testEvent{{Type: "published"}, {Type: "confirmed"}, {Type: "activated", Actor: "a1", At: time.Unix(1299, 0)}}, 1, transitionManualSwitch, 1},
+		"on time":                         {[]testEvent{{Type: "published"}, {Type: "propagated"}, {Type: "activated", At: time.Unix(1300, 0)}}, 0, transitionScheduledSwitch, 1},
+		"before the negative TTL expired": {[]testEvent{{Type: "published"}, {Type: "propagated"}, {Type: "activated", Actor: "a1", At: time.Unix(1299, 0)}}, 1, transitionManualSwitch, 1},
 		"not confirmed":                   {[]testEvent{{Type: "published"}, {Type: "activated", At: time.Unix(9000, 0)}}, 1, transitionScheduledSwitch, 1},
-		"initial standby key":             {[]testEvent{{Type: "confirmed"}, {Type: "activated", At: time.Unix(1000, 0)}}, 0, transitionScheduledSwitch, 1},
-		"reused slot":                     {[]testEvent{{Selector: "k2", Type: "published"}, {Selector: "k2", Type: "confirmed"}, {Selector: "k2", Type: "activated", At: time.Unix(4599, 0)}}, 1, transitionScheduledSwitch, 1},
-		"rollback":                        {[]testEvent{{Type: "confirmed"}, {Type: "activated", At: time.Unix(1000, 0)}, {Type: "activated", Actor: "a1", At: time.Unix(1001, 0)}}, 0, transitionRolledBack, 1},
+		"initial standby key":             {[]testEvent{{Type: "propagated"}, {Type: "activated", At: time.Unix(1000, 0)}}, 0, transitionScheduledSwitch, 1},
+		"reused slot":                     {[]testEvent{{Selector: "k2", Type: "published"}, {Selector: "k2", Type: "propagated"}, {Selector: "k2", Type: "activated", At: time.Unix(4599, 0)}}, 1, transitionScheduledSwitch, 1},
+		"rollback":                        {[]testEvent{{Type: "propagated"}, {Type: "activated", At: time.Unix(1000, 0)}, {Type: "activated", Actor: "a1", At: time.Unix(1001, 0)}}, 0, transitionRolledBack, 1},
 	} {
 		l := &lifecycleTest{out: io.Discard, statsByTransition: map[string]*transitionStats{}, standbyKeys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}}
 		kind := ""

@@ -44,7 +44,7 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	if r := w.renderAndStore(old, &d, oldRing, ring); r != nil {
 		return Result{ID: c.ID, Rejection: r}
 	}
-	w.emitDomainEvent("domain.leaving", &d)
+	w.emitDomainEvent("domain.deletion_scheduled", &d)
 	return result
 }
 
@@ -158,7 +158,7 @@ func (w *writer) purgeDomain(d *Domain) {
 	}
 	w.unregisterDomain(d)
 	w.addIDTombstone(d.ID)
-	w.emitDomainEvent("domain.removed", d)
+	w.emitDomainEvent("domain.deleted", d)
 }
 
 // unregisterDomain removes d from the tables, indexes and counters.

@@ -337,7 +337,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 		w.adjustPoolDomainCount(old, -1)
 		w.adjustPoolDomainCount(&d, 1)
 	}
-	w.emitDomainEvent("domain.changed", &d)
+	w.emitDomainEvent("domain.updated", &d)
 	if old.Pool != d.Pool {
 		w.storeRenderedDomain(old, &d, oldRing, ring)
 	} else {

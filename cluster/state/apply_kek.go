@@ -39,7 +39,7 @@ func (w clusterRules) setKEK(c SetKEK) Result {
 		return resultUnchanged
 	}
 	w.kekVersion = c.Version
-	w.emitClusterEvent("cluster.kek_changed")
+	w.emitClusterEvent("cluster.kek_rotated")
 	return resultChanged
 }
 

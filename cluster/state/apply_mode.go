@@ -57,7 +57,7 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 		return result
 	}
 	w.delta.Merge(savedDelta)
-	w.emitDomainEvent("domain.changed", d)
+	w.emitDomainEvent("domain.updated", d)
 	w.emitVerifiedIfNewlyReady(old, d, old.Ring(), d.Ring())
 	result.Changed = true
 	return result

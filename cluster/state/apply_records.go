@@ -43,7 +43,7 @@ func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRse
 	w.storeDomain(old, d)
 	data := apply.NewEventData()
 	data.AddRRsets(sets)
-	w.emitDataForDomain("domain.records_changed", d, data)
+	w.emitDataForDomain("domain.records_updated", d, data)
 	return nil
 }
 

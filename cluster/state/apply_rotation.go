@@ -261,7 +261,7 @@ func rotationVerbEventType(verb RotationVerb) string {
 	case RotationVerbAbort:
 		return "rotation.aborted"
 	}
-	return "rotation.rolled_back"
+	return "rotation.rollback_started"
 }
 
 // sameRotationControlFields reports whether a and b agree in all fields that a ControlRotation can
@@ -329,7 +329,7 @@ func (w *writer) finishCanaryStageIfDone(number uint32) {
 	case r.ScanDone && r.NumOldTXTKeysPublished > 0 && !r.RollingBack: // not done: an attacker can still sign with the pasted keys
 	case r.ScanDone:
 		w.editRotation(number, func(r *BulkRotation) { r.State, r.EndedAt = RotationDone, w.time })
-		w.emitRotationEventByNumber("rotation.done", number)
+		w.emitRotationEventByNumber("rotation.completed", number)
 	case r.numProcessed() >= r.domainCountAtStageEnd():
 		w.editRotation(number, func(r *BulkRotation) { r.State, r.StagePauseStartedAt = RotationPaused, max(w.time, 1) })
 		w.emitRotationEventByNumber("rotation.paused", number)

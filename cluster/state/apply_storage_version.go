@@ -37,7 +37,7 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	data := apply.NewEventData()
 	data.AddInt("storage_version", int64(w.storageVersion()))
 	data.AddBool("pinned", pinned)
-	w.Emit("cluster.storage_version_changed", "", data)
+	w.Emit("cluster.storage_version_updated", "", data)
 	return resultChanged
 }
 

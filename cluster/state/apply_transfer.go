@@ -37,8 +37,8 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	w.accounts.AdjustTenantUsage(old.Tenant, -1, -stored.bytesOverAllowance())
 	w.accounts.AdjustTenantUsage(d.Tenant, 1, stored.bytesOverAllowance())
 	w.eventCtx.emergency = true
-	w.emitDomainEvent("domain.given_away", old) // for the former tenant
-	w.emitDomainEvent("domain.moved", e.domain)
+	w.emitDomainEvent("domain.transferred_out", old) // for the former tenant
+	w.emitDomainEvent("domain.transferred_in", e.domain)
 	w.storeEndedGrants(old, ring, e)
 	if d.ownsZone() {
 		w.unverifyOtherTenantsInZone(e.domain)

@@ -77,8 +77,8 @@ func TestKeyStageChangesEmitEvents(t *testing.T) {
 	f.advanceClock(10 * day)
 	f.runDueTasks()
 	steps := strings.Join(f.eventsAfter(testID(1), before+1), "\n")
-	if !strings.Contains(steps, "key.published") || !strings.Contains(steps, "key.confirmed") {
-		t.Errorf("want key.published and key.confirmed; events:\n%s", steps)
+	if !strings.Contains(steps, "key.published") || !strings.Contains(steps, "key.propagated") {
+		t.Errorf("want key.published and key.propagated; events:\n%s", steps)
 	}
 }
 
@@ -88,8 +88,8 @@ func TestDomainRemovalEventIncludesName(t *testing.T) {
 	f.entryTemplate.Reason = "fraud"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	last := allEvents(f.st)[len(allEvents(f.st))-1]
-	if last.Type != "domain.removed" || last.Domain != "customer.test" || last.Tenant != "acme" || last.Reason != "fraud" {
-		t.Errorf("last event = %+v, want domain.removed with the domain's name, tenant and reason", last)
+	if last.Type != "domain.deleted" || last.Domain != "customer.test" || last.Tenant != "acme" || last.Reason != "fraud" {
+		t.Errorf("last event = %+v, want domain.deleted with the domain's name, tenant and reason", last)
 	}
 }
 

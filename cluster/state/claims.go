@@ -38,7 +38,7 @@ func claimToEvict(t *tables, domains []*Domain) (victim *Domain) {
 // permanently.
 func (w *writer) deleteClaim(d *Domain) {
 	w.unregisterDomain(d)
-	w.emitDomainEvent("domain.removed", d)
+	w.emitDomainEvent("domain.deleted", d)
 }
 
 // withoutActor calls fn, and omits the actor, source and reason from the events that it emits. It

@@ -16,7 +16,7 @@ var commandsByCode = newCommandTable(
 	commandDef[SetSettings]{apply: adaptRule(clusterRules.setSettings)},
 	commandDef[Reschedule]{apply: adaptRule(clusterRules.reschedule), emitsNoEvent: true},
 	commandDef[CheckConsistency]{apply: adaptRule(clusterRules.requestConsistencyCheck), emitsNoEvent: true},
-	commandDef[nodes.SetCookieSecret]{apply: withClusterEvent("cluster.cookie_secret_changed", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
+	commandDef[nodes.SetCookieSecret]{apply: withClusterEvent("cluster.cookie_secret_rotated", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
 	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
 	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion)},
 	commandDef[accounts.SetAppearance]{apply: adaptAccountsRule((*accounts.Accounts).SetAppearance)},
@@ -25,7 +25,7 @@ var commandsByCode = newCommandTable(
 	commandDef[nodes.RecordKeyAccessHead]{apply: adaptNodesRule((*nodes.Nodes).RecordKeyAccessHead), emitsNoEvent: true},
 	commandDef[RecordClusterEvent]{apply: adaptRule(clusterRules.recordClusterEvent)},
 
-	commandDef[nodes.SetCA]{apply: withClusterEvent("cluster.ca_changed", adaptNodesRule((*nodes.Nodes).SetCA))},
+	commandDef[nodes.SetCA]{apply: withClusterEvent("cluster.ca_updated", adaptNodesRule((*nodes.Nodes).SetCA))},
 	commandDef[nodes.InviteNode]{apply: adaptNodesRule((*nodes.Nodes).InviteNode)},
 	commandDef[nodes.AdmitNode]{apply: adaptNodesRule((*nodes.Nodes).AdmitNode)},
 	commandDef[nodes.CloseInvitation]{apply: adaptNodesRule((*nodes.Nodes).CloseInvitation)},

@@ -170,5 +170,5 @@ func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Key
 	data.AddString("receiver", sanitizeText(reported.report.Sender, maxReportSenderLen))
 	data.AddInt("passed", int64(counts.Passed))
 	data.AddInt("failed", int64(counts.Failed))
-	w.emitDataForDomain("domain.mail_fails", d, data)
+	w.emitDataForDomain("domain.dkim_failing", d, data)
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // clusterEventTypes lists the event types that RecordClusterEvent may emit.
-var clusterEventTypes = []string{"node.added", "node.removed", "cluster.leader_changed", "cluster.restored", "cluster.recovered"}
+var clusterEventTypes = []string{"node.added", "node.deleted", "cluster.leadership_transferred", "cluster.restored", "cluster.recovered"}
 
 // recordClusterEvent emits an event for a change outside the state machine.
 func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
@@ -23,7 +23,7 @@ func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 		}
 	}
 	data := apply.NewEventData()
-	if c.EventType == "node.added" || c.EventType == "node.removed" {
+	if c.EventType == "node.added" || c.EventType == "node.deleted" {
 		data.AddString("id", c.Node)
 		data.AddString("address", c.Address)
 		data.AddBool("voter", c.Voter)
@@ -40,14 +40,14 @@ func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 // deleted.
 func (w *writer) emitDomainEvent(eventType string, d *Domain) {
 	data := apply.NewEventData()
-	data.AddString("state", ifElse(eventType == "domain.removed", "removed", d.State.String()))
+	data.AddString("state", ifElse(eventType == "domain.deleted", "removed", d.State.String()))
 	data.AddString("mode", ifElse(d.Mode == zone.ModeCNAME, "cname", "delegated"))
 	data.AddString("pool", d.Pool)
 	data.AddTime("verified_at", d.VerifiedAt)
 	data.AddBool("unresolvable", d.IsUnresolvable())
 	addBadRecordsToEvent(data, d)
 	data.AddStrings("asked", w.eventCtx.queriedServers)
-	if eventType != "domain.removed" {
+	if eventType != "domain.deleted" {
 		data.AddTime("gone_at", w.domainDeletionTime(d))
 	}
 	data.AddString("dmarc", d.DMARC)
@@ -84,7 +84,7 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 		case k.Stage != before.Stage:
 			w.emitKeyEvent(keyStageEventType(k.Stage), d, k)
 		case k.Stage == keys.Standby && k.ServedByAllAt != before.ServedByAllAt:
-			w.emitKeyEvent("key.confirmed", d, k)
+			w.emitKeyEvent("key.propagated", d, k)
 		case k.Stage == keys.Retired && (k.RevocationPostponedUntil != before.RevocationPostponedUntil || k.RevokeDeadline != before.RevokeDeadline):
 			w.emitKeyEvent("key.retired", d, k)
 		case oldRing.VendorMayKeepSigning(before) && !ring.VendorMayKeepSigning(k) && ring.RollbackTarget[k.Algorithm] == k.ID:
@@ -93,7 +93,7 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 	}
 	for _, k := range oldRing.Keys {
 		if _, ok := ring.KeyByID(k.ID); !ok {
-			w.emitKeyEvent("key.removed", d, k)
+			w.emitKeyEvent("key.deleted", d, k)
 		}
 	}
 	for _, a := range d.Algorithms {
@@ -103,9 +103,9 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 		k.Algorithm = a
 		switch {
 		case isPending && pending != before:
-			w.emitKeyEvent("key.replacing", d, k)
+			w.emitKeyEvent("key.rotation_scheduled", d, k)
 		case wasPending && !isPending && k.Stage == keys.Active:
-			w.emitKeyEvent("key.kept", d, k)
+			w.emitKeyEvent("key.rotation_canceled", d, k)
 		}
 	}
 }
@@ -137,7 +137,7 @@ func (w *writer) keyEventData(eventType string, d *Domain, k keys.Key) *apply.Ev
 	data := apply.NewEventData()
 	if k.ID != 0 {
 		data.AddString("selector", d.Selector(k))
-		data.AddString("stage", ifElse(eventType == "key.removed", "removed", k.Stage.String()))
+		data.AddString("stage", ifElse(eventType == "key.deleted", "removed", k.Stage.String()))
 	}
 	data.AddString("algorithm", k.Algorithm.String())
 	data.AddBool("imported", k.Imported)

@@ -158,7 +158,7 @@ func (w *writer) storeEndedGrants(old *Domain, oldRing keys.Ring, e domainWithou
 	}
 	data := apply.NewEventData()
 	data.AddRRsets(empty)
-	w.emitDataForDomain("domain.records_changed", e.domain, data)
+	w.emitDataForDomain("domain.records_updated", e.domain, data)
 }
 
 // rotateKeysAfterPoolChange returns ring with a planned rotation of each active key that had

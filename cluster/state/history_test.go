@@ -190,7 +190,7 @@ func commandsForRemainingEventTypes() []Command {
 		nodes.MarkDown{Node: "node-3", Down: true}, nodes.MarkDown{Node: "node-3", Down: false},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("dns.p-dns.test"), Internal: false},
-		RecordClusterEvent{EventType: "node.removed", Node: "node-3"}, RecordClusterEvent{EventType: "cluster.leader_changed", Node: "node-2"},
+		RecordClusterEvent{EventType: "node.deleted", Node: "node-3"}, RecordClusterEvent{EventType: "cluster.leadership_transferred", Node: "node-2"},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // turns verification on, so that the next domain is pending
 		newAddDomain(testID(92), "send.waits.test", zone.ModeDelegated, "zeta"), ChangeMode{testID(92), zone.ModeCNAME},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},

@@ -27,7 +27,7 @@ func (d *Domain) IsNextKeyRecordDue(ring keys.Ring, p keys.Policy, at int64) boo
 }
 
 // NeedsRecordReminder reports whether a [RecordDNSCheck] for d would emit the event
-// key.needs_record at the given time, even if the check found no change.
+// key.dns_record_required at the given time, even if the check found no change.
 func (st State) NeedsRecordReminder(d *Domain, at int64) bool {
 	return d.NextKeyRecordRequestedAt == 0 && d.IsNextKeyRecordDue(d.Ring(), st.RotationPolicy(d), at)
 }
@@ -45,7 +45,7 @@ func (w *writer) updateKeyRecordRequestTime(d *Domain, ring keys.Ring) (isNew bo
 	return isNew
 }
 
-// remindIfRecordDue emits key.needs_record if it has become due, and reports whether it did. It is
+// remindIfRecordDue emits key.dns_record_required if it has become due, and reports whether it did. It is
 // called after a DNS check that changed nothing else.
 func (w *writer) remindIfRecordDue(old *Domain) bool {
 	d, ring := *old, old.Ring()
@@ -65,9 +65,9 @@ func (w *writer) emitKeyNeedsRecord(d *Domain, ring keys.Ring) {
 		if ring.NeedsCustomerRecord(a) {
 			k, _ := ring.ActiveKey(a)
 			k.Algorithm = a
-			data := w.keyEventData("key.needs_record", d, k)
+			data := w.keyEventData("key.dns_record_required", d, k)
 			data.AddStrings("missing", names)
-			w.emitDataForDomain("key.needs_record", d, data)
+			w.emitDataForDomain("key.dns_record_required", d, data)
 			return
 		}
 	}

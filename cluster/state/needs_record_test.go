@@ -65,7 +65,7 @@ func TestNextRecordRequestedMonthBeforeRotation(t *testing.T) {
 			f, id := newFixtureWithPendingCNAMEDomain(t)
 			numEvents := func() (n int) {
 				for e := range f.st.AuditLog().EventsOfDomain(id.String()) {
-					if e.Type == "key.needs_record" {
+					if e.Type == "key.dns_record_required" {
 						n++
 					}
 				}
@@ -85,7 +85,7 @@ func TestNextRecordRequestedMonthBeforeRotation(t *testing.T) {
 				needsReminder := f.st.NeedsRecordReminder(d, f.now)
 				f.mustApply(RecordDNSCheck{ID: id, Records: make([]ObservedRecord, d.NumRecordsToCheck())})
 				if want := f.now >= due-30*day; numEvents() != map[bool]int{true: 1}[want] || f.domain(id).IsNextKeyRecordDue(ring, p, f.now) != want || needsReminder != (want && f.now < due-29*day) {
-					t.Fatalf("%d days before the rotation: %d key.needs_record events; want one reminder, 30 days before", (due-f.now)/day, numEvents())
+					t.Fatalf("%d days before the rotation: %d key.dns_record_required events; want one reminder, 30 days before", (due-f.now)/day, numEvents())
 				}
 			}
 			f.observeKeyRecords(id, records[0], ObservedRecord{Status: StatusFound, ProvesOwnership: true})

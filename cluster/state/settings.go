@@ -86,7 +86,7 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 		return rejected(r)
 	}
 	w.storeNonPlatformSettings(s)
-	w.emitClusterEvent("cluster.changed")
+	w.emitClusterEvent("cluster.settings_updated")
 	return resultChanged
 }
 

@@ -26,7 +26,7 @@ func (w domainRules) addSetupLink(c AddSetupLink) Result {
 	default:
 		data := apply.NewEventData()
 		data.AddTime("expires_at", c.ExpiresAt)
-		w.emitDataForDomain("domain.link_added", d, data)
+		w.emitDataForDomain("domain.setup_link_added", d, data)
 		result.Changed = true
 	}
 	return result
@@ -46,7 +46,7 @@ func (w domainRules) revokeSetupLinks(c RevokeSetupLinks) Result {
 	d := *old
 	d.SetupLinkGeneration++
 	w.storeDomain(old, &d)
-	w.emitDataForDomain("domain.links_revoked", &d, apply.NewEventData())
+	w.emitDataForDomain("domain.setup_links_revoked", &d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }
 
@@ -82,6 +82,6 @@ func (w domainRules) requestSetupLink(c RequestSetupLink) Result {
 	d := *old
 	d.SetupLinkRequestedAt = w.time
 	w.storeDomain(old, &d)
-	w.emitDataForDomain("domain.link_wanted", &d, apply.NewEventData())
+	w.emitDataForDomain("domain.setup_link_requested", &d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }

@@ -276,7 +276,7 @@ func (w *writer) emitVendorProblemChanged(v *Vendor) {
 	data.AddString("name", v.Name)
 	data.AddString("problem", v.Account.Problem)
 	data.AddString("message", v.Account.Message)
-	w.Emit("vendor.changed", "", data)
+	w.Emit("vendor.updated", "", data)
 }
 
 // setVendorStatus stores the status of a domain at one vendor. It emits an event unless only the
@@ -309,7 +309,7 @@ func (w *writer) setVendorStatus(old *Domain, vendor uint32, reported VendorRepo
 		data.AddString("state", next.State.String())
 		data.AddString("reason", next.Reason)
 		data.AddStrings("ready_at", w.readyVendors(&d))
-		w.emitDataForDomain("domain.vendor_changed", &d, data)
+		w.emitDataForDomain("domain.vendor_status_updated", &d, data)
 	}
 }
 
@@ -366,7 +366,7 @@ func (w domainRules) forgetVendor(c ForgetVendor) Result {
 	w.vendors.Delete(v.Number)
 	data := apply.NewEventData()
 	data.AddString("name", v.Name)
-	w.Emit("vendor.removed", "", data)
+	w.Emit("vendor.deleted", "", data)
 	return resultChanged
 }
 

@@ -153,7 +153,7 @@ func TestVendorStatusSurvivesDomainTransfer(t *testing.T) {
 	}
 	var events []string
 	for e := range f.st.AuditLog().EventsAfter(0) {
-		if e.Type == "domain.vendor_changed" {
+		if e.Type == "domain.vendor_status_updated" {
 			events = append(events, e.Tenant+string(e.Data))
 		}
 	}
@@ -189,7 +189,7 @@ func TestVendorAccountProblems(t *testing.T) {
 	}
 	events := func() (list []string) {
 		for e := range f.st.AuditLog().EventsAfter(0) {
-			if e.Type == "vendor.changed" {
+			if e.Type == "vendor.updated" {
 				list = append(list, string(e.Data))
 			}
 		}

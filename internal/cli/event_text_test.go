@@ -11,15 +11,15 @@ import (
 func TestDescribeEvent(t *testing.T) {
 	for want, e := range map[string]api.Event{
 		"send.acme.example: added, cname, in pool default": {Type: "domain.added", Domain: "send.acme.example", Data: json.RawMessage(`{"mode":"cname","pool":"default"}`)},
-		"ns1 has the addresses 192.0.2.1 2001:db8::1":      {Type: "nameserver.changed", Data: json.RawMessage(`{"label":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
-		"records of zone p.test changed: a.p.test A has 2 b.p.test A removed": {Type: "zone.records_changed",
+		"ns1 has the addresses 192.0.2.1 2001:db8::1":      {Type: "nameserver.updated", Data: json.RawMessage(`{"label":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
+		"records of zone p.test changed: a.p.test A has 2 b.p.test A removed": {Type: "zone.records_updated",
 			Data: json.RawMessage(`{"zone":"p.test","records":[{"name":"a.p.test","type":"A","ttl":300,"values":2},{"name":"b.p.test","type":"A"}]}`)},
-		"changes no longer wait for node-4":                                 {Type: "node.off", Data: json.RawMessage(`{"id":"node-4"}`)},
+		"changes no longer wait for node-4":                                 {Type: "node.marked_down", Data: json.RawMessage(`{"id":"node-4"}`)},
 		"a.example: degraded, missing k1._domainkey.a.example":              {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"missing":["k1._domainkey.a.example"]}`)},
 		"a.example: degraded, its name servers do not answer":               {Type: "domain.degraded", Domain: "a.example", Data: json.RawMessage(`{"unresolvable":true}`)},
-		"a.example: belongs to tenant acme now":                             {Type: "domain.moved", Domain: "a.example", Tenant: "acme", Data: json.RawMessage(`{}`)},
+		"a.example: belongs to tenant acme now":                             {Type: "domain.transferred_in", Domain: "a.example", Tenant: "acme", Data: json.RawMessage(`{}`)},
 		"a.example: key k1 signs, emergency, rotation abc":                  {Type: "key.activated", Domain: "a.example", Data: json.RawMessage(`{"selector":"k1","rotation":"abc","emergency":true}`)},
-		"tenant a has at most 10000000 domains, 1 bytes, 2 changes an hour": {Type: "tenant.changed", Data: json.RawMessage(`{"id":"a","max_domains":10000000,"max_memory_bytes":1,"max_changes_per_hour":2}`)},
+		"tenant a has at most 10000000 domains, 1 bytes, 2 changes an hour": {Type: "tenant.updated", Data: json.RawMessage(`{"id":"a","max_domains":10000000,"max_memory_bytes":1,"max_changes_per_hour":2}`)},
 		`send.acme.example: domain.sold {"to":"x"}`:                         {Type: "domain.sold", Domain: "send.acme.example", Data: json.RawMessage(`{"to":"x"}`)},
 		"domain.added no JSON":                                              {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
 	} {

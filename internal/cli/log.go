@@ -29,7 +29,7 @@ func (auditCmd) Help() string {
 type auditListCmd struct {
 	Domain string        `placeholder:"DOMAIN" help:"Show only changes to this domain, even if it has been deleted."`
 	By     string        `placeholder:"TOKEN" help:"Show only changes made with this token ID, such as 4be0643f1d98573b. Use local for changes made by root on a node."`
-	Type   string        `placeholder:"TYPE" help:"Show only changes of this type, such as domain.removed or key.*."`
+	Type   string        `placeholder:"TYPE" help:"Show only changes of this type, such as domain.deleted or key.*."`
 	People bool          `help:"Omit changes that authd made automatically."`
 	Within time.Duration `xor:"since" placeholder:"TIME" help:"Show only changes within this period, such as 2h."`
 	From   dateFlag      `xor:"since" placeholder:"DAY" help:"Show only changes on or after this date (UTC), such as 2027-01-31."`
@@ -45,7 +45,7 @@ undo". A tenant's token shows only that tenant's changes.
 
     authd audit list
     authd audit list --domain acme.example --people
-    authd audit list --type domain.leaving --within 2h
+    authd audit list --type domain.deletion_scheduled --within 2h
     authd audit list --follow
     authd audit list --after 0 --limit 1000 -o json
 

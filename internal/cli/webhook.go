@@ -23,7 +23,7 @@ type webhookCmd struct {
 }
 
 func (webhookCmd) Help() string {
-	return `    authd webhook add https://hooks.example/authd --types "domain.*,key.needs_record"
+	return `    authd webhook add https://hooks.example/authd --types "domain.*,key.dns_record_required"
     authd webhook test 3f9a0c1211a5d0be
     authd webhook list
 `
@@ -32,7 +32,7 @@ func (webhookCmd) Help() string {
 type webhookAddCmd struct {
 	URL    string   `arg:"" help:"URL that receives the events, such as https://hooks.example/authd."`
 	Tenant string   `help:"Deliver only this tenant's events."`
-	Types  []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.needs_record (default: all)."`
+	Types  []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.dns_record_required (default: all)."`
 	After  *uint64  `placeholder:"N" help:"Start delivery after event N (default: start with the next event)."`
 	Note   string   `help:"Description of the webhook's purpose."`
 }
@@ -48,7 +48,7 @@ Internet over HTTPS on port 443.
 
 Examples:
 
-    authd webhook add https://hooks.example/authd --types "domain.*,key.needs_record"
+    authd webhook add https://hooks.example/authd --types "domain.*,key.dns_record_required"
     authd webhook add https://hooks.acme.example/mail --tenant acme
     authd webhook test 3f9a0c1211a5d0be
 `

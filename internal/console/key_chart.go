@@ -259,7 +259,7 @@ func removedKeys(t api.DomainTimeline) (removed []keyChartInput) {
 			if last.stage != stage {
 				key.spans = append(key.spans, keyStageSpan{stage, e.Time, e.Time})
 			}
-		case "key.removed":
+		case "key.deleted":
 			last.to = e.Time
 			key.stage = api.KeyRemoved
 			removed = append(removed, *key)

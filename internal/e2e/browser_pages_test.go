@@ -137,7 +137,7 @@ func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.AddSetupLinkReque
 func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(1))
 	// The page offers to request a new link only if a webhook subscribes to that event.
-	if _, err := env.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", EventTypes: []string{"domain.link_wanted"}}); err != nil {
+	if _, err := env.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", EventTypes: []string{"domain.setup_link_requested"}}); err != nil {
 		t.Fatal(err)
 	}
 	revoked := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})

@@ -74,7 +74,7 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 			return false, apply.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.tenantAppearanceBytes, maxTotalAppearanceSize)
 		}
 		if changed, r = a.updateTenant(w, c.Tenant, "", func(t *Tenant) { t.Appearance = c.Appearance }); changed {
-			w.Emit("tenant.appearance_changed", c.Tenant, data)
+			w.Emit("tenant.appearance_updated", c.Tenant, data)
 		}
 		return changed, r
 	}
@@ -82,7 +82,7 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 		return false, nil
 	}
 	a.platformAppearance = c.Appearance
-	w.Emit("cluster.appearance_changed", "", data)
+	w.Emit("cluster.appearance_updated", "", data)
 	return true, nil
 }
 

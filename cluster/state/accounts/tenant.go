@@ -200,7 +200,7 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 	if r := checkLanguage(valueOrZero(c.Language)); r != nil {
 		return false, r
 	}
-	event := "tenant.changed"
+	event := "tenant.updated"
 	if c.Suspended != nil && *c.Suspended {
 		event = "tenant.suspended"
 	} else if c.Suspended != nil {

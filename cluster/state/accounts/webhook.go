@@ -175,7 +175,7 @@ func (a *Accounts) RemoveWebhook(w apply.Writer, c RemoveWebhook) (changed bool,
 	if !found {
 		return false, webhookNotFound(c.ID)
 	}
-	emitWebhookEvent(w, "webhook.removed", &a.webhooks[i])
+	emitWebhookEvent(w, "webhook.deleted", &a.webhooks[i])
 	a.webhooks = slices.Delete(slices.Clone(a.webhooks), i, i+1)
 	return true, nil
 }

@@ -166,7 +166,7 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 	n.setInvitations(list)
 	n.setPermanentNonvoter(inv.ID, !inv.Voter)
 	n.highestNodeNumber = max(n.highestNodeNumber, nodeNumber(inv.ID))
-	emitNodeEvent(w, "node.admitted", inv)
+	emitNodeEvent(w, "node.join_token_used", inv)
 	return true, nil
 }
 
@@ -181,7 +181,7 @@ func (n *Nodes) CloseInvitation(w apply.Writer, c CloseInvitation) (changed bool
 	if !found {
 		return changed, nil
 	}
-	emitNodeEvent(w, "node.settled", n.invitations[pos])
+	emitNodeEvent(w, "node.invitation_closed", n.invitations[pos])
 	n.setInvitations(slices.Delete(slices.Clone(n.invitations), pos, pos+1))
 	return true, nil
 }

@@ -58,7 +58,7 @@ func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rej
 			return false, nil
 		}
 		n.markedDown = slices.Delete(slices.Clone(n.markedDown), i, i+1)
-		emitNodeEvent(w, "node.on", Invitation{ID: c.Node})
+		emitNodeEvent(w, "node.marked_up", Invitation{ID: c.Node})
 		return true, nil
 	}
 	if found {
@@ -68,6 +68,6 @@ func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rej
 		return false, apply.Invalid("id", "%d nodes are off already: at most %d; put back or remove others", len(n.markedDown), maxDownNodes)
 	}
 	n.markedDown = slices.Insert(slices.Clone(n.markedDown), i, DownNode{c.Node, w.Time(), w.Reason()})
-	emitNodeEvent(w, "node.off", Invitation{ID: c.Node})
+	emitNodeEvent(w, "node.marked_down", Invitation{ID: c.Node})
 	return true, nil
 }

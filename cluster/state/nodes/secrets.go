@@ -81,7 +81,7 @@ func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.R
 	if changed, r = n.StoreSecret(c.Secret, c.Replace); changed {
 		data := apply.NewEventData()
 		data.AddString("name", c.Secret.Name)
-		w.Emit("cluster.secret_changed", "", data)
+		w.Emit("cluster.secret_updated", "", data)
 	}
 	return changed, r
 }

@@ -84,7 +84,7 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 	eventType := "nameserver.added"
 	if ok {
 		undo = func() { cfg.nameServersByLabel.Set(c.Label, old) }
-		eventType = "nameserver.changed"
+		eventType = "nameserver.updated"
 	}
 	if r := cfg.renderAllZones(w, "addresses", undo); r != nil {
 		return false, r
@@ -110,6 +110,6 @@ func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool,
 	if r := cfg.renderAllZones(w, "server", func() { cfg.nameServersByLabel.Set(c.Label, s) }); r != nil {
 		return false, r
 	}
-	emitNameServerEvent(w, "nameserver.removed", s)
+	emitNameServerEvent(w, "nameserver.deleted", s)
 	return true, nil
 }

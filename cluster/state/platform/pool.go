@@ -116,9 +116,9 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 		emitPoolEvent(w, "pool.added", next)
 		return true, nil
 	}
-	emitPoolEvent(w, "pool.changed", next)
+	emitPoolEvent(w, "pool.updated", next)
 	if old.CosigningDomain != next.CosigningDomain {
-		emitPoolEvent(w, "pool.also_signs_changed", next)
+		emitPoolEvent(w, "pool.cosigning_domain_updated", next)
 	}
 	return true, nil
 }
@@ -202,7 +202,7 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 		return false, r
 	}
 	w.PoolChanged(p, nil)
-	emitPoolEvent(w, "pool.removed", p)
+	emitPoolEvent(w, "pool.deleted", p)
 	return true, nil
 }
 

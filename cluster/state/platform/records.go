@@ -49,7 +49,7 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 	data := apply.NewEventData()
 	data.AddString("zone", apex.Host())
 	data.AddRRsets(sets)
-	w.Emit("zone.records_changed", "", data)
+	w.Emit("zone.records_updated", "", data)
 	return true, nil
 }
 

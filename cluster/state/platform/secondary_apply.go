@@ -88,7 +88,7 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	if startsSigning {
 		cfg.resetAllServersSignSince()
 	}
-	emitSecondaryEvent(w, ifElse(found, "secondary.changed", "secondary.added"), &next)
+	emitSecondaryEvent(w, ifElse(found, "secondary.updated", "secondary.added"), &next)
 	return true, nil
 }
 
@@ -203,7 +203,7 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 			return false, r
 		}
 		w.Secrets().RemoveSecret(SecondarySecretName(c.Name))
-		emitSecondaryEvent(w, "secondary.removed", &next)
+		emitSecondaryEvent(w, "secondary.deleted", &next)
 		return true, nil
 	}
 	if next.DeletingSince != 0 && len(next.PendingAddresses) == 0 {
@@ -213,7 +213,7 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 	if next.DeletingSince == 0 {
 		next.DeletingSince = w.Time()
 	}
-	return cfg.replaceSecondary(w, pos, next, "secondary.changed")
+	return cfg.replaceSecondary(w, pos, next, "secondary.updated")
 }
 
 // RecordSecondaryStatus stores whether a secondary serves the platform zones, whether it answers at
@@ -224,7 +224,7 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	}
 	next := cfg.secondaries[pos]
-	eventType := "secondary.changed"
+	eventType := "secondary.updated"
 	if c.MarkedDown != nil {
 		next.MarkedDown = *c.MarkedDown
 	}
@@ -232,7 +232,7 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 		next.ListedInNSAt = ifElse(*c.ListedInNS, w.Time(), 0)
 		next.ZonesNotYetLoaded = c.PendingZones
 		if *c.ListedInNS {
-			eventType = "secondary.listed"
+			eventType = "secondary.added_to_ns_records"
 		}
 	}
 	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.PendingAddresses) {

@@ -156,7 +156,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		if r := cfg.renderZone(w, &next, "contact"); r != nil {
 			return false, r
 		}
-		emitZoneEvent(w, "zone.changed", &next)
+		emitZoneEvent(w, "zone.updated", &next)
 		return true, nil
 	}
 	if r := cfg.checkNewZone(w, c.Apex); r != nil {
@@ -226,7 +226,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	cfg.zones.Delete(p.Number)
 	cfg.removePendingZone(c.Apex)
 	w.ZoneChanged(p, nil)
-	emitZoneEvent(w, "zone.removed", p)
+	emitZoneEvent(w, "zone.deleted", p)
 	return true, nil
 }
 

@@ -146,7 +146,7 @@ func TestAuditLogFiltersByTypeAndActor(t *testing.T) {
 	for _, order := range []string{"", "&latest=true"} {
 		for query, matches := range map[string]func(api.Event) bool{
 			"type=domain.*":                   func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
-			"type=domain.changed":             func(e api.Event) bool { return e.Type == "domain.changed" },
+			"type=domain.updated":             func(e api.Event) bool { return e.Type == "domain.updated" },
 			"type=key.*&actor=" + admin:       func(e api.Event) bool { return strings.HasPrefix(e.Type, "key.") && e.Actor == admin },
 			"actor=" + admin + "&type=zone.*": func(e api.Event) bool { return strings.HasPrefix(e.Type, "zone.") && e.Actor == admin },
 		} {

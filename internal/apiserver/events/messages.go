@@ -120,7 +120,7 @@ func (w *Webhooks) buildMessage(st state.State, hook *accounts.Webhook, e *audit
 // setupLinkForEvent returns a setup link if e requires the customer to act, and "" otherwise. The
 // same event always yields the same link.
 func (w *Webhooks) setupLinkForEvent(st state.State, e *audit.Event) string {
-	if id, err := state.ParseID(e.DomainID); err == nil && slices.Contains([]string{"domain.degraded", "domain.lost", "domain.link_wanted", "key.needs_record"}, e.Type) {
+	if id, err := state.ParseID(e.DomainID); err == nil && slices.Contains([]string{"domain.degraded", "domain.lost", "domain.setup_link_requested", "key.dns_record_required"}, e.Type) {
 		if d, ok := st.Domain(id); ok && d.State != state.DomainDeleting && d.Tenant == e.Tenant {
 			// The domain may have been transferred since the event.
 			return w.SetupLink(st, d, e.Time)

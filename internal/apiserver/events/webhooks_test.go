@@ -75,8 +75,8 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 		t.Error("reference library rejected the signature, want it accepted")
 	}
 	m := r.Message(t)
-	if m.Type != "domain.changed" || m.Data.Event == nil || m.Data.Event.Domain != d.Domain || m.Data.Domain == nil || m.Data.Domain.Labels["plan"] != "gold" || len(r.Body) > events.MaxWebhookMessageSize {
-		t.Errorf("message = %s, want domain.changed with the event and the updated domain, within the size limit", r.Body)
+	if m.Type != "domain.updated" || m.Data.Event == nil || m.Data.Event.Domain != d.Domain || m.Data.Domain == nil || m.Data.Domain.Labels["plan"] != "gold" || len(r.Body) > events.MaxWebhookMessageSize {
+		t.Errorf("message = %s, want domain.updated with the event and the updated domain, within the size limit", r.Body)
 	}
 	r.Body = append(r.Body, ' ')
 	if hasValidSignature(t, r, first) {

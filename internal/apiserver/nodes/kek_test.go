@@ -49,7 +49,7 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
-	if last.Type != "cluster.kek_changed" || last.Reason != "an operator left" {
-		t.Errorf("last audit event = %+v, want cluster.kek_changed with the reason", last)
+	if last.Type != "cluster.kek_rotated" || last.Reason != "an operator left" {
+		t.Errorf("last audit event = %+v, want cluster.kek_rotated with the reason", last)
 	}
 }

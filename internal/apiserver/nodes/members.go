@@ -110,7 +110,7 @@ func (h *API) Register(routes *request.Routes) {
 		if err := toMembershipError(h.Members.TransferLeadership(ctx, body.NewLeaderID)); err != nil {
 			return nil, err
 		}
-		h.recordClusterEvent(ctx, "", state.RecordClusterEvent{EventType: "cluster.leader_changed", Node: body.NewLeaderID})
+		h.recordClusterEvent(ctx, "", state.RecordClusterEvent{EventType: "cluster.leadership_transferred", Node: body.NewLeaderID})
 		return h.viewCluster(ctx), nil
 	})
 	request.Register(routes, huma.Operation{
@@ -290,7 +290,7 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 	if err := toMembershipError(h.Members.Remove(ctx, in.ID)); err != nil {
 		return nil, err
 	}
-	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{EventType: "node.removed", Node: in.ID})
+	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{EventType: "node.deleted", Node: in.ID})
 	return h.viewCluster(ctx), nil
 }
 

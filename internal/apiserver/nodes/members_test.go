@@ -121,8 +121,8 @@ func TestMembershipChangesAreAudited(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(head) {
 		got = append(got, e.Type+" "+string(e.Data)+" "+e.Reason)
 	}
-	if len(got) != 2 || got[0] != `node.added {"id":"node-2","address":"192.0.2.2:7300"} growth` || got[1] != `node.removed {"id":"node-2"} broken` {
-		t.Errorf("audit events = %q, want node.added and node.removed with their reasons", got)
+	if len(got) != 2 || got[0] != `node.added {"id":"node-2","address":"192.0.2.2:7300"} growth` || got[1] != `node.deleted {"id":"node-2"} broken` {
+		t.Errorf("audit events = %q, want node.added and node.deleted with their reasons", got)
 	}
 }
 
@@ -169,8 +169,8 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
-	if last.Type != "node.off" || string(last.Data) != `{"id":"node-2","undo":{"method":"PATCH","path":"/v1/cluster/nodes/node-2","body":{"off":false}}}` || last.Reason != "its host is dead" {
-		t.Errorf("last audit event = %+v, want node.off with the reason and an undo request", last)
+	if last.Type != "node.marked_down" || string(last.Data) != `{"id":"node-2","undo":{"method":"PATCH","path":"/v1/cluster/nodes/node-2","body":{"off":false}}}` || last.Reason != "its host is dead" {
+		t.Errorf("last audit event = %+v, want node.marked_down with the reason and an undo request", last)
 	}
 	patchNode("node-1/off?reason=dead", 409, "the only serving node")
 	patchNode("node-2/on", 409, "does not answer")

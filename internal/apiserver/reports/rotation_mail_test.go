@@ -215,12 +215,12 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 
 	var failing []string
 	for e := range m.State().AuditLog().EventsAfter(0) {
-		if e.Type == "domain.mail_fails" {
+		if e.Type == "domain.dkim_failing" {
 			failing = append(failing, e.Domain)
 		}
 	}
 	if !slices.Equal(failing, domains[badIndex:badIndex+1]) {
-		t.Errorf("domains with a domain.mail_fails event = %v, want only %s", failing, domains[badIndex])
+		t.Errorf("domains with a domain.dkim_failing event = %v, want only %s", failing, domains[badIndex])
 	}
 	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?mail_fails=true", ""))
 	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail with the new key "+m.signingKey(domains[badIndex]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {

@@ -103,7 +103,7 @@ func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) 
 		p.Code = api.CodeSetupLinkExpired
 		p.Detail = "this set-up link has expired: ask the sender for another"
 		p.CanRequestSetupLink = slices.ContainsFunc(st.Accounts().Webhooks(), func(h accounts.Webhook) bool {
-			return h.DisabledReason == "" && h.MatchesEvent(d.Tenant, "domain.link_wanted")
+			return h.DisabledReason == "" && h.MatchesEvent(d.Tenant, "domain.setup_link_requested")
 		})
 		return l, d, p
 	}

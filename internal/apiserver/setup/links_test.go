@@ -70,7 +70,7 @@ func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	countRequests := func() (count int) {
 		last, _ := h.State().AuditLog().Head()
 		for seq := range last {
-			if e, ok := h.State().AuditLog().Event(seq + 1); ok && e.Type == "domain.link_wanted" && e.DomainID == d.ID && e.Tenant == "acme" {
+			if e, ok := h.State().AuditLog().Event(seq + 1); ok && e.Type == "domain.setup_link_requested" && e.DomainID == d.ID && e.Tenant == "acme" {
 				count++
 			}
 		}

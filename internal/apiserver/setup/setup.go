@@ -42,7 +42,7 @@ func (h *API) Register(routes *request.Routes) {
 			return in.translate(h.catalog)(h.checkDNSNow(ctx))
 		})
 	request.Register(routes, op("want-link", http.MethodPost, requestNewLinkPath, "Request a replacement for an expired setup link",
-		"Authenticate with the secret of the expired link. The platform receives a `domain.link_wanted` event, at most once per day for each domain."), request.AccessSetupLink,
+		"Authenticate with the secret of the expired link. The platform receives a `domain.setup_link_requested` event, at most once per day for each domain."), request.AccessSetupLink,
 		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.requestNewLink(ctx) })
 	request.Register(routes, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between delegation and CNAME mode",
 		"Allowed until the domain is first verified. The mode determines the required records, so the customer should choose it before adding any."), request.AccessSetupLink,

@@ -98,7 +98,7 @@ func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
 		return f.caller.CanAccessTenant(e.Tenant)
 	case "zone.unresolvable", "zone.resolvable":
 		return true
-	case "pool.also_signs_changed":
+	case "pool.cosigning_domain_updated":
 		return f.sender.AnyTenant
 	}
 	for p := range f.usableCosigningDomains {
@@ -113,8 +113,8 @@ func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
 // returns true for any type that is not listed here.
 func mayChangeSigning(eventType string) bool {
 	switch eventType {
-	case "domain.link_added", "domain.links_revoked", "domain.records_changed",
-		"key.published", "key.confirmed", "key.removed", "key.replacing", "key.kept", "key.needs_record":
+	case "domain.setup_link_added", "domain.setup_links_revoked", "domain.records_updated",
+		"key.published", "key.propagated", "key.deleted", "key.rotation_scheduled", "key.rotation_canceled", "key.dns_record_required":
 		return false
 	}
 	return true

@@ -62,7 +62,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 	}
 	var events []string
 	for e := range env.State().AuditLog().EventsAfter(0) {
-		if e.Type == "domain.vendor_changed" || e.Type == "vendor.removed" {
+		if e.Type == "domain.vendor_status_updated" || e.Type == "vendor.deleted" {
 			events = append(events, string(e.Data))
 		}
 	}
@@ -85,7 +85,7 @@ func TestVendorRemovedEventListsVendorsStillReady(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = e.Type + " " + string(e.Data)
 	}
-	if want := `domain.vendor_changed {"vendor":"ses-eu","state":"removed","ready_at":["mailgun-eu"]}`; last != want {
+	if want := `domain.vendor_status_updated {"vendor":"ses-eu","state":"removed","ready_at":["mailgun-eu"]}`; last != want {
 		t.Errorf("last event = %s, want %s", last, want)
 	}
 }
