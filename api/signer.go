@@ -137,7 +137,7 @@ type VendorAccountStatus struct {
 func DescribeAccountProblem(problem string) (meaning, remedy string) {
 	switch problem {
 	case AccountAccessKeyRejected:
-		return "refuses the access key of its connector", "Make a new access key at the vendor, and write it into account_key_file. The connector reads it by itself."
+		return "refuses the access key of its connector", "Make a new access key at the vendor, and write it into credentials_file. The connector reads it by itself."
 	case AccountMissingPermission:
 		return "says that the access key of its connector lacks a right", "Give the access key the rights in docs/vendors.md. authd-connector check names those that it lacks."
 	case AccountSuspended:

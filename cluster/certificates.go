@@ -73,7 +73,7 @@ func (c *Certificates) SetCA(ctx context.Context, actor Actor, certPEM, keyPEM [
 		return errors.New("setting the CA: its key is not an ECDSA key")
 	}
 	if c.identity != nil && !isSignedByRoots(pair.Leaf, c.identity.Roots()) {
-		return errors.New("setting the CA: this node does not trust it: add its certificate to link.ca_file on every node first")
+		return errors.New("setting the CA: this node does not trust it: add its certificate to peer.ca_file on every node first")
 	}
 	version, err := c.keyring.SealingKEKVersion()
 	if err != nil {

@@ -113,19 +113,19 @@ func (i *Identity) reload() (changed bool, err error) {
 func (i *Identity) loadFiles() (bool, error) {
 	ca, err := os.ReadFile(i.config.CAFile)
 	if err != nil {
-		return false, fmt.Errorf("reading link.ca_file: %w", err)
+		return false, fmt.Errorf("reading peer.ca_file: %w", err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(ca) {
-		return false, fmt.Errorf("reading link.ca_file: %s holds no certificate", i.config.CAFile)
+		return false, fmt.Errorf("reading peer.ca_file: %s holds no certificate", i.config.CAFile)
 	}
 	cert, err := os.ReadFile(i.config.CertFile)
 	if err != nil {
-		return false, fmt.Errorf("reading link.cert_file: %w", err)
+		return false, fmt.Errorf("reading peer.cert_file: %w", err)
 	}
 	key, err := os.ReadFile(i.config.KeyFile)
 	if err != nil {
-		return false, fmt.Errorf("reading link.key_file: %w", err)
+		return false, fmt.Errorf("reading peer.key_file: %w", err)
 	}
 	renewed, err := os.ReadFile(i.config.RenewedCertFile)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -137,11 +137,11 @@ func (i *Identity) loadFiles() (bool, error) {
 	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
-		return false, fmt.Errorf("reading link.cert_file and link.key_file: %w", err)
+		return false, fmt.Errorf("reading peer.cert_file and peer.key_file: %w", err)
 	}
 	creds.keyPair = &pair
 	if name := peer.NodeIDFromCert(pair.Leaf); name != i.config.ID {
-		return false, fmt.Errorf("reading link.cert_file: %s is the certificate of node %q, this is node %q", i.config.CertFile, name, i.config.ID)
+		return false, fmt.Errorf("reading peer.cert_file: %s is the certificate of node %q, this is node %q", i.config.CertFile, name, i.config.ID)
 	}
 	// Ignore a renewed certificate if it is older, if its CA is no longer trusted, or if it belongs
 	// to another node that ran on this host.
@@ -166,7 +166,7 @@ func (i *Identity) installRenewed(chain [][]byte, key crypto.Signer) error {
 		return err
 	}
 	if !isSignedByRoots(leaf, i.Roots()) {
-		return errors.New("the new certificate's CA is not in link.ca_file: add it to that file on every node first")
+		return errors.New("the new certificate's CA is not in peer.ca_file: add it to that file on every node first")
 	}
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {

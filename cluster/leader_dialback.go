@@ -182,7 +182,7 @@ func (r *leaderReachability) check(address string) error {
 		return nil
 	}
 	return fmt.Errorf("this node leads, but a majority of the voters can't connect to it, so their changes fail, and no other voter can be "+
-		"reached by a majority: let all nodes connect to %s (firewall, link.advertise)", address)
+		"reached by a majority: let all nodes connect to %s (firewall, peer.advertise)", address)
 }
 
 // transferToReachableVoter transfers leadership to a voter that a majority can connect to, if there

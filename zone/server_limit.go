@@ -47,12 +47,12 @@ const (
 )
 
 // Check returns an error if a rate or prefix is invalid. The error begins with the field's key in
-// the configuration file, as in "nxdomain: -1 is not between 0 and 100000000".
+// the configuration file, as in "nxdomains_per_second: -1 is not between 0 and 100000000".
 func (c *RateLimit) Check() error {
 	for _, n := range []struct {
 		key  string
 		rate int
-	}{{"answers", c.Answers}, {"nxdomain", c.NXDomains}, {"errors", c.Errors}, {"total", c.Total}} {
+	}{{"responses_per_second", c.Answers}, {"nxdomains_per_second", c.NXDomains}, {"errors_per_second", c.Errors}, {"total_per_second", c.Total}} {
 		if n.rate < 0 || n.rate > maxConfigurableRate {
 			return fmt.Errorf("%s: %d is not between 0 and %d", n.key, n.rate, maxConfigurableRate)
 		}

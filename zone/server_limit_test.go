@@ -191,14 +191,14 @@ func TestRateLimitCheckRejectsInvalidValues(t *testing.T) {
 		return list
 	}
 	for field, c := range map[string]RateLimit{
-		"answers: -1":             {Answers: -1},
-		"nxdomain: 100000001":     {NXDomains: maxConfigurableRate + 1},
-		"errors: -5":              {Errors: -5},
-		"total: 100000001":        {Total: maxConfigurableRate + 1},
-		"exempt: 257":             {Exempt: prefixes(maxExemptPrefixes + 1)},
-		"exempt[1]: 192.0.2.1/24": {Exempt: append(prefixes(1), netip.MustParsePrefix("192.0.2.1/24"))},
-		"exempt[0]: ":             {Exempt: []netip.Prefix{{}}},
-		"exempt[0]: ::ffff:":      {Exempt: []netip.Prefix{netip.PrefixFrom(netip.MustParseAddr("::ffff:192.0.2.0"), 120)}},
+		"responses_per_second: -1":        {Answers: -1},
+		"nxdomains_per_second: 100000001": {NXDomains: maxConfigurableRate + 1},
+		"errors_per_second: -5":           {Errors: -5},
+		"total_per_second: 100000001":     {Total: maxConfigurableRate + 1},
+		"exempt: 257":                     {Exempt: prefixes(maxExemptPrefixes + 1)},
+		"exempt[1]: 192.0.2.1/24":         {Exempt: append(prefixes(1), netip.MustParsePrefix("192.0.2.1/24"))},
+		"exempt[0]: ":                     {Exempt: []netip.Prefix{{}}},
+		"exempt[0]: ::ffff:":              {Exempt: []netip.Prefix{netip.PrefixFrom(netip.MustParseAddr("::ffff:192.0.2.0"), 120)}},
 	} {
 		if err := c.Check(); err == nil || !strings.HasPrefix(err.Error(), field) {
 			t.Errorf("Check() = %v, want an error that begins with %q", err, field)

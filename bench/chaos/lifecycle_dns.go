@@ -17,7 +17,7 @@ const customerNameServerSubnet = "198.18.0.0/15"
 
 // dnsCheckConfigSection is the part of a node's configuration that directs its DNS checks to
 // fakeDNS.
-const dnsCheckConfigSection = "\n[verify]\nresolvers = [\"" + hostAddress + ":53\"]\nallow = [\"192.0.2.0/24\", \"" + customerNameServerSubnet + "\"]\ntimeout = \"500ms\"\n"
+const dnsCheckConfigSection = "\n[dns_checks]\nresolvers = [\"" + hostAddress + ":53\"]\nallowed_private_networks = [\"192.0.2.0/24\", \"" + customerNameServerSubnet + "\"]\ntimeout = \"500ms\"\n"
 
 const (
 	// nodeQPSPerNameServer is a node's rate limit for queries to one name server, in real time.

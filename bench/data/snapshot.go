@@ -67,7 +67,7 @@ func writeRaftSnapshot(dir string, st state.State, members raft.Configuration) e
 type member struct{ id, addr string }
 
 // peerListenRE matches the peer listen address in a node's configuration file.
-var peerListenRE = regexp.MustCompile(`(?s)\[link\][^\[]*?\nlisten\s*=\s*"([^"]+)"`)
+var peerListenRE = regexp.MustCompile(`(?s)\[peer\][^\[]*?\nlisten\s*=\s*"([^"]+)"`)
 
 // readMembers reads the nodes' IDs and peer addresses from their configuration files.
 func (g *generator) readMembers() ([]member, error) {
@@ -83,7 +83,7 @@ func (g *generator) readMembers() ([]member, error) {
 		}
 		match := peerListenRE.FindSubmatch(text)
 		if match == nil {
-			return nil, fmt.Errorf("%s: missing listen in [link]", file)
+			return nil, fmt.Errorf("%s: missing listen in [peer]", file)
 		}
 		id := strings.TrimSuffix(filepath.Base(file), ".toml")
 		list = append(list, member{id, string(match[1])})

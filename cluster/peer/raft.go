@@ -135,7 +135,7 @@ func (t *Transport) verifySender(peer string, rpc raft.RPC) error {
 		return fmt.Errorf("message from node %q arrived with the certificate of node %q", h.ID, peer)
 	}
 	if owner := t.addressOwner(string(h.Addr)); owner != "" && owner != peer {
-		return fmt.Errorf("node %q advertises the address of node %q, %s, as its own: check link.advertise", peer, owner, h.Addr)
+		return fmt.Errorf("node %q advertises the address of node %q, %s, as its own: check peer.advertise", peer, owner, h.Addr)
 	}
 	return nil
 }

@@ -140,10 +140,10 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 func (c *config) openPrefetcher(client api.ClientConfig, logger *slog.Logger) (*keyPrefetcher, error) {
 	host, err := os.Hostname()
 	if err != nil {
-		return nil, fmt.Errorf("ahead: getting host name: %w", err)
+		return nil, fmt.Errorf("prefetch: getting host name: %w", err)
 	}
 	if !keyclient.IsSafeFileName(host) {
-		return nil, fmt.Errorf("ahead: invalid host name %q: want letters, digits, dots, hyphens and underscores, or set ahead = false", host)
+		return nil, fmt.Errorf("prefetch: invalid host name %q: want letters, digits, dots, hyphens and underscores, or set prefetch = false", host)
 	}
 	client.SignerName = host + prefetchSignerSuffix
 	nodes, err := keyclient.NewFailoverClient(client, logger)

@@ -89,9 +89,9 @@ func (o *outputConfig) checkHostPrerequisites() error {
 	}
 	if len(o.ReloadCommand) > 0 {
 		if info, err := os.Stat(o.ReloadCommand[0]); err != nil {
-			return fmt.Errorf("reload: %w", err)
+			return fmt.Errorf("reload_command: %w", err)
 		} else if info.Mode()&0o111 == 0 {
-			return fmt.Errorf("reload: %s is not executable", o.ReloadCommand[0])
+			return fmt.Errorf("reload_command: %s is not executable", o.ReloadCommand[0])
 		}
 	}
 	return nil

@@ -21,13 +21,13 @@ import (
 // and a test checks that it omits none.
 type config struct {
 	Nodes               []string          `toml:"nodes"`
-	CAFile              string            `toml:"ca"`
+	CAFile              string            `toml:"ca_file"`
 	NodeTokenFile       string            `toml:"token_file"`
 	Listen              []string          `toml:"listen"`
 	MailServerTokenFile string            `toml:"client_token_file"`
-	Prefetch            bool              `toml:"ahead"`
-	HoldPeriod          tomlfile.Duration `toml:"hold"`
-	CacheDir            string            `toml:"cache"`
+	Prefetch            bool              `toml:"prefetch"`
+	HoldPeriod          tomlfile.Duration `toml:"cache_ttl"`
+	CacheDir            string            `toml:"cache_dir"`
 	CacheKeyFile        string            `toml:"cache_key_file"`
 	Milter              milterConfig      `toml:"milter"`
 	Outputs             []outputConfig    `toml:"output"`
@@ -78,7 +78,7 @@ func (c *config) validate() error {
 		return fmt.Errorf("milter: %w", err)
 	}
 	if c.HoldPeriod < 0 {
-		return fmt.Errorf("hold: %s must not be negative", time.Duration(c.HoldPeriod))
+		return fmt.Errorf("cache_ttl: %s must not be negative", time.Duration(c.HoldPeriod))
 	}
 	if c.HoldPeriod == 0 {
 		c.HoldPeriod = tomlfile.Duration(defaultHoldPeriod)
@@ -97,7 +97,7 @@ func (c *config) validate() error {
 			return fmt.Errorf("output: dir: %s is used twice", o.Dir)
 		}
 		if names[o.SignerName] {
-			return fmt.Errorf("output: name: two mail servers have the name %s, and authd could not tell them apart", o.SignerName)
+			return fmt.Errorf("output: signer_name: two mail servers have the name %s, and authd could not tell them apart", o.SignerName)
 		}
 		dirs[o.Dir], names[o.SignerName] = true, true
 	}

@@ -384,7 +384,7 @@ func (f *fileWriter) reloadMailServer(ctx context.Context) error {
 		output, err := exec.CommandContext(ctx, f.ReloadCommand[0], f.ReloadCommand[1:]...).CombinedOutput()
 		if err != nil {
 			const maxOutputBytes = 300
-			return fmt.Errorf("reload: %s: %w: %s", strings.Join(f.ReloadCommand, " "), err, bytes.TrimSpace(output[:min(len(output), maxOutputBytes)]))
+			return fmt.Errorf("reload_command: %s: %w: %s", strings.Join(f.ReloadCommand, " "), err, bytes.TrimSpace(output[:min(len(output), maxOutputBytes)]))
 		}
 		return nil
 	})

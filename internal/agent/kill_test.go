@@ -230,7 +230,7 @@ func writeConfig(t *testing.T, node, format, files string) string {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"token":      "authd_test",
-		"agent.toml": fmt.Sprintf("nodes = [%q]\ntoken_file = \"token\"\n[[output]]\nformat = %q\ndir = %q\nname = \"mx-1\"\n", node, format, files),
+		"agent.toml": fmt.Sprintf("nodes = [%q]\ntoken_file = \"token\"\n[[output]]\nformat = %q\ndir = %q\nsigner_name = \"mx-1\"\n", node, format, files),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)

@@ -22,8 +22,8 @@ import (
 // milterConfig is the [milter] section of the configuration file.
 type milterConfig struct {
 	Listen          []string `toml:"listen"`
-	TrustedNetworks []string `toml:"networks"`
-	TrustedLogins   []string `toml:"logins"`
+	TrustedNetworks []string `toml:"trusted_networks"`
+	TrustedLogins   []string `toml:"trusted_logins"`
 }
 
 func (c *milterConfig) validate() error {
@@ -48,10 +48,10 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 			err = nil
 		}
 		if err != nil {
-			return nil, fmt.Errorf("networks: %q is not a network such as 192.0.2.0/24", text)
+			return nil, fmt.Errorf("trusted_networks: %q is not a network such as 192.0.2.0/24", text)
 		}
 		if network.Bits() == 0 {
-			return nil, fmt.Errorf("networks: %s is the whole Internet, so anyone's mail would be signed: want only the networks of your applications", text)
+			return nil, fmt.Errorf("trusted_networks: %s is the whole Internet, so anyone's mail would be signed: want only the networks of your applications", text)
 		}
 		prefixes = append(prefixes, network)
 	}

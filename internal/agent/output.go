@@ -19,11 +19,11 @@ import (
 type outputConfig struct {
 	Format        string   `toml:"format"`
 	Dir           string   `toml:"dir"`
-	SignerName    string   `toml:"name"`
+	SignerName    string   `toml:"signer_name"`
 	Owner         string   `toml:"owner"`
 	Group         string   `toml:"group"`
 	Mode          string   `toml:"mode"`
-	ReloadCommand []string `toml:"reload"`
+	ReloadCommand []string `toml:"reload_command"`
 }
 
 func (o *outputConfig) validate() error {
@@ -37,15 +37,15 @@ func (o *outputConfig) validate() error {
 	if o.SignerName == "" {
 		host, err := os.Hostname()
 		if err != nil {
-			return fmt.Errorf("name: missing, and getting the host name failed: %w", err)
+			return fmt.Errorf("signer_name: missing, and getting the host name failed: %w", err)
 		}
 		o.SignerName = host
 	}
 	if !keyclient.IsSafeFileName(o.SignerName) {
-		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", o.SignerName)
+		return fmt.Errorf("signer_name: %q: want letters, digits, dots, hyphens and underscores", o.SignerName)
 	}
 	if len(o.ReloadCommand) > 0 && !filepath.IsAbs(o.ReloadCommand[0]) {
-		return fmt.Errorf("reload: %q: want a program's full path, such as /usr/bin/systemctl, and each argument as a separate string", o.ReloadCommand[0])
+		return fmt.Errorf("reload_command: %q: want a program's full path, such as /usr/bin/systemctl, and each argument as a separate string", o.ReloadCommand[0])
 	}
 	_, err := o.fileMode()
 	return err

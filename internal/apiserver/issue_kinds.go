@@ -40,7 +40,7 @@ var issueKinds = map[string]issueKind{
 	"node_silent": {api.UrgencySoon, "Start it: systemctl start authd-dns. If it runs, check the firewalls: all nodes must be able to connect to each other. If it stays off: authd node mark-down NODE --reason \"...\". If it never comes back: authd node delete NODE", "A node is lost", 0, false},
 
 	"leader":                {api.UrgencySoon, "Start a majority of the nodes that vote. If they run, and have new addresses, name one: authd node set-address NODE HOST:PORT", "Quorum is lost", 0, true},
-	"leader_unreachable":    {api.UrgencySoon, "Let all nodes connect to it: see the firewall, and link.advertise", "Quorum is lost", 0, false},
+	"leader_unreachable":    {api.UrgencySoon, "Let all nodes connect to it: see the firewall, and peer.advertise", "Quorum is lost", 0, false},
 	"elections":             {api.UrgencySoon, "Wait until it has caught up", "Quorum is lost", 0, false},
 	"epoch":                 {api.UrgencyNow, "Stop the nodes of the old cluster", "Quorum is lost", 0, true},
 	"log":                   {api.UrgencySoon, "Check the disk, and replace it", "A disk hangs", 0, false},

@@ -28,7 +28,7 @@ type clusterRotateCACmd struct {
 func (clusterRotateCACmd) Help() string {
 	return `Switches the cluster to a new CA, or installs one if it has none.
 
-First append the new ca.pem to the file named by link.ca_file on every node. After one minute, all
+First append the new ca.pem to the file named by peer.ca_file on every node. After one minute, all
 nodes trust both CAs.
 
 Then run this command. Each node receives a new certificate immediately, without a restart:
@@ -36,7 +36,7 @@ Then run this command. Each node receives a new certificate immediately, without
     authd cluster rotate-ca ./new-ca
 
 When the metric authd_certificate_expiry_timestamp_seconds has changed on all nodes, remove the old
-CA from link.ca_file. Certificates that it issued are then no longer accepted.
+CA from peer.ca_file. Certificates that it issued are then no longer accepted.
 `
 }
 

@@ -101,7 +101,7 @@ func (settingsSetCmd) Help() string {
     authd settings set --reports reports.p-dns.test
 
 The --reports flag publishes the host's MX record and the record that authorizes receivers to send
-reports there. Nodes with a [reports] section in authd.toml receive the reports.
+reports there. Nodes with a [dmarc_reports] section in authd.toml receive the reports.
 
 The --acme flag obtains and renews a certificate for setup.ZONE and api.ZONE (see
 docs/certificates.md). By setting it, you agree to the CA's terms of service.

@@ -17,7 +17,7 @@ import (
 // config is the contents of the configuration file. deploy/connector.toml documents each key.
 type config struct {
 	Nodes        []string        `toml:"nodes"`
-	CAFile       string          `toml:"ca"`
+	CAFile       string          `toml:"ca_file"`
 	StateKeyFile string          `toml:"state_key_file"`
 	Accounts     []accountConfig `toml:"account"`
 }
@@ -26,11 +26,11 @@ type config struct {
 type accountConfig struct {
 	Vendor                string   `toml:"vendor"`
 	Name                  string   `toml:"name"`
-	StateDir              string   `toml:"dir"`
+	StateDir              string   `toml:"state_dir"`
 	AuthdTokenFile        string   `toml:"token_file"`
 	Region                string   `toml:"region"`
-	VendorCredentialsFile string   `toml:"account_key_file"`
-	SetBounceHost         bool     `toml:"bounce_host"`
+	VendorCredentialsFile string   `toml:"credentials_file"`
+	SetBounceHost         bool     `toml:"use_bounce_host"`
 	AdoptDomains          []string `toml:"adopt"`
 	Endpoint              string   `toml:"endpoint"`
 }
@@ -77,7 +77,7 @@ func (c *config) validate() error {
 			return fmt.Errorf("account %s: name: two accounts have this name, and authd could not tell them apart", a.Name)
 		}
 		if dirs[filepath.Clean(a.StateDir)] {
-			return fmt.Errorf("account %s: dir: another account uses %s: give each its own directory", a.Name, a.StateDir)
+			return fmt.Errorf("account %s: state_dir: another account uses %s: give each its own directory", a.Name, a.StateDir)
 		}
 		dirs[filepath.Clean(a.StateDir)] = true
 		names[a.Name] = true
@@ -86,7 +86,7 @@ func (c *config) validate() error {
 		}
 		if a.SetBounceHost {
 			if bounceRegion != "" && bounceRegion != a.Region {
-				return fmt.Errorf("account %s: bounce_host: %s and %s have it, and a customer's bounce host points to one region. Leave it out of the reserve region: the vendor uses a host of its own there", a.Name, bounceRegion, a.Region)
+				return fmt.Errorf("account %s: use_bounce_host: %s and %s have it, and a customer's bounce host points to one region. Leave it out of the reserve region: the vendor uses a host of its own there", a.Name, bounceRegion, a.Region)
 			}
 			bounceRegion = a.Region
 		}
@@ -105,10 +105,10 @@ func (a *accountConfig) validate() error {
 		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", a.Name)
 	}
 	if a.StateDir == "" {
-		return errors.New("dir: missing: want a directory used only for this account's state")
+		return errors.New("state_dir: missing: want a directory used only for this account's state")
 	}
 	if a.VendorCredentialsFile == "" {
-		return errors.New("account_key_file: missing: want a file with the credentials for the vendor's API")
+		return errors.New("credentials_file: missing: want a file with the credentials for the vendor's API")
 	}
 	if err := keyclient.RejectPlaintextURL(a.Endpoint); err != nil {
 		return fmt.Errorf("endpoint: %w", err)

@@ -47,7 +47,7 @@ func openMailgun(cfg *accountConfig) (vendor, error) {
 		return nil, fmt.Errorf("region: %q: want us or eu, the region of your Mailgun domains", cfg.Region)
 	}
 	if cfg.SetBounceHost {
-		return nil, errors.New("bounce_host: the connector cannot set it at Mailgun: leave it out")
+		return nil, errors.New("use_bounce_host: the connector cannot set it at Mailgun: leave it out")
 	}
 	if len(cfg.AdoptDomains) > 0 {
 		return nil, errors.New("adopt: the connector cannot take over domains at Mailgun: leave it out")

@@ -285,8 +285,8 @@ func TestMailgunAccountConfig(t *testing.T) {
 	}
 	for want, cfg := range map[string]accountConfig{
 		"us or eu":         {Region: "eu-central-1", VendorCredentialsFile: key},
-		"bounce_host":      {Region: "eu", VendorCredentialsFile: key, SetBounceHost: true},
-		"account_key_file": {Region: "eu"},
+		"use_bounce_host":  {Region: "eu", VendorCredentialsFile: key, SetBounceHost: true},
+		"credentials_file": {Region: "eu"},
 	} {
 		if _, err := openMailgun(&cfg); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("openMailgun(%+v) = %v, want an error containing %s", cfg, err, want)

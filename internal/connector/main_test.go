@@ -64,7 +64,7 @@ func TestInvalidConfig(t *testing.T) {
 		head  = nodes + "state_key_file = 'state.key'\n"
 	)
 	ses := func(name, dir, more string) string {
-		return fmt.Sprintf("[[account]]\nvendor = 'ses'\nname = %q\ndir = %q\naccount_key_file = 'k'\n%s\n", name, dir, more)
+		return fmt.Sprintf("[[account]]\nvendor = 'ses'\nname = %q\nstate_dir = %q\ncredentials_file = 'k'\n%s\n", name, dir, more)
 	}
 	for _, tt := range []struct{ text, want string }{
 		{"", "nodes: missing"},
@@ -72,16 +72,16 @@ func TestInvalidConfig(t *testing.T) {
 		{head, "want an [[account]] section"},
 		{head + "[[output]]\nformat = 'ses'", `unknown key "output"`},
 		{head + "[[account]]\nvendor = 'pem'", `account 1: vendor: "pem": want one of mailgun, postmark, ses`},
-		{head + "[[account]]\nvendor = 'ses'\nname = 'a'\ndir = 'a'", "account a: account_key_file: missing"},
+		{head + "[[account]]\nvendor = 'ses'\nname = 'a'\nstate_dir = 'a'", "account a: credentials_file: missing"},
 		{head + ses("", "a", "region = 'eu-central-1'"), "such as ses-eu-central-1"},
 		{head + ses("a/b", "a", ""), "want letters, digits"},
-		{head + ses("a", "", ""), "dir: missing"},
+		{head + ses("a", "", ""), "state_dir: missing"},
 		{head + ses("a", "a", "") + ses("a", "b", ""), "two accounts have this name"},
-		{head + ses("a", "/a", "") + ses("b", "/a/", ""), "account b: dir: another account uses"},
+		{head + ses("a", "/a", "") + ses("b", "/a/", ""), "account b: state_dir: another account uses"},
 		{nodes + ses("a", "a", ""), "state_key_file: missing"},
 		{head + ses("a", "a", "endpoint = 'http://192.0.2.1'"), "write https://"},
 		{head + ses("a", "a", "adopt = ['Customer.example']"), "in lowercase"},
-		{head + ses("a", "a", "region = 'x'\nbounce_host = true") + ses("b", "b", "region = 'y'\nbounce_host = true"), "x and y have it"},
+		{head + ses("a", "a", "region = 'x'\nuse_bounce_host = true") + ses("b", "b", "region = 'y'\nuse_bounce_host = true"), "x and y have it"},
 		{head + ses("a", "a", ""), "account a: token_file: missing"},
 	} {
 		path := writeFiles(t, map[string]string{"connector.toml": tt.text})
@@ -103,9 +103,9 @@ nodes = [%q]
 [[account]]
 vendor = "postmark"
 name = "pm"
-dir = "state"
+state_dir = "state"
 token_file = "token"
-account_key_file = "key"
+credentials_file = "key"
 endpoint = %q
 `, node.URL, vendor.URL)})
 	status, out := runMain(t, "check", "--config", path)

@@ -31,7 +31,7 @@ type postmarkClient struct {
 var postmarkSpec = vendorSpec{open: openPostmark, minCallInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
 
 func openPostmark(cfg *accountConfig) (vendor, error) {
-	for key, set := range map[string]bool{"region": cfg.Region != "", "bounce_host": cfg.SetBounceHost, "adopt": len(cfg.AdoptDomains) > 0} {
+	for key, set := range map[string]bool{"region": cfg.Region != "", "use_bounce_host": cfg.SetBounceHost, "adopt": len(cfg.AdoptDomains) > 0} {
 		if set {
 			return nil, fmt.Errorf("%s: Postmark does not support this setting: leave it out", key)
 		}

@@ -95,7 +95,7 @@ func readVendorCredentials(path string) (string, error) {
 // not rejected anything yet.
 func credentialsFileError(err error) error {
 	if e, ok := errors.AsType[*accountError](err); ok {
-		return errors.New("account_key_file: " + e.vendorMessage)
+		return errors.New("credentials_file: " + e.vendorMessage)
 	}
 	return err
 }

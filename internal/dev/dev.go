@@ -405,7 +405,7 @@ func (d *localCluster) writeClusterFiles() error {
 	for i := d.numNodes; i >= 1; i-- {
 		if err := d.writeNodeFiles(i, ca, node.ConfigTemplateData{
 			Comment: "A node of authd dev.", ClusterID: id, AdminTokenHash: node.TokenHash(token),
-			Members: members, SealedCAFile: "authority.pem", VerificationOff: true, DemoDNS: demoAddr, DemoTenant: tenant, Brand: seedBrand,
+			Members: members, SealedCAFile: "authority.pem", VerificationDisabled: true, DemoDNS: demoAddr, DemoTenant: tenant, Brand: seedBrand,
 		}); err != nil {
 			return err
 		}

@@ -13,7 +13,7 @@ import (
 
 // errNotPublic deliberately omits the server's name and address, so that users cannot learn about
 // networks that only the nodes can reach.
-var errNotPublic = errors.New("name server not queried because it has no public address: make it reachable from the Internet, or allow it with verify.allow")
+var errNotPublic = errors.New("name server not queried because it has no public address: make it reachable from the Internet, or allow it with dns_checks.allowed_private_networks")
 
 // errResolversFailed stands in for any failure of the node's own resolvers, whose details customers
 // must not see.

@@ -26,8 +26,8 @@ type clusterGrowthEnv struct {
 // systemctlStartNodeScript replaces systemctl. It allows the node to query name servers on
 // loopback, starts it, and waits until it is ready.
 const systemctlStartNodeScript = `#!/bin/bash
-grep -q '^\[verify\]' "$NODE/authd.toml" ||
-    printf '\n[verify]\nallow = ["127.0.0.0/8"]\nserver_port = %s\n' "$DNS_PORT" >>"$NODE/authd.toml"
+grep -q '^\[dns_checks\]' "$NODE/authd.toml" ||
+    printf '\n[dns_checks]\nallowed_private_networks = ["127.0.0.0/8"]\nnameserver_port = %s\n' "$DNS_PORT" >>"$NODE/authd.toml"
 setsid "$AUTHD" serve --config "$NODE/authd.toml" >"$NODE/log" 2>&1 </dev/null &
 echo $! >"$NODE/pid"
 for i in {1..600}; do

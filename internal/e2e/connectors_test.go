@@ -120,7 +120,7 @@ func docConfigSection(t *testing.T, document, substr string) string {
 func TestMailgunAndPostmarkConnectors(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)
-	o := startSingleNode(t, binary, "", func(*singleNode) string { return "[dns]\ncatch_up = \"1s\"\n" })
+	o := startSingleNode(t, binary, "", func(*singleNode) string { return "[dns]\ncatch_up_timeout = \"1s\"\n" })
 	o.waitReady()
 	o.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
 	o.mustRunCLI("zone", "set", "p-dns.test")

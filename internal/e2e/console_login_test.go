@@ -95,12 +95,12 @@ func TestConsoleLoginWithOIDCProvider(t *testing.T) {
 			t.Fatal(err)
 		}
 		return fmt.Sprintf(`
-[pages.login]
+[web.oidc]
 issuer = "%s/api/oidc"
 client_id = "authd"
 client_secret_file = "provider.secret"
-address = %q
-groups = { dns-admins = "admin", helpdesk = "support" }
+console_url = %q
+group_roles = { dns-admins = "admin", helpdesk = "support" }
 `, provider.baseURL, o.consoleURL())
 	})
 	o.waitReady()
@@ -139,7 +139,7 @@ groups = { dns-admins = "admin", helpdesk = "support" }
 	eve := o.newConsoleUser()
 	_, target := eve.mustGetPage("/login/account", http.StatusSeeOther, "")
 	eve.mustGetPage(provider.logIn("eve", target), http.StatusForbidden, "you are in &#34;sales&#34;")
-	if nodeLog := o.readLog(); !strings.Contains(nodeLog, "identity provider login denied") || !strings.Contains(nodeLog, "pages.login.groups has only") {
+	if nodeLog := o.readLog(); !strings.Contains(nodeLog, "identity provider login denied") || !strings.Contains(nodeLog, "web.oidc.group_roles has only") {
 		t.Error("node log does not explain why Eve's login was denied")
 	}
 

@@ -118,7 +118,7 @@ func newContainer(l *lab) *container {
 
 	l.runProgram(binary, "init", "--files", filepath.Join(l.dir, "cluster"), "--node", "node-1=127.0.0.1:7301", "--dns", "127.0.0.1:53")
 	// Without a reserve, the node notices a full disk only when a write fails.
-	l.runProgram("sed", "-i", `1i disk_reserve = "1B"`, filepath.Join(l.dir, "cluster/node-1/authd.toml"))
+	l.runProgram("sed", "-i", `1i min_free_disk = "1B"`, filepath.Join(l.dir, "cluster/node-1/authd.toml"))
 	l.runProgram("chown", "-R", c.user, filepath.Join(l.dir, "cluster/node-1"))
 	l.runProgram("mkdir", filepath.Join(l.dir, "data"))
 	l.runProgram("mount", "-t", "tmpfs", "-o", "size=64m,mode=0700,uid="+strings.Split(c.user, ":")[0], "data", filepath.Join(l.dir, "data"))

@@ -65,7 +65,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		text = append(text, fmt.Sprintf("\n[reports]\nlisten = [\"192.0.2.3%d:25\"]\nsave = %q\n", i, savedReportsDir)...)
+		text = append(text, fmt.Sprintf("\n[dmarc_reports]\nlisten = [\"192.0.2.3%d:25\"]\nsave_dir = %q\n", i, savedReportsDir)...)
 		if err := os.WriteFile(path, text, 0o600); err != nil {
 			t.Fatal(err)
 		}

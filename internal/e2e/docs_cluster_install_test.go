@@ -301,7 +301,7 @@ if [ "$(field Type)" = oneshot ]; then
     exit
 fi
 user=$(field User)
-grep -q '^.verify' /etc/authd-dns/authd.toml || printf '\n[verify]\nallow = ["192.0.2.0/24"]\n' >>/etc/authd-dns/authd.toml
+grep -q '^.dns_checks' /etc/authd-dns/authd.toml || printf '\n[dns_checks]\nallowed_private_networks = ["192.0.2.0/24"]\n' >>/etc/authd-dns/authd.toml
 if [ $unit = authd-dns ] && active; then exit; fi
 if [ $unit != authd-dns ] && kill -0 $(cat /run/$unit.pid) 2>/dev/null; then exit; fi
 as="setpriv --reuid $user --regid $user --clear-groups --inh-caps -all,+net_bind_service --ambient-caps +net_bind_service"

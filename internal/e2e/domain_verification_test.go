@@ -24,10 +24,10 @@ func (c *cluster) restartWithLabResolver() {
 		if err != nil {
 			c.Fatal(err)
 		}
-		if strings.Contains(string(text), "[verify]") {
-			c.Fatalf("%s already has a [verify] table", path)
+		if strings.Contains(string(text), "[dns_checks]") {
+			c.Fatalf("%s already has a [dns_checks] table", path)
 		}
-		text = append(text, fmt.Sprintf("\n[verify]\nresolvers = [%q]\nallow = [\"192.0.2.0/24\", \"2001:db8::/32\"]\n", resolverAddress)...)
+		text = append(text, fmt.Sprintf("\n[dns_checks]\nresolvers = [%q]\nallowed_private_networks = [\"192.0.2.0/24\", \"2001:db8::/32\"]\n", resolverAddress)...)
 		if err := os.WriteFile(path, text, 0o600); err != nil {
 			c.Fatal(err)
 		}

@@ -139,7 +139,7 @@ func TestGeneratedClientsWork(t *testing.T) {
 // find it, trust its CA and authenticate as an application. It returns the path of the token file.
 func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	t.Helper()
-	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string { return "[webhooks]\nallow = [\"127.0.0.0/8\"]\n" })
+	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string { return "[webhooks]\nallowed_private_networks = [\"127.0.0.0/8\"]\n" })
 	o.waitReady()
 	o.mustRunCLI("nameserver", "set", "ns1", "192.0.2.53", "--force")
 	o.mustRunCLI("zone", "set", "p-dns.test")

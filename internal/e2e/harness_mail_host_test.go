@@ -134,7 +134,7 @@ func (h *mailHost) startAgent(extraConfig string) {
 	}
 	if strings.Contains(extraConfig, "[[output]]") {
 		// All mail hosts share one host name, so each output needs an explicit name.
-		config += fmt.Sprintf("name = %q\n", h.name)
+		config += fmt.Sprintf("signer_name = %q\n", h.name)
 	}
 	ca, err := os.ReadFile(h.caFile())
 	if err != nil {
@@ -175,7 +175,7 @@ func (h *mailHost) restartAgent() {
 // restarts the agent.
 func (h *mailHost) setOfflineKeyCacheTime(duration string) {
 	h.Helper()
-	h.runShell(`sed -i '1i hold = "` + duration + `"' /etc/authd-dns-agent/agent.toml`)
+	h.runShell(`sed -i '1i cache_ttl = "` + duration + `"' /etc/authd-dns-agent/agent.toml`)
 	h.restartAgent()
 }
 

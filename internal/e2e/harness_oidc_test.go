@@ -130,17 +130,17 @@ func (user *consoleUser) logIn(name string) (status int, page string) {
 	return status, page
 }
 
-// nodeConfigSection returns a [pages.login] section that makes a node use this provider. It sets
+// nodeConfigSection returns a [web.oidc] section that makes a node use this provider. It sets
 // every key of the section.
 func (p *fakeOIDCProvider) nodeConfigSection(consoleURL string) string {
 	return fmt.Sprintf(`
-[pages.login]
+[web.oidc]
 issuer = %q
 client_id = "authd"
 client_secret_file = "provider.secret"
-address = %q
+console_url = %q
 groups_claim = "roles"
 scopes = [%q]
-groups = { dns-admins = "admin", helpdesk = "support" }
+group_roles = { dns-admins = "admin", helpdesk = "support" }
 `, p.issuerURL, consoleURL, p.groupsScope)
 }

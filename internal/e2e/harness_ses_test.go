@@ -152,9 +152,9 @@ state_key_file = "run/%s.key"
 vendor = "ses"
 token_file = "token"
 name = %q
-dir = %q
+state_dir = %q
 region = "eu-central-1"
-account_key_file = "ses.key"
+credentials_file = "ses.key"
 endpoint = %q
 `, loopbackAddr(env.apiPort), account, account, account, env.sesURL))
 	env.connectorByAccount[account] = exec.Command(env.connectorBinary, "--config", filepath.Join(env.workDir, account+".toml"))

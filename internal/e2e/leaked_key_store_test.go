@@ -80,14 +80,14 @@ func useProductionSpareKeyCount(t *testing.T, path string) {
 	var lines []string
 	found := false
 	for line := range strings.Lines(string(text)) {
-		if strings.HasPrefix(line, "stock") {
-			line = fmt.Sprintf("stock = %d\n", productionSpareKeysPerNode)
+		if strings.HasPrefix(line, "pregenerated_keys") {
+			line = fmt.Sprintf("pregenerated_keys = %d\n", productionSpareKeysPerNode)
 			found = true
 		}
 		lines = append(lines, line)
 	}
 	if !found {
-		t.Fatalf("%s has no stock setting", path)
+		t.Fatalf("%s has no pregenerated_keys setting", path)
 	}
 	if err := os.WriteFile(path, []byte(strings.Join(lines, "")), 0o644); err != nil {
 		t.Fatal(err)

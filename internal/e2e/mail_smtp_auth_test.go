@@ -37,7 +37,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		m.verifyDomain(id, api.DomainVerified)
 	}
 	s := m.senders[0]
-	s.runShell(`echo 'logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
+	s.runShell(`echo 'trusted_logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
 	s.restartAgent()
 	s.runShell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" + m.startFakeDovecot())
 	s.restartPostfix()

@@ -39,17 +39,17 @@ func TestNodeSettingsTakeEffect(t *testing.T) {
 		return provider.nodeConfigSection(o.consoleURL()) + `
 [dns]
 nsid = "n1-fra"
-catch_up = "1s"
+catch_up_timeout = "1s"
 [dns.rate_limit]
-answers = 5
+responses_per_second = 5
 exempt = []
-[pages]
-words = "words"
-proxies = ["127.0.0.1/32"]
-[verify]
+[web]
+translations_dir = "words"
+trusted_proxies = ["127.0.0.1/32"]
+[dns_checks]
 timeout = "1s"
 [audit]
-keep = "400d"
+retention = "400d"
 max_size = "256MiB"
 [log]
 level = "debug"
@@ -103,7 +103,7 @@ func (o *singleNode) createOldAuditFiles() {
 	}
 }
 
-// checkAuditRetention checks that audit.keep removed the first file, and audit.max_size the second.
+// checkAuditRetention checks that audit.retention removed the first file, and audit.max_size the second.
 func (o *singleNode) checkAuditRetention() {
 	o.Helper()
 	remaining, err := filepath.Glob(filepath.Join(o.dir, "data", "audit", "*"))

@@ -41,15 +41,15 @@ var startupFaults = []startupFault{
 	{name: "invalid TOML", injectScript: `echo '[[[' >>node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "authd.toml:"},
 	{name: "no configuration", injectScript: `rm node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "no such file"},
 	{name: "no resolv.conf", injectScript: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantIssueCode: "configuration", wantIssueMessage: "resolv.conf"},
-	{name: "no certificate", injectScript: `rm node/cert.pem`, wantIssueCode: "certificate", wantIssueMessage: "link.cert_file"},
-	{name: "broken certificate", injectScript: `echo >node/cert.pem`, wantIssueCode: "certificate", wantIssueMessage: "link.cert_file"},
-	{name: "no certificate key", injectScript: `rm node/key.pem`, wantIssueCode: "certificate", wantIssueMessage: "link.key_file"},
+	{name: "no certificate", injectScript: `rm node/cert.pem`, wantIssueCode: "certificate", wantIssueMessage: "peer.cert_file"},
+	{name: "broken certificate", injectScript: `echo >node/cert.pem`, wantIssueCode: "certificate", wantIssueMessage: "peer.cert_file"},
+	{name: "no certificate key", injectScript: `rm node/key.pem`, wantIssueCode: "certificate", wantIssueMessage: "peer.key_file"},
 	{name: "world-readable key", injectScript: `chmod 644 node/key.pem`, wantIssueCode: "configuration", wantIssueMessage: "chmod 600"},
-	{name: "no CA", injectScript: `rm node/ca.pem`, wantIssueCode: "certificate", wantIssueMessage: "link.ca_file"},
+	{name: "no CA", injectScript: `rm node/ca.pem`, wantIssueCode: "certificate", wantIssueMessage: "peer.ca_file"},
 	{name: "no key-encryption key", injectScript: `rm node/kek`, wantIssueCode: "kek_file", wantIssueMessage: "kek"},
-	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantIssueCode: "configuration", wantIssueMessage: "pages.cert_file"},
-	{name: "no login secret", injectScript: `rm node/provider.secret`, wantIssueCode: "configuration", wantIssueMessage: "pages.login.client_secret_file"},
-	{name: "no custom texts", injectScript: `rm -r node/words`, wantIssueCode: "configuration", wantIssueMessage: "pages.words"},
+	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantIssueCode: "configuration", wantIssueMessage: "web.cert_file"},
+	{name: "no login secret", injectScript: `rm node/provider.secret`, wantIssueCode: "configuration", wantIssueMessage: "web.oidc.client_secret_file"},
+	{name: "no custom texts", injectScript: `rm -r node/words`, wantIssueCode: "configuration", wantIssueMessage: "web.translations_dir"},
 	{name: "no PID directory", injectScript: `rm -r run; touch run`, wantIssueCode: ""},
 	{name: "no audit directory", injectScript: `rm -rf data/audit; touch data/audit`, wantIssueCode: "audit", wantIssueMessage: "audit"},
 	{name: "no key access directory", injectScript: `rm -rf data/reads; touch data/reads`, wantIssueCode: "reads", wantIssueMessage: "reads"},
@@ -74,25 +74,25 @@ data_dir = "../data"
 pid_file = "../run/pid"
 [dns]
 listen = ["IP:20053"]
-catch_up = "1s"
+catch_up_timeout = "1s"
 [api]
 listen = ["IP:28301"]
 cert_file = "cert.pem"
 key_file = "key.pem"
-[pages]
+[web]
 listen = ["IP:28311"]
 cert_file = "pages.pem"
 key_file = "key.pem"
-words = "words"
-[pages.login]
+translations_dir = "words"
+[web.oidc]
 issuer = "https://127.0.0.1:1"
 client_id = "authd"
 client_secret_file = "provider.secret"
-address = "https://console.acme.example"
-groups = { admins = "admin" }
-[reports]
+console_url = "https://console.acme.example"
+group_roles = { admins = "admin" }
+[dmarc_reports]
 listen = ["IP:20025"]
-[link]
+[peer]
 listen = "IP:27301"
 advertise = "127.0.0.1:27301"
 ca_file = "ca.pem"
@@ -100,7 +100,7 @@ cert_file = "cert.pem"
 key_file = "key.pem"
 [keys]
 kek_file = "kek"
-stock = 1
+pregenerated_keys = 1
 `
 
 func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
@@ -144,8 +144,8 @@ func TestInvalidConfigIsReportedBeforeHandover(t *testing.T) {
 		{`sed -i 's/^id = .*/id = "n2"/' node/authd.toml`, "node \"n1\""},
 		{`sed -i 's#^data_dir.*#data_dir = "../other"#' node/authd.toml`, "data_dir: "},
 		{`sed -i 's/:28301/:28309/' node/authd.toml`, "api.listen: "},
-		{`sed -i "s/$IP:20025/192.0.2.1:20025/" node/authd.toml`, "reports.listen: "},
-		{`sed -i "s/$IP:27301/192.0.2.1:27301/" node/authd.toml`, "link.listen: "},
+		{`sed -i "s/$IP:20025/192.0.2.1:20025/" node/authd.toml`, "dmarc_reports.listen: "},
+		{`sed -i "s/$IP:27301/192.0.2.1:27301/" node/authd.toml`, "peer.listen: "},
 		{`sed -i "s/$IP:20053/192.0.2.1/" node/authd.toml`, "dns.listen: "},
 		{`mv node/kek node/lost; echo >>node/authd.toml`, "keys.kek_file"},
 		{`rm node/authd.toml`, "no such file"},

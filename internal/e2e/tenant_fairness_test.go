@@ -95,7 +95,7 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	}
 	f := &fairnessFixture{dnsProvider: startFakeDNSProvider(t, providerPort), dmarcMailboxAddr: loopbackAddr(mailPort), workDir: t.TempDir()}
 	f.singleNode = startSingleNode(t, binary, "", func(*singleNode) string {
-		return fmt.Sprintf("\n[verify]\nresolvers = [%q]\nserver_port = %d\nallow = [\"127.0.0.0/8\"]\nsigned = \"signed.example\"\n[reports]\nlisten = [%q]\n", loopbackAddr(providerPort), providerPort, f.dmarcMailboxAddr)
+		return fmt.Sprintf("\n[dns_checks]\nresolvers = [%q]\nnameserver_port = %d\nallowed_private_networks = [\"127.0.0.0/8\"]\ndnssec_test_name = \"signed.example\"\n[dmarc_reports]\nlisten = [%q]\n", loopbackAddr(providerPort), providerPort, f.dmarcMailboxAddr)
 	})
 	f.waitReady()
 	ca, err := os.ReadFile(filepath.Join(f.dir, "ca.pem"))
@@ -153,13 +153,13 @@ func (f *fairnessFixture) startSigners() {
 	}
 	write("amazon.key", "AKIAIOSFODNN7EXAMPLE\nwJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n", 0o600)
 	write("reload", "#!/bin/sh\necho >>"+f.workDir+"/reloads\ncp "+f.workDir+"/files/KeyTable "+f.workDir+"/loaded.new && mv "+f.workDir+"/loaded.new "+f.workDir+"/loaded\n", 0o700)
-	head := fmt.Sprintf("nodes = [\"https://%s\"]\nca = %q\n", loopbackAddr(f.apiPort), filepath.Join(f.dir, "ca.pem"))
+	head := fmt.Sprintf("nodes = [\"https://%s\"]\nca_file = %q\n", loopbackAddr(f.apiPort), filepath.Join(f.dir, "ca.pem"))
 	write("agent.toml", head+fmt.Sprintf(`token_file = "token"
 [[output]]
 format = "opendkim"
 dir = "files"
-name = "mx"
-reload = [%q]
+signer_name = "mx"
+reload_command = [%q]
 `, filepath.Join(f.workDir, "reload")), 0o600)
 	f.mustRunCLI("token", "add", "--scope", "signer", "--checks-from", "--pools", "default", "--save", filepath.Join(f.workDir, "token"))
 	f.startProcess("agent", exec.Command(f.binary, "agent", "--config", filepath.Join(f.workDir, "agent.toml")))
@@ -171,7 +171,7 @@ reload = [%q]
 	}
 	f.sesURL = "http://" + loopbackAddr(port)
 	f.startProcess("ses", exec.Command(fakeSESPythonPath, "../../testdata/ses/ses.py", strconv.Itoa(port), filepath.Join(f.workDir, "calls"), strconv.Itoa(f.dnsProvider.port), strconv.Itoa(f.singleNode.dnsPort)))
-	write("ses.toml", head+fmt.Sprintf("state_key_file = \"state.key\"\n[[account]]\ntoken_file = \"ses.token\"\nvendor = \"ses\"\nname = \"ses\"\ndir = \"ses\"\nregion = \"eu-central-1\"\naccount_key_file = \"amazon.key\"\nendpoint = %q\n", f.sesURL), 0o600)
+	write("ses.toml", head+fmt.Sprintf("state_key_file = \"state.key\"\n[[account]]\ntoken_file = \"ses.token\"\nvendor = \"ses\"\nname = \"ses\"\nstate_dir = \"ses\"\nregion = \"eu-central-1\"\ncredentials_file = \"amazon.key\"\nendpoint = %q\n", f.sesURL), 0o600)
 	f.mustRunCLI("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
 	f.mustRunCLI("token", "add", "--scope", "signer", "--checks-from", "--pools", "ses", "--save", filepath.Join(f.workDir, "ses.token"))
 	f.retryUntilOK("the fake SES", func() error {

@@ -59,7 +59,7 @@ func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Clie
 	}
 	if caFile != "" {
 		if c.RootCAsPEM, err = os.ReadFile(caFile); err != nil {
-			return c, fmt.Errorf("ca: %w", err)
+			return c, fmt.Errorf("ca_file: %w", err)
 		}
 	}
 	return c, nil

@@ -53,7 +53,7 @@ func (addrs configAddrs) addrPorts() []netip.AddrPort {
 func (c *nodeConfig) setDefaultPorts() {
 	c.DNS.Listen.setDefaultPort(dnsPort)
 	c.API.Listen.setDefaultPort(apiPort)
-	c.Pages.Listen.setDefaultPort(apiPort + PagesPortOffset)
+	c.Web.Listen.setDefaultPort(apiPort + PagesPortOffset)
 	c.DMARCReports.Listen.setDefaultPort(smtpPort)
 	c.DNSChecks.Resolvers.setDefaultPort(dnsPort)
 	ensurePort(&c.DNS.PropagationCheckAddress, dnsPort)

@@ -35,7 +35,7 @@ func (p *process) startAPI(ctx context.Context) error {
 		Addrs:    p.config.API.Listen.addrPorts(),
 		CertFile: p.config.API.CertFile, KeyFile: p.config.API.KeyFile,
 		GetPublicCertificate: p.publicCert.forHost, Handler: handler, Logger: p.logger, SocketPath: filepath.Join(p.config.DataDir, "api.sock"), GetFallbackCertificate: p.peerIdentity.Certificate,
-		LoopbackHostOnly: p.config.Bootstrap.VerificationOff,
+		LoopbackHostOnly: p.config.Bootstrap.VerificationDisabled,
 	}
 	if p.config.API.CertFile == p.config.Peer.CertFile {
 		listenConfig.GetCertificate = p.peerIdentity.Certificate // a shared certificate is renewed for both uses

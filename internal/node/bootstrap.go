@@ -27,7 +27,7 @@ func (p *process) bootstrap(ctx context.Context) {
 		return
 	}
 	settings := state.Settings{
-		ClusterID: b.ClusterID, VerificationDisabled: b.VerificationOff, Brand: b.Brand,
+		ClusterID: b.ClusterID, VerificationDisabled: b.VerificationDisabled, Brand: b.Brand,
 		AlwaysVerifyTenant: b.AlwaysVerifyTenant,
 	}
 	// A new cluster has no older nodes, so it starts at the newest storage version. Otherwise the
@@ -40,7 +40,7 @@ func (p *process) bootstrap(ctx context.Context) {
 			ID: b.AdminTokenHash[:16], Scope: accounts.ScopeAdmin,
 			Note: "first admin token",
 		}
-		if !b.VerificationOff {
+		if !b.VerificationDisabled {
 			// The token of authd dev does not expire, because that cluster may be resumed months
 			// later.
 			token.ExpiresAt = p.now().Add(tokens.DefaultAdminTokenTTL).Unix()
@@ -53,8 +53,8 @@ func (p *process) bootstrap(ctx context.Context) {
 		copy(token.Hash[:], hash)
 		commands = append(commands, accounts.AddAccessToken{Token: token})
 	}
-	if b.AuthorityFile != "" {
-		ca, err := readSealedCA(b.AuthorityFile)
+	if b.EncryptedCAFile != "" {
+		ca, err := readSealedCA(b.EncryptedCAFile)
 		if err != nil {
 			p.logger.Error("bootstrap: cannot read the CA, so certificates will not be renewed", "error", err)
 		} else {
@@ -79,7 +79,7 @@ func (p *process) bootstrap(ctx context.Context) {
 		case <-tick.C:
 		}
 	}
-	if !b.VerificationOff {
+	if !b.VerificationDisabled {
 		_ = writeBootstrapMarker(p.handover.configPath) // a service may lack write permission
 	}
 }
@@ -97,7 +97,7 @@ func (p *process) rootSecretCommands() []state.Command {
 }
 
 // A bootstrapKeyring is a [keyring.Keyring] that also checks the KEK before the cluster is
-// bootstrapped, when the CA's key is only in bootstrap.authority_file.
+// bootstrapped, when the CA's key is only in bootstrap.encrypted_ca_file.
 type bootstrapKeyring struct {
 	*keyring.Keyring
 	currentState func() state.State
@@ -106,7 +106,7 @@ type bootstrapKeyring struct {
 }
 
 func (p *process) bootstrapKeyring() bootstrapKeyring {
-	return bootstrapKeyring{p.node.Keyring, p.node.State, p.keks, p.config.Bootstrap.AuthorityFile}
+	return bootstrapKeyring{p.node.Keyring, p.node.State, p.keks, p.config.Bootstrap.EncryptedCAFile}
 }
 
 // NewRootSecret is like [keyring.Keyring.NewRootSecret], but fails if the node cannot decrypt the

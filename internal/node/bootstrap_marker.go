@@ -28,7 +28,7 @@ func hasBootstrapMarker(configPath string) bool {
 
 // skipBootstrapIfDataLost discards the bootstrap settings if the node has the marker but no data.
 func (p *process) skipBootstrapIfDataLost() {
-	if p.hadDataAtStartup || p.config.Bootstrap.VerificationOff || !hasBootstrapMarker(p.handover.configPath) {
+	if p.hadDataAtStartup || p.config.Bootstrap.VerificationDisabled || !hasBootstrapMarker(p.handover.configPath) {
 		return
 	}
 	p.config.Bootstrap = bootstrapConfig{}

@@ -145,7 +145,7 @@ func (ca *CA) WriteSealed(path string, keks keys.KEKStore) error {
 func readSealedCA(path string) (sealed nodes.CA, err error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return sealed, fmt.Errorf("read bootstrap.authority_file: %w", err)
+		return sealed, fmt.Errorf("read bootstrap.encrypted_ca_file: %w", err)
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		switch block.Type {
@@ -156,7 +156,7 @@ func readSealedCA(path string) (sealed nodes.CA, err error) {
 		}
 	}
 	if len(sealed.Certificate) == 0 || len(sealed.SealedKey) == 0 {
-		return sealed, fmt.Errorf("read bootstrap.authority_file: %s lacks the certificate or its sealed key: copy it from the directory of authd init --files", path)
+		return sealed, fmt.Errorf("read bootstrap.encrypted_ca_file: %s lacks the certificate or its sealed key: copy it from the directory of authd init --files", path)
 	}
 	return sealed, nil
 }

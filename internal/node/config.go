@@ -20,16 +20,16 @@ import (
 type nodeConfig struct {
 	ID          string   `toml:"id"`
 	DataDir     string   `toml:"data_dir"`
-	DiskReserve byteSize `toml:"disk_reserve"`
+	MinFreeDisk byteSize `toml:"min_free_disk"`
 	PIDFile     string   `toml:"pid_file"`
 
 	DNS          dnsConfig          `toml:"dns"`
 	API          apiConfig          `toml:"api"`
-	Pages        webPagesConfig     `toml:"pages"`
-	DMARCReports dmarcReportsConfig `toml:"reports"`
-	Peer         peerConfig         `toml:"link"`
+	Web          webConfig          `toml:"web"`
+	DMARCReports dmarcReportsConfig `toml:"dmarc_reports"`
+	Peer         peerConfig         `toml:"peer"`
 	Keys         keysConfig         `toml:"keys"`
-	DNSChecks    dnsCheckConfig     `toml:"verify"`
+	DNSChecks    dnsCheckConfig     `toml:"dns_checks"`
 	Webhooks     webhooksConfig     `toml:"webhooks"`
 	Bootstrap    bootstrapConfig    `toml:"bootstrap"`
 	Audit        auditConfig        `toml:"audit"`
@@ -40,18 +40,18 @@ type dnsConfig struct {
 	Listen                  configAddrs     `toml:"listen"`
 	Workers                 int             `toml:"workers"`
 	NSID                    string          `toml:"nsid"`
-	CatchUpTimeout          duration        `toml:"catch_up"`
-	PropagationCheckAddress string          `toml:"peer_address"`
+	CatchUpTimeout          duration        `toml:"catch_up_timeout"`
+	PropagationCheckAddress string          `toml:"propagation_check_address"`
 	RateLimit               rateLimitConfig `toml:"rate_limit"`
 }
 
 // rateLimitConfig must have the same fields as [zone.RateLimit], to which it is converted.
 type rateLimitConfig struct {
-	Off       bool           `toml:"off"`
-	Answers   int            `toml:"answers"`
-	NXDomains int            `toml:"nxdomain"`
-	Errors    int            `toml:"errors"`
-	Total     int            `toml:"total"`
+	Off       bool           `toml:"disabled"`
+	Answers   int            `toml:"responses_per_second"`
+	NXDomains int            `toml:"nxdomains_per_second"`
+	Errors    int            `toml:"errors_per_second"`
+	Total     int            `toml:"total_per_second"`
 	Exempt    []netip.Prefix `toml:"exempt"` // nil exempts loopback addresses
 }
 
@@ -61,28 +61,28 @@ type apiConfig struct {
 	KeyFile  string      `toml:"key_file"`
 }
 
-type webPagesConfig struct {
+type webConfig struct {
 	Listen          configAddrs    `toml:"listen"`
 	CertFile        string         `toml:"cert_file"`
 	KeyFile         string         `toml:"key_file"`
-	TrustedProxies  []netip.Prefix `toml:"proxies"`
-	TranslationsDir string         `toml:"words"`
-	SSOLogin        ssoLoginConfig `toml:"login"`
+	TrustedProxies  []netip.Prefix `toml:"trusted_proxies"`
+	TranslationsDir string         `toml:"translations_dir"`
+	OIDC            oidcConfig     `toml:"oidc"`
 }
 
-type ssoLoginConfig struct {
+type oidcConfig struct {
 	Issuer           string            `toml:"issuer"`
 	ClientID         string            `toml:"client_id"`
 	ClientSecretFile string            `toml:"client_secret_file"`
-	Address          string            `toml:"address"`
+	ConsoleURL       string            `toml:"console_url"`
 	GroupsClaim      string            `toml:"groups_claim"`
 	Scopes           []string          `toml:"scopes"`
-	Groups           map[string]string `toml:"groups"`
+	Groups           map[string]string `toml:"group_roles"`
 }
 
 type dmarcReportsConfig struct {
 	Listen  configAddrs `toml:"listen"`
-	SaveDir string      `toml:"save"`
+	SaveDir string      `toml:"save_dir"`
 }
 
 type peerConfig struct {
@@ -96,30 +96,30 @@ type peerConfig struct {
 type keysConfig struct {
 	KEKFile       string     `toml:"kek_file"`
 	KEKCommand    kekCommand `toml:"kek_command"`
-	BufferedPairs int        `toml:"stock"`
+	BufferedPairs int        `toml:"pregenerated_keys"`
 }
 
 type dnsCheckConfig struct {
 	Resolvers              configAddrs    `toml:"resolvers"`
 	Timeout                duration       `toml:"timeout"`
-	NameServerPort         uint16         `toml:"server_port"`
-	AllowedPrivateNetworks []netip.Prefix `toml:"allow"`
-	SignedZone             string         `toml:"signed"`
+	NameServerPort         uint16         `toml:"nameserver_port"`
+	AllowedPrivateNetworks []netip.Prefix `toml:"allowed_private_networks"`
+	SignedZone             string         `toml:"dnssec_test_name"`
 }
 
 type webhooksConfig struct {
-	AllowedPrivateNetworks []netip.Prefix `toml:"allow"`
+	AllowedPrivateNetworks []netip.Prefix `toml:"allowed_private_networks"`
 }
 
 type bootstrapConfig struct {
-	Members            []BootstrapMember `toml:"members"` // if empty, the node waits for a leader to add it
-	ClusterID          string            `toml:"cluster_id"`
-	AdminTokenHash     string            `toml:"admin_token_hash"`
-	AuthorityFile      string            `toml:"authority_file"`
-	Brand              string            `toml:"brand"`
-	VerificationOff    bool              `toml:"verification_disabled"`
-	DemoDNS            netip.AddrPort    `toml:"demo_dns"`
-	AlwaysVerifyTenant string            `toml:"demo_tenant"`
+	Members              []BootstrapMember `toml:"members"` // if empty, the node waits for a leader to add it
+	ClusterID            string            `toml:"cluster_id"`
+	AdminTokenHash       string            `toml:"admin_token_hash"`
+	EncryptedCAFile      string            `toml:"encrypted_ca_file"`
+	Brand                string            `toml:"brand"`
+	VerificationDisabled bool              `toml:"verification_disabled"`
+	DemoDNS              netip.AddrPort    `toml:"demo_dns"`
+	AlwaysVerifyTenant   string            `toml:"demo_tenant"`
 }
 
 // A BootstrapMember names one of the nodes that bootstrap a cluster, with its peer address.
@@ -129,7 +129,7 @@ type BootstrapMember struct {
 }
 
 type auditConfig struct {
-	Retention duration `toml:"keep"`
+	Retention duration `toml:"retention"`
 	MaxSize   byteSize `toml:"max_size"`
 }
 
@@ -195,8 +195,8 @@ func (c *nodeConfig) resolvePaths(dir string) error {
 		c.Keys.KEKFile = filepath.Join(credentials, kekCredentialName)
 	}
 	for _, p := range []*string{
-		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Pages.CertFile, &c.Pages.KeyFile, &c.Pages.TranslationsDir, &c.Pages.SSOLogin.ClientSecretFile,
-		&c.Peer.CAFile, &c.Peer.CertFile, &c.Peer.KeyFile, &c.Keys.KEKFile, &c.Bootstrap.AuthorityFile, &c.DMARCReports.SaveDir,
+		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Web.CertFile, &c.Web.KeyFile, &c.Web.TranslationsDir, &c.Web.OIDC.ClientSecretFile,
+		&c.Peer.CAFile, &c.Peer.CertFile, &c.Peer.KeyFile, &c.Keys.KEKFile, &c.Bootstrap.EncryptedCAFile, &c.DMARCReports.SaveDir,
 	} {
 		if *p != "" && !filepath.IsAbs(*p) {
 			*p = filepath.Join(dir, *p)

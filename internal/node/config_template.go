@@ -28,7 +28,7 @@ type ConfigTemplateData struct {
 	Members                            []BootstrapMember // empty for a node that joins later
 	ClusterID, AdminTokenHash, Comment string
 	SealedCAFile, Brand                string
-	VerificationOff                    bool
+	VerificationDisabled               bool
 	DemoDNS, DemoTenant                string // empty unless authd dev simulates customers' DNS
 }
 
@@ -83,7 +83,7 @@ key_file  = {{q .APIKey}}
 {{- end}}
 {{- if .Pages}}
 
-[pages]
+[web]
 listen    = {{list .Pages}}
 {{- if .APICert}}
 cert_file = {{q .APICert}}
@@ -91,7 +91,7 @@ key_file  = {{q .APIKey}}
 {{- end}}
 {{- end}}
 
-[link]
+[peer]
 listen    = {{q .PeerBind}}
 {{- if .Advertise}}
 advertise = {{q .Advertise}}
@@ -107,7 +107,7 @@ kek_command = {{list .KEKCommand}}
 kek_file = {{q .KEK}}
 {{- end}}
 {{- if .BufferedPairs}}
-stock = {{.BufferedPairs}}
+pregenerated_keys = {{.BufferedPairs}}
 {{- end}}
 {{- if .Members}}
 
@@ -116,12 +116,12 @@ stock = {{.BufferedPairs}}
 cluster_id       = {{q .ClusterID}}
 admin_token_hash = {{q .AdminTokenHash}}
 {{- if .SealedCAFile}}
-authority_file = {{q .SealedCAFile}}
+encrypted_ca_file = {{q .SealedCAFile}}
 {{- end}}
 {{- if .Brand}}
 brand            = {{q .Brand}}
 {{- end}}
-{{- if .VerificationOff}}
+{{- if .VerificationDisabled}}
 verification_disabled = true # all customers' records count as found: for authd dev only
 {{- end}}
 {{- if .DemoDNS}}

@@ -81,7 +81,7 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"wrong type":                         {[]string{"[dns]\n", "[dns]\nworkers = \"two\"\n"}, `FILE:9:11: dns.workers: cannot be a string, in: workers = "two"`},
 		"string instead of list":             {[]string{`["127.0.0.1:5301"]`, `"127.0.0.1:5301"`}, `dns.listen: cannot be a string, in: listen = "127.0.0.1:5301"`},
 		"not an address":                     {[]string{`"127.0.0.1:5301"`, `"localhost:domain"`}, `FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
-		"not a duration":                     {[]string{"[dns]\n", "[dns]\ncatch_up = \"soon\"\n"}, "FILE:9:12: dns.catch_up"},
+		"not a duration":                     {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"soon\"\n"}, "FILE:9:20: dns.catch_up_timeout"},
 		"not a size":                         {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"}, "FILE:9:12: audit.max_size"},
 		"missing key":                        {[]string{`id       = "node-1"`, ""}, "id: missing"},
 		"missing list":                       {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
@@ -91,35 +91,35 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		"not among members":                  {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not among them`},
 		"bad token hash":                     {[]string{TokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: not the 64 hex digits"},
 		"no cluster id":                      {[]string{`"0123456789abcdef"`, `""`}, "bootstrap.cluster_id: missing"},
-		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:53"},
-		"verification off with public pages": {[]string{"[link]\n", "[pages]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[link]\n", "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:443"},
-		"pages without TLS":                  {[]string{"[link]\n", "[pages]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[link]\n"}, "pages.listen[1]: [::]:80 is not loopback, and plain HTTP is for loopback only: set pages.cert_file"},
-		"pages key without certificate":      {[]string{"[link]\n", "[pages]\nkey_file = \"key.pem\"\n[link]\n"}, "pages.cert_file and pages.key_file: give both"},
-		"proxy without length":               {[]string{"[link]\n", "[pages]\nproxies = [\"192.0.2.1\"]\n[link]\n"}, "pages.proxies: "},
-		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:53"},
+		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:53"},
+		"verification off with public pages": {[]string{"[peer]\n", "[web]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[peer]\n", "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:443"},
+		"pages without TLS":                  {[]string{"[peer]\n", "[web]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[peer]\n"}, "web.listen[1]: [::]:80 is not loopback, and plain HTTP is for loopback only: set web.cert_file"},
+		"pages key without certificate":      {[]string{"[peer]\n", "[web]\nkey_file = \"key.pem\"\n[peer]\n"}, "web.cert_file and web.key_file: give both"},
+		"proxy without length":               {[]string{"[peer]\n", "[web]\ntrusted_proxies = [\"192.0.2.1\"]\n[peer]\n"}, "web.trusted_proxies: "},
+		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_disabled: not with 192.0.2.1:53"},
 		"demo DNS with verification on":      {[]string{"[bootstrap]\n", "[bootstrap]\ndemo_dns = \"127.0.0.1:5310\"\n"}, "bootstrap.demo_dns: 127.0.0.1:5310 is not for this node"},
-		"demo DNS off loopback":              {[]string{"[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not for this node"},
-		"link without a host":                {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `link.listen: ":7301" is not host:port`},
-		"too much stock":                     {[]string{"[keys]\n", "[keys]\nstock = 501\n"}, "keys.stock: 501 is not between 1 and 500"},
-		"no stock":                           {[]string{"[keys]\n", "[keys]\nstock = 0\n"}, "keys.stock: 0 is not between 1 and 500"},
+		"demo DNS off loopback":              {[]string{"[bootstrap]\n", "[bootstrap]\nverification_disabled = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not for this node"},
+		"link without a host":                {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `peer.listen: ":7301" is not host:port`},
+		"too much stock":                     {[]string{"[keys]\n", "[keys]\npregenerated_keys = 501\n"}, "keys.pregenerated_keys: 501 is not between 1 and 500"},
+		"no stock":                           {[]string{"[keys]\n", "[keys]\npregenerated_keys = 0\n"}, "keys.pregenerated_keys: 0 is not between 1 and 500"},
 		"too many workers":                   {[]string{"[dns]\n", "[dns]\nworkers = 257\n"}, "dns.workers: 257 is not between 0 and 256"},
-		"negative rate":                      {[]string{"[dns]\n", "[dns.rate_limit]\nnxdomain = -1\n[dns]\n"}, "dns.rate_limit.nxdomain: -1 is not between 0 and"},
+		"negative rate":                      {[]string{"[dns]\n", "[dns.rate_limit]\nnxdomains_per_second = -1\n[dns]\n"}, "dns.rate_limit.nxdomains_per_second: -1 is not between 0 and"},
 		"prefix with host bits":              {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: write 192.0.2.0/24"},
 		"unknown log level":                  {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"}, `log.level: "loud" is not`},
 		"unknown log format":                 {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"}, `log.format: "xml" is not`},
-		"missing key file":                   {[]string{`"key.pem"`, `"key2.pem"`}, "link.key_file: "},
-		"negative catch-up":                  {[]string{"[dns]\n", "[dns]\ncatch_up = \"-1s\"\n"}, "dns.catch_up: -1s is negative"},
-		"negative timeout":                   {[]string{"[dns]\n", "[verify]\ntimeout = \"-1s\"\n[dns]\n"}, "verify.timeout: -1s is negative"},
-		"signed name":                        {[]string{"[dns]\n", "[verify]\nsigned = \"a..test\"\n[dns]\n"}, "verify.signed: parsing name \"a..test\""},
+		"missing key file":                   {[]string{`"key.pem"`, `"key2.pem"`}, "peer.key_file: "},
+		"negative catch-up":                  {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"-1s\"\n"}, "dns.catch_up_timeout: -1s is negative"},
+		"negative timeout":                   {[]string{"[dns]\n", "[dns_checks]\ntimeout = \"-1s\"\n[dns]\n"}, "dns_checks.timeout: -1s is negative"},
+		"signed name":                        {[]string{"[dns]\n", "[dns_checks]\ndnssec_test_name = \"a..test\"\n[dns]\n"}, "dns_checks.dnssec_test_name: parsing name \"a..test\""},
 		"duplicate member":                   {[]string{`{ id = "node-1"`, `{ id = "node-1", address = "127.0.0.1:7309" }, { id = "node-1"`}, `bootstrap.members[1].id: duplicate ID "node-1"`},
 		"short token hash":                   {[]string{TokenHash("authd_test"), TokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: not the 64 hex digits"},
 		"id that ends in a -":                {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may only have`},
 		"long id":                            {[]string{`id       = "node-1"`, `id = "` + strings.Repeat("n", 64) + `"`}, "must have 1 to 63 characters"},
-		"audit retention too short":          {[]string{"[dns]\n", "[audit]\nkeep = \"1h\"\n[dns]\n"}, "audit.keep: 1h0m0s is less than a day"},
-		"negative audit retention":           {[]string{"[dns]\n", "[audit]\nkeep = \"-48h\"\n[dns]\n"}, "audit.keep: -48h0m0s is less than a day"},
-		"fractional days":                    {[]string{"[dns]\n", "[audit]\nkeep = \"1.5d\"\n[dns]\n"}, `"1.5d" is not a number of days`},
-		"too many days":                      {[]string{"[dns]\n", "[audit]\nkeep = \"99999999d\"\n[dns]\n"}, "up to 36500"},
-		"days without a unit":                {[]string{"[dns]\n", "[audit]\nkeep = \"400\"\n[dns]\n"}, "audit.keep: "},
+		"audit retention too short":          {[]string{"[dns]\n", "[audit]\nretention = \"1h\"\n[dns]\n"}, "audit.retention: 1h0m0s is less than a day"},
+		"negative audit retention":           {[]string{"[dns]\n", "[audit]\nretention = \"-48h\"\n[dns]\n"}, "audit.retention: -48h0m0s is less than a day"},
+		"fractional days":                    {[]string{"[dns]\n", "[audit]\nretention = \"1.5d\"\n[dns]\n"}, `"1.5d" is not a number of days`},
+		"too many days":                      {[]string{"[dns]\n", "[audit]\nretention = \"99999999d\"\n[dns]\n"}, "up to 36500"},
+		"days without a unit":                {[]string{"[dns]\n", "[audit]\nretention = \"400\"\n[dns]\n"}, "audit.retention: "},
 		"audit size too small":               {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes are less than 256MiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -137,7 +137,7 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 
 func TestConfigSignedZone(t *testing.T) {
 	for text, want := range map[string]string{"": "", ".": ".", "Signed.test": "signed.test."} {
-		c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[verify]\nsigned = \""+text+"\"\n[dns]\n"))
+		c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[dns_checks]\ndnssec_test_name = \""+text+"\"\n[dns]\n"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -148,7 +148,7 @@ func TestConfigSignedZone(t *testing.T) {
 }
 
 func TestConfigAuditRetention(t *testing.T) {
-	c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[audit]\nkeep = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
+	c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[audit]\nretention = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
 	if err != nil || time.Duration(c.Audit.Retention) != 400*24*time.Hour || c.Audit.MaxSize != 20<<30 {
 		t.Errorf("LoadConfig() = %+v, %v, want an audit retention of 400 days and 20 GiB", c, err)
 	}
@@ -167,17 +167,17 @@ func TestConfigAddressesGetDefaultPorts(t *testing.T) {
 	c, err := parseConfig("node.toml", []byte(`
 [dns]
 listen = ["192.0.2.1", "2001:db8::1", "[2001:db8::2]", "192.0.2.1:5301", "192.0.2.1:0"]
-peer_address = "192.0.2.1"
+propagation_check_address = "192.0.2.1"
 [api]
 listen = ["192.0.2.1"]
-[pages]
+[web]
 listen = ["::1"]
-[reports]
+[dmarc_reports]
 listen = ["192.0.2.1"]
-[link]
+[peer]
 listen = "2001:db8::1"
 advertise = "n1.p-dns.test"
-[verify]
+[dns_checks]
 resolvers = ["9.9.9.9", "[2620:fe::fe]:5353"]
 [bootstrap]
 members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dns.test:7302" }]
@@ -185,7 +185,7 @@ members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dn
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PropagationCheckAddress, c.API.Listen, c.Pages.Listen, c.DMARCReports.Listen, c.Peer.Listen, c.Peer.Advertise, c.DNSChecks.Resolvers, c.Bootstrap.Members)
+	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PropagationCheckAddress, c.API.Listen, c.Web.Listen, c.DMARCReports.Listen, c.Peer.Listen, c.Peer.Advertise, c.DNSChecks.Resolvers, c.Bootstrap.Members)
 	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
 		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301} {n2 n2.p-dns.test:7302}]"
 	if strings.Join(strings.Fields(got), " ") != want {
@@ -210,14 +210,14 @@ func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 // Customers' mail depends on a node's DNS answers, which need no secret except the peer key. A
 // takeover is still rejected if secrets are missing, because the old process has them.
 func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
-	c, err := LoadConfig(writeTestConfig(t, `"kek"`, `"kek2"`, "[link]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[pages.login]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[link]"))
+	c, err := LoadConfig(writeTestConfig(t, `"kek"`, `"kek2"`, "[peer]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[web.oidc]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[peer]"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	p := &process{config: startConfig{nodeConfig: c}, now: time.Now}
 	keks, err := p.readConfiguredFiles()
 	if err != nil || len(p.nonFatalFileErrs) != 3 || !strings.Contains(p.nonFatalFileErrs[0].Error(), "keys.kek_file") || !strings.Contains(p.nonFatalFileErrs[1].Error(), "api.cert_file") ||
-		!strings.Contains(p.nonFatalFileErrs[2].Error(), "pages.login.client_secret_file") {
+		!strings.Contains(p.nonFatalFileErrs[2].Error(), "web.oidc.client_secret_file") {
 		t.Fatalf("readConfiguredFiles() recorded %v and returned %v, want errors for the KEK, API certificate and client secret, and nil", p.nonFatalFileErrs, err)
 	}
 	if versions := keks.Versions(); len(versions) != 0 {
@@ -236,7 +236,7 @@ func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 
 // A new release may have other message codes than the operator's translations.
 func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
-	file := writeTestConfig(t, "[link]", "[pages]\nwords = \"words\"\n\n[link]")
+	file := writeTestConfig(t, "[peer]", "[web]\ntranslations_dir = \"words\"\n\n[peer]")
 	dir := filepath.Join(filepath.Dir(file), "words")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -244,7 +244,7 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "de.json"), []byte(`{"of-another-release":"Hallo"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "pages.words: de.json") {
+	if err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "web.translations_dir: de.json") {
 		t.Errorf("serve --check = %v, want an error about de.json", err)
 	}
 	c, err := LoadConfig(file)
@@ -260,7 +260,7 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 // A user who can write the CA file can admit nodes, and one who can write the data directory can
 // replace the state.
 func TestConfigRejectsWorldWritablePaths(t *testing.T) {
-	for name, key := range map[string]string{"ca.pem": "link.ca_file", "data": "data_dir"} {
+	for name, key := range map[string]string{"ca.pem": "peer.ca_file", "data": "data_dir"} {
 		file := writeTestConfig(t)
 		path := filepath.Join(filepath.Dir(file), name)
 		if name == "data" {
@@ -290,7 +290,7 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if time.Duration(c.DNS.CatchUpTimeout) != defaultCatchUpTimeout {
-		t.Errorf("example's dns.catch_up = %s, want the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUpTimeout)
+		t.Errorf("example's dns.catch_up_timeout = %s, want the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUpTimeout)
 	}
 	var walk func(typ reflect.Type, table string) // table is a prefix such as "" or "dns."
 	walk = func(typ reflect.Type, table string) {

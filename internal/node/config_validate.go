@@ -26,10 +26,10 @@ func (c *nodeConfig) validate() error {
 		{"data_dir", c.DataDir != ""},
 		{"dns.listen", len(c.DNS.Listen) > 0},
 		{"api.listen", len(c.API.Listen) > 0},
-		{"link.listen", c.Peer.Listen != ""},
-		{"link.ca_file", c.Peer.CAFile != ""},
-		{"link.cert_file", c.Peer.CertFile != ""},
-		{"link.key_file", c.Peer.KeyFile != ""},
+		{"peer.listen", c.Peer.Listen != ""},
+		{"peer.ca_file", c.Peer.CAFile != ""},
+		{"peer.cert_file", c.Peer.CertFile != ""},
+		{"peer.key_file", c.Peer.KeyFile != ""},
 		{"keys.kek_file", c.Keys.KEKFile != "" || len(c.Keys.KEKCommand) > 0},
 	} {
 		if !required.isSet {
@@ -52,25 +52,25 @@ func (c *nodeConfig) validate() error {
 		section, cert, key string
 		listen             []netip.AddrPort
 	}{
-		{"api", c.API.CertFile, c.API.KeyFile, c.API.Listen.addrPorts()}, {"pages", c.Pages.CertFile, c.Pages.KeyFile, c.Pages.Listen.addrPorts()},
+		{"api", c.API.CertFile, c.API.KeyFile, c.API.Listen.addrPorts()}, {"web", c.Web.CertFile, c.Web.KeyFile, c.Web.Listen.addrPorts()},
 	} {
 		if err := requireTLSUnlessLoopback(s.section, s.cert, s.key, s.listen); err != nil {
 			return err
 		}
 	}
-	if err := checkHostPort("link.listen", c.Peer.Listen); err != nil {
+	if err := checkHostPort("peer.listen", c.Peer.Listen); err != nil {
 		return err
 	}
 	if c.Peer.Advertise != "" {
-		if err := checkHostPort("link.advertise", c.Peer.Advertise); err != nil {
+		if err := checkHostPort("peer.advertise", c.Peer.Advertise); err != nil {
 			return err
 		}
 	}
 	if _, err := netip.ParseAddrPort(c.DNS.PropagationCheckAddress); err != nil && c.DNS.PropagationCheckAddress != "" {
-		return fmt.Errorf("dns.peer_address: %q is not an IP address and port, such as 192.0.2.10:53", c.DNS.PropagationCheckAddress)
+		return fmt.Errorf("dns.propagation_check_address: %q is not an IP address and port, such as 192.0.2.10:53", c.DNS.PropagationCheckAddress)
 	}
 	if _, err := zone.ParseName(c.DNSChecks.SignedZone); err != nil && c.DNSChecks.SignedZone != "" {
-		return fmt.Errorf("verify.signed: %w", err)
+		return fmt.Errorf("dns_checks.dnssec_test_name: %w", err)
 	}
 	if err := c.checkBootstrap(); err != nil {
 		return err
@@ -90,13 +90,13 @@ func (c *nodeConfig) checkNumericRanges() error {
 	case c.DNS.Workers < 0 || c.DNS.Workers > zone.MaxWorkers:
 		return fmt.Errorf("dns.workers: %d is not between 0 and %d", c.DNS.Workers, zone.MaxWorkers)
 	case c.Keys.BufferedPairs < 1 || c.Keys.BufferedPairs > keys.MaxBufferedPairs:
-		return fmt.Errorf("keys.stock: %d is not between 1 and %d; leave it out to keep %d keys ready", c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
+		return fmt.Errorf("keys.pregenerated_keys: %d is not between 1 and %d; leave it out to keep %d keys ready", c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
 	case c.DNS.CatchUpTimeout < 0:
-		return fmt.Errorf("dns.catch_up: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
+		return fmt.Errorf("dns.catch_up_timeout: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
 	case c.DNSChecks.Timeout < 0:
-		return fmt.Errorf("verify.timeout: %s is negative", time.Duration(c.DNSChecks.Timeout))
+		return fmt.Errorf("dns_checks.timeout: %s is negative", time.Duration(c.DNSChecks.Timeout))
 	case c.Audit.Retention != 0 && c.Audit.Retention < minAuditRetention:
-		return fmt.Errorf("audit.keep: %s is less than a day; \"\" keeps all", time.Duration(c.Audit.Retention))
+		return fmt.Errorf("audit.retention: %s is less than a day; \"\" keeps all", time.Duration(c.Audit.Retention))
 	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAuditSize:
 		return fmt.Errorf("audit.max_size: %d bytes are less than 256MiB; \"\" keeps all", c.Audit.MaxSize)
 	}
@@ -109,13 +109,13 @@ func (c *nodeConfig) checkNumericRanges() error {
 
 // dnsCheckAllowedNetworks returns the non-public networks that DNS checks may query.
 func (c *nodeConfig) dnsCheckAllowedNetworks() []netip.Prefix {
-	if c.Bootstrap.VerificationOff {
+	if c.Bootstrap.VerificationDisabled {
 		return slices.Concat(c.DNSChecks.AllowedPrivateNetworks, devNetworks)
 	}
 	return c.DNSChecks.AllowedPrivateNetworks
 }
 
-// signedZone returns the zone named by verify.signed, or "" if it is not set.
+// signedZone returns the zone named by dns_checks.dnssec_test_name, or "" if it is not set.
 func (c *dnsCheckConfig) signedZone() zone.Name {
 	name, _ := zone.ParseName(c.SignedZone) // already validated
 	return name
@@ -176,10 +176,10 @@ func (c *nodeConfig) checkBootstrap() error {
 	if b.ClusterID == "" && len(b.Members) > 0 {
 		return errors.New("bootstrap.cluster_id: missing beside bootstrap.members")
 	}
-	if b.DemoDNS.IsValid() && (!b.VerificationOff || !b.DemoDNS.Addr().IsLoopback() || b.DemoDNS.Port() == 0) {
+	if b.DemoDNS.IsValid() && (!b.VerificationDisabled || !b.DemoDNS.Addr().IsLoopback() || b.DemoDNS.Port() == 0) {
 		return fmt.Errorf("bootstrap.demo_dns: %s is not for this node: only authd dev simulates a customer's DNS, on loopback; remove the key", b.DemoDNS)
 	}
-	if !b.VerificationOff {
+	if !b.VerificationDisabled {
 		return nil
 	}
 	if a, ok := c.firstNonLoopbackAddr(); ok {
@@ -190,7 +190,7 @@ func (c *nodeConfig) checkBootstrap() error {
 
 // firstNonLoopbackAddr returns the first DNS, API or page address that is not on loopback.
 func (c *nodeConfig) firstNonLoopbackAddr() (addr netip.AddrPort, ok bool) {
-	for _, a := range slices.Concat(c.DNS.Listen, c.API.Listen, c.Pages.Listen) {
+	for _, a := range slices.Concat(c.DNS.Listen, c.API.Listen, c.Web.Listen) {
 		if !a.Addr().IsLoopback() {
 			return a.AddrPort, true
 		}
@@ -202,13 +202,13 @@ func (c *nodeConfig) firstNonLoopbackAddr() (addr netip.AddrPort, ok bool) {
 // write its CA file or data directory. A user who can replace the CA file controls cluster
 // membership.
 func (c *nodeConfig) checkFilePermissions() error {
-	for _, f := range []struct{ key, path string }{{"link.ca_file", c.Peer.CAFile}, {"data_dir", c.DataDir}} {
+	for _, f := range []struct{ key, path string }{{"peer.ca_file", c.Peer.CAFile}, {"data_dir", c.DataDir}} {
 		// A missing path is reported or created when it is opened.
 		if info, err := os.Stat(f.path); err == nil && info.Mode().Perm()&0o002 != 0 {
 			return fmt.Errorf("%s: everybody on this machine can write to %s: chmod o-w %s", f.key, f.path, f.path)
 		}
 	}
-	return checkSecretFile("link.key_file", c.Peer.KeyFile)
+	return checkSecretFile("peer.key_file", c.Peer.KeyFile)
 }
 
 // checkSecretFile returns an error if the file is missing or other users can read it.

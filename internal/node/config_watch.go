@@ -165,7 +165,7 @@ func invalidConfigError(err error) error {
 // servers.
 func (p *process) checkResolvers() error {
 	if _, err := p.prober.Resolvers(); err != nil {
-		return fmt.Errorf("verify.resolvers: %w: without resolvers, this node cannot check customers' DNS", err)
+		return fmt.Errorf("dns_checks.resolvers: %w: without resolvers, this node cannot check customers' DNS", err)
 	}
 	return nil
 }
@@ -241,11 +241,11 @@ func (c *nodeConfig) checkApplicableByHandover(path string) error {
 type listenSetting struct{ configKey, address string }
 
 func (c *nodeConfig) listenSettings() []listenSetting {
-	list := []listenSetting{{"link.listen", c.Peer.Listen}}
+	list := []listenSetting{{"peer.listen", c.Peer.Listen}}
 	for _, l := range []struct {
 		key       string
 		addresses configAddrs
-	}{{"dns.listen", c.DNS.Listen}, {"api.listen", c.API.Listen}, {"pages.listen", c.Pages.Listen}, {"reports.listen", c.DMARCReports.Listen}} {
+	}{{"dns.listen", c.DNS.Listen}, {"api.listen", c.API.Listen}, {"web.listen", c.Web.Listen}, {"dmarc_reports.listen", c.DMARCReports.Listen}} {
 		for _, a := range l.addresses {
 			list = append(list, listenSetting{l.key, a.String()})
 		}

@@ -59,7 +59,7 @@ func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
 	return nil
 }
 
-// dmarcReportSaver returns a function that saves a report to the directory reports.save, or nil if
+// dmarcReportSaver returns a function that saves a report to the directory dmarc_reports.save_dir, or nil if
 // that is not set.
 func (p *process) dmarcReportSaver() func(message []byte) error {
 	if p.config.DMARCReports.SaveDir == "" {

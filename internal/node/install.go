@@ -60,7 +60,7 @@ func PublicAddress() (netip.Addr, error) {
 	}
 	addr, err := netip.ParseAddrPort(cmp.Or(c.Peer.Advertise, c.Peer.Listen))
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("%s: link.advertise has no IP address: %w", defaultConfigPath, err)
+		return netip.Addr{}, fmt.Errorf("%s: peer.advertise has no IP address: %w", defaultConfigPath, err)
 	}
 	return addr.Addr(), nil
 }

@@ -52,7 +52,7 @@ const milterConfigTemplate = `# The agent on this node signs the mail of the mai
 
 # Add the other nodes here, so that mail is signed while this one is off.
 nodes = ["https://%s"]
-ca = "ca.pem"
+ca_file = "ca.pem"
 token_file = "token"
 
 [milter]

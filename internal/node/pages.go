@@ -26,14 +26,14 @@ import (
 // startWebPages serves the console and setup pages on the configured addresses, and on port 443
 // once there is a public certificate.
 func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handler) error {
-	c := p.config.Pages
+	c := p.config.Web
 	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Logger: p.logger, Now: p.now, Catalog: apiHandler.Catalog()}
 	config := console.Config{
 		Config: shared, DeriveKey: p.node.Keyring.DerivedKey, SessionEnded: apiHandler.SessionEnded, EndSession: apiHandler.EndSession,
 		RedeemLoginCode: func(code string) (string, bool) { return redeemLoginCode(p.config.DataDir, code) },
 	}
-	if c.SSOLogin.Issuer != "" {
-		if provider, err := c.SSOLogin.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.now)); err == nil {
+	if c.OIDC.Issuer != "" {
+		if provider, err := c.OIDC.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.now)); err == nil {
 			// readConfiguredFiles has already reported any error.
 			config.Provider = provider
 		}
@@ -56,7 +56,7 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 	}
 	listenConfig := listen.Config{
 		Name: "the pages", Addrs: c.Listen.addrPorts(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: trustProxies(c.TrustedProxies, handler), Logger: p.logger,
-		GetPublicCertificate: p.publicCert.forHost, GetFallbackCertificate: p.peerIdentity.Certificate, LoopbackHostOnly: p.config.Bootstrap.VerificationOff,
+		GetPublicCertificate: p.publicCert.forHost, GetFallbackCertificate: p.peerIdentity.Certificate, LoopbackHostOnly: p.config.Bootstrap.VerificationDisabled,
 	}
 	if c.CertFile == p.config.Peer.CertFile {
 		listenConfig.GetCertificate = p.peerIdentity.Certificate // a shared certificate is renewed for both uses
@@ -66,7 +66,7 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 	}
 	p.pagesServer, err = listen.Open(listenConfig)
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		err = fmt.Errorf("%w: pages.listen must be an address of this machine", err)
+		err = fmt.Errorf("%w: web.listen must be an address of this machine", err)
 	}
 	return err
 }
@@ -74,9 +74,9 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 // loadTranslations loads the translated texts for customers. It returns a usable catalog even with
 // an error, because a new release may have other message codes than the operator's files.
 func (p *process) loadTranslations() (*i18n.Catalog, error) {
-	catalog, err := i18n.Load(p.config.Pages.TranslationsDir)
+	catalog, err := i18n.Load(p.config.Web.TranslationsDir)
 	if err != nil {
-		err = fmt.Errorf("pages.words: %w", err)
+		err = fmt.Errorf("web.translations_dir: %w", err)
 	}
 	return catalog, err
 }

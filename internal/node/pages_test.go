@@ -91,19 +91,19 @@ func TestLoginConfigValidation(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("x\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	valid := ssoLoginConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, Address: "https://console.acme.test/", Groups: map[string]string{"a": "read"}}
+	valid := oidcConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, ConsoleURL: "https://console.acme.test/", Groups: map[string]string{"a": "read"}}
 	if err := valid.validate(); err != nil {
 		t.Errorf("validate() of a valid configuration: %v", err)
 	}
-	for want, change := range map[string]func(*ssoLoginConfig){
-		"client_secret_file": func(c *ssoLoginConfig) { c.ClientSecretFile += ".gone" },
-		"address":            func(c *ssoLoginConfig) { c.Address = "" },
-		"not one of admin":   func(c *ssoLoginConfig) { c.Groups = map[string]string{"a": "root"} },
+	for want, change := range map[string]func(*oidcConfig){
+		"client_secret_file": func(c *oidcConfig) { c.ClientSecretFile += ".gone" },
+		"address":            func(c *oidcConfig) { c.ConsoleURL = "" },
+		"not one of admin":   func(c *oidcConfig) { c.Groups = map[string]string{"a": "root"} },
 	} {
 		c := valid
 		change(&c)
-		if err := c.validate(); err == nil || !strings.Contains(err.Error(), "pages.login") || !strings.Contains(err.Error(), want) {
-			t.Errorf("validate() = %v, want an error about pages.login containing %q", err, want)
+		if err := c.validate(); err == nil || !strings.Contains(err.Error(), "web.oidc") || !strings.Contains(err.Error(), want) {
+			t.Errorf("validate() = %v, want an error about web.oidc containing %q", err, want)
 		}
 	}
 }

@@ -98,11 +98,11 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery,
 	}
 	ca, err := os.ReadFile(caFile)
 	if err != nil {
-		return fmt.Errorf("reading link.ca_file: %w", err)
+		return fmt.Errorf("reading peer.ca_file: %w", err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(ca) {
-		return fmt.Errorf("reading link.ca_file: %s holds no certificate", caFile)
+		return fmt.Errorf("reading peer.ca_file: %s holds no certificate", caFile)
 	}
 	if live := r.FindLiveMembers(env.Ctx, roots); len(live) > 0 {
 		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node delete, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(live, "; "))

@@ -63,7 +63,7 @@ Examples:
 
 // Timeouts for starting and stopping.
 const (
-	defaultCatchUpTimeout = 10 * time.Second // default of dns.catch_up
+	defaultCatchUpTimeout = 10 * time.Second // default of dns.catch_up_timeout
 	// maxCatchUpStallsWithLeader is how many catch-up timeouts may pass without progress while the
 	// node has a leader. Without a leader it gives up after one.
 	maxCatchUpStallsWithLeader = 30
@@ -83,7 +83,7 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	if err := requireLinux(); err != nil && !config.Bootstrap.VerificationOff {
+	if err := requireLinux(); err != nil && !config.Bootstrap.VerificationDisabled {
 		return err
 	}
 	now, err := newClock()
@@ -326,7 +326,7 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 		return nil, err
 	}
 	for _, pair := range []struct{ section, cert, key string }{
-		{"api", p.config.API.CertFile, p.config.API.KeyFile}, {"pages", p.config.Pages.CertFile, p.config.Pages.KeyFile},
+		{"api", p.config.API.CertFile, p.config.API.KeyFile}, {"pages", p.config.Web.CertFile, p.config.Web.KeyFile},
 	} {
 		if pair.cert == "" {
 			continue
@@ -337,7 +337,7 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 			p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
 		}
 	}
-	if err := p.config.Pages.SSOLogin.validate(); err != nil {
+	if err := p.config.Web.OIDC.validate(); err != nil {
 		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
 		p.needsHandoverToRetry = true
 	}
@@ -422,7 +422,7 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		predecessorDone = p.handover.predecessor.exited
 	}
 	return cluster.Open(cluster.Config{
-		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserveBytes: uint64(p.config.DiskReserve), PreviousProcessDone: predecessorDone,
+		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserveBytes: uint64(p.config.MinFreeDisk), PreviousProcessDone: predecessorDone,
 		AuditRetention: auditlog.Retention{MaxAge: time.Duration(p.config.Audit.Retention), MaxBytes: int64(p.config.Audit.MaxSize)},
 		Bind:           p.config.Peer.Listen, Advertise: p.config.Peer.Advertise,
 		BootstrapMembers: members, Identity: p.peerIdentity,

@@ -9,14 +9,14 @@ import (
 )
 
 // validate returns an error if single sign-on is configured but cannot work.
-func (c *ssoLoginConfig) validate() error {
+func (c *oidcConfig) validate() error {
 	if c.Issuer == "" {
 		return nil
 	}
 	config, err := c.ssoConfig()
 	if err == nil {
 		if err = config.Check(); err != nil {
-			err = fmt.Errorf("pages.login: %w", err)
+			err = fmt.Errorf("web.oidc: %w", err)
 		}
 	}
 	if err != nil {
@@ -26,23 +26,23 @@ func (c *ssoLoginConfig) validate() error {
 }
 
 // ssoConfig builds the single sign-on configuration from c and its client secret file.
-func (c *ssoLoginConfig) ssoConfig() (sso.Config, error) {
-	if err := checkSecretFile("pages.login.client_secret_file", c.ClientSecretFile); err != nil {
+func (c *oidcConfig) ssoConfig() (sso.Config, error) {
+	if err := checkSecretFile("web.oidc.client_secret_file", c.ClientSecretFile); err != nil {
 		return sso.Config{}, err
 	}
 	secret, err := os.ReadFile(c.ClientSecretFile)
 	if err != nil {
-		return sso.Config{}, fmt.Errorf("pages.login.client_secret_file: %w", err)
+		return sso.Config{}, fmt.Errorf("web.oidc.client_secret_file: %w", err)
 	}
 	return sso.Config{
-		Issuer: c.Issuer, ClientID: c.ClientID, ClientSecret: strings.TrimSpace(string(secret)), RedirectURL: strings.TrimSuffix(c.Address, "/") + "/login/return",
+		Issuer: c.Issuer, ClientID: c.ClientID, ClientSecret: strings.TrimSpace(string(secret)), RedirectURL: strings.TrimSuffix(c.ConsoleURL, "/") + "/login/return",
 		GroupsClaim: c.GroupsClaim, ExtraOAuthScopes: c.Scopes, TokenScopeByGroup: c.Groups,
 	}, nil
 }
 
-// newProvider returns the single sign-on provider that c describes. [ssoLoginConfig.validate]
+// newProvider returns the single sign-on provider that c describes. [oidcConfig.validate]
 // reports the same errors at startup.
-func (c *ssoLoginConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
+func (c *oidcConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
 	config, err := c.ssoConfig()
 	if err != nil {
 		return nil, err

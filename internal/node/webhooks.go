@@ -12,7 +12,7 @@ import (
 // delivers events.
 func (p *process) newWebhooks() *events.Webhooks {
 	allow := p.config.Webhooks.AllowedPrivateNetworks
-	if p.config.Bootstrap.VerificationOff {
+	if p.config.Bootstrap.VerificationDisabled {
 		allow = slices.Concat(allow, devNetworks)
 	}
 	return apiserver.NewWebhooks(webhook.New(allow, p.now), p.node.Keyring.DerivedKey, p.now)

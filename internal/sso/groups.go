@@ -43,7 +43,7 @@ func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err erro
 	if len(groups) > 0 {
 		message = "None of your groups may use this console. Your company's log-in says that you are in " + formatNames(groups)
 	}
-	return "", fmt.Errorf("%w: pages.login.groups has only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.TokenScopeByGroup))))
+	return "", fmt.Errorf("%w: web.oidc.group_roles has only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.TokenScopeByGroup))))
 }
 
 // sameGroup reports whether a group in a claim is the configured group. Keycloak sends full paths,

@@ -165,7 +165,7 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 		"Keycloak, the path configured":  {tokenClaims: claimSet{"groups": list("/staff/dns")}, groups: map[string]string{"/staff/dns": "support"}, want: "support"},
 		"Keycloak without the full path": {tokenClaims: claimSet{"groups": list("staff", "dns-admins")}, want: "admin"},
 		"nested group with the same name": {tokenClaims: claimSet{"groups": list("/sales/dns-admins")},
-			want: `None of your groups may use this console. Your company's log-in says that you are in "/sales/dns-admins".`, log: `pages.login.groups has only "dns-admins"`},
+			want: `None of your groups may use this console. Your company's log-in says that you are in "/sales/dns-admins".`, log: `web.oidc.group_roles has only "dns-admins"`},
 		"Entra": {tokenClaims: claimSet{"groups": list(admins)}, groups: map[string]string{admins: "read"}, want: "read"},
 		"Entra, too many groups": {tokenClaims: claimSet{"_claim_names": claimSet{"groups": "src1"}, "_claim_sources": claimSet{"src1": claimSet{"endpoint": "https://graph.example/"}}}, userInfo: claimSet{},
 			want: "because you are in too many", log: "Groups assigned to the application"},

@@ -93,7 +93,7 @@ func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "set-authority", Method: http.MethodPut, Path: "/v1/cluster/authority", Tags: tags, DefaultStatus: http.StatusNoContent,
 		Summary:     "Set the CA that issues node certificates",
-		Description: "Every node must already trust the CA (`link.ca_file`), because all nodes renew their certificates immediately.",
+		Description: "Every node must already trust the CA (`peer.ca_file`), because all nodes renew their certificates immediately.",
 	}, request.AccessAdmin, h.setCA)
 	request.Register(routes, huma.Operation{
 		OperationID: "remove-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
