@@ -56,8 +56,8 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 		if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.Nodes[0].Checksum == "" || r.Nodes[0].Checksum != r.Nodes[2].Checksum {
 			t.Errorf("%s: CheckConsistency() = %+v, want 3 equal checksums", n.config.ID, r)
 		}
-		if issue := issuesWithCode(n, "state_check"); n.fence.err() != nil || issue != "" {
-			t.Errorf("%s: fence error = %v, state_check issue = %q, want neither", n.config.ID, n.fence.err(), issue)
+		if issue := issuesWithCode(n, "state_diverged"); n.fence.err() != nil || issue != "" {
+			t.Errorf("%s: fence error = %v, state_diverged issue = %q, want neither", n.config.ID, n.fence.err(), issue)
 		}
 	}
 	if head, _ := leader.State().AuditLog().Head(); head == 0 {
@@ -247,7 +247,7 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	seedPlatform(t, n)
 	addDomain(t, n, "send.customer.test.")
 	eventually(t, "two scrubs", func() bool { return n.consistencyCounts().Scrubs > 1 })
-	if issue := issuesWithCode(n, "memory"); issue != "" {
+	if issue := issuesWithCode(n, "memory_corrupted"); issue != "" {
 		t.Fatalf("memory issue before the corruption = %q, want none", issue)
 	}
 	c.waitInitialWritesApplied(n)
@@ -258,8 +258,8 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	tenant, _ := bad.Accounts().Tenant("acme")
 	tenant.Name = "Acne" // modifies immutable data
 	n.fsm.currentState.Store(&bad)
-	eventually(t, "the memory issue", func() bool { return issuesWithCode(n, "memory") != "" })
-	if issue := issuesWithCode(n, "memory"); !strings.Contains(issue, "test the machine's memory") {
+	eventually(t, "the memory issue", func() bool { return issuesWithCode(n, "memory_corrupted") != "" })
+	if issue := issuesWithCode(n, "memory_corrupted"); !strings.Contains(issue, "test the machine's memory") {
 		t.Errorf("memory issue = %q, want the remedy to test the memory", issue)
 	}
 	if n.fence.err() != nil {

@@ -67,7 +67,7 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 	if n := survivor; n.fence.err() != nil || !hasTenant(n, "after") || n.State().Index() < index {
 		t.Errorf("recovered node: fence error %v at index %d, want none and the write at index %d", n.fence.err(), n.State().Index(), index)
 	}
-	if issue := issuesWithCode(survivor, "epoch"); !strings.Contains(issue, "before the cluster was recovered") {
+	if issue := issuesWithCode(survivor, "split_brain"); !strings.Contains(issue, "before the cluster was recovered") {
 		t.Errorf("epoch issue = %q, want it to mention the recovery", issue)
 	}
 	if stats := survivor.Stats(); survivor.State().RecoveryEpoch() != 1 || stats.PeerRejections == 0 {

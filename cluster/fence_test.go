@@ -103,13 +103,13 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 func wantNotStalled(t *testing.T, n *Node) {
 	t.Helper()
 	time.Sleep(n.tuning.diskStallTimeout + 10*time.Millisecond) // longer than a write may block
-	if issue := issuesWithCode(n, "log"); issue != "" || n.isDiskStalled() {
+	if issue := issuesWithCode(n, "disk_failing"); issue != "" || n.isDiskStalled() {
 		t.Errorf("fenced node counts as stalled or has log issue %q, want neither", issue)
 	}
 	if issues := issueMessages(n); strings.Contains(issues, "hangs") {
 		t.Errorf("issues = %q, want no stalled disk", issues)
 	}
-	if issue := issuesWithCode(n, "leader"); issue != "" {
+	if issue := issuesWithCode(n, "no_leader"); issue != "" {
 		t.Errorf("leader issue on a fenced node = %q, want none", issue)
 	}
 }

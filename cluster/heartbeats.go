@@ -95,7 +95,7 @@ func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.knownPeers.contains(m.ID) {
 			text = fmt.Sprintf("%s was added, and has not answered at %s yet. If it votes, its vote is missing until then", m.ID, m.Address)
 		}
-		list = append(list, Issue{Code: "node_silent", Subject: m.ID, Since: since.Unix(), Message: text})
+		list = append(list, Issue{Code: "node_unreachable", Subject: m.ID, Since: since.Unix(), Message: text})
 	}
 	return list
 }

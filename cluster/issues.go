@@ -37,9 +37,9 @@ func (n *Node) Issues() (list []Issue) {
 		return fmt.Sprintf(format, args...)
 	}
 	index := n.fsm.current().Index()
-	add("state", messageIf(index < n.boot.minServingIndex, "this node has only applied %d of %d log entries", index, n.boot.minServingIndex))
+	add("catching_up", messageIf(index < n.boot.minServingIndex, "this node has only applied %d of %d log entries", index, n.boot.minServingIndex))
 	cause := n.fence.err()
-	add("fence", messageIf(cause != nil, "this node has fenced itself off: %v. It still answers DNS, but its records grow old", cause))
+	add("node_fenced", messageIf(cause != nil, "this node has fenced itself off: %v. It still answers DNS, but its records grow old", cause))
 	members := n.Members.list()
 	var memberErr error
 	if len(members) > 0 && !containsMember(members, n.config.ID) {
@@ -48,44 +48,44 @@ func (n *Node) Issues() (list []Issue) {
 		// A node that hears from a leader is a member, whatever other peers claim.
 		memberErr = n.removalClaim.err()
 	}
-	addError("member", memberErr)
-	addError("node_off", n.ServingNodes.checkNotMarkedDown())
+	addError("not_a_member", memberErr)
+	addError("node_marked_down", n.ServingNodes.checkNotMarkedDown())
 	if n.Leader() == "" && cause == nil && memberErr == nil {
-		add("leader", "there is no leader, so nothing can be changed. The nodes that run answer DNS")
+		add("no_leader", "there is no leader, so nothing can be changed. The nodes that run answer DNS")
 	}
-	add("elections", messageIf(n.mustAbstainFromElections(), "this node does not vote until it has caught up, because its disk lacks log entries that the cluster has"))
-	addError("leader_unreachable", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
+	add("voting_suspended", messageIf(n.mustAbstainFromElections(), "this node does not vote until it has caught up, because its disk lacks log entries that the cluster has"))
+	addError("inbound_peers_blocked", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
 	list = append(list, n.Members.unresponsiveNodeIssues()...)
 	list = append(list, n.markedDownIssues()...)
 	list = append(list, n.Members.slowJoinIssues()...)
 	_, damagedIndex := n.disk.Log.CorruptReads()
 	switch {
 	case n.isDiskStalled():
-		add("log", "a write to the disk of "+n.config.DataDir+" hangs")
+		add("disk_failing", "a write to the disk of "+n.config.DataDir+" hangs")
 	case damagedIndex > 0:
-		add("log", fmt.Sprintf("entry %d of the log is damaged, on the disk of %s. A snapshot has its changes, so nothing is lost", damagedIndex, n.config.DataDir))
+		add("disk_failing", fmt.Sprintf("entry %d of the log is damaged, on the disk of %s. A snapshot has its changes, so nothing is lost", damagedIndex, n.config.DataDir))
 	}
-	add("disk", strings.Join(n.diskMonitor.problems(), "; "))
+	add("disk_space_low", strings.Join(n.diskMonitor.problems(), "; "))
 	n.consistencyChecker.mu.Lock()
 	consistency := cmp.Or(n.consistencyChecker.splitErr, n.consistencyChecker.divergedErr)
 	memory := n.consistencyChecker.memoryErr
 	n.consistencyChecker.mu.Unlock()
-	addError("state_check", consistency)
-	addError("memory", memory)
-	addError("clock", n.clock.err())
-	addError("link", n.peerTransport.ListenErr())
+	addError("state_diverged", consistency)
+	addError("memory_corrupted", memory)
+	addError("clock_skew", n.clock.err())
+	addError("peer_listen_failed", n.peerTransport.ListenErr())
 	configuration, _ := n.configProblem.Load().(string)
-	add("configuration", configuration)
-	addError("certificate", n.Certificates.checkValidity())
-	addError("kek", n.Keyring.CheckSealing())
-	addError("kek_file", n.Keyring.CheckKEKFile())
-	addError("kek_command", n.Keyring.CheckKEKCommand())
-	addError("key_generator", n.Keyring.CheckGenerator())
-	addError("epoch", n.epochConflict.err())
+	add("config_not_applied", configuration)
+	addError("node_certificate_problem", n.Certificates.checkValidity())
+	addError("kek_unavailable", n.Keyring.CheckSealing())
+	addError("kek_file_invalid", n.Keyring.CheckKEKFile())
+	addError("kek_command_failed", n.Keyring.CheckKEKCommand())
+	addError("key_generation_failed", n.Keyring.CheckGenerator())
+	addError("split_brain", n.epochConflict.err())
 	list = append(list, n.leaderJobRunner.jobs.Issues()...)
-	addError("audit", n.auditLogs.writeErr())
-	addError("key_usage", n.KeyUsage.SaveError())
-	add("reads", strings.Join(n.KeyAccessLog.Problems(), "; "))
+	addError("audit_log_write_failed", n.auditLogs.writeErr())
+	addError("key_usage_write_failed", n.KeyUsage.SaveError())
+	add("key_access_log_failed", strings.Join(n.KeyAccessLog.Problems(), "; "))
 	return list
 }
 
@@ -121,7 +121,7 @@ func (n *Node) markedDownIssues() (list []Issue) {
 		return nil
 	}
 	for _, o := range n.State().Nodes().DownNodes() {
-		list = append(list, Issue{Code: "node_off", Subject: o.ID, Since: o.Since, Message: fmt.Sprintf("%s is declared off, so no change waits for it: %s", o.ID, o.Reason)})
+		list = append(list, Issue{Code: "node_marked_down", Subject: o.ID, Since: o.Since, Message: fmt.Sprintf("%s is declared off, so no change waits for it: %s", o.ID, o.Reason)})
 	}
 	return list
 }

@@ -23,9 +23,9 @@ func TestNodeReportsIssues(t *testing.T) {
 		t.Errorf("Stats() = %+v, want a nonzero disk size", stats)
 	}
 	d.setFree(n.config.DataDir, 1)
-	eventually(t, "the disk issue", func() bool { return issuesWithCode(n, "disk") != "" })
+	eventually(t, "the disk issue", func() bool { return issuesWithCode(n, "disk_space_low") != "" })
 	n.fence.trip(errors.New("a test"))
-	if issuesWithCode(n, "fence") == "" {
+	if issuesWithCode(n, "node_fenced") == "" {
 		t.Errorf("issues = %q, want a fence issue", issueMessages(n))
 	}
 }
@@ -41,8 +41,8 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 			stopped, other = n, stopped
 		}
 	}
-	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
-		t.Errorf("node_silent issue with all nodes running = %q, want none", issues)
+	if issues := issuesWithCode(leader, "node_unreachable"); issues != "" {
+		t.Errorf("node_unreachable issue with all nodes running = %q, want none", issues)
 	}
 	if err := stopped.Close(t.Context()); err != nil {
 		t.Fatal(err)
@@ -52,17 +52,17 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 		defer leader.Members.heartbeats.mu.Unlock()
 		return !leader.Members.heartbeats.failingSinceByNode[stopped.config.ID].IsZero()
 	})
-	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
-		t.Errorf("node_silent issue before %s = %q, want none", unresponsiveTimeout, issues)
+	if issues := issuesWithCode(leader, "node_unreachable"); issues != "" {
+		t.Errorf("node_unreachable issue before %s = %q, want none", unresponsiveTimeout, issues)
 	}
 	leader.Members.heartbeats.mu.Lock()
 	leader.Members.heartbeats.failingSinceByNode[stopped.config.ID] = leader.config.Now().Add(-unresponsiveTimeout)
 	leader.Members.heartbeats.mu.Unlock()
-	if issues := issuesWithCode(leader, "node_silent"); !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
-		t.Errorf("node_silent issue = %q, want only %s", issues, stopped.config.ID)
+	if issues := issuesWithCode(leader, "node_unreachable"); !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
+		t.Errorf("node_unreachable issue = %q, want only %s", issues, stopped.config.ID)
 	}
-	if issues := issuesWithCode(other, "node_silent"); issues != "" {
-		t.Errorf("node_silent issue on a follower = %q, want none", issues)
+	if issues := issuesWithCode(other, "node_unreachable"); issues != "" {
+		t.Errorf("node_unreachable issue on a follower = %q, want none", issues)
 	}
 	for _, s := range other.Members.Status(t.Context()) {
 		if reported := len(s.Issues) == 1 && s.Issues[0].Subject == stopped.config.ID; reported != (s.ID == leader.config.ID) {
@@ -70,8 +70,8 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 		}
 	}
 	mustCommit(t, leader, nodes.MarkDown{Node: stopped.config.ID, Down: true})
-	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
-		t.Errorf("node_silent issue for a node marked down = %q, want none", issues)
+	if issues := issuesWithCode(leader, "node_unreachable"); issues != "" {
+		t.Errorf("node_unreachable issue for a node marked down = %q, want none", issues)
 	}
 }
 

@@ -198,14 +198,14 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		}
 		return true
 	})
-	if issue := issuesWithCode(leader, "node_silent"); strings.Count(issue, " was added, and has not answered at ") != 3 {
-		t.Errorf("node_silent issues = %q, want 3 nodes that were added and have not answered", issue)
+	if issue := issuesWithCode(leader, "node_unreachable"); strings.Count(issue, " was added, and has not answered at ") != 3 {
+		t.Errorf("node_unreachable issues = %q, want 3 nodes that were added and have not answered", issue)
 	}
 	leader.Members.heartbeats.mu.Lock()
 	leader.Members.heartbeats.failingSinceByNode = map[string]time.Time{"node-4": leader.config.Now().Add(-joinStartupTimeout / 2)}
 	leader.Members.heartbeats.mu.Unlock()
-	if issue := issuesWithCode(leader, "node_silent"); strings.Contains(issue, "node-4") {
-		t.Errorf("node_silent issues = %q, want none for node-4 within joinStartupTimeout", issue)
+	if issue := issuesWithCode(leader, "node_unreachable"); strings.Contains(issue, "node-4") {
+		t.Errorf("node_unreachable issues = %q, want none for node-4 within joinStartupTimeout", issue)
 	}
 	for _, s := range leader.Members.Status(timeoutContext(t, testTimeout)) {
 		if joining := s.ID == "node-4" || s.ID == "node-5"; s.Joining != joining || joining == s.Healthy && s.ID != "node-6" {
@@ -229,8 +229,8 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		leader.Members.heartbeats.failingSinceByNode[id] = leader.config.Now().Add(-time.Hour)
 	}
 	leader.Members.heartbeats.mu.Unlock()
-	if issue := issuesWithCode(leader, "node_silent"); !strings.Contains(issue, "node-4 does not answer") || !strings.Contains(issue, "node-5 does not answer") {
-		t.Errorf("node_silent issues = %q, want node-4 and node-5 as not answering", issue)
+	if issue := issuesWithCode(leader, "node_unreachable"); !strings.Contains(issue, "node-4 does not answer") || !strings.Contains(issue, "node-5 does not answer") {
+		t.Errorf("node_unreachable issues = %q, want node-4 and node-5 as not answering", issue)
 	}
 }
 
@@ -441,7 +441,7 @@ func TestExpiringCertificateIsReported(t *testing.T) {
 		if got := errorText(n.Certificates.checkValidity()); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
 			t.Errorf("checkValidity() %s after expiry = %q, want %q", tc.after, got, tc.want)
 		}
-		if issue := issuesWithCode(n, "certificate"); (issue == "") != (tc.want == "") {
+		if issue := issuesWithCode(n, "node_certificate_problem"); (issue == "") != (tc.want == "") {
 			t.Errorf("certificate issue %s after expiry = %q, want %q", tc.after, issue, tc.want)
 		}
 	}

@@ -46,13 +46,13 @@ func TestWrongKEKIsReported(t *testing.T) {
 	c.startAll()
 	n := c.waitForLeader()
 	seedPlatform(t, n)
-	if issue := issuesWithCode(n, "kek"); issue != "" {
+	if issue := issuesWithCode(n, "kek_unavailable"); issue != "" {
 		t.Errorf("kek issue without any domain = %q, want none", issue)
 	}
 	for _, name := range []string{"a.customer.test.", "b.customer.test."} {
 		addDomain(t, n, name)
 	}
-	if issue := issuesWithCode(n, "kek"); issue != "" {
+	if issue := issuesWithCode(n, "kek_unavailable"); issue != "" {
 		t.Errorf("kek issue with the correct KEK = %q, want none", issue)
 	}
 	correctKEKs := c.keks
@@ -67,7 +67,7 @@ func TestWrongKEKIsReported(t *testing.T) {
 		c.keks = tc.keks
 		c.start("node-1")
 		n := c.waitForLeader()
-		if issue := issuesWithCode(n, "kek"); !strings.Contains(issue, tc.want) {
+		if issue := issuesWithCode(n, "kek_unavailable"); !strings.Contains(issue, tc.want) {
 			t.Errorf("kek issue = %q, want it to contain %q", issue, tc.want)
 		}
 	}
@@ -84,8 +84,8 @@ func TestKeyGeneratorFailureIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.keySource = brokenKeyGenerator{keystest.NewSource()}
 	c.startAll()
-	if issue := issuesWithCode(c.waitForLeader(), "key_generator"); !strings.Contains(issue, "no entropy today") {
-		t.Errorf("key_generator issue = %q, want the generator's error", issue)
+	if issue := issuesWithCode(c.waitForLeader(), "key_generation_failed"); !strings.Contains(issue, "no entropy today") {
+		t.Errorf("key_generation_failed issue = %q, want the generator's error", issue)
 	}
 }
 
@@ -117,7 +117,7 @@ func TestBrokenKEKFileIsReported(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		issue := issuesWithCode(n, "kek_file")
+		issue := issuesWithCode(n, "kek_file_invalid")
 		if (issue == "") != tc.ok || !tc.ok && !strings.Contains(issue, "copy the file of another node") {
 			t.Errorf("kek_file issue for contents %q = %q, want an issue with the remedy: %t", tc.content, issue, !tc.ok)
 		}
@@ -134,7 +134,7 @@ func TestKEKCommandFailureIsReported(t *testing.T) {
 	c.keks = failedCommandKEKs{c.keks}
 	c.startAll()
 	const want = "exit status 7; this node keeps the keys"
-	if got := issuesWithCode(c.waitForLeader(), "kek_command"); !strings.Contains(got, want) {
+	if got := issuesWithCode(c.waitForLeader(), "kek_command_failed"); !strings.Contains(got, want) {
 		t.Errorf("kek_command = %q, want it to contain %q", got, want)
 	}
 }

@@ -61,7 +61,7 @@ func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 		old.peerTransport.Disconnect(m.ID) // the leader can reconnect, but the others cannot
 	}
 	c.waitOtherLeader(old)
-	if !old.reachability.isAvoidingCandidacy() && issuesWithCode(old, "leader_unreachable") == "" {
+	if !old.reachability.isAvoidingCandidacy() && issuesWithCode(old, "inbound_peers_blocked") == "" {
 		t.Error("old leader neither abstains nor reports that it is unreachable")
 	}
 	for id, n := range c.nodes {
@@ -242,7 +242,7 @@ func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
 		n.reachability.recordRound(true, dialBackResult{numVoters: 3, numReachedBy: 1})
 	}
 	n.checkOwnReachability()
-	if got := issuesWithCode(n, "leader_unreachable"); got != "" {
+	if got := issuesWithCode(n, "inbound_peers_blocked"); got != "" {
 		t.Errorf("issue on a node that does not lead = %q, want none", got)
 	}
 }

@@ -235,7 +235,7 @@ func TestUnreachableNonvoterDoesNotStopClusterTime(t *testing.T) {
 		addTenant(t, n, "after")
 		return n.State().Time() >= before+3600
 	})
-	if issue := issuesWithCode(n, "clock"); issue != "" {
+	if issue := issuesWithCode(n, "clock_skew"); issue != "" {
 		t.Errorf("clock issue = %q, want none", issue)
 	}
 }

@@ -67,7 +67,7 @@ func TestStuckJoinIsReported(t *testing.T) {
 		must(t, leader.Members.Add(timeoutContext(t, sim.maxElectionDuration()), Member{ID: newID, Address: sim.member(newID).Address}))
 		for _, wantIssue := range []bool{false, true} {
 			time.Sleep(slowJoinWarningDelay * 2 / 3)
-			if issues := issuesWithCode(leader, "waits"); strings.Contains(issues, "authd node delete "+newID) != wantIssue {
+			if issues := issuesWithCode(leader, "task_stalled"); strings.Contains(issues, "authd node delete "+newID) != wantIssue {
 				t.Errorf("%s: waits issue = %q, want the new node reported: %t", sim.elapsed(), issues, wantIssue)
 			}
 		}
@@ -134,7 +134,7 @@ func (sim *simCluster) wantMembershipSettled() {
 	sim.t.Helper()
 	sim.waitAllAreVoters()
 	leader := sim.waitLeader()
-	if issues := issuesWithCode(leader, "waits") + issuesWithCode(leader, "rotation") + issuesWithCode(leader, "node_silent"); issues != "" {
+	if issues := issuesWithCode(leader, "task_stalled") + issuesWithCode(leader, "rotation_blocked") + issuesWithCode(leader, "node_unreachable"); issues != "" {
 		sim.t.Errorf("%s: leader's issues with all nodes running = %q, want none", sim.elapsed(), issues)
 	}
 	for _, m := range leader.Members.list() {
@@ -282,7 +282,7 @@ func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	sim.waitAllAreVoters()
 	time.Sleep(3 * time.Hour)
 	leader = sim.waitLeader()
-	if leader.Members.isVoter(dead) || !strings.Contains(issuesWithCode(leader, "node_silent"), dead) {
+	if leader.Members.isVoter(dead) || !strings.Contains(issuesWithCode(leader, "node_unreachable"), dead) {
 		sim.t.Errorf("%s: dead node %s: isVoter() = %t, want a nonvoter that is reported as unresponsive; issues: %s", sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
 	}
 	sim.removeNode(leader, dead)

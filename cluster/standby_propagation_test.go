@@ -143,11 +143,11 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	restarted := c.nodes[down]
 	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
 	eventually(t, "the node to report that it is marked down", func() bool {
-		return strings.Contains(issuesWithCode(restarted, "node_off"), "authd node mark-up "+down)
+		return strings.Contains(issuesWithCode(restarted, "node_marked_down"), "authd node mark-up "+down)
 	})
 	leader = c.waitForLeader()
 	markDown(false)
-	eventually(t, "the node_off issue to clear", func() bool { return issuesWithCode(restarted, "node_off") == "" })
+	eventually(t, "the node_marked_down issue to clear", func() bool { return issuesWithCode(restarted, "node_marked_down") == "" })
 	c.kill(down)
 	leader = c.waitForLeader() // the killed node may have been the leader
 	index = addTenant(t, leader, "acme-3")

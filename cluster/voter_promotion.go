@@ -45,7 +45,7 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 		i, _ := st.Nodes().InvitationFor(m.ID)
 		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
 			message := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node delete %s", m.ID, m.ID)
-			list = append(list, Issue{Code: "waits", Subject: m.ID, Since: i.AdmittedAt, Message: message})
+			list = append(list, Issue{Code: "task_stalled", Subject: m.ID, Since: i.AdmittedAt, Message: message})
 		}
 	}
 	return list

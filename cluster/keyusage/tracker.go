@@ -253,7 +253,7 @@ func (t *Tracker) setSaveError(err error) {
 	t.saveErr = fmt.Errorf("key usage is not written down: %w; after a restart keys stay retired longer", err)
 }
 
-// SaveError returns the error for the "key_usage" health check, or nil if the last save succeeded.
+// SaveError returns the error for the "key_usage_write_failed" health check, or nil if the last save succeeded.
 func (t *Tracker) SaveError() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

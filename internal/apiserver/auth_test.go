@@ -207,7 +207,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	tokenIssues := func() string {
 		text := ""
 		for _, issue := range servertest.Decode[api.IssueList](env, env.DoAs("read", "GET", "/v1/wrong", "")).Items {
-			if issue.Code == "token" {
+			if issue.Code == "token_expiring" {
 				text += issue.Message + " " + issue.Remedy + "\n"
 			}
 		}

@@ -69,7 +69,7 @@ func (h *healthChecker) serveHealth(w http.ResponseWriter, r *http.Request) {
 func (h *healthChecker) localIssues() (issues []cluster.Issue) {
 	if h.notReadyReasons != nil {
 		if reasons := h.notReadyReasons(); len(reasons) > 0 {
-			issues = append(issues, cluster.Issue{Code: "dns", Message: strings.Join(reasons, "; ")})
+			issues = append(issues, cluster.Issue{Code: "dns_not_serving", Message: strings.Join(reasons, "; ")})
 		}
 	}
 	if issue, ok := h.certificateIssue(); ok {
@@ -135,11 +135,11 @@ func (h *healthChecker) certificateIssue() (cluster.Issue, bool) {
 	day := notAfter.UTC().Format(time.DateOnly)
 	switch {
 	case remaining <= 0:
-		return cluster.Issue{Code: "api_certificate_ended", Message: "the API's certificate ended on " + day + ": clients refuse it"}, true
+		return cluster.Issue{Code: "api_certificate_expired", Message: "the API's certificate ended on " + day + ": clients refuse it"}, true
 	case err != nil:
-		return cluster.Issue{Code: "api_certificate", Message: fmt.Sprintf("the API's certificate cannot be used as it is in the files (%v); another one is in use until %s", err, day)}, true
+		return cluster.Issue{Code: "api_certificate_expiring", Message: fmt.Sprintf("the API's certificate cannot be used as it is in the files (%v); another one is in use until %s", err, day)}, true
 	case remaining < certExpiryWarningPeriod:
-		return cluster.Issue{Code: "api_certificate", Message: "the API's certificate ends on " + day + " and was not replaced"}, true
+		return cluster.Issue{Code: "api_certificate_expiring", Message: "the API's certificate ends on " + day + " and was not replaced"}, true
 	}
 	return cluster.Issue{}, false
 }

@@ -22,10 +22,10 @@ func TestReadyStatusByIssueCode(t *testing.T) {
 		dnsCode, apiCode int
 		status           string
 	}{
-		"":      {http.StatusOK, http.StatusOK, "ok"},
-		"disk":  {http.StatusOK, http.StatusOK, "degraded"},
-		"kek":   {http.StatusOK, http.StatusServiceUnavailable, "degraded"},
-		"fence": {http.StatusServiceUnavailable, http.StatusServiceUnavailable, "not ready"},
+		"":                {http.StatusOK, http.StatusOK, "ok"},
+		"disk_space_low":  {http.StatusOK, http.StatusOK, "degraded"},
+		"kek_unavailable": {http.StatusOK, http.StatusServiceUnavailable, "degraded"},
+		"node_fenced":     {http.StatusServiceUnavailable, http.StatusServiceUnavailable, "not ready"},
 	} {
 		env := newTestEnv(t)
 		if code != "" {
@@ -92,8 +92,8 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 		t.Errorf("issues before the warning period = %q, want none", got)
 	}
 	env.SetTime(notAfter.Add(-apiserver.CertExpiryWarningPeriod + time.Hour))
-	if got := check(http.StatusOK); !strings.HasPrefix(got, "api_certificate: ") || !strings.Contains(got, "was not replaced") {
-		t.Errorf("issues in the warning period = %q, want api_certificate, not replaced", got)
+	if got := check(http.StatusOK); !strings.HasPrefix(got, "api_certificate_expiring: ") || !strings.Contains(got, "was not replaced") {
+		t.Errorf("issues in the warning period = %q, want api_certificate_expiring, not replaced", got)
 	}
 	if err := os.WriteFile(keyFile, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
@@ -102,8 +102,8 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 		t.Errorf("issues with an invalid key file = %q, want \"cannot be used\"", got)
 	}
 	env.SetTime(notAfter)
-	if got := check(http.StatusServiceUnavailable); !strings.HasPrefix(got, "api_certificate_ended: ") {
-		t.Errorf("issues after expiry = %q, want api_certificate_ended", got)
+	if got := check(http.StatusServiceUnavailable); !strings.HasPrefix(got, "api_certificate_expired: ") {
+		t.Errorf("issues after expiry = %q, want api_certificate_expired", got)
 	}
 }
 

@@ -59,21 +59,21 @@ func stateDerivedIssueCases() []issueCase {
 		env.Members[0].OldestBackupKEKVersion = 1
 	}
 	return []issueCase{
-		{"machines", api.UrgencyLater, `^This is one machine\.`, func(*testEnv) {}},
-		{"machines", api.UrgencyLater, `^While node-1 is off, DNS works`, func(env *testEnv) { env.Members = append(env.Members, member(2, false, true)) }},
-		{"node_silent", api.UrgencySoon, `If one more voter fails, nothing can be changed\.`, func(env *testEnv) {
+		{"too_few_nodes", api.UrgencyLater, `^This is one machine\.`, func(*testEnv) {}},
+		{"too_few_nodes", api.UrgencyLater, `^While node-1 is off, DNS works`, func(env *testEnv) { env.Members = append(env.Members, member(2, false, true)) }},
+		{"node_unreachable", api.UrgencySoon, `If one more voter fails, nothing can be changed\.`, func(env *testEnv) {
 			env.Members = append(env.Members, member(2, true, true), member(3, true, false))
 		}},
-		{"node_silent", api.UrgencySoon, `node-3 does not answer at node-3:7301\. If you remove it, node-4 votes\.$`, func(env *testEnv) {
+		{"node_unreachable", api.UrgencySoon, `node-3 does not answer at node-3:7301\. If you remove it, node-4 votes\.$`, func(env *testEnv) {
 			env.Members = append(env.Members, member(2, true, true), member(3, true, false), member(4, false, true))
 		}},
-		{"backup", api.UrgencyLater, `^No running node knows of a backup\.$`, func(env *testEnv) { env.OmitDefaultBackupStatus = true }},
-		{"backup", api.UrgencySoon, `^No running node knows of a backup\.$`, func(env *testEnv) {
+		{"backup_overdue", api.UrgencyLater, `^No running node knows of a backup\.$`, func(env *testEnv) { env.OmitDefaultBackupStatus = true }},
+		{"backup_overdue", api.UrgencySoon, `^No running node knows of a backup\.$`, func(env *testEnv) {
 			env.OmitDefaultBackupStatus = true
 			env.AddDelegatedDomain("acme", "send.a.example")
 		}},
-		{"backup", api.UrgencySoon, `^The last backup is from 2027-01-14\.$`, func(env *testEnv) { setLastBackup(env, 30*time.Hour) }},
-		{"backup_key", api.UrgencySoon, `needs version 1 of the key-encryption key, and the next one needs version 2\.$`, func(env *testEnv) {
+		{"backup_overdue", api.UrgencySoon, `^The last backup is from 2027-01-14\.$`, func(env *testEnv) { setLastBackup(env, 30*time.Hour) }},
+		{"backup_uses_old_kek", api.UrgencySoon, `needs version 1 of the key-encryption key, and the next one needs version 2\.$`, func(env *testEnv) {
 			setLastBackup(env, 29*time.Hour)
 			env.MustApply(state.SetKEK{Version: 2})
 		}},
@@ -91,23 +91,23 @@ func stateDerivedIssueCases() []issueCase {
 				suspend(env, tenant)
 			}
 		}},
-		{"emergency_waits", api.UrgencyNow, `^Stolen keys still sign for 1 domain \(one\.example\)\.$`, func(env *testEnv) { emergency(env); env.AdvanceTime(3 * time.Hour) }},
+		{"emergency_rotation_stalled", api.UrgencyNow, `^Stolen keys still sign for 1 domain \(one\.example\)\.$`, func(env *testEnv) { emergency(env); env.AdvanceTime(3 * time.Hour) }},
 		{"compromised_keys", api.UrgencySoon, `compromised keys of 2 domains .* until the customer deletes the TXT record`, func(env *testEnv) { emergency(env) }},
-		{"keys_need_records", api.UrgencyLater, `at 1 domain \(one\.example\)\.`, func(env *testEnv) { emergency(env) }},
+		{"rotation_needs_customer_records", api.UrgencyLater, `at 1 domain \(one\.example\)\.`, func(env *testEnv) { emergency(env) }},
 		{"rotation_paused", api.UrgencySoon, `is paused`, func(env *testEnv) {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+emergency(env), `{"state":"paused"}`)
 		}},
-		{"webhook", api.UrgencySoon, `has rejected events\. The webhook is failing\.$`, func(env *testEnv) {
+		{"webhook_failing", api.UrgencySoon, `has rejected events\. The webhook is failing\.$`, func(env *testEnv) {
 			hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)).Webhook
 			env.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}}})
 		}},
-		{"mail_server_silent", api.UrgencySoon, `^The mail server 192\.0\.2\.25 has not asked`, func(env *testEnv) {
+		{"mail_server_inactive", api.UrgencySoon, `^The mail server 192\.0\.2\.25 has not asked`, func(env *testEnv) {
 			env.AddMailServers()
 			env.SignerStatuses[0].KeyChangesSyncedAt = env.ClusterTime
 			env.AdvanceTime(11 * time.Minute)
 		}},
 		{"no_mail_server", api.UrgencySoon, `^No mail server has asked`, func(env *testEnv) { env.AddDelegatedDomain("acme", "send.a.example") }},
-		{"token", api.UrgencySoon, `\(mx1\) expires on`, func(env *testEnv) {
+		{"token_expiring", api.UrgencySoon, `\(mx1\) expires on`, func(env *testEnv) {
 			env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", ExpiresAt: env.ClusterTime + 15*24*3600})
 			env.AdvanceTime(48 * time.Hour)
 		}},
@@ -115,8 +115,8 @@ func stateDerivedIssueCases() []issueCase {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`)
 			env.AddDomain("acme", "a.example", api.ModeCNAME)
 		}},
-		{"connector_silent", api.UrgencySoon, `ses-eu has been silent`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }},
-		{"vendor_account", api.UrgencySoon, `refuses the access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected) }},
+		{"connector_inactive", api.UrgencySoon, `ses-eu has been silent`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }},
+		{"vendor_account_problem", api.UrgencySoon, `refuses the access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected) }},
 	}
 }
 
@@ -135,9 +135,9 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 		if !strings.Contains(runbook, "# "+section+"\n") {
 			t.Errorf("issue %s: the runbook has no section %q", code, section)
 		}
-		// The package that reports the code must have a test for it. The code "leader" is skipped,
+		// The package that reports the code must have a test for it. The code "no_leader" is skipped,
 		// because the API ignores it while there is a leader.
-		if !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) && code != "leader" {
+		if !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) && code != "no_leader" {
 			if !regexp.MustCompile(`[" ]` + code + `[" :,]`).MatchString(tests) {
 				t.Errorf("no test triggers the issue %q", code)
 			}
@@ -197,7 +197,7 @@ func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 			env.Errorf("console overview does not contain %q: %s", part, overview.mainText)
 		}
 	}
-	if issue.Code == "mail_server_silent" {
+	if issue.Code == "mail_server_inactive" {
 		if p := b.open("GET", "/cluster", nil); strings.Count(p.mainText, "has not asked for changes") != 2 {
 			env.Errorf("cluster page does not show the issue in the mail server's row: %s", p.mainText)
 		}

@@ -102,7 +102,7 @@ func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domai
 // checkUpToDate returns an error if this node may lack the newest domains.
 func (tr *issueTracker) checkUpToDate() error {
 	for _, issue := range tr.replica.Issues() {
-		if issueKinds[issue.Code].blockedTraffic&blocksAPITraffic != 0 && issue.Subject == "" || issue.Code == "leader" {
+		if issueKinds[issue.Code].blockedTraffic&blocksAPITraffic != 0 && issue.Subject == "" || issue.Code == "no_leader" {
 			return fmt.Errorf("%s: %s", issue.Code, issue.Message)
 		}
 	}
@@ -190,7 +190,7 @@ func (tr *issueTracker) diagnoseUnreachableZones(ctx context.Context) (diagnosis
 			continue
 		}
 		i := slices.IndexFunc(list, func(issue api.Issue) bool {
-			return issue.Code == "zone_not_found" && issue.Subject == p.Apex.Host() && issue.Urgency == api.UrgencyNow
+			return issue.Code == "zone_unresolvable" && issue.Subject == p.Apex.Host() && issue.Urgency == api.UrgencyNow
 		})
 		if i < 0 {
 			// Customers' records point into two zones, and one is enough.
@@ -206,22 +206,22 @@ func (tr *issueTracker) diagnoseUnreachableZones(ctx context.Context) (diagnosis
 func memberIssues(st state.State, members []cluster.MemberStatus, leader string) (list []api.Issue) {
 	for _, s := range members {
 		for _, issue := range s.Issues {
-			if issue.Code != "leader" || leader == "" {
+			if issue.Code != "no_leader" || leader == "" {
 				list = append(list, toAPIIssue(issue, s.ID))
 			}
 		}
 	}
 	for _, s := range members {
 		if _, down := st.Nodes().MarkedDown(s.ID); !down && !s.Healthy && !s.Joining && len(s.Issues) == 0 {
-			list = append(list, toAPIIssue(cluster.Issue{Code: "node_silent", Subject: s.ID, Message: fmt.Sprintf("%s does not answer at %s", s.ID, s.Address)}, ""))
+			list = append(list, toAPIIssue(cluster.Issue{Code: "node_unreachable", Subject: s.ID, Message: fmt.Sprintf("%s does not answer at %s", s.ID, s.Address)}, ""))
 		}
 	}
 	for i := range list {
 		issue := &list[i]
-		if issue.Code == "node_silent" || issue.Code == "node_off" {
+		if issue.Code == "node_unreachable" || issue.Code == "node_marked_down" {
 			issue.Message += quorumAdvice(st, members, issue.Subject)
 		}
-		if issue.Code == "node_silent" && st.Settings().VerificationDisabled {
+		if issue.Code == "node_unreachable" && st.Settings().VerificationDisabled {
 			// The cluster is run by "authd dev".
 			issue.Remedy = "Start it again, as the demonstration says: authd serve --config DIR/" + issue.Subject + ".toml"
 		}
@@ -298,7 +298,7 @@ const maxCountedCompromisedDomains = 1000
 
 // compromisedKeyIssues returns a single issue for all compromised keys that still verify. Because
 // tenants can cause this issue, it never pages an operator. A stuck emergency rotation of the
-// platform does, with the code emergency_waits.
+// platform does, with the code emergency_rotation_stalled.
 func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 	s := st.SummarizeExposures(request.ClusterTime(st, now), maxCountedCompromisedDomains)
 	if !s.Exposed() {
@@ -342,13 +342,13 @@ func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 	}
 	for _, hook := range st.Accounts().Webhooks() {
 		if status := hook.State(); hook.Tenant == "" && status != "ok" {
-			list = append(list, newIssuef("webhook", hook.ID, max(hook.FailingSince, hook.DisabledAt), "the receiver at %s has rejected events. The webhook is %s", hook.URL, status))
+			list = append(list, newIssuef("webhook_failing", hook.ID, max(hook.FailingSince, hook.DisabledAt), "the receiver at %s has rejected events. The webhook is %s", hook.URL, status))
 		}
 	}
 	const maxFailingDomains = 1000
 	if n := st.CountDomainsWithFailingMail(true, maxFailingDomains); n > 0 {
 		description := describeDomains(n, st.DomainsWithFailingMail(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := st.KeyWithFailingMail(d); return ok && isNew })
-		list = append(list, newIssuef("new_key_fails", "", 0, "receivers reject mail of %s since a new key signs", description))
+		list = append(list, newIssuef("new_key_failing_dkim", "", 0, "receivers reject mail of %s since a new key signs", description))
 	}
 	return list
 }
@@ -359,14 +359,14 @@ func rotationIssues(st state.State, r *state.BulkRotation, now int64) (list []ap
 	sample := st.SampleRotationDomains(r, maxDomainsScannedPerIssue)
 	isWaiting := func(d *state.Domain) bool { return r.Outcome(d) == state.RotationOutcomeWaiting }
 	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyAlertDelaySeconds {
-		list = append(list, newIssuef("emergency_waits", id, r.StartedAt, "stolen keys still sign for %s", describeDomains(int(r.Waiting), sample, isWaiting)))
+		list = append(list, newIssuef("emergency_rotation_stalled", id, r.StartedAt, "stolen keys still sign for %s", describeDomains(int(r.Waiting), sample, isWaiting)))
 	} else if r.State == state.RotationPaused && (r.StagePauseStartedAt == 0 || r.StagePauseSeconds == 0) {
 		// A timed pause would end by itself.
 		list = append(list, newIssuef("rotation_paused", id, r.StagePauseStartedAt, "the rotation %s is paused, so it starts no further domains", id))
 	}
 	if r.NumAwaitingCustomerRecord > 0 {
 		description := describeDomains(int(r.NumAwaitingCustomerRecord), sample, func(d *state.Domain) bool { return isWaiting(d) && len(d.RecordsNeededForNextKey(d.Ring())) > 0 })
-		list = append(list, newIssuef("keys_need_records", id, r.StartedAt, "new keys wait for records that customers have to add, at %s. The old keys sign until then", description))
+		list = append(list, newIssuef("rotation_needs_customer_records", id, r.StartedAt, "new keys wait for records that customers have to add, at %s. The old keys sign until then", description))
 	}
 	return list
 }
@@ -379,25 +379,25 @@ const maxBackupAge = 30 * time.Hour
 func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.Time) (list []api.Issue) {
 	switch len(members) {
 	case 1:
-		list = append(list, newIssuef("machines", "", 0, "this is one machine. While it is off, receivers cannot verify your customers' mail"))
+		list = append(list, newIssuef("too_few_nodes", "", 0, "this is one machine. While it is off, receivers cannot verify your customers' mail"))
 	case 2:
 		voter := members[max(0, slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.Voter }))]
-		list = append(list, newIssuef("machines", "", 0, "while %s is off, DNS works, but nothing can be changed", voter.ID))
+		list = append(list, newIssuef("too_few_nodes", "", 0, "while %s is off, DNS works, but nothing can be changed", voter.ID))
 	}
 	switch last := slices.MaxFunc(members, func(a, b cluster.MemberStatus) int { return a.LastBackupAt.Compare(b.LastBackupAt) }); {
 	case last.LastBackupAt.IsZero():
 		// This also happens if the node that saved the backups is lost.
-		issue := newIssuef("backup", "", 0, "no running node knows of a backup")
+		issue := newIssuef("backup_overdue", "", 0, "no running node knows of a backup")
 		if st.Settings().VerificationDisabled || st.DomainCountInState(state.DomainVerified)+st.DomainCountInState(state.DomainDegraded) == 0 {
 			issue.Urgency = api.UrgencyLater // no customer depends on the cluster yet
 		}
 		list = append(list, issue)
 	case now.Sub(last.LastBackupAt) >= maxBackupAge:
-		list = append(list, newIssuef("backup", "", last.LastBackupAt.Add(maxBackupAge).Unix(), "the last backup is from %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
+		list = append(list, newIssuef("backup_overdue", "", last.LastBackupAt.Add(maxBackupAge).Unix(), "the last backup is from %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
 	case last.OldestBackupKEKVersion == 0 && st.KEKVersion() != 0:
-		list = append(list, newIssuef("backup_key", "", 0, "the last backup may need an earlier version of the key-encryption key, and the next one needs version %d", st.KEKVersion()))
+		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup may need an earlier version of the key-encryption key, and the next one needs version %d", st.KEKVersion()))
 	case last.OldestBackupKEKVersion < st.KEKVersion():
-		list = append(list, newIssuef("backup_key", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.OldestBackupKEKVersion, st.KEKVersion()))
+		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.OldestBackupKEKVersion, st.KEKVersion()))
 	}
 	return list
 }
@@ -412,7 +412,7 @@ func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (l
 	for _, s := range signers {
 		if idle := tr.now().Unix() - s.LastSeenAt; s.Signer.Tenant == "" && s.KeyChangesSyncedAt != 0 && idle > signing.SignerTimeoutSeconds && len(list) < maxInactiveMailServerIssues {
 			name := cmp.Or(s.Signer.Name, s.Signer.AddressString())
-			issue := newIssuef("mail_server_silent", name, s.LastSeenAt, "the mail server %s has not asked for changes of keys since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))
+			issue := newIssuef("mail_server_inactive", name, s.LastSeenAt, "the mail server %s has not asked for changes of keys since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))
 			issue.Responsible = api.ResponsibleMailAdmin
 			list = append(list, issue)
 		}
@@ -461,7 +461,7 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 			when = "expired on "
 		}
 		when += expiry.UTC().Format(time.DateOnly)
-		diagnosis := request.Diagnosisf("token", api.ResponsibleOperator, "Make another: authd token add --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
+		diagnosis := request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Make another: authd token add --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
 		if t.Scope != accounts.ScopeAdmin {
 			if t.ExpiresAt-t.CreatedAt <= int64(tokenExpiryWarningPeriod.Seconds()) || now.Sub(expiry) >= tokenExpiryWarningPeriod {
 				continue
@@ -470,7 +470,7 @@ func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 			if t.Note != "" {
 				label += " (" + t.Note + ")"
 			}
-			diagnosis = request.Diagnosisf("token", api.ResponsibleOperator, "Give whoever uses it another: authd token add --scope "+string(t.Scope), "The token %s %s.", label, when)
+			diagnosis = request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Give whoever uses it another: authd token add --scope "+string(t.Scope), "The token %s %s.", label, when)
 		}
 		list = append(list, api.Issue{Diagnosis: *diagnosis, Subject: t.ID, Urgency: api.UrgencySoon})
 	}

@@ -28,18 +28,18 @@ func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, ServingDNS: up, Issues: issues}
 	}
 	unreachable := func(id string) cluster.Issue {
-		return cluster.Issue{Code: "node_silent", Subject: id, Message: id + " does not answer"}
+		return cluster.Issue{Code: "node_unreachable", Subject: id, Message: id + " does not answer"}
 	}
 	for name, c := range map[string]struct {
 		nodes []cluster.MemberStatus
 		want  []string
 	}{
-		"one node down":                         {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_silent node-3"}},
-		"two nodes down":                        {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
-		"node unreachable only from the leader": {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
-		"node down and disk full":               {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "disk", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
-		"port 53 is closed":                     {[]cluster.MemberStatus{node("node-1", true), node("node-2", true, cluster.Issue{Code: "no_dns", Message: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
-		"two clusters":                          {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "epoch", Message: "x"}), node("node-2", true, cluster.Issue{Code: "epoch", Message: "x"})}, []string{"now epoch"}},
+		"one node down":                         {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_unreachable node-3"}},
+		"two nodes down":                        {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_unreachable node-3", "soon node_unreachable node-2"}},
+		"node unreachable only from the leader": {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_unreachable node-3"}},
+		"node down and disk full":               {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "disk_space_low", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk_space_low node-1", "soon node_unreachable node-3"}},
+		"port 53 is closed":                     {[]cluster.MemberStatus{node("node-1", true), node("node-2", true, cluster.Issue{Code: "outbound_dns_blocked", Message: "x"}), node("node-3", true)}, []string{"soon outbound_dns_blocked node-2"}},
+		"two clusters":                          {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "split_brain", Message: "x"}), node("node-2", true, cluster.Issue{Code: "split_brain", Message: "x"})}, []string{"now split_brain"}},
 	} {
 		env := newTestEnv(t)
 		env.Members = c.nodes
@@ -68,8 +68,8 @@ func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","customers":false}`)
 	env.AddMailServers()
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.Members[0].Issues = []cluster.Issue{{Code: "zone_not_found", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}
-	env.wantIssues("now zone_not_found own.test")
+	env.Members[0].Issues = []cluster.Issue{{Code: "zone_unresolvable", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}
+	env.wantIssues("now zone_unresolvable own.test")
 	if d := env.GetDomainAs("admin", d.ID); d.Mail.Problem != nil {
 		t.Errorf("mail problem = %+v, want nil", d.Mail.Problem)
 	}
@@ -78,12 +78,12 @@ func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
 // An issue keeps its start time across requests until it is resolved.
 func TestIssueKeepsStartTimeUntilResolved(t *testing.T) {
 	env := newTestEnv(t)
-	diskFull := []cluster.Issue{{Code: "disk", Message: "1 MiB free"}}
+	diskFull := []cluster.Issue{{Code: "disk_space_low", Message: "1 MiB free"}}
 	for range 2 {
 		env.Members[0].Issues = diskFull
 		start := env.Now
 		for range 2 {
-			if issue := env.findIssue("disk"); issue.Since == nil || !issue.Since.Equal(start) {
+			if issue := env.findIssue("disk_space_low"); issue.Since == nil || !issue.Since.Equal(start) {
 				t.Errorf("Since = %v, want %v", issue.Since, start)
 			}
 			env.AdvanceTime(time.Minute)
@@ -99,10 +99,10 @@ func TestMailFailsWhenAllPlatformZonesAreUnreachable(t *testing.T) {
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner})
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	for p := range env.State().PlatformConfig().AllZones() {
-		env.Members[0].Issues = append(env.Members[0].Issues, cluster.Issue{Code: "zone_not_found", Subject: p.Apex.Host(), BreaksMail: true, Message: "receivers do not find " + p.Apex.Host()})
+		env.Members[0].Issues = append(env.Members[0].Issues, cluster.Issue{Code: "zone_unresolvable", Subject: p.Apex.Host(), BreaksMail: true, Message: "receivers do not find " + p.Apex.Host()})
 	}
 	env.AdvanceTime(time.Minute)
-	if d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "zone_not_found" {
-		t.Errorf("mail status = %+v, want the problem zone_not_found", d.Mail)
+	if d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "zone_unresolvable" {
+		t.Errorf("mail status = %+v, want the problem zone_unresolvable", d.Mail)
 	}
 }

@@ -36,22 +36,22 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"mail server stopped following changes": {func(env *testEnv) {
 			env.SignerStatuses[0].KeyChangesSyncedAt = env.ClusterTime
 			env.AdvanceTime(time.Hour)
-		}, api.MailUnknown, "mail_servers_silent", "since"},
+		}, api.MailUnknown, "mail_server_inactive", "since"},
 		"mail server fetches keys on demand":                {func(env *testEnv) { env.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
 		"a vendor without a connector":                      {useSES, api.MailFailed, "no_connector", "no connector has reported"},
-		"connector has not reached the domain":              {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
-		"connector unresponsive before reaching the domain": {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_silent", "silent since"},
-		"new domain with stopped connector":                 {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account", "stopped its connector"},
+		"connector has not reached the domain":              {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_pending", "does not know"},
+		"connector unresponsive before reaching the domain": {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_inactive", "silent since"},
+		"new domain with stopped connector":                 {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account_problem", "stopped its connector"},
 		"ready domain with stopped connector": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.ReportVendorAccount("ses-eu", api.ConnectorStopped)
 		}, api.MailReady, "", "ses-eu signs"},
-		"vendor waiting": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
+		"vendor waiting": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_pending", "PENDING"},
 		"vendor ready":   {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
 		"vendor ready, connector unresponsive": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.AdvanceTime(time.Hour)
-		}, api.MailUnknown, "connector_silent", "signed for"},
+		}, api.MailUnknown, "connector_inactive", "signed for"},
 		"vendor failed": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
 		"one of two vendors ready": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
@@ -60,7 +60,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"new domain with rejected access key": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
 			env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected)
-		}, api.MailFailed, "vendor_account", "refuses the access key"},
+		}, api.MailFailed, "vendor_account_problem", "refuses the access key"},
 		"ready domain with rejected access key": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.ReportVendorAccount("ses-eu", api.AccountAccessKeyRejected)
@@ -68,11 +68,11 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"ready domain with suspended account": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.ReportVendorAccount("ses-eu", api.AccountSuspended)
-		}, api.MailFailed, "vendor_account", "suspended the account"},
+		}, api.MailFailed, "vendor_account_problem", "suspended the account"},
 		"unknown problem code from newer connector": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
 			env.ReportVendorAccount("ses-eu", "strike")
-		}, api.MailFailed, "vendor_account", "strike"},
+		}, api.MailFailed, "vendor_account_problem", "strike"},
 		"failed backup vendor with working mail server": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
 			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{TokenID: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
@@ -96,7 +96,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		"name servers unreachable": {func(env *testEnv) {
 			env.DNS.Err = errors.New("no answer")
 			env.DefaultDNSCheck = leader.DNSCheckStatus{CheckedAt: env.ClusterTime, NextCheckAt: env.ClusterTime + 60, NameServersDownSince: env.ClusterTime}
-		}, api.MailUnknown, "dns_silent", "do not answer"},
+		}, api.MailUnknown, "customer_dns_unreachable", "do not answer"},
 		"a suspended tenant": {func(env *testEnv) { env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`) }, api.MailFailed, "tenant_suspended", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -114,7 +114,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 			} else if summary := m.Message; m.Problem == nil && !strings.Contains(summary, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Message, c.message) {
 				t.Errorf("mail status = %+v with problem %+v, want a message with %q", m, m.Problem, c.message)
 			}
-			if c.code == "vendor_account" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendorStatus) bool { return v.State == api.VendorReady }) {
+			if c.code == "vendor_account_problem" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendorStatus) bool { return v.State == api.VendorReady }) {
 				t.Errorf("vendors = %+v, want none ready while the account has a problem", got.Vendors)
 			}
 			if m := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
@@ -126,7 +126,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 			b := newBrowser(env)
 			b.signIn(env.TokensByScope["admin"])
 			consolePage := b.open("GET", "/domains/"+d.ID, nil)
-			if p := got.Mail.Problem; p != nil && c.code != "tenant_suspended" && c.code != "dns_silent" {
+			if p := got.Mail.Problem; p != nil && c.code != "tenant_suspended" && c.code != "customer_dns_unreachable" {
 				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(consolePage.mainText, message) {
 					// Cut off the timestamp, which the console formats differently.
 					t.Errorf("console page does not contain %q: %s", message, consolePage.mainText)
@@ -201,8 +201,8 @@ func TestVendorAccountDetailsAreHiddenFromTenants(t *testing.T) {
 	env.MustApply(state.RecordVendorStatus{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountMissingPermission, Message: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
 	for scope, visible := range map[string]bool{"admin": true, "tenant:acme": false} {
 		resp := env.DoAs(scope, "GET", "/v1/domains/customer.example", "")
-		if m := servertest.Decode[api.Domain](env, resp).Mail; m.Problem == nil || m.Problem.Code != "vendor_account" || strings.Contains(resp.Body.String(), "123456789012") != visible {
-			t.Errorf("domain with scope %s = %s, want problem vendor_account and account ID visible = %t", scope, resp.Body, visible)
+		if m := servertest.Decode[api.Domain](env, resp).Mail; m.Problem == nil || m.Problem.Code != "vendor_account_problem" || strings.Contains(resp.Body.String(), "123456789012") != visible {
+			t.Errorf("domain with scope %s = %s, want problem vendor_account_problem and account ID visible = %t", scope, resp.Body, visible)
 		}
 	}
 }

@@ -36,7 +36,7 @@ func TestMetricsTrackBulkRotationProgress(t *testing.T) {
 	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="paused"} 2`, `authd_rotation_domains_left{kind="emergency",state="running"} 0`)
 	env.wantIssues("soon compromised_keys", "soon rotation_paused "+r.ID)
 	env.AdvanceTime(4 * time.Hour)
-	env.wantIssues("now emergency_waits "+r.ID, "soon compromised_keys")
+	env.wantIssues("now emergency_rotation_stalled "+r.ID, "soon compromised_keys")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)
 	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="paused"} 0`)
 }

@@ -40,7 +40,7 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 		t.Errorf("GET /ready = %d %s, want 200", resp.Code, resp.Body)
 	}
 	reasons = []string{"DNS listeners are not open"}
-	if resp := env.DoAs("read", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "dns" {
+	if resp := env.DoAs("read", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "dns_not_serving" {
 		t.Errorf("GET /ready without DNS listeners = %d %s, want 503 with problem dns", resp.Code, resp.Body)
 	}
 	env.DoAs("", "GET", "/v1/cluster", "")

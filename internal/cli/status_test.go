@@ -30,7 +30,7 @@ func TestStatusGroupsIssuesByUrgency(t *testing.T) {
 
 func TestStatusShowsIssueSubjectAndPendingVoter(t *testing.T) {
 	var out strings.Builder
-	printIssues(&out, "Wrong:", []api.Issue{{Diagnosis: api.Diagnosis{Code: "no_dns", Message: "This node reaches no customer's name server."}, Subject: "node-2"}})
+	printIssues(&out, "Wrong:", []api.Issue{{Diagnosis: api.Diagnosis{Code: "outbound_dns_blocked", Message: "This node reaches no customer's name server."}, Subject: "node-2"}})
 	if !strings.Contains(out.String(), "node-2: ") {
 		t.Errorf("printIssues printed %s, want it to name node-2", &out)
 	}

@@ -195,7 +195,7 @@ func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 func TestWebhookIssueLinkRespectsScope(t *testing.T) {
 	for scope, want := range map[string]string{"admin": "/webhooks/x", "read": "/cluster", "support": "/cluster"} {
 		req := &request{token: api.Token{Scope: scope}}
-		if got := req.issueAttentionItems([]api.Issue{{Diagnosis: api.Diagnosis{Code: "webhook"}, Subject: "x", Urgency: api.UrgencySoon}}); len(got) != 1 || got[0].ActionURL != want {
+		if got := req.issueAttentionItems([]api.Issue{{Diagnosis: api.Diagnosis{Code: "webhook_failing"}, Subject: "x", Urgency: api.UrgencySoon}}); len(got) != 1 || got[0].ActionURL != want {
 			t.Errorf("scope %s: issueAttentionItems() = %+v, want one item that links to %s", scope, got, want)
 		}
 	}

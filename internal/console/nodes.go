@@ -53,7 +53,7 @@ var urgencyBadges = map[api.Urgency]badge{api.UrgencyNow: {"bad", "Mail fails"},
 // issueLinkPathPrefixes maps issue codes to the path of the page with details, to which the issue's
 // subject is appended.
 var issueLinkPathPrefixes = map[string]string{
-	"emergency_waits": "/rotations/", "rotation_paused": "/rotations/", "compromised_keys": "/domains/", "webhook": "/webhooks/", "tenant_suspended": "/tenants/",
+	"emergency_rotation_stalled": "/rotations/", "rotation_paused": "/rotations/", "compromised_keys": "/domains/", "webhook_failing": "/webhooks/", "tenant_suspended": "/tenants/",
 }
 
 // listIssues returns the platform's issues, with times in the browser's time zone.
@@ -71,7 +71,7 @@ func (req *request) issueAttentionItems(issues []api.Issue) (list []attentionIte
 	for _, issue := range issues {
 		if issue.Urgency != api.UrgencyLater {
 			path := "/cluster"
-			if prefix := issueLinkPathPrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook" || req.canEditDomains()) {
+			if prefix := issueLinkPathPrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook_failing" || req.canEditDomains()) {
 				// Only tokens that can edit may see webhooks.
 				path = strings.TrimSuffix(prefix+issue.Subject, "/")
 			}

@@ -63,7 +63,7 @@ const (
 
 // These are the codes of the diagnoses that [Message.Check] returns.
 const (
-	CodeMessageChanged   = "message_changed"
+	CodeMessageChanged   = "message_modified"
 	CodeSignatureInvalid = "signature_invalid"
 )
 

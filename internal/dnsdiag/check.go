@@ -180,7 +180,7 @@ func (c *checker) followAliases(ctx context.Context, name zone.Name) {
 			return
 		}
 		if slices.Contains(chain, next) || len(chain) == maxAliases {
-			c.addFinding(impactAllReceivers, "alias_endless", ResponsibleZoneOwner, name, "Make it point to the name that the platform gave.",
+			c.addFinding(impactAllReceivers, "cname_loop", ResponsibleZoneOwner, name, "Make it point to the name that the platform gave.",
 				"The alias %s leads in a circle, or through more than %d others.", name.Host(), maxAliases)
 			return
 		}
@@ -260,10 +260,10 @@ func (c *checker) buildReport(name zone.Name) Report {
 		switch {
 		case c.ctx.Err() != nil:
 			r.Result = ResultUnknown
-			r.Problem = &Diagnosis{"no_time", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", checkTimeout), ResponsibleNone, "", "Try again.", false}
+			r.Problem = &Diagnosis{"check_timed_out", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", checkTimeout), ResponsibleNone, "", "Try again.", false}
 		case c.budgetExhausted:
 			r.Result = ResultUnknown
-			r.Problem = &Diagnosis{"too_much_to_ask", "There are so many name servers on the way that the check did not ask them all.", ResponsibleNone, "", "Check the zones on the way one by one.", false}
+			r.Problem = &Diagnosis{"query_limit_exceeded", "There are so many name servers on the way that the check did not ask them all.", ResponsibleNone, "", "Check the zones on the way one by one.", false}
 		}
 		return r
 	}

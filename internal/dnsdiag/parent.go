@@ -69,7 +69,7 @@ func (z *zoneChecker) checkDelegation(ctx context.Context) {
 		}
 	}
 	if len(undelegated) > 0 && len(undelegated) < answered {
-		z.addFinding(impactSomeReceivers, "delegation_partly", ResponsibleServerOperator, z.parent, "Bring this server up to date. A new delegation may need some minutes.",
+		z.addFinding(impactSomeReceivers, "delegation_inconsistent", ResponsibleServerOperator, z.parent, "Bring this server up to date. A new delegation may need some minutes.",
 			"The name server %s of %s does not delegate %s, and the others do.", formatServer(undelegated[0].Name, undelegated[0].Address), z.parent.Host(), z.apex.Host())
 	}
 	if signed {
@@ -116,10 +116,10 @@ func formatServer(name zone.Name, addr netip.Addr) string {
 // server of a top-level domain is ignored, because it may be unreachable only from this host.
 func (z *zoneChecker) checkParentServer(h dnsprobe.ServerHealth) {
 	if unexpected := unexpectedResponse(h); unexpected != "" {
-		z.addFinding(impactSomeReceivers, "parent_server", ResponsibleServerOperator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
+		z.addFinding(impactSomeReceivers, "parent_nameserver_failing", ResponsibleServerOperator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
 			"The name server %s is listed for %s, the zone above %s, and does not have it (%s).", formatServer(h.Server, h.Address), z.parent.Host(), z.apex.Host(), unexpected)
 	} else if z.isUnresponsive(h) && z.parent.NumLabels() > 1 {
-		z.addFinding(impactSomeReceivers, "parent_server", ResponsibleServerOperator, z.parent, "Start this server, or take it out of the NS records of "+z.parent.Host()+".",
+		z.addFinding(impactSomeReceivers, "parent_nameserver_failing", ResponsibleServerOperator, z.parent, "Start this server, or take it out of the NS records of "+z.parent.Host()+".",
 			"The name server %s is listed for %s, the zone above %s, and does not answer.", formatServer(h.Server, h.Address), z.parent.Host(), z.apex.Host())
 	}
 }
@@ -188,13 +188,13 @@ func (z *zoneChecker) checkServerName(h dnsprobe.HostInfo, glue []netip.Addr, le
 		z.addFinding(level, "delegation_loop", ResponsibleZoneOwner, z.apex, "List at least one name server whose name lies in another zone, or in "+apex+" with its addresses.",
 			"Nobody can find the name server %s of %s, because the delegations on the way to it depend on each other.", name, apex)
 	case h.Failure != "" && len(glue) == 0:
-		z.addFinding(level, "nameserver_unfound", ResponsibleServerOperator, h.Zone, "Fix the name servers of "+h.Zone.Host()+".",
+		z.addFinding(level, "nameserver_unresolvable", ResponsibleServerOperator, h.Zone, "Fix the name servers of "+h.Zone.Host()+".",
 			"Nobody finds the address of %s, a name server of %s, because the zone %s does not answer.", name, apex, h.Zone.Host())
 	case h.CNAMETarget != "":
-		z.addFinding(level, "nameserver_alias", ResponsibleServerOperator, h.Zone, "Replace the CNAME record of "+name+" by A and AAAA records.",
+		z.addFinding(level, "nameserver_is_cname", ResponsibleServerOperator, h.Zone, "Replace the CNAME record of "+name+" by A and AAAA records.",
 			"The name server %s of %s is an alias (CNAME), and many resolvers do not follow it (RFC 2181 section 10.3).", name, apex)
 	case h.NXDomain:
-		z.addFinding(level, "nameserver_missing", ResponsibleZoneOwner, z.apex, removeRemedy, "The name server %s of %s does not exist.", name, apex)
+		z.addFinding(level, "nameserver_nxdomain", ResponsibleZoneOwner, z.apex, removeRemedy, "The name server %s of %s does not exist.", name, apex)
 	case h.Failure == "" && len(h.Addresses) == 0:
 		z.addFinding(level, "nameserver_without_address", ResponsibleServerOperator, h.Zone, "Add an A or AAAA record for "+name+".", "The name server %s of %s has no address.", name, apex)
 	case stale >= 0:
@@ -202,7 +202,7 @@ func (z *zoneChecker) checkServerName(h dnsprobe.HostInfo, glue []netip.Addr, le
 		if h.Name.In(z.apex) {
 			ownerZone = z.apex
 		}
-		z.addFinding(impactSomeReceivers, "glue_old", ResponsibleZoneOwner, ownerZone, fmt.Sprintf("Change the addresses of %s there to %s.", name, formatAddrs(h.Addresses)),
+		z.addFinding(impactSomeReceivers, "glue_stale", ResponsibleZoneOwner, ownerZone, fmt.Sprintf("Change the addresses of %s there to %s.", name, formatAddrs(h.Addresses)),
 			"The zone %s gives the old address %s for the name server %s of %s.", z.parent.Host(), glue[stale], name, apex)
 	}
 }

@@ -132,7 +132,7 @@ func (c *checker) reportMissingName(loc dnsprobe.Location, chain []zone.Name) {
 	switch {
 	case len(chain) > 1:
 		from := chain[len(chain)-2]
-		c.addFinding(impactAllReceivers, "alias_nowhere", ResponsibleZoneOwner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
+		c.addFinding(impactAllReceivers, "cname_dangling", ResponsibleZoneOwner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
 			"%s is an alias of %s, which does not exist.", from.Host(), name.Host())
 	case loc.Zone == zone.Root:
 		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleZoneOwner, name, "Correct the name.", "There is no top-level domain for %s.", name.Host())
@@ -158,7 +158,7 @@ func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dns
 	case txt.Outcome != dnsprobe.OutcomeRecords:
 		c.addFinding(impactAllReceivers, "key_missing", ResponsibleZoneOwner, chain[0], askPlatformRemedy+domain, "There is no DKIM key at %s.", name)
 	case len(txt.Records) > 1:
-		c.addFinding(impactAllReceivers, "key_doubled", ResponsibleZoneOwner, chain[len(chain)-1], "Remove all but one of them.",
+		c.addFinding(impactAllReceivers, "key_duplicated", ResponsibleZoneOwner, chain[len(chain)-1], "Remove all but one of them.",
 			"There are %d TXT records at %s, and receivers take none of several (RFC 6376 section 3.6.2.2).", len(txt.Records), name)
 	default:
 		var data []byte
@@ -168,7 +168,7 @@ func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dns
 		public, ok := publicKeyTag(strings.Join(txt.Records[0].TXTStrings, ""))
 		switch {
 		case !ok || zone.CheckRecord(chain[0], zone.TypeTXT, data) != nil:
-			c.addFinding(impactAllReceivers, "key_damaged", ResponsibleZoneOwner, chain[len(chain)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
+			c.addFinding(impactAllReceivers, "key_malformed", ResponsibleZoneOwner, chain[len(chain)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
 		case public == "":
 			c.addFinding(impactAllReceivers, "key_revoked", ResponsibleServerOperator, loc.Zone, switchKeyRemedy+domain, "The DKIM key at %s was revoked.", name)
 		default:

@@ -68,18 +68,18 @@ func (z *zoneChecker) checkServers(ctx context.Context) {
 func (z *zoneChecker) serverFaults() []serverFault {
 	const startRemedy = "Start it, or let queries to port 53 through, over UDP and TCP."
 	return []serverFault{
-		{"nameserver_private", "has an address that the Internet does not reach", "Give it a public address.", func(h dnsprobe.ServerHealth) bool { return h.AddressIsPrivate }},
-		{"server_lame", "is not responsible for the zone (%s)", "Let this server answer for the zone, or take it out of the NS records.",
+		{"nameserver_private_address", "has an address that the Internet does not reach", "Give it a public address.", func(h dnsprobe.ServerHealth) bool { return h.AddressIsPrivate }},
+		{"lame_delegation", "is not responsible for the zone (%s)", "Let this server answer for the zone, or take it out of the NS records.",
 			func(h dnsprobe.ServerHealth) bool {
 				return unexpectedResponse(h) != "" && unexpectedResponse(h) != "SERVFAIL"
 			}},
-		{"server_fails", "answers %s", "Look into the log of this server. Often it could not copy the zone from another one, and its copy has expired.",
+		{"nameserver_servfail", "answers %s", "Look into the log of this server. Often it could not copy the zone from another one, and its copy has expired.",
 			func(h dnsprobe.ServerHealth) bool { return unexpectedResponse(h) == "SERVFAIL" }},
-		{"ipv6_dead", "does not answer over IPv6, and answers over IPv4", "Let it answer over IPv6, or remove its AAAA record, also from the glue.",
+		{"ipv6_unreachable", "does not answer over IPv6, and answers over IPv4", "Let it answer over IPv6, or remove its AAAA record, also from the glue.",
 			func(h dnsprobe.ServerHealth) bool {
 				return h.Address.Is6() && z.isUnresponsive(h) && slices.ContainsFunc(z.serverHealth, func(o dnsprobe.ServerHealth) bool { return o.Server == h.Server && o.Address.Is4() && servesZone(o) })
 			}},
-		{"server_silent", "does not answer", startRemedy, z.isUnresponsive},
+		{"nameserver_unreachable", "does not answer", startRemedy, z.isUnresponsive},
 		{"truncated_without_tcp", "cuts its answers off over UDP, and does not answer over TCP", "Let TCP queries to port 53 through.",
 			func(h dnsprobe.ServerHealth) bool { return h.UDP.Truncated && z.isTransportBlocked(h, true) }},
 		{"edns_dropped", "does not answer questions with EDNS, which all resolvers ask", "Let the firewall pass queries with EDNS (RFC 6891), or update the name server.",
@@ -87,7 +87,7 @@ func (z *zoneChecker) serverFaults() []serverFault {
 		{"udp_blocked", "answers over TCP, and not over UDP", "Let UDP queries to port 53 through.", func(h dnsprobe.ServerHealth) bool { return z.isTransportBlocked(h, false) && h.TCP.Failure == "" }},
 		{"tcp_blocked", "answers over UDP, and not over TCP", "Let TCP queries to port 53 through. Receivers need it for long answers.",
 			func(h dnsprobe.ServerHealth) bool { return h.UDP.Failure == "" && z.isTransportBlocked(h, true) }},
-		{"server_slow", "takes more than a second to answer", "Find out why this server is slow. Receivers may give up before it answers.",
+		{"nameserver_slow", "takes more than a second to answer", "Find out why this server is slow. Receivers may give up before it answers.",
 			func(h dnsprobe.ServerHealth) bool { return servesZone(h) && h.UDP.RTT > maxResponseTime }},
 	}
 }
@@ -116,7 +116,7 @@ func (z *zoneChecker) reportFault(f serverFault) {
 	switch {
 	case !slices.ContainsFunc(z.serverHealth, servesZone):
 		level = impactAllReceivers
-	case f.code == "server_slow" || f.code == "tcp_blocked":
+	case f.code == "nameserver_slow" || f.code == "tcp_blocked":
 		level = impactLatent
 	}
 	text := strings.Replace(f.text, "%s", unexpectedResponse(affected[0]), 1)
@@ -125,7 +125,7 @@ func (z *zoneChecker) reportFault(f serverFault) {
 	if more := len(affected) - 1; more > 0 {
 		addr += fmt.Sprintf(", and %d more", more)
 	}
-	if f.code == "server_lame" && isAuthdServerName(affected[0].Server) {
+	if f.code == "lame_delegation" && isAuthdServerName(affected[0].Server) {
 		remedy += " If the domain is new: authd answers for it once its records were found."
 	}
 	z.addFinding(level, f.code, ResponsibleServerOperator, z.apex, remedy, "The name server %s (%s) of %s %s.", affected[0].Server.Host(), addr, z.apex.Host(), text)
@@ -155,7 +155,7 @@ func (z *zoneChecker) checkSerials(ctx context.Context) {
 			if isAuthdServerName(h.Server) {
 				level = impactSomeReceivers
 			}
-			z.addFinding(level, "server_behind", ResponsibleServerOperator, z.apex, "Find out why this server does not get changes. If it is a node of authd: authd status",
+			z.addFinding(level, "nameserver_serial_behind", ResponsibleServerOperator, z.apex, "Find out why this server does not get changes. If it is a node of authd: authd status",
 				"The name server %s has old data of %s: serial %d, and others have %d.", formatServer(h.Server, h.Address), z.apex.Host(), retry.UDP.Serial, newest.UDP.Serial)
 			return
 		}

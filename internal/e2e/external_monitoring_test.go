@@ -77,9 +77,9 @@ func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 	originalBackend := env.platformNSBackends[1].get()
 	env.startKnot("other", "127.0.0.41:5353", map[string]string{"other.test.": soaRecord + "@ NS ns.invalid.\n"})
 	for _, tc := range []struct{ name, backendAddr, code, zone string }{
-		{delegatedDomain, "127.0.0.41:5353", "server_lame", delegatedDomain},
-		{alias, "127.0.0.41:5353", "server_lame", "p-dns.test"},
-		{"p-dns.test", "127.0.0.42:5353", "server_silent", "p-dns.test"},
+		{delegatedDomain, "127.0.0.41:5353", "lame_delegation", delegatedDomain},
+		{alias, "127.0.0.41:5353", "lame_delegation", "p-dns.test"},
+		{"p-dns.test", "127.0.0.42:5353", "nameserver_unreachable", "p-dns.test"},
 	} {
 		env.platformNSBackends[1].set(tc.backendAddr)
 		if status, result := env.runOutsideCheck(tc.name); status != 1 || result.Problem.Code != tc.code || !strings.HasPrefix(result.Problem.Zone, strings.TrimSuffix(tc.zone, "test")) {

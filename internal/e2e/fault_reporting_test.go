@@ -118,7 +118,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 				env.mustRequest(1, "POST", "/v1/domains", map[string]any{"domain": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
 			}
 		}},
-		{"A mail server keeps a key that was revoked", "revoked_keys", func() {
+		{"A mail server keeps a key that was revoked", "mail_server_uses_revoked_keys", func() {
 			reportKeyInUse(env.withNewToken("--scope signer --checks-from"), "mx-1", "c0.test", map[string]any{}, map[string]any{})
 			env.runCommandLine("rotate c0.test --emergency --old revoke --reason stolen")
 		}},
@@ -126,14 +126,14 @@ func (env *faultEnv) signingFaults() []injectedFault {
 			env.runCommandLine("pool set ses --vendor ses --region eu-central-1")
 			env.runCommandLine("add vendor.test --mode cname --pool ses")
 		}},
-		{"The vendor suspends the account", "vendor_account", func() {
+		{"The vendor suspends the account", "vendor_account_problem", func() {
 			connector := env.withNewToken("--scope signer --checks-from --pools ses")
 			env.sendConnectorReport = func() {
 				reportKeyInUse(connector, "ses", "vendor.test", map[string]any{"vendor": map[string]any{"state": "ready"}}, map[string]any{"account": map[string]any{"kind": "ses", "problem": "suspended"}})
 			}
 		}},
-		{"The vendor's connector stops", "connector_silent", func() { env.sendConnectorReport = nil }},
-		{"A webhook's receiver is gone", "webhook", func() {
+		{"The vendor's connector stops", "connector_inactive", func() { env.sendConnectorReport = nil }},
+		{"A webhook's receiver is gone", "webhook_failing", func() {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")
 			env.runCommandLine("add late.test --mode cname")
 		}},
@@ -142,7 +142,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 			env.mustRequest(1, "POST", "/v1/rotations", map[string]any{"scope": map[string]any{"all": true}, "canary": []int{10, 100}}, &r)
 			env.runCommandLine("rotation pause " + r.ID)
 		}},
-		{"A mail server's token has less than two weeks left", "token", env.createExpiringToken},
+		{"A mail server's token has less than two weeks left", "token_expiring", env.createExpiringToken},
 		{"The tenant of all customers is suspended", "tenant_suspended", func() { env.runCommandLine("tenant set default --suspended") }},
 	}
 }
@@ -150,7 +150,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 func (env *faultEnv) nodeFaults() []injectedFault {
 	kek := filepath.Join(env.dir, "kek")
 	return []injectedFault{
-		{"The key-encryption key is replaced after the last backup", "backup_key", func() {
+		{"The key-encryption key is replaced after the last backup", "backup_uses_old_kek", func() {
 			env.runCommandLine("tenant set default --no-suspended")
 			env.runCommandLine("kek add " + kek)
 			env.eventually(labSettleTimeout, "all nodes have version 2", func() error {
@@ -158,17 +158,17 @@ func (env *faultEnv) nodeFaults() []injectedFault {
 				return err
 			})
 		}},
-		{"The last backup is 30 hours old (the test changes the node's note)", "backup", func() {
+		{"The last backup is 30 hours old (the test changes the node's note)", "backup_overdue", func() {
 			env.overwriteFile(filepath.Join("node-1", "backup-saved"), fmt.Sprintln(time.Now().Add(-30*time.Hour).Unix(), 1))
 		}},
-		{"The file of the key-encryption key is damaged", "kek_file", func() { env.overwriteFile("kek", "no key\n") }},
-		{"The file of the API's certificate is damaged", "api_certificate", func() { env.overwriteFile(filepath.Join("node-3", "api.pem"), "no certificate\n") }},
+		{"The file of the key-encryption key is damaged", "kek_file_invalid", func() { env.overwriteFile("kek", "no key\n") }},
+		{"The file of the API's certificate is damaged", "api_certificate_expiring", func() { env.overwriteFile(filepath.Join("node-3", "api.pem"), "no certificate\n") }},
 	}
 }
 
 func (env *faultEnv) zoneFaults() []injectedFault {
 	return []injectedFault{
-		{"The records of all customers are gone", "customer_dns", func() {
+		{"The records of all customers are gone", "mass_dns_check_failure", func() {
 			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 			var wg sync.WaitGroup // each check takes several seconds
 			for i := range numFaultEnvCustomers {
@@ -180,12 +180,12 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 			}
 			wg.Wait()
 		}},
-		{"The parent zone lacks an address of a name server", "parents", func() { env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force") }},
-		{"A name server has the address of a lost machine", "server_address", func() {
+		{"The parent zone lacks an address of a name server", "delegation_mismatch", func() { env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force") }},
+		{"A name server has the address of a lost machine", "nameserver_address_stale", func() {
 			env.runCommandLine("nameserver set ns2 192.0.2.99 --force")
 			env.parentZoneBackend.set("127.0.0.11:5402")
 		}},
-		{"The parent zone no longer delegates the platform zone", "zone_not_found", func() { env.parentZoneBackend.set("127.0.0.11:5401") }},
+		{"The parent zone no longer delegates the platform zone", "zone_unresolvable", func() { env.parentZoneBackend.set("127.0.0.11:5401") }},
 		{"A secondary stops", "secondary_behind", func() {
 			env.secondary.Stop()
 			env.runCommandLine("record set www.p-dns.test A 192.0.2.80")
@@ -195,8 +195,8 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 
 func (env *faultEnv) nodeLossFaults() []injectedFault {
 	return []injectedFault{
-		{"A node is killed", "node_silent", func() { env.killNode(3) }},
-		{"A second node is killed", "leader", func() { env.killNode(2) }},
+		{"A node is killed", "node_unreachable", func() { env.killNode(3) }},
+		{"A second node is killed", "no_leader", func() { env.killNode(2) }},
 	}
 }
 
@@ -286,7 +286,7 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 		}
 	}
 	line := fmt.Sprintf("\nauthd_wrong{code=%q,do=%q,of=%q,urgency=%q} ", issue.Code, issue.Remedy, issue.Subject, issue.Urgency)
-	if code == "leader" {
+	if code == "no_leader" {
 		// A partitioned node would report this issue too, so the alert counts leaders instead.
 		line = "\nauthd_raft_leader 0\n"
 	}

@@ -37,29 +37,29 @@ type startupFault struct {
 // cluster/sim_test.go.
 var startupFaults = []startupFault{
 	{name: "no fault", wantIssueCode: ""},
-	{name: "unknown configuration key", injectScript: `echo 'nonsense = 1' >>node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "nonsense"},
-	{name: "invalid TOML", injectScript: `echo '[[[' >>node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "authd.toml:"},
-	{name: "no configuration", injectScript: `rm node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "no such file"},
-	{name: "no resolv.conf", injectScript: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantIssueCode: "configuration", wantIssueMessage: "resolv.conf"},
-	{name: "no certificate", injectScript: `rm node/cert.pem`, wantIssueCode: "certificate", wantIssueMessage: "peer.cert_file"},
-	{name: "broken certificate", injectScript: `echo >node/cert.pem`, wantIssueCode: "certificate", wantIssueMessage: "peer.cert_file"},
-	{name: "no certificate key", injectScript: `rm node/key.pem`, wantIssueCode: "certificate", wantIssueMessage: "peer.key_file"},
-	{name: "world-readable key", injectScript: `chmod 644 node/key.pem`, wantIssueCode: "configuration", wantIssueMessage: "chmod 600"},
-	{name: "no CA", injectScript: `rm node/ca.pem`, wantIssueCode: "certificate", wantIssueMessage: "peer.ca_file"},
-	{name: "no key-encryption key", injectScript: `rm node/kek`, wantIssueCode: "kek_file", wantIssueMessage: "kek"},
-	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantIssueCode: "configuration", wantIssueMessage: "web.cert_file"},
-	{name: "no login secret", injectScript: `rm node/provider.secret`, wantIssueCode: "configuration", wantIssueMessage: "web.oidc.client_secret_file"},
-	{name: "no custom texts", injectScript: `rm -r node/words`, wantIssueCode: "configuration", wantIssueMessage: "web.translations_dir"},
+	{name: "unknown configuration key", injectScript: `echo 'nonsense = 1' >>node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "nonsense"},
+	{name: "invalid TOML", injectScript: `echo '[[[' >>node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "authd.toml:"},
+	{name: "no configuration", injectScript: `rm node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "no such file"},
+	{name: "no resolv.conf", injectScript: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantIssueCode: "config_not_applied", wantIssueMessage: "resolv.conf"},
+	{name: "no certificate", injectScript: `rm node/cert.pem`, wantIssueCode: "node_certificate_problem", wantIssueMessage: "peer.cert_file"},
+	{name: "broken certificate", injectScript: `echo >node/cert.pem`, wantIssueCode: "node_certificate_problem", wantIssueMessage: "peer.cert_file"},
+	{name: "no certificate key", injectScript: `rm node/key.pem`, wantIssueCode: "node_certificate_problem", wantIssueMessage: "peer.key_file"},
+	{name: "world-readable key", injectScript: `chmod 644 node/key.pem`, wantIssueCode: "config_not_applied", wantIssueMessage: "chmod 600"},
+	{name: "no CA", injectScript: `rm node/ca.pem`, wantIssueCode: "node_certificate_problem", wantIssueMessage: "peer.ca_file"},
+	{name: "no key-encryption key", injectScript: `rm node/kek`, wantIssueCode: "kek_file_invalid", wantIssueMessage: "kek"},
+	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantIssueCode: "config_not_applied", wantIssueMessage: "web.cert_file"},
+	{name: "no login secret", injectScript: `rm node/provider.secret`, wantIssueCode: "config_not_applied", wantIssueMessage: "web.oidc.client_secret_file"},
+	{name: "no custom texts", injectScript: `rm -r node/words`, wantIssueCode: "config_not_applied", wantIssueMessage: "web.translations_dir"},
 	{name: "no PID directory", injectScript: `rm -r run; touch run`, wantIssueCode: ""},
-	{name: "no audit directory", injectScript: `rm -rf data/audit; touch data/audit`, wantIssueCode: "audit", wantIssueMessage: "audit"},
-	{name: "no key access directory", injectScript: `rm -rf data/reads; touch data/reads`, wantIssueCode: "reads", wantIssueMessage: "reads"},
-	{name: "API port in use", busyPort: 28301, wantIssueCode: "configuration", wantIssueMessage: "address already in use"},
-	{name: "pages port in use", busyPort: 28311, wantIssueCode: "configuration", wantIssueMessage: "address already in use"},
-	{name: "reports port in use", busyPort: 20025, wantIssueCode: "configuration", wantIssueMessage: "reports"},
-	{name: "peer port in use", busyPort: 27301, wantIssueCode: "link", wantIssueMessage: "address already in use"},
-	{name: "nonlocal API address", injectScript: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "api.listen must be an address of this machine"},
-	{name: "one nonlocal DNS address", injectScript: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantIssueCode: "configuration", wantIssueMessage: "192.0.2.1:20053"},
-	{name: "full disk", injectScript: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantIssueCode: "disk", wantIssueMessage: "free"},
+	{name: "no audit directory", injectScript: `rm -rf data/audit; touch data/audit`, wantIssueCode: "audit_log_write_failed", wantIssueMessage: "audit"},
+	{name: "no key access directory", injectScript: `rm -rf data/reads; touch data/reads`, wantIssueCode: "key_access_log_failed", wantIssueMessage: "reads"},
+	{name: "API port in use", busyPort: 28301, wantIssueCode: "config_not_applied", wantIssueMessage: "address already in use"},
+	{name: "pages port in use", busyPort: 28311, wantIssueCode: "config_not_applied", wantIssueMessage: "address already in use"},
+	{name: "reports port in use", busyPort: 20025, wantIssueCode: "config_not_applied", wantIssueMessage: "reports"},
+	{name: "peer port in use", busyPort: 27301, wantIssueCode: "peer_listen_failed", wantIssueMessage: "address already in use"},
+	{name: "nonlocal API address", injectScript: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "api.listen must be an address of this machine"},
+	{name: "one nonlocal DNS address", injectScript: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "192.0.2.1:20053"},
+	{name: "full disk", injectScript: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantIssueCode: "disk_space_low", wantIssueMessage: "free"},
 }
 
 // A startupFixture is the directory of a bootstrapped single-node cluster, which subtests copy.
@@ -208,7 +208,7 @@ sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
 // which depend on the machine.
 func checkNoIssues(h api.Health) error {
 	for _, issue := range h.Issues {
-		if issue.Code != "resolvers" {
+		if issue.Code != "resolvers_not_validating" {
 			return fmt.Errorf("unexpected issue %s: %s", issue.Code, issue.Message)
 		}
 	}

@@ -61,7 +61,7 @@ var sesScenarioSteps = []sesScenarioStep{
 			stopProcess(a.connectorByAccount["ses-2"])
 			a.advanceClock(10 * time.Minute)
 		},
-		map[string]expectedMailStatus{firstSESDomain: {api.MailUnknown, "connector_silent", "Nobody knows whether it still does"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailUnknown, "connector_inactive", "Nobody knows whether it still does"}},
 		"silent since", false,
 	},
 	{
@@ -78,7 +78,7 @@ var sesScenarioSteps = []sesScenarioStep{
 			a.configureSES(`{"expired": true}`)
 			a.addVerifiedDomain(secondSESDomain)
 		},
-		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_account", "refuses the access key"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailReady, "", "ses signs"}, secondSESDomain: {api.MailFailed, "vendor_account_problem", "refuses the access key"}},
 		"refuses the access key", false,
 	},
 	{
@@ -91,7 +91,7 @@ var sesScenarioSteps = []sesScenarioStep{
 			a.configureSES(`{"sending": false, "enforcement": "SHUTDOWN"}`)
 			a.restartConnector("ses") // it checks the account at startup and every five minutes
 		},
-		map[string]expectedMailStatus{firstSESDomain: {api.MailFailed, "vendor_account", "suspended the account"}, secondSESDomain: {api.MailFailed, "vendor_account", "suspended the account"}},
+		map[string]expectedMailStatus{firstSESDomain: {api.MailFailed, "vendor_account_problem", "suspended the account"}, secondSESDomain: {api.MailFailed, "vendor_account_problem", "suspended the account"}},
 		"suspended the account", false,
 	},
 	{
@@ -292,7 +292,7 @@ func (a *sesEnv) checkVendorIssues(step *sesScenarioStep) error {
 // vendorIssueMessages returns the messages of the issues about mail vendors in list, one per line.
 func vendorIssueMessages(list api.IssueList) (messages string) {
 	for _, issue := range list.Items {
-		if slices.Contains([]string{"no_connector", "connector_silent", "vendor_account"}, issue.Code) {
+		if slices.Contains([]string{"no_connector", "connector_inactive", "vendor_account_problem"}, issue.Code) {
 			messages += issue.Message + "\n"
 		}
 	}

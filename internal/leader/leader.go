@@ -397,17 +397,17 @@ func (l *Leader) Issues() []cluster.Issue {
 			add(code, err.Error())
 		}
 	}
-	add("rotation", strings.Join(t.rotator.problems(), "; "))
-	addError("customer_dns", t.dnsChecker.selfPreservationError())
-	addError("resolvers", t.dnsChecker.resolverError())
+	add("rotation_blocked", strings.Join(t.rotator.problems(), "; "))
+	addError("mass_dns_check_failure", t.dnsChecker.selfPreservationError())
+	addError("resolvers_not_validating", t.dnsChecker.resolverError())
 	list = slices.Concat(list, t.secondaryMonitor.issues(), t.revokedKeyMonitor.issues(), t.waits.issues(l.waitPolicies, t.Now().Unix()))
 	list = append(list, laggingSignerIssues(l.retiredKeyCountsBySigner(t))...)
 	if since := t.dnsChecker.prober.nodeIsolatedSince(); since != 0 && t.Now().Unix()-since >= secondsUntilWaitIssue/2 {
-		list = append(list, cluster.Issue{Code: "no_dns", Since: since, Message: "this node reaches no customer's name server, and another node does"})
+		list = append(list, cluster.Issue{Code: "outbound_dns_blocked", Since: since, Message: "this node reaches no customer's name server, and another node does"})
 	}
 	if lag := t.dnsChecker.currentLag(); lag > maxDNSCheckLag {
-		add("dns_checks_late", fmt.Sprintf("DNS checks of new customers are %s late", lag.Round(time.Minute)))
+		add("dns_checks_delayed", fmt.Sprintf("DNS checks of new customers are %s late", lag.Round(time.Minute)))
 	}
-	addError("public_certificate", t.certRenewer.lastError())
+	addError("acme_renewal_failed", t.certRenewer.lastError())
 	return list
 }

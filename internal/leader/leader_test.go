@@ -256,7 +256,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	tm.certRenewer.lastErr = errors.New("the CA does not answer")
 	tm.dnsChecker.counts.numHeldFailures = 5
 	tm.dnsChecker.entries = map[state.ID]*checkScheduleEntry{{1}: {overdueSince: now.Add(-time.Hour).Unix(), nextCheckAt: now.Unix()}}
-	want := "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"
+	want := "mass_dns_check_failure, mail_server_uses_revoked_keys mx-1, dns_checks_delayed, acme_renewal_failed, mail_server_uses_retired_keys mx-1"
 	if got := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2})...)); got != want {
 		t.Errorf("issue codes = %s, want %s", got, want)
 	}
@@ -269,8 +269,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		t.Errorf("issues behind NAT = %s, want none", got)
 	}
 	n.peerAddress = "192.0.2.54:7301"
-	if got := issueCodes(checker.issues(now)); got != "server_address ns1" {
-		t.Errorf("issues after losing a machine = %s, want server_address ns1", got)
+	if got := issueCodes(checker.issues(now)); got != "nameserver_address_stale ns1" {
+		t.Errorf("issues after losing a machine = %s, want nameserver_address_stale ns1", got)
 	}
 
 	// Behind NAT, no node may ever reach the public addresses. If the delegation is correct, the
@@ -278,7 +278,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	view := zone.ParentView{Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), QueryProblem: "no reply"}}}
 	unreached := ParentCheck{Zone: apex, Status: ParentStatusSame}
 	unreached.checkResolvable(n.State(), []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")}, &view, now)
-	for want, differences := range map[string][]ParentDifference{"zone_unknown p-dns.test": nil, "parents p-dns.test": {{Kind: DifferenceGlue, Name: apex}}} {
+	for want, differences := range map[string][]ParentDifference{"zone_reachability_unknown p-dns.test": nil, "delegation_mismatch p-dns.test": {{Kind: DifferenceGlue, Name: apex}}} {
 		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
 		unreached.Differences = differences
 		checker.recordCheck(unreached, now)
@@ -306,8 +306,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		down.resolvableFromOtherNode = c.elsewhere
 		checker.recordCheck(down, now)
 		checker.recordCheck(down, now)
-		if got := checker.issues(now); issueCodes(got) != "zone_not_found p-dns.test" || got[0].BreaksMail != c.breaksMail {
-			t.Errorf("%+v: issues = %+v, want zone_not_found with BreaksMail = %t", c, got, c.breaksMail)
+		if got := checker.issues(now); issueCodes(got) != "zone_unresolvable p-dns.test" || got[0].BreaksMail != c.breaksMail {
+			t.Errorf("%+v: issues = %+v, want zone_unresolvable with BreaksMail = %t", c, got, c.breaksMail)
 		}
 	}
 }

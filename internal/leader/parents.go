@@ -468,14 +468,14 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 		// counts only if the zone has resolved before.
 		down := z.health.numConsecutiveFailures >= failedChecksUntilZoneDown && now.Sub(z.health.lastConclusiveCheckAt) < zoneHealthCheckValidity
 		if down && (p.HasEverResolved || !z.lastAnsweredCheck.downOnlyByTimeouts) {
-			list = append(list, cluster.Issue{Code: "zone_not_found", Subject: apex, BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode, Message: "receivers do not find " + apex + ": " + z.lastAnsweredCheck.DownReason})
+			list = append(list, cluster.Issue{Code: "zone_unresolvable", Subject: apex, BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode, Message: "receivers do not find " + apex + ": " + z.lastAnsweredCheck.DownReason})
 		} else if z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay {
-			list = append(list, cluster.Issue{Code: "parents", Subject: apex, Since: z.unansweredSince.Unix(), Message: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unansweredReason)})
+			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Since: z.unansweredSince.Unix(), Message: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unansweredReason)})
 		} else if len(z.confirmedDifferences) > 0 {
 			d := z.confirmedDifferences[0]
-			list = append(list, cluster.Issue{Code: "parents", Subject: apex, Message: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Message)})
+			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Message: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Message)})
 		} else if down && !z.lastAnsweredCheck.resolvableFromOtherNode {
-			list = append(list, cluster.Issue{Code: "zone_unknown", Subject: apex, Message: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
+			list = append(list, cluster.Issue{Code: "zone_reachability_unknown", Subject: apex, Message: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
 		}
 	}
 	return list
@@ -498,7 +498,7 @@ func (pc *parentChecker) deadAddressIssues(st state.State, apex zone.Name, unrea
 			return isNodeAddr[a] || !slices.ContainsFunc(unreachable, func(s unreachableServer) bool { return s.Address == a })
 		}
 		if !slices.ContainsFunc(s.Addresses, isAlive) {
-			list = append(list, cluster.Issue{Code: "server_address", Subject: s.Label,
+			list = append(list, cluster.Issue{Code: "nameserver_address_stale", Subject: s.Label,
 				Message: fmt.Sprintf("%s.%s has the address %s, where nothing answers, so many look-ups are slow or fail", s.Label, apex.Host(), s.Addresses[0])})
 		}
 	}

@@ -307,7 +307,7 @@ func (p *propagationChecker) listWaits(id state.ID) []PropagationWait {
 	return list
 }
 
-// waitSummary describes the waiting keys for the "rotation" issue, or returns "" if there are none.
+// waitSummary describes the waiting keys for the "rotation_blocked" issue, or returns "" if there are none.
 func (p *propagationChecker) waitSummary() string {
 	list := p.listWaits(state.ID{})
 	if len(list) == 0 {

@@ -121,7 +121,7 @@ func (r *rotator) setLaggingSigners(k keyusage.KeyRef, fetches []keyusage.Signer
 func laggingSignerIssues(signers map[keyusage.Signer]int) (list []cluster.Issue) {
 	for s, n := range signers {
 		name := cmp.Or(s.Name, s.AddressString())
-		list = append(list, cluster.Issue{Code: "mail_server_lags", Subject: name, Message: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
+		list = append(list, cluster.Issue{Code: "mail_server_uses_retired_keys", Subject: name, Message: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
 	}
 	slices.SortFunc(list, func(a, b cluster.Issue) int { return cmp.Compare(a.Subject, b.Subject) })
 	return list

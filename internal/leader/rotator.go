@@ -451,7 +451,7 @@ func (r *rotator) confirmPropagatedKeys(passed map[string][]state.DueTask) {
 	}
 }
 
-// problems returns the texts of the "rotation" issue.
+// problems returns the texts of the "rotation_blocked" issue.
 func (r *rotator) problems() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

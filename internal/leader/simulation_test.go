@@ -278,7 +278,7 @@ type anomaly struct {
 	kind, subject         string
 	domain                *state.Domain
 	maxUnreportedDuration time.Duration // how long it may last without being reported
-	issueCode             string        // issue that reports it, besides "waits"; empty if none
+	issueCode             string        // issue that reports it, besides "task_stalled"; empty if none
 }
 
 // countCustomerRecords returns how many of d's key and delegation records exist in the customer's
@@ -328,7 +328,7 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 			// It stays due until mail servers and receivers stop using the key.
 			continue
 		case task.Step.Kind == keys.StepConfirm:
-			late.issueCode = "rotation"
+			late.issueCode = "rotation_blocked"
 		case task.Step.Kind == keys.StepPublish && sim.keyGenFails:
 			// Keys are generated in order, so only the first domains are named.
 			late.issueCode = "waits " + string(waitFailingKeyStep)
@@ -373,10 +373,10 @@ func (sim *simulation) numNodesSeeingDNS() int {
 func (sim *simulation) wasReported(a anomaly, since time.Time) bool {
 	st := sim.State()
 	for _, issue := range sim.leader.Issues() {
-		if issueCodes([]cluster.Issue{issue}) == a.issueCode || a.domain != nil && (issue.Code == "customer_dns" || issue.Code == "resolvers" || issue.Code == "no_dns") {
+		if issueCodes([]cluster.Issue{issue}) == a.issueCode || a.domain != nil && (issue.Code == "mass_dns_check_failure" || issue.Code == "resolvers_not_validating" || issue.Code == "outbound_dns_blocked") {
 			return true
 		}
-		if issue.Code == "waits" && sim.isReportedWait(a.subject, waitReason(issue.Subject)) {
+		if issue.Code == "task_stalled" && sim.isReportedWait(a.subject, waitReason(issue.Subject)) {
 			return true
 		}
 	}
@@ -397,7 +397,7 @@ func (sim *simulation) wasReported(a anomaly, since time.Time) bool {
 	return false
 }
 
-// isReportedWait reports whether subject counts toward a "waits" issue, whose text names at most
+// isReportedWait reports whether subject counts toward a "task_stalled" issue, whose text names at most
 // three subjects.
 func (sim *simulation) isReportedWait(subject string, reason waitReason) bool {
 	tracker := &sim.leader.term.Load().waits

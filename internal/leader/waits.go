@@ -40,7 +40,7 @@ const (
 // A waitPolicy determines when a kind of wait ends and how it is reported.
 type waitPolicy struct {
 	timeout     time.Duration // then the leader proceeds with what is confirmed; 0 means never
-	hasOwnIssue bool          // reported elsewhere, not by the generic "waits" issue
+	hasOwnIssue bool          // reported elsewhere, not by the generic "task_stalled" issue
 }
 
 // defaultWaitPolicies returns the policy for every kind of wait.
@@ -51,10 +51,10 @@ func defaultWaitPolicies() map[waitReason]waitPolicy {
 		waitDNSCheckBeforeExpiry:      {timeout: 24 * time.Hour},
 		waitSecondNodeReachingServers: {timeout: 24 * time.Hour},
 		waitUnreachableProvider:       {timeout: 3 * 24 * time.Hour, hasOwnIssue: true},                              // the domain is listed as suspect
-		waitMassFailureConfirmation:   {timeout: massFailureHoldSeconds * time.Second, hasOwnIssue: true},            // customer_dns
+		waitMassFailureConfirmation:   {timeout: massFailureHoldSeconds * time.Second, hasOwnIssue: true},            // mass_dns_check_failure
 		waitDelegatedZoneTransfer:     {timeout: maxSecondaryLag, hasOwnIssue: true},                                 // secondary_behind
 		waitPlatformZoneTransfer:      {timeout: maxSecondaryLag, hasOwnIssue: true},                                 // secondary_behind
-		waitEmergencyPropagation:      {timeout: state.EmergencyWaitForSecondaries * time.Second, hasOwnIssue: true}, // rotation
+		waitEmergencyPropagation:      {timeout: state.EmergencyWaitForSecondaries * time.Second, hasOwnIssue: true}, // rotation_blocked
 		waitFailingKeyStep:            {},
 	}
 }
@@ -155,7 +155,7 @@ func (w *waitTracker) issues(policies map[waitReason]waitPolicy, now int64) (lis
 		if timeout := policies[reason].timeout; timeout != 0 {
 			message += fmt.Sprintf(", for %.0f hours at most", timeout.Hours())
 		}
-		list = append(list, cluster.Issue{Code: "waits", Subject: string(reason), Since: w.active[waits[0]].since, Message: message})
+		list = append(list, cluster.Issue{Code: "task_stalled", Subject: string(reason), Since: w.active[waits[0]].since, Message: message})
 	}
 	slices.SortFunc(list, func(a, b cluster.Issue) int { return strings.Compare(a.Subject, b.Subject) })
 	return list

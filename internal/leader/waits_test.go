@@ -140,7 +140,7 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 					if isWaiting() != (timeout == 0) {
 						t.Errorf("after %s: still waiting = %t, want %t; issues: %+v", c.deadline, isWaiting(), timeout == 0, issues)
 					}
-					if reported := strings.Contains(issueCodes(issues), "waits "+string(reason)); timeout == 0 && reported == policy.hasOwnIssue {
+					if reported := strings.Contains(issueCodes(issues), "task_stalled "+string(reason)); timeout == 0 && reported == policy.hasOwnIssue {
 						t.Errorf("issues = %+v, want a generic issue for this wait = %t", issues, !policy.hasOwnIssue)
 					}
 				})
@@ -189,8 +189,8 @@ func TestOtherNodesVerifyDomainsWhenLeaderCannot(t *testing.T) {
 		}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 			d := sim.addConfiguredDomains(1)[0]
 			time.Sleep(hour)
-			if got, issues := sim.domainStateOf(d), issueCodes(sim.leader.Issues()); got != "verified" || strings.Contains(issues, "no_dns") != isolated {
-				t.Errorf("isolated = %t: after an hour, state = %s and issues = %q; want verified, and no_dns exactly if isolated", isolated, got, issues)
+			if got, issues := sim.domainStateOf(d), issueCodes(sim.leader.Issues()); got != "verified" || strings.Contains(issues, "outbound_dns_blocked") != isolated {
+				t.Errorf("isolated = %t: after an hour, state = %s and issues = %q; want verified, and outbound_dns_blocked exactly if isolated", isolated, got, issues)
 			}
 			sim.setCustomerRecords(d, includeNoRecords)
 			time.Sleep(5 * day)

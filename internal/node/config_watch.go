@@ -37,7 +37,7 @@ const (
 )
 
 // configProblems tracks the components of a running node that are not working as configured. None
-// of them is needed to answer DNS. The "configuration" health check reports them.
+// of them is needed to answer DNS. The "config_not_applied" health check reports them.
 type configProblems struct {
 	mu          sync.Mutex // guards the fields below
 	byComponent map[string]string

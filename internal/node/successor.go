@@ -289,7 +289,7 @@ func (p *process) startSuccessorsAsNeeded(ctx context.Context) {
 		case <-p.handover.sighup:
 			backoff = minSuccessorBackoff
 			if !p.needsSuccessor() && p.runConfigCheck(ctx) != nil {
-				continue // the "configuration" health check reports the error
+				continue // the "config_not_applied" health check reports the error
 			}
 		case <-fenced:
 			fenced = nil

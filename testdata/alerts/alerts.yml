@@ -105,7 +105,7 @@ tests:
   - name: a domain that receivers do not find, one that is well, and one that nobody can check
     interval: 1m
     input_series:
-      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="glue_old",receivers="some",who="owner",zone="p-dns.test"}', values: '1x30'}
+      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="glue_stale",receivers="some",who="owner",zone="p-dns.test"}', values: '1x30'}
       - {series: 'up{instance="p-dns.test",job="authd-probe"}', values: '1x30'}
       - {series: 'probe_success{instance="customer.test",job="authd-probe"}', values: '1x30'}
       - {series: 'up{instance="customer.test",job="authd-probe"}', values: '1x10 0x20'}
@@ -114,8 +114,8 @@ tests:
       - eval_time: 20m
         alertname: AuthdReceiversFail
         exp_alerts:
-          - exp_labels: {severity: warning, instance: p-dns.test, code: glue_old, zone: p-dns.test}
-            exp_annotations: {summary: "some receivers cannot find p-dns.test, or not always: glue_old in the zone p-dns.test", runbook: Receivers do not find a domain}
+          - exp_labels: {severity: warning, instance: p-dns.test, code: glue_stale, zone: p-dns.test}
+            exp_annotations: {summary: "some receivers cannot find p-dns.test, or not always: glue_stale in the zone p-dns.test", runbook: Receivers do not find a domain}
       - eval_time: 29m
         alertname: AuthdProbeBlind
         exp_alerts:
@@ -125,23 +125,23 @@ tests:
   - name: a bad moment wakes nobody, a suspended account does, and a change of leader neither begins nor ends that
     interval: 30s
     input_series:
-      - {series: 'authd_wrong{instance="a",code="zone_not_found",of="p-dns.test",urgency="now",do="Look."}', values: '_x4 1 _x95'}
-      - {series: 'authd_wrong{instance="a",code="vendor_account",of="ses",urgency="now",do="Ask."}', values: '_x10 1x20 stale'}
-      - {series: 'authd_wrong{instance="b",code="vendor_account",of="ses",urgency="now",do="Ask."}', values: '_x34 1x60'}
-      - {series: 'authd_wrong{instance="a",code="node_silent",of="node-3",urgency="soon",do="Start it."}', values: '1x200'}
+      - {series: 'authd_wrong{instance="a",code="zone_unresolvable",of="p-dns.test",urgency="now",do="Look."}', values: '_x4 1 _x95'}
+      - {series: 'authd_wrong{instance="a",code="vendor_account_problem",of="ses",urgency="now",do="Ask."}', values: '_x10 1x20 stale'}
+      - {series: 'authd_wrong{instance="b",code="vendor_account_problem",of="ses",urgency="now",do="Ask."}', values: '_x34 1x60'}
+      - {series: 'authd_wrong{instance="a",code="node_unreachable",of="node-3",urgency="soon",do="Start it."}', values: '1x200'}
     alert_rule_test:
       - {eval_time: 8m, alertname: AuthdMailFails, exp_alerts: []}
       - eval_time: 17m
         alertname: AuthdMailFails
         exp_alerts:
-          - exp_labels: {severity: critical, code: vendor_account, of: ses, do: Ask.}
-            exp_annotations: {summary: "mail that worked fails, or will within a day: vendor_account ses. Ask.", runbook: What is wrong}
+          - exp_labels: {severity: critical, code: vendor_account_problem, of: ses, do: Ask.}
+            exp_annotations: {summary: "mail that worked fails, or will within a day: vendor_account_problem ses. Ask.", runbook: What is wrong}
       - {eval_time: 50m, alertname: AuthdSoon, exp_alerts: []}
       - eval_time: 70m
         alertname: AuthdSoon
         exp_alerts:
-          - exp_labels: {severity: warning, code: node_silent, of: node-3, do: Start it.}
-            exp_annotations: {summary: "mail works, but look at this before it fails: node_silent node-3. Start it.", runbook: What is wrong}
+          - exp_labels: {severity: warning, code: node_unreachable, of: node-3, do: Start it.}
+            exp_annotations: {summary: "mail works, but look at this before it fails: node_unreachable node-3. Start it.", runbook: What is wrong}
 
   - name: one of three nodes is lost, then a second, then the last
     interval: 1m
@@ -175,9 +175,9 @@ tests:
       - {series: 'up{job="authd",instance="a"}', values: '1x60'}
       - {series: 'up{job="authd",instance="b"}', values: '1x60'}
       - {series: 'up{job="authd",instance="c"}', values: '1x60'}
-      - {series: 'authd_wrong{instance="a",code="dns",of="a",urgency="soon"}', values: '_x10 1x50'}
-      - {series: 'authd_wrong{instance="b",code="dns",of="b",urgency="soon"}', values: '_x30 1x30'}
-      - {series: 'authd_wrong{instance="c",code="dns",of="c",urgency="soon"}', values: '_x40 1x20'}
+      - {series: 'authd_wrong{instance="a",code="dns_not_serving",of="a",urgency="soon"}', values: '_x10 1x50'}
+      - {series: 'authd_wrong{instance="b",code="dns_not_serving",of="b",urgency="soon"}', values: '_x30 1x30'}
+      - {series: 'authd_wrong{instance="c",code="dns_not_serving",of="c",urgency="soon"}', values: '_x40 1x20'}
     alert_rule_test:
       - {eval_time: 29m, alertname: AuthdNodesLost, exp_alerts: []}
       - eval_time: 55m
@@ -189,10 +189,10 @@ tests:
   - name: no receiver reaches the zone, whatever the nodes say
     interval: 1m
     input_series:
-      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="server_silent",receivers="all",who="operator",zone="p-dns.test"}', values: '1x30'}
+      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="nameserver_unreachable",receivers="all",who="operator",zone="p-dns.test"}', values: '1x30'}
     alert_rule_test:
       - eval_time: 20m
         alertname: AuthdNobodyFinds
         exp_alerts:
-          - exp_labels: {severity: critical, instance: p-dns.test, code: server_silent, zone: p-dns.test}
-            exp_annotations: {summary: "no receiver finds p-dns.test: server_silent in the zone p-dns.test", runbook: Receivers do not find a domain}
+          - exp_labels: {severity: critical, instance: p-dns.test, code: nameserver_unreachable, zone: p-dns.test}
+            exp_annotations: {summary: "no receiver finds p-dns.test: nameserver_unreachable in the zone p-dns.test", runbook: Receivers do not find a domain}

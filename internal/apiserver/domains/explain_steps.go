@@ -92,7 +92,7 @@ func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagno
 	}
 	if t.sender.Tenant != "" && t.req.Caller.Tenant == "" {
 		if isWrong, _ := t.st.SigningDomainFor(t.fromDomain, state.AllDomainsFilter()); isWrong != nil {
-			return request.Diagnosisf("other_tenant", api.ResponsibleOperator, "Find out which tenant sends this mail, and why the mail server names another one.",
+			return request.Diagnosisf("wrong_tenant", api.ResponsibleOperator, "Find out which tenant sends this mail, and why the mail server names another one.",
 				"%s belongs to the tenant %s, and this mail comes from the tenant %s.", isWrong.Name.Host(), isWrong.Tenant, t.sender.Tenant)
 		}
 	}
@@ -107,7 +107,7 @@ func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagno
 				"%s signs for %s and the names below it, and not for %s: %s.", d.Name.Host(), scope.Host(), host, reason)
 		}
 	}
-	return request.Diagnosisf("no_domain", api.ResponsibleOperator, fmt.Sprintf("If a customer sends from there: authd add %s --tenant TENANT", host),
+	return request.Diagnosisf("domain_not_found", api.ResponsibleOperator, fmt.Sprintf("If a customer sends from there: authd add %s --tenant TENANT", host),
 		"No domain here signs for %s.", host)
 }
 
@@ -209,7 +209,7 @@ func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *
 		// The full check queries the parent zone's servers, which a tenant must not be able to
 		// trigger at will.
 		if p.UnresolvableSince != 0 {
-			return "", request.Diagnosisf("zone_not_found", api.ResponsibleOperator, "The platform has to fix it.", "Resolvers do not find the platform zone %s.", apex)
+			return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, "The platform has to fix it.", "Resolvers do not find the platform zone %s.", apex)
 		}
 		return "", nil
 	}
@@ -219,10 +219,10 @@ func (h *mailExplainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *
 		return "", nil
 	case check.Status == "unknown", check.DownReason != "" && len(check.Differences) == 0:
 		// Behind NAT, nodes may be unable to reach their own public addresses.
-		return "", request.Diagnosisf("zone_unknown", api.ResponsibleOperator, "Find out on a machine elsewhere: authd check --outside "+apex,
+		return "", request.Diagnosisf("zone_reachability_unknown", api.ResponsibleOperator, "Find out on a machine elsewhere: authd check --outside "+apex,
 			"Nobody knows whether receivers reach the name servers of %s: %s.", apex, cmp.Or(check.DownReason, check.Detail))
 	case check.DownReason != "":
-		return "", request.Diagnosisf("zone_not_found", api.ResponsibleOperator, check.Differences[0].Remedy, "Resolvers do not find the platform zone %s: %s.", apex, check.DownReason)
+		return "", request.Diagnosisf("zone_unresolvable", api.ResponsibleOperator, check.Differences[0].Remedy, "Resolvers do not find the platform zone %s: %s.", apex, check.DownReason)
 	}
 	return fmt.Sprintf("Resolvers find the platform zone %s.", apex), nil
 }
@@ -234,7 +234,7 @@ func (h *mailExplainer) checkDMARCAlignment(_ context.Context, t *mailTrace) (st
 		return "", nil
 	}
 	if t.freshDNSReport.StrictAlignment && t.fromDomain != t.signingDomain.Name {
-		return "", request.Diagnosisf("policy_strict", api.ResponsibleCustomer, "Change adkim=s to adkim=r in the TXT record _dmarc."+cmp.Or(t.signingDomain.RegisteredDomain, t.fromDomain).Host(),
+		return "", request.Diagnosisf("dmarc_strict_alignment", api.ResponsibleCustomer, "Change adkim=s to adkim=r in the TXT record _dmarc."+cmp.Or(t.signingDomain.RegisteredDomain, t.fromDomain).Host(),
 			"The customer's DMARC record has adkim=s, so a signature of %s does not count for mail from %s.", t.signingDomain.Name.Host(), t.fromDomain.Host())
 	}
 	return "DMARC accepts this signature.", nil

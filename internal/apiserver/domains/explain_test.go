@@ -45,11 +45,11 @@ func TestExplainDiagnoses(t *testing.T) {
 		"no problem":               {"orders@customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
 		"no problem in CNAME mode": {"customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
 		"a name below the domain":  {"news.send.customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
-		"an unknown name":          {"stranger.example", func(h *fixture) {}, "no_domain", api.ResponsibleOperator, "authd add stranger.example"},
+		"an unknown name":          {"stranger.example", func(h *fixture) {}, "domain_not_found", api.ResponsibleOperator, "authd add stranger.example"},
 		"an unknown name when only the demo tenant is verified": {"stranger.example", func(h *fixture) {
 			h.MustApply(state.SetSettings{Settings: state.Settings{VerificationDisabled: true, AlwaysVerifyTenant: "acme", ClusterID: "test"}})
-		}, "no_domain", api.ResponsibleOperator, ""},
-		"an unrelated name": {"other.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "no_domain", api.ResponsibleOperator, ""},
+		}, "domain_not_found", api.ResponsibleOperator, ""},
+		"an unrelated name": {"other.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "domain_not_found", api.ResponsibleOperator, ""},
 		"a suspended tenant": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
@@ -58,10 +58,10 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 		}, "tenant_suspended", api.ResponsibleOperator, ""},
-		"another tenant's mail": {"customer.example?tenant=globex", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "other_tenant", api.ResponsibleOperator, "acme"},
+		"another tenant's mail": {"customer.example?tenant=globex", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "wrong_tenant", api.ResponsibleOperator, "acme"},
 		"a deleted domain": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddSigningDomain("customer.example", cname).ID, "")
-		}, "domain_removed", api.ResponsibleOperator, "authd domain restore customer.example"},
+		}, "domain_deleting", api.ResponsibleOperator, "authd domain restore customer.example"},
 		"a name above the signing scope": {"customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("send.customer.example", delegated)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"signs_up_to":"send.customer.example"}`)
@@ -74,7 +74,7 @@ func TestExplainDiagnoses(t *testing.T) {
 		"a vendor's customer who has added authd's records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
 			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", cname), "")
-		}, "look_due", api.ResponsibleNone, ""},
+		}, "verification_pending", api.ResponsibleNone, ""},
 
 		"no record yet":     {"customer.example", func(h *fixture) { h.AddDomainWithSetupLink("acme", "customer.example", cname) }, "record_missing", api.ResponsibleCustomer, "_domainkey.customer.example"},
 		"no delegation yet": {"customer.example", func(h *fixture) { h.AddDomainWithSetupLink("acme", "send.customer.example", delegated) }, "record_missing", api.ResponsibleCustomer, "NS record"},
@@ -85,15 +85,15 @@ func TestExplainDiagnoses(t *testing.T) {
 		"name servers that do not answer": {"customer.example", func(h *fixture) {
 			h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.DNS.Err = errors.New("ns1.customer.example: no answer")
-		}, "dns_silent", api.ResponsibleCustomer, "no answer"},
+		}, "customer_dns_unreachable", api.ResponsibleCustomer, "no answer"},
 		"a whole domain delegated to authd": {"send.customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "send.customer.example", delegated), "")
 			h.DNS.Err = errors.New("ns1.customer.example: no answer")
 			h.DNS.ApexDelegated = true
-		}, "dns_silent", api.ResponsibleCustomer, "enter its previous name servers again"},
+		}, "customer_dns_unreachable", api.ResponsibleCustomer, "enter its previous name servers again"},
 		"records that are not committed yet": {"send.customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "send.customer.example", delegated), "")
-		}, "look_due", api.ResponsibleNone, "authd check"},
+		}, "verification_pending", api.ResponsibleNone, "authd check"},
 		"a name that another tenant has verified": {"customer.example?tenant=globex", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.AddDomainWithSetupLink("globex", "customer.example", cname)
@@ -104,24 +104,24 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"domain":"customer.example","tenant":"acme","mode":"cname"}]}`)
 			h.SetCustomerRecords(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", "")), "")
 			h.mustVerify("customer.example")
-		}, "key_not_made", api.ResponsibleNone, "Wait"},
+		}, "key_not_generated", api.ResponsibleNone, "Wait"},
 		"a node that does not serve the first key": {"customer.example", func(h *fixture) {
 			d := h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
 			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "node-3", Since: h.ClusterTime, Reason: "it cannot be asked"}}
-		}, "node_silent", api.ResponsibleOperator, "authd node mark-down node-3"},
+		}, "node_unreachable", api.ResponsibleOperator, "authd node mark-down node-3"},
 		"a secondary that does not serve the first key": {"customer.example", func(h *fixture) {
 			d := h.AddDomainWithSetupLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
 			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "secondary backup1", Since: h.ClusterTime, Reason: "no answer"}}
-		}, "secondary_silent", api.ResponsibleOperator, "authd nameserver mark-down backup1 --reason"},
+		}, "secondary_unreachable", api.ResponsibleOperator, "authd nameserver mark-down backup1 --reason"},
 		"clocks that disagree": {"customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", cname), "")
 			h.mustVerify("customer.example")
-			h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "behind by 40s"}}
-		}, "clock_wrong", api.ResponsibleOperator, "behind by 40s"},
+			h.NodeIssues = []cluster.Issue{{Code: "clock_skew", Message: "behind by 40s"}}
+		}, "clock_skew", api.ResponsibleOperator, "behind by 40s"},
 		"a first key that waits for caches": {"customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "customer.example", cname), "")
 			h.mustVerify("customer.example")
@@ -134,11 +134,11 @@ func TestExplainDiagnoses(t *testing.T) {
 		"an unresolvable platform zone": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone does not delegate it", Differences: []leader.ParentDifference{{Remedy: "enter the name servers"}}}
-		}, "zone_not_found", api.ResponsibleOperator, "enter the name servers"},
+		}, "zone_unresolvable", api.ResponsibleOperator, "enter the name servers"},
 		"a stale DS record of a platform zone": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone has a DS record", Differences: []leader.ParentDifference{{Kind: "ds", Remedy: "remove the DS record"}}}
-		}, "zone_not_found", api.ResponsibleOperator, "remove the DS record"},
+		}, "zone_unresolvable", api.ResponsibleOperator, "remove the DS record"},
 
 		"a domain that is ready at one of two mail vendors": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
@@ -148,20 +148,20 @@ func TestExplainDiagnoses(t *testing.T) {
 		"unresolvable name servers of a delegated domain": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "no server answers", Differences: []leader.ParentDifference{{Remedy: "change its addresses"}}}
-		}, "zone_not_found", api.ResponsibleOperator, "change its addresses"},
+		}, "zone_unresolvable", api.ResponsibleOperator, "change its addresses"},
 		"name servers that do not answer this node": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.ParentZoneCheck = leader.ParentCheck{Status: "same", DownReason: "no server answers"}
-		}, "zone_unknown", api.ResponsibleOperator, "authd check --outside p-dns.test"},
+		}, "zone_reachability_unknown", api.ResponsibleOperator, "authd check --outside p-dns.test"},
 		"a parent zone that does not answer": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ParentZoneCheck = leader.ParentCheck{Status: "unknown", Detail: "no reply"}
-		}, "zone_unknown", api.ResponsibleOperator, "no reply"},
+		}, "zone_reachability_unknown", api.ResponsibleOperator, "no reply"},
 
 		"a mail vendor that is still verifying": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "SES says PENDING of the DKIM record")
-		}, "vendor_waiting", api.ResponsibleNone, "not ready at the mail vendor ses-eu yet: SES says PENDING"},
+		}, "vendor_pending", api.ResponsibleNone, "not ready at the mail vendor ses-eu yet: SES says PENDING"},
 		"a mail vendor that cannot send": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
@@ -181,7 +181,7 @@ func TestExplainDiagnoses(t *testing.T) {
 		"a mail server with an old key": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.RevokedUses = []leader.RevokedKeyUse{{Signer: h.SignerStatuses[0].Signer, NumKeys: 2, Since: h.ClusterTime - 600}}
-		}, "mail_server_behind", api.ResponsibleMailAdmin, "192.0.2.25"},
+		}, "mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, "192.0.2.25"},
 		"the agent on a node, which needs no token": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.SignerStatuses = nil
@@ -191,7 +191,7 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.AddSigningDomain("customer.example", cname)
 			h.SignerStatuses = nil
 			h.AddMailServer(h.Now, "revoked")
-		}, "token_not_valid", api.ResponsibleMailAdmin, "authd token add --scope signer"},
+		}, "signer_token_invalid", api.ResponsibleMailAdmin, "authd token add --scope signer"},
 
 		"a strict DMARC policy": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
@@ -201,7 +201,7 @@ func TestExplainDiagnoses(t *testing.T) {
 				}
 				return nil
 			}
-		}, "policy_strict", api.ResponsibleCustomer, "adkim=r"},
+		}, "dmarc_strict_alignment", api.ResponsibleCustomer, "adkim=r"},
 		"a strict policy, and mail from the domain itself": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.DNS.TXT = func(string) []string { return []string{"v=DMARC1; p=reject; adkim=s"} }
@@ -276,8 +276,8 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 func TestExplainRestrictsTenants(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("customer.example", api.ModeCNAME)
-	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "no_domain" {
-		t.Errorf("explain for another tenant's domain = %d %s, want no_domain without a mention of acme", a.Code, a.Body)
+	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "domain_not_found" {
+		t.Errorf("explain for another tenant's domain = %d %s, want domain_not_found without a mention of acme", a.Code, a.Body)
 	}
 	if a := h.DoAs("tenant:globex", "GET", "/v1/explain/customer.example?tenant=acme", ""); a.Code != http.StatusNotFound {
 		t.Errorf("explain as another tenant = %d %s, want 404", a.Code, a.Body)
@@ -293,9 +293,9 @@ func TestExplainRestrictsTenants(t *testing.T) {
 	}
 	h.SetCustomerRecords(h.AddDomainWithSetupLink("acme", "new.example", api.ModeCNAME), "")
 	h.mustVerify("new.example")
-	h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "node-2 is behind by 40s"}}
-	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "clock_wrong" {
-		t.Errorf("explain with a wrong clock = %d %s, want clock_wrong without a node name", a.Code, a.Body)
+	h.NodeIssues = []cluster.Issue{{Code: "clock_skew", Message: "node-2 is behind by 40s"}}
+	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.MailExplanation](h, a).Problem.Code != "clock_skew" {
+		t.Errorf("explain with a wrong clock = %d %s, want clock_skew without a node name", a.Code, a.Body)
 	}
 	acme, _ := h.State().Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.DNSQueriesPerAllowedChange*acme.HourlyChangeLimit(), 700, false, h.Now)

@@ -238,7 +238,7 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 	}
 
 	// A node that is behind may not know a new domain yet.
-	for _, issue := range []cluster.Issue{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
+	for _, issue := range []cluster.Issue{{Code: "no_leader", Message: "no leader"}, {Code: "catching_up", Message: "behind"}} {
 		h.NodeIssues = []cluster.Issue{issue}
 		if a := h.DoAs("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
 			t.Errorf("key fetch during issue %s = %d %s, want 503 with Retry-After", issue.Code, a.Code, a.Body)

@@ -99,7 +99,7 @@ func (e *mailEvaluator) addMailStatuses(ctx context.Context, st state.State, lis
 }
 
 // inconclusiveDiagnosisCodes lists the diagnoses that leave it unknown whether mail works.
-var inconclusiveDiagnosisCodes = []string{"dns_silent", "dns_unchecked", "connector_silent", "mail_servers_silent", "mail_servers_unknown", "zone_unknown"}
+var inconclusiveDiagnosisCodes = []string{"customer_dns_unreachable", "dns_not_checked_yet", "connector_inactive", "mail_server_inactive", "mail_server_status_unknown", "zone_reachability_unknown"}
 
 // newMailStatus returns the mail status for the outcome of a trace. The problem is nil if all steps
 // passed.
@@ -129,7 +129,7 @@ func (t *mailTrace) diagnoseSuspendedOrDeleting(d *state.Domain) *api.Diagnosis 
 		return SuspendedDiagnosis(d.Tenant, "its domain "+d.Name.Host())
 	}
 	if d.State == state.DomainDeleting {
-		return request.Diagnosisf("domain_removed", api.ResponsibleOperator, "If that was a mistake: authd domain restore "+d.Name.Host(),
+		return request.Diagnosisf("domain_deleting", api.ResponsibleOperator, "If that was a mistake: authd domain restore "+d.Name.Host(),
 			"The domain %s was removed on %s.", d.Name.Host(), request.UnixTime(d.DeletingSince).Format(time.RFC3339))
 	}
 	return nil
@@ -150,7 +150,7 @@ func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *
 		return "", t.diagnoseUnreachableDNS()
 	}
 	if isVerified && t.lastDNSCheck.CheckedAt == 0 && t.signingDomain.IsVerifiedByImportOnly() {
-		return "", request.Diagnosisf("dns_unchecked", api.ResponsibleNone, "Wait: this happens soon by itself. To check now: authd check --records "+t.signingDomain.Name.Host(),
+		return "", request.Diagnosisf("dns_not_checked_yet", api.ResponsibleNone, "Wait: this happens soon by itself. To check now: authd check --records "+t.signingDomain.Name.Host(),
 			"%s was imported, and authd has not checked the customer's DNS since.", t.signingDomain.Name.Host())
 	}
 	all := t.checkedRecords()
@@ -231,14 +231,14 @@ func (t *mailTrace) diagnoseUnreachableDNS() *api.Diagnosis {
 	zoneName := cmp.Or(t.signingDomain.RegisteredDomain, t.signingDomain.Name).Host()
 	if len(t.lastDNSCheck.Notes) > 0 {
 		if problem, remedy := i18n.English().FormatProblemAndRemedy(t.lastDNSCheck.Notes[0]); remedy != "" {
-			return request.Diagnosisf("dns_silent", api.ResponsibleCustomer, remedy, "%s", problem)
+			return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, remedy, "%s", problem)
 		}
 	}
 	detail := ""
 	if len(t.lastDNSCheck.UnreachableServers) > 0 {
 		detail = ": " + t.lastDNSCheck.UnreachableServers[0]
 	}
-	return request.Diagnosisf("dns_silent", api.ResponsibleCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --outside "+zoneName,
+	return request.Diagnosisf("customer_dns_unreachable", api.ResponsibleCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --outside "+zoneName,
 		"The name servers of %s do not answer%s.", zoneName, detail)
 }
 
@@ -330,7 +330,7 @@ func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 	if t.freshDNSReport != nil {
 		next, results, _ := t.st.Apply(t.st.Index()+1, []state.Entry{{At: e.now().Unix(), Command: t.freshDNSReport.Command()}})
 		if r := results[0].Rejection; r != nil {
-			return request.Diagnosisf("domain_refused", api.ResponsibleOperator, "Find out which of the two tenants the customer wants, and remove the other one's domain.",
+			return request.Diagnosisf("domain_conflict", api.ResponsibleOperator, "Find out which of the two tenants the customer wants, and remove the other one's domain.",
 				"The records are there, but %s cannot be verified: %s.", name, r.Message)
 		}
 		d, ok := next.Domain(t.signingDomain.ID)
@@ -342,7 +342,7 @@ func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 	if unproven {
 		return request.Diagnosisf("not_verified", api.ResponsibleOperator, "authd check "+name+" shows what each record has.", "%s cannot be verified: %s.", name, reason)
 	}
-	return request.Diagnosisf("look_due", api.ResponsibleNone, "Wait: this happens by itself within minutes. To check now: authd check --records "+name,
+	return request.Diagnosisf("verification_pending", api.ResponsibleNone, "Wait: this happens by itself within minutes. To check now: authd check --records "+name,
 		"The records of %s are there, and authd has not counted them yet.", name)
 }
 
@@ -374,15 +374,15 @@ func (e *mailEvaluator) checkKey(ctx context.Context, t *mailTrace) (string, *ap
 func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Diagnosis {
 	name := t.signingDomain.Name.Host()
 	if t.st.AwaitsFirstKey(t.signingDomain) {
-		problem := request.Diagnosisf("key_not_made", api.ResponsibleNone, "Wait. An import needs many keys, and authd makes them one after the other.", "The first key of %s is not made yet.", name)
+		problem := request.Diagnosisf("key_not_generated", api.ResponsibleNone, "Wait. An import needs many keys, and authd makes them one after the other.", "The first key of %s is not made yet.", name)
 		if e.firstKeyEstimator != nil {
 			problem.ExpectedEndAt, _ = e.firstKeyEstimator.expectedAt(ctx, t.st, t.signingDomain)
 		}
 		return problem
 	}
 	for _, issue := range e.issues() {
-		if issue.Code == "clock" {
-			return request.Diagnosisf("clock_wrong", api.ResponsibleOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, t.req.Caller.RedactForTenant(": "+issue.Message))
+		if issue.Code == "clock_skew" {
+			return request.Diagnosisf("clock_skew", api.ResponsibleOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, t.req.Caller.RedactForTenant(": "+issue.Message))
 		}
 	}
 	view := viewKeys(t.st, t.signingDomain, t.ring)
@@ -391,10 +391,10 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 		if len(k.WaitingFor) > 0 {
 			node := k.WaitingFor[0].Node
 			if secondary, ok := strings.CutPrefix(node, "secondary "); ok {
-				return request.Diagnosisf("secondary_silent", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd nameserver mark-down %s --reason \"...\"", secondary, secondary),
+				return request.Diagnosisf("secondary_unreachable", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd nameserver mark-down %s --reason \"...\"", secondary, secondary),
 					"The key %s of %s waits until the %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 			}
-			return request.Diagnosisf("node_silent", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd node mark-down %s --reason \"...\"", node, node),
+			return request.Diagnosisf("node_unreachable", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd node mark-down %s --reason \"...\"", node, node),
 				"The key %s of %s waits until %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 		}
 	}
@@ -418,7 +418,7 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 func (t *mailTrace) diagnoseUnverifiableKey(k keys.Key, now int64) *api.Diagnosis {
 	selector, name := t.signingDomain.Selector(k), t.signingDomain.Name.Host()
 	if at := t.ring.VerifiableAt(k); at > now {
-		problem := request.Diagnosisf("old_key_in_caches", api.ResponsibleNone, "Wait. Until then, some receivers refuse the mail.",
+		problem := request.Diagnosisf("old_key_cached", api.ResponsibleNone, "Wait. Until then, some receivers refuse the mail.",
 			"Caches may still have the stolen key that %s replaced at the same name.", selector)
 		problem.ExpectedEndAt = request.UnixTimeOrNil(at)
 		return problem

@@ -84,7 +84,7 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 				continue
 			}
 			t.stepDataReportedAt = v.ReportedAt
-			return "", request.Diagnosisf("vendor_waiting", api.ResponsibleNone, "Wait. The connector makes domains known to the vendor one after the other.", "The mail vendor %s does not know %s yet.", v.Name, name)
+			return "", request.Diagnosisf("vendor_pending", api.ResponsibleNone, "Wait. The connector makes domains known to the vendor one after the other.", "The mail vendor %s does not know %s yet.", v.Name, name)
 		}
 	}
 	return "", cmp.Or(first, signing.NoConnectorDiagnosis(pool.Vendor))
@@ -97,7 +97,7 @@ func diagnoseVendorNotReady(v vendorDomainStatus, name string) *api.Diagnosis {
 		return request.Diagnosisf("vendor_failed", api.ResponsibleOperator, "authd-connector check, where the vendor's connector runs, says what is wrong. docs/vendors.md says what the vendor needs.",
 			"The mail vendor %s cannot send for %s: %s.", v.Name, name, cmp.Or(v.status.Reason, "it does not say why"))
 	}
-	return request.Diagnosisf("vendor_waiting", api.ResponsibleNone, "Wait, and send the mail when the domain is ready there. authd show "+name+" says so.",
+	return request.Diagnosisf("vendor_pending", api.ResponsibleNone, "Wait, and send the mail when the domain is ready there. authd show "+name+" says so.",
 		"%s is not ready at the mail vendor %s yet: %s.", name, v.Name, cmp.Or(v.status.Reason, "the vendor looks for the key's record"))
 }
 
@@ -134,15 +134,15 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 		if !behind.TokenValid {
 			remedy = "Give it a new token: authd token add --scope signer"
 		}
-		return "", request.Diagnosisf("mail_server_behind", api.ResponsibleMailAdmin, remedy, "The mail server %s may still sign with keys that ended on %s.", behind.Signer, behind.InvalidKeysSince.UTC().Format(time.RFC3339))
+		return "", request.Diagnosisf("mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, remedy, "The mail server %s may still sign with keys that ended on %s.", behind.Signer, behind.InvalidKeysSince.UTC().Format(time.RFC3339))
 	case numValid > 0 && isTenant:
 		return "Mail servers can get the key.", nil
 	case numValid > 0:
 		return fmt.Sprintf("Mail servers that can get the key: %d.", numValid), nil
 	case len(list.UnreachableNodes) > 0:
-		return "", request.Diagnosisf("mail_servers_unknown", api.ResponsibleNone, "Try again in a minute.", "Not every node could say which mail servers get keys.")
+		return "", request.Diagnosisf("mail_server_status_unknown", api.ResponsibleNone, "Try again in a minute.", "Not every node could say which mail servers get keys.")
 	case lastSilent > 0:
-		return "", request.Diagnosisf("mail_servers_silent", api.ResponsibleMailAdmin, "Start the mail server, or its agent. authd signer list shows when each was last heard of.",
+		return "", request.Diagnosisf("mail_server_inactive", api.ResponsibleMailAdmin, "Start the mail server, or its agent. authd signer list shows when each was last heard of.",
 			"Nobody knows whether mail is signed: no mail server has asked for changes of keys since %s.", request.UnixTime(lastSilent).Format(time.RFC3339))
 	case len(list.Items) == 0 && slices.ContainsFunc(t.signingDomain.Ring().SigningKeys(), func(k keys.Key) bool { return k.Imported }):
 		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin,
@@ -151,11 +151,11 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 	case len(list.Items) == 0:
 		return "", request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md says how to connect one.", "No mail server that may have the key has asked for keys in the last week.")
 	case isTenant && slices.ContainsFunc(list.Items, func(s api.SignerStatus) bool { return s.InvalidKeyCount > 0 && s.TokenValid }):
-		return "", request.Diagnosisf("mail_server_behind", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers may still sign with keys that have ended.")
+		return "", request.Diagnosisf("mail_server_uses_revoked_keys", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers may still sign with keys that have ended.")
 	case isTenant:
-		return "", request.Diagnosisf("token_not_valid", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers get no keys now.")
+		return "", request.Diagnosisf("signer_token_invalid", api.ResponsibleMailAdmin, "Ask the platform.", "The platform's mail servers get no keys now.")
 	}
-	return "", request.Diagnosisf("token_not_valid", api.ResponsibleMailAdmin, "Give it a new token: authd token add --scope signer",
+	return "", request.Diagnosisf("signer_token_invalid", api.ResponsibleMailAdmin, "Give it a new token: authd token add --scope signer",
 		"The token of the mail server %s is not valid, so it gets no keys.", list.Items[0].Signer)
 }
 

@@ -16,8 +16,8 @@ func TestTenantSeesMailServerBehind(t *testing.T) {
 	d := h.AddSigningDomain("customer.example", api.ModeCNAME)
 	h.RevokedUses = []leader.RevokedKeyUse{{Signer: h.SignerStatuses[0].Signer, NumKeys: 2, Since: h.ClusterTime - 600}}
 	p := h.GetDomainAs("tenant:acme", d.ID).Mail.Problem
-	if p == nil || p.Code != "mail_server_behind" || strings.Contains(p.Message, "192.0.2.25") {
-		t.Errorf("problem = %+v, want mail_server_behind without the server's address", p)
+	if p == nil || p.Code != "mail_server_uses_revoked_keys" || strings.Contains(p.Message, "192.0.2.25") {
+		t.Errorf("problem = %+v, want mail_server_uses_revoked_keys without the server's address", p)
 	}
 }
 

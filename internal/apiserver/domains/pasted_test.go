@@ -31,8 +31,8 @@ func TestImportedDomainIsUnknownUntilChecked(t *testing.T) {
 	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
 		h := newFixture(t)
 		d := h.importWithKey("moved.customer.example", mode)
-		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_unchecked" || len(h.RequestedDNSChecks) != 1 {
-			t.Errorf("%s: mail before a check = %+v, %+v with %d requested checks, want unknown, dns_unchecked and 1", mode, m, m.Problem, len(h.RequestedDNSChecks))
+		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_not_checked_yet" || len(h.RequestedDNSChecks) != 1 {
+			t.Errorf("%s: mail before a check = %+v, %+v with %d requested checks, want unknown, dns_not_checked_yet and 1", mode, m, m.Problem, len(h.RequestedDNSChecks))
 		}
 		h.SetCustomerRecords(d, "")
 		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")

@@ -226,8 +226,8 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail with the new key "+m.signingKey(domains[badIndex]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
 		t.Errorf("domains with failing mail = %+v, want only %s, failing with its new key", list.Items, domains[badIndex])
 	}
-	if issues := m.MustDo(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_fails") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {
-		t.Errorf("issues = %s, want new_key_fails for %s", issues, domains[badIndex])
+	if issues := m.MustDo(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_failing_dkim") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {
+		t.Errorf("issues = %s, want new_key_failing_dkim for %s", issues, domains[badIndex])
 	}
 	for _, domain := range domains {
 		for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {

@@ -71,7 +71,7 @@ func TestAlignmentOfFromRewriteDomainsAndClaims(t *testing.T) {
 
 func TestAlignmentNeedsCurrentData(t *testing.T) {
 	env := newTestEnv(t)
-	env.NodeIssues = []cluster.Issue{{Code: "leader", Message: "there is no leader"}}
+	env.NodeIssues = []cluster.Issue{{Code: "no_leader", Message: "there is no leader"}}
 	if resp := env.DoAs("signer", "GET", "/v1/alignment?tenant=acme&from=new.example", ""); resp.Code != http.StatusServiceUnavailable {
 		t.Errorf("GET /v1/alignment without a leader = %d %s, want 503", resp.Code, resp.Body)
 	}

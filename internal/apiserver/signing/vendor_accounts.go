@@ -54,11 +54,11 @@ func listVendors(st state.State, now int64) []api.VendorAccountSummary {
 func DiagnoseVendor(v *state.Vendor, vendorState state.VendorDomainState, domain string, now int64, caller request.Identity) *api.Diagnosis {
 	diag := diagnoseVendorAccount(v, now, caller)
 	switch {
-	case diag == nil || diag.Code != "connector_silent" && vendorState == state.VendorReady && !IsSendingBlocked(v):
+	case diag == nil || diag.Code != "connector_inactive" && vendorState == state.VendorReady && !IsSendingBlocked(v):
 		return nil
-	case diag.Code == "connector_silent" && vendorState == state.VendorReady:
+	case diag.Code == "connector_inactive" && vendorState == state.VendorReady:
 		diag.Message = fmt.Sprintf("The mail vendor %s signed for %s when its connector last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
-	case diag.Code == "connector_silent":
+	case diag.Code == "connector_inactive":
 		diag.Message += " So nobody knows whether the vendor signs for " + domain + "."
 	}
 	return diag
@@ -68,7 +68,7 @@ func DiagnoseVendor(v *state.Vendor, vendorState state.VendorDomainState, domain
 // none. Either the connector is unresponsive or it has reported a problem.
 func diagnoseVendorAccount(v *state.Vendor, now int64, caller request.Identity) *api.Diagnosis {
 	if isConnectorUnresponsive(v, now) {
-		return request.Diagnosisf("connector_silent", api.ResponsibleOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.VendorExitAdvice(v.Name),
+		return request.Diagnosisf("connector_inactive", api.ResponsibleOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.VendorExitAdvice(v.Name),
 			"The connector of the mail vendor %s has been silent since %s.", v.Name, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
 	}
 	problem := v.Account.Problem
@@ -84,7 +84,7 @@ func diagnoseVendorAccount(v *state.Vendor, now int64, caller request.Identity) 
 		// The vendor's message may name the platform's account.
 		detail = caller.RedactForTenant(": " + v.Account.Message)
 	}
-	return request.Diagnosisf("vendor_account", api.ResponsibleOperator, remedy, "The mail vendor %s %s%s.", v.Name, description, detail)
+	return request.Diagnosisf("vendor_account_problem", api.ResponsibleOperator, remedy, "The mail vendor %s %s%s.", v.Name, description, detail)
 }
 
 // NoConnectorDiagnosis returns the diagnosis for a mail vendor that gets no keys because no
@@ -102,7 +102,7 @@ func countDomainsByMailState(v *state.Vendor, now int64) map[api.MailState]int {
 		mailState := api.MailState(s.String())
 		if diag := DiagnoseVendor(v, s, "", now, request.Identity{}); diag != nil {
 			mailState = api.MailFailed
-			if diag.Code == "connector_silent" {
+			if diag.Code == "connector_inactive" {
 				mailState = api.MailUnknown
 			}
 		}
