@@ -144,7 +144,7 @@ func (a *auditLogs) proposeAccessLogHead() bool {
 	ctx, cancel := context.WithTimeout(a.nodeCtx, a.headProposalInterval)
 	defer cancel()
 	c := nodes.RecordKeyAccessHead{Node: a.nodeID, Seq: seq, HeadHash: hash, RepeatedFetches: max(repeats, committed.RepeatedFetches)}
-	results, _, err := a.replica.Propose(ctx, Actor{ID: "journal"}, c)
+	results, _, err := a.replica.Propose(ctx, Actor{ID: "audit-log"}, c)
 	switch {
 	case err != nil:
 		a.logger.Debug("proposing the head of the key access log", "error", err)

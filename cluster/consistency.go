@@ -144,7 +144,7 @@ func (c *consistencyChecker) runCheckpointProposer() {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(c.node.ctx, internalWriteTimeout)
-		_, _, err := c.node.Propose(ctx, Actor{ID: "checker"}, state.CheckConsistency{})
+		_, _, err := c.node.Propose(ctx, Actor{ID: "consistency-check"}, state.CheckConsistency{})
 		cancel()
 		if err != nil && c.node.ctx.Err() == nil {
 			c.node.logger.Warn("state check not committed, trying again", "error", err)
@@ -154,7 +154,7 @@ func (c *consistencyChecker) runCheckpointProposer() {
 
 // CheckConsistency makes all nodes compare their states now, and returns this node's report.
 func (n *Node) CheckConsistency(ctx context.Context) (ConsistencyReport, error) {
-	_, index, err := n.Propose(ctx, Actor{ID: "checker"}, state.CheckConsistency{})
+	_, index, err := n.Propose(ctx, Actor{ID: "consistency-check"}, state.CheckConsistency{})
 	if err != nil {
 		return ConsistencyReport{}, err
 	}
@@ -340,11 +340,11 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 		c.counts.Diverged++
 		c.splitErr = nil
 		c.divergedErr = fmt.Errorf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(diverged, ", "), r)
-		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "sums", r.String())
+		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "checksums", r.String())
 	case VerdictNoMajority:
 		c.counts.Split++
 		c.splitErr = fmt.Errorf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
-		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "sums", r.String())
+		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "checksums", r.String())
 	}
 	c.reports = append(c.reports, r)
 	c.reports = c.reports[max(0, len(c.reports)-maxRecentConsistencyChecks):]

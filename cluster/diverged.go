@@ -63,7 +63,7 @@ func (b *bootStateBuilder) discardIfDiverged() error {
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
-	b.logger.Error("local state has diverged; discarding it and fetching it from the other nodes", "why", strings.TrimSpace(string(reason)))
+	b.logger.Error("local state has diverged; discarding it and fetching it from the other nodes", "reason", strings.TrimSpace(string(reason)))
 	if err := b.disk.Applied.Update(func(v *disk.Position) {
 		v.CatchUpIndex, v.InstalledSnapshotIndex = max(v.CatchUpIndex, v.AppliedIndex, b.lastIndex), 0
 	}); err != nil {

@@ -126,7 +126,7 @@ func (n *Node) handleLaterEpoch(reason error) {
 	}
 	if leader != "" {
 		if suppressed, ok := n.logLimiter.Allow("two clusters"); ok {
-			n.logger.Error("two clusters have the same name; shut one of them down", "leader", leader, "error", reason, "unsaid", suppressed)
+			n.logger.Error("two clusters have the same name; shut one of them down", "leader", leader, "error", reason, "suppressed", suppressed)
 		}
 		return
 	}

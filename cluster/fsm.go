@@ -195,7 +195,7 @@ func (s *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.S
 	s.setCurrent(st)
 	// The old state is garbage now. An idle node would keep that memory for a long time.
 	go debug.FreeOSMemory()
-	s.logger.Info("state replaced by "+source, "index", st.Index(), "was", old.Index())
+	s.logger.Info("state replaced by "+source, "index", st.Index(), "previous_index", old.Index())
 }
 
 // setCurrent makes st the current state. It must be the last step of publishing, because a caller

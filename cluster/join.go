@@ -246,7 +246,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 			return joinRPCResponse{}, err
 		}
 	}
-	results, _, err := n.Propose(ctx, Actor{ID: "join", ClientAddress: from}, nodes.AdmitNode{ID: invitation.ID, TokenSecretHash: t.secretHash()})
+	results, _, err := n.Propose(ctx, Actor{ID: "node-join", ClientAddress: from}, nodes.AdmitNode{ID: invitation.ID, TokenSecretHash: t.secretHash()})
 	if err == nil && results[0].Rejection != nil {
 		err = results[0].Rejection
 	}

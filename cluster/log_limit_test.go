@@ -26,7 +26,7 @@ func TestRejectedPeersLoggedOncePerMinute(t *testing.T) {
 		if len(lines) != 2*minutes {
 			t.Fatalf("logged %d lines for two peers in %d minutes, want %d", len(lines), minutes, 2*minutes)
 		}
-		if strings.Contains(lines[0], "unsaid") || !strings.Contains(lines[2], "unsaid=59") || !strings.Contains(lines[2], "attempt 60") {
+		if strings.Contains(lines[0], "suppressed") || !strings.Contains(lines[2], "suppressed=59") || !strings.Contains(lines[2], "attempt 60") {
 			t.Errorf("logged\n%s\n%s\nwant no suppressed count in the first line, and 59 with attempt 60 in the second", lines[0], lines[2])
 		}
 		if count := n.peerRejections.Load(); count != 2*minutes*60 {

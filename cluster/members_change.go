@@ -229,7 +229,7 @@ func (ms *Members) clearNodeRecords(id string) {
 	}
 	ctx, cancel := context.WithTimeout(ms.nodeCtx, membershipChangeTimeout)
 	defer cancel()
-	if _, _, err := ms.replica.Propose(ctx, Actor{ID: "members"}, commands...); err != nil {
+	if _, _, err := ms.replica.Propose(ctx, Actor{ID: "membership"}, commands...); err != nil {
 		ms.logger.Warn("clearing the records of a removed node", "peer", id, "error", err)
 	}
 }

@@ -169,7 +169,7 @@ func (n *Node) logRejectedPeer(msg, peerID string, attrs ...any) {
 		return
 	}
 	if suppressed > 0 {
-		attrs = append(attrs, "unsaid", suppressed)
+		attrs = append(attrs, "suppressed", suppressed)
 	}
 	n.logger.Warn(msg, attrs...)
 }

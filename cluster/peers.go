@@ -177,7 +177,7 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 		required = max(required, r.AppliedIndex)
 	}
 	if err := n.removalClaim.err(); err != nil && n.Leader() == "" {
-		n.logger.Error("not a member of the cluster any more: must not serve", "why", err)
+		n.logger.Error("not a member of the cluster any more: must not serve", "reason", err)
 		return NeverReachedIndex
 	}
 	if n.isJoining() && !n.knowsCatchUpIndex.Load() {

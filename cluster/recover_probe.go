@@ -98,7 +98,7 @@ func probeAll[T any](ctx context.Context, targets []T, probe func(ctx context.Co
 // statement, and it no longer waits for the lost members.
 func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 	newEntry := func(c state.Command) state.Entry {
-		return state.Entry{Actor: "operator recover", Reason: statement, Command: c}
+		return state.Entry{Actor: "node-recover", Reason: statement, Command: c}
 	}
 	lost := make([]string, len(r.LostMembers))
 	for i, m := range r.LostMembers {

@@ -192,7 +192,7 @@ func (n *Node) takeSnapshot() error {
 		size = logTailSize{}
 		elapsed = max(elapsed, n.tuning.snapshotCheckInterval)
 	default:
-		n.logger.Info("snapshot made", "index", n.fsm.current().Index(), "took", elapsed)
+		n.logger.Info("snapshot saved", "index", n.fsm.current().Index(), "duration", elapsed)
 	}
 	n.logTail.recordSnapshot(size, elapsed, time.Now())
 	return err

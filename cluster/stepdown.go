@@ -30,7 +30,7 @@ func (d *failureDetector) stepDownIfStalled() {
 	d.steppedDownForStall = true
 	n.proposalBatcher.failPending()
 	target, ok := n.raftTransport.leadershipTransferTarget(n.raft().CurrentTerm(), n.config.ID, n.Members.list())
-	n.logger.Error("disk stalled; stepping down as leader", "for", n.tuning.diskStallTimeout, "to", target.ID)
+	n.logger.Error("disk stalled; stepping down as leader", "timeout", n.tuning.diskStallTimeout, "to", target.ID)
 	if !ok {
 		return
 	}

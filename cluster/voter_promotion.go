@@ -124,7 +124,7 @@ func (ms *Members) completeInvitations(ctx context.Context, caughtUp []Member) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, membershipChangeTimeout)
 	defer cancel()
-	_, _, err := ms.replica.Propose(ctx, Actor{ID: "members"}, commands...)
+	_, _, err := ms.replica.Propose(ctx, Actor{ID: "membership"}, commands...)
 	return err
 }
 

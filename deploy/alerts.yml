@@ -6,25 +6,25 @@ groups:
       # These two alerts use the issues that "authd status" lists. The range covers a leader change,
       # during which the checks restart. It is shorter than "for", so that a single bad sample does
       # not fire.
-      - alert: AuthdMailFails
-        expr: max by (code, of, do) (max_over_time(authd_wrong{urgency="now"}[3m])) > 0
+      - alert: AuthdCriticalIssue
+        expr: max by (code, subject, remedy) (max_over_time(authd_issue{urgency="now"}[3m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "mail that worked fails, or will within a day: {{ $labels.code }} {{ $labels.of }}. {{ $labels.do }}"
+          summary: "mail that worked fails, or will within a day: {{ $labels.code }} {{ $labels.subject }}. {{ $labels.remedy }}"
           runbook: "What is wrong"
-      - alert: AuthdSoon
-        expr: max by (code, of, do) (max_over_time(authd_wrong{urgency="soon"}[3m])) > 0
+      - alert: AuthdWarningIssue
+        expr: max by (code, subject, remedy) (max_over_time(authd_issue{urgency="soon"}[3m])) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "mail works, but look at this before it fails: {{ $labels.code }} {{ $labels.of }}. {{ $labels.do }}"
+          summary: "mail works, but look at this before it fails: {{ $labels.code }} {{ $labels.subject }}. {{ $labels.remedy }}"
           runbook: "What is wrong"
       # No single node can report how many nodes answer DNS.
-      - alert: AuthdNodesLost
+      - alert: AuthdTooFewNodesServing
         expr: >-
-          absent(up{job="authd"} == 1 unless on (instance) authd_wrong{code=~"dns_not_serving|catching_up|not_a_member"})
-          or count(up{job="authd"} == 1 unless on (instance) authd_wrong{code=~"dns_not_serving|catching_up|not_a_member"}) == 1 and count(up{job="authd"}) > 2
+          absent(up{job="authd"} == 1 unless on (instance) authd_issue{code=~"dns_not_serving|catching_up|not_a_member"})
+          or count(up{job="authd"} == 1 unless on (instance) authd_issue{code=~"dns_not_serving|catching_up|not_a_member"}) == 1 and count(up{job="authd"}) > 2
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -38,13 +38,13 @@ groups:
           summary: "{{ $labels.instance }} does not answer Prometheus, or refuses its token"
           runbook: "A node is lost"
       - alert: AuthdNoLeader
-        expr: sum(authd_raft_leader) < 1
+        expr: sum(authd_raft_is_leader) < 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "there is no leader: changes wait, and the nodes that run answer DNS"
           runbook: "Quorum is lost"
-      - alert: AuthdDiskFills
+      - alert: AuthdDiskFillingUp
         expr: predict_linear(authd_disk_free_bytes[6h], 86400) < authd_disk_reserve_bytes
         for: 1h
         labels: {severity: warning}
@@ -53,21 +53,21 @@ groups:
           runbook: "A disk is full"
       # These three alerts use "authd check --outside", with job="authd-probe". It queries DNS as
       # receivers do, independently of the issues above.
-      - alert: AuthdNobodyFinds
+      - alert: AuthdDomainUnresolvable
         expr: max by (instance, code, zone) (authd_probe_problem{receivers="all"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "no receiver finds {{ $labels.instance }}: {{ $labels.code }} in the zone {{ $labels.zone }}"
           runbook: "Receivers do not find a domain"
-      - alert: AuthdReceiversFail
+      - alert: AuthdDomainPartlyUnresolvable
         expr: max by (instance, code, zone) (authd_probe_problem{receivers="some"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "some receivers cannot find {{ $labels.instance }}, or not always: {{ $labels.code }} in the zone {{ $labels.zone }}"
           runbook: "Receivers do not find a domain"
-      - alert: AuthdProbeBlind
+      - alert: AuthdProbeDown
         expr: min(up{job="authd-probe"}) == 0
         for: 15m
         labels: {severity: warning}
@@ -77,42 +77,42 @@ groups:
       # These metrics come from "authd agent" on the mail servers. An agent hears from a node every
       # ten seconds. An emergency rotation waits ten minutes for an agent, so the first alert fires
       # before that.
-      - alert: AuthdAgentAlone
+      - alert: AuthdAgentOutOfSync
         expr: >-
           time() - authd_agent_last_reply_timestamp_seconds > 180
-          or time() - authd_agent_files_timestamp_seconds > 180
+          or time() - authd_agent_files_last_sync_timestamp_seconds > 180
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "the agent on {{ $labels.instance }} gets no new keys: its mail server keeps signing with the keys that it has, for a day at most"
           runbook: "A mail server has old keys"
-      - alert: AuthdAgentRefuses
-        expr: increase(authd_agent_refused_total[10m]) > 0
+      - alert: AuthdAgentKeysUnavailable
+        expr: increase(authd_agent_key_unavailable_total[10m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "the agent on {{ $labels.instance }} has no valid keys: mail is delayed, or sent unsigned"
           runbook: "A mail server has old keys"
       # Actions by people and programs.
-      - alert: AuthdDomainsRemoved
-        expr: sum(increase(authd_api_domains_removed_total[1h])) > 100
+      - alert: AuthdManyDomainsDeleted
+        expr: sum(increase(authd_api_domains_deleted_total[1h])) > 100
         labels: {severity: critical}
         annotations:
           summary: "more than 100 domains were removed within an hour: their mail is no longer signed"
           runbook: "Many domains were removed"
-      - alert: AuthdAdminTokenMade
-        expr: sum by (instance) (increase(authd_api_admin_tokens_made_total[15m])) > 0
+      - alert: AuthdAdminTokenAdded
+        expr: sum by (instance) (increase(authd_api_admin_tokens_added_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "somebody created an admin token on {{ $labels.instance }}"
           runbook: "An admin token was created"
-      - alert: AuthdLoginsRefused
-        expr: sum by (instance, reason) (increase(authd_api_logins_refused_total{reason!="no_token"}[10m])) > 20
+      - alert: AuthdAuthFailures
+        expr: sum by (instance, reason) (increase(authd_api_auth_failures_total{reason!="no_token"}[10m])) > 20
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses access tokens ({{ $labels.reason }})"
           runbook: "Tokens are refused"
-      - alert: AuthdOverloaded
-        expr: sum by (instance, reason) (rate(authd_api_refused_total[10m])) > 1
+      - alert: AuthdAPIOverloaded
+        expr: sum by (instance, reason) (rate(authd_api_limit_rejections_total[10m])) > 1
         for: 10m
         labels: {severity: warning}
         annotations:

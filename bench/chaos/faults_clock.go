@@ -70,7 +70,7 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 // fetchStateClockSkew returns how far n's clock is ahead of the state machine's time, according to
 // its metrics.
 func (n *node) fetchStateClockSkew(ctx context.Context) (time.Duration, error) {
-	const metric = "authd_clock_ahead_seconds "
+	const metric = "authd_clock_offset_seconds "
 	r, err := n.cluster.request(ctx, n, http.MethodGet, "/metrics", nil, nil)
 	if err != nil {
 		return 0, err

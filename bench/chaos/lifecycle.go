@@ -353,7 +353,7 @@ func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 	}
 	l.lastEventSeq = e.Seq
 	id, usesSlots := e.DomainID+e.Data.Selector, strings.HasPrefix(e.Data.Selector, "k")
-	manual := e.Actor != "rotator"
+	manual := e.Actor != "key-rotator"
 	switch e.Type {
 	case "key.published":
 		kind = transitionStandbyPublished

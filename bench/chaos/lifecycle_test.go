@@ -129,7 +129,7 @@ func TestHandleEventDetectsEarlyActivation(t *testing.T) {
 		l := &lifecycleTest{out: io.Discard, statsByTransition: map[string]*transitionStats{}, standbyKeys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}}
 		kind := ""
 		for i, event := range c.events {
-			e := keyEvent{Seq: uint64(i + 1), Time: time.Unix(1000, 0), Type: "key." + event.Type, DomainID: "t", Actor: cmp.Or(event.Actor, "rotator")}
+			e := keyEvent{Seq: uint64(i + 1), Time: time.Unix(1000, 0), Type: "key." + event.Type, DomainID: "t", Actor: cmp.Or(event.Actor, "key-rotator")}
 			e.Data.Selector = cmp.Or(event.Selector, "2601-abc")
 			if !event.At.IsZero() {
 				e.Time = event.At

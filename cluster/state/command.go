@@ -15,7 +15,7 @@ type Command interface {
 // An Entry is a command together with the metadata that its proposer adds.
 type Entry struct {
 	At           int64  // proposer's clock in Unix seconds; the state's time never decreases
-	Actor        string // token ID, or a name such as "rotator"
+	Actor        string // token ID, or a name such as "key-rotator"
 	ActorKind    ActorKind
 	Source       string // client address, if any
 	Reason       string

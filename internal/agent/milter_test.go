@@ -224,7 +224,7 @@ func TestMilterSignaturesVerify(t *testing.T) {
 		}
 	}
 	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_signed_total 19\n") {
-		t.Errorf("metrics = %s, want authd_agent_signed_total 19", body)
+		t.Errorf("metrics = %s, want authd_agent_messages_signed_total 19", body)
 	}
 }
 
@@ -305,7 +305,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		t.Errorf("reply while no node answers = %q, want 451 4.7.0", reply)
 	}
 	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_refused_total 1\n") {
-		t.Errorf("metrics = %s, want authd_agent_refused_total 1", body)
+		t.Errorf("metrics = %s, want authd_agent_key_unavailable_total 1", body)
 	}
 }
 

@@ -149,7 +149,7 @@ func TestVaultPathVariants(t *testing.T) {
 		}
 	}
 	if body, _ := s.get(t, "/metrics", http.StatusOK); !strings.Contains(body, "\nauthd_agent_refused_total 0\n") {
-		t.Errorf("metrics = %s, want authd_agent_refused_total 0", body)
+		t.Errorf("metrics = %s, want authd_agent_key_unavailable_total 0", body)
 	}
 }
 

@@ -297,7 +297,7 @@ func (w *adversaryWorld) proposeDueSteps() (changed bool) {
 
 // proposeAsLeader proposes c, and reports whether it changed something.
 func (w *adversaryWorld) proposeAsLeader(c state.Command) bool {
-	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "rotator"}, c)
+	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "key-rotator"}, c)
 	if err != nil {
 		w.Fatal(err)
 	}

@@ -289,7 +289,7 @@ func TestConcurrentSnapshotSavesAreLimited(t *testing.T) {
 	if resp := env.Do("GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("GET snapshot with all slots in use = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
-	if !env.HasMetric(`authd_api_refused_total{reason="snapshots"} 1`) {
+	if !env.HasMetric(`authd_api_limit_rejections_total{reason="concurrent_backups"} 1`) {
 		t.Error("metrics do not count the rejected save")
 	}
 }

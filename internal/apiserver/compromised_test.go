@@ -132,7 +132,7 @@ func (w *keyTheftSimulation) do(method, path, body string) (servertest.Response,
 
 // propose applies a command and reports whether it changed anything.
 func (w *keyTheftSimulation) propose(c state.Command) bool {
-	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "rotator"}, c)
+	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "key-rotator"}, c)
 	if err != nil {
 		w.Fatal(err)
 	}

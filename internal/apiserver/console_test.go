@@ -342,7 +342,7 @@ func TestFailedLoginsDoNotLockOutAddress(t *testing.T) {
 	if p := b.signIn(env.TokensByScope["admin"]); p.status != http.StatusOK {
 		t.Errorf("valid login from the same address = %d, want 200: %s", p.status, p.mainText)
 	}
-	if lines := strings.Count(env.LogBuffer.String(), "request rejected because of its token"); lines == 0 || lines > 10 || !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
+	if lines := strings.Count(env.LogBuffer.String(), "request authentication failed"); lines == 0 || lines > 10 || !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
 		t.Errorf("log has %d lines about rejected tokens, want 1 to 10 with the source address: %s", lines, env.LogBuffer)
 	}
 }

@@ -221,7 +221,7 @@ func validateRequest(r *http.Request) *request.Error {
 }
 
 // RecordRejection counts a rejected request or connection. The reason is a label value of the
-// metric authd_api_refused_total.
+// metric authd_api_limit_rejections_total.
 func (h *Handler) RecordRejection(reason string) {
 	h.metrics.rejectionsByReason.WithLabelValues(reason).Inc()
 }
@@ -232,7 +232,7 @@ func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 	if err, ok := v.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		panic(v)
 	}
-	h.logger.Error("panic while serving request", "method", r.Method, "path", r.URL.Path, "fault", v, "stack", string(debug.Stack()))
+	h.logger.Error("panic while serving request", "method", r.Method, "path", r.URL.Path, "panic", v, "stack", string(debug.Stack()))
 	if w.Status != 0 {
 		// The response has started. Abort it, so that it does not look complete.
 		panic(http.ErrAbortHandler)

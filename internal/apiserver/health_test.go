@@ -45,7 +45,7 @@ func TestMetricsIncludeNodeStats(t *testing.T) {
 	env := newTestEnv(t)
 	env.NodeStats = cluster.Stats{Disk: cluster.DiskSpace{Free: 5}, PregeneratedKeys: 3}
 	metrics := env.DoAs("metrics", "GET", "/metrics", "").Body.String()
-	for _, line := range []string{"authd_disk_free_bytes 5", "authd_keys_ready 3"} {
+	for _, line := range []string{"authd_disk_free_bytes 5", "authd_pregenerated_keys 3"} {
 		if !strings.Contains(metrics, "\n"+line+"\n") {
 			t.Errorf("metrics do not contain %s:\n%s", line, metrics)
 		}
@@ -113,7 +113,7 @@ func TestMetricsMergeIssuesWithEqualLabels(t *testing.T) {
 	env := newTestEnv(t)
 	env.NodeIssues = []cluster.Issue{{Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.example"}}
 	got := env.MustDo(http.StatusOK, "GET", "/metrics", "").Body.String()
-	if !regexp.MustCompile(`(?m)^authd_wrong\{code="secondary_behind",.*of="ns3",.*\} 2$`).MatchString(got) {
+	if !regexp.MustCompile(`(?m)^authd_issue\{code="secondary_behind",.*subject="ns3",.*\} 2$`).MatchString(got) {
 		t.Errorf("metrics = %s, want one secondary_behind series with value 2", got)
 	}
 }

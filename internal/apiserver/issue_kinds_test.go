@@ -186,7 +186,7 @@ func (env *testEnv) findIssue(code string) api.Issue {
 // timestamps, which the console reformats.
 func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 	env.Helper()
-	if line := fmt.Sprintf("authd_wrong{code=%q,do=%q,of=%q,urgency=%q} 1", issue.Code, issue.Remedy, issue.Subject, issue.Urgency); !env.HasMetric(line) {
+	if line := fmt.Sprintf("authd_issue{code=%q,remedy=%q,subject=%q,urgency=%q} 1", issue.Code, issue.Remedy, issue.Subject, issue.Urgency); !env.HasMetric(line) {
 		env.Errorf("metrics do not contain %s", line)
 	}
 	b := newBrowser(env)

@@ -17,16 +17,16 @@ import (
 
 // rejectionReasons are the label values for connections and requests that are rejected by a limit.
 var rejectionReasons = []string{
-	"connections", // too many open connections
-	"address",     // too many open connections from one address
-	"waiting",     // a connection without an authenticated request was evicted
-	"requests",    // too many requests in flight
-	"bodies",      // too many body bytes in flight
-	"changes",     // a tenant exceeded its rate limit for changes
-	"lists",       // too many concurrent scans of all domains or events
-	"streams",     // too many event streams
-	"queue",       // the leader's write queue is full
-	"snapshots",   // too many snapshots are being saved
+	"connections",                 // too many open connections
+	"connections_per_address",     // too many open connections from one address
+	"unauthenticated_connections", // a connection without an authenticated request was evicted
+	"concurrent_requests",         // too many requests in flight
+	"request_body_bytes",          // too many body bytes in flight
+	"tenant_changes",              // a tenant exceeded its rate limit for changes
+	"concurrent_lists",            // too many concurrent scans of all domains or events
+	"event_streams",               // too many event streams
+	"write_queue",                 // the leader's write queue is full
+	"concurrent_backups",          // too many snapshots are being saved
 }
 
 // metrics counts API requests and exports the node's statistics. The DNS metrics are named like
@@ -43,11 +43,11 @@ type metrics struct {
 func newMetrics(c *Config, issues func() []api.Issue, extra ...prometheus.Collector) *metrics {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "authd_api_requests_total", Help: "Requests to the API.",
+			Name: "authd_api_requests_total", Help: "API requests, by route and HTTP status code.",
 		}, []string{"route", "code"}),
 	}
 	m.rejectionsByReason = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "authd_api_refused_total", Help: "Connections closed and requests answered 429, by the limit that was exceeded.",
+		Name: "authd_api_limit_rejections_total", Help: "Connections closed and requests rejected with status 429, by the limit that was exceeded.",
 	}, []string{"reason"})
 	for _, reason := range rejectionReasons {
 		// Create the series now, so that its first increment is visible as a change.
@@ -90,21 +90,21 @@ func (*nodeCollector) Describe(chan<- *prometheus.Desc) {}
 func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	sink, cfg := metricSink(ch), &c.config
 	st := cfg.Replica.State()
-	sink.addGauge(newDesc("machine_index", "Log index of this node's state."), float64(st.Index()))
+	sink.addGauge(newDesc("raft_applied_index", "Index of the last Raft log entry that this node has applied."), float64(st.Index()))
 	if expiry := cfg.Certificates.Expiry(); !expiry.IsZero() {
-		sink.addGauge(newDesc("certificate_expiry_timestamp_seconds", "When this node's certificate ends; it is renewed at two thirds of its life."), float64(expiry.Unix()))
+		sink.addGauge(newDesc("node_certificate_expiry_timestamp_seconds", "Expiry time of this node's certificate, which is renewed after two thirds of its lifetime."), float64(expiry.Unix()))
 	}
 	if cfg.BackupHistory != nil {
 		if savedAt, _ := cfg.BackupHistory.LastBackup(); !savedAt.IsZero() {
-			sink.addGauge(newDesc("backup_timestamp_seconds", "When somebody last saved a backup through this node. Absent: that is not known."), float64(savedAt.Unix()))
+			sink.addGauge(newDesc("last_backup_timestamp_seconds", "Time when a backup was last saved through this node. Absent if unknown."), float64(savedAt.Unix()))
 		}
 	}
-	sink.addGauge(newDesc("build_info", "The version running.", "version", "node"), 1, cfg.Version, cfg.NodeID)
+	sink.addGauge(newDesc("build_info", "Always 1, labeled with the running version and the node ID.", "version", "node"), 1, cfg.Version, cfg.NodeID)
 	isLeader := 0.0
 	if cfg.NodeID != "" && cfg.Replica.Leader() == cfg.NodeID {
 		isLeader = 1
 	}
-	sink.addGauge(newDesc("raft_leader", "1 where this node leads."), isLeader)
+	sink.addGauge(newDesc("raft_is_leader", "Whether this node is the Raft leader (1) or not (0)."), isLeader)
 	sink.addIssues(c.issues())
 	sink.addNodeStats(cfg.Replica.Stats())
 	sink.addLeaderStats(cfg.Leader, cfg.Now().Unix())
@@ -144,19 +144,19 @@ func (sink metricSink) addIssues(issues []api.Issue) {
 	for _, issue := range issues {
 		counts[[4]string{issue.Code, issue.Subject, string(issue.Urgency), issue.Remedy}]++
 	}
-	d := newDesc("wrong", "How many things are wrong, as authd status shows them. Each node gives what it knows of itself, and the leader the rest.", "code", "of", "urgency", "do")
+	d := newDesc("issue", "Open issues, as listed by authd status. The leader exports all issues, and a follower only its own.", "code", "subject", "urgency", "remedy")
 	for labels, n := range counts {
 		sink.addGauge(d, n, labels[:]...)
 	}
 }
 
 func (sink metricSink) addDNSStats(s zone.Stats) {
-	sink.addCounters(newDesc("dns_requests_total", "DNS queries.", "proto", "family", "type"), s.Queries)
-	sink.addCounters(newDesc("dns_responses_total", "DNS responses.", "proto", "rcode"), s.Responses)
-	sink.addCounters(newDesc("dns_rate_limited_total", "Responses past a rate limit: answers cut to TC, errors without options.", "limit"), s.RateLimited)
-	sink.addCounter(newDesc("dns_overflowed_total",
-		"UDP datagrams that the kernel dropped because they came faster than they were answered: a flood, or too few processors."), s.KernelDropped)
-	durations := newDesc("dns_request_duration_seconds", "Time from reading the batch that a query came in to writing its replies.", "proto")
+	sink.addCounters(newDesc("dns_requests_total", "DNS queries received, by protocol, address family and query type.", "proto", "family", "type"), s.Queries)
+	sink.addCounters(newDesc("dns_responses_total", "DNS responses sent, by protocol and RCODE.", "proto", "rcode"), s.Responses)
+	sink.addCounters(newDesc("dns_rate_limited_total", "Responses that exceeded a rate limit. Answers are truncated (TC), and errors are sent without EDNS options.", "limit"), s.RateLimited)
+	sink.addCounter(newDesc("dns_dropped_total",
+		"UDP datagrams that the kernel dropped because the receive buffer was full. Indicates a flood or too few CPUs."), s.KernelDropped)
+	durations := newDesc("dns_request_duration_seconds", "Time from reading a batch of queries to writing its responses.", "proto")
 	for proto, d := range s.Durations {
 		sink <- newCumulativeHistogram(durations, d, proto)
 	}

@@ -40,13 +40,13 @@ func (sink metricSink) addDomainStats(st state.State) {
 			*count += numDomainsLeftInRotation(r)
 		}
 	}
-	rotations := newDesc("rotation_domains_left",
-		"Domains that unfinished rotations have yet to start or roll back. Rotations that tenants began are left out.", "kind", "state")
+	rotations := newDesc("rotation_domains_remaining",
+		"Domains that unfinished bulk rotations have yet to start or roll back. Excludes rotations started by tenants.", "kind", "state")
 	for kind, name := range rotationKinds {
 		sink.addGauge(rotations, float64(remaining[kind][0]), name, state.RotationRunning.String())
 		sink.addGauge(rotations, float64(remaining[kind][1]), name, state.RotationPaused.String())
 	}
-	domains := newDesc("domains", "Domains by state: what the customers' DNS shows.", "state")
+	domains := newDesc("domains", "Number of domains, by verification state.", "state")
 	for s := state.DomainPending; s <= state.DomainLost; s++ {
 		sink.addGauge(domains, float64(st.DomainCountInState(s)), s.String())
 	}

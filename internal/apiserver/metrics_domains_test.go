@@ -23,22 +23,22 @@ func (env *testEnv) wantMetrics(lines ...string) {
 
 func TestMetricsTrackBulkRotationProgress(t *testing.T) {
 	env := newTestEnv(t)
-	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="running"} 0`)
+	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="running"} 0`)
 	for _, name := range []string{"a.example", "b.example", "c.example", "d.example"} {
 		env.ConfirmStandbys(env.AddDomain("acme", name, api.ModeCNAME).ID)
 	}
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations",
 		`{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","canary":[50,100],"reason":"leaked"}`))
-	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="running"} 4`, `authd_rotation_domains_left{kind="planned",state="running"} 0`)
+	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="running"} 4`, `authd_rotation_domains_remaining{kind="planned",state="running"} 0`)
 	env.AdvanceRotations()
-	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="running"} 2`)
+	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="running"} 2`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"paused"}`)
-	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="paused"} 2`, `authd_rotation_domains_left{kind="emergency",state="running"} 0`)
+	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="paused"} 2`, `authd_rotation_domains_remaining{kind="emergency",state="running"} 0`)
 	env.wantIssues("soon compromised_keys", "soon rotation_paused "+r.ID)
 	env.AdvanceTime(4 * time.Hour)
 	env.wantIssues("now emergency_rotation_stalled "+r.ID, "soon compromised_keys")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)
-	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="paused"} 0`)
+	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="paused"} 0`)
 }
 
 // Anyone can create an account and pause an emergency rotation indefinitely, so that must not page
@@ -50,7 +50,7 @@ func TestTenantRotationDoesNotPageOperator(t *testing.T) {
 	if r := servertest.Decode[api.BulkRotation](env, resp); resp.Code != http.StatusAccepted || r.StartedByTenant != "acme" {
 		t.Errorf("POST /v1/rotations = %d %s, want 202, started by tenant acme", resp.Code, resp.Body)
 	}
-	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="running"} 0`)
+	env.wantMetrics(`authd_rotation_domains_remaining{kind="emergency",state="running"} 0`)
 	env.AdvanceRotations()
 	env.AdvanceTime(4 * time.Hour)
 	env.wantIssues("soon compromised_keys") // never "now", which pages an operator

@@ -5,13 +5,13 @@ import "authd/cluster"
 // addNodeStats adds the statistics of the node's log, disk, key generator, peer connections and
 // clock.
 func (sink metricSink) addNodeStats(s cluster.Stats) {
-	sink.addGauge(newDesc("log_tail_entries", "Entries after the last snapshot, replayed at startup."), float64(s.LogTailEntries))
-	sink.addGauge(newDesc("log_tail_bytes", "Size of these entries."), float64(s.LogTailBytes))
-	sink.addGauge(newDesc("disk_free_bytes", "Free space for the data directory."), float64(s.Disk.Free))
+	sink.addGauge(newDesc("raft_log_entries_since_snapshot", "Raft log entries since the last snapshot, which a restart would replay."), float64(s.LogTailEntries))
+	sink.addGauge(newDesc("raft_log_since_snapshot_bytes", "Size of the Raft log entries since the last snapshot."), float64(s.LogTailBytes))
+	sink.addGauge(newDesc("disk_free_bytes", "Free space on the file system of the data directory."), float64(s.Disk.Free))
 	sink.addGauge(newDesc("disk_reserve_bytes", "Free space below which the node gives up leadership."), float64(s.Disk.Reserve))
-	sink.addGauge(newDesc("keys_ready", "RSA keys that can be taken without waiting."), float64(s.PregeneratedKeys))
-	sink.addCounter(newDesc("node_link_refused_total", "Connections and messages of other nodes that were turned away."), s.PeerRejections)
-	sink.addGauge(newDesc("clock_ahead_seconds", "How far this node's clock is ahead of the cluster's time, which moves with writes."), s.ClockOffset.Seconds())
+	sink.addGauge(newDesc("pregenerated_keys", "RSA keys that were generated in advance and are available for use."), float64(s.PregeneratedKeys))
+	sink.addCounter(newDesc("peer_rejections_total", "Connections and messages from other nodes that were rejected."), s.PeerRejections)
+	sink.addGauge(newDesc("clock_offset_seconds", "This node's clock minus the cluster time, which advances only with writes."), s.ClockOffset.Seconds())
 }
 
 // addLeaderStats adds the age of the leader's oldest propagation wait and the results of its DNS
@@ -21,9 +21,12 @@ func (sink metricSink) addLeaderStats(l Leader, now int64) {
 	for _, w := range l.PropagationWaits() {
 		oldest = min(oldest, w.Since)
 	}
-	sink.addGauge(newDesc("propagation_oldest_seconds", "On the leader: the longest current wait of any key; 0 if no key is waiting."), float64(now-oldest))
+	sink.addGauge(newDesc("key_propagation_max_wait_seconds", "Longest time that any key has been waiting for its propagation check, or 0 if none is waiting. Leader only."), float64(now-oldest))
 	c := l.DNSCheckCounts()
-	results := map[string]uint64{"same": c.Unchanged, "better": c.Improved, "worse": c.Regressed, "refuted": c.Refuted, "unknown": c.Unknown, "busy": c.Busy}
-	sink.addCounters(newDesc("dns_checks_total", "DNS checks of customers, by what they found; on the leader.", "result"), results)
-	sink.addGauge(newDesc("dns_checks_late_seconds", "How long the oldest waiting DNS check of a customer has been overdue; on the leader."), c.Lag.Seconds())
+	results := map[string]uint64{
+		"unchanged": c.Unchanged, "improved": c.Improved, "regressed": c.Regressed,
+		"failure_not_confirmed": c.Refuted, "no_response": c.Unknown, "postponed": c.Busy,
+	}
+	sink.addCounters(newDesc("dns_checks_total", "DNS checks of customers' records, by result. Leader only.", "result"), results)
+	sink.addGauge(newDesc("dns_check_lag_seconds", "Time by which the oldest pending DNS check is overdue. Leader only."), c.Lag.Seconds())
 }

@@ -85,7 +85,7 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	if resp := add(second, "acme", "later.customer.test"); resp.Code != http.StatusCreated {
 		t.Errorf("request after the flood = %d %s, want 201", resp.Code, resp.Body)
 	}
-	if text := env.Do("GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_api_refused_total{reason="requests"} 2`) || !strings.Contains(text, `authd_api_refused_total{reason="queue"} 0`) {
+	if text := env.Do("GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_api_limit_rejections_total{reason="concurrent_requests"} 2`) || !strings.Contains(text, `authd_api_limit_rejections_total{reason="write_queue"} 0`) {
 		t.Error("metrics do not show 2 rejections for reason requests and 0 for reason queue")
 	}
 	if admission := env.Handler.Routes().AdmissionControl; admission.RequestSlots.Available() != capacity || !isSemaphoreIdle(admission.BodyBytes) {
@@ -133,7 +133,7 @@ func TestBodyBytesInFlightAreLimited(t *testing.T) {
 	if resp := post("after", api.MaxBodySize); resp.Code != http.StatusCreated {
 		t.Errorf("request after the others finished = %d, want 201", resp.Code)
 	}
-	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="bodies"} 1`) {
+	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_limit_rejections_total{reason="request_body_bytes"} 1`) {
 		t.Error("metrics do not show 1 rejection for reason bodies")
 	}
 }
@@ -204,7 +204,7 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 			}
 		}
 	}
-	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="lists"} 4`) {
+	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_limit_rejections_total{reason="concurrent_lists"} 4`) {
 		t.Error("metrics do not show 4 rejections for reason lists")
 	}
 }
@@ -215,7 +215,7 @@ func TestFullWriteQueueIsCounted(t *testing.T) {
 	if resp := env.Do("POST", "/v1/tenants", `{"id":"x","name":"X"}`); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("POST with a full write queue = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
-	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="queue"} 1`) {
+	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_limit_rejections_total{reason="write_queue"} 1`) {
 		t.Error("metrics do not show 1 rejection for reason queue")
 	}
 }

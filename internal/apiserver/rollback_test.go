@@ -243,7 +243,7 @@ func TestRestoredDomainWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "rotator"}, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepRemove, Algorithm: keys.RSA2048, KeyID: 3}})
+	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "key-rotator"}, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepRemove, Algorithm: keys.RSA2048, KeyID: 3}})
 	if err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}

@@ -15,9 +15,9 @@ import (
 // These are the values of the reason label for requests that are rejected because of their token.
 // The log gives the details.
 const (
-	authReasonNoToken    = "no_token"  // the request had no token
-	authReasonBadToken   = "bad_token" // unknown, expired, or used from a forbidden address
-	authReasonWrongScope = "scope"     // valid, but its scope does not allow the operation
+	authReasonNoToken    = "no_token"           // the request had no token
+	authReasonBadToken   = "invalid_token"      // unknown, expired, or used from a forbidden address
+	authReasonWrongScope = "insufficient_scope" // valid, but its scope does not allow the operation
 )
 
 // tokenMetrics counts the security-relevant uses of access tokens.
@@ -30,10 +30,10 @@ type tokenMetrics struct {
 func newTokenMetrics() *tokenMetrics {
 	m := &tokenMetrics{
 		authFailures: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "authd_api_logins_refused_total", Help: "Requests refused for their token.",
+			Name: "authd_api_auth_failures_total", Help: "Requests rejected because the token was missing, invalid or had an insufficient scope.",
 		}, []string{"reason"}),
 		adminTokensCreated: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "authd_api_admin_tokens_made_total", Help: "Admin tokens made through this node.",
+			Name: "authd_api_admin_tokens_added_total", Help: "Admin tokens added through this node.",
 		}),
 	}
 	for _, reason := range []string{authReasonNoToken, authReasonBadToken, authReasonWrongScope} {
@@ -50,9 +50,9 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 		h.tokenMetrics.authFailures.WithLabelValues(authReasonNoToken).Inc()
 		return
 	}
-	detail, tokenID := "there is no such token", ""
+	detail, tokenID := "unknown token", ""
 	if len(token) == setup.LinkSecretLength {
-		detail = "there is no such set-up link, or it was revoked, or it has expired"
+		detail = "unknown, revoked or expired setup link"
 	}
 	if t, ok := st.Accounts().TokenByHash(sha256.Sum256([]byte(token))); ok {
 		detail = "the token is not valid from this address"
@@ -73,6 +73,6 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 func (h *Handler) recordAuthFailure(reason, detail, tokenID, source string) {
 	h.tokenMetrics.authFailures.WithLabelValues(reason).Inc()
 	if suppressed, ok := h.tokenMetrics.logLimiter.Allow(source + " " + detail + " " + tokenID); ok {
-		h.logger.Warn("request rejected because of its token", "why", detail, "token", tokenID, "from", source, "unsaid", suppressed)
+		h.logger.Warn("request authentication failed", "reason", detail, "token", tokenID, "from", source, "suppressed", suppressed)
 	}
 }

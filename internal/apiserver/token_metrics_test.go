@@ -30,12 +30,12 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 		}
 	}
 	for reason, n := range map[string]int{apiserver.AuthReasonNoToken: 1, apiserver.AuthReasonBadToken: 3, apiserver.AuthReasonWrongScope: 1} {
-		if line := fmt.Sprintf("authd_api_logins_refused_total{reason=%q} %d", reason, n); !env.HasMetric(line) {
+		if line := fmt.Sprintf("authd_api_auth_failures_total{reason=%q} %d", reason, n); !env.HasMetric(line) {
 			t.Errorf("metrics do not contain %s", line)
 		}
 	}
 	log := env.LogBuffer.String()
-	for _, detail := range []string{"there is no such token", "the token has expired", "not valid from this address", "its scope signer does not allow"} {
+	for _, detail := range []string{"unknown token", "the token has expired", "not valid from this address", "its scope signer does not allow"} {
 		if strings.Count(log, detail) != 1 || !strings.Contains(log, "from=192.0.2.1") {
 			t.Errorf("want exactly one log line with \"%s\" and the source address, got:\n%s", detail, log)
 		}
@@ -69,7 +69,7 @@ func TestTokenGuessingDoesNotFloodLogOrMetrics(t *testing.T) {
 
 func TestCreatedAdminTokensAreCounted(t *testing.T) {
 	env := newTestEnv(t)
-	if !env.HasMetric("authd_api_admin_tokens_made_total 0") {
+	if !env.HasMetric("authd_api_admin_tokens_added_total 0") {
 		t.Error("the counter is not exported with value 0 at startup, so its first increment would be missed")
 	}
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer"}`)
@@ -77,7 +77,7 @@ func TestCreatedAdminTokensAreCounted(t *testing.T) {
 	if resp := env.DoAs("read", "POST", "/v1/tokens", `{"scope":"admin"}`); resp.Code != http.StatusForbidden {
 		t.Errorf("create admin token with scope read = %d, want 403", resp.Code)
 	}
-	if !env.HasMetric("authd_api_admin_tokens_made_total 1") {
-		t.Error("authd_api_admin_tokens_made_total is not 1 after one admin token was created")
+	if !env.HasMetric("authd_api_admin_tokens_added_total 1") {
+		t.Error("authd_api_admin_tokens_added_total is not 1 after one admin token was created")
 	}
 }

@@ -159,10 +159,10 @@ func (p probeResult) formatMetrics() string {
 		if p.Problem.AffectsAllReceivers {
 			receivers = "all"
 		}
-		writeGauge("authd_probe_problem", "What is wrong with the domain, and for which receivers: 1. The runbook lists the codes.",
-			fmt.Sprintf("{code=%q,receivers=%q,who=%q,zone=%q}", p.Problem.Code, receivers, p.Problem.Responsible, p.Problem.ResponsibleZone), 1)
+		writeGauge("authd_probe_problem", "1 for the problem that the check found. The runbook lists the codes.",
+			fmt.Sprintf("{code=%q,receivers=%q,responsible=%q,zone=%q}", p.Problem.Code, receivers, p.Problem.Responsible, p.Problem.ResponsibleZone), 1)
 	}
-	writeGauge("probe_success", "1 if nothing is wrong with the domain.", "", success)
-	writeGauge("probe_duration_seconds", "How long the check took.", "", p.duration.Seconds())
+	writeGauge("probe_success", "Whether the check found no problem (1) or a problem (0).", "", success)
+	writeGauge("probe_duration_seconds", "Duration of the check.", "", p.duration.Seconds())
 	return b.String()
 }

@@ -39,7 +39,7 @@ func TestExporterReportsDiagnosisAsMetrics(t *testing.T) {
 	}{
 		"good.test":    {http.StatusOK, "\nprobe_success 1\n"},
 		"wrong.test":   {http.StatusOK, "\nprobe_success 0\n"},
-		"WRONG.test.":  {http.StatusOK, "\nauthd_probe_problem{code=\"glue_stale\",receivers=\"some\",who=\"owner\",zone=\"p-dns.test\"} 1\n"},
+		"WRONG.test.":  {http.StatusOK, "\nauthd_probe_problem{code=\"glue_stale\",receivers=\"some\",responsible=\"owner\",zone=\"p-dns.test\"} 1\n"},
 		"unknown.test": {http.StatusServiceUnavailable, "No network. Mend it."},
 		"":             {http.StatusBadRequest, "empty"},
 		"192.0.2.1":    {http.StatusBadRequest, "an address is not a name"},

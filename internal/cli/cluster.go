@@ -35,7 +35,7 @@ Then run this command. Each node receives a new certificate immediately, without
 
     authd cluster rotate-ca ./new-ca
 
-When the metric authd_certificate_expiry_timestamp_seconds has changed on all nodes, remove the old
+When the metric authd_node_certificate_expiry_timestamp_seconds has changed on all nodes, remove the old
 CA from peer.ca_file. Certificates that it issued are then no longer accepted.
 `
 }

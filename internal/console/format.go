@@ -258,8 +258,8 @@ func describeEvent(now time.Time, e api.Event) (out []textPart) {
 
 // systemActorNames maps the actors that are not access tokens to display names.
 var systemActorNames = map[string]string{
-	"rotator": "authd", "dns-checks": "authd, from DNS", "secondaries": "authd", "certificate": "authd", "members": "authd", "journal": "authd", "checker": "authd", "cluster": "authd",
-	"storage-version": "authd", "webhooks": "authd", "join": "the new node", "bootstrap": "the first start", "local": "root, on a node", "operator recover": "root, on a node",
+	"key-rotator": "authd", "dns-checks": "authd, from DNS", "secondary-monitor": "authd", "certificate-renewal": "authd", "membership": "authd", "audit-log": "authd", "consistency-check": "authd", "cluster": "authd",
+	"storage-version": "authd", "webhooks": "authd", "node-join": "the new node", "bootstrap": "the first start", "local": "root, on a node", "node-recover": "root, on a node",
 }
 
 // tokenNotesByID maps token IDs to their notes, so that pages can show people's names instead of
@@ -292,7 +292,7 @@ func (n tokenNotesByID) actorName(actor string) string {
 	if note := n[actor]; note != "" {
 		return note
 	}
-	if strings.HasPrefix(actor, "link:") {
+	if strings.HasPrefix(actor, "setup-link:") {
 		return "the customer, on the set-up page"
 	}
 	return "token " + actor

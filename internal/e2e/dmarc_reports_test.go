@@ -227,12 +227,12 @@ func (env *internetEnv) waitForDMARCTotals(want, selector string) {
 	for i := 1; i <= 2; i++ {
 		r := env.mustRequest(i, "GET", "/metrics", nil, nil)
 		for line := range strings.Lines(string(r.body)) {
-			if strings.HasPrefix(line, "authd_reports_total{") && !strings.HasSuffix(line, " 0\n") {
+			if strings.HasPrefix(line, "authd_dmarc_reports_total{") && !strings.HasSuffix(line, " 0\n") {
 				results += line
 			}
 		}
 	}
-	if countedOnce := "authd_reports_total{result=\"counted\"} 1\n"; results != countedOnce+countedOnce && results != strings.Replace(countedOnce, " 1", " 2", 1) {
+	if countedOnce := "authd_dmarc_reports_total{result=\"counted\"} 1\n"; results != countedOnce+countedOnce && results != strings.Replace(countedOnce, " 1", " 2", 1) {
 		env.Errorf("report metrics do not show exactly two counted reports:\n%s", results)
 	}
 }

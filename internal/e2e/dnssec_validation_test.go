@@ -88,7 +88,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 	env.eventuallyAdvancingClock(2*time.Minute, "an issue about the mismatched DS record", func() error {
 		for i := 1; i <= 3; i++ {
 			for line := range strings.Lines(string(env.mustRequest(i, "GET", "/metrics", nil, nil).body)) {
-				if strings.HasPrefix(line, "authd_wrong{") && strings.Contains(line, `of="p-dns.test"`) {
+				if strings.HasPrefix(line, "authd_issue{") && strings.Contains(line, `subject="p-dns.test"`) {
 					return nil
 				}
 			}

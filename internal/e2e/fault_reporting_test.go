@@ -285,7 +285,7 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 			return fmt.Errorf("console does not contain %q:\n%s", part, page)
 		}
 	}
-	line := fmt.Sprintf("\nauthd_wrong{code=%q,do=%q,of=%q,urgency=%q} ", issue.Code, issue.Remedy, issue.Subject, issue.Urgency)
+	line := fmt.Sprintf("\nauthd_issue{code=%q,remedy=%q,subject=%q,urgency=%q} ", issue.Code, issue.Remedy, issue.Subject, issue.Urgency)
 	if code == "no_leader" {
 		// A partitioned node would report this issue too, so the alert counts leaders instead.
 		line = "\nauthd_raft_leader 0\n"

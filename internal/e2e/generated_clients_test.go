@@ -147,7 +147,7 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	o.mustRunCLI("settings", "set", "--address", "https://setup.acme.example")
 	// Wait for the node to generate keys. A standby key can sign at once only if it was created
 	// together with its domain.
-	enoughKeys := regexp.MustCompile(`(?m)^authd_keys_ready ([89]|\d\d+)$`)
+	enoughKeys := regexp.MustCompile(`(?m)^authd_pregenerated_keys ([89]|\d\d+)$`)
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
 		metrics, err := exec.Command("curl", "-sS", "--cacert", filepath.Join(o.dir, "ca.pem"), "-H", "Authorization: Bearer "+o.token, "https://"+loopbackAddr(o.apiPort)+"/metrics").Output()
 		if err == nil && enoughKeys.Match(metrics) {

@@ -184,7 +184,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 }
 
 // twoKeysReadyPattern matches the metrics of a node that has enough spare keys for a new domain.
-var twoKeysReadyPattern = regexp.MustCompile(`(?m)^authd_keys_ready ([2-9]|[1-9]\d+)$`)
+var twoKeysReadyPattern = regexp.MustCompile(`(?m)^authd_pregenerated_keys ([2-9]|[1-9]\d+)$`)
 
 // addDomainWithStandby adds a domain that can be rotated immediately. A standby key that is created
 // with its domain may sign as soon as every node serves it, whereas a later one must wait for the

@@ -192,7 +192,7 @@ func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 			rules++
 			// Two alerts are tolerated. The lab's zones have no parent. The disk is shared with the
 			// rest of the machine, so its first minute of usage does not predict a day.
-			idle := rule.State == "inactive" || rule.Name == "AuthdSoon" && rule.State == "pending" || rule.Name == "AuthdDiskFills"
+			idle := rule.State == "inactive" || rule.Name == "AuthdWarningIssue" && rule.State == "pending" || rule.Name == "AuthdDiskFillingUp"
 			if !idle || rule.Health != "ok" || !rule.LastEvaluation.After(since) {
 				errs = append(errs, fmt.Errorf("alert %s is %s (health %s, last error: %s), want inactive and freshly evaluated", rule.Name, rule.State, rule.Health, rule.LastError))
 			}

@@ -113,11 +113,11 @@ func (m *scaleBench) snapshotWindows(i int) (list []snapshotWindow) {
 		m.Fatal(err)
 	}
 	for line := range strings.Lines(string(text)) {
-		if !strings.Contains(line, `msg="snapshot made"`) {
+		if !strings.Contains(line, `msg="snapshot saved"`) {
 			continue
 		}
 		at, err := time.Parse(time.RFC3339Nano, logField(line, "time="))
-		took, err2 := time.ParseDuration(logField(line, "took="))
+		took, err2 := time.ParseDuration(logField(line, "duration="))
 		if err != nil || err2 != nil {
 			m.Fatalf("reading %q: %v %v", line, err, err2)
 		}
@@ -255,7 +255,7 @@ func (m *scaleBench) describeLogTail(i int) string {
 		m.Fatalf("node %d has no metric %s", i, name)
 		return 0
 	}
-	return fmt.Sprintf("%.0f entries, %.0f MiB; %s", value("authd_log_tail_entries"), value("authd_log_tail_bytes")/(1<<20), m.describeStartupPhases(i))
+	return fmt.Sprintf("%.0f entries, %.0f MiB; %s", value("authd_raft_log_entries_since_snapshot"), value("authd_raft_log_since_snapshot_bytes")/(1<<20), m.describeStartupPhases(i))
 }
 
 // describeStartupPhases formats the duration of each startup phase of node i, according to its log.

@@ -393,7 +393,7 @@ func runFullDiskScenario(t *testing.T, dir string) {
 			written++
 		}
 		text, err := c.adminRequest(2, http.MethodGet, "/metrics", "")
-		if err == nil && !strings.Contains(text, `authd_wrong{code="node_fenced"`) {
+		if err == nil && !strings.Contains(text, `authd_issue{code="node_fenced"`) {
 			err = errors.New("the metrics report no fence issue")
 		}
 		return err

@@ -267,9 +267,9 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 	u.stopNode(node)
 	u.checkConsistency(leader)
 	for _, i := range []int{1, 2} {
-		before := u.countInLog(i, "snapshot made")
+		before := u.countInLog(i, "snapshot saved")
 		u.waitFor("snapshots of "+nodeName(i), func() error {
-			if n := u.countInLog(i, "snapshot made") - before; n < 2 {
+			if n := u.countInLog(i, "snapshot saved") - before; n < 2 {
 				return fmt.Errorf("%d new snapshots, want 2", n)
 			}
 			return nil

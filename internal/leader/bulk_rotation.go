@@ -90,7 +90,7 @@ func (r *rotator) advanceBulkRotation(id state.ID) bool {
 					return
 				}
 				ctx, cancel := context.WithTimeout(r.term.ctx, proposeTimeout)
-				_, _, err := r.term.Node.Propose(ctx, cluster.Actor{ID: "rotator"}, state.AdvanceRotation{ID: id})
+				_, _, err := r.term.Node.Propose(ctx, cluster.Actor{ID: "key-rotator"}, state.AdvanceRotation{ID: id})
 				cancel()
 				if err != nil {
 					mu.Lock()

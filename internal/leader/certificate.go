@@ -286,7 +286,7 @@ func (c *certRenewer) storeCertificate(cert Certificate, others ...state.Command
 func (c *certRenewer) propose(commands ...state.Command) (index uint64, err error) {
 	ctx, cancel := context.WithTimeout(c.term.ctx, proposeTimeout)
 	defer cancel()
-	results, index, err := c.term.Node.Propose(ctx, cluster.Actor{ID: "certificate"}, commands...)
+	results, index, err := c.term.Node.Propose(ctx, cluster.Actor{ID: "certificate-renewal"}, commands...)
 	for _, r := range results {
 		if err == nil && r.Rejection != nil {
 			err = r.Rejection

@@ -360,7 +360,7 @@ func (r *rotator) proposeCommands(commands []state.Command) []state.Result {
 func (r *rotator) proposeWithReason(reason string, commands []state.Command) []state.Result {
 	ctx, cancel := context.WithTimeout(r.term.ctx, proposeTimeout)
 	defer cancel()
-	results, _, err := r.term.Node.Propose(ctx, cluster.Actor{ID: "rotator", Reason: reason}, commands...)
+	results, _, err := r.term.Node.Propose(ctx, cluster.Actor{ID: "key-rotator", Reason: reason}, commands...)
 	if err != nil && r.term.ctx.Err() == nil {
 		r.term.Logger.Info("rotation steps not committed; they stay due", "steps", len(commands), "error", err)
 	}
@@ -442,7 +442,7 @@ func (r *rotator) confirmPropagatedKeys(passed map[string][]state.DueTask) {
 			})
 			continue
 		}
-		r.term.Logger.Error("emergency rotation continues although some secondaries do not serve the new keys; until they do, some receivers cannot verify mail", "without", skipped, "keys", len(tasks))
+		r.term.Logger.Error("emergency rotation continues although some secondaries do not serve the new keys; until they do, some receivers cannot verify mail", "skipped_secondaries", skipped, "keys", len(tasks))
 		commands := make([]state.Command, len(tasks))
 		for i, t := range tasks {
 			commands[i] = state.StepKey{Domain: t.Domain, Step: t.Step}

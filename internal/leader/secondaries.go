@@ -392,7 +392,7 @@ func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, 
 		z.nextPollAt = w.term.Now().Add(minSerialPollInterval)
 		return
 	}
-	w.term.Logger.Warn("secondary has a later serial than the nodes; raising theirs past it", "secondary", w.name, "zone", apex.Host(), "serial", serial, "ours", ours)
+	w.term.Logger.Warn("secondary has a later serial than the nodes; raising theirs past it", "secondary", w.name, "zone", apex.Host(), "serial", serial, "primary_serial", ours)
 	w.propose(state.RaiseSerial{Apex: apex, ReportedSerial: serial})
 }
 
@@ -401,7 +401,7 @@ func (w *secondaryWatcher) propose(c state.Command) { w.proposeIf(state.Precondi
 func (w *secondaryWatcher) proposeIf(condition state.Precondition, c state.Command) {
 	ctx, cancel := context.WithTimeout(w.term.ctx, proposeTimeout)
 	defer cancel()
-	results, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "secondaries", Precondition: condition}, c)
+	results, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "secondary-monitor", Precondition: condition}, c)
 	switch {
 	case err != nil && w.term.ctx.Err() == nil:
 		w.term.Logger.Warn("change to a secondary was not committed; the leader will retry", "secondary", w.name, "error", err)

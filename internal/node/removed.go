@@ -23,7 +23,7 @@ var errRejoined = errors.New("this node is a member of the cluster again: restar
 // markRemoved logs that the node was removed, and makes /ready report reason.
 func (p *process) markRemoved(reason string) {
 	p.removalReason.Store(&reason)
-	p.logger.Error("this node was removed from the cluster and does not answer DNS", "why", reason)
+	p.logger.Error("this node was removed from the cluster and does not answer DNS", "reason", reason)
 }
 
 // watchRemoval closes the DNS listeners once the node learns that it was removed, and ends the

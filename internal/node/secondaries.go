@@ -143,7 +143,7 @@ func (s *zoneTransferSource) logRefusal(from netip.Addr, reason string) {
 		return
 	}
 	if suppressed, ok := s.logLimiter.Allow(from.String()); ok {
-		s.logger.Warn("zone transfer refused", "from", from.String(), "reason", reason, "more_since_last_line", suppressed)
+		s.logger.Warn("zone transfer refused", "from", from.String(), "reason", reason, "suppressed", suppressed)
 	}
 }
 

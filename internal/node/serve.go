@@ -445,7 +445,7 @@ func (p *process) nsid() string {
 // back. It then tries to reach its peers' index. If no data arrives for a while, it gives up,
 // because old answers are better than none. It waits longer while it has a leader.
 func (p *process) catchUp(ctx context.Context) error {
-	p.logger.Info("asking peers for their applied index", "here", p.node.State().Index())
+	p.logger.Info("asking peers for their applied index", "applied_index", p.node.State().Index())
 	peerIndex, err := p.queryCatchUpIndex(ctx)
 	if err != nil {
 		return err
@@ -460,7 +460,7 @@ func (p *process) catchUp(ctx context.Context) error {
 	}
 	if minIndex := p.node.MinServingIndex(); !p.mayServeStaleData && p.node.State().Index() < minIndex {
 		p.logger.Warn("disk has lost changes that were already served; waiting for the cluster",
-			"here", p.node.State().Index(), "needed", minIndex)
+			"applied_index", p.node.State().Index(), "required_index", minIndex)
 		if err := p.node.WaitApplied(ctx, minIndex); err != nil {
 			return err
 		}

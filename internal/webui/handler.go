@@ -73,7 +73,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if err, ok := recovered.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 				panic(recovered)
 			}
-			h.logger.Error("panic while serving a page", "method", r.Method, "page", r.Pattern, "fault", recovered, "stack", string(debug.Stack()))
+			h.logger.Error("panic while serving a page", "method", r.Method, "page", r.Pattern, "panic", recovered, "stack", string(debug.Stack()))
 			http.Error(w, "Something went wrong here. The node's log says more.", http.StatusInternalServerError)
 		}
 	}()

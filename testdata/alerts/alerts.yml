@@ -14,7 +14,7 @@ tests:
       - {series: 'authd_disk_reserve_bytes{instance="b",job="authd"}', values: '1000000000x150'}
     alert_rule_test:
       - eval_time: 9h
-        alertname: AuthdDiskFills
+        alertname: AuthdDiskFillingUp
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, job: authd}
             exp_annotations: {summary: a will have too little free disk space within a day, runbook: A disk is full}
@@ -22,53 +22,53 @@ tests:
   - name: an admin token that was made, and a node on which none was
     interval: 1m
     input_series:
-      - {series: 'authd_api_admin_tokens_made_total{instance="a",job="authd"}', values: '0x10 1x40'}
-      - {series: 'authd_api_admin_tokens_made_total{instance="b",job="authd"}', values: '3x50'}
+      - {series: 'authd_api_admin_tokens_added_total{instance="a",job="authd"}', values: '0x10 1x40'}
+      - {series: 'authd_api_admin_tokens_added_total{instance="b",job="authd"}', values: '3x50'}
     alert_rule_test:
-      - {eval_time: 10m, alertname: AuthdAdminTokenMade, exp_alerts: []}
+      - {eval_time: 10m, alertname: AuthdAdminTokenAdded, exp_alerts: []}
       - eval_time: 12m
-        alertname: AuthdAdminTokenMade
+        alertname: AuthdAdminTokenAdded
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations: {summary: somebody created an admin token on a, runbook: An admin token was created}
-      - {eval_time: 30m, alertname: AuthdAdminTokenMade, exp_alerts: []}
+      - {eval_time: 30m, alertname: AuthdAdminTokenAdded, exp_alerts: []}
 
   - name: a token that is tried again and again, one typing mistake, and strangers without any
     interval: 1m
     input_series:
-      - {series: 'authd_api_logins_refused_total{instance="a",reason="bad_token"}', values: '0+5x20'}
-      - {series: 'authd_api_logins_refused_total{instance="a",reason="scope"}', values: '0x5 2x15'}
-      - {series: 'authd_api_logins_refused_total{instance="a",reason="no_token"}', values: '0+500x20'}
+      - {series: 'authd_api_auth_failures_total{instance="a",reason="invalid_token"}', values: '0+5x20'}
+      - {series: 'authd_api_auth_failures_total{instance="a",reason="insufficient_scope"}', values: '0x5 2x15'}
+      - {series: 'authd_api_auth_failures_total{instance="a",reason="no_token"}', values: '0+500x20'}
     alert_rule_test:
       - eval_time: 15m
-        alertname: AuthdLoginsRefused
+        alertname: AuthdAuthFailures
         exp_alerts:
-          - exp_labels: {severity: warning, instance: a, reason: bad_token}
-            exp_annotations: {summary: a refuses access tokens (bad_token), runbook: Tokens are refused}
+          - exp_labels: {severity: warning, instance: a, reason: invalid_token}
+            exp_annotations: {summary: a refuses access tokens (invalid_token), runbook: Tokens are refused}
 
   - name: agents without nodes, or whose files stay old
     interval: 1m
     input_series: # time starts at 0
       - {series: 'authd_agent_last_reply_timestamp_seconds{instance="mx-1"}', values: '0+60x60'}
       - {series: 'authd_agent_last_reply_timestamp_seconds{instance="mx-2"}', values: '0+60x20 1200x40'}
-      - {series: 'authd_agent_files_timestamp_seconds{instance="mx-3",server="mx-3"}', values: '0+60x20 1200x40'}
-      - {series: 'authd_agent_refused_total{instance="mx-1"}', values: '7x60'}
-      - {series: 'authd_agent_refused_total{instance="mx-2"}', values: '0x30 1+1x30'}
+      - {series: 'authd_agent_files_last_sync_timestamp_seconds{instance="mx-3",signer="mx-3"}', values: '0+60x20 1200x40'}
+      - {series: 'authd_agent_key_unavailable_total{instance="mx-1"}', values: '7x60'}
+      - {series: 'authd_agent_key_unavailable_total{instance="mx-2"}', values: '0x30 1+1x30'}
     alert_rule_test:
-      - {eval_time: 22m, alertname: AuthdAgentAlone, exp_alerts: []}
+      - {eval_time: 22m, alertname: AuthdAgentOutOfSync, exp_alerts: []}
       - eval_time: 27m # well before authd revokes a key that the agent may still have
-        alertname: AuthdAgentAlone
+        alertname: AuthdAgentOutOfSync
         exp_alerts:
           - exp_labels: {severity: warning, instance: mx-2}
             exp_annotations:
               summary: "the agent on mx-2 gets no new keys: its mail server keeps signing with the keys that it has, for a day at most"
               runbook: A mail server has old keys
-          - exp_labels: {severity: warning, instance: mx-3, server: mx-3}
+          - exp_labels: {severity: warning, instance: mx-3, signer: mx-3}
             exp_annotations:
               summary: "the agent on mx-3 gets no new keys: its mail server keeps signing with the keys that it has, for a day at most"
               runbook: A mail server has old keys
       - eval_time: 40m
-        alertname: AuthdAgentRefuses
+        alertname: AuthdAgentKeysUnavailable
         exp_alerts:
           - exp_labels: {severity: critical, instance: mx-2}
             exp_annotations:
@@ -78,12 +78,12 @@ tests:
   - name: a customer who leaves with ten domains, and a program that removes thousands
     interval: 1m
     input_series:
-      - {series: 'authd_api_domains_removed_total{instance="a"}', values: '0x10 10x100 400x60'}
-      - {series: 'authd_api_domains_removed_total{instance="b"}', values: '0x200'}
+      - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x10 10x100 400x60'}
+      - {series: 'authd_api_domains_deleted_total{instance="b"}', values: '0x200'}
     alert_rule_test:
-      - {eval_time: 60m, alertname: AuthdDomainsRemoved, exp_alerts: []}
+      - {eval_time: 60m, alertname: AuthdManyDomainsDeleted, exp_alerts: []}
       - eval_time: 120m
-        alertname: AuthdDomainsRemoved
+        alertname: AuthdManyDomainsDeleted
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
@@ -93,31 +93,31 @@ tests:
   - name: requests that are refused
     interval: 1m
     input_series:
-      - {series: 'authd_api_refused_total{instance="a",reason="requests"}', values: '0+120x40'}
-      - {series: 'authd_api_refused_total{instance="b",reason="streams"}', values: '0+6x40'}
+      - {series: 'authd_api_limit_rejections_total{instance="a",reason="concurrent_requests"}', values: '0+120x40'}
+      - {series: 'authd_api_limit_rejections_total{instance="b",reason="event_streams"}', values: '0+6x40'}
     alert_rule_test:
       - eval_time: 30m
-        alertname: AuthdOverloaded
+        alertname: AuthdAPIOverloaded
         exp_alerts:
-          - exp_labels: {severity: warning, instance: a, reason: requests}
+          - exp_labels: {severity: warning, instance: a, reason: concurrent_requests}
             exp_annotations: {summary: "a refuses requests: too many requests", runbook: The API is overloaded}
 
   - name: a domain that receivers do not find, one that is well, and one that nobody can check
     interval: 1m
     input_series:
-      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="glue_stale",receivers="some",who="owner",zone="p-dns.test"}', values: '1x30'}
+      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="glue_stale",receivers="some",responsible="owner",zone="p-dns.test"}', values: '1x30'}
       - {series: 'up{instance="p-dns.test",job="authd-probe"}', values: '1x30'}
       - {series: 'probe_success{instance="customer.test",job="authd-probe"}', values: '1x30'}
       - {series: 'up{instance="customer.test",job="authd-probe"}', values: '1x10 0x20'}
     alert_rule_test:
-      - {eval_time: 20m, alertname: AuthdProbeBlind, exp_alerts: []}
+      - {eval_time: 20m, alertname: AuthdProbeDown, exp_alerts: []}
       - eval_time: 20m
-        alertname: AuthdReceiversFail
+        alertname: AuthdDomainPartlyUnresolvable
         exp_alerts:
           - exp_labels: {severity: warning, instance: p-dns.test, code: glue_stale, zone: p-dns.test}
             exp_annotations: {summary: "some receivers cannot find p-dns.test, or not always: glue_stale in the zone p-dns.test", runbook: Receivers do not find a domain}
       - eval_time: 29m
-        alertname: AuthdProbeBlind
+        alertname: AuthdProbeDown
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: "authd check --outside cannot ask all name servers: its machine may have no Internet connection", runbook: Receivers do not find a domain}
@@ -125,22 +125,22 @@ tests:
   - name: a bad moment wakes nobody, a suspended account does, and a change of leader neither begins nor ends that
     interval: 30s
     input_series:
-      - {series: 'authd_wrong{instance="a",code="zone_unresolvable",of="p-dns.test",urgency="now",do="Look."}', values: '_x4 1 _x95'}
-      - {series: 'authd_wrong{instance="a",code="vendor_account_problem",of="ses",urgency="now",do="Ask."}', values: '_x10 1x20 stale'}
-      - {series: 'authd_wrong{instance="b",code="vendor_account_problem",of="ses",urgency="now",do="Ask."}', values: '_x34 1x60'}
-      - {series: 'authd_wrong{instance="a",code="node_unreachable",of="node-3",urgency="soon",do="Start it."}', values: '1x200'}
+      - {series: 'authd_issue{instance="a",code="zone_unresolvable",subject="p-dns.test",urgency="now",remedy="Look."}', values: '_x4 1 _x95'}
+      - {series: 'authd_issue{instance="a",code="vendor_account_problem",subject="ses",urgency="now",remedy="Ask."}', values: '_x10 1x20 stale'}
+      - {series: 'authd_issue{instance="b",code="vendor_account_problem",subject="ses",urgency="now",remedy="Ask."}', values: '_x34 1x60'}
+      - {series: 'authd_issue{instance="a",code="node_unreachable",subject="node-3",urgency="soon",remedy="Start it."}', values: '1x200'}
     alert_rule_test:
-      - {eval_time: 8m, alertname: AuthdMailFails, exp_alerts: []}
+      - {eval_time: 8m, alertname: AuthdCriticalIssue, exp_alerts: []}
       - eval_time: 17m
-        alertname: AuthdMailFails
+        alertname: AuthdCriticalIssue
         exp_alerts:
-          - exp_labels: {severity: critical, code: vendor_account_problem, of: ses, do: Ask.}
+          - exp_labels: {severity: critical, code: vendor_account_problem, subject: ses, remedy: Ask.}
             exp_annotations: {summary: "mail that worked fails, or will within a day: vendor_account_problem ses. Ask.", runbook: What is wrong}
-      - {eval_time: 50m, alertname: AuthdSoon, exp_alerts: []}
+      - {eval_time: 50m, alertname: AuthdWarningIssue, exp_alerts: []}
       - eval_time: 70m
-        alertname: AuthdSoon
+        alertname: AuthdWarningIssue
         exp_alerts:
-          - exp_labels: {severity: warning, code: node_unreachable, of: node-3, do: Start it.}
+          - exp_labels: {severity: warning, code: node_unreachable, subject: node-3, remedy: Start it.}
             exp_annotations: {summary: "mail works, but look at this before it fails: node_unreachable node-3. Start it.", runbook: What is wrong}
 
   - name: one of three nodes is lost, then a second, then the last
@@ -149,16 +149,16 @@ tests:
       - {series: 'up{job="authd",instance="a"}', values: '1x60 0x30'}
       - {series: 'up{job="authd",instance="b"}', values: '1x30 0x60'}
       - {series: 'up{job="authd",instance="c"}', values: '1x10 0x80'}
-      - {series: 'authd_raft_leader{instance="a"}', values: '1x60 stale'}
+      - {series: 'authd_raft_is_leader{instance="a"}', values: '1x60 stale'}
     alert_rule_test:
-      - {eval_time: 29m, alertname: AuthdNodesLost, exp_alerts: []}
+      - {eval_time: 29m, alertname: AuthdTooFewNodesServing, exp_alerts: []}
       - eval_time: 40m
-        alertname: AuthdNodesLost
+        alertname: AuthdTooFewNodesServing
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations: &lost {summary: "at most one node answers DNS: without it, receivers cannot verify any mail", runbook: Quorum is lost}
       - eval_time: 80m
-        alertname: AuthdNodesLost
+        alertname: AuthdTooFewNodesServing
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations: *lost
@@ -167,7 +167,7 @@ tests:
   - name: one machine on purpose
     interval: 1m
     input_series: [{series: 'up{job="authd",instance="a"}', values: '1x60'}]
-    alert_rule_test: [{eval_time: 50m, alertname: AuthdNodesLost, exp_alerts: []}]
+    alert_rule_test: [{eval_time: 50m, alertname: AuthdTooFewNodesServing, exp_alerts: []}]
 
   - name: all nodes run, and a change of their configuration closed port 53 on each
     interval: 1m
@@ -175,13 +175,13 @@ tests:
       - {series: 'up{job="authd",instance="a"}', values: '1x60'}
       - {series: 'up{job="authd",instance="b"}', values: '1x60'}
       - {series: 'up{job="authd",instance="c"}', values: '1x60'}
-      - {series: 'authd_wrong{instance="a",code="dns_not_serving",of="a",urgency="soon"}', values: '_x10 1x50'}
-      - {series: 'authd_wrong{instance="b",code="dns_not_serving",of="b",urgency="soon"}', values: '_x30 1x30'}
-      - {series: 'authd_wrong{instance="c",code="dns_not_serving",of="c",urgency="soon"}', values: '_x40 1x20'}
+      - {series: 'authd_issue{instance="a",code="dns_not_serving",subject="a",urgency="soon"}', values: '_x10 1x50'}
+      - {series: 'authd_issue{instance="b",code="dns_not_serving",subject="b",urgency="soon"}', values: '_x30 1x30'}
+      - {series: 'authd_issue{instance="c",code="dns_not_serving",subject="c",urgency="soon"}', values: '_x40 1x20'}
     alert_rule_test:
-      - {eval_time: 29m, alertname: AuthdNodesLost, exp_alerts: []}
+      - {eval_time: 29m, alertname: AuthdTooFewNodesServing, exp_alerts: []}
       - eval_time: 55m
-        alertname: AuthdNodesLost
+        alertname: AuthdTooFewNodesServing
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations: *lost
@@ -189,10 +189,10 @@ tests:
   - name: no receiver reaches the zone, whatever the nodes say
     interval: 1m
     input_series:
-      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="nameserver_unreachable",receivers="all",who="operator",zone="p-dns.test"}', values: '1x30'}
+      - {series: 'authd_probe_problem{instance="p-dns.test",job="authd-probe",code="nameserver_unreachable",receivers="all",responsible="operator",zone="p-dns.test"}', values: '1x30'}
     alert_rule_test:
       - eval_time: 20m
-        alertname: AuthdNobodyFinds
+        alertname: AuthdDomainUnresolvable
         exp_alerts:
           - exp_labels: {severity: critical, instance: p-dns.test, code: nameserver_unreachable, zone: p-dns.test}
             exp_annotations: {summary: "no receiver finds p-dns.test: nameserver_unreachable in the zone p-dns.test", runbook: Receivers do not find a domain}

@@ -116,7 +116,7 @@ func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
 		t.Errorf("tenant's response = %s, want the reason redacted", a.Body)
 	}
 	text := h.Do("GET", "/metrics", "").Body.String()
-	for _, want := range []string{"authd_propagation_oldest_seconds 90"} {
+	for _, want := range []string{"authd_key_propagation_max_wait_seconds 90"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("metrics do not contain %q", want)
 		}

@@ -70,7 +70,7 @@ func TestEarlyRotateReportsReadyTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	results, _, _ := h.Propose(t.Context(), cluster.Actor{ID: "rotator"},
+	results, _, _ := h.Propose(t.Context(), cluster.Actor{ID: "key-rotator"},
 		state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &materials[0]})
 	if results[0].Rejection != nil {
 		t.Fatalf("publishing a key was rejected: %v, want success", results[0].Rejection)

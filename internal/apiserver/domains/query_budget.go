@@ -39,7 +39,7 @@ func (c *DNSChecker) AcquireQueryBudget(ctx context.Context, st state.State, ten
 	account, isCharged := st.Accounts().Tenant(tenant) // the platform's own queries are not charged
 	if isCharged {
 		if wait := c.limiter.SpendTenant(QueryLimitKeyPrefix, DNSQueriesPerAllowedChange, account, 1, false, c.now()); wait > 0 {
-			c.OnReject("changes")
+			c.OnReject("tenant_changes")
 			return ctx, QueryBudget{}, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 				"nothing was checked: DNS checks for tenant %q sent too many queries to other name servers; try again in %s", tenant, wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))

@@ -41,7 +41,7 @@ type removalWindow struct {
 
 func newRemovalLimiter() *removalLimiter {
 	return &removalLimiter{windowsByToken: map[string]*removalWindow{}, deletionCounter: prometheus.NewCounter(prometheus.CounterOpts{
-		Name: "authd_api_domains_removed_total", Help: "Domains that somebody removed through this node.",
+		Name: "authd_api_domains_deleted_total", Help: "Domains deleted or scheduled for deletion through this node.",
 	})}
 }
 

@@ -31,7 +31,7 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 		t.Error("the domain was scheduled for deletion although the request was rejected")
 	}
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?removes=2", ""))
-	if deleted.RemovedBy != self || !h.HasMetric("authd_api_domains_removed_total 1") {
+	if deleted.RemovedBy != self || !h.HasMetric("authd_api_domains_deleted_total 1") {
 		t.Errorf("RemovedBy = %q, want %q and a metric of 1", deleted.RemovedBy, self)
 	}
 	if restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); restored.RemovedBy != "" || restored.DeletionRequestedAt != nil {

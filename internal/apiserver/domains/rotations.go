@@ -151,7 +151,7 @@ func (h *bulkRotationHandler) chargeTenant(req *request.Request, spec *state.Rot
 	if wait == 0 {
 		return nil
 	}
-	h.Writer.OnReject("changes")
+	h.Writer.OnReject("tenant_changes")
 	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "scope",
 		"nothing was rotated: the last rotations of tenant %q had many domains; try again in %s, rotate the domains one by one, or ask the operator", tenant.ID, wait).
 		WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))

@@ -57,7 +57,7 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 			t.Errorf("change as %s = %d %s, want 201 or 422", scope, a.Code, a.Body)
 		}
 	}
-	if !strings.Contains(h.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="changes"} 3`) {
+	if !strings.Contains(h.Do("GET", "/metrics", "").Body.String(), `authd_api_limit_rejections_total{reason="tenant_changes"} 3`) {
 		t.Error("metrics do not count 3 rejected changes")
 	}
 	seconds, err := strconv.Atoi(a.Header().Get("Retry-After"))

@@ -87,7 +87,7 @@ func (h *streamHandler) serveStream(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if !h.tryAcquire(req.Caller) {
-		h.onReject("streams")
+		h.onReject("event_streams")
 		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many change streams are open at this node, or by this tenant: close one, or use another node").WithHeader("Retry-After", "10").Write(w)
 		return
 	}

@@ -70,7 +70,7 @@ func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webho
 	if wait == 0 {
 		return nil
 	}
-	h.OnReject("changes")
+	h.OnReject("tenant_changes")
 	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "after",
 		"nothing is sent again: tenant %q had many events repeated; try again in %s, or leave after out", tenant.ID, wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }

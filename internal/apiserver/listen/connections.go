@@ -60,14 +60,14 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		if err != nil {
 			reason := "connections"
 			if errors.Is(err, errAddrLimit) {
-				reason = "address"
+				reason = "connections_per_address"
 			}
 			l.onReject(reason)
 			c.Close()
 			continue
 		}
 		if evicted != nil {
-			reason := "waiting"
+			reason := "unauthenticated_connections"
 			if evicted.idleSince.Load() == 0 {
 				reason = "connections"
 			}
@@ -261,7 +261,7 @@ func (t *connTracker) limitAnonymous(next http.Handler) http.Handler {
 		}
 		bucket := clientNetwork(tc.client)
 		if !t.anonymousRequestSlots.TryAcquire(bucket, 1) {
-			t.onReject("requests")
+			t.onReject("concurrent_requests")
 			w.Header().Set("Retry-After", "1")
 			w.WriteHeader(http.StatusServiceUnavailable) // no body, since the client might never read it
 			return

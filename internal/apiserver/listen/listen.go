@@ -156,7 +156,7 @@ func Open(c Config) (*Server, error) {
 				err = s.http.Serve(&limitListener{ln, conns})
 			}
 			if !errors.Is(err, http.ErrServerClosed) {
-				c.Logger.Error("listener failed", "for", c.Name, "addr", ln.Addr().String(), "error", err)
+				c.Logger.Error("listener failed", "listener", c.Name, "address", ln.Addr().String(), "error", err)
 			}
 		})
 	}
@@ -228,7 +228,7 @@ func (s *Server) configureTLS(c Config) error {
 	if c.GetCertificate == nil {
 		cert, err := newCertReloader(&c)
 		if err != nil && c.GetFallbackCertificate != nil {
-			c.Logger.Error("cannot load certificate; using a fallback that clients may reject", "for", c.Name, "error", err)
+			c.Logger.Error("cannot load certificate; using a fallback that clients may reject", "listener", c.Name, "error", err)
 			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, getFallback: c.GetFallbackCertificate, loadedFileStamps: [2]fileStamp{{size: -1}}}
 		} else if err != nil {
 			return err
@@ -265,7 +265,7 @@ func (s *Server) serveUnixSocket(c Config) {
 	}
 	s.wg.Go(func() {
 		if err := s.http.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
-			c.Logger.Error("local socket listener failed", "addr", c.SocketPath, "error", err)
+			c.Logger.Error("local socket listener failed", "address", c.SocketPath, "error", err)
 		}
 	})
 }

@@ -110,7 +110,7 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	wantStreamOK(third)
 	wantClosed("connection beyond the limit", servertest.Dial(t, addr))
 	text := env.Do("GET", "/metrics", "").Body.String()
-	for _, line := range []string{`authd_api_refused_total{reason="waiting"} 2`, `authd_api_refused_total{reason="connections"} 1`} {
+	for _, line := range []string{`authd_api_limit_rejections_total{reason="unauthenticated_connections"} 2`, `authd_api_limit_rejections_total{reason="connections"} 1`} {
 		if !strings.Contains(text, line) {
 			t.Errorf("metrics do not contain %s", line)
 		}

@@ -299,7 +299,7 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 // the event locally.
 func (h *API) recordClusterEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
 	if _, _, err := h.Propose(ctx, reason, event); err != nil {
-		h.Logger.Error("cannot record change in audit log", "by", request.FromContext(ctx).Caller.ID, "event", event.EventType, "peer", event.Node, "reason", reason)
+		h.Logger.Error("cannot record change in audit log", "actor", request.FromContext(ctx).Caller.ID, "event", event.EventType, "peer", event.Node, "reason", reason)
 	}
 }
 

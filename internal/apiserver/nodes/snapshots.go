@@ -103,7 +103,7 @@ func oldestKEKVersion(st state.State) uint16 {
 func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 	caller := request.FromContext(r.Context()).Caller
 	if !h.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
-		h.OnReject("snapshots")
+		h.OnReject("concurrent_backups")
 		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other snapshots are being saved: wait until one is done").WithHeader("Retry-After", "60").Write(w)
 		return
 	}

@@ -23,7 +23,7 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 	t.Helper()
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`)
-	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "secondaries"}, platformstate.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)})
+	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "secondary-monitor"}, platformstate.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)})
 	if err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose(RecordSecondaryStatus) = %+v, %v, want success", results, err)
 	}

@@ -14,7 +14,7 @@ import (
 func (h *API) ReceiveMail(ctx context.Context, network string, message []byte) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			h.Logger.Error("panic while processing a DMARC report", "fault", v, "stack", string(debug.Stack()))
+			h.Logger.Error("panic while processing a DMARC report", "panic", v, "stack", string(debug.Stack()))
 		}
 	}()
 	if _, err := h.processReport(request.ContextWithNodeAsCaller(ctx, h.Replica.State()), fairqueue.Flow{Bucket: network}, false, message); isTemporary(err) {

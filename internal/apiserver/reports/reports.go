@@ -56,17 +56,17 @@ type reportResult string
 
 const (
 	reportCounted          reportResult = "counted"
-	reportCountedNotSaved  reportResult = "unsaved"   // counted, but the message could not be saved
-	reportDuplicate        reportResult = "again"     // already counted
-	reportUnauthenticated  reportResult = "unproven"  // the sender could not be verified
-	reportNoVerifiedDomain reportResult = "elsewhere" // covers no verified domain
-	reportTooOld           reportResult = "old"
-	reportUnreadable       reportResult = "unreadable" // malformed, or not a report
-	reportDeferred         reportResult = "later"      // the sender must retry
+	reportCountedNotSaved  reportResult = "counted_not_saved"  // counted, but the message could not be saved
+	reportDuplicate        reportResult = "duplicate"          // already counted
+	reportUnauthenticated  reportResult = "unauthenticated"    // the sender could not be verified
+	reportNoVerifiedDomain reportResult = "no_verified_domain" // covers no verified domain
+	reportTooOld           reportResult = "too_old"
+	reportUnreadable       reportResult = "malformed" // malformed, or not a report
+	reportDeferred         reportResult = "deferred"  // the sender must retry
 )
 
 func newReportCounter() *prometheus.CounterVec {
-	c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "authd_reports_total", Help: "DMARC reports that came to this node, by what became of them."}, []string{"result"})
+	c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "authd_dmarc_reports_total", Help: "DMARC reports received by this node, by result."}, []string{"result"})
 	for _, r := range []reportResult{reportCounted, reportCountedNotSaved, reportDuplicate, reportUnauthenticated, reportNoVerifiedDomain, reportTooOld, reportUnreadable, reportDeferred} {
 		c.WithLabelValues(string(r)) // export zero, so that the first report shows as an increase
 	}

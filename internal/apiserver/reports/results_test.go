@@ -194,7 +194,7 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 	if !bytes.Equal(before, h.EncodedState()) {
 		t.Error("a report that was not counted changed the state")
 	}
-	if text := h.DoAs("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="counted"} 0`) {
+	if text := h.DoAs("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_dmarc_reports_total{result="counted"} 0`) {
 		t.Error("metrics do not show 0 counted reports")
 	}
 	h.ClusterTime += 8 * 86400
@@ -286,7 +286,7 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	if n := strings.Count(h.LogBuffer.String(), "no room"); n != 1 {
 		t.Errorf("the failure to save was logged %d times, want 1", n)
 	}
-	if text := h.DoAs("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="unsaved"} 5`) {
+	if text := h.DoAs("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_dmarc_reports_total{result="counted_not_saved"} 5`) {
 		t.Error("metrics do not show 5 unsaved reports")
 	}
 }

@@ -72,7 +72,7 @@ func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, scanQueueTimeout)
 	defer cancel()
 	if caller := FromContext(ctx).Caller; l.Queue.Acquire(waitCtx, caller.FairQueueFlow(), caller.Tenant == "") != nil {
-		l.OnReject("lists")
+		l.OnReject("concurrent_lists")
 		return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many requests for long lists at the same time: try again when some have ended").WithHeader("Retry-After", "1")
 	}
 	return l.Queue.Release, nil

@@ -48,7 +48,7 @@ func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 	a := newAdmission(1)
 	for i := range maxRequestsInFlight {
-		caller := Identity{ID: fmt.Sprint("link:", i), Tenant: "acme", SetupLink: &SetupLink{}}
+		caller := Identity{ID: fmt.Sprint("setup-link:", i), Tenant: "acme", SetupLink: &SetupLink{}}
 		a.tryAcquire(caller, 0)
 	}
 	if _, err := a.tryAcquire(Identity{ID: "signer"}, 0); err != nil {

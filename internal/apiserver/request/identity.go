@@ -84,7 +84,7 @@ const LocalActorID = "local"
 
 // SetupLinkActorPrefix precedes the domain ID in the audit log's actor for the holder of a setup
 // link.
-const SetupLinkActorPrefix = "link:"
+const SetupLinkActorPrefix = "setup-link:"
 
 // An Identity is the authenticated caller of a request.
 type Identity struct {

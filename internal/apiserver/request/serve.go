@@ -154,9 +154,9 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 	case err == nil:
 		return release, nil
 	case errors.Is(err, errBodyLimit):
-		rs.config.OnReject("bodies")
+		rs.config.OnReject("request_body_bytes")
 	default:
-		rs.config.OnReject("requests")
+		rs.config.OnReject("concurrent_requests")
 	}
 	return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 		"this token or its tenant has too many requests in progress: this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
@@ -184,7 +184,7 @@ func (rs *Routes) checkRateLimit(r *http.Request, pattern string, st state.State
 	if wait == 0 {
 		return nil
 	}
-	rs.config.OnReject("changes")
+	rs.config.OnReject("tenant_changes")
 	select {
 	case <-time.After(rateLimitedResponseDelay):
 	case <-r.Context().Done():

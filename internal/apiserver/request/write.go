@@ -101,7 +101,7 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 	if err != nil {
 		p := FromProposeError(err)
 		if p.Code == api.CodeTooManyRequests {
-			wr.OnReject("queue")
+			wr.OnReject("write_queue")
 		}
 		if req.Caller.Tenant != "" && slices.Contains([]string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}, p.Code) {
 			p.Detail = "this attempt changed nothing: the platform takes no changes for now"

@@ -25,7 +25,7 @@ func (e *Env) PublishStandby(domainID string) {
 		e.Fatal(err)
 	}
 	step := keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}
-	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "rotator"}, state.StepKey{Domain: id, Step: step, Material: &material[0]})
+	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "key-rotator"}, state.StepKey{Domain: id, Step: step, Material: &material[0]})
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("publish standby key: error %v, results %v", err, results)
 	}

@@ -372,7 +372,7 @@ func (e *Env) ConfirmStandbys(domainID string) {
 			commands = append(commands, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, KeyID: k.ID}})
 		}
 	}
-	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "rotator"}, commands...)
+	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "key-rotator"}, commands...)
 	if err != nil {
 		e.Fatal(err)
 	}

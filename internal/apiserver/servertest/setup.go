@@ -69,7 +69,7 @@ func (e *Env) AdvanceRotations() {
 		if len(due) == 0 {
 			return
 		}
-		if _, _, err := e.Propose(e.Context(), cluster.Actor{ID: "rotator"}, state.AdvanceRotation{ID: due[0]}); err != nil {
+		if _, _, err := e.Propose(e.Context(), cluster.Actor{ID: "key-rotator"}, state.AdvanceRotation{ID: due[0]}); err != nil {
 			e.Fatal(err)
 		}
 	}

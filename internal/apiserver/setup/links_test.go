@@ -163,7 +163,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=x", "")
 	checkRejected("deleted domain", good)
-	if !strings.Contains(h.LogBuffer.String(), "no such set-up link") {
+	if !strings.Contains(h.LogBuffer.String(), "revoked or expired setup link") {
 		t.Errorf("log does not mention the invalid links: %s", h.LogBuffer)
 	}
 }

@@ -136,8 +136,8 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	if a := h.DoAs("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Errorf("setting the current mode = %d %s, want 200", a.Code, a.Body)
 	}
-	if last := h.ProposalActors[len(h.ProposalActors)-1]; last.ID != "link:"+d.ID {
-		t.Errorf("actor = %+v, want link:%s", last, d.ID)
+	if last := h.ProposalActors[len(h.ProposalActors)-1]; last.ID != "setup-link:"+d.ID {
+		t.Errorf("actor = %+v, want setup-link:%s", last, d.ID)
 	}
 	for body, field := range map[string]string{`{"mode":"txt"}`: "mode", `{}`: "mode", `{"mode":"cname","pool":"both"}`: "pool"} {
 		if a := h.DoAs("link", "PUT", "/v1/setup/way", body); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
