@@ -10,15 +10,15 @@ type AlignmentResult string
 
 // The values of [AlignmentResult].
 const (
-	AlignmentOwnDomain       AlignmentResult = "own"
-	AlignmentUnknownDomain   AlignmentResult = "unknown"
+	AlignmentOwnDomain       AlignmentResult = "own_domain"
+	AlignmentUnknownDomain   AlignmentResult = "unknown_domain"
 	AlignmentForeignFrom     AlignmentResult = "foreign_from"
 	AlignmentForeignMailFrom AlignmentResult = "foreign_mail_from"
 )
 
 // AlignmentResponse is the reply to GET /v1/alignment.
 type AlignmentResponse struct {
-	Result AlignmentResult `json:"result" enum:"own,unknown,foreign_from,foreign_mail_from" doc:"own: the tenant has added the From domain; send the message only with a signature. unknown: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message."`
+	Result AlignmentResult `json:"result" enum:"own_domain,unknown_domain,foreign_from,foreign_mail_from" doc:"own_domain: the tenant has added the From domain; send the message only with a signature. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message."`
 }
 
 // CheckAlignment asks whether tenant may send a message with the given domains in From: and in

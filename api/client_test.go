@@ -241,9 +241,9 @@ func TestErrorResponsesBecomeProblems(t *testing.T) {
 	for body, want := range map[string]string{
 		`{"title":"Conflict","status":409,"code":"conflict","detail":"acme is there","field":"id"}`:                                 "acme is there (418 conflict)",
 		`{"title":"x","detail":"two faults","errors":[{"field":"a","detail":"one"},{"field":"b","detail":"two"}],"code":"invalid"}`: "two faults; b: two (418 invalid)",
-		`{"errors":["permission denied"]}`:                                "permission denied (418 I'm a teapot)",
-		`<html>a proxy</html>`:                                            "<html>a proxy</html> (418 I'm a teapot)",
-		`{"status":"not ready","problems":["dns: it has not caught up"]}`: "dns: it has not caught up (418 I'm a teapot)",
+		`{"errors":["permission denied"]}`: "permission denied (418 I'm a teapot)",
+		`<html>a proxy</html>`:             "<html>a proxy</html> (418 I'm a teapot)",
+		`{"status":"not_ready","not_ready_codes":["dns: it has not caught up"]}`: "dns: it has not caught up (418 I'm a teapot)",
 		``: "I'm a teapot (418 I'm a teapot)",
 	} {
 		node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
@@ -297,7 +297,7 @@ func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 	sent := ""
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
-			fmt.Fprint(w, `{"id":"bulk","spf":["a"],"click":{"a":["192.0.2.80"]},"labels":{"x":"y"}}`)
+			fmt.Fprint(w, `{"id":"bulk","spf":["a"],"tracking":{"a":["192.0.2.80"]},"labels":{"x":"y"}}`)
 			return
 		}
 		body, _ := io.ReadAll(r.Body)
@@ -308,7 +308,7 @@ func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 		p.SPF = append(p.SPF, "c")
 		return nil
 	})
-	if err != nil || strings.TrimSpace(sent) != `PATCH{"spf":["a","c"],"was":{"spf":["a"]}}` {
+	if err != nil || strings.TrimSpace(sent) != `PATCH{"spf":["a","c"],"merge_base":{"spf":["a"]}}` {
 		t.Errorf("ChangePool() = %v and sent %s, want a PATCH with only the old and new SPF", err, sent)
 	}
 	errStop := errors.New("no")
@@ -321,7 +321,7 @@ func TestEventsResumeAfterReconnect(t *testing.T) {
 	var after []string
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/audit" {
-			fmt.Fprint(w, `{"last":6}`)
+			fmt.Fprint(w, `{"newest_seq":6}`)
 			return
 		}
 		after = append(after, r.URL.Query().Get("after"))
@@ -427,17 +427,17 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 	for field, edit := range map[string]func(*PoolSpec){
 		"mx":           func(p *PoolSpec) { p.MX[0].Preference = 20 },
 		"tenants":      func(p *PoolSpec) { p.AllowedTenants[0] = "globex" },
-		"click":        func(p *PoolSpec) { p.Tracking.A[0] = "192.0.2.81" },
+		"tracking":     func(p *PoolSpec) { p.Tracking.A[0] = "192.0.2.81" },
 		"keep_pending": func(p *PoolSpec) { *p.KeepsPendingDomains = true },
 	} {
 		c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPatch {
 				var body map[string]any
 				if err := json.NewDecoder(r.Body).Decode(&body); err != nil || len(body) != 2 || body[field] == nil {
-					t.Errorf("PATCH body = %v, %v, want only %q and \"was\"", body, err, field)
+					t.Errorf("PATCH body = %v, %v, want only %q and \"merge_base\"", body, err, field)
 				}
 			}
-			fmt.Fprint(w, `{"spf":[],"mx":[{"preference":10}],"tenants":["acme"],"click":{"a":["192.0.2.80"]},"keep_pending":false}`)
+			fmt.Fprint(w, `{"spf":[],"mx":[{"preference":10}],"tenants":["acme"],"tracking":{"a":["192.0.2.80"]},"keep_pending":false}`)
 		}))
 		if _, err := c.ChangePool(t.Context(), "default", func(p *PoolSpec) error { edit(p); return nil }); err != nil {
 			t.Errorf("ChangePool() with an edit of %s = %v, want nil", field, err)

@@ -62,7 +62,7 @@ type LeadershipTransfer struct {
 // A ConsistencyCheck is the result of comparing the nodes' state checksums.
 type ConsistencyCheck struct {
 	LogIndex uint64         `json:"log_index" doc:"Log index at which the nodes were compared."`
-	Result   string         `json:"result" enum:"agreed,diverged,split,unclear" doc:"Result of the comparison. agreed: the checksums match. diverged: a majority agrees, and the other nodes replace their data. split: no majority agrees, and writes are stopped. unclear: too few nodes responded."`
+	Result   string         `json:"result" enum:"consistent,diverged,no_majority,inconclusive" doc:"Result of the comparison. consistent: the checksums match. diverged: a majority agrees, and the other nodes replace their data. no_majority: no majority agrees, and writes are stopped. inconclusive: too few nodes responded."`
 	Nodes    []NodeChecksum `json:"nodes" nullable:"false"`
 }
 

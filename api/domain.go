@@ -203,7 +203,7 @@ type Record struct {
 	Type           string        `json:"type" example:"CNAME"`
 	Value          string        `json:"value"`
 	TTL            uint32        `json:"ttl"`
-	Purpose        RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,click,wildcard,mx,spf,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it. mx, spf: records for the bounce host of a customer who publishes keys as TXT records and cannot add CNAMEs. authd checks the bounce host as a whole, not these records individually."`
+	Purpose        RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,tracking,wildcard,mx,spf,dmarc" doc:"Purpose of the record. wildcard: the *._domainkey record, if the pool requires it. mx, spf: records for the bounce host of a customer who publishes keys as TXT records and cannot add CNAMEs. authd checks the bounce host as a whole, not these records individually."`
 	Status         RecordStatus  `json:"status" enum:"found,missing,wrong,unknown" doc:"found: the name resolves to the data that authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: the name has different data. unknown: the record has not been checked yet, or DNS did not respond."`
 	StatusSince    *time.Time    `json:"since" doc:"Time at which the record entered this status."`
 	ObservedAnswer string        `json:"answer,omitempty" doc:"Current answer from the customer's DNS. Present only if there is a problem."`

@@ -213,7 +213,7 @@ type DomainVendorEvent struct {
 // VendorAccountEvent is the data of vendor.updated.
 type VendorAccountEvent struct {
 	Name    string `json:"name" example:"ses-eu-west-1"`
-	Problem string `json:"problem,omitempty" example:"access_key" doc:"Problem code, as in the vendor's account. Omitted if the problem is resolved."`
+	Problem string `json:"problem,omitempty" example:"access_key_rejected" doc:"Problem code, as in the vendor's account. Omitted if the problem is resolved."`
 	Message string `json:"message,omitempty" doc:"Vendor's description of the problem."`
 	CommonEventData
 }

@@ -35,7 +35,7 @@ type ExplanationStep struct {
 type Diagnosis struct {
 	Code          string           `json:"code" example:"record_missing" doc:"Machine-readable problem code."`
 	Message       string           `json:"message" doc:"One-sentence description of the problem."`
-	Responsible   ResponsibleParty `json:"responsible" enum:"customer,operator,mail_admin,nobody" doc:"Party that must act. The value nobody means that the problem resolves itself."`
+	Responsible   ResponsibleParty `json:"responsible" enum:"customer,operator,mail_admin,none" doc:"Party that must act. The value none means that the problem resolves itself."`
 	Remedy        string           `json:"remedy" doc:"One-sentence description of the remedy."`
 	ExpectedEndAt *time.Time       `json:"until,omitempty" doc:"Time at which the problem will end, if known."`
 }
@@ -48,7 +48,7 @@ const (
 	ResponsibleCustomer  ResponsibleParty = "customer"   // the owner of the domain's DNS
 	ResponsibleOperator  ResponsibleParty = "operator"   // the operator of authd
 	ResponsibleMailAdmin ResponsibleParty = "mail_admin" // the operator of the mail server
-	ResponsibleNone      ResponsibleParty = "nobody"     // the problem resolves itself
+	ResponsibleNone      ResponsibleParty = "none"       // the problem resolves itself
 )
 
 // DiagnosisNotMigrated is the diagnosis code for a domain whose customer still uses the mail

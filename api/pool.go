@@ -85,8 +85,8 @@ type DKIMPolicy struct {
 // DurationFields returns pointers to the duration fields of d, keyed by their JSON names.
 func (d *DKIMPolicy) DurationFields() map[string]*string {
 	return map[string]*string{
-		"period": &d.RotationPeriod, "activation_margin": &d.ActivationMargin, "rollback": &d.RollbackWindow, "signer_cache_ttl": &d.SignerCacheTTL,
-		"min_retire_period": &d.MinRetirePeriod, "retire": &d.RetirePeriod, "retire_max": &d.MaxRetireInterval,
+		"rotation_period": &d.RotationPeriod, "activation_margin": &d.ActivationMargin, "rollback_window": &d.RollbackWindow, "signer_cache_ttl": &d.SignerCacheTTL,
+		"min_retire_period": &d.MinRetirePeriod, "retire_period": &d.RetirePeriod, "retire_max": &d.MaxRetireInterval,
 		"revoked_period": &d.RevokedPeriod, "quiet": &d.QuietPeriodBeforeRevoke, "emergency_revoke_timeout": &d.EmergencyRevokeTimeout,
 	}
 }

@@ -13,16 +13,16 @@ type SecondaryState string
 
 // The values of [SecondaryState].
 const (
-	// SecondaryNew means that the server has not answered for all platform zones yet, so it is not
+	// SecondaryPending means that the server has not answered for all platform zones yet, so it is not
 	// in their NS records.
-	SecondaryNew SecondaryState = "new"
+	SecondaryPending SecondaryState = "pending"
 	// SecondaryServing means that the server is in service.
 	SecondaryServing SecondaryState = "serving"
-	// SecondaryLeaving means that the server was removed from the NS records, but resolvers may
+	// SecondaryDeleting means that the server was removed from the NS records, but resolvers may
 	// still query it.
-	SecondaryLeaving SecondaryState = "leaving"
-	// SecondaryOff means that the server is switched off, so nothing waits for it.
-	SecondaryOff SecondaryState = "off"
+	SecondaryDeleting SecondaryState = "deleting"
+	// SecondaryMarkedDown means that the server is switched off, so nothing waits for it.
+	SecondaryMarkedDown SecondaryState = "marked_down"
 )
 
 // A Secondary is a name server that runs other software and serves copies of the platform zones.
@@ -36,7 +36,7 @@ type Secondary struct {
 	SignsZones           bool           `json:"signs_zones,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC. The other secondaries then transfer those zones from it."`
 	NotifyAddresses      []string       `json:"notify_addresses,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, if different from addresses."`
 	PendingAddresses     []string       `json:"pending_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"Addresses to which the secondary is moving. They replace addresses once it serves all platform zones there."`
-	State                SecondaryState `json:"state" enum:"new,serving,leaving,off" doc:"new: the secondary does not serve all platform zones yet, and is not in their NS records. serving: it is in the NS records. leaving: it was removed from them, but still counts until they expire from resolvers' caches. off: it is marked down, and changes do not wait for it."`
+	State                SecondaryState `json:"state" enum:"pending,serving,deleting,marked_down" doc:"pending: the secondary does not serve all platform zones yet, and is not in their NS records. serving: it is in the NS records. deleting: it was removed from them, but still counts until they expire from resolvers' caches. marked_down: it is marked down, and changes do not wait for it."`
 	UnreachableAddresses string         `json:"unreachable_addresses,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Addresses of the secondary that the leader cannot reach, with the reason, which is usually that the nodes lack IPv6. New keys do not wait for these addresses. Omitted if all addresses respond, or if the whole secondary is considered unreachable."`
 	AddedAt              time.Time      `json:"added_at,omitzero" doc:"Time at which the secondary was added. Applies only to secondaries."`
 	AddedToNSAt          *time.Time     `json:"added_to_ns_at,omitempty" doc:"Time at which the secondary was added to the NS records."`
@@ -54,8 +54,8 @@ type SecondaryZone struct {
 	BehindSince           *time.Time `json:"behind_since,omitempty" doc:"Time at which the secondary fell behind. Omitted if it is up to date."`
 	LastResponseAt        *time.Time `json:"last_response_at,omitempty" doc:"Time of the secondary's last response to the leader."`
 	Problem               string     `json:"problem,omitempty" doc:"Reason why the last query returned no usable response."`
-	PendingAddressProblem string     `json:"pending_address_problem,omitempty" doc:"For a secondary that is moving, the problem at its next addresses."`
-	StillDelegatedBy      string     `json:"still_delegated_by,omitempty" doc:"For a secondary that is leaving, the servers that still refer resolvers to it."`
+	PendingAddressProblem string     `json:"pending_address_problem,omitempty" doc:"For a secondary that is moving, the problem at its pending addresses."`
+	StillDelegatedBy      string     `json:"still_delegated_by,omitempty" doc:"For a secondary that is being deleted, the servers that still refer resolvers to it."`
 }
 
 // A PlatformNameServer is a name server in the NS records of the platform zones. The names ns1 to

@@ -18,7 +18,7 @@ type Appearance struct {
 	HelpContact string `json:"help_contact,omitempty" maxLength:"500" example:"help@acme.example" doc:"Email address or URL for customer support."`
 	Tagline     string `json:"tagline,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence that describes the benefit to the customer."`
 	// TaglineLanguage lets pages in other languages omit the tagline.
-	TaglineLanguage string `json:"tagline_language,omitempty" maxLength:"35" example:"en" doc:"Language of lead. Customers who view the page in another language see a built-in sentence instead."`
+	TaglineLanguage string `json:"tagline_language,omitempty" maxLength:"35" example:"en" doc:"Language of tagline. Customers who view the page in another language see a built-in sentence instead."`
 	SetupBaseURL    string `json:"setup_base_url,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Public base URL of the setup pages, used in setup links."`
 	TenantSpecific  bool   `json:"tenant_specific,omitempty" doc:"Whether this is a tenant-specific appearance, set by an admin, rather than the platform's."`
 }
@@ -32,7 +32,7 @@ type AppearanceChange struct {
 	ReturnURL       *string `json:"return_url,omitempty" maxLength:"500"`
 	HelpContact     *string `json:"help_contact,omitempty" maxLength:"500"`
 	Tagline         *string `json:"tagline,omitempty" maxLength:"300"`
-	TaglineLanguage *string `json:"tagline_language,omitempty" maxLength:"35" doc:"Language of lead. Required if lead is set."`
+	TaglineLanguage *string `json:"tagline_language,omitempty" maxLength:"35" doc:"Language of tagline. Required if tagline is set."`
 	SetupBaseURL    *string `json:"setup_base_url,omitempty" maxLength:"500"`
 }
 

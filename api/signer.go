@@ -22,8 +22,8 @@ type SigningChanges struct {
 
 // Values of [FromDomainKeys.NoKeyAction].
 const (
-	NoKeyDelayMail  = "delay"
-	NoKeyRejectMail = "refuse"
+	NoKeyDeferMail  = "defer"
+	NoKeyRejectMail = "reject"
 )
 
 // FromDomainKeys lists the keys that sign mail with one From domain.
@@ -31,13 +31,13 @@ type FromDomainKeys struct {
 	From                 string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
 	Tenant               string            `json:"tenant,omitempty" example:"acme" doc:"Tenant to whose mail the item applies. Omitted if your token does not need to name the tenant when requesting keys."`
 	SigningDomain        string            `json:"signing_domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail. Omitted if no domain signs it any longer."`
-	Delegated            bool              `json:"delegated,omitempty" doc:"Whether domain is delegated to authd, which can then publish a mail vendor's records in it."`
+	Delegated            bool              `json:"delegated,omitempty" doc:"Whether signing_domain is delegated to authd, which can then publish a mail vendor's records in it."`
 	RegisteredDomain     string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
 	Selectors            []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
-	UsesImportedKey      bool              `json:"uses_imported_key,omitempty" doc:"Whether domain signs with an imported key. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no selectors, and no_key is delay."`
-	ReplacedKeyChecksums []string          `json:"replaced_key_checksums,omitempty" nullable:"false" doc:"Checksums (sum) of the domain's earlier keys that were replaced by a planned rotation and still verify. A key that is neither here nor in selectors may be compromised; replace it first."`
+	UsesImportedKey      bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no selectors, and no_key_action is defer."`
+	ReplacedKeyChecksums []string          `json:"replaced_key_checksums,omitempty" nullable:"false" doc:"Checksums of the domain's earlier keys that were replaced by a planned rotation and still verify. A key that is neither here nor in selectors may be compromised; replace it first."`
 	VendorKeys           []VendorKeys      `json:"vendor_keys,omitempty" nullable:"false" doc:"Last report of each mail vendor's connector for the domain, as of this item. A connector that has lost its local state can resume from it. Not returned to a tenant's own token."`
-	NoKeyAction          string            `json:"no_key_action,omitempty" enum:"delay,refuse" doc:"Action to take if selectors is empty. delay: the customer's records do not exist yet, or this token may not use the imported key; defer mail from this domain and its subdomains unless another item signs it. refuse: the tenant is suspended; reject mail from this domain and its subdomains regardless of other items. If omitted, discard the domain, and reject mail that no item signs."`
+	NoKeyAction          string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the customer's records do not exist yet, or this token may not use the imported key; defer mail from this domain and its subdomains unless another item signs it. reject: the tenant is suspended; reject mail from this domain and its subdomains regardless of other items. If omitted, discard the domain, and reject mail that no item signs."`
 }
 
 // A SigningSelector identifies a signing key without its private part.
@@ -115,20 +115,20 @@ type KeyUsageReport struct {
 
 // Values of [VendorAccountStatus.Problem].
 const (
-	AccountAccessKeyRejected  = "access_key"
-	AccountMissingPermission  = "rights"
+	AccountAccessKeyRejected  = "access_key_rejected"
+	AccountMissingPermission  = "missing_permission"
 	AccountSuspended          = "suspended"
 	AccountSandbox            = "sandbox"
-	AccountDomainLimitReached = "full"
-	AccountUnreachable        = "silent"
-	ConnectorStopped          = "stopped"
+	AccountDomainLimitReached = "domain_limit_reached"
+	AccountUnreachable        = "unreachable"
+	ConnectorStopped          = "connector_stopped"
 	AccountTooManyNewKeys     = "too_many_new_keys"
 )
 
 // A VendorAccountStatus is the status of an account at a mail vendor, independent of its domains.
 type VendorAccountStatus struct {
 	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"Type of the vendor, as in a pool's vendor field."`
-	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,too_many_new_keys" doc:"Problem with the account, if any. access_key: the vendor rejects the access key. rights: the access key lacks a permission. suspended: the account may not send. sandbox: the account can send only to addresses verified at the vendor. full: the account has reached its domain limit. silent: the vendor does not respond. stopped: the connector was stopped. too_many_new_keys (set by authd, not by connectors): the vendor asked to publish unusually many new keys, which are held until staff intervene."`
+	Problem string `json:"problem,omitempty" enum:"access_key_rejected,missing_permission,suspended,sandbox,domain_limit_reached,unreachable,connector_stopped,too_many_new_keys" doc:"Problem with the account, if any. access_key_rejected: the vendor rejects the access key. missing_permission: the access key lacks a permission. suspended: the account may not send. sandbox: the account can send only to addresses verified at the vendor. domain_limit_reached: the account has reached its domain limit. unreachable: the vendor does not respond. connector_stopped: the connector was stopped. too_many_new_keys (set by authd, not by connectors): the vendor asked to publish unusually many new keys, which are held until staff intervene."`
 	Message string `json:"message,omitempty" maxLength:"300" doc:"Vendor's description of the problem."`
 }
 
@@ -172,14 +172,14 @@ type VendorQueue struct {
 type VendorKeys struct {
 	ConnectorName string `json:"name" example:"ses-eu-west-1" doc:"Self-assigned name of the vendor's connector."`
 	VendorStatus
-	Keys []SigningSelector `json:"keys" nullable:"false" doc:"Keys that the vendor may sign with, newest last. For a revoked key, sum is computed from an empty p= value."`
+	Keys []SigningSelector `json:"keys" nullable:"false" doc:"Keys that the vendor may sign with, newest last. For a revoked key, checksum is computed from an empty p= value."`
 }
 
 // DomainKeyUsage lists the keys of one domain that a mail server currently signs with.
 type DomainKeyUsage struct {
 	Domain       string        `json:"domain" maxLength:"254" example:"send.customer.example" doc:"Signing domain (d=) of the signatures."`
 	Selectors    []string      `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"Selectors of all of the domain's keys that the server signs with. Empty if it uses none."`
-	Checksums    []string      `json:"checksums,omitempty" nullable:"false" maxItems:"16" doc:"Checksum (sum) of each key in selectors. If omitted, a new key that reuses an old key's selector is also considered in use."`
+	Checksums    []string      `json:"checksums,omitempty" nullable:"false" maxItems:"16" doc:"Checksum of each key in selectors. If omitted, a new key that reuses an old key's selector is also considered in use."`
 	VendorStatus *VendorStatus `json:"vendor_status,omitempty" doc:"Status of the domain at a mail vendor, such as Amazon SES. Only for mail vendors, and requires a platform access token. Not stored while nodes are being upgraded to this release. Omit it and leave selectors empty to report that the vendor no longer has the domain."`
 }
 
@@ -228,7 +228,7 @@ type SignerList struct {
 	Items            []SignerStatus         `json:"items" nullable:"false"`
 	Vendors          []VendorAccountSummary `json:"vendors" nullable:"false" doc:"Mail vendors. A vendor remains listed until it is explicitly removed."`
 	UnreachableNodes []string               `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not respond. Mail servers may have contacted them more recently than the list shows."`
-	InvalidKeysKnown bool                   `json:"invalid_keys_known" doc:"Whether the old_keys values are known. False if no leader responded."`
+	InvalidKeysKnown bool                   `json:"invalid_keys_known" doc:"Whether the invalid_key_count values are known. False if no leader responded."`
 }
 
 // A SignerStatus describes how up to date a mail server's keys are.
@@ -239,7 +239,7 @@ type SignerStatus struct {
 	LastRequestAt    time.Time  `json:"last_request_at" doc:"Time of the signer's last request with a valid token."`
 	SyncedAt         *time.Time `json:"synced_at" doc:"Time up to which the signer has received all signing key changes. Null if it fetches keys on demand instead of following changes."`
 	InvalidKeyCount  int        `json:"invalid_key_count" doc:"Number of keys that the signer may still use although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers reject mail signed with them."`
-	InvalidKeysSince *time.Time `json:"invalid_keys_since" doc:"Time at which the first of the keys in old_keys was revoked or replaced. Null if there are none."`
+	InvalidKeysSince *time.Time `json:"invalid_keys_since" doc:"Time at which the first of the keys in invalid_key_count was revoked or replaced. Null if there are none."`
 }
 
 // Signers returns the known mail servers and mail vendors.

@@ -15,8 +15,8 @@ type SigningDocument struct {
 
 	Unverifiable    bool   `json:"unverifiable,omitempty" doc:"Whether receivers currently cannot verify the domain's signatures, because the customer's DNS lacks the record or caches still hold a compromised key that was just replaced at the same selector. Sign anyway: a failing signature is no worse than none."`
 	BounceHost      string `json:"bounce_host,omitempty" example:"bounce.send.customer.example" doc:"Host to use in the bounce address (MAIL FROM): the customer's if its record was found, and otherwise the platform's. Omitted for a delegated domain whose delegation was not found; use your own host in that case."`
-	TrackingHost    string `json:"tracking_host,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted under the same condition as bounce."`
-	SPFAligns       bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when the host in bounce is used."`
+	TrackingHost    string `json:"tracking_host,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted under the same condition as bounce_host."`
+	SPFAligns       bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when bounce_host is used."`
 	DKIMAligns      bool   `json:"dkim_aligns" doc:"Whether receivers can verify the signature and it aligns with the From domain."`
 	NoKeyReason     string `json:"no_key_reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
 	UsesImportedKey bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Never give such a key to a mail vendor. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`

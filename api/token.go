@@ -15,7 +15,7 @@ type Token struct {
 	Pools                  []string `json:"pools,omitempty" doc:"For a signer token, the pools whose keys it can access; omitted if unrestricted. For a vendor token, the pools in whose domains it can publish records."`
 	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Whether the mail servers that use this token restrict each tenant to the From domains that authd lists for it."`
 	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes for a signer token that cannot read private keys. The nodes sign on its behalf."`
-	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" doc:"With keys=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm."`
+	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm."`
 }
 
 // SSOTokenNoteSuffix ends the note of a token that was created by a single sign-on login.
@@ -23,7 +23,7 @@ const SSOTokenNoteSuffix = ", by their account"
 
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {
-	Scope          string     `json:"scope" maxLength:"80" pattern:"^(admin|app|support|read|signer|backup|edge|metrics|vendor:.*|tenant:.*)$" patternDescription:"admin, app, support, read, signer, backup, edge, metrics, vendor:<vendor> or tenant:<id>" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links, rotations and webhooks, but not nodes, tokens, key imports or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. edge: for web servers; only calls GET /v1/tls/ask. metrics: for Prometheus; only reads GET /metrics. vendor:postmark: for the connector of a mail vendor that signs with its own keys; publishes the vendor's records and cannot read private keys. tenant:<id>: access limited to one tenant."`
+	Scope          string     `json:"scope" maxLength:"80" pattern:"^(admin|app|support|read|signer|backup|tls_proxy|metrics|vendor:.*|tenant:.*)$" patternDescription:"admin, app, support, read, signer, backup, tls_proxy, metrics, vendor:<vendor> or tenant:<id>" example:"signer" doc:"Permissions of the token. admin: full access. app: for your application; manages customers' domains, setup links, rotations and webhooks, but not nodes, tokens, key imports or extra records. support: reads everything, checks customers' DNS and creates setup links. read: read-only access. signer: for mail servers that sign. backup: only saves snapshots. tls_proxy: for web servers; only calls GET /v1/tls/ask. metrics: for Prometheus; only reads GET /metrics. vendor:postmark: for the connector of a mail vendor that signs with its own keys; publishes the vendor's records and cannot read private keys. tenant:<id>: access limited to one tenant."`
 	AllowedSubnets []string   `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. By default, admin tokens expire after 90 days and other tokens never expire."`
 	NeverExpires   bool       `json:"never_expires,omitempty" doc:"Whether an admin token remains valid until it is revoked, instead of expiring."`
@@ -33,7 +33,7 @@ type AddTokenRequest struct {
 	Pools                  []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Pools to which a signer token is limited, for example to separate transactional from bulk mail. With the vendor:postmark scope, the pools in whose domains the token can publish records."`
 	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Set to true to declare that the mail servers using this signer token restrict each tenant to the From domains that authd lists for it. Otherwise, each request must name the sending tenant."`
 	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
-	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With keys=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
+	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
 }
 
 // A CreatedToken is a new access token with its secret.
@@ -52,7 +52,7 @@ type TokenList struct {
 }
 
 // A SignatureCountList holds the number of signatures per domain that the nodes have made for a
-// token with keys=nodes.
+// token with key_location=nodes.
 type SignatureCountList struct {
 	Items            []SignatureCount `json:"items" nullable:"false" doc:"Signature counts per domain, highest first."`
 	UnreachableNodes []string         `json:"unreachable_nodes" nullable:"false" doc:"Nodes that did not respond or may have lost counts in a crash, so the totals may be too low. Removed nodes are not listed, and their counts are lost."`

@@ -90,5 +90,5 @@ type WebhookData struct {
 type MissedEvents struct {
 	FirstSeq        uint64 `json:"first_seq,omitempty" doc:"Sequence number of the first missed event."`
 	LastSeq         uint64 `json:"last_seq" doc:"Sequence number of the last missed event. The next message concerns a later event."`
-	CausedByRestore bool   `json:"caused_by_restore,omitempty" doc:"Whether the state was restored from a backup. If so, sequence numbers restart after the value of to."`
+	CausedByRestore bool   `json:"caused_by_restore,omitempty" doc:"Whether the state was restored from a backup. If so, sequence numbers restart after last_seq."`
 }

@@ -57,7 +57,7 @@ type NameServerSpec struct {
 // parent zone serves.
 type ParentDelegationCheck struct {
 	Zone                   string               `json:"zone" example:"p-dns.test"`
-	Status                 string               `json:"status" enum:"same,differs,unknown,none" doc:"same: the parent serves the expected delegation. differs: see differences. unknown: no server gave a usable response, so the delegation could not be checked. none: there is nothing to compare; see detail."`
+	Status                 string               `json:"status" enum:"match,mismatch,unknown,not_applicable" doc:"match: the parent serves the expected delegation. mismatch: see differences. unknown: no server gave a usable response, so the delegation could not be checked. not_applicable: there is nothing to compare; see detail."`
 	Detail                 string               `json:"detail,omitempty"`
 	Expected               ParentDelegation     `json:"expected" doc:"Expected delegation. If a secondary signs the zone, records includes a DS record, except while resolvers may still receive unsigned answers; see detail."`
 	ParentZone             string               `json:"parent_zone,omitempty" example:"test" doc:"Name of the parent zone."`
@@ -79,7 +79,7 @@ type ParentServerAnswer struct {
 
 // A DelegationMismatch is a mismatch in the delegation that the operator must fix at the registrar.
 type DelegationMismatch struct {
-	Kind    string `json:"kind" enum:"ds,undelegated,lame,glue,missing,extra"`
+	Kind    string `json:"kind" enum:"wrong_ds,not_delegated,lame_ns,wrong_glue,missing_ns,extra_ns" doc:"wrong_ds: a DS record matches no key of the zone, or signatures are missing. not_delegated: the parent has no delegation. lame_ns: another server responds at one of authd's addresses. wrong_glue: the glue addresses differ. missing_ns: a name server is not listed. extra_ns: an unexpected name server is listed."`
 	Name    string `json:"name" example:"ns1.p-dns.test." doc:"Name of the affected name server or zone."`
 	Message string `json:"message" example:"the parent gives 192.0.2.9, authd has 192.0.2.53"`
 	Remedy  string `json:"remedy" example:"change its addresses to 192.0.2.53" doc:"Change to make at the registrar."`

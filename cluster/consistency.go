@@ -72,14 +72,14 @@ type ConsistencyVerdict string
 
 const (
 	// VerdictAgreed means that a majority of the voters responded, and all checksums are equal.
-	VerdictAgreed ConsistencyVerdict = "agreed"
+	VerdictAgreed ConsistencyVerdict = "consistent"
 	// VerdictMinorityDiverged means that a majority of the voters agrees, and some other node
 	// differs.
 	VerdictMinorityDiverged ConsistencyVerdict = "diverged"
 	// VerdictNoMajority means that the checksums differ, and none has a majority of the voters.
-	VerdictNoMajority ConsistencyVerdict = "split"
+	VerdictNoMajority ConsistencyVerdict = "no_majority"
 	// VerdictTooFewResponses means that too few voters responded.
-	VerdictTooFewResponses ConsistencyVerdict = "unclear"
+	VerdictTooFewResponses ConsistencyVerdict = "inconclusive"
 )
 
 // consistencyCounts counts the consistency checks that found a difference, and the completed

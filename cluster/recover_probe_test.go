@@ -124,7 +124,7 @@ func TestRecoveryClearsLostMembers(t *testing.T) {
 	}
 	logged := false
 	for event := range st.AuditLog().EventsAfter(0) {
-		logged = logged || event.Type == "cluster.recovered" && event.Reason == "both are shredded" && strings.HasSuffix(string(event.Data), `"node":"node-3","lost":["node-1","node-2"]}`)
+		logged = logged || event.Type == "cluster.recovered" && event.Reason == "both are shredded" && strings.HasSuffix(string(event.Data), `"node":"node-3","removed_nodes":["node-1","node-2"]}`)
 	}
 	if !logged {
 		t.Error("audit log has no cluster.recovered event with the lost members and the statement")

@@ -92,7 +92,7 @@ func DefaultPolicy() Policy {
 
 // A PolicyError describes an invalid field of a [Policy].
 type PolicyError struct {
-	Field   string // the field's name in the API, such as "period"
+	Field   string // the field's name in the API, such as "rotation_period"
 	Message string // why the value is invalid
 }
 
@@ -142,11 +142,11 @@ func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDurationField {
 	return []PolicyDurationField{
 		{"retire_max", &p.MaxRetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},
 		{"min_retire_period", &p.MinRetireInterval, retireIntervalLowerBound, p.MaxRetireInterval, "the most is retire_max"},
-		{"retire", &p.RetireInterval, p.MinRetireInterval, p.MaxRetireInterval, "between min_retire_period and retire_max"},
+		{"retire_period", &p.RetireInterval, p.MinRetireInterval, p.MaxRetireInterval, "between min_retire_period and retire_max"},
 		{"signer_cache_ttl", &p.SignerCacheTTL, minSignerCacheTTL, maxSignerCacheTTL, ""},
-		{"period", &p.Period, shortest, maxRotationPeriod, reason},
+		{"rotation_period", &p.Period, shortest, maxRotationPeriod, reason},
 		{"activation_margin", &p.ActivationMargin, 0, min(maxPublishSafety, p.Period), "and never longer than the period"},
-		{"rollback", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is min_retire_period"},
+		{"rollback_window", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is min_retire_period"},
 		{"revoked_period", &p.RevokedPeriod, minRevokedPeriod, maxRevokedPeriod, ""},
 		{"quiet", &p.QuietPeriod, minQuietPeriod, p.MinRetireInterval, "the most is min_retire_period"},
 		{"emergency_revoke_timeout", &p.EmergencyTimeout, minEmergencyTimeout, maxEmergencyTimeout, ""},

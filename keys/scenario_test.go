@@ -269,8 +269,8 @@ func (s *scenario) setCustomerDNS(words []string) error {
 func (s *scenario) setPolicy(words []string) error {
 	before := s.policy
 	fields := map[string]*time.Duration{
-		"period": &s.policy.Period, "activation_margin": &s.policy.ActivationMargin, "rollback": &s.policy.RollbackPeriod,
-		"signer_cache_ttl": &s.policy.SignerCacheTTL, "min_retire_period": &s.policy.MinRetireInterval, "retire": &s.policy.RetireInterval,
+		"rotation_period": &s.policy.Period, "activation_margin": &s.policy.ActivationMargin, "rollback_window": &s.policy.RollbackPeriod,
+		"signer_cache_ttl": &s.policy.SignerCacheTTL, "min_retire_period": &s.policy.MinRetireInterval, "retire_period": &s.policy.RetireInterval,
 		"retire_max": &s.policy.MaxRetireInterval, "revoked_period": &s.policy.RevokedPeriod, "quiet": &s.policy.QuietPeriod,
 	}
 	for _, word := range words {

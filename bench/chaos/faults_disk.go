@@ -263,7 +263,7 @@ func (t *trial) wipeAndRejoinNode(ctx context.Context, n *node) error {
 	if err := n.start(); err != nil {
 		return err
 	}
-	body := map[string]any{"id": n.id(), "address": n.peerAddr + ":7301"}
+	body := map[string]any{"id": n.id(), "peer_address": n.peerAddr + ":7301"}
 	if err := t.retryRequest(ctx, leader, http.MethodPost, "/v1/cluster/nodes", body, nil); err != nil {
 		return err
 	}

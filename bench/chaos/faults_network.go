@@ -133,7 +133,7 @@ func changeAllPeerAddrs(ctx context.Context, t *trial) error {
 		if renumbered {
 			break
 		}
-		body := map[string]any{"id": n.id(), "address": n.peerAddr + ":7301"}
+		body := map[string]any{"id": n.id(), "peer_address": n.peerAddr + ":7301"}
 		if err := t.retryRequest(ctx, chosen, http.MethodPost, "/v1/cluster/nodes", body, nil); err != nil {
 			return err
 		}

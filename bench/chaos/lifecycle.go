@@ -34,10 +34,10 @@ var lifecyclePools = []struct {
 	period    time.Duration
 	dkim      map[string]any
 }{
-	{"minted-rsa", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire": "240h", "retire_max": "288h"}},
-	{"minted-ed", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"ed25519"}, "retire": "168h", "retire_max": "288h"}},
-	{"slots-rsa", 2, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire": "168h", "retire_max": "192h", "activation_margin": "12h"}},
-	{"slots-both", 1, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048", "ed25519"}, "retire": "168h", "retire_max": "192h", "activation_margin": "12h"}},
+	{"minted-rsa", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire_period": "240h", "retire_max": "288h"}},
+	{"minted-ed", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"ed25519"}, "retire_period": "168h", "retire_max": "288h"}},
+	{"slots-rsa", 2, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire_period": "168h", "retire_max": "192h", "activation_margin": "12h"}},
+	{"slots-both", 1, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048", "ed25519"}, "retire_period": "168h", "retire_max": "192h", "activation_margin": "12h"}},
 }
 
 // These are the kinds of key transitions at which mail is checked. The values label the rows of the
@@ -192,7 +192,7 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 		method, path string
 		body         any
 	}{
-		{"PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false, "brand": "k"}},
+		{"PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false, "brand_label": "k"}},
 		{"PUT", "/v1/servers/ns1?force=true", map[string]any{"addresses": []string{clientFacingAddr(1), clientFacingAddr(2), clientFacingAddr(3)}}},
 		{"PUT", "/v1/zones/p-dns.test", map[string]any{}},
 		{"POST", "/v1/tenants", map[string]any{"id": "acme", "name": "Acme"}},
@@ -202,7 +202,7 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 		}
 	}
 	for _, p := range lifecyclePools {
-		p.dkim["period"] = p.period.String()
+		p.dkim["rotation_period"] = p.period.String()
 		p.dkim["signer_cache_ttl"] = signerKeyCacheDuration.String()
 		p.dkim["min_retire_period"] = minRetireDuration.String()
 		p.dkim["revoked_period"] = "24h"

@@ -153,12 +153,12 @@ func (n *node) readPID() (int, error) {
 
 // A clusterStatus is a node's response to GET /v1/cluster.
 type clusterStatus struct {
-	Leader string `json:"leader"`
+	Leader string `json:"leader_id"`
 	Nodes  []struct {
 		ID      string `json:"id"`
-		Applied uint64 `json:"applied"`
+		Applied uint64 `json:"applied_index"`
 		Voter   bool   `json:"voter"`
-		Serving bool   `json:"serving"`
+		Serving bool   `json:"serves_dns"`
 		Healthy bool   `json:"healthy"`
 	} `json:"nodes"`
 }

@@ -57,7 +57,7 @@ type workload struct {
 
 // noVerificationSettings are cluster settings that turn off DNS checks, so that all customers'
 // records count as present.
-var noVerificationSettings = map[string]any{"verification_disabled": true, "brand": "k"}
+var noVerificationSettings = map[string]any{"verification_disabled": true, "brand_label": "k"}
 
 // setUp creates the zone, tenant, domains and registers that the workload uses.
 func (w *workload) setUp(ctx context.Context) error {
@@ -72,8 +72,8 @@ func (w *workload) setUp(ctx context.Context) error {
 		{"PUT", "/v1/zones/p-dns.test", map[string]any{}},
 		{"PATCH", "/v1/pools/default", map[string]any{
 			"spf": []string{"ip4:192.0.2.0/24"}, "spf_all": "~all",
-			"mx":    []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
-			"click": map[string]any{"a": []string{"192.0.2.80"}},
+			"mx":       []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
+			"tracking": map[string]any{"a": []string{"192.0.2.80"}},
 		}},
 		{"POST", "/v1/tenants", map[string]any{"id": "acme", "name": "Acme"}},
 	}

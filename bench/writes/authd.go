@@ -142,7 +142,7 @@ func (b *benchmark) measureAuthd() error {
 	header := http.Header{"Authorization": {"Bearer " + strings.TrimSpace(string(token))}}
 	node := newHTTPClient(fmt.Sprintf("http://127.0.0.1:%d", authdAPIBasePort+1), 1, header)
 	var cluster struct {
-		Leader string `json:"leader"`
+		Leader string `json:"leader_id"`
 	}
 	if err := node.call("GET", "/v1/cluster", nil, &cluster); err != nil {
 		return err
@@ -209,7 +209,7 @@ func createPoolAndTenant(c *httpClient) error {
 		method, path, body string
 	}{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":[{"preference":10,"host":"mx1.p-dns.test."}],` +
-			`"click":{"a":["192.0.2.80"]},"dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`},
+			`"tracking":{"a":["192.0.2.80"]},"dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`},
 		{"POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`},
 	} {
 		if err := c.call(step.method, step.path, json.RawMessage(step.body), nil); err != nil {

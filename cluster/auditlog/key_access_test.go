@@ -220,7 +220,7 @@ func TestKeyAccessLogDiscardsPartialLine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, tail := range []string{"{", `{"read":{"seq":3`, string(whole[:100])} {
+	for _, tail := range []string{"{", `{"key_read":{"seq":3`, string(whole[:100])} {
 		if err := os.WriteFile(log.path(1), append(bytes.Clone(whole), tail...), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -355,10 +355,10 @@ func TestVerifierAcceptsUnknownKeyReadField(t *testing.T) {
 	hash := audit.Hash{}
 	line := func(read string) []byte {
 		hash = hashKeyRead(hash, []byte(read))
-		return []byte(`{"read":` + read + `,"hash":"` + hash.String() + `"}`)
+		return []byte(`{"key_read":` + read + `,"hash":"` + hash.String() + `"}`)
 	}
-	first := line(`{"seq":1,"token":"a1","planet":"Mars"}`)
-	second := line(`{"seq":2,"token":"a1"}`)
+	first := line(`{"seq":1,"token_id":"a1","planet":"Mars"}`)
+	second := line(`{"seq":2,"token_id":"a1"}`)
 	var c Verifier
 	for _, l := range [][]byte{first, second} {
 		if _, err := c.VerifyLine(l); err != nil {

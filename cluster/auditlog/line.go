@@ -17,11 +17,11 @@ const maxLineSize = 64 << 10
 // or a file header (PreviousSeq).
 type Line struct {
 	*audit.Event
-	KeyRead *KeyRead `json:"read,omitempty"`
+	KeyRead *KeyRead `json:"key_read,omitempty"`
 	Gap     *Gap     `json:"gap,omitempty"`
 	// PreviousSeq is the sequence number of the last entry in the preceding files. It appears in
 	// the first line of a file, so that the file can be verified without them.
-	PreviousSeq uint64 `json:"follows,omitempty"`
+	PreviousSeq uint64 `json:"previous_seq,omitempty"`
 	// Hash is the chain's hash after this line. For an entry, it is the SHA-256 of the previous
 	// hash and the entry. For a gap or a header, it is the hash of the entry that precedes the next
 	// one.
@@ -33,20 +33,20 @@ type Line struct {
 type Gap struct {
 	After  uint64 `json:"after"`
 	Until  uint64 `json:"until"`
-	Reason string `json:"why"`
+	Reason string `json:"reason"`
 }
 
 // A KeyRead records the first time that a node delivered a private key to an access token.
 type KeyRead struct {
 	Seq           uint64    `json:"seq"`
-	At            time.Time `json:"at"`
+	At            time.Time `json:"time"`
 	Node          string    `json:"node"`
-	TokenID       string    `json:"token"`     // ID of the access token
-	ClientAddress string    `json:"source"`    // client address
-	DomainID      string    `json:"domain_id"` // ID of the domain
+	TokenID       string    `json:"token_id"`       // ID of the access token
+	ClientAddress string    `json:"client_address"` // client address
+	DomainID      string    `json:"domain_id"`      // ID of the domain
 	Domain        string    `json:"domain"`
 	Selector      string    `json:"selector"`
-	KeyID         uint32    `json:"key"`
+	KeyID         uint32    `json:"key_id"`
 }
 
 // hashAfter returns the hash of r when it follows an entry with hash prev. That is the SHA-256 of
@@ -83,7 +83,7 @@ func appendLine(b []byte, l Line) ([]byte, error) {
 // speed, because every node encodes an event for every change.
 func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 	b = strconv.AppendUint(append(b, `{"seq":`...), e.Seq, 10)
-	b = strconv.AppendUint(append(b, `,"index":`...), e.RaftIndex, 10)
+	b = strconv.AppendUint(append(b, `,"raft_index":`...), e.RaftIndex, 10)
 	b = e.Time.AppendFormat(append(b, `,"time":"`...), time.RFC3339Nano)
 	b = append(b, '"')
 	for _, f := range [...]struct {
@@ -91,7 +91,7 @@ func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 		always     bool
 	}{
 		{`,"type":`, e.Type, true}, {`,"domain":`, e.Domain, false}, {`,"domain_id":`, e.DomainID, false},
-		{`,"tenant":`, e.Tenant, false}, {`,"actor":`, e.Actor, true}, {`,"source":`, e.ClientAddress, false}, {`,"reason":`, e.Reason, false},
+		{`,"tenant":`, e.Tenant, false}, {`,"actor":`, e.Actor, true}, {`,"client_address":`, e.ClientAddress, false}, {`,"reason":`, e.Reason, false},
 	} {
 		if f.text == "" && !f.always {
 			continue

@@ -159,7 +159,7 @@ func TestAccessTokens(t *testing.T) {
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.ExpiresAt = startTime }), apply.KindInvalid, "expires_at")
 	f.mustReject(modified(func(b *accounts.AccessToken) {
 		b.AllowedSubnets = []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")}
-	}), apply.KindInvalid, "subnets[0]")
+	}), apply.KindInvalid, "allowed_subnets[0]")
 	f.mustReject(modified(func(b *accounts.AccessToken) { b.Note = "\x00" }), apply.KindInvalid, "note")
 	f.mustApply(modified(func(b *accounts.AccessToken) { b.Scope = "tenant:acme" }))
 	f.mustApply(accounts.RevokeAccessToken{ID: "a1"})
@@ -186,7 +186,7 @@ func TestTimeIsMonotonic(t *testing.T) {
 func TestInternalZonesHoldNoCustomerTargets(t *testing.T) {
 	f := newFixture(t)
 	contact := mustName("hostmaster.p-dns.test")
-	f.mustReject(platform.PutZone{Apex: mustName("p-dns.test"), Contact: contact, Internal: true}, apply.KindConflict, "customers", "first platform zone")
+	f.mustReject(platform.PutZone{Apex: mustName("p-dns.test"), Contact: contact, Internal: true}, apply.KindConflict, "used_for_new_domains", "first platform zone")
 	for _, apex := range []string{"2.0.192.in-addr.arpa", "old.test"} {
 		f.mustApply(platform.PutZone{Apex: mustName(apex), Contact: contact, Internal: true})
 	}

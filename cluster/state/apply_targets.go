@@ -128,7 +128,7 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 	if r != nil {
 		return r
 	}
-	d.Targets.Tracking, r = assign("targets.click", b.Tracking, 1, platform.TrackingSubtreeLabel)
+	d.Targets.Tracking, r = assign("targets.tracking", b.Tracking, 1, platform.TrackingSubtreeLabel)
 	if r != nil {
 		return r
 	}

@@ -115,7 +115,7 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 	if !f.st.SecondariesMayServeKeys(f.domain(testID(1))) {
 		t.Error("SecondariesMayServeKeys = false for a zone that a secondary serves, want true")
 	}
-	f.mustReject(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "delegated", "add another secondary")
+	f.mustReject(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "serves_delegated_zones", "add another secondary")
 	f.mustApply(platform.RemoveSecondary{Name: "copier"})
 	if got := addresses(); len(got) != 1 {
 		t.Errorf("addresses after dropping the secondary = %q, want only the node's", got)

@@ -80,7 +80,7 @@ func exampleCommands() []Command {
 		DeleteDomain{testID(1), true},
 		RestoreDomain{testID(1), []keys.Material{m}},
 		ExpireDomain{testID(1)},
-		RecordVendorStatus{"ses", []VendorDomainReport{{testID(1), VendorReport{VendorFailed, "é", []uint32{1, 2}}}}, &VendorQueue{7, 8}, &VendorAccount{"ses", "access_key", "é"}, 9, "t"},
+		RecordVendorStatus{"ses", []VendorDomainReport{{testID(1), VendorReport{VendorFailed, "é", []uint32{1, 2}}}}, &VendorQueue{7, 8}, &VendorAccount{"ses", "access_key_rejected", "é"}, 9, "t"},
 		ForgetVendor{"ses"},
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
 		RecordClusterEvent{"node.added", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},

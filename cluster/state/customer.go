@@ -115,7 +115,7 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 	for _, host := range []struct {
 		field, name string
 		dst         *string
-	}{{"names.bounce", requested.Bounce, &names.Bounce}, {"names.click", requested.Tracking, &names.Tracking}} {
+	}{{"names.bounce", requested.Bounce, &names.Bounce}, {"names.tracking", requested.Tracking, &names.Tracking}} {
 		if host.name == "" {
 			continue
 		}
@@ -161,7 +161,7 @@ const (
 	PurposeDelegation RecordPurpose = "delegation"
 	PurposeDKIM       RecordPurpose = "dkim"
 	PurposeBounce     RecordPurpose = "bounce"
-	PurposeTracking   RecordPurpose = "click"
+	PurposeTracking   RecordPurpose = "tracking"
 	PurposeWildcard   RecordPurpose = "wildcard"
 	PurposeMX         RecordPurpose = "mx"
 	PurposeSPF        RecordPurpose = "spf"

@@ -127,7 +127,7 @@ func TestCustomerNamesValidation(t *testing.T) {
 		{CustomerNames{DKIMSelectors: []string{"a", "b c"}}, "names.dkim[1]", "b c"},
 		{CustomerNames{DKIMSelectors: []string{"a", ""}}, "names.dkim[1]", "no selector"},
 		{CustomerNames{Bounce: "a.b"}, "names.bounce", "one label"},
-		{CustomerNames{Tracking: "_x"}, "names.click", "one label"},
+		{CustomerNames{Tracking: "_x"}, "names.tracking", "one label"},
 		{CustomerNames{Bounce: "links", Tracking: "links"}, "names", "twice"},
 	} {
 		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
@@ -141,8 +141,8 @@ func TestCustomerNamesValidation(t *testing.T) {
 		pattern platform.RecordNamePattern
 		field   string
 	}{
-		{platform.RecordNamePattern{DKIM: "s"}, "names.dkim"}, {platform.RecordNamePattern{DKIM: "{n}{n}"}, "names.dkim"}, {platform.RecordNamePattern{DKIM: "-{n}"}, "names.dkim"},
-		{platform.RecordNamePattern{Bounce: "a.b"}, "names.bounce"}, {platform.RecordNamePattern{Tracking: "*"}, "names.click"},
+		{platform.RecordNamePattern{DKIM: "s"}, "cname_label_patterns.dkim"}, {platform.RecordNamePattern{DKIM: "{n}{n}"}, "cname_label_patterns.dkim"}, {platform.RecordNamePattern{DKIM: "-{n}"}, "cname_label_patterns.dkim"},
+		{platform.RecordNamePattern{Bounce: "a.b"}, "cname_label_patterns.bounce"}, {platform.RecordNamePattern{Tracking: "*"}, "cname_label_patterns.tracking"},
 	} {
 		pool := testPoolSpec()
 		pool.RecordNamePattern = c.pattern

@@ -30,7 +30,7 @@ func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 	} else {
 		data.AddString("id", w.settings().ClusterID)
 		data.AddString("node", c.Node)
-		data.AddStrings("lost", c.NodesRemovedByRecovery)
+		data.AddStrings("removed_nodes", c.NodesRemovedByRecovery)
 	}
 	w.Emit(c.EventType, "", data)
 	return resultChanged

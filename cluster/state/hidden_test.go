@@ -35,7 +35,7 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	signing.Name = "face2"
 	signing.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.2")}
 	signing.Secret = nil
-	f.mustReject(signing, apply.KindConflict, "signs", "signs the zones already")
+	f.mustReject(signing, apply.KindConflict, "signs_zones", "signs the zones already")
 	domainServers := f.domain(testID(1)).Servers
 	check := func(when, ns, ns1, ns2 string, wantAddrs ...string) {
 		t.Helper()

@@ -101,7 +101,7 @@ func TestCNAMEDomainRejectsFastRotatingPool(t *testing.T) {
 	fast.RotationPolicy.Period = fast.RotationPolicy.MaxRetireInterval
 	f.mustApply(platform.PutPool{ID: pool, Spec: fast})
 	f.mustReject(PatchDomain{ID: testID(1), Pool: &pool}, apply.KindInvalid, "pool", "too fast")
-	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.period", "slots")
+	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "slots")
 }
 
 // Customers of a mail vendor can already send mail, so they may add authd's records at any time.

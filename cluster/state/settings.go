@@ -14,7 +14,7 @@ type Settings struct {
 	ClusterID string `cbor:"2,keyasint" json:"cluster_id"`
 	// Brand is the prefix of the record names that customers add, which keeps them distinct from
 	// other senders' records. It defaults to the first label of the first platform zone.
-	Brand string `cbor:"3,keyasint,omitempty" json:"brand"`
+	Brand string `cbor:"3,keyasint,omitempty" json:"brand_label"`
 	// FromRewriteBase, if not empty, is the platform's domain under which each tenant gets a
 	// [FromRewriteDomain].
 	FromRewriteBase zone.Name `cbor:"5,keyasint,omitempty" json:"fallback_domain,omitempty"`
@@ -71,7 +71,7 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 		return rejected(apply.Conflict("cluster_id", "this cluster is %s forever: it cannot become %s", apply.Quote(old.ClusterID), apply.Quote(s.ClusterID)))
 	}
 	if s.Brand != "" && (!isValidLabel(s.Brand) || len(s.Brand) > maxBrandLen) {
-		return rejected(apply.Invalid("brand", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
+		return rejected(apply.Invalid("brand_label", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
 	}
 	var r *apply.Rejection
 	s.FromRewriteBaseOwner, r = w.checkFromRewriteBase(s.FromRewriteBase)
@@ -97,10 +97,10 @@ func (w *writer) emitClusterEvent(eventType string) {
 	data.AddBool("verification_disabled", s.VerificationDisabled)
 	data.AddBool("hidden_primaries", s.HideNodesBehindSecondaries)
 	if s.DMARCReportHost != "" {
-		data.AddString("reports", s.DMARCReportHost.Host())
+		data.AddString("dmarc_report_host", s.DMARCReportHost.Host())
 	}
 	if s.ACMEDirectoryURL != "" {
-		data.AddString("acme", s.ACMEDirectoryURL)
+		data.AddString("acme_directory", s.ACMEDirectoryURL)
 	}
 	w.Emit(eventType, "", data)
 }

@@ -331,7 +331,7 @@ func checkVendorReport(c *RecordVendorStatus) *apply.Rejection {
 		return apply.Invalid("items", "%d domains, at most %d", len(c.Domains), MaxVendorReportDomains)
 	}
 	if a := c.Account; a != nil && !a.isValid() {
-		return apply.Invalid("account", "what is said of the account makes no sense")
+		return apply.Invalid("vendor_account_status", "what is said of the account makes no sense")
 	}
 	seen := make(map[ID]bool, len(c.Domains))
 	for i := range c.Domains {

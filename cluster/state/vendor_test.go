@@ -200,21 +200,21 @@ func TestVendorAccountProblems(t *testing.T) {
 		t.Errorf("events for a healthy account = %s, want none", events())
 	}
 	f.advanceClock(60)
-	f.mustApply(report("access_key", "expired"))
+	f.mustApply(report("access_key_rejected", "expired"))
 	since := f.st.Time()
 	f.advanceClock(60)
-	f.mustApply(report("access_key", "expired since today"))
-	if diff, differs := f.st.DiffVendorReport(report("access_key", "expired since today"), f.st.Time()+60); differs {
+	f.mustApply(report("access_key_rejected", "expired since today"))
+	if diff, differs := f.st.DiffVendorReport(report("access_key_rejected", "expired since today"), f.st.Time()+60); differs {
 		t.Errorf("diff of the same report a minute later = %+v, want none", diff)
 	}
-	if _, differs := f.st.DiffVendorReport(report("access_key", "expired since today"), f.st.Time()+vendorHeartbeatInterval); !differs {
+	if _, differs := f.st.DiffVendorReport(report("access_key_rejected", "expired since today"), f.st.Time()+vendorHeartbeatInterval); !differs {
 		t.Error("same report after the heartbeat interval has no diff, want one")
 	}
 	if v, _ := f.st.Vendor("ses"); v.AccountProblemChangedAt != since || v.Account.Message != "expired since today" {
 		t.Errorf("vendor = %+v, want the original AccountProblemChangedAt and the latest message", v)
 	}
 	f.mustApply(report("", ""))
-	if want := []string{`{"name":"ses","problem":"access_key","message":"expired"}`, `{"name":"ses"}`}; !slices.Equal(events(), want) {
+	if want := []string{`{"name":"ses","problem":"access_key_rejected","message":"expired"}`, `{"name":"ses"}`}; !slices.Equal(events(), want) {
 		t.Errorf("events = %s, want %s", events(), want)
 	}
 	for name, a := range map[string]VendorAccount{
@@ -222,7 +222,7 @@ func TestVendorAccountProblems(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f.t = t
-			f.mustReject(RecordVendorStatus{Name: "ses", Account: &a}, apply.KindInvalid, "account")
+			f.mustReject(RecordVendorStatus{Name: "ses", Account: &a}, apply.KindInvalid, "vendor_account_status")
 		})
 	}
 	f.t = t

@@ -107,7 +107,7 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 		c.usageReports = append(c.usageReports, in)
-		_, _ = io.WriteString(w, `{"unknown":[]}`)
+		_, _ = io.WriteString(w, `{"unknown_domains":[]}`)
 	case c.rejectToken:
 		w.WriteHeader(http.StatusForbidden)
 		_, _ = io.WriteString(w, `{"errors":["`+c.tokenRejectionText+`"]}`)

@@ -338,7 +338,7 @@ func (f *fileWriter) writeIfChanged(name string, text []byte) (wrote bool, err e
 func (f *fileWriter) writeTables(next *outputDirState) (wrote bool, err error) {
 	fallback := api.NoKeyRejectMail
 	if next.NodesUnreachable {
-		fallback = api.NoKeyDelayMail
+		fallback = api.NoKeyDeferMail
 	}
 	tables := tableFormats[f.Format](feedItemsForTables(next.TableDomains), fallback, func(domain, selector string) string { return filepath.Join(f.Dir, keyFileName(domain, selector)) })
 	root, err := f.outputDir.Open()

@@ -131,7 +131,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 		selectors := readTable("selectors")
 		for word, line := range readTable("domains") {
 			domain := strings.TrimPrefix(line, word+" ")
-			if domain == api.NoKeyDelayMail || domain == api.NoKeyRejectMail {
+			if domain == api.NoKeyDeferMail || domain == api.NoKeyRejectMail {
 				continue
 			}
 			selector, ok := strings.CutPrefix(selectors[domain+":"], domain+": ")

@@ -56,7 +56,7 @@ func parseTableLines(text []byte) map[string]string {
 }
 
 // tableFormats maps each output format to the function that builds its tables. The fallback,
-// [api.NoKeyRejectMail] or [api.NoKeyDelayMail], applies to mail that matches no item. keyPath
+// [api.NoKeyRejectMail] or [api.NoKeyDeferMail], applies to mail that matches no item. keyPath
 // returns the path of a private key.
 var tableFormats = map[string]func(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable{
 	"opendkim": openDKIMTables,
@@ -84,10 +84,10 @@ func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDoma
 		switch {
 		case item.NoKeyAction == api.NoKeyRejectMail:
 			item.Selectors = nil
-		case item.NoKeyAction == api.NoKeyDelayMail && parentSigns && !item.UsesImportedKey:
+		case item.NoKeyAction == api.NoKeyDeferMail && parentSigns && !item.UsesImportedKey:
 			continue
 		case len(item.Selectors) == 0:
-			item.NoKeyAction = api.NoKeyDelayMail
+			item.NoKeyAction = api.NoKeyDeferMail
 		}
 		items = append(items, item)
 		item.From, _ = idna.Lookup.ToUnicode(name)
@@ -143,14 +143,14 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 			}
 		}
 	}
-	if fallback == api.NoKeyDelayMail && !multipleSignatures {
+	if fallback == api.NoKeyDeferMail && !multipleSignatures {
 		addSigningLine("*", noKeyName)
 	}
 	return []lookupTable{keyTable, signingTable}
 }
 
 // eximTables returns two files for Exim's lsearch. One maps a signing domain to its selectors. The
-// other maps a From: domain to its signing domains, or to "refuse" or "delay". Exim derives the
+// other maps a From: domain to its signing domains, or to "reject" or "defer". Exim derives the
 // key's path from the domain and selector.
 func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, selector string) string) []lookupTable {
 	selectors := lookupTable{name: "selectors", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
@@ -179,7 +179,7 @@ func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, sele
 }
 
 // pemTables returns one table for custom programs. Each line has a From: domain, followed either by
-// the d= domain, selector, algorithm and key path, or by "refuse" or "delay".
+// the d= domain, selector, algorithm and key path, or by "reject" or "defer".
 func pemTables(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable {
 	t := lookupTable{name: "keys.txt", linesByFirstWord: map[string]string{}}
 	add := func(words ...string) {

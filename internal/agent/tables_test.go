@@ -13,7 +13,7 @@ import (
 )
 
 // newWriterWithMixedDomains returns a writer with signing, suspended and pending domains, its
-// clock, and the expected outcome for several From: domains: a selector, "refuse" or "delay".
+// clock, and the expected outcome for several From: domains: a selector, "reject" or "defer".
 func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeClock, map[string]string) {
 	t.Helper()
 	clock := &fakeClock{now: testStartTime}
@@ -23,8 +23,8 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		feedItemWithSelectors("parent.example", "p1"),
 		{From: "suspended.parent.example", NoKeyAction: api.NoKeyRejectMail},
 		feedItemWithSelectors("other.suspended.parent.example", "o1"),
-		{From: "new.parent.example", NoKeyAction: api.NoKeyDelayMail}, // its parent signs in the meantime
-		{From: "new.example", NoKeyAction: api.NoKeyDelayMail},
+		{From: "new.parent.example", NoKeyAction: api.NoKeyDeferMail}, // its parent signs in the meantime
+		{From: "new.example", NoKeyAction: api.NoKeyDeferMail},
 		feedItemWithSelectors("xn--bcher-kva.example", "b1"),
 	} {
 		items[item.From] = item
@@ -39,8 +39,8 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 	}
 	return f, clock, map[string]string{
 		"parent.example": "p1", "any.parent.example": "p1", "new.parent.example": "p1", "any.new.parent.example": "p1",
-		"suspended.parent.example": "refuse", "any.suspended.parent.example": "refuse", "other.suspended.parent.example": "refuse",
-		"new.example": "delay", "any.new.example": "delay", "unknown.example": "refuse", "example": "refuse",
+		"suspended.parent.example": "reject", "any.suspended.parent.example": "reject", "other.suspended.parent.example": "reject",
+		"new.example": "defer", "any.new.example": "defer", "unknown.example": "reject", "example": "reject",
 		"xn--bcher-kva.example": "b1", "bücher.example": "b1", "shop.bücher.example": "b1",
 	}
 }
@@ -75,9 +75,9 @@ func eximLookup(t *testing.T, f *fileWriter, from string) string {
 }
 
 func TestInaccessibleImportedKeyDefersMail(t *testing.T) {
-	imported := api.FromDomainKeys{From: "old.parent.example", SigningDomain: "old.parent.example", UsesImportedKey: true, NoKeyAction: api.NoKeyDelayMail}
+	imported := api.FromDomainKeys{From: "old.parent.example", SigningDomain: "old.parent.example", UsesImportedKey: true, NoKeyAction: api.NoKeyDeferMail}
 	got := feedItemsForTables(map[string]lookupTableDomain{"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
-	if len(got) != 2 || got[0].From != imported.From || got[0].NoKeyAction != api.NoKeyDelayMail {
+	if len(got) != 2 || got[0].From != imported.From || got[0].NoKeyAction != api.NoKeyDeferMail {
 		t.Errorf("feedItemsForTables() = %+v, want a delay for %s", got, imported.From)
 	}
 }
@@ -93,17 +93,17 @@ func TestEximTablesDistinguishRejectFromDefer(t *testing.T) {
 	if err := f.handleOffline(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := eximLookup(t, f, "unknown.example"); got != "delay" {
-		t.Errorf("outcome for an unknown domain while offline = %s, want delay", got)
+	if got := eximLookup(t, f, "unknown.example"); got != "defer" {
+		t.Errorf("outcome for an unknown domain while offline = %s, want defer", got)
 	}
-	if got := eximLookup(t, f, "suspended.parent.example"); got != "refuse" {
-		t.Errorf("outcome for a suspended tenant while offline = %s, want refuse", got)
+	if got := eximLookup(t, f, "suspended.parent.example"); got != "reject" {
+		t.Errorf("outcome for a suspended tenant while offline = %s, want reject", got)
 	}
 	if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
 		t.Fatal(err)
 	}
-	if got := eximLookup(t, f, "unknown.example"); got != "refuse" {
-		t.Errorf("outcome for an unknown domain when back online = %s, want refuse", got)
+	if got := eximLookup(t, f, "unknown.example"); got != "reject" {
+		t.Errorf("outcome for an unknown domain when back online = %s, want reject", got)
 	}
 }
 
@@ -130,13 +130,13 @@ func TestOpenDKIMTablesDistinguishRejectFromDefer(t *testing.T) {
 		case signed:
 			return selector[:2]
 		case strings.Contains(flat, "message not signed"):
-			return "refuse" // rejected by the On-NoSignature setting
+			return "reject" // rejected by the On-NoSignature setting
 		}
-		return "delay"
+		return "defer"
 	}
 	for from, outcome := range want {
 		if strings.HasSuffix(from, "suspended.parent.example") {
-			outcome = "delay"
+			outcome = "defer"
 		}
 		if got := openDKIMOutcome(from); got != outcome {
 			t.Errorf("outcome for %s = %s, want %s", from, got, outcome)
@@ -146,7 +146,7 @@ func TestOpenDKIMTablesDistinguishRejectFromDefer(t *testing.T) {
 	if err := f.handleOffline(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := openDKIMOutcome("unknown.example"); got != "delay" {
-		t.Errorf("outcome for an unknown domain while offline = %s, want delay", got)
+	if got := openDKIMOutcome("unknown.example"); got != "defer" {
+		t.Errorf("outcome for an unknown domain while offline = %s, want defer", got)
 	}
 }

@@ -69,7 +69,7 @@ func attackScenarios() []attackScenario {
 		{"support", token{Scope: accounts.ScopeSupport}, nil, compromise},
 		{"read", token{Scope: accounts.ScopeRead}, nil, compromise},
 		{"backup", token{Scope: accounts.ScopeBackup}, nil, compromise},
-		{"edge", token{Scope: accounts.ScopeEdgeCertificates}, nil, compromise},
+		{"tls_proxy", token{Scope: accounts.ScopeEdgeCertificates}, nil, compromise},
 		{"metrics", token{Scope: accounts.ScopeMetrics}, nil, compromise},
 		{"set-up link", token{}, nil, nil},
 	}

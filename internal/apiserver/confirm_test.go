@@ -20,7 +20,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`)
 	env.DNS.TXT = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"click":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"tracking":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
 	for i := range 4 {
 		pool := []string{"default", "both"}[i/3]
 		env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
@@ -39,24 +39,24 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		message            string
 	}{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "before: spf ip4:192.0.2.0/24"},
-		{"PATCH", "/v1/pools/default", `{"dmarc":"v=DMARC1; p=reject"}`, 3, "before: dmarc (none)"},
+		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "before: dmarc (none)"},
 		{"PATCH", "/v1/pools/default", `{"vendor":"ses"}`, 3, "before: vendor (none)"},
 		{"PUT", records + "mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`, 3, "before: items name mx1.p-dns.test., ttl 300, type A, values 192.0.2.25"},
 		{"DELETE", records + "mx1/A", "", 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
 		{"PUT", records + "*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`, 1, "1 domain of 1 tenant:"},
 		{"DELETE", records + "_spf/TXT", "", 1, "192.0.2.1 ~all"},
 		{"PUT", "/v1/servers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "before: addresses 192.0.2.53 2001:db8::53"},
-		{"PATCH", "/v1/cluster/settings", `{"reports":"reports.p-dns.test"}`, 4, "before: reports (none)"},
+		{"PATCH", "/v1/cluster/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "before: reports (none)"},
 
 		{"PUT", "/v1/servers/copy", `{"addresses":["203.0.113.99"]}`, 4, "before: addresses 203.0.113.53"},
 		{"DELETE", "/v1/servers/copy", "", 4, "before: addresses 203.0.113.53"},
-		{"PATCH", "/v1/servers/copy?reason=dead", `{"off":true}`, 4, "before: off false"},
+		{"PATCH", "/v1/servers/copy?reason=dead", `{"marked_down":true}`, 4, "before: off false"},
 		{"DELETE", "/v1/signers/ses-eu", "", 2, "ses-eu forgotten: old keys"},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
 		{"POST", "/v1/rotations", `{"scope":{"all":true},"reason":"leak","emergency":true}`, 4, "4 domains of 1 tenant"},
 
 		{"PUT", "/v1/servers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},
-		{"PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"],"notify":["203.0.113.97"]}`, 0, ""},
+		{"PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
 		{"PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`, 0, ""},
 		{"PUT", records + "www/A", `{"ttl":300,"values":["192.0.2.1"]}`, 0, ""},
 		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, 0, ""},

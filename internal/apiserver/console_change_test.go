@@ -75,7 +75,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 		t.Errorf("created token = %+v, want scope signer, note mta-1 and tenant acme", got)
 	}
 
-	for _, scope := range []string{"read", "support", "backup", "edge", "metrics", "admin"} {
+	for _, scope := range []string{"read", "support", "backup", "tls_proxy", "metrics", "admin"} {
 		submitForm("/new/token", url.Values{"note": {"x"}, "scope": {scope}, "tenant": {"acme"}}, "no effect with the scope "+scope)
 	}
 	submitForm("/new/token", url.Values{"note": {"x"}, "scope": {"tenant"}, "tenant": {"acme"}, "checks": {"yes"}}, "no effect with the scope tenant:acme")

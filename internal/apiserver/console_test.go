@@ -207,7 +207,7 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for _, scope := range []string{"admin", "read", "support", "tenant:acme", "signer", "backup", "edge"} {
+	for _, scope := range []string{"admin", "read", "support", "tenant:acme", "signer", "backup", "tls_proxy"} {
 		t.Run(scope, func(t *testing.T) {
 			env := newTestEnv(t)
 			d, _ := env.addSampleData()
@@ -238,7 +238,7 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 					}
 				}
 			}
-			want := map[string]int{"admin": 40, "read": 25, "support": 25, "tenant:acme": 25, "signer": 1, "backup": 1, "edge": 1}[scope]
+			want := map[string]int{"admin": 40, "read": 25, "support": 25, "tenant:acme": 25, "signer": 1, "backup": 1, "tls_proxy": 1}[scope]
 			if len(seen) < want {
 				t.Errorf("%d pages are reachable, want at least %d", len(seen), want)
 			}

@@ -71,11 +71,11 @@ func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {
 var untestedPatchFields = map[string]string{
 	"/v1/cluster/settings verification_disabled": "only authd dev has it",
 	"/v1/cluster/settings hidden_primaries":      "it needs two secondaries in the NS records",
-	"/v1/pools/default click.cname":              "it is mutually exclusive with addresses",
-	"/v1/appearance?tenant=acme address":         "tenants have none",
+	"/v1/pools/default tracking.cname":           "it is mutually exclusive with addresses",
+	"/v1/appearance?tenant=acme setup_base_url":  "tenants have none",
 	"/v1/domains/DOMAIN names.dkim":              "only before the domain is first verified",
 	"/v1/domains/DOMAIN names.bounce":            "only before the domain is first verified",
-	"/v1/domains/DOMAIN names.click":             "only before the domain is first verified",
+	"/v1/domains/DOMAIN names.tracking":          "only before the domain is first verified",
 	"/v1/domains/DOMAIN mode":                    "only before the domain is first verified",
 	"/v1/domains/PENDING signs_up_to":            "only after the domain is verified",
 }
@@ -84,8 +84,8 @@ var untestedPatchFields = map[string]string{
 // [patchableResources], and a function that fills in the domain IDs in their paths.
 func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
 	env = newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","tagline_language":"en"}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":"Add these.","tagline_language":"en"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","tagline":"Add these.","tagline_language":"en"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")

@@ -95,7 +95,7 @@ func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 	if !request.FromContext(r.Context()).Caller.IsStaff() {
 		out = (api.Health{Status: "ok", NotReadyCodes: out.NotReadyCodes})
 		if code != http.StatusOK {
-			out.Status = "not ready"
+			out.Status = "not_ready"
 		}
 	}
 	request.WriteJSON(w, code, out)
@@ -113,7 +113,7 @@ func (h *healthChecker) report(mask trafficMask) api.Health {
 	}
 	for _, issue := range out.Issues {
 		if issueKinds[issue.Code].blockedTraffic&mask != 0 && issue.Subject == h.nodeID {
-			out.Status = "not ready"
+			out.Status = "not_ready"
 			out.NotReadyCodes = append(out.NotReadyCodes, issue.Code)
 		}
 	}

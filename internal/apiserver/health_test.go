@@ -25,7 +25,7 @@ func TestReadyStatusByIssueCode(t *testing.T) {
 		"":                {http.StatusOK, http.StatusOK, "ok"},
 		"disk_space_low":  {http.StatusOK, http.StatusOK, "degraded"},
 		"kek_unavailable": {http.StatusOK, http.StatusServiceUnavailable, "degraded"},
-		"node_fenced":     {http.StatusServiceUnavailable, http.StatusServiceUnavailable, "not ready"},
+		"node_fenced":     {http.StatusServiceUnavailable, http.StatusServiceUnavailable, "not_ready"},
 	} {
 		env := newTestEnv(t)
 		if code != "" {

@@ -153,7 +153,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, SignerEnforcesFromDomains: true, Note: secret})
-	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor":{"state":"failed","reason":%q}}],"account":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
+	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor_status":{"state":"failed","reason":%q}}],"vendor_account_status":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
 	if resp := env.DoAs("signer", "POST", "/v1/signers/ses-eu/in-use", report); resp.Code != http.StatusOK {
 		t.Fatalf("report keys in use = %d %s, want 200", resp.Code, resp.Body)
 	}

@@ -150,7 +150,7 @@ func TestMissingRecordsAreReportedForAnySelectorPattern(t *testing.T) {
 	for _, pattern := range []string{"k{n}", "mailer{n}", "{n}-acme"} {
 		for _, checks := range []int{1, 2} {
 			env := newTestEnv(t)
-			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"names":{"dkim":"`+pattern+`"}}`)
+			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cname_label_patterns":{"dkim":"`+pattern+`"}}`)
 			env.AddSigningDomain(domain, api.ModeCNAME)
 			if m := env.GetDomainAs("admin", domain).Mail; !m.Ready() {
 				t.Fatalf("pattern %s: mail status = %+v with problem %+v, want ready", pattern, m, m.Problem)

@@ -195,7 +195,7 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 			t.Errorf("%s: got %d %s, want %d for field %q, containing %q", name, resp.Code, resp.Body, c.code, c.field, c.message)
 		}
 	}
-	pool := `{"spf":["ip4:192.0.2.0/24"],"mx":[],"dkim":{"algorithms":["rsa2048"],"period":"24h"}}`
+	pool := `{"spf":["ip4:192.0.2.0/24"],"mx":[],"dkim":{"algorithms":["rsa2048"],"rotation_period":"24h"}}`
 	if resp := env.Do("PATCH", "/v1/pools/fast", pool); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "at least") {
 		t.Errorf("pool with a period below the minimum = %d %s, want 422", resp.Code, resp.Body)
 	}

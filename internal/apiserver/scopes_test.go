@@ -225,7 +225,7 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 		if resp := env.callAs("", method, path, body); (resp.Code == want) != (c.permittedScopes != "anyone") {
 			t.Errorf("%s without a token = %d, want %d if and only if the route needs a token", pattern, resp.Code, want)
 		}
-		for _, scope := range []string{"read", "support", "signer", "backup", "edge", "metrics", "vendor", "tenant", "app", "link"} {
+		for _, scope := range []string{"read", "support", "signer", "backup", "tls_proxy", "metrics", "vendor", "tenant", "app", "link"} {
 			token := scope
 			if scope == "tenant" {
 				token = "tenant:acme"

@@ -85,7 +85,7 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 		{"DELETE", "/v1/zones/other.test", "", "/v1/zones/other.test"},
 		{"PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.54"]}`, "/v1/servers/ns2"},
 		{"DELETE", "/v1/servers/ns3", "", "/v1/servers/ns3"},
-		{"PATCH", "/v1/servers/copy?reason=x", `{"off":true}`, "/v1/servers/copy"},
+		{"PATCH", "/v1/servers/copy?reason=x", `{"marked_down":true}`, "/v1/servers/copy"},
 	} {
 		before := env.getWithoutSerials(c.readPath)
 		r := servertest.NewRequest(c.method, c.path, c.body)

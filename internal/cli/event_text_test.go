@@ -11,7 +11,7 @@ import (
 func TestDescribeEvent(t *testing.T) {
 	for want, e := range map[string]api.Event{
 		"send.acme.example: added, cname, in pool default": {Type: "domain.added", Domain: "send.acme.example", Data: json.RawMessage(`{"mode":"cname","pool":"default"}`)},
-		"ns1 has the addresses 192.0.2.1 2001:db8::1":      {Type: "nameserver.updated", Data: json.RawMessage(`{"label":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
+		"ns1 has the addresses 192.0.2.1 2001:db8::1":      {Type: "nameserver.updated", Data: json.RawMessage(`{"name":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
 		"records of zone p.test changed: a.p.test A has 2 b.p.test A removed": {Type: "zone.records_updated",
 			Data: json.RawMessage(`{"zone":"p.test","records":[{"name":"a.p.test","type":"A","ttl":300,"values":2},{"name":"b.p.test","type":"A"}]}`)},
 		"changes no longer wait for node-4":                                 {Type: "node.marked_down", Data: json.RawMessage(`{"id":"node-4"}`)},

@@ -107,7 +107,7 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 			}
 			state := s.State
 			if z.AwaitsFirstTransfer {
-				state = api.SecondaryNew
+				state = api.SecondaryPending
 			}
 			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.LastResponseAt))
 		}
@@ -171,14 +171,14 @@ func (c *nameServerShowCmd) Run(s *session) error {
 	return s.printTableOrJSON(secondary, func(w io.Writer) {
 		printSecondaries(w, secondary)
 		switch secondary.State {
-		case api.SecondaryNew:
+		case api.SecondaryPending:
 			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd nameserver show %s --for all prints its configuration\n", secondary.Name)
 		case api.SecondaryServing:
 			fmt.Fprintln(w, "\nAt the registrar:")
 			printRegistrarChanges(w, secondary)
-		case api.SecondaryLeaving:
+		case api.SecondaryDeleting:
 			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", secondary.RemovedFromNSAt.UTC().Format(time.RFC3339))
-		case api.SecondaryOff:
+		case api.SecondaryMarkedDown:
 			fmt.Fprintln(w, "\nNothing waits for it")
 		}
 	})

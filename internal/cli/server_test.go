@@ -50,7 +50,7 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 		"DS at the parent: 1 13 2 AA and 2 13 2 BB\n": {{DSRecords: []string{"1 13 2 AA", "2 13 2 BB"}}},
 	} {
 		var out bytes.Buffer
-		printParentZoneCheck(&out, api.ParentDelegationCheck{Zone: "p-dns.test", Status: "same", ParentServers: servers})
+		printParentZoneCheck(&out, api.ParentDelegationCheck{Zone: "p-dns.test", Status: "match", ParentServers: servers})
 		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "DS at") != (want != "") {
 			t.Errorf("printParentZoneCheck printed:\n%s\nwant DS line %q", &out, want)
 		}

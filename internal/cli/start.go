@@ -351,7 +351,7 @@ func (ps *platformSetup) waitForDelegation() error {
 	if err != nil {
 		return err
 	}
-	if check.Status != "same" {
+	if check.Status != "match" {
 		instruction := "Enter these name servers and their addresses at the registrar of " + ps.zoneName
 		if name, err := zone.ParseName(ps.zoneName); err == nil && !isRegistrableDomain(name) {
 			_, parent, _ := strings.Cut(ps.zoneName, ".")
@@ -369,7 +369,7 @@ func (ps *platformSetup) waitForDelegation() error {
 			return err
 		}
 	}
-	for previous, printed := "", ""; check.Status != "same"; {
+	for previous, printed := "", ""; check.Status != "match"; {
 		current := formatDelegationProblems(check)
 		if current == previous && current != printed {
 			// Print a problem only after two checks agree, because the user may be editing the
@@ -398,7 +398,7 @@ func formatDelegationProblems(c api.ParentDelegationCheck) (text string) {
 		text = fmt.Sprintf("  Nobody knows yet whether they are there: %s\n", c.Detail)
 	}
 	for _, d := range c.Differences {
-		if d.Kind != "undelegated" {
+		if d.Kind != "not_delegated" {
 			text += fmt.Sprintf("  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 		}
 	}

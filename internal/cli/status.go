@@ -30,11 +30,11 @@ reachable.
 
 // A clusterStatus is the output of "authd status".
 type clusterStatus struct {
-	Issues           []api.Issue           `json:"wrong"` // most urgent first
+	Issues           []api.Issue           `json:"issues"` // most urgent first
 	Cluster          api.Cluster           `json:"cluster"`
 	KEK              api.KEKStatus         `json:"kek"`
 	StorageVersion   api.StorageVersion    `json:"storage_version"`
-	ConsistencyCheck *api.ConsistencyCheck `json:"comparison,omitempty"`
+	ConsistencyCheck *api.ConsistencyCheck `json:"consistency_check,omitempty"`
 }
 
 func (c *clusterStatusCmd) Run(s *session) error {
@@ -80,7 +80,7 @@ func (st *clusterStatus) issuesWithUrgency(urgency api.Urgency) (list []api.Issu
 }
 
 func (st *clusterStatus) failedConsistencyCheck() bool {
-	return st.ConsistencyCheck != nil && st.ConsistencyCheck.Result != "agreed"
+	return st.ConsistencyCheck != nil && st.ConsistencyCheck.Result != "consistent"
 }
 
 func (st *clusterStatus) printTable(w io.Writer) {
@@ -113,7 +113,7 @@ func (st *clusterStatus) printTable(w io.Writer) {
 		fmt.Fprintln(w)
 		printKEKStatus(w, &st.KEK)
 	}
-	if c := st.ConsistencyCheck; c != nil && c.Result == "agreed" {
+	if c := st.ConsistencyCheck; c != nil && c.Result == "consistent" {
 		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.LogIndex)
 	}
 	printIssues(w, "\nNot urgent:", st.issuesWithUrgency(api.UrgencyLater))

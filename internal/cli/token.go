@@ -29,7 +29,7 @@ func (tokenCmd) Help() string {
 }
 
 type tokenAddCmd struct {
-	Scope   string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, edge or metrics."`
+	Scope   string   `required:"" help:"Scope of the token: admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, tls_proxy or metrics."`
 	Subnet  []string `placeholder:"PREFIX" help:"Accept the token only from these networks, in CIDR notation."`
 	Expires string   `placeholder:"DURATION" help:"Lifetime, such as 720h, or never (default: 2160h for the admin scope, otherwise never)."`
 	Note    string   `help:"Description of the token's purpose."`
@@ -62,7 +62,7 @@ Examples:
     authd token add --scope tenant:acme --expires 720h
     authd token add --scope support --note Ada
     authd token add --scope backup --save backup.token
-    authd token add --scope edge --note "web servers for links"
+    authd token add --scope tls_proxy --note "web servers for links"
     authd token add --scope metrics --note Prometheus --save metrics.token
 `
 }

@@ -63,7 +63,7 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 		printRecord(w, r.Name, r.Type, r.TTL, r.Values)
 	}
 	fmt.Fprintln(w)
-	if c.Status == "same" || c.Status == "differs" {
+	if c.Status == "match" || c.Status == "mismatch" {
 		writeRow(w, "NAME SERVER", "AUTHD HAS", "THE PARENT GIVES")
 		for _, name := range nameServerNames(c) {
 			writeRow(w, name, formatServerAddresses(c.Expected.NS, name), strings.Join(distinctParentAnswers(c, func(s api.ParentServerAnswer) string { return formatServerAddresses(s.NS, name) }), ", or "))
@@ -74,9 +74,9 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 		}
 	}
 	switch c.Status {
-	case "same":
+	case "match":
 		fmt.Fprintf(w, "%s: its parent %s has the same\n", c.Zone, c.ParentZone)
-	case "differs":
+	case "mismatch":
 		fmt.Fprintf(w, "%s: its parent %s differs. At the registrar, or the DNS provider of the parent:\n", c.Zone, c.ParentZone)
 	case "unknown":
 		fmt.Fprintf(w, "%s: its parent could not be asked: %s\n", c.Zone, c.Detail)
@@ -86,7 +86,7 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 	for _, d := range c.Differences {
 		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 	}
-	if c.Detail != "" && (c.Status == "same" || c.Status == "differs") {
+	if c.Detail != "" && (c.Status == "match" || c.Status == "mismatch") {
 		fmt.Fprintf(w, "DNSSEC: %s\n", c.Detail)
 	}
 	for _, n := range c.Notes {

@@ -163,12 +163,12 @@ func (env *testEnv) feedItem(domain string) api.FromDomainKeys {
 	defer env.mu.Unlock()
 	keys := env.keysByDomain[domain]
 	if len(keys) == 0 {
-		return api.FromDomainKeys{From: domain, NoKeyAction: api.NoKeyDelayMail, Selectors: []api.SigningSelector{}}
+		return api.FromDomainKeys{From: domain, NoKeyAction: api.NoKeyDeferMail, Selectors: []api.SigningSelector{}}
 	}
 	key := keys[len(keys)-1]
 	selector, _, _ := strings.Cut(key, "#")
 	if key == env.importedKey && env.tokenLacksImportedKeys {
-		return api.FromDomainKeys{From: domain, SigningDomain: domain, UsesImportedKey: true, NoKeyAction: api.NoKeyDelayMail}
+		return api.FromDomainKeys{From: domain, SigningDomain: domain, UsesImportedKey: true, NoKeyAction: api.NoKeyDeferMail}
 	}
 	labels := strings.Split(domain, ".")
 	return api.FromDomainKeys{

@@ -126,7 +126,7 @@ func confirmAddToken(req *request) (confirmPage, error) {
 			{Value: "support", Text: "Read everything, check customers’ DNS and create set-up links", Hint: "For support staff"},
 			{Value: "tenant", Text: "Change what belongs to one tenant"},
 			{Value: "backup", Text: "Save backups"},
-			{Value: "edge", Text: "Ask which hosts get certificates", Hint: "For web servers of links"},
+			{Value: "tls_proxy", Text: "Ask which hosts get certificates", Hint: "For web servers of links"},
 			{Value: "metrics", Text: "Read metrics", Hint: "For Prometheus"},
 			{Value: "admin", Text: "Change everything", Hint: "It expires after 90 days"},
 		}},

@@ -209,7 +209,7 @@ func describeToken(t api.Token) string {
 		return name + ", a mail server's token"
 	case "backup":
 		return name + ", may only save backups"
-	case "edge":
+	case "tls_proxy":
 		return name + ", a web server’s token"
 	case "metrics":
 		return name + ", may only read metrics"

@@ -229,13 +229,13 @@ type secondaryRow struct {
 func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 	row := secondaryRow{Secondary: s}
 	switch s.State {
-	case api.SecondaryNew:
+	case api.SecondaryPending:
 		row.Badge = badge{"wait", "New"}
 		row.Message = "It has not answered all platform zones yet."
-	case api.SecondaryLeaving:
+	case api.SecondaryDeleting:
 		row.Badge = badge{"wait", "Leaving"}
 		row.Message = "It must run until resolvers have forgotten it."
-	case api.SecondaryOff:
+	case api.SecondaryMarkedDown:
 		row.Badge = badge{"off", "Off"}
 		row.Message = "Nothing waits for it."
 	default:
@@ -355,9 +355,9 @@ func (z zoneRow) Badge() badge {
 		return badge{"wait", "Not known"}
 	}
 	switch z.Check.Status {
-	case "same":
+	case "match":
 		return badge{"good", "OK"}
-	case "differs":
+	case "mismatch":
 		return badge{"bad", "Differs"}
 	}
 	return badge{"wait", "Not known"}

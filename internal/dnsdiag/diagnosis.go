@@ -11,19 +11,19 @@ const (
 	ResponsibleZoneOwner      = "owner"    // enters the zone's delegation and aliases at a registrar or DNS provider
 	ResponsibleServerOperator = "operator" // runs the zone's name servers
 	ResponsibleUser           = "you"      // runs the check
-	ResponsibleNone           = "nobody"
+	ResponsibleNone           = "none"
 )
 
 // A Diagnosis describes a problem, who can fix it, and how.
 type Diagnosis struct {
 	Code            string `json:"code"` // machine-readable; listed in docs/runbook.md
 	Message         string `json:"message"`
-	Responsible     string `json:"who"`
+	Responsible     string `json:"responsible"`
 	ResponsibleZone string `json:"zone,omitempty"` // the zone whose owner or operator is responsible
-	Remedy          string `json:"do"`
+	Remedy          string `json:"remedy"`
 	// AffectsAllReceivers is set if the problem breaks resolution for all receivers, or for all
 	// that validate DNSSEC.
-	AffectsAllReceivers bool `json:"everybody"`
+	AffectsAllReceivers bool `json:"affects_all_receivers"`
 }
 
 // An impact ranks a problem by the receivers that it affects. Lower values are more severe.

@@ -38,12 +38,12 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 		env.mustRequest(1, "PATCH", "/v1/cluster/settings?wait=served", change, nil)
 	}
 	const directory = "https://127.0.0.1:14000/dir"
-	if resp, err := env.tryRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"acme": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
+	if resp, err := env.tryRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"acme_directory": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
 		t.Errorf("enabling ACME with verification off = %v, %v; want status 422", resp, err)
 	}
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 	start := time.Now()
-	patchSettings(map[string]any{"acme": directory})
+	patchSettings(map[string]any{"acme_directory": directory})
 
 	var first *x509.Certificate
 	env.eventually(2*time.Minute, "a public certificate", func() (err error) {
@@ -72,7 +72,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 		}
 		return err
 	})
-	patchSettings(map[string]any{"acme": ""})
+	patchSettings(map[string]any{"acme_directory": ""})
 	env.eventually(labSettleTimeout, "the public certificate to be withdrawn", func() error {
 		if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html"); err == nil {
 			return errors.New("node still serves a public certificate")

@@ -129,7 +129,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 		{"The vendor suspends the account", "vendor_account_problem", func() {
 			connector := env.withNewToken("--scope signer --checks-from --pools ses")
 			env.sendConnectorReport = func() {
-				reportKeyInUse(connector, "ses", "vendor.test", map[string]any{"vendor": map[string]any{"state": "ready"}}, map[string]any{"account": map[string]any{"kind": "ses", "problem": "suspended"}})
+				reportKeyInUse(connector, "ses", "vendor.test", map[string]any{"vendor_status": map[string]any{"state": "ready"}}, map[string]any{"vendor_account_status": map[string]any{"kind": "ses", "problem": "suspended"}})
 			}
 		}},
 		{"The vendor's connector stops", "connector_inactive", func() { env.sendConnectorReport = nil }},

@@ -253,7 +253,7 @@ func (c *cluster) waitForLeader(nodes ...int) (leaderNode int) {
 				continue
 			}
 			var status struct {
-				Leader string `json:"leader"`
+				Leader string `json:"leader_id"`
 			}
 			if err = json.Unmarshal(r.body, &status); err != nil {
 				continue
@@ -356,8 +356,8 @@ func (c *cluster) waitForReplication(nodes ...int) {
 		var status struct {
 			Nodes []struct {
 				ID      string `json:"id"`
-				Applied uint64 `json:"applied"`
-				Serving bool   `json:"serving"`
+				Applied uint64 `json:"applied_index"`
+				Serving bool   `json:"serves_dns"`
 			} `json:"nodes"`
 		}
 		r, err := c.tryRequest(nodes[0], "GET", "/v1/cluster", nil)

@@ -107,8 +107,8 @@ func (c *cluster) createPoolsAndTenant(pools ...string) {
 	for i, pool := range pools {
 		c.mustRequest(1, "PATCH", "/v1/pools/"+pool+"?wait=served", map[string]any{
 			"spf": []string{fmt.Sprintf("ip4:198.51.100.%d", 16*i), "ip6:2001:db8:25::/48"}, "spf_all": "~all",
-			"mx":    []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
-			"click": map[string]any{"a": []string{"192.0.2.80"}, "aaaa": []string{"2001:db8::80"}},
+			"mx":       []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
+			"tracking": map[string]any{"a": []string{"192.0.2.80"}, "aaaa": []string{"2001:db8::80"}},
 		}, nil)
 	}
 	c.mustRequest(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "acme", "name": "Acme"}, nil)

@@ -152,9 +152,9 @@ func (h *mailHost) replaceAgentToken() {
 		Token  string
 		Access struct{ ID string }
 	}
-	request := map[string]any{"scope": "signer", "enforces_from": true, "subnets": []string{"127.0.0.0/8"}, "note": h.name}
+	request := map[string]any{"scope": "signer", "enforces_from": true, "allowed_subnets": []string{"127.0.0.0/8"}, "note": h.name}
 	if h.usesRemoteSigning {
-		request["keys"] = "nodes"
+		request["key_location"] = "nodes"
 	}
 	h.mustRequest(1, "POST", "/v1/tokens?wait=served", request, &created)
 	h.agentTokenID = created.Access.ID

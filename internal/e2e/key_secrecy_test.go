@@ -106,9 +106,9 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	c.createPoolsAndTenant("default")
 	c.mustRequest(1, "PATCH", "/v1/pools/both?wait=served", map[string]any{
 		"spf": []string{"ip4:198.51.100.0/24"}, "spf_all": "~all",
-		"mx":    []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
-		"click": map[string]any{"a": []string{"192.0.2.80"}},
-		"dkim":  map[string]any{"algorithms": []string{"rsa2048", "ed25519"}},
+		"mx":       []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
+		"tracking": map[string]any{"a": []string{"192.0.2.80"}},
+		"dkim":     map[string]any{"algorithms": []string{"rsa2048", "ed25519"}},
 	}, nil)
 	var secrets []secretFragment
 	keys := map[string]bool{}

@@ -18,7 +18,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 	removed := 3
 	if text, err := c.adminRequest(1, http.MethodGet, "/v1/cluster", ""); err != nil {
 		t.Fatal(err)
-	} else if strings.Contains(text, `"leader":"node-3"`) {
+	} else if strings.Contains(text, `"leader_id":"node-3"`) {
 		removed = 2
 	}
 	checkListening := func() error {
@@ -59,7 +59,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 
 	// When the node is added again, it exits so that its supervisor starts a fresh process.
 	pid := c.nodePID(removed)
-	body := fmt.Sprintf(`{"id":%q,"address":%q}`, nodeName(removed), loopbackAddr(c.dnsPort+removed-1+peerPortOffset))
+	body := fmt.Sprintf(`{"id":%q,"peer_address":%q}`, nodeName(removed), loopbackAddr(c.dnsPort+removed-1+peerPortOffset))
 	if _, err := c.adminRequest(1, http.MethodPost, "/v1/cluster/nodes", body); err != nil {
 		t.Fatal(err)
 	}

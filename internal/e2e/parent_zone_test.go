@@ -16,7 +16,7 @@ type delegationCheckReply struct {
 		Kind    string `json:"kind"`
 		Name    string `json:"name"`
 		Message string `json:"message"`
-		Do      string `json:"do"`
+		Remedy  string `json:"remedy"`
 	} `json:"differences"`
 }
 
@@ -36,14 +36,14 @@ func TestParentDelegationCheck(t *testing.T) {
 		status, faults   string
 		wantOutput       string // substring of the output of "authd zone show"
 	}{
-		{"correct", correct, "same", "", "p-dns.test: its parent test has the same"},
-		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99), "differs", "glue ns2.p-dns.test.",
+		{"correct", correct, "match", "", "p-dns.test: its parent test has the same"},
+		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99), "mismatch", "wrong_glue ns2.p-dns.test.",
 			"ns2.p-dns.test: the parent gives 192.0.2.99 2001:db8::99, authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
-		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + hostAddressRecords("ns1.p-dns", 31), "differs", "missing ns2.p-dns.test.",
+		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + hostAddressRecords("ns1.p-dns", 31), "mismatch", "missing_ns ns2.p-dns.test.",
 			"ns2.p-dns.test: this name server is not listed: add it, with 192.0.2.32 2001:db8::32"},
-		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "differs", "ds p-dns.test.",
+		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "mismatch", "wrong_ds p-dns.test.",
 			"p-dns.test: there is a DS record, and the zone is not signed"},
-		{"no delegation", "", "differs", "undelegated p-dns.test.", "the parent does not delegate the zone"},
+		{"no delegation", "", "mismatch", "not_delegated p-dns.test.", "the parent does not delegate the zone"},
 		{"unreachable", "", "unknown", "", "p-dns.test: its parent could not be asked"},
 	}
 	w.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})

@@ -265,7 +265,7 @@ func TestLeaderShutdownTransfersLeadershipAndDrains(t *testing.T) {
 				return err
 			}
 			var view struct {
-				Leader string `json:"leader"`
+				Leader string `json:"leader_id"`
 			}
 			if err := json.Unmarshal([]byte(text), &view); err != nil {
 				return err

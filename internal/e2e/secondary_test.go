@@ -109,8 +109,8 @@ func (f *secondaryLab) changeDefaultPool() {
 	f.Helper()
 	f.mustRequest(f.runningNodes()[0], "PATCH", "/v1/pools/default?wait=served", map[string]any{
 		"spf": []string{"ip4:198.51.100.77"}, "spf_all": "-all",
-		"mx": []any{map[string]any{"preference": 5, "host": "mx2.p-dns.test."}}, "click": map[string]any{},
-		"dmarc": "v=DMARC1; p=none; rua=mailto:dmarc@" + dmarcReportHost,
+		"mx": []any{map[string]any{"preference": 5, "host": "mx2.p-dns.test."}}, "tracking": map[string]any{},
+		"dmarc_policy": "v=DMARC1; p=none; rua=mailto:dmarc@" + dmarcReportHost,
 	}, nil)
 }
 

@@ -108,7 +108,7 @@ func (u *upgradeCluster) makeLeader(i int) {
 	u.Helper()
 	u.waitFor(nodeName(i)+" to become the leader", func() error {
 		text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
-		if err != nil || strings.Contains(text, fmt.Sprintf(`"leader":%q`, nodeName(i))) {
+		if err != nil || strings.Contains(text, fmt.Sprintf(`"leader_id":%q`, nodeName(i))) {
 			return err
 		}
 		_, err = u.adminRequest(i, http.MethodPost, "/v1/cluster/leader", fmt.Sprintf(`{"id":%q}`, nodeName(i)))
@@ -134,7 +134,7 @@ func (u *upgradeCluster) checkConsistency(node int) {
 	u.Helper()
 	u.waitFor("a successful consistency check", func() error {
 		text, err := u.adminRequest(node, http.MethodPost, "/v1/cluster/check", "{}")
-		if err == nil && !strings.Contains(text, `"verdict":"agreed"`) {
+		if err == nil && !strings.Contains(text, `"result":"consistent"`) {
 			err = fmt.Errorf("consistency check = %s, want the verdict agreed", text)
 		}
 		return err
@@ -641,7 +641,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 		u.waitForSuccessorProcess(i, pid)
 		u.waitFor(nodeName(i)+" to see a leader", func() error { // a new process briefly knows no leader
 			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
-			if err == nil && !strings.Contains(text, `"leader":"node-`) {
+			if err == nil && !strings.Contains(text, `"leader_id":"node-`) {
 				err = errors.New(text)
 			}
 			return err

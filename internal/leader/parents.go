@@ -44,13 +44,13 @@ type ParentStatus string
 // These are the values of [ParentCheck.Status].
 const (
 	// ParentStatusSame means that the delegation matches the configuration.
-	ParentStatusSame ParentStatus = "same"
+	ParentStatusSame ParentStatus = "match"
 	// ParentStatusDiffers means that it does not; see Differences.
-	ParentStatusDiffers ParentStatus = "differs"
+	ParentStatusDiffers ParentStatus = "mismatch"
 	// ParentStatusUnknown means that no server gave a usable answer.
 	ParentStatusUnknown ParentStatus = "unknown"
 	// ParentStatusNone means that there is nothing to compare; see Detail.
-	ParentStatusNone ParentStatus = "none"
+	ParentStatusNone ParentStatus = "not_applicable"
 )
 
 // A ParentCheck is the result of comparing a platform zone's delegation in its parent zone with the
@@ -59,7 +59,7 @@ type ParentCheck struct {
 	Zone        zone.Name
 	Parent      zone.Name // empty if the parent zone was not found
 	Status      ParentStatus
-	Detail      string // the reason for "unknown" or "none"; otherwise the next step for DNSSEC
+	Detail      string // the reason for "unknown" or "not_applicable"; otherwise the next step for DNSSEC
 	Servers     []zone.ParentServer
 	Differences []ParentDifference // most serious first
 	// Notes lists the things that this node could not check. They are not differences.
@@ -104,12 +104,12 @@ type DifferenceKind string
 
 // These are the values of [ParentDifference.Kind].
 const (
-	DifferenceDS          DifferenceKind = "ds"          // a DS record matches no key, or signatures are missing
-	DifferenceUndelegated DifferenceKind = "undelegated" // the parent has no delegation
-	DifferenceLame        DifferenceKind = "lame"        // another server answers at a configured address
-	DifferenceGlue        DifferenceKind = "glue"        // the glue differs from the configured addresses
-	DifferenceMissing     DifferenceKind = "missing"     // a name server is missing from the delegation
-	DifferenceExtra       DifferenceKind = "extra"       // the delegation lists a name server that it should not
+	DifferenceDS          DifferenceKind = "wrong_ds"      // a DS record matches no key, or signatures are missing
+	DifferenceUndelegated DifferenceKind = "not_delegated" // the parent has no delegation
+	DifferenceLame        DifferenceKind = "lame_ns"       // another server answers at a configured address
+	DifferenceGlue        DifferenceKind = "wrong_glue"    // the glue differs from the configured addresses
+	DifferenceMissing     DifferenceKind = "missing_ns"    // a name server is missing from the delegation
+	DifferenceExtra       DifferenceKind = "extra_ns"      // the delegation lists a name server that it should not
 )
 
 // compareParentWithConfig compares the parent zone's view of apex with the configuration in st.

@@ -33,8 +33,8 @@ func (a *Accounts) PlatformAppearance() Appearance { return a.platformAppearance
 // returns an array to avoid allocating, because many domain changes compute the size.
 func (a *Appearance) namedFields() [9][2]string {
 	return [...][2]string{
-		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home", a.HomeURL}, {"return", a.ReturnURL}, {"help", a.Help}, {"lead", a.Tagline}, {"tagline_language", a.TaglineLanguage},
-		{"address", a.Address},
+		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home_url", a.HomeURL}, {"return_url", a.ReturnURL}, {"help_contact", a.Help}, {"tagline", a.Tagline}, {"tagline_language", a.TaglineLanguage},
+		{"setup_base_url", a.Address},
 	}
 }
 
@@ -90,7 +90,7 @@ func addAppearanceToEvent(data *apply.EventData, a *Appearance) {
 	for _, field := range a.namedFields() {
 		if field[0] == "logo" {
 			// The logo is too large for an event.
-			data.AddBool(field[0], field[1] != "")
+			data.AddBool("has_logo", field[1] != "")
 		} else {
 			data.AddString(field[0], field[1])
 		}

@@ -15,7 +15,7 @@ func TestSetAppearance(t *testing.T) {
 		t.Errorf("Appearance() = %+v, want %+v and no change when it is set again", f.accounts.PlatformAppearance(), want)
 	}
 	for field, a := range map[string]Appearance{
-		"name": {Name: "a\nb"}, "logo": {Logo: string(make([]byte, 5))}, "lead": {Tagline: string(bytes.Repeat([]byte("x"), maxAppearanceFieldLen+1))},
+		"name": {Name: "a\nb"}, "logo": {Logo: string(make([]byte, 5))}, "tagline": {Tagline: string(bytes.Repeat([]byte("x"), maxAppearanceFieldLen+1))},
 	} {
 		f.MustReject(SetAppearance{Appearance: a}, apply.KindInvalid, field)
 	}
@@ -25,7 +25,7 @@ func TestSetAppearance(t *testing.T) {
 		t.Errorf("tenant's Appearance = %+v, want %+v", acme.Appearance, want)
 	}
 	f.MustReject(SetAppearance{Appearance: want, Tenant: "nobody"}, apply.KindNotFound, "tenant")
-	f.MustReject(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example; script-src *")}, apply.KindInvalid, "frames")
+	f.MustReject(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example; script-src *")}, apply.KindInvalid, "frame_ancestors")
 	f.MustApply(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example https://b.example")})
 	f.checkSnapshotRoundTrip()
 }

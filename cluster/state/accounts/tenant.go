@@ -234,7 +234,7 @@ func setIfPresent[T any](dst, field *T) {
 // API validates the origins themselves.
 func checkFrameAncestors(frames string) *apply.Rejection {
 	if len(frames) > maxFrameAncestorsLen || !apply.IsPrintableASCII(frames) || strings.ContainsAny(frames, ";,'") {
-		return apply.Invalid("frames", "%s: want origins such as https://app.acme.example, %d bytes at most", apply.Quote(frames), maxFrameAncestorsLen)
+		return apply.Invalid("frame_ancestors", "%s: want origins such as https://app.acme.example, %d bytes at most", apply.Quote(frames), maxFrameAncestorsLen)
 	}
 	return nil
 }
@@ -367,7 +367,7 @@ func emitTenantEvent(w apply.Writer, eventType string, t *Tenant) {
 	data.AddInt("max_domains", int64(t.DomainLimit()))
 	data.AddInt("max_memory_bytes", int64(t.MemoryLimit()))
 	data.AddInt("max_changes_per_hour", int64(t.HourlyChangeLimit()))
-	data.AddStrings("frames", strings.Fields(t.FrameAncestors))
+	data.AddStrings("frame_ancestors", strings.Fields(t.FrameAncestors))
 	data.AddString("language", t.Language)
 	w.Emit(eventType, t.ID, data)
 }

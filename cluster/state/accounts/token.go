@@ -19,11 +19,11 @@ const (
 	ScopeApp              Scope = "app" // manages domains, setup links, rotations and webhooks, but reads no private keys
 	ScopeSigner           Scope = "signer"
 	ScopeRead             Scope = "read"
-	ScopeBackup           Scope = "backup"  // only saves snapshots
-	ScopeEdgeCertificates Scope = "edge"    // only queries which names web servers may get certificates for
-	ScopeMetrics          Scope = "metrics" // only reads the nodes' metrics
-	ScopeSupport          Scope = "support" // reads everything, runs DNS checks and creates setup links
-	ScopeVendor           Scope = "vendor"  // publishes one mail vendor's records, but reads no private keys
+	ScopeBackup           Scope = "backup"    // only saves snapshots
+	ScopeEdgeCertificates Scope = "tls_proxy" // only queries which names web servers may get certificates for
+	ScopeMetrics          Scope = "metrics"   // only reads the nodes' metrics
+	ScopeSupport          Scope = "support"   // reads everything, runs DNS checks and creates setup links
+	ScopeVendor           Scope = "vendor"    // publishes one mail vendor's records, but reads no private keys
 )
 
 // An AccessToken is an API credential. Only a hash of its secret is stored.
@@ -164,7 +164,7 @@ func (a *Accounts) checkScope(s Scope) *apply.Rejection {
 		return nil
 	}
 	if !strings.HasPrefix(string(s), tenantScopePrefix) {
-		return apply.Invalid("scope", "%s: want admin, app, support, signer, read, backup, edge, metrics, vendor or tenant:ID", apply.Quote(string(s)))
+		return apply.Invalid("scope", "%s: want admin, app, support, signer, read, backup, tls_proxy, metrics, vendor or tenant:ID", apply.Quote(string(s)))
 	}
 	if _, ok := a.tenants.Get(s.Tenant()); !ok {
 		return apply.Invalid("scope", "%s: no tenant %s", apply.Quote(string(s)), apply.Quote(s.Tenant()))
@@ -183,11 +183,11 @@ func (s Scope) Tenant() string {
 
 func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
 	if len(subnets) > maxSubnetsPerToken {
-		return apply.Invalid("subnets", "%d subnets: at most %d", len(subnets), maxSubnetsPerToken)
+		return apply.Invalid("allowed_subnets", "%d subnets: at most %d", len(subnets), maxSubnetsPerToken)
 	}
 	for i, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return apply.Invalid(apply.IndexedFieldName("subnets", i), "%s: want a prefix with no host bits set", apply.Quote(p.String()))
+			return apply.Invalid(apply.IndexedFieldName("allowed_subnets", i), "%s: want a prefix with no host bits set", apply.Quote(p.String()))
 		}
 	}
 	return nil
@@ -233,7 +233,7 @@ func emitTokenEvent(w apply.Writer, eventType string, t *AccessToken) {
 	data := apply.NewEventData()
 	data.AddString("id", t.ID)
 	data.AddString("scope", t.ScopeString())
-	data.AddList("subnets", len(t.AllowedSubnets), func(i int) { data.WriteQuoted(t.AllowedSubnets[i].String()) })
+	data.AddList("allowed_subnets", len(t.AllowedSubnets), func(i int) { data.WriteQuoted(t.AllowedSubnets[i].String()) })
 	data.AddTime("expires_at", t.ExpiresAt)
 	data.AddString("note", t.Note)
 	w.Emit(eventType, t.Scope.Tenant(), data)

@@ -159,11 +159,11 @@ func (h *Webhook) check() *apply.Rejection {
 		return apply.Invalid("url", "%s: want 1 to %d bytes without control characters", apply.Quote(h.URL), maxWebhookURLLen)
 	}
 	if len(h.Types) > maxWebhookEventTypes {
-		return apply.Invalid("types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookEventTypes)
+		return apply.Invalid("event_types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookEventTypes)
 	}
 	for i, t := range h.Types {
 		if t == "" || len(t) > maxEventTypeLen || apply.HasControlChars(t) {
-			return apply.Invalid(apply.IndexedFieldName("types", i), "%s is not an event type", apply.Quote(t))
+			return apply.Invalid(apply.IndexedFieldName("event_types", i), "%s is not an event type", apply.Quote(t))
 		}
 	}
 	return nil
@@ -270,9 +270,9 @@ func emitWebhookEvent(w apply.Writer, eventType string, h *Webhook) {
 	data.AddString("id", h.ID)
 	address, _, _ := strings.Cut(h.URL, "?") // the query string may contain a secret
 	data.AddString("url", address)
-	data.AddStrings("types", h.Types)
-	data.AddInt("after", int64(h.LastDeliveredSeq))
-	data.AddString("disabled", h.DisabledReason)
+	data.AddStrings("event_types", h.Types)
+	data.AddInt("delivered_through_seq", int64(h.LastDeliveredSeq))
+	data.AddString("disabled_reason", h.DisabledReason)
 	w.Emit(eventType, h.Tenant, data)
 }
 

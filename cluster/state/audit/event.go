@@ -21,14 +21,14 @@ import (
 // Data.
 type Event struct {
 	Seq           uint64          `json:"seq"`
-	RaftIndex     uint64          `json:"index"`
+	RaftIndex     uint64          `json:"raft_index"`
 	Time          time.Time       `json:"time"`
 	Type          string          `json:"type"`
 	Domain        string          `json:"domain,omitempty"`
 	DomainID      string          `json:"domain_id,omitempty"`
 	Tenant        string          `json:"tenant,omitempty"`
 	Actor         string          `json:"actor"`
-	ClientAddress string          `json:"source,omitempty"`
+	ClientAddress string          `json:"client_address,omitempty"`
 	Reason        string          `json:"reason,omitempty"`
 	Data          json.RawMessage `json:"data"`
 	Hash          string          `json:"hash"`

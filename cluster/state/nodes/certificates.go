@@ -233,9 +233,9 @@ func nodeNumber(id string) uint32 {
 func emitNodeEvent(w apply.Writer, eventType string, inv Invitation) {
 	data := apply.NewEventData()
 	data.AddString("id", inv.ID)
-	data.AddString("address", inv.Address)
+	data.AddString("peer_address", inv.Address)
 	data.AddBool("voter", inv.Voter)
-	data.AddStrings("api", inv.APIHosts)
+	data.AddStrings("api_hosts", inv.APIHosts)
 	data.AddTime("expires_at", inv.ExpiresAt)
 	w.Emit(eventType, "", data)
 }
@@ -258,13 +258,13 @@ func checkIDAndAddress(id, address string) *apply.Rejection {
 
 func checkAPIHosts(list []string) *apply.Rejection {
 	if len(list) > maxAPIHosts {
-		return apply.Invalid("api", "%d addresses and names of an API: at most %d", len(list), maxAPIHosts)
+		return apply.Invalid("api_hosts", "%d addresses and names of an API: at most %d", len(list), maxAPIHosts)
 	}
 	for _, text := range list {
 		if host, err := ParseAPIHost(text); err != nil {
-			return apply.Invalid("api", "%v", err)
+			return apply.Invalid("api_hosts", "%v", err)
 		} else if host != text {
-			return apply.Invalid("api", "%s is written %s", apply.Quote(text), host)
+			return apply.Invalid("api_hosts", "%s is written %s", apply.Quote(text), host)
 		}
 	}
 	return nil

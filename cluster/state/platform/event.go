@@ -13,13 +13,13 @@ func emitZoneEvent(w Writer, eventType string, p *Zone) {
 	data := apply.NewEventData()
 	data.AddString("zone", p.Apex.Host())
 	data.AddString("contact", p.SOAContact.Host())
-	data.AddBool("customers", !p.Internal)
+	data.AddBool("used_for_new_domains", !p.Internal)
 	w.Emit(eventType, "", data)
 }
 
 func emitNameServerEvent(w Writer, eventType string, s *NameServer) {
 	data := apply.NewEventData()
-	data.AddString("label", s.Label)
+	data.AddString("name", s.Label)
 	data.AddList("addresses", len(s.Addresses), func(i int) { data.WriteQuoted(s.Addresses[i].String()) })
 	w.Emit(eventType, "", data)
 }
@@ -28,13 +28,13 @@ func emitSecondaryEvent(w Writer, eventType string, s *Secondary) {
 	data := apply.NewEventData()
 	data.AddString("name", s.Name)
 	data.AddList("addresses", len(s.Addresses), func(i int) { data.WriteQuoted(s.Addresses[i].String()) })
-	data.AddBool("listed", s.IsListedInNS())
-	data.AddTime("leaving_at", s.DeletingSince)
-	data.AddBool("off", s.MarkedDown)
-	data.AddBool("delegated", s.ServesDelegatedZones)
-	data.AddBool("signs", s.SignsZones)
-	data.AddList("notify", len(s.NotifyOverrides), func(i int) { data.WriteQuoted(s.NotifyOverrides[i].String()) })
-	data.AddList("next", len(s.PendingAddresses), func(i int) { data.WriteQuoted(s.PendingAddresses[i].String()) })
+	data.AddBool("in_ns_records", s.IsListedInNS())
+	data.AddTime("removed_from_ns_at", s.DeletingSince)
+	data.AddBool("marked_down", s.MarkedDown)
+	data.AddBool("serves_delegated_zones", s.ServesDelegatedZones)
+	data.AddBool("signs_zones", s.SignsZones)
+	data.AddList("notify_addresses", len(s.NotifyOverrides), func(i int) { data.WriteQuoted(s.NotifyOverrides[i].String()) })
+	data.AddList("pending_addresses", len(s.PendingAddresses), func(i int) { data.WriteQuoted(s.PendingAddresses[i].String()) })
 	w.Emit(eventType, "", data)
 }
 

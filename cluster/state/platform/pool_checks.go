@@ -123,7 +123,7 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 // checkCAAIssuers validates the CAs of a pool and returns them sorted.
 func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 	if len(s.CAA) > 0 && s.TrackingCNAME != "" {
-		return nil, apply.Invalid("caa", "beside click.cname there is no room for CAA records (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
+		return nil, apply.Invalid("caa", "beside tracking.cname there is no room for CAA records (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
 	}
 	if len(s.CAA) > maxCAAIssuers {
 		return nil, apply.Invalid("caa", "%d CAs: at most %d", len(s.CAA), maxCAAIssuers)
@@ -164,13 +164,13 @@ const slotNumberPlaceholder = "{n}"
 func (p RecordNamePattern) check() *apply.Rejection {
 	if p.DKIM != "" {
 		if strings.Count(p.DKIM, slotNumberPlaceholder) != 1 {
-			return apply.Invalid("names.dkim", "%s: want {n} once, where the number of the selector goes, as in acme{n}", apply.Quote(p.DKIM))
+			return apply.Invalid("cname_label_patterns.dkim", "%s: want {n} once, where the number of the selector goes, as in acme{n}", apply.Quote(p.DKIM))
 		}
 		if err := keys.CheckSelector(strings.ReplaceAll(p.DKIM, slotNumberPlaceholder, "1")); err != nil {
-			return apply.Invalid("names.dkim", "%v", err)
+			return apply.Invalid("cname_label_patterns.dkim", "%v", err)
 		}
 	}
-	for _, field := range [...][2]string{{"names.bounce", p.Bounce}, {"names.click", p.Tracking}} {
+	for _, field := range [...][2]string{{"cname_label_patterns.bounce", p.Bounce}, {"cname_label_patterns.tracking", p.Tracking}} {
 		if field[1] != "" && apply.CheckID("", field[1]) != nil {
 			return apply.Invalid(field[0], "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(field[1]))
 		}

@@ -26,13 +26,13 @@ type PoolSpec struct {
 	MX               []zone.MX `cbor:"3,keyasint,omitempty" event:"mx"`
 	// ReplyHost receives replies to mail from delegated domains. See [PoolSpec.ReplyMX] for the
 	// default.
-	ReplyHost         zone.Name    `cbor:"17,keyasint,omitempty" event:"replies"`
-	TrackingAddresses []netip.Addr `cbor:"4,keyasint,omitempty" event:"click"` // IPv4 and IPv6 addresses of the tracking hosts
+	ReplyHost         zone.Name    `cbor:"17,keyasint,omitempty" event:"reply_host"`
+	TrackingAddresses []netip.Addr `cbor:"4,keyasint,omitempty" event:"tracking_addresses"` // IPv4 and IPv6 addresses of the tracking hosts
 	TrackingCNAME     zone.Name    `cbor:"5,keyasint,omitempty" event:"tracking_cname"`
 	// CAA is the sorted list of CAs that may issue certificates for tracking hosts. If it is empty,
 	// the customer's own CAA records apply.
 	CAA   []string `cbor:"12,keyasint,omitempty" event:"caa"`
-	DMARC string   `cbor:"6,keyasint,omitempty" event:"dmarc"`
+	DMARC string   `cbor:"6,keyasint,omitempty" event:"dmarc_policy"`
 	// Vendor is the mail vendor that sends for the pool, such as "ses". It is empty if the
 	// platform's own mail servers do.
 	Vendor string `cbor:"15,keyasint,omitempty" event:"vendor"`
@@ -41,10 +41,10 @@ type PoolSpec struct {
 	VendorRequiresExactFrom bool `cbor:"16,keyasint,omitempty" event:"own_from"`
 	// PrefersDelegation makes delegation, not CNAME mode, the default for customers who enter an
 	// email address.
-	PrefersDelegation bool `cbor:"18,keyasint,omitempty" event:"delegated"`
+	PrefersDelegation bool `cbor:"18,keyasint,omitempty" event:"prefers_delegation"`
 	// AskForDKIMWildcard asks customers in CNAME mode to add *._domainkey. See
 	// [PoolSpec.NeedsWildcard].
-	AskForDKIMWildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
+	AskForDKIMWildcard bool `cbor:"19,keyasint,omitempty" event:"requires_dkim_wildcard"`
 	// VendorNeedsDKIMWildcard is true if Vendor cannot sign without *._domainkey. The API derives
 	// it from Vendor. It is separate from AskForDKIMWildcard so that it ends when the pool changes
 	// its vendor.
@@ -89,20 +89,20 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 		return s, r
 	}
 	if s.ReplyHost != "" {
-		if r := apply.CheckHost("replies", s.ReplyHost); r != nil {
+		if r := apply.CheckHost("reply_host", s.ReplyHost); r != nil {
 			return s, r
 		}
 	}
-	s.TrackingAddresses, r = apply.CheckAddresses("click.a", s.TrackingAddresses)
+	s.TrackingAddresses, r = apply.CheckAddresses("tracking.a", s.TrackingAddresses)
 	if r != nil {
 		return s, r
 	}
 	if s.TrackingCNAME != "" {
-		if r := apply.CheckHost("click.cname", s.TrackingCNAME); r != nil {
+		if r := apply.CheckHost("tracking.cname", s.TrackingCNAME); r != nil {
 			return s, r
 		}
 		if len(s.TrackingAddresses) > 0 {
-			return s, apply.Invalid("click.cname", "%s beside addresses: give the one or the other (RFC 1034 section 3.6.2)", apply.QuoteName(s.TrackingCNAME))
+			return s, apply.Invalid("tracking.cname", "%s beside addresses: give the one or the other (RFC 1034 section 3.6.2)", apply.QuoteName(s.TrackingCNAME))
 		}
 	}
 	s.CAA, r = checkCAAIssuers(s)
@@ -114,7 +114,7 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 			return s, r
 		}
 	}
-	if r := apply.CheckDMARC("dmarc", s.DMARC); r != nil {
+	if r := apply.CheckDMARC("dmarc_policy", s.DMARC); r != nil {
 		return s, r
 	}
 	if r := apply.CheckKeyValueLabels(s.Labels); r != nil {

@@ -62,7 +62,7 @@ func (cfg *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *ap
 	data := apply.NewEventData()
 	data.AddString("id", next.ID)
 	data.AddString("tenant", c.Tenant)
-	data.AddBool("out", c.Remove)
+	data.AddBool("removed", c.Remove)
 	w.Emit("pool.tenant_changed", "", data)
 	return true, nil
 }

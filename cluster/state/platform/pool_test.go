@@ -42,10 +42,10 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		{"missing all", specWith(func(s *PoolSpec) { s.SPFAll = "" }), "spf_all", ""},
 		{"wildcard MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: mustName("*.test")}) }), "mx[1].host", "wildcard"},
 		{"duplicate MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, s.MX[0]) }), "mx[1].host", "twice"},
-		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = mustName("edge.example") }), "click.cname", "beside"},
-		{"zero tracking address", specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "click.a[0]", ""},
+		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = mustName("edge.example") }), "tracking.cname", "beside"},
+		{"zero tracking address", specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "tracking.a[0]", ""},
 		{"DMARC policy too long", specWith(func(s *PoolSpec) { s.DMARC = "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000) }), "dmarc", "450"},
-		{"rotation period too short", specWith(func(s *PoolSpec) { s.RotationPolicy.Period = 1 }), "dkim.period", ""},
+		{"rotation period too short", specWith(func(s *PoolSpec) { s.RotationPolicy.Period = 1 }), "dkim.rotation_period", ""},
 		{"no algorithm", specWith(func(s *PoolSpec) { s.RotationPolicy.Algorithms = nil }), "dkim.algorithms", ""},
 		{"too many mechanisms", specWith(func(s *PoolSpec) { s.SPF = make([]string, MaxSPFMechanisms+1) }), "spf", fmt.Sprint(MaxSPFMechanisms)},
 		{"too many SPF lookups", specWith(func(s *PoolSpec) {
@@ -71,7 +71,7 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 	f.cfg.AdjustPoolDomainCounts("default", 1, 1)
 	fast := defaultPoolSpec()
 	fast.RotationPolicy.Period = fast.RotationPolicy.MaxRetireInterval
-	f.MustReject(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.period", "slots")
+	f.MustReject(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.rotation_period", "slots")
 	f.MustReject(RemovePool{ID: "default"}, apply.KindConflict, "pool", "1 domains")
 	f.MustApply(PutPool{ID: "other", Spec: fast})
 	f.checkSnapshotRoundTrip()

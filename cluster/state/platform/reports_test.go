@@ -75,7 +75,7 @@ func TestRejectedReportHostChangesNoRecords(t *testing.T) {
 	f.MustApply(settings)
 	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName("others.p-dns.test"), Type: zone.TypeNS, TTL: 300, Data: [][]byte{[]byte(mustName("ns.example"))}}}})
 	settings.DMARCReportHost = mustName("others.p-dns.test")
-	f.MustReject(settings, apply.KindInvalid, "reports", "delegation")
+	f.MustReject(settings, apply.KindInvalid, "dmarc_report_host", "delegation")
 	if p, _ := f.cfg.ZoneByApex(mustName("p-dns.test")); len(p.Records) != 1 {
 		t.Errorf("zone has %d operator RRsets, want 1", len(p.Records))
 	}
@@ -110,9 +110,9 @@ func TestSharedDMARCPolicyRequiresMX(t *testing.T) {
 func TestReportHostConflicts(t *testing.T) {
 	f := newFixture(t)
 	set := func(host string) Settings { return Settings{DMARCReportHost: mustName(host)} }
-	f.MustReject(set("elsewhere.test"), apply.KindInvalid, "reports", "not below a platform zone")
-	f.MustReject(set("p-dns.test"), apply.KindInvalid, "reports", "not below a platform zone")
-	f.MustReject(set("dkim.p-dns.test"), apply.KindConflict, "reports", "reports.p-dns.test")
+	f.MustReject(set("elsewhere.test"), apply.KindInvalid, "dmarc_report_host", "not below a platform zone")
+	f.MustReject(set("p-dns.test"), apply.KindInvalid, "dmarc_report_host", "not below a platform zone")
+	f.MustReject(set("dkim.p-dns.test"), apply.KindConflict, "dmarc_report_host", "reports.p-dns.test")
 	f.MustApply(PutZone{Apex: mustName("other.example"), Contact: mustName("hostmaster.p-dns.test")})
 	f.MustApply(set("reports.other.example"))
 	f.MustReject(RemoveZone{Apex: mustName("other.example")}, apply.KindConflict, "zone", "authd settings")

@@ -30,7 +30,7 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	if r != nil {
 		return false, r
 	}
-	notify, r := apply.CheckAddresses("notify", c.NotifyTargets)
+	notify, r := apply.CheckAddresses("notify_addresses", c.NotifyTargets)
 	if r != nil {
 		return false, r
 	}
@@ -46,7 +46,7 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	if found {
 		next = cfg.secondaries[pos]
 		if c.ServesDelegatedZones != next.ServesDelegatedZones && next.ListedInNSAt != 0 {
-			return false, apply.Conflict("delegated", "%s is in the NS records, so it stays as it is: add another secondary, and remove this one when that one serves", apply.Quote(c.Name))
+			return false, apply.Conflict("serves_delegated_zones", "%s is in the NS records, so it stays as it is: add another secondary, and remove this one when that one serves", apply.Quote(c.Name))
 		}
 		if next.ListedInNSAt != 0 && !slices.Equal(addresses, next.Addresses) {
 			next.PendingAddresses = addresses
@@ -57,7 +57,7 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 		}
 	}
 	if s, ok := cfg.DNSSECSigningSecondary(); c.SignsZones && ok && s.Name != c.Name {
-		return false, apply.Conflict("signs", "%s signs the zones already: two signers have different keys, and resolvers would refuse the answers of one", apply.Quote(s.Name))
+		return false, apply.Conflict("signs_zones", "%s signs the zones already: two signers have different keys, and resolvers would refuse the answers of one", apply.Quote(s.Name))
 	}
 	next.ServesDelegatedZones = c.ServesDelegatedZones
 	next.SignsZones = c.SignsZones

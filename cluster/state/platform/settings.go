@@ -11,14 +11,14 @@ type Settings struct {
 	// HideNodesBehindSecondaries makes resolvers query only secondaries. See [Config.NodesHidden].
 	HideNodesBehindSecondaries bool `cbor:"7,keyasint,omitempty" json:"hidden_primaries,omitempty"`
 	// DMARCReportHost, if not empty, is the mail host at which the nodes receive DMARC reports.
-	DMARCReportHost zone.Name `cbor:"8,keyasint,omitempty" json:"reports,omitempty"`
+	DMARCReportHost zone.Name `cbor:"8,keyasint,omitempty" json:"dmarc_report_host,omitempty"`
 	// DMARCPolicyName is the owner of the default DMARC policy, _dmarc.<DMARCReportHost>. It is
 	// kept when DMARCReportHost is cleared, because customers' records point to it.
 	// [Settings.WithDerivedDMARCPolicyName] sets it.
 	DMARCPolicyName zone.Name `cbor:"10,keyasint,omitempty" json:"-"`
 	// ACMEDirectoryURL, if not empty, identifies the CA that issues the nodes' public certificate
 	// (RFC 8555, section 7.1.1).
-	ACMEDirectoryURL string `cbor:"11,keyasint,omitempty" json:"acme,omitempty"`
+	ACMEDirectoryURL string `cbor:"11,keyasint,omitempty" json:"acme_directory,omitempty"`
 }
 
 const maxACMEURLLen = 500
@@ -45,7 +45,7 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 		return r
 	}
 	if len(s.ACMEDirectoryURL) > maxACMEURLLen {
-		return apply.Invalid("acme", "%s: an address has at most %d characters", apply.Quote(s.ACMEDirectoryURL), maxACMEURLLen)
+		return apply.Invalid("acme_directory", "%s: an address has at most %d characters", apply.Quote(s.ACMEDirectoryURL), maxACMEURLLen)
 	}
 	if s.DMARCReportHost != prev.DMARCReportHost {
 		r := cfg.checkReportHost(w, s.DMARCReportHost)
@@ -57,7 +57,7 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 		}
 	}
 	cfg.settings = s
-	return cfg.renderAllZones(w, ifElse(s.DMARCReportHost != prev.DMARCReportHost, "reports", "hidden_primaries"), func() {
+	return cfg.renderAllZones(w, ifElse(s.DMARCReportHost != prev.DMARCReportHost, "dmarc_report_host", "hidden_primaries"), func() {
 		cfg.settings = prev
 		if oldZone != nil {
 			cfg.zones.Set(oldZone.Number, oldZone)

@@ -144,7 +144,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		return false, apply.Invalid("contact", "%s: want a mailbox as a name: hostmaster.%s", apply.QuoteName(c.Contact), c.Apex.Host())
 	}
 	if first, ok := cfg.FirstZone(); c.Internal && (!ok || first.Apex == c.Apex) {
-		return false, apply.Conflict("customers", "%s is the first platform zone, so records of all customers point to it: add the zone for customers first", c.Apex.Host())
+		return false, apply.Conflict("used_for_new_domains", "%s is the first platform zone, so records of all customers point to it: add the zone for customers first", c.Apex.Host())
 	}
 	if p, ok := cfg.ZoneByApex(c.Apex); ok {
 		if p.SOAContact == c.Contact && p.Internal == c.Internal {

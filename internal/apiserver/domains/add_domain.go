@@ -291,7 +291,7 @@ func parseFromDomain(text string) (zone.Name, error) {
 	registrable, _ := request.LookupRegistrableDomain(n)
 	if slices.Contains(mailboxProviderDomains, registrable.Host()) {
 		p := request.InvalidField("from", "%s belongs to a mail provider, so the customer cannot add records there: ask for a domain of the customer's own", registrable.Host())
-		p.InvalidDomainReason = api.ReasonMailProviderDomain
+		p.InvalidDomainReason = api.ReasonMailboxProvider
 		return "", p
 	}
 	if n != registrable && n.FirstLabel() == "www" {

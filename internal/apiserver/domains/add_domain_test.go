@@ -15,7 +15,7 @@ import (
 func TestAddDomainCreatesTenantAndSetupLink(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
 	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
 	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	if first.Domain.Domain != "initech.example" || first.Mode != api.ModeCNAME || first.Tenant != "7731" || len(first.Records) != 5 || first.SetupURLWarning != "" {

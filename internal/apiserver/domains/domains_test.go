@@ -28,13 +28,13 @@ func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 		mode   api.DomainMode
 		reason string
 	}{
-		{"custo mer", api.ModeCNAME, api.ReasonNotADomain},
-		{"-.example", api.ModeDelegated, api.ReasonNotADomain},
-		{"_domainkey.customer.example", api.ModeDelegated, api.ReasonNotADomain},
-		{"google._domainkey.customer.example", api.ModeCNAME, api.ReasonNotADomain},
+		{"custo mer", api.ModeCNAME, api.ReasonInvalidName},
+		{"-.example", api.ModeDelegated, api.ReasonInvalidName},
+		{"_domainkey.customer.example", api.ModeDelegated, api.ReasonInvalidName},
+		{"google._domainkey.customer.example", api.ModeCNAME, api.ReasonInvalidName},
 		{"co.uk", api.ModeCNAME, api.ReasonPublicSuffix},
 		{"co.uk", api.ModeDelegated, api.ReasonPublicSuffix},
-		{"customer.example", api.ModeDelegated, api.ReasonDelegatesWholeDomain},
+		{"customer.example", api.ModeDelegated, api.ReasonApexDelegation},
 	} {
 		a := h.Do("POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: c.domain, Mode: c.mode}))
 		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid || a.Problem.InvalidDomainReason != c.reason {
@@ -103,7 +103,7 @@ func TestAdminCanOverrideVerificationAndBindTargets(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","targets":
-		{"keys":["a1.live.p-dns.test","a2.live.p-dns.test","a3.live.p-dns.test"],"bounce":"b.live.p-dns.test","click":"c.live.p-dns.test"}}`)
+		{"keys":["a1.live.p-dns.test","a2.live.p-dns.test","a3.live.p-dns.test"],"bounce":"b.live.p-dns.test","tracking":"c.live.p-dns.test"}}`)
 	if d := servertest.Decode[api.Domain](h, a); d.Records[0].Value != "a1.live.p-dns.test." || d.Records[3].Value != "b.live.p-dns.test." {
 		t.Errorf("records = %+v, want the bound targets", d.Records)
 	}
@@ -432,10 +432,10 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 // Sending the result of GET back as a PATCH must not change a pool.
 func TestPoolRoundTrip(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"click":{"cname":"edge.example.test"},"dmarc":"v=DMARC1; p=none","labels":{"a":"b"},
-		"dkim":{"algorithms":["ed25519"],"period":"1440h","activation_margin":"90m","retire":"361h"}}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"tracking":{"cname":"edge.example.test"},"dmarc_policy":"v=DMARC1; p=none","labels":{"a":"b"},
+		"dkim":{"algorithms":["ed25519"],"rotation_period":"1440h","activation_margin":"90m","retire_period":"361h"}}`)
 	pool := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", ""))
-	if dkim := pool["dkim"].(map[string]any); dkim["period"] != "1440h" || dkim["activation_margin"] != "1h30m" || dkim["retire"] != "361h" {
+	if dkim := pool["dkim"].(map[string]any); dkim["rotation_period"] != "1440h" || dkim["activation_margin"] != "1h30m" || dkim["retire_period"] != "361h" {
 		t.Errorf("dkim = %v, want period 1440h, activation_margin 1h30m and retire 361h", dkim)
 	}
 	serial := pool["serial"]

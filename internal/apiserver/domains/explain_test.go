@@ -133,11 +133,11 @@ func TestExplainDiagnoses(t *testing.T) {
 		}, "", "", ""},
 		"an unresolvable platform zone": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
-			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone does not delegate it", Differences: []leader.ParentDifference{{Remedy: "enter the name servers"}}}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "mismatch", DownReason: "its parent zone does not delegate it", Differences: []leader.ParentDifference{{Remedy: "enter the name servers"}}}
 		}, "zone_unresolvable", api.ResponsibleOperator, "enter the name servers"},
 		"a stale DS record of a platform zone": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
-			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone has a DS record", Differences: []leader.ParentDifference{{Kind: "ds", Remedy: "remove the DS record"}}}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "mismatch", DownReason: "its parent zone has a DS record", Differences: []leader.ParentDifference{{Kind: "wrong_ds", Remedy: "remove the DS record"}}}
 		}, "zone_unresolvable", api.ResponsibleOperator, "remove the DS record"},
 
 		"a domain that is ready at one of two mail vendors": {"customer.example", func(h *fixture) {
@@ -147,11 +147,11 @@ func TestExplainDiagnoses(t *testing.T) {
 		}, "", "", ""},
 		"unresolvable name servers of a delegated domain": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
-			h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "no server answers", Differences: []leader.ParentDifference{{Remedy: "change its addresses"}}}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "mismatch", DownReason: "no server answers", Differences: []leader.ParentDifference{{Remedy: "change its addresses"}}}
 		}, "zone_unresolvable", api.ResponsibleOperator, "change its addresses"},
 		"name servers that do not answer this node": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
-			h.ParentZoneCheck = leader.ParentCheck{Status: "same", DownReason: "no server answers"}
+			h.ParentZoneCheck = leader.ParentCheck{Status: "match", DownReason: "no server answers"}
 		}, "zone_reachability_unknown", api.ResponsibleOperator, "authd check --outside p-dns.test"},
 		"a parent zone that does not answer": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
@@ -283,7 +283,7 @@ func TestExplainRestrictsTenants(t *testing.T) {
 		t.Errorf("explain as another tenant = %d %s, want 404", a.Code, a.Body)
 	}
 	h.PropagationErr = errors.New("waiting for node-2 (dial tcp 10.0.0.2:8311: connection refused)")
-	h.ParentZoneCheck = leader.ParentCheck{Status: "differs", DownReason: "a tenant must not trigger the parent check"}
+	h.ParentZoneCheck = leader.ParentCheck{Status: "mismatch", DownReason: "a tenant must not trigger the parent check"}
 	if a := h.DoAs("tenant:acme", "GET", "/v1/explain/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.MailExplanation](h, a).Problem != nil {
 		t.Errorf("explain with a lagging node = %d %s, want no problem and no node address", a.Code, a.Body)
 	}

@@ -58,7 +58,7 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 			h := newFixture(t)
 			h.SetDNSVerification(true)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", "{"+vendor+"}")
-			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"delegated":true,`+vendor+"}")
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"prefers_delegation":true,`+vendor+"}")
 			return h
 		}
 		rebuilt := newPlatform(t) // a platform that has lost all data and generates different IDs

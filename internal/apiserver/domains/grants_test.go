@@ -22,7 +22,7 @@ func TestListGrants(t *testing.T) {
 	delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	cname := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/@/TXT", `{"values":["proof"]}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
 	recordName := func(purpose api.RecordPurpose) string {
 		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool { return r.Purpose == purpose })].Name
 	}

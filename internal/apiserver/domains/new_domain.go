@@ -140,12 +140,12 @@ func (c *newDomainRequest) annotateError(err error) error {
 	}
 	switch {
 	case c.Name == "":
-		p.InvalidDomainReason = api.ReasonNotADomain
+		p.InvalidDomainReason = api.ReasonInvalidName
 	case c.OverrideSuffixCheck:
 	case c.IsPublicSuffix:
 		p.InvalidDomainReason = api.ReasonPublicSuffix
 	case c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain:
-		p.InvalidDomainReason = api.ReasonDelegatesWholeDomain
+		p.InvalidDomainReason = api.ReasonApexDelegation
 	}
 	return p
 }
@@ -284,7 +284,7 @@ func parseTargets(in api.CNAMETargets) (state.BoundTargets, error) {
 		field, text string
 		to          *zone.Name
 	}{
-		{"targets.bounce", in.Bounce, &out.Bounce}, {"targets.click", in.Tracking, &out.Tracking}, {"targets.dmarc", in.DMARC, &out.DMARC},
+		{"targets.bounce", in.Bounce, &out.Bounce}, {"targets.tracking", in.Tracking, &out.Tracking}, {"targets.dmarc", in.DMARC, &out.DMARC},
 	} {
 		if t.text == "" {
 			continue

@@ -235,7 +235,7 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 	eventTypes := api.EventTypes()
 	for i, t := range in.EventTypes {
 		if !slices.ContainsFunc(eventTypes, func(k api.EventType) bool { return accounts.MatchEventType(t, k.Name) }) {
-			return w, request.InvalidField(request.IndexedField("types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.TruncateInput(t))
+			return w, request.InvalidField(request.IndexedField("event_types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.TruncateInput(t))
 		}
 	}
 	if req.Caller.Scope == accounts.ScopeApp {
@@ -243,7 +243,7 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 			w.Types = slices.Clone(customerEventTypes)
 		}
 		if !onlyCustomerEvents(w.Types) {
-			return w, request.Forbidden("types", "a token with scope app gets only events about customers: %s", strings.Join(customerEventTypes, ", "))
+			return w, request.Forbidden("event_types", "a token with scope app gets only events about customers: %s", strings.Join(customerEventTypes, ", "))
 		}
 	}
 	head, _ := req.State.AuditLog().Head()

@@ -59,7 +59,7 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetTime(time.Now())
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
-	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","types":["domain.*"]}`))
+	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
 	id := created.Webhook.ID
 	first := string(created.Secret)
 	if !strings.HasPrefix(first, "whsec_") {
@@ -129,9 +129,9 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 		"private address":     {`{"url":"https://10.0.0.1/"}`, 422, "url", "public address"},
 		"IPv4-mapped address": {`{"url":"https://[::ffff:127.0.0.1]/"}`, 422, "url", "public address"},
 		"nonstandard port":    {`{"url":"https://hooks.example:22/"}`, 422, "url", "port 443"},
-		"unknown event type":  {`{"url":"https://hooks.example/","types":["domain.*","domain.sold"]}`, 422, "types[1]", "domain.sold"},
+		"unknown event type":  {`{"url":"https://hooks.example/","event_types":["domain.*","domain.sold"]}`, 422, "event_types[1]", "domain.sold"},
 		"unknown tenant":      {`{"url":"https://hooks.example/","tenant":"nobody"}`, 404, "tenant", "nobody"},
-		"future event":        {`{"url":"https://hooks.example/","after":99999}`, 422, "after", "99999"},
+		"future event":        {`{"url":"https://hooks.example/","start_after_seq":99999}`, 422, "after", "99999"},
 	} {
 		resp := env.Do("POST", "/v1/webhooks", c.body)
 		if resp.Code != c.status || resp.Problem.Field != c.field || !strings.Contains(resp.Problem.Detail, c.message) {
@@ -183,7 +183,7 @@ func TestWebhookReplayIsRateLimited(t *testing.T) {
 		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes_per_hour":1}`) // per hour, which allows a burst of three
-	resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","after":0}`)
+	resp := env.DoAs("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","start_after_seq":0}`)
 	if resp.Code != http.StatusCreated {
 		t.Fatalf("first replay = %d %s, want 201", resp.Code, resp.Body)
 	}
@@ -200,9 +200,9 @@ func TestWebhookReplayIsRateLimited(t *testing.T) {
 func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.test"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.test"}`)
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
-	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","types":["domain.*"]}`))
+	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"ja"}`)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.ConfirmStandbys(d.ID)
@@ -286,7 +286,7 @@ func TestAppTokenGetsOnlyCustomerEvents(t *testing.T) {
 		t.Errorf("default event types = %v, want %v", own.EventTypes, events.CustomerEventTypes)
 	}
 	for _, types := range []string{`["*"]`, `["domain.*","token.*"]`, `["node.added"]`} {
-		if resp := env.DoAs("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","types":`+types+`}`); resp.Code != http.StatusForbidden || resp.Problem.Field != "types" {
+		if resp := env.DoAs("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","event_types":`+types+`}`); resp.Code != http.StatusForbidden || resp.Problem.Field != "event_types" {
 			t.Errorf("add webhook with types %s = %d %s, want 403 for field types", types, resp.Code, resp.Body)
 		}
 	}

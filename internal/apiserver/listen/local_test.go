@@ -78,7 +78,7 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	}
 	// A mail server on a node's machine also calls other nodes, so its token is restricted to its
 	// network address.
-	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","subnets":["198.51.100.0/24"]}`))
+	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","allowed_subnets":["198.51.100.0/24"]}`))
 	if status, body := createTokenOverSocket(t, path, string(limited.Secret)); status != http.StatusCreated {
 		t.Errorf("request with an address-restricted token = %d %s, want 201", status, body)
 	}

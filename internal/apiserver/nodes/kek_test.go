@@ -19,7 +19,7 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 		cluster.MemberStatus{Member: cluster.Member{ID: "node-3"}})
 	rotate := func(status int, wantText string) {
 		t.Helper()
-		resp := env.Do("POST", "/v1/cluster/kek", `{"version":2,"reason":"an operator left"}`)
+		resp := env.Do("POST", "/v1/cluster/kek", `{"target_version":2,"reason":"an operator left"}`)
 		if resp.Code != status || !strings.Contains(resp.Body.String(), wantText) {
 			t.Errorf("POST /v1/cluster/kek = %d %s, want %d and %q", resp.Code, resp.Body, status, wantText)
 		}
@@ -31,18 +31,18 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 		t.Error("a rejected rotation changed the KEK version")
 	}
 	env.Members = env.Members[:2]
-	rotate(http.StatusOK, `"left":2`)
+	rotate(http.StatusOK, `"keys_to_reencrypt":2`)
 	got := servertest.Decode[api.KEKStatus](env, env.MustDo(http.StatusOK, "GET", "/v1/cluster/kek", ""))
 	if got.CurrentVersion != 2 || got.KeyCountByVersion["1"] != 2 || got.KeysToReencrypt != 2 || len(got.Nodes) != 2 {
 		t.Errorf("KEK status = %+v, want version 2, 2 keys left under version 1, and 2 nodes", got)
 	}
-	if resp := env.DoAs("read", "POST", "/v1/cluster/kek", `{"version":2}`); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("read", "POST", "/v1/cluster/kek", `{"target_version":2}`); resp.Code != http.StatusForbidden {
 		t.Errorf("rotation with scope read = %d, want 403", resp.Code)
 	}
-	if resp := env.Do("POST", "/v1/cluster/kek", `{"version":0}`); resp.Code != http.StatusUnprocessableEntity {
+	if resp := env.Do("POST", "/v1/cluster/kek", `{"target_version":0}`); resp.Code != http.StatusUnprocessableEntity {
 		t.Errorf("rotation to version 0 = %d, want 422", resp.Code)
 	}
-	if resp := env.Do("POST", "/v1/cluster/kek", `{"version":70000}`); resp.Code != http.StatusUnprocessableEntity {
+	if resp := env.Do("POST", "/v1/cluster/kek", `{"target_version":70000}`); resp.Code != http.StatusUnprocessableEntity {
 		t.Errorf("rotation to version 70000 = %d, want 422", resp.Code)
 	}
 	var last audit.Event

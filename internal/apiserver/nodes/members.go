@@ -199,14 +199,14 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	ttl := defaultInvitationTTL
 	if in.Body.TTL != "" {
 		if ttl, err = time.ParseDuration(in.Body.TTL); err != nil || ttl < time.Second || ttl > nodes.MaxInvitationTTL*time.Second {
-			return nil, request.InvalidField("life", "%q is not a time from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TTL), nodes.MaxInvitationTTL/3600)
+			return nil, request.InvalidField("ttl", "%q is not a time from 1s to %dh, such as 1h", request.TruncateInput(in.Body.TTL), nodes.MaxInvitationTTL/3600)
 		}
 	}
 	var hosts []string
 	for i, text := range in.Body.APIHosts {
 		host, err := nodes.ParseAPIHost(text)
 		if err != nil {
-			return nil, request.InvalidField(fmt.Sprintf("api[%d]", i), "%v", err)
+			return nil, request.InvalidField(fmt.Sprintf("api_hosts[%d]", i), "%v", err)
 		}
 		hosts = append(hosts, host)
 	}

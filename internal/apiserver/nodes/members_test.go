@@ -20,7 +20,7 @@ func TestListAddAndRemoveMembers(t *testing.T) {
 	if c.LeaderID != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", PeerAddress: "127.0.0.1:7301", IsVoter: true, IsLeader: true, ServesDNS: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.Settings.VerificationDisabled || c.Settings.BrandLabel != "k" {
 		t.Errorf("cluster = %+v, want node-1 as its only member and leader, and the initial settings", c)
 	}
-	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes", `{"id":"node-2","address":"192.0.2.12:7301"}`))
+	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes", `{"id":"node-2","peer_address":"192.0.2.12:7301"}`))
 	if len(c.Nodes) != 2 || c.Nodes[1].ID != "node-2" || c.Nodes[1].IsVoter {
 		t.Errorf("cluster after adding node-2 = %+v, want node-2 as a nonvoter", c)
 	}
@@ -39,8 +39,8 @@ func TestListAddAndRemoveMembers(t *testing.T) {
 func TestInvitationTTLIsAtMostOneWeek(t *testing.T) {
 	env := servertest.New(t)
 	for ttl, want := range map[string]int{"": 201, "1s": 201, "168h": 201, "168h0m1s": 422, "999ms": 422, "-1h": 422, "soon": 422} {
-		resp := env.Do("POST", "/v1/cluster/invitations", `{"id":"node-4","address":"192.0.2.14:7301","life":"`+ttl+`"}`)
-		if resp.Code != want || want == 422 && resp.Problem.Field != "life" {
+		resp := env.Do("POST", "/v1/cluster/invitations", `{"id":"node-4","address":"192.0.2.14:7301","ttl":"`+ttl+`"}`)
+		if resp.Code != want || want == 422 && resp.Problem.Field != "ttl" {
 			t.Errorf("invitation with lifetime %q = %d %s, want %d", ttl, resp.Code, resp.Body, want)
 		}
 	}
@@ -73,8 +73,8 @@ func TestInvitationValidatesAPIHosts(t *testing.T) {
 		"10.0.0.14": 201, "2001:DB8::14": 201, "API.example.com.": 201,
 		"node-1": 422, "10.0.0.14:8301": 422, "https://api.example.com": 422, "::": 422, "": 422,
 	} {
-		resp := env.Do("POST", "/v1/cluster/invitations", `{"id":"node-4","address":"192.0.2.14:7301","api":["10.0.0.15","`+host+`"]}`)
-		if resp.Code != want || want == 422 && resp.Problem.Field != "api[1]" {
+		resp := env.Do("POST", "/v1/cluster/invitations", `{"id":"node-4","address":"192.0.2.14:7301","api_hosts":["10.0.0.15","`+host+`"]}`)
+		if resp.Code != want || want == 422 && resp.Problem.Field != "api_hosts[1]" {
 			t.Errorf("invitation with API host %q = %d %s, want %d", host, resp.Code, resp.Body, want)
 		}
 	}
@@ -115,13 +115,13 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 func TestMembershipChangesAreAudited(t *testing.T) {
 	env := servertest.New(t)
 	head, _ := env.State().AuditLog().Head()
-	env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes?reason=growth", `{"id":"node-2","address":"192.0.2.2:7300"}`)
+	env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes?reason=growth", `{"id":"node-2","peer_address":"192.0.2.2:7300"}`)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/cluster/nodes/node-2?reason=broken", "")
 	var got []string
 	for e := range env.State().AuditLog().EventsAfter(head) {
 		got = append(got, e.Type+" "+string(e.Data)+" "+e.Reason)
 	}
-	if len(got) != 2 || got[0] != `node.added {"id":"node-2","address":"192.0.2.2:7300"} growth` || got[1] != `node.deleted {"id":"node-2"} broken` {
+	if len(got) != 2 || got[0] != `node.added {"id":"node-2","peer_address":"192.0.2.2:7300"} growth` || got[1] != `node.deleted {"id":"node-2"} broken` {
 		t.Errorf("audit events = %q, want node.added and node.deleted with their reasons", got)
 	}
 }
@@ -146,7 +146,7 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 		t.Helper()
 		path, reason, _ := strings.Cut(path, "?")
 		node, action, _ := strings.Cut(path, "/")
-		resp := env.Do("PATCH", "/v1/cluster/nodes/"+node+"?"+reason, fmt.Sprintf(`{"off":%t}`, action == "off"))
+		resp := env.Do("PATCH", "/v1/cluster/nodes/"+node+"?"+reason, fmt.Sprintf(`{"marked_down":%t}`, action == "off"))
 		if resp.Code != status || !strings.Contains(resp.Body.String(), wantText) {
 			t.Errorf("PATCH %s = %d %s, want %d and %q", path, resp.Code, resp.Body, status, wantText)
 		}
@@ -155,7 +155,7 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	patchNode("node-2/off", 422, "the node is off, or out of every address list for its TTL")
 	patchNode("node-2/off?reason=+", 422, `"reason"`)
 	patchNode("node-9/off?reason=dead", 404, "no node")
-	if resp := env.DoAs("read", "PATCH", "/v1/cluster/nodes/node-2", `{"off":false}`); resp.Code != http.StatusForbidden {
+	if resp := env.DoAs("read", "PATCH", "/v1/cluster/nodes/node-2", `{"marked_down":false}`); resp.Code != http.StatusForbidden {
 		t.Errorf("PATCH with scope read = %d, want 403", resp.Code)
 	}
 	if len(env.State().Nodes().DownNodes()) != 0 {
@@ -169,7 +169,7 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
-	if last.Type != "node.marked_down" || string(last.Data) != `{"id":"node-2","undo":{"method":"PATCH","path":"/v1/cluster/nodes/node-2","body":{"off":false}}}` || last.Reason != "its host is dead" {
+	if last.Type != "node.marked_down" || string(last.Data) != `{"id":"node-2","undo":{"method":"PATCH","path":"/v1/cluster/nodes/node-2","body":{"marked_down":false}}}` || last.Reason != "its host is dead" {
 		t.Errorf("last audit event = %+v, want node.marked_down with the reason and an undo request", last)
 	}
 	patchNode("node-1/off?reason=dead", 409, "the only serving node")

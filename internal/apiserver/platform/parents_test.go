@@ -19,15 +19,15 @@ func TestCheckZoneParent(t *testing.T) {
 	env := newTestEnv(t)
 	ns1 := servertest.MustName("ns1.p-dns.test")
 	env.ParentZoneCheck = leader.ParentCheck{
-		Parent: servertest.MustName("test"), Status: "differs", DS: []string{"1 13 2 BB"},
+		Parent: servertest.MustName("test"), Status: "mismatch", DS: []string{"1 13 2 BB"},
 		Servers: []zone.ParentServer{
 			{Server: "a.nic.test./192.0.2.11", NS: []zone.Name{ns1}, Glue: []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("192.0.2.9")}}, DS: []string{"1 13 2 AA"}},
 			{Server: "b.nic.test./192.0.2.12", QueryProblem: "i/o timeout"},
 		},
-		Differences: []leader.ParentDifference{{Kind: "glue", Name: ns1, Message: "old", Remedy: "change it"}},
+		Differences: []leader.ParentDifference{{Kind: "wrong_glue", Name: ns1, Message: "old", Remedy: "change it"}},
 	}
 	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
-	if c.Zone != "p-dns.test" || c.ParentZone != "test" || c.Status != "differs" || len(c.Expected.Records) < 2 || len(c.ParentServers) != 2 || c.ParentServers[1].Error == "" {
+	if c.Zone != "p-dns.test" || c.ParentZone != "test" || c.Status != "mismatch" || len(c.Expected.Records) < 2 || len(c.ParentServers) != 2 || c.ParentServers[1].Error == "" {
 		t.Errorf("parent check = %+v, want p-dns.test differing from test, with expected records and two servers, the second unknown", c)
 	}
 	if last := c.Expected.Records[len(c.Expected.Records)-1]; last.Name != "p-dns.test." || last.Type != "DS" || !slices.Equal(last.Values, []string{"1 13 2 BB"}) {
@@ -39,7 +39,7 @@ func TestCheckZoneParent(t *testing.T) {
 	if s := c.ParentServers[0]; !s.HasDS || !slices.Equal(s.DSRecords, []string{"1 13 2 AA"}) {
 		t.Errorf("Servers[0] = %+v, want the DS record 1 13 2 AA", s)
 	}
-	if want := []api.DelegationMismatch{{Kind: "glue", Name: "ns1.p-dns.test.", Message: "old", Remedy: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
+	if want := []api.DelegationMismatch{{Kind: "wrong_glue", Name: "ns1.p-dns.test.", Message: "old", Remedy: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
 		t.Errorf("Differences = %+v, want %+v", c.Differences, want)
 	}
 	// The check must end before the server's write timeout closes the connection.

@@ -80,7 +80,7 @@ func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 	}
 	if n := p.TrackingCNAME; n != "" {
 		if status, apex := lookupHostInPlatformZones(st, n); status == hostNoAddress {
-			list = append(list, fmt.Sprintf("click.cname: %s has no address in the platform zone %s, so tracking links do not work: add an A or AAAA record", n.Host(), apex.Host()))
+			list = append(list, fmt.Sprintf("tracking.cname: %s has no address in the platform zone %s, so tracking links do not work: add an A or AAAA record", n.Host(), apex.Host()))
 		}
 	}
 	switch cosigner, err := st.CosigningDomain(p); {

@@ -31,13 +31,13 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 			t.Errorf("MX %s: warnings = %q, want %q", tt.host, got, tt.message)
 		}
 	}
-	missingHosts := `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."},{"preference":20,"host":"mx2.p-dns.test."}],"click":{"cname":"edge.p-dns.test."}}`
+	missingHosts := `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."},{"preference":20,"host":"mx2.p-dns.test."}],"tracking":{"cname":"edge.p-dns.test."}}`
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/tried", missingHosts)
 	warnings := func() []string {
 		return servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", "/v1/pools/tried", "")).Warnings
 	}
-	if got := warnings(); len(got) != 2 || !strings.HasPrefix(got[0], "mx[1].host: ") || !strings.HasPrefix(got[1], "click.cname: ") {
-		t.Errorf("warnings = %q, want one for mx[1].host and one for click.cname", got)
+	if got := warnings(); len(got) != 2 || !strings.HasPrefix(got[0], "mx[1].host: ") || !strings.HasPrefix(got[1], "tracking.cname: ") {
+		t.Errorf("warnings = %q, want one for mx[1].host and one for tracking.cname", got)
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx2/AAAA", `{"ttl":300,"values":["2001:db8::26"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/edge/CNAME", `{"ttl":300,"values":["edge.elsewhere.example."]}`)
@@ -49,7 +49,7 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 func TestPoolWarnsIfVendorRejectsDelegation(t *testing.T) {
 	env := newTestEnv(t)
 	for vendor, wantWarning := range map[string]bool{`"vendor":"ses","own_from":true`: true, `"vendor":"mailgun","own_from":false`: false} {
-		pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/tried", `{"delegated":true,`+vendor+`}`))
+		pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/tried", `{"prefers_delegation":true,`+vendor+`}`))
 		if got := strings.Join(pool.Warnings, "; "); strings.Contains(got, "delegated: ses refuses") != wantWarning {
 			t.Errorf("%s: warnings = %q, want a delegation warning = %t", vendor, got, wantWarning)
 		}
@@ -68,10 +68,10 @@ func TestRemovingVendorRequiresReplacingItsMX(t *testing.T) {
 		{vendorMX, `{"vendor":""}`, true},
 		{vendorMX, `{"vendor":"","mx":[` + ownMX + `,` + vendorMX + `]}`, true},
 		{vendorMX, `{"vendor":"","mx":[{"preference":10,"host":"mx.elsewhere.example."}]}`, false},
-		{vendorMX, `{"vendor":"","replies":"mx1.p-dns.test"}`, false},
+		{vendorMX, `{"vendor":"","reply_host":"mx1.p-dns.test"}`, false},
 		{ownMX, `{"vendor":""}`, false},
 	} {
-		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/leaves", `{"vendor":"ses","replies":"","mx":[`+c.oldMX+`]}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/leaves", `{"vendor":"ses","reply_host":"","mx":[`+c.oldMX+`]}`)
 		if resp := env.Do("PATCH", "/v1/pools/leaves", c.change); (resp.Code != http.StatusOK) != c.wantRejected || c.wantRejected && resp.Problem.Field != "mx" {
 			t.Errorf("PATCH %s = %d %s, want rejected for the field mx = %t", c.change, resp.Code, resp.Body, c.wantRejected)
 		}

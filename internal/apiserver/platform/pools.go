@@ -263,32 +263,32 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 			return out, request.InvalidField(request.IndexedField("caa", i), "%s", err)
 		}
 	}
-	a, err := request.ParseAddresses("click.a", in.Tracking.A)
+	a, err := request.ParseAddresses("tracking.a", in.Tracking.A)
 	if err != nil {
 		return out, err
 	}
 	for i, addr := range a {
 		if !addr.Is4() {
-			return out, request.InvalidField(request.IndexedField("click.a", i), "%s is not an IPv4 address; put it into click.aaaa", addr)
+			return out, request.InvalidField(request.IndexedField("tracking.a", i), "%s is not an IPv4 address; put it into tracking.aaaa", addr)
 		}
 	}
-	aaaa, err := request.ParseAddresses("click.aaaa", in.Tracking.AAAA)
+	aaaa, err := request.ParseAddresses("tracking.aaaa", in.Tracking.AAAA)
 	if err != nil {
 		return out, err
 	}
 	for i, addr := range aaaa {
 		if !addr.Is6() {
-			return out, request.InvalidField(request.IndexedField("click.aaaa", i), "%s is not an IPv6 address; put it into click.a", addr)
+			return out, request.InvalidField(request.IndexedField("tracking.aaaa", i), "%s is not an IPv6 address; put it into tracking.a", addr)
 		}
 	}
 	out.TrackingAddresses = append(a, aaaa...)
 	if in.Tracking.CNAME != "" {
-		if out.TrackingCNAME, err = request.ParseHost("click.cname", in.Tracking.CNAME); err != nil {
+		if out.TrackingCNAME, err = request.ParseHost("tracking.cname", in.Tracking.CNAME); err != nil {
 			return out, err
 		}
 	}
 	if in.ReplyHost != "" {
-		if out.ReplyHost, err = request.ParseHost("replies", in.ReplyHost); err != nil {
+		if out.ReplyHost, err = request.ParseHost("reply_host", in.ReplyHost); err != nil {
 			return out, err
 		}
 	}

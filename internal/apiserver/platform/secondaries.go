@@ -81,7 +81,7 @@ func (h *nameServerHandler) putSecondary(ctx context.Context, in *putServerInput
 		command.ServesDelegatedZones = *in.Body.ServesDelegatedZones
 	}
 	if in.Body.NotifyAddresses != nil {
-		if command.NotifyTargets, err = request.ParseAddresses("notify", *in.Body.NotifyAddresses); err != nil {
+		if command.NotifyTargets, err = request.ParseAddresses("notify_addresses", *in.Body.NotifyAddresses); err != nil {
 			return nil, err
 		}
 	}
@@ -89,7 +89,7 @@ func (h *nameServerHandler) putSecondary(ctx context.Context, in *putServerInput
 		command.SignsZones = *in.Body.SignsZones
 	}
 	if exists && old.SignsZones && !command.SignsZones {
-		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "signs"); err != nil {
+		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "signs_zones"); err != nil {
 			return nil, err
 		}
 	}
@@ -244,14 +244,14 @@ func (h *nameServerHandler) deleteSecondary(ctx context.Context, in *deleteServe
 
 func viewSecondary(st state.State, s *platform.Secondary, states []leader.SecondaryState) api.Secondary {
 	out := api.Secondary{
-		Name: s.Name, Addresses: request.Strings(s.Addresses), Hostnames: []string{}, State: api.SecondaryNew, Zones: []api.SecondaryZone{},
+		Name: s.Name, Addresses: request.Strings(s.Addresses), Hostnames: []string{}, State: api.SecondaryPending, Zones: []api.SecondaryZone{},
 		ServesDelegatedZones: s.ServesDelegatedZones, SignsZones: s.SignsZones, NotifyAddresses: request.Strings(s.NotifyOverrides), PendingAddresses: request.Strings(s.PendingAddresses), AddedAt: request.UnixTime(s.AddedAt), AddedToNSAt: request.UnixTimeOrNil(s.ListedInNSAt), RemovedFromNSAt: request.UnixTimeOrNil(s.DeletingSince),
 	}
 	switch {
 	case s.MarkedDown:
-		out.State = api.SecondaryOff
+		out.State = api.SecondaryMarkedDown
 	case s.DeletingSince != 0:
-		out.State = api.SecondaryLeaving
+		out.State = api.SecondaryDeleting
 	case s.ListedInNSAt != 0:
 		out.State = api.SecondaryServing
 	}

@@ -33,7 +33,7 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`))
-	if secondary.State != api.SecondaryNew || !slices.Equal(secondary.Hostnames, []string{"backup1.p-dns.test."}) || secondary.AddedToNSAt != nil {
+	if secondary.State != api.SecondaryPending || !slices.Equal(secondary.Hostnames, []string{"backup1.p-dns.test."}) || secondary.AddedToNSAt != nil {
 		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no AddedToNSAt", secondary)
 	}
 	config := func() api.SecondaryConfig {
@@ -52,12 +52,12 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
 	env.MustDo(http.StatusNotFound, "GET", "/v1/servers/backup1/config", "")
-	env.MustDo(http.StatusNotFound, "PATCH", "/v1/servers/backup1", `{"off":true}`)
+	env.MustDo(http.StatusNotFound, "PATCH", "/v1/servers/backup1", `{"marked_down":true}`)
 }
 
 func TestSecondaryStillServesDelegatedZonesAfterAddressChange(t *testing.T) {
 	env := newTestEnv(t)
-	for _, body := range []string{`{"addresses":["203.0.113.53"],"delegated":true}`, `{"addresses":["203.0.113.54"]}`} {
+	for _, body := range []string{`{"addresses":["203.0.113.53"],"serves_delegated_zones":true}`, `{"addresses":["203.0.113.54"]}`} {
 		secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", body))
 		c := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
 		if !secondary.ServesDelegatedZones || c.CatalogZone != "catalog.authd.invalid" {
@@ -73,29 +73,29 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 		body string
 		want []string
 	}{
-		{`{"addresses":["203.0.113.53"],"notify":["203.0.113.99"]}`, []string{"203.0.113.99"}},
+		{`{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.99"]}`, []string{"203.0.113.99"}},
 		{`{"addresses":["203.0.113.54"]}`, []string{"203.0.113.99"}},
-		{`{"addresses":["203.0.113.54"],"notify":[]}`, nil},
+		{`{"addresses":["203.0.113.54"],"notify_addresses":[]}`, nil},
 	} {
 		if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", c.body)); !slices.Equal(secondary.NotifyAddresses, c.want) {
 			t.Errorf("after PUT %s: Notify = %q, want %q", c.body, secondary.NotifyAddresses, c.want)
 		}
 	}
-	env.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"],"notify":["203.0.113.99","notify.example"]}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"],"notify_addresses":["203.0.113.99","notify.example"]}`)
 }
 
 // An unhealthy secondary may lack the current DKIM keys, or the DNSSEC signatures that resolvers
 // require.
 func TestOnlyHealthySecondaryCanBeMarkedUp(t *testing.T) {
 	env := newEnvWithSecondary(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"marked_down":true}`)
 	secondary := leader.SecondaryState{Name: "backup1", Zone: servertest.MustName("p-dns.test"), Problem: "it gives no valid signature"}
 	env.SecondaryStates = []leader.SecondaryState{secondary}
-	if resp := env.Do("PATCH", "/v1/servers/backup1", `{"off":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), secondary.Problem) {
+	if resp := env.Do("PATCH", "/v1/servers/backup1", `{"marked_down":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), secondary.Problem) {
 		t.Errorf("marking an unhealthy secondary up = %d %s, want 409 with its problem", resp.Code, resp.Body)
 	}
 	env.SecondaryStates[0].Problem = ""
-	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":false}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"marked_down":false}`)
 }
 
 func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
@@ -107,10 +107,10 @@ func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
 		t.Errorf("state = %s, want serving", state())
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
-	if state() != api.SecondaryLeaving {
+	if state() != api.SecondaryDeleting {
 		t.Errorf("state after DELETE = %s, want leaving", state())
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"marked_down":true}`)
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
 	env.MustDo(http.StatusNotFound, "GET", "/v1/servers/backup1", "")
 }
@@ -168,7 +168,7 @@ func TestSecondaryRejectsInvalidNameOrAddress(t *testing.T) {
 // While a parent zone has a DS record, validating resolvers reject unsigned answers.
 func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs_zones":true}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
 	config := func(name string) api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/"+name+"/config", ""))
@@ -181,14 +181,14 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	if follower.SignsZones || follower.SigningSecondary == nil || follower.SigningSecondary.TSIGSecret != signer.TSIGSecret || !slices.Equal(follower.SigningSecondary.Addresses, []string{"203.0.113.53"}) {
 		t.Errorf("follower's config = %+v, want the signing secondary's secret and address", follower)
 	}
-	const stopSigning = `{"addresses":["203.0.113.53"],"signs":false}`
+	const stopSigning = `{"addresses":["203.0.113.53"],"signs_zones":false}`
 	for _, c := range []struct {
 		parent  leader.ParentCheck
 		message string
 	}{
-		{leader.ParentCheck{Status: "same", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}}, "remove it at the registrar"},
+		{leader.ParentCheck{Status: "match", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}}, "remove it at the registrar"},
 		{leader.ParentCheck{Status: "unknown", Detail: "no reply"}, "no reply"},
-		{leader.ParentCheck{Status: "same", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "try again after 2026-08-03T00:00:00Z"},
+		{leader.ParentCheck{Status: "match", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "try again after 2026-08-03T00:00:00Z"},
 	} {
 		env.ParentZoneCheck = c.parent
 		for _, resp := range []servertest.Response{env.Do("PUT", "/v1/servers/signer1", stopSigning), env.Do("DELETE", "/v1/servers/signer1", "")} {
@@ -198,7 +198,7 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 		}
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
-	env.ParentZoneCheck = leader.ParentCheck{Status: "same"}
+	env.ParentZoneCheck = leader.ParentCheck{Status: "match"}
 	if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", stopSigning)); secondary.SignsZones {
 		t.Error("SignsZones = true after the DS record was removed, want false")
 	}
@@ -211,7 +211,7 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	env.SetDNSVerification(true)
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
-		env.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
+		env.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
 		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	checkConflict := func(method, path, body, message string) {
@@ -226,16 +226,16 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	env.Replica.UnreachableAddrs = nil
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
 	env.Replica.UnreachableAddrs = face1
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true,"brand":"acme"}`) // already hidden
-	checkConflict("PATCH", "/v1/servers/face2", `{"off":true}`, "face2 is the only name server that answers resolvers")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true,"brand_label":"acme"}`) // already hidden
+	checkConflict("PATCH", "/v1/servers/face2", `{"marked_down":true}`, "face2 is the only name server that answers resolvers")
 	checkConflict("DELETE", "/v1/servers/face2", "", "face2 is the only name server that answers resolvers")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/face1", `{"off":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/face1", `{"marked_down":true}`)
 	checkConflict("DELETE", "/v1/servers/face2", "", "show the nodes again")
 }
 
 func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs_zones":true}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "signer1", ListedInNS: new(true)})
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
@@ -262,7 +262,7 @@ func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	env.Replica.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("10.0.0.11")}
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
-		env.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
+		env.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
 		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)

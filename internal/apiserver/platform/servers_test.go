@@ -49,9 +49,9 @@ func TestFirstTwoZonesDefaultToCustomerUse(t *testing.T) {
 		{"p-dns.test", `{}`, true}, // the existing first zone
 		{"q-dns.test", `{}`, true},
 		{"old.test", `{}`, false},
-		{"more.test", `{"customers":true}`, true},
+		{"more.test", `{"used_for_new_domains":true}`, true},
 		{"more.test", `{"contact":"dns@more.test"}`, true}, // keeps its setting
-		{"q-dns.test", `{"customers":false}`, false},
+		{"q-dns.test", `{"used_for_new_domains":false}`, false},
 	} {
 		if z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PUT", "/v1/zones/"+c.zone, c.body)); z.UsedForNewDomains != c.wantForCustomers {
 			t.Errorf("PUT %s %s: UsedForNewDomains = %t, want %t", c.zone, c.body, z.UsedForNewDomains, c.wantForCustomers)

@@ -96,7 +96,7 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 		field string
 		value *string
 		dst   *zone.Name
-	}{{"fallback_domain", in.FallbackDomain, &settings.FromRewriteBase}, {"reports", in.DMARCReportHost, &settings.DMARCReportHost}} {
+	}{{"fallback_domain", in.FallbackDomain, &settings.FromRewriteBase}, {"dmarc_report_host", in.DMARCReportHost, &settings.DMARCReportHost}} {
 		if host.value == nil {
 			continue
 		}
@@ -133,9 +133,9 @@ func validateACMEDirectory(address string, isDev bool) (string, error) {
 	switch u, err := url.Parse(address); {
 	case address == "":
 	case isDev:
-		return "", request.InvalidField("acme", "authd dev asks no CA")
+		return "", request.InvalidField("acme_directory", "authd dev asks no CA")
 	case err != nil || u.Scheme != "https" || u.Host == "":
-		return "", request.InvalidField("acme", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.TruncateInput(address))
+		return "", request.InvalidField("acme_directory", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.TruncateInput(address))
 	}
 	return address, nil
 }

@@ -163,7 +163,7 @@ func ViewTenant(t *accounts.Tenant) api.Tenant {
 func parseFrameAncestors(list []string) (string, error) {
 	for i, origin := range list {
 		if !request.IsWebOrigin(origin) {
-			return "", request.InvalidField(request.IndexedField("frames", i), "%q is not an origin such as https://app.acme.example, without a path", request.TruncateInput(origin))
+			return "", request.InvalidField(request.IndexedField("frame_ancestors", i), "%q is not an origin such as https://app.acme.example, without a path", request.TruncateInput(origin))
 		}
 	}
 	return strings.Join(list, " "), nil

@@ -207,15 +207,15 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 func TestReportHostSetting(t *testing.T) {
 	h := newFixture(t)
 	const settings = "/v1/cluster/settings"
-	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"reports":"reports.p-dns.test"}`)); s.DMARCReportHost == nil || *s.DMARCReportHost != "reports.p-dns.test" {
+	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":"reports.p-dns.test"}`)); s.DMARCReportHost == nil || *s.DMARCReportHost != "reports.p-dns.test" {
 		t.Errorf("settings = %+v, want report host reports.p-dns.test", s)
 	}
 	for name, value := range map[string]string{"outside the platform zones": "reports.example", "the zone itself": "p-dns.test", "invalid name": "a b"} {
-		if a := h.Do("PATCH", settings, `{"reports":"`+value+`"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "reports" {
+		if a := h.Do("PATCH", settings, `{"dmarc_report_host":"`+value+`"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "dmarc_report_host" {
 			t.Errorf("%s: PATCH = %d %s, want 422 for field reports", name, a.Code, a.Body)
 		}
 	}
-	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"reports":""}`)); s.DMARCReportHost != nil {
+	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":""}`)); s.DMARCReportHost != nil {
 		t.Errorf("settings = %+v, want no report host", s)
 	}
 }

@@ -27,7 +27,7 @@ const (
 	AccessOwnTenant                          // scope tenant:<id>; the handler checks ownership
 	AccessSigner                             // scope signer
 	AccessBackup                             // scope backup
-	AccessEdge                               // scope edge
+	AccessEdge                               // scope tls_proxy
 	AccessMetrics                            // scope metrics
 	AccessPublic                             // no token needed; an operator's token may reveal more
 	AccessSetupLink                          // only the secret of a setup link

@@ -107,7 +107,7 @@ func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apise
 func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
 	e := newEnv(t, newReplica(), options)
-	for _, scope := range []string{"admin", "read", "support", "signer", "backup", "edge", "metrics", "app"} {
+	for _, scope := range []string{"admin", "read", "support", "signer", "backup", "tls_proxy", "metrics", "app"} {
 		e.AddToken(accounts.AccessToken{Scope: accounts.Scope(scope), SignerEnforcesFromDomains: scope == "signer"})
 	}
 	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}}
@@ -119,7 +119,7 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	e.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.53"]}`)
 	e.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":[{"preference":10,"host":"mx1.p-dns.test."}],
-		"click":{"a":["192.0.2.80"],"aaaa":["2001:db8::80"],"cname":""},"dmarc":"","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
+		"tracking":{"a":["192.0.2.80"],"aaaa":["2001:db8::80"],"cname":""},"dmarc_policy":"","dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"dkim":{"algorithms":["rsa2048","ed25519"]}}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"globex","name":"Globex"}`)

@@ -116,6 +116,6 @@ func (e *Env) ObserveAllRecords(domain, tenant string) {
 // for the tenant.
 func (e *Env) GetOneClickSetup(d api.Domain) api.OneClickSetup {
 	e.Helper()
-	e.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frames":["https://app.acme.example"]}`)
+	e.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frame_ancestors":["https://app.acme.example"]}`)
 	return Decode[api.OneClickSetup](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape("https://app.acme.example/?a=b"), ""))
 }

@@ -76,7 +76,7 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 		}
 	}
 	if in.Tenant != "" && after.Address != "" {
-		return nil, request.InvalidField("address", "the set-up pages of all tenants have one address: authd settings set --address")
+		return nil, request.InvalidField("setup_base_url", "the set-up pages of all tenants have one address: authd settings set --address")
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant, MergeBase: &base}); err != nil {
 		return nil, err
@@ -141,16 +141,16 @@ func (h *API) parseAppearance(in api.Appearance) (accounts.Appearance, error) {
 	if out.Name == "" {
 		return out, request.InvalidField("name", "it needs a name that customers know")
 	}
-	for _, field := range [...][2]string{{"home", in.HomeURL}, {"return", in.ReturnURL}} {
+	for _, field := range [...][2]string{{"home_url", in.HomeURL}, {"return_url", in.ReturnURL}} {
 		if field[1] != "" && request.ParseWebURL(field[1]) == nil {
 			return out, request.InvalidField(field[0], "%q is not the address of a page: it begins with https://", request.TruncateInput(field[1]))
 		}
 	}
 	if in.SetupBaseURL != "" && !request.IsWebOrigin(in.SetupBaseURL) {
-		return out, request.InvalidField("address", "%q: want https:// and a host name, and nothing after it", request.TruncateInput(in.SetupBaseURL))
+		return out, request.InvalidField("setup_base_url", "%q: want https:// and a host name, and nothing after it", request.TruncateInput(in.SetupBaseURL))
 	}
 	if in.HelpContact != "" && request.ParseWebURL(in.HelpContact) == nil && !isSafeEmailAddress(in.HelpContact) {
-		return out, request.InvalidField("help", "%q is neither an e-mail address nor the address of a page", request.TruncateInput(in.HelpContact))
+		return out, request.InvalidField("help_contact", "%q is neither an e-mail address nor the address of a page", request.TruncateInput(in.HelpContact))
 	}
 	if in.Tagline != "" {
 		l := h.catalog.Find(in.TaglineLanguage)

@@ -13,7 +13,7 @@ import (
 // The customers of some tenants have never heard of the platform.
 func TestCustomersSeeTenantAppearance(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","help":"help@platform.example","home":"https://platform.example/","address":"https://setup.platform.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","help_contact":"help@platform.example","home_url":"https://platform.example/","setup_base_url":"https://setup.platform.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	customerView := func() api.Appearance {
 		t.Helper()
@@ -31,13 +31,13 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 	}
 	platformDefault := customerView()
 	for field, change := range map[string]string{
-		"name": `{"help":"help@acme.example"}`, "address": `{"name":"Acme","address":"https://setup.acme.example"}`, "home": `{"name":"Acme","home":"javascript:x"}`,
+		"name": `{"help_contact":"help@acme.example"}`, "setup_base_url": `{"name":"Acme","setup_base_url":"https://setup.acme.example"}`, "home_url": `{"name":"Acme","home_url":"javascript:x"}`,
 	} {
 		if a := h.Do("PATCH", "/v1/appearance?tenant=acme", change); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
 			t.Errorf("PATCH %s = %d %s, want 422 for field %s", change, a.Code, a.Body, field)
 		}
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","home":"https://acme.example/"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","home_url":"https://acme.example/"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"color":"#00ff00"}`)
 	wantCustom := api.Appearance{Name: "Acme", HomeURL: "https://acme.example/", Color: "#00ff00", SetupBaseURL: "https://setup.platform.example", TenantSpecific: true}
 	if shown := customerView(); shown != wantCustom {

@@ -48,7 +48,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 func TestLinkURLIncludesLanguage(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
 	l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"pt-br"}`))
 	if !strings.HasSuffix(l.URL, string(l.Secret)+"?language=pt-BR") {
 		t.Errorf("link URL = %s, want it to end with ?language=pt-BR", l.URL)
@@ -62,7 +62,7 @@ func TestLinkURLIncludesLanguage(t *testing.T) {
 func TestLinkDefaultsToTenantLanguage(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
 	if a := h.Do("PATCH", "/v1/tenants/acme", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
 		t.Errorf("tenant with an unknown language = %d %s, want 422 listing the languages", a.Code, a.Body)
 	}

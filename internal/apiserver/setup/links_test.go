@@ -105,9 +105,9 @@ func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
 		canRequest bool
 	}{
 		{"", false},
-		{`{"url":"https://hooks.example/1","types":["key.*"]}`, false},
+		{`{"url":"https://hooks.example/1","event_types":["key.*"]}`, false},
 		{`{"url":"https://hooks.example/2","tenant":"globex"}`, false},
-		{`{"url":"https://hooks.example/3","tenant":"acme","types":["domain.*"]}`, true},
+		{`{"url":"https://hooks.example/3","tenant":"acme","event_types":["domain.*"]}`, true},
 	} {
 		if step.webhook != "" {
 			h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)
@@ -227,7 +227,7 @@ func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 	const decade = 10 * 365 * 24 * time.Hour
 	for _, skew := range []time.Duration{-decade, decade} {
 		h := newFixture(t)
-		h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","address":"https://setup.platform.example"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","setup_base_url":"https://setup.platform.example"}`)
 		trueTime := h.Now
 		h.SetTime(trueTime.Add(skew))
 		added := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))

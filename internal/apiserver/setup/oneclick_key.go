@@ -93,12 +93,12 @@ func (h *oneClickHandler) setDomainConnect(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.DomainConnectSettings
 }) (*struct{ Body api.DomainConnectSettings }, error) {
-	provider, err := request.ParseHost("provider", in.Body.ProviderID)
+	provider, err := request.ParseHost("provider_id", in.Body.ProviderID)
 	if err != nil {
 		return nil, err
 	}
 	if len(provider.Host()) > maxProviderIDLength {
-		return nil, request.InvalidField("provider", "%s is longer than %d characters", request.TruncateInput(provider.Host()), maxProviderIDLength)
+		return nil, request.InvalidField("provider_id", "%s is longer than %d characters", request.TruncateInput(provider.Host()), maxProviderIDLength)
 	}
 	done, err := h.AlreadyApplied(ctx, in.WaitParam, 2)
 	if err == nil && !done {

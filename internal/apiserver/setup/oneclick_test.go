@@ -77,13 +77,13 @@ func TestOneClickAddsRecords(t *testing.T) {
 		if i == 0 {
 			h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click", "")
 		}
-		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
 		if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
 			t.Errorf("%s: one-click = %+v, want no URL because the template is unknown", mode, o)
 		}
 		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
 		before := h.GetOneClickSetup(d)
-		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`) // rotate the key
+		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`) // rotate the key
 		for _, link := range []string{before.URL, h.GetOneClickSetup(d).URL} {
 			p.addedRecords = nil
 			r, err := http.PostForm(link, url.Values{"agree": {"yes"}})
@@ -108,7 +108,7 @@ func TestOneClickNotOfferedOnConflict(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.other.example")}
 	if o := h.GetOneClickSetup(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
@@ -121,10 +121,10 @@ func TestOneClickRestrictsReturnURL(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example","return":"https://www.acme.example/mail"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://crm.initech.example:8443"]}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://globex.example"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example","return_url":"https://www.acme.example/mail"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frame_ancestors":["https://crm.initech.example:8443"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frame_ancestors":["https://globex.example"]}`)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	for address, want := range map[string]int{
 		"": http.StatusOK, "https://setup.acme.example/done?x=1": http.StatusOK, "https://www.acme.example/": http.StatusOK, "https://crm.initech.example:8443/x": http.StatusOK,
@@ -149,7 +149,7 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	details := map[string]bool{}
 	for _, host := range []string{"127.0.0.1:1", "10.1.2.3", "localhost", "db.corp.example", "none.invalid", "a b"} {
@@ -173,7 +173,7 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 	h := newFixture(t)
 	for i := range 4 {
-		got := servertest.Decode[api.DomainConnectSettings](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
+		got := servertest.Decode[api.DomainConnectSettings](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"Acme.example"}`))
 		if got.ProviderID != "acme.example" || got.PublicKeyDNSName != fmt.Sprintf("_dck%d.p-dns.test", i+1) {
 			t.Errorf("settings = %+v, want provider acme.example with key _dck%d", got, i+1)
 		}
@@ -187,11 +187,11 @@ func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 			t.Errorf("published keys = %q, want those of %q that were created", names, want)
 		}
 	}
-	for _, bad := range []string{`{}`, `{"provider":""}`, `{"provider":"acme"}`, `{"provider":"a b.example"}`, `{"provider":"` + strings.Repeat("a", 60) + `.example"}`} {
+	for _, bad := range []string{`{}`, `{"provider_id":""}`, `{"provider_id":"acme"}`, `{"provider_id":"a b.example"}`, `{"provider_id":"` + strings.Repeat("a", 60) + `.example"}`} {
 		h.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/domain-connect", bad)
 	}
 	for _, scope := range []string{"read", "tenant:acme", "signer"} {
-		if a := h.DoAs(scope, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`); a.Code != http.StatusForbidden {
+		if a := h.DoAs(scope, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`); a.Code != http.StatusForbidden {
 			t.Errorf("PUT /v1/domain-connect as %s = %d, want 403", scope, a.Code)
 		}
 	}
@@ -203,8 +203,8 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	p := h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example"}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example"}`)
 	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID+"/template", ""))
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("template = %+v, want provider name Acme and redirect domain setup.acme.example", p.template)
@@ -257,8 +257,8 @@ func TestRejectedMultiCommandRequestChangesNothing(t *testing.T) {
 	h.AddDelegatedDomain("acme", "send.notify.example")
 	h.Do("PUT", "/v1/zones/p-dns.test/records/_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`)
 	for _, r := range [][3]string{
-		{"PUT", "/v1/domain-connect", `{"provider":"acme.example"}`},
-		{"PATCH", "/v1/cluster/settings", `{"brand":"a b","fallback_domain":"send.notify.example"}`},
+		{"PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`},
+		{"PATCH", "/v1/cluster/settings", `{"brand_label":"a b","fallback_domain":"send.notify.example"}`},
 		{"POST", "/v1/domains", `{"tenant":"acme","tenant_name":"a\u0007","from":"customer.example"}`},
 	} {
 		before := h.State().Index()

@@ -30,7 +30,7 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	h.DNS.RespondingServer = "ns1.dns-parking.com"
 	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"secret"}}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://app.acme.example"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frame_ancestors":["https://app.acme.example"]}`)
 	s := h.GetSetup()
 	if s.Preflight == nil || s.Preflight.Zone != "customer.example" {
 		t.Errorf("preflight on the first page = %+v, want zone customer.example", s.Preflight)
@@ -295,7 +295,7 @@ func TestAppearanceIsValidated(t *testing.T) {
 	if got != good {
 		t.Errorf("appearance = %+v, want %+v", got, good)
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client may know only some fields
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":""}`) // a client may know only some fields
 	got = servertest.Decode[api.Appearance](h, h.DoAs("", "GET", "/v1/appearance", ""))
 	good.Tagline, good.TaglineLanguage = "", ""
 	if got != good {
@@ -314,14 +314,14 @@ func TestAppearanceIsValidated(t *testing.T) {
 		{"name", func(a *api.Appearance) { a.Name = "a\nb" }},
 		{"color", func(a *api.Appearance) { a.Color = "red" }},
 		{"color", func(a *api.Appearance) { a.Color = "#1d56c9;}" }},
-		{"home", func(a *api.Appearance) { a.HomeURL = "javascript:alert(1)" }},
-		{"home", func(a *api.Appearance) { a.HomeURL = "http://acme.example/" }},
-		{"return", func(a *api.Appearance) { a.ReturnURL = "https://user@acme.example/" }},
-		{"return", func(a *api.Appearance) { a.ReturnURL = "//acme.example/" }},
-		{"help", func(a *api.Appearance) { a.HelpContact = "help@acme.example?bcc=x@y.example" }},
-		{"help", func(a *api.Appearance) { a.HelpContact = "ask us" }},
-		{"address", func(a *api.Appearance) { a.SetupBaseURL = "https://acme.example/setup" }},
-		{"address", func(a *api.Appearance) { a.SetupBaseURL = "acme.example" }},
+		{"home_url", func(a *api.Appearance) { a.HomeURL = "javascript:alert(1)" }},
+		{"home_url", func(a *api.Appearance) { a.HomeURL = "http://acme.example/" }},
+		{"return_url", func(a *api.Appearance) { a.ReturnURL = "https://user@acme.example/" }},
+		{"return_url", func(a *api.Appearance) { a.ReturnURL = "//acme.example/" }},
+		{"help_contact", func(a *api.Appearance) { a.HelpContact = "help@acme.example?bcc=x@y.example" }},
+		{"help_contact", func(a *api.Appearance) { a.HelpContact = "ask us" }},
+		{"setup_base_url", func(a *api.Appearance) { a.SetupBaseURL = "https://acme.example/setup" }},
+		{"setup_base_url", func(a *api.Appearance) { a.SetupBaseURL = "acme.example" }},
 		{"tagline_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "" }},
 		{"tagline_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "tlh" }},
 		{"logo", func(a *api.Appearance) { a.Logo = "https://acme.example/logo.png" }},
@@ -341,12 +341,12 @@ func TestFrameAncestorsMustBeOrigins(t *testing.T) {
 		"", "*", "'none'", "https:", "https://", "https://*.acme.example", "https://acme.example/", "https://acme.example; script-src *", "https://acme.example https://b.example",
 		"http://acme.example", "https://ACME.example", "https://acme.example:", "https://u@acme.example", "https://acme.example?x", "https://acme.example,b",
 	} {
-		if a := h.Do("PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frames": []string{"https://good.example", bad}})); a.Code != http.StatusUnprocessableEntity || !strings.HasPrefix(a.Problem.Field, "frames") {
+		if a := h.Do("PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frame_ancestors": []string{"https://good.example", bad}})); a.Code != http.StatusUnprocessableEntity || !strings.HasPrefix(a.Problem.Field, "frame_ancestors") {
 			t.Errorf("PATCH with frame ancestor %q = %d %s, want 422 for field frames", bad, a.Code, a.Body)
 		}
 	}
 	good := []string{"https://app.acme.example", "https://app.acme.example:8443", "http://127.0.0.1:3000", "http://localhost:3000"}
-	a := h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frames": good}))
+	a := h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frame_ancestors": good}))
 	if got := servertest.Decode[api.Tenant](h, a).FrameAncestors; !slices.Equal(got, good) {
 		t.Errorf("frame ancestors = %q, want %q", got, good)
 	}
@@ -355,8 +355,8 @@ func TestFrameAncestorsMustBeOrigins(t *testing.T) {
 // The platform's own site does not have to be allowed for each tenant.
 func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"return":"https://app.p-dns.test/domains?from=authd"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://app.globex.example","https://app.p-dns.test"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"return_url":"https://app.p-dns.test/domains?from=authd"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frame_ancestors":["https://app.globex.example","https://app.p-dns.test"]}`)
 	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.globex.example https://app.p-dns.test"} {
 		h.AddDomain(tenant, tenant+".example", api.ModeCNAME)
 		if got := strings.Join(servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " "); got != want {

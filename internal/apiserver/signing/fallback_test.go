@@ -19,7 +19,7 @@ func newFromRewriteEnv(t *testing.T) *testEnv {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"platform","name":"The platform itself"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"notify.example","mode":"delegated","override":true}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false,"brand":"k","fallback_domain":"notify.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false,"brand_label":"k","fallback_domain":"notify.example"}`)
 	return env
 }
 
@@ -178,7 +178,7 @@ func TestFromRewriteStopsWhenBaseDomainChangesOwner(t *testing.T) {
 	if d, _ := env.State().Domain(id); d.State != state.DomainVerified {
 		t.Fatalf("state of the new owner's domain = %s, want verified", d.State)
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false,"brand":"other","fallback_domain":"notify.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false,"brand_label":"other","fallback_domain":"notify.example"}`)
 	for _, tenant := range []string{"acme", "globex"} {
 		if resp := env.DoAs("signer", "GET", "/v1/tenants/"+tenant+"/dkim/shop.example", ""); resp.Code != http.StatusNotFound {
 			t.Errorf("GET keys as tenant %s = %d %s, want 404", tenant, resp.Code, resp.Body)
@@ -205,7 +205,7 @@ func TestFromRewriteBaseRequiresStrictDMARC(t *testing.T) {
 	if d := env.DomainByName("notify.example"); d.DMARC != state.FromRewriteDMARCPolicy {
 		t.Errorf("DMARC = %q, want %q", d.DMARC, state.FromRewriteDMARCPolicy)
 	}
-	const settings = `{"verification_disabled":false,"brand":"k","fallback_domain":"notify.example"}`
+	const settings = `{"verification_disabled":false,"brand_label":"k","fallback_domain":"notify.example"}`
 	for policy, status := range map[string]int{
 		"v=DMARC1; p=reject":                       http.StatusConflict,
 		"v=DMARC1; p=none; adkim=s":                http.StatusConflict,

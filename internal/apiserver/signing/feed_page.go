@@ -243,7 +243,7 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 	if item.signingDomain == nil || !item.signingDomain.Name.In(n) {
 		item.signingDomain = nil
 		if f.st.HasPendingSigningDomain(n, sender) {
-			item.NoKeyAction = api.NoKeyDelayMail
+			item.NoKeyAction = api.NoKeyDeferMail
 		}
 		return item
 	}
@@ -254,7 +254,7 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 	}
 	item.Selectors = f.appendSelectors(item.Selectors, item.signingDomain)
 	if len(item.Selectors) == 0 && len(item.signingDomain.Ring().SigningKeys()) > 0 {
-		item.NoKeyAction = api.NoKeyDelayMail
+		item.NoKeyAction = api.NoKeyDeferMail
 	}
 	item.UsesImportedKey = signsWithImportedKey(item.signingDomain.Ring())
 	item.ReplacedKeyChecksums = replacedKeyChecksums(item.signingDomain)

@@ -118,7 +118,7 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	f.wantSignedNames("tenant suspended", otherDomainFeedEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	f.wantSignedNames("tenant resumed", otherDomainFeedEntry, "news.third.example: news.third.example", customerDomainFeedEntry)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example","dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`)
 	f.wantSignedNames("cosigning enabled", otherDomainFeedEntry, "news.third.example: news.third.example mail.other.example", customerDomainFeedEntry+" mail.other.example")
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/news.third.example", "")
 	f.wantSignedNames("domain deleted", otherDomainFeedEntry, customerDomainFeedEntry+" mail.other.example")
@@ -191,7 +191,7 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example","dkim":{"algorithms":["rsa2048"],"rotation_period":"2160h"}}`)
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	env.SetDNSVerification(true)
@@ -230,7 +230,7 @@ func TestFeedListsDomainUnderParentNameItSignsFor(t *testing.T) {
 	observe(state.StatusMissing, false)
 	observe(state.StatusMissing, true)
 	f.wantSignedNames("lost")
-	f.checkKeylessActions("lost", map[string]string{"send.customer.example": "delay", "customer.example": "delay"})
+	f.checkKeylessActions("lost", map[string]string{"send.customer.example": "defer", "customer.example": "defer"})
 }
 
 // checkKeylessActions catches up and checks the action, by From: domain, of the items that have no
@@ -258,23 +258,23 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	env.SetDNSVerification(true)
 	env.AddDomain("globex", "send.new.example", api.ModeDelegated)
 	early := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
-	waiting := map[string]string{"send.new.example": "delay", "new.example": "delay"}
+	waiting := map[string]string{"send.new.example": "defer", "new.example": "defer"}
 	early.checkKeylessActions("initial list", waiting)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	late := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, SignerEnforcesFromDomains: true})
 	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
 	suspended := maps.Clone(waiting)
-	suspended["team.parent.example.test"] = "refuse"
+	suspended["team.parent.example.test"] = "reject"
 	early.checkKeylessActions("suspended", suspended)
 	late.checkKeylessActions("initial list after suspension", suspended)
-	bulk.checkKeylessActions("token for another pool", map[string]string{"team.parent.example.test": "refuse"})
+	bulk.checkKeylessActions("token for another pool", map[string]string{"team.parent.example.test": "reject"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	for _, f := range []*feedClient{early, late} {
 		f.checkKeylessActions("resumed", waiting)
 	}
 	bulk.checkKeylessActions("token for another pool, resumed", map[string]string{})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	early.checkKeylessActions("the parent's tenant is suspended", map[string]string{"parent.example.test": "refuse"})
+	early.checkKeylessActions("the parent's tenant is suspended", map[string]string{"parent.example.test": "reject"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":false}`)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/send.new.example", "")
 	early.checkKeylessActions("pending domain deleted", map[string]string{})

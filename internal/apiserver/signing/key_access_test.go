@@ -110,7 +110,7 @@ func TestWithheldImportedKeyHasReason(t *testing.T) {
 	env.addDomainWithImportedKey("acme", domain, "default", 0)
 	feed := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	feed.catchUp()
-	if item := feed.keysByTenantAndFrom[" "+domain]; !item.UsesImportedKey || item.NoKeyAction != api.NoKeyDelayMail || len(item.Selectors) > 0 {
+	if item := feed.keysByTenantAndFrom[" "+domain]; !item.UsesImportedKey || item.NoKeyAction != api.NoKeyDeferMail || len(item.Selectors) > 0 {
 		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
 	}
 	doc := env.GetSigningKeys("signer", "/v1/dkim/"+domain)

@@ -86,7 +86,7 @@ func (h *signatureHandler) allowSignature(t *accounts.AccessToken) bool {
 func (h *signatureHandler) sign(ctx context.Context, in *struct{ Body api.SignRequest }) (*struct{ Body api.SignResponse }, error) {
 	req := request.FromContext(ctx)
 	if !req.Caller.SignsRemotely() {
-		return nil, request.Forbidden("", "this token gets private keys (GET /v1/dkim/{domain}), so its mail servers sign themselves. Nodes sign only for a token with keys=nodes")
+		return nil, request.Forbidden("", "this token gets private keys (GET /v1/dkim/{domain}), so its mail servers sign themselves. Nodes sign only for a token with key_location=nodes")
 	}
 	key, private, err := h.authorize(ctx, req, &in.Body)
 	if err != nil {

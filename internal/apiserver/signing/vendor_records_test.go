@@ -127,7 +127,7 @@ func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"requires_dkim_wildcard":true}`)
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
 	path := postmarkPath + "records/customer.example"
 	put := func(code int, body, message string) {
@@ -141,7 +141,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	put(http.StatusConflict, postmarkRecordsBody(23), "lacks the record *._domainkey.customer.example CNAME k3.")
 	// From here on the pool does not ask for the wildcard, like one whose domains are about to
 	// move.
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":false}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"requires_dkim_wildcard":false}`)
 	put(http.StatusConflict, postmarkRecordsBody(23), "authd pool set default --wildcard")
 	env.checkNoWildcardAlternative(d)
 	env.SetCustomerRecords(d, "")
@@ -189,7 +189,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 		t.Errorf("after %d minutes the wildcard serves %q, want the new key after 65 minutes (docs/vendors.md)", minutes, text)
 	}
 
-	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[],"account":{"kind":"postmark"}}`)
+	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[],"vendor_account_status":{"kind":"postmark"}}`)
 	env.MustDo(http.StatusNoContent, "DELETE", path, "")
 	if n := countVendorKeys(api.KeyRevoked); n != 1 {
 		t.Errorf("%d vendor keys are revoked after DELETE, want 1", n)
@@ -242,7 +242,7 @@ func TestImportVendorKeyForWildcard(t *testing.T) {
 	brevo := keystest.Pair(61).Payload()
 	ownSelector, _, _ := strings.Cut(d.Records[0].Name, ".")
 	importKey(http.StatusUnprocessableEntity, d.ID, resend, "resend") // the pool does not ask for the wildcard
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"requires_dkim_wildcard":true}`)
 	d = env.GetDomainAs("admin", d.ID)
 	importKey(http.StatusUnprocessableEntity, d.ID, resend, ownSelector)
 	importKey(http.StatusUnprocessableEntity, "other.example", resend, "resend") // this domain has no wildcard
@@ -340,7 +340,7 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 	if code := put(signing.MinVendorKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyNewKeys {
 		t.Errorf("PUT above the limit = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
-	report := `{"items":[],"account":{"kind":"postmark"}}`
+	report := `{"items":[],"vendor_account_status":{"kind":"postmark"}}`
 	env.DoAs("vendor", "POST", postmarkPath+"in-use", report)
 	env.AdvanceTime(2 * signing.VendorKeyChangePeriod)
 	if code := put(signing.MinVendorKeyChangeLimit + 1); code != http.StatusConflict || problem() != api.AccountTooManyNewKeys {
@@ -387,7 +387,7 @@ func TestDeleteVendorRecords(t *testing.T) {
 	env.AddDelegatedDomain("acme", domain)
 	path := postmarkPath + "records/" + domain
 	env.DoAs("vendor", "PUT", path, postmarkRecordsBody(23))
-	report := `{"items":[{"domain":"` + domain + `","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`
+	report := `{"items":[{"domain":"` + domain + `","selectors":[],"vendor_status":{"state":"ready"}}],"vendor_account_status":{"kind":"postmark"}}`
 	env.DoAs("vendor", "POST", postmarkPath+"in-use", report)
 	env.DoAs("vendor", "POST", "/v1/signers/second/in-use", report)
 	if resp := env.Do("DELETE", path, ""); resp.Code != http.StatusConflict {
@@ -412,7 +412,7 @@ func TestExplainShowsPostmarkSignsWithOwnKey(t *testing.T) {
 	if text := explain(); !strings.Contains(text, "no_connector") {
 		t.Errorf("explanation without a connector = %s, want no_connector", text)
 	}
-	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`)
+	env.DoAs("vendor", "POST", postmarkPath+"in-use", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor_status":{"state":"ready"}}],"vendor_account_status":{"kind":"postmark"}}`)
 	if text := explain(); !strings.Contains(text, "with a key of its own") || strings.Contains(text, d.Keys[0].Selector+" signs") || !strings.Contains(text, "postmark signs for "+d.Domain) {
 		t.Errorf("explanation = %s, want it to say that postmark signs with its own key", text)
 	}

@@ -131,7 +131,7 @@ func (h *signerHandler) forgetVendor(ctx context.Context, in *struct {
 // unless the account's last reporter is a valid token that covers other pools.
 func authorizeVendorReport(r *request.Request, name, kind string) error {
 	if !r.Caller.CanAccessTenant("") {
-		return request.Forbidden("vendor", "a token that is limited to a tenant cannot say how domains stand at a mail vendor: use a token with the scope signer that is limited to pools")
+		return request.Forbidden("vendor_status", "a token that is limited to a tenant cannot say how domains stand at a mail vendor: use a token with the scope signer that is limited to pools")
 	}
 	pools := r.Caller.ActsFor.Pools
 	if r.Caller.ActsFor.AnyPool {
@@ -148,14 +148,14 @@ func authorizeVendorReport(r *request.Request, name, kind string) error {
 		}
 	}
 	if len(kinds) == 0 {
-		return request.Forbidden("vendor", "no mail vendor sends for the pools of this token. If one does: authd pool set %s --vendor VENDOR", pools[0])
+		return request.Forbidden("vendor_status", "no mail vendor sends for the pools of this token. If one does: authd pool set %s --vendor VENDOR", pools[0])
 	}
 	v, known := r.State.Vendor(name)
 	switch {
 	case known && !slices.Contains(kinds, v.Account.Kind):
 		return request.Forbidden("name", "%s is an account at %s, and this token is for %s", name, cmp.Or(v.Account.Kind, "another vendor"), strings.Join(kinds, " and "))
 	case (kind != "" || !known) && !slices.Contains(kinds, kind):
-		return request.Forbidden("account.kind", "this token is for %s", strings.Join(kinds, " and "))
+		return request.Forbidden("vendor_account_status.kind", "this token is for %s", strings.Join(kinds, " and "))
 	case !known:
 		return nil
 	}

@@ -20,7 +20,7 @@ const sesReportPath = "/v1/signers/ses-eu/in-use"
 // vendorReportJSON returns a report that the vendor has domain in the given state, with the keys of
 // the given selectors.
 func vendorReportJSON(domain, state, reason string, selectors ...string) string {
-	return fmt.Sprintf(`{"items":[{"domain":%q,"selectors":["%s"],"vendor":{"state":%q,"reason":%q}}]}`, domain, strings.Join(selectors, `","`), state, reason)
+	return fmt.Sprintf(`{"items":[{"domain":%q,"selectors":["%s"],"vendor_status":{"state":%q,"reason":%q}}]}`, domain, strings.Join(selectors, `","`), state, reason)
 }
 
 func TestDomainShowsVendorStatus(t *testing.T) {
@@ -31,7 +31,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 	env.DoAs("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "waiting", "SES says\nPENDING", selector))
 	before := env.Now.Unix()
 	env.AdvanceTime(time.Hour)
-	resp := env.DoAs("signer", "POST", sesReportPath, strings.TrimSuffix(vendorReportJSON(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"expected_done_at":"2030-01-01T00:00:00Z"}}`)
+	resp := env.DoAs("signer", "POST", sesReportPath, strings.TrimSuffix(vendorReportJSON(d.Domain, "ready", "", selector), "}")+`,"vendor_queue":{"domain_count":3,"expected_done_at":"2030-01-01T00:00:00Z"}}`)
 	if resp.Code != http.StatusOK {
 		t.Fatalf("POST report = %d %s, want 200", resp.Code, resp.Body)
 	}
@@ -105,7 +105,7 @@ func TestFeedListsKeysHeldByVendor(t *testing.T) {
 	}
 	selectors := feedItem("signer").Selectors
 	for checksum, keys := range map[string][]api.SigningSelector{selectors[0].Checksum: selectors[:1], "another-key-sum1": {}} {
-		report := strings.Replace(vendorReportJSON(d.Domain, "ready", "", selectors[0].Selector), `"vendor"`, fmt.Sprintf(`"sums":[%q],"vendor"`, checksum), 1)
+		report := strings.Replace(vendorReportJSON(d.Domain, "ready", "", selectors[0].Selector), `"vendor_status"`, fmt.Sprintf(`"checksums":[%q],"vendor_status"`, checksum), 1)
 		env.DoAs("signer", "POST", sesReportPath, report)
 		if vendorKeys := feedItem("signer").VendorKeys; len(vendorKeys) != 1 || vendorKeys[0].ConnectorName != "ses-eu" || vendorKeys[0].State != api.VendorReady || !slices.Equal(vendorKeys[0].Keys, keys) {
 			t.Errorf("VendorKeys after reporting checksum %s = %+v, want ses-eu ready with keys %+v", checksum, vendorKeys, keys)
@@ -182,8 +182,8 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 		for _, path := range []string{sesReportPath, "/v1/signers/new/in-use"} {
 			for _, domain := range []string{own, other} {
 				for _, body := range []string{
-					vendorReportJSON(domain, "failed", "call us", "x"), strings.TrimSuffix(vendorReportJSON(domain, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`,
-					`{"items":[],"account":{"kind":"ses","problem":"suspended"}}`, `{"items":[],"queue":{"domains":1,"expected_done_at":"2030-01-01T00:00:00Z"}}`,
+					vendorReportJSON(domain, "failed", "call us", "x"), strings.TrimSuffix(vendorReportJSON(domain, "ready", "", "x"), "}") + `,"vendor_account_status":{"kind":"ses"}}`,
+					`{"items":[],"vendor_account_status":{"kind":"ses","problem":"suspended"}}`, `{"items":[],"vendor_queue":{"domain_count":1,"expected_done_at":"2030-01-01T00:00:00Z"}}`,
 				} {
 					if resp := env.DoAs("limited", "POST", path, body); resp.Code != http.StatusForbidden || resp.Problem.Field == "" {
 						t.Errorf("%s: POST %s %s = %d %s, want 403 with a field", name, path, body, resp.Code, resp.Body)
@@ -202,7 +202,7 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 	}
 
 	env.TokensByScope["limited"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, SignerEnforcesFromDomains: true})
-	ready := strings.TrimSuffix(vendorReportJSON(own, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`
+	ready := strings.TrimSuffix(vendorReportJSON(own, "ready", "", "x"), "}") + `,"vendor_account_status":{"kind":"ses"}}`
 	if resp := env.DoAs("limited", "POST", "/v1/signers/ses-us/in-use", ready); resp.Code != http.StatusOK || !strings.Contains(resp.Body.String(), own) {
 		t.Errorf("SES connector's report of another pool's domain = %d %s, want 200 with the domain unknown", resp.Code, resp.Body)
 	}
@@ -216,7 +216,7 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 	env.TokensByScope["bulk"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true})
 	first, _ := env.State().Vendor("ses-us")
 	for _, want := range []int{http.StatusForbidden, http.StatusOK} {
-		if resp := env.DoAs("bulk", "POST", "/v1/signers/ses-us/in-use", `{"items":[],"account":{"kind":"ses"}}`); resp.Code != want {
+		if resp := env.DoAs("bulk", "POST", "/v1/signers/ses-us/in-use", `{"items":[],"vendor_account_status":{"kind":"ses"}}`); resp.Code != want {
 			t.Errorf("report by another pool's connector = %d, want %d: %s", resp.Code, want, resp.Body)
 		}
 		env.Do("DELETE", "/v1/tokens/"+first.ConnectorTokenID, "")
@@ -228,10 +228,10 @@ func TestInvalidVendorReportsAreRejected(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example").Domain
 	for name, c := range map[string]struct{ path, body, field string }{
 		"unknown state":    {sesReportPath, vendorReportJSON(d, "perhaps", "", "x"), "items[0].vendor.state"},
-		"no state":         {sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor":{}}]}`, d), "items[0].vendor.state"},
+		"no state":         {sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor_status":{}}]}`, d), "items[0].vendor.state"},
 		"reason too long":  {sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor.reason"},
 		"a name with a /":  {"/v1/signers/ses%2Feu/in-use", vendorReportJSON(d, "ready", "", "x"), "name"},
-		"a negative queue": {sesReportPath, `{"items":[],"queue":{"domains":-1,"expected_done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
+		"a negative queue": {sesReportPath, `{"items":[],"vendor_queue":{"domain_count":-1,"expected_done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
 	} {
 		if resp := env.DoAs("signer", "POST", c.path, c.body); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Field, c.field) {
 			t.Errorf("%s: POST = %d %s, want 422 for the field %q", name, resp.Code, resp.Body, c.field)
@@ -252,7 +252,7 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	env.ConfirmStandbys(env.AddDelegatedDomain("acme", "send.customer.example").ID)
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	for name, done := range map[string]string{"ses-eu": "2030-01-01", "ses-us": "2031-01-01", "mailgun": "2032-01-01"} {
-		if resp := env.DoAs("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"queue":{"domains":1,"expected_done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
+		if resp := env.DoAs("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"vendor_queue":{"domain_count":1,"expected_done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
 			t.Fatalf("POST queue of %s = %d %s, want 200", name, resp.Code, resp.Body)
 		}
 	}
@@ -301,7 +301,7 @@ func TestVendorCanReportDomainAfterPoolChange(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "mail.customer.example")
 	report := func(state string) string {
-		return `{"items":[{"domain":"` + d.Domain + `","selectors":[],"vendor":{"state":"` + state + `"}}],"account":{"kind":"postmark"}}`
+		return `{"items":[{"domain":"` + d.Domain + `","selectors":[],"vendor_status":{"state":"` + state + `"}}],"vendor_account_status":{"kind":"postmark"}}`
 	}
 	env.DoAs("vendor", "POST", postmarkPath+"in-use", report("ready"))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)

@@ -176,7 +176,7 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 		return out, request.InvalidField("keys", "nodes have to know who is sending: set enforces_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
 	}
 	if in.MaxSignaturesPerMinute > 0 && in.KeyLocation == "" {
-		return out, request.InvalidField("rate", "rate is for tokens with keys=nodes: a server that has the keys can sign without limit")
+		return out, request.InvalidField("max_signatures_per_minute", "rate is for tokens with key_location=nodes: a server that has the keys can sign without limit")
 	}
 	if id, ok := strings.CutPrefix(in.Scope, request.TenantScopePrefix); ok {
 		if _, ok := st.Accounts().Tenant(id); !ok {
@@ -186,10 +186,10 @@ func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.Ac
 	for i, text := range in.AllowedSubnets {
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
-			return out, request.InvalidField(request.IndexedField("subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.TruncateInput(text))
+			return out, request.InvalidField(request.IndexedField("allowed_subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.TruncateInput(text))
 		}
 		if p != p.Masked() {
-			return out, request.InvalidField(request.IndexedField("subnets", i), "%s has host bits set; write %s", p, p.Masked())
+			return out, request.InvalidField(request.IndexedField("allowed_subnets", i), "%s has host bits set; write %s", p, p.Masked())
 		}
 		out.AllowedSubnets = append(out.AllowedSubnets, p)
 	}

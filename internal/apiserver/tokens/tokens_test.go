@@ -14,7 +14,7 @@ import (
 
 func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	env := servertest.New(t)
-	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","enforces_from":true,"subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
+	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","enforces_from":true,"allowed_subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
 	created := servertest.Decode[api.CreatedToken](env, resp)
 	if !strings.HasPrefix(string(created.Secret), "authd_") || len(created.Secret) < len("authd_")+43 || created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
 		t.Errorf("created token = %+v, want an authd_ secret of 256 bits, note mta1 and an expiry", created)
